@@ -8,8 +8,10 @@ use std::time::Duration;
 
 use criterion::{Criterion, criterion_group, criterion_main};
 use hourhand::clock::monotonic;
-use hourhand::outcome::RunEnd;
-use hourhand_sandbox::{GuestJob, JobLog, Limits, Module, Sandbox, SandboxConfig, StopSignal};
+use hourhand::outcome::SandboxOutcome;
+use hourhand_sandbox::{
+    GuestJob, HandlerModule, JobLimits, JobLog, Sandbox, SandboxConfig, StopSignal,
+};
 
 /// Pairs of measurements on each of two threads, and the jobs of each measurement.
 const PAIRS: usize = 500;
@@ -25,7 +27,7 @@ fn payload() -> Vec<u8> {
     .into_bytes()
 }
 
-fn module(sandbox: &Sandbox) -> Module {
+fn module(sandbox: &Sandbox) -> HandlerModule {
     let built = concat!(env!("CARGO_MANIFEST_DIR"), "/../target/guests/noop.wasm");
     let file = std::env::var("HOURHAND_BENCH_HANDLER").unwrap_or_else(|_| built.to_owned());
     let bytes = std::fs::read(&file)
@@ -33,7 +35,7 @@ fn module(sandbox: &Sandbox) -> Module {
     sandbox.load("noop", &bytes).expect("loads")
 }
 
-async fn run_many(sandbox: Arc<Sandbox>, module: Module, jobs: u64) {
+async fn run_many(sandbox: Arc<Sandbox>, module: HandlerModule, jobs: u64) {
     let job = GuestJob {
         id: "1234-abcdefghijkl".to_owned(),
         kind: "noop".to_owned(),
@@ -45,13 +47,16 @@ async fn run_many(sandbox: Arc<Sandbox>, module: Module, jobs: u64) {
         payload: payload().into(),
         ..GuestJob::default()
     };
-    let limits = Limits::default();
+    let limits = JobLimits::default();
     for _ in 0..jobs {
         let log = Arc::new(JobLog::new(limits.log_bytes));
         let report = sandbox
             .run(&module, job.clone(), &limits, StopSignal::new(), log)
             .await;
-        assert!(matches!(report.end, RunEnd::Completed(_)), "{report:?}");
+        assert!(
+            matches!(report.end, SandboxOutcome::Completed(_)),
+            "{report:?}"
+        );
     }
 }
 
@@ -75,7 +80,7 @@ fn jobs(criterion: &mut Criterion) {
 }
 
 /// Measures how long a number of jobs take on this thread.
-fn timer(sandbox: &Arc<Sandbox>, module: &Module) -> impl Fn(u64) -> Duration {
+fn timer(sandbox: &Arc<Sandbox>, module: &HandlerModule) -> impl Fn(u64) -> Duration {
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()

@@ -16,8 +16,8 @@ use hourhand::outcome::Outcome;
 use hourhand::queue::redis::{RedisOptions, RedisStore};
 use hourhand::queue::sqlite::{Durability, SqliteOptions, SqliteStore};
 use hourhand::queue::{
-    BATCH_MAX, ClaimRequest, ClaimedJob, IdMemory, Lane, LaneClaim, Retention, RunFacts, SessionId,
-    Settlement, Store,
+    AttemptDetails, BATCH_MAX, ClaimRequest, ClaimedJob, IdRetention, Lane, LaneClaim, Retention,
+    SessionId, Settlement, Store,
 };
 use hourhand_harness::servers::redis_server::RedisServer;
 use tokio::runtime::Runtime;
@@ -92,7 +92,7 @@ impl<S: Store> Bed<S> {
 
     fn settle(&self, jobs: Vec<ClaimedJob>) {
         assert_eq!(jobs.len(), BATCH, "as many as wait");
-        let run = RunFacts {
+        let run = AttemptDetails {
             started_us: 1_796_000_000_000_000,
             duration_us: 20,
             lateness_us: 100,
@@ -106,7 +106,7 @@ impl<S: Store> Bed<S> {
             outcome: Outcome::Completed { result: None },
             run: Some(run.clone()),
             retention: Retention::FINISHED,
-            id_memory: IdMemory::default(),
+            id_memory: IdRetention::default(),
             effects: None,
             receipt: job.receipt,
         };

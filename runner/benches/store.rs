@@ -8,14 +8,14 @@
 use std::time::Duration;
 
 use hourhand::clock::monotonic;
-use hourhand::job::{Due, NewJob};
+use hourhand::job::{DueTime, NewJob};
 use hourhand::names::Name;
 use hourhand::outcome::Outcome;
 use hourhand::queue::redis::{RedisOptions, RedisStore};
 use hourhand::queue::sqlite::{Durability, SqliteOptions, SqliteStore};
 use hourhand::queue::{
-    BATCH_MAX, ClaimRequest, IdMemory, Lane, LaneClaim, Retention, RunFacts, SessionId, Settlement,
-    Store,
+    AttemptDetails, BATCH_MAX, ClaimRequest, IdRetention, Lane, LaneClaim, Retention, SessionId,
+    Settlement, Store,
 };
 use hourhand_harness::servers::redis_server::RedisServer;
 
@@ -111,7 +111,7 @@ async fn measure(label: &str, store: &(impl Store + Clone), plan: &Plan) {
                 store,
                 backlog,
                 &NewJob {
-                    due: Due::In(864_000_000),
+                    due: DueTime::In(864_000_000),
                     ..job()
                 },
             )
@@ -210,7 +210,7 @@ async fn claim_and_settle(store: &impl Store, count: usize, batch: usize) {
                 lease: job.lease,
                 lane: lane.clone(),
                 outcome: Outcome::Completed { result: None },
-                run: Some(RunFacts {
+                run: Some(AttemptDetails {
                     started_us: claimed.now_us,
                     duration_us: 20,
                     lateness_us: 100,
@@ -219,7 +219,7 @@ async fn claim_and_settle(store: &impl Store, count: usize, batch: usize) {
                     note: None,
                 }),
                 retention: Retention::FINISHED,
-                id_memory: IdMemory::default(),
+                id_memory: IdRetention::default(),
                 effects: None,
                 receipt: job.receipt,
             })

@@ -8,16 +8,16 @@ use std::time::Duration;
 use clap::{Args, CommandFactory, FromArgMatches, Parser};
 use hourhand_admin::operate::actions;
 use hourhand_admin::operate::exit::{ActionError, ExitCode};
-use hourhand_commands::binary::compile_in_processes;
-use hourhand_commands::context::Context;
+use hourhand_commands::binary::compile_in_child_processes;
+use hourhand_commands::context::CommandContext;
 use hourhand_commands::jobs::job::JobCommand;
-use hourhand_commands::print::output::{complain, explain};
+use hourhand_commands::print::output::{print_clap_message, print_error};
 use hourhand_config::{LogFormat, LogSettings};
 use hourhand_sandbox as sandbox;
 use hourhand_telemetry::logging;
 use hourhand_tools::dev;
 
-use self::commands::{Command, run_command};
+use self::commands::{CliCommand, run_command};
 
 mod commands;
 mod flags;
@@ -37,13 +37,13 @@ mod secret;
                         (for the store), the default.\nExit codes: 0 done, 1 failed, 2 wrong use, 3 not found, 4 conflict or \
                         ambiguous, 5 store unavailable."
 )]
-struct Cli {
+struct CliArgs {
     /// Flags of every command that are no settings.
     #[command(flatten)]
-    common: Common,
+    common: GlobalArgs,
     /// The command.
     #[command(subcommand)]
-    command: Command,
+    command: CliCommand,
     /// Settings that were given as flags, by key.
     #[arg(skip)]
     settings: BTreeMap<&'static str, String>,
@@ -52,7 +52,7 @@ struct Cli {
 /// Flags of every command that are no settings.
 #[derive(Debug, Args)]
 #[command(next_help_heading = "Flags of every command")]
-struct Common {
+struct GlobalArgs {
     /// Print the answer as JSON; `run` and `watch` have no answer and write their log as JSON
     #[arg(long, global = true)]
     json: bool,
@@ -68,15 +68,15 @@ pub fn main() -> std::process::ExitCode {
         .get(1)
         .is_some_and(|word| word == sandbox::COMPILE_COMMAND);
     if is_compiler_process {
-        return sandbox::compile_child(&args[2..]);
+        return sandbox::run_compile_process(&args[2..]);
     }
-    compile_in_processes();
+    compile_in_child_processes();
 
-    let cli = match Cli::read(&args) {
+    let cli = match CliArgs::parse_args(&args) {
         Ok(cli) => cli,
         Err(error) => {
             // clap returns `--help` and `--version` as errors too.
-            explain(&error, &args);
+            print_clap_message(&error, &args);
             return if error.use_stderr() {
                 ExitCode::Usage.into()
             } else {
@@ -84,36 +84,37 @@ pub fn main() -> std::process::ExitCode {
             };
         }
     };
-    secret::hide(&args);
+    secret::hide_from_process_list(&args);
 
-    match answer(&cli) {
+    match run_with_logging(&cli) {
         Ok(code) => code.into(),
         Err(error) => {
-            complain(&error);
+            print_error(&error);
             error.code.into()
         }
     }
 }
 
 /// Runs the command. The command's own error takes precedence over an error in writing its output.
-fn answer(cli: &Cli) -> Result<ExitCode, ActionError> {
+fn run_with_logging(cli: &CliArgs) -> Result<ExitCode, ActionError> {
     let common = &cli.common;
-    let mut context = Context::new(cli.settings.clone(), common.config.as_deref(), common.json)?;
+    let mut context =
+        CommandContext::new(cli.settings.clone(), common.config.as_deref(), common.json)?;
 
     let (level, format) = cli.log_defaults();
     let log = LogSettings::resolve(&context.layers, level, format)
         .map_err(|_| hourhand_config::all_problems(&context.layers, &context.machine))?;
     match cli.command {
-        Command::Run { .. }
-        | Command::Watch
-        | Command::Dashboard
-        | Command::Dev(_)
-        | Command::Bench(_)
-        | Command::Plan(_) => logging::start_nonblocking(&log),
+        CliCommand::Run { .. }
+        | CliCommand::Watch
+        | CliCommand::Dashboard
+        | CliCommand::Dev(_)
+        | CliCommand::Bench(_)
+        | CliCommand::Plan(_) => logging::start_nonblocking(&log),
         _ => logging::start(&log),
     }
 
-    let result = run_recorded(cli, &mut context);
+    let result = run_and_record_events(cli, &mut context);
     logging::flush();
     let written = context.out.finish();
 
@@ -123,29 +124,34 @@ fn answer(cli: &Cli) -> Result<ExitCode, ActionError> {
 }
 
 /// An `outbox` command works without the store, so it waits only this long to record its event.
-const OUTBOX_EVENT_WITHIN: Duration = Duration::from_secs(2);
+const OUTBOX_EVENT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Runs the command, and records its changes as events.
-fn run_recorded(cli: &Cli, context: &mut Context) -> Result<ExitCode, ActionError> {
-    let (result, changes) = actions::collect(|| run_command(cli, context));
+fn run_and_record_events(
+    cli: &CliArgs,
+    context: &mut CommandContext,
+) -> Result<ExitCode, ActionError> {
+    let (result, changes) = actions::run_and_collect(|| run_command(cli, context));
 
     // Applications cancel and reschedule jobs routinely, so these don't count as operator actions.
     let is_application_command = matches!(
         cli.command,
-        Command::Job(JobCommand::Cancel(_) | JobCommand::Reschedule { .. })
+        CliCommand::Job(JobCommand::Cancel(_) | JobCommand::Reschedule { .. })
     );
     if changes.is_empty() || is_application_command {
         return result;
     }
 
     // A failure to record the events doesn't fail the command.
-    _ = finish(async {
-        let store = context.store()?;
-        let operator = context.machine.operator();
+    _ = block_on(async {
+        let store = context.open_store()?;
+        let operator = context.machine.user_at_host();
         let record = actions::record(&*store, &operator, changes);
 
         match cli.command {
-            Command::Outbox { .. } => _ = tokio::time::timeout(OUTBOX_EVENT_WITHIN, record).await,
+            CliCommand::Outbox { .. } => {
+                _ = tokio::time::timeout(OUTBOX_EVENT_TIMEOUT, record).await
+            }
             _ => record.await,
         }
         Ok(ExitCode::Done)
@@ -154,14 +160,14 @@ fn run_recorded(cli: &Cli, context: &mut Context) -> Result<ExitCode, ActionErro
 }
 
 /// Runs an async command to its end, on a new single-threaded runtime.
-fn finish(
+fn block_on(
     command: impl Future<Output = Result<ExitCode, ActionError>>,
 ) -> Result<ExitCode, ActionError> {
-    finish_pinned(pin!(command))
+    block_on_pinned(pin!(command))
 }
 
 /// Not generic, so that Tokio's scheduler is compiled once, and not for each command.
-fn finish_pinned(
+fn block_on_pinned(
     command: Pin<&mut dyn Future<Output = Result<ExitCode, ActionError>>>,
 ) -> Result<ExitCode, ActionError> {
     let runtime = tokio::runtime::Builder::new_current_thread()
@@ -178,26 +184,26 @@ fn finish_pinned(
 /// The definition of the command line, with a flag for each setting. docs/reference/commands.md is generated from it.
 #[doc(hidden)]
 pub fn definition() -> clap::Command {
-    flags::add(Cli::command(), "")
+    flags::add_setting_flags(CliArgs::command(), "")
 }
 
-impl Cli {
+impl CliArgs {
     /// Parses the arguments of a process. The first is the program's name.
     ///
     /// # Errors
     /// When they are wrong, or ask for help or the version.
-    fn read(args: &[OsString]) -> Result<Self, clap::Error> {
+    fn parse_args(args: &[OsString]) -> Result<Self, clap::Error> {
         let mut definition = definition();
         let matches = definition
             .try_get_matches_from_mut(args)
-            .map_err(|error| help::improve(error, args))?;
+            .map_err(|error| help::customize_help_or_error(error, args))?;
         let mut cli =
             Self::from_arg_matches(&matches).map_err(|error| error.format(&mut definition))?;
 
-        cli.settings = flags::given(&matches, "");
-        if matches!(cli.command, Command::Dev(_)) {
+        cli.settings = flags::collect_settings(&matches, "");
+        if matches!(cli.command, CliCommand::Dev(_)) {
             // `dev` has its own store, which has no replicas.
-            let dev_store = dev::store(cli.settings.get("store"));
+            let dev_store = dev::store_url(cli.settings.get("store"));
             cli.settings.insert("store", dev_store);
             cli.settings.insert("wait_replicas", "0".to_owned());
         }
@@ -208,12 +214,14 @@ impl Cli {
     /// problems themselves, so their log is off.
     fn log_defaults(&self) -> (&'static str, LogFormat) {
         match &self.command {
-            Command::Run { .. } | Command::Watch if self.common.json => ("info", LogFormat::Json),
-            Command::Run { .. } | Command::Watch => ("info", LogFormat::Text),
-            Command::Handler(_) => ("off", LogFormat::Text),
+            CliCommand::Run { .. } | CliCommand::Watch if self.common.json => {
+                ("info", LogFormat::Json)
+            }
+            CliCommand::Run { .. } | CliCommand::Watch => ("info", LogFormat::Text),
+            CliCommand::Handler(_) => ("off", LogFormat::Text),
             // These commands kill runners, so warnings about lost jobs are expected.
-            Command::Bench(_) | Command::Plan(_) => ("error", LogFormat::Text),
-            Command::Dev(_) if self.common.json => ("warn", LogFormat::Json),
+            CliCommand::Bench(_) | CliCommand::Plan(_) => ("error", LogFormat::Text),
+            CliCommand::Dev(_) if self.common.json => ("warn", LogFormat::Json),
             _ => ("warn", LogFormat::Text),
         }
     }
@@ -226,7 +234,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_definition_is_sound() {
+    fn the_definition_passes_claps_assertions() {
         definition().debug_assert();
     }
 
@@ -251,7 +259,8 @@ mod tests {
                     args.extend(["kind", "id", "event"].map(OsString::from));
                 }
 
-                let cli = Cli::read(&args).unwrap_or_else(|error| panic!("{path}: {error}"));
+                let cli =
+                    CliArgs::parse_args(&args).unwrap_or_else(|error| panic!("{path}: {error}"));
                 assert_eq!(
                     cli.settings.get(setting.key).map(String::as_str),
                     Some("given"),
@@ -265,7 +274,10 @@ mod tests {
     fn the_spool_flag_stands_alone_or_with_its_value() {
         let spool = |flag: &str| {
             let args = ["hourhand", "enqueue", "kind", flag, "payload"].map(OsString::from);
-            Cli::read(&args).expect("valid").settings.remove("spool")
+            CliArgs::parse_args(&args)
+                .expect("valid")
+                .settings
+                .remove("spool")
         };
         assert_eq!(
             (spool("--spool").as_deref(), spool("--spool=off").as_deref()),
@@ -310,7 +322,7 @@ mod tests {
                 .map(str::to_owned),
             );
             let args: Vec<OsString> = args.into_iter().map(OsString::from).collect();
-            let error = Cli::read(&args).expect_err("help ends it");
+            let error = CliArgs::parse_args(&args).expect_err("help ends it");
             assert_eq!(
                 error.kind(),
                 clap::error::ErrorKind::DisplayHelp,

@@ -29,6 +29,13 @@
 //! `hourhand spool drain` or a runner with the same spool directory sends it to the store, in order.
 
 pub use hourhand_client::{
-    ANSWER_WITHIN, Accepted, Client, DrainError, Drained, EnqueueError, Spool, SpoolDeleted,
-    SpoolEntry, SpoolError, SpoolOptions, SpoolRest, Spooled,
+    ANSWER_WITHIN, AcceptedJob, Client, DrainError, EnqueueError, Spool, SpoolCounts,
+    SpoolDeleteOutcome, SpoolDrainSummary, SpoolEntry, SpoolError, SpoolOptions, SpooledJob,
+};
+
+// The names that released programs use.
+#[doc(hidden)]
+pub use self::{
+    AcceptedJob as Accepted, SpoolCounts as SpoolRest, SpoolDeleteOutcome as SpoolDeleted,
+    SpoolDrainSummary as Drained, SpooledJob as Spooled,
 };

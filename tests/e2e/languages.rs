@@ -14,7 +14,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use hourhand_sandbox::{HandlerMetadata, declared_in};
+use hourhand_sandbox::{HandlerMetadata, read_handler_metadata};
 use tempfile::TempDir;
 
 use hourhand_harness::backing::StoreKind;
@@ -106,7 +106,8 @@ fn check(module: &Path) {
 
 /// The settings that a module declares. The JSON of `handler check` lacks the jitter.
 fn declared(module: &Path) -> Vec<HandlerMetadata> {
-    let mut handlers = declared_in(&fs::read(module).expect("a module")).expect("valid settings");
+    let mut handlers =
+        read_handler_metadata(&fs::read(module).expect("a module")).expect("valid settings");
     for handler in &mut handlers {
         handler.early_env.clear();
     }

@@ -1,26 +1,26 @@
 //! The list of commands.
 //!
-//! Each command is a file with its arguments and its `run`, in the crate `commands` or `tools`. [`Command`] and
+//! Each command is a file with its arguments and its `run`, in the crate `commands` or `tools`. [`CliCommand`] and
 //! [`run_command`] list them. Commands write only through `print::output`, and use the store only through the `Store` trait.
 
 use std::path::{Path, PathBuf};
 
 use clap::Subcommand;
 use hourhand_admin::operate::exit::{ActionError, ExitCode};
-use hourhand_commands::context::Context;
+use hourhand_commands::context::CommandContext;
 use hourhand_commands::jobs::batch::{self, BatchCommand};
 use hourhand_commands::jobs::cron::{self, CronCommand};
-use hourhand_commands::jobs::dead::{self, DeadCommand};
+use hourhand_commands::jobs::dead::{self, DeadLetterCommand};
 use hourhand_commands::jobs::enqueue::{self, EnqueueArgs};
 use hourhand_commands::jobs::job::{self, JobCommand};
 use hourhand_commands::jobs::outbox::{self, OutboxCommand};
 use hourhand_commands::jobs::queue::{self, QueueCommand};
-use hourhand_commands::jobs::send::{self, SendArgs};
+use hourhand_commands::jobs::send::{self, SendEventArgs};
 use hourhand_commands::jobs::spool::{self, SpoolCommand};
-use hourhand_commands::jobs::state::{self, StateCommand};
+use hourhand_commands::jobs::state::{self, HandlerStateCommand};
 use hourhand_commands::jobs::stats;
 use hourhand_commands::runners::alerts::{self, AlertsCommand};
-use hourhand_commands::runners::api::{self, ApiArgs};
+use hourhand_commands::runners::api::{self, ApiRequestArgs};
 use hourhand_commands::runners::events::{self, EventsArgs};
 use hourhand_commands::runners::runner::{self, RunnerCommand};
 use hourhand_commands::runners::token::{self, TokenCommand};
@@ -36,11 +36,11 @@ use hourhand_tools::handler::{self, HandlerCommand};
 use hourhand_tools::init::{self, InitArgs};
 use hourhand_tools::plan::{self, PlanArgs};
 
-use super::{Cli, definition, finish};
+use super::{CliArgs, block_on, definition};
 
 /// The commands.
 #[derive(Debug, Subcommand)]
-pub(super) enum Command {
+pub(super) enum CliCommand {
     /// Start a runner, which runs each job when it is due
     ///
     /// It runs until SIGTERM or SIGINT. The exit code is 5 if some outcomes could not be written. Those jobs run again.
@@ -65,7 +65,7 @@ pub(super) enum Command {
     /// Enqueue a job and print its id, or enqueue many from NDJSON
     Enqueue(Box<EnqueueArgs>),
     /// Send an event to a run: a job whose handler has steps
-    Send(SendArgs),
+    Send(SendEventArgs),
     /// List, show, check, add, remove, pause, resume or trigger schedules, or print their next times
     #[command(subcommand)]
     Cron(CronCommand),
@@ -103,12 +103,12 @@ pub(super) enum Command {
     /// `retry` and `delete` take either ids or filters (--kind, --error, --since, --all). They don't ask for confirmation. If
     /// the command is interrupted, run it again.
     #[command(subcommand)]
-    Dead(DeadCommand),
+    Dead(DeadLetterCommand),
     /// List, get, set or delete the state of handlers
     ///
     /// If you change an entry that a running job has read, the job runs again.
     #[command(subcommand)]
-    State(StateCommand),
+    State(HandlerStateCommand),
     /// Create, test, list or roll back handlers
     ///
     /// You can also run, check or snapshot a handler, list its versions, pin or unpin one, and run a canary.
@@ -138,7 +138,7 @@ pub(super) enum Command {
     /// The command uses the token in HOURHAND_TOKEN, or else the one in the runner's state directory.
     ///
     /// Exit codes: 3 for status 404, 4 for 409, 5 for 429 and 503, 2 for any other 4xx, and 1 for any other 5xx.
-    Api(ApiArgs),
+    Api(ApiRequestArgs),
     /// Print a link to the dashboard
     ///
     /// The command also serves the dashboard, unless a runner on this machine does.
@@ -178,48 +178,51 @@ pub(super) enum Command {
     },
 }
 
-pub(super) fn run_command(cli: &Cli, context: &mut Context) -> Result<ExitCode, ActionError> {
+pub(super) fn run_command(
+    cli: &CliArgs,
+    context: &mut CommandContext,
+) -> Result<ExitCode, ActionError> {
     match &cli.command {
-        Command::Run { observe: true, .. } => finish(observe::run(context)),
+        CliCommand::Run { observe: true, .. } => block_on(observe::run(context)),
 
         // These commands create their own tokio runtimes.
-        Command::Run { until_idle, .. } => run::run(context, *until_idle),
-        Command::Dev(args) => dev::run(context, args),
-        Command::Plan(args) => plan::run(context, args, cli.common.config.as_deref()),
-        Command::Bench(args) => bench::run(context, args, cli.common.config.as_deref()),
+        CliCommand::Run { until_idle, .. } => run::run(context, *until_idle),
+        CliCommand::Dev(args) => dev::run(context, args),
+        CliCommand::Plan(args) => plan::run(context, args, cli.common.config.as_deref()),
+        CliCommand::Bench(args) => bench::run(context, args, cli.common.config.as_deref()),
 
-        Command::Init(args) => init::run(context, args),
-        Command::Enqueue(args) => finish(enqueue::run(context, args)),
-        Command::Send(args) => finish(send::run(context, args)),
-        Command::Cron(command) => finish(cron::run(context, command)),
-        Command::Spool(command) => finish(spool::run(context, command)),
-        Command::Outbox(command) => finish(outbox::run(context, command)),
-        Command::Job(command) => finish(job::run(context, command)),
-        Command::Batch(command) => finish(batch::run(context, command)),
-        Command::Shards(command) => finish(shards::run(context, command)),
-        Command::Queue(command) => finish(queue::run(context, command)),
-        Command::Dead(command) => finish(dead::run(context, command)),
-        Command::State(command) => finish(state::run(context, command)),
-        Command::Handler(command) => finish(handler::run(context, command)),
-        Command::Deploy(args) => finish(deploy::run(context, args)),
-        Command::Database(command) => finish(database::run(context, command)),
-        Command::Runner(command) => finish(runner::run(context, command)),
-        Command::Token(command) => finish(token::run(context, command)),
-        Command::Api(args) => finish(api::run(context, args)),
-        Command::Dashboard => finish(dashboard::run(context)),
-        Command::Watch => finish(watch::run(context)),
-        Command::Alerts(command) => finish(alerts::run(context, command)),
-        Command::Stats => finish(stats::run(context)),
-        Command::Events(args) => finish(events::run(context, args)),
-        Command::Doctor(args) => finish(doctor::run(context, args)),
-        Command::Store(command) => finish(copy::run(context, command)),
-        Command::Completions { shell } => {
+        CliCommand::Init(args) => init::run(context, args),
+        CliCommand::Enqueue(args) => block_on(enqueue::run(context, args)),
+        CliCommand::Send(args) => block_on(send::run(context, args)),
+        CliCommand::Cron(command) => block_on(cron::run(context, command)),
+        CliCommand::Spool(command) => block_on(spool::run(context, command)),
+        CliCommand::Outbox(command) => block_on(outbox::run(context, command)),
+        CliCommand::Job(command) => block_on(job::run(context, command)),
+        CliCommand::Batch(command) => block_on(batch::run(context, command)),
+        CliCommand::Shards(command) => block_on(shards::run(context, command)),
+        CliCommand::Queue(command) => block_on(queue::run(context, command)),
+        CliCommand::Dead(command) => block_on(dead::run(context, command)),
+        CliCommand::State(command) => block_on(state::run(context, command)),
+        CliCommand::Handler(command) => block_on(handler::run(context, command)),
+        CliCommand::Deploy(args) => block_on(deploy::run(context, args)),
+        CliCommand::Database(command) => block_on(database::run(context, command)),
+        CliCommand::Runner(command) => block_on(runner::run(context, command)),
+        CliCommand::Token(command) => block_on(token::run(context, command)),
+        CliCommand::Api(args) => block_on(api::run(context, args)),
+        CliCommand::Dashboard => block_on(dashboard::run(context)),
+        CliCommand::Watch => block_on(watch::run(context)),
+        CliCommand::Alerts(command) => block_on(alerts::run(context, command)),
+        CliCommand::Stats => block_on(stats::run(context)),
+        CliCommand::Events(args) => block_on(events::run(context, args)),
+        CliCommand::Doctor(args) => block_on(doctor::run(context, args)),
+        CliCommand::Store(command) => block_on(copy::run(context, command)),
+        CliCommand::Completions { shell } => {
             let mut script = Vec::new();
             clap_complete::generate(*shell, &mut definition(), "hourhand", &mut script);
             context.out.bytes(&script);
             Ok(ExitCode::Done)
         }
-        Command::ManPages { dir } => write_man_pages(dir),
+        CliCommand::ManPages { dir } => write_man_pages(dir),
     }
 }
 

@@ -3,14 +3,14 @@
 use std::collections::BTreeMap;
 
 use clap::{Arg, ArgMatches, Command};
-use hourhand_config::settings::{self, EVERY, Section, Setting};
+use hourhand_config::settings::{self, ALL_COMMANDS, SettingDeclaration, SettingsHelpSection};
 
 /// Adds the flags to the command with this path, such as `handler list`, and to its subcommands.
-pub(crate) fn add(mut command: Command, path: &str) -> Command {
+pub(crate) fn add_setting_flags(mut command: Command, path: &str) -> Command {
     for section in settings::SECTIONS.iter() {
         for setting in section.settings {
             if setting.commands.contains(&path) {
-                command = command.arg(flag(section, setting));
+                command = command.arg(setting_flag(section, setting));
             }
         }
     }
@@ -23,14 +23,14 @@ pub(crate) fn add(mut command: Command, path: &str) -> Command {
         .map(|subcommand| subcommand.get_name().to_owned())
         .collect();
     for name in subcommand_names {
-        let path = path_below(path, &name);
-        command = command.mut_subcommand(name, |subcommand| add(subcommand, &path));
+        let path = subcommand_path(path, &name);
+        command = command.mut_subcommand(name, |subcommand| add_setting_flags(subcommand, &path));
     }
     command
 }
 
 /// The settings that were given as flags to the command with this path or its subcommands, by key.
-pub(crate) fn given(matches: &ArgMatches, path: &str) -> BTreeMap<&'static str, String> {
+pub(crate) fn collect_settings(matches: &ArgMatches, path: &str) -> BTreeMap<&'static str, String> {
     let mut values = BTreeMap::new();
     for setting in settings::all() {
         if setting.commands.contains(&path)
@@ -41,19 +41,22 @@ pub(crate) fn given(matches: &ArgMatches, path: &str) -> BTreeMap<&'static str, 
     }
 
     if let Some((name, subcommand_matches)) = matches.subcommand() {
-        values.extend(given(subcommand_matches, &path_below(path, name)));
+        values.extend(collect_settings(
+            subcommand_matches,
+            &subcommand_path(path, name),
+        ));
     }
     values
 }
 
-fn path_below(path: &str, name: &str) -> String {
+fn subcommand_path(path: &str, name: &str) -> String {
     format!("{path} {name}").trim_start().to_owned()
 }
 
-fn flag(section: &Section, setting: &'static Setting) -> Arg {
-    let Setting {
+fn setting_flag(section: &SettingsHelpSection, setting: &'static SettingDeclaration) -> Arg {
+    let SettingDeclaration {
         key,
-        value,
+        value_name: value,
         default,
         commands,
         help,
@@ -66,7 +69,7 @@ fn flag(section: &Section, setting: &'static Setting) -> Arg {
         .value_name(*value)
         .help(format!("{help} [default: {default}]"))
         .help_heading(section.heading)
-        .global(*commands == EVERY);
+        .global(*commands == ALL_COMMANDS);
 
     match *key {
         // `--spool` without a value means on.

@@ -9,12 +9,12 @@ use clap::{Arg, Command, Error};
 use super::definition;
 
 /// A heading of the list of commands.
-struct Group {
+struct CommandGroup {
     title: &'static str,
     commands: &'static [&'static str],
 }
 
-const EVERYDAY_GROUP: Group = Group {
+const EVERYDAY_GROUP: CommandGroup = CommandGroup {
     title: "Everyday",
     commands: &[
         "handler",
@@ -27,22 +27,22 @@ const EVERYDAY_GROUP: Group = Group {
     ],
 };
 
-const OTHER_GROUPS: [Group; 4] = [
-    Group {
+const OTHER_GROUPS: [CommandGroup; 4] = [
+    CommandGroup {
         title: "More on jobs",
         commands: &[
             "dead", "queue", "cron", "batch", "send", "state", "outbox", "spool",
         ],
     },
-    Group {
+    CommandGroup {
         title: "Set up",
         commands: &["database", "init", "deploy", "token", "plan", "completions"],
     },
-    Group {
+    CommandGroup {
         title: "Monitor",
         commands: &["doctor", "events", "runner", "watch", "alerts", "api"],
     },
-    Group {
+    CommandGroup {
         title: "Stores",
         commands: &["store", "shards", "bench"],
     },
@@ -56,22 +56,22 @@ const EXAMPLES: &[&str] = &[
 ];
 
 /// The short help and the examples of a frequently used command.
-struct Everyday {
+struct EverydayCommandHelp {
     path: &'static str,
     /// The flags or subcommands in its `-h`.
     shown: &'static [&'static str],
     examples: &'static [&'static str],
 }
 
-const EVERYDAY: [Everyday; 17] = [
-    Everyday {
+const EVERYDAY_COMMANDS: [EverydayCommandHelp; 17] = [
+    EverydayCommandHelp {
         path: "handler",
         shown: &[
             "new", "run", "test", "check", "list", "versions", "rollback", "unpin",
         ],
         examples: &["handler new pay_timeout", "handler rollback pay_timeout"],
     },
-    Everyday {
+    EverydayCommandHelp {
         path: "handler new",
         shown: &["lang", "dir"],
         examples: &[
@@ -79,32 +79,32 @@ const EVERYDAY: [Everyday; 17] = [
             "handler new order_close --lang sql",
         ],
     },
-    Everyday {
+    EverydayCommandHelp {
         path: "handler run",
         shown: &["payload", "kind"],
         examples: &[r#"handler run pay_timeout.wasm --payload '{"id": 7}'"#],
     },
-    Everyday {
+    EverydayCommandHelp {
         path: "handler test",
         shown: &["only", "bless"],
         examples: &["handler test", "handler test --only unpaid"],
     },
-    Everyday {
+    EverydayCommandHelp {
         path: "handler list",
         shown: &["handlers"],
         examples: &["handler list --handlers /var/lib/hourhand/handlers"],
     },
-    Everyday {
+    EverydayCommandHelp {
         path: "handler rollback",
         shown: &["to", "handlers", "cache-dir"],
         examples: &["handler rollback pay_timeout"],
     },
-    Everyday {
+    EverydayCommandHelp {
         path: "dev",
         shown: &[],
         examples: &["dev", "dev pay_timeout send_mail"],
     },
-    Everyday {
+    EverydayCommandHelp {
         path: "run",
         shown: &["handlers", "concurrency", "kinds", "http"],
         examples: &[
@@ -112,12 +112,12 @@ const EVERYDAY: [Everyday; 17] = [
             "run --handlers /srv/handlers --store redis://127.0.0.1:6379",
         ],
     },
-    Everyday {
+    EverydayCommandHelp {
         path: "enqueue",
         shown: &["delay", "at", "id", "wait"],
         examples: &[r#"enqueue pay_timeout '{"id": 7}' --id order-7 --delay 30m"#],
     },
-    Everyday {
+    EverydayCommandHelp {
         path: "job",
         shown: &[
             "list",
@@ -130,37 +130,37 @@ const EVERYDAY: [Everyday; 17] = [
         ],
         examples: &["job show order-7", "job cancel order-7"],
     },
-    Everyday {
+    EverydayCommandHelp {
         path: "job list",
         shown: &["kind", "state", "retrying", "limit"],
         examples: &["job list --kind pay_timeout --state scheduled"],
     },
-    Everyday {
+    EverydayCommandHelp {
         path: "job show",
         shown: &["queue"],
         examples: &["job show order-7"],
     },
-    Everyday {
+    EverydayCommandHelp {
         path: "job logs",
         shown: &["queue", "follow"],
         examples: &["job logs order-7 --follow"],
     },
-    Everyday {
+    EverydayCommandHelp {
         path: "job cancel",
         shown: &["queue"],
         examples: &["job cancel order-7"],
     },
-    Everyday {
+    EverydayCommandHelp {
         path: "job retry",
         shown: &["queue"],
         examples: &["job retry order-7"],
     },
-    Everyday {
+    EverydayCommandHelp {
         path: "stats",
         shown: &[],
         examples: &["stats", "stats --store redis://127.0.0.1:6379 --json"],
     },
-    Everyday {
+    EverydayCommandHelp {
         path: "dashboard",
         shown: &["http"],
         examples: &["dashboard"],
@@ -169,15 +169,19 @@ const EVERYDAY: [Everyday; 17] = [
 
 const ABOUT_AND_USAGE: &str = "{about-with-newline}\n{usage-heading} {usage}\n\n";
 const TIPS_MAX: usize = 3;
-const MORE: &str = "--help has the rest, with --store and --json.";
+const LONG_HELP_HINT: &str = "--help has the rest, with --store and --json.";
 
 /// Replaces clap's help with the grouped one, or adds tips to its error for an unknown command.
 /// The help is built only here, so that it slows down no other command.
-pub(super) fn improve(error: Error, args: &[OsString]) -> Error {
+pub(super) fn customize_help_or_error(error: Error, args: &[OsString]) -> Error {
     match error.kind() {
         ErrorKind::DisplayHelp | ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand => {
             let is_long = args.iter().any(|arg| arg == "--help" || arg == "help");
-            let command = if is_long { long() } else { short() };
+            let command = if is_long {
+                long_help_definition()
+            } else {
+                short_help_definition()
+            };
             command.try_get_matches_from(args).err().unwrap_or(error)
         }
         ErrorKind::InvalidSubcommand => with_tips(error, args),
@@ -186,52 +190,55 @@ pub(super) fn improve(error: Error, args: &[OsString]) -> Error {
 }
 
 /// The command line for `--help`.
-fn long() -> Command {
+fn long_help_definition() -> Command {
     let mut root = definition();
-    for everyday in &EVERYDAY {
-        root = change(root, everyday.path, &|subcommand| {
+    for everyday in &EVERYDAY_COMMANDS {
+        root = modify_subcommand(root, everyday.path, &|subcommand| {
             add_examples(subcommand, everyday.examples)
         });
     }
 
     let mut template = ABOUT_AND_USAGE.to_owned();
     for group in [&EVERYDAY_GROUP].into_iter().chain(&OTHER_GROUPS) {
-        template += &listed(&root, group);
+        template += &render_group(&root, group);
     }
-    template += &heading(&root, "Flags of every command");
+    template += &render_heading(&root, "Flags of every command");
     template += "\n{options}{after-help}";
     add_examples(root, EXAMPLES).help_template(template)
 }
 
 /// The command line for `-h`, and for a missing command.
-fn short() -> Command {
+fn short_help_definition() -> Command {
     let mut root = definition()
         .disable_help_subcommand(true)
         .mut_args(|arg| arg.hide_short_help(true));
-    for everyday in &EVERYDAY {
-        root = change(root, everyday.path, &|subcommand| {
-            shortened(subcommand, everyday)
+    for everyday in &EVERYDAY_COMMANDS {
+        root = modify_subcommand(root, everyday.path, &|subcommand| {
+            shorten_help(subcommand, everyday)
         });
     }
 
-    let mut template = ABOUT_AND_USAGE.to_owned() + &listed(&root, &EVERYDAY_GROUP);
-    for Group { title, commands } in &OTHER_GROUPS {
-        template += &format!("{} {}\n", heading(&root, title), commands.join(", "));
+    let mut template = ABOUT_AND_USAGE.to_owned() + &render_group(&root, &EVERYDAY_GROUP);
+    for CommandGroup { title, commands } in &OTHER_GROUPS {
+        template += &format!("{} {}\n", render_heading(&root, title), commands.join(", "));
     }
     template = template.trim_end().to_owned() + "{after-help}";
 
-    let after_help = examples(&root, EXAMPLES);
+    let after_help = render_examples(&root, EXAMPLES);
     root.help_template(template).after_help(after_help)
 }
 
-fn shortened(command: Command, everyday: &Everyday) -> Command {
+fn shorten_help(command: Command, everyday: &EverydayCommandHelp) -> Command {
     let is_shown = |name: &str| everyday.shown.contains(&name);
     let hide_rare = |arg: Arg| {
         let is_rare = arg.get_long().is_some_and(|long| !is_shown(long));
         arg.hide_short_help(is_rare).help_heading(None)
     };
 
-    let after_help = format!("{MORE}\n\n{}", examples(&command, everyday.examples));
+    let after_help = format!(
+        "{LONG_HELP_HINT}\n\n{}",
+        render_examples(&command, everyday.examples)
+    );
     command
         .mut_args(hide_rare)
         .mut_subcommands(|subcommand| {
@@ -242,17 +249,17 @@ fn shortened(command: Command, everyday: &Everyday) -> Command {
 }
 
 /// Changes the command with this path, such as `job cancel`.
-fn change(parent: Command, path: &str, modify: &dyn Fn(Command) -> Command) -> Command {
+fn modify_subcommand(parent: Command, path: &str, modify: &dyn Fn(Command) -> Command) -> Command {
     match path.split_once(' ') {
-        Some((name, rest)) => {
-            parent.mut_subcommand(name, |subcommand| change(subcommand, rest, modify))
-        }
+        Some((name, rest)) => parent.mut_subcommand(name, |subcommand| {
+            modify_subcommand(subcommand, rest, modify)
+        }),
         None => parent.mut_subcommand(path, modify),
     }
 }
 
 /// The commands of a group with their descriptions, as clap prints them.
-fn listed(root: &Command, group: &Group) -> String {
+fn render_group(root: &Command, group: &CommandGroup) -> String {
     let mut list = Command::new("hourhand")
         .max_term_width(100)
         .disable_help_subcommand(true)
@@ -264,26 +271,26 @@ fn listed(root: &Command, group: &Group) -> String {
 
     format!(
         "{}\n{}\n",
-        heading(root, group.title),
+        render_heading(root, group.title),
         list.render_help().ansi()
     )
 }
 
 fn add_examples(command: Command, lines: &[&str]) -> Command {
     let notes = command.get_after_help().map(|notes| format!("{notes}\n\n"));
-    let after_help = notes.unwrap_or_default() + &examples(&command, lines);
+    let after_help = notes.unwrap_or_default() + &render_examples(&command, lines);
     command.after_help(after_help)
 }
 
-fn examples(command: &Command, lines: &[&str]) -> String {
-    let mut text = heading(command, "Examples");
+fn render_examples(command: &Command, lines: &[&str]) -> String {
+    let mut text = render_heading(command, "Examples");
     for line in lines {
         text += &format!("\n  hourhand {line}");
     }
     text
 }
 
-fn heading(command: &Command, title: &str) -> String {
+fn render_heading(command: &Command, title: &str) -> String {
     let style = command.get_styles().get_header();
     format!("{style}{title}:{style:#}")
 }
@@ -324,19 +331,21 @@ fn with_tips(mut error: Error, args: &[OsString]) -> Error {
 mod tests {
     use std::collections::BTreeSet;
 
-    use super::super::Cli;
+    use super::super::CliArgs;
     use super::*;
 
     /// The lines of a terminal.
-    const SCREEN: usize = 24;
+    const SCREEN_LINES: usize = 24;
 
     fn arguments(line: &str) -> Vec<OsString> {
         let line = format!("hourhand {line}").replace(": ", ":");
         line.split_whitespace().map(OsString::from).collect()
     }
 
-    fn answer(line: &str) -> String {
-        Cli::read(&arguments(line)).expect_err(line).to_string()
+    fn help_or_error_text(line: &str) -> String {
+        CliArgs::parse_args(&arguments(line))
+            .expect_err(line)
+            .to_string()
     }
 
     #[test]
@@ -354,17 +363,19 @@ mod tests {
 
     #[test]
     fn the_short_help_of_an_everyday_command_fits_a_screen_and_ends_with_examples() {
-        for Everyday {
+        for EverydayCommandHelp {
             path,
             shown,
             examples,
-        } in &EVERYDAY
+        } in &EVERYDAY_COMMANDS
         {
             let args = arguments(&format!("{path} -h"));
-            let help = short().term_width(80).try_get_matches_from(args);
+            let help = short_help_definition()
+                .term_width(80)
+                .try_get_matches_from(args);
             let help = help.expect_err(path).to_string();
 
-            assert!(help.lines().count() <= SCREEN, "{help}");
+            assert!(help.lines().count() <= SCREEN_LINES, "{help}");
             assert!(
                 help.trim_end().ends_with(examples[examples.len() - 1]),
                 "{help}"
@@ -377,9 +388,13 @@ mod tests {
 
     #[test]
     fn the_first_help_fits_a_screen_and_ends_with_examples() {
-        assert!(answer("-h").lines().count() <= SCREEN, "{}", answer("-h"));
+        assert!(
+            help_or_error_text("-h").lines().count() <= SCREEN_LINES,
+            "{}",
+            help_or_error_text("-h")
+        );
         for line in ["", "-h", "--help", "help"] {
-            let help = answer(line);
+            let help = help_or_error_text(line);
             assert!(help.contains("Everyday:\n  handler "), "{help}");
             assert!(help.contains(EXAMPLES[2]), "{help}");
             assert!(help.trim_end().ends_with(EXAMPLES[3]), "{help}");
@@ -393,23 +408,23 @@ mod tests {
             ("handler", "canary"),
             ("stats", "--namespace"),
         ] {
-            assert!(!answer(&format!("{command} -h")).contains(rare));
-            assert!(answer(&format!("{command} --help")).contains(rare));
+            assert!(!help_or_error_text(&format!("{command} -h")).contains(rare));
+            assert!(help_or_error_text(&format!("{command} --help")).contains(rare));
         }
     }
 
     #[test]
     fn each_example_is_a_valid_command() {
-        let of_commands = EVERYDAY.iter().flat_map(|it| it.examples);
+        let of_commands = EVERYDAY_COMMANDS.iter().flat_map(|it| it.examples);
         for example in EXAMPLES.iter().chain(of_commands) {
-            let read = Cli::read(&arguments(example));
+            let read = CliArgs::parse_args(&arguments(example));
             assert!(read.is_ok(), "{example}: {read:?}");
         }
     }
 
     #[test]
     fn a_wrong_subcommand_gets_no_tip_for_another_command() {
-        assert!(!answer("cron delete").contains("hourhand job delete"));
+        assert!(!help_or_error_text("cron delete").contains("hourhand job delete"));
     }
 
     #[test]
@@ -421,7 +436,7 @@ mod tests {
             ("rollback", "'hourhand handler rollback'"),
             ("enqeue", "'enqueue'"),
         ] {
-            let error = answer(line);
+            let error = help_or_error_text(line);
             let tip = error.lines().find(|line| line.contains("tip:"));
             assert!(tip.is_some_and(|tip| tip.contains(first_tip)), "{error}");
         }

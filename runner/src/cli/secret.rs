@@ -9,12 +9,12 @@ use std::os::unix::process::CommandExt;
 use hourhand_commands::local::databases::DATABASES_VARIABLE;
 use hourhand_commands::stores::copy::{COPY_FROM, COPY_TO};
 use hourhand_config::StoreUrl;
-use hourhand_sql::Address;
+use hourhand_sql::DatabaseUrl;
 use hourhand_tools::dev::STORE_VARIABLE;
 
 /// Replaces this process if its arguments hold a password. Returns if they hold none, or if that fails.
-pub(crate) fn hide(args: &[OsString]) {
-    let Some(redacted) = replacement(args) else {
+pub(crate) fn hide_from_process_list(args: &[OsString]) {
+    let Some(redacted) = move_secrets_to_env(args) else {
         return;
     };
     let Some(binary) =
@@ -98,16 +98,16 @@ fn database_has_password(value: &OsString) -> bool {
     let Some((_, url)) = value.to_str().and_then(|value| value.split_once('=')) else {
         return false;
     };
-    Address::parse(url).is_ok_and(|url| url.has_password())
+    DatabaseUrl::parse(url).is_ok_and(|url| url.has_password())
 }
 
 /// The same command with its secrets in environment variables. `None` if it has no secrets.
-fn replacement(args: &[OsString]) -> Option<RedactedCommand> {
+fn move_secrets_to_env(args: &[OsString]) -> Option<RedactedCommand> {
     let mut args = args.to_vec();
     let mut variables = Vec::new();
 
     for flag in SECRET_FLAGS {
-        let (other_args, mut values) = without(flag.name, &args);
+        let (other_args, mut values) = extract_flag(flag.name, &args);
         let Some(value) = values.pop() else { continue };
         if !value.to_str().is_some_and(flag.is_secret) {
             continue;
@@ -121,7 +121,7 @@ fn replacement(args: &[OsString]) -> Option<RedactedCommand> {
         variables.push((flag.variable.to_owned(), value));
     }
 
-    let (other_args, databases) = without("--database", &args);
+    let (other_args, databases) = extract_flag("--database", &args);
     if databases.iter().any(database_has_password) {
         args = other_args;
         variables.push((DATABASES_VARIABLE.to_owned(), databases.join("\n".as_ref())));
@@ -139,7 +139,7 @@ fn replacement(args: &[OsString]) -> Option<RedactedCommand> {
 }
 
 /// Returns the arguments without `flag`, and the flag's values. Arguments after `--` stay.
-fn without(flag: &str, args: &[OsString]) -> (Vec<OsString>, Vec<OsString>) {
+fn extract_flag(flag: &str, args: &[OsString]) -> (Vec<OsString>, Vec<OsString>) {
     let mut other_args = Vec::with_capacity(args.len());
     let mut values = Vec::new();
 
@@ -178,7 +178,7 @@ mod tests {
     #[test]
     fn only_a_url_with_a_secret_is_moved() {
         let url = "redis://:pw@h";
-        let moved = replacement(&os(&["hourhand", "run", "--store", url, "--lease", "3s"]));
+        let moved = move_secrets_to_env(&os(&["hourhand", "run", "--store", url, "--lease", "3s"]));
         let store = ("HOURHAND_STORE".to_owned(), url.into());
         let dev_store = (STORE_VARIABLE.to_owned(), url.into());
         assert_eq!(
@@ -190,7 +190,7 @@ mod tests {
             })
         );
 
-        let moved = replacement(&os(&[
+        let moved = move_secrets_to_env(&os(&[
             "h",
             "store",
             "copy",
@@ -209,7 +209,7 @@ mod tests {
         );
 
         let webhook = "https://hooks.example.com/T0/x";
-        let moved = replacement(&os(&[
+        let moved = move_secrets_to_env(&os(&[
             "h",
             "run",
             "--alert-webhook",
@@ -227,7 +227,7 @@ mod tests {
             })
         );
 
-        let moved = replacement(&os(&[
+        let moved = move_secrets_to_env(&os(&[
             "h",
             "--database",
             "a=mysql://u:pw@h/a",
@@ -252,32 +252,35 @@ mod tests {
             &["hourhand", "run"],
             &["h", "--store"],
         ] {
-            assert_eq!(replacement(&os(args)), None, "{args:?}");
+            assert_eq!(move_secrets_to_env(&os(args)), None, "{args:?}");
         }
     }
 
     #[test]
-    fn what_replaces_a_process_is_not_replaced_again() {
+    fn a_redacted_command_is_not_replaced_again() {
         let RedactedCommand {
             program, mut args, ..
-        } = replacement(&os(&["h", "--store=redis://:pw@h", "stats"])).expect("moved");
+        } = move_secrets_to_env(&os(&["h", "--store=redis://:pw@h", "stats"])).expect("moved");
         args.insert(0, program);
-        assert_eq!(replacement(&args), None);
+        assert_eq!(move_secrets_to_env(&args), None);
     }
 
     #[test]
     fn the_store_flag_is_found_in_both_forms_and_not_after_a_double_dash() {
         assert_eq!(
-            without("--store", &os(&["h", "--store", "u", "run", "--json"])),
+            extract_flag("--store", &os(&["h", "--store", "u", "run", "--json"])),
             (os(&["h", "run", "--json"]), os(&["u"]))
         );
         assert_eq!(
-            without("--store", &os(&["h", "run", "--store=u"])),
+            extract_flag("--store", &os(&["h", "run", "--store=u"])),
             (os(&["h", "run"]), os(&["u"]))
         );
         let after = os(&["h", "job", "cancel", "--", "--store", "u"]);
-        assert_eq!(without("--store", &after), (after.clone(), Vec::new()));
+        assert_eq!(extract_flag("--store", &after), (after.clone(), Vec::new()));
         let longer = os(&["h", "enqueue", "--from-line", "3"]);
-        assert_eq!(without("--from", &longer), (longer.clone(), Vec::new()));
+        assert_eq!(
+            extract_flag("--from", &longer),
+            (longer.clone(), Vec::new())
+        );
     }
 }

@@ -1,13 +1,13 @@
 //! The parsers of files: manifests, `schedules.toml`, settings, modules with their sections, and `.sql` handlers.
 
-use hourhand_config::Layers;
-use hourhand_config::machine::Machine;
-use hourhand_handlers::manifest::{self, MANIFEST_BYTES_MAX, Manifest, Operator};
+use hourhand_config::SettingLayers;
+use hourhand_config::machine::MachineInfo;
+use hourhand_handlers::manifest::{self, MANIFEST_BYTES_MAX, Manifest, ResolvedOperatorSettings};
 use hourhand_handlers::schedules_file;
 use hourhand_sandbox::{
-    HandlerMetadata, SCRIPT_BYTES_MAX, check_script, check_sections, declared_in,
+    HandlerMetadata, SCRIPT_BYTES_MAX, check_script, check_sections, read_handler_metadata,
 };
-use hourhand_util::text::decoded;
+use hourhand_util::text::decode_text;
 use wasm_encoder::CustomSection;
 
 use crate::{Target, USUAL};
@@ -38,20 +38,21 @@ const TOML: Target = Target {
 
 /// Combines a manifest with a module's handlers, for an operator who has the secrets that it names.
 fn applied(declared: &[HandlerMetadata], manifest: &Manifest) -> Result<(), String> {
-    let operator = Operator {
-        stands_in: true,
-        ..Operator::default()
+    let operator = ResolvedOperatorSettings {
+        uses_placeholders: true,
+        ..ResolvedOperatorSettings::default()
     };
-    let kinds =
-        manifest::kinds("k", declared, Some(manifest)).map_err(|problems| problems.to_string())?;
-    let effective = manifest::effective_of(&kinds, declared, Some(manifest), &operator);
+    let kinds = manifest::served_kinds("k", declared, Some(manifest))
+        .map_err(|problems| problems.to_string())?;
+    let effective =
+        manifest::effective_settings_by_kind(&kinds, declared, Some(manifest), &operator);
     effective.map(drop).map_err(|problems| problems.to_string())
 }
 
 pub(crate) const MANIFESTS: Target = Target {
     parse: |input| {
-        let manifest =
-            manifest::parse("k.toml", &decoded(input)?).map_err(|problems| problems.to_string())?;
+        let manifest = manifest::parse("k.toml", &decode_text(input)?)
+            .map_err(|problems| problems.to_string())?;
         // Each kind gets its own copy of the grants.
         applied(
             &[],
@@ -79,7 +80,7 @@ pub(crate) const MANIFESTS: Target = Target {
 
 pub(crate) const SCHEDULE_FILES: Target = Target {
     parse: |input| {
-        let problems = schedules_file::parse(&decoded(input)?).problems();
+        let problems = schedules_file::parse(&decode_text(input)?).problems();
         if problems.is_empty() {
             Ok(())
         } else {
@@ -107,10 +108,10 @@ pub(crate) const SETTINGS: Target = Target {
             ("alert_webhook", "https://hook.invalid".to_owned()),
             ("alert_secret", "s".to_owned()),
         ];
-        let layers =
-            Layers::new(flags.into(), []).and_then(|layers| layers.with_file(None, dir.path()));
+        let layers = SettingLayers::new(flags.into(), [])
+            .and_then(|layers| layers.with_file(None, dir.path()));
         let (host, user, cache_dir, state_dir) = Default::default();
-        let machine = Machine {
+        let machine = MachineInfo {
             host,
             pid: 1,
             user,
@@ -118,8 +119,8 @@ pub(crate) const SETTINGS: Target = Target {
             cache_dir,
             state_dir,
         };
-        let checked =
-            layers.and_then(|layers| hourhand_config::all_problems(&layers, &machine).or(()));
+        let checked = layers
+            .and_then(|layers| hourhand_config::all_problems(&layers, &machine).into_result(()));
         checked.map_err(|problems| problems.to_string())
     },
     texts: &[
@@ -187,7 +188,8 @@ pub(crate) const HANDLER_SECTIONS: Target = Target {
             name: "hourhand.handlers".into(),
             data: input.into(),
         });
-        let declared = declared_in(&module.finish()).map_err(|error| error.to_string())?;
+        let declared =
+            read_handler_metadata(&module.finish()).map_err(|error| error.to_string())?;
         let manifest = manifest::parse("k.toml", MANIFEST).expect("a manifest");
         applied(
             &declared,

@@ -1,14 +1,14 @@
 //! The parsers of what a store holds. Another program, or damage, may have written anything there.
 
 use hourhand::names::Name;
-use hourhand_admin::json::schedule_out::ScheduleDetails;
-use hourhand_handlers::canary::Canaries;
-use hourhand_handlers::schedule::Record;
-use hourhand_redis::{Raw, read_view};
-use hourhand_sandbox::{Journal, Recorder, Scrub};
-use hourhand_store::maintain::copy::Stretches;
-use hourhand_store::records::minutes::Minute;
-use hourhand_store::{SessionId, SessionSeen, StoredSchedule, StoredToken};
+use hourhand_admin::json::schedule_out::ScheduleDetailsOut;
+use hourhand_handlers::canary::CanariesRecord;
+use hourhand_handlers::schedule::ScheduleRecord;
+use hourhand_redis::{RawJobData, read_view};
+use hourhand_sandbox::{Journal, JournalRecorder, SecretScrubber};
+use hourhand_store::maintain::copy::SequenceNumberMap;
+use hourhand_store::records::minutes::StoredMinuteCounts;
+use hourhand_store::{SessionId, SessionSnapshot, StoredSchedule, StoredToken};
 
 use crate::{NOW_MS, Target, USUAL, text};
 
@@ -32,7 +32,7 @@ pub(crate) const JOBS: Target = Target {
         readable(
             read_view(
                 7,
-                Raw {
+                RawJobData {
                     record,
                     past,
                     lease,
@@ -61,8 +61,8 @@ pub(crate) const JOBS: Target = Target {
 /// A heartbeat, or the counts of a minute.
 pub(crate) const RUNNERS: Target = Target {
     parse: |input| {
-        let seen = SessionSeen::heard(SessionId("s".into()), 1, NOW_MS, text(input)?);
-        let minute = Minute::read(1, text(input)?);
+        let seen = SessionSnapshot::heard(SessionId("s".into()), 1, NOW_MS, text(input)?);
+        let minute = StoredMinuteCounts::read(1, text(input)?);
         _ = (seen.lease(), minute.text());
         readable(seen.info.is_some() || !minute.into_kinds().is_empty())
     },
@@ -85,10 +85,10 @@ pub(crate) const SCHEDULES: Target = Target {
             wake_ms: None,
             record: text(input)?.to_owned(),
         };
-        let record = Record::read(&stored).map_err(|error| error.to_string())?;
-        _ = ScheduleDetails::new(&stored.name, &record, NOW_MS);
+        let record = ScheduleRecord::from_stored(&stored).map_err(|error| error.to_string())?;
+        _ = ScheduleDetailsOut::new(&stored.name, &record, NOW_MS);
         record
-            .look_after(&stored.name, 1, NOW_MS, None)
+            .advance(&stored.name, 1, NOW_MS, None)
             .map(drop)
             .map_err(|error| error.to_string())
     },
@@ -104,12 +104,12 @@ pub(crate) const SCHEDULES: Target = Target {
 
 pub(crate) const CANARIES: Target = Target {
     parse: |input| {
-        let canaries = Canaries::read(text(input)?).map_err(|error| error.to_string())?;
+        let canaries = CanariesRecord::parse(text(input)?).map_err(|error| error.to_string())?;
         for canary in canaries.kinds.values() {
             assert!(canary.percent() <= 100);
         }
         assert_eq!(
-            Canaries::read(&canaries.record()),
+            CanariesRecord::parse(&canaries.to_json()),
             Ok(canaries),
             "a record reads back"
         );
@@ -141,9 +141,9 @@ pub(crate) const TOKENS: Target = Target {
 /// The numbers that a copy's target keeps.
 pub(crate) const COPIES: Target = Target {
     parse: |input| {
-        let stretches = Stretches::read(text(input)?);
+        let stretches = SequenceNumberMap::read(text(input)?);
         assert_eq!(
-            Stretches::read(&stretches.text()),
+            SequenceNumberMap::read(&stretches.text()),
             stretches,
             "a record reads back"
         );
@@ -160,11 +160,11 @@ pub(crate) const JOURNALS: Target = Target {
         _ = (
             journal.version(),
             journal.guest_job(),
-            journal.outputs.line(),
+            journal.outputs.summary(),
         );
-        _ = Recorder::replay(&journal, Scrub::default());
+        _ = JournalRecorder::replay(&journal, SecretScrubber::default());
         assert_eq!(
-            Journal::read(&journal.bytes()),
+            Journal::read(&journal.to_bytes()),
             Ok(journal),
             "a journal reads back"
         );

@@ -2,7 +2,7 @@
 
 use hourhand_admin::json::schedule_out;
 use hourhand_config::StoreUrl;
-use hourhand_handlers::schedule::Times;
+use hourhand_handlers::schedule::ScheduleTimes;
 use hourhand_input::job_in;
 use hourhand_util::units;
 
@@ -57,14 +57,14 @@ pub(crate) const UNITS: Target = Target {
     parse: |input| {
         let text = text(input)?;
         let answers = [
-            units::delay_ms(text, NOW_MS),
-            units::due_instant_ms(text, NOW_MS),
-            units::size_bytes(text),
-            units::limit(text, units::whole).map(Option::unwrap_or_default),
+            units::parse_delay_ms(text, NOW_MS),
+            units::parse_due_time_ms(text, NOW_MS),
+            units::parse_size_bytes(text),
+            units::parse_limit(text, units::parse_whole_number).map(Option::unwrap_or_default),
         ];
         if let Ok(ms) = answers[1] {
             assert_eq!(
-                units::instant_ms(&units::rfc3339(ms)),
+                units::parse_timestamp_ms(&units::rfc3339(ms)),
                 Ok(ms),
                 "a time reads back"
             );
@@ -100,22 +100,25 @@ pub(crate) const CRON: Target = Target {
     parse: |input| {
         let text = text(input)?;
         let (expression, zone) = text.split_once('\n').unwrap_or((text, "UTC"));
-        let times = Times::parse(expression, zone).map_err(|(_, message)| message)?;
-        let next = times.after(NOW_MS);
+        let times = ScheduleTimes::parse(expression, zone).map_err(|(_, message)| message)?;
+        let next = times.slot_after(NOW_MS);
         assert!(
             next.is_none_or(|next| next > NOW_MS)
-                && times.until(NOW_MS).is_none_or(|last| last <= NOW_MS)
+                && times
+                    .slot_at_or_before(NOW_MS)
+                    .is_none_or(|last| last <= NOW_MS)
         );
-        let stored = Times::accepted(expression.trim(), times.zone()).expect("it was accepted");
+        let stored =
+            ScheduleTimes::parse_stored(expression.trim(), times.zone()).expect("it was accepted");
         assert_eq!(
-            stored.after(NOW_MS),
+            stored.slot_after(NOW_MS),
             next,
             "a stored schedule has the same times"
         );
         _ = (
-            times.in_words(),
-            times.surprises(NOW_MS, None),
-            next.map(|next| times.local(next)),
+            times.describe(),
+            times.warnings(NOW_MS, None),
+            next.map(|next| times.format_local(next)),
         );
         Ok(())
     },
@@ -137,9 +140,9 @@ pub(crate) const CRON: Target = Target {
 
 pub(crate) const SCHEDULES: Target = Target {
     parse: |input| {
-        let (name, wanted) = schedule_out::parse(input)?;
+        let (name, wanted) = schedule_out::parse_schedule_request(input)?;
         wanted
-            .read(&name)
+            .parse(&name)
             .map(drop)
             .map_err(|wrong| wrong.to_string())
     },

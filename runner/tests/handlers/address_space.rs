@@ -3,21 +3,23 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use hourhand::outcome::RunEnd;
-use hourhand_sandbox::{JobLog, Limits, Sandbox, SandboxConfig, StopSignal, compile_with};
+use hourhand::outcome::SandboxOutcome;
+use hourhand_sandbox::{
+    JobLimits, JobLog, Sandbox, SandboxConfig, StopSignal, set_compiler_binary,
+};
 
 use crate::own_process::in_a_process_with;
 use hourhand_test_guests::{echo, job};
 
 fn run_echo(concurrency: u32, pooled: bool) {
     // The compile process has no pool, and makes the same code.
-    compile_with(env!("CARGO_BIN_EXE_hourhand").into());
+    set_compiler_binary(env!("CARGO_BIN_EXE_hourhand").into());
     let sandbox = Sandbox::new(SandboxConfig {
         concurrency,
         ..SandboxConfig::default()
     })
     .unwrap();
-    assert_eq!(sandbox.pooled(), pooled);
+    assert_eq!(sandbox.is_pooled(), pooled);
     let module = sandbox.load("echo", &echo().build()).unwrap();
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .worker_threads(2)
@@ -34,7 +36,7 @@ fn run_echo(concurrency: u32, pooled: bool) {
                     .run(
                         &module,
                         job("x"),
-                        &Limits::default(),
+                        &JobLimits::default(),
                         StopSignal::new(),
                         log,
                     )
@@ -44,7 +46,7 @@ fn run_echo(concurrency: u32, pooled: bool) {
         for job in jobs {
             assert_eq!(
                 job.await.unwrap().end,
-                RunEnd::Completed(Bytes::from_static(b"x"))
+                SandboxOutcome::Completed(Bytes::from_static(b"x"))
             );
         }
     });

@@ -7,10 +7,12 @@ use std::path::Path;
 use std::sync::Arc;
 
 use async_trait::async_trait;
-use hourhand::effects::{Progress, StateFound};
+use hourhand::effects::{JobProgress, StateSnapshot};
 use hourhand::names::Name;
-use hourhand::outcome::{Reason, RunEnd};
-use hourhand_sandbox::{HostAccess, HostServices, JobLog, Module, Stop, StopSignal};
+use hourhand::outcome::{FailureReason, SandboxOutcome};
+use hourhand_sandbox::{
+    AttemptStopReason, HandlerModule, HostAccess, HostServices, JobLog, StopSignal,
+};
 use wasi_preview1_component_adapter_provider::WASI_SNAPSHOT_PREVIEW1_REACTOR_ADAPTER;
 use wasm_encoder::{BlockType, HeapType, Instruction as I, ValType};
 use wasmparser::types::EntityType;
@@ -254,7 +256,7 @@ fn importing(imports: &[Import], guest: Guest) -> Guest {
 }
 
 /// A module that recurses `frames` times, prints a byte, and runs the selected step at each level on the way back.
-fn module(way: Way, imports: &[Import], frames: i32, steps: &[Step]) -> Module {
+fn module(way: Way, imports: &[Import], frames: i32, steps: &[Step]) -> HandlerModule {
     let iovec = |length| [store(IOVEC, TEXT), store(IOVEC + 4, length)].concat();
     let itself = I::Call(imports.len() as u32);
     let (read_selection, recurse, end) = if way == Way::Program {
@@ -318,8 +320,8 @@ fn module(way: Way, imports: &[Import], frames: i32, steps: &[Step]) -> Module {
     module
 }
 
-fn released() -> RunEnd {
-    RunEnd::Released("the runner stops".to_owned())
+fn released() -> SandboxOutcome {
+    SandboxOutcome::Released("the runner stops".to_owned())
 }
 
 /// Each step must end at its timeout, and at a stop that another task on the same thread gives.
@@ -341,8 +343,8 @@ fn assert_interruptible(way: Way, imports: &[Import], frames: i32, steps: &[Step
             assert!(
                 matches!(
                     end,
-                    RunEnd::Failed {
-                        reason: Reason::Timeout,
+                    SandboxOutcome::Failed {
+                        reason: FailureReason::Timeout,
                         ..
                     }
                 ),
@@ -355,7 +357,7 @@ fn assert_interruptible(way: Way, imports: &[Import], frames: i32, steps: &[Step
                     tokio::task::yield_now().await;
                 }
                 // Not a cancel, which would also be the end of a guest that traps.
-                stop.stop(Stop::Release);
+                stop.stop(AttemptStopReason::Release);
                 std::future::pending().await
             };
             let end = tokio::select! {
@@ -485,12 +487,12 @@ struct StopAtProgress(StopSignal);
 
 #[async_trait]
 impl HostServices for StopAtProgress {
-    async fn read_state(&self, _: &Name, _: &[String]) -> Result<StateFound, String> {
+    async fn read_state(&self, _: &Name, _: &[String]) -> Result<StateSnapshot, String> {
         Err("no state".to_owned())
     }
 
-    fn progress(&self, _: Progress) {
-        self.0.stop(Stop::Release);
+    fn progress(&self, _: JobProgress) {
+        self.0.stop(AttemptStopReason::Release);
     }
 }
 

@@ -4,11 +4,11 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
-use hourhand::outcome::{Reason, RunEnd};
+use hourhand::outcome::{FailureReason, SandboxOutcome};
 use hourhand_sandbox::grants::Grants;
 use hourhand_sandbox::{
-    Form, Format, GuestJob, HostAccess, JobLog, Limits, Module, Role, RunReport, Stop, StopSignal,
-    inspect,
+    AttemptStopReason, GuestJob, HandlerFileFormat, HandlerModule, HostAccess, JobLimits, JobLog,
+    ModuleRole, RunReport, StopSignal, WasmEncoding, inspect,
 };
 use wasi_preview1_component_adapter_provider::{
     WASI_SNAPSHOT_PREVIEW1_ADAPTER_NAME, WASI_SNAPSHOT_PREVIEW1_COMMAND_ADAPTER,
@@ -22,8 +22,8 @@ fn bytes() -> &'static [u8] {
     BYTES.get_or_init(|| std::fs::read(hourhand_harness::guests::guest("command")).unwrap())
 }
 
-fn command() -> &'static Module {
-    static MODULE: OnceLock<Module> = OnceLock::new();
+fn command() -> &'static HandlerModule {
+    static MODULE: OnceLock<HandlerModule> = OnceLock::new();
     MODULE.get_or_init(|| {
         sandbox_of_examples()
             .load("my.command", bytes())
@@ -31,7 +31,7 @@ fn command() -> &'static Module {
     })
 }
 
-async fn run_job(job: GuestJob, limits: &Limits) -> (RunReport, String) {
+async fn run_job(job: GuestJob, limits: &JobLimits) -> (RunReport, String) {
     let log = Arc::new(JobLog::new(limits.log_bytes));
     let report = sandbox_of_examples()
         .run(command(), job, limits, StopSignal::new(), Arc::clone(&log))
@@ -39,14 +39,14 @@ async fn run_job(job: GuestJob, limits: &Limits) -> (RunReport, String) {
     (report, log.text())
 }
 
-async fn perform(payload: &str, limits: &Limits) -> (RunReport, String) {
+async fn perform(payload: &str, limits: &JobLimits) -> (RunReport, String) {
     run_job(job(payload.to_owned()), limits).await
 }
 
 #[track_caller]
 fn result(report: &RunReport) -> &str {
     match &report.end {
-        RunEnd::Completed(result) => std::str::from_utf8(result).unwrap(),
+        SandboxOutcome::Completed(result) => std::str::from_utf8(result).unwrap(),
         other => panic!("not completed: {other:?}"),
     }
 }
@@ -60,7 +60,7 @@ fn a_payload_goes_through_stdin_and_stdout_byte_for_byte() {
             (0..1 << 20).map(|n| (n / 7) as u8).collect(),
         ] {
             let (report, log) = run_job(job(payload.clone()), &limits(60_000)).await;
-            assert_eq!(report.end, RunEnd::Completed(Bytes::from(payload)));
+            assert_eq!(report.end, SandboxOutcome::Completed(Bytes::from(payload)));
             assert_eq!(log, "", "stdout is the result, not the log");
             assert!(report.memory_bytes_peak > 0);
         }
@@ -69,44 +69,50 @@ fn a_payload_goes_through_stdin_and_stdout_byte_for_byte() {
 
 #[test]
 fn exit_code_decides_the_outcome_and_last_output_the_message() {
-    let failed = |reason, message: &str| RunEnd::Failed {
+    let failed = |reason, message: &str| SandboxOutcome::Failed {
         reason,
         message: message.to_owned(),
         after_ms: None,
     };
-    let permanent = |message: &str| RunEnd::Permanent {
-        reason: Reason::Permanent,
+    let permanent = |message: &str| SandboxOutcome::Permanent {
+        reason: FailureReason::Permanent,
         message: message.to_owned(),
     };
     in_a_guest_runtime(async {
         for (asked, wanted) in [
-            ("do return", RunEnd::Completed("returned\n".into())),
-            ("do exit 0", RunEnd::Completed("half a result".into())),
+            ("do return", SandboxOutcome::Completed("returned\n".into())),
+            (
+                "do exit 0",
+                SandboxOutcome::Completed("half a result".into()),
+            ),
             (
                 "do exit 0 said on the way",
-                RunEnd::Completed("half a result".into()),
+                SandboxOutcome::Completed("half a result".into()),
             ),
             (
                 "do exit 75 the bank is closed",
-                failed(Reason::Error, "the bank is closed"),
+                failed(FailureReason::Error, "the bank is closed"),
             ),
             (
                 "do exit 75",
-                failed(Reason::Error, "exit code 75: retry later"),
+                failed(FailureReason::Error, "exit code 75: retry later"),
             ),
             ("do exit 65 no such order", permanent("no such order")),
             ("do exit 65", permanent("exit code 65: a retry cannot help")),
             (
                 "do exit 7 disk on fire",
-                failed(Reason::Exit, "exit code 7: disk on fire"),
+                failed(FailureReason::Exit, "exit code 7: disk on fire"),
             ),
-            ("do exit 7", failed(Reason::Exit, "exit code 7")),
-            ("do exit 255", failed(Reason::Exit, "exit code 255")),
+            ("do exit 7", failed(FailureReason::Exit, "exit code 7")),
+            ("do exit 255", failed(FailureReason::Exit, "exit code 255")),
             // As usual, the low 8 bits of a code count.
-            ("do exit 256", RunEnd::Completed("half a result".into())),
+            (
+                "do exit 256",
+                SandboxOutcome::Completed("half a result".into()),
+            ),
             (
                 "do error not today",
-                failed(Reason::Exit, "exit code 1: Error: \"not today\""),
+                failed(FailureReason::Exit, "exit code 1: Error: \"not today\""),
             ),
         ] {
             assert_eq!(
@@ -116,14 +122,14 @@ fn exit_code_decides_the_outcome_and_last_output_the_message() {
             );
         }
         let (report, log) = perform("do panic bad id 7", &limits(60_000)).await;
-        assert_failed(&report, Reason::Panic, "src/main.rs:");
-        assert_failed(&report, Reason::Panic, "bad id 7");
+        assert_failed(&report, FailureReason::Panic, "src/main.rs:");
+        assert_failed(&report, FailureReason::Panic, "bad id 7");
         assert!(log.contains("panicked at"), "{log}");
         let (report, _) = perform("do abort and why", &limits(60_000)).await;
-        assert_failed(&report, Reason::Trap, "unreachable");
-        assert_failed(&report, Reason::Trap, "and why");
+        assert_failed(&report, FailureReason::Trap, "unreachable");
+        assert_failed(&report, FailureReason::Trap, "and why");
         let (report, _) = perform("do trap on the way", &limits(60_000)).await;
-        assert_failed(&report, Reason::Trap, "out of bounds memory");
+        assert_failed(&report, FailureReason::Trap, "out of bounds memory");
         // It ends before it has read its input.
         let early = |code: &str| GuestJob {
             meta: vec![("early".into(), code.into())],
@@ -131,11 +137,11 @@ fn exit_code_decides_the_outcome_and_last_output_the_message() {
         };
         assert_eq!(
             run_job(early("0"), &limits(60_000)).await.0.end,
-            RunEnd::Completed(Bytes::new())
+            SandboxOutcome::Completed(Bytes::new())
         );
         assert_failed(
             &run_job(early("9"), &limits(60_000)).await.0,
-            Reason::Exit,
+            FailureReason::Exit,
             "exit code 9",
         );
     });
@@ -144,7 +150,7 @@ fn exit_code_decides_the_outcome_and_last_output_the_message() {
 #[test]
 fn stdout_has_the_limit_of_results_and_stderr_that_of_logs() {
     in_a_guest_runtime(async {
-        let limits = Limits {
+        let limits = JobLimits {
             output_bytes: 10_000,
             log_bytes: 1_000,
             ..limits(60_000)
@@ -154,13 +160,13 @@ fn stdout_has_the_limit_of_results_and_stderr_that_of_logs() {
         let (report, log) = perform("do print 10001", &limits).await;
         assert_failed(
             &report,
-            Reason::Output,
+            FailureReason::Output,
             "stdout is over the output limit 10000 bytes",
         );
         assert_eq!(log, "");
         // It ends at the limit, and does not write forever.
         let (report, _) = perform("do print 4000000000", &limits).await;
-        assert_failed(&report, Reason::Output, "10000 bytes");
+        assert_failed(&report, FailureReason::Output, "10000 bytes");
         let (report, log) = perform("do scream 1000000", &limits).await;
         assert_eq!(result(&report), "", "a log never fails a guest");
         assert!(
@@ -249,7 +255,7 @@ fn limits_and_stops_hold_as_for_handlers() {
         for asked in ["do spin", "do sleep 3600000"] {
             assert_failed(
                 &perform(asked, &limits(200)).await.0,
-                Reason::Timeout,
+                FailureReason::Timeout,
                 "200 ms",
             );
             let stop = StopSignal::new();
@@ -263,18 +269,18 @@ fn limits_and_stops_hold_as_for_handlers() {
             );
             let (report, ()) = tokio::join!(run, async {
                 tokio::time::sleep(Duration::from_millis(30)).await;
-                given.stop(Stop::Cancel);
+                given.stop(AttemptStopReason::Cancel);
             });
-            assert_eq!(report.end, RunEnd::Cancelled, "{asked}");
+            assert_eq!(report.end, SandboxOutcome::Cancelled, "{asked}");
         }
-        let limits = Limits {
+        let limits = JobLimits {
             memory_bytes: 32 << 20,
             ..limits(60_000)
         };
         assert_eq!(result(&perform("do grow 20", &limits).await.0), "20\n");
         assert_failed(
             &perform("do grow 40", &limits).await.0,
-            Reason::Memory,
+            FailureReason::Memory,
             "memory limit 32 MiB",
         );
         assert_eq!(sandbox_of_examples().memory_in_use(), 0);
@@ -325,27 +331,30 @@ fn a_command_component_runs_as_it_is_and_one_of_another_wasi_is_named() {
         assert_eq!(result(&run("hello").await), "hello");
         assert_failed(
             &run("do error not today").await,
-            Reason::Exit,
+            FailureReason::Exit,
             "exit code 1: Error",
         );
         // `exit` of WASI 0.2 has no exit code, only success and failure.
         assert_failed(
             &run("do exit 7 why").await,
-            Reason::Exit,
+            FailureReason::Exit,
             "exit code 1: why",
         );
     });
-    for (bytes, form) in [(bytes(), Form::Core), (&component, Form::Component)] {
+    for (bytes, form) in [
+        (bytes(), WasmEncoding::Core),
+        (&component, WasmEncoding::Component),
+    ] {
         let inspection = inspect(
-            Format::Wasm,
+            HandlerFileFormat::Wasm,
             "c",
             bytes,
-            Limits::default().memory_bytes,
+            JobLimits::default().memory_bytes,
             None,
         );
         assert_eq!(
             (inspection.form, inspection.role),
-            (Some(form), Some(Role::Command))
+            (Some(form), Some(ModuleRole::Command))
         );
         let build = inspection.build.expect("it loads");
         assert!(
@@ -364,10 +373,10 @@ fn a_command_component_runs_as_it_is_and_one_of_another_wasi_is_named() {
     at.iter()
         .for_each(|at| newer[at + version.len() - 1] = b'3');
     let refusal = inspect(
-        Format::Wasm,
+        HandlerFileFormat::Wasm,
         "c",
         &newer,
-        Limits::default().memory_bytes,
+        JobLimits::default().memory_bytes,
         None,
     )
     .refusal

@@ -4,15 +4,17 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use hourhand::outcome::RunEnd;
-use hourhand_sandbox::{JobLog, LoadError, Sandbox, SandboxConfig, StopSignal, compile_with};
+use hourhand::outcome::SandboxOutcome;
+use hourhand_sandbox::{
+    JobLog, ModuleLoadError, Sandbox, SandboxConfig, StopSignal, set_compiler_binary,
+};
 use wasm_encoder::Instruction as I;
 
 use crate::own_process::in_its_own_process;
 use hourhand_test_guests::*;
 
 fn sandbox(config: SandboxConfig) -> Arc<Sandbox> {
-    compile_with(PathBuf::from(env!("CARGO_BIN_EXE_hourhand")));
+    set_compiler_binary(PathBuf::from(env!("CARGO_BIN_EXE_hourhand")));
     Sandbox::new(SandboxConfig {
         concurrency: 2,
         ..config
@@ -63,7 +65,7 @@ fn compile_elsewhere() {
         let report = first
             .run(&module, job("x"), &limits(60_000), StopSignal::new(), log)
             .await;
-        assert_eq!(report.end, RunEnd::Completed("x".into()));
+        assert_eq!(report.end, SandboxOutcome::Completed("x".into()));
     });
     assert!(
         start()
@@ -93,7 +95,7 @@ fn stop_a_compilation() {
     });
     let error = quick.load("bomb", &bomb()).unwrap_err();
     assert!(
-        matches!(&error, LoadError::Compile(text) if text.contains("more than 0.3 s and was stopped")),
+        matches!(&error, ModuleLoadError::Compile(text) if text.contains("more than 0.3 s and was stopped")),
         "{error}"
     );
     assert_eq!(
@@ -126,7 +128,7 @@ fn a_refusal_from_there_reads_as_one_from_here() {
     let sandbox = sandbox(SandboxConfig::default());
     let error = sandbox.load("k", &echo().build_bare()).unwrap_err();
     assert!(
-        matches!(&error, LoadError::Refused(text) if text.contains("no WIT world")),
+        matches!(&error, ModuleLoadError::Refused(text) if text.contains("no WIT world")),
         "{error}"
     );
     let invalid = guest([I::I32Const(1), I::I32Const(2)]).build();

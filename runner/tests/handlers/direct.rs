@@ -3,9 +3,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use hourhand::outcome::RunEnd;
+use hourhand::outcome::SandboxOutcome;
 use hourhand_sandbox::{
-    GuestJob, HostAccess, JobLog, Module, Recorder, RunReport, Scrub, Stop, StopSignal,
+    AttemptStopReason, GuestJob, HandlerModule, HostAccess, JobLog, JournalRecorder, RunReport,
+    SecretScrubber, StopSignal,
 };
 use wasm_encoder::{Instruction as I, ValType};
 
@@ -16,14 +17,14 @@ fn example(name: &str) -> Vec<u8> {
     std::fs::read(guest_module(name)).expect("read the module")
 }
 
-fn both_ways(module: &[u8]) -> [Module; 2] {
+fn both_ways(module: &[u8]) -> [HandlerModule; 2] {
     [module, &as_component(module)].map(|bytes| sandbox().load("test", bytes).expect("loads"))
 }
 
 fn run_recorded(
-    module: &Module,
+    module: &HandlerModule,
     job: &GuestJob,
-    recorder: Option<Arc<Recorder>>,
+    recorder: Option<Arc<JournalRecorder>>,
 ) -> (RunReport, String) {
     let (log, access) = (
         Arc::new(JobLog::new(10_000)),
@@ -83,7 +84,7 @@ fn a_job_arrives_with_the_same_bytes_both_ways() {
     };
     let (end, _) = same_both_ways(&wrapped, &direct, &job);
     assert!(
-        matches!(&end, RunEnd::Completed(memory) if memory.windows(7).any(|part| part == b"payload")),
+        matches!(&end, SandboxOutcome::Completed(memory) if memory.windows(7).any(|part| part == b"payload")),
         "{end:?}"
     );
 }
@@ -100,15 +101,19 @@ fn a_journal_of_one_way_is_replayed_by_the_other() {
         same_both_ways(&wrapped, &direct, &job),
     );
     assert!(
-        matches!(first.0, RunEnd::Completed(_)) && first.1.contains("nonce"),
+        matches!(first.0, SandboxOutcome::Completed(_)) && first.1.contains("nonce"),
         "{first:?}"
     );
     assert_ne!(first, second, "each run has its own random numbers");
 }
 
 /// Records a run of one module, and replays it on the other. Returns the end and the log that both have.
-fn same_both_ways(one: &Module, other: &Module, job: &GuestJob) -> (RunEnd, String) {
-    let recorder = Recorder::record("test", job).expect("a recorder");
+fn same_both_ways(
+    one: &HandlerModule,
+    other: &HandlerModule,
+    job: &GuestJob,
+) -> (SandboxOutcome, String) {
+    let recorder = JournalRecorder::record("test", job).expect("a recorder");
     let (report, log) = run_recorded(one, job, Some(Arc::clone(&recorder)));
     let journal = recorder
         .journal(&report, Duration::ZERO)
@@ -116,7 +121,7 @@ fn same_both_ways(one: &Module, other: &Module, job: &GuestJob) -> (RunEnd, Stri
     let (again, log_again) = run_recorded(
         other,
         job,
-        Some(Recorder::replay(&journal, Scrub::default())),
+        Some(JournalRecorder::replay(&journal, SecretScrubber::default())),
     );
     assert_eq!((&again.end, &log_again), (&report.end, &log));
     (report.end, log)
@@ -163,7 +168,7 @@ fn module_built_without_the_sdk_may_pass_arguments_that_only_the_adapter_accepts
             "as a module of the SDK it runs directly"
         );
         let (report, _) = run_recorded(&load(&module.without_sdk()), &job(""), None);
-        assert_eq!(report.end, RunEnd::Completed("".into()));
+        assert_eq!(report.end, SandboxOutcome::Completed("".into()));
     }
 }
 
@@ -188,8 +193,8 @@ fn one_large_print_can_be_stopped() {
         while log.version() == 0 {
             tokio::task::yield_now().await;
         }
-        stop.stop(Stop::Cancel);
+        stop.stop(AttemptStopReason::Cancel);
     };
     let (report, ()) = in_a_guest_runtime(async { tokio::join!(run, cancel) });
-    assert_eq!(report.end, RunEnd::Cancelled);
+    assert_eq!(report.end, SandboxOutcome::Cancelled);
 }

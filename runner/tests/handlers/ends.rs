@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use hourhand::outcome::{Reason, RunEnd};
-use hourhand_sandbox::{JobLog, Limits, StopSignal};
+use hourhand::outcome::{FailureReason, SandboxOutcome};
+use hourhand_sandbox::{JobLimits, JobLog, StopSignal};
 use wasm_encoder::{Instruction as I, ValType};
 
 use hourhand_test_guests::*;
@@ -23,7 +23,7 @@ fn a_payload_comes_back_byte_for_byte_and_empty_is_no_result() {
                     Arc::new(JobLog::new(64)),
                 )
                 .await;
-            assert_eq!(report.end, RunEnd::Completed(Bytes::from(payload)));
+            assert_eq!(report.end, SandboxOutcome::Completed(Bytes::from(payload)));
             assert!(report.memory_bytes_peak >= 2 << 16);
         }
     });
@@ -35,19 +35,22 @@ fn returned_failure_decides_the_outcome() {
         let text = "no such order";
         let said = |case| guest(failure(case, text.len() as i32)).text(text);
         let limits = limits(60_000);
-        assert_failed(&run(&said(0), &limits).await, Reason::Error, text);
-        for (case, reason) in [(1, Reason::Permanent), (3, Reason::Decode)] {
+        assert_failed(&run(&said(0), &limits).await, FailureReason::Error, text);
+        for (case, reason) in [(1, FailureReason::Permanent), (3, FailureReason::Decode)] {
             let message = text.to_owned();
             assert_eq!(
                 run(&said(case), &limits).await.end,
-                RunEnd::Permanent { reason, message }
+                SandboxOutcome::Permanent { reason, message }
             );
         }
         // snooze(1): a second at least. Its number lies where the text's address would.
         let mut body = Vec::new();
         body.extend([put(0, 1), put(8, 2), put(16, 1), put(20, 0)].concat());
         body.push(I::I32Const(hourhand_test_guests::RESULT));
-        assert_eq!(run(&guest(body), &limits).await.end, RunEnd::Snoozed(1_000));
+        assert_eq!(
+            run(&guest(body), &limits).await.end,
+            SandboxOutcome::Snoozed(1_000)
+        );
         // retry(after 90 s)
         let mut body = Vec::new();
         body.extend(
@@ -69,8 +72,8 @@ fn returned_failure_decides_the_outcome() {
             .concat(),
         );
         let end = run(&guest(body).text("no"), &limits).await.end;
-        let wanted = RunEnd::Failed {
-            reason: Reason::Error,
+        let wanted = SandboxOutcome::Failed {
+            reason: FailureReason::Error,
             message: "no".to_owned(),
             after_ms: Some(90_000),
         };
@@ -83,11 +86,11 @@ fn exit_zero_completes_and_any_other_code_is_shown() {
     in_a_guest_runtime(async {
         assert_eq!(
             run(&exit(0), &limits(60_000)).await.end,
-            RunEnd::Completed(Bytes::new())
+            SandboxOutcome::Completed(Bytes::new())
         );
         assert_failed(
             &run(&exit(7), &limits(60_000)).await,
-            Reason::Exit,
+            FailureReason::Exit,
             "exit code 7",
         );
     });
@@ -115,11 +118,11 @@ fn a_panic_report_reaches_the_record_with_its_place() {
         };
         let text = "main.rs: bad id 7";
         let end = run(&report(text.len() as i32).text(text), &limits(60_000)).await;
-        assert_failed(&end, Reason::Panic, "main.rs::42: main.rs: bad id 7");
+        assert_failed(&end, FailureReason::Panic, "main.rs::42: main.rs: bad id 7");
         let long = "main.rs:".to_owned() + &"x".repeat(60_000);
         let end = run(&report(long.len() as i32).text(&long), &limits(60_000)).await;
-        assert_failed(&end, Reason::Panic, "(cut)");
-        let RunEnd::Failed { message, .. } = end.end else {
+        assert_failed(&end, FailureReason::Panic, "(cut)");
+        let SandboxOutcome::Failed { message, .. } = end.end else {
             unreachable!()
         };
         assert!(message.len() <= 4096);
@@ -128,7 +131,11 @@ fn a_panic_report_reaches_the_record_with_its_place() {
         let mut trapping = print(2, printed.as_bytes(), 1);
         trapping = trapping.then_unreachable();
         let end = run(&trapping, &limits(60_000)).await;
-        assert_failed(&end, Reason::Panic, "panicked at src/lib.rs:7:9:\nbad id 8");
+        assert_failed(
+            &end,
+            FailureReason::Panic,
+            "panicked at src/lib.rs:7:9:\nbad id 8",
+        );
     });
 }
 
@@ -157,19 +164,19 @@ fn every_trap_leaves_the_host_alive_and_names_itself() {
         for (words, body) in traps {
             assert_failed(
                 &run(&guest(body), &limits(60_000)).await,
-                Reason::Trap,
+                FailureReason::Trap,
                 words,
             );
         }
         // A result that lies outside of its memory, and one that is no valid record.
         assert_failed(
             &run(&guest(ok(-64, 1_000)), &limits(60_000)).await,
-            Reason::Trap,
+            FailureReason::Trap,
             "",
         );
         assert_failed(
             &run(&guest([I::I32Const(-8)]), &limits(60_000)).await,
-            Reason::Trap,
+            FailureReason::Trap,
             "",
         );
     });
@@ -184,7 +191,7 @@ fn a_trap_between_two_successes_changes_nothing() {
             let report = sandbox()
                 .run(&bad, job(""), &limits(60_000), StopSignal::new(), log())
                 .await;
-            assert_failed(&report, Reason::Trap, "unreachable");
+            assert_failed(&report, FailureReason::Trap, "unreachable");
             let payload = format!("{round}");
             let report = sandbox()
                 .run(
@@ -195,7 +202,7 @@ fn a_trap_between_two_successes_changes_nothing() {
                     log(),
                 )
                 .await;
-            assert_eq!(report.end, RunEnd::Completed(Bytes::from(payload)));
+            assert_eq!(report.end, SandboxOutcome::Completed(Bytes::from(payload)));
         }
     });
 }
@@ -244,7 +251,7 @@ fn each_job_starts_with_zeroed_memory() {
                 .await;
             assert_eq!(
                 report.end,
-                RunEnd::Completed(Bytes::new()),
+                SandboxOutcome::Completed(Bytes::new()),
                 "memory was not zero at the start"
             );
         }
@@ -259,18 +266,18 @@ fn printing_too_much_never_fails_and_keeps_both_ends() {
             &limits(60_000),
         )
         .await;
-        assert_eq!(report.end, RunEnd::Completed(Bytes::new()));
+        assert_eq!(report.end, SandboxOutcome::Completed(Bytes::new()));
         assert_eq!(log.text(), "hello\\x1b[2J \u{1F600}\n".repeat(3));
         assert!(log.version() >= 3);
 
-        let limits = Limits {
+        let limits = JobLimits {
             log_bytes: 1_000,
             ..limits(60_000)
         };
         // 64 MiB, through the adapter's pieces of 4 KiB.
         let (report, log) =
             run_logged(&print(2, &[b'y'; 65_536 - 2_048], 1_058).pages(4), &limits).await;
-        assert_eq!(report.end, RunEnd::Completed(Bytes::new()));
+        assert_eq!(report.end, SandboxOutcome::Completed(Bytes::new()));
         let text = log.text();
         assert!(
             text.len() < 1_100 && text.contains("bytes cut"),
@@ -297,7 +304,7 @@ fn log_lines_carry_their_level_and_stand_on_lines_of_their_own() {
             &[],
         );
         let (report, log) = run_logged(&logging, &limits(60_000)).await;
-        assert_eq!(report.end, RunEnd::Completed(Bytes::new()));
+        assert_eq!(report.end, SandboxOutcome::Completed(Bytes::new()));
         assert_eq!(log.text(), "WARN paid!\n");
     });
 }
@@ -315,12 +322,12 @@ fn function_names_do_not_affect_the_failure_reason() {
             let trapping = guest([I::Unreachable]).name(name);
             assert_failed(
                 &run(&trapping, &limits(60_000)).await,
-                Reason::Trap,
+                FailureReason::Trap,
                 "unreachable",
             );
             assert_failed(
                 &run(&trapping, &limits(60_000)).await,
-                Reason::Trap,
+                FailureReason::Trap,
                 &name[..20],
             );
             // An access outside the memory, of a function that calls itself.
@@ -333,7 +340,7 @@ fn function_names_do_not_affect_the_failure_reason() {
             ];
             assert_failed(
                 &run(&guest(body).name(name), &limits(60_000)).await,
-                Reason::Trap,
+                FailureReason::Trap,
                 "out of bounds",
             );
         }

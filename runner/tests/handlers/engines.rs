@@ -3,9 +3,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use hourhand::outcome::RunEnd;
+use hourhand::outcome::SandboxOutcome;
 use hourhand_sandbox::{
-    Format, JobLog, LoadError, Module, Sandbox, SandboxConfig, StopSignal, inspect, sha256_of,
+    HandlerFileFormat, HandlerModule, JobLog, ModuleLoadError, Sandbox, SandboxConfig, StopSignal,
+    inspect, sha256_of,
 };
 use wasm_encoder::{BlockType, Instruction as I, ValType};
 
@@ -100,14 +101,14 @@ fn engine() -> Vec<u8> {
     as_component(&interpreter(0).prepare(body.concat()).build())
 }
 
-async fn result(sandbox: &Arc<Sandbox>, module: &Module) -> String {
+async fn result(sandbox: &Arc<Sandbox>, module: &HandlerModule) -> String {
     let log = Arc::new(JobLog::new(1_000));
     match sandbox
         .run(module, job(""), &limits(60_000), StopSignal::new(), log)
         .await
         .end
     {
-        RunEnd::Completed(result) => String::from_utf8(result.to_vec()).unwrap(),
+        SandboxOutcome::Completed(result) => String::from_utf8(result.to_vec()).unwrap(),
         other => panic!("{other:?}"),
     }
 }
@@ -134,9 +135,9 @@ async fn versions_that_differ_in_their_data_are_compiled_once_and_share_nothing_
     second[heap + 5] = 12;
     for cache_dir in [None, Some(dir.path().join("code"))] {
         let sandbox = start(cache_dir);
-        assert!(!sandbox.has_code(&second, &sha256_of(&second)));
+        assert!(!sandbox.has_cached_code(&second, &sha256_of(&second)));
         let one = sandbox.load("k", &first).unwrap();
-        assert!(sandbox.has_code(&second, &sha256_of(&second)));
+        assert!(sandbox.has_cached_code(&second, &sha256_of(&second)));
         let two = sandbox.load("k", &second).unwrap();
         assert_eq!(
             (one.build().compile_ms.is_some(), two.build().compile_ms),
@@ -162,7 +163,7 @@ async fn versions_that_differ_in_their_data_are_compiled_once_and_share_nothing_
         1
     );
     let inspection = inspect(
-        Format::Wasm,
+        HandlerFileFormat::Wasm,
         "k",
         &second,
         1 << 20,
@@ -202,7 +203,7 @@ async fn a_large_component_of_another_shape_is_compiled_whole() {
         text.contains(&format!("{drop:#x}")) || text.contains(&format!("offset {drop}"))
     };
     assert!(
-        matches!(&error, LoadError::Compile(text) if is_at(text)),
+        matches!(&error, ModuleLoadError::Compile(text) if is_at(text)),
         "{drop}: {error}"
     );
 }
@@ -220,7 +221,7 @@ async fn engine_caches_the_prepared_program_and_reports_preparation_errors() {
     let engine = engine();
     let made = |engine: &[u8], program: &str, time_max| {
         let module = sandbox
-            .prepare(engine, program.as_bytes(), time_max, |_| {})
+            .prepare_snapshot(engine, program.as_bytes(), time_max, |_| {})
             .and_then(|p| p.into_module());
         module.map_err(|error| error.to_string())
     };

@@ -4,13 +4,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
-use hourhand::outcome::{Reason, RunEnd};
-use hourhand_sandbox::{GuestJob, JobLog, Limits, Module, RunReport, StopSignal};
+use hourhand::outcome::{FailureReason, SandboxOutcome};
+use hourhand_sandbox::{GuestJob, HandlerModule, JobLimits, JobLog, RunReport, StopSignal};
 
 use hourhand_test_guests::*;
 
-fn example(file: &str) -> Module {
-    static LOADED: Mutex<BTreeMap<String, Module>> = Mutex::new(BTreeMap::new());
+fn example(file: &str) -> HandlerModule {
+    static LOADED: Mutex<BTreeMap<String, HandlerModule>> = Mutex::new(BTreeMap::new());
     let mut loaded = LOADED.lock().unwrap();
     let load = || {
         sandbox_of_examples()
@@ -28,7 +28,7 @@ async fn run_example(
     file: &str,
     kind: &str,
     payload: &'static str,
-    limits: &Limits,
+    limits: &JobLimits,
 ) -> (RunReport, Arc<JobLog>) {
     let module = example(file);
     assert!(
@@ -61,36 +61,44 @@ async fn fault(kind: &str, payload: &'static str) -> RunReport {
 fn faults_of_rust_handlers_report_their_reason_and_message() {
     in_a_guest_runtime(async {
         for (kind, reason, words) in [
-            ("exit7", Reason::Exit, "exit code 7"),
-            ("abort_now", Reason::Trap, "unreachable"),
-            ("unreachable", Reason::Trap, "unreachable"),
-            ("out_of_bounds", Reason::Trap, "out of bounds memory"),
-            ("panic_text", Reason::Panic, "panics.rs:12: bad id 7"),
-            ("panic_in_drop", Reason::Panic, "panics.rs:32: bad id 7"),
-            ("panic_in_panic", Reason::Panic, "panics.rs:39"),
-            ("panic_long", Reason::Panic, "(cut)"),
-            ("spawn_thread", Reason::Panic, "failed to spawn thread"),
-            ("unwrap_none", Reason::Panic, "on a `None` value"),
+            ("exit7", FailureReason::Exit, "exit code 7"),
+            ("abort_now", FailureReason::Trap, "unreachable"),
+            ("unreachable", FailureReason::Trap, "unreachable"),
+            ("out_of_bounds", FailureReason::Trap, "out of bounds memory"),
+            ("panic_text", FailureReason::Panic, "panics.rs:12: bad id 7"),
+            (
+                "panic_in_drop",
+                FailureReason::Panic,
+                "panics.rs:32: bad id 7",
+            ),
+            ("panic_in_panic", FailureReason::Panic, "panics.rs:39"),
+            ("panic_long", FailureReason::Panic, "(cut)"),
+            (
+                "spawn_thread",
+                FailureReason::Panic,
+                "failed to spawn thread",
+            ),
+            ("unwrap_none", FailureReason::Panic, "on a `None` value"),
         ] {
             assert_failed(&fault(kind, "null").await, reason, words);
         }
         for kind in ["sleep_forever", "sleep_zero", "read_stdin", "log_forever"] {
             assert_failed(
                 &run_example("faults", kind, "null", &limits(200)).await.0,
-                Reason::Timeout,
+                FailureReason::Timeout,
                 "200 ms",
             );
         }
         assert_eq!(
             fault("exit0", "null").await.end,
-            RunEnd::Completed(Bytes::new())
+            SandboxOutcome::Completed(Bytes::new())
         );
         let permanent = fault("permanent", "null").await.end;
         assert!(
             matches!(
                 &permanent,
-                RunEnd::Permanent {
-                    reason: Reason::Permanent,
+                SandboxOutcome::Permanent {
+                    reason: FailureReason::Permanent,
                     ..
                 }
             ),
@@ -100,8 +108,8 @@ fn faults_of_rust_handlers_report_their_reason_and_message() {
         assert!(
             matches!(
                 &decode,
-                RunEnd::Permanent {
-                    reason: Reason::Decode,
+                SandboxOutcome::Permanent {
+                    reason: FailureReason::Decode,
                     ..
                 }
             ),
@@ -113,7 +121,7 @@ fn faults_of_rust_handlers_report_their_reason_and_message() {
 #[test]
 fn limits_meet_rust_handlers() {
     in_a_guest_runtime(async {
-        let limits = Limits {
+        let limits = JobLimits {
             memory_bytes: 64 << 20,
             log_bytes: 1_000,
             ..limits(60_000)
@@ -121,15 +129,21 @@ fn limits_meet_rust_handlers() {
         let grown = run_example("grow", "grow", r#"{"mib":60}"#, &limits)
             .await
             .0;
-        assert!(matches!(grown.end, RunEnd::Completed(_)), "{grown:?}");
+        assert!(
+            matches!(grown.end, SandboxOutcome::Completed(_)),
+            "{grown:?}"
+        );
         for payload in [r#"{"mib":65}"#, r#"{"mib":4096}"#] {
             let report = run_example("grow", "grow", payload, &limits).await.0;
-            assert_failed(&report, Reason::Memory, "memory limit 64 MiB");
+            assert_failed(&report, FailureReason::Memory, "memory limit 64 MiB");
         }
         let report = run_example("recurse", "recurse", "null", &limits).await.0;
-        assert_failed(&report, Reason::Stack, "stack overflow");
+        assert_failed(&report, FailureReason::Stack, "stack overflow");
         let (report, log) = run_example("shout", "shout", r#"{"bytes":100000000}"#, &limits).await;
-        assert!(matches!(report.end, RunEnd::Completed(_)), "{report:?}");
+        assert!(
+            matches!(report.end, SandboxOutcome::Completed(_)),
+            "{report:?}"
+        );
         assert!(log.text().contains("bytes cut"));
     });
 }
@@ -140,10 +154,10 @@ fn a_handler_sees_nothing_of_the_machine_and_nothing_of_the_job_before() {
         for _ in 0..3 {
             assert_eq!(
                 fault("seen", "null").await.end,
-                RunEnd::Completed(Bytes::from("1"))
+                SandboxOutcome::Completed(Bytes::from("1"))
             );
         }
-        let RunEnd::Completed(report) = fault("probe", "null").await.end else {
+        let SandboxOutcome::Completed(report) = fault("probe", "null").await.end else {
             panic!("no report")
         };
         let report: serde_json::Value = serde_json::from_slice(&report).unwrap();
@@ -168,7 +182,7 @@ fn two_jobs_get_different_random_numbers() {
             let report = run_example("nonce", "nonce", "null", &limits(60_000))
                 .await
                 .0;
-            let RunEnd::Completed(result) = report.end else {
+            let SandboxOutcome::Completed(result) = report.end else {
                 panic!("{report:?}")
             };
             let result: serde_json::Value = serde_json::from_slice(&result).unwrap();

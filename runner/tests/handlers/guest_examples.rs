@@ -5,24 +5,31 @@ use std::fs;
 use std::sync::Arc;
 
 use hourhand::names::Name;
-use hourhand::outcome::{Reason, RunEnd};
-use hourhand_sandbox::{Asks, GuestJob, HandlerMetadata, JobLog, Limits, Module, StopSignal};
+use hourhand::outcome::{FailureReason, SandboxOutcome};
+use hourhand_sandbox::{
+    GuestJob, HandlerMetadata, HandlerModule, JobLimits, JobLog, RequestedGrants, StopSignal,
+};
 use serde_json::{Value, json};
 
 use hourhand_harness::guests::guest;
 use hourhand_test_guests::sandbox_of_examples;
 
-fn load(example: &str) -> Module {
+fn load(example: &str) -> HandlerModule {
     let bytes = fs::read(guest(example)).expect("read the module");
     sandbox_of_examples().load(example, &bytes).expect("loads")
 }
 
 /// Runs a job of `kind`; what it ended in, and its log.
-fn run(module: &Module, kind: &str, payload: &str) -> (RunEnd, String) {
+fn run(module: &HandlerModule, kind: &str, payload: &str) -> (SandboxOutcome, String) {
     run_for(60_000, module, kind, payload)
 }
 
-fn run_for(timeout_ms: u64, module: &Module, kind: &str, payload: &str) -> (RunEnd, String) {
+fn run_for(
+    timeout_ms: u64,
+    module: &HandlerModule,
+    kind: &str,
+    payload: &str,
+) -> (SandboxOutcome, String) {
     let job = GuestJob {
         id: "j1".to_owned(),
         kind: kind.to_owned(),
@@ -36,9 +43,9 @@ fn run_for(timeout_ms: u64, module: &Module, kind: &str, payload: &str) -> (RunE
         payload: payload.to_owned().into(),
         ..GuestJob::default()
     };
-    let limits = Limits {
+    let limits = JobLimits {
         timeout_ms,
-        ..Limits::default()
+        ..JobLimits::default()
     };
     let log = Arc::new(JobLog::new(limits.log_bytes));
     let report = tokio::runtime::Builder::new_multi_thread()
@@ -57,14 +64,14 @@ fn run_for(timeout_ms: u64, module: &Module, kind: &str, payload: &str) -> (RunE
 }
 
 /// Runs a job that completes with JSON.
-fn completed(module: &Module, kind: &str, payload: &str) -> Value {
+fn completed(module: &HandlerModule, kind: &str, payload: &str) -> Value {
     match run(module, kind, payload).0 {
-        RunEnd::Completed(result) => serde_json::from_slice(&result).expect("JSON"),
+        SandboxOutcome::Completed(result) => serde_json::from_slice(&result).expect("JSON"),
         other => panic!("{kind} {payload}: {other:?}"),
     }
 }
 
-fn declared(module: &Module, kind: &str) -> HandlerMetadata {
+fn declared(module: &HandlerModule, kind: &str) -> HandlerMetadata {
     let declared = module
         .declared()
         .iter()
@@ -85,7 +92,7 @@ fn module_declares_the_settings_of_the_handler_attribute() {
         backoff: None,
         keep_results: false,
         steps: false,
-        asks: Asks::default(),
+        requested: RequestedGrants::default(),
         early_env: Vec::new(),
     };
     assert_eq!(order.declared(), [expected]);
@@ -153,7 +160,7 @@ fn a_handler_sees_its_job_and_nothing_else() {
 #[test]
 fn log_lines_carry_their_level() {
     let (end, log) = run(&load("faults"), "logs", "");
-    assert_eq!(end, RunEnd::Completed(Vec::new().into()));
+    assert_eq!(end, SandboxOutcome::Completed(Vec::new().into()));
     for words in [
         "an error",
         "a warning",
@@ -175,29 +182,44 @@ fn exits_end_by_their_code() {
     let faults = load("faults");
     assert_eq!(
         run(&faults, "exit0", "").0,
-        RunEnd::Completed(Vec::new().into())
+        SandboxOutcome::Completed(Vec::new().into())
     );
-    assert_failed(&faults, "exit7", Reason::Exit, "exit code 7");
-    assert_failed(&faults, "abort_now", Reason::Trap, "unreachable");
-    assert_failed(&faults, "unreachable", Reason::Trap, "unreachable");
-    assert_failed(&faults, "out_of_bounds", Reason::Trap, "out of bounds");
+    assert_failed(&faults, "exit7", FailureReason::Exit, "exit code 7");
+    assert_failed(&faults, "abort_now", FailureReason::Trap, "unreachable");
+    assert_failed(&faults, "unreachable", FailureReason::Trap, "unreachable");
+    assert_failed(
+        &faults,
+        "out_of_bounds",
+        FailureReason::Trap,
+        "out of bounds",
+    );
 }
 
 #[test]
 fn a_frame_beyond_the_stack_is_a_stack_overflow_that_names_the_setting() {
     let overflow = load("overflow");
     for kind in ["large_array", "large_frame"] {
-        let message = assert_failed(&overflow, kind, Reason::Stack, "-zstack-size");
+        let message = assert_failed(&overflow, kind, FailureReason::Stack, "-zstack-size");
         assert!(message.starts_with("stack overflow"), "{message}");
     }
 
-    let message = assert_failed(&overflow, "wild_pointer", Reason::Trap, "out of bounds");
+    let message = assert_failed(
+        &overflow,
+        "wild_pointer",
+        FailureReason::Trap,
+        "out of bounds",
+    );
     assert!(!message.contains("stack"), "{message}");
 }
 
 #[test]
 fn a_wrapped_module_hides_its_stack_pointer_and_still_names_the_setting() {
-    assert_failed(&load("faults"), "large_array", Reason::Trap, "-zstack-size");
+    assert_failed(
+        &load("faults"),
+        "large_array",
+        FailureReason::Trap,
+        "-zstack-size",
+    );
 }
 
 #[test]
@@ -217,8 +239,8 @@ fn log_tracing_anyhow_and_thiserror_work_in_a_module() {
     );
 
     let message = r#"invalid coupon: expected CAMPAIGN-NUMBER, got "SALE""#.to_owned();
-    let reason = Reason::Permanent;
-    assert_eq!(end, RunEnd::Permanent { reason, message });
+    let reason = FailureReason::Permanent;
+    assert_eq!(end, SandboxOutcome::Permanent { reason, message });
     assert_eq!(
         log,
         "DEBUG expiring SALE attempt=1\nINFO checking the code code=\"SALE\"\n"
@@ -235,7 +257,7 @@ fn panics_report_message_and_location() {
         ("spawn_thread", "failed to spawn thread"),
         ("unwrap_none", "called `Option::unwrap()` on a `None` value"),
     ] {
-        let message = assert_failed(&faults, kind, Reason::Panic, words);
+        let message = assert_failed(&faults, kind, FailureReason::Panic, words);
         assert!(message.len() <= 4 << 10, "{} bytes", message.len());
         if kind != "spawn_thread" {
             assert!(
@@ -249,8 +271,8 @@ fn panics_report_message_and_location() {
     assert!(
         matches!(
             end,
-            RunEnd::Failed {
-                reason: Reason::Trap | Reason::Panic,
+            SandboxOutcome::Failed {
+                reason: FailureReason::Trap | FailureReason::Panic,
                 ..
             }
         ),
@@ -262,18 +284,18 @@ fn panics_report_message_and_location() {
 #[test]
 fn handler_errors_keep_their_reason_and_message() {
     let faults = load("faults");
-    let permanent = |reason, message: &str| RunEnd::Permanent {
+    let permanent = |reason, message: &str| SandboxOutcome::Permanent {
         reason,
         message: message.to_owned(),
     };
     let (end, _) = run(&faults, "permanent", r#"{"msg":"never"}"#);
-    assert_eq!(end, permanent(Reason::Permanent, "never"));
+    assert_eq!(end, permanent(FailureReason::Permanent, "never"));
     let (end, _) = run(&faults, "flaky", r#"{"fails":1,"after_ms":1500}"#);
     let message = "attempt 1 fails".to_owned();
     assert_eq!(
         end,
-        RunEnd::Failed {
-            reason: Reason::Error,
+        SandboxOutcome::Failed {
+            reason: FailureReason::Error,
             message,
             after_ms: Some(1_500)
         }
@@ -281,10 +303,10 @@ fn handler_errors_keep_their_reason_and_message() {
     assert_eq!(completed(&faults, "flaky", r#"{"fails":0}"#), 1);
     assert_eq!(
         run(&faults, "snooze", r#"{"ms":90000}"#).0,
-        RunEnd::Snoozed(90_000)
+        SandboxOutcome::Snoozed(90_000)
     );
-    let RunEnd::Permanent {
-        reason: Reason::Decode,
+    let SandboxOutcome::Permanent {
+        reason: FailureReason::Decode,
         message,
     } = run(&faults, "flaky", "[]").0
     else {
@@ -297,10 +319,10 @@ fn handler_errors_keep_their_reason_and_message() {
 fn endless_handlers_fail_by_timeout_or_stack_limit() {
     let faults = load("faults");
     for kind in ["sleep_forever", "sleep_zero", "read_stdin", "log_forever"] {
-        assert_failed(&faults, kind, Reason::Timeout, "");
+        assert_failed(&faults, kind, FailureReason::Timeout, "");
     }
-    assert_failed(&load("spin"), "spin", Reason::Timeout, "");
-    assert_failed(&load("recurse"), "recurse", Reason::Stack, "");
+    assert_failed(&load("spin"), "spin", FailureReason::Timeout, "");
+    assert_failed(&load("recurse"), "recurse", FailureReason::Stack, "");
 }
 
 #[test]
@@ -315,8 +337,8 @@ fn memory_ends_where_the_limit_is() {
         assert!(
             matches!(
                 end,
-                RunEnd::Failed {
-                    reason: Reason::Memory,
+                SandboxOutcome::Failed {
+                    reason: FailureReason::Memory,
                     ..
                 }
             ),
@@ -326,14 +348,14 @@ fn memory_ends_where_the_limit_is() {
     let output = load("faults");
     assert!(matches!(
         run(&output, "output", r#"{"bytes":1048576}"#).0,
-        RunEnd::Completed(_)
+        SandboxOutcome::Completed(_)
     ));
     let (end, _) = run(&output, "output", r#"{"bytes":1048577}"#);
     assert!(
         matches!(
             end,
-            RunEnd::Failed {
-                reason: Reason::Output,
+            SandboxOutcome::Failed {
+                reason: FailureReason::Output,
                 ..
             }
         ),
@@ -342,14 +364,14 @@ fn memory_ends_where_the_limit_is() {
 }
 
 #[track_caller]
-fn assert_failed(module: &Module, kind: &str, wanted: Reason, words: &str) -> String {
-    let timeout_ms = if wanted == Reason::Timeout {
+fn assert_failed(module: &HandlerModule, kind: &str, wanted: FailureReason, words: &str) -> String {
+    let timeout_ms = if wanted == FailureReason::Timeout {
         200
     } else {
         60_000
     };
     match run_for(timeout_ms, module, kind, "").0 {
-        RunEnd::Failed {
+        SandboxOutcome::Failed {
             reason, message, ..
         } if reason == wanted && message.contains(words) => message,
         other => panic!("{kind}: wanted {wanted} with {words:?}, got {other:?}"),

@@ -6,10 +6,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use hourhand::clock;
-use hourhand::outcome::{Reason, RunEnd};
-use hourhand_sandbox::grants::{DirGrant, Grants, HttpGrant, Origin, Scheme};
+use hourhand::outcome::{FailureReason, SandboxOutcome};
+use hourhand_sandbox::grants::{DirGrant, Grants, HttpGrant, OriginPattern, Scheme};
 use hourhand_sandbox::{
-    GuestJob, HostAccess, JobLog, Limits, Module, Sandbox, SandboxConfig, StopSignal,
+    GuestJob, HandlerModule, HostAccess, JobLimits, JobLog, Sandbox, SandboxConfig, StopSignal,
 };
 use serde_json::json;
 use wasm_encoder::{BlockType, Instruction as I, ValType};
@@ -76,18 +76,18 @@ fn host_allocations_count_against_the_job_memory_limit() {
         return;
     }
     in_a_guest_runtime(async {
-        let eight = Limits {
+        let eight = JobLimits {
             memory_bytes: 8 << 20,
             ..limits(60_000)
         };
         assert_eq!(
             run(&hoarder(100, 0), &eight).await.end,
-            RunEnd::Completed("".into())
+            SandboxOutcome::Completed("".into())
         );
         let report = run(&hoarder(900, 0), &eight).await;
-        assert_failed(&report, Reason::Memory, "memory limit 8 MiB");
+        assert_failed(&report, FailureReason::Memory, "memory limit 8 MiB");
         let report = run(&hoarder(900, 0), &limits(60_000)).await;
-        assert_eq!(report.end, RunEnd::Completed("".into()));
+        assert_eq!(report.end, SandboxOutcome::Completed("".into()));
         let wanted = 900 * FIELD as u64;
         assert!(
             report.memory_bytes_peak > wanted,
@@ -147,15 +147,15 @@ fn the_pollables_of_a_stream_count_as_handles_and_as_one_object() {
         let minute = limits(60_000);
         assert_eq!(
             run(&subscriber(9_000, false), &minute).await.end,
-            RunEnd::Completed("".into())
+            SandboxOutcome::Completed("".into())
         );
         assert_eq!(
             run(&subscriber(11_000, true), &minute).await.end,
-            RunEnd::Completed("".into())
+            SandboxOutcome::Completed("".into())
         );
         assert_failed(
             &run(&subscriber(11_000, false), &minute).await,
-            Reason::Trap,
+            FailureReason::Trap,
             "handle limit",
         );
     });
@@ -199,7 +199,7 @@ fn host_allocations_of_all_jobs_stay_within_the_runner_memory_limit() {
                         .run(&echo, job("x"), &minute, StopSignal::new(), log())
                         .await
                         .end,
-                    RunEnd::Completed("x".into())
+                    SandboxOutcome::Completed("x".into())
                 );
                 let before = resident_bytes();
                 let jobs: Vec<_> = (0..16)
@@ -222,8 +222,8 @@ fn host_allocations_of_all_jobs_stay_within_the_runner_memory_limit() {
                 let (mut completed, mut no_room) = (0, 0);
                 for job in jobs {
                     match job.await.unwrap() {
-                        RunEnd::Completed(_) => completed += 1,
-                        RunEnd::NoRoom(_) => no_room += 1,
+                        SandboxOutcome::Completed(_) => completed += 1,
+                        SandboxOutcome::NoRoom(_) => no_room += 1,
                         other => panic!("{other:?}"),
                     }
                 }
@@ -242,11 +242,11 @@ fn host_allocations_of_all_jobs_stay_within_the_runner_memory_limit() {
 /// Reads a file below `/data`, and says what it read.
 async fn read(
     sandbox: &Sandbox,
-    files: &Module,
+    files: &HandlerModule,
     folder: &Path,
     name: &str,
-    limits: &Limits,
-) -> RunEnd {
+    limits: &JobLimits,
+) -> SandboxOutcome {
     let grants = Grants {
         dirs: vec![DirGrant {
             host: folder.to_owned(),
@@ -308,12 +308,12 @@ fn a_program_removes_all_that_it_finds_and_writes_much_at_once() {
         };
         assert_eq!(
             ask("do drain /data").await,
-            RunEnd::Completed("700\n".into())
+            SandboxOutcome::Completed("700\n".into())
         );
         assert_eq!(fs::read_dir(&folder).unwrap().count(), 0);
         assert_eq!(
             ask("do keep /data/large 5").await,
-            RunEnd::Completed("true\n".into())
+            SandboxOutcome::Completed("true\n".into())
         );
         assert_eq!(fs::metadata(folder.join("large")).unwrap().len(), 5 << 20);
     });
@@ -341,7 +341,7 @@ fn a_handler_with_folders_sends_requests_like_others() {
                 .1
                 .parse()
                 .unwrap();
-            let origin = Origin {
+            let origin = OriginPattern {
                 scheme: Scheme::Http,
                 host: "127.0.0.1".to_owned(),
                 port,
@@ -383,7 +383,7 @@ fn a_handler_with_folders_sends_requests_like_others() {
                     log(),
                 ))
                 .end;
-            let RunEnd::Completed(answers) = end else {
+            let SandboxOutcome::Completed(answers) = end else {
                 panic!("{end:?}")
             };
             assert!(
@@ -426,8 +426,8 @@ fn a_file_that_does_not_answer_costs_its_handler_threads_and_others_nothing() {
                 let mut jobs = 0;
                 loop {
                     let end = read(&sandbox, &stuck, &folder, "pipe", &short).await;
-                    let RunEnd::Failed {
-                        reason: Reason::Timeout,
+                    let SandboxOutcome::Failed {
+                        reason: FailureReason::Timeout,
                         message,
                         ..
                     } = end
@@ -445,7 +445,7 @@ fn a_file_that_does_not_answer_costs_its_handler_threads_and_others_nothing() {
                     let end = read(&sandbox, &other, &folder, "there", &long).await;
                     assert_eq!(
                         end,
-                        RunEnd::Completed(r#"["text"]"#.into()),
+                        SandboxOutcome::Completed(r#"["text"]"#.into()),
                         "after {jobs} jobs"
                     );
                 }
@@ -460,7 +460,7 @@ fn a_file_that_does_not_answer_costs_its_handler_threads_and_others_nothing() {
                 std::thread::spawn(move || while fs::write(&writer, "").is_ok() {});
                 let again = async {
                     while read(&sandbox, &stuck, &folder, "there", &long).await
-                        != RunEnd::Completed(r#"["text"]"#.into())
+                        != SandboxOutcome::Completed(r#"["text"]"#.into())
                     {
                         tokio::time::sleep(Duration::from_millis(20)).await;
                     }

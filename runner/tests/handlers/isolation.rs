@@ -6,9 +6,11 @@ use std::fs;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 
-use hourhand::outcome::{Reason, RunEnd};
+use hourhand::outcome::{FailureReason, SandboxOutcome};
 use hourhand_sandbox::grants::{DirGrant, Grants};
-use hourhand_sandbox::{GuestJob, HostAccess, JobLog, Limits, Module, Sandbox, StopSignal};
+use hourhand_sandbox::{
+    GuestJob, HandlerModule, HostAccess, JobLimits, JobLog, Sandbox, StopSignal,
+};
 use serde_json::{Value, json};
 
 use crate::own_process::in_its_own_process;
@@ -24,7 +26,7 @@ fn sandbox() -> Arc<Sandbox> {
     Sandbox::new(with_shared_cache(SLOTS)).expect("a sandbox")
 }
 
-fn module(sandbox: &Sandbox, name: &str) -> Module {
+fn module(sandbox: &Sandbox, name: &str) -> HandlerModule {
     sandbox
         .load(name, &fs::read(guest(name)).expect("read the module"))
         .expect("loads")
@@ -32,11 +34,11 @@ fn module(sandbox: &Sandbox, name: &str) -> Module {
 
 async fn run(
     sandbox: &Sandbox,
-    module: &Module,
+    module: &HandlerModule,
     kind: &str,
     payload: &Value,
     grants: Grants,
-) -> RunEnd {
+) -> SandboxOutcome {
     let job = GuestJob {
         id: format!("j{payload}").chars().take(50).collect(),
         kind: kind.to_owned(),
@@ -55,7 +57,7 @@ async fn run(
         .run_with(
             module,
             job,
-            &Limits::default(),
+            &JobLimits::default(),
             offer,
             StopSignal::new(),
             log,
@@ -64,9 +66,9 @@ async fn run(
         .end
 }
 
-fn found(end: RunEnd) -> Value {
+fn found(end: SandboxOutcome) -> Value {
     match end {
-        RunEnd::Completed(result) => serde_json::from_slice(&result).expect("JSON"),
+        SandboxOutcome::Completed(result) => serde_json::from_slice(&result).expect("JSON"),
         other => panic!("it did not complete: {other:?}"),
     }
 }
@@ -176,8 +178,8 @@ fn find_nothing_of_each_other(jobs: u64) {
                     let panics = number % 5 == 0;
                     let payload = json!({"number": number + 1, "panics": panics});
                     match run(&sandbox, &residue, "residue", &payload, Grants::default()).await {
-                        RunEnd::Failed {
-                            reason: Reason::Panic,
+                        SandboxOutcome::Failed {
+                            reason: FailureReason::Panic,
                             message,
                             ..
                         } if panics => {
@@ -197,7 +199,7 @@ fn find_nothing_of_each_other(jobs: u64) {
             (looked.load(Relaxed), panicked.load(Relaxed)),
             (jobs / 5 * 4, jobs / 5)
         );
-        assert!(sandbox.pooled(), "the slots are those of the pool");
+        assert!(sandbox.is_pooled(), "the slots are those of the pool");
     });
 }
 
@@ -249,8 +251,8 @@ fn grants_of_one_job_do_not_leak_to_the_next() {
         assert!(
             matches!(
                 end,
-                RunEnd::Failed {
-                    reason: Reason::Error,
+                SandboxOutcome::Failed {
+                    reason: FailureReason::Error,
                     ..
                 }
             ),
@@ -270,8 +272,8 @@ fn grants_of_one_job_do_not_leak_to_the_next() {
         assert!(
             matches!(
                 end,
-                RunEnd::Failed {
-                    reason: Reason::Error,
+                SandboxOutcome::Failed {
+                    reason: FailureReason::Error,
                     ..
                 }
             ),
@@ -281,7 +283,7 @@ fn grants_of_one_job_do_not_leak_to_the_next() {
         let mut grants = lent();
         grants.dirs[0].host = gone.clone();
         let end = run(&sandbox, &residue, "residue", &with, grants).await;
-        let RunEnd::Failed { message, .. } = end else {
+        let SandboxOutcome::Failed { message, .. } = end else {
             panic!("{end:?}")
         };
         assert!(message.contains(gone.to_str().unwrap()), "{message}");

@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use hourhand::clock;
-use hourhand::outcome::{Reason, RunEnd};
-use hourhand_sandbox::{JobLog, Limits, Sandbox, SandboxConfig, Stop, StopSignal};
+use hourhand::outcome::{FailureReason, SandboxOutcome};
+use hourhand_sandbox::{AttemptStopReason, JobLimits, JobLog, Sandbox, SandboxConfig, StopSignal};
 use wasm_encoder::{Instruction as I, MemoryType, ValType};
 
 use hourhand_test_guests::*;
@@ -84,10 +84,10 @@ fn a_guest_that_goes_on_for_ever_ends_at_its_time_out_however_it_does_it() {
             };
             let (report, other) = tokio::join!(endless, other);
             let took = clock::monotonic().duration_since(started);
-            assert_failed(&report, Reason::Timeout, "300 ms");
+            assert_failed(&report, FailureReason::Timeout, "300 ms");
             assert_eq!(
                 other.end,
-                RunEnd::Completed(Bytes::from("x")),
+                SandboxOutcome::Completed(Bytes::from("x")),
                 "beside a guest that {what}"
             );
             assert!(took >= Duration::from_millis(300), "{what}: {took:?}");
@@ -100,7 +100,7 @@ fn a_guest_that_goes_on_for_ever_ends_at_its_time_out_however_it_does_it() {
 fn spinning_guests_on_every_thread_stop_neither_timers_nor_other_jobs() {
     in_a_guest_runtime(async {
         let (spinning, echo, stop) = (load(&spin()), load(&echo()), StopSignal::new());
-        let start = |module: &hourhand_sandbox::Module, timeout_ms| {
+        let start = |module: &hourhand_sandbox::HandlerModule, timeout_ms| {
             let (module, stop, log) = (module.clone(), stop.clone(), Arc::new(JobLog::new(10)));
             tokio::spawn(async move {
                 sandbox()
@@ -114,17 +114,17 @@ fn spinning_guests_on_every_thread_stop_neither_timers_nor_other_jobs() {
             tokio::time::sleep(Duration::from_millis(5)).await;
             assert_eq!(
                 start(&echo, 60_000).await.unwrap().end,
-                RunEnd::Completed(Bytes::from("x"))
+                SandboxOutcome::Completed(Bytes::from("x"))
             );
         }
         assert_failed(
             &start(&spinning, 100).await.unwrap(),
-            Reason::Timeout,
+            FailureReason::Timeout,
             "100 ms",
         );
-        stop.stop(Stop::Cancel);
+        stop.stop(AttemptStopReason::Cancel);
         for spinner in spinners {
-            assert_eq!(spinner.await.unwrap().end, RunEnd::Cancelled);
+            assert_eq!(spinner.await.unwrap().end, SandboxOutcome::Cancelled);
         }
     });
 }
@@ -134,7 +134,10 @@ fn a_stop_reaches_a_guest_that_computes_and_one_that_sleeps() {
     in_a_guest_runtime(async {
         for guest in [spin(), sleep(u64::MAX, true)] {
             let module = load(&guest);
-            for (why, wanted) in [(Stop::Cancel, None), (Stop::Release, Some("stops"))] {
+            for (why, wanted) in [
+                (AttemptStopReason::Cancel, None),
+                (AttemptStopReason::Release, Some("stops")),
+            ] {
                 let stop = StopSignal::new();
                 let given = stop.clone();
                 let log = Arc::new(JobLog::new(10));
@@ -145,14 +148,14 @@ fn a_stop_reaches_a_guest_that_computes_and_one_that_sleeps() {
                     given.stop(why);
                 });
                 match (report.end, wanted) {
-                    (RunEnd::Cancelled, None) => {}
-                    (RunEnd::Released(text), Some(words)) if text.contains(words) => {}
+                    (SandboxOutcome::Cancelled, None) => {}
+                    (SandboxOutcome::Released(text), Some(words)) if text.contains(words) => {}
                     (other, _) => panic!("{why:?}: {other:?}"),
                 }
             }
         }
         let stopped = StopSignal::new();
-        stopped.stop(Stop::Cancel);
+        stopped.stop(AttemptStopReason::Cancel);
         let report = sandbox()
             .run(
                 &load(&echo()),
@@ -162,59 +165,63 @@ fn a_stop_reaches_a_guest_that_computes_and_one_that_sleeps() {
                 Arc::new(JobLog::new(10)),
             )
             .await;
-        assert_eq!(report.end, RunEnd::Cancelled, "stopped before it began");
+        assert_eq!(
+            report.end,
+            SandboxOutcome::Cancelled,
+            "stopped before it began"
+        );
     });
 }
 
 #[test]
 fn memory_over_the_limit_reads_as_memory() {
     in_a_guest_runtime(async {
-        let limits = Limits {
+        let limits = JobLimits {
             memory_bytes: 64 << 20,
             ..limits(60_000)
         };
         // 2 pages are there: 1006 more are 63 MiB, 1038 more are 65 MiB.
         let fits = run(&grow(1_006), &limits).await;
-        assert_eq!(fits.end, RunEnd::Completed(Bytes::new()));
+        assert_eq!(fits.end, SandboxOutcome::Completed(Bytes::new()));
         assert_eq!(fits.memory_bytes_peak, 63 << 20);
         for pages in [1_038, 65_533, i32::MAX, -1] {
             assert_failed(
                 &run(&grow(pages), &limits).await,
-                Reason::Memory,
+                FailureReason::Memory,
                 "memory limit 64 MiB",
             );
         }
         assert_failed(
             &run(&echo().pages(2_000), &limits).await,
-            Reason::Memory,
+            FailureReason::Memory,
             "memory limit 64 MiB",
         );
-        let tiny = Limits {
+        let tiny = JobLimits {
             memory_bytes: 32 << 10,
             ..limits.clone()
         };
         assert_failed(
             &run(&echo(), &tiny).await,
-            Reason::Memory,
+            FailureReason::Memory,
             "memory limit 32 KiB",
         );
-        let none = Limits {
+        let none = JobLimits {
             memory_bytes: 0,
             ..limits.clone()
         };
         assert_failed(
             &run(&echo(), &none).await,
-            Reason::Memory,
+            FailureReason::Memory,
             "memory limit 0 bytes",
         );
         // More than the pool has for any job.
-        let everything = Limits {
+        let everything = JobLimits {
             memory_bytes: u64::MAX,
             ..limits
         };
         assert_failed(
             &run(&grow(60_000), &everything).await,
-            Reason::Memory,
+            FailureReason::Memory,
             "memory limit",
         );
         // The module's own maximum.
@@ -227,7 +234,7 @@ fn memory_over_the_limit_reads_as_memory() {
         };
         assert_failed(
             &run(&grow(10).memory(own), &everything).await,
-            Reason::Memory,
+            FailureReason::Memory,
             "memory limit",
         );
     });
@@ -236,7 +243,7 @@ fn memory_over_the_limit_reads_as_memory() {
 #[test]
 fn the_limit_is_for_all_memories_and_tables_together() {
     in_a_guest_runtime(async {
-        let limits = Limits {
+        let limits = JobLimits {
             memory_bytes: 4 << 20,
             ..limits(60_000)
         };
@@ -259,11 +266,11 @@ fn the_limit_is_for_all_memories_and_tables_together() {
         let both = run(&grow_both(30), &limits).await;
         assert_eq!(
             (both.end, both.memory_bytes_peak),
-            (RunEnd::Completed(Bytes::new()), 63 << 16)
+            (SandboxOutcome::Completed(Bytes::new()), 63 << 16)
         );
         assert_failed(
             &run(&grow_both(31), &limits).await,
-            Reason::Memory,
+            FailureReason::Memory,
             "memory limit 4 MiB",
         );
 
@@ -286,12 +293,12 @@ fn the_limit_is_for_all_memories_and_tables_together() {
         };
         assert_eq!(
             run(&grow_table(50_000), &limits).await.end,
-            RunEnd::Completed(Bytes::new())
+            SandboxOutcome::Completed(Bytes::new())
         );
         for elements in [600_000, -1] {
             assert_failed(
                 &run(&grow_table(elements), &limits).await,
-                Reason::Memory,
+                FailureReason::Memory,
                 "memory limit 4 MiB",
             );
         }
@@ -305,13 +312,13 @@ fn a_denied_growth_explains_a_failure_but_is_none_by_itself() {
         let caught = guest([body.clone(), failure(0, 11)].concat()).text("MemoryError");
         assert_failed(
             &run(&caught, &limits(60_000)).await,
-            Reason::Memory,
+            FailureReason::Memory,
             "memory limit 128 MiB: MemoryError",
         );
         body.extend(ok(0, 0));
         assert_eq!(
             run(&guest(body), &limits(60_000)).await.end,
-            RunEnd::Completed(Bytes::new())
+            SandboxOutcome::Completed(Bytes::new())
         );
     });
 }
@@ -360,15 +367,15 @@ fn the_runner_s_memory_cap_ends_the_job_that_comes_too_late_as_no_room() {
             )
             .await;
         assert!(
-            matches!(&late.end, RunEnd::NoRoom(text) if text.contains("memory")),
+            matches!(&late.end, SandboxOutcome::NoRoom(text) if text.contains("memory")),
             "{late:?}"
         );
         assert!(
             greedy.memory_needed() > 39 << 20,
             "what it wanted is expected the next time"
         );
-        stop.stop(Stop::Cancel);
-        assert_eq!(holding.await.unwrap().end, RunEnd::Cancelled);
+        stop.stop(AttemptStopReason::Cancel);
+        assert_eq!(holding.await.unwrap().end, SandboxOutcome::Cancelled);
         assert_eq!(sandbox.memory_in_use(), 0);
         let alone = sandbox
             .run(
@@ -379,7 +386,7 @@ fn the_runner_s_memory_cap_ends_the_job_that_comes_too_late_as_no_room() {
                 Arc::new(JobLog::new(10)),
             )
             .await;
-        assert_eq!(alone.end, RunEnd::Completed(Bytes::new()));
+        assert_eq!(alone.end, SandboxOutcome::Completed(Bytes::new()));
     });
 }
 
@@ -400,7 +407,7 @@ fn a_job_that_the_runner_s_memory_cannot_hold_says_whose_limit_that_is() {
             .end;
         let said = "memory limit 16 MiB for all jobs of this runner (--memory-total)";
         assert!(
-            matches!(&end, RunEnd::Failed { reason: Reason::Memory, message, .. } if message == said),
+            matches!(&end, SandboxOutcome::Failed { reason: FailureReason::Memory, message, .. } if message == said),
             "{end:?}"
         );
     });
@@ -446,14 +453,14 @@ fn a_full_pool_is_no_room_and_no_failure() {
             }
         };
         assert!(
-            matches!(&released.end, RunEnd::NoRoom(text) if text.contains("pool")),
+            matches!(&released.end, SandboxOutcome::NoRoom(text) if text.contains("pool")),
             "{released:?}"
         );
-        stop.stop(Stop::Release);
+        stop.stop(AttemptStopReason::Release);
         for run in running {
             assert!(matches!(
                 run.await.unwrap().end,
-                RunEnd::Released(_) | RunEnd::NoRoom(_)
+                SandboxOutcome::Released(_) | SandboxOutcome::NoRoom(_)
             ));
         }
     });
@@ -465,7 +472,7 @@ fn endless_recursion_reads_as_stack() {
         for guest in [recurse(), hourhand_test_guests::recurse_in_memory()] {
             assert_failed(
                 &run(&guest, &limits(60_000)).await,
-                Reason::Stack,
+                FailureReason::Stack,
                 "stack overflow",
             );
         }
@@ -475,31 +482,31 @@ fn endless_recursion_reads_as_stack() {
 #[test]
 fn a_result_over_the_limit_reads_as_output() {
     in_a_guest_runtime(async {
-        let limits = Limits {
+        let limits = JobLimits {
             output_bytes: 1_000,
             ..limits(60_000)
         };
         assert!(matches!(
             run(&guest(ok(0, 1_000)), &limits).await.end,
-            RunEnd::Completed(_)
+            SandboxOutcome::Completed(_)
         ));
         assert_failed(
             &run(&guest(ok(0, 1_001)), &limits).await,
-            Reason::Output,
+            FailureReason::Output,
             "output limit 1000 bytes",
         );
-        let mib = Limits {
+        let mib = JobLimits {
             output_bytes: 1 << 20,
             ..limits.clone()
         };
         let over = run(&guest(ok(0, (1 << 20) + 1)).pages(20), &mib).await;
         let words = "a result of 1048577 bytes is over the output limit 1048576 bytes";
-        assert_failed(&over, Reason::Output, words);
+        assert_failed(&over, FailureReason::Output, words);
         // So large that the host does not even take it over.
         let huge = guest(ok(0, 20 << 20)).pages(400);
         assert_failed(
             &run(&huge, &limits).await,
-            Reason::Output,
+            FailureReason::Output,
             "output limit 1000 bytes",
         );
     });

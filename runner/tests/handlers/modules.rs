@@ -2,9 +2,10 @@
 
 use std::sync::Arc;
 
-use hourhand::outcome::RunEnd;
+use hourhand::outcome::SandboxOutcome;
 use hourhand_sandbox::{
-    self as sandbox, Form, Inspection, JobLog, LoadError, Sandbox, SandboxConfig, StopSignal,
+    self as sandbox, JobLog, ModuleInspection, ModuleLoadError, Sandbox, SandboxConfig, StopSignal,
+    WasmEncoding,
 };
 use wasm_encoder::{Instruction as I, MemoryType, ValType};
 use wit_component::ComponentEncoder;
@@ -12,12 +13,12 @@ use wit_component::ComponentEncoder;
 use hourhand_test_guests::{TEXT, WIT, at, echo, guest, limits, ok, run};
 
 /// Describes a module for a runner with the default limits.
-fn inspect(name: &str, bytes: &[u8]) -> Inspection {
+fn inspect(name: &str, bytes: &[u8]) -> ModuleInspection {
     sandbox::inspect(
-        sandbox::Format::Wasm,
+        sandbox::HandlerFileFormat::Wasm,
         name,
         bytes,
-        sandbox::Limits::default().memory_bytes,
+        sandbox::JobLimits::default().memory_bytes,
         None,
     )
 }
@@ -473,7 +474,10 @@ fn runner_and_check_reject_invalid_modules_with_cause_and_fix() {
         assert_eq!(inspect("k", &bytes).refusal, Some(error), "{what}");
     }
     let half = sandbox.load("k", &refused()[2].1).map(|_| ());
-    assert!(matches!(half, Err(LoadError::Incomplete(_))), "{half:?}");
+    assert!(
+        matches!(half, Err(ModuleLoadError::Incomplete(_))),
+        "{half:?}"
+    );
 }
 
 #[test]
@@ -525,7 +529,7 @@ async fn a_core_module_that_imports_wasi_0_2_by_itself_runs_whatever_its_patch_v
         body.extend(ok(TEXT, 8));
         let module = guest(body).import(clock, "now", &[], &[ValType::I64]);
         match run(&module, &limits(60_000)).await.end {
-            RunEnd::Completed(now) => assert!(now.iter().any(|byte| *byte != 0), "{clock}"),
+            SandboxOutcome::Completed(now) => assert!(now.iter().any(|byte| *byte != 0), "{clock}"),
             other => panic!("{clock}: {other:?}"),
         }
     }
@@ -539,7 +543,7 @@ fn inspect_reports_form_interface_and_imports() {
         .build();
     let inspection = inspect("k", &with_wasi);
     assert_eq!(inspection.refusal, None);
-    assert_eq!(inspection.form, Some(Form::Core));
+    assert_eq!(inspection.form, Some(WasmEncoding::Core));
     assert_eq!(inspection.interface.as_deref(), Some("0.1.0"));
     assert_eq!(inspection.imports, ["wasi_snapshot_preview1.fd_write"]);
     assert_eq!(inspection.declared[0].kind.as_str(), "a");
@@ -557,9 +561,9 @@ fn a_module_that_is_refused_is_webassembly_all_the_same() {
         .unwrap();
     let half = |bytes: &[u8]| bytes[..bytes.len() / 2].to_vec();
     for (bytes, form) in [
-        (echo().handlers("{").build(), Some(Form::Core)),
-        (half(&core), Some(Form::Core)),
-        (half(&component), Some(Form::Component)),
+        (echo().handlers("{").build(), Some(WasmEncoding::Core)),
+        (half(&core), Some(WasmEncoding::Core)),
+        (half(&component), Some(WasmEncoding::Component)),
         (b"\0asm".to_vec(), None),
         (b"(module)".to_vec(), None),
     ] {
@@ -818,7 +822,7 @@ fn every_loadable_module_runs_even_at_concurrency_one() {
                     .end;
                 assert_eq!(
                     end,
-                    RunEnd::Completed("".into()),
+                    SandboxOutcome::Completed("".into()),
                     "{what}, {concurrency} at once"
                 );
             }

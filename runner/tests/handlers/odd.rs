@@ -9,8 +9,8 @@ use std::time::Duration;
 
 use arbitrary::Unstructured;
 use hourhand::clock;
-use hourhand::outcome::RunEnd;
-use hourhand_sandbox::{JobLog, Limits, Module, StopSignal};
+use hourhand::outcome::SandboxOutcome;
+use hourhand_sandbox::{HandlerModule, JobLimits, JobLog, StopSignal};
 use wasm_encoder::ValType::{I32, I64};
 use wasm_smith::Config;
 use wit_component::ComponentEncoder;
@@ -177,7 +177,7 @@ fn odd_modules_are_refused_or_end_and_their_neighbours_notice_nothing() {
                 continue;
             };
             ran += 1;
-            let limits = Limits {
+            let limits = JobLimits {
                 memory_bytes: 16 << 20,
                 log_bytes: 1_000,
                 ..limits(50)
@@ -188,11 +188,11 @@ fn odd_modules_are_refused_or_end_and_their_neighbours_notice_nothing() {
                 .await
                 .end
             {
-                RunEnd::Completed(_) => completed += 1,
-                RunEnd::NoRoom(why) => {
+                SandboxOutcome::Completed(_) => completed += 1,
+                SandboxOutcome::NoRoom(why) => {
                     panic!("seed {seed}, module {ran}: there is room, but {why}")
                 }
-                RunEnd::Failed { message, .. } => {
+                SandboxOutcome::Failed { message, .. } => {
                     assert!(
                         !message.contains("the sandbox itself"),
                         "seed {seed}, module {ran}: {message}"
@@ -212,7 +212,7 @@ fn odd_modules_are_refused_or_end_and_their_neighbours_notice_nothing() {
 }
 
 /// Jobs that come back as they went, one after the other, until `done`; how many.
-async fn neighbours(echo: Module, done: Arc<AtomicBool>) -> u64 {
+async fn neighbours(echo: HandlerModule, done: Arc<AtomicBool>) -> u64 {
     let mut count = 0;
     while !done.load(Relaxed) {
         let log = Arc::new(JobLog::new(100));
@@ -220,7 +220,11 @@ async fn neighbours(echo: Module, done: Arc<AtomicBool>) -> u64 {
             .run(&echo, job("hello"), &limits(20_000), StopSignal::new(), log)
             .await
             .end;
-        assert_eq!(end, RunEnd::Completed("hello".into()), "after {count}");
+        assert_eq!(
+            end,
+            SandboxOutcome::Completed("hello".into()),
+            "after {count}"
+        );
         count += 1;
         tokio::time::sleep(Duration::from_millis(2)).await;
     }

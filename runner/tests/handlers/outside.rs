@@ -8,16 +8,19 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
-use hourhand::effects::{Progress, StateFound};
+use hourhand::effects::{JobProgress, StateSnapshot};
 use hourhand::names::Name;
-use hourhand::outcome::RunEnd;
+use hourhand::outcome::SandboxOutcome;
 use hourhand_sandbox::grants::{
-    DirGrant, EnqueueGrant, Grants, HttpGrant, Origin, SecretGrant, SecretText, StateGrant,
+    DirGrant, EnqueueGrant, Grants, HttpGrant, OriginPattern, SecretGrant, SecretText, StateGrant,
 };
 use hourhand_sandbox::{
-    GuestJob, HostAccess, HostServices, JobLog, Journal, Module, Recorder, Scrub, StopSignal,
+    GuestJob, HandlerModule, HostAccess, HostServices, JobLog, Journal, JournalRecorder,
+    SecretScrubber, StopSignal,
 };
-use hourhand_sql::{Access, Bounds, CallError, Grant, Peer, Rows, Statement};
+use hourhand_sql::{
+    DatabaseAccess, DatabaseGrant, ResultSet, SqlCallError, SqlExecutor, Statement, StatementLimits,
+};
 use parking_lot::Mutex;
 use serde_json::json;
 use wasm_encoder::{Instruction as I, ValType};
@@ -111,25 +114,30 @@ struct Calls(Mutex<Vec<Reached>>);
 
 #[async_trait]
 impl HostServices for Calls {
-    async fn read_state(&self, _: &Name, keys: &[String]) -> Result<StateFound, String> {
+    async fn read_state(&self, _: &Name, keys: &[String]) -> Result<StateSnapshot, String> {
         self.0.lock().push(Reached::Store);
-        Ok(StateFound {
+        Ok(StateSnapshot {
             values: vec![None; keys.len()],
             entries: 0,
             bytes: 0,
         })
     }
 
-    fn progress(&self, _: Progress) {
+    fn progress(&self, _: JobProgress) {
         self.0.lock().push(Reached::Runner);
     }
 }
 
 #[async_trait]
-impl Peer for Calls {
-    async fn run(&self, _: &Grant, _: Statement<'_>, _: Bounds) -> Result<Rows, CallError> {
+impl SqlExecutor for Calls {
+    async fn run(
+        &self,
+        _: &DatabaseGrant,
+        _: Statement<'_>,
+        _: StatementLimits,
+    ) -> Result<ResultSet, SqlCallError> {
         self.0.lock().push(Reached::Database);
-        Ok(Rows::default())
+        Ok(ResultSet::default())
     }
 }
 
@@ -147,7 +155,7 @@ impl Outside {
         let host = self.dir.path().canonicalize().expect("a real path");
         Grants {
             http: HttpGrant {
-                allow: vec![Origin::parse(&self.web.url("")).expect("an origin")],
+                allow: vec![OriginPattern::parse(&self.web.url("")).expect("an origin")],
                 private: vec!["127.0.0.1/32".parse().expect("a network")],
                 ..HttpGrant::default()
             },
@@ -162,9 +170,9 @@ impl Outside {
                 jobs_max: 9,
                 depth_max: 9,
             }),
-            sql: vec![Grant {
+            sql: vec![DatabaseGrant {
                 name: Name::new(WORD).expect("a name"),
-                access: Access::Write,
+                access: DatabaseAccess::Write,
                 settings: None,
             }],
             dirs: vec![DirGrant {
@@ -173,7 +181,7 @@ impl Outside {
                 writable: true,
             }],
             env: Vec::new(),
-            hidden: Vec::new(),
+            hidden_pointers: Vec::new(),
             webhook: None,
             manifest: None,
             certificates: Vec::new(),
@@ -189,14 +197,14 @@ impl Outside {
     /// Runs a job, which must complete. Returns its journal, and what it has reached.
     fn run(
         &self,
-        module: &Module,
+        module: &HandlerModule,
         job: &GuestJob,
-        recorder: Arc<Recorder>,
+        recorder: Arc<JournalRecorder>,
     ) -> (Journal, Vec<Reached>) {
         let access = HostAccess {
             grants: Arc::new(self.grants()),
             services: Some(self.calls.clone()),
-            http_answers: None,
+            http_mock: None,
             sql: Some(self.calls.clone()),
             recorder: Some(Arc::clone(&recorder)),
         };
@@ -215,7 +223,7 @@ impl Outside {
             log,
         ));
         assert!(
-            matches!(report.end, RunEnd::Completed(_)),
+            matches!(report.end, SandboxOutcome::Completed(_)),
             "{}: {:?}",
             module.name(),
             report.end
@@ -235,21 +243,25 @@ impl Outside {
     }
 
     /// Checks that a real run reaches `expected`, and that replays don't. Returns the journal of the real run.
-    fn check(&self, module: &Module, job: &GuestJob, expected: &[Reached]) -> Journal {
+    fn check(&self, module: &HandlerModule, job: &GuestJob, expected: &[Reached]) -> Journal {
         let (name, record) = (module.name(), || {
-            Recorder::record("test", job).expect("a recorder")
+            JournalRecorder::record("test", job).expect("a recorder")
         });
         let (journal, reached) = self.run(module, job, record());
         assert_eq!(reached, expected, "{name}");
-        let (_, reached) = self.run(module, job, Recorder::replay(&journal, Scrub::default()));
+        let (_, reached) = self.run(
+            module,
+            job,
+            JournalRecorder::replay(&journal, SecretScrubber::default()),
+        );
         assert_eq!(reached, [], "a replay of {name}");
 
         // A new version may make calls that the recorded one did not make. It may read the present state then.
         let (without_calls, _) = self.run(&load(&echo()), job, record());
-        let recorder = Recorder::replay(&without_calls, Scrub::default());
+        let recorder = JournalRecorder::replay(&without_calls, SecretScrubber::default());
         let (_, reached) = self.run(module, job, Arc::clone(&recorder));
         let reads = recorder
-            .missing()
+            .missing_inputs()
             .into_iter()
             .filter(|what| what.starts_with("state entry"));
         assert_eq!(
@@ -261,7 +273,7 @@ impl Outside {
     }
 }
 
-fn example(name: &str) -> Module {
+fn example(name: &str) -> HandlerModule {
     sandbox()
         .load(
             name,

@@ -4,8 +4,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use hourhand::outcome::{Reason, RunEnd};
-use hourhand_sandbox::{HostAccess, JobLog, Module, Recorder, RunReport, Scrub, StopSignal};
+use hourhand::outcome::{FailureReason, SandboxOutcome};
+use hourhand_sandbox::{
+    HandlerModule, HostAccess, JobLog, JournalRecorder, RunReport, SecretScrubber, StopSignal,
+};
 use wasm_encoder::{Instruction as I, ValType};
 
 use crate::hostile::wit::{ANSWER, store};
@@ -33,7 +35,7 @@ fn random_get(length: i32, rest: Vec<I<'static>>) -> Guest {
         .wasi("random_get", &[ValType::I32; 2])
 }
 
-fn program(length: i32) -> Module {
+fn program(length: i32) -> HandlerModule {
     let write = [1, ANSWER, 1, RESULT]
         .map(I::I32Const)
         .into_iter()
@@ -65,7 +67,7 @@ fn asking((interface, name): (&'static str, &'static str), length: i64) -> Guest
     )
 }
 
-fn run_with(module: &Module, recorder: Option<Arc<Recorder>>) -> RunReport {
+fn run_with(module: &HandlerModule, recorder: Option<Arc<JournalRecorder>>) -> RunReport {
     let (log, access) = (
         Arc::new(JobLog::new(1_000)),
         HostAccess {
@@ -85,7 +87,7 @@ fn run_with(module: &Module, recorder: Option<Arc<Recorder>>) -> RunReport {
 
 #[track_caller]
 fn random_result(report: RunReport) -> Bytes {
-    let RunEnd::Completed(bytes) = report.end else {
+    let SandboxOutcome::Completed(bytes) = report.end else {
         panic!("{:?}", report.end)
     };
     assert_eq!(bytes.len(), LENGTH as usize);
@@ -114,7 +116,7 @@ fn more_than_64_kib_are_random_and_the_same_in_a_replay() {
         (&insecure, &insecure),
         (&program, &program),
     ] {
-        let recorder = Recorder::record("test", &job("")).expect("a recorder");
+        let recorder = JournalRecorder::record("test", &job("")).expect("a recorder");
         let report = run_with(recorded, Some(Arc::clone(&recorder)));
         let journal = recorder
             .journal(&report, Duration::ZERO)
@@ -124,7 +126,7 @@ fn more_than_64_kib_are_random_and_the_same_in_a_replay() {
             bytes
                 == random_result(run_with(
                     replayed,
-                    Some(Recorder::replay(&journal, Scrub::default()))
+                    Some(JournalRecorder::replay(&journal, SecretScrubber::default()))
                 ))
         );
         assert!(bytes != random_result(run_with(recorded, None)));
@@ -136,11 +138,15 @@ fn more_than_fits_the_memory_is_refused_at_once() {
     for (function, length) in FUNCTIONS.into_iter().zip([1 << 30, -1]) {
         assert_failed(
             &run_with(&load(&asking(function, length)), None),
-            Reason::Memory,
+            FailureReason::Memory,
             "memory limit",
         );
     }
     for module in [load(&random_get(-1, ok(0, 0))), program(-1)] {
-        assert_failed(&run_with(&module, None), Reason::Trap, "out of bounds");
+        assert_failed(
+            &run_with(&module, None),
+            FailureReason::Trap,
+            "out of bounds",
+        );
     }
 }

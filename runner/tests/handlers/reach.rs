@@ -8,15 +8,15 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use hourhand::effects::{
-    Effects, META_DEPTH, META_PARENT, Progress, StateChange, StateFound, StateValue,
+    HandlerEffects, JobProgress, META_DEPTH, META_PARENT, StateChange, StateSnapshot, StateValue,
 };
-use hourhand::job::{Due, Priority};
+use hourhand::job::{DueTime, Priority};
 use hourhand::names::Name;
-use hourhand::outcome::{Reason, RunEnd};
+use hourhand::outcome::{FailureReason, SandboxOutcome};
 use hourhand_sandbox::grants::{EnqueueGrant, Grants, SecretGrant, SecretText, StateGrant};
 use hourhand_sandbox::{
-    GuestJob, HOST_CALLS_MAX, HostAccess, HostServices, JobLog, Limits, Module, RunId, RunReport,
-    Stop, StopSignal,
+    AttemptStopReason, GuestJob, HOST_CALLS_MAX, HandlerModule, HostAccess, HostServices,
+    JobLimits, JobLog, RunId, RunReport, StopSignal,
 };
 use parking_lot::Mutex;
 use serde_json::{Value, json};
@@ -28,8 +28,8 @@ use hourhand_test_guests::sandbox_of_examples;
 
 mod same_rules;
 
-fn module(is_wrapped: bool) -> Module {
-    static MODULES: [OnceLock<Module>; 2] = [OnceLock::new(), OnceLock::new()];
+fn module(is_wrapped: bool) -> HandlerModule {
+    static MODULES: [OnceLock<HandlerModule>; 2] = [OnceLock::new(), OnceLock::new()];
     let load = || {
         let bytes = fs::read(guest("reach")).expect("read the module");
         let bytes = if is_wrapped {
@@ -46,7 +46,7 @@ fn module(is_wrapped: bool) -> Module {
 #[derive(Default)]
 struct Runner {
     entries: BTreeMap<String, &'static str>,
-    told: Mutex<Vec<Progress>>,
+    told: Mutex<Vec<JobProgress>>,
     asked: Mutex<u32>,
     /// Never answers.
     silent: bool,
@@ -55,7 +55,7 @@ struct Runner {
 
 #[async_trait]
 impl HostServices for Runner {
-    async fn read_state(&self, bucket: &Name, keys: &[String]) -> Result<StateFound, String> {
+    async fn read_state(&self, bucket: &Name, keys: &[String]) -> Result<StateSnapshot, String> {
         assert_eq!(bucket.as_str(), "shop");
         *self.asked.lock() += 1;
         if self.silent {
@@ -67,14 +67,14 @@ impl HostServices for Runner {
                 version: 7,
             })
         };
-        Ok(StateFound {
+        Ok(StateSnapshot {
             values: keys.iter().map(value).collect(),
             entries: self.entries.len() as u64,
             bytes: 100,
         })
     }
 
-    fn progress(&self, progress: Progress) {
+    fn progress(&self, progress: JobProgress) {
         self.told.lock().push(progress);
         self.heard.notify_one();
     }
@@ -161,9 +161,9 @@ impl Fixture {
             },
             ..GuestJob::default()
         };
-        let limits = Limits {
+        let limits = JobLimits {
             timeout_ms: self.timeout_ms,
-            ..Limits::default()
+            ..JobLimits::default()
         };
         let services: Arc<dyn HostServices> = Arc::<Runner>::clone(&self.runner);
         let offer = HostAccess {
@@ -195,9 +195,9 @@ fn in_a_guest_runtime<F: Future>(body: F) -> F::Output {
 
 /// The answers of a job that completed, and its effects.
 #[track_caller]
-fn completed(report: RunReport) -> (Vec<Value>, Option<Effects>) {
+fn completed(report: RunReport) -> (Vec<Value>, Option<HandlerEffects>) {
     match report.end {
-        RunEnd::Completed(result) => (
+        SandboxOutcome::Completed(result) => (
             serde_json::from_slice(&result).unwrap(),
             report.effects.map(|effects| *effects),
         ),
@@ -206,13 +206,13 @@ fn completed(report: RunReport) -> (Vec<Value>, Option<Effects>) {
 }
 
 #[track_caller]
-fn failed(report: &RunReport) -> (Reason, &str) {
+fn failed(report: &RunReport) -> (FailureReason, &str) {
     assert_eq!(report.effects, None, "what failed leaves nothing");
     match &report.end {
-        RunEnd::Failed {
+        SandboxOutcome::Failed {
             reason, message, ..
         }
-        | RunEnd::Permanent { reason, message } => (*reason, message),
+        | SandboxOutcome::Permanent { reason, message } => (*reason, message),
         other => panic!("it did not fail: {other:?}"),
     }
 }
@@ -234,7 +234,10 @@ fn children_come_as_they_were_asked_for_and_know_where_they_come_from() {
         (first.id.as_ref().unwrap().as_str(), first.queue.as_str()),
         ("mine", "other")
     );
-    assert_eq!((first.due, first.priority), (Due::In(300), Priority::High));
+    assert_eq!(
+        (first.due, first.priority),
+        (DueTime::In(300), Priority::High)
+    );
     assert_eq!(
         (first.max_attempts, first.timeout_ms, &first.payload[..]),
         (Some(2), Some(700), &b"{\"a\":1}"[..])
@@ -314,12 +317,12 @@ fn failed_attempt_writes_no_jobs_or_state() {
         json!({"do": "set", "key": "a", "value": 1}),
     ];
     for (last, reason) in [
-        (json!({"do": "fail", "message": "no"}), Reason::Error),
+        (json!({"do": "fail", "message": "no"}), FailureReason::Error),
         (
             json!({"do": "fail_for_good", "message": "no"}),
-            Reason::Permanent,
+            FailureReason::Permanent,
         ),
-        (json!({"do": "panic"}), Reason::Panic),
+        (json!({"do": "panic"}), FailureReason::Panic),
     ] {
         let steps = [doing.as_slice(), &[last]].concat();
         assert_eq!(failed(&fixture.run(&json!({"steps": steps}))).0, reason);
@@ -359,7 +362,7 @@ fn denied_call_names_the_missing_manifest_line() {
         // One that cannot fails for that.
         let report = fixture.run(&json!({"strict": true, "steps": [step]}));
         let (reason, message) = failed(&report);
-        assert_eq!(reason, Reason::Denied);
+        assert_eq!(reason, FailureReason::Denied);
         assert!(message.contains(line), "{message}");
         for end in [
             json!({"do": "fail_for_good", "message": "so be it"}),
@@ -367,7 +370,7 @@ fn denied_call_names_the_missing_manifest_line() {
         ] {
             let report = fixture.run(&json!({"steps": [step, end]}));
             let (reason, message) = failed(&report);
-            assert_eq!(reason, Reason::Denied);
+            assert_eq!(reason, FailureReason::Denied);
             assert!(message.contains(line), "{message}");
         }
     }
@@ -392,13 +395,13 @@ fn a_limit_explains_a_failure_and_is_no_denial() {
     let many = json!({"do": "enqueue", "kind": "part", "times": 11});
     let report = fixture.run(&json!({"strict": true, "steps": [many]}));
     let (reason, message) = failed(&report);
-    assert_eq!(reason, Reason::Error);
+    assert_eq!(reason, FailureReason::Error);
     assert!(message.contains("at most 10 jobs"), "{message}");
     fixture.meta = vec![(META_DEPTH.to_owned(), "3".to_owned())];
     let report =
         fixture.run(&json!({"strict": true, "steps": [{"do": "enqueue", "kind": "part"}]}));
     let (reason, message) = failed(&report);
-    assert_eq!(reason, Reason::Error);
+    assert_eq!(reason, FailureReason::Error);
     assert!(
         message.contains("to depth 3, and the new job would have depth 4"),
         "{message}"
@@ -413,7 +416,7 @@ fn a_limit_explains_a_failure_and_is_no_denial() {
     fixture.meta.clear();
     let report = fixture.run(&json!({"strict": true, "steps": steps}));
     let (reason, message) = failed(&report);
-    assert_eq!(reason, Reason::Error);
+    assert_eq!(reason, FailureReason::Error);
     assert!(message.contains("invalid id"), "{message}");
 }
 
@@ -450,7 +453,7 @@ fn calls_of_the_host_are_bounded() {
     );
     let report = fixture.run(&ask(HOST_CALLS_MAX + 1));
     let (reason, message) = failed(&report);
-    assert_eq!(reason, Reason::Trap);
+    assert_eq!(reason, FailureReason::Trap);
     assert!(message.contains("10000000 host calls"), "{message}");
 }
 
@@ -463,11 +466,11 @@ fn unresponsive_store_does_not_extend_the_job_timeout() {
     });
     fixture.timeout_ms = 300;
     let report = fixture.run(&json!({"steps": [{"do": "get", "key": "a"}]}));
-    assert_eq!(failed(&report).0, Reason::Timeout);
+    assert_eq!(failed(&report).0, FailureReason::Timeout);
 }
 
 /// Runs a script that reports progress first, and then stops the run.
-fn stopped_once_it_runs(fixture: &Fixture, steps: &[Value], why: Stop) -> RunReport {
+fn stopped_once_it_runs(fixture: &Fixture, steps: &[Value], why: AttemptStopReason) -> RunReport {
     let first = json!({"do": "progress", "percent": 1, "message": "runs"});
     // The stop may come before the next step. A guest that asks must have asked by then.
     let asks = steps.iter().any(|step| step["do"] == "until_cancelled");
@@ -502,8 +505,11 @@ fn handler_that_polls_for_cancellation_ends_as_cancelled_with_any_result() {
         ] {
             let fixture = fixture(&[]);
             let asks = json!({"do": "until_cancelled", "nap_ms": nap_ms});
-            let report = stopped_once_it_runs(&fixture, &[asks, end], Stop::Cancel);
-            assert_eq!((report.end, report.effects), (RunEnd::Cancelled, None));
+            let report = stopped_once_it_runs(&fixture, &[asks, end], AttemptStopReason::Cancel);
+            assert_eq!(
+                (report.end, report.effects),
+                (SandboxOutcome::Cancelled, None)
+            );
             assert_eq!(fixture.log.text(), "INFO told\n", "it ended by itself");
         }
     }
@@ -514,8 +520,8 @@ fn a_guest_that_asked_and_does_not_end_is_stopped_all_the_same() {
     for rest in [json!({"do": "spin"}), json!({"do": "sleep", "ms": 590_000})] {
         let fixture = fixture(&[]);
         let steps = [json!({"do": "until_cancelled", "nap_ms": 5}), rest];
-        let report = stopped_once_it_runs(&fixture, &steps, Stop::Cancel);
-        assert_eq!(report.end, RunEnd::Cancelled);
+        let report = stopped_once_it_runs(&fixture, &steps, AttemptStopReason::Cancel);
+        assert_eq!(report.end, SandboxOutcome::Cancelled);
         assert_eq!(fixture.log.text(), "INFO told\n");
     }
 }
@@ -523,17 +529,17 @@ fn a_guest_that_asked_and_does_not_end_is_stopped_all_the_same() {
 #[test]
 fn handler_that_ignores_cancellation_is_interrupted() {
     for rest in [json!({"do": "spin"}), json!({"do": "sleep", "ms": 590_000})] {
-        let report = stopped_once_it_runs(&fixture(&[]), &[rest], Stop::Cancel);
-        assert_eq!(report.end, RunEnd::Cancelled);
+        let report = stopped_once_it_runs(&fixture(&[]), &[rest], AttemptStopReason::Cancel);
+        assert_eq!(report.end, SandboxOutcome::Cancelled);
     }
 }
 
 #[test]
 fn runner_shutdown_releases_a_handler_that_polls_for_cancellation() {
     let asks = json!({"do": "until_cancelled", "nap_ms": 5});
-    let report = stopped_once_it_runs(&fixture(&[]), &[asks], Stop::Release);
+    let report = stopped_once_it_runs(&fixture(&[]), &[asks], AttemptStopReason::Release);
     assert!(
-        matches!(report.end, RunEnd::Released(_)),
+        matches!(report.end, SandboxOutcome::Released(_)),
         "{:?}",
         report.end
     );

@@ -6,9 +6,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use hourhand::names::Name;
-use hourhand_handlers::manifest::Operator;
-use hourhand_handlers::{FileCheck, Registry, RegistryConfig, Snapshot, Status, check_file};
-use hourhand_sandbox::Limits;
+use hourhand_handlers::manifest::ResolvedOperatorSettings;
+use hourhand_handlers::{
+    HandlerFileStatus, HandlerRegistry, HandlerRegistryConfig, HandlersSnapshot, ModuleFileReport,
+    check_file,
+};
+use hourhand_sandbox::JobLimits;
 
 use crate::registry::directory::*;
 use hourhand_test_guests::{Guest, echo, guest, ok, spin};
@@ -20,12 +23,12 @@ pub(crate) mod reloads;
 pub(crate) mod restarts;
 
 /// The result of `handler check`, without operator limits.
-fn looked_at(path: &Path, bytes: &[u8]) -> FileCheck {
+fn looked_at(path: &Path, bytes: &[u8]) -> ModuleFileReport {
     check_file(
         path,
         bytes,
-        &Operator::default(),
-        Limits::default().memory_bytes,
+        &ResolvedOperatorSettings::default(),
+        JobLimits::default().memory_bytes,
         None,
     )
 }
@@ -45,7 +48,7 @@ async fn modules_present_at_startup_serve_once_loaded() {
     fs::write(dir.path().join("copy.wasm.part"), echo().build()).unwrap();
     fs::write(dir.path().join("readme.txt"), "no handler").unwrap();
     let registry = registry(dir.path());
-    registry.settled().await;
+    registry.wait_for_startup().await;
     let snapshot = registry.snapshot();
     let kinds: Vec<&str> = snapshot.kinds.keys().map(Name::as_str).collect();
     assert_eq!(kinds, ["b", "c", "order_close"]);
@@ -67,7 +70,7 @@ async fn modules_present_at_startup_serve_once_loaded() {
 async fn missing_directory_error_names_the_path() {
     let dir = tempfile::tempdir().unwrap();
     let missing = dir.path().join("nowhere");
-    let error = Registry::start(RegistryConfig::new(missing), sandbox())
+    let error = HandlerRegistry::start(HandlerRegistryConfig::new(missing), sandbox())
         .err()
         .expect("no registry");
     assert!(error.to_string().contains("nowhere"), "{error}");
@@ -77,7 +80,7 @@ async fn missing_directory_error_names_the_path() {
 async fn a_file_is_dropped_in_replaced_and_removed() {
     let dir = tempfile::tempdir().unwrap();
     let registry = registry(dir.path());
-    registry.settled().await;
+    registry.wait_for_startup().await;
     assert!(registry.snapshot().kinds.is_empty());
 
     let file = dir.path().join("k.wasm");
@@ -93,30 +96,30 @@ async fn a_file_is_dropped_in_replaced_and_removed() {
     })
     .await;
     assert!(second.generation > first.generation);
-    assert!(status_of(&second, "k.wasm", Status::Active).is_some());
+    assert!(status_of(&second, "k.wasm", HandlerFileStatus::Active).is_some());
 
     // A job still uses the first version, which drains.
     let held = Arc::clone(&first.kinds[&Name::new("k").unwrap()].stable);
     drop(first);
     let draining = until(&registry, |s| {
-        status_of(s, "k.wasm", Status::Draining).is_some()
+        status_of(s, "k.wasm", HandlerFileStatus::Draining).is_some()
     })
     .await;
     assert_eq!(
-        status_of(&draining, "k.wasm", Status::Draining)
+        status_of(&draining, "k.wasm", HandlerFileStatus::Draining)
             .unwrap()
             .sha256,
         Some(first_hash)
     );
     drop((held, draining));
     until(&registry, |s| {
-        status_of(s, "k.wasm", Status::Draining).is_none()
+        status_of(s, "k.wasm", HandlerFileStatus::Draining).is_none()
     })
     .await;
 
     fs::remove_file(&file).unwrap();
     let gone = until(&registry, |s| s.kinds.is_empty()).await;
-    assert!(status_of(&gone, "k.wasm", Status::Active).is_none());
+    assert!(status_of(&gone, "k.wasm", HandlerFileStatus::Active).is_none());
 }
 
 #[tokio::test]
@@ -129,22 +132,22 @@ async fn a_broken_file_leaves_the_last_good_version_serving_until_a_good_one_com
 
     fs::write(&file, "(module)").unwrap();
     let broken = until(&registry, |s| {
-        status_of(s, "k.wasm", Status::Broken).is_some()
+        status_of(s, "k.wasm", HandlerFileStatus::Broken).is_some()
     })
     .await;
-    let error = status_of(&broken, "k.wasm", Status::Broken)
+    let error = status_of(&broken, "k.wasm", HandlerFileStatus::Broken)
         .unwrap()
         .error
         .clone()
         .unwrap();
     assert!(error.contains("WebAssembly text"), "{error}");
     assert_eq!(sha256_of(&broken, "k"), good);
-    assert!(status_of(&broken, "k.wasm", Status::Active).is_some());
+    assert!(status_of(&broken, "k.wasm", HandlerFileStatus::Active).is_some());
 
     fs::write(&file, version("better")).unwrap();
     let better = until(&registry, |s| sha256_of(s, "k") != good).await;
     assert!(sha256_of(&better, "k").is_some());
-    assert!(status_of(&better, "k.wasm", Status::Broken).is_none());
+    assert!(status_of(&better, "k.wasm", HandlerFileStatus::Broken).is_none());
 }
 
 fn append(file: &Path, bytes: &[u8]) {
@@ -177,13 +180,16 @@ async fn a_slow_copy_is_never_reported_nor_loaded_half() {
         tokio::time::sleep(Duration::from_millis(pause)).await;
         let snapshot = registry.snapshot();
         seen.push(sha256_of(&snapshot, "k").unwrap());
-        assert_eq!(status_of(&snapshot, "k.wasm", Status::Broken), None);
+        assert_eq!(
+            status_of(&snapshot, "k.wasm", HandlerFileStatus::Broken),
+            None
+        );
     }
     // After the last piece, the new module may serve.
     seen.pop();
     assert!(seen.iter().all(|hash| *hash == old_hash));
     let done = until(&registry, |s| sha256_of(s, "k").unwrap() != old_hash).await;
-    assert_eq!(status_of(&done, "k.wasm", Status::Broken), None);
+    assert_eq!(status_of(&done, "k.wasm", HandlerFileStatus::Broken), None);
 }
 
 #[tokio::test]
@@ -223,11 +229,11 @@ async fn invalid_names_reserved_names_and_oversized_modules_are_reported() {
         fs::write(dir.path().join(format!("unrelated-{n}")), "").unwrap();
     }
     let registry = registry(dir.path());
-    registry.settled().await;
-    let all = |s: &Snapshot| {
+    registry.wait_for_startup().await;
+    let all = |s: &HandlersSnapshot| {
         s.files
             .iter()
-            .filter(|f| f.status == Status::Broken)
+            .filter(|f| f.status == HandlerFileStatus::Broken)
             .count()
             == 4
     };
@@ -238,7 +244,7 @@ async fn invalid_names_reserved_names_and_oversized_modules_are_reported() {
         ("schedules.wasm", "reserved"),
         ("big.wasm", "module limit"),
     ] {
-        let error = status_of(&snapshot, file, Status::Broken)
+        let error = status_of(&snapshot, file, HandlerFileStatus::Broken)
             .unwrap()
             .error
             .clone()
@@ -279,13 +285,13 @@ async fn a_check_gives_the_verdict_of_the_runner() {
             .unwrap();
     }
     let registry = registry(dir.path());
-    registry.settled().await;
+    registry.wait_for_startup().await;
     let snapshot = registry.snapshot();
     let mut served = Vec::new();
     for (name, bytes) in &files {
         let path = dir.path().join(name);
-        let broken =
-            status_of(&snapshot, name, Status::Broken).and_then(|status| status.error.clone());
+        let broken = status_of(&snapshot, name, HandlerFileStatus::Broken)
+            .and_then(|status| status.error.clone());
         let verdict = looked_at(&path, bytes);
         assert_eq!(verdict.refusal, broken, "{name}");
         let of_file = snapshot
@@ -320,14 +326,14 @@ async fn of_two_files_for_one_kind_the_one_named_after_it_serves() {
     fs::write(dir.path().join("a.wasm"), with_kind("z", "a").build()).unwrap();
     fs::write(dir.path().join("b.wasm"), with_kind("z", "b").build()).unwrap();
     let registry = registry(dir.path());
-    registry.settled().await;
+    registry.wait_for_startup().await;
     let snapshot = registry.snapshot();
     let z = Name::new("z").unwrap();
     assert!(
         snapshot.kinds[&z].stable.file.ends_with("a.wasm"),
         "the first by name"
     );
-    let error = status_of(&snapshot, "b.wasm", Status::Broken)
+    let error = status_of(&snapshot, "b.wasm", HandlerFileStatus::Broken)
         .unwrap()
         .error
         .clone()
@@ -339,7 +345,7 @@ async fn of_two_files_for_one_kind_the_one_named_after_it_serves() {
 
     fs::write(dir.path().join("z.wasm"), version("z")).unwrap();
     let snapshot = until(&registry, |s| s.kinds[&z].stable.file.ends_with("z.wasm")).await;
-    assert!(status_of(&snapshot, "a.wasm", Status::Broken).is_some());
+    assert!(status_of(&snapshot, "a.wasm", HandlerFileStatus::Broken).is_some());
 
     fs::remove_file(dir.path().join("z.wasm")).unwrap();
     until(&registry, |s| {
@@ -375,7 +381,7 @@ async fn a_module_that_spins_in_its_start_function_loads_because_nothing_runs() 
     let spinning = spin().start(hourhand_test_guests::forever([])).build();
     fs::write(dir.path().join("k.wasm"), spinning).unwrap();
     let registry = registry(dir.path());
-    registry.settled().await;
+    registry.wait_for_startup().await;
     until(&registry, serves("k")).await;
 }
 
@@ -392,7 +398,7 @@ async fn a_change_that_keeps_the_length_and_sets_the_time_back_is_seen() {
     };
     let before = write("one");
     let registry = registry(dir.path());
-    registry.settled().await;
+    registry.wait_for_startup().await;
     let one = sha256_of(&registry.snapshot(), "k").expect("served");
     let after = write("two");
     let id = |m: &fs::Metadata| {

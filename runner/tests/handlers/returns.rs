@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use hourhand::outcome::Reason;
+use hourhand::outcome::FailureReason;
 use hourhand_sandbox::{JobLog, StopSignal};
 use wasm_encoder::{BlockType, Instruction as I};
 
@@ -83,7 +83,7 @@ fn assert_timeouts(exit: &[I<'static>], roots_first: bool) {
             let report = sandbox()
                 .run(&module, job("x"), &limits(50), stop, log)
                 .await;
-            assert_failed(&report, Reason::Timeout, "timeout after 50 ms");
+            assert_failed(&report, FailureReason::Timeout, "timeout after 50 ms");
         });
     }
 }

@@ -5,10 +5,16 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use hourhand::names::Name;
-use hourhand::outcome::{Reason, RunEnd};
+use hourhand::outcome::{FailureReason, SandboxOutcome};
 use hourhand_sandbox::grants::{Grants, SecretGrant, SecretText};
-use hourhand_sandbox::{HostAccess, JobLog, Journal, Limits, Module, Recorder, Scrub, StopSignal};
-use hourhand_sql::{Access, Bounds, CallError, DbError, Grant, Peer, Rows, Statement, Value};
+use hourhand_sandbox::{
+    HandlerModule, HostAccess, JobLimits, JobLog, Journal, JournalRecorder, SecretScrubber,
+    StopSignal,
+};
+use hourhand_sql::{
+    DatabaseAccess, DatabaseGrant, DbError, ResultSet, SqlCallError, SqlExecutor, SqlValue,
+    Statement, StatementLimits,
+};
 use serde_json::{Value as Json, json};
 use wasm_encoder::{Encode, ExportKind, RawSection, SectionId};
 
@@ -22,44 +28,49 @@ const CARD: &str = "4111 1111 1111 1111";
 struct Database;
 
 #[async_trait]
-impl Peer for Database {
+impl SqlExecutor for Database {
     async fn run(
         &self,
-        _: &Grant,
+        _: &DatabaseGrant,
         statement: Statement<'_>,
-        bounds: Bounds,
-    ) -> Result<Rows, CallError> {
-        let text = |text: &str| Value::Text(text.to_owned());
-        let row: Vec<(&str, Value)> = match (statement.text, statement.parameters) {
-            ("bounds", _) => vec![("bytes", Value::Integer(bounds.bytes_max as i64))],
-            ("large", [Value::Integer(bytes)]) => {
+        bounds: StatementLimits,
+    ) -> Result<ResultSet, SqlCallError> {
+        let text = |text: &str| SqlValue::Text(text.to_owned());
+        let row: Vec<(&str, SqlValue)> = match (statement.text, statement.parameters) {
+            ("bounds", _) => vec![("bytes", SqlValue::Integer(bounds.bytes_max as i64))],
+            ("large", [SqlValue::Integer(bytes)]) => {
                 vec![("text", text(&"x".repeat(*bytes as usize)))]
             }
             ("customer", _) => vec![
                 ("CARD", text(CARD)),
-                ("pin", Value::Integer(908_172_635)),
+                ("pin", SqlValue::Integer(908_172_635)),
                 (
                     "profile",
-                    Value::Json(json!({"mail": "ada@example.test", "town": "Leeds"}).to_string()),
+                    SqlValue::Json(
+                        json!({"mail": "ada@example.test", "town": "Leeds"}).to_string(),
+                    ),
                 ),
                 ("document", text(&json!({"card": "5500 0000"}).to_string())),
                 ("remark", text(&format!("pays by {CARD}"))),
                 ("key", text(SECRET)),
-                ("blob", Value::Bytes([b"\xff", SECRET.as_bytes()].concat())),
+                (
+                    "blob",
+                    SqlValue::Bytes([b"\xff", SECRET.as_bytes()].concat()),
+                ),
             ],
             ("fails", _) => {
                 let (sqlstate, constraint) = ("23505".to_owned(), Some("one".to_owned()));
                 let message = format!("no {SECRET}");
-                return Err(CallError::Failed(DbError {
+                return Err(SqlCallError::Failed(DbError {
                     sqlstate,
                     code: 1062,
                     message,
                     constraint,
                 }));
             }
-            ("limit", _) => return Err(CallError::Limit("too many".to_owned())),
-            ("invalid", _) => return Err(CallError::Invalid("not so".to_owned())),
-            ("ends", _) => return Err(CallError::Ends),
+            ("limit", _) => return Err(SqlCallError::Limit("too many".to_owned())),
+            ("invalid", _) => return Err(SqlCallError::Invalid("not so".to_owned())),
+            ("ends", _) => return Err(SqlCallError::AttemptEnded),
             ("hangs", _) => std::future::pending().await,
             (_, parameters) => parameters
                 .iter()
@@ -70,7 +81,7 @@ impl Peer for Database {
             .into_iter()
             .map(|(name, value)| ((name.into(), "t".into()), value))
             .unzip();
-        Ok(Rows {
+        Ok(ResultSet {
             columns,
             values,
             changed: 3,
@@ -81,7 +92,7 @@ impl Peer for Database {
 }
 
 /// `sql_steps` as it is, which is wrapped, and with the export that lets it run directly.
-fn both_ways() -> [Module; 2] {
+fn both_ways() -> [HandlerModule; 2] {
     let wrapped = std::fs::read(guest_module("sql_steps")).expect("read the module");
     let mut direct = wasm_encoder::Module::new();
     for payload in wasmparser::Parser::new(0)
@@ -112,9 +123,9 @@ fn both_ways() -> [Module; 2] {
 fn grants() -> Grants {
     let value = SecretText(SECRET.to_owned());
     Grants {
-        sql: vec![Grant {
+        sql: vec![DatabaseGrant {
             name: Name::new("shop").unwrap(),
-            access: Access::Write,
+            access: DatabaseAccess::Write,
             settings: None,
         }],
         secrets: vec![SecretGrant {
@@ -123,7 +134,7 @@ fn grants() -> Grants {
             readable: true,
             injections: Vec::new(),
         }],
-        hidden: ["/card", "/pin", "/profile/mail"].map(str::to_owned).into(),
+        hidden_pointers: ["/card", "/pin", "/profile/mail"].map(str::to_owned).into(),
         ..Grants::default()
     }
 }
@@ -133,24 +144,29 @@ fn sql(text: &str, params: Json) -> Json {
 }
 
 struct Run {
-    end: RunEnd,
+    end: SandboxOutcome,
     log: String,
     journal: Result<Journal, String>,
 }
 
 impl Run {
     /// Records a run of these steps, or replays a journal with them.
-    fn of(module: &Module, steps: &[Json], limits: &Limits, replayed: Option<&Journal>) -> Self {
+    fn of(
+        module: &HandlerModule,
+        steps: &[Json],
+        limits: &JobLimits,
+        replayed: Option<&Journal>,
+    ) -> Self {
         let (job, scrub) = (
             job(json!({ "steps": steps }).to_string()),
-            Scrub::new(&[&grants()]),
+            SecretScrubber::new(&[&grants()]),
         );
         let recorder = match replayed {
-            Some(journal) => Recorder::replay(
-                &scrub.restore(Journal::read(&journal.bytes()).unwrap()),
+            Some(journal) => JournalRecorder::replay(
+                &scrub.restore_secrets(Journal::read(&journal.to_bytes()).unwrap()),
                 scrub,
             ),
-            None => Recorder::record("test", &job).expect("a recorder"),
+            None => JournalRecorder::record("test", &job).expect("a recorder"),
         };
         let access = HostAccess {
             grants: Arc::new(grants()),
@@ -177,15 +193,15 @@ impl Run {
 
     #[track_caller]
     fn answers(&self) -> Json {
-        let RunEnd::Completed(result) = &self.end else {
+        let SandboxOutcome::Completed(result) = &self.end else {
             panic!("{:?}", self.end)
         };
         serde_json::from_slice::<Json>(result).unwrap()["steps"].take()
     }
 
     #[track_caller]
-    fn failure(&self) -> (Reason, &str) {
-        let RunEnd::Failed {
+    fn failure(&self) -> (FailureReason, &str) {
+        let SandboxOutcome::Failed {
             reason, message, ..
         } = &self.end
         else {
@@ -199,7 +215,7 @@ impl Run {
 fn values_errors_and_limits_are_the_same_both_ways_and_in_a_replay() {
     let [wrapped, direct] = both_ways();
     for (module, other) in [(&wrapped, &direct), (&direct, &wrapped)] {
-        let run = |steps: &[Json], limits: &Limits| {
+        let run = |steps: &[Json], limits: &JobLimits| {
             let run = Run::of(module, steps, limits, None);
             let journal = run.journal.as_ref().expect("a journal");
             let again = Run::of(other, steps, limits, Some(journal));
@@ -233,7 +249,7 @@ fn values_errors_and_limits_are_the_same_both_ways_and_in_a_replay() {
         for (memory_bytes, bytes_max) in [(8 << 20, 8 << 20), (32 << 20, 16 << 20)] {
             let bounds = run(
                 &[sql("bounds", json!([]))],
-                &Limits {
+                &JobLimits {
                     memory_bytes,
                     ..limits(60_000)
                 },
@@ -245,7 +261,10 @@ fn values_errors_and_limits_are_the_same_both_ways_and_in_a_replay() {
         let line = "the database \"bank\" needs steps.toml: [allow] sql = { bank = \"read\" }, or \"write\"";
         assert_eq!(
             denied.failure(),
-            (Reason::Denied, &*format!("as it was told (after: {line})"))
+            (
+                FailureReason::Denied,
+                &*format!("as it was told (after: {line})")
+            )
         );
         let limited = run(
             &[sql("limit", json!([])), json!({"do": "fail"})],
@@ -253,7 +272,7 @@ fn values_errors_and_limits_are_the_same_both_ways_and_in_a_replay() {
         );
         assert_eq!(
             limited.failure(),
-            (Reason::Error, "as it was told (after: too many)")
+            (FailureReason::Error, "as it was told (after: too many)")
         );
 
         let steps = [sql("hangs", json!([]))];
@@ -269,7 +288,7 @@ fn values_errors_and_limits_are_the_same_both_ways_and_in_a_replay() {
             Run::of(other, &steps, &limits(100), Some(&hung))
                 .failure()
                 .0,
-            Reason::Timeout
+            FailureReason::Timeout
         );
 
         let steps = [
@@ -290,7 +309,7 @@ fn values_errors_and_limits_are_the_same_both_ways_and_in_a_replay() {
         }
 
         // The guest's copy alone would fit.
-        let small = Limits {
+        let small = JobLimits {
             memory_bytes: 8 << 20,
             ..limits(60_000)
         };
@@ -302,7 +321,7 @@ fn values_errors_and_limits_are_the_same_both_ways_and_in_a_replay() {
         ] {
             assert_eq!(
                 Run::of(module, &[step], &small, None).failure().0,
-                Reason::Memory
+                FailureReason::Memory
             );
         }
         for step in [
@@ -328,8 +347,8 @@ fn a_journal_hides_values_and_a_difference_shows_no_parameter() {
     ];
     let run = Run::of(&module, &steps, &limits, None);
     assert_eq!(run.log.trim_end(), "INFO (hidden) or (hidden)");
-    let [journal] = Scrub::new(&[&grants()]).clean([run.journal.unwrap()]);
-    let stored = String::from_utf8(journal.bytes().into()).unwrap();
+    let [journal] = SecretScrubber::new(&[&grants()]).redact_journals([run.journal.unwrap()]);
+    let stored = String::from_utf8(journal.to_bytes().into()).unwrap();
     for value in [CARD, "908172635", "ada@", "5500 0000", "3400 0009", SECRET] {
         assert!(!stored.contains(value), "{value} is in {stored}");
     }
@@ -346,7 +365,7 @@ fn a_journal_hides_values_and_a_difference_shows_no_parameter() {
         );
     }
     assert_eq!(
-        Scrub::new(&[&grants()]).clean([journal.clone()])[0].bytes(),
+        SecretScrubber::new(&[&grants()]).redact_journals([journal.clone()])[0].to_bytes(),
         stored,
         "a second pass changes nothing"
     );
@@ -356,7 +375,7 @@ fn a_journal_hides_values_and_a_difference_shows_no_parameter() {
         &module,
         &steps[..1],
         &limits,
-        Some(&Scrub::new(&[&grants()]).fill_in(&journal, b"")),
+        Some(&SecretScrubber::new(&[&grants()]).prepare_replay(&journal, b"")),
     );
     let hidden = json!([31_013, {"json": "{\"mail\":\"(hidden)\",\"town\":\"Leeds\"}"}, "{\"card\":\"(hidden)\"}"]);
     assert_eq!(
@@ -369,7 +388,8 @@ fn a_journal_hides_values_and_a_difference_shows_no_parameter() {
     let replay = |steps: &[Json]| {
         let run = Run::of(&module, steps, &limits, Some(&journal));
         let answers = run.answers();
-        let [was, now] = Scrub::new(&[&grants()]).clean([journal.clone(), run.journal.unwrap()]);
+        let [was, now] = SecretScrubber::new(&[&grants()])
+            .redact_journals([journal.clone(), run.journal.unwrap()]);
         (answers, was.outputs.difference(&now.outputs).unwrap())
     };
     let (answers, difference) = replay(&[steps[0].clone(), sql("echo", passed_on("kept"))]);

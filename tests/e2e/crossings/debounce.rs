@@ -2,13 +2,13 @@
 
 use std::sync::Arc;
 
-use hourhand::client::{Accepted, Client};
-use hourhand::job::{Due, JobView, NewJob, OnConflict, State, facts};
+use hourhand::client::{AcceptedJob, Client};
+use hourhand::job::{DueTime, JobState, JobView, NewJob, OnConflict, facts};
 use hourhand::names::{JobId, Name};
 use hourhand::outcome::Outcome;
 use hourhand::queue::{
-    ClaimRequest, Disposition, IdMemory, JobRef, Lane, LaneClaim, Retention, RunnerInfo, SessionId,
-    Settlement, Store,
+    ClaimRequest, EnqueueDisposition, IdRetention, JobRef, Lane, LaneClaim, Retention, RunnerInfo,
+    SessionId, Settlement, Store,
 };
 use tokio::runtime::Runtime;
 
@@ -81,7 +81,7 @@ impl Site {
         let (kind, session) = (name(id), SessionId(id.into()));
         let job = NewJob {
             id: Some(job_id(id)),
-            due: Due::In(HOUR_MS),
+            due: DueTime::In(HOUR_MS),
             ..NewJob::new(kind.clone())
         };
         self.io
@@ -125,7 +125,7 @@ impl Site {
                 outcome: Outcome::Released { message: None },
                 run: None,
                 retention: Retention::FINISHED,
-                id_memory: IdMemory::default(),
+                id_memory: IdRetention::default(),
                 effects: None,
                 receipt: held.receipt,
             };
@@ -178,14 +178,14 @@ fn event(kind: &str, id: &str, payload: &str, on_conflict: OnConflict) -> NewJob
     }
 }
 
-fn dispositions(site: &Site, jobs: &[NewJob]) -> Vec<Disposition> {
+fn dispositions(site: &Site, jobs: &[NewJob]) -> Vec<EnqueueDisposition> {
     let answers = site
         .io
         .block_on(Client::new(Arc::clone(&site.store)).enqueue(jobs))
         .expect("answered");
     let stored = |answer| match answer {
-        Accepted::Stored(answer) => answer.disposition,
-        Accepted::Spooled(_) => panic!("the client has no spool"),
+        AcceptedJob::Stored(answer) => answer.disposition,
+        AcceptedJob::Spooled(_) => panic!("the client has no spool"),
     };
     answers.into_iter().map(stored).collect()
 }
@@ -217,7 +217,7 @@ fn an_event_changes_a_prefetched_job_by_every_way(kind: StoreKind) {
         let job = site.view(id);
         assert_eq!(
             (job.state, &job.job.payload[..]),
-            (State::Ready, payload.as_bytes()),
+            (JobState::Ready, payload.as_bytes()),
             "{id}"
         );
     }
@@ -227,7 +227,7 @@ fn an_event_changes_a_prefetched_job_by_every_way(kind: StoreKind) {
         event("library", "other", "", OnConflict::Replace),
         event("library", "library", "2", OnConflict::Replace),
         NewJob {
-            due: Due::In(HOUR_MS),
+            due: DueTime::In(HOUR_MS),
             ..event("library", "library", "3", OnConflict::Reschedule)
         },
         NewJob {
@@ -236,7 +236,7 @@ fn an_event_changes_a_prefetched_job_by_every_way(kind: StoreKind) {
         },
     ];
     let answers = site.while_prefetched("library", || dispositions(&site, &events));
-    use Disposition::{Conflict, Created, Replaced, Rescheduled};
+    use EnqueueDisposition::{Conflict, Created, Replaced, Rescheduled};
     assert_eq!(
         answers,
         [Replaced, Created, Replaced, Rescheduled, Conflict]
@@ -244,7 +244,7 @@ fn an_event_changes_a_prefetched_job_by_every_way(kind: StoreKind) {
     let job = site.view("library");
     assert_eq!(
         (job.state, &job.job.payload[..]),
-        (State::Scheduled, &b"2"[..])
+        (JobState::Scheduled, &b"2"[..])
     );
 
     let (_runner, api) = runner_with_api(&site.here, &[]);
@@ -272,14 +272,14 @@ fn a_stream_of_events_meets_no_conflict_and_its_last_event_runs(kind: StoreKind)
         match dispositions(
             &site,
             &[NewJob {
-                due: Due::In(20),
+                due: DueTime::In(20),
                 meta: meta.clone(),
                 ..job
             }],
         )[0]
         {
-            Disposition::Created => created += 1,
-            other => assert_eq!(other, Disposition::Replaced, "event {events}"),
+            EnqueueDisposition::Created => created += 1,
+            other => assert_eq!(other, EnqueueDisposition::Replaced, "event {events}"),
         }
     }
     site.here.job_in("d", "completed", PATIENCE);
@@ -355,7 +355,7 @@ fn a_rescheduled_job_expires(kind: StoreKind) {
     dispositions(
         &site,
         &[NewJob {
-            due: Due::In(2_900),
+            due: DueTime::In(2_900),
             meta,
             ..event("echo", "moved", "", OnConflict::Keep)
         }],
@@ -365,7 +365,7 @@ fn a_rescheduled_job_expires(kind: StoreKind) {
         id: job_id("moved"),
     };
     site.io
-        .block_on(site.store.reschedule(&moved, Due::NOW))
+        .block_on(site.store.reschedule(&moved, DueTime::NOW))
         .expect("rescheduled");
     let expired_ms = site.now_ms() + 3_000;
     eventually("both have expired", PATIENCE, || {

@@ -2,11 +2,11 @@
 
 use std::fs;
 
-use hourhand::job::{Key, NewJob};
+use hourhand::job::{ConcurrencyKey, NewJob};
 use hourhand::names::Name;
 use hourhand_admin::operate::bulk::change_all;
-use hourhand_admin::operate::search::{WAITING, Wanted};
-use hourhand_store::{Change, ListQuery, Retention};
+use hourhand_admin::operate::search::{JobSearchFilter, WAITING_STATES};
+use hourhand_store::{JobChange, ListQuery, Retention};
 use serde_json::json;
 use tokio::runtime::Runtime;
 
@@ -47,17 +47,19 @@ fn fill(here: &Hourhand, backing: &Backing) -> u64 {
     let mut jobs = vec![
         job("charge").in_batch("inner"),
         job("ship")
-            .with_key(Key::AfterBatch("inner"))
+            .with_key(ConcurrencyKey::AfterBatch("inner"))
             .in_batch("outer"),
     ];
     jobs.extend(
         keys.iter()
-            .map(|key| job("charge").with_key(Key::Ordering(key))),
+            .map(|key| job("charge").with_key(ConcurrencyKey::Ordering(key))),
     );
     for key in keys.iter().cycle().take(270) {
-        jobs.extend([key.as_str(), "long"].map(|key| job("ship").with_key(Key::Ordering(key))));
+        jobs.extend(
+            [key.as_str(), "long"].map(|key| job("ship").with_key(ConcurrencyKey::Ordering(key))),
+        );
     }
-    jobs.push(job("ship").with_key(Key::AfterBatch("outer")));
+    jobs.push(job("ship").with_key(ConcurrencyKey::AfterBatch("outer")));
     jobs.chunks(250).for_each(|some| backing.enqueue(some));
     jobs.len() as u64 + 1
 }
@@ -66,16 +68,16 @@ fn a_bulk_removal_that_stops_half_way_has_unblocked_nothing(on: StoreKind) {
     let (backing, io) = (on.start(), Runtime::new().unwrap());
     let here = Hourhand::patient(&backing.url(), &["boom"]);
     here.manifest("boom", "retry = { attempts = 5, base = '1h', max = '1h' }");
-    for change in [Change::Delete, Change::Cancel(Retention::FINISHED)] {
+    for change in [JobChange::Delete, JobChange::Cancel(Retention::FINISHED)] {
         let mut left = fill(&here, &backing);
         let store = backing.open();
         while left > 0 {
             let waiting = (
                 ListQuery {
-                    states: WAITING.to_vec(),
+                    states: WAITING_STATES.to_vec(),
                     ..ListQuery::default()
                 },
-                &Wanted::default(),
+                &JobSearchFilter::default(),
             );
             let (counts, ended) = io.block_on(change_all(
                 &*store,
@@ -121,15 +123,15 @@ fn a_bulk_delete_leaves_a_retry_until_the_later_job_of_its_id_is_gone() {
 
     let waiting = (
         ListQuery {
-            states: WAITING.to_vec(),
+            states: WAITING_STATES.to_vec(),
             ..ListQuery::default()
         },
-        &Wanted::default(),
+        &JobSearchFilter::default(),
     );
     let store = backing.open();
     io.block_on(change_all(
         &*store,
-        Change::Delete,
+        JobChange::Delete,
         "",
         waiting,
         |_| true,

@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use hourhand_store::{ScheduleChange, ScheduleText};
+use hourhand_store::{ScheduleChange, ScheduleContent};
 use serde_json::{Value, json};
 
 use hourhand_harness::api::runner_with_api;
@@ -211,7 +211,7 @@ fn leave_long_ago(store: &Backing) {
                 let record = stored
                     .record
                     .replace(r#""upheld":"#, r#""left_ms":1,"upheld":"#);
-                let text = ScheduleText {
+                let text = ScheduleContent {
                     wake_ms: stored.wake_ms,
                     record,
                 };

@@ -8,7 +8,7 @@ use std::fs;
 use std::io::Write;
 
 use hourhand_core::clock::wall_ms;
-use hourhand_sql::Dialect;
+use hourhand_sql::SqlDialect;
 use serde_json::Value;
 
 use super::site::Site;
@@ -33,11 +33,11 @@ struct Script {
 }
 
 /// The fixture, and the scripts.
-fn scripts(dialect: Dialect) -> (&'static str, Vec<Script>) {
+fn scripts(dialect: SqlDialect) -> (&'static str, Vec<Script>) {
     let file = match dialect {
-        Dialect::Postgres => include_str!("differential/postgres.sql"),
-        Dialect::Mysql => include_str!("differential/mysql.sql"),
-        Dialect::Sqlite => include_str!("differential/sqlite.sql"),
+        SqlDialect::Postgres => include_str!("differential/postgres.sql"),
+        SqlDialect::Mysql => include_str!("differential/mysql.sql"),
+        SqlDialect::Sqlite => include_str!("differential/sqlite.sql"),
     };
     let mut sections = file
         .split("\n--- ")
@@ -58,7 +58,7 @@ fn scripts(dialect: Dialect) -> (&'static str, Vec<Script>) {
 #[test]
 fn there_are_sixty_scripts() {
     assert!(
-        Dialect::ALL
+        SqlDialect::ALL
             .into_iter()
             .map(|dialect| scripts(dialect).1.len())
             .sum::<usize>()
@@ -83,7 +83,7 @@ fn like_sqlite3() {
 
 #[test]
 fn like_psql_behind_a_pooler() {
-    let (fixture, scripts) = scripts(Dialect::Postgres);
+    let (fixture, scripts) = scripts(SqlDialect::Postgres);
     let scripts: Vec<_> = scripts
         .iter()
         .filter(|script| small_or_full(script.grant != "write", true))

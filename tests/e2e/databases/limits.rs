@@ -4,7 +4,7 @@ use std::thread::sleep;
 use std::time::Duration;
 
 use hourhand::clock::monotonic;
-use hourhand_util::units::duration_ms;
+use hourhand_util::units::parse_duration_ms;
 use serde_json::{Value, json};
 
 use super::shop::{
@@ -270,7 +270,9 @@ fn the_wait_for_a_connection_outlasts_the_timeout(shop: &Shop) {
     shop.enqueue(&Vec::from_iter(holders.iter().map(holding)));
     shop.gates.wait_for("full", holders.len());
     more_jobs_than_connections(shop, "crowd", small_or_full(10, 400), SAT_OUT, || {
-        sleep(Duration::from_millis(duration_ms(SAT_OUT).unwrap() + 1_000));
+        sleep(Duration::from_millis(
+            parse_duration_ms(SAT_OUT).unwrap() + 1_000,
+        ));
         shop.gates.open("full");
     });
 }

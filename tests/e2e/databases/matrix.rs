@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use hourhand_sql::Dialect;
+use hourhand_sql::SqlDialect;
 use serde_json::{Value, json};
 
 use self::cases::{Class, PLACES, Place, ROW, Values, all_values};
@@ -122,7 +122,7 @@ fn modules(dir: &Path) -> Vec<(Handler, PathBuf)> {
     ]
 }
 
-fn all_cases(dialect: Dialect) -> Vec<Case> {
+fn all_cases(dialect: SqlDialect) -> Vec<Case> {
     let mut cases = Vec::new();
 
     for (classes, _, place) in PLACES
@@ -203,13 +203,13 @@ fn compare(kind: DatabaseKind, modules: &[(Handler, PathBuf)]) -> String {
     report
 }
 
-fn verdict(dialect: Dialect, case: &Case, client: &Outcome, job: &Outcome) -> &'static str {
+fn verdict(dialect: SqlDialect, case: &Case, client: &Outcome, job: &Outcome) -> &'static str {
     // PostgreSQL gives text and NULL a type only if they are literals. Its error asks for a cast.
     let has_no_type = case.values.class == Class::Text || case.values.kind == "null";
     let asks_for_cast =
-        |error: &str| dialect == Dialect::Postgres && has_no_type && error.contains("::");
+        |error: &str| dialect == SqlDialect::Postgres && has_no_type && error.contains("::");
     // Unlike MariaDB, MySQL gives a string the type of the number beside it.
-    let is_converted = dialect == Dialect::Mysql
+    let is_converted = dialect == SqlDialect::Mysql
         && std::env::var_os("HOURHAND_TEST_MYSQL").is_some()
         && case.values.class == Class::Text
         && matches!(
@@ -221,7 +221,7 @@ fn verdict(dialect: Dialect, case: &Case, client: &Outcome, job: &Outcome) -> &'
         (Ok(expected), Ok(row)) if expected == row => "right",
         // SQLite's literal is a float. A parameter keeps all digits for a column of text.
         (Ok(expected), Ok(row))
-            if dialect == Dialect::Sqlite && *expected == row.replace("2.50", "2.5") =>
+            if dialect == SqlDialect::Sqlite && *expected == row.replace("2.50", "2.5") =>
         {
             "digits kept"
         }
@@ -269,7 +269,7 @@ fn in_client(site: &Site, cases: &[Case]) -> BTreeMap<usize, String> {
             continue;
         };
         // A decimal is stored as its text, which a JSON column of MySQL takes.
-        let may_be_quoted = dialect == Dialect::Postgres || case.values.kind == "decimal";
+        let may_be_quoted = dialect == SqlDialect::Postgres || case.values.kind == "decimal";
         if !may_be_quoted
             || site
                 .db
@@ -401,14 +401,14 @@ impl Case {
         })
     }
 
-    fn for_client(&self, dialect: Dialect, quotes: Quotes) -> String {
+    fn for_client(&self, dialect: SqlDialect, quotes: Quotes) -> String {
         let [first, second] = &self.values.pair;
         let literal = |value: &Value| self.literal(value, dialect, quotes);
 
         let as_json = match dialect {
-            Dialect::Postgres => format!("{}::json", literal(first)),
-            Dialect::Mysql => format!("json_extract({}, '$')", literal(first)),
-            Dialect::Sqlite => format!("json({})", literal(first)),
+            SqlDialect::Postgres => format!("{}::json", literal(first)),
+            SqlDialect::Mysql => format!("json_extract({}, '$')", literal(first)),
+            SqlDialect::Sqlite => format!("json({})", literal(first)),
         };
         let as_iso = format!("strftime('%Y-%m-%dT%H:%M:%fZ', {})", literal(first));
         let elements: Vec<String> = first
@@ -432,9 +432,9 @@ impl Case {
             .replace("@L", &list)
     }
 
-    fn literal(&self, value: &Value, dialect: Dialect, quotes: Quotes) -> String {
+    fn literal(&self, value: &Value, dialect: SqlDialect, quotes: Quotes) -> String {
         let quoted = |text: &str| match dialect {
-            Dialect::Mysql => format!("'{}'", text.replace('\\', "\\\\").replace('\'', "''")),
+            SqlDialect::Mysql => format!("'{}'", text.replace('\\', "\\\\").replace('\'', "''")),
             _ => format!("'{}'", text.replace('\'', "''")),
         };
         let bare = match value {
@@ -446,7 +446,7 @@ impl Case {
             Value::String(text) => return quoted(text),
             Value::Array(_) | Value::Object(_) => return quoted(&value.to_string()),
             // Without an exponent, MySQL reads a decimal.
-            Value::Number(float) if float.is_f64() && dialect == Dialect::Mysql => {
+            Value::Number(float) if float.is_f64() && dialect == SqlDialect::Mysql => {
                 format!("{float}e0")
             }
             Value::Number(_) | Value::Bool(_) => value.to_string(),

@@ -3,7 +3,7 @@
 use std::fs;
 use std::process::Command;
 
-use hourhand_sql::Dialect;
+use hourhand_sql::SqlDialect;
 use serde_json::json;
 
 use super::shop::{PATIENCE, failure, result};
@@ -69,15 +69,15 @@ fn values_are_bound_and_a_failure_writes_nothing(kind: DatabaseKind) {
     );
     site.put("twice", "select id, state as id from orders where id = 8");
     let (misnamed, advice) = match kind.dialect() {
-        Dialect::Postgres => (
+        SqlDialect::Postgres => (
             "select :a is null",
             "type of :a: give the placeholder a type, as in :name::text",
         ),
-        Dialect::Sqlite => (
+        SqlDialect::Sqlite => (
             "create view seen as select :a",
             "parameters are not allowed",
         ),
-        Dialect::Mysql => ("update orders set total = :a", "'(:a)'"),
+        SqlDialect::Mysql => ("update orders set total = :a", "'(:a)'"),
     };
     site.put("misnamed", misnamed);
     site.put("listed", "select id from orders where id in (:ids)");
@@ -155,11 +155,11 @@ fn values_are_bound_and_a_failure_writes_nothing(kind: DatabaseKind) {
         (kept["id"].clone(), r#"[1.10, {"a": null}]"#)
     );
     // SQLite has no decimals.
-    if kind.dialect() != Dialect::Sqlite {
+    if kind.dialect() != SqlDialect::Sqlite {
         result(&site.job("add", &format!(r#"{{"id": {id}, "more": 0.01}}"#)));
         assert_eq!(stored("total"), digits.replace(".67", ".68"));
     }
-    if kind.dialect() == Dialect::Postgres {
+    if kind.dialect() == SqlDialect::Postgres {
         let found = site.job("any", r#"{"ids": [8, 7, 1], "flag": true}"#);
         assert_eq!(result(&found)["rows"], json!([{"id": 7}, {"id": 8}]));
     }

@@ -8,7 +8,7 @@ use std::fs;
 use std::sync::{Arc, Condvar, Mutex};
 use std::time::Duration;
 
-use hourhand_sql::Dialect;
+use hourhand_sql::SqlDialect;
 use serde_json::{Value, json};
 
 use hourhand_harness::backing::{Backing, StoreKind};
@@ -128,9 +128,9 @@ impl Shop {
     /// One of three things, by the dialect of the database.
     pub fn pick<T>(&self, postgres: T, mysql: T, sqlite: T) -> T {
         match self.db.kind.dialect() {
-            Dialect::Postgres => postgres,
-            Dialect::Mysql => mysql,
-            Dialect::Sqlite => sqlite,
+            SqlDialect::Postgres => postgres,
+            SqlDialect::Mysql => mysql,
+            SqlDialect::Sqlite => sqlite,
         }
     }
 

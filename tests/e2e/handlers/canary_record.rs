@@ -1,7 +1,9 @@
 //! What the record of canaries answers about promotions and earlier candidates, without a runner.
 
 use hourhand::names::Name;
-use hourhand_handlers::canary::{Canaries, Canary, Promotion, Ramp, State, Versions};
+use hourhand_handlers::canary::{
+    CanariesRecord, Canary, CanaryRamp, CanaryState, CanaryVersions, PromotionStatus,
+};
 use serde_json::{Value, json};
 
 fn kinds(names: &str) -> Vec<Name> {
@@ -12,14 +14,14 @@ fn kinds(names: &str) -> Vec<Name> {
 }
 
 /// `v1 v2` shares its manifest, `v1 v2+m` has its own, and `v1+m v1+n` differs only in the manifests.
-fn trial(text: &str) -> Versions {
+fn trial(text: &str) -> CanaryVersions {
     let part = |name: &str| match name.split_once('+') {
         Some((module, manifest)) => (module.to_owned(), Some(manifest.to_owned())),
         None => (name.to_owned(), None),
     };
     let (stable, candidate) = text.split_once(' ').unwrap();
     let ((stable, stable_manifest), (candidate, own)) = (part(stable), part(candidate));
-    Versions {
+    CanaryVersions {
         stable,
         candidate,
         stable_manifest,
@@ -27,33 +29,33 @@ fn trial(text: &str) -> Versions {
     }
 }
 
-fn begin(all: &mut Canaries, versions: &str, state: State) {
-    let canary = Canary::new(trial(versions), Ramp::fixed(10), 1_000, 1).in_state(state);
+fn begin(all: &mut CanariesRecord, versions: &str, state: CanaryState) {
+    let canary = Canary::new(trial(versions), CanaryRamp::fixed(10), 1_000, 1).with_state(state);
     all.begin(&kinds("a b"), canary, "test");
-    *all = Canaries::read(&all.record()).unwrap();
+    *all = CanariesRecord::parse(&all.to_json()).unwrap();
 }
 
 #[track_caller]
-fn assert_says(all: &Canaries, cases: &[(&str, Promotion)]) {
+fn assert_says(all: &CanariesRecord, cases: &[(&str, PromotionStatus)]) {
     for (versions, expected) in cases {
         for asked in ["a", "b", "a b", "b c"] {
             let said = all.promotion(&kinds(asked), &trial(versions));
-            assert_eq!(said, *expected, "{versions} for {asked}: {}", all.record());
+            assert_eq!(said, *expected, "{versions} for {asked}: {}", all.to_json());
         }
     }
 }
 
 #[test]
 fn promotions_form_chains_until_they_are_withdrawn() {
-    use Promotion::{Stands, Unknown, Withdrawn};
-    let (mut all, both) = (Canaries::default(), kinds("a b"));
+    use PromotionStatus::{InEffect, Unknown, Withdrawn};
+    let (mut all, both) = (CanariesRecord::default(), kinds("a b"));
     assert_says(&all, &[("v1 v2", Unknown)]);
-    begin(&mut all, "v1 v2", State::Promoted);
-    begin(&mut all, "v2 v3", State::Running);
+    begin(&mut all, "v1 v2", CanaryState::Promoted);
+    begin(&mut all, "v2 v3", CanaryState::Running);
     assert_says(
         &all,
         &[
-            ("v1 v2", Stands),
+            ("v1 v2", InEffect),
             ("v2 v3", Withdrawn),
             ("v1 v3", Withdrawn),
             ("v0 v2", Unknown),
@@ -66,75 +68,79 @@ fn promotions_form_chains_until_they_are_withdrawn() {
         "another module with the same files"
     );
 
-    assert!(all.decide(&both, &trial("v2 v3"), State::Promoted, 2_000, "test"));
+    assert!(all.decide(&both, &trial("v2 v3"), CanaryState::Promoted, 2_000, "test"));
     assert_says(
         &all,
         &[
-            ("v1 v2", Stands),
-            ("v2 v3", Stands),
-            ("v1 v3", Stands),
+            ("v1 v2", InEffect),
+            ("v2 v3", InEffect),
+            ("v1 v3", InEffect),
             ("v2 v3+m", Unknown),
         ],
     );
     let mut forgotten = all.clone();
     forgotten.forget(&both, &trial("v2 v3"));
     assert_eq!(forgotten.promotion(&both, &trial("v2 v3")), Withdrawn);
-    assert_eq!(forgotten.promotion(&both, &trial("v1 v2")), Stands);
+    assert_eq!(forgotten.promotion(&both, &trial("v1 v2")), InEffect);
     assert!(
         !forgotten.has_tried(&both, &trial("v2 v3")) && forgotten.has_tried(&both, &trial("v0 v2"))
     );
 
-    begin(&mut all, "v3 v1", State::Promoted);
+    begin(&mut all, "v3 v1", CanaryState::Promoted);
     assert_says(
         &all,
         &[
-            ("v3 v1", Stands),
+            ("v3 v1", InEffect),
             ("v1 v2", Withdrawn),
             ("v1 v3", Withdrawn),
         ],
     );
 
     // The directory may keep its first version for longer than the record keeps promotions.
-    let mut all = Canaries::default();
-    (0..60).for_each(|n| begin(&mut all, &format!("v{n} v{}", n + 1), State::Promoted));
+    let mut all = CanariesRecord::default();
+    (0..60).for_each(|n| begin(&mut all, &format!("v{n} v{}", n + 1), CanaryState::Promoted));
     assert_says(
         &all,
-        &[("v0 v60", Stands), ("v59 v60", Stands), ("v5 v60", Unknown)],
+        &[
+            ("v0 v60", InEffect),
+            ("v59 v60", InEffect),
+            ("v5 v60", Unknown),
+        ],
     );
-    assert!(all.record().len() < 10_000, "{}", all.record());
+    assert!(all.to_json().len() < 10_000, "{}", all.to_json());
 }
 
 #[test]
 fn a_candidate_is_its_module_and_its_own_manifest() {
-    let (mut all, both) = (Canaries::default(), kinds("a b"));
-    let tried = |all: &Canaries, all_versions: [&str; 3]| {
+    let (mut all, both) = (CanariesRecord::default(), kinds("a b"));
+    let tried = |all: &CanariesRecord, all_versions: [&str; 3]| {
         all_versions.map(|it| all.has_tried(&both, &trial(it)))
     };
-    begin(&mut all, "v1 v2", State::Aborted);
+    begin(&mut all, "v1 v2", CanaryState::Aborted);
     assert_eq!(
         tried(&all, ["v1 v2", "v0 v2", "v1 v2+m"]),
         [true, true, false]
     );
-    begin(&mut all, "v1 v2+m", State::Promoted);
+    begin(&mut all, "v1 v2+m", CanaryState::Promoted);
     assert_eq!(
         tried(&all, ["v1 v2+m", "v1 v2+n", "v2+m v2+n"]),
         [true, false, false]
     );
     // The manifest was moved before the module.
-    assert_says(&all, &[("v1 v2", Promotion::Stands)]);
-    begin(&mut all, "v2+m v2+n", State::Promoted);
+    assert_says(&all, &[("v1 v2", PromotionStatus::InEffect)]);
+    begin(&mut all, "v2+m v2+n", CanaryState::Promoted);
     assert_says(
         &all,
         &[
-            ("v2+m v2+n", Promotion::Stands),
-            ("v1 v2+n", Promotion::Stands),
+            ("v2+m v2+n", PromotionStatus::InEffect),
+            ("v1 v2+n", PromotionStatus::InEffect),
         ],
     );
     assert_says(
         &all,
         &[
-            ("v2+x v2+n", Promotion::Unknown),
-            ("v2+n v2+m", Promotion::Unknown),
+            ("v2+x v2+n", PromotionStatus::Unknown),
+            ("v2+n v2+m", PromotionStatus::Unknown),
         ],
     );
 }
@@ -142,14 +148,14 @@ fn a_candidate_is_its_module_and_its_own_manifest() {
 #[test]
 fn of_several_entries_of_the_second_release_the_most_careful_counts() {
     let both = kinds("a b");
-    let entry = |state: State| {
+    let entry = |state: CanaryState| {
         let canary = Canary::new(
-            Versions::of_modules("v1".into(), "v2".into()),
-            Ramp::fixed(10),
+            CanaryVersions::from_modules("v1".into(), "v2".into()),
+            CanaryRamp::fixed(10),
             1_000,
             1,
         );
-        let mut entry = json!(canary.in_state(state));
+        let mut entry = json!(canary.with_state(state));
         entry
             .as_object_mut()
             .unwrap()
@@ -157,31 +163,37 @@ fn of_several_entries_of_the_second_release_the_most_careful_counts() {
         entry
     };
     for (careful, other) in [
-        (State::Aborted, State::Shadow),
-        (State::Shadow, State::Running),
-        (State::Running, State::Promoted),
+        (CanaryState::Aborted, CanaryState::Shadow),
+        (CanaryState::Shadow, CanaryState::Running),
+        (CanaryState::Running, CanaryState::Promoted),
     ] {
         for [a, b] in [[careful, other], [other, careful]] {
             let record = json!({"kinds": {"a": entry(a), "b": entry(b)}, "tried": {"b": ["v0"]}});
-            let mut all = Canaries::read(&record.to_string()).unwrap();
-            assert_eq!(all.of(&both, &trial("v1 v2+m")).unwrap().state, careful);
-            assert_eq!(all.promotion(&both, &trial("v1 v2")), Promotion::Withdrawn);
+            let mut all = CanariesRecord::parse(&record.to_string()).unwrap();
+            assert_eq!(all.find(&both, &trial("v1 v2+m")).unwrap().state, careful);
+            assert_eq!(
+                all.promotion(&both, &trial("v1 v2")),
+                PromotionStatus::Withdrawn
+            );
             assert!(
                 all.has_tried(&both, &trial("v1 v0+m"))
                     && !all.has_tried(&both, &trial("v0+m v0+n"))
             );
-            all.decide(&both, &trial("v1 v2"), State::Promoted, 2_000, "test");
-            assert_eq!(all.promotion(&both, &trial("v1 v2")), Promotion::Stands);
+            all.decide(&both, &trial("v1 v2"), CanaryState::Promoted, 2_000, "test");
+            assert_eq!(
+                all.promotion(&both, &trial("v1 v2")),
+                PromotionStatus::InEffect
+            );
 
-            begin(&mut all, "v2 v3+m", State::Running);
-            let written: Value = serde_json::from_str(&all.record()).unwrap();
+            begin(&mut all, "v2 v3+m", CanaryState::Running);
+            let written: Value = serde_json::from_str(&all.to_json()).unwrap();
             assert_eq!(written["kinds"].as_object().unwrap().len(), 1);
             assert_eq!(
                 written["tried"]["b"],
                 json!(["v0", "v3"]),
                 "0.2 begins no second ramp"
             );
-            assert_says(&all, &[("v1 v2", Promotion::Stands)]);
+            assert_says(&all, &[("v1 v2", PromotionStatus::InEffect)]);
         }
     }
 }

@@ -1,8 +1,8 @@
 //! The rule by which candidates are judged, in simulated ramps. `make canaries` runs them at full size.
 
 use hourhand::names::Name;
-use hourhand::queue::minutes::{CanaryCount, KindMinute};
-use hourhand_handlers::canary::{Canary, Ramp, State, Versions};
+use hourhand::queue::minutes::{CanaryRunEvent, KindMinuteCounts};
+use hourhand_handlers::canary::{Canary, CanaryRamp, CanaryState, CanaryVersions};
 
 use hourhand_harness::scenario::dice::Dice;
 use hourhand_harness::size::small_or_full;
@@ -58,22 +58,22 @@ const POLLS: Version = Version {
 
 impl Version {
     /// Counts a job as a runner does, with its retry on `stable` if that comes in the same step.
-    fn run(self, stable: Option<Self>, dice: &mut Dice, counts: &mut KindMinute) {
+    fn run(self, stable: Option<Self>, dice: &mut Dice, counts: &mut KindMinuteCounts) {
         let snoozes = dice.below(1_000) < self.snoozes;
         let wakes = self.wakes + if snoozes { 4 } else { 0 };
         let polls = self.polls > 0 && !snoozes && dice.below(1_000) < self.polls;
         let runs = 1 + wakes + self.conflicts + self.releases + u64::from(polls);
-        (0..runs).for_each(|_| counts.of_canary(CanaryCount::Begun { delay_us: 0 }));
-        (0..wakes + self.conflicts).for_each(|_| counts.of_canary(CanaryCount::TakenBack));
-        (0..self.releases).for_each(|_| counts.of_canary(CanaryCount::Released));
+        (0..runs).for_each(|_| counts.of_canary(CanaryRunEvent::Begun { delay_us: 0 }));
+        (0..wakes + self.conflicts).for_each(|_| counts.of_canary(CanaryRunEvent::TakenBack));
+        (0..self.releases).for_each(|_| counts.of_canary(CanaryRunEvent::Released));
         if snoozes || polls {
-            counts.of_canary(CanaryCount::Snoozed);
+            counts.of_canary(CanaryRunEvent::Snoozed);
         }
         if snoozes || dice.below(1_000) < self.hangs {
             return;
         }
         if polls {
-            counts.of_canary(CanaryCount::EndedAfterSnooze);
+            counts.of_canary(CanaryRunEvent::EndedAfterSnooze);
         }
         // Most runs take about as long as usual, and one in twenty up to three times as long.
         let times = if dice.percent(5) {
@@ -89,14 +89,14 @@ impl Version {
         let duration_us = self.duration_us * times / 100;
         let memory_bytes = self.memory_bytes * (90 + dice.below(20)) / 100;
         if dice.below(1_000) >= self.fails {
-            return counts.of_canary(CanaryCount::Completed {
+            return counts.of_canary(CanaryRunEvent::Completed {
                 duration_us,
                 memory_bytes,
             });
         }
-        counts.of_canary(CanaryCount::Failed);
+        counts.of_canary(CanaryRunEvent::Failed);
         if stable.is_some_and(|stable| dice.below(1_000) < stable.fails) {
-            counts.of_canary(CanaryCount::FailedAgain);
+            counts.of_canary(CanaryRunEvent::FailedAgain);
         }
     }
 }
@@ -140,12 +140,12 @@ const RAMP: Trial = Trial {
 impl Trial {
     /// The canary at the end, and after how many jobs.
     fn run(self, dice: &mut Dice) -> (Canary, u64) {
-        let ramp = Ramp {
+        let ramp = CanaryRamp {
             steps: self.steps.to_vec(),
             dwell_ms: self.dwell,
         };
         let mut canary = Canary::new(
-            Versions::of_modules("0".repeat(12), "1".repeat(12)),
+            CanaryVersions::from_modules("0".repeat(12), "1".repeat(12)),
             ramp,
             START,
             1,
@@ -156,7 +156,7 @@ impl Trial {
         for job in 1..=self.jobs {
             if step.replace(canary.step) != Some(canary.step) {
                 let of = |kind, side| {
-                    KindMinute::new(canary.counts_since(), kind, &canary.counted_as(side))
+                    KindMinuteCounts::new(canary.counts_since(), kind, &canary.counter_name(side))
                 };
                 minutes = kinds
                     .iter()
@@ -186,7 +186,7 @@ impl Trial {
             );
             if job % self.every == 0 {
                 canary.judge(&minutes, START + job, job + 1);
-                if canary.state != State::Running {
+                if canary.state != CanaryState::Running {
                     return (canary, job);
                 }
             }
@@ -248,7 +248,7 @@ fn bad_candidates_are_aborted_soon_and_equal_ones_stay() {
             ..RAMP
         };
         let aborted =
-            |(canary, jobs): (Canary, u64)| (canary.state == State::Aborted).then_some(jobs);
+            |(canary, jobs): (Canary, u64)| (canary.state == CanaryState::Aborted).then_some(jobs);
         let mut took: Vec<u64> = (0..ramps)
             .map(|_| aborted(trial.run(&mut dice)).expect(what))
             .collect();
@@ -287,8 +287,8 @@ fn bad_candidates_are_aborted_soon_and_equal_ones_stay() {
         ("", one, equal),
         (" with two kinds and uneven jobs", uneven, equal / 4),
     ] {
-        let ends: Vec<State> = (0..ramps).map(|_| trial.run(&mut dice).0.state).collect();
-        let [aborted, promoted] = [State::Aborted, State::Promoted]
+        let ends: Vec<CanaryState> = (0..ramps).map(|_| trial.run(&mut dice).0.state).collect();
+        let [aborted, promoted] = [CanaryState::Aborted, CanaryState::Promoted]
             .map(|state| ends.iter().filter(|end| **end == state).count());
         println!(
             "equal versions{what}: of {ramps} ramps, {aborted} aborted and {promoted} promoted"
@@ -298,13 +298,17 @@ fn bad_candidates_are_aborted_soon_and_equal_ones_stay() {
 }
 
 /// Runs each trial several times. Expects one of these states, and an event whose reason starts so.
-fn each_ends(states: &[State], trials: &[(&str, Trial, &str)]) {
+fn each_ends(states: &[CanaryState], trials: &[(&str, Trial, &str)]) {
     let (mut dice, ramps) = (Dice::new(47), small_or_full(2, 200));
     let mut wrong = Vec::new();
     for (what, trial, why) in trials {
         let ends: Vec<Canary> = (0..ramps).map(|_| trial.run(&mut dice).0).collect();
-        let [promoted, aborted, waiting] = [State::Promoted, State::Aborted, State::Running]
-            .map(|state| ends.iter().filter(|end| end.state == state).count());
+        let [promoted, aborted, waiting] = [
+            CanaryState::Promoted,
+            CanaryState::Aborted,
+            CanaryState::Running,
+        ]
+        .map(|state| ends.iter().filter(|end| end.state == state).count());
         println!(
             "{what}: of {ramps} ramps, {promoted} promoted, {aborted} aborted, {waiting} waiting"
         );
@@ -360,7 +364,7 @@ fn a_worse_candidate_is_aborted_before_it_gets_all_jobs() {
         },
     );
     each_ends(
-        &[State::Aborted],
+        &[CanaryState::Aborted],
         &[
             (
                 "snoozes half of its jobs forever",
@@ -470,7 +474,7 @@ fn candidate_without_enough_comparable_runs_is_not_promoted() {
         })
     };
     each_ends(
-        &[State::Running],
+        &[CanaryState::Running],
         &[
             (
                 "a ramp of [100]",
@@ -588,7 +592,7 @@ fn candidate_without_enough_comparable_runs_is_not_promoted() {
         ..RAMP
     };
     each_ends(
-        &[State::Running, State::Aborted],
+        &[CanaryState::Running, CanaryState::Aborted],
         &[
             ("fails all of a kind of 2 %", rare(50, 500), ""),
             ("fails all of a kind of 0.2 %", rare(500, 2_000), ""),
@@ -616,7 +620,7 @@ fn equal_versions_pass_outages_conflicts_and_wake_ups() {
         ..both(snoozes)
     };
     each_ends(
-        &[State::Promoted],
+        &[CanaryState::Promoted],
         &[
             (
                 "after an outage",
@@ -691,7 +695,7 @@ fn the_fix_for_a_broken_version_is_not_aborted() {
         },
     );
     each_ends(
-        &[State::Promoted],
+        &[CanaryState::Promoted],
         &[
             (
                 "is slow where the stable one traps",
@@ -747,7 +751,7 @@ fn the_fix_for_a_broken_version_is_not_aborted() {
         },
     );
     each_ends(
-        &[State::Running],
+        &[CanaryState::Running],
         &[
             (
                 "fails less, but is slow in all jobs",

@@ -4,7 +4,7 @@ use std::fs;
 use std::io::{BufRead, BufReader, Read, Write};
 use std::process::Stdio;
 
-use hourhand_fleet::events::{self, Event, Sort};
+use hourhand_fleet::events::{self, FleetEventRecord, FleetEventType};
 use hourhand_handlers::release::{FileHash, files};
 use hourhand_handlers::sha256_of;
 use serde_json::{Value, json};
@@ -40,14 +40,14 @@ fn run(here: &Hourhand, line: &str, code: i32, words: &[&str]) -> String {
 }
 
 /// The events of releases, oldest first.
-fn switches(store: &Backing) -> Vec<Event> {
+fn switches(store: &Backing) -> Vec<FleetEventRecord> {
     let runtime = tokio::runtime::Runtime::new().expect("a runtime");
     let all = runtime
         .block_on(async { events::list(&*store.open()).await })
         .expect("events");
     all.into_iter()
         .rev()
-        .filter(|event| event.sort == Sort::Release)
+        .filter(|event| event.sort == FleetEventType::Release)
         .collect()
 }
 
@@ -374,10 +374,15 @@ fn a_dry_run_drops_no_release_and_leaves_no_file() {
     }
     let runtime = tokio::runtime::Runtime::new().expect("a runtime");
     let stored = runtime
-        .block_on(async { files::catalog(&*store.open()).await })
+        .block_on(async { files::read_catalog(&*store.open()).await })
         .expect("the files");
-    let is_stored =
-        |mark| stored.contains_key(&FileHash::of(&module(&guests::echo(), mark, 300_000)));
+    let is_stored = |mark| {
+        stored.contains_key(&FileHash::from_contents(&module(
+            &guests::echo(),
+            mark,
+            300_000,
+        )))
+    };
     assert_eq!(["1", "4"].map(is_stored), [true, false]);
     let oldest = || here.json(&["deploy", "list"])["items"][2]["number"].take();
     assert_eq!(oldest(), 1);

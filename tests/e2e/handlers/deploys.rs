@@ -7,7 +7,7 @@ use std::path::Path;
 use std::time::{Duration, SystemTime};
 
 use hourhand::clock::monotonic;
-use hourhand_handlers::FOLLOW;
+use hourhand_handlers::PAIRING_TIMEOUT;
 use serde_json::Value;
 
 use super::deploy_fleet;
@@ -95,7 +95,7 @@ fn a_folder_that_is_flipped_serves_old_code_with_the_old_manifest_until_the_new_
     let hold = compilation.reached();
     assert_eq!(ran_on(&here, "charge", "a"), (sha12(&one), Some(1)));
     // A manifest that has come alone would serve after this time.
-    std::thread::sleep(FOLLOW + Duration::from_secs(1));
+    std::thread::sleep(PAIRING_TIMEOUT + Duration::from_secs(1));
     assert_eq!(ran_on(&here, "charge", "a"), (sha12(&one), Some(1)));
     drop(hold);
     runs_on(&here, "charge", &sha12(&two), Some(2));
@@ -351,7 +351,7 @@ impl Scene {
                 "with an old date"
             }
         };
-        self.has_stalled |= began.elapsed() >= FOLLOW - Duration::from_secs(1);
+        self.has_stalled |= began.elapsed() >= PAIRING_TIMEOUT - Duration::from_secs(1);
         how
     }
 

@@ -6,10 +6,13 @@ use std::net::TcpListener;
 use std::process::Stdio;
 use std::sync::Arc;
 
-use hourhand_handlers::manifest::Operator;
-use hourhand_handlers::release::{self, Change, Fetcher, FileHash, Releases, Sets, Upload};
-use hourhand_handlers::{Registry, RegistryConfig};
-use hourhand_sql::Dialect;
+use hourhand_handlers::manifest::ResolvedOperatorSettings;
+use hourhand_handlers::release::{
+    self, FileHash, HandlerSetUpload, HandlerSetsById, ReleaseChangeRequest, ReleaseFetcher,
+    ReleaseHistory,
+};
+use hourhand_handlers::{HandlerRegistry, HandlerRegistryConfig};
+use hourhand_sql::SqlDialect;
 
 use super::deploy_fleet::{LONG, ends, prints, store_runner, unloadable, write_set};
 use hourhand_harness::backing::{Backing, StoreKind, on_both_stores};
@@ -72,9 +75,9 @@ fn run(here: &Hourhand, line: &str, code: i32, words: &[&str]) -> String {
 }
 
 /// What a database needs for some valid handlers, and those handlers.
-fn valid(dialect: Dialect) -> (&'static str, Vec<&'static str>) {
+fn valid(dialect: SqlDialect) -> (&'static str, Vec<&'static str>) {
     let (setup, own): (_, &[_]) = match dialect {
-        Dialect::Postgres => (
+        SqlDialect::Postgres => (
             "create sequence s; create procedure p(n int) language sql as 'delete from orders';",
             &[
                 "select nextval('s'), :id < :id; call p(:id); vacuum orders",
@@ -82,7 +85,7 @@ fn valid(dialect: Dialect) -> (&'static str, Vec<&'static str>) {
                 "select id into copied from orders; select id from copied",
             ],
         ),
-        Dialect::Mysql => (
+        SqlDialect::Mysql => (
             "create database archive; create sequence s; create procedure p(n int) delete from orders;",
             &[
                 "select nextval(s) limit :id; call p(:id); do nextval(s); show warnings",
@@ -91,7 +94,7 @@ fn valid(dialect: Dialect) -> (&'static str, Vec<&'static str>) {
                 "set sql_mode = 'ANSI_QUOTES'; delete from \"orders\"",
             ],
         ),
-        Dialect::Sqlite => (
+        SqlDialect::Sqlite => (
             "select 1;",
             &["pragma foreign_keys = off; pragma wal_checkpoint(truncate); vacuum"],
         ),
@@ -278,10 +281,10 @@ fn only_a_new_module_is_refused_for_an_early_read() {
         &["error: early.toml: allow.env.MODE"],
     );
     assert!(!error.contains("early.toml: early.toml"), "{error}");
-    let mut contents = Upload::read(&here.handlers()).unwrap().contents();
-    assert_eq!(release::check(&contents).len(), 1);
+    let mut contents = HandlerSetUpload::read(&here.handlers()).unwrap().contents();
+    assert_eq!(release::check_contents(&contents).len(), 1);
     contents.modules[0].is_new = false;
-    assert!(release::check(&contents).is_empty());
+    assert!(release::check_contents(&contents).is_empty());
 }
 
 #[test]
@@ -319,48 +322,47 @@ async fn no_pattern_gets_the_kinds_of_a_manifest_that_is_lost() {
         "handlers",
         &[("all.toml", all.as_bytes()), ("own.toml", own.as_bytes())],
     );
-    let Upload {
+    let HandlerSetUpload {
         id,
         index,
         set,
         mut files,
-    } = Upload::read(&here.handlers()).unwrap();
-    files.remove(&FileHash::of(own.as_bytes()));
-    let change = Change::Deploy {
+    } = HandlerSetUpload::read(&here.handlers()).unwrap();
+    files.remove(&FileHash::from_contents(own.as_bytes()));
+    let change = ReleaseChangeRequest::Deploy {
         index,
         signature: None,
     };
-    let release = Releases::default()
-        .plan(&change, 1, "test", &Sets::from([(id, set)]))
+    let release = ReleaseHistory::default()
+        .plan_release(&change, 1, "test", &HandlerSetsById::from([(id, set)]))
         .unwrap();
     let (opened, at_hand) = (
         store.open(),
         Arc::new(move |hash: &FileHash| files.get(hash).cloned()),
     );
-    let fetcher = Fetcher {
+    let fetcher = ReleaseFetcher {
         store: &*opened,
-        at_hand: Some(at_hand),
+        local_files: Some(at_hand),
         keys: &[],
         bytes_max: 1 << 20,
     };
-    let operator = Arc::new(Operator {
-        stands_in: true,
-        ..Operator::default()
+    let operator = Arc::new(ResolvedOperatorSettings {
+        uses_placeholders: true,
+        ..ResolvedOperatorSettings::default()
     });
-    let config = RegistryConfig {
+    let config = HandlerRegistryConfig {
         operator,
-        ..RegistryConfig::new(here.handlers())
+        ..HandlerRegistryConfig::new(here.handlers())
     };
-    let registry = Registry::of_releases(config, guests::sandbox());
-    registry.serve(
-        &registry.prepare(&fetcher.release(&release).await.unwrap().contents, &|_| {
-            true
-        }),
-    );
+    let registry = HandlerRegistry::for_releases(config, guests::sandbox());
+    registry.serve_release(&registry.prepare_release(
+        &fetcher.fetch_release(&release).await.unwrap().contents,
+        &|_| true,
+    ));
     let is_covered = |kind: &str| {
         registry
             .snapshot()
-            .by_pattern(&kind.parse().unwrap())
+            .handler_by_pattern(&kind.parse().unwrap())
             .is_some()
     };
     assert_eq!(

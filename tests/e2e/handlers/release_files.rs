@@ -33,7 +33,7 @@ fn text(version: u32) -> String {
 }
 
 fn hash(version: u32) -> FileHash {
-    FileHash::of(text(version).as_bytes())
+    FileHash::from_contents(text(version).as_bytes())
 }
 
 fn deploy(here: &Hourhand, version: u32, limit: &str) -> std::process::Output {
@@ -62,7 +62,7 @@ fn stored(store: &Backing) -> Vec<u32> {
             }
         }
         let with_pieces = BTreeSet::from_iter(keys.iter().map(|key| &key[..64]));
-        let catalog = files::catalog(store).await.expect("the catalog");
+        let catalog = files::read_catalog(store).await.expect("the catalog");
         assert!(
             catalog.keys().map(FileHash::as_str).eq(with_pieces),
             "the catalog has exactly these files"
@@ -190,12 +190,16 @@ fn old_files_go_within_the_limit_and_damaged_ones_are_found_and_uploaded_again(o
     // A part of a file that is whole, or that no deploy has asked for, is not written.
     let newer = on_store(&store, async |store, _| {
         assert_eq!(
-            files::put(store, &hash(3), 0, text(5).as_bytes()).await,
+            files::put_part(store, &hash(3), 0, text(5).as_bytes()).await,
             Ok(())
         );
-        assert!(files::put(store, &hash(3), 1 << 18, b"x").await.is_err());
         assert!(
-            files::put(store, &hash(5), 0, text(5).as_bytes())
+            files::put_part(store, &hash(3), 1 << 18, b"x")
+                .await
+                .is_err()
+        );
+        assert!(
+            files::put_part(store, &hash(5), 0, text(5).as_bytes())
                 .await
                 .is_err()
         );

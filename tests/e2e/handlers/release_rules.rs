@@ -5,12 +5,13 @@ use std::fs;
 use std::os::unix::fs::symlink;
 
 use hourhand::names::Name;
-use hourhand_handlers::canary::{Canaries, Canary, Ramp, State};
+use hourhand_handlers::canary::{CanariesRecord, Canary, CanaryRamp, CanaryState};
 use hourhand_handlers::release::{
-    Change, File, FileHash, MODULES_MAX, Module, Pending, PrivateKey, PublicKey, RELEASES_KEPT,
-    Refused, Set, Sets, Upload, What, check_signature,
+    FileHash, FileHashAndSize, HandlerSetIndex, HandlerSetUpload, HandlerSetsById, MODULES_MAX,
+    ModuleIndexEntry, PendingRelease, PrivateKey, PublicKey, RELEASES_KEPT, ReleaseAction,
+    ReleaseChangeError, ReleaseChangeRequest, check_signature,
 };
-use hourhand_sandbox::Format;
+use hourhand_sandbox::HandlerFileFormat;
 use serde_json::{Value, json};
 
 use hourhand_harness::scenario::dice::Dice;
@@ -42,22 +43,26 @@ impl Expected {
 
 /// A record, and every release that it has ever had, with whether a rollback has left it.
 pub(super) struct World {
-    pub(super) record: Canaries,
-    pub(super) sets: Sets,
+    pub(super) record: CanariesRecord,
+    pub(super) sets: HandlerSetsById,
     pub(super) key: PrivateKey,
     history: Vec<(Expected, bool)>,
     now_ms: u64,
 }
 
 impl World {
-    pub(super) fn change_of(&mut self, versions: &Versions, is_candidate: bool) -> Change {
+    pub(super) fn change_of(
+        &mut self,
+        versions: &Versions,
+        is_candidate: bool,
+    ) -> ReleaseChangeRequest {
         let module = |(name, version): (&&str, &u64)| {
-            let file = File::of(name.repeat(*version as usize).as_bytes());
+            let file = FileHashAndSize::from_contents(name.repeat(*version as usize).as_bytes());
             let kinds = vec![Name::new(name).expect("a name")];
             (
                 name.to_string(),
-                Module {
-                    format: Format::Wasm,
+                ModuleIndexEntry {
+                    format: HandlerFileFormat::Wasm,
                     file,
                     manifest: None,
                     kinds,
@@ -65,24 +70,28 @@ impl World {
                 },
             )
         };
-        let index = Set::index(versions.iter().map(module).collect(), None);
-        let id = FileHash::of(index.as_bytes());
-        self.sets
-            .insert(id.clone(), Set::parse(index.as_bytes()).expect("an index"));
+        let index = HandlerSetIndex::serialize_index(versions.iter().map(module).collect(), None);
+        let id = FileHash::from_contents(index.as_bytes());
+        self.sets.insert(
+            id.clone(),
+            HandlerSetIndex::parse(index.as_bytes()).expect("an index"),
+        );
         let signature = Some(self.key.sign(&id));
         if is_candidate {
-            Change::Candidate { index, signature }
+            ReleaseChangeRequest::Candidate { index, signature }
         } else {
-            Change::Deploy { index, signature }
+            ReleaseChangeRequest::Deploy { index, signature }
         }
     }
 
-    fn begin(&mut self, change: &Change) -> Result<(), Refused> {
+    fn begin(&mut self, change: &ReleaseChangeRequest) -> Result<(), ReleaseChangeError> {
         self.now_ms += 1_000;
-        let release = self.record.plan(change, self.now_ms, "test", &self.sets)?;
+        let release = self
+            .record
+            .plan_release(change, self.now_ms, "test", &self.sets)?;
         let releases = &mut self.record.releases;
         let base = releases.current().map(|current| current.id);
-        releases.pending = Some(Pending {
+        releases.pending = Some(PendingRelease {
             release,
             base,
             until_ms: 0,
@@ -94,9 +103,9 @@ impl World {
         Ok(())
     }
 
-    pub(super) fn make(&mut self, change: &Change) -> Result<(), Refused> {
+    pub(super) fn make(&mut self, change: &ReleaseChangeRequest) -> Result<(), ReleaseChangeError> {
         self.begin(change)?;
-        self.record.switch(&self.sets, self.now_ms, 0)
+        self.record.switch_to_pending(&self.sets, self.now_ms, 0)
     }
 
     pub(super) fn promote(&mut self, name: &str) -> bool {
@@ -105,9 +114,12 @@ impl World {
         let Some(candidate) = current.candidates.get(name).cloned() else {
             return false;
         };
-        let canary = Canary::new(candidate.versions, Ramp::fixed(0), self.now_ms, 1);
-        self.record
-            .begin(&candidate.kinds, canary.in_state(State::Promoted), "test");
+        let canary = Canary::new(candidate.versions, CanaryRamp::fixed(0), self.now_ms, 1);
+        self.record.begin(
+            &candidate.kinds,
+            canary.with_state(CanaryState::Promoted),
+            "test",
+        );
         self.record.release_promoted(self.now_ms)
     }
 
@@ -195,26 +207,32 @@ impl World {
                 next.deployed.insert(name, next.candidates.remove(name)?);
                 return Some((next, false));
             }
-            5 if !next.candidates.is_empty() => (Change::Rollback { to: None }, Some(back(next))),
+            5 if !next.candidates.is_empty() => (
+                ReleaseChangeRequest::Rollback { to: None },
+                Some(back(next)),
+            ),
             5 => (
-                Change::Rollback { to: None },
+                ReleaseChangeRequest::Rollback { to: None },
                 self.way_back(|it| Some(back(it.clone()).serves()))
                     .map(back),
             ),
-            6 => (Change::Rollback { to: Some(number) }, Some(back(numbered))),
+            6 => (
+                ReleaseChangeRequest::Rollback { to: Some(number) },
+                Some(back(numbered)),
+            ),
             7 => (
-                Change::ModuleRollback { module },
+                ReleaseChangeRequest::ModuleRollback { module },
                 pin(self.way_back(|it| it.serves().get(name).copied())),
             ),
             8 => (
-                Change::Pin {
+                ReleaseChangeRequest::Pin {
                     module,
                     release: number,
                 },
                 pin(Some(numbered)),
             ),
             _ => (
-                Change::Unpin { module },
+                ReleaseChangeRequest::Unpin { module },
                 next.pins.remove(name).map(|_| next),
             ),
         };
@@ -223,7 +241,7 @@ impl World {
             expected?,
             matches!(
                 change,
-                Change::Rollback { .. } | Change::ModuleRollback { .. }
+                ReleaseChangeRequest::Rollback { .. } | ReleaseChangeRequest::ModuleRollback { .. }
             ),
         ))
     }
@@ -231,16 +249,16 @@ impl World {
     pub(super) fn new() -> Self {
         let key = PrivateKey::from_pem(&PrivateKey::generate().expect("a key")).expect("its PEM");
         let mut world = Self {
-            record: Canaries::default(),
-            sets: Sets::new(),
+            record: CanariesRecord::default(),
+            sets: HandlerSetsById::new(),
             key,
             history: Vec::new(),
             now_ms: 0,
         };
         let deployed = Versions::from(NAMES.map(|name| (name, 1)));
         assert!(matches!(
-            world.make(&Change::Rollback { to: None }),
-            Err(Refused::NotFound(_))
+            world.make(&ReleaseChangeRequest::Rollback { to: None }),
+            Err(ReleaseChangeError::NotFound(_))
         ));
         let change = world.change_of(&deployed, false);
         world.make(&change).expect("the first release");
@@ -277,7 +295,7 @@ fn random_release_changes_match_the_model() {
             );
         } else {
             world.history.last_mut().expect("a release").1 = is_rollback;
-            if let What::Rollback(target) = current.what {
+            if let ReleaseAction::Rollback(target) = current.what {
                 world.history[target as usize..]
                     .iter_mut()
                     .for_each(|(_, left)| *left = true);
@@ -317,7 +335,10 @@ fn random_release_changes_match_the_model() {
             "step {step}: no old promotion counts"
         );
     }
-    assert_eq!(Canaries::read(&world.record.record()), Ok(world.record));
+    assert_eq!(
+        CanariesRecord::parse(&world.record.to_json()),
+        Ok(world.record)
+    );
 }
 
 #[test]
@@ -338,12 +359,12 @@ fn the_way_back_outlasts_many_releases_and_a_promotion_meanwhile_stops_all_but_a
     );
 
     world
-        .begin(&Change::Rollback { to: None })
+        .begin(&ReleaseChangeRequest::Rollback { to: None })
         .expect("a rollback");
     assert!(world.promote("a"));
-    let refused = world.record.switch(&world.sets, world.now_ms, 0);
+    let refused = world.record.switch_to_pending(&world.sets, world.now_ms, 0);
     assert!(
-        matches!(&refused, Err(Refused::Conflict(why)) if why.contains("promotion of a")),
+        matches!(&refused, Err(ReleaseChangeError::Conflict(why)) if why.contains("promotion of a")),
         "{refused:?}"
     );
     let candidate = world.change_of(&[("a", 3)].into(), true);
@@ -352,13 +373,13 @@ fn the_way_back_outlasts_many_releases_and_a_promotion_meanwhile_stops_all_but_a
     assert!(world.promote("a"));
     world
         .record
-        .switch(&world.sets, 0, 99)
+        .switch_to_pending(&world.sets, 0, 99)
         .expect("a switch, with a clock that has jumped back");
 
     let (mut known, mut lost) = (world.record.releases, older.clone());
     assert_eq!(known.current().map(|release| release.number), Some(100));
     assert!(
-        !known.restore(&older) && lost.restore(&known),
+        !known.restore_if_newer(&older) && lost.restore_if_newer(&known),
         "the later switch wins"
     );
     assert_eq!(lost, known);
@@ -367,22 +388,25 @@ fn the_way_back_outlasts_many_releases_and_a_promotion_meanwhile_stops_all_but_a
 #[test]
 fn a_candidate_without_a_manifest_keeps_that_of_the_stable_version() {
     let mut world = World::new();
-    let (file, manifest) = (File::of(b"stable"), Some(File::of(b"manifest")));
+    let (file, manifest) = (
+        FileHashAndSize::from_contents(b"stable"),
+        Some(FileHashAndSize::from_contents(b"manifest")),
+    );
     let kinds = vec![Name::new("of_the_manifest").expect("a name")];
-    let stable = Module {
-        format: Format::Wasm,
+    let stable = ModuleIndexEntry {
+        format: HandlerFileFormat::Wasm,
         file,
         manifest,
         kinds,
         steps: Vec::new(),
     };
-    let index = Set::index([("a".to_owned(), stable.clone())].into(), None);
+    let index = HandlerSetIndex::serialize_index([("a".to_owned(), stable.clone())].into(), None);
     world.sets.insert(
-        FileHash::of(index.as_bytes()),
-        Set::parse(index.as_bytes()).expect("an index"),
+        FileHash::from_contents(index.as_bytes()),
+        HandlerSetIndex::parse(index.as_bytes()).expect("an index"),
     );
     world
-        .make(&Change::Deploy {
+        .make(&ReleaseChangeRequest::Deploy {
             index,
             signature: None,
         })
@@ -395,10 +419,10 @@ fn a_candidate_without_a_manifest_keeps_that_of_the_stable_version() {
         let candidate = world.change_of(&[("a", version)].into(), true);
         world.make(&candidate).expect("a candidate");
         assert!(world.promote("a"));
-        let file = File::of("a".repeat(version as usize).as_bytes());
+        let file = FileHashAndSize::from_contents("a".repeat(version as usize).as_bytes());
         assert_eq!(
             serving(&world),
-            Module {
+            ModuleIndexEntry {
                 file,
                 ..stable.clone()
             }
@@ -424,13 +448,13 @@ fn directory_yields_its_loadable_files_or_an_error_with_a_fix() {
         ("hook.toml", WEBHOOK),
         ("schedules.toml", "# none\n"),
     ]);
-    let plain = Upload::read(dir.path()).expect("a set");
+    let plain = HandlerSetUpload::read(dir.path()).expect("a set");
     let contents = plain.contents();
     let modules = Vec::from_iter(
         contents
             .modules
             .iter()
-            .map(|it| (it.file(), it.manifest.as_deref())),
+            .map(|it| (it.file_name(), it.manifest.as_deref())),
     );
     let expected = [
         ("a.wasm", Some("timeout = '1s'\n")),
@@ -449,9 +473,12 @@ fn directory_yields_its_loadable_files_or_an_error_with_a_fix() {
     symlink(".a.wasm", dir.path().join("a.wasm")).expect("a link");
     fs::write(dir.path().join("README.md"), "text").expect("another file");
     fs::create_dir(dir.path().join("old.wasm")).expect("a directory");
-    assert_eq!(Upload::read(dir.path()).expect("a set").id, plain.id);
+    assert_eq!(
+        HandlerSetUpload::read(dir.path()).expect("a set").id,
+        plain.id
+    );
     fs::remove_file(dir.path().join(".a.wasm")).expect("the link's target");
-    let refused = Upload::read(dir.path())
+    let refused = HandlerSetUpload::read(dir.path())
         .expect_err("a broken link")
         .to_string();
     assert!(
@@ -493,7 +520,7 @@ fn directory_yields_its_loadable_files_or_an_error_with_a_fix() {
             "a.toml: expected at most 262144 bytes, got 300000",
         ),
     ] {
-        let refused = Upload::read(dir_with(files).path())
+        let refused = HandlerSetUpload::read(dir_with(files).path())
             .expect_err(part)
             .to_string();
         assert!(
@@ -509,7 +536,7 @@ fn an_index_with_a_wrong_name_count_or_size_is_refused() {
     let module = |format: &str, file: Value| json!({"format": format, "file": file, "kinds": []});
     let index = |modules: Value| json!({"format": 1, "modules": modules});
     let (good, parse) = (module("wasm", file("a", 1)), |index: &Value| {
-        Set::parse(index.to_string().as_bytes())
+        HandlerSetIndex::parse(index.to_string().as_bytes())
     });
     assert!(parse(&index(json!({"a": good}))).is_ok());
     let many = Value::from_iter((0..=MODULES_MAX).map(|n| (format!("m{n}"), good.clone())));
@@ -583,8 +610,8 @@ fn keys_are_those_of_openssl_and_a_signature_fits_one_set() {
 
     let other = PrivateKey::from_pem(&PrivateKey::generate().expect("a key")).expect("its PEM");
     let (set, other_set, keys) = (
-        FileHash::of(b"1"),
-        FileHash::of(b"2"),
+        FileHash::from_contents(b"1"),
+        FileHash::from_contents(b"2"),
         [other.public(), public],
     );
     assert_eq!(check_signature(&keys, &set, Some(&key.sign(&set))), Ok(()));

@@ -3,8 +3,11 @@
 use std::fs;
 
 use hourhand::names::Name;
-use hourhand_handlers::canary::{Canaries, Canary, Promotion, Ramp, State};
-use hourhand_handlers::release::{Candidate, Change, FileHash, PrivateKey, RELEASES_KEPT, Refused};
+use hourhand_handlers::canary::{CanariesRecord, Canary, CanaryRamp, CanaryState, PromotionStatus};
+use hourhand_handlers::release::{
+    FileHash, PrivateKey, RELEASES_KEPT, ReleaseCanaryCandidate, ReleaseChangeError,
+    ReleaseChangeRequest,
+};
 use serde_json::{Value, json};
 
 use super::deploy_fleet::{LONG, ends, module, prints, store_runner, write_set};
@@ -14,15 +17,15 @@ use hourhand_harness::hourhand::Hourhand;
 use hourhand_harness::waiting::eventually;
 use hourhand_test_guests as guests;
 
-const ROLLBACK: Change = Change::Rollback { to: None };
+const ROLLBACK: ReleaseChangeRequest = ReleaseChangeRequest::Rollback { to: None };
 
 impl World {
-    fn deploy(&mut self, a: u64, b: u64) -> Result<(), Refused> {
+    fn deploy(&mut self, a: u64, b: u64) -> Result<(), ReleaseChangeError> {
         let change = self.change_of(&[("a", a), ("b", b)].into(), false);
         self.make(&change)
     }
 
-    fn offer(&mut self, a: u64) -> Result<Candidate, Refused> {
+    fn offer(&mut self, a: u64) -> Result<ReleaseCanaryCandidate, ReleaseChangeError> {
         let change = self.change_of(&[("a", a)].into(), true);
         self.make(&change)?;
         Ok(self
@@ -46,8 +49,9 @@ impl World {
 }
 
 #[track_caller]
-fn is_refused<T: std::fmt::Debug>(made: Result<T, Refused>, words: &str) {
-    let (Refused::Conflict(why) | Refused::NotFound(why)) = made.expect_err(words);
+fn is_refused<T: std::fmt::Debug>(made: Result<T, ReleaseChangeError>, words: &str) {
+    let (ReleaseChangeError::Conflict(why) | ReleaseChangeError::NotFound(why)) =
+        made.expect_err(words);
     assert!(why.contains(words), "{words:?} is missing in: {why}");
 }
 
@@ -60,12 +64,12 @@ fn a_candidate_that_comes_back_begins_anew() {
     }
     (0..2).for_each(|_| world.make(&ROLLBACK).expect("a rollback"));
     assert_eq!(world.serves(), [1, 1]);
-    let Candidate {
+    let ReleaseCanaryCandidate {
         kinds, versions, ..
     } = world.offer(3).expect("a candidate");
     assert_eq!(
         world.record.promotion(&kinds, &versions),
-        Promotion::Withdrawn
+        PromotionStatus::Withdrawn
     );
     assert!(
         !world.record.release_promoted(0),
@@ -75,38 +79,38 @@ fn a_candidate_that_comes_back_begins_anew() {
     let state = |world: &World| {
         world
             .record
-            .of(&kinds, &versions)
+            .find(&kinds, &versions)
             .map(|canary| canary.state)
     };
     for is_aborted in [false, true] {
         assert!(state(&world).is_none() && !world.record.has_tried(&kinds, &versions));
         world.record.begin(
             &kinds,
-            Canary::new(versions.clone(), Ramp::fixed(50), 1, 1),
+            Canary::new(versions.clone(), CanaryRamp::fixed(50), 1, 1),
             "test",
         );
         world.offer(3).expect("the same candidate");
-        assert_eq!(state(&world), Some(State::Running));
+        assert_eq!(state(&world), Some(CanaryState::Running));
         if is_aborted {
             world
                 .record
-                .decide(&kinds, &versions, State::Aborted, 2, "test");
+                .decide(&kinds, &versions, CanaryState::Aborted, 2, "test");
             is_refused(world.offer(3), "was aborted");
         }
         world.make(&ROLLBACK).expect("the end of the candidate");
-        assert_eq!(state(&world), Some(State::Aborted));
+        assert_eq!(state(&world), Some(CanaryState::Aborted));
         world.offer(3).expect("a candidate");
     }
     assert!(state(&world).is_none() && !world.record.has_tried(&kinds, &versions));
 
-    let mut lost = Canaries::default();
-    assert!(lost.releases.restore(&world.record.releases));
+    let mut lost = CanariesRecord::default();
+    assert!(lost.releases.restore_if_newer(&world.record.releases));
     assert!(
         !lost.releases.has_candidate(&kinds, &versions),
         "its abort may be lost too"
     );
     assert!(
-        !lost.releases.restore(&world.record.releases),
+        !lost.releases.restore_if_newer(&world.record.releases),
         "another runner doesn't bring it back"
     );
 }
@@ -119,13 +123,13 @@ fn pins_hold_until_unpin_and_rollbacks_never_go_forward() {
         world.deploy(a, b).expect("a deploy");
     }
     world
-        .make(&Change::ModuleRollback { module: b() })
+        .make(&ReleaseChangeRequest::ModuleRollback { module: b() })
         .expect("a pin");
     assert_eq!(world.serves(), [2, 1]);
     world.make(&ROLLBACK).expect("a rollback");
     assert_eq!(world.serves(), [1, 1]);
     world
-        .make(&Change::Rollback { to: Some(1) })
+        .make(&ReleaseChangeRequest::Rollback { to: Some(1) })
         .expect("a rollback");
     is_refused(world.make(&ROLLBACK), "held by a pin: b");
 
@@ -152,7 +156,7 @@ fn pins_hold_until_unpin_and_rollbacks_never_go_forward() {
 
     // After the loss of all sets, each pin ends only by its own unpin.
     world
-        .make(&Change::Pin {
+        .make(&ReleaseChangeRequest::Pin {
             module: a(),
             release: 1,
         })
@@ -160,17 +164,20 @@ fn pins_hold_until_unpin_and_rollbacks_never_go_forward() {
     world.key = PrivateKey::from_pem(&PrivateKey::generate().expect("a key")).expect("its PEM");
     world.sets.clear();
     for module in [a(), b()] {
-        let Change::Deploy { index, .. } = world.change_of(&[("a", 4)].into(), false) else {
+        let ReleaseChangeRequest::Deploy { index, .. } = world.change_of(&[("a", 4)].into(), false)
+        else {
             unreachable!()
         };
         is_refused(
-            world.make(&Change::Deploy {
+            world.make(&ReleaseChangeRequest::Deploy {
                 index,
                 signature: None,
             }),
             &format!("handler unpin {module}"),
         );
-        world.make(&Change::Unpin { module }).expect("an unpin");
+        world
+            .make(&ReleaseChangeRequest::Unpin { module })
+            .expect("an unpin");
     }
     world.deploy(4, 4).expect("a deploy");
 }
@@ -192,7 +199,7 @@ fn pinned_set(store: &Backing, name: &str) -> FileHash {
     let stored = runtime
         .block_on(async { store.open().canaries().await })
         .expect("the record");
-    let canaries = Canaries::read(&stored.record).expect("a record");
+    let canaries = CanariesRecord::parse(&stored.record).expect("a record");
     canaries.releases.current().expect("a release").pins[name]
         .set
         .clone()
@@ -233,7 +240,10 @@ fn runners_restore_missing_release_files_and_an_unsigned_pin_blocks_only_its_mod
     let (mut runner, _) = store_runner(&here, "lax");
     run(&here, "deploy v1", 0, &[]);
     run(&here, "deploy v2", 0, &[]);
-    damage(&store, &FileHash::of(&module(&guests::echo(), "v1", 0)));
+    damage(
+        &store,
+        &FileHash::from_contents(&module(&guests::echo(), "v1", 0)),
+    );
     run(
         &here,
         "deploy rollback",

@@ -8,7 +8,7 @@ use std::time::{Duration, SystemTime};
 
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use hourhand::clock::monotonic;
-use hourhand_handlers::{FOLLOW, sha256_of};
+use hourhand_handlers::{PAIRING_TIMEOUT, sha256_of};
 use serde_json::{Value, json};
 
 use super::scrubbing::Stored;
@@ -459,7 +459,7 @@ fn versions_are_replaced_and_rolled_back_also_between_a_module_and_a_webhook() {
     let written = monotonic();
     fs::write(here.handlers().join("echo.toml"), &part).unwrap();
     logs(&sha256_of(part.as_bytes())[..12]);
-    assert!(version() == "1" || monotonic() - written >= FOLLOW);
+    assert!(version() == "1" || monotonic() - written >= PAIRING_TIMEOUT);
     put(&here, "echo.toml", rest);
     serves("2");
     let keeps_serving = |error: &str| {

@@ -3,7 +3,7 @@
 use std::fs;
 use std::path::Path;
 
-use hourhand_handlers::schedule::Times;
+use hourhand_handlers::schedule::ScheduleTimes;
 use serde_json::{Value, json};
 
 use hourhand_harness::api::runner_with_api;
@@ -359,14 +359,18 @@ fn a_search_backwards_finds_the_same_times_around_clock_changes() {
             for days in [
                 "* * *", "* * SAT", "L-0 * *", "L-1 * *", "L-5 * *", "L-21 * *", "L-27 * *",
             ] {
-                let times = Times::parse(&format!("{time} {days}"), zone).expect("valid");
+                let times = ScheduleTimes::parse(&format!("{time} {days}"), zone).expect("valid");
                 for from in (change_ms - 7_200_000..change_ms + 7_200_000).step_by(900_000) {
                     let (last, next) = (
-                        times.until(from).expect("a time"),
-                        times.after(from).expect("a time"),
+                        times.slot_at_or_before(from).expect("a time"),
+                        times.slot_after(from).expect("a time"),
                     );
                     assert!(last <= from && from < next, "{time} {days} {zone} {from}");
-                    let found = [times.after(last), times.until(next), times.until(next - 1)];
+                    let found = [
+                        times.slot_after(last),
+                        times.slot_at_or_before(next),
+                        times.slot_at_or_before(next - 1),
+                    ];
                     assert_eq!(
                         found,
                         [next, next, last].map(Some),

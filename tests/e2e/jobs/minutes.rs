@@ -1,7 +1,7 @@
 //! Counts of runs by minute, as runners report them for charts.
 
-use hourhand::queue::KindMinute;
-use hourhand_store::store_view::StoreView;
+use hourhand::queue::KindMinuteCounts;
+use hourhand_store::store_view::StoreStatsCache;
 
 use hourhand_harness::backing::{Backing, StoreKind, on_one_store};
 use hourhand_harness::hourhand::Hourhand;
@@ -16,9 +16,9 @@ on_one_store! {
 fn last_hour(store: &Backing) -> Vec<(String, [u64; 7], u64)> {
     let runtime = tokio::runtime::Runtime::new().expect("a runtime");
     let hour = runtime
-        .block_on(StoreView::new(store.open()).last_hour())
+        .block_on(StoreStatsCache::new(store.open()).last_hour())
         .expect("an answer");
-    let mut kinds: Vec<KindMinute> = Vec::new();
+    let mut kinds: Vec<KindMinuteCounts> = Vec::new();
     for counts in &hour.counts {
         assert!(counts.minute <= hour.minute, "{hour:?}");
         assert_eq!(counts.handler.len(), 12, "{hour:?}");

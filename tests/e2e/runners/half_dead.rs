@@ -8,10 +8,10 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
-use hourhand_config::machine::Machine;
-use hourhand_config::{Layers, LogFormat, LogSettings, RunSettings};
+use hourhand_config::machine::MachineInfo;
+use hourhand_config::{LogFormat, LogSettings, RunnerSettings, SettingLayers};
 use hourhand_engine::Runner;
-use hourhand_util::loop_monitor::Fault;
+use hourhand_util::loop_monitor::InjectedLoopFault;
 
 use hourhand_harness::hourhand::Hourhand;
 use hourhand_harness::servers::redis_server::RedisServer;
@@ -49,19 +49,19 @@ fn a_runner_that_is_made_to_fail() {
     let Ok(fault) = std::env::var(FAULT) else {
         return;
     };
-    let layers =
-        Layers::new([("grace", "1s".to_owned())].into(), std::env::vars_os()).expect("settings");
+    let layers = SettingLayers::new([("grace", "1s".to_owned())].into(), std::env::vars_os())
+        .expect("settings");
     let log = LogSettings::resolve(&layers, "info", LogFormat::Text).expect("how to log");
     hourhand_telemetry::logging::start(&log);
-    let settings = RunSettings::resolve(&layers, &Machine::read(), false).expect("settings");
+    let settings = RunnerSettings::resolve(&layers, &MachineInfo::read(), false).expect("settings");
     let mut runner = Runner::new(settings).start().expect("a runner");
     let parts = runner.wait_ready().expect("it serves");
     std::thread::spawn(move || {
         let (name, fault) = fault.split_once(' ').expect("a loop and a fault");
         let fault = if fault == "panic" {
-            Fault::Panic
+            InjectedLoopFault::Panic
         } else {
-            Fault::Hang
+            InjectedLoopFault::Hang
         };
         eventually("the order to fail", PATIENCE, || {
             Path::new(NOW).exists().then_some(())

@@ -4,7 +4,7 @@ use std::fs;
 use std::path::Path;
 use std::process::Command;
 
-use hourhand_sql::Dialect;
+use hourhand_sql::SqlDialect;
 use serde_json::Value;
 
 use hourhand_harness::api::runner_with_api;
@@ -78,7 +78,7 @@ fn the_installed_packages_enqueue_over_http_and_into_the_outbox_table() {
     }
 
     let (store, db) = (StoreKind::Sqlite.start(), DatabaseKind::Sqlite.start());
-    db.sql(hourhand_sql::outbox::schema(Dialect::Sqlite));
+    db.sql(hourhand_sql::outbox::schema(SqlDialect::Sqlite));
     let here = Hourhand::new(&store.url(), &["echo"]);
     here.manifest("echo", "retention = { results = false }");
     let settings = db.settings() + "outbox = { kinds = ['echo'] }";

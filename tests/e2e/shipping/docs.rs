@@ -251,7 +251,9 @@ fn every_command_line_is_one_that_the_program_takes() {
 
 #[test]
 fn every_variable_exists() {
-    let known: BTreeSet<String> = settings::all().map(settings::Setting::variable).collect();
+    let known: BTreeSet<String> = settings::all()
+        .map(settings::SettingDeclaration::variable)
+        .collect();
     let mut sources = String::new();
     let mut folders = [
         "runner/src",

@@ -6,8 +6,8 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::path::PathBuf;
 
-use hourhand_core::troubles::Trouble;
-use hourhand_fleet::delay::Delay;
+use hourhand_core::troubles::RunnerProblemKind;
+use hourhand_fleet::delay::DelayCause;
 
 /// Calls with a text for the log, and the files in which they count. The notes about manifests are logged as they are.
 const CALLS: [(&str, &str); 7] = [
@@ -238,7 +238,7 @@ fn every_warning_and_error_of_the_log_is_explained() {
 #[test]
 fn every_line_passes_or_names_its_problem() {
     let (lines, mut named) = (page("reference/log-lines.md"), BTreeSet::new());
-    let troubles = BTreeSet::from(Trouble::ALL.map(|trouble| trouble.to_string()));
+    let troubles = BTreeSet::from(RunnerProblemKind::ALL.map(|trouble| trouble.to_string()));
     let tables = lines
         .split("\n\n")
         .filter(|part| part.starts_with("| line |") || part.starts_with("| message |"));
@@ -246,7 +246,7 @@ fn every_line_passes_or_names_its_problem() {
         for word in row.split('|').nth(3).unwrap_or_default().split(',') {
             let word = word.trim_matches([' ', '`']);
             let is_problem =
-                troubles.contains(word) || Delay::ALL.map(Delay::as_str).contains(&word);
+                troubles.contains(word) || DelayCause::ALL.map(DelayCause::as_str).contains(&word);
             assert!(
                 is_problem || ["passes", "advice"].contains(&word),
                 "expected a cause, a trouble, `passes` or `advice` in the third column of\n{row}"
@@ -264,7 +264,7 @@ fn every_line_passes_or_names_its_problem() {
         troubles
     );
     let sources = sources();
-    for trouble in Trouble::ALL {
+    for trouble in RunnerProblemKind::ALL {
         let calls = ["begin", "recur", "set"].map(|verb| format!("Trouble::{trouble:?}.{verb}("));
         let is_raised = sources
             .iter()

@@ -289,8 +289,9 @@ fn assert_consistent(pod: &Pod<'_>) {
         "Deployment",
         &pod.all["HorizontalPodAutoscaler"]["spec"]["scaleTargetRef"]["name"],
     );
-    let grace = hourhand_util::units::duration_ms(settings["grace"].as_str().expect("a text"))
-        .expect("a duration");
+    let grace =
+        hourhand_util::units::parse_duration_ms(settings["grace"].as_str().expect("a text"))
+            .expect("a duration");
     let pause = pod.container()["lifecycle"]["preStop"]["sleep"]["seconds"]
         .as_u64()
         .expect("seconds");

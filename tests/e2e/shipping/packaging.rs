@@ -8,7 +8,7 @@ use std::process::{Command, Output, Stdio};
 use std::time::Duration;
 
 use hourhand_config::settings;
-use hourhand_util::units::duration_ms;
+use hourhand_util::units::parse_duration_ms;
 use serde_json::Value;
 use tempfile::TempDir;
 
@@ -276,7 +276,7 @@ fn systemd_unit_uses_valid_settings_and_allows_a_graceful_stop() {
     }
     let time_of = |key: &str| {
         let text = unit[key].last().expect("a value");
-        Duration::from_millis(duration_ms(text).unwrap_or_else(|e| panic!("{key}: {e}")))
+        Duration::from_millis(parse_duration_ms(text).unwrap_or_else(|e| panic!("{key}: {e}")))
     };
     // The default grace, the last words of guests and outcomes, and one call to the store.
     assert!(time_of("TimeoutStopSec") >= Duration::from_secs(25 + 2 + 2 + 10));

@@ -83,8 +83,8 @@ impl Sagas {
     /// As if the deadline had passed just after the delivery of this event.
     fn requeue_expired_with(&self, id: &str, event: &str) {
         use hourhand_core::steps::event::EventRef;
-        use hourhand_core::steps::stored::{Head, RunKey, bucket};
-        use hourhand_store::{Amendment, JobRef};
+        use hourhand_core::steps::stored::{RunEntryHeader, RunKey, bucket};
+        use hourhand_store::{JobAmendment, JobRef};
         tokio::runtime::Runtime::new().unwrap().block_on(async {
             let store = self.store.open();
             let job = store
@@ -97,12 +97,12 @@ impl Sagas {
                 .set_state(
                     &bucket(),
                     &RunKey::of(&job).event(&EventRef::without_id(event)),
-                    &Head::of(&job).with(b""),
+                    &RunEntryHeader::of(&job).with(b""),
                 )
                 .await
                 .unwrap();
             let meta = vec![("hourhand.deadline".to_owned(), "@1".to_owned())];
-            let edit = Amendment {
+            let edit = JobAmendment {
                 payload: None,
                 meta,
                 requeue: true,

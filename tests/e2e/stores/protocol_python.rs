@@ -8,7 +8,7 @@ use std::process::{Command, Output};
 use hourhand_core::job::NewJob;
 use hourhand_core::names::{JobId, Name};
 use hourhand_redis::{RedisOptions, RedisStore};
-use hourhand_store::{ClaimRequest, Disposition, Lane, LaneClaim, SessionId};
+use hourhand_store::{ClaimRequest, EnqueueDisposition, Lane, LaneClaim, SessionId};
 
 use hourhand_harness::servers::redis_server::RedisServer;
 
@@ -121,7 +121,7 @@ async fn the_python_program_of_the_page_enqueues() {
     };
     assert_eq!(
         store.enqueue(&[again]).await.expect("answered")[0].disposition,
-        Disposition::Kept
+        EnqueueDisposition::Kept
     );
     let claimed = claim(&store, "order_close").await;
     let ids: Vec<&str> = claimed.iter().map(|c| c.job.id.as_str()).collect();

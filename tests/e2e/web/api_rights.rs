@@ -1,6 +1,6 @@
 //! What tokens may do and see. The routes come from the OpenAPI document, so that a new one is tried too.
 
-use hourhand::job::{Due, NewJob};
+use hourhand::job::{DueTime, NewJob};
 use serde_json::{Value, json};
 
 use super::api::whole_list;
@@ -88,7 +88,7 @@ fn a_token_for_one_queue_never_sees_the_name_of_another(on: StoreKind) {
     let here = Hourhand::patient(&store.url(), &[]);
     let (_runner, local) = runner_with_api(&here, &[]);
     let new = |queue: &str, id: String| NewJob {
-        due: Due::In(3_600_000),
+        due: DueTime::In(3_600_000),
         payload: "hidden".into(),
         ..child_of_salaries("work", queue, &id)
     };

@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use hourhand::names::Name;
-use hourhand::queue::minutes::{Minute, OTHERS, bucket_of, lines};
-use hourhand::queue::{KindMinute, SessionId, Store};
+use hourhand::queue::minutes::{OTHERS, StoredMinuteCounts, bucket_of, lines};
+use hourhand::queue::{KindMinuteCounts, SessionId, Store};
 use hourhand_util::units::rfc3339;
 use tokio::runtime::Runtime;
 
@@ -41,7 +41,7 @@ impl Counts {
         Self { io, store, now }
     }
 
-    fn report(&self, session: &str, counts: &[KindMinute]) {
+    fn report(&self, session: &str, counts: &[KindMinuteCounts]) {
         self.io
             .block_on(self.store.count_runs(&SessionId(session.into()), 1, counts))
             .expect("counted");
@@ -54,7 +54,7 @@ impl Counts {
             .expect("set");
     }
 
-    fn set_step(&self, kinds: &[KindMinute]) {
+    fn set_step(&self, kinds: &[KindMinuteCounts]) {
         self.set_entry(
             kinds[0].minute,
             &format!("{}\n{}", kinds[0].minute, lines(kinds.iter())),
@@ -75,13 +75,13 @@ impl Counts {
         ))
     }
 
-    fn step(&self, minute: u64) -> Vec<KindMinute> {
+    fn step(&self, minute: u64) -> Vec<KindMinuteCounts> {
         let text = self.entry(minute).map(|(text, _)| text).unwrap_or_default();
         assert!(
             text.is_empty() || text.starts_with(&format!("{minute}\n")),
             "{minute}: {text}"
         );
-        Minute::read(minute, &text).into_kinds()
+        StoredMinuteCounts::read(minute, &text).into_kinds()
     }
 }
 
@@ -90,8 +90,8 @@ fn key(minute: u64) -> String {
 }
 
 /// Runs that started after 1 ms and took `ms`.
-fn runs(minute: u64, kind: &str, (completed, failed): (u64, u64), ms: u64) -> KindMinute {
-    let mut counts = KindMinute::new(minute, kind, "");
+fn runs(minute: u64, kind: &str, (completed, failed): (u64, u64), ms: u64) -> KindMinuteCounts {
+    let mut counts = KindMinuteCounts::new(minute, kind, "");
     (counts.outcomes[0], counts.outcomes[1]) = (completed, failed);
     counts.start_delay[0] = completed + failed;
     counts.run[bucket_of(ms * 1_000)] = completed + failed;
@@ -102,7 +102,7 @@ fn runners_keep_each_run_once_in_a_ring_of_bounded_steps(on: StoreKind) {
     let store = on.start();
     let counts = Counts::of(&store);
     let [plain, crowded, expiring] = [20, 30, 40].map(|ago| counts.now - ago);
-    let of_version = |minute, handler: &str| KindMinute {
+    let of_version = |minute, handler: &str| KindMinuteCounts {
         handler: handler.into(),
         ..runs(minute, "mail", (2, 1), 5)
     };
@@ -141,7 +141,7 @@ fn runners_keep_each_run_once_in_a_ring_of_bounded_steps(on: StoreKind) {
         (&*kinds[0].kind, &*kinds[kinds.len() - 1].kind),
         ("rare", OTHERS)
     );
-    assert_eq!(kinds.iter().map(KindMinute::runs).sum::<u64>(), 4_001);
+    assert_eq!(kinds.iter().map(KindMinuteCounts::runs).sum::<u64>(), 4_001);
     assert!(counts.entry(crowded).expect("an entry").0.len() <= 8_100);
     let own = [counts.now, counts.now + 10]
         .map(|minute| counts.step(minute))

@@ -5,10 +5,11 @@ use std::cell::Cell;
 use std::sync::Arc;
 use std::time::Duration;
 
-use hourhand::job::{Due, Key, NewJob, Priority};
-use hourhand::outcome::{Outcome, Reason};
+use hourhand::job::{ConcurrencyKey, DueTime, NewJob, Priority};
+use hourhand::outcome::{FailureReason, Outcome};
 use hourhand::queue::{
-    ClaimRequest, IdMemory, Lane, LaneClaim, Retention, RunFacts, SessionId, Settlement, Store,
+    AttemptDetails, ClaimRequest, IdRetention, Lane, LaneClaim, Retention, SessionId, Settlement,
+    Store,
 };
 use serde_json::{Value, json};
 use tokio::runtime::Runtime;
@@ -44,14 +45,14 @@ fn job(kind: &str, id: impl ToString) -> NewJob {
 
 fn later(kind: &str, id: impl ToString) -> NewJob {
     NewJob {
-        due: Due::In(HOUR_MS),
+        due: DueTime::In(HOUR_MS),
         ..job(kind, id)
     }
 }
 
 fn retry(message: &str, delay_ms: u64) -> Outcome {
     Outcome::Retry {
-        reason: Reason::Error,
+        reason: FailureReason::Error,
         message: message.to_owned(),
         delay_ms,
     }
@@ -114,7 +115,7 @@ impl Site {
                 .block_on(self.store.claim(&request))
                 .expect("a claim");
             assert_eq!(claimed.jobs.len(), some.len());
-            let run = RunFacts {
+            let run = AttemptDetails {
                 started_us: claimed.now_us - us,
                 duration_us: us,
                 lateness_us: 0,
@@ -138,7 +139,7 @@ impl Site {
                     outcome: outcome.clone(),
                     run: Some(run.clone()),
                     retention: Retention::FINISHED,
-                    id_memory: IdMemory::default(),
+                    id_memory: IdRetention::default(),
                     effects: None,
                     receipt: claimed.receipt,
                 });
@@ -219,7 +220,7 @@ fn lists_find_jobs_and_change_all_of_a_filter(on: StoreKind) {
 
 fn rows_tell_jobs_apart(site: &Site) {
     let long = format!("{{\"order\":7,\"note\":\"{}THE END\"}}", "é".repeat(200));
-    let keyed = |id| job("post", id).with_key(Key::Ordering("user-7"));
+    let keyed = |id| job("post", id).with_key(ConcurrencyKey::Ordering("user-7"));
     site.enqueue([
         NewJob {
             payload: long.into(),
@@ -283,7 +284,7 @@ fn retries_are_found_among_healthy_jobs(site: &Site) {
     });
     let mut failed = site.run("charge_card", outcomes);
     let healthy = |n: u64| NewJob {
-        due: Due::In(HOUR_MS + n * 3_000),
+        due: DueTime::In(HOUR_MS + n * 3_000),
         ..job("charge_card", format!("h{n}"))
     };
     site.enqueue((0..2_100).map(healthy).chain([job("mail", "due")]));
@@ -458,11 +459,11 @@ fn the_jobs_of_a_key_keep_their_order(site: &Site) {
             due,
             ..job(kind, n)
         }
-        .with_key(Key::Ordering("k"))
+        .with_key(ConcurrencyKey::Ordering("k"))
     };
     let line = |kind| rows(&site.page(&format!("/key?queue={kind}&key=k"))).join(" ");
     for kind in ["all", "some"] {
-        site.enqueue([3, 1, 2].map(|n| keyed(kind, n, Due::In(n * HOUR_MS))));
+        site.enqueue([3, 1, 2].map(|n| keyed(kind, n, DueTime::In(n * HOUR_MS))));
     }
     Site::bulk(&site.api, "action=run-now&state=scheduled&kind=all");
     site.browser.submit(
@@ -488,19 +489,19 @@ fn the_jobs_of_a_key_keep_their_order(site: &Site) {
     }
 
     site.enqueue([
-        keyed("soon", 2, Due::In(HOUR_MS)),
-        keyed("soon", 1, Due::In(900)),
+        keyed("soon", 2, DueTime::In(HOUR_MS)),
+        keyed("soon", 1, DueTime::In(900)),
     ]);
     Site::bulk(&site.api, "action=run-now&state=scheduled&kind=soon");
     assert_eq!(line("soon"), "1 2");
 
     // The first job is cancelled last, and the others are due against their order of enqueue, over two pages of the store.
-    site.enqueue([keyed("line", 0, Due::NOW)]);
+    site.enqueue([keyed("line", 0, DueTime::NOW)]);
     site.run("line", [retry("busy", 400 * HOUR_MS)]);
     site.enqueue(
         (1..300)
             .rev()
-            .map(|n| keyed("line", n, Due::In(n * HOUR_MS))),
+            .map(|n| keyed("line", n, DueTime::In(n * HOUR_MS))),
     );
     assert_eq!(
         Site::bulk(&site.api, "action=cancel&state=scheduled&kind=line")["done"],
@@ -596,7 +597,7 @@ fn dead_letters_are_grouped_by_their_codes(site: &Site) {
     site.run(
         "pay",
         messages.map(|message| Outcome::Dead {
-            reason: Reason::Error,
+            reason: FailureReason::Error,
             message: message.to_owned(),
         }),
     );

@@ -4,7 +4,7 @@ use std::fs;
 use std::time::Duration;
 
 use hourhand::names::Name;
-use hourhand_store::{ScheduleChange, ScheduleText};
+use hourhand_store::{ScheduleChange, ScheduleContent};
 use serde_json::{Value, json};
 use url::form_urlencoded::Serializer;
 
@@ -46,7 +46,7 @@ fn damage(store: &Backing, name: &str, from: &str, to: &str) {
                 .await
                 .expect("read")
                 .remove(0);
-            let text = ScheduleText {
+            let text = ScheduleContent {
                 wake_ms: Some(1),
                 record: stored.record.replace(from, to),
             };

@@ -2,7 +2,7 @@
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
-use hourhand_store::records::own::{self, SignInLink};
+use hourhand_store::records::own::{self, SignInLinkKey};
 use serde_json::Value;
 use tokio::runtime::Runtime;
 
@@ -88,7 +88,7 @@ fn links_are_encrypted_limited_and_expire(on: StoreKind) {
     let io = Runtime::new().expect("a runtime");
     let store = io.block_on(async { backing.open() });
     let stored = || {
-        io.block_on(own::read_all::<SignInLink<'_>>(&*store))
+        io.block_on(own::read_all::<SignInLinkKey<'_>>(&*store))
             .expect("read")
     };
 
@@ -109,7 +109,7 @@ fn links_are_encrypted_limited_and_expire(on: StoreKind) {
         record["until_ms"] = (record["until_ms"].as_u64().expect("a time") - 5 * 60_000).into();
         io.block_on(own::write(
             &*store,
-            SignInLink(&key),
+            SignInLinkKey(&key),
             record.to_string().as_bytes(),
         ))
         .expect("written");

@@ -3,9 +3,9 @@
 use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
-use hourhand_core::outcome::{Reason, RunEnd};
+use hourhand_core::outcome::{FailureReason, SandboxOutcome};
 use hourhand_sandbox::{
-    GuestJob, JobLog, Limits, Module, RunReport, Sandbox, SandboxConfig, StopSignal,
+    GuestJob, HandlerModule, JobLimits, JobLog, RunReport, Sandbox, SandboxConfig, StopSignal,
 };
 
 use super::Guest;
@@ -41,7 +41,7 @@ pub fn sandbox_of_examples() -> Arc<Sandbox> {
     Arc::clone(SANDBOX.get_or_init(|| Sandbox::new(with_shared_cache(128)).expect("a sandbox")))
 }
 
-pub fn load(guest: &Guest) -> Module {
+pub fn load(guest: &Guest) -> HandlerModule {
     sandbox().load("test", &guest.build()).expect("loads")
 }
 
@@ -62,14 +62,14 @@ pub fn job(payload: impl Into<Bytes>) -> GuestJob {
     }
 }
 
-pub fn limits(timeout_ms: u64) -> Limits {
-    Limits {
+pub fn limits(timeout_ms: u64) -> JobLimits {
+    JobLimits {
         timeout_ms,
-        ..Limits::default()
+        ..JobLimits::default()
     }
 }
 
-pub async fn run_logged(guest: &Guest, limits: &Limits) -> (RunReport, Arc<JobLog>) {
+pub async fn run_logged(guest: &Guest, limits: &JobLimits) -> (RunReport, Arc<JobLog>) {
     let log = Arc::new(JobLog::new(limits.log_bytes));
     let module = load(guest);
     let report = sandbox()
@@ -84,14 +84,14 @@ pub async fn run_logged(guest: &Guest, limits: &Limits) -> (RunReport, Arc<JobLo
     (report, log)
 }
 
-pub async fn run(guest: &Guest, limits: &Limits) -> RunReport {
+pub async fn run(guest: &Guest, limits: &JobLimits) -> RunReport {
     run_logged(guest, limits).await.0
 }
 
 #[track_caller]
-pub fn assert_failed(report: &RunReport, wanted: Reason, words: &str) {
+pub fn assert_failed(report: &RunReport, wanted: FailureReason, words: &str) {
     match &report.end {
-        RunEnd::Failed {
+        SandboxOutcome::Failed {
             reason,
             message,
             after_ms: None,

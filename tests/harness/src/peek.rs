@@ -4,7 +4,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use hourhand_core::job::State;
+use hourhand_core::job::JobState;
 use hourhand_core::names::{JobId, Name};
 use hourhand_redis::{RedisOptions, RedisStore};
 use hourhand_sqlite::{SqliteOptions, SqliteStore};
@@ -36,7 +36,7 @@ impl Peek {
 
     /// Returns when a command is worth its cost: the job is in this state, or the library cannot tell.
     pub(super) fn wait_for(self, id: &str, state: &str) {
-        let (Ok(id), Ok(state)) = (JobId::new(id), state.parse::<State>()) else {
+        let (Ok(id), Ok(state)) = (JobId::new(id), state.parse::<JobState>()) else {
             return;
         };
         let runtime = tokio::runtime::Builder::new_current_thread()

@@ -1,7 +1,7 @@
 //! Large numbers: nothing grows with the backlog, and no step is too large for the store.
 
-use hourhand_core::job::{NewJob, State};
-use hourhand_store::{BATCH_MAX, JobRef, Settlement, Verdict};
+use hourhand_core::job::{JobState, NewJob};
+use hourhand_store::{BATCH_MAX, JobChangeOutcome, JobRef, Settlement};
 
 use crate::fixture::*;
 use hourhand_harness::size::small_or_full;
@@ -43,11 +43,17 @@ pub async fn operators_verbs_take_thousands_at_once<B: Fixture>(fixture: B) {
     let refs: Vec<JobRef> = (0..5_000).map(|i| job_ref("a", &format!("{i}"))).collect();
     assert_eq!(
         store.cancel(&refs, KEEP).await,
-        Ok(vec![Verdict::Done; 5_000])
+        Ok(vec![JobChangeOutcome::Done; 5_000])
     );
-    assert_eq!(store.requeue(&refs).await, Ok(vec![Verdict::Done; 5_000]));
+    assert_eq!(
+        store.requeue(&refs).await,
+        Ok(vec![JobChangeOutcome::Done; 5_000])
+    );
     assert_eq!(store.counts().await.expect("counts").queues[0].ready, 5_000);
-    assert_eq!(store.delete(&refs).await, Ok(vec![Verdict::Done; 5_000]));
+    assert_eq!(
+        store.delete(&refs).await,
+        Ok(vec![JobChangeOutcome::Done; 5_000])
+    );
     assert_eq!(tally(store, "a").await.len(), 0);
 }
 
@@ -75,5 +81,8 @@ pub async fn a_lost_runner_with_thousands_of_jobs_is_no_burden<B: Fixture>(fixtu
         );
     }
     assert!(order == expected);
-    assert_eq!(tally(store, "a").await.get(&State::Running), Some(&3_000));
+    assert_eq!(
+        tally(store, "a").await.get(&JobState::Running),
+        Some(&3_000)
+    );
 }

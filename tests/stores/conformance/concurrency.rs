@@ -1,9 +1,9 @@
 //! Runners and operators work at once, without a model, while a test looks at the store.
 
-use hourhand_core::job::{Due, NewJob, OnConflict, Priority};
+use hourhand_core::job::{DueTime, NewJob, OnConflict, Priority};
 use hourhand_core::outcome::Outcome;
 use hourhand_store::{
-    ClaimRequest, ClaimedJob, IdMemory, JobRef, Retention, Settled, Settlement, Store,
+    ClaimRequest, ClaimedJob, IdRetention, JobRef, Retention, SettleReply, Settlement, Store,
 };
 
 use crate::fixture::*;
@@ -17,7 +17,7 @@ fn any_job(random: &mut Random) -> NewJob {
     NewJob {
         id,
         priority: random.pick(&Priority::ALL),
-        due: Due::In(random.pick(&[0, 0, 3, 15, 200])),
+        due: DueTime::In(random.pick(&[0, 0, 3, 15, 200])),
         max_attempts: random.pick(&[None, Some(1), Some(2)]),
         payload: vec![b'x'; random.below(200)].into(),
         on_conflict: random.pick(&[
@@ -81,7 +81,7 @@ async fn work(random: &mut Random, hand: &mut Hand<'_>, claimed: &mut Vec<Claime
             break;
         }
         let job = claimed.swap_remove(random.below(claimed.len()));
-        let id_memory = IdMemory {
+        let id_memory = IdRetention {
             age_ms: random.pick(&[0, 1, 60_000]),
             bytes: 3_000,
         };
@@ -99,7 +99,7 @@ async fn work(random: &mut Random, hand: &mut Hand<'_>, claimed: &mut Vec<Claime
             again
                 .iter()
                 .zip(&settled)
-                .all(|(a, b)| a == b || *a == Settled::Done)
+                .all(|(a, b)| a == b || *a == SettleReply::Done)
         );
     }
 }
@@ -123,7 +123,7 @@ async fn operate(random: &mut Random, store: &dyn Store) {
         5 => drop(store.delete(&refs).await.expect("delete")),
         6 | 7 => {
             store
-                .reschedule(&refs[0], Due::In(random.below(30) as u64))
+                .reschedule(&refs[0], DueTime::In(random.below(30) as u64))
                 .await
                 .expect("reschedule");
         }

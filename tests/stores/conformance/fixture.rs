@@ -7,12 +7,12 @@ use std::ops::Deref;
 
 use async_trait::async_trait;
 use bytes::Bytes;
-use hourhand_core::job::{JobView, NewJob, State};
+use hourhand_core::job::{JobState, JobView, NewJob};
 use hourhand_core::names::{JobId, Name};
 use hourhand_core::outcome::Outcome;
 use hourhand_store::{
-    ClaimRequest, Claimed, ClaimedJob, IdMemory, JobRef, Lane, LaneClaim, Lease, ListQuery,
-    Retention, RunFacts, RunnerInfo, SessionId, Settled, Settlement, Store,
+    AttemptDetails, ClaimReply, ClaimRequest, ClaimedJob, IdRetention, JobRef, Lane, LaneClaim,
+    Lease, ListQuery, Retention, RunnerInfo, SessionId, SettleReply, Settlement, Store,
 };
 
 /// The namespace of a fixture's first store.
@@ -32,11 +32,11 @@ pub trait Fixture: Sized + Send + Sync {
 
     /// Another namespace of the same data.
     async fn open(&self, namespace: &str) -> Self::S {
-        self.open_with(namespace, IdMemory::default()).await
+        self.open_with(namespace, IdRetention::default()).await
     }
 
     /// The same with another memory of ids.
-    async fn open_with(&self, namespace: &str, id_memory: IdMemory) -> Self::S;
+    async fn open_with(&self, namespace: &str, id_memory: IdRetention) -> Self::S;
 
     /// Deletes a waiting job's record and leaves its index entry.
     async fn lose_record(&self, job: &JobView);
@@ -167,7 +167,7 @@ pub async fn view(store: &dyn Store, id: &JobId) -> JobView {
 }
 
 /// The state of the only job with this id.
-pub async fn state(store: &dyn Store, id: &JobId) -> State {
+pub async fn state(store: &dyn Store, id: &JobId) -> JobState {
     view(store, id).await.state
 }
 
@@ -191,7 +191,7 @@ pub async fn list_all(store: &dyn Store, query: &ListQuery) -> Vec<JobView> {
 }
 
 /// The number of jobs in each state, by their records.
-pub async fn tally(store: &dyn Store, queue: &str) -> std::collections::HashMap<State, u64> {
+pub async fn tally(store: &dyn Store, queue: &str) -> std::collections::HashMap<JobState, u64> {
     let query = ListQuery {
         queue: Some(name(queue)),
         limit: 1_000,
@@ -238,7 +238,7 @@ impl<'a> Hand<'a> {
         }
     }
 
-    pub async fn send(&mut self, request: ClaimRequest) -> Claimed {
+    pub async fn send(&mut self, request: ClaimRequest) -> ClaimReply {
         self.next_token = request.first_token + (request.due_max + request.ahead_max) as u64;
         self.store.claim(&request).await.expect("claim answers")
     }
@@ -283,7 +283,7 @@ impl<'a> Hand<'a> {
         self.send(request).await.jobs
     }
 
-    pub async fn settle(&self, job: &ClaimedJob, outcome: Outcome) -> Settled {
+    pub async fn settle(&self, job: &ClaimedJob, outcome: Outcome) -> SettleReply {
         self.settle_kept(job, outcome, KEEP).await
     }
 
@@ -292,7 +292,7 @@ impl<'a> Hand<'a> {
         job: &ClaimedJob,
         outcome: Outcome,
         retention: Retention,
-    ) -> Settled {
+    ) -> SettleReply {
         self.settle_all(&[Settlement {
             retention,
             ..settlement(job, outcome)
@@ -301,7 +301,7 @@ impl<'a> Hand<'a> {
         .remove(0)
     }
 
-    pub async fn settle_all(&self, settlements: &[Settlement]) -> Vec<Settled> {
+    pub async fn settle_all(&self, settlements: &[Settlement]) -> Vec<SettleReply> {
         self.store
             .settle(settlements)
             .await
@@ -311,16 +311,16 @@ impl<'a> Hand<'a> {
     pub async fn complete(&self, job: &ClaimedJob) {
         assert_eq!(
             self.settle(job, Outcome::Completed { result: None }).await,
-            Settled::Done
+            SettleReply::Done
         );
     }
 
-    pub async fn beat(&self) -> hourhand_store::Pulse {
+    pub async fn beat(&self) -> hourhand_store::HeartbeatReply {
         self.beat_told(0).await
     }
 
     /// A heartbeat of a runner that knows this beat.
-    pub async fn beat_told(&self, told: u64) -> hourhand_store::Pulse {
+    pub async fn beat_told(&self, told: u64) -> hourhand_store::HeartbeatReply {
         self.store
             .heartbeat(&self.session, &info(&self.session), told, &[lane("a")])
             .await
@@ -330,7 +330,7 @@ impl<'a> Hand<'a> {
 
 /// The settlement of a job that ran for 2 ms.
 pub fn settlement(job: &ClaimedJob, outcome: Outcome) -> Settlement {
-    let run = RunFacts {
+    let run = AttemptDetails {
         started_us: job.due_ms * 1_000 + 250,
         duration_us: 2_000,
         lateness_us: 250,
@@ -344,7 +344,7 @@ pub fn settlement(job: &ClaimedJob, outcome: Outcome) -> Settlement {
         outcome,
         run: Some(run),
         retention: KEEP,
-        id_memory: IdMemory::default(),
+        id_memory: IdRetention::default(),
         effects: None,
         receipt: job.receipt.clone(),
     }
@@ -353,7 +353,7 @@ pub fn settlement(job: &ClaimedJob, outcome: Outcome) -> Settlement {
 /// A failure that asks for another attempt after `delay_ms`.
 pub fn retry(delay_ms: u64) -> Outcome {
     Outcome::Retry {
-        reason: hourhand_core::outcome::Reason::Error,
+        reason: hourhand_core::outcome::FailureReason::Error,
         message: "not yet".to_owned(),
         delay_ms,
     }
@@ -362,7 +362,7 @@ pub fn retry(delay_ms: u64) -> Outcome {
 /// The end of all attempts.
 pub fn dead() -> Outcome {
     Outcome::Dead {
-        reason: hourhand_core::outcome::Reason::Permanent,
+        reason: hourhand_core::outcome::FailureReason::Permanent,
         message: "no such order".to_owned(),
     }
 }
@@ -397,7 +397,7 @@ pub fn info(session: &SessionId) -> RunnerInfo {
 }
 
 /// All leases, each once.
-pub async fn leases(store: &dyn Store) -> Vec<hourhand_store::LeaseSeen> {
+pub async fn leases(store: &dyn Store) -> Vec<hourhand_store::ListedLease> {
     let (mut all, mut cursor) = (Vec::new(), None);
     loop {
         let page = store.leases(cursor).await.expect("leases answers");

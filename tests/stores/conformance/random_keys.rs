@@ -2,10 +2,10 @@
 
 use std::collections::BTreeMap;
 
-use hourhand_core::job::{Due, Key, NewJob, Priority, State};
+use hourhand_core::job::{ConcurrencyKey, DueTime, JobState, NewJob, Priority};
 use hourhand_core::outcome::Outcome;
 use hourhand_store::{
-    Change, ClaimRequest, ClaimedJob, FleetLimits, JobRef, LaneClaim, ListQuery, Store,
+    ClaimRequest, ClaimedJob, FleetLimits, JobChange, JobRef, LaneClaim, ListQuery, Store,
 };
 
 use crate::fixture::*;
@@ -41,7 +41,7 @@ pub async fn random_steps_exceed_no_limit_and_leave_nothing<B: Fixture>(fixture:
     for job in list_all(
         store,
         &ListQuery {
-            states: vec![State::Dead],
+            states: vec![JobState::Dead],
             limit: 1_000,
             ..ListQuery::default()
         },
@@ -49,7 +49,7 @@ pub async fn random_steps_exceed_no_limit_and_leave_nothing<B: Fixture>(fixture:
     .await
     {
         store
-            .change(&[reference(&job.job)], Change::Delete, "")
+            .change(&[reference(&job.job)], JobChange::Delete, "")
             .await
             .expect("deleted");
     }
@@ -122,12 +122,12 @@ impl Run<'_> {
                     },
                 )
                 .await;
-                let at = Due::In(self.random.below(3) as u64);
+                let at = DueTime::In(self.random.below(3) as u64);
                 let change = self.random.pick(&[
-                    Change::Cancel(KEEP),
-                    Change::Reschedule(at),
-                    Change::Requeue,
-                    Change::Delete,
+                    JobChange::Cancel(KEEP),
+                    JobChange::Reschedule(at),
+                    JobChange::Requeue,
+                    JobChange::Delete,
                 ]);
                 if !jobs.is_empty() {
                     let job = reference(&self.random.pick(&jobs).job);
@@ -142,16 +142,16 @@ impl Run<'_> {
         let random = &mut self.random;
         let job = NewJob {
             queue: name("a"),
-            due: Due::In(random.below(4) as u64),
+            due: DueTime::In(random.below(4) as u64),
             priority: random.pick(&[Priority::High, Priority::Normal, Priority::Normal]),
             ..job(random.pick(&["a", "b"]))
         };
         let key = random.pick(&["x", "y"]);
         match random.below(8) {
-            0..=2 => job.with_key(Key::Ordering(key)),
-            3 | 4 => job.with_key(Key::Limit(key)),
+            0..=2 => job.with_key(ConcurrencyKey::Ordering(key)),
+            3 | 4 => job.with_key(ConcurrencyKey::Limit(key)),
             5 => job.in_batch(key),
-            6 if random.once_in(3) => job.with_key(Key::AfterBatch(key)),
+            6 if random.once_in(3) => job.with_key(ConcurrencyKey::AfterBatch(key)),
             _ => job,
         }
     }
@@ -189,10 +189,10 @@ impl Run<'_> {
         for ClaimedJob { job, .. } in &self.held {
             of_a += u32::from(job.kind == name("a"));
             match job.key() {
-                Some(Key::Ordering(key)) => {
+                Some(ConcurrencyKey::Ordering(key)) => {
                     *keys.entry(format!("ordering {key}")).or_default() += MOST.1
                 }
-                Some(Key::Limit(key)) => {
+                Some(ConcurrencyKey::Limit(key)) => {
                     *keys.entry(format!("{} {key}", job.kind)).or_default() += 1
                 }
                 _ => (),

@@ -5,10 +5,13 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering::Relaxed};
 
 use hourhand_core::clock::{HostClock, SystemClock};
-use hourhand_core::job::{Due, NewJob, State};
+use hourhand_core::job::{DueTime, JobState, NewJob};
 use hourhand_core::outcome::Outcome;
 use hourhand_sqlite::{SqliteOptions, SqliteStore};
-use hourhand_store::{Batches, FleetLimits, Limits, Rate, Retention, RunnerSessions, Settled};
+use hourhand_store::{
+    BatchStore, FleetLimits, Retention, RunnerSessions, SettleReply, StartRateLimit,
+    ThroughputLimits,
+};
 
 use crate::support::{assert_whole, store_with};
 use conformance::fixture::{Hand, KEEP, enqueue_one, id, info, job, job_with_id, view};
@@ -76,7 +79,7 @@ impl HostClock for Machine {
 
 fn in_an_hour(kind: &str) -> NewJob {
     NewJob {
-        due: Due::In(HOUR_MS),
+        due: DueTime::In(HOUR_MS),
         ..job(kind)
     }
 }
@@ -112,13 +115,13 @@ async fn a_step_of_the_wall_clock_by_a_day_changes_nothing() {
                 "the store's clock has not stepped"
             );
             let seen = view(store, &later).await;
-            assert_eq!((seen.state, seen.due_ms), (State::Scheduled, due_ms));
-            assert_eq!(view(store, &running).await.state, State::Running);
+            assert_eq!((seen.state, seen.due_ms), (JobState::Scheduled, due_ms));
+            assert_eq!(view(store, &running).await.state, JobState::Running);
         }
         assert_eq!(
             hand.settle(&claimed, Outcome::Completed { result: None })
                 .await,
-            Settled::Done
+            SettleReply::Done
         );
     }
     // After a minute the clock is corrected, and the rest of a delay keeps its length.
@@ -151,13 +154,13 @@ async fn a_boot_keeps_due_times_and_leases() {
     after.step(HOUR_MS as i64 / 2);
     let store = after.open(&file);
     let seen = view(&store, &later).await;
-    assert_eq!((seen.state, seen.due_ms), (State::Scheduled, due_ms));
+    assert_eq!((seen.state, seen.due_ms), (JobState::Scheduled, due_ms));
     let mut hand = Hand::new(&store, "t");
     assert!(hand.claim(&["later", "now"], 10).await.is_empty());
     assert_eq!(
         hand.settle(&claimed, Outcome::Completed { result: None })
             .await,
-        Settled::Done
+        SettleReply::Done
     );
     after.pass(HOUR_MS / 2 + 1_000);
     assert_eq!(hand.claim_one("later").await.job.id, later);
@@ -178,7 +181,7 @@ async fn when_a_clock_is_set_right_durations_stay_as_long_as_they_were_and_times
         let noon = enqueue_one(
             &store,
             &NewJob {
-                due: Due::At(noon_ms),
+                due: DueTime::At(noon_ms),
                 ..job("noon")
             },
         )
@@ -217,7 +220,7 @@ async fn when_a_clock_is_set_right_durations_stay_as_long_as_they_were_and_times
         store.prune().await.expect("pruned");
         assert_eq!(
             view(&store, &id("ended")).await.state,
-            State::Completed,
+            JobState::Completed,
             "kept for an hour"
         );
 
@@ -238,9 +241,9 @@ async fn the_rate_of_a_key_goes_on_after_the_clock_was_set_back() {
     let folder = tempfile::tempdir().expect("a folder");
     let machine = Machine::new("one");
     let store = machine.open(&folder.path().join("jobs.db"));
-    let key = Limits {
+    let key = ThroughputLimits {
         concurrency: None,
-        rate: Some(Rate {
+        rate: Some(StartRateLimit {
             interval_us: HOUR_MS * 1_000,
             burst: 1,
         }),

@@ -4,7 +4,7 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 
 use hourhand_sqlite::{SqliteOptions, SqliteStore};
-use hourhand_store::{ListQuery, Store, StoreError, Wake};
+use hourhand_store::{ListQuery, Store, StoreError, WakeSignal};
 use rusqlite::Connection;
 
 use crate::child::{Child, run, say};
@@ -167,10 +167,14 @@ async fn a_folder_that_goes_is_named_and_the_store_works_once_it_is_there_again(
         store.enqueue(&[job("a")]).await.expect("taken");
         let mut wake = wakes.recv().await;
         // If the listener opened the first file before the enqueue, that job's signal is left over.
-        if round == 1 && matches!(wake, Some(Wake::Due { .. })) {
+        if round == 1 && matches!(wake, Some(WakeSignal::Due { .. })) {
             wake = wakes.recv().await;
         }
-        assert_eq!(wake, Some(Wake::Missed), "and the listener has found it");
+        assert_eq!(
+            wake,
+            Some(WakeSignal::Missed),
+            "and the listener has found it"
+        );
         std::fs::remove_dir_all(&inner).expect("removed");
     }
 }

@@ -4,9 +4,9 @@
 use std::path::Path;
 
 use bytes::Bytes;
-use hourhand_core::job::{NewJob, State};
+use hourhand_core::job::{JobState, NewJob};
 use hourhand_core::outcome::Outcome;
-use hourhand_store::{ClaimedJob, ListQuery, Settled, Store, StoreError, Wake};
+use hourhand_store::{ClaimedJob, ListQuery, SettleReply, Store, StoreError, WakeSignal};
 use tokio::sync::mpsc::Receiver;
 
 use crate::support::{PATIENCE, assert_whole, store, tell};
@@ -32,7 +32,7 @@ async fn fill(disk: &Disk) {
     disk.take("ballast", 16 << 20);
     let store = store(&file);
     let mut wakes = store.wakes();
-    assert_eq!(wakes.recv().await, Some(Wake::Missed));
+    assert_eq!(wakes.recv().await, Some(WakeSignal::Missed));
     let mut taken = 0;
     let refused = loop {
         let jobs = vec![
@@ -71,7 +71,7 @@ async fn fill(disk: &Disk) {
         for job in unsettled.iter().take(5) {
             let error = store.settle(&[large(job)]).await.expect_err("no room");
             assert!(matches!(error, StoreError::Full(_)), "{error:?}");
-            assert_eq!(state(&store, &job.job.id).await, State::Running);
+            assert_eq!(state(&store, &job.job.id).await, JobState::Running);
         }
         let error = store.enqueue(&[job("a")]).await.expect_err("no room");
         assert!(matches!(error, StoreError::Full(_)), "{error:?}");
@@ -107,7 +107,7 @@ fn large(job: &ClaimedJob) -> hourhand_store::Settlement {
 async fn settle_until_full(hand: &Hand<'_>, jobs: Vec<ClaimedJob>) -> (u64, Vec<ClaimedJob>) {
     for (index, job) in jobs.iter().enumerate() {
         match hand.store.settle(&[large(job)]).await {
-            Ok(settled) => assert_eq!(settled, [Settled::Done]),
+            Ok(settled) => assert_eq!(settled, [SettleReply::Done]),
             Err(error) => {
                 assert!(matches!(error, StoreError::Full(_)), "{error:?}");
                 assert!(error.to_string().contains("free some space"), "{error}");
@@ -124,7 +124,7 @@ async fn go_on(
     file: &Path,
     hand: &Hand<'_>,
     unsettled: &[ClaimedJob],
-    wakes: &mut Receiver<Wake>,
+    wakes: &mut Receiver<WakeSignal>,
 ) {
     for job in unsettled {
         hand.complete(job).await;
@@ -132,7 +132,7 @@ async fn go_on(
     store.enqueue(&[job("fresh")]).await.expect("taken");
     let woken = async {
         while let Some(wake) = wakes.recv().await {
-            if matches!(&wake, Wake::Due { lane: woken, .. } if *woken == lane("fresh")) {
+            if matches!(&wake, WakeSignal::Due { lane: woken, .. } if *woken == lane("fresh")) {
                 return;
             }
         }

@@ -2,8 +2,8 @@
 
 use std::path::Path;
 
-use hourhand_core::effects::{Effects, StateChange, StateEffects};
-use hourhand_core::job::{Due, NewJob, State};
+use hourhand_core::effects::{HandlerEffects, StateChange, StateEffects};
+use hourhand_core::job::{DueTime, JobState, NewJob};
 use hourhand_core::outcome::Outcome;
 use hourhand_store::{BATCH_MAX, JobRef, ListQuery, LogWrite, Retention, Settlement, Store};
 
@@ -61,7 +61,7 @@ async fn every_verb(store: &dyn Store) {
     }
     let claimed = hand.claim(&["a"], 12).await;
     let held = NewJob {
-        due: Due::In(SOON_MS),
+        due: DueTime::In(SOON_MS),
         ..job("a")
     };
     store.enqueue(&[held]).await.expect("taken");
@@ -119,7 +119,7 @@ async fn operators_verbs(store: &dyn Store) {
         })
         .collect();
     store
-        .reschedule(&refs[0], Due::In(60_000))
+        .reschedule(&refs[0], DueTime::In(60_000))
         .await
         .expect("moved");
     store
@@ -131,11 +131,11 @@ async fn operators_verbs(store: &dyn Store) {
     store.logs(&refs[0]).await.expect("read");
     store.find(None, &refs[0].id).await.expect("found");
     for state in [
-        State::Scheduled,
-        State::Ready,
-        State::Running,
-        State::Completed,
-        State::Dead,
+        JobState::Scheduled,
+        JobState::Ready,
+        JobState::Running,
+        JobState::Completed,
+        JobState::Dead,
     ] {
         let query = ListQuery {
             states: vec![state],
@@ -177,7 +177,7 @@ async fn commit(store: &dyn Store) {
             ("n".to_owned(), StateChange::Add(1)),
             ("new".to_owned(), StateChange::Set("x".into())),
         ];
-        let effects = Effects {
+        let effects = HandlerEffects {
             children: vec![job_with_id("c", "child")],
             state: Some(StateEffects {
                 reads,
@@ -267,7 +267,7 @@ async fn scheduled_backlog_does_not_raise_the_cost_of_a_hundred_jobs() {
     hundred(&store, &file).await;
     let before = hundred(&store, &file).await;
     for number in 0..scheduled / BATCH_MAX {
-        let due = Due::In(3_600_000 + 977 * number as u64 % 100_000);
+        let due = DueTime::In(3_600_000 + 977 * number as u64 % 100_000);
         store
             .enqueue(&vec![NewJob { due, ..job("a") }; BATCH_MAX])
             .await

@@ -2,26 +2,26 @@
 
 use std::path::Path;
 
-use hourhand_store::{StoreError, Wake};
+use hourhand_store::{StoreError, WakeSignal};
 use tokio::sync::mpsc::Receiver;
 
 use crate::support::{PATIENCE, assert_whole, beside, close, quick_store};
 use conformance::fixture::{Hand, job, lane};
 
 /// A wake-up for this kind, at any time.
-fn due(kind: &str) -> Wake {
-    Wake::Due {
+fn due(kind: &str) -> WakeSignal {
+    WakeSignal::Due {
         lane: lane(kind),
         due_ms: 0,
     }
 }
 
 /// Waits for this wake-up.
-async fn woken_for(wakes: &mut Receiver<Wake>, wanted: &Wake) {
+async fn woken_for(wakes: &mut Receiver<WakeSignal>, wanted: &WakeSignal) {
     let woken = async {
         while let Some(wake) = wakes.recv().await {
             let wake = match wake {
-                Wake::Due { lane, .. } => Wake::Due { lane, due_ms: 0 },
+                WakeSignal::Due { lane, .. } => WakeSignal::Due { lane, due_ms: 0 },
                 other => other,
             };
             if wake == *wanted {
@@ -48,7 +48,7 @@ async fn a_file_that_is_deleted_is_made_anew_and_its_listener_follows() {
         let file = folder.path().join(format!("jobs{}.db", suffixes.len()));
         let (store, other) = (quick_store(&file), quick_store(&file));
         let mut wakes = store.wakes();
-        woken_for(&mut wakes, &Wake::Missed).await;
+        woken_for(&mut wakes, &WakeSignal::Missed).await;
         store.enqueue(&vec![job("old"); 10]).await.expect("taken");
         store.counts().await.expect("counted");
         woken_for(&mut wakes, &due("old")).await;
@@ -58,7 +58,7 @@ async fn a_file_that_is_deleted_is_made_anew_and_its_listener_follows() {
             store.counts().await.expect("counted").queues.is_empty(),
             "the old jobs are gone"
         );
-        woken_for(&mut wakes, &Wake::Missed).await;
+        woken_for(&mut wakes, &WakeSignal::Missed).await;
         other.enqueue(&[job("new")]).await.expect("taken");
         woken_for(&mut wakes, &due("new")).await;
         assert_eq!(
@@ -72,7 +72,7 @@ async fn a_file_that_is_deleted_is_made_anew_and_its_listener_follows() {
         // And then it is a write.
         remove(&file, suffixes);
         store.enqueue(&[job("newer")]).await.expect("taken");
-        woken_for(&mut wakes, &Wake::Missed).await;
+        woken_for(&mut wakes, &WakeSignal::Missed).await;
         other.enqueue(&[job("newest")]).await.expect("taken");
         woken_for(&mut wakes, &due("newest")).await;
         assert_eq!(store.counts().await.expect("counted").queues.len(), 2);

@@ -5,7 +5,7 @@ use std::path::Path;
 
 use hourhand_core::clock::monotonic;
 use hourhand_core::outcome::Outcome;
-use hourhand_store::{ClaimRequest, Settled, Settlement};
+use hourhand_store::{ClaimRequest, SettleReply, Settlement};
 
 use crate::child::{Child, is_stopped, run, say};
 use crate::support::{assert_whole, eventually, store, stranger, tell};
@@ -56,7 +56,7 @@ pub(crate) fn sharer(file: &Path) {
                     .collect();
                 match store.settle(&settlements).await {
                     Err(error) => return say(&format!("settle: {error}")),
-                    Ok(settled) if settled.iter().any(|s| *s != Settled::Done) => {
+                    Ok(settled) if settled.iter().any(|s| *s != SettleReply::Done) => {
                         return say(&format!("settle: {settled:?}"));
                     }
                     Ok(_) => claimed

@@ -6,7 +6,7 @@ use std::time::Duration;
 use hourhand_core::clock::monotonic;
 use hourhand_core::outcome::Outcome;
 use hourhand_sqlite::SqliteOptions;
-use hourhand_store::{ListQuery, Settled, StoreError};
+use hourhand_store::{ListQuery, SettleReply, StoreError};
 
 use crate::support::{assert_whole, store, store_with, stranger, tell};
 use conformance::fixture::{Hand, job, settlement};
@@ -45,7 +45,7 @@ async fn calls_wait_for_a_stranger_that_holds_the_write_lock_and_reads_go_on() {
             async { (hand.beat().await, done.fetch_add(1, SeqCst)) },
         );
         assert_eq!(enqueued.0.map(|e| e.len()), Ok(1));
-        assert_eq!(settled.0, Ok(vec![Settled::Done]));
+        assert_eq!(settled.0, Ok(vec![SettleReply::Done]));
         assert_eq!(more.0.map(|c| c.jobs.len()), Ok(5));
         pruned.0.expect("pruned");
         assert_eq!(beat.0.sessions.len(), 1);
@@ -124,7 +124,10 @@ async fn a_lock_that_is_held_for_too_long_fails_calls_clearly_and_nothing_is_hal
     let counts = store.counts().await.expect("counted");
     assert_eq!(counts.queues.len(), 1, "the enqueue has left nothing");
     assert_eq!((counts.queues[0].running, counts.queues[0].ready), (1, 1));
-    assert_eq!(store.settle(&[settlement]).await, Ok(vec![Settled::Done]));
+    assert_eq!(
+        store.settle(&[settlement]).await,
+        Ok(vec![SettleReply::Done])
+    );
     assert_eq!(hand.claim(&["a"], 5).await.len(), 1);
     assert_whole(&file);
 }

@@ -5,7 +5,7 @@ use std::sync::mpsc::Receiver;
 use std::time::Duration;
 
 use hourhand_core::clock::{HostClock, SystemClock, monotonic};
-use hourhand_store::{Store, Wake};
+use hourhand_store::{Store, WakeSignal};
 
 use crate::child::{Child, is_stopped, run, say};
 use crate::support::{PATIENCE, quick_store, tell};
@@ -58,7 +58,7 @@ async fn signals(are_enough: impl Fn(&[Signal]) -> bool) -> Vec<Signal> {
     let file = folder.path().join("jobs.db");
     let store = quick_store(&file);
     let mut wakes = store.wakes();
-    assert_eq!(wakes.recv().await, Some(Wake::Missed));
+    assert_eq!(wakes.recv().await, Some(WakeSignal::Missed));
     let mut child = Child::start("enqueuer", &file);
     child.expect("ready");
     let (mut signals, until) = (Vec::new(), monotonic() + 4 * PATIENCE);
@@ -75,7 +75,7 @@ async fn signals(are_enough: impl Fn(&[Signal]) -> bool) -> Vec<Signal> {
             .await
             .expect("a wake-up");
         let arrived_us = SystemClock.boot_us();
-        let Some(Wake::Due { lane, .. }) = wake else {
+        let Some(WakeSignal::Due { lane, .. }) = wake else {
             panic!("{wake:?}")
         };
         assert_eq!(lane.kind.as_str(), format!("kind{}", signals.len()));

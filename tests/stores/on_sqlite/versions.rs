@@ -1,10 +1,10 @@
 //! Files of earlier versions: opening migrates them, and jobs continue.
 
-use hourhand_core::effects::{Effects, Progress, StateChange, StateEffects};
-use hourhand_core::job::State;
+use hourhand_core::effects::{HandlerEffects, JobProgress, StateChange, StateEffects};
+use hourhand_core::job::JobState;
 use hourhand_core::outcome::Outcome;
 use hourhand_store::{
-    Disposition, KindMinute, LogWrite, SessionId, Settled, Settlement, StoredToken,
+    EnqueueDisposition, KindMinuteCounts, LogWrite, SessionId, SettleReply, Settlement, StoredToken,
 };
 use rusqlite::Connection;
 
@@ -123,7 +123,7 @@ async fn open_and_go_on(version: usize) {
         .enqueue(&[job_with_id("a", "done")])
         .await
         .expect("taken");
-    assert_eq!(kept[0].disposition, Disposition::Kept);
+    assert_eq!(kept[0].disposition, EnqueueDisposition::Kept);
     let version: u32 = client
         .query_row("PRAGMA user_version", [], |row| row.get(0))
         .expect("a version");
@@ -135,9 +135,9 @@ async fn open_and_go_on(version: usize) {
     assert_eq!(store_now.add_token(&token).await, Ok(true));
     assert_eq!(store_now.tokens().await, Ok(vec![token]));
     let minute = store_now.counts().await.expect("counts").now_ms / 60_000;
-    let runs = [KindMinute {
+    let runs = [KindMinuteCounts {
         outcomes: [1; 7],
-        ..KindMinute::new(minute, "a", "0123456789ab")
+        ..KindMinuteCounts::new(minute, "a", "0123456789ab")
     }];
     assert_eq!(
         store_now.count_runs(&SessionId("s".into()), 1, &runs).await,
@@ -157,7 +157,7 @@ async fn open_and_go_on(version: usize) {
         "the first attempt"
     );
     old.execute_batch(ENDED_MEANWHILE).expect("written");
-    assert_eq!(view(&store_now, &id("ended")).await.state, State::Dead);
+    assert_eq!(view(&store_now, &id("ended")).await.state, JobState::Dead);
     assert_eq!(store_now.counts().await.expect("counts").queues[0].dead, 1);
     assert_eq!(store_now.doctor(false).await, Ok(vec![]));
     old.execute_batch(COPIED_MEANWHILE).expect("written");
@@ -169,7 +169,7 @@ async fn open_and_go_on(version: usize) {
     let claimed = hand.claim(&["a"], 5).await;
     let got: Vec<&str> = claimed.iter().map(|c| c.job.id.as_str()).collect();
     assert_eq!(got, ["waits", "retried"]);
-    let progress = Some(Progress {
+    let progress = Some(JobProgress {
         percent: 50,
         message: "half".to_owned(),
     });
@@ -182,7 +182,7 @@ async fn open_and_go_on(version: usize) {
     };
     assert_eq!(
         store_now.write_logs(&[write]).await,
-        Ok(vec![Settled::Done])
+        Ok(vec![SettleReply::Done])
     );
     assert_eq!(
         view(&store_now, &id("retried"))
@@ -197,7 +197,7 @@ async fn open_and_go_on(version: usize) {
         changes: vec![("k".to_owned(), StateChange::Add(1))],
         ..StateEffects::unbounded(name("b"))
     };
-    let effects = Effects {
+    let effects = HandlerEffects {
         children: vec![job_with_id("a", "child")],
         state: Some(state),
     };
@@ -207,9 +207,9 @@ async fn open_and_go_on(version: usize) {
     };
     assert_eq!(
         store_now.settle(&[committing]).await,
-        Ok(vec![Settled::Done])
+        Ok(vec![SettleReply::Done])
     );
-    assert_eq!(view(&store_now, &id("child")).await.state, State::Ready);
+    assert_eq!(view(&store_now, &id("child")).await.state, JobState::Ready);
     assert_eq!(store_now.doctor(false).await, Ok(vec![]));
     drop(hand);
     close(store_now, &file);

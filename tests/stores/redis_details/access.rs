@@ -4,13 +4,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use hourhand_core::clock::monotonic;
-use hourhand_core::job::{Due, Key, NewJob};
+use hourhand_core::job::{ConcurrencyKey, DueTime, NewJob};
 use hourhand_core::names::JobId;
 use hourhand_core::outcome::Outcome;
 use hourhand_redis::{RedisOptions, RedisStore};
 use hourhand_store::{
-    Disposition, JobRef, JournalWrite, KindMinute, Retention, SessionId, Settled, Settlement,
-    StoreError, StoredToken, Verdict, Wake,
+    EnqueueDisposition, JobChangeOutcome, JobRef, JournalWrite, KindMinuteCounts, Retention,
+    SessionId, SettleReply, Settlement, StoreError, StoredToken, WakeSignal,
 };
 
 use crate::faults::{PATIENCE, claim_of, completed, connect, connect_with, job, name, runner};
@@ -152,7 +152,7 @@ async fn without_permission_for_keys_only_jobs_with_keys_wait() {
         ])
         .query(&mut server.client())
         .expect("a user");
-    let keyed = job("a").with_key(Key::Ordering("7"));
+    let keyed = job("a").with_key(ConcurrencyKey::Ordering("7"));
     connect(&server.url())
         .enqueue(&[keyed, job("a")])
         .await
@@ -350,7 +350,11 @@ async fn a_user_who_may_only_use_jobs_has_no_access_to_tokens_and_counts_of_runs
         store.revoke_token(&token.name).await.map(drop),
         store.runs_since(0).await.map(drop),
         store
-            .count_runs(&SessionId("s".into()), 1, &[KindMinute::new(1, "a", "")])
+            .count_runs(
+                &SessionId("s".into()),
+                1,
+                &[KindMinuteCounts::new(1, "a", "")],
+            )
             .await,
     ] {
         assert!(
@@ -412,7 +416,10 @@ async fn a_user_without_journals_ends_and_removes_jobs_that_have_some() {
         store.write_journals(&write).await,
         Err(StoreError::Refused(_))
     ));
-    assert_eq!(all.write_journals(&write).await, Ok(vec![Settled::Done]));
+    assert_eq!(
+        all.write_journals(&write).await,
+        Ok(vec![SettleReply::Done])
+    );
     let end = Settlement {
         retention: Retention {
             bytes: Some(1),
@@ -420,7 +427,7 @@ async fn a_user_without_journals_ends_and_removes_jobs_that_have_some() {
         },
         ..settlement(&claimed, done(b""))
     };
-    assert_eq!(store.settle(&[end]).await, Ok(vec![Settled::Done]));
+    assert_eq!(store.settle(&[end]).await, Ok(vec![SettleReply::Done]));
     assert_eq!(store.find(None, &claimed.job.id).await, Ok(vec![]));
 
     let has_journals = || {
@@ -466,10 +473,13 @@ async fn a_user_who_may_only_read_journals_and_gates_works_with_jobs_and_reads_j
         attempt: 1,
         journal: "given".into(),
     };
-    assert_eq!(all.write_journals(&[write]).await, Ok(vec![Settled::Done]));
+    assert_eq!(
+        all.write_journals(&[write]).await,
+        Ok(vec![SettleReply::Done])
+    );
     assert_eq!(
         store.settle(&[settlement(&claimed, done(b""))]).await,
-        Ok(vec![Settled::Done])
+        Ok(vec![SettleReply::Done])
     );
     let ended = JobRef {
         queue: name("a"),
@@ -485,7 +495,10 @@ async fn a_user_who_may_only_read_journals_and_gates_works_with_jobs_and_reads_j
         "given"
     );
     store.counts().await.expect("counts");
-    assert_eq!(store.delete(&[ended]).await, Ok(vec![Verdict::Done]));
+    assert_eq!(
+        store.delete(&[ended]).await,
+        Ok(vec![JobChangeOutcome::Done])
+    );
     store.purge(&name("a")).await.expect("purged");
     store.prune().await.expect("pruned");
 }
@@ -548,14 +561,14 @@ async fn a_user_without_the_channel_can_do_all_but_hear_signals() {
         .enqueue(&[with_id("x"), with_id("y")])
         .await
         .expect("what is taken is said to be");
-    assert_eq!(enqueued[0].disposition, Disposition::Created);
+    assert_eq!(enqueued[0].disposition, EnqueueDisposition::Created);
     let claimed = store
         .claim(&claim_of("a", "s", 1, 2))
         .await
         .expect("claimed")
         .jobs;
     let again = Outcome::Retry {
-        reason: hourhand_core::outcome::Reason::Error,
+        reason: hourhand_core::outcome::FailureReason::Error,
         message: String::new(),
         delay_ms: 0,
     };
@@ -565,17 +578,17 @@ async fn a_user_without_the_channel_can_do_all_but_hear_signals() {
     };
     assert_eq!(
         store.settle(&[retried]).await,
-        Ok(vec![Settled::Done]),
+        Ok(vec![SettleReply::Done]),
         "a job that waits again"
     );
     assert_eq!(
         store.cancel(&[job_ref("y")], keep).await,
-        Ok(vec![Verdict::Asked]),
+        Ok(vec![JobChangeOutcome::Asked]),
         "a recall"
     );
     assert_eq!(
-        store.reschedule(&job_ref("x"), Due::NOW).await,
-        Ok(Verdict::Done)
+        store.reschedule(&job_ref("x"), DueTime::NOW).await,
+        Ok(JobChangeOutcome::Done)
     );
     store.pause(&name("a")).await.expect("paused");
     store
@@ -621,7 +634,11 @@ async fn a_user_without_the_channel_can_do_all_but_hear_signals() {
         text()
     );
     while let Ok(wake) = wakes.try_recv() {
-        assert_eq!(wake, Wake::Missed, "each try has the runner look by itself");
+        assert_eq!(
+            wake,
+            WakeSignal::Missed,
+            "each try has the runner look by itself"
+        );
     }
     acl(&["&faults:*"]);
     let heard = async {
@@ -630,7 +647,7 @@ async fn a_user_without_the_channel_can_do_all_but_hear_signals() {
                 .enqueue(&[job(&format!("heard{number}"))])
                 .await
                 .expect("taken");
-            if matches!(wakes.recv().await, Some(Wake::Due { .. })) {
+            if matches!(wakes.recv().await, Some(WakeSignal::Due { .. })) {
                 return;
             }
         }

@@ -1,7 +1,7 @@
 //! Copying from each kind of store to the other and back.
 
-use hourhand_core::job::Key;
-use hourhand_store::{Change, FleetLimits, Store};
+use hourhand_core::job::ConcurrencyKey;
+use hourhand_store::{FleetLimits, JobChange, Store};
 
 use conformance::fixture::*;
 use conformance::fixtures::redis::RedisFixture;
@@ -45,7 +45,7 @@ async fn keys_go_along(from: &dyn Store, to: &dyn Store) {
     .await;
     enqueue_one(
         from,
-        &job_with_id("c", "last").with_key(Key::AfterBatch("all")),
+        &job_with_id("c", "last").with_key(ConcurrencyKey::AfterBatch("all")),
     )
     .await;
     let mut hand = Hand::new(from, "s");
@@ -72,7 +72,7 @@ async fn keys_go_along(from: &dyn Store, to: &dyn Store) {
         [],
         "a dead letter keeps its key"
     );
-    to.change(&[job_ref("d", "dies")], Change::Delete, "")
+    to.change(&[job_ref("d", "dies")], JobChange::Delete, "")
         .await
         .expect("deleted");
     assert_eq!(ids(&claim_with(&mut hand, "d", hold).await), ["held"]);

@@ -1,8 +1,8 @@
 //! Damage in Redis, made behind the store's back. The doctor finds and repairs each. Afterwards the audit, which is
 //! independent of the doctor, finds nothing.
 
-use hourhand_core::job::State;
-use hourhand_store::{Finding, Severity};
+use hourhand_core::job::JobState;
+use hourhand_store::{DoctorFinding, Severity};
 
 use redis::{Commands, Connection};
 
@@ -418,7 +418,7 @@ async fn foreign_keys_are_reported_and_left_alone() {
     let before = fixture.contents().await;
     for repair in [false, true, true] {
         let found = store.doctor(repair).await.expect("the doctor looks");
-        let told = |f: &Finding| {
+        let told = |f: &DoctorFinding| {
             (f.check, f.severity, f.repaired.is_none()) == ("unknown-name", Severity::Warning, true)
         };
         assert!(found.len() == 3 && found.iter().all(told), "{found:#?}");
@@ -454,7 +454,7 @@ async fn a_job_that_was_nowhere_goes_on_as_it_was() {
         before.iter().all(|view| after.contains(view)),
         "{before:#?}\n{after:#?}"
     );
-    assert_eq!(state(store, &id("dead")).await, State::Dead);
+    assert_eq!(state(store, &id("dead")).await, JobState::Dead);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -1,7 +1,7 @@
 //! lua/work/enqueue_lane.lua is a short way for most enqueues. It answers and writes what lua/enqueue.lua does.
 
-use hourhand_core::job::{DELAY_MS_MAX, Due, Key, NewJob, OnConflict, Priority};
-use hourhand_store::Enqueued;
+use hourhand_core::job::{ConcurrencyKey, DELAY_MS_MAX, DueTime, NewJob, OnConflict, Priority};
+use hourhand_store::EnqueueReply;
 
 use crate::short_ways::{at, comparable, edit, without_short_ways};
 use conformance::fixture::*;
@@ -28,10 +28,10 @@ fn calls() -> Vec<(Vec<NewJob>, bool)> {
         ..a()
     };
     vec![
-        (vec![due(Due::In(900))], true),
+        (vec![due(DueTime::In(900))], true),
         // Only the second of these is due before all others.
-        (vec![due(Due::In(950))], true),
-        (vec![due(Due::In(990)), due(Due::In(800))], true),
+        (vec![due(DueTime::In(950))], true),
+        (vec![due(DueTime::In(990)), due(DueTime::In(800))], true),
         // Longer than any record before.
         (
             vec![NewJob {
@@ -78,18 +78,21 @@ fn calls() -> Vec<(Vec<NewJob>, bool)> {
         ),
         (
             [35, 36, 0, 60_000, 60_000, DELAY_MS_MAX]
-                .map(|ms| due(Due::In(ms)))
+                .map(|ms| due(DueTime::In(ms)))
                 .to_vec(),
             true,
         ),
-        (vec![a(), due(Due::At(0))], false),
+        (vec![a(), due(DueTime::At(0))], false),
         (
             [NOW_MS, NOW_MS + 1, NOW_MS + DELAY_MS_MAX]
-                .map(|ms| due(Due::At(ms)))
+                .map(|ms| due(DueTime::At(ms)))
                 .to_vec(),
             true,
         ),
-        (vec![a(), due(Due::At(NOW_MS + DELAY_MS_MAX + 1))], false),
+        (
+            vec![a(), due(DueTime::At(NOW_MS + DELAY_MS_MAX + 1))],
+            false,
+        ),
         (vec![NewJob { age_ms: 3, ..a() }], false),
         (vec![named("order/17:close"), a(), named("\u{fc} x")], true),
         (vec![named("new"), named("order/17:close")], false),
@@ -125,7 +128,7 @@ fn calls() -> Vec<(Vec<NewJob>, bool)> {
         ),
         (vec![job("b")], true),
         (vec![a(), job("b")], false),
-        (vec![a().with_key(Key::Ordering("x"))], false),
+        (vec![a().with_key(ConcurrencyKey::Ordering("x"))], false),
         (vec![a().in_batch("b")], false),
         (vec![a(); 250], true),
         // From now on, generated ids are compared with chosen ones.
@@ -136,8 +139,8 @@ fn calls() -> Vec<(Vec<NewJob>, bool)> {
 }
 
 /// An answer without the random part of its id.
-fn comparable_answer(answer: &Enqueued) -> Enqueued {
-    Enqueued {
+fn comparable_answer(answer: &EnqueueReply) -> EnqueueReply {
+    EnqueueReply {
         id: id(answer.id.as_str().split('-').next().expect("a part")),
         ..answer.clone()
     }

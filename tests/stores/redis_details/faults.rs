@@ -15,8 +15,8 @@ use hourhand_core::names::{JobId, Name};
 use hourhand_core::outcome::Outcome;
 use hourhand_redis::{RedisOptions, RedisStore};
 use hourhand_store::{
-    ClaimRequest, ClaimedJob, Disposition, IdMemory, Lane, LaneClaim, Retention, SessionId,
-    Settled, Settlement, Store, StoreError, Wake,
+    ClaimRequest, ClaimedJob, EnqueueDisposition, IdRetention, Lane, LaneClaim, Retention,
+    SessionId, SettleReply, Settlement, Store, StoreError, WakeSignal,
 };
 
 use crate::record::{PAYLOAD, damage_record};
@@ -86,7 +86,7 @@ pub(crate) fn completed(job: &ClaimedJob) -> Settlement {
             count: None,
             bytes: None,
         },
-        id_memory: IdMemory::default(),
+        id_memory: IdRetention::default(),
         effects: None,
         receipt: job.receipt.clone(),
     }
@@ -139,7 +139,7 @@ async fn a_script_cache_that_is_flushed_all_the_time_fails_no_call() {
             .settle(&settlements)
             .await
             .expect("every settle is answered");
-        assert!(settled.iter().all(|s| *s == Settled::Done));
+        assert!(settled.iter().all(|s| *s == SettleReply::Done));
         got.extend(claimed.jobs.into_iter().map(|c| c.job.id));
     }
     stop.store(true, Ordering::Relaxed);
@@ -201,7 +201,7 @@ async fn an_enqueue_whose_reply_was_lost_is_one_job() {
     assert!(
         enqueued
             .iter()
-            .all(|e| e.disposition == Disposition::Created),
+            .all(|e| e.disposition == EnqueueDisposition::Created),
         "{enqueued:?}"
     );
     let claimed = store
@@ -225,7 +225,7 @@ async fn an_enqueue_whose_reply_was_lost_is_one_job() {
         .enqueue(&[with_id])
         .await
         .expect("sent again by itself");
-    assert_eq!(enqueued[0].disposition, Disposition::Created);
+    assert_eq!(enqueued[0].disposition, EnqueueDisposition::Created);
 
     // Jobs of two lanes go to the other script.
     store
@@ -429,7 +429,7 @@ async fn a_settle_whose_reply_was_lost_is_done_once() {
             },
             ..completed(&claimed[0])
         };
-        assert_eq!(store.settle(&[stale]).await, Ok(vec![Settled::Stale]));
+        assert_eq!(store.settle(&[stale]).await, Ok(vec![SettleReply::Stale]));
         proxy.lose_next_reply();
         let late = Settlement {
             lease: hourhand_store::Lease {
@@ -440,7 +440,7 @@ async fn a_settle_whose_reply_was_lost_is_done_once() {
         };
         assert_eq!(
             store.settle(&[late]).await,
-            Ok(vec![Settled::Stale]),
+            Ok(vec![SettleReply::Stale]),
             "counted once, as the total shows"
         );
         let settlement = Settlement {
@@ -452,7 +452,7 @@ async fn a_settle_whose_reply_was_lost_is_done_once() {
             .settle(std::slice::from_ref(&settlement))
             .await
             .expect("sent again by itself");
-        assert_eq!(settled, [Settled::Done], "{retention:?}");
+        assert_eq!(settled, [SettleReply::Done], "{retention:?}");
     }
     assert!(proxy.lost() >= 4);
     let counts = store.counts().await.expect("counts");
@@ -492,7 +492,7 @@ async fn restart_keeps_acknowledged_jobs() {
     let mut server = RedisServer::start_with_aof();
     let store = connect(&server.url());
     let mut wakes = store.wakes();
-    assert_eq!(wakes.recv().await, Some(Wake::Missed));
+    assert_eq!(wakes.recv().await, Some(WakeSignal::Missed));
     let mut acknowledged = HashSet::new();
     for _ in 0..20 {
         acknowledged.extend(
@@ -513,12 +513,12 @@ async fn restart_keeps_acknowledged_jobs() {
     let settlements: Vec<Settlement> = claimed.iter().map(completed).collect();
     let settled = until_ok(async || store.settle(&settlements).await).await;
     assert!(
-        settled.iter().all(|s| *s == Settled::Done),
+        settled.iter().all(|s| *s == SettleReply::Done),
         "leases survive"
     );
     let again = tokio::time::timeout(PATIENCE, async {
         loop {
-            if wakes.recv().await == Some(Wake::Missed) {
+            if wakes.recv().await == Some(WakeSignal::Missed) {
                 break;
             }
         }
@@ -551,7 +551,7 @@ async fn a_store_may_be_there_before_its_server() {
     until_ok(async || store.enqueue(&[job("a")]).await).await;
     assert_eq!(
         tokio::time::timeout(PATIENCE, wakes.recv()).await,
-        Ok(Some(Wake::Missed))
+        Ok(Some(WakeSignal::Missed))
     );
 }
 
@@ -585,7 +585,7 @@ async fn a_server_at_its_memory_limit_takes_no_jobs_but_outcomes() {
             .await
             .expect("outcomes are taken")
             .iter()
-            .all(|s| *s == Settled::Done)
+            .all(|s| *s == SettleReply::Done)
     );
     assert_eq!(
         store
@@ -769,7 +769,7 @@ async fn a_half_open_connection_is_noticed() {
     let store = connect_with(&proxy.url(), options);
     until_ok(async || store.enqueue(&[job_with_id("a", "x")]).await).await;
     let mut wakes = store.wakes();
-    assert_eq!(wakes.recv().await, Some(Wake::Missed));
+    assert_eq!(wakes.recv().await, Some(WakeSignal::Missed));
     proxy.freeze();
     let silent = tokio::time::timeout(PATIENCE, store.counts())
         .await
@@ -784,7 +784,7 @@ async fn a_half_open_connection_is_noticed() {
     assert_eq!(counts.queues[0].ready, 1);
     assert_eq!(
         tokio::time::timeout(PATIENCE, wakes.recv()).await,
-        Ok(Some(Wake::Missed)),
+        Ok(Some(WakeSignal::Missed)),
         "the listener asked and left"
     );
 }
@@ -815,7 +815,7 @@ async fn a_listener_follows_when_the_server_was_demoted_without_a_word() {
     let store = connect(&server.url());
     store.enqueue(&[job("a")]).await.expect("taken");
     let mut wakes = store.wakes();
-    assert_eq!(wakes.recv().await, Some(Wake::Missed));
+    assert_eq!(wakes.recv().await, Some(WakeSignal::Missed));
     let mut client = server.client();
     let mut replicate = |host: &str, port: &str| {
         let _: () = redis::cmd("REPLICAOF")
@@ -835,11 +835,11 @@ async fn a_listener_follows_when_the_server_was_demoted_without_a_word() {
     until_ok(async || store.enqueue(&[job("b")]).await).await;
     let heard = tokio::time::timeout(PATIENCE, wakes.recv()).await;
     assert!(
-        matches!(heard, Ok(Some(Wake::Missed | Wake::Due { .. }))),
+        matches!(heard, Ok(Some(WakeSignal::Missed | WakeSignal::Due { .. }))),
         "{heard:?}"
     );
-    let missed = async { while wakes.recv().await.expect("a wake") != Wake::Missed {} };
-    if heard != Ok(Some(Wake::Missed)) {
+    let missed = async { while wakes.recv().await.expect("a wake") != WakeSignal::Missed {} };
+    if heard != Ok(Some(WakeSignal::Missed)) {
         tokio::time::timeout(PATIENCE, missed)
             .await
             .expect("it listens again");
@@ -896,7 +896,7 @@ async fn an_enqueue_that_waits_for_replicas_keeps_no_other_call_waiting() {
     let replica = RedisServer::start_with(&["--replicaof", "127.0.0.1", &port]);
     // A repeat changes nothing, and is acknowledged once the replica has the first one's writes.
     let repeated = until_ok(async || store.enqueue(&[job_with_id("a", "x")]).await).await;
-    assert_eq!(repeated[0].disposition, Disposition::Kept);
+    assert_eq!(repeated[0].disposition, EnqueueDisposition::Kept);
     let there: u64 = redis::cmd("HLEN")
         .arg("faults:{0}:jobs")
         .query(&mut replica.client())
@@ -983,6 +983,6 @@ async fn a_sequence_below_zero_refuses_jobs_until_the_doctor_repairs_it() {
     store.doctor(true).await.expect("repaired");
     assert_eq!(
         store.enqueue(&[job("a")]).await.expect("accepted")[0].disposition,
-        Disposition::Created
+        EnqueueDisposition::Created
     );
 }

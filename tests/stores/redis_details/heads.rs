@@ -1,7 +1,7 @@
 //! What claims tell of the lanes that they leave, where that is wanted: a runner that believes it looks later, or not at all.
 
-use hourhand_core::job::{Due, Key, NewJob};
-use hourhand_store::{Lane, Wake, WakeSignals};
+use hourhand_core::job::{ConcurrencyKey, DueTime, NewJob};
+use hourhand_store::{Lane, WakeSignal, WakeSignals};
 
 use tokio::sync::mpsc::Receiver;
 
@@ -10,7 +10,10 @@ use conformance::fixtures::redis::RedisFixture;
 use conformance::work::subscriber::listen;
 
 /// All signals of the kind that have come until a job of the kind `end` is signalled.
-async fn heads(fixture: &RedisFixture, wakes: &mut Receiver<Wake>) -> Vec<(Lane, Option<u64>)> {
+async fn heads(
+    fixture: &RedisFixture,
+    wakes: &mut Receiver<WakeSignal>,
+) -> Vec<(Lane, Option<u64>)> {
     enqueue_one(fixture.store(), &job("end")).await;
     let mut all = Vec::new();
     loop {
@@ -18,10 +21,10 @@ async fn heads(fixture: &RedisFixture, wakes: &mut Receiver<Wake>) -> Vec<(Lane,
             .await
             .expect("in time");
         match wake.expect("it listens") {
-            Wake::Heads(heads) => {
+            WakeSignal::Heads(heads) => {
                 all.extend(heads.into_iter().filter(|(of, _)| *of != lane("end")))
             }
-            Wake::Due { lane: of, .. } if of == lane("end") => {
+            WakeSignal::Due { lane: of, .. } if of == lane("end") => {
                 Hand::new(fixture.store(), "end").claim(&["end"], 10).await;
                 return all;
             }
@@ -49,7 +52,7 @@ async fn claims_signal_remaining_jobs_only_on_request() {
     store.tell_heads(true);
     assert!(store.tells_heads_of(&lane("a")));
     let far = NewJob {
-        due: Due::In(100_000),
+        due: DueTime::In(100_000),
         ..job("b")
     };
     let far_ms = store.enqueue(&[far]).await.expect("taken")[0].due_ms;
@@ -67,7 +70,7 @@ async fn claims_signal_remaining_jobs_only_on_request() {
     );
 
     // A job with a key waits beside the others, and may be due earlier than what they leave.
-    enqueue_one(store, &job("a").with_key(Key::Ordering("k"))).await;
+    enqueue_one(store, &job("a").with_key(ConcurrencyKey::Ordering("k"))).await;
     enqueue_one(store, &job("a")).await;
     assert!(!store.tells_heads_of(&lane("a")));
     assert_eq!(hand.claim(&["a"], 1).await.len(), 1);

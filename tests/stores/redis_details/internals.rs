@@ -2,13 +2,13 @@
 
 use std::time::Duration;
 
-use hourhand_core::effects::{Effects, StateChange, StateEffects};
-use hourhand_core::job::{Due, NewJob};
+use hourhand_core::effects::{HandlerEffects, StateChange, StateEffects};
+use hourhand_core::job::{DueTime, NewJob};
 use hourhand_core::outcome::Outcome;
 use hourhand_redis::{RedisOptions, RedisStore};
 use hourhand_store::{
-    IdMemory, JobRef, KindMinute, ListQuery, Retention, SessionId, Settled, Settlement, Severity,
-    Store, StoreError, StoredJournal, StoredToken,
+    IdRetention, JobRef, KindMinuteCounts, ListQuery, Retention, SessionId, SettleReply,
+    Settlement, Severity, Store, StoreError, StoredJournal, StoredToken,
 };
 
 use redis::Commands;
@@ -108,7 +108,7 @@ async fn jobs_that_are_read_in_vain_do_not_shorten_a_page() {
     hand.settle_all(&settlements).await;
     let query = ListQuery {
         kind: Some(name("rare")),
-        states: vec![hourhand_core::job::State::Dead],
+        states: vec![hourhand_core::job::JobState::Dead],
         limit: 4,
         ..ListQuery::default()
     };
@@ -230,7 +230,7 @@ async fn finished_jobs_are_found_where_the_first_programs_have_them() {
     store.prune().await.expect("pruned");
     assert_eq!(
         state(store, &id("retried")).await,
-        hourhand_core::job::State::Ready,
+        hourhand_core::job::JobState::Ready,
         "a job that waits is not pruned"
     );
 }
@@ -246,9 +246,9 @@ async fn an_id_is_free_for_the_first_programs_when_it_is_free_and_still_names_it
         enqueue_one(store, &job_with_id("a", "x")).await;
         let mut hand = Hand::new(store, session);
         let claimed = hand.claim_one("a").await;
-        let id_memory = IdMemory {
+        let id_memory = IdRetention {
             age_ms,
-            ..IdMemory::default()
+            ..IdRetention::default()
         };
         hand.settle_all(&[Settlement {
             id_memory,
@@ -279,7 +279,7 @@ async fn an_id_is_free_for_the_first_programs_when_it_is_free_and_still_names_it
         let x = [job_ref("a", "x")];
         assert_eq!(
             store.delete(&x).await,
-            Ok(vec![hourhand_store::Verdict::Done])
+            Ok(vec![hourhand_store::JobChangeOutcome::Done])
         );
         assert_eq!(
             store.free_ids(&x).await,
@@ -313,7 +313,7 @@ async fn an_id_is_free_for_the_first_programs_when_it_is_free_and_still_names_it
     assert_eq!(first_enqueue(), "created");
     assert_eq!(
         state(store, &id("x")).await,
-        hourhand_core::job::State::Ready,
+        hourhand_core::job::JobState::Ready,
         "the newest job"
     );
     assert_eq!(
@@ -382,18 +382,18 @@ async fn a_job_with_words_that_are_no_utf_8_runs_like_any_other() {
         ids.iter().collect::<Vec<_>>()
     );
     for job in &claimed {
-        assert_eq!(hand.settle(job, completed(b"")).await, Settled::Done);
+        assert_eq!(hand.settle(job, completed(b"")).await, SettleReply::Done);
     }
 }
 
 /// A child, and a change of a bucket.
-fn effects() -> Effects {
+fn effects() -> HandlerEffects {
     let changes = vec![("k".to_owned(), StateChange::Set("v".into()))];
     let state = Some(StateEffects {
         changes,
         ..StateEffects::unbounded(name("b"))
     });
-    Effects {
+    HandlerEffects {
         children: vec![job_with_id("child", "x")],
         state,
     }
@@ -430,7 +430,7 @@ async fn foreign_data_anywhere_stops_a_commit_before_it_writes() {
         // The first of them alone would succeed.
         let plain = committing(
             &claimed[0],
-            Effects {
+            HandlerEffects {
                 children: vec![job_with_id("other", "y")],
                 state: None,
             },
@@ -454,7 +454,7 @@ async fn foreign_data_anywhere_stops_a_commit_before_it_writes() {
             let [good, bad] = batch;
             assert_eq!(
                 hand.settle_all(&[good]).await,
-                [Settled::Done],
+                [SettleReply::Done],
                 "{foreign}: the other is not at fault"
             );
             let without = Settlement {
@@ -464,7 +464,7 @@ async fn foreign_data_anywhere_stops_a_commit_before_it_writes() {
             };
             assert_eq!(
                 hand.settle_all(&[without]).await,
-                [Settled::Done],
+                [SettleReply::Done],
                 "{foreign}"
             );
         }
@@ -487,13 +487,13 @@ async fn an_entry_of_state_that_cannot_be_read_counts_as_none() {
         changes,
         ..StateEffects::unbounded(name("b"))
     });
-    let effects = Effects {
+    let effects = HandlerEffects {
         children: Vec::new(),
         state,
     };
     assert_eq!(
         hand.settle_all(&[committing(&claimed, effects)]).await,
-        [Settled::Done]
+        [SettleReply::Done]
     );
     let found = store
         .read_state(&name("b"), &["n".to_owned()])
@@ -561,11 +561,11 @@ async fn a_commit_is_written_although_there_is_no_memory_left() {
     );
     assert_eq!(
         hand.settle_all(&[committing(&claimed, effects())]).await,
-        [Settled::Done]
+        [SettleReply::Done]
     );
     assert_eq!(
         view(store, &id("x")).await.state,
-        hourhand_core::job::State::Ready
+        hourhand_core::job::JobState::Ready
     );
     assert_eq!(
         store.delete_state(&name("b"), "k").await,
@@ -621,7 +621,7 @@ async fn every_verb(store: &RedisStore) -> Vec<(&'static str, Option<StoreError>
         ("delete_state", store.delete_state(&a, "k").await.err()),
         ("pause", store.pause(&a).await.err()),
         ("resume", store.resume(&a).await.err()),
-        ("reschedule", store.reschedule(&k, Due::NOW).await.err()),
+        ("reschedule", store.reschedule(&k, DueTime::NOW).await.err()),
         ("requeue", store.requeue(jobs).await.err()),
         (
             "cancel",
@@ -781,7 +781,7 @@ async fn an_erased_namespace_leaves_no_key() {
         };
         assert_eq!(store.add_token(&token).await, Ok(true));
         let minute = store.counts().await.expect("counts").now_ms / 60_000;
-        let runs = KindMinute::new(minute, "a", "");
+        let runs = KindMinuteCounts::new(minute, "a", "");
         assert_eq!(
             store.count_runs(&SessionId("s".into()), 1, &[runs]).await,
             Ok(())
@@ -803,7 +803,7 @@ async fn counts_of_runs_expire_and_foreign_data_in_their_place_is_moved_aside() 
     let minute = store.counts().await.expect("counts").now_ms / 60_000;
     let minute_key = |minute: u64| format!("fixture:minutes:{{0}}:{minute}");
     let count = async |number| {
-        let runs = [0, 60].map(|ago| KindMinute::new(minute - ago, "a", ""));
+        let runs = [0, 60].map(|ago| KindMinuteCounts::new(minute - ago, "a", ""));
         store
             .count_runs(&SessionId("s".into()), number, &runs)
             .await

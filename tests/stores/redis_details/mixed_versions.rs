@@ -1,7 +1,7 @@
 //! Jobs with keys beside programs of earlier releases: what those do to such jobs is put right.
 
-use hourhand_core::job::Key;
-use hourhand_store::{FleetLimits, LeaseSeen};
+use hourhand_core::job::ConcurrencyKey;
+use hourhand_store::{FleetLimits, ListedLease};
 
 use redis::{Connection, Script};
 
@@ -18,8 +18,8 @@ const GLOBALS: [&str; 19] = [
 ];
 
 /// Takes a job back as a runner of the first release does.
-fn reclaim_as_released(client: &mut Connection, seen: &LeaseSeen) -> Vec<u64> {
-    let LeaseSeen { lease, lane, .. } = seen;
+fn reclaim_as_released(client: &mut Connection, seen: &ListedLease) -> Vec<u64> {
+    let ListedLease { lease, lane, .. } = seen;
     let text = RECLAIM.split_once('\n').expect("a first line").1;
     let script = Script::new(text);
     let mut call = script.prepare_invoke();
@@ -175,7 +175,7 @@ async fn no_last_job_starts_after_an_earlier_version_has_added_a_member() {
     let store = fixture.store();
     enqueue_all(
         store,
-        &["one", "two"].map(|id| job_with_id("then", id).with_key(Key::AfterBatch("n"))),
+        &["one", "two"].map(|id| job_with_id("then", id).with_key(ConcurrencyKey::AfterBatch("n"))),
     )
     .await;
     let script = Script::new(ENQUEUE.split_once('\n').expect("a first line").1);

@@ -7,13 +7,13 @@
     reason = "what was measured is for people to read"
 )]
 
-use hourhand_core::job::{Due, JobView, NewJob, State};
+use hourhand_core::job::{DueTime, JobState, JobView, NewJob};
 use hourhand_core::names::Name;
-use hourhand_core::outcome::{Outcome, Reason};
+use hourhand_core::outcome::{FailureReason, Outcome};
 use hourhand_redis::{RedisOptions, RedisStore};
 use hourhand_store::{
-    BATCH_MAX, ClaimRequest, IdMemory, JobRef, Lane, LaneClaim, ListQuery, Retention, RunFacts,
-    SessionId, Settlement,
+    AttemptDetails, BATCH_MAX, ClaimRequest, IdRetention, JobRef, Lane, LaneClaim, ListQuery,
+    Retention, SessionId, Settlement,
 };
 
 use hourhand_harness::servers::redis_server::RedisServer;
@@ -77,12 +77,12 @@ fn slowest(server: &RedisServer) -> Vec<(u64, String)> {
 fn outcome(i: usize) -> Outcome {
     match i % 5 {
         0 => Outcome::Retry {
-            reason: Reason::Error,
+            reason: FailureReason::Error,
             message: "not yet".to_owned(),
             delay_ms: 60_000,
         },
         1 => Outcome::Dead {
-            reason: Reason::Permanent,
+            reason: FailureReason::Permanent,
             message: "no".to_owned(),
         },
         _ => Outcome::Completed { result: None },
@@ -107,7 +107,7 @@ async fn work(store: &RedisStore, kind: &Name, rounds: usize) {
             beat: 0,
         };
         let claimed = store.claim(&request).await.expect("claimed");
-        let run = RunFacts {
+        let run = AttemptDetails {
             started_us: claimed.now_us,
             duration_us: 900,
             lateness_us: 300,
@@ -125,7 +125,7 @@ async fn work(store: &RedisStore, kind: &Name, rounds: usize) {
                 outcome: outcome(i),
                 run: Some(run.clone()),
                 retention: Retention::FINISHED,
-                id_memory: IdMemory::default(),
+                id_memory: IdRetention::default(),
             })
             .collect();
         store.settle(&settlements).await.expect("settled");
@@ -148,7 +148,7 @@ async fn a_million_scheduled_jobs_slow_no_script() {
     let empty = info(&server, "memory", "used_memory:");
     let job = NewJob {
         payload: vec![b'p'; 150].into(),
-        due: Due::In(86_400_000),
+        due: DueTime::In(86_400_000),
         ..NewJob::new(kind.clone())
     };
     for _ in 0..JOBS / BATCH_MAX {
@@ -165,7 +165,7 @@ async fn a_million_scheduled_jobs_slow_no_script() {
     );
 
     let due = NewJob {
-        due: Due::NOW,
+        due: DueTime::NOW,
         ..job.clone()
     };
     for _ in 0..40 {
@@ -179,7 +179,7 @@ async fn a_million_scheduled_jobs_slow_no_script() {
     let listed = store
         .list(&ListQuery {
             queue: queue.clone(),
-            states: vec![State::Scheduled],
+            states: vec![JobState::Scheduled],
             limit: 1_000,
             ..ListQuery::default()
         })
@@ -200,7 +200,7 @@ async fn a_million_scheduled_jobs_slow_no_script() {
     store.requeue(&refs[..250]).await.expect("requeued");
     store.delete(&refs[250..500]).await.expect("deleted");
     store
-        .reschedule(&refs[700], Due::NOW)
+        .reschedule(&refs[700], DueTime::NOW)
         .await
         .expect("rescheduled");
     store.counts().await.expect("counted");
@@ -275,7 +275,7 @@ async fn measure_redis_cpu_time_per_job() {
                 lease: job.lease,
                 lane: lane.clone(),
                 outcome: Outcome::Completed { result: None },
-                run: Some(RunFacts {
+                run: Some(AttemptDetails {
                     started_us: claimed.now_us,
                     duration_us: 900,
                     lateness_us: 300,
@@ -284,7 +284,7 @@ async fn measure_redis_cpu_time_per_job() {
                     note: None,
                 }),
                 retention: Retention::FINISHED,
-                id_memory: IdMemory::default(),
+                id_memory: IdRetention::default(),
             })
             .collect();
         store.settle(&settlements).await.expect("settled");

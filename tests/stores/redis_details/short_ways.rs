@@ -1,7 +1,7 @@
 //! lua/work/claim_lane.lua and lua/work/complete.lua are short ways for most calls. They answer and write what lua/work/claim.lua and
 //! lua/work/settle.lua do.
 
-use hourhand_core::job::{Due, Key, NewJob, Priority};
+use hourhand_core::job::{ConcurrencyKey, DueTime, NewJob, Priority};
 use hourhand_core::outcome::Outcome;
 use hourhand_redis::{RedisOptions, RedisStore, ScriptEdit};
 use hourhand_store::{ClaimRequest, ClaimedJob, Retention, Settlement};
@@ -81,7 +81,7 @@ pub(crate) async fn comparable(fixture: &RedisFixture) -> String {
 
 fn random_job(random: &mut Random, may_have_key: bool) -> NewJob {
     let job = NewJob {
-        due: Due::In(random.pick(&[0, 0, 0, 700, 1_500, 4_000])),
+        due: DueTime::In(random.pick(&[0, 0, 0, 700, 1_500, 4_000])),
         priority: random.pick(&[
             Priority::Normal,
             Priority::Normal,
@@ -97,7 +97,7 @@ fn random_job(random: &mut Random, may_have_key: bool) -> NewJob {
         ..job("a")
     };
     match random.below(6) {
-        0 if may_have_key => job.with_key(Key::Ordering(random.pick(&["x", "y"]))),
+        0 if may_have_key => job.with_key(ConcurrencyKey::Ordering(random.pick(&["x", "y"]))),
         1 if may_have_key => job.in_batch("b"),
         _ => job,
     }

@@ -1,11 +1,11 @@
 //! Explains the answer `conflict`. `holder` is the job that has the id, if it was found.
 
 use hourhand_core::clock::wall_ms;
-use hourhand_core::job::{JobView, NewJob, OnConflict, State};
-use hourhand_store::{Enqueued, FindJobs};
+use hourhand_core::job::{JobState, JobView, NewJob, OnConflict};
+use hourhand_store::{EnqueueReply, FindJobs};
 
 /// Reads the job that holds the id, and returns the [`text`] of the conflict.
-pub async fn explain(store: &dyn FindJobs, job: &NewJob, answer: &Enqueued) -> String {
+pub async fn explain(store: &dyn FindJobs, job: &NewJob, answer: &EnqueueReply) -> String {
     let found = store.find(Some(&job.queue), &answer.id).await;
     text(job, answer, found.unwrap_or_default().first())
 }
@@ -18,7 +18,7 @@ pub fn cause(job: &NewJob, holder: Option<&JobView>) -> Option<&'static str> {
     }
 
     let holder = holder?;
-    if !matches!(holder.state, State::Scheduled | State::Ready) {
+    if !matches!(holder.state, JobState::Scheduled | JobState::Ready) {
         return None;
     }
     let deadline_ms = job.deadline_ms(wall_ms()).or(holder.job.deadline_ms())?;
@@ -32,7 +32,7 @@ pub fn cause(job: &NewJob, holder: Option<&JobView>) -> Option<&'static str> {
 }
 
 /// The error message for a conflict: the job that holds the id, and why the enqueue was refused.
-pub fn text(job: &NewJob, answer: &Enqueued, holder: Option<&JobView>) -> String {
+pub fn text(job: &NewJob, answer: &EnqueueReply, holder: Option<&JobView>) -> String {
     let state = match holder {
         Some(holder) if holder.state == answer.state => holder.state_word(),
         _ => answer.state.as_str(),

@@ -8,12 +8,14 @@ use std::time::Duration;
 use async_trait::async_trait;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use hourhand_core::clock::{Monotonic, monotonic};
-use hourhand_core::job::{Due, JobView, Key, NewJob, OnConflict};
+use hourhand_core::job::{ConcurrencyKey, DueTime, JobView, NewJob, OnConflict};
 use hourhand_core::names::{JobId, Name};
-use hourhand_store::{Change, Counted, Disposition, Enqueued, JobRef, Store, StoreError};
+use hourhand_store::{
+    EnqueueDisposition, EnqueueReply, JobChange, JobRef, QueueSelection, Store, StoreError,
+};
 use tokio::time::timeout_at;
 
-const FINDS_AT_ONCE: usize = 16;
+const CONCURRENT_LOOKUPS_MAX: usize = 16;
 
 /// The part of a store that a client needs. It is small, so that tests can fake it.
 #[async_trait]
@@ -25,7 +27,7 @@ pub(super) trait EnqueueStore: Send + Sync {
     fn alive_until(&self, silence: Duration) -> Option<Monotonic>;
 
     /// As [`Store::enqueue`], but a prefetched job is no conflict.
-    async fn enqueue(&self, jobs: &[NewJob]) -> Result<Vec<Enqueued>, StoreError>;
+    async fn enqueue(&self, jobs: &[NewJob]) -> Result<Vec<EnqueueReply>, StoreError>;
 
     /// The job with this id in this queue.
     async fn find(&self, queue: &Name, id: &JobId) -> Result<Option<JobView>, StoreError>;
@@ -45,7 +47,7 @@ impl EnqueueStore for Arc<dyn Store> {
         (**self).alive_until(silence)
     }
 
-    async fn enqueue(&self, jobs: &[NewJob]) -> Result<Vec<Enqueued>, StoreError> {
+    async fn enqueue(&self, jobs: &[NewJob]) -> Result<Vec<EnqueueReply>, StoreError> {
         super::prefetched::enqueue(&**self, jobs).await
     }
 
@@ -54,7 +56,7 @@ impl EnqueueStore for Arc<dyn Store> {
     }
 
     async fn backdate(&self, jobs: &[&NewJob]) -> Result<(), StoreError> {
-        let now_ms = self.counts_of(Counted::None).await?.now_ms;
+        let now_ms = self.counts_of(QueueSelection::None).await?.now_ms;
 
         let mut late_jobs_by_due_ms = BTreeMap::<_, Vec<_>>::new();
         for job in jobs {
@@ -77,7 +79,7 @@ impl EnqueueStore for Arc<dyn Store> {
         }
 
         for (due_ms, jobs) in late_jobs_by_due_ms {
-            self.change(&jobs, Change::Reschedule(Due::At(due_ms)), "spool")
+            self.change(&jobs, JobChange::Reschedule(DueTime::At(due_ms)), "spool")
                 .await?;
         }
         Ok(())
@@ -90,20 +92,20 @@ pub(super) struct PendingJob {
     /// The job; it has an id.
     pub(super) job: NewJob,
     /// Whether an earlier call may have stored the job.
-    pub(super) unsure: bool,
+    pub(super) may_be_stored: bool,
     /// The sources of later jobs with the same queue and id. If the store has one of them, this job is done or out of
     /// date.
-    pub(super) later: Vec<String>,
+    pub(super) later_sources: Vec<String>,
 }
 
 /// Prepares jobs that are sent for the first time.
-pub(super) fn pending(jobs: &[NewJob]) -> Vec<PendingJob> {
+pub(super) fn to_pending_jobs(jobs: &[NewJob]) -> Vec<PendingJob> {
     let mut pending = Vec::with_capacity(jobs.len());
     for (index, job) in jobs.iter().enumerate() {
         pending.push(PendingJob {
             job: job.clone(),
-            unsure: false,
-            later: sources_with_same_id(job, &jobs[index + 1..]),
+            may_be_stored: false,
+            later_sources: sources_with_same_id(job, &jobs[index + 1..]),
         });
     }
     pending
@@ -126,18 +128,18 @@ fn sources_with_same_id(job: &NewJob, others: &[NewJob]) -> Vec<String> {
 
 /// How long a store may take to reply.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct ReplyTime {
+pub(super) struct ReplyDeadline {
     /// The earliest time at which a call times out.
     pub(super) until: Monotonic,
     /// After `until`, a call times out once its connection has been silent for this long.
-    pub(super) silence: Duration,
+    pub(super) max_silence: Duration,
 }
 
-impl ReplyTime {
-    pub(super) fn of(silence: Duration) -> Self {
+impl ReplyDeadline {
+    pub(super) fn from_now(silence: Duration) -> Self {
         Self {
             until: monotonic() + silence,
-            silence,
+            max_silence: silence,
         }
     }
 
@@ -151,7 +153,7 @@ impl ReplyTime {
                 return Some(output);
             }
 
-            until = store.alive_until(self.silence)?;
+            until = store.alive_until(self.max_silence)?;
             if until <= monotonic() {
                 return None;
             }
@@ -164,20 +166,20 @@ impl ReplyTime {
 pub(super) async fn deliver(
     store: &dyn EnqueueStore,
     pending: &mut [PendingJob],
-    deadline: ReplyTime,
-) -> Result<Vec<Enqueued>, StoreError> {
+    deadline: ReplyDeadline,
+) -> Result<Vec<EnqueueReply>, StoreError> {
     let call = async {
         backdate_ordered_jobs(store, pending).await?;
         enqueue_without_duplicates(store, pending).await
     };
     let reply = deadline.wait(store, call).await;
-    let result = reply.unwrap_or_else(|| Err(no_answer(store, deadline.silence)));
+    let result = reply.unwrap_or_else(|| Err(timeout_error(store, deadline.max_silence)));
 
     if let Err(error) = &result
         && error.is_unsure()
     {
         for item in pending {
-            item.unsure = true;
+            item.may_be_stored = true;
         }
     }
     result
@@ -190,9 +192,9 @@ async fn backdate_ordered_jobs(
 ) -> Result<(), StoreError> {
     let ordered: Vec<&NewJob> = pending
         .iter()
-        .filter(|item| item.unsure && item.job.age_ms > 0)
+        .filter(|item| item.may_be_stored && item.job.age_ms > 0)
         .map(|item| &item.job)
-        .filter(|job| matches!(job.key(), Some(Key::Ordering(_))))
+        .filter(|job| matches!(job.key(), Some(ConcurrencyKey::Ordering(_))))
         .collect();
     if ordered.is_empty() {
         return Ok(());
@@ -209,10 +211,13 @@ async fn backdate_ordered_jobs(
 async fn enqueue_without_duplicates(
     store: &dyn EnqueueStore,
     pending: &[PendingJob],
-) -> Result<Vec<Enqueued>, StoreError> {
-    let lookups: Vec<_> = pending.iter().map(|item| is_there(store, item)).collect();
-    let prior_deliveries: Vec<Look> = stream::iter(lookups)
-        .buffered(FINDS_AT_ONCE)
+) -> Result<Vec<EnqueueReply>, StoreError> {
+    let lookups: Vec<_> = pending
+        .iter()
+        .map(|item| find_prior_delivery(store, item))
+        .collect();
+    let prior_deliveries: Vec<PriorDelivery> = stream::iter(lookups)
+        .buffered(CONCURRENT_LOOKUPS_MAX)
         .try_collect()
         .await?;
 
@@ -220,10 +225,10 @@ async fn enqueue_without_duplicates(
     for (job, prior) in jobs.iter_mut().zip(&prior_deliveries) {
         match prior {
             // The store answers as for any repeat, and waits for replicas.
-            Look::There => job.on_conflict = OnConflict::Keep,
+            PriorDelivery::Stored => job.on_conflict = OnConflict::Keep,
             // A finished job with this id may be this very job.
-            Look::MayHaveRun => job.on_conflict = OnConflict::Reject,
-            Look::New => {}
+            PriorDelivery::MayHaveRun => job.on_conflict = OnConflict::Reject,
+            PriorDelivery::NotStored => {}
         }
     }
 
@@ -235,8 +240,8 @@ async fn enqueue_without_duplicates(
     }
 
     for (answer, prior) in answers.iter_mut().zip(prior_deliveries) {
-        if prior == Look::There {
-            answer.disposition = Disposition::Created;
+        if prior == PriorDelivery::Stored {
+            answer.disposition = EnqueueDisposition::Created;
         }
     }
     Ok(answers)
@@ -244,40 +249,46 @@ async fn enqueue_without_duplicates(
 
 /// Whether an earlier call has stored a job that is about to be sent.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Look {
+enum PriorDelivery {
     /// The store has the job, or a later one that has replaced it.
-    There,
+    Stored,
     /// No unfinished job has the id, so this job may have run and finished.
     MayHaveRun,
     /// The job was not sent before, or another job has its id.
-    New,
+    NotStored,
 }
 
 /// Looks for a job that an earlier call may have stored, or for a later job that it must not
 /// replace. A job with `keep` needs no lookup, because the store recognises a repeat by its id.
-async fn is_there(store: &dyn EnqueueStore, item: &PendingJob) -> Result<Look, StoreError> {
+async fn find_prior_delivery(
+    store: &dyn EnqueueStore,
+    item: &PendingJob,
+) -> Result<PriorDelivery, StoreError> {
     let job = &item.job;
     let needs_lookup = match job.on_conflict {
         OnConflict::Keep => false,
-        OnConflict::Reject => item.unsure,
-        OnConflict::Replace | OnConflict::Reschedule => item.unsure || !item.later.is_empty(),
+        OnConflict::Reject => item.may_be_stored,
+        OnConflict::Replace | OnConflict::Reschedule => {
+            item.may_be_stored || !item.later_sources.is_empty()
+        }
     };
     let id = match &job.id {
         Some(id) if needs_lookup => id,
-        _ => return Ok(Look::New),
+        _ => return Ok(PriorDelivery::NotStored),
     };
 
     // The source identifies a job, because `prepare` has added a unique mark to it.
-    let is_this_or_later = |source: &String| *source == job.source || item.later.contains(source);
+    let is_this_or_later =
+        |source: &String| *source == job.source || item.later_sources.contains(source);
     match store.find(&job.queue, id).await? {
-        Some(holder) if is_this_or_later(&holder.job.source) => Ok(Look::There),
-        Some(holder) if !holder.state.is_finished() => Ok(Look::New),
-        _ if item.unsure => Ok(Look::MayHaveRun),
-        _ => Ok(Look::New),
+        Some(holder) if is_this_or_later(&holder.job.source) => Ok(PriorDelivery::Stored),
+        Some(holder) if !holder.state.is_finished() => Ok(PriorDelivery::NotStored),
+        _ if item.may_be_stored => Ok(PriorDelivery::MayHaveRun),
+        _ => Ok(PriorDelivery::NotStored),
     }
 }
 
-fn no_answer(store: &dyn EnqueueStore, timeout: Duration) -> StoreError {
+fn timeout_error(store: &dyn EnqueueStore, timeout: Duration) -> StoreError {
     let seconds = (timeout.as_secs_f32() * 10.0).round() / 10.0;
     StoreError::Unreachable(format!(
         "no answer from {} within {seconds} s",

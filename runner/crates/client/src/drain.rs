@@ -5,20 +5,20 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use hourhand_core::clock::{Monotonic, monotonic, wall_ms};
-use hourhand_core::job::{Key, NewJob, OnConflict};
+use hourhand_core::job::{ConcurrencyKey, NewJob, OnConflict};
 use hourhand_core::names::Name;
-use hourhand_sqlite::spool::{Drainer, RowKey, Spool, SpoolError, Waiting};
-use hourhand_store::{BATCH_MAX, Disposition, Enqueued, StoreError};
+use hourhand_sqlite::spool::{Spool, SpoolDrainLock, SpoolError, SpoolRowKey, WaitingSpoolRow};
+use hourhand_store::{BATCH_MAX, EnqueueDisposition, EnqueueReply, StoreError};
 
-use super::deliver::{EnqueueStore, PendingJob, ReplyTime, deliver};
-use super::{blocking, conflict};
+use super::deliver::{EnqueueStore, PendingJob, ReplyDeadline, deliver};
+use super::{conflict, run_blocking};
 
 /// How long a store may take for a batch when no caller waits.
-pub(super) const REPLY_MAX: Duration = Duration::from_secs(5);
+pub(super) const BATCH_REPLY_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The counts of one drain of the spool.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct Drained {
+pub struct SpoolDrainSummary {
     /// The number of jobs that the store has accepted.
     pub sent: u64,
     /// The number of jobs that the store has refused permanently. They stay in the spool, but are
@@ -43,7 +43,7 @@ pub enum DrainError {
 }
 
 /// After refusals for this many queues in a row, a drain assumes that the store refuses all jobs.
-const REFUSED_MAX: usize = 100;
+const CONSECUTIVE_REFUSALS_MAX: usize = 100;
 
 /// Which jobs of the spool a drain sends.
 #[derive(Clone, Copy)]
@@ -65,87 +65,87 @@ pub(super) async fn drain(
     until: Option<Monotonic>,
     reply_timeout: Duration,
     scope: SpoolDrainScope,
-) -> Result<(Drained, Option<StoreError>), DrainError> {
+) -> Result<(SpoolDrainSummary, Option<StoreError>), DrainError> {
     if !spool.exists() {
-        return Ok((Drained::default(), None));
+        return Ok((SpoolDrainSummary::default(), None));
     }
 
     let address = store.address();
     let drained_address = address.clone();
-    let acquire = blocking(spool, move |spool| match scope {
+    let acquire = run_blocking(spool, move |spool| match scope {
         SpoolDrainScope::AllStores => spool.drainer_of_all(&drained_address),
         SpoolDrainScope::ThisStore => spool.drainer(&drained_address),
     });
     let drainer = Arc::new(acquire.await?.ok_or(DrainError::Busy)?);
 
-    let mut drain = Drain {
+    let mut drain = SpoolDrain {
         store,
         spool,
         drainer,
         until,
-        reply_max: reply_timeout,
+        reply_timeout,
         cursor: 0,
-        drained: Drained::default(),
-        refusals: Refusals::default(),
+        summary: SpoolDrainSummary::default(),
+        refusals: RefusedQueues::default(),
     };
     drain.run().await?;
 
-    if drain.drained.sent > 0 {
+    if drain.summary.sent > 0 {
         // The store is available again, so reset its count of failures.
-        blocking(spool, move |spool| spool.answered(&address)).await?;
+        run_blocking(spool, move |spool| spool.answered(&address)).await?;
     }
-    Ok((drain.drained, drain.refusals.why))
+    Ok((drain.summary, drain.refusals.last_error))
 }
 
 /// A drain in progress.
-struct Drain<'a> {
+struct SpoolDrain<'a> {
     store: &'a dyn EnqueueStore,
     spool: &'a Spool,
     /// The lock that keeps other processes from draining.
-    drainer: Arc<Drainer>,
+    drainer: Arc<SpoolDrainLock>,
     until: Option<Monotonic>,
-    reply_max: Duration,
+    reply_timeout: Duration,
     /// The position in the spool up to which all jobs are sent or skipped.
     cursor: u64,
-    drained: Drained,
-    refusals: Refusals,
+    summary: SpoolDrainSummary,
+    refusals: RefusedQueues,
 }
 
 /// The queues that a drain skips, because the store has temporarily refused one of their jobs.
 #[derive(Default)]
-struct Refusals {
+struct RefusedQueues {
     queues: HashSet<Name>,
     /// How many queues were added since the store last took a job.
-    in_a_row: usize,
-    why: Option<StoreError>,
+    consecutive_count: usize,
+    last_error: Option<StoreError>,
 }
 
-impl Refusals {
+impl RefusedQueues {
     fn blocks(&self, job: &NewJob) -> bool {
         self.queues.contains(&job.queue)
     }
 
     /// Adds a queue. Returns the error when the store seems to refuse every job.
     fn add(&mut self, queue: &Name, error: StoreError) -> Result<(), StoreError> {
-        self.in_a_row += 1;
-        if error.is_locked_out() || self.in_a_row >= REFUSED_MAX {
+        self.consecutive_count += 1;
+        if error.is_locked_out() || self.consecutive_count >= CONSECUTIVE_REFUSALS_MAX {
             return Err(error);
         }
 
         self.queues.insert(queue.clone());
-        self.why = Some(error);
+        self.last_error = Some(error);
         Ok(())
     }
 }
 
 /// The rows of a batch that are done, and those that the store refused, with the reason.
 #[derive(Default)]
-struct BatchResult {
-    done: Vec<RowKey>,
-    refused: Vec<(RowKey, String)>,
+struct DrainBatchResult {
+    done: Vec<SpoolRowKey>,
+    refused: Vec<(SpoolRowKey, String)>,
 }
 
-impl Drain<'_> {
+impl SpoolDrain<'_> {
     /// Sends batches until the spool is drained or time runs out.
     ///
     /// A batch too large for a slow link would time out forever. So the first batch is minimal, and
@@ -158,14 +158,14 @@ impl Drain<'_> {
         loop {
             let cursor = self.cursor;
             let mut batch = self
-                .on_spool(move |spool, drainer| spool.next(drainer, cursor, size_max))
+                .with_spool(move |spool, drainer| spool.next(drainer, cursor, size_max))
                 .await?;
 
             let has_timed_out = size == 1 && size_max < BATCH_MAX;
             let limit = if has_timed_out {
                 1
             } else {
-                size.max(inseparable(&batch))
+                size.max(min_batch_size(&batch))
             };
             batch.truncate(limit);
             if batch.is_empty() {
@@ -173,14 +173,14 @@ impl Drain<'_> {
             }
 
             // The first batch is sent even after the deadline: it shows whether the store answers.
-            let has_made_progress = self.drained.sent + self.drained.set_aside > 0;
-            if has_made_progress && self.is_over() {
-                self.drained.left = true;
+            let has_made_progress = self.summary.sent + self.summary.set_aside > 0;
+            if has_made_progress && self.is_out_of_time() {
+                self.summary.left = true;
                 return Ok(());
             }
 
             let job_count = batch.len();
-            match self.send(batch).await {
+            match self.send_batch(batch).await {
                 Ok(()) => size = (size * 2).min(size_max),
                 Err(DrainError::Store(StoreError::Unreachable(_))) if job_count > 1 => {
                     size = 1;
@@ -191,32 +191,32 @@ impl Drain<'_> {
         }
     }
 
-    fn is_over(&self) -> bool {
+    fn is_out_of_time(&self) -> bool {
         self.until.is_some_and(|until| monotonic() >= until)
     }
 
-    async fn on_spool<T: Send + 'static>(
+    async fn with_spool<T: Send + 'static>(
         &self,
-        work: impl FnOnce(&Spool, &Drainer) -> Result<T, SpoolError> + Send + 'static,
+        work: impl FnOnce(&Spool, &SpoolDrainLock) -> Result<T, SpoolError> + Send + 'static,
     ) -> Result<T, SpoolError> {
         let drainer = Arc::clone(&self.drainer);
-        blocking(self.spool, move |spool| work(spool, &drainer)).await
+        run_blocking(self.spool, move |spool| work(spool, &drainer)).await
     }
 
     /// Sends a batch, and records the result in the spool, even if the store has failed.
-    async fn send(&mut self, batch: Vec<Waiting>) -> Result<(), DrainError> {
+    async fn send_batch(&mut self, batch: Vec<WaitingSpoolRow>) -> Result<(), DrainError> {
         let last_position = batch.last().map_or(0, |last| last.key.place());
-        let mut result = BatchResult::default();
+        let mut result = DrainBatchResult::default();
         let (keys, mut pending) = self.select_sendable(batch, &mut result);
 
         // Some jobs must not simply be sent twice. They are marked first, because this process may
         // crash after the store has taken them and before the spool records that.
-        let rows_to_mark = unmarked(&keys, &pending).collect();
-        self.mark(rows_to_mark, true).await?;
+        let rows_to_mark = rows_needing_mark(&keys, &pending).collect();
+        self.set_may_be_stored(rows_to_mark, true).await?;
         let delivery = self.deliver(&keys, &mut pending, &mut result).await;
 
         let refused_keys = result.refused.iter().map(|(key, _)| key);
-        let settled: HashSet<&RowKey> = result.done.iter().chain(refused_keys).collect();
+        let settled: HashSet<&SpoolRowKey> = result.done.iter().chain(refused_keys).collect();
         let is_batch_finished = delivery.is_ok()
             && keys
                 .iter()
@@ -226,15 +226,15 @@ impl Drain<'_> {
             self.cursor = last_position;
         }
 
-        let rows_not_taken = unmarked(&keys, &pending)
+        let rows_not_taken = rows_needing_mark(&keys, &pending)
             .filter(|key| !settled.contains(key))
             .collect();
-        self.mark(rows_not_taken, false).await?;
+        self.set_may_be_stored(rows_not_taken, false).await?;
 
-        let BatchResult { done, refused } = result;
-        self.drained.sent += done.len() as u64;
-        self.drained.set_aside += refused.len() as u64;
-        self.on_spool(move |spool, drainer| spool.settle(drainer, &done, &refused))
+        let DrainBatchResult { done, refused } = result;
+        self.summary.sent += done.len() as u64;
+        self.summary.set_aside += refused.len() as u64;
+        self.with_spool(move |spool, drainer| spool.settle(drainer, &done, &refused))
             .await?;
 
         delivery.map_err(DrainError::Store)
@@ -243,9 +243,9 @@ impl Drain<'_> {
     /// Returns the keys and jobs of the rows to send. Adds damaged rows to `result` as refused.
     fn select_sendable(
         &self,
-        batch: Vec<Waiting>,
-        result: &mut BatchResult,
-    ) -> (Vec<RowKey>, Vec<PendingJob>) {
+        batch: Vec<WaitingSpoolRow>,
+        result: &mut DrainBatchResult,
+    ) -> (Vec<SpoolRowKey>, Vec<PendingJob>) {
         let mut keys = Vec::with_capacity(batch.len());
         let mut pending = Vec::with_capacity(batch.len());
 
@@ -257,8 +257,8 @@ impl Drain<'_> {
                     keys.push(row.key);
                     pending.push(PendingJob {
                         job,
-                        unsure: row.unsure,
-                        later: row.later,
+                        may_be_stored: row.unsure,
+                        later_sources: row.later,
                     });
                 }
                 Err(problem) => {
@@ -271,11 +271,15 @@ impl Drain<'_> {
     }
 
     /// Marks jobs that the store may have, or removes the mark.
-    async fn mark(&self, keys: Vec<RowKey>, may_be_stored: bool) -> Result<(), SpoolError> {
+    async fn set_may_be_stored(
+        &self,
+        keys: Vec<SpoolRowKey>,
+        may_be_stored: bool,
+    ) -> Result<(), SpoolError> {
         if keys.is_empty() {
             return Ok(());
         }
-        self.on_spool(move |spool, drainer| spool.unsure(drainer, &keys, may_be_stored))
+        self.with_spool(move |spool, drainer| spool.unsure(drainer, &keys, may_be_stored))
             .await
     }
 
@@ -283,19 +287,25 @@ impl Drain<'_> {
     /// delivered one by one.
     async fn deliver(
         &mut self,
-        keys: &[RowKey],
+        keys: &[SpoolRowKey],
         pending: &mut [PendingJob],
-        result: &mut BatchResult,
+        result: &mut DrainBatchResult,
     ) -> Result<(), StoreError> {
         if pending.is_empty() {
             return Ok(());
         }
 
-        match deliver(self.store, pending, ReplyTime::of(self.reply_max)).await {
+        match deliver(
+            self.store,
+            pending,
+            ReplyDeadline::from_now(self.reply_timeout),
+        )
+        .await
+        {
             Ok(answers) => {
-                self.refusals.in_a_row = 0;
+                self.refusals.consecutive_count = 0;
                 for ((key, item), answer) in keys.iter().zip(pending.iter()).zip(answers) {
-                    settle(self.store, key.clone(), item, &answer, result).await;
+                    record_answer(self.store, key.clone(), item, &answer, result).await;
                 }
                 Ok(())
             }
@@ -318,12 +328,12 @@ impl Drain<'_> {
     /// Delivers each job in its own call until time runs out, but at least the first.
     async fn deliver_one_by_one(
         &mut self,
-        keys: &[RowKey],
+        keys: &[SpoolRowKey],
         pending: &mut [PendingJob],
-        result: &mut BatchResult,
+        result: &mut DrainBatchResult,
     ) -> Result<(), StoreError> {
         for (index, (key, item)) in keys.iter().zip(pending).enumerate() {
-            if index > 0 && self.is_over() {
+            if index > 0 && self.is_out_of_time() {
                 break;
             }
             if self.refusals.blocks(&item.job) {
@@ -340,7 +350,7 @@ impl Drain<'_> {
 
 /// How many leading rows must be sent in one call. With fewer, a runner could start an overdue job
 /// before a job with the same ordering key and an earlier due time has arrived.
-fn inseparable(page: &[Waiting]) -> usize {
+fn min_batch_size(page: &[WaitingSpoolRow]) -> usize {
     let now_ms = wall_ms();
     let mut latest_due_ms_by_key = HashMap::new();
     let mut min_size = 0;
@@ -349,7 +359,7 @@ fn inseparable(page: &[Waiting]) -> usize {
         let Ok(job) = &row.job else { continue };
         let (_, due_ms) = job.times(now_ms);
         let key = match job.key() {
-            Some(Key::Ordering(key)) if due_ms <= now_ms => key,
+            Some(ConcurrencyKey::Ordering(key)) if due_ms <= now_ms => key,
             _ => continue,
         };
 
@@ -365,26 +375,29 @@ fn inseparable(page: &[Waiting]) -> usize {
 
 /// The rows of jobs that the store cannot have yet, and that are unsafe to send twice because their
 /// `on_conflict` is not `keep`.
-fn unmarked(keys: &[RowKey], pending: &[PendingJob]) -> impl Iterator<Item = RowKey> {
+fn rows_needing_mark(
+    keys: &[SpoolRowKey],
+    pending: &[PendingJob],
+) -> impl Iterator<Item = SpoolRowKey> {
     keys.iter()
         .zip(pending)
-        .filter(|(_, item)| !item.unsure && item.job.on_conflict != OnConflict::Keep)
+        .filter(|(_, item)| !item.may_be_stored && item.job.on_conflict != OnConflict::Keep)
         .map(|(key, _)| key.clone())
 }
 
 /// Adds a row to `result` as done or as refused, according to the store's answer for its job.
-async fn settle(
+async fn record_answer(
     store: &dyn EnqueueStore,
-    key: RowKey,
+    key: SpoolRowKey,
     item: &PendingJob,
-    answer: &Enqueued,
-    result: &mut BatchResult,
+    answer: &EnqueueReply,
+    result: &mut DrainBatchResult,
 ) {
     let job = &item.job;
-    if answer.disposition != Disposition::Conflict {
+    if answer.disposition != EnqueueDisposition::Conflict {
         let is_id_of_finished_job =
-            answer.disposition == Disposition::Kept && answer.state.is_finished();
-        if is_id_of_finished_job && !item.unsure {
+            answer.disposition == EnqueueDisposition::Kept && answer.state.is_finished();
+        if is_id_of_finished_job && !item.may_be_stored {
             tracing::warn!(
                 id = %answer.id, queue = %job.queue, state = %answer.state,
                 "job from the spool not enqueued: a finished job still has its id"
@@ -395,7 +408,7 @@ async fn settle(
     }
 
     let holder = store.find(&job.queue, &answer.id).await.ok().flatten();
-    let may_have_been_rescheduled = item.unsure
+    let may_have_been_rescheduled = item.may_be_stored
         && job.on_conflict == OnConflict::Reschedule
         && conflict::cause(job, holder.as_ref()).is_none();
     if may_have_been_rescheduled {

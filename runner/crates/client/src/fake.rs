@@ -6,28 +6,28 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use hourhand_core::clock::{Monotonic, monotonic};
-use hourhand_core::job::{Job, JobView, NewJob, OnConflict, State};
+use hourhand_core::job::{Job, JobState, JobView, NewJob, OnConflict};
 use hourhand_core::names::{JobId, Name};
-use hourhand_store::{Disposition, Enqueued, StoreError};
+use hourhand_store::{EnqueueDisposition, EnqueueReply, StoreError};
 use parking_lot::Mutex;
 
 use super::deliver::EnqueueStore;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Behaviour {
+pub(super) enum FakeStoreBehaviour {
     Up,
     /// Refuses every job at once.
     Full,
     /// Never replies.
     Silent,
     /// Takes the jobs of the next call, loses the reply, and is then full.
-    LosesReply,
+    LosesReplyThenFull,
     /// Takes the jobs of the next call, loses the reply, and is then available.
-    LosesOne,
+    LosesReplyThenUp,
     /// Takes the jobs of the next call, loses the reply, and then refuses all jobs.
-    LosesThenRefuses,
+    LosesReplyThenRefuses,
     /// Takes all jobs, but only replies to calls of a single job arrive.
-    Slow,
+    LosesBatchReplies,
     Refuses,
     /// Replies after two seconds, and shows signs of life until then.
     Distant,
@@ -42,7 +42,7 @@ pub(super) const RUNNING: &str = "running";
 
 /// Keeps waiting jobs in memory, in the order of their enqueue.
 pub(super) struct FakeStore {
-    behaviour: Mutex<Behaviour>,
+    behaviour: Mutex<FakeStoreBehaviour>,
     pub(super) jobs: Mutex<Vec<NewJob>>,
     pub(super) calls: AtomicUsize,
 }
@@ -54,46 +54,48 @@ impl EnqueueStore for FakeStore {
     }
 
     fn alive_until(&self, silence: Duration) -> Option<Monotonic> {
-        (*self.behaviour.lock() == Behaviour::Distant).then(|| monotonic() + silence)
+        (*self.behaviour.lock() == FakeStoreBehaviour::Distant).then(|| monotonic() + silence)
     }
 
-    async fn enqueue(&self, jobs: &[NewJob]) -> Result<Vec<Enqueued>, StoreError> {
+    async fn enqueue(&self, jobs: &[NewJob]) -> Result<Vec<EnqueueReply>, StoreError> {
         self.calls.fetch_add(1, Relaxed);
 
         let behaviour = *self.behaviour.lock();
         match behaviour {
-            Behaviour::Up => self.take(jobs),
-            Behaviour::Distant => {
+            FakeStoreBehaviour::Up => self.insert(jobs),
+            FakeStoreBehaviour::Distant => {
                 tokio::time::sleep(Duration::from_secs(2)).await;
-                self.take(jobs)
+                self.insert(jobs)
             }
-            Behaviour::RefusesSome if jobs.iter().any(|job| job.kind.as_str() == "foreign") => {
+            FakeStoreBehaviour::RefusesSome
+                if jobs.iter().any(|job| job.kind.as_str() == "foreign") =>
+            {
                 Err(StoreError::Refused("a key is not ours".to_owned()))
             }
-            Behaviour::RefusesSome => self.take(jobs),
-            Behaviour::SlowAt(1) => {
-                self.set(Behaviour::Up);
+            FakeStoreBehaviour::RefusesSome => self.insert(jobs),
+            FakeStoreBehaviour::SlowAt(1) => {
+                self.set_behaviour(FakeStoreBehaviour::Up);
                 tokio::time::sleep(Duration::from_secs(1)).await;
-                self.take(jobs)
+                self.insert(jobs)
             }
-            Behaviour::SlowAt(calls) => {
-                self.set(Behaviour::SlowAt(calls - 1));
-                self.take(jobs)
+            FakeStoreBehaviour::SlowAt(calls) => {
+                self.set_behaviour(FakeStoreBehaviour::SlowAt(calls - 1));
+                self.insert(jobs)
             }
-            Behaviour::Full => Err(StoreError::Full("no room".to_owned())),
-            Behaviour::Silent => std::future::pending().await,
-            Behaviour::Refuses => Err(StoreError::Refused("not you".to_owned())),
-            Behaviour::Slow if jobs.len() == 1 => self.take(jobs),
-            Behaviour::LosesReply
-            | Behaviour::LosesOne
-            | Behaviour::LosesThenRefuses
-            | Behaviour::Slow => {
-                self.take(jobs)?;
+            FakeStoreBehaviour::Full => Err(StoreError::Full("no room".to_owned())),
+            FakeStoreBehaviour::Silent => std::future::pending().await,
+            FakeStoreBehaviour::Refuses => Err(StoreError::Refused("not you".to_owned())),
+            FakeStoreBehaviour::LosesBatchReplies if jobs.len() == 1 => self.insert(jobs),
+            FakeStoreBehaviour::LosesReplyThenFull
+            | FakeStoreBehaviour::LosesReplyThenUp
+            | FakeStoreBehaviour::LosesReplyThenRefuses
+            | FakeStoreBehaviour::LosesBatchReplies => {
+                self.insert(jobs)?;
                 *self.behaviour.lock() = match behaviour {
-                    Behaviour::LosesOne => Behaviour::Up,
-                    Behaviour::LosesThenRefuses => Behaviour::Refuses,
-                    Behaviour::Slow => Behaviour::Slow,
-                    _ => Behaviour::Full,
+                    FakeStoreBehaviour::LosesReplyThenUp => FakeStoreBehaviour::Up,
+                    FakeStoreBehaviour::LosesReplyThenRefuses => FakeStoreBehaviour::Refuses,
+                    FakeStoreBehaviour::LosesBatchReplies => FakeStoreBehaviour::LosesBatchReplies,
+                    _ => FakeStoreBehaviour::Full,
                 };
                 Err(StoreError::Unreachable("the reply is lost".to_owned()))
             }
@@ -105,7 +107,7 @@ impl EnqueueStore for FakeStore {
     }
 
     async fn find(&self, queue: &Name, id: &JobId) -> Result<Option<JobView>, StoreError> {
-        if *self.behaviour.lock() == Behaviour::Full {
+        if *self.behaviour.lock() == FakeStoreBehaviour::Full {
             return Err(StoreError::Full("not now".to_owned()));
         }
 
@@ -113,12 +115,12 @@ impl EnqueueStore for FakeStore {
         let found = jobs
             .iter()
             .find(|job| job.queue == *queue && job.id.as_ref() == Some(id));
-        Ok(found.map(view))
+        Ok(found.map(ready_job_view))
     }
 }
 
 impl FakeStore {
-    pub(super) fn new(behaviour: Behaviour) -> Self {
+    pub(super) fn new(behaviour: FakeStoreBehaviour) -> Self {
         Self {
             behaviour: Mutex::new(behaviour),
             jobs: Mutex::default(),
@@ -126,7 +128,7 @@ impl FakeStore {
         }
     }
 
-    pub(super) fn take(&self, jobs: &[NewJob]) -> Result<Vec<Enqueued>, StoreError> {
+    pub(super) fn insert(&self, jobs: &[NewJob]) -> Result<Vec<EnqueueReply>, StoreError> {
         if let Some(index) = jobs.iter().position(|job| job.kind.as_str() == "invalid") {
             return Err(StoreError::Invalid(format!("job {index}: not that")));
         }
@@ -134,17 +136,17 @@ impl FakeStore {
         let mut stored = self.jobs.lock();
         let mut answers = Vec::new();
         for job in jobs {
-            answers.push(Enqueued {
+            answers.push(EnqueueReply {
                 id: job.id.clone().expect("an id before it is sent"),
                 disposition: insert_or_resolve_conflict(&mut stored, job),
-                state: State::Ready,
+                state: JobState::Ready,
                 due_ms: 1,
             });
         }
         Ok(answers)
     }
 
-    pub(super) fn set(&self, behaviour: Behaviour) {
+    pub(super) fn set_behaviour(&self, behaviour: FakeStoreBehaviour) {
         *self.behaviour.lock() = behaviour;
     }
 
@@ -157,27 +159,27 @@ impl FakeStore {
     }
 }
 
-fn insert_or_resolve_conflict(stored: &mut Vec<NewJob>, job: &NewJob) -> Disposition {
+fn insert_or_resolve_conflict(stored: &mut Vec<NewJob>, job: &NewJob) -> EnqueueDisposition {
     let has_same_id = |old: &NewJob| old.queue == job.queue && old.id == job.id;
     let Some(index) = stored.iter().position(has_same_id) else {
         stored.push(job.clone());
-        return Disposition::Created;
+        return EnqueueDisposition::Created;
     };
 
     match job.on_conflict {
-        OnConflict::Keep => Disposition::Kept,
+        OnConflict::Keep => EnqueueDisposition::Kept,
         OnConflict::Replace => {
             stored.remove(index);
             stored.push(job.clone());
-            Disposition::Replaced
+            EnqueueDisposition::Replaced
         }
-        OnConflict::Reschedule if stored[index].payload == RUNNING => Disposition::Conflict,
-        OnConflict::Reschedule => Disposition::Rescheduled,
-        OnConflict::Reject => Disposition::Conflict,
+        OnConflict::Reschedule if stored[index].payload == RUNNING => EnqueueDisposition::Conflict,
+        OnConflict::Reschedule => EnqueueDisposition::Rescheduled,
+        OnConflict::Reject => EnqueueDisposition::Conflict,
     }
 }
 
-fn view(job: &NewJob) -> JobView {
+fn ready_job_view(job: &NewJob) -> JobView {
     JobView {
         job: Job {
             id: job.id.clone().expect("an id"),
@@ -192,7 +194,7 @@ fn view(job: &NewJob) -> JobView {
             source: job.source.clone(),
             payload: job.payload.clone(),
         },
-        state: State::Ready,
+        state: JobState::Ready,
         blocked: None,
         attempt: 0,
         max_attempts: 5,

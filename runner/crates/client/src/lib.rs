@@ -15,13 +15,13 @@ use hourhand_core::job::{NewJob, facts};
 use hourhand_core::names::JobId;
 use hourhand_core::steps::event;
 pub use hourhand_sqlite::spool::{
-    Spool, SpoolDeleted, SpoolEntry, SpoolError, SpoolOptions, SpoolRest,
+    Spool, SpoolCounts, SpoolDeleteOutcome, SpoolEntry, SpoolError, SpoolOptions,
 };
 use hourhand_store::checks::check_batch;
-use hourhand_store::{Disposition, Enqueued, Store, StoreError};
+use hourhand_store::{EnqueueDisposition, EnqueueReply, Store, StoreError};
 use parking_lot::RwLock;
 
-use self::deliver::{EnqueueStore, ReplyTime, deliver, pending};
+use self::deliver::{EnqueueStore, ReplyDeadline, deliver, to_pending_jobs};
 use self::drain::SpoolDrainScope;
 
 pub mod conflict;
@@ -34,14 +34,14 @@ mod prepare;
 #[cfg(test)]
 mod tests;
 
-pub use self::drain::{DrainError, Drained};
+pub use self::drain::{DrainError, SpoolDrainSummary};
 
 /// How long a store may be silent before a job goes to the spool. A reply may take longer while data keeps arriving.
 pub const ANSWER_WITHIN: Duration = Duration::from_secs(1);
 /// The pause between two attempts within that time.
-const TRY_EVERY: Duration = Duration::from_millis(50);
+const RETRY_INTERVAL: Duration = Duration::from_millis(50);
 /// How long a call drains the spool before its own jobs join the end of it.
-const DRAIN_FOR: Duration = Duration::from_secs(1);
+const DRAIN_TIME_LIMIT: Duration = Duration::from_secs(1);
 
 /// Enqueues jobs in a store, or in a spool if it has one and the store is unavailable.
 pub struct Client {
@@ -51,16 +51,16 @@ pub struct Client {
 
 /// A job that the store or the spool has accepted.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Accepted {
+pub enum AcceptedJob {
     /// In the store.
-    Stored(Enqueued),
+    Stored(EnqueueReply),
     /// In the spool.
-    Spooled(Spooled),
+    Spooled(SpooledJob),
 }
 
 /// A job that waits in the spool.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Spooled {
+pub struct SpooledJob {
     /// The job's id, which it keeps in the store.
     pub id: JobId,
     /// The job's position among those that wait for the same store. 1 is the next.
@@ -106,26 +106,26 @@ impl EnqueueError {
 
 /// The result of sending jobs to the store, for a client that has a spool.
 enum StoreSendOutcome {
-    Stored(Vec<Enqueued>),
+    Stored(Vec<EnqueueReply>),
     MustSpool(SpoolReason),
 }
 
 /// Why jobs go to the spool.
 struct SpoolReason {
-    why: Arc<str>,
+    message: Arc<str>,
     /// Whether the store may have the jobs.
-    unsure: bool,
+    may_be_stored: bool,
     /// Whether the store was asked and did not take them.
-    failed: bool,
+    store_failed: bool,
 }
 
 impl SpoolReason {
     /// The store was not asked.
     fn not_asked(message: &str) -> Self {
         Self {
-            why: message.into(),
-            unsure: false,
-            failed: false,
+            message: message.into(),
+            may_be_stored: false,
+            store_failed: false,
         }
     }
 
@@ -133,9 +133,9 @@ impl SpoolReason {
     fn unavailable(error: &StoreError, may_be_stored: bool) -> Self {
         let text = error.text();
         Self {
-            why: format!("the store is unavailable ({text})").into(),
-            unsure: may_be_stored,
-            failed: true,
+            message: format!("the store is unavailable ({text})").into(),
+            may_be_stored,
+            store_failed: true,
         }
     }
 }
@@ -143,10 +143,10 @@ impl SpoolReason {
 impl Client {
     /// A client without a spool: errors of the store go to the caller.
     pub fn new(store: Arc<dyn Store>) -> Self {
-        Self::at(Arc::new(store))
+        Self::from_enqueue_store(Arc::new(store))
     }
 
-    fn at(store: Arc<dyn EnqueueStore>) -> Self {
+    fn from_enqueue_store(store: Arc<dyn EnqueueStore>) -> Self {
         Self {
             store,
             spool: RwLock::new(None),
@@ -172,17 +172,17 @@ impl Client {
     ///
     /// # Errors
     /// When neither the store nor the spool has taken them.
-    pub async fn enqueue(&self, jobs: &[NewJob]) -> Result<Vec<Accepted>, EnqueueError> {
+    pub async fn enqueue(&self, jobs: &[NewJob]) -> Result<Vec<AcceptedJob>, EnqueueError> {
         let jobs = check_caller_metadata(jobs)?;
         self.enqueue_checked(&jobs).await
     }
 
     /// Like [`enqueue`](Self::enqueue), for jobs whose metadata was checked before Hourhand added
     /// its own.
-    pub async fn enqueue_checked(&self, jobs: &[NewJob]) -> Result<Vec<Accepted>, EnqueueError> {
+    pub async fn enqueue_checked(&self, jobs: &[NewJob]) -> Result<Vec<AcceptedJob>, EnqueueError> {
         let Some(spool) = self.spool() else {
             let answers = self.store.enqueue(jobs).await?;
-            return Ok(stored(answers));
+            return Ok(accepted_by_store(answers));
         };
         if jobs.is_empty() {
             return Ok(Vec::new());
@@ -200,23 +200,23 @@ impl Client {
         // If the store had a generated id already, an earlier attempt of this call created the job.
         for (answer, job) in answers.iter_mut().zip(jobs) {
             if job.id.is_none() {
-                answer.disposition = Disposition::Created;
+                answer.disposition = EnqueueDisposition::Created;
             }
         }
-        Ok(stored(answers))
+        Ok(accepted_by_store(answers))
     }
 
     /// Sends the jobs to the store, after those that wait in the spool.
     async fn send(&self, spool: &Spool, jobs: &[NewJob]) -> Result<StoreSendOutcome, EnqueueError> {
         let address = self.store.address();
-        let outlook = blocking(spool, move |spool| spool.outlook(&address)).await?;
+        let outlook = run_blocking(spool, move |spool| spool.outlook(&address)).await?;
         if outlook.resting {
             return Ok(StoreSendOutcome::MustSpool(SpoolReason::not_asked(
                 "the store is unavailable (it failed five times in a row and is not asked for 30 s)",
             )));
         }
         if outlook.waiting
-            && let Some(reason) = self.drain_before(spool).await?
+            && let Some(reason) = self.drain_earlier_jobs(spool).await?
         {
             return Ok(StoreSendOutcome::MustSpool(reason));
         }
@@ -225,14 +225,14 @@ impl Client {
         if matches!(outcome, StoreSendOutcome::Stored(_)) && outlook.failures > 0 {
             let address = self.store.address();
             // The jobs are stored, so a failure here does not fail the call.
-            let _ = blocking(spool, move |spool| spool.answered(&address)).await;
+            let _ = run_blocking(spool, move |spool| spool.answered(&address)).await;
         }
         Ok(outcome)
     }
 
-    /// Drains the spool for [`DRAIN_FOR`]. Returns the reason if new jobs must join the spool.
-    async fn drain_before(&self, spool: &Spool) -> Result<Option<SpoolReason>, EnqueueError> {
-        let until = monotonic() + DRAIN_FOR;
+    /// Drains the spool for [`DRAIN_TIME_LIMIT`]. Returns the reason if new jobs must join the spool.
+    async fn drain_earlier_jobs(&self, spool: &Spool) -> Result<Option<SpoolReason>, EnqueueError> {
+        let until = monotonic() + DRAIN_TIME_LIMIT;
         let scope = SpoolDrainScope::ThisStore;
 
         let reason = loop {
@@ -245,12 +245,12 @@ impl Client {
                     break SpoolReason::not_asked("another process is draining the jobs before it");
                 }
                 Err(DrainError::Store(error)) if !error.is_passing() => return Err(error.into()),
-                Err(DrainError::Store(error)) if is_over(&error, until) => {
+                Err(DrainError::Store(error)) if should_stop_retrying(&error, until) => {
                     // The new jobs have not been sent.
                     let may_be_stored = false;
                     break SpoolReason::unavailable(&error, may_be_stored);
                 }
-                Err(DrainError::Store(_)) => tokio::time::sleep(TRY_EVERY).await,
+                Err(DrainError::Store(_)) => tokio::time::sleep(RETRY_INTERVAL).await,
                 Err(DrainError::Spool(error)) => return Err(error.into()),
             }
         };
@@ -259,8 +259,8 @@ impl Client {
 
     /// Repeats the call until the store answers or time runs out.
     async fn send_with_retries(&self, jobs: &[NewJob]) -> Result<StoreSendOutcome, StoreError> {
-        let deadline = ReplyTime::of(ANSWER_WITHIN);
-        let mut pending = pending(jobs);
+        let deadline = ReplyDeadline::from_now(ANSWER_WITHIN);
+        let mut pending = to_pending_jobs(jobs);
 
         loop {
             let error = match deliver(&*self.store, &mut pending, deadline).await {
@@ -268,7 +268,7 @@ impl Client {
                 Err(error) => error,
             };
 
-            let may_be_stored = pending.iter().any(|item| item.unsure);
+            let may_be_stored = pending.iter().any(|item| item.may_be_stored);
             if !error.is_passing() {
                 return if may_be_stored {
                     Err(error.after_lost_reply())
@@ -276,12 +276,12 @@ impl Client {
                     Err(error)
                 };
             }
-            if is_over(&error, deadline.until) {
+            if should_stop_retrying(&error, deadline.until) {
                 let reason = SpoolReason::unavailable(&error, may_be_stored);
                 return Ok(StoreSendOutcome::MustSpool(reason));
             }
 
-            tokio::time::sleep(TRY_EVERY).await;
+            tokio::time::sleep(RETRY_INTERVAL).await;
         }
     }
 
@@ -290,16 +290,16 @@ impl Client {
         spool: Spool,
         jobs: Vec<NewJob>,
         reason: SpoolReason,
-    ) -> Result<Vec<Accepted>, EnqueueError> {
+    ) -> Result<Vec<AcceptedJob>, EnqueueError> {
         let address = self.store.address();
         let batch = jobs.clone();
-        let append = blocking(&spool, move |spool| {
-            spool.append(&address, &batch, reason.unsure, reason.failed)
+        let append = run_blocking(&spool, move |spool| {
+            spool.append(&address, &batch, reason.may_be_stored, reason.store_failed)
         });
         let waiting_count = append.await.map_err(|error| EnqueueError::Neither {
-            why: Arc::clone(&reason.why),
+            why: Arc::clone(&reason.message),
             spool: error,
-            unsure: reason.unsure,
+            unsure: reason.may_be_stored,
         })?;
 
         let now_ms = wall_ms();
@@ -308,11 +308,11 @@ impl Client {
         for (job, position) in jobs.into_iter().zip(first_position..) {
             let (_, due_ms) = job.times(now_ms);
             let Some(id) = job.id else { continue };
-            accepted.push(Accepted::Spooled(Spooled {
+            accepted.push(AcceptedJob::Spooled(SpooledJob {
                 id,
                 position,
                 due_ms,
-                why: Arc::clone(&reason.why),
+                why: Arc::clone(&reason.message),
             }));
         }
         Ok(accepted)
@@ -328,7 +328,7 @@ impl Client {
         &self,
         until: Option<Monotonic>,
         foreign: bool,
-    ) -> Result<Drained, DrainError> {
+    ) -> Result<SpoolDrainSummary, DrainError> {
         match self.drain_with_refusal(until, foreign).await? {
             (_, Some(refused)) => Err(refused.into()),
             (drained, None) => Ok(drained),
@@ -341,9 +341,9 @@ impl Client {
         &self,
         until: Option<Monotonic>,
         foreign: bool,
-    ) -> Result<(Drained, Option<StoreError>), DrainError> {
+    ) -> Result<(SpoolDrainSummary, Option<StoreError>), DrainError> {
         let Some(spool) = self.spool() else {
-            return Ok((Drained::default(), None));
+            return Ok((SpoolDrainSummary::default(), None));
         };
 
         let scope = if foreign {
@@ -351,7 +351,14 @@ impl Client {
         } else {
             SpoolDrainScope::ThisStore
         };
-        drain::drain(&*self.store, &spool, until, drain::REPLY_MAX, scope).await
+        drain::drain(
+            &*self.store,
+            &spool,
+            until,
+            drain::BATCH_REPLY_TIMEOUT,
+            scope,
+        )
+        .await
     }
 }
 
@@ -383,16 +390,16 @@ fn check_caller_metadata(jobs: &[NewJob]) -> Result<Cow<'_, [NewJob]>, StoreErro
 }
 
 /// Whether another attempt before `until` is useless.
-fn is_over(error: &StoreError, until: Monotonic) -> bool {
-    matches!(error, StoreError::Full(_)) || monotonic() + TRY_EVERY >= until
+fn should_stop_retrying(error: &StoreError, until: Monotonic) -> bool {
+    matches!(error, StoreError::Full(_)) || monotonic() + RETRY_INTERVAL >= until
 }
 
-fn stored(answers: Vec<Enqueued>) -> Vec<Accepted> {
-    answers.into_iter().map(Accepted::Stored).collect()
+fn accepted_by_store(answers: Vec<EnqueueReply>) -> Vec<AcceptedJob> {
+    answers.into_iter().map(AcceptedJob::Stored).collect()
 }
 
 /// Works on the spool's file in a thread that may wait for the disk.
-async fn blocking<T: Send + 'static>(
+async fn run_blocking<T: Send + 'static>(
     spool: &Spool,
     work: impl FnOnce(&Spool) -> Result<T, SpoolError> + Send + 'static,
 ) -> Result<T, SpoolError> {

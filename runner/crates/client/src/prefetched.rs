@@ -9,22 +9,24 @@ use std::time::Duration;
 
 use futures_util::{StreamExt, stream};
 use hourhand_core::clock::{Monotonic, monotonic};
-use hourhand_core::job::{NewJob, OnConflict, State};
-use hourhand_store::{Counted, Disposition, Enqueued, JobRef, Store, StoreError, Verdict};
+use hourhand_core::job::{JobState, NewJob, OnConflict};
+use hourhand_store::{
+    EnqueueDisposition, EnqueueReply, JobChangeOutcome, JobRef, QueueSelection, Store, StoreError,
+};
 
 /// No runner prefetches a job that is due later than this, in milliseconds.
 const PREFETCH_MS_MAX: u64 = 250;
-const TRY_EVERY: Duration = Duration::from_millis(1);
+const RETRY_INTERVAL: Duration = Duration::from_millis(1);
 /// Ends the tries if other callers keep moving the due time, or a runner is lost while it gives keys. The answer then stays a
 /// conflict: an error would also hide the answers for the other jobs of the call.
-const TRY_FOR: Duration = Duration::from_secs(5);
-const RECALLS_AT_ONCE: usize = 16;
+const RETRY_TIME_LIMIT: Duration = Duration::from_secs(5);
+const CONCURRENT_RECALLS_MAX: usize = 16;
 
 /// Like [`EnqueueJobs::enqueue`](hourhand_store::EnqueueJobs::enqueue), but a prefetched job is no conflict.
 ///
 /// All jobs of a call with the same id find the stored job in the same state. So if one of them is
 /// repeated, all later ones that change the job are repeated too, in their order.
-pub async fn enqueue(store: &dyn Store, jobs: &[NewJob]) -> Result<Vec<Enqueued>, StoreError> {
+pub async fn enqueue(store: &dyn Store, jobs: &[NewJob]) -> Result<Vec<EnqueueReply>, StoreError> {
     let mut answers = store.enqueue(jobs).await?;
     let mut conflicts: Vec<usize> = (0..jobs.len().min(answers.len()))
         .filter(|&index| may_be_prefetched(&jobs[index], &answers[index]))
@@ -33,12 +35,12 @@ pub async fn enqueue(store: &dyn Store, jobs: &[NewJob]) -> Result<Vec<Enqueued>
         return Ok(answers);
     }
 
-    let job_ref = |index: usize, answers: &[Enqueued]| JobRef {
+    let job_ref = |index: usize, answers: &[EnqueueReply]| JobRef {
         queue: jobs[index].queue.clone(),
         id: answers[index].id.clone(),
     };
     let started_at = monotonic();
-    while !conflicts.is_empty() && monotonic() < started_at + TRY_FOR {
+    while !conflicts.is_empty() && monotonic() < started_at + RETRY_TIME_LIMIT {
         let holders = conflicts
             .iter()
             .map(|&index| job_ref(index, &answers))
@@ -49,7 +51,7 @@ pub async fn enqueue(store: &dyn Store, jobs: &[NewJob]) -> Result<Vec<Enqueued>
         let new_answers = store
             .enqueue(&repeats)
             .await
-            .map_err(|error| in_part(error, &answers))?;
+            .map_err(|error| partial_enqueue_error(error, &answers))?;
         for (&index, answer) in conflicts.iter().zip(new_answers) {
             answers[index] = answer;
         }
@@ -64,7 +66,7 @@ pub async fn enqueue(store: &dyn Store, jobs: &[NewJob]) -> Result<Vec<Enqueued>
         }
 
         if !conflicts.is_empty() {
-            tokio::time::sleep(TRY_EVERY).await;
+            tokio::time::sleep(RETRY_INTERVAL).await;
         }
     }
     Ok(answers)
@@ -75,35 +77,35 @@ pub async fn enqueue(store: &dyn Store, jobs: &[NewJob]) -> Result<Vec<Enqueued>
 /// If that clock cannot be read, every job counts as prefetched for [`PREFETCH_MS_MAX`] after
 /// `started_at`, and none afterwards.
 async fn prefetch_horizon_ms(store: &dyn Store, started_at: Monotonic) -> u64 {
-    match store.counts_of(Counted::None).await {
+    match store.counts_of(QueueSelection::None).await {
         Ok(counts) => counts.now_ms + PREFETCH_MS_MAX,
         Err(_) if monotonic() < started_at + Duration::from_millis(PREFETCH_MS_MAX) => u64::MAX,
         Err(_) => 0,
     }
 }
 
-fn may_be_prefetched(job: &NewJob, answer: &Enqueued) -> bool {
+fn may_be_prefetched(job: &NewJob, answer: &EnqueueReply) -> bool {
     let changes_holder = matches!(
         job.on_conflict,
         OnConflict::Replace | OnConflict::Reschedule
     );
 
     changes_holder
-        && answer.disposition == Disposition::Conflict
-        && answer.state == State::Scheduled
+        && answer.disposition == EnqueueDisposition::Conflict
+        && answer.state == JobState::Scheduled
 }
 
 /// Asks for the release of these jobs, and returns those that were prefetched. A Redis user who may only enqueue gets errors
 /// here, and waits for the job to start instead.
 async fn recall(store: &dyn Store, jobs: HashSet<JobRef>) -> HashSet<JobRef> {
     let request_release = |job: JobRef| async move {
-        let was_prefetched = store.release(&job).await == Ok(Verdict::Asked);
+        let was_prefetched = store.release(&job).await == Ok(JobChangeOutcome::Asked);
         was_prefetched.then_some(job)
     };
 
     let recalled: Vec<_> = stream::iter(jobs)
         .map(request_release)
-        .buffer_unordered(RECALLS_AT_ONCE)
+        .buffer_unordered(CONCURRENT_RECALLS_MAX)
         .collect()
         .await;
     recalled.into_iter().flatten().collect()
@@ -111,11 +113,11 @@ async fn recall(store: &dyn Store, jobs: HashSet<JobRef>) -> HashSet<JobRef> {
 
 /// The error of a repeated call. If an earlier call has stored other jobs, the error must not imply
 /// that nothing was stored.
-fn in_part(error: StoreError, answers: &[Enqueued]) -> StoreError {
-    let is_stored = |answer: &Enqueued| {
+fn partial_enqueue_error(error: StoreError, answers: &[EnqueueReply]) -> StoreError {
+    let is_stored = |answer: &EnqueueReply| {
         !matches!(
             answer.disposition,
-            Disposition::Conflict | Disposition::Kept
+            EnqueueDisposition::Conflict | EnqueueDisposition::Kept
         )
     };
     if error.is_unsure() || !answers.iter().any(is_stored) {

@@ -13,16 +13,16 @@ use hourhand_store::checks::{random_text, unique_id};
 /// and runner/crates/sqlite/src/tables/finish.rs.
 const ID_PREFIX: &str = "spool-";
 /// The start of the unique mark in a job's source.
-const MARK: &str = " spool:";
-const MARK_LENGTH: usize = 16;
+const MARK_PREFIX: &str = " spool:";
+const MARK_RANDOM_CHARS: usize = 16;
 const SOURCE_BYTES_MAX: usize = 256;
 
 /// The jobs, each with an id, and with a mark where it needs one.
 pub(super) fn with_ids(jobs: &[NewJob]) -> Result<Vec<NewJob>, StoreError> {
-    jobs.iter().cloned().map(prepared).collect()
+    jobs.iter().cloned().map(add_id_or_mark).collect()
 }
 
-fn prepared(mut job: NewJob) -> Result<NewJob, StoreError> {
+fn add_id_or_mark(mut job: NewJob) -> Result<NewJob, StoreError> {
     if job.id.is_none() {
         job.id = Some(unique_id(ID_PREFIX)?);
         // No other job has this id.
@@ -30,7 +30,7 @@ fn prepared(mut job: NewJob) -> Result<NewJob, StoreError> {
     }
 
     if job.on_conflict != OnConflict::Keep {
-        let mark = format!("{MARK}{}", random_text(MARK_LENGTH)?);
+        let mark = format!("{MARK_PREFIX}{}", random_text(MARK_RANDOM_CHARS)?);
         let source = std::mem::take(&mut job.source);
         job.source = capped(source, SOURCE_BYTES_MAX - mark.len()) + &mark;
     }

@@ -3,11 +3,11 @@ use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
 
 use hourhand_core::clock::HostClock;
-use hourhand_core::job::{Due, OnConflict};
+use hourhand_core::job::{DueTime, OnConflict};
 use hourhand_core::names::Name;
 use tempfile::TempDir;
 
-use super::fake::{Behaviour, FakeStore};
+use super::fake::{FakeStore, FakeStoreBehaviour};
 use super::*;
 
 mod lost;
@@ -28,7 +28,7 @@ impl HostClock for ManualClock {
     }
 }
 
-struct World {
+struct ClientFixture {
     store: Arc<FakeStore>,
     client: Client,
     spool: Spool,
@@ -36,8 +36,8 @@ struct World {
     _dir: TempDir,
 }
 
-impl World {
-    fn new(behaviour: Behaviour, spool_capacity: u64) -> Self {
+impl ClientFixture {
+    fn new(behaviour: FakeStoreBehaviour, spool_capacity: u64) -> Self {
         let dir = tempfile::tempdir().expect("a folder");
         let clock = Arc::new(ManualClock::default());
         let options = SpoolOptions {
@@ -48,7 +48,7 @@ impl World {
         let spool = Spool::new(&dir.path().join("spool"), options);
 
         let store = Arc::new(FakeStore::new(behaviour));
-        let client = Client::at(store.clone());
+        let client = Client::from_enqueue_store(store.clone());
         client.set_spool(Some(spool.clone()));
         Self {
             store,
@@ -59,21 +59,21 @@ impl World {
         }
     }
 
-    async fn spooled(&self, job: NewJob) -> Spooled {
+    async fn expect_spooled(&self, job: NewJob) -> SpooledJob {
         match self.client.enqueue(&[job]).await.expect("taken").remove(0) {
-            Accepted::Spooled(spooled) => spooled,
+            AcceptedJob::Spooled(spooled) => spooled,
             other => panic!("expected it in the spool, got {other:?}"),
         }
     }
 
-    async fn stored(&self, job: NewJob) -> Enqueued {
+    async fn expect_stored(&self, job: NewJob) -> EnqueueReply {
         match self.client.enqueue(&[job]).await.expect("taken").remove(0) {
-            Accepted::Stored(stored) => stored,
+            AcceptedJob::Stored(stored) => stored,
             other => panic!("expected it in the store, got {other:?}"),
         }
     }
 
-    async fn drain(&self) -> Drained {
+    async fn drain(&self) -> SpoolDrainSummary {
         self.client.drain(None, false).await.expect("drained")
     }
 }
@@ -94,14 +94,14 @@ fn with_id(payload: &str, id: &str, on_conflict: OnConflict) -> NewJob {
 }
 
 #[tokio::test]
-async fn what_was_spooled_comes_before_what_is_enqueued_next_with_its_id_and_age() {
-    let world = World::new(Behaviour::Full, 100);
+async fn spooled_jobs_are_sent_before_new_ones_with_their_ids_and_ages() {
+    let world = ClientFixture::new(FakeStoreBehaviour::Full, 100);
     let mut ids = Vec::new();
     for (n, payload) in ["1", "2", "3"].into_iter().enumerate() {
         world.clock.0.store(n as u64 * 1_000, Relaxed);
         let spooled = world
-            .spooled(NewJob {
-                due: Due::In(60_000),
+            .expect_spooled(NewJob {
+                due: DueTime::In(60_000),
                 ..job(payload)
             })
             .await;
@@ -112,10 +112,10 @@ async fn what_was_spooled_comes_before_what_is_enqueued_next_with_its_id_and_age
         ids.push(spooled.id);
     }
 
-    world.store.set(Behaviour::Up);
+    world.store.set_behaviour(FakeStoreBehaviour::Up);
     world.clock.0.store(10_000, Relaxed);
-    let stored = world.stored(job("4")).await;
-    assert_eq!(stored.disposition, Disposition::Created);
+    let stored = world.expect_stored(job("4")).await;
+    assert_eq!(stored.disposition, EnqueueDisposition::Created);
     assert_eq!(world.store.payloads(), ["1", "2", "3", "4"]);
 
     let jobs = world.store.jobs.lock().clone();
@@ -132,7 +132,7 @@ async fn what_was_spooled_comes_before_what_is_enqueued_next_with_its_id_and_age
     );
     assert_eq!(
         jobs[0].due,
-        Due::In(60_000),
+        DueTime::In(60_000),
         "its delay counts from its acceptance"
     );
     assert_eq!(world.spool.list(0, 10).expect("a list"), []);
@@ -140,7 +140,7 @@ async fn what_was_spooled_comes_before_what_is_enqueued_next_with_its_id_and_age
 
 #[tokio::test]
 async fn the_hidden_keys_of_copied_metadata_are_dropped() {
-    let world = World::new(Behaviour::Up, 100);
+    let world = ClientFixture::new(FakeStoreBehaviour::Up, 100);
     let own = vec![("a".to_owned(), "b".to_owned())];
     let mut copied = NewJob {
         meta: own.clone(),
@@ -167,36 +167,36 @@ async fn the_hidden_keys_of_copied_metadata_are_dropped() {
 }
 
 #[tokio::test]
-async fn an_answer_ends_the_count_of_failures_though_nothing_was_drained() {
-    let world = World::new(Behaviour::Full, 100);
+async fn a_stored_job_resets_the_failure_count_even_if_nothing_was_drained() {
+    let world = ClientFixture::new(FakeStoreBehaviour::Full, 100);
     world
-        .spooled(NewJob {
+        .expect_spooled(NewJob {
             kind: Name::new("invalid").expect("a name"),
             ..job("bad")
         })
         .await;
-    world.store.set(Behaviour::Up);
-    world.stored(job("x")).await;
+    world.store.set_behaviour(FakeStoreBehaviour::Up);
+    world.expect_stored(job("x")).await;
     assert_eq!(world.spool.rest("fake").expect("counts").aside, 1);
     assert_eq!(world.spool.outlook("fake").expect("known").failures, 0);
 }
 
 #[tokio::test]
 async fn jobs_that_go_one_by_one_stop_when_the_time_is_over() {
-    let world = World::new(Behaviour::Full, 100);
+    let world = ClientFixture::new(FakeStoreBehaviour::Full, 100);
     let mut jobs = ["1", "2", "bad", "4", "5", "6", "7"].map(job);
     jobs[2].kind = Name::new("invalid").expect("a name");
     world.client.enqueue(&jobs).await.expect("spooled");
 
     // The first batch has one job. The second has two, of which one is invalid, so they are sent
     // one by one. Time runs out during the valid one.
-    world.store.set(Behaviour::SlowAt(3));
+    world.store.set_behaviour(FakeStoreBehaviour::SlowAt(3));
     let drained = world
         .client
         .drain(Some(monotonic() + Duration::from_millis(900)), false)
         .await;
     // On a busy machine, the time is over earlier.
-    let Drained {
+    let SpoolDrainSummary {
         sent: sent @ 0..=2,
         set_aside: 0,
         left: true,
@@ -206,10 +206,10 @@ async fn jobs_that_go_one_by_one_stop_when_the_time_is_over() {
     };
     assert_eq!(world.store.payloads(), ["1", "2"][..sent as usize]);
 
-    world.store.set(Behaviour::Up);
+    world.store.set_behaviour(FakeStoreBehaviour::Up);
     assert_eq!(
         world.drain().await,
-        Drained {
+        SpoolDrainSummary {
             sent: 6 - sent,
             set_aside: 1,
             left: false
@@ -224,11 +224,11 @@ async fn a_store_that_is_back_within_the_second_needs_no_spool() {
         with_id("x", "x", OnConflict::Reject),
         with_id("x", "x", OnConflict::Replace),
     ] {
-        let world = World::new(Behaviour::LosesOne, 100);
-        let stored = world.stored(job).await;
+        let world = ClientFixture::new(FakeStoreBehaviour::LosesReplyThenUp, 100);
+        let stored = world.expect_stored(job).await;
         assert_eq!(
             stored.disposition,
-            Disposition::Created,
+            EnqueueDisposition::Created,
             "it is no repeat of somebody else's"
         );
         assert_eq!(world.store.payloads(), ["x"]);
@@ -237,30 +237,30 @@ async fn a_store_that_is_back_within_the_second_needs_no_spool() {
 }
 
 #[tokio::test]
-async fn what_the_store_refuses_for_good_is_set_aside_and_keeps_nobody_waiting() {
-    let world = World::new(Behaviour::Up, 100);
+async fn permanently_refused_jobs_are_set_aside_and_block_no_others() {
+    let world = ClientFixture::new(FakeStoreBehaviour::Up, 100);
     world
         .store
-        .take(&[with_id("theirs", "x", OnConflict::Keep)])
+        .insert(&[with_id("theirs", "x", OnConflict::Keep)])
         .expect("taken");
 
-    world.store.set(Behaviour::Full);
-    world.spooled(job("1")).await;
+    world.store.set_behaviour(FakeStoreBehaviour::Full);
+    world.expect_spooled(job("1")).await;
     world
-        .spooled(with_id("mine", "x", OnConflict::Reject))
+        .expect_spooled(with_id("mine", "x", OnConflict::Reject))
         .await;
     world
-        .spooled(NewJob {
+        .expect_spooled(NewJob {
             kind: Name::new("invalid").expect("a name"),
             ..job("bad")
         })
         .await;
-    world.spooled(job("2")).await;
+    world.expect_spooled(job("2")).await;
 
-    world.store.set(Behaviour::Up);
+    world.store.set_behaviour(FakeStoreBehaviour::Up);
     assert_eq!(
         world.drain().await,
-        Drained {
+        SpoolDrainSummary {
             sent: 2,
             set_aside: 2,
             left: false
@@ -280,64 +280,68 @@ async fn what_the_store_refuses_for_good_is_set_aside_and_keeps_nobody_waiting()
         aside,
         [Some(reject.to_owned()), Some("not that".to_owned())]
     );
-    assert_eq!(world.drain().await, Drained::default(), "they stay aside");
+    assert_eq!(
+        world.drain().await,
+        SpoolDrainSummary::default(),
+        "they stay aside"
+    );
     assert_eq!(world.spool.rest("fake").expect("counts").aside, 2);
 
     assert_eq!(
         world.spool.delete(None, "x", false),
-        Ok(SpoolDeleted::Deleted(1))
+        Ok(SpoolDeleteOutcome::Deleted(1))
     );
     assert_eq!(
         world.spool.delete(None, "x", false),
-        Ok(SpoolDeleted::NotFound)
+        Ok(SpoolDeleteOutcome::NotFound)
     );
 }
 
 #[tokio::test]
 async fn after_five_failures_the_store_is_not_asked_for_half_a_minute() {
-    let world = World::new(Behaviour::Full, 100);
+    let world = ClientFixture::new(FakeStoreBehaviour::Full, 100);
     let store_calls = || world.store.calls.load(Relaxed);
     for n in 1..=5 {
-        world.spooled(job("x")).await;
+        world.expect_spooled(job("x")).await;
         assert_eq!(store_calls(), n);
     }
 
-    let spooled = world.spooled(job("x")).await;
+    let spooled = world.expect_spooled(job("x")).await;
     assert_eq!((store_calls(), spooled.position), (5, 6));
     assert!(spooled.why.contains("five times"), "{}", spooled.why);
 
     // The pause also applies to another client of the same spool.
-    let other = Client::at(world.store.clone());
+    let other = Client::from_enqueue_store(world.store.clone());
     other.set_spool(Some(world.spool.clone()));
     other.enqueue(&[job("x")]).await.expect("spooled");
     assert_eq!(store_calls(), 5);
 
     world.clock.0.store(29_999, Relaxed);
-    world.spooled(job("x")).await;
+    world.expect_spooled(job("x")).await;
     assert_eq!(store_calls(), 5);
     world.clock.0.store(30_000, Relaxed);
-    world.spooled(job("x")).await;
-    world.spooled(job("x")).await;
+    world.expect_spooled(job("x")).await;
+    world.expect_spooled(job("x")).await;
     assert_eq!(store_calls(), 6, "one try, and then another rest");
 
     world.clock.0.store(60_000, Relaxed);
-    world.store.set(Behaviour::Up);
-    world.stored(job("x")).await;
-    world.store.set(Behaviour::Full);
+    world.store.set_behaviour(FakeStoreBehaviour::Up);
+    world.expect_stored(job("x")).await;
+    world.store.set_behaviour(FakeStoreBehaviour::Full);
     let before = store_calls();
     for n in 1..=5 {
-        world.spooled(job("x")).await;
+        world.expect_spooled(job("x")).await;
         assert_eq!(store_calls() - before, n, "counted again");
     }
 
-    world.store.set(Behaviour::Up);
+    world.store.set_behaviour(FakeStoreBehaviour::Up);
     world.drain().await;
-    world.stored(job("x")).await;
+    world.expect_stored(job("x")).await;
 }
 
 #[tokio::test]
-async fn a_full_spool_takes_nothing_and_says_what_may_have_happened() {
-    let world = World::new(Behaviour::Full, 2);
+async fn a_full_spool_rejects_the_whole_call() {
+    let world = ClientFixture::new(FakeStoreBehaviour::Full, 2);
     let error = world
         .client
         .enqueue(&[job("1"), job("2"), job("3")])
@@ -362,30 +366,32 @@ async fn a_full_spool_takes_nothing_and_says_what_may_have_happened() {
         .enqueue(&[job("1"), job("2")])
         .await
         .expect("room for two");
-    world.store.set(Behaviour::Silent);
+    world.store.set_behaviour(FakeStoreBehaviour::Silent);
     let error = world.client.enqueue(&[job("3")]).await.expect_err("full");
     assert!(
         matches!(error, EnqueueError::Neither { unsure: false, .. }),
         "only those before it were sent: {error}"
     );
 
-    world.store.set(Behaviour::Up);
+    world.store.set_behaviour(FakeStoreBehaviour::Up);
     world.drain().await;
     assert_eq!(world.store.payloads(), ["1", "2"]);
 }
 
 #[tokio::test]
 async fn a_full_spool_after_a_lost_reply_reports_that_the_job_may_be_stored() {
-    let world = World::new(Behaviour::LosesReply, 0);
+    let world = ClientFixture::new(FakeStoreBehaviour::LosesReplyThenFull, 0);
     let error = world.client.enqueue(&[job("1")]).await.expect_err("full");
     assert!(error.is_unsure(), "{error}");
 }
 
 #[tokio::test]
-async fn a_store_that_says_nothing_has_a_second() {
-    let world = World::new(Behaviour::Silent, 100);
+async fn a_job_is_spooled_after_a_second_without_a_reply() {
+    let world = ClientFixture::new(FakeStoreBehaviour::Silent, 100);
     let started_at = monotonic();
-    let spooled = world.spooled(with_id("x", "x", OnConflict::Reject)).await;
+    let spooled = world
+        .expect_spooled(with_id("x", "x", OnConflict::Reject))
+        .await;
     let waited = monotonic().duration_since(started_at);
     assert!(waited >= Duration::from_millis(900), "{waited:?}");
     assert!(
@@ -394,14 +400,14 @@ async fn a_store_that_says_nothing_has_a_second() {
         spooled.why
     );
 
-    world.store.set(Behaviour::Up);
+    world.store.set_behaviour(FakeStoreBehaviour::Up);
     world.drain().await;
     assert_eq!(world.store.payloads(), ["x"]);
 }
 
 #[tokio::test]
-async fn a_store_that_refuses_is_no_store_that_is_away() {
-    let world = World::new(Behaviour::Refuses, 100);
+async fn refused_and_invalid_jobs_are_not_spooled() {
+    let world = ClientFixture::new(FakeStoreBehaviour::Refuses, 100);
     let error = world
         .client
         .enqueue(&[job("1")])
@@ -413,9 +419,9 @@ async fn a_store_that_refuses_is_no_store_that_is_away() {
     );
     assert!(!world.spool.exists());
 
-    world.store.set(Behaviour::Full);
-    world.spooled(job("1")).await;
-    world.store.set(Behaviour::Refuses);
+    world.store.set_behaviour(FakeStoreBehaviour::Full);
+    world.expect_spooled(job("1")).await;
+    world.store.set_behaviour(FakeStoreBehaviour::Refuses);
     let error = world
         .client
         .enqueue(&[job("2")])
@@ -426,15 +432,15 @@ async fn a_store_that_refuses_is_no_store_that_is_away() {
         "{error}"
     );
 
-    world.store.set(Behaviour::Up);
-    world.stored(job("3")).await;
+    world.store.set_behaviour(FakeStoreBehaviour::Up);
+    world.expect_stored(job("3")).await;
     assert_eq!(world.store.payloads(), ["1", "3"]);
 
     let invalid = NewJob {
         max_attempts: Some(0),
         ..job("x")
     };
-    world.store.set(Behaviour::Full);
+    world.store.set_behaviour(FakeStoreBehaviour::Full);
     let error = world.client.enqueue(&[invalid]).await.expect_err("invalid");
     assert!(
         matches!(error, EnqueueError::Store(StoreError::Invalid(_))),
@@ -443,14 +449,14 @@ async fn a_store_that_refuses_is_no_store_that_is_away() {
 }
 
 #[tokio::test]
-async fn while_another_drains_what_comes_goes_behind() {
-    let world = World::new(Behaviour::Full, 100);
-    world.spooled(job("1")).await;
-    world.store.set(Behaviour::Up);
+async fn new_jobs_join_the_spool_while_another_process_drains() {
+    let world = ClientFixture::new(FakeStoreBehaviour::Full, 100);
+    world.expect_spooled(job("1")).await;
+    world.store.set_behaviour(FakeStoreBehaviour::Up);
 
     let other = world.spool.drainer("fake").expect("a lock").expect("free");
     assert_eq!(world.client.drain(None, false).await, Err(DrainError::Busy));
-    let spooled = world.spooled(job("2")).await;
+    let spooled = world.expect_spooled(job("2")).await;
     assert_eq!(
         (spooled.position, &*spooled.why),
         (2, "another process is draining the jobs before it")
@@ -463,7 +469,7 @@ async fn while_another_drains_what_comes_goes_behind() {
 
 #[tokio::test]
 async fn hundreds_of_jobs_of_any_size_are_drained_in_order() {
-    let world = World::new(Behaviour::Full, 10_000);
+    let world = ClientFixture::new(FakeStoreBehaviour::Full, 10_000);
     let sent: Vec<String> = (0..400)
         .map(|n| {
             format!(
@@ -481,7 +487,7 @@ async fn hundreds_of_jobs_of_any_size_are_drained_in_order() {
             .expect("room");
     }
 
-    world.store.set(Behaviour::Up);
+    world.store.set_behaviour(FakeStoreBehaviour::Up);
     assert_eq!(world.drain().await.sent, 400);
     assert!(world.store.payloads() == sent, "in order, whole");
     let ids: HashSet<_> = world
@@ -495,8 +501,8 @@ async fn hundreds_of_jobs_of_any_size_are_drained_in_order() {
 }
 
 #[tokio::test]
-async fn without_a_spool_the_store_has_the_word_and_a_job_keeps_what_it_has() {
-    let world = World::new(Behaviour::Full, 100);
+async fn without_a_spool_the_caller_gets_the_stores_error() {
+    let world = ClientFixture::new(FakeStoreBehaviour::Full, 100);
     world.client.set_spool(None);
     let error = world
         .client
@@ -508,18 +514,18 @@ async fn without_a_spool_the_store_has_the_word_and_a_job_keeps_what_it_has() {
         EnqueueError::Store(StoreError::Full("no room".to_owned()))
     );
     assert!(!world.spool.exists());
-    assert_eq!(world.drain().await, Drained::default());
+    assert_eq!(world.drain().await, SpoolDrainSummary::default());
 }
 
 #[tokio::test]
-async fn jobs_for_another_store_wait_for_it_unless_it_is_the_same_by_another_name() {
-    let world = World::new(Behaviour::Up, 100);
+async fn jobs_for_another_address_are_sent_only_by_a_foreign_drain() {
+    let world = ClientFixture::new(FakeStoreBehaviour::Up, 100);
     let ready = prepare::with_ids(&[job("other")]).expect("ids");
     world
         .spool
         .append("elsewhere", &ready, false, false)
         .expect("room");
-    world.stored(job("mine")).await;
+    world.expect_stored(job("mine")).await;
     assert_eq!(world.drain().await.sent, 0);
     let rest = world.spool.rest("fake").expect("counts");
     assert_eq!(
@@ -548,7 +554,7 @@ async fn jobs_for_another_store_wait_for_it_unless_it_is_the_same_by_another_nam
 
 #[tokio::test]
 async fn a_job_that_the_store_refuses_for_now_holds_up_no_other() {
-    let world = World::new(Behaviour::Full, 100);
+    let world = ClientFixture::new(FakeStoreBehaviour::Full, 100);
     let foreign = || {
         let name = Name::new("foreign").expect("a name");
         NewJob {
@@ -558,17 +564,17 @@ async fn a_job_that_the_store_refuses_for_now_holds_up_no_other() {
         }
     };
 
-    world.spooled(job("1")).await;
+    world.expect_spooled(job("1")).await;
     // One call for all, because five failed calls would pause the requests to the store.
     world
         .client
         .enqueue(&vec![foreign(); 5])
         .await
         .expect("spooled");
-    world.spooled(job("2")).await;
+    world.expect_spooled(job("2")).await;
 
-    world.store.set(Behaviour::RefusesSome);
-    world.stored(job("3")).await;
+    world.store.set_behaviour(FakeStoreBehaviour::RefusesSome);
+    world.expect_stored(job("3")).await;
     assert_eq!(world.store.payloads(), ["1", "2", "3"], "in their order");
     assert_eq!(
         world.spool.rest("fake").expect("counts").waiting,
@@ -581,15 +587,15 @@ async fn a_job_that_the_store_refuses_for_now_holds_up_no_other() {
         "{error}"
     );
 
-    world.store.set(Behaviour::Up);
+    world.store.set_behaviour(FakeStoreBehaviour::Up);
     world.drain().await;
     assert_eq!(world.store.payloads()[3..], ["held"; 5]);
 }
 
 #[tokio::test]
-async fn a_store_that_is_far_away_and_shows_that_it_is_there_has_its_time() {
-    let world = World::new(Behaviour::Distant, 100);
-    world.stored(job("1")).await;
+async fn a_slow_store_with_a_live_connection_does_not_time_out() {
+    let world = ClientFixture::new(FakeStoreBehaviour::Distant, 100);
+    world.expect_stored(job("1")).await;
     assert_eq!(
         (world.store.payloads(), world.spool.exists()),
         (vec!["1".to_owned()], false)

@@ -16,8 +16,8 @@ pub fn launcher() -> Option<PathBuf> {
 }
 
 /// Makes the sandbox compile modules in child processes of this binary.
-pub fn compile_in_processes() {
+pub fn compile_in_child_processes() {
     if launcher().is_some() || this_binary().exists() {
-        sandbox::compile_with(this_binary());
+        sandbox::set_compiler_binary(this_binary());
     }
 }

@@ -7,23 +7,23 @@ use std::sync::Arc;
 use hourhand_admin::operate::exit::ActionError;
 use hourhand_client::Client;
 use hourhand_config::layers::FILE_DEFAULT;
-use hourhand_config::machine::Machine;
-use hourhand_config::{Layers, NAMESPACE_DEFAULT, SpoolSettings, StoreSettings, setup};
+use hourhand_config::machine::MachineInfo;
+use hourhand_config::{NAMESPACE_DEFAULT, SettingLayers, SpoolSettings, StoreSettings, setup};
 use hourhand_store::{Store, StoreError};
 
-use super::print::output::{Out, note};
+use super::print::output::{CommandOutput, print_note};
 
 /// The settings, the output and the machine of a command.
-pub struct Context {
+pub struct CommandContext {
     /// Settings from flags, variables and the file.
-    pub layers: Layers,
+    pub layers: SettingLayers,
     /// The output.
-    pub out: Out,
+    pub out: CommandOutput,
     /// Facts about this machine.
-    pub machine: Machine,
+    pub machine: MachineInfo,
 }
 
-impl Context {
+impl CommandContext {
     /// Reads flags, variables and file.
     ///
     /// # Errors
@@ -33,11 +33,14 @@ impl Context {
         config: Option<&str>,
         json: bool,
     ) -> Result<Self, ActionError> {
-        let layers = Layers::new(flags, std::env::vars_os())?.with_file(config, Path::new(""))?;
-        hourhand_util::own_dir::set_private_volumes(hourhand_config::private_volumes(&layers)?);
+        let layers =
+            SettingLayers::new(flags, std::env::vars_os())?.with_file(config, Path::new(""))?;
+        hourhand_util::private_dir::set_private_volumes(hourhand_config::resolve_private_volumes(
+            &layers,
+        )?);
 
-        if let Some(error) = layers.cannot_look() {
-            note(&format!(
+        if let Some(error) = layers.file_lookup_error() {
+            print_note(&format!(
                 "warning: a {FILE_DEFAULT} in the working directory would not count, because this user may not look into \
                  it: {error}"
             ));
@@ -45,8 +48,8 @@ impl Context {
 
         Ok(Self {
             layers,
-            out: Out::stdout(json),
-            machine: Machine::read(),
+            out: CommandOutput::stdout(json),
+            machine: MachineInfo::read(),
         })
     }
 
@@ -55,7 +58,7 @@ impl Context {
     ///
     /// # Errors
     /// When the settings are wrong, or the store cannot be opened.
-    pub fn store(&self) -> Result<Arc<dyn Store>, ActionError> {
+    pub fn open_store(&self) -> Result<Arc<dyn Store>, ActionError> {
         let settings = StoreSettings::resolve(&self.layers)?;
         if let Some(file) = settings.missing_file() {
             return Err(ActionError::from(StoreError::Unreachable(format!(
@@ -71,7 +74,7 @@ impl Context {
     ///
     /// # Errors
     /// When the settings are wrong, or the store cannot be opened.
-    pub fn store_or_new(&self) -> Result<Arc<dyn Store>, ActionError> {
+    pub fn open_or_create_store(&self) -> Result<Arc<dyn Store>, ActionError> {
         open_or_create(&StoreSettings::resolve(&self.layers)?)
     }
 }
@@ -84,7 +87,7 @@ pub(super) fn open_or_create(settings: &StoreSettings) -> Result<Arc<dyn Store>,
     let missing = settings.missing_file();
     let store = setup::open_store(settings)?;
     if let Some(file) = missing {
-        note(&format!("creating the store {}", file.display()));
+        print_note(&format!("creating the store {}", file.display()));
     }
     Ok(store)
 }
@@ -100,7 +103,7 @@ pub fn store_flags(store: &StoreSettings) -> String {
         None => store.url.to_string(),
     };
 
-    let url = for_shell(url);
+    let url = shell_quote(url);
     match store.namespace.as_str() {
         NAMESPACE_DEFAULT => format!("--store {url}"),
         other => format!("--store {url} --namespace {other}"),
@@ -108,7 +111,7 @@ pub fn store_flags(store: &StoreSettings) -> String {
 }
 
 /// Quotes a word if a shell would split or expand it.
-fn for_shell(word: String) -> String {
+fn shell_quote(word: String) -> String {
     let is_plain = |c: char| c.is_alphanumeric() || "/:._-+@,=%".contains(c);
     if word.chars().all(is_plain) {
         word
@@ -121,10 +124,13 @@ fn for_shell(word: String) -> String {
 ///
 /// # Errors
 /// When the settings are wrong.
-pub(super) fn client(context: &Context, store: &Arc<dyn Store>) -> Result<Client, ActionError> {
+pub(super) fn client_with_spool(
+    context: &CommandContext,
+    store: &Arc<dyn Store>,
+) -> Result<Client, ActionError> {
     let settings = SpoolSettings::resolve(&context.layers, &context.machine)?;
     let client = Client::new(Arc::clone(store));
-    client.set_spool(settings.on.then(|| setup::spool(&settings)));
+    client.set_spool(settings.is_enabled.then(|| setup::build_spool(&settings)));
     Ok(client)
 }
 
@@ -135,11 +141,11 @@ mod tests {
     #[test]
     fn a_store_is_quoted_where_a_shell_would_split_it() {
         assert_eq!(
-            for_shell("sqlite:///a/dev.db".to_owned()),
+            shell_quote("sqlite:///a/dev.db".to_owned()),
             "sqlite:///a/dev.db"
         );
         assert_eq!(
-            for_shell("sqlite:///ada's dir/dev.db".to_owned()),
+            shell_quote("sqlite:///ada's dir/dev.db".to_owned()),
             r"'sqlite:///ada'\''s dir/dev.db'"
         );
     }

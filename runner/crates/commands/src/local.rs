@@ -14,8 +14,8 @@ pub mod steps;
 pub mod trial;
 
 /// `text` on one line, cut after `max` characters.
-pub fn brief(text: &str, max: usize) -> String {
-    let text = crate::print::output::plain(text);
+pub fn truncate_line(text: &str, max: usize) -> String {
+    let text = crate::print::output::escape_line(text);
     match text.char_indices().nth(max) {
         Some((end, _)) => format!("{}... ({} characters)", &text[..end], text.chars().count()),
         None => text,
@@ -23,7 +23,7 @@ pub fn brief(text: &str, max: usize) -> String {
 }
 
 /// A duration in units: `250ms`, `15s`, `1h30m`.
-pub fn span(ms: u64) -> String {
+pub fn format_exact_duration(ms: u64) -> String {
     let mut remaining_ms = ms;
     let mut text = String::new();
     for (unit_ms, name) in [
@@ -51,7 +51,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_duration_reads_back() {
+    fn a_formatted_duration_parses_back() {
         for (ms, text) in [
             (0, "0ms"),
             (250, "250ms"),
@@ -59,14 +59,14 @@ mod tests {
             (5_400_000, "1h30m"),
             (61_001, "1m1s1ms"),
         ] {
-            assert_eq!(span(ms), text);
-            assert_eq!(hourhand_util::units::duration_ms(text), Ok(ms));
+            assert_eq!(format_exact_duration(ms), text);
+            assert_eq!(hourhand_util::units::parse_duration_ms(text), Ok(ms));
         }
     }
 
     #[test]
-    fn a_long_text_is_cut_and_says_so() {
-        assert_eq!(brief("a\nb", 10), "a\\nb");
-        assert_eq!(brief(&"é".repeat(12), 4), "éééé... (12 characters)");
+    fn a_truncated_text_shows_its_full_length() {
+        assert_eq!(truncate_line("a\nb", 10), "a\\nb");
+        assert_eq!(truncate_line(&"é".repeat(12), 4), "éééé... (12 characters)");
     }
 }

@@ -1,7 +1,7 @@
 //! A handler that does nothing: a WASI command, which completes with exit code 0. For smoke jobs and measurements.
 
 /// The module, section by section: `(module (memory (export "memory") 1) (func (export "_start")))`.
-pub const NO_OP: [u8; 50] = [
+pub const NO_OP_MODULE: [u8; 50] = [
     // Magic and version of WebAssembly.
     0x00, b'a', b's', b'm', 0x01, 0x00, 0x00, 0x00, //
     // Types (1): 4 bytes, one type: a function without parameters and results.

@@ -3,31 +3,31 @@
 use std::sync::Arc;
 
 use hourhand_admin::operate::exit::ActionError;
-use hourhand_config::RunSettings;
+use hourhand_config::RunnerSettings;
 use hourhand_core::names::Name;
-use hourhand_engine::{Runner, RunnerEvents, RunnerHandle};
-use hourhand_handlers::{Registry, Status};
+use hourhand_engine::{JobRunObserver, Runner, RunnerHandle};
+use hourhand_handlers::{HandlerFileStatus, HandlerRegistry};
 
-use super::runners::run::code_of;
+use super::runners::run::runner_exit_code;
 
 /// A runner in this process. Dropping it stops the runner, and waits until it has ended.
-pub struct OwnRunner {
+pub struct InProcessRunner {
     /// Its purpose, for error messages.
-    what: &'static str,
+    purpose: &'static str,
     kind: Option<Name>,
     runner: RunnerHandle,
 }
 
-impl OwnRunner {
+impl InProcessRunner {
     /// Starts the runner. If `kind` is given, the runner is ready only once it serves that kind.
     ///
     /// # Errors
     /// When its thread cannot start.
     pub fn start(
         purpose: &'static str,
-        settings: RunSettings,
+        settings: RunnerSettings,
         kind: Option<&Name>,
-        events: Option<Arc<dyn RunnerEvents>>,
+        events: Option<Arc<dyn JobRunObserver>>,
     ) -> Result<Self, ActionError> {
         let runner = Runner::new(settings)
             .with_events(events)
@@ -37,7 +37,7 @@ impl OwnRunner {
             ActionError::failed(format!("cannot make a runner for {purpose}: {error:#}"))
         })?;
         Ok(Self {
-            what: purpose,
+            purpose,
             kind: kind.cloned(),
             runner,
         })
@@ -47,8 +47,8 @@ impl OwnRunner {
     ///
     /// # Errors
     /// When the runner ends first, or its handler does not load.
-    pub async fn ready(&mut self) -> Result<Registry, ActionError> {
-        let purpose = self.what;
+    pub async fn wait_until_ready(&mut self) -> Result<HandlerRegistry, ActionError> {
+        let purpose = self.purpose;
         let Some(parts) = self.runner.ready().await else {
             // Shutting the runner down returns the reason why it ended.
             return Err(ActionError::failed(format!(
@@ -57,7 +57,7 @@ impl OwnRunner {
         };
 
         if let Some(kind) = &self.kind {
-            let served = serves(&parts.registry, kind).await;
+            let served = wait_until_served(&parts.registry, kind).await;
             served.map_err(|problem| {
                 ActionError::failed(format!("the handler of {purpose} does not load: {problem}"))
             })?;
@@ -69,9 +69,9 @@ impl OwnRunner {
     ///
     /// # Errors
     /// When the runner failed.
-    pub async fn end(self) -> Result<(), ActionError> {
+    pub async fn shut_down(self) -> Result<(), ActionError> {
         let Self {
-            what: purpose,
+            purpose,
             mut runner,
             ..
         } = self;
@@ -80,14 +80,14 @@ impl OwnRunner {
         let end = tokio::task::spawn_blocking(move || runner.wait())
             .await
             .map_err(|error| ActionError::failed(format!("the runner for {purpose}: {error}")))?;
-        code_of(end)?;
+        runner_exit_code(end)?;
         Ok(())
     }
 }
 
 /// Waits until the module is loaded.
-async fn serves(registry: &Registry, kind: &Name) -> Result<(), String> {
-    registry.settled().await;
+async fn wait_until_served(registry: &HandlerRegistry, kind: &Name) -> Result<(), String> {
+    registry.wait_for_startup().await;
     let snapshot = registry.snapshot();
     let file = snapshot
         .files
@@ -95,7 +95,7 @@ async fn serves(registry: &Registry, kind: &Name) -> Result<(), String> {
         .find(|file| file.kind == kind.as_str());
 
     match file.map(|file| (file.status, &file.error)) {
-        Some((Status::Active, _)) => Ok(()),
+        Some((HandlerFileStatus::Active, _)) => Ok(()),
         Some((_, Some(error))) => Err(error.clone()),
         _ => Err("it was not found".to_owned()),
     }

@@ -2,7 +2,7 @@
 
 pub mod alerts;
 pub mod api;
-pub mod beside;
+pub mod background_thread;
 pub mod dashboard;
 pub mod events;
 pub mod observe;

@@ -4,13 +4,13 @@ use hourhand_admin::operate::exit::ActionError;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
 /// SIGINT (Ctrl-C), SIGTERM, and SIGHUP unless `nohup` has started the command.
-pub struct Stop {
+pub struct ShutdownSignals {
     interrupt: Signal,
     terminate: Signal,
     hang_up: Option<Signal>,
 }
 
-impl Stop {
+impl ShutdownSignals {
     /// Starts to listen. To be called once in a process.
     ///
     /// # Errors

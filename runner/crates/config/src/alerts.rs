@@ -5,15 +5,15 @@ use std::path::Path;
 use std::time::Duration;
 
 use hourhand_core::{spelled, words};
-use hourhand_sandbox::Proxy;
+use hourhand_sandbox::HttpProxy;
 use hourhand_sandbox::grants::SecretText;
 use hourhand_util::{file, text};
 use url::Url;
 
-use crate::machine::Machine;
-use crate::reader::Reader;
-use crate::values::{is_off, runner_name, seconds};
-use crate::{Layers, Problems};
+use crate::machine::MachineInfo;
+use crate::reader::SettingsReader;
+use crate::values::{is_off, parse_duration_within, parse_runner_name};
+use crate::{SettingLayers, ValidationErrors};
 
 /// The largest file with a secret, in bytes.
 const FILE_BYTES_MAX: u64 = 64 << 10;
@@ -26,18 +26,18 @@ pub struct AlertSettings {
     /// How long jobs may be overdue, or claims fail, before an alert; `None` for no alerts.
     pub after: Option<Duration>,
     /// Where alerts are sent: to no receiver, to one, or to each member of an Alertmanager cluster.
-    pub webhooks: Vec<Webhook>,
+    pub webhooks: Vec<AlertWebhook>,
     /// The proxy for requests to the webhooks.
-    pub proxy: Option<Proxy>,
+    pub proxy: Option<HttpProxy>,
 }
 
 /// Where alerts are sent. It is never printed.
 #[derive(Clone, PartialEq, Eq)]
-pub struct Webhook {
+pub struct AlertWebhook {
     /// An `http` or `https` URL with a host, and without user or password.
     pub url: Url,
     /// The format of the requests.
-    pub format: Format,
+    pub format: AlertFormat,
     /// The secret with which the receiver authenticates a request. Its use depends on the format.
     pub secret: Option<SecretText>,
 }
@@ -45,7 +45,7 @@ pub struct Webhook {
 spelled! {
     /// The format of the requests to an alert webhook.
     #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-    pub enum Format {
+    pub enum AlertFormat {
         /// A text for people, and fields for programs.
         Hourhand = "hourhand",
         /// Only the key `text`.
@@ -69,7 +69,7 @@ spelled! {
     }
 }
 
-impl Format {
+impl AlertFormat {
     /// Whether the receiver keeps an alert open until it is resolved.
     pub fn is_pager(self) -> bool {
         matches!(self, Self::PagerDuty | Self::Alertmanager)
@@ -83,7 +83,7 @@ impl Format {
     }
 }
 
-impl fmt::Debug for Webhook {
+impl fmt::Debug for AlertWebhook {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("Webhook(***)")
     }
@@ -94,43 +94,56 @@ impl AlertSettings {
     ///
     /// # Errors
     /// When a setting is wrong.
-    pub fn resolve(layers: &Layers, machine: &Machine) -> Result<Self, Problems> {
-        let mut reader = Reader::new(layers);
+    pub fn resolve(
+        layers: &SettingLayers,
+        machine: &MachineInfo,
+    ) -> Result<Self, ValidationErrors> {
+        let mut reader = SettingsReader::new(layers);
         let name = reader
-            .given("name", runner_name)
+            .get("name", parse_runner_name)
             .unwrap_or_else(|| machine.runner_name());
         let proxy = super::proxy::read(&mut reader);
         let settings = read(&mut reader, &name, proxy);
-        reader.problems.or(settings)
+        reader.problems.into_result(settings)
     }
 }
 
-pub(super) fn read(reader: &mut Reader<'_>, name: &str, proxy: Option<Proxy>) -> AlertSettings {
-    let format = reader.value("alert_format", Format::parse);
-    let urls = reader.given("alert_webhook", |text| webhook_urls(&secret(text)?, format));
-    let secret = reader.given("alert_secret", secret);
+pub(super) fn read(
+    reader: &mut SettingsReader<'_>,
+    name: &str,
+    proxy: Option<HttpProxy>,
+) -> AlertSettings {
+    let format = reader.get_or_default("alert_format", AlertFormat::parse);
+    let urls = reader.get("alert_webhook", |text| {
+        parse_webhook_urls(&read_secret(text)?, format)
+    });
+    let secret = reader.get("alert_secret", read_secret);
     if let Some(problem) = secret_problem(reader, format, secret.as_deref()) {
         reader.problems.push(problem);
     }
 
-    let webhook = |url| Webhook {
+    let webhook = |url| AlertWebhook {
         url,
         format,
         secret: secret.clone().map(SecretText),
     };
     AlertSettings {
         name: name.to_owned(),
-        after: reader.value("alert_after", duration_or_off),
+        after: reader.get_or_default("alert_after", parse_duration_or_off),
         webhooks: urls.into_iter().flatten().map(webhook).collect(),
         proxy,
     }
 }
 
 /// The error if `alert_secret` is missing, needless or malformed for the webhook's format.
-fn secret_problem(reader: &Reader<'_>, format: Format, secret: Option<&str>) -> Option<String> {
+fn secret_problem(
+    reader: &SettingsReader<'_>,
+    format: AlertFormat,
+    secret: Option<&str>,
+) -> Option<String> {
     let has_webhook = reader.origin("alert_webhook").is_some();
     let Some(origin) = reader.origin("alert_secret") else {
-        let needs_secret = has_webhook && format == Format::PagerDuty;
+        let needs_secret = has_webhook && format == AlertFormat::PagerDuty;
         return needs_secret.then(|| {
             "the format pagerduty needs the service's integration key: set alert_secret to it"
                 .to_owned()
@@ -144,26 +157,28 @@ fn secret_problem(reader: &Reader<'_>, format: Format, secret: Option<&str>) -> 
 
     let has_control_characters = secret.is_some_and(|text| text.contains(char::is_control));
     match format {
-        Format::Slack | Format::Teams | Format::GoogleChat | Format::WeCom => Some(format!(
-            "{origin}: the format {} has no secret beside its URL: remove this one",
-            format.as_str()
-        )),
-        Format::Alertmanager if has_control_characters => Some(format!(
+        AlertFormat::Slack | AlertFormat::Teams | AlertFormat::GoogleChat | AlertFormat::WeCom => {
+            Some(format!(
+                "{origin}: the format {} has no secret beside its URL: remove this one",
+                format.as_str()
+            ))
+        }
+        AlertFormat::Alertmanager if has_control_characters => Some(format!(
             "{origin}: expected USER:PASSWORD or a token, got a text with control characters"
         )),
         _ => None,
     }
 }
 
-fn duration_or_off(text: &str) -> Result<Option<Duration>, String> {
+fn parse_duration_or_off(text: &str) -> Result<Option<Duration>, String> {
     if is_off(text) {
         return Ok(None);
     }
-    seconds(text, 1..=86_400).map(Some)
+    parse_duration_within(text, 1..=86_400).map(Some)
 }
 
 /// The text itself, or with `@FILE` the trimmed contents of that file. No error quotes the secret.
-pub(super) fn secret(text: &str) -> Result<String, String> {
+pub(super) fn read_secret(text: &str) -> Result<String, String> {
     if text.is_empty() {
         return Err("expected a text, got nothing".to_owned());
     }
@@ -173,7 +188,7 @@ pub(super) fn secret(text: &str) -> Result<String, String> {
 
     let contents = file::read(Path::new(path), FILE_BYTES_MAX)
         .map_err(|error| error.to_string())
-        .and_then(|bytes| text::decoded(&bytes))
+        .and_then(|bytes| text::decode_text(&bytes))
         .map_err(|error| format!("cannot read {path}: {error}"))?;
     match contents.trim() {
         "" => Err(format!("{path} is empty")),
@@ -182,27 +197,27 @@ pub(super) fn secret(text: &str) -> Result<String, String> {
 }
 
 /// Commas or white space separate the URLs of Alertmanager. The URL of another receiver may have commas.
-fn webhook_urls(text: &str, format: Format) -> Result<Vec<Url>, String> {
+fn parse_webhook_urls(text: &str, format: AlertFormat) -> Result<Vec<Url>, String> {
     let spaced = text.replace(',', " ");
     let parts: Vec<&str> = spaced.split_whitespace().collect();
-    if format == Format::Alertmanager && !parts.is_empty() {
-        return parts.into_iter().map(webhook_url).collect();
+    if format == AlertFormat::Alertmanager && !parts.is_empty() {
+        return parts.into_iter().map(parse_webhook_url).collect();
     }
 
     // After a `?`, a second URL can be part of the first one's query.
     if let [first, second, ..] = parts[..]
         && !first.contains('?')
-        && webhook_url(second).is_ok()
+        && parse_webhook_url(second).is_ok()
     {
         return Err(
             "expected one URL, got several: only the alert_format alertmanager takes a list"
                 .to_owned(),
         );
     }
-    Ok(vec![webhook_url(text)?])
+    Ok(vec![parse_webhook_url(text)?])
 }
 
-fn webhook_url(text: &str) -> Result<Url, String> {
+fn parse_webhook_url(text: &str) -> Result<Url, String> {
     let expected = |got: &str| {
         format!(
             "expected a URL such as https://hooks.example.com/path, or @FILE with one in it, got {got}"
@@ -231,7 +246,7 @@ mod tests {
         let dir = tempfile::tempdir().expect("a directory");
         let file = dir.path().join("webhook");
         std::fs::write(&file, "https://hooks.example.com/T0/s3cret\r\n").expect("a file");
-        let read = |text: &str| secret(text).and_then(|text| webhook_url(&text));
+        let read = |text: &str| read_secret(text).and_then(|text| parse_webhook_url(&text));
         let url = read(&format!("@{}", file.display())).expect("a URL");
         assert_eq!(
             url,
@@ -240,9 +255,9 @@ mod tests {
 
         let shown = format!(
             "{:?}",
-            Webhook {
+            AlertWebhook {
                 url,
-                format: Format::Text,
+                format: AlertFormat::Text,
                 secret: Some(SecretText("k3y".to_owned()))
             }
         );
@@ -269,7 +284,7 @@ mod tests {
         );
         std::fs::write(&file, " \n").expect("a file");
         assert!(
-            secret(&format!("@{}", file.display()))
+            read_secret(&format!("@{}", file.display()))
                 .expect_err("nothing")
                 .ends_with(" is empty")
         );

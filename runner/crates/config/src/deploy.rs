@@ -6,17 +6,17 @@ use hourhand_core::words;
 use hourhand_handlers::release::PublicKey;
 use hourhand_util::units;
 
-use crate::reader::Reader;
-use crate::{Layers, Problems};
+use crate::reader::SettingsReader;
+use crate::{SettingLayers, ValidationErrors};
 
 /// The valid values of `deploy_bytes`.
-const BYTES: RangeInclusive<u64> = (64 << 10)..=(16 << 30);
+const BYTES_RANGE: RangeInclusive<u64> = (64 << 10)..=(16 << 30);
 /// The settings that only a handlers directory has.
-const OF_DIRECTORY: [&str; 3] = ["handlers", "handlers_scan", "handlers_events"];
+const DIRECTORY_SETTINGS: [&str; 3] = ["handlers", "handlers_scan", "handlers_events"];
 
 /// The one source of a runner's handlers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum HandlersFrom {
+pub enum HandlerSource {
     /// The handlers directory.
     Directory,
     /// The releases in the store.
@@ -27,11 +27,11 @@ pub enum HandlersFrom {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct DeploySettings {
     /// Where the handlers come from.
-    pub from: HandlersFrom,
+    pub source: HandlerSource,
     /// If there are any, only releases signed with one of these keys are loaded.
     pub keys: Vec<PublicKey>,
     /// The maximum size of all releases together.
-    pub bytes: u64,
+    pub bytes_max: u64,
 }
 
 impl DeploySettings {
@@ -39,29 +39,31 @@ impl DeploySettings {
     ///
     /// # Errors
     /// When a setting is wrong.
-    pub fn resolve(layers: &Layers) -> Result<Self, Problems> {
-        let mut reader = Reader::new(layers);
+    pub fn resolve(layers: &SettingLayers) -> Result<Self, ValidationErrors> {
+        let mut reader = SettingsReader::new(layers);
         let settings = read(&mut reader);
-        reader.problems.or(settings)
+        reader.problems.into_result(settings)
     }
 
     /// Whether the handlers come from the store.
     pub fn is_from_store(&self) -> bool {
-        self.from == HandlersFrom::Store
+        self.source == HandlerSource::Store
     }
 }
 
-fn read(reader: &mut Reader<'_>) -> DeploySettings {
+fn read(reader: &mut SettingsReader<'_>) -> DeploySettings {
     let settings = DeploySettings {
-        from: reader.value("handlers_from", source),
-        keys: reader.given("deploy_keys", keys).unwrap_or_default(),
-        bytes: reader.value("deploy_bytes", bytes),
+        source: reader.get_or_default("handlers_from", parse_source),
+        keys: reader
+            .get("deploy_keys", parse_public_keys)
+            .unwrap_or_default(),
+        bytes_max: reader.get_or_default("deploy_bytes", parse_bytes_max),
     };
 
     if settings.is_from_store()
         && let Some(source) = reader.origin("handlers_from")
     {
-        for key in OF_DIRECTORY {
+        for key in DIRECTORY_SETTINGS {
             let Some(origin) = reader.origin(key) else {
                 continue;
             };
@@ -81,7 +83,7 @@ fn read(reader: &mut Reader<'_>) -> DeploySettings {
 
 /// Reads the settings for a runner. Rejects `deploy_keys` with a handlers directory, because the
 /// runner would seem to check signatures while it loads any file. A flag may override the source.
-pub(super) fn read_for_runner(reader: &mut Reader<'_>) -> DeploySettings {
+pub(super) fn read_for_runner(reader: &mut SettingsReader<'_>) -> DeploySettings {
     let settings = read(reader);
 
     let ignores_keys = !settings.is_from_store() && !reader.is_set_by_flag("handlers_from");
@@ -94,16 +96,20 @@ pub(super) fn read_for_runner(reader: &mut Reader<'_>) -> DeploySettings {
     settings
 }
 
-fn source(text: &str) -> Result<HandlersFrom, String> {
+fn parse_source(text: &str) -> Result<HandlerSource, String> {
     let word = |source| match source {
-        HandlersFrom::Store => "store",
-        HandlersFrom::Directory => "directory",
+        HandlerSource::Store => "store",
+        HandlerSource::Directory => "directory",
     };
-    words::named(&[HandlersFrom::Directory, HandlersFrom::Store], word, text)
-        .ok_or_else(|| format!("expected directory or store, got {text:?}"))
+    words::named(
+        &[HandlerSource::Directory, HandlerSource::Store],
+        word,
+        text,
+    )
+    .ok_or_else(|| format!("expected directory or store, got {text:?}"))
 }
 
-fn keys(text: &str) -> Result<Vec<PublicKey>, String> {
+fn parse_public_keys(text: &str) -> Result<Vec<PublicKey>, String> {
     if text.trim().is_empty() {
         return Err("expected public keys, got nothing: leave it out to accept releases without a signature"
             .to_owned());
@@ -111,9 +117,9 @@ fn keys(text: &str) -> Result<Vec<PublicKey>, String> {
     text.split(',').map(str::parse).collect()
 }
 
-fn bytes(text: &str) -> Result<u64, String> {
-    let bytes = units::size_bytes(text)?;
-    if !BYTES.contains(&bytes) {
+fn parse_bytes_max(text: &str) -> Result<u64, String> {
+    let bytes = units::parse_size_bytes(text)?;
+    if !BYTES_RANGE.contains(&bytes) {
         return Err(format!("expected 64KiB to 16GiB, got {text:?}"));
     }
     Ok(bytes)

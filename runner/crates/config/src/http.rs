@@ -5,8 +5,8 @@ use std::fmt;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 
-use crate::reader::Reader;
-use crate::values::{is_off, on_or_off, parse_number_within};
+use crate::reader::SettingsReader;
+use crate::values::{is_off, parse_number_within, parse_switch};
 
 /// Where the API is served, and to whom.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -58,13 +58,15 @@ impl fmt::Display for HttpAddress {
     }
 }
 
-pub(super) fn read(reader: &mut Reader<'_>) -> HttpSettings {
-    let address = reader.value("http", address);
-    let certificate = reader.given("http_cert", file);
-    let key = reader.given("http_key", file);
-    let allows_plain = reader.value("http_plain", on_or_off);
-    let hosts = reader.given("http_hosts", hosts).unwrap_or_default();
-    let rate = reader.value("http_rate", rate);
+pub(super) fn read(reader: &mut SettingsReader<'_>) -> HttpSettings {
+    let address = reader.get_or_default("http", parse_address);
+    let certificate = reader.get("http_cert", parse_file_path);
+    let key = reader.get("http_key", parse_file_path);
+    let allows_plain = reader.get_or_default("http_plain", parse_switch);
+    let hosts = reader
+        .get("http_hosts", parse_host_names)
+        .unwrap_or_default();
+    let rate = reader.get_or_default("http_rate", parse_rate);
 
     let tls = match (certificate, key) {
         (Some(certificate), Some(key)) => Some(TlsFiles { certificate, key }),
@@ -108,7 +110,7 @@ pub(super) fn read(reader: &mut Reader<'_>) -> HttpSettings {
     }
 }
 
-fn address(text: &str) -> Result<Option<HttpAddress>, String> {
+fn parse_address(text: &str) -> Result<Option<HttpAddress>, String> {
     if is_off(text) {
         return Ok(None);
     }
@@ -128,7 +130,7 @@ fn address(text: &str) -> Result<Option<HttpAddress>, String> {
     }
 }
 
-fn file(text: &str) -> Result<PathBuf, String> {
+fn parse_file_path(text: &str) -> Result<PathBuf, String> {
     if text.is_empty() {
         Err("expected a file, got nothing".to_owned())
     } else {
@@ -136,7 +138,7 @@ fn file(text: &str) -> Result<PathBuf, String> {
     }
 }
 
-fn hosts(text: &str) -> Result<BTreeSet<String>, String> {
+fn parse_host_names(text: &str) -> Result<BTreeSet<String>, String> {
     let is_name = |name: &str| {
         !name.is_empty()
             && name
@@ -156,7 +158,7 @@ fn hosts(text: &str) -> Result<BTreeSet<String>, String> {
     }
 }
 
-fn rate(text: &str) -> Result<u32, String> {
+fn parse_rate(text: &str) -> Result<u32, String> {
     parse_number_within(text, 1..=1_000_000)
         .ok_or_else(|| format!("expected a number of requests from 1 to 1000000, got {text:?}"))
 }
@@ -164,24 +166,25 @@ fn rate(text: &str) -> Result<u32, String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::Layers;
+    use crate::SettingLayers;
 
     /// The settings, or their problems.
     fn settings(variables: &[(&str, &str)]) -> Result<HttpSettings, String> {
         let variables = variables
             .iter()
             .map(|(key, value)| (format!("HOURHAND_{key}").into(), (*value).into()));
-        let layers = Layers::new(std::collections::BTreeMap::new(), variables).expect("UTF-8");
-        let mut reader = Reader::new(&layers);
+        let layers =
+            SettingLayers::new(std::collections::BTreeMap::new(), variables).expect("UTF-8");
+        let mut reader = SettingsReader::new(&layers);
         let settings = read(&mut reader);
         reader
             .problems
-            .or(settings)
+            .into_result(settings)
             .map_err(|problems| problems.to_string())
     }
 
     #[test]
-    fn an_address_has_its_form() {
+    fn an_address_is_an_ip_with_a_port_or_a_socket_path_or_off() {
         let address =
             |text| settings(&[("HTTP", text)]).map(|http| http.address.map(|at| at.to_string()));
         assert_eq!(
@@ -214,7 +217,7 @@ mod tests {
     }
 
     #[test]
-    fn other_machines_need_tls_or_a_word_that_a_proxy_has_it() {
+    fn a_public_address_needs_tls_or_http_plain() {
         let open = ("HTTP", "0.0.0.0:7676");
         assert!(settings(&[open]).is_err_and(|error| error.contains("http_plain = on")));
         assert_eq!(

@@ -9,12 +9,12 @@ use std::fmt;
 use std::path::{Path, PathBuf};
 
 use hourhand_handlers::manifest::{OperatorSettings, operator};
-use hourhand_util::document::{Document, sort_of};
+use hourhand_util::document::{TomlDocument, describe_type};
 use hourhand_util::{file, text, units};
 use toml::de::DeValue;
 
-use crate::Problems;
-use crate::settings::{self, Setting};
+use crate::ValidationErrors;
+use crate::settings::{self, SettingDeclaration};
 
 /// The settings file in the working directory, which is read if it exists.
 pub const FILE_DEFAULT: &str = "hourhand.toml";
@@ -30,7 +30,7 @@ const DATABASES_TABLE: &str = "databases";
 
 /// A setting that was given.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Found {
+pub struct SettingValue {
     /// Its value.
     pub text: String,
     /// Its origin for messages: `--lease`, `HOURHAND_LEASE`, `hourhand.toml:3: lease`.
@@ -39,21 +39,21 @@ pub struct Found {
 
 /// The flags, variables and settings file of a process.
 #[derive(Default, Clone)]
-pub struct Layers {
+pub struct SettingLayers {
     flags: BTreeMap<&'static str, String>,
     variables: BTreeMap<String, String>,
-    file: BTreeMap<&'static str, Found>,
+    file: BTreeMap<&'static str, SettingValue>,
     /// The file's tables.
     operator: OperatorSettings,
     /// Problems of the file, such as unknown keys. They are reported with the wrong settings.
-    file_problems: Problems,
+    file_problems: ValidationErrors,
     /// The file's path, if a flag or a variable gave one. Kept to read the file again.
     explicit_path: Option<String>,
     /// Where to look for [`FILE_DEFAULT`] otherwise.
     working_dir: PathBuf,
 }
 
-impl fmt::Debug for Layers {
+impl fmt::Debug for SettingLayers {
     /// Values may hold a password: only the keys are shown.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Layers")
@@ -63,7 +63,7 @@ impl fmt::Debug for Layers {
     }
 }
 
-impl Layers {
+impl SettingLayers {
     /// Takes flags and variables. Other programs' variables are ignored.
     ///
     /// # Errors
@@ -71,8 +71,8 @@ impl Layers {
     pub fn new(
         flags: BTreeMap<&'static str, String>,
         variables: impl IntoIterator<Item = (std::ffi::OsString, std::ffi::OsString)>,
-    ) -> Result<Self, Problems> {
-        let mut problems = Problems::default();
+    ) -> Result<Self, ValidationErrors> {
+        let mut problems = ValidationErrors::default();
         let mut relevant = BTreeMap::new();
         for (key, value) in variables {
             let Some(key) = key.to_str() else {
@@ -91,7 +91,7 @@ impl Layers {
             }
         }
 
-        problems.or(Self {
+        problems.into_result(Self {
             flags,
             variables: relevant,
             ..Self::default()
@@ -103,7 +103,7 @@ impl Layers {
     ///
     /// # Errors
     /// When the file cannot be read or is not TOML. Unknown keys are reported when a setting is read.
-    pub fn with_file(mut self, path: Option<&str>, dir: &Path) -> Result<Self, Problems> {
+    pub fn with_file(mut self, path: Option<&str>, dir: &Path) -> Result<Self, ValidationErrors> {
         self.explicit_path = path
             .map(str::to_owned)
             .or_else(|| self.variables.get("HOURHAND_CONFIG").cloned());
@@ -119,20 +119,21 @@ impl Layers {
         }
 
         let file_name = self.explicit_path.as_deref().unwrap_or(FILE_DEFAULT);
-        let text = read(&path)
-            .map_err(|error| Problems::one(format!("{file_name}: cannot be read: {error}")))?;
+        let text = read_settings_file(&path).map_err(|error| {
+            ValidationErrors::one(format!("{file_name}: cannot be read: {error}"))
+        })?;
         let absolute_path = std::path::absolute(&path).unwrap_or(path);
         let file_dir = absolute_path.parent().unwrap_or(dir);
-        let parsed = parse(file_name, &text, file_dir)?;
+        let parsed = parse_settings_file(file_name, &text, file_dir)?;
 
-        self.file = parsed.found;
+        self.file = parsed.values;
         self.operator = parsed.operator;
         self.file_problems = parsed.problems;
         Ok(self)
     }
 
     /// The permission error, if one hides whether the working directory has a settings file.
-    pub fn cannot_look(&self) -> Option<std::io::Error> {
+    pub fn file_lookup_error(&self) -> Option<std::io::Error> {
         if self.explicit_path.is_some() {
             return None;
         }
@@ -146,7 +147,7 @@ impl Layers {
     ///
     /// # Errors
     /// As [`with_file`](Self::with_file).
-    pub fn reread(&self) -> Result<Self, Problems> {
+    pub fn reread(&self) -> Result<Self, ValidationErrors> {
         let without_file = Self {
             flags: self.flags.clone(),
             variables: self.variables.clone(),
@@ -156,7 +157,7 @@ impl Layers {
     }
 
     /// The keys that differ between the two, and `ceiling` if that table does.
-    pub fn differences(&self, other: &Self) -> Vec<&'static str> {
+    pub fn changed_keys(&self, other: &Self) -> Vec<&'static str> {
         let text = |layers: &Self, key| layers.find(key).map(|found| found.text);
         let mut changed = settings::keys();
         changed.retain(|key| text(self, *key) != text(other, *key));
@@ -173,16 +174,16 @@ impl Layers {
     }
 
     /// Problems of the file, such as unknown keys.
-    pub(super) fn file_problems(&self) -> &Problems {
+    pub(super) fn file_problems(&self) -> &ValidationErrors {
         &self.file_problems
     }
 
     /// The setting, from the first layer that has it.
-    pub fn find(&self, key: &'static str) -> Option<Found> {
+    pub fn find(&self, key: &'static str) -> Option<SettingValue> {
         let setting = settings::find(key)
             .unwrap_or_else(|| panic!("{key} is not declared in config/settings.rs"));
         if let Some(text) = self.flags.get(key) {
-            return Some(Found {
+            return Some(SettingValue {
                 text: text.trim().to_owned(),
                 origin: setting.flag(),
             });
@@ -207,15 +208,15 @@ impl Layers {
         self.find_variable(&package_default)
     }
 
-    fn find_variable(&self, name: &str) -> Option<Found> {
-        Some(Found {
+    fn find_variable(&self, name: &str) -> Option<SettingValue> {
+        Some(SettingValue {
             text: self.variables.get(name)?.clone(),
             origin: name.to_owned(),
         })
     }
 }
 
-fn read(path: &Path) -> Result<String, String> {
+fn read_settings_file(path: &Path) -> Result<String, String> {
     let metadata = std::fs::metadata(path).map_err(|error| match path.read_link() {
         Ok(target) => format!("it is a link to {}: {error}", target.display()),
         Err(_) => error.to_string(),
@@ -225,19 +226,23 @@ fn read(path: &Path) -> Result<String, String> {
     }
 
     let bytes = file::read(path, FILE_BYTES_MAX).map_err(|error| error.to_string())?;
-    text::decoded(&bytes)
+    text::decode_text(&bytes)
 }
 
-struct Parsed {
-    found: BTreeMap<&'static str, Found>,
+struct ParsedSettingsFile {
+    values: BTreeMap<&'static str, SettingValue>,
     operator: OperatorSettings,
-    problems: Problems,
+    problems: ValidationErrors,
 }
 
 /// `dir` is the directory of the file.
-fn parse(file_name: &str, text: &str, dir: &Path) -> Result<Parsed, Problems> {
-    let table = Document::table(text, file_name)?;
-    let document = Document::new(file_name, text);
+fn parse_settings_file(
+    file_name: &str,
+    text: &str,
+    dir: &Path,
+) -> Result<ParsedSettingsFile, ValidationErrors> {
+    let table = TomlDocument::parse_table(text, file_name)?;
+    let document = TomlDocument::new(file_name, text);
     let mut values = BTreeMap::new();
     let mut operator = OperatorSettings::default();
 
@@ -245,13 +250,13 @@ fn parse(file_name: &str, text: &str, dir: &Path) -> Result<Parsed, Problems> {
         let name: &str = key.get_ref();
         let item = document.item(name, key, value);
         if let Some(setting) = settings::find(name) {
-            match text_of(setting, value.get_ref()) {
+            match to_flag_text(setting, value.get_ref()) {
                 Ok(text) => {
                     let origin = item.origin();
-                    values.insert(setting.key, Found { text, origin });
+                    values.insert(setting.key, SettingValue { text, origin });
                 }
                 Err(message) => {
-                    item.wrong::<()>(&message);
+                    item.report_error::<()>(&message);
                 }
             }
             continue;
@@ -264,16 +269,16 @@ fn parse(file_name: &str, text: &str, dir: &Path) -> Result<Parsed, Problems> {
                 operator.databases = operator::read_databases(item, dir).unwrap_or_default();
             }
             _ if document.is_full() => {}
-            _ => document.stray(key, &unknown_key_message(name)),
+            _ => document.report_at_key(key, &unknown_key_message(name)),
         }
     }
 
     let mut problems = document.problems();
-    for problem in operator.exposed_urls() {
+    for problem in operator.exposed_url_problems() {
         problems.push(format!("{file_name}: {problem}"));
     }
-    Ok(Parsed {
-        found: values,
+    Ok(ParsedSettingsFile {
+        values,
         operator,
         problems,
     })
@@ -286,7 +291,7 @@ fn unknown_key_message(name: &str) -> String {
 }
 
 /// A value in the file as the text of a flag.
-fn text_of(setting: &Setting, value: &DeValue<'_>) -> Result<String, String> {
+fn to_flag_text(setting: &SettingDeclaration, value: &DeValue<'_>) -> Result<String, String> {
     let is_list = setting.is_list();
     let expected = if is_list {
         "a list of texts"
@@ -300,7 +305,7 @@ fn text_of(setting: &Setting, value: &DeValue<'_>) -> Result<String, String> {
         DeValue::Integer(number) if !is_list => Ok(number.to_string()),
         DeValue::Float(number) if !is_list => match units::whole_digits(number.as_str()) {
             Some(digits) => Ok(digits.to_owned()),
-            None => wrong_type(sort_of(value)),
+            None => wrong_type(describe_type(value)),
         },
         DeValue::Array(items) if is_list => {
             let texts: Option<Vec<&str>> =
@@ -310,6 +315,6 @@ fn text_of(setting: &Setting, value: &DeValue<'_>) -> Result<String, String> {
                 None => wrong_type("a list with other things in it"),
             }
         }
-        _ => wrong_type(sort_of(value)),
+        _ => wrong_type(describe_type(value)),
     }
 }

@@ -10,10 +10,10 @@ use std::time::Duration;
 
 use hourhand_core::names::Name;
 use hourhand_handlers::manifest::OperatorSettings;
-use hourhand_sandbox::Proxy;
+use hourhand_sandbox::HttpProxy;
 use hourhand_store::{LEASE_MIN, Retention};
-pub use hourhand_util::problems::Problems;
-use hourhand_util::units::{self, limit, whole};
+pub use hourhand_util::problems::ValidationErrors;
+use hourhand_util::units::{self, parse_limit, parse_whole_number};
 
 pub mod alerts;
 pub mod deploy;
@@ -32,16 +32,17 @@ mod tests;
 mod values;
 
 pub use alerts::AlertSettings;
-pub use deploy::{DeploySettings, HandlersFrom};
+pub use deploy::{DeploySettings, HandlerSource};
 pub use http::HttpSettings;
-pub use layers::Layers;
+pub use layers::SettingLayers;
 pub use log::{LogFormat, LogSettings};
-use machine::Machine;
-use reader::Reader;
+use machine::MachineInfo;
+use reader::SettingsReader;
 pub use spool::SpoolSettings;
 pub use store::{StoreSettings, StoreUrl};
 use values::{
-    concurrency, dir, dir_or_off, memory_total, names, on_or_off, percent, runner_name, seconds,
+    parse_concurrency, parse_dir, parse_dir_or_off, parse_duration_within, parse_memory_total,
+    parse_names, parse_percent, parse_runner_name, parse_switch,
 };
 
 /// The default namespace.
@@ -67,7 +68,7 @@ impl Default for RetentionSettings {
 
 /// The settings of a runner.
 #[derive(Debug, Clone, PartialEq)]
-pub struct RunSettings {
+pub struct RunnerSettings {
     /// The store.
     pub store: StoreSettings,
     /// Where the handlers come from, and the settings of releases.
@@ -111,24 +112,30 @@ pub struct RunSettings {
     /// The HTTP API.
     pub http: HttpSettings,
     /// The proxy for the requests of handlers.
-    pub proxy: Option<Proxy>,
+    pub proxy: Option<HttpProxy>,
     /// What it watches for, and where it reports.
     pub alerts: AlertSettings,
     /// Operator limits, secrets and databases for all handlers.
     pub operator: OperatorSettings,
 }
 
-impl RunSettings {
+impl RunnerSettings {
     /// Reads the settings of a runner.
     ///
     /// # Errors
     /// When a setting is wrong.
-    pub fn resolve(layers: &Layers, machine: &Machine, until_idle: bool) -> Result<Self, Problems> {
-        let mut reader = Reader::new(layers);
-        let lease = reader.value("lease", |text| seconds(text, LEASE_MIN.as_secs()..=3_600));
+    pub fn resolve(
+        layers: &SettingLayers,
+        machine: &MachineInfo,
+        until_idle: bool,
+    ) -> Result<Self, ValidationErrors> {
+        let mut reader = SettingsReader::new(layers);
+        let lease = reader.get_or_default("lease", |text| {
+            parse_duration_within(text, LEASE_MIN.as_secs()..=3_600)
+        });
         let state_dir = read_state_dir(&mut reader, machine);
         let name = reader
-            .given("name", runner_name)
+            .get("name", parse_runner_name)
             .unwrap_or_else(|| machine.runner_name());
         let proxy = proxy::read(&mut reader);
 
@@ -138,24 +145,26 @@ impl RunSettings {
                 ..store::read(&mut reader)
             },
             deploy: deploy::read_for_runner(&mut reader),
-            handlers: reader.value("handlers", dir),
-            handlers_scan: reader.value("handlers_scan", |text| seconds(text, 1..=3_600)),
-            handlers_events: reader.value("handlers_events", on_or_off),
+            handlers: reader.get_or_default("handlers", parse_dir),
+            handlers_scan: reader.get_or_default("handlers_scan", |text| {
+                parse_duration_within(text, 1..=3_600)
+            }),
+            handlers_events: reader.get_or_default("handlers_events", parse_switch),
             handlers_follow: None,
             alerts: alerts::read(&mut reader, &name, proxy.clone()),
             proxy,
             name,
             host: machine.host.clone(),
-            concurrency: reader.value("concurrency", concurrency),
+            concurrency: reader.get_or_default("concurrency", parse_concurrency),
             lease,
-            grace: reader.value("grace", |text| seconds(text, 0..=86_400)),
-            kinds: reader.given("kinds", names),
-            queues: reader.given("queues", names),
-            share: reader.value("share", percent),
+            grace: reader.get_or_default("grace", |text| parse_duration_within(text, 0..=86_400)),
+            kinds: reader.get("kinds", parse_names),
+            queues: reader.get("queues", parse_names),
+            share: reader.get_or_default("share", parse_percent),
             until_idle,
             retention: read_retention(&mut reader),
             memory_bytes_total: reader
-                .given("memory_total", memory_total)
+                .get("memory_total", parse_memory_total)
                 .unwrap_or(machine.memory_bytes / 2),
             cache_dir: read_cache_dir(&mut reader, machine),
             spool: spool::read(&mut reader, &state_dir),
@@ -164,25 +173,25 @@ impl RunSettings {
             operator: layers.operator().clone(),
         };
 
-        reader.problems.or(settings)
+        reader.problems.into_result(settings)
     }
 
     /// The handlers directory; `None` if the handlers come from the store.
-    pub fn directory(&self) -> Option<&Path> {
+    pub fn handlers_dir(&self) -> Option<&Path> {
         (!self.deploy.is_from_store()).then_some(&self.handlers)
     }
 
     /// Takes the handlers from this directory, whatever source is configured: for a command's own runner.
     pub fn use_directory(&mut self, dir: PathBuf) {
-        self.deploy.from = HandlersFrom::Directory;
+        self.deploy.source = HandlerSource::Directory;
         self.handlers = dir;
     }
 }
 
 /// All problems of all settings, even of those that a command does not use, so that a user can fix them at once.
-pub fn all_problems(layers: &Layers, machine: &Machine) -> Problems {
+pub fn all_problems(layers: &SettingLayers, machine: &MachineInfo) -> ValidationErrors {
     let log = LogSettings::resolve(layers, "", LogFormat::Text).err();
-    let run = RunSettings::resolve(layers, machine, false).err();
+    let run = RunnerSettings::resolve(layers, machine, false).err();
 
     // Both lists begin with the problems of the file.
     let mut distinct = Vec::new();
@@ -191,82 +200,86 @@ pub fn all_problems(layers: &Layers, machine: &Machine) -> Problems {
             distinct.push(problem);
         }
     }
-    Problems(distinct)
+    ValidationErrors(distinct)
 }
 
 /// The directories of handlers and of compiled handlers, for a command without a store.
 ///
 /// # Errors
 /// When a setting is wrong.
-pub fn handlers(
-    layers: &Layers,
-    machine: &Machine,
-) -> Result<(PathBuf, Option<PathBuf>), Problems> {
-    let mut reader = Reader::new(layers);
-    let handlers = reader.value("handlers", dir);
+pub fn resolve_handler_dirs(
+    layers: &SettingLayers,
+    machine: &MachineInfo,
+) -> Result<(PathBuf, Option<PathBuf>), ValidationErrors> {
+    let mut reader = SettingsReader::new(layers);
+    let handlers = reader.get_or_default("handlers", parse_dir);
     let cache_dir = read_cache_dir(&mut reader, machine);
-    reader.problems.or((handlers, cache_dir))
+    reader.problems.into_result((handlers, cache_dir))
 }
 
 /// Where the HTTP API is, and the state directory of its runner, for a command that calls it.
 ///
 /// # Errors
 /// When a setting is wrong.
-pub fn http(layers: &Layers, machine: &Machine) -> Result<(HttpSettings, PathBuf), Problems> {
-    let mut reader = Reader::new(layers);
+pub fn http(
+    layers: &SettingLayers,
+    machine: &MachineInfo,
+) -> Result<(HttpSettings, PathBuf), ValidationErrors> {
+    let mut reader = SettingsReader::new(layers);
     let settings = http::read(&mut reader);
     let state_dir = read_state_dir(&mut reader, machine);
-    reader.problems.or((settings, state_dir))
+    reader.problems.into_result((settings, state_dir))
 }
 
 /// Whether no other user can reach the cache and state directories, whatever their modes.
 ///
 /// # Errors
 /// When this setting is wrong. Other settings are not checked.
-pub fn private_volumes(layers: &Layers) -> Result<bool, Problems> {
+pub fn resolve_private_volumes(layers: &SettingLayers) -> Result<bool, ValidationErrors> {
     let Some(found) = layers.find("private_volumes") else {
         return Ok(false);
     };
-    on_or_off(&found.text).map_err(|reason| Problems::one(format!("{}: {reason}", found.origin)))
+    parse_switch(&found.text)
+        .map_err(|reason| ValidationErrors::one(format!("{}: {reason}", found.origin)))
 }
 
 /// How long finished jobs are kept, for a command that cancels jobs.
 ///
 /// # Errors
 /// When a setting is wrong.
-pub fn retention(layers: &Layers) -> Result<RetentionSettings, Problems> {
-    let mut reader = Reader::new(layers);
+pub fn resolve_retention(layers: &SettingLayers) -> Result<RetentionSettings, ValidationErrors> {
+    let mut reader = SettingsReader::new(layers);
     let retention = read_retention(&mut reader);
-    reader.problems.or(retention)
+    reader.problems.into_result(retention)
 }
 
-fn read_cache_dir(reader: &mut Reader<'_>, machine: &Machine) -> Option<PathBuf> {
+fn read_cache_dir(reader: &mut SettingsReader<'_>, machine: &MachineInfo) -> Option<PathBuf> {
     reader
-        .given("cache_dir", dir_or_off)
+        .get("cache_dir", parse_dir_or_off)
         .unwrap_or_else(|| Some(machine.cache_dir.clone()))
 }
 
-fn read_state_dir(reader: &mut Reader<'_>, machine: &Machine) -> PathBuf {
+fn read_state_dir(reader: &mut SettingsReader<'_>, machine: &MachineInfo) -> PathBuf {
     reader
-        .given("state_dir", dir)
+        .get("state_dir", parse_dir)
         .unwrap_or_else(|| machine.state_dir.clone())
 }
 
-fn read_retention(reader: &mut Reader<'_>) -> RetentionSettings {
-    let age = |text: &str| limit(text, units::duration_ms);
-    let bytes = |text: &str| limit(text, units::size_bytes);
-    let count = |text: &str| limit(text, whole);
+fn read_retention(reader: &mut SettingsReader<'_>) -> RetentionSettings {
+    let age = |text: &str| parse_limit(text, units::parse_duration_ms);
+    let bytes = |text: &str| parse_limit(text, units::parse_size_bytes);
+    let count = |text: &str| parse_limit(text, parse_whole_number);
 
     RetentionSettings {
         finished: Retention {
-            age_ms: reader.value("completed_age", age),
-            count: reader.value("completed_count", count),
-            bytes: reader.value("completed_bytes", bytes),
+            age_ms: reader.get_or_default("completed_age", age),
+            count: reader.get_or_default("completed_count", count),
+            bytes: reader.get_or_default("completed_bytes", bytes),
         },
         dead: Retention {
-            age_ms: reader.value("dead_age", age),
-            count: reader.value("dead_count", count),
-            bytes: reader.value("dead_bytes", bytes),
+            age_ms: reader.get_or_default("dead_age", age),
+            count: reader.get_or_default("dead_count", count),
+            bytes: reader.get_or_default("dead_bytes", bytes),
         },
     }
 }

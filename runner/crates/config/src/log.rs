@@ -4,8 +4,8 @@ use std::str::FromStr;
 
 use tracing_subscriber::EnvFilter;
 
-use crate::reader::Reader;
-use crate::{Layers, Problems};
+use crate::reader::SettingsReader;
+use crate::{SettingLayers, ValidationErrors};
 
 /// How a process writes its log.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -22,15 +22,15 @@ impl LogSettings {
     /// # Errors
     /// When a setting is wrong.
     pub fn resolve(
-        layers: &Layers,
+        layers: &SettingLayers,
         default_level: &str,
         default_format: LogFormat,
-    ) -> Result<Self, Problems> {
-        let mut reader = Reader::new(layers);
-        let filter = reader.given("log", |text| checked_filter(&normalize_case(text)));
-        let format = reader.given("log_format", |text| normalize_case(text).parse());
+    ) -> Result<Self, ValidationErrors> {
+        let mut reader = SettingsReader::new(layers);
+        let filter = reader.get("log", |text| validate_filter(&normalize_case(text)));
+        let format = reader.get("log_format", |text| normalize_case(text).parse());
 
-        reader.problems.or(Self {
+        reader.problems.into_result(Self {
             filter: filter.unwrap_or_else(|| default_level.to_owned()),
             format: format.unwrap_or(default_format),
         })
@@ -106,7 +106,7 @@ const MOVED_IN_0_5: [(&str, &str); 4] = [
 ///
 /// # Errors
 /// What was expected.
-pub fn checked_filter(text: &str) -> Result<String, String> {
+pub fn validate_filter(text: &str) -> Result<String, String> {
     // `tracing` takes a bare word that is no level for the name of a module.
     let is_level_or_directive = |part: &str| part.contains('=') || LEVELS.contains(&part);
     let is_valid = !text.is_empty()
@@ -123,7 +123,7 @@ pub fn checked_filter(text: &str) -> Result<String, String> {
 
 /// Expands the setting `log` to directives for `tracing`. A bare level applies to Hourhand, while
 /// libraries log only warnings and errors.
-pub fn directives(filter: &str) -> String {
+pub fn filter_directives(filter: &str) -> String {
     match filter {
         "off" | "error" | "warn" => filter.to_owned(),
         level if LEVELS.contains(&level) => format!("warn,hourhand={level}"),
@@ -168,7 +168,7 @@ mod tests {
             "warn,hourhand=trace",
             "hourhand::runner=debug",
         ] {
-            assert_eq!(checked_filter(good).as_deref(), Ok(good));
+            assert_eq!(validate_filter(good).as_deref(), Ok(good));
         }
         for bad in [
             "",
@@ -179,15 +179,15 @@ mod tests {
             "=",
             "debug info",
         ] {
-            assert!(checked_filter(bad).is_err(), "{bad:?}");
+            assert!(validate_filter(bad).is_err(), "{bad:?}");
         }
     }
 
     #[test]
     fn a_bare_level_counts_for_hourhand_alone() {
-        assert_eq!(directives("debug"), "warn,hourhand=debug");
-        assert_eq!(directives("error"), "error");
-        assert_eq!(directives("redis=debug"), "redis=debug");
+        assert_eq!(filter_directives("debug"), "warn,hourhand=debug");
+        assert_eq!(filter_directives("error"), "error");
+        assert_eq!(filter_directives("redis=debug"), "redis=debug");
     }
 
     #[test]
@@ -197,16 +197,16 @@ mod tests {
             "hourhand_admin::observe::alerts",
             "hourhand::observe",
         ] {
-            let all = directives(&format!("{target}=off"));
+            let all = filter_directives(&format!("{target}=off"));
             assert!(all.contains("hourhand_monitor::alerts=off"), "{all}");
         }
-        assert_eq!(directives("hourhand=debug"), "hourhand=debug");
+        assert_eq!(filter_directives("hourhand=debug"), "hourhand=debug");
     }
 
     #[test]
     fn a_directive_reaches_a_module_that_has_moved() {
         assert_eq!(
-            directives(
+            filter_directives(
                 "hourhand::runner::claim=debug,hourhand::client=off,hourhand::cli::jobs=info"
             ),
             "hourhand_engine::claim=debug,hourhand_client=off,hourhand_commands::jobs=info"

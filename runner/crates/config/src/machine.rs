@@ -6,7 +6,7 @@ const HOST_NAME_CHARS_MAX: usize = 64;
 
 /// Facts about the machine and the user, read once at start.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Machine {
+pub struct MachineInfo {
     /// Name of the machine.
     pub host: String,
     /// Id of this process.
@@ -21,14 +21,14 @@ pub struct Machine {
     pub state_dir: PathBuf,
 }
 
-impl Machine {
+impl MachineInfo {
     /// Reads them from the operating system.
     pub fn read() -> Self {
         let variable = |key: &str| std::env::var(key).ok().filter(|value| !value.is_empty());
-        let uid = hourhand_util::own_dir::own_user();
+        let uid = hourhand_util::private_dir::current_uid();
 
         Self {
-            host: host(),
+            host: read_host_name(),
             pid: std::process::id(),
             user: variable("USER")
                 .or_else(|| variable("LOGNAME"))
@@ -50,13 +50,13 @@ impl Machine {
     }
 
     /// Who runs this command, in events: `user@host`.
-    pub fn operator(&self) -> String {
+    pub fn user_at_host(&self) -> String {
         format!("{}@{}", self.user, self.host).replace(char::is_control, "")
     }
 
     /// The source of jobs that this command enqueues: at most 256 bytes without control characters.
-    pub fn source(&self) -> String {
-        hourhand_core::outcome::capped(format!("cli:{}", self.operator()), 256)
+    pub fn job_source(&self) -> String {
+        hourhand_core::outcome::capped(format!("cli:{}", self.user_at_host()), 256)
     }
 }
 
@@ -69,7 +69,7 @@ impl Machine {
     unsafe_code,
     reason = "the standard library has no way to change limits"
 )]
-pub fn raise_open_files() -> std::io::Result<()> {
+pub fn raise_open_file_limit() -> std::io::Result<()> {
     let mut limits = libc::rlimit {
         rlim_cur: 0,
         rlim_max: 0,
@@ -100,7 +100,7 @@ pub fn tune_allocator() {
     }
 }
 
-fn host() -> String {
+fn read_host_name() -> String {
     let read = |path: &str| std::fs::read_to_string(path).ok();
     let name = read("/proc/sys/kernel/hostname")
         .or_else(|| read("/etc/hostname"))
@@ -136,8 +136,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn all_files_that_the_system_allows_may_be_open() {
-        raise_open_files().expect("a soft limit may be raised to the hard one");
+    fn the_soft_limit_of_open_files_is_raised_to_the_hard_limit() {
+        raise_open_file_limit().expect("a soft limit may be raised to the hard one");
         let limits = std::fs::read_to_string("/proc/self/limits").expect("limits");
         let line = limits
             .lines()
@@ -150,7 +150,7 @@ mod tests {
     }
 
     #[test]
-    fn folders_follow_the_xdg_rules() {
+    fn directories_follow_the_xdg_rules() {
         let dir = |xdg: Option<&str>, home: Option<&str>| {
             user_dir(xdg.map(str::to_owned), home.map(str::to_owned), ".cache", 7)
         };
@@ -164,11 +164,11 @@ mod tests {
 
     #[test]
     fn the_source_fits_into_a_job() {
-        let mut machine = Machine::read();
+        let mut machine = MachineInfo::read();
         machine.user = "u\u{7}".repeat(300);
         let mut job =
             hourhand_core::job::NewJob::new(hourhand_core::names::Name::new("k").expect("a name"));
-        job.source = machine.source();
+        job.source = machine.job_source();
         assert_eq!(job.validate(), Ok(()));
     }
 }

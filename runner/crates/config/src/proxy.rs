@@ -1,37 +1,39 @@
 //! The settings of the proxy for outgoing requests. Its URL may hold a password, so no message has it.
 
-use hourhand_sandbox::{NoProxy, Proxy};
+use hourhand_sandbox::{HttpProxy, ProxyBypassList};
 
-use crate::alerts::secret;
-use crate::reader::Reader;
-use crate::values::{is_off, on_or_off};
-use crate::{Layers, Problems};
+use crate::alerts::read_secret;
+use crate::reader::SettingsReader;
+use crate::values::{is_off, parse_switch};
+use crate::{SettingLayers, ValidationErrors};
 
 /// The proxy, for a command without a runner.
 ///
 /// # Errors
 /// When a setting is wrong.
-pub fn resolve(layers: &Layers) -> Result<Option<Proxy>, Problems> {
-    let mut reader = Reader::new(layers);
+pub fn resolve(layers: &SettingLayers) -> Result<Option<HttpProxy>, ValidationErrors> {
+    let mut reader = SettingsReader::new(layers);
     let proxy = read(&mut reader);
-    reader.problems.or(proxy)
+    reader.problems.into_result(proxy)
 }
 
-pub(super) fn read(reader: &mut Reader<'_>) -> Option<Proxy> {
-    let proxy = reader.given("proxy", url_or_off).flatten();
-    let except = reader.given("no_proxy", NoProxy::parse).unwrap_or_default();
-    let resolves = reader.value("proxy_resolves", on_or_off);
+pub(super) fn read(reader: &mut SettingsReader<'_>) -> Option<HttpProxy> {
+    let proxy = reader.get("proxy", parse_url_or_off).flatten();
+    let except = reader
+        .get("no_proxy", ProxyBypassList::parse)
+        .unwrap_or_default();
+    let resolves = reader.get_or_default("proxy_resolves", parse_switch);
 
     // The other two settings are validated even without a proxy.
     let mut proxy = proxy?;
-    proxy.except = except;
-    proxy.resolves = resolves;
+    proxy.bypass = except;
+    proxy.resolves_names = resolves;
     Some(proxy)
 }
 
-fn url_or_off(text: &str) -> Result<Option<Proxy>, String> {
+fn parse_url_or_off(text: &str) -> Result<Option<HttpProxy>, String> {
     if is_off(text) {
         return Ok(None);
     }
-    Proxy::parse(&secret(text)?).map(Some)
+    HttpProxy::parse(&read_secret(text)?).map(Some)
 }

@@ -1,16 +1,16 @@
 //! Reads settings from the layers, and collects their problems.
 
-use hourhand_util::problems::cut_short;
+use hourhand_util::problems::truncate_middle;
 
-use crate::{Layers, Problems, settings};
+use crate::{SettingLayers, ValidationErrors, settings};
 
-pub(super) struct Reader<'a> {
-    layers: &'a Layers,
-    pub(super) problems: Problems,
+pub(super) struct SettingsReader<'a> {
+    layers: &'a SettingLayers,
+    pub(super) problems: ValidationErrors,
 }
 
-impl<'a> Reader<'a> {
-    pub(super) fn new(layers: &'a Layers) -> Self {
+impl<'a> SettingsReader<'a> {
+    pub(super) fn new(layers: &'a SettingLayers) -> Self {
         Self {
             layers,
             problems: layers.file_problems().clone(),
@@ -18,19 +18,19 @@ impl<'a> Reader<'a> {
     }
 
     /// The setting, or its default. A wrong value is added to the problems, and the default replaces it.
-    pub(super) fn value<T>(
+    pub(super) fn get_or_default<T>(
         &mut self,
         key: &'static str,
         parse: impl Fn(&str) -> Result<T, String>,
     ) -> T {
-        self.given(key, &parse).unwrap_or_else(|| {
+        self.get(key, &parse).unwrap_or_else(|| {
             let default = settings::find(key).expect("it is declared").default;
             parse(default).unwrap_or_else(|error| panic!("the default of {key}: {error}"))
         })
     }
 
     /// The setting, if it was given. A wrong value is added to the problems.
-    pub(super) fn given<T>(
+    pub(super) fn get<T>(
         &mut self,
         key: &'static str,
         parse: impl FnOnce(&str) -> Result<T, String>,
@@ -40,7 +40,7 @@ impl<'a> Reader<'a> {
             Ok(value) => Some(value),
             Err(message) => {
                 self.problems
-                    .push(format!("{}: {}", found.origin, cut_short(message)));
+                    .push(format!("{}: {}", found.origin, truncate_middle(message)));
                 None
             }
         }

@@ -3,7 +3,7 @@
 //! A setting's row defines its flag (`--completed-age`) with its line of `--help`, its variable
 //! (`HOURHAND_COMPLETED_AGE`), its key in `hourhand.toml` (`completed_age`) and its default. The
 //! other modules of [`config`](super) read the values, for a runner into
-//! [`RunSettings`](super::RunSettings). `make reference` writes the rows into
+//! [`RunnerSettings`](super::RunnerSettings). `make reference` writes the rows into
 //! docs/reference/settings.md.
 
 use crate::NAMESPACE_DEFAULT;
@@ -11,29 +11,29 @@ use crate::store::STORE_DEFAULT;
 
 /// A setting.
 #[derive(Debug, PartialEq, Eq)]
-pub struct Setting {
+pub struct SettingDeclaration {
     /// Its name in `hourhand.toml`.
     pub key: &'static str,
     /// The placeholder for its value in `--help`.
-    pub value: &'static str,
+    pub value_name: &'static str,
     /// The default as a user would write it; in words where it depends on the machine or the command.
     pub default: &'static str,
-    /// Which commands have a flag for it: `handler list`; all commands for [`EVERY`].
+    /// Which commands have a flag for it: `handler list`; all commands for [`ALL_COMMANDS`].
     pub commands: &'static [&'static str],
     /// Its line of `--help`.
     pub help: &'static str,
 }
 
 /// Settings that stand together in `--help`.
-pub struct Section {
+pub struct SettingsHelpSection {
     /// The heading; none for a command's own flags.
     pub heading: Option<&'static str>,
     /// The settings, in this order.
-    pub settings: &'static [Setting],
+    pub settings: &'static [SettingDeclaration],
 }
 
 /// Every command: subcommands inherit the flags of the binary itself.
-pub const EVERY: &[&str] = &[""];
+pub const ALL_COMMANDS: &[&str] = &[""];
 const RUN: &[&str] = &["run"];
 const API: &[&str] = &["run", "api", "dashboard"];
 const SERVERS: &[&str] = &["run", "dashboard"];
@@ -42,7 +42,7 @@ const JOB_RUNNERS: &[&str] = &["run", "dev", "bench"];
 const WATCHERS: &[&str] = &["run", "watch"];
 const ALERT_SENDERS: &[&str] = &["run", "watch", "alerts test"];
 const SPOOL_USERS: &[&str] = &["run", "enqueue", "send"];
-const SPOOL_FOLDER: &[&str] = &[
+const SPOOL_DIR_USERS: &[&str] = &[
     "run",
     "enqueue",
     "send",
@@ -71,8 +71,8 @@ const LIST: &str = "A,B";
 
 /// All settings: key, value, default, commands and help of each.
 #[rustfmt::skip]
-pub static SECTIONS: [Section; 8] = [
-    Section {
+pub static SECTIONS: [SettingsHelpSection; 8] = [
+    SettingsHelpSection {
         heading: None,
         settings: &[
             row("handlers", "DIR", "handlers", HANDLERS,
@@ -112,7 +112,7 @@ pub static SECTIONS: [Section; 8] = [
                 "Redis only: replicas that must have a job before it counts as enqueued, 0 to 100"),
         ],
     },
-    Section {
+    SettingsHelpSection {
         heading: Some("Releases"),
         settings: &[
             row("handlers_from", "SOURCE", "directory", HANDLERS,
@@ -124,7 +124,7 @@ pub static SECTIONS: [Section; 8] = [
                 "Maximum size of all releases in the store, 64KiB to 16GiB"),
         ],
     },
-    Section {
+    SettingsHelpSection {
         heading: Some("Retention"),
         settings: &[
             row("completed_age", "DURATION", "7d", RUN,
@@ -146,7 +146,7 @@ pub static SECTIONS: [Section; 8] = [
                  dropped first, then the oldest"),
         ],
     },
-    Section {
+    SettingsHelpSection {
         heading: Some("Alerts"),
         settings: &[
             row("alert_after", "DURATION", "30s", WATCHERS,
@@ -160,7 +160,7 @@ pub static SECTIONS: [Section; 8] = [
                  USER:PASSWORD or a token; @FILE reads it from a file"),
         ],
     },
-    Section {
+    SettingsHelpSection {
         heading: Some("Proxy"),
         settings: &[
             row("proxy", "URL", "none", ALERT_SENDERS,
@@ -174,13 +174,13 @@ pub static SECTIONS: [Section; 8] = [
                  must refuse private addresses"),
         ],
     },
-    Section {
+    SettingsHelpSection {
         heading: Some("Spool"),
         settings: &[
             row("spool", "SWITCH", "off", SPOOL_USERS,
                 "Keep jobs on this machine while the store is unavailable: on or off. A runner with `on` \
                  also sends them to the store later"),
-            row("spool_dir", "DIR", "spool in the state directory", SPOOL_FOLDER,
+            row("spool_dir", "DIR", "spool in the state directory", SPOOL_DIR_USERS,
                 "Directory of the spool. A runner with this setting drains it, unless `spool` is set to off"),
             row("spool_jobs", "N", "100000", SPOOL_USERS,
                 "Maximum number of jobs in the spool, 1 to 100000000"),
@@ -188,7 +188,7 @@ pub static SECTIONS: [Section; 8] = [
                 "Maximum size of all jobs in the spool, 1KiB to 1TiB"),
         ],
     },
-    Section {
+    SettingsHelpSection {
         heading: Some("HTTP API"),
         settings: &[
             row("http", "ADDRESS", "127.0.0.1:7676", API,
@@ -205,21 +205,21 @@ pub static SECTIONS: [Section; 8] = [
                 "Rate limit of each token in requests/s, 1 to 1000000"),
         ],
     },
-    Section {
+    SettingsHelpSection {
         heading: Some("Flags of every command"),
         settings: &[
-            row("store", "URL", STORE_DEFAULT, EVERY,
+            row("store", "URL", STORE_DEFAULT, ALL_COMMANDS,
                 "Where the jobs are: sqlite://path, redis://host:port/db, rediss://..., with sentinels \
                  redis+sentinel://host:port,host:port/master-name/db, or in a cluster \
                  redis+cluster://host:port,host:port; @FILE reads it from a file"),
-            row("durability", "LEVEL", "full", EVERY,
+            row("durability", "LEVEL", "full", ALL_COMMANDS,
                 "SQLite only: what an enqueued job survives: full (a power cut) or normal (a crash)"),
-            row("namespace", "NAME", NAMESPACE_DEFAULT, EVERY,
+            row("namespace", "NAME", NAMESPACE_DEFAULT, ALL_COMMANDS,
                 "Namespace in the store: deployments in different ones don't see each other"),
-            row("log", "LEVEL", "info for `run` and `watch`, off for `handler`, error for `bench` and `plan`, else warn", EVERY,
+            row("log", "LEVEL", "info for `run` and `watch`, off for `handler`, error for `bench` and `plan`, else warn", ALL_COMMANDS,
                 "Level of the log on stderr (off, error, warn, info, debug, trace), or directives such as \
                  hourhand=debug"),
-            row("log_format", "FORMAT", "text", EVERY,
+            row("log_format", "FORMAT", "text", ALL_COMMANDS,
                 "Format of log lines: text or json. --json makes it json for `run`, `watch` and `dev`"),
         ],
     },
@@ -231,10 +231,10 @@ const fn row(
     default: &'static str,
     commands: &'static [&'static str],
     help: &'static str,
-) -> Setting {
-    Setting {
+) -> SettingDeclaration {
+    SettingDeclaration {
         key,
-        value,
+        value_name: value,
         default,
         commands,
         help,
@@ -242,12 +242,12 @@ const fn row(
 }
 
 /// All settings, in the order of `--help`.
-pub fn all() -> impl Iterator<Item = &'static Setting> {
+pub fn all() -> impl Iterator<Item = &'static SettingDeclaration> {
     SECTIONS.iter().flat_map(|section| section.settings)
 }
 
 /// The setting of this key.
-pub fn find(key: &str) -> Option<&'static Setting> {
+pub fn find(key: &str) -> Option<&'static SettingDeclaration> {
     all().find(|setting| setting.key == key)
 }
 
@@ -258,7 +258,7 @@ pub fn keys() -> Vec<&'static str> {
     keys
 }
 
-impl Setting {
+impl SettingDeclaration {
     /// Its flag.
     pub fn flag(&self) -> String {
         format!("--{}", self.key.replace('_', "-"))
@@ -271,6 +271,6 @@ impl Setting {
 
     /// Whether its value is a list of names.
     pub fn is_list(&self) -> bool {
-        self.value == LIST
+        self.value_name == LIST
     }
 }

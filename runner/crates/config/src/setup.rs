@@ -6,14 +6,14 @@ use std::sync::Arc;
 
 use anyhow::Context;
 use hourhand_client::{Spool, SpoolOptions};
-use hourhand_handlers::manifest::{Operator, OperatorSettings};
+use hourhand_handlers::manifest::{OperatorSettings, ResolvedOperatorSettings};
 use hourhand_redis::{ClusterStore, RedisOptions, RedisStore};
 pub use hourhand_sqlite::copy_if_older;
 use hourhand_sqlite::{SqliteOptions, SqliteStore};
 use hourhand_store::{Store, StoreError};
 use hourhand_util::secret_source;
 
-use crate::{Problems, SpoolSettings, StoreSettings};
+use crate::{SpoolSettings, StoreSettings, ValidationErrors};
 
 /// Opens the configured store. Redis need not be available yet. The file of an embedded store is
 /// created if it is missing.
@@ -28,7 +28,7 @@ pub fn open_store(settings: &StoreSettings) -> Result<Arc<dyn Store>, StoreError
 ///
 /// # Errors
 /// As [`open_store`].
-pub fn open_again(settings: &StoreSettings) -> Result<Arc<dyn Store>, StoreError> {
+pub fn open_second_store(settings: &StoreSettings) -> Result<Arc<dyn Store>, StoreError> {
     let options = RedisOptions {
         is_second: true,
         ..redis_options(settings)
@@ -85,10 +85,10 @@ fn open(
 }
 
 /// The configured spool. Does no IO.
-pub fn spool(settings: &SpoolSettings) -> Spool {
+pub fn build_spool(settings: &SpoolSettings) -> Spool {
     let options = SpoolOptions {
-        jobs: settings.jobs,
-        bytes: settings.bytes,
+        jobs: settings.jobs_max,
+        bytes: settings.bytes_max,
         ..SpoolOptions::default()
     };
     Spool::new(&settings.dir, options)
@@ -98,60 +98,66 @@ pub fn spool(settings: &SpoolSettings) -> Spool {
 ///
 /// # Errors
 /// All secrets that cannot be read.
-pub fn operator(settings: &OperatorSettings) -> Result<Operator, Problems> {
+pub fn resolve_operator(
+    settings: &OperatorSettings,
+) -> Result<ResolvedOperatorSettings, ValidationErrors> {
     let operator = settings.resolve(env_variable, secret_source::read_file)?;
-    Ok(operator.with_real_dirs(|dir| std::fs::canonicalize(dir)))
+    Ok(operator.with_canonical_dirs(|dir| std::fs::canonicalize(dir)))
 }
 
 fn env_variable(name: &str) -> Option<String> {
     std::env::var(name).ok()
 }
 
-/// Like [`operator`], for a runner, which also needs the URL of each database.
+/// Like [`resolve_operator`], for a runner, which also needs the URL of each database.
 ///
 /// # Errors
 /// All secrets and URLs that cannot be read.
-pub fn operator_for_runner(settings: &OperatorSettings) -> Result<Operator, Problems> {
-    let operator = operator(settings);
+pub fn operator_for_runner(
+    settings: &OperatorSettings,
+) -> Result<ResolvedOperatorSettings, ValidationErrors> {
+    let operator = resolve_operator(settings);
     let mut problems = operator.as_ref().err().cloned().unwrap_or_default();
 
     let mut databases = settings.databases.clone();
     for (name, database) in &mut databases {
-        match database.resolved() {
+        match database.with_resolved_url() {
             Ok(resolved) => *database = resolved,
             Err(reason) => problems.push(format!("databases.{name}.url: {reason}")),
         }
     }
 
-    problems.or(())?;
-    Ok(Operator {
+    problems.into_result(())?;
+    Ok(ResolvedOperatorSettings {
         databases,
         ..operator?
     })
 }
 
-/// Like [`operator`], for tests of handlers, which use none of the configured databases.
+/// Like [`resolve_operator`], for tests of handlers, which use none of the configured databases.
 ///
 /// # Errors
 /// All secrets that cannot be read.
-pub fn operator_for_tests(settings: &OperatorSettings) -> Result<Operator, Problems> {
-    Ok(Operator {
+pub fn operator_for_tests(
+    settings: &OperatorSettings,
+) -> Result<ResolvedOperatorSettings, ValidationErrors> {
+    Ok(ResolvedOperatorSettings {
         is_offline: true,
-        ..operator(settings)?
+        ..resolve_operator(settings)?
     })
 }
 
-/// Like [`operator`], for replays, which work without the secrets that this machine lacks.
-pub fn operator_for_replays(settings: &OperatorSettings) -> Operator {
-    Operator {
-        stands_in: true,
+/// Like [`resolve_operator`], for replays, which work without the secrets that this machine lacks.
+pub fn operator_for_replays(settings: &OperatorSettings) -> ResolvedOperatorSettings {
+    ResolvedOperatorSettings {
+        uses_placeholders: true,
         ..operator_with_known_secrets(settings)
     }
 }
 
-/// Like [`operator`], but skips unreadable secrets. The others are read, so that a malformed one is
+/// Like [`resolve_operator`], but skips unreadable secrets. The others are read, so that a malformed one is
 /// found.
-pub fn operator_with_known_secrets(settings: &OperatorSettings) -> Operator {
+pub fn operator_with_known_secrets(settings: &OperatorSettings) -> ResolvedOperatorSettings {
     // A named pipe would block.
     let read_regular_file = |path: &Path| {
         if path.is_file() {
@@ -161,15 +167,15 @@ pub fn operator_with_known_secrets(settings: &OperatorSettings) -> Operator {
         }
     };
 
-    let (operator, _) = settings.resolve_some(env_variable, read_regular_file);
-    operator.with_real_dirs(|dir| std::fs::canonicalize(dir))
+    let (operator, _) = settings.resolve_partially(env_variable, read_regular_file);
+    operator.with_canonical_dirs(|dir| std::fs::canonicalize(dir))
 }
 
-/// Like [`operator`], but without secrets, for a command that runs no jobs.
-pub fn operator_without_secrets(settings: &OperatorSettings) -> Operator {
+/// Like [`resolve_operator`], but without secrets, for a command that runs no jobs.
+pub fn operator_without_secrets(settings: &OperatorSettings) -> ResolvedOperatorSettings {
     settings
         .without_secrets(env_variable)
-        .with_real_dirs(|dir| std::fs::canonicalize(dir))
+        .with_canonical_dirs(|dir| std::fs::canonicalize(dir))
 }
 
 /// The maximum memory of a handler, in bytes, which sizes the sandbox's pool.
@@ -177,7 +183,7 @@ pub fn memory_bytes_max(operator: &OperatorSettings) -> u64 {
     operator
         .limits
         .memory_bytes
-        .unwrap_or(hourhand_sandbox::Limits::default().memory_bytes)
+        .unwrap_or(hourhand_sandbox::JobLimits::default().memory_bytes)
 }
 
 /// Checks that there is a handlers directory, for a clear message before anything starts.

@@ -7,14 +7,14 @@ use std::time::Duration;
 use hourhand_core::names::Name;
 use hourhand_redis::RedisUrl;
 use hourhand_sqlite::Durability;
-use hourhand_store::IdMemory;
-use hourhand_util::problems::cut_short;
+use hourhand_store::IdRetention;
+use hourhand_util::problems::truncate_middle;
 use hourhand_util::secret_source::SecretSource;
 use hourhand_util::units;
 use {hourhand_redis as redis, hourhand_sqlite as sqlite};
 
-use crate::reader::Reader;
-use crate::{Layers, Problems};
+use crate::reader::SettingsReader;
+use crate::{SettingLayers, ValidationErrors};
 
 /// The default store: a file in the working directory.
 pub const STORE_DEFAULT: &str = "sqlite://hourhand.db";
@@ -56,7 +56,7 @@ impl StoreUrl {
     /// When it is no URL of a store. The message never has user or password.
     pub fn new(text: &str) -> Result<Self, String> {
         let text = text.trim();
-        let shown = cut_short(format!("{:?}", redacted(text)));
+        let shown = truncate_middle(format!("{:?}", redact_url(text)));
 
         let (form, checked_path) = match text.split_once("://") {
             Some(("sqlite", "")) => (SQLITE_FORM, Err("there is no path")),
@@ -87,7 +87,7 @@ impl StoreUrl {
     }
 
     /// Parses a URL, or with `@FILE` the URL in a file. Each new connection to Redis reads that file again.
-    fn of_setting(text: &str) -> Result<Self, String> {
+    fn from_setting(text: &str) -> Result<Self, String> {
         let Some(path) = text.strip_prefix('@') else {
             return Self::new(text);
         };
@@ -143,34 +143,34 @@ impl StoreUrl {
 
     /// Whether it has a user or a password.
     pub fn has_secret(&self) -> bool {
-        self.shown() != self.text
+        self.display_text() != self.text
     }
 
     /// A path never has a password, whatever characters it has.
-    fn shown(&self) -> String {
+    fn display_text(&self) -> String {
         if self.file.is_some() {
             self.text.clone()
         } else {
-            redacted(&self.text)
+            redact_url(&self.text)
         }
     }
 }
 
 impl fmt::Display for StoreUrl {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.shown())
+        f.write_str(&self.display_text())
     }
 }
 
 impl fmt::Debug for StoreUrl {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "StoreUrl({})", self.shown())
+        write!(f, "StoreUrl({})", self.display_text())
     }
 }
 
 /// `text` without possible secrets: everything before the last `@`, the query and the fragment. Without `://`
 /// everything after the scheme is hidden, as the end of a password cannot be found.
-pub fn redacted(text: &str) -> String {
+pub fn redact_url(text: &str) -> String {
     let Some((scheme, rest)) = text.split_once("://") else {
         return redact_malformed_url(text);
     };
@@ -195,7 +195,7 @@ pub fn redacted(text: &str) -> String {
 
     if has_several_hosts {
         // In a mistyped URL the query may be part of the path or the hosts.
-        shown = clean(&shown);
+        shown = mask_from_unexpected_char(&shown);
         if shown.contains("password") {
             return format!("{scheme}://***");
         }
@@ -215,7 +215,7 @@ fn redact_malformed_url(text: &str) -> String {
 }
 
 /// Hosts and path, up to the first character that no URL with several hosts has.
-fn clean(rest: &str) -> String {
+fn mask_from_unexpected_char(rest: &str) -> String {
     let path_start = rest.find('/').unwrap_or(rest.len());
     let is_expected = |index: usize, c: char| {
         let is_host_punctuation = index < path_start && "*@:,[]%".contains(c);
@@ -243,7 +243,7 @@ pub struct StoreSettings {
     /// How many replicas of Redis must have a job before it counts as enqueued. 0 for an embedded store.
     pub wait_replicas: u32,
     /// How long ids of finished jobs are remembered, and how many.
-    pub id_memory: IdMemory,
+    pub id_memory: IdRetention,
     /// The lease of the runner that opens it.
     pub lease: Option<Duration>,
 }
@@ -253,23 +253,27 @@ impl StoreSettings {
     ///
     /// # Errors
     /// When a setting is wrong.
-    pub fn resolve(layers: &Layers) -> Result<Self, Problems> {
-        let mut reader = Reader::new(layers);
+    pub fn resolve(layers: &SettingLayers) -> Result<Self, ValidationErrors> {
+        let mut reader = SettingsReader::new(layers);
         let store = read(&mut reader);
-        reader.problems.or(store)
+        reader.problems.into_result(store)
     }
 
     /// Reads the settings of the two stores in `--from` and `--to`.
     ///
     /// # Errors
     /// When a setting or a URL is wrong.
-    pub fn pair(layers: &Layers, from: &str, to: &str) -> Result<(Self, Self), Problems> {
-        let mut reader = Reader::new(layers);
-        let namespace = reader.value("namespace", namespace);
-        let durability = reader.value("durability", durability);
+    pub fn resolve_for_copy(
+        layers: &SettingLayers,
+        from: &str,
+        to: &str,
+    ) -> Result<(Self, Self), ValidationErrors> {
+        let mut reader = SettingsReader::new(layers);
+        let namespace = reader.get_or_default("namespace", parse_namespace);
+        let durability = reader.get_or_default("durability", parse_durability);
         let id_memory = read_id_memory(&mut reader);
 
-        let mut parse_url = |flag: &str, text: &str| match StoreUrl::of_setting(text) {
+        let mut parse_url = |flag: &str, text: &str| match StoreUrl::from_setting(text) {
             Ok(url) => Some(url),
             Err(message) => {
                 reader.problems.push(format!("{flag}: {message}"));
@@ -293,7 +297,7 @@ impl StoreSettings {
 
         let (from, to) = reader
             .problems
-            .or(urls)?
+            .into_result(urls)?
             .expect("without a problem there are two");
         let settings = |url| Self {
             url,
@@ -314,29 +318,32 @@ impl StoreSettings {
     }
 }
 
-pub(super) fn read(reader: &mut Reader<'_>) -> StoreSettings {
+pub(super) fn read(reader: &mut SettingsReader<'_>) -> StoreSettings {
     let problems_before = reader.problems.0.len();
-    let url = reader.value("store", StoreUrl::of_setting);
+    let url = reader.get_or_default("store", StoreUrl::from_setting);
     let is_url_valid = reader.problems.0.len() == problems_before;
 
     let settings = StoreSettings {
         url,
-        namespace: reader.value("namespace", namespace),
-        durability: reader.value("durability", durability),
-        wait_replicas: reader.value("wait_replicas", replicas),
+        namespace: reader.get_or_default("namespace", parse_namespace),
+        durability: reader.get_or_default("durability", parse_durability),
+        wait_replicas: reader.get_or_default("wait_replicas", parse_replicas),
         id_memory: read_id_memory(reader),
         lease: None,
     };
 
     // After an invalid URL, `settings` has the default store, which the user didn't ask for.
-    if is_url_valid && let Some(problem) = wrong_store(reader, &settings) {
+    if is_url_valid && let Some(problem) = unsupported_setting_problem(reader, &settings) {
         reader.problems.push(problem);
     }
     settings
 }
 
 /// The problem of a setting that this kind of store does not have.
-fn wrong_store(reader: &Reader<'_>, settings: &StoreSettings) -> Option<String> {
+fn unsupported_setting_problem(
+    reader: &SettingsReader<'_>,
+    settings: &StoreSettings,
+) -> Option<String> {
     let StoreSettings {
         url, wait_replicas, ..
     } = settings;
@@ -362,25 +369,25 @@ fn wrong_store(reader: &Reader<'_>, settings: &StoreSettings) -> Option<String> 
     ))
 }
 
-fn read_id_memory(reader: &mut Reader<'_>) -> IdMemory {
-    IdMemory {
-        age_ms: reader.value("id_memory_age", units::duration_ms),
-        bytes: reader.value("id_memory_bytes", units::size_bytes),
+fn read_id_memory(reader: &mut SettingsReader<'_>) -> IdRetention {
+    IdRetention {
+        age_ms: reader.get_or_default("id_memory_age", units::parse_duration_ms),
+        bytes: reader.get_or_default("id_memory_bytes", units::parse_size_bytes),
     }
 }
 
-fn namespace(text: &str) -> Result<Name, String> {
+fn parse_namespace(text: &str) -> Result<Name, String> {
     Name::new(text).map_err(|error| error.to_string())
 }
 
-fn replicas(text: &str) -> Result<u32, String> {
+fn parse_replicas(text: &str) -> Result<u32, String> {
     let number = text.parse().ok().filter(|number| *number <= REPLICAS_MAX);
     number.ok_or_else(|| {
         format!("expected a whole number of replicas from 0 to {REPLICAS_MAX}, got {text:?}")
     })
 }
 
-fn durability(text: &str) -> Result<Durability, String> {
+fn parse_durability(text: &str) -> Result<Durability, String> {
     text.parse()
         .map_err(|_| format!("expected full or normal, got {text:?}"))
 }

@@ -8,8 +8,8 @@ use hourhand_sqlite::Durability;
 
 use super::*;
 
-fn machine() -> Machine {
-    Machine {
+fn machine() -> MachineInfo {
+    MachineInfo {
         host: "host".to_owned(),
         pid: 7,
         user: "user".to_owned(),
@@ -23,7 +23,7 @@ fn layers(
     flags: &[(&'static str, &str)],
     variables: &[(&str, &str)],
     file: &str,
-) -> Result<Layers, Problems> {
+) -> Result<SettingLayers, ValidationErrors> {
     let dir = tempfile::tempdir().expect("a temporary directory");
     if !file.is_empty() {
         let mut out = std::fs::File::create(dir.path().join("hourhand.toml")).expect("a file");
@@ -37,20 +37,20 @@ fn layers(
     let variables = variables
         .iter()
         .map(|(key, value)| (OsString::from(key), OsString::from(value)));
-    Layers::new(flags, variables.collect::<Vec<_>>())?.with_file(None, dir.path())
+    SettingLayers::new(flags, variables.collect::<Vec<_>>())?.with_file(None, dir.path())
 }
 
-fn run(
+fn resolve_runner(
     flags: &[(&'static str, &str)],
     variables: &[(&str, &str)],
     file: &str,
-) -> Result<RunSettings, Problems> {
-    RunSettings::resolve(&layers(flags, variables, file)?, &machine(), false)
+) -> Result<RunnerSettings, ValidationErrors> {
+    RunnerSettings::resolve(&layers(flags, variables, file)?, &machine(), false)
 }
 
 #[test]
 fn without_any_setting_everything_has_its_default() {
-    let settings = run(&[], &[], "").expect("valid");
+    let settings = resolve_runner(&[], &[], "").expect("valid");
     assert_eq!(settings.store.url.expose(), "sqlite://hourhand.db");
     assert_eq!(settings.store.durability, Durability::Full);
     assert_eq!(settings.store.namespace.as_str(), "hourhand");
@@ -63,7 +63,7 @@ fn without_any_setting_everything_has_its_default() {
     assert_eq!(settings.retention, RetentionSettings::default());
     assert_eq!(
         settings.store.id_memory,
-        hourhand_store::IdMemory::default()
+        hourhand_store::IdRetention::default()
     );
     assert_eq!(settings.memory_bytes_total, 4 << 30);
     assert_eq!(settings.cache_dir, Some("/cache/hourhand".into()));
@@ -73,7 +73,7 @@ fn without_any_setting_everything_has_its_default() {
 #[test]
 fn a_flag_beats_a_variable_beats_the_file_beats_redis_url() {
     let url = |flags, variables, file| {
-        run(flags, variables, file)
+        resolve_runner(flags, variables, file)
             .expect("valid")
             .store
             .url
@@ -107,7 +107,7 @@ fn the_defaults_of_a_package_come_last() {
         ("HOURHAND_DEFAULT_STATE_DIR", "/lib"),
         ("HOURHAND_DEFAULT_CACHE_DIR", "/lib/cache"),
     ];
-    let settings = run(&[], &packaged, "").expect("valid");
+    let settings = resolve_runner(&[], &packaged, "").expect("valid");
     assert_eq!(settings.store.url.to_string(), "sqlite:///lib/h.db");
     assert_eq!(
         (settings.handlers, settings.state_dir),
@@ -116,7 +116,7 @@ fn the_defaults_of_a_package_come_last() {
     assert_eq!(settings.cache_dir, Some("/lib/cache".into()));
 
     let file = "store = 'redis://h'\nhandlers = '/h'\nstate_dir = '/s'\ncache_dir = 'off'\n";
-    let settings = run(&[], &packaged, file).expect("valid");
+    let settings = resolve_runner(&[], &packaged, file).expect("valid");
     assert_eq!(settings.store.url.to_string(), "redis://h");
     assert_eq!(
         (settings.handlers, settings.state_dir, settings.cache_dir),
@@ -125,7 +125,11 @@ fn the_defaults_of_a_package_come_last() {
 
     let shared = [packaged[0], ("REDIS_URL", "redis://shared")];
     assert_eq!(
-        run(&[], &shared, "").expect("valid").store.url.to_string(),
+        resolve_runner(&[], &shared, "")
+            .expect("valid")
+            .store
+            .url
+            .to_string(),
         "redis://shared"
     );
 }
@@ -143,19 +147,20 @@ fn a_stray_line_end_or_space_is_no_part_of_a_value() {
             .each_ref()
             .map(|(key, value)| (*key, value.as_str()));
 
-        let settings = run(&[("handlers", &format!("/h{stray}"))], &variables, "").expect("valid");
+        let settings =
+            resolve_runner(&[("handlers", &format!("/h{stray}"))], &variables, "").expect("valid");
         assert_eq!(
             settings.store.url.file(),
             Some(std::path::Path::new("x.db")),
             "{stray:?}"
         );
         assert_eq!(
-            (settings.spool.dir, settings.spool.on),
+            (settings.spool.dir, settings.spool.is_enabled),
             ("/spool".into(), true)
         );
         assert_eq!(settings.handlers, PathBuf::from("/h"));
         assert_eq!(
-            run(&[], &[("HOURHAND_LEASE", stray)], "")
+            resolve_runner(&[], &[("HOURHAND_LEASE", stray)], "")
                 .expect("unset")
                 .lease,
             Duration::from_secs(5)
@@ -164,11 +169,11 @@ fn a_stray_line_end_or_space_is_no_part_of_a_value() {
 }
 
 #[test]
-fn words_count_in_any_letter_case() {
+fn keywords_are_case_insensitive() {
     let file = "durability = 'Normal'\nlog = 'INFO'\nlog_format = 'JSON'\nhandlers_events = 'Off'\ndead_age = 'None'\n\
                 cache_dir = 'OFF'\n";
     let layers = layers(&[], &[], file).expect("TOML");
-    let settings = RunSettings::resolve(&layers, &machine(), false).expect("valid");
+    let settings = RunnerSettings::resolve(&layers, &machine(), false).expect("valid");
     assert_eq!(
         (settings.store.durability, settings.handlers_events),
         (Durability::Normal, false)
@@ -186,7 +191,7 @@ fn words_count_in_any_letter_case() {
 fn the_file_sets_what_flags_set() {
     let file = "store = 'redis://h'\nconcurrency = 4\nkinds = ['b', 'a']\nlease = \"2s\"\ncompleted_age = 'none'\n\
                 completed_count = 5\ndead_bytes = '1MiB'\nid_memory_age = '0'\ncache_dir = 'off'\nmemory_total = '1GiB'\n";
-    let settings = run(&[], &[], file).expect("valid");
+    let settings = resolve_runner(&[], &[], file).expect("valid");
     assert_eq!(settings.concurrency, 4);
     assert_eq!(
         settings
@@ -213,7 +218,7 @@ fn the_file_sets_what_flags_set() {
 }
 
 #[test]
-fn every_setting_counts_from_a_variable_and_from_the_file() {
+fn every_setting_takes_effect_from_a_variable_and_from_the_file() {
     // A key that is parsed and then ignored would change nothing.
     let values = [
         "/x",
@@ -250,9 +255,9 @@ fn every_setting_counts_from_a_variable_and_from_the_file() {
         };
         let read = |more: &[(&str, &str)], file: &str| {
             let layers = layers(&[], &[base, more].concat(), file).ok()?;
-            let run = RunSettings::resolve(&layers, &machine(), false).ok()?;
+            let run = RunnerSettings::resolve(&layers, &machine(), false).ok()?;
             let log = LogSettings::resolve(&layers, "info", LogFormat::Text).ok()?;
-            Some((run, log, private_volumes(&layers).ok()?))
+            Some((run, log, resolve_private_volumes(&layers).ok()?))
         };
 
         let defaults = read(&[], "");
@@ -282,11 +287,18 @@ fn every_setting_counts_from_a_variable_and_from_the_file() {
 }
 
 #[test]
-fn a_spool_is_drained_when_it_is_on_or_its_folder_is_named() {
-    let spool = |flags: &[(&'static str, &str)], file| run(flags, &[], file).expect("valid").spool;
+fn a_spool_is_drained_when_it_is_on_or_its_directory_is_set() {
+    let spool = |flags: &[(&'static str, &str)], file| {
+        resolve_runner(flags, &[], file).expect("valid").spool
+    };
     let plain = spool(&[], "");
     assert_eq!(
-        (plain.on, plain.drained, plain.jobs, plain.bytes),
+        (
+            plain.is_enabled,
+            plain.should_drain,
+            plain.jobs_max,
+            plain.bytes_max
+        ),
         (false, false, 100_000, 256 << 20)
     );
     assert_eq!(plain.dir, PathBuf::from("/state/hourhand/spool"));
@@ -297,18 +309,18 @@ fn a_spool_is_drained_when_it_is_on_or_its_folder_is_named() {
 
     let named = spool(&[("spool_dir", "/x")], "");
     assert_eq!(
-        (named.on, named.drained, named.dir),
+        (named.is_enabled, named.should_drain, named.dir),
         (false, true, PathBuf::from("/x"))
     );
 
     let on = spool(&[], "spool = 'on'");
-    assert!(on.on && on.drained);
+    assert!(on.is_enabled && on.should_drain);
     let off = spool(&[("spool_dir", "/x")], "spool = 'off'");
-    assert!(!off.on && !off.drained, "off is off");
+    assert!(!off.is_enabled && !off.should_drain, "off is off");
 }
 
 #[test]
-fn what_is_wrong_with_the_spool_is_said() {
+fn an_invalid_spool_setting_names_its_key() {
     for (file, part) in [
         (
             "spool = 'yes'",
@@ -336,7 +348,7 @@ fn what_is_wrong_with_the_spool_is_said() {
     ] {
         let layers = layers(&[], &[], file).expect("TOML");
         for text in [
-            RunSettings::resolve(&layers, &machine(), false)
+            RunnerSettings::resolve(&layers, &machine(), false)
                 .expect_err(file)
                 .to_string(),
             SpoolSettings::resolve(&layers, &machine())
@@ -349,13 +361,13 @@ fn what_is_wrong_with_the_spool_is_said() {
 }
 
 #[test]
-fn a_file_that_is_read_again_tells_what_differs() {
+fn rereading_the_file_finds_the_changed_keys() {
     let dir = tempfile::tempdir().expect("a temporary directory");
     let path = dir.path().join("hourhand.toml");
     let write = |text: &str| std::fs::write(&path, text).expect("written");
     write("lease = '2s'\nspool = 'on'\n");
     let flags = BTreeMap::from([("grace", "3s".to_owned())]);
-    let first = Layers::new(flags, [])
+    let first = SettingLayers::new(flags, [])
         .expect("flags")
         .with_file(None, dir.path())
         .expect("TOML");
@@ -363,7 +375,7 @@ fn a_file_that_is_read_again_tells_what_differs() {
     write("lease = '3s'\ngrace = '9s'\n[ceiling]\nmemory = '1MiB'\n");
     let second = first.reread().expect("TOML");
     assert_eq!(
-        first.differences(&second),
+        first.changed_keys(&second),
         ["lease", "spool", "ceiling"],
         "a flag beats the file"
     );
@@ -373,14 +385,14 @@ fn a_file_that_is_read_again_tells_what_differs() {
     assert!(first.reread().is_err());
     std::fs::remove_file(&path).expect("gone");
     assert_eq!(
-        first.differences(&first.reread().expect("no file")),
+        first.changed_keys(&first.reread().expect("no file")),
         ["lease", "spool"]
     );
 }
 
 #[test]
-fn all_problems_are_reported_together_and_each_names_its_place() {
-    let error = run(
+fn all_problems_are_reported_together_with_their_origins() {
+    let error = resolve_runner(
         &[("lease", "5")],
         &[("HOURHAND_CONCURRENCY", "0")],
         "namespace = 'a b'\nmemory_total = '1KiB'\nkinds = ['a', 'b c']\n",
@@ -429,7 +441,7 @@ fn unknown_keys_and_bad_values_are_reported_together() {
 }
 
 #[test]
-fn the_file_is_strict() {
+fn unknown_keys_wrong_types_and_invalid_toml_are_rejected() {
     let cases = [
         (
             "\nleese = '5s'\n",
@@ -456,7 +468,7 @@ fn the_file_is_strict() {
         ("\n\nlease =\n", "hourhand.toml:3: not valid TOML"),
     ];
     for (file, part) in cases {
-        let text = run(&[("store", "redis://h")], &[], file)
+        let text = resolve_runner(&[("store", "redis://h")], &[], file)
             .expect_err(file)
             .to_string();
         assert!(text.contains(part), "{part} is missing in:\n{text}");
@@ -464,8 +476,8 @@ fn the_file_is_strict() {
 }
 
 #[test]
-fn a_file_that_is_there_is_read_or_an_error() {
-    let empty = || Layers::new(BTreeMap::new(), Vec::new()).expect("nothing");
+fn only_a_missing_default_file_is_skipped_without_an_error() {
+    let empty = || SettingLayers::new(BTreeMap::new(), Vec::new()).expect("nothing");
     let dir = tempfile::tempdir().expect("a temporary directory");
     let error = empty()
         .with_file(Some("/nowhere/h.toml"), dir.path())
@@ -519,7 +531,7 @@ fn a_file_that_is_there_is_read_or_an_error() {
 }
 
 #[test]
-fn what_is_no_store_is_refused_with_what_was_expected() {
+fn an_invalid_store_url_is_rejected_with_the_expected_form() {
     for (url, part) in [
         ("http://h", "expected sqlite://path, redis://"),
         ("hourhand.db", "expected sqlite://path, redis://"),
@@ -543,7 +555,9 @@ fn what_is_no_store_is_refused_with_what_was_expected() {
             "got \"redis://***@h\": a # / ? @ or % in a user name",
         ),
     ] {
-        let text = run(&[("store", url)], &[], "").expect_err(url).to_string();
+        let text = resolve_runner(&[("store", url)], &[], "")
+            .expect_err(url)
+            .to_string();
         assert!(
             text.starts_with("--store: ") && text.contains(part),
             "{url}: {text}"
@@ -589,7 +603,7 @@ fn an_embedded_store_is_a_file_in_the_working_directory_or_anywhere() {
 
 #[test]
 fn a_durability_that_the_store_cannot_keep_is_refused() {
-    let text = run(&[("durability", "some")], &[], "")
+    let text = resolve_runner(&[("durability", "some")], &[], "")
         .expect_err("no level")
         .to_string();
     assert!(
@@ -597,7 +611,7 @@ fn a_durability_that_the_store_cannot_keep_is_refused() {
         "{text}"
     );
 
-    let text = run(
+    let text = resolve_runner(
         &[],
         &[("REDIS_URL", "redis://:S3cr3t@h")],
         "durability = 'full'\n",
@@ -615,13 +629,13 @@ fn a_durability_that_the_store_cannot_keep_is_refused() {
 }
 
 #[test]
-fn replicas_that_the_store_has_not_got_are_refused() {
+fn wait_replicas_needs_redis_and_a_number_up_to_100() {
     let redis = ("REDIS_URL", "redis://h");
-    let settings = run(&[], &[redis], "wait_replicas = 2\n").expect("valid");
+    let settings = resolve_runner(&[], &[redis], "wait_replicas = 2\n").expect("valid");
     assert_eq!(settings.store.wait_replicas, 2);
 
     for text in ["some", "-1", "101", "1.5", ""] {
-        let problems = run(&[("wait_replicas", text)], &[redis], "")
+        let problems = resolve_runner(&[("wait_replicas", text)], &[redis], "")
             .expect_err(text)
             .to_string();
         assert!(
@@ -632,10 +646,10 @@ fn replicas_that_the_store_has_not_got_are_refused() {
     }
 
     assert!(
-        run(&[], &[], "wait_replicas = 0\n").is_ok(),
+        resolve_runner(&[], &[], "wait_replicas = 0\n").is_ok(),
         "there is nobody to wait for"
     );
-    let text = run(&[], &[], "wait_replicas = 1\n")
+    let text = resolve_runner(&[], &[], "wait_replicas = 1\n")
         .expect_err("embedded")
         .to_string();
     assert!(
@@ -770,12 +784,15 @@ fn no_message_holds_a_password() {
 }
 
 #[test]
-fn variables_of_others_do_no_harm() {
+fn only_variables_of_hourhand_must_be_utf8() {
     use std::os::unix::ffi::OsStringExt;
     let bytes = || OsString::from_vec(vec![0xff]);
     let flags = || BTreeMap::from([("store", "redis://h".to_owned())]);
-    assert!(Layers::new(flags(), [("OTHER".into(), bytes()), (bytes(), "x".into())]).is_ok());
-    let error = Layers::new(flags(), [("HOURHAND_LEASE".into(), bytes())]).expect_err("not UTF-8");
+    assert!(
+        SettingLayers::new(flags(), [("OTHER".into(), bytes()), (bytes(), "x".into())]).is_ok()
+    );
+    let error =
+        SettingLayers::new(flags(), [("HOURHAND_LEASE".into(), bytes())]).expect_err("not UTF-8");
     assert_eq!(
         error.to_string(),
         "HOURHAND_LEASE: expected UTF-8 text, got other bytes"

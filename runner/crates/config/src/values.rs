@@ -20,27 +20,30 @@ pub(super) fn parse_number_within<T: TryFrom<u64> + PartialOrd>(
     text: &str,
     range: RangeInclusive<T>,
 ) -> Option<T> {
-    let wide = units::whole(text).ok()?;
+    let wide = units::parse_whole_number(text).ok()?;
     let number = T::try_from(wide).ok()?;
     range.contains(&number).then_some(number)
 }
 
-pub(super) fn concurrency(text: &str) -> Result<u32, String> {
+pub(super) fn parse_concurrency(text: &str) -> Result<u32, String> {
     parse_number_within(text, 1..=CONCURRENCY_MAX).ok_or_else(|| {
         format!("expected a number of slots from 1 to {CONCURRENCY_MAX}, got {text:?}")
     })
 }
 
 /// A share, in percent.
-pub(super) fn percent(text: &str) -> Result<u8, String> {
+pub(super) fn parse_percent(text: &str) -> Result<u8, String> {
     let digits = text.strip_suffix('%').unwrap_or(text).trim_end();
     parse_number_within(digits, 1..=100)
         .ok_or_else(|| format!("expected a percentage from 1 to 100, got {text:?}"))
 }
 
 /// A duration within a range of seconds.
-pub(super) fn seconds(text: &str, range_seconds: RangeInclusive<u64>) -> Result<Duration, String> {
-    let duration = Duration::from_millis(units::duration_ms(text)?);
+pub(super) fn parse_duration_within(
+    text: &str,
+    range_seconds: RangeInclusive<u64>,
+) -> Result<Duration, String> {
+    let duration = Duration::from_millis(units::parse_duration_ms(text)?);
     let (min, max) = range_seconds.into_inner();
     if duration < Duration::from_secs(min) || duration > Duration::from_secs(max) {
         return Err(format!("expected {min}s to {max}s, got {text:?}"));
@@ -49,9 +52,9 @@ pub(super) fn seconds(text: &str, range_seconds: RangeInclusive<u64>) -> Result<
 }
 
 /// The memory of all running jobs. Less than 16 MiB makes no sense.
-pub(super) fn memory_total(text: &str) -> Result<u64, String> {
+pub(super) fn parse_memory_total(text: &str) -> Result<u64, String> {
     const MIN: u64 = 16 << 20;
-    let bytes = units::size_bytes(text)?;
+    let bytes = units::parse_size_bytes(text)?;
     if bytes < MIN {
         return Err(format!(
             "expected at least 16MiB for all guests together, got {text:?}"
@@ -60,7 +63,7 @@ pub(super) fn memory_total(text: &str) -> Result<u64, String> {
     Ok(bytes)
 }
 
-pub(super) fn names(text: &str) -> Result<BTreeSet<Name>, String> {
+pub(super) fn parse_names(text: &str) -> Result<BTreeSet<Name>, String> {
     if text.trim().is_empty() {
         return Err("expected names, got nothing: leave it out for all".to_owned());
     }
@@ -70,7 +73,7 @@ pub(super) fn names(text: &str) -> Result<BTreeSet<Name>, String> {
     names.map_err(|error| format!("{error}; several are written a,b"))
 }
 
-pub(super) fn runner_name(text: &str) -> Result<String, String> {
+pub(super) fn parse_runner_name(text: &str) -> Result<String, String> {
     if text.len() > 128 || text.chars().any(char::is_control) {
         return Err(format!(
             "expected at most 128 bytes without control characters, got {text:?}"
@@ -79,12 +82,12 @@ pub(super) fn runner_name(text: &str) -> Result<String, String> {
     Ok(text.to_owned())
 }
 
-pub(super) fn on_or_off(text: &str) -> Result<bool, String> {
+pub(super) fn parse_switch(text: &str) -> Result<bool, String> {
     let switch = words::named(&[true, false], |on| if on { "on" } else { "off" }, text);
     switch.ok_or_else(|| format!("expected on or off, got {text:?}"))
 }
 
-pub(super) fn dir(text: &str) -> Result<PathBuf, String> {
+pub(super) fn parse_dir(text: &str) -> Result<PathBuf, String> {
     if text.is_empty() {
         Err("expected a directory, got nothing".to_owned())
     } else {
@@ -92,10 +95,10 @@ pub(super) fn dir(text: &str) -> Result<PathBuf, String> {
     }
 }
 
-pub(super) fn dir_or_off(text: &str) -> Result<Option<PathBuf>, String> {
+pub(super) fn parse_dir_or_off(text: &str) -> Result<Option<PathBuf>, String> {
     if is_off(text) {
         Ok(None)
     } else {
-        dir(text).map(Some)
+        parse_dir(text).map(Some)
     }
 }

@@ -129,26 +129,23 @@ impl HostClock for SystemClock {
 #[derive(Debug, Clone, Copy)]
 pub struct StoreClock {
     store_us: u64,
-    at: Monotonic,
+    arrived: Monotonic,
 }
 
 impl StoreClock {
     /// `store_us` is a reading of the store's clock, in microseconds since 1970. `arrived` is when
     /// its reply arrived.
     pub fn new(store_us: u64, arrived: Monotonic) -> Self {
-        Self {
-            store_us,
-            at: arrived,
-        }
+        Self { store_us, arrived }
     }
 
     /// A lower bound of the store's clock at `instant`, in microseconds since 1970.
     pub fn us_at(&self, instant: Monotonic) -> u64 {
-        if let Some(after) = instant.checked_duration_since(self.at) {
+        if let Some(after) = instant.checked_duration_since(self.arrived) {
             return self.store_us.saturating_add(after.as_micros() as u64);
         }
 
-        let before = self.at.duration_since(instant);
+        let before = self.arrived.duration_since(instant);
         self.store_us.saturating_sub(before.as_micros() as u64)
     }
 
@@ -162,7 +159,7 @@ impl StoreClock {
     /// then.
     pub fn instant_of(&self, due_ms: u64) -> Monotonic {
         let ahead_us = due_ms.saturating_mul(1_000).saturating_sub(self.store_us);
-        self.at + Duration::from_micros(ahead_us.min(DAY_US))
+        self.arrived + Duration::from_micros(ahead_us.min(DAY_US))
     }
 }
 
@@ -173,26 +170,30 @@ impl StoreClock {
 /// slow reply does not set it back. If a reading's upper bound is below the estimate, the store's
 /// clock was set back, and the estimate restarts from that reading.
 #[derive(Debug, Default)]
-pub struct ClockTracker {
-    best: Option<StoreClock>,
+pub struct StoreClockEstimator {
+    estimate: Option<StoreClock>,
 }
 
 /// Two clocks may drift apart by the elapsed time divided by this (100 ppm).
-const DRIFT: u64 = 10_000;
+const DRIFT_DIVISOR: u64 = 10_000;
 
-impl ClockTracker {
+impl StoreClockEstimator {
     /// The current estimate. `None` before the first reading.
     pub fn known(&self) -> Option<StoreClock> {
-        self.best
+        self.estimate
     }
 
     /// Records a reading, in microseconds since 1970, and returns the new estimate.
     pub fn observe(&mut self, store_us: u64, sent: Monotonic, arrived: Monotonic) -> StoreClock {
         let mut estimate_us = store_us;
 
-        if let Some(previous) = self.best {
-            let age_us = arrived.saturating_duration_since(previous.at).as_micros() as u64;
-            let extrapolated_us = previous.us_at(arrived).saturating_sub(age_us / DRIFT);
+        if let Some(previous) = self.estimate {
+            let age_us = arrived
+                .saturating_duration_since(previous.arrived)
+                .as_micros() as u64;
+            let extrapolated_us = previous
+                .us_at(arrived)
+                .saturating_sub(age_us / DRIFT_DIVISOR);
 
             let round_trip_us = arrived.saturating_duration_since(sent).as_micros() as u64;
             let possible_us = store_us..=store_us + round_trip_us;
@@ -202,12 +203,16 @@ impl ClockTracker {
         }
 
         let estimate = StoreClock::new(estimate_us, arrived);
-        self.best = Some(estimate);
+        self.estimate = Some(estimate);
         estimate
     }
 }
 
 const DAY_US: u64 = 24 * 3_600 * 1_000_000;
+
+// The names that released programs use.
+#[doc(hidden)]
+pub use self::StoreClockEstimator as ClockTracker;
 
 #[cfg(test)]
 mod tests {
@@ -227,10 +232,10 @@ mod tests {
     }
 
     #[test]
-    fn a_slow_reply_does_not_set_the_map_back_and_a_clock_that_was_set_back_does() {
+    fn the_estimate_ignores_a_slow_reply_and_follows_a_clock_change() {
         let start = monotonic();
         let at = |us: u64| start + Duration::from_micros(us);
-        let mut tracker = ClockTracker::default();
+        let mut tracker = StoreClockEstimator::default();
         tracker.observe(1_000_100, at(0), at(200));
 
         // Read at 1,000 by the store, arrived 8 ms later: the map stays where the quick reply put

@@ -3,7 +3,7 @@
 
 use bytes::Bytes;
 
-pub use crate::job::ProgressSeen;
+pub use crate::job::StoredProgress;
 pub use crate::job::facts::{META_DEPTH, META_PARENT};
 use crate::job::{NewJob, OnConflict};
 use crate::names::Name;
@@ -36,7 +36,7 @@ pub fn is_reserved(bucket: &Name) -> bool {
 
 /// The jobs and state that a handler has written. They are buffered until the attempt completes.
 #[derive(Debug, Clone, Default, PartialEq)]
-pub struct Effects {
+pub struct HandlerEffects {
     /// Jobs to enqueue, each with an id and [`OnConflict::Keep`](crate::job::OnConflict::Keep), in
     /// this order; at most [`CHILDREN_MAX`]. A child whose id is taken is skipped, and the history
     /// records that. A chain may reuse the id of the job that completes, or of the one that
@@ -46,7 +46,7 @@ pub struct Effects {
     pub state: Option<StateEffects>,
 }
 
-impl Effects {
+impl HandlerEffects {
     /// True when there is nothing to write or to check.
     pub fn is_empty(&self) -> bool {
         self.children.is_empty() && self.state.as_ref().is_none_or(StateEffects::is_empty)
@@ -112,7 +112,7 @@ pub struct StateValue {
 
 /// Some entries of a bucket and the bucket's size, read at one moment.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct StateFound {
+pub struct StateSnapshot {
     /// The entries asked for, in that order.
     pub values: Vec<Option<StateValue>>,
     /// Entries of the whole bucket.
@@ -132,7 +132,7 @@ pub struct StateEntry {
 
 /// The name and size of a state bucket.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct BucketSeen {
+pub struct StateBucketSummary {
     /// Its name.
     pub bucket: Name,
     /// Its entries.
@@ -143,17 +143,17 @@ pub struct BucketSeen {
 
 /// How far a running job has come.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Progress {
+pub struct JobProgress {
     /// 0 to 100.
     pub percent: u8,
     /// What the job is doing, for people. At most [`PROGRESS_BYTES_MAX`] bytes.
     pub message: String,
 }
 
-/// Longest message of a [`Progress`], in bytes.
+/// Longest message of a [`JobProgress`], in bytes.
 pub const PROGRESS_BYTES_MAX: usize = 500;
 
-impl Effects {
+impl HandlerEffects {
     /// Checks every limit that needs no clock.
     ///
     /// # Errors
@@ -271,6 +271,13 @@ pub fn whole_number(value: Option<&[u8]>) -> Option<i64> {
     std::str::from_utf8(value).ok()?.parse().ok()
 }
 
+// The names that released programs use.
+#[doc(hidden)]
+pub use self::{
+    HandlerEffects as Effects, JobProgress as Progress, StateBucketSummary as BucketSeen,
+    StateSnapshot as StateFound, StoredProgress as ProgressSeen,
+};
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -299,21 +306,21 @@ mod tests {
     }
 
     #[test]
-    fn effects_against_the_rules_are_told() {
+    fn invalid_effects_are_rejected_with_the_broken_rule() {
         let name = |text: &str| Name::new(text).expect("a name");
         let child = NewJob {
             id: "x".parse().ok(),
             ..NewJob::new(name("k"))
         };
-        let state = |reads: &[&str], changes: Vec<(String, StateChange)>| Effects {
+        let state = |reads: &[&str], changes: Vec<(String, StateChange)>| HandlerEffects {
             state: Some(StateEffects {
                 reads: reads.iter().map(|key| ((*key).to_owned(), 0)).collect(),
                 changes,
                 ..StateEffects::unbounded(name("b"))
             }),
-            ..Effects::default()
+            ..HandlerEffects::default()
         };
-        let children = |children: Vec<NewJob>| Effects {
+        let children = |children: Vec<NewJob>| HandlerEffects {
             children,
             state: None,
         };

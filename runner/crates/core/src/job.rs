@@ -5,7 +5,7 @@ use std::str::FromStr;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use crate::names::{JobId, Name, shortened};
+use crate::names::{JobId, Name, quote_truncated};
 use crate::spelled;
 use crate::words;
 
@@ -23,10 +23,10 @@ mod view;
 
 pub use batch_scope::BatchScope;
 pub use facts::{META_EXPIRES, META_LIMIT_KEY, META_ORDERING_KEY, awaited};
-pub use id_until::IdUntil;
+pub use id_until::IdReservation;
 pub use id_until::id_until;
-pub use key::{BATCH_BYTES_MAX, KEY_BYTES_MAX, Key};
-pub use view::{BLOCKED, Blocked, JobView, ProgressSeen};
+pub use key::{BATCH_BYTES_MAX, ConcurrencyKey, KEY_BYTES_MAX};
+pub use view::{BLOCKED, BlockedByKey, JobView, StoredProgress};
 
 /// Largest payload, in bytes.
 pub const PAYLOAD_BYTES_MAX: usize = 1 << 20;
@@ -76,7 +76,7 @@ impl FromStr for Priority {
         words::named(&Self::ALL, Self::as_str, text).ok_or_else(|| {
             format!(
                 "invalid priority {}: expected high, normal or low",
-                shortened(text)
+                quote_truncated(text)
             )
         })
     }
@@ -87,7 +87,7 @@ spelled! {
     ///
     /// A retry is `scheduled` with an attempt above 0. A job without a handler stays `ready`.
     #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-    pub enum State: Serialize, Deserialize {
+    pub enum JobState: Serialize, Deserialize {
         /// The job's due time is in the future.
         Scheduled = "scheduled",
         /// The job is due, and a runner may claim it.
@@ -103,21 +103,21 @@ spelled! {
     }
 }
 
-impl State {
+impl JobState {
     /// True for `completed`, `dead` and `cancelled`.
     pub fn is_finished(self) -> bool {
         matches!(self, Self::Completed | Self::Dead | Self::Cancelled)
     }
 }
 
-impl FromStr for State {
+impl FromStr for JobState {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
         words::named(&Self::ALL, Self::as_str, text).ok_or_else(|| {
             format!(
                 "invalid state {}: expected scheduled, ready, running, completed, dead or cancelled",
-                shortened(text)
+                quote_truncated(text)
             )
         })
     }
@@ -125,14 +125,14 @@ impl FromStr for State {
 
 /// When a job may start. Resolved by the store, on its clock.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Due {
+pub enum DueTime {
     /// This many milliseconds after the store has accepted the job.
     In(u64),
     /// At this timestamp, in milliseconds since 1970. A timestamp in the past is stored unchanged.
     At(u64),
 }
 
-impl Due {
+impl DueTime {
     /// At once.
     pub const NOW: Self = Self::In(0);
 }
@@ -160,7 +160,7 @@ impl FromStr for OnConflict {
         words::named(&Self::ALL, Self::as_str, text).ok_or_else(|| {
             format!(
                 "invalid value {}: expected keep, replace, reschedule or reject",
-                shortened(text)
+                quote_truncated(text)
             )
         })
     }
@@ -179,7 +179,7 @@ pub struct NewJob {
     /// Its urgency.
     pub priority: Priority,
     /// When it may start.
-    pub due: Due,
+    pub due: DueTime,
     /// How long ago it was accepted, in milliseconds: 0, except for a job from a spool. The store
     /// backdates the job by this much, and its delay counts from then.
     pub age_ms: u64,
@@ -209,7 +209,7 @@ impl NewJob {
             queue: kind.clone(),
             kind,
             priority: Priority::Normal,
-            due: Due::NOW,
+            due: DueTime::NOW,
             age_ms: 0,
             payload: Bytes::new(),
             max_attempts: None,
@@ -226,9 +226,9 @@ impl NewJob {
     pub fn times(&self, now_ms: u64) -> (u64, u64) {
         let accepted_ms = now_ms.saturating_sub(self.age_ms);
         let due_ms = match self.due {
-            Due::In(ms) => accepted_ms.saturating_add(ms),
+            DueTime::In(ms) => accepted_ms.saturating_add(ms),
             // The Redis store treats the due time 0 as damage.
-            Due::At(ms) => ms.max(1),
+            DueTime::At(ms) => ms.max(1),
         };
 
         let debounces = matches!(
@@ -295,10 +295,10 @@ impl NewJob {
 
     fn check_due_time(&self) -> Result<(), String> {
         match self.due {
-            Due::In(ms) if ms > DELAY_MS_MAX => Err(format!(
+            DueTime::In(ms) if ms > DELAY_MS_MAX => Err(format!(
                 "delay of {ms} ms: expected at most 100 years ({DELAY_MS_MAX} ms)"
             )),
-            Due::At(ms) if ms > DUE_MS_MAX => Err(format!(
+            DueTime::At(ms) if ms > DUE_MS_MAX => Err(format!(
                 "due time of {ms} ms: expected at most {DUE_MS_MAX}, and 100 years ahead"
             )),
             _ => Ok(()),
@@ -330,8 +330,8 @@ impl NewJob {
             return Err("empty meta key: expected a name before the value".to_owned());
         }
 
-        self.check_key()?;
-        facts::check_stored(&self.meta)
+        self.check_key_and_batch()?;
+        facts::check_time_keys(&self.meta)
     }
 }
 
@@ -370,3 +370,10 @@ pub struct Job {
     /// Opaque bytes for the handler.
     pub payload: Bytes,
 }
+
+// The names that released programs use.
+#[doc(hidden)]
+pub use self::{
+    BlockedByKey as Blocked, ConcurrencyKey as Key, DueTime as Due, IdReservation as IdUntil,
+    JobState as State, StoredProgress as ProgressSeen,
+};

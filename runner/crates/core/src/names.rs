@@ -26,7 +26,7 @@ pub struct JobId(Arc<str>);
 
 /// Why a string is not a valid name. The message is the same in every interface.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum InvalidName {
+pub enum InvalidNameError {
     /// Not a kind, queue or namespace.
     #[error(
         "invalid name {got}: expected 1 to {NAME_BYTES_MAX} characters of A-Z a-z 0-9 _ . -, the first a letter, a digit or _"
@@ -49,8 +49,8 @@ impl Name {
     /// Validates the name of a kind, a queue or a namespace.
     ///
     /// # Errors
-    /// [`InvalidName::Name`] when it does not match.
-    pub fn new(text: &str) -> Result<Self, InvalidName> {
+    /// [`InvalidNameError::Name`] when it does not match.
+    pub fn new(text: &str) -> Result<Self, InvalidNameError> {
         let bytes = text.as_bytes();
         let has_valid_start = bytes
             .first()
@@ -62,8 +62,8 @@ impl Name {
         if has_valid_start && has_valid_chars && bytes.len() <= NAME_BYTES_MAX {
             Ok(Self(text.into()))
         } else {
-            Err(InvalidName::Name {
-                got: shortened(text),
+            Err(InvalidNameError::Name {
+                got: quote_truncated(text),
             })
         }
     }
@@ -78,14 +78,14 @@ impl JobId {
     /// Validates a job id.
     ///
     /// # Errors
-    /// [`InvalidName::Id`] when it does not match.
-    pub fn new(text: &str) -> Result<Self, InvalidName> {
+    /// [`InvalidNameError::Id`] when it does not match.
+    pub fn new(text: &str) -> Result<Self, InvalidNameError> {
         let fits = (1..=ID_BYTES_MAX).contains(&text.len());
         if fits && text.trim() == text && !text.chars().any(char::is_control) {
             Ok(Self(text.into()))
         } else {
-            Err(InvalidName::Id {
-                got: shortened(text),
+            Err(InvalidNameError::Id {
+                got: quote_truncated(text),
             })
         }
     }
@@ -97,7 +97,7 @@ impl JobId {
 }
 
 /// Quotes the start of `text` for an error message, with control characters escaped.
-pub(crate) fn shortened(text: &str) -> String {
+pub(crate) fn quote_truncated(text: &str) -> String {
     match text.char_indices().nth(QUOTED_CHARS_MAX) {
         Some((end, _)) => format!("{:?}... ({} bytes)", &text[..end], text.len()),
         None => format!("{text:?}"),
@@ -153,6 +153,10 @@ pub const KEYED: &str = ".-";
 pub fn is_for_keys(kind: &Name) -> bool {
     kind.as_str().ends_with(KEYED)
 }
+
+// The names that released programs use.
+#[doc(hidden)]
+pub use self::InvalidNameError as InvalidName;
 
 #[cfg(test)]
 mod tests {

@@ -6,16 +6,16 @@ use crate::spelled;
 
 /// Identifies an outbox row. `seq` alone can repeat in a table that was emptied or restored.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-pub struct RowId {
+pub struct OutboxRowId {
     /// The column `seq`.
     pub seq: i64,
     /// The column `created_at`, in milliseconds since 1970 on the database's clock.
     pub created_ms: u64,
 }
 
-impl RowId {
+impl OutboxRowId {
     /// Reads `SEQ/CREATED`.
-    pub fn read(text: &str) -> Option<Self> {
+    pub fn parse(text: &str) -> Option<Self> {
         let (seq, created_ms) = text.split_once('/')?;
         Some(Self {
             seq: seq.parse().ok()?,
@@ -29,7 +29,7 @@ impl RowId {
     }
 }
 
-impl fmt::Display for RowId {
+impl fmt::Display for OutboxRowId {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(formatter, "{}/{}", self.seq, self.created_ms)
     }
@@ -38,7 +38,7 @@ impl fmt::Display for RowId {
 spelled! {
     /// What became of a row: the optional column `result`.
     #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-    pub enum RowResult {
+    pub enum OutboxRowResult {
         /// It made a job.
         Created = "created",
         /// Its job replaced one with the same id.
@@ -58,12 +58,12 @@ spelled! {
     }
 }
 
-impl RowResult {
+impl OutboxRowResult {
     /// The results of ignored rows: those that had no effect.
     pub const IGNORED: [Self; 3] = [Self::Kept, Self::NotFound, Self::TooLate];
 
     /// The result with this word.
-    pub fn named(word: &str) -> Option<Self> {
+    pub fn parse(word: &str) -> Option<Self> {
         crate::words::named(&Self::ALL, Self::as_str, word)
     }
 
@@ -76,7 +76,7 @@ impl RowResult {
     }
 
     /// The column `error` of an ignored row.
-    pub fn why_ignored(self) -> Option<&'static str> {
+    pub fn ignored_reason(self) -> Option<&'static str> {
         match self {
             Self::Kept => {
                 Some("kept: another job has this id: use a new id, on_conflict or id_until")

@@ -20,7 +20,7 @@ pub const HISTORY_LAST: usize = 40;
 spelled! {
     /// Why an attempt failed. The word is the same in records, JSON and metric labels.
     #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-    pub enum Reason: Serialize, Deserialize {
+    pub enum FailureReason: Serialize, Deserialize {
         /// The handler returned an error and asks for a retry.
         Error = "error",
         /// The handler returned an error that a retry cannot fix.
@@ -52,7 +52,7 @@ spelled! {
     }
 }
 
-impl FromStr for Reason {
+impl FromStr for FailureReason {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
@@ -63,9 +63,9 @@ impl FromStr for Reason {
 
 /// The last failure in a job's record.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Failure {
+pub struct AttemptFailure {
     /// The kind of failure.
-    pub reason: Reason,
+    pub reason: FailureReason,
     /// What happened, for people. At most [`MESSAGE_BYTES_MAX`] bytes.
     pub message: String,
     /// Which attempt failed.
@@ -76,22 +76,22 @@ pub struct Failure {
 
 /// How an attempt in the sandbox ended, before the retry policy applies.
 #[derive(Debug, Clone, PartialEq)]
-pub enum RunEnd {
+pub enum SandboxOutcome {
     /// The handler returned; empty bytes are no result.
     Completed(Bytes),
     /// The attempt failed and may be tried again, after `after_ms` if the handler named a delay.
     Failed {
         /// The kind of failure.
-        reason: Reason,
+        reason: FailureReason,
         /// What happened.
         message: String,
         /// The delay that the handler asks for, in milliseconds.
         after_ms: Option<u64>,
     },
-    /// The attempt failed permanently ([`Reason::Permanent`] or [`Reason::Decode`], exit code 65).
+    /// The attempt failed permanently ([`FailureReason::Permanent`] or [`FailureReason::Decode`], exit code 65).
     Permanent {
         /// The kind of failure.
-        reason: Reason,
+        reason: FailureReason,
         /// What happened.
         message: String,
     },
@@ -106,7 +106,7 @@ pub enum RunEnd {
     Cancelled,
 }
 
-/// What the store must do with a claimed job: [`RunEnd`] after the retry policy.
+/// What the store must do with a claimed job: [`SandboxOutcome`] after the retry policy.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Outcome {
     /// The job has succeeded.
@@ -117,7 +117,7 @@ pub enum Outcome {
     /// Another attempt after the delay.
     Retry {
         /// Why this one failed.
-        reason: Reason,
+        reason: FailureReason,
         /// What happened.
         message: String,
         /// The delay from the store's current time, in milliseconds.
@@ -126,7 +126,7 @@ pub enum Outcome {
     /// The job becomes a dead letter.
     Dead {
         /// Why the job failed permanently.
-        reason: Reason,
+        reason: FailureReason,
         /// What happened.
         message: String,
     },
@@ -145,7 +145,7 @@ pub enum Outcome {
     /// Ends as cancelled without starting, because it expired, missed its slot or would overlap.
     NotStarted {
         /// Why the job did not start.
-        reason: Reason,
+        reason: FailureReason,
         /// The reason, for people.
         message: String,
     },
@@ -180,7 +180,7 @@ pub struct HistoryEvent {
     /// First 12 hex digits of the sha256 of the module that ran it.
     pub handler: Option<String>,
     /// Why, when it was a failure.
-    pub reason: Option<Reason>,
+    pub reason: Option<FailureReason>,
     /// What happened, for people.
     pub message: Option<String>,
 }
@@ -203,6 +203,10 @@ pub fn capped(mut text: String, bytes_max: usize) -> String {
     text
 }
 
+// The names that released programs use.
+#[doc(hidden)]
+pub use self::{AttemptFailure as Failure, FailureReason as Reason, SandboxOutcome as RunEnd};
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -216,7 +220,7 @@ mod tests {
 
     #[test]
     fn every_reason_reads_back() {
-        for reason in Reason::ALL {
+        for reason in FailureReason::ALL {
             assert_eq!(reason.as_str().parse(), Ok(reason));
         }
     }

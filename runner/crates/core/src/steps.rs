@@ -14,8 +14,8 @@ use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 
 use self::event::EventRef;
-use crate::names::{JobId, Name, shortened};
-use crate::outcome::Reason;
+use crate::names::{JobId, Name, quote_truncated};
+use crate::outcome::FailureReason;
 use crate::spelled;
 
 /// Steps of a run, with its sleeps, waits and calls.
@@ -61,10 +61,10 @@ pub struct Step {
     pub kind: StepKind,
     /// The handler's n-th use of a kind and name gets the n-th such step.
     pub name: String,
-    /// What the step returned, the event, or a list with an [`Answer`](answers::Answer) of each
+    /// What the step returned, the event, or a list with an [`ChildOutcome`](answers::ChildOutcome) of each
     /// child. `None` is `null`.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub value: Option<Json>,
+    pub value: Option<RawJson>,
     /// The failure that a step has caught, or [`TIMED_OUT`].
     #[serde(skip_serializing_if = "Option::is_none")]
     pub error: Option<String>,
@@ -93,7 +93,7 @@ pub struct Step {
     pub received: Option<EventRef>,
     /// The reason of the failure that a step has caught.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub reason: Option<Reason>,
+    pub reason: Option<FailureReason>,
     /// Whether that failure was permanent, and of the step's only attempt. Otherwise its requests
     /// may have had their effect.
     #[serde(skip_serializing_if = "Not::not")]
@@ -108,12 +108,12 @@ pub struct Step {
     pub added_before: Option<usize>,
     /// The markers that were true for the first time in its attempt.
     #[serde(skip_serializing_if = "Vec::is_empty")]
-    pub markers: Vec<Marker>,
+    pub markers: Vec<CodeChangeMarker>,
 }
 
 /// Calls of `changed` that have returned true.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Marker {
+pub struct CodeChangeMarker {
     pub name: String,
     /// Which of an attempt's calls with this name, from 0.
     pub uses: Range<u32>,
@@ -150,7 +150,7 @@ impl Step {
     }
 
     /// Whether both have the same kind and name.
-    pub fn is_named_like(&self, other: &Self) -> bool {
+    pub fn has_same_kind_and_name(&self, other: &Self) -> bool {
         self.kind == other.kind && self.name == other.name
     }
 
@@ -164,17 +164,22 @@ impl Step {
     pub fn holds_failure(&self) -> bool {
         match self.kind {
             StepKind::Step => self.error.is_some() && !self.reopened,
-            StepKind::Call => self.answers().iter().any(answers::Answer::is_error),
+            StepKind::Call => self.answers().iter().any(answers::ChildOutcome::is_error),
             StepKind::Sleep | StepKind::Wait => false,
         }
     }
 
     /// Ends a step with a failure that it catches.
-    pub fn catch(&mut self, reason: Reason, message: String, is_only_attempt: bool) {
+    pub fn end_with_caught_failure(
+        &mut self,
+        reason: FailureReason,
+        message: String,
+        is_only_attempt: bool,
+    ) {
         self.value = None;
         self.error = Some(message);
         self.reason = Some(reason);
-        self.refused = reason == Reason::Permanent && is_only_attempt;
+        self.refused = reason == FailureReason::Permanent && is_only_attempt;
     }
 
     /// The names of the events that end a wait.
@@ -200,7 +205,7 @@ impl Step {
     }
 
     /// Ends a wait with an event.
-    pub fn end_with(&mut self, event: EventRef, value: Json, sent_ms: u64) {
+    pub fn end_with_event(&mut self, event: EventRef, value: RawJson, sent_ms: u64) {
         let is_implied_by_name = event == EventRef::without_id(&self.name);
         self.received = (!is_implied_by_name).then_some(event);
         self.value = Some(value);
@@ -228,9 +233,9 @@ impl std::fmt::Display for Step {
 /// Valid JSON as it was written, so that numbers keep their digits.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 #[serde(transparent)]
-pub struct Json(pub Box<RawValue>);
+pub struct RawJson(pub Box<RawValue>);
 
-impl Json {
+impl RawJson {
     /// Serializes strings, numbers and JSON, which can't fail.
     pub fn of(value: &impl Serialize) -> Self {
         Self(serde_json::value::to_raw_value(value).unwrap_or_default())
@@ -261,13 +266,13 @@ impl Json {
     }
 
     /// Whether both are equal apart from spaces and the order of keys.
-    pub fn has_value_of(&self, other: &Self) -> bool {
+    pub fn is_equivalent(&self, other: &Self) -> bool {
         let parse = |json: &Self| serde_json::from_str::<serde_json::Value>(json.as_str()).ok();
         parse(self) == parse(other)
     }
 }
 
-impl PartialEq for Json {
+impl PartialEq for RawJson {
     fn eq(&self, other: &Self) -> bool {
         self.as_str() == other.as_str()
     }
@@ -283,7 +288,7 @@ pub fn check_name(name: &str) -> Result<(), String> {
     }
     Err(format!(
         "invalid name {}: expected 1 to {NAME_BYTES_MAX} bytes, no control characters, no white space at either end",
-        shortened(name)
+        quote_truncated(name)
     ))
 }
 
@@ -307,7 +312,7 @@ pub fn check_count(count: usize, is_retried: bool) -> Result<(), String> {
 
 /// The size of these steps in a store.
 pub fn stored_bytes<'a>(steps: impl IntoIterator<Item = &'a Step>) -> usize {
-    let bytes_of = |step| Json::of(step).as_str().len() + 1;
+    let bytes_of = |step| RawJson::of(step).as_str().len() + 1;
     steps.into_iter().map(bytes_of).sum()
 }
 

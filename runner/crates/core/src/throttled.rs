@@ -15,20 +15,20 @@ use crate::clock::Monotonic;
 /// assert_eq!(outage.admit(now), None);
 /// ```
 #[derive(Debug, Clone, Default)]
-pub struct Throttled {
-    last: Option<Monotonic>,
-    left_out: u64,
+pub struct LogThrottle {
+    last_admitted: Option<Monotonic>,
+    suppressed: u64,
 }
 
-impl Throttled {
+impl LogThrottle {
     /// The time between two messages.
     pub const PERIOD: Duration = Duration::from_secs(3);
 
     /// Lets the first message through.
     pub const fn new() -> Self {
         Self {
-            last: None,
-            left_out: 0,
+            last_admitted: None,
+            suppressed: 0,
         }
     }
 
@@ -36,17 +36,21 @@ impl Throttled {
     /// suppressed since the last one.
     pub fn admit(&mut self, now: Monotonic) -> Option<u64> {
         let has_period_passed = self
-            .last
+            .last_admitted
             .is_none_or(|last| now.saturating_duration_since(last) >= Self::PERIOD);
         if !has_period_passed {
-            self.left_out += 1;
+            self.suppressed += 1;
             return None;
         }
 
-        self.last = Some(now);
-        Some(std::mem::take(&mut self.left_out))
+        self.last_admitted = Some(now);
+        Some(std::mem::take(&mut self.suppressed))
     }
 }
+
+// The names that released programs use.
+#[doc(hidden)]
+pub use self::LogThrottle as Throttled;
 
 #[cfg(test)]
 mod tests {
@@ -56,7 +60,7 @@ mod tests {
     #[test]
     fn one_message_in_three_seconds_passes_and_the_rest_is_counted() {
         let start = monotonic();
-        let mut throttled = Throttled::new();
+        let mut throttled = LogThrottle::new();
         let mut passed = Vec::new();
         for tenth in 0..100 {
             if let Some(left_out) = throttled.admit(start + Duration::from_millis(tenth * 100)) {

@@ -13,21 +13,23 @@ use rustls::pki_types::CertificateDer;
 use rustls::{CertificateError, ClientConfig};
 use tokio::task::spawn_blocking;
 
-pub use self::verifier::{Policy, Trusted, is_readable, signature_algorithm};
+pub use self::verifier::{
+    CertificatePolicy, TrustedCertificates, is_readable, signature_algorithm,
+};
 use crate::clock::{Monotonic, monotonic};
 
 /// How long the CA certificates are cached. A runner outlives certificates, so it rereads them,
 /// which takes some milliseconds.
-const KNOWN_FOR: Duration = Duration::from_secs(10);
+const CACHE_TTL: Duration = Duration::from_secs(10);
 
-static KNOWN: Mutex<Option<(Trust, Monotonic)>> = Mutex::new(None);
+static TRUST_CACHE: Mutex<Option<(SystemTrustStore, Monotonic)>> = Mutex::new(None);
 /// Held while the CA certificates are read.
-static READING: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());
+static RELOAD_LOCK: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());
 
 /// The trusted certificates, and the settings that follow from them.
 #[derive(Clone)]
-struct Trust {
-    trusted: Trusted,
+struct SystemTrustStore {
+    trusted: TrustedCertificates,
     config: Arc<ClientConfig>,
 }
 
@@ -37,31 +39,31 @@ struct Trust {
 /// # Errors
 /// When this machine has no CA certificates. The message has the remedy.
 pub async fn config() -> Result<Arc<ClientConfig>, String> {
-    Ok(trust().await?.config)
+    Ok(cached_trust_store().await?.config)
 }
 
-/// The certificates that this machine trusts, for a connection with its own [`Policy`].
+/// The certificates that this machine trusts, for a connection with its own [`CertificatePolicy`].
 ///
 /// # Errors
 /// Those of [`config`].
-pub async fn trusted() -> Result<Trusted, String> {
-    Ok(trust().await?.trusted)
+pub async fn trusted() -> Result<TrustedCertificates, String> {
+    Ok(cached_trust_store().await?.trusted)
 }
 
-async fn trust() -> Result<Trust, String> {
-    let read_cache = || KNOWN.lock().clone();
+async fn cached_trust_store() -> Result<SystemTrustStore, String> {
+    let read_cache = || TRUST_CACHE.lock().clone();
     let stale = match read_cache() {
-        Some((trust, loaded_at)) if loaded_at.elapsed() < KNOWN_FOR => return Ok(trust),
+        Some((trust, loaded_at)) if loaded_at.elapsed() < CACHE_TTL => return Ok(trust),
         Some((trust, _)) => Some(trust),
         None => None,
     };
 
     // One task rereads the certificates, while the others keep using the cached ones.
-    let _reload_guard = match (READING.try_lock(), stale.clone()) {
+    let _reload_guard = match (RELOAD_LOCK.try_lock(), stale.clone()) {
         (Ok(guard), _) => guard,
         (Err(_), Some(stale)) => return Ok(stale),
         (Err(_), None) => {
-            let guard = READING.lock().await;
+            let guard = RELOAD_LOCK.lock().await;
             if let Some((trust, _)) = read_cache() {
                 return Ok(trust);
             }
@@ -70,14 +72,14 @@ async fn trust() -> Result<Trust, String> {
     };
 
     let previous = read_cache().map(|(trust, _)| trust);
-    let loaded = spawn_blocking(|| read(previous))
+    let loaded = spawn_blocking(|| load_trust_store(previous))
         .await
         .unwrap_or_else(|error| Err(error.to_string()));
 
     // Keep the cached certificates after an error: the files may be missing briefly while they are
     // replaced.
     let trust = loaded.or_else(|error| stale.ok_or(error))?;
-    *KNOWN.lock() = Some((trust.clone(), monotonic()));
+    *TRUST_CACHE.lock() = Some((trust.clone(), monotonic()));
     Ok(trust)
 }
 
@@ -109,7 +111,7 @@ pub fn remedy(error: &CertificateError) -> &'static str {
 }
 
 /// Reads the trusted certificates. Returns `last` if they are unchanged.
-fn read(last: Option<Trust>) -> Result<Trust, String> {
+fn load_trust_store(last: Option<SystemTrustStore>) -> Result<SystemTrustStore, String> {
     let mut native = rustls_native_certs::load_native_certs();
     native
         .certs
@@ -118,7 +120,7 @@ fn read(last: Option<Trust>) -> Result<Trust, String> {
         return Ok(last);
     }
 
-    let Some(trusted) = Trusted::new(native.certs.into()) else {
+    let Some(trusted) = TrustedCertificates::new(native.certs.into()) else {
         let errors: String = native
             .errors
             .iter()
@@ -129,11 +131,13 @@ fn read(last: Option<Trust>) -> Result<Trust, String> {
         ));
     };
 
-    let mut config = Policy::Web(trusted.clone()).client()?.with_no_client_auth();
+    let mut config = CertificatePolicy::Web(trusted.clone())
+        .client()?
+        .with_no_client_auth();
     // Callers must not share TLS sessions. A caller that resumes sessions copies the configuration,
     // and adds its own session store.
     config.resumption = Resumption::disabled();
-    Ok(Trust {
+    Ok(SystemTrustStore {
         trusted,
         config: Arc::new(config),
     })
@@ -155,15 +159,17 @@ mod tests {
     #[test]
     fn the_settings_stay_the_same_until_the_certificates_change() {
         // A machine without authorities has no settings.
-        let Ok(first) = read(None) else { return };
-        let again = read(Some(first.clone())).unwrap();
+        let Ok(first) = load_trust_store(None) else {
+            return;
+        };
+        let again = load_trust_store(Some(first.clone())).unwrap();
         assert!(Arc::ptr_eq(&first.config, &again.config));
 
         let mut fewer = first.clone();
         fewer.trusted.listed = first.trusted.listed[1..].into();
         assert!(!Arc::ptr_eq(
             &first.config,
-            &read(Some(fewer)).unwrap().config
+            &load_trust_store(Some(fewer)).unwrap().config
         ));
     }
 }

@@ -16,18 +16,18 @@ use crate::spelled;
 /// Longest error in a heartbeat, in bytes.
 const ERROR_BYTES_MAX: usize = 300;
 /// A recurring failure is reported once it has lasted this long.
-const COUNTS_AFTER: Duration = Duration::from_secs(10);
+const REPORT_AFTER: Duration = Duration::from_secs(10);
 /// A recurring failure expires after this long without a repeat. The slowest ones repeat each
 /// minute.
-const OVER_AFTER: Duration = Duration::from_secs(120);
+const EXPIRE_AFTER: Duration = Duration::from_secs(120);
 
-static LIST: Mutex<List> = Mutex::new(List(Vec::new()));
+static ACTIVE_FAILURES: Mutex<ActiveFailures> = Mutex::new(ActiveFailures(Vec::new()));
 
 spelled! {
     /// What a runner has trouble with. The word is the name of the problem.
     #[derive(Debug, Clone, Copy, PartialEq, Eq)]
     #[allow(missing_docs, reason = "the verdict describes each")]
-    pub enum Trouble {
+    pub enum RunnerProblemKind {
         AlertWebhook = "alert_webhook",
         Api = "api",
         CacheDir = "cache_dir",
@@ -48,21 +48,23 @@ spelled! {
     }
 }
 
-impl Trouble {
+impl RunnerProblemKind {
     /// Records a failure that lasts until [`end`](Self::end). `part` names what has failed, for
     /// people too.
     pub fn begin(self, part: &str, error: impl Display) {
-        LIST.lock().put(self, part, &error, None);
+        ACTIVE_FAILURES.lock().record(self, part, &error, None);
     }
 
     /// Records a failure that is harmless once. It is reported only while it keeps recurring.
     pub fn recur(self, part: &str, error: impl Display) {
-        LIST.lock().put(self, part, &error, Some(monotonic()));
+        ACTIVE_FAILURES
+            .lock()
+            .record(self, part, &error, Some(monotonic()));
     }
 
     /// Records that a part works.
     pub fn end(self, part: &str) {
-        LIST.lock().take(self, part);
+        ACTIVE_FAILURES.lock().remove(self, part);
     }
 
     /// Records the result of the latest try: its error, or `None`.
@@ -75,20 +77,23 @@ impl Trouble {
 
     /// Ends the failures of all parts.
     pub fn end_all(self) {
-        LIST.lock().0.retain(|entry| entry.trouble != self);
+        ACTIVE_FAILURES
+            .lock()
+            .0
+            .retain(|entry| entry.trouble != self);
     }
 }
 
 /// The word of each current trouble, with its latest error.
 pub fn current() -> BTreeMap<String, String> {
-    LIST.lock().at(monotonic())
+    ACTIVE_FAILURES.lock().report_at(monotonic())
 }
 
 /// The latest failure comes last.
-struct List(Vec<Entry>);
+struct ActiveFailures(Vec<ComponentFailure>);
 
-struct Entry {
-    trouble: Trouble,
+struct ComponentFailure {
+    trouble: RunnerProblemKind,
     part: String,
     error: String,
     /// `None` for a failure that lasts until it is ended explicitly.
@@ -101,20 +106,20 @@ struct FailureRecurrence {
     latest: Monotonic,
 }
 
-impl Entry {
+impl ComponentFailure {
     fn has_expired(&self, now: Monotonic) -> bool {
         self.recurrence
-            .is_some_and(|times| now >= times.latest + OVER_AFTER)
+            .is_some_and(|times| now >= times.latest + EXPIRE_AFTER)
     }
 
     fn is_reportable(&self) -> bool {
         self.recurrence
-            .is_none_or(|times| times.latest >= times.first + COUNTS_AFTER)
+            .is_none_or(|times| times.latest >= times.first + REPORT_AFTER)
     }
 }
 
-impl List {
-    fn take(&mut self, trouble: Trouble, part: &str) -> Option<Entry> {
+impl ActiveFailures {
+    fn remove(&mut self, trouble: RunnerProblemKind, part: &str) -> Option<ComponentFailure> {
         let index = self
             .0
             .iter()
@@ -122,21 +127,23 @@ impl List {
         Some(self.0.remove(index))
     }
 
-    fn put(
+    fn record(
         &mut self,
-        trouble: Trouble,
+        trouble: RunnerProblemKind,
         part: &str,
         error: &dyn Display,
         recurs_at: Option<Monotonic>,
     ) {
-        let previous = self.take(trouble, part).and_then(|entry| entry.recurrence);
+        let previous = self
+            .remove(trouble, part)
+            .and_then(|entry| entry.recurrence);
         let recurrence = recurs_at.map(|now| FailureRecurrence {
             first: previous.map_or(now, |previous| previous.first),
             latest: now,
         });
 
         let error = capped(format!("{part}: {error}"), ERROR_BYTES_MAX);
-        self.0.push(Entry {
+        self.0.push(ComponentFailure {
             trouble,
             part: part.to_owned(),
             error,
@@ -144,7 +151,7 @@ impl List {
         });
     }
 
-    fn at(&mut self, now: Monotonic) -> BTreeMap<String, String> {
+    fn report_at(&mut self, now: Monotonic) -> BTreeMap<String, String> {
         self.0.retain(|entry| !entry.has_expired(now));
 
         self.0
@@ -161,23 +168,28 @@ mod tests {
 
     #[test]
     fn a_trouble_lasts_until_each_of_its_parts_works() {
-        let mut list = List(Vec::new());
-        let later = monotonic() + 100 * OVER_AFTER;
+        let mut list = ActiveFailures(Vec::new());
+        let later = monotonic() + 100 * EXPIRE_AFTER;
 
-        list.put(Trouble::Receipts, "shop", &"denied", None);
-        list.put(Trouble::Receipts, "blog", &"x".repeat(1_000), None);
-        assert_eq!(list.at(later)["receipts"].len(), ERROR_BYTES_MAX);
+        list.record(RunnerProblemKind::Receipts, "shop", &"denied", None);
+        list.record(
+            RunnerProblemKind::Receipts,
+            "blog",
+            &"x".repeat(1_000),
+            None,
+        );
+        assert_eq!(list.report_at(later)["receipts"].len(), ERROR_BYTES_MAX);
 
-        list.take(Trouble::Receipts, "blog");
-        assert_eq!(list.at(later)["receipts"], "shop: denied");
+        list.remove(RunnerProblemKind::Receipts, "blog");
+        assert_eq!(list.report_at(later)["receipts"], "shop: denied");
 
-        list.take(Trouble::Receipts, "shop");
-        assert!(list.at(later).is_empty());
+        list.remove(RunnerProblemKind::Receipts, "shop");
+        assert!(list.report_at(later).is_empty());
     }
 
     #[test]
     fn a_recurring_failure_counts_only_while_it_goes_on() {
-        let mut list = List(Vec::new());
+        let mut list = ActiveFailures(Vec::new());
         let start = monotonic();
         let steps = [
             (0, true),
@@ -192,9 +204,9 @@ mod tests {
         let counts = steps.map(|(second, fails)| {
             let now = start + Duration::from_secs(second);
             if fails {
-                list.put(Trouble::Traces, "export", &"refused", Some(now));
+                list.record(RunnerProblemKind::Traces, "export", &"refused", Some(now));
             }
-            !list.at(now).is_empty()
+            !list.report_at(now).is_empty()
         });
         assert_eq!(counts, [false, false, false, true, true, false, false]);
     }

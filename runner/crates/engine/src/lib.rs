@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use anyhow::Context;
-use hourhand_config::{RunSettings, machine, setup};
+use hourhand_config::{RunnerSettings, machine, setup};
 use hourhand_core::names::Name;
 use hourhand_store::Store;
 use hourhand_telemetry::status::RunnerStatus;
@@ -19,15 +19,15 @@ use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::{oneshot, watch};
 
 use self::canaries::known;
-use self::liveness::heartbeat::Heartbeat;
-use self::outbox::Drainers;
-use self::process::reload::{self, Reloader};
-use self::process::rotation::Rotation;
+use self::liveness::heartbeat::HeartbeatSender;
+use self::outbox::OutboxDrainerSet;
+use self::process::reload::{self, SighupReloader};
+use self::process::rotation::CredentialRotator;
 use self::process::starting;
-use self::process::stopping::StopSignals;
-use self::process::systemd::{Reported, RunnerReadiness, ServiceManager};
-use self::releases::release_keeper::ReleaseKeeper;
-use self::wiring::{Core, JobObservers, Loops};
+use self::process::stopping::StopSignalListener;
+use self::process::systemd::{RunnerReadiness, SystemdNotifier, SystemdStatusSources};
+use self::releases::release_keeper::ReleaseSynchronizer;
+use self::wiring::{JobObservers, RunnerComponents, SpawnedLoops};
 
 mod canaries;
 mod claim;
@@ -43,16 +43,16 @@ mod steps;
 mod upkeep;
 mod wiring;
 
-pub use process::handle::{Parts, RunnerHandle};
-pub use process::reload::Reread;
-pub use run::events::RunnerEvents;
-pub use run::retry_policy::{Attempt, backoff_fact, outcome_of};
+pub use process::handle::{RunnerHandle, RunnerServices};
+pub use process::reload::SettingsRereader;
+pub use run::events::JobRunObserver;
+pub use run::retry_policy::{AttemptPolicy, backoff_fact, decide_outcome};
 
 const IO_THREADS_MAX: usize = 4;
 
 /// How a runner ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum RunnerEnd {
+pub enum RunnerExit {
     /// Every job that it had claimed is settled or released.
     Clean,
     /// Some outcomes could not be written: their jobs are left to recovery.
@@ -61,42 +61,42 @@ pub enum RunnerEnd {
 
 /// A configured runner that has not been [started](Self::start) yet.
 pub struct Runner {
-    settings: RunSettings,
-    events: Option<Arc<dyn RunnerEvents>>,
-    reread: Option<Reread>,
-    warns: bool,
+    settings: RunnerSettings,
+    events: Option<Arc<dyn JobRunObserver>>,
+    reread_settings: Option<SettingsRereader>,
+    warns_about_store: bool,
     drains_outboxes: bool,
     yields_outboxes: bool,
-    traces: bool,
+    exports_traces: bool,
     status: RunnerStatus,
 }
 
 impl Runner {
     /// Creates a runner with these settings.
-    pub fn new(settings: RunSettings) -> Self {
+    pub fn new(settings: RunnerSettings) -> Self {
         Self {
             settings,
             events: None,
-            reread: None,
-            warns: true,
+            reread_settings: None,
+            warns_about_store: true,
             drains_outboxes: false,
             yields_outboxes: false,
-            traces: false,
+            exports_traces: false,
             status: RunnerStatus::default(),
         }
     }
 
     /// Reports each run to `events`.
     #[must_use]
-    pub fn with_events(self, events: Option<Arc<dyn RunnerEvents>>) -> Self {
+    pub fn with_events(self, events: Option<Arc<dyn JobRunObserver>>) -> Self {
         Self { events, ..self }
     }
 
     /// Makes the runner reread its reloadable settings at SIGHUP.
     #[must_use]
-    pub fn rereading(self, reread: Reread) -> Self {
+    pub fn rereading_settings(self, reread: SettingsRereader) -> Self {
         Self {
-            reread: Some(reread),
+            reread_settings: Some(reread),
             ..self
         }
     }
@@ -125,7 +125,7 @@ impl Runner {
     #[must_use]
     pub fn tracing(self) -> Self {
         Self {
-            traces: true,
+            exports_traces: true,
             ..self
         }
     }
@@ -134,7 +134,7 @@ impl Runner {
     #[must_use]
     pub fn without_warnings(self) -> Self {
         Self {
-            warns: false,
+            warns_about_store: false,
             ..self
         }
     }
@@ -148,17 +148,17 @@ impl Runner {
     /// The runner stops when the sender of `stop` is dropped.
     fn run(
         self,
-        parts_sender: oneshot::Sender<Parts>,
+        parts_sender: oneshot::Sender<RunnerServices>,
         stop: oneshot::Receiver<()>,
-    ) -> anyhow::Result<RunnerEnd> {
+    ) -> anyhow::Result<RunnerExit> {
         machine::tune_allocator();
-        if let Err(error) = machine::raise_open_files() {
+        if let Err(error) = machine::raise_open_file_limit() {
             tracing::warn!(%error, "cannot raise the number of files that may be open");
         }
 
         let cores = std::thread::available_parallelism().map_or(2, usize::from);
-        let io_runtime = runtime("io", cores.clamp(1, IO_THREADS_MAX))?;
-        let guest_runtime = runtime("guest", hourhand_sandbox::guest_threads())?;
+        let io_runtime = build_runtime("io", cores.clamp(1, IO_THREADS_MAX))?;
+        let guest_runtime = build_runtime("guest", hourhand_sandbox::guest_threads())?;
         let exit =
             io_runtime.block_on(self.serve(guest_runtime.handle().clone(), parts_sender, stop));
 
@@ -173,33 +173,34 @@ impl Runner {
     async fn serve(
         self,
         guest_runtime: Handle,
-        parts_sender: oneshot::Sender<Parts>,
+        parts_sender: oneshot::Sender<RunnerServices>,
         stop: oneshot::Receiver<()>,
-    ) -> anyhow::Result<RunnerEnd> {
+    ) -> anyhow::Result<RunnerExit> {
         let Self {
             settings,
             events,
-            reread,
-            warns,
+            reread_settings: reread,
+            warns_about_store: warns,
             drains_outboxes,
             yields_outboxes,
-            traces,
+            exports_traces: traces,
             status,
         } = self;
-        let mut signals = StopSignals::new()?;
-        let sighup = hang_up()?;
+        let mut signals = StopSignalListener::new()?;
+        let sighup = listen_for_sighup()?;
 
         let operator = Arc::new(setup::operator_for_runner(&settings.operator)?);
         let missing_file = settings.store.missing_file();
         let store = setup::open_store(&settings.store)?;
-        status.has_opened(store.clone());
+        status.set_store(store.clone());
         if let Some(file) = missing_file {
             tracing::info!(file = %file.display(), "there is no store yet: making it");
         }
         log_start(&settings, &*store);
 
         let manager = Arc::new(
-            ServiceManager::find().context("cannot start the thread for the service manager")?,
+            SystemdNotifier::from_env()
+                .context("cannot start the thread for the service manager")?,
         );
         let loops = LoopMonitor::default();
         let mut stop = std::pin::pin!(async { _ = stop.await });
@@ -210,11 +211,11 @@ impl Runner {
         );
         let started = tokio::select! {
             started = startup => started?,
-            () = signals.first() => return Ok(RunnerEnd::Clean),
-            () = &mut stop => return Ok(RunnerEnd::Clean),
+            () = signals.wait_for_first() => return Ok(RunnerExit::Clean),
+            () = &mut stop => return Ok(RunnerExit::Clean),
         };
-        status.has_handlers(&started.registry);
-        let parts = Parts {
+        status.set_registry(&started.registry);
+        let parts = RunnerServices {
             store: store.clone(),
             registry: started.registry.clone(),
             io: Handle::current(),
@@ -226,7 +227,7 @@ impl Runner {
         } else {
             (None, None)
         };
-        let (core, outcomes) = Core::new(
+        let (core, outcomes) = RunnerComponents::new(
             &settings,
             started,
             store,
@@ -242,50 +243,51 @@ impl Runner {
         }
 
         tokio::select! {
-            () = known::read_first(&core.link, &core.executor.served) => {}
-            () = signals.first() => return Ok(RunnerEnd::Clean),
-            () = &mut stop => return Ok(RunnerEnd::Clean),
+            () = known::load_at_startup(&core.link, &core.executor.served) => {}
+            () = signals.wait_for_first() => return Ok(RunnerExit::Clean),
+            () = &mut stop => return Ok(RunnerExit::Clean),
         }
 
-        let (spool_sender, spool_receiver) = watch::channel(reload::drained(&settings.spool));
+        let (spool_sender, spool_receiver) =
+            watch::channel(reload::spool_to_drain(&settings.spool));
         let served = core.executor.served.clone();
         let core = Arc::new(core);
-        let mut drainers =
-            drains_outboxes.then(|| Drainers::new(&settings, &core, &loops, yields_outboxes));
+        let mut drainers = drains_outboxes
+            .then(|| OutboxDrainerSet::new(&settings, &core, &loops, yields_outboxes));
         let outboxes = match &mut drainers {
-            Some(drainers) => drainers.follow(&served.registry.operator().databases),
+            Some(drainers) => drainers.sync_with_settings(&served.registry.operator().databases),
             None => Vec::new(),
         };
 
-        let Loops {
+        let SpawnedLoops {
             mut serving,
             mut completer,
-            idle,
+            idle_watch: idle,
         } = core.start_loops(outcomes, spool_receiver, outboxes, &status, &loops);
 
-        if let Some(reloads) = served.reloads.clone() {
-            let keeper = ReleaseKeeper::new(
+        if let Some(reloads) = served.reload_requests.clone() {
+            let keeper = ReleaseSynchronizer::new(
                 &settings,
                 core.link.clone(),
                 core.heartbeat.clone(),
                 served.clone(),
             );
-            serving.spawn(keeper.run(reloads, loops.enter("releases")));
+            serving.spawn(keeper.run(reloads, loops.register("releases")));
         }
 
-        let rotation = Rotation::new(&settings, served.clone(), drainers);
-        let reloader = Reloader {
+        let rotation = CredentialRotator::new(&settings, served.clone(), drainers);
+        let reloader = SighupReloader {
             served,
             reread,
             rotation,
             spool: settings.spool.clone(),
-            drains: spool_sender,
+            spool_sender,
             status: status.clone(),
         };
-        serving.spawn(reloader.run(sighup, loops.enter("hang-up")));
+        serving.spawn(reloader.run(sighup, loops.register("hang-up")));
 
-        serving.spawn(report(
-            core.reported(&loops),
+        serving.spawn(report_readiness(
+            core.service_status(&loops),
             core.heartbeat.clone(),
             manager.clone(),
             status.clone(),
@@ -293,10 +295,10 @@ impl Runner {
         let _ = parts_sender.send(parts);
 
         let failed_loop = tokio::select! {
-            () = signals.first() => None,
+            () = signals.wait_for_first() => None,
             () = &mut stop => None,
-            () = idle.idle(), if settings.until_idle => None,
-            name = loops.broken() => Some(name),
+            () = idle.wait_until_idle(), if settings.until_idle => None,
+            name = loops.wait_for_panic() => Some(name),
             Some(_) = serving.join_next() => Some("serving"),
             _ = &mut completer => Some("settle"),
         };
@@ -307,9 +309,9 @@ impl Runner {
             );
         }
 
-        status.claims.stopping();
-        manager.stopping(core.in_flight.counts().running);
-        let stopping = core.stopping(settings.grace);
+        status.claims.mark_stopping();
+        manager.notify_stopping(core.in_flight.counts().running);
+        let stopping = core.shutdown_sequence(settings.grace);
         let exit = stopping.stop(completer, &mut signals).await;
 
         if let Some(exporter) = trace_exporter {
@@ -327,7 +329,7 @@ impl Runner {
 }
 
 /// Logs the store, the source of handlers and the limits.
-fn log_start(settings: &RunSettings, store: &dyn Store) {
+fn log_start(settings: &RunnerSettings, store: &dyn Store) {
     let comma_list = |names: &Option<BTreeSet<Name>>| {
         let names = names.as_ref()?;
         Some(names.iter().map(Name::as_str).collect::<Vec<_>>().join(","))
@@ -335,7 +337,7 @@ fn log_start(settings: &RunSettings, store: &dyn Store) {
 
     // The absolute path shows whether a symlink in the working directory's path was resolved. A
     // deployment can't swap a resolved link.
-    let handlers = match settings.directory() {
+    let handlers = match settings.handlers_dir() {
         Some(dir) => std::path::absolute(dir).unwrap_or_else(|_| dir.to_owned()),
         None => "store".into(),
     };
@@ -357,34 +359,36 @@ fn log_start(settings: &RunSettings, store: &dyn Store) {
 
 /// Reports readiness to the log, `/readyz` and the service manager once every module found at
 /// startup has loaded or failed. Then keeps the service manager up to date.
-async fn report(
-    runner: Reported,
-    heartbeat: Arc<Heartbeat>,
-    manager: Arc<ServiceManager>,
+async fn report_readiness(
+    runner: SystemdStatusSources,
+    heartbeat: Arc<HeartbeatSender>,
+    manager: Arc<SystemdNotifier>,
     status: RunnerStatus,
 ) {
     tokio::select! {
-        () = runner.served.registry.settled() => {}
-        () = manager.watch(&runner, RunnerReadiness::Loading) => {}
+        () = runner.served.registry.wait_for_startup() => {}
+        () = manager.run_watchdog(&runner, RunnerReadiness::Loading) => {}
     }
 
     // Heartbeat first, so that a job enqueued after the log line below finds its kind served.
     if let Err(error) = heartbeat.send(None).await {
-        runner.link.health.failed("heartbeat", &error);
+        runner.link.health.record_failure("heartbeat", &error);
     }
 
     let served = Arc::clone(&runner.served);
-    status.has_loaded(move || served.ready());
+    status.set_handler_readiness(move || served.check_ready());
 
     let kinds = runner.served.kinds();
     let kinds: Vec<String> = kinds.iter().map(ToString::to_string).collect();
-    tracing::info!(kinds = kinds.join(","), session = %heartbeat.session(), "the runner serves");
+    tracing::info!(kinds = kinds.join(","), session = %heartbeat.session_id(), "the runner serves");
 
-    manager.ready(&runner);
-    manager.watch(&runner, RunnerReadiness::Serving).await;
+    manager.notify_ready(&runner);
+    manager
+        .run_watchdog(&runner, RunnerReadiness::Serving)
+        .await;
 }
 
-fn runtime(name: &str, threads: usize) -> anyhow::Result<tokio::runtime::Runtime> {
+fn build_runtime(name: &str, threads: usize) -> anyhow::Result<tokio::runtime::Runtime> {
     tokio::runtime::Builder::new_multi_thread()
         .worker_threads(threads)
         .thread_name(name)
@@ -395,7 +399,7 @@ fn runtime(name: &str, threads: usize) -> anyhow::Result<tokio::runtime::Runtime
 
 /// Listens for SIGHUP, which reloads handlers and settings. `None` if the runner has a terminal:
 /// SIGHUP then ends it, like any program.
-fn hang_up() -> anyhow::Result<Option<Signal>> {
+fn listen_for_sighup() -> anyhow::Result<Option<Signal>> {
     let has_terminal = std::fs::File::open("/dev/tty").is_ok();
     if has_terminal {
         return Ok(None);

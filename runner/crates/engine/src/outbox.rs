@@ -28,44 +28,44 @@ use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::SeqCst;
 use std::time::Duration;
 
-use hourhand_config::RunSettings;
+use hourhand_config::RunnerSettings;
 use hourhand_core::clock::{Monotonic, monotonic};
 use hourhand_core::names::Name;
-use hourhand_core::outbox::RowId;
-use hourhand_fleet::outbox_report::Culprit;
-use hourhand_sql::Settings;
-use hourhand_sql::outbox::{Drain, Outbox, State, Table};
+use hourhand_core::outbox::OutboxRowId;
+use hourhand_fleet::outbox_report::OutboxFailureSource;
+use hourhand_sql::DatabaseSettings;
+use hourhand_sql::outbox::{LockedOutbox, OutboxRowState, OutboxSettings, OutboxTable};
 use hourhand_store::StoreError;
-use hourhand_store::records::own::{self, OutboxTerms};
-use hourhand_telemetry::metrics::OutboxWatch;
+use hourhand_store::records::own::{self, OutboxWaitSettingsKey};
+use hourhand_telemetry::metrics::OutboxTableMonitor;
 use hourhand_util::loop_monitor::MonitoredLoop;
 use tokio::sync::watch;
 
 use self::clocks::{DatabaseTimestamp, StoreTimestamp};
-pub(crate) use self::drainers::Drainers;
-pub(crate) use self::holds::Holds;
-use self::mark::LossWatch;
-use self::turn::Turns;
-use crate::liveness::heartbeat::Heartbeat;
+pub(crate) use self::drainers::OutboxDrainerSet;
+pub(crate) use self::holds::OutboxLagGate;
+use self::mark::OutboxDataLossDetector;
+use self::turn::OutboxBatchProcessor;
+use crate::liveness::heartbeat::HeartbeatSender;
 use crate::liveness::store_health::RetryDelay;
-use crate::liveness::store_link::StoreLink;
-use crate::shared::next_due::NextDue;
-use crate::shared::shutdown::Shutdown;
-use crate::wiring::Core;
+use crate::liveness::store_link::StoreHandle;
+use crate::shared::lane_watcher::DueLaneWatcher;
+use crate::shared::shutdown::ShutdownSignal;
+use crate::wiring::RunnerComponents;
 
 /// With the counts and the deletions, an idle runner stays below ten reads a second. `NOTIFY` would
 /// be quicker, but PostgreSQL serializes the commits of transactions that use it.
-const LOOK_EVERY: Duration = Duration::from_millis(112);
+const POLL_INTERVAL: Duration = Duration::from_millis(112);
 /// A migration can make the table unusable without causing an error.
-const CHECK_EVERY: Duration = Duration::from_secs(60);
-const COUNT_EVERY: Duration = Duration::from_secs(3);
-const DELETE_AT_LEAST_EVERY: Duration = Duration::from_secs(30);
+const SCHEMA_CHECK_INTERVAL: Duration = Duration::from_secs(60);
+const COUNT_INTERVAL: Duration = Duration::from_secs(3);
+const DELETE_INTERVAL_MAX: Duration = Duration::from_secs(30);
 
 /// Why a batch was not finished.
 #[derive(Debug, thiserror::Error)]
-enum Stop {
+enum OutboxDrainError {
     #[error(transparent)]
-    Database(#[from] hourhand_sql::Error),
+    Database(#[from] hourhand_sql::SqlDriverError),
     #[error(transparent)]
     Store(#[from] StoreError),
     #[error(
@@ -76,40 +76,40 @@ enum Stop {
 
 /// Drains one table.
 struct OutboxDrainer {
-    table: Table,
+    table: OutboxTable,
     name: Name,
-    turns: Turns,
-    link: Arc<StoreLink>,
-    heartbeat: Arc<Heartbeat>,
+    processor: OutboxBatchProcessor,
+    link: Arc<StoreHandle>,
+    heartbeat: Arc<HeartbeatSender>,
     /// Set at the start and after a failure of the store: only a heartbeat shows whether data was lost meanwhile.
     needs_heartbeat: bool,
-    losses: LossWatch,
-    watch: Arc<OutboxWatch>,
+    loss_detector: OutboxDataLossDetector,
+    metrics: Arc<OutboxTableMonitor>,
     /// False while the table is known to have no row that the store lacks.
     may_have_rows: Arc<AtomicBool>,
-    next_due: Arc<NextDue>,
-    check_at: Monotonic,
-    count_at: Monotonic,
-    delete_at: Monotonic,
-    forget_at: Monotonic,
+    lane_watcher: Arc<DueLaneWatcher>,
+    next_schema_check: Monotonic,
+    next_count: Monotonic,
+    next_delete: Monotonic,
+    next_result_cleanup: Monotonic,
 }
 
 impl OutboxDrainer {
     fn new(
-        database: &Arc<Settings>,
-        rules: &Outbox,
-        settings: &RunSettings,
-        core: &Core,
+        database: &Arc<DatabaseSettings>,
+        rules: &OutboxSettings,
+        settings: &RunnerSettings,
+        core: &RunnerComponents,
         stops_for_other_store: bool,
     ) -> Self {
-        let Core {
+        let RunnerComponents {
             link, heartbeat, ..
         } = core;
         let name = database.name.clone();
 
         Self {
-            table: Table::new(Arc::clone(database)),
-            turns: Turns::new(
+            table: OutboxTable::new(Arc::clone(database)),
+            processor: OutboxBatchProcessor::new(
                 name.clone(),
                 rules.clone(),
                 settings.retention.finished,
@@ -118,51 +118,54 @@ impl OutboxDrainer {
             link: Arc::clone(link),
             heartbeat: Arc::clone(heartbeat),
             needs_heartbeat: true,
-            losses: LossWatch::new(Arc::clone(heartbeat), settings.store.url.is_cluster()),
-            watch: link.metrics.outboxes.watch(&name),
+            loss_detector: OutboxDataLossDetector::new(
+                Arc::clone(heartbeat),
+                settings.store.url.is_cluster(),
+            ),
+            metrics: link.metrics.outboxes.watch(&name),
             may_have_rows: Arc::new(AtomicBool::new(true)),
-            next_due: Arc::clone(&heartbeat.next_due),
-            check_at: monotonic(),
-            count_at: monotonic(),
-            delete_at: monotonic(),
-            forget_at: monotonic(),
+            lane_watcher: Arc::clone(&heartbeat.next_due),
+            next_schema_check: monotonic(),
+            next_count: monotonic(),
+            next_delete: monotonic(),
+            next_result_cleanup: monotonic(),
             name,
         }
     }
 
     /// Reconnects with new settings. A suspected loss of data stays suspected.
-    async fn change(&mut self, database: Arc<Settings>) {
+    async fn apply_settings(&mut self, database: Arc<DatabaseSettings>) {
         if let Some(rules) = &database.outbox {
-            self.turns.rules = rules.clone();
+            self.processor.rules = rules.clone();
         }
-        self.turns.batches.reset();
-        self.check_at = monotonic();
+        self.processor.reader.reset();
+        self.next_schema_check = monotonic();
 
-        let old_table = std::mem::replace(&mut self.table, Table::new(database));
+        let old_table = std::mem::replace(&mut self.table, OutboxTable::new(database));
         old_table.close().await;
     }
 
     /// Runs until shutdown is complete, because other runners wait for the table meanwhile.
     async fn run(
         mut self,
-        mut settings: watch::Receiver<Arc<Settings>>,
-        shutdown: Arc<Shutdown>,
+        mut settings: watch::Receiver<Arc<DatabaseSettings>>,
+        shutdown: Arc<ShutdownSignal>,
         monitored: MonitoredLoop,
     ) {
         let mut retry_delay = RetryDelay::default();
         let mut logged_reason = None;
 
-        while !shutdown.is_over()
+        while !shutdown.is_finished()
             && let Ok(has_changed) = settings.has_changed()
         {
             // Each wait for the database or the store has a timeout, and a restart would not help.
             let _idle = monitored.idle();
             if has_changed {
                 let database = Arc::clone(&settings.borrow_and_update());
-                self.change(database).await;
+                self.apply_settings(database).await;
             }
 
-            let pause = match self.round().await {
+            let pause = match self.drain_once().await {
                 Ok(has_more) => {
                     retry_delay.reset();
                     if logged_reason.take().is_some() {
@@ -172,11 +175,11 @@ impl OutboxDrainer {
                     if has_more {
                         continue;
                     }
-                    LOOK_EVERY
+                    POLL_INTERVAL
                 }
                 Err(error) => {
                     self.handle_failure(&error, &mut logged_reason);
-                    LOOK_EVERY + retry_delay.after_failure()
+                    POLL_INTERVAL + retry_delay.after_failure()
                 }
             };
             tokio::time::sleep(pause).await;
@@ -186,21 +189,21 @@ impl OutboxDrainer {
     }
 
     /// Schedules a check of the side that has failed, and reports the error. Repeats aren't logged.
-    fn handle_failure(&mut self, error: &Stop, logged_reason: &mut Option<String>) {
+    fn handle_failure(&mut self, error: &OutboxDrainError, logged_reason: &mut Option<String>) {
         let culprit = match error {
-            Stop::Database(_) => {
-                self.check_at = monotonic();
-                Culprit::Database
+            OutboxDrainError::Database(_) => {
+                self.next_schema_check = monotonic();
+                OutboxFailureSource::Database
             }
-            Stop::Store(_) => {
+            OutboxDrainError::Store(_) => {
                 self.needs_heartbeat = true;
-                Culprit::Store
+                OutboxFailureSource::Store
             }
-            Stop::OtherStore => Culprit::Store,
+            OutboxDrainError::OtherStore => OutboxFailureSource::Store,
         };
 
         let reason = error.to_string();
-        self.watch.cannot_drain(culprit, &reason);
+        self.metrics.record_drain_failure(culprit, &reason);
         if logged_reason.as_ref() != Some(&reason) {
             tracing::warn!(
                 database = self.name.as_str(),
@@ -212,48 +215,51 @@ impl OutboxDrainer {
     }
 
     /// Polls the table, sends a batch, and deletes old rows. True if there may be more to do now.
-    async fn round(&mut self) -> Result<bool, Stop> {
+    async fn drain_once(&mut self) -> Result<bool, OutboxDrainError> {
         let began_at = StoreTimestamp::now(&self.link);
-        let is_publish_due = monotonic() >= self.count_at;
+        let is_publish_due = monotonic() >= self.next_count;
         let oldest_age = self
-            .look()
+            .poll_table()
             .await
-            .inspect_err(|error| self.watch.cannot_look(error))?;
+            .inspect_err(|error| self.metrics.record_poll_failure(error))?;
         if is_publish_due {
             // Heartbeats and batches report a store that fails.
-            drop(tokio::time::timeout(COUNT_EVERY / 3, self.record_terms()).await);
+            drop(tokio::time::timeout(COUNT_INTERVAL / 3, self.publish_hold_settings()).await);
         }
 
-        let may_have_work = oldest_age.is_some() || self.losses.is_in_doubt();
+        let may_have_work = oldest_age.is_some() || self.loss_detector.suspects_loss();
         if may_have_work {
             self.send_heartbeat_after_outage().await?;
         }
-        self.losses.look(&self.link, &self.name).await;
+        self.loss_detector
+            .check_for_loss(&self.link, &self.name)
+            .await;
 
-        if !self.losses.is_in_doubt() {
+        if !self.loss_detector.suspects_loss() {
             match oldest_age {
-                None => self.drained(began_at),
+                None => self.record_drained_until(began_at),
                 // A row without a valid time has the age 0.
                 Some(Duration::ZERO) => {}
-                Some(age) => self.drained(began_at.saturating_sub(age + Duration::from_millis(1))),
+                Some(age) => self
+                    .record_drained_until(began_at.saturating_sub(age + Duration::from_millis(1))),
             }
         }
         if oldest_age.is_none() {
-            self.turns.batches.reset();
+            self.processor.reader.reset();
         }
 
-        let has_work = oldest_age.is_some() || self.losses.is_in_doubt();
+        let has_work = oldest_age.is_some() || self.loss_detector.suspects_loss();
         self.may_have_rows.store(has_work, SeqCst);
 
         let mut has_more_to_send = false;
         // Times of rows are compared with the store's clock, which the first heartbeat reads.
         if has_work
             && self.link.clock().is_some()
-            && let Some(drain) = self.table.drain().await?
+            && let Some(drain) = self.table.try_begin_drain().await?
         {
-            has_more_to_send = self.take_turn(drain).await?;
+            has_more_to_send = self.send_and_commit_batch(drain).await?;
             if !has_more_to_send {
-                self.drained(began_at);
+                self.record_drained_until(began_at);
             }
         }
 
@@ -273,79 +279,100 @@ impl OutboxDrainer {
     }
 
     /// Records that the store has all rows committed before `until`, which may end a hold.
-    fn drained(&self, until: StoreTimestamp) {
+    fn record_drained_until(&self, until: StoreTimestamp) {
         let now = StoreTimestamp::now(&self.link);
-        let was_behind = self.link.holds.drained(&self.name, until, now);
+        let was_behind = self
+            .link
+            .outbox_holds
+            .record_drained_until(&self.name, until, now);
         if was_behind {
-            self.next_due.wake();
+            self.lane_watcher.wake_claimer();
         }
     }
 
     /// Stores the table's kinds and hold time, for runners that start while no drainer is live.
-    async fn record_terms(&self) -> Result<(), StoreError> {
-        let rules = &self.turns.rules;
+    async fn publish_hold_settings(&self) -> Result<(), StoreError> {
+        let rules = &self.processor.rules;
         let json = serde_json::json!({"kinds": rules.kinds, "max_ms": rules.hold_ms}).to_string();
 
-        match own::read_one(&*self.link.store, OutboxTerms(&self.name)).await? {
+        match own::read_one(&*self.link.store, OutboxWaitSettingsKey(&self.name)).await? {
             Some(stored) if stored == json => Ok(()),
-            _ => own::write(&*self.link.store, OutboxTerms(&self.name), json.as_bytes()).await,
+            _ => {
+                own::write(
+                    &*self.link.store,
+                    OutboxWaitSettingsKey(&self.name),
+                    json.as_bytes(),
+                )
+                .await
+            }
         }
     }
 
     /// Runs the periodic checks that are due, and returns the age of the first waiting row.
-    async fn look(&mut self) -> Result<Option<Duration>, hourhand_sql::Error> {
-        if monotonic() >= self.check_at {
+    async fn poll_table(&mut self) -> Result<Option<Duration>, hourhand_sql::SqlDriverError> {
+        if monotonic() >= self.next_schema_check {
             self.table.check().await?;
-            self.check_at = monotonic() + CHECK_EVERY;
+            self.next_schema_check = monotonic() + SCHEMA_CHECK_INTERVAL;
         }
 
-        if monotonic() >= self.count_at {
-            let refused_rows = self.table.count(State::Refused).await?;
-            self.watch.has_refused(refused_rows);
-            self.count_at = monotonic() + COUNT_EVERY;
+        if monotonic() >= self.next_count {
+            let refused_rows = self.table.count(OutboxRowState::Refused).await?;
+            self.metrics.set_refused_rows(refused_rows);
+            self.next_count = monotonic() + COUNT_INTERVAL;
         }
 
-        let oldest_age = self.table.oldest().await?;
-        self.watch.looked(oldest_age);
+        let oldest_age = self.table.oldest_waiting_age().await?;
+        self.metrics.record_poll(oldest_age);
         Ok(oldest_age)
     }
 
     /// Sends a batch. True if more rows wait.
-    async fn take_turn(&mut self, mut drain: Drain) -> Result<bool, Stop> {
+    async fn send_and_commit_batch(
+        &mut self,
+        mut drain: LockedOutbox,
+    ) -> Result<bool, OutboxDrainError> {
         let link = &self.link;
         let store_now = || StoreTimestamp::now(link);
         let result = self
-            .turns
-            .send_batch(&*link.store, &store_now, &mut drain, self.losses.suspicion)
+            .processor
+            .send_batch(
+                &*link.store,
+                &store_now,
+                &mut drain,
+                self.loss_detector.suspicion,
+            )
             .await;
 
         let summary = match result {
             Ok(summary) => summary,
             Err(error) => {
-                if matches!(error, Stop::OtherStore) {
+                if matches!(error, OutboxDrainError::OtherStore) {
                     // No row will come, so no job needs to wait for one.
-                    self.drained(store_now());
+                    self.record_drained_until(store_now());
                 }
-                drain.give_up().await;
+                drain.roll_back().await;
                 return Err(error);
             }
         };
-        drain.end().await?;
+        drain.commit().await?;
 
-        self.losses.settled();
+        self.loss_detector.clear_suspicion();
         if summary.counts.refused > 0 {
-            self.count_at = monotonic();
+            self.next_count = monotonic();
         }
-        self.watch.drained(summary.counts);
+        self.metrics.record_drained(summary.counts);
         Ok(summary.has_more)
     }
 
     /// Starts to delete the store's results of the rows that the table no longer has. That can take
     /// seconds, so it runs in the background. After an error, the next cleanup deletes them.
-    async fn forget_old_results(&self, now: DatabaseTimestamp) -> Result<(), hourhand_sql::Error> {
-        let first_kept = RowId {
-            seq: self.table.first_row().await?.unwrap_or(i64::MAX),
-            created_ms: now.saturating_sub(self.turns.rules.keep).as_ms(),
+    async fn forget_old_results(
+        &self,
+        now: DatabaseTimestamp,
+    ) -> Result<(), hourhand_sql::SqlDriverError> {
+        let first_kept = OutboxRowId {
+            seq: self.table.first_seq().await?.unwrap_or(i64::MAX),
+            created_ms: now.saturating_sub(self.processor.rules.keep).as_ms(),
         };
 
         let store = Arc::clone(&self.link.store);
@@ -355,37 +382,37 @@ impl OutboxDrainer {
     }
 
     /// True if there may be more rows to delete.
-    async fn delete_old_rows_if_due(&mut self) -> Result<bool, hourhand_sql::Error> {
-        if monotonic() < self.delete_at {
+    async fn delete_old_rows_if_due(&mut self) -> Result<bool, hourhand_sql::SqlDriverError> {
+        if monotonic() < self.next_delete {
             return Ok(false);
         }
-        self.delete_at = monotonic() + DELETE_AT_LEAST_EVERY.min(self.turns.rules.keep / 2);
+        self.next_delete = monotonic() + DELETE_INTERVAL_MAX.min(self.processor.rules.keep / 2);
 
         // Rows that the store has lost must not be deleted before they are sent again.
-        if self.losses.is_in_doubt() {
+        if self.loss_detector.suspects_loss() {
             return Ok(false);
         }
 
-        let has_more = self.delete_old().await?;
+        let has_more = self.delete_old_rows().await?;
         if has_more {
-            self.delete_at = monotonic();
+            self.next_delete = monotonic();
         }
         Ok(has_more)
     }
 
     /// Deletes a page of old rows. True if there may be more.
-    async fn delete_old(&mut self) -> Result<bool, hourhand_sql::Error> {
-        let Some(mut drain) = self.table.drain().await? else {
+    async fn delete_old_rows(&mut self) -> Result<bool, hourhand_sql::SqlDriverError> {
+        let Some(mut drain) = self.table.try_begin_drain().await? else {
             return Ok(false);
         };
 
-        let keep = self.turns.rules.keep;
+        let keep = self.processor.rules.keep;
         let began_at = DatabaseTimestamp::turn_began(&drain);
         let has_more = drain.delete_old(keep).await?;
-        drain.end().await?;
+        drain.commit().await?;
 
-        if !has_more && monotonic() >= self.forget_at {
-            self.forget_at = monotonic() + keep / 4;
+        if !has_more && monotonic() >= self.next_result_cleanup {
+            self.next_result_cleanup = monotonic() + keep / 4;
             self.forget_old_results(began_at).await?;
         }
         Ok(has_more)

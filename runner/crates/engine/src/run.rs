@@ -1,11 +1,11 @@
 //! Starts claimed jobs on time, runs them, and decides their outcomes.
 
+mod attempt_resources;
 mod deadline;
 pub(crate) mod events;
 pub(crate) mod executor;
 pub(crate) mod executor_pool;
 mod guest_job;
-mod provisions;
 pub(crate) mod receipt;
 mod recording;
 pub(crate) mod retry_policy;

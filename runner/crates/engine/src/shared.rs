@@ -1,18 +1,18 @@
 //! State that several of the runner's loops share.
 
 pub(crate) mod active_job;
+pub(crate) mod batch_linger;
+pub(crate) mod claim_stagger;
 mod database_report;
-pub(crate) mod gathering;
 pub(crate) mod in_flight;
+pub(crate) mod lane_watcher;
 pub(crate) mod lanes;
 pub(crate) mod memory_pressure;
-pub(crate) mod next_due;
 pub(crate) mod origins;
-pub(crate) mod record_policy;
+pub(crate) mod retention_policy;
 pub(crate) mod run_counts;
 pub(crate) mod served;
 pub(crate) mod shutdown;
-pub(crate) mod turns;
 
 /// The earlier of two optional times. `None` only if both are missing.
 pub(crate) fn earliest<T: Ord>(a: Option<T>, b: Option<T>) -> Option<T> {

@@ -7,112 +7,115 @@ use std::time::Duration;
 
 use anyhow::Context;
 use hourhand_client::Spool;
-use hourhand_config::RunSettings;
+use hourhand_config::RunnerSettings;
 use hourhand_store::Store;
 use hourhand_telemetry::status::RunnerStatus;
-use hourhand_telemetry::traces::Tracer;
+use hourhand_telemetry::traces::AttemptTracer;
 use hourhand_util::loop_monitor::LoopMonitor;
 use parking_lot::Mutex;
 use tokio::runtime::Handle;
 use tokio::sync::watch;
 use tokio::task::{JoinHandle, JoinSet};
 
-use super::canaries::canary_keeper::CanaryKeeper;
-use super::canaries::shadows::Shadows;
-use super::claim::claimer::Claimer;
-use super::claim::fleet_share::follow_fleet;
-use super::claim::idle::IdleWatch;
-use super::claim::listeners::{follow_handlers, listen_to_store};
-use super::liveness::contact::Contact;
-use super::liveness::heartbeat::{Heartbeat, HeartbeatDependencies};
-use super::liveness::session::Session;
-use super::liveness::store_link::StoreLink;
-use super::process::starting::{self, Started};
-use super::process::stopping::Stopping;
-use super::process::systemd::Reported;
-use super::run::events::RunnerEvents;
-use super::run::executor::Executor;
+use super::canaries::canary_keeper::CanaryController;
+use super::canaries::shadows::ShadowRunQueue;
+use super::claim::claimer::JobClaimer;
+use super::claim::fleet_share::poll_fleet_runs;
+use super::claim::idle::IdleDetector;
+use super::claim::listeners::{listen_to_handler_changes, listen_to_store};
+use super::liveness::contact::StoreContactTracker;
+use super::liveness::heartbeat::{HeartbeatDependencies, HeartbeatSender};
+use super::liveness::session::RunnerSession;
+use super::liveness::store_link::StoreHandle;
+use super::process::starting::{self, RunnerStartupResult};
+use super::process::stopping::GracefulShutdown;
+use super::process::systemd::SystemdStatusSources;
+use super::run::events::JobRunObserver;
+use super::run::executor::JobExecutor;
 use super::run::executor_pool::ExecutorPool;
-use super::run::sql_run::Repeats;
-use super::run::start_check::StartCheck;
-use super::schedules::declared_schedules::{DeclaredSchedules, RELEASES};
-use super::schedules::schedule_keeper::ScheduleKeeper;
-use super::settle::completer::{Completer, OutcomeReceiver, Outcomes};
+use super::run::sql_run::SqlRetryCounter;
+use super::run::start_check::ScheduledJobStartGate;
+use super::schedules::declared_schedules::{DeclaredScheduleSyncer, RELEASES_HOME};
+use super::schedules::schedule_keeper::ScheduleMaintenanceLoop;
+use super::settle::completer::{OutcomeReceiver, OutcomeSender, OutcomeWriter};
 use super::settle::dead_letters::DeadLetterLog;
 use super::settle::log_flusher::flush_logs;
-use super::shared::active_job::StateReader;
-use super::shared::in_flight::InFlight;
+use super::shared::active_job::HandlerStateReader;
+use super::shared::in_flight::InFlightJobs;
+use super::shared::lane_watcher::DueLaneWatcher;
 use super::shared::memory_pressure::MemoryPressure;
-use super::shared::next_due::NextDue;
-use super::shared::record_policy::RecordPolicy;
+use super::shared::retention_policy::RetentionPolicy;
 use super::shared::run_counts::report_runs;
-use super::shared::served::Served;
-use super::shared::shutdown::Shutdown;
-use super::upkeep::databases::keep_databases;
-use super::upkeep::pruner::prune;
+use super::shared::served::ServedHandlers;
+use super::shared::shutdown::ShutdownSignal;
+use super::upkeep::databases::maintain_databases;
+use super::upkeep::pruner::run_pruner;
 use super::upkeep::reloads::record_reloads;
-use super::upkeep::rescuer::Rescuer;
-use super::upkeep::session_lock::SessionLock;
+use super::upkeep::rescuer::LeaseRecoveryLoop;
+use super::upkeep::session_lock::SessionFileLock;
 use super::upkeep::spool_drainer::SpoolDrainer;
 
 /// The parts of a runner that have state. Each loop gets only those that it needs.
-pub(super) struct Core {
-    pub(super) link: Arc<StoreLink>,
-    session: Arc<Session>,
-    lock: Arc<SessionLock>,
-    pub(super) in_flight: Arc<InFlight>,
-    next_due: Arc<NextDue>,
-    pub(super) heartbeat: Arc<Heartbeat>,
-    pub(super) executor: Arc<Executor>,
-    pub(super) shutdown: Arc<Shutdown>,
+pub(super) struct RunnerComponents {
+    pub(super) link: Arc<StoreHandle>,
+    session: Arc<RunnerSession>,
+    session_lock: Arc<SessionFileLock>,
+    pub(super) in_flight: Arc<InFlightJobs>,
+    next_due: Arc<DueLaneWatcher>,
+    pub(super) heartbeat: Arc<HeartbeatSender>,
+    pub(super) executor: Arc<JobExecutor>,
+    pub(super) shutdown: Arc<ShutdownSignal>,
     /// The directory of handlers, if they come from one.
-    handlers: Option<PathBuf>,
+    handlers_dir: Option<PathBuf>,
 }
 
-pub(super) struct Loops {
+pub(super) struct SpawnedLoops {
     /// The loops that run until the runner stops.
     pub(super) serving: JoinSet<()>,
     /// Ends when every outcome is written after the executor is closed.
     pub(super) completer: JoinHandle<()>,
-    pub(super) idle: IdleWatch,
+    pub(super) idle_watch: IdleDetector,
 }
 
 /// The optional listeners to the start and the end of each attempt.
 pub(super) struct JobObservers {
-    pub(super) events: Option<Arc<dyn RunnerEvents>>,
-    pub(super) tracer: Option<Tracer>,
+    pub(super) events: Option<Arc<dyn JobRunObserver>>,
+    pub(super) tracer: Option<AttemptTracer>,
 }
 
-impl Core {
+impl RunnerComponents {
     /// Creates the parts, and the channel on which the completer receives the executor's outcomes.
     pub(super) fn new(
-        settings: &RunSettings,
-        started: Started,
+        settings: &RunnerSettings,
+        started: RunnerStartupResult,
         store: Arc<dyn Store>,
         guest_runtime: Handle,
         observers: JobObservers,
         status: &RunnerStatus,
         loops: &LoopMonitor,
     ) -> anyhow::Result<(Self, OutcomeReceiver)> {
-        let Started {
+        let RunnerStartupResult {
             sandbox,
             registry,
             identity,
         } = started;
 
-        let session_id = starting::new_session()?;
-        let session = Arc::new(Session::new(session_id, Contact::new(settings.lease)));
-        let lock = Arc::new(SessionLock::new(&settings.state_dir, &session.id));
-        lock.take(&identity);
+        let session_id = starting::new_session_id()?;
+        let session = Arc::new(RunnerSession::new(
+            session_id,
+            StoreContactTracker::new(settings.lease),
+        ));
+        let lock = Arc::new(SessionFileLock::new(&settings.state_dir, &session.id));
+        lock.acquire(&identity);
 
-        let link = Arc::new(StoreLink::new(store.clone(), status));
-        let served = Arc::new(Served::new(registry, settings));
-        let in_flight = Arc::new(InFlight::new(settings.concurrency as usize));
+        let link = Arc::new(StoreHandle::new(store.clone(), status));
+        let served = Arc::new(ServedHandlers::new(registry, settings));
+        let in_flight = Arc::new(InFlightJobs::new(settings.concurrency as usize));
 
         let sampled_jobs = in_flight.clone();
         status
             .metrics
-            .watch_slots(move || sampled_jobs.use_of_slots());
+            .watch_slots(move || sampled_jobs.slot_usage());
         let weak_served = Arc::downgrade(&served);
         status
             .metrics
@@ -122,8 +125,8 @@ impl Core {
             });
         status.metrics.watch_sandbox(Arc::downgrade(&sandbox));
 
-        let next_due = Arc::new(NextDue::new(served.clone()));
-        let shutdown = Arc::new(Shutdown::new());
+        let next_due = Arc::new(DueLaneWatcher::new(served.clone()));
+        let shutdown = Arc::new(ShutdownSignal::new());
         let heartbeat_parts = HeartbeatDependencies {
             link: link.clone(),
             session: session.clone(),
@@ -132,11 +135,11 @@ impl Core {
             shutdown: shutdown.clone(),
             reporter: status.reporter.clone(),
         };
-        let heartbeat = Arc::new(Heartbeat::new(settings, identity, heartbeat_parts));
+        let heartbeat = Arc::new(HeartbeatSender::new(settings, identity, heartbeat_parts));
 
-        let (outcomes, outcome_receiver) = Outcomes::new();
-        let shadows =
-            Shadows::start(sandbox.clone()).context("cannot start the thread for shadows")?;
+        let (outcomes, outcome_receiver) = OutcomeSender::new();
+        let shadows = ShadowRunQueue::start(sandbox.clone())
+            .context("cannot start the thread for shadows")?;
         let pool_sandbox = sandbox.clone();
         let has_computing_guests = move || pool_sandbox.has_computing_guests();
         let pool = ExecutorPool::new(
@@ -145,52 +148,52 @@ impl Core {
             has_computing_guests,
         );
 
-        let executor = Executor {
+        let executor = JobExecutor {
             shadows: Arc::new(shadows),
-            name: settings.name.clone(),
+            runner_name: settings.name.clone(),
             served,
             sandbox,
             session: session.clone(),
             in_flight: in_flight.clone(),
             outcomes,
-            policy: RecordPolicy::new(settings),
+            retention: RetentionPolicy::new(settings),
             events: observers.events,
             tracer: observers.tracer,
-            state: StateReader {
+            state_reader: HandlerStateReader {
                 store: store.clone(),
                 io: Handle::current(),
             },
             link: link.clone(),
-            start_check: StartCheck {
+            schedule_gate: ScheduledJobStartGate {
                 store,
                 io: Handle::current(),
                 heartbeat: heartbeat.clone(),
             },
-            memory: MemoryPressure::default(),
-            store_name: heartbeat.store_names(),
-            repeats: Repeats::default(),
+            memory_pressure: MemoryPressure::default(),
+            store_identity: heartbeat.subscribe_store_identity(),
+            sql_repeats: SqlRetryCounter::default(),
             dead_letters: DeadLetterLog::default(),
             pool: Arc::new(pool),
-            recalled: Mutex::new(None),
+            last_recall_at: Mutex::new(None),
             timer: Mutex::new(None),
         };
         let executor = executor
-            .start(loops.enter("timer"))
+            .start_timer(loops.register("timer"))
             .context("cannot start the timer")?;
 
         let handlers = settings
-            .directory()
+            .handlers_dir()
             .map(|dir| std::path::absolute(dir).unwrap_or_else(|_| dir.to_owned()));
         let components = Self {
             link,
             session,
-            lock,
+            session_lock: lock,
             in_flight,
             next_due,
             heartbeat,
             executor,
             shutdown,
-            handlers,
+            handlers_dir: handlers,
         };
         Ok((components, outcome_receiver))
     }
@@ -204,7 +207,7 @@ impl Core {
         outboxes: Vec<Arc<AtomicBool>>,
         status: &RunnerStatus,
         loops: &LoopMonitor,
-    ) -> Loops {
+    ) -> SpawnedLoops {
         let mut tasks = JoinSet::new();
         self.spawn_claim_loops(&mut tasks, status, loops);
         self.spawn_upkeep_loops(&mut tasks, loops);
@@ -213,7 +216,7 @@ impl Core {
             self.link.clone(),
             self.in_flight.clone(),
             self.shutdown.clone(),
-            loops.enter("logs"),
+            loops.register("logs"),
         ));
 
         let spool_has_jobs = Arc::new(AtomicBool::new(true));
@@ -222,30 +225,33 @@ impl Core {
             self.heartbeat.clone(),
             self.shutdown.clone(),
             spool_has_jobs.clone(),
-            loops.enter("spool"),
+            loops.register("spool"),
         );
         tasks.spawn(drainer.run(spool));
 
-        let session_lock = self.lock.clone();
-        tasks.spawn(session_lock.follow(self.heartbeat.store_names(), loops.enter("store-name")));
+        let session_lock = self.session_lock.clone();
+        tasks.spawn(session_lock.follow_store_identity(
+            self.heartbeat.subscribe_store_identity(),
+            loops.register("store-name"),
+        ));
 
-        let completer = Completer::new(
+        let completer = OutcomeWriter::new(
             self.link.clone(),
             self.next_due.clone(),
             self.heartbeat.clone(),
             self.executor.clone(),
             self.shutdown.clone(),
-            loops.enter("settle"),
+            loops.register("settle"),
         );
-        Loops {
+        SpawnedLoops {
             serving: tasks,
             completer: tokio::spawn(completer.run(outcomes)),
-            idle: IdleWatch {
+            idle_watch: IdleDetector {
                 link: self.link.clone(),
                 session: self.session.clone(),
                 in_flight: self.in_flight.clone(),
                 next_due: self.next_due.clone(),
-                sources: outboxes.into_iter().chain([spool_has_jobs]).collect(),
+                sources_have_jobs: outboxes.into_iter().chain([spool_has_jobs]).collect(),
             },
         }
     }
@@ -257,14 +263,14 @@ impl Core {
         status: &RunnerStatus,
         loops: &LoopMonitor,
     ) {
-        let claimer = Claimer::new(
+        let claimer = JobClaimer::new(
             self.link.clone(),
             self.heartbeat.clone(),
             self.next_due.clone(),
             self.executor.clone(),
             self.shutdown.clone(),
             status.claims.clone(),
-            loops.enter("claims"),
+            loops.register("claims"),
         );
         tasks.spawn(claimer.run());
 
@@ -272,14 +278,14 @@ impl Core {
             self.link.clone(),
             self.next_due.clone(),
             self.heartbeat.clone(),
-            loops.enter("wakes"),
+            loops.register("wakes"),
         ));
-        tasks.spawn(follow_handlers(
+        tasks.spawn(listen_to_handler_changes(
             self.executor.clone(),
             self.next_due.clone(),
             self.heartbeat.clone(),
             status.metrics.clone(),
-            loops.enter("handlers"),
+            loops.register("handlers"),
         ));
     }
 
@@ -288,38 +294,38 @@ impl Core {
         let served = &self.executor.served;
 
         // Only for a directory of handlers: a release records its own event.
-        if self.handlers.is_some() {
+        if self.handlers_dir.is_some() {
             tasks.spawn(record_reloads(
                 served.registry.clone(),
                 self.link.store.clone(),
-                self.executor.name.clone(),
+                self.executor.runner_name.clone(),
             ));
         }
 
-        let rescuer = Rescuer::new(
+        let rescuer = LeaseRecoveryLoop::new(
             self.link.clone(),
             self.heartbeat.clone(),
             self.executor.clone(),
             self.shutdown.clone(),
-            loops.enter("heartbeat"),
+            loops.register("heartbeat"),
         );
         tasks.spawn(rescuer.run());
 
-        tasks.spawn(prune(
+        tasks.spawn(run_pruner(
             self.link.clone(),
             self.in_flight.clone(),
             self.shutdown.clone(),
-            loops.enter("prune"),
+            loops.register("prune"),
         ));
-        tasks.spawn(super::steps::sweep::sweep(
+        tasks.spawn(super::steps::sweep::sweep_orphaned_runs(
             self.link.clone(),
             served.clone(),
         ));
-        tasks.spawn(keep_databases(
+        tasks.spawn(maintain_databases(
             served.clone(),
             self.link.store.clone(),
             self.shutdown.clone(),
-            loops.enter("databases"),
+            loops.register("databases"),
         ));
     }
 
@@ -330,47 +336,47 @@ impl Core {
         status: &RunnerStatus,
         loops: &LoopMonitor,
     ) {
-        tasks.spawn(follow_fleet(
+        tasks.spawn(poll_fleet_runs(
             self.link.clone(),
             self.heartbeat.share.clone(),
             self.shutdown.clone(),
-            loops.enter("share"),
+            loops.register("share"),
         ));
         tasks.spawn(report_runs(
             self.link.clone(),
             self.session.clone(),
             self.shutdown.clone(),
-            loops.enter("counts"),
+            loops.register("counts"),
         ));
 
-        let schedule_keeper = ScheduleKeeper::new(
+        let schedule_keeper = ScheduleMaintenanceLoop::new(
             self.link.clone(),
             self.heartbeat.clone(),
             self.declared_schedules(),
-            self.executor.policy.finished,
+            self.executor.retention.finished,
             self.shutdown.clone(),
-            loops.enter("schedules"),
+            loops.register("schedules"),
         );
         tasks.spawn(schedule_keeper.run());
 
-        let canary_keeper = CanaryKeeper::new(
+        let canary_keeper = CanaryController::new(
             &self.executor,
             &self.heartbeat,
             self.shutdown.clone(),
             status.reporter.clone(),
-            loops.enter("canaries"),
+            loops.register("canaries"),
         );
         tasks.spawn(canary_keeper.run());
     }
 
-    fn declared_schedules(&self) -> DeclaredSchedules {
-        let runner = &self.heartbeat.about;
-        let source = match &self.handlers {
+    fn declared_schedules(&self) -> DeclaredScheduleSyncer {
+        let runner = &self.heartbeat.static_info;
+        let source = match &self.handlers_dir {
             Some(dir) => format!("{}:{}", runner.host, dir.display()),
-            None => RELEASES.to_owned(),
+            None => RELEASES_HOME.to_owned(),
         };
 
-        DeclaredSchedules::new(
+        DeclaredScheduleSyncer::new(
             self.executor.served.clone(),
             &self.session.id,
             &runner.name,
@@ -379,8 +385,8 @@ impl Core {
     }
 
     /// The parts from which the status for the service manager is read.
-    pub(super) fn reported(&self, loops: &LoopMonitor) -> Reported {
-        Reported {
+    pub(super) fn service_status(&self, loops: &LoopMonitor) -> SystemdStatusSources {
+        SystemdStatusSources {
             link: self.link.clone(),
             in_flight: self.in_flight.clone(),
             served: self.executor.served.clone(),
@@ -389,11 +395,11 @@ impl Core {
         }
     }
 
-    pub(super) fn stopping(&self, grace: Duration) -> Stopping {
-        Stopping {
+    pub(super) fn shutdown_sequence(&self, grace: Duration) -> GracefulShutdown {
+        GracefulShutdown {
             heartbeat: self.heartbeat.clone(),
             link: self.link.clone(),
-            lock: self.lock.clone(),
+            lock: self.session_lock.clone(),
             executor: self.executor.clone(),
             shutdown: self.shutdown.clone(),
             grace,

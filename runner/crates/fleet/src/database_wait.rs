@@ -6,7 +6,7 @@ use hourhand_util::schema;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::delay::Delay;
+use crate::delay::DelayCause;
 
 /// Longest cause in a heartbeat, in bytes: all runners read it once a second.
 pub const MESSAGE_BYTES_MAX: usize = 500;
@@ -24,10 +24,10 @@ spelled! {
 
 impl DatabaseState {
     /// The reason of jobs that wait for a database in this state.
-    pub fn delay(self) -> Delay {
+    pub fn delay_cause(self) -> DelayCause {
         match self {
-            Self::Unavailable => Delay::UnavailableDatabase,
-            Self::Busy => Delay::BusyDatabase,
+            Self::Unavailable => DelayCause::UnavailableDatabase,
+            Self::Busy => DelayCause::BusyDatabase,
         }
     }
 }
@@ -37,13 +37,13 @@ impl DatabaseState {
 #[schemars(inline)]
 pub struct DatabaseWait {
     /// Its name in the settings.
-    #[schemars(with = "schema::Name")]
+    #[schemars(with = "schema::NameSchema")]
     pub database: Name,
     /// `busy` means that all of the runner's connections are in use.
     #[schemars(with = "String", extend("enum" = DatabaseState::ALL))]
     pub state: DatabaseState,
     /// The kinds that wait.
-    #[schemars(with = "Vec<schema::Name>")]
+    #[schemars(with = "Vec<schema::NameSchema>")]
     pub kinds: Vec<Name>,
     /// The cause, and what to do.
     pub message: String,

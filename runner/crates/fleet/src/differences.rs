@@ -10,17 +10,17 @@ use hourhand_util::schema;
 use schemars::JsonSchema;
 use serde::Serialize;
 
-use crate::report::{LiveRunner, Progress, Refused, Report};
+use crate::report::{LiveRunner, RejectedHandlerFile, ReleaseLoadProgress, RunnerReport};
 
 /// The maximum number of kinds, versions or runners in one list of a message.
-const NAMED_MAX: usize = 5;
+const LISTED_ITEMS_MAX: usize = 5;
 /// In place of the version of a runner that reports none.
-const UNKNOWN: &str = "unknown";
+const UNKNOWN_VERSION: &str = "unknown";
 
 spelled! {
     /// The sorts of difference.
     #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-    pub enum What: Serialize {
+    pub enum FleetDifferenceType: Serialize {
         /// Runners don't serve the current release.
         Release = "release",
         /// Runners serve a kind on different versions.
@@ -36,15 +36,16 @@ spelled! {
 
 /// A difference in what the live runners serve. Kinds that differ in the same way, as those of one module do, share one.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, JsonSchema)]
-pub struct Difference {
+#[schemars(rename = "Difference")]
+pub struct VersionDifference {
     /// The sort of difference.
-    #[schemars(with = "String", extend("enum" = What::ALL))]
-    pub what: What,
+    #[schemars(with = "String", extend("enum" = FleetDifferenceType::ALL))]
+    pub what: FleetDifferenceType,
     /// Empty for `release` and `unknown`.
-    #[schemars(with = "Vec<schema::Name>")]
+    #[schemars(with = "Vec<schema::NameSchema>")]
     pub kinds: Vec<Name>,
     /// The names of runners, by what they serve: a version, `release N`, `a part of release N`, `no release` or `unknown`.
-    pub runners: Sides,
+    pub runners: RunnerNamesByVersion,
     /// Why a runner does not serve what it should.
     pub reason: Option<String>,
     /// The difference in one sentence.
@@ -52,18 +53,21 @@ pub struct Difference {
 }
 
 /// The names of runners, by what they serve.
-pub type Sides = BTreeMap<String, Vec<String>>;
+pub type RunnerNamesByVersion = BTreeMap<String, Vec<String>>;
 
-impl Difference {
+impl VersionDifference {
     /// Whether an operator should end it, unless an update is under way.
     pub fn is_fault(&self) -> bool {
-        !matches!(self.what, What::Intended | What::Unknown)
+        !matches!(
+            self.what,
+            FleetDifferenceType::Intended | FleetDifferenceType::Unknown
+        )
     }
 
     fn new(
-        what: What,
+        what: FleetDifferenceType,
         kinds: Vec<Name>,
-        runners: Sides,
+        runners: RunnerNamesByVersion,
         reason: Option<String>,
         text: String,
     ) -> Self {
@@ -82,16 +86,16 @@ impl Difference {
 }
 
 /// A runner that reports its versions.
-struct Known<'a> {
+struct ReportingRunner<'a> {
     info: &'a RunnerInfo,
-    report: &'a Report,
+    report: &'a RunnerReport,
 }
 
-/// How the runners differ on one kind. Kinds with equal mismatches share a [`Difference`].
+/// How the runners differ on one kind. Kinds with equal mismatches share a [`VersionDifference`].
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 struct KindVersionMismatch {
-    what: What,
-    runners: Sides,
+    what: FleetDifferenceType,
+    runners: RunnerNamesByVersion,
     reason: Option<String>,
 }
 
@@ -103,12 +107,12 @@ impl KindVersionMismatch {
         let has_one_version = serving.iter().all(|(version, _)| *version == first_version);
         let what = match (has_one_version, &refusal) {
             (true, None) => return None,
-            (true, Some(_)) => What::Refused,
-            (false, None) if !jobs_are_split(serving) => What::Intended,
-            (false, _) => What::Versions,
+            (true, Some(_)) => FleetDifferenceType::Refused,
+            (false, None) if !jobs_are_split(serving) => FleetDifferenceType::Intended,
+            (false, _) => FleetDifferenceType::Versions,
         };
 
-        let mut runners = Sides::new();
+        let mut runners = RunnerNamesByVersion::new();
         for &(version, info) in serving {
             let names = runners.entry(version.to_owned()).or_default();
             names.push(info.name.clone());
@@ -120,27 +124,31 @@ impl KindVersionMismatch {
         })
     }
 
-    fn into_difference(self, kinds: Vec<Name>) -> Difference {
+    fn into_difference(self, kinds: Vec<Name>) -> VersionDifference {
         let state = match self.what {
-            What::Refused => "still on an earlier version",
-            What::Intended => {
+            FleetDifferenceType::Refused => "still on an earlier version",
+            FleetDifferenceType::Intended => {
                 "on different versions, on runners with --share or with separate queues"
             }
             _ => "on different versions",
         };
 
-        let text = format!("{} {state}: {}", subject(&kinds), on_each(&self.runners));
-        Difference::new(self.what, kinds, self.runners, self.reason, text)
+        let text = format!(
+            "{} {state}: {}",
+            kinds_with_verb(&kinds),
+            list_versions_with_runners(&self.runners)
+        );
+        VersionDifference::new(self.what, kinds, self.runners, self.reason, text)
     }
 }
 
 /// Where these runners differ, faults first. Those that still load their first handlers don't count.
-pub fn differences(live: &[LiveRunner]) -> Vec<Difference> {
+pub fn differences(live: &[LiveRunner]) -> Vec<VersionDifference> {
     let current_release = live
         .iter()
         .filter_map(|runner| runner.report.as_ref()?.release.as_ref()?.current)
         .max();
-    let is_behind = |report: &Report| {
+    let is_behind = |report: &RunnerReport| {
         report
             .release
             .as_ref()
@@ -155,18 +163,18 @@ pub fn differences(live: &[LiveRunner]) -> Vec<Difference> {
             continue;
         }
         match report {
-            Some(report) if is_behind(report) => behind.push(Known { info, report }),
-            Some(report) => up_to_date.push(Known { info, report }),
+            Some(report) if is_behind(report) => behind.push(ReportingRunner { info, report }),
+            Some(report) => up_to_date.push(ReportingRunner { info, report }),
             None => without_report.push(info.name.clone()),
         }
     }
 
     // The release explains all other differences of a runner that is behind.
-    let mut found = of_kinds(&up_to_date);
+    let mut found = kind_differences(&up_to_date);
     if let Some(current_release) = current_release
         && !behind.is_empty()
     {
-        found.push(of_release(&behind, current_release));
+        found.push(release_difference(&behind, current_release));
     }
     if !without_report.is_empty() {
         found.push(unknown_versions_difference(without_report));
@@ -176,22 +184,28 @@ pub fn differences(live: &[LiveRunner]) -> Vec<Difference> {
     found
 }
 
-fn unknown_versions_difference(runner_names: Vec<String>) -> Difference {
+fn unknown_versions_difference(runner_names: Vec<String>) -> VersionDifference {
     let text = format!(
         "the versions on {} are unknown: earlier releases of Hourhand report none",
-        runners(&runner_names)
+        list_runners(&runner_names)
     );
-    let by_version = Sides::from([(UNKNOWN.into(), runner_names)]);
-    Difference::new(What::Unknown, Vec::new(), by_version, None, text)
+    let by_version = RunnerNamesByVersion::from([(UNKNOWN_VERSION.into(), runner_names)]);
+    VersionDifference::new(
+        FleetDifferenceType::Unknown,
+        Vec::new(),
+        by_version,
+        None,
+        text,
+    )
 }
 
 /// The runners that serve each kind, by version.
-pub fn by_kind(live: &[LiveRunner]) -> BTreeMap<&Name, Sides> {
-    let mut kinds: BTreeMap<&Name, Sides> = BTreeMap::new();
+pub fn runners_by_kind(live: &[LiveRunner]) -> BTreeMap<&Name, RunnerNamesByVersion> {
+    let mut kinds: BTreeMap<&Name, RunnerNamesByVersion> = BTreeMap::new();
     for LiveRunner { info, report, .. } in live {
         for kind in &info.kinds {
             let serving = report.as_ref().and_then(|report| report.versions.get(kind));
-            let version = serving.map_or(UNKNOWN, |serving| &serving.version);
+            let version = serving.map_or(UNKNOWN_VERSION, |serving| &serving.version);
 
             let by_version = kinds.entry(kind).or_default();
             let names = by_version.entry(version.to_owned()).or_default();
@@ -202,10 +216,13 @@ pub fn by_kind(live: &[LiveRunner]) -> BTreeMap<&Name, Sides> {
 }
 
 /// Lines that name the runners which serve one of these kinds on another version than the given one, or on an unknown one.
-pub fn elsewhere(live: &[LiveRunner], versions: &BTreeMap<Name, String>) -> Vec<String> {
+pub fn describe_other_versions(
+    live: &[LiveRunner],
+    versions: &BTreeMap<Name, String>,
+) -> Vec<String> {
     // The kinds, by version and the names of its runners.
     let mut groups: BTreeMap<(String, Vec<String>), Vec<&Name>> = BTreeMap::new();
-    for (kind, by_version) in by_kind(live) {
+    for (kind, by_version) in runners_by_kind(live) {
         let Some(wanted) = versions.get(kind) else {
             continue;
         };
@@ -218,7 +235,7 @@ pub fn elsewhere(live: &[LiveRunner], versions: &BTreeMap<Name, String>) -> Vec<
 
     let mut lines = Vec::new();
     for ((version, names), kinds) in groups {
-        let version = if version == UNKNOWN {
+        let version = if version == UNKNOWN_VERSION {
             "an unknown version"
         } else {
             &version
@@ -226,8 +243,8 @@ pub fn elsewhere(live: &[LiveRunner], versions: &BTreeMap<Name, String>) -> Vec<
         // No runner is left out: the operator must go to each.
         lines.push(format!(
             "{} on {version} on {} {}",
-            subject(&kinds),
-            noun(&names),
+            kinds_with_verb(&kinds),
+            runner_noun(&names),
             names.join(", ")
         ));
     }
@@ -235,11 +252,11 @@ pub fn elsewhere(live: &[LiveRunner], versions: &BTreeMap<Name, String>) -> Vec<
 }
 
 /// The difference of the runners that don't serve the `current` release.
-fn of_release(behind: &[Known<'_>], current: u64) -> Difference {
-    let mut by_release = Sides::new();
+fn release_difference(behind: &[ReportingRunner<'_>], current: u64) -> VersionDifference {
+    let mut by_release = RunnerNamesByVersion::new();
     let mut reason = None;
 
-    for Known { info, report } in behind {
+    for ReportingRunner { info, report } in behind {
         let Some(release) = &report.release else {
             continue;
         };
@@ -253,7 +270,7 @@ fn of_release(behind: &[Known<'_>], current: u64) -> Difference {
             .or_default()
             .push(info.name.clone());
 
-        if let Some((number, Progress::Failed(error))) = &release.next
+        if let Some((number, ReleaseLoadProgress::Failed(error))) = &release.next
             && *number == current
         {
             reason.get_or_insert_with(|| format!("{} cannot load it: {error}", info.name));
@@ -262,16 +279,22 @@ fn of_release(behind: &[Known<'_>], current: u64) -> Difference {
 
     let text = format!(
         "release {current} is current, but not all runners serve it: {}",
-        on_each(&by_release)
+        list_versions_with_runners(&by_release)
     );
-    Difference::new(What::Release, Vec::new(), by_release, reason, text)
+    VersionDifference::new(
+        FleetDifferenceType::Release,
+        Vec::new(),
+        by_release,
+        reason,
+        text,
+    )
 }
 
 /// The differences of kinds that run on several versions, or have a file that doesn't load.
-fn of_kinds(reporting: &[Known<'_>]) -> Vec<Difference> {
+fn kind_differences(reporting: &[ReportingRunner<'_>]) -> Vec<VersionDifference> {
     let mut versions: BTreeMap<&Name, Vec<(&str, &RunnerInfo)>> = BTreeMap::new();
-    let mut refusals: BTreeMap<&Name, Vec<(&RunnerInfo, &Refused)>> = BTreeMap::new();
-    for Known { info, report } in reporting {
+    let mut refusals: BTreeMap<&Name, Vec<(&RunnerInfo, &RejectedHandlerFile)>> = BTreeMap::new();
+    for ReportingRunner { info, report } in reporting {
         for (kind, serving) in &report.versions {
             versions
                 .entry(kind)
@@ -287,7 +310,9 @@ fn of_kinds(reporting: &[Known<'_>]) -> Vec<Difference> {
 
     let mut kinds_by_mismatch: BTreeMap<KindVersionMismatch, Vec<Name>> = BTreeMap::new();
     for (kind, serving) in versions {
-        let refusal = refusals.get(kind).map(|refusals| why_refused(refusals));
+        let refusal = refusals
+            .get(kind)
+            .map(|refusals| describe_refusals(refusals));
         if let Some(mismatch) = KindVersionMismatch::detect(&serving, refusal) {
             kinds_by_mismatch
                 .entry(mismatch)
@@ -318,7 +343,7 @@ fn jobs_are_split(serving: &[(&str, &RunnerInfo)]) -> bool {
 }
 
 /// The first refusal, with all runners that report the same, and the names of those that report another.
-fn why_refused(refusals: &[(&RunnerInfo, &Refused)]) -> String {
+fn describe_refusals(refusals: &[(&RunnerInfo, &RejectedHandlerFile)]) -> String {
     let (_, first) = refusals[0];
     let mut with_same_error = Vec::new();
     let mut with_other_error = Vec::new();
@@ -332,39 +357,39 @@ fn why_refused(refusals: &[(&RunnerInfo, &Refused)]) -> String {
     with_same_error.dedup();
     with_other_error.dedup();
 
-    let Refused { file, error, .. } = first;
+    let RejectedHandlerFile { file, error, .. } = first;
     let others = if with_other_error.is_empty() {
         String::new()
     } else {
-        format!("; another error on {}", runners(&with_other_error))
+        format!("; another error on {}", list_runners(&with_other_error))
     };
     format!(
         "{file} does not load on {}: {error}{others}",
-        runners(&with_same_error)
+        list_runners(&with_same_error)
     )
 }
 
 /// For example `1+m (runner a), 2+m (runners b, c)`.
-fn on_each(by_version: &Sides) -> String {
+fn list_versions_with_runners(by_version: &RunnerNamesByVersion) -> String {
     let items: Vec<String> = by_version
         .iter()
-        .map(|(version, names)| format!("{version} ({})", runners(names)))
+        .map(|(version, names)| format!("{version} ({})", list_runners(names)))
         .collect();
-    some(&items)
+    list_first_few(&items)
 }
 
 /// For example `a is` or `a, b are`.
-fn subject(kinds: &[impl ToString]) -> String {
+fn kinds_with_verb(kinds: &[impl ToString]) -> String {
     let verb = if kinds.len() == 1 { "is" } else { "are" };
-    format!("{} {verb}", some(kinds))
+    format!("{} {verb}", list_first_few(kinds))
 }
 
 /// For example `runner a` or `runners a, b`.
-pub fn runners(names: &[impl ToString]) -> String {
-    format!("{} {}", noun(names), some(names))
+pub fn list_runners(names: &[impl ToString]) -> String {
+    format!("{} {}", runner_noun(names), list_first_few(names))
 }
 
-fn noun<T>(runners: &[T]) -> &'static str {
+fn runner_noun<T>(runners: &[T]) -> &'static str {
     if runners.len() == 1 {
         "runner"
     } else {
@@ -373,10 +398,10 @@ fn noun<T>(runners: &[T]) -> &'static str {
 }
 
 /// The first items, and how many more there are.
-pub fn some(items: &[impl ToString]) -> String {
+pub fn list_first_few(items: &[impl ToString]) -> String {
     let first: Vec<String> = items
         .iter()
-        .take(NAMED_MAX)
+        .take(LISTED_ITEMS_MAX)
         .map(ToString::to_string)
         .collect();
     match items.len() - first.len() {
@@ -391,7 +416,7 @@ mod tests {
     use crate::report::ReleaseReport;
     use crate::samples::{name, runner_on};
 
-    fn report(runner: &mut LiveRunner) -> &mut Report {
+    fn report(runner: &mut LiveRunner) -> &mut RunnerReport {
         runner.report.as_mut().expect("a report")
     }
 
@@ -408,7 +433,7 @@ mod tests {
         };
         let refuses = |runner: &mut LiveRunner| {
             let kinds = runner.info.kinds.clone();
-            report(runner).refused.push(Refused {
+            report(runner).refused.push(RejectedHandlerFile {
                 file: "k.wasm".into(),
                 kinds,
                 error: "cut".into(),
@@ -416,19 +441,22 @@ mod tests {
         };
 
         assert_eq!(sorts("1+m", |_| ()), []);
-        assert_eq!(sorts("1+n", |_| ()), [What::Versions]);
-        assert_eq!(sorts("1+m", refuses), [What::Refused]);
-        assert_eq!(sorts("2+m", refuses), [What::Versions]);
+        assert_eq!(sorts("1+n", |_| ()), [FleetDifferenceType::Versions]);
+        assert_eq!(sorts("1+m", refuses), [FleetDifferenceType::Refused]);
+        assert_eq!(sorts("2+m", refuses), [FleetDifferenceType::Versions]);
         assert_eq!(sorts("2+m", |runner| runner.info.loading = true), []);
         assert_eq!(
             sorts("2+m", |runner| runner.info.share = Some(5)),
-            [What::Intended]
+            [FleetDifferenceType::Intended]
         );
         assert_eq!(
             sorts("2+m", |runner| runner.info.queues = vec![name("staging")]),
-            [What::Intended]
+            [FleetDifferenceType::Intended]
         );
-        assert_eq!(sorts("1+m", |runner| runner.report = None), [What::Unknown]);
+        assert_eq!(
+            sorts("1+m", |runner| runner.report = None),
+            [FleetDifferenceType::Unknown]
+        );
     }
 
     #[test]
@@ -440,7 +468,7 @@ mod tests {
             current,
             ..Default::default()
         });
-        let next = Some((2, Progress::Failed("no memory".into())));
+        let next = Some((2, ReleaseLoadProgress::Failed("no memory".into())));
         report(&mut live[1]).release = Some(ReleaseReport {
             serves: Some(1),
             current,
@@ -469,7 +497,7 @@ mod tests {
             old,
         ];
 
-        let lines = elsewhere(&live, &[(name("k"), "1+m".to_owned())].into());
+        let lines = describe_other_versions(&live, &[(name("k"), "1+m".to_owned())].into());
         assert_eq!(
             lines,
             [

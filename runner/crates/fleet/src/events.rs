@@ -11,26 +11,26 @@ use std::time::Duration;
 use hourhand_core::names::Name;
 use hourhand_core::spelled;
 use hourhand_sandbox::sha256_of;
-use hourhand_store::records::own::{self, FleetEvent};
-use hourhand_store::{Counted, Store, StoreError};
-use hourhand_util::problems::cut_short;
+use hourhand_store::records::own::{self, FleetEventKey};
+use hourhand_store::{QueueSelection, Store, StoreError};
+use hourhand_util::problems::truncate_middle;
 use serde::{Deserialize, Serialize};
 
-use crate::open_alert::Open;
+use crate::open_alert::OpenAlert;
 
 #[cfg(test)]
 mod tests;
 
 /// The limit applies to each sort, so that a flood of one sort displaces no other.
-const KEPT: usize = 100;
+const EVENTS_PER_SORT_MAX: usize = 100;
 /// The maximum number of kinds that an event names.
 const KINDS_MAX: usize = 200;
 /// A repeat within this time is counted in the same event.
-const REPEATS_WITHIN_MS: u64 = 600_000;
+const REPEAT_WINDOW_MS: u64 = 600_000;
 /// The same for refused enqueues, whose count decides about an alert: rare ones must not add up.
-const REFUSALS_WITHIN_MS: u64 = 120_000;
-/// How long [`note`] waits for the store.
-const NOTE_WITHIN: Duration = Duration::from_secs(10);
+const REFUSAL_WINDOW_MS: u64 = 120_000;
+/// How long [`record_or_warn`] waits for the store.
+const RECORD_TIMEOUT: Duration = Duration::from_secs(10);
 /// The hex digits of a hash that make an event's id, and the key of a subject.
 const ID_DIGITS: usize = 8;
 const SUBJECT_KEY_DIGITS: usize = 16;
@@ -38,7 +38,7 @@ const SUBJECT_KEY_DIGITS: usize = 16;
 spelled! {
     /// The sorts of event.
     #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-    pub enum Sort: Serialize, Deserialize {
+    pub enum FleetEventType: Serialize, Deserialize {
         /// The store has lost writes.
         DataLost = "data_lost",
         /// Another release serves.
@@ -58,7 +58,7 @@ spelled! {
     }
 }
 
-impl std::str::FromStr for Sort {
+impl std::str::FromStr for FleetEventType {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
@@ -69,9 +69,9 @@ impl std::str::FromStr for Sort {
 
 /// Something that has happened, once or repeatedly. Times are on the store's clock, in milliseconds since 1970.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Event {
+pub struct FleetEventRecord {
     pub id: String,
-    pub sort: Sort,
+    pub sort: FleetEventType,
     /// What it is about. With `sort` and `by`, this is its subject.
     pub name: String,
     /// The description of its latest repeat.
@@ -85,8 +85,8 @@ pub struct Event {
     pub started_ms: Option<u64>,
     /// The alert that has fired.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub alert: Option<Box<Open>>,
-    /// See [`after`](Self::after).
+    pub alert: Option<Box<OpenAlert>>,
+    /// See [`happened_after`](Self::happened_after).
     pub after_ms: Option<u64>,
     pub first_ms: u64,
     pub last_ms: u64,
@@ -94,14 +94,14 @@ pub struct Event {
     pub acknowledged_by: Option<String>,
 }
 
-impl Event {
+impl FleetEventRecord {
     /// An event that gets its id and its time when it is recorded.
-    pub fn new(sort: Sort, name: impl Into<String>, text: impl Into<String>) -> Self {
+    pub fn new(sort: FleetEventType, name: impl Into<String>, text: impl Into<String>) -> Self {
         Self {
             id: String::new(),
             sort,
-            name: cut_short(name),
-            text: cut_short(text),
+            name: truncate_middle(name),
+            text: truncate_middle(text),
             by: None,
             kinds: Vec::new(),
             started_ms: None,
@@ -117,18 +117,18 @@ impl Event {
     /// Sets the operator or token that caused the event.
     pub fn by(self, actor: impl Into<String>) -> Self {
         Self {
-            by: Some(cut_short(actor)),
+            by: Some(truncate_middle(actor)),
             ..self
         }
     }
 
-    pub fn times(self, count: u64) -> Self {
+    pub fn with_count(self, count: u64) -> Self {
         Self { count, ..self }
     }
 
     /// For something that several runners notice: it happened after this time. If the list has had an event about the subject
     /// since then, that is the same one.
-    pub fn after(self, ms: u64) -> Self {
+    pub fn happened_after(self, ms: u64) -> Self {
         Self {
             after_ms: Some(ms),
             ..self
@@ -137,20 +137,20 @@ impl Event {
 
     /// Whether it stays a problem, and stays in the list, until an operator acknowledges it.
     pub fn needs_acknowledgement(&self) -> bool {
-        self.sort == Sort::DataLost && self.acknowledged_by.is_none()
+        self.sort == FleetEventType::DataLost && self.acknowledged_by.is_none()
     }
 
-    fn subject(&self) -> String {
+    fn subject_key(&self) -> String {
         let subject = serde_json::json!([self.sort, self.name, self.by]).to_string();
         sha256_of(subject.as_bytes())[..SUBJECT_KEY_DIGITS].to_owned()
     }
 
     /// Whether a repeat at this time is counted in it.
     pub fn takes_repeat(&self, now_ms: u64) -> bool {
-        let window_ms = if self.sort == Sort::EnqueuesRefused {
-            REFUSALS_WITHIN_MS
+        let window_ms = if self.sort == FleetEventType::EnqueuesRefused {
+            REFUSAL_WINDOW_MS
         } else {
-            REPEATS_WITHIN_MS
+            REPEAT_WINDOW_MS
         };
         let is_recent = self.last_ms.abs_diff(now_ms) <= window_ms;
         self.needs_acknowledgement() || (is_recent && self.acknowledged_by.is_none())
@@ -158,9 +158,9 @@ impl Event {
 }
 
 /// Records an event. A failure or a timeout is only logged, because the action itself is done.
-pub async fn note(store: &dyn Store, event: Event) {
+pub async fn record_or_warn(store: &dyn Store, event: FleetEventRecord) {
     let text = event.text.clone();
-    let result = match tokio::time::timeout(NOTE_WITHIN, record(store, event)).await {
+    let result = match tokio::time::timeout(RECORD_TIMEOUT, record(store, event)).await {
         Ok(result) => result,
         Err(_elapsed) => Err(StoreError::Unreachable("no answer".to_owned())),
     };
@@ -171,23 +171,27 @@ pub async fn note(store: &dyn Store, event: Event) {
 }
 
 /// Adds an event to the list, or counts it as a repeat.
-pub async fn record(store: &dyn Store, event: Event) -> Result<(), StoreError> {
-    let now_ms = store.counts_of(Counted::None).await?.now_ms;
+pub async fn record(store: &dyn Store, event: FleetEventRecord) -> Result<(), StoreError> {
+    let now_ms = store.counts_of(QueueSelection::None).await?.now_ms;
     record_at(store, event, now_ms).await
 }
 
-async fn record_at(store: &dyn Store, mut event: Event, now_ms: u64) -> Result<(), StoreError> {
-    let subject = event.subject();
+async fn record_at(
+    store: &dyn Store,
+    mut event: FleetEventRecord,
+    now_ms: u64,
+) -> Result<(), StoreError> {
+    let subject = event.subject_key();
     event.id = sha256_of(format!("{subject} {now_ms}").as_bytes())[..ID_DIGITS].to_owned();
     event.first_ms = now_ms;
     event.last_ms = now_ms;
     event.kinds.truncate(KINDS_MAX);
 
-    let stored = own::read_one(store, FleetEvent(&subject)).await?;
-    if let Some(latest) = stored.and_then(|bytes| parsed(&bytes)) {
+    let stored = own::read_one(store, FleetEventKey(&subject)).await?;
+    if let Some(latest) = stored.and_then(|bytes| parse_event(&bytes)) {
         // A time far in the future is from before the store's clock was set back.
         let is_already_recorded = event.after_ms.is_some_and(|after_ms| {
-            (after_ms..now_ms + REPEATS_WITHIN_MS).contains(&latest.last_ms)
+            (after_ms..now_ms + REPEAT_WINDOW_MS).contains(&latest.last_ms)
         });
         if is_already_recorded {
             return Ok(());
@@ -211,25 +215,31 @@ async fn record_at(store: &dyn Store, mut event: Event, now_ms: u64) -> Result<(
     prune_older_events(store, &event).await
 }
 
-/// Deletes the oldest events of the same sort as `newest`, until [`KEPT`] remain.
-async fn prune_older_events(store: &dyn Store, newest: &Event) -> Result<(), StoreError> {
-    let mut older = entries(store).await?;
+/// Deletes the oldest events of the same sort as `newest`, until [`EVENTS_PER_SORT_MAX`] remain.
+async fn prune_older_events(
+    store: &dyn Store,
+    newest: &FleetEventRecord,
+) -> Result<(), StoreError> {
+    let mut older = read_entries(store).await?;
     older.retain(|(_, event)| event.sort == newest.sort && event.id != newest.id);
 
-    for (key, _) in older.iter().skip(KEPT - 1) {
-        own::delete(store, FleetEvent(key)).await?;
+    for (key, _) in older.iter().skip(EVENTS_PER_SORT_MAX - 1) {
+        own::delete(store, FleetEventKey(key)).await?;
     }
     Ok(())
 }
 
 /// All events, the latest first.
-pub async fn list(store: &dyn Store) -> Result<Vec<Event>, StoreError> {
-    let stored = entries(store).await?;
+pub async fn list(store: &dyn Store) -> Result<Vec<FleetEventRecord>, StoreError> {
+    let stored = read_entries(store).await?;
     Ok(stored.into_iter().map(|(_, event)| event).collect())
 }
 
 /// Of a [`list`], the latest event of this sort for each name, unless it is acknowledged.
-pub fn open(events: &[Event], sort: Sort) -> impl Iterator<Item = &Event> {
+pub fn latest_unacknowledged(
+    events: &[FleetEventRecord],
+    sort: FleetEventType,
+) -> impl Iterator<Item = &FleetEventRecord> {
     let mut seen_names = HashSet::new();
     events.iter().filter(move |event| {
         let is_latest_of_name = event.sort == sort && seen_names.insert(&event.name);
@@ -242,8 +252,8 @@ pub async fn acknowledge(
     store: &dyn Store,
     id: &str,
     by: &str,
-) -> Result<Option<Event>, StoreError> {
-    let stored = entries(store).await?;
+) -> Result<Option<FleetEventRecord>, StoreError> {
+    let stored = read_entries(store).await?;
     let Some((key, mut event)) = stored.into_iter().find(|(_, event)| event.id == id) else {
         return Ok(None);
     };
@@ -254,11 +264,11 @@ pub async fn acknowledge(
 }
 
 /// The events with their keys, the latest first.
-async fn entries(store: &dyn Store) -> Result<Vec<(String, Event)>, StoreError> {
-    let records = own::read_all::<FleetEvent<'_>>(store).await?;
+async fn read_entries(store: &dyn Store) -> Result<Vec<(String, FleetEventRecord)>, StoreError> {
+    let records = own::read_all::<FleetEventKey<'_>>(store).await?;
     let mut entries: Vec<_> = records
         .into_iter()
-        .filter_map(|(key, bytes)| Some((key, parsed(&bytes)?)))
+        .filter_map(|(key, bytes)| Some((key, parse_event(&bytes)?)))
         .collect();
     entries.sort_by_key(|(_, event)| Reverse(event.last_ms));
 
@@ -269,11 +279,11 @@ async fn entries(store: &dyn Store) -> Result<Vec<(String, Event)>, StoreError> 
 }
 
 /// `None` for a sort of a later version.
-fn parsed(record: &[u8]) -> Option<Event> {
+fn parse_event(record: &[u8]) -> Option<FleetEventRecord> {
     serde_json::from_slice(record).ok()
 }
 
-async fn write(store: &dyn Store, key: &str, event: &Event) -> Result<(), StoreError> {
+async fn write(store: &dyn Store, key: &str, event: &FleetEventRecord) -> Result<(), StoreError> {
     let json = serde_json::json!(event).to_string();
-    own::write(store, FleetEvent(key), json.as_bytes()).await
+    own::write(store, FleetEventKey(key), json.as_bytes()).await
 }

@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 spelled! {
     /// What an alert is about.
     #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-    pub enum Subject: Serialize, Deserialize {
+    pub enum AlertSubject: Serialize, Deserialize {
         /// Jobs are due, and have not started.
         Overdue = "overdue",
         /// No claim of a runner succeeds.
@@ -40,8 +40,8 @@ spelled! {
 /// The fields of a fired alert that are needed to resolve it. They are written to the store, so the
 /// alert's text is left out.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Open {
-    pub alert: Subject,
+pub struct OpenAlert {
+    pub alert: AlertSubject,
     pub urgent: bool,
     pub runner: String,
     pub cause: Option<String>,

@@ -10,20 +10,20 @@ use crate::database_wait::DatabaseState;
 /// A server that webhooks of one runner wait for.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[schemars(inline)]
-pub struct OriginWait {
+pub struct WebhookOriginWait {
     /// Its scheme, host and port.
     pub origin: String,
     /// `busy` means that the runner's limit of parallel requests is used up.
     #[schemars(with = "String", extend("enum" = DatabaseState::ALL))]
     pub state: DatabaseState,
     /// The kinds that wait.
-    #[schemars(with = "Vec<schema::Name>")]
+    #[schemars(with = "Vec<schema::NameSchema>")]
     pub kinds: Vec<Name>,
     /// The cause.
     pub message: String,
 }
 
-impl OriginWait {
+impl WebhookOriginWait {
     /// Whether no request gets through, and the server is not just busy.
     pub fn is_unavailable(&self) -> bool {
         self.state == DatabaseState::Unavailable

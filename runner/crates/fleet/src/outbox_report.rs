@@ -6,11 +6,11 @@ use std::time::Duration;
 
 use hourhand_core::names::Name;
 use hourhand_sandbox::grants::kind_covers;
-use hourhand_util::phrases::span;
-use hourhand_util::units::counted;
+use hourhand_util::phrases::human_duration;
+use hourhand_util::units::count_with_noun;
 use serde::{Deserialize, Serialize};
 
-use crate::delay::Delay;
+use crate::delay::DelayCause;
 
 /// The dashboard and the doctor call a table stuck after this time. Alerts have `alert_after`.
 pub const STUCK_AFTER: Duration = Duration::from_secs(5);
@@ -18,7 +18,7 @@ pub const STUCK_AFTER: Duration = Duration::from_secs(5);
 /// What keeps a runner from draining an outbox table.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
-pub enum Culprit {
+pub enum OutboxFailureSource {
     /// The application's database.
     Database,
     /// Hourhand's store.
@@ -34,7 +34,7 @@ pub struct OutboxReport {
     /// The refused rows; `None` until they are counted, and while the table is not readable.
     pub refused: Option<u64>,
     /// Why the runner cannot read or drain the table, and what to do.
-    pub obstacle: Option<(Culprit, String)>,
+    pub obstacle: Option<(OutboxFailureSource, String)>,
 }
 
 impl OutboxReport {
@@ -48,19 +48,21 @@ impl OutboxReport {
     }
 
     /// Why its rows wait, if they do.
-    pub fn delay(&self) -> Delay {
+    pub fn delay_cause(&self) -> DelayCause {
         match self.obstacle {
-            Some((Culprit::Store, _)) => Delay::UnavailableStore,
-            None if self.is_readable => Delay::TooSlow,
-            Some((Culprit::Database, _)) | None => Delay::UnavailableDatabase,
+            Some((OutboxFailureSource::Store, _)) => DelayCause::UnavailableStore,
+            None if self.is_readable => DelayCause::TooSlow,
+            Some((OutboxFailureSource::Database, _)) | None => DelayCause::UnavailableDatabase,
         }
     }
 
     /// Why its rows wait, as a text for people.
-    pub fn why(&self) -> String {
+    pub fn reason(&self) -> String {
         match &self.obstacle {
-            Some((Culprit::Store, reason)) => format!("the store takes no jobs: {reason}"),
-            Some((Culprit::Database, reason)) => reason.clone(),
+            Some((OutboxFailureSource::Store, reason)) => {
+                format!("the store takes no jobs: {reason}")
+            }
+            Some((OutboxFailureSource::Database, reason)) => reason.clone(),
             None if self.is_readable => {
                 "the runner that drains it is too slow, or waits for an answer".to_owned()
             }
@@ -78,8 +80,8 @@ impl OutboxReport {
 
     /// Why its rows wait, and for how long.
     pub fn explanation(&self) -> String {
-        let waited = span(self.waited());
-        let reason = self.why();
+        let waited = human_duration(self.waited());
+        let reason = self.reason();
 
         if self.is_readable {
             format!("its oldest row has waited for {waited}: {reason}")
@@ -106,7 +108,7 @@ impl OutboxReport {
 /// How a runner holds back jobs for an outbox table. Times are in milliseconds.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-pub struct Hold {
+pub struct OutboxJobHold {
     /// The setting `outbox.kinds`.
     pub kinds: Vec<String>,
     /// The setting `outbox.hold`.
@@ -119,7 +121,7 @@ pub struct Hold {
     pub used_ms: u64,
 }
 
-impl Hold {
+impl OutboxJobHold {
     /// Whether jobs of a kind wait if the table is behind.
     pub fn covers(&self, kind: &Name) -> bool {
         let has_time_left = self.used_ms < self.max_ms;
@@ -138,39 +140,42 @@ impl Hold {
 
 /// A number of refused rows, with the words for them.
 pub fn refused_rows(count: u64) -> String {
-    counted(count, "refused row")
+    count_with_noun(count, "refused row")
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::report::{Report, outboxes};
+    use crate::report::{RunnerReport, merged_outbox_reports};
     use crate::samples::{name, runner};
 
     #[test]
-    fn the_runner_that_fares_best_reports_for_the_fleet() {
-        let report = |is_readable, waited_ms, refused, culprit: Option<Culprit>| OutboxReport {
-            is_readable,
-            waited_ms,
-            refused,
-            obstacle: culprit.map(|culprit| (culprit, "why".to_owned())),
-        };
+    fn merged_reports_prefer_the_runner_that_is_least_behind() {
+        let report =
+            |is_readable, waited_ms, refused, culprit: Option<OutboxFailureSource>| OutboxReport {
+                is_readable,
+                waited_ms,
+                refused,
+                obstacle: culprit.map(|culprit| (culprit, "why".to_owned())),
+            };
         let fleet = |reports: [&OutboxReport; 2]| {
             let runners = reports.map(|report| {
                 runner(
                     &[],
-                    Report {
+                    RunnerReport {
                         outboxes: [(name("shop"), report.clone())].into(),
-                        ..Report::default()
+                        ..RunnerReport::default()
                     },
                 )
             });
-            outboxes(&runners).remove(&name("shop")).expect("a report")
+            merged_outbox_reports(&runners)
+                .remove(&name("shop"))
+                .expect("a report")
         };
 
-        let unreadable = report(false, 5, None, Some(Culprit::Database));
+        let unreadable = report(false, 5, None, Some(OutboxFailureSource::Database));
         let waiting = report(true, 90, Some(1), None);
-        let failing = report(true, 91, Some(2), Some(Culprit::Store));
+        let failing = report(true, 91, Some(2), Some(OutboxFailureSource::Store));
 
         assert_eq!(
             [
@@ -181,7 +186,7 @@ mod tests {
         );
         assert_eq!(
             fleet([&failing, &waiting]),
-            report(true, 90, Some(2), Some(Culprit::Store))
+            report(true, 90, Some(2), Some(OutboxFailureSource::Store))
         );
         assert_eq!(
             fleet([&report(false, 60_000, None, None), &unreadable]),

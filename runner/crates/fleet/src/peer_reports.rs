@@ -3,25 +3,25 @@
 use std::collections::BTreeMap;
 
 use hourhand_core::names::Name;
-use hourhand_store::{Reports, SessionId, SessionSeen};
+use hourhand_store::{ReportsBySession, SessionId, SessionSnapshot};
 use serde::Deserialize;
 
 use crate::database_wait::DatabaseWait;
-use crate::outbox_report::{Hold, OutboxReport};
+use crate::outbox_report::{OutboxJobHold, OutboxReport};
 
-/// Some fields of a [`Report`](crate::report::Report).
+/// Some fields of a [`RunnerReport`](crate::report::RunnerReport).
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
 pub struct PeerReport {
     pub databases: Vec<DatabaseWait>,
     pub outboxes: BTreeMap<Name, OutboxReport>,
-    pub holds: BTreeMap<Name, Hold>,
+    pub holds: BTreeMap<Name, OutboxJobHold>,
 }
 
 pub type PeerReports = BTreeMap<SessionId, PeerReport>;
 
 /// Leaves out the reports that can't be parsed.
-pub fn parse(reports: &Reports) -> PeerReports {
+pub fn parse(reports: &ReportsBySession) -> PeerReports {
     reports
         .iter()
         .filter_map(|(session, json)| {
@@ -32,7 +32,10 @@ pub fn parse(reports: &Reports) -> PeerReports {
 }
 
 /// The sessions, each without the kinds whose databases are unavailable to its runner.
-pub fn with_runnable_kinds(sessions: &[SessionSeen], reports: &PeerReports) -> Vec<SessionSeen> {
+pub fn with_runnable_kinds(
+    sessions: &[SessionSnapshot],
+    reports: &PeerReports,
+) -> Vec<SessionSnapshot> {
     let mut sessions = sessions.to_vec();
     for snapshot in &mut sessions {
         if let Some(info) = &mut snapshot.info
@@ -50,28 +53,28 @@ pub fn with_runnable_kinds(sessions: &[SessionSeen], reports: &PeerReports) -> V
 mod tests {
     use super::*;
     use crate::database_wait::DatabaseState;
-    use crate::report::Report;
-    use crate::samples::{name, session, wait};
+    use crate::report::RunnerReport;
+    use crate::samples::{database_wait, name, session};
 
     #[test]
     fn only_an_unavailable_database_takes_kinds_from_a_runner() {
         let databases = vec![
-            wait("shop", DatabaseState::Unavailable, &["a"]),
-            wait("logs", DatabaseState::Busy, &["b"]),
+            database_wait("shop", DatabaseState::Unavailable, &["a"]),
+            database_wait("logs", DatabaseState::Busy, &["b"]),
         ];
         let down = session(&["a", "b", "c"], 0);
-        let report = Report {
+        let report = RunnerReport {
             databases,
-            ..Report::default()
+            ..RunnerReport::default()
         };
-        let (_, json) = report.write();
+        let (_, json) = report.into_heartbeat();
         let reports = [(down.session.clone(), json)].into();
-        let healthy = SessionSeen {
+        let healthy = SessionSnapshot {
             session: SessionId("s2".into()),
             ..down.clone()
         };
 
-        let kinds = |snapshot: SessionSeen| snapshot.info.expect("info").kinds;
+        let kinds = |snapshot: SessionSnapshot| snapshot.info.expect("info").kinds;
         let found: Vec<_> = with_runnable_kinds(&[down, healthy], &parse(&reports))
             .into_iter()
             .map(kinds)

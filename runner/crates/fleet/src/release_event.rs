@@ -2,13 +2,13 @@
 
 use std::collections::BTreeSet;
 
-use hourhand_handlers::release::{Changes, Release, files};
+use hourhand_handlers::release::{Release, ReleaseDiff, files};
 use hourhand_store::Store;
 
-use crate::events::{self, Event, Sort};
+use crate::events::{self, FleetEventRecord, FleetEventType};
 
 /// Records an event if a write has replaced the current release. `source` has made the write; a ramp has none.
-pub async fn note_switch(
+pub async fn record_release_switch(
     store: &dyn Store,
     before: Option<&Release>,
     after: Option<&Release>,
@@ -29,8 +29,8 @@ pub async fn note_switch(
     let releases: Vec<_> = before.into_iter().chain([after]).collect();
     let mut changed_kinds = BTreeSet::new();
     if let Ok(sets) = files::read_sets(store, &releases).await {
-        let changes = Changes::between(before, after, &sets);
-        text.push_str(&format!(" ({})", changes.in_short()));
+        let changes = ReleaseDiff::between(before, after, &sets);
+        text.push_str(&format!(" ({})", changes.summary()));
 
         let changed_modules = [
             changes.added,
@@ -50,16 +50,16 @@ pub async fn note_switch(
         }
     }
 
-    let mut event = Event::new(Sort::Release, after.number.to_string(), text);
-    event.by = source.map(operator_of);
+    let mut event = FleetEventRecord::new(FleetEventType::Release, after.number.to_string(), text);
+    event.by = source.map(actor_from_source);
     if !after.what.is_rollback() {
         event.kinds = Vec::from_iter(changed_kinds);
     }
-    events::note(store, event).await;
+    events::record_or_warn(store, event).await;
 }
 
 /// How events name the source that releases and canaries store: `http:TOKEN` or `cli:USER@HOST`.
-fn operator_of(source: &str) -> String {
+fn actor_from_source(source: &str) -> String {
     match source.strip_prefix("http:") {
         Some(token) => format!("token {token}"),
         None => source.trim_start_matches("cli:").to_owned(),

@@ -6,10 +6,10 @@
 use std::collections::BTreeMap;
 
 use hourhand_core::names::Name;
-use hourhand_handlers::Trial;
-use hourhand_handlers::canary::Versions;
-use hourhand_handlers::which_serves::Source;
-use hourhand_store::{Reports, RunnerInfo, SessionId, SessionSeen};
+use hourhand_handlers::CanaryTrial;
+use hourhand_handlers::canary::CanaryVersions;
+use hourhand_handlers::which_serves::ServingVersionSource;
+use hourhand_store::{ReportsBySession, RunnerInfo, SessionId, SessionSnapshot};
 use hourhand_util::schema;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -17,25 +17,25 @@ use serde_json::value::RawValue;
 
 use crate::database_wait::DatabaseWait;
 use crate::liveness::is_live;
-use crate::origin_wait::OriginWait;
-use crate::outbox_report::{Hold, OutboxReport};
-use crate::work::Work;
+use crate::origin_wait::WebhookOriginWait;
+use crate::outbox_report::{OutboxJobHold, OutboxReport};
+use crate::work::RunnerWorkload;
 
-/// What one runner serves. A heartbeat has it as a [`Short`].
+/// What one runner serves. A heartbeat has it as a [`CompactRunnerReport`].
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
-pub struct Report {
+pub struct RunnerReport {
     /// The version of each kind that it serves.
     #[serde(skip)]
-    pub versions: BTreeMap<Name, Serving>,
+    pub versions: BTreeMap<Name, ReportedKindVersion>,
     /// The candidates that it has loaded, one for each module.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub trials: Vec<Trial>,
+    pub trials: Vec<CanaryTrial>,
     /// The first few files that don't load, although another version of their module serves.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub refused: Vec<Refused>,
+    pub refused: Vec<RejectedHandlerFile>,
     /// The first few files that have no effect for another reason.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub ignored: Vec<Ignored>,
+    pub ignored: Vec<IgnoredHandlerFile>,
     /// The first few schedules that it rejects.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub schedules: Vec<RejectedSchedule>,
@@ -54,36 +54,36 @@ pub struct Report {
     /// The version of the canaries' record that it follows.
     pub follows: u64,
     /// What keeps it from starting due jobs.
-    #[serde(default, skip_serializing_if = "Obstacles::is_empty")]
-    pub obstacles: Obstacles,
+    #[serde(default, skip_serializing_if = "JobStartObstacles::is_empty")]
+    pub obstacles: JobStartObstacles,
     /// The databases that its kinds wait for.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub databases: Vec<DatabaseWait>,
     /// The servers that its webhooks wait for.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub origins: Vec<OriginWait>,
+    pub origins: Vec<WebhookOriginWait>,
     /// The outbox tables that it drains, by database.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub outboxes: BTreeMap<Name, OutboxReport>,
     /// The outbox tables that it drains or waits for, by database.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
-    pub holds: BTreeMap<Name, Hold>,
+    pub holds: BTreeMap<Name, OutboxJobHold>,
     /// Its recent attempts and its slots. Runners of 0.3 report none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub work: Option<Work>,
+    pub work: Option<RunnerWorkload>,
     /// The kinds that have steps in its stable versions or candidates. `None` for a runner that doesn't support steps.
     pub steps: Option<Vec<Name>>,
 }
 
 /// What keeps a runner with free slots from starting due jobs.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Obstacles {
+pub struct JobStartObstacles {
     /// Why its last claim failed, if it did.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub claims: Option<String>,
     /// Its part in the limits of `[fleet]`, for the kinds that it has claimed lately.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
-    pub fleet: BTreeMap<Name, LimitUse>,
+    pub fleet: BTreeMap<Name, ReportedLimitUsage>,
     /// Whether all its slots have just been busy.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub was_full: bool,
@@ -92,7 +92,7 @@ pub struct Obstacles {
     pub no_room: Vec<Name>,
 }
 
-impl Obstacles {
+impl JobStartObstacles {
     fn is_empty(&self) -> bool {
         *self == Self::default()
     }
@@ -100,7 +100,7 @@ impl Obstacles {
 
 /// How much one runner uses of a kind's limits over all runners.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct LimitUse {
+pub struct ReportedLimitUsage {
     /// The kind's `concurrency`.
     pub places: Option<u32>,
     /// The jobs of the kind that run on this runner.
@@ -116,21 +116,21 @@ pub struct LimitUse {
 /// The version that serves a kind on one runner.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, JsonSchema)]
 #[schemars(inline)]
-pub struct Serving {
+pub struct ReportedKindVersion {
     /// `MODULE+MANIFEST` in short hashes. A missing manifest is `none`.
     pub version: String,
     /// `last` means that the version stays in service because the intended version can't serve.
-    pub source: Source,
+    pub source: ServingVersionSource,
 }
 
 /// A file that a runner cannot load.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[schemars(inline)]
-pub struct Refused {
+pub struct RejectedHandlerFile {
     /// Its name, without the directory.
     pub file: String,
     /// The kinds that the other version serves.
-    #[schemars(with = "Vec<schema::Name>")]
+    #[schemars(with = "Vec<schema::NameSchema>")]
     pub kinds: Vec<Name>,
     /// Why, in one short line.
     pub error: String,
@@ -138,7 +138,7 @@ pub struct Refused {
 
 /// A file in a runner's handlers directory that has no effect.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Ignored {
+pub struct IgnoredHandlerFile {
     /// Its name, without the directory.
     pub file: String,
     /// Why, in one short line.
@@ -170,7 +170,7 @@ pub struct ReleaseReport {
     /// The number of the current release in the record that it read last.
     pub current: Option<u64>,
     /// What it loads beside that: the id of the pending change, or the number of the current release.
-    pub next: Option<(u64, Progress)>,
+    pub next: Option<(u64, ReleaseLoadProgress)>,
     /// Its setting `deploy_keys`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub keys: Vec<String>,
@@ -182,7 +182,7 @@ pub struct ReleaseReport {
 /// How far a runner has loaded a release.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
-pub enum Progress {
+pub enum ReleaseLoadProgress {
     /// It fetches or compiles.
     Loading,
     /// It can switch.
@@ -201,12 +201,12 @@ pub struct LiveRunner {
     /// Its last heartbeat.
     pub info: RunnerInfo,
     /// `None` for a runner of 0.1 or 0.2, whose versions are unknown.
-    pub report: Option<Report>,
+    pub report: Option<RunnerReport>,
 }
 
 impl LiveRunner {
     /// Its candidate for the module with these kinds. A runner of 0.2 reports neither manifests nor the module's name.
-    pub fn trial(&self, kinds: &[Name]) -> Option<Trial> {
+    pub fn trial(&self, kinds: &[Name]) -> Option<CanaryTrial> {
         if let Some(report) = &self.report {
             return report
                 .trials
@@ -221,8 +221,8 @@ impl LiveRunner {
             .iter()
             .find(|reported| kinds.contains(&reported.kind))?
             .clone();
-        let versions = Versions::of_modules(reported.stable, reported.candidate);
-        Some(Trial {
+        let versions = CanaryVersions::from_modules(reported.stable, reported.candidate);
+        Some(CanaryTrial {
             module: String::new(),
             kinds: kinds.to_vec(),
             versions,
@@ -232,14 +232,14 @@ impl LiveRunner {
     }
 
     /// Its stable version of the module with these kinds, if it reports one.
-    pub fn serving(&self, kinds: &[Name]) -> Option<&Serving> {
+    pub fn stable_version(&self, kinds: &[Name]) -> Option<&ReportedKindVersion> {
         kinds
             .iter()
             .find_map(|kind| self.report.as_ref()?.versions.get(kind))
     }
 
     /// Whether it has both of these recorded versions.
-    pub fn has_trial(&self, kinds: &[Name], versions: &Versions) -> bool {
+    pub fn has_trial(&self, kinds: &[Name], versions: &CanaryVersions) -> bool {
         self.trial(kinds)
             .is_some_and(|trial| versions.matches(&trial.versions))
     }
@@ -260,11 +260,11 @@ impl LiveRunner {
     }
 
     /// Its recent attempts and its slots.
-    pub fn work(&self) -> Option<&Work> {
+    pub fn work(&self) -> Option<&RunnerWorkload> {
         self.report.as_ref()?.work.as_ref()
     }
 
-    /// See [`Report::steps`].
+    /// See [`RunnerReport::steps`].
     pub fn steps(&self) -> Option<&[Name]> {
         self.report.as_ref()?.steps.as_deref()
     }
@@ -282,7 +282,7 @@ impl LiveRunner {
     }
 
     /// The servers that its webhooks wait for.
-    pub fn origin_waits(&self) -> impl Iterator<Item = &OriginWait> {
+    pub fn origin_waits(&self) -> impl Iterator<Item = &WebhookOriginWait> {
         self.report.iter().flat_map(|report| &report.origins)
     }
 
@@ -293,7 +293,11 @@ impl LiveRunner {
 }
 
 /// The live runners, by name. `now_ms` is the store's clock.
-pub fn live(sessions: &[SessionSeen], reports: &Reports, now_ms: u64) -> Vec<LiveRunner> {
+pub fn live_runners(
+    sessions: &[SessionSnapshot],
+    reports: &ReportsBySession,
+    now_ms: u64,
+) -> Vec<LiveRunner> {
     let mut live = Vec::new();
     for snapshot in sessions {
         if is_live(snapshot, now_ms)
@@ -303,7 +307,7 @@ pub fn live(sessions: &[SessionSeen], reports: &Reports, now_ms: u64) -> Vec<Liv
             live.push(LiveRunner {
                 session: snapshot.session.clone(),
                 info: info.clone(),
-                report: Report::read(snapshot, reports),
+                report: RunnerReport::from_heartbeat(snapshot, reports),
             });
         }
     }
@@ -313,7 +317,7 @@ pub fn live(sessions: &[SessionSeen], reports: &Reports, now_ms: u64) -> Vec<Liv
 }
 
 /// One report for each outbox table that any of these runners has.
-pub fn outboxes(runners: &[LiveRunner]) -> BTreeMap<Name, OutboxReport> {
+pub fn merged_outbox_reports(runners: &[LiveRunner]) -> BTreeMap<Name, OutboxReport> {
     let mut by_database = BTreeMap::<Name, OutboxReport>::new();
     for (database, report) in runners.iter().flat_map(LiveRunner::outboxes) {
         by_database
@@ -324,33 +328,33 @@ pub fn outboxes(runners: &[LiveRunner]) -> BTreeMap<Name, OutboxReport> {
     by_database
 }
 
-/// The number of the format of [`Short`]. The reports of 0.3 have none.
-const FORMAT: u32 = 2;
+/// The number of the format of [`CompactRunnerReport`]. The reports of 0.3 have none.
+const FORMAT_VERSION: u32 = 2;
 
 /// A report in a heartbeat.
 #[derive(Serialize, Deserialize)]
-struct Short {
+struct CompactRunnerReport {
     #[serde(default)]
     format: u32,
     /// The versions of the kinds, separated by commas. An empty one repeats the one before.
     versions: String,
     /// The kinds whose source is not the [usual](Report::usual_source) one.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
-    sources: BTreeMap<Name, Source>,
+    sources: BTreeMap<Name, ServingVersionSource>,
     #[serde(flatten)]
-    rest: Report,
+    rest: RunnerReport,
 }
 
-impl Report {
+impl RunnerReport {
     /// The kinds and the report for a heartbeat. They must be stored together, because the report lists
     /// its versions in the order of the kinds.
-    pub fn write(mut self) -> (Vec<Name>, Box<RawValue>) {
+    pub fn into_heartbeat(mut self) -> (Vec<Name>, Box<RawValue>) {
         let versions = std::mem::take(&mut self.versions);
 
         let mut version_list = Vec::new();
         let mut previous = "";
         let mut unusual_sources = BTreeMap::new();
-        for (kind, Serving { version, source }) in &versions {
+        for (kind, ReportedKindVersion { version, source }) in &versions {
             let entry = if version == previous { "" } else { version };
             version_list.push(entry);
             previous = version;
@@ -360,8 +364,8 @@ impl Report {
             }
         }
 
-        let compact = Short {
-            format: FORMAT,
+        let compact = CompactRunnerReport {
+            format: FORMAT_VERSION,
             versions: version_list.join(","),
             sources: unusual_sources,
             rest: self,
@@ -371,9 +375,9 @@ impl Report {
     }
 
     /// The report of a session; `None` if it has none that can be read.
-    pub fn read(snapshot: &SessionSeen, reports: &Reports) -> Option<Self> {
+    pub fn from_heartbeat(snapshot: &SessionSnapshot, reports: &ReportsBySession) -> Option<Self> {
         let json = reports.get(&snapshot.session)?;
-        let compact: Short = serde_json::from_str(json.get()).ok()?;
+        let compact: CompactRunnerReport = serde_json::from_str(json.get()).ok()?;
         let mut report = compact.rest;
 
         let mut version_list = compact.versions.split(',');
@@ -386,7 +390,7 @@ impl Report {
             }
 
             let unusual_source = compact.sources.get(kind).copied();
-            let serving = Serving {
+            let serving = ReportedKindVersion {
                 version: version.to_owned(),
                 source: unusual_source.unwrap_or(report.usual_source()),
             };
@@ -395,29 +399,29 @@ impl Report {
         Some(report)
     }
 
-    fn usual_source(&self) -> Source {
+    fn usual_source(&self) -> ServingVersionSource {
         if self.release.is_some() {
-            Source::Release
+            ServingVersionSource::Release
         } else {
-            Source::Directory
+            ServingVersionSource::Directory
         }
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use hourhand_store::Registered;
-    use hourhand_store::work::heartbeats_of_0_3::OlderPeers;
+    use hourhand_store::RegisteredSessions;
+    use hourhand_store::work::heartbeats_of_0_3::LegacyHeartbeatAdapter;
     use hourhand_store::work::session::said;
 
     use super::*;
     use crate::database_wait::DatabaseState;
-    use crate::outbox_report::Culprit;
-    use crate::samples::{name, session, wait};
+    use crate::outbox_report::OutboxFailureSource;
+    use crate::samples::{database_wait, name, session};
 
     #[test]
     fn databases_and_outboxes_survive_a_heartbeat_of_0_3() {
-        let obstacle = Some((Culprit::Store, "full".to_owned()));
+        let obstacle = Some((OutboxFailureSource::Store, "full".to_owned()));
         let outbox = OutboxReport {
             is_readable: true,
             waited_ms: 9,
@@ -425,18 +429,18 @@ mod tests {
             obstacle,
         };
         let databases = vec![
-            wait("shop", DatabaseState::Unavailable, &["a"]),
-            wait("logs", DatabaseState::Busy, &["b"]),
+            database_wait("shop", DatabaseState::Unavailable, &["a"]),
+            database_wait("logs", DatabaseState::Busy, &["b"]),
         ];
-        let report = Report {
+        let report = RunnerReport {
             databases,
             outboxes: [(name("shop"), outbox)].into(),
-            ..Report::default()
+            ..RunnerReport::default()
         };
 
         let snapshot = session(&[], 0);
-        let peers = OlderPeers::default();
-        let (_, json) = report.clone().write();
+        let peers = LegacyHeartbeatAdapter::default();
+        let (_, json) = report.clone().into_heartbeat();
         let adapted = || {
             let mut info = snapshot.info.clone().expect("info");
             peers.adapt(&mut info, &json);
@@ -445,12 +449,15 @@ mod tests {
         let legacy_json =
             RawValue::from_string(r#"{"versions":"","follows":0}"#.to_owned()).expect("JSON");
 
-        let mut registered = Registered::default();
+        let mut registered = RegisteredSessions::default();
         registered.add(
             snapshot.clone(),
             &said(&adapted(), Some(&*legacy_json), None).expect("text"),
         );
-        assert_eq!(Report::read(&snapshot, &registered.reports), Some(report));
+        assert_eq!(
+            RunnerReport::from_heartbeat(&snapshot, &registered.reports),
+            Some(report)
+        );
 
         peers.note(
             registered.sessions.iter(),
@@ -468,19 +475,19 @@ mod tests {
         let serving = |kind, version: &str, source| {
             (
                 name(kind),
-                Serving {
+                ReportedKindVersion {
                     version: version.to_owned(),
                     source,
                 },
             )
         };
         let versions = [
-            serving("a", "1+2", Source::Pin),
-            serving("b", "1+2", Source::Release),
-            serving("c", "3+none", Source::Release),
+            serving("a", "1+2", ServingVersionSource::Pin),
+            serving("b", "1+2", ServingVersionSource::Release),
+            serving("c", "3+none", ServingVersionSource::Release),
         ];
         let release = ReleaseReport {
-            next: Some((7, Progress::Failed("no".into()))),
+            next: Some((7, ReleaseLoadProgress::Failed("no".into()))),
             ..Default::default()
         };
         let outbox = OutboxReport {
@@ -489,21 +496,24 @@ mod tests {
             refused: Some(2),
             obstacle: None,
         };
-        let full = Report {
+        let full = RunnerReport {
             versions: versions.into(),
             release: Some(release),
-            databases: vec![wait("shop", DatabaseState::Busy, &["a"])],
+            databases: vec![database_wait("shop", DatabaseState::Busy, &["a"])],
             outboxes: [(name("shop"), outbox)].into(),
-            ..Report::default()
+            ..RunnerReport::default()
         };
 
-        for report in [Report::default(), full] {
-            let (kinds, json) = report.clone().write();
+        for report in [RunnerReport::default(), full] {
+            let (kinds, json) = report.clone().into_heartbeat();
             let mut snapshot = session(&[], 0);
             snapshot.info.as_mut().expect("info").kinds = kinds;
-            assert_eq!(Report::read(&snapshot, &Reports::new()), None);
             assert_eq!(
-                Report::read(&snapshot, &[(snapshot.session.clone(), json)].into()),
+                RunnerReport::from_heartbeat(&snapshot, &ReportsBySession::new()),
+                None
+            );
+            assert_eq!(
+                RunnerReport::from_heartbeat(&snapshot, &[(snapshot.session.clone(), json)].into()),
                 Some(report)
             );
         }

@@ -1,20 +1,20 @@
 //! Elects one runner to report the store's problems for the whole fleet, and one to judge canaries.
 
-use hourhand_store::{RunnerInfo, SessionId, SessionSeen};
+use hourhand_store::{RunnerInfo, SessionId, SessionSnapshot};
 use parking_lot::Mutex;
 
 use crate::liveness::is_live;
 
 /// This runner's candidacy, which its heartbeats carry, and the result of the latest election.
 #[derive(Debug, Default)]
-pub struct Reporter(Mutex<State>);
+pub struct AlertReporterElection(Mutex<ElectedRunnerRoles>);
 
 #[derive(Debug, Default)]
-struct State {
+struct ElectedRunnerRoles {
     /// As in [`RunnerInfo::reports`](hourhand_store::RunnerInfo::reports).
-    reports: Option<bool>,
-    chosen: bool,
-    judge: bool,
+    has_webhook: Option<bool>,
+    is_reporter: bool,
+    is_canary_judge: bool,
 }
 
 /// The runner with the lowest rank wins. The fields are compared in this order.
@@ -45,7 +45,7 @@ impl<'a> ElectionRank<'a> {
     }
 
     /// `None` for a runner that doesn't watch the store.
-    fn for_reporter(snapshot: &'a SessionSeen) -> Option<Self> {
+    fn for_reporter(snapshot: &'a SessionSnapshot) -> Option<Self> {
         let info = snapshot.info.as_ref()?;
         let has_webhook = info.reports?;
         Some(Self {
@@ -55,7 +55,7 @@ impl<'a> ElectionRank<'a> {
     }
 
     /// `None` for a runner without a candidate, which may not support canaries.
-    fn for_canary_judge(snapshot: &'a SessionSeen) -> Option<Self> {
+    fn for_canary_judge(snapshot: &'a SessionSnapshot) -> Option<Self> {
         let info = snapshot.info.as_ref()?;
         if info.candidates.is_empty() {
             return None;
@@ -64,44 +64,44 @@ impl<'a> ElectionRank<'a> {
     }
 }
 
-impl Reporter {
+impl AlertReporterElection {
     /// Declares that this runner watches the store, and can be elected to report its problems.
-    pub fn offer(&self, has_webhook: bool) {
-        self.0.lock().reports = Some(has_webhook);
+    pub fn enter_election(&self, has_webhook: bool) {
+        self.0.lock().has_webhook = Some(has_webhook);
     }
 
     /// Whether this runner has an alert webhook. `None` until it has entered the election.
-    pub fn reports(&self) -> Option<bool> {
-        self.0.lock().reports
+    pub fn has_webhook(&self) -> Option<bool> {
+        self.0.lock().has_webhook
     }
 
     /// Whether this runner is to report what is wrong with the store.
-    pub fn is_chosen(&self) -> bool {
-        self.0.lock().chosen
+    pub fn is_reporter(&self) -> bool {
+        self.0.lock().is_reporter
     }
 
     /// Whether this runner is to judge canaries.
-    pub fn is_judge(&self) -> bool {
-        self.0.lock().judge
+    pub fn is_canary_judge(&self) -> bool {
+        self.0.lock().is_canary_judge
     }
 
     /// Chooses among the live runners: one with a webhook if there is any, then the oldest, so that a new runner takes
     /// nothing over. All runners come to the same result.
-    pub fn choose(&self, own_session: &SessionId, sessions: &[SessionSeen], now_ms: u64) {
+    pub fn elect(&self, own_session: &SessionId, sessions: &[SessionSnapshot], now_ms: u64) {
         let live = || sessions.iter().filter(|session| is_live(session, now_ms));
         let reporter = live().filter_map(ElectionRank::for_reporter).min();
         let judge = live().filter_map(ElectionRank::for_canary_judge).min();
 
         let mut roles = self.0.lock();
-        roles.chosen = reporter.is_some_and(|winner| winner.session == own_session);
-        roles.judge = judge.is_some_and(|winner| winner.session == own_session);
+        roles.is_reporter = reporter.is_some_and(|winner| winner.session == own_session);
+        roles.is_canary_judge = judge.is_some_and(|winner| winner.session == own_session);
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::liveness::FRESH_MS;
+    use crate::liveness::LIVENESS_TIMEOUT_MS;
     use crate::samples::{NOW, session};
 
     #[test]
@@ -114,11 +114,11 @@ mod tests {
             info.reports = reports;
             runner
         };
-        let chosen = |sessions: &[SessionSeen]| {
-            let is_chosen = |runner: &&SessionSeen| {
-                let reporter = Reporter::default();
-                reporter.choose(&runner.session, sessions, NOW);
-                reporter.is_chosen()
+        let chosen = |sessions: &[SessionSnapshot]| {
+            let is_chosen = |runner: &&SessionSnapshot| {
+                let reporter = AlertReporterElection::default();
+                reporter.elect(&runner.session, sessions, NOW);
+                reporter.is_reporter()
             };
             let chosen = sessions.iter().filter(is_chosen);
             chosen
@@ -128,7 +128,7 @@ mod tests {
         };
 
         let of_old_version = runner("a", 1, None, 0);
-        let gone = runner("b", 2, Some(true), FRESH_MS);
+        let gone = runner("b", 2, Some(true), LIVENESS_TIMEOUT_MS);
         let without_webhook = runner("c", 3, Some(false), 0);
         let older = runner("e", 4, Some(true), 0);
         let newer = runner("d", 5, Some(true), 0);

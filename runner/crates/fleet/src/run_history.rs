@@ -4,29 +4,31 @@
 //! of state. A step is computed from the store's minutes, never added to, so any runner may write it any number of times. The
 //! entries are a ring: a step replaces the one of a week before, and nothing needs pruning.
 //!
-//! An entry has the step's first minute in one line, then a line for each kind, as in the text of a [`Minute`].
+//! An entry has the step's first minute in one line, then a line for each kind, as in the text of a [`StoredMinuteCounts`].
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use hourhand_store::records::minutes::{Minute, OTHERS, lines};
+use hourhand_store::records::minutes::{OTHERS, StoredMinuteCounts, lines};
 pub use hourhand_store::records::own::STEP_MINUTES as STEP;
-use hourhand_store::records::own::{self, ChartStep, STEP_KINDS_BYTES_MAX, STEPS_KEPT};
-use hourhand_store::{HandlerState, KindMinute, Store, StoreError};
+use hourhand_store::records::own::{self, ChartIntervalKey, STEP_KINDS_BYTES_MAX, STEPS_KEPT};
+use hourhand_store::{HandlerStateStore, KindMinuteCounts, Store, StoreError};
 
 /// Entries that one call reads.
-const READ_AT_ONCE: usize = 72;
+const READ_BATCH_SIZE: usize = 72;
 
 /// The stored steps, by their first minute. A step without runs has no entry.
 #[derive(Debug, Default)]
-pub struct RunHistory(BTreeMap<u64, String>);
+pub struct RunCountHistory(BTreeMap<u64, String>);
 
-impl RunHistory {
-    pub async fn read(store: &dyn HandlerState) -> Result<Self, StoreError> {
-        let keys: Vec<ChartStep> = (0..STEPS_KEPT).map(|slot| ChartStep(slot * STEP)).collect();
+impl RunCountHistory {
+    pub async fn read(store: &dyn HandlerStateStore) -> Result<Self, StoreError> {
+        let keys: Vec<ChartIntervalKey> = (0..STEPS_KEPT)
+            .map(|slot| ChartIntervalKey(slot * STEP))
+            .collect();
         let mut history = Self::default();
-        for keys in keys.chunks(READ_AT_ONCE) {
+        for keys in keys.chunks(READ_BATCH_SIZE) {
             history.extend(own::read(store, keys).await?);
         }
         Ok(history)
@@ -45,26 +47,26 @@ impl RunHistory {
     }
 
     /// The first minute of the oldest step.
-    pub fn first(&self) -> Option<u64> {
+    pub fn oldest_minute(&self) -> Option<u64> {
         self.0.keys().next().copied()
     }
 
     /// The counts of the step that begins at this minute.
-    pub fn step(&self, minute: u64) -> Vec<KindMinute> {
+    pub fn step_counts(&self, minute: u64) -> Vec<KindMinuteCounts> {
         match self.0.get(&minute) {
-            Some(text) => Minute::read(minute, text).into_kinds(),
+            Some(text) => StoredMinuteCounts::read(minute, text).into_kinds(),
             None => Vec::new(),
         }
     }
 }
 
 /// The first minute of a minute's step.
-pub fn step_of(minute: u64) -> u64 {
+pub fn step_start(minute: u64) -> u64 {
     minute - minute % STEP
 }
 
 /// The number of all outcomes. Of two readings of a step, the one with more is the better: minutes first grow, then expire.
-pub fn outcomes(kinds: &[KindMinute]) -> u64 {
+pub fn total_outcomes(kinds: &[KindMinuteCounts]) -> u64 {
     kinds
         .iter()
         .flat_map(|kind| kind.outcomes.into_iter().chain(kind.steps_and_events()))
@@ -72,16 +74,16 @@ pub fn outcomes(kinds: &[KindMinute]) -> u64 {
 }
 
 /// Sums counts by step and kind.
-pub fn steps(minutes: &[KindMinute]) -> BTreeMap<u64, Vec<KindMinute>> {
+pub fn sum_by_step(minutes: &[KindMinuteCounts]) -> BTreeMap<u64, Vec<KindMinuteCounts>> {
     let mut sums = BTreeMap::new();
     for counts in minutes.iter().filter(|counts| !counts.is_of_canary()) {
-        let step = step_of(counts.minute);
+        let step = step_start(counts.minute);
         sums.entry((step, &counts.kind))
-            .or_insert_with(|| KindMinute::new(step, &counts.kind, ""))
+            .or_insert_with(|| KindMinuteCounts::new(step, &counts.kind, ""))
             .add(counts);
     }
 
-    let mut steps: BTreeMap<u64, Vec<KindMinute>> = BTreeMap::new();
+    let mut steps: BTreeMap<u64, Vec<KindMinuteCounts>> = BTreeMap::new();
     for sum in sums.into_values() {
         steps.entry(sum.minute).or_default().push(sum);
     }
@@ -90,22 +92,22 @@ pub fn steps(minutes: &[KindMinute]) -> BTreeMap<u64, Vec<KindMinute>> {
 
 /// Writes the steps from that of this minute on, where the store's minutes have more than the entry. Returns whether it wrote
 /// any. Without runs it only reads the minutes.
-pub async fn fold(store: &dyn Store, since_minute: u64) -> Result<bool, StoreError> {
-    let steps = steps(&store.runs_since(step_of(since_minute)).await?);
+pub async fn roll_up_minutes(store: &dyn Store, since_minute: u64) -> Result<bool, StoreError> {
+    let steps = sum_by_step(&store.runs_since(step_start(since_minute)).await?);
     if steps.is_empty() {
         return Ok(false);
     }
 
-    let keys: Vec<ChartStep> = steps.keys().copied().map(ChartStep).collect();
-    let mut stored = RunHistory::default();
+    let keys: Vec<ChartIntervalKey> = steps.keys().copied().map(ChartIntervalKey).collect();
+    let mut stored = RunCountHistory::default();
     stored.extend(own::read(store, &keys).await?);
 
     let mut wrote = false;
     for (minute, kinds) in steps {
-        let is_more_complete = outcomes(&kinds) > outcomes(&stored.step(minute));
+        let is_more_complete = total_outcomes(&kinds) > total_outcomes(&stored.step_counts(minute));
         if is_more_complete {
-            let text = entry(minute, kinds);
-            own::write(store, ChartStep(minute), text.as_bytes()).await?;
+            let text = encode_step(minute, kinds);
+            own::write(store, ChartIntervalKey(minute), text.as_bytes()).await?;
             wrote = true;
         }
     }
@@ -113,7 +115,7 @@ pub async fn fold(store: &dyn Store, since_minute: u64) -> Result<bool, StoreErr
 }
 
 /// The text of a step. If not all kinds fit, those with most failures stay, then those with most runs.
-fn entry(minute: u64, mut kinds: Vec<KindMinute>) -> String {
+fn encode_step(minute: u64, mut kinds: Vec<KindMinuteCounts>) -> String {
     kinds.sort_by_key(|kind| Reverse((kind.failed(), kind.runs())));
 
     let mut text = String::new();
@@ -125,7 +127,7 @@ fn entry(minute: u64, mut kinds: Vec<KindMinute>) -> String {
             text += &line;
         } else {
             others
-                .get_or_insert_with(|| KindMinute::new(minute, OTHERS, ""))
+                .get_or_insert_with(|| KindMinuteCounts::new(minute, OTHERS, ""))
                 .add(kind);
         }
     }

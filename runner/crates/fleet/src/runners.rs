@@ -1,6 +1,6 @@
 //! The live runners of a store, with the versions that they serve.
 
-use hourhand_store::{Counted, Operate, StoreError};
+use hourhand_store::{OperatorStore, QueueSelection, StoreError};
 
 use crate::report::{self, LiveRunner};
 
@@ -8,11 +8,11 @@ use crate::report::{self, LiveRunner};
 ///
 /// # Errors
 /// When the store is unavailable.
-pub async fn live(store: &dyn Operate) -> Result<Vec<LiveRunner>, StoreError> {
+pub async fn read_live(store: &dyn OperatorStore) -> Result<Vec<LiveRunner>, StoreError> {
     // The clock is read first, so that a slow answer makes no runner seem silent.
-    let now_ms = store.counts_of(Counted::None).await?.now_ms;
+    let now_ms = store.counts_of(QueueSelection::None).await?.now_ms;
     let registered = store.registered().await?;
-    Ok(report::live(
+    Ok(report::live_runners(
         &registered.sessions,
         &registered.reports,
         now_ms,

@@ -3,14 +3,14 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use hourhand_core::job::{Job, JobView, Priority, ProgressSeen, State};
+use hourhand_core::job::{Job, JobState, JobView, Priority, StoredProgress};
 use hourhand_core::names::{JobId, Name};
-use hourhand_core::outcome::{Failure, HistoryEvent, Reason};
-use hourhand_handlers::which_serves::Source;
-use hourhand_store::{Counts, QueueCounts, RunnerInfo, SessionId, SessionSeen};
+use hourhand_core::outcome::{AttemptFailure, FailureReason, HistoryEvent};
+use hourhand_handlers::which_serves::ServingVersionSource;
+use hourhand_store::{NamespaceCounts, QueueCounts, RunnerInfo, SessionId, SessionSnapshot};
 
 use crate::database_wait::{DatabaseState, DatabaseWait};
-use crate::report::{LiveRunner, Report, Serving};
+use crate::report::{LiveRunner, ReportedKindVersion, RunnerReport};
 
 pub const NOW: u64 = 1_796_115_600_000;
 
@@ -18,8 +18,8 @@ pub fn name(text: &str) -> Name {
     Name::new(text).expect("a name")
 }
 
-pub fn session(kinds: &[&str], age_ms: u64) -> SessionSeen {
-    SessionSeen {
+pub fn session(kinds: &[&str], age_ms: u64) -> SessionSnapshot {
+    SessionSnapshot {
         session: SessionId(Arc::from("s1")),
         beat: 3,
         beat_ms: NOW - age_ms,
@@ -45,8 +45,8 @@ pub fn session(kinds: &[&str], age_ms: u64) -> SessionSeen {
     }
 }
 
-pub fn counts() -> Counts {
-    Counts {
+pub fn counts() -> NamespaceCounts {
+    NamespaceCounts {
         queues: vec![QueueCounts {
             queue: name("orders"),
             kinds: vec![name("order_close"), name("order_notify")],
@@ -74,7 +74,7 @@ pub fn counts() -> Counts {
 }
 
 /// A dead letter with metadata, progress, an error and a history.
-pub fn sample() -> JobView {
+pub fn dead_job() -> JobView {
     JobView {
         job: Job {
             id: JobId::new("order 7").expect("an id"),
@@ -92,7 +92,7 @@ pub fn sample() -> JobView {
             source: "cli:me@here".to_owned(),
             payload: Bytes::from_static(b" {\"a\": 1,\"a\":[]} \n"),
         },
-        state: State::Dead,
+        state: JobState::Dead,
         blocked: None,
         attempt: 2,
         max_attempts: 2,
@@ -103,14 +103,14 @@ pub fn sample() -> JobView {
         lateness_us: Some(1_234),
         runner: Some("host:7".to_owned()),
         handler: Some("0123456789ab".to_owned()),
-        error: Some(Failure {
-            reason: Reason::Panic,
+        error: Some(AttemptFailure {
+            reason: FailureReason::Panic,
             message: "bad id 7".to_owned(),
             attempt: 2,
             at_us: 1_796_115_601_003_300,
         }),
         result: None,
-        progress: Some(ProgressSeen {
+        progress: Some(StoredProgress {
             percent: 40,
             message: "2 of 5".to_owned(),
             attempt: 2,
@@ -129,8 +129,8 @@ pub fn sample() -> JobView {
 }
 
 /// A live runner of these kinds.
-pub fn runner(kinds: &[&str], report: Report) -> LiveRunner {
-    let SessionSeen { session, info, .. } = session(kinds, 0);
+pub fn runner(kinds: &[&str], report: RunnerReport) -> LiveRunner {
+    let SessionSnapshot { session, info, .. } = session(kinds, 0);
     LiveRunner {
         session,
         info: info.expect("info"),
@@ -138,7 +138,7 @@ pub fn runner(kinds: &[&str], report: Report) -> LiveRunner {
     }
 }
 
-pub fn wait(database: &str, state: DatabaseState, kinds: &[&str]) -> DatabaseWait {
+pub fn database_wait(database: &str, state: DatabaseState, kinds: &[&str]) -> DatabaseWait {
     let kinds = kinds.iter().map(|kind| name(kind)).collect();
     DatabaseWait {
         database: name(database),
@@ -155,9 +155,9 @@ pub fn runner_on(runner_name: &str, version: &str) -> LiveRunner {
         name: runner_name.to_owned(),
         ..snapshot.info.expect("info")
     };
-    let serving = Serving {
+    let serving = ReportedKindVersion {
         version: version.to_owned(),
-        source: Source::Directory,
+        source: ServingVersionSource::Directory,
     };
     let versions = info
         .kinds
@@ -168,9 +168,9 @@ pub fn runner_on(runner_name: &str, version: &str) -> LiveRunner {
     LiveRunner {
         session: snapshot.session,
         info,
-        report: Some(Report {
+        report: Some(RunnerReport {
             versions,
-            ..Report::default()
+            ..RunnerReport::default()
         }),
     }
 }

@@ -6,7 +6,7 @@ pub mod skipping;
 pub mod slot_jobs;
 
 /// Why a stored schedule can't be read or planned. The store itself has refused nothing.
-pub fn why(error: StoreError) -> String {
+pub fn error_reason(error: StoreError) -> String {
     match error {
         StoreError::Refused(reason) => reason,
         other => other.to_string(),

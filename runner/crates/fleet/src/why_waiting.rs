@@ -4,14 +4,14 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use hourhand_core::names::Name;
-use hourhand_handlers::patterns::{COVERED_MAX, covers};
-use hourhand_store::{Backlog, BrokenModule, Lane};
-use hourhand_util::phrases::span;
+use hourhand_handlers::patterns::{COVERED_KINDS_MAX, covers};
+use hourhand_store::{BrokenModule, Lane, LaneBacklog};
+use hourhand_util::phrases::human_duration;
 
-use crate::delay::Delay;
-use crate::liveness::serves;
-use crate::report::{LimitUse, LiveRunner, Obstacles};
-use crate::work::{Runs, SlotUse};
+use crate::delay::DelayCause;
+use crate::liveness::serves_lane;
+use crate::report::{JobStartObstacles, LiveRunner, ReportedLimitUsage};
+use crate::work::{AttemptCounts, KindSlotUsage};
 
 mod dependencies;
 
@@ -21,7 +21,7 @@ use dependencies::{waits_for_database, waits_for_origin, waits_for_outbox};
 const RATE_USED_PERCENT: u32 = 50;
 
 /// What keeps the due jobs of a lane from starting. Runners are given by their names.
-pub enum Why<'a> {
+pub enum LaneWaitReason<'a> {
     /// No runner is live.
     NoRunner,
     /// This runner has a handler for the kind, but none with a handler takes the queue.
@@ -31,12 +31,12 @@ pub enum Why<'a> {
     /// A pattern covers the kind, but this runner serves too many kinds by patterns already.
     TooManyKinds(&'a str),
     /// No runner has a handler, and this one cannot load the module of the kind.
-    Broken(&'a str, &'a BrokenModule),
+    BrokenModule(&'a str, &'a BrokenModule),
     /// A database, a webhook's server or an outbox table holds back the jobs. The text follows the
     /// words "waits for".
-    Database(Delay, String),
+    Dependency(DelayCause, String),
     /// The claims of all its runners fail, the first with this error.
-    Claims(&'a str),
+    FailingClaims(&'a str),
     /// The kind is at a fleet-wide limit, other than a rate alone.
     FleetLimit,
     /// The kind is at its rate limit.
@@ -47,29 +47,29 @@ pub enum Why<'a> {
         percent: u32,
     },
     /// All slots are busy.
-    Full(Slots<'a>),
+    SlotsFull(LaneSlotUsage<'a>),
     /// A limit of each runner is used up: the manifest's `concurrency`, or memory.
-    Limit(Slots<'a>),
+    RunnerLimit(LaneSlotUsage<'a>),
     /// Nothing that the runners report: the jobs start in their turn.
-    Turn(Slots<'a>),
+    Turn(LaneSlotUsage<'a>),
     /// The jobs are late, and most of these recent attempts failed.
-    Failing(Runs),
+    Failing(AttemptCounts),
     /// The jobs are late, with no other cause.
     TooSlow,
 }
 
 /// The slots of the runners that take a lane's jobs.
-pub struct Slots<'a> {
+pub struct LaneSlotUsage<'a> {
     /// At least one.
     pub runners: Vec<&'a LiveRunner>,
     pub busy: u64,
-    pub all: u64,
+    pub total: u64,
 }
 
-impl<'a> Slots<'a> {
+impl<'a> LaneSlotUsage<'a> {
     /// The kind that uses the most of these slots, if the runners report it.
-    pub fn main_kind(&self) -> Option<(&'a Name, SlotUse)> {
-        let mut kinds: BTreeMap<&Name, SlotUse> = BTreeMap::new();
+    pub fn main_kind(&self) -> Option<(&'a Name, KindSlotUsage)> {
+        let mut kinds: BTreeMap<&Name, KindSlotUsage> = BTreeMap::new();
         for work in self.runners.iter().filter_map(|runner| runner.work()) {
             for (kind, used) in &work.slots {
                 kinds.entry(kind).or_default().add(*used);
@@ -80,11 +80,11 @@ impl<'a> Slots<'a> {
     }
 
     /// Names the [main kind](Self::main_kind). It follows the words "are busy".
-    pub fn busy_with(&self) -> String {
+    pub fn describe_main_kind(&self) -> String {
         let Some((kind, used)) = self.main_kind() else {
             return String::new();
         };
-        let oldest = span(Duration::from_secs(used.oldest_seconds));
+        let oldest = human_duration(Duration::from_secs(used.oldest_seconds));
         format!(
             ", {} of them with jobs of {kind}, the oldest for {oldest}",
             used.jobs
@@ -92,36 +92,40 @@ impl<'a> Slots<'a> {
     }
 }
 
-impl Why<'_> {
+impl LaneWaitReason<'_> {
     /// The cause as it appears in JSON.
-    pub fn delay(&self) -> Delay {
+    pub fn delay_cause(&self) -> DelayCause {
         match self {
-            Self::NoRunner => Delay::NoRunner,
-            Self::OtherQueues(_) | Self::NoHandler(_) | Self::TooManyKinds(_) => Delay::NoHandler,
-            Self::Broken(..) => Delay::BrokenModule,
-            Self::Database(delay, _) => *delay,
-            Self::Claims(_) => Delay::FailingClaims,
-            Self::FleetLimit => Delay::FleetLimit,
-            Self::Rate { .. } => Delay::Rate,
-            Self::Full(_) => Delay::FullRunners,
-            Self::Limit(_) => Delay::Limit,
-            Self::Turn(_) => Delay::Turn,
-            Self::Failing(_) => Delay::Failing,
-            Self::TooSlow => Delay::TooSlow,
+            Self::NoRunner => DelayCause::NoRunner,
+            Self::OtherQueues(_) | Self::NoHandler(_) | Self::TooManyKinds(_) => {
+                DelayCause::NoHandler
+            }
+            Self::BrokenModule(..) => DelayCause::BrokenModule,
+            Self::Dependency(delay, _) => *delay,
+            Self::FailingClaims(_) => DelayCause::FailingClaims,
+            Self::FleetLimit => DelayCause::FleetLimit,
+            Self::Rate { .. } => DelayCause::Rate,
+            Self::SlotsFull(_) => DelayCause::FullRunners,
+            Self::RunnerLimit(_) => DelayCause::Limit,
+            Self::Turn(_) => DelayCause::Turn,
+            Self::Failing(_) => DelayCause::Failing,
+            Self::TooSlow => DelayCause::TooSlow,
         }
     }
 
     /// Refines the reason for a lane with overdue jobs. If the runners have free slots, the lane's
     /// backlog and its recent attempts decide.
-    pub fn when_late(self, backlog: &Backlog, runs: Runs) -> Self {
+    pub fn refine_for_overdue(self, backlog: &LaneBacklog, runs: AttemptCounts) -> Self {
         // The next job of a key has long been due, and starts a moment after the one before it ends.
-        let is_just_unblocked = |slots: &Slots<'_>| {
-            backlog.blocked.jobs > 0 && backlog.overdue.jobs <= slots.all - slots.busy
+        let is_just_unblocked = |slots: &LaneSlotUsage<'_>| {
+            backlog.blocked.jobs > 0 && backlog.overdue.jobs <= slots.total - slots.busy
         };
 
         match &self {
             Self::Turn(slots) if is_just_unblocked(slots) => self,
-            Self::Limit(_) | Self::Turn(_) if runs.failed > runs.completed => Self::Failing(runs),
+            Self::RunnerLimit(_) | Self::Turn(_) if runs.failed > runs.completed => {
+                Self::Failing(runs)
+            }
             Self::Turn(_) => Self::TooSlow,
             _ => self,
         }
@@ -130,26 +134,30 @@ impl Why<'_> {
     /// Whether no live runner takes the lane's jobs.
     pub fn is_unserved(&self) -> bool {
         matches!(
-            self.delay(),
-            Delay::NoRunner | Delay::NoHandler | Delay::BrokenModule
+            self.delay_cause(),
+            DelayCause::NoRunner | DelayCause::NoHandler | DelayCause::BrokenModule
         )
     }
 }
 
-/// Explains [`Why::TooManyKinds`].
-pub fn too_many_kinds(runner: &str) -> String {
+/// Explains [`LaneWaitReason::TooManyKinds`].
+pub fn too_many_kinds_message(runner: &str) -> String {
     format!(
-        "{runner} is at its limit of {COVERED_MAX} kinds by patterns, so name the kind in a manifest"
+        "{runner} is at its limit of {COVERED_KINDS_MAX} kinds by patterns, so name the kind in a manifest"
     )
 }
 
 /// Why the jobs of a lane that have been due since `due_ms` have not started. The first cause that applies counts, in the
 /// order in which operators can do something about it.
-pub fn why_waiting<'a>(lane: &Lane, due_ms: Option<u64>, live: &'a [LiveRunner]) -> Why<'a> {
+pub fn why_waiting<'a>(
+    lane: &Lane,
+    due_ms: Option<u64>,
+    live: &'a [LiveRunner],
+) -> LaneWaitReason<'a> {
     let Lane { queue, kind } = lane;
     let mut runners: Vec<&LiveRunner> = live
         .iter()
-        .filter(|runner| serves(&runner.info, kind, queue))
+        .filter(|runner| serves_lane(&runner.info, kind, queue))
         .collect();
     if runners.is_empty() {
         return why_unserved(lane, live);
@@ -158,7 +166,7 @@ pub fn why_waiting<'a>(lane: &Lane, due_ms: Option<u64>, live: &'a [LiveRunner])
     if let Some((delay, text)) =
         waits_for_database(kind, &runners).or_else(|| waits_for_origin(kind, &runners))
     {
-        return Why::Database(delay, text);
+        return LaneWaitReason::Dependency(delay, text);
     }
 
     if runners.iter().any(|runner| runner.info.share.is_none()) {
@@ -176,13 +184,13 @@ pub fn why_waiting<'a>(lane: &Lane, due_ms: Option<u64>, live: &'a [LiveRunner])
         .map(|reported| reported?.claims.as_deref())
         .collect();
     if let Some([first_error, ..]) = claim_errors.as_deref() {
-        return Why::Claims(first_error);
+        return LaneWaitReason::FailingClaims(first_error);
     }
 
     if let Some(text) = waits_for_outbox(kind, &runners) {
-        return Why::Database(Delay::Outbox, text);
+        return LaneWaitReason::Dependency(DelayCause::Outbox, text);
     }
-    if let Some(reason) = at_its_limit(lane, due_ms, live) {
+    if let Some(reason) = fleet_limit_reason(lane, due_ms, live) {
         return reason;
     }
 
@@ -197,35 +205,35 @@ pub fn why_waiting<'a>(lane: &Lane, due_ms: Option<u64>, live: &'a [LiveRunner])
         .iter()
         .map(|runner| u64::from(runner.info.concurrency))
         .sum();
-    let slots = Slots {
+    let slots = LaneSlotUsage {
         runners,
         busy,
-        all: total,
+        total,
     };
 
     if busy >= total {
-        Why::Full(slots)
+        LaneWaitReason::SlotsFull(slots)
     } else if lacks_room {
-        Why::Limit(slots)
+        LaneWaitReason::RunnerLimit(slots)
     } else {
-        Why::Turn(slots)
+        LaneWaitReason::Turn(slots)
     }
 }
 
 /// Why no live runner takes the lane's jobs.
-fn why_unserved<'a>(Lane { kind, .. }: &Lane, live: &'a [LiveRunner]) -> Why<'a> {
+fn why_unserved<'a>(Lane { kind, .. }: &Lane, live: &'a [LiveRunner]) -> LaneWaitReason<'a> {
     if live.is_empty() {
-        return Why::NoRunner;
+        return LaneWaitReason::NoRunner;
     }
     if let Some(runner) = live.iter().find(|runner| runner.info.kinds.contains(kind)) {
-        return Why::OtherQueues(&runner.info.name);
+        return LaneWaitReason::OtherQueues(&runner.info.name);
     }
 
     let mut first_broken = None;
     for LiveRunner { info, .. } in live {
         for module in &info.broken {
             if module.kind == kind.as_str() {
-                return Why::Broken(&info.name, module);
+                return LaneWaitReason::BrokenModule(&info.name, module);
             }
             first_broken.get_or_insert((info.name.as_str(), module));
         }
@@ -233,31 +241,31 @@ fn why_unserved<'a>(Lane { kind, .. }: &Lane, live: &'a [LiveRunner]) -> Why<'a>
 
     let is_at_pattern_limit = |runner: &&LiveRunner| {
         let kinds = &runner.info.kinds;
-        kinds.len() > COVERED_MAX && kinds.iter().any(|served| covers(served, kind.as_str()))
+        kinds.len() > COVERED_KINDS_MAX && kinds.iter().any(|served| covers(served, kind.as_str()))
     };
     match live.iter().find(is_at_pattern_limit) {
-        Some(runner) => Why::TooManyKinds(&runner.info.name),
-        None => Why::NoHandler(first_broken),
+        Some(runner) => LaneWaitReason::TooManyKinds(&runner.info.name),
+        None => LaneWaitReason::NoHandler(first_broken),
     }
 }
 
 /// What one runner reports about the fleet-wide limits of a lane's kind.
 struct FleetLimitReport<'a> {
     takes_lane: bool,
-    obstacles: &'a Obstacles,
-    usage: &'a LimitUse,
+    obstacles: &'a JobStartObstacles,
+    usage: &'a ReportedLimitUsage,
 }
 
 /// The fleet-wide limit that holds back the lane's jobs, if one does.
-fn at_its_limit<'a>(
+fn fleet_limit_reason<'a>(
     Lane { queue, kind }: &Lane,
     due_ms: Option<u64>,
     live: &'a [LiveRunner],
-) -> Option<Why<'a>> {
+) -> Option<LaneWaitReason<'a>> {
     let limit_report = |runner: &'a LiveRunner| {
         let obstacles = &runner.report.as_ref()?.obstacles;
         Some(FleetLimitReport {
-            takes_lane: serves(&runner.info, kind, queue),
+            takes_lane: serves_lane(&runner.info, kind, queue),
             obstacles,
             usage: obstacles.fleet.get(kind)?,
         })
@@ -279,10 +287,12 @@ fn at_its_limit<'a>(
     });
 
     match (limits.places, limits.interval_us) {
-        (Some(concurrency), _) if is_limit_hit || running() >= concurrency => Some(Why::FleetLimit),
+        (Some(concurrency), _) if is_limit_hit || running() >= concurrency => {
+            Some(LaneWaitReason::FleetLimit)
+        }
         (None, Some(interval_us)) if is_limit_hit => {
             let percent = if is_rate_underused { rate_percent } else { 100 };
-            Some(Why::Rate {
+            Some(LaneWaitReason::Rate {
                 interval_us,
                 percent,
             })

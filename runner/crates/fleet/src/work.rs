@@ -4,29 +4,29 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
 use hourhand_core::names::Name;
-use hourhand_store::KindMinute;
+use hourhand_store::KindMinuteCounts;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 /// The number of recent minutes by which a kind is judged, including the current one.
-pub const LATELY: u64 = 2;
+pub const RECENT_MINUTES: u64 = 2;
 /// The same for expired jobs.
-pub const EXPIRED_LATELY: u64 = 10;
+pub const RECENT_EXPIRY_MINUTES: u64 = 10;
 /// The maximum number of kinds in each list of a heartbeat.
 const KINDS_MAX: usize = 5;
 
 /// The attempts of a runner in the current and the previous minute, and its running jobs.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[schemars(inline)]
-pub struct Work {
+pub struct RunnerWorkload {
     /// The attempts of all kinds.
-    pub runs: Runs,
+    pub runs: AttemptCounts,
     /// The attempts of the 5 kinds with the most failures.
-    #[schemars(with = "BTreeMap<String, Runs>")]
-    pub failing: BTreeMap<Name, Runs>,
+    #[schemars(with = "BTreeMap<String, AttemptCounts>")]
+    pub failing: BTreeMap<Name, AttemptCounts>,
     /// The 5 kinds that use the most slots.
-    #[schemars(with = "BTreeMap<String, SlotUse>")]
-    pub slots: BTreeMap<Name, SlotUse>,
+    #[schemars(with = "BTreeMap<String, KindSlotUsage>")]
+    pub slots: BTreeMap<Name, KindSlotUsage>,
     /// The 5 kinds with the most expired jobs in the last 10 minutes.
     #[schemars(with = "BTreeMap<String, u64>")]
     pub expired: BTreeMap<Name, u64>,
@@ -35,7 +35,7 @@ pub struct Work {
 /// Attempts that have ended.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[schemars(inline)]
-pub struct Runs {
+pub struct AttemptCounts {
     /// Attempts that completed their job or a step.
     pub completed: u64,
     /// Attempts that led to a retry or a dead letter.
@@ -47,35 +47,35 @@ pub struct Runs {
 /// The running jobs of one kind.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[schemars(inline)]
-pub struct SlotUse {
+pub struct KindSlotUsage {
     /// How many jobs run.
     pub jobs: u64,
     /// How long the oldest job has run.
     pub oldest_seconds: u64,
 }
 
-impl Work {
+impl RunnerWorkload {
     /// Sums the attempts of all kinds, and keeps the top kinds of each list.
     pub fn new(
-        kinds: BTreeMap<&str, Runs>,
-        slots: BTreeMap<Name, SlotUse>,
+        kinds: BTreeMap<&str, AttemptCounts>,
+        slots: BTreeMap<Name, KindSlotUsage>,
         expired: BTreeMap<Name, u64>,
     ) -> Self {
-        let runs = Runs::sum(kinds.values().copied());
+        let runs = AttemptCounts::sum(kinds.values().copied());
         let named = kinds
             .into_iter()
             .filter_map(|(kind, runs)| Some((Name::new(kind).ok()?, runs)));
 
         Self {
             runs,
-            failing: largest(named, |runs| runs.failed),
-            slots: largest(slots, |used| used.jobs),
-            expired: largest(expired, |jobs| *jobs),
+            failing: top_kinds_by(named, |runs| runs.failed),
+            slots: top_kinds_by(slots, |used| used.jobs),
+            expired: top_kinds_by(expired, |jobs| *jobs),
         }
     }
 }
 
-fn largest<T>(
+fn top_kinds_by<T>(
     kinds: impl IntoIterator<Item = (Name, T)>,
     size: fn(&T) -> u64,
 ) -> BTreeMap<Name, T> {
@@ -87,9 +87,9 @@ fn largest<T>(
     kinds.into_iter().take(KINDS_MAX).collect()
 }
 
-impl Runs {
+impl AttemptCounts {
     /// The attempts of one minute.
-    pub fn of(counts: &KindMinute) -> Self {
+    pub fn from_minute(counts: &KindMinuteCounts) -> Self {
         let completed = counts.succeeded();
         let failed = counts.failed();
 
@@ -117,12 +117,12 @@ impl Runs {
     }
 
     /// The failure rate in percent, rounded up.
-    pub fn percent(self) -> u64 {
+    pub fn failure_percent(self) -> u64 {
         (self.failed * 100).div_ceil(self.all.max(1))
     }
 }
 
-impl SlotUse {
+impl KindSlotUsage {
     /// Adds more jobs.
     pub fn add(&mut self, more: Self) {
         self.jobs += more.jobs;

@@ -7,14 +7,14 @@ use std::time::Duration;
 
 use hourhand_core::clock::Monotonic;
 
-use crate::directory::entry::Entry;
-use crate::directory::module_file::ModuleFile;
-use crate::files::loader::LoadOrder;
-use crate::files::scan::{FileId, PathState, ScannedName};
+use crate::directory::entry::HandlersDirEntry;
+use crate::directory::module_file::ModuleFileTracker;
+use crate::files::loader::ModuleLoadRequest;
+use crate::files::scan::{FileFingerprint, PathState, ScannedHandlerFiles};
 use crate::versions::candidate::is_candidate;
 use crate::versions::promoted_version::PromotedVersion;
-use crate::versions::promotions::Promotions;
-use crate::versions::restore::RestoreOrder;
+use crate::versions::promotions::ModulePromotionHistory;
+use crate::versions::restore::VersionRestoreRequest;
 
 mod choice;
 pub(crate) mod entry;
@@ -29,80 +29,81 @@ mod without_effect;
 
 /// The entries of the directory, one for each name.
 #[derive(Debug)]
-pub(crate) struct Directory {
-    bytes_max: u64,
+pub(crate) struct HandlersDirState {
+    module_bytes_max: u64,
     /// How long to wait for the second file when only the module or only its manifest has changed.
-    follow: Duration,
+    pairing_timeout: Duration,
     /// Whether the last served version keeps serving while a new one is compiled for the first time.
-    stands_in: bool,
+    serves_last_while_compiling: bool,
     /// Each entry with the path of its module file, which changes with the format.
-    by_stem: BTreeMap<String, (PathBuf, Entry)>,
-    /// Whether the first scan has happened. [`Registry::settled`](super::Registry::settled) waits only for the entries of that scan.
+    by_stem: BTreeMap<String, (PathBuf, HandlersDirEntry)>,
+    /// Whether the first scan has happened. [`HandlerRegistry::wait_for_startup`](super::HandlerRegistry::wait_for_startup) waits only for the entries of that scan.
     is_scanned: bool,
     /// Modules that have served and were deleted. The history has yet to record their removal.
     removed: Vec<PathBuf>,
     /// The promotions of names without files. They hold again if the same module comes back, as in a deploy that deletes first.
-    parked: BTreeMap<String, PromotedVersion>,
+    promotions_without_files: BTreeMap<String, PromotedVersion>,
 }
 
-impl Directory {
+impl HandlersDirState {
     pub(crate) fn new(
         module_bytes_max: u64,
         pairing_timeout: Duration,
         serves_last_while_compiling: bool,
     ) -> Self {
         Self {
-            bytes_max: module_bytes_max,
-            follow: pairing_timeout,
-            stands_in: serves_last_while_compiling,
+            module_bytes_max,
+            pairing_timeout,
+            serves_last_while_compiling,
             by_stem: BTreeMap::new(),
             is_scanned: false,
             removed: Vec::new(),
-            parked: BTreeMap::new(),
+            promotions_without_files: BTreeMap::new(),
         }
     }
 
-    pub(crate) fn iter(&self) -> impl Iterator<Item = (&PathBuf, &Entry)> {
+    pub(crate) fn iter(&self) -> impl Iterator<Item = (&PathBuf, &HandlersDirEntry)> {
         self.by_stem.values().map(|(path, entry)| (path, entry))
     }
 
-    pub(crate) fn iter_mut(&mut self) -> impl Iterator<Item = (&PathBuf, &mut Entry)> {
+    pub(crate) fn iter_mut(&mut self) -> impl Iterator<Item = (&PathBuf, &mut HandlersDirEntry)> {
         self.by_stem
             .values_mut()
             .map(|(path, entry)| (&*path, entry))
     }
 
     /// The entry of a name that has a module file or a pin.
-    pub(crate) fn get(&self, stem: &str) -> Option<&Entry> {
+    pub(crate) fn get(&self, stem: &str) -> Option<&HandlersDirEntry> {
         self.by_stem.get(stem).map(|(_, entry)| entry)
     }
 
     /// The entry with the name of this module file.
-    pub(crate) fn get_mut(&mut self, path: &Path) -> Option<&mut Entry> {
+    pub(crate) fn get_mut(&mut self, path: &Path) -> Option<&mut HandlersDirEntry> {
         self.by_stem
             .get_mut(&file_check::stem_of(path))
             .map(|(_, entry)| entry)
     }
 
     /// Whether every entry of the first scan serves, is broken or gone, or keeps changing.
-    pub(crate) fn is_settled(&self, now: Monotonic) -> bool {
-        !self
-            .iter()
-            .any(|(_, entry)| entry.keeps_the_start_waiting(now))
+    pub(crate) fn is_startup_complete(&self, now: Monotonic) -> bool {
+        !self.iter().any(|(_, entry)| entry.blocks_startup(now))
     }
 
     /// Restores the promotions that an earlier runner has applied. Call it before the first scan.
-    pub(crate) fn recall(&mut self, stem: String, promotions: Promotions) {
-        self.parked.entry(stem).or_default().promotions = promotions;
+    pub(crate) fn restore_promotions(&mut self, stem: String, promotions: ModulePromotionHistory) {
+        self.promotions_without_files
+            .entry(stem)
+            .or_default()
+            .promotions = promotions;
     }
 
     /// Applies the result of a scan. Returns the modules to load.
-    pub(crate) fn take_in(
+    pub(crate) fn apply_scan(
         &mut self,
-        scan: Vec<ScannedName>,
+        scan: Vec<ScannedHandlerFiles>,
         now: Monotonic,
         wall_ms: u64,
-    ) -> Vec<LoadOrder> {
+    ) -> Vec<ModuleLoadRequest> {
         let mut present = BTreeSet::new();
         for scanned in scan {
             self.update_entry(&scanned, now, wall_ms);
@@ -112,18 +113,21 @@ impl Directory {
 
         self.remove_deleted_entries(&present, now);
 
-        let bytes_max = self.bytes_max;
+        let bytes_max = self.module_bytes_max;
         self.iter_mut()
             .filter(|(_, entry)| present.contains(&entry.stem))
-            .filter_map(|(path, entry)| entry.load_order(path, bytes_max, now, wall_ms))
+            .filter_map(|(path, entry)| entry.next_load_request(path, bytes_max, now, wall_ms))
             .collect()
     }
 
     /// Applies the scanned files of one name to its entry, which is created if necessary.
-    fn update_entry(&mut self, scanned: &ScannedName, now: Monotonic, wall_ms: u64) {
+    fn update_entry(&mut self, scanned: &ScannedHandlerFiles, now: Monotonic, wall_ms: u64) {
         let new_entry = || {
-            let mut entry = Entry::new(scanned.stem.clone(), now);
-            entry.promoted = self.parked.remove(&scanned.stem).unwrap_or_default();
+            let mut entry = HandlersDirEntry::new(scanned.stem.clone(), now);
+            entry.promoted = self
+                .promotions_without_files
+                .remove(&scanned.stem)
+                .unwrap_or_default();
             (scanned.path.clone(), entry)
         };
         let (path, entry) = self
@@ -135,55 +139,57 @@ impl Directory {
         if has_format_changed {
             // The last version serves until the new file does.
             *path = scanned.path.clone();
-            entry.module = ModuleFile::new(now);
+            entry.module = ModuleFileTracker::new(now);
         }
 
         let is_first_scan = !self.is_scanned;
-        entry.take_in(scanned, is_first_scan, now, wall_ms);
+        entry.apply_scan(scanned, is_first_scan, now, wall_ms);
     }
 
     /// Removes the entries that scans have missed for long enough, but keeps their promotions.
     fn remove_deleted_entries(&mut self, present: &BTreeSet<String>, now: Monotonic) {
-        let is_deleted = |stem: &String, (path, entry): &mut (PathBuf, Entry)| {
-            !present.contains(stem) && entry.is_gone(path, now)
+        let is_deleted = |stem: &String, (path, entry): &mut (PathBuf, HandlersDirEntry)| {
+            !present.contains(stem) && entry.record_missing(path, now)
         };
 
         for (stem, (path, entry)) in self.by_stem.extract_if(.., is_deleted) {
-            if entry.last.is_some() && !is_candidate(&stem) {
+            if entry.last_served.is_some() && !is_candidate(&stem) {
                 self.removed.push(path);
             }
-            if entry.promoted.promotions != Promotions::default() {
-                self.parked.insert(stem, entry.promoted);
+            if entry.promoted.promotions != ModulePromotionHistory::default() {
+                self.promotions_without_files.insert(stem, entry.promoted);
             }
         }
     }
 
     /// The stored versions to load now. Marks their loads as started.
-    pub(crate) fn restores_due(&mut self, now: Monotonic) -> Vec<RestoreOrder> {
-        let serves_last_while_compiling = self.stands_in;
+    pub(crate) fn restores_due(&mut self, now: Monotonic) -> Vec<VersionRestoreRequest> {
+        let serves_last_while_compiling = self.serves_last_while_compiling;
         self.iter_mut()
-            .filter_map(|(path, entry)| entry.restore_order(path, serves_last_while_compiling, now))
+            .filter_map(|(path, entry)| {
+                entry.next_restore_request(path, serves_last_while_compiling, now)
+            })
             .collect()
     }
 
     /// Retries all files that failed to load, whether or not they have changed.
-    pub(crate) fn try_again(&mut self) {
+    pub(crate) fn retry_failed(&mut self) {
         for (_, entry) in self.iter_mut() {
-            entry.try_again();
+            entry.retry_failed();
         }
     }
 
     /// The manifests that are to be read now, by the path of their module.
-    pub(crate) fn manifests_due(&self, now: Monotonic) -> Vec<(PathBuf, FileId)> {
+    pub(crate) fn manifests_due(&self, now: Monotonic) -> Vec<(PathBuf, FileFingerprint)> {
         self.iter()
-            .filter_map(|(path, entry)| Some((path.clone(), entry.manifest.due(now)?)))
+            .filter_map(|(path, entry)| Some((path.clone(), entry.manifest.due_for_read(now)?)))
             .collect()
     }
 
     /// The time until an entry needs a rescan that no file system event will trigger.
     pub(crate) fn next_check(&self, now: Monotonic) -> Option<Duration> {
         self.iter()
-            .filter_map(|(_, entry)| entry.next_check(self.follow, now))
+            .filter_map(|(_, entry)| entry.next_check(self.pairing_timeout, now))
             .min()
     }
 }

@@ -35,16 +35,17 @@ pub mod survey;
 pub mod versions;
 pub mod which_serves;
 
-pub use directory::file_check::{FileCheck, check_file};
+pub use directory::file_check::{ModuleFileReport, check_file};
 pub use files::module_path::is_webhook;
 pub use files::writers::is_open_for_writing;
 pub use hourhand_sandbox::sha256_of;
-pub use registry::{FOLLOW, Registry, RegistryConfig, RegistryError};
+pub use registry::{HandlerRegistry, HandlerRegistryConfig, PAIRING_TIMEOUT, RegistryStartError};
 pub use snapshot::{
-    Handler, HandlerStatus, IgnoredFile, KindVersions, OnTrial, PinStatus, Snapshot, Status, Trial,
+    CanaryTrial, CandidateHandler, Handler, HandlerFileStatus, HandlerStatus, HandlersSnapshot,
+    IgnoredFile, KindHandlerVersions, VersionPinStatus,
 };
 pub use versions::candidate::served_stem;
-pub use versions::kept_versions::{VERSIONS_KEPT, Version, Versions};
+pub use versions::kept_versions::{CachedModuleVersion, HandlerVersionCache, VERSIONS_KEPT};
 
 /// The largest module that a runner loads, in bytes.
 const MODULE_BYTES_MAX: u64 = 72 << 20;

@@ -23,21 +23,23 @@ use hourhand_core::job::{MAX_ATTEMPTS_MAX, TIMEOUT_MS_MAX};
 use hourhand_core::names::Name;
 use hourhand_sandbox::MEMORY_BYTES;
 use hourhand_sandbox::grants::{
-    DirGrant, EnqueueRule, HttpRule, Injection, Origin, SqlRule, StateRule,
+    DirGrant, EnqueueRule, HttpRule, OriginPattern, SecretHeader, SqlRule, StateRule,
 };
 use hourhand_store::Retention;
 use hourhand_util::document;
-use hourhand_util::document::{Document, Item, Keys};
-use hourhand_util::problems::Problems;
+use hourhand_util::document::{TomlDocument, TomlTableReader, TomlValue};
+use hourhand_util::problems::ValidationErrors;
 use hourhand_util::{secret_source, units};
 
-use crate::canary::Ramp;
+use crate::canary::CanaryRamp;
 
-pub use effective::{Effective, effective, effective_of, kinds};
-pub use fleet::Fleet;
-pub use operator::{Operator, OperatorLimits, OperatorSettings};
-pub use rollout::Record;
-pub use webhook::Webhook;
+pub use effective::{
+    EffectiveHandlerSettings, effective_settings, effective_settings_by_kind, served_kinds,
+};
+pub use fleet::FleetLimitSettings;
+pub use operator::{OperatorLimits, OperatorSettings, ResolvedOperatorSettings};
+pub use rollout::RecordingMode;
+pub use webhook::WebhookSettings;
 
 /// The largest manifest, in bytes.
 pub const MANIFEST_BYTES_MAX: u64 = 256 << 10;
@@ -72,30 +74,30 @@ pub struct Manifest {
     /// Jobs of each kind that are claimed for each job of a kind of weight 1.
     pub weight: Option<u32>,
     /// Keep results over 4 KiB.
-    pub results: Option<bool>,
+    pub keep_results: Option<bool>,
     /// How long completed and cancelled jobs are kept.
-    pub retention_finished: Keep,
+    pub retention_finished: RetentionOverrides,
     /// How long dead letters are kept.
-    pub retention_dead: Keep,
+    pub retention_dead: RetentionOverrides,
     /// When and how often failed attempts are retried.
-    pub retry: Retry,
+    pub retry: RetryOverrides,
     /// Limits across all runners.
-    pub fleet: Fleet,
+    pub fleet: FleetLimitSettings,
     /// The steps by which a candidate is promoted automatically.
-    pub ramp: Option<Ramp>,
+    pub ramp: Option<CanaryRamp>,
     /// Which attempts are recorded for replay.
-    pub record: Record,
+    pub record: RecordingMode,
     /// JSON pointers to the values that journals, messages and logs don't show.
     pub record_without: Vec<String>,
     /// What the handlers may reach.
-    pub allow: Allow,
+    pub allow: ManifestGrants,
     /// Where its jobs are posted, if the manifest is a handler by itself.
-    pub webhook: Option<Webhook>,
+    pub webhook: Option<WebhookSettings>,
 }
 
 /// Overrides of a [`Retention`]. `None` keeps the value of the runner's settings.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct Keep {
+pub struct RetentionOverrides {
     /// The age in milliseconds since the end of the job; `Some(None)` for no limit.
     pub age_ms: Option<Option<u64>>,
     /// The maximum number of jobs per queue and state.
@@ -104,9 +106,9 @@ pub struct Keep {
     pub bytes: Option<Option<u64>>,
 }
 
-impl Keep {
+impl RetentionOverrides {
     /// Applies these overrides to `settings`.
-    pub fn over(self, settings: Retention) -> Retention {
+    pub fn apply_to(self, settings: Retention) -> Retention {
         Retention {
             age_ms: self.age_ms.unwrap_or(settings.age_ms),
             count: self.count.unwrap_or(settings.count),
@@ -117,7 +119,7 @@ impl Keep {
 
 /// A retry policy. `None` keeps the value of the module.
 #[derive(Debug, Clone, Copy, Default, PartialEq)]
-pub struct Retry {
+pub struct RetryOverrides {
     /// The maximum attempts of jobs that don't set their own.
     pub attempts: Option<u32>,
     /// The wait before the first retry, in milliseconds.
@@ -130,13 +132,13 @@ pub struct Retry {
 
 /// The table `[allow]`.
 #[derive(Debug, Clone, Default, PartialEq)]
-pub struct Allow {
+pub struct ManifestGrants {
     /// Targets and limits of HTTP requests.
     pub http: HttpRule,
     /// Environment variables.
-    pub env: Vec<EnvAsk>,
+    pub env: Vec<RequestedEnvVar>,
     /// Secrets of the operator.
-    pub secrets: Vec<SecretAsk>,
+    pub secrets: Vec<RequestedSecret>,
     /// State that outlives jobs.
     pub state: StateRule,
     /// Jobs to enqueue.
@@ -149,49 +151,49 @@ pub struct Allow {
 
 /// An environment variable that the manifest requests for the guest.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct EnvAsk {
+pub struct RequestedEnvVar {
     /// Its name for the guest.
     pub name: String,
     /// Its value.
-    pub value: EnvValue,
+    pub value: EnvVarSource,
 }
 
 /// The source of a variable's value.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum EnvValue {
+pub enum EnvVarSource {
     /// The manifest contains the value.
-    Text(String),
+    Literal(String),
     /// The value of this variable of the runner, if the operator allows it.
-    Runner(String),
+    RunnerVariable(String),
 }
 
 /// A secret that the manifest requests.
 #[derive(Debug, Clone, PartialEq)]
-pub struct SecretAsk {
+pub struct RequestedSecret {
     /// Its name in the operator's settings.
     pub name: String,
     /// Whether the guest may read it.
     pub readable: bool,
     /// Headers in which the runner sends it.
-    pub injections: Vec<Injection>,
+    pub injections: Vec<SecretHeader>,
     /// Targets to which the runner presents it as a client certificate.
-    pub certificate_to: Vec<Origin>,
+    pub certificate_targets: Vec<OriginPattern>,
     /// The location of the key (file and line), for messages.
-    pub origin: String,
+    pub location: String,
 }
 
 /// Parses a manifest. `file_name` appears in messages.
 ///
 /// # Errors
 /// All errors in the manifest, each with file, line and key. Values of variables are not quoted.
-pub fn parse(file_name: &str, text: &str) -> Result<Manifest, Problems> {
-    let table = Document::table(text, file_name)?;
-    let document = Document::new(file_name, text);
-    let keys = document.keys(&table);
+pub fn parse(file_name: &str, text: &str) -> Result<Manifest, ValidationErrors> {
+    let table = TomlDocument::parse_table(text, file_name)?;
+    let document = TomlDocument::new(file_name, text);
+    let keys = document.table_reader(&table);
 
     let retention = keys.take("retention", read_retention).unwrap_or_default();
     let webhook = keys.take("webhook", webhook::read);
-    let webhook_targets = webhook.as_ref().map(Webhook::targets);
+    let webhook_targets = webhook.as_ref().map(WebhookSettings::targets);
     let allow = keys
         .take("allow", |item| {
             allow::read(item, webhook_targets.as_deref())
@@ -203,51 +205,51 @@ pub fn parse(file_name: &str, text: &str) -> Result<Manifest, Problems> {
         file: file_name.to_owned(),
         kinds: keys.take("kinds", |item| read_kinds(item, is_webhook)),
         timeout_ms: keys.take("timeout", read_timeout),
-        memory_bytes: keys.take("memory", read_memory),
-        output_bytes: keys.take("output", read_output),
-        log_bytes: keys.take("logs", read_logs),
+        memory_bytes: keys.take("memory", read_memory_limit),
+        output_bytes: keys.take("output", read_output_limit),
+        log_bytes: keys.take("logs", read_log_limit),
         concurrency: keys.take("concurrency", |item| item.whole_u32(1..=CONCURRENCY_MAX)),
         weight: keys.take("weight", |item| item.whole_u32(1..=WEIGHT_MAX)),
-        results: retention.results,
+        keep_results: retention.keep_results,
         retention_finished: retention.finished,
         retention_dead: retention.dead,
         retry: keys.take("retry", read_retry).unwrap_or_default(),
         fleet: keys.take("fleet", fleet::read).unwrap_or_default(),
         ramp: keys.take("canary", rollout::read_ramp),
         record: keys
-            .take("record", rollout::read_record)
+            .take("record", rollout::read_recording_mode)
             .unwrap_or_default(),
         record_without: keys
-            .take("record_without", rollout::read_without)
+            .take("record_without", rollout::read_hidden_pointers)
             .unwrap_or_default(),
         allow,
         webhook,
     };
-    keys.end();
+    keys.report_unknown_keys();
 
-    document.problems().or(manifest)
+    document.problems().into_result(manifest)
 }
 
-fn read_kinds(item: Item<'_>, is_webhook: bool) -> Option<(Vec<Name>, String)> {
+fn read_kinds(item: TomlValue<'_>, is_webhook: bool) -> Option<(Vec<Name>, String)> {
     let kinds = item.list("a list of kinds", |kind| {
         kind.parsed("a kind in quotes", |text| {
             crate::patterns::parse(text, is_webhook)
         })
     })?;
     if kinds.is_empty() {
-        return item.wrong("expected one kind or more, got an empty list");
+        return item.report_error("expected one kind or more, got an empty list");
     }
 
     let mut seen = BTreeSet::new();
     if let Some(duplicate) = kinds.iter().find(|kind| !seen.insert(*kind)) {
-        return item.wrong(&format!("{duplicate} is there more than once"));
+        return item.report_error(&format!("{duplicate} is there more than once"));
     }
 
     Some((kinds, item.origin()))
 }
 
 /// The keys of `required` that the table lacks.
-fn missing_keys(keys: &Keys<'_>, required: &[&'static str]) -> Vec<&'static str> {
+fn missing_keys(keys: &TomlTableReader<'_>, required: &[&'static str]) -> Vec<&'static str> {
     required
         .iter()
         .copied()
@@ -260,76 +262,76 @@ fn is_printable_ascii(byte: u8) -> bool {
 }
 
 /// Reads the name of an environment variable.
-fn read_variable_name(item: Item<'_>) -> Option<String> {
+fn read_variable_name(item: TomlValue<'_>) -> Option<String> {
     let text = item.text("the name of a variable in quotes")?;
-    secret_source::variable(&item, text)
+    secret_source::parse_variable_name(&item, text)
 }
 
-pub(crate) fn read_timeout(item: Item<'_>) -> Option<u64> {
+pub(crate) fn read_timeout(item: TomlValue<'_>) -> Option<u64> {
     item.duration_ms(1..=TIMEOUT_MS_MAX)
 }
 
-pub(crate) fn read_memory(item: Item<'_>) -> Option<u64> {
+pub(crate) fn read_memory_limit(item: TomlValue<'_>) -> Option<u64> {
     item.size_bytes(MEMORY_BYTES)
 }
 
-pub(crate) fn read_output(item: Item<'_>) -> Option<u64> {
+pub(crate) fn read_output_limit(item: TomlValue<'_>) -> Option<u64> {
     item.size_bytes(OUTPUT_BYTES.0..=OUTPUT_BYTES.1)
 }
 
-pub(crate) fn read_logs(item: Item<'_>) -> Option<u64> {
+pub(crate) fn read_log_limit(item: TomlValue<'_>) -> Option<u64> {
     item.size_bytes(LOG_BYTES.0..=LOG_BYTES.1)
 }
 
 #[derive(Default)]
-struct RetentionRead {
-    finished: Keep,
-    dead: Keep,
-    results: Option<bool>,
+struct RetentionSection {
+    finished: RetentionOverrides,
+    dead: RetentionOverrides,
+    keep_results: Option<bool>,
 }
 
-fn read_retention(item: Item<'_>) -> Option<RetentionRead> {
-    let keys = item.keys("a table, as in [retention]")?;
-    let age = |key| keys.take(key, |item| item.limit(units::duration_ms));
-    let count = |key| keys.take(key, |item| item.limit(units::whole));
-    let bytes = |key| keys.take(key, |item| item.limit(units::size_bytes));
+fn read_retention(item: TomlValue<'_>) -> Option<RetentionSection> {
+    let keys = item.table_reader("a table, as in [retention]")?;
+    let age = |key| keys.take(key, |item| item.limit(units::parse_duration_ms));
+    let count = |key| keys.take(key, |item| item.limit(units::parse_whole_number));
+    let bytes = |key| keys.take(key, |item| item.limit(units::parse_size_bytes));
 
-    let retention = RetentionRead {
-        finished: Keep {
+    let retention = RetentionSection {
+        finished: RetentionOverrides {
             age_ms: age("completed_age"),
             count: count("completed_count"),
             bytes: bytes("completed_bytes"),
         },
-        dead: Keep {
+        dead: RetentionOverrides {
             age_ms: age("dead_age"),
             count: count("dead_count"),
             bytes: bytes("dead_bytes"),
         },
-        results: keys.take("results", |item| item.boolean()),
+        keep_results: keys.take("results", |item| item.boolean()),
     };
-    keys.end();
+    keys.report_unknown_keys();
 
     Some(retention)
 }
 
-fn read_retry(item: Item<'_>) -> Option<Retry> {
-    let keys = item.keys("a table, as in [retry]")?;
+fn read_retry(item: TomlValue<'_>) -> Option<RetryOverrides> {
+    let keys = item.table_reader("a table, as in [retry]")?;
     let delay_ms = |key| keys.take(key, |item| item.duration_ms(0..=BACKOFF_MS_MAX));
 
-    let retry = Retry {
+    let retry = RetryOverrides {
         attempts: keys.take("attempts", |item| item.whole_u32(1..=MAX_ATTEMPTS_MAX)),
         base_ms: delay_ms("base"),
         max_ms: delay_ms("max"),
-        jitter: keys.take("jitter", |item| item.part()),
+        jitter: keys.take("jitter", |item| item.fraction()),
     };
-    keys.end();
+    keys.report_unknown_keys();
 
     if let (Some(base), Some(max)) = (retry.base_ms, retry.max_ms)
         && base > max
     {
-        let base = document::units_of_ms(base);
-        let max = document::units_of_ms(max);
-        return item.wrong(&format!(
+        let base = document::format_duration_ms(base);
+        let max = document::format_duration_ms(max);
+        return item.report_error(&format!(
             "expected base not to be longer than max, got {base} and {max}"
         ));
     }

@@ -8,10 +8,10 @@ use std::sync::Arc;
 
 use hourhand_core::names::Name;
 
-use crate::{Handler, Snapshot};
+use crate::{Handler, HandlersSnapshot};
 
 /// The maximum number of kinds that a runner serves by patterns. Every heartbeat lists them all.
-pub const COVERED_MAX: usize = 1_000;
+pub const COVERED_KINDS_MAX: usize = 1_000;
 
 /// Parses an entry of `kinds`.
 ///
@@ -37,25 +37,26 @@ pub fn covers(served: &Name, kind: &str) -> bool {
     served == kind || (served.ends_with('.') && kind.starts_with(served))
 }
 
-impl Snapshot {
+impl HandlersSnapshot {
     /// The handler of the longest pattern that covers a kind. A kind whose own handler or pattern is broken waits for that.
-    pub fn by_pattern(&self, kind: &Name) -> Option<&Arc<Handler>> {
+    pub fn handler_by_pattern(&self, kind: &Name) -> Option<&Arc<Handler>> {
         let text = kind.as_str();
         let mut patterns = text
             .rmatch_indices('.')
             .flat_map(|(dot, _)| Name::new(&text[..=dot]));
-        let longest = patterns
-            .find(|pattern| self.kinds.contains_key(pattern) || self.reserved.contains(pattern))?;
+        let longest = patterns.find(|pattern| {
+            self.kinds.contains_key(pattern) || self.reserved_kinds.contains(pattern)
+        })?;
 
         let handler = self.handler(&longest)?;
         let is_webhook = handler.grants.webhook.is_some();
-        (is_webhook && !self.reserved.contains(kind)).then_some(handler)
+        (is_webhook && !self.reserved_kinds.contains(kind)).then_some(handler)
     }
 
     /// Adds the kinds that patterns cover.
-    pub(crate) fn cover(&mut self, kinds: &BTreeSet<Name>) {
+    pub(crate) fn add_covered_kinds(&mut self, kinds: &BTreeSet<Name>) {
         for kind in kinds {
-            if let Some(handler) = self.by_pattern(kind) {
+            if let Some(handler) = self.handler_by_pattern(kind) {
                 let pattern_versions = self.kinds[&handler.kind].clone();
                 self.kinds.entry(kind.clone()).or_insert(pattern_versions);
             }

@@ -1,4 +1,4 @@
-//! Builds the [`Snapshot`] from the versions that were chosen, of a directory or of a release.
+//! Builds the [`HandlersSnapshot`] from the versions that were chosen, of a directory or of a release.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -6,71 +6,72 @@ use std::sync::{Arc, Weak};
 
 use hourhand_core::names::Name;
 use hourhand_sandbox::Sandbox;
-use hourhand_util::problems::Problems;
+use hourhand_util::problems::ValidationErrors;
 
-use super::manifest::{self, Operator};
+use super::manifest::{self, ResolvedOperatorSettings};
 use super::snapshot::one_line;
-use super::which_serves::{Decision, Source};
+use super::which_serves::{ServingDecision, ServingVersionSource};
 use super::{
-    Handler, HandlerStatus, IgnoredFile, KindVersions, OnTrial, PinStatus, SHORT_HASH_LEN,
-    Snapshot, Status, Trial,
+    CanaryTrial, CandidateHandler, Handler, HandlerFileStatus, HandlerStatus, HandlersSnapshot,
+    IgnoredFile, KindHandlerVersions, SHORT_HASH_LEN, VersionPinStatus,
 };
-use crate::canary::Versions;
+use crate::canary::CanaryVersions;
 use crate::directory::file_check::{self, stem_of};
-use crate::versions::candidate::{is_candidate, served_stem, stable_stem, without_stable};
-use crate::versions::history_file::{HistoryChange, HistoryUpdate};
-use crate::versions::version::{LoadedVersion, VersionKey};
+use crate::versions::candidate::{is_candidate, missing_stable_message, served_stem, stable_stem};
+use crate::versions::history_file::{VersionHistoryChange, VersionHistoryUpdate};
+use crate::versions::version::{LoadedHandlerVersion, VersionKey};
 
 /// Builds the handlers of the version in a file, or returns why it can't.
-pub(crate) type Agree<'a> = &'a dyn Fn(&Path, &mut LoadedVersion) -> Result<(), String>;
+pub(crate) type BuildHandlersFn<'a> =
+    &'a dyn Fn(&Path, &mut LoadedHandlerVersion) -> Result<(), String>;
 
 /// The versions that are to serve, and the files that don't.
 #[derive(Debug, Clone)]
-pub(crate) struct Choice {
+pub(crate) struct ServingVersionsChoice {
     /// The version of each name, candidates included, in the order of `decision`.
-    pub(crate) chosen: Vec<Option<Chosen>>,
-    pub(crate) decision: Decision,
+    pub(crate) chosen: Vec<Option<ChosenHandlerVersion>>,
+    pub(crate) decision: ServingDecision,
     pub(crate) broken: Vec<HandlerStatus>,
     pub(crate) ignored: Vec<IgnoredFile>,
     /// The kinds of the modules that don't serve, as far as they are known.
-    pub(crate) reserved: BTreeSet<Name>,
+    pub(crate) reserved_kinds: BTreeSet<Name>,
 }
 
 /// The version of one name.
 #[derive(Debug, Clone)]
-pub(crate) struct Chosen {
+pub(crate) struct ChosenHandlerVersion {
     pub(crate) path: PathBuf,
-    pub(crate) version: LoadedVersion,
-    pub(crate) source: Source,
-    pub(crate) pin: Option<PinStatus>,
+    pub(crate) version: LoadedHandlerVersion,
+    pub(crate) source: ServingVersionSource,
+    pub(crate) pin: Option<VersionPinStatus>,
 }
 
 /// The last snapshot, and the replaced handlers that are still draining.
 #[derive(Debug, Default)]
-pub(crate) struct Published {
-    last: Snapshot,
-    retired: Vec<Retired>,
+pub(crate) struct SnapshotPublisher {
+    last_snapshot: HandlersSnapshot,
+    draining: Vec<DrainingHandler>,
     /// The serving version of each name.
-    pub(crate) serving: BTreeMap<String, Serving>,
+    pub(crate) serving: BTreeMap<String, ServingVersion>,
     /// Pending updates of the history.
-    pub(crate) updates: Vec<HistoryUpdate>,
+    pub(crate) history_updates: Vec<VersionHistoryUpdate>,
     /// The kinds in the store that a pattern covers.
-    pub(crate) covered: BTreeSet<Name>,
+    pub(crate) pattern_kinds: BTreeSet<Name>,
     /// The last version in which each kind had steps.
-    pub(crate) with_steps: BTreeMap<Name, WithSteps>,
+    pub(crate) with_steps: BTreeMap<Name, LastVersionWithSteps>,
 }
 
 /// The version on which open runs continue after their kind has lost its steps.
 #[derive(Debug)]
-pub(crate) struct WithSteps {
+pub(crate) struct LastVersionWithSteps {
     path: PathBuf,
-    version: LoadedVersion,
+    version: LoadedHandlerVersion,
     /// Built at its first use. It is not the serving handler, whose reference count shows when that has drained.
     handler: Option<Arc<Handler>>,
 }
 
-impl WithSteps {
-    pub(crate) fn new(path: PathBuf, version: LoadedVersion) -> Self {
+impl LastVersionWithSteps {
+    pub(crate) fn new(path: PathBuf, version: LoadedHandlerVersion) -> Self {
         Self {
             path,
             version,
@@ -79,7 +80,11 @@ impl WithSteps {
     }
 
     /// `None` if the operator's settings no longer allow the version.
-    fn handler(&mut self, kind: &Name, build_handlers: Agree<'_>) -> Option<Arc<Handler>> {
+    fn handler(
+        &mut self,
+        kind: &Name,
+        build_handlers: BuildHandlersFn<'_>,
+    ) -> Option<Arc<Handler>> {
         if self.handler.is_none() {
             build_handlers(&self.path, &mut self.version).ok()?;
             let mut handlers = self.version.handlers.iter().map(|(handler, _)| handler);
@@ -89,27 +94,27 @@ impl WithSteps {
     }
 
     /// Makes the next snapshot build the handler again, with new secrets and databases.
-    pub(crate) fn renew(&mut self) {
+    pub(crate) fn invalidate_handler(&mut self) {
         self.handler = None;
     }
 }
 
 /// A serving version. Only running jobs hold other references to its handlers, so the reference count shows when it has drained.
 #[derive(Debug)]
-pub(crate) struct Serving {
-    chosen: Chosen,
+pub(crate) struct ServingVersion {
+    chosen: ChosenHandlerVersion,
     handlers: Vec<Arc<Handler>>,
 }
 
 /// A handler that gets no new jobs. Some may still run on it.
 #[derive(Debug)]
-struct Retired {
+struct DrainingHandler {
     handler: Weak<Handler>,
     status: HandlerStatus,
 }
 
-impl Serving {
-    fn new(chosen: Chosen) -> Self {
+impl ServingVersion {
+    fn new(chosen: ChosenHandlerVersion) -> Self {
         let handlers = chosen
             .version
             .handlers
@@ -120,13 +125,16 @@ impl Serving {
     }
 
     /// Builds the handlers again, because secrets or databases may have changed since the version was loaded.
-    fn renewed(mut chosen: Chosen, build_handlers: Agree<'_>) -> Result<Self, String> {
+    fn with_rebuilt_handlers(
+        mut chosen: ChosenHandlerVersion,
+        build_handlers: BuildHandlersFn<'_>,
+    ) -> Result<Self, String> {
         build_handlers(&chosen.path, &mut chosen.version)?;
         Ok(Self::new(chosen))
     }
 
     /// The version's handlers, each with the status that it has if it serves its kind.
-    fn each(&self) -> impl Iterator<Item = (&Arc<Handler>, HandlerStatus)> {
+    fn handlers_with_status(&self) -> impl Iterator<Item = (&Arc<Handler>, HandlerStatus)> {
         let chosen = &self.chosen;
         let notes = chosen.version.handlers.iter().map(|(_, notes)| notes);
 
@@ -147,25 +155,25 @@ impl Serving {
     fn has_steps_for(&self, kind: &Name) -> bool {
         self.handlers
             .iter()
-            .any(|handler| handler.steps && handler.kind == *kind)
+            .any(|handler| handler.has_steps && handler.kind == *kind)
     }
 }
 
-impl Published {
+impl SnapshotPublisher {
     /// Builds the next snapshot; `None` if nothing has changed. During startup, a module that still
     /// loads may have any kind, so patterns cover none.
-    pub(crate) fn next(
+    pub(crate) fn next_snapshot(
         &mut self,
-        choice: &Choice,
-        build_handlers: Agree<'_>,
+        choice: &ServingVersionsChoice,
+        build_handlers: BuildHandlersFn<'_>,
         is_startup_complete: bool,
         wall_ms: u64,
-    ) -> Option<Snapshot> {
-        self.take(choice, build_handlers);
+    ) -> Option<HandlersSnapshot> {
+        self.update_serving(choice, build_handlers);
 
-        let mut next = Snapshot {
-            generation: self.last.generation + 1,
-            ..Snapshot::default()
+        let mut next = HandlersSnapshot {
+            generation: self.last_snapshot.generation + 1,
+            ..HandlersSnapshot::default()
         };
         self.add_handlers(choice, &mut next);
         self.add_candidates(&mut next);
@@ -174,40 +182,41 @@ impl Published {
 
         next.files.extend(choice.broken.iter().cloned());
         next.ignored.clone_from(&choice.ignored);
-        next.reserved.clone_from(&choice.reserved);
+        next.reserved_kinds.clone_from(&choice.reserved_kinds);
         if is_startup_complete {
-            next.cover(&self.covered);
+            next.add_covered_kinds(&self.pattern_kinds);
         }
 
-        self.retire(wall_ms);
+        self.update_draining(wall_ms);
         next.files
-            .extend(self.retired.iter().map(|retired| retired.status.clone()));
+            .extend(self.draining.iter().map(|retired| retired.status.clone()));
         next.files.sort_by(|a, b| {
             (&a.kind, &a.file, a.status as u8).cmp(&(&b.kind, &b.file, b.status as u8))
         });
 
-        let is_unchanged = next.files == self.last.files
-            && next.reserved == self.last.reserved
-            && next.ignored == self.last.ignored
-            && same_handlers(&next, &self.last);
+        let is_unchanged = next.files == self.last_snapshot.files
+            && next.reserved_kinds == self.last_snapshot.reserved_kinds
+            && next.ignored == self.last_snapshot.ignored
+            && same_handlers(&next, &self.last_snapshot);
         if is_unchanged {
             return None;
         }
 
-        self.log_news(&next.files);
+        self.log_new_errors_and_notes(&next.files);
         self.log_ignored(&next.ignored);
-        self.last = next.clone();
+        self.last_snapshot = next.clone();
         Some(next)
     }
 
     /// The serving versions with new handlers, or why one of them could not serve.
-    pub(crate) fn renewed(
+    pub(crate) fn rebuild_serving(
         &self,
-        build_handlers: Agree<'_>,
-    ) -> Result<BTreeMap<String, Serving>, String> {
+        build_handlers: BuildHandlersFn<'_>,
+    ) -> Result<BTreeMap<String, ServingVersion>, String> {
         let mut rebuilt = BTreeMap::new();
         for (stem, serving) in &self.serving {
-            let serving = Serving::renewed(serving.chosen.clone(), build_handlers)?;
+            let serving =
+                ServingVersion::with_rebuilt_handlers(serving.chosen.clone(), build_handlers)?;
             rebuilt.insert(stem.clone(), serving);
         }
 
@@ -215,20 +224,26 @@ impl Published {
     }
 
     /// Records the serving version of each name.
-    fn take(&mut self, choice: &Choice, build_handlers: Agree<'_>) {
+    fn update_serving(
+        &mut self,
+        choice: &ServingVersionsChoice,
+        build_handlers: BuildHandlersFn<'_>,
+    ) {
         let mut previously_serving = std::mem::take(&mut self.serving);
 
         for chosen in choice.chosen.iter().flatten() {
             let stem = stem_of(&chosen.path);
             let serving = match previously_serving.remove(&stem) {
                 // The same contents, loaded twice, are one version.
-                Some(previous) if previous.chosen.version.is(&chosen.version) => Serving {
-                    chosen: Chosen {
-                        version: previous.chosen.version,
-                        ..chosen.clone()
-                    },
-                    handlers: previous.handlers,
-                },
+                Some(previous) if previous.chosen.version.has_same_contents(&chosen.version) => {
+                    ServingVersion {
+                        chosen: ChosenHandlerVersion {
+                            version: previous.chosen.version,
+                            ..chosen.clone()
+                        },
+                        handlers: previous.handlers,
+                    }
+                }
                 previous => {
                     if let Some(previous) = previous {
                         log_replaced(chosen, &previous.chosen.version.key());
@@ -237,8 +252,8 @@ impl Published {
                         self.queue_history_update(chosen);
                     }
 
-                    Serving::renewed(chosen.clone(), build_handlers)
-                        .unwrap_or_else(|_| Serving::new(chosen.clone()))
+                    ServingVersion::with_rebuilt_handlers(chosen.clone(), build_handlers)
+                        .unwrap_or_else(|_| ServingVersion::new(chosen.clone()))
                 }
             };
             self.serving.insert(stem, serving);
@@ -246,18 +261,21 @@ impl Published {
     }
 
     /// Queues the history entry of a version that begins to serve.
-    fn queue_history_update(&mut self, chosen: &Chosen) {
+    fn queue_history_update(&mut self, chosen: &ChosenHandlerVersion) {
         let change = match chosen.source {
-            Source::Pin => HistoryChange::Pinned(chosen.version.clone()),
-            Source::Directory | Source::Promoted => HistoryChange::Deployed(chosen.version.clone()),
-            Source::Last | Source::Release => return,
+            ServingVersionSource::Pin => VersionHistoryChange::Pinned(chosen.version.clone()),
+            ServingVersionSource::Directory | ServingVersionSource::Promoted => {
+                VersionHistoryChange::Deployed(chosen.version.clone())
+            }
+            ServingVersionSource::Last | ServingVersionSource::Release => return,
         };
 
-        self.updates.push(HistoryUpdate::new(&chosen.path, change));
+        self.history_updates
+            .push(VersionHistoryUpdate::new(&chosen.path, change));
     }
 
     /// Adds the handler of each kind, and the status of every handler that could serve one.
-    fn add_handlers(&self, choice: &Choice, next: &mut Snapshot) {
+    fn add_handlers(&self, choice: &ServingVersionsChoice, next: &mut HandlersSnapshot) {
         let path_at = |index: usize| choice.chosen[index].as_ref().map(|chosen| &chosen.path);
 
         for (stem, serving) in &self.serving {
@@ -265,10 +283,14 @@ impl Published {
                 continue;
             }
 
-            for (handler, mut status) in serving.each() {
-                match choice.decision.server(&handler.kind).and_then(path_at) {
+            for (handler, mut status) in serving.handlers_with_status() {
+                match choice
+                    .decision
+                    .serving_module_index(&handler.kind)
+                    .and_then(path_at)
+                {
                     Some(serving_path) if *serving_path == serving.chosen.path => {
-                        let versions = KindVersions {
+                        let versions = KindHandlerVersions {
                             stable: Arc::clone(handler),
                             source: serving.chosen.source,
                             candidate: None,
@@ -277,7 +299,7 @@ impl Published {
                         next.kinds.insert(handler.kind.clone(), versions);
                     }
                     Some(serving_path) => {
-                        status.status = Status::Broken;
+                        status.status = HandlerFileStatus::Broken;
                         status.error = Some(format!(
                             "kind {} is already served by {}",
                             handler.kind,
@@ -294,7 +316,7 @@ impl Published {
     }
 
     /// Adds the candidate of each kind, and the status of every candidate's handler.
-    fn add_candidates(&self, next: &mut Snapshot) {
+    fn add_candidates(&self, next: &mut HandlersSnapshot) {
         let mut on_trial = Vec::new();
         let mut statuses = Vec::new();
 
@@ -304,10 +326,10 @@ impl Published {
             };
 
             let stable = self.serving.get(name).map(|stable| &stable.chosen);
-            let outline = candidate.chosen.version.outline();
-            let versions = stable.and_then(|stable| outline.against(&stable.version.key()));
+            let outline = candidate.chosen.version.descriptor();
+            let versions = stable.and_then(|stable| outline.trial_against(&stable.version.key()));
             let is_already_promoted = versions.is_none()
-                && stable.is_some_and(|stable| stable.source == Source::Promoted);
+                && stable.is_some_and(|stable| stable.source == ServingVersionSource::Promoted);
             if is_already_promoted {
                 continue;
             }
@@ -320,7 +342,7 @@ impl Published {
                 snapshot: next,
             };
             let trial = versions.map(|versions| Arc::new(pair.trial(versions)));
-            for (handler, mut status) in candidate.each() {
+            for (handler, mut status) in candidate.handlers_with_status() {
                 on_trial.extend(pair.admit_to_trial(handler, trial.as_ref(), &mut status));
                 statuses.push(status);
             }
@@ -335,30 +357,36 @@ impl Published {
     }
 
     /// Remembers the versions with steps, a stable one over a candidate.
-    fn remember_steps(&mut self, next: &Snapshot) {
+    fn remember_steps(&mut self, next: &HandlersSnapshot) {
         for (kind, versions) in &next.kinds {
             let candidate = versions.candidate.as_ref().map(|it| &it.handler);
             let mut handlers = [&versions.stable].into_iter().chain(candidate);
-            let Some(handler) = handlers.find(|it| it.steps) else {
+            let Some(handler) = handlers.find(|it| it.has_steps) else {
                 continue;
             };
-            let Some(Serving { chosen, .. }) = self.serving.get(&stem_of(&handler.file)) else {
+            let Some(ServingVersion { chosen, .. }) = self.serving.get(&stem_of(&handler.file))
+            else {
                 continue;
             };
 
             let known = self.with_steps.get(kind);
-            if known.is_none_or(|known| !known.version.is(&chosen.version)) {
-                let with_steps = WithSteps::new(chosen.path.clone(), chosen.version.clone());
+            if known.is_none_or(|known| !known.version.has_same_contents(&chosen.version)) {
+                let with_steps =
+                    LastVersionWithSteps::new(chosen.path.clone(), chosen.version.clone());
                 self.with_steps.insert(kind.clone(), with_steps);
             }
         }
     }
 
     /// Gives the kinds that have lost their steps the last version with steps, and a note.
-    fn add_last_with_steps(&mut self, next: &mut Snapshot, build_handlers: Agree<'_>) {
+    fn add_last_with_steps(
+        &mut self,
+        next: &mut HandlersSnapshot,
+        build_handlers: BuildHandlersFn<'_>,
+    ) {
         for (kind, with_steps) in &mut self.with_steps {
             if let Some(versions) = next.kinds.get_mut(kind)
-                && !versions.stable.steps
+                && !versions.stable.has_steps
             {
                 versions.last_with_steps = with_steps.handler(kind, build_handlers);
             }
@@ -366,7 +394,7 @@ impl Published {
             let hash = &with_steps.version.module.sha256()[..SHORT_HASH_LEN];
             let note = format!("{kind} has a version without steps: open runs continue on {hash}");
             for file in &mut next.files {
-                if !file.steps && file.kind == kind.as_str() {
+                if !file.has_steps && file.kind == kind.as_str() {
                     file.notes.push(note.clone());
                 }
             }
@@ -374,11 +402,11 @@ impl Published {
     }
 
     /// Lists the replaced handlers as draining, and drops those on which no job runs any more.
-    fn retire(&mut self, since_ms: u64) {
+    fn update_draining(&mut self, since_ms: u64) {
         let handlers = self.serving.values().flat_map(|it| &it.handlers);
         let loaded: BTreeSet<*const Handler> = handlers.map(Arc::as_ptr).collect();
 
-        for (kind, old) in self.last.handlers_and_candidates() {
+        for (kind, old) in self.last_snapshot.handlers_and_candidates() {
             let is_of_pattern = old.kind != *kind;
             // A candidate that is pinned away or promoted stays loaded, so its count would never fall.
             if is_of_pattern || loaded.contains(&Arc::as_ptr(old)) {
@@ -386,28 +414,31 @@ impl Published {
             }
 
             let status = HandlerStatus {
-                status: Status::Draining,
+                status: HandlerFileStatus::Draining,
                 ..HandlerStatus::active(old, since_ms)
             };
-            self.retired.push(Retired {
+            self.draining.push(DrainingHandler {
                 handler: Arc::downgrade(old),
                 status,
             });
         }
 
-        self.retired
+        self.draining
             .retain(|retired| retired.handler.strong_count() > 0);
     }
 
     fn log_ignored(&self, ignored: &[IgnoredFile]) {
-        for new in ignored.iter().filter(|it| !self.last.ignored.contains(it)) {
+        for new in ignored
+            .iter()
+            .filter(|it| !self.last_snapshot.ignored.contains(it))
+        {
             tracing::warn!(file = %new.file.display(), reason = new.reason, "file has no effect");
         }
     }
 
     /// Logs problems and notes that are new in the list, and are not logged elsewhere.
-    fn log_news(&self, statuses: &[HandlerStatus]) {
-        let known_errors = file_errors(&self.last.files);
+    fn log_new_errors_and_notes(&self, statuses: &[HandlerStatus]) {
+        let known_errors = file_errors(&self.last_snapshot.files);
         for new in file_errors(statuses).difference(&known_errors) {
             let is_manifest = new
                 .file
@@ -421,7 +452,7 @@ impl Published {
         }
 
         let known_notes: BTreeSet<&String> = self
-            .last
+            .last_snapshot
             .files
             .iter()
             .flat_map(|status| &status.notes)
@@ -439,11 +470,11 @@ struct CandidateAndStable<'a> {
     stem: &'a str,
     /// The name of the module: `charge`.
     name: &'a str,
-    candidate: &'a Serving,
+    candidate: &'a ServingVersion,
     /// `None` if no stable version serves.
-    stable: Option<&'a Chosen>,
+    stable: Option<&'a ChosenHandlerVersion>,
     /// The new snapshot, which has the stable handlers already.
-    snapshot: &'a Snapshot,
+    snapshot: &'a HandlersSnapshot,
 }
 
 impl CandidateAndStable<'_> {
@@ -461,17 +492,17 @@ impl CandidateAndStable<'_> {
     }
 
     /// Describes how the candidate differs from the stable version, for its canary.
-    fn trial(&self, versions: Versions) -> Trial {
+    fn trial(&self, versions: CanaryVersions) -> CanaryTrial {
         let mut drops_steps = Vec::new();
         for (_, handler) in self.snapshot.handlers() {
-            let has_stable_steps = handler.steps && handler.name == self.name;
+            let has_stable_steps = handler.has_steps && handler.name == self.name;
             if has_stable_steps && !self.candidate.has_steps_for(&handler.kind) {
                 drops_steps.push(handler.kind.clone());
             }
         }
 
         let is_sql = self.candidate.chosen.version.module.script().is_some();
-        Trial {
+        CanaryTrial {
             module: self.name.to_owned(),
             kinds: self.shared_kinds().cloned().collect(),
             changes_sql: is_sql && versions.stable != versions.candidate,
@@ -485,12 +516,12 @@ impl CandidateAndStable<'_> {
     fn admit_to_trial(
         &self,
         handler: &Arc<Handler>,
-        trial: Option<&Arc<Trial>>,
+        trial: Option<&Arc<CanaryTrial>>,
         status: &mut HandlerStatus,
-    ) -> Option<OnTrial> {
+    ) -> Option<CandidateHandler> {
         let Self { stem, name, .. } = self;
         let kind = &handler.kind;
-        status.status = Status::Candidate;
+        status.status = HandlerFileStatus::Candidate;
 
         let Some(stable_handler) = self.stable_handler(kind) else {
             self.explain_unshared_kind(kind, status);
@@ -504,10 +535,10 @@ impl CandidateAndStable<'_> {
         }
         let trial = trial?;
 
-        status.is_claimed_as(stable_handler, handler);
+        status.apply_stable_claim_limits(stable_handler, handler);
 
         let is_manifest_promoted = self.stable.is_some_and(|stable| {
-            stable.source == Source::Promoted && stable.version.has_own_manifest
+            stable.source == ServingVersionSource::Promoted && stable.version.has_own_manifest
         });
         let loses_promoted_manifest = is_manifest_promoted
             && !self.candidate.chosen.version.has_own_manifest
@@ -519,7 +550,7 @@ impl CandidateAndStable<'_> {
             ));
         }
 
-        Some(OnTrial {
+        Some(CandidateHandler {
             handler: Arc::clone(handler),
             trial: Arc::clone(trial),
         })
@@ -536,8 +567,8 @@ impl CandidateAndStable<'_> {
             return;
         }
 
-        status.status = Status::Broken;
-        status.error = Some(without_stable(&self.candidate.chosen.path, kind));
+        status.status = HandlerFileStatus::Broken;
+        status.error = Some(missing_stable_message(&self.candidate.chosen.path, kind));
         // Otherwise the stable version may still be loading.
         status.has_lost_kind = self
             .stable
@@ -568,7 +599,7 @@ fn file_errors(statuses: &[HandlerStatus]) -> BTreeSet<HandlerFileError<'_>> {
     errors
 }
 
-fn log_replaced(chosen: &Chosen, old: &VersionKey) {
+fn log_replaced(chosen: &ChosenHandlerVersion, old: &VersionKey) {
     let new = chosen.version.key();
     // Where only the manifest differs, both modules have one hash.
     let display_name = |version: &VersionKey| {
@@ -589,22 +620,22 @@ fn log_replaced(chosen: &Chosen, old: &VersionKey) {
     }
 }
 
-fn same_handlers(a: &Snapshot, b: &Snapshot) -> bool {
+fn same_handlers(a: &HandlersSnapshot, b: &HandlersSnapshot) -> bool {
     let mut pairs = a.kinds.values().zip(b.kinds.values());
-    a.kinds.keys().eq(b.kinds.keys()) && pairs.all(|(a, b)| a.is(b))
+    a.kinds.keys().eq(b.kinds.keys()) && pairs.all(|(a, b)| a.has_same_handlers(b))
 }
 
 /// Gives the version in the file `path` its handlers, each with the notes on its limits and grants.
 ///
 /// # Errors
 /// Where module, manifest and operator disagree.
-pub(crate) fn agree(
+pub(crate) fn build_handlers(
     path: &Path,
-    version: &mut LoadedVersion,
+    version: &mut LoadedHandlerVersion,
     sandbox: &Sandbox,
-    operator: &Operator,
+    operator: &ResolvedOperatorSettings,
 ) -> Result<(), String> {
-    let to_message = |problems: Problems| one_line(&problems.to_string());
+    let to_message = |problems: ValidationErrors| one_line(&problems.to_string());
     let manifest = version.manifest.as_ref().map(|parsed| &parsed.manifest);
     let declared = version.module.declared();
     let format = version.module.format();
@@ -612,11 +643,13 @@ pub(crate) fn agree(
     // A stored version may have another format than the file in the directory.
     let path = &path.with_extension(format.extension());
 
-    let kinds = manifest::kinds(served_stem(&stem), declared, manifest).map_err(to_message)?;
-    let effective = file_check::effective_of(format, &stem, &kinds, declared, manifest, operator)
-        .map_err(to_message)?;
+    let kinds =
+        manifest::served_kinds(served_stem(&stem), declared, manifest).map_err(to_message)?;
+    let effective =
+        file_check::checked_effective_settings(format, &stem, &kinds, declared, manifest, operator)
+            .map_err(to_message)?;
     let name = path.file_name().unwrap_or_default().display();
-    file_check::review(version.module.script(), &effective)
+    file_check::review_script(version.module.script(), &effective)
         .map_err(|reason| format!("{name}: {reason}"))?;
 
     let mut handlers = Vec::new();

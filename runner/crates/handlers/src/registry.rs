@@ -1,7 +1,7 @@
 //! Watches the handlers directory and publishes which handler serves each kind.
 //!
 //! The `handlers-scan` thread scans the directory at intervals, and earlier after a file system event. Three more
-//! threads load changed files ([`loader`]). Each change replaces the [`Snapshot`] as a whole.
+//! threads load changed files ([`loader`]). Each change replaces the [`HandlersSnapshot`] as a whole.
 //!
 //! A registry of releases has no directory and no threads: its owner passes it each release.
 
@@ -17,42 +17,42 @@ use std::time::Duration;
 use arc_swap::ArcSwap;
 use hourhand_core::clock;
 use hourhand_core::names::Name;
-use hourhand_core::troubles::Trouble;
-use hourhand_sandbox::{Format, Sandbox};
+use hourhand_core::troubles::RunnerProblemKind;
+use hourhand_sandbox::{HandlerFileFormat, Sandbox};
 use hourhand_util::loop_monitor::MonitoredLoop;
 use parking_lot::Mutex;
 
-use super::Snapshot;
-use super::directory::Directory;
-use super::publish::{Choice, Published, agree};
-use super::schedules_file::{FileSchedules, SchedulesFile};
-use crate::canary::Canaries;
+use super::HandlersSnapshot;
+use super::directory::HandlersDirState;
+use super::publish::{ServingVersionsChoice, SnapshotPublisher, build_handlers};
+use super::schedules_file::{ParsedSchedulesFile, SchedulesFileTracker};
+use crate::canary::CanariesRecord;
 use crate::directory::manifest_file;
 use crate::directory::when_to_load::SCAN_PAUSE;
-use crate::files::loader::{self, LoadOrder, Task};
-use crate::files::scan::{ScannedName, Scanner};
-use crate::files::watch::Watch;
-use crate::manifest::Operator;
-use crate::patterns::COVERED_MAX;
-use crate::release::load::{Contents, Prepared, prepare};
+use crate::files::loader::{self, ModuleLoadRequest, VersionStoreTask};
+use crate::files::scan::{HandlersDirScanner, ScannedHandlerFiles};
+use crate::files::watch::HandlersDirWatch;
+use crate::manifest::ResolvedOperatorSettings;
+use crate::patterns::COVERED_KINDS_MAX;
+use crate::release::load::{PreparedRelease, ReleaseContents, prepare};
 use crate::versions::history_file::was_webhook;
 
 mod config;
 mod with_steps;
 
-pub use config::{FOLLOW, RegistryConfig};
+pub use config::{HandlerRegistryConfig, PAIRING_TIMEOUT};
 
 /// The delay before rescanning a schedules file that may still be being written.
-const SOON: Duration = Duration::from_millis(300);
+const UNFINISHED_WRITE_RESCAN_DELAY: Duration = Duration::from_millis(300);
 /// The delay before a thread that panicked restarts.
-const AFTER_PANIC: Duration = Duration::from_secs(1);
+const PANIC_RESTART_DELAY: Duration = Duration::from_secs(1);
 
 /// Why the registry cannot start.
 #[derive(Debug, thiserror::Error)]
-pub enum RegistryError {
+pub enum RegistryStartError {
     /// The directory is missing or cannot be read.
     #[error("cannot read the handlers directory {}: {source}", dir.display())]
-    Folder {
+    Directory {
         /// The directory.
         dir: PathBuf,
         /// The underlying error.
@@ -65,67 +65,70 @@ pub enum RegistryError {
 
 /// The handlers directory, watched. Cheap to clone; it is watched until the last clone is dropped.
 #[derive(Clone)]
-pub struct Registry(Arc<Watching>);
+pub struct HandlerRegistry(Arc<RegistryThreadsGuard>);
 
 /// Stops the registry's threads when it is dropped.
-struct Watching {
-    shared: Arc<Shared>,
-    hints: SyncSender<()>,
+struct RegistryThreadsGuard {
+    shared: Arc<HandlerRegistryState>,
+    wake_scanner: SyncSender<()>,
     /// To the thread that writes the history.
-    versions: mpsc::Sender<Task>,
+    version_tasks: mpsc::Sender<VersionStoreTask>,
 }
 
 /// The channels from the scan thread to the loader threads. The receivers are gone only when this process is about to end.
-struct Orders {
-    loads: mpsc::Sender<LoadOrder>,
-    versions: mpsc::Sender<Task>,
+struct LoaderChannels {
+    loads: mpsc::Sender<ModuleLoadRequest>,
+    version_tasks: mpsc::Sender<VersionStoreTask>,
 }
 
-/// The state shared by all threads and the `Registry` handle.
-pub(crate) struct Shared {
-    pub(crate) config: RegistryConfig,
+/// The state shared by all threads and the `HandlerRegistry` handle.
+pub(crate) struct HandlerRegistryState {
+    pub(crate) config: HandlerRegistryConfig,
     /// The operator settings of `config`, with the current secrets and databases.
-    operator: ArcSwap<Operator>,
+    operator: ArcSwap<ResolvedOperatorSettings>,
     pub(crate) sandbox: Arc<Sandbox>,
-    pub(crate) directory: Mutex<Directory>,
+    pub(crate) directory: Mutex<HandlersDirState>,
     pub(crate) stopping: AtomicBool,
     /// The store's canaries, once they are known.
-    canaries: Mutex<Option<Arc<Canaries>>>,
+    canaries: Mutex<Option<Arc<CanariesRecord>>>,
     /// The release that serves; `None` in a registry of a directory.
-    release: Option<Mutex<Option<Choice>>>,
-    published: Mutex<Published>,
+    release: Option<Mutex<Option<ServingVersionsChoice>>>,
+    publisher: Mutex<SnapshotPublisher>,
     /// The kinds whose kept versions were searched for one with steps.
-    searched: Mutex<BTreeSet<Name>>,
-    snapshot: ArcSwap<Snapshot>,
+    searched_for_steps: Mutex<BTreeSet<Name>>,
+    snapshot: ArcSwap<HandlersSnapshot>,
     generation: tokio::sync::watch::Sender<u64>,
-    settled: tokio::sync::watch::Sender<bool>,
-    schedules_file: Mutex<SchedulesFile>,
-    scanner: Scanner,
-    schedules: tokio::sync::watch::Sender<Arc<FileSchedules>>,
+    startup_complete: tokio::sync::watch::Sender<bool>,
+    schedules_file: Mutex<SchedulesFileTracker>,
+    scanner: HandlersDirScanner,
+    schedules: tokio::sync::watch::Sender<Arc<ParsedSchedulesFile>>,
 }
 
-impl Registry {
+impl HandlerRegistry {
     /// Scans the directory, starts to load what is in it, and watches it from then on. Blocks for the time of one scan.
     ///
     /// # Errors
-    /// [`RegistryError`] when the directory is missing or cannot be read.
-    pub fn start(config: RegistryConfig, sandbox: Arc<Sandbox>) -> Result<Self, RegistryError> {
-        let scanner = Scanner::default();
+    /// [`RegistryStartError`] when the directory is missing or cannot be read.
+    pub fn start(
+        config: HandlerRegistryConfig,
+        sandbox: Arc<Sandbox>,
+    ) -> Result<Self, RegistryStartError> {
+        let scanner = HandlersDirScanner::default();
         let first_scan = scanner
             .scan(&config, &|stem| was_webhook(config.versions.as_ref(), stem))
-            .map_err(|source| RegistryError::Folder {
+            .map_err(|source| RegistryStartError::Directory {
                 dir: config.dir.clone(),
                 source,
             })?;
 
-        let shared = Arc::new(Shared {
+        let shared = Arc::new(HandlerRegistryState {
             scanner,
-            ..Shared::new(config, sandbox)
+            ..HandlerRegistryState::new(config, sandbox)
         });
         if let Some(versions) = &shared.config.versions {
             for stem in versions.stems().unwrap_or_default() {
                 let promotions = versions.promotions(&stem);
-                shared.directory.lock().recall(stem, promotions);
+                shared.directory.lock().restore_promotions(stem, promotions);
             }
         }
 
@@ -133,34 +136,34 @@ impl Registry {
         let (loads, to_load) = mpsc::channel();
         let (compiler, to_compile) = mpsc::channel();
         let (versions, tasks) = mpsc::channel();
-        let loaders = Orders {
+        let loaders = LoaderChannels {
             loads,
-            versions: versions.clone(),
+            version_tasks: versions.clone(),
         };
-        shared.take_in(first_scan, &loaders, None);
+        shared.apply_scan(first_scan, &loaders, None);
 
-        shared.spawn(
+        shared.spawn_restarting(
             &wake_scanner,
             "handlers-load",
             move |shared, monitored, wake| {
-                loader::run(shared, monitored, &to_load, Some(&compiler), wake);
+                loader::run_module_loader(shared, monitored, &to_load, Some(&compiler), wake);
             },
         )?;
-        shared.spawn(
+        shared.spawn_restarting(
             &wake_scanner,
             "handlers-compile",
             move |shared, monitored, wake| {
-                loader::run(shared, monitored, &to_compile, None, wake);
+                loader::run_module_loader(shared, monitored, &to_compile, None, wake);
             },
         )?;
-        shared.spawn(
+        shared.spawn_restarting(
             &wake_scanner,
             "handlers-versions",
             move |shared, monitored, wake| {
-                loader::run_versions(shared, monitored, &tasks, wake);
+                loader::run_version_tasks(shared, monitored, &tasks, wake);
             },
         )?;
-        shared.spawn(
+        shared.spawn_restarting(
             &wake_scanner,
             "handlers-scan",
             move |shared, monitored, wake| {
@@ -168,31 +171,35 @@ impl Registry {
             },
         )?;
 
-        Ok(Self(Arc::new(Watching {
+        Ok(Self(Arc::new(RegistryThreadsGuard {
             shared,
-            hints: wake_scanner,
-            versions,
+            wake_scanner,
+            version_tasks: versions,
         })))
     }
 
-    /// A registry that serves the releases passed to [`serve`](Self::serve). Its startup completes
+    /// A registry that serves the releases passed to [`serve_release`](Self::serve_release). Its startup completes
     /// with the first one.
-    pub fn of_releases(mut config: RegistryConfig, sandbox: Arc<Sandbox>) -> Self {
+    pub fn for_releases(mut config: HandlerRegistryConfig, sandbox: Arc<Sandbox>) -> Self {
         config.operator = Arc::new(config.operator.for_releases());
-        let shared = Arc::new(Shared {
+        let shared = Arc::new(HandlerRegistryState {
             release: Some(Mutex::default()),
-            ..Shared::new(config, sandbox)
+            ..HandlerRegistryState::new(config, sandbox)
         });
-        Self(Arc::new(Watching {
+        Self(Arc::new(RegistryThreadsGuard {
             shared,
-            hints: mpsc::sync_channel(1).0,
-            versions: mpsc::channel().0,
+            wake_scanner: mpsc::sync_channel(1).0,
+            version_tasks: mpsc::channel().0,
         }))
     }
 
     /// Loads a release without serving it. Only the problems of modules with a wanted kind count.
     /// Blocking.
-    pub fn prepare(&self, contents: &Contents, is_wanted: &dyn Fn(&Name) -> bool) -> Prepared {
+    pub fn prepare_release(
+        &self,
+        contents: &ReleaseContents,
+        is_wanted: &dyn Fn(&Name) -> bool,
+    ) -> PreparedRelease {
         let shared = &self.0.shared;
         let snapshot = self.snapshot();
         let loaded: Vec<_> = snapshot
@@ -212,7 +219,7 @@ impl Registry {
     }
 
     /// Puts a release into service: modules, candidates and schedules at once. Does nothing in a registry of a directory.
-    pub fn serve(&self, prepared: &Prepared) {
+    pub fn serve_release(&self, prepared: &PreparedRelease) {
         let shared = &self.0.shared;
         let Some(release) = &shared.release else {
             return;
@@ -228,12 +235,12 @@ impl Registry {
 
     /// Applies the promotions in the store's record. The snapshot has them when this returns, if
     /// their modules are loaded.
-    pub fn follow(&self, canaries: Arc<Canaries>) {
+    pub fn apply_promotions(&self, canaries: Arc<CanariesRecord>) {
         let shared = &self.0.shared;
         let is_first_record = shared.canaries.lock().replace(canaries).is_none();
         if is_first_record {
             // Startup may have completed without the promoted versions.
-            shared.settled.send_replace(false);
+            shared.startup_complete.send_replace(false);
         }
 
         shared.publish();
@@ -242,10 +249,10 @@ impl Registry {
     }
 
     /// Serves those of the store's kinds that a pattern covers. The snapshot has them when this returns.
-    pub fn cover<'a>(&self, kinds: impl Iterator<Item = &'a Name>) {
+    pub fn serve_pattern_kinds<'a>(&self, kinds: impl Iterator<Item = &'a Name>) {
         let snapshot = self.snapshot();
         let covered: BTreeSet<&Name> = kinds
-            .filter(|kind| snapshot.by_pattern(kind).is_some())
+            .filter(|kind| snapshot.handler_by_pattern(kind).is_some())
             .collect();
         // At the limit, the kinds that serve already stay.
         let (known, new): (Vec<_>, Vec<_>) = covered
@@ -255,33 +262,35 @@ impl Registry {
             return;
         }
 
-        let served = known.into_iter().chain(new).take(COVERED_MAX);
-        self.0.shared.published.lock().covered = served.cloned().collect();
+        let served = known.into_iter().chain(new).take(COVERED_KINDS_MAX);
+        self.0.shared.publisher.lock().pattern_kinds = served.cloned().collect();
         self.0.shared.publish();
     }
 
     /// Resolves when the cache directory has all changes so far, for commands and for the next start. That waits for a pinned
     /// version that is being compiled.
-    pub async fn remembered(&self) {
+    pub async fn flush_history(&self) {
         let (done, answer) = tokio::sync::oneshot::channel();
-        self.0.shared.remember(&self.0.versions);
+        self.0.shared.send_history_updates(&self.0.version_tasks);
         // Without a thread, the sender is dropped.
-        drop(self.0.versions.send(Task::Tell(done)));
+        drop(self.0.version_tasks.send(VersionStoreTask::Flush(done)));
         let _ = answer.await;
     }
 
     /// The operator's settings that handlers have now.
-    pub fn operator(&self) -> Arc<Operator> {
+    pub fn operator(&self) -> Arc<ResolvedOperatorSettings> {
         self.0.shared.operator.load_full()
     }
 
     /// Why a handler that serves now could not serve with these settings.
-    pub fn objection_to(&self, operator: &Operator) -> Option<String> {
+    pub fn conflict_with_operator(&self, operator: &ResolvedOperatorSettings) -> Option<String> {
         let shared = &self.0.shared;
         shared
-            .published
+            .publisher
             .lock()
-            .renewed(&|path, version| agree(path, version, &shared.sandbox, operator))
+            .rebuild_serving(&|path, version| {
+                build_handlers(path, version, &shared.sandbox, operator)
+            })
             .err()
     }
 
@@ -289,13 +298,14 @@ impl Registry {
     ///
     /// # Errors
     /// A [conflict](Self::objection_to) with a serving handler. Nothing changes then.
-    pub fn set_operator(&self, operator: Operator) -> Result<(), String> {
+    pub fn set_operator(&self, operator: ResolvedOperatorSettings) -> Result<(), String> {
         let shared = &self.0.shared;
-        let mut published = shared.published.lock();
-        published.serving =
-            published.renewed(&|path, version| agree(path, version, &shared.sandbox, &operator))?;
+        let mut published = shared.publisher.lock();
+        published.serving = published.rebuild_serving(&|path, version| {
+            build_handlers(path, version, &shared.sandbox, &operator)
+        })?;
         for with_steps in published.with_steps.values_mut() {
-            with_steps.renew();
+            with_steps.invalidate_handler();
         }
 
         shared.operator.store(Arc::new(operator));
@@ -306,13 +316,13 @@ impl Registry {
 
     /// Triggers a scan now, and retries all files that failed to load.
     pub fn reload(&self) {
-        self.0.shared.directory.lock().try_again();
-        self.0.shared.schedules_file.lock().try_again();
+        self.0.shared.directory.lock().retry_failed();
+        self.0.shared.schedules_file.lock().force_reread();
         self.0.trigger_scan();
     }
 
     /// The current snapshot of the handlers.
-    pub fn snapshot(&self) -> Arc<Snapshot> {
+    pub fn snapshot(&self) -> Arc<HandlersSnapshot> {
         self.0.shared.snapshot.load_full()
     }
 
@@ -322,46 +332,46 @@ impl Registry {
     }
 
     /// Subscribes to the contents of `schedules.toml`.
-    pub fn schedules(&self) -> tokio::sync::watch::Receiver<Arc<FileSchedules>> {
+    pub fn schedules(&self) -> tokio::sync::watch::Receiver<Arc<ParsedSchedulesFile>> {
         self.0.shared.schedules.subscribe()
     }
 
     /// Resolves when every file that was present at startup is loaded, reported as broken, or gone. It waits for all of
     /// them, however many there are. The wait for a file that keeps changing ends after 10 s.
-    pub async fn settled(&self) {
-        let mut settled = self.0.shared.settled.subscribe();
+    pub async fn wait_for_startup(&self) {
+        let mut settled = self.0.shared.startup_complete.subscribe();
         // The sender lives as long as `self`.
         let _ = settled.wait_for(|settled| *settled).await;
     }
 
     /// Whether [`settled`](Self::settled) would return at once.
-    pub fn is_settled(&self) -> bool {
-        *self.0.shared.settled.borrow()
+    pub fn is_startup_complete(&self) -> bool {
+        *self.0.shared.startup_complete.borrow()
     }
 }
 
-impl Watching {
+impl RegistryThreadsGuard {
     fn trigger_scan(&self) {
         // A full channel wakes the scan thread too.
-        let _ = self.hints.try_send(());
+        let _ = self.wake_scanner.try_send(());
     }
 }
 
-impl Drop for Watching {
+impl Drop for RegistryThreadsGuard {
     fn drop(&mut self) {
         self.shared.stopping.store(true, Ordering::Release);
         self.trigger_scan();
     }
 }
 
-impl Shared {
-    fn new(config: RegistryConfig, sandbox: Arc<Sandbox>) -> Self {
+impl HandlerRegistryState {
+    fn new(config: HandlerRegistryConfig, sandbox: Arc<Sandbox>) -> Self {
         Self {
-            scanner: Scanner::default(),
-            directory: Mutex::new(Directory::new(
+            scanner: HandlersDirScanner::default(),
+            directory: Mutex::new(HandlersDirState::new(
                 config.module_bytes_max,
-                config.follow,
-                config.stands_in,
+                config.pairing_timeout,
+                config.serves_last_while_compiling,
             )),
             operator: ArcSwap::new(Arc::clone(&config.operator)),
             config,
@@ -369,27 +379,27 @@ impl Shared {
             stopping: AtomicBool::new(false),
             canaries: Mutex::default(),
             release: None,
-            published: Mutex::default(),
-            searched: Mutex::default(),
+            publisher: Mutex::default(),
+            searched_for_steps: Mutex::default(),
             snapshot: ArcSwap::default(),
             generation: tokio::sync::watch::Sender::new(0),
-            settled: tokio::sync::watch::Sender::new(false),
-            schedules_file: Mutex::new(SchedulesFile::new(clock::monotonic())),
+            startup_complete: tokio::sync::watch::Sender::new(false),
+            schedules_file: Mutex::new(SchedulesFileTracker::new(clock::monotonic())),
             schedules: tokio::sync::watch::Sender::default(),
         }
     }
 
     /// Starts a thread that restarts its body after a panic, because an unwatched directory would go unnoticed for days.
     /// Restarting the whole runner wouldn't help: a manifest that causes the panic would cause it again.
-    fn spawn(
+    fn spawn_restarting(
         self: &Arc<Self>,
         wake_scanner: &SyncSender<()>,
         name: &'static str,
         body: impl Fn(&Self, &MonitoredLoop, &SyncSender<()>) + Send + 'static,
-    ) -> Result<(), RegistryError> {
+    ) -> Result<(), RegistryStartError> {
         let shared = Arc::clone(self);
         let wake_scanner = wake_scanner.clone();
-        let monitored = self.config.loops.enter(name);
+        let monitored = self.config.loops.register(name);
 
         let run = move || {
             while catch_unwind(AssertUnwindSafe(|| {
@@ -401,7 +411,7 @@ impl Shared {
                     thread = name,
                     "a thread of the handlers directory panicked: restarting it"
                 );
-                std::thread::sleep(AFTER_PANIC);
+                std::thread::sleep(PANIC_RESTART_DELAY);
             }
         };
 
@@ -409,7 +419,7 @@ impl Shared {
             .name(name.to_owned())
             .spawn(run)
             .map(drop)
-            .map_err(RegistryError::Thread)
+            .map_err(RegistryStartError::Thread)
     }
 
     /// The scan thread: scans at intervals, when it is woken, and when a file is due for a recheck.
@@ -418,9 +428,9 @@ impl Shared {
         monitored: &MonitoredLoop,
         wake_scanner: &SyncSender<()>,
         wakeups: &Receiver<()>,
-        loaders: &Orders,
+        loaders: &LoaderChannels,
     ) {
-        let mut watch = Watch::new(
+        let mut watch = HandlersDirWatch::new(
             &self.config,
             wake_scanner.clone(),
             Arc::clone(&self.scanner.writers),
@@ -439,7 +449,7 @@ impl Shared {
 
             // A network file system may block for any time.
             let blocked = monitored.blocked_on_os();
-            watch.follow();
+            watch.renew_if_needed();
             let scanned = self
                 .scanner
                 .scan(&self.config, &|stem| self.was_webhook(stem));
@@ -450,10 +460,11 @@ impl Shared {
                 return;
             }
 
-            Trouble::HandlersDir.set(&self.config.dir.to_string_lossy(), scanned.as_ref().err());
+            RunnerProblemKind::HandlersDir
+                .set(&self.config.dir.to_string_lossy(), scanned.as_ref().err());
             let was_readable = std::mem::replace(&mut is_readable, scanned.is_ok());
             match scanned {
-                Ok(scanned) => self.take_in(scanned, loaders, Some(monitored)),
+                Ok(scanned) => self.apply_scan(scanned, loaders, Some(monitored)),
                 // Nothing is unloaded: a short failure of a network file system must not stop jobs.
                 Err(error) if was_readable => {
                     tracing::error!(
@@ -470,14 +481,16 @@ impl Shared {
     }
 
     fn time_until_next_scan(&self) -> Duration {
-        let mut wait = self.config.scan_every;
+        let mut wait = self.config.scan_interval;
 
         let next_check = self.directory.lock().next_check(clock::monotonic());
         if let Some(next_check) = next_check {
             wait = wait.min(next_check);
         }
-        if self.schedules_file.lock().is_open() || self.scanner.writers.are_at_work() {
-            wait = wait.min(SOON);
+        if self.schedules_file.lock().has_unread_change()
+            || self.scanner.writers.has_unfinished_writes()
+        {
+            wait = wait.min(UNFINISHED_WRITE_RESCAN_DELAY);
         }
 
         wait
@@ -489,24 +502,24 @@ impl Shared {
             .directory
             .lock()
             .get(stem)
-            .and_then(|entry| Some(entry.last.as_ref()?.module.format()));
+            .and_then(|entry| Some(entry.last_served.as_ref()?.module.format()));
 
         match last_format {
-            Some(format) => format == Format::Webhook,
+            Some(format) => format == HandlerFileFormat::Webhook,
             None => was_webhook(self.config.versions.as_ref(), stem),
         }
     }
 
     /// Applies the result of a scan: queues loads, reads manifests, and publishes the changes.
-    fn take_in(
+    fn apply_scan(
         &self,
-        scanned: Vec<ScannedName>,
-        loaders: &Orders,
+        scanned: Vec<ScannedHandlerFiles>,
+        loaders: &LoaderChannels,
         monitored: Option<&MonitoredLoop>,
     ) {
         let now = clock::monotonic();
         let mut directory = self.directory.lock();
-        let loads = directory.take_in(scanned, now, clock::wall_ms());
+        let loads = directory.apply_scan(scanned, now, clock::wall_ms());
         let restores = directory.restores_due(now);
         let manifests = directory.manifests_due(now);
         drop(directory);
@@ -515,22 +528,27 @@ impl Shared {
             let _ = loaders.loads.send(request);
         }
         for request in restores {
-            let _ = loaders.versions.send(Task::Restore(request));
+            let _ = loaders
+                .version_tasks
+                .send(VersionStoreTask::Restore(request));
         }
 
         for (path, fingerprint) in manifests {
             let blocked = monitored.map(MonitoredLoop::blocked_on_os);
-            let read = manifest_file::read(&path, &fingerprint);
+            let read = manifest_file::read_if_unchanged(&path, &fingerprint);
             drop(blocked);
             if let Some(entry) = self.directory.lock().get_mut(&path) {
-                entry
-                    .manifest
-                    .read(fingerprint, read, clock::monotonic(), clock::wall_ms());
+                entry.manifest.apply_read_result(
+                    fingerprint,
+                    read,
+                    clock::monotonic(),
+                    clock::wall_ms(),
+                );
             }
         }
 
         let blocked = monitored.map(MonitoredLoop::blocked_on_os);
-        let schedules = self.schedules_file.lock().look(
+        let schedules = self.schedules_file.lock().poll(
             &self.config.dir,
             &self.scanner.writers,
             clock::monotonic(),
@@ -541,23 +559,24 @@ impl Shared {
         }
 
         self.publish();
-        self.remember(&loaders.versions);
+        self.send_history_updates(&loaders.version_tasks);
     }
 
     /// Hands the pending updates of the history to the thread that writes them.
-    fn remember(&self, versions: &mpsc::Sender<Task>) {
-        for update in self.published.lock().updates.drain(..) {
-            let _ = versions.send(Task::Remember(update));
+    fn send_history_updates(&self, versions: &mpsc::Sender<VersionStoreTask>) {
+        for update in self.publisher.lock().history_updates.drain(..) {
+            let _ = versions.send(VersionStoreTask::UpdateHistory(update));
         }
     }
 
     /// Replaces the snapshot, if it has changed.
     pub(crate) fn publish(&self) {
-        let mut published = self.published.lock();
+        let mut published = self.publisher.lock();
         let now = clock::monotonic();
         let wall_ms = clock::wall_ms();
-        let build =
-            |path: &_, version: &mut _| agree(path, version, &self.sandbox, &self.operator.load());
+        let build = |path: &_, version: &mut _| {
+            build_handlers(path, version, &self.sandbox, &self.operator.load())
+        };
 
         let (choice, is_startup_complete) = match &self.release {
             Some(release) => {
@@ -569,25 +588,29 @@ impl Shared {
             None => {
                 let mut directory = self.directory.lock();
                 let canaries = self.canaries.lock().clone();
-                let mut choice = directory.choose(
+                let mut choice = directory.choose_versions(
                     &build,
                     canaries.as_deref(),
                     now,
                     wall_ms,
-                    &mut published.updates,
+                    &mut published.history_updates,
                 );
-                choice.ignored.extend(self.scanner.strays.lock().due(now));
-                (choice, directory.is_settled(now))
+                choice
+                    .ignored
+                    .extend(self.scanner.strays.lock().files_to_report(now));
+                (choice, directory.is_startup_complete(now))
             }
         };
 
-        if let Some(snapshot) = published.next(&choice, &build, is_startup_complete, wall_ms) {
+        if let Some(snapshot) =
+            published.next_snapshot(&choice, &build, is_startup_complete, wall_ms)
+        {
             let generation = snapshot.generation;
             self.snapshot.store(Arc::new(snapshot));
             self.generation.send_replace(generation);
         }
         if is_startup_complete {
-            self.settled.send_replace(true);
+            self.startup_complete.send_replace(true);
         }
     }
 }

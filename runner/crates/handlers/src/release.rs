@@ -19,13 +19,19 @@ mod set;
 mod signature;
 mod upload;
 
-pub use change::{Change, Refused, bytes_of};
-pub use changes::Changes;
-pub use contents::{AtHand, FetchError, Fetched, Fetcher, LeftOut};
-pub use load::{Contents, ModuleFiles, Prepared, check};
-pub use record::{
-    Candidate, NamedFiles, Pending, Place, RELEASES_KEPT, Release, Releases, SLOT_LEASE_MS, What,
+pub use change::{ReleaseChangeError, ReleaseChangeRequest, total_bytes};
+pub use changes::ReleaseDiff;
+pub use contents::{
+    FetchedRelease, LocalFileLookup, ReleaseFetchError, ReleaseFetcher, UnreadableReleasePart,
 };
-pub use set::{File, FileHash, INDEX_BYTES_MAX, MODULES_MAX, Module, Set, Sets};
-pub use signature::{PrivateKey, PublicKey, Signature, check_signature};
-pub use upload::Upload;
+pub use load::{ModuleFiles, PreparedRelease, ReleaseContents, check_contents};
+pub use record::{
+    ModuleVersionLocation, NamedFilesByHash, PendingRelease, RELEASES_KEPT, Release, ReleaseAction,
+    ReleaseCanaryCandidate, ReleaseHistory, SLOT_LEASE_MS,
+};
+pub use set::{
+    FileHash, FileHashAndSize, HandlerSetIndex, HandlerSetsById, INDEX_BYTES_MAX, MODULES_MAX,
+    ModuleIndexEntry,
+};
+pub use signature::{DeploySignature, PrivateKey, PublicKey, check_signature};
+pub use upload::HandlerSetUpload;

@@ -4,9 +4,9 @@ use std::sync::Arc;
 
 use hourhand_core::names::{JobId, Name};
 
-use crate::canary::{Canaries, State, Versions};
-use crate::which_serves::Source;
-use crate::{Handler, KindVersions};
+use crate::canary::{CanariesRecord, CanaryState, CanaryVersions};
+use crate::which_serves::ServingVersionSource;
+use crate::{Handler, KindHandlerVersions};
 
 #[cfg(test)]
 mod tests;
@@ -19,14 +19,14 @@ pub struct JobToRoute<'a> {
     /// Its attempt, from 1.
     pub attempt: u32,
     /// Its part in a run.
-    pub stage: Stage,
+    pub stage: JobRunStage,
     /// Whether a live runner without support for steps takes jobs of its queue.
-    pub meets_old_runner: bool,
+    pub queue_has_old_runner: bool,
 }
 
 /// The part of a job in a run.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Stage {
+pub enum JobRunStage {
     /// It has stored no step. Only a handler with steps makes a run of it.
     New,
     /// It is a run that has stored a step.
@@ -37,7 +37,7 @@ pub enum Stage {
 
 /// The version that runs a job.
 #[derive(Debug, Clone)]
-pub struct Route {
+pub struct HandlerVersionRoute {
     /// The handler that runs the job.
     pub handler: Arc<Handler>,
     /// The stable version, under whose limits the job was claimed.
@@ -45,14 +45,14 @@ pub struct Route {
     /// Whether a canary tries its candidate on the job. A failure is then retried on the stable version.
     pub is_trial: bool,
     /// Where a canary counts the attempt.
-    pub counted_as: Option<CountedAs>,
+    pub canary_counter: Option<CanaryCounterKey>,
     /// The candidate that replays the attempt afterwards, without side effects.
-    pub shadow: Option<(Versions, Arc<Handler>)>,
+    pub shadow: Option<(CanaryVersions, Arc<Handler>)>,
 }
 
 /// Identifies the counters of the stable version or the candidate in one step of a canary.
 #[derive(Debug, Clone)]
-pub struct CountedAs {
+pub struct CanaryCounterKey {
     /// The kind that the canary has, which for a pattern is not that of the job.
     pub kind: Name,
     /// The name of its counts.
@@ -63,7 +63,7 @@ pub struct CountedAs {
 
 /// Why no version may run a job now. Both would start a run again from its top.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Wait {
+pub enum RoutingWaitReason {
     /// The job would become a run, which a runner without support for steps could claim later.
     OldRunner,
     /// The job is an open run, and no version has steps.
@@ -75,82 +75,88 @@ pub enum Wait {
 /// # Errors
 /// The reason why the job must wait.
 pub fn route(
-    versions: &KindVersions,
-    canaries: &Canaries,
+    versions: &KindHandlerVersions,
+    canaries: &CanariesRecord,
     job: &JobToRoute<'_>,
-) -> Result<Route, Wait> {
-    let chosen = by_canary(versions, canaries, job);
-    let has_steps = chosen.handler.steps;
+) -> Result<HandlerVersionRoute, RoutingWaitReason> {
+    let chosen = route_by_canary(versions, canaries, job);
+    let has_steps = chosen.handler.has_steps;
 
     match job.stage {
-        Stage::New if has_steps && job.meets_old_runner => Err(Wait::OldRunner),
-        Stage::OpenRun if !has_steps => {
-            let with_steps = if versions.stable.steps {
+        JobRunStage::New if has_steps && job.queue_has_old_runner => {
+            Err(RoutingWaitReason::OldRunner)
+        }
+        JobRunStage::OpenRun if !has_steps => {
+            let with_steps = if versions.stable.has_steps {
                 Some(&versions.stable)
             } else {
                 versions.last_with_steps.as_ref()
             };
-            let with_steps = with_steps.ok_or(Wait::NoVersionWithSteps)?;
-            Ok(Route::to(with_steps, versions))
+            let with_steps = with_steps.ok_or(RoutingWaitReason::NoVersionWithSteps)?;
+            Ok(HandlerVersionRoute::direct_to(with_steps, versions))
         }
-        Stage::New | Stage::OpenRun | Stage::Event => Ok(chosen),
+        JobRunStage::New | JobRunStage::OpenRun | JobRunStage::Event => Ok(chosen),
     }
 }
 
-fn by_canary(versions: &KindVersions, canaries: &Canaries, job: &JobToRoute<'_>) -> Route {
-    let to_stable = Route::to(&versions.stable, versions);
+fn route_by_canary(
+    versions: &KindHandlerVersions,
+    canaries: &CanariesRecord,
+    job: &JobToRoute<'_>,
+) -> HandlerVersionRoute {
+    let to_stable = HandlerVersionRoute::direct_to(&versions.stable, versions);
     let Some(candidate) = &versions.candidate else {
         return to_stable;
     };
-    let Some(canary) = canaries.of(&candidate.trial.kinds, &candidate.trial.versions) else {
+    let Some(canary) = canaries.find(&candidate.trial.kinds, &candidate.trial.versions) else {
         return to_stable;
     };
 
     match canary.state {
         // The second attempt shows whether the stable version does any better.
-        State::Running if job.attempt <= 2 => {
-            let is_in_share = canary.has(job.id);
-            let counted_as = Some(CountedAs {
+        CanaryState::Running if job.attempt <= 2 => {
+            let is_in_share = canary.is_job_in_share(job.id);
+            let counted_as = Some(CanaryCounterKey {
                 kind: versions.stable.kind.clone(),
-                name: canary.counted_as(is_in_share),
+                name: canary.counter_name(is_in_share),
                 since_ms: canary.since_ms,
             });
 
             // A job that has failed gets the version that is known to work.
             if is_in_share && job.attempt == 1 {
-                Route {
+                HandlerVersionRoute {
                     is_trial: true,
-                    counted_as,
-                    ..Route::to(&candidate.handler, versions)
+                    canary_counter: counted_as,
+                    ..HandlerVersionRoute::direct_to(&candidate.handler, versions)
                 }
             } else {
-                Route {
-                    counted_as,
+                HandlerVersionRoute {
+                    canary_counter: counted_as,
                     ..to_stable
                 }
             }
         }
-        State::Shadow => Route {
+        CanaryState::Shadow => HandlerVersionRoute {
             shadow: Some((canary.versions.clone(), Arc::clone(&candidate.handler))),
             ..to_stable
         },
         // The release in which the candidate is stable is about to serve. A directory has applied
         // the promotion already, or never will.
-        State::Promoted if versions.source == Source::Release => {
-            Route::to(&candidate.handler, versions)
+        CanaryState::Promoted if versions.source == ServingVersionSource::Release => {
+            HandlerVersionRoute::direct_to(&candidate.handler, versions)
         }
-        State::Running | State::Aborted | State::Promoted => to_stable,
+        CanaryState::Running | CanaryState::Aborted | CanaryState::Promoted => to_stable,
     }
 }
 
-impl Route {
+impl HandlerVersionRoute {
     /// A route without a canary.
-    fn to(handler: &Arc<Handler>, versions: &KindVersions) -> Self {
+    fn direct_to(handler: &Arc<Handler>, versions: &KindHandlerVersions) -> Self {
         Self {
             handler: Arc::clone(handler),
             stable: Arc::clone(&versions.stable),
             is_trial: false,
-            counted_as: None,
+            canary_counter: None,
             shadow: None,
         }
     }

@@ -1,12 +1,14 @@
 //! Schedules: jobs that recur at set times. Each such time is a *slot*.
 //!
 //! Each slot of a schedule has one job, whose id is `name@slot`. It is enqueued ahead of time, so that it starts as punctually
-//! as any other. [`Record`] is what a store keeps of a schedule, and [`slots`] decides which slots get a job. A store changes
+//! as any other. [`ScheduleRecord`] is what a store keeps of a schedule, and [`slots`] decides which slots get a job. A store changes
 //! both in one step, so a slot fires once however many runners there are. Pure, no IO.
 
 use bytes::Bytes;
-use hourhand_core::job::facts::{Facts, META_OVERLAP, META_SCHEDULE, META_SCHEDULED_FOR};
-use hourhand_core::job::{BatchScope, DELAY_MS_MAX, Due, NewJob};
+use hourhand_core::job::facts::{
+    META_OVERLAP, META_SCHEDULE, META_SCHEDULED_FOR, ReservedMetadata,
+};
+use hourhand_core::job::{BatchScope, DELAY_MS_MAX, DueTime, NewJob};
 use hourhand_core::names::{JobId, Name};
 use hourhand_core::spelled;
 use hourhand_core::words;
@@ -14,6 +16,7 @@ use hourhand_util::units;
 use serde::{Deserialize, Serialize};
 
 mod follow;
+mod input;
 mod overlap;
 mod record;
 mod removal;
@@ -21,16 +24,18 @@ mod settings;
 mod slots;
 mod spent;
 mod times;
-mod wanted;
 
-pub use follow::{Followed, SlotJob};
-pub use overlap::Holder;
-pub use record::{CLOCK_MS, Declared, LastRun, Origin, Record, Upheld};
-pub use settings::JobSettings;
-pub use slots::unseen;
-pub use spent::Spent;
-pub use times::{Times, zone_data};
-pub use wanted::{Wanted, Wrong};
+pub use follow::{RescheduledSlots, SlotJobState};
+pub use input::{ScheduleFieldError, UnparsedSchedule};
+pub use overlap::OverlapLockHolder;
+pub use record::{
+    CLOCK_TOLERANCE_MS, LastScheduledRun, ScheduleDeclaringRunner, ScheduleFileDeclaration,
+    ScheduleOrigin, ScheduleRecord,
+};
+pub use settings::ScheduledJobSettings;
+pub use slots::unattended_period;
+pub use spent::SpentSlotPeriods;
+pub use times::{ScheduleTimes, zone_data_version};
 
 /// The file in a directory of handlers that has schedules.
 pub const SCHEDULES_FILE: &str = "schedules.toml";
@@ -42,7 +47,7 @@ pub const JITTER_MS_MAX: u64 = 86_400_000;
 /// The definition of a schedule, as users give it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Schedule {
-    /// When it fires: see [`Times`].
+    /// When it fires: see [`ScheduleTimes`].
     pub cron: String,
     /// The time zone of the expression.
     pub tz: String,
@@ -55,10 +60,10 @@ pub struct Schedule {
     pub payload: String,
     /// The policy for slots that passed while no runner was alive.
     #[serde(default)]
-    pub missed: Missed,
+    pub missed: MissedSlotPolicy,
     /// The policy for a slot that is due while the job of an earlier one has not ended.
     #[serde(default)]
-    pub overlap: Overlap,
+    pub overlap: OverlapPolicy,
     /// Each job is delayed by a pseudo-random time of up to this many milliseconds.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub jitter_ms: u64,
@@ -69,8 +74,8 @@ pub struct Schedule {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub scope: Option<BatchScope>,
     /// The other settings of its jobs.
-    #[serde(default, skip_serializing_if = "JobSettings::is_default")]
-    pub job: JobSettings,
+    #[serde(default, skip_serializing_if = "ScheduledJobSettings::is_default")]
+    pub job: ScheduledJobSettings,
 }
 
 #[allow(clippy::trivially_copy_pass_by_ref, reason = "serde passes references")]
@@ -81,7 +86,7 @@ fn is_zero(number: &u64) -> bool {
 spelled! {
     /// The policy for slots that passed while no runner was alive.
     #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-    pub enum Missed: Serialize, Deserialize {
+    pub enum MissedSlotPolicy: Serialize, Deserialize {
         /// They are left out.
         Skip = "skip",
         /// The last of them runs.
@@ -92,11 +97,11 @@ spelled! {
     }
 }
 
-impl Missed {
+impl MissedSlotPolicy {
     /// The maximum number of missed slots that `all` catches up on.
     pub const ALL_MAX: usize = 100;
 
-    fn most(self) -> usize {
+    fn catch_up_max(self) -> usize {
         match self {
             Self::Skip => 0,
             Self::Once => 1,
@@ -108,7 +113,7 @@ impl Missed {
 spelled! {
     /// The policy for a slot that is due while the job of an earlier one has not ended.
     #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-    pub enum Overlap: Serialize, Deserialize {
+    pub enum OverlapPolicy: Serialize, Deserialize {
         /// Both run.
         #[default]
         Allow = "allow",
@@ -122,8 +127,8 @@ impl Schedule {
     ///
     /// # Errors
     /// When a newer version of Hourhand has written an expression that this one does not know.
-    pub fn times(&self) -> Result<Times, String> {
-        Times::accepted(&self.cron, &self.tz)
+    pub fn times(&self) -> Result<ScheduleTimes, String> {
+        ScheduleTimes::parse_stored(&self.cron, &self.tz)
     }
 
     /// Whether `other` may take this schedule's name. A bound token can't keep a name from an
@@ -133,8 +138,8 @@ impl Schedule {
     }
 
     /// The first slot after `after_ms`, at most 100 years ahead.
-    pub fn slot_after(&self, times: &Times, after_ms: u64) -> Option<u64> {
-        let slot = times.after(after_ms)?;
+    pub fn slot_after(&self, times: &ScheduleTimes, after_ms: u64) -> Option<u64> {
+        let slot = times.slot_after(after_ms)?;
         let is_in_reach = slot.saturating_sub(after_ms) < DELAY_MS_MAX;
         let is_before_end = self.until_ms.is_none_or(|until_ms| slot <= until_ms);
 
@@ -142,8 +147,8 @@ impl Schedule {
     }
 
     /// The warning for settings that work against each other.
-    pub fn surprise(&self) -> Option<&'static str> {
-        (self.missed == Missed::All && self.overlap == Overlap::Skip).then_some(
+    pub fn settings_warning(&self) -> Option<&'static str> {
+        (self.missed == MissedSlotPolicy::All && self.overlap == OverlapPolicy::Skip).then_some(
             "with overlap = skip, only the last of the missed times runs, despite missed = all. To run all, one after the \
              other, allow overlaps and give the schedule an ordering key",
         )
@@ -152,10 +157,10 @@ impl Schedule {
     /// The warnings about the schedule's times and settings.
     pub fn warnings(&self, now_ms: u64) -> Vec<String> {
         let mut warnings = match self.times() {
-            Ok(times) => times.surprises(now_ms, self.until_ms),
+            Ok(times) => times.warnings(now_ms, self.until_ms),
             Err(_) => Vec::new(),
         };
-        warnings.extend(self.surprise().map(str::to_owned));
+        warnings.extend(self.settings_warning().map(str::to_owned));
         warnings
     }
 
@@ -163,7 +168,7 @@ impl Schedule {
     ///
     /// # Errors
     /// When the schedule would never fire.
-    pub fn first_ms(&self, times: &Times, now_ms: u64) -> Result<u64, &'static str> {
+    pub fn first_slot_ms(&self, times: &ScheduleTimes, now_ms: u64) -> Result<u64, &'static str> {
         self.slot_after(times, now_ms).ok_or(
             "expected a time in the future, and at most 100 years ahead: this schedule would never fire",
         )
@@ -171,21 +176,23 @@ impl Schedule {
 
     /// When the job of a slot is due, in milliseconds since 1970. Jitter moves no job beyond `until`.
     pub fn due_ms(&self, name: &Name, slot_ms: u64) -> u64 {
-        let jittered_ms = slot_ms + self.delay_ms(name, slot_ms);
+        let jittered_ms = slot_ms + self.slot_jitter_ms(name, slot_ms);
         match self.until_ms {
             Some(until_ms) => jittered_ms.min(until_ms.max(slot_ms)),
             None => jittered_ms,
         }
     }
 
-    fn job_of(&self, name: &Name, times: &Times, slot_ms: u64) -> Option<NewJob> {
-        let mut job = self.job_now(name, times, slot_ms);
-        if self.overlap == Overlap::Skip {
-            job.meta
-                .push((META_OVERLAP.to_owned(), Overlap::Skip.as_str().to_owned()));
+    fn job_for_slot(&self, name: &Name, times: &ScheduleTimes, slot_ms: u64) -> Option<NewJob> {
+        let mut job = self.immediate_job(name, times, slot_ms);
+        if self.overlap == OverlapPolicy::Skip {
+            job.meta.push((
+                META_OVERLAP.to_owned(),
+                OverlapPolicy::Skip.as_str().to_owned(),
+            ));
         }
 
-        let due = Due::At(self.due_ms(name, slot_ms));
+        let due = DueTime::At(self.due_ms(name, slot_ms));
         Some(NewJob {
             id: Some(slot_id(name, slot_ms)?),
             due,
@@ -194,10 +201,10 @@ impl Schedule {
     }
 
     /// A job outside the regular slots, due now, whose scheduled time is `at_ms`.
-    pub fn job_now(&self, name: &Name, times: &Times, at_ms: u64) -> NewJob {
+    pub fn immediate_job(&self, name: &Name, times: &ScheduleTimes, at_ms: u64) -> NewJob {
         let mut meta = vec![
             (META_SCHEDULE.to_owned(), name.to_string()),
-            (META_SCHEDULED_FOR.to_owned(), times.stamp(at_ms)),
+            (META_SCHEDULED_FOR.to_owned(), times.format_rfc3339(at_ms)),
         ];
         if let Some(scope) = &self.scope {
             scope.put(&mut meta);
@@ -207,14 +214,14 @@ impl Schedule {
             meta,
             queue: self.queue.clone(),
             payload: Bytes::copy_from_slice(self.payload.as_bytes()),
-            source: source_of(name),
+            source: job_source(name),
             ..NewJob::new(self.kind.clone())
         };
         self.job.apply(job, at_ms)
     }
 
     /// The jitter of a slot's job, in milliseconds. It is a hash of name and slot, so every runner computes the same value.
-    fn delay_ms(&self, name: &Name, slot_ms: u64) -> u64 {
+    fn slot_jitter_ms(&self, name: &Name, slot_ms: u64) -> u64 {
         use sha2::{Digest, Sha256};
 
         if self.jitter_ms == 0 {
@@ -231,35 +238,35 @@ impl Schedule {
 }
 
 /// The source of a schedule's jobs. No request can choose the source of a job.
-pub fn source_of(name: &Name) -> String {
+pub fn job_source(name: &Name) -> String {
     format!("schedule:{name}")
 }
 
 /// The id of a slot's job: `nightly@2026-12-25T01:00:00Z`.
 pub fn slot_id(name: &Name, slot_ms: u64) -> Option<JobId> {
-    JobId::new(&format!("{name}@{}", slot_text(slot_ms))).ok()
+    JobId::new(&format!("{name}@{}", format_slot(slot_ms))).ok()
 }
 
 /// A slot's time as it appears in ids: in UTC, to the second.
-pub fn slot_text(slot_ms: u64) -> String {
+pub fn format_slot(slot_ms: u64) -> String {
     units::rfc3339(slot_ms).replace(".000Z", "Z")
 }
 
 /// The slot that a job stands for.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Slot {
+pub struct ScheduleSlot {
     /// The schedule's name.
     pub schedule: Name,
     /// Its time, in milliseconds since 1970.
     pub slot_ms: u64,
 }
 
-impl Slot {
+impl ScheduleSlot {
     /// The slot of a job with this id and metadata. `None` if the job belongs to no slot.
-    pub fn of(id: &JobId, meta: &[(String, String)]) -> Option<Self> {
-        let facts = Facts::of(meta);
+    pub fn from_job(id: &JobId, meta: &[(String, String)]) -> Option<Self> {
+        let facts = ReservedMetadata::new(meta);
         let schedule = facts.schedule()?;
-        let slot_ms = units::instant_ms(facts.scheduled_for()?).ok()?;
+        let slot_ms = units::parse_timestamp_ms(facts.scheduled_for()?).ok()?;
 
         // A handler may have passed its own metadata on to a job that it enqueued.
         let is_slot_job = slot_id(&schedule, slot_ms)? == *id;
@@ -267,7 +274,11 @@ impl Slot {
     }
 }
 
-fn named<T: Copy>(choices: &[T], as_str: fn(T) -> &'static str, text: &str) -> Result<T, String> {
+fn parse_choice<T: Copy>(
+    choices: &[T],
+    as_str: fn(T) -> &'static str,
+    text: &str,
+) -> Result<T, String> {
     words::named(choices, as_str, text).ok_or_else(|| {
         let known: Vec<&str> = choices.iter().map(|value| as_str(*value)).collect();
         format!("expected {}, got {text:?}", known.join(", "))

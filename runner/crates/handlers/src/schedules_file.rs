@@ -9,47 +9,46 @@ use std::time::Duration;
 
 use hourhand_core::clock::Monotonic;
 use hourhand_core::names::Name;
-use hourhand_util::document::{Document, Item, Keys, PROBLEMS_MAX};
+use hourhand_util::document::{PROBLEMS_MAX, TomlDocument, TomlTableReader, TomlValue};
 use hourhand_util::text;
 use serde_json::Value;
 use toml::de::DeValue;
 
 use super::manifest::MANIFEST_BYTES_MAX;
-use crate::files::scan::{FileId, PathState};
-use crate::files::writers::{BEING_WRITTEN, Writers};
-use crate::schedule::{SCHEDULES_FILE, Schedule, Wanted, Wrong};
+use crate::files::scan::{FileFingerprint, PathState};
+use crate::files::writers::{BEING_WRITTEN, FileWriteTracker};
+use crate::schedule::{SCHEDULES_FILE, Schedule, ScheduleFieldError, UnparsedSchedule};
 
 /// The debounce delay: the file is read once it has been unchanged for this long, because it may still be being written.
-const LEFT_ALONE: Duration = Duration::from_millis(500);
+const DEBOUNCE_DELAY: Duration = Duration::from_millis(500);
 /// A missing file counts as deleted only after this long, because a deployment may be about to write it.
-const GONE_FOR: Duration = Duration::from_secs(10);
+const MISSING_GRACE_PERIOD: Duration = Duration::from_secs(10);
 
 /// Schedules by name. One with an error is `None`.
 pub type NamedSchedules = Vec<(Name, Option<Schedule>)>;
 
 /// The parsed contents of the schedules file.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct FileSchedules {
+pub struct ParsedSchedulesFile {
     /// When it was changed, in milliseconds since 1970.
     pub changed_ms: u64,
     /// Its schedules.
     pub schedules: NamedSchedules,
     /// Whether `schedules` is the complete list. False if the file couldn't be read or parsed.
-    pub is_whole: bool,
+    pub is_complete: bool,
     /// The errors in file order, each after the name of its table. If the whole file is rejected,
     /// that name is the file's.
     pub errors: Vec<(String, String)>,
 }
 
-impl FileSchedules {
+impl ParsedSchedulesFile {
     /// Reads a file now. Blocking.
     pub fn read(path: &Path) -> Self {
         match PathState::at(path) {
             PathState::Missing => Self::unreadable("expected a file, found none"),
             PathState::Unreadable(reason) => Self::unreadable(&reason),
-            PathState::File(id) => {
-                read(path, &id).unwrap_or_else(|| Self::unreadable("it is being written"))
-            }
+            PathState::File(id) => read_if_unchanged(path, &id)
+                .unwrap_or_else(|| Self::unreadable("it is being written")),
         }
     }
 
@@ -59,7 +58,7 @@ impl FileSchedules {
     }
 
     fn log_errors(&self, path: &Path) {
-        if self.is_whole {
+        if self.is_complete {
             for (_, error) in &self.errors {
                 tracing::error!(error, "a schedule is not valid: it stays as it was");
             }
@@ -91,112 +90,112 @@ impl FileSchedules {
 
 /// Tracks changes of the schedules file across scans.
 #[derive(Debug)]
-pub(crate) struct SchedulesFile {
-    seen: Option<PathState>,
-    since: Monotonic,
-    read: Option<PathState>,
+pub(crate) struct SchedulesFileTracker {
+    last_seen: Option<PathState>,
+    unchanged_since: Monotonic,
+    last_read: Option<PathState>,
 }
 
-impl SchedulesFile {
+impl SchedulesFileTracker {
     pub(crate) fn new(now: Monotonic) -> Self {
         Self {
-            seen: None,
-            since: now,
-            read: None,
+            last_seen: None,
+            unchanged_since: now,
+            last_read: None,
         }
     }
 
     /// Forces another read even if the file has not changed.
-    pub(crate) fn try_again(&mut self) {
-        self.read = None;
+    pub(crate) fn force_reread(&mut self) {
+        self.last_read = None;
     }
 
     /// Returns the file's contents if a new read is due. Blocking.
-    pub(crate) fn look(
+    pub(crate) fn poll(
         &mut self,
         dir: &Path,
-        writers: &Writers,
+        writers: &FileWriteTracker,
         now: Monotonic,
-    ) -> Option<Arc<FileSchedules>> {
+    ) -> Option<Arc<ParsedSchedulesFile>> {
         let path = dir.join(SCHEDULES_FILE);
-        let is_first_poll = self.seen.is_none();
+        let is_first_poll = self.last_seen.is_none();
         let mut state = PathState::at(&path);
-        writers.check(&path, &mut state, is_first_poll);
+        writers.mark_if_being_written(&path, &mut state, is_first_poll);
 
-        if self.seen.as_ref() != Some(&state) {
-            self.seen = Some(state.clone());
-            self.since = now;
+        if self.last_seen.as_ref() != Some(&state) {
+            self.last_seen = Some(state.clone());
+            self.unchanged_since = now;
         }
-        if self.read.as_ref() == Some(&state) {
+        if self.last_read.as_ref() == Some(&state) {
             return None;
         }
 
         let is_being_written =
             matches!(&state, PathState::Unreadable(reason) if reason == BEING_WRITTEN);
         let delay = if state == PathState::Missing || is_being_written {
-            GONE_FOR
+            MISSING_GRACE_PERIOD
         } else if is_first_poll {
             Duration::ZERO
         } else {
-            LEFT_ALONE
+            DEBOUNCE_DELAY
         };
-        if now.duration_since(self.since) < delay {
+        if now.duration_since(self.unchanged_since) < delay {
             return None;
         }
 
         let file = match &state {
-            PathState::Missing => FileSchedules {
-                is_whole: true,
-                ..FileSchedules::default()
+            PathState::Missing => ParsedSchedulesFile {
+                is_complete: true,
+                ..ParsedSchedulesFile::default()
             },
-            PathState::Unreadable(reason) => FileSchedules::unreadable(reason),
-            PathState::File(id) => read(&path, id)?,
+            PathState::Unreadable(reason) => ParsedSchedulesFile::unreadable(reason),
+            PathState::File(id) => read_if_unchanged(&path, id)?,
         };
         file.log_errors(&path);
 
-        self.read = Some(state);
+        self.last_read = Some(state);
         Some(Arc::new(file))
     }
 
     /// Whether a change is still unread, so that another scan should follow soon.
-    pub(crate) fn is_open(&self) -> bool {
-        self.read != self.seen
+    pub(crate) fn has_unread_change(&self) -> bool {
+        self.last_read != self.last_seen
     }
 }
 
 /// Reads and parses the file; `None` if it has changed since the scan.
-fn read(path: &Path, id: &FileId) -> Option<FileSchedules> {
+fn read_if_unchanged(path: &Path, id: &FileFingerprint) -> Option<ParsedSchedulesFile> {
     let text = if id.len > MANIFEST_BYTES_MAX {
         Err(format!(
             "expected at most {MANIFEST_BYTES_MAX} bytes, got {}",
             id.len
         ))
     } else {
-        match crate::files::read::unchanged(path, id, FileId::eq) {
-            Ok(bytes) => text::decoded(&bytes?),
+        match crate::files::read::if_unchanged(path, id, FileFingerprint::eq) {
+            Ok(bytes) => text::decode_text(&bytes?),
             Err(error) => Err(format!("cannot be read: {error}")),
         }
     };
 
     Some(match text {
-        Ok(text) => FileSchedules {
+        Ok(text) => ParsedSchedulesFile {
             changed_ms: id.modified_ms(),
             ..parse(&text)
         },
-        Err(reason) => FileSchedules::unreadable(&reason),
+        Err(reason) => ParsedSchedulesFile::unreadable(&reason),
     })
 }
 
 /// Parses the file. All of it is rejected if it is not TOML, or reaches the limit on errors.
-pub fn parse(text: &str) -> FileSchedules {
-    let table = match Document::table(text, SCHEDULES_FILE) {
+pub fn parse(text: &str) -> ParsedSchedulesFile {
+    let table = match TomlDocument::parse_table(text, SCHEDULES_FILE) {
         Ok(table) => table,
-        Err(problems) => return FileSchedules::rejected(problems.0),
+        Err(problems) => return ParsedSchedulesFile::rejected(problems.0),
     };
-    let document = Document::new(SCHEDULES_FILE, text);
-    let mut file = FileSchedules {
-        is_whole: true,
-        ..FileSchedules::default()
+    let document = TomlDocument::new(SCHEDULES_FILE, text);
+    let mut file = ParsedSchedulesFile {
+        is_complete: true,
+        ..ParsedSchedulesFile::default()
     };
 
     let mut tables = Vec::from_iter(&table);
@@ -207,7 +206,7 @@ pub fn parse(text: &str) -> FileSchedules {
             let last = format!(
                 "{SCHEDULES_FILE}: it has {PROBLEMS_MAX} errors or more: the rest is not read"
             );
-            return FileSchedules::rejected([file.problems(), vec![last]].concat());
+            return ParsedSchedulesFile::rejected([file.problems(), vec![last]].concat());
         }
 
         match Name::new(key.get_ref()) {
@@ -215,7 +214,7 @@ pub fn parse(text: &str) -> FileSchedules {
                 let schedule = read_schedule(&name, &document.item(key.get_ref(), key, value));
                 file.schedules.push((name, schedule));
             }
-            Err(error) => document.stray(key, &error.to_string()),
+            Err(error) => document.report_at_key(key, &error.to_string()),
         }
 
         let room = PROBLEMS_MAX - file.errors.len();
@@ -227,17 +226,19 @@ pub fn parse(text: &str) -> FileSchedules {
     file
 }
 
-fn read_schedule(name: &Name, item: &Item<'_>) -> Option<Schedule> {
-    let keys = item.keys("a table for each schedule, as in [nightly]")?;
-    if let Some(key) = Wanted::REFUSED
+fn read_schedule(name: &Name, item: &TomlValue<'_>) -> Option<Schedule> {
+    let keys = item.table_reader("a table for each schedule, as in [nightly]")?;
+    if let Some(key) = UnparsedSchedule::REJECTED_KEYS
         .into_iter()
         .find(|key| item.value().get(*key).is_some())
     {
-        return keys.take(key, |item| item.wrong(Wanted::WHY_REFUSED));
+        return keys.take(key, |item| {
+            item.report_error(UnparsedSchedule::REJECTED_KEYS_REASON)
+        });
     }
 
     let mut has_valid_types = true;
-    let mut input = Wanted::of(Wanted::KEYS.map(|key| {
+    let mut input = UnparsedSchedule::from_parts(UnparsedSchedule::KEYS.map(|key| {
         let text = keys.take(key, |item| {
             let text = read_part_as_text(key, &item);
             has_valid_types &= text.is_some();
@@ -246,7 +247,7 @@ fn read_schedule(name: &Name, item: &Item<'_>) -> Option<Schedule> {
         (key, text)
     }));
     let pairs = keys.take("meta", |item| {
-        let pairs = meta(&item);
+        let pairs = read_meta(&item);
         has_valid_types &= pairs.is_some();
         pairs
     });
@@ -254,21 +255,21 @@ fn read_schedule(name: &Name, item: &Item<'_>) -> Option<Schedule> {
 
     let mut schedule = None;
     if has_valid_types {
-        match input.read(name) {
+        match input.parse(name) {
             Ok(parsed) => schedule = Some(parsed),
             Err(error) => report_error(&error, &keys, item),
         }
     }
 
-    let has_unknown_keys = keys.end();
+    let has_unknown_keys = keys.report_unknown_keys();
     if has_unknown_keys { None } else { schedule }
 }
 
 /// Reads the value of `key` as the text that a command would give for it.
-fn read_part_as_text(key: &str, item: &Item<'_>) -> Option<String> {
+fn read_part_as_text(key: &str, item: &TomlValue<'_>) -> Option<String> {
     match (key, item.value()) {
         ("payload", _) | ("max_attempts" | "ordering_key" | "limit_key", DeValue::Integer(_)) => {
-            payload(item)
+            read_payload(item)
         }
         ("cron" | "until", DeValue::Datetime(time)) => Some(time.to_string()),
         _ => item.text("a text in quotes").map(str::to_owned),
@@ -276,35 +277,39 @@ fn read_part_as_text(key: &str, item: &Item<'_>) -> Option<String> {
 }
 
 /// Reports the error at the line of its key, or at the table if that key is missing.
-fn report_error(error: &Wrong, keys: &Keys<'_>, table: &Item<'_>) {
+fn report_error(error: &ScheduleFieldError, keys: &TomlTableReader<'_>, table: &TomlValue<'_>) {
     if keys.item(error.key).is_some() {
-        keys.take(error.key, |item| item.wrong::<()>(&error.message));
+        keys.take(error.key, |item| item.report_error::<()>(&error.message));
     } else {
-        table.wrong::<()>(&error.to_string());
+        table.report_error::<()>(&error.to_string());
     }
 }
 
-fn meta(item: &Item<'_>) -> Option<Vec<(String, String)>> {
-    let pair = |key: &str, value: Item<'_>| {
+fn read_meta(item: &TomlValue<'_>) -> Option<Vec<(String, String)>> {
+    let pair = |key: &str, value: TomlValue<'_>| {
         Some((key.to_owned(), value.text("a text in quotes")?.to_owned()))
     };
-    let pairs = item.keys("a table of texts")?.each(pair);
+    let pairs = item.table_reader("a table of texts")?.read_entries(pair);
 
     let are_all_valid = pairs.len() == item.value().as_table()?.len();
     are_all_valid.then_some(pairs)
 }
 
 /// Reads a payload: a string is used as it is, and any other value is converted to JSON.
-fn payload(item: &Item<'_>) -> Option<String> {
+fn read_payload(item: &TomlValue<'_>) -> Option<String> {
     match item.value() {
         DeValue::String(text) => Some(text.to_string()),
-        value => json(value).map(|value| value.to_string()).or_else(|| {
-            item.wrong("expected a text, a number that JSON has, true, false, a list or a table")
-        }),
+        value => toml_to_json(value)
+            .map(|value| value.to_string())
+            .or_else(|| {
+                item.report_error(
+                    "expected a text, a number that JSON has, true, false, a list or a table",
+                )
+            }),
     }
 }
 
-fn json(value: &DeValue<'_>) -> Option<Value> {
+fn toml_to_json(value: &DeValue<'_>) -> Option<Value> {
     Some(match value {
         DeValue::String(text) => Value::String(text.to_string()),
         DeValue::Integer(number) => {
@@ -319,13 +324,13 @@ fn json(value: &DeValue<'_>) -> Option<Value> {
         DeValue::Array(items) => Value::Array(
             items
                 .iter()
-                .map(|item| json(item.get_ref()))
+                .map(|item| toml_to_json(item.get_ref()))
                 .collect::<Option<_>>()?,
         ),
         DeValue::Table(table) => {
             let mut object = serde_json::Map::new();
             for (key, value) in table {
-                object.insert(key.get_ref().to_string(), json(value.get_ref())?);
+                object.insert(key.get_ref().to_string(), toml_to_json(value.get_ref())?);
             }
             Value::Object(object)
         }
@@ -335,7 +340,7 @@ fn json(value: &DeValue<'_>) -> Option<Value> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::schedule::{Missed, Overlap};
+    use crate::schedule::{MissedSlotPolicy, OverlapPolicy};
 
     #[test]
     fn a_file_has_a_table_for_each_schedule_and_one_with_an_error_stops_no_other() {
@@ -371,7 +376,7 @@ mod tests {
             payload = { rate = inf }
         "#;
 
-        let FileSchedules {
+        let ParsedSchedulesFile {
             schedules, errors, ..
         } = parse(text);
         let schedule = |name: &str| {
@@ -390,7 +395,7 @@ mod tests {
         assert_eq!(nightly.payload, r#"{"all":true,"days":[1,16],"rate":0.5}"#);
         assert_eq!(
             (nightly.missed, nightly.overlap, nightly.jitter_ms),
-            (Missed::All, Overlap::Skip, 30_000)
+            (MissedSlotPolicy::All, OverlapPolicy::Skip, 30_000)
         );
         assert_eq!(nightly.until_ms, Some(1_893_452_400_000));
 
@@ -420,7 +425,7 @@ mod tests {
         }
         let names: Vec<&str> = errors.iter().map(|(name, _)| name.as_str()).collect();
         assert_eq!(names, ["wrong", "none", "typo", "a b", "inf"]);
-        assert!(!parse("[a").is_whole);
+        assert!(!parse("[a").is_complete);
     }
 
     #[test]
@@ -432,12 +437,12 @@ mod tests {
         };
         let all = parse(&invalid_tables(PROBLEMS_MAX));
         assert_eq!(
-            (all.is_whole, all.schedules.len(), all.errors.len()),
+            (all.is_complete, all.schedules.len(), all.errors.len()),
             (true, PROBLEMS_MAX, PROBLEMS_MAX)
         );
 
         let refused = parse(&invalid_tables(PROBLEMS_MAX + 1));
-        assert!(!refused.is_whole && refused.schedules.is_empty());
+        assert!(!refused.is_complete && refused.schedules.is_empty());
         let refused = refused.problems().join("\n");
         assert!(
             refused.ends_with("schedules.toml: it has 100 errors or more: the rest is not read"),
@@ -458,8 +463,8 @@ mod tests {
             id.len
         );
         assert_eq!(
-            read(file.path(), &id),
-            Some(FileSchedules::unreadable(&reason))
+            read_if_unchanged(file.path(), &id),
+            Some(ParsedSchedulesFile::unreadable(&reason))
         );
     }
 }

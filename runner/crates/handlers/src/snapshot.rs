@@ -8,18 +8,20 @@ use hourhand_core::backoff::Backoff;
 use hourhand_core::names::Name;
 use hourhand_core::spelled;
 use hourhand_sandbox::grants::Grants;
-use hourhand_sandbox::{Build, Limits, Module};
+use hourhand_sandbox::{CompilationInfo, HandlerModule, JobLimits};
 use serde::{Deserialize, Serialize};
 
 use crate::SHORT_HASH_LEN;
-use crate::canary::{Ramp, Versions};
+use crate::canary::{CanaryRamp, CanaryVersions};
 use crate::directory::file_check::stem_of;
 use crate::schedule::Schedule;
 use crate::versions::candidate::served_stem;
-use crate::versions::version::{LoadedVersion, VersionKey};
-use crate::which_serves::Source;
+use crate::versions::version::{LoadedHandlerVersion, VersionKey};
+use crate::which_serves::ServingVersionSource;
 
-use super::manifest::{Effective, Fleet, Keep, Record};
+use super::manifest::{
+    EffectiveHandlerSettings, FleetLimitSettings, RecordingMode, RetentionOverrides,
+};
 
 /// One version of the code for one kind.
 #[derive(Debug, Clone)]
@@ -37,9 +39,9 @@ pub struct Handler {
     /// The hash of the module: 64 hex digits.
     pub sha256: String,
     /// The code.
-    pub module: Arc<Module>,
+    pub module: Arc<HandlerModule>,
     /// The resource limits of a job.
-    pub limits: Limits,
+    pub limits: JobLimits,
     /// The maximum attempts of a job that doesn't set its own.
     pub max_attempts: u32,
     /// How long failed jobs wait.
@@ -47,7 +49,7 @@ pub struct Handler {
     /// Keep results over 4 KiB.
     pub keep_results: bool,
     /// Its jobs are runs, which consist of steps.
-    pub steps: bool,
+    pub has_steps: bool,
     /// The handler's grants.
     pub grants: Arc<Grants>,
     /// Its requests that were reduced or not granted.
@@ -57,17 +59,17 @@ pub struct Handler {
     /// Jobs of this kind that are claimed for each job of a kind of weight 1.
     pub weight: u32,
     /// Limits across all runners.
-    pub fleet: Fleet,
+    pub fleet: FleetLimitSettings,
     /// The steps by which its candidate is promoted automatically.
-    pub ramp: Option<Ramp>,
+    pub ramp: Option<CanaryRamp>,
     /// Which attempts are recorded for replay.
-    pub record: Record,
+    pub record: RecordingMode,
     /// The operator's cap on attempts. It also applies to jobs that set their own number.
     pub attempts_cap: Option<u32>,
     /// The manifest's overrides of the retention of completed and cancelled jobs.
-    pub retention_finished: Keep,
+    pub retention_finished: RetentionOverrides,
     /// The manifest's overrides of the retention of dead letters.
-    pub retention_dead: Keep,
+    pub retention_dead: RetentionOverrides,
     /// The schedule of the kind, if the module declares one.
     pub schedule: Option<Schedule>,
 }
@@ -77,8 +79,8 @@ impl Handler {
     pub(crate) fn new(
         kind: &Name,
         path: &Path,
-        version: &LoadedVersion,
-        effective: Effective,
+        version: &LoadedHandlerVersion,
+        effective: EffectiveHandlerSettings,
     ) -> Self {
         let module = &version.module;
         let sha256 = module.sha256().to_owned();
@@ -95,7 +97,7 @@ impl Handler {
             max_attempts: effective.max_attempts,
             backoff: effective.backoff,
             keep_results: effective.keep_results,
-            steps: effective.steps,
+            has_steps: effective.has_steps,
             grants: Arc::new(effective.grants),
             not_granted: effective.not_granted,
             concurrency: effective.concurrency,
@@ -114,7 +116,7 @@ impl Handler {
 spelled! {
     /// The state of a file, or of one of its kinds.
     #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-    pub enum Status {
+    pub enum HandlerFileStatus {
         /// Serves its kind.
         Active = "active",
         /// Does not serve; `error` has the reason. An older version may serve in its place.
@@ -138,9 +140,9 @@ pub struct HandlerStatus {
     /// Its module and manifest; `None` for a version that never loaded.
     pub version: Option<VersionKey>,
     /// Where the version comes from; `None` for one that never loaded, or is draining.
-    pub source: Option<Source>,
+    pub source: Option<ServingVersionSource>,
     /// Whether it serves.
-    pub status: Status,
+    pub status: HandlerFileStatus,
     /// When it got this status, in milliseconds since 1970.
     pub since_ms: u64,
     /// Why it is broken.
@@ -148,13 +150,13 @@ pub struct HandlerStatus {
     /// Whether it may load, but may not serve its kind: another module serves it, or a candidate's stable version lacks it.
     pub has_lost_kind: bool,
     /// Whether it has steps.
-    pub steps: bool,
+    pub has_steps: bool,
     /// The resource limits of a job.
-    pub limits: Limits,
+    pub limits: JobLimits,
     /// How its code was compiled; `None` for a module that never loaded.
-    pub build: Option<Build>,
+    pub build: Option<CompilationInfo>,
     /// The pin of its module.
-    pub pin: Option<PinStatus>,
+    pub pin: Option<VersionPinStatus>,
     /// The handler's grants. Listings do not show its secrets.
     pub grants: Arc<Grants>,
     /// Jobs of this kind that one runner runs at once; `None` for no limit of its own.
@@ -162,7 +164,7 @@ pub struct HandlerStatus {
     /// Jobs of this kind that are claimed for each job of a kind of weight 1.
     pub weight: u32,
     /// Limits across all runners.
-    pub fleet: Fleet,
+    pub fleet: FleetLimitSettings,
     /// Warnings where module, manifest and operator limits disagree. The smallest value applies.
     pub notes: Vec<String>,
 }
@@ -175,11 +177,11 @@ impl HandlerStatus {
             sha256: Some(handler.sha256.clone()),
             version: Some(handler.version.clone()),
             source: None,
-            status: Status::Active,
+            status: HandlerFileStatus::Active,
             since_ms,
             error: None,
             has_lost_kind: false,
-            steps: handler.steps,
+            has_steps: handler.has_steps,
             limits: handler.limits.clone(),
             build: Some(handler.module.build().clone()),
             pin: None,
@@ -193,7 +195,7 @@ impl HandlerStatus {
 
     /// Gives the status of `candidate` the limits that claims apply. Those are the stable version's, because a job is
     /// claimed before its version is chosen.
-    pub(crate) fn is_claimed_as(&mut self, stable: &Handler, candidate: &Handler) {
+    pub(crate) fn apply_stable_claim_limits(&mut self, stable: &Handler, candidate: &Handler) {
         let differences = [
             ("concurrency", candidate.concurrency != stable.concurrency),
             ("[fleet]", candidate.fleet != stable.fleet),
@@ -233,18 +235,18 @@ impl HandlerStatus {
             sha256,
             version: None,
             source: None,
-            status: Status::Broken,
+            status: HandlerFileStatus::Broken,
             since_ms,
             error: Some(one_line(error)),
             has_lost_kind: false,
-            steps: false,
-            limits: Limits::default(),
+            has_steps: false,
+            limits: JobLimits::default(),
             build: None,
             pin: None,
             grants: Arc::default(),
             concurrency: None,
             weight: 1,
-            fleet: Fleet::default(),
+            fleet: FleetLimitSettings::default(),
             notes: Vec::new(),
         }
     }
@@ -257,24 +259,24 @@ pub(crate) fn one_line(message: &str) -> String {
 
 /// A pin, and the version in the directory that it overrides.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct PinStatus {
+pub struct VersionPinStatus {
     /// The pinned hash or hash prefix, or the error in the pin file.
-    pub wanted: String,
+    pub hash_or_error: String,
     /// When the pin was written, in milliseconds since 1970.
     pub since_ms: u64,
     /// The hash of the module in the handlers directory, once it has been read.
-    pub folder_sha256: Option<String>,
+    pub directory_sha256: Option<String>,
 }
 
 /// A module whose candidate may run jobs.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Trial {
+pub struct CanaryTrial {
     /// The name of the module.
     pub module: String,
     /// The kinds that both versions have.
     pub kinds: Vec<Name>,
     /// Both versions.
-    pub versions: Versions,
+    pub versions: CanaryVersions,
     /// Whether the candidate is a `.sql` handler with another text.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub changes_sql: bool,
@@ -294,38 +296,42 @@ pub struct IgnoredFile {
 
 /// The versions that may run the jobs of one kind. [`route`](crate::route::route) chooses among them.
 #[derive(Debug, Clone)]
-pub struct KindVersions {
+pub struct KindHandlerVersions {
     /// The version that serves the kind.
     pub stable: Arc<Handler>,
     /// Where that version comes from.
-    pub source: Source,
+    pub source: ServingVersionSource,
     /// The version that a canary may try. A copy of the stable version is none.
-    pub candidate: Option<OnTrial>,
+    pub candidate: Option<CandidateHandler>,
     /// The last version with steps, if the stable one has none.
     pub last_with_steps: Option<Arc<Handler>>,
 }
 
 /// A candidate, with the trial of its module.
 #[derive(Debug, Clone)]
-pub struct OnTrial {
+pub struct CandidateHandler {
     /// The candidate.
     pub handler: Arc<Handler>,
     /// The trial.
-    pub trial: Arc<Trial>,
+    pub trial: Arc<CanaryTrial>,
 }
 
-impl KindVersions {
+impl KindHandlerVersions {
     /// Whether the stable version or the candidate has steps.
     pub fn has_steps(&self) -> bool {
-        self.stable.steps || self.candidate.as_ref().is_some_and(|it| it.handler.steps)
+        self.stable.has_steps
+            || self
+                .candidate
+                .as_ref()
+                .is_some_and(|it| it.handler.has_steps)
     }
 
     /// Whether both have the very same handlers. Equal copies differ, because their secrets may.
-    pub(crate) fn is(&self, other: &Self) -> bool {
-        self.addresses() == other.addresses()
+    pub(crate) fn has_same_handlers(&self, other: &Self) -> bool {
+        self.handler_addresses() == other.handler_addresses()
     }
 
-    fn addresses(&self) -> [Option<*const Handler>; 3] {
+    fn handler_addresses(&self) -> [Option<*const Handler>; 3] {
         let candidate = self.candidate.as_ref().map(|it| &it.handler);
         [Some(&self.stable), candidate, self.last_with_steps.as_ref()].map(|it| it.map(Arc::as_ptr))
     }
@@ -333,20 +339,20 @@ impl KindVersions {
 
 /// All handlers at one moment, of a directory or of a release. Immutable.
 #[derive(Debug, Clone, Default)]
-pub struct Snapshot {
+pub struct HandlersSnapshot {
     /// Counts the changes.
     pub generation: u64,
     /// The kinds of modules that are broken or still load. No pattern takes their jobs.
-    pub reserved: BTreeSet<Name>,
+    pub reserved_kinds: BTreeSet<Name>,
     /// The kinds that are served.
-    pub kinds: BTreeMap<Name, KindVersions>,
+    pub kinds: BTreeMap<Name, KindHandlerVersions>,
     /// Every module with its state, by kind.
     pub files: Vec<HandlerStatus>,
     /// The files without effect that `files` doesn't list as broken.
     pub ignored: Vec<IgnoredFile>,
 }
 
-impl Snapshot {
+impl HandlersSnapshot {
     /// The stable version of a kind.
     pub fn handler(&self, kind: &Name) -> Option<&Arc<Handler>> {
         Some(&self.kinds.get(kind)?.stable)
@@ -360,7 +366,7 @@ impl Snapshot {
     }
 
     /// The candidate of each kind that has one.
-    pub fn candidates(&self) -> impl Iterator<Item = (&Name, &OnTrial)> {
+    pub fn candidates(&self) -> impl Iterator<Item = (&Name, &CandidateHandler)> {
         let all = self.kinds.iter();
         all.filter_map(|(kind, versions)| Some((kind, versions.candidate.as_ref()?)))
     }
@@ -374,6 +380,6 @@ impl Snapshot {
     /// Whether a release serves the kind.
     pub fn is_from_release(&self, kind: &Name) -> bool {
         let versions = self.kinds.get(kind);
-        versions.is_some_and(|it| it.source == Source::Release)
+        versions.is_some_and(|it| it.source == ServingVersionSource::Release)
     }
 }

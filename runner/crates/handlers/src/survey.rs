@@ -9,84 +9,86 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use hourhand_core::names::Name;
-use hourhand_sandbox::Format;
+use hourhand_sandbox::HandlerFileFormat;
 
 use super::manifest::MANIFEST_BYTES_MAX;
-use super::which_serves::{Candidate, Candidates, Decision, Source, decide};
-use super::{MODULE_BYTES_MAX, Version, Versions, sha256_of};
-use crate::canary::Canaries;
+use super::which_serves::{
+    AvailableModuleVersions, ServingDecision, ServingVersionSource, VersionAvailability, decide,
+};
+use super::{CachedModuleVersion, HandlerVersionCache, MODULE_BYTES_MAX, sha256_of};
+use crate::canary::CanariesRecord;
 use crate::directory::{file_check, manifest_file};
 use crate::files::scan::PathState;
 use crate::files::{module_path, read};
-use crate::versions::candidate::{candidate_stem, is_candidate, manifest_of, served_stem};
-use crate::versions::history::History;
+use crate::versions::candidate::{candidate_stem, is_candidate, manifest_path_of, served_stem};
+use crate::versions::history::DeploymentHistory;
 use crate::versions::history_file::was_webhook;
-use crate::versions::pins::{self, Pin, StoredManifest, StoredVersion};
-use crate::versions::promotions::InDirectory;
-use crate::versions::rolled_back::RolledBack;
-use crate::versions::version::{ManifestKey, Outline, VersionKey};
+use crate::versions::pins::{self, StoredHandlerVersion, StoredManifest, VersionPin};
+use crate::versions::promotions::VersionsInDirectory;
+use crate::versions::rolled_back::RolledBackVersions;
+use crate::versions::version::{ManifestKey, VersionDescriptor, VersionKey};
 
 /// A handlers directory at one moment.
 #[derive(Debug)]
-pub struct Survey {
+pub struct HandlersDirSurvey {
     dir: PathBuf,
-    versions: Option<Versions>,
+    versions: Option<HandlerVersionCache>,
     /// All module names, sorted: those in the directory, and those with kept versions.
-    pub names: Vec<SurveyedName>,
+    pub modules: Vec<SurveyedModuleVersions>,
 }
 
 /// The versions of one name.
 #[derive(Debug, Clone)]
-pub struct SurveyedName {
+pub struct SurveyedModuleVersions {
     /// The name: `charge` of `charge.wasm`.
     pub stem: String,
     /// The version in the directory, or why it cannot be read.
-    folder: Option<Result<FoundVersion, String>>,
+    directory: Option<Result<InspectedHandlerVersion, String>>,
     /// Its pin.
-    pub pin: Option<Pin>,
+    pub pin: Option<VersionPin>,
     /// The version that the pin names, if it is found.
-    pub pinned: Option<FoundVersion>,
+    pub pinned: Option<InspectedHandlerVersion>,
     /// The versions that were rolled back.
-    pub rolled_back: RolledBack,
+    pub rolled_back: RolledBackVersions,
     /// Whether a candidate was promoted over the version in the directory.
     has_promotion: bool,
     /// The promoted version, if it is still kept.
-    promoted: Option<(FoundVersion, StoredVersion)>,
+    promoted: Option<(InspectedHandlerVersion, StoredHandlerVersion)>,
     /// Promotions that the store has withdrawn, and that no runner has taken back yet.
     withdrawn: Vec<VersionKey>,
     /// The version that served last.
-    last: Option<FoundVersion>,
+    last_served: Option<InspectedHandlerVersion>,
     /// Whether the module was removed after it last served.
-    removed: bool,
+    was_removed: bool,
 }
 
 /// The metadata of a version, read from its files without compiling it.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct FoundVersion {
+pub struct InspectedHandlerVersion {
     /// The hashes that identify the version.
     pub version: VersionKey,
     /// The text of its manifest.
     manifest: Option<String>,
     /// The format of its module.
-    pub format: Format,
+    pub format: HandlerFileFormat,
     /// The size of its module, in bytes.
     pub size_bytes: u64,
     /// The kinds that it serves, or why it serves none.
     pub kinds: Result<Vec<Name>, String>,
     /// The kinds for which it declares steps.
-    pub steps: Vec<Name>,
+    pub kinds_with_steps: Vec<Name>,
 }
 
-impl Survey {
+impl HandlersDirSurvey {
     /// Reads the handlers directory `dir`, and the versions that are kept of it. Without the store's `canaries`, the
     /// promotions are those that the runners of this machine have followed. Blocking.
     ///
     /// # Errors
     /// When the directory cannot be read.
-    pub fn of(
+    pub fn read(
         dir: &Path,
-        versions: Option<Versions>,
-        canaries: Option<&Canaries>,
+        versions: Option<HandlerVersionCache>,
+        canaries: Option<&CanariesRecord>,
     ) -> io::Result<Self> {
         let mut stems = BTreeSet::new();
         for entry in fs::read_dir(dir)? {
@@ -96,7 +98,7 @@ impl Survey {
             // Most manifests are no handlers by themselves. A webhook that has served is among the
             // kept versions.
             if let Some(stem) = file_check::stem(&name)
-                && module_path::all(&dir.join(&*name), &|_| false)
+                && module_path::existing_files(&dir.join(&*name), &|_| false)
                     .next()
                     .is_some()
             {
@@ -116,62 +118,70 @@ impl Survey {
         let mut survey = Self {
             dir: dir.to_owned(),
             versions,
-            names: Vec::new(),
+            modules: Vec::new(),
         };
-        survey.names = stems
+        survey.modules = stems
             .into_iter()
-            .map(|stem| survey.look_at(stem, canaries))
+            .map(|stem| survey.survey_module(stem, canaries))
             .collect();
         Ok(survey)
     }
 
     /// Finds all versions of one name: in the directory, pinned, promoted, and last served.
-    fn look_at(&self, stem: String, canaries: Option<&Canaries>) -> SurveyedName {
+    fn survey_module(
+        &self,
+        stem: String,
+        canaries: Option<&CanariesRecord>,
+    ) -> SurveyedModuleVersions {
         let versions = self.versions.as_ref();
-        let file = self.file(&stem);
+        let file = self.module_file(&stem);
 
         let exists = PathState::at(&file) != PathState::Missing;
-        let directory = exists.then(|| match self.in_folder(&stem) {
-            Ok(stored) => Ok(self.found(&stem, &stored)),
+        let directory = exists.then(|| match self.read_from_directory(&stem) {
+            Ok(stored) => Ok(self.inspect_version(&stem, &stored)),
             Err(error) => Err(error.to_string()),
         });
 
         let pin = pins::read(&self.dir, &stem);
         let pinned = pin.as_ref().and_then(|pin| {
-            let hash_prefix = pin.wanted.as_ref().ok()?;
-            let stored = pins::find(&file, hash_prefix, versions, MODULE_BYTES_MAX).ok()?;
-            Some(self.found(&stem, &stored))
+            let hash_prefix = pin.hash_prefix.as_ref().ok()?;
+            let stored = pins::find_version(&file, hash_prefix, versions, MODULE_BYTES_MAX).ok()?;
+            Some(self.inspect_version(&stem, &stored))
         });
 
         let history = versions
             .and_then(|versions| versions.history_with_rollbacks(&stem).ok())
             .unwrap_or_default();
         let last_served = history.newest().and_then(|newest| {
-            let stored = versions?.stored(&stem, &newest.version).ok()??;
-            Some(self.found(&stem, &stored))
+            let stored = versions?.read_version(&stem, &newest.version).ok()??;
+            Some(self.inspect_version(&stem, &stored))
         });
         let rolled_back = versions.and_then(|versions| versions.rolled_back(&stem).ok());
 
-        let mut module = SurveyedName {
+        let mut module = SurveyedModuleVersions {
             rolled_back: rolled_back.unwrap_or_default(),
             stem,
-            folder: directory,
+            directory,
             pin,
             pinned,
             has_promotion: false,
             promoted: None,
             withdrawn: Vec::new(),
-            last: last_served,
-            removed: history.last().is_none(),
+            last_served,
+            was_removed: history.newest_unless_removed().is_none(),
         };
         if exists {
-            self.follow_promotions(&mut module, canaries);
+            self.apply_promotions(&mut module, canaries);
         }
         module
     }
 
     /// Fills in the module's promoted and withdrawn versions as a runner would, but persists nothing.
-    fn follow_promotions(&self, module: &mut SurveyedName, canaries: Option<&Canaries>) {
+    fn apply_promotions(
+        &self,
+        module: &mut SurveyedModuleVersions,
+        canaries: Option<&CanariesRecord>,
+    ) {
         let stem = module.stem.as_str();
         let versions = self.versions.as_ref();
         let mut promotions = versions
@@ -179,31 +189,33 @@ impl Survey {
             .unwrap_or_default();
 
         let next_stem = candidate_stem(stem);
-        let stored_candidate = self.in_folder(&next_stem).ok();
-        let candidate_file = self.file(&next_stem);
+        let stored_candidate = self.read_from_directory(&next_stem).ok();
+        let candidate_file = self.module_file(&next_stem);
         let has_own_manifest =
-            manifest_of(&candidate_file) == candidate_file.with_extension("toml");
+            manifest_path_of(&candidate_file) == candidate_file.with_extension("toml");
         let candidate = stored_candidate.as_ref().and_then(|stored| {
-            Some(Outline {
+            Some(VersionDescriptor {
                 has_own_manifest,
-                ..self.found(&next_stem, stored).outline()?
+                ..self.inspect_version(&next_stem, stored).descriptor()?
             })
         });
 
         let fallback = match module.pin {
             Some(_) => None,
-            None => module.last.as_ref(),
+            None => module.last_served.as_ref(),
         };
-        let in_directory = InDirectory {
-            stable: module.allowed_in_folder().and_then(FoundVersion::outline),
+        let in_directory = VersionsInDirectory {
+            stable: module
+                .allowed_in_directory()
+                .and_then(InspectedHandlerVersion::descriptor),
             rolled_back: module
-                .rolled_back_in_folder()
-                .and_then(FoundVersion::outline),
-            stand_in: fallback.and_then(FoundVersion::outline),
+                .rolled_back_in_directory()
+                .and_then(InspectedHandlerVersion::descriptor),
+            fallback: fallback.and_then(InspectedHandlerVersion::descriptor),
             candidate,
         };
 
-        module.withdrawn = promotions.follow(&in_directory, canaries);
+        module.withdrawn = promotions.sync(&in_directory, canaries);
         if module.pin.is_none() {
             promotions.end_rolled_back(&module.rolled_back);
         }
@@ -218,20 +230,23 @@ impl Survey {
     fn read_promoted(
         &self,
         stem: &str,
-        promoted: &Outline,
-        candidate: Option<StoredVersion>,
-    ) -> Option<(FoundVersion, StoredVersion)> {
+        promoted: &VersionDescriptor,
+        candidate: Option<StoredHandlerVersion>,
+    ) -> Option<(InspectedHandlerVersion, StoredHandlerVersion)> {
         let bytes = match candidate {
             Some(candidate) if sha256_of(&candidate.bytes) == promoted.sha256 => candidate.bytes,
-            _ => self.versions.as_ref()?.of_either(stem, &promoted.sha256)?,
+            _ => self
+                .versions
+                .as_ref()?
+                .read_stable_or_candidate(stem, &promoted.sha256)?,
         };
         let manifest = match &promoted.manifest {
             Some(text) => StoredManifest::Text(text.clone()),
             None => StoredManifest::None,
         };
 
-        let stored = StoredVersion { bytes, manifest };
-        Some((self.found(stem, &stored), stored))
+        let stored = StoredHandlerVersion { bytes, manifest };
+        Some((self.inspect_version(stem, &stored), stored))
     }
 
     /// The handlers directory.
@@ -240,8 +255,8 @@ impl Survey {
     }
 
     /// The module file of a name.
-    pub fn file(&self, stem: &str) -> PathBuf {
-        module_path::first(&self.dir, stem, &|stem| {
+    pub fn module_file(&self, stem: &str) -> PathBuf {
+        module_path::resolve(&self.dir, stem, &|stem| {
             was_webhook(self.versions.as_ref(), stem)
         })
     }
@@ -250,40 +265,45 @@ impl Survey {
     ///
     /// # Errors
     /// When the module cannot be read, or is too large.
-    pub fn in_folder(&self, stem: &str) -> io::Result<StoredVersion> {
-        let bytes = read::whole(&self.file(stem), MODULE_BYTES_MAX)?;
-        Ok(StoredVersion {
+    pub fn read_from_directory(&self, stem: &str) -> io::Result<StoredHandlerVersion> {
+        let bytes = read::whole_file(&self.module_file(stem), MODULE_BYTES_MAX)?;
+        Ok(StoredHandlerVersion {
             bytes,
-            manifest: self.manifest_in_folder(stem),
+            manifest: self.manifest_in_directory(stem),
         })
     }
 
-    /// The manifest in the directory. One that cannot be read is `Unknown`: [`found`](Self::found) returns the error.
-    fn manifest_in_folder(&self, stem: &str) -> StoredManifest {
-        let toml = manifest_of(&self.file(stem));
+    /// The manifest in the directory. One that cannot be read is `Unknown`: [`inspect_version`](Self::inspect_version) returns the error.
+    fn manifest_in_directory(&self, stem: &str) -> StoredManifest {
+        let toml = manifest_path_of(&self.module_file(stem));
         if PathState::at(&toml) == PathState::Missing {
             return StoredManifest::None;
         }
 
-        let Ok(bytes) = read::whole(&toml, MANIFEST_BYTES_MAX) else {
+        let Ok(bytes) = read::whole_file(&toml, MANIFEST_BYTES_MAX) else {
             return StoredManifest::Unknown;
         };
-        hourhand_util::text::decoded(&bytes).map_or(StoredManifest::Unknown, StoredManifest::Text)
+        hourhand_util::text::decode_text(&bytes)
+            .map_or(StoredManifest::Unknown, StoredManifest::Text)
     }
 
     /// Describes a stored version. If its manifest is unknown, the one in the directory applies.
-    pub fn found(&self, stem: &str, stored: &StoredVersion) -> FoundVersion {
+    pub fn inspect_version(
+        &self,
+        stem: &str,
+        stored: &StoredHandlerVersion,
+    ) -> InspectedHandlerVersion {
         let manifest = match stored.applied_manifest() {
-            StoredManifest::Unknown => self.manifest_in_folder(stem),
+            StoredManifest::Unknown => self.manifest_in_directory(stem),
             own => own,
         };
         let parsed = match &manifest {
             StoredManifest::None => Ok(None),
             StoredManifest::Text(text) => {
-                manifest_file::parsed(&format!("{stem}.toml"), text.clone()).map(Some)
+                manifest_file::parse(&format!("{stem}.toml"), text.clone()).map(Some)
             }
             StoredManifest::Unknown => {
-                manifest_file::manifest_beside(&self.file(stem)).map(|_| None)
+                manifest_file::manifest_beside(&self.module_file(stem)).map(|_| None)
             }
         };
 
@@ -293,12 +313,12 @@ impl Survey {
             .and_then(|parsed| {
                 let manifest = parsed.as_ref().map(|parsed| &parsed.manifest);
                 file_check::check_early_reads(&stored.bytes, manifest)?;
-                file_check::kinds_of(format, stem, &stored.bytes, manifest)
+                file_check::module_kinds(format, stem, &stored.bytes, manifest)
             });
 
         let (key, manifest) = match manifest {
             StoredManifest::None => (ManifestKey::None, None),
-            StoredManifest::Text(text) => (ManifestKey::of(Some(&text)), Some(text)),
+            StoredManifest::Text(text) => (ManifestKey::from_text(Some(&text)), Some(text)),
             StoredManifest::Unknown => (ManifestKey::Directory, None),
         };
         let version = VersionKey {
@@ -307,23 +327,23 @@ impl Survey {
         };
         let steps = file_check::kinds_with_steps(&stored.bytes);
 
-        FoundVersion {
+        InspectedHandlerVersion {
             version,
             manifest,
             format,
             size_bytes: stored.bytes.len() as u64,
             kinds,
-            steps,
+            kinds_with_steps: steps,
         }
     }
 
     /// The format of a version. The file in the directory may be broken, so only its name shows what it should be.
-    fn format_of(&self, stem: &str, bytes: &[u8]) -> Format {
-        let file = self.file(stem);
+    fn format_of(&self, stem: &str, bytes: &[u8]) -> HandlerFileFormat {
+        let file = self.module_file(stem);
         let by_name = file_check::format_of(&file);
-        let by_bytes = Format::of_stored(bytes);
+        let by_bytes = HandlerFileFormat::from_contents(bytes);
         let is_in_directory =
-            || read::whole(&file, MODULE_BYTES_MAX).is_ok_and(|contents| contents == bytes);
+            || read::whole_file(&file, MODULE_BYTES_MAX).is_ok_and(|contents| contents == bytes);
 
         if by_name != by_bytes && is_in_directory() {
             by_name
@@ -333,21 +353,35 @@ impl Survey {
     }
 
     /// Which versions serve.
-    pub fn decide(&self) -> Decision {
-        let available: Vec<_> = self.names.iter().map(SurveyedName::candidates).collect();
+    pub fn decide(&self) -> ServingDecision {
+        let available: Vec<_> = self
+            .modules
+            .iter()
+            .map(SurveyedModuleVersions::available_versions)
+            .collect();
         decide(&available)
     }
 
     /// Which versions would serve if the module at `index` were pinned to `pinned`, or unpinned for
     /// `None`.
-    pub fn decide_with(&self, index: usize, pinned: Option<&FoundVersion>) -> Decision {
-        let mut available: Vec<_> = self.names.iter().map(SurveyedName::candidates).collect();
-        available[index].pinned = Candidate::of(pinned.is_some(), usable_kinds(pinned));
+    pub fn decide_with_pin(
+        &self,
+        index: usize,
+        pinned: Option<&InspectedHandlerVersion>,
+    ) -> ServingDecision {
+        let mut available: Vec<_> = self
+            .modules
+            .iter()
+            .map(SurveyedModuleVersions::available_versions)
+            .collect();
+        available[index].pinned = VersionAvailability::new(pinned.is_some(), usable_kinds(pinned));
 
         // `unpin` also ends a rollback.
-        let module = &self.names[index];
-        available[index].directory =
-            Candidate::of(module.folder.is_some(), usable_kinds(module.in_folder()));
+        let module = &self.modules[index];
+        available[index].directory = VersionAvailability::new(
+            module.directory.is_some(),
+            usable_kinds(module.in_directory()),
+        );
 
         decide(&available)
     }
@@ -360,13 +394,13 @@ impl Survey {
 
         let history = versions.history(stem).unwrap_or_default();
         history.served().iter().any(|served| {
-            let stored = versions.stored(stem, &served.version).ok().flatten();
-            stored.is_some_and(|stored| self.found(stem, &stored).serves(kind))
+            let stored = versions.read_version(stem, &served.version).ok().flatten();
+            stored.is_some_and(|stored| self.inspect_version(stem, &stored).serves(kind))
         })
     }
 
     /// Where versions are kept; `None` when the cache is off.
-    pub fn versions(&self) -> Option<&Versions> {
+    pub fn versions(&self) -> Option<&HandlerVersionCache> {
         self.versions.as_ref()
     }
 
@@ -374,14 +408,17 @@ impl Survey {
     ///
     /// # Errors
     /// When they cannot be read.
-    pub fn kept(&self, name: &SurveyedName) -> io::Result<(Vec<Version>, History)> {
+    pub fn kept_versions_and_history(
+        &self,
+        name: &SurveyedModuleVersions,
+    ) -> io::Result<(Vec<CachedModuleVersion>, DeploymentHistory)> {
         let Some(versions) = &self.versions else {
             return Ok(Default::default());
         };
 
         let mut history = versions.history_with_rollbacks(&name.stem)?;
         for version in &name.withdrawn {
-            history.withdrawn(version);
+            history.record_withdrawal(version);
         }
 
         Ok((versions.list(&name.stem)?, history))
@@ -392,7 +429,7 @@ impl Survey {
 /// serves, its bytes, and its current manifest. Of several names with these bytes, the one that serves `kind` goes first. Blocking.
 pub fn find_module(
     dir: &Path,
-    versions: Option<&Versions>,
+    versions: Option<&HandlerVersionCache>,
     (kind, sha256): (&str, &str),
 ) -> Option<(String, Vec<u8>, Option<String>)> {
     let mut stems: BTreeSet<String> = versions
@@ -404,20 +441,26 @@ pub fn find_module(
         stems.extend(file_check::stem(&entry.file_name().to_string_lossy()).map(str::to_owned));
     }
 
-    let survey = Survey {
+    let survey = HandlersDirSurvey {
         dir: dir.to_owned(),
         versions: None,
-        names: Vec::new(),
+        modules: Vec::new(),
     };
     let matches = stems.into_iter().filter_map(|stem| {
-        let stored = pins::find(&survey.file(&stem), sha256, versions, MODULE_BYTES_MAX).ok()?;
-        let FoundVersion {
+        let stored = pins::find_version(
+            &survey.module_file(&stem),
+            sha256,
+            versions,
+            MODULE_BYTES_MAX,
+        )
+        .ok()?;
+        let InspectedHandlerVersion {
             kinds, manifest, ..
-        } = survey.found(&stem, &stored);
+        } = survey.inspect_version(&stem, &stored);
 
         let serves_kind = kinds.is_ok_and(|kinds| kinds.iter().any(|it| it.as_str() == kind));
         // A name that is only among the kept versions may be the one that the module had before.
-        let is_in_directory = survey.file(&stem).exists();
+        let is_in_directory = survey.module_file(&stem).exists();
         let rank = (!serves_kind, !is_in_directory);
 
         let module = (served_stem(&stem).to_owned(), stored.bytes, manifest);
@@ -428,83 +471,88 @@ pub fn find_module(
     Some(best)
 }
 
-impl SurveyedName {
+impl SurveyedModuleVersions {
     /// The version in the directory, if it can be read.
-    pub fn in_folder(&self) -> Option<&FoundVersion> {
-        self.folder.as_ref()?.as_ref().ok()
+    pub fn in_directory(&self) -> Option<&InspectedHandlerVersion> {
+        self.directory.as_ref()?.as_ref().ok()
     }
 
     /// The version in the directory, if it was rolled back.
-    pub fn rolled_back_in_folder(&self) -> Option<&FoundVersion> {
-        self.in_folder()
-            .filter(|it| self.rolled_back.has(&it.version))
+    pub fn rolled_back_in_directory(&self) -> Option<&InspectedHandlerVersion> {
+        self.in_directory()
+            .filter(|it| self.rolled_back.contains(&it.version))
     }
 
-    fn allowed_in_folder(&self) -> Option<&FoundVersion> {
-        self.in_folder()
-            .filter(|it| !self.rolled_back.has(&it.version))
+    fn allowed_in_directory(&self) -> Option<&InspectedHandlerVersion> {
+        self.in_directory()
+            .filter(|it| !self.rolled_back.contains(&it.version))
     }
 
     /// The candidate that was promoted over the version in the directory, with its files.
-    pub fn promoted(&self) -> Option<&(FoundVersion, StoredVersion)> {
+    pub fn promoted(&self) -> Option<&(InspectedHandlerVersion, StoredHandlerVersion)> {
         self.promoted.as_ref()
     }
 
     /// The version that is to serve unless there is a pin.
-    pub fn stable(&self) -> Option<&FoundVersion> {
-        self.promoted().map(|(found, _)| found).or(self.in_folder())
+    pub fn stable(&self) -> Option<&InspectedHandlerVersion> {
+        self.promoted()
+            .map(|(found, _)| found)
+            .or(self.in_directory())
     }
 
     /// The version that comes from this source.
-    pub fn of(&self, source: Source) -> Option<&FoundVersion> {
+    pub fn version_from(&self, source: ServingVersionSource) -> Option<&InspectedHandlerVersion> {
         match source {
-            Source::Pin => self.pinned.as_ref(),
-            Source::Promoted => self.stable(),
-            Source::Directory | Source::Release => self.in_folder(),
-            Source::Last => self.last.as_ref(),
+            ServingVersionSource::Pin => self.pinned.as_ref(),
+            ServingVersionSource::Promoted => self.stable(),
+            ServingVersionSource::Directory | ServingVersionSource::Release => self.in_directory(),
+            ServingVersionSource::Last => self.last_served.as_ref(),
         }
     }
 
     /// The versions of this module among which [`decide`] chooses.
-    fn candidates(&self) -> Candidates<'_> {
+    fn available_versions(&self) -> AvailableModuleVersions<'_> {
         let promoted = self.promoted().map(|(version, _)| version);
-        let may_fall_back = !self.removed || self.rolled_back_in_folder().is_some();
+        let may_fall_back = !self.was_removed || self.rolled_back_in_directory().is_some();
         let fallback = if may_fall_back {
-            self.last.as_ref()
+            self.last_served.as_ref()
         } else {
             None
         };
 
-        Candidates {
+        AvailableModuleVersions {
             stem: &self.stem,
-            pinned: Candidate::of(self.pin.is_some(), usable_kinds(self.pinned.as_ref())),
-            promoted: Candidate::of(self.has_promotion, usable_kinds(promoted)),
-            directory: Candidate::of(
-                self.folder.is_some(),
-                usable_kinds(self.allowed_in_folder()),
+            pinned: VersionAvailability::new(
+                self.pin.is_some(),
+                usable_kinds(self.pinned.as_ref()),
             ),
-            last: Candidate::or_missing(usable_kinds(fallback)),
-            awaited: &[],
-            unread: false,
+            promoted: VersionAvailability::new(self.has_promotion, usable_kinds(promoted)),
+            directory: VersionAvailability::new(
+                self.directory.is_some(),
+                usable_kinds(self.allowed_in_directory()),
+            ),
+            last_served: VersionAvailability::usable_or_missing(usable_kinds(fallback)),
+            reserved_kinds: &[],
+            has_unknown_kinds: false,
         }
     }
 
     /// Whether the pinned version, the stable one, the one in the directory or the one that served last has the kind.
-    pub fn knows(&self, kind: &Name) -> bool {
+    pub fn any_version_has_kind(&self, kind: &Name) -> bool {
         let found = [
             self.pinned.as_ref(),
             self.stable(),
-            self.in_folder(),
-            self.last.as_ref(),
+            self.in_directory(),
+            self.last_served.as_ref(),
         ];
         found.into_iter().flatten().any(|found| found.serves(kind))
     }
 }
 
-impl FoundVersion {
+impl InspectedHandlerVersion {
     /// Describes it as a version with the stable file's manifest; `None` if it can't serve.
-    fn outline(&self) -> Option<Outline> {
-        Some(Outline {
+    fn descriptor(&self) -> Option<VersionDescriptor> {
+        Some(VersionDescriptor {
             sha256: self.version.sha256.clone(),
             manifest: self.manifest.clone(),
             has_own_manifest: false,
@@ -519,6 +567,6 @@ impl FoundVersion {
 }
 
 /// The kinds of a version; `None` if it is missing or can't serve.
-fn usable_kinds(version: Option<&FoundVersion>) -> Option<&[Name]> {
+fn usable_kinds(version: Option<&InspectedHandlerVersion>) -> Option<&[Name]> {
     version?.kinds.as_deref().ok()
 }

@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 
 /// Whether a version exists and can serve.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Candidate<'a> {
+pub enum VersionAvailability<'a> {
     /// There is none.
     Missing,
     /// It is broken, not found or not loaded yet.
@@ -23,56 +23,56 @@ pub enum Candidate<'a> {
     Usable(&'a [Name]),
 }
 
-impl<'a> Candidate<'a> {
+impl<'a> VersionAvailability<'a> {
     /// `Usable` if there are `kinds`. Otherwise `Unusable` or `Missing`, depending on `exists`.
-    pub(crate) fn of(exists: bool, kinds: Option<&'a [Name]>) -> Self {
+    pub(crate) fn new(exists: bool, kinds: Option<&'a [Name]>) -> Self {
         if exists {
-            Self::or_unusable(kinds)
+            Self::usable_or_unusable(kinds)
         } else {
-            Self::or_missing(kinds)
+            Self::usable_or_missing(kinds)
         }
     }
 
-    pub(crate) fn or_unusable(kinds: Option<&'a [Name]>) -> Self {
+    pub(crate) fn usable_or_unusable(kinds: Option<&'a [Name]>) -> Self {
         kinds.map_or(Self::Unusable, Self::Usable)
     }
 
-    pub(crate) fn or_missing(kinds: Option<&'a [Name]>) -> Self {
+    pub(crate) fn usable_or_missing(kinds: Option<&'a [Name]>) -> Self {
         kinds.map_or(Self::Missing, Self::Usable)
     }
 }
 
 /// The versions of one name: of `charge.wasm`, its manifest and its pin.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Candidates<'a> {
+pub struct AvailableModuleVersions<'a> {
     /// The name: `charge`.
     pub stem: &'a str,
     /// The version that its pin names.
-    pub pinned: Candidate<'a>,
+    pub pinned: VersionAvailability<'a>,
     /// The candidate that was promoted over the version in the handlers directory.
-    pub promoted: Candidate<'a>,
+    pub promoted: VersionAvailability<'a>,
     /// The version in the handlers directory.
-    pub directory: Candidate<'a>,
+    pub directory: VersionAvailability<'a>,
     /// The version that served last.
-    pub last: Candidate<'a>,
+    pub last_served: VersionAvailability<'a>,
     /// The kinds reserved for this module while it loads. No other module of lower precedence serves them meanwhile.
-    pub awaited: &'a [Name],
+    pub reserved_kinds: &'a [Name],
     /// The module was present at startup, and its kinds are not known yet.
-    pub unread: bool,
+    pub has_unknown_kinds: bool,
 }
 
-impl<'a> Candidates<'a> {
+impl<'a> AvailableModuleVersions<'a> {
     /// A name without versions.
-    pub(crate) fn of(stem: &'a str) -> Self {
-        let none = Candidate::Missing;
+    pub(crate) fn empty(stem: &'a str) -> Self {
+        let none = VersionAvailability::Missing;
         Self {
             stem,
             pinned: none,
             promoted: none,
             directory: none,
-            last: none,
-            awaited: &[],
-            unread: false,
+            last_served: none,
+            reserved_kinds: &[],
+            has_unknown_kinds: false,
         }
     }
 }
@@ -81,7 +81,7 @@ impl<'a> Candidates<'a> {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
 #[schemars(inline)]
-pub enum Source {
+pub enum ServingVersionSource {
     /// A pin names it.
     Pin,
     /// It is in the handlers directory.
@@ -94,7 +94,7 @@ pub enum Source {
     Release,
 }
 
-impl Source {
+impl ServingVersionSource {
     /// The name of the source in the log.
     pub fn as_str(self) -> &'static str {
         match self {
@@ -109,31 +109,31 @@ impl Source {
 
 /// Which version of each name serves, and which name serves each kind.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Decision {
+pub struct ServingDecision {
     /// The source of each name's serving version, in the order of [`decide`]'s argument. `None` where nothing serves.
-    pub sources: Vec<Option<Source>>,
+    pub sources: Vec<Option<ServingVersionSource>>,
     /// For each kind, the indexes of the names that have it or most likely will, by precedence. The first one serves the
     /// kind, if it has a serving version.
     pub by_kind: BTreeMap<Name, Vec<usize>>,
 }
 
-impl Decision {
+impl ServingDecision {
     /// The index of the name that serves a kind.
-    pub fn server(&self, kind: &Name) -> Option<usize> {
+    pub fn serving_module_index(&self, kind: &Name) -> Option<usize> {
         let first = *self.by_kind.get(kind)?.first()?;
         self.sources[first].is_some().then_some(first)
     }
 }
 
 /// Chooses the serving version of each module, and the serving module of each kind.
-pub fn decide(modules: &[Candidates<'_>]) -> Decision {
-    let mut decision = Decision::default();
+pub fn decide(modules: &[AvailableModuleVersions<'_>]) -> ServingDecision {
+    let mut decision = ServingDecision::default();
     let mut with_unknown_kinds = BTreeMap::new();
 
     for (index, module) in modules.iter().enumerate() {
-        let (source, kinds) = version_of(module).unzip();
+        let (source, kinds) = serving_version(module).unzip();
         decision.sources.push(source);
-        for kind in kinds.unwrap_or(module.awaited) {
+        for kind in kinds.unwrap_or(module.reserved_kinds) {
             decision
                 .by_kind
                 .entry(kind.clone())
@@ -141,7 +141,7 @@ pub fn decide(modules: &[Candidates<'_>]) -> Decision {
                 .push(index);
         }
 
-        if module.unread {
+        if module.has_unknown_kinds {
             with_unknown_kinds.insert(module.stem, index);
         }
     }
@@ -175,23 +175,25 @@ fn blocking_module(
 }
 
 /// The source and the kinds of the version that serves for a module, if any does.
-fn version_of<'a>(module: &Candidates<'a>) -> Option<(Source, &'a [Name])> {
-    use Candidate::{Awaited, Missing, Unusable, Usable};
+fn serving_version<'a>(
+    module: &AvailableModuleVersions<'a>,
+) -> Option<(ServingVersionSource, &'a [Name])> {
+    use VersionAvailability::{Awaited, Missing, Unusable, Usable};
 
     match (
         module.pinned,
         module.promoted,
         module.directory,
-        module.last,
+        module.last_served,
     ) {
-        (Usable(kinds), ..) => Some((Source::Pin, kinds)),
+        (Usable(kinds), ..) => Some((ServingVersionSource::Pin, kinds)),
         (Missing, Awaited, ..) => None,
-        (Missing, Usable(kinds), ..) => Some((Source::Promoted, kinds)),
-        (Missing, Unusable, _, Usable(kinds)) => Some((Source::Last, kinds)),
-        (Missing, _, Usable(kinds), _) => Some((Source::Directory, kinds)),
+        (Missing, Usable(kinds), ..) => Some((ServingVersionSource::Promoted, kinds)),
+        (Missing, Unusable, _, Usable(kinds)) => Some((ServingVersionSource::Last, kinds)),
+        (Missing, _, Usable(kinds), _) => Some((ServingVersionSource::Directory, kinds)),
         // A module that was removed no longer serves.
         (Missing, _, Missing, _) => None,
-        (.., Usable(kinds)) => Some((Source::Last, kinds)),
+        (.., Usable(kinds)) => Some((ServingVersionSource::Last, kinds)),
         _ => None,
     }
 }
@@ -207,8 +209,8 @@ mod tests {
     }
 
     #[test]
-    fn a_pin_comes_first_then_the_folder_and_what_served_last_stands_in_for_what_cannot() {
-        use Candidate::{Missing, Unusable, Usable};
+    fn pin_precedes_the_directory_and_the_last_served_version_is_the_fallback() {
+        use VersionAvailability::{Missing, Unusable, Usable};
         let new_kinds = names("new");
         let old_kinds = names("old");
         let pinned_kinds = names("pinned");
@@ -217,22 +219,22 @@ mod tests {
         let pinned = Usable(&pinned_kinds);
 
         for (pin, directory, last, expected) in [
-            (pinned, new, old, Some(Source::Pin)),
-            (pinned, Missing, Missing, Some(Source::Pin)),
-            (Unusable, new, old, Some(Source::Last)),
-            (Unusable, Missing, old, Some(Source::Last)),
+            (pinned, new, old, Some(ServingVersionSource::Pin)),
+            (pinned, Missing, Missing, Some(ServingVersionSource::Pin)),
+            (Unusable, new, old, Some(ServingVersionSource::Last)),
+            (Unusable, Missing, old, Some(ServingVersionSource::Last)),
             (Unusable, new, Missing, None),
-            (Missing, new, old, Some(Source::Directory)),
-            (Missing, Unusable, old, Some(Source::Last)),
+            (Missing, new, old, Some(ServingVersionSource::Directory)),
+            (Missing, Unusable, old, Some(ServingVersionSource::Last)),
             (Missing, Unusable, Missing, None),
             (Missing, Unusable, Unusable, None),
             (Missing, Missing, old, None),
         ] {
-            let decision = decide(&[Candidates {
+            let decision = decide(&[AvailableModuleVersions {
                 pinned: pin,
                 directory,
-                last,
-                ..Candidates::of("k")
+                last_served: last,
+                ..AvailableModuleVersions::empty("k")
             }]);
             assert_eq!(
                 decision.sources,
@@ -244,23 +246,33 @@ mod tests {
     }
 
     #[test]
-    fn a_promoted_version_comes_after_a_pin_and_before_the_folder() {
-        use Candidate::{Awaited, Missing, Unusable, Usable};
+    fn promoted_version_comes_after_a_pin_and_before_the_directory() {
+        use VersionAvailability::{Awaited, Missing, Unusable, Usable};
         let kinds = names("k");
         let usable = Usable(&kinds);
         for (pinned, promoted, last, expected) in [
-            (usable, usable, usable, Some(Source::Pin)),
-            (Missing, usable, usable, Some(Source::Promoted)),
+            (usable, usable, usable, Some(ServingVersionSource::Pin)),
+            (
+                Missing,
+                usable,
+                usable,
+                Some(ServingVersionSource::Promoted),
+            ),
             (Missing, Awaited, usable, None),
-            (Missing, Unusable, usable, Some(Source::Last)),
-            (Missing, Unusable, Missing, Some(Source::Directory)),
+            (Missing, Unusable, usable, Some(ServingVersionSource::Last)),
+            (
+                Missing,
+                Unusable,
+                Missing,
+                Some(ServingVersionSource::Directory),
+            ),
         ] {
-            let name = Candidates {
+            let name = AvailableModuleVersions {
                 pinned,
                 promoted,
                 directory: usable,
-                last,
-                ..Candidates::of("k")
+                last_served: last,
+                ..AvailableModuleVersions::empty("k")
             };
             assert_eq!(decide(&[name]).sources, [expected], "{name:?}");
         }
@@ -272,11 +284,13 @@ mod tests {
         let store = names("refund void");
         let refund = names("refund");
         let charge = names("charge");
-        let known = |stem, kinds| Candidates {
-            directory: Candidate::Usable(kinds),
-            ..Candidates::of(stem)
+        let known = |stem, kinds| AvailableModuleVersions {
+            directory: VersionAvailability::Usable(kinds),
+            ..AvailableModuleVersions::empty(stem)
         };
-        let server = |decision: &Decision, kind| decision.server(&Name::new(kind).unwrap());
+        let server = |decision: &ServingDecision, kind| {
+            decision.serving_module_index(&Name::new(kind).unwrap())
+        };
 
         let two = decide(&[known("store", &store), known("shop", &shop)]);
         assert_eq!(
@@ -297,9 +311,9 @@ mod tests {
         assert_eq!(server(&three, "nobody"), None);
 
         // Until `refund` is loaded, no other module gets its kind.
-        let unread = Candidates {
-            directory: Candidate::Unusable,
-            awaited: &refund,
+        let unread = AvailableModuleVersions {
+            directory: VersionAvailability::Unusable,
+            reserved_kinds: &refund,
             ..known("refund", &[])
         };
         let waiting = decide(&[known("store", &store), unread]);
@@ -309,9 +323,9 @@ mod tests {
         );
 
         // An unread module might have any kind, so it blocks the kinds of the modules that it would precede.
-        let unread = Candidates {
-            directory: Candidate::Unusable,
-            unread: true,
+        let unread = AvailableModuleVersions {
+            directory: VersionAvailability::Unusable,
+            has_unknown_kinds: true,
             ..known("shop", &[])
         };
         let waiting = decide(&[

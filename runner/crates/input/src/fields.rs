@@ -11,10 +11,10 @@ const EXCERPT_CHARS_MAX: usize = 60;
 const SYNTAX_ERROR_BYTES_MAX: usize = 200;
 
 /// The keys that an object may have.
-type Keys = &'static [&'static str];
+type AllowedKeys = &'static [&'static str];
 
 /// The start of a value, for messages.
-pub(super) fn shown(raw: &str) -> String {
+pub(super) fn excerpt(raw: &str) -> String {
     match raw.char_indices().nth(EXCERPT_CHARS_MAX) {
         Some((end, _)) => format!("{}... ({} bytes)", &raw[..end], raw.len()),
         None => raw.to_owned(),
@@ -29,7 +29,7 @@ pub(super) struct RawJsonObject<'a> {
 
 impl<'a> RawJsonObject<'a> {
     /// Splits the object in `text`, which may have only these keys.
-    pub(super) fn parse(text: &'a [u8], keys: Keys) -> Result<Self, String> {
+    pub(super) fn parse(text: &'a [u8], keys: AllowedKeys) -> Result<Self, String> {
         let text = std::str::from_utf8(text).map_err(|error| {
             let position = error.valid_up_to() + 1;
             format!("not UTF-8 at byte {position}: expected one JSON object")
@@ -41,13 +41,16 @@ impl<'a> RawJsonObject<'a> {
         if text.trim_ascii_start().starts_with('"') {
             return Err(format!(
                 "expected one JSON object, got the text {}",
-                shown(text.trim_ascii())
+                excerpt(text.trim_ascii())
             ));
         }
 
         let syntax_error = |error: serde_json::Error| {
-            let hint = cause(text.as_bytes());
-            format!("expected one JSON object: {}{hint}", without_line(&error))
+            let hint = syntax_hint(text.as_bytes());
+            format!(
+                "expected one JSON object: {}{hint}",
+                message_without_line(&error)
+            )
         };
         let mut deserializer = serde_json::Deserializer::from_str(text);
         let object_or_key_error = deserializer
@@ -69,7 +72,7 @@ impl<'a> RawJsonObject<'a> {
 }
 
 struct RawJsonObjectVisitor {
-    keys: Keys,
+    keys: AllowedKeys,
 }
 
 impl<'de> Visitor<'de> for RawJsonObjectVisitor {
@@ -84,7 +87,7 @@ impl<'de> Visitor<'de> for RawJsonObjectVisitor {
         let mut object = RawJsonObject::default();
         let mut key_error = None;
 
-        while let Some(key) = map.next_key_seed(OneOf { keys: self.keys })? {
+        while let Some(key) = map.next_key_seed(ObjectKeyVisitor { keys: self.keys })? {
             let raw: &'de RawValue = map.next_value()?;
             // Keep reading after a wrong key, because a syntax error takes precedence.
             if key_error.is_some() {
@@ -92,11 +95,11 @@ impl<'de> Visitor<'de> for RawJsonObjectVisitor {
             }
 
             match key {
-                Key::Known(key) if object.get_including_null(key).is_some() => {
+                ParsedObjectKey::Known(key) if object.get_including_null(key).is_some() => {
                     key_error = Some(format!("{key}: expected once, got it twice"));
                 }
-                Key::Known(key) => object.entries.push((key, raw)),
-                Key::Unknown(key) => {
+                ParsedObjectKey::Known(key) => object.entries.push((key, raw)),
+                ParsedObjectKey::Unknown(key) => {
                     let allowed = self.keys.join(", ");
                     key_error = Some(format!("unknown key {key:?}: expected one of {allowed}"));
                 }
@@ -112,7 +115,7 @@ impl<'de> Visitor<'de> for RawJsonObjectVisitor {
 
 /// A hint for a syntax error, if the text has a common mistake outside its strings, such as a
 /// comment. Empty otherwise.
-pub fn cause(text: &[u8]) -> &'static str {
+pub fn syntax_hint(text: &[u8]) -> &'static str {
     const HINTS: [(&[&str], &str); 6] = [
         (&["#", "//", "/*"], ": JSON has no comments: delete them"),
         (
@@ -161,41 +164,44 @@ pub fn cause(text: &[u8]) -> &'static str {
 }
 
 /// A key. A known one needs no allocation.
-enum Key {
+enum ParsedObjectKey {
     Known(&'static str),
     Unknown(String),
 }
 
 /// Reads a key, and looks it up among the allowed ones.
-struct OneOf {
-    keys: Keys,
+struct ObjectKeyVisitor {
+    keys: AllowedKeys,
 }
 
-impl<'de> DeserializeSeed<'de> for OneOf {
-    type Value = Key;
+impl<'de> DeserializeSeed<'de> for ObjectKeyVisitor {
+    type Value = ParsedObjectKey;
 
-    fn deserialize<D: Deserializer<'de>>(self, deserializer: D) -> Result<Key, D::Error> {
+    fn deserialize<D: Deserializer<'de>>(
+        self,
+        deserializer: D,
+    ) -> Result<ParsedObjectKey, D::Error> {
         deserializer.deserialize_str(self)
     }
 }
 
-impl Visitor<'_> for OneOf {
-    type Value = Key;
+impl Visitor<'_> for ObjectKeyVisitor {
+    type Value = ParsedObjectKey;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("a key")
     }
 
-    fn visit_str<E: serde::de::Error>(self, text: &str) -> Result<Key, E> {
+    fn visit_str<E: serde::de::Error>(self, text: &str) -> Result<ParsedObjectKey, E> {
         match self.keys.iter().find(|key| **key == text) {
-            Some(key) => Ok(Key::Known(key)),
-            None => Ok(Key::Unknown(shown(text))),
+            Some(key) => Ok(ParsedObjectKey::Known(key)),
+            None => Ok(ParsedObjectKey::Unknown(excerpt(text))),
         }
     }
 }
 
 /// The message without its line number: the caller adds the line of the file.
-fn without_line(error: &serde_json::Error) -> String {
+fn message_without_line(error: &serde_json::Error) -> String {
     let text = error.to_string();
     let message = match text.rsplit_once(" at line ") {
         Some((message, _)) => message,

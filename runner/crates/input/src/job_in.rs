@@ -4,15 +4,17 @@
 //! white space and repeated keys. Unknown and repeated keys are errors. `null` means "not given", but a payload of `null`
 //! is the text `null`. A value of another type is accepted if it has one meaning, such as a number as an id.
 
-use hourhand_core::job::{Due, IdUntil, Key as JobKey, NewJob};
+use hourhand_core::job::{ConcurrencyKey as JobKey, DueTime, IdReservation, NewJob};
 use hourhand_core::names::{JobId, Name};
 use hourhand_core::steps::event;
 use hourhand_core::words;
-use hourhand_store::Amendment;
+use hourhand_store::JobAmendment;
 use hourhand_util::units;
 
-use self::values::{label, meta, parsed, payload, string};
-use crate::fields::{RawJsonObject, shown};
+use self::values::{
+    parse_meta, parse_payload, parse_string, parse_string_or_integer, parse_text_with,
+};
+use crate::fields::{RawJsonObject, excerpt};
 
 pub mod keys;
 mod values;
@@ -27,18 +29,18 @@ pub fn parse(text: &[u8], now_ms: u64, source: &str) -> Result<NewJob, String> {
     let Some(kind) = fields.get("kind") else {
         return Err("kind: expected the kind of the job, got none".to_owned());
     };
-    let kind = Name::new(&string("kind", kind)?).map_err(|error| format!("kind: {error}"))?;
+    let kind = Name::new(&parse_string("kind", kind)?).map_err(|error| format!("kind: {error}"))?;
     let mut job = NewJob {
         source: source.to_owned(),
         ..NewJob::new(kind)
     };
 
     set_options(&mut job, &fields)?;
-    job.due = due(&fields, now_ms)?.unwrap_or(Due::NOW);
+    job.due = parse_due_time(&fields, now_ms)?.unwrap_or(DueTime::NOW);
     job = with_expiry(job, &fields, now_ms)?;
     job = with_keys(job, &fields)?;
     job = with_deadline(job, &fields, now_ms)?;
-    job.payload = payload(
+    job.payload = parse_payload(
         fields.get_including_null("payload"),
         fields.get("payload_base64"),
     )?;
@@ -57,29 +59,39 @@ fn set_options(job: &mut NewJob, fields: &RawJsonObject<'_>) -> Result<(), Strin
         job.id = Some(parse_job_id("id", raw)?);
     }
     if let Some(raw) = fields.get("on_conflict") {
-        job.on_conflict = parsed("on_conflict", raw, str::parse)?;
+        job.on_conflict = parse_text_with("on_conflict", raw, str::parse)?;
         if job.id.is_none() {
             return Err("on_conflict: expected an id beside it, got none".to_owned());
         }
     }
 
     if let Some(raw) = fields.get("priority") {
-        job.priority = parsed("priority", raw, str::parse)?;
+        job.priority = parse_text_with("priority", raw, str::parse)?;
     }
     if let Some(raw) = fields.get("timeout") {
-        job.timeout_ms = Some(parsed("timeout", raw, units::rounded_ms)?);
+        job.timeout_ms = Some(parse_text_with(
+            "timeout",
+            raw,
+            units::parse_duration_ms_rounded,
+        )?);
     }
     if let Some(raw) = fields.get("max_attempts") {
-        let invalid = || format!("max_attempts: expected a whole number, got {}", shown(raw));
-        let number = parsed("max_attempts", raw, units::whole).map_err(|_| invalid())?;
+        let invalid = || {
+            format!(
+                "max_attempts: expected a whole number, got {}",
+                excerpt(raw)
+            )
+        };
+        let number = parse_text_with("max_attempts", raw, units::parse_whole_number)
+            .map_err(|_| invalid())?;
         job.max_attempts = Some(number.try_into().map_err(|_| invalid())?);
     }
 
     if let Some(raw) = fields.get("traceparent") {
-        job.traceparent = Some(string("traceparent", raw)?);
+        job.traceparent = Some(parse_string("traceparent", raw)?);
     }
     if let Some(raw) = fields.get("meta") {
-        job.meta = meta(raw)?;
+        job.meta = parse_meta(raw)?;
     }
     Ok(())
 }
@@ -89,24 +101,24 @@ fn with_expiry(job: NewJob, fields: &RawJsonObject<'_>, now_ms: u64) -> Result<N
         return Ok(job);
     };
 
-    let expires_in_ms = parsed("expires_in", raw, units::rounded_ms)?;
+    let expires_in_ms = parse_text_with("expires_in", raw, units::parse_duration_ms_rounded)?;
     job.expiring_in(expires_in_ms, now_ms)
-        .map_err(|error| format!("expires_in: {error}, got {}", shown(raw)))
+        .map_err(|error| format!("expires_in: {error}, got {}", excerpt(raw)))
 }
 
 /// Sets the deadline from its key, or else validates the one in the job's metadata.
 fn with_deadline(job: NewJob, fields: &RawJsonObject<'_>, now_ms: u64) -> Result<NewJob, String> {
     if let Some(raw) = fields.get("deadline") {
-        let deadline = parsed("deadline", raw, |text| when(text, now_ms))?;
+        let deadline = parse_text_with("deadline", raw, |text| parse_time_or_delay(text, now_ms))?;
         return job
             .with_deadline(deadline, now_ms)
-            .map_err(|error| format!("deadline {}: {error}", shown(raw)));
+            .map_err(|error| format!("deadline {}: {error}", excerpt(raw)));
     }
 
     // The metadata may be a copy of another job's.
     if let Some(deadline_ms) = job.deadline_ms(now_ms) {
         job.clone()
-            .with_deadline(Due::At(deadline_ms), now_ms)
+            .with_deadline(DueTime::At(deadline_ms), now_ms)
             .map_err(|error| format!("meta: hourhand.deadline: {error}"))?;
     }
     Ok(job)
@@ -115,14 +127,14 @@ fn with_deadline(job: NewJob, fields: &RawJsonObject<'_>, now_ms: u64) -> Result
 /// Turns the job into an event for a run, if its keys or its metadata name one.
 fn with_event(mut job: NewJob, fields: &RawJsonObject<'_>) -> Result<NewJob, String> {
     if let Some(raw) = fields.get("event_id") {
-        job = job.with_event_id(&label("event_id", raw)?);
+        job = job.with_event_id(&parse_string_or_integer("event_id", raw)?);
     }
 
     match (fields.get("to"), fields.get("event")) {
         (None, None) => event::from_meta(job),
         (Some(run_id), Some(name)) => {
             let run_id = parse_job_id("to", run_id)?;
-            let name = string("event", name)?;
+            let name = parse_string("event", name)?;
             job.into_event(&run_id, &name)
                 .map_err(|error| format!("event: {error}"))
         }
@@ -136,7 +148,10 @@ fn with_event(mut job: NewJob, fields: &RawJsonObject<'_>) -> Result<NewJob, Str
 /// Adds the job's key, its batch, and the settings of its id.
 fn with_keys(mut job: NewJob, fields: &RawJsonObject<'_>) -> Result<NewJob, String> {
     if let Some(raw) = fields.get("ordering_key") {
-        job = job.with_only_key(JobKey::Ordering(&label("ordering_key", raw)?))?;
+        job = job.with_only_key(JobKey::Ordering(&parse_string_or_integer(
+            "ordering_key",
+            raw,
+        )?))?;
     }
     if let Some(raw) = fields.get("limit_key") {
         if fields.get("ordering_key").is_some() {
@@ -144,17 +159,20 @@ fn with_keys(mut job: NewJob, fields: &RawJsonObject<'_>) -> Result<NewJob, Stri
                 "limit_key: expected either ordering_key or limit_key, got both".to_owned(),
             );
         }
-        job = job.with_only_key(JobKey::Limit(&label("limit_key", raw)?))?;
+        job = job.with_only_key(JobKey::Limit(&parse_string_or_integer("limit_key", raw)?))?;
     }
 
     if let Some(raw) = fields.get("after_batch") {
         if job.key().is_some() {
             return Err("after_batch: expected no ordering_key or limit_key beside it".to_owned());
         }
-        job = job.with_key(JobKey::AfterBatch(&label("after_batch", raw)?));
+        job = job.with_key(JobKey::AfterBatch(&parse_string_or_integer(
+            "after_batch",
+            raw,
+        )?));
     }
     if let Some(raw) = fields.get("batch") {
-        job = job.in_batch(&label("batch", raw)?);
+        job = job.in_batch(&parse_string_or_integer("batch", raw)?);
     }
 
     for key in ["id_until", "at_latest"] {
@@ -163,46 +181,50 @@ fn with_keys(mut job: NewJob, fields: &RawJsonObject<'_>) -> Result<NewJob, Stri
         }
     }
     if let Some(raw) = fields.get("id_until") {
-        job = job.id_until(parsed("id_until", raw, id_until)?);
+        job = job.id_until(parse_text_with("id_until", raw, parse_id_until)?);
     }
     if let Some(raw) = fields.get("at_latest") {
-        job = job.at_latest(parsed("at_latest", raw, units::rounded_ms)?);
+        job = job.at_latest(parse_text_with(
+            "at_latest",
+            raw,
+            units::parse_duration_ms_rounded,
+        )?);
     }
     Ok(job)
 }
 
 fn parse_name(key: &str, raw: &str) -> Result<Name, String> {
-    Name::new(&label(key, raw)?).map_err(|error| format!("{key}: {error}"))
+    Name::new(&parse_string_or_integer(key, raw)?).map_err(|error| format!("{key}: {error}"))
 }
 
 fn parse_job_id(key: &str, raw: &str) -> Result<JobId, String> {
-    JobId::new(&label(key, raw)?).map_err(|error| format!("{key}: {error}"))
+    JobId::new(&parse_string_or_integer(key, raw)?).map_err(|error| format!("{key}: {error}"))
 }
 
 /// The job that a cancel or a reschedule is for, and its new due time.
-pub struct Target {
+pub struct CancelOrRescheduleTarget {
     pub id: JobId,
     pub kind: Option<Name>,
     pub queue: Option<Name>,
-    pub due: Option<Due>,
+    pub due: Option<DueTime>,
 }
 
 /// Parses a target. The other keys of a job are ignored, so that the JSON of an enqueue also cancels its job.
 ///
 /// # Errors
 /// When the target is wrong. The message names the key.
-pub fn parse_target(text: &[u8], now_ms: u64) -> Result<Target, String> {
+pub fn parse_target(text: &[u8], now_ms: u64) -> Result<CancelOrRescheduleTarget, String> {
     let fields = RawJsonObject::parse(text, keys::JOB)?;
     let Some(id) = fields.get("id") else {
         return Err("id: expected the id of the job, got none".to_owned());
     };
 
     let optional_name = |key: &str| fields.get(key).map(|raw| parse_name(key, raw)).transpose();
-    Ok(Target {
+    Ok(CancelOrRescheduleTarget {
         id: parse_job_id("id", id)?,
         kind: optional_name("kind")?,
         queue: optional_name("queue")?,
-        due: due(&fields, now_ms)?,
+        due: parse_due_time(&fields, now_ms)?,
     })
 }
 
@@ -226,16 +248,23 @@ pub fn parse_id(text: &[u8]) -> Option<JobId> {
 ///
 /// # Errors
 /// When the edit is wrong. The message names the key.
-pub fn parse_edit(text: &[u8], now_ms: u64) -> Result<(Amendment, Option<Due>), String> {
+pub fn parse_edit(text: &[u8], now_ms: u64) -> Result<(JobAmendment, Option<DueTime>), String> {
     let fields = RawJsonObject::parse(text, keys::EDIT)?;
 
     let retry = match fields.get("retry") {
         None | Some("false") => false,
         Some("true") => true,
-        Some(raw) => return Err(format!("retry: expected true or false, got {}", shown(raw))),
+        Some(raw) => {
+            return Err(format!(
+                "retry: expected true or false, got {}",
+                excerpt(raw)
+            ));
+        }
     };
     let deadline = match fields.get("deadline") {
-        Some(raw) => Some(parsed("deadline", raw, |text| when(text, now_ms))?),
+        Some(raw) => Some(parse_text_with("deadline", raw, |text| {
+            parse_time_or_delay(text, now_ms)
+        })?),
         None => None,
     };
     let payload = match (
@@ -246,10 +275,10 @@ pub fn parse_edit(text: &[u8], now_ms: u64) -> Result<(Amendment, Option<Due>), 
         (None, None) => {
             return Err("payload: expected payload or payload_base64, got neither".to_owned());
         }
-        (text, base64) => Some(payload(text, base64)?),
+        (text, base64) => Some(parse_payload(text, base64)?),
     };
 
-    let amendment = Amendment {
+    let amendment = JobAmendment {
         payload,
         meta: Vec::new(),
         requeue: retry,
@@ -258,44 +287,45 @@ pub fn parse_edit(text: &[u8], now_ms: u64) -> Result<(Amendment, Option<Due>), 
 }
 
 /// Parses how long a job reserves its id: `started`, `ended` or a duration.
-pub fn id_until(text: &str) -> Result<IdUntil, String> {
+pub fn parse_id_until(text: &str) -> Result<IdReservation, String> {
     if words::is(text, "started") {
-        return Ok(IdUntil::Started);
+        return Ok(IdReservation::Started);
     }
     if words::is(text, "ended") {
-        return Ok(IdUntil::Ended);
+        return Ok(IdReservation::Ended);
     }
 
-    units::rounded_ms(text)
-        .map(IdUntil::For)
+    units::parse_duration_ms_rounded(text)
+        .map(IdReservation::For)
         .map_err(|error| format!("expected started, ended or a duration: {error}"))
 }
 
 /// Parses a time if the text begins with a year, and else a duration.
-pub fn when(text: &str, now_ms: u64) -> Result<Due, String> {
+pub fn parse_time_or_delay(text: &str, now_ms: u64) -> Result<DueTime, String> {
     let begins_with_year = text
         .split_once('-')
         .is_some_and(|(year, _)| year.len() == 4 && year.parse::<u16>().is_ok());
 
     if begins_with_year {
-        units::due_instant_ms(text, now_ms).map(Due::At)
+        units::parse_due_time_ms(text, now_ms).map(DueTime::At)
     } else {
-        units::delay_ms(text, now_ms).map(Due::In)
+        units::parse_delay_ms(text, now_ms).map(DueTime::In)
     }
 }
 
 /// The due time from `delay` or `at`, if either is given.
-fn due(fields: &RawJsonObject<'_>, now_ms: u64) -> Result<Option<Due>, String> {
+fn parse_due_time(fields: &RawJsonObject<'_>, now_ms: u64) -> Result<Option<DueTime>, String> {
     match (fields.get("delay"), fields.get("at")) {
         (None, None) => Ok(None),
         (Some(_), Some(_)) => Err("at: expected either delay or at, got both".to_owned()),
         (Some(raw), None) => {
-            let delay_ms = parsed("delay", raw, |text| units::delay_ms(text, now_ms))?;
-            Ok(Some(Due::In(delay_ms)))
+            let delay_ms =
+                parse_text_with("delay", raw, |text| units::parse_delay_ms(text, now_ms))?;
+            Ok(Some(DueTime::In(delay_ms)))
         }
         (None, Some(raw)) => {
-            let due_ms = parsed("at", raw, |text| units::due_instant_ms(text, now_ms))?;
-            Ok(Some(Due::At(due_ms)))
+            let due_ms = parse_text_with("at", raw, |text| units::parse_due_time_ms(text, now_ms))?;
+            Ok(Some(DueTime::At(due_ms)))
         }
     }
 }
@@ -323,7 +353,7 @@ mod tests {
     }
 
     #[test]
-    fn every_key_counts() {
+    fn every_key_sets_its_field_of_the_job() {
         let job = job(concat!(
             r#"{"kind":"k","payload":{"a":1},"delay":"1h30m","id":"7","on_conflict":"replace","queue":"q","#,
             r#""priority":"low","max_attempts":3,"timeout":"2s","meta":{"b":"1","a":"é"},"traceparent":"00-ab-cd-01"}"#
@@ -331,7 +361,7 @@ mod tests {
         .expect("valid");
         assert_eq!((job.kind.as_str(), job.queue.as_str()), ("k", "q"));
         assert_eq!(&job.payload[..], br#"{"a":1}"#);
-        assert_eq!(job.due, Due::In(5_400_000));
+        assert_eq!(job.due, DueTime::In(5_400_000));
         assert_eq!(job.id.expect("id").as_str(), "7");
         assert_eq!(job.on_conflict, OnConflict::Replace);
         assert_eq!(job.priority, Priority::Low);
@@ -361,7 +391,7 @@ mod tests {
         let plain = job(r#"{"kind":"k"}"#).expect("valid");
         assert_eq!(
             (plain.queue.as_str(), plain.due, plain.payload.len()),
-            ("k", Due::NOW, 0)
+            ("k", DueTime::NOW, 0)
         );
         let nulls = job(
             r#"{"kind":"k","delay":null,"at":null,"id":null,"on_conflict":null,"queue":null,"priority":null,"max_attempts":null,"timeout":null,"meta":null,"traceparent":null,"payload_base64":null}"#,
@@ -398,7 +428,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_wrong_is_named_by_its_key() {
+    fn an_invalid_job_is_rejected_with_the_key_at_fault() {
         for (line, part) in [
             (r#"{"kind":"k","payload":1"#, "expected one JSON object"),
             (r#"["k"]"#, "expected one JSON object"),
@@ -532,7 +562,7 @@ mod tests {
     }
 
     #[test]
-    fn a_nest_of_brackets_is_a_payload_as_any_other() {
+    fn a_deeply_nested_payload_is_accepted() {
         let deep = "[".repeat(200_000) + &"]".repeat(200_000);
         let line = format!(r#"{{"kind":"k","payload":{deep}}}"#);
         assert_eq!(job(&line).expect("valid").payload.len(), 400_000);

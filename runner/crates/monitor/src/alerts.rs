@@ -11,11 +11,11 @@ use std::sync::Arc;
 
 use futures_util::future::join_all;
 use hourhand_config::AlertSettings;
-use hourhand_config::alerts::{Format, Webhook};
+use hourhand_config::alerts::{AlertFormat, AlertWebhook};
 use hourhand_core::clock::wall_ms;
-use hourhand_fleet::open_alert::Subject;
-use hourhand_sandbox::Proxy;
-use hourhand_store::store_view::StoreView;
+use hourhand_fleet::open_alert::AlertSubject;
+use hourhand_sandbox::HttpProxy;
+use hourhand_store::store_view::StoreStatsCache;
 use hourhand_telemetry::status::RunnerStatus;
 
 mod board;
@@ -23,29 +23,33 @@ mod canaries;
 mod dead_letters;
 mod format;
 mod history;
-mod lasting;
 mod ledger;
 mod matching;
 mod message;
 mod outboxes;
-mod outlet;
 mod overdue;
+mod persistent;
 mod post;
 mod queues;
+mod sink;
 mod versions;
 mod watcher;
 
-use board::Board;
+use board::AlertDispatcher;
 pub use history::open_alerts;
-use ledger::Ledger;
-pub use ledger::open_keys;
-use message::{Context, Message, Status};
-pub use post::Answer;
-use post::Poster;
-use watcher::Watcher;
+use ledger::OpenAlertStore;
+pub use ledger::open_alert_keys;
+use message::{AlertMessage, AlertReporterContext, AlertStatus};
+use post::AlertWebhookClient;
+pub use post::WebhookCallOutcome;
+use watcher::AlertWatcher;
 
 /// Watches a store, and the runner of this process if there is one, until it is dropped.
-pub async fn watch(settings: AlertSettings, view: Arc<StoreView>, runner: Option<RunnerStatus>) {
+pub async fn watch(
+    settings: AlertSettings,
+    view: Arc<StoreStatsCache>,
+    runner: Option<RunnerStatus>,
+) {
     let AlertSettings {
         name,
         after: alert_after,
@@ -56,43 +60,47 @@ pub async fn watch(settings: AlertSettings, view: Arc<StoreView>, runner: Option
         return std::future::pending().await;
     };
     if let Some(runner) = &runner {
-        runner.reporter.offer(!webhooks.is_empty());
+        runner.reporter.enter_election(!webhooks.is_empty());
     }
 
-    let board = Board::for_urls(webhooks.len());
+    let board = AlertDispatcher::for_urls(webhooks.len());
     let ledger = webhooks
         .first()
-        .map(|webhook| Ledger::new(view.clone(), webhook, alert_after));
-    let watcher = Watcher::new(name, alert_after, view.clone(), runner, ledger.clone());
-    let posters = Poster::all(webhooks, proxy.as_ref());
-    let history = board.record(&**view.store());
+        .map(|webhook| OpenAlertStore::new(view.clone(), webhook, alert_after));
+    let watcher = AlertWatcher::new(name, alert_after, view.clone(), runner, ledger.clone());
+    let posters = AlertWebhookClient::for_each_url(webhooks, proxy.as_ref());
+    let history = board.run_event_recorder(&**view.store());
 
     // The loops run concurrently, so a slow webhook delays no check.
     tokio::join!(
         watcher.run(&board),
-        board.post(posters, alert_after),
-        Ledger::keep(ledger, &board),
+        board.run_deliveries(posters, alert_after),
+        OpenAlertStore::run_saver(ledger, &board),
         history
     );
 }
 
 /// Sends one message from the process with this name to each URL. Returns the first answer with an error, if any.
-pub async fn test(name: String, webhooks: Vec<Webhook>, proxy: Option<Proxy>) -> Answer {
+pub async fn send_test_alert(
+    name: String,
+    webhooks: Vec<AlertWebhook>,
+    proxy: Option<HttpProxy>,
+) -> WebhookCallOutcome {
     let key = format!("test/{name}/{}", wall_ms());
     let text = "this is a test, and needs no action".to_owned();
-    let context = Context {
+    let context = AlertReporterContext {
         runner: name,
-        ..Context::default()
+        ..AlertReporterContext::default()
     };
-    let message = Message {
-        status: Status::Info,
+    let message = AlertMessage {
+        status: AlertStatus::Info,
         urgent: false,
-        ..Message::new(Subject::Test, key, text, &context)
+        ..AlertMessage::new(AlertSubject::Test, key, text, &context)
     };
 
-    let calls = Poster::all(webhooks, proxy.as_ref())
+    let calls = AlertWebhookClient::for_each_url(webhooks, proxy.as_ref())
         .into_iter()
-        .map(|client| test_one(client, message.clone()));
+        .map(|client| send_test_to_url(client, message.clone()));
     let answers = join_all(calls).await;
 
     // `false` sorts first, so an error wins over a success.
@@ -104,16 +112,19 @@ pub async fn test(name: String, webhooks: Vec<Webhook>, proxy: Option<Proxy>) ->
 
 /// Sends the test, and resolves the incident that it opens at PagerDuty. If that incident may still
 /// be open, the answer has an error.
-async fn test_one(mut client: Poster, message: Message) -> Answer {
-    let mut answer = client.call(&message).await;
+async fn send_test_to_url(
+    mut client: AlertWebhookClient,
+    message: AlertMessage,
+) -> WebhookCallOutcome {
+    let mut answer = client.send_once(&message).await;
 
     let may_have_arrived = answer.error.is_none() || answer.status.is_none();
-    if client.format() != Format::PagerDuty || !may_have_arrived {
+    if client.format() != AlertFormat::PagerDuty || !may_have_arrived {
         return answer;
     }
 
-    let resolution = Message {
-        status: Status::Resolved,
+    let resolution = AlertMessage {
+        status: AlertStatus::Resolved,
         ..message
     };
     if let Err(failure) = client.deliver(&resolution).await {

@@ -1,13 +1,13 @@
 //! Judges a fleet, and reports its problems.
 //!
 //! [`snapshot`] reads the fleet's state from the store, and [`verdict`] finds its problems without
-//! IO. [`verdicts`] shares the latest result among [`alerts`], the [`metrics_page`], commands and
+//! IO. [`verdict_cache`] shares the latest result among [`alerts`], the [`metrics_page`], commands and
 //! the dashboard.
 
 pub mod alerts;
 pub mod metrics_page;
-#[cfg(test)]
-mod scene;
 pub mod snapshot;
+#[cfg(test)]
+mod snapshot_builder;
 pub mod verdict;
-pub mod verdicts;
+pub mod verdict_cache;

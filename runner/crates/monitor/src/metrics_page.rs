@@ -1,6 +1,6 @@
 //! The text of `GET /metrics`.
 //!
-//! Its queues and problems come from the shared [`Verdicts`], which reads the store only while the page is requested.
+//! Its queues and problems come from the shared [`HealthVerdictCache`], which reads the store only while the page is requested.
 //!
 //! The number of series has a limit, whatever comes in. Labels are names of kinds, queues, modules and schedules,
 //! of which the first few dozen have series of their own, names of databases from the settings, and words from fixed
@@ -13,24 +13,24 @@ use std::time::Duration;
 
 use hourhand_core::clock::monotonic;
 use hourhand_core::names::Name;
-use hourhand_core::outbox::RowResult;
+use hourhand_core::outbox::OutboxRowResult;
 use hourhand_fleet::outbox_report::OutboxReport;
-use hourhand_handlers::canary::What;
-use hourhand_sandbox::HttpConnections;
+use hourhand_handlers::canary::CanaryEventType;
+use hourhand_sandbox::HttpConnectionStats;
 use hourhand_store::records::minutes::{OTHERS, OUTCOMES, STEP_OUTCOMES};
-use hourhand_telemetry::metrics::recorded::Recorded;
-use hourhand_telemetry::metrics::{DatabaseSample, RowCounts, Slots};
+use hourhand_telemetry::metrics::recorded::RecordedMetrics;
+use hourhand_telemetry::metrics::{DatabaseMetricsSample, DrainedRowCounts, RunnerSlotCounts};
 use hourhand_telemetry::status::RunnerStatus;
 use parking_lot::Mutex;
 use prometheus_client::collector::Collector;
 use prometheus_client::encoding::{DescriptorEncoder, prometheus_text};
 use prometheus_client::registry::Registry;
 
-use self::problems::ProblemSample;
-use self::queues::{QueueSample, STATES, ShownQueues, StoreSample};
-use self::writer::Writer;
-use crate::verdict::Verdict;
-use crate::verdicts::Verdicts;
+use self::problems::ProblemMetrics;
+use self::queues::{QueueMetrics, QueuesWithOwnSeries, STATES, StoreMetrics};
+use self::writer::PrometheusWriter;
+use crate::verdict::FleetHealthVerdict;
+use crate::verdict_cache::HealthVerdictCache;
 
 mod problems;
 mod queues;
@@ -43,43 +43,44 @@ mod writer;
 pub const CONTENT_TYPE: &str = prometheus_text::CONTENT_TYPE;
 
 /// How long a page waits for the verdict on a store that answers. Prometheus takes a runner for down after 10 s.
-const WAIT: Duration = Duration::from_secs(8);
+const VERDICT_TIMEOUT: Duration = Duration::from_secs(8);
 
 /// Renders the metrics of one runner. Create it once: it remembers which queues have series.
 pub struct MetricsPage {
     status: RunnerStatus,
-    verdicts: Verdicts,
-    samples: Arc<Mutex<Samples>>,
+    verdicts: HealthVerdictCache,
+    samples: Arc<Mutex<VerdictMetricsCache>>,
 }
 
 /// Makes one sample of each verdict, however many pages show it.
 #[derive(Default)]
-struct Samples {
-    shown: ShownQueues,
-    of: Weak<Verdict>,
-    last: Arc<Sample>,
+struct VerdictMetricsCache {
+    shown_queues: QueuesWithOwnSeries,
+    sampled_verdict: Weak<FleetHealthVerdict>,
+    last: Arc<VerdictMetrics>,
 }
 
 /// The metrics that come from a verdict.
 #[derive(Debug, Default)]
-struct Sample {
-    problems: ProblemSample,
-    is_up: bool,
+struct VerdictMetrics {
+    problems: ProblemMetrics,
+    is_store_up: bool,
     /// `None` if the store was not read.
-    store: Option<StoreSample>,
+    store: Option<StoreMetrics>,
 }
 
-impl Samples {
-    fn of(&mut self, verdict: &Arc<Verdict>) -> Arc<Sample> {
-        let is_cached = self.of.as_ptr() == Arc::as_ptr(verdict);
+impl VerdictMetricsCache {
+    fn get_or_sample(&mut self, verdict: &Arc<FleetHealthVerdict>) -> Arc<VerdictMetrics> {
+        let is_cached = self.sampled_verdict.as_ptr() == Arc::as_ptr(verdict);
         if !is_cached {
-            let store = self.shown.sample(verdict, monotonic());
-            let problems = ProblemSample::new(&verdict.problems, |queue| self.shown.has(queue));
+            let store = self.shown_queues.sample(verdict, monotonic());
+            let problems =
+                ProblemMetrics::new(&verdict.problems, |queue| self.shown_queues.contains(queue));
 
-            self.of = Arc::downgrade(verdict);
-            self.last = Arc::new(Sample {
+            self.sampled_verdict = Arc::downgrade(verdict);
+            self.last = Arc::new(VerdictMetrics {
                 problems,
-                is_up: store.is_some(),
+                is_store_up: store.is_some(),
                 store,
             });
         }
@@ -89,7 +90,7 @@ impl Samples {
 
 impl MetricsPage {
     /// For the runner with this status, and the verdicts of its store.
-    pub fn new(status: RunnerStatus, verdicts: Verdicts) -> Self {
+    pub fn new(status: RunnerStatus, verdicts: HealthVerdictCache) -> Self {
         Self {
             status,
             verdicts,
@@ -98,8 +99,8 @@ impl MetricsPage {
     }
 
     /// The body of one response. If the store doesn't answer, the store's metrics are missing.
-    pub async fn text(&self) -> String {
-        let sample = self.sample().await;
+    pub async fn render(&self) -> String {
+        let sample = self.sample_verdict().await;
         let metrics = &self.status.metrics;
         let outbox_metrics = |(database, report, rows)| OutboxMetrics {
             database,
@@ -107,8 +108,8 @@ impl MetricsPage {
             rows,
         };
 
-        let page = Page {
-            recorded: metrics.recorded(),
+        let page = MetricsSnapshot {
+            recorded: metrics.snapshot(),
             slots: metrics.slots(),
             connections: metrics.http_connections(),
             databases: metrics.databases(),
@@ -122,25 +123,26 @@ impl MetricsPage {
                 exported: spans.exported.load(Relaxed),
                 dropped: spans.dropped.load(Relaxed),
             }),
-            since_claim: self.status.claims.since_good(),
+            since_claim: self.status.claims.time_since_success(),
             sample,
         };
-        page.text()
+        page.render()
     }
 
-    async fn sample(&self) -> Arc<Sample> {
-        let Ok(verdict) = tokio::time::timeout(WAIT, self.verdicts.look()).await else {
+    async fn sample_verdict(&self) -> Arc<VerdictMetrics> {
+        let Ok(verdict) = tokio::time::timeout(VERDICT_TIMEOUT, self.verdicts.latest()).await
+        else {
             // The reading goes on, so that the next page has it.
-            return Arc::new(Sample {
-                problems: ProblemSample::unknown(),
-                is_up: true,
+            return Arc::new(VerdictMetrics {
+                problems: ProblemMetrics::unknown(),
+                is_store_up: true,
                 store: None,
             });
         };
 
         let samples = Arc::clone(&self.samples);
         // With a hundred thousand queues, sampling would block the async runtime.
-        tokio::task::spawn_blocking(move || samples.lock().of(&verdict))
+        tokio::task::spawn_blocking(move || samples.lock().get_or_sample(&verdict))
             .await
             .unwrap_or_default()
     }
@@ -148,23 +150,23 @@ impl MetricsPage {
 
 /// All values of one response.
 #[derive(Debug)]
-struct Page {
-    recorded: Recorded,
-    slots: Option<Slots>,
-    connections: Option<HttpConnections>,
-    databases: Vec<DatabaseSample>,
+struct MetricsSnapshot {
+    recorded: RecordedMetrics,
+    slots: Option<RunnerSlotCounts>,
+    connections: Option<HttpConnectionStats>,
+    databases: Vec<DatabaseMetricsSample>,
     outboxes: Vec<OutboxMetrics>,
     /// `None` without a collector.
     spans: Option<TraceSpanCounts>,
     since_claim: Duration,
-    sample: Arc<Sample>,
+    sample: Arc<VerdictMetrics>,
 }
 
 #[derive(Debug)]
 struct OutboxMetrics {
     database: Name,
     report: OutboxReport,
-    rows: RowCounts,
+    rows: DrainedRowCounts,
 }
 
 #[derive(Debug, Default)]
@@ -173,9 +175,9 @@ struct TraceSpanCounts {
     dropped: u64,
 }
 
-impl Collector for Page {
+impl Collector for MetricsSnapshot {
     fn encode(&self, encoder: DescriptorEncoder<'_>) -> fmt::Result {
-        let mut metrics = Writer(encoder);
+        let mut metrics = PrometheusWriter(encoder);
         self.encode_claims(&mut metrics)?;
         self.encode_jobs(&mut metrics)?;
         self.encode_handlers(&mut metrics)?;
@@ -195,7 +197,7 @@ impl Collector for Page {
         )?;
 
         self.sample.problems.encode(&mut metrics)?;
-        let is_up = u64::from(self.sample.is_up);
+        let is_up = u64::from(self.sample.is_store_up);
         metrics.gauge(
             "hourhand_store_up",
             "0 if the store returns an error or is silent for 3 s, else 1. At 0, the other metrics of the \
@@ -209,8 +211,8 @@ impl Collector for Page {
     }
 }
 
-impl Page {
-    fn text(self) -> String {
+impl MetricsSnapshot {
+    fn render(self) -> String {
         let mut registry = Registry::default();
         registry.register_collector(Box::new(self));
 
@@ -221,10 +223,10 @@ impl Page {
     }
 
     /// The latency of this runner's claims and heartbeats.
-    fn encode_claims(&self, metrics: &mut Writer<'_>) -> fmt::Result {
-        let Recorded {
-            claims,
-            heartbeats,
+    fn encode_claims(&self, metrics: &mut PrometheusWriter<'_>) -> fmt::Result {
+        let RecordedMetrics {
+            claim_latency: claims,
+            heartbeat_latency: heartbeats,
             due_together,
             ..
         } = &self.recorded;
@@ -250,17 +252,21 @@ impl Page {
             "hourhand_jobs_due_together",
             "Largest number of jobs that were due in the same millisecond, in the last one to two minutes. \
              Such jobs start one after another, so spread their due times",
-            due_together.clone().most(monotonic()),
+            due_together.clone().peak(monotonic()),
         )
     }
 
     /// The start delays, durations and outcomes of jobs.
-    fn encode_jobs(&self, metrics: &mut Writer<'_>) -> fmt::Result {
-        let Recorded {
+    fn encode_jobs(&self, metrics: &mut PrometheusWriter<'_>) -> fmt::Result {
+        let RecordedMetrics {
             kinds, reclaimed, ..
         } = &self.recorded;
 
-        let kinds_with_runs = || kinds.iter().filter(|(_, counts)| counts.run.count() > 0);
+        let kinds_with_runs = || {
+            kinds
+                .iter()
+                .filter(|(_, counts)| counts.run_duration.count() > 0)
+        };
         metrics.histograms(
             "hourhand_start_delay_seconds",
             "Time from a job's due time to its start, counted when the run ends",
@@ -269,7 +275,7 @@ impl Page {
         metrics.histograms(
             "hourhand_run_duration_seconds",
             "Duration of a run of a job",
-            kinds_with_runs().map(|(kind, counts)| ([("kind", kind)], &counts.run)),
+            kinds_with_runs().map(|(kind, counts)| ([("kind", kind)], &counts.run_duration)),
         )?;
 
         let outcomes = kinds.iter().flat_map(|(kind, counts)| {
@@ -313,8 +319,8 @@ impl Page {
     }
 
     /// The HTTP connections of handlers.
-    fn encode_connections(&self, metrics: &mut Writer<'_>) -> fmt::Result {
-        let Some(HttpConnections {
+    fn encode_connections(&self, metrics: &mut PrometheusWriter<'_>) -> fmt::Result {
+        let Some(HttpConnectionStats {
             opened,
             reused,
             resumed,
@@ -353,8 +359,8 @@ impl Page {
     }
 
     /// The databases of handlers.
-    fn encode_databases(&self, metrics: &mut Writer<'_>) -> fmt::Result {
-        let mut gauge = |name, help, value: fn(&DatabaseSample) -> usize| {
+    fn encode_databases(&self, metrics: &mut PrometheusWriter<'_>) -> fmt::Result {
+        let mut gauge = |name, help, value: fn(&DatabaseMetricsSample) -> usize| {
             let samples = self.databases.iter().map(|database| {
                 (
                     [("database", database.name.as_str())],
@@ -395,7 +401,7 @@ impl Page {
     }
 
     /// The outbox tables. One that cannot be read has no age and no number of refused rows.
-    fn encode_outboxes(&self, metrics: &mut Writer<'_>) -> fmt::Result {
+    fn encode_outboxes(&self, metrics: &mut PrometheusWriter<'_>) -> fmt::Result {
         let all = || {
             self.outboxes
                 .iter()
@@ -440,7 +446,7 @@ impl Page {
 
         let ignored = self.outboxes.iter().flat_map(|outbox| {
             let database = outbox.database.as_str();
-            let labels = RowResult::IGNORED
+            let labels = OutboxRowResult::IGNORED
                 .map(|result| [("database", database), ("result", result.as_str())]);
             labels.into_iter().zip(outbox.rows.ignored)
         });
@@ -449,8 +455,8 @@ impl Page {
     }
 
     /// The loads of modules, and the canaries.
-    fn encode_handlers(&self, metrics: &mut Writer<'_>) -> fmt::Result {
-        let Recorded {
+    fn encode_handlers(&self, metrics: &mut PrometheusWriter<'_>) -> fmt::Result {
+        let RecordedMetrics {
             modules_loaded,
             modules_failed,
             ..
@@ -468,9 +474,9 @@ impl Page {
         metrics.counters(
             "hourhand_canary_decisions",
             "Decisions of this runner about canaries of handlers",
-            What::ALL
+            CanaryEventType::ALL
                 .into_iter()
-                .zip(self.recorded.canaries)
+                .zip(self.recorded.canary_decisions)
                 .map(|(what, times)| ([("decision", what.as_str())], times)),
         )?;
         metrics.gauges(
@@ -483,9 +489,9 @@ impl Page {
         )
     }
 
-    fn encode_slots(&self, metrics: &mut Writer<'_>) -> fmt::Result {
-        let Some(Slots {
-            all,
+    fn encode_slots(&self, metrics: &mut PrometheusWriter<'_>) -> fmt::Result {
+        let Some(RunnerSlotCounts {
+            total: all,
             running,
             prefetched,
         }) = self.slots
@@ -512,8 +518,8 @@ impl Page {
 }
 
 /// The metrics of the store, which are the same on every runner.
-fn encode_store(store: &StoreSample, metrics: &mut Writer<'_>) -> fmt::Result {
-    let StoreSample {
+fn encode_store(store: &StoreMetrics, metrics: &mut PrometheusWriter<'_>) -> fmt::Result {
+    let StoreMetrics {
         queues,
         others,
         runners,
@@ -524,10 +530,10 @@ fn encode_store(store: &StoreSample, metrics: &mut Writer<'_>) -> fmt::Result {
     let shown_queues = queues
         .iter()
         .map(|(queue, sample)| (queue.as_str(), sample));
-    let all: Vec<(&str, &QueueSample)> = shown_queues
+    let all: Vec<(&str, &QueueMetrics)> = shown_queues
         .chain(others.iter().map(|sample| (OTHERS, sample)))
         .collect();
-    let by_queue = |value: fn(&QueueSample) -> u64| {
+    let by_queue = |value: fn(&QueueMetrics) -> u64| {
         all.iter()
             .map(move |(queue, sample)| ([("queue", *queue)], value(sample)))
     };
@@ -546,7 +552,7 @@ fn encode_store(store: &StoreSample, metrics: &mut Writer<'_>) -> fmt::Result {
 
     let ages = all
         .iter()
-        .map(|(queue, sample)| ([("queue", *queue)], sample.oldest_due_ms as f64 / 1e3));
+        .map(|(queue, sample)| ([("queue", *queue)], sample.oldest_due_age_ms as f64 / 1e3));
     metrics.gauges(
         "hourhand_oldest_due_age_seconds",
         "Time since the oldest overdue job was due; 0 if there is none. Jobs of a paused queue count, \

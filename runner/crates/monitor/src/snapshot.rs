@@ -4,54 +4,56 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use hourhand_core::names::Name;
-use hourhand_fleet::delay::Delay;
-use hourhand_fleet::events::Event;
+use hourhand_fleet::delay::DelayCause;
+use hourhand_fleet::events::FleetEventRecord;
 use hourhand_fleet::liveness::is_live;
 use hourhand_fleet::report::LiveRunner;
-use hourhand_fleet::schedules::skipping::Skipping;
-use hourhand_store::store_view::{LastHour, Seen};
-use hourhand_store::{Finding, KeySeen, Lane, QueueCounts, StoreError, WaitingJobs};
+use hourhand_fleet::schedules::skipping::BlockedSchedule;
+use hourhand_store::store_view::{LastHourCounts, StoreSnapshot};
+use hourhand_store::{
+    ConcurrencyKeyStatus, DoctorFinding, Lane, QueueCounts, StoreError, WaitingJobsByLane,
+};
 
 pub(crate) mod reader;
 pub mod retries;
 mod retry_search;
 
-use retries::Retries;
+use retries::RetryingJobs;
 
-pub(crate) struct Snapshot {
-    pub seen: Arc<Seen>,
-    pub waiting: Arc<WaitingJobs>,
+pub(crate) struct FleetSnapshot {
+    pub reading: Arc<StoreSnapshot>,
+    pub waiting: Arc<WaitingJobsByLane>,
     pub runners: Vec<LiveRunner>,
-    pub hour: Arc<LastHour>,
+    pub last_hour: Arc<LastHourCounts>,
     /// The ordering keys that dead letters hold.
-    pub held_keys: Vec<KeySeen>,
+    pub held_keys: Vec<ConcurrencyKeyStatus>,
     /// The latest comes first.
-    pub events: Vec<Event>,
-    pub skipping: Vec<Skipping>,
-    pub retries: Arc<Retries>,
+    pub events: Vec<FleetEventRecord>,
+    pub skipping_schedules: Vec<BlockedSchedule>,
+    pub retries: Arc<RetryingJobs>,
     /// The schedules that will fire again. They are read only if a lane has no runner.
     pub schedules: Vec<(Name, Lane)>,
     /// The doctor's quick checks of the store.
-    pub findings: Vec<Finding>,
+    pub findings: Vec<DoctorFinding>,
     /// Why the store would refuse an enqueue.
     pub enqueue_error: Option<StoreError>,
     /// Why the claims of the runner in this process fail. Its heartbeats may fail too, and then can't report that.
     pub own_claim_error: Option<StoreError>,
     /// The parts that are empty because reading them failed.
-    pub unreadable: Vec<UnreadablePart>,
+    pub unreadable: Vec<UnreadableSnapshotPart>,
 }
 
-pub(crate) struct UnreadablePart {
+pub(crate) struct UnreadableSnapshotPart {
     pub name: &'static str,
     pub error: StoreError,
     /// The causes that can't be judged without it.
-    pub causes: &'static [Delay],
+    pub causes: &'static [DelayCause],
 }
 
-impl Snapshot {
+impl FleetSnapshot {
     /// The store's clock, in milliseconds since 1970.
     pub(crate) fn now_ms(&self) -> u64 {
-        self.seen.counts.now_ms
+        self.reading.counts.now_ms
     }
 
     /// The time since a timestamp of the store's clock.
@@ -61,7 +63,7 @@ impl Snapshot {
     }
 
     pub(crate) fn queue(&self, name: &Name) -> Option<&QueueCounts> {
-        let queues = &self.seen.counts.queues;
+        let queues = &self.reading.counts.queues;
         let index = queues
             .binary_search_by_key(&name, |counts| &counts.queue)
             .ok()?;
@@ -74,7 +76,7 @@ impl Snapshot {
 
     /// Whether no runner is left. One that is stopping still ends its jobs.
     pub(crate) fn has_no_runner(&self) -> bool {
-        let mut sessions = self.seen.sessions.iter();
+        let mut sessions = self.reading.sessions.iter();
         self.claim_error().is_none() && !sessions.any(|session| is_live(session, self.now_ms()))
     }
 

@@ -6,15 +6,15 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use hourhand_core::names::Name;
-use hourhand_fleet::delay::Delay;
-use hourhand_fleet::differences::{Difference, differences};
-use hourhand_fleet::events::Event;
+use hourhand_fleet::delay::DelayCause;
+use hourhand_fleet::differences::{VersionDifference, differences};
+use hourhand_fleet::events::FleetEventRecord;
 use hourhand_fleet::report::LiveRunner;
 use hourhand_store::StoreError;
-use hourhand_store::store_view::{LastHour, Seen};
+use hourhand_store::store_view::{LastHourCounts, StoreSnapshot};
 
-use crate::snapshot::Snapshot;
-use crate::snapshot::retries::Retries;
+use crate::snapshot::FleetSnapshot;
+use crate::snapshot::retries::RetryingJobs;
 
 mod events;
 pub(crate) mod failures;
@@ -22,43 +22,43 @@ mod kind_history;
 mod problem;
 mod queues;
 pub(crate) mod runners;
-mod since_change;
 #[cfg(test)]
 mod situations;
 mod store;
+mod suspected_change;
 #[cfg(test)]
 mod tests;
 mod troubles;
 pub(crate) mod unserved;
 
 pub use failures::EXPIRED_MIN;
-pub use problem::{Problem, State};
-pub use store::unknown;
+pub use problem::{FleetProblem, HealthState};
+pub use store::unavailable_store_problem;
 
 /// Most problems that a command prints.
 const SHOWN_MAX: usize = 100;
 
 /// The problems at one moment, and the parts of their snapshot that views show beside them.
 #[derive(Debug, Default)]
-pub struct Verdict {
+pub struct FleetHealthVerdict {
     /// The worst come first.
-    pub problems: Vec<Problem>,
+    pub problems: Vec<FleetProblem>,
     /// `None` if the store doesn't answer, which is then the only problem.
-    pub seen: Option<Arc<Seen>>,
+    pub reading: Option<Arc<StoreSnapshot>>,
     pub runners: Vec<LiveRunner>,
-    pub hour: Arc<LastHour>,
+    pub last_hour: Arc<LastHourCounts>,
     /// Where the live runners differ, also on purpose.
-    pub differences: Vec<Difference>,
+    pub differences: Vec<VersionDifference>,
     /// The latest comes first.
-    pub events: Vec<Event>,
-    pub retries: Arc<Retries>,
+    pub events: Vec<FleetEventRecord>,
+    pub retries: Arc<RetryingJobs>,
     /// The causes whose problems may be missing, because their data is unavailable at the moment.
-    pub(crate) unjudged: Vec<Delay>,
+    pub(crate) unjudged_causes: Vec<DelayCause>,
 }
 
 /// Finds all problems in a snapshot, including jobs that wait on purpose.
-pub(crate) fn judge(snapshot: Snapshot) -> Verdict {
-    let histories = kind_history::of(&snapshot);
+pub(crate) fn judge(snapshot: FleetSnapshot) -> FleetHealthVerdict {
+    let histories = kind_history::group_by_kind(&snapshot);
     let differences = differences(&snapshot.runners);
 
     let mut problems = queues::problems(&snapshot, &histories);
@@ -69,40 +69,40 @@ pub(crate) fn judge(snapshot: Snapshot) -> Verdict {
     problems.extend(events::problems(&snapshot));
 
     for problem in &mut problems {
-        since_change::name_change(problem, &snapshot, &histories);
+        suspected_change::add_rollback_advice(problem, &snapshot, &histories);
     }
-    problems.sort_by_key(rank);
+    problems.sort_by_key(severity_rank);
 
     let mut unjudged = Vec::new();
     for part in &snapshot.unreadable {
         unjudged.extend(part.causes);
     }
     if !unserved::are_handlers_known(&snapshot) {
-        unjudged.extend([Delay::NoHandler, Delay::UnservedSchedule]);
+        unjudged.extend([DelayCause::NoHandler, DelayCause::UnservedSchedule]);
     }
 
-    Verdict {
+    FleetHealthVerdict {
         problems,
-        seen: Some(snapshot.seen),
+        reading: Some(snapshot.reading),
         runners: snapshot.runners,
-        hour: snapshot.hour,
+        last_hour: snapshot.last_hour,
         differences,
         events: snapshot.events,
         retries: snapshot.retries,
-        unjudged,
+        unjudged_causes: unjudged,
     }
 }
 
 /// The worst problem has the lowest rank.
-fn rank(problem: &Problem) -> impl Ord + use<> {
+fn severity_rank(problem: &FleetProblem) -> impl Ord + use<> {
     let severity = match (problem.state, problem.cause) {
         // A store that refuses or loses jobs is the cause of much else.
-        (_, Delay::RefusingStore | Delay::DataLost) => State::Unknown,
+        (_, DelayCause::RefusingStore | DelayCause::DataLost) => HealthState::Unknown,
         // These jobs aren't due yet.
-        (State::Held, Delay::NoHandler) => State::Broken,
+        (HealthState::Held, DelayCause::NoHandler) => HealthState::Broken,
         (state, _) => state,
     };
-    let is_past = problem.cause == Delay::DeadLetters;
+    let is_past = problem.cause == DelayCause::DeadLetters;
 
     (
         severity,
@@ -112,11 +112,11 @@ fn rank(problem: &Problem) -> impl Ord + use<> {
     )
 }
 
-impl Verdict {
+impl FleetHealthVerdict {
     /// The verdict of a store that has not answered for this long.
     pub(crate) fn without_store(error: &StoreError, age: Duration) -> Self {
         Self {
-            problems: vec![unknown(error).aged(Some(age))],
+            problems: vec![unavailable_store_problem(error).with_age(Some(age))],
             ..Self::default()
         }
     }
@@ -136,7 +136,7 @@ impl Verdict {
     }
 
     /// The worst problems, as many as a command prints.
-    pub fn shown(&self) -> &[Problem] {
+    pub fn worst_problems(&self) -> &[FleetProblem] {
         &self.problems[..self.problems.len().min(SHOWN_MAX)]
     }
 }

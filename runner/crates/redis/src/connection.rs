@@ -15,23 +15,23 @@ use redis::aio::MultiplexedConnection;
 use tokio::sync::{Mutex, watch};
 use tokio::time::timeout;
 
-use crate::connection::connect::dial;
+use crate::connection::connect::connect_checked;
 use crate::connection::errors::store_error;
-use crate::connection::primary::Finder;
-use crate::connection::stream::Endpoint;
-use crate::connection::traffic::{Traffic, in_time};
-use crate::format::keys::Keys;
+use crate::connection::primary::PrimaryFinder;
+use crate::connection::stream::ServerEndpoint;
+use crate::connection::traffic::{TrafficMonitor, with_extendable_deadline};
+use crate::format::keys::RedisKeyNames;
 
 pub(crate) mod address;
 mod calls;
 pub(crate) mod cluster_address;
 pub(crate) mod connect;
+pub(crate) mod connect_error;
 mod database;
+mod direct;
 pub(crate) mod errors;
 mod foreign_data;
 pub(crate) mod login;
-mod lone;
-pub(crate) mod no_connection;
 pub(crate) mod primary;
 pub(crate) mod replicas;
 pub(crate) mod sentinel_address;
@@ -40,56 +40,56 @@ pub(crate) mod stream;
 pub(crate) mod traffic;
 pub(crate) mod url;
 
-pub(super) use calls::{KEYS_MAX, NO_ARGUMENTS, Repeat};
-use lone::Lone;
-pub(super) use lone::OnceCall;
+pub(super) use calls::{KEYS_MAX, NO_ARGUMENTS, ResendPolicy};
+use direct::DirectConnection;
+pub(super) use direct::IdempotentScriptCall;
 
 /// How to reach the server.
 #[derive(Clone)]
-pub(super) enum Target {
+pub(super) enum ConnectionTarget {
     /// At a fixed address.
-    One(Arc<Endpoint>),
+    Fixed(Arc<ServerEndpoint>),
     /// At the primary's address, which is looked up from sentinels or cluster nodes.
-    Found(Arc<Finder>),
+    Discovered(Arc<PrimaryFinder>),
 }
 
 /// A new connection.
-pub(super) struct Opened {
+pub(super) struct OpenedConnection {
     pub(super) connection: MultiplexedConnection,
-    pub(super) traffic: Arc<Traffic>,
+    pub(super) traffic: Arc<TrafficMonitor>,
     /// For more connections to the same server.
-    pub(super) address: Arc<Endpoint>,
+    pub(super) endpoint: Arc<ServerEndpoint>,
     /// The primary's host and port, if a sentinel or a cluster node reported them.
-    pub(super) server: Option<String>,
+    pub(super) primary_address: Option<String>,
 }
 
 /// A handle to the shared connection, for one call.
 pub(super) struct ConnectionHandle {
-    /// Counts up with each reconnect. See [`SharedConnection::forget`].
+    /// Counts up with each reconnect. See [`SharedConnection::disconnect_if_current`].
     number: u64,
     connection: MultiplexedConnection,
-    traffic: Arc<Traffic>,
+    traffic: Arc<TrafficMonitor>,
 }
 
 /// One connection, shared by all callers.
 pub(super) struct SharedConnection {
-    target: Target,
+    target: ConnectionTarget,
     /// The URL without user and password, for messages.
     label: String,
-    keys: Arc<Keys>,
+    keys: Arc<RedisKeyNames>,
     call_timeout: Duration,
     connect_timeout: Duration,
-    live: Arc<Mutex<Live>>,
+    state: Arc<Mutex<ConnectionState>>,
     /// A second connection, for one small call at a time.
-    lone: Arc<Lone>,
+    direct: Arc<DirectConnection>,
     /// Notifies watchers of each reconnect, with the new connection's number.
-    renewals: watch::Sender<u64>,
-    /// The other connection's number at the last call of [`Self::follow`].
-    followed: AtomicU64,
+    reconnects: watch::Sender<u64>,
+    /// The other connection's number at the last call of [`Self::disconnect_along_with`].
+    followed_reconnect: AtomicU64,
     /// Connections up to this number may be dead: a caller gave up waiting on one.
-    doubted: AtomicU64,
+    suspect_up_to: AtomicU64,
     /// The traffic of the newest connection, or of the one that is being opened.
-    newest: parking_lot::Mutex<Arc<Traffic>>,
+    newest_traffic: parking_lot::Mutex<Arc<TrafficMonitor>>,
     /// Whether this connection logs a change of the primary. Only one of a store's connections
     /// does.
     logs_failovers: bool,
@@ -97,25 +97,25 @@ pub(super) struct SharedConnection {
 
 /// The live connection and its number. A caller that saw an old one fail must not drop a newer one.
 #[derive(Default)]
-struct Live {
+struct ConnectionState {
     number: u64,
-    connection: Option<(MultiplexedConnection, Arc<Traffic>)>,
+    connection: Option<(MultiplexedConnection, Arc<TrafficMonitor>)>,
     /// The primary's address from the last lookup.
-    server: Option<String>,
+    primary_address: Option<String>,
     /// When the primary was last looked up.
-    asked: Option<Monotonic>,
+    primary_checked_at: Option<Monotonic>,
 }
 
 /// While there are calls, a sentinel is asked for the primary this often. After a failover, the old
 /// primary accepts writes for some seconds more, and loses them when it becomes a replica.
-const ASK_EVERY: Duration = Duration::from_secs(1);
+const PRIMARY_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 impl SharedConnection {
     /// Does not connect. `label` is the URL without user and password, for messages.
     pub(super) fn new(
-        target: Target,
+        target: ConnectionTarget,
         label: String,
-        keys: Arc<Keys>,
+        keys: Arc<RedisKeyNames>,
         call_timeout: Duration,
         connect_timeout: Duration,
         logs_failovers: bool,
@@ -126,19 +126,19 @@ impl SharedConnection {
             keys,
             call_timeout,
             connect_timeout,
-            live: Arc::default(),
-            lone: Arc::default(),
-            renewals: watch::Sender::new(0),
-            followed: AtomicU64::new(0),
-            doubted: AtomicU64::new(0),
-            newest: parking_lot::Mutex::default(),
+            state: Arc::default(),
+            direct: Arc::default(),
+            reconnects: watch::Sender::new(0),
+            followed_reconnect: AtomicU64::new(0),
+            suspect_up_to: AtomicU64::new(0),
+            newest_traffic: parking_lot::Mutex::default(),
             logs_failovers,
         }
     }
 
     /// The time until which the server counts as alive, if it may take `max_silence` to reply.
     pub(super) fn alive_until(&self, max_silence: Duration) -> Monotonic {
-        let newest = Arc::clone(&self.newest.lock());
+        let newest = Arc::clone(&self.newest_traffic.lock());
         newest.alive_until(max_silence)
     }
 
@@ -147,36 +147,36 @@ impl SharedConnection {
     }
 
     pub(super) fn has_sentinels(&self) -> bool {
-        matches!(&self.target, Target::Found(finder) if finder.may_be_behind())
+        matches!(&self.target, ConnectionTarget::Discovered(finder) if finder.uses_sentinels())
     }
 
     /// Changes after each reconnect. The server may be another one then, so separate connections
     /// should reconnect too.
-    pub(super) fn renewals(&self) -> watch::Receiver<u64> {
-        self.renewals.subscribe()
+    pub(super) fn watch_reconnects(&self) -> watch::Receiver<u64> {
+        self.reconnects.subscribe()
     }
 
     /// Drops this connection if the `other` connection to the same store has `failed`, or has
     /// reconnected since the last call. This connection is then probably dead, or leads to the
     /// wrong server. Does not wait.
-    pub(super) fn follow(&self, other: &Self, failed: bool) {
-        let other_number = *other.renewals.borrow();
-        let has_reconnected = self.followed.swap(other_number, Relaxed) != other_number;
+    pub(super) fn disconnect_along_with(&self, other: &Self, failed: bool) {
+        let other_number = *other.reconnects.borrow();
+        let has_reconnected = self.followed_reconnect.swap(other_number, Relaxed) != other_number;
 
         if has_reconnected || failed {
-            self.let_go();
+            self.try_disconnect();
         }
     }
 
     /// Drops the connection, so that the next call reconnects. Does nothing if its lock is held.
-    pub(super) fn let_go(&self) {
-        if let Ok(mut state) = self.live.try_lock() {
+    pub(super) fn try_disconnect(&self) {
+        if let Ok(mut state) = self.state.try_lock() {
             state.connection = None;
         }
     }
 
     /// A second connection with the same settings.
-    pub(super) fn beside(&self) -> Self {
+    pub(super) fn second_connection(&self) -> Self {
         let logs_failovers = false;
 
         Self::new(
@@ -195,20 +195,20 @@ impl SharedConnection {
     }
 
     /// The address of the current server; with sentinels or a cluster, of the primary.
-    pub(super) async fn server(&self) -> Result<Arc<Endpoint>, StoreError> {
+    pub(super) async fn current_endpoint(&self) -> Result<Arc<ServerEndpoint>, StoreError> {
         match &self.target {
-            Target::One(address) => Ok(Arc::clone(address)),
-            Target::Found(_) => self
-                .within(self.connect_timeout, self.open())
+            ConnectionTarget::Fixed(address) => Ok(Arc::clone(address)),
+            ConnectionTarget::Discovered(_) => self
+                .with_connect_timeout(self.connect_timeout, self.open())
                 .await
-                .map(|opened| opened.address),
+                .map(|opened| opened.endpoint),
         }
     }
 
     /// Marks a call as in flight on the connection with this number.
-    pub(super) fn unanswered(&self, number: u64) -> Unanswered<'_> {
-        Unanswered {
-            doubted: &self.doubted,
+    pub(super) fn guard_call(&self, number: u64) -> CancelledCallGuard<'_> {
+        CancelledCallGuard {
+            suspect_up_to: &self.suspect_up_to,
             number,
         }
     }
@@ -217,28 +217,28 @@ impl SharedConnection {
         self.connect_timeout
     }
 
-    async fn connection(&self, deadline: Monotonic) -> Result<ConnectionHandle, StoreError> {
+    async fn get_or_connect(&self, deadline: Monotonic) -> Result<ConnectionHandle, StoreError> {
         // Fast path: the connection nearly always exists, and this is much cheaper than preparing
         // an attempt to connect.
-        if let Ok(mut state) = self.live.try_lock()
-            && let Some(usable) = self.usable(&mut state)
+        if let Ok(mut state) = self.state.try_lock()
+            && let Some(usable) = self.usable_connection(&mut state)
         {
             return Ok(usable);
         }
 
-        let time_limit = left(deadline).min(self.connect_timeout);
+        let time_limit = time_until(deadline).min(self.connect_timeout);
         let connecting = async {
-            let mut state = self.live.lock().await;
-            if let Some(usable) = self.usable(&mut state) {
+            let mut state = self.state.lock().await;
+            if let Some(usable) = self.usable_connection(&mut state) {
                 return Ok(usable);
             }
 
             let opened = self.open().await?;
-            *self.newest.lock() = Arc::clone(&opened.traffic);
-            state.take(&opened, self.logs_failovers.then_some(&self.label));
+            *self.newest_traffic.lock() = Arc::clone(&opened.traffic);
+            state.replace_connection(&opened, self.logs_failovers.then_some(&self.label));
 
             if state.number > 1 {
-                self.renewals.send_replace(state.number);
+                self.reconnects.send_replace(state.number);
             }
             Ok(ConnectionHandle {
                 number: state.number,
@@ -247,17 +247,18 @@ impl SharedConnection {
             })
         };
 
-        self.within(time_limit, Box::pin(connecting)).await
+        self.with_connect_timeout(time_limit, Box::pin(connecting))
+            .await
     }
 
     /// The open connection, unless it may be dead.
-    fn usable(&self, state: &mut Live) -> Option<ConnectionHandle> {
-        if state.number <= self.doubted.load(Relaxed) {
+    fn usable_connection(&self, state: &mut ConnectionState) -> Option<ConnectionHandle> {
+        if state.number <= self.suspect_up_to.load(Relaxed) {
             return None;
         }
 
         let (connection, traffic) = state.connection.clone()?;
-        self.look_around(state);
+        self.check_for_failover(state);
 
         Some(ConnectionHandle {
             number: state.number,
@@ -267,13 +268,13 @@ impl SharedConnection {
     }
 
     /// A separate connection for the caller. It does not reconnect.
-    pub(super) async fn apart(&self) -> Result<MultiplexedConnection, StoreError> {
-        self.within(self.connect_timeout, self.open())
+    pub(super) async fn open_dedicated(&self) -> Result<MultiplexedConnection, StoreError> {
+        self.with_connect_timeout(self.connect_timeout, self.open())
             .await
             .map(|opened| opened.connection)
     }
 
-    async fn within<T>(
+    async fn with_connect_timeout<T>(
         &self,
         time_limit: Duration,
         connecting: impl Future<Output = Result<T, StoreError>>,
@@ -281,66 +282,68 @@ impl SharedConnection {
         let deadline = monotonic() + time_limit;
         let alive_until = || self.alive_until(time_limit);
 
-        match in_time(deadline, alive_until, connecting).await {
+        match with_extendable_deadline(deadline, alive_until, connecting).await {
             Some(result) => result,
-            None => Err(self.no_connection(time_limit)),
+            None => Err(self.connect_timeout_error(time_limit)),
         }
     }
 
     /// Runs a call on a separate connection, with the usual call timeout.
-    pub(super) async fn in_time<T>(
+    pub(super) async fn with_call_timeout<T>(
         &self,
         call: impl Future<Output = Result<T, RedisError>>,
     ) -> Result<T, StoreError> {
         match timeout(self.call_timeout, call).await {
             Ok(result) => result.map_err(|error| store_error(&error, &self.label)),
-            Err(_) => Err(self.no_answer()),
+            Err(_) => Err(self.call_timeout_error()),
         }
     }
 
     /// Periodically asks a sentinel whether the primary has changed, and drops the connection if
     /// so. The check runs in the background, so no call waits for it.
-    fn look_around(&self, state: &mut Live) {
-        let (Target::Found(finder), Some(server)) = (&self.target, &state.server) else {
+    fn check_for_failover(&self, state: &mut ConnectionState) {
+        let (ConnectionTarget::Discovered(finder), Some(server)) =
+            (&self.target, &state.primary_address)
+        else {
             return;
         };
 
         let now = monotonic();
-        let is_recent = |checked_at| now.duration_since(checked_at) < ASK_EVERY;
-        if !finder.may_be_behind() || state.asked.is_some_and(is_recent) {
+        let is_recent = |checked_at| now.duration_since(checked_at) < PRIMARY_CHECK_INTERVAL;
+        if !finder.uses_sentinels() || state.primary_checked_at.is_some_and(is_recent) {
             return;
         }
-        state.asked = Some(now);
+        state.primary_checked_at = Some(now);
 
         let number = state.number;
         let server = server.clone();
         let finder = Arc::clone(finder);
-        let state = Arc::clone(&self.live);
+        let state = Arc::clone(&self.state);
         tokio::spawn(async move {
-            if finder.name_another_than(&server).await {
-                state.lock().await.forget(number);
+            if finder.reports_other_primary(&server).await {
+                state.lock().await.disconnect_if_current(number);
             }
         });
     }
 
     /// Boxed, which keeps the futures of all calls small, and quick to compile.
-    fn open(&self) -> BoxFuture<'_, Result<Opened, StoreError>> {
+    fn open(&self) -> BoxFuture<'_, Result<OpenedConnection, StoreError>> {
         Box::pin(async move {
-            let connect_traffic = Arc::<Traffic>::default();
-            *self.newest.lock() = Arc::clone(&connect_traffic);
+            let connect_traffic = Arc::<TrafficMonitor>::default();
+            *self.newest_traffic.lock() = Arc::clone(&connect_traffic);
 
             match &self.target {
-                Target::One(address) => {
+                ConnectionTarget::Fixed(address) => {
                     let (connection, traffic) =
-                        dial(address, &self.keys, &self.label, &connect_traffic).await?;
-                    Ok(Opened {
+                        connect_checked(address, &self.keys, &self.label, &connect_traffic).await?;
+                    Ok(OpenedConnection {
                         connection,
                         traffic,
-                        address: Arc::clone(address),
-                        server: None,
+                        endpoint: Arc::clone(address),
+                        primary_address: None,
                     })
                 }
-                Target::Found(finder) => {
+                ConnectionTarget::Discovered(finder) => {
                     finder
                         .open(
                             &self.keys,
@@ -355,11 +358,11 @@ impl SharedConnection {
     }
 
     /// Drops the live connection if it still has this number.
-    pub(super) async fn forget(&self, number: u64) {
-        self.live.lock().await.forget(number);
+    pub(super) async fn disconnect_if_current(&self, number: u64) {
+        self.state.lock().await.disconnect_if_current(number);
     }
 
-    fn no_answer(&self) -> StoreError {
+    fn call_timeout_error(&self) -> StoreError {
         StoreError::Unreachable(format!(
             "no answer from {} within {} s: the server or the network may be overloaded",
             self.label,
@@ -368,10 +371,10 @@ impl SharedConnection {
     }
 
     /// The error for a connect timeout. Nothing was sent to the store, so the call had no effect.
-    fn no_connection(&self, time_limit: Duration) -> StoreError {
+    fn connect_timeout_error(&self, time_limit: Duration) -> StoreError {
         let label = &self.label;
         let seconds = time_limit.as_secs_f32().ceil();
-        let was_accepted = self.newest.lock().is_connected();
+        let was_accepted = self.newest_traffic.lock().is_connected();
 
         let message = if !was_accepted {
             format!(
@@ -397,41 +400,42 @@ impl SharedConnection {
 
 /// A drop guard for a call in flight. It is dropped only if the caller cancels the call, after a
 /// timeout of its own. The connection may then be dead, and this is the only sign of it.
-pub(super) struct Unanswered<'a> {
-    doubted: &'a AtomicU64,
+pub(super) struct CancelledCallGuard<'a> {
+    suspect_up_to: &'a AtomicU64,
     number: u64,
 }
 
-impl Unanswered<'_> {
+impl CancelledCallGuard<'_> {
     /// Disarms the guard: the call has ended, successfully or not.
-    pub(super) fn over(self) {
+    pub(super) fn disarm(self) {
         std::mem::forget(self);
     }
 }
 
-impl Drop for Unanswered<'_> {
+impl Drop for CancelledCallGuard<'_> {
     fn drop(&mut self) {
-        self.doubted.fetch_max(self.number, Relaxed);
+        self.suspect_up_to.fetch_max(self.number, Relaxed);
     }
 }
 
-impl Live {
+impl ConnectionState {
     /// Stores a new connection. Logs a change of the primary if `label` is given.
-    fn take(&mut self, opened: &Opened, label: Option<&String>) {
+    fn replace_connection(&mut self, opened: &OpenedConnection, label: Option<&String>) {
         self.number += 1;
         self.connection = Some((opened.connection.clone(), Arc::clone(&opened.traffic)));
 
-        if let (Some(from), Some(to), Some(label)) = (&self.server, &opened.server, label)
+        if let (Some(from), Some(to), Some(label)) =
+            (&self.primary_address, &opened.primary_address, label)
             && from != to
         {
             tracing::info!(store = label, from, to, "the primary has changed");
         }
 
-        self.server.clone_from(&opened.server);
-        self.asked = Some(monotonic());
+        self.primary_address.clone_from(&opened.primary_address);
+        self.primary_checked_at = Some(monotonic());
     }
 
-    fn forget(&mut self, number: u64) {
+    fn disconnect_if_current(&mut self, number: u64) {
         if self.number == number {
             self.connection = None;
         }
@@ -439,6 +443,6 @@ impl Live {
 }
 
 /// The time until a deadline.
-pub(super) fn left(deadline: Monotonic) -> Duration {
+pub(super) fn time_until(deadline: Monotonic) -> Duration {
     deadline.saturating_duration_since(monotonic())
 }

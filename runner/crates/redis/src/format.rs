@@ -1,6 +1,7 @@
 //! How data is laid out in Redis, and the form of the calls and replies of scripts.
 
 pub(crate) mod arguments;
+pub(crate) mod keyed_lanes;
 pub(crate) mod keys;
 pub(crate) mod lanes;
 pub(crate) mod layout;
@@ -8,4 +9,3 @@ pub(crate) mod record;
 pub(crate) mod reply;
 pub(crate) mod scan;
 pub(crate) mod scripts;
-pub(crate) mod with_keys;

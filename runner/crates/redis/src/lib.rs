@@ -13,25 +13,25 @@ use async_trait::async_trait;
 use hourhand_core::clock::Monotonic;
 use hourhand_core::names::Name;
 use hourhand_store::checks::random_text;
-use hourhand_store::{IdMemory, Store, StoreError};
+use hourhand_store::{IdRetention, Store, StoreError};
 
 pub use self::connection::cluster_address::is_cluster;
-use self::connection::primary::{Finder, kept_alive};
-use self::connection::replicas::Replicas;
-use self::connection::stream::Endpoint;
-use self::connection::url::Hosts;
+use self::connection::primary::{PrimaryFinder, with_keepalive};
+use self::connection::replicas::ReplicaWaiter;
+use self::connection::stream::ServerEndpoint;
+use self::connection::url::ParsedRedisUrl;
 #[doc(hidden)]
 pub use self::connection::url::RedisUrl;
-use self::connection::{Repeat, SharedConnection, Target};
-use self::format::keys::{Keys, RANDOM_TOKEN_LEN, ServerMode};
+use self::connection::{ConnectionTarget, ResendPolicy, SharedConnection};
+use self::format::keyed_lanes::KeyedLaneSet;
+use self::format::keys::{RANDOM_TOKEN_LEN, RedisKeyNames, ServerMode};
 #[doc(hidden)]
-pub use self::format::record::{Raw, read_view};
-use self::format::reply::text;
+pub use self::format::record::{RawJobData, read_view};
+use self::format::reply::into_text;
 use self::format::scripts::LuaScripts;
 pub use self::format::scripts::{ScriptEdit, script_texts};
-use self::format::with_keys::LanesWithKeys;
-use self::shards::Guard;
-pub use self::shards::{ClusterStore, SHARDS_MAX, ShardSeen, Sharding};
+use self::shards::ShardPlacementGuard;
+pub use self::shards::{ClusterStore, SHARDS_MAX, ShardStatus, ShardingOverview};
 use self::work::prune;
 
 mod connection;
@@ -57,7 +57,7 @@ pub struct RedisOptions {
     pub wait_replicas: u32,
     /// How long the jobs that this program finishes keep their ids, and the total size limit of
     /// remembered ids, in bytes.
-    pub id_memory: IdMemory,
+    pub id_memory: IdRetention,
     /// How long a runner may miss heartbeats before other runners reclaim its jobs. It is sent with
     /// each heartbeat. With `None`, they wait for a minute.
     pub lease: Option<Duration>,
@@ -79,7 +79,7 @@ impl Default for RedisOptions {
             connect_timeout: Duration::from_secs(3),
             names_within: Duration::from_secs(20),
             wait_replicas: 0,
-            id_memory: IdMemory::default(),
+            id_memory: IdRetention::default(),
             lease: None,
             is_second: false,
             script_edits: Vec::new(),
@@ -93,26 +93,26 @@ pub struct RedisStore {
     connection: Arc<SharedConnection>,
     /// A second connection for heartbeats and the list of leases, so that they never queue behind
     /// large payloads.
-    heartbeats: Arc<SharedConnection>,
+    heartbeat_connection: Arc<SharedConnection>,
     /// The connection for enqueues that wait for replicas.
-    replicas: Option<Arc<Replicas>>,
-    keys: Arc<Keys>,
+    replicas: Option<Arc<ReplicaWaiter>>,
+    keys: Arc<RedisKeyNames>,
     scripts: Arc<LuaScripts>,
     namespace: Name,
     /// Time limit of the doctor's scan of the whole database.
-    names_within: Duration,
-    id_memory: IdMemory,
+    key_scan_timeout: Duration,
+    id_memory: IdRetention,
     lease: Option<Duration>,
-    with_keys: Arc<LanesWithKeys>,
+    keyed_lanes: Arc<KeyedLaneSet>,
     /// In a cluster: lets the scripts that create jobs check first that this is still the right
     /// shard.
-    guard: Option<Arc<Guard>>,
+    guard: Option<Arc<ShardPlacementGuard>>,
     /// Whether each claim publishes the next due times of its lanes to all runners.
-    tells_heads: Arc<AtomicBool>,
+    publishes_heads: Arc<AtomicBool>,
     /// Progress of the current round of pruning.
-    prune_round: Arc<tokio::sync::Mutex<prune::Round>>,
+    prune_round: Arc<tokio::sync::Mutex<prune::PruneRound>>,
     /// When the journals were last pruned.
-    journals_pruned: Arc<parking_lot::Mutex<Option<Monotonic>>>,
+    journals_pruned_at: Arc<parking_lot::Mutex<Option<Monotonic>>>,
 }
 
 /// Checks whether [`RedisStore::connect`] accepts this URL. Does not connect.
@@ -120,7 +120,7 @@ pub struct RedisStore {
 /// # Errors
 /// The reason why the URL is invalid. The message quotes no part of the URL.
 pub fn check_url(url: &str) -> Result<(), &'static str> {
-    Hosts::read(url).map(drop)
+    ParsedRedisUrl::parse(url).map(drop)
 }
 
 fn load_scripts(options: &RedisOptions) -> Result<LuaScripts, StoreError> {
@@ -162,7 +162,7 @@ impl RedisStore {
         scripts: Arc<LuaScripts>,
         shard: Option<usize>,
     ) -> Result<Self, StoreError> {
-        let hosts = Hosts::read(&url.text)
+        let hosts = ParsedRedisUrl::parse(&url.text)
             .map_err(|problem| StoreError::Invalid(format!("invalid Redis URL: {problem}")))?;
 
         let mut label = hosts.label().to_owned();
@@ -171,13 +171,13 @@ impl RedisStore {
         }
 
         let target = match hosts {
-            Hosts::One(server) => {
-                let endpoint = Endpoint::new(kept_alive(server.info), url);
-                Target::One(Arc::new(endpoint))
+            ParsedRedisUrl::SingleHost(server) => {
+                let endpoint = ServerEndpoint::new(with_keepalive(server.info), url);
+                ConnectionTarget::Fixed(Arc::new(endpoint))
             }
-            Hosts::Several(hosts) => {
-                let finder = Finder::new(hosts, url, shard.unwrap_or(0));
-                Target::Found(Arc::new(finder))
+            ParsedRedisUrl::MultiHost(hosts) => {
+                let finder = PrimaryFinder::new(hosts, url, shard.unwrap_or(0));
+                ConnectionTarget::Discovered(Arc::new(finder))
             }
         };
 
@@ -186,7 +186,7 @@ impl RedisStore {
         } else {
             ServerMode::Standalone
         };
-        let keys = Arc::new(Keys::new(namespace, mode, shard));
+        let keys = Arc::new(RedisKeyNames::new(namespace, mode, shard));
         let logs_failovers = !options.is_second;
         let connection = SharedConnection::new(
             target,
@@ -198,20 +198,20 @@ impl RedisStore {
         );
 
         Ok(Self {
-            replicas: Replicas::new(options.wait_replicas, &connection).map(Arc::new),
-            heartbeats: Arc::new(connection.beside()),
+            replicas: ReplicaWaiter::new(options.wait_replicas, &connection).map(Arc::new),
+            heartbeat_connection: Arc::new(connection.second_connection()),
             connection: Arc::new(connection),
             keys,
             scripts,
             namespace: namespace.clone(),
-            names_within: options.names_within,
+            key_scan_timeout: options.names_within,
             id_memory: options.id_memory,
             lease: options.lease,
-            with_keys: Arc::default(),
-            guard: shard.map(|_| Arc::new(Guard::open())),
-            tells_heads: Arc::default(),
+            keyed_lanes: Arc::default(),
+            guard: shard.map(|_| Arc::new(ShardPlacementGuard::permissive())),
+            publishes_heads: Arc::default(),
             prune_round: Arc::default(),
-            journals_pruned: Arc::default(),
+            journals_pruned_at: Arc::default(),
         })
     }
 }
@@ -241,9 +241,9 @@ impl Store for RedisStore {
         let keys = self.keys.globals();
         let reply = self
             .connection
-            .script(&self.scripts.identity, keys, &args, Repeat::Once)
+            .run_script(&self.scripts.identity, keys, &args, ResendPolicy::Once)
             .await?;
-        text(reply)
+        into_text(reply)
     }
 }
 
@@ -255,3 +255,7 @@ impl Deref for RedisStore {
         self
     }
 }
+
+// The names that released programs use.
+#[doc(hidden)]
+pub use self::{RawJobData as Raw, ShardStatus as ShardSeen, ShardingOverview as Sharding};

@@ -20,12 +20,12 @@ use hourhand_store::{Lease, SessionId, Store, StoreError};
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
-use self::map::Map;
-pub(super) use self::placing::Guard;
-use self::search::IfNone;
-pub use self::setting::{ShardSeen, Sharding};
+use self::map::ShardMap;
+pub use self::map_sync::{ShardStatus, ShardingOverview};
+pub(super) use self::placing::ShardPlacementGuard;
+use self::search::OnMissingShardMap;
 use super::{RedisOptions, RedisStore, RedisUrl, is_cluster, load_scripts};
-use crate::connection::slot::TAGS;
+use crate::connection::slot::SHARD_TAGS;
 
 mod claim;
 mod enqueue;
@@ -33,6 +33,7 @@ mod heads;
 mod home;
 mod jobs;
 mod map;
+mod map_sync;
 mod moving;
 mod outbox;
 mod outbox_rows;
@@ -41,51 +42,50 @@ mod queues;
 mod room;
 mod search;
 mod sessions;
-mod setting;
 mod settle;
 mod upkeep;
 
 /// Most shards of a namespace.
-pub const SHARDS_MAX: usize = TAGS.len();
+pub const SHARDS_MAX: usize = SHARD_TAGS.len();
 /// The shard that every namespace has.
-const HOME: usize = 0;
+const HOME_SHARD: usize = 0;
 
 /// The jobs of one namespace in a Redis Cluster, with any number of shards. Cheap to clone; all
 /// clones share their connections.
 #[derive(Clone)]
-pub struct ClusterStore(Arc<Shared>);
+pub struct ClusterStore(Arc<ClusterStoreState>);
 
-struct Shared {
+struct ClusterStoreState {
     url: RedisUrl,
     options: RedisOptions,
     /// All possible shards. Each connects at its first use.
     shards: Vec<Shard>,
     /// The newest shard map that this program has seen.
-    map: watch::Sender<Arc<Map>>,
+    map: watch::Sender<Arc<ShardMap>>,
     /// Whether this program has searched all shards for the map. Held during a search, so that
     /// callers share it.
     has_searched: tokio::sync::Mutex<bool>,
     /// Whether the last search found no map, but could not read every slot.
-    has_searched_in_part: AtomicBool,
+    was_search_incomplete: AtomicBool,
     /// Whether a search has restored the map of shard 0, until the doctor reports that.
-    has_restored: AtomicBool,
+    has_restored_map: AtomicBool,
     /// Kinds whose jobs may use state.
-    with_state: Mutex<HashSet<Name>>,
-    sessions: Mutex<HashMap<SessionId, sessions::Beats>>,
+    kinds_with_state: Mutex<HashSet<Name>>,
+    sessions: Mutex<HashMap<SessionId, sessions::SessionHeartbeatState>>,
     /// For each queue that is being purged: the purge mark of each shard other than shard 0.
-    purges: Mutex<HashMap<Name, BTreeMap<usize, u64>>>,
-    pruned: Mutex<upkeep::PruneRound>,
+    purge_marks: Mutex<HashMap<Name, BTreeMap<usize, u64>>>,
+    prune_round: Mutex<upkeep::ClusterPruneRound>,
 }
 
 struct Shard {
     store: RedisStore,
     /// The shard's copy of the map has at least this version.
-    has_map: AtomicU64,
-    heads: Mutex<heads::Heads>,
+    min_map_version: AtomicU64,
+    heads: Mutex<heads::NextDueTimeCache>,
     /// Held while its outbox is relayed. A second caller would only send the same entries.
-    relaying: tokio::sync::Mutex<()>,
+    relay_lock: tokio::sync::Mutex<()>,
     /// Whether the last relay of this shard's outbox failed.
-    is_stuck: AtomicBool,
+    has_relay_failed: AtomicBool,
 }
 
 impl ClusterStore {
@@ -112,31 +112,31 @@ impl ClusterStore {
             ));
         }
 
-        let scripts = Arc::new(load_scripts(&options)?.guarded());
+        let scripts = Arc::new(load_scripts(&options)?.with_shard_guard());
         let mut shards = Vec::with_capacity(SHARDS_MAX);
         for shard in 0..SHARDS_MAX {
             let scripts = Arc::clone(&scripts);
             shards.push(Shard {
                 store: RedisStore::open(url, namespace, &options, scripts, Some(shard))?,
-                has_map: AtomicU64::new(0),
+                min_map_version: AtomicU64::new(0),
                 heads: Mutex::default(),
-                relaying: tokio::sync::Mutex::default(),
-                is_stuck: AtomicBool::new(false),
+                relay_lock: tokio::sync::Mutex::default(),
+                has_relay_failed: AtomicBool::new(false),
             });
         }
 
-        Ok(Self(Arc::new(Shared {
+        Ok(Self(Arc::new(ClusterStoreState {
             shards,
             url: url.clone(),
             options,
             map: watch::Sender::default(),
             has_searched: tokio::sync::Mutex::default(),
-            has_searched_in_part: AtomicBool::new(false),
-            has_restored: AtomicBool::new(false),
-            with_state: Mutex::default(),
+            was_search_incomplete: AtomicBool::new(false),
+            has_restored_map: AtomicBool::new(false),
+            kinds_with_state: Mutex::default(),
             sessions: Mutex::default(),
-            purges: Mutex::default(),
-            pruned: Mutex::default(),
+            purge_marks: Mutex::default(),
+            prune_round: Mutex::default(),
         })))
     }
 
@@ -145,21 +145,21 @@ impl ClusterStore {
     }
 
     /// The cached next due times of a shard's lanes.
-    fn head_cache(&self, shard: usize) -> &Mutex<heads::Heads> {
+    fn head_cache(&self, shard: usize) -> &Mutex<heads::NextDueTimeCache> {
         &self.0.shards[shard].heads
     }
 
-    fn home(&self) -> &RedisStore {
-        self.shard(HOME)
+    fn home_shard(&self) -> &RedisStore {
+        self.shard(HOME_SHARD)
     }
 
-    fn map(&self) -> Arc<Map> {
+    fn cached_map(&self) -> Arc<ShardMap> {
         Arc::clone(&self.0.map.borrow())
     }
 
     /// Makes a call in each shard that has ever had jobs. The results are in the order of the
     /// shards.
-    async fn in_all<'a, T, F>(
+    async fn call_used_shards<'a, T, F>(
         &'a self,
         call: impl Fn(&'a RedisStore) -> F,
     ) -> Result<Vec<T>, StoreError>
@@ -167,12 +167,12 @@ impl ClusterStore {
         F: Future<Output = Result<T, StoreError>>,
     {
         let map = self.read_map().await?;
-        each(map.used(), |shard| call(self.shard(shard))).await
+        run_concurrently(map.used_shards(), |shard| call(self.shard(shard))).await
     }
 }
 
 /// Makes calls concurrently. All run to completion, even if one fails.
-async fn each<I, T, F>(
+async fn run_concurrently<I, T, F>(
     items: impl IntoIterator<Item = I>,
     call: impl FnMut(I) -> F,
 ) -> Result<Vec<T>, StoreError>
@@ -184,7 +184,7 @@ where
 }
 
 /// Makes one call for the items of each shard. The answers are in the order of the items.
-async fn by_shard<I, T, F>(
+async fn call_per_shard<I, T, F>(
     items: Vec<(usize, I)>,
     call: impl Fn(usize, Vec<I>) -> F,
 ) -> Result<Vec<T>, StoreError>
@@ -192,9 +192,9 @@ where
     F: Future<Output = Result<Vec<T>, StoreError>>,
 {
     let shard_of_each_item: Vec<usize> = items.iter().map(|(shard, _)| *shard).collect();
-    let groups = grouped(items);
+    let groups = group_by_shard(items);
     let shards: Vec<usize> = groups.keys().copied().collect();
-    let answers = each(groups, |(shard, items)| call(shard, items)).await?;
+    let answers = run_concurrently(groups, |(shard, items)| call(shard, items)).await?;
 
     let mut answers: BTreeMap<_, _> = shards
         .into_iter()
@@ -207,7 +207,7 @@ where
 }
 
 /// Groups items by shard, and keeps their order within each shard.
-fn grouped<I>(items: impl IntoIterator<Item = (usize, I)>) -> BTreeMap<usize, Vec<I>> {
+fn group_by_shard<I>(items: impl IntoIterator<Item = (usize, I)>) -> BTreeMap<usize, Vec<I>> {
     let mut groups: BTreeMap<usize, Vec<I>> = BTreeMap::new();
     for (shard, item) in items {
         groups.entry(shard).or_default().push(item);
@@ -216,12 +216,12 @@ fn grouped<I>(items: impl IntoIterator<Item = (usize, I)>) -> BTreeMap<usize, Ve
 }
 
 /// The record id that callers see: the shard's number, then the record id within the shard.
-pub(crate) fn with_shard(shard: usize, record: u64) -> u64 {
+pub(crate) fn global_record_id(shard: usize, record: u64) -> u64 {
     shard as u64 * RECORDS + record
 }
 
 /// Pairs each item with its shard, and strips the shard's number from the record id in its lease.
-fn in_shards<I: Clone>(items: &[I], lease_of: fn(&mut I) -> &mut Lease) -> Vec<(usize, I)> {
+fn localize_leases<I: Clone>(items: &[I], lease_of: fn(&mut I) -> &mut Lease) -> Vec<(usize, I)> {
     let localize = |mut item| {
         let lease = lease_of(&mut item);
         let shard = (lease.record / RECORDS).min(SHARDS_MAX as u64 - 1);
@@ -235,25 +235,26 @@ fn in_shards<I: Clone>(items: &[I], lease_of: fn(&mut I) -> &mut Lease) -> Vec<(
 #[async_trait]
 impl Store for ClusterStore {
     fn describe(&self) -> String {
-        self.home().describe()
+        self.home_shard().describe()
     }
 
     fn address(&self) -> String {
-        self.home().address()
+        self.home_shard().address()
     }
 
     fn alive_until(&self, silence: Duration) -> Option<Monotonic> {
-        self.map()
-            .used()
+        self.cached_map()
+            .used_shards()
             .into_iter()
             .filter_map(|shard| self.shard(shard).alive_until(silence))
             .max()
     }
 
     async fn identity(&self) -> Result<String, StoreError> {
-        let identity = self.home().identity().await?;
+        let identity = self.home_shard().identity().await?;
         // A runner begins with this call.
-        self.search_once(IfNone::StoreVersion).await?;
+        self.search_map_once(OnMissingShardMap::StoreVersion)
+            .await?;
         Ok(identity)
     }
 }

@@ -1,34 +1,34 @@
 //! What a handler may reach beyond its own memory. Each capability is a directory:
 //!
 //! - `grant.rs` reads its keys of the manifest, and applies the operator's ceiling.
-//! - `host.rs` has its host functions and their limits. [`Linkers`] links them for every kind of handler.
-//! - Its calls to the outside go through [`Outside::call`].
+//! - `host.rs` has its host functions and their limits. [`HostLinkers`] links them for every kind of handler.
+//! - Its calls to the outside go through [`IoGateway::call`].
 
 mod crypto;
 pub(crate) mod files;
+pub(crate) mod gateway;
 mod host;
 pub(crate) mod http;
 pub(crate) mod jobs;
 mod linkers;
-pub(crate) mod outside;
 pub(crate) mod sql;
 pub(crate) mod state;
 pub(crate) mod steps;
 
 use std::sync::Arc;
 
-use hourhand_core::effects::Effects;
+use hourhand_core::effects::HandlerEffects;
 
-use self::http::{GuestHttp, StepGate};
+use self::gateway::IoGateway;
+use self::http::{GuestHttpState, StepGate};
 use self::jobs::EnqueuedJobs;
 use self::linkers::HostFunctionName;
-use self::outside::Outside;
 use self::state::StateBuffer;
 use crate::GuestJob;
 use crate::grants::Grants;
-use crate::limits::host_usage::Held;
+use crate::limits::host_usage::HeldHostResources;
 
-pub(crate) use linkers::Linkers;
+pub(crate) use linkers::HostLinkers;
 
 /// Host calls of one attempt, without those of the log. One more stops it with reason `denied`.
 pub const HOST_CALLS_MAX: u64 = 10_000_000;
@@ -36,10 +36,10 @@ pub const HOST_CALLS_MAX: u64 = 10_000_000;
 /// The guest has made too many host calls.
 #[derive(Debug, thiserror::Error)]
 #[error("more than {HOST_CALLS_MAX} host calls in one attempt")]
-pub(crate) struct TooManyCalls;
+pub(crate) struct TooManyHostCallsError;
 
 /// Adds the host functions of all capabilities.
-pub(crate) fn link(linkers: &mut Linkers) -> wasmtime::Result<()> {
+pub(crate) fn link(linkers: &mut HostLinkers) -> wasmtime::Result<()> {
     crypto::link(linkers)?;
     host::link(linkers)?;
     http::link(linkers)?;
@@ -50,37 +50,37 @@ pub(crate) fn link(linkers: &mut Linkers) -> wasmtime::Result<()> {
 }
 
 /// What the capabilities keep for one attempt.
-pub(crate) struct Capabilities {
-    outside: Arc<Outside>,
-    calls: u64,
+pub(crate) struct CapabilityState {
+    gateway: Arc<IoGateway>,
+    host_calls: u64,
     /// The last refusal for lack of a grant.
-    denial: Option<String>,
+    last_denial: Option<String>,
     /// The last refusal for a limit.
-    pub(crate) limit: Option<String>,
-    pub(crate) http: GuestHttp,
+    pub(crate) last_limit_refusal: Option<String>,
+    pub(crate) http: GuestHttpState,
     /// `None` without a grant.
     jobs: Option<Box<EnqueuedJobs>>,
     /// `None` until the first access.
     state: Option<Box<StateBuffer>>,
     /// `None` for a handler without steps.
-    steps: Option<Box<steps::Position>>,
+    steps: Option<Box<steps::StepCursor>>,
 }
 
-impl Capabilities {
-    pub(crate) fn new(outside: Arc<Outside>, mut http: GuestHttp, job: &GuestJob) -> Self {
+impl CapabilityState {
+    pub(crate) fn new(outside: Arc<IoGateway>, mut http: GuestHttpState, job: &GuestJob) -> Self {
         let may_enqueue = outside.grants.enqueue.is_some();
-        let jobs = may_enqueue.then(|| Box::new(EnqueuedJobs::of(job)));
+        let jobs = may_enqueue.then(|| Box::new(EnqueuedJobs::for_parent(job)));
 
-        let steps = steps::Position::at_the_top(job);
+        let steps = steps::StepCursor::for_job(job);
         if steps.is_some() {
             http.hooks.step_gate = StepGate::Closed;
         }
 
         Self {
-            outside,
-            calls: 0,
-            denial: None,
-            limit: None,
+            gateway: outside,
+            host_calls: 0,
+            last_denial: None,
+            last_limit_refusal: None,
             http,
             jobs,
             state: None,
@@ -89,11 +89,11 @@ impl Capabilities {
     }
 
     pub(crate) fn grants(&self) -> &Grants {
-        &self.outside.grants
+        &self.gateway.grants
     }
 
     /// Whether a grant lets the attempt use much host memory. Objects of `wasi:http` need no grant.
-    pub(crate) fn may_hold_much(&self) -> bool {
+    pub(crate) fn may_use_much_host_memory(&self) -> bool {
         let grants = self.grants();
         !grants.dirs.is_empty()
             || !grants.http.allow.is_empty()
@@ -101,24 +101,24 @@ impl Capabilities {
             || grants.state.is_some()
     }
 
-    pub(crate) fn held(&self) -> Held {
-        let mut held = self.http.held();
+    pub(crate) fn host_resources(&self) -> HeldHostResources {
+        let mut held = self.http.host_resources();
         held.bytes += self.jobs.as_ref().map_or(0, |jobs| jobs.bytes());
         held.bytes += self.state.as_ref().map_or(0, |state| state.bytes());
         held
     }
 
     /// The last denial. A denied HTTP request takes precedence over other denials.
-    pub(crate) fn denied(&self) -> Option<String> {
-        self.http.denied().or_else(|| self.denial.clone())
+    pub(crate) fn last_denial(&self) -> Option<String> {
+        self.http.last_denial().or_else(|| self.last_denial.clone())
     }
 
     /// Takes the jobs and state to commit with the job's completion; `None` if there are none.
-    pub(crate) fn take_effects(&mut self) -> Option<Box<Effects>> {
+    pub(crate) fn take_effects(&mut self) -> Option<Box<HandlerEffects>> {
         let enqueued_jobs = self.jobs.take();
         let state_buffer = self.state.take();
 
-        let effects = Effects {
+        let effects = HandlerEffects {
             children: enqueued_jobs
                 .map(|jobs| jobs.into_jobs())
                 .unwrap_or_default(),
@@ -130,12 +130,12 @@ impl Capabilities {
     /// Counts a host call. Traps if the rules of steps or the limit of calls forbid it.
     fn admit_call(&mut self, name: HostFunctionName) -> wasmtime::Result<()> {
         if let Some(steps) = &self.steps {
-            steps.admit(name.interface, name.function)?;
+            steps.admit_host_call(name.interface, name.function)?;
         }
 
-        self.calls += 1;
-        if self.calls > HOST_CALLS_MAX {
-            return Err(TooManyCalls.into());
+        self.host_calls += 1;
+        if self.host_calls > HOST_CALLS_MAX {
+            return Err(TooManyHostCallsError.into());
         }
         Ok(())
     }

@@ -10,12 +10,12 @@ use std::sync::Arc;
 
 pub use crate::capabilities::http::connect::certificate::ClientCertificate;
 pub use crate::capabilities::http::grant::{HttpGrant, HttpRule, private_networks};
-pub use crate::capabilities::http::origin::{Origin, Scheme};
+pub use crate::capabilities::http::origin::{OriginPattern, Scheme};
 pub use crate::capabilities::http::webhook::{WebhookGrant, WebhookUrl};
 pub use crate::capabilities::jobs::grant::{EnqueueGrant, EnqueueRule, kind_covers, kind_patterns};
 pub use crate::capabilities::sql::grant::{SqlRule, database_name};
 pub use crate::capabilities::state::grant::{StateGrant, StateRule};
-pub use narrowing::{Narrowing, common};
+pub use narrowing::{GrantNarrower, intersect_grants};
 
 /// All grants of one handler.
 #[derive(Debug, Clone, Default, PartialEq)]
@@ -35,11 +35,11 @@ pub struct Grants {
     /// Jobs that the handler may enqueue; `None` without a grant.
     pub enqueue: Option<EnqueueGrant>,
     /// Databases that the handler may use, ordered by name.
-    pub sql: Vec<hourhand_sql::Grant>,
+    pub sql: Vec<hourhand_sql::DatabaseGrant>,
     /// Directories that the guest sees.
     pub dirs: Vec<DirGrant>,
     /// JSON pointers to the values that the handler may read, but not show in its texts: `record_without`.
-    pub hidden: Vec<String>,
+    pub hidden_pointers: Vec<String>,
     /// Where a webhook handler posts its jobs; `None` for other handlers.
     pub webhook: Option<Arc<WebhookGrant>>,
     /// The file name of the manifest that applies; `None` if there is none.
@@ -48,7 +48,7 @@ pub struct Grants {
 
 impl Grants {
     /// The manifest that a missing grant belongs into: the one that applies, or a new one for `module`.
-    pub(crate) fn manifest_of(&self, module: &str) -> String {
+    pub(crate) fn manifest_file_for(&self, module: &str) -> String {
         self.manifest
             .clone()
             .unwrap_or_else(|| format!("{module}.toml"))
@@ -67,7 +67,7 @@ impl SecretText {
     }
 
     /// The placeholder that replaces the named secret in messages, logs and journals.
-    pub fn stand_in(name: &str) -> Self {
+    pub fn placeholder(name: &str) -> Self {
         Self(format!("(secret {name})"))
     }
 }
@@ -88,14 +88,14 @@ pub struct SecretGrant {
     /// Whether the guest may read it (`ctx.secret`).
     pub readable: bool,
     /// Headers in which the runner sends it. The guest does not see them.
-    pub injections: Vec<Injection>,
+    pub injections: Vec<SecretHeader>,
 }
 
 /// A secret that the runner adds as a header to requests to one target.
 #[derive(Debug, Clone, PartialEq)]
-pub struct Injection {
+pub struct SecretHeader {
     /// The target.
-    pub to: Origin,
+    pub to: OriginPattern,
     /// The name of the header, in lower case. A header of the guest with this name is replaced.
     pub header: String,
     /// The value of the header, with `{}` for the secret.
@@ -108,7 +108,7 @@ pub struct CertificateGrant {
     /// The secret's name in the operator's settings.
     pub name: String,
     /// The `https` targets.
-    pub to: Vec<Origin>,
+    pub to: Vec<OriginPattern>,
     /// `None` for commands that send no requests.
     pub certificate: Option<ClientCertificate>,
 }

@@ -1,7 +1,7 @@
 //! The journal of a run: its recorded inputs and outputs.
 //!
 //! A journal has every input that can differ between two runs of one module: the job, clock readings, random numbers,
-//! HTTP responses, rows, and the state that was read. A [`Recorder`] records these and replays them to a later run. A replay has
+//! HTTP responses, rows, and the state that was read. A [`JournalRecorder`] records these and replays them to a later run. A replay has
 //! no side effects: its requests and statements are answered from the journal, and its jobs and state are never committed.
 
 use bytes::Bytes;
@@ -10,29 +10,29 @@ use serde::{Deserialize, Serialize};
 use super::{GuestJob, RunId, RunSteps};
 use crate::capabilities::http::log::RecordedResponse;
 use crate::capabilities::http::waits::RecordedWait;
-use crate::capabilities::sql::log::RecordedAnswer;
-use crate::capabilities::state::RecordedEntry;
+use crate::capabilities::sql::log::RecordedSqlResult;
+use crate::capabilities::state::RecordedStateEntry;
 
 mod blob;
 mod clocks;
 mod outputs;
+mod placeholders;
 mod recorder;
 mod scrub;
 mod scrub_sql;
 mod seeded_rng;
-mod stand_ins;
 mod steps;
 
-pub(crate) use blob::Blob;
-pub(super) use clocks::{RecordedMonotonic, RecordedWall};
-pub use outputs::Outputs;
+pub(crate) use blob::RecordedBytes;
+pub(super) use clocks::{RecordedMonotonicClock, RecordedWallClock};
+pub use outputs::RecordedOutputs;
 pub(crate) use outputs::first_mismatch;
-pub use recorder::Recorder;
+pub use recorder::JournalRecorder;
 pub(super) use seeded_rng::SeededRng;
 pub(crate) use steps::RecordedStep;
 
 /// The format of stored journals.
-const FORMAT: u32 = 1;
+const FORMAT_VERSION: u32 = 1;
 /// The hex digits of a module's hash that name its version.
 const VERSION_DIGITS: usize = 12;
 
@@ -46,10 +46,10 @@ pub struct Journal {
     pub job: RecordedJob,
     /// The inputs that the run received while it ran.
     #[serde(rename = "given")]
-    pub inputs: Inputs,
+    pub inputs: RecordedInputs,
     /// The outputs of the run.
     #[serde(rename = "did")]
-    pub outputs: Outputs,
+    pub outputs: RecordedOutputs,
     /// How long it took, in microseconds.
     pub duration_us: u64,
     /// The most memory that it used, in bytes.
@@ -73,7 +73,7 @@ pub struct RecordedJob {
     pub due_ms: u64,
     pub meta: Vec<(String, String)>,
     pub facts: Vec<(String, String)>,
-    pub payload: Blob,
+    pub payload: RecordedBytes,
     /// The parts of the job's [`RunId`], from which the ids of enqueued jobs are derived.
     pub run: (u64, String, u64),
     /// The parts of its [`RunSteps`]. A handler without steps has no key.
@@ -85,7 +85,7 @@ pub struct RecordedJob {
 
 /// The inputs that a run received while it ran.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
-pub struct Inputs {
+pub struct RecordedInputs {
     /// The seed of all random numbers, in hex digits.
     seed: String,
     /// The deadline of the run, in milliseconds since 1970.
@@ -94,19 +94,22 @@ pub struct Inputs {
     wall: Vec<i64>,
     /// Monotonic-clock readings, in nanoseconds, delta-encoded.
     monotonic: Vec<i64>,
-    /// The responses to the run's requests, in the order of [`Outputs::requests`].
+    /// The responses to the run's requests, in the order of [`RecordedOutputs::requests`].
     answers: Vec<RecordedResponse>,
     /// The order of the responses to concurrent requests, and of the timers between them.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     waits: Vec<RecordedWait>,
     /// The state entries that the run read, each as of its first access.
-    state: Vec<RecordedEntry>,
-    /// The answers to the run's statements, in the order of [`Outputs::statements`].
+    state: Vec<RecordedStateEntry>,
+    /// The answers to the run's statements, in the order of [`RecordedOutputs::statements`].
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    sql: Vec<RecordedAnswer>,
+    sql: Vec<RecordedSqlResult>,
     /// The types of the values that `record_without` has removed from JSON.
-    #[serde(default, skip_serializing_if = "stand_ins::HiddenTypes::is_empty")]
-    hidden_types: stand_ins::HiddenTypes,
+    #[serde(
+        default,
+        skip_serializing_if = "placeholders::RedactedValueTypes::is_empty"
+    )]
+    hidden_types: placeholders::RedactedValueTypes,
 }
 
 impl Journal {
@@ -116,12 +119,12 @@ impl Journal {
     /// When it is damaged, or a newer version of Hourhand has written it.
     pub fn read(bytes: &[u8]) -> Result<Self, String> {
         let journal: Self = serde_json::from_slice(bytes)
-            .map_err(|error| hourhand_util::problems::cut_short(error.to_string()))
+            .map_err(|error| hourhand_util::problems::truncate_middle(error.to_string()))
             .map_err(|error| format!("the journal cannot be read by this version: {error}"))?;
 
-        if journal.format != FORMAT {
+        if journal.format != FORMAT_VERSION {
             return Err(format!(
-                "expected a journal of format {FORMAT}, got {}",
+                "expected a journal of format {FORMAT_VERSION}, got {}",
                 journal.format
             ));
         }
@@ -139,7 +142,7 @@ impl Journal {
     }
 
     /// Serializes the journal for the store.
-    pub fn bytes(&self) -> Bytes {
+    pub fn to_bytes(&self) -> Bytes {
         // Serializing strings and numbers to JSON can't fail.
         serde_json::to_vec(self).unwrap_or_default().into()
     }
@@ -158,7 +161,7 @@ impl Journal {
     pub fn guest_job(&self) -> GuestJob {
         let job = self.job.clone();
         let (record, session, token) = job.run;
-        let done = job.steps.into_iter().map(RecordedStep::restored);
+        let done = job.steps.into_iter().map(RecordedStep::into_step);
 
         GuestJob {
             id: job.id,
@@ -187,7 +190,7 @@ impl Journal {
 }
 
 impl RecordedJob {
-    fn of(job: &GuestJob) -> Self {
+    fn from_job(job: &GuestJob) -> Self {
         let RunId {
             record,
             session,
@@ -205,10 +208,10 @@ impl RecordedJob {
             due_ms: job.due_ms,
             meta: job.meta.clone(),
             facts: job.facts.clone(),
-            payload: Blob::of(&job.payload),
+            payload: RecordedBytes::from_bytes(&job.payload),
             run: (*record, session.to_string(), *token),
             run_key: job.steps.as_ref().map(|run| run.key.clone()),
-            steps: done.map(RecordedStep::of).collect(),
+            steps: done.map(RecordedStep::from_step).collect(),
         }
     }
 }
@@ -251,7 +254,7 @@ mod tests {
         for stored in [stored, with_sql] {
             let journal = Journal::read(stored.to_string().as_bytes()).unwrap();
             assert_eq!(
-                serde_json::from_slice::<Value>(&journal.bytes()).unwrap(),
+                serde_json::from_slice::<Value>(&journal.to_bytes()).unwrap(),
                 stored
             );
         }

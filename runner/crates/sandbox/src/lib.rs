@@ -1,7 +1,7 @@
 //! The sandbox: compiles modules, limits what they may use, and runs each job in a fresh instance.
 //!
 //! Only this crate imports wasmtime. A process has one [`Sandbox`], a version of a handler one
-//! [`Module`], and a job one instance, which is dropped after the job whatever happened.
+//! [`HandlerModule`], and a job one instance, which is dropped after the job whatever happened.
 
 mod attempt;
 mod capabilities;
@@ -18,50 +18,54 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use hourhand_core::clock::BootTime;
-use hourhand_core::troubles::Trouble;
+use hourhand_core::troubles::RunnerProblemKind;
 use hourhand_util::loop_monitor::LoopMonitor;
 use hourhand_util::units::exact_size;
 
-use self::attempt::run::SharedEngine;
-use self::capabilities::files::calls::FileCalls;
+use self::attempt::run::SharedSandboxResources;
+use self::capabilities::files::calls::FileThreadPools;
 use self::capabilities::http;
 use self::limits::cpu_slots::CpuSlots;
 use self::limits::engine::InstanceAllocation;
-use self::limits::limiter::Meter;
-use self::limits::ticker::Ticker;
+use self::limits::limiter::SharedResourceBudget;
+use self::limits::ticker::EpochTicker;
 use self::limits::{engine, kernel};
 use self::module::cache::CodeCache;
-use self::module::load::{Entry, Loader};
+use self::module::load::{HandlerEntryPoint, ModuleLoader};
 
 pub use attempt::log::JobLog;
 pub use attempt::run::{GuestJob, RunReport};
-pub use attempt::stop::{Stop, StopSignal};
+pub use attempt::stop::{AttemptStopReason, StopSignal};
 pub use attempt::webhook::retry_after_ms;
 pub use capabilities::HOST_CALLS_MAX;
-pub use capabilities::http::probe::Probe;
-pub use capabilities::http::webhook::Delivery;
-pub use capabilities::http::{HttpConnections, NoProxy, OwnClient, Proxy, Resolver};
-pub use capabilities::jobs::{RunId, enqueued_again};
-pub use capabilities::outside::{HostAccess, HostServices, HttpAnswers};
+pub use capabilities::gateway::{HostAccess, HostServices, HttpMock};
+pub use capabilities::http::probe::ProbeResult;
+pub use capabilities::http::webhook::WebhookDelivery;
+pub use capabilities::http::{
+    DnsResolver, HttpConnectionStats, HttpProxy, ProxyBypassList, RunnerHttpClient,
+};
+pub use capabilities::jobs::{RunId, recheck_enqueued_jobs};
 pub use capabilities::steps::{NewStep, RunSteps};
-pub use journal::{Journal, Outputs, Recorder};
+pub use journal::{Journal, JournalRecorder, RecordedOutputs};
 pub use limits::kernel::has_pagemap_scan;
-pub use module::compile::compile_with;
-pub use module::compile_process::{COMMAND as COMPILE_COMMAND, compile_child};
-pub use module::format::Format;
-pub use module::handler_metadata::{Asks, EarlyRead, HandlerMetadata};
-pub use module::inspect::{INTERFACE_VERSION, Inspection, check_sections, declared_in, inspect};
-pub use module::load::{Build, LoadError, Module, sha256_of};
-pub use module::module_info::{Form, Role};
-pub use module::script::{SCRIPT_BYTES_MAX, Script, check_script};
-pub use module::snapshot::{Prepared, SnapshotError};
-pub use scrub::Scrub;
-pub use trace::{Attribute, OpenSpan, Span, Trace, TraceContext};
+pub use module::compile::set_compiler_binary;
+pub use module::compile_process::{COMMAND as COMPILE_COMMAND, run_compile_process};
+pub use module::format::HandlerFileFormat;
+pub use module::handler_metadata::{BuildTimeEnvRead, HandlerMetadata, RequestedGrants};
+pub use module::inspect::{
+    INTERFACE_VERSION, ModuleInspection, check_sections, inspect, read_handler_metadata,
+};
+pub use module::load::{CompilationInfo, HandlerModule, ModuleLoadError, sha256_of};
+pub use module::module_info::{ModuleRole, WasmEncoding};
+pub use module::script::{SCRIPT_BYTES_MAX, SqlScript, check_script};
+pub use module::snapshot::{PreparedInterpreter, SnapshotError};
+pub use scrub::SecretScrubber;
+pub use trace::{AttemptTrace, OpenSpanGuard, SpanAttributeValue, TraceContext, TraceSpan};
 
 /// The maximum number of concurrent background runs (replays), in addition to the runs of jobs.
 pub const BACKGROUND_RUNS_MAX: usize = 4;
 /// Background runs get an extra memory budget: the budget of all jobs divided by this number.
-pub const BACKGROUND_MEMORY_PART: u64 = 4;
+pub const BACKGROUND_MEMORY_DIVISOR: u64 = 4;
 /// The memory that a handler may be given, in bytes.
 pub const MEMORY_BYTES: RangeInclusive<u64> = (64 << 10)..=(4 << 30);
 /// The memory of a handler, in bytes, unless its manifest or the operator names another size.
@@ -80,21 +84,21 @@ pub struct SandboxConfig {
     pub cache_dir: Option<PathBuf>,
     /// How long a module may take to compile.
     pub compile_time_max: Duration,
-    /// Memory of the compile process, in bytes ([`compile_with`]).
+    /// Memory of the compile process, in bytes ([`set_compiler_binary`]).
     pub compile_memory_bytes_max: u64,
     /// Where HTTP requests of guests run; `None` for the threads of the guests.
-    pub io: Option<tokio::runtime::Handle>,
+    pub io_runtime: Option<tokio::runtime::Handle>,
     /// Resolves the names in HTTP requests; `None` for the resolver of this machine.
-    pub resolver: Option<Arc<dyn Resolver>>,
+    pub resolver: Option<Arc<dyn DnsResolver>>,
     /// The proxy for HTTP requests.
-    pub proxy: Option<Proxy>,
+    pub proxy: Option<HttpProxy>,
     /// The monitor to which the epoch thread reports that it is alive.
     pub loops: LoopMonitor,
 }
 
 /// The resource limits of one job.
 #[derive(Debug, Clone, PartialEq)]
-pub struct Limits {
+pub struct JobLimits {
     /// Wall time from instantiation to the end, waiting included, in milliseconds.
     pub timeout_ms: u64,
     /// All memories and tables together, in bytes.
@@ -105,7 +109,7 @@ pub struct Limits {
     pub log_bytes: usize,
 }
 
-impl Default for Limits {
+impl Default for JobLimits {
     fn default() -> Self {
         Self {
             timeout_ms: hourhand_core::job::TIMEOUT_MS_DEFAULT,
@@ -126,7 +130,7 @@ impl Default for SandboxConfig {
             // The compile process has low priority: 10 s of work were seen to take over two minutes on a busy machine.
             compile_time_max: Duration::from_secs(600),
             compile_memory_bytes_max: 4 << 30,
-            io: None,
+            io_runtime: None,
             resolver: None,
             proxy: None,
             loops: LoopMonitor::default(),
@@ -150,9 +154,9 @@ pub enum SandboxError {
 
 /// The sandbox of this process.
 pub struct Sandbox {
-    shared: SharedEngine,
-    loader: Loader,
-    pooled: bool,
+    shared: SharedSandboxResources,
+    loader: ModuleLoader,
+    is_pooled: bool,
     memory_bytes_max: u64,
 }
 
@@ -167,38 +171,40 @@ impl Sandbox {
     /// # Errors
     /// [`SandboxError`] when a setting is out of range or the machine lacks a resource.
     pub fn new(config: SandboxConfig) -> Result<Arc<Self>, SandboxError> {
-        check_memory(&config)?;
+        check_memory_settings(&config)?;
         let (engine, settings) = engine::build(&config)?;
         let pooled = settings.allocation != InstanceAllocation::OnDemand;
 
-        let http = Arc::new(http::Client::new(config.io.clone()));
+        let http = Arc::new(http::SharedHttpClient::new(config.io_runtime.clone()));
         let ticker_http = Arc::clone(&http);
-        let ticker = Ticker::start(&engine, &config.loops, move || ticker_http.check_time())?;
+        let ticker = EpochTicker::start(&engine, &config.loops, move || {
+            ticker_http.stop_if_expired()
+        })?;
         engine::check_interruption(&engine)?;
 
         let cache_dir = config.cache_dir.as_deref();
         let cache = cache_dir.and_then(|dir| open_cache_or_warn(dir, &engine));
-        let loader =
-            Loader::new(&engine, settings, cache, &config, pooled).map_err(SandboxError::Engine)?;
+        let loader = ModuleLoader::new(&engine, settings, cache, &config, pooled)
+            .map_err(SandboxError::Engine)?;
 
         Ok(Arc::new(Self {
-            shared: SharedEngine {
+            shared: SharedSandboxResources {
                 engine,
-                meter: Arc::new(Meter::new(config.memory_bytes_total)),
-                file_calls: FileCalls::default(),
-                files: Arc::new(Meter::new(kernel::files_of_all_jobs())),
+                memory: Arc::new(SharedResourceBudget::new(config.memory_bytes_total)),
+                file_thread_pools: FileThreadPools::default(),
+                files: Arc::new(SharedResourceBudget::new(kernel::job_files_max())),
                 cpu_slots: CpuSlots::new(guest_threads()),
-                background: CpuSlots::new(1),
-                background_memory: Arc::new(Meter::in_background(
-                    config.memory_bytes_total / BACKGROUND_MEMORY_PART,
+                background_cpu_slots: CpuSlots::new(1),
+                background_memory: Arc::new(SharedResourceBudget::for_background_runs(
+                    config.memory_bytes_total / BACKGROUND_MEMORY_DIVISOR,
                     config.memory_bytes_total,
                 )),
                 ticker,
                 http,
-                network: http::Network::new(config.resolver.clone(), config.proxy.clone()),
+                network: http::HttpTransport::new(config.resolver.clone(), config.proxy.clone()),
             },
             loader,
-            pooled,
+            is_pooled: pooled,
             memory_bytes_max: config.memory_bytes_max,
         }))
     }
@@ -208,43 +214,56 @@ impl Sandbox {
     /// are compiled one at a time. Cached ones do not wait for that.
     ///
     /// # Errors
-    /// [`LoadError`] with the cause and the fix.
-    pub fn load(&self, name: &str, bytes: &[u8]) -> Result<Module, LoadError> {
+    /// [`ModuleLoadError`] with the cause and the fix.
+    pub fn load(&self, name: &str, bytes: &[u8]) -> Result<HandlerModule, ModuleLoadError> {
         self.loader.load(name, bytes)
     }
 
     /// Like `load`, for a file of any format.
     ///
     /// # Errors
-    /// [`LoadError`] with the cause and the fix.
-    pub fn load_as(&self, format: Format, name: &str, bytes: &[u8]) -> Result<Module, LoadError> {
+    /// [`ModuleLoadError`] with the cause and the fix.
+    pub fn load_as(
+        &self,
+        format: HandlerFileFormat,
+        name: &str,
+        bytes: &[u8],
+    ) -> Result<HandlerModule, ModuleLoadError> {
         match format {
-            Format::Wasm => self.load(name, bytes),
-            Format::Sql => {
-                let script = Script::parse(bytes)?;
-                Ok(Module::native(name, bytes, Entry::Script(script)))
+            HandlerFileFormat::Wasm => self.load(name, bytes),
+            HandlerFileFormat::Sql => {
+                let script = SqlScript::parse(bytes)?;
+                Ok(HandlerModule::native(
+                    name,
+                    bytes,
+                    HandlerEntryPoint::Script(script),
+                ))
             }
-            Format::Webhook => Ok(Module::native(name, bytes, Entry::Webhook)),
+            HandlerFileFormat::Webhook => Ok(HandlerModule::native(
+                name,
+                bytes,
+                HandlerEntryPoint::Webhook,
+            )),
         }
     }
 
     /// Whether the compiled code of this module, which has this hash, is cached.
-    pub fn has_code(&self, bytes: &[u8], sha256: &str) -> bool {
-        self.loader.code.has(bytes, sha256)
+    pub fn has_cached_code(&self, bytes: &[u8], sha256: &str) -> bool {
+        self.loader.code.is_compiled(bytes, sha256)
     }
 
-    /// Lets an interpreter (`engine`) load a program, for a snapshot: see [`Prepared`]. `log`
+    /// Lets an interpreter (`engine`) load a program, for a snapshot: see [`PreparedInterpreter`]. `log`
     /// receives the program's log lines. Blocking.
     ///
     /// # Errors
     /// [`SnapshotError`] when the engine does not load, or the program fails or takes longer than `time_max`.
-    pub fn prepare<'a>(
+    pub fn prepare_snapshot<'a>(
         &self,
         engine: &'a [u8],
         program: &[u8],
         time_max: Duration,
         log: fn(&str),
-    ) -> Result<Prepared<'a>, SnapshotError> {
+    ) -> Result<PreparedInterpreter<'a>, SnapshotError> {
         module::snapshot::prepare(self, engine, program, time_max, log)
     }
 
@@ -255,7 +274,7 @@ impl Sandbox {
 
     /// Allows HTTP requests until `until`. After that deadline, other runners may have reclaimed the jobs. The deadline
     /// is in boot time because this machine may be suspended when it passes.
-    pub fn allow_calls_until(&self, until: BootTime) {
+    pub fn allow_requests_until(&self, until: BootTime) {
         self.shared.http.allow_until(until);
     }
 
@@ -265,18 +284,18 @@ impl Sandbox {
     }
 
     /// The connections of handlers' HTTP requests.
-    pub fn http_connections(&self) -> HttpConnections {
-        self.shared.network.connections()
+    pub fn http_connections(&self) -> HttpConnectionStats {
+        self.shared.network.connection_stats()
     }
 
     /// Memory that running jobs use, in bytes.
     pub fn memory_in_use(&self) -> u64 {
-        self.shared.meter.in_use()
+        self.shared.memory.in_use()
     }
 
     /// The memory limit of all running jobs together, in bytes.
     pub fn memory_cap(&self) -> u64 {
-        self.shared.meter.cap()
+        self.shared.memory.cap()
     }
 
     /// Files that running jobs may still open.
@@ -286,8 +305,8 @@ impl Sandbox {
     }
 
     /// False when the address space is too small for a pool. Jobs are slower then.
-    pub fn pooled(&self) -> bool {
-        self.pooled
+    pub fn is_pooled(&self) -> bool {
+        self.is_pooled
     }
 
     /// The largest memory that any handler may have, in bytes.
@@ -304,13 +323,13 @@ fn open_cache_or_warn(dir: &Path, engine: &wasmtime::Engine) -> Option<CodeCache
                 dir = %dir.display(), %error,
                 "no cache for compiled code: each start compiles all handlers again"
             );
-            Trouble::CacheDir.begin("compiled code", error);
+            RunnerProblemKind::CacheDir.begin("compiled code", error);
             None
         }
     }
 }
 
-fn check_memory(config: &SandboxConfig) -> Result<(), SandboxError> {
+fn check_memory_settings(config: &SandboxConfig) -> Result<(), SandboxError> {
     for (setting, bytes) in [
         ("memory of a handler", config.memory_bytes_max),
         ("memory of all jobs", config.memory_bytes_total),

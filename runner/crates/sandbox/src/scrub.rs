@@ -1,12 +1,12 @@
 //! The scrubber: replaces a handler's secrets, and the values that `record_without` names, with marks.
 //!
-//! Texts of an attempt leave the sandbox in five ways, and each passes a [`Scrub`]: the message of a failure
+//! Texts of an attempt leave the sandbox in five ways, and each passes a [`SecretScrubber`]: the message of a failure
 //! (`attempt/classify.rs`), the log (`attempt/log.rs`), progress (`capabilities/host.rs`), spans (`trace.rs`), and the
 //! journal (`journal/scrub.rs`). Records, the runner's log and shadow examples only repeat these. Results, enqueued jobs and state
 //! stay as they are, because programs read them.
 
+mod decodings;
 mod marks;
-mod readings;
 #[cfg(test)]
 mod tests;
 
@@ -17,31 +17,31 @@ use hourhand_core::outcome::capped;
 use parking_lot::RwLock;
 use serde_json::Value;
 
-pub(crate) use self::marks::BYTES_MIN;
-use self::marks::{Marks, Parts};
+pub(crate) use self::marks::VALUE_BYTES_MIN;
+use self::marks::{SecretMatchMode, SecretMatcher};
 use crate::grants::{Grants, SecretGrant, SecretText};
 
 /// The mark of a value that `record_without` names. It needs no escaping in JSON or in a URL.
-pub(crate) const HIDDEN: &str = "(hidden)";
+pub(crate) const HIDDEN_MARK: &str = "(hidden)";
 
 /// The scrubber of one attempt. Clones share the values that it has learned. The default changes nothing.
 #[derive(Clone, Default)]
-pub struct Scrub(Option<Arc<Rules>>);
+pub struct SecretScrubber(Option<Arc<ScrubRules>>);
 
-struct Rules {
+struct ScrubRules {
     secrets: Vec<SecretGrant>,
     /// JSON pointers to the hidden values.
     pointers: Vec<String>,
-    marks: RwLock<Marks>,
+    matcher: RwLock<SecretMatcher>,
 }
 
-impl fmt::Debug for Scrub {
+impl fmt::Debug for SecretScrubber {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("Scrub")
     }
 }
 
-impl Scrub {
+impl SecretScrubber {
     /// The scrubber for the secrets and the `record_without` of these handlers. Allocates nothing if they have neither.
     pub fn new(handlers: &[&Grants]) -> Self {
         let tokens = handlers
@@ -54,7 +54,7 @@ impl Scrub {
         let secrets: Vec<SecretGrant> = granted.cloned().chain(tokens).collect();
         let pointers: Vec<String> = handlers
             .iter()
-            .flat_map(|grants| &grants.hidden)
+            .flat_map(|grants| &grants.hidden_pointers)
             .cloned()
             .collect();
 
@@ -63,18 +63,18 @@ impl Scrub {
         }
 
         let has_pointers = !pointers.is_empty();
-        let marks = RwLock::new(Marks::new(&secrets, has_pointers));
-        Self(Some(Arc::new(Rules {
+        let marks = RwLock::new(SecretMatcher::new(&secrets, has_pointers));
+        Self(Some(Arc::new(ScrubRules {
             secrets,
             pointers,
-            marks,
+            matcher: marks,
         })))
     }
 
     /// `text` with a mark in place of each secret and each hidden value. Marks that it has already stay.
-    pub fn marked(&self, text: &str) -> String {
+    pub fn redacted(&self, text: &str) -> String {
         let mut text = text.to_owned();
-        self.mark(&mut text);
+        self.redact(&mut text);
         text
     }
 
@@ -92,7 +92,7 @@ impl Scrub {
     }
 
     /// `bytes` as JSON; `None` if they are none, or if there are no pointers to look up.
-    pub(crate) fn json(&self, bytes: &[u8]) -> Option<Value> {
+    pub(crate) fn parse_json(&self, bytes: &[u8]) -> Option<Value> {
         if self.pointers().is_empty() {
             return None;
         }
@@ -101,8 +101,8 @@ impl Scrub {
     }
 
     /// Learns the strings and numbers at and below the pointers, if `bytes` are JSON. From now on it hides them in all texts.
-    pub(crate) fn learn(&self, bytes: &[u8]) {
-        let Some(mut json) = self.json(bytes) else {
+    pub(crate) fn learn_hidden_values(&self, bytes: &[u8]) {
+        let Some(mut json) = self.parse_json(bytes) else {
             return;
         };
 
@@ -111,21 +111,21 @@ impl Scrub {
             .iter()
             .filter_map(|pointer| json.pointer_mut(pointer).map(Value::take))
             .collect();
-        self.hide(hidden);
+        self.hide_values(hidden);
     }
 
     /// Learns from the value of a step, and from each of its elements: a step may return rows.
     pub(crate) fn learn_step(&self, bytes: &[u8]) {
-        self.learn(bytes);
+        self.learn_hidden_values(bytes);
         let rows: Vec<&serde_json::value::RawValue> =
             serde_json::from_slice(bytes).unwrap_or_default();
         for row in rows {
-            self.learn(row.get().as_bytes());
+            self.learn_hidden_values(row.get().as_bytes());
         }
     }
 
     /// Learns all strings and numbers in these values.
-    pub(crate) fn hide(&self, mut pending: Vec<Value>) {
+    pub(crate) fn hide_values(&self, mut pending: Vec<Value>) {
         let Some(rules) = &self.0 else { return };
 
         let mut values = Vec::new();
@@ -142,43 +142,43 @@ impl Scrub {
         }
 
         if !values.is_empty() {
-            rules.marks.write().hide(values);
+            rules.matcher.write().add_hidden_values(values);
         }
     }
 
-    /// Marks whole values only, so that [`Self::unmark`] can restore the text. For data that a replay reads.
-    pub(crate) fn mark(&self, text: &mut String) {
-        self.mark_text(text, Parts::Whole);
+    /// Marks whole values only, so that [`Self::unredact`] can restore the text. For data that a replay reads.
+    pub(crate) fn redact(&self, text: &mut String) {
+        self.redact_text(text, SecretMatchMode::Whole);
     }
 
     /// Also marks the beginning of a value whose end was cut off. For texts that people read.
-    pub(crate) fn mark_message(&self, text: &mut String) {
-        self.mark_text(text, Parts::AlsoCut);
+    pub(crate) fn redact_message(&self, text: &mut String) {
+        self.redact_text(text, SecretMatchMode::AlsoTruncated);
     }
 
-    fn mark_text(&self, text: &mut String, mode: Parts) {
+    fn redact_text(&self, text: &mut String, mode: SecretMatchMode) {
         if let Some(marked) = self.replace_values(text.as_bytes(), mode) {
             *text = String::from_utf8_lossy(&marked).into_owned();
         }
     }
 
     /// `bytes` with a mark in place of each value; `None` if they contain no value.
-    fn replace_values(&self, bytes: &[u8], mode: Parts) -> Option<Vec<u8>> {
+    fn replace_values(&self, bytes: &[u8], mode: SecretMatchMode) -> Option<Vec<u8>> {
         let rules = self.0.as_ref()?;
-        rules.marks.read().put(bytes, mode)
+        rules.matcher.read().replace_all(bytes, mode)
     }
 
     /// A message with its marks, cut to `bytes_max`. The marks come first, so that the cut splits no value.
-    pub fn message(&self, text: String, bytes_max: usize) -> String {
+    pub fn redact_and_truncate(&self, text: String, bytes_max: usize) -> String {
         // The first cut bounds the work.
         let mut text = capped(text, 2 * bytes_max);
-        self.mark_message(&mut text);
+        self.redact_message(&mut text);
         capped(text, bytes_max)
     }
 
-    /// Like [`Self::mark_message`], for output that may be no UTF-8.
-    pub(crate) fn mark_output(&self, bytes: &mut Vec<u8>) {
-        if let Some(marked) = self.replace_values(bytes, Parts::AlsoCut) {
+    /// Like [`Self::redact_message`], for output that may be no UTF-8.
+    pub(crate) fn redact_output(&self, bytes: &mut Vec<u8>) {
+        if let Some(marked) = self.replace_values(bytes, SecretMatchMode::AlsoTruncated) {
             *bytes = marked;
         }
     }
@@ -186,7 +186,7 @@ impl Scrub {
     /// The marks that these bytes would get.
     pub(crate) fn marks_for(&self, bytes: &[u8]) -> Vec<Arc<str>> {
         match &self.0 {
-            Some(rules) => rules.marks.read().wanted(bytes),
+            Some(rules) => rules.matcher.read().marks_for(bytes),
             None => Vec::new(),
         }
     }
@@ -195,15 +195,15 @@ impl Scrub {
     pub(crate) fn value_bytes_max(&self) -> usize {
         self.0
             .as_ref()
-            .map_or(0, |rules| rules.marks.read().value_bytes_max())
+            .map_or(0, |rules| rules.matcher.read().value_bytes_max())
     }
 
     /// Replaces the mark of each secret with the secret.
-    pub(crate) fn unmark(&self, text: &mut String) {
+    pub(crate) fn unredact(&self, text: &mut String) {
         for secret in self.secrets() {
             let SecretText(value) = &secret.value;
-            let SecretText(mark) = SecretText::stand_in(&secret.name);
-            if value.len() < BYTES_MIN || !text.contains(&mark) {
+            let SecretText(mark) = SecretText::placeholder(&secret.name);
+            if value.len() < VALUE_BYTES_MIN || !text.contains(&mark) {
                 continue;
             }
 
@@ -223,9 +223,9 @@ impl Scrub {
 }
 
 #[cfg(test)]
-impl Scrub {
+impl SecretScrubber {
     /// A scrubber for these names and values of secrets, and these pointers.
-    pub(crate) fn of(secrets: &[(&str, &str)], pointers: &[&str]) -> Self {
+    pub(crate) fn for_test(secrets: &[(&str, &str)], pointers: &[&str]) -> Self {
         let grant = |(name, value): &(&str, &str)| SecretGrant {
             name: (*name).to_owned(),
             value: SecretText((*value).to_owned()),
@@ -238,7 +238,7 @@ impl Scrub {
             .collect();
         Self::new(&[&Grants {
             secrets: secrets.iter().map(grant).collect(),
-            hidden,
+            hidden_pointers: hidden,
             ..Grants::default()
         }])
     }

@@ -7,7 +7,7 @@ use hourhand_core::clock::{self, Monotonic};
 use hourhand_core::outcome::capped;
 use parking_lot::Mutex;
 
-use crate::Scrub;
+use crate::SecretScrubber;
 
 /// The most spans below one attempt. Further calls are only counted.
 const CALLS_MAX: usize = 128;
@@ -81,14 +81,14 @@ impl fmt::Display for TraceContext {
 
 /// The value of an attribute.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Attribute {
+pub enum SpanAttributeValue {
     /// A text.
     Text(String),
     /// A whole number.
     Number(u64),
 }
 
-impl Attribute {
+impl SpanAttributeValue {
     /// A text, truncated to the length that the scrubber examines.
     pub fn text(text: impl Into<String>) -> Self {
         let mut text = capped(text.into(), 2 * TEXT_BYTES_MAX);
@@ -99,7 +99,7 @@ impl Attribute {
 
 /// An attempt, or one of its calls.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Span {
+pub struct TraceSpan {
     /// Its id.
     pub id: u64,
     /// Its name, which has no text of the handler.
@@ -109,14 +109,14 @@ pub struct Span {
     /// When it ended; 0 until then.
     pub end_ns: u64,
     /// Its attributes, by their names in the conventions of OpenTelemetry.
-    pub attributes: Vec<(&'static str, Attribute)>,
+    pub attributes: Vec<(&'static str, SpanAttributeValue)>,
     /// The class of its failure, never a message: that may quote a payload.
     pub error: Option<String>,
 }
 
 /// The trace of one attempt.
 #[derive(Debug)]
-pub struct Trace {
+pub struct AttemptTrace {
     /// The context of the attempt's own span.
     pub context: TraceContext,
     /// When the attempt began, in nanoseconds since 1970.
@@ -129,12 +129,12 @@ pub struct Trace {
 /// The spans of an attempt's requests and statements.
 #[derive(Debug, Default)]
 struct CallSpans {
-    spans: Vec<Span>,
+    spans: Vec<TraceSpan>,
     /// The number of calls beyond [`CALLS_MAX`], which have no span.
     left_out: u64,
 }
 
-impl Trace {
+impl AttemptTrace {
     /// The trace of an attempt that begins now. The ids of its spans are made from that in `context`.
     pub fn begin(mut context: TraceContext) -> Self {
         // With the highest bit, the id of no call can be 0.
@@ -154,10 +154,10 @@ impl Trace {
 
     /// Begins the span of a call, whose name and attributes `describe` returns. `None` if the attempt is not sampled, or has
     /// too many.
-    pub fn call(
+    pub fn begin_call_span(
         self: &Arc<Self>,
-        describe: impl FnOnce() -> (String, Vec<(&'static str, Attribute)>),
-    ) -> Option<OpenSpan> {
+        describe: impl FnOnce() -> (String, Vec<(&'static str, SpanAttributeValue)>),
+    ) -> Option<OpenSpanGuard> {
         if !self.context.is_sampled {
             return None;
         }
@@ -172,7 +172,7 @@ impl Trace {
         let (name, attributes) = describe();
         let id = self.context.span_id ^ (index as u64 + 1);
         let error = Some("unanswered".to_owned());
-        spans.push(Span {
+        spans.push(TraceSpan {
             id,
             name,
             start_ns: self.now_ns(),
@@ -181,9 +181,9 @@ impl Trace {
             error,
         });
 
-        Some(OpenSpan {
+        Some(OpenSpanGuard {
             trace: Arc::clone(self),
-            place: index,
+            index,
             context: TraceContext {
                 span_id: id,
                 ..self.context
@@ -193,7 +193,7 @@ impl Trace {
 
     /// Takes the spans of the calls, and the number of calls without one. It scrubs them only now, because the scrubber
     /// learns values until the attempt ends.
-    pub fn take_calls(&self, scrub: &Scrub) -> (Vec<Span>, u64) {
+    pub fn take_call_spans(&self, scrub: &SecretScrubber) -> (Vec<TraceSpan>, u64) {
         let CallSpans {
             mut spans,
             left_out,
@@ -203,8 +203,8 @@ impl Trace {
                 span.end_ns = self.now_ns();
             }
             for (_, value) in &mut span.attributes {
-                if let Attribute::Text(text) = value {
-                    *text = scrub.message(std::mem::take(text), TEXT_BYTES_MAX);
+                if let SpanAttributeValue::Text(text) = value {
+                    *text = scrub.redact_and_truncate(std::mem::take(text), TEXT_BYTES_MAX);
                 }
             }
         }
@@ -214,25 +214,29 @@ impl Trace {
 
 /// The span of a call in progress. It ends when this is dropped, or with the attempt.
 #[derive(Debug)]
-pub struct OpenSpan {
-    trace: Arc<Trace>,
-    place: usize,
+pub struct OpenSpanGuard {
+    trace: Arc<AttemptTrace>,
+    index: usize,
     pub(crate) context: TraceContext,
 }
 
-impl OpenSpan {
+impl OpenSpanGuard {
     /// Records the response: an attribute with its status, and the class of a failure.
-    pub fn answered(&self, status: Option<(&'static str, Attribute)>, error: Option<String>) {
-        if let Some(span) = self.trace.calls.lock().spans.get_mut(self.place) {
+    pub fn record_response(
+        &self,
+        status: Option<(&'static str, SpanAttributeValue)>,
+        error: Option<String>,
+    ) {
+        if let Some(span) = self.trace.calls.lock().spans.get_mut(self.index) {
             span.attributes.extend(status);
             span.error = error;
         }
     }
 }
 
-impl Drop for OpenSpan {
+impl Drop for OpenSpanGuard {
     fn drop(&mut self) {
-        if let Some(span) = self.trace.calls.lock().spans.get_mut(self.place) {
+        if let Some(span) = self.trace.calls.lock().spans.get_mut(self.index) {
             span.end_ns = self.trace.now_ns();
         }
     }

@@ -1,7 +1,7 @@
 //! The URL of a database.
 
+mod aliases;
 mod parse;
-mod spellings;
 #[cfg(test)]
 mod tests;
 
@@ -16,7 +16,7 @@ use self::parse::QueryEncoding;
 spelled! {
     /// The kind of a database.
     #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-    pub enum Dialect {
+    pub enum SqlDialect {
         /// PostgreSQL.
         Postgres = "postgres",
         /// MySQL and MariaDB.
@@ -28,70 +28,74 @@ spelled! {
 
 /// A parsed URL. Neither `Debug` nor `Display` shows its password.
 #[derive(Debug, Clone, PartialEq)]
-pub enum Address {
+pub enum DatabaseUrl {
     /// `postgres://` or `postgresql://`.
-    Postgres(Server),
+    Postgres(DatabaseServer),
     /// `mysql://` or `mariadb://`.
-    Mysql(Server),
+    Mysql(DatabaseServer),
     /// `sqlite:PATH`.
     Sqlite(PathBuf),
 }
 
 /// A database server, and the login. `Display` shows where it listens.
 #[derive(Debug, Clone, PartialEq)]
-pub struct Server {
-    pub(crate) host: Host,
+pub struct DatabaseServer {
+    pub(crate) host: ServerHost,
     pub(crate) port: u16,
     pub(crate) user: String,
     pub(crate) password: Option<Password>,
     pub(crate) database: Option<String>,
-    pub(crate) tls: Tls,
+    pub(crate) tls: TlsOptions,
     /// For MySQL, these keep their defaults.
     pub(crate) postgres: PostgresOptions,
     pub(crate) connect_timeout: Option<Duration>,
     /// The remaining hosts, if the URL lists several.
-    pub(crate) others: Vec<Server>,
+    pub(crate) other_hosts: Vec<DatabaseServer>,
 }
 
-impl Server {
+impl DatabaseServer {
     /// The hosts to try, in groups: a connection goes to the first group in which one answers.
-    pub(crate) fn groups(&self) -> Vec<Vec<Self>> {
+    pub(crate) fn host_groups(&self) -> Vec<Vec<Self>> {
         let targets = match self.postgres.target {
-            Target::PreferStandby => vec![Target::Standby, Target::Any],
+            TargetSessionAttrs::PreferStandby => {
+                vec![TargetSessionAttrs::Standby, TargetSessionAttrs::Any]
+            }
             target => vec![target],
         };
 
         let mut groups = Vec::new();
         for target in targets {
-            let hosts = std::iter::once(self).chain(&self.others);
+            let hosts = std::iter::once(self).chain(&self.other_hosts);
             groups.push(hosts.map(|host| host.single_host(target)).collect());
         }
         groups
     }
 
     /// This host with another target, and without the other hosts of its list.
-    fn single_host(&self, target: Target) -> Self {
+    fn single_host(&self, target: TargetSessionAttrs) -> Self {
         Self {
             postgres: PostgresOptions {
                 target,
                 ..self.postgres.clone()
             },
-            others: Vec::new(),
+            other_hosts: Vec::new(),
             ..self.clone()
         }
     }
 
     /// The host name or socket path, the port, and the name of the database.
-    pub fn place(&self) -> (String, Option<u16>, Option<&str>) {
+    pub fn location(&self) -> (String, Option<u16>, Option<&str>) {
         match &self.host {
-            Host::Tcp(host) => (host.clone(), Some(self.port), self.database.as_deref()),
-            Host::Socket(path) => (path.display().to_string(), None, self.database.as_deref()),
+            ServerHost::Tcp(host) => (host.clone(), Some(self.port), self.database.as_deref()),
+            ServerHost::Socket(path) => {
+                (path.display().to_string(), None, self.database.as_deref())
+            }
         }
     }
 }
 
 #[derive(Debug, Clone, PartialEq)]
-pub(crate) enum Host {
+pub(crate) enum ServerHost {
     /// A name or an IP address, without brackets.
     Tcp(String),
     /// The file of a Unix socket.
@@ -102,16 +106,16 @@ pub(crate) enum Host {
 pub(crate) struct Password(pub(crate) String);
 
 #[derive(Debug, Clone, PartialEq)]
-pub(crate) struct Tls {
+pub(crate) struct TlsOptions {
     /// `Disable` on a Unix socket. Never `Require` with `authorities`: that is `VerifyCa`.
     pub(crate) mode: SslMode,
     /// A PEM file with the only trusted authorities. Without it, the system's are trusted.
     /// `VerifyCa` always has this file.
     pub(crate) authorities: Option<PathBuf>,
     /// The PEM files of the client's certificate and of its key.
-    pub(crate) identity: Option<(PathBuf, PathBuf)>,
+    pub(crate) client_identity: Option<(PathBuf, PathBuf)>,
     /// Whether the mode is `VerifyFull` only because the URL names none.
-    pub(crate) is_default: bool,
+    pub(crate) is_mode_implicit: bool,
     /// `sslnegotiation=direct`.
     pub(crate) is_direct: bool,
 }
@@ -150,14 +154,14 @@ pub(crate) struct PostgresOptions {
     /// Arguments for the server's process, such as `-c search_path=shop`.
     pub(crate) options: Option<String>,
     pub(crate) search_path: Option<String>,
-    pub(crate) target: Target,
+    pub(crate) target: TargetSessionAttrs,
     /// Whether a pooler may give each transaction another session. `None` if the URL doesn't declare that.
     pub(crate) is_pooled: Option<bool>,
 }
 
 /// The kind of server that the URL asks for with `target_session_attrs`.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub(crate) enum Target {
+pub(crate) enum TargetSessionAttrs {
     #[default]
     Any,
     ReadWrite,
@@ -167,9 +171,13 @@ pub(crate) enum Target {
     PreferStandby,
 }
 
-impl Target {
+impl TargetSessionAttrs {
     /// Why a server with these properties does not match the target, if it doesn't.
-    pub(crate) fn refusal(self, is_standby: bool, is_read_only: bool) -> Option<&'static str> {
+    pub(crate) fn mismatch_reason(
+        self,
+        is_standby: bool,
+        is_read_only: bool,
+    ) -> Option<&'static str> {
         match self {
             Self::ReadWrite if is_read_only => {
                 Some("it is read-only, and target_session_attrs is read-write")
@@ -197,7 +205,7 @@ pub(crate) enum ChannelBinding {
     Require,
 }
 
-impl Address {
+impl DatabaseUrl {
     /// Parses a URL.
     ///
     /// # Errors
@@ -228,16 +236,18 @@ impl Address {
 
         match (scheme, rest.strip_prefix("//")) {
             ("postgres" | "postgresql" | "postgis" | "pgsql", Some(rest)) => {
-                parse::server(Dialect::Postgres, rest, encoding).map(Self::Postgres)
+                parse::server(SqlDialect::Postgres, rest, encoding).map(Self::Postgres)
             }
             ("mysql" | "mariadb" | "mysql2" | "mysqli" | "trilogy", Some(rest)) => {
-                parse::server(Dialect::Mysql, rest, encoding).map(Self::Mysql)
+                parse::server(SqlDialect::Mysql, rest, encoding).map(Self::Mysql)
             }
             ("sqlite", Some(path)) if has_driver => {
-                parse::file(path.strip_prefix('/').unwrap_or(path)).map(Self::Sqlite)
+                parse::sqlite_path(path.strip_prefix('/').unwrap_or(path)).map(Self::Sqlite)
             }
-            ("sqlite" | "sqlite3", path) => parse::file(path.unwrap_or(rest)).map(Self::Sqlite),
-            ("file", path) => parse::file_of_prisma(path.unwrap_or(rest)).map(Self::Sqlite),
+            ("sqlite" | "sqlite3", path) => {
+                parse::sqlite_path(path.unwrap_or(rest)).map(Self::Sqlite)
+            }
+            ("file", path) => parse::prisma_sqlite_path(path.unwrap_or(rest)).map(Self::Sqlite),
             _ => Err(
                 "expected a URL that starts with postgres://, mysql://, mariadb:// or sqlite:"
                     .into(),
@@ -246,16 +256,16 @@ impl Address {
     }
 
     /// The kind of database.
-    pub fn dialect(&self) -> Dialect {
+    pub fn dialect(&self) -> SqlDialect {
         match self {
-            Self::Postgres(_) => Dialect::Postgres,
-            Self::Mysql(_) => Dialect::Mysql,
-            Self::Sqlite(_) => Dialect::Sqlite,
+            Self::Postgres(_) => SqlDialect::Postgres,
+            Self::Mysql(_) => SqlDialect::Mysql,
+            Self::Sqlite(_) => SqlDialect::Sqlite,
         }
     }
 
     /// Its server, or the first of a list. `None` for a file.
-    pub fn server(&self) -> Option<&Server> {
+    pub fn server(&self) -> Option<&DatabaseServer> {
         match self {
             Self::Postgres(server) | Self::Mysql(server) => Some(server),
             Self::Sqlite(_) => None,
@@ -278,7 +288,7 @@ impl Address {
     }
 }
 
-impl fmt::Display for Address {
+impl fmt::Display for DatabaseUrl {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let server = match self {
             Self::Sqlite(path) => return write!(f, "sqlite:{}", path.display()),
@@ -289,24 +299,26 @@ impl fmt::Display for Address {
         let user = &server.user;
         let database = server.database.as_deref().unwrap_or_default();
         let others: String = server
-            .others
+            .other_hosts
             .iter()
             .map(|other| format!(",{other}"))
             .collect();
 
         match server.host {
-            Host::Tcp(_) => write!(f, "{scheme}://{user}@{server}{others}/{database}"),
-            Host::Socket(_) => write!(f, "{scheme}://{user}@/{database}?socket={server}{others}"),
+            ServerHost::Tcp(_) => write!(f, "{scheme}://{user}@{server}{others}/{database}"),
+            ServerHost::Socket(_) => {
+                write!(f, "{scheme}://{user}@/{database}?socket={server}{others}")
+            }
         }
     }
 }
 
-impl fmt::Display for Server {
+impl fmt::Display for DatabaseServer {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match &self.host {
-            Host::Tcp(host) if host.contains(':') => write!(f, "[{host}]:{}", self.port),
-            Host::Tcp(host) => write!(f, "{host}:{}", self.port),
-            Host::Socket(path) => path.display().fmt(f),
+            ServerHost::Tcp(host) if host.contains(':') => write!(f, "[{host}]:{}", self.port),
+            ServerHost::Tcp(host) => write!(f, "{host}:{}", self.port),
+            ServerHost::Socket(path) => path.display().fmt(f),
         }
     }
 }

@@ -10,16 +10,16 @@ use async_trait::async_trait;
 use hourhand_core::clock::{Monotonic, monotonic};
 use tokio::sync::Mutex;
 
-use crate::database::{Database, Databases, in_time};
-use crate::driver::Caller;
-use crate::pool::{Seat, Usage};
+use crate::database::{Database, DatabaseRegistry, with_timeout};
+use crate::driver::SessionOptions;
+use crate::pool::{PoolSlot, PoolUsage};
 use crate::receipts::{self, Receipt};
-use crate::transaction::Transaction;
-use crate::{Access, Grant, Isolation, Listener, Verdict};
+use crate::transaction::AttemptTransaction;
+use crate::{DatabaseAccess, DatabaseGrant, DatabaseVerdict, IsolationLevel, ServerNoticeLog};
 
 /// A timeout doesn't count as an attempt if the job has waited for connections for longer than its
 /// timeout divided by this number.
-const WAITING_PART: u32 = 10;
+const POOL_WAIT_DIVISOR: u32 = 10;
 
 /// How long a job waits for its first connection if the pool's queue is long. The job was claimed
 /// while transactions were short.
@@ -27,7 +27,7 @@ const START_WAIT_MAX: Duration = Duration::from_secs(1);
 
 /// The job that an attempt writes a receipt for.
 #[async_trait]
-pub trait Job: Send + Sync {
+pub trait ReceiptJob: Send + Sync {
     /// The job's receipt.
     fn receipt(&self) -> Receipt<'_>;
 
@@ -45,38 +45,38 @@ pub trait Job: Send + Sync {
 }
 
 /// One attempt of a job, as its databases see it.
-pub struct Attempt {
-    databases: Arc<Databases>,
+pub struct DatabaseAttempt {
+    databases: Arc<DatabaseRegistry>,
     /// The attempt's position in the queues of the pools. The lowest rank is served first.
     rank: u64,
     /// `None` in a rehearsal.
-    job: Option<Arc<dyn Job>>,
-    listener: Listener,
+    job: Option<Arc<dyn ReceiptJob>>,
+    notice_log: ServerNoticeLog,
     has_committed: AtomicBool,
-    state: Mutex<State>,
+    state: Mutex<DatabaseAttemptState>,
 }
 
 #[derive(Default)]
-struct State {
+struct DatabaseAttemptState {
     /// One at most, except in a rehearsal.
-    transactions: Vec<Transaction>,
+    transactions: Vec<AttemptTransaction>,
     /// The database of a step's `write` grant, until the step has a transaction there.
-    unconnected: Option<Arc<Database>>,
+    unconnected_database: Option<Arc<Database>>,
     /// The connection of statements that commit by themselves. For a module, it is here for one statement.
-    session: Option<Seat>,
+    session: Option<PoolSlot>,
     /// The keyword, such as `SET`, with which a module's last statement has changed its session.
-    left: Option<String>,
+    session_keyword: Option<String>,
     is_one_statement: bool,
-    /// See [`Caller::counts_as_client`].
+    /// See [`SessionOptions::counts_only_changed_rows`].
     counts_as_client: bool,
     /// The level that the handler has chosen for its transaction.
-    isolation: Isolation,
-    statements: u32,
+    isolation: IsolationLevel,
+    statement_count: u32,
     /// Whether a database has answered a statement.
     has_answers: bool,
-    verdict: Option<Verdict>,
+    verdict: Option<DatabaseVerdict>,
     /// The database of a statement that has no answer yet.
-    unanswered: Option<(Arc<Database>, Access)>,
+    unanswered: Option<(Arc<Database>, DatabaseAccess)>,
     pool_wait: Option<ConnectionWait>,
 }
 
@@ -99,10 +99,10 @@ impl ConnectionWait {
     }
 }
 
-impl State {
+impl DatabaseAttemptState {
     /// How long a statement may wait for a connection. The wait is limited while the attempt holds
     /// another connection, because two attempts could deadlock.
-    fn patience(&self) -> Option<Duration> {
+    fn pool_timeout(&self) -> Option<Duration> {
         let transaction = self.transactions.first()?;
         Some(transaction.database.settings().idle_timeout / 2)
     }
@@ -110,53 +110,53 @@ impl State {
     /// Resets the session, and ends a statement that was left running.
     async fn end_session(&mut self) {
         if let Some(mut slot) = self.session.take() {
-            drop(in_time(slot.rollback()).await);
-            slot.clean_up().await;
+            drop(with_timeout(slot.rollback()).await);
+            slot.disconnect_if_dirty().await;
         }
     }
 }
 
-impl Attempt {
+impl DatabaseAttempt {
     /// Prepares an attempt, before its handler starts. It waits for the connection of a `write` grant, except for a
     /// step. If the job `may_have_run`, it also looks for the receipt.
     ///
     /// # Errors
     /// Why the handler must not start.
     pub async fn start(
-        databases: &Arc<Databases>,
-        grants: &[Grant],
-        job: Arc<dyn Job>,
-        listener: Listener,
+        databases: &Arc<DatabaseRegistry>,
+        grants: &[DatabaseGrant],
+        job: Arc<dyn ReceiptJob>,
+        listener: ServerNoticeLog,
         may_have_run: bool,
-    ) -> Result<Self, Verdict> {
+    ) -> Result<Self, DatabaseVerdict> {
         let is_step = job.is_step();
         let attempt = Self {
             job: Some(job),
             ..Self::rehearsal(Arc::clone(databases), listener)
         };
 
-        let mut state = State::default();
+        let mut state = DatabaseAttemptState::default();
         for grant in grants {
             let Some(settings) = &grant.settings else {
                 continue;
             };
             let database = databases.get(settings);
-            if let Some(outage) = database.trouble(grant.access) {
-                return Err(Verdict::waits(&database, &outage));
+            if let Some(outage) = database.outage(grant.access) {
+                return Err(DatabaseVerdict::wait_out(&database, &outage));
             }
-            if grant.access != Access::Write {
+            if grant.access != DatabaseAccess::Write {
                 continue;
             }
 
             if is_step {
-                state.unconnected = Some(Arc::clone(&database));
+                state.unconnected_database = Some(Arc::clone(&database));
             }
             if !is_step || may_have_run {
-                let Usage { waiting, max, .. } = database.usage();
+                let PoolUsage { waiting, max, .. } = database.usage();
                 let pool_timeout = (waiting >= max).then_some(START_WAIT_MAX);
-                let mut transaction = attempt.for_receipt(database, pool_timeout).await?;
+                let mut transaction = attempt.receipt_transaction(database, pool_timeout).await?;
                 if may_have_run {
-                    transaction.look_for_receipt().await?;
+                    transaction.check_for_receipt().await?;
                 }
                 if !is_step {
                     state.transactions.push(transaction);
@@ -171,12 +171,12 @@ impl Attempt {
     }
 
     /// An attempt that can only roll back, for tests of a handler. It has no receipt, and `autocommit` doesn't commit.
-    pub fn rehearsal(databases: Arc<Databases>, listener: Listener) -> Self {
+    pub fn rehearsal(databases: Arc<DatabaseRegistry>, listener: ServerNoticeLog) -> Self {
         Self {
             rank: databases.next_rank(),
             databases,
             job: None,
-            listener,
+            notice_log: listener,
             has_committed: AtomicBool::new(false),
             state: Mutex::default(),
         }
@@ -189,38 +189,38 @@ impl Attempt {
 
     /// Lets a rehearsal go on with the next step. Undoes this step's writes under the `write` grants in `undone`.
     /// False if the writes of earlier steps are lost.
-    pub async fn end_step(&self, undone: &[Grant]) -> bool {
+    pub async fn end_step(&self, undone: &[DatabaseGrant]) -> bool {
         let state = &mut *self.state.lock().await;
-        state.statements = 0;
-        state.left = None;
+        state.statement_count = 0;
+        state.session_keyword = None;
 
         let mut keeps_earlier_steps = true;
         for transaction in &mut state.transactions {
             let name = transaction.database.name();
             let is_undone = undone
                 .iter()
-                .any(|grant| grant.access == Access::Write && grant.name == *name);
+                .any(|grant| grant.access == DatabaseAccess::Write && grant.name == *name);
             keeps_earlier_steps &= transaction.end_step(is_undone).await;
         }
         keeps_earlier_steps
     }
 
     /// Why a rehearsal could not commit now, if so. Its transactions stay open until [`Self::stop`].
-    pub async fn try_commit(&self) -> Option<String> {
+    pub async fn check_commit(&self) -> Option<String> {
         let state = &mut *self.state.lock().await;
         state.end_session().await;
 
         for transaction in &mut state.transactions {
             let earlier_verdict = state.verdict.take();
-            let commit_verdict = transaction.try_commit().await.err();
+            let commit_verdict = transaction.check_commit().await.err();
             state.verdict = earlier_verdict.or(commit_verdict);
         }
 
         match state.verdict.take()? {
-            Verdict::Receipt(_) => None,
-            Verdict::Wait(reason) | Verdict::Again(reason) | Verdict::Failed(reason) => {
-                Some(reason)
-            }
+            DatabaseVerdict::AlreadyCommitted(_) => None,
+            DatabaseVerdict::Wait(reason)
+            | DatabaseVerdict::Retry(reason)
+            | DatabaseVerdict::Failed(reason) => Some(reason),
         }
     }
 
@@ -228,16 +228,16 @@ impl Attempt {
     ///
     /// # Errors
     /// Why the job does not complete with this outcome.
-    pub async fn commit(&self, outcome: &[u8]) -> Result<(), Verdict> {
+    pub async fn commit(&self, outcome: &[u8]) -> Result<(), DatabaseVerdict> {
         let mut state = std::mem::take(&mut *self.state.lock().await);
         state.end_session().await;
 
         let mut result = state.verdict.map_or(Ok(()), Err);
         if result.is_ok()
-            && let Some(database) = state.unconnected
+            && let Some(database) = state.unconnected_database
             && database.settings().receipts
         {
-            let transaction = self.for_receipt(database, None).await?;
+            let transaction = self.receipt_transaction(database, None).await?;
             state.transactions.push(transaction);
         }
 
@@ -252,23 +252,23 @@ impl Attempt {
 
     async fn commit_transaction(
         &self,
-        transaction: &mut Transaction,
+        transaction: &mut AttemptTransaction,
         outcome: &[u8],
-    ) -> Result<(), Verdict> {
+    ) -> Result<(), DatabaseVerdict> {
         self.check_lease()?;
 
         // A later attempt must be able to read the outcome as one value.
-        let value_bytes = outcome.len() + size_of::<crate::Value>();
+        let value_bytes = outcome.len() + size_of::<crate::SqlValue>();
         if value_bytes > receipts::OUTCOME_BYTES_MAX {
-            let reason = receipts::too_large(outcome.len());
-            return Err(Verdict::failed(&transaction.database, reason));
+            let reason = receipts::outcome_too_large(outcome.len());
+            return Err(DatabaseVerdict::failed(&transaction.database, reason));
         }
 
         transaction.commit(outcome).await
     }
 
     /// Rolls back after the run was stopped from outside.
-    pub async fn stop(&self) -> Option<Verdict> {
+    pub async fn stop(&self) -> Option<DatabaseVerdict> {
         let mut state = self.state.lock().await;
         state.end_session().await;
         for transaction in &mut state.transactions {
@@ -279,7 +279,7 @@ impl Attempt {
 
     /// Rolls back after the handler has failed or snoozed. Returns the verdict that overrides the
     /// handler's outcome, if any. `timeout` is the job's timeout, if the handler has exceeded it.
-    pub async fn fail(&self, timeout: Option<Duration>) -> Option<Verdict> {
+    pub async fn fail(&self, timeout: Option<Duration>) -> Option<DatabaseVerdict> {
         let unanswered = self.state.lock().await.unanswered.take();
         let timed_out_statement = unanswered.filter(|_| timeout.is_some());
 
@@ -287,15 +287,15 @@ impl Attempt {
         // this moment distinguishes them.
         let login_probe = async {
             match &timed_out_statement {
-                Some((database, _)) => database.takes_a_login().await,
+                Some((database, _)) => database.accepts_login().await,
                 None => Ok(true),
             }
         };
         let (verdict, accepts_login) = tokio::join!(self.stop(), login_probe);
 
-        let State {
+        let DatabaseAttemptState {
             mut transactions,
-            unconnected,
+            unconnected_database: unconnected,
             pool_wait,
             has_answers,
             ..
@@ -310,13 +310,13 @@ impl Attempt {
 
         // The receipt of another attempt overrides this failure.
         if let Some(database) = unconnected.filter(|database| database.settings().receipts) {
-            match self.for_receipt(database, None).await {
+            match self.receipt_transaction(database, None).await {
                 Ok(transaction) => transactions.push(transaction),
                 Err(verdict) => return Some(verdict),
             }
         }
         for mut transaction in transactions {
-            if let Err(verdict) = transaction.look_for_receipt().await {
+            if let Err(verdict) = transaction.check_for_receipt().await {
                 return Some(verdict);
             }
         }
@@ -325,9 +325,9 @@ impl Attempt {
         // is free now.
         if !accepts_login
             && let Some((database, access)) = timed_out_statement
-            && let Some(outage) = database.examine(access).await
+            && let Some(outage) = database.check_and_report(access).await
         {
-            return Some(Verdict::waits(&database, &outage));
+            return Some(DatabaseVerdict::wait_out(&database, &outage));
         }
 
         self.excuse_timeout(&pool_wait?, timeout?, has_answers)
@@ -339,73 +339,73 @@ impl Attempt {
         wait: &ConnectionWait,
         timeout: Duration,
         has_answers: bool,
-    ) -> Option<Verdict> {
-        if wait.total() <= timeout / WAITING_PART {
+    ) -> Option<DatabaseVerdict> {
+        if wait.total() <= timeout / POOL_WAIT_DIVISOR {
             return None;
         }
 
         // Jobs that are too slow by themselves also make each other wait. A step may have sent its
         // requests before it waited.
         let is_step = self.job.as_ref().is_some_and(|job| job.is_step());
-        let reason = wait.database.too_busy();
+        let reason = wait.database.busy_message();
         if has_answers || is_step {
-            Some(Verdict::Again(reason))
+            Some(DatabaseVerdict::Retry(reason))
         } else {
-            Some(Verdict::Wait(reason))
+            Some(DatabaseVerdict::Wait(reason))
         }
     }
 
-    fn check_lease(&self) -> Result<(), Verdict> {
+    fn check_lease(&self) -> Result<(), DatabaseVerdict> {
         match &self.job {
-            Some(job) if !job.is_leased() => {
-                Err(Verdict::Wait("the runner had lost its lease".to_owned()))
-            }
+            Some(job) if !job.is_leased() => Err(DatabaseVerdict::Wait(
+                "the runner had lost its lease".to_owned(),
+            )),
             _ => Ok(()),
         }
     }
 
     /// The transaction that has the job's receipt, for use before or after the handler.
-    async fn for_receipt(
+    async fn receipt_transaction(
         &self,
         database: Arc<Database>,
         pool_timeout: Option<Duration>,
-    ) -> Result<Transaction, Verdict> {
+    ) -> Result<AttemptTransaction, DatabaseVerdict> {
         let slot = self
-            .connected(
+            .acquire_connection(
                 &database,
-                Access::Write,
+                DatabaseAccess::Write,
                 pool_timeout,
-                &mut State::default(),
+                &mut DatabaseAttemptState::default(),
             )
             .await?;
-        Ok(Transaction::new(database, slot, self.job.clone()))
+        Ok(AttemptTransaction::new(database, slot, self.job.clone()))
     }
 
     /// Waits for a slot in the pool, and connects it for this attempt.
-    async fn connected(
+    async fn acquire_connection(
         &self,
         database: &Arc<Database>,
-        access: Access,
+        access: DatabaseAccess,
         pool_timeout: Option<Duration>,
-        state: &mut State,
-    ) -> Result<Seat, Verdict> {
+        state: &mut DatabaseAttemptState,
+    ) -> Result<PoolSlot, DatabaseVerdict> {
         loop {
             let mut slot = self.wait_for_pool(database, pool_timeout, state).await?;
-            if let Some(outage) = database.trouble(access) {
-                return Err(Verdict::waits(database, &outage));
+            if let Some(outage) = database.outage(access) {
+                return Err(DatabaseVerdict::wait_out(database, &outage));
             }
 
-            slot.caller = Caller {
-                listener: self.listener.clone(),
-                counts_as_client: state.counts_as_client,
-                isolation: Isolation::default(),
+            slot.options = SessionOptions {
+                notice_log: self.notice_log.clone(),
+                counts_only_changed_rows: state.counts_as_client,
+                isolation: IsolationLevel::default(),
                 is_one_statement: state.is_one_statement,
                 is_trial: self.job.is_none(),
             };
             match database.connect(&mut slot).await {
                 Ok(_) => return Ok(slot),
-                Err(outage) if database.makes_do(&outage) => {}
-                Err(outage) => return Err(Verdict::unavailable(database, &outage)),
+                Err(outage) if database.shrink_pool(&outage) => {}
+                Err(outage) => return Err(DatabaseVerdict::report_outage(database, &outage)),
             }
         }
     }
@@ -415,8 +415,8 @@ impl Attempt {
         &self,
         database: &Arc<Database>,
         timeout: Option<Duration>,
-        state: &mut State,
-    ) -> Result<Seat, Verdict> {
+        state: &mut DatabaseAttemptState,
+    ) -> Result<PoolSlot, DatabaseVerdict> {
         let started = monotonic();
         let earlier_waits = state
             .pool_wait
@@ -429,10 +429,10 @@ impl Attempt {
         });
 
         let slot = match timeout {
-            Some(timeout) => tokio::time::timeout(timeout, database.seat(self.rank))
+            Some(timeout) => tokio::time::timeout(timeout, database.acquire_slot(self.rank))
                 .await
-                .map_err(|_| Verdict::Wait(database.too_busy()))?,
-            None => database.seat(self.rank).await,
+                .map_err(|_| DatabaseVerdict::Wait(database.busy_message()))?,
+            None => database.acquire_slot(self.rank).await,
         };
 
         wait.waiting_since = None;

@@ -8,10 +8,11 @@ use hourhand_core::clock::{Monotonic, monotonic};
 use hourhand_core::names::Name;
 use parking_lot::Mutex;
 
-use crate::driver::{self, CONNECT_TIME_MAX, Query};
-use crate::pool::{Pool, Seat, Usage};
+use crate::driver::{self, CONNECT_TIMEOUT, DriverQuery};
+use crate::pool::{ConnectionPool, PoolSlot, PoolUsage};
 use crate::{
-    Access, Address, Bounds, Dialect, Error, Excess, Rows, Settings, Trouble, Value, Verdict,
+    DatabaseAccess, DatabaseOutage, DatabaseSettings, DatabaseUrl, DatabaseVerdict, OversizePolicy,
+    ResultSet, SqlDialect, SqlDriverError, SqlValue, StatementLimits,
 };
 
 /// The connections to a server, unless the operator sets another number. A SQLite file has one writer at a time.
@@ -23,24 +24,25 @@ const RECHECK_DELAY_MAX: Duration = Duration::from_secs(2);
 /// again.
 const SAME_OUTAGE_WITHIN: Duration = Duration::from_secs(30);
 /// The timeout of the runner's own statements.
-pub(crate) const OWN_STATEMENT_TIME_MAX: Duration = Duration::from_secs(30);
+pub(crate) const INTERNAL_STATEMENT_TIMEOUT: Duration = Duration::from_secs(30);
 /// A server that takes longer for a login counts as unresponsive.
-const SILENCE_MAX: Duration = Duration::from_secs(2);
+const LOGIN_PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 /// The rank of checks: before all attempts.
-const FIRST: u64 = 0;
+const CHECK_RANK: u64 = 0;
 
 /// The databases of this process.
 #[derive(Default)]
-pub struct Databases {
+pub struct DatabaseRegistry {
     all: Mutex<Vec<Arc<Database>>>,
-    ranks: AtomicU64,
+    rank_counter: AtomicU64,
 }
 
-impl Databases {
+impl DatabaseRegistry {
     /// The database with these settings. Changed settings make a new one.
-    pub fn get(&self, settings: &Arc<Settings>) -> Arc<Database> {
+    pub fn get(&self, settings: &Arc<DatabaseSettings>) -> Arc<Database> {
         let mut all = self.all.lock();
-        let is_same = |known: &Arc<Settings>| Arc::ptr_eq(known, settings) || known == settings;
+        let is_same =
+            |known: &Arc<DatabaseSettings>| Arc::ptr_eq(known, settings) || known == settings;
         if let Some(known) = all.iter().find(|known| is_same(&known.settings)) {
             return Arc::clone(known);
         }
@@ -51,7 +53,7 @@ impl Databases {
     }
 
     /// Closes connections that have long been unused, and forgets each database that nothing else refers to.
-    pub fn tidy(&self) {
+    pub fn close_unused(&self) {
         self.all.lock().retain(|database| {
             let is_used = Arc::strong_count(database) > 1;
             if is_used {
@@ -64,7 +66,7 @@ impl Databases {
     }
 
     /// Whether an attempt waits for a connection.
-    pub fn have_a_queue(&self) -> bool {
+    pub fn has_waiting_attempts(&self) -> bool {
         self.all
             .lock()
             .iter()
@@ -73,28 +75,28 @@ impl Databases {
 
     /// The position of a new attempt in the queues of all pools.
     pub(crate) fn next_rank(&self) -> u64 {
-        FIRST + 1 + self.ranks.fetch_add(1, Relaxed)
+        CHECK_RANK + 1 + self.rank_counter.fetch_add(1, Relaxed)
     }
 }
 
 /// One database, with its connection pool and its health.
 pub struct Database {
-    settings: Arc<Settings>,
-    address: Result<Arc<Address>, Trouble>,
-    pool: Arc<Pool>,
-    health: Mutex<Health>,
+    settings: Arc<DatabaseSettings>,
+    address: Result<Arc<DatabaseUrl>, DatabaseOutage>,
+    pool: Arc<ConnectionPool>,
+    health: Mutex<DatabaseHealth>,
     /// The index of the host that answered last, in the URL's list.
-    host: AtomicUsize,
+    last_host_index: AtomicUsize,
 }
 
 #[derive(Default)]
-struct Health {
+struct DatabaseHealth {
     /// `caveat` and `is_pooled` come from the newest connection.
     caveat: Option<String>,
     is_pooled: Option<bool>,
     /// The highest access that a handler needs. An outage of a higher access is ignored.
-    wanted: Option<Access>,
-    trouble: Option<Trouble>,
+    required_access: Option<DatabaseAccess>,
+    outage: Option<DatabaseOutage>,
     backoff: Option<RecheckBackoff>,
     logged: Option<LoggedOutage>,
 }
@@ -112,21 +114,25 @@ struct LoggedOutage {
 }
 
 impl Database {
-    pub(crate) fn new(settings: Arc<Settings>) -> Self {
-        let address = settings.address().map(Arc::new).map_err(Trouble::down);
-        let default = if matches!(address.as_deref(), Ok(Address::Sqlite(_))) {
+    pub(crate) fn new(settings: Arc<DatabaseSettings>) -> Self {
+        let address = settings
+            .read_url()
+            .map(Arc::new)
+            .map_err(DatabaseOutage::total);
+        let default = if matches!(address.as_deref(), Ok(DatabaseUrl::Sqlite(_))) {
             1
         } else {
             CONNECTIONS_DEFAULT
         };
-        let pool = Pool::new(settings.connections.map_or(default, |count| count as usize));
+        let pool =
+            ConnectionPool::new(settings.connections.map_or(default, |count| count as usize));
 
         Self {
             settings,
             address,
             pool,
             health: Mutex::default(),
-            host: AtomicUsize::new(0),
+            last_host_index: AtomicUsize::new(0),
         }
     }
 
@@ -136,36 +142,36 @@ impl Database {
     }
 
     /// The operator's settings.
-    pub fn settings(&self) -> &Settings {
+    pub fn settings(&self) -> &DatabaseSettings {
         &self.settings
     }
 
     /// The use of its connections.
-    pub fn usage(&self) -> Usage {
+    pub fn usage(&self) -> PoolUsage {
         self.pool.usage()
     }
 
     /// Why jobs with this access must wait, if they must.
-    pub fn trouble(&self, access: Access) -> Option<Trouble> {
-        let known = self.health.lock().trouble.clone();
+    pub fn outage(&self, access: DatabaseAccess) -> Option<DatabaseOutage> {
+        let known = self.health.lock().outage.clone();
         known
-            .filter(|outage| outage.from <= access)
-            .or_else(|| self.pool.stuck())
+            .filter(|outage| outage.min_access <= access)
+            .or_else(|| self.pool.outage_if_stuck())
     }
 
     /// The kind of database.
     ///
     /// # Errors
     /// When its URL cannot be read.
-    pub fn dialect(&self) -> Result<Dialect, Trouble> {
-        self.known_address().map(|address| address.dialect())
+    pub fn dialect(&self) -> Result<SqlDialect, DatabaseOutage> {
+        self.url().map(|address| address.dialect())
     }
 
     /// Its URL.
     ///
     /// # Errors
     /// When that cannot be read.
-    pub fn known_address(&self) -> Result<Arc<Address>, Trouble> {
+    pub fn url(&self) -> Result<Arc<DatabaseUrl>, DatabaseOutage> {
         self.address.clone()
     }
 
@@ -180,8 +186,8 @@ impl Database {
     }
 
     /// Records that a handler needs this access. True if no handler needed as much before.
-    pub fn want(&self, access: Access) -> bool {
-        let wanted = &mut self.health.lock().wanted;
+    pub fn require_access(&self, access: DatabaseAccess) -> bool {
+        let wanted = &mut self.health.lock().required_access;
         let before = *wanted;
         *wanted = before.max(Some(access));
         *wanted != before
@@ -191,55 +197,60 @@ impl Database {
     ///
     /// # Errors
     /// The cause, and what to do.
-    pub async fn check(&self, access: Access) -> Result<(), Trouble> {
-        let mut slot = self.pool.seat(FIRST).await;
-        let receipts = access == Access::Write && self.settings.receipts;
+    pub async fn check(&self, access: DatabaseAccess) -> Result<(), DatabaseOutage> {
+        let mut slot = self.pool.acquire(CHECK_RANK).await;
+        let receipts = access == DatabaseAccess::Write && self.settings.receipts;
 
         loop {
             let is_new_connection = self.connect(&mut slot).await?;
-            let probing = probe(&mut slot, access, receipts);
-            let Ok(result) = tokio::time::timeout(CONNECT_TIME_MAX, probing).await else {
-                return Err(Trouble::down(no_answer_within(CONNECT_TIME_MAX)));
+            let probing = probe_access(&mut slot, access, receipts);
+            let Ok(result) = tokio::time::timeout(CONNECT_TIMEOUT, probing).await else {
+                return Err(DatabaseOutage::total(no_answer_within(CONNECT_TIMEOUT)));
             };
 
             match result {
                 Ok(()) => return Ok(()),
-                Err(Error::Unavailable(outage)) if outage.from > access => return Ok(()),
-                Err(Error::Unavailable(outage)) => {
+                Err(SqlDriverError::Unavailable(outage)) if outage.min_access > access => {
+                    return Ok(());
+                }
+                Err(SqlDriverError::Unavailable(outage)) => {
                     // After a failover, only a new connection reaches the new primary.
                     slot.disconnect().await;
                     return Err(outage);
                 }
                 // A connection from the pool may be stale.
-                Err(Error::Broken(_)) if !is_new_connection => {}
-                Err(error) => return Err(Trouble::down(error.to_string())),
+                Err(SqlDriverError::ConnectionLost(_)) if !is_new_connection => {}
+                Err(error) => return Err(DatabaseOutage::total(error.to_string())),
             }
         }
     }
 
     /// Like [`Self::check`], and jobs wait if it fails.
-    pub async fn examine(self: &Arc<Self>, access: Access) -> Option<Trouble> {
+    pub async fn check_and_report(
+        self: &Arc<Self>,
+        access: DatabaseAccess,
+    ) -> Option<DatabaseOutage> {
         let outage = self.check(access).await.err()?;
-        self.report(&outage);
+        self.report_outage(&outage);
         Some(outage)
     }
 
     /// Whether the server accepts a login, after a statement has timed out. If the server does not
     /// respond, returns the attempt's verdict. Bypasses the pool, whose connections may all hang.
-    pub(crate) async fn takes_a_login(self: &Arc<Self>) -> Result<bool, Verdict> {
+    pub(crate) async fn accepts_login(self: &Arc<Self>) -> Result<bool, DatabaseVerdict> {
         let connecting =
-            async { driver::connect(&*self.known_address()?, &self.settings, &self.host).await };
+            async { driver::connect(&*self.url()?, &self.settings, &self.last_host_index).await };
 
-        match tokio::time::timeout(SILENCE_MAX, connecting).await {
+        match tokio::time::timeout(LOGIN_PROBE_TIMEOUT, connecting).await {
             Ok(Ok(connection)) => {
                 tokio::spawn(connection.close());
                 Ok(true)
             }
             Ok(Err(_)) => Ok(false),
             Err(_) => {
-                let outage = Trouble::down(no_answer_within(SILENCE_MAX));
-                self.report(&outage);
-                Err(Verdict::Again(format!(
+                let outage = DatabaseOutage::total(no_answer_within(LOGIN_PROBE_TIMEOUT));
+                self.report_outage(&outage);
+                Err(DatabaseVerdict::Retry(format!(
                     "database {} is unavailable: {outage}",
                     self.name()
                 )))
@@ -248,7 +259,7 @@ impl Database {
     }
 
     /// Why an attempt that has waited for a connection is released.
-    pub(crate) fn too_busy(&self) -> String {
+    pub(crate) fn busy_message(&self) -> String {
         let name = self.name();
         let connections = self.usage().max;
         format!(
@@ -262,41 +273,43 @@ impl Database {
     /// Those of a driver.
     pub async fn query(
         &self,
-        databases: &Databases,
+        databases: &DatabaseRegistry,
         text: &str,
-        parameters: &[Value],
+        parameters: &[SqlValue],
         is_read_only: bool,
-    ) -> Result<Rows, Error> {
-        let mut slot = self.pool.seat(databases.next_rank()).await;
-        self.connect(&mut slot).await.map_err(Error::Unavailable)?;
+    ) -> Result<ResultSet, SqlDriverError> {
+        let mut slot = self.pool.acquire(databases.next_rank()).await;
+        self.connect(&mut slot)
+            .await
+            .map_err(SqlDriverError::Unavailable)?;
 
         let query = internal_query(text, parameters);
-        in_time(slot.alone(query, is_read_only)).await
+        with_timeout(slot.run_standalone(query, is_read_only)).await
     }
 
-    pub(crate) async fn seat(&self, rank: u64) -> Seat {
-        self.pool.seat(rank).await
+    pub(crate) async fn acquire_slot(&self, rank: u64) -> PoolSlot {
+        self.pool.acquire(rank).await
     }
 
     /// Gives the slot a clean connection. True if the connection is new, and not from the pool.
-    pub(crate) async fn connect(&self, slot: &mut Seat) -> Result<bool, Trouble> {
-        if slot.reuse().await {
+    pub(crate) async fn connect(&self, slot: &mut PoolSlot) -> Result<bool, DatabaseOutage> {
+        if slot.try_reuse().await {
             return Ok(false);
         }
 
         let connection =
-            driver::connect(&*self.known_address()?, &self.settings, &self.host).await?;
+            driver::connect(&*self.url()?, &self.settings, &self.last_host_index).await?;
 
         let mut health = self.health.lock();
         health.caveat = connection.caveat();
         health.is_pooled = Some(connection.is_pooled());
-        slot.put(connection);
+        slot.set_connection(connection);
         Ok(true)
     }
 
     /// After a failure to connect, limits the pool to its open connections for a while. Returns
     /// whether it has any.
-    pub(crate) fn makes_do(&self, outage: &Trouble) -> bool {
+    pub(crate) fn shrink_pool(&self, outage: &DatabaseOutage) -> bool {
         let previous_max = self.pool.usage().max;
         let connections = self.pool.shrink(outage);
 
@@ -308,26 +321,26 @@ impl Database {
     }
 
     /// Lets jobs wait until a check succeeds.
-    pub(crate) fn report(self: &Arc<Self>, outage: &Trouble) {
+    pub(crate) fn report_outage(self: &Arc<Self>, outage: &DatabaseOutage) {
         let mut health = self.health.lock();
-        health.wanted = health.wanted.max(Some(outage.from));
-        if health.trouble.is_none() {
-            tokio::spawn(recheck(Arc::downgrade(self)));
+        health.required_access = health.required_access.max(Some(outage.min_access));
+        if health.outage.is_none() {
+            tokio::spawn(recheck_until_available(Arc::downgrade(self)));
         }
 
         let affects_more_jobs = health
-            .trouble
+            .outage
             .as_ref()
-            .is_none_or(|known| outage.from < known.from);
+            .is_none_or(|known| outage.min_access < known.min_access);
         if affects_more_jobs {
-            health.set(self.name(), Some(outage.clone()));
+            health.record_outage(self.name(), Some(outage.clone()));
         }
     }
 }
 
-impl Health {
+impl DatabaseHealth {
     /// Records the result of a check, logs a change, and doubles the delay after each failure.
-    fn set(&mut self, database: &Name, outage: Option<Trouble>) {
+    fn record_outage(&mut self, database: &Name, outage: Option<DatabaseOutage>) {
         let database = database.as_str();
         let Some(outage) = outage else {
             if let Some(logged) = &mut self.logged
@@ -336,7 +349,7 @@ impl Health {
                 tracing::info!(database, "database available again");
                 logged.is_end_logged = true;
             }
-            self.trouble = None;
+            self.outage = None;
             return;
         };
 
@@ -363,12 +376,12 @@ impl Health {
             last_failure: monotonic(),
             delay,
         });
-        self.trouble = Some(outage);
+        self.outage = Some(outage);
     }
 }
 
 /// Checks a database until it is available again, or has been dropped.
-async fn recheck(database: Weak<Database>) {
+async fn recheck_until_available(database: Weak<Database>) {
     loop {
         let backoff = match database.upgrade() {
             Some(database) => database.health.lock().backoff,
@@ -380,17 +393,24 @@ async fn recheck(database: Weak<Database>) {
         let Some(database) = database.upgrade() else {
             return;
         };
-        let access = database.health.lock().wanted.unwrap_or(Access::Read);
+        let access = database
+            .health
+            .lock()
+            .required_access
+            .unwrap_or(DatabaseAccess::Read);
         let outage = database.check(access).await.err();
         if let Some(outage) = &outage
-            && outage.from < Access::Write
+            && outage.min_access < DatabaseAccess::Write
         {
             // The other connections would fail too, each after its own timeout.
             database.pool.close_all_idle();
         }
 
         let is_available = outage.is_none();
-        database.health.lock().set(database.name(), outage);
+        database
+            .health
+            .lock()
+            .record_outage(database.name(), outage);
         if is_available {
             return;
         }
@@ -398,11 +418,15 @@ async fn recheck(database: Weak<Database>) {
 }
 
 /// Reads, runs the driver's checks, and commits an empty transaction if `access` can write.
-async fn probe(slot: &mut Seat, access: Access, receipts: bool) -> Result<(), Error> {
+async fn probe_access(
+    slot: &mut PoolSlot,
+    access: DatabaseAccess,
+    receipts: bool,
+) -> Result<(), SqlDriverError> {
     let query = internal_query("select 1", &[]);
-    slot.alone(query, true).await?;
+    slot.run_standalone(query, true).await?;
     slot.check(receipts).await?;
-    if access == Access::Read {
+    if access == DatabaseAccess::Read {
         return Ok(());
     }
 
@@ -411,9 +435,9 @@ async fn probe(slot: &mut Seat, access: Access, receipts: bool) -> Result<(), Er
         slot.commit(None).await
     };
     committed.await.map_err(|error| match error {
-        Error::Unavailable(_) => error,
-        _ => Error::Unavailable(Trouble {
-            from: Access::Autocommit,
+        SqlDriverError::Unavailable(_) => error,
+        _ => SqlDriverError::Unavailable(DatabaseOutage {
+            min_access: DatabaseAccess::Autocommit,
             message: format!("cannot commit: {error}"),
         }),
     })
@@ -421,56 +445,58 @@ async fn probe(slot: &mut Seat, access: Access, receipts: bool) -> Result<(), Er
 
 /// Runs one of the runner's own statements in a read-only transaction.
 pub(crate) async fn read_internal(
-    slot: &mut Seat,
+    slot: &mut PoolSlot,
     text: &str,
-    parameters: &[Value],
-) -> Result<Rows, Error> {
+    parameters: &[SqlValue],
+) -> Result<ResultSet, SqlDriverError> {
     let is_read_only = true;
-    in_time(slot.alone(internal_query(text, parameters), is_read_only)).await
+    with_timeout(slot.run_standalone(internal_query(text, parameters), is_read_only)).await
 }
 
 /// Runs and commits one of the runner's own statements.
 pub(crate) async fn write_internal(
-    slot: &mut Seat,
+    slot: &mut PoolSlot,
     text: &str,
-    parameters: &[Value],
-) -> Result<Rows, Error> {
+    parameters: &[SqlValue],
+) -> Result<ResultSet, SqlDriverError> {
     let is_read_only = false;
-    in_time(slot.alone(internal_query(text, parameters), is_read_only)).await
+    with_timeout(slot.run_standalone(internal_query(text, parameters), is_read_only)).await
 }
 
 /// A query with the limits of the runner's own statements.
-pub(crate) fn internal_query<'a>(text: &'a str, parameters: &'a [Value]) -> Query<'a> {
-    Query {
+pub(crate) fn internal_query<'a>(text: &'a str, parameters: &'a [SqlValue]) -> DriverQuery<'a> {
+    DriverQuery {
         text,
         parameters,
-        bounds: own_bounds(),
+        limits: internal_limits(),
     }
 }
 
-pub(crate) fn own_bounds() -> Bounds {
-    Bounds {
-        deadline: monotonic() + OWN_STATEMENT_TIME_MAX,
+pub(crate) fn internal_limits() -> StatementLimits {
+    StatementLimits {
+        deadline: monotonic() + INTERNAL_STATEMENT_TIMEOUT,
         bytes_max: crate::receipts::OUTCOME_BYTES_MAX,
-        excess: Excess::Refused,
+        oversize: OversizePolicy::Fail,
     }
 }
 
 /// Gives up on a call of the runner itself that the server does not answer.
-pub(crate) async fn in_time<T>(call: impl Future<Output = Result<T, Error>>) -> Result<T, Error> {
-    in_time_after(monotonic(), call).await
+pub(crate) async fn with_timeout<T>(
+    call: impl Future<Output = Result<T, SqlDriverError>>,
+) -> Result<T, SqlDriverError> {
+    with_timeout_after(monotonic(), call).await
 }
 
-/// Like [`in_time`], but the timeout starts at `deadline`.
-pub(crate) async fn in_time_after<T>(
+/// Like [`with_timeout`], but the timeout starts at `deadline`.
+pub(crate) async fn with_timeout_after<T>(
     deadline: Monotonic,
-    call: impl Future<Output = Result<T, Error>>,
-) -> Result<T, Error> {
-    let timeout = deadline.saturating_duration_since(monotonic()) + OWN_STATEMENT_TIME_MAX;
+    call: impl Future<Output = Result<T, SqlDriverError>>,
+) -> Result<T, SqlDriverError> {
+    let timeout = deadline.saturating_duration_since(monotonic()) + INTERNAL_STATEMENT_TIMEOUT;
 
     tokio::time::timeout(timeout, call)
         .await
-        .unwrap_or_else(|_| Err(Error::Broken(no_answer_within(timeout))))
+        .unwrap_or_else(|_| Err(SqlDriverError::ConnectionLost(no_answer_within(timeout))))
 }
 
 fn no_answer_within(timeout: Duration) -> String {

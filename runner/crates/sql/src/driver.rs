@@ -7,49 +7,49 @@ use async_trait::async_trait;
 
 use crate::receipts::Receipt;
 use crate::{
-    Address, Bounds, Dialect, Error, Isolation, Listener, Rows, Settings, Trouble, Value, mysql,
-    postgres, sqlite,
+    DatabaseOutage, DatabaseSettings, DatabaseUrl, IsolationLevel, ResultSet, ServerNoticeLog,
+    SqlDialect, SqlDriverError, SqlValue, StatementLimits, mysql, postgres, sqlite,
 };
 
 /// How long connecting and logging in may take, and how long ending a connection may take.
-pub(crate) const CONNECT_TIME_MAX: Duration = Duration::from_secs(5);
+pub(crate) const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A statement with the placeholders of its dialect.
 #[derive(Debug, Clone, Copy)]
-pub struct Query<'a> {
+pub struct DriverQuery<'a> {
     /// One statement.
     pub text: &'a str,
     /// The values for its placeholders.
-    pub parameters: &'a [Value],
+    pub parameters: &'a [SqlValue],
     /// Its limits.
-    pub bounds: Bounds,
+    pub limits: StatementLimits,
 }
 
 /// The options of the attempt that is using a connection.
 #[derive(Clone, Default)]
-pub struct Caller {
+pub struct SessionOptions {
     /// Gets the server's notices and warnings.
-    pub listener: Listener,
+    pub notice_log: ServerNoticeLog,
     /// Whether MySQL's `ROW_COUNT()` must leave out rows that keep their values, as in its own client.
-    pub counts_as_client: bool,
-    /// The level of the transaction that [`Connection::begin`] begins.
-    pub isolation: Isolation,
+    pub counts_only_changed_rows: bool,
+    /// The level of the transaction that [`DriverConnection::begin`] begins.
+    pub isolation: IsolationLevel,
     /// Whether its session has only one statement.
     pub is_one_statement: bool,
     /// Whether its transactions are never committed.
     pub is_trial: bool,
 }
 
-/// One connection. Whenever a call leaves no transaction open, except [`Self::in_session`], the session is as new: no
+/// One connection. Whenever a call leaves no transaction open, except [`Self::run_in_session`], the session is as new: no
 /// setting, role, lock, cursor or temporary table is left. After a future was dropped, the only call is [`Self::close`].
 #[async_trait]
-pub trait Connection: Send {
-    /// Whether another call may follow. False after [`Error::Broken`], after an answer that was not read to its end, and
+pub trait DriverConnection: Send {
+    /// Whether another call may follow. False after [`SqlDriverError::ConnectionLost`], after an answer that was not read to its end, and
     /// if the server is known to have closed it. Never waits.
     fn is_usable(&mut self) -> bool;
 
     /// Sets the options for the next call. The pool calls this before each statement.
-    fn serve(&mut self, _: &Caller) {}
+    fn set_options(&mut self, _: &SessionOptions) {}
 
     /// Whether a pooler may give each transaction another session of the server.
     fn is_pooled(&self) -> bool {
@@ -67,54 +67,67 @@ pub trait Connection: Send {
     }
 
     /// Runs a statement that commits by itself, as in the server's own client. The session lasts until [`Self::rollback`].
-    async fn in_session(&mut self, query: Query<'_>, is_read_only: bool) -> Result<Rows, Error>;
+    async fn run_in_session(
+        &mut self,
+        query: DriverQuery<'_>,
+        is_read_only: bool,
+    ) -> Result<ResultSet, SqlDriverError>;
 
-    /// Runs a statement in a transaction of its own. After [`Error::Limit`], it has changed nothing.
-    async fn alone(&mut self, query: Query<'_>, is_read_only: bool) -> Result<Rows, Error>;
+    /// Runs a statement in a transaction of its own. After [`SqlDriverError::Limit`], it has changed nothing.
+    async fn run_standalone(
+        &mut self,
+        query: DriverQuery<'_>,
+        is_read_only: bool,
+    ) -> Result<ResultSet, SqlDriverError>;
 
     /// Prepares a statement without running it, and waits only briefly for a lock. One that cannot be prepared alone passes.
-    /// [`Error::Invalid`] is an error that no migration would fix, such as a syntax error.
-    async fn prepare(&mut self, query: Query<'_>, is_read_only: bool) -> Result<(), Error>;
+    /// [`SqlDriverError::Invalid`] is an error that no migration would fix, such as a syntax error.
+    async fn prepare(
+        &mut self,
+        query: DriverQuery<'_>,
+        is_read_only: bool,
+    ) -> Result<(), SqlDriverError>;
 
     /// Reads the number that a frequent statement of the runner selects, if possible without any other statement. Only for a
     /// connection that no handler uses, as it may leave settings behind.
-    async fn poll(&mut self, query: Query<'_>) -> Result<Option<i64>, Error> {
-        Ok(self.alone(query, true).await?.number())
+    async fn poll(&mut self, query: DriverQuery<'_>) -> Result<Option<i64>, SqlDriverError> {
+        Ok(self.run_standalone(query, true).await?.first_integer())
     }
 
     /// Begins a transaction at the caller's level, inserts the receipt, and then runs the first statement. The insert waits
     /// for any other transaction with this key.
     ///
-    /// After [`Error::Failed`], [`Error::Invalid`] and [`Error::Limit`], which are those of the first statement, the
+    /// After [`SqlDriverError::Failed`], [`SqlDriverError::Invalid`] and [`SqlDriverError::Limit`], which are those of the first statement, the
     /// caller rolls back. After any other error no transaction is open, or the connection is not usable.
     async fn begin(
         &mut self,
         receipt: Option<Receipt<'_>>,
-        first: Query<'_>,
-    ) -> Result<Rows, Error>;
+        first: DriverQuery<'_>,
+    ) -> Result<ResultSet, SqlDriverError>;
 
     /// Runs a further statement of the transaction. If the transaction has ended with it, that is an error, and the
-    /// connection is not usable. After [`Error::Failed`], a rollback to a savepoint may follow.
-    async fn run(&mut self, query: Query<'_>) -> Result<Rows, Error>;
+    /// connection is not usable. After [`SqlDriverError::Failed`], a rollback to a savepoint may follow.
+    async fn run(&mut self, query: DriverQuery<'_>) -> Result<ResultSet, SqlDriverError>;
 
     /// Writes the outcome into the receipt, and commits. If the receipt is gone, it rolls back and fails. No transaction
-    /// is open afterwards. Only after [`Error::Broken`] is it unknown whether the transaction has committed.
-    async fn commit(&mut self, outcome: Option<(Receipt<'_>, &[u8])>) -> Result<(), Error>;
+    /// is open afterwards. Only after [`SqlDriverError::ConnectionLost`] is it unknown whether the transaction has committed.
+    async fn commit(&mut self, outcome: Option<(Receipt<'_>, &[u8])>)
+    -> Result<(), SqlDriverError>;
 
     /// Fails if a deferred constraint would fail the commit. Changes nothing.
-    async fn try_commit(&mut self) -> Result<(), Error> {
+    async fn check_commit(&mut self) -> Result<(), SqlDriverError> {
         Ok(())
     }
 
     /// Rolls back, also if no transaction is open, and ends the session.
-    async fn rollback(&mut self) -> Result<(), Error>;
+    async fn rollback(&mut self) -> Result<(), SqlDriverError>;
 
     /// Checks that the server answers and takes writes. With `receipts`, also that their table is there, has
     /// transactions, and may be read and written. Changes nothing.
     ///
     /// # Errors
-    /// [`Error::Unavailable`] or [`Error::Broken`].
-    async fn check(&mut self, receipts: bool) -> Result<(), Error>;
+    /// [`SqlDriverError::Unavailable`] or [`SqlDriverError::ConnectionLost`].
+    async fn check(&mut self, receipts: bool) -> Result<(), SqlDriverError>;
 
     /// Ends the statement that may be running on the server, so that its locks are free, and disconnects.
     async fn close(self: Box<Self>);
@@ -125,27 +138,27 @@ pub trait Connection: Send {
 /// # Errors
 /// The cause, and what to do.
 pub async fn connect(
-    address: &Address,
-    settings: &Settings,
+    address: &DatabaseUrl,
+    settings: &DatabaseSettings,
     first_tried: &AtomicUsize,
-) -> Result<Box<dyn Connection>, Trouble> {
+) -> Result<Box<dyn DriverConnection>, DatabaseOutage> {
     let Some(first) = address.server() else {
-        return connect_once(address, settings).await;
+        return connect_to_host(address, settings).await;
     };
 
     let mut failures = Vec::new();
-    for group in first.groups() {
+    for group in first.host_groups() {
         // A host that is down costs its timeout, so the next connection begins with the one that has answered.
         let start = first_tried.load(Relaxed) % group.len();
         for index in (start..group.len()).chain(0..start) {
             let server = group[index].clone();
-            let host_address = if address.dialect() == Dialect::Mysql {
-                Address::Mysql(server)
+            let host_address = if address.dialect() == SqlDialect::Mysql {
+                DatabaseUrl::Mysql(server)
             } else {
-                Address::Postgres(server)
+                DatabaseUrl::Postgres(server)
             };
 
-            match connect_once(&host_address, settings).await {
+            match connect_to_host(&host_address, settings).await {
                 Ok(connection) => {
                     first_tried.store(index, Relaxed);
                     return Ok(connection);
@@ -156,27 +169,27 @@ pub async fn connect(
     }
 
     let mut message = failures.join("; ");
-    if first.tls.is_default && message.contains("TLS") {
+    if first.tls.is_mode_implicit && message.contains("TLS") {
         message += " (the URL has no sslmode: here that means verify-full, while other clients default to prefer)";
     }
-    Err(Trouble::down(message))
+    Err(DatabaseOutage::total(message))
 }
 
-async fn connect_once(
-    address: &Address,
-    settings: &Settings,
-) -> Result<Box<dyn Connection>, Trouble> {
+async fn connect_to_host(
+    address: &DatabaseUrl,
+    settings: &DatabaseSettings,
+) -> Result<Box<dyn DriverConnection>, DatabaseOutage> {
     let connecting = async {
         match address {
-            Address::Postgres(server) => postgres::connect(server, settings).await,
-            Address::Mysql(server) => mysql::connect(server, settings).await,
-            Address::Sqlite(path) => sqlite::connect(path, settings).await,
+            DatabaseUrl::Postgres(server) => postgres::connect(server, settings).await,
+            DatabaseUrl::Mysql(server) => mysql::connect(server, settings).await,
+            DatabaseUrl::Sqlite(path) => sqlite::connect(path, settings).await,
         }
     };
     let server = address.server();
     let timeout = server
         .and_then(|server| server.connect_timeout)
-        .unwrap_or(CONNECT_TIME_MAX);
+        .unwrap_or(CONNECT_TIMEOUT);
     if let Ok(result) = tokio::time::timeout(timeout, connecting).await {
         return result;
     }
@@ -184,7 +197,7 @@ async fn connect_once(
     let to_server = server
         .map(|server| format!(" to {server}"))
         .unwrap_or_default();
-    Err(Trouble::down(format!(
+    Err(DatabaseOutage::total(format!(
         "cannot connect{to_server}: no answer within {} s",
         timeout.as_secs()
     )))

@@ -1,6 +1,6 @@
 //! The errors of statements and connections. No message contains a password.
 
-use crate::Access;
+use crate::DatabaseAccess;
 
 /// The SQLSTATE of a syntax error in PostgreSQL and SQLite.
 pub(crate) const SYNTAX_ERROR: &str = "42601";
@@ -22,18 +22,18 @@ pub struct DbError {
 /// Why jobs must wait for a database.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{message}")]
-pub struct Trouble {
+pub struct DatabaseOutage {
     /// The lowest access that does not work. Handlers with a lower one keep running.
-    pub from: Access,
+    pub min_access: DatabaseAccess,
     /// The cause, and what to do. It does not name the database.
     pub message: String,
 }
 
-impl Trouble {
+impl DatabaseOutage {
     /// An outage of every access, reads included.
-    pub fn down(message: impl Into<String>) -> Self {
+    pub fn total(message: impl Into<String>) -> Self {
         Self {
-            from: Access::Read,
+            min_access: DatabaseAccess::Read,
             message: message.into(),
         }
     }
@@ -41,7 +41,7 @@ impl Trouble {
 
 /// The error of a driver.
 #[derive(Debug, Clone, PartialEq, thiserror::Error)]
-pub enum Error {
+pub enum SqlDriverError {
     /// The server rejected the statement.
     #[error(transparent)]
     Failed(DbError),
@@ -56,10 +56,10 @@ pub enum Error {
     Invalid(String),
     /// The connection is lost. After a commit was sent, its result is unknown.
     #[error("{0}")]
-    Broken(String),
+    ConnectionLost(String),
     /// The job is not at fault: no connection, a full disk, a read-only server, or no receipts table.
     #[error(transparent)]
-    Unavailable(Trouble),
+    Unavailable(DatabaseOutage),
     /// An earlier attempt has committed this job's receipt.
     #[error("the job has a receipt")]
     HasReceipt,
@@ -67,7 +67,7 @@ pub enum Error {
 
 /// What a handler gets instead of rows.
 #[derive(Debug, Clone, PartialEq, thiserror::Error)]
-pub enum CallError {
+pub enum SqlCallError {
     /// The server rejected the statement. The message quotes no parameter.
     #[error(transparent)]
     Failed(DbError),
@@ -77,7 +77,7 @@ pub enum CallError {
     /// The statement is not allowed here. The message has what was expected, and what was found.
     #[error("{0}")]
     Invalid(String),
-    /// The attempt cannot go on, and the handler must be stopped. The [`Peer`](crate::Peer) has the reason.
+    /// The attempt cannot go on, and the handler must be stopped. The [`SqlExecutor`](crate::SqlExecutor) has the reason.
     #[error("the database has ended the attempt")]
-    Ends,
+    AttemptEnded,
 }

@@ -7,12 +7,12 @@ use hourhand_core::names::Name;
 use hourhand_core::spelled;
 use serde::{Deserialize, Serialize};
 
-use crate::{Bounds, CallError, Dialect, Rows, Settings, Statement};
+use crate::{DatabaseSettings, ResultSet, SqlCallError, SqlDialect, Statement, StatementLimits};
 
 spelled! {
     /// How a handler uses a database. Each one needs more of the server than the one before.
     #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-    pub enum Access: Serialize, Deserialize {
+    pub enum DatabaseAccess: Serialize, Deserialize {
         /// Each statement has a read-only transaction.
         Read = "read",
         /// Each statement commits.
@@ -24,31 +24,31 @@ spelled! {
 
 /// One database that a handler may use.
 #[derive(Debug, Clone, PartialEq)]
-pub struct Grant {
+pub struct DatabaseGrant {
     /// Its name in the manifest and in the operator's settings.
     pub name: Name,
     /// What the handler may do.
-    pub access: Access,
+    pub access: DatabaseAccess,
     /// `None` in a replay or a test, where the operator need not have the database.
-    pub settings: Option<Arc<Settings>>,
+    pub settings: Option<Arc<DatabaseSettings>>,
 }
 
 /// Answers the statements of one attempt: real databases, or recorded answers.
 #[async_trait]
-pub trait Peer: Send + Sync {
+pub trait SqlExecutor: Send + Sync {
     /// The dialect of the grant's database, if this executor has a database for the grant.
-    fn dialect(&self, _: &Grant) -> Option<Dialect> {
+    fn dialect(&self, _: &DatabaseGrant) -> Option<SqlDialect> {
         None
     }
 
     /// Runs a statement. The future may be dropped at any point, which ends the statement.
     ///
     /// # Errors
-    /// See [`CallError`].
+    /// See [`SqlCallError`].
     async fn run(
         &self,
-        grant: &Grant,
+        grant: &DatabaseGrant,
         statement: Statement<'_>,
-        limits: Bounds,
-    ) -> Result<Rows, CallError>;
+        limits: StatementLimits,
+    ) -> Result<ResultSet, SqlCallError>;
 }

@@ -1,6 +1,6 @@
 //! The application's databases: drivers, pools, and the transaction of an attempt with its receipt.
 //!
-//! This crate knows no sandbox and no store. The sandbox sends statements to a [`Peer`].
+//! This crate knows no sandbox and no store. The sandbox sends statements to a [`SqlExecutor`].
 
 mod address;
 mod attempt;
@@ -26,15 +26,17 @@ mod transaction;
 mod value;
 mod verdict;
 
-pub use address::{Address, Dialect, Server};
-pub use attempt::{Attempt, Job};
-pub use database::{Database, Databases};
-pub use error::{CallError, DbError, Error, Trouble};
-pub use grant::{Access, Grant, Peer};
-pub use listener::{Level, Listener};
-pub use pool::Usage;
-pub use preparer::Preparer;
-pub use settings::{Settings, TimeZone, UrlSource};
-pub use statement::{Control, Isolation, Statement, Token, tokens, unlocked_copy};
-pub use value::{ANSWER_BYTES_MAX, Bounds, Excess, ROWS_MAX, Rows, Value};
-pub use verdict::Verdict;
+pub use address::{DatabaseServer, DatabaseUrl, SqlDialect};
+pub use attempt::{DatabaseAttempt, ReceiptJob};
+pub use database::{Database, DatabaseRegistry};
+pub use error::{DatabaseOutage, DbError, SqlCallError, SqlDriverError};
+pub use grant::{DatabaseAccess, DatabaseGrant, SqlExecutor};
+pub use listener::{NoticeLevel, ServerNoticeLog};
+pub use pool::PoolUsage;
+pub use preparer::StatementChecker;
+pub use settings::{DatabaseSettings, SessionTimeZone, UrlSource};
+pub use statement::{
+    IsolationLevel, SqlToken, Statement, TransactionControl, find_unlocked_copy, tokens,
+};
+pub use value::{ANSWER_BYTES_MAX, OversizePolicy, ROWS_MAX, ResultSet, SqlValue, StatementLimits};
+pub use verdict::DatabaseVerdict;

@@ -2,34 +2,34 @@
 
 use std::sync::Arc;
 
-use crate::Value;
-use crate::mask::masked;
+use crate::SqlValue;
+use crate::mask::mask_parameters;
 
 /// The severity of a server's message.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Level {
+pub enum NoticeLevel {
     /// It reports progress, or something that was expected.
     Notice,
     /// The statement may have done less than it was meant to.
     Warning,
 }
 
-type Log = dyn Fn(Level, &str) + Send + Sync;
+type NoticeCallback = dyn Fn(NoticeLevel, &str) + Send + Sync;
 
 /// Receives a server's notices and warnings. The default drops them.
 #[derive(Clone, Default)]
-pub struct Listener(Option<Arc<Log>>);
+pub struct ServerNoticeLog(Option<Arc<NoticeCallback>>);
 
-impl Listener {
+impl ServerNoticeLog {
     /// Passes each message to this function, which must not block.
-    pub fn new(log: impl Fn(Level, &str) + Send + Sync + 'static) -> Self {
+    pub fn new(log: impl Fn(NoticeLevel, &str) + Send + Sync + 'static) -> Self {
         Self(Some(Arc::new(log)))
     }
 
     /// Logs a message about a statement, with the values of its parameters masked.
-    pub(crate) fn log(&self, level: Level, message: &str, parameters: &[Value]) {
+    pub(crate) fn log(&self, level: NoticeLevel, message: &str, parameters: &[SqlValue]) {
         if let Some(callback) = &self.0 {
-            callback(level, &masked(message, parameters));
+            callback(level, &mask_parameters(message, parameters));
         }
     }
 }

@@ -5,17 +5,17 @@ use std::ops::Range;
 
 use hourhand_core::hex;
 
-use crate::Value;
+use crate::SqlValue;
 
 /// Servers truncate long values. A prefix of this length is enough to recognize a value.
-const BEGINNING_BYTES: usize = 16;
+const PREFIX_BYTES: usize = 16;
 /// The longest message, in bytes.
 const MESSAGE_BYTES_MAX: usize = 2 << 10;
 /// The most pieces of a JSON parameter that are searched for.
 const JSON_PIECES_MAX: usize = 10_000;
 
 /// The message with `(parameter N)` wherever a parameter stands as a word of its own.
-pub(crate) fn masked(message: &str, parameters: &[Value]) -> String {
+pub(crate) fn mask_parameters(message: &str, parameters: &[SqlValue]) -> String {
     let message = &message[..message.floor_char_boundary(MESSAGE_BYTES_MAX)];
 
     // Each range of the message, with the number of its parameter.
@@ -30,7 +30,7 @@ pub(crate) fn masked(message: &str, parameters: &[Value]) -> String {
 
             for text in std::iter::once(text).chain(mysql_spelling) {
                 if matches.len() < MESSAGE_BYTES_MAX {
-                    matches.extend(places(message, text).map(|range| (range, number)));
+                    matches.extend(occurrences(message, text).map(|range| (range, number)));
                 }
             }
         });
@@ -49,13 +49,13 @@ pub(crate) fn masked(message: &str, parameters: &[Value]) -> String {
 }
 
 /// Calls `visit` with each text by which a server may quote the parameter.
-fn for_each_spelling(parameter: &Value, mut visit: impl FnMut(&str)) {
+fn for_each_spelling(parameter: &SqlValue, mut visit: impl FnMut(&str)) {
     match parameter {
-        Value::Null | Value::Boolean(_) => {}
-        Value::Integer(number) | Value::Milliseconds(number) => visit(&number.to_string()),
-        Value::Real(number) => visit(&number.to_string()),
-        Value::Text(text) | Value::Decimal(text) | Value::Time(text) => visit(text),
-        Value::Json(text) => {
+        SqlValue::Null | SqlValue::Boolean(_) => {}
+        SqlValue::Integer(number) | SqlValue::Milliseconds(number) => visit(&number.to_string()),
+        SqlValue::Real(number) => visit(&number.to_string()),
+        SqlValue::Text(text) | SqlValue::Decimal(text) | SqlValue::Time(text) => visit(text),
+        SqlValue::Json(text) => {
             visit(text);
 
             // The server may quote a single element.
@@ -73,12 +73,12 @@ fn for_each_spelling(parameter: &Value, mut visit: impl FnMut(&str)) {
                 }
             }
         }
-        Value::Bytes(bytes) => {
+        SqlValue::Bytes(bytes) => {
             let bytes = &bytes[..bytes.len().min(MESSAGE_BYTES_MAX)];
             visit(&String::from_utf8_lossy(bytes));
             visit(&format!("\\x{}", hex::encode(bytes)));
         }
-        Value::Texts(texts) => {
+        SqlValue::Texts(texts) => {
             for text in texts.iter().flatten() {
                 visit(text);
             }
@@ -87,8 +87,8 @@ fn for_each_spelling(parameter: &Value, mut visit: impl FnMut(&str)) {
 }
 
 /// The ranges in which the message has `text` as a whole word, or a long prefix of `text`.
-fn places<'a>(message: &'a str, text: &'a str) -> impl Iterator<Item = Range<usize>> + 'a {
-    let prefix = &text[..text.ceil_char_boundary(BEGINNING_BYTES)];
+fn occurrences<'a>(message: &'a str, text: &'a str) -> impl Iterator<Item = Range<usize>> + 'a {
+    let prefix = &text[..text.ceil_char_boundary(PREFIX_BYTES)];
     let is_word = |c: char| c.is_alphanumeric() || c == '_' || c == '$';
 
     message
@@ -98,7 +98,7 @@ fn places<'a>(message: &'a str, text: &'a str) -> impl Iterator<Item = Range<usi
             let end = start + common_prefix_bytes(&message[start..], text);
             let is_whole_word =
                 !message[..start].ends_with(is_word) && !message[end..].starts_with(is_word);
-            (is_whole_word || prefix.len() >= BEGINNING_BYTES).then_some(start..end)
+            (is_whole_word || prefix.len() >= PREFIX_BYTES).then_some(start..end)
         })
 }
 
@@ -113,11 +113,11 @@ mod tests {
 
     #[test]
     fn a_value_is_masked_whole_cut_or_in_part_but_not_inside_a_word() {
-        let text = |text: &str| Value::Text(text.to_owned());
+        let text = |text: &str| SqlValue::Text(text.to_owned());
         for (message, parameters, expected) in [
             (
                 "Duplicate entry '7-ann' for key 'k7'",
-                vec![Value::Integer(7), text("ann")],
+                vec![SqlValue::Integer(7), text("ann")],
                 "Duplicate entry '(parameter 1)-(parameter 2)' for key 'k7'",
             ),
             (
@@ -132,7 +132,7 @@ mod tests {
             ),
             (
                 "invalid uuid: \"b\"",
-                vec![Value::Json("[\"a\",\"b\"]".to_owned())],
+                vec![SqlValue::Json("[\"a\",\"b\"]".to_owned())],
                 "invalid uuid: \"(parameter 1)\"",
             ),
             (
@@ -142,11 +142,11 @@ mod tests {
             ),
             (
                 "no type for $1",
-                vec![text(""), text("e"), Value::Integer(1)],
+                vec![text(""), text("e"), SqlValue::Integer(1)],
                 "no type for $1",
             ),
         ] {
-            assert_eq!(masked(message, &parameters), expected);
+            assert_eq!(mask_parameters(message, &parameters), expected);
         }
     }
 }

@@ -9,10 +9,10 @@ mod init_connect;
 mod login;
 mod setup;
 mod state;
+mod statement_kind;
 mod times;
 mod values;
 mod warnings;
-mod words;
 
 use std::time::Duration;
 
@@ -25,62 +25,67 @@ use tokio::time::{timeout, timeout_at};
 
 pub(crate) use self::errors::NO_LOCAL_FILES;
 use self::errors::{
-    DUPLICATE, NO_SAVEPOINT, ended, of_outcome, of_receipts, of_setup, past_deadline,
+    DUPLICATE_ENTRY, NO_SAVEPOINT, classify_outcome_error, classify_receipt_error,
+    classify_setup_error, past_deadline, transaction_ended,
 };
-use self::setup::{Commits, Facts};
+use self::setup::{CommitMode, MysqlServerInfo};
 use self::state::{ConnectionHealth, MysqlSessionState, RowCountMode, SessionCleanup, SessionMode};
-pub(crate) use self::times::is_in_rfc3339;
-pub(crate) use self::words::fits_in_transaction;
-use crate::address::Server;
-use crate::driver::{CONNECT_TIME_MAX, Caller, Connection, Query};
-use crate::receipts::{self, Key, Receipt};
-use crate::{ANSWER_BYTES_MAX, Error, Isolation, Level, Rows, Settings, Trouble};
+pub(crate) use self::statement_kind::fits_in_transaction;
+pub(crate) use self::times::is_rfc3339_text;
+use crate::address::DatabaseServer;
+use crate::driver::{CONNECT_TIMEOUT, DriverConnection, DriverQuery, SessionOptions};
+use crate::receipts::{self, Receipt, ReceiptKey};
+use crate::{
+    ANSWER_BYTES_MAX, DatabaseOutage, DatabaseSettings, IsolationLevel, NoticeLevel, ResultSet,
+    SqlDriverError,
+};
 
 /// The largest statement, and the largest row that is read into memory.
 const PACKET_BYTES_MAX: usize = ANSWER_BYTES_MAX + (1 << 20);
 /// What a packet needs beside its values.
-const PACKET_BYTES_SPARE: usize = 256;
+const PACKET_OVERHEAD_BYTES: usize = 256;
 /// The largest outcome that is sent as a literal, which is twice as long and saves a round trip.
 const LITERAL_BYTES_MAX: usize = 16 << 10;
 /// A trial has an XA transaction, in which a procedure cannot commit. MySQL has temporary tables there only with this setting.
 const TRIAL_SETTING: &str = "/*!80029 , xa_detach_on_prepare = off */";
 
-struct Mysql {
+struct MysqlConnection {
     /// `None` after it was closed.
     conn: Option<Conn>,
-    server: Server,
+    server: DatabaseServer,
     /// Distinguishes the session from one with the same id on another server, after a restart or
     /// behind a load balancer.
-    mark: Vec<String>,
-    facts: Facts,
+    fingerprint: Vec<String>,
+    server_info: MysqlServerInfo,
     idle_timeout: Duration,
-    caller: Caller,
+    options: SessionOptions,
     row_count_mode: RowCountMode,
     session: MysqlSessionState,
     health: ConnectionHealth,
     /// Whether a call has not returned. It stays true if the call's future is dropped.
     is_in_call: bool,
-    /// See [`Connection::has_sent`].
+    /// See [`DriverConnection::has_sent`].
     has_sent: bool,
 }
 
 pub(crate) async fn connect(
-    server: &Server,
-    settings: &Settings,
-) -> Result<Box<dyn Connection>, Trouble> {
+    server: &DatabaseServer,
+    settings: &DatabaseSettings,
+) -> Result<Box<dyn DriverConnection>, DatabaseOutage> {
     let mut conn = login::login(server, RowCountMode::Matched).await?;
-    let connect_error = |error| Trouble::down(format!("cannot connect to {server}: {error}"));
+    let connect_error =
+        |error| DatabaseOutage::total(format!("cannot connect to {server}: {error}"));
     let id = conn.id();
 
-    Ok(Box::new(Mysql {
-        facts: Facts::read(&mut conn, settings)
+    Ok(Box::new(MysqlConnection {
+        server_info: MysqlServerInfo::read(&mut conn, settings)
             .await
             .map_err(connect_error)?,
-        mark: mark(&mut conn, id).await,
+        fingerprint: session_fingerprint(&mut conn, id).await,
         conn: Some(conn),
         server: server.clone(),
         idle_timeout: settings.idle_timeout,
-        caller: Caller::default(),
+        options: SessionOptions::default(),
         row_count_mode: RowCountMode::Matched,
         session: MysqlSessionState::default(),
         health: ConnectionHealth::Usable,
@@ -90,7 +95,7 @@ pub(crate) async fn connect(
 }
 
 /// The values of all rows of one of the driver's statements.
-async fn strings(conn: &mut Conn, text: &str) -> Result<Vec<String>, Error> {
+async fn query_strings(conn: &mut Conn, text: &str) -> Result<Vec<String>, SqlDriverError> {
     let rows: Vec<Row> = conn.query(text).await?;
     let values = rows.into_iter().flat_map(Row::unwrap_raw).flatten();
     Ok(values
@@ -100,22 +105,22 @@ async fn strings(conn: &mut Conn, text: &str) -> Result<Vec<String>, Error> {
 
 /// The server's name and port, and the client's address, of the session `id`. Empty if the session
 /// is gone, or if a proxy does not show it.
-async fn mark(conn: &mut Conn, id: u32) -> Vec<String> {
+async fn session_fingerprint(conn: &mut Conn, id: u32) -> Vec<String> {
     let text = format!(
         "select @@hostname, @@port, host from information_schema.processlist where id = {id}"
     );
-    strings(conn, &text).await.unwrap_or_default()
+    query_strings(conn, &text).await.unwrap_or_default()
 }
 
 fn hex_literal(bytes: &[u8]) -> String {
     format!("x'{}'", hex::encode(bytes))
 }
 
-fn closed() -> Error {
-    Error::Broken("the connection is closed".into())
+fn closed_error() -> SqlDriverError {
+    SqlDriverError::ConnectionLost("the connection is closed".into())
 }
 
-fn insert(Receipt { key, job }: Receipt<'_>) -> String {
+fn insert_receipt_sql(Receipt { key, job }: Receipt<'_>) -> String {
     format!(
         "insert into hourhand_receipts (job_key, job) values ({}, _utf8mb4 {})",
         hex_literal(key),
@@ -123,18 +128,18 @@ fn insert(Receipt { key, job }: Receipt<'_>) -> String {
     )
 }
 
-impl Mysql {
-    fn conn(&mut self) -> Result<&mut Conn, Error> {
-        self.conn.as_mut().ok_or_else(closed)
+impl MysqlConnection {
+    fn conn(&mut self) -> Result<&mut Conn, SqlDriverError> {
+        self.conn.as_mut().ok_or_else(closed_error)
     }
 
-    async fn send(&mut self, text: &str) -> Result<(), Error> {
+    async fn send(&mut self, text: &str) -> Result<(), SqlDriverError> {
         Ok(self.conn()?.query_drop(text).await?)
     }
 
-    fn enter(&mut self) -> Result<(), Error> {
+    fn begin_call(&mut self) -> Result<(), SqlDriverError> {
         if !self.is_usable() {
-            return Err(closed());
+            return Err(closed_error());
         }
 
         self.is_in_call = true;
@@ -143,36 +148,42 @@ impl Mysql {
     }
 
     /// Begins a call that needs an open transaction. Without one, its statement would commit.
-    fn begin_call_in_transaction(&mut self) -> Result<(), Error> {
+    fn begin_call_in_transaction(&mut self) -> Result<(), SqlDriverError> {
         if self.session.mode != SessionMode::Transaction {
-            return Err(closed());
+            return Err(closed_error());
         }
-        self.enter()
+        self.begin_call()
     }
 
     /// Runs after each call, and closes the connection or resets its session where needed. `result`
     /// is `None` if the call has passed its deadline.
-    async fn leave<T>(
+    async fn end_call<T>(
         &mut self,
-        result: Option<Result<T, Error>>,
+        result: Option<Result<T, SqlDriverError>>,
         cleanup: SessionCleanup,
-    ) -> Result<T, Error> {
+    ) -> Result<T, SqlDriverError> {
         let is_timed_out = result.is_none();
         let result = result.unwrap_or_else(|| Err(past_deadline()));
 
         // The library closes its socket after an error of its own, while the server keeps working.
         let is_closed_by_library = self.conn.as_ref().is_some_and(Conn::is_disconnected)
-            && !matches!(result, Err(Error::Broken(_)));
+            && !matches!(result, Err(SqlDriverError::ConnectionLost(_)));
         if is_timed_out || is_closed_by_library {
             self.health.degrade_to(ConnectionHealth::MustKill);
         }
         // After an outage, the host name may lead to another server.
-        if matches!(result, Err(Error::Broken(_) | Error::Unavailable(_))) {
+        if matches!(
+            result,
+            Err(SqlDriverError::ConnectionLost(_) | SqlDriverError::Unavailable(_))
+        ) {
             self.health.degrade_to(ConnectionHealth::MustClose);
         }
 
         let is_transaction_over = self.session.mode != SessionMode::Autocommit
-            && matches!(result, Err(Error::Conflict(_) | Error::HasReceipt));
+            && matches!(
+                result,
+                Err(SqlDriverError::Conflict(_) | SqlDriverError::HasReceipt)
+            );
         if self.health != ConnectionHealth::Usable {
             self.disconnect().await;
         } else if cleanup == SessionCleanup::Reset || is_transaction_over {
@@ -184,14 +195,14 @@ impl Mysql {
     }
 
     /// Rolls back and clears the session. Disconnects if a reset cannot do that.
-    async fn reset_or_disconnect(&mut self) -> Result<(), Error> {
+    async fn reset_or_disconnect(&mut self) -> Result<(), SqlDriverError> {
         if self.session.survives_reset {
             self.disconnect().await;
             return Ok(());
         }
 
         self.session = MysqlSessionState::default();
-        let reset = timeout(CONNECT_TIME_MAX, self.conn()?.reset()).await;
+        let reset = timeout(CONNECT_TIMEOUT, self.conn()?.reset()).await;
         if !matches!(reset, Ok(Ok(true))) {
             self.disconnect().await;
         }
@@ -207,30 +218,36 @@ impl Mysql {
         let _ = timeout(Duration::ZERO, conn.disconnect()).await;
 
         if self.health == ConnectionHealth::MustKill {
-            let killing = kill(self.server.clone(), id, std::mem::take(&mut self.mark));
+            let killing = kill_session(
+                self.server.clone(),
+                id,
+                std::mem::take(&mut self.fingerprint),
+            );
             // A task continues if this future is dropped.
-            let _ = tokio::spawn(timeout(CONNECT_TIME_MAX, killing)).await;
+            let _ = tokio::spawn(timeout(CONNECT_TIMEOUT, killing)).await;
         }
     }
 
     /// Sets the session up, begins a transaction and inserts the receipt.
-    async fn open(
+    async fn open_transaction(
         &mut self,
         receipt: Option<Receipt<'_>>,
         deadline: Monotonic,
-    ) -> Result<(), Error> {
-        let isolation = match self.caller.isolation {
-            Isolation::ReadCommitted => String::new(),
+    ) -> Result<(), SqlDriverError> {
+        let isolation = match self.options.isolation {
+            IsolationLevel::ReadCommitted => String::new(),
             chosen => format!(
                 "; set session transaction isolation level {}",
-                chosen.words()
+                chosen.as_sql()
             ),
         };
 
-        if self.caller.is_trial {
-            let xid = hex_literal(&receipts::key_of_a_check());
+        if self.options.is_trial {
+            let xid = hex_literal(&receipts::random_key());
             let begin = format!(" {TRIAL_SETTING}{isolation}; xa start {xid}; savepoint hourhand");
-            let result = self.set_up(deadline, Commits::Together, &begin).await;
+            let result = self
+                .set_up_session(deadline, CommitMode::Explicit, &begin)
+                .await;
             // A compatible server may lack XA, and then gets an ordinary transaction.
             if result.is_ok() {
                 return Ok(());
@@ -241,28 +258,35 @@ impl Mysql {
         let Some(receipt) = receipt else {
             let begin = format!("{isolation}; start transaction; savepoint hourhand");
             return self
-                .set_up(deadline, Commits::Together, &begin)
+                .set_up_session(deadline, CommitMode::Explicit, &begin)
                 .await
-                .map_err(of_setup);
+                .map_err(classify_setup_error);
         };
 
         let begin = format!(
             "{isolation}; start transaction; {}; savepoint hourhand",
-            insert(receipt)
+            insert_receipt_sql(receipt)
         );
         loop {
-            match self.set_up(deadline, Commits::Together, &begin).await {
+            match self
+                .set_up_session(deadline, CommitMode::Explicit, &begin)
+                .await
+            {
                 // If an attempt rolls back while two others wait for its key, these deadlock.
-                Err(Error::Conflict(_)) => {}
-                Err(Error::Failed(error)) if error.code == DUPLICATE => {
-                    return Err(Error::HasReceipt);
+                Err(SqlDriverError::Conflict(_)) => {}
+                Err(SqlDriverError::Failed(error)) if error.code == DUPLICATE_ENTRY => {
+                    return Err(SqlDriverError::HasReceipt);
                 }
-                result => return result.map_err(of_receipts),
+                result => return result.map_err(classify_receipt_error),
             }
         }
     }
 
-    async fn write_outcome(&mut self, key: &Key, outcome: &[u8]) -> Result<(), Error> {
+    async fn write_outcome(
+        &mut self,
+        key: &ReceiptKey,
+        outcome: &[u8],
+    ) -> Result<(), SqlDriverError> {
         let update = |value: &str| {
             format!(
                 "update hourhand_receipts set outcome = {value} where job_key = {}",
@@ -278,30 +302,33 @@ impl Mysql {
                 .await?;
         }
 
-        if outcome.len() + PACKET_BYTES_SPARE > self.facts.packet_max {
-            return Err(Error::Limit(format!(
+        if outcome.len() + PACKET_OVERHEAD_BYTES > self.server_info.packet_max {
+            return Err(SqlDriverError::Limit(format!(
                 "the job's result and new jobs take {} bytes in its receipt: expected at most {}, by the server's \
                  max_allowed_packet or the runner's limit",
                 outcome.len(),
-                self.facts.packet_max.saturating_sub(PACKET_BYTES_SPARE)
+                self.server_info
+                    .packet_max
+                    .saturating_sub(PACKET_OVERHEAD_BYTES)
             )));
         }
 
-        let fits_in_literal = outcome.len() <= LITERAL_BYTES_MAX.min(self.facts.packet_max / 4);
+        let fits_in_literal =
+            outcome.len() <= LITERAL_BYTES_MAX.min(self.server_info.packet_max / 4);
         if fits_in_literal {
             self.send(&update(&hex_literal(outcome)))
                 .await
-                .map_err(of_outcome)?;
+                .map_err(classify_outcome_error)?;
         } else {
             self.conn()?
                 .exec_drop(update("?"), (outcome,))
                 .await
-                .map_err(|error| of_outcome(error.into()))?;
+                .map_err(|error| classify_outcome_error(error.into()))?;
         }
 
         match self.conn()?.affected_rows() {
             1 => Ok(()),
-            _ => Err(Error::Invalid(
+            _ => Err(SqlDriverError::Invalid(
                 "the job's receipt is gone: a statement has deleted it, or a procedure has rolled back"
                     .into(),
             )),
@@ -309,97 +336,111 @@ impl Mysql {
     }
 
     /// `before` is empty, or a statement with its semicolon. The reset that follows makes `completion_type` harmless.
-    async fn send_commit(&mut self, before: &str) -> Result<(), Error> {
+    async fn send_commit(&mut self, before: &str) -> Result<(), SqlDriverError> {
         self.send(&format!("{before}commit"))
             .await
             .map_err(|error| match error {
-                Error::Failed(error) if error.code == NO_SAVEPOINT => ended(),
+                SqlDriverError::Failed(error) if error.code == NO_SAVEPOINT => transaction_ended(),
                 // MySQL defers no constraint. So the commit was interrupted or has failed
                 // internally, and may have taken effect.
-                Error::Failed(error) => Error::Broken(format!("the commit has no result: {error}")),
+                SqlDriverError::Failed(error) => {
+                    SqlDriverError::ConnectionLost(format!("the commit has no result: {error}"))
+                }
                 other => other,
             })
     }
 }
 
 /// Ends a session from a second connection. The server would notice a closed socket only when it has an answer.
-async fn kill(server: Server, id: u32, fingerprint: Vec<String>) {
+async fn kill_session(server: DatabaseServer, id: u32, fingerprint: Vec<String>) {
     let Ok(mut conn) = login::login(&server, RowCountMode::Matched).await else {
         return;
     };
 
-    if mark(&mut conn, id).await == fingerprint {
+    if session_fingerprint(&mut conn, id).await == fingerprint {
         let _ = conn.query_drop(format!("kill {id}")).await;
     }
     let _ = conn.disconnect().await;
 }
 
 #[async_trait]
-impl Connection for Mysql {
+impl DriverConnection for MysqlConnection {
     fn is_usable(&mut self) -> bool {
         !self.is_in_call && self.conn.is_some()
     }
 
-    fn serve(&mut self, caller: &Caller) {
-        self.caller.clone_from(caller);
+    fn set_options(&mut self, caller: &SessionOptions) {
+        self.options.clone_from(caller);
     }
 
     fn caveat(&self) -> Option<String> {
-        self.facts.caveat.clone()
+        self.server_info.caveat.clone()
     }
 
     fn has_sent(&self) -> bool {
         self.has_sent
     }
 
-    async fn in_session(&mut self, query: Query<'_>, is_read_only: bool) -> Result<Rows, Error> {
-        self.enter()?;
+    async fn run_in_session(
+        &mut self,
+        query: DriverQuery<'_>,
+        is_read_only: bool,
+    ) -> Result<ResultSet, SqlDriverError> {
+        self.begin_call()?;
 
         let work = async {
             if self.session.mode != SessionMode::Autocommit {
                 self.session.is_read_only = is_read_only;
-                self.set_up(query.bounds.deadline, Commits::Each, "")
+                self.set_up_session(query.limits.deadline, CommitMode::Autocommit, "")
                     .await?;
                 self.session.mode = SessionMode::Autocommit;
             }
-            self.answer(query).await
+            self.run_statement(query).await
         };
 
-        let result = timeout_at(query.bounds.deadline.into(), work).await.ok();
-        self.leave(result, SessionCleanup::Keep).await
+        let result = timeout_at(query.limits.deadline.into(), work).await.ok();
+        self.end_call(result, SessionCleanup::Keep).await
     }
 
-    async fn alone(&mut self, query: Query<'_>, is_read_only: bool) -> Result<Rows, Error> {
-        self.enter()?;
+    async fn run_standalone(
+        &mut self,
+        query: DriverQuery<'_>,
+        is_read_only: bool,
+    ) -> Result<ResultSet, SqlDriverError> {
+        self.begin_call()?;
         self.session.is_read_only = is_read_only;
 
         let work = async {
-            self.set_up(query.bounds.deadline, Commits::Together, "")
+            self.set_up_session(query.limits.deadline, CommitMode::Explicit, "")
                 .await?;
-            let rows = self.answer(query).await?;
+            let rows = self.run_statement(query).await?;
             self.log_warnings("").await?;
             Ok(rows)
         };
 
-        let mut result = timeout_at(query.bounds.deadline.into(), work).await.ok();
+        let mut result = timeout_at(query.limits.deadline.into(), work).await.ok();
         if !is_read_only
             && let Some(Ok(_)) = result
             && let Err(error) = self.send_commit("").await
         {
             result = Some(Err(error));
         }
-        self.leave(result, SessionCleanup::Reset).await
+        self.end_call(result, SessionCleanup::Reset).await
     }
 
-    async fn prepare(&mut self, query: Query<'_>, is_read_only: bool) -> Result<(), Error> {
-        self.enter()?;
+    async fn prepare(
+        &mut self,
+        query: DriverQuery<'_>,
+        is_read_only: bool,
+    ) -> Result<(), SqlDriverError> {
+        self.begin_call()?;
         self.session.is_read_only = is_read_only;
-        let result = self.only_prepare(query).await;
-        self.leave(Some(result), SessionCleanup::Reset).await
+        let result = self.prepare_without_running(query).await;
+        self.end_call(Some(result), SessionCleanup::Reset).await
     }
 
-    async fn poll(&mut self, query: Query<'_>) -> Result<Option<i64>, Error> {
-        self.enter()?;
+    async fn poll(&mut self, query: DriverQuery<'_>) -> Result<Option<i64>, SqlDriverError> {
+        self.begin_call()?;
 
         let work = async {
             if self.session.mode != SessionMode::Polling {
@@ -407,40 +448,43 @@ impl Connection for Mysql {
                     .await?;
                 self.session.mode = SessionMode::Polling;
             }
-            let values = strings(self.conn()?, query.text).await?;
+            let values = query_strings(self.conn()?, query.text).await?;
             Ok(values.first().and_then(|text| text.parse().ok()))
         };
 
-        let result = timeout_at(query.bounds.deadline.into(), work).await.ok();
-        self.leave(result, SessionCleanup::Keep).await
+        let result = timeout_at(query.limits.deadline.into(), work).await.ok();
+        self.end_call(result, SessionCleanup::Keep).await
     }
 
     async fn begin(
         &mut self,
         receipt: Option<Receipt<'_>>,
-        first: Query<'_>,
-    ) -> Result<Rows, Error> {
-        self.enter()?;
+        first: DriverQuery<'_>,
+    ) -> Result<ResultSet, SqlDriverError> {
+        self.begin_call()?;
 
-        let deadline = first.bounds.deadline;
-        let opened = timeout_at(deadline.into(), self.open(receipt, deadline))
+        let deadline = first.limits.deadline;
+        let opened = timeout_at(deadline.into(), self.open_transaction(receipt, deadline))
             .await
             .ok();
-        self.leave(opened, SessionCleanup::Keep).await?;
+        self.end_call(opened, SessionCleanup::Keep).await?;
 
         self.session.mode = SessionMode::Transaction;
         self.run(first).await
     }
 
-    async fn run(&mut self, query: Query<'_>) -> Result<Rows, Error> {
+    async fn run(&mut self, query: DriverQuery<'_>) -> Result<ResultSet, SqlDriverError> {
         self.begin_call_in_transaction()?;
-        let result = timeout_at(query.bounds.deadline.into(), self.answer(query))
+        let result = timeout_at(query.limits.deadline.into(), self.run_statement(query))
             .await
             .ok();
-        self.leave(result, SessionCleanup::Keep).await
+        self.end_call(result, SessionCleanup::Keep).await
     }
 
-    async fn commit(&mut self, outcome: Option<(Receipt<'_>, &[u8])>) -> Result<(), Error> {
+    async fn commit(
+        &mut self,
+        outcome: Option<(Receipt<'_>, &[u8])>,
+    ) -> Result<(), SqlDriverError> {
         self.begin_call_in_transaction()?;
 
         let work = async {
@@ -452,15 +496,15 @@ impl Connection for Mysql {
         };
 
         let result = work.await;
-        self.leave(Some(result), SessionCleanup::Reset).await
+        self.end_call(Some(result), SessionCleanup::Reset).await
     }
 
-    async fn rollback(&mut self) -> Result<(), Error> {
+    async fn rollback(&mut self) -> Result<(), SqlDriverError> {
         // A connection that is closed has rolled back.
         if self.conn.is_none() {
             return Ok(());
         }
-        self.enter()?;
+        self.begin_call()?;
 
         let work = async {
             self.log_warnings("").await?;
@@ -471,8 +515,8 @@ impl Connection for Mysql {
                 && self.send("rollback to hourhand").await.is_ok()
                 && self.conn()?.get_warnings() > 0
             {
-                self.caller.listener.log(
-                    Level::Warning,
+                self.options.notice_log.log(
+                    NoticeLevel::Warning,
                     "writes to a table without transactions were not rolled back, unless that was a temporary one",
                     &[],
                 );
@@ -481,16 +525,21 @@ impl Connection for Mysql {
         };
 
         let result = work.await;
-        self.leave(Some(result), SessionCleanup::Reset).await
+        self.end_call(Some(result), SessionCleanup::Reset).await
     }
 
-    async fn check(&mut self, receipts: bool) -> Result<(), Error> {
-        self.enter()?;
-        let result = self.probe(receipts).await.map_err(|error| match error {
-            Error::Conflict(error) => Error::Unavailable(receipts::unusable(error.message)),
-            other => other,
-        });
-        self.leave(Some(result), SessionCleanup::Reset).await
+    async fn check(&mut self, receipts: bool) -> Result<(), SqlDriverError> {
+        self.begin_call()?;
+        let result = self
+            .check_server(receipts)
+            .await
+            .map_err(|error| match error {
+                SqlDriverError::Conflict(error) => {
+                    SqlDriverError::Unavailable(receipts::unusable_table(error.message))
+                }
+                other => other,
+            });
+        self.end_call(Some(result), SessionCleanup::Reset).await
     }
 
     async fn close(mut self: Box<Self>) {

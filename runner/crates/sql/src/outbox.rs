@@ -4,31 +4,33 @@
 
 mod check;
 mod drain;
-mod text;
+mod statements;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
 
 use hourhand_core::clock::{Monotonic, monotonic};
-use hourhand_core::outbox::{RowId, RowResult};
+use hourhand_core::outbox::{OutboxRowId, OutboxRowResult};
 
-pub use self::drain::Drain;
-pub use self::text::schema;
-use self::text::{READ_ONLY, Text};
-use crate::database::{Database, in_time, internal_query, own_bounds, read_internal};
-use crate::driver::Query;
-use crate::pool::Seat;
-use crate::{Bounds, Error, Rows, Settings, Trouble, Value};
+pub use self::drain::LockedOutbox;
+pub use self::statements::schema;
+use self::statements::{OutboxSqlBuilder, READ_ONLY};
+use crate::database::{Database, internal_limits, internal_query, read_internal, with_timeout};
+use crate::driver::DriverQuery;
+use crate::pool::PoolSlot;
+use crate::{
+    DatabaseOutage, DatabaseSettings, ResultSet, SqlDriverError, SqlValue, StatementLimits,
+};
 
 /// The most bytes of the column `job` that are read with its row.
-const START_BYTES: usize = 8 << 10;
+const JOB_PREFIX_BYTES: usize = 8 << 10;
 /// Rows are counted up to this number.
 pub const COUNT_MAX: u64 = 100_000;
 
 /// The setting `outbox` of a database.
 #[derive(Debug, Clone, PartialEq)]
-pub struct Outbox {
+pub struct OutboxSettings {
     /// The kinds that rows may name: exact names, or `prefix*`.
     pub kinds: Vec<String>,
     /// The same for queues.
@@ -41,7 +43,7 @@ pub struct Outbox {
 
 /// The column `state`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum State {
+pub enum OutboxRowState {
     /// The row has not been sent to the store yet.
     Waiting = 0,
     /// The store has received the row.
@@ -54,7 +56,7 @@ pub enum State {
 
 /// A row of the outbox table.
 #[derive(Debug, Clone, PartialEq)]
-pub struct Row {
+pub struct OutboxRow {
     /// The primary key.
     pub seq: i64,
     /// The column `action`.
@@ -62,27 +64,27 @@ pub struct Row {
     /// The column `job`, or its start.
     pub job: Vec<u8>,
     /// Whether `job` may be only the start.
-    pub is_cut: bool,
+    pub is_truncated: bool,
     /// The column `created_at`, in milliseconds since 1970 on the database's clock.
     pub created_ms: u64,
     /// When the row was read, in milliseconds since 1970 on the database's clock.
     pub read_ms: u64,
     /// When the row was read, on this machine's monotonic clock.
-    pub read: Monotonic,
+    pub read_at: Monotonic,
     /// Why it was refused or ignored.
     pub error: Option<String>,
-    /// Whether its state is [`State::Waiting`].
+    /// Whether its state is [`OutboxRowState::Waiting`].
     pub is_waiting: bool,
     /// Whether it has been marked as sent before.
     pub was_sent: bool,
     /// The result of that earlier send, if the table has recorded one.
-    pub result: Option<RowResult>,
+    pub result: Option<OutboxRowResult>,
 }
 
-impl Row {
+impl OutboxRow {
     /// The id by which a store recognizes the row.
-    pub fn id(&self) -> RowId {
-        RowId {
+    pub fn id(&self) -> OutboxRowId {
+        OutboxRowId {
             seq: self.seq,
             created_ms: self.created_ms,
         }
@@ -100,33 +102,33 @@ impl Row {
     /// The time since the insert. Never too long, although both timestamps are cut to milliseconds.
     pub fn age(&self) -> Duration {
         let age_when_read_ms = self.read_ms.saturating_sub(self.inserted_ms() + 1);
-        Duration::from_millis(age_when_read_ms) + self.read.elapsed()
+        Duration::from_millis(age_when_read_ms) + self.read_at.elapsed()
     }
 }
 
 /// The table of one database. It has a connection of its own, so that it never waits for jobs.
-pub struct Table {
+pub struct OutboxTable {
     database: Database,
     /// Whether the last [check](Self::check) has found the column `result`.
-    has_result: AtomicBool,
+    has_result_column: AtomicBool,
 }
 
-impl Table {
+impl OutboxTable {
     /// The table of this database. It connects when it is used.
-    pub fn new(settings: Arc<Settings>) -> Self {
+    pub fn new(settings: Arc<DatabaseSettings>) -> Self {
         // In a zone with summer time, MySQL's conversions of times are ambiguous for an hour.
-        let settings = Settings {
+        let settings = DatabaseSettings {
             time_zone: None,
             ..Arc::unwrap_or_clone(settings)
         };
         Self {
             database: Database::new(Arc::new(settings)),
-            has_result: AtomicBool::new(false),
+            has_result_column: AtomicBool::new(false),
         }
     }
 
     /// The settings of its database.
-    pub fn settings(&self) -> &Settings {
+    pub fn settings(&self) -> &DatabaseSettings {
         self.database.settings()
     }
 
@@ -136,24 +138,27 @@ impl Table {
     }
 
     async fn disconnect(&self) {
-        let mut slot = self.database.seat(0).await;
-        slot.reuse().await;
+        let mut slot = self.database.acquire_slot(0).await;
+        slot.try_reuse().await;
         slot.disconnect().await;
     }
 
-    async fn connect(&self) -> Result<Session, Error> {
-        let mut slot = self.database.seat(0).await;
+    async fn connect(&self) -> Result<OutboxSession, SqlDriverError> {
+        let mut slot = self.database.acquire_slot(0).await;
         self.database
             .connect(&mut slot)
             .await
-            .map_err(Error::Unavailable)?;
+            .map_err(SqlDriverError::Unavailable)?;
 
-        let dialect = self.database.dialect().map_err(Error::Unavailable)?;
-        Ok(Session {
-            seat: slot,
-            text: Text { dialect },
-            has_result: self.has_result.load(Relaxed),
-            used: None,
+        let dialect = self
+            .database
+            .dialect()
+            .map_err(SqlDriverError::Unavailable)?;
+        Ok(OutboxSession {
+            slot,
+            sql: OutboxSqlBuilder { dialect },
+            has_result_column: self.has_result_column.load(Relaxed),
+            last_statement_at: None,
         })
     }
 
@@ -161,16 +166,16 @@ impl Table {
     ///
     /// # Errors
     /// The cause, and what to do.
-    pub async fn check(&self) -> Result<bool, Error> {
+    pub async fn check(&self) -> Result<bool, SqlDriverError> {
         let mut session = self.connect().await?;
         let checked = session.check().await;
         session.roll_back().await;
 
         if let Ok(has_result) = checked {
-            self.has_result.store(has_result, Relaxed);
+            self.has_result_column.store(has_result, Relaxed);
         }
         checked.map_err(|error| match error {
-            Error::Failed(_) | Error::Invalid(_) => Error::Invalid(format!(
+            SqlDriverError::Failed(_) | SqlDriverError::Invalid(_) => SqlDriverError::Invalid(format!(
                 "cannot use the table hourhand_outbox: {error}: create it as `hourhand database schema {}` prints it; \
                  the runner must be allowed to select, update and delete",
                 self.database.name()
@@ -180,20 +185,20 @@ impl Table {
     }
 
     /// Warnings about a table that works, but slows the runner or the application down.
-    pub async fn brakes(&self) -> Result<Vec<&'static str>, Error> {
-        self.connect().await?.brakes().await
+    pub async fn performance_warnings(&self) -> Result<Vec<&'static str>, SqlDriverError> {
+        self.connect().await?.performance_warnings().await
     }
 
     /// The age of the first waiting row.
     ///
     /// # Errors
     /// The driver's errors, as for all methods that follow.
-    pub async fn oldest(&self) -> Result<Option<Duration>, Error> {
-        let ms = self.poll(Text::oldest).await?;
+    pub async fn oldest_waiting_age(&self) -> Result<Option<Duration>, SqlDriverError> {
+        let ms = self.poll(OutboxSqlBuilder::select_oldest_age).await?;
         if ms == Some(READ_ONLY) {
             // After a failover, only a new connection reaches the new primary.
             self.disconnect().await;
-            return Err(Error::Unavailable(Trouble::down(
+            return Err(SqlDriverError::Unavailable(DatabaseOutage::total(
                 "the server is read-only: name a server that takes writes",
             )));
         }
@@ -202,57 +207,66 @@ impl Table {
     }
 
     /// The lowest number of a row that waits or was sent.
-    pub async fn first_row(&self) -> Result<Option<i64>, Error> {
+    pub async fn first_seq(&self) -> Result<Option<i64>, SqlDriverError> {
         let mut first_rows = Vec::new();
-        for state in [State::Waiting, State::Sent] {
-            let select = text::seqs(&text::in_state(state, None), 1);
+        for state in [OutboxRowState::Waiting, OutboxRowState::Sent] {
+            let select = statements::select_seqs(&statements::in_state(state, None), 1);
             first_rows.extend(self.poll(|_| select.clone()).await?);
         }
         Ok(first_rows.into_iter().min())
     }
 
     /// The number of rows in a state, up to [`COUNT_MAX`].
-    pub async fn count(&self, state: State) -> Result<u64, Error> {
-        let count = self.poll(|_| text::count(state)).await?;
+    pub async fn count(&self, state: OutboxRowState) -> Result<u64, SqlDriverError> {
+        let count = self.poll(|_| statements::select_count(state)).await?;
         Ok(count.map_or(0, i64::unsigned_abs))
     }
 
     /// Runs a statement that selects one number.
-    async fn poll(&self, build_select: impl Fn(Text) -> String) -> Result<Option<i64>, Error> {
+    async fn poll(
+        &self,
+        build_select: impl Fn(OutboxSqlBuilder) -> String,
+    ) -> Result<Option<i64>, SqlDriverError> {
         let mut session = self.connect().await?;
-        let select = build_select(session.text);
+        let select = build_select(session.sql);
 
-        in_time(session.seat.poll(internal_query(&select, &[]))).await
+        with_timeout(session.slot.poll(internal_query(&select, &[]))).await
     }
 
     /// Up to `limit` rows in a state, in order, after the row `after`.
     pub async fn list(
         &self,
-        state: State,
+        state: OutboxRowState,
         after: Option<i64>,
         limit: usize,
-    ) -> Result<Vec<Row>, Error> {
+    ) -> Result<Vec<OutboxRow>, SqlDriverError> {
         let mut session = self.connect().await?;
-        session.rows(&text::in_state(state, after), limit).await
+        session
+            .select_rows(&statements::in_state(state, after), limit)
+            .await
     }
 
     /// Like [`Self::list`], for the sent rows that had no effect.
-    pub async fn list_ignored(&self, after: Option<i64>, limit: usize) -> Result<Vec<Row>, Error> {
-        let condition = text::after(
+    pub async fn list_ignored(
+        &self,
+        after: Option<i64>,
+        limit: usize,
+    ) -> Result<Vec<OutboxRow>, SqlDriverError> {
+        let condition = statements::after_seq(
             after.unwrap_or(-i64::MAX),
             "state in (1, 3) and error like '%:%'",
         );
-        self.connect().await?.rows(&condition, limit).await
+        self.connect().await?.select_rows(&condition, limit).await
     }
 
     /// Lets these refused rows wait again. Returns how many of them were refused.
-    pub async fn retry(&self, rows: &[i64]) -> Result<u64, Error> {
+    pub async fn retry(&self, rows: &[i64]) -> Result<u64, SqlDriverError> {
         self.change_refused(rows, |sql| sql.update("state = 0, error = null", rows))
             .await
     }
 
     /// Deletes these refused rows. Returns how many of them were refused.
-    pub async fn delete(&self, rows: &[i64]) -> Result<u64, Error> {
+    pub async fn delete(&self, rows: &[i64]) -> Result<u64, SqlDriverError> {
         self.change_refused(rows, |sql| sql.delete(rows)).await
     }
 
@@ -260,85 +274,96 @@ impl Table {
     async fn change_refused(
         &self,
         rows: &[i64],
-        change: impl Fn(Text) -> String,
-    ) -> Result<u64, Error> {
+        change: impl Fn(OutboxSqlBuilder) -> String,
+    ) -> Result<u64, SqlDriverError> {
         if rows.is_empty() {
             return Ok(0);
         }
 
         let mut session = self.connect().await?;
-        let statement = format!("{} and state = 2", change(session.text));
+        let statement = format!("{} and state = 2", change(session.sql));
         let changed = session.write(&statement, &[]).await?.changed;
         session.commit().await?;
         Ok(changed)
     }
 
     /// Takes the lock for sending rows. `None` if another runner holds it.
-    pub async fn drain(&self) -> Result<Option<Drain>, Error> {
-        Drain::begin(self.connect().await?, self.settings()).await
+    pub async fn try_begin_drain(&self) -> Result<Option<LockedOutbox>, SqlDriverError> {
+        LockedOutbox::begin(self.connect().await?, self.settings()).await
     }
 }
 
 /// One use of the connection. Dropping it with an open transaction closes the connection.
-struct Session {
-    seat: Seat,
-    text: Text,
-    has_result: bool,
+struct OutboxSession {
+    slot: PoolSlot,
+    sql: OutboxSqlBuilder,
+    has_result_column: bool,
     /// When the last statement of the open transaction was sent. `None` if no transaction is open.
-    used: Option<Monotonic>,
+    last_statement_at: Option<Monotonic>,
 }
 
-impl Session {
+impl OutboxSession {
     /// Reads, in the transaction if one is open.
-    async fn read(&mut self, text: &str) -> Result<Rows, Error> {
-        match self.used {
+    async fn read(&mut self, text: &str) -> Result<ResultSet, SqlDriverError> {
+        match self.last_statement_at {
             Some(_) => self.write(text, &[]).await,
-            None => read_internal(&mut self.seat, text, &[]).await,
+            None => read_internal(&mut self.slot, text, &[]).await,
         }
     }
 
-    /// Like [`Self::read`], and returns all values as integers.
-    async fn read_integers(&mut self, text: &str) -> Result<Vec<i64>, Error> {
-        Ok(numbers(&self.read(text).await?))
+    /// Like [`Self::read_at`], and returns all values as integers.
+    async fn read_integers(&mut self, text: &str) -> Result<Vec<i64>, SqlDriverError> {
+        Ok(to_integers(&self.read(text).await?))
     }
 
     /// Runs a statement in the transaction, which the first one begins.
-    async fn write(&mut self, text: &str, parameters: &[Value]) -> Result<Rows, Error> {
+    async fn write(
+        &mut self,
+        text: &str,
+        parameters: &[SqlValue],
+    ) -> Result<ResultSet, SqlDriverError> {
         // SQLite writes a whole row again, however long its job is.
-        let query = Query {
+        let query = DriverQuery {
             text,
             parameters,
-            bounds: Bounds {
+            limits: StatementLimits {
                 bytes_max: i32::MAX as usize,
-                ..own_bounds()
+                ..internal_limits()
             },
         };
 
-        let is_in_transaction = self.used.replace(monotonic()).is_some();
+        let is_in_transaction = self.last_statement_at.replace(monotonic()).is_some();
         if is_in_transaction {
-            in_time(self.seat.run(query)).await
+            with_timeout(self.slot.run(query)).await
         } else {
-            in_time(self.seat.begin(None, query)).await
+            with_timeout(self.slot.begin(None, query)).await
         }
     }
 
-    async fn commit(&mut self) -> Result<(), Error> {
-        match self.used.take() {
-            Some(_) => in_time(self.seat.commit(None)).await,
+    async fn commit(&mut self) -> Result<(), SqlDriverError> {
+        match self.last_statement_at.take() {
+            Some(_) => with_timeout(self.slot.commit(None)).await,
             None => Ok(()),
         }
     }
 
     async fn roll_back(&mut self) {
-        if self.used.take().is_some() {
-            drop(in_time(self.seat.rollback()).await);
+        if self.last_statement_at.take().is_some() {
+            drop(with_timeout(self.slot.rollback()).await);
         }
     }
 
-    async fn rows(&mut self, condition: &str, limit: usize) -> Result<Vec<Row>, Error> {
-        let select = self
-            .text
-            .rows(condition, START_BYTES + 1, self.has_result, limit);
+    async fn select_rows(
+        &mut self,
+        condition: &str,
+        limit: usize,
+    ) -> Result<Vec<OutboxRow>, SqlDriverError> {
+        let select = self.sql.select_rows(
+            condition,
+            JOB_PREFIX_BYTES + 1,
+            self.has_result_column,
+            limit,
+        );
         let mut values = self.read(&select).await?.values.into_iter();
 
         let read_at = monotonic();
@@ -346,35 +371,36 @@ impl Session {
     }
 }
 
-/// Builds a row from the next values, which are in the column order of [`Text::rows`].
-fn next_row(values: &mut impl Iterator<Item = Value>, read_at: Monotonic) -> Option<Row> {
-    let text = |value| String::from_utf8_lossy(&bytes(value)).into_owned();
-    let time = |value| u64::try_from(number(&value)).unwrap_or(0);
+/// Builds a row from the next values, which are in the column order of [`Text::select_rows`].
+fn next_row(values: &mut impl Iterator<Item = SqlValue>, read_at: Monotonic) -> Option<OutboxRow> {
+    let text = |value| String::from_utf8_lossy(&into_bytes(value)).into_owned();
+    let time = |value| u64::try_from(to_integer(&value)).unwrap_or(0);
 
-    let seq = number(&values.next()?);
+    let seq = to_integer(&values.next()?);
     let action = text(values.next()?);
-    let job = bytes(values.next()?);
+    let job = into_bytes(values.next()?);
     let created_ms = time(values.next()?);
     let read_ms = time(values.next()?);
     let error = values
         .next()
-        .filter(|error| *error != Value::Null)
+        .filter(|error| *error != SqlValue::Null)
         .map(text);
-    let is_waiting = number(&values.next()?) == 1;
-    let was_sent = number(&values.next()?) == 1;
+    let is_waiting = to_integer(&values.next()?) == 1;
+    let was_sent = to_integer(&values.next()?) == 1;
     let result_word = text(values.next()?);
 
     // The text of an ignored row begins with its result too.
     let word_in_error = error.as_deref().and_then(|error| error.split(':').next());
-    let result = RowResult::named(&result_word).or_else(|| RowResult::named(word_in_error?));
-    Some(Row {
+    let result =
+        OutboxRowResult::parse(&result_word).or_else(|| OutboxRowResult::parse(word_in_error?));
+    Some(OutboxRow {
         seq,
         action,
-        is_cut: job.len() > START_BYTES,
+        is_truncated: job.len() > JOB_PREFIX_BYTES,
         job,
         created_ms,
         read_ms,
-        read: read_at,
+        read_at,
         error,
         is_waiting,
         was_sent,
@@ -383,22 +409,22 @@ fn next_row(values: &mut impl Iterator<Item = Value>, read_at: Monotonic) -> Opt
 }
 
 /// 0 for `NULL`.
-fn number(value: &Value) -> i64 {
+fn to_integer(value: &SqlValue) -> i64 {
     match value {
-        Value::Integer(number) => *number,
-        Value::Boolean(is_true) => (*is_true).into(),
+        SqlValue::Integer(number) => *number,
+        SqlValue::Boolean(is_true) => (*is_true).into(),
         _ => 0,
     }
 }
 
-fn numbers(rows: &Rows) -> Vec<i64> {
-    rows.values.iter().map(number).collect()
+fn to_integers(rows: &ResultSet) -> Vec<i64> {
+    rows.values.iter().map(to_integer).collect()
 }
 
-fn bytes(value: Value) -> Vec<u8> {
+fn into_bytes(value: SqlValue) -> Vec<u8> {
     match value {
-        Value::Text(text) | Value::Json(text) => text.into_bytes(),
-        Value::Bytes(bytes) => bytes,
+        SqlValue::Text(text) | SqlValue::Json(text) => text.into_bytes(),
+        SqlValue::Bytes(bytes) => bytes,
         _ => Vec::new(),
     }
 }

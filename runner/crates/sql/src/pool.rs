@@ -9,21 +9,21 @@ use hourhand_core::clock::{Monotonic, monotonic};
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
-use crate::driver::{CONNECT_TIME_MAX, Caller, Connection, Query};
+use crate::driver::{CONNECT_TIMEOUT, DriverConnection, DriverQuery, SessionOptions};
 use crate::receipts::Receipt;
-use crate::{Error, Rows, Trouble};
+use crate::{DatabaseOutage, ResultSet, SqlDriverError};
 
 /// How long a connection may be unused. Firewalls and load balancers drop silent ones after some minutes.
-const IDLE_MAX: Duration = Duration::from_secs(120);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(120);
 /// How long the pool stays smaller after the server has refused a further connection.
 const SHRUNK_FOR: Duration = Duration::from_secs(10);
 
-/// The time for which [`Usage::pace`] counts.
-const PACE_TIME: Duration = Duration::from_millis(20);
+/// The time for which [`PoolUsage::recent_returns`] counts.
+const RECENT_RETURNS_WINDOW: Duration = Duration::from_millis(20);
 
 /// The use of a pool.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct Usage {
+pub struct PoolUsage {
     /// Connections that exist.
     pub open: usize,
     /// Connections that are in use, or are being made.
@@ -33,26 +33,26 @@ pub struct Usage {
     /// The most connections at this time.
     pub max: usize,
     /// How many connections were returned to the pool in the last 20 ms.
-    pub pace: usize,
+    pub recent_returns: usize,
 }
 
-pub(crate) struct Pool {
-    state: Mutex<State>,
+pub(crate) struct ConnectionPool {
+    state: Mutex<PoolState>,
 }
 
-struct State {
+struct PoolState {
     max: usize,
     /// A lower limit, and when it ends.
-    shrunk: Option<(usize, Monotonic)>,
+    temporary_max: Option<(usize, Monotonic)>,
     /// The first failure to connect since a connection last came back.
-    refused: Option<(Trouble, Monotonic)>,
+    connect_failure: Option<(DatabaseOutage, Monotonic)>,
     open: usize,
-    /// The [`Seat`]s that exist.
+    /// The [`PoolSlot`]s that exist.
     busy: usize,
     /// Unused connections, and since when. The last one is used first, so that surplus ones grow old.
-    idle: Vec<(Box<dyn Connection>, Monotonic)>,
-    waiting: BTreeMap<WaitQueueKey, oneshot::Sender<Seat>>,
-    waits: u64,
+    idle: Vec<(Box<dyn DriverConnection>, Monotonic)>,
+    waiting: BTreeMap<WaitQueueKey, oneshot::Sender<PoolSlot>>,
+    wait_counter: u64,
     /// When connections have come back, the earliest first.
     returns: VecDeque<Monotonic>,
 }
@@ -66,7 +66,7 @@ struct WaitQueueKey {
 
 /// Removes a waiter from the queue when its future is dropped.
 struct WaitQueueGuard<'a> {
-    pool: &'a Pool,
+    pool: &'a ConnectionPool,
     key: WaitQueueKey,
 }
 
@@ -76,27 +76,27 @@ impl Drop for WaitQueueGuard<'_> {
     }
 }
 
-impl State {
+impl PoolState {
     fn forget_old_returns(&mut self, now: Monotonic) {
         while let Some(&returned_at) = self.returns.front()
-            && now.saturating_duration_since(returned_at) > PACE_TIME
+            && now.saturating_duration_since(returned_at) > RECENT_RETURNS_WINDOW
         {
             self.returns.pop_front();
         }
     }
 
-    fn return_connection(&mut self, connection: Box<dyn Connection>) {
+    fn return_connection(&mut self, connection: Box<dyn DriverConnection>) {
         let now = monotonic();
-        self.refused = None;
+        self.connect_failure = None;
         self.forget_old_returns(now);
         self.returns.push_back(now);
         self.idle.push((connection, now));
     }
 
     /// Records that a connection in use is closed.
-    fn forget_one(&mut self) {
+    fn record_closed(&mut self) {
         self.open -= 1;
-        self.refused = None;
+        self.connect_failure = None;
     }
 
     fn close_oldest_idle(&mut self, count: usize) {
@@ -106,89 +106,89 @@ impl State {
         }
     }
 
-    fn max(&self) -> usize {
-        match self.shrunk {
+    fn current_max(&self) -> usize {
+        match self.temporary_max {
             Some((lower_max, until)) if monotonic() < until => lower_max,
             _ => self.max,
         }
     }
 }
 
-impl Pool {
+impl ConnectionPool {
     pub(crate) fn new(max: usize) -> Arc<Self> {
-        let state = Mutex::new(State {
+        let state = Mutex::new(PoolState {
             max,
-            shrunk: None,
-            refused: None,
+            temporary_max: None,
+            connect_failure: None,
             open: 0,
             busy: 0,
             idle: Vec::new(),
             waiting: BTreeMap::new(),
-            waits: 0,
+            wait_counter: 0,
             returns: VecDeque::new(),
         });
         Arc::new(Self { state })
     }
 
-    pub(crate) fn usage(&self) -> Usage {
+    pub(crate) fn usage(&self) -> PoolUsage {
         let mut state = self.state.lock();
         state.forget_old_returns(monotonic());
 
-        Usage {
+        PoolUsage {
             open: state.open,
             busy: state.busy,
             waiting: state.waiting.len(),
-            max: state.max(),
-            pace: state.returns.len(),
+            max: state.current_max(),
+            recent_returns: state.returns.len(),
         }
     }
 
     /// Limits the pool to the connections that it has, for a while. Returns their number; 0 changes nothing.
-    pub(crate) fn shrink(&self, outage: &Trouble) -> usize {
+    pub(crate) fn shrink(&self, outage: &DatabaseOutage) -> usize {
         let mut state = self.state.lock();
-        state.shrunk = (state.open > 0).then(|| (state.open, monotonic() + SHRUNK_FOR));
-        if state.open > 0 && state.refused.is_none() {
-            state.refused = Some((outage.clone(), monotonic()));
+        state.temporary_max = (state.open > 0).then(|| (state.open, monotonic() + SHRUNK_FOR));
+        if state.open > 0 && state.connect_failure.is_none() {
+            state.connect_failure = Some((outage.clone(), monotonic()));
         }
         state.open
     }
 
     /// Why no connection can be made, if none of those in use has come back for a while. They may all hang, as behind a
     /// pooler whose server is down.
-    pub(crate) fn stuck(&self) -> Option<Trouble> {
+    pub(crate) fn outage_if_stuck(&self) -> Option<DatabaseOutage> {
         let state = self.state.lock();
-        let (outage, since) = state.refused.as_ref()?;
+        let (outage, since) = state.connect_failure.as_ref()?;
 
         let has_connections_in_use = state.open > state.idle.len();
-        let is_stuck = has_connections_in_use && since.elapsed() > CONNECT_TIME_MAX;
+        let is_stuck = has_connections_in_use && since.elapsed() > CONNECT_TIMEOUT;
         is_stuck.then(|| outage.clone())
     }
 
     /// Waits for the right to use one connection. The lowest rank is served first.
-    pub(crate) async fn seat(self: &Arc<Self>, rank: u64) -> Seat {
+    pub(crate) async fn acquire(self: &Arc<Self>, rank: u64) -> PoolSlot {
         let (sender, receiver) = oneshot::channel();
         let _waiting = {
             let mut state = self.state.lock();
-            state.waits += 1;
+            state.wait_counter += 1;
             let key = WaitQueueKey {
                 rank,
-                sequence: state.waits,
+                sequence: state.wait_counter,
             };
             state.waiting.insert(key, sender);
             WaitQueueGuard { pool: self, key }
         };
 
-        self.serve();
+        self.serve_waiters();
         receiver
             .await
             .expect("a sender leaves the queue with a seat, or with its receiver")
     }
 
     /// Gives free slots to the waiters, in the order of their ranks.
-    fn serve(self: &Arc<Self>) {
+    fn serve_waiters(self: &Arc<Self>) {
         loop {
             let mut state = self.state.lock();
-            if state.busy >= state.max() {
+            if state.busy >= state.current_max() {
                 return;
             }
             let Some((_, sender)) = state.waiting.pop_first() else {
@@ -198,7 +198,7 @@ impl Pool {
             state.busy += 1;
             drop(state);
             // If the receiver is gone, the dropped slot goes to the next waiter.
-            drop(sender.send(Seat::empty(Arc::clone(self))));
+            drop(sender.send(PoolSlot::empty(Arc::clone(self))));
         }
     }
 
@@ -207,7 +207,7 @@ impl Pool {
         let mut state = self.state.lock();
         let count = state
             .idle
-            .partition_point(|(_, since)| since.elapsed() > IDLE_MAX);
+            .partition_point(|(_, since)| since.elapsed() > IDLE_TIMEOUT);
         state.close_oldest_idle(count);
     }
 
@@ -218,30 +218,30 @@ impl Pool {
     }
 }
 
-async fn close(connection: Box<dyn Connection>) {
-    drop(tokio::time::timeout(CONNECT_TIME_MAX, connection.close()).await);
+async fn close(connection: Box<dyn DriverConnection>) {
+    drop(tokio::time::timeout(CONNECT_TIMEOUT, connection.close()).await);
 }
 
 /// The right to use one connection. Dropping it returns a clean connection to the pool, and closes any other.
-pub(crate) struct Seat {
-    pool: Arc<Pool>,
-    connection: Option<Box<dyn Connection>>,
+pub(crate) struct PoolSlot {
+    pool: Arc<ConnectionPool>,
+    connection: Option<Box<dyn DriverConnection>>,
     /// No call is running, and no transaction or session is open.
     is_clean: bool,
-    pub(crate) caller: Caller,
+    pub(crate) options: SessionOptions,
 }
 
-impl Seat {
-    fn empty(pool: Arc<Pool>) -> Self {
+impl PoolSlot {
+    fn empty(pool: Arc<ConnectionPool>) -> Self {
         Self {
             pool,
             connection: None,
             is_clean: true,
-            caller: Caller::default(),
+            options: SessionOptions::default(),
         }
     }
 
-    /// See [`Connection::has_sent`].
+    /// See [`DriverConnection::has_sent`].
     pub(crate) fn has_sent(&self) -> bool {
         self.connection
             .as_ref()
@@ -249,7 +249,7 @@ impl Seat {
     }
 
     /// Keeps a clean connection, or takes an idle one from the pool. False if there is none.
-    pub(crate) async fn reuse(&mut self) -> bool {
+    pub(crate) async fn try_reuse(&mut self) -> bool {
         while !(self.is_clean && self.is_usable()) {
             self.disconnect().await;
             let Some((connection, _)) = self.pool.state.lock().idle.pop() else {
@@ -260,8 +260,8 @@ impl Seat {
         true
     }
 
-    /// Takes a new connection, after [`Self::reuse`] has found none.
-    pub(crate) fn put(&mut self, connection: Box<dyn Connection>) {
+    /// Takes a new connection, after [`Self::try_reuse`] has found none.
+    pub(crate) fn set_connection(&mut self, connection: Box<dyn DriverConnection>) {
         self.pool.state.lock().open += 1;
         self.connection = Some(connection);
     }
@@ -273,44 +273,49 @@ impl Seat {
     }
 
     /// Marks the slot as dirty, and returns its connection with the slot's options applied.
-    fn connection(&mut self) -> Result<&mut Box<dyn Connection>, Error> {
+    fn begin_call(&mut self) -> Result<&mut Box<dyn DriverConnection>, SqlDriverError> {
         self.is_clean = false;
         let is_usable = self.is_usable();
 
         match &mut self.connection {
             Some(connection) if is_usable => {
-                connection.serve(&self.caller);
+                connection.set_options(&self.options);
                 Ok(connection)
             }
-            _ => Err(Error::Broken("the connection was closed".to_owned())),
+            _ => Err(SqlDriverError::ConnectionLost(
+                "the connection was closed".to_owned(),
+            )),
         }
     }
 
-    pub(crate) async fn in_session(
+    pub(crate) async fn run_in_session(
         &mut self,
-        query: Query<'_>,
+        query: DriverQuery<'_>,
         is_read_only: bool,
-    ) -> Result<Rows, Error> {
-        let answer = self.connection()?.in_session(query, is_read_only).await;
-        self.note(answer)
+    ) -> Result<ResultSet, SqlDriverError> {
+        let answer = self.begin_call()?.run_in_session(query, is_read_only).await;
+        self.close_idle_if_lost(answer)
     }
 
-    pub(crate) async fn try_commit(&mut self) -> Result<(), Error> {
-        self.connection()?.try_commit().await
+    pub(crate) async fn check_commit(&mut self) -> Result<(), SqlDriverError> {
+        self.begin_call()?.check_commit().await
     }
 
-    pub(crate) async fn alone(
+    pub(crate) async fn run_standalone(
         &mut self,
-        query: Query<'_>,
+        query: DriverQuery<'_>,
         is_read_only: bool,
-    ) -> Result<Rows, Error> {
-        let answer = self.connection()?.alone(query, is_read_only).await;
+    ) -> Result<ResultSet, SqlDriverError> {
+        let answer = self.begin_call()?.run_standalone(query, is_read_only).await;
         self.is_clean = true;
-        self.note(answer)
+        self.close_idle_if_lost(answer)
     }
 
-    pub(crate) async fn poll(&mut self, query: Query<'_>) -> Result<Option<i64>, Error> {
-        let answer = self.connection()?.poll(query).await;
+    pub(crate) async fn poll(
+        &mut self,
+        query: DriverQuery<'_>,
+    ) -> Result<Option<i64>, SqlDriverError> {
+        let answer = self.begin_call()?.poll(query).await;
         self.is_clean = true;
         answer
     }
@@ -318,47 +323,53 @@ impl Seat {
     pub(crate) async fn begin(
         &mut self,
         receipt: Option<Receipt<'_>>,
-        first: Query<'_>,
-    ) -> Result<Rows, Error> {
-        let answer = self.connection()?.begin(receipt, first).await;
-        self.note(answer)
+        first: DriverQuery<'_>,
+    ) -> Result<ResultSet, SqlDriverError> {
+        let answer = self.begin_call()?.begin(receipt, first).await;
+        self.close_idle_if_lost(answer)
     }
 
-    pub(crate) async fn run(&mut self, query: Query<'_>) -> Result<Rows, Error> {
-        self.connection()?.run(query).await
+    pub(crate) async fn run(
+        &mut self,
+        query: DriverQuery<'_>,
+    ) -> Result<ResultSet, SqlDriverError> {
+        self.begin_call()?.run(query).await
     }
 
     pub(crate) async fn commit(
         &mut self,
         outcome: Option<(Receipt<'_>, &[u8])>,
-    ) -> Result<(), Error> {
-        let answer = self.connection()?.commit(outcome).await;
+    ) -> Result<(), SqlDriverError> {
+        let answer = self.begin_call()?.commit(outcome).await;
         self.is_clean = true;
         answer
     }
 
-    pub(crate) async fn rollback(&mut self) -> Result<(), Error> {
-        self.connection()?.rollback().await?;
+    pub(crate) async fn rollback(&mut self) -> Result<(), SqlDriverError> {
+        self.begin_call()?.rollback().await?;
         self.is_clean = true;
         Ok(())
     }
 
-    pub(crate) async fn check(&mut self, receipts: bool) -> Result<(), Error> {
-        let answer = self.connection()?.check(receipts).await;
+    pub(crate) async fn check(&mut self, receipts: bool) -> Result<(), SqlDriverError> {
+        let answer = self.begin_call()?.check(receipts).await;
         self.is_clean = true;
-        self.note(answer)
+        self.close_idle_if_lost(answer)
     }
 
     /// If a connection is found broken when its use begins, the unused ones are probably broken too, as after a restart.
-    fn note<T>(&self, answer: Result<T, Error>) -> Result<T, Error> {
-        if let Err(Error::Broken(_)) = answer {
+    fn close_idle_if_lost<T>(
+        &self,
+        answer: Result<T, SqlDriverError>,
+    ) -> Result<T, SqlDriverError> {
+        if let Err(SqlDriverError::ConnectionLost(_)) = answer {
             self.pool.close_all_idle();
         }
         answer
     }
 
     /// Closes the connection if a call was left running, or a transaction open.
-    pub(crate) async fn clean_up(&mut self) {
+    pub(crate) async fn disconnect_if_dirty(&mut self) {
         if !self.is_clean {
             self.disconnect().await;
         }
@@ -368,13 +379,13 @@ impl Seat {
     pub(crate) async fn disconnect(&mut self) {
         self.is_clean = true;
         if let Some(connection) = self.connection.take() {
-            self.pool.state.lock().forget_one();
+            self.pool.state.lock().record_closed();
             close(connection).await;
         }
     }
 }
 
-impl Drop for Seat {
+impl Drop for PoolSlot {
     fn drop(&mut self) {
         let is_reusable = self.is_clean && self.is_usable();
         let pool = Arc::clone(&self.pool);
@@ -384,7 +395,7 @@ impl Drop for Seat {
             if is_reusable {
                 state.return_connection(connection);
             } else {
-                state.forget_one();
+                state.record_closed();
                 if let Ok(runtime) = tokio::runtime::Handle::try_current() {
                     drop(state);
                     // The slot stays taken until the server has ended the statement.
@@ -400,7 +411,7 @@ impl Drop for Seat {
 
         state.busy -= 1;
         drop(state);
-        pool.serve();
+        pool.serve_waiters();
     }
 }
 
@@ -412,28 +423,28 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_lowest_rank_gets_the_next_seat_and_a_dropped_wait_loses_none() {
-        let pool = Pool::new(1);
+    fn the_lowest_rank_gets_the_next_slot_and_a_dropped_wait_loses_none() {
+        let pool = ConnectionPool::new(1);
         let mut cx = Context::from_waker(Waker::noop());
-        let Poll::Ready(first) = pin!(pool.seat(5)).poll(&mut cx) else {
+        let Poll::Ready(first) = pin!(pool.acquire(5)).poll(&mut cx) else {
             panic!("a seat is free")
         };
 
-        let mut late = pin!(pool.seat(9));
-        let mut gone = Box::pin(pool.seat(1));
-        let mut early = pin!(pool.seat(2));
+        let mut late = pin!(pool.acquire(9));
+        let mut gone = Box::pin(pool.acquire(1));
+        let mut early = pin!(pool.acquire(2));
         for wait in [late.as_mut(), gone.as_mut(), early.as_mut()] {
             assert!(wait.poll(&mut cx).is_pending());
         }
 
         assert_eq!(
             pool.usage(),
-            Usage {
+            PoolUsage {
                 open: 0,
                 busy: 1,
                 waiting: 3,
                 max: 1,
-                pace: 0
+                recent_returns: 0
             }
         );
 
@@ -444,12 +455,12 @@ mod tests {
         assert!(late.poll(&mut cx).is_ready());
         assert_eq!(
             pool.usage(),
-            Usage {
+            PoolUsage {
                 open: 0,
                 busy: 0,
                 waiting: 0,
                 max: 1,
-                pace: 0
+                recent_returns: 0
             }
         );
     }

@@ -5,9 +5,9 @@
 //! and resets the session.
 
 mod errors;
-mod flight;
 mod literals;
 mod login;
+mod pipeline;
 mod prepared;
 mod steps;
 mod types;
@@ -20,41 +20,43 @@ use async_trait::async_trait;
 use hourhand_core::clock::monotonic;
 use postgres_protocol::message::frontend;
 
-use self::flight::{Reply, Role, Session, Status, Step};
-use self::literals::{KnownTypes, is_type_error};
-use self::login::Backend;
-use self::steps::{PROBE, Scope, ServerProbeResult, TransactionAccessMode};
-use self::types::Types;
-use crate::address::Server;
-use crate::driver::{CONNECT_TIME_MAX, Caller, Connection, Query};
+use self::literals::{ParameterTypeCache, is_type_error};
+use self::login::BackendCancelHandle;
+use self::pipeline::{
+    PipelineReply, PipelineStep, PipelineStepRole, PostgresSession, TransactionStatus,
+};
+use self::steps::{PROBE, ServerProbeResult, SettingScope, TransactionAccessMode};
+use self::types::TypeCatalogCache;
+use crate::address::DatabaseServer;
+use crate::driver::{CONNECT_TIMEOUT, DriverConnection, DriverQuery, SessionOptions};
 use crate::error::SYNTAX_ERROR;
 use crate::receipts::{self, Receipt};
 use crate::{
-    ANSWER_BYTES_MAX, Bounds, Dialect, Error, Excess, Isolation, Rows, Settings, Statement,
-    TimeZone, Trouble, Value,
+    ANSWER_BYTES_MAX, DatabaseOutage, DatabaseSettings, IsolationLevel, OversizePolicy, ResultSet,
+    SessionTimeZone, SqlDialect, SqlDriverError, SqlValue, Statement, StatementLimits,
 };
 
 /// The first words of statements that may need to run outside a transaction block.
-const UNWRAPPED: &str = "vacuum analyze call do create drop alter reindex cluster";
+const NON_TRANSACTIONAL_KEYWORDS: &str = "vacuum analyze call do create drop alter reindex cluster";
 
-struct Postgres {
-    session: Session,
-    backend: Backend,
-    types: Types,
-    known_types: KnownTypes,
+struct PostgresConnection {
+    session: PostgresSession,
+    backend: BackendCancelHandle,
+    type_catalog: TypeCatalogCache,
+    parameter_type_cache: ParameterTypeCache,
     is_pooled: bool,
     /// Whether the server can end a statement whose client has gone.
     can_watch_client: bool,
     /// Whether a statement without `begin` is READ COMMITTED. A serializable read can fail the transactions of others.
     is_read_committed: bool,
     is_one_statement: bool,
-    isolation: Isolation,
+    isolation: IsolationLevel,
     idle_timeout: Duration,
     /// `Null` keeps the search path of the login.
-    search_path: Value,
-    application_name: Value,
+    search_path: SqlValue,
+    application_name: SqlValue,
     /// `Null` keeps the time zone of the login.
-    time_zone: Value,
+    time_zone: SqlValue,
     /// Whether the reset waits for the rollback, also between transactions.
     is_in_session: bool,
     /// From the beginning of a transaction until the session has been reset.
@@ -74,24 +76,24 @@ enum CommitTiming {
 }
 
 pub(crate) async fn connect(
-    server: &Server,
-    settings: &Settings,
-) -> Result<Box<dyn Connection>, Trouble> {
+    server: &DatabaseServer,
+    settings: &DatabaseSettings,
+) -> Result<Box<dyn DriverConnection>, DatabaseOutage> {
     let connect_error =
-        |reason: String| Trouble::down(format!("cannot connect to {server}: {reason}"));
+        |reason: String| DatabaseOutage::total(format!("cannot connect to {server}: {reason}"));
     let (wire, backend) = login::log_in(server).await.map_err(connect_error)?;
-    let mut session = Session::new(wire);
+    let mut session = PostgresSession::new(wire);
 
     // This also shows whether a pooler can reach its server.
-    let step = Step::unnamed(Role::Statement, PROBE, &[]);
+    let step = PipelineStep::unnamed(PipelineStepRole::Statement, PROBE, &[]);
     let reply = session
-        .fly(&[step], Some(own_bounds()))
+        .run_pipeline(&[step], Some(probe_limits()))
         .await
         .map_err(|error| connect_error(error.to_string()))?;
     if let Some(failure) = reply.failure {
         return Err(connect_error(failure.error.to_string()));
     }
-    let probe = ServerProbeResult::parse(&reply.rows.values, backend.process);
+    let probe = ServerProbeResult::parse(&reply.rows.values, backend.process_id);
 
     // Every proxy invents the process id, also one that keeps sessions. So the URL overrides this.
     let is_pooled = server
@@ -101,28 +103,28 @@ pub(crate) async fn connect(
     session.prepared.is_allowed = !is_pooled;
 
     let target = server.postgres.target;
-    if let Some(reason) = target.refusal(probe.is_standby, probe.is_read_only) {
+    if let Some(reason) = target.mismatch_reason(probe.is_standby, probe.is_read_only) {
         frontend::terminate(&mut session.wire.output);
         drop(session.wire.flush().await);
         return Err(connect_error(reason.to_owned()));
     }
 
     let search_path = server.postgres.search_path.clone();
-    Ok(Box::new(Postgres {
+    Ok(Box::new(PostgresConnection {
         session,
         backend,
-        types: Types::default(),
-        known_types: KnownTypes::default(),
+        type_catalog: TypeCatalogCache::default(),
+        parameter_type_cache: ParameterTypeCache::default(),
         is_pooled,
         can_watch_client: probe.can_watch_client,
         is_read_committed: probe.is_read_committed,
         is_one_statement: false,
-        isolation: Isolation::default(),
+        isolation: IsolationLevel::default(),
         idle_timeout: settings.idle_timeout,
-        search_path: search_path.map_or(Value::Null, Value::Text),
+        search_path: search_path.map_or(SqlValue::Null, SqlValue::Text),
         time_zone: time_zone_parameter(settings),
         is_in_session: false,
-        application_name: Value::Text(login::application_name(server).to_owned()),
+        application_name: SqlValue::Text(login::application_name(server).to_owned()),
         needs_reset: false,
         asks_to_write: false,
         is_retired: false,
@@ -130,28 +132,28 @@ pub(crate) async fn connect(
 }
 
 /// The value for the server's setting `timezone`, or `Null` to keep that of the login.
-fn time_zone_parameter(settings: &Settings) -> Value {
+fn time_zone_parameter(settings: &DatabaseSettings) -> SqlValue {
     match &settings.time_zone {
-        None | Some(TimeZone::Server) => Value::Null,
-        Some(TimeZone::Named(name)) => Value::Text(name.clone()),
-        Some(TimeZone::Offset(offset)) => {
+        None | Some(SessionTimeZone::Server) => SqlValue::Null,
+        Some(SessionTimeZone::Named(name)) => SqlValue::Text(name.clone()),
+        Some(SessionTimeZone::Offset(offset)) => {
             // As in POSIX, the offset after the name is positive to the west.
             let posix_sign = if offset.starts_with('+') { '-' } else { '+' };
-            Value::Text(format!("<{offset}>{posix_sign}{}", &offset[1..]))
+            SqlValue::Text(format!("<{offset}>{posix_sign}{}", &offset[1..]))
         }
     }
 }
 
-fn own_bounds() -> Bounds {
-    Bounds {
-        deadline: monotonic() + CONNECT_TIME_MAX,
+fn probe_limits() -> StatementLimits {
+    StatementLimits {
+        deadline: monotonic() + CONNECT_TIMEOUT,
         bytes_max: ANSWER_BYTES_MAX,
-        excess: Excess::Refused,
+        oversize: OversizePolicy::Fail,
     }
 }
 
 fn starts_with(text: &str, words: &str) -> bool {
-    Statement::of(text).starts_with(Dialect::Postgres, words)
+    Statement::new(text).starts_with(SqlDialect::Postgres, words)
 }
 
 /// Whether a statement surely returns no rows. Then no limit can fail it, so the commit need not wait for its answer.
@@ -163,7 +165,7 @@ fn returns_nothing(text: &str) -> bool {
         && !windows.any(|word| word.eq_ignore_ascii_case(RETURNING))
 }
 
-fn refuse_unsendable(text: &str, parameters: &[Value]) -> Result<(), Error> {
+fn check_sendable(text: &str, parameters: &[SqlValue]) -> Result<(), SqlDriverError> {
     let reason = if text.contains('\0') {
         "expected a statement without zero bytes".to_owned()
     } else if parameters.len() > u16::MAX.into() {
@@ -180,16 +182,16 @@ fn refuse_unsendable(text: &str, parameters: &[Value]) -> Result<(), Error> {
     } else {
         return Ok(());
     };
-    Err(Error::Invalid(reason))
+    Err(SqlDriverError::Invalid(reason))
 }
 
-impl Postgres {
+impl PostgresConnection {
     /// Turns the failure in a reply into an error.
-    fn accept(&mut self, mut reply: Reply) -> Result<Reply, Error> {
+    fn check_reply(&mut self, mut reply: PipelineReply) -> Result<PipelineReply, SqlDriverError> {
         let command = reply.command.split(' ').next();
         let may_have_deallocated = matches!(command, Some("DEALLOCATE" | "DO" | "CALL"));
         if may_have_deallocated {
-            self.session.prepared.forget();
+            self.session.prepared.invalidate();
         }
 
         match reply.failure.take() {
@@ -200,8 +202,10 @@ impl Postgres {
 
     /// Call it after a pipeline that ends with the reset. A failed reset retires the connection, and
     /// is removed from the reply.
-    fn note_reset(&mut self, reply: &mut Reply) {
-        let reset_failure = reply.failure.take_if(|failure| failure.role == Role::Reset);
+    fn record_reset(&mut self, reply: &mut PipelineReply) {
+        let reset_failure = reply
+            .failure
+            .take_if(|failure| failure.role == PipelineStepRole::Reset);
         self.is_retired |= reset_failure.is_some();
 
         // After an earlier failure, the server has skipped the reset.
@@ -209,85 +213,106 @@ impl Postgres {
     }
 
     /// The step for a handler's statement. This may ask the server about its placeholders, in the open transaction.
-    async fn statement<'a>(&mut self, query: Query<'a>) -> Result<Step<'a>, Error> {
+    async fn statement_step<'a>(
+        &mut self,
+        query: DriverQuery<'a>,
+    ) -> Result<PipelineStep<'a>, SqlDriverError> {
         let types = self.parameter_types(query).await?;
         if !query.parameters.iter().any(values::is_list) {
-            return Ok(Step::unnamed(Role::Statement, query.text, query.parameters).typed(types));
+            return Ok(PipelineStep::unnamed(
+                PipelineStepRole::Statement,
+                query.text,
+                query.parameters,
+            )
+            .with_types(types));
         }
 
         let described =
-            Step::unnamed(Role::Described, query.text, query.parameters).typed(types.clone());
-        let reply = self.session.fly(&[described], None).await?;
-        let resolved = self.accept_statement(reply, query)?.parameter_types;
+            PipelineStep::unnamed(PipelineStepRole::DescribeOnly, query.text, query.parameters)
+                .with_types(types.clone());
+        let reply = self.session.run_pipeline(&[described], None).await?;
+        let resolved = self.check_statement_reply(reply, query)?.parameter_types;
         let adapted = self
-            .types
-            .adapt(&mut self.session, query.parameters, &resolved, query.bounds)
+            .type_catalog
+            .adapt_lists(&mut self.session, query.parameters, &resolved, query.limits)
             .await?;
-        refuse_unsendable(query.text, &adapted)?;
+        check_sendable(query.text, &adapted)?;
 
-        Ok(Step::unnamed(Role::Statement, query.text, adapted).typed(types))
+        Ok(
+            PipelineStep::unnamed(PipelineStepRole::Statement, query.text, adapted)
+                .with_types(types),
+        )
     }
 
-    /// Like [`Self::accept`]. If a migration has outdated the known types of the statement, a repetition finds new ones.
-    fn accept_statement(&mut self, mut reply: Reply, query: Query<'_>) -> Result<Reply, Error> {
+    /// Like [`Self::check_reply`]. If a migration has outdated the known types of the statement, a repetition finds new ones.
+    fn check_statement_reply(
+        &mut self,
+        mut reply: PipelineReply,
+        query: DriverQuery<'_>,
+    ) -> Result<PipelineReply, SqlDriverError> {
         let is_outdated =
-            |failure: &mut _| is_type_error(failure) && self.known_types.forget(query);
+            |failure: &mut _| is_type_error(failure) && self.parameter_type_cache.forget(query);
 
         match reply.failure.take_if(is_outdated) {
-            Some(failure) => Err(Error::Conflict(failure.error)),
-            None => self.accept(reply),
+            Some(failure) => Err(SqlDriverError::Conflict(failure.error)),
+            None => self.check_reply(reply),
         }
     }
 
     /// Begins a transaction without a statement of a handler.
-    async fn open(
+    async fn open_transaction(
         &mut self,
         mode: TransactionAccessMode,
         receipt: Option<Receipt<'_>>,
-        limits: Bounds,
-    ) -> Result<(), Error> {
-        let mut steps = self.opening(mode, Scope::Transaction, limits.deadline);
-        steps.extend(receipt.map(|receipt| self.receipt(receipt, limits.deadline)));
-        let reply = self.session.fly(&steps, None).await?;
-        self.accept(reply).map(drop)
+        limits: StatementLimits,
+    ) -> Result<(), SqlDriverError> {
+        let mut steps = self.begin_steps(mode, SettingScope::Transaction, limits.deadline);
+        steps.extend(receipt.map(|receipt| self.insert_receipt_step(receipt, limits.deadline)));
+        let reply = self.session.run_pipeline(&steps, None).await?;
+        self.check_reply(reply).map(drop)
     }
 
     /// Begins a transaction, inserts the receipt and runs the first statement, if possible in one
     /// round trip.
-    async fn first(
+    async fn begin_with_statement(
         &mut self,
         mode: TransactionAccessMode,
         commit_timing: CommitTiming,
         receipt: Option<Receipt<'_>>,
-        query: Query<'_>,
-    ) -> Result<Rows, Error> {
+        query: DriverQuery<'_>,
+    ) -> Result<ResultSet, SqlDriverError> {
         if query.parameters.iter().any(values::is_list) {
-            self.open(mode, receipt, query.bounds).await?;
+            self.open_transaction(mode, receipt, query.limits).await?;
             return self.run(query).await;
         }
 
-        refuse_unsendable(query.text, query.parameters)?;
+        check_sendable(query.text, query.parameters)?;
         let commits = commit_timing == CommitTiming::AsSoonAsPossible
             && (mode == TransactionAccessMode::ReadOnly || returns_nothing(query.text));
 
         let mut reply = loop {
-            let mut steps = self.opening(mode, Scope::Transaction, query.bounds.deadline);
-            steps.extend(receipt.map(|receipt| self.receipt(receipt, query.bounds.deadline)));
+            let mut steps =
+                self.begin_steps(mode, SettingScope::Transaction, query.limits.deadline);
+            steps.extend(
+                receipt.map(|receipt| self.insert_receipt_step(receipt, query.limits.deadline)),
+            );
             // Only here is a handler's statement named, because nothing is lost if the pipeline must be repeated.
             steps.push(
-                Step::unnamed(Role::Statement, query.text, query.parameters)
-                    .typed(self.known_types.assume(query))
-                    .named(&mut self.session.prepared),
+                PipelineStep::unnamed(PipelineStepRole::Statement, query.text, query.parameters)
+                    .with_types(self.parameter_type_cache.get_or_guess(query))
+                    .named_if_possible(&mut self.session.prepared),
             );
             if commits {
-                steps.extend(self.closing(None));
+                steps.extend(self.commit_steps(None));
             }
 
-            let reply = self.session.fly(&steps, Some(query.bounds)).await?;
-            let has_stale_statement = reply
-                .failure
-                .as_ref()
-                .is_some_and(|failure| failure.may_be_stale && failure.role != Role::Reset);
+            let reply = self
+                .session
+                .run_pipeline(&steps, Some(query.limits))
+                .await?;
+            let has_stale_statement = reply.failure.as_ref().is_some_and(|failure| {
+                failure.may_be_stale && failure.role != PipelineStepRole::Reset
+            });
             if !has_stale_statement {
                 break reply;
             }
@@ -296,80 +321,96 @@ impl Postgres {
         };
 
         if reply.failure.as_ref().is_some_and(is_type_error) {
-            self.known_types.forget(query);
+            self.parameter_type_cache.forget(query);
             self.rollback().await?;
-            self.open(mode, receipt, query.bounds).await?;
+            self.open_transaction(mode, receipt, query.limits).await?;
             return self.run(query).await;
         }
 
         if commits {
-            self.note_reset(&mut reply);
+            self.record_reset(&mut reply);
         }
-        self.rows(reply, query).await
+        self.finish_statement(reply, query).await
     }
 
     /// Checks the reply to a handler's statement, restores settings that the statement has reset,
     /// and returns its rows.
-    async fn rows(&mut self, reply: Reply, query: Query<'_>) -> Result<Rows, Error> {
-        let reply = self.accept_statement(reply, query)?;
+    async fn finish_statement(
+        &mut self,
+        reply: PipelineReply,
+        query: DriverQuery<'_>,
+    ) -> Result<ResultSet, SqlDriverError> {
+        let reply = self.check_statement_reply(reply, query)?;
 
         let expects_transaction = self.needs_reset && !self.is_in_session;
-        if reply.command == "COMMIT" || expects_transaction && self.session.status == Status::Idle {
+        if reply.command == "COMMIT"
+            || expects_transaction && self.session.status == TransactionStatus::Idle
+        {
             self.is_retired = true;
-            return Err(Error::Invalid(
+            return Err(SqlDriverError::Invalid(
                 "the statement has ended the transaction, which only the runner may do".to_owned(),
             ));
         }
 
         if self.needs_reset
-            && let Some(step) = self.restore(&reply.command, query.text)
+            && let Some(step) = self.restore_defaults_step(&reply.command, query.text)
         {
-            let restored = self.session.fly(&[step], None).await?;
-            self.accept(restored)?;
+            let restored = self.session.run_pipeline(&[step], None).await?;
+            self.check_reply(restored)?;
         }
-        self.types
-            .complete(&mut self.session, reply, query.bounds)
+        self.type_catalog
+            .resolve_column_types(&mut self.session, reply, query.limits)
             .await
     }
 
     /// Runs a statement outside a transaction block, as `VACUUM` and procedures that commit need it. Its settings are
     /// those of the session. A pooler keeps to one server connection until it has answered all that it has received.
-    async fn unwrapped(&mut self, query: Query<'_>) -> Result<Rows, Error> {
-        refuse_unsendable(query.text, query.parameters)?;
+    async fn run_outside_transaction(
+        &mut self,
+        query: DriverQuery<'_>,
+    ) -> Result<ResultSet, SqlDriverError> {
+        check_sendable(query.text, query.parameters)?;
         if !query.parameters.is_empty() {
-            self.open(TransactionAccessMode::ReadWrite, None, query.bounds)
+            self.open_transaction(TransactionAccessMode::ReadWrite, None, query.limits)
                 .await?;
         }
-        let statement = self.statement(query).await?;
+        let statement = self.statement_step(query).await?;
         self.rollback().await?;
 
-        let mut steps = self.opening(
+        let mut steps = self.begin_steps(
             TransactionAccessMode::ReadWrite,
-            Scope::Session,
-            query.bounds.deadline,
+            SettingScope::Session,
+            query.limits.deadline,
         );
-        steps.push(Step::unnamed(Role::Commit, "commit", &[]));
+        steps.push(PipelineStep::unnamed(
+            PipelineStepRole::Commit,
+            "commit",
+            &[],
+        ));
         steps.push(statement);
-        self.session.prepared.forget();
-        let reset = self.reset();
+        self.session.prepared.invalidate();
+        let reset = self.reset_steps();
         self.session.send(&[&steps, &reset]).await?;
 
         let rows = async {
-            let reply = self.session.receive(&steps, Some(query.bounds)).await?;
+            let reply = self.session.receive(&steps, Some(query.limits)).await?;
             let mut reset_reply = self.session.receive(&reset, None).await?;
-            self.note_reset(&mut reset_reply);
-            self.rows(reply, query).await
+            self.record_reset(&mut reset_reply);
+            self.finish_statement(reply, query).await
         };
         rows.await.map_err(|error| match error {
-            Error::Limit(reason) => {
-                Error::Invalid(format!("the statement may have committed, but {reason}"))
+            SqlDriverError::Limit(reason) => {
+                SqlDriverError::Invalid(format!("the statement may have committed, but {reason}"))
             }
             other => other,
         })
     }
 
     /// Rolls back if `result` is an error. Returns `result`, also if the rollback fails.
-    async fn or_roll_back<T>(&mut self, result: Result<T, Error>) -> Result<T, Error> {
+    async fn roll_back_on_error<T>(
+        &mut self,
+        result: Result<T, SqlDriverError>,
+    ) -> Result<T, SqlDriverError> {
         if result.is_err() {
             drop(self.rollback().await);
         }
@@ -380,29 +421,35 @@ impl Postgres {
     async fn open_session(
         &mut self,
         mode: TransactionAccessMode,
-        limits: Bounds,
-    ) -> Result<(), Error> {
-        let mut steps = self.opening(mode, Scope::Session, limits.deadline);
-        steps.push(Step::unnamed(Role::Commit, "commit", &[]));
+        limits: StatementLimits,
+    ) -> Result<(), SqlDriverError> {
+        let mut steps = self.begin_steps(mode, SettingScope::Session, limits.deadline);
+        steps.push(PipelineStep::unnamed(
+            PipelineStepRole::Commit,
+            "commit",
+            &[],
+        ));
 
-        let reply = self.session.fly(&steps, None).await?;
-        let opened = self.accept(reply);
-        self.or_roll_back(opened).await?;
+        let reply = self.session.run_pipeline(&steps, None).await?;
+        let opened = self.check_reply(reply);
+        self.roll_back_on_error(opened).await?;
 
-        self.session.prepared.forget();
+        self.session.prepared.invalidate();
         self.is_in_session = true;
         Ok(())
     }
 }
 
 #[async_trait]
-impl Connection for Postgres {
+impl DriverConnection for PostgresConnection {
     fn is_usable(&mut self) -> bool {
-        !self.is_retired && self.session.unanswered == 0 && !self.session.wire.has_ended()
+        !self.is_retired
+            && self.session.pending_replies == 0
+            && !self.session.wire.is_closed_by_server()
     }
 
-    fn serve(&mut self, caller: &Caller) {
-        self.session.listener.clone_from(&caller.listener);
+    fn set_options(&mut self, caller: &SessionOptions) {
+        self.session.notice_log.clone_from(&caller.notice_log);
         self.is_one_statement = caller.is_one_statement;
         self.isolation = caller.isolation;
     }
@@ -411,65 +458,96 @@ impl Connection for Postgres {
         self.is_pooled
     }
 
-    async fn in_session(&mut self, query: Query<'_>, is_read_only: bool) -> Result<Rows, Error> {
+    async fn run_in_session(
+        &mut self,
+        query: DriverQuery<'_>,
+        is_read_only: bool,
+    ) -> Result<ResultSet, SqlDriverError> {
         // Behind a pooler, another client would inherit the session's state. A single statement
         // needs no session, which saves round trips.
         if self.is_pooled || self.is_one_statement && self.is_read_committed {
-            return self.alone(query, is_read_only).await;
+            return self.run_standalone(query, is_read_only).await;
         }
-        refuse_unsendable(query.text, query.parameters)?;
+        check_sendable(query.text, query.parameters)?;
 
         if !self.is_in_session {
             let mode = TransactionAccessMode::read_only_if(is_read_only);
-            self.open_session(mode, query.bounds).await?;
+            self.open_session(mode, query.limits).await?;
         }
 
-        let mut steps = vec![self.statement(query).await?];
+        let mut steps = vec![self.statement_step(query).await?];
         if is_read_only {
-            steps.insert(0, Step::unnamed(Role::Own, "begin read only", &[]));
-            steps.push(Step::unnamed(Role::Commit, "commit", &[]));
+            steps.insert(
+                0,
+                PipelineStep::unnamed(PipelineStepRole::Internal, "begin read only", &[]),
+            );
+            steps.push(PipelineStep::unnamed(
+                PipelineStepRole::Commit,
+                "commit",
+                &[],
+            ));
         }
 
-        let reply = self.session.fly(&steps, Some(query.bounds)).await?;
-        if self.session.status != Status::Idle {
-            let rollback = Step::unnamed(Role::Reset, "rollback", &[]);
-            self.session.fly(&[rollback], None).await?;
+        let reply = self
+            .session
+            .run_pipeline(&steps, Some(query.limits))
+            .await?;
+        if self.session.status != TransactionStatus::Idle {
+            let rollback = PipelineStep::unnamed(PipelineStepRole::Reset, "rollback", &[]);
+            self.session.run_pipeline(&[rollback], None).await?;
         }
-        self.rows(reply, query).await
+        self.finish_statement(reply, query).await
     }
 
-    async fn alone(&mut self, query: Query<'_>, is_read_only: bool) -> Result<Rows, Error> {
-        let result = if !is_read_only && starts_with(query.text, UNWRAPPED) {
-            self.unwrapped(query).await
+    async fn run_standalone(
+        &mut self,
+        query: DriverQuery<'_>,
+        is_read_only: bool,
+    ) -> Result<ResultSet, SqlDriverError> {
+        let result = if !is_read_only && starts_with(query.text, NON_TRANSACTIONAL_KEYWORDS) {
+            self.run_outside_transaction(query).await
         } else {
             let mode = TransactionAccessMode::read_only_if(is_read_only);
-            self.first(mode, CommitTiming::AsSoonAsPossible, None, query)
+            self.begin_with_statement(mode, CommitTiming::AsSoonAsPossible, None, query)
                 .await
         };
 
-        let rows = self.or_roll_back(result).await?;
+        let rows = self.roll_back_on_error(result).await?;
         if self.needs_reset {
             self.commit(None).await?;
         }
         Ok(rows)
     }
 
-    async fn prepare(&mut self, query: Query<'_>, is_read_only: bool) -> Result<(), Error> {
-        let described = || Step::unnamed(Role::Described, query.text, query.parameters);
+    async fn prepare(
+        &mut self,
+        query: DriverQuery<'_>,
+        is_read_only: bool,
+    ) -> Result<(), SqlDriverError> {
+        let described =
+            || PipelineStep::unnamed(PipelineStepRole::DescribeOnly, query.text, query.parameters);
         let mode = TransactionAccessMode::read_only_if(is_read_only);
-        let mut steps = self.opening(mode, Scope::Transaction, query.bounds.deadline);
+        let mut steps = self.begin_steps(mode, SettingScope::Transaction, query.limits.deadline);
         steps.extend([
-            Step::unnamed(Role::Own, "set local lock_timeout = '250ms'", &[]),
-            Step::unnamed(Role::Own, "savepoint hourhand", &[]),
+            PipelineStep::unnamed(
+                PipelineStepRole::Internal,
+                "set local lock_timeout = '250ms'",
+                &[],
+            ),
+            PipelineStep::unnamed(PipelineStepRole::Internal, "savepoint hourhand", &[]),
             described(),
         ]);
-        let Some(failure) = self.session.fly(&steps, None).await?.failure else {
+        let Some(failure) = self.session.run_pipeline(&steps, None).await?.failure else {
             return self.rollback().await;
         };
 
         if is_type_error(&failure) {
-            let undo = Step::unnamed(Role::Own, "rollback to savepoint hourhand", &[]);
-            self.session.fly(&[undo], None).await?;
+            let undo = PipelineStep::unnamed(
+                PipelineStepRole::Internal,
+                "rollback to savepoint hourhand",
+                &[],
+            );
+            self.session.run_pipeline(&[undo], None).await?;
             // Only the payload decides which parameters have a type.
             let may_parse = self.parses_with_numbers(query).await == Ok(true);
             self.rollback().await?;
@@ -481,105 +559,125 @@ impl Connection for Postgres {
         }
 
         // A wrong number of columns has the SQLSTATE of a syntax error too. In the failed transaction, only the grammar counts.
-        let second_failure = self.session.fly(&[described()], None).await?.failure;
+        let second_failure = self
+            .session
+            .run_pipeline(&[described()], None)
+            .await?
+            .failure;
         self.rollback().await?;
         Err(match second_failure {
             Some(second_failure) if second_failure.error.sqlstate == SYNTAX_ERROR => {
-                Error::Invalid(second_failure.error.to_string())
+                SqlDriverError::Invalid(second_failure.error.to_string())
             }
             _ => self.classify(failure),
         })
     }
 
-    async fn poll(&mut self, query: Query<'_>) -> Result<Option<i64>, Error> {
-        if !self.is_read_committed || self.search_path != Value::Null {
-            return Ok(self.alone(query, true).await?.number());
+    async fn poll(&mut self, query: DriverQuery<'_>) -> Result<Option<i64>, SqlDriverError> {
+        if !self.is_read_committed || self.search_path != SqlValue::Null {
+            return Ok(self.run_standalone(query, true).await?.first_integer());
         }
 
-        let step = Step::unnamed(Role::Statement, query.text, &[]);
-        let reply = self.session.fly(&[step], Some(query.bounds)).await?;
-        Ok(self.accept(reply)?.rows.number())
+        let step = PipelineStep::unnamed(PipelineStepRole::Statement, query.text, &[]);
+        let reply = self
+            .session
+            .run_pipeline(&[step], Some(query.limits))
+            .await?;
+        Ok(self.check_reply(reply)?.rows.first_integer())
     }
 
     async fn begin(
         &mut self,
         receipt: Option<Receipt<'_>>,
-        first: Query<'_>,
-    ) -> Result<Rows, Error> {
+        first: DriverQuery<'_>,
+    ) -> Result<ResultSet, SqlDriverError> {
         let mode = TransactionAccessMode::ReadWrite;
-        let result = self.first(mode, CommitTiming::Later, receipt, first).await;
-        self.or_roll_back(result).await
+        let result = self
+            .begin_with_statement(mode, CommitTiming::Later, receipt, first)
+            .await;
+        self.roll_back_on_error(result).await
     }
 
-    async fn run(&mut self, query: Query<'_>) -> Result<Rows, Error> {
-        refuse_unsendable(query.text, query.parameters)?;
-        let steps = [self.statement(query).await?];
-        let reply = self.session.fly(&steps, Some(query.bounds)).await?;
-        self.rows(reply, query).await
+    async fn run(&mut self, query: DriverQuery<'_>) -> Result<ResultSet, SqlDriverError> {
+        check_sendable(query.text, query.parameters)?;
+        let steps = [self.statement_step(query).await?];
+        let reply = self
+            .session
+            .run_pipeline(&steps, Some(query.limits))
+            .await?;
+        self.finish_statement(reply, query).await
     }
 
-    async fn commit(&mut self, outcome: Option<(Receipt<'_>, &[u8])>) -> Result<(), Error> {
-        let steps = self.closing(outcome);
-        let mut reply = self.session.fly(&steps, None).await?;
-        self.note_reset(&mut reply);
+    async fn commit(
+        &mut self,
+        outcome: Option<(Receipt<'_>, &[u8])>,
+    ) -> Result<(), SqlDriverError> {
+        let steps = self.commit_steps(outcome);
+        let mut reply = self.session.run_pipeline(&steps, None).await?;
+        self.record_reset(&mut reply);
 
         let has_outcome_failed = reply
             .failure
             .as_ref()
-            .is_some_and(|failure| failure.role == Role::Outcome);
-        let result = self.accept(reply).map(drop);
-        let result = self.or_roll_back(result).await;
+            .is_some_and(|failure| failure.role == PipelineStepRole::Outcome);
+        let result = self.check_reply(reply).map(drop);
+        let result = self.roll_back_on_error(result).await;
 
         // The cause is either the table, or something that the handler has done.
-        if has_outcome_failed && let Err(error @ Error::Unavailable(_)) = self.check(true).await {
+        if has_outcome_failed
+            && let Err(error @ SqlDriverError::Unavailable(_)) = self.check(true).await
+        {
             return Err(error);
         }
         result
     }
 
-    async fn try_commit(&mut self) -> Result<(), Error> {
+    async fn check_commit(&mut self) -> Result<(), SqlDriverError> {
         let steps = [
             "savepoint hourhand",
             "set constraints all immediate",
             "rollback to savepoint hourhand",
         ]
-        .map(|text| Step::unnamed(Role::Own, text, &[]));
+        .map(|text| PipelineStep::unnamed(PipelineStepRole::Internal, text, &[]));
 
-        let reply = self.session.fly(&steps, None).await?;
-        self.accept(reply).map(drop)
+        let reply = self.session.run_pipeline(&steps, None).await?;
+        self.check_reply(reply).map(drop)
     }
 
-    async fn rollback(&mut self) -> Result<(), Error> {
+    async fn rollback(&mut self) -> Result<(), SqlDriverError> {
         self.is_in_session = false;
         if !self.needs_reset {
             return Ok(());
         }
 
-        self.session.prepared.forget();
-        let mut steps = self.reset();
-        if self.session.status != Status::Idle {
-            steps.insert(0, Step::unnamed(Role::Reset, "rollback", &[]));
+        self.session.prepared.invalidate();
+        let mut steps = self.reset_steps();
+        if self.session.status != TransactionStatus::Idle {
+            steps.insert(
+                0,
+                PipelineStep::unnamed(PipelineStepRole::Reset, "rollback", &[]),
+            );
         }
-        let mut reply = self.session.fly(&steps, None).await?;
-        self.note_reset(&mut reply);
+        let mut reply = self.session.run_pipeline(&steps, None).await?;
+        self.record_reset(&mut reply);
         Ok(())
     }
 
-    async fn check(&mut self, receipts: bool) -> Result<(), Error> {
-        let mut steps = self.opening(
+    async fn check(&mut self, receipts: bool) -> Result<(), SqlDriverError> {
+        let mut steps = self.begin_steps(
             TransactionAccessMode::ReadWrite,
-            Scope::Transaction,
-            own_bounds().deadline,
+            SettingScope::Transaction,
+            probe_limits().deadline,
         );
         if receipts {
-            steps.extend(self.receipt_checks());
+            steps.extend(self.receipt_check_steps());
         }
 
-        let failure = self.session.fly(&steps, None).await?.failure;
+        let failure = self.session.run_pipeline(&steps, None).await?.failure;
         self.rollback().await?;
         let Some(failure) = failure else {
             return if self.session.is_read_only {
-                Err(self.read_only())
+                Err(self.retire_as_read_only())
             } else {
                 Ok(())
             };
@@ -587,18 +685,18 @@ impl Connection for Postgres {
 
         let role = failure.role;
         Err(match self.classify(failure) {
-            Error::Unavailable(outage) => Error::Unavailable(outage),
-            _ if self.session.is_read_only => self.read_only(),
-            error if matches!(role, Role::Receipt | Role::Outcome) => {
-                Error::Unavailable(receipts::unusable(error))
+            SqlDriverError::Unavailable(outage) => SqlDriverError::Unavailable(outage),
+            _ if self.session.is_read_only => self.retire_as_read_only(),
+            error if matches!(role, PipelineStepRole::Receipt | PipelineStepRole::Outcome) => {
+                SqlDriverError::Unavailable(receipts::unusable_table(error))
             }
-            error => Error::Unavailable(Trouble::down(error.to_string())),
+            error => SqlDriverError::Unavailable(DatabaseOutage::total(error.to_string())),
         })
     }
 
     async fn close(mut self: Box<Self>) {
         let closing = async {
-            if self.session.unanswered > 0 {
+            if self.session.pending_replies > 0 {
                 // Cancel before closing: a pooler forwards the request only while the connection
                 // exists.
                 self.backend.cancel().await;
@@ -607,6 +705,6 @@ impl Connection for Postgres {
                 drop(self.session.wire.flush().await);
             }
         };
-        drop(tokio::time::timeout(CONNECT_TIME_MAX, closing).await);
+        drop(tokio::time::timeout(CONNECT_TIMEOUT, closing).await);
     }
 }

@@ -3,24 +3,27 @@
 use std::sync::atomic::AtomicUsize;
 
 use crate::database::internal_query;
-use crate::driver::{self, Connection};
-use crate::{Access, Dialect, Error, Settings, Statement, Trouble, Value};
+use crate::driver::{self, DriverConnection};
+use crate::{
+    DatabaseAccess, DatabaseOutage, DatabaseSettings, SqlDialect, SqlDriverError, SqlValue,
+    Statement,
+};
 
 /// Checks statements on a connection of its own, because the pool's may all wait for a lock. No job
 /// gets this connection afterwards.
-pub struct Preparer {
-    connection: Box<dyn Connection>,
+pub struct StatementChecker {
+    connection: Box<dyn DriverConnection>,
     /// The kind of the database.
-    pub dialect: Dialect,
+    pub dialect: SqlDialect,
 }
 
-impl Preparer {
+impl StatementChecker {
     /// Connects as for a job.
     ///
     /// # Errors
     /// The cause, and what to do.
-    pub async fn connect(settings: &Settings) -> Result<Self, Trouble> {
-        let address = settings.address().map_err(Trouble::down)?;
+    pub async fn connect(settings: &DatabaseSettings) -> Result<Self, DatabaseOutage> {
+        let address = settings.read_url().map_err(DatabaseOutage::total)?;
         let connection = driver::connect(&address, settings, &AtomicUsize::new(0)).await?;
         Ok(Self {
             connection,
@@ -32,28 +35,30 @@ impl Preparer {
     /// might have prevented doesn't count.
     ///
     /// # Errors
-    /// As [`Connection::prepare`].
+    /// As [`DriverConnection::prepare`].
     pub async fn prepare(
         &mut self,
         statement: Statement<'_>,
         earlier: &[Statement<'_>],
-        access: Access,
-    ) -> Result<(), Error> {
+        access: DatabaseAccess,
+    ) -> Result<(), SqlDriverError> {
         if earlier.iter().any(Statement::may_change_syntax) {
             return Ok(());
         }
 
-        let unknown_values = vec![Value::Null; statement.names.len()];
+        let unknown_values = vec![SqlValue::Null; statement.name_ranges.len()];
         let statement = Statement {
             parameters: &unknown_values,
             ..statement
         };
-        let bound = statement.bind(self.dialect).map_err(Error::Invalid)?;
+        let bound = statement
+            .bind(self.dialect)
+            .map_err(SqlDriverError::Invalid)?;
         let query = internal_query(&bound.text, &bound.parameters);
 
-        let is_read_only = access == Access::Read;
+        let is_read_only = access == DatabaseAccess::Read;
         match self.connection.prepare(query, is_read_only).await {
-            Err(Error::Failed(_))
+            Err(SqlDriverError::Failed(_))
                 if earlier
                     .iter()
                     .any(|other| other.may_change_names(self.dialect)) =>
@@ -68,7 +73,7 @@ impl Preparer {
     ///
     /// # Errors
     /// The cause, and what to do.
-    pub async fn check_writes(&mut self, receipts: bool) -> Result<(), Error> {
+    pub async fn check_writes(&mut self, receipts: bool) -> Result<(), SqlDriverError> {
         self.connection.check(receipts).await
     }
 

@@ -2,36 +2,39 @@
 
 use std::sync::Arc;
 
-use crate::{Access, Database, Databases, Dialect, Error, Trouble, Value, Verdict};
+use crate::{
+    Database, DatabaseAccess, DatabaseOutage, DatabaseRegistry, DatabaseVerdict, SqlDialect,
+    SqlDriverError, SqlValue,
+};
 
 /// The largest outcome in a receipt, in bytes.
 pub(crate) const OUTCOME_BYTES_MAX: usize = 64 << 20;
 /// The receipts that one statement lists or deletes.
-const PAGE: usize = 500;
+const PAGE_SIZE: usize = 500;
 
 /// Identifies a job in all its attempts: a SHA-256 hash.
-pub type Key = [u8; 32];
+pub type ReceiptKey = [u8; 32];
 
 /// A receipt without its outcome.
 #[derive(Debug, Clone, Copy)]
 pub struct Receipt<'a> {
     /// The column `job_key`.
-    pub key: &'a Key,
+    pub key: &'a ReceiptKey,
     /// The column `job`, which names the job in ASCII.
     pub job: &'a str,
 }
 
 /// A random key, so that checks do not wait for each other.
-pub(crate) fn key_of_a_check() -> Key {
+pub(crate) fn random_key() -> ReceiptKey {
     ring::rand::generate(&ring::rand::SystemRandom::new())
         .map(|key| key.expose())
         .unwrap_or_default()
 }
 
 /// The statements that create the table.
-pub fn schema(dialect: Dialect) -> &'static str {
+pub fn schema(dialect: SqlDialect) -> &'static str {
     match dialect {
-        Dialect::Postgres => {
+        SqlDialect::Postgres => {
             "create table hourhand_receipts (
   job_key    bytea primary key,
   job        text not null,
@@ -41,7 +44,7 @@ pub fn schema(dialect: Dialect) -> &'static str {
 create index hourhand_receipts_written_at on hourhand_receipts (written_at);
 "
         }
-        Dialect::Mysql => {
+        SqlDialect::Mysql => {
             "create table hourhand_receipts (
   job_key    binary(32) primary key,
   job        text not null,
@@ -51,7 +54,7 @@ create index hourhand_receipts_written_at on hourhand_receipts (written_at);
 ) engine = InnoDB, character set = utf8mb4;
 "
         }
-        Dialect::Sqlite => {
+        SqlDialect::Sqlite => {
             "create table hourhand_receipts (
   job_key    blob primary key,
   job        text not null,
@@ -66,26 +69,26 @@ create index hourhand_receipts_written_at on hourhand_receipts (written_at);
 
 /// The outage for a table that is missing, or that the user may not use. `reason` is the server's
 /// message.
-pub(crate) fn unusable(reason: impl std::fmt::Display) -> Trouble {
+pub(crate) fn unusable_table(reason: impl std::fmt::Display) -> DatabaseOutage {
     let message = format!(
         "cannot use the table hourhand_receipts: {reason}: create it as `hourhand database schema NAME` prints it; the \
          runner must be allowed to select, insert, update and delete"
     );
-    Trouble {
-        from: Access::Write,
+    DatabaseOutage {
+        min_access: DatabaseAccess::Write,
         message,
     }
 }
 
-pub(crate) fn too_large(bytes: usize) -> String {
+pub(crate) fn outcome_too_large(bytes: usize) -> String {
     format!(
         "nothing was written, because the job's result and new jobs take {bytes} bytes in its receipt: expected at \
          most 64 MiB"
     )
 }
 
-fn placeholder(dialect: Dialect, number: usize) -> String {
-    if dialect == Dialect::Postgres {
+fn placeholder(dialect: SqlDialect, number: usize) -> String {
+    if dialect == SqlDialect::Postgres {
         format!("${number}")
     } else {
         "?".to_owned()
@@ -93,7 +96,7 @@ fn placeholder(dialect: Dialect, number: usize) -> String {
 }
 
 /// Reads the outcome for a key.
-pub(crate) fn select(dialect: Dialect) -> String {
+pub(crate) fn select_outcome_sql(dialect: SqlDialect) -> String {
     format!(
         "select outcome from hourhand_receipts where job_key = {}",
         placeholder(dialect, 1)
@@ -101,7 +104,7 @@ pub(crate) fn select(dialect: Dialect) -> String {
 }
 
 /// Deletes the receipt with a key and an outcome. Another attempt may have replaced it meanwhile.
-pub(crate) fn delete(dialect: Dialect) -> String {
+pub(crate) fn delete_sql(dialect: SqlDialect) -> String {
     let key = placeholder(dialect, 1);
     let outcome = placeholder(dialect, 2);
     format!("delete from hourhand_receipts where job_key = {key} and outcome = {outcome}")
@@ -113,73 +116,76 @@ pub(crate) fn delete(dialect: Dialect) -> String {
 /// # Errors
 /// Why the job cannot start.
 pub async fn first_key(
-    databases: &Databases,
+    databases: &DatabaseRegistry,
     database: &Arc<Database>,
-    alias: &Key,
+    alias: &ReceiptKey,
     current: Receipt<'_>,
-) -> Result<Key, Verdict> {
-    if let Some(outage) = database.trouble(Access::Write) {
-        return Err(Verdict::waits(database, &outage));
+) -> Result<ReceiptKey, DatabaseVerdict> {
+    if let Some(outage) = database.outage(DatabaseAccess::Write) {
+        return Err(DatabaseVerdict::wait_out(database, &outage));
     }
     let dialect = database
         .dialect()
-        .map_err(|outage| Verdict::unavailable(database, &outage))?;
+        .map_err(|outage| DatabaseVerdict::report_outage(database, &outage))?;
 
     let insert = match dialect {
-        Dialect::Postgres => "values ($1, $2, $3) on conflict do nothing",
-        Dialect::Mysql => "values (?, ?, ?) on duplicate key update job = job",
-        Dialect::Sqlite => "values (?, ?, ?) on conflict do nothing",
+        SqlDialect::Postgres => "values ($1, $2, $3) on conflict do nothing",
+        SqlDialect::Mysql => "values (?, ?, ?) on duplicate key update job = job",
+        SqlDialect::Sqlite => "values (?, ?, ?) on conflict do nothing",
     };
     let insert = format!("insert into hourhand_receipts (job_key, job, outcome) {insert}");
     let row = [
-        Value::Bytes(alias.to_vec()),
-        Value::Text(current.job.to_owned()),
-        Value::Bytes(current.key.to_vec()),
+        SqlValue::Bytes(alias.to_vec()),
+        SqlValue::Text(current.job.to_owned()),
+        SqlValue::Bytes(current.key.to_vec()),
     ];
-    let to_verdict = |error| Verdict::of_receipt(database, error);
+    let to_verdict = |error| DatabaseVerdict::from_receipt_error(database, error);
     database
         .query(databases, &insert, &row, false)
         .await
         .map_err(to_verdict)?;
 
     let mut rows = database
-        .query(databases, &select(dialect), &row[..1], true)
+        .query(databases, &select_outcome_sql(dialect), &row[..1], true)
         .await
         .map_err(to_verdict)?;
     match rows.values.pop() {
-        Some(Value::Bytes(stored_key)) => Ok(stored_key.try_into().unwrap_or(*current.key)),
+        Some(SqlValue::Bytes(stored_key)) => Ok(stored_key.try_into().unwrap_or(*current.key)),
         _ => Ok(*current.key),
     }
 }
 
 /// The receipts that are older than `keep_receipts`.
-pub struct Old<'a> {
-    databases: &'a Databases,
+pub struct ExpiredReceipts<'a> {
+    databases: &'a DatabaseRegistry,
     database: &'a Database,
-    dialect: Dialect,
+    dialect: SqlDialect,
     /// The condition in SQL.
-    is_old: String,
+    expiry_condition: String,
 }
 
-impl<'a> Old<'a> {
+impl<'a> ExpiredReceipts<'a> {
     /// The expired receipts of one database.
     ///
     /// # Errors
     /// When its URL cannot be read.
-    pub fn of(databases: &'a Databases, database: &'a Database) -> Result<Self, Error> {
-        let dialect = database.dialect().map_err(Error::Unavailable)?;
+    pub fn new(
+        databases: &'a DatabaseRegistry,
+        database: &'a Database,
+    ) -> Result<Self, SqlDriverError> {
+        let dialect = database.dialect().map_err(SqlDriverError::Unavailable)?;
         let seconds = database.settings().keep_receipts.as_secs();
         let is_old = match dialect {
-            Dialect::Postgres => format!("written_at < now() - interval '{seconds} seconds'"),
-            Dialect::Mysql => format!("written_at < now() - interval {seconds} second"),
-            Dialect::Sqlite => format!("written_at < datetime('now', '-{seconds} seconds')"),
+            SqlDialect::Postgres => format!("written_at < now() - interval '{seconds} seconds'"),
+            SqlDialect::Mysql => format!("written_at < now() - interval {seconds} second"),
+            SqlDialect::Sqlite => format!("written_at < datetime('now', '-{seconds} seconds')"),
         };
 
         Ok(Self {
             databases,
             database,
             dialect,
-            is_old,
+            expiry_condition: is_old,
         })
     }
 
@@ -191,23 +197,23 @@ impl<'a> Old<'a> {
         &self,
         prefix: &str,
         skipped: usize,
-    ) -> Result<Vec<(Vec<u8>, String)>, Error> {
+    ) -> Result<Vec<(Vec<u8>, String)>, SqlDriverError> {
         let text = format!(
             "select job_key, job from hourhand_receipts where {} and substr(job, 1, {}) = {} \
-             order by written_at, job_key limit {PAGE} offset {skipped}",
-            self.is_old,
+             order by written_at, job_key limit {PAGE_SIZE} offset {skipped}",
+            self.expiry_condition,
             prefix.chars().count(),
             placeholder(self.dialect, 1)
         );
-        let parameters = [Value::Text(prefix.to_owned())];
+        let parameters = [SqlValue::Text(prefix.to_owned())];
         let rows = self
             .database
             .query(self.databases, &text, &parameters, true)
             .await?;
 
-        let receipt = |row: &[Value]| match row {
-            [Value::Bytes(key), Value::Text(job)] => Ok((key.clone(), job.clone())),
-            _ => Err(Error::Unavailable(unusable(
+        let receipt = |row: &[SqlValue]| match row {
+            [SqlValue::Bytes(key), SqlValue::Text(job)] => Ok((key.clone(), job.clone())),
+            _ => Err(SqlDriverError::Unavailable(unusable_table(
                 "job_key or job has another type",
             ))),
         };
@@ -218,17 +224,17 @@ impl<'a> Old<'a> {
     ///
     /// # Errors
     /// Those of a driver.
-    pub async fn delete(&self, keys: Vec<Vec<u8>>) -> Result<u64, Error> {
+    pub async fn delete(&self, keys: Vec<Vec<u8>>) -> Result<u64, SqlDriverError> {
         let placeholders: Vec<String> = (1..=keys.len())
             .map(|number| placeholder(self.dialect, number))
             .collect();
         let text = format!(
             "delete from hourhand_receipts where job_key in ({}) and {}",
             placeholders.join(", "),
-            self.is_old
+            self.expiry_condition
         );
 
-        let keys: Vec<Value> = keys.into_iter().map(Value::Bytes).collect();
+        let keys: Vec<SqlValue> = keys.into_iter().map(SqlValue::Bytes).collect();
         let deleted = self
             .database
             .query(self.databases, &text, &keys, false)

@@ -12,14 +12,14 @@ pub fn too_many_statements() -> String {
 }
 
 /// The message for a statement in a transaction in which an earlier one has failed with `error`.
-pub fn after_failure(error: &str) -> String {
+pub fn statement_after_failure(error: &str) -> String {
     format!(
         "an earlier statement has failed: {error}: return that error, or roll back to a savepoint"
     )
 }
 
 /// The message for the commit of a transaction in which a statement has failed with `error`.
-pub fn ignored_failure(error: &str) -> String {
+pub fn commit_after_failure(error: &str) -> String {
     format!(
         "nothing was written, because a statement failed and the handler went on: {error}: return the error, or roll \
          back to a savepoint"

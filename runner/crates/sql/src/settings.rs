@@ -7,12 +7,12 @@ use std::time::Duration;
 use hourhand_core::names::Name;
 use hourhand_util::secret_source::SecretSource;
 
-use crate::Address;
-use crate::outbox::Outbox;
+use crate::DatabaseUrl;
+use crate::outbox::OutboxSettings;
 
 /// The settings of one database.
 #[derive(Debug, Clone, PartialEq)]
-pub struct Settings {
+pub struct DatabaseSettings {
     /// The name that manifests use.
     pub name: Name,
     /// The source of the database's URL.
@@ -26,14 +26,14 @@ pub struct Settings {
     /// How long a transaction may wait for its next statement.
     pub idle_timeout: Duration,
     /// The time zone of its sessions; `None` for UTC in MySQL, and for the server's in PostgreSQL.
-    pub time_zone: Option<TimeZone>,
+    pub time_zone: Option<SessionTimeZone>,
     /// Whether runners drain its outbox table, and how.
-    pub outbox: Option<Outbox>,
+    pub outbox: Option<OutboxSettings>,
 }
 
 /// The setting `time_zone`.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum TimeZone {
+pub enum SessionTimeZone {
     /// The zone that the server gives to a new session.
     Server,
     /// An offset from UTC, such as `+08:00`.
@@ -42,7 +42,7 @@ pub enum TimeZone {
     Named(String),
 }
 
-impl TimeZone {
+impl SessionTimeZone {
     /// UTC.
     pub fn utc() -> Self {
         Self::Offset("+00:00".to_owned())
@@ -80,7 +80,7 @@ impl TimeZone {
 #[derive(Debug, Clone, PartialEq)]
 pub enum UrlSource {
     /// The URL itself.
-    Given(Box<Address>),
+    Literal(Box<DatabaseUrl>),
     /// A variable or a file.
     Secret(SecretSource),
 }
@@ -90,9 +90,9 @@ impl UrlSource {
     ///
     /// # Errors
     /// When it is invalid, or has a password. The message does not quote it.
-    pub fn written(text: &str, dir: &Path) -> Result<Self, String> {
-        let address = match Address::parse(text.trim())? {
-            Address::Sqlite(path) => Address::Sqlite(dir.join(path)),
+    pub fn parse_literal(text: &str, dir: &Path) -> Result<Self, String> {
+        let address = match DatabaseUrl::parse(text.trim())? {
+            DatabaseUrl::Sqlite(path) => DatabaseUrl::Sqlite(dir.join(path)),
             address if address.has_password() => {
                 return Err("expected a URL without a password, got one with a password: put the URL into a variable \
                             or a file, and write { env = \"VARIABLE\" } or { file = \"/path\" }"
@@ -100,11 +100,11 @@ impl UrlSource {
             }
             address => address,
         };
-        Ok(Self::Given(Box::new(address)))
+        Ok(Self::Literal(Box::new(address)))
     }
 }
 
-impl Settings {
+impl DatabaseSettings {
     /// The defaults.
     pub fn new(name: Name, url: UrlSource) -> Self {
         Self {
@@ -122,10 +122,10 @@ impl Settings {
     /// These settings with the URL that their source has now.
     ///
     /// # Errors
-    /// As [`address`](Self::address).
-    pub fn resolved(&self) -> Result<Arc<Self>, String> {
+    /// As [`read_url`](Self::read_url).
+    pub fn with_resolved_url(&self) -> Result<Arc<Self>, String> {
         Ok(Arc::new(Self {
-            url: UrlSource::Given(Box::new(self.address()?)),
+            url: UrlSource::Literal(Box::new(self.read_url()?)),
             ..self.clone()
         }))
     }
@@ -134,16 +134,16 @@ impl Settings {
     ///
     /// # Errors
     /// When it is missing or invalid. The message does not quote it.
-    pub fn address(&self) -> Result<Address, String> {
+    pub fn read_url(&self) -> Result<DatabaseUrl, String> {
         let source = match &self.url {
-            UrlSource::Given(address) => return Ok((**address).clone()),
+            UrlSource::Literal(address) => return Ok((**address).clone()),
             UrlSource::Secret(source) => source,
         };
 
         let text = source
             .read()
             .map_err(|reason| format!("cannot get the URL: {reason}"))?;
-        Address::parse(text.trim()).map_err(|reason| match source {
+        DatabaseUrl::parse(text.trim()).map_err(|reason| match source {
             SecretSource::Variable(name) => format!("the variable {name}: {reason}"),
             SecretSource::File(path) => format!("{}: {reason}", path.display()),
         })

@@ -16,36 +16,36 @@ use hourhand_core::clock::monotonic;
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
-use self::guard::Guard;
+use self::guard::SqliteHookState;
 pub(crate) use self::guard::{check_support, fits_in_transaction, sets_pragma};
-use self::session::{SHORT_LOCK_WAIT, Session};
-use crate::driver::{CONNECT_TIME_MAX, Connection, Query};
+use self::session::{SHORT_LOCK_WAIT, SqliteSession};
+use crate::driver::{CONNECT_TIMEOUT, DriverConnection, DriverQuery};
 use crate::receipts::Receipt;
-use crate::{Error, Rows, Settings, TimeZone, Trouble};
+use crate::{DatabaseOutage, DatabaseSettings, ResultSet, SessionTimeZone, SqlDriverError};
 
-type Call = Box<dyn FnOnce(&mut Session) + Send>;
+type SqliteThreadTask = Box<dyn FnOnce(&mut SqliteSession) + Send>;
 
-struct Sqlite {
-    calls: mpsc::Sender<Call>,
-    guard: Arc<Mutex<Guard>>,
+struct SqliteConnection {
+    calls: mpsc::Sender<SqliteThreadTask>,
+    guard: Arc<Mutex<SqliteHookState>>,
     is_usable: bool,
     /// Closes when the thread has closed the file.
-    ended: Option<oneshot::Receiver<()>>,
+    thread_ended: Option<oneshot::Receiver<()>>,
 }
 
 pub(crate) async fn connect(
     path: &Path,
-    settings: &Settings,
-) -> Result<Box<dyn Connection>, Trouble> {
+    settings: &DatabaseSettings,
+) -> Result<Box<dyn DriverConnection>, DatabaseOutage> {
     if let Some(zone) = &settings.time_zone
-        && ![TimeZone::Server, TimeZone::utc()].contains(zone)
+        && ![SessionTimeZone::Server, SessionTimeZone::utc()].contains(zone)
     {
-        return Err(Trouble::down(
+        return Err(DatabaseOutage::total(
             "SQLite computes in UTC: set time_zone to \"server\", or remove it",
         ));
     }
 
-    let guard = Guard::new(monotonic() + SHORT_LOCK_WAIT);
+    let guard = SqliteHookState::new(monotonic() + SHORT_LOCK_WAIT);
     let (calls, inbox) = mpsc::channel();
     let (opened_sender, opened) = oneshot::channel();
     let (ended_sender, ended) = oneshot::channel();
@@ -56,10 +56,10 @@ pub(crate) async fn connect(
     let work = move || {
         // Dropping this sender signals that the file is closed.
         let _ended_sender = ended_sender;
-        match Session::open(&path, thread_guard) {
+        match SqliteSession::open(&path, thread_guard) {
             Ok(session) => {
                 let _ = opened_sender.send(Ok(()));
-                serve(session, &inbox, idle_timeout);
+                serve_calls(session, &inbox, idle_timeout);
             }
             Err(outage) => drop(opened_sender.send(Err(outage))),
         }
@@ -67,21 +67,27 @@ pub(crate) async fn connect(
     std::thread::Builder::new()
         .name("database".into())
         .spawn(work)
-        .map_err(|error| Trouble::down(format!("cannot start a thread: {error}")))?;
+        .map_err(|error| DatabaseOutage::total(format!("cannot start a thread: {error}")))?;
 
-    opened.await.map_err(|_| Trouble::down(THREAD_ENDED))??;
-    Ok(Box::new(Sqlite {
+    opened
+        .await
+        .map_err(|_| DatabaseOutage::total(THREAD_ENDED))??;
+    Ok(Box::new(SqliteConnection {
         calls,
         guard,
         is_usable: true,
-        ended: Some(ended),
+        thread_ended: Some(ended),
     }))
 }
 
 const THREAD_ENDED: &str = "the thread of the connection has ended";
 
 /// Answers calls until the connection is dropped. Closing the file rolls back.
-fn serve(mut session: Session, inbox: &mpsc::Receiver<Call>, idle_timeout: Duration) {
+fn serve_calls(
+    mut session: SqliteSession,
+    inbox: &mpsc::Receiver<SqliteThreadTask>,
+    idle_timeout: Duration,
+) {
     loop {
         let timeout = if session.is_in_transaction() {
             idle_timeout
@@ -92,7 +98,7 @@ fn serve(mut session: Session, inbox: &mpsc::Receiver<Call>, idle_timeout: Durat
         match inbox.recv_timeout(timeout) {
             Ok(call) => call(&mut session),
             Err(mpsc::RecvTimeoutError::Timeout) => {
-                session.end_with(Error::Broken(
+                session.poison(SqlDriverError::ConnectionLost(
                     "the transaction was idle for too long".into(),
                 ));
             }
@@ -101,12 +107,12 @@ fn serve(mut session: Session, inbox: &mpsc::Receiver<Call>, idle_timeout: Durat
     }
 }
 
-impl Sqlite {
+impl SqliteConnection {
     /// Runs `work` on the connection's thread, and waits for its result.
-    async fn call<T: Send + 'static>(
+    async fn on_thread<T: Send + 'static>(
         &mut self,
-        work: impl FnOnce(&mut Session) -> Result<T, Error> + Send + 'static,
-    ) -> Result<T, Error> {
+        work: impl FnOnce(&mut SqliteSession) -> Result<T, SqlDriverError> + Send + 'static,
+    ) -> Result<T, SqlDriverError> {
         let (reply, answer) = oneshot::channel();
 
         // The connection stays unusable if this future is dropped.
@@ -118,26 +124,28 @@ impl Sqlite {
 
         let (result, is_usable) = answer
             .await
-            .map_err(|_| Error::Broken(THREAD_ENDED.into()))?;
+            .map_err(|_| SqlDriverError::ConnectionLost(THREAD_ENDED.into()))?;
         self.is_usable = is_usable;
         result
     }
 
-    /// Like [`Self::call`], with a copy of the query, because the thread may outlive the original.
-    async fn query<T: Send + 'static>(
+    /// Like [`Self::on_thread`], with a copy of the query, because the thread may outlive the original.
+    async fn query_on_thread<T: Send + 'static>(
         &mut self,
-        query: Query<'_>,
-        work: impl FnOnce(&mut Session, Query<'_>) -> Result<T, Error> + Send + 'static,
-    ) -> Result<T, Error> {
+        query: DriverQuery<'_>,
+        work: impl FnOnce(&mut SqliteSession, DriverQuery<'_>) -> Result<T, SqlDriverError>
+        + Send
+        + 'static,
+    ) -> Result<T, SqlDriverError> {
         let text = query.text.to_owned();
         let parameters = query.parameters.to_vec();
-        let limits = query.bounds;
+        let limits = query.limits;
 
-        self.call(move |session| {
-            let query = Query {
+        self.on_thread(move |session| {
+            let query = DriverQuery {
                 text: &text,
                 parameters: &parameters,
-                bounds: limits,
+                limits,
             };
             work(session, query)
         })
@@ -145,34 +153,46 @@ impl Sqlite {
     }
 }
 
-impl Drop for Sqlite {
+impl Drop for SqliteConnection {
     fn drop(&mut self) {
         self.guard.lock().is_closed = true;
     }
 }
 
 #[async_trait]
-impl Connection for Sqlite {
+impl DriverConnection for SqliteConnection {
     fn is_usable(&mut self) -> bool {
         self.is_usable
     }
 
-    async fn in_session(&mut self, query: Query<'_>, is_read_only: bool) -> Result<Rows, Error> {
-        self.query(query, move |session, query| {
-            session.in_session(query, is_read_only)
+    async fn run_in_session(
+        &mut self,
+        query: DriverQuery<'_>,
+        is_read_only: bool,
+    ) -> Result<ResultSet, SqlDriverError> {
+        self.query_on_thread(query, move |session, query| {
+            session.run_in_session(query, is_read_only)
         })
         .await
     }
 
-    async fn alone(&mut self, query: Query<'_>, is_read_only: bool) -> Result<Rows, Error> {
-        self.query(query, move |session, query| {
-            session.alone(query, is_read_only)
+    async fn run_standalone(
+        &mut self,
+        query: DriverQuery<'_>,
+        is_read_only: bool,
+    ) -> Result<ResultSet, SqlDriverError> {
+        self.query_on_thread(query, move |session, query| {
+            session.run_standalone(query, is_read_only)
         })
         .await
     }
 
-    async fn prepare(&mut self, query: Query<'_>, is_read_only: bool) -> Result<(), Error> {
-        self.query(query, move |session, query| {
+    async fn prepare(
+        &mut self,
+        query: DriverQuery<'_>,
+        is_read_only: bool,
+    ) -> Result<(), SqlDriverError> {
+        self.query_on_thread(query, move |session, query| {
             session.prepare(query, is_read_only)
         })
         .await
@@ -181,49 +201,52 @@ impl Connection for Sqlite {
     async fn begin(
         &mut self,
         receipt: Option<Receipt<'_>>,
-        first: Query<'_>,
-    ) -> Result<Rows, Error> {
+        first: DriverQuery<'_>,
+    ) -> Result<ResultSet, SqlDriverError> {
         let receipt = receipt.map(|receipt| (*receipt.key, receipt.job.to_owned()));
-        self.query(first, move |session, first| {
+        self.query_on_thread(first, move |session, first| {
             let receipt = receipt.as_ref().map(|(key, job)| Receipt { key, job });
             session.begin(receipt, first)
         })
         .await
     }
 
-    async fn run(&mut self, query: Query<'_>) -> Result<Rows, Error> {
-        self.query(query, Session::run).await
+    async fn run(&mut self, query: DriverQuery<'_>) -> Result<ResultSet, SqlDriverError> {
+        self.query_on_thread(query, SqliteSession::run).await
     }
 
-    async fn commit(&mut self, outcome: Option<(Receipt<'_>, &[u8])>) -> Result<(), Error> {
+    async fn commit(
+        &mut self,
+        outcome: Option<(Receipt<'_>, &[u8])>,
+    ) -> Result<(), SqlDriverError> {
         let outcome = outcome.map(|(receipt, outcome)| (*receipt.key, outcome.to_vec()));
-        self.call(move |session| {
+        self.on_thread(move |session| {
             session.commit(outcome.as_ref().map(|(key, bytes)| (key, &bytes[..])))
         })
         .await
     }
 
-    async fn try_commit(&mut self) -> Result<(), Error> {
-        self.call(|session| session.try_commit()).await
+    async fn check_commit(&mut self) -> Result<(), SqlDriverError> {
+        self.on_thread(|session| session.check_commit()).await
     }
 
-    async fn rollback(&mut self) -> Result<(), Error> {
-        self.call(|session| {
+    async fn rollback(&mut self) -> Result<(), SqlDriverError> {
+        self.on_thread(|session| {
             session.rollback();
             Ok(())
         })
         .await
     }
 
-    async fn check(&mut self, receipts: bool) -> Result<(), Error> {
-        self.call(move |session| session.check(receipts)).await
+    async fn check(&mut self, receipts: bool) -> Result<(), SqlDriverError> {
+        self.on_thread(move |session| session.check(receipts)).await
     }
 
     async fn close(mut self: Box<Self>) {
-        let ended = self.ended.take();
+        let ended = self.thread_ended.take();
         drop(self);
         if let Some(ended) = ended {
-            let _ = tokio::time::timeout(CONNECT_TIME_MAX, ended).await;
+            let _ = tokio::time::timeout(CONNECT_TIMEOUT, ended).await;
         }
     }
 }

@@ -4,19 +4,19 @@ mod bind;
 mod decimals;
 mod isolation;
 mod lists;
-mod needs;
 mod outline;
 mod placeholders;
-mod shape;
+mod redact;
+mod requirements;
 mod tokens;
 
 use std::ops::Range;
 
-pub(crate) use self::bind::Bound;
-pub use self::isolation::{Isolation, unlocked_copy};
-pub(crate) use self::outline::{Outline, Place};
-pub use self::tokens::{Token, tokens};
-use crate::{Access, Dialect, Value};
+pub(crate) use self::bind::BoundStatement;
+pub use self::isolation::{IsolationLevel, find_unlocked_copy};
+pub(crate) use self::outline::{SurroundingTokens, TokenizedStatement};
+pub use self::tokens::{SqlToken, tokens};
+use crate::{DatabaseAccess, SqlDialect, SqlValue};
 
 /// A word is cut to this length before it is copied. Every keyword is shorter.
 const KEYWORD_BYTES_MAX: usize = 20;
@@ -27,20 +27,20 @@ pub struct Statement<'a> {
     /// The text, as the handler wrote it.
     pub text: &'a str,
     /// The values for its placeholders, in order.
-    pub parameters: &'a [Value],
+    pub parameters: &'a [SqlValue],
     /// For a `.sql` handler: where each `:name` is in the text, one for each parameter. Otherwise empty.
-    pub names: &'a [Range<usize>],
+    pub name_ranges: &'a [Range<usize>],
     /// For a `.sql` handler: all statements of its file, which are one session. Otherwise empty.
     pub file: &'a [Statement<'a>],
 }
 
 impl<'a> Statement<'a> {
     /// A statement of a module, without parameters.
-    pub fn of(text: &'a str) -> Self {
+    pub fn new(text: &'a str) -> Self {
         Self {
             text,
             parameters: &[],
-            names: &[],
+            name_ranges: &[],
             file: &[],
         }
     }
@@ -49,9 +49,13 @@ impl<'a> Statement<'a> {
     ///
     /// # Errors
     /// When it would begin or end one, which only the runner does.
-    pub fn control(&self, dialect: Dialect, access: Access) -> Result<Control, String> {
+    pub fn transaction_control(
+        &self,
+        dialect: SqlDialect,
+        access: DatabaseAccess,
+    ) -> Result<TransactionControl, String> {
         if self.starts_with(dialect, "update select insert delete") {
-            return Ok(Control::None);
+            return Ok(TransactionControl::None);
         }
 
         let words: Vec<String> = first_words(dialect, self.text)
@@ -62,25 +66,25 @@ impl<'a> Statement<'a> {
 
         let word = match words[..] {
             ["ROLLBACK", "TO", ..] | ["ROLLBACK", "WORK" | "TRANSACTION", "TO"]
-                if access == Access::Write =>
+                if access == DatabaseAccess::Write =>
             {
-                return Ok(Control::RollbackToSavepoint);
+                return Ok(TransactionControl::RollbackToSavepoint);
             }
-            ["BEGIN", "NOT", "ATOMIC"] => return Ok(Control::None),
+            ["BEGIN", "NOT", "ATOMIC"] => return Ok(TransactionControl::None),
             [
                 word @ ("BEGIN" | "START" | "COMMIT" | "END" | "ROLLBACK" | "ABORT" | "XA"),
                 ..,
             ]
             | [word @ "PREPARE", "TRANSACTION", ..] => word,
-            [word @ ("SAVEPOINT" | "RELEASE"), ..] if access != Access::Write => word,
-            _ => return Ok(Control::None),
+            [word @ ("SAVEPOINT" | "RELEASE"), ..] if access != DatabaseAccess::Write => word,
+            _ => return Ok(TransactionControl::None),
         };
 
         let rule = match access {
-            Access::Write => {
+            DatabaseAccess::Write => {
                 "the attempt is one transaction, which commits if the handler succeeds"
             }
-            Access::Read | Access::Autocommit => {
+            DatabaseAccess::Read | DatabaseAccess::Autocommit => {
                 "each statement is a transaction; for a longer one, grant \"write\""
             }
         };
@@ -92,7 +96,7 @@ impl<'a> Statement<'a> {
 
 /// What an allowed statement does to the transaction.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Control {
+pub enum TransactionControl {
     /// Nothing.
     None,
     /// It undoes what came after a savepoint, a failed statement too.
@@ -105,10 +109,12 @@ fn truncate_keyword(word: &str) -> &str {
 
 /// The words at the beginning of a statement, without comments, up to the first other character. The content of a
 /// comment that MySQL executes counts as words.
-pub(crate) fn first_words(dialect: Dialect, text: &str) -> impl Iterator<Item = Token<'_>> {
-    let is_word = |token: &Token<'_>| token.text.starts_with(char::is_alphabetic) && !token.is_open;
+pub(crate) fn first_words(dialect: SqlDialect, text: &str) -> impl Iterator<Item = SqlToken<'_>> {
+    let is_word = |token: &SqlToken<'_>| {
+        token.text.starts_with(char::is_alphabetic) && !token.is_unterminated
+    };
     tokens(dialect, text)
-        .filter(|token| token.text != ";" && !token.is_mark())
+        .filter(|token| token.text != ";" && !token.is_comment_delimiter())
         .take_while(is_word)
 }
 
@@ -118,24 +124,26 @@ mod tests {
 
     #[test]
     fn the_end_of_a_transaction_is_found_behind_the_comments_of_each_dialect() {
-        use Dialect::{Mysql, Postgres, Sqlite};
-        let savepoint = Some(Control::RollbackToSavepoint);
+        use SqlDialect::{Mysql, Postgres, Sqlite};
+        let savepoint = Some(TransactionControl::RollbackToSavepoint);
         for (dialect, text, expected) in [
             (Postgres, " ;\n-- a\rcommit and chain", None),
             (Postgres, "/* /* */ select */ End", None),
             (Postgres, "/*/ */ prepare/**/transaction 'x'", None),
             (Postgres, "rollback work to a", savepoint),
             (Postgres, "rollback -- to a", None),
-            (Postgres, "/* commit", Some(Control::None)),
+            (Postgres, "/* commit", Some(TransactionControl::None)),
             (Mysql, "/* /* */ commit", None),
             (Mysql, "# a\n/*!50000 commit */", None),
             (Mysql, "/*M!100000 */ xa end 'x'", None),
-            (Mysql, "select 'commit'", Some(Control::None)),
+            (Mysql, "select 'commit'", Some(TransactionControl::None)),
             (Sqlite, "\u{feff}ROLLBACK TO a", savepoint),
-            (Sqlite, "committee", Some(Control::None)),
+            (Sqlite, "committee", Some(TransactionControl::None)),
         ] {
             assert_eq!(
-                Statement::of(text).control(dialect, Access::Write).ok(),
+                Statement::new(text)
+                    .transaction_control(dialect, DatabaseAccess::Write)
+                    .ok(),
                 expected,
                 "{text}"
             );

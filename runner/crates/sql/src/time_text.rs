@@ -12,7 +12,7 @@ const BYTES_MAX: usize = 80;
 
 /// A date with a time of day, such as `2026-01-02 03:04` or `2026-01-02T03:04:05.678+08:00`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct TimeText<'a> {
+pub(crate) struct TimestampText<'a> {
     /// All but the zone.
     local: &'a str,
     /// The byte between the date and the time of day.
@@ -24,11 +24,11 @@ pub(crate) struct TimeText<'a> {
     zone: &'a str,
 }
 
-impl<'a> TimeText<'a> {
+impl<'a> TimestampText<'a> {
     pub(crate) fn parse(text: &'a str) -> Option<Self> {
         let (minutes, rest) = text.split_at_checked(MINUTES_END)?;
-        let is_time =
-            has_form(minutes, "0000-00-00 00:00") || has_form(minutes, "0000-00-00T00:00");
+        let is_time = matches_pattern(minutes, "0000-00-00 00:00")
+            || matches_pattern(minutes, "0000-00-00T00:00");
         if !is_time || text.len() > BYTES_MAX {
             return None;
         }
@@ -75,11 +75,11 @@ impl<'a> TimeText<'a> {
 
 /// Whether the text is a date, such as `2026-01-02`.
 pub(crate) fn is_date(text: &str) -> bool {
-    has_form(text, "0000-00-00") && text.parse::<Date>().is_ok()
+    matches_pattern(text, "0000-00-00") && text.parse::<Date>().is_ok()
 }
 
 /// In `pattern`, each `0` stands for any digit.
-fn has_form(text: &str, pattern: &str) -> bool {
+fn matches_pattern(text: &str, pattern: &str) -> bool {
     let fits =
         |(byte, expected): (u8, u8)| byte == expected || expected == b'0' && byte.is_ascii_digit();
 
@@ -103,7 +103,7 @@ mod tests {
             "2026-01-02T04:04:05.5+01:00[Europe/Berlin]",
         ] {
             assert_eq!(
-                TimeText::parse(text).unwrap().timestamp(),
+                TimestampText::parse(text).unwrap().timestamp(),
                 expected,
                 "{text}"
             );
@@ -117,7 +117,7 @@ mod tests {
             "2026-01-02 03:04:05 at home",
             "2026-01-02 03:04:0é",
         ] {
-            assert_eq!(TimeText::parse(text), None, "{text}");
+            assert_eq!(TimestampText::parse(text), None, "{text}");
         }
     }
 
@@ -136,8 +136,8 @@ mod tests {
                 false,
             ),
         ] {
-            let one = TimeText::parse(one).unwrap();
-            let other = TimeText::parse(other).unwrap();
+            let one = TimestampText::parse(one).unwrap();
+            let other = TimestampText::parse(other).unwrap();
 
             assert_eq!(one.sorts_with(&other), expected, "{one:?}");
         }

@@ -3,7 +3,7 @@
 use std::path::Path;
 use std::sync::Arc;
 
-use hourhand_core::tls::{self, Policy, Trusted};
+use hourhand_core::tls::{self, CertificatePolicy, TrustedCertificates};
 use ring::digest;
 use rustls::crypto::CryptoProvider;
 use rustls::pki_types::pem::PemObject;
@@ -14,7 +14,7 @@ use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 
-use crate::address::{SslMode, Tls};
+use crate::address::{SslMode, TlsOptions};
 
 /// The largest file of certificates.
 const FILE_BYTES_MAX: u64 = 8 << 20;
@@ -25,18 +25,18 @@ const ECDSA_OID_PREFIX: &[u8] = b"\x2a\x86\x48\xce\x3d\x04\x03";
 
 /// Encrypts connections to one host.
 #[derive(Clone)]
-pub(crate) struct Connector {
+pub(crate) struct PostgresTlsConnector {
     inner: TlsConnector,
     name: ServerName<'static>,
     /// Whether the handshake begins without a request for it.
     pub(crate) is_direct: bool,
 }
 
-impl Connector {
+impl PostgresTlsConnector {
     /// Reads the files that the URL names.
-    pub(crate) async fn new(settings: &Tls, host: &str) -> Result<Self, String> {
+    pub(crate) async fn new(settings: &TlsOptions, host: &str) -> Result<Self, String> {
         let builder = verification_policy(settings).await?.client()?;
-        let mut config = match &settings.identity {
+        let mut config = match &settings.client_identity {
             None => builder.with_no_client_auth(),
             Some((certificate, key)) => {
                 let identity = read_identity(certificate, key, builder.crypto_provider()).await?;
@@ -75,16 +75,16 @@ impl Connector {
 }
 
 /// Which certificates of the server are accepted.
-async fn verification_policy(settings: &Tls) -> Result<Policy, String> {
+async fn verification_policy(settings: &TlsOptions) -> Result<CertificatePolicy, String> {
     let checks_name = settings.mode == SslMode::VerifyFull;
     let path = match &settings.authorities {
         Some(path) => path,
-        None if checks_name => return Ok(Policy::NameOrSubject(tls::trusted().await?)),
-        None => return Ok(Policy::Any),
+        None if checks_name => return Ok(CertificatePolicy::NameOrSubject(tls::trusted().await?)),
+        None => return Ok(CertificatePolicy::Any),
     };
 
-    let certificates = read("sslrootcert", path).await?;
-    let Some(trusted) = Trusted::new(certificates.into()) else {
+    let certificates = read_pem("sslrootcert", path).await?;
+    let Some(trusted) = TrustedCertificates::new(certificates.into()) else {
         return Err(format!(
             "cannot use sslrootcert {}: it has no usable certificate",
             path.display()
@@ -92,9 +92,9 @@ async fn verification_policy(settings: &Tls) -> Result<Policy, String> {
     };
 
     if checks_name {
-        Ok(Policy::NameOrSubject(trusted))
+        Ok(CertificatePolicy::NameOrSubject(trusted))
     } else {
-        Ok(Policy::AnyName(trusted))
+        Ok(CertificatePolicy::AnyName(trusted))
     }
 }
 
@@ -105,12 +105,14 @@ async fn read_identity(
     provider: &CryptoProvider,
 ) -> Result<CertifiedKey, String> {
     let unusable = |error| format!("cannot use sslcert with sslkey: {error}");
-    let key = read::<PrivateKeyDer>("sslkey", key).await?.swap_remove(0);
+    let key = read_pem::<PrivateKeyDer>("sslkey", key)
+        .await?
+        .swap_remove(0);
     let key = provider
         .key_provider
         .load_private_key(key)
         .map_err(unusable)?;
-    let identity = CertifiedKey::new(read("sslcert", certificate).await?, key);
+    let identity = CertifiedKey::new(read_pem("sslcert", certificate).await?, key);
 
     // Only the server must be able to read the certificate, which may be of X.509 version 1.
     match identity.keys_match() {
@@ -120,7 +122,7 @@ async fn read_identity(
 }
 
 /// The items of a PEM file: at least one.
-async fn read<T: PemObject>(parameter: &str, path: &Path) -> Result<Vec<T>, String> {
+async fn read_pem<T: PemObject>(parameter: &str, path: &Path) -> Result<Vec<T>, String> {
     let unusable = |reason| format!("cannot use {parameter} {}: {reason}", path.display());
 
     let file = path.to_owned();
@@ -137,7 +139,7 @@ async fn read<T: PemObject>(parameter: &str, path: &Path) -> Result<Vec<T>, Stri
 }
 
 /// The hash of the server's certificate for channel binding (RFC 5929), if its signature names a known hash.
-pub(crate) fn end_point(stream: &TlsStream<TcpStream>) -> Option<Vec<u8>> {
+pub(crate) fn channel_binding_hash(stream: &TlsStream<TcpStream>) -> Option<Vec<u8>> {
     let (_, connection) = stream.get_ref();
     let certificate = connection.peer_certificates()?.first()?;
     if !tls::is_readable(certificate) {

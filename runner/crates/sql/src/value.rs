@@ -3,7 +3,7 @@
 use hourhand_core::clock::Monotonic;
 use serde::de::IgnoredAny;
 
-use crate::Error;
+use crate::SqlDriverError;
 
 /// The most rows of one answer.
 pub const ROWS_MAX: usize = 10_000;
@@ -12,7 +12,7 @@ pub const ANSWER_BYTES_MAX: usize = 16 << 20;
 
 /// A parameter, or the value of a column.
 #[derive(Debug, Clone, PartialEq)]
-pub enum Value {
+pub enum SqlValue {
     /// SQL's `NULL`.
     Null,
     /// A boolean.
@@ -38,7 +38,7 @@ pub enum Value {
     Milliseconds(i64),
 }
 
-impl Value {
+impl SqlValue {
     /// The parameter for a value of JSON. `None` for a string with half of a surrogate pair.
     pub fn from_json(json: &str) -> Option<Self> {
         Some(match json.as_bytes().first() {
@@ -53,7 +53,7 @@ impl Value {
     }
 
     /// The parameter for a module's JSON. The interface has no decimals, so the SDKs send one as a number of JSON.
-    pub fn from_json_of_module(json: String) -> Self {
+    pub fn from_module_json(json: String) -> Self {
         let is_number = json.starts_with(|c: char| c == '-' || c.is_ascii_digit())
             && json.ends_with(|c: char| c.is_ascii_digit())
             && serde_json::from_str::<IgnoredAny>(&json).is_ok();
@@ -73,7 +73,7 @@ impl Value {
     }
 
     /// The memory that it uses, in bytes.
-    pub fn bytes(&self) -> usize {
+    pub fn memory_bytes(&self) -> usize {
         let element_bytes = |text: &Option<String>| {
             size_of::<Option<String>>() + text.as_ref().map_or(0, String::len)
         };
@@ -96,23 +96,23 @@ impl Value {
 
 /// The answer to a statement.
 #[derive(Debug, Clone, Default, PartialEq)]
-pub struct Rows {
+pub struct ResultSet {
     /// The name and the type of each column. Empty for a statement that returns no rows.
     pub columns: Vec<(String, String)>,
     /// The values, row after row.
-    pub values: Vec<Value>,
+    pub values: Vec<SqlValue>,
     /// The rows that an `INSERT`, `UPDATE`, `DELETE` or `MERGE` matched. 0 for other statements.
     pub changed: u64,
     /// The id that MySQL or SQLite generated for an inserted row.
     pub last_id: Option<u64>,
-    /// Whether all values are left out, by [`Excess::Dropped`].
+    /// Whether all values are left out, by [`OversizePolicy::DropRows`].
     pub is_dropped: bool,
 }
 
-impl Rows {
+impl ResultSet {
     /// The first value, if it is an integer.
-    pub(crate) fn number(&self) -> Option<i64> {
-        if let Value::Integer(number) = self.values.first()? {
+    pub(crate) fn first_integer(&self) -> Option<i64> {
+        if let SqlValue::Integer(number) = self.values.first()? {
             Some(*number)
         } else {
             None
@@ -127,39 +127,39 @@ impl Rows {
 
 /// The limits of one statement.
 #[derive(Debug, Clone, Copy)]
-pub struct Bounds {
+pub struct StatementLimits {
     /// When the server ends the statement.
     pub deadline: Monotonic,
-    /// The largest answer: the sum of [`Value::bytes`].
+    /// The largest answer: the sum of [`SqlValue::memory_bytes`].
     pub bytes_max: usize,
     /// What happens to a larger one.
-    pub excess: Excess,
+    pub oversize: OversizePolicy,
 }
 
 /// What happens to an answer over the limits.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Excess {
+pub enum OversizePolicy {
     /// The statement fails.
-    Refused,
+    Fail,
     /// The statement runs to its end, and has no rows.
-    Dropped,
+    DropRows,
     /// The statement runs to its end, and has no rows, however small its answer is.
-    Unwanted,
+    AlwaysDropRows,
 }
 
-impl Bounds {
+impl StatementLimits {
     /// Applies the policy to an answer that has reached this size. Returns whether the driver keeps
     /// further values.
-    pub(crate) fn keeps(
+    pub(crate) fn enforce(
         &self,
-        answer: &mut Rows,
+        answer: &mut ResultSet,
         rows: usize,
         bytes: usize,
-    ) -> Result<bool, Error> {
-        match self.excess {
-            Excess::Refused => self.check(rows, bytes)?,
-            Excess::Dropped if rows <= ROWS_MAX && bytes <= self.bytes_max => {}
-            Excess::Dropped | Excess::Unwanted => answer.drop_values(),
+    ) -> Result<bool, SqlDriverError> {
+        match self.oversize {
+            OversizePolicy::Fail => self.check_size(rows, bytes)?,
+            OversizePolicy::DropRows if rows <= ROWS_MAX && bytes <= self.bytes_max => {}
+            OversizePolicy::DropRows | OversizePolicy::AlwaysDropRows => answer.drop_values(),
         }
         Ok(!answer.is_dropped)
     }
@@ -167,8 +167,8 @@ impl Bounds {
     /// Checks the size of an answer so far. Drivers call it while they read, before they buffer more.
     ///
     /// # Errors
-    /// [`Error::Limit`].
-    pub fn check(&self, rows: usize, bytes: usize) -> Result<(), Error> {
+    /// [`SqlDriverError::Limit`].
+    pub fn check_size(&self, rows: usize, bytes: usize) -> Result<(), SqlDriverError> {
         let limit = if rows > ROWS_MAX {
             format!("{ROWS_MAX} rows")
         } else if bytes > self.bytes_max {
@@ -177,7 +177,7 @@ impl Bounds {
             return Ok(());
         };
 
-        Err(Error::Limit(format!(
+        Err(SqlDriverError::Limit(format!(
             "the answer to a statement may have at most {limit}, and this one has more: read it in pages, with LIMIT"
         )))
     }

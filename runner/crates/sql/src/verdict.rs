@@ -2,29 +2,29 @@
 
 use std::sync::Arc;
 
-use crate::{Database, DbError, Error, Trouble};
+use crate::{Database, DatabaseOutage, DbError, SqlDriverError};
 
 /// An outcome of an attempt that overrides the handler's.
 #[derive(Debug, Clone, PartialEq)]
-pub enum Verdict {
+pub enum DatabaseVerdict {
     /// An attempt has committed. Its outcome is empty if the receipt has none.
-    Receipt(Vec<u8>),
+    AlreadyCommitted(Vec<u8>),
     /// The job is not at fault. It waits, and this doesn't count as an attempt.
     Wait(String),
     /// A deadlock, a lost connection or a timeout. The job is at fault only if this repeats.
-    Again(String),
+    Retry(String),
     /// The attempt has failed.
     Failed(String),
 }
 
-impl Verdict {
+impl DatabaseVerdict {
     /// Marks the database as unavailable, so that this job and its other jobs wait.
-    pub(crate) fn unavailable(database: &Arc<Database>, outage: &Trouble) -> Self {
-        database.report(outage);
-        Self::waits(database, outage)
+    pub(crate) fn report_outage(database: &Arc<Database>, outage: &DatabaseOutage) -> Self {
+        database.report_outage(outage);
+        Self::wait_out(database, outage)
     }
 
-    pub(crate) fn waits(database: &Database, outage: &Trouble) -> Self {
+    pub(crate) fn wait_out(database: &Database, outage: &DatabaseOutage) -> Self {
         Self::Wait(format!(
             "database {} is unavailable: {outage}",
             database.name()
@@ -36,10 +36,10 @@ impl Verdict {
     }
 
     /// The verdict for an error while reading the receipt.
-    pub(crate) fn of_receipt(database: &Arc<Database>, error: Error) -> Self {
+    pub(crate) fn from_receipt_error(database: &Arc<Database>, error: SqlDriverError) -> Self {
         match error {
-            Error::Unavailable(outage) => Self::unavailable(database, &outage),
-            error => Self::Again(format!(
+            SqlDriverError::Unavailable(outage) => Self::report_outage(database, &outage),
+            error => Self::Retry(format!(
                 "database {}: cannot read the receipt: {error}",
                 database.name()
             )),
@@ -50,30 +50,32 @@ impl Verdict {
 /// Why a statement of an attempt returns no rows.
 pub(crate) enum StatementError {
     /// The statement itself has failed, and the handler gets the error.
-    ForHandler(Error),
+    ForHandler(SqlDriverError),
     /// The attempt cannot continue.
-    EndsAttempt(Verdict),
+    EndsAttempt(DatabaseVerdict),
 }
 
 impl StatementError {
     pub(crate) fn invalid(reason: String) -> Self {
-        Self::ForHandler(Error::Invalid(reason))
+        Self::ForHandler(SqlDriverError::Invalid(reason))
     }
 
     /// Separates the errors that end the attempt from those of the statement itself. Reports an
     /// outage to `database`.
-    pub(crate) fn classify(database: &Arc<Database>, error: Error) -> Self {
+    pub(crate) fn classify(database: &Arc<Database>, error: SqlDriverError) -> Self {
         let name = database.name();
         let verdict = match error {
-            Error::Unavailable(outage) => Verdict::unavailable(database, &outage),
+            SqlDriverError::Unavailable(outage) => {
+                DatabaseVerdict::report_outage(database, &outage)
+            }
             // The server's message is left out, because it may quote a parameter.
-            Error::Conflict(DbError { sqlstate, .. }) => Verdict::Again(format!(
+            SqlDriverError::Conflict(DbError { sqlstate, .. }) => DatabaseVerdict::Retry(format!(
                 "database {name}: a deadlock or a conflict with another transaction (SQLSTATE {sqlstate})"
             )),
-            Error::Broken(_) | Error::HasReceipt => {
-                Verdict::Again(format!("database {name}: {error}"))
+            SqlDriverError::ConnectionLost(_) | SqlDriverError::HasReceipt => {
+                DatabaseVerdict::Retry(format!("database {name}: {error}"))
             }
-            Error::Failed(_) | Error::Limit(_) | Error::Invalid(_) => {
+            SqlDriverError::Failed(_) | SqlDriverError::Limit(_) | SqlDriverError::Invalid(_) => {
                 return Self::ForHandler(error);
             }
         };
@@ -82,8 +84,8 @@ impl StatementError {
     }
 }
 
-impl From<Verdict> for StatementError {
-    fn from(verdict: Verdict) -> Self {
+impl From<DatabaseVerdict> for StatementError {
+    fn from(verdict: DatabaseVerdict) -> Self {
         Self::EndsAttempt(verdict)
     }
 }

@@ -31,9 +31,9 @@ use hourhand_core::names::Name;
 use hourhand_core::spelled;
 use hourhand_core::words;
 use hourhand_store::checks::random_text;
-use hourhand_store::{IdMemory, Store, StoreError};
+use hourhand_store::{IdRetention, Store, StoreError};
 
-use self::file::database::{Database, Durable};
+use self::file::database::{NeedsFsync, StoreDatabase};
 pub use self::file::open::copy_if_older;
 use self::file::tx::IDENTITY_LENGTH;
 use self::file::{errors, files};
@@ -86,7 +86,7 @@ pub struct SqliteOptions {
     /// What an acknowledged call survives.
     pub durability: Durability,
     /// How long the ids of jobs that this program ends stay reserved, and the size limit of all remembered ids.
-    pub id_memory: IdMemory,
+    pub id_memory: IdRetention,
     /// How long a runner on this store may miss heartbeats before other runners reclaim its jobs. It is sent with each
     /// heartbeat. With `None`, other runners wait for a minute.
     pub lease: Option<Duration>,
@@ -99,12 +99,12 @@ pub struct SqliteOptions {
 }
 
 impl Default for SqliteOptions {
-    /// A 10 s timeout, full durability, and the default `IdMemory`.
+    /// A 10 s timeout, full durability, and the default `IdRetention`.
     fn default() -> Self {
         Self {
             call_timeout: Duration::from_secs(10),
             durability: Durability::Full,
-            id_memory: IdMemory::default(),
+            id_memory: IdRetention::default(),
             lease: None,
             clock: Arc::new(SystemClock),
             sql_edits: Vec::new(),
@@ -115,9 +115,9 @@ impl Default for SqliteOptions {
 /// The jobs of one namespace in an SQLite file. Cheap to clone; all clones share one writer.
 #[derive(Clone)]
 pub struct SqliteStore {
-    database: Arc<Database>,
+    database: Arc<StoreDatabase>,
     /// The progress of the current pruning pass over all lanes.
-    prune_round: Arc<parking_lot::Mutex<prune::Round>>,
+    prune_round: Arc<parking_lot::Mutex<prune::PrunePassProgress>>,
 }
 
 /// The path in a store URL: `sqlite://jobs.db` is in the working directory, `sqlite:///var/lib/jobs.db` is absolute.
@@ -142,8 +142,8 @@ impl SqliteStore {
     /// # Errors
     /// If the path is a directory, or its parent directory does not exist. Other problems of the file show at the first call.
     pub fn open(path: &Path, namespace: &Name, options: SqliteOptions) -> Result<Self, StoreError> {
-        errors::check_place(path)?;
-        let database = Database::new(path.to_owned(), namespace.clone(), options);
+        errors::check_path(path)?;
+        let database = StoreDatabase::new(path.to_owned(), namespace.clone(), options);
         Ok(Self {
             database: Arc::new(database),
             prune_round: Arc::default(),
@@ -154,20 +154,20 @@ impl SqliteStore {
 #[async_trait]
 impl Store for SqliteStore {
     fn describe(&self) -> String {
-        let shared = &self.database.shared;
+        let shared = &self.database.pool;
         format!(
             "sqlite://{} (namespace {}, durability {})",
-            files::settled(&shared.path).display(),
+            files::absolute_path(&shared.path).display(),
             shared.namespace,
             shared.options.durability.as_str()
         )
     }
 
     fn address(&self) -> String {
-        let shared = &self.database.shared;
+        let shared = &self.database.pool;
         format!(
             "sqlite://{} (namespace {})",
-            files::settled(&shared.path).display(),
+            files::absolute_path(&shared.path).display(),
             shared.namespace
         )
     }
@@ -176,7 +176,7 @@ impl Store for SqliteStore {
         let new_identity = random_text(IDENTITY_LENGTH)?;
 
         self.database
-            .write(Durable::No, move |tx| {
+            .write(NeedsFsync::No, move |tx| {
                 tx.exec(
                     "UPDATE namespaces SET identity = ifnull(identity, ?2) WHERE ns = ?1",
                     (tx.ns, new_identity),

@@ -1,6 +1,6 @@
 //! The spool: a bounded file of jobs that wait until their store is available.
 //!
-//! Every process on the machine may add jobs. Only one process at a time sends the jobs for a store ([`Drainer`]). A
+//! Every process on the machine may add jobs. Only one process at a time sends the jobs for a store ([`SpoolDrainLock`]). A
 //! job leaves the file only after the store has answered for it. So after a crash at any moment, it is resent with the
 //! same id.
 //!
@@ -22,11 +22,11 @@ use rusqlite::{Connection, OptionalExtension, Transaction, TransactionBehavior};
 use sha2::{Digest, Sha256};
 
 pub use self::errors::SpoolError;
-use self::errors::sql;
-pub use self::list::{SpoolDeleted, SpoolEntry, SpoolRest};
-use self::rows::IS_ROW;
-pub use self::rows::{RowKey, Waiting};
-use crate::file::files::has_longer_name;
+use self::errors::sql_error;
+pub use self::list::{SpoolCounts, SpoolDeleteOutcome, SpoolEntry};
+use self::rows::MATCHES_ROW_KEY;
+pub use self::rows::{SpoolRowKey, WaitingSpoolRow};
+use crate::file::files::trailing_whitespace_conflict;
 
 mod errors;
 mod file;
@@ -38,7 +38,7 @@ mod tests;
 /// The circuit breaker: after this many consecutive failures, calls to a store are suspended.
 const FAILURES_MAX: u64 = 5;
 /// How long calls are suspended.
-const REST: Duration = Duration::from_secs(30);
+const SUSPENSION: Duration = Duration::from_secs(30);
 /// How many bytes of the hash of a store's address are in the name of its lock file.
 const LOCK_NAME_BYTES: usize = 6;
 
@@ -75,7 +75,8 @@ impl StoreFailureStreak {
             return false;
         };
 
-        let is_recent = self.boot_id == clock.boot_id() && Duration::from_micros(elapsed_us) < REST;
+        let is_recent =
+            self.boot_id == clock.boot_id() && Duration::from_micros(elapsed_us) < SUSPENSION;
         is_recent && self.count >= FAILURES_MAX
     }
 }
@@ -112,7 +113,7 @@ pub struct Spool {
 
 /// The state of one store in the spool.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct Outlook {
+pub struct SpoolStoreStatus {
     /// Whether the spool has jobs that wait for the store.
     pub waiting: bool,
     /// The number of consecutive failed calls to the store.
@@ -123,7 +124,7 @@ pub struct Outlook {
 
 /// The exclusive right to send the jobs for some stores. A process holds it until it drops this value or exits.
 #[derive(Debug)]
-pub struct Drainer {
+pub struct SpoolDrainLock {
     stores: Vec<String>,
     #[allow(dead_code, reason = "they hold the locks")]
     locks: Vec<File>,
@@ -163,20 +164,20 @@ impl Spool {
                 .query_row("SELECT jobs, bytes FROM totals", [], |row| {
                     Ok((row.get(0)?, row.get(1)?))
                 })
-                .map_err(sql(self))?;
-            let new_bytes: u64 = jobs.iter().map(rows::cost).sum();
+                .map_err(sql_error(self))?;
+            let new_bytes: u64 = jobs.iter().map(rows::counted_bytes).sum();
             let options = &self.options;
             let fits = stored_jobs + jobs.len() as u64 <= options.jobs
                 && stored_bytes + new_bytes <= options.bytes;
             if !fits {
-                return Err(self.full(stored_jobs, stored_bytes));
+                return Err(self.full_error(stored_jobs, stored_bytes));
             }
 
             for job in jobs {
-                rows::insert(tx, store, job, unsure, &*options.clock).map_err(sql(self))?;
+                rows::insert(tx, store, job, unsure, &*options.clock).map_err(sql_error(self))?;
             }
             if failed {
-                self.count_failure(tx, store).map_err(sql(self))?;
+                self.count_failure(tx, store).map_err(sql_error(self))?;
             }
 
             tx.query_row(
@@ -184,13 +185,13 @@ impl Spool {
                 [store],
                 |row| row.get(0),
             )
-            .map_err(sql(self))
+            .map_err(sql_error(self))
         })
         .map(Option::unwrap_or_default)
     }
 
     /// Whether jobs wait for a store, and the state of its circuit breaker.
-    pub fn outlook(&self, store: &str) -> Result<Outlook, SpoolError> {
+    pub fn outlook(&self, store: &str) -> Result<SpoolStoreStatus, SpoolError> {
         let found = self.read(|tx| {
             let waiting = tx
                 .query_row(
@@ -198,10 +199,10 @@ impl Spool {
                     [store],
                     |row| row.get(0),
                 )
-                .map_err(sql(self))?;
-            let streak = StoreFailureStreak::load(tx, store).map_err(sql(self))?;
+                .map_err(sql_error(self))?;
+            let streak = StoreFailureStreak::load(tx, store).map_err(sql_error(self))?;
 
-            Ok(Outlook {
+            Ok(SpoolStoreStatus {
                 waiting,
                 failures: streak.as_ref().map_or(0, |streak| streak.count),
                 resting: streak.is_some_and(|streak| streak.suspends_calls(&*self.options.clock)),
@@ -214,7 +215,7 @@ impl Spool {
     pub fn answered(&self, store: &str) -> Result<(), SpoolError> {
         let forget = |tx: &Transaction<'_>| {
             tx.execute("DELETE FROM failures WHERE store = ?1", [store])
-                .map_err(sql(self))
+                .map_err(sql_error(self))
                 .map(drop)
         };
         self.write(IfFileMissing::Skip, forget).map(drop)
@@ -231,30 +232,30 @@ impl Spool {
     }
 
     /// The right to send the jobs for a store; `None` while another process has it.
-    pub fn drainer(&self, store: &str) -> Result<Option<Drainer>, SpoolError> {
-        self.drainer_of(vec![store.to_owned()])
+    pub fn drainer(&self, store: &str) -> Result<Option<SpoolDrainLock>, SpoolError> {
+        self.lock_stores(vec![store.to_owned()])
     }
 
     /// Like `drainer`, for this store and all others with waiting jobs; `None` while another process drains one of them.
-    pub fn drainer_of_all(&self, store: &str) -> Result<Option<Drainer>, SpoolError> {
+    pub fn drainer_of_all(&self, store: &str) -> Result<Option<SpoolDrainLock>, SpoolError> {
         let others = self.rest(store)?.others;
         let mut stores: BTreeSet<String> = others.into_iter().map(|(other, _)| other).collect();
         stores.insert(store.to_owned());
-        self.drainer_of(stores.into_iter().collect())
+        self.lock_stores(stores.into_iter().collect())
     }
 
-    fn drainer_of(&self, stores: Vec<String>) -> Result<Option<Drainer>, SpoolError> {
+    fn lock_stores(&self, stores: Vec<String>) -> Result<Option<SpoolDrainLock>, SpoolError> {
         let mut locks = Vec::with_capacity(stores.len());
         for store in &stores {
-            match self.lock(store)? {
+            match self.try_lock_store(store)? {
                 Some(lock) => locks.push(lock),
                 None => return Ok(None),
             }
         }
-        Ok(Some(Drainer { stores, locks }))
+        Ok(Some(SpoolDrainLock { stores, locks }))
     }
 
-    fn lock(&self, store: &str) -> Result<Option<File>, SpoolError> {
+    fn try_lock_store(&self, store: &str) -> Result<Option<File>, SpoolError> {
         let name = hex::encode(&Sha256::digest(store)[..LOCK_NAME_BYTES]);
         let path = self.dir.join(format!("spool-{name}.lock"));
         let failed =
@@ -283,24 +284,30 @@ impl Spool {
     /// The next jobs after a position, in order: up to `limit`, and no more than fit into one call.
     pub fn next(
         &self,
-        drainer: &Drainer,
+        drainer: &SpoolDrainLock,
         after: u64,
         limit: usize,
-    ) -> Result<Vec<Waiting>, SpoolError> {
+    ) -> Result<Vec<WaitingSpoolRow>, SpoolError> {
         let clock = &*self.options.clock;
-        let found =
-            self.read(|tx| rows::next(tx, &drainer.stores, after, limit, clock).map_err(sql(self)));
+        let found = self.read(|tx| {
+            rows::next_jobs(tx, &drainer.stores, after, limit, clock).map_err(sql_error(self))
+        });
         found.map(Option::unwrap_or_default)
     }
 
     /// Sets or clears these jobs' `unsure` flag: whether the store may already have them.
-    pub fn unsure(&self, _: &Drainer, keys: &[RowKey], unsure: bool) -> Result<(), SpoolError> {
+    pub fn unsure(
+        &self,
+        _: &SpoolDrainLock,
+        keys: &[SpoolRowKey],
+        unsure: bool,
+    ) -> Result<(), SpoolError> {
         let update = |tx: &Transaction<'_>| {
-            let query = format!("UPDATE jobs SET unsure = {unsure} WHERE {IS_ROW}");
+            let query = format!("UPDATE jobs SET unsure = {unsure} WHERE {MATCHES_ROW_KEY}");
             for key in keys {
                 tx.prepare_cached(&query)
                     .and_then(|mut statement| statement.execute(key.params()))
-                    .map_err(sql(self))?;
+                    .map_err(sql_error(self))?;
             }
             Ok(())
         };
@@ -310,25 +317,25 @@ impl Spool {
     /// Removes jobs that the store has answered for. Quarantines those that it has refused, with the reason.
     pub fn settle(
         &self,
-        drainer: &Drainer,
-        accepted: &[RowKey],
-        refused: &[(RowKey, String)],
+        drainer: &SpoolDrainLock,
+        accepted: &[SpoolRowKey],
+        refused: &[(SpoolRowKey, String)],
     ) -> Result<(), SpoolError> {
         let settle = |tx: &Transaction<'_>| {
-            let delete = format!("DELETE FROM jobs WHERE {IS_ROW}");
+            let delete = format!("DELETE FROM jobs WHERE {MATCHES_ROW_KEY}");
             for key in accepted {
                 tx.prepare_cached(&delete)
                     .and_then(|mut statement| statement.execute(key.params()))
-                    .map_err(sql(self))?;
+                    .map_err(sql_error(self))?;
             }
 
             for (key, reason) in refused {
                 let [place, store, queue, id, source] = key.params();
                 tx.execute(
-                    &format!("UPDATE jobs SET aside = ?6 WHERE {IS_ROW}"),
+                    &format!("UPDATE jobs SET aside = ?6 WHERE {MATCHES_ROW_KEY}"),
                     (place, store, queue, id, source, reason),
                 )
-                .map_err(sql(self))?;
+                .map_err(sql_error(self))?;
             }
 
             let last = accepted
@@ -336,12 +343,13 @@ impl Spool {
                 .chain(refused.iter().map(|(key, _)| key))
                 .max_by_key(|key| key.place());
             let Some(last) = last else { return Ok(()) };
-            rows::follow(tx, &drainer.stores, last, &*self.options.clock).map_err(sql(self))
+            rows::prevent_overtaking(tx, &drainer.stores, last, &*self.options.clock)
+                .map_err(sql_error(self))
         };
         self.write(IfFileMissing::Skip, settle).map(drop)
     }
 
-    fn full(&self, jobs: u64, bytes: u64) -> SpoolError {
+    fn full_error(&self, jobs: u64, bytes: u64) -> SpoolError {
         let SpoolOptions {
             jobs: jobs_max,
             bytes: bytes_max,
@@ -359,7 +367,7 @@ impl Spool {
         &self,
         work: impl FnOnce(&Transaction<'_>) -> Result<T, SpoolError>,
     ) -> Result<Option<T>, SpoolError> {
-        self.step(IfFileMissing::Skip, TransactionBehavior::Deferred, work)
+        self.run_transaction(IfFileMissing::Skip, TransactionBehavior::Deferred, work)
     }
 
     /// Runs `work` in a write transaction, and returns once the commit is on the disk. `None` if
@@ -369,22 +377,22 @@ impl Spool {
         if_missing: IfFileMissing,
         work: impl FnOnce(&Transaction<'_>) -> Result<T, SpoolError>,
     ) -> Result<Option<T>, SpoolError> {
-        self.step(if_missing, TransactionBehavior::Immediate, work)
+        self.run_transaction(if_missing, TransactionBehavior::Immediate, work)
     }
 
-    fn step<T>(
+    fn run_transaction<T>(
         &self,
         if_missing: IfFileMissing,
         behavior: TransactionBehavior,
         work: impl FnOnce(&Transaction<'_>) -> Result<T, SpoolError>,
     ) -> Result<Option<T>, SpoolError> {
         if !self.dir.exists()
-            && let Some(reason) = has_longer_name(&self.dir)
+            && let Some(reason) = trailing_whitespace_conflict(&self.dir)
         {
             return Err(SpoolError::Unusable(reason));
         }
         match if_missing {
-            IfFileMissing::Create => self.make_dir()?,
+            IfFileMissing::Create => self.create_directory()?,
             IfFileMissing::Skip if !self.exists() => return Ok(None),
             IfFileMissing::Skip => {}
         }
@@ -392,14 +400,14 @@ impl Spool {
         let mut connection: Connection = file::open(&self.path())?;
         let tx = connection
             .transaction_with_behavior(behavior)
-            .map_err(sql(self))?;
+            .map_err(sql_error(self))?;
         let value = work(&tx)?;
-        tx.commit().map_err(sql(self))?;
+        tx.commit().map_err(sql_error(self))?;
         Ok(Some(value))
     }
 
     /// Creates the directory, closed to other users, unless it exists.
-    fn make_dir(&self) -> Result<(), SpoolError> {
+    fn create_directory(&self) -> Result<(), SpoolError> {
         fs::DirBuilder::new()
             .recursive(true)
             .mode(0o700)
@@ -413,3 +421,10 @@ impl Spool {
             })
     }
 }
+
+// The names that released programs use.
+#[doc(hidden)]
+pub use self::{
+    SpoolCounts as SpoolRest, SpoolDeleteOutcome as SpoolDeleted, SpoolDrainLock as Drainer,
+    SpoolRowKey as RowKey, SpoolStoreStatus as Outlook, WaitingSpoolRow as Waiting,
+};

@@ -10,12 +10,12 @@ pub const BATCH_PAYLOAD_BYTES_MAX: usize = 256 << 10;
 
 /// The size of a call that is being filled.
 #[derive(Debug, Default)]
-pub struct CallSize {
+pub struct StoreCallSize {
     items: usize,
     bytes: usize,
 }
 
-impl CallSize {
+impl StoreCallSize {
     /// Adds items to the call if they fit. An empty call accepts any size, so an oversized item
     /// gets a call of its own.
     pub fn add(&mut self, items: usize, bytes: usize) -> bool {
@@ -36,14 +36,14 @@ pub fn calls<T>(
     size_in_bytes: impl Fn(&T) -> usize,
 ) -> Vec<Vec<T>> {
     let mut calls: Vec<Vec<T>> = Vec::new();
-    let mut size = CallSize::default();
+    let mut size = StoreCallSize::default();
 
     for item in items {
         let item_bytes = size_in_bytes(&item);
         match calls.last_mut() {
             Some(last) if size.add(1, item_bytes) => last.push(item),
             _ => {
-                size = CallSize {
+                size = StoreCallSize {
                     items: 1,
                     bytes: item_bytes,
                 };
@@ -54,21 +54,28 @@ pub fn calls<T>(
     calls
 }
 
+// The names that released programs use.
+#[doc(hidden)]
+pub use self::StoreCallSize as CallSize;
+
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn sizes(items: &[usize]) -> Vec<usize> {
+    fn call_lengths(items: &[usize]) -> Vec<usize> {
         calls(items, |bytes| **bytes).iter().map(Vec::len).collect()
     }
 
     #[test]
     fn a_call_is_full_by_count_or_by_bytes_and_a_larger_item_travels_alone() {
-        assert_eq!(sizes(&[]), [0; 0]);
-        assert_eq!(sizes(&[1; 2 * BATCH_MAX + 1]), [BATCH_MAX, BATCH_MAX, 1]);
+        assert_eq!(call_lengths(&[]), [0; 0]);
+        assert_eq!(
+            call_lengths(&[1; 2 * BATCH_MAX + 1]),
+            [BATCH_MAX, BATCH_MAX, 1]
+        );
         let half = BATCH_PAYLOAD_BYTES_MAX / 2;
-        assert_eq!(sizes(&[half, half, 1]), [2, 1]);
-        assert_eq!(sizes(&[1, 3 * half, 1, 1]), [1, 1, 2]);
-        assert_eq!(sizes(&[3 * half, 0]), [1, 1]);
+        assert_eq!(call_lengths(&[half, half, 1]), [2, 1]);
+        assert_eq!(call_lengths(&[1, 3 * half, 1, 1]), [1, 1, 2]);
+        assert_eq!(call_lengths(&[3 * half, 0]), [1, 1]);
     }
 }

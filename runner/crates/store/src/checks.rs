@@ -47,7 +47,7 @@ pub fn check_batch(jobs: &[NewJob]) -> Result<(), StoreError> {
     }
 
     let payload_bytes = jobs.iter().map(|job| job.payload.len()).sum();
-    check_bytes(jobs.len(), payload_bytes)
+    check_payload_bytes(jobs.len(), payload_bytes)
 }
 
 /// Checks the in-flight jobs that a runner offers to restore after a loss of data.
@@ -70,10 +70,10 @@ pub fn check_offer(jobs: &[ClaimedJob]) -> Result<(), StoreError> {
         }
     }
 
-    check_bytes(jobs.len(), bytes)
+    check_payload_bytes(jobs.len(), bytes)
 }
 
-fn check_bytes(job_count: usize, bytes: usize) -> Result<(), StoreError> {
+fn check_payload_bytes(job_count: usize, bytes: usize) -> Result<(), StoreError> {
     if job_count > 1 && bytes > BATCH_PAYLOAD_BYTES_MAX {
         return Err(StoreError::Invalid(format!(
             "batch with {bytes} bytes of payload: expected at most {BATCH_PAYLOAD_BYTES_MAX}, or a single job"
@@ -152,7 +152,7 @@ pub(crate) fn check_session(session: &SessionId) -> Result<(), StoreError> {
 /// Checks a claim.
 pub fn check_claim(request: &ClaimRequest) -> Result<(), StoreError> {
     check_session(&request.session)?;
-    check_lanes("claim of", request.lanes.len())?;
+    check_lane_count("claim of", request.lanes.len())?;
 
     let jobs = request.due_max.max(request.ahead_max);
     if jobs > BATCH_MAX {
@@ -170,10 +170,10 @@ pub fn check_claim(request: &ClaimRequest) -> Result<(), StoreError> {
 /// Checks a heartbeat.
 pub fn check_heartbeat(session: &SessionId, lanes: &[Lane]) -> Result<(), StoreError> {
     check_session(session)?;
-    check_lanes("heartbeat that looks at", lanes.len())
+    check_lane_count("heartbeat that looks at", lanes.len())
 }
 
-fn check_lanes(call: &str, lanes: usize) -> Result<(), StoreError> {
+fn check_lane_count(call: &str, lanes: usize) -> Result<(), StoreError> {
     if lanes > CLAIM_LANES_MAX {
         let message = format!("{call} {lanes} lanes: expected at most {CLAIM_LANES_MAX}");
         return Err(StoreError::Invalid(message));

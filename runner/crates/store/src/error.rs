@@ -4,7 +4,7 @@
 /// the error sets it, with [`StoreError::caused_by`].
 #[doc(hidden)]
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Cause {
+pub enum StoreErrorCause {
     /// The store rejected the login, or a TLS certificate is invalid.
     Login,
     /// The store's user lacks a permission.
@@ -19,12 +19,12 @@ pub enum Cause {
 
 /// The variants of [`StoreError`] are released, and can get no further field. So a cause is kept as
 /// a code before the message, which `Display` and [`StoreError::text`] leave out.
-const CODES: [(Cause, &str); 5] = [
-    (Cause::Login, "[login] "),
-    (Cause::Permission, "[permission] "),
-    (Cause::AfterWrite, "[after-write] "),
-    (Cause::SlotMoving, "[slot-moving] "),
-    (Cause::ShardChanged, "[shard-changed] "),
+const CAUSE_CODES: [(StoreErrorCause, &str); 5] = [
+    (StoreErrorCause::Login, "[login] "),
+    (StoreErrorCause::Permission, "[permission] "),
+    (StoreErrorCause::AfterWrite, "[after-write] "),
+    (StoreErrorCause::SlotMoving, "[slot-moving] "),
+    (StoreErrorCause::ShardChanged, "[shard-changed] "),
 ];
 
 /// Why a call of a store failed.
@@ -67,8 +67,8 @@ impl StoreError {
 
     /// An error of this variant, such as `StoreError::Refused`, with a cause.
     #[doc(hidden)]
-    pub fn caused_by(cause: Cause, variant: fn(String) -> Self, message: &str) -> Self {
-        let code = CODES
+    pub fn caused_by(cause: StoreErrorCause, variant: fn(String) -> Self, message: &str) -> Self {
+        let code = CAUSE_CODES
             .iter()
             .find(|(known, _)| *known == cause)
             .map_or("", |(_, code)| code);
@@ -77,16 +77,16 @@ impl StoreError {
 
     /// Whether the error was made with this cause.
     #[doc(hidden)]
-    pub fn is_caused_by(&self, cause: Cause) -> bool {
-        self.parts().0 == Some(cause)
+    pub fn is_caused_by(&self, cause: StoreErrorCause) -> bool {
+        self.cause_and_message().0 == Some(cause)
     }
 
     /// The message, without the variant's prefix.
     pub fn text(&self) -> &str {
-        self.parts().1
+        self.cause_and_message().1
     }
 
-    fn parts(&self) -> (Option<Cause>, &str) {
+    fn cause_and_message(&self) -> (Option<StoreErrorCause>, &str) {
         let (Self::Invalid(text)
         | Self::Unreachable(text)
         | Self::Unreplicated(text)
@@ -94,7 +94,7 @@ impl StoreError {
         | Self::Full(text)
         | Self::Refused(text)) = self;
 
-        for (cause, code) in CODES {
+        for (cause, code) in CAUSE_CODES {
             if let Some(message) = text.strip_prefix(code) {
                 return (Some(cause), message);
             }
@@ -105,12 +105,12 @@ impl StoreError {
     /// Whether the call may have taken effect despite the error.
     pub fn is_unsure(&self) -> bool {
         matches!(self, Self::Unreachable(_) | Self::Unreplicated(_))
-            || self.is_caused_by(Cause::AfterWrite)
+            || self.is_caused_by(StoreErrorCause::AfterWrite)
     }
 
     /// Whether the store refused the login, or its certificate is invalid.
     pub fn is_locked_out(&self) -> bool {
-        self.is_caused_by(Cause::Login)
+        self.is_caused_by(StoreErrorCause::Login)
     }
 
     /// Whether the error is transient, so that the same call may succeed later.
@@ -128,9 +128,9 @@ mod tests {
 
     #[test]
     fn a_cause_comes_back_and_is_never_shown() {
-        for (cause, _) in CODES {
+        for (cause, _) in CAUSE_CODES {
             let error = StoreError::caused_by(cause, StoreError::NotReady, "why");
-            assert_eq!(error.parts(), (Some(cause), "why"));
+            assert_eq!(error.cause_and_message(), (Some(cause), "why"));
             assert_eq!(error.to_string(), "store unavailable: why");
             assert_eq!(
                 error.after_lost_reply().text(),
@@ -140,7 +140,7 @@ mod tests {
     }
 
     #[test]
-    fn the_words_of_a_message_decide_nothing() {
+    fn a_cause_is_not_inferred_from_the_message() {
         for text in [
             "h wants a password",
             "h has taken it, but no",

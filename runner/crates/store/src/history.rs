@@ -5,31 +5,33 @@
 use std::borrow::Cow;
 
 use bytes::Bytes;
-use hourhand_core::effects::ProgressSeen;
+use hourhand_core::effects::StoredProgress;
 use hourhand_core::job::facts::{META_SUMMARY, META_UNKEPT, META_WARNINGS};
 use hourhand_core::job::notes::{CompletionNote, WARNINGS_NOTE};
-use hourhand_core::job::{Job, JobView, MAX_ATTEMPTS_DEFAULT, State, facts};
-use hourhand_core::outcome::{Failure, HISTORY_FIRST, HISTORY_LAST, HistoryEvent, Outcome, Reason};
+use hourhand_core::job::{Job, JobState, JobView, MAX_ATTEMPTS_DEFAULT, facts};
+use hourhand_core::outcome::{
+    AttemptFailure, FailureReason, HISTORY_FIRST, HISTORY_LAST, HistoryEvent, Outcome,
+};
 use hourhand_core::steps::stored::split_summary;
 
 use super::Settlement;
 use crate::operate::change::CANCELLING;
 
 /// Separates the parts of an event.
-const UNIT: char = '\u{1f}';
-/// The reason of a completion whose result was not kept. It is no [`Reason`], so no version shows a
+const SEPARATOR: char = '\u{1f}';
+/// The reason of a completion whose result was not kept. It is no [`FailureReason`], so no version shows a
 /// failure.
-const UNKEPT: &str = "unkept";
+const REASON_RESULT_DROPPED: &str = "unkept";
 /// Stands between the reason of a completion and the number of warnings in its log.
-const WARNINGS: &str = "+warnings=";
+const WARNINGS_MARKER: &str = "+warnings=";
 /// The reason of a snooze that is a step.
-const STEP: &str = "step";
+const REASON_STEP: &str = "step";
 /// The most events in a history: the first and the last ones.
 const EVENTS_KEPT: usize = HISTORY_FIRST + HISTORY_LAST;
 
 /// A stored event: a run, which shows as a start and an end, or another event.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Event {
+pub enum StoredHistoryEvent {
     Run {
         attempt: u32,
         started_us: u64,
@@ -39,7 +41,7 @@ pub enum Event {
         handler: String,
         /// The outcome's name; empty for a release without a message, which shows no end event.
         outcome: String,
-        reason: Option<Reason>,
+        reason: Option<FailureReason>,
         message: Option<String>,
         /// Whether it is a completion whose result was not kept.
         is_unkept: bool,
@@ -55,14 +57,14 @@ pub enum Event {
         at_us: u64,
         event: String,
         runner: Option<String>,
-        reason: Option<Reason>,
+        reason: Option<FailureReason>,
         message: Option<String>,
     },
 }
 
 /// The session and token of a lease.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Owner {
+pub struct LeaseOwner {
     pub session: String,
     pub token: u64,
 }
@@ -71,31 +73,31 @@ pub struct Owner {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ReportedProgress {
     /// The lease under which the progress was reported.
-    pub by: Owner,
+    pub by: LeaseOwner,
     /// The progress itself.
-    pub seen: ProgressSeen,
+    pub seen: StoredProgress,
 }
 
 /// What has happened to a job since its enqueue.
 #[derive(Debug)]
-pub struct History {
+pub struct JobHistory {
     /// Completed, cancelled or dead; `None` while the job waits.
-    pub state: Option<State>,
+    pub state: Option<JobState>,
     pub attempt: u32,
     /// 0 until a claim has set it.
     pub max_attempts: u32,
     pub crashes: u32,
     pub due_ms: u64,
     /// The last lease that was settled; `None` before the first, and after a reclaim.
-    pub settled: Option<Owner>,
+    pub settled: Option<LeaseOwner>,
     pub result: Bytes,
-    pub events: Vec<Event>,
+    pub events: Vec<StoredHistoryEvent>,
 }
 
 /// The lease of a job that a runner has.
 #[derive(Debug, Clone)]
-pub struct LeaseFacts {
-    pub owner: Owner,
+pub struct LeaseDetails {
+    pub owner: LeaseOwner,
     pub attempt: u32,
     pub max_attempts: u32,
     pub crashes: u32,
@@ -112,8 +114,8 @@ pub struct StoredJob<'a> {
     /// The due time at its enqueue.
     pub due_ms: u64,
     /// The job's history, if anything has happened since the enqueue.
-    pub past: Option<History>,
-    pub lease: Option<LeaseFacts>,
+    pub past: Option<JobHistory>,
+    pub lease: Option<LeaseDetails>,
     /// The name of the runner that has the lease.
     pub runner: &'a str,
     pub reported: Option<ReportedProgress>,
@@ -126,9 +128,9 @@ impl ReportedProgress {
     pub fn shown(
         self,
         attempt: u32,
-        running: Option<&Owner>,
-        settled: Option<&Owner>,
-    ) -> Option<ProgressSeen> {
+        running: Option<&LeaseOwner>,
+        settled: Option<&LeaseOwner>,
+    ) -> Option<StoredProgress> {
         let is_current_lease = match running.or(settled) {
             Some(owner) => self.by == *owner,
             None => true,
@@ -137,13 +139,13 @@ impl ReportedProgress {
     }
 }
 
-fn some(text: &str) -> Option<String> {
+fn non_empty(text: &str) -> Option<String> {
     (!text.is_empty()).then(|| text.to_owned())
 }
 
 /// Parses an event as [`event_text`] and the stores write it: `R` or `E`, the attempt, and its
 /// parts separated by \31.
-pub fn read_event(bytes: &[u8]) -> Option<Event> {
+pub fn read_event(bytes: &[u8]) -> Option<StoredHistoryEvent> {
     let text = String::from_utf8_lossy(bytes);
     let (letter, rest) = text.split_at_checked(1)?;
 
@@ -153,8 +155,8 @@ pub fn read_event(bytes: &[u8]) -> Option<Event> {
     }
 }
 
-fn parse_run_event(text: &str) -> Option<Event> {
-    let parts: Vec<&str> = text.splitn(9, UNIT).collect();
+fn parse_run_event(text: &str) -> Option<StoredHistoryEvent> {
+    let parts: Vec<&str> = text.splitn(9, SEPARATOR).collect();
     let [
         attempt,
         started,
@@ -171,16 +173,16 @@ fn parse_run_event(text: &str) -> Option<Event> {
     };
 
     let (summary, reason) = split_summary(reason);
-    let (reason, warnings) = match reason.split_once(WARNINGS) {
+    let (reason, warnings) = match reason.split_once(WARNINGS_MARKER) {
         Some((reason, count)) => (reason, count.parse().ok()),
         None if outcome == "completed" => (reason, warnings_of_0_4(message)),
         None => (reason, None),
     };
     // Version 0.3 writes no reason, only the note.
-    let is_unkept =
-        outcome == "completed" && (reason == UNKEPT || message.starts_with("its result of "));
+    let is_unkept = outcome == "completed"
+        && (reason == REASON_RESULT_DROPPED || message.starts_with("its result of "));
 
-    Some(Event::Run {
+    Some(StoredHistoryEvent::Run {
         attempt: attempt.parse().ok()?,
         started_us: started.parse().ok()?,
         duration_us: duration.parse().ok()?,
@@ -189,27 +191,27 @@ fn parse_run_event(text: &str) -> Option<Event> {
         handler: handler.to_owned(),
         outcome: outcome.to_owned(),
         reason: reason.parse().ok(),
-        message: some(message),
+        message: non_empty(message),
         is_unkept,
         warnings: warnings.unwrap_or(0),
-        is_step: reason == STEP,
+        is_step: reason == REASON_STEP,
         summary: summary.map(str::to_owned),
     })
 }
 
-fn parse_other_event(text: &str) -> Option<Event> {
-    let parts: Vec<&str> = text.splitn(6, UNIT).collect();
+fn parse_other_event(text: &str) -> Option<StoredHistoryEvent> {
+    let parts: Vec<&str> = text.splitn(6, SEPARATOR).collect();
     let [attempt, at, event, runner, reason, message] = parts[..] else {
         return None;
     };
 
-    Some(Event::Other {
+    Some(StoredHistoryEvent::Other {
         attempt: attempt.parse().ok()?,
         at_us: at.parse().ok()?,
         event: event.to_owned(),
-        runner: some(runner),
+        runner: non_empty(runner),
         reason: reason.parse().ok(),
-        message: some(message),
+        message: non_empty(message),
     })
 }
 
@@ -232,18 +234,18 @@ pub fn netstring<'a>(bytes: &mut &'a [u8]) -> Option<&'a [u8]> {
 }
 
 /// The letter under which a store keeps a state.
-pub fn letter_of(state: State) -> &'static str {
+pub fn letter_of(state: JobState) -> &'static str {
     match state {
-        State::Completed => "c",
-        State::Cancelled => "x",
-        State::Dead => "d",
-        State::Scheduled | State::Ready | State::Running => "w",
+        JobState::Completed => "c",
+        JobState::Cancelled => "x",
+        JobState::Dead => "d",
+        JobState::Scheduled | JobState::Ready | JobState::Running => "w",
     }
 }
 
 /// The finished state with this letter.
-pub fn finished_state(letter: &str) -> Option<State> {
-    [State::Completed, State::Cancelled, State::Dead]
+pub fn finished_state(letter: &str) -> Option<JobState> {
+    [JobState::Completed, JobState::Cancelled, JobState::Dead]
         .into_iter()
         .find(|state| letter_of(*state) == letter)
 }
@@ -273,7 +275,7 @@ pub fn view(stored: StoredJob<'_>, now_ms: u64) -> JobView {
     let mut final_state = None;
     let mut settled_by = None;
     if let Some(history) = stored.past {
-        add_history(&mut view, &history);
+        apply_history(&mut view, &history);
         final_state = history.state;
         settled_by = history.settled;
     }
@@ -297,15 +299,15 @@ pub fn view(stored: StoredJob<'_>, now_ms: u64) -> JobView {
     }
     view.state = match final_state {
         Some(state) => state,
-        None if view.due_ms <= now_ms => State::Ready,
-        None => State::Scheduled,
+        None if view.due_ms <= now_ms => JobState::Ready,
+        None => JobState::Scheduled,
     };
     view
 }
 
 fn view_at_enqueue(job: Job, due_ms: u64) -> JobView {
     JobView {
-        state: State::Scheduled,
+        state: JobState::Scheduled,
         attempt: 0,
         max_attempts: job.max_attempts.unwrap_or(MAX_ATTEMPTS_DEFAULT),
         crashes: 0,
@@ -324,8 +326,8 @@ fn view_at_enqueue(job: Job, due_ms: u64) -> JobView {
     }
 }
 
-fn show_as_running(view: &mut JobView, lease: &LeaseFacts, runner: &str) {
-    view.state = State::Running;
+fn show_as_running(view: &mut JobView, lease: &LeaseDetails, runner: &str) {
+    view.state = JobState::Running;
     view.attempt = lease.attempt;
     view.max_attempts = lease.max_attempts;
     view.due_ms = lease.due_ms;
@@ -333,7 +335,7 @@ fn show_as_running(view: &mut JobView, lease: &LeaseFacts, runner: &str) {
     clear_last_attempt(view);
     let started_ms = lease.claimed_ms.max(lease.due_ms);
     view.started_us = Some(started_ms.saturating_mul(1_000));
-    view.runner = some(runner);
+    view.runner = non_empty(runner);
 }
 
 fn clear_last_attempt(view: &mut JobView) {
@@ -357,8 +359,8 @@ fn enqueued_event(job: &Job) -> HistoryEvent {
 }
 
 /// Fills the view with the history's counters, result and events, and with its last attempt.
-fn add_history(view: &mut JobView, history: &History) {
-    let is_completed = history.state == Some(State::Completed);
+fn apply_history(view: &mut JobView, history: &JobHistory) {
+    let is_completed = history.state == Some(JobState::Completed);
     view.attempt = history.attempt;
     view.crashes = history.crashes;
     view.due_ms = history.due_ms;
@@ -372,18 +374,18 @@ fn add_history(view: &mut JobView, history: &History) {
     let mut last_summary = None;
     for event in &history.events {
         match event {
-            Event::Run { summary, .. } => {
-                add_run(view, event);
+            StoredHistoryEvent::Run { summary, .. } => {
+                apply_run_event(view, event);
                 last_summary = summary.as_ref();
             }
-            Event::Other { .. } => add_other(view, event),
+            StoredHistoryEvent::Other { .. } => apply_other_event(view, event),
         }
     }
 
     if is_completed && let Some(summary) = last_summary {
         facts::set(&mut view.job.meta, META_SUMMARY, summary.clone());
     }
-    if let Some(Event::Run { warnings, .. }) = history.events.last()
+    if let Some(StoredHistoryEvent::Run { warnings, .. }) = history.events.last()
         && *warnings > 0
     {
         facts::set(&mut view.job.meta, META_WARNINGS, warnings.to_string());
@@ -397,8 +399,8 @@ fn add_history(view: &mut JobView, history: &History) {
 }
 
 /// Shows a run as the view's last attempt, and adds its start and its end to the view's history.
-fn add_run(view: &mut JobView, event: &Event) {
-    let Event::Run {
+fn apply_run_event(view: &mut JobView, event: &StoredHistoryEvent) {
+    let StoredHistoryEvent::Run {
         attempt,
         started_us,
         duration_us,
@@ -420,15 +422,15 @@ fn add_run(view: &mut JobView, event: &Event) {
     view.started_us = Some(*started_us);
     view.ended_us = Some(ended_us);
     view.lateness_us = Some(*lateness_us);
-    view.runner = some(runner);
-    view.handler = some(handler);
+    view.runner = non_empty(runner);
+    view.handler = non_empty(handler);
 
     let new_event = |at_us, word: &str, reason, message| HistoryEvent {
         at_us,
         event: word.to_owned(),
         attempt: *attempt,
-        runner: some(runner),
-        handler: some(handler),
+        runner: non_empty(runner),
+        handler: non_empty(handler),
         reason,
         message,
     };
@@ -461,8 +463,8 @@ fn add_run(view: &mut JobView, event: &Event) {
 }
 
 /// Adds an event that is not a run to the view's history, and updates the error and last attempt.
-fn add_other(view: &mut JobView, event: &Event) {
-    let Event::Other {
+fn apply_other_event(view: &mut JobView, event: &StoredHistoryEvent) {
+    let StoredHistoryEvent::Other {
         attempt,
         at_us,
         event,
@@ -490,12 +492,12 @@ fn add_other(view: &mut JobView, event: &Event) {
             clear_last_attempt(view);
         }
         "cancelled" => {
-            let reason = reason.unwrap_or(Reason::Cancelled);
+            let reason = reason.unwrap_or(FailureReason::Cancelled);
             view.error = Some(failure(reason, message, *attempt, *at_us));
             view.ended_us = Some(*at_us);
         }
         "reclaimed" => {
-            view.error = Some(failure(Reason::Lost, message, *attempt, *at_us));
+            view.error = Some(failure(FailureReason::Lost, message, *attempt, *at_us));
             clear_last_attempt(view);
             view.ended_us = Some(*at_us);
             view.runner = runner.clone();
@@ -510,8 +512,13 @@ fn add_other(view: &mut JobView, event: &Event) {
     }
 }
 
-fn failure(reason: Reason, message: &Option<String>, attempt: u32, at_us: u64) -> Failure {
-    Failure {
+fn failure(
+    reason: FailureReason,
+    message: &Option<String>,
+    attempt: u32,
+    at_us: u64,
+) -> AttemptFailure {
+    AttemptFailure {
         reason,
         message: message.clone().unwrap_or_default(),
         attempt,
@@ -537,11 +544,12 @@ pub fn event_text(settlement: &Settlement, outcome: &Outcome) -> String {
         Outcome::Released { message } => ("", message.as_deref().unwrap_or_default()),
         Outcome::Completed { result } => {
             summary = &full_note[..full_note.len() - note.len()];
-            completion = completion_parts(CompletionNote::decode(note), result.is_some());
+            completion =
+                completion_reason_and_message(CompletionNote::decode(note), result.is_some());
             let (reason, message) = &completion;
             (reason.as_str(), message.as_str())
         }
-        _ if settlement.is_step() => (STEP, note),
+        _ if settlement.is_step() => (REASON_STEP, note),
         _ => ("", note),
     };
 
@@ -551,26 +559,26 @@ pub fn event_text(settlement: &Settlement, outcome: &Outcome) -> String {
         if is_silent {
             return String::new();
         }
-        return format!("E{word}{UNIT}{UNIT}{reason}{UNIT}{message}");
+        return format!("E{word}{SEPARATOR}{SEPARATOR}{reason}{SEPARATOR}{message}");
     };
 
     let runner = plain(&run.runner);
     let handler = plain(&run.handler);
     format!(
-        "R{}{UNIT}{}{UNIT}{}{UNIT}{runner}{UNIT}{handler}{UNIT}\
-         {word}{UNIT}{summary}{reason}{UNIT}{message}",
+        "R{}{SEPARATOR}{}{SEPARATOR}{}{SEPARATOR}{runner}{SEPARATOR}{handler}{SEPARATOR}\
+         {word}{SEPARATOR}{summary}{reason}{SEPARATOR}{message}",
         run.started_us, run.duration_us, run.lateness_us
     )
 }
 
 /// The reason and the message of a completion's event.
-fn completion_parts(note: CompletionNote<'_>, has_result: bool) -> (String, String) {
+fn completion_reason_and_message(note: CompletionNote<'_>, has_result: bool) -> (String, String) {
     let mut reason = String::new();
-    if note.unkept.is_some() && !has_result {
-        reason.push_str(UNKEPT);
+    if note.dropped_result_reason.is_some() && !has_result {
+        reason.push_str(REASON_RESULT_DROPPED);
     }
     if note.warnings > 0 {
-        reason = format!("{reason}{WARNINGS}{}", note.warnings);
+        reason = format!("{reason}{WARNINGS_MARKER}{}", note.warnings);
     }
     (reason, note.message())
 }
@@ -583,3 +591,10 @@ pub fn plain(text: &str) -> Cow<'_, str> {
         text.into()
     }
 }
+
+// The names that released programs use.
+#[doc(hidden)]
+pub use self::{
+    JobHistory as History, LeaseDetails as LeaseFacts, LeaseOwner as Owner,
+    StoredHistoryEvent as Event,
+};

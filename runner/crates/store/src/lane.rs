@@ -2,7 +2,7 @@
 
 use std::borrow::Cow;
 
-use hourhand_core::job::{Job, Key, NewJob};
+use hourhand_core::job::{ConcurrencyKey, Job, NewJob};
 use hourhand_core::names::{KEYED, Name, is_for_keys};
 
 /// A queue and kind: the unit of a claim. Its jobs wait by priority, in three parts.
@@ -18,7 +18,7 @@ pub struct Lane {
 }
 
 impl Lane {
-    fn of(queue: &Name, kind: &Name, key: Option<Key<'_>>) -> Self {
+    fn for_job(queue: &Name, kind: &Name, key: Option<ConcurrencyKey<'_>>) -> Self {
         let lane = Self {
             queue: queue.clone(),
             kind: kind.clone(),
@@ -62,13 +62,13 @@ impl Lane {
 
 impl From<&NewJob> for Lane {
     fn from(job: &NewJob) -> Self {
-        Self::of(&job.queue, &job.kind, job.key())
+        Self::for_job(&job.queue, &job.kind, job.key())
     }
 }
 
 impl From<&Job> for Lane {
     fn from(job: &Job) -> Self {
-        Self::of(&job.queue, &job.kind, job.key())
+        Self::for_job(&job.queue, &job.kind, job.key())
     }
 }
 

@@ -11,52 +11,59 @@ use async_trait::async_trait;
 use hourhand_core::clock::Monotonic;
 
 pub use self::batch::{BATCH_MAX, BATCH_PAYLOAD_BYTES_MAX};
-pub use self::error::{Cause, StoreError};
+pub use self::error::{StoreError, StoreErrorCause};
 pub use self::lane::{Lane, served_kind};
-pub use self::maintain::copy::{Exported, Imported, Source};
-pub use self::maintain::examination::Examination;
-pub use self::maintain::finding::{Finding, SetAside, Severity};
-pub use self::maintain::{ExamineStore, ExportJobs, ImportJobs, Maintain, RepairStore};
+pub use self::maintain::copy::{CopySource, ExportedItem, ImportOutcome};
+pub use self::maintain::examination::StoreDiagnostics;
+pub use self::maintain::finding::{DoctorFinding, QuarantinedEntry, Severity};
+pub use self::maintain::{ExamineStore, ExportJobs, ImportJobs, MaintenanceStore, RepairStore};
 pub use self::operate::batches::{
-    BatchDeleted, BatchQuery, BatchSeen, BatchState, LAST_JOBS_SHOWN,
+    BatchQuery, BatchSnapshot, BatchState, DeleteBatchOutcome, LAST_JOBS_SHOWN,
 };
-pub use self::operate::change::Change;
+pub use self::operate::change::JobChange;
 pub use self::operate::counts::{
-    Backlog, Backlogs, Counted, Counts, LISTED_MAX, LaneCounts, Pile, QueueCounts, WaitingJobs,
+    BacklogsByLane, JobCountSince, LISTED_MAX, LaneBacklog, LaneCounts, NamespaceCounts,
+    QueueCounts, QueueSelection, WaitingJobsByLane,
 };
-pub use self::operate::edit::{Amendment, Edit};
-pub use self::operate::keys::{HELD_KEYS_MAX, JobKeys, KeyRef, KeySeen, KeyWait};
+pub use self::operate::edit::{JobAmendment, PayloadEdit};
+pub use self::operate::keys::{
+    ConcurrencyKeyRef, ConcurrencyKeyStatus, HELD_KEYS_MAX, InspectJobKeys, KeyWaitReason,
+};
 pub use self::operate::listing::{ListQuery, Page};
-pub use self::operate::verdict::{JobRef, Life, Purged, Verdict};
-pub use self::operate::{Batches, ChangeJobs, CountJobs, FindJobs, JobIds, ManageQueues, Operate};
+pub use self::operate::verdict::{JobChangeOutcome, JobLifecycleFlags, JobRef, PurgeProgress};
+pub use self::operate::{
+    BatchStore, ChangeJobs, CountJobs, FindJobs, ManageQueues, OperatorStore, ReservedJobIds,
+};
 pub use self::records::canaries::StoredCanaries;
 pub use self::records::journals::{JournalWrite, StoredJournal};
-pub use self::records::minutes::{KindMinute, MINUTES_KEPT, quantile_us};
+pub use self::records::minutes::{KindMinuteCounts, MINUTES_KEPT, quantile_us};
 pub use self::records::schedules::{
-    Away, ScheduleChange, ScheduleChanged, ScheduleText, StoredSchedule,
+    FleetDowntime, ScheduleChange, ScheduleChangeOutcome, ScheduleContent, StoredSchedule,
 };
 pub use self::records::tokens::{StoredToken, TOKENS_MAX};
 pub use self::records::{
-    ApiTokens, Canaries, HandlerState, Journals, MinuteCounts, Records, Schedules,
+    ApiTokenStore, AuxiliaryDataStore, CanaryStore, HandlerStateStore, JournalStore,
+    MinuteCountStore, ScheduleStore,
 };
 pub use self::work::claim::{
-    CLAIM_LANES_MAX, ClaimRequest, Claimed, ClaimedJob, FleetLimits, GetsKey, LaneClaim, LaneHead,
-    Lease, Limits, Rate,
+    CLAIM_LANES_MAX, ClaimReply, ClaimRequest, ClaimedJob, FleetLimits, JobKeyAssignment,
+    LaneClaim, LaneNextDue, Lease, StartRateLimit, ThroughputLimits,
 };
-pub use self::work::enqueued::{Disposition, Enqueued};
+pub use self::work::enqueued::{EnqueueDisposition, EnqueueReply};
 pub use self::work::logs::{AttemptLog, LogWrite};
-pub use self::work::outbox_rows::OutboxRows;
-pub use self::work::recovery::{LeaseSeen, Offered, Reclaimed};
-pub use self::work::retention::{IdMemory, KeptId, Pruned, Retention};
+pub use self::work::outbox_rows::ApplyOutboxRows;
+pub use self::work::recovery::{JobRestoreOutcome, ListedLease, ReclaimCounts};
+pub use self::work::retention::{IdRetention, PruneProgress, ReservedJobId, Retention};
 pub use self::work::session::{
-    BrokenModule, CandidateSeen, LEASE_DEFAULT, LEASE_MIN, Pulse, Recall, RecallAction, Registered,
-    Reports, RunnerInfo, SessionId, SessionSeen,
+    BrokenModule, HeartbeatReply, LEASE_DEFAULT, LEASE_MIN, LeaseRecall, RecallAction,
+    RegisteredSessions, ReportedCandidate, ReportsBySession, RunnerInfo, SessionId,
+    SessionSnapshot,
 };
-pub use self::work::settlement::{RunFacts, Settled, Settlement};
-pub use self::work::wake::Wake;
+pub use self::work::settlement::{AttemptDetails, SettleReply, Settlement};
+pub use self::work::wake::WakeSignal;
 pub use self::work::{
-    ClaimJobs, EnqueueJobs, JobLogs, PruneJobs, ReclaimJobs, RestoreJobs, RunnerSessions,
-    SettleJobs, WakeSignals, Work,
+    ClaimJobs, EnqueueJobs, JobLifecycleStore, JobLogs, PruneJobs, ReclaimJobs, RestoreJobs,
+    RunnerSessions, SettleJobs, WakeSignals,
 };
 
 pub mod batch;
@@ -82,7 +89,14 @@ pub mod work;
 /// includes [`CountJobs`], whose answer has the store's clock. A program only needs to import
 /// `Store`: `dyn Store` has all methods, and both stores deref to it.
 #[async_trait]
-pub trait Store: Work + Operate + Records + Maintain + OutboxRows + 'static {
+pub trait Store:
+    JobLifecycleStore
+    + OperatorStore
+    + AuxiliaryDataStore
+    + MaintenanceStore
+    + ApplyOutboxRows
+    + 'static
+{
     /// A human-readable name of the store, without any password.
     fn describe(&self) -> String;
 

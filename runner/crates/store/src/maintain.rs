@@ -6,31 +6,37 @@ pub mod finding;
 
 use async_trait::async_trait;
 
-use self::copy::{CopyNotes, ExportedJob, Line, MARK, Origin, Put, note_first};
+use self::copy::{
+    CopyNotes, CopySeries, CopySourceInfo, ExportedJob, ImportWrite, MARK, prepend_to_list_note,
+};
 use crate::{
-    CountJobs, Examination, Exported, Finding, Imported, JobRef, Page, SetAside, Source, StoreError,
+    CopySource, CountJobs, DoctorFinding, ExportedItem, ImportOutcome, JobRef, Page,
+    QuarantinedEntry, StoreDiagnostics, StoreError,
 };
 
 /// The role of a store for the doctor and for copies.
-pub trait Maintain: ExamineStore + RepairStore + ExportJobs + ImportJobs + CountJobs {}
+pub trait MaintenanceStore:
+    ExamineStore + RepairStore + ExportJobs + ImportJobs + CountJobs
+{
+}
 
-impl<T: ExamineStore + RepairStore + ExportJobs + ImportJobs + CountJobs> Maintain for T {}
+impl<T: ExamineStore + RepairStore + ExportJobs + ImportJobs + CountJobs> MaintenanceStore for T {}
 
 /// Checks the store's environment: the server, or the file and its disk.
 #[async_trait]
 pub trait ExamineStore: Send + Sync {
     /// The findings of [`examine`](Self::examine) that need no measurement.
-    async fn quick_findings(&self) -> Result<Vec<Finding>, StoreError>;
+    async fn quick_findings(&self) -> Result<Vec<DoctorFinding>, StoreError>;
 
     /// The quick findings as log lines, which a runner logs when it starts.
     async fn warnings(&self) -> Result<Vec<String>, StoreError> {
         let findings = self.quick_findings().await?;
-        Ok(findings.iter().map(Finding::line).collect())
+        Ok(findings.iter().map(DoctorFinding::line).collect())
     }
 
     /// Reports the store's configuration and health, its clock offset from this machine, and the
     /// latency of calls and claims. Takes a few dozen calls, and leaves no data behind.
-    async fn examine(&self) -> Result<Examination, StoreError>;
+    async fn examine(&self) -> Result<StoreDiagnostics, StoreError>;
 }
 
 /// Looks for damage inside the store.
@@ -42,28 +48,28 @@ pub trait RepairStore: Send + Sync {
     /// The check scans the whole namespace in bounded steps while jobs run; each step has its own
     /// deadline. Each finding was a real inconsistency at the time of its step, never just a job
     /// moving between states.
-    async fn doctor(&self, repair: bool) -> Result<Vec<Finding>, StoreError>;
+    async fn doctor(&self, repair: bool) -> Result<Vec<DoctorFinding>, StoreError>;
 
     /// Lists up to `limit` of the latest quarantined index entries. Changes nothing.
-    async fn set_aside(&self, limit: usize) -> Result<Vec<SetAside>, StoreError>;
+    async fn set_aside(&self, limit: usize) -> Result<Vec<QuarantinedEntry>, StoreError>;
 }
 
 /// The source of a copy to another store.
 #[async_trait]
 pub trait ExportJobs: CopyNotes {
     /// This store and namespace as the source of a copy. Changes nothing.
-    async fn export_source(&self) -> Result<Origin, StoreError>;
+    async fn export_source(&self) -> Result<CopySourceInfo, StoreError>;
 
     /// Records that a copy from this store begins. `mark` is unique to this copy.
     async fn export_begin(&self, mark: &str) -> Result<(), StoreError> {
-        note_first(self, "", mark, ' ').await.map(drop)
+        prepend_to_list_note(self, "", mark, ' ').await.map(drop)
     }
 
     /// A page of the namespace's data, except what belongs to runner sessions; changes nothing.
     /// Each job that exists during the whole iteration comes at least once. Leased jobs are
     /// exported as if their runners were lost: the caller must have verified that no runner is
     /// active.
-    async fn export(&self, cursor: Option<String>) -> Result<Page<Exported>, StoreError>;
+    async fn export(&self, cursor: Option<String>) -> Result<Page<ExportedItem>, StoreError>;
 
     /// Up to [`BATCH_MAX`](crate::BATCH_MAX) jobs, as [`export`](Self::export) has them, in this
     /// order.
@@ -75,11 +81,11 @@ pub trait ExportJobs: CopyNotes {
 pub trait ImportJobs: CopyNotes {
     /// Records that a copy with this mark to this store begins. It continues the line (series) of
     /// copies that one of the source's earlier marks in `before` belongs to, or starts a new line.
-    async fn import_begin(&self, mark: &str, before: &[String]) -> Result<Line, StoreError> {
-        let (old_mark, line) = match Line::find(self, before).await? {
+    async fn import_begin(&self, mark: &str, before: &[String]) -> Result<CopySeries, StoreError> {
+        let (old_mark, line) = match CopySeries::find(self, before).await? {
             Some((old_mark, line)) => (Some(old_mark), line),
             None => {
-                let line = Line {
+                let line = CopySeries {
                     name: format!("line {mark}"),
                     stretches: Default::default(),
                 };
@@ -98,8 +104,8 @@ pub trait ImportJobs: CopyNotes {
 
     /// The line (series) of copies to this store that one of these marks belongs to. Changes
     /// nothing.
-    async fn import_line(&self, marks: &[String]) -> Result<Option<Line>, StoreError> {
-        Ok(Line::find(self, marks).await?.map(|(_, line)| line))
+    async fn import_line(&self, marks: &[String]) -> Result<Option<CopySeries>, StoreError> {
+        Ok(CopySeries::find(self, marks).await?.map(|(_, line)| line))
     }
 
     /// Takes `count` numbers of the store's sequence, and returns the last of them.
@@ -107,23 +113,27 @@ pub trait ImportJobs: CopyNotes {
 
     /// Applies conditional writes in one step, and returns for each whether its condition held.
     /// The caller must send at most [`copy::IMPORT_BYTES_MAX`] bytes and 150 jobs.
-    async fn put(&self, items: &[Put]) -> Result<Vec<bool>, StoreError>;
+    async fn put(&self, items: &[ImportWrite]) -> Result<Vec<bool>, StoreError>;
 
     /// Takes up to [`BATCH_MAX`](crate::BATCH_MAX) items of at most [`copy::IMPORT_BYTES_MAX`]
     /// bytes from another store, and answers for each in order. Safe to repeat. Every store does
     /// this with [`copy::import`].
     async fn import(
         &self,
-        source: &Source,
-        items: &[Exported],
-    ) -> Result<Vec<Imported>, StoreError>;
+        source: &CopySource,
+        items: &[ExportedItem],
+    ) -> Result<Vec<ImportOutcome>, StoreError>;
 
     /// Records that the source was copied completely, so that a later copy does not restore items
     /// that were removed here since.
-    async fn import_done(&self, source: &Source) -> Result<(), StoreError> {
-        let mut line = Line::read(self, source.name.clone()).await?;
+    async fn import_done(&self, source: &CopySource) -> Result<(), StoreError> {
+        let mut line = CopySeries::read(self, source.name.clone()).await?;
         line.reach(self, source.last).await?;
         line.stretches.end(source.last);
         line.save(self).await
     }
 }
+
+// The names that released programs use.
+#[doc(hidden)]
+pub use self::MaintenanceStore as Maintain;

@@ -9,24 +9,39 @@ pub mod listing;
 pub(crate) mod verdict;
 
 use async_trait::async_trait;
-use hourhand_core::job::{Due, JobView};
+use hourhand_core::job::{DueTime, JobView};
 use hourhand_core::names::{JobId, Name};
 
 use crate::{
-    Amendment, Backlogs, BatchDeleted, BatchQuery, BatchSeen, Change, Counted, Counts, Edit,
-    JobKeys, JobRef, KeptId, LaneCounts, Life, ListQuery, Page, Purged, Retention, RunnerSessions,
-    StoreError, Verdict,
+    BacklogsByLane, BatchQuery, BatchSnapshot, DeleteBatchOutcome, InspectJobKeys, JobAmendment,
+    JobChange, JobChangeOutcome, JobLifecycleFlags, JobRef, LaneCounts, ListQuery, NamespaceCounts,
+    Page, PayloadEdit, PurgeProgress, QueueSelection, ReservedJobId, Retention, RunnerSessions,
+    StoreError,
 };
 
 /// The role of a store for operators: it finds, counts and changes jobs, and lists runners.
-pub trait Operate:
-    FindJobs + JobIds + ChangeJobs + ManageQueues + Batches + JobKeys + CountJobs + RunnerSessions
+pub trait OperatorStore:
+    FindJobs
+    + ReservedJobIds
+    + ChangeJobs
+    + ManageQueues
+    + BatchStore
+    + InspectJobKeys
+    + CountJobs
+    + RunnerSessions
 {
 }
 
 impl<
-    T: FindJobs + JobIds + ChangeJobs + ManageQueues + Batches + JobKeys + CountJobs + RunnerSessions,
-> Operate for T
+    T: FindJobs
+        + ReservedJobIds
+        + ChangeJobs
+        + ManageQueues
+        + BatchStore
+        + InspectJobKeys
+        + CountJobs
+        + RunnerSessions,
+> OperatorStore for T
 {
 }
 
@@ -42,16 +57,20 @@ pub trait FindJobs: Send + Sync {
     async fn list(&self, query: &ListQuery) -> Result<Page<JobView>, StoreError>;
 
     /// Whether a job has ever run or been requeued; `None` if the job does not exist.
-    async fn life(&self, job: &JobRef) -> Result<Option<Life>, StoreError>;
+    async fn life(&self, job: &JobRef) -> Result<Option<JobLifecycleFlags>, StoreError>;
 }
 
 /// The ids that are still reserved by finished jobs.
 #[async_trait]
-pub trait JobIds: Send + Sync {
+pub trait ReservedJobIds: Send + Sync {
     /// The finished jobs that still reserve this id, in a queue or in all queues. Enqueueing a job
     /// with this id keeps the old job or is a conflict, unless the new job asks to replace or
     /// reschedule.
-    async fn kept_ids(&self, queue: Option<&Name>, id: &JobId) -> Result<Vec<KeptId>, StoreError>;
+    async fn kept_ids(
+        &self,
+        queue: Option<&Name>,
+        id: &JobId,
+    ) -> Result<Vec<ReservedJobId>, StoreError>;
 
     /// Frees up to [`BATCH_MAX`](crate::BATCH_MAX) ids of finished jobs whose records are gone.
     /// Returns for each id whether it was still reserved by such a job.
@@ -67,9 +86,9 @@ pub trait ChangeJobs: Send + Sync {
     async fn change(
         &self,
         jobs: &[JobRef],
-        change: Change,
+        change: JobChange,
         by: &str,
-    ) -> Result<Vec<Verdict>, StoreError>;
+    ) -> Result<Vec<JobChangeOutcome>, StoreError>;
 
     /// Gives a waiting or finished job another payload or metadata, and adds the event `edited`.
     /// The job keeps its id, state, due time, attempts, key, batch and place. An edit that changes
@@ -81,11 +100,21 @@ pub trait ChangeJobs: Send + Sync {
     /// # Errors
     /// [`StoreError::Invalid`] for a payload over the limit, or for the last job of a batch.
     /// [`StoreError::Full`] if the store has no room for an enqueue.
-    async fn amend(&self, job: &JobRef, edit: &Amendment, by: &str) -> Result<Verdict, StoreError>;
+    async fn amend(
+        &self,
+        job: &JobRef,
+        edit: &JobAmendment,
+        by: &str,
+    ) -> Result<JobChangeOutcome, StoreError>;
 
     /// [Amends](Self::amend) the payload of a job.
-    async fn edit(&self, job: &JobRef, edit: &Edit, by: &str) -> Result<Verdict, StoreError> {
-        let amendment = Amendment {
+    async fn edit(
+        &self,
+        job: &JobRef,
+        edit: &PayloadEdit,
+        by: &str,
+    ) -> Result<JobChangeOutcome, StoreError> {
+        let amendment = JobAmendment {
             payload: Some(edit.payload.clone()),
             meta: Vec::from_iter(edit.meta_pair()),
             requeue: edit.requeue,
@@ -94,22 +123,22 @@ pub trait ChangeJobs: Send + Sync {
     }
 
     /// Asks the runner that has prefetched a job to release it. A job without a lease is
-    /// [`Verdict::Done`], and a running job is in conflict.
-    async fn release(&self, job: &JobRef) -> Result<Verdict, StoreError>;
+    /// [`JobChangeOutcome::Done`], and a running job is in conflict.
+    async fn release(&self, job: &JobRef) -> Result<JobChangeOutcome, StoreError>;
 
-    /// Cancels jobs: see [`Change::Cancel`].
+    /// Cancels jobs: see [`JobChange::Cancel`].
     async fn cancel(
         &self,
         jobs: &[JobRef],
         retention: Retention,
-    ) -> Result<Vec<Verdict>, StoreError> {
-        self.change(jobs, Change::Cancel(retention), "").await
+    ) -> Result<Vec<JobChangeOutcome>, StoreError> {
+        self.change(jobs, JobChange::Cancel(retention), "").await
     }
 
-    /// Changes a job's due time: see [`Change::Reschedule`].
-    async fn reschedule(&self, job: &JobRef, due: Due) -> Result<Verdict, StoreError> {
+    /// Changes a job's due time: see [`JobChange::Reschedule`].
+    async fn reschedule(&self, job: &JobRef, due: DueTime) -> Result<JobChangeOutcome, StoreError> {
         let verdicts = self
-            .change(std::slice::from_ref(job), Change::Reschedule(due), "")
+            .change(std::slice::from_ref(job), JobChange::Reschedule(due), "")
             .await?;
         verdicts
             .first()
@@ -117,34 +146,35 @@ pub trait ChangeJobs: Send + Sync {
             .ok_or_else(|| StoreError::Refused("no verdict".to_owned()))
     }
 
-    /// Runs finished jobs again: see [`Change::Requeue`].
-    async fn requeue(&self, jobs: &[JobRef]) -> Result<Vec<Verdict>, StoreError> {
-        self.change(jobs, Change::Requeue, "").await
+    /// Runs finished jobs again: see [`JobChange::Requeue`].
+    async fn requeue(&self, jobs: &[JobRef]) -> Result<Vec<JobChangeOutcome>, StoreError> {
+        self.change(jobs, JobChange::Requeue, "").await
     }
 
     /// Requeues the jobs that have been dead since `until_ms` or earlier: see
-    /// [`Change::RequeueDead`].
+    /// [`JobChange::RequeueDead`].
     async fn requeue_dead(
         &self,
         jobs: &[JobRef],
         until_ms: u64,
-    ) -> Result<Vec<Verdict>, StoreError> {
-        self.change(jobs, Change::RequeueDead(until_ms), "").await
+    ) -> Result<Vec<JobChangeOutcome>, StoreError> {
+        self.change(jobs, JobChange::RequeueDead(until_ms), "")
+            .await
     }
 
-    /// Deletes jobs that are not running: see [`Change::Delete`].
-    async fn delete(&self, jobs: &[JobRef]) -> Result<Vec<Verdict>, StoreError> {
-        self.change(jobs, Change::Delete, "").await
+    /// Deletes jobs that are not running: see [`JobChange::Delete`].
+    async fn delete(&self, jobs: &[JobRef]) -> Result<Vec<JobChangeOutcome>, StoreError> {
+        self.change(jobs, JobChange::Delete, "").await
     }
 
     /// Deletes the jobs that have been dead since `until_ms` or earlier: see
-    /// [`Change::DeleteDead`].
+    /// [`JobChange::DeleteDead`].
     async fn delete_dead(
         &self,
         jobs: &[JobRef],
         until_ms: u64,
-    ) -> Result<Vec<Verdict>, StoreError> {
-        self.change(jobs, Change::DeleteDead(until_ms), "").await
+    ) -> Result<Vec<JobChangeOutcome>, StoreError> {
+        self.change(jobs, JobChange::DeleteDead(until_ms), "").await
     }
 }
 
@@ -168,7 +198,11 @@ pub trait ManageQueues: Send + Sync {
     /// Like `purge`, but only for jobs that were waiting at the first step. Later steps pass the
     /// mark that the first step returned. So a purge ends even while new jobs arrive, and does not
     /// delete them.
-    async fn purge_step(&self, queue: &Name, mark: Option<u64>) -> Result<Purged, StoreError>;
+    async fn purge_step(
+        &self,
+        queue: &Name,
+        mark: Option<u64>,
+    ) -> Result<PurgeProgress, StoreError>;
 
     /// The mark that the first step of a purge would return now. Deletes nothing. A purge with this
     /// mark spares all jobs that arrive later.
@@ -177,39 +211,42 @@ pub trait ManageQueues: Send + Sync {
 
 /// Batches of jobs, by their stored names.
 #[async_trait]
-pub trait Batches: Send + Sync {
+pub trait BatchStore: Send + Sync {
     /// A page of batches, in no particular order. If batches are added or removed meanwhile, one
     /// may appear on two pages. A cursor reveals only names with the query's suffix, so a bound
     /// token may see it.
-    async fn batches(&self, query: &BatchQuery) -> Result<Page<BatchSeen>, StoreError>;
+    async fn batches(&self, query: &BatchQuery) -> Result<Page<BatchSnapshot>, StoreError>;
 
     /// The batch with this name.
-    async fn batch(&self, name: &str) -> Result<Option<BatchSeen>, StoreError>;
+    async fn batch(&self, name: &str) -> Result<Option<BatchSnapshot>, StoreError>;
 
     /// Deletes a batch that has no unfinished member and no waiting last job. Its jobs stay.
-    async fn delete_batch(&self, name: &str) -> Result<BatchDeleted, StoreError>;
+    async fn delete_batch(&self, name: &str) -> Result<DeleteBatchOutcome, StoreError>;
 }
 
 /// Counts jobs.
 #[async_trait]
 pub trait CountJobs: Send + Sync {
     /// Counts of every queue.
-    async fn counts(&self) -> Result<Counts, StoreError> {
-        self.counts_of(Counted::All).await
+    async fn counts(&self) -> Result<NamespaceCounts, StoreError> {
+        self.counts_of(QueueSelection::All).await
     }
 
     /// Counts of some queues.
-    async fn counts_of(&self, queues: Counted<'_>) -> Result<Counts, StoreError> {
+    async fn counts_of(&self, queues: QueueSelection<'_>) -> Result<NamespaceCounts, StoreError> {
         let (counts, _) = self.counts_by_lane(queues).await?;
         Ok(counts)
     }
 
     /// Counts of some queues, and the backlogs of their lanes at the same moment.
-    async fn counts_by_lane(&self, queues: Counted<'_>) -> Result<(Counts, Backlogs), StoreError>;
+    async fn counts_by_lane(
+        &self,
+        queues: QueueSelection<'_>,
+    ) -> Result<(NamespaceCounts, BacklogsByLane), StoreError>;
 
     /// Like [`counts_by_lane`](Self::counts_by_lane), with the number of waiting jobs in each lane.
     /// The default implementation, for custom stores, leaves those numbers out.
-    async fn count_lanes(&self, queues: Counted<'_>) -> Result<LaneCounts, StoreError> {
+    async fn count_lanes(&self, queues: QueueSelection<'_>) -> Result<LaneCounts, StoreError> {
         let (counts, backlogs) = self.counts_by_lane(queues).await?;
         Ok(LaneCounts {
             counts,
@@ -221,3 +258,7 @@ pub trait CountJobs: Send + Sync {
     /// Fails if the store would refuse any enqueue now, as a full one does. Writes nothing.
     async fn takes_jobs(&self) -> Result<(), StoreError>;
 }
+
+// The names that released programs use.
+#[doc(hidden)]
+pub use self::{BatchStore as Batches, OperatorStore as Operate, ReservedJobIds as JobIds};

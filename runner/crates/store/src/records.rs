@@ -8,39 +8,54 @@ pub mod schedules;
 pub mod tokens;
 
 use async_trait::async_trait;
-use hourhand_core::effects::{BucketSeen, StateEffects, StateEntry, StateFound};
+use hourhand_core::effects::{StateBucketSummary, StateEffects, StateEntry, StateSnapshot};
 use hourhand_core::names::Name;
 
 use crate::{
-    CountJobs, JobRef, JournalWrite, KindMinute, Page, ScheduleChange, ScheduleChanged, SessionId,
-    Settled, StoreError, StoredCanaries, StoredJournal, StoredSchedule, StoredToken,
+    CountJobs, JobRef, JournalWrite, KindMinuteCounts, Page, ScheduleChange, ScheduleChangeOutcome,
+    SessionId, SettleReply, StoreError, StoredCanaries, StoredJournal, StoredSchedule, StoredToken,
 };
 
 /// The role of a store for all data other than jobs.
-pub trait Records:
-    HandlerState + ApiTokens + Schedules + Canaries + Journals + MinuteCounts + CountJobs
+pub trait AuxiliaryDataStore:
+    HandlerStateStore
+    + ApiTokenStore
+    + ScheduleStore
+    + CanaryStore
+    + JournalStore
+    + MinuteCountStore
+    + CountJobs
 {
 }
 
-impl<T: HandlerState + ApiTokens + Schedules + Canaries + Journals + MinuteCounts + CountJobs>
-    Records for T
+impl<
+    T: HandlerStateStore
+        + ApiTokenStore
+        + ScheduleStore
+        + CanaryStore
+        + JournalStore
+        + MinuteCountStore
+        + CountJobs,
+> AuxiliaryDataStore for T
 {
 }
 
 /// The state that handlers keep in buckets.
 #[async_trait]
-pub trait HandlerState: Send + Sync {
+pub trait HandlerStateStore: Send + Sync {
     /// Reads a consistent snapshot of up to
     /// [`STATE_ENTRIES_MAX`](hourhand_core::effects::STATE_ENTRIES_MAX) entries of a bucket. An
     /// unknown bucket is empty.
-    async fn read_state(&self, bucket: &Name, keys: &[String]) -> Result<StateFound, StoreError>;
+    async fn read_state(&self, bucket: &Name, keys: &[String])
+    -> Result<StateSnapshot, StoreError>;
 
     /// Declares that jobs of this kind may use state. A sharded store runs them in the shard that
     /// holds the state.
     fn expect_state(&self, _kind: &Name) {}
 
     /// A page of the buckets that hold anything, in order of name.
-    async fn buckets(&self, cursor: Option<String>) -> Result<Page<BucketSeen>, StoreError>;
+    async fn buckets(&self, cursor: Option<String>)
+    -> Result<Page<StateBucketSummary>, StoreError>;
 
     /// A page of a bucket's entries, in no order. Each entry that exists during the whole iteration
     /// comes at least once.
@@ -66,7 +81,7 @@ pub trait HandlerState: Send + Sync {
 
 /// Keeps the tokens of the HTTP API.
 #[async_trait]
-pub trait ApiTokens: Send + Sync {
+pub trait ApiTokenStore: Send + Sync {
     /// All tokens, in order of name.
     async fn tokens(&self) -> Result<Vec<StoredToken>, StoreError>;
 
@@ -80,7 +95,7 @@ pub trait ApiTokens: Send + Sync {
 
 /// Stores schedules. The module `schedule` interprets their records and decides when they fire.
 #[async_trait]
-pub trait Schedules: Send + Sync {
+pub trait ScheduleStore: Send + Sync {
     /// A page of all schedules, in no order. Each one that exists during the whole iteration comes
     /// at least once.
     async fn schedules(&self, cursor: Option<String>) -> Result<Page<StoredSchedule>, StoreError>;
@@ -98,17 +113,17 @@ pub trait Schedules: Send + Sync {
     /// schedule. If the namespace would exceed [`SCHEDULES_MAX`](schedules::SCHEDULES_MAX)
     /// schedules, the whole call is rejected.
     ///
-    /// After a lost reply a repeat may answer [`ScheduleChanged::Stale`] for a change that was
+    /// After a lost reply a repeat may answer [`ScheduleChangeOutcome::Stale`] for a change that was
     /// made.
     async fn change_schedules(
         &self,
         changes: &[ScheduleChange],
-    ) -> Result<Vec<ScheduleChanged>, StoreError>;
+    ) -> Result<Vec<ScheduleChangeOutcome>, StoreError>;
 }
 
 /// Stores the canaries of handlers. The module `canary` interprets their record.
 #[async_trait]
-pub trait Canaries: Send + Sync {
+pub trait CanaryStore: Send + Sync {
     /// The single record that holds all canaries.
     async fn canaries(&self) -> Result<StoredCanaries, StoreError>;
 
@@ -120,10 +135,13 @@ pub trait Canaries: Send + Sync {
 
 /// Keeps the journals of attempts.
 #[async_trait]
-pub trait Journals: Send + Sync {
+pub trait JournalStore: Send + Sync {
     /// Writes the journals of up to [`BATCH_MAX`](crate::BATCH_MAX) attempts, and answers for each
     /// in order. Does nothing for a job whose lease is no longer held.
-    async fn write_journals(&self, journals: &[JournalWrite]) -> Result<Vec<Settled>, StoreError>;
+    async fn write_journals(
+        &self,
+        journals: &[JournalWrite],
+    ) -> Result<Vec<SettleReply>, StoreError>;
 
     /// Adds a journal from another store to a job that was copied from there. False without such a
     /// job.
@@ -140,7 +158,7 @@ pub trait Journals: Send + Sync {
 
 /// Counts runs by minute, for charts.
 #[async_trait]
-pub trait MinuteCounts: Send + Sync {
+pub trait MinuteCountStore: Send + Sync {
     /// Adds a runner's counts to the stored ones. `number` counts a session's reports from 1, so
     /// repeating the last report adds nothing. Takes at most [`REPORT_MAX`](minutes::REPORT_MAX)
     /// counts, and drops those for minutes that the store does not keep. No job depends on this
@@ -149,11 +167,19 @@ pub trait MinuteCounts: Send + Sync {
         &self,
         session: &SessionId,
         number: u64,
-        minutes: &[KindMinute],
+        minutes: &[KindMinuteCounts],
     ) -> Result<(), StoreError>;
 
     /// The counts of all runners from this minute on, in order of minute, with one entry for each
     /// kind and handler. A minute is counted since 1970, by the store's clock. The store keeps the
     /// last [`MINUTES_KEPT`](crate::MINUTES_KEPT).
-    async fn runs_since(&self, minute: u64) -> Result<Vec<KindMinute>, StoreError>;
+    async fn runs_since(&self, minute: u64) -> Result<Vec<KindMinuteCounts>, StoreError>;
 }
+
+// The names that released programs use.
+#[doc(hidden)]
+pub use self::{
+    ApiTokenStore as ApiTokens, AuxiliaryDataStore as Records, CanaryStore as Canaries,
+    HandlerStateStore as HandlerState, JournalStore as Journals, MinuteCountStore as MinuteCounts,
+    ScheduleStore as Schedules,
+};

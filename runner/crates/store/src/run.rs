@@ -7,31 +7,31 @@ use bytes::Bytes;
 use hourhand_core::effects::{STATE_VALUE_BYTES_MAX, StateChange, StateEffects, StateValue};
 use hourhand_core::job::{Job, JobView};
 use hourhand_core::steps::event::EventRef;
-use hourhand_core::steps::inbox::Inbox;
-use hourhand_core::steps::stored::{Head, RunKey, bucket};
-use hourhand_core::steps::{Json, Step, StepKind};
+use hourhand_core::steps::inbox::EventInbox;
+use hourhand_core::steps::stored::{RunEntryHeader, RunKey, bucket};
+use hourhand_core::steps::{RawJson, Step, StepKind};
 use serde::de::DeserializeOwned;
 
 use crate::checks::lasting_name;
-use crate::{FindJobs, HandlerState, StoreError};
+use crate::{FindJobs, HandlerStateStore, StoreError};
 
 /// How many unread events a completion deletes. The sweep deletes the others.
 const DELETED_EVENTS_MAX: usize = 100;
 
 /// The stored steps and events of a run that has not completed, with its uncommitted changes.
 #[derive(Debug)]
-pub struct Run {
+pub struct StoredRun {
     pub key: RunKey,
-    /// See [`RunKey::of_inbox`].
+    /// See [`RunKey::for_inbox`].
     pub inbox_key: RunKey,
-    pub head: Head,
+    pub head: RunEntryHeader,
     pub steps: Vec<Step>,
-    pub inbox: Inbox,
+    pub inbox: EventInbox,
     pages: Vec<Option<StateValue>>,
     inbox_version: u64,
     /// The versions that entries beside the pages must still have at the commit; 0 for a missing
     /// entry.
-    conditions: BTreeMap<String, u64>,
+    expected_versions: BTreeMap<String, u64>,
     /// The changes of entries beside the pages.
     changes: BTreeMap<String, StateChange>,
 }
@@ -44,13 +44,19 @@ pub struct StoredEvent {
     pub payload: Vec<u8>,
 }
 
-impl Run {
+impl StoredRun {
     /// Reads the run of a job.
     ///
     /// # Errors
     /// [`StoreError::Invalid`] if its steps are damaged, or of a newer version.
-    pub async fn of(store: &dyn HandlerState, job: &Job) -> Result<Self, StoreError> {
-        Self::read(store, RunKey::of(job), RunKey::of_inbox(job), Head::of(job)).await
+    pub async fn of(store: &dyn HandlerStateStore, job: &Job) -> Result<Self, StoreError> {
+        Self::read(
+            store,
+            RunKey::of(job),
+            RunKey::for_inbox(job),
+            RunEntryHeader::of(job),
+        )
+        .await
     }
 
     /// Reads a run by its keys. `head` is for one without steps.
@@ -58,13 +64,13 @@ impl Run {
     /// # Errors
     /// As [`Self::of`].
     pub async fn read(
-        store: &dyn HandlerState,
+        store: &dyn HandlerStateStore,
         key: RunKey,
         inbox_key: RunKey,
-        head: Head,
+        head: RunEntryHeader,
     ) -> Result<Self, StoreError> {
         let mut keys = key.pages();
-        keys.push(inbox_key.inbox());
+        keys.push(inbox_key.event_list_key());
         let mut pages = store.read_state(&bucket(), &keys).await?.values;
         let inbox = pages.pop().flatten();
 
@@ -80,10 +86,10 @@ impl Run {
             inbox_key,
             head,
             steps,
-            inbox: Inbox::default(),
+            inbox: EventInbox::default(),
             pages,
             inbox_version: 0,
-            conditions: BTreeMap::new(),
+            expected_versions: BTreeMap::new(),
             changes: BTreeMap::new(),
         };
         run.set_inbox(inbox)?;
@@ -117,7 +123,7 @@ impl Run {
     /// When the store fails.
     pub async fn catch_up(
         &mut self,
-        store: &dyn HandlerState,
+        store: &dyn HandlerStateStore,
         now_ms: u64,
     ) -> Result<(), StoreError> {
         let Some(step) = self.open_mut() else {
@@ -131,7 +137,7 @@ impl Run {
             if let Some((event, stored)) = self.take_event(store, &wait).await?
                 && let Some(wait) = self.open_mut()
             {
-                wait.end_with(event, Json::of_event(&stored.payload), stored.sent_ms);
+                wait.end_with_event(event, RawJson::of_event(&stored.payload), stored.sent_ms);
             }
         }
         Ok(())
@@ -141,12 +147,12 @@ impl Run {
     /// event that comes.
     async fn take_event(
         &mut self,
-        store: &dyn HandlerState,
+        store: &dyn HandlerStateStore,
         wait: &Step,
     ) -> Result<Option<(EventRef, StoredEvent)>, StoreError> {
         let key_without_id = |name| self.inbox_key.event(&EventRef::without_id(name));
         let mut keys = Vec::from_iter(wait.event_names().map(key_without_id));
-        keys.push(self.inbox_key.inbox());
+        keys.push(self.inbox_key.event_list_key());
         let mut values = store.read_state(&bucket(), &keys).await?.values;
         self.set_inbox(values.pop().flatten())?;
         let mut without_id = BTreeMap::from_iter(keys.into_iter().zip(values));
@@ -158,12 +164,14 @@ impl Run {
                 None => read_entry(store, &key).await?,
             };
             if let Some(entry) = entry {
-                return Ok(Some((event, self.take(key, &entry)?)));
+                return Ok(Some((event, self.consume_event(key, &entry)?)));
             }
         }
 
         for (key, entry) in without_id {
-            self.conditions.entry(key).or_insert(version(&entry));
+            self.expected_versions
+                .entry(key)
+                .or_insert(entry_version(&entry));
         }
         self.depend_on_inbox();
         Ok(None)
@@ -176,16 +184,21 @@ impl Run {
     /// When the store fails.
     pub async fn take_call_events(
         &mut self,
-        store: &dyn HandlerState,
+        store: &dyn HandlerStateStore,
         names: &[String],
     ) -> Result<Vec<Option<StoredEvent>>, StoreError> {
-        let keys = Vec::from_iter(names.iter().map(|name| self.key.call_event(name)));
+        let keys = Vec::from_iter(names.iter().map(|name| self.key.call_event_key(name)));
         let values = store.read_state(&bucket(), &keys).await?.values;
 
         let mut events = Vec::new();
         for (key, entry) in keys.into_iter().zip(values) {
-            self.conditions.insert(key.clone(), version(&entry));
-            events.push(entry.map(|entry| self.take(key, &entry)).transpose()?);
+            self.expected_versions
+                .insert(key.clone(), entry_version(&entry));
+            events.push(
+                entry
+                    .map(|entry| self.consume_event(key, &entry))
+                    .transpose()?,
+            );
         }
         Ok(events)
     }
@@ -196,29 +209,29 @@ impl Run {
     /// When the store fails.
     pub async fn unread_value(
         &mut self,
-        store: &dyn HandlerState,
+        store: &dyn HandlerStateStore,
         event: &EventRef,
-    ) -> Result<Option<Json>, StoreError> {
+    ) -> Result<Option<RawJson>, StoreError> {
         let key = self.inbox_key.event(event);
         let entry = read_entry(store, &key).await?;
-        self.conditions.insert(key, version(&entry));
+        self.expected_versions.insert(key, entry_version(&entry));
 
         let stored = entry.as_ref().map(decode_event).transpose()?;
-        Ok(stored.map(|stored| Json::of_event(&stored.payload)))
+        Ok(stored.map(|stored| RawJson::of_event(&stored.payload)))
     }
 
     /// Buffers the write of an event's payload.
     pub fn put_event(&mut self, event: &EventRef, sent_ms: u64, payload: &[u8]) {
-        let entry = self.head.with_event(sent_ms, payload);
+        let entry = self.head.encode_event(sent_ms, payload);
         self.changes
             .insert(self.inbox_key.event(event), StateChange::Set(entry));
     }
 
     /// Buffers the write of the inbox, on condition that the stored inbox is unchanged.
     pub fn put_inbox(&mut self) {
-        let entry = self.head.with_json(&self.inbox);
+        let entry = self.head.encode_json(&self.inbox);
         self.changes
-            .insert(self.inbox_key.inbox(), StateChange::Set(entry));
+            .insert(self.inbox_key.event_list_key(), StateChange::Set(entry));
         self.depend_on_inbox();
     }
 
@@ -245,7 +258,7 @@ impl Run {
         }
         if self.inbox_version > 0 {
             self.changes
-                .insert(self.inbox_key.inbox(), StateChange::Delete);
+                .insert(self.inbox_key.event_list_key(), StateChange::Delete);
         }
         self.depend_on_inbox();
 
@@ -268,14 +281,15 @@ impl Run {
         let text = if self.steps.is_empty() {
             Bytes::new()
         } else {
-            self.head.with_steps(&self.steps)
+            self.head.encode_steps(&self.steps)
         };
         let mut new_pages = text.chunks(STATE_VALUE_BYTES_MAX);
 
         for (index, (key, old)) in self.key.pages().into_iter().zip(self.pages).enumerate() {
             let new = new_pages.next().map(|page| text.slice_ref(page));
             if index == 0 || old.is_some() || new.is_some() {
-                self.conditions.insert(key.clone(), version(&old));
+                self.expected_versions
+                    .insert(key.clone(), entry_version(&old));
             }
             if old.map(|old| old.value) != new {
                 let change = new.map_or(StateChange::Delete, StateChange::Set);
@@ -284,31 +298,35 @@ impl Run {
         }
 
         StateEffects {
-            reads: Vec::from_iter(self.conditions),
+            reads: Vec::from_iter(self.expected_versions),
             changes: Vec::from_iter(self.changes),
             ..StateEffects::unbounded(bucket())
         }
     }
 
     /// Decodes an event's entry, and buffers its deletion.
-    fn take(&mut self, key: String, entry: &StateValue) -> Result<StoredEvent, StoreError> {
-        self.conditions.insert(key.clone(), entry.version);
+    fn consume_event(
+        &mut self,
+        key: String,
+        entry: &StateValue,
+    ) -> Result<StoredEvent, StoreError> {
+        self.expected_versions.insert(key.clone(), entry.version);
         self.changes.insert(key, StateChange::Delete);
         decode_event(entry)
     }
 
     fn set_inbox(&mut self, entry: Option<StateValue>) -> Result<(), StoreError> {
-        self.inbox_version = version(&entry);
+        self.inbox_version = entry_version(&entry);
         self.inbox = match entry {
             Some(entry) => decode_body(&entry.value)?,
-            None => Inbox::default(),
+            None => EventInbox::default(),
         };
         Ok(())
     }
 
     fn depend_on_inbox(&mut self) {
-        self.conditions
-            .insert(self.inbox_key.inbox(), self.inbox_version);
+        self.expected_versions
+            .insert(self.inbox_key.event_list_key(), self.inbox_version);
     }
 }
 
@@ -320,14 +338,14 @@ impl Run {
 pub async fn find_job(
     store: &dyn FindJobs,
     key: &RunKey,
-    head: &Head,
+    head: &RunEntryHeader,
 ) -> Result<Option<JobView>, StoreError> {
     let has_key = |view: &JobView| {
         let job = Job {
             id: head.id.clone(),
             ..view.job.clone()
         };
-        RunKey::of(&job) == *key || RunKey::of_inbox(&job) == *key
+        RunKey::of(&job) == *key || RunKey::for_inbox(&job) == *key
     };
 
     for name in [head.id.clone(), lasting_name(&head.id, head.record)] {
@@ -339,12 +357,12 @@ pub async fn find_job(
     Ok(None)
 }
 
-/// Reads an entry that [`Head::with_json`] has made.
+/// Reads an entry that [`RunEntryHeader::encode_json`] has made.
 ///
 /// # Errors
 /// When the store fails, or the entry is damaged.
 pub async fn read_json<T: DeserializeOwned>(
-    store: &dyn HandlerState,
+    store: &dyn HandlerStateStore,
     key: &str,
 ) -> Result<Option<T>, StoreError> {
     match read_entry(store, key).await? {
@@ -353,14 +371,17 @@ pub async fn read_json<T: DeserializeOwned>(
     }
 }
 
-async fn read_entry(store: &dyn HandlerState, key: &str) -> Result<Option<StateValue>, StoreError> {
+async fn read_entry(
+    store: &dyn HandlerStateStore,
+    key: &str,
+) -> Result<Option<StateValue>, StoreError> {
     let mut found = store.read_state(&bucket(), &[key.to_owned()]).await?;
     Ok(found.values.pop().flatten())
 }
 
-fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<(Head, T), StoreError> {
-    let (head, json) = Head::split(bytes).ok_or_else(unreadable)?;
-    let value = serde_json::from_slice(json).map_err(|_| unreadable())?;
+fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<(RunEntryHeader, T), StoreError> {
+    let (head, json) = RunEntryHeader::split(bytes).ok_or_else(unreadable_error)?;
+    let value = serde_json::from_slice(json).map_err(|_| unreadable_error())?;
     Ok((head, value))
 }
 
@@ -370,19 +391,23 @@ fn decode_body<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, StoreError> {
 }
 
 fn decode_event(entry: &StateValue) -> Result<StoredEvent, StoreError> {
-    let (head, payload) = Head::split(&entry.value).ok_or_else(unreadable)?;
+    let (head, payload) = RunEntryHeader::split(&entry.value).ok_or_else(unreadable_error)?;
     Ok(StoredEvent {
         sent_ms: head.sent_ms.unwrap_or(0),
         payload: payload.to_vec(),
     })
 }
 
-fn version(entry: &Option<StateValue>) -> u64 {
+fn entry_version(entry: &Option<StateValue>) -> u64 {
     entry.as_ref().map_or(0, |entry| entry.version)
 }
 
-fn unreadable() -> StoreError {
+fn unreadable_error() -> StoreError {
     StoreError::Invalid(
         "the stored steps of this run are damaged, or a newer version has written them".to_owned(),
     )
 }
+
+// The names that released programs use.
+#[doc(hidden)]
+pub use self::StoredRun as Run;

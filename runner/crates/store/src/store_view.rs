@@ -11,82 +11,82 @@ use hourhand_core::clock::{Monotonic, monotonic};
 use tokio::sync::Mutex;
 
 use crate::{
-    Backlogs, Counted, Counts, KindMinute, Operate, Registered, Reports, SessionSeen, Store,
-    StoreError, WaitingJobs,
+    BacklogsByLane, KindMinuteCounts, NamespaceCounts, OperatorStore, QueueSelection,
+    RegisteredSessions, ReportsBySession, SessionSnapshot, Store, StoreError, WaitingJobsByLane,
 };
 
 /// The shortest time between two readings.
-const READ_EVERY: Duration = Duration::from_secs(1);
+const MIN_READ_INTERVAL: Duration = Duration::from_secs(1);
 /// The longest time between two readings.
-const READ_AT_LEAST_EVERY: Duration = Duration::from_secs(20);
+const MAX_READ_INTERVAL: Duration = Duration::from_secs(20);
 /// The interval is this multiple of a reading's duration, so reading takes a hundredth of the time.
 const INTERVAL_FACTOR: u32 = 100;
 
 /// Minutes of an hour of charts, with the current one.
-const HOUR: u64 = 60;
+const MINUTES_PER_HOUR: u64 = 60;
 /// How many of the latest minutes are read again, because runners report a few seconds late.
 const MINUTES_OPEN: u64 = 3;
 
 /// The counts and runners of a store at one moment.
 #[derive(Debug)]
-pub struct Seen {
+pub struct StoreSnapshot {
     /// Counts of the queues that are in use.
-    pub counts: Counts,
+    pub counts: NamespaceCounts,
     /// The jobs of their lanes that may need attention.
-    pub backlogs: Backlogs,
+    pub backlogs: BacklogsByLane,
     /// All registered runners.
-    pub sessions: Vec<SessionSeen>,
+    pub sessions: Vec<SessionSnapshot>,
     /// Their reports.
-    pub reports: Reports,
+    pub reports: ReportsBySession,
     /// How long the store took to answer.
     pub took: Duration,
 }
 
 /// A reading, with the waiting jobs of the same moment.
 #[derive(Debug)]
-pub struct SeenWithLanes {
+pub struct StoreSnapshotWithLanes {
     /// The counts and the runners.
-    pub seen: Arc<Seen>,
+    pub snapshot: Arc<StoreSnapshot>,
     /// The waiting jobs of each lane.
-    pub waiting: Arc<WaitingJobs>,
+    pub waiting: Arc<WaitingJobsByLane>,
 }
 
 /// The run counts of the last 60 minutes.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct LastHour {
+pub struct LastHourCounts {
     /// The current minute, since 1970 by the store's clock. Its counts still grow.
     pub minute: u64,
     /// The counts of all runners, in order of minute. A minute without runs has none.
-    pub counts: Vec<KindMinute>,
+    pub counts: Vec<KindMinuteCounts>,
 }
 
 /// The result of a read from the store, with its expiry.
-struct Reading<T> {
+struct CachedResult<T> {
     expires_at: Monotonic,
     result: Result<Arc<T>, StoreError>,
 }
 
 /// The readings of the last hour.
 #[derive(Default)]
-struct HourReadings {
-    last: Option<Reading<LastHour>>,
-    known: Arc<LastHour>,
+struct LastHourCache {
+    last: Option<CachedResult<LastHourCounts>>,
+    last_success: Arc<LastHourCounts>,
 }
 
 /// Caches a store's counts and runners for several viewers.
-pub struct StoreView {
+pub struct StoreStatsCache {
     store: Arc<dyn Store>,
-    last: Mutex<Option<Reading<SeenWithLanes>>>,
-    hour: Mutex<HourReadings>,
+    snapshot_cache: Mutex<Option<CachedResult<StoreSnapshotWithLanes>>>,
+    hour_cache: Mutex<LastHourCache>,
 }
 
-impl StoreView {
+impl StoreStatsCache {
     /// An empty cache. Doesn't contact the store.
     pub fn new(store: Arc<dyn Store>) -> Self {
         Self {
             store,
-            last: Mutex::default(),
-            hour: Mutex::default(),
+            snapshot_cache: Mutex::default(),
+            hour_cache: Mutex::default(),
         }
     }
 
@@ -99,33 +99,34 @@ impl StoreView {
     ///
     /// # Errors
     /// When the store failed at the last reading.
-    pub async fn look(&self) -> Result<Arc<Seen>, StoreError> {
-        Ok(Arc::clone(&self.look_with_lanes().await?.seen))
+    pub async fn look(&self) -> Result<Arc<StoreSnapshot>, StoreError> {
+        Ok(Arc::clone(&self.snapshot_with_lanes().await?.snapshot))
     }
 
     /// Like [`look`](Self::look), with the waiting jobs of each lane.
     ///
     /// # Errors
     /// When the store failed at the last reading.
-    pub async fn look_with_lanes(&self) -> Result<Arc<SeenWithLanes>, StoreError> {
-        let mut cache = self.last.lock().await;
+    pub async fn snapshot_with_lanes(&self) -> Result<Arc<StoreSnapshotWithLanes>, StoreError> {
+        let mut cache = self.snapshot_cache.lock().await;
         if let Some(cached) = &*cache
             && monotonic() < cached.expires_at
         {
             return cached.result.clone();
         }
 
-        let result = read(&*self.store, monotonic()).await.map(Arc::new);
+        let result = read_snapshot(&*self.store, monotonic()).await.map(Arc::new);
 
         // One slow reading may be an outlier, so only two in a row lengthen the interval.
         let previous = cache.as_ref().map(|cached| &cached.result);
         let read_duration = match (&result, previous) {
-            (Ok(current), Some(Ok(previous))) => current.seen.took.min(previous.seen.took),
+            (Ok(current), Some(Ok(previous))) => current.snapshot.took.min(previous.snapshot.took),
             _ => Duration::ZERO,
         };
-        let interval = (read_duration * INTERVAL_FACTOR).clamp(READ_EVERY, READ_AT_LEAST_EVERY);
+        let interval =
+            (read_duration * INTERVAL_FACTOR).clamp(MIN_READ_INTERVAL, MAX_READ_INTERVAL);
 
-        *cache = Some(Reading {
+        *cache = Some(CachedResult {
             expires_at: monotonic() + interval,
             result: result.clone(),
         });
@@ -134,36 +135,36 @@ impl StoreView {
 
     /// Invalidates the cached snapshot. Call it after changing a queue.
     pub async fn forget(&self) {
-        *self.last.lock().await = None;
+        *self.snapshot_cache.lock().await = None;
     }
 
     /// The run counts of the last hour. Rereads only the latest minutes, at most once a second.
     ///
     /// # Errors
     /// When the store failed at the last reading.
-    pub async fn last_hour(&self) -> Result<Arc<LastHour>, StoreError> {
-        let mut cache = self.hour.lock().await;
+    pub async fn last_hour(&self) -> Result<Arc<LastHourCounts>, StoreError> {
+        let mut cache = self.hour_cache.lock().await;
         if let Some(cached) = &cache.last
             && monotonic() < cached.expires_at
         {
             return cached.result.clone();
         }
 
-        let result = self.read_hour(&cache.known).await.map(Arc::new);
+        let result = self.read_hour(&cache.last_success).await.map(Arc::new);
         if let Ok(hour) = &result {
-            cache.known = Arc::clone(hour);
+            cache.last_success = Arc::clone(hour);
         }
-        cache.last = Some(Reading {
-            expires_at: monotonic() + READ_EVERY,
+        cache.last = Some(CachedResult {
+            expires_at: monotonic() + MIN_READ_INTERVAL,
             result: result.clone(),
         });
         result
     }
 
     /// Reads the minutes that may have changed since `cached`, and joins them with its older ones.
-    async fn read_hour(&self, cached: &LastHour) -> Result<LastHour, StoreError> {
+    async fn read_hour(&self, cached: &LastHourCounts) -> Result<LastHourCounts, StoreError> {
         let snapshot_minute = self.look().await?.counts.now_ms / 60_000;
-        let start_of_hour = |last_minute: u64| (last_minute + 1).saturating_sub(HOUR);
+        let start_of_hour = |last_minute: u64| (last_minute + 1).saturating_sub(MINUTES_PER_HOUR);
 
         // After a correction of the store's clock, the cached minutes may be wrong.
         let was_clock_set_back = cached.minute > snapshot_minute + 1;
@@ -183,25 +184,32 @@ impl StoreView {
         let first_shown = start_of_hour(minute);
 
         let closed = cached.counts.iter().filter(|kind| kind.minute < first_open);
-        let is_shown = |kind: &KindMinute| kind.minute >= first_shown && !kind.is_of_canary();
+        let is_shown = |kind: &KindMinuteCounts| kind.minute >= first_shown && !kind.is_of_canary();
         let counts = closed.cloned().chain(fresh).filter(is_shown).collect();
-        Ok(LastHour { minute, counts })
+        Ok(LastHourCounts { minute, counts })
     }
 }
 
-async fn read(store: &dyn Operate, began: Monotonic) -> Result<SeenWithLanes, StoreError> {
-    let Registered { sessions, reports } = store.registered().await?;
-    let lanes = store.count_lanes(Counted::Busy).await?;
+async fn read_snapshot(
+    store: &dyn OperatorStore,
+    began: Monotonic,
+) -> Result<StoreSnapshotWithLanes, StoreError> {
+    let RegisteredSessions { sessions, reports } = store.registered().await?;
+    let lanes = store.count_lanes(QueueSelection::Busy).await?;
 
-    let seen = Seen {
+    let seen = StoreSnapshot {
         counts: lanes.counts,
         backlogs: lanes.backlogs,
         sessions,
         reports,
         took: monotonic().saturating_duration_since(began),
     };
-    Ok(SeenWithLanes {
-        seen: Arc::new(seen),
+    Ok(StoreSnapshotWithLanes {
+        snapshot: Arc::new(seen),
         waiting: Arc::new(lanes.waiting),
     })
 }
+
+// The names that released programs use.
+#[doc(hidden)]
+pub use self::{LastHourCounts as LastHour, StoreSnapshot as Seen, StoreStatsCache as StoreView};

@@ -19,13 +19,14 @@ use serde_json::value::RawValue;
 use tokio::sync::mpsc;
 
 use crate::{
-    AttemptLog, ClaimRequest, Claimed, ClaimedJob, CountJobs, Enqueued, GetsKey, JobRef, Lane,
-    LeaseSeen, LogWrite, Offered, Page, Pruned, Pulse, Reclaimed, Registered, Reports, Retention,
-    RunnerInfo, SessionId, SessionSeen, Settled, Settlement, StoreError, Wake,
+    AttemptLog, ClaimReply, ClaimRequest, ClaimedJob, CountJobs, EnqueueReply, HeartbeatReply,
+    JobKeyAssignment, JobRef, JobRestoreOutcome, Lane, ListedLease, LogWrite, Page, PruneProgress,
+    ReclaimCounts, RegisteredSessions, ReportsBySession, Retention, RunnerInfo, SessionId,
+    SessionSnapshot, SettleReply, Settlement, StoreError, WakeSignal,
 };
 
 /// The role of a store for runners and for programs that enqueue.
-pub trait Work:
+pub trait JobLifecycleStore:
     EnqueueJobs
     + ClaimJobs
     + SettleJobs
@@ -50,7 +51,7 @@ impl<
         + PruneJobs
         + WakeSignals
         + CountJobs,
-> Work for T
+> JobLifecycleStore for T
 {
 }
 
@@ -61,7 +62,7 @@ pub trait EnqueueJobs: Send + Sync {
     /// each in order. Invalid input in any job is [`StoreError::Invalid`], which names its index.
     /// After a lost reply the store retries the call safely by itself; a caller may retry it only
     /// if all jobs have ids.
-    async fn enqueue(&self, jobs: &[NewJob]) -> Result<Vec<Enqueued>, StoreError>;
+    async fn enqueue(&self, jobs: &[NewJob]) -> Result<Vec<EnqueueReply>, StoreError>;
 }
 
 /// Claims jobs for a runner.
@@ -72,12 +73,12 @@ pub trait ClaimJobs: Send + Sync {
     async fn lanes(&self) -> Result<Vec<Lane>, StoreError>;
 
     /// Takes due jobs under leases.
-    async fn claim(&self, request: &ClaimRequest) -> Result<Claimed, StoreError>;
+    async fn claim(&self, request: &ClaimRequest) -> Result<ClaimReply, StoreError>;
 
     /// Assigns keys to claimed jobs that had none, and returns them to waiting under those keys.
     /// The claim does not count as an attempt. Skips a job that is cancelled or whose lease is
     /// gone. Returns the number of jobs moved.
-    async fn give_keys(&self, jobs: &[GetsKey]) -> Result<u64, StoreError>;
+    async fn give_keys(&self, jobs: &[JobKeyAssignment]) -> Result<u64, StoreError>;
 }
 
 /// Settles claimed jobs.
@@ -89,20 +90,20 @@ pub trait SettleJobs: Send + Sync {
     /// Effects (jobs and state written by a handler) are committed atomically with a completion,
     /// and dropped for any other outcome. Settlements with effects may be written one by one: if
     /// one is rejected, earlier ones may already be written.
-    async fn settle(&self, settlements: &[Settlement]) -> Result<Vec<Settled>, StoreError>;
+    async fn settle(&self, settlements: &[Settlement]) -> Result<Vec<SettleReply>, StoreError>;
 }
 
 /// Writes and reads the logs of jobs.
 #[async_trait]
 pub trait JobLogs: Send + Sync {
     /// Writes logs and progress of running jobs, and answers for each in order.
-    async fn write_logs(&self, logs: &[LogWrite]) -> Result<Vec<Settled>, StoreError>;
+    async fn write_logs(&self, logs: &[LogWrite]) -> Result<Vec<SettleReply>, StoreError>;
 
     /// The kept logs of a job's last attempts, oldest first, with those before a requeue. Empty
     /// when there is none.
     async fn logs(&self, job: &JobRef) -> Result<Vec<AttemptLog>, StoreError> {
         let mut logs = self.marked_logs(job).await?;
-        logs.retain(|log| !log.is_opening());
+        logs.retain(|log| !log.is_requeue_marker());
         Ok(logs)
     }
 
@@ -127,7 +128,7 @@ pub trait RunnerSessions: Send + Sync {
         info: &RunnerInfo,
         known_beat: u64,
         lanes: &[Lane],
-    ) -> Result<Pulse, StoreError> {
+    ) -> Result<HeartbeatReply, StoreError> {
         self.heartbeat_with(session, (info, None), known_beat, lanes)
             .await
     }
@@ -140,7 +141,7 @@ pub trait RunnerSessions: Send + Sync {
         (info, report): (&RunnerInfo, Option<&RawValue>),
         known_beat: u64,
         lanes: &[Lane],
-    ) -> Result<Pulse, StoreError> {
+    ) -> Result<HeartbeatReply, StoreError> {
         let (reply, _) = self
             .exchange_reports(session, (info, report), known_beat, lanes)
             .await?;
@@ -154,19 +155,19 @@ pub trait RunnerSessions: Send + Sync {
         info_and_report: (&RunnerInfo, Option<&RawValue>),
         known_beat: u64,
         lanes: &[Lane],
-    ) -> Result<(Pulse, Reports), StoreError>;
+    ) -> Result<(HeartbeatReply, ReportsBySession), StoreError>;
 
     /// Removes a session that has no lease.
     async fn end_session(&self, session: &SessionId) -> Result<(), StoreError>;
 
     /// Every registered session.
-    async fn sessions(&self) -> Result<Vec<SessionSeen>, StoreError>;
+    async fn sessions(&self) -> Result<Vec<SessionSnapshot>, StoreError>;
 
     /// Like `sessions`, with their reports.
-    async fn registered(&self) -> Result<Registered, StoreError> {
-        Ok(Registered {
+    async fn registered(&self) -> Result<RegisteredSessions, StoreError> {
+        Ok(RegisteredSessions {
             sessions: self.sessions().await?,
-            ..Registered::default()
+            ..RegisteredSessions::default()
         })
     }
 }
@@ -176,16 +177,16 @@ pub trait RunnerSessions: Send + Sync {
 pub trait ReclaimJobs: Send + Sync {
     /// A page of all leases, in no order. Each lease that exists during the whole iteration comes
     /// at least once.
-    async fn leases(&self, cursor: Option<String>) -> Result<Page<LeaseSeen>, StoreError>;
+    async fn leases(&self, cursor: Option<String>) -> Result<Page<ListedLease>, StoreError>;
 
     /// Reclaims up to [`BATCH_MAX`](crate::BATCH_MAX) leases of a lost session. Records a crash for
     /// each job, and returns the job to its position in its lane or makes it a dead letter. The
     /// caller must have verified that the session is lost.
     async fn reclaim(
         &self,
-        leases: &[LeaseSeen],
+        leases: &[ListedLease],
         dead_retention: Retention,
-    ) -> Result<Reclaimed, StoreError> {
+    ) -> Result<ReclaimCounts, StoreError> {
         self.reclaim_silent(leases, None, dead_retention).await
     }
 
@@ -194,10 +195,10 @@ pub trait ReclaimJobs: Send + Sync {
     /// all as stale.
     async fn reclaim_silent(
         &self,
-        leases: &[LeaseSeen],
+        leases: &[ListedLease],
         beat: Option<u64>,
         dead_retention: Retention,
-    ) -> Result<Reclaimed, StoreError>;
+    ) -> Result<ReclaimCounts, StoreError>;
 }
 
 /// Restores jobs to a store that has lost data.
@@ -211,25 +212,25 @@ pub trait RestoreJobs: Send + Sync {
     /// A waiting job with no later attempt is leased again. A job that is missing from the store is
     /// recreated. So the caller must be sure that the store has lost data: otherwise a job that
     /// ended long ago, and was pruned, would run again.
-    async fn offer(&self, jobs: &[ClaimedJob]) -> Result<Vec<Offered>, StoreError>;
+    async fn offer(&self, jobs: &[ClaimedJob]) -> Result<Vec<JobRestoreOutcome>, StoreError>;
 }
 
 /// Removes expired jobs and ids.
 #[async_trait]
 pub trait PruneJobs: Send + Sync {
     /// Removes finished jobs and remembered ids that have expired, up to a bound.
-    async fn prune(&self) -> Result<Pruned, StoreError>;
+    async fn prune(&self) -> Result<PruneProgress, StoreError>;
 }
 
 /// Signals to runners.
 pub trait WakeSignals: Send + Sync {
     /// Subscribes to signals about jobs that become claimable earlier than a runner expects.
-    /// [`Wake::Missed`] follows whenever signals may have been lost. The subscription ends when the
+    /// [`WakeSignal::Missed`] follows whenever signals may have been lost. The subscription ends when the
     /// receiver is dropped.
-    fn wakes(&self) -> mpsc::Receiver<Wake>;
+    fn wakes(&self) -> mpsc::Receiver<WakeSignal>;
 
     /// Sets whether each claim broadcasts its lanes' next due times to all runners
-    /// ([`Wake::Heads`]). This costs one signal per claim, and pays off when many runners would
+    /// ([`WakeSignal::Heads`]). This costs one signal per claim, and pays off when many runners would
     /// poll for the same job.
     fn tell_heads(&self, _is_enabled: bool) {}
 
@@ -238,3 +239,7 @@ pub trait WakeSignals: Send + Sync {
         false
     }
 }
+
+// The names that released programs use.
+#[doc(hidden)]
+pub use self::JobLifecycleStore as Work;

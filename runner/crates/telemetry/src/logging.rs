@@ -6,7 +6,7 @@
 use std::fmt;
 use std::io::{IsTerminal, Write};
 
-use hourhand_config::log::{LogFormat, LogSettings, directives};
+use hourhand_config::log::{LogFormat, LogSettings, filter_directives};
 use hourhand_core::clock;
 use hourhand_util::terminal::{escaped, escaped_json};
 use hourhand_util::units;
@@ -39,20 +39,20 @@ pub fn start_nonblocking(settings: &LogSettings) {
 fn start_with(settings: &LogSettings, writer: BoxMakeWriter) {
     let is_json_on_terminal = settings.format == LogFormat::Json && std::io::stderr().is_terminal();
     let writer = if is_json_on_terminal {
-        BoxMakeWriter::new(JsonOnTerminal(writer))
+        BoxMakeWriter::new(TerminalSafeJsonWriter(writer))
     } else {
         writer
     };
     let subscriber = tracing_subscriber::fmt()
-        .with_env_filter(EnvFilter::new(directives(&settings.filter)))
+        .with_env_filter(EnvFilter::new(filter_directives(&settings.filter)))
         .with_writer(writer)
-        .with_timer(UtcMillis);
+        .with_timer(LogTimestampFormatter);
 
     // An error means that there is a subscriber already, as in tests.
     let _ = match settings.format {
         LogFormat::Json => subscriber.json().flatten_event(true).try_init(),
         LogFormat::Text => {
-            let fields = debug_fn(escaped_field).delimited(" ");
+            let fields = debug_fn(write_escaped_field).delimited(" ");
             let use_colours = std::io::stderr().is_terminal() && colours_wanted();
             subscriber
                 .with_ansi(use_colours)
@@ -63,17 +63,17 @@ fn start_with(settings: &LogSettings, writer: BoxMakeWriter) {
 }
 
 /// Escapes control characters in lines of JSON, so that a terminal does not interpret them.
-struct JsonOnTerminal<W>(W);
+struct TerminalSafeJsonWriter<W>(W);
 
-impl<'a> MakeWriter<'a> for JsonOnTerminal<BoxMakeWriter> {
-    type Writer = JsonOnTerminal<Box<dyn Write + 'a>>;
+impl<'a> MakeWriter<'a> for TerminalSafeJsonWriter<BoxMakeWriter> {
+    type Writer = TerminalSafeJsonWriter<Box<dyn Write + 'a>>;
 
     fn make_writer(&'a self) -> Self::Writer {
-        JsonOnTerminal(self.0.make_writer())
+        TerminalSafeJsonWriter(self.0.make_writer())
     }
 }
 
-impl Write for JsonOnTerminal<Box<dyn Write + '_>> {
+impl Write for TerminalSafeJsonWriter<Box<dyn Write + '_>> {
     fn write(&mut self, line: &[u8]) -> std::io::Result<usize> {
         let text = String::from_utf8_lossy(line);
         self.0.write_all(escaped_json(&text).as_bytes())?;
@@ -86,7 +86,11 @@ impl Write for JsonOnTerminal<Box<dyn Write + '_>> {
 }
 
 /// Writes a field as `tracing` does, but escapes its value: a file name or an error may hold escape sequences.
-fn escaped_field(writer: &mut Writer<'_>, field: &Field, value: &dyn fmt::Debug) -> fmt::Result {
+fn write_escaped_field(
+    writer: &mut Writer<'_>,
+    field: &Field,
+    value: &dyn fmt::Debug,
+) -> fmt::Result {
     let value = format!("{value:?}");
     let value = escaped(&value);
 
@@ -105,9 +109,9 @@ fn colours_wanted() -> bool {
 }
 
 /// RFC 3339 in UTC with milliseconds, as everywhere.
-struct UtcMillis;
+struct LogTimestampFormatter;
 
-impl FormatTime for UtcMillis {
+impl FormatTime for LogTimestampFormatter {
     fn format_time(&self, w: &mut Writer<'_>) -> fmt::Result {
         w.write_str(&units::rfc3339(clock::wall_ms()))
     }
@@ -125,7 +129,7 @@ mod tests {
             .with_ansi(false)
             .with_target(false)
             .without_time()
-            .fmt_fields(debug_fn(escaped_field).delimited(" "))
+            .fmt_fields(debug_fn(write_escaped_field).delimited(" "))
             .finish();
 
         tracing::subscriber::with_default(log, || {

@@ -6,11 +6,11 @@ use std::time::Duration;
 
 use hourhand_core::clock::monotonic;
 use hourhand_core::names::Name;
-use hourhand_handlers::canary::{Canaries, What};
-use hourhand_sandbox::{HttpConnections, Sandbox};
-use hourhand_sql::Usage;
+use hourhand_handlers::canary::{CanariesRecord, CanaryEventType};
+use hourhand_sandbox::{HttpConnectionStats, Sandbox};
+use hourhand_sql::PoolUsage;
 use hourhand_store::records::minutes::OTHERS;
-use hourhand_store::{ClaimedJob, Reclaimed, Settled, Settlement};
+use hourhand_store::{ClaimedJob, ReclaimCounts, SettleReply, Settlement};
 use http::StatusCode;
 use parking_lot::Mutex;
 
@@ -21,73 +21,73 @@ mod loads;
 mod outboxes;
 pub mod recorded;
 
-pub use loads::Loads;
-pub use outboxes::{OutboxWatch, Outboxes, RowCounts};
-use recorded::{EnqueueRejectionReason, Recorded};
+pub use loads::ModuleLoadCounter;
+pub use outboxes::{DrainedRowCounts, OutboxMonitorRegistry, OutboxTableMonitor};
+use recorded::{EnqueueRejectionReason, RecordedMetrics};
 
 /// The maximum number of canaries with a series of their own.
 const CANARIES_MAX: usize = 100;
 
 /// What a runner has measured since its start.
 #[derive(Default)]
-pub struct Metrics {
+pub struct RunnerMetrics {
     /// One lock is enough: each loop takes it only once for each call of the store.
-    recorded: Mutex<Recorded>,
-    slots: OnceLock<Box<dyn Fn() -> Slots + Send + Sync>>,
+    recorded: Mutex<RecordedMetrics>,
+    slots: OnceLock<Box<dyn Fn() -> RunnerSlotCounts + Send + Sync>>,
     /// It counts the connections of handlers. Weak, so that it ends with the runner.
     sandbox: OnceLock<Weak<Sandbox>>,
-    databases: OnceLock<Box<dyn Fn() -> Vec<DatabaseSample> + Send + Sync>>,
+    databases: OnceLock<Box<dyn Fn() -> Vec<DatabaseMetricsSample> + Send + Sync>>,
     /// What the drainers of outbox tables report.
-    pub outboxes: Outboxes,
+    pub outboxes: OutboxMonitorRegistry,
 }
 
 /// A database that handlers of this runner use. The settings file bounds their number.
 #[derive(Debug, Clone)]
-pub struct DatabaseSample {
+pub struct DatabaseMetricsSample {
     pub name: Name,
     /// Whether it can do all that they need.
     pub is_up: bool,
-    pub usage: Usage,
+    pub usage: PoolUsage,
 }
 
 /// The slots of a runner, and its jobs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Slots {
+pub struct RunnerSlotCounts {
     /// How many jobs may run at once.
-    pub all: usize,
+    pub total: usize,
     /// Jobs that run.
     pub running: usize,
     /// Jobs that were claimed a moment before they are due.
     pub prefetched: usize,
 }
 
-impl Metrics {
+impl RunnerMetrics {
     /// A copy of the counters and histograms.
-    pub fn recorded(&self) -> Recorded {
+    pub fn snapshot(&self) -> RecordedMetrics {
         self.recorded.lock().clone()
     }
 
     /// The slots now; `None` until the runner claims jobs.
-    pub fn slots(&self) -> Option<Slots> {
+    pub fn slots(&self) -> Option<RunnerSlotCounts> {
         self.slots.get().map(|slots| slots())
     }
 
     /// Counts a request to enqueue that failed with this status.
-    pub fn enqueue_rejected(&self, status: StatusCode) {
+    pub fn record_rejected_enqueue(&self, status: StatusCode) {
         self.recorded
             .lock()
-            .reject(EnqueueRejectionReason::from_status(status), 1);
+            .count_rejections(EnqueueRejectionReason::from_status(status), 1);
     }
 
     /// Counts jobs from the spool that the store has rejected.
-    pub fn spooled_rejected(&self, jobs: u64) {
+    pub fn record_rejected_spooled_jobs(&self, jobs: u64) {
         self.recorded
             .lock()
-            .reject(EnqueueRejectionReason::Spooled, jobs);
+            .count_rejections(EnqueueRejectionReason::Spooled, jobs);
     }
 
     /// Sets the function that counts the runner's slots.
-    pub fn watch_slots(&self, slots: impl Fn() -> Slots + Send + Sync + 'static) {
+    pub fn watch_slots(&self, slots: impl Fn() -> RunnerSlotCounts + Send + Sync + 'static) {
         // A runner starts once.
         let _ = self.slots.set(Box::new(slots));
     }
@@ -101,14 +101,14 @@ impl Metrics {
     /// Sets the function that samples the handlers' databases.
     pub fn watch_databases(
         &self,
-        databases: impl Fn() -> Vec<DatabaseSample> + Send + Sync + 'static,
+        databases: impl Fn() -> Vec<DatabaseMetricsSample> + Send + Sync + 'static,
     ) {
         // A runner starts once.
         let _ = self.databases.set(Box::new(databases));
     }
 
     /// The current state of the handlers' databases; empty until the runner has started.
-    pub fn databases(&self) -> Vec<DatabaseSample> {
+    pub fn databases(&self) -> Vec<DatabaseMetricsSample> {
         match self.databases.get() {
             Some(sample) => sample(),
             None => Vec::new(),
@@ -116,33 +116,35 @@ impl Metrics {
     }
 
     /// The HTTP connections of handlers; `None` while the runner has no sandbox.
-    pub fn http_connections(&self) -> Option<HttpConnections> {
+    pub fn http_connections(&self) -> Option<HttpConnectionStats> {
         Some(self.sandbox.get()?.upgrade()?.http_connections())
     }
 
     /// Records the latency of a claim, and the due times of its jobs.
-    pub fn claimed(&self, latency: Duration, jobs: &[ClaimedJob]) {
+    pub fn record_claim(&self, latency: Duration, jobs: &[ClaimedJob]) {
         let mut recorded = self.recorded.lock();
-        recorded.claims.observe(latency);
+        recorded.claim_latency.observe(latency);
         let due_times_ms = jobs.iter().map(|job| job.ready_ms());
-        recorded.due_together.claimed(due_times_ms, monotonic());
+        recorded
+            .due_together
+            .record_claimed(due_times_ms, monotonic());
     }
 
     /// Records the latency of a heartbeat.
-    pub fn heartbeat(&self, latency: Duration) {
-        self.recorded.lock().heartbeats.observe(latency);
+    pub fn record_heartbeat(&self, latency: Duration) {
+        self.recorded.lock().heartbeat_latency.observe(latency);
     }
 
     /// Counts the outcomes that the store has written. `replies` has one entry for each settlement.
-    pub fn settled(&self, settlements: &[Settlement], replies: &[Settled]) {
+    pub fn record_settlements(&self, settlements: &[Settlement], replies: &[SettleReply]) {
         let mut recorded = self.recorded.lock();
         for (settlement, reply) in settlements.iter().zip(replies) {
-            recorded.kinds.settled(settlement, *reply);
+            recorded.kinds.record_settlement(settlement, *reply);
         }
     }
 
     /// Counts jobs that were reclaimed from a lost runner.
-    pub fn reclaimed(&self, jobs: &Reclaimed) {
+    pub fn record_reclaimed(&self, jobs: &ReclaimCounts) {
         let recorded = &mut self.recorded.lock().reclaimed;
         recorded.ready += jobs.ready;
         recorded.dead += jobs.dead;
@@ -150,7 +152,7 @@ impl Metrics {
     }
 
     /// Replaces the reported shares of jobs that run on canaries.
-    pub fn canaries(&self, canaries: &Canaries) {
+    pub fn set_canary_shares(&self, canaries: &CanariesRecord) {
         let kinds: BTreeSet<&Name> = canaries
             .kinds
             .values()
@@ -167,15 +169,15 @@ impl Metrics {
     }
 
     /// Counts a decision of this runner about a canary.
-    pub fn canary_decided(&self, decision: What) {
-        self.recorded.lock().canaries[decision as usize] += 1;
+    pub fn record_canary_decision(&self, decision: CanaryEventType) {
+        self.recorded.lock().canary_decisions[decision as usize] += 1;
     }
 
     /// Adds series for the kinds that the runner serves now, and counts the modules that have loaded
     /// or failed to load since the last call.
-    pub fn handlers(&self, kinds: &[Name], (loaded, failed): (u64, u64)) {
+    pub fn record_handler_loads(&self, kinds: &[Name], (loaded, failed): (u64, u64)) {
         let mut recorded = self.recorded.lock();
-        recorded.kinds.serve(kinds);
+        recorded.kinds.track(kinds);
         recorded.modules_loaded += loaded;
         recorded.modules_failed += failed;
     }
@@ -186,12 +188,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_answer_to_a_program_says_why_its_job_was_rejected() {
-        let metrics = Metrics::default();
+    fn rejected_enqueues_are_counted_by_http_status() {
+        let metrics = RunnerMetrics::default();
         for status in [400, 401, 403, 409, 413, 415, 422, 429, 500, 503] {
-            metrics.enqueue_rejected(StatusCode::from_u16(status).expect("a status"));
+            metrics.record_rejected_enqueue(StatusCode::from_u16(status).expect("a status"));
         }
-        metrics.spooled_rejected(7);
+        metrics.record_rejected_spooled_jobs(7);
 
         let rejected: Vec<_> = metrics.recorded.lock().rejected().collect();
         let wanted = [

@@ -3,21 +3,21 @@
 use std::sync::{Arc, OnceLock};
 
 use hourhand_config::SpoolSettings;
-use hourhand_fleet::reporter::Reporter;
-use hourhand_handlers::{Registry, Snapshot};
+use hourhand_fleet::reporter::AlertReporterElection;
+use hourhand_handlers::{HandlerRegistry, HandlersSnapshot};
 use hourhand_store::Store;
 use tokio::sync::watch;
 
-use crate::metrics::Metrics;
-use crate::traces::SpanCounts;
+use crate::metrics::RunnerMetrics;
+use crate::traces::SpanExportCounts;
 
 mod claim_health;
 mod ends;
 
-pub use claim_health::{ClaimHealth, NotReady, READY_FOR};
-pub use ends::Ends;
+pub use claim_health::{ClaimHealth, NotReadyReason, READY_FOR};
+pub use ends::JobEndNotifier;
 
-type Readiness = Box<dyn Fn() -> Result<(), NotReady> + Send + Sync>;
+type ReadinessCheck = Box<dyn Fn() -> Result<(), NotReadyReason> + Send + Sync>;
 
 /// Created before the runner starts. Clones share the same state.
 #[derive(Clone)]
@@ -25,27 +25,27 @@ pub struct RunnerStatus {
     /// Whether its claims succeed.
     pub claims: Arc<ClaimHealth>,
     /// What it has measured.
-    pub metrics: Arc<Metrics>,
+    pub metrics: Arc<RunnerMetrics>,
     /// Whether it reports what is wrong with the store.
-    pub reporter: Arc<Reporter>,
+    pub reporter: Arc<AlertReporterElection>,
     /// Signals the ends of jobs to requests that wait for them.
-    pub ends: Arc<Ends>,
+    pub job_ends: Arc<JobEndNotifier>,
     /// The numbers of exported and dropped spans, if it exports traces.
-    pub spans: Arc<OnceLock<Arc<SpanCounts>>>,
+    pub spans: Arc<OnceLock<Arc<SpanExportCounts>>>,
     /// The settings of the spool, once they were read again.
     pub spool: watch::Sender<Option<SpoolSettings>>,
     /// Its store, once that is opened, and a runtime on which its calls run.
-    opened: watch::Sender<Option<Opened>>,
-    registry: Arc<OnceLock<Registry>>,
+    opened: watch::Sender<Option<StoreWithRuntime>>,
+    registry: Arc<OnceLock<HandlerRegistry>>,
     /// Set when the handlers of its start are loaded.
-    of_handlers: Arc<OnceLock<Readiness>>,
+    handler_readiness: Arc<OnceLock<ReadinessCheck>>,
     /// False in a process that only monitors a store.
     pub runs_jobs: bool,
 }
 
 /// The store of a runner. It need not have answered yet.
 #[derive(Clone)]
-pub struct Opened {
+pub struct StoreWithRuntime {
     /// The store.
     pub store: Arc<dyn Store>,
     /// Where the runner's own loops run.
@@ -58,12 +58,12 @@ impl Default for RunnerStatus {
             claims: Arc::default(),
             metrics: Arc::default(),
             reporter: Arc::default(),
-            ends: Arc::default(),
+            job_ends: Arc::default(),
             spans: Arc::default(),
             spool: watch::Sender::new(None),
             opened: watch::Sender::new(None),
             registry: Arc::default(),
-            of_handlers: Arc::default(),
+            handler_readiness: Arc::default(),
             runs_jobs: true,
         }
     }
@@ -79,42 +79,45 @@ impl RunnerStatus {
     }
 
     /// Publishes the opened store, together with the current runtime.
-    pub fn has_opened(&self, store: Arc<dyn Store>) {
-        self.opened.send_replace(Some(Opened {
+    pub fn set_store(&self, store: Arc<dyn Store>) {
+        self.opened.send_replace(Some(StoreWithRuntime {
             store,
             io: tokio::runtime::Handle::current(),
         }));
     }
 
     /// Publishes the handler registry. Only the first call counts.
-    pub fn has_handlers(&self, registry: &Registry) {
+    pub fn set_registry(&self, registry: &HandlerRegistry) {
         let _ = self.registry.set(registry.clone());
     }
 
     /// Marks the first handlers as loaded. From now on, `check` decides whether they are ready.
-    pub fn has_loaded(&self, check: impl Fn() -> Result<(), NotReady> + Send + Sync + 'static) {
-        let _ = self.of_handlers.set(Box::new(check));
+    pub fn set_handler_readiness(
+        &self,
+        check: impl Fn() -> Result<(), NotReadyReason> + Send + Sync + 'static,
+    ) {
+        let _ = self.handler_readiness.set(Box::new(check));
     }
 
     /// Whether the runner would start a job that is due now.
     ///
     /// # Errors
     /// Why it would not.
-    pub fn ready(&self) -> Result<(), NotReady> {
-        self.claims.ready()?;
-        match self.of_handlers.get() {
+    pub fn check_ready(&self) -> Result<(), NotReadyReason> {
+        self.claims.check_ready()?;
+        match self.handler_readiness.get() {
             Some(check_handlers) => check_handlers(),
-            None => Err(NotReady::Loading),
+            None => Err(NotReadyReason::Loading),
         }
     }
 
     /// The handlers that serve now; `None` while the runner starts.
-    pub fn handlers(&self) -> Option<Arc<Snapshot>> {
-        self.registry.get().map(Registry::snapshot)
+    pub fn handlers(&self) -> Option<Arc<HandlersSnapshot>> {
+        self.registry.get().map(HandlerRegistry::snapshot)
     }
 
     /// Where the runner's loops run; `None` while it starts.
-    pub fn io(&self) -> Option<tokio::runtime::Handle> {
+    pub fn io_runtime(&self) -> Option<tokio::runtime::Handle> {
         self.opened
             .borrow()
             .as_ref()
@@ -122,7 +125,7 @@ impl RunnerStatus {
     }
 
     /// Waits until the store is opened. That may never happen: a runner that cannot open it ends.
-    pub async fn opened(&self) -> Opened {
+    pub async fn wait_for_store(&self) -> StoreWithRuntime {
         let mut receiver = self.opened.subscribe();
         let opened = match receiver.wait_for(Option::is_some).await {
             Ok(opened) => opened.clone(),

@@ -8,16 +8,16 @@ use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use hourhand_config::RunSettings;
+use hourhand_config::RunnerSettings;
 use hourhand_core::job::{Job, facts};
 use hourhand_core::outcome::Outcome;
-use hourhand_sandbox::{Attribute, JobLog, OwnClient, Span, Trace};
+use hourhand_sandbox::{AttemptTrace, JobLog, RunnerHttpClient, SpanAttributeValue, TraceSpan};
 use hourhand_store::{ClaimedJob, Settlement};
 use tokio::task::JoinHandle;
 
-use self::exporter::Exporter;
+use self::exporter::OtlpSpanExporter;
 use self::queue::SpanQueue;
-use self::settings::{Sampler, Settings};
+use self::settings::{TraceExportSettings, TraceSampler};
 
 mod exporter;
 mod otlp;
@@ -36,23 +36,23 @@ const GENERATIONS_MAX: u64 = 16;
 /// that the count needs no room in the store.
 const RANDOM_BITS: u32 = 59;
 /// How long a runner that stops waits for the collector.
-const FLUSH_MAX: Duration = Duration::from_secs(2);
+const FLUSH_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// How many spans a runner has exported and dropped.
 #[derive(Debug, Default)]
-pub struct SpanCounts {
+pub struct SpanExportCounts {
     pub exported: AtomicU64,
     pub dropped: AtomicU64,
 }
 
 /// Makes the spans of attempts.
-pub struct Tracer {
-    sampler: Sampler,
+pub struct AttemptTracer {
+    sampler: TraceSampler,
     queue: Arc<SpanQueue>,
 }
 
 /// The task that sends spans.
-pub struct Exporting {
+pub struct SpanExportTask {
     queue: Arc<SpanQueue>,
     task: JoinHandle<()>,
 }
@@ -60,11 +60,11 @@ pub struct Exporting {
 /// Starts to export on this runtime, if the environment names a collector. No value of a variable is an error, because the
 /// variables may be meant for other programs.
 pub fn start(
-    runner: &RunSettings,
-    counts: &OnceLock<Arc<SpanCounts>>,
-) -> Option<(Tracer, Exporting)> {
+    runner: &RunnerSettings,
+    counts: &OnceLock<Arc<SpanExportCounts>>,
+) -> Option<(AttemptTracer, SpanExportTask)> {
     let variable = |name: &str| Some(std::env::var_os(name)?.to_string_lossy().into_owned());
-    let (settings, problems) = Settings::read(&variable);
+    let (settings, problems) = TraceExportSettings::read(&variable);
     if !problems.is_empty() {
         let traces = if settings.is_some() { "on" } else { "off" };
         let problems = problems.join("; ");
@@ -82,20 +82,23 @@ pub fn start(
     );
 
     let queue = Arc::new(SpanQueue::new(Arc::clone(counts.get_or_init(Arc::default))));
-    let tracer = Tracer {
+    let tracer = AttemptTracer {
         sampler: settings.sampler,
         queue: Arc::clone(&queue),
     };
 
-    let client = OwnClient::new(runner.proxy.clone());
-    let request_head = otlp::head(&resource_attributes(&settings, runner));
-    let exporter = Exporter::new(client, settings, request_head, Arc::clone(&queue));
+    let client = RunnerHttpClient::new(runner.proxy.clone());
+    let request_head = otlp::request_head(&resource_attributes(&settings, runner));
+    let exporter = OtlpSpanExporter::new(client, settings, request_head, Arc::clone(&queue));
     let task = tokio::spawn(exporter.run());
-    Some((tracer, Exporting { queue, task }))
+    Some((tracer, SpanExportTask { queue, task }))
 }
 
 /// The configured attributes of the OpenTelemetry resource, with defaults for the missing ones.
-fn resource_attributes(settings: &Settings, runner: &RunSettings) -> BTreeMap<String, String> {
+fn resource_attributes(
+    settings: &TraceExportSettings,
+    runner: &RunnerSettings,
+) -> BTreeMap<String, String> {
     let mut resource = settings.resource.clone();
     for (key, value) in [
         ("service.name", "hourhand"),
@@ -110,16 +113,16 @@ fn resource_attributes(settings: &Settings, runner: &RunSettings) -> BTreeMap<St
     resource
 }
 
-impl Exporting {
-    /// Sends the spans that wait, for at most [`FLUSH_MAX`].
+impl SpanExportTask {
+    /// Sends the spans that wait, for at most [`FLUSH_TIMEOUT`].
     pub async fn flush(self) {
-        self.queue.close(FLUSH_MAX);
+        self.queue.close(FLUSH_TIMEOUT);
         let _ = self.task.await;
     }
 }
 
 /// The context of the program that enqueued the job.
-fn creator(job: &Job) -> Option<TraceContext> {
+fn creator_context(job: &Job) -> Option<TraceContext> {
     let texts = [
         job.traceparent.as_deref(),
         facts::value(&job.meta, TraceContext::NAME),
@@ -127,17 +130,17 @@ fn creator(job: &Job) -> Option<TraceContext> {
     texts.into_iter().flatten().find_map(TraceContext::parse)
 }
 
-impl Tracer {
+impl AttemptTracer {
     /// The trace of an attempt that begins at `now_ms`, on the store's clock. `None` if the system has no random numbers.
     ///
     /// Only a job that runs at once joins the trace of its creator. Otherwise traces would last for
     /// hours. A chain of jobs may never end, so it is cut into several traces, each sampled separately.
-    pub fn begin(&self, claimed: &ClaimedJob, now_ms: u64) -> Option<Arc<Trace>> {
+    pub fn begin(&self, claimed: &ClaimedJob, now_ms: u64) -> Option<Arc<AttemptTrace>> {
         let mut random = [[0; 8]; 3];
         getrandom::fill(random.as_flattened_mut()).ok()?;
         let [random_span_id, high, low] = random.map(u64::from_le_bytes);
 
-        let creator = creator(&claimed.job);
+        let creator = creator_context(&claimed.job);
         let is_follow_up = claimed.job.facts().parent().is_some();
         let generation = match creator {
             Some(creator) if is_follow_up => (creator.span_id >> RANDOM_BITS) % GENERATIONS_MAX + 1,
@@ -164,16 +167,22 @@ impl Tracer {
         };
         let sampling_context = if is_follow_up { parent } else { creator };
 
-        Some(Arc::new(Trace::begin(TraceContext {
+        Some(Arc::new(AttemptTrace::begin(TraceContext {
             trace_id,
             span_id: generation_bits | (random_span_id % (1 << RANDOM_BITS)),
-            is_sampled: self.sampler.samples(trace_id, sampling_context),
+            is_sampled: self.sampler.should_sample(trace_id, sampling_context),
             is_random: parent.is_some_and(|parent| parent.is_random),
         })))
     }
 
     /// Queues the spans of an attempt that has ended, and adds the trace's id to its log.
-    pub fn end(&self, trace: &Trace, claimed: &ClaimedJob, log: &JobLog, settlement: &Settlement) {
+    pub fn end(
+        &self,
+        trace: &AttemptTrace,
+        claimed: &ClaimedJob,
+        log: &JobLog,
+        settlement: &Settlement,
+    ) {
         let Settlement { outcome, run, .. } = settlement;
         let has_not_started = run.is_none() && matches!(outcome, Outcome::Released { .. });
         if !trace.context.is_sampled || has_not_started {
@@ -182,11 +191,11 @@ impl Tracer {
 
         // An empty log stays empty, which saves the job a write to the store.
         if log.version() > 0 {
-            log.line("INFO", &format!("trace_id={:032x}", trace.context.trace_id));
+            log.add_line("INFO", &format!("trace_id={:032x}", trace.context.trace_id));
         }
 
         let job = &claimed.job;
-        let (calls, calls_left_out) = trace.take_calls(&log.scrub());
+        let (calls, calls_left_out) = trace.take_call_spans(&log.scrubber());
         let attributes = attempt_attributes(claimed, settlement, calls_left_out);
         let error = match outcome {
             Outcome::Retry { reason, .. } | Outcome::Dead { reason, .. } => {
@@ -194,7 +203,7 @@ impl Tracer {
             }
             _ => None,
         };
-        let attempt = Span {
+        let attempt = TraceSpan {
             id: trace.context.span_id,
             name: format!("process {}", job.kind),
             start_ns: trace.start_ns,
@@ -203,7 +212,12 @@ impl Tracer {
             error,
         };
 
-        let json = otlp::spans(trace.context.trace_id, creator(job), &attempt, &calls);
+        let json = otlp::encode_spans(
+            trace.context.trace_id,
+            creator_context(job),
+            &attempt,
+            &calls,
+        );
         self.queue.push(&json, 1 + calls.len() as u64);
     }
 }
@@ -213,37 +227,52 @@ fn attempt_attributes(
     claimed: &ClaimedJob,
     settlement: &Settlement,
     calls_left_out: u64,
-) -> Vec<(&'static str, Attribute)> {
+) -> Vec<(&'static str, SpanAttributeValue)> {
     let job = &claimed.job;
     let mut attributes = vec![
-        ("messaging.system", Attribute::text("hourhand")),
-        ("messaging.operation.name", Attribute::text("process")),
-        ("messaging.operation.type", Attribute::text("process")),
+        ("messaging.system", SpanAttributeValue::text("hourhand")),
+        (
+            "messaging.operation.name",
+            SpanAttributeValue::text("process"),
+        ),
+        (
+            "messaging.operation.type",
+            SpanAttributeValue::text("process"),
+        ),
         (
             "messaging.destination.name",
-            Attribute::text(job.queue.as_str()),
+            SpanAttributeValue::text(job.queue.as_str()),
         ),
-        ("messaging.message.id", Attribute::text(job.id.as_str())),
-        ("hourhand.kind", Attribute::text(job.kind.as_str())),
+        (
+            "messaging.message.id",
+            SpanAttributeValue::text(job.id.as_str()),
+        ),
+        ("hourhand.kind", SpanAttributeValue::text(job.kind.as_str())),
         (
             "hourhand.attempt",
-            Attribute::Number(claimed.attempt.into()),
+            SpanAttributeValue::Number(claimed.attempt.into()),
         ),
-        ("hourhand.outcome", Attribute::text(settlement.word())),
+        (
+            "hourhand.outcome",
+            SpanAttributeValue::text(settlement.word()),
+        ),
     ];
 
     if let Some(run) = &settlement.run {
-        attributes.push(("hourhand.handler", Attribute::text(&*run.handler)));
+        attributes.push(("hourhand.handler", SpanAttributeValue::text(&*run.handler)));
         attributes.push((
             "hourhand.start_delay_us",
-            Attribute::Number(run.lateness_us),
+            SpanAttributeValue::Number(run.lateness_us),
         ));
     }
     if let Some(step) = settlement.step() {
-        attributes.push(("hourhand.step", Attribute::text(&*step.name)));
+        attributes.push(("hourhand.step", SpanAttributeValue::text(&*step.name)));
     }
     if calls_left_out > 0 {
-        attributes.push(("hourhand.calls_left_out", Attribute::Number(calls_left_out)));
+        attributes.push((
+            "hourhand.calls_left_out",
+            SpanAttributeValue::Number(calls_left_out),
+        ));
     }
     attributes
 }

@@ -4,25 +4,25 @@ use std::time::Duration;
 
 use clap::{Subcommand, ValueEnum};
 use hourhand_admin::operate::exit::{ActionError, ExitCode};
-use hourhand_commands::context::Context;
-use hourhand_commands::print::output::note;
+use hourhand_commands::context::CommandContext;
+use hourhand_commands::print::output::print_note;
 use hourhand_core::names::Name;
-use hourhand_sql::{Access, Databases, Dialect, outbox, receipts};
+use hourhand_sql::{DatabaseAccess, DatabaseRegistry, SqlDialect, outbox, receipts};
 use serde_json::json;
 
-const DIALECTS: [(&str, Dialect); 5] = [
-    ("postgres", Dialect::Postgres),
-    ("postgresql", Dialect::Postgres),
-    ("mysql", Dialect::Mysql),
-    ("mariadb", Dialect::Mysql),
-    ("sqlite", Dialect::Sqlite),
+const DIALECTS: [(&str, SqlDialect); 5] = [
+    ("postgres", SqlDialect::Postgres),
+    ("postgresql", SqlDialect::Postgres),
+    ("mysql", SqlDialect::Mysql),
+    ("mariadb", SqlDialect::Mysql),
+    ("sqlite", SqlDialect::Sqlite),
 ];
 /// How long the command waits for a server's time zone. The tables don't depend on it.
-const ASK_FOR: Duration = Duration::from_secs(5);
-const UNKNOWN_ZONE: &str = "jobs use UTC. If the server has another time zone, now() in a job is hours away from DATETIME \
+const TIME_ZONE_QUERY_TIMEOUT: Duration = Duration::from_secs(5);
+const UNKNOWN_ZONE_WARNING: &str = "jobs use UTC. If the server has another time zone, now() in a job is hours away from DATETIME \
                             values that the application wrote with now(): then set time_zone = \"server\" for the database";
 /// The same in all dialects. Only the application's receivers use this table.
-const RECEIVED: &str =
+const RECEIVED_TABLE_SCHEMA: &str =
     "create table hourhand_received (id varchar(64) not null primary key, received_ms bigint not null);
 create index hourhand_received_ms on hourhand_received (received_ms);
 ";
@@ -36,13 +36,13 @@ pub enum DatabaseCommand {
         name: String,
         /// Print only this table [default: receipts, and outbox if the database has that setting]
         #[arg(long)]
-        table: Option<Table>,
+        table: Option<SchemaTableChoice>,
     },
 }
 
 /// The tables in the application's database.
 #[derive(Debug, Clone, Copy, ValueEnum)]
-pub enum Table {
+pub enum SchemaTableChoice {
     /// hourhand_receipts, for writes of handlers that count exactly once
     Receipts,
     /// hourhand_outbox, for jobs that the application enqueues in its transactions
@@ -53,13 +53,13 @@ pub enum Table {
 
 /// Runs `database`.
 pub async fn run(
-    context: &mut Context,
+    context: &mut CommandContext,
     command: &DatabaseCommand,
 ) -> Result<ExitCode, ActionError> {
     let DatabaseCommand::Schema { name, table } = command;
-    hourhand_config::all_problems(&context.layers, &context.machine).or(())?;
+    hourhand_config::all_problems(&context.layers, &context.machine).into_result(())?;
 
-    let dialect = dialect(context, name)?;
+    let dialect = resolve_dialect(context, name)?;
     let settings = context
         .layers
         .operator()
@@ -68,33 +68,37 @@ pub async fn run(
         .find(|settings| settings.name.as_str() == name);
 
     let lacks_time_zone = settings.is_none_or(|settings| settings.time_zone.is_none());
-    if dialect == Dialect::Mysql && lacks_time_zone {
-        let databases = Databases::default();
-        let mut caveat = Some(UNKNOWN_ZONE.to_owned());
+    if dialect == SqlDialect::Mysql && lacks_time_zone {
+        let databases = DatabaseRegistry::default();
+        let mut caveat = Some(UNKNOWN_ZONE_WARNING.to_owned());
         if let Some(database) = settings.map(|settings| databases.get(settings))
-            && let Ok(Ok(())) = tokio::time::timeout(ASK_FOR, database.check(Access::Read)).await
+            && let Ok(Ok(())) = tokio::time::timeout(
+                TIME_ZONE_QUERY_TIMEOUT,
+                database.check(DatabaseAccess::Read),
+            )
+            .await
         {
             caveat = database.caveat();
         }
-        databases.tidy();
+        databases.close_unused();
 
         if let Some(caveat) = caveat {
-            note(&format!("warning: database {name}: {caveat}"));
+            print_note(&format!("warning: database {name}: {caveat}"));
         }
     }
 
     let has_outbox = settings.is_some_and(|settings| settings.outbox.is_some());
     let sql = match table {
-        Some(Table::Outbox) => outbox::schema(dialect).to_owned(),
-        Some(Table::Received) => RECEIVED.to_owned(),
+        Some(SchemaTableChoice::Outbox) => outbox::schema(dialect).to_owned(),
+        Some(SchemaTableChoice::Received) => RECEIVED_TABLE_SCHEMA.to_owned(),
         None if has_outbox => [receipts::schema(dialect), outbox::schema(dialect)].join("\n"),
-        Some(Table::Receipts) | None => receipts::schema(dialect).to_owned(),
+        Some(SchemaTableChoice::Receipts) | None => receipts::schema(dialect).to_owned(),
     };
 
-    if context.out.json() {
+    if context.out.is_json() {
         context
             .out
-            .value(&json!({"dialect": dialect.as_str(), "sql": sql}));
+            .json_line(&json!({"dialect": dialect.as_str(), "sql": sql}));
     } else {
         context.out.bytes(sql.as_bytes());
     }
@@ -102,13 +106,13 @@ pub async fn run(
 }
 
 /// The dialect of the database with this name, or else the dialect with this name.
-fn dialect(context: &Context, name: &str) -> Result<Dialect, ActionError> {
+fn resolve_dialect(context: &CommandContext, name: &str) -> Result<SqlDialect, ActionError> {
     const OR_DIALECT: &str = "a dialect (postgres, mysql, mariadb, sqlite)";
 
     let databases = &context.layers.operator().databases;
     let valid_name = Name::new(name).ok();
     if let Some(settings) = valid_name.as_ref().and_then(|name| databases.get(name)) {
-        let address = settings.address().map_err(|reason| {
+        let address = settings.read_url().map_err(|reason| {
             ActionError::usage(format!(
                 "databases.{name}.url: {reason}; correct that, or name {OR_DIALECT}"
             ))

@@ -5,27 +5,27 @@ use std::path::{Path, PathBuf};
 
 use clap::{Args, Subcommand};
 use hourhand_admin::operate::exit::{ActionError, ExitCode};
-use hourhand_admin::operate::releases::Begin;
-use hourhand_commands::context::Context;
-use hourhand_commands::print::output::note;
-use hourhand_handlers::release::{self, Change, Upload};
-use hourhand_sandbox::Format;
+use hourhand_admin::operate::releases::BeginDeployRequest;
+use hourhand_commands::context::CommandContext;
+use hourhand_commands::print::output::print_note;
+use hourhand_handlers::release::{self, HandlerSetUpload, ReleaseChangeRequest};
+use hourhand_sandbox::HandlerFileFormat;
 use hourhand_util::units;
 
-pub(crate) use self::answers::Made;
-use self::driver::{Order, drive};
-use self::review::Review;
-use self::steps::{MissingStorePolicy, Steps};
+use self::backend::{DeployBackend, MissingStorePolicy};
+use self::driver::{DeployRequest, drive_deploy};
+pub(crate) use self::output::DeployOutcome;
+use self::review::DeployReviewArgs;
 
-mod answers;
+mod backend;
 mod driver;
 mod key;
+mod output;
+mod progress;
 mod review;
-mod screen;
-mod steps;
 
 /// How long a change may take by default, in milliseconds.
-const WITHIN_DEFAULT_MS: u64 = 600_000;
+const DEFAULT_TIMEOUT_MS: u64 = 600_000;
 
 /// Arguments of `deploy`.
 #[derive(Debug, Args)]
@@ -34,14 +34,14 @@ const WITHIN_DEFAULT_MS: u64 = 600_000;
 #[command(after_help = "Only runners with `handlers_from = \"store\"` serve releases.")]
 pub struct DeployArgs {
     #[command(flatten)]
-    set: SetArgs,
+    directory: DeployDirectoryArgs,
     #[command(subcommand)]
     command: Option<DeployCommand>,
 }
 
 /// Arguments of `deploy DIR`.
 #[derive(Debug, Default, PartialEq, Eq, Args)]
-struct SetArgs {
+struct DeployDirectoryArgs {
     /// Directory with all modules, their manifests and schedules.toml. Modules that it lacks stop serving
     #[arg(required = true)]
     dir: Option<PathBuf>,
@@ -52,7 +52,7 @@ struct SetArgs {
     #[arg(long, short, value_name = "TEXT")]
     message: Option<String>,
     #[command(flatten)]
-    review: Review,
+    review: DeployReviewArgs,
     /// Like --canary, but only a ramp in the manifest or `handler canary` gives the changed modules jobs
     #[arg(long, hide_short_help = true)]
     candidate: bool,
@@ -63,33 +63,33 @@ struct SetArgs {
     #[arg(long, conflicts_with_all = ["candidate", "canary"], hide_short_help = true)]
     beside_directories: bool,
     #[command(flatten)]
-    switch: Switch,
+    switch: ReleaseSwitchArgs,
 }
 
 #[derive(Debug, Default, PartialEq, Eq, Args)]
-struct Target {
+struct DeployTargetArgs {
     /// Use the HTTP API at this URL instead of the store, with the token in HOURHAND_TOKEN
     #[arg(long, value_name = "URL")]
     url: Option<String>,
 }
 
 #[derive(Debug, Default, PartialEq, Eq, Args)]
-struct Switch {
+struct ReleaseSwitchArgs {
     #[command(flatten)]
-    target: Target,
+    target: DeployTargetArgs,
     /// How long to wait until every live runner serves the release [default: 10m]
-    #[arg(long, value_name = "DURATION", value_parser = within_ms)]
+    #[arg(long, value_name = "DURATION", value_parser = parse_timeout_ms)]
     within: Option<u64>,
 }
 
 #[derive(Debug, Subcommand)]
 enum DeployCommand {
     /// List the releases, and the modules of the current one
-    List(Target),
+    List(DeployTargetArgs),
     /// Let the versions of the canary run all jobs
-    Promote(Switch),
+    Promote(ReleaseSwitchArgs),
     /// End the canary, so that the stable versions run all jobs
-    Abort(Switch),
+    Abort(ReleaseSwitchArgs),
     /// Roll all runners back to the last release with other versions. If there is a canary, only end that
     Rollback {
         /// Go to the release with this number instead
@@ -99,7 +99,7 @@ enum DeployCommand {
         #[arg(long, value_name = "N")]
         from: Option<u64>,
         #[command(flatten)]
-        switch: Switch,
+        switch: ReleaseSwitchArgs,
     },
     /// Write a new private key for --sign, and print its public key for deploy_keys
     Key {
@@ -108,19 +108,19 @@ enum DeployCommand {
     },
 }
 
-fn within_ms(text: &str) -> Result<u64, String> {
-    match units::duration_ms(text)? {
+fn parse_timeout_ms(text: &str) -> Result<u64, String> {
+    match units::parse_duration_ms(text)? {
         0 => Err("expected a duration above 0, such as 10m".to_owned()),
         ms => Ok(ms),
     }
 }
 
 /// Runs `deploy`.
-pub async fn run(context: &mut Context, args: &DeployArgs) -> Result<ExitCode, ActionError> {
-    match (&args.command, &args.set.dir) {
-        (None, Some(dir)) => deploy(context, dir, &args.set).await?,
-        (Some(command), _) if args.set == SetArgs::default() => {
-            run_command(context, command).await?
+pub async fn run(context: &mut CommandContext, args: &DeployArgs) -> Result<ExitCode, ActionError> {
+    match (&args.command, &args.directory.dir) {
+        (None, Some(dir)) => deploy_directory(context, dir, &args.directory).await?,
+        (Some(command), _) if args.directory == DeployDirectoryArgs::default() => {
+            run_subcommand(context, command).await?
         }
         _ => {
             return Err(ActionError::usage(
@@ -131,30 +131,37 @@ pub async fn run(context: &mut Context, args: &DeployArgs) -> Result<ExitCode, A
     Ok(ExitCode::Done)
 }
 
-async fn run_command(context: &mut Context, command: &DeployCommand) -> Result<(), ActionError> {
+async fn run_subcommand(
+    context: &mut CommandContext,
+    command: &DeployCommand,
+) -> Result<(), ActionError> {
     match command {
         DeployCommand::List(target) => {
             let backend = target.connect(context, MissingStorePolicy::Fail)?;
-            let listing = backend.list().await?;
-            answers::print_list(&mut context.out, &listing);
+            let listing = backend.list_releases().await?;
+            output::print_releases(&mut context.out, &listing);
         }
         DeployCommand::Promote(switch) => {
-            let outcome = switch.make(context, Change::Promote {}).await?;
+            let outcome = switch
+                .apply_change(context, ReleaseChangeRequest::Promote {})
+                .await?;
             outcome.print(&mut context.out);
         }
         DeployCommand::Abort(switch) => {
-            let outcome = switch.make(context, Change::Abort {}).await?;
+            let outcome = switch
+                .apply_change(context, ReleaseChangeRequest::Abort {})
+                .await?;
             outcome.print(&mut context.out);
         }
         DeployCommand::Rollback { to, from, switch } => {
             let backend = switch.target.connect(context, MissingStorePolicy::Fail)?;
-            let begin = Begin::new(Change::Rollback { to: *to })?;
-            let request = Order {
-                from: *from,
-                ..switch.order(begin)
+            let begin = BeginDeployRequest::new(ReleaseChangeRequest::Rollback { to: *to })?;
+            let request = DeployRequest {
+                expected_release: *from,
+                ..switch.deploy_request(begin)
             };
 
-            let outcome = drive(context, &backend, request).await?;
+            let outcome = drive_deploy(context, &backend, request).await?;
             outcome.print(&mut context.out);
         }
         DeployCommand::Key { file } => key::create(&mut context.out, file)?,
@@ -162,10 +169,14 @@ async fn run_command(context: &mut Context, command: &DeployCommand) -> Result<(
     Ok(())
 }
 
-async fn deploy(context: &mut Context, dir: &Path, args: &SetArgs) -> Result<(), ActionError> {
+async fn deploy_directory(
+    context: &mut CommandContext,
+    dir: &Path,
+    args: &DeployDirectoryArgs,
+) -> Result<(), ActionError> {
     let is_trial = args.candidate || args.canary.is_some();
     let key = args.sign.as_deref().map(key::read).transpose()?;
-    let upload = Upload::read(dir)?;
+    let upload = HandlerSetUpload::read(dir)?;
 
     let mut contents = upload.contents();
     if is_trial {
@@ -173,9 +184,9 @@ async fn deploy(context: &mut Context, dir: &Path, args: &SetArgs) -> Result<(),
         // manifest of the stable version.
         contents
             .modules
-            .retain(|module| module.format != Format::Sql || module.manifest.is_some());
+            .retain(|module| module.format != HandlerFileFormat::Sql || module.manifest.is_some());
     }
-    let problems = release::check(&contents);
+    let problems = release::check_contents(&contents);
     if !problems.is_empty() {
         return Err(ActionError::usage(problems.join("\n")));
     }
@@ -183,9 +194,9 @@ async fn deploy(context: &mut Context, dir: &Path, args: &SetArgs) -> Result<(),
     let index = upload.index.clone();
     let signature = key.map(|key| key.sign(&upload.id));
     let change = if is_trial {
-        Change::Candidate { index, signature }
+        ReleaseChangeRequest::Candidate { index, signature }
     } else {
-        Change::Deploy { index, signature }
+        ReleaseChangeRequest::Deploy { index, signature }
     };
 
     // A missing default store most likely means that --url or --store was forgotten.
@@ -197,11 +208,11 @@ async fn deploy(context: &mut Context, dir: &Path, args: &SetArgs) -> Result<(),
     };
     let backend = args.switch.target.connect(context, if_missing)?;
 
-    let begin = Begin {
+    let begin = BeginDeployRequest {
         beside_directories: args.beside_directories,
         message: args.message.clone().filter(|text| !text.trim().is_empty()),
         dry_run: args.review.dry_run,
-        ..Begin::new(change)?
+        ..BeginDeployRequest::new(change)?
     };
     let mut canaries = BTreeMap::new();
     if let Some(percent) = args.canary {
@@ -209,14 +220,14 @@ async fn deploy(context: &mut Context, dir: &Path, args: &SetArgs) -> Result<(),
             canaries.insert(name.clone(), percent);
         }
     }
-    let request = Order {
+    let request = DeployRequest {
         upload: Some(&upload),
         review: args.review,
-        canaries,
-        ..args.switch.order(begin)
+        canary_percents: canaries,
+        ..args.switch.deploy_request(begin)
     };
 
-    let outcome = drive(context, &backend, request).await?;
+    let outcome = drive_deploy(context, &backend, request).await?;
     outcome.print(&mut context.out);
     if is_trial && !args.review.dry_run {
         print_trial_hint(args.canary);
@@ -232,7 +243,7 @@ fn print_trial_hint(canary_percent: Option<u8>) {
             "jobs from the ramp in their manifest, or from `hourhand handler canary`".to_owned()
         }
     };
-    note(&format!(
+    print_note(&format!(
         "note: the changed modules get {jobs}. Next: `hourhand deploy promote` or `abort`"
     ));
 }
@@ -241,37 +252,46 @@ fn print_trial_hint(canary_percent: Option<u8>) {
 ///
 /// # Errors
 /// When not every live runner serves the change.
-pub(crate) async fn on_store(context: &Context, change: Change) -> Result<Made, ActionError> {
-    Switch::default().make(context, change).await
+pub(crate) async fn apply_on_store(
+    context: &CommandContext,
+    change: ReleaseChangeRequest,
+) -> Result<DeployOutcome, ActionError> {
+    ReleaseSwitchArgs::default()
+        .apply_change(context, change)
+        .await
 }
 
-impl Target {
+impl DeployTargetArgs {
     fn connect(
         &self,
-        context: &Context,
+        context: &CommandContext,
         if_missing: MissingStorePolicy,
-    ) -> Result<Steps, ActionError> {
-        Steps::new(context, self.url.as_deref(), if_missing)
+    ) -> Result<DeployBackend, ActionError> {
+        DeployBackend::new(context, self.url.as_deref(), if_missing)
     }
 }
 
-impl Switch {
+impl ReleaseSwitchArgs {
     /// Applies a change that needs no upload, and waits until every live runner serves it.
-    async fn make(&self, context: &Context, change: Change) -> Result<Made, ActionError> {
+    async fn apply_change(
+        &self,
+        context: &CommandContext,
+        change: ReleaseChangeRequest,
+    ) -> Result<DeployOutcome, ActionError> {
         let backend = self.target.connect(context, MissingStorePolicy::Fail)?;
-        let request = self.order(Begin::new(change)?);
-        drive(context, &backend, request).await
+        let request = self.deploy_request(BeginDeployRequest::new(change)?);
+        drive_deploy(context, &backend, request).await
     }
 
-    fn order(&self, begin: Begin) -> Order<'static> {
-        let timeout_ms = self.within.unwrap_or(WITHIN_DEFAULT_MS);
-        Order {
-            request: begin,
-            from: None,
+    fn deploy_request(&self, begin: BeginDeployRequest) -> DeployRequest<'static> {
+        let timeout_ms = self.within.unwrap_or(DEFAULT_TIMEOUT_MS);
+        DeployRequest {
+            begin,
+            expected_release: None,
             upload: None,
-            review: Review::default(),
-            canaries: BTreeMap::new(),
-            within_ms: timeout_ms,
+            review: DeployReviewArgs::default(),
+            canary_percents: BTreeMap::new(),
+            timeout_ms,
         }
     }
 }

@@ -8,7 +8,7 @@ mod builder;
 mod install;
 mod screen;
 mod sources;
-mod typed;
+mod stdin_jobs;
 mod watch;
 
 use std::fs::{self, File};
@@ -19,55 +19,55 @@ use std::sync::mpsc::{self, Receiver, RecvTimeoutError, Sender};
 use std::time::Duration;
 
 use hourhand_admin::operate::exit::{ActionError, ExitCode};
-use hourhand_commands::context::{Context, store_flags};
-use hourhand_commands::local::project::{BuildStop, Project, WHAT_IS_ONE};
-use hourhand_commands::print::output::note;
+use hourhand_commands::context::{CommandContext, store_flags};
+use hourhand_commands::local::project::{BuildCanceller, HandlerProject, PROJECT_DESCRIPTION};
+use hourhand_commands::print::output::print_note;
 use hourhand_commands::runners::dashboard::ANY_PORT;
-use hourhand_commands::runners::run::{beside, code_of};
-use hourhand_config::RunSettings;
-use hourhand_engine::{Runner, RunnerEnd, RunnerEvents, RunnerHandle};
-use hourhand_handlers::{Snapshot, Status, is_webhook};
+use hourhand_commands::runners::run::{runner_exit_code, start_background_threads};
+use hourhand_config::RunnerSettings;
+use hourhand_engine::{JobRunObserver, Runner, RunnerExit, RunnerHandle};
+use hourhand_handlers::{HandlerFileStatus, HandlersSnapshot, is_webhook};
 use hourhand_sandbox::JobLog;
 use hourhand_store::{ClaimedJob, Settlement};
-use hourhand_web::api::Certificate;
+use hourhand_web::api::ServerCertificate;
 
 use super::dev::args::DevArgs;
 use crate::SHORT_HASH_DIGITS;
-use crate::init::{MANIFEST, VARIABLES};
-use builder::Said;
-use install::{HandlersFolder, own_folder};
-use screen::{Begun, News, Screen, Served};
+use crate::init::{APP_MANIFEST, ENV_FILE};
+use builder::LastOutputTime;
+use install::{DevHandlersDirectory, lock_session_dir};
+use screen::{DevEventPrinter, DevSessionEvent, HandlerLoadStatus, StartedAttempt};
 
 /// The directory for all files of `dev`, below the working directory.
-const FOLDER: &str = ".hourhand";
+const DEV_DIR: &str = ".hourhand";
 /// The environment variable that overrides the store of `dev`.
 pub const STORE_VARIABLE: &str = "HOURHAND_DEV_STORE";
 /// How long running jobs may take to end.
 const GRACE: Duration = Duration::from_secs(2);
 /// How long the runner waits for a manifest after its module has changed.
-const FOLLOW: Duration = Duration::from_millis(100);
+const MANIFEST_WAIT: Duration = Duration::from_millis(100);
 /// How often the logs of running jobs are polled.
-const LOOK_EVERY: Duration = Duration::from_millis(50);
+const LOG_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// The store of `dev`: from `--store`, from `HOURHAND_DEV_STORE`, or its own file. It ignores the store that a variable or
 /// the settings file configures for all commands, so that real jobs never run on handlers in development.
-pub fn store(flag: Option<&String>) -> String {
+pub fn store_url(flag: Option<&String>) -> String {
     if let Some(url) = flag {
         return url.clone();
     }
 
     match std::env::var(STORE_VARIABLE) {
         Ok(url) if !url.is_empty() => url,
-        _ => format!("sqlite://{FOLDER}/dev.db"),
+        _ => format!("sqlite://{DEV_DIR}/dev.db"),
     }
 }
 
 /// Runs `dev` until SIGTERM or SIGINT.
-pub fn run(context: &mut Context, args: &DevArgs) -> Result<ExitCode, ActionError> {
-    let dev_dir = Path::new(FOLDER);
-    let mut settings = RunSettings::resolve(&context.layers, &context.machine, false)?;
-    let projects = projects(&args.dirs, &settings.handlers)?;
-    let (session_dir, lock) = make_folder(dev_dir).map_err(|error| {
+pub fn run(context: &mut CommandContext, args: &DevArgs) -> Result<ExitCode, ActionError> {
+    let dev_dir = Path::new(DEV_DIR);
+    let mut settings = RunnerSettings::resolve(&context.layers, &context.machine, false)?;
+    let projects = find_projects(&args.dirs, &settings.handlers)?;
+    let (session_dir, lock) = create_dev_dir(dev_dir).map_err(|error| {
         ActionError::failed(format!("cannot make {}: {error}", dev_dir.display()))
     })?;
 
@@ -80,11 +80,11 @@ pub fn run(context: &mut Context, args: &DevArgs) -> Result<ExitCode, ActionErro
     // Ctrl-C should end `dev` quickly, even while a job runs.
     settings.grace = settings.grace.min(GRACE);
     // `dev` installs module and manifest together, so a short wait is enough.
-    settings.handlers_follow = Some(FOLLOW);
+    settings.handlers_follow = Some(MANIFEST_WAIT);
     settings.state_dir = dev_dir.join("state");
 
-    let drains_outboxes = args.take_outbox || projects.iter().all(Project::is_webhook);
-    introduce(&projects, &settings, drains_outboxes);
+    let drains_outboxes = args.take_outbox || projects.iter().all(HandlerProject::is_webhook);
+    print_usage_hints(&projects, &settings, drains_outboxes);
 
     // Alerts and the usual port are for unattended runners.
     settings.alerts.after = None;
@@ -93,74 +93,79 @@ pub fn run(context: &mut Context, args: &DevArgs) -> Result<ExitCode, ActionErro
         .http
         .tls
         .as_ref()
-        .map(Certificate::load)
+        .map(ServerCertificate::load)
         .transpose()
         .map_err(ActionError::usage)?;
 
     let (event_sender, event_receiver) = mpsc::channel();
-    let build_stop = BuildStop::default();
-    let last_output = Said::default();
-    let install_dir = HandlersFolder::new(session_dir, lock, projects.len());
+    let build_stop = BuildCanceller::default();
+    let last_output = LastOutputTime::default();
+    let install_dir = DevHandlersDirectory::new(session_dir, lock, projects.len());
 
-    let forwarder = Arc::new(Reporter(event_sender.clone()));
+    let forwarder = Arc::new(AttemptEventForwarder(event_sender.clone()));
     let runner = Runner::new(settings.clone())
         .with_events(Some(forwarder))
         .tracing()
         .draining_outboxes(drains_outboxes)
         .yielding_outboxes(!args.take_outbox);
-    let _background_services = beside(runner.status(), settings, certificate, true)?;
+    let _background_services =
+        start_background_threads(runner.status(), settings, certificate, true)?;
     let runner = runner
         .start()
         .map_err(|error| ActionError::failed(format!("{error:#}")))?;
 
-    let runner_thread = spawn("dev-runner", {
+    let runner_thread = spawn_thread("dev-runner", {
         let events = event_sender.clone();
-        let source = context.machine.source();
+        let source = context.machine.job_source();
         move || {
-            let end = accompany(runner, &events, source);
-            let _ = events.send(News::Over);
+            let end = supervise_runner(runner, &events, source);
+            let _ = events.send(DevSessionEvent::RunnerEnded);
             end
         }
     })?;
-    let build_thread = spawn("dev-build", {
+    let build_thread = spawn_thread("dev-build", {
         let stop = build_stop.clone();
         let last_output = last_output.clone();
-        move || builder::run(projects, install_dir, &stop, &last_output, &event_sender)
+        move || builder::run_build_loop(projects, install_dir, &stop, &last_output, &event_sender)
     })?;
 
-    let mut printer = Screen::new(&mut context.out);
+    let mut printer = DevEventPrinter::new(&mut context.out);
     print_until_runner_ends(&mut printer, &event_receiver, &last_output);
 
     build_stop.stop();
     let build_thread_result = build_thread.join();
     // Prints the events that were sent during shutdown.
     while let Ok(event) = event_receiver.try_recv() {
-        printer.show(event);
+        printer.print_event(event);
     }
 
     let end = runner_thread
         .join()
         .map_err(|_| ActionError::failed("the runner panicked"))?;
     build_thread_result.map_err(|_| ActionError::failed("the thread that builds panicked"))?;
-    code_of(end)
+    runner_exit_code(end)
 }
 
 /// Prints events as they arrive, and the logs of running jobs in between.
-fn print_until_runner_ends(printer: &mut Screen<'_>, events: &Receiver<News>, last_output: &Said) {
+fn print_until_runner_ends(
+    printer: &mut DevEventPrinter<'_>,
+    events: &Receiver<DevSessionEvent>,
+    last_output: &LastOutputTime,
+) {
     loop {
-        match events.recv_timeout(LOOK_EVERY) {
-            Ok(News::Over) | Err(RecvTimeoutError::Disconnected) => return,
+        match events.recv_timeout(LOG_POLL_INTERVAL) {
+            Ok(DevSessionEvent::RunnerEnded) | Err(RecvTimeoutError::Disconnected) => return,
             Ok(event) => {
-                printer.show(event);
-                last_output.now();
+                printer.print_event(event);
+                last_output.record_now();
             }
-            Err(RecvTimeoutError::Timeout) => printer.show_logs(),
+            Err(RecvTimeoutError::Timeout) => printer.print_new_log_lines(),
         }
         printer.flush();
     }
 }
 
-fn spawn<T: Send + 'static>(
+fn spawn_thread<T: Send + 'static>(
     name: &str,
     body: impl FnOnce() -> T + Send + 'static,
 ) -> Result<std::thread::JoinHandle<T>, ActionError> {
@@ -174,26 +179,26 @@ fn spawn<T: Send + 'static>(
 ///
 /// An application has none: its own build makes no handler, and its `handlers` directory serves as
 /// it is.
-fn projects(dirs: &[PathBuf], handlers: &Path) -> Result<Vec<Project>, ActionError> {
+fn find_projects(dirs: &[PathBuf], handlers: &Path) -> Result<Vec<HandlerProject>, ActionError> {
     let working_dir = [PathBuf::from(".")];
-    let is_application = Path::new(VARIABLES).exists()
-        || is_webhook(Path::new(MANIFEST))
-        || Project::find(&working_dir[0]).is_none();
-    if dirs.is_empty() && is_application && Project::find(handlers).is_some() {
+    let is_application = Path::new(ENV_FILE).exists()
+        || is_webhook(Path::new(APP_MANIFEST))
+        || HandlerProject::find(&working_dir[0]).is_none();
+    if dirs.is_empty() && is_application && HandlerProject::find(handlers).is_some() {
         return Ok(Vec::new());
     }
 
     let dirs = if dirs.is_empty() { &working_dir } else { dirs };
-    let mut projects: Vec<Project> = Vec::new();
+    let mut projects: Vec<HandlerProject> = Vec::new();
     for dir in dirs {
-        let Some(project) = Project::find(dir) else {
+        let Some(project) = HandlerProject::find(dir) else {
             return Err(ActionError::usage(format!(
-                "{}: expected {WHAT_IS_ONE}: hourhand handler new makes one",
+                "{}: expected {PROJECT_DESCRIPTION}: hourhand handler new makes one",
                 dir.display()
             )));
         };
 
-        let real_dir = |project: &Project| fs::canonicalize(&project.dir).ok();
+        let real_dir = |project: &HandlerProject| fs::canonicalize(&project.dir).ok();
         let is_duplicate = projects
             .iter()
             .any(|other| real_dir(other) == real_dir(&project));
@@ -205,24 +210,28 @@ fn projects(dirs: &[PathBuf], handlers: &Path) -> Result<Vec<Project>, ActionErr
 }
 
 /// Makes the directory, with a `.gitignore` for all of it and a handlers directory for this session.
-fn make_folder(dir: &Path) -> io::Result<(PathBuf, File)> {
+fn create_dev_dir(dir: &Path) -> io::Result<(PathBuf, File)> {
     fs::create_dir_all(dir)?;
     let gitignore = dir.join(".gitignore");
     if !gitignore.exists() {
         fs::write(gitignore, "# of hourhand dev\n*\n")?;
     }
-    own_folder(dir)
+    lock_session_dir(dir)
 }
 
 /// Prints usage hints to stderr.
-fn introduce(projects: &[Project], settings: &RunSettings, drains_outboxes: bool) {
-    let names: Vec<String> = projects.iter().map(Project::name).collect();
+fn print_usage_hints(
+    projects: &[HandlerProject],
+    settings: &RunnerSettings,
+    drains_outboxes: bool,
+) {
+    let names: Vec<String> = projects.iter().map(HandlerProject::name).collect();
     let names = if names.is_empty() {
         settings.handlers.display().to_string()
     } else {
         names.join(", ")
     };
-    note(&format!("working on {names}; Ctrl-C ends it"));
+    print_note(&format!("working on {names}; Ctrl-C ends it"));
 
     let databases = settings.operator.databases.values();
     for database in databases.filter(|database| database.outbox.is_some()) {
@@ -231,25 +240,25 @@ fn introduce(projects: &[Project], settings: &RunSettings, drains_outboxes: bool
         } else {
             "without --take-outbox, dev doesn't drain"
         };
-        note(&format!(
+        print_note(&format!(
             "{verb} the outbox table of the database {}",
             database.name
         ));
     }
 
-    note("to enqueue a job, type KIND PAYLOAD here, or in another terminal:");
-    note(&format!(
+    print_note("to enqueue a job, type KIND PAYLOAD here, or in another terminal:");
+    print_note(&format!(
         "  hourhand enqueue KIND PAYLOAD {}",
         store_flags(&settings.store)
     ));
 }
 
 /// Reports the runner's handlers and enqueues jobs from stdin, until the runner has ended.
-fn accompany(
+fn supervise_runner(
     mut runner: RunnerHandle,
-    events: &Sender<News>,
+    events: &Sender<DevSessionEvent>,
     source: String,
-) -> anyhow::Result<RunnerEnd> {
+) -> anyhow::Result<RunnerExit> {
     if let Some(parts) = runner.wait_ready() {
         parts
             .io
@@ -257,8 +266,10 @@ fn accompany(
 
         let reader = std::thread::Builder::new().name("dev-typed".to_owned());
         let reader_events = events.clone();
-        if let Err(error) = reader.spawn(move || typed::run(&parts, &source, &reader_events)) {
-            let _ = events.send(News::Remark(format!("stdin is not read: {error}")));
+        if let Err(error) =
+            reader.spawn(move || stdin_jobs::enqueue_from_stdin(&parts, &source, &reader_events))
+        {
+            let _ = events.send(DevSessionEvent::Note(format!("stdin is not read: {error}")));
         }
     }
 
@@ -266,24 +277,32 @@ fn accompany(
 }
 
 /// Sends the list of handlers now, and after each change of the registry.
-async fn report_handlers(registry: hourhand_handlers::Registry, events: Sender<News>) {
+async fn report_handlers(
+    registry: hourhand_handlers::HandlerRegistry,
+    events: Sender<DevSessionEvent>,
+) {
     let mut generations = registry.subscribe();
     loop {
-        let _ = events.send(News::Serving(served(&registry.snapshot())));
+        let _ = events.send(DevSessionEvent::HandlersChanged(handler_statuses(
+            &registry.snapshot(),
+        )));
         if generations.changed().await.is_err() {
             return;
         }
     }
 }
 
-fn served(snapshot: &Snapshot) -> Vec<Served> {
+fn handler_statuses(snapshot: &HandlersSnapshot) -> Vec<HandlerLoadStatus> {
     let mut statuses = Vec::new();
     for file in &snapshot.files {
-        if matches!(file.status, Status::Active | Status::Broken) {
+        if matches!(
+            file.status,
+            HandlerFileStatus::Active | HandlerFileStatus::Broken
+        ) {
             let sha256 = file.sha256.as_deref().unwrap_or_default();
-            statuses.push(Served {
+            statuses.push(HandlerLoadStatus {
                 kind: file.kind.clone(),
-                handler: sha256.chars().take(SHORT_HASH_DIGITS).collect(),
+                short_hash: sha256.chars().take(SHORT_HASH_DIGITS).collect(),
                 error: file.error.clone(),
             });
         }
@@ -293,22 +312,24 @@ fn served(snapshot: &Snapshot) -> Vec<Served> {
 
 /// Sends the start and the end of each attempt to the thread that prints.
 #[derive(Debug)]
-struct Reporter(Sender<News>);
+struct AttemptEventForwarder(Sender<DevSessionEvent>);
 
-impl RunnerEvents for Reporter {
-    fn begun(&self, job: &ClaimedJob, log: &Arc<JobLog>) {
-        let attempt = Begun {
-            token: job.lease.token,
-            id: job.job.id.to_string(),
+impl JobRunObserver for AttemptEventForwarder {
+    fn on_run_start(&self, job: &ClaimedJob, log: &Arc<JobLog>) {
+        let attempt = StartedAttempt {
+            lease_token: job.lease.token,
+            job_id: job.job.id.to_string(),
             kind: job.job.kind.to_string(),
             number: job.attempt,
             max_attempts: job.max_attempts,
             log: Arc::clone(log),
         };
-        let _ = self.0.send(News::Begun(attempt));
+        let _ = self.0.send(DevSessionEvent::AttemptStarted(attempt));
     }
 
-    fn ended(&self, settlement: &Settlement) {
-        let _ = self.0.send(News::Ended(Box::new(settlement.clone())));
+    fn on_run_end(&self, settlement: &Settlement) {
+        let _ = self
+            .0
+            .send(DevSessionEvent::AttemptEnded(Box::new(settlement.clone())));
     }
 }

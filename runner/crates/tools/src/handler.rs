@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use clap::Subcommand;
 use hourhand_admin::operate::exit::{ActionError, ExitCode};
-use hourhand_commands::context::Context;
+use hourhand_commands::context::CommandContext;
 use hourhand_core::names::Name;
 
 mod canary;
@@ -20,10 +20,10 @@ mod test;
 mod versions;
 
 use canary::CanaryArgs;
-use new::NewArgs;
-use run::TryArgs;
-use snapshot::SnapshotArgs;
-use test::TestArgs;
+use new::NewHandlerArgs;
+use run::RunHandlerArgs;
+use snapshot::HandlerSnapshotArgs;
+use test::TestHandlerArgs;
 
 /// Commands of `handler`.
 #[derive(Debug, Subcommand)]
@@ -31,11 +31,11 @@ pub enum HandlerCommand {
     /// Create a project for a new handler, with tests
     ///
     /// The exit code is 4 if the directory is not empty.
-    New(NewArgs),
+    New(NewHandlerArgs),
     /// Run one job without a store, and show its outcome
-    Run(Box<TryArgs>),
+    Run(Box<RunHandlerArgs>),
     /// Run the test cases of a handler
-    Test(TestArgs),
+    Test(TestHandlerArgs),
     /// Load a handlers directory and list its handlers
     List,
     /// List the versions of a handler that a rollback can go to
@@ -71,13 +71,16 @@ pub enum HandlerCommand {
         file: PathBuf,
     },
     /// Make a module from an engine and the program on stdin, for builds of TypeScript and Python
-    Snapshot(SnapshotArgs),
+    Snapshot(HandlerSnapshotArgs),
 }
 
 /// Runs `handler`.
-pub async fn run(context: &mut Context, command: &HandlerCommand) -> Result<ExitCode, ActionError> {
+pub async fn run(
+    context: &mut CommandContext,
+    command: &HandlerCommand,
+) -> Result<ExitCode, ActionError> {
     // Runners that take their handlers from the store need other versions of some commands.
-    if let Some(code) = from_store::run(context, command).await? {
+    if let Some(code) = from_store::run_on_releases(context, command).await? {
         return Ok(code);
     }
 

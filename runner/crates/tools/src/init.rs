@@ -8,27 +8,27 @@ use base64::prelude::{BASE64_STANDARD, Engine as _};
 use clap::builder::{PossibleValuesParser, TypedValueParser};
 use clap::{Args, ValueEnum};
 use hourhand_admin::operate::exit::{ActionError, ExitCode};
-use hourhand_commands::context::Context;
-use hourhand_commands::print::output::note;
+use hourhand_commands::context::CommandContext;
+use hourhand_commands::print::output::print_note;
 use hourhand_handlers::{is_webhook, patterns};
-use hourhand_sql::Address;
+use hourhand_sql::DatabaseUrl;
 use serde_json::json;
 
-use crate::handler::new::language::Lang;
-use crate::handler::new::packages::{DIRECTORY, vendored};
-use crate::new_files::{NewFiles, cannot_write};
+use crate::handler::new::language::HandlerLanguage;
+use crate::handler::new::packages::{VENDOR_DIR, vendored_files};
+use crate::new_files::{CreatedFilesGuard, write_error};
 
 /// The manifest that posts jobs to the application.
-pub(crate) const MANIFEST: &str = "handlers/app.toml";
+pub(crate) const APP_MANIFEST: &str = "handlers/app.toml";
 /// The file with the application's environment variables. It has secrets, so git ignores it.
-pub(crate) const VARIABLES: &str = "hourhand.env";
+pub(crate) const ENV_FILE: &str = "hourhand.env";
 
 /// Flags of `init`.
 #[derive(Debug, Args)]
 pub struct InitArgs {
     /// Language of the application
-    #[arg(long, value_parser = PossibleValuesParser::new(["python", "ts", "js"]).try_map(|it| Lang::from_str(&it, false)))]
-    lang: Lang,
+    #[arg(long, value_parser = PossibleValuesParser::new(["python", "ts", "js"]).try_map(|it| HandlerLanguage::from_str(&it, false)))]
+    lang: HandlerLanguage,
     /// URL of the application's database, to enqueue jobs in its transactions
     #[arg(long, value_name = "URL")]
     database: Option<String>,
@@ -41,15 +41,15 @@ pub struct InitArgs {
 }
 
 /// Runs `init` in the working directory.
-pub fn run(context: &mut Context, args: &InitArgs) -> Result<ExitCode, ActionError> {
+pub fn run(context: &mut CommandContext, args: &InitArgs) -> Result<ExitCode, ActionError> {
     let mut files = if args.client_only {
         Vec::new()
     } else {
-        settings(args)?
+        settings_files(args)?
     };
-    files.extend(vendored(args.lang));
+    files.extend(vendored_files(args.lang));
 
-    if args.client_only && fs::symlink_metadata(DIRECTORY).is_ok() {
+    if args.client_only && fs::symlink_metadata(VENDOR_DIR).is_ok() {
         replace_package(args.lang, &files)?;
     } else {
         write_missing_files(&mut files, args)?;
@@ -59,8 +59,8 @@ pub fn run(context: &mut Context, args: &InitArgs) -> Result<ExitCode, ActionErr
     let mut written: Vec<&str> = files
         .iter()
         .map(|(path, _)| {
-            if path.starts_with(DIRECTORY) {
-                DIRECTORY
+            if path.starts_with(VENDOR_DIR) {
+                VENDOR_DIR
             } else {
                 path
             }
@@ -68,19 +68,19 @@ pub fn run(context: &mut Context, args: &InitArgs) -> Result<ExitCode, ActionErr
         .collect();
     written.dedup();
 
-    if context.out.json() {
+    if context.out.is_json() {
         context
             .out
-            .value(&json!({"files": written, "next": next_steps(args)}));
+            .json_line(&json!({"files": written, "next": next_steps(args)}));
     } else {
         for path in written {
             context.out.line(path);
         }
         context.out.flush();
 
-        note("next:");
+        print_note("next:");
         for step in next_steps(args) {
-            note(&format!("  {step}"));
+            print_note(&format!("  {step}"));
         }
     }
     Ok(ExitCode::Done)
@@ -93,8 +93,8 @@ fn write_missing_files(
     args: &InitArgs,
 ) -> Result<(), ActionError> {
     if is_fresh_clone() {
-        files.retain(|(path, _)| path == VARIABLES);
-        note(
+        files.retain(|(path, _)| path == ENV_FILE);
+        print_note(
             "already set up: writing only hourhand.env, which has a database's URL only with --database",
         );
     }
@@ -108,9 +108,9 @@ fn write_missing_files(
         }
     }
 
-    let created = NewFiles::write(Path::new(""), files)?;
+    let created = CreatedFilesGuard::write(Path::new(""), files)?;
     if !args.client_only {
-        ignore_local_files().map_err(|error| cannot_write(".gitignore", &error))?;
+        extend_gitignore().map_err(|error| write_error(".gitignore", &error))?;
     }
     created.keep();
     Ok(())
@@ -119,7 +119,7 @@ fn write_missing_files(
 /// Whether only the file of variables is missing. The other files may have been edited.
 fn is_fresh_clone() -> bool {
     let exists = |path: &str| Path::new(path).exists();
-    let lacks_only_variables = exists("hourhand.toml") && exists(DIRECTORY) && !exists(VARIABLES);
+    let lacks_only_variables = exists("hourhand.toml") && exists(VENDOR_DIR) && !exists(ENV_FILE);
     if !lacks_only_variables {
         return false;
     }
@@ -131,7 +131,7 @@ fn is_fresh_clone() -> bool {
 }
 
 /// The paths and texts of all files but the package's.
-fn settings(args: &InitArgs) -> Result<Vec<(String, String)>, ActionError> {
+fn settings_files(args: &InitArgs) -> Result<Vec<(String, String)>, ActionError> {
     for kind in &args.kinds {
         patterns::parse(kind, true)
             .map_err(|reason| ActionError::usage(format!("--kinds: {reason}")))?;
@@ -149,7 +149,7 @@ fn settings(args: &InitArgs) -> Result<Vec<(String, String)>, ActionError> {
 
     let mut settings = include_str!("../templates/init/hourhand.toml.txt").to_owned();
     if let Some(url) = args.database.as_deref().map(str::trim) {
-        Address::parse(url)
+        DatabaseUrl::parse(url)
             .map_err(|reason| ActionError::usage(format!("--database: {reason}")))?;
         variables += &format!(
             "export HOURHAND_DATABASE_URL='{}'\n",
@@ -162,46 +162,46 @@ fn settings(args: &InitArgs) -> Result<Vec<(String, String)>, ActionError> {
     let with_kinds = |text: &str| text.replace("{{kinds}}", &format!("{:?}", args.kinds));
     Ok(vec![
         ("hourhand.toml".to_owned(), with_kinds(&settings)),
-        (MANIFEST.to_owned(), with_kinds(manifest)),
-        (VARIABLES.to_owned(), variables),
+        (APP_MANIFEST.to_owned(), with_kinds(manifest)),
+        (ENV_FILE.to_owned(), variables),
     ])
 }
 
 /// Swaps the whole directory, so that no module of an older version stays.
-fn replace_package(lang: Lang, files: &[(String, String)]) -> Result<(), ActionError> {
-    let marker_file = if lang == Lang::Python {
+fn replace_package(lang: HandlerLanguage, files: &[(String, String)]) -> Result<(), ActionError> {
+    let marker_file = if lang == HandlerLanguage::Python {
         "pyproject.toml"
     } else {
         "package.json"
     };
-    let marker_text = fs::read_to_string(Path::new(DIRECTORY).join(marker_file));
+    let marker_text = fs::read_to_string(Path::new(VENDOR_DIR).join(marker_file));
     let is_our_package = marker_text.is_ok_and(|text| text.contains("\"hourhand\""));
     if !is_our_package {
         return Err(ActionError::conflict(format!(
-            "{DIRECTORY}: expected the package hourhand with its {marker_file}, got other files: check --lang, or move them away"
+            "{VENDOR_DIR}: expected the package hourhand with its {marker_file}, got other files: check --lang, or move them away"
         )));
     }
 
-    let staged = tempfile::tempdir_in("vendor").map_err(|error| cannot_write("vendor", &error))?;
-    NewFiles::write(staged.path(), files)?.keep();
+    let staged = tempfile::tempdir_in("vendor").map_err(|error| write_error("vendor", &error))?;
+    CreatedFilesGuard::write(staged.path(), files)?.keep();
 
     let old = staged.path().join("old");
-    let new = staged.path().join(DIRECTORY);
-    fs::rename(DIRECTORY, &old).map_err(|error| cannot_write(DIRECTORY, &error))?;
-    if let Err(error) = fs::rename(new, DIRECTORY) {
+    let new = staged.path().join(VENDOR_DIR);
+    fs::rename(VENDOR_DIR, &old).map_err(|error| write_error(VENDOR_DIR, &error))?;
+    if let Err(error) = fs::rename(new, VENDOR_DIR) {
         // Restores the old package.
-        let _ = fs::rename(&old, DIRECTORY);
-        return Err(cannot_write(DIRECTORY, &error));
+        let _ = fs::rename(&old, VENDOR_DIR);
+        return Err(write_error(VENDOR_DIR, &error));
     }
     Ok(())
 }
 
 /// Adds Hourhand's local files to `.gitignore`, unless an earlier `init` has done so.
-fn ignore_local_files() -> io::Result<()> {
+fn extend_gitignore() -> io::Result<()> {
     let existing = fs::read(".gitignore").unwrap_or_default();
     let is_done = String::from_utf8_lossy(&existing)
         .lines()
-        .any(|line| line == VARIABLES);
+        .any(|line| line == ENV_FILE);
     if is_done {
         return Ok(());
     }
@@ -217,22 +217,24 @@ fn ignore_local_files() -> io::Result<()> {
         .open(".gitignore")?;
     writeln!(
         file,
-        "{separator}{VARIABLES}\nhourhand.db*\n.hourhand/\n*-outbox-lock"
+        "{separator}{ENV_FILE}\nhourhand.db*\n.hourhand/\n*-outbox-lock"
     )
 }
 
 /// The commands that the user should run after `init`.
 fn next_steps(args: &InitArgs) -> Vec<&'static str> {
-    let is_django = args.lang == Lang::Python && Path::new("manage.py").exists();
+    let is_django = args.lang == HandlerLanguage::Python && Path::new("manage.py").exists();
     let install = match args.lang {
-        Lang::Python => "pip install ./vendor/hourhand",
+        HandlerLanguage::Python => "pip install ./vendor/hourhand",
         _ => "npm install ./vendor/hourhand",
     };
     let serve = match args.lang {
         _ if is_django => {
             "python manage.py hourhand_serve   # after you add the app and the backend to your settings, and migrate"
         }
-        Lang::Python => "python -m hourhand.receiver jobs:receiver   # after you write jobs.py",
+        HandlerLanguage::Python => {
+            "python -m hourhand.receiver jobs:receiver   # after you write jobs.py"
+        }
         _ => "node_modules/.bin/hourhand-receiver jobs.js   # after you write jobs.js",
     };
 

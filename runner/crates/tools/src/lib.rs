@@ -9,7 +9,7 @@ pub mod init;
 mod new_files;
 pub mod plan;
 
-use hourhand_commands::print::output::{note, plain};
+use hourhand_commands::print::output::{escape_line, print_note};
 
 /// The length of a module's hash in output, and in the records of attempts.
 const SHORT_HASH_DIGITS: usize = 12;
@@ -17,6 +17,6 @@ const SHORT_HASH_DIGITS: usize = 12;
 /// Prints each line to stderr as a warning.
 fn print_warnings(warnings: &[String]) {
     for warning in warnings {
-        note(&plain(&format!("warning: {warning}")));
+        print_note(&escape_line(&format!("warning: {warning}")));
     }
 }

@@ -8,17 +8,17 @@ use std::path::{Path, PathBuf};
 use hourhand_admin::operate::exit::ActionError;
 
 /// Files and directories that were just created. Dropping it removes them.
-pub(crate) struct NewFiles(Vec<PathBuf>);
+pub(crate) struct CreatedFilesGuard(Vec<PathBuf>);
 
-impl NewFiles {
+impl CreatedFilesGuard {
     /// Writes paths and texts below `dir`. An existing file is an error.
     pub(crate) fn write(dir: &Path, files: &[(String, String)]) -> Result<Self, ActionError> {
         let mut created = Self(Vec::new());
         for (path, text) in files {
             let path = dir.join(path);
             created
-                .add(&path, text)
-                .map_err(|error| cannot_write(&path, &error))?;
+                .create_file(&path, text)
+                .map_err(|error| write_error(&path, &error))?;
         }
         Ok(created)
     }
@@ -29,7 +29,7 @@ impl NewFiles {
     }
 
     /// Creates a file and its missing parent directories, and records them for removal.
-    fn add(&mut self, path: &Path, text: &str) -> io::Result<()> {
+    fn create_file(&mut self, path: &Path, text: &str) -> io::Result<()> {
         let missing_dirs: Vec<PathBuf> = path
             .ancestors()
             .skip(1)
@@ -61,7 +61,7 @@ impl NewFiles {
     }
 }
 
-impl Drop for NewFiles {
+impl Drop for CreatedFilesGuard {
     fn drop(&mut self) {
         for path in self.0.iter().rev() {
             let _ = if path.is_dir() {
@@ -73,7 +73,7 @@ impl Drop for NewFiles {
     }
 }
 
-pub(crate) fn cannot_write(path: impl AsRef<Path>, error: &io::Error) -> ActionError {
+pub(crate) fn write_error(path: impl AsRef<Path>, error: &io::Error) -> ActionError {
     ActionError::failed(format!(
         "cannot write {}: {error}: nothing was written",
         path.as_ref().display()

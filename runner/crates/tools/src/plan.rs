@@ -1,18 +1,20 @@
 //! `plan`: measures the cost of a job on this machine, and estimates the store and runner capacity that a load needs.
 
 use clap::Args;
-use hourhand_admin::operate::exit::{ActionError, ExitCode, flag};
-use hourhand_commands::context::Context;
-use hourhand_commands::print::table::Table;
-use hourhand_config::RunSettings;
+use hourhand_admin::operate::exit::{ActionError, ExitCode, flag_error};
+use hourhand_commands::context::CommandContext;
+use hourhand_commands::print::table::TextTable;
+use hourhand_config::RunnerSettings;
 use hourhand_store::Retention;
 use hourhand_util::units;
 use serde::Serialize;
 
-use self::needs::{Costs, Load, Need, Setting, needs};
-use super::bench::{self, Measurement, Sizes};
+use self::capacity::{
+    CapacityRequirement, DeploymentSettings, MeasuredJobCosts, PlannedWorkload, estimate_capacity,
+};
+use super::bench::{self, BenchmarkPartSummary, JobDataSizes};
 
-mod needs;
+mod capacity;
 
 /// Flags of `plan`.
 #[derive(Debug, Args)]
@@ -40,23 +42,23 @@ pub struct PlanArgs {
     #[arg(long, value_name = "N", default_value_t = 0)]
     dead_per_day: u64,
     /// How long finished jobs are kept, as in `completed_age` [default: that setting]
-    #[arg(long, value_name = "DURATION", value_parser = units::duration_ms)]
+    #[arg(long, value_name = "DURATION", value_parser = units::parse_duration_ms)]
     retention: Option<u64>,
     /// How long a job waits until it is due, on average
-    #[arg(long, value_name = "DURATION", default_value = "0", value_parser = units::duration_ms)]
+    #[arg(long, value_name = "DURATION", default_value = "0", value_parser = units::parse_duration_ms)]
     delay: u64,
     /// How long a job runs, on average
-    #[arg(long, value_name = "DURATION", default_value = "100ms", value_parser = units::duration_ms)]
+    #[arg(long, value_name = "DURATION", default_value = "100ms", value_parser = units::parse_duration_ms)]
     run_time: u64,
     /// CPU time of a job, on average
-    #[arg(long, value_name = "DURATION", default_value = "0", value_parser = units::duration_ms)]
+    #[arg(long, value_name = "DURATION", default_value = "0", value_parser = units::parse_duration_ms)]
     run_cpu: u64,
     /// Load in the busiest minutes, as a multiple of the average
-    #[arg(long, value_name = "FACTOR", default_value_t = 3.0, value_parser = factor)]
+    #[arg(long, value_name = "FACTOR", default_value_t = 3.0, value_parser = parse_peak_factor)]
     peak: f64,
 }
 
-fn factor(text: &str) -> Result<f64, String> {
+fn parse_peak_factor(text: &str) -> Result<f64, String> {
     match text.parse() {
         Ok(factor) if (1.0..=1_000.0).contains(&factor) => Ok(factor),
         _ => Err(format!("expected a number from 1 to 1000, got {text:?}")),
@@ -65,22 +67,22 @@ fn factor(text: &str) -> Result<f64, String> {
 
 /// The output of `plan --json`.
 #[derive(Debug, Serialize)]
-struct Answer<'a> {
-    load: &'a Load,
-    costs: &'a Costs,
-    needs: &'a [Need],
+struct CapacityPlanOut<'a> {
+    load: &'a PlannedWorkload,
+    costs: &'a MeasuredJobCosts,
+    needs: &'a [CapacityRequirement],
 }
 
 /// Measures the cost of a job, and prints what the load needs.
 pub fn run(
-    context: &mut Context,
+    context: &mut CommandContext,
     args: &PlanArgs,
     config: Option<&str>,
 ) -> Result<ExitCode, ActionError> {
-    let settings = RunSettings::resolve(&context.layers, &context.machine, false)?;
+    let settings = RunnerSettings::resolve(&context.layers, &context.machine, false)?;
     validate_args(args, &settings)?;
 
-    let load = Load {
+    let load = PlannedWorkload {
         jobs_per_day: args.jobs_per_day,
         dead_per_day: args.dead_per_day,
         kinds: args.kinds,
@@ -95,26 +97,26 @@ pub fn run(
         run_cpu_ms: args.run_cpu,
     };
 
-    let sizes = Sizes {
+    let sizes = JobDataSizes {
         payload: args.payload,
         log: args.log_bytes,
         journal: args.journal_bytes,
     };
-    let measurement = bench::cost(context, sizes, load.peak_per_second(), config)?;
-    let costs = costs(&measurement);
+    let measurement = bench::measure_job_cost(context, sizes, load.peak_per_second(), config)?;
+    let costs = job_costs(&measurement);
 
-    let deployment = Setting {
-        finished: settings.retention.finished,
-        dead: settings.retention.dead,
-        ids: settings.store.id_memory,
+    let deployment = DeploymentSettings {
+        finished_retention: settings.retention.finished,
+        dead_retention: settings.retention.dead,
+        id_memory: settings.store.id_memory,
         concurrency: settings.concurrency,
         cores: std::thread::available_parallelism().map_or(1, usize::from),
         is_embedded: settings.store.url.file().is_some(),
     };
-    let needs = needs(&load, &costs, &deployment);
+    let needs = estimate_capacity(&load, &costs, &deployment);
 
-    if context.out.json() {
-        context.out.value(&Answer {
+    if context.out.is_json() {
+        context.out.json_line(&CapacityPlanOut {
             load: &load,
             costs: &costs,
             needs: &needs,
@@ -122,28 +124,28 @@ pub fn run(
         return Ok(ExitCode::Done);
     }
 
-    let mut table = Table::new(&["what", "needed", "because"]);
+    let mut table = TextTable::new(&["what", "needed", "because"]);
     for need in &needs {
-        table.row([
-            bench::words(need.name),
-            bench::shown(need.name, need.value),
+        table.add_row([
+            bench::figure_label(need.name),
+            bench::format_figure(need.name, need.value),
             need.because.clone(),
         ]);
     }
     table.print(&mut context.out, "");
     if cfg!(debug_assertions) {
         context.out.line("");
-        context.out.line(bench::DEBUG_BUILD);
+        context.out.line(bench::DEBUG_BUILD_WARNING);
     }
     Ok(ExitCode::Done)
 }
 
 /// Rejects a load that is contradictory, or that would need unlimited space.
-fn validate_args(args: &PlanArgs, settings: &RunSettings) -> Result<(), ActionError> {
+fn validate_args(args: &PlanArgs, settings: &RunnerSettings) -> Result<(), ActionError> {
     let is_forever = |kept: Retention| kept.age_ms.or(kept.count).or(kept.bytes).is_none();
 
     if args.retention.is_none() && is_forever(settings.retention.finished) {
-        return Err(flag(
+        return Err(flag_error(
             "--retention",
             "the settings keep finished jobs forever, so say for how long to plan",
         ));
@@ -154,11 +156,11 @@ fn validate_args(args: &PlanArgs, settings: &RunSettings) -> Result<(), ActionEr
             "expected at most the {} of --jobs-per-day, got {}",
             args.jobs_per_day, args.dead_per_day
         );
-        return Err(flag("--dead-per-day", &message));
+        return Err(flag_error("--dead-per-day", &message));
     }
 
     if args.dead_per_day > 0 && is_forever(settings.retention.dead) {
-        return Err(flag(
+        return Err(flag_error(
             "--dead-per-day",
             "the settings keep dead letters forever: set dead_age, dead_count or dead_bytes",
         ));
@@ -166,11 +168,11 @@ fn validate_args(args: &PlanArgs, settings: &RunSettings) -> Result<(), ActionEr
     Ok(())
 }
 
-fn costs(measurement: &Measurement) -> Costs {
+fn job_costs(measurement: &BenchmarkPartSummary) -> MeasuredJobCosts {
     let median = |name| measurement.median(name).unwrap_or_default();
     let all_running_jobs_bytes = (median("runner_crowded_bytes") - median("runner_bytes")).max(0.0);
 
-    Costs {
+    MeasuredJobCosts {
         waiting_job_bytes: median("waiting_job_bytes"),
         finished_job_bytes: median("finished_job_bytes"),
         remembered_id_bytes: median("remembered_id_bytes"),

@@ -9,8 +9,8 @@ use std::ops::RangeInclusive;
 use toml::Spanned;
 use toml::de::{DeString, DeTable, DeValue};
 
-use crate::problems::{Problems, cut_short};
-use crate::text::pasted_at;
+use crate::problems::{ValidationErrors, truncate_middle};
+use crate::text::paste_hint_at;
 use crate::units;
 
 mod nesting;
@@ -23,8 +23,8 @@ pub const PROBLEMS_MAX: usize = 100;
 const QUOTED_KEY_BYTES_MAX: usize = 100;
 
 /// A file, and its errors so far.
-pub struct Document<'a> {
-    shown: &'a str,
+pub struct TomlDocument<'a> {
+    file_name: &'a str,
     text: &'a str,
     /// The offsets of all line ends.
     line_ends: OnceCell<Vec<usize>>,
@@ -34,26 +34,26 @@ pub struct Document<'a> {
 
 /// One value and its location in the file.
 #[derive(Clone, Copy)]
-pub struct Item<'a> {
-    document: &'a Document<'a>,
+pub struct TomlValue<'a> {
+    document: &'a TomlDocument<'a>,
     path: &'a str,
-    at: usize,
+    offset: usize,
     value: &'a DeValue<'a>,
 }
 
 /// A table whose keys are read one by one.
-pub struct Keys<'a> {
-    document: &'a Document<'a>,
+pub struct TomlTableReader<'a> {
+    document: &'a TomlDocument<'a>,
     path: String,
     table: &'a DeTable<'a>,
-    known: RefCell<Vec<&'static str>>,
+    known_keys: RefCell<Vec<&'static str>>,
 }
 
-impl<'a> Document<'a> {
+impl<'a> TomlDocument<'a> {
     /// `file_name` is the prefix of all messages.
     pub fn new(file_name: &'a str, text: &'a str) -> Self {
         Self {
-            shown: file_name,
+            file_name,
             text,
             line_ends: OnceCell::new(),
             problems: RefCell::default(),
@@ -64,14 +64,16 @@ impl<'a> Document<'a> {
     ///
     /// # Errors
     /// When it is not TOML, or nested too deep. The message does not quote the file.
-    pub fn table(text: &'a str, file_name: &str) -> Result<DeTable<'a>, Problems> {
-        let line_at = |offset| Document::new(file_name, text).line_of(offset);
+    pub fn parse_table(text: &'a str, file_name: &str) -> Result<DeTable<'a>, ValidationErrors> {
+        let line_at = |offset| TomlDocument::new(file_name, text).line_at(offset);
 
         if let Some(offset) = nesting::too_deep_at(text) {
             let line = line_at(offset);
             let max = nesting::DEPTH_MAX;
             let message = format!("expected at most {max} levels of tables and lists, got more");
-            return Err(Problems::one(format!("{file_name}:{line}: {message}")));
+            return Err(ValidationErrors::one(format!(
+                "{file_name}:{line}: {message}"
+            )));
         }
 
         let error = match DeTable::parse(text) {
@@ -82,43 +84,43 @@ impl<'a> Document<'a> {
         // The error's `Display` quotes the line, which may contain a password.
         let offset = error.span().map_or(0, |span| span.start);
         let line = line_at(offset);
-        let hint = pasted_at(text, offset);
-        Err(Problems::one(format!(
+        let hint = paste_hint_at(text, offset);
+        Err(ValidationErrors::one(format!(
             "{file_name}:{line}: not valid TOML: {}{hint}",
             error.message()
         )))
     }
 
     /// Starts reading the top-level table of the file.
-    pub fn keys(&'a self, table: &'a DeTable<'a>) -> Keys<'a> {
-        Keys {
+    pub fn table_reader(&'a self, table: &'a DeTable<'a>) -> TomlTableReader<'a> {
+        TomlTableReader {
             document: self,
             path: String::new(),
             table,
-            known: RefCell::default(),
+            known_keys: RefCell::default(),
         }
     }
 
-    /// Wraps a value that is not read through [`Self::keys`].
+    /// Wraps a value that is not read through [`Self::table_reader`].
     pub fn item(
         &'a self,
         path: &'a str,
         key: &Spanned<DeString<'_>>,
         value: &'a Spanned<DeValue<'a>>,
-    ) -> Item<'a> {
-        Item {
+    ) -> TomlValue<'a> {
+        TomlValue {
             document: self,
             path,
-            at: key.span().start,
+            offset: key.span().start,
             value: value.get_ref(),
         }
     }
 
     /// Takes the errors reported so far, in the order of the file.
-    pub fn problems(&self) -> Problems {
+    pub fn problems(&self) -> ValidationErrors {
         let mut problems = self.problems.take();
         problems.sort_by_key(|(offset, _)| *offset);
-        Problems(problems.into_iter().map(|(_, message)| message).collect())
+        ValidationErrors(problems.into_iter().map(|(_, message)| message).collect())
     }
 
     /// Whether it has [`PROBLEMS_MAX`] errors. Further ones are dropped.
@@ -127,25 +129,25 @@ impl<'a> Document<'a> {
     }
 
     /// Reports an error at a key.
-    pub fn stray(&self, key: &Spanned<DeString<'_>>, message: &str) {
-        self.note(key.span().start, message);
+    pub fn report_at_key(&self, key: &Spanned<DeString<'_>>, message: &str) {
+        self.add_problem(key.span().start, message);
     }
 
     fn report(&self, offset: usize, path: &str, message: &str) {
-        self.note(offset, &format!("{path}: {message}"));
+        self.add_problem(offset, &format!("{path}: {message}"));
     }
 
-    fn note(&self, offset: usize, message: &str) {
+    fn add_problem(&self, offset: usize, message: &str) {
         if self.is_full() {
             return;
         }
 
-        let line = self.line_of(offset);
-        let message = format!("{}:{line}: {}", self.shown, cut_short(message));
+        let line = self.line_at(offset);
+        let message = format!("{}:{line}: {}", self.file_name, truncate_middle(message));
         self.problems.borrow_mut().push((offset, message));
     }
 
-    fn line_of(&self, offset: usize) -> usize {
+    fn line_at(&self, offset: usize) -> usize {
         let line_ends = self.line_ends.get_or_init(|| {
             self.text
                 .match_indices('\n')
@@ -157,7 +159,7 @@ impl<'a> Document<'a> {
 }
 
 /// The type of a value, for messages.
-pub fn sort_of(value: &DeValue<'_>) -> &'static str {
+pub fn describe_type(value: &DeValue<'_>) -> &'static str {
     match value {
         DeValue::String(_) => "a text",
         DeValue::Integer(_) => "a number",
@@ -169,10 +171,10 @@ pub fn sort_of(value: &DeValue<'_>) -> &'static str {
     }
 }
 
-impl<'a> Keys<'a> {
+impl<'a> TomlTableReader<'a> {
     /// Marks `key` as known. If the table has it, returns its path, its value and its offset.
     pub fn item(&self, key: &'static str) -> Option<(String, &'a Spanned<DeValue<'a>>, usize)> {
-        self.known.borrow_mut().push(key);
+        self.known_keys.borrow_mut().push(key);
         let (spanned_key, value) = self.table.iter().find(|(name, _)| name.get_ref() == key)?;
         Some((self.path_of(key), value, spanned_key.span().start))
     }
@@ -181,34 +183,34 @@ impl<'a> Keys<'a> {
     pub fn take<T>(
         &self,
         key: &'static str,
-        read: impl FnOnce(Item<'_>) -> Option<T>,
+        read: impl FnOnce(TomlValue<'_>) -> Option<T>,
     ) -> Option<T> {
         let (path, value, offset) = self.item(key)?;
-        read(Item {
+        read(TomlValue {
             document: self.document,
             path: &path,
-            at: offset,
+            offset,
             value: value.get_ref(),
         })
     }
 
     /// Reads all entries of a table whose keys are names. `read` reports errors in an entry.
-    pub fn each<T>(self, mut read: impl FnMut(&str, Item<'_>) -> Option<T>) -> Vec<T> {
+    pub fn read_entries<T>(self, mut read: impl FnMut(&str, TomlValue<'_>) -> Option<T>) -> Vec<T> {
         if self.table.len() > ENTRIES_MAX {
             // Report the error at the first key, because the table itself may have no line.
             let key_offsets = self.table.keys().map(|key| key.span().start);
             let first_offset = key_offsets.min().unwrap_or(0);
-            let message = too_many(self.table.len());
+            let message = too_many_entries_message(self.table.len());
             self.document.report(first_offset, &self.path, &message);
             return Vec::new();
         }
 
         let entries = self.table.iter().filter_map(|(key, value)| {
             let path = self.path_of(key.get_ref());
-            let item = Item {
+            let item = TomlValue {
                 document: self.document,
                 path: &path,
-                at: key.span().start,
+                offset: key.span().start,
                 value: value.get_ref(),
             };
             read(key.get_ref(), item)
@@ -217,8 +219,8 @@ impl<'a> Keys<'a> {
     }
 
     /// Reports all keys that were not read. Returns whether there are any.
-    pub fn end(self) -> bool {
-        let mut known = self.known.take();
+    pub fn report_unknown_keys(self) -> bool {
+        let mut known = self.known_keys.take();
         known.sort_unstable();
         known.dedup();
 
@@ -255,15 +257,18 @@ impl<'a> Keys<'a> {
     }
 }
 
-impl<'a> Item<'a> {
+impl<'a> TomlValue<'a> {
     /// Reports an error in this value. Always returns `None`, for the caller to pass on.
-    pub fn wrong<T>(&self, message: &str) -> Option<T> {
-        self.document.report(self.at, self.path, message);
+    pub fn report_error<T>(&self, message: &str) -> Option<T> {
+        self.document.report(self.offset, self.path, message);
         None
     }
 
-    fn expected<T>(&self, expected: &str) -> Option<T> {
-        self.wrong(&format!("expected {expected}, got {}", sort_of(self.value)))
+    fn report_wrong_type<T>(&self, expected: &str) -> Option<T> {
+        self.report_error(&format!(
+            "expected {expected}, got {}",
+            describe_type(self.value)
+        ))
     }
 
     pub fn value(&self) -> &'a DeValue<'a> {
@@ -271,12 +276,12 @@ impl<'a> Item<'a> {
     }
 
     pub fn line(&self) -> usize {
-        self.document.line_of(self.at)
+        self.document.line_at(self.offset)
     }
 
     /// The prefix of messages about the value: file, line and key.
     pub fn origin(&self) -> String {
-        format!("{}:{}: {}", self.document.shown, self.line(), self.path)
+        format!("{}:{}: {}", self.document.file_name, self.line(), self.path)
     }
 
     pub fn is_text(&self) -> bool {
@@ -299,7 +304,7 @@ impl<'a> Item<'a> {
     pub fn text(&self, expected: &str) -> Option<&'a str> {
         match self.value {
             DeValue::String(text) => Some(text),
-            _ => self.expected(expected),
+            _ => self.report_wrong_type(expected),
         }
     }
 
@@ -311,7 +316,7 @@ impl<'a> Item<'a> {
     ) -> Option<T> {
         match parse(self.text(expected)?) {
             Ok(value) => Some(value),
-            Err(message) => self.wrong(&message),
+            Err(message) => self.report_error(&message),
         }
     }
 
@@ -323,39 +328,43 @@ impl<'a> Item<'a> {
     pub fn boolean_or(&self, expected: &str) -> Option<bool> {
         match self.value {
             DeValue::Boolean(value) => Some(*value),
-            _ => self.expected(expected),
+            _ => self.report_wrong_type(expected),
         }
     }
 
     /// A whole number within `bounds`, written as `3`, `3.0` or `"3"`.
-    pub fn whole(&self, bounds: RangeInclusive<u64>) -> Option<u64> {
+    pub fn whole_number(&self, bounds: RangeInclusive<u64>) -> Option<u64> {
         let expected = format!("a whole number from {} to {}", bounds.start(), bounds.end());
         let (value, literal) = match self.value {
             DeValue::Integer(number) => {
                 let value = u64::from_str_radix(number.as_str(), number.radix()).ok();
                 (value, number.to_string())
             }
-            DeValue::Float(number) => (units::whole(number.as_str()).ok(), number.to_string()),
-            DeValue::String(text) if units::whole(text).is_ok() => {
-                (units::whole(text).ok(), text.to_string())
+            DeValue::Float(number) => (
+                units::parse_whole_number(number.as_str()).ok(),
+                number.to_string(),
+            ),
+            DeValue::String(text) if units::parse_whole_number(text).is_ok() => {
+                (units::parse_whole_number(text).ok(), text.to_string())
             }
-            _ => return self.expected(&expected),
+            _ => return self.report_wrong_type(&expected),
         };
 
         match value {
             Some(value) if bounds.contains(&value) => Some(value),
-            _ => self.wrong(&format!("expected {expected}, got {literal}")),
+            _ => self.report_error(&format!("expected {expected}, got {literal}")),
         }
     }
 
-    /// Like [`Self::whole`], for `u32`.
+    /// Like [`Self::whole_number`], for `u32`.
     pub fn whole_u32(&self, bounds: RangeInclusive<u32>) -> Option<u32> {
         let wide = u64::from(*bounds.start())..=u64::from(*bounds.end());
-        self.whole(wide).and_then(|value| u32::try_from(value).ok())
+        self.whole_number(wide)
+            .and_then(|value| u32::try_from(value).ok())
     }
 
     /// A fraction from 0 to 1, or a percentage.
-    pub fn part(&self) -> Option<f64> {
+    pub fn fraction(&self) -> Option<f64> {
         const EXPECTED: &str = "a fraction from 0.0 to 1.0, or a text such as \"20%\"";
 
         let (value, literal) = match self.value {
@@ -365,34 +374,34 @@ impl<'a> Item<'a> {
                 (integer.map(|integer| integer as f64), number.to_string())
             }
             DeValue::String(text) => (parse_percentage(text), format!("{text:?}")),
-            _ => return self.expected(EXPECTED),
+            _ => return self.report_wrong_type(EXPECTED),
         };
 
         match value {
             Some(value) if (0.0..=1.0).contains(&value) => Some(value),
-            _ => self.wrong(&format!("expected {EXPECTED}, got {literal}")),
+            _ => self.report_error(&format!("expected {EXPECTED}, got {literal}")),
         }
     }
 
     pub fn duration_ms(&self, bounds: RangeInclusive<u64>) -> Option<u64> {
-        self.within(
+        self.parse_within(
             &bounds,
             "a duration such as \"3s\"",
-            units::duration_ms,
-            units_of_ms,
+            units::parse_duration_ms,
+            format_duration_ms,
         )
     }
 
     pub fn size_bytes(&self, bounds: RangeInclusive<u64>) -> Option<u64> {
-        self.within(
+        self.parse_within(
             &bounds,
             "a size such as \"64MiB\"",
-            units::size_bytes,
-            units_of_bytes,
+            units::parse_size_bytes,
+            format_size_bytes,
         )
     }
 
-    fn within(
+    fn parse_within(
         &self,
         bounds: &RangeInclusive<u64>,
         expected: &str,
@@ -416,13 +425,15 @@ impl<'a> Item<'a> {
         let text = match self.value {
             DeValue::String(text) => text.to_string(),
             DeValue::Integer(number) if number.radix() == 10 => number.to_string(),
-            DeValue::Float(number) if units::whole(number.as_str()).is_ok() => number.to_string(),
-            _ => return self.expected("a text in quotes or a whole number"),
+            DeValue::Float(number) if units::parse_whole_number(number.as_str()).is_ok() => {
+                number.to_string()
+            }
+            _ => return self.report_wrong_type("a text in quotes or a whole number"),
         };
 
-        match units::limit(&text, parse) {
+        match units::parse_limit(&text, parse) {
             Ok(limit) => Some(limit),
-            Err(message) => self.wrong(&message),
+            Err(message) => self.report_error(&message),
         }
     }
 
@@ -430,20 +441,20 @@ impl<'a> Item<'a> {
     pub fn list<T>(
         &self,
         expected: &str,
-        mut read: impl FnMut(Item<'_>) -> Option<T>,
+        mut read: impl FnMut(TomlValue<'_>) -> Option<T>,
     ) -> Option<Vec<T>> {
         let DeValue::Array(items) = self.value else {
-            return self.expected(expected);
+            return self.report_wrong_type(expected);
         };
         if items.len() > ENTRIES_MAX {
-            return self.wrong(&too_many(items.len()));
+            return self.report_error(&too_many_entries_message(items.len()));
         }
 
         let read_item = |item: &'a Spanned<DeValue<'a>>| {
-            read(Item {
+            read(TomlValue {
                 document: self.document,
                 path: self.path,
-                at: item.span().start,
+                offset: item.span().start,
                 value: item.get_ref(),
             })
         };
@@ -453,16 +464,16 @@ impl<'a> Item<'a> {
     }
 
     /// Starts reading this value as a table.
-    pub fn keys(&self, expected: &str) -> Option<Keys<'a>> {
+    pub fn table_reader(&self, expected: &str) -> Option<TomlTableReader<'a>> {
         let DeValue::Table(table) = self.value else {
-            return self.expected(expected);
+            return self.report_wrong_type(expected);
         };
 
-        Some(Keys {
+        Some(TomlTableReader {
             document: self.document,
             path: self.path.to_owned(),
             table,
-            known: RefCell::default(),
+            known_keys: RefCell::default(),
         })
     }
 }
@@ -473,12 +484,12 @@ fn parse_percentage(text: &str) -> Option<f64> {
     Some(f64::from(percent) / 100.0)
 }
 
-fn too_many(entries: usize) -> String {
+fn too_many_entries_message(entries: usize) -> String {
     format!("expected at most {ENTRIES_MAX} entries, got {entries}")
 }
 
 /// A duration as a setting would have it, in the largest unit that divides it: `90s`.
-pub fn units_of_ms(ms: u64) -> String {
+pub fn format_duration_ms(ms: u64) -> String {
     for (unit, name) in [
         (86_400_000, "d"),
         (3_600_000, "h"),
@@ -493,7 +504,7 @@ pub fn units_of_ms(ms: u64) -> String {
 }
 
 /// A size as a setting would have it, in the largest unit that divides it: `64MiB`.
-pub fn units_of_bytes(bytes: u64) -> String {
+pub fn format_size_bytes(bytes: u64) -> String {
     for (shift, name) in [(30, "GiB"), (20, "MiB"), (10, "KiB")] {
         if bytes >= 1 << shift && bytes.trailing_zeros() >= shift {
             return format!("{}{name}", bytes >> shift);

@@ -10,18 +10,20 @@ use std::time::Duration;
 pub const HEAD_START: Duration = Duration::from_millis(250);
 /// A name can have any number of addresses. Only this many are tried.
 const ADDRESSES_MAX: usize = 64;
-const OPEN_MAX: usize = 4;
+const OPEN_SOCKETS_MAX: usize = 4;
 
 /// Tries IPv6 and IPv4 addresses alternately. The next try begins after `head_start`, or when a try fails.
 ///
 /// # Errors
 /// The last failure, or `None` without an address.
-pub async fn first<T, E, F: Future<Output = Result<T, E>>>(
+pub async fn connect_first<T, E, F: Future<Output = Result<T, E>>>(
     addresses: Vec<SocketAddr>,
     head_start: Duration,
     connect: impl Fn(SocketAddr) -> F,
 ) -> Result<T, Option<E>> {
-    let mut untried = interleaved(addresses).into_iter().take(ADDRESSES_MAX);
+    let mut untried = interleave_families(addresses)
+        .into_iter()
+        .take(ADDRESSES_MAX);
     let mut attempts: Vec<Pin<Box<F>>> = Vec::new();
     let mut last_error = None;
 
@@ -30,7 +32,7 @@ pub async fn first<T, E, F: Future<Output = Result<T, E>>>(
             attempts.push(Box::pin(connect(address)));
         }
         // The oldest attempt makes room for the new one.
-        let excess = attempts.len().saturating_sub(OPEN_MAX);
+        let excess = attempts.len().saturating_sub(OPEN_SOCKETS_MAX);
         attempts.drain(..excess);
         if attempts.is_empty() {
             return Err(last_error);
@@ -56,7 +58,7 @@ pub async fn first<T, E, F: Future<Output = Result<T, E>>>(
 }
 
 /// Alternates between IPv6 and IPv4, beginning with the family of the first address.
-fn interleaved(addresses: Vec<SocketAddr>) -> Vec<SocketAddr> {
+fn interleave_families(addresses: Vec<SocketAddr>) -> Vec<SocketAddr> {
     let (first_family, other_family): (Vec<_>, Vec<_>) = addresses
         .iter()
         .partition(|address| address.is_ipv6() == addresses[0].is_ipv6());
@@ -92,8 +94,11 @@ mod tests {
             std::future::ready(Err::<(), _>(address.port()))
         };
 
-        assert_eq!(first(addresses(), hour, refuse).await, Err(Some(10)));
-        assert_eq!(first(Vec::new(), hour, refuse).await, Err(None));
+        assert_eq!(
+            connect_first(addresses(), hour, refuse).await,
+            Err(Some(10))
+        );
+        assert_eq!(connect_first(Vec::new(), hour, refuse).await, Err(None));
         assert_eq!(*tried.borrow(), [1, 11, 2, 12, 3, 4, 5, 6, 7, 8, 9, 10]);
     }
 
@@ -108,8 +113,8 @@ mod tests {
             Ok::<_, ()>(Rc::strong_count(&socket) - 1)
         };
         assert_eq!(
-            first(addresses(), Duration::from_millis(1), connect).await,
-            Ok(OPEN_MAX)
+            connect_first(addresses(), Duration::from_millis(1), connect).await,
+            Ok(OPEN_SOCKETS_MAX)
         );
     }
 }

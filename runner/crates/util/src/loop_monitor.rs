@@ -14,37 +14,37 @@ use tokio::sync::watch::Sender;
 
 mod watch;
 
-pub use watch::Watch;
+pub use watch::LoopStallDetector;
 
 /// The loops of a runner. Clones share one registry.
 #[derive(Debug, Clone, Default)]
-pub struct LoopMonitor(Arc<List>);
+pub struct LoopMonitor(Arc<LoopRegistry>);
 
 #[derive(Debug, Default)]
-struct List {
-    loops: Mutex<Vec<Arc<Loop>>>,
-    broken: Sender<Option<&'static str>>,
+struct LoopRegistry {
+    loops: Mutex<Vec<Arc<RegisteredLoop>>>,
+    panicked_loop: Sender<Option<&'static str>>,
 }
 
 #[derive(Debug)]
-struct Loop {
+struct RegisteredLoop {
     name: &'static str,
     steps: AtomicU64,
     state: AtomicU8,
     fault: AtomicU8,
 }
 
-/// Values of [`Loop::state`].
-const GOING: u8 = 0;
+/// Values of [`RegisteredLoop::state`].
+const RUNNING: u8 = 0;
 const IDLE: u8 = 1;
 const BLOCKED: u8 = 2;
 
-/// The value of [`Loop::fault`] while no [`Fault`] is injected.
+/// The value of [`RegisteredLoop::fault`] while no [`InjectedLoopFault`] is injected.
 const NO_FAULT: u8 = 0;
 
 /// The state of one loop at a check.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Sign {
+pub enum LoopProgress {
     /// Its step count. The loop is stuck if the count is the same at the next check.
     Steps(u64),
     /// It has nothing to do, and need not make progress.
@@ -56,7 +56,7 @@ pub enum Sign {
 /// A fault to inject into a loop.
 #[doc(hidden)]
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Fault {
+pub enum InjectedLoopFault {
     /// It panics.
     Panic = 1,
     /// It hangs.
@@ -65,33 +65,33 @@ pub enum Fault {
 
 impl LoopMonitor {
     /// Adds a loop.
-    pub fn enter(&self, name: &'static str) -> MonitoredLoop {
-        let entry = Arc::new(Loop {
+    pub fn register(&self, name: &'static str) -> MonitoredLoop {
+        let entry = Arc::new(RegisteredLoop {
             name,
             steps: 0.into(),
-            state: AtomicU8::new(GOING),
+            state: AtomicU8::new(RUNNING),
             fault: AtomicU8::new(NO_FAULT),
         });
         self.0.loops.lock().push(Arc::clone(&entry));
 
         MonitoredLoop {
-            list: self.clone(),
+            monitor: self.clone(),
             entry,
         }
     }
 
     /// The name and current state of each loop.
-    pub fn signs(&self) -> Vec<(&'static str, Sign)> {
+    pub fn progress(&self) -> Vec<(&'static str, LoopProgress)> {
         let loops = self.0.loops.lock();
         loops
             .iter()
-            .map(|entry| (entry.name, entry.sign()))
+            .map(|entry| (entry.name, entry.progress()))
             .collect()
     }
 
     /// Resolves when a loop has panicked, with its name.
-    pub async fn broken(&self) -> &'static str {
-        let mut broken = self.0.broken.subscribe();
+    pub async fn wait_for_panic(&self) -> &'static str {
+        let mut broken = self.0.panicked_loop.subscribe();
         match broken.wait_for(Option::is_some).await {
             Ok(name) => name.unwrap_or_default(),
             // Unreachable: `self` keeps the sender alive.
@@ -107,7 +107,7 @@ impl LoopMonitor {
 
     /// Makes a loop fail at its next step, for tests.
     #[doc(hidden)]
-    pub fn inject(&self, name: &str, fault: Fault) {
+    pub fn inject(&self, name: &str, fault: InjectedLoopFault) {
         for entry in self.0.loops.lock().iter() {
             if entry.name == name {
                 entry.fault.store(fault as u8, Relaxed);
@@ -116,33 +116,33 @@ impl LoopMonitor {
     }
 }
 
-impl Loop {
-    fn sign(&self) -> Sign {
+impl RegisteredLoop {
+    fn progress(&self) -> LoopProgress {
         let steps = self.steps.load(Relaxed);
         match self.state.load(Relaxed) {
-            IDLE => Sign::Idle,
-            BLOCKED => Sign::Blocked(steps),
-            _ => Sign::Steps(steps),
+            IDLE => LoopProgress::Idle,
+            BLOCKED => LoopProgress::Blocked(steps),
+            _ => LoopProgress::Steps(steps),
         }
     }
 
     fn step(&self) {
         self.steps.fetch_add(1, Relaxed);
         if self.fault.load(Relaxed) != NO_FAULT {
-            self.fail();
+            self.trigger_fault();
         }
     }
 
     #[cold]
-    fn fail(&self) {
+    fn trigger_fault(&self) {
         let fault = self.fault.swap(NO_FAULT, Relaxed);
         assert!(
-            fault != Fault::Panic as u8,
+            fault != InjectedLoopFault::Panic as u8,
             "the loop {} was made to fail",
             self.name
         );
 
-        if fault == Fault::Hang as u8 {
+        if fault == InjectedLoopFault::Hang as u8 {
             loop {
                 std::thread::sleep(Duration::from_secs(1));
             }
@@ -154,8 +154,8 @@ impl Loop {
 /// reports a panic if one caused the drop.
 #[derive(Debug)]
 pub struct MonitoredLoop {
-    list: LoopMonitor,
-    entry: Arc<Loop>,
+    monitor: LoopMonitor,
+    entry: Arc<RegisteredLoop>,
 }
 
 impl MonitoredLoop {
@@ -165,94 +165,98 @@ impl MonitoredLoop {
     }
 
     /// The loop has nothing to do until the returned guard is dropped.
-    pub fn idle(&self) -> Pause<'_> {
+    pub fn idle(&self) -> LoopPauseGuard<'_> {
         self.entry.step();
         self.pause(IDLE)
     }
 
     /// The loop is blocked on the machine until the returned guard is dropped.
-    pub fn blocked_on_os(&self) -> Pause<'_> {
+    pub fn blocked_on_os(&self) -> LoopPauseGuard<'_> {
         self.pause(BLOCKED)
     }
 
-    fn pause(&self, state: u8) -> Pause<'_> {
+    fn pause(&self, state: u8) -> LoopPauseGuard<'_> {
         self.entry.state.store(state, Relaxed);
-        Pause(&self.entry)
+        LoopPauseGuard(&self.entry)
     }
 }
 
 impl Drop for MonitoredLoop {
     fn drop(&mut self) {
-        let LoopMonitor(registry) = &self.list;
+        let LoopMonitor(registry) = &self.monitor;
         registry
             .loops
             .lock()
             .retain(|entry| !Arc::ptr_eq(entry, &self.entry));
 
         if std::thread::panicking() {
-            registry.broken.send_replace(Some(self.entry.name));
+            registry.panicked_loop.send_replace(Some(self.entry.name));
         }
     }
 }
 
 /// Keeps a loop marked as idle or blocked. See [`MonitoredLoop::idle`].
-pub struct Pause<'a>(&'a Loop);
+pub struct LoopPauseGuard<'a>(&'a RegisteredLoop);
 
-impl Drop for Pause<'_> {
+impl Drop for LoopPauseGuard<'_> {
     fn drop(&mut self) {
         self.0.steps.fetch_add(1, Relaxed);
-        self.0.state.store(GOING, Relaxed);
+        self.0.state.store(RUNNING, Relaxed);
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use Sign::{Blocked, Idle, Steps};
+    use LoopProgress::{Blocked, Idle, Steps};
 
     #[test]
-    fn a_loop_shows_its_steps_and_where_it_is_until_it_leaves() {
+    fn a_loop_reports_its_progress_until_it_is_dropped() {
         let loops = LoopMonitor::default();
-        let a = loops.enter("a");
-        let b = loops.enter("b");
+        let a = loops.register("a");
+        let b = loops.register("b");
         a.step();
-        assert_eq!(loops.signs(), [("a", Steps(1)), ("b", Steps(0))]);
+        assert_eq!(loops.progress(), [("a", Steps(1)), ("b", Steps(0))]);
 
         let idle = a.idle();
         let blocked = b.blocked_on_os();
-        assert_eq!(loops.signs(), [("a", Idle), ("b", Blocked(0))]);
+        assert_eq!(loops.progress(), [("a", Idle), ("b", Blocked(0))]);
 
         drop((idle, blocked));
         assert_eq!(
-            loops.signs(),
+            loops.progress(),
             [("a", Steps(3)), ("b", Steps(1))],
             "new work, a moment ago"
         );
 
         drop(a);
-        assert_eq!(loops.signs(), [("b", Steps(1))]);
+        assert_eq!(loops.progress(), [("b", Steps(1))]);
         drop(b);
-        assert_eq!(*loops.0.broken.borrow(), None, "they ended as they should");
+        assert_eq!(
+            *loops.0.panicked_loop.borrow(),
+            None,
+            "they ended as they should"
+        );
     }
 
     #[tokio::test]
-    async fn a_thread_and_a_task_that_panic_have_broken() {
+    async fn a_panic_in_a_thread_or_a_task_is_reported_with_the_loop_name() {
         let loops = LoopMonitor::default();
-        let thread = loops.enter("thread");
-        loops.inject("thread", Fault::Panic);
+        let thread = loops.register("thread");
+        loops.inject("thread", InjectedLoopFault::Panic);
         assert!(std::thread::spawn(move || thread.step()).join().is_err());
-        assert_eq!(loops.broken().await, "thread");
+        assert_eq!(loops.wait_for_panic().await, "thread");
 
         let loops = LoopMonitor::default();
-        let task = loops.enter("task");
-        loops.inject("task", Fault::Panic);
+        let task = loops.register("task");
+        loops.inject("task", InjectedLoopFault::Panic);
         let task = tokio::spawn(async move {
             tokio::task::yield_now().await;
             let _rest = task.idle();
             std::future::pending::<()>().await;
         });
         assert!(task.await.is_err());
-        assert_eq!(loops.broken().await, "task");
+        assert_eq!(loops.wait_for_panic().await, "task");
         assert_eq!(loops.names(), [""; 0]);
     }
 }

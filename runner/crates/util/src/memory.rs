@@ -19,9 +19,9 @@ pub fn total_bytes() -> u64 {
     let machine = read_to_string("/proc/meminfo")
         .ok()
         .and_then(|text| meminfo_total(&text));
-    let limits = cgroup_files()
+    let limits = own_limit_files()
         .into_iter()
-        .filter_map(|file| limit_in(&file));
+        .filter_map(|file| read_limit(&file));
 
     machine
         .into_iter()
@@ -32,8 +32,8 @@ pub fn total_bytes() -> u64 {
 
 /// The limit that leaves the least memory free now.
 pub fn tightest_limit() -> Option<CgroupLimit> {
-    let limits = cgroup_files().into_iter().filter_map(|file| {
-        let bytes = limit_in(&file)?;
+    let limits = own_limit_files().into_iter().filter_map(|file| {
+        let bytes = read_limit(&file)?;
         let stat = read_to_string(file.with_file_name("memory.stat")).unwrap_or_default();
         Some(CgroupLimit {
             bytes,
@@ -43,7 +43,7 @@ pub fn tightest_limit() -> Option<CgroupLimit> {
     limits.min_by_key(|limit| limit.free_bytes)
 }
 
-fn limit_in(file: &Path) -> Option<u64> {
+fn read_limit(file: &Path) -> Option<u64> {
     let bytes: u64 = read_to_string(file).ok()?.trim().parse().ok()?;
     (bytes > 0).then_some(bytes)
 }
@@ -67,7 +67,7 @@ fn meminfo_total(text: &str) -> Option<u64> {
     kib.checked_mul(1_024)
 }
 
-fn cgroup_files() -> Vec<PathBuf> {
+fn own_limit_files() -> Vec<PathBuf> {
     limit_files(&read_to_string("/proc/self/cgroup").unwrap_or_default())
 }
 

@@ -2,13 +2,13 @@
 
 use std::time::Duration;
 
-use crate::units::counted;
+use crate::units::count_with_noun;
 
 /// The maximum number of names that a text lists.
-pub const NAMED_MAX: usize = 10;
+pub const LISTED_NAMES_MAX: usize = 10;
 
 /// A duration for people, in one unit.
-pub fn span(duration: Duration) -> String {
+pub fn human_duration(duration: Duration) -> String {
     match duration.as_secs() {
         seconds @ 0..120 => format!("{seconds} s"),
         seconds @ 120..7_200 => format!("{} min", seconds / 60),
@@ -18,16 +18,16 @@ pub fn span(duration: Duration) -> String {
 }
 
 /// A number of jobs, with the word for them.
-pub fn jobs(count: u64) -> String {
-    counted(count, "job")
+pub fn job_count(count: u64) -> String {
+    count_with_noun(count, "job")
 }
 
 /// The first names, and how many more there are.
-pub fn listed<T: ToString>(names: impl IntoIterator<Item = T>) -> String {
+pub fn abbreviated_list<T: ToString>(names: impl IntoIterator<Item = T>) -> String {
     let mut names = names.into_iter();
     let first: Vec<String> = names
         .by_ref()
-        .take(NAMED_MAX)
+        .take(LISTED_NAMES_MAX)
         .map(|name| name.to_string())
         .collect();
 

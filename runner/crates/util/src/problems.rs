@@ -2,13 +2,13 @@
 
 use std::fmt;
 
-/// Bytes that [`cut_short`] keeps of the start and of the end of a message.
+/// Bytes that [`truncate_middle`] keeps of the start and of the end of a message.
 const HEAD_BYTES: usize = 600;
 const TAIL_BYTES: usize = 400;
 
 /// A message without its middle, if it is long because it quotes an input. The start says what was expected, and the end
 /// what to do.
-pub fn cut_short(message: impl Into<String>) -> String {
+pub fn truncate_middle(message: impl Into<String>) -> String {
     let message = message.into();
     if message.len() <= HEAD_BYTES + TAIL_BYTES {
         return message;
@@ -26,9 +26,9 @@ pub fn cut_short(message: impl Into<String>) -> String {
 
 /// All problems of a file or of settings.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Problems(pub Vec<String>);
+pub struct ValidationErrors(pub Vec<String>);
 
-impl Problems {
+impl ValidationErrors {
     /// A single problem.
     pub fn one(message: String) -> Self {
         Self(vec![message])
@@ -43,7 +43,7 @@ impl Problems {
     ///
     /// # Errors
     /// The problems, if there are any.
-    pub fn or<T>(self, value: T) -> Result<T, Self> {
+    pub fn into_result<T>(self, value: T) -> Result<T, Self> {
         if self.0.is_empty() {
             Ok(value)
         } else {
@@ -52,13 +52,13 @@ impl Problems {
     }
 }
 
-impl fmt::Display for Problems {
+impl fmt::Display for ValidationErrors {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&self.0.join("\n"))
     }
 }
 
-impl std::error::Error for Problems {}
+impl std::error::Error for ValidationErrors {}
 
 #[cfg(test)]
 mod tests {
@@ -66,8 +66,8 @@ mod tests {
 
     #[test]
     fn a_long_message_keeps_its_start_and_its_end() {
-        assert_eq!(cut_short("short"), "short");
-        let cut = cut_short(format!("got a{}: write less", "é".repeat(10_000)));
+        assert_eq!(truncate_middle("short"), "short");
+        let cut = truncate_middle(format!("got a{}: write less", "é".repeat(10_000)));
         assert!(
             cut.starts_with("got aé") && cut.ends_with("é: write less") && cut.len() < 1_100,
             "{cut}"

@@ -18,33 +18,40 @@ pub const STATES: [&str; 7] = [
 
 /// The name of a kind, a queue, a schedule or a database.
 #[derive(JsonSchema)]
-pub struct Name(#[schemars(pattern("^[A-Za-z0-9_][A-Za-z0-9_.-]{0,127}$"))] pub String);
+#[schemars(rename = "Name")]
+pub struct NameSchema(#[schemars(pattern("^[A-Za-z0-9_][A-Za-z0-9_.-]{0,127}$"))] pub String);
 
 /// The id of a job, unique within its queue.
 #[derive(JsonSchema)]
-pub struct JobId(#[schemars(length(min = 1, max = ID_BYTES_MAX))] pub String);
+#[schemars(rename = "JobId")]
+pub struct JobIdSchema(#[schemars(length(min = 1, max = ID_BYTES_MAX))] pub String);
 
 /// The name of a batch. In a path, write `/` as `%2F`.
 #[derive(JsonSchema)]
-pub struct BatchName(#[schemars(length(min = 1, max = job::BATCH_BYTES_MAX))] pub String);
+#[schemars(rename = "BatchName")]
+pub struct BatchNameSchema(#[schemars(length(min = 1, max = job::BATCH_BYTES_MAX))] pub String);
 
 /// A timestamp in RFC 3339. Answers have it in UTC, with milliseconds.
 #[derive(JsonSchema)]
-pub struct Time(#[schemars(extend("format" = "date-time"))] pub String);
+#[schemars(rename = "Time")]
+pub struct TimestampSchema(#[schemars(extend("format" = "date-time"))] pub String);
 
 /// Numbers with units, the largest first, such as `30m` or `1h30m`. The forms `PT30M` and `0:30:00` work too.
 #[derive(JsonSchema)]
-pub struct Duration(#[schemars(pattern(DURATION))] pub String);
+#[schemars(rename = "Duration")]
+pub struct DurationSchema(#[schemars(pattern(DURATION_PATTERN))] pub String);
 
-const DURATION: &str = r"^(0|([0-9]+(\.[0-9]+)?(y|w|d|h|m|s|ms|us|µs|μs|ns))+|P[0-9YMWDTHS.,]+|([0-9]+( days?, |\.))?[0-9]+:[0-5][0-9]:[0-5][0-9](\.[0-9]+)?)$";
+const DURATION_PATTERN: &str = r"^(0|([0-9]+(\.[0-9]+)?(y|w|d|h|m|s|ms|us|µs|μs|ns))+|P[0-9YMWDTHS.,]+|([0-9]+( days?, |\.))?[0-9]+:[0-5][0-9]:[0-5][0-9](\.[0-9]+)?)$";
 
 /// The state of a job.
 #[derive(JsonSchema)]
-pub struct State(#[schemars(extend("enum" = STATES))] pub String);
+#[schemars(rename = "State")]
+pub struct JobStateSchema(#[schemars(extend("enum" = STATES))] pub String);
 
 /// The priority of a job.
 #[derive(JsonSchema)]
-pub struct Priority(#[schemars(extend("enum" = job::Priority::ALL))] pub String);
+#[schemars(rename = "Priority")]
+pub struct PrioritySchema(#[schemars(extend("enum" = job::Priority::ALL))] pub String);
 
 /// What a job waits for:
 ///
@@ -70,12 +77,13 @@ pub struct Priority(#[schemars(extend("enum" = job::Priority::ALL))] pub String)
 /// | `turn` | its turn, although slots are free |
 /// | `failing`, `too_slow` | its turn among late jobs: most attempts fail, or its runners lag behind |
 #[derive(JsonSchema)]
-pub struct WaitReason(pub String);
+#[schemars(rename = "WaitReason")]
+pub struct WaitReasonSchema(pub String);
 
 /// A module that a runner cannot load.
 #[derive(JsonSchema)]
 #[schemars(inline)]
-pub struct BrokenModule {
+pub struct BrokenModuleSchema {
     pub kind: String,
     pub error: String,
 }

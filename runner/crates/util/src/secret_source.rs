@@ -5,7 +5,7 @@
 use std::io;
 use std::path::{Component, Path, PathBuf};
 
-use crate::document::Item;
+use crate::document::TomlValue;
 use crate::{file, text};
 
 const EXPECTED_PATH: &str =
@@ -28,27 +28,27 @@ pub enum SecretSource {
 
 impl SecretSource {
     /// Parses a table with `env` or `file`.
-    pub fn parse(item: Item<'_>) -> Option<Self> {
+    pub fn parse(item: TomlValue<'_>) -> Option<Self> {
         const EXPECTED: &str = "{ env = \"VARIABLE\" } or { file = \"/path\" }";
 
-        let keys = item.keys(EXPECTED)?;
+        let keys = item.table_reader(EXPECTED)?;
         let env = keys.take("env", |item| {
-            variable(&item, item.text("the name of a variable in quotes")?)
+            parse_variable_name(&item, item.text("the name of a variable in quotes")?)
         });
         let file = keys.take("file", |item| {
             item.parsed("an absolute path", |text| {
-                absolute(text).map_err(|_| EXPECTED_PATH.to_owned())
+                parse_absolute_path(text).map_err(|_| EXPECTED_PATH.to_owned())
             })
         });
         let source_count = ["env", "file"]
             .into_iter()
             .filter(|key| keys.item(key).is_some())
             .count();
-        keys.end();
+        keys.report_unknown_keys();
 
         if source_count != 1 {
             let got = if source_count == 0 { "neither" } else { "both" };
-            return item.wrong(&format!("expected {EXPECTED}, got {got}"));
+            return item.report_error(&format!("expected {EXPECTED}, got {got}"));
         }
         env.map(Self::Variable).or(file.map(Self::File))
     }
@@ -75,7 +75,7 @@ impl SecretSource {
                 .ok_or_else(|| format!("the variable {name} is not set, or not UTF-8"))?,
             Self::File(path) => {
                 let bytes = read(path).map_err(|error| describe_read_error(path, &error))?;
-                let text = text::decoded(&bytes)
+                let text = text::decode_text(&bytes)
                     .map_err(|message| format!("{}: {message}", path.display()))?;
                 without_line_end(text)
             }
@@ -116,7 +116,7 @@ fn without_line_end(mut text: String) -> String {
 }
 
 /// Validates the name of an environment variable.
-pub fn variable(item: &Item<'_>, text: &str) -> Option<String> {
+pub fn parse_variable_name(item: &TomlValue<'_>, text: &str) -> Option<String> {
     let is_name_byte = |byte: u8| byte.is_ascii_alphanumeric() || byte == b'_';
     let is_valid = !text.is_empty()
         && text.len() <= NAME_BYTES_MAX
@@ -126,14 +126,14 @@ pub fn variable(item: &Item<'_>, text: &str) -> Option<String> {
         return Some(text.to_owned());
     }
 
-    item.wrong("expected the name of a variable: at most 128 characters of A-Z a-z 0-9 _, the first no digit")
+    item.report_error("expected the name of a variable: at most 128 characters of A-Z a-z 0-9 _, the first no digit")
 }
 
 /// An absolute path without `..`, `.` and double slashes.
 ///
 /// # Errors
 /// What was expected. Unlike the other messages, this one quotes the text.
-pub fn absolute(text: &str) -> Result<PathBuf, String> {
+pub fn parse_absolute_path(text: &str) -> Result<PathBuf, String> {
     let path = Path::new(text);
     let has_normal_components = path
         .components()

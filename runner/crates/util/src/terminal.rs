@@ -14,13 +14,13 @@ pub fn escaped_json(text: &str) -> Cow<'_, str> {
 }
 
 fn escape_with(text: &str, escape: impl Fn(char) -> String) -> Cow<'_, str> {
-    if !text.chars().any(is_unsafe) {
+    if !text.chars().any(needs_escape) {
         return Cow::Borrowed(text);
     }
 
     let mut safe = String::with_capacity(text.len());
     for c in text.chars() {
-        if is_unsafe(c) {
+        if needs_escape(c) {
             safe.push_str(&escape(c))
         } else {
             safe.push(c)
@@ -34,7 +34,7 @@ pub fn is_control_or_bidi(c: char) -> bool {
     c.is_control() || matches!(c, '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
 }
 
-fn is_unsafe(c: char) -> bool {
+fn needs_escape(c: char) -> bool {
     is_control_or_bidi(c) && !matches!(c, '\n' | '\t')
 }
 
@@ -57,7 +57,7 @@ mod tests {
         let text = serde_json::to_string_pretty(&value).unwrap();
         let escaped = escaped_json(&text);
         assert!(
-            !escaped.chars().any(is_unsafe) && escaped != text,
+            !escaped.chars().any(needs_escape) && escaped != text,
             "{escaped}"
         );
         assert_eq!(

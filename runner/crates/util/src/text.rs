@@ -1,6 +1,6 @@
 //! Decodes text files: in UTF-8, or in UTF-16 with a byte order mark, as PowerShell writes it.
 //!
-//! Settings, manifests, fixtures, pins, secrets and files of jobs are all read through [`TextReader`]. A file in another
+//! Settings, manifests, fixtures, pins, secrets and files of jobs are all read through [`Utf8TranscodingReader`]. A file in another
 //! encoding is an error that names it. No message quotes the text, which may be a secret.
 
 use std::io::{self, Read};
@@ -13,77 +13,77 @@ const HEAD_BYTES: usize = 4;
 /// The UTF-16 code units that begin a character of two units.
 const HIGH_SURROGATES: Range<u16> = 0xd800..0xdc00;
 
-/// Reads text as UTF-8 without its byte order mark. Bytes that are not UTF-8 pass unchanged: see [`not_utf8`].
-pub struct TextReader<R> {
+/// Reads text as UTF-8 without its byte order mark. Bytes that are not UTF-8 pass unchanged: see [`not_utf8_message`].
+pub struct Utf8TranscodingReader<R> {
     input: R,
-    encoding: Option<Encoding>,
+    encoding: Option<TextEncoding>,
     /// Bytes of the input that are not decoded yet.
-    raw: Vec<u8>,
+    undecoded: Vec<u8>,
     /// Decoded text, and how much of it was read.
-    text: Vec<u8>,
-    used: usize,
+    decoded: Vec<u8>,
+    consumed: usize,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Encoding {
+enum TextEncoding {
     Utf8,
     Utf16Le,
     Utf16Be,
 }
 
-impl<R: Read> TextReader<R> {
+impl<R: Read> Utf8TranscodingReader<R> {
     pub fn new(input: R) -> Self {
         Self {
             input,
             encoding: None,
-            raw: Vec::new(),
-            text: Vec::new(),
-            used: 0,
+            undecoded: Vec::new(),
+            decoded: Vec::new(),
+            consumed: 0,
         }
     }
 
     /// Reads the first bytes and detects the encoding.
-    fn begin(&mut self) -> io::Result<Encoding> {
-        while self.raw.len() < HEAD_BYTES {
-            if read_some(&mut self.input, &mut self.raw)? == 0 {
+    fn detect_encoding(&mut self) -> io::Result<TextEncoding> {
+        while self.undecoded.len() < HEAD_BYTES {
+            if read_some(&mut self.input, &mut self.undecoded)? == 0 {
                 break;
             }
         }
 
-        let (encoding, bom_bytes) = match self.raw[..] {
+        let (encoding, bom_bytes) = match self.undecoded[..] {
             [0xff, 0xfe, 0, 0, ..] | [0, 0, 0xfe, 0xff, ..] => {
-                return Err(invalid(
+                return Err(invalid_data(
                     "expected UTF-8, got UTF-32: save the file as UTF-8",
                 ));
             }
             // Not guessed: a secret may be any bytes.
             [_, 0, ..] | [0, _, ..] => {
-                return Err(invalid(
+                return Err(invalid_data(
                     "expected UTF-8, got UTF-16 without a byte order mark: save the file as UTF-8",
                 ));
             }
-            [0xef, 0xbb, 0xbf, ..] => (Encoding::Utf8, 3),
-            [0xff, 0xfe, ..] => (Encoding::Utf16Le, 2),
-            [0xfe, 0xff, ..] => (Encoding::Utf16Be, 2),
-            _ => (Encoding::Utf8, 0),
+            [0xef, 0xbb, 0xbf, ..] => (TextEncoding::Utf8, 3),
+            [0xff, 0xfe, ..] => (TextEncoding::Utf16Le, 2),
+            [0xfe, 0xff, ..] => (TextEncoding::Utf16Be, 2),
+            _ => (TextEncoding::Utf8, 0),
         };
 
-        self.raw.drain(..bom_bytes);
-        if encoding == Encoding::Utf8 {
-            self.text = std::mem::take(&mut self.raw);
+        self.undecoded.drain(..bom_bytes);
+        if encoding == TextEncoding::Utf8 {
+            self.decoded = std::mem::take(&mut self.undecoded);
         }
         self.encoding = Some(encoding);
         Ok(encoding)
     }
 
     /// Decodes the next bytes of UTF-16. Half a character waits for its other half.
-    fn decode(&mut self, unit_from_bytes: fn([u8; 2]) -> u16) -> io::Result<()> {
-        self.text.clear();
-        self.used = 0;
+    fn decode_utf16(&mut self, unit_from_bytes: fn([u8; 2]) -> u16) -> io::Result<()> {
+        self.decoded.clear();
+        self.consumed = 0;
 
-        while self.text.is_empty() {
+        while self.decoded.is_empty() {
             let mut units: Vec<u16> = self
-                .raw
+                .undecoded
                 .chunks_exact(2)
                 .map(|pair| unit_from_bytes([pair[0], pair[1]]))
                 .collect();
@@ -95,43 +95,43 @@ impl<R: Read> TextReader<R> {
             }
 
             if units.is_empty() {
-                if read_some(&mut self.input, &mut self.raw)? > 0 {
+                if read_some(&mut self.input, &mut self.undecoded)? > 0 {
                     continue;
                 }
-                if self.raw.is_empty() {
+                if self.undecoded.is_empty() {
                     return Ok(());
                 }
-                return Err(invalid(
+                return Err(invalid_data(
                     "expected UTF-16, got a file that ends within a character",
                 ));
             }
 
-            self.raw.drain(..units.len() * 2);
+            self.undecoded.drain(..units.len() * 2);
             let text = String::from_utf16(&units)
-                .map_err(|_| invalid("expected UTF-16, got half a character"))?;
-            self.text = text.into_bytes();
+                .map_err(|_| invalid_data("expected UTF-16, got half a character"))?;
+            self.decoded = text.into_bytes();
         }
         Ok(())
     }
 }
 
-impl<R: Read> Read for TextReader<R> {
+impl<R: Read> Read for Utf8TranscodingReader<R> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         let encoding = match self.encoding {
             Some(encoding) => encoding,
-            None => self.begin()?,
+            None => self.detect_encoding()?,
         };
 
-        if self.used == self.text.len() {
+        if self.consumed == self.decoded.len() {
             match encoding {
-                Encoding::Utf8 => return self.input.read(buffer),
-                Encoding::Utf16Le => self.decode(u16::from_le_bytes)?,
-                Encoding::Utf16Be => self.decode(u16::from_be_bytes)?,
+                TextEncoding::Utf8 => return self.input.read(buffer),
+                TextEncoding::Utf16Le => self.decode_utf16(u16::from_le_bytes)?,
+                TextEncoding::Utf16Be => self.decode_utf16(u16::from_be_bytes)?,
             }
         }
 
-        let read = (&self.text[self.used..]).read(buffer)?;
-        self.used += read;
+        let read = (&self.decoded[self.consumed..]).read(buffer)?;
+        self.consumed += read;
         Ok(read)
     }
 }
@@ -152,7 +152,7 @@ fn read_some(mut input: impl Read, bytes: &mut Vec<u8>) -> io::Result<usize> {
     read
 }
 
-fn invalid(message: &str) -> io::Error {
+fn invalid_data(message: &str) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, message)
 }
 
@@ -160,9 +160,9 @@ fn invalid(message: &str) -> io::Error {
 ///
 /// # Errors
 /// The encoding, when it is neither UTF-8 nor UTF-16, and the first line that shows it.
-pub fn decoded(bytes: &[u8]) -> Result<String, String> {
+pub fn decode_text(bytes: &[u8]) -> Result<String, String> {
     let mut text = Vec::with_capacity(bytes.len());
-    TextReader::new(bytes)
+    Utf8TranscodingReader::new(bytes)
         .read_to_end(&mut text)
         .map_err(|error| error.to_string())?;
 
@@ -170,12 +170,12 @@ pub fn decoded(bytes: &[u8]) -> Result<String, String> {
         let bytes = error.as_bytes();
         let valid_prefix = &bytes[..error.utf8_error().valid_up_to()];
         let line = valid_prefix.iter().filter(|byte| **byte == b'\n').count() + 1;
-        format!("line {line}: {}", not_utf8(bytes))
+        format!("line {line}: {}", not_utf8_message(bytes))
     })
 }
 
 /// The message for bytes that are not UTF-8, with their likely encoding.
-pub fn not_utf8(bytes: &[u8]) -> String {
+pub fn not_utf8_message(bytes: &[u8]) -> String {
     let got = match bytes {
         [0x1f, 0x8b, ..] => "a file compressed with gzip: decompress it first",
         [b'P', b'K', 3, 4, ..] => "a ZIP archive or a spreadsheet: save it as text in UTF-8",
@@ -186,7 +186,7 @@ pub fn not_utf8(bytes: &[u8]) -> String {
 
 /// A hint for a syntax error, if the text has a character that is typically pasted from a web page, a chat or a word processor.
 /// Such characters are fine in quotes and comments. Empty if there is none.
-pub fn pasted(text: &str) -> &'static str {
+pub fn paste_hint(text: &str) -> &'static str {
     let hint_for = |c: char| match c {
         '`' => Some(": delete the code fence (```)"),
         '“' | '”' | '„' | '‘' | '’' => {
@@ -204,8 +204,8 @@ pub fn pasted(text: &str) -> &'static str {
     before_comment.find_map(hint_for).unwrap_or_default()
 }
 
-/// As [`pasted`], for the line that contains the byte at `offset`.
-pub fn pasted_at(text: &str, offset: usize) -> &'static str {
+/// As [`paste_hint`], for the line that contains the byte at `offset`.
+pub fn paste_hint_at(text: &str, offset: usize) -> &'static str {
     let before = &text.as_bytes()[..offset.min(text.len())];
     let line_start = match before.iter().rposition(|byte| *byte == b'\n') {
         Some(newline) => newline + 1,
@@ -213,7 +213,7 @@ pub fn pasted_at(text: &str, offset: usize) -> &'static str {
     };
 
     let line = text[line_start..].lines().next().unwrap_or_default();
-    pasted(line)
+    paste_hint(line)
 }
 
 #[cfg(test)]
@@ -227,9 +227,9 @@ mod tests {
     }
 
     /// Gives one byte a read, as the slowest pipe would.
-    struct Slow<'a>(&'a [u8]);
+    struct OneByteReader<'a>(&'a [u8]);
 
-    impl Read for Slow<'_> {
+    impl Read for OneByteReader<'_> {
         fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
             self.0.read(&mut buffer[..1])
         }
@@ -244,9 +244,9 @@ mod tests {
             utf16(&marked, u16::to_le_bytes),
             utf16(&marked, u16::to_be_bytes),
         ] {
-            assert_eq!(decoded(&bytes).as_deref(), Ok(TEXT), "{bytes:?}");
+            assert_eq!(decode_text(&bytes).as_deref(), Ok(TEXT), "{bytes:?}");
             let mut slowly = String::new();
-            TextReader::new(Slow(&bytes))
+            Utf8TranscodingReader::new(OneByteReader(&bytes))
                 .read_to_string(&mut slowly)
                 .expect("text");
             assert_eq!(slowly, TEXT, "{bytes:?}");
@@ -254,30 +254,30 @@ mod tests {
 
         let long = "é😀".repeat(3 * CHUNK_BYTES);
         assert_eq!(
-            decoded(&utf16(&format!("\u{feff}{long}"), u16::to_le_bytes)),
+            decode_text(&utf16(&format!("\u{feff}{long}"), u16::to_le_bytes)),
             Ok(long)
         );
 
         for short in ["", "a", "ab"] {
-            assert_eq!(decoded(short.as_bytes()).as_deref(), Ok(short));
+            assert_eq!(decode_text(short.as_bytes()).as_deref(), Ok(short));
             let marked = utf16(&format!("\u{feff}{short}"), u16::to_le_bytes);
-            assert_eq!(decoded(&marked).as_deref(), Ok(short));
+            assert_eq!(decode_text(&marked).as_deref(), Ok(short));
         }
     }
 
     #[test]
-    fn what_was_pasted_with_a_text_is_named_outside_of_quotes_and_comments() {
+    fn pasted_characters_get_a_hint_outside_of_quotes_and_comments() {
         for (text, part) in [
             ("```toml", "code fence"),
             ("lease = “5s”", "curly"),
             ("lease\u{a0}= \"5s\"", "no-break space"),
             ("{\"kind\":\u{200b}\"k\"}", "invisible"),
         ] {
-            assert!(pasted(text).contains(part), "{text}");
+            assert!(paste_hint(text).contains(part), "{text}");
         }
-        assert_eq!(pasted("a = \"`“\u{a0}\" # don’t"), "");
-        assert_eq!(pasted_at("``\na = \n``", 5), "");
-        assert_ne!(pasted_at("a\n“é”\n", 5), "");
+        assert_eq!(paste_hint("a = \"`“\u{a0}\" # don’t"), "");
+        assert_eq!(paste_hint_at("``\na = \n``", 5), "");
+        assert_ne!(paste_hint_at("a\n“é”\n", 5), "");
     }
 
     #[test]
@@ -302,7 +302,7 @@ mod tests {
             (&half, "ends within a character"),
             (b"\xff\xfe\x00\xdcs\0", "half a character"),
         ] {
-            let message = decoded(bytes).expect_err(part);
+            let message = decode_text(bytes).expect_err(part);
             assert!(
                 message.contains(part) && !message.contains("secr"),
                 "{message}"

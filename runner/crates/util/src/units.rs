@@ -7,22 +7,22 @@
 use hourhand_core::job::DELAY_MS_MAX;
 use hourhand_core::words;
 
-use crate::problems::cut_short;
+use crate::problems::truncate_middle;
 
+mod display;
 mod duration;
-mod shown;
 
-use duration::rough_ms;
-pub use duration::{duration_ms, rounded_ms};
-pub use shown::{counted, exact_size, rounded_size};
+pub use display::{count_with_noun, exact_size, rounded_size};
+use duration::approximate_ms;
+pub use duration::{parse_duration_ms, parse_duration_ms_rounded};
 
 /// Stands in messages for a date that RFC 3339 cannot express.
-const BEYOND: &str = "beyond all calendars";
+const DATE_OUT_OF_RANGE: &str = "beyond all calendars";
 /// The length of `2026-12-01`.
 const DATE_BYTES: usize = 10;
 /// A bare number below this is taken for seconds since 1970, and others for milliseconds.
 const EPOCH_SECONDS_END: u64 = 100_000_000_000;
-/// The digits that a [`Decimal`] keeps, so that its product with a unit does not overflow.
+/// The digits that a [`DecimalNumber`] keeps, so that its product with a unit does not overflow.
 const DIGITS_MAX: usize = 18;
 
 /// Units of sizes, in bytes.
@@ -42,9 +42,9 @@ const SIZE_UNITS: [(&str, u64); 9] = [
 ///
 /// # Errors
 /// When the text is not a size.
-pub fn size_bytes(text: &str) -> Result<u64, String> {
+pub fn parse_size_bytes(text: &str) -> Result<u64, String> {
     let fail = |hint: &str| {
-        Err(cut_short(format!(
+        Err(truncate_middle(format!(
             "expected a size such as 512KiB, 64MiB or 2GiB, got {text:?}{hint}"
         )))
     };
@@ -65,13 +65,13 @@ pub fn size_bytes(text: &str) -> Result<u64, String> {
 
     match number.times(*unit_bytes) {
         Ok(bytes) => Ok(bytes),
-        Err(Unfit::TooFine) => fail(": it is not a whole number of bytes"),
-        Err(Unfit::TooLarge) => fail(": it is too large"),
+        Err(UnitConversionError::Fractional) => fail(": it is not a whole number of bytes"),
+        Err(UnitConversionError::TooLarge) => fail(": it is too large"),
     }
 }
 
 /// Parses a limit. `none` and `off` mean no limit.
-pub fn limit(
+pub fn parse_limit(
     text: &str,
     parse: impl Fn(&str) -> Result<u64, String>,
 ) -> Result<Option<u64>, String> {
@@ -84,10 +84,10 @@ pub fn limit(
 }
 
 /// Parses a whole number, also one such as `3.0`.
-pub fn whole(text: &str) -> Result<u64, String> {
+pub fn parse_whole_number(text: &str) -> Result<u64, String> {
     let number = whole_digits(text).and_then(|digits| digits.parse().ok());
     number.ok_or_else(|| {
-        cut_short(format!(
+        truncate_middle(format!(
             "expected a whole number of 0 or more, got {text:?}"
         ))
     })
@@ -104,20 +104,22 @@ pub fn whole_digits(text: &str) -> Option<&str> {
 ///
 /// # Errors
 /// When the text is not a duration, or over 100 years.
-pub fn delay_ms(text: &str, now_ms: u64) -> Result<u64, String> {
+pub fn parse_delay_ms(text: &str, now_ms: u64) -> Result<u64, String> {
     let too_far = |ms: Option<u64>| {
-        let date = ms.and_then(|ms| now_ms.checked_add(ms)).and_then(date_of);
-        let date = date.unwrap_or_else(|| BEYOND.to_owned());
-        cut_short(format!(
+        let date = ms
+            .and_then(|ms| now_ms.checked_add(ms))
+            .and_then(checked_rfc3339);
+        let date = date.unwrap_or_else(|| DATE_OUT_OF_RANGE.to_owned());
+        truncate_middle(format!(
             "expected a delay of at most 100 years, got {text:?}: that is {date}"
         ))
     };
 
-    match rounded_ms(text) {
+    match parse_duration_ms_rounded(text) {
         Ok(ms) if ms > DELAY_MS_MAX => Err(too_far(Some(ms))),
         Ok(ms) => Ok(ms),
         // Too large for exact numbers, or with an exponent.
-        Err(message) => match rough_ms(text) {
+        Err(message) => match approximate_ms(text) {
             Some(ms) if ms > DELAY_MS_MAX as f64 => Err(too_far((ms < 1e18).then_some(ms as u64))),
             _ => Err(message),
         },
@@ -128,26 +130,28 @@ pub fn delay_ms(text: &str, now_ms: u64) -> Result<u64, String> {
 ///
 /// # Errors
 /// When the text is not RFC 3339 with an offset, before 1970, or over 100 years after `now_ms`.
-pub fn due_instant_ms(text: &str, now_ms: u64) -> Result<u64, String> {
+pub fn parse_due_time_ms(text: &str, now_ms: u64) -> Result<u64, String> {
     let too_far = |date: &str| {
-        cut_short(format!(
+        truncate_middle(format!(
             "expected an instant at most 100 years ahead, got {text:?}: that is {date}"
         ))
     };
 
-    if is_beyond(text) {
-        return Err(too_far(BEYOND));
+    if is_after_max_timestamp(text) {
+        return Err(too_far(DATE_OUT_OF_RANGE));
     }
 
-    let ms = instant_ms(text)?;
+    let ms = parse_timestamp_ms(text)?;
     if ms > now_ms.saturating_add(DELAY_MS_MAX) {
-        return Err(too_far(&date_of(ms).unwrap_or_else(|| BEYOND.to_owned())));
+        return Err(too_far(
+            &checked_rfc3339(ms).unwrap_or_else(|| DATE_OUT_OF_RANGE.to_owned()),
+        ));
     }
     Ok(ms)
 }
 
 /// Whether this is a time after the last one that can be represented.
-fn is_beyond(text: &str) -> bool {
+fn is_after_max_timestamp(text: &str) -> bool {
     let year_digits = text.bytes().take_while(u8::is_ascii_digit).count();
     let (year, rest) = text.split_at(year_digits);
 
@@ -192,9 +196,9 @@ fn is_leap_second(text: &str) -> bool {
 ///
 /// # Errors
 /// When the text is not RFC 3339 with an offset, or before 1970.
-pub fn instant_ms(text: &str) -> Result<u64, String> {
+pub fn parse_timestamp_ms(text: &str) -> Result<u64, String> {
     let fail = |hint: &str| {
-        Err(cut_short(format!(
+        Err(truncate_middle(format!(
             "expected an instant such as 2026-12-01T09:00:00Z, got {text:?}{hint}"
         )))
     };
@@ -208,7 +212,7 @@ pub fn instant_ms(text: &str) -> Result<u64, String> {
 
     // jiff also accepts Java's `…+01:00[Europe/Paris]`, and uses its offset.
     let parse = |text: &str| text.parse::<jiff::Timestamp>().ok();
-    if let Some(timestamp) = parse(text).or_else(|| parse(&joined(text)?)) {
+    if let Some(timestamp) = parse(text).or_else(|| parse(&normalize_spaced_offset(text)?)) {
         let ns = timestamp.as_nanosecond();
         if ns < 0 {
             return fail(": it is before 1970");
@@ -223,7 +227,7 @@ pub fn instant_ms(text: &str) -> Result<u64, String> {
 }
 
 /// A time with a space before its offset, without that space.
-fn joined(text: &str) -> Option<String> {
+fn normalize_spaced_offset(text: &str) -> Option<String> {
     match text.splitn(6, ' ').collect::<Vec<_>>()[..] {
         // A `+` in a URL arrives as a space.
         [time, offset] if time.contains('T') => Some(format!("{time}+{offset}")),
@@ -237,14 +241,14 @@ fn joined(text: &str) -> Option<String> {
 }
 
 /// `ms` since 1970 as RFC 3339 in UTC with milliseconds. `None` after the year 9999.
-pub fn date_of(ms: u64) -> Option<String> {
+pub fn checked_rfc3339(ms: u64) -> Option<String> {
     let timestamp = jiff::Timestamp::from_millisecond(i64::try_from(ms).ok()?).ok()?;
     Some(format!("{timestamp:.3}"))
 }
 
-/// As [`date_of`], with the last possible time for later ones.
+/// As [`checked_rfc3339`], with the last possible time for later ones.
 pub fn rfc3339(ms: u64) -> String {
-    date_of(ms).unwrap_or_else(|| "9999-12-31T23:59:59.999Z".to_owned())
+    checked_rfc3339(ms).unwrap_or_else(|| "9999-12-31T23:59:59.999Z".to_owned())
 }
 
 /// The date that a bare number would mean, for the message that refuses it.
@@ -262,41 +266,41 @@ fn epoch_hint(text: &str) -> Option<String> {
         ("milliseconds", number)
     };
 
-    Some(match date_of(ms) {
+    Some(match checked_rfc3339(ms) {
         Some(date) => format!(": if these are {unit} since 1970, write {date}"),
         None => ": a number is no date".to_owned(),
     })
 }
 
 /// A decimal number: its digits, and how many of them are after the point.
-struct Decimal {
+struct DecimalNumber {
     digits: u128,
     places: u32,
 }
 
-enum Unfit {
-    TooFine,
+enum UnitConversionError {
+    Fractional,
     TooLarge,
 }
 
-impl Decimal {
+impl DecimalNumber {
     /// The exact product, if it is a whole number that fits.
-    fn times(&self, unit: u64) -> Result<u64, Unfit> {
+    fn times(&self, unit: u64) -> Result<u64, UnitConversionError> {
         let product = self
             .digits
             .checked_mul(u128::from(unit))
-            .ok_or(Unfit::TooLarge)?;
+            .ok_or(UnitConversionError::TooLarge)?;
         let scale = 10u128.pow(self.places);
         if product % scale != 0 {
-            return Err(Unfit::TooFine);
+            return Err(UnitConversionError::Fractional);
         }
-        u64::try_from(product / scale).map_err(|_| Unfit::TooLarge)
+        u64::try_from(product / scale).map_err(|_| UnitConversionError::TooLarge)
     }
 }
 
 /// Splits off the number at the start of `text`. A fraction that takes it over [`DIGITS_MAX`]
 /// digits is rounded up.
-fn split_number(text: &str) -> Option<(Decimal, &str)> {
+fn split_number(text: &str) -> Option<(DecimalNumber, &str)> {
     let end = text
         .find(|c: char| !c.is_ascii_digit() && c != '.')
         .unwrap_or(text.len());
@@ -315,7 +319,7 @@ fn split_number(text: &str) -> Option<(Decimal, &str)> {
     let truncated: u128 = format!("{integer}{fraction}").parse().ok()?;
     let rounds_up = dropped.bytes().any(|digit| digit != b'0');
 
-    let decimal = Decimal {
+    let decimal = DecimalNumber {
         digits: truncated + u128::from(rounds_up),
         places: places as u32,
     };
@@ -338,7 +342,7 @@ mod tests {
             ("10MB", 10_000_000),
             ("2TiB", 2 << 40),
         ] {
-            assert_eq!(size_bytes(text), Ok(bytes), "{text}");
+            assert_eq!(parse_size_bytes(text), Ok(bytes), "{text}");
         }
 
         for text in [
@@ -352,20 +356,20 @@ mod tests {
             "MiB",
             "1MiB1KiB",
         ] {
-            assert!(size_bytes(text).is_err(), "{text}");
+            assert!(parse_size_bytes(text).is_err(), "{text}");
         }
     }
 
     #[test]
     fn a_delay_beyond_the_horizon_names_the_date() {
-        assert_eq!(delay_ms("100y", NOW), Ok(DELAY_MS_MAX));
-        let message = delay_ms("36526d", NOW).expect_err("over 100 years");
+        assert_eq!(parse_delay_ms("100y", NOW), Ok(DELAY_MS_MAX));
+        let message = parse_delay_ms("36526d", NOW).expect_err("over 100 years");
         assert!(
             message.contains("100 years") && message.contains("2126-"),
             "{message}"
         );
         assert!(
-            delay_ms("99999999y", NOW)
+            parse_delay_ms("99999999y", NOW)
                 .expect_err("too far")
                 .contains("beyond all calendars")
         );
@@ -377,14 +381,14 @@ mod tests {
             "9999999999999999999s",
             "1e999d",
         ] {
-            let message = delay_ms(text, NOW).expect_err(text);
+            let message = parse_delay_ms(text, NOW).expect_err(text);
             assert!(
                 message.contains("100 years") && message.contains("beyond all calendars"),
                 "{message}"
             );
         }
         assert!(
-            delay_ms("1e10s", NOW)
+            parse_delay_ms("1e10s", NOW)
                 .expect_err("exponent")
                 .contains("2343-"),
             "the date of it"
@@ -392,7 +396,7 @@ mod tests {
 
         for text in ["1e3s", "infs", "NaNs", "1e18", "-1e18s"] {
             assert!(
-                delay_ms(text, NOW)
+                parse_delay_ms(text, NOW)
                     .expect_err(text)
                     .contains("expected a duration"),
                 "{text}"
@@ -408,7 +412,7 @@ mod tests {
             ("2026-12-01T10:00:00+01:00", 1_796_115_600_000),
             ("2026-12-01t09:00:00.0005z", 1_796_115_600_001),
         ] {
-            assert_eq!(due_instant_ms(text, NOW), Ok(ms), "{text}");
+            assert_eq!(parse_due_time_ms(text, NOW), Ok(ms), "{text}");
         }
 
         for (text, hint) in [
@@ -438,7 +442,7 @@ mod tests {
             ("2026-12-31T23:59:61Z", "expected an instant"),
             ("1e18", "expected an instant"),
         ] {
-            let message = due_instant_ms(text, NOW).expect_err(text);
+            let message = parse_due_time_ms(text, NOW).expect_err(text);
             assert!(message.contains(hint), "{text:?}: {message}");
         }
     }

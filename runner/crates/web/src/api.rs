@@ -11,9 +11,9 @@ use std::time::Duration;
 use hourhand_client::{Client, Spool};
 use hourhand_config::{DeploySettings, HttpSettings, RetentionSettings};
 use hourhand_monitor::metrics_page::MetricsPage;
-use hourhand_monitor::verdicts::Verdicts;
+use hourhand_monitor::verdict_cache::HealthVerdictCache;
 use hourhand_store::Store;
-use hourhand_store::store_view::StoreView;
+use hourhand_store::store_view::StoreStatsCache;
 use hourhand_telemetry::status::RunnerStatus;
 use parking_lot::{Mutex, RwLock};
 use tokio::sync::{Semaphore, watch};
@@ -24,62 +24,62 @@ pub mod access;
 pub(crate) mod body;
 pub(crate) mod bulks;
 pub(crate) mod call;
+mod client_stream;
+mod connection_slots;
 mod connections;
 mod dispatch;
 mod idempotency;
 mod openapi;
-mod patient;
 pub mod pinned;
-mod places;
 mod problem;
 pub(crate) mod query;
 mod refusals;
 pub(crate) mod routes;
 mod tls;
 
-pub use access::tokens::LocalToken;
+pub use access::tokens::LocalTokenFile;
 #[doc(hidden)]
 pub use access::tokens::is_readable_token;
-pub use connections::{reached_here, serve};
-pub use problem::Problem;
+pub use connections::{loopback_if_unspecified, serve};
+pub use problem::ApiError;
 pub(crate) use routes::router;
-pub use tls::Certificate;
+pub use tls::ServerCertificate;
 
 /// Limits concurrent requests. Further ones are rejected.
 const REQUESTS_MAX: usize = 256;
 /// Limits long polls, which don't count as requests. Further ones are answered without waiting.
 const WAITING_MAX: usize = 256;
 /// Limits how many job lists are built at once. Further ones wait.
-const PAGES_MAX: usize = 4;
+const CONCURRENT_LISTS_MAX: usize = 4;
 /// The memory for all request bodies, and the same again for all unsent responses, in KiB.
 const BODIES_KIB_MAX: usize = 64 << 10;
 /// How long a request may take.
 pub(crate) const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The state that all requests share.
-pub struct Api {
+pub struct ApiState {
     pub status: RunnerStatus,
     /// The parts that need the store, once the runner has opened it.
     opened: RwLock<Option<Arc<OpenedStore>>>,
-    tokens: Arc<tokens::Tokens>,
-    links: sign_in::Links,
-    pub origin: origin::OriginCheck,
-    rate: limits::RateLimit,
-    requests: Arc<Semaphore>,
-    waiting: Arc<Semaphore>,
+    tokens: Arc<tokens::TokenAuthenticator>,
+    sign_in_links: sign_in::LocalSignInLinks,
+    pub origin: origin::RequestOriginCheck,
+    rate_limiter: limits::RequestRateLimiter,
+    request_permits: Arc<Semaphore>,
+    waiting_permits: Arc<Semaphore>,
     /// Counts the long polls of each token name: each poll holds a reference.
-    waiters: Mutex<HashMap<Arc<str>, Arc<()>>>,
+    waiters_by_token: Mutex<HashMap<Arc<str>, Arc<()>>>,
     /// Ends all long polls.
     stopping: watch::Sender<bool>,
-    keys: idempotency::RecentKeys,
-    refusals: refusals::Refusals,
+    idempotency_keys: idempotency::RecentIdempotencyKeys,
+    refusals: refusals::RefusedEnqueueCounts,
     /// One permit for each KiB.
-    bodies: Arc<Semaphore>,
+    request_memory: Arc<Semaphore>,
     /// One permit for each KiB.
-    answers: Arc<Semaphore>,
+    response_memory: Arc<Semaphore>,
     /// Limits how many job lists are built at once, as each can have megabytes of payloads.
-    pub(crate) pages: Semaphore,
-    pub(crate) bulks: bulks::Bulks,
+    pub(crate) list_permits: Semaphore,
+    pub(crate) bulk_operations: bulks::BulkOperations,
     /// Whether this process terminates TLS itself.
     pub(crate) has_tls: bool,
     pub retention: RetentionSettings,
@@ -89,18 +89,18 @@ pub struct Api {
 /// The store, as routes use it.
 pub struct OpenedStore {
     pub store: Arc<dyn Store>,
-    pub view: Arc<StoreView>,
-    pub(crate) verdicts: Verdicts,
+    pub view: Arc<StoreStatsCache>,
+    pub(crate) verdicts: HealthVerdictCache,
     client: Client,
     metrics: MetricsPage,
 }
 
-impl Api {
+impl ApiState {
     /// An API that answers for this runner. `host` is the name of this machine.
     pub fn new(
         settings: &HttpSettings,
         status: RunnerStatus,
-        local: LocalToken,
+        local: LocalTokenFile,
         retention: RetentionSettings,
         deploy: DeploySettings,
         host: &str,
@@ -108,20 +108,20 @@ impl Api {
         Self {
             status,
             opened: RwLock::new(None),
-            tokens: Arc::new(tokens::Tokens::new(local)),
-            links: sign_in::Links::default(),
-            origin: origin::OriginCheck::new(host, &settings.hosts),
-            rate: limits::RateLimit::new(settings.rate),
-            requests: Arc::new(Semaphore::new(REQUESTS_MAX)),
-            waiting: Arc::new(Semaphore::new(WAITING_MAX)),
-            waiters: Mutex::default(),
+            tokens: Arc::new(tokens::TokenAuthenticator::new(local)),
+            sign_in_links: sign_in::LocalSignInLinks::default(),
+            origin: origin::RequestOriginCheck::new(host, &settings.hosts),
+            rate_limiter: limits::RequestRateLimiter::new(settings.rate),
+            request_permits: Arc::new(Semaphore::new(REQUESTS_MAX)),
+            waiting_permits: Arc::new(Semaphore::new(WAITING_MAX)),
+            waiters_by_token: Mutex::default(),
             stopping: watch::Sender::new(false),
-            keys: idempotency::RecentKeys::default(),
-            refusals: refusals::Refusals::default(),
-            bodies: Arc::new(Semaphore::new(BODIES_KIB_MAX)),
-            answers: Arc::new(Semaphore::new(BODIES_KIB_MAX)),
-            pages: Semaphore::new(PAGES_MAX),
-            bulks: bulks::Bulks::default(),
+            idempotency_keys: idempotency::RecentIdempotencyKeys::default(),
+            refusals: refusals::RefusedEnqueueCounts::default(),
+            request_memory: Arc::new(Semaphore::new(BODIES_KIB_MAX)),
+            response_memory: Arc::new(Semaphore::new(BODIES_KIB_MAX)),
+            list_permits: Semaphore::new(CONCURRENT_LISTS_MAX),
+            bulk_operations: bulks::BulkOperations::default(),
             has_tls: settings.tls.is_some(),
             retention,
             deploy,
@@ -129,11 +129,12 @@ impl Api {
     }
 
     /// Makes the store available to routes. `client` enqueues into that store.
-    pub fn open(&self, view: Arc<StoreView>, client: Client) {
+    pub fn attach_store(&self, view: Arc<StoreStatsCache>, client: Client) {
         let store = Arc::clone(view.store());
-        self.tokens.read_ahead(&store);
+        self.tokens.spawn_refresh_loop(&store);
 
-        let verdicts = Verdicts::new(Arc::clone(&view), Some(Arc::clone(&self.status.claims)));
+        let verdicts =
+            HealthVerdictCache::new(Arc::clone(&view), Some(Arc::clone(&self.status.claims)));
         let metrics = MetricsPage::new(self.status.clone(), verdicts.clone());
         *self.opened.write() = Some(Arc::new(OpenedStore {
             store,
@@ -155,8 +156,8 @@ impl Api {
     ///
     /// # Errors
     /// While the runner starts.
-    pub fn store(&self) -> Result<Arc<OpenedStore>, Problem> {
+    pub fn store(&self) -> Result<Arc<OpenedStore>, ApiError> {
         let opened = self.opened.read().clone();
-        opened.ok_or_else(|| Problem::unavailable("the runner starts, and has no store yet"))
+        opened.ok_or_else(|| ApiError::unavailable("the runner starts, and has no store yet"))
     }
 }

@@ -1,7 +1,7 @@
 //! The dashboard: pages for people, beside the HTTP API.
 //!
 //! [`visit`] checks each request and has the table of pages. Pages are complete without a script;
-//! with it, the overview stays live ([`live`]). What a page shows and does goes through the same
+//! with it, the overview stays live ([`liveness`]). What a page shows and does goes through the same
 //! functions as the API and the commands.
 
 use std::sync::Arc;
@@ -9,12 +9,12 @@ use std::sync::Arc;
 use axum::Router;
 use tokio::sync::Semaphore;
 
-use crate::api::Api;
+use crate::api::ApiState;
 
 mod address;
 mod assets;
 mod form;
-mod outlook;
+mod overview_snapshot;
 mod pages;
 mod parts;
 mod visit;
@@ -23,23 +23,23 @@ mod visit;
 const VIEWERS_MAX: usize = 100;
 
 /// The state that all pages share.
-struct Dashboard {
-    api: Arc<Api>,
-    outlooks: outlook::Outlooks,
-    history: pages::charts::Reading,
-    viewers: Arc<Semaphore>,
+struct DashboardState {
+    api: Arc<ApiState>,
+    overview_cache: overview_snapshot::OverviewCache,
+    history_cache: pages::charts::RunHistoryCache,
+    viewer_permits: Arc<Semaphore>,
     /// The flags with which commands use this store.
     store_flags: String,
 }
 
 /// The routes of the API, with the pages. `store_flags` are those with which commands use this
 /// store.
-pub fn router(api: &Arc<Api>, store_flags: String) -> Router {
-    let dashboard = Dashboard {
+pub fn router(api: &Arc<ApiState>, store_flags: String) -> Router {
+    let dashboard = DashboardState {
         api: Arc::clone(api),
-        outlooks: outlook::Outlooks::default(),
-        history: pages::charts::Reading::default(),
-        viewers: Arc::new(Semaphore::new(VIEWERS_MAX)),
+        overview_cache: overview_snapshot::OverviewCache::default(),
+        history_cache: pages::charts::RunHistoryCache::default(),
+        viewer_permits: Arc::new(Semaphore::new(VIEWERS_MAX)),
         store_flags,
     };
     visit::router(&Arc::new(dashboard), crate::api::router(api))

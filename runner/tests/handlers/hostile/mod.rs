@@ -10,10 +10,10 @@ use std::collections::BTreeSet;
 use std::sync::{Arc, LazyLock};
 
 use bytes::Bytes;
-use hourhand::outcome::{Reason, RunEnd};
+use hourhand::outcome::{FailureReason, SandboxOutcome};
 use hourhand_core::steps::{Step, StepKind};
 use hourhand_sandbox::{GuestJob, RunSteps};
-use hourhand_sandbox::{JobLog, Module, StopSignal};
+use hourhand_sandbox::{HandlerModule, JobLog, StopSignal};
 use wasm_encoder::{Instruction as I, ValType};
 use wit_parser::abi::{AbiVariant, WasmType};
 use wit_parser::{Function, Type};
@@ -110,7 +110,7 @@ async fn must_fail(what: &str, hostile: &Guest) {
 
 /// Runs a module, which must fail by itself with a reason, and then a good one.
 async fn module_must_fail(what: &str, hostile: &[u8]) {
-    static GOOD: LazyLock<Module> = LazyLock::new(|| load(&echo()));
+    static GOOD: LazyLock<HandlerModule> = LazyLock::new(|| load(&echo()));
     let module = sandbox()
         .load("hostile", hostile)
         .unwrap_or_else(|error| panic!("{what}: {error}"));
@@ -136,13 +136,13 @@ async fn module_must_fail(what: &str, hostile: &[u8]) {
         )
         .await;
     match &report.end {
-        RunEnd::Failed {
+        SandboxOutcome::Failed {
             reason, message, ..
         } => {
             // Some lack a grant before they lie.
-            let denied = *reason == Reason::Denied && message.contains(" (after: ");
+            let denied = *reason == FailureReason::Denied && message.contains(" (after: ");
             assert!(
-                *reason == Reason::Trap || denied,
+                *reason == FailureReason::Trap || denied,
                 "{what}: {reason}: {message}"
             );
             assert!(
@@ -157,7 +157,7 @@ async fn module_must_fail(what: &str, hostile: &[u8]) {
         .await;
     assert_eq!(
         report.end,
-        RunEnd::Completed(Bytes::from("y")),
+        SandboxOutcome::Completed(Bytes::from("y")),
         "after {what}"
     );
 }
@@ -392,8 +392,8 @@ async fn must_end(what: &str, hostile: &Guest) {
     let report = sandbox()
         .run(&module, job("x"), &limits(60_000), StopSignal::new(), log)
         .await;
-    let RunEnd::Failed {
-        reason: Reason::Trap | Reason::Output,
+    let SandboxOutcome::Failed {
+        reason: FailureReason::Trap | FailureReason::Output,
         message,
         ..
     } = &report.end
@@ -438,6 +438,6 @@ fn a_module_may_call_itself_as_often_as_its_stack_lasts() {
     in_a_guest_runtime(async {
         // Its own export is its own function: no way around the host. With imports before it, it has another number.
         let report = run(&recurse(), &limits(60_000)).await;
-        assert_failed(&report, Reason::Stack, "stack overflow");
+        assert_failed(&report, FailureReason::Stack, "stack overflow");
     });
 }

@@ -1,6 +1,6 @@
 //! What must reach nobody: one case for each way to write it.
 
-use hourhand::outcome::{Reason, RunEnd};
+use hourhand::outcome::{FailureReason, SandboxOutcome};
 use serde_json::json;
 
 use crate::http::support::{get, grants, lookups, name, run};
@@ -172,8 +172,8 @@ async fn without_a_manifest_nothing_is_reached_and_the_missing_line_is_named() {
         server.port()
     );
     match &ran.end {
-        RunEnd::Failed {
-            reason: Reason::Denied,
+        SandboxOutcome::Failed {
+            reason: FailureReason::Denied,
             message,
             ..
         } => {

@@ -1,8 +1,8 @@
 //! When a job ends or loses its permission, so do its HTTP requests.
 
 use hourhand::clock::BootTime;
-use hourhand::outcome::{Reason, RunEnd};
-use hourhand_sandbox::Stop;
+use hourhand::outcome::{FailureReason, SandboxOutcome};
+use hourhand_sandbox::AttemptStopReason;
 use serde_json::json;
 
 use crate::http::support::{get, grants, run, sandbox, start};
@@ -26,8 +26,11 @@ async fn a_stop_ends_a_call_and_closes_its_connection() {
     for (n, path) in ["/", "/body"].into_iter().enumerate() {
         let running = start(&grants, &json!([{"url": server.url(path)}]), 600_000);
         server.wait_for_requests(n + 1);
-        running.stop.stop(Stop::Release);
-        assert!(matches!(running.end().await.end, RunEnd::Released(_)));
+        running.stop.stop(AttemptStopReason::Release);
+        assert!(matches!(
+            running.end().await.end,
+            SandboxOutcome::Released(_)
+        ));
         server.wait_until_left();
     }
 }
@@ -44,9 +47,9 @@ async fn a_job_s_time_out_ends_its_calls() {
     .end()
     .await;
     // The request may see the end of the job's time before the job does.
-    let reasons = [Reason::Timeout, Reason::Error];
+    let reasons = [FailureReason::Timeout, FailureReason::Error];
     assert!(
-        matches!(&ran.end, RunEnd::Failed { reason, .. } if reasons.contains(reason)),
+        matches!(&ran.end, SandboxOutcome::Failed { reason, .. } if reasons.contains(reason)),
         "{:?}",
         ran.end
     );
@@ -70,7 +73,7 @@ async fn calls_stop_and_go_on() {
     for (n, path) in ["/", "/body"].into_iter().enumerate() {
         let running = start(&grants, &json!([{"url": server.url(path)}]), 600_000);
         server.wait_for_requests(n + 1);
-        sandbox().allow_calls_until(BootTime::default());
+        sandbox().allow_requests_until(BootTime::default());
         let ran = running.end().await;
         assert_eq!(ran.error(), "Connection");
         assert!(ran.log.contains("out of touch"), "{}", ran.log);
@@ -80,7 +83,7 @@ async fn calls_stop_and_go_on() {
             "Connection",
             "nor are new ones made"
         );
-        sandbox().allow_calls_until(BootTime::NEVER);
+        sandbox().allow_requests_until(BootTime::NEVER);
     }
     assert_eq!(
         get(&grants, &server.url("/quick")).await.got()[0]["body"],
@@ -110,7 +113,7 @@ async fn hidden_values_of_a_request_without_a_response_get_marks() {
         .unwrap();
     for url in [silent.url(), format!("http://{closed}")] {
         let mut grants = grants(&[&url], &["127.0.0.0/8"]);
-        grants.hidden = vec!["/card".to_owned()];
+        grants.hidden_pointers = vec!["/card".to_owned()];
         let pay = json!({"url": url, "method": "POST", "body": json!({"card": CARD}).to_string(), "timeout_ms": 300});
         // Its error quotes the header's name.
         let fail = json!({"url": url, "headers": [[CARD, ""]], "must": true});

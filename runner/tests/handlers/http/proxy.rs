@@ -5,7 +5,8 @@ use std::sync::Arc;
 
 use hourhand_sandbox::grants::Grants;
 use hourhand_sandbox::{
-    GuestJob, HostAccess, JobLog, Limits, NoProxy, Proxy, Sandbox, SandboxConfig, StopSignal,
+    GuestJob, HostAccess, HttpProxy, JobLimits, JobLog, ProxyBypassList, Sandbox, SandboxConfig,
+    StopSignal,
 };
 use serde_json::json;
 
@@ -16,14 +17,14 @@ use hourhand_harness::servers::web::{Reply, Web};
 const LOOPBACK: &[&str] = &["127.0.0.0/8"];
 const DOCUMENTATION: &[&str] = &["192.0.2.0/24", "2001:db8::/32"];
 
-fn proxy(tunnel: &Tunnel, resolves: bool) -> Proxy {
-    let mut proxy = Proxy::parse(&format!("http://{}", tunnel.address())).unwrap();
-    proxy.resolves = resolves;
+fn proxy(tunnel: &Tunnel, resolves: bool) -> HttpProxy {
+    let mut proxy = HttpProxy::parse(&format!("http://{}", tunnel.address())).unwrap();
+    proxy.resolves_names = resolves;
     proxy
 }
 
 /// Sends a GET to each URL, in a sandbox with this proxy.
-async fn get(proxy: Proxy, grants: Grants, urls: &[&str]) -> Ran {
+async fn get(proxy: HttpProxy, grants: Grants, urls: &[&str]) -> Ran {
     let (proxy, resolver) = (Some(proxy), Some(support::resolver()));
     let sandbox = Sandbox::new(SandboxConfig {
         proxy,
@@ -44,7 +45,7 @@ async fn get(proxy: Proxy, grants: Grants, urls: &[&str]) -> Ran {
         ..GuestJob::default()
     };
     let (limits, access) = (
-        Limits::default(),
+        JobLimits::default(),
         HostAccess {
             grants: Arc::new(grants),
             ..HostAccess::default()
@@ -140,7 +141,7 @@ async fn loopback_and_the_names_of_no_proxy_bypass_the_proxy() {
     name("local.test", &[&["127.0.0.1"]]);
     let local = format!("http://local.test:{}", server.port());
     let mut proxy = proxy(&tunnel, true);
-    proxy.except = NoProxy::parse("corp.test").unwrap();
+    proxy.bypass = ProxyBypassList::parse("corp.test").unwrap();
     let urls = [
         &local,
         &server.url(""),
@@ -190,7 +191,7 @@ async fn a_refusal_names_the_proxy_and_the_remedy_but_no_password() {
         ),
     ] {
         let tunnel = Tunnel::answering(answer);
-        let proxy = Proxy::parse(&format!("http://{login}{}", tunnel.address())).unwrap();
+        let proxy = HttpProxy::parse(&format!("http://{login}{}", tunnel.address())).unwrap();
         let ran = get(
             proxy,
             grants(&["http://192.0.2.7"], DOCUMENTATION),

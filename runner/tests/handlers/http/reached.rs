@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 use bytes::Bytes;
-use hourhand_sandbox::grants::{Injection, SecretGrant, SecretText};
-use hourhand_sandbox::{HostAccess, HttpAnswers};
+use hourhand_sandbox::grants::{SecretGrant, SecretHeader, SecretText};
+use hourhand_sandbox::{HostAccess, HttpMock};
 use parking_lot::Mutex;
 use serde_json::json;
 
@@ -148,7 +148,7 @@ async fn a_secret_goes_into_its_header_for_its_target_and_nowhere_else() {
         name: "api_key".to_owned(),
         value: SecretText("s3cret".to_owned()),
         readable: false,
-        injections: vec![Injection {
+        injections: vec![SecretHeader {
             to: origin(&a),
             header: "authorization".to_owned(),
             format: "Bearer {}".to_owned(),
@@ -215,7 +215,7 @@ fn a_module_that_sends_no_requests_imports_nothing_for_it() {
 struct Fixture(Mutex<Vec<String>>);
 
 #[async_trait]
-impl HttpAnswers for Fixture {
+impl HttpMock for Fixture {
     async fn answer(&self, request: http::Request<Bytes>) -> Result<http::Response<Bytes>, String> {
         let text = String::from_utf8_lossy(request.body()).into_owned();
         self.0
@@ -235,11 +235,11 @@ impl HttpAnswers for Fixture {
 #[tokio::test]
 async fn http_fixtures_answer_only_allowed_requests() {
     let fixture = Arc::new(Fixture::default());
-    let answers: Arc<dyn HttpAnswers> = fixture.clone();
+    let answers: Arc<dyn HttpMock> = fixture.clone();
     let grants = Arc::new(grants(&["https://api.test"], &[]));
     let offer = HostAccess {
         grants,
-        http_answers: Some(answers),
+        http_mock: Some(answers),
         ..HostAccess::default()
     };
     let asks = json!([

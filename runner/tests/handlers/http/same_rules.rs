@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 use bytes::Bytes;
-use hourhand_sandbox::{HostAccess, HttpAnswers};
+use hourhand_sandbox::{HostAccess, HttpMock};
 use hourhand_sdk::testing::{Answer, TestHost};
 use serde_json::{Value, json};
 
@@ -22,7 +22,7 @@ const FIELDS: [(&str, &str); 2] = [("x-from", "a test"), ("connection", "close")
 struct Always;
 
 #[async_trait]
-impl HttpAnswers for Always {
+impl HttpMock for Always {
     async fn answer(&self, request: http::Request<Bytes>) -> Result<http::Response<Bytes>, String> {
         let response = FIELDS
             .iter()
@@ -41,7 +41,7 @@ async fn both_say_the_same(asks: Vec<(Value, bool)>) {
     grants.http.requests_max = 1_000;
     let offer = HostAccess {
         grants: Arc::new(grants),
-        http_answers: Some(Arc::new(Always)),
+        http_mock: Some(Arc::new(Always)),
         ..HostAccess::default()
     };
     let all: Vec<&Value> = asks.iter().map(|(ask, _)| ask).collect();

@@ -7,7 +7,7 @@ use std::thread;
 use std::time::Duration;
 
 use hourhand_sandbox::grants::Grants;
-use hourhand_sandbox::{GuestJob, HostAccess, JobLog, Limits, Module, StopSignal};
+use hourhand_sandbox::{GuestJob, HandlerModule, HostAccess, JobLimits, JobLog, StopSignal};
 use parking_lot::Mutex;
 use serde_json::{Value, json};
 
@@ -19,7 +19,7 @@ use hourhand_test_guests::released_fetch;
 pub(super) const OK: &str = "HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\nok";
 
 /// The example `fetch` as the SDK builds it now, and as it was released.
-pub(super) fn both() -> [Module; 2] {
+pub(super) fn both() -> [HandlerModule; 2] {
     [
         module(),
         sandbox()
@@ -29,7 +29,7 @@ pub(super) fn both() -> [Module; 2] {
 }
 
 /// Runs one job of `fetch` with these requests.
-pub(super) async fn run(module: &Module, grants: &Grants, asks: &Value) -> Ran {
+pub(super) async fn run(module: &HandlerModule, grants: &Grants, asks: &Value) -> Ran {
     let job = GuestJob {
         kind: "fetch".to_owned(),
         payload: asks.to_string().into(),
@@ -40,9 +40,9 @@ pub(super) async fn run(module: &Module, grants: &Grants, asks: &Value) -> Ran {
         ..HostAccess::default()
     };
     let (limits, log) = (
-        Limits {
+        JobLimits {
             timeout_ms: 60_000,
-            ..Limits::default()
+            ..JobLimits::default()
         },
         Arc::new(JobLog::new(10_000)),
     );
@@ -129,7 +129,7 @@ impl Server {
     }
 
     /// Runs a job with one request, which has these keys beside its URL. Returns what the handler got.
-    pub(super) async fn ask(&self, module: &Module, mut ask: Value) -> Value {
+    pub(super) async fn ask(&self, module: &HandlerModule, mut ask: Value) -> Value {
         ask["url"] = json!(self.url());
         run(module, &self.grants(), &json!([ask])).await.got()[0].take()
     }

@@ -7,10 +7,11 @@ use std::net::IpAddr;
 use std::sync::{Arc, LazyLock, OnceLock};
 
 use async_trait::async_trait;
-use hourhand::outcome::RunEnd;
-use hourhand_sandbox::grants::{Grants, HttpGrant, Origin, Scheme};
+use hourhand::outcome::SandboxOutcome;
+use hourhand_sandbox::grants::{Grants, HttpGrant, OriginPattern, Scheme};
 use hourhand_sandbox::{
-    GuestJob, HostAccess, JobLog, Limits, Module, Resolver, Sandbox, SandboxConfig, StopSignal,
+    DnsResolver, GuestJob, HandlerModule, HostAccess, JobLimits, JobLog, Sandbox, SandboxConfig,
+    StopSignal,
 };
 use parking_lot::Mutex;
 use serde_json::{Value, json};
@@ -39,7 +40,7 @@ pub(crate) fn lookups(name: &str) -> u32 {
 }
 
 #[async_trait]
-impl Resolver for Names {
+impl DnsResolver for Names {
     async fn resolve(&self, host: &str) -> io::Result<Vec<IpAddr>> {
         let mut names = self.0.lock();
         let Some((lists, count)) = names.get_mut(host) else {
@@ -54,7 +55,7 @@ impl Resolver for Names {
     }
 }
 
-pub(crate) fn resolver() -> Arc<dyn Resolver> {
+pub(crate) fn resolver() -> Arc<dyn DnsResolver> {
     NAMES.clone()
 }
 
@@ -69,15 +70,15 @@ pub(crate) fn sandbox() -> Arc<Sandbox> {
     });
     static SANDBOX: OnceLock<Arc<Sandbox>> = OnceLock::new();
     let config = SandboxConfig {
-        io: Some(IO.handle().clone()),
+        io_runtime: Some(IO.handle().clone()),
         resolver: Some(resolver()),
         ..hourhand_test_guests::with_shared_cache(8)
     };
     Arc::clone(SANDBOX.get_or_init(|| Sandbox::new(config).expect("a sandbox")))
 }
 
-pub(crate) fn module() -> Module {
-    static MODULE: OnceLock<Module> = OnceLock::new();
+pub(crate) fn module() -> HandlerModule {
+    static MODULE: OnceLock<HandlerModule> = OnceLock::new();
     let load = || {
         let bytes = fs::read(guests_fetch()).expect("read the module");
         sandbox().load("fetch", &bytes).expect("loads")
@@ -90,7 +91,7 @@ fn guests_fetch() -> std::path::PathBuf {
 }
 
 /// An origin, as a manifest would say it.
-pub(crate) fn origin(text: &str) -> Origin {
+pub(crate) fn origin(text: &str) -> OriginPattern {
     let (scheme, rest) = text.split_once("://").expect("a scheme");
     let scheme = if scheme == "https" {
         Scheme::Https
@@ -99,9 +100,9 @@ pub(crate) fn origin(text: &str) -> Origin {
     };
     let (host, port) = match rest.rsplit_once(':') {
         Some((host, port)) if !port.contains(']') => (host, port.parse().expect("a port")),
-        _ => (rest, scheme.port()),
+        _ => (rest, scheme.default_port()),
     };
-    Origin {
+    OriginPattern {
         scheme,
         host: host.trim_matches(['[', ']']).to_owned(),
         port,
@@ -126,7 +127,7 @@ pub(crate) fn grants(allow: &[&str], private: &[&str]) -> Grants {
 
 /// The end of a run, and its log.
 pub(crate) struct Ran {
-    pub(crate) end: RunEnd,
+    pub(crate) end: SandboxOutcome,
     pub(crate) log: String,
 }
 
@@ -135,7 +136,7 @@ impl Ran {
     #[track_caller]
     pub(crate) fn got(&self) -> Value {
         match &self.end {
-            RunEnd::Completed(result) => serde_json::from_slice(result).expect("JSON"),
+            SandboxOutcome::Completed(result) => serde_json::from_slice(result).expect("JSON"),
             other => panic!("{other:?}, log:\n{}", self.log),
         }
     }
@@ -154,7 +155,7 @@ impl Ran {
 /// A run in progress.
 pub(crate) struct Running {
     pub(crate) stop: StopSignal,
-    task: tokio::task::JoinHandle<RunEnd>,
+    task: tokio::task::JoinHandle<SandboxOutcome>,
     log: Arc<JobLog>,
 }
 
@@ -186,9 +187,9 @@ pub(crate) fn start_with(offer: HostAccess, asks: &Value, timeout_ms: u64) -> Ru
         payload: asks.to_string().into(),
         ..GuestJob::default()
     };
-    let limits = Limits {
+    let limits = JobLimits {
         timeout_ms,
-        ..Limits::default()
+        ..JobLimits::default()
     };
     let (stop, log) = (StopSignal::new(), Arc::new(JobLog::new(limits.log_bytes)));
     let (until, kept, module) = (stop.clone(), Arc::clone(&log), module());

@@ -246,7 +246,7 @@ fn reserved_metadata_is_refused_alike() {
         .collect();
     let shown = facts::FACTS
         .iter()
-        .filter(|fact| fact.access != facts::Access::Hidden);
+        .filter(|fact| fact.access != facts::MetaKeyAccess::Hidden);
     let cases = shown
         .map(|fact| fact.key)
         .chain(["hourhand.batsh", "hourhand"])

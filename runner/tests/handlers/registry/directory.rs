@@ -6,7 +6,8 @@ use std::time::Duration;
 
 use hourhand::names::Name;
 use hourhand_handlers::{
-    HandlerStatus, Registry, RegistryConfig, Snapshot, Status, sha256_of as hash,
+    HandlerFileStatus, HandlerRegistry, HandlerRegistryConfig, HandlerStatus, HandlersSnapshot,
+    sha256_of as hash,
 };
 use hourhand_sandbox::{Sandbox, SandboxConfig};
 
@@ -22,8 +23,9 @@ pub(crate) fn sandbox() -> Arc<Sandbox> {
     Arc::clone(SANDBOX.get_or_init(|| Sandbox::new(config).expect("a sandbox")))
 }
 
-pub(crate) fn registry(dir: &Path) -> Registry {
-    Registry::start(RegistryConfig::new(dir.to_owned()), sandbox()).expect("a registry")
+pub(crate) fn registry(dir: &Path) -> HandlerRegistry {
+    HandlerRegistry::start(HandlerRegistryConfig::new(dir.to_owned()), sandbox())
+        .expect("a registry")
 }
 
 /// A module whose code differs with `text`.
@@ -36,7 +38,7 @@ pub(crate) fn hash_of(bytes: &[u8]) -> String {
 }
 
 /// The hash of the module that serves a kind.
-pub(crate) fn sha256_of(snapshot: &Snapshot, kind: &str) -> Option<String> {
+pub(crate) fn sha256_of(snapshot: &HandlersSnapshot, kind: &str) -> Option<String> {
     snapshot
         .handler(&Name::new(kind).unwrap())
         .map(|handler| handler.sha256.clone())
@@ -44,9 +46,9 @@ pub(crate) fn sha256_of(snapshot: &Snapshot, kind: &str) -> Option<String> {
 
 /// The first snapshot that `wanted` accepts. The limit only ends a failed test.
 pub(crate) async fn until(
-    registry: &Registry,
-    wanted: impl Fn(&Snapshot) -> bool,
-) -> Arc<Snapshot> {
+    registry: &HandlerRegistry,
+    wanted: impl Fn(&HandlersSnapshot) -> bool,
+) -> Arc<HandlersSnapshot> {
     let mut generations = registry.subscribe();
     let search = async {
         loop {
@@ -65,20 +67,20 @@ pub(crate) async fn until(
 }
 
 /// Waits until these bytes serve the kind, and returns their hash.
-pub(crate) async fn until_hash(registry: &Registry, kind: &str, bytes: &[u8]) -> String {
+pub(crate) async fn until_hash(registry: &HandlerRegistry, kind: &str, bytes: &[u8]) -> String {
     let wanted = hash(bytes);
     until(registry, |s| sha256_of(s, kind).as_ref() == Some(&wanted)).await;
     wanted
 }
 
-pub(crate) fn serves(kind: &str) -> impl Fn(&Snapshot) -> bool + '_ {
+pub(crate) fn serves(kind: &str) -> impl Fn(&HandlersSnapshot) -> bool + '_ {
     move |snapshot| sha256_of(snapshot, kind).is_some()
 }
 
 pub(crate) fn status_of<'a>(
-    snapshot: &'a Snapshot,
+    snapshot: &'a HandlersSnapshot,
     file: &str,
-    status: Status,
+    status: HandlerFileStatus,
 ) -> Option<&'a HandlerStatus> {
     snapshot
         .files

@@ -7,7 +7,7 @@ use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use hourhand_handlers::{Registry, RegistryConfig, Status};
+use hourhand_handlers::{HandlerFileStatus, HandlerRegistry, HandlerRegistryConfig};
 
 use crate::registry::directory::*;
 use hourhand_test_guests::{guest, ok};
@@ -25,7 +25,7 @@ fn large(byte: u8) -> Vec<u8> {
 }
 
 /// Copies as a slow network would: pieces, with a pause in the middle that is longer than any quiet time.
-async fn copy_slowly(registry: &Registry, file: &Path, bytes: &[u8], old: Option<&str>) {
+async fn copy_slowly(registry: &HandlerRegistry, file: &Path, bytes: &[u8], old: Option<&str>) {
     let mut out = fs::File::create(file).unwrap();
     let pieces: Vec<&[u8]> = bytes.chunks(64 << 10).collect();
     for (n, piece) in pieces.iter().enumerate() {
@@ -41,7 +41,7 @@ async fn copy_slowly(registry: &Registry, file: &Path, bytes: &[u8], old: Option
             );
         }
         assert_eq!(
-            status_of(&snapshot, "k.wasm", Status::Broken),
+            status_of(&snapshot, "k.wasm", HandlerFileStatus::Broken),
             None,
             "after {n} pieces"
         );
@@ -59,7 +59,10 @@ async fn eight_megabytes_that_come_slowly_are_never_taken_half_nor_reported() {
     // Over the one that is there: in place, as `cp` does it.
     copy_slowly(&registry, &file, &large(2), Some(&first)).await;
     let second = until(&registry, |s| sha256_of(s, "k") == Some(hash_of(&large(2)))).await;
-    assert_eq!(status_of(&second, "k.wasm", Status::Broken), None);
+    assert_eq!(
+        status_of(&second, "k.wasm", HandlerFileStatus::Broken),
+        None
+    );
 }
 
 #[tokio::test]
@@ -82,7 +85,10 @@ async fn a_slow_copy_from_a_clock_that_is_behind_is_not_reported_either() {
         out.set_modified(behind()).unwrap();
         tokio::time::sleep(Duration::from_millis(500)).await;
         let snapshot = registry.snapshot();
-        assert_eq!(status_of(&snapshot, "k.wasm", Status::Broken), None);
+        assert_eq!(
+            status_of(&snapshot, "k.wasm", HandlerFileStatus::Broken),
+            None
+        );
         assert!(sha256_of(&snapshot, "k").is_some_and(|hash| hash == old || hash == hash_of(&new)));
     }
     until_hash(&registry, "k", &new).await;
@@ -140,7 +146,7 @@ async fn editor_and_temporary_files_are_ignored() {
     // As Emacs locks a file.
     symlink("me@host.4711:1", dir.path().join(".#k.wasm")).unwrap();
     let registry = registry(dir.path());
-    registry.settled().await;
+    registry.wait_for_startup().await;
     let snapshot = registry.snapshot();
     assert_eq!(snapshot.files.len(), 1, "{:#?}", snapshot.files);
     // As editors save: the old file is renamed, and the new one written under its name.
@@ -152,7 +158,7 @@ async fn editor_and_temporary_files_are_ignored() {
         snapshot
             .files
             .iter()
-            .filter(|f| f.status == Status::Broken)
+            .filter(|f| f.status == HandlerFileStatus::Broken)
             .count(),
         0
     );
@@ -186,7 +192,7 @@ async fn a_config_map_is_followed_through_many_flips() {
         snapshot
             .files
             .iter()
-            .all(|file| file.status != Status::Broken),
+            .all(|file| file.status != HandlerFileStatus::Broken),
         "{:#?}",
         snapshot.files
     );
@@ -222,11 +228,11 @@ async fn a_link_to_the_folder_is_followed_when_it_is_flipped() {
 async fn a_folder_that_is_replaced_is_followed_and_meanwhile_nothing_is_unloaded() {
     let (root, handlers) = two_releases();
     fs::rename(root.path().join("release1"), &handlers).unwrap();
-    let config = RegistryConfig {
-        scan_every: Duration::from_millis(400),
-        ..RegistryConfig::new(handlers.clone())
+    let config = HandlerRegistryConfig {
+        scan_interval: Duration::from_millis(400),
+        ..HandlerRegistryConfig::new(handlers.clone())
     };
-    let registry = Registry::start(config, sandbox()).unwrap();
+    let registry = HandlerRegistry::start(config, sandbox()).unwrap();
     let first = until_hash(&registry, "k", &version("release 1")).await;
     fs::rename(&handlers, root.path().join("old")).unwrap();
     // No directory at all for longer than two scans, as while a network file system is unavailable.
@@ -244,12 +250,12 @@ async fn a_folder_that_is_replaced_is_followed_and_meanwhile_nothing_is_unloaded
 #[tokio::test]
 async fn without_events_the_scan_finds_everything() {
     let dir = tempfile::tempdir().unwrap();
-    let config = RegistryConfig {
-        events: false,
-        scan_every: Duration::from_millis(500),
-        ..RegistryConfig::new(dir.path().to_owned())
+    let config = HandlerRegistryConfig {
+        uses_events: false,
+        scan_interval: Duration::from_millis(500),
+        ..HandlerRegistryConfig::new(dir.path().to_owned())
     };
-    let registry = Registry::start(config, sandbox()).unwrap();
+    let registry = HandlerRegistry::start(config, sandbox()).unwrap();
     let file = dir.path().join("k.wasm");
     for n in 0..3 {
         let bytes = version(&format!("scanned {n}"));
@@ -263,26 +269,26 @@ async fn without_events_the_scan_finds_everything() {
 #[tokio::test]
 async fn reload_retries_modules_that_failed_to_load() {
     let dir = tempfile::tempdir().unwrap();
-    let config = RegistryConfig {
-        events: false,
-        scan_every: Duration::from_secs(3_600),
-        ..RegistryConfig::new(dir.path().to_owned())
+    let config = HandlerRegistryConfig {
+        uses_events: false,
+        scan_interval: Duration::from_secs(3_600),
+        ..HandlerRegistryConfig::new(dir.path().to_owned())
     };
     fs::write(dir.path().join("k.wasm"), "(module)").unwrap();
     fs::File::open(dir.path().join("k.wasm"))
         .unwrap()
         .set_modified(std::time::UNIX_EPOCH)
         .unwrap();
-    let registry = Registry::start(config, sandbox()).unwrap();
-    registry.settled().await;
-    let before = status_of(&registry.snapshot(), "k.wasm", Status::Broken)
+    let registry = HandlerRegistry::start(config, sandbox()).unwrap();
+    registry.wait_for_startup().await;
+    let before = status_of(&registry.snapshot(), "k.wasm", HandlerFileStatus::Broken)
         .expect("broken")
         .since_ms;
     // Times are milliseconds: the second try is to have one of its own.
     tokio::time::sleep(Duration::from_millis(5)).await;
     registry.reload();
     until(&registry, |s| {
-        status_of(s, "k.wasm", Status::Broken).is_some_and(|b| b.since_ms > before)
+        status_of(s, "k.wasm", HandlerFileStatus::Broken).is_some_and(|b| b.since_ms > before)
     })
     .await;
     // And it is a scan: nothing else would find this within the hour.

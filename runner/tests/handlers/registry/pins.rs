@@ -6,19 +6,22 @@ use std::sync::Arc;
 
 use hourhand::names::Name;
 use hourhand_handlers::versions::pins;
-use hourhand_handlers::versions::pins::{StoredManifest, StoredVersion};
-use hourhand_handlers::{Registry, RegistryConfig, Snapshot, Status, VERSIONS_KEPT, Versions};
+use hourhand_handlers::versions::pins::{StoredHandlerVersion, StoredManifest};
+use hourhand_handlers::{
+    HandlerFileStatus, HandlerRegistry, HandlerRegistryConfig, HandlerVersionCache,
+    HandlersSnapshot, VERSIONS_KEPT,
+};
 
 use crate::registry::directory::*;
 use hourhand_test_guests::{echo, guest, ok};
 
 /// A registry that keeps versions in a cache of its own.
-fn with_cache(dir: &Path, cache: &Path) -> Registry {
-    let versions = Some(Versions::of_folder(cache, dir));
-    Registry::start(
-        RegistryConfig {
+fn with_cache(dir: &Path, cache: &Path) -> HandlerRegistry {
+    let versions = Some(HandlerVersionCache::for_directory(cache, dir));
+    HandlerRegistry::start(
+        HandlerRegistryConfig {
             versions,
-            ..RegistryConfig::new(dir.to_owned())
+            ..HandlerRegistryConfig::new(dir.to_owned())
         },
         sandbox(),
     )
@@ -32,7 +35,7 @@ fn pin_by_hand(dir: &Path, stem: &str, hash: &str) {
 
 /// As `handler pin` does it.
 fn pin_to(dir: &Path, stem: &str, module: &[u8]) {
-    let version = StoredVersion {
+    let version = StoredHandlerVersion {
         bytes: module.to_vec(),
         manifest: StoredManifest::None,
     };
@@ -40,14 +43,14 @@ fn pin_to(dir: &Path, stem: &str, module: &[u8]) {
 }
 
 /// The folder holds `folder` and the pin names `pinned`.
-fn is_pinned<'a>(pinned: &'a str, folder: &'a str) -> impl Fn(&Snapshot) -> bool + 'a {
+fn is_pinned<'a>(pinned: &'a str, folder: &'a str) -> impl Fn(&HandlersSnapshot) -> bool + 'a {
     move |snapshot| {
-        status_of(snapshot, "k.wasm", Status::Active).is_some_and(|active| {
+        status_of(snapshot, "k.wasm", HandlerFileStatus::Active).is_some_and(|active| {
             active.sha256.as_deref() == Some(pinned)
                 && active
                     .pin
                     .as_ref()
-                    .is_some_and(|pin| pin.folder_sha256.as_deref() == Some(folder))
+                    .is_some_and(|pin| pin.directory_sha256.as_deref() == Some(folder))
         })
     }
 }
@@ -72,7 +75,7 @@ async fn an_old_version_serves_while_it_is_pinned_and_survives_a_restart() {
     until(&registry, is_pinned(&old_hash, &hash_of(&newer))).await;
     fs::write(&file, "(module)").unwrap();
     let broken = until(&registry, |s| {
-        status_of(s, "k.wasm", Status::Broken).is_some()
+        status_of(s, "k.wasm", HandlerFileStatus::Broken).is_some()
     })
     .await;
     assert_eq!(sha256_of(&broken, "k").as_ref(), Some(&old_hash));
@@ -80,7 +83,7 @@ async fn an_old_version_serves_while_it_is_pinned_and_survives_a_restart() {
     drop(registry);
     fs::write(&file, &newer).unwrap();
     let registry = with_cache(dir.path(), cache.path());
-    registry.settled().await;
+    registry.wait_for_startup().await;
     assert_eq!(
         sha256_of(&registry.snapshot(), "k").as_ref(),
         Some(&old_hash),
@@ -90,7 +93,7 @@ async fn an_old_version_serves_while_it_is_pinned_and_survives_a_restart() {
     fs::remove_file(pins::pin_file(dir.path(), "k")).unwrap();
     until_hash(&registry, "k", &newer).await;
     assert!(
-        status_of(&registry.snapshot(), "k.wasm", Status::Active)
+        status_of(&registry.snapshot(), "k.wasm", HandlerFileStatus::Active)
             .unwrap()
             .pin
             .is_none()
@@ -106,17 +109,17 @@ async fn a_runner_that_never_had_the_version_has_it_from_the_copy_beside_the_pin
     // One without a cache, and one with an empty cache.
     let cache = tempfile::tempdir().unwrap();
     for registry in [registry(dir.path()), with_cache(dir.path(), cache.path())] {
-        registry.settled().await;
+        registry.wait_for_startup().await;
         assert_eq!(sha256_of(&registry.snapshot(), "k"), Some(hash_of(&old)));
     }
     // The module itself may be removed: the pin still counts.
     let registry = registry(dir.path());
-    registry.settled().await;
+    registry.wait_for_startup().await;
     fs::remove_file(dir.path().join("k.wasm")).unwrap();
-    let gone = |s: &Snapshot| {
-        status_of(s, "k.wasm", Status::Active)
+    let gone = |s: &HandlersSnapshot| {
+        status_of(s, "k.wasm", HandlerFileStatus::Active)
             .and_then(|active| active.pin.as_ref())
-            .is_some_and(|pin| pin.folder_sha256.is_none())
+            .is_some_and(|pin| pin.directory_sha256.is_none())
     };
     let snapshot = until(&registry, gone).await;
     assert_eq!(sha256_of(&snapshot, "k"), Some(hash_of(&old)));
@@ -138,9 +141,9 @@ async fn unresolvable_pin_keeps_the_serving_version_and_blocks_new_ones() {
         ("latest", "expected 12 to 64 hex digits"),
     ] {
         pin_by_hand(dir.path(), "k", pin);
-        let said_so = |s: &Snapshot| {
-            let broken =
-                status_of(s, "k.wasm", Status::Broken).and_then(|broken| broken.error.as_ref());
+        let said_so = |s: &HandlersSnapshot| {
+            let broken = status_of(s, "k.wasm", HandlerFileStatus::Broken)
+                .and_then(|broken| broken.error.as_ref());
             broken.is_some_and(|error| error.contains(said))
         };
         let snapshot = until(&running, said_so).await;
@@ -153,15 +156,15 @@ async fn unresolvable_pin_keeps_the_serving_version_and_blocks_new_ones() {
     // A runner that starts now has no version that it may run: the jobs wait.
     let empty_cache = tempfile::tempdir().unwrap();
     let started = with_cache(dir.path(), empty_cache.path());
-    started.settled().await;
+    started.wait_for_startup().await;
     assert!(started.snapshot().kinds.is_empty());
-    assert!(status_of(&started.snapshot(), "k.wasm", Status::Broken).is_some());
+    assert!(status_of(&started.snapshot(), "k.wasm", HandlerFileStatus::Broken).is_some());
     // The copy comes late; a reload looks at once.
     fs::write(dir.path().join("k.wasm"), &one).unwrap();
     pin_by_hand(dir.path(), "k", &one_hash);
     until_hash(&started, "k", &one).await;
     until(&running, |s| {
-        status_of(s, "k.wasm", Status::Broken).is_none()
+        status_of(s, "k.wasm", HandlerFileStatus::Broken).is_none()
     })
     .await;
 }
@@ -172,11 +175,11 @@ async fn pinned_copy_with_the_wrong_hash_is_not_run() {
     let (good, bad) = (version("good"), version("bad"));
     fs::write(dir.path().join("k.wasm"), version("folder")).unwrap();
     pin_to(dir.path(), "k", &good);
-    fs::write(pins::copy_file(dir.path(), "k"), &bad).unwrap();
+    fs::write(pins::module_copy_path(dir.path(), "k"), &bad).unwrap();
     let registry = registry(dir.path());
-    registry.settled().await;
+    registry.wait_for_startup().await;
     assert!(registry.snapshot().kinds.is_empty());
-    fs::write(pins::copy_file(dir.path(), "k"), &good).unwrap();
+    fs::write(pins::module_copy_path(dir.path(), "k"), &good).unwrap();
     registry.reload();
     until_hash(&registry, "k", &good).await;
 }
@@ -200,10 +203,10 @@ async fn a_pin_holds_all_kinds_of_a_module_and_jobs_that_run_drain() {
     pin_by_hand(dir.path(), "several", &one);
     let snapshot = until(&registry, |s| sha256_of(s, "a").as_ref() == Some(&one)).await;
     assert_eq!(sha256_of(&snapshot, "b"), Some(one));
-    assert!(status_of(&snapshot, "several.wasm", Status::Draining).is_some());
+    assert!(status_of(&snapshot, "several.wasm", HandlerFileStatus::Draining).is_some());
     drop((running, snapshot));
     until(&registry, |s| {
-        status_of(s, "several.wasm", Status::Draining).is_none()
+        status_of(s, "several.wasm", HandlerFileStatus::Draining).is_none()
     })
     .await;
 }
@@ -221,10 +224,10 @@ async fn the_last_versions_are_kept_as_they_come_and_broken_ones_are_not() {
     }
     fs::write(&file, echo().pages(9_000).build()).unwrap();
     until(&registry, |s| {
-        status_of(s, "k.wasm", Status::Broken).is_some()
+        status_of(s, "k.wasm", HandlerFileStatus::Broken).is_some()
     })
     .await;
-    let kept = Versions::of_folder(cache.path(), dir.path())
+    let kept = HandlerVersionCache::for_directory(cache.path(), dir.path())
         .list("k")
         .unwrap();
     let kept: Vec<&str> = kept.iter().map(|version| version.sha256.as_str()).collect();

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use hourhand::outcome::RunEnd;
+use hourhand::outcome::SandboxOutcome;
 use hourhand_sandbox::{JobLog, Sandbox, SandboxConfig, StopSignal};
 
 use crate::own_process::in_its_own_process;
@@ -49,7 +49,7 @@ fn replace_sixty_times() {
             };
             assert_eq!(
                 tokio::spawn(run).await.unwrap().end,
-                RunEnd::Completed(text.into())
+                SandboxOutcome::Completed(text.into())
             );
             if version == 9 {
                 before = code_mappings();

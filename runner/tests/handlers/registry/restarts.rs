@@ -6,17 +6,19 @@ use std::path::Path;
 use std::time::Duration;
 
 use hourhand::names::Name;
-use hourhand_handlers::{Registry, RegistryConfig, Status, Versions};
+use hourhand_handlers::{
+    HandlerFileStatus, HandlerRegistry, HandlerRegistryConfig, HandlerVersionCache,
+};
 
 use crate::registry::directory::*;
 
 /// A registry that keeps versions in this cache.
-fn started(dir: &Path, cache: &Path) -> Registry {
-    let versions = Some(Versions::of_folder(cache, dir));
-    Registry::start(
-        RegistryConfig {
+fn started(dir: &Path, cache: &Path) -> HandlerRegistry {
+    let versions = Some(HandlerVersionCache::for_directory(cache, dir));
+    HandlerRegistry::start(
+        HandlerRegistryConfig {
             versions,
-            ..RegistryConfig::new(dir.to_owned())
+            ..HandlerRegistryConfig::new(dir.to_owned())
         },
         sandbox(),
     )
@@ -34,12 +36,12 @@ fn put_old(dir: &Path, name: &str, bytes: &[u8]) {
 
 /// Waits until the history names this version.
 async fn noted(dir: &Path, cache: &Path, bytes: Option<&[u8]>) {
-    let versions = Versions::of_folder(cache, dir);
+    let versions = HandlerVersionCache::for_directory(cache, dir);
     for _ in 0..3_000 {
         let last = versions
             .history("k")
             .unwrap()
-            .last()
+            .newest_unless_removed()
             .map(|last| last.version.sha256.clone());
         if last == bytes.map(hash_of) {
             return;
@@ -62,18 +64,18 @@ async fn the_last_good_version_serves_after_a_restart_and_not_once_its_module_wa
     let half = &good[..good.len() / 2];
     put_old(dir, "k.wasm", half);
     let registry = started(dir, cache);
-    registry.settled().await;
+    registry.wait_for_startup().await;
     assert_eq!(sha256_of(&registry.snapshot(), "k"), Some(hash_of(&good)));
-    assert!(status_of(&registry.snapshot(), "k.wasm", Status::Broken).is_some());
+    assert!(status_of(&registry.snapshot(), "k.wasm", HandlerFileStatus::Broken).is_some());
     drop(registry);
     // Removed while no runner watched.
     fs::remove_file(dir.join("k.wasm")).unwrap();
     let registry = started(dir, cache);
-    registry.settled().await;
+    registry.wait_for_startup().await;
     noted(dir, cache, None).await;
     put_old(dir, "k.wasm", half);
     until(&registry, |s| {
-        status_of(s, "k.wasm", Status::Broken).is_some()
+        status_of(s, "k.wasm", HandlerFileStatus::Broken).is_some()
     })
     .await;
     assert!(registry.snapshot().kinds.is_empty());
@@ -86,13 +88,13 @@ async fn version_that_never_served_is_no_fallback_after_a_restart() {
     put_old(dir, "k.toml", b"kinds = [\"other\", \"k\"]\ntimeout = 1");
     put_old(dir, "k.wasm", &version("one"));
     let registry = started(dir, cache);
-    registry.settled().await;
+    registry.wait_for_startup().await;
     assert!(registry.snapshot().kinds.is_empty());
-    let versions = Versions::of_folder(cache, dir);
+    let versions = HandlerVersionCache::for_directory(cache, dir);
     assert_eq!(
         (
             versions.list("k").unwrap().len(),
-            versions.history("k").unwrap().last()
+            versions.history("k").unwrap().newest_unless_removed()
         ),
         (1, None)
     );

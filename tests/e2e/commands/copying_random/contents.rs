@@ -4,11 +4,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 use hourhand::job::facts::{META_SCHEDULE, value};
-use hourhand::job::{JobView, Key, State};
+use hourhand::job::{ConcurrencyKey, JobState, JobView};
 use hourhand::names::{JobId, Name};
-use hourhand::queue::{BatchQuery, BatchSeen, JobRef, KeptId, ListQuery, Store};
-use hourhand_handlers::canary::Canaries;
-use hourhand_handlers::schedule::Record;
+use hourhand::queue::{BatchQuery, BatchSnapshot, JobRef, ListQuery, ReservedJobId, Store};
+use hourhand_handlers::canary::CanariesRecord;
+use hourhand_handlers::schedule::ScheduleRecord;
 
 /// The ids that jobs use again and again, in the first of [`QUEUES`].
 pub const IDS: [&str; 5] = ["id-a", "id-b", "id-c", "id-d", "id-e"];
@@ -75,7 +75,7 @@ impl Job {
     }
 
     pub fn ordering_key(&self) -> Option<&str> {
-        if let Some(Key::Ordering(key)) = self.view.job.key() {
+        if let Some(ConcurrencyKey::Ordering(key)) = self.view.job.key() {
             Some(key)
         } else {
             None
@@ -83,7 +83,7 @@ impl Job {
     }
 
     pub fn awaited_batch(&self) -> Option<&str> {
-        if let Some(Key::AfterBatch(batch)) = self.view.job.key() {
+        if let Some(ConcurrencyKey::AfterBatch(batch)) = self.view.job.key() {
             Some(batch)
         } else {
             None
@@ -96,7 +96,7 @@ impl Job {
     }
 
     /// The same job after a copy has ended it.
-    pub fn ended_as(&self, state: State) -> Self {
+    pub fn ended_as(&self, state: JobState) -> Self {
         let mut job = Self {
             change: 0,
             view: JobView {
@@ -156,9 +156,9 @@ pub struct Contents {
     /// The same for the jobs that the schedules should have.
     pub slots: Vec<(String, u64, String)>,
     /// Those of [`IDS`] that an ended job holds.
-    pub kept_ids: BTreeMap<String, KeptId>,
+    pub kept_ids: BTreeMap<String, ReservedJobId>,
     pub things: BTreeMap<(What, String), Thing>,
-    pub batches: BTreeMap<String, BatchSeen>,
+    pub batches: BTreeMap<String, BatchSnapshot>,
 }
 
 impl Contents {
@@ -296,22 +296,22 @@ impl Contents {
             put(What::Token, token.name.as_str(), token.record, 0);
         }
         for stored in schedules.items {
-            let Record {
+            let ScheduleRecord {
                 schedule, paused, ..
-            } = Record::read(&stored).expect("a schedule");
+            } = ScheduleRecord::from_stored(&stored).expect("a schedule");
             let text = format!("{} {}, paused: {paused}", schedule.cron, schedule.payload);
             put(What::Schedule, stored.name.as_str(), text, 0);
             let slot_ms = schedule
                 .times()
                 .expect("times")
-                .after(0)
+                .slot_after(0)
                 .expect("its only time");
             self.slots
                 .extend((!paused).then(|| (stored.name.to_string(), slot_ms, schedule.payload)));
         }
         self.slots.sort();
-        let canaries =
-            Canaries::read(&store.canaries().await.expect("canaries").record).expect("canaries");
+        let canaries = CanariesRecord::parse(&store.canaries().await.expect("canaries").record)
+            .expect("canaries");
         for (kind, canary) in canaries.kinds {
             let text = format!("{} {}", canary.versions.candidate, canary.state.as_str());
             put(What::Canary, kind.as_str(), text, canary.step);

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use hourhand::job::State;
+use hourhand::job::JobState;
 use serde_json::Value;
 
 use super::contents::{Contents, IDS, Job, What};
@@ -164,7 +164,7 @@ impl World {
                 );
                 continue;
             };
-            if restored.view.state == State::Dead && job.waits() {
+            if restored.view.state == JobState::Dead && job.waits() {
                 restored.change = self.step;
             }
             if !restored.waits() && other.kept_ids.contains_key(job.id()) {

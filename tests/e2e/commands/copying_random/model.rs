@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use hourhand::job::State;
+use hourhand::job::JobState;
 
 use super::contents::{Contents, Job, Thing, What, keys_of};
 use super::expected::Expected;
@@ -305,10 +305,10 @@ impl<'a> Merge<'a> {
 
     /// Decides about a job that waits in the source, and that the target has had. It has run there, or was deleted.
     fn decide_missing(&mut self, serial: u64, job: &Job) {
-        let is_due = job.view.state == State::Ready;
+        let is_due = job.view.state == JobState::Ready;
         // A copy can only count how many due jobs have completed in a queue, so it may name all or none.
         let is_explained = |(serial, other): (&u64, &Job)| {
-            let is_missing = other.view.state == State::Ready
+            let is_missing = other.view.state == JobState::Ready
                 && other.view.job.queue == job.view.job.queue
                 && self.last.source.jobs.contains_key(serial)
                 && !self.target.jobs.contains_key(serial);
@@ -397,7 +397,7 @@ impl<'a> Merge<'a> {
             }
             (Some((new, _)), Some((later, job)))
                 if later > new
-                    && job.view.state != State::Cancelled
+                    && job.view.state != JobState::Cancelled
                     && self.target.kept_ids.contains_key(id) =>
             {
                 self.hit(Rule::LaterJobUsedTheId, What::Job);
@@ -453,7 +453,7 @@ fn progress(job: Option<&Job>) -> Option<(u32, bool)> {
 fn as_in_source(source: Option<&Job>, target: Option<&Job>) -> Vec<Option<Job>> {
     match (source, target) {
         (None, Some(target)) if target.waits() => {
-            vec![Some(target.ended_as(State::Cancelled)), None]
+            vec![Some(target.ended_as(JobState::Cancelled)), None]
         }
         (None, Some(target)) => vec![Some(target.clone()), None],
         _ => vec![source.cloned()],

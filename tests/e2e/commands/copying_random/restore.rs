@@ -1,6 +1,6 @@
 //! The rules for a copy from a backup into the store that it was made from.
 
-use hourhand::job::State;
+use hourhand::job::JobState;
 
 use super::contents::{Contents, Job, What, keys_of};
 use super::expected::Expected;
@@ -68,8 +68,8 @@ pub fn is_missing(serial: u64, target: &Contents) -> bool {
 /// What becomes of a job that the target doesn't have.
 fn restored(job: &Job, target: &Contents) -> (Rule, Vec<Option<Job>>) {
     let (rule, comes_as) = match job.view.state {
-        State::Scheduled => (Rule::BackupWaitsAgain, job.clone()),
-        State::Ready => (Rule::BackupBecomesDead, job.ended_as(State::Dead)),
+        JobState::Scheduled => (Rule::BackupWaitsAgain, job.clone()),
+        JobState::Ready => (Rule::BackupBecomesDead, job.ended_as(JobState::Dead)),
         _ => (Rule::BackupHasEnded, job.clone()),
     };
     match target.knows_id(job.id()) {

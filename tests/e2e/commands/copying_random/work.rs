@@ -1,14 +1,16 @@
 //! Random work on one store, as programs, runners and operators do it.
 
 use hourhand::job::facts::META_DEADLINE;
-use hourhand::job::{Due, IdUntil, Key, NewJob, OnConflict, Priority, State};
-use hourhand::names::JobId;
-use hourhand::outcome::{Outcome, Reason};
-use hourhand::queue::{
-    Change, ClaimRequest, Disposition, Edit, IdMemory, Lane, LaneClaim, Retention, RunFacts,
-    SessionId, Settled, Settlement, StoredToken,
+use hourhand::job::{
+    ConcurrencyKey, DueTime, IdReservation, JobState, NewJob, OnConflict, Priority,
 };
-use hourhand_handlers::canary::{self, Canaries, Canary, Ramp, Versions};
+use hourhand::names::JobId;
+use hourhand::outcome::{FailureReason, Outcome};
+use hourhand::queue::{
+    AttemptDetails, ClaimRequest, EnqueueDisposition, IdRetention, JobChange, Lane, LaneClaim,
+    PayloadEdit, Retention, SessionId, SettleReply, Settlement, StoredToken,
+};
+use hourhand_handlers::canary::{self, CanariesRecord, Canary, CanaryRamp, CanaryVersions};
 use serde_json::json;
 
 use super::contents::{BUCKET, IDS, Job, META_SERIAL, QUEUES, What, name, serial_of};
@@ -66,13 +68,13 @@ impl World {
     fn new_job(&mut self, queue: &str) -> NewJob {
         self.serial += 1;
         let due = if self.dice.percent(50) {
-            Due::NOW
+            DueTime::NOW
         } else {
-            Due::At(self.later_ms())
+            DueTime::At(self.later_ms())
         };
         // No deadline comes during the test.
-        let due = if due == Due::NOW && self.serial % 7 == 3 {
-            Due::At(EARLIER_MS + self.serial)
+        let due = if due == DueTime::NOW && self.serial % 7 == 3 {
+            DueTime::At(EARLIER_MS + self.serial)
         } else {
             due
         };
@@ -103,7 +105,7 @@ impl World {
                 .collect();
             if let Some(key) = key {
                 jobs.iter_mut()
-                    .for_each(|job| Key::Ordering(key).put(&mut job.meta));
+                    .for_each(|job| ConcurrencyKey::Ordering(key).put(&mut job.meta));
             }
             store.enqueue(&jobs).await.expect("an enqueue");
             return "enqueue".to_owned();
@@ -120,14 +122,18 @@ impl World {
             on_conflict,
             ..self.new_job(QUEUES[0])
         };
-        if let Some(until) = self.pick(&[None, None, Some(IdUntil::Ended), Some(IdUntil::Started)])
-        {
+        if let Some(until) = self.pick(&[
+            None,
+            None,
+            Some(IdReservation::Ended),
+            Some(IdReservation::Started),
+        ]) {
             job = job.id_until(until);
         }
         if self.dice.percent(20) {
-            job = job.with_key(Key::Ordering(self.pick(&KEYS)));
+            job = job.with_key(ConcurrencyKey::Ordering(self.pick(&KEYS)));
         }
-        let is_as_before = |old: &Job| old.id() == id && job.due == Due::At(old.view.due_ms);
+        let is_as_before = |old: &Job| old.id() == id && job.due == DueTime::At(old.view.due_ms);
         if on_conflict == OnConflict::Reschedule
             && self.places[side].contents.jobs.values().any(is_as_before)
         {
@@ -149,7 +155,7 @@ impl World {
             let job = NewJob {
                 id: Some(id.clone()),
                 priority,
-                due: Due::NOW,
+                due: DueTime::NOW,
                 ..self.new_job(QUEUES[0])
             };
             let job = NewJob {
@@ -177,7 +183,7 @@ impl World {
             let (queue, is_due) = (self.pick(&QUEUES), self.dice.percent(70));
             let job = self.new_job(queue).in_batch(&batch);
             jobs.push(NewJob {
-                due: if is_due { Due::NOW } else { job.due },
+                due: if is_due { DueTime::NOW } else { job.due },
                 ..job
             });
             self.ledger.note_member(&batch);
@@ -188,11 +194,11 @@ impl World {
             jobs.push(
                 NewJob {
                     meta,
-                    due: Due::NOW,
+                    due: DueTime::NOW,
                     payload: "".into(),
                     ..job
                 }
-                .with_key(Key::AfterBatch(&batch)),
+                .with_key(ConcurrencyKey::AfterBatch(&batch)),
             );
         }
         let answers = self.places[side]
@@ -203,7 +209,7 @@ impl World {
         assert!(
             answers
                 .iter()
-                .all(|answer| answer.disposition == Disposition::Created)
+                .all(|answer| answer.disposition == EnqueueDisposition::Created)
         );
         format!("enqueue in {batch}")
     }
@@ -229,7 +235,7 @@ impl World {
         };
         let claimed = store.claim(&request).await.expect("a claim");
         for job in claimed.jobs {
-            let (reason, message) = (Reason::Error, "no luck".to_owned());
+            let (reason, message) = (FailureReason::Error, "no luck".to_owned());
             let outcome = match self.dice.below(10) {
                 0..5 => Outcome::Completed { result: None },
                 5..7 => Outcome::Dead { reason, message },
@@ -242,7 +248,7 @@ impl World {
             if matches!(outcome, Outcome::Completed { .. }) {
                 self.places[side].completed.insert(serial_of(&job.job));
             }
-            let run = RunFacts {
+            let run = AttemptDetails {
                 started_us: claimed.now_us,
                 duration_us: 1,
                 lateness_us: 1,
@@ -250,7 +256,7 @@ impl World {
                 handler: "0123456789ab".to_owned(),
                 note: None,
             };
-            let remembers = IdMemory::default();
+            let remembers = IdRetention::default();
             let settlement = Settlement {
                 lease: job.lease,
                 lane: job.lane,
@@ -260,7 +266,7 @@ impl World {
                 id_memory: self.pick(&[
                     remembers,
                     remembers,
-                    IdMemory {
+                    IdRetention {
                         age_ms: 0,
                         ..remembers
                     },
@@ -270,7 +276,7 @@ impl World {
             };
             assert_eq!(
                 store.settle(&[settlement]).await.expect("an outcome"),
-                [Settled::Done]
+                [SettleReply::Done]
             );
         }
         store
@@ -297,9 +303,9 @@ impl World {
                 store
                     .edit(
                         &job.reference(),
-                        &Edit {
+                        &PayloadEdit {
                             payload,
-                            ..Edit::default()
+                            ..PayloadEdit::default()
                         },
                         "",
                     )
@@ -307,16 +313,16 @@ impl World {
                     .expect("an edit");
                 return format!("edit j{serial}");
             }
-            (_, 0..5) => Change::Delete,
-            (false, _) => Change::Requeue,
-            (true, 5) if job.view.state == State::Scheduled && job.view.attempt > 0 => {
-                Change::Requeue
+            (_, 0..5) => JobChange::Delete,
+            (false, _) => JobChange::Requeue,
+            (true, 5) if job.view.state == JobState::Scheduled && job.view.attempt > 0 => {
+                JobChange::Requeue
             }
-            (true, 5..7) => Change::Cancel(self.retention()),
+            (true, 5..7) => JobChange::Cancel(self.retention()),
             (true, 7..9) if job.view.due_ms != self.later_ms() => {
-                Change::Reschedule(Due::At(self.later_ms()))
+                JobChange::Reschedule(DueTime::At(self.later_ms()))
             }
-            (true, _) => Change::Reschedule(Due::NOW),
+            (true, _) => JobChange::Reschedule(DueTime::NOW),
         };
         store
             .change(&[job.reference()], change, "")
@@ -400,15 +406,17 @@ impl World {
             name(self.pick(&["canary-a", "canary-b"])),
         );
         let stored = store.canaries().await.expect("canaries");
-        let mut canaries = Canaries::read(&stored.record).expect("canaries");
+        let mut canaries = CanariesRecord::parse(&stored.record).expect("canaries");
         let now_ms = hourhand::clock::wall_ms();
         match (canaries.kinds.get_mut(&kind), self.dice.below(10)) {
-            (Some(canary), 0..4) if canary.state == canary::State::Running && canary.step < 3 => {
+            (Some(canary), 0..4)
+                if canary.state == canary::CanaryState::Running && canary.step < 3 =>
+            {
                 (canary.step, canary.since_ms) = (canary.step + 1, now_ms);
             }
-            (Some(canary), 0..7) if canary.state == canary::State::Running => {
+            (Some(canary), 0..7) if canary.state == canary::CanaryState::Running => {
                 canary.decide(
-                    self.pick(&[canary::State::Aborted, canary::State::Promoted]),
+                    self.pick(&[canary::CanaryState::Aborted, canary::CanaryState::Promoted]),
                     now_ms,
                     "by hand",
                 );
@@ -418,8 +426,9 @@ impl World {
                 canaries.forget(&[kind], &versions);
             }
             _ => {
-                let versions = Versions::of_modules("0".repeat(12), format!("{:012}", self.step));
-                let ramp = Ramp {
+                let versions =
+                    CanaryVersions::from_modules("0".repeat(12), format!("{:012}", self.step));
+                let ramp = CanaryRamp {
                     steps: vec![1, 10, 25, 50],
                     dwell_ms: Some(HOUR_MS),
                 };
@@ -431,7 +440,7 @@ impl World {
             }
         }
         store
-            .change_canaries(stored.version, &canaries.record())
+            .change_canaries(stored.version, &canaries.to_json())
             .await
             .expect("canaries")
             .expect("no other writer");

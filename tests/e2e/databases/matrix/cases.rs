@@ -1,6 +1,6 @@
 //! The kinds of value, the places in a statement, and their combinations.
 
-use hourhand_sql::Dialect::{self, Mysql, Postgres, Sqlite};
+use hourhand_sql::SqlDialect::{self, Mysql, Postgres, Sqlite};
 use serde_json::{Value, json};
 
 use self::Class::{Boolean, Date, List, Number, Object, Text, Time};
@@ -111,7 +111,7 @@ pub fn all_values() -> Vec<Values> {
 }
 
 /// The table has one row for each case.
-pub fn table(dialect: Dialect) -> String {
+pub fn table(dialect: SqlDialect) -> String {
     // SQLite's versions differ in how they turn a float into text.
     let (doc, at, zoned, real, result) = match dialect {
         Postgres => ("jsonb", "timestamp", "timestamptz", "float8", "text"),
@@ -129,7 +129,7 @@ pub const ROW: &str = r#"10, 19.99, 2.5, '10', 'a1', true, '2026-03-01 12:00:00'
     '2026-03-01T12:00:00.000Z', '2026-03-01', '{"on": true, "n": 10, "list": [1, 2]}', null"#;
 
 /// Selects all rows, so that equal values have equal text.
-pub fn dump(dialect: Dialect) -> String {
+pub fn dump(dialect: SqlDialect) -> String {
     let times_and_doc = match dialect {
         Postgres => "at, zoned, doc",
         Mysql => "at, zoned, replace(doc, ' ', '')",
@@ -154,11 +154,11 @@ pub enum Place {
     RoundTrip(&'static str),
 }
 
-const EVERY: &[Dialect] = &Dialect::ALL;
+const EVERY: &[SqlDialect] = &SqlDialect::ALL;
 const SCALARS: &[Class] = &[Boolean, Number, Text];
 
 #[rustfmt::skip]
-pub const PLACES: &[(&[Class], &[Dialect], Place)] = {
+pub const PLACES: &[(&[Class], &[SqlDialect], Place)] = {
     use Place::{Assignment, Condition, Expression, RoundTrip};
     &[
         // Compared.

@@ -1,11 +1,13 @@
 //! The Lua files that are written from other sources, and the other copies of the table of facts.
 
 use hourhand_core::job::META_BYTES_MAX;
-use hourhand_core::job::facts::{Access, FACTS, HIDDEN_BYTES_MAX, PREFIX};
+use hourhand_core::job::facts::{FACTS, HIDDEN_BYTES_MAX, MetaKeyAccess, PREFIX};
 
 #[test]
 fn lua_has_the_hidden_facts_of_the_table() {
-    let hidden = FACTS.iter().filter(|fact| fact.access == Access::Hidden);
+    let hidden = FACTS
+        .iter()
+        .filter(|fact| fact.access == MetaKeyAccess::Hidden);
     let entries: Vec<String> = hidden
         .map(|fact| format!("  ['{}'] = true,\n", fact.key))
         .collect();
@@ -25,7 +27,7 @@ fn lua_has_the_hidden_facts_of_the_table() {
 fn the_test_hosts_drop_the_facts_that_no_job_inherits() {
     let dropped = FACTS
         .iter()
-        .filter(|fact| fact.access != Access::Hidden && !fact.survives.inheritance);
+        .filter(|fact| fact.access != MetaKeyAccess::Hidden && !fact.survives.inheritance);
     let names: Vec<&str> = dropped
         .map(|fact| fact.key.trim_start_matches(PREFIX))
         .collect();

@@ -1,6 +1,6 @@
 //! docs/reference/settings.md, from the rows of the settings.
 
-use hourhand_config::settings::{EVERY, SECTIONS, Section, Setting};
+use hourhand_config::settings::{ALL_COMMANDS, SECTIONS, SettingDeclaration, SettingsHelpSection};
 
 use super::markdown::{codes, paragraph, prose, sentence, table};
 
@@ -16,7 +16,7 @@ The keys of [databases](configuration.md#databases) and [other variables](config
 ";
 
 /// The heading of a section on the page.
-pub(super) fn heading(section: &Section) -> &'static str {
+pub(super) fn heading(section: &SettingsHelpSection) -> &'static str {
     if is_shared(section) {
         "Store and log"
     } else {
@@ -24,11 +24,11 @@ pub(super) fn heading(section: &Section) -> &'static str {
     }
 }
 
-fn is_shared(section: &Section) -> bool {
+fn is_shared(section: &SettingsHelpSection) -> bool {
     section
         .settings
         .iter()
-        .all(|setting| setting.commands == EVERY)
+        .all(|setting| setting.commands == ALL_COMMANDS)
 }
 
 /// Where the manual explains the subject of a section.
@@ -48,10 +48,10 @@ fn explanation(heading: &str) -> &'static str {
     }
 }
 
-fn row(setting: &Setting) -> [String; 4] {
-    let Setting {
+fn row(setting: &SettingDeclaration) -> [String; 4] {
+    let SettingDeclaration {
         key,
-        value,
+        value_name: value,
         default,
         help,
         ..

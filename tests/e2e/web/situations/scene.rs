@@ -4,7 +4,7 @@ use std::fs::{self, File};
 use std::time::{Duration, UNIX_EPOCH};
 
 use hourhand::clock::wall_ms;
-use hourhand_sql::Dialect;
+use hourhand_sql::SqlDialect;
 use rusqlite::Connection;
 use serde_json::Value;
 
@@ -46,7 +46,7 @@ impl Scene {
         let (here, elsewhere) = (machine(&store, DATABASES), machine(&store, ""));
         for name in ["shop.db", "blog.db"] {
             let database = Connection::open(here.dir.path().join(name)).expect("a database");
-            let schema = hourhand_sql::outbox::schema(Dialect::Sqlite);
+            let schema = hourhand_sql::outbox::schema(SqlDialect::Sqlite);
             database
                 .execute_batch(&format!("pragma journal_mode = wal; {schema}"))
                 .expect("a table");

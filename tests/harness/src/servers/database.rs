@@ -14,7 +14,7 @@ use std::process::Command;
 use std::time::Duration;
 use std::{fs, thread};
 
-use hourhand_sql::Dialect;
+use hourhand_sql::SqlDialect;
 
 use self::home::{Home, Process, output_of, try_output_of};
 use super::redis_server::free_port;
@@ -66,10 +66,10 @@ impl DatabaseKind {
     pub fn prepare(self) -> Database {
         let home = Home::new();
         match self.dialect() {
-            Dialect::Postgres => postgres::fill(&home),
-            Dialect::Mysql if mysql::is_chosen() => mysql::fill(&home),
-            Dialect::Mysql => mariadb::fill(&home),
-            Dialect::Sqlite => drop(output_of(
+            SqlDialect::Postgres => postgres::fill(&home),
+            SqlDialect::Mysql if mysql::is_chosen() => mysql::fill(&home),
+            SqlDialect::Mysql => mariadb::fill(&home),
+            SqlDialect::Sqlite => drop(output_of(
                 sqlite_client(&home),
                 "pragma journal_mode = wal;",
             )),
@@ -86,11 +86,11 @@ impl DatabaseKind {
         }
     }
 
-    pub fn dialect(self) -> Dialect {
+    pub fn dialect(self) -> SqlDialect {
         match self {
-            Self::Postgres | Self::PgBouncer => Dialect::Postgres,
-            Self::MariaDb => Dialect::Mysql,
-            Self::Sqlite => Dialect::Sqlite,
+            Self::Postgres | Self::PgBouncer => SqlDialect::Postgres,
+            Self::MariaDb => SqlDialect::Mysql,
+            Self::Sqlite => SqlDialect::Sqlite,
         }
     }
 }
@@ -133,16 +133,16 @@ impl Database {
     pub fn start(&mut self) {
         let (home, settings) = (&self.home, &self.server_settings);
         self.server = match self.kind.dialect() {
-            Dialect::Postgres => Some(on_port(&mut self.server_port, |p| {
+            SqlDialect::Postgres => Some(on_port(&mut self.server_port, |p| {
                 postgres::start(home, p, settings)
             })),
-            Dialect::Mysql if mysql::is_chosen() => Some(on_port(&mut self.server_port, |p| {
+            SqlDialect::Mysql if mysql::is_chosen() => Some(on_port(&mut self.server_port, |p| {
                 mysql::start(home, p, settings)
             })),
-            Dialect::Mysql => Some(on_port(&mut self.server_port, |p| {
+            SqlDialect::Mysql => Some(on_port(&mut self.server_port, |p| {
                 mariadb::start(home, p, settings)
             })),
-            Dialect::Sqlite => None,
+            SqlDialect::Sqlite => None,
         };
         if self.kind == DatabaseKind::PgBouncer && self.pooler.is_none() {
             let start =
@@ -182,9 +182,9 @@ impl Database {
     /// The same by way of another port, such as that of a proxy.
     pub fn url_at(&self, port: u16) -> String {
         match self.kind.dialect() {
-            Dialect::Postgres => format!("postgres://shop:{PASSWORD}@127.0.0.1:{port}/shop"),
-            Dialect::Mysql => format!("mysql://shop:{PASSWORD}@127.0.0.1:{port}/shop"),
-            Dialect::Sqlite => format!("sqlite:{}", self.home.path("shop.db").display()),
+            SqlDialect::Postgres => format!("postgres://shop:{PASSWORD}@127.0.0.1:{port}/shop"),
+            SqlDialect::Mysql => format!("mysql://shop:{PASSWORD}@127.0.0.1:{port}/shop"),
+            SqlDialect::Sqlite => format!("sqlite:{}", self.home.path("shop.db").display()),
         }
     }
 
@@ -259,19 +259,19 @@ impl Database {
     /// The client program, which reads statements from its standard input and ends at the first error.
     pub fn client(&self) -> Command {
         match self.kind.dialect() {
-            Dialect::Postgres => postgres::client(&self.home, self.server_port),
-            Dialect::Mysql if mysql::is_chosen() => mysql::client(&self.home),
-            Dialect::Mysql => mariadb::client(&self.home),
-            Dialect::Sqlite => sqlite_client(&self.home),
+            SqlDialect::Postgres => postgres::client(&self.home, self.server_port),
+            SqlDialect::Mysql if mysql::is_chosen() => mysql::client(&self.home),
+            SqlDialect::Mysql => mariadb::client(&self.home),
+            SqlDialect::Sqlite => sqlite_client(&self.home),
         }
     }
 
     /// All its definitions and rows, apart from receipts. For MariaDB, those of the database `archive` too.
     pub fn dump(&self) -> String {
         let dump = match self.kind.dialect() {
-            Dialect::Postgres => output_of(postgres::dumper(&self.home, self.server_port), ""),
-            Dialect::Mysql => output_of(mariadb::dumper(&self.home), ""),
-            Dialect::Sqlite => output_of(self.client(), ".dump"),
+            SqlDialect::Postgres => output_of(postgres::dumper(&self.home, self.server_port), ""),
+            SqlDialect::Mysql => output_of(mariadb::dumper(&self.home), ""),
+            SqlDialect::Sqlite => output_of(self.client(), ".dump"),
         };
         // pg_dump makes up a key for `\restrict`, and the statistics of SQLite depend on its build.
         let skipped = [

@@ -2,18 +2,19 @@
 
 use std::collections::HashMap;
 
-use hourhand_core::job::{Due, JobView, NewJob, Priority, State};
-use hourhand_core::outcome::Reason;
-use hourhand_store::maintain::copy::{ExportedJob, IMPORT_BYTES_MAX, Put, RememberedId};
+use hourhand_core::job::{DueTime, JobState, JobView, NewJob, Priority};
+use hourhand_core::outcome::FailureReason;
+use hourhand_store::maintain::copy::{ExportedJob, IMPORT_BYTES_MAX, ImportWrite, RememberedId};
 use hourhand_store::{
-    AttemptLog, Disposition, Exported, Imported, JobRef, ListQuery, Source, Store, StoreError,
+    AttemptLog, CopySource, EnqueueDisposition, ExportedItem, ImportOutcome, JobRef, ListQuery,
+    Store, StoreError,
 };
 
 use crate::fixture::*;
 use crate::maintain::doctor::populate;
 
 /// Everything that a store exports.
-pub async fn export_all(store: &dyn Store) -> Vec<Exported> {
+pub async fn export_all(store: &dyn Store) -> Vec<ExportedItem> {
     let (mut items, mut cursor) = (Vec::new(), None);
     loop {
         let page = store.export(cursor).await.expect("a page");
@@ -28,14 +29,14 @@ pub async fn export_all(store: &dyn Store) -> Vec<Exported> {
 /// Imports items in batches that a call takes, and counts the answers.
 pub async fn import_all(
     store: &dyn Store,
-    source: &Source,
-    items: &[Exported],
-) -> HashMap<Imported, usize> {
+    source: &CopySource,
+    items: &[ExportedItem],
+) -> HashMap<ImportOutcome, usize> {
     let mut counts = HashMap::new();
-    let mut batches: Vec<Vec<Exported>> = vec![Vec::new()];
+    let mut batches: Vec<Vec<ExportedItem>> = vec![Vec::new()];
     for item in items {
         let last = batches.last_mut().expect("there is one");
-        let bytes: usize = last.iter().map(Exported::bytes).sum();
+        let bytes: usize = last.iter().map(ExportedItem::bytes).sum();
         if last.len() < hourhand_store::BATCH_MAX && bytes + item.bytes() <= IMPORT_BYTES_MAX {
             last.push(item.clone());
         } else {
@@ -51,7 +52,7 @@ pub async fn import_all(
 }
 
 /// Begins a copy.
-pub async fn begin(from: &dyn Store, to: &dyn Store) -> Source {
+pub async fn begin(from: &dyn Store, to: &dyn Store) -> CopySource {
     hourhand_store::maintain::copy::begin(from, to)
         .await
         .expect("it begins")
@@ -60,7 +61,7 @@ pub async fn begin(from: &dyn Store, to: &dyn Store) -> Source {
 }
 
 /// Copies one store into another, completely.
-pub async fn copy(from: &dyn Store, to: &dyn Store) -> HashMap<Imported, usize> {
+pub async fn copy(from: &dyn Store, to: &dyn Store) -> HashMap<ImportOutcome, usize> {
     let source = begin(from, to).await;
     let items = export_all(from).await;
     let counts = import_all(to, &source, &items).await;
@@ -105,7 +106,7 @@ async fn seen(
 /// As [`populate`], with jobs of the same millisecond and generated ids, and without runners.
 async fn populate_and_stop(store: &dyn Store) {
     let hand = populate(store).await;
-    let due = Due::At(4_000_000_000_000);
+    let due = DueTime::At(4_000_000_000_000);
     let made = |priority| NewJob {
         due,
         priority,
@@ -181,7 +182,10 @@ pub async fn copy_equals_its_source<B: Fixture>(fixture: B) {
         "an export changes nothing"
     );
     let counts = import_all(&to, &source, &items).await;
-    assert_eq!(counts, HashMap::from([(Imported::Copied, items.len())]));
+    assert_eq!(
+        counts,
+        HashMap::from([(ImportOutcome::Copied, items.len())])
+    );
     to.import_done(&source).await.expect("it ends");
     assert_eq!(seen(&to).await, seen(from).await);
     for copied in all(&to).await {
@@ -196,7 +200,7 @@ pub async fn copy_equals_its_source<B: Fixture>(fixture: B) {
         .expect("taken");
     assert_eq!(
         enqueued[0].disposition,
-        Disposition::Kept,
+        EnqueueDisposition::Kept,
         "a finished id is remembered"
     );
 }
@@ -229,11 +233,11 @@ pub async fn repeated_copy_imports_only_missing_items<B: Fixture>(fixture: B) {
     let (some, _) = items.split_at(items.len() / 2);
     import_all(&to, &source, some).await;
     let counts = import_all(&to, &source, &items).await;
-    assert_eq!(counts[&Imported::There], some.len());
-    assert_eq!(counts[&Imported::Copied], items.len() - some.len());
+    assert_eq!(counts[&ImportOutcome::There], some.len());
+    assert_eq!(counts[&ImportOutcome::Copied], items.len() - some.len());
     let once = seen(&to).await;
     let counts = import_all(&to, &source, &items).await;
-    assert_eq!(counts, HashMap::from([(Imported::There, items.len())]));
+    assert_eq!(counts, HashMap::from([(ImportOutcome::There, items.len())]));
     assert_eq!(seen(&to).await, once, "totals are added once");
     to.resume(&name("b")).await.expect("resumed");
     import_all(&to, &source, &items).await;
@@ -245,7 +249,7 @@ pub async fn repeated_copy_imports_only_missing_items<B: Fixture>(fixture: B) {
 
 pub async fn jobs_removed_after_a_complete_copy_are_not_imported_again<B: Fixture>(fixture: B) {
     let from = fixture.store();
-    let due = Due::In(3_600_000);
+    let due = DueTime::In(3_600_000);
     let ids = enqueue_all(from, &vec![NewJob { due, ..job("a") }; 3]).await;
     let to = fixture.open("target").await;
     copy(from, &to).await;
@@ -266,7 +270,10 @@ pub async fn jobs_removed_after_a_complete_copy_are_not_imported_again<B: Fixtur
     .await;
     let counts = copy(from, &to).await;
     assert_eq!(
-        (counts[&Imported::Before], counts[&Imported::Copied]),
+        (
+            counts[&ImportOutcome::Before],
+            counts[&ImportOutcome::Copied]
+        ),
         (1, 1),
         "{counts:?}"
     );
@@ -275,14 +282,14 @@ pub async fn jobs_removed_after_a_complete_copy_are_not_imported_again<B: Fixtur
         Ok(vec![]),
         "a job that ran is not run again"
     );
-    assert_eq!(state(&to, &id("new")).await, State::Scheduled);
+    assert_eq!(state(&to, &id("new")).await, JobState::Scheduled);
     let queues = to.counts().await.expect("counts").queues;
     assert_eq!(
         queues[0].enqueued_total, 4,
         "of totals, only what came since is added"
     );
     // Another source does not count.
-    let other = Source {
+    let other = CopySource {
         name: "another".to_owned(),
         last: 100,
         backup: false,
@@ -291,7 +298,7 @@ pub async fn jobs_removed_after_a_complete_copy_are_not_imported_again<B: Fixtur
     let items = export_all(from).await;
     let counts = import_all(&to, &other, &items).await;
     assert_eq!(
-        counts[&Imported::Copied],
+        counts[&ImportOutcome::Copied],
         2,
         "the job, and its queue's totals: {counts:?}"
     );
@@ -301,7 +308,7 @@ pub async fn jobs_removed_after_a_complete_copy_are_not_imported_again<B: Fixtur
 pub async fn copied_jobs_keep_their_order_behind_existing_jobs<B: Fixture>(fixture: B) {
     let from = fixture.store();
     let to = fixture.open("target").await;
-    let due = Due::At(4_000_000_000_000);
+    let due = DueTime::At(4_000_000_000_000);
     let at = |text: &str| NewJob {
         due,
         ..job_with_id("a", text)
@@ -333,7 +340,7 @@ pub async fn copied_jobs_keep_their_order_behind_existing_jobs<B: Fixture>(fixtu
 pub async fn an_id_that_exists_is_left_alone<B: Fixture>(fixture: B) {
     let from = fixture.store();
     let to = fixture.open("target").await;
-    let due = Due::In(3_600_000);
+    let due = DueTime::In(3_600_000);
     let made = enqueue_one(from, &NewJob { due, ..job("a") }).await;
     enqueue_one(
         from,
@@ -364,7 +371,7 @@ pub async fn an_id_that_exists_is_left_alone<B: Fixture>(fixture: B) {
     )
     .await;
     let counts = copy(from, &to).await;
-    assert_eq!(counts[&Imported::There], 2, "{counts:?}");
+    assert_eq!(counts[&ImportOutcome::There], 2, "{counts:?}");
     assert_eq!(view(&to, &id("x")).await.job.payload, vec![2]);
     assert_eq!(view(&to, &made).await.job.payload, vec![3]);
     // The target never generates an id that came from the source.
@@ -380,7 +387,7 @@ pub async fn an_id_that_exists_is_left_alone<B: Fixture>(fixture: B) {
 pub async fn copy_reclaims_jobs_of_a_lost_runner<B: Fixture>(fixture: B) {
     let from = fixture.store();
     let held = NewJob {
-        due: Due::In(SOON_MS),
+        due: DueTime::In(SOON_MS),
         ..job_with_id("held", "held")
     };
     let only = NewJob {
@@ -418,17 +425,18 @@ pub async fn copy_reclaims_jobs_of_a_lost_runner<B: Fixture>(fixture: B) {
         fixture.contents().await == before,
         "the source is as it was"
     );
-    let taken_back = |item: &&Exported| matches!(item, Exported::Job(job) if job.taken_back);
+    let taken_back =
+        |item: &&ExportedItem| matches!(item, ExportedItem::Job(job) if job.taken_back);
     assert_eq!(items.iter().filter(taken_back).count(), 5);
     let to = fixture.open("target").await;
     copy(from, &to).await;
     assert_eq!(leases(&to).await, []);
     for (text, state, attempt, crashes) in [
-        ("ran", State::Ready, 1, 1),
-        ("only", State::Dead, 1, 1),
-        ("pill", State::Dead, 3, 3),
-        ("held", State::Scheduled, 0, 0),
-        ("stopped", State::Cancelled, 1, 1),
+        ("ran", JobState::Ready, 1, 1),
+        ("only", JobState::Dead, 1, 1),
+        ("pill", JobState::Dead, 3, 3),
+        ("held", JobState::Scheduled, 0, 0),
+        ("stopped", JobState::Cancelled, 1, 1),
     ] {
         let view = view(&to, &id(text)).await;
         assert_eq!(
@@ -446,7 +454,7 @@ pub async fn copy_reclaims_jobs_of_a_lost_runner<B: Fixture>(fixture: B) {
         assert_eq!(runners, vec!["host:lost"; crashes as usize], "{text}");
     }
     let lost = view(&to, &id("only")).await.error.map(|error| error.reason);
-    assert_eq!(lost, Some(Reason::Lost));
+    assert_eq!(lost, Some(FailureReason::Lost));
     // A reclaim has the same result.
     from.reclaim(&leases(from).await, KEEP)
         .await
@@ -481,7 +489,7 @@ pub async fn copy_overwrites_only_items_unchanged_since_it_read_them<B: Fixture>
         .expect("set");
     Hand::new(store, "s").claim_one("a").await;
     store
-        .reschedule(&job_ref("a", "moved"), Due::In(3_600_000))
+        .reschedule(&job_ref("a", "moved"), DueTime::In(3_600_000))
         .await
         .expect("moved");
     store
@@ -497,7 +505,7 @@ pub async fn copy_overwrites_only_items_unchanged_since_it_read_them<B: Fixture>
             ..old.clone()
         });
         job.job.payload = b"copied".to_vec().into();
-        Put::Job {
+        ImportWrite::Job {
             job,
             over,
             id_from: 0,
@@ -507,7 +515,7 @@ pub async fn copy_overwrites_only_items_unchanged_since_it_read_them<B: Fixture>
         put(&seen[1], free, None),
         put(&seen[1], seen[1].record, None),
     ];
-    puts.push(Put::State {
+    puts.push(ImportWrite::State {
         bucket: name("b"),
         key: "k".to_owned(),
         value: None,
@@ -558,7 +566,7 @@ pub async fn across(from: &dyn Store, to: &dyn Store, back: &dyn Store) {
 pub async fn an_import_against_the_rules_is_refused<B: Fixture>(fixture: B) {
     let store = fixture.store();
     enqueue_one(store, &job("a")).await;
-    let source = Source {
+    let source = CopySource {
         name: "s".to_owned(),
         last: 5,
         backup: false,
@@ -567,11 +575,11 @@ pub async fn an_import_against_the_rules_is_refused<B: Fixture>(fixture: B) {
     let remembered = RememberedId {
         queue: name("a"),
         id: id("x"),
-        state: State::Completed,
+        state: JobState::Completed,
         due_ms: 1,
         forget_ms: 4_000_000_000_000,
     };
-    let many = vec![Exported::Id(remembered.clone()); hourhand_store::BATCH_MAX + 1];
+    let many = vec![ExportedItem::Id(remembered.clone()); hourhand_store::BATCH_MAX + 1];
     let before = fixture.contents().await;
     assert!(matches!(
         store.import(&source, &many).await,
@@ -595,9 +603,12 @@ pub async fn an_import_against_the_rules_is_refused<B: Fixture>(fixture: B) {
         Err(StoreError::Invalid(_))
     ));
     assert_eq!(store.import(&source, &[]).await, Ok(vec![]));
-    let twice = [Exported::Id(remembered.clone()), Exported::Id(remembered)];
+    let twice = [
+        ExportedItem::Id(remembered.clone()),
+        ExportedItem::Id(remembered),
+    ];
     assert_eq!(
         store.import(&source, &twice).await,
-        Ok(vec![Imported::Copied, Imported::There])
+        Ok(vec![ImportOutcome::Copied, ImportOutcome::There])
     );
 }

@@ -1,9 +1,11 @@
 //! Stores that were copied before, in the other direction, or from a backup: each job has its newest state, and nothing
 //! runs again.
 
-use hourhand_core::job::{Due, NewJob, OnConflict, State};
+use hourhand_core::job::{DueTime, JobState, NewJob, OnConflict};
 use hourhand_core::outcome::Outcome;
-use hourhand_store::{Exported, IdMemory, Imported, JobRef, ListQuery, Settlement, Source};
+use hourhand_store::{
+    CopySource, ExportedItem, IdRetention, ImportOutcome, JobRef, ListQuery, Settlement,
+};
 
 use crate::fixture::*;
 use crate::maintain::copy::{begin, copy, export_all, import_all};
@@ -49,7 +51,7 @@ pub async fn repeated_copy_applies_changes_from_the_source<B: Fixture>(fixture: 
     from.cancel(&[job_ref("a", "stopped")], KEEP)
         .await
         .expect("cancelled");
-    from.reschedule(&job_ref("a", "moved"), Due::At(4_000_000_000_000))
+    from.reschedule(&job_ref("a", "moved"), DueTime::At(4_000_000_000_000))
         .await
         .expect("moved");
     let new = NewJob {
@@ -63,7 +65,7 @@ pub async fn repeated_copy_applies_changes_from_the_source<B: Fixture>(fixture: 
         .expect("requeued");
     from.resume(&name("again")).await.expect("resumed");
     for store in [from, &to] {
-        to.reschedule(&job_ref("a", "here"), Due::NOW)
+        to.reschedule(&job_ref("a", "here"), DueTime::NOW)
             .await
             .expect("moved");
         store
@@ -93,20 +95,20 @@ pub async fn repeated_copy_applies_changes_from_the_source<B: Fixture>(fixture: 
 
     let counts = copy(from, &to).await;
     assert_eq!(
-        counts[&Imported::Renewed],
+        counts[&ImportOutcome::Renewed],
         7,
         "six jobs and an entry: {counts:?}"
     );
     for (text, expected) in [
-        ("ends", State::Completed),
-        ("fails", State::Scheduled),
-        ("stopped", State::Cancelled),
-        ("moved", State::Scheduled),
-        ("replaced", State::Ready),
-        ("here", State::Ready),
-        ("both", State::Cancelled),
-        ("stays", State::Ready),
-        ("again", State::Ready),
+        ("ends", JobState::Completed),
+        ("fails", JobState::Scheduled),
+        ("stopped", JobState::Cancelled),
+        ("moved", JobState::Scheduled),
+        ("replaced", JobState::Ready),
+        ("here", JobState::Ready),
+        ("both", JobState::Cancelled),
+        ("stays", JobState::Ready),
+        ("again", JobState::Ready),
     ] {
         assert_eq!(state(&to, &id(text)).await, expected, "{text}");
     }
@@ -141,7 +143,7 @@ pub async fn repeated_copy_applies_changes_from_the_source<B: Fixture>(fixture: 
         "it was resumed"
     );
     let counts = copy(from, &to).await;
-    assert_eq!(counts.get(&Imported::Renewed), None, "{counts:?}");
+    assert_eq!(counts.get(&ImportOutcome::Renewed), None, "{counts:?}");
     assert_eq!(to.doctor(false).await, Ok(vec![]));
 }
 
@@ -166,7 +168,7 @@ pub async fn copying_back_applies_changes_from_the_target<B: Fixture>(fixture: B
             state(here, &id("ran")).await,
             state(here, &id("waits")).await
         ),
-        (State::Completed, State::Ready)
+        (JobState::Completed, JobState::Ready)
     );
     let found = here
         .read_state(&name("b"), &["k".to_owned(), "mine".to_owned()])
@@ -185,7 +187,7 @@ pub async fn copying_back_applies_changes_from_the_target<B: Fixture>(fixture: B
 pub async fn replaced_source_is_detected_by_its_jobs<B: Fixture>(fixture: B) {
     let (from, to) = (fixture.store(), fixture.open("target").await);
     let later = || NewJob {
-        due: Due::In(3_600_000),
+        due: DueTime::In(3_600_000),
         ..job("a")
     };
     enqueue_all(from, &vec![later(); 3]).await;
@@ -198,17 +200,17 @@ pub async fn replaced_source_is_detected_by_its_jobs<B: Fixture>(fixture: B) {
     enqueue_all(&clone, &vec![later(); 3]).await;
     let counts = copy(&clone, &to).await;
     assert_eq!(
-        counts[&Imported::Copied],
+        counts[&ImportOutcome::Copied],
         4,
         "three jobs and a queue: {counts:?}"
     );
     // A store with the same jobs that knows nothing of the first copy.
-    let other = Source {
+    let other = CopySource {
         name: "another".to_owned(),
         ..source
     };
     let counts = import_all(&to, &other, &items).await;
-    assert_eq!(counts.get(&Imported::There), Some(&3), "{counts:?}");
+    assert_eq!(counts.get(&ImportOutcome::There), Some(&3), "{counts:?}");
     assert_eq!(
         list_all(
             &to,
@@ -229,9 +231,9 @@ pub async fn an_id_that_its_job_has_left_is_free_for_one_that_comes<B: Fixture>(
     for (text, memory_ms) in [("left", 0), ("before", 3_600_000)] {
         enqueue_one(&to, &job_with_id("a", text)).await;
         let claimed = hand.claim_one("a").await;
-        let id_memory = IdMemory {
+        let id_memory = IdRetention {
             age_ms: memory_ms,
-            ..IdMemory::default()
+            ..IdRetention::default()
         };
         hand.settle_all(&[Settlement {
             id_memory,
@@ -265,7 +267,7 @@ pub async fn a_job_keeps_its_own_id_when_a_newer_one_has_it<B: Fixture>(fixture:
     hand.settle(&first, dead()).await;
     let newer = NewJob {
         on_conflict: OnConflict::Replace,
-        due: Due::In(3_600_000),
+        due: DueTime::In(3_600_000),
         ..job_with_id("a", "v")
     };
     enqueue_one(from, &newer).await;
@@ -281,7 +283,7 @@ pub async fn a_job_keeps_its_own_id_when_a_newer_one_has_it<B: Fixture>(fixture:
         copy(from, &to).await;
         assert_eq!(
             state(&to, &id("v")).await,
-            State::Scheduled,
+            JobState::Scheduled,
             "the newer one"
         );
         assert_eq!(tally(&to, "a").await.values().sum::<u64>(), 2);
@@ -300,41 +302,44 @@ pub async fn backup_jobs_that_may_have_run_are_not_run_again<B: Fixture>(fixture
         &[
             job_with_id("a", "was due"),
             NewJob {
-                due: Due::In(3_600_000),
+                due: DueTime::In(3_600_000),
                 ..job_with_id("a", "to come")
             },
         ],
     )
     .await;
-    let source = Source {
+    let source = CopySource {
         backup: true,
         ..begin(backup, &live).await
     };
     let items = export_all(backup).await;
     let counts = import_all(&live, &source, &items).await;
     assert_eq!(
-        (counts[&Imported::Doubtful], counts[&Imported::Copied]),
+        (
+            counts[&ImportOutcome::Doubtful],
+            counts[&ImportOutcome::Copied]
+        ),
         (1, 2),
         "{counts:?}"
     );
     assert_eq!(live.find(None, &id("was due")).await, Ok(vec![]));
     let doubtful = items.into_iter().find_map(|item| match item {
-        Exported::Job(job) if job.job.id == id("was due") => Some(job),
+        ExportedItem::Job(job) if job.job.id == id("was due") => Some(job),
         _ => None,
     });
     let mut job = doubtful.expect("it was exported");
     job.doubt(live.counts().await.expect("counts").now_ms * 1_000);
     import_all(
         &live,
-        &Source {
+        &CopySource {
             backup: false,
             ..source
         },
-        &[Exported::Job(job)],
+        &[ExportedItem::Job(job)],
     )
     .await;
-    assert_eq!(state(&live, &id("was due")).await, State::Dead);
-    assert_eq!(state(&live, &id("to come")).await, State::Scheduled);
+    assert_eq!(state(&live, &id("was due")).await, JobState::Dead);
+    assert_eq!(state(&live, &id("to come")).await, JobState::Scheduled);
     live.requeue(&[job_ref("a", "was due")])
         .await
         .expect("requeued");

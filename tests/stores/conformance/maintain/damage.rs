@@ -1,7 +1,7 @@
 //! What the store does with damaged data.
 
-use hourhand_core::job::State;
-use hourhand_store::{Settled, StoreError};
+use hourhand_core::job::JobState;
+use hourhand_store::{SettleReply, StoreError};
 
 use crate::fixture::*;
 
@@ -77,8 +77,8 @@ pub async fn lost_record_under_a_lease_affects_no_other_job<B: Fixture>(fixture:
             settlement(&claimed[1], completed(b"")),
         ])
         .await;
-    assert_eq!(answers[1], Settled::Done);
-    assert_eq!(state(store, &ids[1]).await, State::Completed);
+    assert_eq!(answers[1], SettleReply::Done);
+    assert_eq!(state(store, &ids[1]).await, JobState::Completed);
     assert_eq!(store.find(None, &ids[0]).await, Ok(vec![]));
 }
 

@@ -4,10 +4,10 @@
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use hourhand_core::effects::Progress;
-use hourhand_core::job::{Due, Key, NewJob, Priority, State};
-use hourhand_store::maintain::examination::Value;
-use hourhand_store::{Finding, IdMemory, LogWrite, Retention, Settlement, Store};
+use hourhand_core::effects::JobProgress;
+use hourhand_core::job::{ConcurrencyKey, DueTime, JobState, NewJob, Priority};
+use hourhand_store::maintain::examination::DiagnosticValue;
+use hourhand_store::{DoctorFinding, IdRetention, LogWrite, Retention, Settlement, Store};
 
 use crate::concurrency;
 use crate::fixture::*;
@@ -29,7 +29,7 @@ pub async fn populate(store: &dyn Store) -> Hand<'_> {
         "forgotten",
         "called-back",
     ]
-    .map(|text| in_use(text, Due::NOW))
+    .map(|text| in_use(text, DueTime::NOW))
     .to_vec();
     enqueue_all(store, &first).await;
     let mut hand = Hand::new(store, "s1");
@@ -47,7 +47,7 @@ pub async fn populate(store: &dyn Store) -> Hand<'_> {
         text: format!("{text} says"),
         progress: None,
     };
-    let progress = Some(Progress {
+    let progress = Some(JobProgress {
         percent: 40,
         message: "2 of 5".to_owned(),
     });
@@ -86,26 +86,26 @@ pub async fn populate(store: &dyn Store) -> Hand<'_> {
     enqueue_all(
         store,
         &[
-            in_use("waits", Due::In(3_600_000)),
+            in_use("waits", DueTime::In(3_600_000)),
             NewJob {
                 priority: Priority::High,
-                ..in_use("urgent", Due::In(3_600_000))
+                ..in_use("urgent", DueTime::In(3_600_000))
             },
             NewJob {
                 queue: name("a"),
-                ..in_use("7-abcde", Due::In(3_600_000))
+                ..in_use("7-abcde", DueTime::In(3_600_000))
             },
-            in_use("stopped", Due::In(3_600_000)),
-            in_use("in-order", Due::In(3_600_000)).with_key(Key::Ordering("7")),
-            in_use("limited", Due::In(3_600_000))
-                .with_key(Key::Limit("7"))
+            in_use("stopped", DueTime::In(3_600_000)),
+            in_use("in-order", DueTime::In(3_600_000)).with_key(ConcurrencyKey::Ordering("7")),
+            in_use("limited", DueTime::In(3_600_000))
+                .with_key(ConcurrencyKey::Limit("7"))
                 .in_batch("b"),
             NewJob {
-                due: Due::In(3_600_000),
+                due: DueTime::In(3_600_000),
                 ..job("b")
             },
             NewJob {
-                due: Due::In(SOON_MS),
+                due: DueTime::In(SOON_MS),
                 ..job("held")
             },
         ],
@@ -135,7 +135,7 @@ pub async fn remember(store: &dyn Store) {
 }
 
 /// The doctor's findings without a repair.
-pub async fn findings(store: &dyn Store) -> Vec<Finding> {
+pub async fn findings(store: &dyn Store) -> Vec<DoctorFinding> {
     store.doctor(false).await.expect("the doctor looks")
 }
 
@@ -169,7 +169,7 @@ pub async fn an_examination_measures_and_changes_nothing<B: Fixture>(fixture: B)
     let before = fixture.contents().await;
     let found = store.examine().await.expect("it can be looked at");
     assert_eq!(fixture.contents().await, before);
-    let open: Vec<&Finding> = found
+    let open: Vec<&DoctorFinding> = found
         .findings
         .iter()
         .filter(|finding| finding.is_open_error())
@@ -181,7 +181,7 @@ pub async fn an_examination_measures_and_changes_nothing<B: Fixture>(fixture: B)
         found.findings
     );
     let measured = |name: &str| match found.facts.get(name) {
-        Some(Value::Decimal(ms)) => *ms,
+        Some(DiagnosticValue::Decimal(ms)) => *ms,
         other => panic!("{name}: {other:?}"),
     };
     assert!(
@@ -190,7 +190,7 @@ pub async fn an_examination_measures_and_changes_nothing<B: Fixture>(fixture: B)
     );
     assert!(measured("round_trip_max_ms") >= measured("round_trip_median_ms"));
     assert!(
-        matches!(found.facts.get("version"), Some(Value::Text(_))),
+        matches!(found.facts.get("version"), Some(DiagnosticValue::Text(_))),
         "{:?}",
         found.facts
     );
@@ -206,7 +206,7 @@ pub async fn an_examination_measures_and_changes_nothing<B: Fixture>(fixture: B)
         return;
     }
     let found = store.examine().await.expect("it can be looked at").findings;
-    let clock: Vec<&Finding> = found
+    let clock: Vec<&DoctorFinding> = found
         .iter()
         .filter(|finding| finding.check == "clock")
         .collect();
@@ -277,7 +277,7 @@ pub async fn a_record_lost_under_a_lease_is_found_and_mended<B: Fixture>(fixture
     assert_eq!(findings(store).await, []);
     assert_eq!(leases(store).await.len(), 1);
     hand.complete(&claimed[1]).await;
-    assert_eq!(state(store, &ids[1]).await, State::Completed);
+    assert_eq!(state(store, &ids[1]).await, JobState::Completed);
     assert_eq!(findings(store).await, []);
 }
 
@@ -300,7 +300,7 @@ pub async fn operator_actions_cause_no_findings<B: Fixture>(fixture: B) {
         &[job_with_id("a", "waits"), job_with_id("a", "forgotten")],
     )
     .await;
-    let memory = IdMemory {
+    let memory = IdRetention {
         age_ms: 1,
         bytes: 0,
     };

@@ -2,7 +2,7 @@
 
 use std::collections::VecDeque;
 
-use hourhand_store::{ClaimedJob, JobRef, LeaseSeen, SessionId};
+use hourhand_store::{ClaimedJob, JobRef, ListedLease, SessionId};
 
 use super::generate::crossed::Manifest;
 use super::ops::{Answer, Op};
@@ -41,7 +41,7 @@ pub(super) struct Actors {
     /// Lost sessions, which claim no more.
     pub(super) lost: Vec<SessionId>,
     /// Leases that are invalid, or soon will be.
-    pub(super) old: VecDeque<LeaseSeen>,
+    pub(super) old: VecDeque<ListedLease>,
     /// Jobs that were claimed earlier.
     pub(super) claimed: VecDeque<ClaimedJob>,
     /// Generated ids, and names of jobs whose ids newer ones have.
@@ -114,7 +114,7 @@ impl Actors {
                 }
             }
             (Op::Settle(settlements), _) => {
-                let used = |seen: &LeaseSeen| settlements.iter().any(|s| s.lease == seen.lease);
+                let used = |seen: &ListedLease| settlements.iter().any(|s| s.lease == seen.lease);
                 self.old.extend(model.leases().into_iter().filter(used));
             }
             (Op::Reclaim(leases, _), _) => self.old.extend(leases.iter().cloned()),

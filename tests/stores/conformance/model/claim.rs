@@ -5,7 +5,7 @@ mod shares;
 
 use anyhow::{Context, Result, ensure};
 use hourhand_core::job::Priority;
-use hourhand_store::{ClaimRequest, Claimed, ClaimedJob, FleetLimits, LaneClaim, LaneHead};
+use hourhand_store::{ClaimReply, ClaimRequest, ClaimedJob, FleetLimits, LaneClaim, LaneNextDue};
 
 use self::shares::{Eligible, Picked, Rooms};
 use super::gates::Gate;
@@ -70,7 +70,7 @@ impl Model {
     pub(super) fn claim(
         &mut self,
         request: &ClaimRequest,
-        claimed: &Claimed,
+        claimed: &ClaimReply,
         seen: &Seen,
     ) -> Result<()> {
         let (now_us, now_ms) = (claimed.now_us, claimed.now_us / 1_000);
@@ -180,7 +180,7 @@ impl Model {
         &mut self,
         request: &ClaimRequest,
         open: &[&LaneClaim],
-        claimed: &Claimed,
+        claimed: &ClaimReply,
         postponed: &[Key],
     ) -> Result<()> {
         let now_ms = claimed.now_us / 1_000;
@@ -342,7 +342,7 @@ impl Model {
         &self,
         request: &ClaimRequest,
         open: &[&LaneClaim],
-        claimed: &Claimed,
+        claimed: &ClaimReply,
     ) -> Result<()> {
         ensure!(
             claimed.heads.len() == request.lanes.len(),
@@ -363,13 +363,13 @@ impl Model {
                     .find(|job| job.of.lane == of.lane && job.is_suspect == suspect);
                 job.map(|job| job.start_ms.max(from_ms))
             };
-            let expected = LaneHead {
+            let expected = LaneNextDue {
                 due_ms: first(false),
                 suspect_ms: first(true),
             };
             // With a rate, every time until the next millisecond means now.
             let now_ms = if rate.is_some() { now_ms + 1 } else { 0 };
-            let times = |head: &LaneHead| {
+            let times = |head: &LaneNextDue| {
                 [head.due_ms, head.suspect_ms].map(|ms| ms.map(|ms| ms.max(now_ms)))
             };
             ensure!(

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 
 use anyhow::{Context, Result, ensure};
-use hourhand_core::job::State;
+use hourhand_core::job::JobState;
 use hourhand_harness::seeds::SEED_VARIABLE;
 use hourhand_store::{BatchQuery, JobRef, Lane, ListQuery, Store};
 
@@ -301,7 +301,7 @@ async fn look_after(
 }
 
 /// The jobs of a finished index.
-async fn index(store: &dyn Store, lane: &Lane, state: State) -> BTreeSet<Key> {
+async fn index(store: &dyn Store, lane: &Lane, state: JobState) -> BTreeSet<Key> {
     let query = ListQuery {
         queue: Some(lane.queue.clone()),
         kind: Some(lane.kind.clone()),

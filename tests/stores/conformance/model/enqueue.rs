@@ -6,9 +6,9 @@ use std::collections::BTreeSet;
 
 use anyhow::{Context, Result, ensure};
 use hourhand_core::job::facts::{META_BATCH, set};
-use hourhand_core::job::{Due, Key as JobKey, NewJob, OnConflict, State};
+use hourhand_core::job::{ConcurrencyKey as JobKey, DueTime, JobState, NewJob, OnConflict};
 use hourhand_core::names::JobId;
-use hourhand_store::{Disposition, Enqueued};
+use hourhand_store::{EnqueueDisposition, EnqueueReply};
 
 use super::history::Life;
 use super::hits::Rule;
@@ -21,7 +21,7 @@ impl Model {
     pub(super) fn enqueue(
         &mut self,
         jobs: &[NewJob],
-        answers: &[Enqueued],
+        answers: &[EnqueueReply],
         now: Window,
     ) -> Result<()> {
         ensure!(
@@ -42,7 +42,7 @@ impl Model {
     fn enqueue_one(
         &mut self,
         asked: &NewJob,
-        answer: &Enqueued,
+        answer: &EnqueueReply,
         now: Window,
         fresh: &mut BTreeSet<Key>,
     ) -> Result<()> {
@@ -61,10 +61,13 @@ impl Model {
             "it was {:?}, expected {expected:?}",
             answer.disposition
         );
-        if matches!(expected, Disposition::Kept | Disposition::Conflict) {
+        if matches!(
+            expected,
+            EnqueueDisposition::Kept | EnqueueDisposition::Conflict
+        ) {
             return self.left_alone(&key, answer, now);
         }
-        let due = if expected == Disposition::Created {
+        let due = if expected == EnqueueDisposition::Created {
             first_due(asked, now)
         } else {
             self.debounce(&key, asked, now)
@@ -77,9 +80,9 @@ impl Model {
             answer.due_ms
         );
         let expected_state = if answer.due_ms <= now.hi {
-            State::Ready
+            JobState::Ready
         } else {
-            State::Scheduled
+            JobState::Scheduled
         };
         ensure!(
             answer.state == expected_state || due_is_open(answer.due_ms, now),
@@ -87,10 +90,10 @@ impl Model {
             answer.state
         );
         match expected {
-            Disposition::Created => {
+            EnqueueDisposition::Created => {
                 self.create(asked, &answer.id, Window::exact(answer.due_ms), now)
             }
-            Disposition::Replaced => self.replace(&key, asked, answer, now),
+            EnqueueDisposition::Replaced => self.replace(&key, asked, answer, now),
             _ => self.move_old(&key, asked, answer, now, fresh.contains(&key)),
         }
         fresh.insert(key);
@@ -140,11 +143,11 @@ impl Model {
         &mut self,
         asked: &NewJob,
         key: &Key,
-        said: Disposition,
+        said: EnqueueDisposition,
         now: Window,
-    ) -> Disposition {
+    ) -> EnqueueDisposition {
         if self.has_freed_id(asked, key, now) {
-            return Disposition::Created;
+            return EnqueueDisposition::Created;
         }
         let takes_place = matches!(
             asked.on_conflict,
@@ -158,14 +161,14 @@ impl Model {
                 .filter(|_| !job.followed)
                 .map(|end| (end.forget, false)),
             (None, Some(old)) => Some((old.forget, old.maybe_gone)),
-            (None, None) => return Disposition::Created,
+            (None, None) => return EnqueueDisposition::Created,
         };
         if let Some((forget, maybe_gone)) = ended {
             match (now.reached(forget.lo), now.reached(forget.hi)) {
-                _ if takes_place => return Disposition::Created,
-                (_, Some(true)) => return Disposition::Created,
+                _ if takes_place => return EnqueueDisposition::Created,
+                (_, Some(true)) => return EnqueueDisposition::Created,
                 (Some(false), _) if !maybe_gone => {}
-                _ if said == Disposition::Created => return said,
+                _ if said == EnqueueDisposition::Created => return said,
                 _ => {}
             }
         }
@@ -180,15 +183,15 @@ impl Model {
                 asked.on_conflict == OnConflict::Keep,
                 Rule::OtherKindConflicts,
             );
-            return Disposition::Conflict;
+            return EnqueueDisposition::Conflict;
         }
         match asked.on_conflict {
-            OnConflict::Keep => Disposition::Kept,
-            OnConflict::Replace if free => Disposition::Replaced,
+            OnConflict::Keep => EnqueueDisposition::Kept,
+            OnConflict::Replace if free => EnqueueDisposition::Replaced,
             OnConflict::Reschedule if free && self.could_start(key, asked, now) => {
-                Disposition::Rescheduled
+                EnqueueDisposition::Rescheduled
             }
-            _ => Disposition::Conflict,
+            _ => EnqueueDisposition::Conflict,
         }
     }
 
@@ -204,9 +207,9 @@ impl Model {
                 .is_none_or(|batch| old.job.key() != Some(JobKey::AfterBatch(batch)))
     }
 
-    fn left_alone(&self, key: &Key, answer: &Enqueued, now: Window) -> Result<()> {
+    fn left_alone(&self, key: &Key, answer: &EnqueueReply, now: Window) -> Result<()> {
         let (states, due_ms) = match (self.jobs.get(key), self.remembered.get(key)) {
-            (Some(job), _) if job.is_leased_for_key() => (vec![State::Scheduled], job.due()),
+            (Some(job), _) if job.is_leased_for_key() => (vec![JobState::Scheduled], job.due()),
             (Some(job), _) => (job.states(now), job.due()),
             (None, Some(old)) => (vec![old.state], old.due_ms),
             (None, None) => anyhow::bail!("nothing of that id is known"),
@@ -252,7 +255,7 @@ impl Model {
     }
 
     /// The new job has the old one's id, record and place. With `at_latest`, it also has the time of the first enqueue.
-    fn replace(&mut self, key: &Key, asked: &NewJob, answer: &Enqueued, now: Window) {
+    fn replace(&mut self, key: &Key, asked: &NewJob, answer: &EnqueueReply, now: Window) {
         let Some(old) = self.jobs.get(key).cloned() else {
             return;
         };
@@ -287,7 +290,14 @@ impl Model {
         self.leave_batches(&old, None, now);
     }
 
-    fn move_old(&mut self, key: &Key, asked: &NewJob, answer: &Enqueued, now: Window, told: bool) {
+    fn move_old(
+        &mut self,
+        key: &Key,
+        asked: &NewJob,
+        answer: &EnqueueReply,
+        now: Window,
+        told: bool,
+    ) {
         let Some(job) = self.jobs.get_mut(key) else {
             return;
         };
@@ -312,8 +322,8 @@ impl Model {
 }
 
 /// The requested time of day, unless it has passed. Overdue jobs keep their order when the clock is corrected.
-pub(super) fn time_of_day(due: Due, now: Window) -> Option<u64> {
-    if let Due::At(ms) = due {
+pub(super) fn time_of_day(due: DueTime, now: Window) -> Option<u64> {
+    if let DueTime::At(ms) = due {
         Some(ms).filter(|ms| *ms >= now.lo)
     } else {
         None
@@ -321,10 +331,10 @@ pub(super) fn time_of_day(due: Due, now: Window) -> Option<u64> {
 }
 
 /// When a job is due that was enqueued at `now`. A time in the past is kept.
-pub(super) fn due_window(due: Due, now: Window) -> Window {
+pub(super) fn due_window(due: DueTime, now: Window) -> Window {
     match due {
-        Due::In(ms) => now.plus(ms),
-        Due::At(ms) => Window::exact(ms.max(1)),
+        DueTime::In(ms) => now.plus(ms),
+        DueTime::At(ms) => Window::exact(ms.max(1)),
     }
 }
 

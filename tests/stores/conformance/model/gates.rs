@@ -6,9 +6,9 @@ pub(super) mod rates;
 use std::collections::BTreeMap;
 
 use anyhow::{Result, ensure};
-use hourhand_core::job::{JobView, Key as JobKey, State};
+use hourhand_core::job::{ConcurrencyKey as JobKey, JobState, JobView};
 use hourhand_core::names::Name;
-use hourhand_store::{GetsKey, Lane, Limits, RecallAction};
+use hourhand_store::{JobKeyAssignment, Lane, RecallAction, ThroughputLimits};
 
 use super::hits::Rule;
 use super::job::{ModelJob, Spot};
@@ -116,10 +116,10 @@ impl Model {
     }
 
     /// The limits of a key. Those of limit keys come from the last claim from their lane.
-    pub(super) fn limits_of(&self, gate: &Gate) -> Limits {
+    pub(super) fn limits_of(&self, gate: &Gate) -> ThroughputLimits {
         match gate {
             Gate::Limit(lane, _) => self.key_limits.get(lane).copied().unwrap_or_default(),
-            _ => Limits {
+            _ => ThroughputLimits {
                 concurrency: Some(1),
                 rate: None,
             },
@@ -149,7 +149,7 @@ impl Model {
                 .iter()
                 .find(|(key, ..)| key.1 == *id && key.0 == *queue);
             let standing = found
-                .filter(|_| view.state == State::Ready)
+                .filter(|_| view.state == JobState::Ready)
                 .map(|(.., standing)| standing);
             let fits = match (standing, view.blocked.as_ref().map(|blocked| &blocked.by)) {
                 (None, None) => true,
@@ -209,9 +209,14 @@ impl Model {
         }
     }
 
-    pub(super) fn give_keys(&mut self, jobs: &[GetsKey], given: u64, now: Window) -> Result<()> {
+    pub(super) fn give_keys(
+        &mut self,
+        jobs: &[JobKeyAssignment],
+        given: u64,
+        now: Window,
+    ) -> Result<()> {
         let mut expected = 0;
-        for GetsKey { job: claimed, .. } in jobs {
+        for JobKeyAssignment { job: claimed, .. } in jobs {
             let Some(key) = self.leased(&claimed.lease) else {
                 continue;
             };

@@ -5,11 +5,11 @@ mod effects;
 mod ids;
 mod jobs;
 
-use hourhand_core::effects::Progress;
-use hourhand_core::job::{DELAY_MS_MAX, Due, NewJob, State};
+use hourhand_core::effects::JobProgress;
+use hourhand_core::job::{DELAY_MS_MAX, DueTime, JobState, NewJob};
 use hourhand_core::names::{JobId, Name};
 use hourhand_store::{
-    BATCH_MAX, ClaimRequest, ClaimedJob, JobRef, Lane, LaneClaim, LeaseSeen, ListQuery, LogWrite,
+    BATCH_MAX, ClaimRequest, ClaimedJob, JobRef, Lane, LaneClaim, ListQuery, ListedLease, LogWrite,
     Retention,
 };
 
@@ -131,15 +131,15 @@ fn jobs(random: &mut Random, model: &Model, actors: &mut Actors, most: usize) ->
 }
 
 /// Mostly now or within the run, otherwise far ahead, so that the exact moment rarely matters.
-pub(super) fn due(random: &mut Random, now_ms: u64) -> Due {
+pub(super) fn due(random: &mut Random, now_ms: u64) -> DueTime {
     let far = FAR_MS + random.below(1_000) as u64;
     match random.below(12) {
-        0..=4 => Due::NOW,
-        5..=7 => Due::In(random.below(50) as u64),
-        8 => Due::At(now_ms - random.below(1_000) as u64),
-        9 => Due::At(now_ms + random.below(40) as u64),
-        10 => Due::In(far),
-        _ => Due::At(now_ms + far),
+        0..=4 => DueTime::NOW,
+        5..=7 => DueTime::In(random.below(50) as u64),
+        8 => DueTime::At(now_ms - random.below(1_000) as u64),
+        9 => DueTime::At(now_ms + random.below(40) as u64),
+        10 => DueTime::In(far),
+        _ => DueTime::At(now_ms + far),
     }
 }
 
@@ -223,9 +223,9 @@ fn claim(random: &mut Random, model: &Model, actors: &Actors) -> ClaimRequest {
 }
 
 /// Mostly a valid lease, sometimes an invalid one.
-pub(super) fn lease(random: &mut Random, model: &Model, actors: &Actors) -> Option<LeaseSeen> {
+pub(super) fn lease(random: &mut Random, model: &Model, actors: &Actors) -> Option<ListedLease> {
     let now = model.leases();
-    let old: Vec<LeaseSeen> = actors.old.iter().cloned().collect();
+    let old: Vec<ListedLease> = actors.old.iter().cloned().collect();
     if !old.is_empty() && (now.is_empty() || random.once_in(6)) {
         return Some(random.pick(&old));
     }
@@ -246,7 +246,7 @@ fn logs(random: &mut Random, model: &Model, actors: &Actors) -> Vec<LogWrite> {
             .leased(&seen.lease)
             .and_then(|key| Some(model.jobs.get(&key)?.taken()?.attempt));
         let text = format!("line {}\n", random.below(1_000)).repeat(random.below(4));
-        let progress = random.once_in(2).then(|| Progress {
+        let progress = random.once_in(2).then(|| JobProgress {
             percent: random.below(101) as u8,
             message: random.pick(&["", "1 of 2", "two\nlines"]).to_owned(),
         });
@@ -305,7 +305,7 @@ fn query(random: &mut Random, actors: &Actors, now_ms: u64) -> ListQuery {
     query.queue = random.once_in(3).then(|| queue(random));
     query.kind = random.once_in(3).then(|| name(random.pick(&KINDS)));
     for _ in 0..random.below(3) {
-        let state = random.pick(&State::ALL);
+        let state = random.pick(&JobState::ALL);
         if !query.states.contains(&state) {
             query.states.push(state);
         }
@@ -334,7 +334,7 @@ fn refused(random: &mut Random, model: &Model, actors: &Actors, now_ms: u64) -> 
         }
         1 => {
             let mut jobs = jobs::batch(random, model, actors, now_ms);
-            let far = Due::At(now_ms + DELAY_MS_MAX + FAR_MS * 100);
+            let far = DueTime::At(now_ms + DELAY_MS_MAX + FAR_MS * 100);
             jobs.push(NewJob {
                 due: far,
                 ..NewJob::new(name(KINDS[0]))

@@ -2,8 +2,8 @@
 
 use anyhow::{Result, ensure};
 use hourhand_core::job::JobView;
-use hourhand_core::outcome::{HISTORY_FIRST, HISTORY_LAST, HistoryEvent, Outcome, Reason};
-use hourhand_store::RunFacts;
+use hourhand_core::outcome::{FailureReason, HISTORY_FIRST, HISTORY_LAST, HistoryEvent, Outcome};
+use hourhand_store::AttemptDetails;
 
 use super::window::Window;
 
@@ -31,7 +31,7 @@ struct Told {
     at_us: Window,
     runner: Option<String>,
     handler: Option<String>,
-    reason: Option<Reason>,
+    reason: Option<FailureReason>,
     message: Message,
 }
 
@@ -50,7 +50,7 @@ impl Told {
 
 #[derive(Debug, Clone)]
 struct Fault {
-    reason: Reason,
+    reason: FailureReason,
     message: Message,
     attempt: u32,
     at_us: Window,
@@ -114,7 +114,7 @@ impl Life {
     }
 
     /// A run with its outcome.
-    pub(super) fn run(&mut self, run: &RunFacts, attempt: u32, outcome: &Outcome) {
+    pub(super) fn run(&mut self, run: &AttemptDetails, attempt: u32, outcome: &Outcome) {
         let ended_us = run.started_us + run.duration_us;
         let (runner, handler) = (Some(run.runner.clone()), Some(run.handler.clone()));
         let started = self.tell("started", attempt, Window::exact(run.started_us));
@@ -196,7 +196,7 @@ impl Life {
     pub(super) fn cancelled(&mut self, attempt: u32, now: Window) {
         self.tell("cancelled", attempt, now.micros()).message = Message::Any;
         self.error = Some(Fault {
-            reason: Reason::Cancelled,
+            reason: FailureReason::Cancelled,
             message: Message::Any,
             attempt,
             at_us: now.micros(),
@@ -227,7 +227,7 @@ impl Life {
     pub(super) fn reclaimed(&mut self, attempt: u32, runner: Option<String>, now: Window) {
         let told = self.tell("reclaimed", attempt, now.micros());
         (told.runner, told.reason, told.message) =
-            (runner.clone(), Some(Reason::Lost), Message::Any);
+            (runner.clone(), Some(FailureReason::Lost), Message::Any);
         self.lost(attempt, now);
         (self.started_us, self.lateness_us, self.handler) = (None, None, None);
         self.runner = runner;
@@ -236,14 +236,14 @@ impl Life {
     /// That was the last crash or attempt.
     pub(super) fn given_up(&mut self, attempt: u32, now: Window) {
         let told = self.tell("dead", attempt, now.micros());
-        (told.reason, told.message) = (Some(Reason::Lost), Message::Any);
+        (told.reason, told.message) = (Some(FailureReason::Lost), Message::Any);
         self.lost(attempt, now);
     }
 
     fn lost(&mut self, attempt: u32, now: Window) {
         let at_us = now.micros();
         self.error = Some(Fault {
-            reason: Reason::Lost,
+            reason: FailureReason::Lost,
             message: Message::Any,
             attempt,
             at_us,
@@ -331,7 +331,7 @@ impl Life {
     }
 }
 
-fn reason_of(outcome: &Outcome) -> (Option<Reason>, Option<String>) {
+fn reason_of(outcome: &Outcome) -> (Option<FailureReason>, Option<String>) {
     let some = |text: &String| (!text.is_empty()).then(|| text.clone());
     match outcome {
         Outcome::Retry {

@@ -4,8 +4,8 @@ pub(super) mod deadline;
 
 use anyhow::{Context, Result, ensure};
 use bytes::Bytes;
-use hourhand_core::effects::Progress;
-use hourhand_core::job::{CRASHES_MAX, Job, JobView, MAX_ATTEMPTS_DEFAULT, NewJob, State};
+use hourhand_core::effects::JobProgress;
+use hourhand_core::job::{CRASHES_MAX, Job, JobState, JobView, MAX_ATTEMPTS_DEFAULT, NewJob};
 use hourhand_core::names::JobId;
 use hourhand_store::{ClaimedJob, Lane, Lease, RecallAction, SessionId};
 
@@ -66,7 +66,7 @@ impl Taken {
 /// The end of a job, and how long it is kept. All in milliseconds since 1970.
 #[derive(Debug, Clone)]
 pub(super) struct Finished {
-    pub(super) state: State,
+    pub(super) state: JobState,
     pub(super) ended: Window,
     /// `None` for never.
     pub(super) expire: Option<Window>,
@@ -122,7 +122,7 @@ pub(super) struct ModelJob {
     /// Conflicts in a row until then.
     pub(super) conflicts: u32,
     /// The last reported progress, with its lease.
-    pub(super) progress: Option<(Progress, u32, (SessionId, u64))>,
+    pub(super) progress: Option<(JobProgress, u32, (SessionId, u64))>,
     pub(super) life: Life,
     pub(super) result: Option<Bytes>,
     /// Number of requeues, attempt and text of each.
@@ -319,7 +319,7 @@ impl ModelJob {
     }
 
     /// The states in which it may show itself at a moment.
-    pub(super) fn states(&self, now: Window) -> Vec<State> {
+    pub(super) fn states(&self, now: Window) -> Vec<JobState> {
         let mut states = Vec::new();
         if let Spot::Finished(finished) = &self.spot {
             return vec![finished.state];
@@ -327,13 +327,13 @@ impl ModelJob {
         let due = Window::reached(now, self.due());
         if due != Some(false) {
             states.push(if self.waits() || self.is_leased_for_key() {
-                State::Ready
+                JobState::Ready
             } else {
-                State::Running
+                JobState::Running
             });
         }
         if due != Some(true) {
-            states.push(State::Scheduled);
+            states.push(JobState::Scheduled);
         }
         states
     }
@@ -425,7 +425,7 @@ impl ModelJob {
             "the state is {}, expected {states:?}",
             seen.state
         );
-        let running = seen.state == State::Running;
+        let running = seen.state == JobState::Running;
         let own = self
             .max
             .or(self.job.max_attempts)

@@ -3,9 +3,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::{Context, Result, ensure};
-use hourhand_core::job::{JobView, State};
+use hourhand_core::job::{JobState, JobView};
 use hourhand_core::names::{JobId, Name};
-use hourhand_store::{AttemptLog, Counts, Lane, LeaseSeen, ListQuery, QueueCounts, SessionSeen};
+use hourhand_store::{
+    AttemptLog, Lane, ListQuery, ListedLease, NamespaceCounts, QueueCounts, SessionSnapshot,
+};
 
 use super::job::ModelJob;
 use super::state::{Key, Model};
@@ -16,7 +18,7 @@ pub(super) const INDEX_LIMIT: usize = 1_000;
 
 impl Model {
     /// Compares all counts, at the moment that they name.
-    pub(super) fn counts(&self, counts: &Counts) -> Result<()> {
+    pub(super) fn counts(&self, counts: &NamespaceCounts) -> Result<()> {
         let others = (counts.stale_total, counts.orphans, counts.quarantined);
         ensure!(
             others == (self.stale, 0, 0),
@@ -110,10 +112,10 @@ impl Model {
         for (key, job) in self.jobs.iter().filter(|(key, _)| key.0 == *queue) {
             let start_ms = starts.get(key).copied();
             match job.states(Window::exact(now_ms))[0] {
-                State::Scheduled => counts.scheduled += 1,
+                JobState::Scheduled => counts.scheduled += 1,
                 // Counts go by due times alone.
-                State::Ready if job.is_leased_for_key() => counts.running += 1,
-                State::Ready => match start_ms.filter(|at_ms| *at_ms <= now_ms) {
+                JobState::Ready if job.is_leased_for_key() => counts.running += 1,
+                JobState::Ready => match start_ms.filter(|at_ms| *at_ms <= now_ms) {
                     Some(at_ms) => {
                         counts.ready += 1;
                         counts.overdue += u64::from(
@@ -122,10 +124,10 @@ impl Model {
                     }
                     None => counts.blocked += 1,
                 },
-                State::Running => counts.running += 1,
-                State::Completed => counts.completed += 1,
-                State::Dead => counts.dead += 1,
-                State::Cancelled => counts.cancelled += 1,
+                JobState::Running => counts.running += 1,
+                JobState::Completed => counts.completed += 1,
+                JobState::Dead => counts.dead += 1,
+                JobState::Cancelled => counts.cancelled += 1,
             }
             counts.oldest_due_ms = counts.oldest_due_ms.into_iter().chain(since_ms(key)).min();
         }
@@ -229,7 +231,7 @@ impl Model {
         Ok(())
     }
 
-    pub(super) fn check_leases(&self, seen: &[LeaseSeen]) -> Result<()> {
+    pub(super) fn check_leases(&self, seen: &[ListedLease]) -> Result<()> {
         let expected = self.leases();
         ensure!(
             seen == expected,
@@ -249,7 +251,7 @@ impl Model {
     }
 
     /// Compares the registered sessions, each with the beat and text of its last heartbeat.
-    pub(super) fn check_registered(&self, seen: &[SessionSeen]) -> Result<()> {
+    pub(super) fn check_registered(&self, seen: &[SessionSnapshot]) -> Result<()> {
         let names: BTreeSet<_> = seen.iter().map(|seen| &seen.session).collect();
         let expected: BTreeSet<_> = self.sessions.keys().collect();
         ensure!(
@@ -261,7 +263,7 @@ impl Model {
 
     pub(super) fn check_sessions<'a>(
         &self,
-        seen: impl Iterator<Item = &'a SessionSeen>,
+        seen: impl Iterator<Item = &'a SessionSnapshot>,
     ) -> Result<()> {
         for seen in seen {
             let beat = self
@@ -313,7 +315,7 @@ fn wanted(job: &ModelJob, may_start: Option<bool>, query: &ListQuery, now: Windo
         .map_or(Some(true), |text| job.life.error_has(text));
     let states = job.states(now);
     // For each state that it may be in: whether the query wants that.
-    let wants = |state: &State| match query.blocked.filter(|_| *state == State::Ready) {
+    let wants = |state: &JobState| match query.blocked.filter(|_| *state == JobState::Ready) {
         _ if !query.states.is_empty() && !query.states.contains(state) => Some(false),
         Some(blocked) => may_start.map(|may_start| may_start != blocked),
         None => Some(true),

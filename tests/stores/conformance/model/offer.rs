@@ -1,7 +1,7 @@
 //! The model's offers: jobs in flight are leased again, or made again if the store does not know them.
 
 use anyhow::{Context, Result, ensure};
-use hourhand_store::{ClaimedJob, Lease, LeaseSeen, Offered};
+use hourhand_store::{ClaimedJob, JobRestoreOutcome, Lease, ListedLease};
 
 use super::job::{ModelJob, Spot, Taken};
 use super::state::{Key, Model};
@@ -12,8 +12,8 @@ impl Model {
     pub(super) fn offer(
         &mut self,
         jobs: &[ClaimedJob],
-        answers: &[Offered],
-        leases: &[LeaseSeen],
+        answers: &[JobRestoreOutcome],
+        leases: &[ListedLease],
         now: Window,
     ) -> Result<()> {
         ensure!(
@@ -32,22 +32,22 @@ impl Model {
     fn offer_one(
         &mut self,
         offered: &ClaimedJob,
-        answer: Offered,
-        leases: &[LeaseSeen],
+        answer: JobRestoreOutcome,
+        leases: &[ListedLease],
         now: Window,
     ) -> Result<()> {
         let key = self.key_of(offered);
         if let Some(record) = self.has(offered) {
             ensure!(
-                answer == Offered::Kept { record },
+                answer == JobRestoreOutcome::Kept { record },
                 "expected it to be kept as {record}"
             );
             return Ok(());
         }
         let expected = self.fate(&key, offered, answer, now);
         let record = match (expected, answer) {
-            (false, Offered::Taken) => return Ok(()),
-            (true, Offered::Restored { record }) => record,
+            (false, JobRestoreOutcome::Taken) => return Ok(()),
+            (true, JobRestoreOutcome::Restored { record }) => record,
             _ => anyhow::bail!("expected that it was restored: {expected}"),
         };
         let lease = Lease {
@@ -105,7 +105,7 @@ impl Model {
 
     /// Whether an offer is accepted. If it depends on the exact moment whether an id is remembered, the store's answer
     /// counts.
-    fn fate(&self, key: &Key, offered: &ClaimedJob, said: Offered, now: Window) -> bool {
+    fn fate(&self, key: &Key, offered: &ClaimedJob, said: JobRestoreOutcome, now: Window) -> bool {
         match (self.jobs.get(key), self.remembered.get(key)) {
             (Some(job), _) if came_before(job, offered) => true,
             (Some(job), _) => {
@@ -121,7 +121,7 @@ impl Model {
             (None, Some(old)) => match (now.reached(old.forget.lo), now.reached(old.forget.hi)) {
                 (_, Some(true)) => true,
                 (Some(false), _) if !old.maybe_gone => false,
-                _ => said != Offered::Taken,
+                _ => said != JobRestoreOutcome::Taken,
             },
             (None, None) => true,
         }

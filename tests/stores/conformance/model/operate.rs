@@ -1,9 +1,11 @@
 //! The model's operators: what each verb does to a job in each state.
 
 use anyhow::{Context, Result, ensure};
-use hourhand_core::job::{Due, State};
+use hourhand_core::job::{DueTime, JobState};
 use hourhand_core::names::Name;
-use hourhand_store::{Edit, JobRef, Life, RecallAction, Retention, Verdict};
+use hourhand_store::{
+    JobChangeOutcome, JobLifecycleFlags, JobRef, PayloadEdit, RecallAction, Retention,
+};
 
 use super::enqueue::{due_window, time_of_day};
 use super::hits::Rule;
@@ -16,8 +18,8 @@ impl Model {
     pub(super) fn each(
         &mut self,
         jobs: &[JobRef],
-        verdicts: &[Verdict],
-        mut verb: impl FnMut(&mut Self, &Key) -> Verdict,
+        verdicts: &[JobChangeOutcome],
+        mut verb: impl FnMut(&mut Self, &Key) -> JobChangeOutcome,
     ) -> Result<()> {
         ensure!(
             verdicts.len() == jobs.len(),
@@ -36,17 +38,26 @@ impl Model {
     }
 
     /// Cancelling by an id also cancels the open jobs of its kind that its holder follows.
-    pub(super) fn cancel(&mut self, key: &Key, retention: Retention, now: Window) -> Verdict {
+    pub(super) fn cancel(
+        &mut self,
+        key: &Key,
+        retention: Retention,
+        now: Window,
+    ) -> JobChangeOutcome {
         let is_cancelled = |job: &ModelJob| {
             job.finished()
-                .is_none_or(|end| end.state == State::Cancelled)
+                .is_none_or(|end| end.state == JobState::Cancelled)
         };
         let holder = self
             .jobs
             .get(key)
             .filter(|job| !job.followed && is_cancelled(job));
-        let holder = holder
-            .filter(|job| !matches!(job.job.key(), Some(hourhand_core::job::Key::AfterBatch(_))));
+        let holder = holder.filter(|job| {
+            !matches!(
+                job.job.key(),
+                Some(hourhand_core::job::ConcurrencyKey::AfterBatch(_))
+            )
+        });
         let mut all = holder.map(|job| self.earlier_jobs(job)).unwrap_or_default();
         all.retain(|other| {
             self.jobs[other].is_open(now.lo) && self.jobs[other].lane() == self.jobs[key].lane()
@@ -58,44 +69,50 @@ impl Model {
         self.cancel_one(key, retention, now)
     }
 
-    fn cancel_one(&mut self, key: &Key, retention: Retention, now: Window) -> Verdict {
+    fn cancel_one(&mut self, key: &Key, retention: Retention, now: Window) -> JobChangeOutcome {
         let Some(job) = self.jobs.get_mut(key) else {
-            return Verdict::NotFound;
+            return JobChangeOutcome::NotFound;
         };
         match &mut job.spot {
             Spot::Leased(taken) => {
                 taken.recall = Some(RecallAction::Cancel);
-                Verdict::Asked
+                JobChangeOutcome::Asked
             }
-            Spot::Finished(finished) if finished.state == State::Cancelled => Verdict::Done,
-            Spot::Finished(finished) => Verdict::Conflict(finished.state),
+            Spot::Finished(finished) if finished.state == JobState::Cancelled => {
+                JobChangeOutcome::Done
+            }
+            Spot::Finished(finished) => JobChangeOutcome::Conflict(finished.state),
             Spot::Waiting => {
                 job.life.cancelled(job.attempt, now);
-                self.finish(key, State::Cancelled, retention, None, now);
-                Verdict::Done
+                self.finish(key, JobState::Cancelled, retention, None, now);
+                JobChangeOutcome::Done
             }
         }
     }
 
-    pub(super) fn reschedule(&mut self, key: &Key, due: Due, now: Window) -> Verdict {
+    pub(super) fn reschedule(&mut self, key: &Key, due: DueTime, now: Window) -> JobChangeOutcome {
         let Some(job) = self.jobs.get_mut(key) else {
-            return Verdict::NotFound;
+            return JobChangeOutcome::NotFound;
         };
         match &job.spot {
             Spot::Leased(_) => recall_or_running(job, now),
-            Spot::Finished(finished) => Verdict::Conflict(finished.state),
+            Spot::Finished(finished) => JobChangeOutcome::Conflict(finished.state),
             Spot::Waiting => {
                 job.life.rescheduled(job.attempt, now);
                 // "Run now" keeps the place of a due job.
-                let latest_ms = if due == Due::NOW { job.due() } else { u64::MAX };
+                let latest_ms = if due == DueTime::NOW {
+                    job.due()
+                } else {
+                    u64::MAX
+                };
                 job.set_due(due_window(due, now).earlier(Window::exact(latest_ms)));
                 job.at = time_of_day(due, now);
-                Verdict::Done
+                JobChangeOutcome::Done
             }
         }
     }
 
-    pub(super) fn requeue(&mut self, key: &Key, now: Window) -> Verdict {
+    pub(super) fn requeue(&mut self, key: &Key, now: Window) -> JobChangeOutcome {
         let order = self.next_order();
         self.rejoin_batch(key, now);
         let no_key_is_in_use = !self
@@ -103,11 +120,11 @@ impl Model {
             .values()
             .any(|job| job.is_keyed && (job.finished().is_none() || job.holds_key));
         let Some(job) = self.jobs.get_mut(key) else {
-            return Verdict::NotFound;
+            return JobChangeOutcome::NotFound;
         };
         match &job.spot {
             Spot::Leased(_) => recall_or_running(job, now),
-            Spot::Waiting if job.is_due(now) => Verdict::Conflict(State::Ready),
+            Spot::Waiting if job.is_due(now) => JobChangeOutcome::Conflict(JobState::Ready),
             Spot::Waiting | Spot::Finished(_) => {
                 let awaited = job
                     .awaited_batch()
@@ -124,15 +141,15 @@ impl Model {
                 if let Some(batch) = awaited {
                     self.await_batch(&batch, now);
                 }
-                Verdict::Done
+                JobChangeOutcome::Done
             }
         }
     }
 
     /// Changes the payload, and nothing else.
-    pub(super) fn edit(&mut self, key: &Key, edit: &Edit, now: Window) -> Verdict {
+    pub(super) fn edit(&mut self, key: &Key, edit: &PayloadEdit, now: Window) -> JobChangeOutcome {
         let Some(job) = self.jobs.get_mut(key) else {
-            return Verdict::NotFound;
+            return JobChangeOutcome::NotFound;
         };
         if job.taken().is_some() {
             return recall_or_running(job, now);
@@ -147,26 +164,26 @@ impl Model {
             // A ready job stays as it is.
             self.requeue(key, now);
         }
-        Verdict::Done
+        JobChangeOutcome::Done
     }
 
-    pub(super) fn release(&mut self, key: &Key, now: Window) -> Verdict {
+    pub(super) fn release(&mut self, key: &Key, now: Window) -> JobChangeOutcome {
         match self.jobs.get_mut(key) {
-            None => Verdict::NotFound,
+            None => JobChangeOutcome::NotFound,
             Some(job) if job.taken().is_some() => recall_or_running(job, now),
-            Some(_) => Verdict::Done,
+            Some(_) => JobChangeOutcome::Done,
         }
     }
 
-    pub(super) fn check_life(&self, key: &Key, seen: Option<Life>) -> Result<()> {
+    pub(super) fn check_life(&self, key: &Key, seen: Option<JobLifecycleFlags>) -> Result<()> {
         let expected = self.jobs.get(key).map(|job| {
             // A completed job need not keep this mark: it can come back only by another requeue.
             let is_completed = job
                 .finished()
-                .is_some_and(|end| end.state == State::Completed);
+                .is_some_and(|end| end.state == JobState::Completed);
             let was_requeued =
                 job.was_requeued && (!is_completed || seen.is_some_and(|seen| seen.was_requeued));
-            Life {
+            JobLifecycleFlags {
                 has_run: job.has_run,
                 was_requeued,
             }
@@ -178,19 +195,19 @@ impl Model {
         Ok(())
     }
 
-    pub(super) fn delete(&mut self, key: &Key, now: Window) -> Verdict {
+    pub(super) fn delete(&mut self, key: &Key, now: Window) -> JobChangeOutcome {
         let Some(job) = self.jobs.get_mut(key) else {
-            return Verdict::NotFound;
+            return JobChangeOutcome::NotFound;
         };
         match &job.spot {
             Spot::Leased(_) => recall_or_running(job, now),
             Spot::Waiting => {
                 self.remove_waiting(key, now);
-                Verdict::Done
+                JobChangeOutcome::Done
             }
             Spot::Finished(_) => {
                 self.drop_finished(key, now);
-                Verdict::Done
+                JobChangeOutcome::Done
             }
         }
     }
@@ -251,7 +268,7 @@ impl Model {
     pub(super) fn heartbeat(
         &mut self,
         session: &hourhand_store::SessionId,
-        pulse: &hourhand_store::Pulse,
+        pulse: &hourhand_store::HeartbeatReply,
     ) -> Result<()> {
         let own = pulse.sessions.iter().find(|seen| seen.session == *session);
         let own = own.context("the session does not see itself")?;
@@ -365,10 +382,10 @@ fn recall_of(
 }
 
 /// Recalls a prefetched job. A running job is left alone.
-fn recall_or_running(job: &mut ModelJob, now: Window) -> Verdict {
+fn recall_or_running(job: &mut ModelJob, now: Window) -> JobChangeOutcome {
     if job.runs(now) {
-        return Verdict::Conflict(State::Running);
+        return JobChangeOutcome::Conflict(JobState::Running);
     }
     job.recall();
-    Verdict::Asked
+    JobChangeOutcome::Asked
 }

@@ -4,14 +4,15 @@ use std::collections::BTreeSet;
 
 use anyhow::{Result, bail};
 use bytes::Bytes;
-use hourhand_core::effects::StateFound;
-use hourhand_core::job::{Due, JobView, NewJob};
+use hourhand_core::effects::StateSnapshot;
+use hourhand_core::job::{DueTime, JobView, NewJob};
 use hourhand_core::names::{JobId, Name};
 use hourhand_store::{
-    AttemptLog, BatchDeleted, ClaimRequest, Claimed, ClaimedJob, Edit, Enqueued, GetsKey, JobRef,
-    Lane, LeaseSeen, Life, ListQuery, LogWrite, Offered, Pruned, Pulse, Reclaimed, Retention,
-    ScheduleChange, ScheduleChanged, SessionId, Settled, Settlement, Store, StoreError,
-    StoredSchedule, Verdict,
+    AttemptLog, ClaimReply, ClaimRequest, ClaimedJob, DeleteBatchOutcome, EnqueueReply,
+    HeartbeatReply, JobChangeOutcome, JobKeyAssignment, JobLifecycleFlags, JobRef,
+    JobRestoreOutcome, Lane, ListQuery, ListedLease, LogWrite, PayloadEdit, PruneProgress,
+    ReclaimCounts, Retention, ScheduleChange, ScheduleChangeOutcome, SessionId, SettleReply,
+    Settlement, Store, StoreError, StoredSchedule,
 };
 
 use super::generate::{KINDS, MIXED};
@@ -26,18 +27,18 @@ const CALLS_MAX: usize = 50;
 pub(super) enum Op {
     Enqueue(Vec<NewJob>),
     Claim(ClaimRequest),
-    GiveKeys(Vec<GetsKey>),
+    GiveKeys(Vec<JobKeyAssignment>),
     Settle(Vec<Settlement>),
     WriteLogs(Vec<LogWrite>),
     Heartbeat(SessionId),
     EndSession(SessionId),
-    Reclaim(Vec<LeaseSeen>, Retention),
+    Reclaim(Vec<ListedLease>, Retention),
     Offer(Vec<ClaimedJob>),
     Cancel(Vec<JobRef>, Retention),
-    Reschedule(JobRef, Due),
+    Reschedule(JobRef, DueTime),
     Requeue(Vec<JobRef>),
     Delete(Vec<JobRef>),
-    Edit(JobRef, Edit),
+    Edit(JobRef, PayloadEdit),
     Release(JobRef),
     Life(JobRef),
     DeleteBatch(String),
@@ -115,24 +116,24 @@ impl Op {
 #[derive(Debug, Clone)]
 pub(super) enum Answer {
     Nothing,
-    Enqueued(Vec<Enqueued>),
-    Claimed(Claimed),
+    Enqueued(Vec<EnqueueReply>),
+    Claimed(ClaimReply),
     Given(u64),
-    Settled(Vec<Settled>),
-    Pulse(Pulse),
-    Reclaimed(Reclaimed),
+    Settled(Vec<SettleReply>),
+    Pulse(HeartbeatReply),
+    Reclaimed(ReclaimCounts),
     /// With all leases, as they were a moment later.
-    Offered(Vec<Offered>, Vec<LeaseSeen>),
-    Verdicts(Vec<Verdict>),
-    Life(Option<Life>),
-    BatchDeleted(BatchDeleted),
+    Offered(Vec<JobRestoreOutcome>, Vec<ListedLease>),
+    Verdicts(Vec<JobChangeOutcome>),
+    Life(Option<JobLifecycleFlags>),
+    BatchDeleted(DeleteBatchOutcome),
     /// With all schedules, as they were a moment later.
-    Changed(Vec<ScheduleChanged>, Vec<StoredSchedule>),
+    Changed(Vec<ScheduleChangeOutcome>, Vec<StoredSchedule>),
     Purged(u64, bool),
-    Pruned(Pruned),
+    Pruned(PruneProgress),
     Views(Vec<JobView>),
     Logs(Vec<AttemptLog>),
-    State(StateFound),
+    State(StateSnapshot),
     Version(u64),
     Deleted(bool),
     Emptied(u64, bool),
@@ -235,8 +236,8 @@ pub(super) fn lanes() -> BTreeSet<Lane> {
         .collect()
 }
 
-async fn prune(store: &dyn Store) -> Result<Pruned, StoreError> {
-    let (mut total, mut idle) = (Pruned::default(), 0);
+async fn prune(store: &dyn Store) -> Result<PruneProgress, StoreError> {
+    let (mut total, mut idle) = (PruneProgress::default(), 0);
     for _ in 0..CALLS_MAX {
         let pruned = store.prune().await?;
         total.jobs += pruned.jobs;

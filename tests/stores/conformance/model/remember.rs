@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use anyhow::{Context, Result, ensure};
 use bytes::Bytes;
 use hourhand_core::effects::{
-    BucketSeen, Effects, StateChange, StateEffects, StateFound, whole_number,
+    HandlerEffects, StateBucketSummary, StateChange, StateEffects, StateSnapshot, whole_number,
 };
 use hourhand_core::names::Name;
 use hourhand_core::outcome::Outcome;
@@ -26,7 +26,7 @@ pub(super) struct ModelEntry {
 }
 
 /// The effects that are written with a settlement.
-pub(super) fn commits(settlement: &Settlement) -> Option<&Effects> {
+pub(super) fn commits(settlement: &Settlement) -> Option<&HandlerEffects> {
     let effects = settlement
         .effects
         .as_deref()
@@ -52,7 +52,7 @@ impl Model {
     pub(super) fn commit(
         &mut self,
         parent: u64,
-        effects: &Effects,
+        effects: &HandlerEffects,
         now: Window,
     ) -> Option<Vec<Skipped>> {
         let values = match effects.state.as_ref().map(|state| self.judge(state)) {
@@ -150,7 +150,7 @@ impl Model {
         &mut self,
         bucket: &Name,
         keys: &[String],
-        found: &StateFound,
+        found: &StateSnapshot,
     ) -> Result<()> {
         let (entries, bytes) = self.held(bucket);
         ensure!(
@@ -235,7 +235,7 @@ impl Model {
     }
 
     /// Compares the buckets with entries.
-    pub(super) fn check_buckets(&self, seen: &[BucketSeen]) -> Result<()> {
+    pub(super) fn check_buckets(&self, seen: &[StateBucketSummary]) -> Result<()> {
         let told: Vec<_> = seen
             .iter()
             .map(|seen| (&seen.bucket, (seen.entries, seen.bytes)))

@@ -3,9 +3,9 @@
 use std::collections::{BTreeSet, HashSet};
 
 use anyhow::{Context, Result, ensure};
-use hourhand_core::job::{IdUntil, State, id_until};
+use hourhand_core::job::{IdReservation, JobState, id_until};
 use hourhand_core::names::Name;
-use hourhand_store::{IdMemory, Lane, Retention};
+use hourhand_store::{IdRetention, Lane, Retention};
 
 use super::hits::Rule;
 use super::job::{Finished, ModelJob, Spot};
@@ -21,9 +21,9 @@ impl Model {
     pub(super) fn finish(
         &mut self,
         key: &Key,
-        state: State,
+        state: JobState,
         kept: Retention,
-        memory: Option<IdMemory>,
+        memory: Option<IdRetention>,
         now: Window,
     ) {
         let Some(job) = self.jobs.get_mut(key) else {
@@ -31,7 +31,7 @@ impl Model {
         };
         let (before, lane) = (job.clone(), job.lane());
         let forget = match (memory, id_until(&job.job.meta)) {
-            (None, Some(IdUntil::For(ms))) => now.later(job.enqueued.plus(ms)),
+            (None, Some(IdReservation::For(ms))) => now.later(job.enqueued.plus(ms)),
             (None, Some(_)) => now,
             _ => now.plus(memory.unwrap_or_default().age_ms),
         };
@@ -42,7 +42,7 @@ impl Model {
             expire,
             forget,
         });
-        job.holds_key = state == State::Dead && job.dead_keeps_key && job.has_ordering_key();
+        job.holds_key = state == JobState::Dead && job.dead_keeps_key && job.has_ordering_key();
         job.is_member = false;
         job.ended_under = kept.bytes;
         self.leave_batches(&before, Some(state), now);
@@ -51,7 +51,7 @@ impl Model {
         self.hits
             .add_if(keeps_nothing && is_spared, Rule::RetentionSparesDeadLetter);
         if keeps_nothing && !is_spared {
-            if state == State::Dead && kept.age_ms != Some(0) {
+            if state == JobState::Dead && kept.age_ms != Some(0) {
                 self.dropped(&key.0, 1, 1);
             }
             self.drop_finished(key, now);
@@ -73,7 +73,7 @@ impl Model {
     /// Removes a waiting job. Its batch counts it as cancelled.
     pub(super) fn remove_waiting(&mut self, key: &Key, now: Window) {
         if let Some(job) = self.jobs.remove(key) {
-            self.leave_batches(&job, Some(State::Cancelled), now);
+            self.leave_batches(&job, Some(JobState::Cancelled), now);
         }
     }
 
@@ -102,8 +102,8 @@ impl Model {
     /// of a record, and on the order within one millisecond.
     pub(super) fn watched(&self, op: &Op) -> HashSet<Index> {
         let limited = |kept: &Retention| kept.count.is_some() || kept.bytes.is_some();
-        let ends = [State::Completed, State::Dead, State::Cancelled];
-        let indexes = |lanes: Vec<Lane>, states: &[State]| {
+        let ends = [JobState::Completed, JobState::Dead, JobState::Cancelled];
+        let indexes = |lanes: Vec<Lane>, states: &[JobState]| {
             let of = |lane: Lane| {
                 states
                     .iter()
@@ -137,7 +137,7 @@ impl Model {
     fn index(
         &self,
         lane: &Lane,
-        state: State,
+        state: JobState,
     ) -> impl Iterator<Item = (&Key, &ModelJob, &Finished)> + use<'_> {
         let lane = lane.clone();
         let all = self.jobs.iter().filter(move |(_, job)| job.lane() == lane);
@@ -179,7 +179,7 @@ impl Model {
                 let expire = self.jobs.get(&key).and_then(|job| job.finished()?.expire);
                 let early =
                     |at: fn(Window) -> u64, now: u64| u64::from(expire.is_none_or(|e| at(e) > now));
-                if state == State::Dead {
+                if state == JobState::Dead {
                     self.dropped(
                         &lane.queue,
                         early(|e| e.lo, now.hi),
@@ -200,7 +200,7 @@ impl Model {
     fn trimmed(
         &self,
         lane: &Lane,
-        state: State,
+        state: JobState,
         left: &BTreeSet<Key>,
         added: usize,
         kept: Retention,

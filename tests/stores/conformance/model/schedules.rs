@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use anyhow::{Context, Result, ensure};
 use hourhand_core::names::Name;
-use hourhand_store::{ScheduleChange, ScheduleChanged, StoredSchedule};
+use hourhand_store::{ScheduleChange, ScheduleChangeOutcome, StoredSchedule};
 
 use super::hits::Rule;
 use super::state::{Key, Model};
@@ -15,7 +15,7 @@ impl Model {
     pub(super) fn change_schedules(
         &mut self,
         changes: &[ScheduleChange],
-        answers: &[ScheduleChanged],
+        answers: &[ScheduleChangeOutcome],
         listed: &[StoredSchedule],
         now: Window,
     ) -> Result<()> {
@@ -36,8 +36,8 @@ impl Model {
                 "the change of {name} is {answer:?}, expected {expected:?}"
             );
             match (&change.becomes, expected) {
-                (None, ScheduleChanged::Done) => drop(self.schedules.remove(name)),
-                (Some(text), ScheduleChanged::Done) => {
+                (None, ScheduleChangeOutcome::Done) => drop(self.schedules.remove(name)),
+                (Some(text), ScheduleChangeOutcome::Done) => {
                     let version = listed
                         .get(name)
                         .with_context(|| format!("{name} is not listed"))?
@@ -68,7 +68,7 @@ impl Model {
     }
 
     /// Withdraws and adds the jobs of a change, all or none.
-    fn change_slots(&mut self, change: &ScheduleChange, now: Window) -> ScheduleChanged {
+    fn change_slots(&mut self, change: &ScheduleChange, now: Window) -> ScheduleChangeOutcome {
         let version = self
             .schedules
             .get(&change.name)
@@ -79,7 +79,7 @@ impl Model {
                 .is_some_and(|ms| now.reached(ms) == Some(true))
         {
             self.hits.add(Rule::ScheduleIsStale);
-            return ScheduleChanged::Stale;
+            return ScheduleChangeOutcome::Stale;
         }
         let (mut withdrawn, mut is_held): (Vec<Key>, bool) = (Vec::new(), false);
         for (lane, id) in &change.withdrawn {
@@ -98,7 +98,7 @@ impl Model {
         }
         if is_held {
             self.hits.add(Rule::PrefetchedSlotIsRecalled);
-            return ScheduleChanged::Held;
+            return ScheduleChangeOutcome::Held;
         }
         for key in withdrawn {
             self.remove_waiting(&key, now);
@@ -112,6 +112,6 @@ impl Model {
                 self.hits.add(Rule::SlotIsAdded);
             }
         }
-        ScheduleChanged::Done
+        ScheduleChangeOutcome::Done
     }
 }

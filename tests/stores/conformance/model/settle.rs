@@ -3,10 +3,11 @@
 use std::collections::BTreeMap;
 
 use anyhow::{Context, Result, ensure};
-use hourhand_core::job::{CRASHES_MAX, State};
+use hourhand_core::job::{CRASHES_MAX, JobState};
 use hourhand_core::outcome::Outcome;
 use hourhand_store::{
-    LeaseSeen, LogWrite, RecallAction, Reclaimed, Retention, RunFacts, Settled, Settlement,
+    AttemptDetails, ListedLease, LogWrite, RecallAction, ReclaimCounts, Retention, SettleReply,
+    Settlement,
 };
 
 use super::hits::Rule;
@@ -19,7 +20,7 @@ impl Model {
     pub(super) fn settle(
         &mut self,
         settlements: &[Settlement],
-        answers: &[Settled],
+        answers: &[SettleReply],
         now: Window,
     ) -> Result<()> {
         ensure!(
@@ -31,7 +32,7 @@ impl Model {
         let split = settlements
             .iter()
             .any(|settlement| commits(settlement).is_some());
-        let mut settled: BTreeMap<_, Settled> = BTreeMap::new();
+        let mut settled: BTreeMap<_, SettleReply> = BTreeMap::new();
         let before: Vec<bool> = settlements
             .iter()
             .map(|settlement| self.was_last(settlement))
@@ -53,14 +54,14 @@ impl Model {
                 }
                 // Until this call it was the last one, so both answers are right.
                 None if before[i] => *answer,
-                None => Settled::Stale,
+                None => SettleReply::Stale,
             };
             ensure!(
                 *answer == expected,
                 "settlement {i} is {answer:?}, expected {expected:?}"
             );
             match expected {
-                Settled::Stale => self.stale += 1,
+                SettleReply::Stale => self.stale += 1,
                 written => drop(settled.insert(owner, written)),
             }
         }
@@ -74,7 +75,7 @@ impl Model {
     }
 
     /// The answer to a repeated settlement: a conflict stays a conflict.
-    fn told_again(&self, settlement: &Settlement) -> Settled {
+    fn told_again(&self, settlement: &Settlement) -> SettleReply {
         let job = self
             .of_record(settlement.lease.record)
             .and_then(|key| self.jobs.get(&key));
@@ -82,9 +83,9 @@ impl Model {
             job.is_some_and(|job| job.conflicts > 0),
             commits(settlement),
         ) {
-            (false, _) => Settled::Done,
-            (true, Some(_)) => Settled::Conflict,
-            (true, None) => Settled::Stale,
+            (false, _) => SettleReply::Done,
+            (true, Some(_)) => SettleReply::Conflict,
+            (true, None) => SettleReply::Stale,
         }
     }
 
@@ -96,7 +97,7 @@ impl Model {
         job.is_some_and(|job| job.last == Some((lease.session.clone(), lease.token)))
     }
 
-    fn settle_one(&mut self, key: &Key, settlement: &Settlement, now: Window) -> Settled {
+    fn settle_one(&mut self, key: &Key, settlement: &Settlement, now: Window) -> SettleReply {
         let committed =
             commits(settlement).map(|effects| self.commit(settlement.lease.record, effects, now));
         // A child may have taken its id.
@@ -113,9 +114,9 @@ impl Model {
             &settlement.outcome
         };
         let answer = if conflicted {
-            Settled::Conflict
+            SettleReply::Conflict
         } else {
-            Settled::Done
+            SettleReply::Done
         };
         let totals = self.totals.entry(key.0.clone()).or_default();
         match outcome {
@@ -139,7 +140,7 @@ impl Model {
         job.max = Some(taken.max);
         let attempts_made = taken.attempt - u32::from(settlement.run.is_none());
         job.attempt = match end_of(outcome) {
-            Some(State::Cancelled) => attempts_made,
+            Some(JobState::Cancelled) => attempts_made,
             _ => taken.attempt,
         };
         match &settlement.run {
@@ -160,7 +161,7 @@ impl Model {
         if end.is_none() && taken.recall == Some(RecallAction::Cancel) {
             job.attempt = attempts_made;
             job.life.cancelled(attempts_made, now);
-            end = Some(State::Cancelled);
+            end = Some(JobState::Cancelled);
         }
         if let Some(state) = end {
             if let Outcome::Completed { result } = outcome {
@@ -204,14 +205,14 @@ impl Model {
         answer
     }
 
-    pub(super) fn write_logs(&mut self, logs: &[LogWrite], answers: &[Settled]) -> Result<()> {
+    pub(super) fn write_logs(&mut self, logs: &[LogWrite], answers: &[SettleReply]) -> Result<()> {
         ensure!(answers.len() == logs.len(), "{} answers", answers.len());
         for (i, (log, answer)) in logs.iter().zip(answers).enumerate() {
             let key = self.leased(&log.lease);
             let expected = if key.is_some() {
-                Settled::Done
+                SettleReply::Done
             } else {
-                Settled::Stale
+                SettleReply::Stale
             };
             ensure!(
                 *answer == expected,
@@ -230,12 +231,12 @@ impl Model {
 
     pub(super) fn reclaim(
         &mut self,
-        leases: &[LeaseSeen],
+        leases: &[ListedLease],
         dead: Retention,
-        answer: &Reclaimed,
+        answer: &ReclaimCounts,
         now: Window,
     ) -> Result<()> {
-        let mut expected = Reclaimed::default();
+        let mut expected = ReclaimCounts::default();
         for seen in leases {
             match self.leased(&seen.lease) {
                 Some(key) => self
@@ -252,7 +253,7 @@ impl Model {
         &mut self,
         key: &Key,
         dead: Retention,
-        count: &mut Reclaimed,
+        count: &mut ReclaimCounts,
         now: Window,
     ) -> Option<()> {
         let taken = self.jobs.get(key)?.taken()?.clone();
@@ -271,11 +272,11 @@ impl Model {
         let (attempt, crashes) = (job.attempt, job.crashes);
         if taken.recall == Some(RecallAction::Cancel) {
             job.life.cancelled(attempt, now);
-            self.finish(key, State::Cancelled, Retention::FINISHED, None, now);
+            self.finish(key, JobState::Cancelled, Retention::FINISHED, None, now);
             count.cancelled += 1;
         } else if started && (crashes >= CRASHES_MAX || attempt >= taken.max) {
             job.life.given_up(attempt, now);
-            self.finish(key, State::Dead, dead, None, now);
+            self.finish(key, JobState::Dead, dead, None, now);
             count.dead += 1;
         } else {
             count.ready += 1;
@@ -287,17 +288,17 @@ impl Model {
     }
 }
 
-fn end_of(outcome: &Outcome) -> Option<State> {
+fn end_of(outcome: &Outcome) -> Option<JobState> {
     match outcome {
-        Outcome::Completed { .. } => Some(State::Completed),
-        Outcome::Dead { .. } => Some(State::Dead),
-        Outcome::Cancelled => Some(State::Cancelled),
+        Outcome::Completed { .. } => Some(JobState::Completed),
+        Outcome::Dead { .. } => Some(JobState::Dead),
+        Outcome::Cancelled => Some(JobState::Cancelled),
         _ => None,
     }
 }
 
 /// A run that is no start, because the runner has put the job back for a reason of its own.
-fn turned_away(settlement: &Settlement) -> Option<&RunFacts> {
+fn turned_away(settlement: &Settlement) -> Option<&AttemptDetails> {
     let is_put_back = matches!(
         settlement.outcome,
         Outcome::Snoozed { .. } | Outcome::Released { .. }

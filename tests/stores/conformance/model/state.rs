@@ -3,11 +3,11 @@
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
 use anyhow::{Context, Result, bail};
-use hourhand_core::job::{Due, JobView, State};
+use hourhand_core::job::{DueTime, JobState, JobView};
 use hourhand_core::names::{JobId, Name};
 use hourhand_store::{
-    BatchSeen, ClaimedJob, Disposition, JobRef, Lane, LeaseSeen, Limits, Retention, SessionId,
-    StoredSchedule,
+    BatchSnapshot, ClaimedJob, EnqueueDisposition, JobRef, Lane, ListedLease, Retention, SessionId,
+    StoredSchedule, ThroughputLimits,
 };
 
 use super::enqueue::time_of_day;
@@ -21,7 +21,7 @@ use super::window::Window;
 
 pub(super) type Key = (Name, JobId);
 /// The finished jobs of a lane in one state.
-pub(super) type Index = (Lane, State);
+pub(super) type Index = (Lane, JobState);
 
 pub(super) fn key_of(job: &JobRef) -> Key {
     (job.queue.clone(), job.id.clone())
@@ -40,7 +40,7 @@ pub(super) struct Totals {
 /// The id of a finished job whose record is gone.
 #[derive(Debug, Clone)]
 pub(super) struct Remembered {
-    pub(super) state: State,
+    pub(super) state: JobState,
     pub(super) due_ms: u64,
     pub(super) forget: Window,
     /// It may have been found expired before the clock was set back.
@@ -54,7 +54,7 @@ pub(super) struct Model {
     /// The lanes that jobs were ever in, with those for keys.
     pub(super) lanes: BTreeSet<Lane>,
     /// The limits of each limit key, by queue and kind.
-    pub(super) key_limits: BTreeMap<Lane, Limits>,
+    pub(super) key_limits: BTreeMap<Lane, ThroughputLimits>,
     pub(super) rates: Rates,
     pub(super) batches: BTreeMap<String, Batch>,
     pub(super) schedules: BTreeMap<Name, StoredSchedule>,
@@ -87,7 +87,7 @@ pub(super) struct Seen {
     /// Those of them that have just ended, and have logs.
     pub(super) logged: BTreeSet<Key>,
     /// All batches.
-    pub(super) batches: Vec<BatchSeen>,
+    pub(super) batches: Vec<BatchSnapshot>,
 }
 
 impl Model {
@@ -157,7 +157,7 @@ impl Model {
         let starting = jobs
             .iter()
             .filter(|job| job.taken().is_some() || waiting_too && job.waits());
-        let mut asked: Vec<Due> = op.new_jobs().iter().map(|job| job.due).collect();
+        let mut asked: Vec<DueTime> = op.new_jobs().iter().map(|job| job.due).collect();
         if let Op::Reschedule(_, due) = op {
             asked.push(*due);
         }
@@ -319,13 +319,13 @@ impl Model {
     }
 
     /// All leases, as the store should list them.
-    pub(super) fn leases(&self) -> Vec<LeaseSeen> {
-        let mut leases: Vec<LeaseSeen> = self
+    pub(super) fn leases(&self) -> Vec<ListedLease> {
+        let mut leases: Vec<ListedLease> = self
             .jobs
             .values()
             .filter_map(|job| {
                 let taken = job.taken()?;
-                Some(LeaseSeen {
+                Some(ListedLease {
                     lease: taken.lease.clone(),
                     lane: job.stored_lane(),
                     claimed_ms: taken.claimed_ms,
@@ -411,11 +411,14 @@ fn narrowed(op: &Op, answer: &Answer, mut window: Window) -> Result<Window> {
         }
         (Op::Enqueue(jobs), Answer::Enqueued(answers)) => {
             for (job, got) in jobs.iter().zip(answers) {
-                if matches!(got.disposition, Disposition::Kept | Disposition::Conflict) {
+                if matches!(
+                    got.disposition,
+                    EnqueueDisposition::Kept | EnqueueDisposition::Conflict
+                ) {
                     continue;
                 }
-                if let (Due::In(ms), None) = (job.due, job.put_off_ms())
-                    && (got.disposition == Disposition::Created || ms > job.age_ms)
+                if let (DueTime::In(ms), None) = (job.due, job.put_off_ms())
+                    && (got.disposition == EnqueueDisposition::Created || ms > job.age_ms)
                 {
                     window.pin("the clock", got.due_ms.saturating_sub(ms) + job.age_ms)?;
                 }

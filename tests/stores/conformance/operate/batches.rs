@@ -1,8 +1,8 @@
 //! What operators see of batches, and their deletion.
 
-use hourhand_core::job::{Key, NewJob};
+use hourhand_core::job::{ConcurrencyKey, NewJob};
 use hourhand_store::{
-    BatchDeleted, BatchQuery, BatchSeen, BatchState, LAST_JOBS_SHOWN, Store, StoreError,
+    BatchQuery, BatchSnapshot, BatchState, DeleteBatchOutcome, LAST_JOBS_SHOWN, Store, StoreError,
 };
 
 use crate::fixture::*;
@@ -13,10 +13,10 @@ fn member(text: &str) -> NewJob {
 }
 
 fn last(text: &str) -> NewJob {
-    job_with_id("then", text).with_key(Key::AfterBatch("night"))
+    job_with_id("then", text).with_key(ConcurrencyKey::AfterBatch("night"))
 }
 
-async fn night(store: &dyn Store) -> BatchSeen {
+async fn night(store: &dyn Store) -> BatchSnapshot {
     store
         .batch("night")
         .await
@@ -109,28 +109,34 @@ pub async fn a_batch_is_deleted_only_without_open_members_and_last_jobs<B: Fixtu
     let store = fixture.store();
     assert_eq!(
         store.delete_batch("night").await,
-        Ok(BatchDeleted::NotFound)
+        Ok(DeleteBatchOutcome::NotFound)
     );
     enqueue_one(store, &member("1")).await;
     assert_eq!(
         store.delete_batch("night").await,
-        Ok(BatchDeleted::InUse(night(store).await))
+        Ok(DeleteBatchOutcome::InUse(night(store).await))
     );
     store
         .cancel(&[job_ref("a", "1")], KEEP)
         .await
         .expect("cancelled");
-    assert_eq!(store.delete_batch("night").await, Ok(BatchDeleted::Done));
+    assert_eq!(
+        store.delete_batch("night").await,
+        Ok(DeleteBatchOutcome::Done)
+    );
     assert_eq!(store.batch("night").await, Ok(None));
     enqueue_one(store, &last("last")).await;
     assert_eq!(numbers(store).await, (BatchState::Open, [0; 4]));
     assert_eq!(
         store.delete_batch("night").await,
-        Ok(BatchDeleted::InUse(night(store).await))
+        Ok(DeleteBatchOutcome::InUse(night(store).await))
     );
     let mut hand = Hand::new(store, "s");
     let job = hand.claim_one("then").await;
-    assert_eq!(store.delete_batch("night").await, Ok(BatchDeleted::Done));
+    assert_eq!(
+        store.delete_batch("night").await,
+        Ok(DeleteBatchOutcome::Done)
+    );
     hand.complete(&job).await;
     assert_eq!(names(store, "", "", 10).await, [""; 0]);
     assert_eq!(fixture.audit().await, Vec::<String>::new());
@@ -149,7 +155,11 @@ pub async fn every_batch_is_listed_once_whatever_the_page<B: Fixture>(fixture: B
         &[ordered("b", "1", "day"), ordered("rb", "1", "day")],
     )
     .await;
-    enqueue_one(store, &job("then").with_key(Key::AfterBatch("day"))).await;
+    enqueue_one(
+        store,
+        &job("then").with_key(ConcurrencyKey::AfterBatch("day")),
+    )
+    .await;
     enqueue_one(
         &fixture.open("other").await,
         &job("a").in_batch("elsewhere"),

@@ -1,12 +1,12 @@
 //! An operator's verbs on jobs.
 
-use hourhand_core::job::{DELAY_MS_MAX, Due, NewJob, State};
+use hourhand_core::job::{DELAY_MS_MAX, DueTime, JobState, NewJob};
 use hourhand_core::outcome::Outcome;
-use hourhand_store::{Change, JobRef, Settlement, Store, StoreError, Verdict};
+use hourhand_store::{JobChange, JobChangeOutcome, JobRef, Settlement, Store, StoreError};
 
 use crate::fixture::*;
 
-async fn cancel(store: &dyn Store, id: &str) -> Verdict {
+async fn cancel(store: &dyn Store, id: &str) -> JobChangeOutcome {
     store
         .cancel(&[job_ref("a", id)], KEEP)
         .await
@@ -14,7 +14,7 @@ async fn cancel(store: &dyn Store, id: &str) -> Verdict {
         .remove(0)
 }
 
-async fn requeue(store: &dyn Store, id: &str) -> Verdict {
+async fn requeue(store: &dyn Store, id: &str) -> JobChangeOutcome {
     store
         .requeue(&[job_ref("a", id)])
         .await
@@ -41,7 +41,7 @@ pub async fn one_in_each_state(store: &dyn Store) -> Hand<'_> {
     enqueue_one(
         store,
         &NewJob {
-            due: Due::In(60_000),
+            due: DueTime::In(60_000),
             ..job_with_id("a", "scheduled")
         },
     )
@@ -53,22 +53,26 @@ pub async fn cancel_ends_only_unfinished_jobs<B: Fixture>(fixture: B) {
     let store = fixture.store();
     let mut hand = one_in_each_state(store).await;
     for (text, verdict, after) in [
-        ("scheduled", Verdict::Done, State::Cancelled),
-        ("ready", Verdict::Done, State::Cancelled),
-        ("running", Verdict::Asked, State::Running),
+        ("scheduled", JobChangeOutcome::Done, JobState::Cancelled),
+        ("ready", JobChangeOutcome::Done, JobState::Cancelled),
+        ("running", JobChangeOutcome::Asked, JobState::Running),
         (
             "completed",
-            Verdict::Conflict(State::Completed),
-            State::Completed,
+            JobChangeOutcome::Conflict(JobState::Completed),
+            JobState::Completed,
         ),
-        ("dead", Verdict::Conflict(State::Dead), State::Dead),
-        ("cancelled", Verdict::Done, State::Cancelled),
+        (
+            "dead",
+            JobChangeOutcome::Conflict(JobState::Dead),
+            JobState::Dead,
+        ),
+        ("cancelled", JobChangeOutcome::Done, JobState::Cancelled),
     ] {
         assert_eq!(cancel(store, text).await, verdict, "{text}");
         assert_eq!(cancel(store, text).await, verdict, "{text}, twice");
         assert_eq!(state(store, &id(text)).await, after, "{text}");
     }
-    assert_eq!(cancel(store, "nothing").await, Verdict::NotFound);
+    assert_eq!(cancel(store, "nothing").await, JobChangeOutcome::NotFound);
     assert_eq!(hand.claim(&["a"], 10).await.len(), 0);
     let view = view(store, &id("ready")).await;
     assert_eq!(
@@ -82,20 +86,20 @@ pub async fn requeue_makes_finished_and_scheduled_jobs_ready<B: Fixture>(fixture
     let store = fixture.store();
     let mut hand = one_in_each_state(store).await;
     for (text, verdict) in [
-        ("running", Verdict::Conflict(State::Running)),
-        ("ready", Verdict::Conflict(State::Ready)),
-        ("dead", Verdict::Done),
-        ("scheduled", Verdict::Done),
-        ("completed", Verdict::Done),
-        ("cancelled", Verdict::Done),
-        ("nothing", Verdict::NotFound),
+        ("running", JobChangeOutcome::Conflict(JobState::Running)),
+        ("ready", JobChangeOutcome::Conflict(JobState::Ready)),
+        ("dead", JobChangeOutcome::Done),
+        ("scheduled", JobChangeOutcome::Done),
+        ("completed", JobChangeOutcome::Done),
+        ("cancelled", JobChangeOutcome::Done),
+        ("nothing", JobChangeOutcome::NotFound),
     ] {
         assert_eq!(requeue(store, text).await, verdict, "{text}");
     }
     let view = view(store, &id("dead")).await;
     assert_eq!(
         (view.state, view.attempt, view.crashes),
-        (State::Ready, 0, 0)
+        (JobState::Ready, 0, 0)
     );
     assert_eq!(
         (view.error, view.result, view.started_us, view.ended_us),
@@ -144,8 +148,8 @@ pub async fn a_requeued_poison_pill_starts_clean<B: Fixture>(fixture: B) {
             .await
             .expect("reclaimed");
     }
-    assert_eq!(state(store, &id("x")).await, State::Dead);
-    assert_eq!(requeue(store, "x").await, Verdict::Done);
+    assert_eq!(state(store, &id("x")).await, JobState::Dead);
+    assert_eq!(requeue(store, "x").await, JobChangeOutcome::Done);
     assert_eq!(view(store, &id("x")).await.crashes, 0);
     let mut request = hand.request(&["a"], 1);
     request.suspect = false;
@@ -166,7 +170,10 @@ pub async fn requeued_jobs_are_due_in_the_order_of_the_request<B: Fixture>(fixtu
         hand.settle(&claimed, dead()).await;
     }
     let refs = ["3", "1", "2"].map(|text| job_ref("a", text));
-    assert_eq!(store.requeue(&refs).await, Ok(vec![Verdict::Done; 3]));
+    assert_eq!(
+        store.requeue(&refs).await,
+        Ok(vec![JobChangeOutcome::Done; 3])
+    );
     let order: Vec<String> = hand
         .claim(&["a"], 3)
         .await
@@ -194,12 +201,22 @@ pub async fn requeue_of_many_leaves_none_in_limbo<B: Fixture>(fixture: B) {
     }
     store.pause(&name("a")).await.expect("paused");
     let refs: Vec<JobRef> = (0..1_000).map(|i| job_ref("a", &format!("{i}"))).collect();
-    assert_eq!(store.requeue(&refs).await, Ok(vec![Verdict::Done; 1_000]));
+    assert_eq!(
+        store.requeue(&refs).await,
+        Ok(vec![JobChangeOutcome::Done; 1_000])
+    );
     let again = store.requeue(&refs).await.expect("answered");
-    assert_eq!(again, vec![Verdict::Conflict(State::Ready); 1_000], "once");
+    assert_eq!(
+        again,
+        vec![JobChangeOutcome::Conflict(JobState::Ready); 1_000],
+        "once"
+    );
     assert_eq!(hand.claim(&["a"], 250).await.len(), 0, "paused ones wait");
     let tally = tally(store, "a").await;
-    assert_eq!((tally[&State::Ready], tally[&State::Dead]), (1_000, 500));
+    assert_eq!(
+        (tally[&JobState::Ready], tally[&JobState::Dead]),
+        (1_000, 500)
+    );
     store.resume(&name("a")).await.expect("resumed");
     assert_eq!(hand.claim(&["a"], 250).await.len(), 250);
 }
@@ -209,26 +226,32 @@ pub async fn reschedule_moves_only_waiting_jobs<B: Fixture>(fixture: B) {
     let mut hand = one_in_each_state(store).await;
     let at = |text: &str, due| (job_ref("a", text), due);
     for ((job, due), verdict) in [
-        (at("ready", Due::In(60_000)), Verdict::Done),
-        (at("scheduled", Due::At(1)), Verdict::Done),
-        (at("running", Due::NOW), Verdict::Conflict(State::Running)),
+        (at("ready", DueTime::In(60_000)), JobChangeOutcome::Done),
+        (at("scheduled", DueTime::At(1)), JobChangeOutcome::Done),
         (
-            at("completed", Due::NOW),
-            Verdict::Conflict(State::Completed),
+            at("running", DueTime::NOW),
+            JobChangeOutcome::Conflict(JobState::Running),
         ),
-        (at("dead", Due::NOW), Verdict::Conflict(State::Dead)),
-        (at("nothing", Due::NOW), Verdict::NotFound),
+        (
+            at("completed", DueTime::NOW),
+            JobChangeOutcome::Conflict(JobState::Completed),
+        ),
+        (
+            at("dead", DueTime::NOW),
+            JobChangeOutcome::Conflict(JobState::Dead),
+        ),
+        (at("nothing", DueTime::NOW), JobChangeOutcome::NotFound),
     ] {
         assert_eq!(store.reschedule(&job, due).await, Ok(verdict), "{}", job.id);
     }
-    for due in [Due::In(DELAY_MS_MAX + 1), Due::At(u64::MAX)] {
+    for due in [DueTime::In(DELAY_MS_MAX + 1), DueTime::At(u64::MAX)] {
         let refused = store.reschedule(&job_ref("a", "ready"), due).await;
         assert!(
             matches!(refused, Err(StoreError::Invalid(_))),
             "{due:?}: {refused:?}"
         );
     }
-    assert_eq!(state(store, &id("ready")).await, State::Scheduled);
+    assert_eq!(state(store, &id("ready")).await, JobState::Scheduled);
     let claimed: Vec<String> = hand
         .claim(&["a"], 10)
         .await
@@ -247,8 +270,8 @@ pub async fn a_rescheduled_retry_keeps_its_attempts<B: Fixture>(fixture: B) {
     let claimed = hand.claim_one("a").await;
     hand.settle(&claimed, retry(60_000)).await;
     assert_eq!(
-        store.reschedule(&job_ref("a", "x"), Due::NOW).await,
-        Ok(Verdict::Done)
+        store.reschedule(&job_ref("a", "x"), DueTime::NOW).await,
+        Ok(JobChangeOutcome::Done)
     );
     assert_eq!(hand.claim_one("a").await.attempt, 2);
 }
@@ -257,13 +280,13 @@ pub async fn delete_spares_running_jobs<B: Fixture>(fixture: B) {
     let store = fixture.store();
     one_in_each_state(store).await;
     for (text, verdict) in [
-        ("running", Verdict::Conflict(State::Running)),
-        ("ready", Verdict::Done),
-        ("scheduled", Verdict::Done),
-        ("completed", Verdict::Done),
-        ("dead", Verdict::Done),
-        ("cancelled", Verdict::Done),
-        ("nothing", Verdict::NotFound),
+        ("running", JobChangeOutcome::Conflict(JobState::Running)),
+        ("ready", JobChangeOutcome::Done),
+        ("scheduled", JobChangeOutcome::Done),
+        ("completed", JobChangeOutcome::Done),
+        ("dead", JobChangeOutcome::Done),
+        ("cancelled", JobChangeOutcome::Done),
+        ("nothing", JobChangeOutcome::NotFound),
     ] {
         assert_eq!(
             store.delete(&[job_ref("a", text)]).await,
@@ -292,7 +315,7 @@ pub async fn held_jobs_answer_to_operators<B: Fixture>(fixture: B) {
     enqueue_one(
         store,
         &NewJob {
-            due: Due::In(SOON_MS),
+            due: DueTime::In(SOON_MS),
             ..job_with_id("a", "x")
         },
     )
@@ -301,22 +324,25 @@ pub async fn held_jobs_answer_to_operators<B: Fixture>(fixture: B) {
     hand.hold(&["a"], 1).await;
     let job = job_ref("a", "x");
     assert_eq!(
-        store.reschedule(&job, Due::In(60_000)).await,
-        Ok(Verdict::Asked)
+        store.reschedule(&job, DueTime::In(60_000)).await,
+        Ok(JobChangeOutcome::Asked)
     );
     assert_eq!(
         store.requeue(std::slice::from_ref(&job)).await,
-        Ok(vec![Verdict::Asked])
+        Ok(vec![JobChangeOutcome::Asked])
     );
     assert_eq!(
         store.delete(std::slice::from_ref(&job)).await,
-        Ok(vec![Verdict::Asked])
+        Ok(vec![JobChangeOutcome::Asked])
     );
     assert_eq!(
         store.cancel(std::slice::from_ref(&job), KEEP).await,
-        Ok(vec![Verdict::Asked])
+        Ok(vec![JobChangeOutcome::Asked])
     );
-    assert_eq!(store.reschedule(&job, Due::NOW).await, Ok(Verdict::Asked));
+    assert_eq!(
+        store.reschedule(&job, DueTime::NOW).await,
+        Ok(JobChangeOutcome::Asked)
+    );
     let recalls = hand.beat().await.recalls;
     assert_eq!(recalls.len(), 1);
     assert_eq!(
@@ -347,29 +373,29 @@ pub async fn dead_letter_actions_spare_jobs_requeued_since_the_listing<B: Fixtur
             .remove(0)
     };
     for (text, verdict) in [
-        ("completed", Verdict::Conflict(State::Completed)),
-        ("cancelled", Verdict::Conflict(State::Cancelled)),
-        ("running", Verdict::Conflict(State::Running)),
-        ("ready", Verdict::Conflict(State::Ready)),
-        ("scheduled", Verdict::Conflict(State::Scheduled)),
-        ("nothing", Verdict::NotFound),
+        ("completed", JobChangeOutcome::Conflict(JobState::Completed)),
+        ("cancelled", JobChangeOutcome::Conflict(JobState::Cancelled)),
+        ("running", JobChangeOutcome::Conflict(JobState::Running)),
+        ("ready", JobChangeOutcome::Conflict(JobState::Ready)),
+        ("scheduled", JobChangeOutcome::Conflict(JobState::Scheduled)),
+        ("nothing", JobChangeOutcome::NotFound),
     ] {
         assert_eq!(retry(text, u64::MAX >> 11).await, verdict, "{text}");
         assert_eq!(delete(text, u64::MAX >> 11).await, verdict, "{text}");
     }
     assert_eq!(
         retry("dead", before_ms).await,
-        Verdict::Conflict(State::Dead),
+        JobChangeOutcome::Conflict(JobState::Dead),
         "it died after that"
     );
     assert_eq!(
         delete("dead", before_ms).await,
-        Verdict::Conflict(State::Dead)
+        JobChangeOutcome::Conflict(JobState::Dead)
     );
-    assert_eq!(retry("dead", listed_ms).await, Verdict::Done);
+    assert_eq!(retry("dead", listed_ms).await, JobChangeOutcome::Done);
     assert_eq!(
         delete("dead", listed_ms).await,
-        Verdict::Conflict(State::Ready),
+        JobChangeOutcome::Conflict(JobState::Ready),
         "it is no dead letter any more"
     );
     // The job dies again, later than its listing.
@@ -380,9 +406,9 @@ pub async fn dead_letter_actions_spare_jobs_requeued_since_the_listing<B: Fixtur
     }
     assert_eq!(
         delete("dead", listed_ms).await,
-        Verdict::Conflict(State::Dead)
+        JobChangeOutcome::Conflict(JobState::Dead)
     );
-    assert_eq!(delete("dead", now_ms().await).await, Verdict::Done);
+    assert_eq!(delete("dead", now_ms().await).await, JobChangeOutcome::Done);
     assert_eq!(fixture.audit().await, Vec::<String>::new());
 }
 
@@ -404,18 +430,18 @@ pub async fn the_history_names_who_made_a_change<B: Fixture>(fixture: B) {
     let mut expected = Vec::new();
     for (change, event, by) in [
         (
-            Change::Reschedule(Due::In(60_000)),
+            JobChange::Reschedule(DueTime::In(60_000)),
             "rescheduled",
             "http:shop",
         ),
-        (Change::Requeue, "requeued", "cli:ada@web-1"),
-        (Change::Cancel(KEEP), "cancelled", ""),
-        (Change::Requeue, "requeued", &longest),
-        (Change::Cancel(KEEP), "cancelled", "http:shop"),
+        (JobChange::Requeue, "requeued", "cli:ada@web-1"),
+        (JobChange::Cancel(KEEP), "cancelled", ""),
+        (JobChange::Requeue, "requeued", &longest),
+        (JobChange::Cancel(KEEP), "cancelled", "http:shop"),
     ] {
         assert_eq!(
             store.change(&x, change, by).await,
-            Ok(vec![Verdict::Done]),
+            Ok(vec![JobChangeOutcome::Done]),
             "{change:?}"
         );
         expected.push((
@@ -426,7 +452,7 @@ pub async fn the_history_names_who_made_a_change<B: Fixture>(fixture: B) {
     assert_eq!(told(store, "x").await, expected);
     let before = fixture.contents().await;
     for by in ["a\u{1f}b", "a\n", &"x".repeat(257)] {
-        let refused = store.change(&x, Change::Requeue, by).await;
+        let refused = store.change(&x, JobChange::Requeue, by).await;
         assert!(
             matches!(&refused, Err(StoreError::Invalid(_))),
             "{refused:?}"
@@ -441,9 +467,9 @@ pub async fn the_history_names_who_made_a_change<B: Fixture>(fixture: B) {
     let dies = [job_ref("a", "dies")];
     assert_eq!(
         store
-            .change(&dies, Change::RequeueDead(u64::MAX), "http:ada")
+            .change(&dies, JobChange::RequeueDead(u64::MAX), "http:ada")
             .await,
-        Ok(vec![Verdict::Done])
+        Ok(vec![JobChangeOutcome::Done])
     );
     let last = told(store, "dies").await.pop();
     assert_eq!(
@@ -451,8 +477,8 @@ pub async fn the_history_names_who_made_a_change<B: Fixture>(fixture: B) {
         Some(("requeued".to_owned(), Some("by http:ada".to_owned())))
     );
     assert_eq!(
-        store.change(&dies, Change::Delete, "http:ada").await,
-        Ok(vec![Verdict::Done])
+        store.change(&dies, JobChange::Delete, "http:ada").await,
+        Ok(vec![JobChangeOutcome::Done])
     );
     assert_eq!(fixture.audit().await, Vec::<String>::new());
 }
@@ -465,25 +491,25 @@ pub async fn the_history_names_who_cancels_a_running_job<B: Fixture>(fixture: B)
         (
             "completes",
             Some(completed(b"")),
-            State::Completed,
+            JobState::Completed,
             &["started", "cancelling", "completed"][..],
         ),
         (
             "stops",
             stopped,
-            State::Cancelled,
+            JobState::Cancelled,
             &["started", "cancelling", "cancelled"],
         ),
         (
             "fails",
             Some(retry(0)),
-            State::Cancelled,
+            JobState::Cancelled,
             &["started", "cancelling", "retry", "cancelled"],
         ),
         (
             "is lost",
             None,
-            State::Cancelled,
+            JobState::Cancelled,
             &["cancelling", "reclaimed", "cancelled"],
         ),
     ] {
@@ -493,15 +519,15 @@ pub async fn the_history_names_who_cancels_a_running_job<B: Fixture>(fixture: B)
         let job = [job_ref("a", text)];
         for by in ["http:shop", "http:other", ""] {
             assert_eq!(
-                store.change(&job, Change::Cancel(KEEP), by).await,
-                Ok(vec![Verdict::Asked])
+                store.change(&job, JobChange::Cancel(KEEP), by).await,
+                Ok(vec![JobChangeOutcome::Asked])
             );
         }
         let running = view(store, &id(text)).await;
         let last = running.history.last().expect("events");
         assert_eq!(
             (running.state, running.attempt, last.attempt),
-            (State::Running, 1, 1),
+            (JobState::Running, 1, 1),
             "{text}"
         );
         assert_eq!(
@@ -532,7 +558,7 @@ pub async fn the_history_names_who_cancels_a_running_job<B: Fixture>(fixture: B)
     enqueue_one(
         store,
         &NewJob {
-            due: Due::In(SOON_MS),
+            due: DueTime::In(SOON_MS),
             ..job_with_id("a", "held")
         },
     )
@@ -540,19 +566,21 @@ pub async fn the_history_names_who_cancels_a_running_job<B: Fixture>(fixture: B)
     assert_eq!(hand.hold(&["a"], 1).await.len(), 1);
     let held = [job_ref("a", "held")];
     assert_eq!(
-        store.change(&held, Change::Requeue, "http:shop").await,
-        Ok(vec![Verdict::Asked])
+        store.change(&held, JobChange::Requeue, "http:shop").await,
+        Ok(vec![JobChangeOutcome::Asked])
     );
     assert_eq!(
-        store.change(&held, Change::Cancel(KEEP), "http:shop").await,
-        Ok(vec![Verdict::Asked])
+        store
+            .change(&held, JobChange::Cancel(KEEP), "http:shop")
+            .await,
+        Ok(vec![JobChangeOutcome::Asked])
     );
     store
         .reclaim(&leases(store).await, KEEP)
         .await
         .expect("reclaimed");
     let view = view(store, &id("held")).await;
-    assert_eq!((view.state, view.attempt), (State::Cancelled, 0));
+    assert_eq!((view.state, view.attempt), (JobState::Cancelled, 0));
     assert_eq!(view.history[1].message.as_deref(), Some("by http:shop"));
     assert_eq!(store.doctor(false).await, Ok(vec![]));
     assert_eq!(fixture.audit().await, Vec::<String>::new());

@@ -2,33 +2,33 @@
 
 use bytes::Bytes;
 use hourhand_core::job::{
-    BatchScope, Due, JobView, Key, NewJob, OnConflict, PAYLOAD_BYTES_MAX, State,
+    BatchScope, ConcurrencyKey, DueTime, JobState, JobView, NewJob, OnConflict, PAYLOAD_BYTES_MAX,
 };
 use hourhand_core::outcome::Outcome;
 use hourhand_store::checks::lasting_name;
 use hourhand_store::{
-    Edit, FleetLimits, GetsKey, JobRef, Life, RecallAction, Retention, Settled, Store, StoreError,
-    Verdict,
+    FleetLimits, JobChangeOutcome, JobKeyAssignment, JobLifecycleFlags, JobRef, PayloadEdit,
+    RecallAction, Retention, SettleReply, Store, StoreError,
 };
 
 use crate::fixture::*;
 use crate::work::keys::{claim_with, ids, ordered};
 
-fn to(payload: &str) -> Edit {
-    Edit {
+fn to(payload: &str) -> PayloadEdit {
+    PayloadEdit {
         payload: Bytes::copy_from_slice(payload.as_bytes()),
-        ..Edit::default()
+        ..PayloadEdit::default()
     }
 }
 
-fn and_requeue(payload: &str) -> Edit {
-    Edit {
+fn and_requeue(payload: &str) -> PayloadEdit {
+    PayloadEdit {
         requeue: true,
         ..to(payload)
     }
 }
 
-async fn edit(store: &dyn Store, job: &JobRef, edit: &Edit) -> Verdict {
+async fn edit(store: &dyn Store, job: &JobRef, edit: &PayloadEdit) -> JobChangeOutcome {
     store
         .edit(job, edit, "cli:ada")
         .await
@@ -56,10 +56,10 @@ pub async fn an_edit_changes_the_payload_and_nothing_else<B: Fixture>(fixture: B
             "dead" => dead(),
             _ => completed(b"result"),
         };
-        assert_eq!(hand.settle(&job, outcome).await, Settled::Done);
+        assert_eq!(hand.settle(&job, outcome).await, SettleReply::Done);
     }
     let later = NewJob {
-        due: Due::In(3_600_000),
+        due: DueTime::In(3_600_000),
         ..job_with_id("a", "later")
     };
     let mut all = enqueue_all(store, &[later, job("a"), job_with_id("a", "cancelled")]).await;
@@ -70,13 +70,17 @@ pub async fn an_edit_changes_the_payload_and_nothing_else<B: Fixture>(fixture: B
     all.extend(["retried", "dead", "completed"].map(id));
     for id in all {
         let (mut expected, place) = (view(store, &id).await, job_ref("a", id.as_str()));
-        let new = Edit {
+        let new = PayloadEdit {
             payload: Bytes::from_static(b"\x00\x1f\x1e\xffnew"),
-            ..Edit::default()
+            ..PayloadEdit::default()
         };
         // A repeat adds no second event.
         for _ in 0..2 {
-            assert_eq!(edit(store, &place, &new).await, Verdict::Done, "{id}");
+            assert_eq!(
+                edit(store, &place, &new).await,
+                JobChangeOutcome::Done,
+                "{id}"
+            );
         }
         let mut edited = view(store, &id).await;
         let event = edited.history.pop().expect("an event");
@@ -89,7 +93,7 @@ pub async fn an_edit_changes_the_payload_and_nothing_else<B: Fixture>(fixture: B
     }
     assert_eq!(
         edit(store, &job_ref("a", "missing"), &to("new")).await,
-        Verdict::NotFound
+        JobChangeOutcome::NotFound
     );
     assert_eq!(
         &hand.claim_one("a").await.job.payload[..],
@@ -108,7 +112,10 @@ pub async fn an_edited_job_keeps_its_place_in_its_ordering_key<B: Fixture>(fixtu
     enqueue_all(store, &["1", "2", "3"].map(|text| ordered("a", text, "k"))).await;
     let (first, second) = (job_ref("a", "1"), job_ref("a", "2"));
     for job in [&second, &first] {
-        assert_eq!(edit(store, job, &to("waiting")).await, Verdict::Done);
+        assert_eq!(
+            edit(store, job, &to("waiting")).await,
+            JobChangeOutcome::Done
+        );
     }
     let mut running = claim_with(&mut hand, "a", hold).await;
     assert_eq!(ids(&running), ["1"]);
@@ -118,14 +125,17 @@ pub async fn an_edited_job_keeps_its_place_in_its_ordering_key<B: Fixture>(fixtu
         ("c", dead(), false),
         ("d", dead(), true),
     ] {
-        assert_eq!(hand.settle(&running[0], outcome).await, Settled::Done);
+        assert_eq!(hand.settle(&running[0], outcome).await, SettleReply::Done);
         if in_one_step {
             assert_eq!(
                 edit(store, &first, &and_requeue(payload)).await,
-                Verdict::Done
+                JobChangeOutcome::Done
             );
         } else {
-            assert_eq!(edit(store, &first, &to(payload)).await, Verdict::Done);
+            assert_eq!(
+                edit(store, &first, &to(payload)).await,
+                JobChangeOutcome::Done
+            );
             assert_eq!(
                 claim_with(&mut hand, "a", hold).await,
                 [],
@@ -133,7 +143,7 @@ pub async fn an_edited_job_keeps_its_place_in_its_ordering_key<B: Fixture>(fixtu
             );
             assert_eq!(
                 store.requeue(std::slice::from_ref(&first)).await,
-                Ok(vec![Verdict::Done])
+                Ok(vec![JobChangeOutcome::Done])
             );
         }
         assert!(events(&view(store, &first.id).await).ends_with(&["edited", "requeued"]));
@@ -148,7 +158,7 @@ pub async fn an_edited_job_keeps_its_place_in_its_ordering_key<B: Fixture>(fixtu
     // A ready job is only edited: a requeue would put it behind the third.
     assert_eq!(
         edit(store, &second, &and_requeue("ready")).await,
-        Verdict::Done
+        JobChangeOutcome::Done
     );
     for next in ["2", "3"] {
         hand.complete(&running[0]).await;
@@ -174,9 +184,17 @@ pub async fn an_edited_job_keeps_its_batch_and_the_key_from_its_payload<B: Fixtu
         hourhand_core::job::META_LIMIT_KEY.to_owned(),
         "1".to_owned(),
     ));
-    assert_eq!(store.give_keys(&[GetsKey { job, rate: None }]).await, Ok(1));
+    assert_eq!(
+        store
+            .give_keys(&[JobKeyAssignment { job, rate: None }])
+            .await,
+        Ok(1)
+    );
     let place = job_ref("a", "1");
-    assert_eq!(edit(store, &place, &to(r#"{"c":2}"#)).await, Verdict::Done);
+    assert_eq!(
+        edit(store, &place, &to(r#"{"c":2}"#)).await,
+        JobChangeOutcome::Done
+    );
     let numbers = async || {
         store
             .batch("b")
@@ -186,14 +204,14 @@ pub async fn an_edited_job_keeps_its_batch_and_the_key_from_its_payload<B: Fixtu
     };
     assert_eq!(numbers().await, Some((1, 0)));
     let job = hand.claim_one("a").await;
-    assert_eq!(job.job.key(), Some(Key::Limit("1")));
-    assert_eq!(hand.settle(&job, dead()).await, Settled::Done);
+    assert_eq!(job.job.key(), Some(ConcurrencyKey::Limit("1")));
+    assert_eq!(hand.settle(&job, dead()).await, SettleReply::Done);
     for (change, expected) in [
         (to("dead"), (0, 1)),
         (and_requeue("again"), (1, 0)),
         (to("waiting"), (1, 0)),
     ] {
-        assert_eq!(edit(store, &place, &change).await, Verdict::Done);
+        assert_eq!(edit(store, &place, &change).await, JobChangeOutcome::Done);
         assert_eq!(numbers().await, Some(expected));
     }
     assert_eq!(fixture.audit().await, Vec::<String>::new());
@@ -218,11 +236,14 @@ pub async fn retention_counts_the_bytes_of_an_edited_job<B: Fixture>(fixture: B)
             )
             .await;
             let job = hand.claim_one(kind).await;
-            assert_eq!(hand.settle_kept(&job, dead(), limit).await, Settled::Done);
+            assert_eq!(
+                hand.settle_kept(&job, dead(), limit).await,
+                SettleReply::Done
+            );
             if text == "old" {
                 assert_eq!(
                     edit(store, &job_ref(kind, text), &to(&"y".repeat(after))).await,
-                    Verdict::Done
+                    JobChangeOutcome::Done
                 );
                 assert_eq!(fixture.audit().await, Vec::<String>::new());
             }
@@ -241,7 +262,7 @@ pub async fn an_edit_finds_a_job_whose_id_a_newer_one_has<B: Fixture>(fixture: B
     let mut hand = Hand::new(store, "s");
     enqueue_one(store, &ordered("a", "1", "k")).await;
     let old = hand.claim_one("a").await;
-    assert_eq!(hand.settle(&old, dead()).await, Settled::Done);
+    assert_eq!(hand.settle(&old, dead()).await, SettleReply::Done);
     enqueue_one(
         store,
         &NewJob {
@@ -254,12 +275,15 @@ pub async fn an_edit_finds_a_job_whose_id_a_newer_one_has<B: Fixture>(fixture: B
         queue: name("a"),
         id: lasting_name(&id("1"), old.lease.record),
     };
-    assert_eq!(edit(store, &place, &to("old")).await, Verdict::Done);
+    assert_eq!(
+        edit(store, &place, &to("old")).await,
+        JobChangeOutcome::Done
+    );
     assert_eq!(view(store, &place.id).await.job.payload, "old");
     assert_eq!(view(store, &id("1")).await.job.payload, "");
     assert_eq!(
         store.life(&place).await,
-        Ok(Some(Life {
+        Ok(Some(JobLifecycleFlags {
             has_run: true,
             was_requeued: false
         }))
@@ -294,13 +318,13 @@ pub async fn an_edit_puts_a_job_into_the_scope_of_its_editor<B: Fixture>(fixture
         for hash in [1, 2, 2] {
             let scope = BatchScope::new(&[hash; 32]);
             scope.put(&mut expected.meta);
-            let change = Edit {
+            let change = PayloadEdit {
                 scope: Some(scope),
                 ..to("")
             };
             assert_eq!(
                 edit(store, &job_ref("a", id.as_str()), &change).await,
-                Verdict::Done
+                JobChangeOutcome::Done
             );
             assert_eq!(view(store, &id).await.job, expected);
         }
@@ -322,11 +346,11 @@ pub async fn an_edit_against_the_rules_changes_nothing<B: Fixture>(fixture: B) {
         store,
         &[
             no_room,
-            job_with_id("a", "last").with_key(Key::AfterBatch("b")),
+            job_with_id("a", "last").with_key(ConcurrencyKey::AfterBatch("b")),
         ],
     )
     .await;
-    let scoped = Edit {
+    let scoped = PayloadEdit {
         scope: Some(BatchScope::new(&[1; 32])),
         ..to("new")
     };
@@ -362,7 +386,7 @@ pub async fn an_edit_against_the_rules_changes_nothing<B: Fixture>(fixture: B) {
     let largest = to(&"x".repeat(PAYLOAD_BYTES_MAX));
     assert_eq!(
         edit(store, &job_ref("a", "full"), &largest).await,
-        Verdict::Done
+        JobChangeOutcome::Done
     );
     assert_eq!(fixture.audit().await, Vec::<String>::new());
 }
@@ -378,15 +402,15 @@ pub async fn an_edit_and_a_release_recall_a_prefetched_job_and_leave_a_running_o
     let running = job_ref("a", "running");
     assert_eq!(
         edit(store, &running, &to("new")).await,
-        Verdict::Conflict(State::Running)
+        JobChangeOutcome::Conflict(JobState::Running)
     );
     assert_eq!(
         store.release(&running).await,
-        Ok(Verdict::Conflict(State::Running))
+        Ok(JobChangeOutcome::Conflict(JobState::Running))
     );
     assert_eq!(
         store.release(&job_ref("a", "missing")).await,
-        Ok(Verdict::NotFound)
+        Ok(JobChangeOutcome::NotFound)
     );
     assert_eq!(hand.beat().await.recalls, []);
     for kind in ["edit", "release"] {
@@ -394,7 +418,7 @@ pub async fn an_edit_and_a_release_recall_a_prefetched_job_and_leave_a_running_o
         enqueue_one(
             store,
             &NewJob {
-                due: Due::In(SOON_MS),
+                due: DueTime::In(SOON_MS),
                 ..job_with_id(kind, kind)
             },
         )
@@ -404,7 +428,7 @@ pub async fn an_edit_and_a_release_recall_a_prefetched_job_and_leave_a_running_o
             _ => store.release(&place).await.expect("release answers"),
         };
         let held = hand.hold(&[kind], 1).await.remove(0);
-        assert_eq!(ask().await, Verdict::Asked);
+        assert_eq!(ask().await, JobChangeOutcome::Asked);
         assert_eq!(view(store, &place.id).await.job.payload, "");
         let recalls: Vec<_> = hand
             .beat()
@@ -418,11 +442,11 @@ pub async fn an_edit_and_a_release_recall_a_prefetched_job_and_leave_a_running_o
             run: None,
             ..settlement(&held, Outcome::Released { message: None })
         };
-        assert_eq!(hand.settle_all(&[released]).await, [Settled::Done]);
-        assert_eq!(ask().await, Verdict::Done);
+        assert_eq!(hand.settle_all(&[released]).await, [SettleReply::Done]);
+        assert_eq!(ask().await, JobChangeOutcome::Done);
         assert_eq!(
             store.life(&place).await,
-            Ok(Some(Life::default())),
+            Ok(Some(JobLifecycleFlags::default())),
             "a prefetched job has not started"
         );
     }
@@ -444,7 +468,7 @@ pub async fn the_marks_of_a_job_outlast_its_history_and_go_with_a_replace<B: Fix
         for n in 0..events {
             assert_eq!(
                 edit(store, &place, &to(&n.to_string())).await,
-                Verdict::Done
+                JobChangeOutcome::Done
             );
         }
     };
@@ -454,11 +478,11 @@ pub async fn the_marks_of_a_job_outlast_its_history_and_go_with_a_replace<B: Fix
     fill_history(10).await;
     let job = hand.claim_one("a").await;
     assert_eq!(marks().await, Some((false, false)), "a lease is no mark");
-    assert_eq!(hand.settle(&job, dead()).await, Settled::Done);
+    assert_eq!(hand.settle(&job, dead()).await, SettleReply::Done);
     assert_eq!(marks().await, Some((true, false)));
     assert_eq!(
         edit(store, &place, &and_requeue("new")).await,
-        Verdict::Done
+        JobChangeOutcome::Done
     );
     fill_history(45).await;
     assert!(!events(&view(store, &place.id).await).contains(&"requeued"));

@@ -1,12 +1,14 @@
 //! Crosses every fact of a job with every verb.
 
 use bytes::Bytes;
-use hourhand_core::job::facts::{FACTS, Fact, META_AFTER_BATCH, Type, shown_bytes, value};
+use hourhand_core::job::facts::{
+    FACTS, META_AFTER_BATCH, MetaValueType, ReservedMetaKey, value, visible_bytes,
+};
 use hourhand_core::job::notes::CompletionNote;
-use hourhand_core::job::{Due, Job, META_BYTES_MAX, NewJob, OnConflict};
+use hourhand_core::job::{DueTime, Job, META_BYTES_MAX, NewJob, OnConflict};
 use hourhand_core::outcome::Outcome;
 use hourhand_core::steps::stored::note_with_summary;
-use hourhand_store::{Amendment, Disposition, JobRef, Store, Verdict};
+use hourhand_store::{EnqueueDisposition, JobAmendment, JobChangeOutcome, JobRef, Store};
 
 use crate::fixture::*;
 use crate::maintain::copy::copy;
@@ -35,27 +37,33 @@ const VERBS: [Verb; 8] = [
 ];
 
 /// A value that keeps no job from starting. `unique` differs for each job.
-fn sample(fact: &Fact, unique: &str) -> String {
-    let text = match fact.value {
-        Type::Key | Type::Batch | Type::JobId | Type::EventName | Type::EventId | Type::Text => {
-            unique
-        }
-        Type::Delay | Type::Deadline | Type::IdUntil | Type::Milliseconds => "36000000",
-        Type::Microseconds | Type::Count | Type::Records => "7",
-        Type::Instant => "2026-12-01T09:00:00Z",
-        Type::OutboxRow => "17/1800000000000",
-        Type::Json => r#"{"a":"/"}"#,
+fn sample(fact: &ReservedMetaKey, unique: &str) -> String {
+    let text = match fact.value_type {
+        MetaValueType::Key
+        | MetaValueType::Batch
+        | MetaValueType::JobId
+        | MetaValueType::EventName
+        | MetaValueType::EventId
+        | MetaValueType::Text => unique,
+        MetaValueType::Delay
+        | MetaValueType::Deadline
+        | MetaValueType::IdUntil
+        | MetaValueType::Milliseconds => "36000000",
+        MetaValueType::Microseconds | MetaValueType::Count | MetaValueType::Records => "7",
+        MetaValueType::Instant => "2026-12-01T09:00:00Z",
+        MetaValueType::OutboxRow => "17/1800000000000",
+        MetaValueType::Json => r#"{"a":"/"}"#,
     };
-    assert_eq!(fact.value.check(text), Ok(()));
+    assert_eq!(fact.value_type.check(text), Ok(()));
     text.to_owned()
 }
 
 /// A job with this fact, whose other metadata fills all the room that the fact leaves it.
-fn job_with(fact: &Fact, kind: &str) -> NewJob {
+fn job_with(fact: &ReservedMetaKey, kind: &str) -> NewJob {
     let mut job = job_with_id(kind, "1");
     job.meta.push((fact.key.to_owned(), sample(fact, kind)));
 
-    let room = META_BYTES_MAX - shown_bytes(&job.meta);
+    let room = META_BYTES_MAX - visible_bytes(&job.meta);
     job.meta
         .push(("own".to_owned(), "x".repeat(room - "own".len())));
     job
@@ -74,7 +82,7 @@ async fn apply(store: &dyn Store, verb: Verb, job: &JobRef) {
     let jobs = std::slice::from_ref(job);
     let again = |on_conflict| NewJob {
         on_conflict,
-        due: Due::In(60_000),
+        due: DueTime::In(60_000),
         ..job_with_id(kind, "1")
     };
     let mut hand = Hand::new(store, kind);
@@ -91,36 +99,42 @@ async fn apply(store: &dyn Store, verb: Verb, job: &JobRef) {
         }
         Verb::Edit => {
             let is_last_job = value(&stored(store, kind).await.meta, META_AFTER_BATCH).is_some();
-            let edit = Amendment {
+            let edit = JobAmendment {
                 payload: (!is_last_job).then(|| Bytes::from_static(b"new")),
                 meta: vec![("own".to_owned(), "y".to_owned())],
                 requeue: false,
             };
-            assert_eq!(store.amend(job, &edit, "").await, Ok(Verdict::Done));
+            assert_eq!(
+                store.amend(job, &edit, "").await,
+                Ok(JobChangeOutcome::Done)
+            );
         }
         Verb::Reschedule => assert_eq!(
-            store.reschedule(job, Due::In(60_000)).await,
-            Ok(Verdict::Done)
+            store.reschedule(job, DueTime::In(60_000)).await,
+            Ok(JobChangeOutcome::Done)
         ),
         Verb::Debounce => {
             let answers = store
                 .enqueue(&[again(OnConflict::Reschedule)])
                 .await
                 .expect("an answer");
-            assert_eq!(answers[0].disposition, Disposition::Rescheduled);
+            assert_eq!(answers[0].disposition, EnqueueDisposition::Rescheduled);
         }
         Verb::Replace => {
             let answers = store
                 .enqueue(&[again(OnConflict::Replace)])
                 .await
                 .expect("an answer");
-            assert_eq!(answers[0].disposition, Disposition::Replaced);
+            assert_eq!(answers[0].disposition, EnqueueDisposition::Replaced);
         }
-        Verb::Cancel => assert_eq!(store.cancel(jobs, KEEP).await, Ok(vec![Verdict::Done])),
+        Verb::Cancel => assert_eq!(
+            store.cancel(jobs, KEEP).await,
+            Ok(vec![JobChangeOutcome::Done])
+        ),
         Verb::Requeue => {
             let claimed = hand.claim_one(kind).await;
             hand.settle(&claimed, dead()).await;
-            assert_eq!(store.requeue(jobs).await, Ok(vec![Verdict::Done]));
+            assert_eq!(store.requeue(jobs).await, Ok(vec![JobChangeOutcome::Done]));
         }
     }
 }
@@ -158,7 +172,7 @@ pub async fn every_fact_survives_the_verbs_that_the_table_names<B: Fixture>(fixt
     for (kind, fact, expected) in cases {
         let meta = stored(other.store(), &kind).await.meta;
         // A copy writes the numbers that the records have in the target.
-        if fact.value != Type::Records {
+        if fact.value_type != MetaValueType::Records {
             assert_eq!(
                 value(&meta, fact.key),
                 expected.as_deref(),
@@ -173,7 +187,7 @@ pub async fn the_facts_of_a_view_come_from_its_events<B: Fixture>(fixture: B) {
     let store = fixture.store();
     let mut hand = Hand::new(store, "s");
     let note = CompletionNote {
-        unkept: Some("too large; warnings in its log: 9"),
+        dropped_result_reason: Some("too large; warnings in its log: 9"),
         warnings: 3,
     };
     enqueue_one(store, &job_with_id("a", "1")).await;
@@ -190,7 +204,7 @@ pub async fn the_facts_of_a_view_come_from_its_events<B: Fixture>(fixture: B) {
     let of_view = || FACTS.iter().filter(|fact| !fact.survives.changes);
     for fact in of_view() {
         let text = value(&completed.job.meta, fact.key).expect(fact.key);
-        assert_eq!(fact.value.check(text), Ok(()));
+        assert_eq!(fact.value_type.check(text), Ok(()));
     }
 
     store.requeue(&[job_ref("a", "1")]).await.expect("verdicts");

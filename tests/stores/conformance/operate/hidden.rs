@@ -4,7 +4,7 @@ use bytes::Bytes;
 use hourhand_core::job::facts::{self, META_COMPLETED, META_UNSURE, value};
 use hourhand_core::job::{BatchScope, Job, META_BYTES_MAX, NewJob, OnConflict, Priority};
 use hourhand_core::outcome::Outcome;
-use hourhand_store::{ClaimedJob, Edit, Exported, Settled, Store, Verdict};
+use hourhand_store::{ClaimedJob, ExportedItem, JobChangeOutcome, PayloadEdit, SettleReply, Store};
 
 use crate::fixture::*;
 use crate::maintain::copy::{begin, copy, export_all, import_all};
@@ -12,20 +12,20 @@ use crate::maintain::copy::{begin, copy, export_all, import_all};
 async fn requeue(store: &dyn Store) {
     assert_eq!(
         store.requeue(&[job_ref("a", "1")]).await,
-        Ok(vec![Verdict::Done])
+        Ok(vec![JobChangeOutcome::Done])
     );
 }
 
 /// Adds so many edits to the history.
 async fn fill_history(store: &dyn Store, events: usize) {
     for n in 0..events {
-        let edit = Edit {
+        let edit = PayloadEdit {
             payload: n.to_string().into(),
-            ..Edit::default()
+            ..PayloadEdit::default()
         };
         assert_eq!(
             store.edit(&job_ref("a", "1"), &edit, "").await,
-            Ok(Verdict::Done)
+            Ok(JobChangeOutcome::Done)
         );
     }
 }
@@ -36,7 +36,7 @@ async fn complete(hand: &Hand<'_>, job: &ClaimedJob, note: Option<&str>) -> u64 
     let run = settlement.run.as_mut().expect("a run");
     run.note = note.map(str::to_owned);
     let completed_us = run.started_us + run.duration_us;
-    assert_eq!(hand.settle_all(&[settlement]).await, [Settled::Done]);
+    assert_eq!(hand.settle_all(&[settlement]).await, [SettleReply::Done]);
     // The next due time must be later than this run's.
     pass(hand.store, 3).await;
     completed_us
@@ -59,14 +59,14 @@ pub async fn a_requeue_stores_the_last_completion_however_long_the_history<B: Fi
     assert_eq!(stored_us(&job.job), Some(0), "it has never completed");
 
     let first_us = complete(&hand, &job, None).await;
-    let edit = Edit {
+    let edit = PayloadEdit {
         payload: Bytes::from_static(b"new"),
         requeue: true,
         scope: None,
     };
     assert_eq!(
         store.edit(&job_ref("a", "1"), &edit, "").await,
-        Ok(Verdict::Done)
+        Ok(JobChangeOutcome::Done)
     );
     let edited = view(store, &id("1")).await.job;
     assert_eq!(
@@ -140,7 +140,7 @@ pub async fn a_requeue_after_version_0_3_begins_a_new_life_if_a_completion_may_b
         let source = begin(old, store).await;
         let mut items = export_all(old).await;
         for item in &mut items {
-            if let Exported::Job(exported) = item {
+            if let ExportedItem::Job(exported) = item {
                 exported.job.meta.clear();
             }
         }
@@ -182,9 +182,9 @@ pub async fn a_requeue_after_version_0_3_begins_a_new_life_if_a_completion_may_b
 
 pub async fn the_facts_leave_an_edit_all_the_room_for_metadata<B: Fixture>(fixture: B) {
     let store = fixture.store();
-    let edit = Edit {
+    let edit = PayloadEdit {
         scope: Some(BatchScope::new(&[1; 32])),
-        ..Edit::default()
+        ..PayloadEdit::default()
     };
     let scope = edit.meta_pair().expect("a pair");
     let own = (
@@ -209,7 +209,7 @@ pub async fn the_facts_leave_an_edit_all_the_room_for_metadata<B: Fixture>(fixtu
         .await;
         assert_eq!(
             store.edit(&job_ref("a", id.as_str()), &edit, "").await,
-            Ok(Verdict::Done),
+            Ok(JobChangeOutcome::Done),
             "{key}"
         );
         assert_eq!(
@@ -253,7 +253,7 @@ pub async fn a_requeue_changes_nothing_else_in_a_record<B: Fixture>(fixture: B) 
             let completed_us = complete(&hand, &job, None).await;
             assert_eq!(
                 store.requeue(std::slice::from_ref(&place)).await,
-                Ok(vec![Verdict::Done])
+                Ok(vec![JobChangeOutcome::Done])
             );
             job = hand.claim_one("a").await;
             expected.meta = [

@@ -1,7 +1,7 @@
 //! How long a job keeps others from having its id, and how long it can be put off.
 
-use hourhand_core::job::{Due, IdUntil, Key, NewJob, OnConflict};
-use hourhand_store::{Change, Disposition};
+use hourhand_core::job::{ConcurrencyKey, DueTime, IdReservation, NewJob, OnConflict};
+use hourhand_store::{EnqueueDisposition, JobChange};
 
 use crate::fixture::*;
 
@@ -17,52 +17,56 @@ pub async fn a_job_says_how_long_its_id_is_taken<B: Fixture>(fixture: B) {
             .disposition
     };
     for (kind, until) in [
-        ("a", IdUntil::Started),
-        ("b", IdUntil::Ended),
-        ("c", IdUntil::For(3_600_000)),
-        ("d", IdUntil::Started),
+        ("a", IdReservation::Started),
+        ("b", IdReservation::Ended),
+        ("c", IdReservation::For(3_600_000)),
+        ("d", IdReservation::Started),
     ] {
         // With a key, the job waits in another lane.
         let job = job_with_id(kind, "7").id_until(until);
         let job = if kind == "d" {
-            job.with_key(Key::Ordering("7"))
+            job.with_key(ConcurrencyKey::Ordering("7"))
         } else {
             job
         };
-        assert_eq!(enqueue(&job).await, Disposition::Created);
-        assert_eq!(enqueue(&job).await, Disposition::Kept, "{kind} waits");
+        assert_eq!(enqueue(&job).await, EnqueueDisposition::Created);
+        assert_eq!(
+            enqueue(&job).await,
+            EnqueueDisposition::Kept,
+            "{kind} waits"
+        );
         let first = hand.claim_one(kind).await;
-        let while_it_runs = if until == IdUntil::Started {
-            Disposition::Created
+        let while_it_runs = if until == IdReservation::Started {
+            EnqueueDisposition::Created
         } else {
-            Disposition::Kept
+            EnqueueDisposition::Kept
         };
         assert_eq!(enqueue(&job).await, while_it_runs, "{kind} runs");
         hand.complete(&first).await;
-        let after = if until == IdUntil::Ended {
-            Disposition::Created
+        let after = if until == IdReservation::Ended {
+            EnqueueDisposition::Created
         } else {
-            Disposition::Kept
+            EnqueueDisposition::Kept
         };
         assert_eq!(enqueue(&job).await, after, "{kind} has ended");
     }
-    let brief = job_with_id("g", "7").id_until(IdUntil::For(20));
-    assert_eq!(enqueue(&brief).await, Disposition::Created);
+    let brief = job_with_id("g", "7").id_until(IdReservation::For(20));
+    assert_eq!(enqueue(&brief).await, EnqueueDisposition::Created);
     let first = hand.claim_one("g").await;
     hand.complete(&first).await;
     pass(store, 20).await;
     assert_eq!(
         enqueue(&brief).await,
-        Disposition::Created,
+        EnqueueDisposition::Created,
         "its time is over"
     );
     // The same holds for an end without a runner, also once the record is gone.
     let job = NewJob {
-        due: Due::In(3_600_000),
-        ..job_with_id("e", "7").id_until(IdUntil::Ended)
+        due: DueTime::In(3_600_000),
+        ..job_with_id("e", "7").id_until(IdReservation::Ended)
     };
-    assert_eq!(enqueue(&job).await, Disposition::Created);
-    for change in [Change::Cancel(KEEP), Change::Delete] {
+    assert_eq!(enqueue(&job).await, EnqueueDisposition::Created);
+    for change in [JobChange::Cancel(KEEP), JobChange::Delete] {
         store
             .change(&[job_ref("e", "7")], change, "")
             .await
@@ -70,17 +74,21 @@ pub async fn a_job_says_how_long_its_id_is_taken<B: Fixture>(fixture: B) {
     }
     assert_eq!(
         enqueue(&job).await,
-        Disposition::Created,
+        EnqueueDisposition::Created,
         "it was cancelled and deleted"
     );
-    let lost = job_with_id("f", "7").id_until(IdUntil::Started);
-    assert_eq!(enqueue(&lost).await, Disposition::Created);
+    let lost = job_with_id("f", "7").id_until(IdReservation::Started);
+    assert_eq!(enqueue(&lost).await, EnqueueDisposition::Created);
     hand.claim_one("f").await;
     store
         .reclaim(&leases(store).await, KEEP)
         .await
         .expect("taken back");
-    assert_eq!(enqueue(&lost).await, Disposition::Created, "it has started");
+    assert_eq!(
+        enqueue(&lost).await,
+        EnqueueDisposition::Created,
+        "it has started"
+    );
     assert_eq!(store.doctor(false).await, Ok(vec![]));
     assert_eq!(fixture.audit().await, Vec::<String>::new());
 }
@@ -90,7 +98,7 @@ pub async fn a_job_is_put_off_so_long_and_no_longer<B: Fixture>(fixture: B) {
     for on_conflict in [OnConflict::Reschedule, OnConflict::Replace] {
         let kind = on_conflict.as_str();
         let again = NewJob {
-            due: Due::In(30_000),
+            due: DueTime::In(30_000),
             on_conflict,
             ..job_with_id(kind, "7").at_latest(60_000)
         };
@@ -103,7 +111,7 @@ pub async fn a_job_is_put_off_so_long_and_no_longer<B: Fixture>(fixture: B) {
         enqueue_one(
             store,
             &NewJob {
-                due: Due::In(90_000),
+                due: DueTime::In(90_000),
                 ..again.clone()
             },
         )

@@ -3,17 +3,17 @@
 
 use std::time::Duration;
 
-use hourhand_core::job::{Due, NewJob, OnConflict, State};
+use hourhand_core::job::{DueTime, JobState, NewJob, OnConflict};
 use hourhand_core::outcome::Outcome;
 use hourhand_store::{
-    ClaimedJob, Disposition, IdMemory, KeptId, LogWrite, Retention, Settled, Settlement, Store,
-    Verdict,
+    ClaimedJob, EnqueueDisposition, IdRetention, JobChangeOutcome, LogWrite, ReservedJobId,
+    Retention, SettleReply, Settlement, Store,
 };
 
 use crate::fixture::*;
 use crate::work::commit::{children, committing};
 
-use Disposition::{Conflict, Created, Kept};
+use EnqueueDisposition::{Conflict, Created, Kept};
 use OnConflict::{Keep, Reject, Replace, Reschedule};
 
 const NO_RECORD: Retention = Retention {
@@ -25,20 +25,24 @@ const NO_RECORD: Retention = Retention {
 async fn end(store: &dyn Store, outcome: Outcome, retention: Retention, age_ms: u64) -> ClaimedJob {
     let mut hand = Hand::new(store, "ends");
     let claimed = hand.claim_one("a").await;
-    let id_memory = IdMemory {
+    let id_memory = IdRetention {
         age_ms,
-        ..IdMemory::default()
+        ..IdRetention::default()
     };
     let ended = Settlement {
         retention,
         id_memory,
         ..settlement(&claimed, outcome)
     };
-    assert_eq!(hand.settle_all(&[ended]).await, [Settled::Done]);
+    assert_eq!(hand.settle_all(&[ended]).await, [SettleReply::Done]);
     claimed
 }
 
-async fn enqueue(store: &dyn Store, text: &str, on_conflict: OnConflict) -> (Disposition, State) {
+async fn enqueue(
+    store: &dyn Store,
+    text: &str,
+    on_conflict: OnConflict,
+) -> (EnqueueDisposition, JobState) {
     let job = NewJob {
         on_conflict,
         ..job_with_id("a", text)
@@ -49,13 +53,16 @@ async fn enqueue(store: &dyn Store, text: &str, on_conflict: OnConflict) -> (Dis
 
 pub async fn an_id_is_its_jobs_until_some_time_after_its_end<B: Fixture>(fixture: B) {
     let store = fixture.store();
-    for (outcome, state) in [(completed(b""), State::Completed), (dead(), State::Dead)] {
+    for (outcome, state) in [
+        (completed(b""), JobState::Completed),
+        (dead(), JobState::Dead),
+    ] {
         for retention in [KEEP, NO_RECORD] {
             let text = format!("{state} {retention:?}");
             for on_conflict in [Replace, Reschedule] {
                 assert_eq!(
                     enqueue(store, "x", on_conflict).await,
-                    (Created, State::Ready),
+                    (Created, JobState::Ready),
                     "{text}"
                 );
                 end(store, outcome.clone(), retention, 60_000).await;
@@ -68,14 +75,14 @@ pub async fn an_id_is_its_jobs_until_some_time_after_its_end<B: Fixture>(fixture
             }
             assert_eq!(
                 enqueue(store, "x", Replace).await,
-                (Created, State::Ready),
+                (Created, JobState::Ready),
                 "a job that ran is over"
             );
             for on_conflict in [Keep, Reject, Replace, Reschedule] {
                 end(store, outcome.clone(), retention, 1).await;
                 tokio::time::sleep(Duration::from_millis(3)).await;
                 // A record that can still be looked up does not block the id.
-                let states: Vec<State> = store
+                let states: Vec<JobState> = store
                     .find(None, &id("x"))
                     .await
                     .expect("answered")
@@ -93,7 +100,7 @@ pub async fn an_id_is_its_jobs_until_some_time_after_its_end<B: Fixture>(fixture
                 );
                 assert_eq!(
                     enqueue(store, "x", on_conflict).await,
-                    (Created, State::Ready),
+                    (Created, JobState::Ready),
                     "{text}"
                 );
             }
@@ -112,7 +119,7 @@ pub async fn a_job_whose_id_a_newer_one_has_is_found_by_its_record<B: Fixture>(f
     end(store, dead(), KEEP, 0).await;
     let later = |id| NewJob {
         id: Some(id),
-        due: Due::In(60_000),
+        due: DueTime::In(60_000),
         payload: "new".into(),
         ..job("a")
     };
@@ -149,18 +156,18 @@ pub async fn a_job_whose_id_a_newer_one_has_is_found_by_its_record<B: Fixture>(f
     assert_eq!(all, expected);
     assert_eq!(
         enqueue(store, &named, Keep).await,
-        (Kept, State::Dead),
+        (Kept, JobState::Dead),
         "its name is no other job's"
     );
     assert_eq!(
         enqueue(store, &named, Replace).await,
-        (Conflict, State::Dead)
+        (Conflict, JobState::Dead)
     );
 
     // Verbs reach the named job, and never the newer one.
     assert_eq!(
         store.requeue(&[job_ref("a", &named)]).await,
-        Ok(vec![Verdict::Done])
+        Ok(vec![JobChangeOutcome::Done])
     );
     let mut hand = Hand::new(store, "s");
     let again = hand.claim_one("a").await;
@@ -175,8 +182,8 @@ pub async fn a_job_whose_id_a_newer_one_has_is_found_by_its_record<B: Fixture>(f
         text: "said".to_owned(),
         progress: None,
     };
-    assert_eq!(store.write_logs(&[log]).await, Ok(vec![Settled::Done]));
-    assert_eq!(view(store, &id(&named)).await.state, State::Running);
+    assert_eq!(store.write_logs(&[log]).await, Ok(vec![SettleReply::Done]));
+    assert_eq!(view(store, &id(&named)).await.state, JobState::Running);
     assert_eq!(
         store.logs(&job_ref("a", &named)).await.expect("logs")[0].text,
         "said"
@@ -186,7 +193,10 @@ pub async fn a_job_whose_id_a_newer_one_has_is_found_by_its_record<B: Fixture>(f
     assert_eq!(fixture.audit().await, Vec::<String>::new());
     assert_eq!(store.doctor(false).await, Ok(vec![]));
     let both = [job_ref("a", &named), job_ref("a", &made_named)];
-    assert_eq!(store.delete(&both).await, Ok(vec![Verdict::Done; 2]));
+    assert_eq!(
+        store.delete(&both).await,
+        Ok(vec![JobChangeOutcome::Done; 2])
+    );
     for text in ["x", made.as_str()] {
         assert_eq!(view(store, &id(text)).await.job.payload, "new");
     }
@@ -202,11 +212,11 @@ pub async fn kept_id_without_a_record_is_listed_and_freed<B: Fixture>(fixture: B
     assert_eq!(told("x").await, [], "its job has not ended");
     let ended = end(store, dead(), KEEP, 60_000).await;
     let kept = told("x").await.remove(0);
-    let expected = KeptId {
+    let expected = ReservedJobId {
         until_ms: kept.until_ms,
-        ..KeptId {
+        ..ReservedJobId {
             queue: name("a"),
-            state: State::Dead,
+            state: JobState::Dead,
             due_ms: ended.due_ms,
             until_ms: 0,
             has_record: true,
@@ -221,17 +231,17 @@ pub async fn kept_id_without_a_record_is_listed_and_freed<B: Fixture>(fixture: B
     );
     assert_eq!(
         store.delete(&[job_ref("a", "x")]).await,
-        Ok(vec![Verdict::Done])
+        Ok(vec![JobChangeOutcome::Done])
     );
     assert_eq!(
         told("x").await,
-        [KeptId {
+        [ReservedJobId {
             has_record: false,
             ..kept
         }]
     );
     assert_eq!(store.kept_ids(Some(&name("b")), &id("x")).await, Ok(vec![]));
-    assert_eq!(enqueue(store, "x", Keep).await, (Kept, State::Dead));
+    assert_eq!(enqueue(store, "x", Keep).await, (Kept, JobState::Dead));
     let refs = [
         job_ref("a", "x"),
         job_ref("a", "y"),
@@ -239,7 +249,7 @@ pub async fn kept_id_without_a_record_is_listed_and_freed<B: Fixture>(fixture: B
     ];
     assert_eq!(store.free_ids(&refs).await, Ok(vec![true, false, false]));
     assert_eq!(told("x").await, []);
-    assert_eq!(enqueue(store, "x", Keep).await, (Created, State::Ready));
+    assert_eq!(enqueue(store, "x", Keep).await, (Created, JobState::Ready));
     assert_eq!(fixture.audit().await, Vec::<String>::new());
 }
 
@@ -260,8 +270,8 @@ pub async fn a_chain_of_jobs_goes_on_under_its_ids<B: Fixture>(fixture: B) {
                 retention,
                 ..committing(&claimed, children(&[next.clone(), next]))
             };
-            assert_eq!(hand.settle_all(&[ended]).await, [Settled::Done]);
-            assert_eq!(view(store, id).await.state, State::Ready);
+            assert_eq!(hand.settle_all(&[ended]).await, [SettleReply::Done]);
+            assert_eq!(view(store, id).await.state, JobState::Ready);
         }
     }
     // Each job enqueues the next under the id of the one before it.
@@ -278,10 +288,10 @@ pub async fn a_chain_of_jobs_goes_on_under_its_ids<B: Fixture>(fixture: B) {
         assert_eq!(
             hand.settle_all(&[committing(&claimed, children(&[next]))])
                 .await,
-            [Settled::Done]
+            [SettleReply::Done]
         );
     }
-    assert_eq!(view(store, &id("y")).await.state, State::Ready);
+    assert_eq!(view(store, &id("y")).await.state, JobState::Ready);
     assert_eq!(fixture.audit().await, Vec::<String>::new());
     assert_eq!(store.doctor(false).await, Ok(vec![]));
 }
@@ -296,7 +306,7 @@ pub async fn skipped_child_job_is_recorded_in_the_history<B: Fixture>(fixture: B
     assert_eq!(
         hand.settle_all(&[committing(&claimed, children(&some))])
             .await,
-        [Settled::Done]
+        [SettleReply::Done]
     );
     let told = async |text: &str| {
         let last = view(store, &id(text))
@@ -315,7 +325,7 @@ pub async fn skipped_child_job_is_recorded_in_the_history<B: Fixture>(fixture: B
     assert_eq!(
         hand.settle_all(&[committing(&claimed, children(&many))])
             .await,
-        [Settled::Done]
+        [SettleReply::Done]
     );
     assert!(
         told("q")
@@ -326,9 +336,9 @@ pub async fn skipped_child_job_is_recorded_in_the_history<B: Fixture>(fixture: B
 
 pub async fn ids_that_clients_made_are_forgotten_before_chosen_ones<B: Fixture>(fixture: B) {
     const ROOM: u64 = 5_000;
-    let memory = IdMemory {
+    let memory = IdRetention {
         bytes: ROOM,
-        ..IdMemory::default()
+        ..IdRetention::default()
     };
     let store = fixture.open_with("small", memory).await;
     let mut hand = Hand::new(&store, "s");
@@ -355,12 +365,12 @@ pub async fn ids_that_clients_made_are_forgotten_before_chosen_ones<B: Fixture>(
     for batch in 0..10 {
         assert_eq!(
             enqueue(&store, &format!("chosen{batch}"), Keep).await,
-            (Kept, State::Completed)
+            (Kept, JobState::Completed)
         );
     }
     assert_eq!(
         enqueue(&store, "spool-00000000000000000099", Keep).await,
-        (Kept, State::Completed),
+        (Kept, JobState::Completed),
         "the newest"
     );
     assert_eq!(
@@ -376,18 +386,18 @@ pub async fn the_memory_of_ids_is_that_of_the_store<B: Fixture>(fixture: B) {
     let brief = fixture
         .open_with(
             "brief",
-            IdMemory {
+            IdRetention {
                 age_ms: 0,
-                ..IdMemory::default()
+                ..IdRetention::default()
             },
         )
         .await;
     let long = fixture
         .open_with(
             "long",
-            IdMemory {
+            IdRetention {
                 age_ms: 60_000,
-                ..IdMemory::default()
+                ..IdRetention::default()
             },
         )
         .await;
@@ -395,7 +405,7 @@ pub async fn the_memory_of_ids_is_that_of_the_store<B: Fixture>(fixture: B) {
         enqueue(store, "cancelled", Keep).await;
         assert_eq!(
             store.cancel(&[job_ref("a", "cancelled")], KEEP).await,
-            Ok(vec![Verdict::Done])
+            Ok(vec![JobChangeOutcome::Done])
         );
         enqueue_one(
             store,
@@ -441,7 +451,7 @@ pub async fn the_memory_of_ids_is_that_of_the_store<B: Fixture>(fixture: B) {
     let shell = fixture
         .open_with(
             "long",
-            IdMemory {
+            IdRetention {
                 age_ms: 60_000,
                 bytes: 1,
             },
@@ -461,7 +471,7 @@ pub async fn the_memory_of_ids_is_that_of_the_store<B: Fixture>(fixture: B) {
         let store = fixture
             .open_with(
                 "long",
-                IdMemory {
+                IdRetention {
                     age_ms: 60_000,
                     bytes,
                 },

@@ -1,7 +1,10 @@
 //! What operators see of ordering keys and limit keys.
 
-use hourhand_core::job::{Due, Key, NewJob};
-use hourhand_store::{FleetLimits, HELD_KEYS_MAX, KeyRef, KeySeen, KeyWait, Limits, Rate, Store};
+use hourhand_core::job::{ConcurrencyKey, DueTime, NewJob};
+use hourhand_store::{
+    ConcurrencyKeyRef, ConcurrencyKeyStatus, FleetLimits, HELD_KEYS_MAX, KeyWaitReason,
+    StartRateLimit, Store, ThroughputLimits,
+};
 
 use crate::fixture::*;
 use crate::work::keys::{at_once, claim_with, limited, ordered};
@@ -15,8 +18,8 @@ fn holding() -> FleetLimits {
     }
 }
 
-fn key(queue: &str, kind: Option<&str>, text: &str) -> KeyRef {
-    KeyRef {
+fn key(queue: &str, kind: Option<&str>, text: &str) -> ConcurrencyKeyRef {
+    ConcurrencyKeyRef {
         queue: name(queue),
         kind: kind.map(name),
         key: text.to_owned(),
@@ -24,7 +27,7 @@ fn key(queue: &str, kind: Option<&str>, text: &str) -> KeyRef {
 }
 
 /// The key, its waiting and its due jobs, what they wait for, and the first job.
-fn summary(keys: &[KeySeen]) -> Vec<(&str, u64, u64, KeyWait, &str)> {
+fn summary(keys: &[ConcurrencyKeyStatus]) -> Vec<(&str, u64, u64, KeyWaitReason, &str)> {
     keys.iter()
         .map(|key| {
             (
@@ -70,7 +73,7 @@ pub async fn a_key_shows_its_backlog_its_first_job_and_what_that_waits_for<B: Fi
         enqueue_all(store, &["1", "2"].map(|id| limited(kind, id, kind))).await;
     }
     let later = |kind, id, key| NewJob {
-        due: Due::In(HOUR_MS),
+        due: DueTime::In(HOUR_MS),
         ..ordered(kind, id, key)
     };
     // Neither of these two dead letters keeps a due job waiting.
@@ -87,7 +90,7 @@ pub async fn a_key_shows_its_backlog_its_first_job_and_what_that_waits_for<B: Fi
         store,
         &[
             later("later", "1", "later"),
-            job("then").with_key(Key::AfterBatch("night")),
+            job("then").with_key(ConcurrencyKey::AfterBatch("night")),
         ],
     )
     .await;
@@ -109,9 +112,9 @@ pub async fn a_key_shows_its_backlog_its_first_job_and_what_that_waits_for<B: Fi
         },
     )
     .await;
-    let hourly = Limits {
+    let hourly = ThroughputLimits {
         concurrency: None,
-        rate: Some(Rate {
+        rate: Some(StartRateLimit {
             interval_us: HOUR_MS * 1_000,
             burst: 1,
         }),
@@ -128,14 +131,14 @@ pub async fn a_key_shows_its_backlog_its_first_job_and_what_that_waits_for<B: Fi
 
     let longest = store.longest_keys(None, 20).await.expect("answered");
     let expected = [
-        ("free é/x", 3, 3, KeyWait::Runner, "1"),
-        ("retry é/x", 3, 2, KeyWait::NextAttempt, "1"),
-        ("dead é/x", 2, 2, KeyWait::DeadLetter, "1"),
-        ("runs é/x", 2, 2, KeyWait::Running, "1"),
-        ("limit", 1, 1, KeyWait::Limit, "1"),
-        ("rate", 1, 1, KeyWait::Rate, "2"),
-        ("dead", 1, 0, KeyWait::DeadLetter, "5"),
-        ("later", 1, 0, KeyWait::DueTime, "1"),
+        ("free é/x", 3, 3, KeyWaitReason::Runner, "1"),
+        ("retry é/x", 3, 2, KeyWaitReason::NextAttempt, "1"),
+        ("dead é/x", 2, 2, KeyWaitReason::DeadLetter, "1"),
+        ("runs é/x", 2, 2, KeyWaitReason::Running, "1"),
+        ("limit", 1, 1, KeyWaitReason::Limit, "1"),
+        ("rate", 1, 1, KeyWaitReason::Rate, "2"),
+        ("dead", 1, 0, KeyWaitReason::DeadLetter, "5"),
+        ("later", 1, 0, KeyWaitReason::DueTime, "1"),
     ];
     assert_eq!(
         (summary(&longest.keys), longest.skipped_below),
@@ -170,7 +173,7 @@ pub async fn a_key_shows_its_backlog_its_first_job_and_what_that_waits_for<B: Fi
     ];
     assert_eq!(
         summary(&store.keys(&names).await.expect("answered")),
-        [("alone", 0, 0, KeyWait::DeadLetter, "4")]
+        [("alone", 0, 0, KeyWaitReason::DeadLetter, "4")]
     );
     for name in [
         key("dead", None, "dead é/x"),
@@ -195,7 +198,7 @@ pub async fn a_key_shows_its_backlog_its_first_job_and_what_that_waits_for<B: Fi
 
 pub async fn many_keys_hide_no_held_key_and_no_long_backlog<B: Fixture>(fixture: B) {
     let store: &dyn Store = fixture.store();
-    let of = |kind, key: &str| job(kind).with_key(Key::Ordering(key));
+    let of = |kind, key: &str| job(kind).with_key(ConcurrencyKey::Ordering(key));
     let mut jobs: Vec<NewJob> = (0..2 * 1_100)
         .map(|n| of("a", &format!("held-{}", n / 2)))
         .collect();

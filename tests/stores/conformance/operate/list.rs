@@ -2,8 +2,8 @@
 
 use std::collections::HashSet;
 
-use hourhand_core::job::{Due, NewJob, Priority, State};
-use hourhand_store::{ListQuery, Settlement, Store, StoreError, Verdict};
+use hourhand_core::job::{DueTime, JobState, NewJob, Priority};
+use hourhand_store::{JobChangeOutcome, ListQuery, Settlement, Store, StoreError};
 
 use crate::fixture::*;
 
@@ -43,9 +43,9 @@ async fn populate(store: &dyn Store) {
     for i in 0..30u64 {
         let kind = if i % 3 == 0 { "b" } else { "a" };
         let due = if i % 2 == 0 {
-            Due::NOW
+            DueTime::NOW
         } else {
-            Due::In(1_000_000 - i * 1_000)
+            DueTime::In(1_000_000 - i * 1_000)
         };
         let priority = Priority::ALL[i as usize % 3];
         enqueue_one(
@@ -79,7 +79,7 @@ pub async fn every_job_is_listed_once_whatever_the_page<B: Fixture>(fixture: B) 
 pub async fn filters_exclude_nonmatching_jobs<B: Fixture>(fixture: B) {
     let store = fixture.store();
     populate(store).await;
-    for state in State::ALL {
+    for state in JobState::ALL {
         let some = list_all(
             store,
             &ListQuery {
@@ -97,12 +97,12 @@ pub async fn filters_exclude_nonmatching_jobs<B: Fixture>(fixture: B) {
             .queues
             .iter()
             .map(|q| match state {
-                State::Scheduled => q.scheduled,
-                State::Ready => q.ready,
-                State::Running => q.running,
-                State::Completed => q.completed,
-                State::Dead => q.dead,
-                State::Cancelled => q.cancelled,
+                JobState::Scheduled => q.scheduled,
+                JobState::Ready => q.ready,
+                JobState::Running => q.running,
+                JobState::Completed => q.completed,
+                JobState::Dead => q.dead,
+                JobState::Cancelled => q.cancelled,
             })
             .sum();
         assert_eq!(
@@ -137,7 +137,7 @@ pub async fn filters_exclude_nonmatching_jobs<B: Fixture>(fixture: B) {
         },
     )
     .await;
-    assert!(failed.len() == 4 && failed.iter().all(|view| view.state == State::Dead));
+    assert!(failed.len() == 4 && failed.iter().all(|view| view.state == JobState::Dead));
     let by_reason = list_all(
         store,
         &ListQuery {
@@ -194,7 +194,7 @@ pub async fn waiting_jobs_are_listed_by_due_time_and_finished_ones_newest_first<
     let waiting = list_all(
         store,
         &ListQuery {
-            states: vec![State::Scheduled],
+            states: vec![JobState::Scheduled],
             ..query(3)
         },
     )
@@ -204,7 +204,7 @@ pub async fn waiting_jobs_are_listed_by_due_time_and_finished_ones_newest_first<
         "over queues, kinds and priorities"
     );
     let finished = ListQuery {
-        states: vec![State::Completed, State::Dead, State::Cancelled],
+        states: vec![JobState::Completed, JobState::Dead, JobState::Cancelled],
         ..query(3)
     };
     let order: Vec<u32> = ids(store, &finished)
@@ -222,7 +222,7 @@ pub async fn a_listing_misses_nothing_that_stays<B: Fixture>(fixture: B) {
     let at = store.enqueue(&[job("clock")]).await.expect("taken")[0].due_ms + 1_000_000;
     let jobs: Vec<NewJob> = (0..400)
         .map(|i| NewJob {
-            due: Due::At(at),
+            due: DueTime::At(at),
             ..job_with_id("a", &format!("{i}"))
         })
         .collect();
@@ -248,7 +248,7 @@ pub async fn a_listing_misses_nothing_that_stays<B: Fixture>(fixture: B) {
             store,
             &[
                 NewJob {
-                    due: Due::At(at),
+                    due: DueTime::At(at),
                     ..job("a")
                 },
                 job("a"),
@@ -282,12 +282,12 @@ pub async fn lanes_of_any_size_are_listed_in_one_order<B: Fixture>(fixture: B) {
             "large".to_owned()
         };
         jobs.push(NewJob {
-            due: Due::At(at + i / 7),
+            due: DueTime::At(at + i / 7),
             ..job_with_id(&kind, &format!("{i}"))
         });
     }
     jobs.extend((0..40).map(|i| NewJob {
-        due: Due::At(at + 1_000 + i),
+        due: DueTime::At(at + 1_000 + i),
         ..job(&format!("late{i}"))
     }));
     enqueue_all(store, &jobs).await;
@@ -295,7 +295,7 @@ pub async fn lanes_of_any_size_are_listed_in_one_order<B: Fixture>(fixture: B) {
         let listed = list_all(
             store,
             &ListQuery {
-                states: vec![State::Scheduled],
+                states: vec![JobState::Scheduled],
                 ..query(limit)
             },
         )
@@ -414,7 +414,7 @@ pub async fn counts_follow_every_step<B: Fixture>(fixture: B) {
             vec![job("a"); 10],
             vec![
                 NewJob {
-                    due: Due::In(60_000),
+                    due: DueTime::In(60_000),
                     ..job("a")
                 };
                 5
@@ -455,7 +455,7 @@ pub async fn counts_follow_every_step<B: Fixture>(fixture: B) {
         store
             .delete(&[job_ref("a", claimed[0].job.id.as_str())])
             .await,
-        Ok(vec![Verdict::Done])
+        Ok(vec![JobChangeOutcome::Done])
     );
     let q = store.counts().await.expect("counts").queues.remove(0);
     assert_eq!(

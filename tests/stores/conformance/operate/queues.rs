@@ -1,8 +1,8 @@
 //! An operator's verbs on whole queues.
 
-use hourhand_core::job::{Due, NewJob, State};
+use hourhand_core::job::{DueTime, JobState, NewJob};
 use hourhand_core::outcome::Outcome;
-use hourhand_store::{Disposition, Settlement};
+use hourhand_store::{EnqueueDisposition, Settlement};
 
 use crate::fixture::*;
 use crate::operate::change::one_in_each_state;
@@ -54,12 +54,12 @@ pub async fn pause_recalls_prefetched_jobs<B: Fixture>(fixture: B) {
         store,
         &[
             NewJob {
-                due: Due::In(SOON_MS),
+                due: DueTime::In(SOON_MS),
                 ..job("a")
             },
             job("a"),
             NewJob {
-                due: Due::In(SOON_MS),
+                due: DueTime::In(SOON_MS),
                 ..job("b")
             },
         ],
@@ -131,7 +131,7 @@ pub async fn purge_deletes_only_waiting_jobs<B: Fixture>(fixture: B) {
         .remove(0);
     assert_eq!(
         again.disposition,
-        Disposition::Created,
+        EnqueueDisposition::Created,
         "the id of a job that never finished is free"
     );
     drop(hand);
@@ -142,7 +142,7 @@ pub async fn purge_recalls_prefetched_jobs<B: Fixture>(fixture: B) {
     enqueue_one(
         store,
         &NewJob {
-            due: Due::In(SOON_MS),
+            due: DueTime::In(SOON_MS),
             ..job("a")
         },
     )
@@ -170,7 +170,7 @@ pub async fn stepwise_purge_spares_jobs_enqueued_after_its_first_step<B: Fixture
         store,
         &vec![
             NewJob {
-                due: Due::In(60_000),
+                due: DueTime::In(60_000),
                 ..job("a")
             };
             1_200
@@ -198,6 +198,6 @@ pub async fn stepwise_purge_spares_jobs_enqueued_after_its_first_step<B: Fixture
         }
     }
     assert_eq!(purged, 1_200);
-    assert_eq!(tally(store, "a").await, [(State::Ready, 700)].into());
+    assert_eq!(tally(store, "a").await, [(JobState::Ready, 700)].into());
     assert_eq!(fixture.audit().await, Vec::<String>::new());
 }

@@ -1,6 +1,6 @@
 //! A purge unblocks none of its jobs, wherever it stops.
 
-use hourhand_core::job::{Key, NewJob};
+use hourhand_core::job::{ConcurrencyKey, NewJob};
 use hourhand_store::{FleetLimits, Store};
 
 use crate::fixture::*;
@@ -21,7 +21,10 @@ async fn fill(store: &dyn Store, hand: &mut Hand<'_>) -> u64 {
     };
     let mut jobs = vec![charge().in_batch("inner")];
     let keys = Vec::from_iter((0..90).map(|key| format!("order-{key}")));
-    jobs.extend(keys.iter().map(|key| charge().with_key(Key::Ordering(key))));
+    jobs.extend(
+        keys.iter()
+            .map(|key| charge().with_key(ConcurrencyKey::Ordering(key))),
+    );
     let charges = enqueue_all(store, &jobs).await.len();
 
     enqueue_all(
@@ -38,13 +41,21 @@ async fn fill(store: &dyn Store, hand: &mut Hand<'_>) -> u64 {
 
     let mut jobs = vec![
         job("ship")
-            .with_key(Key::AfterBatch("inner"))
+            .with_key(ConcurrencyKey::AfterBatch("inner"))
             .in_batch("outer"),
     ];
     for key in keys.iter().cycle().take(270) {
-        jobs.extend([key.as_str(), "long"].map(|key| job("ship").with_key(Key::Ordering(key))));
+        jobs.extend(
+            [key.as_str(), "long"].map(|key| job("ship").with_key(ConcurrencyKey::Ordering(key))),
+        );
     }
-    jobs.extend([Key::Limit("one"), Key::AfterBatch("outer")].map(|key| job("ship").with_key(key)));
+    jobs.extend(
+        [
+            ConcurrencyKey::Limit("one"),
+            ConcurrencyKey::AfterBatch("outer"),
+        ]
+        .map(|key| job("ship").with_key(key)),
+    );
     for some in jobs.chunks(250) {
         enqueue_all(store, some).await;
     }

@@ -1,6 +1,6 @@
 //! The record of canaries, and the journals of attempts.
 
-use hourhand_store::{JournalWrite, Settled, StoreError, StoredCanaries};
+use hourhand_store::{JournalWrite, SettleReply, StoreError, StoredCanaries};
 
 use crate::fixture::*;
 
@@ -57,13 +57,13 @@ pub async fn a_journal_needs_the_lease_and_goes_with_its_job<B: Fixture>(fixture
         store
             .write_journals(&[write(&forged(&claimed.lease), 1, b"no")])
             .await,
-        Ok(vec![Settled::Stale])
+        Ok(vec![SettleReply::Stale])
     );
     assert_eq!(
         store
             .write_journals(&[write(&claimed.lease, 1, b"\0first\n\xff")])
             .await,
-        Ok(vec![Settled::Done])
+        Ok(vec![SettleReply::Done])
     );
     hand.settle(&claimed, retry(0)).await;
     let again = hand.claim_when_due("a").await;
@@ -71,13 +71,13 @@ pub async fn a_journal_needs_the_lease_and_goes_with_its_job<B: Fixture>(fixture
         store
             .write_journals(&[write(&claimed.lease, 1, b"late")])
             .await,
-        Ok(vec![Settled::Stale])
+        Ok(vec![SettleReply::Stale])
     );
     assert_eq!(
         store
             .write_journals(&[write(&again.lease, 2, b"second")])
             .await,
-        Ok(vec![Settled::Done])
+        Ok(vec![SettleReply::Done])
     );
     hand.settle(&again, dead()).await;
 

@@ -4,8 +4,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use hourhand_store::records::minutes::{BUCKETS, MINUTE_KINDS_MAX, OTHERS, REPORT_MAX};
-use hourhand_store::store_view::StoreView;
-use hourhand_store::{KindMinute, MINUTES_KEPT, SessionId, Store, StoreError};
+use hourhand_store::store_view::StoreStatsCache;
+use hourhand_store::{KindMinuteCounts, MINUTES_KEPT, SessionId, Store, StoreError};
 
 use crate::fixture::*;
 
@@ -20,15 +20,15 @@ async fn this_minute(store: &dyn Store) -> u64 {
 }
 
 /// So many completed runs.
-fn runs(minute: u64, kind: &str, count: u64) -> KindMinute {
-    let mut runs = KindMinute::new(minute, kind, HANDLER);
+fn runs(minute: u64, kind: &str, count: u64) -> KindMinuteCounts {
+    let mut runs = KindMinuteCounts::new(minute, kind, HANDLER);
     runs.outcomes[0] = count;
     (runs.start_delay[0], runs.run[BUCKETS - 1]) = (count, count);
     runs
 }
 
 /// What the store has from a minute on, by minute and kind.
-async fn since(store: &dyn Store, minute: u64) -> Vec<KindMinute> {
+async fn since(store: &dyn Store, minute: u64) -> Vec<KindMinuteCounts> {
     let mut all = store.runs_since(minute).await.expect("counts of runs");
     assert!(
         all.is_sorted_by_key(|kind| kind.minute),
@@ -51,9 +51,9 @@ pub async fn runs_of_all_sessions_are_added_up_and_a_repeat_adds_nothing<B: Fixt
     assert_eq!(since(store, 0).await, []);
     let now = this_minute(store).await;
     let (one, two) = (session("one"), session("two"));
-    let mut other = KindMinute::new(now, "mail", "ba9876543210");
+    let mut other = KindMinuteCounts::new(now, "mail", "ba9876543210");
     other.outcomes = [0, 1, 2, 3, 4, 5, 1 << 50];
-    let held = KindMinute {
+    let held = KindMinuteCounts {
         handler: String::new(),
         ..runs(now, "mail", 1)
     };
@@ -118,7 +118,7 @@ pub async fn of_many_kinds_in_a_minute_the_last_are_counted_together<B: Fixture>
     let now = this_minute(store).await;
     let of = |number: usize| runs(now, &format!("kind{number}"), 1);
     for report in 0..4 {
-        let kinds: Vec<KindMinute> = (0..100).map(|kind| of(100 * report + kind)).collect();
+        let kinds: Vec<KindMinuteCounts> = (0..100).map(|kind| of(100 * report + kind)).collect();
         assert_eq!(
             store
                 .count_runs(&session("s"), 1 + report as u64, &kinds)
@@ -141,7 +141,7 @@ pub async fn of_many_kinds_in_a_minute_the_last_are_counted_together<B: Fixture>
     assert_eq!((find("kind0").runs(), find("kind299").runs()), (2, 1));
     assert_eq!(
         *find(OTHERS),
-        KindMinute {
+        KindMinuteCounts {
             handler: String::new(),
             ..runs(now, OTHERS, 101)
         }
@@ -195,7 +195,7 @@ pub async fn viewers_share_a_reading_and_earlier_minutes_are_read_once<B: Fixtur
         store.count_runs(&session("s"), 1, &runs_of(1)).await,
         Ok(())
     );
-    let view = StoreView::new(Arc::new(fixture.open(NAMESPACE).await));
+    let view = StoreStatsCache::new(Arc::new(fixture.open(NAMESPACE).await));
     let began = hourhand_core::clock::monotonic();
     let first = view.last_hour().await.expect("read");
     assert_eq!(first.counts, runs_of(1)[1..], "an hour has 60 minutes");
@@ -226,7 +226,8 @@ pub async fn a_report_against_the_rules_is_refused<B: Fixture>(fixture: B) {
     let store = fixture.store();
     let now = this_minute(store).await;
     let good = runs(now, "mail", 1);
-    let with = |kind: &str, handler: &str| vec![good.clone(), KindMinute::new(now, kind, handler)];
+    let with =
+        |kind: &str, handler: &str| vec![good.clone(), KindMinuteCounts::new(now, kind, handler)];
     for bad in [
         with("a b", ""),
         with("a\n", ""),

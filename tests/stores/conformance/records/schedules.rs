@@ -2,20 +2,20 @@
 
 use std::time::Duration;
 
-use hourhand_core::job::{Due, JobView, NewJob, State};
+use hourhand_core::job::{DueTime, JobState, JobView, NewJob};
 use hourhand_core::names::JobId;
 use hourhand_core::outcome::Outcome;
 use hourhand_store::records::schedules::{AWAY_MS, SCHEDULE_BYTES_MAX, SCHEDULES_MAX};
 use hourhand_store::{
-    BATCH_MAX, Lane, ScheduleChange, ScheduleChanged, ScheduleText, Settled, Settlement, Store,
-    StoreError, StoredSchedule,
+    BATCH_MAX, Lane, ScheduleChange, ScheduleChangeOutcome, ScheduleContent, SettleReply,
+    Settlement, Store, StoreError, StoredSchedule,
 };
 
 use crate::fixture::*;
 
 /// A change that sets a schedule's record.
 fn set(text: &str, version: u64, record: &str) -> ScheduleChange {
-    let becomes = Some(ScheduleText {
+    let becomes = Some(ScheduleContent {
         wake_ms: None,
         record: record.to_owned(),
     });
@@ -32,7 +32,7 @@ fn set(text: &str, version: u64, record: &str) -> ScheduleChange {
 /// The job of a slot.
 fn slot(kind: &str, text: &str, due_ms: u64) -> NewJob {
     NewJob {
-        due: Due::At(due_ms),
+        due: DueTime::At(due_ms),
         ..job_with_id(kind, text)
     }
 }
@@ -41,7 +41,7 @@ fn withdrawn(kind: &str, text: &str) -> (Lane, JobId) {
     (lane(kind), id(text))
 }
 
-async fn change(store: &dyn Store, change: ScheduleChange) -> ScheduleChanged {
+async fn change(store: &dyn Store, change: ScheduleChange) -> ScheduleChangeOutcome {
     store
         .change_schedules(&[change])
         .await
@@ -89,7 +89,7 @@ pub async fn a_schedule_and_its_jobs_change_in_one_step<B: Fixture>(fixture: B) 
     assert_eq!(all(store).await, []);
     let later = now_ms(store).await + 3_600_000;
     let first = ScheduleChange {
-        becomes: Some(ScheduleText {
+        becomes: Some(ScheduleContent {
             wake_ms: Some(later),
             record: r#"{"é": " \u001f"}"#.to_owned(),
         }),
@@ -102,7 +102,10 @@ pub async fn a_schedule_and_its_jobs_change_in_one_step<B: Fixture>(fixture: B) 
         ],
         ..set("n", 0, "")
     };
-    assert_eq!(change(store, first.clone()).await, ScheduleChanged::Done);
+    assert_eq!(
+        change(store, first.clone()).await,
+        ScheduleChangeOutcome::Done
+    );
     let one = known(store, "n").await.expect("it is there");
     assert_eq!(
         (one.wake_ms, &*one.record),
@@ -112,11 +115,11 @@ pub async fn a_schedule_and_its_jobs_change_in_one_step<B: Fixture>(fixture: B) 
     let seen = view(store, &id("n@1")).await;
     assert_eq!(
         (seen.state, seen.due_ms, &seen.job.payload[..]),
-        (State::Scheduled, later, &b"one"[..])
+        (JobState::Scheduled, later, &b"one"[..])
     );
     assert_eq!(
         change(store, first).await,
-        ScheduleChanged::Stale,
+        ScheduleChangeOutcome::Stale,
         "it exists by now"
     );
 
@@ -142,10 +145,13 @@ pub async fn a_schedule_and_its_jobs_change_in_one_step<B: Fixture>(fixture: B) 
             }
         )
         .await,
-        ScheduleChanged::Stale
+        ScheduleChangeOutcome::Stale
     );
-    assert_eq!(change(store, next.clone()).await, ScheduleChanged::Done);
-    assert_eq!(change(store, next).await, ScheduleChanged::Stale);
+    assert_eq!(
+        change(store, next.clone()).await,
+        ScheduleChangeOutcome::Done
+    );
+    assert_eq!(change(store, next).await, ScheduleChangeOutcome::Stale);
     let two = known(store, "n").await.expect("it is there");
     assert!(two.version > one.version);
     assert_eq!((two.wake_ms, &*two.record), (None, "{}"));
@@ -166,7 +172,7 @@ pub async fn a_schedule_and_its_jobs_change_in_one_step<B: Fixture>(fixture: B) 
         withdrawn: vec![withdrawn("a", "n@1")],
         ..set("n", two.version, "")
     };
-    assert_eq!(change(store, gone).await, ScheduleChanged::Done);
+    assert_eq!(change(store, gone).await, ScheduleChangeOutcome::Done);
     assert_eq!(
         (all(store).await, find(store, "n@1").await),
         (vec![], vec![])
@@ -188,7 +194,7 @@ pub async fn a_job_that_has_started_stays_when_its_schedule_goes<B: Fixture>(fix
             }
         )
         .await,
-        ScheduleChanged::Done
+        ScheduleChangeOutcome::Done
     );
     let mut hand = Hand::new(store, "s");
     let (runs, waits) = (hand.claim_one("a").await, hand.claim_one("a").await);
@@ -203,13 +209,13 @@ pub async fn a_job_that_has_started_stays_when_its_schedule_goes<B: Fixture>(fix
         jobs,
         ..set("n", version(store, "n").await, "{}")
     };
-    assert_eq!(change(store, next).await, ScheduleChanged::Done);
+    assert_eq!(change(store, next).await, ScheduleChangeOutcome::Done);
     assert_eq!(
         (
             state(store, &id("runs")).await,
             view(store, &id("waits")).await.attempt
         ),
-        (State::Running, 1)
+        (JobState::Running, 1)
     );
     hand.complete(&runs).await;
 
@@ -219,7 +225,7 @@ pub async fn a_job_that_has_started_stays_when_its_schedule_goes<B: Fixture>(fix
         jobs,
         ..set("n", version(store, "n").await, "{}")
     };
-    assert_eq!(change(store, next).await, ScheduleChanged::Done);
+    assert_eq!(change(store, next).await, ScheduleChangeOutcome::Done);
     let snoozed = hand.claim_one("b").await;
     hand.settle(&snoozed, Outcome::Snoozed { delay_ms: 60_000 })
         .await;
@@ -227,8 +233,8 @@ pub async fn a_job_that_has_started_stays_when_its_schedule_goes<B: Fixture>(fix
         withdrawn: vec![(lane("b"), id("snoozed"))],
         ..set("n", version(store, "n").await, "{}")
     };
-    assert_eq!(change(store, next).await, ScheduleChanged::Done);
-    assert_eq!(state(store, &id("snoozed")).await, State::Scheduled);
+    assert_eq!(change(store, next).await, ScheduleChangeOutcome::Done);
+    assert_eq!(state(store, &id("snoozed")).await, JobState::Scheduled);
 
     // An ended job leaves its id to the next one.
     let jobs = vec![slot("a", "runs", now + 50_000)];
@@ -236,8 +242,8 @@ pub async fn a_job_that_has_started_stays_when_its_schedule_goes<B: Fixture>(fix
         jobs,
         ..set("n", version(store, "n").await, "{}")
     };
-    assert_eq!(change(store, next).await, ScheduleChanged::Done);
-    assert_eq!(state(store, &id("runs")).await, State::Scheduled);
+    assert_eq!(change(store, next).await, ScheduleChangeOutcome::Done);
+    assert_eq!(state(store, &id("runs")).await, JobState::Scheduled);
     assert_eq!(fixture.audit().await, Vec::<String>::new());
     assert_eq!(store.doctor(false).await, Ok(vec![]));
 }
@@ -249,13 +255,16 @@ pub async fn a_change_that_comes_too_late_is_not_made<B: Fixture>(fixture: B) {
         before_ms: Some(now),
         ..set("n", 0, "{}")
     };
-    assert_eq!(change(store, late.clone()).await, ScheduleChanged::Stale);
+    assert_eq!(
+        change(store, late.clone()).await,
+        ScheduleChangeOutcome::Stale
+    );
     assert_eq!(all(store).await, []);
     let in_time = ScheduleChange {
         before_ms: Some(now + 3_600_000),
         ..late
     };
-    assert_eq!(change(store, in_time).await, ScheduleChanged::Done);
+    assert_eq!(change(store, in_time).await, ScheduleChangeOutcome::Done);
 }
 
 pub async fn a_prefetched_job_of_a_schedule_is_recalled_first<B: Fixture>(fixture: B) {
@@ -271,7 +280,7 @@ pub async fn a_prefetched_job_of_a_schedule_is_recalled_first<B: Fixture>(fixtur
             }
         )
         .await,
-        ScheduleChanged::Done
+        ScheduleChangeOutcome::Done
     );
     let mut hand = Hand::new(store, "s");
     let held = hand.hold(&["a"], 1).await;
@@ -281,7 +290,10 @@ pub async fn a_prefetched_job_of_a_schedule_is_recalled_first<B: Fixture>(fixtur
         withdrawn: vec![withdrawn("a", "n@1"), withdrawn("b", "n@2")],
         ..set("n", version(store, "n").await, "")
     };
-    assert_eq!(change(store, gone.clone()).await, ScheduleChanged::Held);
+    assert_eq!(
+        change(store, gone.clone()).await,
+        ScheduleChangeOutcome::Held
+    );
     assert_eq!(
         (all(store).await.len(), find(store, "n@2").await.len()),
         (1, 1),
@@ -292,8 +304,8 @@ pub async fn a_prefetched_job_of_a_schedule_is_recalled_first<B: Fixture>(fixtur
         run: None,
         ..settlement(&held[0], Outcome::Released { message: None })
     };
-    assert_eq!(hand.settle_all(&[back]).await, [Settled::Done]);
-    assert_eq!(change(store, gone).await, ScheduleChanged::Done);
+    assert_eq!(hand.settle_all(&[back]).await, [SettleReply::Done]);
+    assert_eq!(change(store, gone).await, ScheduleChangeOutcome::Done);
     assert_eq!(
         (find(store, "n@1").await, find(store, "n@2").await),
         (vec![], vec![])
@@ -308,7 +320,7 @@ pub async fn heartbeat_returns_the_next_schedule_wake_time<B: Fixture>(fixture: 
     assert_eq!(beat().await, None);
     let now = now_ms(store).await;
     let wakes = |text: &str, wake_ms| ScheduleChange {
-        becomes: Some(ScheduleText {
+        becomes: Some(ScheduleContent {
             wake_ms,
             record: "{}".to_owned(),
         }),
@@ -323,7 +335,7 @@ pub async fn heartbeat_returns_the_next_schedule_wake_time<B: Fixture>(fixture: 
     let changes = times.map(|(text, wake_ms)| wakes(text, wake_ms));
     assert_eq!(
         store.change_schedules(&changes).await,
-        Ok(vec![ScheduleChanged::Done; 4])
+        Ok(vec![ScheduleChangeOutcome::Done; 4])
     );
     assert_eq!(beat().await, Some(now - 2));
     let due = store.schedules_due().await.expect("schedules");
@@ -336,11 +348,11 @@ pub async fn heartbeat_returns_the_next_schedule_wake_time<B: Fixture>(fixture: 
             becomes: None,
             ..set(schedule.name.as_str(), schedule.version, "")
         };
-        assert_eq!(change(store, gone).await, ScheduleChanged::Done);
+        assert_eq!(change(store, gone).await, ScheduleChangeOutcome::Done);
     }
     assert_eq!(beat().await, Some(now + 500_000));
     let asleep = set("c", version(store, "c").await, "{}");
-    assert_eq!(change(store, asleep).await, ScheduleChanged::Done);
+    assert_eq!(change(store, asleep).await, ScheduleChangeOutcome::Done);
     assert_eq!(
         (beat().await, store.schedules_due().await),
         (None, Ok(vec![]))
@@ -409,7 +421,10 @@ pub async fn ten_thousand_schedules_are_listed_and_there_is_a_limit<B: Fixture>(
         .collect();
     for step in changes.chunks(BATCH_MAX) {
         let done = store.change_schedules(step).await.expect("it answers");
-        assert!(done.iter().all(|answer| *answer == ScheduleChanged::Done));
+        assert!(
+            done.iter()
+                .all(|answer| *answer == ScheduleChangeOutcome::Done)
+        );
     }
     assert_eq!(all(store).await.len(), SCHEDULES_MAX);
     let refused = store
@@ -429,6 +444,6 @@ pub async fn ten_thousand_schedules_are_listed_and_there_is_a_limit<B: Fixture>(
     );
     assert_eq!(
         change(store, set("s1", version(store, "s1").await, "[]")).await,
-        ScheduleChanged::Done
+        ScheduleChangeOutcome::Done
     );
 }

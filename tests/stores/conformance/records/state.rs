@@ -1,6 +1,6 @@
 //! State that operators change, in other namespaces, and in a copy.
 
-use hourhand_store::{Imported, StoreError};
+use hourhand_store::{ImportOutcome, StoreError};
 
 use crate::fixture::*;
 use crate::maintain::copy::{copy, export_all, import_all};
@@ -138,15 +138,15 @@ pub async fn copy_imports_state_and_a_repeat_only_new_entries<B: Fixture>(fixtur
     let some = import_all(&to, &source, &items[..50]).await;
     assert_eq!(some.values().sum::<usize>(), 50);
     let counts = copy(from, &to).await;
-    let left = counts.get(&Imported::Copied).copied().unwrap_or(0);
+    let left = counts.get(&ImportOutcome::Copied).copied().unwrap_or(0);
     assert_eq!(
         (
-            left + some.get(&Imported::Copied).copied().unwrap_or(0),
+            left + some.get(&ImportOutcome::Copied).copied().unwrap_or(0),
             counts.values().sum::<usize>()
         ),
         (120, 121)
     );
-    let told = |page: hourhand_store::Page<hourhand_core::effects::BucketSeen>| {
+    let told = |page: hourhand_store::Page<hourhand_core::effects::StateBucketSummary>| {
         page.items
             .into_iter()
             .map(|seen| (seen.bucket, seen.entries))
@@ -174,8 +174,8 @@ pub async fn copy_imports_state_and_a_repeat_only_new_entries<B: Fixture>(fixtur
     to.delete_state(&name("b"), "k").await.expect("deleted");
     from.set_state(&name("b"), "k2", b"new").await.expect("set");
     let again = copy(from, &to).await;
-    assert_eq!(again.get(&Imported::Copied), Some(&1));
-    assert_eq!(again.get(&Imported::Before), Some(&1));
+    assert_eq!(again.get(&ImportOutcome::Copied), Some(&1));
+    assert_eq!(again.get(&ImportOutcome::Before), Some(&1));
     let found = to
         .read_state(&name("b"), &["k".to_owned(), "k2".to_owned()])
         .await

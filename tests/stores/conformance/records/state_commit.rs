@@ -1,8 +1,8 @@
 //! State that outlives jobs: it is checked and written together with a completion, with exact numbers and sizes.
 
-use hourhand_core::effects::{Effects, StateChange, StateEffects, StateFound};
-use hourhand_core::job::State;
-use hourhand_store::{ClaimedJob, Settled, Settlement, Store, Verdict};
+use hourhand_core::effects::{HandlerEffects, StateChange, StateEffects, StateSnapshot};
+use hourhand_core::job::JobState;
+use hourhand_store::{ClaimedJob, JobChangeOutcome, SettleReply, Settlement, Store};
 
 use crate::fixture::*;
 use crate::work::commit::committing;
@@ -14,7 +14,7 @@ fn set(value: &str) -> StateChange {
 }
 
 /// Changes of the bucket `b` with these limits.
-fn bounded(entries_max: u64, bytes_max: u64, changes: &[(&str, StateChange)]) -> Effects {
+fn bounded(entries_max: u64, bytes_max: u64, changes: &[(&str, StateChange)]) -> HandlerEffects {
     let mut effects = state(&[], changes);
     if let Some(state) = &mut effects.state {
         (state.entries_max, state.bytes_max) = (entries_max, bytes_max);
@@ -23,7 +23,7 @@ fn bounded(entries_max: u64, bytes_max: u64, changes: &[(&str, StateChange)]) ->
 }
 
 /// Reads and changes of the bucket `b`.
-fn state(reads: &[(&str, u64)], changes: &[(&str, StateChange)]) -> Effects {
+fn state(reads: &[(&str, u64)], changes: &[(&str, StateChange)]) -> HandlerEffects {
     let reads = reads
         .iter()
         .map(|(key, version)| ((*key).to_owned(), *version))
@@ -37,13 +37,13 @@ fn state(reads: &[(&str, u64)], changes: &[(&str, StateChange)]) -> Effects {
         changes,
         ..StateEffects::unbounded(name("b"))
     };
-    Effects {
+    HandlerEffects {
         state: Some(state),
-        ..Effects::default()
+        ..HandlerEffects::default()
     }
 }
 
-async fn read(store: &dyn Store, keys: &[&str]) -> StateFound {
+async fn read(store: &dyn Store, keys: &[&str]) -> StateSnapshot {
     let keys: Vec<String> = keys.iter().map(|key| (*key).to_owned()).collect();
     store
         .read_state(&name("b"), &keys)
@@ -69,7 +69,7 @@ async fn parent<'a>(store: &'a dyn Store, text: &str) -> (Hand<'a>, ClaimedJob) 
 }
 
 /// Commits these effects with a job of its own.
-async fn commit(store: &dyn Store, job: &str, effects: Effects) -> Settled {
+async fn commit(store: &dyn Store, job: &str, effects: HandlerEffects) -> SettleReply {
     let (hand, claimed) = parent(store, job).await;
     hand.settle_all(&[committing(&claimed, effects)])
         .await
@@ -84,7 +84,7 @@ pub async fn sound<B: Fixture>(fixture: &B) {
 
 pub async fn state_comes_with_the_completion_and_totals_are_exact<B: Fixture>(fixture: B) {
     let store = fixture.store();
-    let nothing = StateFound {
+    let nothing = StateSnapshot {
         values: vec![None, None],
         entries: 0,
         bytes: 0,
@@ -105,7 +105,7 @@ pub async fn state_comes_with_the_completion_and_totals_are_exact<B: Fixture>(fi
             ("x", Delete),
         ],
     );
-    assert_eq!(commit(store, "1", effects).await, Settled::Done);
+    assert_eq!(commit(store, "1", effects).await, SettleReply::Done);
     let found = read(store, &["k", "é", "empty", "n", "x", "k"]).await;
     let values: Vec<Option<&[u8]>> = found
         .values
@@ -126,7 +126,7 @@ pub async fn state_comes_with_the_completion_and_totals_are_exact<B: Fixture>(fi
         (4, 6 + 6 + 5 + 3),
         "bytes of keys and values"
     );
-    assert_eq!(view(store, &id("1")).await.state, State::Completed);
+    assert_eq!(view(store, &id("1")).await.state, JobState::Completed);
 
     assert_eq!(
         commit(
@@ -135,13 +135,13 @@ pub async fn state_comes_with_the_completion_and_totals_are_exact<B: Fixture>(fi
             state(&[], &[("k", set("v")), ("é", Delete), ("empty", Delete)])
         )
         .await,
-        Settled::Done
+        SettleReply::Done
     );
     let found = read(store, &[]).await;
     assert_eq!((found.entries, found.bytes), (2, 2 + 3));
     assert_eq!(
         commit(store, "3", state(&[], &[("k", Delete), ("n", Delete)])).await,
-        Settled::Done
+        SettleReply::Done
     );
     assert_eq!(read(store, &["k", "é"]).await, nothing);
     assert_eq!(
@@ -185,12 +185,12 @@ pub async fn state_that_changed_since_it_was_read_is_a_conflict<B: Fixture>(fixt
         let settlement = committing(&again, effects);
         assert_eq!(
             hand.settle_all(std::slice::from_ref(&settlement)).await,
-            [Settled::Conflict],
+            [SettleReply::Conflict],
             "{reads:?}"
         );
         let after = view(store, &id("p")).await;
         assert!(
-            matches!(after.state, State::Ready | State::Scheduled),
+            matches!(after.state, JobState::Ready | JobState::Scheduled),
             "it waits again: {}",
             after.state
         );
@@ -213,7 +213,7 @@ pub async fn state_that_changed_since_it_was_read_is_a_conflict<B: Fixture>(fixt
         let once = fixture.contents().await;
         assert_eq!(
             hand.settle_all(&[settlement.clone(), settlement]).await,
-            [Settled::Conflict; 2],
+            [SettleReply::Conflict; 2],
             "also when its reply was lost"
         );
         assert_eq!(fixture.contents().await, once);
@@ -232,7 +232,7 @@ pub async fn state_that_changed_since_it_was_read_is_a_conflict<B: Fixture>(fixt
     let effects = state(&[("k", version), ("none", 0)], &[("k", set("mine"))]);
     assert_eq!(
         hand.settle_all(&[committing(&last, effects)]).await,
-        [Settled::Done]
+        [SettleReply::Done]
     );
     assert_eq!(entry(store, "k").await.0, "mine");
     sound(&fixture).await;
@@ -256,22 +256,22 @@ pub async fn conflicts_in_a_row_wait_longer_each_time<B: Fixture>(fixture: B) {
     let first_due_ms = claimed.due_ms;
     // Makes the job due by hand, so that the test need not wait. The count continues.
     let again = async |hand: &mut Hand<'_>| {
-        let soon = hourhand_core::job::Due::In(0);
+        let soon = hourhand_core::job::DueTime::In(0);
         assert_eq!(
             store.reschedule(&job_ref("parent", "p"), soon).await,
-            Ok(Verdict::Done)
+            Ok(JobChangeOutcome::Done)
         );
         hand.claim_when_due("parent").await
     };
     let conflict = async |claimed: &ClaimedJob| {
         let settlement = committing(claimed, state(&[("k", 7)], &[]));
         let before = store.counts().await.expect("counts").now_ms;
-        assert_eq!(hand_settle(store, &settlement).await, Settled::Conflict);
+        assert_eq!(hand_settle(store, &settlement).await, SettleReply::Conflict);
         let after = store.counts().await.expect("counts").now_ms;
         let once = fixture.contents().await;
         assert_eq!(
             hand_settle(store, &settlement).await,
-            Settled::Conflict,
+            SettleReply::Conflict,
             "also when its reply was lost"
         );
         assert_eq!(fixture.contents().await, once);
@@ -298,7 +298,7 @@ pub async fn conflicts_in_a_row_wait_longer_each_time<B: Fixture>(fixture: B) {
     }
     // Another outcome, or a reclaim, resets the count.
     claimed = again(&mut hand).await;
-    assert_eq!(hand.settle(&claimed, retry(0)).await, Settled::Done);
+    assert_eq!(hand.settle(&claimed, retry(0)).await, SettleReply::Done);
     claimed = hand.claim_when_due("parent").await;
     let (_, due_ms, _) = conflict(&claimed).await;
     assert_eq!(due_ms, claimed.due_ms, "a run that failed is between");
@@ -312,12 +312,12 @@ pub async fn conflicts_in_a_row_wait_longer_each_time<B: Fixture>(fixture: B) {
     assert_eq!(due_ms, claimed.due_ms, "a crash is between");
     claimed = hand.claim_when_due("parent").await;
     let done = committing(&claimed, state(&[("k", 0)], &[("k", set("mine"))]));
-    assert_eq!(hand_settle(store, &done).await, Settled::Done);
-    assert_eq!(view(store, &id("p")).await.state, State::Completed);
+    assert_eq!(hand_settle(store, &done).await, SettleReply::Done);
+    assert_eq!(view(store, &id("p")).await.state, JobState::Completed);
     sound(&fixture).await;
 }
 
-async fn hand_settle(store: &dyn Store, settlement: &Settlement) -> Settled {
+async fn hand_settle(store: &dyn Store, settlement: &Settlement) -> SettleReply {
     store
         .settle(std::slice::from_ref(settlement))
         .await
@@ -331,12 +331,12 @@ pub async fn a_copy_of_a_job_in_conflict_counts_anew<B: Fixture>(fixture: B) {
     let conflict = |claimed: &ClaimedJob| committing(claimed, state(&[("k", 7)], &[]));
     assert_eq!(
         hand_settle(store, &conflict(&claimed)).await,
-        Settled::Conflict
+        SettleReply::Conflict
     );
     let claimed = hand.claim_one("parent").await;
     assert_eq!(
         hand_settle(store, &conflict(&claimed)).await,
-        Settled::Conflict
+        SettleReply::Conflict
     );
     // Its wait is over. Otherwise it could become due between the two looks.
     pass(store, 50).await;
@@ -346,7 +346,7 @@ pub async fn a_copy_of_a_job_in_conflict_counts_anew<B: Fixture>(fixture: B) {
     let claimed = hand.claim_when_due("parent").await;
     assert_eq!(
         hand_settle(&to, &conflict(&claimed)).await,
-        Settled::Conflict
+        SettleReply::Conflict
     );
     assert_eq!(view(&to, &id("p")).await.due_ms, claimed.due_ms, "at once");
     sound(&fixture).await;
@@ -357,11 +357,11 @@ pub async fn reads_alone_are_checked_too<B: Fixture>(fixture: B) {
     let version = store.set_state(&name("b"), "k", b"1").await.expect("set");
     assert_eq!(
         commit(store, "p", state(&[("k", version)], &[])).await,
-        Settled::Done
+        SettleReply::Done
     );
     assert_eq!(
         commit(store, "q", state(&[("k", version + 1)], &[])).await,
-        Settled::Conflict
+        SettleReply::Conflict
     );
     assert_eq!(
         entry(store, "k").await,
@@ -407,7 +407,7 @@ pub async fn a_version_never_comes_back<B: Fixture>(fixture: B) {
     }
     assert_eq!(
         commit(store, "late", state(&[("k", last)], &[])).await,
-        Settled::Conflict
+        SettleReply::Conflict
     );
 }
 
@@ -422,7 +422,7 @@ pub async fn changes_in_a_row_have_versions_of_their_own<B: Fixture>(fixture: B)
         let effects = state(&[], &[("k", set("same"))]);
         assert_eq!(
             hand.settle_all(&[committing(&claimed, effects)]).await,
-            [Settled::Done]
+            [SettleReply::Done]
         );
         versions.push(entry(store, "k").await.1);
     }
@@ -496,10 +496,14 @@ pub async fn additions_are_exact_to_64_bits<B: Fixture>(fixture: B) {
         match after {
             "conflict" => assert_eq!(
                 (answer, &*found),
-                (Settled::Conflict, before),
+                (SettleReply::Conflict, before),
                 "{before} + {by}"
             ),
-            _ => assert_eq!((answer, &*found), (Settled::Done, after), "{before} + {by}"),
+            _ => assert_eq!(
+                (answer, &*found),
+                (SettleReply::Done, after),
+                "{before} + {by}"
+            ),
         }
         store
             .delete(&[job_ref("parent", &format!("j{n}"))])
@@ -509,7 +513,7 @@ pub async fn additions_are_exact_to_64_bits<B: Fixture>(fixture: B) {
     store.set_state(&name("b"), "n", b"").await.expect("set");
     assert_eq!(
         commit(store, "empty", state(&[], &[("n", Add(1))])).await,
-        Settled::Conflict,
+        SettleReply::Conflict,
         "no digit"
     );
     sound(&fixture).await;
@@ -543,7 +547,7 @@ pub async fn additions_of_many_jobs_all_count<B: Fixture>(fixture: B) {
             answers
                 .expect("settled")
                 .iter()
-                .all(|answer| *answer == Settled::Done)
+                .all(|answer| *answer == SettleReply::Done)
         );
     }
     assert_eq!(entry(store, "n").await.0, JOBS.to_string());
@@ -590,7 +594,7 @@ pub async fn changes_of_one_batch_follow_each_other<B: Fixture>(fixture: B) {
         committing(&claimed[2], state(&[], &[("n", Add(1))])),
         committing(&claimed[3], state(&[], &[("n", Add(1))])),
     ];
-    use Settled::{Conflict, Done};
+    use SettleReply::{Conflict, Done};
     assert_eq!(hand.settle_all(&batch).await, [Done, Conflict, Done, Done]);
     assert_eq!(
         (
@@ -604,7 +608,7 @@ pub async fn changes_of_one_batch_follow_each_other<B: Fixture>(fixture: B) {
 
 pub async fn runs_at_once_keep_a_bucket_within_its_bounds<B: Fixture>(fixture: B) {
     const MAX: u64 = u64::MAX;
-    use Settled::{Conflict, Done};
+    use SettleReply::{Conflict, Done};
     let store = fixture.store();
     store.expect_state(&name("parent"));
     enqueue_all(store, &vec![job("parent"); 6]).await;
@@ -634,7 +638,7 @@ pub async fn runs_at_once_keep_a_bucket_within_its_bounds<B: Fixture>(fixture: B
     let after = view(store, &claimed[2].job.id).await;
     assert_eq!(
         (after.state, after.attempt),
-        (State::Ready, 0),
+        (JobState::Ready, 0),
         "it runs again, its attempt unspent"
     );
     let event = after.history.last().expect("an event");
@@ -649,13 +653,13 @@ pub async fn runs_at_once_keep_a_bucket_within_its_bounds<B: Fixture>(fixture: B
 
 pub async fn a_bucket_may_grow_to_its_bounds_and_not_beyond<B: Fixture>(fixture: B) {
     const MAX: u64 = u64::MAX;
-    use Settled::{Conflict, Done};
+    use SettleReply::{Conflict, Done};
     let store = fixture.store();
     store.set_state(&name("b"), "k", b"99").await.expect("set");
     store.set_state(&name("b"), "l", b"1").await.expect("set");
     // Two entries and five bytes exist, each time.
     /// Limits in entries and bytes, changes, and the answer.
-    type Case<'a> = (u64, u64, &'a [(&'a str, StateChange)], Settled);
+    type Case<'a> = (u64, u64, &'a [(&'a str, StateChange)], SettleReply);
     let cases: [Case<'_>; 13] = [
         (3, MAX, &[("m", set(""))], Done),
         (2, MAX, &[("m", set(""))], Conflict),
@@ -731,12 +735,12 @@ pub async fn state_of_any_other_outcome_or_a_stale_lease_is_dropped<B: Fixture>(
             outcome,
             ..committing(&claimed, effects.clone())
         };
-        assert_eq!(hand.settle_all(&[settlement]).await, [Settled::Done]);
+        assert_eq!(hand.settle_all(&[settlement]).await, [SettleReply::Done]);
     }
     let (hand, claimed) = parent(store, "late").await;
     let mut late = committing(&claimed, effects);
     late.lease = forged(&late.lease);
-    assert_eq!(hand.settle_all(&[late]).await, [Settled::Stale]);
+    assert_eq!(hand.settle_all(&[late]).await, [SettleReply::Stale]);
     assert_eq!(entry(store, "k").await.1, 0);
 }
 
@@ -745,20 +749,20 @@ pub async fn a_cancelled_job_in_conflict_does_not_come_back<B: Fixture>(fixture:
     let (hand, claimed) = parent(store, "p").await;
     assert_eq!(
         store.cancel(&[job_ref("parent", "p")], KEEP).await,
-        Ok(vec![Verdict::Asked])
+        Ok(vec![JobChangeOutcome::Asked])
     );
     let settlement = committing(&claimed, state(&[("k", 7)], &[("k", set("never"))]));
     assert_eq!(
         hand.settle_all(std::slice::from_ref(&settlement)).await,
-        [Settled::Conflict]
+        [SettleReply::Conflict]
     );
     let after = view(store, &id("p")).await;
-    assert_eq!(after.state, State::Cancelled);
+    assert_eq!(after.state, JobState::Cancelled);
     let events: Vec<&str> = after.history.iter().map(|e| e.event.as_str()).collect();
     assert_eq!(events, ["enqueued", "started", "released", "cancelled"]);
     assert_eq!(
         hand.settle_all(&[settlement]).await,
-        [Settled::Conflict],
+        [SettleReply::Conflict],
         "also when its reply was lost"
     );
     sound(&fixture).await;
@@ -773,7 +777,7 @@ pub async fn a_conflict_keeps_place_and_priority<B: Fixture>(fixture: B) {
     let conflict = |i: usize| committing(&claimed[i], state(&[("k", 7)], &[]));
     assert_eq!(
         hand.settle_all(&[conflict(1), conflict(0)]).await,
-        [Settled::Conflict; 2]
+        [SettleReply::Conflict; 2]
     );
     let again: Vec<_> = hand
         .claim(&["parent"], 3)

@@ -1,8 +1,8 @@
 //! Tokens of the HTTP API.
 
 use hourhand_core::names::Name;
-use hourhand_store::maintain::copy::{self, Line};
-use hourhand_store::{Source, Store, StoreError, StoredToken, TOKENS_MAX};
+use hourhand_store::maintain::copy::{self, CopySeries};
+use hourhand_store::{CopySource, Store, StoreError, StoredToken, TOKENS_MAX};
 
 use crate::fixture::*;
 
@@ -93,8 +93,8 @@ pub async fn a_thousand_tokens_are_the_most<B: Fixture>(fixture: B) {
 }
 
 /// Begins a copy and copies the tokens.
-async fn copy_tokens(from: &dyn Store, to: &dyn Store) -> (Source, (u64, Vec<Name>)) {
-    let (source, line): (Source, Line) = copy::begin(from, to)
+async fn copy_tokens(from: &dyn Store, to: &dyn Store) -> (CopySource, (u64, Vec<Name>)) {
+    let (source, line): (CopySource, CopySeries) = copy::begin(from, to)
         .await
         .expect("it begins")
         .expect("two stores");

@@ -1,7 +1,7 @@
 //! Batches, and the jobs that come after them.
 
-use hourhand_core::job::{Due, Key, NewJob, OnConflict};
-use hourhand_store::{Disposition, Retention, Settled};
+use hourhand_core::job::{ConcurrencyKey, DueTime, NewJob, OnConflict};
+use hourhand_store::{EnqueueDisposition, Retention, SettleReply};
 
 use crate::fixture::*;
 use crate::work::keys::ids;
@@ -9,7 +9,8 @@ use crate::work::keys::ids;
 pub async fn a_job_comes_after_all_of_its_batch<B: Fixture>(fixture: B) {
     let store = fixture.store();
     let mut hand = Hand::new(store, "s");
-    let after = |text: &str| job_with_id("then", text).with_key(Key::AfterBatch("night"));
+    let after =
+        |text: &str| job_with_id("then", text).with_key(ConcurrencyKey::AfterBatch("night"));
     let member = |text: &str| job_with_id("a", text).in_batch("night");
     enqueue_all(store, &["1", "2", "3", "4"].map(member)).await;
     enqueue_all(
@@ -26,8 +27,8 @@ pub async fn a_job_comes_after_all_of_its_batch<B: Fixture>(fixture: B) {
     );
     let some = hand.claim(&["a"], 3).await;
     hand.complete(&some[0]).await;
-    assert_eq!(hand.settle(&some[1], retry(0)).await, Settled::Done);
-    assert_eq!(hand.settle(&some[2], dead()).await, Settled::Done);
+    assert_eq!(hand.settle(&some[1], retry(0)).await, SettleReply::Done);
+    assert_eq!(hand.settle(&some[2], dead()).await, SettleReply::Done);
     store
         .cancel(&[job_ref("a", "4")], KEEP)
         .await
@@ -43,7 +44,7 @@ pub async fn a_job_comes_after_all_of_its_batch<B: Fixture>(fixture: B) {
     };
     assert_eq!(
         hand.settle_kept(&last[2], completed(b""), none).await,
-        Settled::Done
+        SettleReply::Done
     );
     let then = hand.claim_one("then").await;
     let numbers: serde_json::Value = serde_json::from_slice(&then.job.payload).expect("JSON");
@@ -53,7 +54,7 @@ pub async fn a_job_comes_after_all_of_its_batch<B: Fixture>(fixture: B) {
     );
     // Another batch of the same name, while the first one's job is tried again.
     enqueue_all(store, &[member("6"), after("again")]).await;
-    assert_eq!(hand.settle(&then, retry(0)).await, Settled::Done);
+    assert_eq!(hand.settle(&then, retry(0)).await, SettleReply::Done);
     let retried = hand.claim(&["then"], 10).await;
     assert_eq!(
         (ids(&retried), &retried[0].job.payload),
@@ -87,7 +88,7 @@ pub async fn a_job_comes_after_all_of_its_batch<B: Fixture>(fixture: B) {
 pub async fn batches_of_one_name_follow_each_other<B: Fixture>(fixture: B) {
     let store = fixture.store();
     let part = |text: &str| job_with_id("a", text).in_batch("night");
-    let last = || job_with_id("b", "after night").with_key(Key::AfterBatch("night"));
+    let last = || job_with_id("b", "after night").with_key(ConcurrencyKey::AfterBatch("night"));
     let numbers = |jobs: u32| {
         format!(r#"{{"batch":"night","jobs":{jobs},"completed":{jobs},"dead":0,"cancelled":0}}"#)
     };
@@ -99,7 +100,7 @@ pub async fn batches_of_one_name_follow_each_other<B: Fixture>(fixture: B) {
     let first = hand.claim_one("b").await;
     assert_eq!(String::from_utf8_lossy(&first.job.payload), numbers(2));
     let again = store.enqueue(&[part("1"), last()]).await.expect("answered");
-    let kept = [Disposition::Kept; 2];
+    let kept = [EnqueueDisposition::Kept; 2];
     assert_eq!(
         [again[0].disposition, again[1].disposition],
         kept,
@@ -109,7 +110,7 @@ pub async fn batches_of_one_name_follow_each_other<B: Fixture>(fixture: B) {
     enqueue_all(store, &[part("3")]).await;
     assert_eq!(
         store.enqueue(&[last()]).await.expect("answered")[0].disposition,
-        Disposition::Created
+        EnqueueDisposition::Created
     );
     hand.settle(&first, retry(0)).await;
     let first = hand.claim_one("b").await;
@@ -126,7 +127,7 @@ pub async fn batches_of_one_name_follow_each_other<B: Fixture>(fixture: B) {
         store,
         &[
             NewJob {
-                due: Due::In(3_600_000),
+                due: DueTime::In(3_600_000),
                 ..part("4")
             },
             part("5"),

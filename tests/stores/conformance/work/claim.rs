@@ -2,7 +2,7 @@
 
 use std::collections::HashSet;
 
-use hourhand_core::job::{Due, NewJob, Priority, State};
+use hourhand_core::job::{DueTime, JobState, NewJob, Priority};
 use hourhand_core::names::JobId;
 use hourhand_store::{
     BATCH_MAX, CLAIM_LANES_MAX, ClaimRequest, Lane, LaneClaim, SessionId, Store, StoreError,
@@ -17,7 +17,7 @@ pub async fn jobs_of_one_millisecond_are_claimed_in_the_order_of_their_enqueue<B
     let at = enqueue_and_due(store).await + 300;
     let jobs = vec![
         NewJob {
-            due: Due::At(at),
+            due: DueTime::At(at),
             ..job("a")
         };
         3_000
@@ -67,7 +67,7 @@ pub async fn nothing_is_claimed_before_its_due_time<B: Fixture>(fixture: B) {
     let store = fixture.store();
     let jobs: Vec<NewJob> = (0..20)
         .map(|i| NewJob {
-            due: Due::In(i * 10),
+            due: DueTime::In(i * 10),
             ..job("a")
         })
         .collect();
@@ -99,7 +99,7 @@ pub async fn prefetch_claims_only_jobs_due_within_the_look_ahead<B: Fixture>(fix
     let store = fixture.store();
     let jobs: Vec<NewJob> = [0, SOON_MS, SOON_MS + 1_000, 3_600_000]
         .map(|ms| NewJob {
-            due: Due::In(ms),
+            due: DueTime::In(ms),
             ..job("a")
         })
         .to_vec();
@@ -124,10 +124,10 @@ pub async fn prefetch_claims_only_jobs_due_within_the_look_ahead<B: Fixture>(fix
     );
     assert_eq!(
         state(store, &ids[1]).await,
-        State::Scheduled,
+        JobState::Scheduled,
         "a held job has not started"
     );
-    assert_eq!(state(store, &ids[0]).await, State::Running);
+    assert_eq!(state(store, &ids[0]).await, JobState::Running);
     let counts = store.counts().await.expect("counts");
     assert_eq!(
         (counts.queues[0].running, counts.queues[0].scheduled),
@@ -302,7 +302,7 @@ pub async fn of_a_bounded_kind_no_more_are_claimed_and_no_more_are_waited_for<B:
         ..job("bounded")
     };
     let later = NewJob {
-        due: Due::In(SOON_MS),
+        due: DueTime::In(SOON_MS),
         ..job("bounded")
     };
     enqueue_all(
@@ -433,7 +433,7 @@ pub async fn claim_ignores_unrequested_lanes<B: Fixture>(fixture: B) {
     assert_eq!((claimed.jobs.len(), claimed.next_due_ms), (0, None));
     assert_eq!(
         state(store, &other).await,
-        State::Ready,
+        JobState::Ready,
         "a job without a handler is nobody's failure"
     );
 }

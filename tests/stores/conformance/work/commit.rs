@@ -1,24 +1,24 @@
 //! Effects that are written with the outcome (rule 12): the jobs that a run enqueues.
 
-use hourhand_core::effects::{CHILDREN_MAX, Effects};
-use hourhand_core::job::{DELAY_MS_MAX, Due, NewJob, OnConflict, Priority, State};
+use hourhand_core::effects::{CHILDREN_MAX, HandlerEffects};
+use hourhand_core::job::{DELAY_MS_MAX, DueTime, JobState, NewJob, OnConflict, Priority};
 use hourhand_core::outcome::Outcome;
 use hourhand_store::{
-    ClaimedJob, ListQuery, Settled, Settlement, Store, StoreError, Verdict, Wake,
+    ClaimedJob, JobChangeOutcome, ListQuery, SettleReply, Settlement, Store, StoreError, WakeSignal,
 };
 
 use crate::fixture::*;
 
 /// What a run has enqueued.
-pub fn children(children: &[NewJob]) -> Effects {
-    Effects {
+pub fn children(children: &[NewJob]) -> HandlerEffects {
+    HandlerEffects {
         children: children.to_vec(),
         state: None,
     }
 }
 
 /// A completion with effects.
-pub fn committing(job: &ClaimedJob, effects: Effects) -> Settlement {
+pub fn committing(job: &ClaimedJob, effects: HandlerEffects) -> Settlement {
     Settlement {
         effects: Some(Box::new(effects)),
         ..settlement(job, completed(b"done"))
@@ -47,7 +47,7 @@ pub async fn children_come_with_the_completion<B: Fixture>(fixture: B) {
     let full = NewJob {
         queue: name("other"),
         priority: Priority::High,
-        due: Due::In(60_000),
+        due: DueTime::In(60_000),
         payload: vec![0, 0x1f, 0x1e, 0xff, b'\n'].into(),
         max_attempts: Some(7),
         timeout_ms: Some(1_234),
@@ -64,23 +64,23 @@ pub async fn children_come_with_the_completion<B: Fixture>(fixture: B) {
         ..job_with_id("child", "low")
     };
     let at = NewJob {
-        due: Due::At(4_000_000_000_000),
+        due: DueTime::At(4_000_000_000_000),
         ..job_with_id("child", "at")
     };
     let past = NewJob {
-        due: Due::At(1),
+        due: DueTime::At(1),
         ..job_with_id("child", "past")
     };
     let before = store.counts().await.expect("counts").now_ms;
     let effects = children(&[full.clone(), low, at, past]);
     assert_eq!(
         hand.settle_all(&[committing(&claimed, effects)]).await,
-        [Settled::Done]
+        [SettleReply::Done]
     );
     let after = store.counts().await.expect("counts").now_ms;
 
     let parent = view(store, &id("p")).await;
-    assert_eq!((parent.state, parent.attempt), (State::Completed, 1));
+    assert_eq!((parent.state, parent.attempt), (JobState::Completed, 1));
     assert_eq!(parent.result.as_deref(), Some(&b"done"[..]));
     let events: Vec<&str> = parent.history.iter().map(|e| e.event.as_str()).collect();
     assert_eq!(events, ["enqueued", "started", "completed"]);
@@ -111,11 +111,11 @@ pub async fn children_come_with_the_completion<B: Fixture>(fixture: B) {
     );
     assert_eq!(
         (child.state, child.attempt, child.history.len()),
-        (State::Scheduled, 0, 1)
+        (JobState::Scheduled, 0, 1)
     );
     assert_eq!(view(store, &id("at")).await.due_ms, 4_000_000_000_000);
     let past = view(store, &id("past")).await;
-    assert_eq!((past.due_ms, past.state), (1, State::Ready));
+    assert_eq!((past.due_ms, past.state), (1, JobState::Ready));
 
     let mut other = Hand::new(store, "other");
     let got: Vec<_> = other
@@ -165,7 +165,7 @@ pub async fn children_of_any_other_outcome_are_dropped<B: Fixture>(fixture: B) {
         };
         assert_eq!(
             hand.settle_all(&[settlement]).await,
-            [Settled::Done],
+            [SettleReply::Done],
             "{outcome:?}"
         );
         assert!(!exists(store, "x").await, "{outcome:?}");
@@ -187,7 +187,7 @@ pub async fn a_stale_lease_commits_nothing<B: Fixture>(fixture: B) {
     let mut late = committing(&claimed, effects.clone());
     late.lease = forged(&late.lease);
     let before = view(store, &id("p")).await;
-    assert_eq!(hand.settle_all(&[late]).await, [Settled::Stale]);
+    assert_eq!(hand.settle_all(&[late]).await, [SettleReply::Stale]);
     assert_eq!(view(store, &id("p")).await, before);
     store
         .reclaim(&leases(store).await, KEEP)
@@ -196,14 +196,14 @@ pub async fn a_stale_lease_commits_nothing<B: Fixture>(fixture: B) {
     assert_eq!(
         hand.settle_all(&[committing(&claimed, effects.clone())])
             .await,
-        [Settled::Stale]
+        [SettleReply::Stale]
     );
     assert!(!exists(store, "x").await);
     assert_eq!(store.counts().await.expect("counts").stale_total, 2);
     let again = hand.claim_one("parent").await;
     assert_eq!(
         hand.settle_all(&[committing(&again, effects)]).await,
-        [Settled::Done]
+        [SettleReply::Done]
     );
     assert!(exists(store, "x").await, "of the attempt whose lease holds");
     assert_eq!(fixture.audit().await, Vec::<String>::new());
@@ -216,7 +216,7 @@ pub async fn a_commit_whose_reply_was_lost_is_done_again<B: Fixture>(fixture: B)
     let settlement = committing(&claimed, effects);
     assert_eq!(
         hand.settle_all(std::slice::from_ref(&settlement)).await,
-        [Settled::Done]
+        [SettleReply::Done]
     );
     let mut runner = Hand::new(store, "r");
     let x = runner.claim_one("child").await;
@@ -228,7 +228,7 @@ pub async fn a_commit_whose_reply_was_lost_is_done_again<B: Fixture>(fixture: B)
     let once = fixture.contents().await;
     assert_eq!(
         hand.settle_all(std::slice::from_ref(&settlement)).await,
-        [Settled::Done]
+        [SettleReply::Done]
     );
     assert_eq!(
         fixture.contents().await,
@@ -238,7 +238,7 @@ pub async fn a_commit_whose_reply_was_lost_is_done_again<B: Fixture>(fixture: B)
     let twice = [settlement.clone(), settlement];
     assert_eq!(
         hand.settle_all(&twice).await,
-        [Settled::Done, Settled::Done]
+        [SettleReply::Done, SettleReply::Done]
     );
     assert_eq!(fixture.contents().await, once);
 }
@@ -253,7 +253,7 @@ pub async fn one_completion_twice_in_a_batch_commits_once<B: Fixture>(fixture: B
             age_ms: Some(0),
             ..KEEP
         },
-        id_memory: hourhand_store::IdMemory {
+        id_memory: hourhand_store::IdRetention {
             age_ms: 0,
             bytes: 0,
         },
@@ -261,7 +261,7 @@ pub async fn one_completion_twice_in_a_batch_commits_once<B: Fixture>(fixture: B
     };
     assert_eq!(
         hand.settle_all(&[settlement.clone(), settlement]).await,
-        [Settled::Done; 2]
+        [SettleReply::Done; 2]
     );
     assert!(exists(store, "x").await && !exists(store, "p").await);
     let counts = store.counts().await.expect("counts");
@@ -315,7 +315,7 @@ pub async fn a_child_whose_id_exists_is_left_as_it_is<B: Fixture>(fixture: B) {
     let made = enqueue_one(
         store,
         &NewJob {
-            due: Due::In(60_000),
+            due: DueTime::In(60_000),
             ..job("child")
         },
     )
@@ -342,18 +342,18 @@ pub async fn a_child_whose_id_exists_is_left_as_it_is<B: Fixture>(fixture: B) {
     assert_eq!(
         hand.settle_all(&[committing(&claimed, children(&all))])
             .await,
-        [Settled::Done]
+        [SettleReply::Done]
     );
     assert_eq!(view(store, &id("waits")).await.job.payload, "old");
-    assert_eq!(view(store, &id("done")).await.state, State::Completed);
+    assert_eq!(view(store, &id("done")).await.state, JobState::Completed);
     assert!(!exists(store, "gone").await, "its id is remembered");
     assert_eq!(
         view(store, &id("new")).await.job.payload,
         "new",
         "the first of one id"
     );
-    assert_eq!(view(store, &made).await.state, State::Scheduled);
-    assert_eq!(view(store, &id("p")).await.state, State::Completed);
+    assert_eq!(view(store, &made).await.state, JobState::Scheduled);
+    assert_eq!(view(store, &id("p")).await.state, JobState::Completed);
     assert_eq!(store.find(None, &id("runs")).await.expect("found").len(), 2);
     let counts = store.counts().await.expect("counts");
     let enqueued: Vec<u64> = counts.queues.iter().map(|q| q.enqueued_total).collect();
@@ -370,7 +370,7 @@ pub async fn a_child_with_an_id_like_a_made_one_never_collides<B: Fixture>(fixtu
     assert_eq!(
         hand.settle_all(&[committing(&claimed, children(&ids))])
             .await,
-        [Settled::Done]
+        [SettleReply::Done]
     );
     for _ in 0..20 {
         let made = enqueue_one(store, &job("child")).await;
@@ -403,7 +403,7 @@ pub async fn children_are_claimed_in_their_order<B: Fixture>(fixture: B) {
         committing(&parents[0], children(&made("p"))),
         committing(&parents[1], children(&made("q"))),
     ];
-    assert_eq!(hand.settle_all(&batch).await, [Settled::Done; 2]);
+    assert_eq!(hand.settle_all(&batch).await, [SettleReply::Done; 2]);
     enqueue_one(store, &job_with_id("child", "after")).await;
     let got: Vec<String> = hand
         .claim(&["child"], 20)
@@ -428,30 +428,30 @@ pub async fn a_child_wakes_a_runner_that_waits<B: Fixture>(fixture: B) {
             .expect("in time")
             .expect("it listens")
     };
-    assert_eq!(next().await, Wake::Missed);
+    assert_eq!(next().await, WakeSignal::Missed);
     let all = [
         NewJob {
-            due: Due::In(70_000),
+            due: DueTime::In(70_000),
             ..job_with_id("child", "late")
         },
         NewJob {
-            due: Due::In(50_000),
+            due: DueTime::In(50_000),
             ..job_with_id("child", "early")
         },
         NewJob {
-            due: Due::In(60_000),
+            due: DueTime::In(60_000),
             ..job_with_id("child", "between")
         },
     ];
     assert_eq!(
         hand.settle_all(&[committing(&claimed, children(&all))])
             .await,
-        [Settled::Done]
+        [SettleReply::Done]
     );
     let due_ms = view(store, &id("early")).await.due_ms;
     assert_eq!(
         next().await,
-        Wake::Due {
+        WakeSignal::Due {
             lane: lane("child"),
             due_ms
         },
@@ -466,7 +466,7 @@ pub async fn a_child_in_a_paused_queue_waits<B: Fixture>(fixture: B) {
     let effects = children(&[job_with_id("child", "x")]);
     assert_eq!(
         hand.settle_all(&[committing(&claimed, effects)]).await,
-        [Settled::Done]
+        [SettleReply::Done]
     );
     let mut runner = Hand::new(store, "r");
     assert_eq!(runner.claim(&["child"], 1).await.len(), 0);
@@ -487,7 +487,7 @@ pub async fn two_thousand_children_are_one_step<B: Fixture>(fixture: B) {
     assert_eq!(
         hand.settle_all(&[committing(&claimed, children(&all))])
             .await,
-        [Settled::Done]
+        [SettleReply::Done]
     );
     let mut runner = Hand::new(store, "r");
     let mut got = Vec::new();
@@ -543,7 +543,7 @@ pub async fn effects_against_the_rules_are_refused_and_nothing_is_settled<B: Fix
         vec![
             child.clone(),
             NewJob {
-                due: Due::At(far),
+                due: DueTime::At(far),
                 ..job_with_id("child", "y")
             },
         ],
@@ -568,10 +568,13 @@ pub async fn effects_against_the_rules_are_refused_and_nothing_is_settled<B: Fix
             !exists(store, "x").await && !exists(store, "y").await && !exists(store, "z").await
         );
     }
-    assert_eq!(tally(store, "parent").await.get(&State::Running), Some(&2));
+    assert_eq!(
+        tally(store, "parent").await.get(&JobState::Running),
+        Some(&2)
+    );
     let batch = parents
         .map_settlements(|parent| committing(parent, children(std::slice::from_ref(&child))));
-    assert_eq!(hand.settle_all(&batch).await, [Settled::Done; 2]);
+    assert_eq!(hand.settle_all(&batch).await, [SettleReply::Done; 2]);
 }
 
 /// Settlements of several jobs.
@@ -607,12 +610,12 @@ pub async fn a_batch_mixes_settlements_with_and_without_effects<B: Fixture>(fixt
         with(1, "c1"),
         without(0, completed(b"0")),
     ];
-    use Settled::{Done, Stale};
+    use SettleReply::{Done, Stale};
     assert_eq!(
         hand.settle_all(&batch).await,
         [Done, Done, Done, Done, Done, Done, Stale, Done, Done, Done]
     );
-    use State::{Completed, Dead, Running, Scheduled};
+    use JobState::{Completed, Dead, Running, Scheduled};
     let expected = [
         Completed, Completed, Scheduled, Dead, Completed, Completed, Running, Completed,
     ];
@@ -653,7 +656,7 @@ pub async fn a_commit_of_another_lane_is_refused<B: Fixture>(fixture: B) {
         Err(StoreError::Invalid(_))
     ));
     assert_eq!(
-        tally(store, "parent").await.get(&State::Running),
+        tally(store, "parent").await.get(&JobState::Running),
         Some(&2),
         "nothing of the batch was done"
     );
@@ -665,14 +668,14 @@ pub async fn a_job_that_completes_before_its_cancel_commits<B: Fixture>(fixture:
     let (hand, claimed) = parent(store, "p").await;
     assert_eq!(
         store.cancel(&[job_ref("parent", "p")], KEEP).await,
-        Ok(vec![Verdict::Asked])
+        Ok(vec![JobChangeOutcome::Asked])
     );
     let effects = children(&[job_with_id("child", "x")]);
     assert_eq!(
         hand.settle_all(&[committing(&claimed, effects)]).await,
-        [Settled::Done]
+        [SettleReply::Done]
     );
-    assert_eq!(state(store, &id("p")).await, State::Completed);
+    assert_eq!(state(store, &id("p")).await, JobState::Completed);
     assert!(exists(store, "x").await);
     assert_eq!(hand.beat().await.recalls, vec![]);
     assert_eq!(fixture.audit().await, Vec::<String>::new());
@@ -691,7 +694,7 @@ pub async fn one_run_that_is_at_fault_keeps_no_other_from_completing<B: Fixture>
     let parents = hand.claim(&["parent"], 2).await;
     let far = store.counts().await.expect("counts").now_ms + DELAY_MS_MAX + 3_600_000;
     let bad = NewJob {
-        due: Due::At(far),
+        due: DueTime::At(far),
         ..job_with_id("child", "bad")
     };
     let batch = [
@@ -706,12 +709,12 @@ pub async fn one_run_that_is_at_fault_keeps_no_other_from_completing<B: Fixture>
         store.settle(&batch[..1]).await,
         Err(StoreError::Invalid(_))
     ));
-    assert_eq!(hand.settle_all(&batch[1..]).await, [Settled::Done]);
-    assert_eq!(hand.settle(&parents[0], dead()).await, Settled::Done);
+    assert_eq!(hand.settle_all(&batch[1..]).await, [SettleReply::Done]);
+    assert_eq!(hand.settle(&parents[0], dead()).await, SettleReply::Done);
     assert!(exists(store, "good").await && !exists(store, "bad").await);
     assert_eq!(
         (state(store, &id("p")).await, state(store, &id("q")).await),
-        (State::Dead, State::Completed)
+        (JobState::Dead, JobState::Completed)
     );
     assert_eq!(fixture.audit().await, Vec::<String>::new());
 }

@@ -2,16 +2,16 @@
 
 use bytes::Bytes;
 use hourhand_core::job::{
-    AGE_MS_MAX, DELAY_MS_MAX, Due, NewJob, OnConflict, Priority, State, facts,
+    AGE_MS_MAX, DELAY_MS_MAX, DueTime, JobState, NewJob, OnConflict, Priority, facts,
 };
 use hourhand_store::{
-    BATCH_MAX, BATCH_PAYLOAD_BYTES_MAX, Change, Counted, Disposition, Enqueued, KeyRef, Lane,
-    Store, StoreError,
+    BATCH_MAX, BATCH_PAYLOAD_BYTES_MAX, ConcurrencyKeyRef, EnqueueDisposition, EnqueueReply,
+    JobChange, Lane, QueueSelection, Store, StoreError,
 };
 
 use crate::fixture::*;
 
-async fn enqueue(store: &dyn Store, job: NewJob) -> Enqueued {
+async fn enqueue(store: &dyn Store, job: NewJob) -> EnqueueReply {
     store
         .enqueue(&[job])
         .await
@@ -50,7 +50,7 @@ pub async fn a_job_comes_back_as_it_went_in<B: Fixture>(fixture: B) {
     assert_eq!(view.job.source, job.source);
     assert_eq!(
         (view.state, view.attempt, view.max_attempts, view.crashes),
-        (State::Ready, 0, 7, 0)
+        (JobState::Ready, 0, 7, 0)
     );
     assert_eq!(view.history.len(), 1);
     assert_eq!(view.history[0].event, "enqueued");
@@ -153,21 +153,21 @@ pub async fn a_batch_is_taken_whole_or_not_at_all<B: Fixture>(fixture: B) {
     let bad: Vec<(NewJob, &str)> = vec![
         (
             NewJob {
-                due: Due::In(DELAY_MS_MAX + 1),
+                due: DueTime::In(DELAY_MS_MAX + 1),
                 ..job("a")
             },
             "delay",
         ),
         (
             NewJob {
-                due: Due::At(u64::MAX),
+                due: DueTime::At(u64::MAX),
                 ..job("a")
             },
             "due far ahead",
         ),
         (
             NewJob {
-                due: Due::At(9_000_000_000_000),
+                due: DueTime::At(9_000_000_000_000),
                 ..job("a")
             },
             "due 155 years ahead",
@@ -240,17 +240,21 @@ pub async fn instants_in_the_past_are_kept<B: Fixture>(fixture: B) {
         let enqueued = enqueue(
             store,
             NewJob {
-                due: Due::At(asked),
+                due: DueTime::At(asked),
                 ..job("a")
             },
         )
         .await;
-        assert_eq!((enqueued.state, enqueued.due_ms), (State::Ready, kept));
-        for (due, expected) in [(Due::NOW, kept), (Due::At(7), 7), (Due::At(0), 1)] {
+        assert_eq!((enqueued.state, enqueued.due_ms), (JobState::Ready, kept));
+        for (due, expected) in [
+            (DueTime::NOW, kept),
+            (DueTime::At(7), 7),
+            (DueTime::At(0), 1),
+        ] {
             store
                 .change(
                     &[job_ref("a", enqueued.id.as_str())],
-                    Change::Reschedule(due),
+                    JobChange::Reschedule(due),
                     "",
                 )
                 .await
@@ -279,13 +283,13 @@ pub async fn a_past_due_time_neither_is_a_delay_nor_hides_one<B: Fixture>(fixtur
         let queue = name(queue);
         let counts = async || {
             store
-                .counts_by_lane(Counted::One(&queue))
+                .counts_by_lane(QueueSelection::One(&queue))
                 .await
                 .expect("counts")
         };
         let past: Vec<_> = (1..200)
             .map(|n| NewJob {
-                due: Due::At(n),
+                due: DueTime::At(n),
                 ..numbered(n)
             })
             .collect();
@@ -325,7 +329,7 @@ pub async fn a_past_due_time_neither_is_a_delay_nor_hides_one<B: Fixture>(fixtur
             "{queue}"
         );
         let key = store
-            .keys(&[KeyRef {
+            .keys(&[ConcurrencyKeyRef {
                 queue,
                 kind: None,
                 key: "0".into(),
@@ -355,12 +359,12 @@ pub async fn delays_of_a_millisecond_to_a_century_are_exact<B: Fixture>(fixture:
         let enqueued = enqueue(
             store,
             NewJob {
-                due: Due::In(delay),
+                due: DueTime::In(delay),
                 ..job("a")
             },
         )
         .await;
-        assert_eq!(enqueued.state, State::Scheduled);
+        assert_eq!(enqueued.state, JobState::Scheduled);
         let view = view(store, &enqueued.id).await;
         assert_eq!(view.due_ms, view.job.enqueued_ms + delay);
         assert_eq!(view.due_ms, enqueued.due_ms);
@@ -370,7 +374,7 @@ pub async fn delays_of_a_millisecond_to_a_century_are_exact<B: Fixture>(fixture:
         enqueue(
             store,
             NewJob {
-                due: Due::At(at),
+                due: DueTime::At(at),
                 ..job("a")
             }
         )
@@ -398,7 +402,7 @@ pub async fn delay_counts_from_the_acceptance_time<B: Fixture>(fixture: B) {
     ] {
         let now = enqueue(store, job("now")).await.due_ms;
         let old = NewJob {
-            due: Due::In(delay),
+            due: DueTime::In(delay),
             age_ms: age,
             ..job("a")
         };
@@ -416,16 +420,16 @@ pub async fn delay_counts_from_the_acceptance_time<B: Fixture>(fixture: B) {
         assert_eq!(
             view.state,
             if delay > age {
-                State::Scheduled
+                JobState::Scheduled
             } else {
-                State::Ready
+                JobState::Ready
             }
         );
         assert_eq!(view.history[0].at_us / 1_000, view.job.enqueued_ms);
     }
     let at = enqueue(store, job("now")).await.due_ms - 1_000;
     let past = NewJob {
-        due: Due::At(at),
+        due: DueTime::At(at),
         age_ms: hour,
         ..job("a")
     };
@@ -459,7 +463,7 @@ pub async fn delay_counts_from_the_acceptance_time<B: Fixture>(fixture: B) {
 
     // A reschedule counts from its acceptance too, even for a job of the same call.
     let waiting = |id: &str| NewJob {
-        due: Due::In(hour),
+        due: DueTime::In(hour),
         ..job_with_id("c", id)
     };
     enqueue(store, waiting("x")).await;
@@ -475,7 +479,7 @@ pub async fn delay_counts_from_the_acceptance_time<B: Fixture>(fixture: B) {
     for (id_text, at) in [("x", 0), ("y", 2)] {
         assert_eq!(
             (moved[at].disposition, moved[at].state),
-            (Disposition::Rescheduled, State::Ready)
+            (EnqueueDisposition::Rescheduled, JobState::Ready)
         );
         let view = view(store, &id(id_text)).await;
         assert_eq!(view.due_ms, moved[at].due_ms);
@@ -483,7 +487,7 @@ pub async fn delay_counts_from_the_acceptance_time<B: Fixture>(fixture: B) {
     }
     let replaced = NewJob {
         on_conflict: OnConflict::Replace,
-        due: Due::In(2 * hour),
+        due: DueTime::In(2 * hour),
         ..now("y")
     };
     let replaced = enqueue(store, replaced).await;
@@ -499,13 +503,13 @@ pub async fn an_id_that_exists_is_kept<B: Fixture>(fixture: B) {
     let first = enqueue(
         store,
         NewJob {
-            due: Due::In(60_000),
+            due: DueTime::In(60_000),
             payload: "1".into(),
             ..job_with_id("a", "x")
         },
     )
     .await;
-    assert_eq!(first.disposition, Disposition::Created);
+    assert_eq!(first.disposition, EnqueueDisposition::Created);
     let again = enqueue(
         store,
         NewJob {
@@ -516,7 +520,7 @@ pub async fn an_id_that_exists_is_kept<B: Fixture>(fixture: B) {
     .await;
     assert_eq!(
         (again.disposition, again.state, again.due_ms),
-        (Disposition::Kept, State::Scheduled, first.due_ms)
+        (EnqueueDisposition::Kept, JobState::Scheduled, first.due_ms)
     );
     assert_eq!(view(store, &id("x")).await.job.payload, "1");
     let elsewhere = enqueue(
@@ -529,7 +533,7 @@ pub async fn an_id_that_exists_is_kept<B: Fixture>(fixture: B) {
     .await;
     assert_eq!(
         elsewhere.disposition,
-        Disposition::Created,
+        EnqueueDisposition::Created,
         "ids are unique within a queue"
     );
     assert_eq!(store.find(None, &id("x")).await.expect("find").len(), 2);
@@ -548,7 +552,7 @@ pub async fn replace_takes_the_place_of_a_job_that_waits<B: Fixture>(fixture: B)
     enqueue(
         store,
         NewJob {
-            due: Due::In(60_000),
+            due: DueTime::In(60_000),
             payload: "1".into(),
             ..job_with_id("a", "x")
         },
@@ -564,7 +568,7 @@ pub async fn replace_takes_the_place_of_a_job_that_waits<B: Fixture>(fixture: B)
     let replaced = enqueue(store, replacement.clone()).await;
     assert_eq!(
         (replaced.disposition, replaced.state),
-        (Disposition::Replaced, State::Ready)
+        (EnqueueDisposition::Replaced, JobState::Ready)
     );
     let mut hand = Hand::new(store, "s");
     let claimed = hand.claim(&["a"], 10).await;
@@ -581,7 +585,7 @@ pub async fn replace_takes_the_place_of_a_job_that_waits<B: Fixture>(fixture: B)
     let running = enqueue(store, replacement.clone()).await;
     assert_eq!(
         (running.disposition, running.state),
-        (Disposition::Conflict, State::Running)
+        (EnqueueDisposition::Conflict, JobState::Running)
     );
     hand.complete(&claimed[0]).await;
     let totals = &store.counts().await.expect("counts").queues[0];
@@ -589,7 +593,7 @@ pub async fn replace_takes_the_place_of_a_job_that_waits<B: Fixture>(fixture: B)
     let next = enqueue(store, replacement).await;
     assert_eq!(
         (next.disposition, next.state),
-        (Disposition::Created, State::Ready),
+        (EnqueueDisposition::Created, JobState::Ready),
         "there is nothing to replace"
     );
 }
@@ -608,7 +612,7 @@ pub async fn a_replaced_retry_starts_clean<B: Fixture>(fixture: B) {
         },
     )
     .await;
-    assert_eq!(replaced.disposition, Disposition::Replaced);
+    assert_eq!(replaced.disposition, EnqueueDisposition::Replaced);
     let view = view(store, &id("x")).await;
     assert_eq!(
         (view.attempt, view.crashes, view.error, view.started_us),
@@ -631,14 +635,14 @@ pub async fn reschedule_on_conflict_changes_only_the_due_time<B: Fixture>(fixtur
     .await;
     let later = NewJob {
         payload: "2".into(),
-        due: Due::In(60_000),
+        due: DueTime::In(60_000),
         on_conflict: OnConflict::Reschedule,
         ..job_with_id("a", "x")
     };
     let rescheduled = enqueue(store, later).await;
     assert_eq!(
         (rescheduled.disposition, rescheduled.state),
-        (Disposition::Rescheduled, State::Scheduled)
+        (EnqueueDisposition::Rescheduled, JobState::Scheduled)
     );
     let view = view(store, &id("x")).await;
     assert_eq!(
@@ -666,13 +670,13 @@ pub async fn conflicts_of_kind_and_of_refusal_change_nothing<B: Fixture>(fixture
         let other_kind = NewJob {
             queue: name("q"),
             on_conflict,
-            due: Due::In(60_000),
+            due: DueTime::In(60_000),
             ..job_with_id("b", "x")
         };
         let conflict = enqueue(store, other_kind).await;
         assert_eq!(
             (conflict.disposition, conflict.state),
-            (Disposition::Conflict, State::Ready),
+            (EnqueueDisposition::Conflict, JobState::Ready),
             "{on_conflict:?}"
         );
     }
@@ -683,7 +687,7 @@ pub async fn conflicts_of_kind_and_of_refusal_change_nothing<B: Fixture>(fixture
     };
     assert_eq!(
         enqueue(store, same_kind).await.disposition,
-        Disposition::Conflict
+        EnqueueDisposition::Conflict
     );
     let kept = enqueue(
         store,
@@ -695,10 +699,10 @@ pub async fn conflicts_of_kind_and_of_refusal_change_nothing<B: Fixture>(fixture
     .await;
     assert_eq!(
         (kept.disposition, kept.state),
-        (Disposition::Kept, State::Ready)
+        (EnqueueDisposition::Kept, JobState::Ready)
     );
     let view = view(store, &id("x")).await;
-    assert_eq!((view.job.kind, view.state), (name("a"), State::Ready));
+    assert_eq!((view.job.kind, view.state), (name("a"), JobState::Ready));
 }
 
 pub async fn an_enqueue_that_changes_nothing_makes_no_lane<B: Fixture>(fixture: B) {
@@ -719,7 +723,7 @@ pub async fn an_enqueue_that_changes_nothing_makes_no_lane<B: Fixture>(fixture: 
         },
     )
     .await;
-    assert_eq!(refused.disposition, Disposition::Conflict);
+    assert_eq!(refused.disposition, EnqueueDisposition::Conflict);
     let lanes = store.lanes().await.expect("lanes");
     assert_eq!(
         lanes,
@@ -739,7 +743,7 @@ pub async fn two_changes_to_a_job_in_one_call_record_one_event<B: Fixture>(fixtu
     .await;
     let with = |text: &str, on_conflict, ms| NewJob {
         on_conflict,
-        due: Due::In(ms),
+        due: DueTime::In(ms),
         ..job_with_id("a", text)
     };
     let batch = [
@@ -771,14 +775,14 @@ pub async fn one_id_twice_in_a_batch_is_one_job<B: Fixture>(fixture: B) {
         with("2", OnConflict::Keep),
         with("3", OnConflict::Replace),
         NewJob {
-            due: Due::In(60_000),
+            due: DueTime::In(60_000),
             ..with("4", OnConflict::Reschedule)
         },
         with("5", OnConflict::Reject),
     ];
     let enqueued = store.enqueue(&batch).await.expect("taken");
-    let dispositions: Vec<Disposition> = enqueued.iter().map(|e| e.disposition).collect();
-    use Disposition::*;
+    let dispositions: Vec<EnqueueDisposition> = enqueued.iter().map(|e| e.disposition).collect();
+    use EnqueueDisposition::*;
     assert_eq!(
         dispositions,
         [Created, Kept, Replaced, Rescheduled, Conflict]
@@ -786,7 +790,7 @@ pub async fn one_id_twice_in_a_batch_is_one_job<B: Fixture>(fixture: B) {
     let view = view(store, &id("x")).await;
     assert_eq!(
         (&view.job.payload[..], view.state),
-        (&b"3"[..], State::Scheduled)
+        (&b"3"[..], JobState::Scheduled)
     );
     assert_eq!(view.due_ms, enqueued[3].due_ms);
     assert_eq!(store.counts().await.expect("counts").queues[0].scheduled, 1);
@@ -812,7 +816,10 @@ pub async fn generated_ids_and_ids_that_look_like_them_never_collide<B: Fixture>
         },
     )
     .await;
-    assert_eq!((same.disposition, &same.id), (Disposition::Kept, &made));
+    assert_eq!(
+        (same.disposition, &same.id),
+        (EnqueueDisposition::Kept, &made)
+    );
     assert_eq!(view(store, &made).await.job.payload, "made");
     let replaced = NewJob {
         id: Some(made.clone()),
@@ -822,7 +829,7 @@ pub async fn generated_ids_and_ids_that_look_like_them_never_collide<B: Fixture>
     };
     assert_eq!(
         enqueue(store, replaced).await.disposition,
-        Disposition::Replaced
+        EnqueueDisposition::Replaced
     );
     assert_eq!(view(store, &made).await.job.payload, "new");
     for lookalike in [
@@ -836,13 +843,13 @@ pub async fn generated_ids_and_ids_that_look_like_them_never_collide<B: Fixture>
             enqueue(store, job_with_id("a", lookalike))
                 .await
                 .disposition,
-            Disposition::Created
+            EnqueueDisposition::Created
         );
         assert_eq!(
             enqueue(store, job_with_id("a", lookalike))
                 .await
                 .disposition,
-            Disposition::Kept,
+            EnqueueDisposition::Kept,
             "{lookalike}"
         );
         assert_eq!(view(store, &id(lookalike)).await.job.id, id(lookalike));
@@ -854,7 +861,7 @@ pub async fn a_queue_is_known_before_its_first_job_runs<B: Fixture>(fixture: B) 
     enqueue(
         store,
         NewJob {
-            due: Due::In(60_000),
+            due: DueTime::In(60_000),
             ..job("a")
         },
     )
@@ -1072,14 +1079,14 @@ pub async fn store_and_validation_agree_on_odd_characters<B: Fixture>(fixture: B
         .await;
     }
     for due in [
-        Due::In(0),
-        Due::In(DELAY_MS_MAX),
-        Due::In(DELAY_MS_MAX + 1),
-        Due::In(u64::MAX),
-        Due::At(0),
-        Due::At(1),
-        Due::At(1_000_000_000_000),
-        Due::At(u64::MAX),
+        DueTime::In(0),
+        DueTime::In(DELAY_MS_MAX),
+        DueTime::In(DELAY_MS_MAX + 1),
+        DueTime::In(u64::MAX),
+        DueTime::At(0),
+        DueTime::At(1),
+        DueTime::At(1_000_000_000_000),
+        DueTime::At(u64::MAX),
     ] {
         assert_one_verdict(store, NewJob { due, ..job("a") }).await;
     }
@@ -1153,10 +1160,10 @@ pub async fn store_and_validation_agree_on_random_jobs<B: Fixture>(fixture: B) {
             source: text(&mut random, 4),
             traceparent: Some(text(&mut random, 4)),
             due: random.pick(&[
-                Due::NOW,
-                Due::In(DELAY_MS_MAX),
-                Due::At(0),
-                Due::At(1 << 41),
+                DueTime::NOW,
+                DueTime::In(DELAY_MS_MAX),
+                DueTime::At(0),
+                DueTime::At(1 << 41),
             ]),
             max_attempts: random.pick(&[None, Some(0), Some(1), Some(1_000), Some(1_001)]),
             timeout_ms: random.pick(&[None, Some(0), Some(1), Some(86_400_000), Some(86_400_001)]),

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use hourhand_core::effects::{StateChange, StateEffects};
 use hourhand_core::job::NewJob;
 use hourhand_core::outcome::Outcome;
-use hourhand_store::Disposition::{Conflict, Created, Kept};
+use hourhand_store::EnqueueDisposition::{Conflict, Created, Kept};
 use hourhand_store::{Retention, Store};
 
 use super::commit::{children, committing};

@@ -1,9 +1,9 @@
 //! An id is free when its job has really expired, and not when a time has passed.
 
 use hourhand_core::job::facts::META_DEADLINE;
-use hourhand_core::job::{NewJob, State};
-use hourhand_core::outcome::{Outcome, Reason};
-use hourhand_store::{ClaimedJob, Disposition, IdMemory, Settlement, Store};
+use hourhand_core::job::{JobState, NewJob};
+use hourhand_core::outcome::{FailureReason, Outcome};
+use hourhand_store::{ClaimedJob, EnqueueDisposition, IdRetention, Settlement, Store};
 
 use crate::fixture::*;
 
@@ -26,7 +26,7 @@ async fn claimed_just_in_time(hand: &mut Hand<'_>, kind: &str) -> ClaimedJob {
     unreachable!("the deadlines grow")
 }
 
-async fn repeat(store: &dyn Store, job: &ClaimedJob) -> Disposition {
+async fn repeat(store: &dyn Store, job: &ClaimedJob) -> EnqueueDisposition {
     let again = NewJob {
         id: Some(job.job.id.clone()),
         ..NewJob::new(job.job.kind.clone())
@@ -40,29 +40,29 @@ pub async fn a_job_that_has_started_keeps_its_id_until_a_runner_ends_it_as_expir
     let store = fixture.store();
     let mut hand = Hand::new(store, "s");
     let running = claimed_just_in_time(&mut hand, "a").await;
-    assert_eq!(repeat(store, &running).await, Disposition::Kept);
+    assert_eq!(repeat(store, &running).await, EnqueueDisposition::Kept);
 
     hand.settle(&running, retry(0)).await;
-    assert_eq!(repeat(store, &running).await, Disposition::Kept);
+    assert_eq!(repeat(store, &running).await, EnqueueDisposition::Kept);
 
     let late = hand.claim_one("a").await;
     let outcome = Outcome::NotStarted {
-        reason: Reason::Expired,
+        reason: FailureReason::Expired,
         message: "too late".to_owned(),
     };
     let expired = Settlement {
         run: None,
-        id_memory: IdMemory {
+        id_memory: IdRetention {
             age_ms: 0,
-            ..IdMemory::default()
+            ..IdRetention::default()
         },
         ..settlement(&late, outcome)
     };
     hand.settle_all(&[expired]).await;
     let ended = view(store, &late.job.id).await;
-    assert_eq!((ended.state, ended.attempt), (State::Cancelled, 1));
+    assert_eq!((ended.state, ended.attempt), (JobState::Cancelled, 1));
     assert_eq!(ended.history.last().map(|event| event.attempt), Some(1));
-    assert_eq!(repeat(store, &running).await, Disposition::Created);
+    assert_eq!(repeat(store, &running).await, EnqueueDisposition::Created);
 }
 
 pub async fn a_cancelled_job_keeps_its_id_beyond_its_deadline<B: Fixture>(fixture: B) {
@@ -71,5 +71,5 @@ pub async fn a_cancelled_job_keeps_its_id_beyond_its_deadline<B: Fixture>(fixtur
     let running = claimed_just_in_time(&mut hand, "a").await;
 
     hand.settle(&running, Outcome::Cancelled).await;
-    assert_eq!(repeat(store, &running).await, Disposition::Kept);
+    assert_eq!(repeat(store, &running).await, EnqueueDisposition::Kept);
 }

@@ -1,6 +1,6 @@
 //! Heartbeats: what they send and return.
 
-use hourhand_core::job::{Due, NewJob, Priority};
+use hourhand_core::job::{DueTime, NewJob, Priority};
 use hourhand_store::{CLAIM_LANES_MAX, Lane, SessionId, StoreError};
 
 use crate::fixture::*;
@@ -14,7 +14,7 @@ pub async fn a_heartbeat_shows_every_session<B: Fixture>(fixture: B) {
     two.beat().await;
     let second = one.beat().await;
     assert_eq!(second.sessions.len(), 2);
-    let beat_of = |pulse: &hourhand_store::Pulse, name: &str| {
+    let beat_of = |pulse: &hourhand_store::HeartbeatReply, name: &str| {
         pulse
             .sessions
             .iter()
@@ -70,14 +70,15 @@ pub async fn a_heartbeat_shows_every_session<B: Fixture>(fixture: B) {
 pub async fn heartbeat_returns_the_next_due_time_of_its_lanes<B: Fixture>(fixture: B) {
     let store = fixture.store();
     let mut hand = Hand::new(store, "s");
-    let told = |pulse: hourhand_store::Pulse| (pulse.next_due_ms, pulse.leased, pulse.lanes);
+    let told =
+        |pulse: hourhand_store::HeartbeatReply| (pulse.next_due_ms, pulse.leased, pulse.lanes);
     assert_eq!(
         told(hand.beat().await),
         (None, false, 0),
         "there is nothing"
     );
     let due = |ms| NewJob {
-        due: Due::In(ms),
+        due: DueTime::In(ms),
         ..job("a")
     };
     let due_of = |job: NewJob| async move { store.enqueue(&[job]).await.expect("taken")[0].due_ms };
@@ -148,8 +149,9 @@ pub async fn a_session_is_known_by_its_leases_alone<B: Fixture>(fixture: B) {
     let mut lost = Hand::new(store, "lost");
     let claimed = lost.claim(&["a"], 2).await;
     let observer = Hand::new(store, "observer");
-    let knows =
-        |pulse: hourhand_store::Pulse| pulse.sessions.iter().any(|s| &*s.session.0 == "lost");
+    let knows = |pulse: hourhand_store::HeartbeatReply| {
+        pulse.sessions.iter().any(|s| &*s.session.0 == "lost")
+    };
     assert!(
         knows(observer.beat().await),
         "it holds leases but never beat"

@@ -2,22 +2,23 @@
 
 use std::collections::BTreeMap;
 
-use hourhand_core::job::{Due, Key, NewJob, OnConflict, State};
+use hourhand_core::job::{ConcurrencyKey, DueTime, JobState, NewJob, OnConflict};
 use hourhand_core::outcome::Outcome;
 use hourhand_store::{
-    Backlog, Change, ClaimRequest, ClaimedJob, Counted, FleetLimits, GetsKey, Lane, LaneClaim,
-    Limits, ListQuery, Pile, Rate, Retention, Settled,
+    ClaimRequest, ClaimedJob, FleetLimits, JobChange, JobCountSince, JobKeyAssignment, Lane,
+    LaneBacklog, LaneClaim, ListQuery, QueueSelection, Retention, SettleReply, StartRateLimit,
+    ThroughputLimits,
 };
 
 use crate::fixture::*;
 use crate::work::offer::restored;
 
 pub fn ordered(kind: &str, text: &str, key: &str) -> NewJob {
-    job_with_id(kind, text).with_key(Key::Ordering(key))
+    job_with_id(kind, text).with_key(ConcurrencyKey::Ordering(key))
 }
 
 pub fn limited(kind: &str, text: &str, key: &str) -> NewJob {
-    job_with_id(kind, text).with_key(Key::Limit(key))
+    job_with_id(kind, text).with_key(ConcurrencyKey::Limit(key))
 }
 
 pub fn ids(jobs: &[ClaimedJob]) -> Vec<&str> {
@@ -37,8 +38,8 @@ pub async fn claim_with(hand: &mut Hand<'_>, kind: &str, fleet: FleetLimits) -> 
     hand.send(request).await.jobs
 }
 
-pub fn at_once(most: u32) -> Limits {
-    Limits {
+pub fn at_once(most: u32) -> ThroughputLimits {
+    ThroughputLimits {
         concurrency: Some(most),
         rate: None,
     }
@@ -48,11 +49,11 @@ pub async fn jobs_of_an_ordering_key_run_one_at_a_time_in_order<B: Fixture>(fixt
     let store = fixture.store();
     let now = store.counts().await.expect("counts").now_ms;
     let late = NewJob {
-        due: Due::At(now - 1),
+        due: DueTime::At(now - 1),
         ..ordered("a", "second", "7")
     };
     let early = NewJob {
-        due: Due::At(now - 5_000),
+        due: DueTime::At(now - 5_000),
         age_ms: 10_000,
         ..ordered("a", "first", "7")
     };
@@ -118,25 +119,25 @@ pub async fn a_job_that_has_run_keeps_its_ordering_key_until_its_end<B: Fixture>
     enqueue_all(store, &[ordered("a", "one", "7"), ordered("a", "two", "7")]).await;
     let mut hand = Hand::new(store, "s");
     let one = hand.claim_one("a").await;
-    assert_eq!(hand.settle(&one, retry(60_000)).await, Settled::Done);
+    assert_eq!(hand.settle(&one, retry(60_000)).await, SettleReply::Done);
     assert_eq!(hand.claim(&["a"], 10).await, [], "it waits for its retry");
     assert_eq!(
         store
-            .reschedule(&job_ref("a", "one"), Due::In(120_000))
+            .reschedule(&job_ref("a", "one"), DueTime::In(120_000))
             .await,
-        Ok(hourhand_store::Verdict::Done)
+        Ok(hourhand_store::JobChangeOutcome::Done)
     );
     assert_eq!(hand.claim(&["a"], 10).await, [], "still");
     assert_eq!(
-        store.reschedule(&job_ref("a", "one"), Due::NOW).await,
-        Ok(hourhand_store::Verdict::Done)
+        store.reschedule(&job_ref("a", "one"), DueTime::NOW).await,
+        Ok(hourhand_store::JobChangeOutcome::Done)
     );
     let one = hand.claim_one("a").await;
     assert_eq!(one.job.id, id("one"));
     assert_eq!(
         hand.settle(&one, Outcome::Snoozed { delay_ms: 60_000 })
             .await,
-        Settled::Done
+        SettleReply::Done
     );
     assert_eq!(hand.claim(&["a"], 10).await, [], "it sleeps");
     store
@@ -150,7 +151,7 @@ pub async fn a_job_that_has_run_keeps_its_ordering_key_until_its_end<B: Fixture>
 pub async fn a_job_that_never_ran_holds_no_key<B: Fixture>(fixture: B) {
     let store = fixture.store();
     let soon = NewJob {
-        due: Due::In(SOON_MS),
+        due: DueTime::In(SOON_MS),
         ..ordered("a", "soon", "7")
     };
     enqueue_all(
@@ -158,7 +159,7 @@ pub async fn a_job_that_never_ran_holds_no_key<B: Fixture>(fixture: B) {
         &[
             soon,
             NewJob {
-                due: Due::In(SOON_MS + 1_000),
+                due: DueTime::In(SOON_MS + 1_000),
                 ..ordered("a", "later", "7")
             },
         ],
@@ -172,9 +173,9 @@ pub async fn a_job_that_never_ran_holds_no_key<B: Fixture>(fixture: B) {
         run: None,
         ..settlement(&held[0], Outcome::Released { message: None })
     };
-    assert_eq!(hand.settle_all(&[back]).await, [Settled::Done]);
+    assert_eq!(hand.settle_all(&[back]).await, [SettleReply::Done]);
     store
-        .reschedule(&job_ref("a", "soon"), Due::In(3_600_000))
+        .reschedule(&job_ref("a", "soon"), DueTime::In(3_600_000))
         .await
         .expect("moved");
     assert_eq!(ids(&hand.hold(&["a"], 10).await), ["later"]);
@@ -195,7 +196,7 @@ pub async fn a_dead_letter_lets_the_next_job_go_or_keeps_the_key<B: Fixture>(fix
         )
         .await;
         let one = claim_with(&mut hand, kind, limits).await.remove(0);
-        assert_eq!(hand.settle(&one, dead()).await, Settled::Done);
+        assert_eq!(hand.settle(&one, dead()).await, SettleReply::Done);
         let next = claim_with(&mut hand, kind, limits).await;
         if !dead_keeps_key {
             assert_eq!(ids(&next), ["two"]);
@@ -203,11 +204,11 @@ pub async fn a_dead_letter_lets_the_next_job_go_or_keeps_the_key<B: Fixture>(fix
         }
         assert_eq!(next, []);
         let (counts, backlogs) = store
-            .counts_by_lane(Counted::One(&name(kind)))
+            .counts_by_lane(QueueSelection::One(&name(kind)))
             .await
             .expect("counts");
         let lanes = store
-            .count_lanes(Counted::One(&name(kind)))
+            .count_lanes(QueueSelection::One(&name(kind)))
             .await
             .expect("counts");
         let lane = Lane {
@@ -215,7 +216,7 @@ pub async fn a_dead_letter_lets_the_next_job_go_or_keeps_the_key<B: Fixture>(fix
             kind: name(kind),
         };
         assert_eq!(lanes.waiting.0, [(lane, 1)].into());
-        let Backlog {
+        let LaneBacklog {
             overdue,
             blocked,
             new_dead,
@@ -230,7 +231,11 @@ pub async fn a_dead_letter_lets_the_next_job_go_or_keeps_the_key<B: Fixture>(fix
             .due_ms;
         assert_eq!(
             (overdue, blocked, new_dead.jobs),
-            (Pile::default(), Pile::new(1, Some(due_ms)), 1)
+            (
+                JobCountSince::default(),
+                JobCountSince::new(1, Some(due_ms)),
+                1
+            )
         );
         assert!(
             (Some(due_ms)..=Some(counts.now_ms)).contains(&new_dead.since_ms),
@@ -242,7 +247,7 @@ pub async fn a_dead_letter_lets_the_next_job_go_or_keeps_the_key<B: Fixture>(fix
             .expect("requeued");
         let one = claim_with(&mut hand, kind, limits).await.remove(0);
         assert_eq!(one.job.id, id("one"), "it still has its key");
-        assert_eq!(hand.settle(&one, dead()).await, Settled::Done);
+        assert_eq!(hand.settle(&one, dead()).await, SettleReply::Done);
         assert_eq!(claim_with(&mut hand, kind, limits).await, []);
         store
             .delete(&[job_ref(kind, "one")])
@@ -255,7 +260,10 @@ pub async fn a_dead_letter_lets_the_next_job_go_or_keeps_the_key<B: Fixture>(fix
             age_ms: Some(0),
             ..KEEP
         };
-        assert_eq!(hand.settle_kept(&two, dead(), none).await, Settled::Done);
+        assert_eq!(
+            hand.settle_kept(&two, dead(), none).await,
+            SettleReply::Done
+        );
         assert_eq!(
             claim_with(&mut hand, kind, limits).await,
             [],
@@ -351,7 +359,7 @@ pub async fn limits_of_a_key_hold_for_each_key<B: Fixture>(fixture: B) {
     assert_eq!(by_key, BTreeMap::from([("x", 2), ("y", 2), ("z", 2)]));
     assert_eq!(
         hands[0].settle(&running[0], retry(60_000)).await,
-        Settled::Done
+        SettleReply::Done
     );
     let next = claim_with(&mut hands[1], "a", limits).await;
     assert_eq!(next.len(), 1, "a job that waits for its retry has no place");
@@ -405,12 +413,12 @@ pub async fn limits_of_a_kind_hold_over_all_queues<B: Fixture>(fixture: B) {
         "it is worth no look at once"
     );
     let mut wakes = store.wakes();
-    while wakes.recv().await != Some(hourhand_store::Wake::Missed) {}
+    while wakes.recv().await != Some(hourhand_store::WakeSignal::Missed) {}
     hand.complete(&running[0]).await;
     let lane = request.lanes[0].lane.clone();
     loop {
         match wakes.recv().await.expect("a signal") {
-            hourhand_store::Wake::Due { lane: free, .. } if free == lane => break,
+            hourhand_store::WakeSignal::Due { lane: free, .. } if free == lane => break,
             _ => {}
         }
     }
@@ -427,12 +435,12 @@ pub async fn a_rate_spreads_starts<B: Fixture>(fixture: B) {
     let store = fixture.store();
     let jobs: Vec<NewJob> = (0..40)
         .map(|_| job("a"))
-        .chain((0..6).map(|_| job("b").with_key(Key::Limit("7"))))
+        .chain((0..6).map(|_| job("b").with_key(ConcurrencyKey::Limit("7"))))
         .collect();
     enqueue_all(store, &jobs).await;
-    let rate = |interval_us, burst| Limits {
+    let rate = |interval_us, burst| ThroughputLimits {
         concurrency: None,
-        rate: Some(Rate { interval_us, burst }),
+        rate: Some(StartRateLimit { interval_us, burst }),
     };
     let of_kind = FleetLimits {
         kind: rate(20_000, 3),
@@ -485,7 +493,7 @@ pub async fn removing_the_first_job_of_a_key_unblocks_the_next<B: Fixture>(fixtu
     let store = fixture.store();
     let mut hand = Hand::new(store, "s");
     let soon = |text: &str| NewJob {
-        due: Due::In(SOON_MS),
+        due: DueTime::In(SOON_MS),
         ..ordered("a", text, "7")
     };
     enqueue_all(store, &["1", "2", "3", "4", "5", "6"].map(soon)).await;
@@ -495,17 +503,17 @@ pub async fn removing_the_first_job_of_a_key_unblocks_the_next<B: Fixture>(fixtu
         .expect("cancelled");
     store.delete(&[job_ref("a", "2")]).await.expect("deleted");
     store
-        .reschedule(&job_ref("a", "3"), Due::In(7_200_000))
+        .reschedule(&job_ref("a", "3"), DueTime::In(7_200_000))
         .await
         .expect("moved");
     let moved = NewJob {
         on_conflict: OnConflict::Reschedule,
-        due: Due::In(3_600_000),
+        due: DueTime::In(3_600_000),
         ..ordered("a", "4", "7")
     };
     let replaced = NewJob {
         on_conflict: OnConflict::Replace,
-        due: Due::In(SOON_MS / 2),
+        due: DueTime::In(SOON_MS / 2),
         ..ordered("a", "5", "8")
     };
     enqueue_all(store, &[moved, replaced]).await;
@@ -522,10 +530,10 @@ pub async fn removing_the_first_job_of_a_key_unblocks_the_next<B: Fixture>(fixtu
     enqueue_one(store, &ordered("a", "new", "7")).await;
     assert_eq!(ids(&hand.claim(&["a"], 10).await), ["new"]);
     let changed = store
-        .change(&[job_ref("a", "3")], Change::Requeue, "")
+        .change(&[job_ref("a", "3")], JobChange::Requeue, "")
         .await
         .expect("requeued");
-    assert_eq!(changed, [hourhand_store::Verdict::Done]);
+    assert_eq!(changed, [hourhand_store::JobChangeOutcome::Done]);
     assert_eq!(
         hand.claim(&["a"], 10).await,
         [],
@@ -537,20 +545,24 @@ pub async fn removing_the_first_job_of_a_key_unblocks_the_next<B: Fixture>(fixtu
 pub async fn many_jobs_behind_a_key_are_in_nobodys_way<B: Fixture>(fixture: B) {
     let store = fixture.store();
     let crowd: Vec<NewJob> = (0..2_000)
-        .map(|_| job("a").with_key(Key::Ordering("crowd")))
+        .map(|_| job("a").with_key(ConcurrencyKey::Ordering("crowd")))
         .collect();
     enqueue_all(store, &crowd).await;
     let mut hand = Hand::new(store, "s");
     let first = hand.claim_one("a").await;
     for n in 0..20 {
-        let id = enqueue_one(store, &job("a").with_key(Key::Ordering(&n.to_string()))).await;
+        let id = enqueue_one(
+            store,
+            &job("a").with_key(ConcurrencyKey::Ordering(&n.to_string())),
+        )
+        .await;
         let claimed = hand.claim(&["a"], 10).await;
         assert_eq!(ids(&claimed), [id.as_str()]);
         hand.complete(&claimed[0]).await;
     }
     hand.complete(&first).await;
     assert_eq!(hand.claim(&["a"], 10).await.len(), 1);
-    assert_eq!(state(store, &first.job.id).await, State::Completed);
+    assert_eq!(state(store, &first.job.id).await, JobState::Completed);
 }
 
 pub async fn blocked_job_names_its_blocker<B: Fixture>(fixture: B) {
@@ -567,7 +579,7 @@ pub async fn blocked_job_names_its_blocker<B: Fixture>(fixture: B) {
     enqueue_one(
         store,
         &NewJob {
-            due: Due::In(60_000),
+            due: DueTime::In(60_000),
             ..ordered("a", "later", "7")
         },
     )
@@ -642,9 +654,9 @@ pub async fn a_claimed_job_may_get_a_key<B: Fixture>(fixture: B) {
             .meta
             .push(("hourhand.limit_key".to_owned(), "7".to_owned()));
     }
-    let unkeyed: Vec<GetsKey> = claimed
+    let unkeyed: Vec<JobKeyAssignment> = claimed
         .iter()
-        .map(|job| GetsKey {
+        .map(|job| JobKeyAssignment {
             job: job.clone(),
             rate: None,
         })
@@ -656,7 +668,7 @@ pub async fn a_claimed_job_may_get_a_key<B: Fixture>(fixture: B) {
     );
     assert_eq!(
         hand.settle(&claimed[0], completed(b"")).await,
-        Settled::Stale
+        SettleReply::Stale
     );
     let limits = FleetLimits {
         key: at_once(1),
@@ -666,7 +678,7 @@ pub async fn a_claimed_job_may_get_a_key<B: Fixture>(fixture: B) {
     assert_eq!(ids(&again), ["one"]);
     assert_eq!(
         (again[0].attempt, again[0].job.key(), &again[0].job.payload),
-        (1, Some(Key::Limit("7")), &claimed[0].job.payload)
+        (1, Some(ConcurrencyKey::Limit("7")), &claimed[0].job.payload)
     );
     assert_eq!(claim_with(&mut hand, "a", limits).await, []);
     hand.complete(&again[0]).await;
@@ -685,7 +697,7 @@ pub async fn keys_against_the_rules_are_refused<B: Fixture>(fixture: B) {
             .push(("hourhand.limit_key".to_owned(), "8".to_owned()));
         both
     };
-    let long = job(&"k".repeat(127)).with_key(Key::Limit("7"));
+    let long = job(&"k".repeat(127)).with_key(ConcurrencyKey::Limit("7"));
     for wrong in [
         ordered("a", "1", ""),
         ordered("a", "1", &"é".repeat(101)),
@@ -746,9 +758,9 @@ pub async fn a_lost_job_gets_its_key_back<B: Fixture>(fixture: B) {
 pub async fn other_limits_hold_at_once<B: Fixture>(fixture: B) {
     let store = fixture.store();
     let rate = |interval_us| FleetLimits {
-        key: Limits {
+        key: ThroughputLimits {
             concurrency: None,
-            rate: Some(Rate {
+            rate: Some(StartRateLimit {
                 interval_us,
                 burst: 1,
             }),
@@ -808,7 +820,7 @@ pub async fn payloads_say_nothing_of_keys<B: Fixture>(fixture: B) {
         store,
         &[
             odd("plain"),
-            odd("in-order").with_key(Key::Ordering("7")),
+            odd("in-order").with_key(ConcurrencyKey::Ordering("7")),
             odd("part").in_batch("b"),
         ],
     )

@@ -1,7 +1,9 @@
 //! Jobs that get their keys from their payloads.
 
-use hourhand_core::job::{IdUntil, NewJob, OnConflict, State};
-use hourhand_store::{ClaimRequest, Disposition, GetsKey, LaneClaim, Verdict};
+use hourhand_core::job::{IdReservation, JobState, NewJob, OnConflict};
+use hourhand_store::{
+    ClaimRequest, EnqueueDisposition, JobChangeOutcome, JobKeyAssignment, LaneClaim,
+};
 
 use crate::fixture::*;
 
@@ -11,7 +13,7 @@ pub async fn a_job_that_is_claimed_for_its_key_has_not_started<B: Fixture>(fixtu
         max_attempts: Some(1),
         ..job_with_id("a", "one")
     }
-    .id_until(IdUntil::Started);
+    .id_until(IdReservation::Started);
     enqueue_one(store, &job).await;
     let mut hand = Hand::new(store, "lost");
     let for_keys = LaneClaim {
@@ -24,7 +26,7 @@ pub async fn a_job_that_is_claimed_for_its_key_has_not_started<B: Fixture>(fixtu
         ..hand.request(&[], 10)
     };
     assert_eq!(hand.send(request).await.jobs.len(), 1);
-    assert_eq!(view(store, &id("one")).await.state, State::Ready);
+    assert_eq!(view(store, &id("one")).await.state, JobState::Ready);
     let answer = store
         .enqueue(&[NewJob {
             on_conflict: OnConflict::Replace,
@@ -34,7 +36,7 @@ pub async fn a_job_that_is_claimed_for_its_key_has_not_started<B: Fixture>(fixtu
         .expect("answered");
     assert_eq!(
         (answer[0].disposition, answer[0].state),
-        (Disposition::Conflict, State::Scheduled)
+        (EnqueueDisposition::Conflict, JobState::Scheduled)
     );
     let reclaimed = store
         .reclaim(&leases(store).await, KEEP)
@@ -49,9 +51,14 @@ pub async fn a_job_that_is_claimed_for_its_key_has_not_started<B: Fixture>(fixtu
     let job = hand.send(request).await.jobs.remove(0);
     assert_eq!(
         store.release(&job_ref("a", "one")).await,
-        Ok(Verdict::Asked)
+        Ok(JobChangeOutcome::Asked)
     );
-    assert_eq!(store.give_keys(&[GetsKey { job, rate: None }]).await, Ok(1));
+    assert_eq!(
+        store
+            .give_keys(&[JobKeyAssignment { job, rate: None }])
+            .await,
+        Ok(1)
+    );
     let started = hand.claim_one("a").await;
     assert_eq!((started.attempt, started.crashes), (1, 0));
     assert_eq!(fixture.audit().await, Vec::<String>::new());

@@ -1,7 +1,7 @@
 //! Many names, as with one queue for each customer. Idle queues cost nothing, and can still be found.
 
-use hourhand_core::job::{NewJob, State};
-use hourhand_store::{Counted, LISTED_MAX, ListQuery, Store};
+use hourhand_core::job::{JobState, NewJob};
+use hourhand_store::{LISTED_MAX, ListQuery, QueueSelection, Store};
 
 use crate::fixture::*;
 use crate::work::reclaim::reclaim_all;
@@ -75,7 +75,7 @@ pub async fn queues_at_rest_leave_the_way_and_are_found_all_the_same<B: Fixture>
     // The runner's list, and the usual counts.
     let listed = store.lanes().await.expect("lanes").len();
     assert!(listed <= LISTED_MAX as usize, "{listed} lanes");
-    let busy = store.counts_of(Counted::Busy).await.expect("counts");
+    let busy = store.counts_of(QueueSelection::Busy).await.expect("counts");
     assert!(
         busy.left_out && busy.queues.len() <= LISTED_MAX as usize,
         "{} queues",
@@ -95,7 +95,7 @@ pub async fn queues_at_rest_leave_the_way_and_are_found_all_the_same<B: Fixture>
     assert!(all.queues.iter().all(|queue| queue.kinds == [name("a")]));
     let rested = name(&format!("customer-{}", rested_of(store).await));
     store.pause(&rested).await.expect("paused");
-    let busy = store.counts_of(Counted::Busy).await.expect("counts");
+    let busy = store.counts_of(QueueSelection::Busy).await.expect("counts");
     let paused = busy
         .queues
         .iter()
@@ -118,11 +118,14 @@ pub async fn queues_at_rest_leave_the_way_and_are_found_all_the_same<B: Fixture>
             1
         );
         let queue = name(&format!("customer-{number}"));
-        let one = store.counts_of(Counted::One(&queue)).await.expect("counts");
+        let one = store
+            .counts_of(QueueSelection::One(&queue))
+            .await
+            .expect("counts");
         assert_eq!((one.queues.len(), one.queues[0].enqueued_total), (1, 1));
     }
     let query = ListQuery {
-        states: vec![State::Completed],
+        states: vec![JobState::Completed],
         limit: 250,
         ..ListQuery::default()
     };
@@ -155,7 +158,7 @@ pub async fn queues_at_rest_leave_the_way_and_are_found_all_the_same<B: Fixture>
 
 pub async fn claim_reports_the_remaining_work_of_each_lane<B: Fixture>(fixture: B) {
     let store = fixture.store();
-    let later = hourhand_core::job::Due::In(60_000);
+    let later = hourhand_core::job::DueTime::In(60_000);
     let due_ms = store
         .enqueue(&[
             job("a"),

@@ -1,13 +1,13 @@
 //! A store that has lost data, and the jobs that runners then offer it.
 
-use hourhand_core::effects::Progress;
+use hourhand_core::effects::JobProgress;
 use hourhand_core::job::facts::META_OUTBOX_ROW;
-use hourhand_core::job::{Due, JobView, NewJob, OnConflict, Priority, State};
+use hourhand_core::job::{DueTime, JobState, JobView, NewJob, OnConflict, Priority};
 use hourhand_core::outcome::Outcome;
 use hourhand_store::{
-    BATCH_MAX, BATCH_PAYLOAD_BYTES_MAX, ClaimRequest, ClaimedJob, Disposition, IdMemory, Lease,
-    LogWrite, Offered, RecallAction, Reclaimed, Retention, SessionId, Settled, Settlement, Store,
-    StoreError, Verdict,
+    BATCH_MAX, BATCH_PAYLOAD_BYTES_MAX, ClaimRequest, ClaimedJob, EnqueueDisposition, IdRetention,
+    JobChangeOutcome, JobRestoreOutcome, Lease, LogWrite, RecallAction, ReclaimCounts, Retention,
+    SessionId, SettleReply, Settlement, Store, StoreError,
 };
 
 use bytes::Bytes;
@@ -26,7 +26,7 @@ async fn sound<B: Fixture>(fixture: &B) {
     assert_eq!(fixture.audit().await, Vec::<String>::new());
 }
 
-async fn offer(store: &dyn Store, jobs: &[ClaimedJob]) -> Vec<Offered> {
+async fn offer(store: &dyn Store, jobs: &[ClaimedJob]) -> Vec<JobRestoreOutcome> {
     store.offer(jobs).await.expect("offers are answered")
 }
 
@@ -34,15 +34,15 @@ async fn offer(store: &dyn Store, jobs: &[ClaimedJob]) -> Vec<Offered> {
 pub async fn restored(store: &dyn Store, jobs: &[ClaimedJob]) -> Vec<ClaimedJob> {
     let answers = offer(store, jobs).await;
     let now = jobs.iter().zip(&answers).map(|(job, answer)| {
-        let Offered::Restored { record } = *answer else {
+        let JobRestoreOutcome::Restored { record } = *answer else {
             panic!("{answer:?} of {}", job.job.id)
         };
         renumbered(job, record)
     });
     let now: Vec<ClaimedJob> = now.collect();
-    let again: Vec<Offered> = now
+    let again: Vec<JobRestoreOutcome> = now
         .iter()
-        .map(|job| Offered::Kept {
+        .map(|job| JobRestoreOutcome::Kept {
             record: job.lease.record,
         })
         .collect();
@@ -177,7 +177,7 @@ pub async fn an_offer_to_a_store_that_has_lost_nothing_changes_nothing<B: Fixtur
     enqueue_one(
         store,
         &NewJob {
-            due: Due::In(SOON_MS),
+            due: DueTime::In(SOON_MS),
             ..job("held")
         },
     )
@@ -187,9 +187,9 @@ pub async fn an_offer_to_a_store_that_has_lost_nothing_changes_nothing<B: Fixtur
     jobs.extend(hand.hold(&["held"], 1).await);
     assert_eq!(jobs.len(), 4);
     let before = fixture.contents().await;
-    let kept: Vec<Offered> = jobs
+    let kept: Vec<JobRestoreOutcome> = jobs
         .iter()
-        .map(|job| Offered::Kept {
+        .map(|job| JobRestoreOutcome::Kept {
             record: job.lease.record,
         })
         .collect();
@@ -205,7 +205,7 @@ pub async fn a_job_whose_lease_is_lost_is_leased_again<B: Fixture>(fixture: B) {
         ..job("a")
     };
     let later = NewJob {
-        due: Due::In(SOON_MS),
+        due: DueTime::In(SOON_MS),
         ..job_with_id("a", "held")
     };
     enqueue_all(
@@ -265,7 +265,7 @@ pub async fn a_job_whose_lease_is_lost_is_leased_again<B: Fixture>(fixture: B) {
     assert_eq!(other.send(claims).await.jobs, [], "nobody else gets them");
     for job in &jobs {
         hand.complete(job).await;
-        assert_eq!(state(store, &job.job.id).await, State::Completed);
+        assert_eq!(state(store, &job.job.id).await, JobState::Completed);
     }
     sound(&fixture).await;
 }
@@ -350,7 +350,7 @@ pub async fn a_lost_job_is_made_again_as_it_was<B: Fixture>(fixture: B) {
     let again = store.enqueue(&[full]).await.expect("answered").remove(0);
     assert_eq!(
         (again.disposition, again.state),
-        (Disposition::Kept, State::Running),
+        (EnqueueDisposition::Kept, JobState::Running),
         "its id is its own"
     );
     let next = enqueue_one(store, &job("b")).await;
@@ -367,7 +367,7 @@ pub async fn a_lost_job_is_made_again_as_it_was<B: Fixture>(fixture: B) {
     );
     for job in &jobs {
         hand.complete(job).await;
-        assert_eq!(state(store, &job.job.id).await, State::Completed);
+        assert_eq!(state(store, &job.job.id).await, JobState::Completed);
     }
     sound(&fixture).await;
 }
@@ -395,18 +395,22 @@ pub async fn a_lost_job_whose_number_is_anothers_gets_a_new_one<B: Fixture>(fixt
     assert_eq!(records.len(), 4, "each has one of its own: {records:?}");
     sound(&fixture).await;
     for job in jobs.iter().map(|job| &job.job.id) {
-        assert_eq!(state(store, job).await, State::Running, "found by its id");
+        assert_eq!(
+            state(store, job).await,
+            JobState::Running,
+            "found by its id"
+        );
     }
     let log = LogWrite {
         lease: now[0].lease.clone(),
         attempt: 1,
         text: "it goes on".to_owned(),
-        progress: Some(Progress {
+        progress: Some(JobProgress {
             percent: 40,
             message: "so far".to_owned(),
         }),
     };
-    assert_eq!(store.write_logs(&[log]).await, Ok(vec![Settled::Done]));
+    assert_eq!(store.write_logs(&[log]).await, Ok(vec![SettleReply::Done]));
     assert_eq!(
         view(store, &jobs[0].job.id)
             .await
@@ -415,14 +419,17 @@ pub async fn a_lost_job_whose_number_is_anothers_gets_a_new_one<B: Fixture>(fixt
         Some(40)
     );
     // The old number belongs to the newer job, which waits, so a settlement with it is refused.
-    assert_eq!(hand.settle(&jobs[0], completed(b"")).await, Settled::Stale);
-    assert_eq!(hand.settle(&now[0], retry(0)).await, Settled::Done);
+    assert_eq!(
+        hand.settle(&jobs[0], completed(b"")).await,
+        SettleReply::Stale
+    );
+    assert_eq!(hand.settle(&now[0], retry(0)).await, SettleReply::Done);
     for job in &now[1..] {
         hand.complete(job).await;
     }
     assert_eq!(hand.claim(&["a"], 9).await.len(), newer.len() + 1);
     for id in [&newer[0], &newer[1], &jobs[0].job.id] {
-        assert_eq!(view(store, id).await.state, State::Running);
+        assert_eq!(view(store, id).await.state, JobState::Running);
     }
     sound(&fixture).await;
 }
@@ -434,7 +441,7 @@ pub async fn each_job_that_is_made_again_has_a_place_of_its_own<B: Fixture>(fixt
         store,
         &vec![
             NewJob {
-                due: Due::In(SOON_MS),
+                due: DueTime::In(SOON_MS),
                 ..job("a")
             };
             6
@@ -453,11 +460,11 @@ pub async fn each_job_that_is_made_again_has_a_place_of_its_own<B: Fixture>(fixt
         assert_eq!(
             hand.settle(claimed, Outcome::Released { message: None })
                 .await,
-            Settled::Done
+            SettleReply::Done
         );
     }
     for id in &ids {
-        assert_eq!(state(store, id).await, State::Scheduled);
+        assert_eq!(state(store, id).await, JobState::Scheduled);
     }
     sound(&fixture).await;
 }
@@ -476,9 +483,9 @@ pub async fn a_lease_that_is_put_back_brings_its_crashes<B: Fixture>(fixture: B)
         Hand::new(store, session).claim(&["a"], 1).await;
         assert_eq!(
             store.reclaim(&leases(store).await, KEEP).await,
-            Ok(Reclaimed {
+            Ok(ReclaimCounts {
                 ready: 1,
-                ..Reclaimed::default()
+                ..ReclaimCounts::default()
             })
         );
     };
@@ -498,7 +505,7 @@ pub async fn a_lease_that_is_put_back_brings_its_crashes<B: Fixture>(fixture: B)
     assert_eq!(
         hand.settle(&now[0], Outcome::Released { message: None })
             .await,
-        Settled::Done
+        SettleReply::Done
     );
     assert_eq!(view(store, &id("x")).await.crashes, 2, "none is forgotten");
     sound(&fixture).await;
@@ -506,18 +513,18 @@ pub async fn a_lease_that_is_put_back_brings_its_crashes<B: Fixture>(fixture: B)
     fixture.go_back(&backup).await;
     assert_eq!(
         store
-            .reschedule(&job_ref("a", "x"), Due::In(3_600_000))
+            .reschedule(&job_ref("a", "x"), DueTime::In(3_600_000))
             .await,
-        Ok(Verdict::Done)
+        Ok(JobChangeOutcome::Done)
     );
     hand.beat().await;
     restored(store, &jobs).await;
     let reclaimed = store.reclaim(&leases(store).await, KEEP).await;
     assert_eq!(
         reclaimed,
-        Ok(Reclaimed {
+        Ok(ReclaimCounts {
             ready: 1,
-            ..Reclaimed::default()
+            ..ReclaimCounts::default()
         }),
         "before it is due"
     );
@@ -525,7 +532,7 @@ pub async fn a_lease_that_is_put_back_brings_its_crashes<B: Fixture>(fixture: B)
     sound(&fixture).await;
     assert_eq!(
         store.cancel(&[job_ref("a", "x")], KEEP).await,
-        Ok(vec![Verdict::Done])
+        Ok(vec![JobChangeOutcome::Done])
     );
     let suspects = ClaimRequest {
         suspect: true,
@@ -553,7 +560,7 @@ pub async fn crashes_that_were_forgiven_do_not_come_back_with_old_data<B: Fixtur
     let backup = fixture.backup().await;
     let mut hand = Hand::new(store, "s");
     let claimed = hand.claim_one("a").await;
-    assert_eq!(hand.settle(&claimed, retry(0)).await, Settled::Done);
+    assert_eq!(hand.settle(&claimed, retry(0)).await, SettleReply::Done);
     let jobs = vec![hand.claim_one("a").await];
     assert_eq!((jobs[0].attempt, jobs[0].crashes), (3, 0));
     fixture.go_back(&backup).await;
@@ -565,7 +572,7 @@ pub async fn crashes_that_were_forgiven_do_not_come_back_with_old_data<B: Fixtur
         0,
         "the runner knows better"
     );
-    assert_eq!(hand.settle(&now[0], retry(0)).await, Settled::Done);
+    assert_eq!(hand.settle(&now[0], retry(0)).await, SettleReply::Done);
     assert_eq!(view(store, &id("x")).await.crashes, 0);
     sound(&fixture).await;
 }
@@ -594,7 +601,7 @@ pub async fn offer_leaves_jobs_taken_over_by_others_unchanged<B: Fixture>(fixtur
     fixture.go_back(&backup).await;
     assert_eq!(
         store.cancel(&[job_ref("a", "called-off")], KEEP).await,
-        Ok(vec![Verdict::Done])
+        Ok(vec![JobChangeOutcome::Done])
     );
     let mut other = Hand::new(store, "other");
     let theirs = other.claim(&["a"], 10).await;
@@ -611,19 +618,22 @@ pub async fn offer_leaves_jobs_taken_over_by_others_unchanged<B: Fixture>(fixtur
                     .await
                     .expect("reclaimed");
             }
-            "dead" => assert_eq!(other.settle(job, dead()).await, Settled::Done),
-            "tried" => assert_eq!(other.settle(job, retry(0)).await, Settled::Done),
-            "cancelled" => assert_eq!(other.settle(job, Outcome::Cancelled).await, Settled::Done),
+            "dead" => assert_eq!(other.settle(job, dead()).await, SettleReply::Done),
+            "tried" => assert_eq!(other.settle(job, retry(0)).await, SettleReply::Done),
+            "cancelled" => assert_eq!(
+                other.settle(job, Outcome::Cancelled).await,
+                SettleReply::Done
+            ),
             "remembered" => {
                 assert_eq!(
                     other.settle_kept(job, completed(b""), NO_TRACE).await,
-                    Settled::Done
+                    SettleReply::Done
                 );
             }
             "newer" | "other-kind" => {
-                let id_memory = IdMemory {
+                let id_memory = IdRetention {
                     age_ms: 0,
-                    ..IdMemory::default()
+                    ..IdRetention::default()
                 };
                 let end = settlement(job, completed(b""));
                 let end = Settlement {
@@ -633,7 +643,7 @@ pub async fn offer_leaves_jobs_taken_over_by_others_unchanged<B: Fixture>(fixtur
                 };
                 assert_eq!(
                     other.settle_all(&[end]).await,
-                    [Settled::Done],
+                    [SettleReply::Done],
                     "nothing is left of it"
                 );
             }
@@ -651,20 +661,23 @@ pub async fn offer_leaves_jobs_taken_over_by_others_unchanged<B: Fixture>(fixtur
             .await
             .expect("taken")
             .remove(0);
-        assert_eq!(enqueued.disposition, Disposition::Created, "{new:?}");
+        assert_eq!(enqueued.disposition, EnqueueDisposition::Created, "{new:?}");
     }
     let before = fixture.contents().await;
     for job in &jobs {
         assert_eq!(
             offer(store, std::slice::from_ref(job)).await,
-            [Offered::Taken],
+            [JobRestoreOutcome::Taken],
             "{}",
             job.job.id
         );
     }
-    assert_eq!(offer(store, &jobs).await, vec![Offered::Taken; jobs.len()]);
+    assert_eq!(
+        offer(store, &jobs).await,
+        vec![JobRestoreOutcome::Taken; jobs.len()]
+    );
     assert_eq!(fixture.contents().await, before, "nothing has changed");
-    assert_eq!(state(store, &made).await, State::Completed);
+    assert_eq!(state(store, &made).await, JobState::Completed);
     sound(&fixture).await;
 }
 
@@ -676,7 +689,7 @@ pub async fn restored_jobs_settle_like_other_jobs<B: Fixture>(fixture: B) {
     let held = enqueue_one(
         store,
         &NewJob {
-            due: Due::In(SOON_MS),
+            due: DueTime::In(SOON_MS),
             ..job("a")
         },
     )
@@ -690,7 +703,7 @@ pub async fn restored_jobs_settle_like_other_jobs<B: Fixture>(fixture: B) {
         store,
         &vec![
             NewJob {
-                due: Due::In(3_600_000),
+                due: DueTime::In(3_600_000),
                 ..job("z")
             };
             9
@@ -716,14 +729,14 @@ pub async fn restored_jobs_settle_like_other_jobs<B: Fixture>(fixture: B) {
     let crashed = [crashed.expect("it is listed")];
     assert_eq!(
         store.reclaim(&crashed, KEEP).await,
-        Ok(Reclaimed {
+        Ok(ReclaimCounts {
             ready: 1,
-            ..Reclaimed::default()
+            ..ReclaimCounts::default()
         })
     );
     assert_eq!(
         store.cancel(&[job_ref("a", "cancelled")], KEEP).await,
-        Ok(vec![Verdict::Asked])
+        Ok(vec![JobChangeOutcome::Asked])
     );
     let recalls = hand.beat().await.recalls;
     let expected = (
@@ -739,15 +752,15 @@ pub async fn restored_jobs_settle_like_other_jobs<B: Fixture>(fixture: B) {
         [expected]
     );
     hand.settle(of("cancelled"), Outcome::Cancelled).await;
-    assert_eq!(state(store, &id("cancelled")).await, State::Cancelled);
-    assert_eq!(state(store, &held).await, State::Scheduled, "it is held");
+    assert_eq!(state(store, &id("cancelled")).await, JobState::Cancelled);
+    assert_eq!(state(store, &held).await, JobState::Scheduled, "it is held");
     let held = now
         .iter()
         .find(|claimed| claimed.job.id == held)
         .expect("restored");
     assert_eq!(
         hand.settle(held, Outcome::Released { message: None }).await,
-        Settled::Done
+        SettleReply::Done
     );
     sound(&fixture).await;
     let again = Hand::new(store, "other").claim(&["a"], 9).await;
@@ -794,11 +807,11 @@ pub async fn one_job_offered_twice_in_a_batch_is_one<B: Fixture>(fixture: B) {
         .await;
         let [first, second] = [jobs[0].lease.record, jobs[1].lease.record];
         let expected = [
-            Offered::Restored { record: first },
-            Offered::Kept { record: first },
-            Offered::Taken,
-            Offered::Restored { record: second },
-            Offered::Kept { record: second },
+            JobRestoreOutcome::Restored { record: first },
+            JobRestoreOutcome::Kept { record: first },
+            JobRestoreOutcome::Taken,
+            JobRestoreOutcome::Restored { record: second },
+            JobRestoreOutcome::Kept { record: second },
         ];
         assert_eq!(answers, expected);
         assert_eq!(leases(store).await.len(), 2);
@@ -864,7 +877,10 @@ pub async fn a_full_batch_of_offers_is_one_step<B: Fixture>(fixture: B) {
         .iter()
         .map(|job| settlement(job, completed(b"done")))
         .collect();
-    assert_eq!(hand.settle_all(&ends).await, vec![Settled::Done; BATCH_MAX]);
+    assert_eq!(
+        hand.settle_all(&ends).await,
+        vec![SettleReply::Done; BATCH_MAX]
+    );
     sound(&fixture).await;
 }
 
@@ -882,7 +898,7 @@ pub async fn a_lost_outbox_row_gets_one_job<B: Fixture>(fixture: B) {
     let send = async |job| store.enqueue(&[job]).await.expect("an answer")[0].disposition;
     assert_eq!(
         send(of_row("7/1000", OnConflict::Keep)).await,
-        Disposition::Created
+        EnqueueDisposition::Created
     );
     let mut hand = Hand::new(store, "s");
     let lost = hand.claim(&["k"], 1).await;
@@ -891,20 +907,20 @@ pub async fn a_lost_outbox_row_gets_one_job<B: Fixture>(fixture: B) {
     let running = restored(store, &lost).await;
     assert_eq!(
         send(of_row("7/1000", OnConflict::Reject)).await,
-        Disposition::Kept
+        EnqueueDisposition::Kept
     );
     assert_eq!(
         send(of_row("8/1000", OnConflict::Reject)).await,
-        Disposition::Conflict
+        EnqueueDisposition::Conflict
     );
     hand.complete(&running[0]).await;
     assert_eq!(
         send(of_row("7/1000", OnConflict::Replace)).await,
-        Disposition::Kept
+        EnqueueDisposition::Kept
     );
     assert_eq!(
         send(of_row("8/1000", OnConflict::Replace)).await,
-        Disposition::Created
+        EnqueueDisposition::Created
     );
 
     // The row's age is measured again, so its second job can seem older than its first.
@@ -913,10 +929,10 @@ pub async fn a_lost_outbox_row_gets_one_job<B: Fixture>(fixture: B) {
         age_ms: 3_600_000,
         ..of_row("7/1000", OnConflict::Keep)
     };
-    assert_eq!(send(again).await, Disposition::Created);
+    assert_eq!(send(again).await, EnqueueDisposition::Created);
     let mut other = Hand::new(store, "t");
     let second = other.claim_one("k").await;
     other.complete(&second).await;
-    assert_eq!(offer(store, &lost).await, [Offered::Taken]);
+    assert_eq!(offer(store, &lost).await, [JobRestoreOutcome::Taken]);
     sound(&fixture).await;
 }

@@ -1,59 +1,60 @@
 //! The rows of outbox tables: each is decided once, and no job starts between the rows of a call.
 
 use hourhand_core::job::facts::{META_DEADLINE, META_OUTBOX_ROW};
-use hourhand_core::job::{Due, IdUntil, Key, NewJob, OnConflict, State};
-use hourhand_core::outbox::{RowId, RowResult};
+use hourhand_core::job::{ConcurrencyKey, DueTime, IdReservation, JobState, NewJob, OnConflict};
+use hourhand_core::outbox::{OutboxRowId, OutboxRowResult};
 use hourhand_core::outcome::Outcome;
 use hourhand_store::Store;
 use hourhand_store::work::outbox_rows::{
-    IdRule, RowAction, RowCall, RowCommand, RowReply, RowTarget, WaitsFor,
+    IdCollisionRule, LeaseWaitPolicy, OutboxRowAction, OutboxRowBatch, OutboxRowCommand,
+    OutboxRowReply, OutboxTargetJob,
 };
 
 use crate::fixture::*;
 
-fn row(seq: i64) -> RowId {
-    RowId {
+fn row(seq: i64) -> OutboxRowId {
+    OutboxRowId {
         seq,
         created_ms: 1_000,
     }
 }
 
-fn command(seq: i64, action: RowAction) -> RowCommand {
-    RowCommand {
+fn command(seq: i64, action: OutboxRowAction) -> OutboxRowCommand {
+    OutboxRowCommand {
         row: row(seq),
         action,
-        waits_for: WaitsFor::Prefetch,
+        waits_for: LeaseWaitPolicy::Prefetch,
     }
 }
 
-fn enqueue_by(seq: i64, mut job: NewJob, id_rule: IdRule) -> RowCommand {
+fn enqueue_by(seq: i64, mut job: NewJob, id_rule: IdCollisionRule) -> OutboxRowCommand {
     job.meta
         .push((META_OUTBOX_ROW.to_owned(), row(seq).to_string()));
-    command(seq, RowAction::Enqueue(Box::new(job), id_rule))
+    command(seq, OutboxRowAction::Enqueue(Box::new(job), id_rule))
 }
 
-fn enqueue(seq: i64, id: &str, on_conflict: OnConflict) -> RowCommand {
+fn enqueue(seq: i64, id: &str, on_conflict: OnConflict) -> OutboxRowCommand {
     let job = NewJob {
         on_conflict,
         ..job_with_id("a", id)
     };
-    enqueue_by(seq, job, IdRule::Usual)
+    enqueue_by(seq, job, IdCollisionRule::Usual)
 }
 
-fn target(id: &str) -> RowTarget {
-    RowTarget {
+fn target(id: &str) -> OutboxTargetJob {
+    OutboxTargetJob {
         job: job_ref("a", id),
         kinds: vec![name("a")],
         only_after_change: false,
     }
 }
 
-fn cancel(seq: i64, id: &str) -> RowCommand {
-    command(seq, RowAction::Cancel(target(id)))
+fn cancel(seq: i64, id: &str) -> OutboxRowCommand {
+    command(seq, OutboxRowAction::Cancel(target(id)))
 }
 
-fn reschedule(seq: i64, id: &str, due: Due) -> RowCommand {
-    let action = RowAction::Reschedule {
+fn reschedule(seq: i64, id: &str, due: DueTime) -> OutboxRowCommand {
+    let action = OutboxRowAction::Reschedule {
         target: target(id),
         due,
         only_sooner: false,
@@ -62,17 +63,17 @@ fn reschedule(seq: i64, id: &str, due: Due) -> RowCommand {
 }
 
 /// The answers, separated by spaces.
-async fn apply(store: &dyn Store, rows: &[RowCommand]) -> String {
-    let call = RowCall {
+async fn apply(store: &dyn Store, rows: &[OutboxRowCommand]) -> String {
+    let call = OutboxRowBatch {
         database: name("shop"),
         retention: KEEP,
         rows: rows.to_vec(),
     };
     let word = |answer| match answer {
-        RowReply::Result(result) => result.as_str(),
-        RowReply::Conflict(..) => "conflict",
-        RowReply::PastDeadline(_) => "deadline",
-        RowReply::Busy => "busy",
+        OutboxRowReply::Result(result) => result.as_str(),
+        OutboxRowReply::Conflict(..) => "conflict",
+        OutboxRowReply::PastDeadline(_) => "deadline",
+        OutboxRowReply::Busy => "busy",
     };
 
     let answers = store.apply_rows(&call).await.expect("answers");
@@ -85,11 +86,11 @@ pub async fn a_row_that_is_sent_again_gets_its_result_and_changes_nothing<B: Fix
     let rows = [
         cancel(1, "x"),
         enqueue(2, "x", OnConflict::Keep),
-        reschedule(3, "x", Due::In(60_000)),
+        reschedule(3, "x", DueTime::In(60_000)),
         enqueue(4, "y", OnConflict::Keep),
         cancel(5, "y"),
         enqueue(6, "y", OnConflict::Keep),
-        reschedule(7, "y", Due::In(60_000)),
+        reschedule(7, "y", DueTime::In(60_000)),
         enqueue(800, "x", OnConflict::Replace),
         enqueue(900, "x", OnConflict::Reschedule),
     ];
@@ -108,7 +109,7 @@ pub async fn a_row_that_is_sent_again_gets_its_result_and_changes_nothing<B: Fix
         .expect("results");
     assert_eq!(
         [recorded[&row(3)], recorded[&row(900)]],
-        [RowResult::Rescheduled; 2]
+        [OutboxRowResult::Rescheduled; 2]
     );
     assert!(
         store
@@ -127,7 +128,7 @@ pub async fn a_cancel_applies_again_after_a_row_that_has_committed_late<B: Fixtu
         apply(store, &[enqueue(1, "x", OnConflict::Keep), cancel(2, "x")]).await,
         "created cancelled"
     );
-    assert_eq!(state(store, &id("x")).await, State::Cancelled);
+    assert_eq!(state(store, &id("x")).await, JobState::Cancelled);
 
     // Alone, it leaves the job that an operator has retried since.
     store.requeue(&[job_ref("a", "x")]).await.expect("verdicts");
@@ -144,18 +145,18 @@ pub async fn a_row_changes_only_the_job_that_it_means<B: Fixture>(fixture: B) {
     enqueue_one(store, &with_deadline).await;
     let before = view(store, &id("x")).await;
 
-    let of_other_kind = RowTarget {
+    let of_other_kind = OutboxTargetJob {
         kinds: vec![name("b")],
         ..target("x")
     };
-    let of_older_job = RowTarget {
+    let of_older_job = OutboxTargetJob {
         only_after_change: true,
         ..target("x")
     };
     let rows = [
-        command(1, RowAction::Cancel(of_other_kind)),
-        command(2, RowAction::Cancel(of_older_job)),
-        reschedule(3, "x", Due::In(120_000)),
+        command(1, OutboxRowAction::Cancel(of_other_kind)),
+        command(2, OutboxRowAction::Cancel(of_older_job)),
+        reschedule(3, "x", DueTime::In(120_000)),
         enqueue(4, "x", OnConflict::Reject),
     ];
     assert_eq!(
@@ -176,14 +177,14 @@ pub async fn the_rows_of_an_id_wait_together_for_a_prefetched_job<B: Fixture>(fi
     let store = fixture.store();
     let mut hand = Hand::new(store, "s");
     let soon = NewJob {
-        due: Due::In(REACH_MS / 2),
+        due: DueTime::In(REACH_MS / 2),
         ..job_with_id("a", "x")
     };
     enqueue_one(store, &soon).await;
     let held = hand.hold(&["a"], 1).await.remove(0);
 
     let rows = [
-        reschedule(1, "x", Due::In(3_600_000)),
+        reschedule(1, "x", DueTime::In(3_600_000)),
         enqueue(2, "x", OnConflict::Replace),
         cancel(3, "x"),
         enqueue(4, "y", OnConflict::Keep),
@@ -206,11 +207,11 @@ pub async fn the_rows_of_an_id_wait_together_for_a_prefetched_job<B: Fixture>(fi
 pub async fn lost_row_takes_its_id_or_merges_by_its_id_rule<B: Fixture>(fixture: B) {
     let store = fixture.store();
     let mut hand = Hand::new(store, "s");
-    let debounced = || job_with_id("a", "x").id_until(IdUntil::Started);
+    let debounced = || job_with_id("a", "x").id_until(IdReservation::Started);
     let rows = [
-        enqueue_by(1, debounced(), IdRule::Take),
-        enqueue_by(2, debounced(), IdRule::TakeUnordered),
-        enqueue_by(3, debounced(), IdRule::Take),
+        enqueue_by(1, debounced(), IdCollisionRule::Take),
+        enqueue_by(2, debounced(), IdCollisionRule::TakeUnordered),
+        enqueue_by(3, debounced(), IdCollisionRule::Take),
     ];
     assert_eq!(apply(store, &rows).await, "created created created");
 
@@ -231,8 +232,8 @@ pub async fn lost_row_takes_its_id_or_merges_by_its_id_rule<B: Fixture>(fixture:
     hand.complete(&last).await;
 
     let merging = [
-        enqueue_by(4, debounced(), IdRule::Merge),
-        enqueue_by(5, job_with_id("a", "unknown"), IdRule::Merge),
+        enqueue_by(4, debounced(), IdCollisionRule::Merge),
+        enqueue_by(5, job_with_id("a", "unknown"), IdCollisionRule::Merge),
     ];
     assert_eq!(apply(store, &merging).await, "kept created");
     assert_eq!(fixture.audit().await, Vec::<String>::new());
@@ -244,7 +245,7 @@ pub async fn old_results_are_forgotten_by_table<B: Fixture>(fixture: B) {
     apply(store, &[cancel(1, "x"), cancel(100, "x")]).await;
     let left_after = async |table, seq, created_ms| {
         store
-            .forget_row_results(&name(table), RowId { seq, created_ms })
+            .forget_row_results(&name(table), OutboxRowId { seq, created_ms })
             .await
             .expect("it forgets");
         store
@@ -267,16 +268,16 @@ pub async fn the_last_job_of_a_batch_waits_for_a_busy_row<B: Fixture>(fixture: B
         on_conflict: OnConflict::Replace,
         ..job_with_id("a", "x").in_batch("b")
     };
-    let last_job = job_with_id("a", "last").with_key(Key::AfterBatch("b"));
+    let last_job = job_with_id("a", "last").with_key(ConcurrencyKey::AfterBatch("b"));
     let mut hand = Hand::new(store, "s");
     enqueue_one(store, &member).await;
     let running = hand.claim_one("a").await;
 
     let mut rows = [
-        enqueue_by(1, member, IdRule::Usual),
-        enqueue_by(2, last_job, IdRule::Usual),
+        enqueue_by(1, member, IdCollisionRule::Usual),
+        enqueue_by(2, last_job, IdCollisionRule::Usual),
     ];
-    rows[0].waits_for = WaitsFor::AnyLease;
+    rows[0].waits_for = LeaseWaitPolicy::AnyLease;
     assert_eq!(apply(store, &rows).await, "busy busy");
 
     hand.settle(&running, Outcome::Completed { result: None })
@@ -289,7 +290,7 @@ pub async fn a_lost_row_takes_its_id_from_a_finished_job<B: Fixture>(fixture: B)
     let rows = [
         enqueue(1, "x", OnConflict::Keep),
         cancel(2, "x"),
-        enqueue_by(3, job_with_id("a", "x"), IdRule::Take),
+        enqueue_by(3, job_with_id("a", "x"), IdCollisionRule::Take),
     ];
     assert_eq!(apply(store, &rows).await, "created cancelled created");
 }

@@ -1,15 +1,15 @@
 //! The progress of a running job: it is kept under its lease, and shown for its attempt only.
 
-use hourhand_core::effects::Progress;
-use hourhand_core::job::{Due, NewJob, OnConflict};
+use hourhand_core::effects::JobProgress;
+use hourhand_core::job::{DueTime, NewJob, OnConflict};
 use hourhand_core::outcome::Outcome;
-use hourhand_store::{ClaimedJob, LogWrite, Settled, Store, StoreError};
+use hourhand_store::{ClaimedJob, LogWrite, SettleReply, Store, StoreError};
 
 use crate::fixture::*;
 use crate::maintain::copy::copy;
 
 fn says(job: &ClaimedJob, percent: u8, message: &str) -> LogWrite {
-    let progress = Some(Progress {
+    let progress = Some(JobProgress {
         percent,
         message: message.to_owned(),
     });
@@ -24,7 +24,7 @@ fn says(job: &ClaimedJob, percent: u8, message: &str) -> LogWrite {
 async fn tell(store: &dyn Store, job: &ClaimedJob, percent: u8, message: &str) {
     assert_eq!(
         store.write_logs(&[says(job, percent, message)]).await,
-        Ok(vec![Settled::Done])
+        Ok(vec![SettleReply::Done])
     );
 }
 
@@ -57,14 +57,17 @@ pub async fn progress_needs_the_lease_and_the_last_word_counts<B: Fixture>(fixtu
     forged_write.lease = forged(&claimed.lease);
     assert_eq!(
         store.write_logs(&[forged_write]).await,
-        Ok(vec![Settled::Stale])
+        Ok(vec![SettleReply::Stale])
     );
     let plain = LogWrite {
         text: "a line\n".to_owned(),
         progress: None,
         ..says(&claimed, 0, "")
     };
-    assert_eq!(store.write_logs(&[plain]).await, Ok(vec![Settled::Done]));
+    assert_eq!(
+        store.write_logs(&[plain]).await,
+        Ok(vec![SettleReply::Done])
+    );
     assert_eq!(
         shown(store).await,
         Some((50, message.clone(), 1)),
@@ -88,7 +91,7 @@ pub async fn progress_needs_the_lease_and_the_last_word_counts<B: Fixture>(fixtu
     );
     assert_eq!(
         store.write_logs(&[says(&claimed, 60, "late")]).await,
-        Ok(vec![Settled::Stale])
+        Ok(vec![SettleReply::Stale])
     );
     assert_eq!(fixture.audit().await, Vec::<String>::new());
     assert_eq!(store.doctor(false).await, Ok(vec![]));
@@ -217,7 +220,7 @@ pub async fn progress_goes_with_its_job<B: Fixture>(fixture: B) {
             ..job_with_id("a", "x")
         },
         NewJob {
-            due: Due::In(60_000),
+            due: DueTime::In(60_000),
             on_conflict: OnConflict::Replace,
             ..job_with_id("a", "x")
         },
@@ -256,7 +259,7 @@ pub async fn progress_goes_with_its_job<B: Fixture>(fixture: B) {
                 };
                 let settlement = hourhand_store::Settlement {
                     retention: nothing,
-                    id_memory: hourhand_store::IdMemory {
+                    id_memory: hourhand_store::IdRetention {
                         age_ms: 0,
                         bytes: 0,
                     },

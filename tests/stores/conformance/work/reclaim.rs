@@ -1,15 +1,16 @@
 //! Leases, and what becomes of the jobs of a lost runner.
 
-use hourhand_core::effects::{Effects, StateEffects};
-use hourhand_core::job::{Due, NewJob, State};
-use hourhand_core::outcome::{Outcome, Reason};
+use hourhand_core::effects::{HandlerEffects, StateEffects};
+use hourhand_core::job::{DueTime, JobState, NewJob};
+use hourhand_core::outcome::{FailureReason, Outcome};
 use hourhand_store::{
-    LeaseSeen, RecallAction, Reclaimed, Retention, Settled, Settlement, Store, Verdict,
+    JobChangeOutcome, ListedLease, RecallAction, ReclaimCounts, Retention, SettleReply, Settlement,
+    Store,
 };
 
 use crate::fixture::*;
 
-pub async fn reclaim_all(store: &dyn Store) -> Reclaimed {
+pub async fn reclaim_all(store: &dyn Store) -> ReclaimCounts {
     store
         .reclaim(&leases(store).await, KEEP)
         .await
@@ -42,22 +43,22 @@ pub async fn a_crash_uses_an_attempt_and_keeps_the_place<B: Fixture>(fixture: B)
     let claimed = lost.claim(&["a"], 2).await;
     assert_eq!(
         reclaim_all(store).await,
-        Reclaimed {
+        ReclaimCounts {
             ready: 2,
-            ..Reclaimed::default()
+            ..ReclaimCounts::default()
         }
     );
     assert_eq!(
         lost.settle(&claimed[0], completed(b"")).await,
-        Settled::Stale,
+        SettleReply::Stale,
         "too late"
     );
     let view = view(store, &ids[0]).await;
     assert_eq!(
         (view.state, view.attempt, view.crashes),
-        (State::Ready, 1, 1)
+        (JobState::Ready, 1, 1)
     );
-    assert_eq!(view.error.map(|e| e.reason), Some(Reason::Lost));
+    assert_eq!(view.error.map(|e| e.reason), Some(FailureReason::Lost));
     assert_eq!(
         view.history.last().map(|e| e.event.as_str()),
         Some("reclaimed")
@@ -88,8 +89,8 @@ pub async fn late_settle_counts_if_the_job_was_not_reclaimed<B: Fixture>(fixture
     let claimed = hand.claim_one("a").await;
     store.end_session(&hand.session).await.expect("ended");
     hand.complete(&claimed).await;
-    assert_eq!(state(store, &id).await, State::Completed);
-    assert_eq!(reclaim_all(store).await, Reclaimed::default());
+    assert_eq!(state(store, &id).await, JobState::Completed);
+    assert_eq!(reclaim_all(store).await, ReclaimCounts::default());
 }
 
 pub async fn a_session_that_is_back_keeps_its_jobs<B: Fixture>(fixture: B) {
@@ -99,9 +100,9 @@ pub async fn a_session_that_is_back_keeps_its_jobs<B: Fixture>(fixture: B) {
     let beat = hand.beat().await.beat;
     hand.claim(&["a"], 1).await;
     let held = leases(store).await;
-    let stale = Ok(Reclaimed {
+    let stale = Ok(ReclaimCounts {
         stale: 1,
-        ..Reclaimed::default()
+        ..ReclaimCounts::default()
     });
     assert_eq!(
         store.reclaim_silent(&held, Some(beat), KEEP).await,
@@ -121,9 +122,9 @@ pub async fn a_session_that_is_back_keeps_its_jobs<B: Fixture>(fixture: B) {
         "it was not registered when somebody looked"
     );
     let beat = hand.beat().await.beat;
-    let taken = Ok(Reclaimed {
+    let taken = Ok(ReclaimCounts {
         ready: 1,
-        ..Reclaimed::default()
+        ..ReclaimCounts::default()
     });
     assert_eq!(store.reclaim_silent(&held, Some(beat), KEEP).await, taken);
     hand.claim(&["a"], 1).await;
@@ -142,25 +143,25 @@ pub async fn a_reclaim_of_an_old_lease_changes_nothing<B: Fixture>(fixture: B) {
     let id = enqueue_one(store, &job("a")).await;
     let mut hand = Hand::new(store, "s1");
     let first = hand.claim_one("a").await;
-    let old: Vec<LeaseSeen> = leases(store).await;
+    let old: Vec<ListedLease> = leases(store).await;
     hand.settle(&first, retry(0)).await;
     assert_eq!(
         store.reclaim(&old, KEEP).await,
-        Ok(Reclaimed {
+        Ok(ReclaimCounts {
             stale: 1,
-            ..Reclaimed::default()
+            ..ReclaimCounts::default()
         })
     );
     let second = hand.claim_one("a").await;
     assert_eq!(
         store.reclaim(&old, KEEP).await,
-        Ok(Reclaimed {
+        Ok(ReclaimCounts {
             stale: 1,
-            ..Reclaimed::default()
+            ..ReclaimCounts::default()
         })
     );
     assert_eq!((second.attempt, second.crashes), (2, 0));
-    assert_eq!(state(store, &id).await, State::Running);
+    assert_eq!(state(store, &id).await, JobState::Running);
 }
 
 pub async fn the_third_crash_is_a_poison_pills_last<B: Fixture>(fixture: B) {
@@ -185,9 +186,9 @@ pub async fn the_third_crash_is_a_poison_pills_last<B: Fixture>(fixture: B) {
     let view = view(store, &id).await;
     assert_eq!(
         (view.state, view.crashes, view.attempt),
-        (State::Dead, 3, 3)
+        (JobState::Dead, 3, 3)
     );
-    assert_eq!(view.error.map(|e| e.reason), Some(Reason::Lost));
+    assert_eq!(view.error.map(|e| e.reason), Some(FailureReason::Lost));
     assert_eq!(Hand::new(store, "s").claim(&["a"], 1).await.len(), 0);
 }
 
@@ -205,12 +206,12 @@ pub async fn a_crash_in_the_last_attempt_is_the_end<B: Fixture>(fixture: B) {
     assert_eq!(claimed.max_attempts, 1);
     assert_eq!(
         reclaim_all(store).await,
-        Reclaimed {
+        ReclaimCounts {
             dead: 1,
-            ..Reclaimed::default()
+            ..ReclaimCounts::default()
         }
     );
-    assert_eq!(state(store, &id).await, State::Dead);
+    assert_eq!(state(store, &id).await, JobState::Dead);
 }
 
 pub async fn a_job_that_was_only_held_is_given_back_unharmed<B: Fixture>(fixture: B) {
@@ -218,7 +219,7 @@ pub async fn a_job_that_was_only_held_is_given_back_unharmed<B: Fixture>(fixture
     let id = enqueue_one(
         store,
         &NewJob {
-            due: Due::In(SOON_MS),
+            due: DueTime::In(SOON_MS),
             ..job("a")
         },
     )
@@ -228,9 +229,9 @@ pub async fn a_job_that_was_only_held_is_given_back_unharmed<B: Fixture>(fixture
     assert_eq!(hand.hold(&["a"], 1).await.len(), 1);
     assert_eq!(
         reclaim_all(store).await,
-        Reclaimed {
+        ReclaimCounts {
             ready: 1,
-            ..Reclaimed::default()
+            ..ReclaimCounts::default()
         }
     );
     let after = view(store, &id).await;
@@ -327,9 +328,9 @@ pub async fn crashes_count_in_a_row<B: Fixture>(fixture: B) {
         assert_eq!(Hand::new(store, "lost").claim_one("a").await.crashes, after);
         assert_eq!(
             reclaim_all(store).await,
-            Reclaimed {
+            ReclaimCounts {
                 ready: 1,
-                ..Reclaimed::default()
+                ..ReclaimCounts::default()
             }
         );
     };
@@ -339,7 +340,7 @@ pub async fn crashes_count_in_a_row<B: Fixture>(fixture: B) {
             reads: vec![("k".to_owned(), 7)],
             ..StateEffects::unbounded(name("b"))
         };
-        Some(Box::new(Effects {
+        Some(Box::new(HandlerEffects {
             children: Vec::new(),
             state: Some(state),
         }))
@@ -375,7 +376,7 @@ pub async fn crashes_count_in_a_row<B: Fixture>(fixture: B) {
         let after = view(store, &id).await;
         assert_eq!(
             (after.state, after.crashes),
-            (State::Ready, 0),
+            (JobState::Ready, 0),
             "after {outcome:?}"
         );
         assert_eq!(
@@ -407,7 +408,10 @@ pub async fn a_cancelled_job_does_not_come_back<B: Fixture>(fixture: B) {
     let mut hand = Hand::new(store, "s");
     let claimed = hand.claim(&["a"], 3).await;
     let refs: Vec<_> = ["1", "2", "3"].map(|text| job_ref("a", text)).to_vec();
-    assert_eq!(store.cancel(&refs, KEEP).await, Ok(vec![Verdict::Asked; 3]));
+    assert_eq!(
+        store.cancel(&refs, KEEP).await,
+        Ok(vec![JobChangeOutcome::Asked; 3])
+    );
     let pulse = hand.beat().await;
     assert_eq!(pulse.recalls.len(), 3);
     assert!(
@@ -425,24 +429,24 @@ pub async fn a_cancelled_job_does_not_come_back<B: Fixture>(fixture: B) {
     hand.settle(&claimed[1], completed(b"")).await;
     assert_eq!(
         reclaim_all(store).await,
-        Reclaimed {
+        ReclaimCounts {
             cancelled: 1,
-            ..Reclaimed::default()
+            ..ReclaimCounts::default()
         }
     );
     assert_eq!(
         state(store, &ids[0]).await,
-        State::Cancelled,
+        JobState::Cancelled,
         "it had failed when it heard"
     );
     assert_eq!(
         state(store, &ids[1]).await,
-        State::Completed,
+        JobState::Completed,
         "it was done before it heard"
     );
     assert_eq!(
         state(store, &ids[2]).await,
-        State::Cancelled,
+        JobState::Cancelled,
         "its runner never heard"
     );
     assert_eq!(hand.beat().await.recalls, vec![]);
@@ -454,7 +458,7 @@ pub async fn an_old_recall_does_not_touch_a_new_lease<B: Fixture>(fixture: B) {
     enqueue_one(
         store,
         &NewJob {
-            due: Due::In(SOON_MS),
+            due: DueTime::In(SOON_MS),
             ..job_with_id("a", "x")
         },
     )
@@ -462,8 +466,8 @@ pub async fn an_old_recall_does_not_touch_a_new_lease<B: Fixture>(fixture: B) {
     let mut hand = Hand::new(store, "s");
     let held = hand.hold(&["a"], 1).await.remove(0);
     assert_eq!(
-        store.reschedule(&job_ref("a", "x"), Due::NOW).await,
-        Ok(Verdict::Asked)
+        store.reschedule(&job_ref("a", "x"), DueTime::NOW).await,
+        Ok(JobChangeOutcome::Asked)
     );
     let recalls = hand.beat().await.recalls;
     assert_eq!(
@@ -477,8 +481,8 @@ pub async fn an_old_recall_does_not_touch_a_new_lease<B: Fixture>(fixture: B) {
     hand.settle_all(&[back]).await;
     assert_eq!(hand.beat().await.recalls, vec![]);
     assert_eq!(
-        store.reschedule(&job_ref("a", "x"), Due::NOW).await,
-        Ok(Verdict::Done)
+        store.reschedule(&job_ref("a", "x"), DueTime::NOW).await,
+        Ok(JobChangeOutcome::Done)
     );
     hand.claim_one("a").await;
     assert_eq!(hand.beat().await.recalls, vec![]);

@@ -1,15 +1,16 @@
 //! Retention and the memory of ids (rule 14).
 
-use hourhand_core::job::{NewJob, State};
+use hourhand_core::job::{JobState, NewJob};
 use hourhand_core::outcome::Outcome;
 use hourhand_store::{
-    Disposition, IdMemory, JobRef, ListQuery, Pruned, Retention, Settlement, Store, Verdict,
+    EnqueueDisposition, IdRetention, JobChangeOutcome, JobRef, ListQuery, PruneProgress, Retention,
+    Settlement, Store,
 };
 
 use crate::fixture::*;
 
-async fn prune_all(store: &dyn Store) -> Pruned {
-    let mut total = Pruned::default();
+async fn prune_all(store: &dyn Store) -> PruneProgress {
+    let mut total = PruneProgress::default();
     for _ in 0..1_000 {
         let pruned = store.prune().await.expect("prune answers");
         total.jobs += pruned.jobs;
@@ -40,7 +41,7 @@ async fn finish_all(store: &dyn Store, jobs: &[NewJob], outcome: Outcome, retent
     }
 }
 
-async fn listed(store: &dyn Store, state: State) -> Vec<String> {
+async fn listed(store: &dyn Store, state: JobState) -> Vec<String> {
     let query = ListQuery {
         states: vec![state],
         limit: 1_000,
@@ -80,7 +81,7 @@ pub async fn an_age_of_zero_keeps_nothing<B: Fixture>(fixture: B) {
         .remove(0);
     assert_eq!(
         (again.disposition, again.state),
-        (Disposition::Kept, State::Completed),
+        (EnqueueDisposition::Kept, JobState::Completed),
         "its id is remembered"
     );
 }
@@ -148,13 +149,13 @@ pub async fn a_limit_in_bytes_keeps_the_newest<B: Fixture>(fixture: B) {
         .await;
     }
     assert_eq!(
-        listed(store, State::Completed).await,
+        listed(store, JobState::Completed).await,
         ["19", "18", "17", "16"]
     );
     for id in ["16", "19"] {
         assert_eq!(
             store.delete(&[job_ref("a", id)]).await,
-            Ok(vec![Verdict::Done])
+            Ok(vec![JobChangeOutcome::Done])
         );
     }
     finish_all(store, &jobs[..0], completed(b""), KEEP).await;
@@ -170,7 +171,7 @@ pub async fn a_limit_in_bytes_keeps_the_newest<B: Fixture>(fixture: B) {
         finish_all(store, &[job], completed(b""), small).await;
     }
     assert_eq!(
-        listed(store, State::Completed).await,
+        listed(store, JobState::Completed).await,
         ["21", "20", "18", "17"],
         "what was deleted does not count"
     );
@@ -208,9 +209,9 @@ pub async fn prune_removes_only_expired_records<B: Fixture>(fixture: B) {
     assert_eq!(gone, 120);
     assert_eq!(prune_all(store).await.jobs, 0);
     for (text, expected) in [
-        ("long", State::Completed),
-        ("late", State::Cancelled),
-        ("waits", State::Ready),
+        ("long", JobState::Completed),
+        ("late", JobState::Cancelled),
+        ("waits", JobState::Ready),
     ] {
         assert_eq!(state(store, &id(text)).await, expected, "{text}");
     }
@@ -247,7 +248,10 @@ pub async fn prune_returns_the_time_of_the_next_expiry<B: Fixture>(fixture: B) {
     };
     // Remembered ids expire too.
     finish_all(store, &[job_with_id("c", "x")], completed(b""), aged(0)).await;
-    within(prune_all(store).await.again_ms, IdMemory::default().age_ms);
+    within(
+        prune_all(store).await.again_ms,
+        IdRetention::default().age_ms,
+    );
     // After one that never expires.
     finish_all(store, &[job("a")], completed(b""), aged(4_000_000)).await;
     within(prune_all(store).await.again_ms, 4_000_000);
@@ -293,7 +297,7 @@ pub async fn prune_leaves_other_namespaces_alone<B: Fixture>(fixture: B) {
         }
     };
     assert_eq!(pruned, 1);
-    assert_eq!(state(&other, &id("x")).await, State::Completed);
+    assert_eq!(state(&other, &id("x")).await, JobState::Completed);
     assert_eq!(fixture.audit().await, Vec::<String>::new());
     let mut pruned = 0;
     while pruned == 0 {
@@ -318,11 +322,11 @@ pub async fn prune_never_touches_a_job_that_came_back<B: Fixture>(fixture: B) {
     .await;
     assert_eq!(
         store.requeue(&[job_ref("a", "x")]).await,
-        Ok(vec![Verdict::Done])
+        Ok(vec![JobChangeOutcome::Done])
     );
     tokio::time::sleep(std::time::Duration::from_millis(3)).await;
     assert_eq!(prune_all(store).await.jobs, 0);
-    assert_eq!(state(store, &id("x")).await, State::Ready);
+    assert_eq!(state(store, &id("x")).await, JobState::Ready);
 }
 
 pub async fn ids_that_need_no_memory_take_none_of_others<B: Fixture>(fixture: B) {
@@ -331,9 +335,9 @@ pub async fn ids_that_need_no_memory_take_none_of_others<B: Fixture>(fixture: B)
     let mut hand = Hand::new(store, "s");
     // Room for a few ids. One record of each queue is kept, so that some ids are remembered at once and others when a
     // record is removed.
-    let memory = IdMemory {
+    let memory = IdRetention {
         bytes: 1_000,
-        ..IdMemory::default()
+        ..IdRetention::default()
     };
     for (text, age_ms) in [("u1", Some(0)), ("u2", None)] {
         enqueue_one(store, &job_with_id("a", text)).await;
@@ -351,7 +355,7 @@ pub async fn ids_that_need_no_memory_take_none_of_others<B: Fixture>(fixture: B)
                 ..ended
             }])
             .await,
-            [hourhand_store::Settled::Done]
+            [hourhand_store::SettleReply::Done]
         );
     }
     let children: Vec<NewJob> = (0..CHILDREN)
@@ -366,7 +370,7 @@ pub async fn ids_that_need_no_memory_take_none_of_others<B: Fixture>(fixture: B)
                 count: Some(1),
                 ..KEEP
             },
-            id_memory: IdMemory {
+            id_memory: IdRetention {
                 age_ms: 0,
                 ..memory
             },
@@ -383,11 +387,14 @@ pub async fn ids_that_need_no_memory_take_none_of_others<B: Fixture>(fixture: B)
             .remove(0);
         assert_eq!(
             (kept.disposition, kept.state),
-            (Disposition::Kept, State::Completed),
+            (EnqueueDisposition::Kept, JobState::Completed),
             "{text}"
         );
     }
-    assert_eq!(tally(store, "child").await.get(&State::Completed), Some(&1));
+    assert_eq!(
+        tally(store, "child").await.get(&JobState::Completed),
+        Some(&1)
+    );
     let fresh = store
         .enqueue(&children[..1])
         .await
@@ -395,7 +402,7 @@ pub async fn ids_that_need_no_memory_take_none_of_others<B: Fixture>(fixture: B)
         .remove(0);
     assert_eq!(
         fresh.disposition,
-        Disposition::Created,
+        EnqueueDisposition::Created,
         "nothing of them is remembered"
     );
     assert_eq!(fixture.audit().await, Vec::<String>::new());
@@ -405,7 +412,7 @@ pub async fn ids_that_need_no_memory_take_none_of_others<B: Fixture>(fixture: B)
 pub async fn a_finished_id_is_remembered_after_its_record<B: Fixture>(fixture: B) {
     let store = fixture.store();
     let mut hand = Hand::new(store, "s");
-    let finish = async |hand: &mut Hand<'_>, memory: IdMemory, outcome: Outcome| {
+    let finish = async |hand: &mut Hand<'_>, memory: IdRetention, outcome: Outcome| {
         let claimed = hand.claim_one("a").await;
         let short = Retention {
             age_ms: Some(0),
@@ -423,7 +430,7 @@ pub async fn a_finished_id_is_remembered_after_its_record<B: Fixture>(fixture: B
         .await
         .expect("taken")
         .remove(0);
-    finish(&mut hand, IdMemory::default(), dead()).await;
+    finish(&mut hand, IdRetention::default(), dead()).await;
     let again = store
         .enqueue(&[job_with_id("a", "x")])
         .await
@@ -431,20 +438,20 @@ pub async fn a_finished_id_is_remembered_after_its_record<B: Fixture>(fixture: B
         .remove(0);
     assert_eq!(
         (again.disposition, again.state, again.due_ms),
-        (Disposition::Kept, State::Dead, enqueued.due_ms)
+        (EnqueueDisposition::Kept, JobState::Dead, enqueued.due_ms)
     );
     assert_eq!(
         store.requeue(&[job_ref("a", "x")]).await,
-        Ok(vec![Verdict::NotFound]),
+        Ok(vec![JobChangeOutcome::NotFound]),
         "its record is gone"
     );
 
     enqueue_one(store, &job_with_id("a", "y")).await;
     finish(
         &mut hand,
-        IdMemory {
+        IdRetention {
             age_ms: 0,
-            ..IdMemory::default()
+            ..IdRetention::default()
         },
         completed(b""),
     )
@@ -456,14 +463,14 @@ pub async fn a_finished_id_is_remembered_after_its_record<B: Fixture>(fixture: B
         .remove(0);
     assert_eq!(
         fresh.disposition,
-        Disposition::Created,
+        EnqueueDisposition::Created,
         "a memory of 0 remembers nothing beyond the record"
     );
     finish(
         &mut hand,
-        IdMemory {
+        IdRetention {
             age_ms: 1,
-            ..IdMemory::default()
+            ..IdRetention::default()
         },
         completed(b""),
     )
@@ -476,16 +483,16 @@ pub async fn a_finished_id_is_remembered_after_its_record<B: Fixture>(fixture: B
         .remove(0);
     assert_eq!(
         fresh.disposition,
-        Disposition::Created,
+        EnqueueDisposition::Created,
         "its time is over, pruned or not"
     );
     prune_all(store).await;
     assert_eq!(
         state(store, &id("y")).await,
-        State::Ready,
+        JobState::Ready,
         "prune leaves the new job's id alone"
     );
-    for (text, state) in [("y", State::Ready), ("x", State::Dead)] {
+    for (text, state) in [("y", JobState::Ready), ("x", JobState::Dead)] {
         let kept = store
             .enqueue(&[job_with_id("a", text)])
             .await
@@ -493,7 +500,7 @@ pub async fn a_finished_id_is_remembered_after_its_record<B: Fixture>(fixture: B
             .remove(0);
         assert_eq!(
             (kept.disposition, kept.state),
-            (Disposition::Kept, state),
+            (EnqueueDisposition::Kept, state),
             "{text}"
         );
     }
@@ -512,7 +519,7 @@ pub async fn the_memory_of_ids_is_bounded_in_bytes<B: Fixture>(fixture: B) {
             .collect();
         enqueue_all(store, &jobs).await;
         let claimed = hand.claim(&["a"], 100).await;
-        let id_memory = IdMemory {
+        let id_memory = IdRetention {
             age_ms: 60_000,
             bytes: 20_000,
         };
@@ -536,7 +543,7 @@ pub async fn the_memory_of_ids_is_bounded_in_bytes<B: Fixture>(fixture: B) {
                 .expect("answered")
                 .remove(0)
                 .disposition
-                == Disposition::Kept;
+                == EnqueueDisposition::Kept;
             remembered += u32::from(known);
         }
     }
@@ -549,7 +556,7 @@ pub async fn the_memory_of_ids_is_bounded_in_bytes<B: Fixture>(fixture: B) {
         .await
         .expect("taken")
         .remove(0);
-    assert_eq!(newest.disposition, Disposition::Created);
+    assert_eq!(newest.disposition, EnqueueDisposition::Created);
 }
 
 pub async fn dead_letters_without_a_cap_all_stay<B: Fixture>(fixture: B) {
@@ -598,7 +605,11 @@ pub async fn a_deleted_job_leaves_nothing_to_count<B: Fixture>(fixture: B) {
     let verdicts = store.delete(&refs).await;
     assert_eq!(
         verdicts,
-        Ok(vec![Verdict::Done, Verdict::Done, Verdict::NotFound])
+        Ok(vec![
+            JobChangeOutcome::Done,
+            JobChangeOutcome::Done,
+            JobChangeOutcome::NotFound
+        ])
     );
     let counts = store.counts().await.expect("counts");
     assert_eq!((counts.queues[0].dead, counts.queues[0].ready), (1, 0));
@@ -609,7 +620,7 @@ pub async fn a_deleted_job_leaves_nothing_to_count<B: Fixture>(fixture: B) {
         .remove(0);
     assert_eq!(
         fresh.disposition,
-        Disposition::Created,
+        EnqueueDisposition::Created,
         "the id of a job that never finished is free"
     );
 }
@@ -631,5 +642,5 @@ pub async fn a_call_with_different_memories_of_ids_keeps_the_limit_of_the_kind<B
         })
         .collect();
     store.settle(&settled).await.expect("settled");
-    assert_eq!(listed(store, State::Completed).await.len(), 20);
+    assert_eq!(listed(store, JobState::Completed).await.len(), 20);
 }

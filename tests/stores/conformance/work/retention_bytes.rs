@@ -1,11 +1,11 @@
 //! The limits of retention count everything that a kind keeps: logs, journals, and jobs with and without a key.
 
-use hourhand_core::effects::Effects;
-use hourhand_core::job::{NewJob, OnConflict, State};
+use hourhand_core::effects::HandlerEffects;
+use hourhand_core::job::{JobState, NewJob, OnConflict};
 use hourhand_core::outcome::Outcome;
 use hourhand_store::{
-    ClaimedJob, Edit, JournalWrite, ListQuery, LogWrite, Retention, Settled, Settlement, Store,
-    StoredJournal, Verdict,
+    ClaimedJob, JobChangeOutcome, JournalWrite, ListQuery, LogWrite, PayloadEdit, Retention,
+    SettleReply, Settlement, Store, StoredJournal,
 };
 
 use super::commit::children;
@@ -20,7 +20,7 @@ const FOUR: Retention = Retention {
     ..KEEP
 };
 
-async fn log(store: &dyn Store, job: &ClaimedJob) -> Settled {
+async fn log(store: &dyn Store, job: &ClaimedJob) -> SettleReply {
     let text = "é".repeat(LARGE / 2);
     let write = LogWrite {
         lease: job.lease.clone(),
@@ -31,7 +31,7 @@ async fn log(store: &dyn Store, job: &ClaimedJob) -> Settled {
     store.write_logs(&[write]).await.expect("an answer")[0]
 }
 
-async fn journal(store: &dyn Store, job: &ClaimedJob) -> Settled {
+async fn journal(store: &dyn Store, job: &ClaimedJob) -> SettleReply {
     let write = JournalWrite {
         lease: job.lease.clone(),
         attempt: job.attempt,
@@ -48,7 +48,7 @@ async fn claimed(hand: &mut Hand<'_>, job: &NewJob) -> ClaimedJob {
 }
 
 /// The ids of a kind's jobs in a state, sorted.
-async fn kept(store: &dyn Store, kind: &str, state: State) -> Vec<String> {
+async fn kept(store: &dyn Store, kind: &str, state: JobState) -> Vec<String> {
     let query = ListQuery {
         kind: Some(name(kind)),
         states: vec![state],
@@ -70,17 +70,17 @@ async fn assert_whole<B: Fixture>(fixture: &B) {
 }
 
 /// The ways in which a settlement ends a job: a name, the outcome, its effects, and the state afterwards.
-fn ends() -> [(&'static str, Outcome, Option<Box<Effects>>, State); 4] {
+fn ends() -> [(&'static str, Outcome, Option<Box<HandlerEffects>>, JobState); 4] {
     [
-        ("plain", completed(b""), None, State::Completed),
+        ("plain", completed(b""), None, JobState::Completed),
         (
             "parent",
             completed(b""),
             Some(Box::new(children(&[job_with_id("child", "c")]))),
-            State::Completed,
+            JobState::Completed,
         ),
-        ("dead", dead(), None, State::Dead),
-        ("stopped", Outcome::Cancelled, None, State::Cancelled),
+        ("dead", dead(), None, JobState::Dead),
+        ("stopped", Outcome::Cancelled, None, JobState::Cancelled),
     ]
 }
 
@@ -95,7 +95,7 @@ pub async fn logs_and_journals_count_in_the_bytes_however_a_job_ends<B: Fixture>
             } else {
                 journal(store, &job).await
             };
-            assert_eq!(written, Settled::Done);
+            assert_eq!(written, SettleReply::Done);
             let end = Settlement {
                 retention: FOUR,
                 effects: effects.clone(),
@@ -103,7 +103,11 @@ pub async fn logs_and_journals_count_in_the_bytes_however_a_job_ends<B: Fixture>
             };
             hand.settle_all(&[end]).await;
             let late = [log(store, &job).await, journal(store, &job).await];
-            assert_eq!(late, [Settled::Stale; 2], "nothing is added after the end");
+            assert_eq!(
+                late,
+                [SettleReply::Stale; 2],
+                "nothing is added after the end"
+            );
         }
         assert_eq!(
             kept(store, kind, state).await,
@@ -127,7 +131,7 @@ pub async fn all_attempts_count_also_after_a_requeue_and_an_edit<B: Fixture>(fix
     let old = job_ref("a", "old");
     assert_eq!(
         store.requeue(std::slice::from_ref(&old)).await,
-        Ok(vec![Verdict::Done])
+        Ok(vec![JobChangeOutcome::Done])
     );
     // This log is a second one, and this journal replaces that of the first attempt.
     let again = hand.claim_when_due("a").await;
@@ -138,7 +142,7 @@ pub async fn all_attempts_count_also_after_a_requeue_and_an_edit<B: Fixture>(fix
         store
             .edit(
                 &old,
-                &Edit {
+                &PayloadEdit {
                     payload: "mended".into(),
                     requeue: false,
                     scope: None
@@ -146,16 +150,19 @@ pub async fn all_attempts_count_also_after_a_requeue_and_an_edit<B: Fixture>(fix
                 ""
             )
             .await,
-        Ok(Verdict::Done)
+        Ok(JobChangeOutcome::Done)
     );
 
     let small = claimed(&mut hand, &job_with_id("a", "small")).await;
     hand.settle_kept(&small, dead(), FOUR).await;
-    assert_eq!(kept(store, "a", State::Dead).await, ["old", "small"]);
+    assert_eq!(kept(store, "a", JobState::Dead).await, ["old", "small"]);
     let fifth = claimed(&mut hand, &job_with_id("a", "with-log")).await;
     log(store, &fifth).await;
     hand.settle_kept(&fifth, dead(), FOUR).await;
-    assert_eq!(kept(store, "a", State::Dead).await, ["small", "with-log"]);
+    assert_eq!(
+        kept(store, "a", JobState::Dead).await,
+        ["small", "with-log"]
+    );
     assert_whole(&fixture).await;
 }
 
@@ -165,7 +172,7 @@ pub async fn a_copied_journal_counts_once_for_its_finished_job<B: Fixture>(fixtu
     let mut end = async |text: &str| {
         let job = claimed(&mut hand, &job_with_id("a", text)).await;
         hand.settle_kept(&job, completed(b""), FOUR).await;
-        kept(store, "a", State::Completed).await
+        kept(store, "a", JobState::Completed).await
     };
     let copy = async |attempt| {
         let at_ms = store.counts().await.expect("counts").now_ms;
@@ -198,7 +205,7 @@ pub async fn logs_and_journals_go_in_the_step_that_removes_their_job<B: Fixture>
         let job = claimed(&mut hand, &job_with_id(kind, "x")).await;
         assert_eq!(
             [log(store, &job).await, journal(store, &job).await],
-            [Settled::Done; 2]
+            [SettleReply::Done; 2]
         );
         hand.settle_kept(&job, outcome, retention).await;
         job_ref(kind, "x")
@@ -216,7 +223,10 @@ pub async fn logs_and_journals_go_in_the_step_that_removes_their_job<B: Fixture>
         run("finished", dead(), KEEP).await,
         run("waiting", retry(60_000), KEEP).await,
     ];
-    assert_eq!(store.delete(&deleted).await, Ok(vec![Verdict::Done; 2]));
+    assert_eq!(
+        store.delete(&deleted).await,
+        Ok(vec![JobChangeOutcome::Done; 2])
+    );
     run("purged", retry(60_000), KEEP).await;
     store.purge(&name("purged")).await.expect("purged");
     assert_eq!(store.find(None, &id("x")).await, Ok(vec![]));
@@ -238,7 +248,10 @@ pub async fn logs_and_journals_go_in_the_step_that_removes_their_job<B: Fixture>
         ),
         (Ok(vec![]), Ok(None))
     );
-    assert_eq!(store.delete(&[replaced]).await, Ok(vec![Verdict::Done]));
+    assert_eq!(
+        store.delete(&[replaced]).await,
+        Ok(vec![JobChangeOutcome::Done])
+    );
     assert_whole(&fixture).await;
 }
 
@@ -266,7 +279,7 @@ pub async fn one_large_job_pushes_out_many_small_ones_at_once<B: Fixture>(fixtur
     )
     .await;
     // A small job counts more than 200 bytes, and the large one leaves less than `LARGE`.
-    let left = kept(store, "a", State::Dead).await.len();
+    let left = kept(store, "a", JobState::Dead).await.len();
     assert!((2..=2 * LARGE / 200).contains(&left), "{left} are left");
     assert_whole(&fixture).await;
 }

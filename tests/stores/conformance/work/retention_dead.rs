@@ -2,10 +2,11 @@
 
 use std::collections::BTreeMap;
 
-use hourhand_core::job::{JobView, NewJob, State};
+use hourhand_core::job::{JobState, JobView, NewJob};
 use hourhand_core::outcome::Outcome;
 use hourhand_store::{
-    ClaimRequest, JobRef, Lane, LaneClaim, ListQuery, Retention, Settlement, Store, Verdict,
+    ClaimRequest, JobChangeOutcome, JobRef, Lane, LaneClaim, ListQuery, Retention, Settlement,
+    Store,
 };
 
 use crate::fixture::*;
@@ -76,7 +77,7 @@ pub async fn a_limit_of_one_kind_takes_nothing_of_the_others_in_its_queue<B: Fix
         let query = ListQuery {
             queue: Some(name("orders")),
             kind: kind.map(name),
-            states: vec![State::Dead],
+            states: vec![JobState::Dead],
             limit: 2,
             ..ListQuery::default()
         };
@@ -100,8 +101,14 @@ pub async fn a_limit_of_one_kind_takes_nothing_of_the_others_in_its_queue<B: Fix
         ..ListQuery::default()
     };
     let ids: Vec<JobRef> = list_all(store, &pay).await.iter().map(ref_of).collect();
-    assert_eq!(store.requeue(&ids[..2]).await, Ok(vec![Verdict::Done; 2]));
-    assert_eq!(store.delete(&ids[2..4]).await, Ok(vec![Verdict::Done; 2]));
+    assert_eq!(
+        store.requeue(&ids[..2]).await,
+        Ok(vec![JobChangeOutcome::Done; 2])
+    );
+    assert_eq!(
+        store.delete(&ids[2..4]).await,
+        Ok(vec![JobChangeOutcome::Done; 2])
+    );
     assert_eq!(
         (
             of(Some("pay")).await,

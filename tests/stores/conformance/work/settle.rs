@@ -1,8 +1,8 @@
 //! Settling: tokens, attempts, and the effect of each outcome.
 
-use hourhand_core::job::{Due, NewJob, State};
-use hourhand_core::outcome::{Outcome, Reason};
-use hourhand_store::{Lane, Settled, Settlement, Store, StoreError, Verdict};
+use hourhand_core::job::{DueTime, JobState, NewJob};
+use hourhand_core::outcome::{FailureReason, Outcome};
+use hourhand_store::{JobChangeOutcome, Lane, SettleReply, Settlement, Store, StoreError};
 
 use crate::fixture::*;
 
@@ -29,7 +29,7 @@ pub async fn a_stale_token_changes_nothing<B: Fixture>(fixture: B) {
             Outcome::Snoozed { delay_ms: 0 },
             Outcome::Cancelled,
         ] {
-            assert_eq!(hand.settle(&claimed, outcome).await, Settled::Stale);
+            assert_eq!(hand.settle(&claimed, outcome).await, SettleReply::Stale);
         }
     }
     assert_eq!(view(store, &id("x")).await, before);
@@ -47,8 +47,11 @@ pub async fn a_token_from_before_a_retry_is_stale<B: Fixture>(fixture: B) {
     let second = hand.claim_one("a").await;
     hand.settle(&second, retry(0)).await;
     let third = hand.claim_one("a").await;
-    assert_eq!(hand.settle(&first, completed(b"")).await, Settled::Stale);
-    assert_eq!(state(store, &id("x")).await, State::Running);
+    assert_eq!(
+        hand.settle(&first, completed(b"")).await,
+        SettleReply::Stale
+    );
+    assert_eq!(state(store, &id("x")).await, JobState::Running);
     assert_eq!(third.attempt, 3);
     hand.complete(&third).await;
 }
@@ -69,11 +72,14 @@ pub async fn a_settle_whose_reply_was_lost_is_done_again<B: Fixture>(fixture: B)
     for (i, outcome) in outcomes.into_iter().enumerate() {
         let id = enqueue_one(store, &job(&format!("k{i}"))).await;
         let claimed = hand.claim_one(&format!("k{i}")).await;
-        assert_eq!(hand.settle(&claimed, outcome.clone()).await, Settled::Done);
+        assert_eq!(
+            hand.settle(&claimed, outcome.clone()).await,
+            SettleReply::Done
+        );
         let once = view(store, &id).await;
         assert_eq!(
             hand.settle(&claimed, outcome.clone()).await,
-            Settled::Done,
+            SettleReply::Done,
             "{outcome:?}"
         );
         assert_eq!(
@@ -94,7 +100,7 @@ pub async fn a_held_job_given_back_twice_is_done_twice<B: Fixture>(fixture: B) {
     let id = enqueue_one(
         store,
         &NewJob {
-            due: Due::In(SOON_MS),
+            due: DueTime::In(SOON_MS),
             ..job("a")
         },
     )
@@ -108,16 +114,16 @@ pub async fn a_held_job_given_back_twice_is_done_twice<B: Fixture>(fixture: B) {
     };
     assert_eq!(
         hand.settle_all(std::slice::from_ref(&back)).await,
-        [Settled::Done]
+        [SettleReply::Done]
     );
     assert_eq!(
         hand.settle_all(std::slice::from_ref(&back)).await,
-        [Settled::Done]
+        [SettleReply::Done]
     );
     let after = view(store, &id).await;
     assert_eq!(
         (after.state, after.attempt, after.due_ms),
-        (State::Scheduled, 0, before.due_ms)
+        (JobState::Scheduled, 0, before.due_ms)
     );
     assert_eq!(
         after.history, before.history,
@@ -137,7 +143,7 @@ pub async fn a_batch_of_settlements_is_answered_one_by_one<B: Fixture>(fixture: 
         .collect();
     batch[1].lease = forged(&batch[1].lease);
     batch.push(batch[3].clone());
-    use Settled::{Done, Stale};
+    use SettleReply::{Done, Stale};
     assert_eq!(
         hand.settle_all(&batch).await,
         [Done, Stale, Done, Done, Done]
@@ -149,10 +155,10 @@ pub async fn a_batch_of_settlements_is_answered_one_by_one<B: Fixture>(fixture: 
     assert_eq!(
         states,
         [
-            State::Completed,
-            State::Running,
-            State::Dead,
-            State::Completed
+            JobState::Completed,
+            JobState::Running,
+            JobState::Dead,
+            JobState::Completed
         ]
     );
     assert_eq!(store.settle(&[]).await, Ok(vec![]));
@@ -169,10 +175,10 @@ pub async fn a_completion_that_is_in_a_call_twice_counts_once<B: Fixture>(fixtur
         settlement(&claimed[1], completed(b"2")),
         twice,
     ];
-    assert_eq!(hand.settle_all(&batch).await, [Settled::Done; 3]);
+    assert_eq!(hand.settle_all(&batch).await, [SettleReply::Done; 3]);
     let counts = store.counts().await.expect("counts").queues.remove(0);
     assert_eq!((counts.completed_total, counts.running), (2, 0));
-    assert_eq!(tally(store, "a").await.get(&State::Completed), Some(&2));
+    assert_eq!(tally(store, "a").await.get(&JobState::Completed), Some(&2));
 }
 
 pub async fn a_settlement_of_another_lane_is_refused<B: Fixture>(fixture: B) {
@@ -196,7 +202,7 @@ pub async fn a_settlement_of_another_lane_is_refused<B: Fixture>(fixture: B) {
         Err(StoreError::Invalid(_))
     ));
     assert_eq!(
-        tally(store, "a").await.get(&State::Running),
+        tally(store, "a").await.get(&JobState::Running),
         Some(&2),
         "nothing of the batch was done"
     );
@@ -231,7 +237,7 @@ pub async fn retries_snoozes_and_releases_keep_their_place<B: Fixture>(fixture: 
         store,
         &vec![
             NewJob {
-                due: Due::At(at),
+                due: DueTime::At(at),
                 ..job("b")
             };
             4
@@ -302,7 +308,7 @@ pub async fn a_snooze_and_a_release_use_no_attempt<B: Fixture>(fixture: B) {
     let told = |word: &str| view.history.iter().filter(|e| e.event == word).count();
     assert_eq!(
         (view.state, view.attempt, view.error.is_none()),
-        (State::Completed, 3, true)
+        (JobState::Completed, 3, true)
     );
     assert_eq!(
         (
@@ -343,12 +349,12 @@ pub async fn a_retry_waits_its_delay<B: Fixture>(fixture: B) {
     let claimed = hand.send(request).await;
     hand.settle(&claimed.jobs[0], retry(60_000)).await;
     let view = view(store, &id).await;
-    assert_eq!((view.state, view.attempt), (State::Scheduled, 1));
+    assert_eq!((view.state, view.attempt), (JobState::Scheduled, 1));
     assert!(view.due_ms >= claimed.now_us / 1_000 + 60_000);
     let error = view.error.expect("why the last attempt failed");
     assert_eq!(
         (error.reason, error.message.as_str(), error.attempt),
-        (Reason::Error, "not yet", 1)
+        (FailureReason::Error, "not yet", 1)
     );
     assert_eq!(hand.claim(&["a"], 1).await.len(), 0);
 }
@@ -387,14 +393,17 @@ pub async fn messages_of_any_kind_survive<B: Fixture>(fixture: B) {
     hand.settle(
         &claimed,
         Outcome::Dead {
-            reason: Reason::Panic,
+            reason: FailureReason::Panic,
             message: message.clone(),
         },
     )
     .await;
     let view = view(store, &id).await;
     let error = view.error.expect("an error");
-    assert_eq!((error.reason, error.message), (Reason::Panic, message));
+    assert_eq!(
+        (error.reason, error.message),
+        (FailureReason::Panic, message)
+    );
 }
 
 pub async fn history_keeps_the_first_ten_and_the_last_forty<B: Fixture>(fixture: B) {
@@ -446,7 +455,7 @@ pub async fn claim_and_job_view_include_max_attempts<B: Fixture>(fixture: B) {
     assert_eq!((claimed.attempt, claimed.max_attempts), (1, 1));
     hand.settle(&claimed, dead()).await;
     let view = view(store, &id).await;
-    assert_eq!((view.state, view.max_attempts), (State::Dead, 1));
+    assert_eq!((view.state, view.max_attempts), (JobState::Dead, 1));
 }
 
 pub async fn logs_after_a_requeue_come_behind_those_before_it<B: Fixture>(fixture: B) {
@@ -471,7 +480,7 @@ pub async fn logs_after_a_requeue_come_behind_those_before_it<B: Fixture>(fixtur
                 text,
                 progress: None,
             };
-            assert_eq!(store.write_logs(&[log]).await, Ok(vec![Settled::Done]));
+            assert_eq!(store.write_logs(&[log]).await, Ok(vec![SettleReply::Done]));
         }
         hand.settle(&claimed, outcome).await;
     };
@@ -490,7 +499,7 @@ pub async fn logs_after_a_requeue_come_behind_those_before_it<B: Fixture>(fixtur
     for _ in 0..2 {
         assert_eq!(
             store.requeue(std::slice::from_ref(&x)).await,
-            Ok(vec![Verdict::Done])
+            Ok(vec![JobChangeOutcome::Done])
         );
         assert_eq!(
             seen(store).await,
@@ -499,12 +508,12 @@ pub async fn logs_after_a_requeue_come_behind_those_before_it<B: Fixture>(fixtur
         );
         assert_eq!(
             store.cancel(std::slice::from_ref(&x), KEEP).await,
-            Ok(vec![Verdict::Done])
+            Ok(vec![JobChangeOutcome::Done])
         );
     }
     assert_eq!(
         store.requeue(std::slice::from_ref(&x)).await,
-        Ok(vec![Verdict::Done])
+        Ok(vec![JobChangeOutcome::Done])
     );
     crate::maintain::copy::copy(store, &to).await;
     assert_eq!(seen(&to).await, seen(store).await);
@@ -519,7 +528,7 @@ pub async fn logs_after_a_requeue_come_behind_those_before_it<B: Fixture>(fixtur
     // The same attempt again.
     assert_eq!(
         store.requeue(std::slice::from_ref(&x)).await,
-        Ok(vec![Verdict::Done])
+        Ok(vec![JobChangeOutcome::Done])
     );
     run("newer 1".to_owned(), completed(b"")).await;
     expected.remove(0);
@@ -534,14 +543,14 @@ pub async fn logs_after_a_requeue_come_behind_those_before_it<B: Fixture>(fixtur
         text,
         progress: None,
     };
-    assert_eq!(to.write_logs(&[log]).await, Ok(vec![Settled::Done]));
+    assert_eq!(to.write_logs(&[log]).await, Ok(vec![SettleReply::Done]));
     assert_eq!(
         seen(&to).await.pop(),
         Some((2, 1, "there".to_owned())),
         "a copy knows of the requeue"
     );
     assert_eq!(store.doctor(false).await, Ok(vec![]));
-    assert_eq!(store.delete(&[x]).await, Ok(vec![Verdict::Done]));
+    assert_eq!(store.delete(&[x]).await, Ok(vec![JobChangeOutcome::Done]));
     assert_eq!(
         fixture.audit().await,
         Vec::<String>::new(),
@@ -576,21 +585,21 @@ pub async fn logs_need_the_lease_and_belong_to_their_attempt<B: Fixture>(fixture
         ];
         assert_eq!(
             store.write_logs(&logs).await,
-            Ok(vec![Settled::Done, Settled::Stale])
+            Ok(vec![SettleReply::Done, SettleReply::Stale])
         );
         let whole = [write(
             &claimed.lease,
             attempt,
             &format!("all of {attempt}\n"),
         )];
-        assert_eq!(store.write_logs(&whole).await, Ok(vec![Settled::Done]));
+        assert_eq!(store.write_logs(&whole).await, Ok(vec![SettleReply::Done]));
         hand.settle(&claimed, retry(0)).await;
         old = Some(claimed.lease);
     }
     let late = write(&old.expect("a lease"), 25, "too late");
     assert_eq!(
         store.write_logs(&[late]).await,
-        Ok(vec![Settled::Stale]),
+        Ok(vec![SettleReply::Stale]),
         "after the attempt has ended"
     );
     let counts = store.counts().await.expect("counts");

@@ -1,14 +1,17 @@
 //! Steps: snoozes that commit their effects (rule 12).
 
-use hourhand_core::effects::{Effects, StateChange, StateEffects};
+use hourhand_core::effects::{HandlerEffects, StateChange, StateEffects};
 use hourhand_core::job::facts::{META_AT_LATEST, value};
 use hourhand_core::job::notes::WARNINGS_NOTE;
-use hourhand_core::job::{Due, Key, META_BYTES_MAX, NewJob, OnConflict, State, facts};
+use hourhand_core::job::{
+    ConcurrencyKey, DueTime, JobState, META_BYTES_MAX, NewJob, OnConflict, facts,
+};
 use hourhand_core::outcome::Outcome;
 use hourhand_core::steps::stored::{RunKey, bucket, note_with_summary};
 use hourhand_core::steps::{STEPS_MAX, Step};
 use hourhand_store::{
-    Change, ClaimedJob, Edit, LogWrite, Settled, Settlement, Store, Verdict, Wake,
+    ClaimedJob, JobChange, JobChangeOutcome, LogWrite, PayloadEdit, SettleReply, Settlement, Store,
+    WakeSignal,
 };
 
 use super::commit::{children, committing};
@@ -34,7 +37,7 @@ fn step(job: &ClaimedJob, delay_ms: u64) -> Settlement {
     };
     let mut step = committing(
         job,
-        Effects {
+        HandlerEffects {
             children: Vec::new(),
             state: Some(state),
         },
@@ -74,11 +77,11 @@ async fn take_step(hand: &mut Hand<'_>, delay_ms: u64) {
     let job = hand.claim_one("a").await;
     assert_eq!(
         hand.settle_all(&[step(&job, delay_ms)]).await,
-        [Settled::Done]
+        [SettleReply::Done]
     );
 }
 
-async fn change(store: &dyn Store, change: Change) -> Verdict {
+async fn change(store: &dyn Store, change: JobChange) -> JobChangeOutcome {
     store
         .change(&[job_ref("a", "1")], change, "")
         .await
@@ -109,7 +112,7 @@ pub async fn a_step_commits_once_and_resets_the_attempts<B: Fixture>(fixture: B)
         for _ in 0..2 {
             assert_eq!(
                 hand.settle_all(&[step.clone(), step.clone()]).await,
-                [Settled::Done; 2]
+                [SettleReply::Done; 2]
             );
         }
         let seen = view(store, &id("1")).await;
@@ -129,7 +132,7 @@ pub async fn a_step_commits_once_and_resets_the_attempts<B: Fixture>(fixture: B)
         Vec::from_iter(logs.iter().map(|log| &*log.text)),
         ["1", "2"]
     );
-    assert_eq!(tally(store, "child").await[&State::Ready], 2);
+    assert_eq!(tally(store, "child").await[&JobState::Ready], 2);
     assert_eq!(fixture.audit().await, Vec::<String>::new());
 }
 
@@ -145,7 +148,7 @@ pub async fn a_step_in_conflict_does_not_park<B: Fixture>(fixture: B) {
     )];
     store.set_state(&bucket(), "event", b"").await.expect("set");
     for _ in 0..2 {
-        assert_eq!(hand.settle_all(&step).await, [Settled::Conflict]);
+        assert_eq!(hand.settle_all(&step).await, [SettleReply::Conflict]);
     }
     let job = hand.claim_one("a").await;
     assert_eq!(
@@ -159,16 +162,19 @@ pub async fn a_step_keeps_the_id_and_is_stored_despite_a_cancel<B: Fixture>(fixt
     let store = fixture.store();
     let mut hand = begin(store, |job| job).await;
     let job = hand.claim_one("a").await;
-    assert_eq!(change(store, Change::Cancel(KEEP)).await, Verdict::Asked);
+    assert_eq!(
+        change(store, JobChange::Cancel(KEEP)).await,
+        JobChangeOutcome::Asked
+    );
     assert_eq!(
         hand.settle_all(&[counting(&job, 0, job_with_id("a", "1"))])
             .await,
-        [Settled::Done]
+        [SettleReply::Done]
     );
     let seen = view(store, &id("1")).await;
     assert_eq!(
         (seen.state, seen.job.has_stepped(), count(store).await),
-        (State::Cancelled, true, Some(1))
+        (JobState::Cancelled, true, Some(1))
     );
     let skipped = format!("{NOTE}; not enqueued, because another job has the id: a/1 (not ended)");
     assert!(
@@ -182,10 +188,17 @@ pub async fn a_step_keeps_the_id_and_is_stored_despite_a_cancel<B: Fixture>(fixt
 
 pub async fn a_parked_run_keeps_its_key_and_its_batch<B: Fixture>(fixture: B) {
     let store = fixture.store();
-    let mut hand = begin(store, |job| job.with_key(Key::Ordering("k")).in_batch("b")).await;
+    let mut hand = begin(store, |job| {
+        job.with_key(ConcurrencyKey::Ordering("k")).in_batch("b")
+    })
+    .await;
     enqueue_all(
         store,
-        &[Key::Ordering("k"), Key::AfterBatch("b")].map(|key| job("a").with_key(key)),
+        &[
+            ConcurrencyKey::Ordering("k"),
+            ConcurrencyKey::AfterBatch("b"),
+        ]
+        .map(|key| job("a").with_key(key)),
     )
     .await;
     let mut claim = async || {
@@ -198,7 +211,7 @@ pub async fn a_parked_run_keeps_its_key_and_its_batch<B: Fixture>(fixture: B) {
         .await
         .expect("settled");
     assert!(claim().await.is_empty());
-    change(store, Change::Reschedule(Due::NOW)).await;
+    change(store, JobChange::Reschedule(DueTime::NOW)).await;
     let jobs = claim().await;
     assert_eq!((jobs.len(), &jobs[0].job.id), (1, &id("1")));
     store
@@ -216,9 +229,9 @@ pub async fn a_step_and_the_end_of_a_wait_wake_runners<B: Fixture>(fixture: B) {
     for delay_ms in [Some(0), Some(SOON_MS), None] {
         match delay_ms {
             Some(delay_ms) => take_step(&mut hand, delay_ms).await,
-            None => _ = change(store, Change::Reschedule(Due::NOW)).await,
+            None => _ = change(store, JobChange::Reschedule(DueTime::NOW)).await,
         }
-        let due = Wake::Due {
+        let due = WakeSignal::Due {
             lane: lane("a"),
             due_ms: view(store, &id("1")).await.due_ms,
         };
@@ -246,14 +259,14 @@ pub async fn a_run_stays_the_same_until_it_completes<B: Fixture>(fixture: B) {
     take_step(&mut hand, SOON_MS).await;
     let first = stepped_us().await.expect("it has stepped");
     pass(store, 2).await;
-    let edit = Edit {
+    let edit = PayloadEdit {
         payload: "new".into(),
         requeue: true,
         scope: None,
     };
     assert_eq!(
         store.edit(&job_ref("a", "1"), &edit, "").await,
-        Ok(Verdict::Done)
+        Ok(JobChangeOutcome::Done)
     );
     take_step(&mut hand, SOON_MS).await;
     enqueue_one(
@@ -265,14 +278,14 @@ pub async fn a_run_stays_the_same_until_it_completes<B: Fixture>(fixture: B) {
     )
     .await;
     take_step(&mut hand, SOON_MS).await;
-    change(store, Change::Reschedule(Due::NOW)).await;
+    change(store, JobChange::Reschedule(DueTime::NOW)).await;
     let job = hand.claim_one("a").await;
     fixture.go_back(&[]).await;
     let job = restored(store, &[job]).await.remove(0);
     assert_eq!(stepped_us().await, Some(first));
 
     hand.complete(&job).await;
-    change(store, Change::Requeue).await;
+    change(store, JobChange::Requeue).await;
     assert_eq!(stepped_us().await, None);
     take_step(&mut hand, 0).await;
     assert!(stepped_us().await.is_some());
@@ -343,7 +356,7 @@ pub async fn a_summary_is_no_message_and_survives_a_copy<B: Fixture>(fixture: B)
             assert!(seen.completed_steps() == steps && seen.job.shown_meta().count() == 0);
         }
         pass(store, 3).await;
-        change(store, Change::Requeue).await;
+        change(store, JobChange::Requeue).await;
         assert!(view(store, &id("1")).await.completed_steps().is_empty());
     }
     assert_eq!(fixture.audit().await, Vec::<String>::new());

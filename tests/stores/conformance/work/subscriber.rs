@@ -1,13 +1,13 @@
 //! Wake-ups: there is a signal for whatever makes a job claimable earlier, and for nothing else.
 
-use hourhand_core::job::{Due, NewJob};
-use hourhand_store::{Store, Verdict, Wake};
+use hourhand_core::job::{DueTime, NewJob};
+use hourhand_store::{JobChangeOutcome, Store, WakeSignal};
 use tokio::sync::mpsc::Receiver;
 use tokio::time::timeout;
 
 use crate::fixture::*;
 
-async fn next(wakes: &mut Receiver<Wake>) -> Wake {
+async fn next(wakes: &mut Receiver<WakeSignal>) -> WakeSignal {
     timeout(PATIENCE, wakes.recv())
         .await
         .expect("a signal in time")
@@ -15,20 +15,20 @@ async fn next(wakes: &mut Receiver<Wake>) -> Wake {
 }
 
 /// Subscribes, and waits until the subscription works.
-pub async fn listen(store: &dyn Store) -> Receiver<Wake> {
+pub async fn listen(store: &dyn Store) -> Receiver<WakeSignal> {
     let mut wakes = store.wakes();
     assert_eq!(
         next(&mut wakes).await,
-        Wake::Missed,
+        WakeSignal::Missed,
         "the first signal says that earlier ones may be missed"
     );
     wakes
 }
 
 /// The next signal about a kind's own lane: its due time.
-async fn next_due(wakes: &mut Receiver<Wake>, kind: &str) -> u64 {
+async fn next_due(wakes: &mut Receiver<WakeSignal>, kind: &str) -> u64 {
     loop {
-        if let Wake::Due { lane: of, due_ms } = next(wakes).await
+        if let WakeSignal::Due { lane: of, due_ms } = next(wakes).await
             && of == lane(kind)
         {
             return due_ms;
@@ -42,7 +42,7 @@ pub async fn making_a_job_claimable_earlier_sends_a_wake_signal<B: Fixture>(fixt
     let mut hand = Hand::new(store, "s");
     let far = store
         .enqueue(&[NewJob {
-            due: Due::In(7_200_000),
+            due: DueTime::In(7_200_000),
             ..job_with_id("a", "x")
         }])
         .await
@@ -50,7 +50,7 @@ pub async fn making_a_job_claimable_earlier_sends_a_wake_signal<B: Fixture>(fixt
     assert_eq!(next_due(&mut wakes, "a").await, far[0].due_ms, "an enqueue");
     let near = store
         .enqueue(&[NewJob {
-            due: Due::In(3_600_000),
+            due: DueTime::In(3_600_000),
             ..job_with_id("a", "y")
         }])
         .await
@@ -61,8 +61,10 @@ pub async fn making_a_job_claimable_earlier_sends_a_wake_signal<B: Fixture>(fixt
         "an earlier one"
     );
     assert_eq!(
-        store.reschedule(&job_ref("a", "x"), Due::In(SOON_MS)).await,
-        Ok(Verdict::Done)
+        store
+            .reschedule(&job_ref("a", "x"), DueTime::In(SOON_MS))
+            .await,
+        Ok(JobChangeOutcome::Done)
     );
     assert!(
         next_due(&mut wakes, "a").await < near[0].due_ms,
@@ -70,7 +72,7 @@ pub async fn making_a_job_claimable_earlier_sends_a_wake_signal<B: Fixture>(fixt
     );
     assert_eq!(
         store.requeue(&[job_ref("a", "x")]).await,
-        Ok(vec![Verdict::Done])
+        Ok(vec![JobChangeOutcome::Done])
     );
     let now = next_due(&mut wakes, "a").await;
     assert!(now < near[0].due_ms, "a requeue");
@@ -81,7 +83,7 @@ pub async fn making_a_job_claimable_earlier_sends_a_wake_signal<B: Fixture>(fixt
         "a retry that is the next"
     );
     store
-        .reschedule(&job_ref("a", "x"), Due::NOW)
+        .reschedule(&job_ref("a", "x"), DueTime::NOW)
         .await
         .expect("rescheduled");
     next_due(&mut wakes, "a").await;
@@ -106,7 +108,7 @@ pub async fn enqueue_behind_a_backlog_sends_no_wake_signal<B: Fixture>(fixture: 
     enqueue_one(store, &job("b")).await;
     let wake = next(&mut wakes).await;
     assert!(
-        matches!(&wake, Wake::Due { lane: of, .. } if *of == lane("b")),
+        matches!(&wake, WakeSignal::Due { lane: of, .. } if *of == lane("b")),
         "the first signal is b's: {wake:?}"
     );
 }
@@ -119,7 +121,10 @@ pub async fn a_recall_wakes_its_session<B: Fixture>(fixture: B) {
     let mut wakes = listen(store).await;
     assert_eq!(
         store.cancel(&[job_ref("a", "x")], KEEP).await,
-        Ok(vec![Verdict::Asked])
+        Ok(vec![JobChangeOutcome::Asked])
     );
-    assert_eq!(next(&mut wakes).await, Wake::Recall(hand.session.clone()));
+    assert_eq!(
+        next(&mut wakes).await,
+        WakeSignal::Recall(hand.session.clone())
+    );
 }

@@ -1,8 +1,8 @@
 //! A job has one lasting name in all shards. Of three shards, queue `a` is in shard 2.
 
-use hourhand_core::job::{IdUntil, State};
+use hourhand_core::job::{IdReservation, JobState};
 use hourhand_store::checks::{RECORDS, lasting_name};
-use hourhand_store::{ListQuery, Verdict};
+use hourhand_store::{JobChangeOutcome, ListQuery};
 
 use super::shards::Three;
 use conformance::fixture::*;
@@ -13,14 +13,14 @@ async fn jobs_with_one_id_and_equal_records_in_two_shards_have_two_names() {
     let fixture = Three::start().await;
     let store = connect(&fixture.cluster, "other", Default::default());
     let mut hand = Hand::new(&store, "s");
-    let again = job_with_id("a", "x").id_until(IdUntil::Ended);
+    let again = job_with_id("a", "x").id_until(IdReservation::Ended);
     let mut records = Vec::new();
     for outcome in [dead(), completed(b"")] {
         enqueue_one(&store, &again).await;
         let claimed = hand.claim_when_due("a").await;
         assert_eq!(
             state(&store, &lasting_name(&id("x"), claimed.lease.record)).await,
-            State::Running
+            JobState::Running
         );
         hand.settle(&claimed, outcome).await;
         records.push(claimed.lease.record);
@@ -45,7 +45,7 @@ async fn jobs_with_one_id_and_equal_records_in_two_shards_have_two_names() {
     );
     assert_eq!(
         (state(&store, &first).await, state(&store, &second).await),
-        (State::Dead, State::Completed)
+        (JobState::Dead, JobState::Completed)
     );
     assert_eq!(
         store
@@ -57,15 +57,18 @@ async fn jobs_with_one_id_and_equal_records_in_two_shards_have_two_names() {
     let short = [job_ref("a", first.as_str())];
     assert_eq!(
         store.delete_dead(&short, u64::MAX >> 12).await,
-        Ok(vec![Verdict::Done])
+        Ok(vec![JobChangeOutcome::Done])
     );
     // Version 0.3 printed this name for the second job too.
     assert_eq!(view(&store, &first).await.job.id, second);
-    assert_eq!(store.requeue(&short).await, Ok(vec![Verdict::Done]));
+    assert_eq!(
+        store.requeue(&short).await,
+        Ok(vec![JobChangeOutcome::Done])
+    );
 
     enqueue_one(&store, &job_with_id("a", second.as_str())).await;
     assert_eq!(
-        tally(&store, "a").await[&State::Ready],
+        tally(&store, "a").await[&JobState::Ready],
         2,
         "no new job gets a lasting name"
     );
@@ -76,7 +79,7 @@ async fn a_job_follows_the_earlier_job_of_its_id_into_another_shard() {
     let fixture = Three::start().await;
     let store = connect(&fixture.cluster, "other", Default::default());
     let mut hand = Hand::new(&store, "s");
-    let event = job_with_id("a", "x").id_until(IdUntil::Started);
+    let event = job_with_id("a", "x").id_until(IdReservation::Started);
     enqueue_one(&store, &event).await;
     let earlier = hand.claim_when_due("a").await;
     store.set_shards(3).await.expect("set");

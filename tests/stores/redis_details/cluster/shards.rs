@@ -2,11 +2,11 @@
 //!
 //! Of three shards, queue `a` is in shard 2, `b` in 1 and `c` in 0.
 
-use hourhand_core::job::{Due, NewJob, OnConflict, Priority, State};
+use hourhand_core::job::{DueTime, JobState, NewJob, OnConflict, Priority};
 use hourhand_redis::{ClusterStore, RedisOptions, RedisStore, ScriptEdit};
 use hourhand_store::{
-    ClaimRequest, Disposition, FleetLimits, IdMemory, LogWrite, Offered, Settled, Settlement,
-    StoreError, Verdict,
+    ClaimRequest, EnqueueDisposition, FleetLimits, IdRetention, JobChangeOutcome,
+    JobRestoreOutcome, LogWrite, SettleReply, Settlement, StoreError,
 };
 
 use redis::Commands;
@@ -124,7 +124,8 @@ async fn callers_with_other_maps_or_keys_make_one_job_of_an_id() {
         let answers =
             <[_; 2]>::from(tokio::join!(changed, late)).map(|it| it.expect("taken")[0].disposition);
         assert!(
-            answers.contains(&Disposition::Created) && answers.contains(&Disposition::Kept),
+            answers.contains(&EnqueueDisposition::Created)
+                && answers.contains(&EnqueueDisposition::Kept),
             "{n}: {answers:?}"
         );
     }
@@ -154,7 +155,7 @@ async fn children_arrive_once_and_in_order_wherever_their_relay_dies() {
     let before_arrival = dying(&fixture, "arrive", "local OUTBOX");
     assert_eq!(
         before_arrival.settle(&completion).await,
-        Ok(vec![Settled::Done])
+        Ok(vec![SettleReply::Done])
     );
     assert_eq!(waiting(store).await, (vec![0, 0, 0], 600));
     let found = before_arrival.doctor(false).await.expect("findings");
@@ -166,13 +167,13 @@ async fn children_arrive_once_and_in_order_wherever_their_relay_dies() {
     let after_arrival = dying(&fixture, "read_outbox", "redis.call('ZREM', OUTBOX");
     assert_eq!(
         after_arrival.settle(&completion).await,
-        Ok(vec![Settled::Done])
+        Ok(vec![SettleReply::Done])
     );
     assert_eq!(waiting(store).await, (vec![0, 600, 0], 600));
     // Its id is free again, and would go to another shard: neither keeps it from arriving twice.
     assert_eq!(
         after_arrival.delete(&[job_ref("b", "child-0")]).await,
-        Ok(vec![Verdict::Done])
+        Ok(vec![JobChangeOutcome::Done])
     );
     store.set_shards(1).await.expect("set");
 
@@ -208,12 +209,12 @@ async fn a_finished_child_keeps_its_id_when_its_relay_is_repeated() {
     )];
     assert_eq!(
         leaves_entries.settle(&completion).await,
-        Ok(vec![Settled::Done])
+        Ok(vec![SettleReply::Done])
     );
     // Runners free the generated ids of children at their end.
-    let id_memory = IdMemory {
+    let id_memory = IdRetention {
         age_ms: 0,
-        ..IdMemory::default()
+        ..IdRetention::default()
     };
     let mut other = Hand::new(&leaves_entries, "other");
     let claimed = other.claim_one("b").await;
@@ -228,7 +229,7 @@ async fn a_finished_child_keeps_its_id_when_its_relay_is_repeated() {
 
     assert!(hand.claim(&["b"], 1).await.is_empty());
     assert_eq!(waiting(store).await, (vec![0, 0, 0], 0));
-    assert_eq!(state(store, &id(child)).await, State::Completed);
+    assert_eq!(state(store, &id(child)).await, JobState::Completed);
 
     // A new child in another shard does take the id.
     enqueue_one(store, &job("a")).await;
@@ -236,7 +237,7 @@ async fn a_finished_child_keeps_its_id_when_its_relay_is_repeated() {
     hand.settle_all(&[committing(&parent, children(&[job_with_id("b", child)]))])
         .await;
     assert_eq!(waiting(store).await, (vec![1, 0, 0], 0));
-    assert_eq!(state(store, &id(child)).await, State::Ready);
+    assert_eq!(state(store, &id(child)).await, JobState::Ready);
     assert_sound(&fixture).await;
 }
 
@@ -286,7 +287,7 @@ async fn a_job_of_a_kind_with_limits_moves_to_shard_0_with_all_that_it_has() {
     assert!(
         again
             .iter()
-            .all(|answer| answer.disposition == Disposition::Kept),
+            .all(|answer| answer.disposition == EnqueueDisposition::Kept),
         "{again:?}"
     );
 
@@ -350,11 +351,14 @@ async fn a_shard_that_loses_its_data_gets_back_the_map_the_pauses_and_the_jobs_i
     assert!(
         matches!(
             offered[..],
-            [Offered::Restored { .. }, Offered::Kept { .. }]
+            [
+                JobRestoreOutcome::Restored { .. },
+                JobRestoreOutcome::Kept { .. }
+            ]
         ),
         "{offered:?}"
     );
-    assert_eq!(state(store, &id("x")).await, State::Running);
+    assert_eq!(state(store, &id("x")).await, JobState::Running);
     let request = ClaimRequest {
         beat: pulse.beat,
         ..hand.request(&["b"], 2)
@@ -373,7 +377,7 @@ async fn a_shard_that_loses_its_data_gets_back_the_map_the_pauses_and_the_jobs_i
             Ok(["a".to_owned()])
         );
     }
-    assert_eq!(state(&fresh, &id("x")).await, State::Running);
+    assert_eq!(state(&fresh, &id("x")).await, JobState::Running);
 }
 
 #[tokio::test]
@@ -384,7 +388,7 @@ async fn invalid_input_reaches_no_shard_and_a_shard_that_refuses_makes_the_call_
         .enqueue(&[
             job("a"),
             NewJob {
-                due: Due::At(1 << 52),
+                due: DueTime::At(1 << 52),
                 ..job("b")
             },
         ])
@@ -445,7 +449,7 @@ async fn a_full_node_refuses_whole_calls_and_only_those_with_jobs_for_it() {
     let refusal = store.enqueue(&[job("b"), replaces]).await;
     assert!(matches!(refusal, Err(StoreError::Full(_))), "{refusal:?}");
     assert_eq!(waiting(&store).await, (vec![0, 0, 1], 0));
-    assert_eq!(state(&store, &id("paid")).await, State::Cancelled);
+    assert_eq!(state(&store, &id("paid")).await, JobState::Cancelled);
 }
 
 #[tokio::test]

@@ -4,15 +4,15 @@
 
 use std::time::Duration;
 
-use hourhand_core::job::{Due, NewJob, Priority};
-use hourhand_store::{ClaimRequest, FleetLimits, GetsKey, Lane, LaneClaim, StoreError};
+use hourhand_core::job::{DueTime, NewJob, Priority};
+use hourhand_store::{ClaimRequest, FleetLimits, JobKeyAssignment, Lane, LaneClaim, StoreError};
 
 use super::shards::{Three, assert_sound, waiting};
 use conformance::fixture::*;
 use conformance::work::commit::{children, committing};
 use conformance::work::keys::{at_once, claim_with, ids};
 
-const MONTH: Due = Due::In(30 * 86_400_000);
+const MONTH: DueTime = DueTime::In(30 * 86_400_000);
 
 fn set_full(fixture: &Three, shard: usize, is_full: bool) {
     let _: () = redis::cmd("CONFIG")
@@ -218,7 +218,7 @@ async fn jobs_that_have_got_their_keys_count_as_waiting_in_a_full_shard_0() {
             .await
             .jobs
             .into_iter()
-            .map(|job| GetsKey { job, rate: None })
+            .map(|job| JobKeyAssignment { job, rate: None })
             .collect();
         assert_eq!(store.give_keys(&jobs).await, Ok(moved));
     }

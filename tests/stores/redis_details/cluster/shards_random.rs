@@ -4,11 +4,11 @@
 use std::collections::BTreeMap;
 
 use hourhand_core::job::facts::META_DEADLINE;
-use hourhand_core::job::{Due, IdUntil, JobView, Key, NewJob, OnConflict};
+use hourhand_core::job::{ConcurrencyKey, DueTime, IdReservation, JobView, NewJob, OnConflict};
 use hourhand_core::outcome::Outcome;
 use hourhand_redis::RedisOptions;
 use hourhand_store::{
-    Change, ClaimRequest, ClaimedJob, IdMemory, ListQuery, QueueCounts, Settlement, Store,
+    ClaimRequest, ClaimedJob, IdRetention, JobChange, ListQuery, QueueCounts, Settlement, Store,
 };
 
 use conformance::fixture::*;
@@ -28,7 +28,7 @@ enum Step {
     Claim(&'static str),
     /// The job at this place among those that run, its end, its children, and whether its id is free at once.
     Settle(usize, Outcome, Vec<NewJob>, bool),
-    Change(NewJob, Change),
+    Change(NewJob, JobChange),
     Pause(&'static str, bool),
     Purge(&'static str),
     /// With pages of this size.
@@ -42,7 +42,7 @@ fn any_job(random: &mut Random) -> NewJob {
     let queue = random.pick(&QUEUES);
     let (text, frees_early) = (format!("j{number}"), number < 12 && queue != "b");
     let (due, payload) = (
-        Due::In(random.pick(&[0, 0, FAR_MS])),
+        DueTime::In(random.pick(&[0, 0, FAR_MS])),
         random.below(1 << 30).to_string().into(),
     );
     let mut job = NewJob {
@@ -52,9 +52,9 @@ fn any_job(random: &mut Random) -> NewJob {
         ..job_with_id(queue, &text)
     };
     match random.below(12) {
-        0 => job.due = Due::At(1_000),
+        0 => job.due = DueTime::At(1_000),
         1 => job.kind = name("unserved"),
-        2..9 if frees_early => job = job.id_until(IdUntil::Started),
+        2..9 if frees_early => job = job.id_until(IdReservation::Started),
         _ => {}
     }
     if random.once_in(5) {
@@ -71,7 +71,7 @@ fn any_job(random: &mut Random) -> NewJob {
     // A key of its own: a script takes one job of a key, and a claim with shards may run several scripts.
     let key = String::from_utf8_lossy(&job.payload).into_owned();
     if has_key {
-        job.with_key(Key::Limit(&key))
+        job.with_key(ConcurrencyKey::Limit(&key))
     } else {
         job
     }
@@ -112,9 +112,9 @@ fn any_step(random: &mut Random) -> Step {
         }
         28..35 => {
             let change = random.pick(&[
-                Change::Cancel(KEEP),
-                Change::Delete,
-                Change::Reschedule(Due::NOW),
+                JobChange::Cancel(KEEP),
+                JobChange::Delete,
+                JobChange::Reschedule(DueTime::NOW),
             ]);
             Step::Change(any_job(random), change)
         }
@@ -184,9 +184,9 @@ async fn take(step: &Step, hand: &mut Hand<'_>, running: &mut Vec<ClaimedJob>) -
         Step::Settle(..) if running.is_empty() => Vec::new(),
         Step::Settle(place, outcome, jobs, frees_id) => {
             let job = running.remove(place % running.len());
-            let id_memory = IdMemory {
+            let id_memory = IdRetention {
                 age_ms: if *frees_id { 0 } else { FAR_MS },
-                ..IdMemory::default()
+                ..IdRetention::default()
             };
             let settlement = Settlement {
                 outcome: outcome.clone(),

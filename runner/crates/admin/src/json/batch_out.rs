@@ -1,6 +1,6 @@
 //! The JSON of batches in answers.
 
-use hourhand_store::{BatchSeen, BatchState};
+use hourhand_store::{BatchSnapshot, BatchState};
 use hourhand_util::schema;
 use hourhand_util::units::rfc3339;
 use schemars::JsonSchema;
@@ -10,7 +10,7 @@ use serde::Serialize;
 #[derive(Debug, Serialize, JsonSchema)]
 #[schemars(rename = "Batch")]
 pub struct BatchOut<'a> {
-    #[schemars(with = "schema::BatchName")]
+    #[schemars(with = "schema::BatchNameSchema")]
     name: &'a str,
     /// A batch has `ended` once a last job has started. It is `given_up` if its only waiting last job was cancelled or deleted.
     #[schemars(extend("enum" = BatchState::ALL.map(BatchState::as_str)))]
@@ -26,31 +26,31 @@ pub struct BatchOut<'a> {
     /// Jobs that have ended in this state.
     cancelled: u64,
     /// The first 20 jobs that wait for the end of the batch.
-    last_jobs: Vec<LastJobOut<'a>>,
+    last_jobs: Vec<BatchLastJobOut<'a>>,
     /// `null` for a batch that an earlier version of Hourhand wrote.
-    #[schemars(with = "Option<schema::Time>")]
+    #[schemars(with = "Option<schema::TimestampSchema>")]
     pub changed_at: Option<String>,
 }
 
 #[derive(Debug, Serialize, JsonSchema)]
 #[schemars(inline)]
-struct LastJobOut<'a> {
-    #[schemars(with = "schema::JobId")]
+struct BatchLastJobOut<'a> {
+    #[schemars(with = "schema::JobIdSchema")]
     id: &'a str,
-    #[schemars(with = "schema::Name")]
+    #[schemars(with = "schema::NameSchema")]
     queue: &'a str,
 }
 
-impl<'a> From<&'a BatchSeen> for BatchOut<'a> {
-    fn from(batch: &'a BatchSeen) -> Self {
-        let BatchSeen {
+impl<'a> From<&'a BatchSnapshot> for BatchOut<'a> {
+    fn from(batch: &'a BatchSnapshot) -> Self {
+        let BatchSnapshot {
             open,
             completed,
             dead,
             cancelled,
             ..
         } = *batch;
-        let last_jobs = batch.last_jobs.iter().map(|job| LastJobOut {
+        let last_jobs = batch.last_jobs.iter().map(|job| BatchLastJobOut {
             id: job.id.as_str(),
             queue: job.queue.as_str(),
         });
@@ -72,14 +72,14 @@ impl<'a> From<&'a BatchSeen> for BatchOut<'a> {
 /// The answer to deleting a batch.
 #[derive(Debug, Serialize, JsonSchema)]
 #[schemars(rename = "BatchDeleted")]
-pub struct DeletedOut<'a> {
-    #[schemars(with = "schema::BatchName")]
+pub struct BatchDeletedOut<'a> {
+    #[schemars(with = "schema::BatchNameSchema")]
     name: &'a str,
     #[schemars(extend("enum" = ["deleted"]))]
     result: &'static str,
 }
 
-impl<'a> DeletedOut<'a> {
+impl<'a> BatchDeletedOut<'a> {
     pub fn new(name: &'a str) -> Self {
         Self {
             name,

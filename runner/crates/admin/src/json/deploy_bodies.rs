@@ -9,7 +9,8 @@ use serde::{Deserialize, Serialize};
 /// A part of a file of a deploy.
 #[derive(Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
-pub struct Part {
+#[schemars(rename = "Part")]
+pub struct UploadPartRequest {
     pub hash: FileHash,
     /// A multiple of 262144.
     pub offset: u64,
@@ -20,14 +21,16 @@ pub struct Part {
 
 /// The answer to an uploaded part.
 #[derive(Serialize, Deserialize, JsonSchema)]
-pub struct PartWritten {
+#[schemars(rename = "PartWritten")]
+pub struct UploadPartResponse {
     pub bytes: usize,
 }
 
 /// The request to advance a deploy.
 #[derive(Default, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
-pub struct Advance {
+#[schemars(rename = "Advance")]
+pub struct AdvanceDeployRequest {
     /// Switch even if no live runner has loaded the release.
     #[serde(default)]
     pub checked: bool,
@@ -42,7 +45,7 @@ pub struct Advance {
 /// The answer to abandoning a deploy.
 #[derive(Serialize, Deserialize, JsonSchema)]
 #[schemars(rename = "DeployGivenUp")]
-pub struct GivenUp {
+pub struct AbandonDeployResponse {
     /// The number of the release if it had already become current, else `null`.
     pub release: Option<u64>,
 }

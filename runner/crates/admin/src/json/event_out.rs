@@ -1,6 +1,6 @@
 //! The JSON of events.
 
-use hourhand_fleet::events::Event;
+use hourhand_fleet::events::FleetEventRecord;
 use hourhand_util::schema;
 use hourhand_util::units::rfc3339;
 use schemars::JsonSchema;
@@ -9,7 +9,7 @@ use serde::Serialize;
 /// Something that has happened in the fleet, once or repeatedly.
 #[derive(Debug, Serialize, JsonSchema)]
 #[schemars(rename = "FleetEvent")]
-pub struct EventOut {
+pub struct FleetEventOut {
     id: String,
     /// `data_lost`, `release`, `reload`, `runner_lost`, `schedule_skipped`, `enqueues_refused`, `action` or `alert`. More can come.
     sort: &'static str,
@@ -19,17 +19,17 @@ pub struct EventOut {
     text: String,
     /// The token or the user that did it.
     by: Option<String>,
-    #[schemars(with = "schema::Time")]
+    #[schemars(with = "schema::TimestampSchema")]
     first_at: String,
-    #[schemars(with = "schema::Time")]
+    #[schemars(with = "schema::TimestampSchema")]
     last_at: String,
     /// How often it happened.
     count: u64,
     acknowledged_by: Option<String>,
 }
 
-impl From<Event> for EventOut {
-    fn from(event: Event) -> Self {
+impl From<FleetEventRecord> for FleetEventOut {
+    fn from(event: FleetEventRecord) -> Self {
         Self {
             id: event.id,
             sort: event.sort.as_str(),

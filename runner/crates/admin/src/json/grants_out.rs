@@ -2,8 +2,8 @@
 
 use std::fmt;
 
-use hourhand_handlers::manifest::Fleet;
-use hourhand_sandbox::Limits;
+use hourhand_handlers::manifest::FleetLimitSettings;
+use hourhand_sandbox::JobLimits;
 use hourhand_sandbox::grants::{
     CertificateGrant, DirGrant, EnqueueGrant, Grants, HttpGrant, SecretGrant, StateGrant,
 };
@@ -14,7 +14,7 @@ use serde::Serialize;
 /// The limits of a handler.
 #[derive(Debug, Serialize, JsonSchema)]
 #[schemars(inline)]
-pub struct LimitsOut {
+pub struct HandlerLimitsOut {
     pub timeout_ms: u64,
     pub memory_bytes: u64,
     output_bytes: usize,
@@ -23,24 +23,25 @@ pub struct LimitsOut {
     concurrency: Option<u32>,
     weight: u32,
     /// Limits across all runners; `null` without any.
-    pub fleet: Option<FleetOut>,
+    pub fleet: Option<FleetLimitsOut>,
 }
 
 /// The limits of a kind over all runners.
 #[derive(Debug, Serialize, JsonSchema)]
 #[schemars(inline)]
-pub struct FleetOut {
+pub struct FleetLimitsOut {
     #[serde(flatten)]
-    kind: RunsOut,
+    kind: ThroughputLimitsOut,
     #[schemars(extend("enum" = ["continue", "hold"]))]
     on_dead: &'static str,
     /// The limits of each limit key.
-    key: KeyOut,
+    key: PerKeyLimitsOut,
 }
 
 /// How many jobs run at once, and how fast they start.
 #[derive(Debug, Serialize, JsonSchema)]
-struct RunsOut {
+#[schemars(rename = "RunsOut")]
+struct ThroughputLimitsOut {
     concurrency: Option<u32>,
     starts_per_second: Option<f64>,
     burst: Option<u32>,
@@ -48,22 +49,27 @@ struct RunsOut {
 
 #[derive(Debug, Serialize, JsonSchema)]
 #[schemars(inline)]
-struct KeyOut {
+struct PerKeyLimitsOut {
     /// Where the payload has the key, as a JSON pointer.
     from: Option<String>,
     #[serde(flatten)]
-    runs: RunsOut,
+    runs: ThroughputLimitsOut,
 }
 
-impl LimitsOut {
-    pub fn new(limits: &Limits, concurrency: Option<u32>, weight: u32, fleet: &Fleet) -> Self {
-        let Limits {
+impl HandlerLimitsOut {
+    pub fn new(
+        limits: &JobLimits,
+        concurrency: Option<u32>,
+        weight: u32,
+        fleet: &FleetLimitSettings,
+    ) -> Self {
+        let JobLimits {
             timeout_ms,
             memory_bytes,
             output_bytes,
             log_bytes,
         } = *limits;
-        let fleet = (*fleet != Fleet::default()).then(|| FleetOut::from(fleet));
+        let fleet = (*fleet != FleetLimitSettings::default()).then(|| FleetLimitsOut::from(fleet));
 
         Self {
             timeout_ms,
@@ -77,8 +83,8 @@ impl LimitsOut {
     }
 }
 
-impl From<&Fleet> for FleetOut {
-    fn from(fleet: &Fleet) -> Self {
+impl From<&FleetLimitSettings> for FleetLimitsOut {
+    fn from(fleet: &FleetLimitSettings) -> Self {
         let FleetLimits {
             kind,
             key,
@@ -88,7 +94,7 @@ impl From<&Fleet> for FleetOut {
         Self {
             kind: kind.into(),
             on_dead: if dead_keeps_key { "hold" } else { "continue" },
-            key: KeyOut {
+            key: PerKeyLimitsOut {
                 from: fleet.key_from.clone(),
                 runs: key.into(),
             },
@@ -96,8 +102,8 @@ impl From<&Fleet> for FleetOut {
     }
 }
 
-impl From<queue::Limits> for RunsOut {
-    fn from(limits: queue::Limits) -> Self {
+impl From<queue::ThroughputLimits> for ThroughputLimitsOut {
+    fn from(limits: queue::ThroughputLimits) -> Self {
         Self {
             concurrency: limits.concurrency,
             starts_per_second: limits.rate.map(|rate| 1e6 / rate.interval_us as f64),
@@ -107,16 +113,16 @@ impl From<queue::Limits> for RunsOut {
 }
 
 /// In words: `5 at once, 100 starts a second; for each /customer/id: 2 at once`.
-impl fmt::Display for FleetOut {
+impl fmt::Display for FleetLimitsOut {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let mut parts = Vec::new();
 
-        let kind_limits = self.kind.in_words();
+        let kind_limits = self.kind.describe();
         if !kind_limits.is_empty() {
             parts.push(kind_limits);
         }
 
-        let key_limits = self.key.runs.in_words();
+        let key_limits = self.key.runs.describe();
         if !key_limits.is_empty() {
             let key = self.key.from.as_deref().unwrap_or("key");
             parts.push(format!("for each {key}: {key_limits}"));
@@ -129,8 +135,8 @@ impl fmt::Display for FleetOut {
     }
 }
 
-impl RunsOut {
-    fn in_words(&self) -> String {
+impl ThroughputLimitsOut {
+    fn describe(&self) -> String {
         let mut parts = Vec::new();
         if let Some(max) = self.concurrency {
             parts.push(format!("{max} at once"));
@@ -169,45 +175,45 @@ fn describe_rate(starts_per_second: f64) -> String {
 /// The grants of a handler.
 #[derive(Debug, Serialize, JsonSchema)]
 #[schemars(inline)]
-pub struct GrantsOut<'a> {
+pub struct HandlerGrantsOut<'a> {
     http: Option<&'a HttpGrant>,
     /// Names of environment variables.
     env: Vec<&'a str>,
-    secrets: Vec<SecretOut<'a>>,
+    secrets: Vec<SecretGrantOut<'a>>,
     /// Client certificates.
-    certificates: Vec<CertificateOut<'a>>,
+    certificates: Vec<CertificateGrantOut<'a>>,
     state: Option<&'a StateGrant>,
     enqueue: Option<&'a EnqueueGrant>,
-    sql: Vec<SqlOut<'a>>,
-    dirs: Vec<DirOut<'a>>,
+    sql: Vec<SqlGrantOut<'a>>,
+    dirs: Vec<DirGrantOut<'a>>,
 }
 
 #[derive(Debug, Serialize, JsonSchema)]
 #[schemars(inline)]
-struct SqlOut<'a> {
+struct SqlGrantOut<'a> {
     database: &'a str,
-    #[schemars(extend("enum" = hourhand_sql::Access::ALL))]
+    #[schemars(extend("enum" = hourhand_sql::DatabaseAccess::ALL))]
     access: &'static str,
 }
 
 #[derive(Debug, Serialize, JsonSchema)]
 #[schemars(inline)]
-struct SecretOut<'a> {
+struct SecretGrantOut<'a> {
     name: &'a str,
     readable: bool,
-    injected: Vec<InjectionOut<'a>>,
+    injected: Vec<SecretInjectionOut<'a>>,
 }
 
 #[derive(Debug, Serialize, JsonSchema)]
 #[schemars(inline)]
-struct InjectionOut<'a> {
+struct SecretInjectionOut<'a> {
     to: String,
     header: &'a str,
 }
 
 #[derive(Debug, Serialize, JsonSchema)]
 #[schemars(inline)]
-struct CertificateOut<'a> {
+struct CertificateGrantOut<'a> {
     secret: &'a str,
     /// The targets that get the certificate.
     to: Vec<String>,
@@ -215,16 +221,16 @@ struct CertificateOut<'a> {
 
 #[derive(Debug, Serialize, JsonSchema)]
 #[schemars(inline)]
-struct DirOut<'a> {
+struct DirGrantOut<'a> {
     host: String,
     guest: &'a str,
     writable: bool,
 }
 
-impl<'a> From<&'a Grants> for GrantsOut<'a> {
+impl<'a> From<&'a Grants> for HandlerGrantsOut<'a> {
     fn from(grants: &'a Grants) -> Self {
         let allows_http = !grants.http.allow.is_empty();
-        let sql = grants.sql.iter().map(|grant| SqlOut {
+        let sql = grants.sql.iter().map(|grant| SqlGrantOut {
             database: grant.name.as_str(),
             access: grant.access.as_str(),
         });
@@ -232,37 +238,41 @@ impl<'a> From<&'a Grants> for GrantsOut<'a> {
         Self {
             http: allows_http.then_some(&grants.http),
             env: grants.env.iter().map(|(name, _)| name.as_str()).collect(),
-            secrets: grants.secrets.iter().map(secret).collect(),
-            certificates: grants.certificates.iter().map(certificate).collect(),
+            secrets: grants.secrets.iter().map(secret_grant_out).collect(),
+            certificates: grants
+                .certificates
+                .iter()
+                .map(certificate_grant_out)
+                .collect(),
             state: grants.state.as_ref(),
             enqueue: grants.enqueue.as_ref(),
             sql: sql.collect(),
-            dirs: grants.dirs.iter().map(dir).collect(),
+            dirs: grants.dirs.iter().map(dir_grant_out).collect(),
         }
     }
 }
 
-fn secret(grant: &SecretGrant) -> SecretOut<'_> {
-    let injected = grant.injections.iter().map(|injection| InjectionOut {
+fn secret_grant_out(grant: &SecretGrant) -> SecretGrantOut<'_> {
+    let injected = grant.injections.iter().map(|injection| SecretInjectionOut {
         to: injection.to.to_string(),
         header: &injection.header,
     });
-    SecretOut {
+    SecretGrantOut {
         name: &grant.name,
         readable: grant.readable,
         injected: injected.collect(),
     }
 }
 
-fn certificate(grant: &CertificateGrant) -> CertificateOut<'_> {
-    CertificateOut {
+fn certificate_grant_out(grant: &CertificateGrant) -> CertificateGrantOut<'_> {
+    CertificateGrantOut {
         secret: &grant.name,
         to: grant.to.iter().map(ToString::to_string).collect(),
     }
 }
 
-fn dir(grant: &DirGrant) -> DirOut<'_> {
-    DirOut {
+fn dir_grant_out(grant: &DirGrant) -> DirGrantOut<'_> {
+    DirGrantOut {
         host: grant.host.display().to_string(),
         guest: &grant.guest,
         writable: grant.writable,
@@ -270,8 +280,8 @@ fn dir(grant: &DirGrant) -> DirOut<'_> {
 }
 
 /// The grants in one line: `http https://api.example.com; state orders`. Empty without grants.
-pub fn in_short(grants: &Grants) -> String {
-    let out = GrantsOut::from(grants);
+pub fn summarize_grants(grants: &Grants) -> String {
+    let out = HandlerGrantsOut::from(grants);
     let http_targets = grants.http.allow.iter().map(|target| {
         if grants.http.reaches_private(target) {
             format!("{target}")

@@ -12,7 +12,7 @@ use serde_json::value::RawValue;
 
 /// The parts of a job that a program can set.
 #[derive(Debug, Serialize)]
-pub struct JobLine<'a> {
+pub struct ExportedJobLine<'a> {
     /// `None` for an event whose id a newer event has taken. The import derives that id again.
     #[serde(skip_serializing_if = "Option::is_none")]
     id: Option<&'a str>,
@@ -39,7 +39,7 @@ pub struct JobLine<'a> {
 
 /// Why a job can't be exported.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum LeftOut {
+pub enum ExportSkipReason {
     /// The job of a schedule, or of a run's call. Only Hourhand enqueues those.
     Internal,
     /// It would never start.
@@ -50,18 +50,22 @@ pub enum LeftOut {
     LastOfBatch,
 }
 
-impl<'a> JobLine<'a> {
+impl<'a> ExportedJobLine<'a> {
     /// `is_untouched` if the job has neither started nor been requeued. `now_ms` is the store's time.
     ///
     /// # Errors
     /// When an import could not recreate the job. The caller checks the last jobs of batches.
-    pub fn of(view: &'a JobView, is_untouched: bool, now_ms: u64) -> Result<Self, LeftOut> {
+    pub fn from_view(
+        view: &'a JobView,
+        is_untouched: bool,
+        now_ms: u64,
+    ) -> Result<Self, ExportSkipReason> {
         let job = &view.job;
         let facts = job.facts();
         let is_internal =
-            facts.schedule().is_some() || facts.event().is_some() && facts.has_caller();
+            facts.schedule().is_some() || facts.event_name().is_some() && facts.has_caller();
         if is_internal {
-            return Err(LeftOut::Internal);
+            return Err(ExportSkipReason::Internal);
         }
 
         // A run starts again without its steps, so the end of its sleep or wait doesn't apply.
@@ -74,12 +78,12 @@ impl<'a> JobLine<'a> {
         let expires_in_applies = start_by_ms != job.deadline_ms();
         if expires_in_applies {
             if start_by_ms.is_some_and(|ms| ms < now_ms) {
-                return Err(LeftOut::Expired);
+                return Err(ExportSkipReason::Expired);
             }
-            return Err(LeftOut::ExpiresIn);
+            return Err(ExportSkipReason::ExpiresIn);
         }
         if start_by_ms.is_some_and(|ms| ms <= due_ms) {
-            return Err(LeftOut::Expired);
+            return Err(ExportSkipReason::Expired);
         }
 
         // The store writes the payload of a batch's last job.
@@ -88,7 +92,7 @@ impl<'a> JobLine<'a> {
         } else {
             &job.payload
         };
-        let payload = one_line_of_json(bytes);
+        let payload = as_single_line_json(bytes);
 
         let is_renamed_event = job.event().is_some() && lasting_record(&job.id).is_some();
         let settable_meta = job
@@ -102,7 +106,7 @@ impl<'a> JobLine<'a> {
             kind: job.kind.as_str(),
             queue: job.queue.as_str(),
             priority: job.priority,
-            at: facts.event().is_none().then(|| rfc3339(due_ms)),
+            at: facts.event_name().is_none().then(|| rfc3339(due_ms)),
             deadline: job.deadline_ms().map(rfc3339),
             max_attempts: job.max_attempts,
             timeout: job.timeout_ms.map(|ms| format!("{ms}ms")),
@@ -114,7 +118,7 @@ impl<'a> JobLine<'a> {
 }
 
 /// The payload as a JSON value, if a line can hold it byte for byte.
-fn one_line_of_json(payload: &[u8]) -> Option<&RawValue> {
+fn as_single_line_json(payload: &[u8]) -> Option<&RawValue> {
     let value: &RawValue = serde_json::from_slice(payload).ok()?;
     let has_outer_whitespace = value.get().len() != payload.len();
     if has_outer_whitespace || value.get().contains(['\n', '\r']) {
@@ -126,13 +130,13 @@ fn one_line_of_json(payload: &[u8]) -> Option<&RawValue> {
 #[cfg(test)]
 mod tests {
     use hourhand_core::job::facts::{META_COMPLETED, META_STEPPED};
-    use hourhand_fleet::samples::sample;
+    use hourhand_fleet::samples::dead_job;
 
     use super::*;
 
     #[test]
     fn an_exported_line_lacks_the_metadata_that_only_hourhand_sets() {
-        let mut view = sample();
+        let mut view = dead_job();
         let keys = [
             "from",
             facts::META_BATCH,
@@ -141,7 +145,7 @@ mod tests {
             META_COMPLETED,
         ];
         view.job.meta = keys.map(|key| (key.to_owned(), "1".to_owned())).to_vec();
-        let line = JobLine::of(&view, true, 0).expect("a line");
+        let line = ExportedJobLine::from_view(&view, true, 0).expect("a line");
         assert_eq!(
             line.meta,
             BTreeMap::from([("from", "1"), (facts::META_BATCH, "1")])
@@ -150,18 +154,18 @@ mod tests {
 
     #[test]
     fn a_job_is_left_out_while_its_expires_in_holds() {
-        let mut view = sample();
+        let mut view = dead_job();
         view.job.enqueued_ms = 1_000;
         view.job.meta = vec![(facts::META_EXPIRES.to_owned(), "10000".to_owned())];
 
         for (due_ms, is_untouched, now_ms, expected) in [
-            (1_000, true, 5_000, Err(LeftOut::ExpiresIn)),
-            (1_000, true, 12_000, Err(LeftOut::Expired)),
+            (1_000, true, 5_000, Err(ExportSkipReason::ExpiresIn)),
+            (1_000, true, 12_000, Err(ExportSkipReason::Expired)),
             (1_000, false, 12_000, Ok(0)),
             (20_000, true, 5_000, Ok(0)),
         ] {
             view.due_ms = due_ms;
-            let line = JobLine::of(&view, is_untouched, now_ms);
+            let line = ExportedJobLine::from_view(&view, is_untouched, now_ms);
             assert_eq!(
                 line.map(|line| line.meta.len()),
                 expected,
@@ -173,14 +177,14 @@ mod tests {
     #[test]
     fn an_export_skips_what_cannot_be_enqueued_and_wakes_a_parked_run() {
         let due_with = |key: &str, value: &str| {
-            let mut view = sample();
+            let mut view = dead_job();
             view.job.enqueued_ms = 1_000;
             view.due_ms = 9_000;
             view.job.meta = vec![
                 (facts::META_CALLER.to_owned(), "{}".to_owned()),
                 (key.to_owned(), value.to_owned()),
             ];
-            JobLine::of(&view, true, 0)
+            ExportedJobLine::from_view(&view, true, 0)
                 .ok()
                 .map(|line| line.at.expect("a due time"))
         };

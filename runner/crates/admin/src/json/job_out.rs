@@ -7,26 +7,26 @@ use std::collections::BTreeMap;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
-use hourhand_client::{Accepted, Spooled};
-use hourhand_core::effects::ProgressSeen;
+use hourhand_client::{AcceptedJob, SpooledJob};
+use hourhand_core::effects::StoredProgress;
 use hourhand_core::job::facts::is_hidden;
-use hourhand_core::job::{JobView, Priority, State};
-use hourhand_core::outcome::{Failure, HistoryEvent, Reason};
+use hourhand_core::job::{JobState, JobView, Priority};
+use hourhand_core::outcome::{AttemptFailure, FailureReason, HistoryEvent};
 use hourhand_core::steps::history::event_word;
-use hourhand_store::{AttemptLog, Disposition, Enqueued};
+use hourhand_store::{AttemptLog, EnqueueDisposition, EnqueueReply};
 use hourhand_util::schema;
 use hourhand_util::units::rfc3339;
 use schemars::JsonSchema;
 use serde::Serialize;
 use serde::ser::{SerializeMap, Serializer};
 
-use crate::json::step_out::{StepOut, of_log};
-use crate::json::waits_out::WaitOut;
+use crate::json::step_out::{RunStepOut, split_step_log};
+use crate::json::waits_out::WaitReasonOut;
 
 /// A list, or a page of one.
 #[derive(Debug, Serialize, JsonSchema)]
 #[schemars(inline)]
-pub struct List<T> {
+pub struct ListPageOut<T> {
     pub items: Vec<T>,
     /// Pass it to get the next page, even if this one is empty; `null` on the last page.
     pub cursor: Option<String>,
@@ -37,39 +37,39 @@ pub struct List<T> {
 #[schemars(rename = "Job")]
 pub struct JobOut<'a> {
     /// `ID~NUMBER` if a newer job has taken the id.
-    #[schemars(with = "schema::JobId")]
+    #[schemars(with = "schema::JobIdSchema")]
     id: &'a str,
-    #[schemars(with = "schema::Name")]
+    #[schemars(with = "schema::NameSchema")]
     kind: &'a str,
-    #[schemars(with = "schema::Name")]
+    #[schemars(with = "schema::NameSchema")]
     queue: &'a str,
-    #[schemars(with = "schema::State")]
+    #[schemars(with = "schema::JobStateSchema")]
     state: &'static str,
-    #[schemars(with = "schema::Priority")]
+    #[schemars(with = "schema::PrioritySchema")]
     priority: Priority,
     /// The attempt that is running or ran last; 0 before the first.
     attempt: u32,
     max_attempts: u32,
     /// How many runners in a row were lost while they ran the job.
     crashes: u32,
-    #[schemars(with = "schema::Time")]
+    #[schemars(with = "schema::TimestampSchema")]
     enqueued_at: String,
     /// When the next attempt is due, or when the last one was.
-    #[schemars(with = "schema::Time")]
+    #[schemars(with = "schema::TimestampSchema")]
     due_at: String,
     /// No attempt starts after this time.
-    #[schemars(with = "Option<schema::Time>")]
+    #[schemars(with = "Option<schema::TimestampSchema>")]
     deadline: Option<String>,
     /// The time that `expires_in` has set for the first attempt.
-    #[schemars(with = "Option<schema::Time>")]
+    #[schemars(with = "Option<schema::TimestampSchema>")]
     expires_at: Option<String>,
     /// Everything that a scheduled, ready or blocked job waits for. Show the single job to get it: lists have `null`.
-    waits_for: Option<&'a [WaitOut]>,
+    waits_for: Option<&'a [WaitReasonOut]>,
     /// The start of the last attempt.
-    #[schemars(with = "Option<schema::Time>")]
+    #[schemars(with = "Option<schema::TimestampSchema>")]
     started_at: Option<String>,
     /// The end of the job. An attempt that is retried doesn't set it.
-    #[schemars(with = "Option<schema::Time>")]
+    #[schemars(with = "Option<schema::TimestampSchema>")]
     finished_at: Option<String>,
     /// The start delay of the last attempt; `null` while an attempt runs.
     lateness_ms: Option<f64>,
@@ -80,16 +80,16 @@ pub struct JobOut<'a> {
     /// The first 12 digits of the SHA-256 of the module that ran the job; `null` while an attempt runs.
     handler: Option<&'a str>,
     /// The last failure; `null` once the job has completed. Its message is empty if the token may not read it.
-    error: Option<FailureOut<'a>>,
+    error: Option<JobFailureOut<'a>>,
     /// The last progress that the handler has reported.
-    progress: Option<ProgressOut<'a>>,
+    progress: Option<JobProgressOut<'a>>,
     /// Who enqueued the job, such as `cli:USER@HOST`, `http:TOKEN`, `job:KIND/ID` or `schedule:NAME`. `wait` and
     /// `Idempotency-Key` append a mark.
     source: &'a str,
     #[serde(flatten)]
-    payload: PayloadOut<'a>,
+    payload: JobPayloadOut<'a>,
     #[serde(flatten)]
-    result: ResultOut<'a>,
+    result: JobResultOut<'a>,
     /// An explanation, if the handler's result was too large to keep, or a webhook's response broke off.
     result_not_kept: Option<&'a str>,
     /// How many warnings the log of a completed job has, or the steps of an open run.
@@ -103,37 +103,37 @@ pub struct JobOut<'a> {
     /// The trace context of the program that enqueued the job.
     traceparent: Option<&'a str>,
     /// The steps of a run. Show the single job to get them: other answers have `null`.
-    steps: Option<&'a [StepOut]>,
+    steps: Option<&'a [RunStepOut]>,
     /// The first 10 and the last 40 events.
-    history: Vec<EventOut<'a>>,
+    history: Vec<HistoryEventOut<'a>>,
 }
 
 #[derive(Debug, Serialize, JsonSchema)]
 #[schemars(inline)]
-struct FailureOut<'a> {
+struct JobFailureOut<'a> {
     /// The failure reason, such as `timeout`.
     #[schemars(with = "String")]
-    reason: Reason,
+    reason: FailureReason,
     message: &'a str,
     attempt: u32,
-    #[schemars(with = "schema::Time")]
+    #[schemars(with = "schema::TimestampSchema")]
     at: String,
 }
 
 #[derive(Debug, Serialize, JsonSchema)]
 #[schemars(inline)]
-struct ProgressOut<'a> {
+struct JobProgressOut<'a> {
     /// From 0 to 100.
     percent: u8,
     message: &'a str,
-    #[schemars(with = "schema::Time")]
+    #[schemars(with = "schema::TimestampSchema")]
     at: String,
 }
 
 #[derive(Debug, Serialize, JsonSchema)]
 #[schemars(inline)]
-struct EventOut<'a> {
-    #[schemars(with = "schema::Time")]
+struct HistoryEventOut<'a> {
+    #[schemars(with = "schema::TimestampSchema")]
     at: String,
     /// `enqueued`, `started`, `completed`, `retry`, `snoozed`, `released`, `dead`, `cancelling`, `cancelled`, `reclaimed`,
     /// `step`, `rescheduled`, `edited`, `requeued` or `restored`.
@@ -145,13 +145,14 @@ struct EventOut<'a> {
     handler: Option<&'a str>,
     /// The reason of a failure.
     #[schemars(with = "Option<String>")]
-    reason: Option<Reason>,
+    reason: Option<FailureReason>,
     /// Details, or who changed the job, as in `by cli:USER@HOST`.
     message: Option<&'a str>,
 }
 
 #[derive(Debug, Serialize, JsonSchema)]
-enum PayloadOut<'a> {
+#[schemars(rename = "PayloadOut")]
+enum JobPayloadOut<'a> {
     /// The payload as text; `null` if the token may not read payloads.
     #[serde(rename = "payload")]
     Text(Option<&'a str>),
@@ -161,7 +162,8 @@ enum PayloadOut<'a> {
 }
 
 #[derive(Debug, Serialize, JsonSchema)]
-enum ResultOut<'a> {
+#[schemars(rename = "ResultOut")]
+enum JobResultOut<'a> {
     /// The handler's result as text. It is `null` if there is none, if it was too large to keep, or if the token may not read
     /// it.
     #[serde(rename = "result")]
@@ -171,7 +173,7 @@ enum ResultOut<'a> {
     Bytes(String),
 }
 
-impl<'a> PayloadOut<'a> {
+impl<'a> JobPayloadOut<'a> {
     fn new(payload: &'a [u8]) -> Self {
         match std::str::from_utf8(payload) {
             Ok(text) => Self::Text(Some(text)),
@@ -180,7 +182,7 @@ impl<'a> PayloadOut<'a> {
     }
 }
 
-impl<'a> ResultOut<'a> {
+impl<'a> JobResultOut<'a> {
     fn new(result: Option<&'a [u8]>) -> Self {
         let Some(bytes) = result else {
             return Self::Text(None);
@@ -213,22 +215,22 @@ impl<'a> From<&'a JobView> for JobOut<'a> {
             waits_for: None,
             started_at: view.started_us.map(rfc3339_us),
             finished_at: finished_us(view).map(rfc3339_us),
-            lateness_ms: view.lateness_us.map(ms_of_us),
-            duration_ms: duration_us(view).map(ms_of_us),
+            lateness_ms: view.lateness_us.map(micros_to_millis),
+            duration_ms: duration_us(view).map(micros_to_millis),
             runner: view.runner.as_deref(),
             handler: view.handler.as_deref(),
-            error: view.error.as_ref().map(FailureOut::from),
-            progress: view.progress.as_ref().map(ProgressOut::from),
+            error: view.error.as_ref().map(JobFailureOut::from),
+            progress: view.progress.as_ref().map(JobProgressOut::from),
             source: &job.source,
-            payload: PayloadOut::new(&job.payload),
-            result: ResultOut::new(view.result.as_deref()),
+            payload: JobPayloadOut::new(&job.payload),
+            result: JobResultOut::new(view.result.as_deref()),
             result_not_kept: last_event.and_then(|event| job.unkept_result(event)),
             warnings: view.warnings(),
             may_have_worked: view.may_have_worked(),
             meta: &job.meta,
             traceparent: job.traceparent.as_deref(),
             steps: (!job.is_run()).then_some(&[]),
-            history: view.history.iter().map(EventOut::from).collect(),
+            history: view.history.iter().map(HistoryEventOut::from).collect(),
         }
     }
 }
@@ -236,14 +238,14 @@ impl<'a> From<&'a JobView> for JobOut<'a> {
 impl<'a> JobOut<'a> {
     /// Adds the reasons why the job has not started.
     #[must_use]
-    pub fn waiting_for(self, waits: &'a [WaitOut]) -> Self {
+    pub fn with_wait_reasons(self, waits: &'a [WaitReasonOut]) -> Self {
         Self {
             waits_for: Some(waits),
             ..self
         }
     }
 
-    pub fn with_steps(self, steps: &'a [StepOut]) -> Self {
+    pub fn with_steps(self, steps: &'a [RunStepOut]) -> Self {
         let warnings_of_steps: usize = steps.iter().map(|step| step.warnings.len()).sum();
         Self {
             warnings: self.warnings + warnings_of_steps as u64,
@@ -256,8 +258,8 @@ impl<'a> JobOut<'a> {
     #[must_use]
     pub fn without_payload(self) -> Self {
         Self {
-            payload: PayloadOut::Text(None),
-            result: ResultOut::Text(None),
+            payload: JobPayloadOut::Text(None),
+            result: JobResultOut::Text(None),
             ..self
         }
     }
@@ -265,14 +267,14 @@ impl<'a> JobOut<'a> {
     /// Without the payload, for readers who may see only the result.
     pub fn with_result_only(self) -> Self {
         Self {
-            payload: PayloadOut::Text(None),
+            payload: JobPayloadOut::Text(None),
             ..self
         }
     }
 }
 
-impl<'a> From<&'a Failure> for FailureOut<'a> {
-    fn from(failure: &'a Failure) -> Self {
+impl<'a> From<&'a AttemptFailure> for JobFailureOut<'a> {
+    fn from(failure: &'a AttemptFailure) -> Self {
         Self {
             reason: failure.reason,
             message: &failure.message,
@@ -282,8 +284,8 @@ impl<'a> From<&'a Failure> for FailureOut<'a> {
     }
 }
 
-impl<'a> From<&'a ProgressSeen> for ProgressOut<'a> {
-    fn from(progress: &'a ProgressSeen) -> Self {
+impl<'a> From<&'a StoredProgress> for JobProgressOut<'a> {
+    fn from(progress: &'a StoredProgress) -> Self {
         Self {
             percent: progress.percent,
             message: &progress.message,
@@ -292,7 +294,7 @@ impl<'a> From<&'a ProgressSeen> for ProgressOut<'a> {
     }
 }
 
-impl<'a> From<&'a HistoryEvent> for EventOut<'a> {
+impl<'a> From<&'a HistoryEvent> for HistoryEventOut<'a> {
     fn from(event: &'a HistoryEvent) -> Self {
         Self {
             at: rfc3339_us(event.at_us),
@@ -317,7 +319,7 @@ pub fn finished_us(view: &JobView) -> Option<u64> {
 
 /// Duration of the last attempt, in microseconds; `None` before its end.
 pub fn duration_us(view: &JobView) -> Option<u64> {
-    if view.state == State::Running {
+    if view.state == JobState::Running {
         return None;
     }
     view.ended_us?.checked_sub(view.started_us?)
@@ -327,14 +329,14 @@ pub fn duration_us(view: &JobView) -> Option<u64> {
 #[derive(Debug, Serialize, JsonSchema)]
 #[schemars(rename = "Enqueued")]
 pub struct EnqueuedOut<'a> {
-    #[schemars(with = "schema::JobId")]
+    #[schemars(with = "schema::JobIdSchema")]
     pub id: &'a str,
     /// False if a job had the id already.
     created: bool,
     /// A blocked job is `ready` here.
     #[schemars(extend("enum" = ["scheduled", "ready", "running", "completed", "cancelled", "dead", "spooled"]))]
     state: &'static str,
-    #[schemars(with = "schema::Time")]
+    #[schemars(with = "schema::TimestampSchema")]
     due_at: String,
     /// `kept` means that another job has the id, and nothing was enqueued. `spooled` means that the job waits in the spool
     /// until the store is available. A `conflict` under `keep` means that a job of another kind has the id: choose another id.
@@ -342,35 +344,35 @@ pub struct EnqueuedOut<'a> {
     pub result: &'static str,
 }
 
-impl<'a> From<&'a Enqueued> for EnqueuedOut<'a> {
-    fn from(enqueued: &'a Enqueued) -> Self {
+impl<'a> From<&'a EnqueueReply> for EnqueuedOut<'a> {
+    fn from(enqueued: &'a EnqueueReply) -> Self {
         Self {
             id: enqueued.id.as_str(),
-            created: enqueued.disposition == Disposition::Created,
+            created: enqueued.disposition == EnqueueDisposition::Created,
             state: enqueued.state.as_str(),
             due_at: rfc3339(enqueued.due_ms),
             result: match enqueued.disposition {
-                Disposition::Created => "created",
-                Disposition::Kept => "kept",
-                Disposition::Replaced => "replaced",
-                Disposition::Rescheduled => "rescheduled",
-                Disposition::Conflict => "conflict",
+                EnqueueDisposition::Created => "created",
+                EnqueueDisposition::Kept => "kept",
+                EnqueueDisposition::Replaced => "replaced",
+                EnqueueDisposition::Rescheduled => "rescheduled",
+                EnqueueDisposition::Conflict => "conflict",
             },
         }
     }
 }
 
-impl<'a> From<&'a Accepted> for EnqueuedOut<'a> {
-    fn from(accepted: &'a Accepted) -> Self {
+impl<'a> From<&'a AcceptedJob> for EnqueuedOut<'a> {
+    fn from(accepted: &'a AcceptedJob) -> Self {
         match accepted {
-            Accepted::Stored(enqueued) => enqueued.into(),
-            Accepted::Spooled(spooled) => spooled.into(),
+            AcceptedJob::Stored(enqueued) => enqueued.into(),
+            AcceptedJob::Spooled(spooled) => spooled.into(),
         }
     }
 }
 
-impl<'a> From<&'a Spooled> for EnqueuedOut<'a> {
-    fn from(spooled: &'a Spooled) -> Self {
+impl<'a> From<&'a SpooledJob> for EnqueuedOut<'a> {
+    fn from(spooled: &'a SpooledJob) -> Self {
         Self {
             id: spooled.id.as_str(),
             created: true,
@@ -384,7 +386,7 @@ impl<'a> From<&'a Spooled> for EnqueuedOut<'a> {
 /// The log of one attempt.
 #[derive(Debug, Serialize, JsonSchema)]
 #[schemars(rename = "Log")]
-pub struct LogOut<'a> {
+pub struct AttemptLogOut<'a> {
     attempt: u32,
     text: &'a str,
     /// Starts at 1, and grows each time the job is retried as new or ends a step. Each life counts its attempts from 1.
@@ -395,10 +397,10 @@ pub struct LogOut<'a> {
     step: Option<String>,
 }
 
-impl<'a> LogOut<'a> {
+impl<'a> AttemptLogOut<'a> {
     /// `text` is all of the log, or a part.
-    pub fn new(log: &AttemptLog, text: &'a str, steps: &[StepOut]) -> Self {
-        let step = of_log(steps, &log.text).and_then(|(_, step, _)| step);
+    pub fn new(log: &AttemptLog, text: &'a str, steps: &[RunStepOut]) -> Self {
+        let step = split_step_log(steps, &log.text).and_then(|(_, step, _)| step);
         Self {
             attempt: log.attempt,
             text,
@@ -409,7 +411,7 @@ impl<'a> LogOut<'a> {
 }
 
 /// Converts microseconds to milliseconds.
-pub fn ms_of_us(us: u64) -> f64 {
+pub fn micros_to_millis(us: u64) -> f64 {
     us as f64 / 1_000.0
 }
 
@@ -433,19 +435,19 @@ fn serialize_visible_meta<S: Serializer>(
 mod tests {
     use bytes::Bytes;
     use hourhand_core::names::JobId;
-    use hourhand_fleet::samples::sample;
+    use hourhand_fleet::samples::dead_job;
 
     use super::*;
 
     #[test]
     fn the_json_of_a_job_has_every_field_in_its_order() {
-        let json = serde_json::to_string_pretty(&JobOut::from(&sample())).expect("serialises");
+        let json = serde_json::to_string_pretty(&JobOut::from(&dead_job())).expect("serialises");
         assert_eq!(json, include_str!("job_out.snap.json").trim_end());
     }
 
     #[test]
     fn bytes_that_are_not_text_are_base64() {
-        let mut view = sample();
+        let mut view = dead_job();
         view.job.payload = Bytes::from_static(b"\xff\x00");
         view.result = Some(Bytes::from_static(b"\xfe"));
         let json = serde_json::to_value(JobOut::from(&view)).expect("serialises");
@@ -461,23 +463,23 @@ mod tests {
 
     #[test]
     fn a_retry_has_not_finished_and_a_running_job_has_no_duration() {
-        let mut view = sample();
-        view.state = State::Scheduled;
+        let mut view = dead_job();
+        view.state = JobState::Scheduled;
         assert_eq!(finished_us(&view), None);
         assert_eq!(duration_us(&view), Some(2_066));
-        view.state = State::Running;
+        view.state = JobState::Running;
         assert_eq!(duration_us(&view), None);
         view.started_us = None;
-        view.state = State::Cancelled;
+        view.state = JobState::Cancelled;
         assert_eq!(duration_us(&view), None, "cancelled before it ever started");
     }
 
     #[test]
-    fn the_answer_to_an_enqueue() {
-        let enqueued = Enqueued {
+    fn a_kept_job_is_serialised_as_not_created() {
+        let enqueued = EnqueueReply {
             id: JobId::new("1-abcde").expect("an id"),
-            disposition: Disposition::Kept,
-            state: State::Completed,
+            disposition: EnqueueDisposition::Kept,
+            state: JobState::Completed,
             due_ms: 0,
         };
         assert_eq!(

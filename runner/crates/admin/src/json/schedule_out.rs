@@ -1,14 +1,15 @@
 //! The JSON of schedules: in answers, and in requests that add one.
 
 use hourhand_core::names::Name;
-use hourhand_fleet::differences::runners;
+use hourhand_fleet::differences::list_runners;
 use hourhand_handlers::schedule::{
-    JobSettings, Missed, Origin, Overlap, Record, SCHEDULES_FILE, Spent, Times, Wanted,
+    MissedSlotPolicy, OverlapPolicy, SCHEDULES_FILE, ScheduleOrigin, ScheduleRecord, ScheduleTimes,
+    ScheduledJobSettings, SpentSlotPeriods, UnparsedSchedule,
 };
-use hourhand_input::fields::cause;
+use hourhand_input::fields::syntax_hint;
 use hourhand_input::job_in;
-use hourhand_util::document::units_of_ms;
-use hourhand_util::problems::cut_short;
+use hourhand_util::document::format_duration_ms;
+use hourhand_util::problems::truncate_middle;
 use hourhand_util::schema;
 use hourhand_util::units::rfc3339;
 use schemars::JsonSchema;
@@ -16,13 +17,13 @@ use serde::{Deserialize, Deserializer, Serialize};
 use serde_json::value::RawValue;
 
 /// How many upcoming times the details of a schedule show.
-const NEXT: usize = 5;
+const UPCOMING_SLOTS_SHOWN: usize = 5;
 
 /// A schedule.
 #[derive(Debug, Clone, Serialize, JsonSchema)]
 #[schemars(rename = "ScheduleListed")]
 pub struct ScheduleOut {
-    #[schemars(with = "schema::Name")]
+    #[schemars(with = "schema::NameSchema")]
     name: Name,
     /// The cron expression.
     cron: String,
@@ -30,32 +31,32 @@ pub struct ScheduleOut {
     tz: String,
     /// The expression in words.
     words: String,
-    #[schemars(with = "schema::Name")]
+    #[schemars(with = "schema::NameSchema")]
     kind: Name,
-    #[schemars(with = "schema::Name")]
+    #[schemars(with = "schema::NameSchema")]
     queue: Name,
     /// The payload as text; `null` if it is empty, or if the token may not read payloads.
     pub payload: Option<String>,
     /// What happens to times that passed while no runner was live.
-    #[schemars(with = "String", extend("enum" = Missed::ALL))]
-    missed: Missed,
+    #[schemars(with = "String", extend("enum" = MissedSlotPolicy::ALL))]
+    missed: MissedSlotPolicy,
     /// Whether a job runs while the previous one has not ended.
-    #[schemars(with = "String", extend("enum" = Overlap::ALL))]
-    overlap: Overlap,
+    #[schemars(with = "String", extend("enum" = OverlapPolicy::ALL))]
+    overlap: OverlapPolicy,
     jitter_ms: u64,
     #[serde(flatten)]
-    job: JobSettings,
+    job: ScheduledJobSettings,
     /// The latest time at which the schedule fires.
-    #[schemars(with = "Option<schema::Time>")]
+    #[schemars(with = "Option<schema::TimestampSchema>")]
     until: Option<String>,
     paused: bool,
     /// `null` while the schedule is paused, and after its last time.
-    #[schemars(with = "Option<schema::Time>")]
+    #[schemars(with = "Option<schema::TimestampSchema>")]
     next_at: Option<String>,
     /// `next_at` in the schedule's time zone.
     next_local: Option<String>,
     /// The latest time whose job has ended. Triggered jobs don't count.
-    last: Option<LastOut>,
+    last: Option<LastScheduledRunOut>,
     /// How many times were skipped because of `overlap` since the last job started, up to 100.
     left_out: usize,
     /// Who added the schedule, or the file that defines it.
@@ -67,10 +68,10 @@ pub struct ScheduleOut {
 /// The last slot whose job has ended.
 #[derive(Debug, Clone, Serialize, JsonSchema)]
 #[schemars(inline)]
-struct LastOut {
-    #[schemars(with = "schema::Time")]
+struct LastScheduledRunOut {
+    #[schemars(with = "schema::TimestampSchema")]
     scheduled_for: String,
-    #[schemars(with = "schema::Time")]
+    #[schemars(with = "schema::TimestampSchema")]
     ended_at: String,
     #[schemars(extend("enum" = ["completed", "cancelled", "dead"]))]
     state: String,
@@ -79,8 +80,8 @@ struct LastOut {
 /// A time at which a schedule fires.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, JsonSchema)]
 #[schemars(rename = "Slot")]
-pub struct SlotOut {
-    #[schemars(with = "schema::Time")]
+pub struct ScheduleSlotOut {
+    #[schemars(with = "schema::TimestampSchema")]
     pub at: String,
     /// `at` in the schedule's time zone.
     pub local: String,
@@ -89,10 +90,10 @@ pub struct SlotOut {
 /// A schedule with its next times.
 #[derive(Debug, Clone, Serialize, JsonSchema)]
 #[schemars(rename = "Schedule")]
-pub struct ScheduleDetails {
+pub struct ScheduleDetailsOut {
     #[serde(flatten)]
     schedule: ScheduleOut,
-    pub next: Vec<SlotOut>,
+    pub next: Vec<ScheduleSlotOut>,
     /// The errors that concern this schedule.
     pub broken: Vec<BrokenSchedule>,
 }
@@ -135,7 +136,10 @@ impl BrokenSchedule {
         };
 
         match &self.runner {
-            Some(_) => format!("is rejected by {}, and {fires}", runners(&self.runners)),
+            Some(_) => format!(
+                "is rejected by {}, and {fires}",
+                list_runners(&self.runners)
+            ),
             None => {
                 "is damaged or needs a newer Hourhand, and this version does not fire it".to_owned()
             }
@@ -150,19 +154,19 @@ impl std::fmt::Display for BrokenSchedule {
 }
 
 /// Describes how many times a schedule has skipped; `None` for 0.
-pub fn left_out_words(count: usize) -> Option<String> {
+pub fn describe_skipped_slots(count: usize) -> Option<String> {
     match count {
         0 => None,
         1 => Some("1 time left out".to_owned()),
-        Record::LEFT_OUT_MAX.. => Some(format!("{count} or more times left out")),
+        ScheduleRecord::SKIPPED_COUNT_MAX.. => Some(format!("{count} or more times left out")),
         _ => Some(format!("{count} times left out")),
     }
 }
 
 impl ScheduleOut {
     /// The schedule as it is at `now_ms`.
-    pub fn new(name: &Name, record: &Record, now_ms: u64) -> Self {
-        let Record {
+    pub fn new(name: &Name, record: &ScheduleRecord, now_ms: u64) -> Self {
+        let ScheduleRecord {
             schedule,
             origin,
             paused,
@@ -172,13 +176,15 @@ impl ScheduleOut {
 
         let times = schedule.times().ok();
         let times = times.as_ref();
-        let next_ms = times.and_then(|times| record.next_ms(times, now_ms));
+        let next_ms = times.and_then(|times| record.next_run_ms(times, now_ms));
 
         let (source, runner) = match origin {
-            Origin::Added { by } => (by.clone(), None),
-            Origin::Declared(declared) => (declared.file.clone(), Some(declared.runner.clone())),
+            ScheduleOrigin::Added { by } => (by.clone(), None),
+            ScheduleOrigin::Declared(declared) => {
+                (declared.file.clone(), Some(declared.runner.clone()))
+            }
         };
-        let last = last.as_ref().map(|run| LastOut {
+        let last = last.as_ref().map(|run| LastScheduledRunOut {
             scheduled_for: rfc3339(run.slot_ms),
             ended_at: rfc3339(run.ended_ms),
             state: run.state.clone(),
@@ -188,7 +194,7 @@ impl ScheduleOut {
             name: name.clone(),
             cron: schedule.cron.clone(),
             tz: schedule.tz.clone(),
-            words: times.map(Times::in_words).unwrap_or_default(),
+            words: times.map(ScheduleTimes::describe).unwrap_or_default(),
             kind: schedule.kind.clone(),
             queue: schedule.queue.clone(),
             payload: (!schedule.payload.is_empty()).then(|| schedule.payload.clone()),
@@ -199,9 +205,9 @@ impl ScheduleOut {
             until: schedule.until_ms.map(rfc3339),
             paused: *paused,
             next_at: next_ms.map(rfc3339),
-            next_local: next_ms.and_then(|ms| Some(times?.local(ms))),
+            next_local: next_ms.and_then(|ms| Some(times?.format_local(ms))),
             last,
-            left_out: times.map_or(0, |times| record.count_left_out(name, times, now_ms)),
+            left_out: times.map_or(0, |times| record.count_skipped_slots(name, times, now_ms)),
             source,
             runner,
         }
@@ -209,8 +215,8 @@ impl ScheduleOut {
 
     /// The cells of its table row: name, kind, cron expression, time zone, the expression in words,
     /// next time, last run and source.
-    pub fn cells(&self) -> [String; 8] {
-        let kind = match self.job.in_words() {
+    pub fn table_cells(&self) -> [String; 8] {
+        let kind = match self.job.describe() {
             Some(settings) => format!("{} ({settings})", self.kind),
             None => self.kind.to_string(),
         };
@@ -224,7 +230,7 @@ impl ScheduleOut {
             .last
             .as_ref()
             .map(|last| format!("{} {}", last.state, last.ended_at));
-        let last = match (last_run, left_out_words(self.left_out)) {
+        let last = match (last_run, describe_skipped_slots(self.left_out)) {
             (Some(last_run), Some(skipped)) => format!("{last_run}, {skipped}"),
             (Some(text), None) | (None, Some(text)) => text,
             (None, None) => "-".to_owned(),
@@ -243,14 +249,14 @@ impl ScheduleOut {
     }
 }
 
-impl ScheduleDetails {
+impl ScheduleDetailsOut {
     /// The schedule as it is at `now_ms`.
-    pub fn new(name: &Name, record: &Record, now_ms: u64) -> Self {
+    pub fn new(name: &Name, record: &ScheduleRecord, now_ms: u64) -> Self {
         let next = match record.schedule.times() {
-            Ok(times) if !record.paused => slots(
+            Ok(times) if !record.paused => upcoming_slots(
                 &times,
                 now_ms,
-                NEXT,
+                UPCOMING_SLOTS_SHOWN,
                 record.schedule.until_ms,
                 &record.spent,
             ),
@@ -264,9 +270,9 @@ impl ScheduleDetails {
     }
 
     /// The details for people, as pairs of a label and a text.
-    pub fn lines(&self) -> Vec<(&'static str, String)> {
+    pub fn labelled_lines(&self) -> Vec<(&'static str, String)> {
         let schedule = &self.schedule;
-        let [name, kind, cron, tz, words, next, last, source] = schedule.cells();
+        let [name, kind, cron, tz, words, next, last, source] = schedule.table_cells();
         let fires = format!("{words} ({cron}, {tz})").trim_start().to_owned();
 
         let mut lines = vec![("name", name), ("fires", fires), ("kind", kind)];
@@ -277,7 +283,7 @@ impl ScheduleDetails {
         lines.push(("missed", schedule.missed.as_str().to_owned()));
         lines.push(("overlap", schedule.overlap.as_str().to_owned()));
         if schedule.jitter_ms > 0 {
-            lines.push(("jitter", units_of_ms(schedule.jitter_ms)));
+            lines.push(("jitter", format_duration_ms(schedule.jitter_ms)));
         }
         if let Some(until) = &schedule.until {
             lines.push(("until", until.clone()));
@@ -306,23 +312,23 @@ impl ScheduleDetails {
 
 /// The first `count` slots after `from_ms`, up to `until_ms`. Skips the `spent` slots, which get no
 /// job again.
-pub fn slots(
-    times: &Times,
+pub fn upcoming_slots(
+    times: &ScheduleTimes,
     from_ms: u64,
     count: usize,
     until_ms: Option<u64>,
-    spent: &Spent,
-) -> Vec<SlotOut> {
+    spent: &SpentSlotPeriods,
+) -> Vec<ScheduleSlotOut> {
     let mut upcoming = Vec::new();
     let mut previous_ms = from_ms;
 
     while upcoming.len() < count
-        && let Some(slot_ms) = spent.first_free(previous_ms, |ms| times.after(ms))
+        && let Some(slot_ms) = spent.first_unspent_slot(previous_ms, |ms| times.slot_after(ms))
         && until_ms.is_none_or(|until_ms| slot_ms <= until_ms)
     {
-        upcoming.push(SlotOut {
+        upcoming.push(ScheduleSlotOut {
             at: rfc3339(slot_ms),
-            local: times.local(slot_ms),
+            local: times.format_local(slot_ms),
         });
         previous_ms = slot_ms;
     }
@@ -334,7 +340,7 @@ pub fn slots(
 #[serde(deny_unknown_fields)]
 #[schemars(rename = "NewSchedule")]
 pub struct ScheduleIn {
-    #[schemars(with = "schema::Name")]
+    #[schemars(with = "schema::NameSchema")]
     name: String,
     /// When the schedule fires, such as `0 2 * * *`, `@daily`, `@every 30s`, or a time.
     #[schemars(required)]
@@ -352,23 +358,23 @@ pub struct ScheduleIn {
     /// In place of `payload`: the payload as text, as answers have it.
     payload_text: Option<String>,
     /// What to do about times that passed while no runner was live. The default is `once`.
-    #[schemars(extend("enum" = Missed::ALL))]
+    #[schemars(extend("enum" = MissedSlotPolicy::ALL))]
     missed: Option<String>,
     /// Whether to run a job while the previous one has not ended. The default is `allow`.
-    #[schemars(extend("enum" = Overlap::ALL))]
+    #[schemars(extend("enum" = OverlapPolicy::ALL))]
     overlap: Option<String>,
     /// Each job starts up to this much later.
-    #[schemars(with = "Option<schema::Duration>")]
+    #[schemars(with = "Option<schema::DurationSchema>")]
     jitter: Option<String>,
     /// The latest time at which the schedule fires.
     until: Option<String>,
     /// No attempt of a job starts later than this after its scheduled time.
-    #[schemars(with = "Option<schema::Duration>")]
+    #[schemars(with = "Option<schema::DurationSchema>")]
     deadline: Option<String>,
     /// The priority of its jobs. This and the following keys are those of a new job.
     priority: Option<String>,
     max_attempts: Option<u32>,
-    #[schemars(with = "Option<schema::Duration>")]
+    #[schemars(with = "Option<schema::DurationSchema>")]
     timeout: Option<String>,
     ordering_key: Option<String>,
     limit_key: Option<String>,
@@ -385,8 +391,8 @@ fn deserialize_null_as_value<'de, D: Deserializer<'de>>(
 /// Parses a schedule in a request. The payload is any JSON: its text is passed to the handler.
 ///
 /// # Errors
-/// When it is not such an object. Its parts are checked by [`Wanted::read`].
-pub fn parse(text: &[u8]) -> Result<(Name, Wanted), String> {
+/// When it is not such an object. Its parts are checked by [`UnparsedSchedule::parse`].
+pub fn parse_schedule_request(text: &[u8]) -> Result<(Name, UnparsedSchedule), String> {
     // serde's error would quote the whole string, at up to six times its size.
     if text.trim_ascii_start().starts_with(b"\"") {
         return Err("expected a schedule as one JSON object, got a text".to_owned());
@@ -401,7 +407,7 @@ pub fn parse(text: &[u8]) -> Result<(Name, Wanted), String> {
 
     let payload_json = given.payload.map(|payload| payload.get().to_owned());
     let max_attempts = given.max_attempts.map(|number| number.to_string());
-    let mut schedule = Wanted::of([
+    let mut schedule = UnparsedSchedule::from_parts([
         ("payload", given.payload_text.or(payload_json)),
         ("max_attempts", max_attempts),
         ("cron", given.cron),
@@ -428,16 +434,16 @@ pub fn parse(text: &[u8]) -> Result<(Name, Wanted), String> {
 }
 
 fn describe_json_error(error: &serde_json::Error, text: &[u8]) -> String {
-    let error = cut_short(error.to_string());
-    let refused_key = Wanted::REFUSED
+    let error = truncate_middle(error.to_string());
+    let refused_key = UnparsedSchedule::REJECTED_KEYS
         .iter()
         .find(|key| error.starts_with(&format!("unknown field `{key}`")));
 
     match refused_key {
-        Some(key) => format!("{key}: {}", Wanted::WHY_REFUSED),
+        Some(key) => format!("{key}: {}", UnparsedSchedule::REJECTED_KEYS_REASON),
         None => format!(
             "expected a schedule as one JSON object: {error}{}",
-            cause(text)
+            syntax_hint(text)
         ),
     }
 }

@@ -7,13 +7,17 @@ use std::collections::BTreeMap;
 
 use hourhand_core::names::Name;
 use hourhand_fleet::database_wait::DatabaseWait;
-use hourhand_fleet::differences::{Difference, differences};
+use hourhand_fleet::differences::{VersionDifference, differences};
 use hourhand_fleet::liveness::{is_live, is_queue_served};
-use hourhand_fleet::origin_wait::OriginWait;
-use hourhand_fleet::report::{Refused, Report, Serving, live};
-use hourhand_fleet::work::Work;
+use hourhand_fleet::origin_wait::WebhookOriginWait;
+use hourhand_fleet::report::{
+    RejectedHandlerFile, ReportedKindVersion, RunnerReport, live_runners,
+};
+use hourhand_fleet::work::RunnerWorkload;
 use hourhand_store::operate::counts::OVERDUE_MS;
-use hourhand_store::{BrokenModule, Counts, QueueCounts, Reports, SessionSeen};
+use hourhand_store::{
+    BrokenModule, NamespaceCounts, QueueCounts, ReportsBySession, SessionSnapshot,
+};
 use hourhand_util::schema;
 use hourhand_util::units::rfc3339;
 use schemars::JsonSchema;
@@ -23,7 +27,7 @@ use serde::Serialize;
 #[derive(Debug, Serialize)]
 pub struct StatsOut<'a> {
     /// Counts by queue, with those first that need attention.
-    pub queues: Vec<QueueOut<'a>>,
+    pub queues: Vec<QueueCountsOut<'a>>,
     /// Whether queues without waiting, running or dead jobs were left out.
     pub more_queues: bool,
     /// Index entries that name no job, in quarantine.
@@ -31,7 +35,7 @@ pub struct StatsOut<'a> {
     /// All known runners.
     pub runners: Vec<RunnerOut<'a>>,
     /// Where the live runners differ.
-    pub differences: Vec<Difference>,
+    pub differences: Vec<VersionDifference>,
 }
 
 /// All runners.
@@ -43,14 +47,15 @@ pub struct RunnersOut<'a> {
     /// Always `null`, because the list is complete.
     pub cursor: Option<String>,
     /// Where the live runners differ.
-    pub differences: Vec<Difference>,
+    pub differences: Vec<VersionDifference>,
 }
 
 /// The counts of a queue.
 #[derive(Debug, Serialize, JsonSchema)]
-pub struct QueueOut<'a> {
+#[schemars(rename = "QueueOut")]
+pub struct QueueCountsOut<'a> {
     /// Name of the queue.
-    #[schemars(with = "schema::Name")]
+    #[schemars(with = "schema::NameSchema")]
     pub queue: &'a str,
     /// Jobs that are due later.
     pub scheduled: u64,
@@ -67,7 +72,7 @@ pub struct QueueOut<'a> {
     /// Ready jobs that have been due for a second or longer.
     pub overdue: u64,
     /// The earliest due time of all waiting jobs that are not blocked.
-    #[schemars(with = "Option<schema::Time>")]
+    #[schemars(with = "Option<schema::TimestampSchema>")]
     pub oldest_due_at: Option<String>,
     /// Whether it is paused.
     pub paused: bool,
@@ -98,10 +103,10 @@ pub struct RunnerOut<'a> {
     /// The version of Hourhand.
     pub version: Option<&'a str>,
     /// When it started.
-    #[schemars(with = "Option<schema::Time>")]
+    #[schemars(with = "Option<schema::TimestampSchema>")]
     pub started_at: Option<String>,
     /// The last heartbeat.
-    #[schemars(with = "Option<schema::Time>")]
+    #[schemars(with = "Option<schema::TimestampSchema>")]
     pub seen_at: Option<String>,
     /// Whether the last heartbeat is less than 10 s old.
     pub live: bool,
@@ -112,47 +117,51 @@ pub struct RunnerOut<'a> {
     /// Prefetched jobs that are not due yet.
     pub held: Option<u32>,
     /// The kinds that it serves.
-    #[schemars(with = "Vec<schema::Name>")]
+    #[schemars(with = "Vec<schema::NameSchema>")]
     pub kinds: &'a [Name],
     /// Whether it has stopped claiming.
     pub stopping: bool,
     /// Its lease, in milliseconds.
     pub lease_ms: Option<u64>,
     /// The queues that it takes jobs from. An empty list means all.
-    #[schemars(with = "Vec<schema::Name>")]
+    #[schemars(with = "Vec<schema::NameSchema>")]
     pub queues: &'a [Name],
     /// The first 10 modules that it can't load.
-    #[schemars(with = "Vec<schema::BrokenModule>")]
+    #[schemars(with = "Vec<schema::BrokenModuleSchema>")]
     pub broken: &'a [BrokenModule],
     /// The databases that kinds of this runner wait for.
     pub database_waits: Vec<DatabaseWait>,
     /// The servers that webhooks of this runner wait for.
-    pub origin_waits: Vec<OriginWait>,
+    pub origin_waits: Vec<WebhookOriginWait>,
     /// Its maximum percentage of the jobs that other runners also serve; `null` without a limit.
     pub share: Option<u8>,
     /// The version of each kind; `null` for a runner of an earlier Hourhand.
-    #[schemars(with = "Option<BTreeMap<String, Serving>>")]
-    pub versions: Option<BTreeMap<Name, Serving>>,
+    #[schemars(with = "Option<BTreeMap<String, ReportedKindVersion>>")]
+    pub versions: Option<BTreeMap<Name, ReportedKindVersion>>,
     /// The first 10 files that it can't load, although another version serves.
-    pub refused: Vec<Refused>,
+    pub refused: Vec<RejectedHandlerFile>,
     /// The number of the release that it serves.
     pub release: Option<u64>,
     /// Its attempts in the current and the previous minute, and its slots by kind; `null` for a runner of an earlier Hourhand.
-    pub work: Option<Work>,
+    pub work: Option<RunnerWorkload>,
 }
 
 impl<'a> StatsOut<'a> {
     /// From counts and sessions that were read together.
-    pub fn new(counts: &'a Counts, sessions: &'a [SessionSeen], reports: &Reports) -> Self {
+    pub fn new(
+        counts: &'a NamespaceCounts,
+        sessions: &'a [SessionSnapshot],
+        reports: &ReportsBySession,
+    ) -> Self {
         let RunnersOut {
             items: runners,
             differences,
             ..
-        } = runners(sessions, reports, counts.now_ms);
+        } = runners_out(sessions, reports, counts.now_ms);
         let queues = counts
             .queues
             .iter()
-            .map(|queue| QueueOut::new(queue, sessions, counts.now_ms))
+            .map(|queue| QueueCountsOut::new(queue, sessions, counts.now_ms))
             .collect();
 
         Self {
@@ -167,16 +176,23 @@ impl<'a> StatsOut<'a> {
 
 /// Sorts queues by the attention that they need: late jobs without a runner, late jobs (the oldest first), dead letters
 /// (the most first), paused queues, and the others by name.
-pub fn by_attention(counts: &mut Counts, sessions: &[SessionSeen]) {
+pub fn sort_queues_by_urgency(counts: &mut NamespaceCounts, sessions: &[SessionSnapshot]) {
     let now_ms = counts.now_ms;
-    counts
-        .queues
-        .sort_by_cached_key(|queue| (attention(queue, sessions, now_ms), queue.queue.clone()));
+    counts.queues.sort_by_cached_key(|queue| {
+        (
+            urgency_sort_key(queue, sessions, now_ms),
+            queue.queue.clone(),
+        )
+    });
 }
 
-/// A queue's sort key for [`by_attention`]: its category, then its rank within that category. The
+/// A queue's sort key for [`sort_queues_by_urgency`]: its category, then its rank within that category. The
 /// most urgent queue has the lowest key.
-pub fn attention(queue: &QueueCounts, sessions: &[SessionSeen], now_ms: u64) -> (u8, u64) {
+pub fn urgency_sort_key(
+    queue: &QueueCounts,
+    sessions: &[SessionSnapshot],
+    now_ms: u64,
+) -> (u8, u64) {
     let due_ms = queue.oldest_due_ms.unwrap_or(u64::MAX);
     let is_late = due_ms.saturating_add(OVERDUE_MS) <= now_ms;
 
@@ -192,9 +208,9 @@ pub fn attention(queue: &QueueCounts, sessions: &[SessionSeen], now_ms: u64) -> 
     }
 }
 
-impl<'a> QueueOut<'a> {
+impl<'a> QueueCountsOut<'a> {
     /// One queue's counts at `now_ms`, the store's clock.
-    pub fn new(counts: &'a QueueCounts, sessions: &[SessionSeen], now_ms: u64) -> Self {
+    pub fn new(counts: &'a QueueCounts, sessions: &[SessionSnapshot], now_ms: u64) -> Self {
         Self {
             queue: counts.queue.as_str(),
             scheduled: counts.scheduled,
@@ -216,21 +232,35 @@ impl<'a> QueueOut<'a> {
 }
 
 /// The runners, by name.
-pub fn runners<'a>(sessions: &'a [SessionSeen], reports: &Reports, now_ms: u64) -> RunnersOut<'a> {
+pub fn runners_out<'a>(
+    sessions: &'a [SessionSnapshot],
+    reports: &ReportsBySession,
+    now_ms: u64,
+) -> RunnersOut<'a> {
     let mut items: Vec<_> = sessions
         .iter()
-        .map(|session| runner(session, Report::read(session, reports), now_ms))
+        .map(|session| {
+            runner_out(
+                session,
+                RunnerReport::from_heartbeat(session, reports),
+                now_ms,
+            )
+        })
         .collect();
     items.sort_by(|a, b| (a.runner, a.session).cmp(&(b.runner, b.session)));
 
     RunnersOut {
         items,
         cursor: None,
-        differences: differences(&live(sessions, reports, now_ms)),
+        differences: differences(&live_runners(sessions, reports, now_ms)),
     }
 }
 
-fn runner(session: &SessionSeen, report: Option<Report>, now_ms: u64) -> RunnerOut<'_> {
+fn runner_out(
+    session: &SessionSnapshot,
+    report: Option<RunnerReport>,
+    now_ms: u64,
+) -> RunnerOut<'_> {
     let info = session.info.as_ref();
     let started_ms = info.map_or(0, |info| info.started_ms);
     let has_report = report.is_some();
@@ -265,17 +295,18 @@ fn runner(session: &SessionSeen, report: Option<Report>, now_ms: u64) -> RunnerO
 
 #[cfg(test)]
 mod tests {
-    use hourhand_fleet::liveness::{FRESH_MS, is_served};
+    use hourhand_fleet::liveness::{LIVENESS_TIMEOUT_MS, is_served};
     use hourhand_fleet::samples::{NOW, counts, name, session};
 
     use super::*;
 
     #[test]
-    fn the_json_of_stats() {
+    fn the_json_of_stats_has_every_field_in_its_order() {
         let counts = counts();
         let sessions = [session(&["order_notify"], 900)];
-        let json = serde_json::to_string(&StatsOut::new(&counts, &sessions, &Reports::new()))
-            .expect("serialises");
+        let json =
+            serde_json::to_string(&StatsOut::new(&counts, &sessions, &ReportsBySession::new()))
+                .expect("serialises");
         let expected = concat!(
             r#"{"queues":[{"queue":"orders","scheduled":3,"ready":2,"running":1,"blocked":7,"dead":4,"#,
             r#""completed":5,"overdue":1,"oldest_due_at":"2026-12-01T08:59:59.999Z","paused":true,"#,
@@ -313,7 +344,7 @@ mod tests {
             queue_counts("nobody-serves", "other", 5_000, 0, false),
         ];
 
-        by_attention(&mut counts, &[session(&["k"], 0)]);
+        sort_queues_by_urgency(&mut counts, &[session(&["k"], 0)]);
         let order: Vec<&str> = counts
             .queues
             .iter()
@@ -327,9 +358,9 @@ mod tests {
     #[test]
     fn a_silent_or_stopping_runner_serves_nothing() {
         let kind = name("order_close");
-        let served = |session: SessionSeen| is_served(&kind, &[session], NOW);
-        assert!(served(session(&["order_close"], FRESH_MS - 1)));
-        assert!(!served(session(&["order_close"], FRESH_MS)));
+        let served = |session: SessionSnapshot| is_served(&kind, &[session], NOW);
+        assert!(served(session(&["order_close"], LIVENESS_TIMEOUT_MS - 1)));
+        assert!(!served(session(&["order_close"], LIVENESS_TIMEOUT_MS)));
         assert!(!served(session(&["other"], 0)));
 
         let mut stopping = session(&["order_close"], 0);
@@ -340,6 +371,6 @@ mod tests {
         known_by_leases_alone.info = None;
         known_by_leases_alone.beat_ms = 0;
         assert!(!served(known_by_leases_alone.clone()));
-        assert!(!runners(&[known_by_leases_alone], &Reports::new(), 5).items[0].live);
+        assert!(!runners_out(&[known_by_leases_alone], &ReportsBySession::new(), 5).items[0].live);
     }
 }

@@ -10,7 +10,7 @@ use serde::{Serialize, Serializer};
 /// A step of a run.
 #[derive(Debug, Serialize, JsonSchema)]
 #[schemars(rename = "Step")]
-pub struct StepOut {
+pub struct RunStepOut {
     /// From 1.
     pub number: usize,
     #[schemars(with = "String", extend("enum" = StepKind::ALL))]
@@ -27,14 +27,14 @@ pub struct StepOut {
     pub attempts: u32,
     /// The start of its last attempt, or of its wait.
     #[serde(rename = "started_at", serialize_with = "serialize_timestamp")]
-    #[schemars(with = "Option<schema::Time>")]
+    #[schemars(with = "Option<schema::TimestampSchema>")]
     pub started_ms: Option<u64>,
     #[serde(rename = "ended_at", serialize_with = "serialize_timestamp")]
-    #[schemars(with = "Option<schema::Time>")]
+    #[schemars(with = "Option<schema::TimestampSchema>")]
     pub ended_ms: Option<u64>,
     /// The end of a sleep, or the timeout of a wait or a call.
     #[serde(rename = "until", serialize_with = "serialize_timestamp")]
-    #[schemars(with = "Option<schema::Time>")]
+    #[schemars(with = "Option<schema::TimestampSchema>")]
     pub until_ms: Option<u64>,
     /// The queue and the id of each child of a call, until the job has completed.
     #[schemars(with = "Vec<Vec<String>>")]
@@ -49,7 +49,7 @@ pub struct StepOut {
     pub holds_failure: bool,
 }
 
-impl StepOut {
+impl RunStepOut {
     /// Its kind and name, such as `wait for "paid"`, or else its number.
     pub fn title(&self) -> String {
         if self.name.is_empty() {
@@ -84,10 +84,10 @@ impl StepOut {
 
 /// Splits the heading off a run's log. Returns the step's number, the step, and the remaining text.
 /// The log of the code after the last step has a number, but no step.
-pub fn of_log<'a>(
-    steps: &'a [StepOut],
+pub fn split_step_log<'a>(
+    steps: &'a [RunStepOut],
     text: &'a str,
-) -> Option<(usize, Option<&'a StepOut>, &'a str)> {
+) -> Option<(usize, Option<&'a RunStepOut>, &'a str)> {
     if steps.is_empty() {
         return None;
     }

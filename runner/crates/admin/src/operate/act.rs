@@ -7,10 +7,11 @@ use std::time::Duration;
 
 use hourhand_core::clock;
 use hourhand_core::job::facts::META_DEADLINE;
-use hourhand_core::job::{Due, JobView, State};
+use hourhand_core::job::{DueTime, JobState, JobView};
 use hourhand_core::names::{JobId, Name};
 use hourhand_store::{
-    Amendment, BATCH_MAX, Change, ChangeJobs, JobIds, JobRef, Operate, StoreError, Verdict,
+    BATCH_MAX, ChangeJobs, JobAmendment, JobChange, JobChangeOutcome, JobRef, OperatorStore,
+    ReservedJobIds, StoreError,
 };
 use hourhand_util::schema;
 use hourhand_util::units::rfc3339;
@@ -20,11 +21,11 @@ use serde::Serialize;
 use super::actions;
 use super::exit::{ActionError, ExitCode};
 use super::find::{
-    locate, not_found, removed_job, removed_jobs, removed_text, state_word, still_follows,
-    superseded,
+    describe_removed_job, earlier_job_warning, locate_job, missing_job_error, removed_job,
+    removed_jobs, state_word, superseded_warning,
 };
-use super::follow::find_same;
-use super::removal::{self, Ties, removes};
+use super::follow::reread_job;
+use super::removal::{self, JobDependencies, cancels_or_deletes};
 
 mod deadline;
 mod reschedule;
@@ -34,17 +35,17 @@ pub use reschedule::reschedule;
 pub use wake::wake;
 
 /// How long a runner may take to release a prefetched job.
-const GIVE_BACK_MAX: Duration = Duration::from_secs(1);
+const RELEASE_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long a runner may take to stop a cancelled job.
-const STOP_MAX: Duration = Duration::from_secs(2);
+const STOP_TIMEOUT: Duration = Duration::from_secs(2);
 /// The pause between two store calls while waiting for a runner.
-const LOOK_EVERY: Duration = Duration::from_millis(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// The outcome of changing one job.
 #[derive(Debug, Serialize, JsonSchema)]
 #[schemars(rename = "Changed")]
-pub struct Answer<'a> {
-    #[schemars(with = "schema::JobId")]
+pub struct JobChangeOut<'a> {
+    #[schemars(with = "schema::JobIdSchema")]
     id: &'a str,
     #[schemars(with = "Option<String>")]
     queue: Option<Name>,
@@ -56,7 +57,7 @@ pub struct Answer<'a> {
     #[schemars(extend("enum" = schema::STATES))]
     pub state: Option<&'static str>,
     /// Until when the id of a deleted job stays taken.
-    #[schemars(with = "Option<schema::Time>")]
+    #[schemars(with = "Option<schema::TimestampSchema>")]
     id_taken_until: Option<String>,
     /// Only if a newer job has taken the id of the retried job, the job waits for an earlier one of its id, or it has steps.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -71,26 +72,26 @@ pub struct Answer<'a> {
 
 /// Changes the jobs with these ids. Returns an answer for each id, in the same order, and the
 /// error that stopped the change midway, if any.
-pub async fn act<'a>(
-    store: &dyn Operate,
-    change: Change,
+pub async fn change_jobs_by_id<'a>(
+    store: &dyn OperatorStore,
+    change: JobChange,
     by: &str,
     ids: &'a [JobId],
     queue: Option<&Name>,
-) -> (Vec<Answer<'a>>, Result<(), ActionError>) {
+) -> (Vec<JobChangeOut<'a>>, Result<(), ActionError>) {
     let untried = |id| {
         let message = format!("{id} was not tried");
-        Answer::new(id, "untried", ExitCode::Unavailable, message)
+        JobChangeOut::new(id, "untried", ExitCode::Unavailable, message)
     };
     let mut answers: Vec<_> = ids.iter().map(untried).collect();
 
     let result = async {
-        for indexes in steps(store, change, ids, queue).await? {
+        for indexes in plan_store_calls(store, change, ids, queue).await? {
             let indexed_ids = indexes
                 .into_iter()
                 .map(|index| (index, &ids[index]))
                 .collect();
-            chunk(store, change, by, indexed_ids, queue, &mut answers).await?;
+            change_chunk(store, change, by, indexed_ids, queue, &mut answers).await?;
         }
         Ok(())
     }
@@ -99,13 +100,13 @@ pub async fn act<'a>(
 }
 
 /// Splits the ids into calls of the store. Returns the indexes of each call's ids.
-async fn steps(
-    store: &dyn Operate,
-    change: Change,
+async fn plan_store_calls(
+    store: &dyn OperatorStore,
+    change: JobChange,
     ids: &[JobId],
     queue: Option<&Name>,
 ) -> Result<Vec<Vec<usize>>, ActionError> {
-    let order_matters = ids.len() > BATCH_MAX && removes(change);
+    let order_matters = ids.len() > BATCH_MAX && cancels_or_deletes(change);
     if !order_matters {
         let indexes = Vec::from_iter(0..ids.len());
         return Ok(indexes.chunks(BATCH_MAX).map(<[_]>::to_vec).collect());
@@ -114,14 +115,22 @@ async fn steps(
     let mut dependencies = Vec::new();
     for id in ids {
         let views = store.find(queue, id).await?;
-        dependencies.push(views.first().map(Ties::of).unwrap_or_default());
+        dependencies.push(
+            views
+                .first()
+                .map(JobDependencies::from_view)
+                .unwrap_or_default(),
+        );
     }
-    Ok(removal::steps(&Vec::from_iter(&dependencies), change))
+    Ok(removal::plan_store_calls(
+        &Vec::from_iter(&dependencies),
+        change,
+    ))
 }
 
 /// Whether a change runs jobs again.
-pub(super) fn requeues(change: Change) -> bool {
-    matches!(change, Change::Requeue | Change::RequeueDead(_))
+pub(super) fn requeues(change: JobChange) -> bool {
+    matches!(change, JobChange::Requeue | JobChange::RequeueDead(_))
 }
 
 /// A job that the caller has named, once its queue is known.
@@ -133,13 +142,13 @@ struct JobToChange<'a> {
 
 /// Changes jobs in one call of the store, and writes each id's answer at its index. After an error
 /// the remaining answers stay as they are.
-async fn chunk<'a>(
-    store: &dyn Operate,
-    change: Change,
+async fn change_chunk<'a>(
+    store: &dyn OperatorStore,
+    change: JobChange,
     by: &str,
     ids: Vec<(usize, &'a JobId)>,
     queue: Option<&Name>,
-    answers: &mut [Answer<'a>],
+    answers: &mut [JobChangeOut<'a>],
 ) -> Result<(), ActionError> {
     let targets = locate_changeable_jobs(store, change, ids, queue, answers).await?;
     if targets.is_empty() {
@@ -152,7 +161,8 @@ async fn chunk<'a>(
         Err(error) => {
             if matches!(error, StoreError::Unreachable(_)) {
                 for target in targets {
-                    answers[target.answer_index] = Answer::unsure(change, target.id, target.job);
+                    answers[target.answer_index] =
+                        JobChangeOut::outcome_unknown(change, target.id, target.job);
                 }
             }
             return Err(error.into());
@@ -168,17 +178,17 @@ async fn chunk<'a>(
         } = target;
 
         // Once the store has failed, don't wait for runners, but still report the changes.
-        if result.is_err() && verdict == Verdict::Asked {
-            answers[answer_index] = Answer::asked(id, job, None);
+        if result.is_err() && verdict == JobChangeOutcome::Asked {
+            answers[answer_index] = JobChangeOut::stop_requested(id, job, None);
             continue;
         }
 
-        match settle(store, change, by, id, job.clone(), verdict).await {
+        match answer_for_verdict(store, change, by, id, job.clone(), verdict).await {
             Ok(answer) => answers[answer_index] = answer,
             Err(error) => {
                 answers[answer_index] = match change {
-                    Change::Cancel(_) => Answer::asked(id, job, None),
-                    _ => Answer::unsure(change, id, job),
+                    JobChange::Cancel(_) => JobChangeOut::stop_requested(id, job, None),
+                    _ => JobChangeOut::outcome_unknown(change, id, job),
                 };
                 result = Err(error.into());
             }
@@ -190,20 +200,22 @@ async fn chunk<'a>(
 /// Finds the queue of each job. A job that is missing, is ambiguous, or would expire after a retry
 /// gets its answer here, and is not returned.
 async fn locate_changeable_jobs<'a>(
-    store: &dyn Operate,
-    change: Change,
+    store: &dyn OperatorStore,
+    change: JobChange,
     ids: Vec<(usize, &'a JobId)>,
     queue: Option<&Name>,
-    answers: &mut [Answer<'a>],
+    answers: &mut [JobChangeOut<'a>],
 ) -> Result<Vec<JobToChange<'a>>, ActionError> {
     let mut targets = Vec::new();
     for (answer_index, id) in ids {
-        let job = match locate(store, queue, id).await {
+        let job = match locate_job(store, queue, id).await {
             Ok(job) => job,
             Err(error) => {
                 answers[answer_index] = match error.code {
-                    ExitCode::NotFound => absent(store, change, queue, id).await?,
-                    ExitCode::Conflict => Answer::new(id, "ambiguous", error.code, error.message),
+                    ExitCode::NotFound => answer_for_missing_job(store, change, queue, id).await?,
+                    ExitCode::Conflict => {
+                        JobChangeOut::new(id, "ambiguous", error.code, error.message)
+                    }
                     _ => return Err(error),
                 };
                 continue;
@@ -211,12 +223,12 @@ async fn locate_changeable_jobs<'a>(
         };
 
         if requeues(change)
-            && let Err(error) = deadline::check(store, &job, Some(change), None).await
+            && let Err(error) = deadline::ensure_can_start(store, &job, Some(change), None).await
         {
             if error.code != ExitCode::Conflict {
                 return Err(error);
             }
-            answers[answer_index] = Answer::conflict(id, error.message);
+            answers[answer_index] = JobChangeOut::conflict(id, error.message);
             continue;
         }
 
@@ -230,18 +242,18 @@ async fn locate_changeable_jobs<'a>(
 }
 
 /// The answer for an id without a record. If the id is still taken, another delete frees it.
-async fn absent<'a>(
-    store: &dyn JobIds,
-    change: Change,
+async fn answer_for_missing_job<'a>(
+    store: &dyn ReservedJobIds,
+    change: JobChange,
     queue: Option<&Name>,
     id: &'a JobId,
-) -> Result<Answer<'a>, StoreError> {
+) -> Result<JobChangeOut<'a>, StoreError> {
     let reservations = removed_jobs(store, queue, id).await?;
     let [reservation] = &reservations[..] else {
-        let error = not_found(store, queue, id).await?;
-        return Ok(Answer {
+        let error = missing_job_error(store, queue, id).await?;
+        return Ok(JobChangeOut {
             queue: queue.cloned(),
-            ..Answer::new(id, "not_found", error.code, error.message)
+            ..JobChangeOut::new(id, "not_found", error.code, error.message)
         });
     };
 
@@ -249,74 +261,78 @@ async fn absent<'a>(
         queue: reservation.queue.clone(),
         id: id.clone(),
     };
-    let frees_id = change.deletes() && (reservation.state == State::Dead || !change.only_if_dead());
+    let frees_id =
+        change.deletes() && (reservation.state == JobState::Dead || !change.only_if_dead());
     if frees_id {
         store.free_ids(std::slice::from_ref(&job)).await?;
         actions::report_job(&job, "deleted, and its id freed");
-        let answer = Answer::done(id, "freed", format!("{id} is free again"));
-        return Ok(Answer {
+        let answer = JobChangeOut::done(id, "freed", format!("{id} is free again"));
+        return Ok(JobChangeOut {
             queue: Some(job.queue),
             ..answer
         });
     }
 
-    let message = removed_text(id, reservation);
-    Ok(Answer {
+    let message = describe_removed_job(id, reservation);
+    Ok(JobChangeOut {
         queue: Some(job.queue),
         state: Some(reservation.state.as_str()),
         id_taken_until: Some(rfc3339(reservation.until_ms)),
-        ..Answer::new(id, "not_found", ExitCode::NotFound, message)
+        ..JobChangeOut::new(id, "not_found", ExitCode::NotFound, message)
     })
 }
 
 /// Turns the store's verdict into an answer. If the store has asked a runner to stop or release the
 /// job, waits for that runner.
-async fn settle<'a>(
-    store: &dyn Operate,
-    change: Change,
+async fn answer_for_verdict<'a>(
+    store: &dyn OperatorStore,
+    change: JobChange,
     by: &str,
     id: &'a JobId,
     job: JobRef,
-    verdict: Verdict,
-) -> Result<Answer<'a>, StoreError> {
+    verdict: JobChangeOutcome,
+) -> Result<JobChangeOut<'a>, StoreError> {
     let verdict = match (verdict, change) {
-        (Verdict::Asked, Change::Cancel(_)) => {
+        (JobChangeOutcome::Asked, JobChange::Cancel(_)) => {
             actions::report_job(&job, "asked to stop");
-            return stopped(store, id, job).await;
+            return wait_until_stopped(store, id, job).await;
         }
-        (Verdict::Asked, _) => change_released(store, &job, change, by).await?,
+        (JobChangeOutcome::Asked, _) => change_job_once_released(store, &job, change, by).await?,
         (verdict, _) => verdict,
     };
 
     let mut answer = match verdict {
-        Verdict::Done => {
+        JobChangeOutcome::Done => {
             actions::report_job(&job, change.done());
-            let mut answer = Answer::done(id, change.done(), format!("{id} {}", change.done()));
-            answer.state = change.state_after().map(State::as_str);
+            let mut answer =
+                JobChangeOut::done(id, change.done(), format!("{id} {}", change.done()));
+            answer.state = change.state_after().map(JobState::as_str);
             if requeues(change) {
-                answer.warning = after_retry(store, &job).await;
+                answer.warning = retry_warning(store, &job).await;
             }
             if change.deletes() {
-                answer.say_if_taken(store, &job).await;
+                answer.add_id_reservation(store, &job).await;
             }
             answer
         }
-        Verdict::Asked => Answer::new(
+        JobChangeOutcome::Asked => JobChangeOut::new(
             id,
             "asked",
             ExitCode::Conflict,
             format!("{id}: its runner did not release it"),
         ),
-        Verdict::NotFound => return absent(store, change, Some(&job.queue), id).await,
-        Verdict::Conflict(state) => {
+        JobChangeOutcome::NotFound => {
+            return answer_for_missing_job(store, change, Some(&job.queue), id).await;
+        }
+        JobChangeOutcome::Conflict(state) => {
             let state = state_word(store, &job.queue, id, state).await;
             let message = match change {
-                Change::RequeueDead(_) | Change::DeleteDead(_) => {
+                JobChange::RequeueDead(_) | JobChange::DeleteDead(_) => {
                     format!("{id} is {state}: expected a dead letter")
                 }
                 _ => format!("{id} is {state}: cannot be {}", change.done()),
             };
-            let mut answer = Answer::conflict(id, message);
+            let mut answer = JobChangeOut::conflict(id, message);
             answer.state = Some(state);
             answer
         }
@@ -331,16 +347,16 @@ async fn settle<'a>(
 ///
 /// # Errors
 /// When there is no such job, it runs, it can't have this payload, it would expire, or the store fails.
-pub async fn edit<'a>(
-    store: &dyn Operate,
+pub async fn edit_job<'a>(
+    store: &dyn OperatorStore,
     job: &'a JobRef,
-    mut amendment: Amendment,
-    deadline: Option<Due>,
+    mut amendment: JobAmendment,
+    deadline: Option<DueTime>,
     by: &str,
-) -> Result<Answer<'a>, ActionError> {
+) -> Result<JobChangeOut<'a>, ActionError> {
     let JobRef { queue, id } = job;
-    let change = amendment.requeue.then_some(Change::Requeue);
-    let deadline_ms = deadline::check(store, job, change, deadline).await?;
+    let change = amendment.requeue.then_some(JobChange::Requeue);
+    let deadline_ms = deadline::ensure_can_start(store, job, change, deadline).await?;
     if deadline.is_some()
         && let Some(ms) = deadline_ms
     {
@@ -370,28 +386,28 @@ pub async fn edit<'a>(
     };
 
     let steps_warning = match &view {
-        Some(view) if amendment.payload.is_some() => super::steps::keeps_its_steps(view),
+        Some(view) if amendment.payload.is_some() => super::steps::payload_edit_warning(view),
         _ => None,
     };
     let warning = if amendment.requeue {
-        after_retry(store, job).await
+        retry_warning(store, job).await
     } else {
         None
     };
 
-    Ok(Answer {
+    Ok(JobChangeOut {
         queue: Some(queue.clone()),
         state,
         warning: steps_warning.or(warning),
-        ..Answer::done(id, "edited", message)
+        ..JobChangeOut::done(id, "edited", message)
     })
 }
 
 /// Amends a job. If a runner has prefetched it, retries until the runner has released it.
 async fn amend_once_released(
-    store: &dyn Operate,
+    store: &dyn OperatorStore,
     job: &JobRef,
-    amendment: &Amendment,
+    amendment: &JobAmendment,
     by: &str,
 ) -> Result<(), ActionError> {
     let JobRef { queue, id } = job;
@@ -401,19 +417,23 @@ async fn amend_once_released(
         let verdict = store
             .amend(job, amendment, by)
             .await
-            .map_err(|error| ActionError::unsure(error, id.as_str(), "edited"))?;
+            .map_err(|error| ActionError::from_store_write(error, id.as_str(), "edited"))?;
 
         match verdict {
-            Verdict::Done => return Ok(()),
-            Verdict::Asked if clock::monotonic().duration_since(began) < GIVE_BACK_MAX => {
-                tokio::time::sleep(LOOK_EVERY).await;
+            JobChangeOutcome::Done => return Ok(()),
+            JobChangeOutcome::Asked
+                if clock::monotonic().duration_since(began) < RELEASE_TIMEOUT =>
+            {
+                tokio::time::sleep(POLL_INTERVAL).await;
             }
-            Verdict::Asked => {
+            JobChangeOutcome::Asked => {
                 let message = format!("{id}: its runner did not release it");
                 return Err(ActionError::conflict(message));
             }
-            Verdict::NotFound => return Err(not_found(store, Some(queue), id).await?),
-            Verdict::Conflict(state) => {
+            JobChangeOutcome::NotFound => {
+                return Err(missing_job_error(store, Some(queue), id).await?);
+            }
+            JobChangeOutcome::Conflict(state) => {
                 return Err(ActionError::conflict(format!(
                     "{id} is {state}: cannot be edited. Wait for its end, or cancel it"
                 )));
@@ -423,28 +443,28 @@ async fn amend_once_released(
 }
 
 /// The warning for a job that was just retried.
-async fn after_retry(store: &dyn Operate, job: &JobRef) -> Option<String> {
-    let superseded_text = superseded(store, job).await;
-    let waiting_text = still_follows(store, job).await;
-    let restart_text = super::steps::starts_again(store, job).await;
+async fn retry_warning(store: &dyn OperatorStore, job: &JobRef) -> Option<String> {
+    let superseded_text = superseded_warning(store, job).await;
+    let waiting_text = earlier_job_warning(store, job).await;
+    let restart_text = super::steps::restarted_run_warning(store, job).await;
 
     superseded_text.or(waiting_text).or(restart_text)
 }
 
-/// Waits up to [`STOP_MAX`] until a cancelled job has stopped, and answers with its state.
-async fn stopped<'a>(
-    store: &dyn Operate,
+/// Waits up to [`STOP_TIMEOUT`] until a cancelled job has stopped, and answers with its state.
+async fn wait_until_stopped<'a>(
+    store: &dyn OperatorStore,
     id: &'a JobId,
     job: JobRef,
-) -> Result<Answer<'a>, StoreError> {
+) -> Result<JobChangeOut<'a>, StoreError> {
     let began = clock::monotonic();
     let mut view = store.find(Some(&job.queue), id).await?.into_iter().next();
     while let Some(last_view) = &view
         && !last_view.state.is_finished()
-        && clock::monotonic().duration_since(began) < STOP_MAX
+        && clock::monotonic().duration_since(began) < STOP_TIMEOUT
     {
-        tokio::time::sleep(LOOK_EVERY).await;
-        view = find_same(store, last_view).await?;
+        tokio::time::sleep(POLL_INTERVAL).await;
+        view = reread_job(store, last_view).await?;
     }
 
     let state = match view {
@@ -455,42 +475,44 @@ async fn stopped<'a>(
     };
     let mut answer = match state {
         // Without a record: retention may have removed it since.
-        Some(State::Cancelled) | None => Answer::done(id, "cancelled", format!("{id} cancelled")),
-        Some(state) if state.is_finished() => {
-            Answer::conflict(id, format!("{id} is {state}: it finished first"))
+        Some(JobState::Cancelled) | None => {
+            JobChangeOut::done(id, "cancelled", format!("{id} cancelled"))
         }
-        Some(state) => return Ok(Answer::asked(id, job, Some(state))),
+        Some(state) if state.is_finished() => {
+            JobChangeOut::conflict(id, format!("{id} is {state}: it finished first"))
+        }
+        Some(state) => return Ok(JobChangeOut::stop_requested(id, job, Some(state))),
     };
 
     answer.queue = Some(job.queue);
-    answer.state = Some(state.unwrap_or(State::Cancelled).as_str());
+    answer.state = Some(state.unwrap_or(JobState::Cancelled).as_str());
     Ok(answer)
 }
 
 /// Changes several jobs. Retries the prefetched ones until their runners have released them, for up
-/// to [`GIVE_BACK_MAX`]. A cancel is never retried.
-pub async fn change_released_all(
+/// to [`RELEASE_TIMEOUT`]. A cancel is never retried.
+pub async fn change_jobs_once_released(
     store: &dyn ChangeJobs,
     jobs: &[JobRef],
-    change: Change,
+    change: JobChange,
     by: &str,
-) -> Result<Vec<Verdict>, StoreError> {
+) -> Result<Vec<JobChangeOutcome>, StoreError> {
     let began = clock::monotonic();
     let mut verdicts = store.change(jobs, change, by).await?;
 
-    if matches!(change, Change::Cancel(_)) {
+    if matches!(change, JobChange::Cancel(_)) {
         return Ok(verdicts);
     }
 
-    while clock::monotonic().duration_since(began) < GIVE_BACK_MAX {
+    while clock::monotonic().duration_since(began) < RELEASE_TIMEOUT {
         let prefetched: Vec<usize> = (0..jobs.len())
-            .filter(|&index| verdicts[index] == Verdict::Asked)
+            .filter(|&index| verdicts[index] == JobChangeOutcome::Asked)
             .collect();
         if prefetched.is_empty() {
             break;
         }
 
-        tokio::time::sleep(LOOK_EVERY).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
         let retried_jobs: Vec<JobRef> = prefetched
             .iter()
             .map(|&index| jobs[index].clone())
@@ -504,17 +526,20 @@ pub async fn change_released_all(
 }
 
 /// Changes one job. If a runner has prefetched it, retries until the runner has released it.
-async fn change_released(
+async fn change_job_once_released(
     store: &dyn ChangeJobs,
     job: &JobRef,
-    change: Change,
+    change: JobChange,
     by: &str,
-) -> Result<Verdict, StoreError> {
-    let verdicts = change_released_all(store, std::slice::from_ref(job), change, by).await?;
-    Ok(verdicts.first().copied().unwrap_or(Verdict::NotFound))
+) -> Result<JobChangeOutcome, StoreError> {
+    let verdicts = change_jobs_once_released(store, std::slice::from_ref(job), change, by).await?;
+    Ok(verdicts
+        .first()
+        .copied()
+        .unwrap_or(JobChangeOutcome::NotFound))
 }
 
-impl<'a> Answer<'a> {
+impl<'a> JobChangeOut<'a> {
     fn new(id: &'a JobId, result: &'static str, code: ExitCode, message: String) -> Self {
         let id = id.as_str();
         Self {
@@ -554,7 +579,11 @@ impl<'a> Answer<'a> {
     ///
     /// # Errors
     /// When the store fails.
-    pub async fn free_id(&mut self, store: &dyn JobIds, id: &JobId) -> Result<(), ActionError> {
+    pub async fn free_id(
+        &mut self,
+        store: &dyn ReservedJobIds,
+        id: &JobId,
+    ) -> Result<(), ActionError> {
         if let Some(queue) = &self.queue
             && self.id_taken_until.is_some()
         {
@@ -571,7 +600,7 @@ impl<'a> Answer<'a> {
     }
 
     /// Adds how long the id of a deleted job stays taken.
-    async fn say_if_taken(&mut self, store: &dyn JobIds, job: &JobRef) {
+    async fn add_id_reservation(&mut self, store: &dyn ReservedJobIds, job: &JobRef) {
         // An error here only makes the answer shorter.
         if let Ok(Some(reservation)) = removed_job(store, &job.queue, &job.id).await {
             let until = rfc3339(reservation.until_ms);
@@ -582,20 +611,20 @@ impl<'a> Answer<'a> {
     }
 
     /// The runner was asked to stop the job. `state` is the last known state.
-    fn asked(id: &'a JobId, job: JobRef, state: Option<State>) -> Self {
+    fn stop_requested(id: &'a JobId, job: JobRef, state: Option<JobState>) -> Self {
         let state_text = state
             .map(|state| format!(" is {state}"))
             .unwrap_or_default();
         let message = format!("{id}{state_text}: its runner was asked to stop it");
         Self {
             queue: Some(job.queue),
-            state: state.map(State::as_str),
+            state: state.map(JobState::as_str),
             ..Self::done(id, "asked", message)
         }
     }
 
     /// The reply of the store was lost.
-    fn unsure(change: Change, id: &'a JobId, job: JobRef) -> Self {
+    fn outcome_unknown(change: JobChange, id: &'a JobId, job: JobRef) -> Self {
         let message = format!("{id} may or may not have been {}", change.done());
         Self {
             queue: Some(job.queue),

@@ -8,14 +8,14 @@
 use std::cell::RefCell;
 
 use futures_util::future::join_all;
-use hourhand_fleet::events::{self, Event, Sort};
+use hourhand_fleet::events::{self, FleetEventRecord, FleetEventType};
 use hourhand_store::{JobRef, Store};
-use hourhand_util::problems::cut_short;
+use hourhand_util::problems::truncate_middle;
 
 use super::exit::ActionError;
 
 tokio::task_local! {
-    static REPORTED: RefCell<Vec<Event>>;
+    static REPORTED: RefCell<Vec<FleetEventRecord>>;
 }
 
 /// Reports a change, such as "queue mail paused".
@@ -26,7 +26,9 @@ pub fn report(text: String) {
 /// Reports the same change of `count` jobs, rows or entries.
 pub fn report_many(count: u64, text: String) {
     if count > 0 {
-        add(Event::new(Sort::Action, text.clone(), text).times(count));
+        merge_into_reported(
+            FleetEventRecord::new(FleetEventType::Action, text.clone(), text).with_count(count),
+        );
     }
 }
 
@@ -35,10 +37,10 @@ pub fn report_many(count: u64, text: String) {
 pub fn report_job(JobRef { queue, id }: &JobRef, done: &str) {
     let name = format!("job in queue {queue} {done}");
     let text = format!("job {id} in queue {queue} {done}");
-    add(Event::new(Sort::Action, name, text));
+    merge_into_reported(FleetEventRecord::new(FleetEventType::Action, name, text));
 }
 
-fn add(event: Event) {
+fn merge_into_reported(event: FleetEventRecord) {
     _ = REPORTED.try_with(|reported| {
         let mut reported = reported.borrow_mut();
         match reported
@@ -46,7 +48,7 @@ fn add(event: Event) {
             .find(|earlier| earlier.name == event.name)
         {
             Some(earlier) => {
-                *earlier = Event {
+                *earlier = FleetEventRecord {
                     count: earlier.count + event.count,
                     ..event
                 }
@@ -57,7 +59,7 @@ fn add(event: Event) {
 }
 
 /// Runs a request, and records the changes that it reports, also if it fails midway.
-pub async fn recorded<T>(store: &dyn Store, by: &str, request: impl Future<Output = T>) -> T {
+pub async fn run_and_record<T>(store: &dyn Store, by: &str, request: impl Future<Output = T>) -> T {
     let request_with_reports = async {
         let answer = request.await;
         (answer, REPORTED.with(RefCell::take))
@@ -71,7 +73,7 @@ pub async fn recorded<T>(store: &dyn Store, by: &str, request: impl Future<Outpu
 }
 
 /// Runs a command, and returns the changes that it reports on this thread.
-pub fn collect<T>(command: impl FnOnce() -> T) -> (T, Vec<Event>) {
+pub fn run_and_collect<T>(command: impl FnOnce() -> T) -> (T, Vec<FleetEventRecord>) {
     REPORTED.sync_scope(RefCell::default(), || {
         let output = command();
         (output, REPORTED.with(RefCell::take))
@@ -80,17 +82,21 @@ pub fn collect<T>(command: impl FnOnce() -> T) -> (T, Vec<Event>) {
 
 /// Stores reported changes as events. The writes are concurrent, so a store that hangs costs only
 /// one timeout.
-pub async fn record(store: &dyn Store, by: &str, reported: Vec<Event>) {
+pub async fn record(store: &dyn Store, by: &str, reported: Vec<FleetEventRecord>) {
     let writes = reported
         .into_iter()
-        .map(|event| events::note(store, event.by(by)));
+        .map(|event| events::record_or_warn(store, event.by(by)));
     join_all(writes).await;
 }
 
 /// Marks an event as seen, which ends its problem. Safe to repeat.
-pub async fn acknowledge(store: &dyn Store, id: &str, by: &str) -> Result<Event, ActionError> {
+pub async fn acknowledge_event(
+    store: &dyn Store,
+    id: &str,
+    by: &str,
+) -> Result<FleetEventRecord, ActionError> {
     events::acknowledge(store, id, by).await?.ok_or_else(|| {
-        ActionError::not_found(cut_short(format!(
+        ActionError::not_found(truncate_middle(format!(
             "there is no event {id:?}, or it has happened again: list the events for its id"
         )))
     })

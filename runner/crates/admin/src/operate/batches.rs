@@ -2,25 +2,25 @@
 
 use hourhand_core::clock::monotonic;
 use hourhand_core::job::BatchScope;
-use hourhand_store::{BatchDeleted, BatchQuery, BatchSeen, Operate, Page};
-use hourhand_util::problems::cut_short;
+use hourhand_store::{BatchQuery, BatchSnapshot, DeleteBatchOutcome, OperatorStore, Page};
+use hourhand_util::problems::truncate_middle;
 
 use super::exit::ActionError;
-use super::search::SEARCH_FOR;
+use super::search::SEARCH_TIME_BUDGET;
 
 /// The batches that a caller may access: all by their stored names, or those of one scope by their
 /// names without the scope's suffix.
-pub struct Reach<'a> {
-    store: &'a dyn Operate,
+pub struct ScopedBatchStore<'a> {
+    store: &'a dyn OperatorStore,
     /// Empty without a scope.
-    suffix: String,
+    scope_suffix: String,
 }
 
-impl<'a> Reach<'a> {
-    pub fn new(store: &'a dyn Operate, scope: Option<&BatchScope>) -> Self {
+impl<'a> ScopedBatchStore<'a> {
+    pub fn new(store: &'a dyn OperatorStore, scope: Option<&BatchScope>) -> Self {
         Self {
             store,
-            suffix: scope.map(BatchScope::suffix).unwrap_or_default().to_owned(),
+            scope_suffix: scope.map(BatchScope::suffix).unwrap_or_default().to_owned(),
         }
     }
 
@@ -32,11 +32,11 @@ impl<'a> Reach<'a> {
         &self,
         limit: usize,
         cursor: Option<String>,
-    ) -> Result<Page<BatchSeen>, ActionError> {
-        self.step("", limit, cursor).await
+    ) -> Result<Page<BatchSnapshot>, ActionError> {
+        self.page_with_prefix("", limit, cursor).await
     }
 
-    /// About `limit` batches whose names begin with `prefix`, as far as they are found within [`SEARCH_FOR`]. The
+    /// About `limit` batches whose names begin with `prefix`, as far as they are found within [`SEARCH_TIME_BUDGET`]. The
     /// first page always has the batch with exactly this name, and may have it twice.
     ///
     /// # Errors
@@ -46,59 +46,62 @@ impl<'a> Reach<'a> {
         prefix: &str,
         limit: usize,
         cursor: Option<String>,
-    ) -> Result<Page<BatchSeen>, ActionError> {
+    ) -> Result<Page<BatchSnapshot>, ActionError> {
         let began = monotonic();
         let mut found = Page {
             items: Vec::new(),
             cursor,
         };
         if found.cursor.is_none() && !prefix.is_empty() {
-            found.items.extend(self.look(prefix).await?);
+            found.items.extend(self.get(prefix).await?);
         }
 
         loop {
-            let page = self.step(prefix, limit, found.cursor).await?;
+            let page = self.page_with_prefix(prefix, limit, found.cursor).await?;
             found.items.extend(page.items);
             found.cursor = page.cursor;
 
-            let is_time_up = monotonic().saturating_duration_since(began) >= SEARCH_FOR;
+            let is_time_up = monotonic().saturating_duration_since(began) >= SEARCH_TIME_BUDGET;
             if found.items.len() >= limit || found.cursor.is_none() || is_time_up {
                 return Ok(found);
             }
         }
     }
 
-    async fn step(
+    async fn page_with_prefix(
         &self,
         prefix: &str,
         limit: usize,
         cursor: Option<String>,
-    ) -> Result<Page<BatchSeen>, ActionError> {
+    ) -> Result<Page<BatchSnapshot>, ActionError> {
         let query = BatchQuery {
             prefix: prefix.to_owned(),
-            suffix: self.suffix.clone(),
+            suffix: self.scope_suffix.clone(),
             limit,
             cursor,
         };
         let Page { items, cursor } = self.store.batches(&query).await?;
 
         Ok(Page {
-            items: items.into_iter().map(|batch| self.plain(batch)).collect(),
+            items: items
+                .into_iter()
+                .map(|batch| self.strip_scope(batch))
+                .collect(),
             cursor,
         })
     }
 
     /// # Errors
     /// When there is no such batch, or the store fails.
-    pub async fn find(&self, name: &str) -> Result<BatchSeen, ActionError> {
-        self.look(name).await?.ok_or_else(|| unknown(name))
+    pub async fn find(&self, name: &str) -> Result<BatchSnapshot, ActionError> {
+        self.get(name).await?.ok_or_else(|| no_such_batch(name))
     }
 
     /// # Errors
     /// When the store fails.
-    pub async fn look(&self, name: &str) -> Result<Option<BatchSeen>, ActionError> {
-        let batch = self.store.batch(&self.stored(name)).await?;
-        Ok(batch.map(|batch| self.plain(batch)))
+    pub async fn get(&self, name: &str) -> Result<Option<BatchSnapshot>, ActionError> {
+        let batch = self.store.batch(&self.stored_name(name)).await?;
+        Ok(batch.map(|batch| self.strip_scope(batch)))
     }
 
     /// Deletes the counts of a batch. Its jobs stay.
@@ -106,9 +109,14 @@ impl<'a> Reach<'a> {
     /// # Errors
     /// When there is no such batch, it is in use, or the store fails.
     pub async fn delete(&self, name: &str) -> Result<(), ActionError> {
-        let unsure =
-            |error| ActionError::unsure(error, &cut_short(format!("batch {name}")), "deleted");
-        let stored_name = self.stored(name);
+        let unsure = |error| {
+            ActionError::from_store_write(
+                error,
+                &truncate_middle(format!("batch {name}")),
+                "deleted",
+            )
+        };
+        let stored_name = self.stored_name(name);
         let outcome = self
             .store
             .delete_batch(&stored_name)
@@ -116,12 +124,12 @@ impl<'a> Reach<'a> {
             .map_err(unsure)?;
 
         let reason = match outcome {
-            BatchDeleted::Done => return Ok(()),
-            BatchDeleted::NotFound => return Err(unknown(name)),
-            BatchDeleted::InUse(BatchSeen { open: 0, .. }) => {
+            DeleteBatchOutcome::Done => return Ok(()),
+            DeleteBatchOutcome::NotFound => return Err(no_such_batch(name)),
+            DeleteBatchOutcome::InUse(BatchSnapshot { open: 0, .. }) => {
                 "its last job waits: cancel it first".to_owned()
             }
-            BatchDeleted::InUse(BatchSeen { open, .. }) => {
+            DeleteBatchOutcome::InUse(BatchSnapshot { open, .. }) => {
                 format!("{open} of its jobs have not ended: wait for them, or cancel them")
             }
         };
@@ -132,12 +140,12 @@ impl<'a> Reach<'a> {
     }
 
     /// The name that the store has for a batch of the caller.
-    pub fn stored(&self, name: &str) -> String {
-        format!("{name}{}", self.suffix)
+    pub fn stored_name(&self, name: &str) -> String {
+        format!("{name}{}", self.scope_suffix)
     }
 
-    fn plain(&self, mut batch: BatchSeen) -> BatchSeen {
-        if let Some(unscoped_name) = batch.name.strip_suffix(&self.suffix) {
+    fn strip_scope(&self, mut batch: BatchSnapshot) -> BatchSnapshot {
+        if let Some(unscoped_name) = batch.name.strip_suffix(&self.scope_suffix) {
             batch.name.truncate(unscoped_name.len());
         }
         batch
@@ -145,11 +153,11 @@ impl<'a> Reach<'a> {
 }
 
 /// Sorts batches by name. A store may list one twice.
-pub fn sort(batches: &mut Vec<BatchSeen>) {
+pub fn sort_and_dedup(batches: &mut Vec<BatchSnapshot>) {
     batches.sort_by(|a, b| a.name.cmp(&b.name));
     batches.dedup_by(|a, b| a.name == b.name);
 }
 
-fn unknown(name: &str) -> ActionError {
-    ActionError::not_found(cut_short(format!("there is no batch {name}")))
+fn no_such_batch(name: &str) -> ActionError {
+    ActionError::not_found(truncate_middle(format!("there is no batch {name}")))
 }

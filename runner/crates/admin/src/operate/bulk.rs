@@ -6,29 +6,33 @@ use std::mem::take;
 use std::str::FromStr;
 use std::time::Duration;
 
-use hourhand_core::job::{Due, JobView, State};
+use hourhand_core::job::{DueTime, JobState, JobView};
 use hourhand_core::spelled;
 use hourhand_store::checks::lasting_record;
-use hourhand_store::operate::listing::{Phase, reached};
+use hourhand_store::operate::listing::{ListingPhase, reached};
 use hourhand_store::{
-    BATCH_MAX, Change, Counted, JobRef, ListQuery, Operate, Page, Retention, StoreError, Verdict,
+    BATCH_MAX, JobChange, JobChangeOutcome, JobRef, ListQuery, OperatorStore, Page, QueueSelection,
+    Retention, StoreError,
 };
 
-use self::order::{Listed, change_step, drop_expired, drop_outdated, steps, sure};
+use self::order::{
+    BulkChangeTarget, change_in_one_call, count_safe_to_retry, drop_expired, drop_superseded,
+    split_into_store_calls,
+};
 use super::act::requeues;
 use super::exit::ActionError;
-use super::search::Wanted;
+use super::search::JobSearchFilter;
 use super::{actions, removal};
 
 pub mod order;
 
 /// How many jobs that [held their keys](Listed::held_key) a retry keeps in memory.
-const HOLDERS_MAX: usize = 100_000;
+const KEY_HOLDERS_MAX: usize = 100_000;
 
 spelled! {
     /// What an operator does to many jobs.
     #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-    pub enum Action {
+    pub enum BulkAction {
         Retry = "retry",
         RunNow = "run-now",
         Cancel = "cancel",
@@ -36,9 +40,9 @@ spelled! {
     }
 }
 
-impl Action {
+impl BulkAction {
     /// The action as a command with `jobs` as its object, such as "Run 3 jobs now".
-    pub fn of(self, jobs: &str) -> String {
+    pub fn imperative_text(self, jobs: &str) -> String {
         match self {
             Self::Retry => format!("Retry {jobs}"),
             Self::RunNow => format!("Run {jobs} now"),
@@ -48,20 +52,20 @@ impl Action {
     }
 
     /// The change of each job. A cancelled job is kept for `retention`.
-    pub fn change(self, retention: Retention) -> Change {
+    pub fn change(self, retention: Retention) -> JobChange {
         match self {
-            Self::Retry => Change::Requeue,
-            Self::RunNow => Change::Reschedule(Due::NOW),
-            Self::Cancel => Change::Cancel(retention),
-            Self::Delete => Change::Delete,
+            Self::Retry => JobChange::Requeue,
+            Self::RunNow => JobChange::Reschedule(DueTime::NOW),
+            Self::Cancel => JobChange::Cancel(retention),
+            Self::Delete => JobChange::Delete,
         }
     }
 
     /// The `named` states that the action applies to, or all that it applies to if none is named. A
     /// retry needs named states, because it would otherwise repeat all completed work.
-    pub fn states(self, named: &[State]) -> Vec<State> {
-        use State::{Cancelled, Completed, Dead, Ready, Running, Scheduled};
-        let applicable: &[State] = match self {
+    pub fn applicable_states(self, named: &[JobState]) -> Vec<JobState> {
+        use JobState::{Cancelled, Completed, Dead, Ready, Running, Scheduled};
+        let applicable: &[JobState] = match self {
             Self::Retry if named.is_empty() => &[],
             Self::Retry => &[Completed, Cancelled, Dead],
             Self::RunNow => &[Scheduled],
@@ -77,7 +81,7 @@ impl Action {
     }
 }
 
-impl FromStr for Action {
+impl FromStr for BulkAction {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
@@ -88,22 +92,24 @@ impl FromStr for Action {
 
 /// The timestamp that separates the existing jobs from those that are enqueued or changed from now
 /// on. It is the store's last complete millisecond, because more may happen in the current one.
-pub async fn cutoff_ms(store: &dyn Operate) -> Result<u64, StoreError> {
+pub async fn cutoff_ms(store: &dyn OperatorStore) -> Result<u64, StoreError> {
     // A job that was enqueued just before this call must fall before the cutoff.
     tokio::time::sleep(Duration::from_millis(1)).await;
 
-    let now_ms = store.counts_of(Counted::None).await?.now_ms;
+    let now_ms = store.counts_of(QueueSelection::None).await?.now_ms;
     Ok(now_ms.saturating_sub(1))
 }
 
 /// Whether a job was in one of these states at `until_ms` already, and has not changed since.
-pub fn was_there(view: &JobView, states: &[State], until_ms: u64) -> bool {
+pub fn is_unchanged_since(view: &JobView, states: &[JobState], until_ms: u64) -> bool {
     // Becoming due and starting leave no event.
     let entered_ms = match view.state {
-        State::Running if !states.contains(&State::Ready) => {
+        JobState::Running if !states.contains(&JobState::Ready) => {
             view.started_us.unwrap_or_default() / 1_000
         }
-        State::Ready | State::Running if !states.contains(&State::Scheduled) => view.due_ms,
+        JobState::Ready | JobState::Running if !states.contains(&JobState::Scheduled) => {
+            view.due_ms
+        }
         _ => 0,
     };
 
@@ -113,12 +119,12 @@ pub fn was_there(view: &JobView, states: &[State], until_ms: u64) -> bool {
 
 /// Whether a job waited for a retry at `until_ms`, and has only failed again since. If the states have running jobs, the retry
 /// may have been running then.
-pub fn was_retrying(view: &JobView, states: &[State], until_ms: u64) -> bool {
+pub fn was_retrying(view: &JobView, states: &[JobState], until_ms: u64) -> bool {
     let last_relevant_event = view
         .history
         .iter()
         .rfind(|event| match event.event.as_str() {
-            "started" if states.contains(&State::Running) => false,
+            "started" if states.contains(&JobState::Running) => false,
             "started" | "retry" => event.at_us / 1_000 <= until_ms,
             _ => true,
         });
@@ -127,41 +133,43 @@ pub fn was_retrying(view: &JobView, states: &[State], until_ms: u64) -> bool {
 
 /// The jobs of a bulk change, counted by outcome.
 #[derive(Debug, Clone, Copy, Default)]
-pub struct Counts {
+pub struct BulkChangeCounts {
     pub done: u64,
     /// Jobs whose runner was asked to stop them.
-    pub asked: u64,
+    pub stop_requested: u64,
     /// Jobs that changed between the listing and their turn.
-    pub changed: u64,
+    pub changed_meanwhile: u64,
     /// Dead letters that are newer than this command.
-    pub later: u64,
+    pub died_later: u64,
     /// Jobs that were not retried, because newer jobs have taken their ids.
-    pub outdated: u64,
+    pub superseded: u64,
     /// Jobs that are past their deadline.
     pub expired: u64,
 }
 
-impl Counts {
+impl BulkChangeCounts {
     /// The sum of both counts.
-    pub fn and(self, other: Self) -> Self {
+    pub fn plus(self, other: Self) -> Self {
         Self {
             done: self.done + other.done,
-            asked: self.asked + other.asked,
-            changed: self.changed + other.changed,
-            later: self.later + other.later,
-            outdated: self.outdated + other.outdated,
+            stop_requested: self.stop_requested + other.stop_requested,
+            changed_meanwhile: self.changed_meanwhile + other.changed_meanwhile,
+            died_later: self.died_later + other.died_later,
+            superseded: self.superseded + other.superseded,
             expired: self.expired + other.expired,
         }
     }
 
     pub fn skipped(self) -> u64 {
-        self.changed + self.later
+        self.changed_meanwhile + self.died_later
     }
 
     /// The warning for the jobs that were left out.
     pub fn warning(self) -> Option<String> {
         let Self {
-            outdated, expired, ..
+            superseded: outdated,
+            expired,
+            ..
         } = self;
 
         let mut texts = Vec::new();
@@ -178,24 +186,26 @@ impl Counts {
         (!texts.is_empty()).then(|| texts.join("; "))
     }
 
-    fn add(&mut self, change: Change, verdict: Verdict) {
+    fn count_verdict(&mut self, change: JobChange, verdict: JobChangeOutcome) {
         match verdict {
-            Verdict::Done => self.done += 1,
-            Verdict::Asked if matches!(change, Change::Cancel(_)) => self.asked += 1,
-            Verdict::Conflict(State::Dead) => self.later += 1,
-            _ => self.changed += 1,
+            JobChangeOutcome::Done => self.done += 1,
+            JobChangeOutcome::Asked if matches!(change, JobChange::Cancel(_)) => {
+                self.stop_requested += 1
+            }
+            JobChangeOutcome::Conflict(JobState::Dead) => self.died_later += 1,
+            _ => self.changed_meanwhile += 1,
         }
     }
 }
 
 /// Whether a job of a list was retried although a newer job has taken its id. Lists name such a job `ID~NUMBER`.
-pub fn is_superseded(job: &JobRef, change: Change, verdict: Verdict) -> bool {
-    requeues(change) && verdict == Verdict::Done && lasting_record(&job.id).is_some()
+pub fn is_superseded(job: &JobRef, change: JobChange, verdict: JobChangeOutcome) -> bool {
+    requeues(change) && verdict == JobChangeOutcome::Done && lasting_record(&job.id).is_some()
 }
 
 /// The warning for jobs that were chosen one by one: for those retried although newer jobs have their ids, and for those that
 /// are past their deadline.
-pub fn warning_text(superseded: u64, expired: u64) -> Option<String> {
+pub fn selection_warning(superseded: u64, expired: u64) -> Option<String> {
     let mut texts = Vec::new();
     if superseded > 0 {
         texts.push(format!(
@@ -203,9 +213,9 @@ pub fn warning_text(superseded: u64, expired: u64) -> Option<String> {
         ));
     }
 
-    let left_out = Counts {
+    let left_out = BulkChangeCounts {
         expired,
-        ..Counts::default()
+        ..BulkChangeCounts::default()
     };
     texts.extend(left_out.warning());
     (!texts.is_empty()).then(|| texts.join("; "))
@@ -218,28 +228,28 @@ pub fn warning_text(superseded: u64, expired: u64) -> Option<String> {
 ///
 /// A retry begins with the oldest, so that the jobs of an ordering key run again in their order.
 pub async fn change_all(
-    store: &dyn Operate,
-    change: Change,
+    store: &dyn OperatorStore,
+    change: JobChange,
     by: &str,
-    (query, filter): (ListQuery, &Wanted),
+    (query, filter): (ListQuery, &JobSearchFilter),
     is_selected: impl Fn(&mut JobView) -> bool,
-    should_continue: impl Fn(Counts) -> bool,
-) -> (Counts, Result<(), ActionError>) {
-    let mut changer = Pages {
+    should_continue: impl Fn(BulkChangeCounts) -> bool,
+) -> (BulkChangeCounts, Result<(), ActionError>) {
+    let mut changer = BulkJobChanger {
         store,
         change,
         by,
         query,
-        wanted: filter,
-        keeps: is_selected,
-        goes_on: should_continue,
-        counts: Counts::default(),
+        filter,
+        is_selected,
+        should_continue,
+        counts: BulkChangeCounts::default(),
     };
 
     let result = if requeues(change) {
-        changer.oldest_first().await
+        changer.change_oldest_first().await
     } else {
-        changer.as_listed().await
+        changer.change_in_list_order().await
     };
     (changer.counts, result)
 }
@@ -253,36 +263,39 @@ enum ListingFreshness {
 }
 
 /// A change of many jobs that is under way.
-struct Pages<'a, K, G> {
-    store: &'a dyn Operate,
-    change: Change,
+struct BulkJobChanger<'a, K, G> {
+    store: &'a dyn OperatorStore,
+    change: JobChange,
     by: &'a str,
     query: ListQuery,
-    wanted: &'a Wanted,
-    keeps: K,
-    goes_on: G,
-    counts: Counts,
+    filter: &'a JobSearchFilter,
+    is_selected: K,
+    should_continue: G,
+    counts: BulkChangeCounts,
 }
 
-impl<K: Fn(&mut JobView) -> bool, G: Fn(Counts) -> bool> Pages<'_, K, G> {
+impl<K: Fn(&mut JobView) -> bool, G: Fn(BulkChangeCounts) -> bool> BulkJobChanger<'_, K, G> {
     fn is_stopped(&self) -> bool {
-        !(self.goes_on)(self.counts)
+        !(self.should_continue)(self.counts)
     }
 
     /// Changes the jobs page by page. A cancel or delete defers the jobs that may block others until
     /// it has listed all waiting jobs: see [`removal`].
-    async fn as_listed(&mut self) -> Result<(), ActionError> {
+    async fn change_in_list_order(&mut self) -> Result<(), ActionError> {
         let mut cursor = None;
         let mut deferred = Vec::new();
 
         loop {
-            let mut page = self.read(cursor).await?;
+            let mut page = self.read_page(cursor).await?;
             cursor = page.cursor;
 
             let position = cursor.as_deref().and_then(reached);
-            let has_more_waiting_jobs = matches!(position, Some((Phase::Waiting, _)));
-            if has_more_waiting_jobs && removal::removes(self.change) {
-                deferred.extend(page.items.extract_if(.., |job| job.ties.may_block()));
+            let has_more_waiting_jobs = matches!(position, Some((ListingPhase::Waiting, _)));
+            if has_more_waiting_jobs && removal::cancels_or_deletes(self.change) {
+                deferred.extend(
+                    page.items
+                        .extract_if(.., |job| job.dependencies.may_block()),
+                );
                 self.apply(&page.items, ListingFreshness::Fresh).await?;
             } else {
                 let freshness = if deferred.is_empty() {
@@ -306,8 +319,8 @@ impl<K: Fn(&mut JobView) -> bool, G: Fn(Counts) -> bool> Pages<'_, K, G> {
     /// again, backwards. These jobs stay in memory between the passes:
     /// - the first page, which has no cursor, and would shift as more jobs end;
     /// - the jobs that [held their keys](Listed::held_key), whose turn may be on an older page.
-    async fn oldest_first(&mut self) -> Result<(), ActionError> {
-        let first_page = self.read(None).await?;
+    async fn change_oldest_first(&mut self) -> Result<(), ActionError> {
+        let first_page = self.read_page(None).await?;
         let mut next_cursor = first_page.cursor;
         let (mut key_holders, newest): (Vec<_>, Vec<_>) =
             first_page.items.into_iter().partition(|job| job.held_key);
@@ -325,15 +338,15 @@ impl<K: Fn(&mut JobView) -> bool, G: Fn(Counts) -> bool> Pages<'_, K, G> {
                 return Ok(());
             }
 
-            let page = self.read(Some(cursor.clone())).await?;
+            let page = self.read_page(Some(cursor.clone())).await?;
             if !page.items.is_empty() {
                 cursors.push(cursor);
             }
 
             key_holders.extend(page.items.into_iter().filter(|job| job.held_key));
-            if key_holders.len() > HOLDERS_MAX {
+            if key_holders.len() > KEY_HOLDERS_MAX {
                 return Err(ActionError::conflict(format!(
-                    "expected at most {HOLDERS_MAX} jobs that were cancelled while they held an ordering key, got more: \
+                    "expected at most {KEY_HOLDERS_MAX} jobs that were cancelled while they held an ordering key, got more: \
                      none of them was retried. Retry one queue at a time, or narrow the filter"
                 )));
             }
@@ -341,19 +354,19 @@ impl<K: Fn(&mut JobView) -> bool, G: Fn(Counts) -> bool> Pages<'_, K, G> {
         }
         key_holders.sort_by_key(|job| Reverse(job.turn));
 
-        let mut jobs: Vec<Listed> = Vec::new();
+        let mut jobs: Vec<BulkChangeTarget> = Vec::new();
         while let Some(cursor) = cursors.pop() {
-            let mut page = self.read(Some(cursor)).await?.items;
+            let mut page = self.read_page(Some(cursor)).await?.items;
             page.retain(|new| !new.held_key && jobs.iter().all(|known| known.job != new.job));
             jobs.extend(page);
 
             let last_turn = jobs.iter().map(|job| job.turn).max().unwrap_or_default();
             let later_holder_count = key_holders.partition_point(|job| job.turn > last_turn);
             let due_holders = key_holders.split_off(later_holder_count);
-            jobs.extend(self.still_kept(due_holders).await?);
+            jobs.extend(self.retain_still_selected(due_holders).await?);
             jobs.sort_by_key(|job| job.turn);
 
-            let deferred = jobs.split_off(sure(&jobs));
+            let deferred = jobs.split_off(count_safe_to_retry(&jobs));
             self.apply(&jobs, ListingFreshness::Fresh).await?;
             jobs = deferred;
             if self.is_stopped() {
@@ -367,7 +380,10 @@ impl<K: Fn(&mut JobView) -> bool, G: Fn(Counts) -> bool> Pages<'_, K, G> {
     }
 
     /// Reads the jobs again, and returns those that the caller's predicate still selects.
-    async fn still_kept<L: Borrow<Listed>>(&self, jobs: Vec<L>) -> Result<Vec<L>, StoreError> {
+    async fn retain_still_selected<L: Borrow<BulkChangeTarget>>(
+        &self,
+        jobs: Vec<L>,
+    ) -> Result<Vec<L>, StoreError> {
         let mut selected = Vec::new();
         for listed in jobs {
             if self.is_stopped() {
@@ -376,7 +392,7 @@ impl<K: Fn(&mut JobView) -> bool, G: Fn(Counts) -> bool> Pages<'_, K, G> {
 
             let JobRef { queue, id } = &listed.borrow().job;
             let mut views = self.store.find(Some(queue), id).await?;
-            if views.iter_mut().any(&self.keeps) {
+            if views.iter_mut().any(&self.is_selected) {
                 selected.push(listed);
             }
         }
@@ -384,19 +400,25 @@ impl<K: Fn(&mut JobView) -> bool, G: Fn(Counts) -> bool> Pages<'_, K, G> {
     }
 
     /// The matching jobs of a page. For a retry, the oldest come first.
-    async fn read(&self, cursor: Option<String>) -> Result<Page<Listed>, StoreError> {
+    async fn read_page(
+        &self,
+        cursor: Option<String>,
+    ) -> Result<Page<BulkChangeTarget>, StoreError> {
         let query = ListQuery {
             cursor,
             limit: BATCH_MAX,
             ..self.query.clone()
         };
-        let Page { mut items, cursor } = self.wanted.list(self.store, &query, &self.keeps).await?;
+        let Page { mut items, cursor } = self
+            .filter
+            .list(self.store, &query, &self.is_selected)
+            .await?;
 
         if requeues(self.change) {
             items.reverse();
         }
         Ok(Page {
-            items: items.iter().map(Listed::from).collect(),
+            items: items.iter().map(BulkChangeTarget::from).collect(),
             cursor,
         })
     }
@@ -404,41 +426,45 @@ impl<K: Fn(&mut JobView) -> bool, G: Fn(Counts) -> bool> Pages<'_, K, G> {
     /// Changes jobs, then counts and reports the outcomes. Stale jobs are read again first.
     async fn apply(
         &mut self,
-        jobs: &[Listed],
+        jobs: &[BulkChangeTarget],
         freshness: ListingFreshness,
     ) -> Result<(), ActionError> {
         let change = self.change;
-        for jobs in steps(jobs, change) {
+        for jobs in split_into_store_calls(jobs, change) {
             let mut jobs = match freshness {
                 ListingFreshness::Fresh => jobs,
-                ListingFreshness::Stale => self.still_kept(jobs).await?,
+                ListingFreshness::Stale => self.retain_still_selected(jobs).await?,
             };
             if self.is_stopped() {
                 break;
             }
 
-            self.counts.outdated += drop_outdated(&mut jobs, change);
+            self.counts.superseded += drop_superseded(&mut jobs, change);
             self.counts.expired += drop_expired(self.store, &mut jobs, change).await?;
 
             let unsure = |error| {
-                ActionError::unsure(error, &format!("up to {} more", jobs.len()), change.done())
+                ActionError::from_store_write(
+                    error,
+                    &format!("up to {} more", jobs.len()),
+                    change.done(),
+                )
             };
-            let verdicts = change_step(self.store, &jobs, change, self.by)
+            let verdicts = change_in_one_call(self.store, &jobs, change, self.by)
                 .await
                 .map_err(unsure)?;
 
-            let affected_before = self.counts.done + self.counts.asked;
+            let affected_before = self.counts.done + self.counts.stop_requested;
             for verdict in verdicts {
-                self.counts.add(change, verdict);
+                self.counts.count_verdict(change, verdict);
             }
-            let affected = self.counts.done + self.counts.asked - affected_before;
-            actions::report_many(affected, self.in_words());
+            let affected = self.counts.done + self.counts.stop_requested - affected_before;
+            actions::report_many(affected, self.describe_change());
         }
         Ok(())
     }
 
     /// Such as "dead letters of kind mail requeued".
-    fn in_words(&self) -> String {
+    fn describe_change(&self) -> String {
         let jobs = if self.change.only_if_dead() {
             "dead letters"
         } else {

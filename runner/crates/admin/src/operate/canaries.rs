@@ -1,12 +1,15 @@
 //! Applies an operator's decision about a canary: share, shadow, promote, abort or restart.
 
 use hourhand_core::names::Name;
-use hourhand_fleet::release_event::note_switch;
+use hourhand_fleet::release_event::record_release_switch;
 use hourhand_fleet::report::LiveRunner;
-use hourhand_handlers::Trial;
-use hourhand_handlers::canary::{Canaries, Canary, Promotion, Ramp, State, Versions, What};
-use hourhand_handlers::which_serves::Source;
-use hourhand_store::{Counted, Store};
+use hourhand_handlers::CanaryTrial;
+use hourhand_handlers::canary::{
+    CanariesRecord, Canary, CanaryEventType, CanaryRamp, CanaryState, CanaryVersions,
+    PromotionStatus,
+};
+use hourhand_handlers::which_serves::ServingVersionSource;
+use hourhand_store::{QueueSelection, Store};
 
 use crate::operate::actions;
 use crate::operate::exit::ActionError;
@@ -14,15 +17,15 @@ use crate::operate::exit::ActionError;
 mod runners;
 mod show;
 
-pub use runners::followed;
-pub use show::{CanaryOut, all, show};
+pub use runners::wait_until_runners_follow;
+pub use show::{CanaryOut, find_canary, list_canaries};
 
 /// How often a change is tried when runners change the record too.
-const TRIES: usize = 10;
+const MAX_WRITE_ATTEMPTS: usize = 10;
 
 /// An operator's decision about a canary.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Decision {
+pub enum CanaryDecision {
     /// The candidate runs this share of the jobs, in percent, until an operator changes it.
     Share(u8),
     /// The candidate reruns finished jobs, without side effects.
@@ -36,25 +39,25 @@ pub enum Decision {
 }
 
 /// A decision that was written to the store.
-pub struct Decided {
+pub struct StoredCanaryDecision {
     /// The kind or module that the operator has named.
     kind: Name,
     kinds: Vec<Name>,
-    versions: Versions,
+    versions: CanaryVersions,
     /// `None` after a restart.
-    state: Option<State>,
+    state: Option<CanaryState>,
     /// The version of the canaries record that contains the decision.
-    record: u64,
+    record_version: u64,
 }
 
 /// One module's stored canary, and the candidates that the live runners report for it.
-struct Module<'a> {
+struct ModuleCanaryStatus<'a> {
     name: &'a Name,
     kinds: Vec<Name>,
     /// Its latest canary.
     canary: Option<Canary>,
     /// The different candidates of the runners, without those that are promoted already.
-    trials: Vec<Trial>,
+    trials: Vec<CanaryTrial>,
     live: &'a [LiveRunner],
 }
 
@@ -68,39 +71,41 @@ struct Module<'a> {
 ///
 /// # Errors
 /// When no live runner has a candidate, the runners differ, or the store is unavailable.
-pub async fn decide(
+pub async fn apply_decision(
     store: &dyn Store,
     name: &Name,
-    decision: &Decision,
+    decision: &CanaryDecision,
     (by, may_wait): (&str, bool),
     expected_mark: Option<&str>,
-) -> Result<Option<Decided>, ActionError> {
+) -> Result<Option<StoredCanaryDecision>, ActionError> {
     let (state, percent) = match decision {
-        Decision::Share(percent) => (Some(State::Running), *percent),
-        Decision::Shadow => (Some(State::Shadow), 0),
-        Decision::Promote => (Some(State::Promoted), 0),
-        Decision::Abort => (Some(State::Aborted), 0),
-        Decision::Restart => (None, 0),
+        CanaryDecision::Share(percent) => (Some(CanaryState::Running), *percent),
+        CanaryDecision::Shadow => (Some(CanaryState::Shadow), 0),
+        CanaryDecision::Promote => (Some(CanaryState::Promoted), 0),
+        CanaryDecision::Abort => (Some(CanaryState::Aborted), 0),
+        CanaryDecision::Restart => (None, 0),
     };
     let awaits_next_candidate =
-        may_wait && !matches!(decision, Decision::Abort | Decision::Restart);
+        may_wait && !matches!(decision, CanaryDecision::Abort | CanaryDecision::Restart);
 
-    for _ in 0..TRIES {
+    for _ in 0..MAX_WRITE_ATTEMPTS {
         let stored = store.canaries().await?;
-        let mut canaries = Canaries::read(&stored.record)?;
-        let live = hourhand_fleet::runners::live(store).await?;
-        let now_ms = store.counts_of(Counted::None).await?.now_ms;
+        let mut canaries = CanariesRecord::parse(&stored.record)?;
+        let live = hourhand_fleet::runners::read_live(store).await?;
+        let now_ms = store.counts_of(QueueSelection::None).await?.now_ms;
 
         let record_version = (!awaits_next_candidate).then_some(stored.version);
-        let status = Module::find(name, &canaries, &live, record_version);
-        let expected_canary = expected_mark.map(|mark| status.marked(mark)).transpose()?;
-        let Some(Trial {
+        let status = ModuleCanaryStatus::find(name, &canaries, &live, record_version);
+        let expected_canary = expected_mark
+            .map(|mark| status.canary_with_mark(mark))
+            .transpose()?;
+        let Some(CanaryTrial {
             module,
             kinds,
             versions,
             drops_steps,
             ..
-        }) = status.subject(decision, may_wait)?
+        }) = status.select_trial(decision, may_wait)?
         else {
             return Ok(None);
         };
@@ -112,19 +117,19 @@ pub async fn decide(
                 versions.stable_name()
             )));
         }
-        if *decision == Decision::Promote {
-            super::open_runs::check(store, &drops_steps, &[]).await?;
+        if *decision == CanaryDecision::Promote {
+            super::open_runs::ensure_not_stranded(store, &drops_steps, &[]).await?;
         }
 
         if let Some(state) = state {
             // A new share always begins a new canary.
-            let has_updated_canary =
-                state != State::Running && canaries.decide(&kinds, &versions, state, now_ms, by);
+            let has_updated_canary = state != CanaryState::Running
+                && canaries.decide(&kinds, &versions, state, now_ms, by);
             if !has_updated_canary {
-                let ramp = Ramp::fixed(percent);
+                let ramp = CanaryRamp::fixed(percent);
                 let canary = Canary::new(versions.clone(), ramp, now_ms, stored.version + 1);
                 let module = (!module.is_empty()).then_some(module);
-                canaries.begin(&kinds, canary.of_module(module).in_state(state), by);
+                canaries.begin(&kinds, canary.with_module(module).with_state(state), by);
             }
         } else {
             canaries.forget(&kinds, &versions);
@@ -133,7 +138,7 @@ pub async fn decide(
         let previous_release = canaries.releases.current().cloned();
         let has_switched = canaries.release_promoted(now_ms);
         let written = store
-            .change_canaries(stored.version, &canaries.record())
+            .change_canaries(stored.version, &canaries.to_json())
             .await?;
         let Some(record_version) = written else {
             continue;
@@ -141,17 +146,18 @@ pub async fn decide(
 
         if has_switched {
             let current_release = canaries.releases.current();
-            note_switch(store, previous_release.as_ref(), current_release, Some(by)).await;
+            record_release_switch(store, previous_release.as_ref(), current_release, Some(by))
+                .await;
         } else {
-            let new_state = state.map_or("restarted", State::as_str);
+            let new_state = state.map_or("restarted", CanaryState::as_str);
             actions::report(format!("canary of {name}: {new_state}"));
         }
-        return Ok(Some(Decided {
+        return Ok(Some(StoredCanaryDecision {
             kind: name.clone(),
             kinds,
             versions,
             state,
-            record: record_version,
+            record_version,
         }));
     }
 
@@ -162,11 +168,13 @@ pub async fn decide(
 
 /// A token that identifies a canary's state, its versions and when that state began. A later
 /// decision sends it back. A step of the ramp doesn't change it, so that an abort still succeeds.
-fn mark_of(canary: &Canary) -> String {
-    let last_state_change = canary
-        .events
-        .iter()
-        .rfind(|event| !matches!(event.what, What::Raised | What::Waiting));
+fn state_mark(canary: &Canary) -> String {
+    let last_state_change = canary.events.iter().rfind(|event| {
+        !matches!(
+            event.what,
+            CanaryEventType::Raised | CanaryEventType::Waiting
+        )
+    });
     let begun_ms = last_state_change.map_or(canary.since_ms, |event| event.at_ms);
 
     format!(
@@ -179,23 +187,28 @@ fn mark_of(canary: &Canary) -> String {
 
 /// Whether this is the mark of a promoted canary.
 pub fn is_promoted(mark: &str) -> bool {
-    mark.split(':').next() == Some(State::Promoted.as_str())
+    mark.split(':').next() == Some(CanaryState::Promoted.as_str())
 }
 
 /// Whether a live runner serves the candidate only because of this promotion.
-fn can_withdraw(live: &[LiveRunner], kinds: &[Name], Canary { versions, .. }: &Canary) -> bool {
+fn can_undo_promotion(
+    live: &[LiveRunner],
+    kinds: &[Name],
+    Canary { versions, .. }: &Canary,
+) -> bool {
     live.iter()
         .filter(|runner| !runner.has_releases())
         .any(|runner| {
-            let serves_by_promotion = runner.serving(kinds).is_some_and(|serving| {
-                serving.source == Source::Promoted && versions.is_candidate(&serving.version)
+            let serves_by_promotion = runner.stable_version(kinds).is_some_and(|serving| {
+                serving.source == ServingVersionSource::Promoted
+                    && versions.is_candidate(&serving.version)
             });
             serves_by_promotion || runner.has_trial(kinds, versions)
         })
 }
 
 /// The latest canary of a kind, or else of the module with that name.
-fn known<'a>(canaries: &'a Canaries, name: &Name) -> Option<(&'a Name, &'a Canary)> {
+fn latest_canary<'a>(canaries: &'a CanariesRecord, name: &Name) -> Option<(&'a Name, &'a Canary)> {
     if let Some(of_kind) = canaries.latest(std::slice::from_ref(name)) {
         return Some(of_kind);
     }
@@ -208,7 +221,7 @@ fn known<'a>(canaries: &'a Canaries, name: &Name) -> Option<(&'a Name, &'a Canar
 
 /// The kinds that share a canary with `name`, which is a kind or else a module. The reports of the
 /// runners take precedence over the stored record.
-fn canary_kinds(name: &Name, canaries: &Canaries, live: &[LiveRunner]) -> Vec<Name> {
+fn canary_kinds(name: &Name, canaries: &CanariesRecord, live: &[LiveRunner]) -> Vec<Name> {
     let is_kind = live.iter().any(|runner| runner.info.kinds.contains(name));
 
     let reported_trial = live
@@ -220,18 +233,18 @@ fn canary_kinds(name: &Name, canaries: &Canaries, live: &[LiveRunner]) -> Vec<Na
         return trial.kinds.clone();
     }
 
-    match known(canaries, name) {
+    match latest_canary(canaries, name) {
         Some((_, canary)) if !is_kind || canary.kinds.contains(name) => canary.kinds.clone(),
         _ => vec![name.clone()],
     }
 }
 
-impl<'a> Module<'a> {
+impl<'a> ModuleCanaryStatus<'a> {
     /// Collects the canary and the candidates of a kind or a module. With `record_version`, a promoted
     /// candidate counts too if a handlers directory has ended its promotion.
     fn find(
         name: &'a Name,
-        canaries: &Canaries,
+        canaries: &CanariesRecord,
         live: &'a [LiveRunner],
         record_version: Option<u64>,
     ) -> Self {
@@ -239,12 +252,13 @@ impl<'a> Module<'a> {
 
         let open_trial = |runner: &LiveRunner| {
             let trial = runner.trial(&kinds)?;
-            let is_promoted = canaries.promotion(&kinds, &trial.versions) == Promotion::Stands;
+            let is_promoted =
+                canaries.promotion(&kinds, &trial.versions) == PromotionStatus::InEffect;
             let is_open = !is_promoted
                 || record_version.is_some_and(|version| runner.has_taken_promotions(version));
             is_open.then_some(trial)
         };
-        let mut trials: Vec<Trial> = live.iter().filter_map(open_trial).collect();
+        let mut trials: Vec<CanaryTrial> = live.iter().filter_map(open_trial).collect();
 
         // Runners of 0.2 come last, and match the runner before them.
         trials.sort_by(|a, b| b.versions.cmp(&a.versions));
@@ -265,14 +279,14 @@ impl<'a> Module<'a> {
     }
 
     /// Its canary, if that still has this mark.
-    fn marked(&self, mark: &str) -> Result<&Canary, ActionError> {
+    fn canary_with_mark(&self, mark: &str) -> Result<&Canary, ActionError> {
         let name = self.name;
         let canary = self
             .canary
             .as_ref()
             .ok_or_else(|| ActionError::not_found(format!("{name} has no canary")))?;
 
-        let current_mark = mark_of(canary);
+        let current_mark = state_mark(canary);
         if current_mark != mark {
             return Err(ActionError::conflict(format!(
                 "the canary of {name} has changed from {mark} to {current_mark}: nothing was done. Look at it again"
@@ -282,8 +296,12 @@ impl<'a> Module<'a> {
     }
 
     /// The versions that a decision is about; `None` if there is nothing to restart.
-    fn subject(&self, decision: &Decision, may_wait: bool) -> Result<Option<Trial>, ActionError> {
-        let recorded = self.canary.as_ref().map(|canary| Trial {
+    fn select_trial(
+        &self,
+        decision: &CanaryDecision,
+        may_wait: bool,
+    ) -> Result<Option<CanaryTrial>, ActionError> {
+        let recorded = self.canary.as_ref().map(|canary| CanaryTrial {
             module: canary.module.clone().unwrap_or_default(),
             kinds: self.kinds.clone(),
             versions: canary.versions.clone(),
@@ -293,40 +311,40 @@ impl<'a> Module<'a> {
         let promoted = self
             .canary
             .as_ref()
-            .filter(|canary| canary.state == State::Promoted);
+            .filter(|canary| canary.state == CanaryState::Promoted);
 
         let mut trials = self.trials.clone();
         if let Some(promoted) = promoted {
             let follows_promoted =
-                |trial: &Trial| trial.versions.stable == promoted.versions.candidate;
+                |trial: &CanaryTrial| trial.versions.stable == promoted.versions.candidate;
 
             // A candidate beside another version than the promoted one is not the next candidate:
             // its runner differs from the others.
-            let is_stray = |trial: &Trial| {
+            let is_stray = |trial: &CanaryTrial| {
                 !follows_promoted(trial) && !promoted.versions.matches(&trial.versions)
             };
             let has_only_strays = !trials.is_empty() && trials.iter().all(is_stray);
-            if has_only_strays && can_withdraw(self.live, &self.kinds, promoted) {
+            if has_only_strays && can_undo_promotion(self.live, &self.kinds, promoted) {
                 trials.extend(recorded.clone());
             }
 
             // Once a runner has the next candidate, an abort is about that one, whatever other
             // runners have.
-            if *decision == Decision::Abort && self.trials.iter().any(follows_promoted) {
+            if *decision == CanaryDecision::Abort && self.trials.iter().any(follows_promoted) {
                 trials.retain(follows_promoted);
                 if trials.len() > 1 {
-                    return Err(self.differs(&trials));
+                    return Err(self.versions_differ_error(&trials));
                 }
             }
         }
 
         let trial = match (&trials[..], decision, recorded, promoted) {
             ([trial], ..) => trial.clone(),
-            (trials, Decision::Restart, recorded, _) => {
+            (trials, CanaryDecision::Restart, recorded, _) => {
                 return Ok(recorded.or(trials.first().cloned()));
             }
-            (_, Decision::Abort, _, Some(promoted))
-                if !can_withdraw(self.live, &self.kinds, promoted) =>
+            (_, CanaryDecision::Abort, _, Some(promoted))
+                if !can_undo_promotion(self.live, &self.kinds, promoted) =>
             {
                 return Err(ActionError::conflict(format!(
                     "{} was promoted, and no live runner can go back from it by an abort: it is their stable version by now, or \
@@ -335,35 +353,39 @@ impl<'a> Module<'a> {
                     self.name
                 )));
             }
-            (_, Decision::Abort, Some(recorded), _) => recorded,
+            (_, CanaryDecision::Abort, Some(recorded), _) => recorded,
             ([], _, Some(recorded), Some(promoted))
-                if !may_wait && can_withdraw(self.live, &self.kinds, promoted) =>
+                if !may_wait && can_undo_promotion(self.live, &self.kinds, promoted) =>
             {
                 recorded
             }
-            ([], ..) => return Err(self.has_no_candidate()),
-            _ => return Err(self.differs(&trials)),
+            ([], ..) => return Err(self.no_candidate_error()),
+            _ => return Err(self.versions_differ_error(&trials)),
         };
 
-        self.check_open(&trial.versions, decision)?;
+        self.ensure_undecided(&trial.versions, decision)?;
         Ok(Some(trial))
     }
 
     /// Rejects a decision about a candidate that is already promoted or given up. Most probably the
     /// runners have not loaded the next candidate yet.
-    fn check_open(&self, versions: &Versions, decision: &Decision) -> Result<(), ActionError> {
+    fn ensure_undecided(
+        &self,
+        versions: &CanaryVersions,
+        decision: &CanaryDecision,
+    ) -> Result<(), ActionError> {
         let Some(canary) = &self.canary else {
             return Ok(());
         };
 
         let is_decided = match decision {
-            Decision::Share(_) | Decision::Shadow => {
-                canary.state == State::Promoted || canary.is_given_up()
+            CanaryDecision::Share(_) | CanaryDecision::Shadow => {
+                canary.state == CanaryState::Promoted || canary.was_aborted_after_running()
             }
-            Decision::Promote => canary.is_given_up(),
-            Decision::Abort | Decision::Restart => false,
+            CanaryDecision::Promote => canary.was_aborted_after_running(),
+            CanaryDecision::Abort | CanaryDecision::Restart => false,
         };
-        if !is_decided || !canary.versions.has_candidate_of(versions) {
+        if !is_decided || !canary.versions.has_same_candidate(versions) {
             return Ok(());
         }
 
@@ -376,7 +398,7 @@ impl<'a> Module<'a> {
         )))
     }
 
-    fn has_no_candidate(&self) -> ActionError {
+    fn no_candidate_error(&self) -> ActionError {
         let name = self.name;
         let module = self
             .canary
@@ -397,8 +419,8 @@ impl<'a> Module<'a> {
         ))
     }
 
-    fn differs(&self, trials: &[Trial]) -> ActionError {
-        let describe_versions = |trial: &Trial| {
+    fn versions_differ_error(&self, trials: &[CanaryTrial]) -> ActionError {
+        let describe_versions = |trial: &CanaryTrial| {
             format!(
                 "{} beside {}",
                 trial.versions.candidate_name(),

@@ -1,16 +1,16 @@
 //! Dead letters, grouped by error.
 
 use hourhand_core::job::JobView;
-use hourhand_core::outcome::Reason;
+use hourhand_core::outcome::FailureReason;
 
 /// Longest text of a group, in characters.
 const KEY_CHARS_MAX: usize = 160;
 /// The group of dead letters without an error.
-pub const OTHER: &str = "(other)";
+pub const NO_ERROR_GROUP: &str = "(other)";
 /// A short number after one of these words is a code, and tells errors apart.
-const BEFORE_CODE: &str = "http status statuscode code exit errno error signal sqlstate";
+const WORDS_BEFORE_CODE: &str = "http status statuscode code exit errno error signal sqlstate";
 /// After one of these, only an error status of HTTP is a code.
-const BEFORE_STATUS: &str = "answered returned responded response received got with";
+const WORDS_BEFORE_HTTP_STATUS: &str = "answered returned responded response received got with";
 /// The longest code: an SQLSTATE.
 const CODE_CHARS_MAX: usize = 5;
 /// A word of this length with a digit inside is an id.
@@ -18,15 +18,15 @@ const ID_CHARS_MIN: usize = 8;
 
 /// Dead letters that are counted together.
 #[derive(Debug)]
-pub struct Group {
+pub struct DeadLetterGroup {
     pub count: u64,
     pub first_ms: u64,
     pub last_ms: u64,
 }
 
-impl Group {
+impl DeadLetterGroup {
     /// An empty group, whose first job dies at this time.
-    pub fn from(at_ms: u64) -> Self {
+    pub fn starting_at(at_ms: u64) -> Self {
         Self {
             count: 0,
             first_ms: at_ms,
@@ -45,30 +45,32 @@ impl Group {
 pub fn error_group(view: &JobView) -> String {
     match &view.error {
         Some(error) => format!("{}: {}", error.reason, error_key(&error.message)),
-        None => OTHER.to_owned(),
+        None => NO_ERROR_GROUP.to_owned(),
     }
 }
 
 /// The reason and the first line of the error, with `#` for codes too: the released form of `dead list --by error --json`.
-pub fn coarse_group(view: &JobView) -> String {
+pub fn coarse_error_group(view: &JobView) -> String {
     let Some(error) = &view.error else {
-        return OTHER.to_owned();
+        return NO_ERROR_GROUP.to_owned();
     };
     let line = error.message.lines().next().unwrap_or_default();
-    format!("{}: {}", error.reason, without_numbers(&error_key(line)))
+    format!("{}: {}", error.reason, mask_numbers(&error_key(line)))
 }
 
 /// The failure reason with which the text begins, if it has the form of an error group.
 pub(super) fn reason_of_group(text: &str) -> Option<&str> {
     let (word, _) = text.split_once(':')?;
-    let is_reason = Reason::ALL.iter().any(|reason| reason.as_str() == word);
+    let is_reason = FailureReason::ALL
+        .iter()
+        .any(|reason| reason.as_str() == word);
     is_reason.then_some(word)
 }
 
 /// Whether this is the text of the job's group, in either form. A table doesn't show spaces at its end.
-pub(super) fn is_of_group(view: &JobView, text: &str) -> bool {
+pub(super) fn is_in_error_group(view: &JobView, text: &str) -> bool {
     let text = text.trim_end();
-    error_group(view).trim_end() == text || coarse_group(view).trim_end() == text
+    error_group(view).trim_end() == text || coarse_error_group(view).trim_end() == text
 }
 
 /// The first line of a message. If that ends with a colon, as a panic's does, the second line follows.
@@ -99,12 +101,12 @@ fn error_key(message: &str) -> String {
 
         key += gap;
         let has_digit = word.contains(|c: char| c.is_ascii_digit());
-        if !has_digit || is_code(previous_word, gap, word) {
+        if !has_digit || is_error_code(previous_word, gap, word) {
             key += word;
         } else if word.chars().all(|c| c.is_ascii_hexdigit() || c == '-') {
             key.push('#');
         } else {
-            let parts: Vec<_> = word.split('-').map(without_id).collect();
+            let parts: Vec<_> = word.split('-').map(mask_id).collect();
             key += &parts.join("-");
         }
 
@@ -117,7 +119,7 @@ fn error_key(message: &str) -> String {
 
 /// Whether a word with a digit is an error code. Only its context shows that: `HTTP 402` has a code,
 /// and `order 402` has none.
-fn is_code(previous_word: &str, gap: &str, word: &str) -> bool {
+fn is_error_code(previous_word: &str, gap: &str, word: &str) -> bool {
     let follows = |words: &str| {
         words
             .split(' ')
@@ -125,7 +127,7 @@ fn is_code(previous_word: &str, gap: &str, word: &str) -> bool {
     };
 
     let is_short = word.len() <= CODE_CHARS_MAX && !word.contains(char::is_lowercase);
-    if follows(BEFORE_CODE) && is_short && !gap.contains(['/', '#', '.', ',']) {
+    if follows(WORDS_BEFORE_CODE) && is_short && !gap.contains(['/', '#', '.', ',']) {
         return true;
     }
 
@@ -133,19 +135,19 @@ fn is_code(previous_word: &str, gap: &str, word: &str) -> bool {
     let is_http_error_status = word
         .parse()
         .is_ok_and(|status: u16| (400..600).contains(&status));
-    is_http_error_status && (follows(BEFORE_STATUS) || stands_alone && !follows("id"))
+    is_http_error_status && (follows(WORDS_BEFORE_HTTP_STATUS) || stands_alone && !follows("id"))
 }
 
 /// `#` for an id. In any other word, such as `250ms`, only the numbers become `#`.
-fn without_id(word: &str) -> String {
+fn mask_id(word: &str) -> String {
     let is_digit = |c: char| c.is_ascii_digit();
     if word.len() >= ID_CHARS_MIN && word.trim_start_matches(is_digit).contains(is_digit) {
         return "#".to_owned();
     }
-    without_numbers(word)
+    mask_numbers(word)
 }
 
-fn without_numbers(text: &str) -> String {
+fn mask_numbers(text: &str) -> String {
     let mut chars: Vec<char> = text.chars().collect();
     chars.dedup_by(|a, b| a.is_ascii_digit() && b.is_ascii_digit());
     chars
@@ -159,7 +161,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn errors_that_differ_in_numbers_are_one() {
+    fn error_key_masks_numbers_and_is_one_short_line() {
         assert_eq!(
             error_key("bad id 7 at src/lib.rs:10:5\nmore"),
             "bad id # at src/lib.rs:#:#"

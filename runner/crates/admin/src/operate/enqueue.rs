@@ -1,40 +1,42 @@
 //! Why a job was not enqueued, or may not have been.
 
 use hourhand_client::EnqueueError;
-use hourhand_core::job::{Due, IdUntil, NewJob, OnConflict};
+use hourhand_core::job::{DueTime, IdReservation, NewJob, OnConflict};
 use hourhand_core::names::JobId;
-use hourhand_store::{Enqueued, FindJobs, IdMemory};
+use hourhand_store::{EnqueueReply, FindJobs, IdRetention};
 
 use super::exit::ActionError;
 
 /// The error of a failed enqueue. If the job may have been stored, it adds whether a repeat is safe.
-pub fn unsure(error: EnqueueError, job: &NewJob) -> ActionError {
+pub fn explain_error(error: EnqueueError, job: &NewJob) -> ActionError {
     let subject = job.id.as_ref().map_or("the job", JobId::as_str);
-    unsure_of_all(error, subject, std::slice::from_ref(job))
+    explain_error_for_jobs(error, subject, std::slice::from_ref(job))
 }
 
-/// Like [`unsure`], for all jobs of a call. `subject` names them in the message.
-pub fn unsure_of_all(error: EnqueueError, subject: &str, jobs: &[NewJob]) -> ActionError {
+/// Like [`explain_error`], for all jobs of a call. `subject` names them in the message.
+pub fn explain_error_for_jobs(error: EnqueueError, subject: &str, jobs: &[NewJob]) -> ActionError {
     if !error.is_unsure() {
         return error.into();
     }
 
-    let repeat_can_duplicate = jobs.iter().any(|job| job.id.is_none() || frees_its_id(job));
+    let repeat_can_duplicate = jobs
+        .iter()
+        .any(|job| job.id.is_none() || frees_id_early(job));
     let advice = if repeat_can_duplicate {
         "a repeat can run a job twice, so check with `hourhand job list` first"
     } else {
         "repeat the same call. A job then writes twice only if the store loses it after its start; in a Redis failover, \
          wait_replicas on the runners prevents that"
     };
-    ActionError::from(error).and(&format!(
+    ActionError::from(error).with_line(&format!(
         "{subject} may or may not have been enqueued: {advice}"
     ))
 }
 
 /// Whether a repeat can create a second job as soon as this one has ended. After a deadline that is a time, the repeat expires too.
-pub fn frees_its_id(job: &NewJob) -> bool {
+pub fn frees_id_early(job: &NewJob) -> bool {
     // A run keeps only the first event of a name and id.
-    if job.facts().event().is_some() {
+    if job.facts().event_name().is_some() {
         return false;
     }
     if matches!(
@@ -44,18 +46,22 @@ pub fn frees_its_id(job: &NewJob) -> bool {
         return true;
     }
 
-    let default_reservation_ms = IdMemory::default().age_ms;
+    let default_reservation_ms = IdRetention::default().age_ms;
     let has_short_reservation = match job.facts().id_until() {
         None => false,
-        Some(IdUntil::For(ms)) => ms < default_reservation_ms,
+        Some(IdReservation::For(ms)) => ms < default_reservation_ms,
         Some(_) => true,
     };
     has_short_reservation
-        || matches!(job.facts().deadline(), Some(Due::In(ms)) if ms < default_reservation_ms)
+        || matches!(job.facts().deadline(), Some(DueTime::In(ms)) if ms < default_reservation_ms)
 }
 
 /// The error for a job whose id another one has.
-pub async fn conflict(store: &dyn FindJobs, job: &NewJob, answer: &Enqueued) -> ActionError {
+pub async fn id_conflict_error(
+    store: &dyn FindJobs,
+    job: &NewJob,
+    answer: &EnqueueReply,
+) -> ActionError {
     ActionError::conflict(hourhand_client::conflict::explain(store, job, answer).await)
 }
 
@@ -97,7 +103,7 @@ mod tests {
             ),
         ] {
             let error = StoreError::Unreachable("away".to_owned()).into();
-            let message = unsure_of_all(error, "both", &[plain.clone(), job]).message;
+            let message = explain_error_for_jobs(error, "both", &[plain.clone(), job]).message;
             assert!(message.contains(advice), "{message}");
         }
     }

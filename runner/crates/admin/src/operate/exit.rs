@@ -3,7 +3,7 @@
 use std::fmt;
 
 use hourhand_client::{EnqueueError, SpoolError};
-use hourhand_config::Problems;
+use hourhand_config::ValidationErrors;
 use hourhand_store::StoreError;
 
 /// Exit codes of every command.
@@ -65,18 +65,18 @@ impl ActionError {
 
     /// The error of a store call that changes `subject`. If the reply was lost, the message adds that
     /// `subject` may have been `done`.
-    pub fn unsure(error: StoreError, subject: &str, done: &str) -> Self {
+    pub fn from_store_write(error: StoreError, subject: &str, done: &str) -> Self {
         let is_reply_lost = matches!(error, StoreError::Unreachable(_));
         let error = Self::from(error);
         if is_reply_lost {
-            error.and(&format!("{subject} may or may not have been {done}"))
+            error.with_line(&format!("{subject} may or may not have been {done}"))
         } else {
             error
         }
     }
 
     /// Appends a line to the message.
-    pub fn and(self, line: &str) -> Self {
+    pub fn with_line(self, line: &str) -> Self {
         Self {
             message: format!("{}\n{line}", self.message),
             ..self
@@ -93,20 +93,20 @@ impl ActionError {
 }
 
 /// Why a job was not changed.
-pub struct Refusal {
+pub struct JobChangeError {
     pub error: ActionError,
     /// The state of the job, if that is the cause.
-    pub state: Option<hourhand_core::job::State>,
+    pub state: Option<hourhand_core::job::JobState>,
 }
 
-impl From<ActionError> for Refusal {
+impl From<ActionError> for JobChangeError {
     fn from(error: ActionError) -> Self {
         Self { error, state: None }
     }
 }
 
-impl From<Refusal> for ActionError {
-    fn from(refusal: Refusal) -> Self {
+impl From<JobChangeError> for ActionError {
+    fn from(refusal: JobChangeError) -> Self {
         refusal.error
     }
 }
@@ -117,8 +117,8 @@ impl fmt::Display for ActionError {
     }
 }
 
-impl From<Problems> for ActionError {
-    fn from(problems: Problems) -> Self {
+impl From<ValidationErrors> for ActionError {
+    fn from(problems: ValidationErrors) -> Self {
         Self::usage(problems.to_string())
     }
 }
@@ -167,7 +167,7 @@ impl From<StoreError> for ActionError {
 }
 
 /// The error of a flag with a wrong value.
-pub fn flag(flag: &str, message: &str) -> ActionError {
+pub fn flag_error(flag: &str, message: &str) -> ActionError {
     ActionError::usage(format!("{flag}: {message}"))
 }
 
@@ -176,9 +176,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_name_that_speaks_of_passwords_does_not_put_the_store_out_of_reach() {
+    fn only_a_login_error_counts_as_unavailable_not_the_word_password() {
         let login = StoreError::caused_by(
-            hourhand_store::Cause::Login,
+            hourhand_store::StoreErrorCause::Login,
             StoreError::Refused,
             "h wants a password",
         );

@@ -1,31 +1,34 @@
 //! Finding jobs by id. An id stays taken for a while after the record of its job was removed.
 
-use hourhand_core::job::{JobView, Key, State};
+use hourhand_core::job::{ConcurrencyKey, JobState, JobView};
 use hourhand_core::names::{JobId, Name};
-use hourhand_fleet::delay::Delay;
-use hourhand_fleet::report::{LiveRunner, live};
-use hourhand_fleet::work::{LATELY, Runs};
+use hourhand_fleet::delay::DelayCause;
+use hourhand_fleet::report::{LiveRunner, live_runners};
+use hourhand_fleet::work::{AttemptCounts, RECENT_MINUTES};
 use hourhand_store::checks::{is_lasting_name_of, lasting_name};
-use hourhand_store::{Counted, FindJobs, JobIds, JobRef, KeptId, Lane, Operate, Store, StoreError};
+use hourhand_store::{
+    FindJobs, JobRef, Lane, OperatorStore, QueueSelection, ReservedJobId, ReservedJobIds, Store,
+    StoreError,
+};
 use hourhand_util::units::rfc3339;
 use serde::Serialize;
 
 use super::exit::ActionError;
-use super::steps::{awaited, steps_of};
-use crate::json::waits_out::{WaitOut, doing, waits_for};
+use super::steps::{describe_parked_step, read_steps};
+use crate::json::waits_out::{WaitReasonOut, describe_predecessor, wait_reasons};
 
 /// A job whose record was removed, but whose id is still reserved.
 #[derive(Debug, Serialize)]
-pub struct RemovedOut<'a> {
+pub struct RemovedJobOut<'a> {
     id: &'a str,
     queue: Name,
-    state: State,
+    state: JobState,
     due_at: String,
     id_taken_until: String,
 }
 
-impl<'a> RemovedOut<'a> {
-    pub fn new(id: &'a JobId, reserved: KeptId) -> Self {
+impl<'a> RemovedJobOut<'a> {
+    pub fn new(id: &'a JobId, reserved: ReservedJobId) -> Self {
         Self {
             id: id.as_str(),
             queue: reserved.queue,
@@ -38,10 +41,10 @@ impl<'a> RemovedOut<'a> {
 
 /// Finished jobs with this id whose records were removed: at most one per queue.
 pub async fn removed_jobs(
-    store: &dyn JobIds,
+    store: &dyn ReservedJobIds,
     queue: Option<&Name>,
     id: &JobId,
-) -> Result<Vec<KeptId>, StoreError> {
+) -> Result<Vec<ReservedJobId>, StoreError> {
     let reserved = store.kept_ids(queue, id).await?;
     Ok(reserved
         .into_iter()
@@ -51,15 +54,15 @@ pub async fn removed_jobs(
 
 /// The finished job with this id in this queue, if its record was removed.
 pub async fn removed_job(
-    store: &dyn JobIds,
+    store: &dyn ReservedJobIds,
     queue: &Name,
     id: &JobId,
-) -> Result<Option<KeptId>, StoreError> {
+) -> Result<Option<ReservedJobId>, StoreError> {
     Ok(removed_jobs(store, Some(queue), id).await?.pop())
 }
 
 /// The error for an id that is in several queues.
-pub fn ambiguous<'a>(id: &JobId, queues: impl Iterator<Item = &'a Name>) -> ActionError {
+pub fn ambiguous_id_error<'a>(id: &JobId, queues: impl Iterator<Item = &'a Name>) -> ActionError {
     let queues: Vec<&str> = queues.map(Name::as_str).collect();
     ActionError::conflict(format!(
         "{id} is in several queues: name the queue, one of {}",
@@ -68,8 +71,8 @@ pub fn ambiguous<'a>(id: &JobId, queues: impl Iterator<Item = &'a Name>) -> Acti
 }
 
 /// Describes a job whose record was removed.
-pub fn removed_text(id: &JobId, reserved: &KeptId) -> String {
-    let KeptId { queue, state, .. } = reserved;
+pub fn describe_removed_job(id: &JobId, reserved: &ReservedJobId) -> String {
+    let ReservedJobId { queue, state, .. } = reserved;
     let until = rfc3339(reserved.until_ms);
     format!(
         "{id} in queue {queue} is {state} and its record is gone: its id is taken until {until}"
@@ -80,14 +83,14 @@ pub fn removed_text(id: &JobId, reserved: &KeptId) -> String {
 ///
 /// # Errors
 /// When there is none, or in several queues.
-pub async fn locate(
-    store: &dyn Operate,
+pub async fn locate_job(
+    store: &dyn OperatorStore,
     queue: Option<&Name>,
     id: &JobId,
 ) -> Result<JobRef, ActionError> {
     let queue = match queue {
         Some(queue) => queue.clone(),
-        None => find(store, None, id).await?.job.queue,
+        None => find_job(store, None, id).await?.job.queue,
     };
     Ok(JobRef {
         queue,
@@ -99,35 +102,38 @@ pub async fn locate(
 ///
 /// # Errors
 /// When there is none, or in several queues.
-pub async fn find(
-    store: &dyn Operate,
+pub async fn find_job(
+    store: &dyn OperatorStore,
     queue: Option<&Name>,
     id: &JobId,
 ) -> Result<JobView, ActionError> {
     let mut views = store.find(queue, id).await?;
     match views.len() {
-        0 => Err(not_found(store, queue, id).await?),
+        0 => Err(missing_job_error(store, queue, id).await?),
         1 => Ok(views.swap_remove(0)),
-        _ => Err(ambiguous(id, views.iter().map(|view| &view.job.queue))),
+        _ => Err(ambiguous_id_error(
+            id,
+            views.iter().map(|view| &view.job.queue),
+        )),
     }
 }
 
-pub fn no_job(id: &JobId, queue: &Name) -> ActionError {
+pub fn no_such_job(id: &JobId, queue: &Name) -> ActionError {
     ActionError::not_found(format!("there is no job {id} in queue {queue}"))
 }
 
 /// The error for an id without a job. The id may belong to a job whose record was removed.
-pub async fn not_found(
-    store: &dyn JobIds,
+pub async fn missing_job_error(
+    store: &dyn ReservedJobIds,
     queue: Option<&Name>,
     id: &JobId,
 ) -> Result<ActionError, StoreError> {
     let removed = removed_jobs(store, queue, id).await?;
     Ok(match (&removed[..], queue) {
-        ([], Some(queue)) => no_job(id, queue),
+        ([], Some(queue)) => no_such_job(id, queue),
         ([], None) => ActionError::not_found(format!("there is no job {id}")),
-        ([reserved], _) => ActionError::not_found(removed_text(id, reserved)),
-        (several, _) => ambiguous(id, several.iter().map(|reserved| &reserved.queue)),
+        ([reserved], _) => ActionError::not_found(describe_removed_job(id, reserved)),
+        (several, _) => ambiguous_id_error(id, several.iter().map(|reserved| &reserved.queue)),
     })
 }
 
@@ -135,30 +141,33 @@ pub async fn not_found(
 ///
 /// # Errors
 /// When the store fails.
-pub async fn what_waits(
+pub async fn read_wait_reasons(
     store: &dyn Store,
     view: &JobView,
-) -> Result<(Vec<WaitOut>, u64), StoreError> {
+) -> Result<(Vec<WaitReasonOut>, u64), StoreError> {
     if view.state.is_finished() {
-        return Ok((Vec::new(), store.counts_of(Counted::None).await?.now_ms));
+        return Ok((
+            Vec::new(),
+            store.counts_of(QueueSelection::None).await?.now_ms,
+        ));
     }
 
     let queue = &view.job.queue;
     let registered = store.registered().await?;
-    let (counts, backlogs) = store.counts_by_lane(Counted::One(queue)).await?;
+    let (counts, backlogs) = store.counts_by_lane(QueueSelection::One(queue)).await?;
     let now_ms = counts.now_ms;
     let is_paused = counts
         .queues
         .iter()
         .any(|counts| counts.queue == *queue && counts.paused);
-    let runners = live(&registered.sessions, &registered.reports, now_ms);
+    let runners = live_runners(&registered.sessions, &registered.reports, now_ms);
 
     let blocked_by = view
         .blocked
         .as_ref()
         .and_then(|blocked| blocked.by.as_ref());
     let predecessor = match (view.job.key(), blocked_by) {
-        (Some(Key::Ordering(_)), Some(id)) => store.find(Some(queue), id).await?.pop(),
+        (Some(ConcurrencyKey::Ordering(_)), Some(id)) => store.find(Some(queue), id).await?.pop(),
         _ => None,
     };
 
@@ -174,29 +183,29 @@ pub async fn what_waits(
         _ => None,
     };
 
-    let mut waits = waits_for(
+    let mut waits = wait_reasons(
         view,
         predecessor.as_ref(),
         &runners,
         is_paused,
         overdue_lane,
     );
-    let wait = |reason, message| WaitOut { reason, message };
+    let wait = |reason, message| WaitReasonOut { reason, message };
 
-    if let Some(message) = awaited(&steps_of(store, view).await?, now_ms) {
+    if let Some(message) = describe_parked_step(&read_steps(store, view).await?, now_ms) {
         let was_rescheduled = view
             .history
             .last()
             .is_some_and(|event| event.event == "rescheduled");
-        waits.retain(|wait| wait.reason != Delay::DueTime || was_rescheduled);
-        waits.insert(0, wait(Delay::Step, message));
+        waits.retain(|wait| wait.reason != DelayCause::DueTime || was_rescheduled);
+        waits.insert(0, wait(DelayCause::Step, message));
     }
-    if let Some(earlier) = earlier_job(store, view).await? {
-        waits.insert(0, wait(Delay::Key, earlier_job_text(&earlier)));
+    if let Some(earlier) = unfinished_earlier_job(store, view).await? {
+        waits.insert(0, wait(DelayCause::Key, earlier_job_text(&earlier)));
     }
     if let Some(by_ms) = missed_start_deadline_ms(store, view, now_ms).await? {
         let message = format!("a runner to end it: it can't start by {}", rfc3339(by_ms));
-        waits.insert(0, wait(Delay::Expired, message));
+        waits.insert(0, wait(DelayCause::Expired, message));
     }
 
     Ok((waits, now_ms))
@@ -209,21 +218,23 @@ async fn recent_runs_if_failing(
     kind: &Name,
     runners: &[LiveRunner],
     now_ms: u64,
-) -> Result<Runs, StoreError> {
+) -> Result<AttemptCounts, StoreError> {
     let is_failing = runners
         .iter()
         .filter_map(|runner| runner.work())
         .any(|work| work.failing.contains_key(kind));
     if !is_failing {
-        return Ok(Runs::default());
+        return Ok(AttemptCounts::default());
     }
 
-    let first_minute = (now_ms / 60_000 + 1).saturating_sub(LATELY);
+    let first_minute = (now_ms / 60_000 + 1).saturating_sub(RECENT_MINUTES);
     let minutes = store.runs_since(first_minute).await?;
     let minutes_of_kind = minutes
         .iter()
         .filter(|minute| minute.kind == kind.as_str() && !minute.is_of_canary());
-    Ok(Runs::sum(minutes_of_kind.map(Runs::of)))
+    Ok(AttemptCounts::sum(
+        minutes_of_kind.map(AttemptCounts::from_minute),
+    ))
 }
 
 /// The time by which a waiting job has to start, if it can no longer do so.
@@ -240,7 +251,7 @@ async fn missed_start_deadline_ms(
     };
 
     // An untouched job has the earliest deadline. Checking that one first saves a read.
-    if view.state == State::Running || missed_deadline(true).is_none() {
+    if view.state == JobState::Running || missed_deadline(true).is_none() {
         return Ok(None);
     }
 
@@ -259,14 +270,14 @@ fn earlier_job_text(earlier: &JobView) -> String {
     format!(
         "the earlier job of its id: {} goes first{}",
         earlier.job.id,
-        doing(earlier)
+        describe_predecessor(earlier)
     )
 }
 
 /// The warning for a retry of this job, if it waits for an earlier job of its id.
-pub async fn still_follows(store: &dyn FindJobs, job: &JobRef) -> Option<String> {
+pub async fn earlier_job_warning(store: &dyn FindJobs, job: &JobRef) -> Option<String> {
     let view = store.find(Some(&job.queue), &job.id).await.ok()?.pop()?;
-    let earlier = earlier_job(store, &view).await.ok()??;
+    let earlier = unfinished_earlier_job(store, &view).await.ok()??;
     Some(format!(
         "{} waits for {}",
         job.id,
@@ -275,8 +286,12 @@ pub async fn still_follows(store: &dyn FindJobs, job: &JobRef) -> Option<String>
 }
 
 /// An unfinished job that had this job's id before. Claims postpone this job until that one ends.
-async fn earlier_job(store: &dyn FindJobs, view: &JobView) -> Result<Option<JobView>, StoreError> {
-    let may_wait = view.attempt == 0 && !matches!(view.job.key(), Some(Key::Ordering(_)));
+async fn unfinished_earlier_job(
+    store: &dyn FindJobs,
+    view: &JobView,
+) -> Result<Option<JobView>, StoreError> {
+    let may_wait =
+        view.attempt == 0 && !matches!(view.job.key(), Some(ConcurrencyKey::Ordering(_)));
     if !may_wait {
         return Ok(None);
     }
@@ -297,9 +312,9 @@ pub async fn state_word(
     store: &dyn FindJobs,
     queue: &Name,
     id: &JobId,
-    state: State,
+    state: JobState,
 ) -> &'static str {
-    if state != State::Ready {
+    if state != JobState::Ready {
         return state.as_str();
     }
 
@@ -312,7 +327,7 @@ pub async fn state_word(
 }
 
 /// The warning for a retry of this job, if a newer job has its id.
-pub async fn superseded(store: &dyn FindJobs, job: &JobRef) -> Option<String> {
+pub async fn superseded_warning(store: &dyn FindJobs, job: &JobRef) -> Option<String> {
     let (id, _) = job.id.as_str().rsplit_once('~')?;
     let id = JobId::new(id).ok()?;
     if !is_lasting_name_of(&job.id, &id) {

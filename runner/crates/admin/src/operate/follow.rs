@@ -4,15 +4,15 @@ use std::time::Duration;
 
 use hourhand_core::effects::META_PARENT;
 use hourhand_core::job::facts::{META_DEADLINE, META_EVENT, META_EXPIRES};
-use hourhand_core::job::{IdUntil, JobView, NewJob, State, awaited, facts, id_until};
-use hourhand_core::steps::event::Delivery;
+use hourhand_core::job::{IdReservation, JobState, JobView, NewJob, awaited, facts, id_until};
+use hourhand_core::steps::event::EventDeliveryResult;
 use hourhand_store::checks::{is_lasting_name_of, unique_id};
-use hourhand_store::{Disposition, Enqueued, FindJobs, JobRef, ListQuery, StoreError};
+use hourhand_store::{EnqueueDisposition, EnqueueReply, FindJobs, JobRef, ListQuery, StoreError};
 
 /// The page size of the search for a job whose id a newer job has taken.
-const PAGE: usize = 200;
+const SEARCH_PAGE_SIZE: usize = 200;
 /// How many pages of unfinished jobs that search reads at most.
-const PAGES_MAX: usize = 25;
+const SEARCH_PAGES_MAX: usize = 25;
 const FIRST_POLL_INTERVAL: Duration = Duration::from_millis(5);
 const MAX_POLL_INTERVAL: Duration = Duration::from_millis(250);
 
@@ -28,43 +28,43 @@ pub fn make_awaited(job: &mut NewJob) -> Result<(), StoreError> {
 }
 
 /// Reads a job again, even if a newer job has its id by now. `None` if its record was removed.
-pub async fn find_same(
+pub async fn reread_job(
     store: &dyn FindJobs,
     view: &JobView,
 ) -> Result<Option<JobView>, StoreError> {
-    Followed::seen(view).read(store).await
+    JobPoller::from_view(view).read(store).await
 }
 
 /// Reads one job repeatedly, and finds it also after a newer job has taken its id.
-pub struct Followed {
-    pub place: JobRef,
+pub struct JobPoller {
+    pub job: JobRef,
     /// The start of its source: a spool appends to it.
-    source: String,
+    source_prefix: String,
     /// Known once the job was read. Until then, its due time tells it from others of its source.
     enqueued_ms: Option<u64>,
     due_ms: u64,
-    yields_early: bool,
+    can_lose_id_early: bool,
     /// Whether a newer job with its id can have taken its place, instead of coming after it.
     is_replaceable: bool,
     /// Whether the caller has sent an event, and the store has kept an earlier one instead.
     pub is_repeat: bool,
-    pause: Duration,
+    poll_interval: Duration,
 }
 
 /// Whether a newer job can take the id of a job before its end.
-fn yields_early(meta: &[(String, String)]) -> bool {
-    id_until(meta) == Some(IdUntil::Started)
+fn can_lose_id_early(meta: &[(String, String)]) -> bool {
+    id_until(meta) == Some(IdReservation::Started)
         || meta
             .iter()
             .any(|(key, _)| [META_DEADLINE, META_EXPIRES, META_EVENT].contains(&key.as_str()))
 }
 
-impl Followed {
+impl JobPoller {
     /// The job that has the id after this enqueue.
-    pub fn enqueued(job: &NewJob, answer: &Enqueued) -> Self {
+    pub fn after_enqueue(job: &NewJob, answer: &EnqueueReply) -> Self {
         let is_own = matches!(
             answer.disposition,
-            Disposition::Created | Disposition::Replaced
+            EnqueueDisposition::Created | EnqueueDisposition::Replaced
         );
         let source_prefix = if is_own {
             job.source.clone()
@@ -73,43 +73,44 @@ impl Followed {
         };
 
         Self {
-            place: JobRef {
+            job: JobRef {
                 queue: job.queue.clone(),
                 id: answer.id.clone(),
             },
-            source: source_prefix,
+            source_prefix,
             enqueued_ms: None,
             due_ms: answer.due_ms,
-            yields_early: yields_early(&job.meta),
+            can_lose_id_early: can_lose_id_early(&job.meta),
             is_replaceable: true,
-            is_repeat: !is_own && job.facts().event().is_some(),
-            pause: FIRST_POLL_INTERVAL,
+            is_repeat: !is_own && job.facts().event_name().is_some(),
+            poll_interval: FIRST_POLL_INTERVAL,
         }
     }
 
-    pub fn seen(view: &JobView) -> Self {
+    pub fn from_view(view: &JobView) -> Self {
         let job = &view.job;
         Self {
-            place: JobRef {
+            job: JobRef {
                 queue: job.queue.clone(),
                 id: job.id.clone(),
             },
-            source: job.source.clone(),
+            source_prefix: job.source.clone(),
             enqueued_ms: Some(job.enqueued_ms),
             due_ms: view.due_ms,
-            yields_early: yields_early(&job.meta),
+            can_lose_id_early: can_lose_id_early(&job.meta),
             // This includes a running job, which can fail and be replaced between two reads.
-            is_replaceable: view.attempt == 0 || id_until(&job.meta) != Some(IdUntil::Started),
+            is_replaceable: view.attempt == 0
+                || id_until(&job.meta) != Some(IdReservation::Started),
             is_repeat: false,
-            pause: FIRST_POLL_INTERVAL,
+            poll_interval: FIRST_POLL_INTERVAL,
         }
     }
 
     /// Reads the job, or the one that has replaced it. `None` if its record was removed.
     pub async fn read(&mut self, store: &dyn FindJobs) -> Result<Option<JobView>, StoreError> {
-        let JobRef { queue, id } = &self.place;
+        let JobRef { queue, id } = &self.job;
         let view = match store.find(Some(queue), id).await?.pop() {
-            Some(other) if !self.is(&other) => {
+            Some(other) if !self.is_same_job(&other) => {
                 // A job that this one enqueued under the same id has not replaced it.
                 let own_path = format!("{queue}/{id}");
                 let is_follow_up = other
@@ -119,7 +120,7 @@ impl Followed {
                     .any(|(key, parent)| key == META_PARENT && *parent == own_path);
                 let is_replacement = self.is_replaceable && !is_follow_up;
 
-                let original = self.renamed(store).await?;
+                let original = self.find_renamed(store).await?;
                 original.or(is_replacement.then_some(other))
             }
             view => view,
@@ -129,56 +130,61 @@ impl Followed {
         };
 
         *self = Self {
-            pause: self.pause,
+            poll_interval: self.poll_interval,
             is_repeat: self.is_repeat,
-            ..Self::seen(&view)
+            ..Self::from_view(&view)
         };
 
         // The result is that of the earlier event. The caller's own event was only a repeat.
-        let to_result = |delivery: Delivery| Some(format!("{:?}", delivery.as_str()).into());
-        let is_event_stored = [Delivery::Delivered, Delivery::Late]
+        let to_result =
+            |delivery: EventDeliveryResult| Some(format!("{:?}", delivery.as_str()).into());
+        let is_event_stored = [EventDeliveryResult::Delivered, EventDeliveryResult::Late]
             .map(to_result)
             .contains(&view.result);
         if self.is_repeat && is_event_stored {
-            view.result = to_result(Delivery::Repeat);
+            view.result = to_result(EventDeliveryResult::Repeat);
         }
         Ok(Some(view))
     }
 
-    fn is(&self, JobView { job, due_ms, .. }: &JobView) -> bool {
+    fn is_same_job(&self, JobView { job, due_ms, .. }: &JobView) -> bool {
         match self.enqueued_ms {
-            Some(ms) => job.enqueued_ms == ms && job.source == self.source,
-            None => *due_ms == self.due_ms && job.source.starts_with(&self.source),
+            Some(ms) => job.enqueued_ms == ms && job.source == self.source_prefix,
+            None => *due_ms == self.due_ms && job.source.starts_with(&self.source_prefix),
         }
     }
 
     /// Searches for the job under its name `ID~NUMBER`, which only lists show.
-    async fn renamed(&self, store: &dyn FindJobs) -> Result<Option<JobView>, StoreError> {
-        use State::{Cancelled, Completed, Dead, Ready, Running, Scheduled};
+    async fn find_renamed(&self, store: &dyn FindJobs) -> Result<Option<JobView>, StoreError> {
+        use JobState::{Cancelled, Completed, Dead, Ready, Running, Scheduled};
 
         // The searches follow a job's lifecycle, so they find it even if its state changes meanwhile.
         let mut searches = Vec::new();
-        if self.yields_early {
-            let waiting_pages = if self.is_replaceable { 1 } else { PAGES_MAX };
-            searches.push((vec![Running], PAGES_MAX));
+        if self.can_lose_id_early {
+            let waiting_pages = if self.is_replaceable {
+                1
+            } else {
+                SEARCH_PAGES_MAX
+            };
+            searches.push((vec![Running], SEARCH_PAGES_MAX));
             searches.push((vec![Scheduled, Ready], waiting_pages));
-            searches.push((vec![Running], PAGES_MAX));
+            searches.push((vec![Running], SEARCH_PAGES_MAX));
         }
         searches.push((vec![Completed, Cancelled, Dead], 1));
 
         for (states, max_pages) in searches {
-            let queue = Some(self.place.queue.clone());
+            let queue = Some(self.job.queue.clone());
             let mut query = ListQuery {
                 queue,
                 states,
-                limit: PAGE,
+                limit: SEARCH_PAGE_SIZE,
                 ..ListQuery::default()
             };
 
             for _ in 0..max_pages {
                 let page = store.list(&query).await?;
                 let is_polled_job = |view: &JobView| {
-                    is_lasting_name_of(&view.job.id, &self.place.id) && self.is(view)
+                    is_lasting_name_of(&view.job.id, &self.job.id) && self.is_same_job(view)
                 };
                 if let Some(view) = page.items.into_iter().find(is_polled_job) {
                     return Ok(Some(view));
@@ -192,8 +198,8 @@ impl Followed {
     }
 
     /// The pause before the next read. It grows with each call.
-    pub fn pause(&mut self) -> Duration {
-        let next = (self.pause * 3 / 2).min(MAX_POLL_INTERVAL);
-        std::mem::replace(&mut self.pause, next)
+    pub fn next_poll_interval(&mut self) -> Duration {
+        let next = (self.poll_interval * 3 / 2).min(MAX_POLL_INTERVAL);
+        std::mem::replace(&mut self.poll_interval, next)
     }
 }

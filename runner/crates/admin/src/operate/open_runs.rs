@@ -2,7 +2,7 @@
 
 use std::collections::HashSet;
 
-use hourhand_core::job::State;
+use hourhand_core::job::JobState;
 use hourhand_core::names::Name;
 use hourhand_store::{FindJobs, ListQuery, StoreError};
 
@@ -16,7 +16,7 @@ const PAGE_SIZE: usize = 500;
 ///
 /// # Errors
 /// With the number of open runs, or when the store is unavailable.
-pub async fn check(
+pub async fn ensure_not_stranded(
     store: &dyn FindJobs,
     before: &[Name],
     after: &[Name],
@@ -37,7 +37,7 @@ pub async fn check(
 async fn count_open_runs(store: &dyn FindJobs, kind: &Name) -> Result<usize, StoreError> {
     let mut query = ListQuery {
         kind: Some(kind.clone()),
-        states: vec![State::Scheduled, State::Ready, State::Running],
+        states: vec![JobState::Scheduled, JobState::Ready, JobState::Running],
         limit: PAGE_SIZE,
         ..ListQuery::default()
     };

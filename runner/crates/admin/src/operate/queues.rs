@@ -1,45 +1,48 @@
 //! Reads, pauses and resumes queues.
 
 use hourhand_core::names::Name;
-use hourhand_store::{CountJobs, Counted, Counts, Operate, QueueCounts, Registered, SessionSeen};
+use hourhand_store::{
+    CountJobs, NamespaceCounts, OperatorStore, QueueCounts, QueueSelection, RegisteredSessions,
+    SessionSnapshot,
+};
 use hourhand_util::schema;
 use schemars::JsonSchema;
 use serde::Serialize;
 
 use super::actions;
 use super::exit::ActionError;
-use crate::json::stats_out::{QueueOut, by_attention};
+use crate::json::stats_out::{QueueCountsOut, sort_queues_by_urgency};
 
 /// The counts of a queue.
 #[derive(Debug, Serialize, JsonSchema)]
 #[schemars(rename = "Queue")]
-pub struct QueueDetails<'a> {
+pub struct QueueDetailsOut<'a> {
     #[serde(flatten)]
-    pub counts: QueueOut<'a>,
+    pub counts: QueueCountsOut<'a>,
     /// Cancelled jobs that are still kept.
     pub cancelled: u64,
     /// The kinds that the queue has had.
-    #[schemars(with = "Vec<schema::Name>")]
+    #[schemars(with = "Vec<schema::NameSchema>")]
     pub kinds: &'a [Name],
 }
 
 /// The answer to pausing or resuming a queue.
 #[derive(Debug, Serialize, JsonSchema)]
 #[schemars(rename = "Paused")]
-pub struct PausedOut<'a> {
-    #[schemars(with = "schema::Name")]
+pub struct QueuePausedOut<'a> {
+    #[schemars(with = "schema::NameSchema")]
     pub queue: &'a str,
     pub paused: bool,
 }
 
 /// Reads the registered runners and the counts of queues, the most urgent queue first.
-pub async fn look(
-    store: &dyn Operate,
-    queues: Counted<'_>,
-) -> Result<(Counts, Registered), ActionError> {
+pub async fn read_counts_and_runners(
+    store: &dyn OperatorStore,
+    queues: QueueSelection<'_>,
+) -> Result<(NamespaceCounts, RegisteredSessions), ActionError> {
     let runners = store.registered().await?;
     let mut counts = store.counts_of(queues).await?;
-    by_attention(&mut counts, &runners.sessions);
+    sort_queues_by_urgency(&mut counts, &runners.sessions);
     Ok((counts, runners))
 }
 
@@ -47,10 +50,10 @@ pub async fn look(
 ///
 /// # Errors
 /// When the store fails.
-pub async fn pause(store: &dyn Operate, queue: &Name) -> Result<bool, ActionError> {
+pub async fn pause(store: &dyn OperatorStore, queue: &Name) -> Result<bool, ActionError> {
     let was_paused = is_paused(store, queue).await?;
 
-    let unsure = |error| ActionError::unsure(error, &format!("queue {queue}"), "paused");
+    let unsure = |error| ActionError::from_store_write(error, &format!("queue {queue}"), "paused");
     store.pause(queue).await.map_err(unsure)?;
 
     if was_paused != Some(true) {
@@ -63,12 +66,12 @@ pub async fn pause(store: &dyn Operate, queue: &Name) -> Result<bool, ActionErro
 ///
 /// # Errors
 /// When there is no such queue, or the store fails.
-pub async fn resume(store: &dyn Operate, queue: &Name) -> Result<(), ActionError> {
+pub async fn resume(store: &dyn OperatorStore, queue: &Name) -> Result<(), ActionError> {
     let was_paused = is_paused(store, queue)
         .await?
-        .ok_or_else(|| unknown(queue))?;
+        .ok_or_else(|| no_such_queue(queue))?;
 
-    let unsure = |error| ActionError::unsure(error, &format!("queue {queue}"), "resumed");
+    let unsure = |error| ActionError::from_store_write(error, &format!("queue {queue}"), "resumed");
     store.resume(queue).await.map_err(unsure)?;
 
     if was_paused {
@@ -79,22 +82,22 @@ pub async fn resume(store: &dyn Operate, queue: &Name) -> Result<(), ActionError
 
 /// `None` if there is no such queue.
 async fn is_paused(store: &dyn CountJobs, queue: &Name) -> Result<Option<bool>, ActionError> {
-    let counts = store.counts_of(Counted::One(queue)).await?;
+    let counts = store.counts_of(QueueSelection::One(queue)).await?;
     Ok(counts.queues.first().map(|queue| queue.paused))
 }
 
-pub fn unknown(queue: &Name) -> ActionError {
+pub fn no_such_queue(queue: &Name) -> ActionError {
     ActionError::not_found(format!("there is no queue {queue}"))
 }
 
 /// The JSON of a queue.
 pub fn details<'a>(
     counts: &'a QueueCounts,
-    sessions: &[SessionSeen],
+    sessions: &[SessionSnapshot],
     now_ms: u64,
-) -> QueueDetails<'a> {
-    QueueDetails {
-        counts: QueueOut::new(counts, sessions, now_ms),
+) -> QueueDetailsOut<'a> {
+    QueueDetailsOut {
+        counts: QueueCountsOut::new(counts, sessions, now_ms),
         cancelled: counts.cancelled,
         kinds: &counts.kinds,
     }

@@ -1,5 +1,5 @@
 //! The steps of a deploy, a rollback or any other change of the releases: [`begin`], then [`advance`]
-//! until it is done, with [`put`] for the missing files; or [`give_up`].
+//! until it is done, with [`upload_part`] for the missing files; or [`abandon`].
 //!
 //! Only one change can be pending. It holds the *slot*, a lock with a lease. Each step renews that
 //! lease, so the command must make a step every few seconds.
@@ -8,21 +8,25 @@
 //! safe to repeat after a lost reply.
 
 use hourhand_config::DeploySettings;
-use hourhand_fleet::differences::elsewhere;
+use hourhand_fleet::differences::describe_other_versions;
 use hourhand_fleet::runners;
-use hourhand_handlers::canary::Canaries;
+use hourhand_handlers::canary::CanariesRecord;
 use hourhand_handlers::release::{
-    Change, Changes, FileHash, Pending, Refused, Release, Releases, SLOT_LEASE_MS, Set, Sets,
-    bytes_of, check_signature, files,
+    FileHash, HandlerSetIndex, HandlerSetsById, PendingRelease, Release, ReleaseChangeError,
+    ReleaseChangeRequest, ReleaseDiff, ReleaseHistory, SLOT_LEASE_MS, check_signature, files,
+    total_bytes,
 };
-use hourhand_store::{Counted, Store, StoreError};
-use hourhand_util::document::units_of_bytes;
+use hourhand_store::{QueueSelection, Store, StoreError};
+use hourhand_util::document::format_size_bytes;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-pub use self::advance::{MissingFile, Progress, RunnerProgress, RunnerState, Stage, advance};
+pub use self::advance::{
+    DeployProgress, DeployStage, MissingDeployFile, RunnerDeployProgress, RunnerDeployState,
+    advance,
+};
 pub use self::roll_back::roll_back;
-pub use self::verify::RESTORED_WITHIN;
+pub use self::verify::RESTORE_TIMEOUT;
 use super::exit::ActionError;
 
 mod advance;
@@ -32,31 +36,31 @@ mod verify;
 mod warnings;
 
 /// The ids of changes. They differ from the numbers of releases, and every JSON parser keeps them exact.
-const IDS: std::ops::Range<u64> = 1 << 32..1 << 53;
+const DEPLOY_IDS: std::ops::Range<u64> = 1 << 32..1 << 53;
 /// The maximum length of a release's author and of its message, in characters.
 const LINE_CHARS_MAX: usize = 200;
 /// How often a write is tried while it conflicts with other writers of the record.
-const TRIES: usize = 20;
+const MAX_WRITE_ATTEMPTS: usize = 20;
 
 /// A random number that the client chooses for one deploy.
 #[derive(JsonSchema)]
-pub struct DeployId(#[schemars(range(min = IDS.start, max = IDS.end - 1))] pub u64);
+pub struct DeployId(#[schemars(range(min = DEPLOY_IDS.start, max = DEPLOY_IDS.end - 1))] pub u64);
 
 /// The deploy or rollback to begin.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 #[schemars(rename = "NewDeploy")]
-pub struct Begin {
+pub struct BeginDeployRequest {
     /// All steps of one deploy have the same id.
     #[schemars(with = "DeployId")]
     pub id: u64,
-    pub change: Change,
+    pub change: ReleaseChangeRequest,
     /// Deploy although runners with a handlers directory serve other versions.
     #[serde(default)]
     pub beside_directories: bool,
     /// The value of `busy` in the last answer.
     #[serde(default)]
-    pub waited_for: Option<Holder>,
+    pub waited_for: Option<DeployInProgress>,
     /// Describes the release, such as its commit. The first line is kept, up to 200 characters.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub message: Option<String>,
@@ -69,18 +73,18 @@ pub struct Begin {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 #[schemars(rename = "DeployBegun")]
-pub enum Begun {
+pub enum BeginDeployResponse {
     /// Only if the deploy has begun: what it changes.
-    Taken(Changes),
+    Taken(ReleaseDiff),
     /// Only if another deploy is in progress. Begin again with this value as `waited_for`. The answer is 409 once the other
     /// deploy advances.
-    Busy(Holder),
+    Busy(DeployInProgress),
 }
 
 /// A deploy or rollback in progress.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[schemars(rename = "DeployUnderWay")]
-pub struct Holder {
+pub struct DeployInProgress {
     #[schemars(with = "DeployId")]
     pub id: u64,
     pub by: String,
@@ -90,13 +94,13 @@ pub struct Holder {
     pub until_ms: u64,
 }
 
-impl Holder {
+impl DeployInProgress {
     /// `None` if the lease has ended.
-    fn of(pending: &Pending, now_ms: u64) -> Option<Self> {
-        let Pending {
+    fn from_pending(pending: &PendingRelease, now_ms: u64) -> Option<Self> {
+        let PendingRelease {
             release, until_ms, ..
         } = pending;
-        pending.is_held(now_ms).then(|| Self {
+        pending.is_lease_valid(now_ms).then(|| Self {
             id: release.id,
             by: release.by.clone(),
             what: release.what.to_string(),
@@ -105,24 +109,24 @@ impl Holder {
     }
 }
 
-impl From<Refused> for ActionError {
-    fn from(refused: Refused) -> Self {
+impl From<ReleaseChangeError> for ActionError {
+    fn from(refused: ReleaseChangeError) -> Self {
         match refused {
-            Refused::NotFound(reason) => Self::not_found(reason),
-            Refused::Conflict(reason) => Self::conflict(reason),
+            ReleaseChangeError::NotFound(reason) => Self::not_found(reason),
+            ReleaseChangeError::Conflict(reason) => Self::conflict(reason),
         }
     }
 }
 
-impl Begin {
+impl BeginDeployRequest {
     /// A request without options, under a random id.
     ///
     /// # Errors
     /// When the system has no random numbers.
-    pub fn new(change: Change) -> Result<Self, ActionError> {
+    pub fn new(change: ReleaseChangeRequest) -> Result<Self, ActionError> {
         let random = getrandom::u64()
             .map_err(|error| ActionError::failed(format!("no random numbers: {error}")))?;
-        let id = IDS.start + random % (IDS.end - IDS.start);
+        let id = DEPLOY_IDS.start + random % (DEPLOY_IDS.end - DEPLOY_IDS.start);
 
         Ok(Self {
             id,
@@ -141,66 +145,68 @@ impl Begin {
 /// When the change is invalid or too large, or another command is making one. Then nothing is written.
 pub async fn begin(
     store: &dyn Store,
-    request: &Begin,
+    request: &BeginDeployRequest,
     by: &str,
     settings: &DeploySettings,
-) -> Result<Begun, ActionError> {
-    let &Begin {
+) -> Result<BeginDeployResponse, ActionError> {
+    let &BeginDeployRequest {
         id,
         ref change,
         dry_run,
         ..
     } = request;
 
-    if !IDS.contains(&id) {
+    if !DEPLOY_IDS.contains(&id) {
         return Err(ActionError::usage(format!(
             "id: expected a random number from 2^32 to 2^53 - 1, got {id}"
         )));
     }
 
-    let mut uploaded = Sets::new();
+    let mut uploaded = HandlerSetsById::new();
     if let Some((index, signature)) = change.upload() {
-        let hash = FileHash::of(index.as_bytes());
+        let hash = FileHash::from_contents(index.as_bytes());
         check_signature(&settings.keys, &hash, signature).map_err(ActionError::usage)?;
-        let set = Set::parse(index.as_bytes()).map_err(ActionError::usage)?;
+        let set = HandlerSetIndex::parse(index.as_bytes()).map_err(ActionError::usage)?;
         uploaded.insert(hash, set);
     }
 
     let mut has_checked_for_lost_sets = false;
-    for _ in 0..TRIES {
-        let mut record = Record::read(store).await?;
+    for _ in 0..MAX_WRITE_ATTEMPTS {
+        let mut record = VersionedReleasesRecord::read(store).await?;
         let releases = &record.canaries.releases;
         let has_switched_already = releases.list.iter().any(|release| release.id == id);
         if has_switched_already {
-            return Ok(Begun::Taken(Changes::default()));
+            return Ok(BeginDeployResponse::Taken(ReleaseDiff::default()));
         }
-        if let Some(holder) = other_holder(releases, request, record.now_ms)? {
-            return Ok(Begun::Busy(holder));
+        if let Some(holder) = deploy_to_wait_for(releases, request, record.now_ms)? {
+            return Ok(BeginDeployResponse::Busy(holder));
         }
 
         let mut sets = files::read_sets(store, &Vec::from_iter(&releases.list)).await?;
         sets.extend(uploaded.clone());
         if !has_checked_for_lost_sets {
             has_checked_for_lost_sets = true;
-            let has_waited = verify::ask_for_sets(store, releases, change, &sets).await?;
+            let has_waited = verify::restore_lost_sets(store, releases, change, &sets).await?;
             if has_waited {
                 continue;
             }
         }
 
-        let mut release = record.canaries.plan(change, id, &first_line(by), &sets)?;
+        let mut release = record
+            .canaries
+            .plan_release(change, id, &first_line(by), &sets)?;
         release.message = match (&request.message, change) {
             (Some(message), _) => Some(first_line(message)),
             // A promotion keeps the message of its canary.
-            (None, Change::Promote {}) => release.message,
+            (None, ReleaseChangeRequest::Promote {}) => release.message,
             (None, _) => None,
         };
 
         let releases = &mut record.canaries.releases;
-        let changes = Changes::between(releases.current(), &release, &sets);
+        let changes = ReleaseDiff::between(releases.current(), &release, &sets);
         check_planned_release(store, request, releases.current(), &release, &sets).await?;
 
-        releases.pending = Some(Pending {
+        releases.pending = Some(PendingRelease {
             release,
             base: releases.current().map(|current| current.id),
             until_ms: record.now_ms + SLOT_LEASE_MS,
@@ -208,7 +214,7 @@ pub async fn begin(
             verified: 0,
             // An unpin skips the verification. It needs only files of the current release, and
             // the loss of another pin's files must not stop it.
-            loading: matches!(change, Change::Unpin { .. }),
+            loading: matches!(change, ReleaseChangeRequest::Unpin { .. }),
             dry_run,
         });
 
@@ -219,7 +225,7 @@ pub async fn begin(
             } else {
                 releases
             };
-            make_room(trimmed, &sets, settings.bytes)?;
+            make_room(trimmed, &sets, settings.bytes_max)?;
         }
 
         if !record.write(store).await? {
@@ -232,35 +238,36 @@ pub async fn begin(
         {
             files::write(store, set, index.as_bytes()).await?;
         }
-        return Ok(Begun::Taken(changes));
+        return Ok(BeginDeployResponse::Taken(changes));
     }
 
-    Err(keeps_changing())
+    Err(write_contention_error())
 }
 
 /// Rejects a release that would strand open runs, or that runners with a handlers directory
 /// contradict.
 async fn check_planned_release(
     store: &dyn Store,
-    request: &Begin,
+    request: &BeginDeployRequest,
     current: Option<&Release>,
     planned: &Release,
-    sets: &Sets,
+    sets: &HandlerSetsById,
 ) -> Result<(), ActionError> {
     let kinds_before = current
-        .map(|current| with_steps(current, sets))
+        .map(|current| kinds_with_steps(current, sets))
         .unwrap_or_default();
-    let kinds_after = with_steps(planned, sets);
-    super::open_runs::check(store, &kinds_before, &kinds_after).await?;
+    let kinds_after = kinds_with_steps(planned, sets);
+    super::open_runs::ensure_not_stranded(store, &kinds_before, &kinds_after).await?;
 
-    if matches!(request.change, Change::Deploy { .. }) && !request.beside_directories {
-        check_directories(store, planned, sets).await?;
+    if matches!(request.change, ReleaseChangeRequest::Deploy { .. }) && !request.beside_directories
+    {
+        ensure_directory_runners_agree(store, planned, sets).await?;
     }
     Ok(())
 }
 
 /// The kinds that have steps in a stable version or a candidate.
-fn with_steps(release: &Release, sets: &Sets) -> Vec<hourhand_core::names::Name> {
+fn kinds_with_steps(release: &Release, sets: &HandlerSetsById) -> Vec<hourhand_core::names::Name> {
     let candidates = release
         .candidates
         .iter()
@@ -283,19 +290,21 @@ fn first_line(text: &str) -> String {
 
 /// The other change that holds the slot, if the request must wait for it. A change that returns to
 /// an earlier version doesn't wait for a deploy, and takes its slot.
-fn other_holder(
-    releases: &Releases,
-    request: &Begin,
+fn deploy_to_wait_for(
+    releases: &ReleaseHistory,
+    request: &BeginDeployRequest,
     now_ms: u64,
-) -> Result<Option<Holder>, ActionError> {
-    use Change::{Abort, ModuleRollback, Pin, Rollback};
+) -> Result<Option<DeployInProgress>, ActionError> {
+    use ReleaseChangeRequest::{Abort, ModuleRollback, Pin, Rollback};
     let goes_back = matches!(
         request.change,
         Rollback { .. } | Abort {} | ModuleRollback { .. } | Pin { .. }
     );
     let holder = match &releases.pending {
         Some(pending) if goes_back && pending.release.what.is_deploy() => None,
-        Some(pending) if pending.release.id != request.id => Holder::of(pending, now_ms),
+        Some(pending) if pending.release.id != request.id => {
+            DeployInProgress::from_pending(pending, now_ms)
+        }
         _ => None,
     };
     let Some(waited_for) = &request.waited_for else {
@@ -314,7 +323,7 @@ fn other_holder(
     }
 
     match holder {
-        Some(Holder { what, by, .. }) if holder.as_ref() != Some(waited_for) => {
+        Some(DeployInProgress { what, by, .. }) if holder.as_ref() != Some(waited_for) => {
             Err(ActionError::conflict(format!(
                 "the {what} by {by} is under way: run the command again when it has ended"
             )))
@@ -324,12 +333,12 @@ fn other_holder(
 }
 
 /// Fails if a runner with a handlers directory serves other versions than the release has.
-async fn check_directories(
+async fn ensure_directory_runners_agree(
     store: &dyn Store,
     release: &Release,
-    sets: &Sets,
+    sets: &HandlerSetsById,
 ) -> Result<(), ActionError> {
-    let mut directory_runners = runners::live(store).await?;
+    let mut directory_runners = runners::read_live(store).await?;
     directory_runners.retain(|runner| {
         runner
             .report
@@ -344,7 +353,7 @@ async fn check_directories(
             .iter()
             .map(|kind| (kind.clone(), module.version().full_name()))
     });
-    let differences = elsewhere(&directory_runners, &versions_by_kind.collect());
+    let differences = describe_other_versions(&directory_runners, &versions_by_kind.collect());
     if differences.is_empty() {
         return Ok(());
     }
@@ -357,9 +366,13 @@ async fn check_directories(
 }
 
 /// Drops old releases until the files of the others and of the pending one fit.
-fn make_room(releases: &mut Releases, sets: &Sets, bytes_max: u64) -> Result<(), ActionError> {
-    let fits = |releases: &Releases| bytes_of(&releases.files(sets)) <= bytes_max;
-    if releases.drop_until(sets, fits) {
+fn make_room(
+    releases: &mut ReleaseHistory,
+    sets: &HandlerSetsById,
+    bytes_max: u64,
+) -> Result<(), ActionError> {
+    let fits = |releases: &ReleaseHistory| total_bytes(&releases.files(sets)) <= bytes_max;
+    if releases.drop_oldest_until(sets, fits) {
         return Ok(());
     }
 
@@ -377,8 +390,8 @@ fn make_room(releases: &mut Releases, sets: &Sets, bytes_max: u64) -> Result<(),
 
     Err(ActionError::usage(format!(
         "the set needs {} bytes{beside}, and deploy_bytes is {}: raise that setting, or deploy smaller modules",
-        bytes_of(&releases.files(sets)),
-        units_of_bytes(bytes_max)
+        total_bytes(&releases.files(sets)),
+        format_size_bytes(bytes_max)
     )))
 }
 
@@ -386,21 +399,21 @@ fn make_room(releases: &mut Releases, sets: &Sets, bytes_max: u64) -> Result<(),
 ///
 /// # Errors
 /// When the change has lost the slot, or the part is of no such file.
-pub async fn put(
+pub async fn upload_part(
     store: &dyn Store,
     id: u64,
     file: &FileHash,
     offset: u64,
     part: &[u8],
 ) -> Result<(), ActionError> {
-    renew(store, id, |_| ()).await?;
+    renew_lease(store, id, |_| ()).await?;
 
-    files::put(store, file, offset, part)
+    files::put_part(store, file, offset, part)
         .await
         .map_err(|error| match error {
             // Another try would take the room that new jobs need.
             StoreError::Full(_) => ActionError::failed(error.to_string())
-                .and("the set doesn't fit: make room in the store"),
+                .with_line("the set doesn't fit: make room in the store"),
             _ => error.into(),
         })
 }
@@ -410,11 +423,11 @@ pub async fn put(
 ///
 /// # Errors
 /// When the store is unavailable. Then the lease ends by itself.
-pub async fn give_up(store: &dyn Store, id: u64) -> Result<Option<u64>, ActionError> {
+pub async fn abandon(store: &dyn Store, id: u64) -> Result<Option<u64>, ActionError> {
     // If this fails, the next change removes the uploaded files.
     let _ = verify::remove_upload(store, id).await;
 
-    update(store, |record| {
+    update_record(store, |record| {
         let releases = &mut record.canaries.releases;
         releases.pending.take_if(|pending| pending.release.id == id);
 
@@ -425,19 +438,20 @@ pub async fn give_up(store: &dyn Store, id: u64) -> Result<Option<u64>, ActionEr
 }
 
 /// The record of canaries and releases, with the store's time.
-struct Record {
+struct VersionedReleasesRecord {
     version: u64,
-    canaries: Canaries,
+    canaries: CanariesRecord,
     now_ms: u64,
 }
 
-impl Record {
+impl VersionedReleasesRecord {
     /// Fails for a record that this version can't read, so that it is never overwritten.
     async fn read(store: &dyn Store) -> Result<Self, ActionError> {
-        let (stored, counts) = tokio::try_join!(store.canaries(), store.counts_of(Counted::None))?;
+        let (stored, counts) =
+            tokio::try_join!(store.canaries(), store.counts_of(QueueSelection::None))?;
         Ok(Self {
             version: stored.version,
-            canaries: Canaries::read(&stored.record)?,
+            canaries: CanariesRecord::parse(&stored.record)?,
             now_ms: counts.now_ms,
         })
     }
@@ -445,19 +459,19 @@ impl Record {
     /// False if another writer came first.
     async fn write(&self, store: &dyn Store) -> Result<bool, ActionError> {
         let new_version = store
-            .change_canaries(self.version, &self.canaries.record())
+            .change_canaries(self.version, &self.canaries.to_json())
             .await?;
         Ok(new_version.is_some())
     }
 }
 
 /// Changes the record by compare-and-set. `change` runs again after a conflict.
-async fn update<T>(
+async fn update_record<T>(
     store: &dyn Store,
-    change: impl Fn(&mut Record) -> Result<T, ActionError>,
+    change: impl Fn(&mut VersionedReleasesRecord) -> Result<T, ActionError>,
 ) -> Result<T, ActionError> {
-    for _ in 0..TRIES {
-        let mut record = Record::read(store).await?;
+    for _ in 0..MAX_WRITE_ATTEMPTS {
+        let mut record = VersionedReleasesRecord::read(store).await?;
         let before = record.canaries.clone();
         let answer = change(&mut record)?;
 
@@ -465,17 +479,17 @@ async fn update<T>(
             return Ok(answer);
         }
     }
-    Err(keeps_changing())
+    Err(write_contention_error())
 }
 
 /// Checks that a change still has the slot, renews its lease, and applies `change`. Returns the releases.
-async fn renew(
+async fn renew_lease(
     store: &dyn Store,
     id: u64,
-    change: impl Fn(&mut Pending),
-) -> Result<Releases, ActionError> {
-    update(store, |record| {
-        let pending = slot(&mut record.canaries.releases, id)?;
+    change: impl Fn(&mut PendingRelease),
+) -> Result<ReleaseHistory, ActionError> {
+    update_record(store, |record| {
+        let pending = own_pending_change(&mut record.canaries.releases, id)?;
         let renewed_until_ms = record.now_ms + SLOT_LEASE_MS;
         let lease_age_ms = pending.until_ms.abs_diff(renewed_until_ms);
 
@@ -496,10 +510,13 @@ async fn renew(
 
 /// The pending change, if it has this id. An expired lease still counts until another command takes
 /// the slot.
-fn slot(releases: &mut Releases, id: u64) -> Result<&mut Pending, ActionError> {
+fn own_pending_change(
+    releases: &mut ReleaseHistory,
+    id: u64,
+) -> Result<&mut PendingRelease, ActionError> {
     match releases.pending.as_mut() {
         Some(pending) if pending.release.id == id => Ok(pending),
-        Some(Pending { release, .. }) => Err(ActionError::conflict(format!(
+        Some(PendingRelease { release, .. }) => Err(ActionError::conflict(format!(
             "the {} by {} has replaced this change: check `hourhand deploy list` before you run the command again",
             release.what, release.by
         ))),
@@ -510,6 +527,6 @@ fn slot(releases: &mut Releases, id: u64) -> Result<&mut Pending, ActionError> {
     }
 }
 
-fn keeps_changing() -> ActionError {
+fn write_contention_error() -> ActionError {
     ActionError::conflict("the record of releases and canaries keeps changing: try again")
 }

@@ -2,16 +2,16 @@
 
 use std::collections::HashSet;
 
-use hourhand_core::job::{JobView, Key};
+use hourhand_core::job::{ConcurrencyKey, JobView};
 use hourhand_core::names::Name;
 use hourhand_store::checks::lasting_record;
-use hourhand_store::{BATCH_MAX, Change};
+use hourhand_store::{BATCH_MAX, JobChange};
 
 /// The properties of a job that make it wait for other jobs, or block them.
 #[derive(Default)]
-pub(crate) struct Ties {
+pub(crate) struct JobDependencies {
     /// Its queue and its ordering key.
-    pub(super) line: Option<(Name, String)>,
+    pub(super) ordering_key: Option<(Name, String)>,
     batch: Option<String>,
     after_batch: Option<String>,
     /// A job that has run holds its key, whenever it is due.
@@ -21,17 +21,19 @@ pub(crate) struct Ties {
     is_superseded: bool,
 }
 
-impl Ties {
-    pub(crate) fn of(view: &JobView) -> Self {
+impl JobDependencies {
+    pub(crate) fn from_view(view: &JobView) -> Self {
         let (ordering_key, after_batch) = match view.job.key() {
-            Some(Key::Ordering(key)) => (Some((view.job.queue.clone(), key.to_owned())), None),
-            Some(Key::AfterBatch(batch)) => (None, Some(batch.to_owned())),
+            Some(ConcurrencyKey::Ordering(key)) => {
+                (Some((view.job.queue.clone(), key.to_owned())), None)
+            }
+            Some(ConcurrencyKey::AfterBatch(batch)) => (None, Some(batch.to_owned())),
             _ => (None, None),
         };
         let has_run = view.attempt > 0 || view.started_us.is_some();
 
         Self {
-            line: ordering_key,
+            ordering_key,
             batch: view.job.batch().map(str::to_owned),
             after_batch,
             has_run,
@@ -42,12 +44,12 @@ impl Ties {
 
     /// Whether other jobs may wait for this one.
     pub(super) fn may_block(&self) -> bool {
-        self.line.is_some() || self.batch.is_some() || self.is_superseded
+        self.ordering_key.is_some() || self.batch.is_some() || self.is_superseded
     }
 }
 
-pub(crate) fn removes(change: Change) -> bool {
-    matches!(change, Change::Cancel(_) | Change::Delete)
+pub(crate) fn cancels_or_deletes(change: JobChange) -> bool {
+    matches!(change, JobChange::Cancel(_) | JobChange::Delete)
 }
 
 /// Splits jobs, given in list order, into calls of the store. Returns the indexes of each call's jobs.
@@ -55,7 +57,7 @@ pub(crate) fn removes(change: Change) -> bool {
 /// Last jobs go before the members of their batches. The jobs of an ordering key go in one call if
 /// they fit, and the key's holder goes last. A delete begins with the last blocked job. A cancel
 /// can't, because a retry follows the order in which jobs were cancelled.
-pub(crate) fn steps(jobs: &[&Ties], change: Change) -> Vec<Vec<usize>> {
+pub(crate) fn plan_store_calls(jobs: &[&JobDependencies], change: JobChange) -> Vec<Vec<usize>> {
     let (mut last_jobs, mut others): (Vec<_>, Vec<_>) =
         (0..jobs.len()).partition(|index| jobs[*index].after_batch.is_some());
 
@@ -75,12 +77,12 @@ pub(crate) fn steps(jobs: &[&Ties], change: Change) -> Vec<Vec<usize>> {
         others.reverse();
         others.sort_by_key(|index| !jobs[*index].is_blocked);
     }
-    others.sort_by_key(|index| (&jobs[*index].line, jobs[*index].has_run));
+    others.sort_by_key(|index| (&jobs[*index].ordering_key, jobs[*index].has_run));
     order.extend(last_jobs);
     order.extend(others);
 
     let mut calls: Vec<Vec<usize>> = Vec::new();
-    for same_key in order.chunk_by(|a, b| jobs[*a].line == jobs[*b].line) {
+    for same_key in order.chunk_by(|a, b| jobs[*a].ordering_key == jobs[*b].ordering_key) {
         match calls.last_mut() {
             Some(call) if call.len() + same_key.len() <= BATCH_MAX => call.extend(same_key),
             _ => calls.extend(same_key.chunks(BATCH_MAX).map(<[_]>::to_vec)),

@@ -5,15 +5,18 @@ use std::time::Duration;
 
 use hourhand_core::clock::monotonic;
 use hourhand_core::job::facts::META_OVERLAP;
-use hourhand_core::job::{NewJob, State};
+use hourhand_core::job::{JobState, NewJob};
 use hourhand_core::names::Name;
-use hourhand_fleet::schedules::slot_jobs::{WAIT, follow, holder_of, job_of, jobs_of};
+use hourhand_fleet::schedules::slot_jobs::{
+    OVERLAP_WAIT, find_holder, read_slot_job, read_slot_jobs, refresh_record,
+};
 use hourhand_handlers::schedule::{
-    Declared, Origin, Overlap, Record, SCHEDULES_FILE, Schedule, Slot, SlotJob, Spent, slot_id,
+    OverlapPolicy, SCHEDULES_FILE, Schedule, ScheduleFileDeclaration, ScheduleOrigin,
+    ScheduleRecord, ScheduleSlot, SlotJobState, SpentSlotPeriods, slot_id,
 };
 use hourhand_store::{
-    Change, Counted, Enqueued, JobRef, ListQuery, Page, Records, Retention, ScheduleChange,
-    ScheduleChanged, Store, StoreError, StoredSchedule,
+    AuxiliaryDataStore, EnqueueReply, JobChange, JobRef, ListQuery, Page, QueueSelection,
+    Retention, ScheduleChange, ScheduleChangeOutcome, Store, StoreError, StoredSchedule,
 };
 use hourhand_util::schema;
 use schemars::JsonSchema;
@@ -25,24 +28,25 @@ use super::exit::ActionError;
 pub mod listed;
 
 /// How long a runner may take to release a prefetched job of a schedule that changes.
-const GIVE_BACK_MAX: Duration = Duration::from_secs(2);
+const RELEASE_TIMEOUT: Duration = Duration::from_secs(2);
 /// The pause before another try.
-const AGAIN_AFTER: Duration = Duration::from_millis(20);
+const RETRY_INTERVAL: Duration = Duration::from_millis(20);
 /// How many pages of a kind's scheduled jobs are searched for old slots that an operator has postponed. The kind may have millions.
-const SCHEDULED_PAGES: usize = 10;
+const SCHEDULED_PAGES_MAX: usize = 10;
 
 /// Can reject a change of a schedule. It gets the very record that the change replaces, so no other
 /// writer can come between the check and the change.
-pub(crate) type Guard<'a> = &'a (dyn Fn(&Record) -> Result<(), ActionError> + Sync);
+pub(crate) type SchedulePermissionCheck<'a> =
+    &'a (dyn Fn(&ScheduleRecord) -> Result<(), ActionError> + Sync);
 
 /// The guard that allows every change.
-pub const ANY: Guard<'static> = &|_| Ok(());
+pub const ALLOW_ANY_CHANGE: SchedulePermissionCheck<'static> = &|_| Ok(());
 
 /// The outcome of changing a schedule.
 #[derive(Debug, Serialize, JsonSchema)]
 #[schemars(rename = "ScheduleChanged")]
-pub struct ScheduleAnswer<'a> {
-    #[schemars(with = "schema::Name")]
+pub struct ScheduleChangeOut<'a> {
+    #[schemars(with = "schema::NameSchema")]
     pub name: &'a str,
     #[schemars(extend("enum" = ["added", "changed", "unchanged", "removed", "paused", "resumed"]))]
     pub result: &'static str,
@@ -50,18 +54,18 @@ pub struct ScheduleAnswer<'a> {
     pub warnings: Vec<String>,
 }
 
-type Unreadable = Vec<(Name, StoreError)>;
+type UnreadableSchedules = Vec<(Name, StoreError)>;
 
 /// All schedules in order of name, and the store's clock. Those that this version cannot read are returned as errors.
-pub async fn all(
-    store: &dyn Records,
-) -> Result<(Vec<(Name, Record)>, Unreadable, u64), StoreError> {
-    let now_ms = store.counts_of(Counted::None).await?.now_ms;
+pub async fn read_all(
+    store: &dyn AuxiliaryDataStore,
+) -> Result<(Vec<(Name, ScheduleRecord)>, UnreadableSchedules, u64), StoreError> {
+    let now_ms = store.counts_of(QueueSelection::None).await?.now_ms;
     let mut schedules = Vec::new();
     let mut errors = Vec::new();
 
     for stored in Page::all(|cursor| store.schedules(cursor)).await? {
-        match Record::read(&stored) {
+        match ScheduleRecord::from_stored(&stored) {
             Ok(record) if record.is_removed() => {}
             Ok(record) => schedules.push((stored.name, record)),
             Err(error) => errors.push((stored.name, error)),
@@ -77,17 +81,17 @@ pub async fn all(
 ///
 /// # Errors
 /// When there is none of this name, or the store fails.
-pub async fn find(store: &dyn Store, name: &Name) -> Result<(Record, u64), ActionError> {
-    let now_ms = store.counts_of(Counted::None).await?.now_ms;
+pub async fn find(store: &dyn Store, name: &Name) -> Result<(ScheduleRecord, u64), ActionError> {
+    let now_ms = store.counts_of(QueueSelection::None).await?.now_ms;
     let stored = read_stored(store, name)
         .await?
-        .ok_or_else(|| unknown(name))?;
-    let record = Record::read(&stored)?;
+        .ok_or_else(|| no_such_schedule(name))?;
+    let record = ScheduleRecord::from_stored(&stored)?;
     if record.is_removed() {
-        return Err(unknown(name));
+        return Err(no_such_schedule(name));
     }
 
-    let record = follow(store, name, record, now_ms).await?;
+    let record = refresh_record(store, name, record, now_ms).await?;
     Ok((record, now_ms))
 }
 
@@ -96,19 +100,19 @@ async fn read_stored(store: &dyn Store, name: &Name) -> Result<Option<StoredSche
     Ok(found.pop())
 }
 
-pub fn unknown(name: &Name) -> ActionError {
+pub fn no_such_schedule(name: &Name) -> ActionError {
     ActionError::not_found(format!("there is no schedule {name}"))
 }
 
 /// The result of [`add`].
-pub struct Added {
+pub struct AddScheduleOutcome {
     /// `added`, `changed` or `unchanged`.
     pub result: &'static str,
     pub is_paused: bool,
     /// The warning that a bound token's schedule has lost the name.
-    pub yielded: Option<String>,
+    pub takeover_warning: Option<String>,
     /// The times that get no job again.
-    pub spent: Spent,
+    pub spent: SpentSlotPeriods,
 }
 
 /// Adds a schedule, or replaces the one with this name.
@@ -120,41 +124,41 @@ pub async fn add(
     name: &Name,
     schedule: &Schedule,
     by: &str,
-    guard: Guard<'_>,
-) -> Result<Added, ActionError> {
+    guard: SchedulePermissionCheck<'_>,
+) -> Result<AddScheduleOutcome, ActionError> {
     let times = schedule.times().map_err(ActionError::failed)?;
-    let origin = || Origin::Added { by: by.to_owned() };
-    let outcome = |result, record: &Record| Added {
+    let origin = || ScheduleOrigin::Added { by: by.to_owned() };
+    let outcome = |result, record: &ScheduleRecord| AddScheduleOutcome {
         result,
         is_paused: record.paused,
-        yielded: None,
+        takeover_warning: None,
         spent: record.spent.clone(),
     };
 
-    let added = change(store, name, guard, &[], |current, now_ms| {
+    let added = update_schedule(store, name, guard, &[], |current, now_ms| {
         schedule
-            .first_ms(&times, now_ms)
+            .first_slot_ms(&times, now_ms)
             .map_err(ActionError::usage)?;
 
-        let new_record = || Record::new(schedule.clone(), origin(), now_ms);
-        let Ok((stored, record)) = existing(current, name) else {
-            let new = new_record().after(current.map(|(_, removed)| removed));
+        let new_record = || ScheduleRecord::new(schedule.clone(), origin(), now_ms);
+        let Ok((stored, record)) = require_existing(current, name) else {
+            let new = new_record().inherit_from_removed(current.map(|(_, removed)| removed));
             let version = current.map_or(0, |(stored, _)| stored.version);
             let added = outcome("added", &new);
-            let write = new.look_after(name, version, now_ms, None)?;
+            let write = new.advance(name, version, now_ms, None)?;
             return Ok((added, Some(write)));
         };
 
         if record.schedule.yields_to(schedule) {
-            let added = Added {
-                yielded: Some(record.yielded()),
+            let added = AddScheduleOutcome {
+                takeover_warning: Some(record.name_taken_warning()),
                 ..outcome("added", &new_record())
             };
             let write = record.yield_to(new_record(), stored, now_ms)?;
             return Ok((added, Some(write)));
         }
 
-        if let Origin::Declared(Declared { file, .. }) = &record.origin {
+        if let ScheduleOrigin::Declared(ScheduleFileDeclaration { file, .. }) = &record.origin {
             let advice = if file == SCHEDULES_FILE {
                 "change it there".to_owned()
             } else {
@@ -169,7 +173,7 @@ pub async fn add(
             return Ok((outcome("unchanged", record), None));
         }
 
-        let new = Record {
+        let new = ScheduleRecord {
             schedule: schedule.clone(),
             origin: origin(),
             ..record.clone()
@@ -194,20 +198,20 @@ pub async fn remove(
     name: &Name,
     by: &str,
     retention: Retention,
-    guard: Guard<'_>,
+    guard: SchedulePermissionCheck<'_>,
 ) -> Result<(), ActionError> {
     let sessions = store.sessions().await?;
     let is_live = |id: &str| sessions.iter().any(|session| &*session.session.0 == id);
 
     if let Some(stored) = read_stored(store, name).await?
-        && Record::read(&stored).is_err()
+        && ScheduleRecord::from_stored(&stored).is_err()
     {
         return remove_unreadable(store, name, stored).await;
     }
 
-    let (record, now_ms) = change(store, name, guard, &[], |current, now_ms| {
-        let (stored, record) = existing(current, name)?;
-        if let Origin::Declared(declared) = &record.origin
+    let (record, now_ms) = update_schedule(store, name, guard, &[], |current, now_ms| {
+        let (stored, record) = require_existing(current, name)?;
+        if let ScheduleOrigin::Declared(declared) = &record.origin
             && declared.upheld.iter().any(|by| is_live(&by.session))
         {
             return Err(ActionError::conflict(format!(
@@ -216,11 +220,11 @@ pub async fn remove(
             )));
         }
 
-        let unpaused = Record {
+        let unpaused = ScheduleRecord {
             paused: false,
             ..record.clone()
         };
-        let record = unpaused.restored(now_ms);
+        let record = unpaused.with_cancelled_slots_restored(now_ms);
         let write = record.remove(stored, now_ms);
         Ok(((record, now_ms), Some(write)))
     })
@@ -229,16 +233,18 @@ pub async fn remove(
 
     // One by one, because a cancel would stop a job that has started since the list was read.
     let queue = &record.schedule.queue;
-    let slots = slots_left(store, name, &record, now_ms).await?;
+    let slots = slots_with_remaining_jobs(store, name, &record, now_ms).await?;
     for slot in slots.into_iter().rev() {
-        if let SlotJob::Waits { .. } = job_of(store, name, queue, slot).await?
+        if let SlotJobState::Waiting { .. } = read_slot_job(store, name, queue, slot).await?
             && let Some(id) = slot_id(name, slot)
         {
             let job = JobRef {
                 queue: queue.clone(),
                 id,
             };
-            store.change(&[job], Change::Cancel(retention), by).await?;
+            store
+                .change(&[job], JobChange::Cancel(retention), by)
+                .await?;
         }
     }
     Ok(())
@@ -253,7 +259,7 @@ async fn remove_unreadable(
 ) -> Result<(), ActionError> {
     let deletion = ScheduleChange::new(stored.name, stored.version, None);
     let outcomes = store.change_schedules(&[deletion]).await?;
-    if !matches!(outcomes[..], [ScheduleChanged::Done]) {
+    if !matches!(outcomes[..], [ScheduleChangeOutcome::Done]) {
         let message = format!("schedule {name} has just changed: try again");
         return Err(ActionError::conflict(message));
     }
@@ -263,18 +269,18 @@ async fn remove_unreadable(
 }
 
 /// The slots that still have a job from before the removal at `now_ms`. The record tracks only the latest ones.
-async fn slots_left(
+async fn slots_with_remaining_jobs(
     store: &dyn Store,
     name: &Name,
-    record: &Record,
+    record: &ScheduleRecord,
     now_ms: u64,
 ) -> Result<BTreeSet<u64>, StoreError> {
     let lane = record.lane();
-    let mut slots = BTreeSet::from_iter(record.followed.postponed(now_ms));
+    let mut slots = BTreeSet::from_iter(record.followed.postponed_slots(now_ms));
 
     for (state, max_pages) in [
-        (State::Ready, usize::MAX),
-        (State::Scheduled, SCHEDULED_PAGES),
+        (JobState::Ready, usize::MAX),
+        (JobState::Scheduled, SCHEDULED_PAGES_MAX),
     ] {
         let mut query = ListQuery {
             queue: Some(lane.queue.clone()),
@@ -288,7 +294,7 @@ async fn slots_left(
             let page = store.list(&query).await?;
             for view in page.items {
                 if view.job.enqueued_ms <= now_ms
-                    && let Some(slot) = Slot::of(&view.job.id, &view.job.meta)
+                    && let Some(slot) = ScheduleSlot::from_job(&view.job.id, &view.job.meta)
                     && slot.schedule == *name
                 {
                     slots.insert(slot.slot_ms);
@@ -308,19 +314,19 @@ async fn slots_left(
 ///
 /// # Errors
 /// When there is none, or the store fails.
-pub async fn pause(
+pub async fn set_paused(
     store: &dyn Store,
     name: &Name,
     paused: bool,
-    guard: Guard<'_>,
+    guard: SchedulePermissionCheck<'_>,
 ) -> Result<(), ActionError> {
-    let was_paused = change(store, name, guard, &[], |current, now_ms| {
-        let (stored, record) = existing(current, name)?;
+    let was_paused = update_schedule(store, name, guard, &[], |current, now_ms| {
+        let (stored, record) = require_existing(current, name)?;
         if record.paused == paused {
             return Ok((paused, None));
         }
 
-        let new = Record {
+        let new = ScheduleRecord {
             paused,
             ..record.clone()
         };
@@ -337,10 +343,10 @@ pub async fn pause(
 }
 
 /// Enqueues the cancelled and deleted jobs of a schedule's coming times again.
-pub async fn restore(store: &dyn Store, name: &Name) -> Result<(), ActionError> {
-    change(store, name, ANY, &[], |current, now_ms| {
-        let (stored, record) = existing(current, name)?;
-        let restored = record.clone().restored(now_ms);
+pub async fn restore_cancelled_slots(store: &dyn Store, name: &Name) -> Result<(), ActionError> {
+    update_schedule(store, name, ALLOW_ANY_CHANGE, &[], |current, now_ms| {
+        let (stored, record) = require_existing(current, name)?;
+        let restored = record.clone().with_cancelled_slots_restored(now_ms);
         let write = record.change_to(restored, stored, now_ms, None)?;
         Ok(((), Some(write)))
     })
@@ -359,33 +365,37 @@ pub async fn trigger(
     name: &Name,
     force: bool,
     by: &str,
-    guard: Guard<'_>,
-) -> Result<Enqueued, ActionError> {
+    guard: SchedulePermissionCheck<'_>,
+) -> Result<EnqueueReply, ActionError> {
     let (record, now_ms) = find(store, name).await?;
     guard(&record)?;
 
     let times = record.schedule.times().map_err(ActionError::failed)?;
     let mut job = NewJob {
         source: by.to_owned(),
-        ..record.schedule.job_now(name, &times, now_ms)
+        ..record.schedule.immediate_job(name, &times, now_ms)
     };
 
-    if record.schedule.overlap == Overlap::Skip {
-        if !force && let Some(holder) = holder_of(store, name, &record, now_ms).await? {
+    if record.schedule.overlap == OverlapPolicy::Skip {
+        if !force && let Some(holder) = find_holder(store, name, &record, now_ms).await? {
             return Err(ActionError::conflict(format!(
                 "schedule {name} skips overlaps, and its job {} has not ended. To run another one beside it, use \
                  `hourhand cron trigger {name} --force`, or `force=true` in the HTTP API",
                 holder.id
             )));
         }
-        let overlap = if force { Overlap::Allow.as_str() } else { WAIT };
+        let overlap = if force {
+            OverlapPolicy::Allow.as_str()
+        } else {
+            OVERLAP_WAIT
+        };
         job.meta.push((META_OVERLAP.to_owned(), overlap.to_owned()));
     }
 
     let mut answers = store
         .enqueue(&[job])
         .await
-        .map_err(|error| ActionError::unsure(error, "a job", "enqueued"))?;
+        .map_err(|error| ActionError::from_store_write(error, "a job", "enqueued"))?;
     actions::report(format!("schedule {name} triggered"));
     answers
         .pop()
@@ -393,27 +403,33 @@ pub async fn trigger(
 }
 
 /// The jobs of the coming slots of some schedules.
-type NextJobs = Vec<(Name, Vec<(u64, SlotJob)>)>;
+type UpcomingJobsBySchedule = Vec<(Name, Vec<(u64, SlotJobState)>)>;
 
 /// Reads the next jobs of a queue's schedules, before a purge.
-pub async fn next_jobs(store: &dyn Store, queue: &Name) -> Result<NextJobs, ActionError> {
-    let (schedules, _, now_ms) = all(store).await?;
+pub async fn read_upcoming_jobs(
+    store: &dyn Store,
+    queue: &Name,
+) -> Result<UpcomingJobsBySchedule, ActionError> {
+    let (schedules, _, now_ms) = read_all(store).await?;
 
     let mut upcoming = Vec::new();
     for (name, record) in schedules {
         if record.schedule.queue == *queue && !record.paused {
-            let jobs = jobs_of(store, &name, &record, |slot| slot > now_ms).await?;
+            let jobs = read_slot_jobs(store, &name, &record, |slot| slot > now_ms).await?;
             upcoming.push((name, jobs));
         }
     }
     Ok(upcoming)
 }
 
-/// Enqueues the [`next_jobs`] again that a purge has deleted. Returns how many schedules there are.
-pub async fn renew(store: &dyn Store, purged: &NextJobs) -> Result<usize, ActionError> {
+/// Enqueues the [`read_upcoming_jobs`] again that a purge has deleted. Returns how many schedules there are.
+pub async fn restore_purged_jobs(
+    store: &dyn Store,
+    purged: &UpcomingJobsBySchedule,
+) -> Result<usize, ActionError> {
     for (name, jobs) in purged {
-        change(store, name, ANY, jobs, |current, now_ms| {
-            let Ok((stored, record)) = existing(current, name) else {
+        update_schedule(store, name, ALLOW_ANY_CHANGE, jobs, |current, now_ms| {
+            let Ok((stored, record)) = require_existing(current, name) else {
                 return Ok(((), None));
             };
             let write = record.change_to(record.clone(), stored, now_ms, None)?;
@@ -425,47 +441,47 @@ pub async fn renew(store: &dyn Store, purged: &NextJobs) -> Result<usize, Action
 }
 
 /// A schedule as it is stored and as it is parsed, even if it is marked as removed.
-type Known<'a> = Option<(&'a StoredSchedule, &'a Record)>;
+type MaybeStoredSchedule<'a> = Option<(&'a StoredSchedule, &'a ScheduleRecord)>;
 
-fn existing<'a>(
-    current: Known<'a>,
+fn require_existing<'a>(
+    current: MaybeStoredSchedule<'a>,
     name: &Name,
-) -> Result<(&'a StoredSchedule, &'a Record), ActionError> {
+) -> Result<(&'a StoredSchedule, &'a ScheduleRecord), ActionError> {
     current
         .filter(|(_, record)| !record.is_removed())
-        .ok_or_else(|| unknown(name))
+        .ok_or_else(|| no_such_schedule(name))
 }
 
 /// Changes a schedule by compare-and-set, and retries after a conflict.
 ///
 /// `decide` gets the current schedule and the store's time. It returns the answer for the caller,
 /// and the write to make, if any. `purged` jobs count as not deleted.
-async fn change<T>(
+async fn update_schedule<T>(
     store: &dyn Store,
     name: &Name,
-    guard: Guard<'_>,
-    purged: &[(u64, SlotJob)],
-    decide: impl Fn(Known<'_>, u64) -> Result<(T, Option<ScheduleChange>), ActionError>,
+    guard: SchedulePermissionCheck<'_>,
+    purged: &[(u64, SlotJobState)],
+    decide: impl Fn(MaybeStoredSchedule<'_>, u64) -> Result<(T, Option<ScheduleChange>), ActionError>,
 ) -> Result<T, ActionError> {
     let began = monotonic();
     // After a lost reply, the store may have applied a write and still report it as stale.
     let mut unconfirmed_answer = None;
 
     loop {
-        let now_ms = store.counts_of(Counted::None).await?.now_ms;
+        let now_ms = store.counts_of(QueueSelection::None).await?.now_ms;
         let stored = read_stored(store, name).await?;
 
         let mut record = None;
         if let Some(stored) = &stored {
-            let current = Record::read(stored)?;
+            let current = ScheduleRecord::from_stored(stored)?;
             // Retries are checked too: the schedule may now belong to a caller who wrote first.
             if !current.is_removed() {
                 guard(&current)?;
             }
 
-            let mut jobs = jobs_of(store, name, &current, |_| true).await?;
+            let mut jobs = read_slot_jobs(store, name, &current, |_| true).await?;
             ignore_purge(&mut jobs, purged);
-            record = Some(current.following(name, &jobs, now_ms));
+            record = Some(current.with_job_states(name, &jobs, now_ms));
         }
 
         let decided = decide(stored.as_ref().zip(record.as_ref()), now_ms);
@@ -476,11 +492,12 @@ async fn change<T>(
             (Err(error), None) => return Err(error),
         };
 
-        let unsure = |error| ActionError::unsure(error, &format!("schedule {name}"), "changed");
+        let unsure =
+            |error| ActionError::from_store_write(error, &format!("schedule {name}"), "changed");
         let outcomes = store.change_schedules(&[write]).await.map_err(unsure)?;
         let reason = match outcomes.first() {
-            Some(ScheduleChanged::Done) => return Ok(answer),
-            Some(ScheduleChanged::Held) => {
+            Some(ScheduleChangeOutcome::Done) => return Ok(answer),
+            Some(ScheduleChangeOutcome::Held) => {
                 "a runner has prefetched its next job, and does not release it"
             }
             _ => {
@@ -489,19 +506,19 @@ async fn change<T>(
             }
         };
 
-        if monotonic().duration_since(began) > GIVE_BACK_MAX {
+        if monotonic().duration_since(began) > RELEASE_TIMEOUT {
             return Err(ActionError::conflict(format!(
                 "schedule {name} was not changed: {reason}. Try again"
             )));
         }
-        tokio::time::sleep(AGAIN_AFTER).await;
+        tokio::time::sleep(RETRY_INTERVAL).await;
     }
 }
 
 /// Gives each slot whose job a purge has deleted its state from before that purge.
-fn ignore_purge(jobs: &mut [(u64, SlotJob)], purged: &[(u64, SlotJob)]) {
+fn ignore_purge(jobs: &mut [(u64, SlotJobState)], purged: &[(u64, SlotJobState)]) {
     for (slot_ms, job) in jobs {
-        if *job == SlotJob::Gone
+        if *job == SlotJobState::Gone
             && let Some((_, before_purge)) = purged.iter().find(|(ms, _)| ms == slot_ms)
         {
             *job = *before_purge;

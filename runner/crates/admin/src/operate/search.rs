@@ -7,34 +7,34 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use hourhand_core::clock::monotonic;
-use hourhand_core::job::{Job, JobView, Key, State};
+use hourhand_core::job::{ConcurrencyKey, Job, JobState, JobView};
 use hourhand_core::names::Name;
-use hourhand_store::operate::listing::{self, Phase};
+use hourhand_store::operate::listing::{self, ListingPhase};
 use hourhand_store::{FindJobs, ListQuery, Page, StoreError};
 
-use super::dead::{error_group, is_of_group, reason_of_group};
+use super::dead::{error_group, is_in_error_group, reason_of_group};
 
 /// How long a search may take to fill a page.
-pub const SEARCH_FOR: Duration = Duration::from_millis(300);
+pub const SEARCH_TIME_BUDGET: Duration = Duration::from_millis(300);
 /// Bytes of found payloads after which a page ends.
-const PAYLOAD_BYTES: usize = 4 << 20;
+const PAGE_PAYLOAD_BYTES_MAX: usize = 4 << 20;
 /// The length to which payloads are truncated, unless the search keeps them whole.
-pub const PAYLOAD_START: usize = 160;
+pub const PAYLOAD_PREVIEW_BYTES: usize = 160;
 /// The states of a job that waits for a retry.
-pub const WAITING: [State; 2] = [State::Scheduled, State::Ready];
+pub const WAITING_STATES: [JobState; 2] = [JobState::Scheduled, JobState::Ready];
 /// Jobs that one call of the store returns while most of them don't match.
-const STEP: usize = 200;
+const SCAN_PAGE_SIZE: usize = 200;
 
 /// The criteria that a [`ListQuery`] can't express, and the options of a search.
 #[derive(Debug, Clone)]
-pub struct Wanted {
+pub struct JobSearchFilter {
     /// The spellings of a text to find in the id, the metadata or the payload, ignoring ASCII case.
     /// Empty to match any job.
     pub texts: Vec<String>,
     /// Whether the text may not be searched in payloads.
     pub without_payloads: bool,
     /// The group of its error, as [`error_group`] names it.
-    pub group: Option<String>,
+    pub error_group: Option<String>,
     /// The stored name of the batch that it belongs to, or waits for.
     pub batch: Option<String>,
     /// The runner of its current or last attempt.
@@ -46,38 +46,38 @@ pub struct Wanted {
     /// Whether found jobs come with their whole payloads, or only with the start.
     pub keeps_payloads: bool,
     /// How long to search.
-    pub within: Duration,
+    pub time_budget: Duration,
 }
 
-impl Default for Wanted {
+impl Default for JobSearchFilter {
     fn default() -> Self {
         Self {
             texts: Vec::new(),
             without_payloads: false,
-            group: None,
+            error_group: None,
             batch: None,
             runner: None,
             failed_on: None,
             retrying: false,
             keeps_payloads: true,
-            within: SEARCH_FOR,
+            time_budget: SEARCH_TIME_BUDGET,
         }
     }
 }
 
 /// A page of jobs.
 #[derive(Debug, Default)]
-pub struct FoundJobs {
+pub struct JobSearchPage {
     pub items: Vec<JobView>,
     /// Where to go on; `None` at the end.
     pub cursor: Option<String>,
     /// Whether the time was over before the page was full.
     pub is_cut_short: bool,
     /// How far the search came: see [`listing::reached`].
-    pub reached: Option<(Phase, u64)>,
+    pub reached: Option<(ListingPhase, u64)>,
 }
 
-impl Wanted {
+impl JobSearchFilter {
     /// Searches for this text, and for its JSON spelling with escapes such as `\u00fc`.
     pub fn with_text(self, text: Option<&str>) -> Self {
         let Some(text) = text else { return self };
@@ -112,25 +112,26 @@ impl Wanted {
         if self.retrying {
             store_query.error = Some(String::new());
             if query.states.is_empty() {
-                store_query.states = WAITING.to_vec();
+                store_query.states = WAITING_STATES.to_vec();
             }
         }
 
         let mut page = store.list(&store_query).await?;
         page.items.retain(|view| {
-            listing::wanted(view, query) || group.is_some_and(|group| is_of_group(view, group))
+            listing::wanted(view, query)
+                || group.is_some_and(|group| is_in_error_group(view, group))
         });
         // The batch is checked first, because `apply_access` removes the scope from its name.
-        page.items.retain(|view| self.is_of_batch(&view.job));
+        page.items.retain(|view| self.matches_batch(&view.job));
         page.items
             .retain_mut(|view| apply_access(view) && self.matches(view));
         Ok(page)
     }
 
     /// Whether about every job that the store returns matches.
-    pub fn wants_all(&self) -> bool {
+    pub fn matches_most_jobs(&self) -> bool {
         self.texts.is_empty()
-            && self.group.is_none()
+            && self.error_group.is_none()
             && self.batch.is_none()
             && !self.names_a_runner()
     }
@@ -139,9 +140,11 @@ impl Wanted {
         self.runner.is_some() || self.failed_on.is_some()
     }
 
-    fn is_of_batch(&self, job: &Job) -> bool {
+    fn matches_batch(&self, job: &Job) -> bool {
         match self.batch.as_deref() {
-            Some(batch) => job.batch() == Some(batch) || job.key() == Some(Key::AfterBatch(batch)),
+            Some(batch) => {
+                job.batch() == Some(batch) || job.key() == Some(ConcurrencyKey::AfterBatch(batch))
+            }
             None => true,
         }
     }
@@ -151,7 +154,11 @@ impl Wanted {
             return true;
         }
 
-        let has_text = |bytes: &[u8]| self.texts.iter().any(|text| contains(bytes, text));
+        let has_text = |bytes: &[u8]| {
+            self.texts
+                .iter()
+                .any(|text| contains_ignore_ascii_case(bytes, text))
+        };
         let mut meta = job.shown_meta().flat_map(|(key, value)| [key, value]);
         has_text(job.id.as_str().as_bytes())
             || meta.any(|part| has_text(part.as_bytes()))
@@ -167,7 +174,7 @@ impl Wanted {
             && (self.failed_on.is_none() || failures.any(|event| event.runner == self.failed_on))
             && (!self.retrying || is_retrying(view))
             && self
-                .group
+                .error_group
                 .as_ref()
                 .is_none_or(|group| error_group(view) == *group)
     }
@@ -195,12 +202,12 @@ pub(super) fn is_retrying(view: &JobView) -> bool {
         .rfind(|event| event.reason.is_some() || event.event == "snoozed");
     let has_failed = view.attempt > 0 && view.error.is_some();
 
-    WAITING.contains(&view.state)
+    WAITING_STATES.contains(&view.state)
         && has_failed
         && last_end.is_some_and(|event| event.reason.is_some())
 }
 
-fn contains(bytes: &[u8], text: &str) -> bool {
+fn contains_ignore_ascii_case(bytes: &[u8], text: &str) -> bool {
     let text = text.as_bytes();
     let Some(first) = text.first() else {
         return true;
@@ -224,29 +231,29 @@ fn contains(bytes: &[u8], text: &str) -> bool {
 }
 
 /// Fills a page within the filter's time budget. When few jobs match, the page may have some more
-/// than the limit. `apply_access` is as for [`Wanted::list`].
-pub async fn search(
+/// than the limit. `apply_access` is as for [`JobSearchFilter::list`].
+pub async fn search_jobs(
     store: &dyn FindJobs,
     mut query: ListQuery,
-    filter: &Wanted,
+    filter: &JobSearchFilter,
     apply_access: impl Fn(&mut JobView) -> bool,
-) -> Result<FoundJobs, StoreError> {
+) -> Result<JobSearchPage, StoreError> {
     let began = monotonic();
     let limit = query.limit;
-    let mut found = FoundJobs::default();
+    let mut found = JobSearchPage::default();
     let mut payload_bytes = 0;
 
     loop {
-        query.limit = if filter.wants_all() {
+        query.limit = if filter.matches_most_jobs() {
             limit - found.items.len()
         } else {
-            STEP
+            SCAN_PAGE_SIZE
         };
         let page = filter.list(store, &query, &apply_access).await?;
 
         for mut view in page.items {
             if !filter.keeps_payloads {
-                let preview_len = view.job.payload.len().min(PAYLOAD_START);
+                let preview_len = view.job.payload.len().min(PAYLOAD_PREVIEW_BYTES);
                 view.job.payload = Bytes::copy_from_slice(&view.job.payload[..preview_len]);
                 view.result = None;
             }
@@ -256,7 +263,8 @@ pub async fn search(
         query.cursor = page.cursor;
 
         let elapsed = monotonic().saturating_duration_since(began);
-        let is_over_budget = elapsed >= filter.within || payload_bytes >= PAYLOAD_BYTES;
+        let is_over_budget =
+            elapsed >= filter.time_budget || payload_bytes >= PAGE_PAYLOAD_BYTES_MAX;
         let is_full = found.items.len() >= limit;
         if is_full || query.cursor.is_none() || is_over_budget {
             found.is_cut_short = is_over_budget && !is_full;
@@ -267,7 +275,7 @@ pub async fn search(
     }
 }
 
-/// Splits a cursor of [`search_each`] into its queue and the store's cursor in that queue.
+/// Splits a cursor of [`search_queues`] into its queue and the store's cursor in that queue.
 fn parse_queue_cursor<'a>(
     queues: &'a BTreeSet<Name>,
     cursor: Option<&str>,
@@ -284,13 +292,13 @@ fn parse_queue_cursor<'a>(
 
 /// Searches several queues, one after the other. A cursor is `QUEUE/` followed by the cursor in that
 /// queue. Returns `None` if the cursor names none of the `queues`.
-pub async fn search_each(
+pub async fn search_queues(
     store: &dyn FindJobs,
     queues: &BTreeSet<Name>,
     query: ListQuery,
-    filter: &Wanted,
+    filter: &JobSearchFilter,
     apply_access: impl Fn(&mut JobView) -> bool,
-) -> Result<Option<FoundJobs>, StoreError> {
+) -> Result<Option<JobSearchPage>, StoreError> {
     let Some((first_queue, mut cursor)) = parse_queue_cursor(queues, query.cursor.as_deref())
     else {
         return Ok(None);
@@ -299,7 +307,7 @@ pub async fn search_each(
     let began = monotonic();
     let time_left = || {
         let elapsed = monotonic().saturating_duration_since(began);
-        filter.within.saturating_sub(elapsed)
+        filter.time_budget.saturating_sub(elapsed)
     };
 
     let mut items = Vec::new();
@@ -311,18 +319,18 @@ pub async fn search_each(
             limit: query.limit - items.len(),
             ..query.clone()
         };
-        let queue_filter = Wanted {
-            within: time_left(),
+        let queue_filter = JobSearchFilter {
+            time_budget: time_left(),
             ..filter.clone()
         };
-        let mut found = search(store, queue_query, &queue_filter, &apply_access).await?;
+        let mut found = search_jobs(store, queue_query, &queue_filter, &apply_access).await?;
         items.append(&mut found.items);
 
         let payload_bytes: usize = items
             .iter()
             .map(|view: &JobView| view.job.payload.len())
             .sum();
-        let is_full = items.len() >= query.limit || payload_bytes >= PAYLOAD_BYTES;
+        let is_full = items.len() >= query.limit || payload_bytes >= PAGE_PAYLOAD_BYTES_MAX;
         let cursor = match (found.cursor, queues.peek()) {
             (Some(cursor), _) => format!("{queue}/{cursor}"),
             (None, Some(next)) if is_full || time_left().is_zero() => format!("{next}/"),
@@ -332,7 +340,7 @@ pub async fn search_each(
         // The time that a search has reached is meaningful only within one queue.
         let is_only_queue = queue == first_queue && queues.peek().is_none();
         let reached = if is_only_queue { found.reached } else { None };
-        return Ok(Some(FoundJobs {
+        return Ok(Some(JobSearchPage {
             items,
             cursor: Some(cursor),
             is_cut_short: !is_full,
@@ -340,22 +348,26 @@ pub async fn search_each(
         }));
     }
 
-    Ok(Some(FoundJobs {
+    Ok(Some(JobSearchPage {
         items,
-        ..FoundJobs::default()
+        ..JobSearchPage::default()
     }))
 }
 
 #[cfg(test)]
 mod tests {
-    use hourhand_fleet::samples::sample;
+    use hourhand_fleet::samples::dead_job;
 
     use super::*;
 
     #[test]
     fn a_text_is_found_in_id_metadata_and_payload() {
-        let view = sample();
-        let has = |text: &str| Wanted::default().with_text(Some(text)).matches(&view);
+        let view = dead_job();
+        let has = |text: &str| {
+            JobSearchFilter::default()
+                .with_text(Some(text))
+                .matches(&view)
+        };
         let job = &view.job;
         assert!(has(&job.id.as_str()[1..]) && has(&job.id.as_str().to_uppercase()));
         assert!(job.meta.iter().all(|(key, value)| has(key) && has(value)));
@@ -365,26 +377,38 @@ mod tests {
 
     #[test]
     fn a_text_is_found_as_json_has_escaped_it() {
-        let mut view = sample();
+        let mut view = dead_job();
         view.job.payload = Bytes::from_static(br#"{"name":"M\u00fcller \ud83d\ude00"}"#);
-        let has = |text: &str| Wanted::default().with_text(Some(text)).matches(&view);
+        let has = |text: &str| {
+            JobSearchFilter::default()
+                .with_text(Some(text))
+                .matches(&view)
+        };
         assert!(has("Müller") && has("r 😀") && !has("Möller"));
     }
 
     #[test]
     fn a_text_that_begins_again_inside_itself_is_found() {
-        assert!(contains(b"aab", "ab") && contains(b"xAaAb", "aab") && contains(b"", ""));
-        assert!(!contains(b"aa", "ab") && !contains(b"a", "aa") && !contains(b"", "a"));
+        assert!(
+            contains_ignore_ascii_case(b"aab", "ab")
+                && contains_ignore_ascii_case(b"xAaAb", "aab")
+                && contains_ignore_ascii_case(b"", "")
+        );
+        assert!(
+            !contains_ignore_ascii_case(b"aa", "ab")
+                && !contains_ignore_ascii_case(b"a", "aa")
+                && !contains_ignore_ascii_case(b"", "a")
+        );
     }
 
     #[test]
-    fn a_group_is_that_of_the_error() {
+    fn the_group_filter_matches_only_the_whole_error_group() {
         let has = |group: &str| {
-            Wanted {
-                group: Some(group.to_owned()),
-                ..Wanted::default()
+            JobSearchFilter {
+                error_group: Some(group.to_owned()),
+                ..JobSearchFilter::default()
             }
-            .matches(&sample())
+            .matches(&dead_job())
         };
         assert!(has("panic: bad id #") && !has("panic: bad id"));
     }

@@ -1,41 +1,41 @@
 //! The `since` filter of job lists.
 
-use hourhand_store::{CountJobs, Counted, StoreError};
+use hourhand_store::{CountJobs, QueueSelection, StoreError};
 use hourhand_util::units;
 
 /// The earliest time that a list covers.
-pub enum Since {
+pub enum ListStartTime {
     /// No limit.
-    Always,
+    Unbounded,
     /// So long before now by the store's clock, in milliseconds.
     Ago(u64),
     /// In milliseconds since 1970.
     At(u64),
 }
 
-impl Since {
+impl ListStartTime {
     /// Parses a timestamp, or a duration back from now.
     ///
     /// # Errors
     /// When the text has another form.
-    pub fn read(text: Option<&str>) -> Result<Self, String> {
+    pub fn parse(text: Option<&str>) -> Result<Self, String> {
         let Some(text) = text else {
-            return Ok(Self::Always);
+            return Ok(Self::Unbounded);
         };
-        if let Ok(ms) = units::rounded_ms(text) {
+        if let Ok(ms) = units::parse_duration_ms_rounded(text) {
             return Ok(Self::Ago(ms));
         }
-        units::instant_ms(text).map(Self::At).map_err(|_| {
+        units::parse_timestamp_ms(text).map(Self::At).map_err(|_| {
             format!("expected an instant such as 2026-12-01T09:00:00Z or a duration such as 1h, got {text:?}")
         })
     }
 
     /// The time in milliseconds since 1970.
-    pub async fn ms(self, store: &dyn CountJobs) -> Result<Option<u64>, StoreError> {
+    pub async fn resolve_ms(self, store: &dyn CountJobs) -> Result<Option<u64>, StoreError> {
         Ok(match self {
-            Self::Always => None,
+            Self::Unbounded => None,
             Self::Ago(duration_ms) => {
-                let now_ms = store.counts_of(Counted::None).await?.now_ms;
+                let now_ms = store.counts_of(QueueSelection::None).await?.now_ms;
                 Some(now_ms.saturating_sub(duration_ms))
             }
             Self::At(ms) => Some(ms),

@@ -4,7 +4,7 @@ use hourhand_core::names::{JobId, Name};
 use hourhand_sqlite::spool::{Spool, SpoolEntry};
 use hourhand_store::{Store, StoreError};
 
-const PAGE: u64 = 1_000;
+const PAGE_SIZE: u64 = 1_000;
 
 /// Returns the reason against a change, if a job with one of the ids waits in the spool and `is_own` accepts it.
 ///
@@ -13,7 +13,7 @@ const PAGE: u64 = 1_000;
 ///
 /// # Errors
 /// When the store fails.
-pub async fn check_sent(
+pub async fn check_not_spooled(
     store: &dyn Store,
     spool: Option<Spool>,
     (ids, queue): (&[JobId], Option<&Name>),
@@ -48,7 +48,7 @@ fn find_unsent(spool: &Spool, store_address: &str, ids: &[String]) -> Vec<SpoolE
     let mut found = Vec::new();
     let mut position = 0;
 
-    while let Ok(page) = spool.list(position, PAGE)
+    while let Ok(page) = spool.list(position, PAGE_SIZE)
         && let Some(last) = page.last()
     {
         position = last.place;

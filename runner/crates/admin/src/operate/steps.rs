@@ -1,26 +1,26 @@
 //! Reads the steps of a job for an operator.
 
-use hourhand_core::job::{Job, JobView, State};
+use hourhand_core::job::{Job, JobState, JobView};
 use hourhand_core::steps::history::event_word;
-use hourhand_core::steps::inbox::Inbox;
+use hourhand_core::steps::inbox::EventInbox;
 use hourhand_core::steps::{Step, StepKind};
-use hourhand_store::run::Run;
-use hourhand_store::{Counted, FindJobs, JobRef, Store, StoreError};
-use hourhand_util::units::{counted, rfc3339};
+use hourhand_store::run::StoredRun;
+use hourhand_store::{FindJobs, JobRef, QueueSelection, Store, StoreError};
+use hourhand_util::units::{count_with_noun, rfc3339};
 
 use super::search::is_retrying;
 use crate::json::job_out::finished_us;
-use crate::json::step_out::StepOut;
+use crate::json::step_out::RunStepOut;
 
 /// The stored steps of a job, then the one that is running, retrying or dead. Empty until the job has stored a step.
-pub async fn steps_of(store: &dyn Store, view: &JobView) -> Result<Vec<StepOut>, StoreError> {
-    let (mut steps, inbox) = if view.state == State::Completed {
-        (view.completed_steps(), Inbox::default())
+pub async fn read_steps(store: &dyn Store, view: &JobView) -> Result<Vec<RunStepOut>, StoreError> {
+    let (mut steps, inbox) = if view.state == JobState::Completed {
+        (view.completed_steps(), EventInbox::default())
     } else {
-        stored(store, view).await?
+        read_stored_steps(store, view).await?
     };
 
-    let is_in_step = is_retrying(view) || matches!(view.state, State::Running | State::Dead);
+    let is_in_step = is_retrying(view) || matches!(view.state, JobState::Running | JobState::Dead);
     if is_in_step && steps.last().is_some_and(|last| last.ended_ms.is_some()) {
         steps.push(unstored_current_step(view));
     }
@@ -61,7 +61,7 @@ fn unstored_current_step(view: &JobView) -> Step {
     }
 }
 
-fn step_out(view: &JobView, number: usize, step: Step, warnings: Vec<String>) -> StepOut {
+fn step_out(view: &JobView, number: usize, step: Step, warnings: Vec<String>) -> RunStepOut {
     let state = match (step.ended_ms, &step.error) {
         (Some(_), None) => "completed",
         (Some(_), Some(_)) if step.kind == StepKind::Step => "failed",
@@ -71,7 +71,7 @@ fn step_out(view: &JobView, number: usize, step: Step, warnings: Vec<String>) ->
         (None, _) => view.state.as_str(),
     };
 
-    StepOut {
+    RunStepOut {
         number,
         warnings,
         holds_failure: step.holds_failure(),
@@ -90,15 +90,18 @@ fn step_out(view: &JobView, number: usize, step: Step, warnings: Vec<String>) ->
     }
 }
 
-async fn stored(store: &dyn Store, view: &JobView) -> Result<(Vec<Step>, Inbox), StoreError> {
+async fn read_stored_steps(
+    store: &dyn Store,
+    view: &JobView,
+) -> Result<(Vec<Step>, EventInbox), StoreError> {
     let job = &view.job;
     if !job.has_stepped() {
         return Ok(Default::default());
     }
 
-    match run_of(store, job).await {
+    match read_run(store, job).await {
         Ok(Some(mut run)) => {
-            let now_ms = store.counts_of(Counted::None).await?.now_ms;
+            let now_ms = store.counts_of(QueueSelection::None).await?.now_ms;
             let until_ms = finished_us(view).map_or(now_ms, |us| us / 1_000);
             run.catch_up(store, until_ms).await?;
             return Ok((run.steps, run.inbox));
@@ -110,19 +113,22 @@ async fn stored(store: &dyn Store, view: &JobView) -> Result<(Vec<Step>, Inbox),
 
     // The job may have completed since the view was read.
     let steps = match store.find(Some(&job.queue), &job.id).await?.pop() {
-        Some(latest) if latest.state == State::Completed => latest.completed_steps(),
+        Some(latest) if latest.state == JobState::Completed => latest.completed_steps(),
         _ => Vec::new(),
     };
-    Ok((steps, Inbox::default()))
+    Ok((steps, EventInbox::default()))
 }
 
 /// The run of a job that was found as `ID` or as `ID~NUMBER`. `None` if it has no stored steps.
-pub(super) async fn run_of(store: &dyn Store, job: &Job) -> Result<Option<Run>, StoreError> {
+pub(super) async fn read_run(
+    store: &dyn Store,
+    job: &Job,
+) -> Result<Option<StoredRun>, StoreError> {
     let parts = job.id.as_str().rsplit_once('~');
     let original_id = parts.and_then(|(id, _)| id.parse().ok());
 
     for id in [job.id.clone()].into_iter().chain(original_id) {
-        let run = Run::of(store, &Job { id, ..job.clone() }).await?;
+        let run = StoredRun::of(store, &Job { id, ..job.clone() }).await?;
         if !run.steps.is_empty() {
             return Ok(Some(run));
         }
@@ -131,8 +137,8 @@ pub(super) async fn run_of(store: &dyn Store, job: &Job) -> Result<Option<Run>, 
 }
 
 /// The warning after an edit of a job's payload, if the job is an open run.
-pub(super) fn keeps_its_steps(view: &JobView) -> Option<String> {
-    let is_open_run = view.job.has_stepped() && view.state != State::Completed;
+pub(super) fn payload_edit_warning(view: &JobView) -> Option<String> {
+    let is_open_run = view.job.has_stepped() && view.state != JobState::Completed;
     is_open_run.then(|| {
         format!(
             "the finished steps of {} keep their places: a list in the payload must still begin with the finished items, \
@@ -143,7 +149,7 @@ pub(super) fn keeps_its_steps(view: &JobView) -> Option<String> {
 }
 
 /// What a parked run waits for. It follows the words "waits for".
-pub(super) fn awaited(steps: &[StepOut], now_ms: u64) -> Option<String> {
+pub(super) fn describe_parked_step(steps: &[RunStepOut], now_ms: u64) -> Option<String> {
     let step = steps.last().filter(|step| step.state == "waiting")?;
     let until = rfc3339(step.until_ms.filter(|ms| *ms > now_ms)?);
 
@@ -154,14 +160,14 @@ pub(super) fn awaited(steps: &[StepOut], now_ms: u64) -> Option<String> {
         }
         StepKind::Call => format!(
             "{} until {until}",
-            counted(step.children.len() as u64, "child job")
+            count_with_noun(step.children.len() as u64, "child job")
         ),
         _ => format!("the end of \"{}\": it sleeps until {until}", step.name),
     })
 }
 
 /// The warning after a retry, if the job is a run that had completed.
-pub(super) async fn starts_again(store: &dyn FindJobs, job: &JobRef) -> Option<String> {
+pub(super) async fn restarted_run_warning(store: &dyn FindJobs, job: &JobRef) -> Option<String> {
     let view = store.find(Some(&job.queue), &job.id).await.ok()?.pop()?;
     if !view.job.is_run() {
         return None;
@@ -185,7 +191,7 @@ pub(super) async fn starts_again(store: &dyn FindJobs, job: &JobRef) -> Option<S
 }
 
 /// What a reschedule does to a parked run, or a retry to one that has stopped.
-pub fn advice(steps: &[StepOut]) -> Option<String> {
+pub fn retry_or_reschedule_advice(steps: &[RunStepOut]) -> Option<String> {
     let (last, earlier) = steps.split_last()?;
     let title = last.title();
     let stored_failure = earlier.iter().rfind(|step| step.holds_failure);

@@ -4,26 +4,28 @@ use super::super::fake::RUNNING;
 use super::*;
 
 #[tokio::test]
-async fn a_job_whose_reply_was_lost_is_there_once_whatever_it_asks_for() {
+async fn a_job_whose_reply_was_lost_is_stored_once_with_any_on_conflict() {
     for on_conflict in [
         OnConflict::Keep,
         OnConflict::Replace,
         OnConflict::Reschedule,
         OnConflict::Reject,
     ] {
-        let world = World::new(Behaviour::LosesReply, 100);
+        let world = ClientFixture::new(FakeStoreBehaviour::LosesReplyThenFull, 100);
         // Another client's job arrives in between. The repeat must not change the order.
-        world.spooled(with_id("mine", "x", on_conflict)).await;
-        world.store.set(Behaviour::Up);
+        world
+            .expect_spooled(with_id("mine", "x", on_conflict))
+            .await;
+        world.store.set_behaviour(FakeStoreBehaviour::Up);
         world
             .store
-            .take(&[with_id("theirs", "y", OnConflict::Keep)])
+            .insert(&[with_id("theirs", "y", OnConflict::Keep)])
             .expect("taken");
         assert_eq!(
             world.drain().await,
-            Drained {
+            SpoolDrainSummary {
                 sent: 1,
-                ..Drained::default()
+                ..SpoolDrainSummary::default()
             },
             "{on_conflict:?}"
         );
@@ -37,9 +39,9 @@ async fn a_job_whose_reply_was_lost_is_there_once_whatever_it_asks_for() {
 
 #[tokio::test]
 async fn a_job_without_an_id_whose_reply_was_lost_is_stored_once() {
-    let world = World::new(Behaviour::LosesReply, 100);
-    world.spooled(job("no id")).await;
-    world.store.set(Behaviour::Up);
+    let world = ClientFixture::new(FakeStoreBehaviour::LosesReplyThenFull, 100);
+    world.expect_spooled(job("no id")).await;
+    world.store.set_behaviour(FakeStoreBehaviour::Up);
     world.drain().await;
     assert_eq!(world.store.payloads(), ["no id"]);
 }
@@ -50,20 +52,20 @@ async fn of_two_replacements_in_one_call_the_later_one_counts_after_a_lost_reply
         with_id("v1", "x", OnConflict::Replace),
         with_id("v2", "x", OnConflict::Replace),
     ];
-    let world = World::new(Behaviour::LosesReply, 100);
+    let world = ClientFixture::new(FakeStoreBehaviour::LosesReplyThenFull, 100);
     world.client.enqueue(&both).await.expect("spooled");
     assert_eq!(world.store.payloads(), ["v2"]);
     world
         .store
-        .take(&[with_id("theirs", "y", OnConflict::Keep)])
+        .insert(&[with_id("theirs", "y", OnConflict::Keep)])
         .expect("taken");
 
-    world.store.set(Behaviour::Up);
+    world.store.set_behaviour(FakeStoreBehaviour::Up);
     assert_eq!(
         world.drain().await,
-        Drained {
+        SpoolDrainSummary {
             sent: 2,
-            ..Drained::default()
+            ..SpoolDrainSummary::default()
         }
     );
     assert_eq!(
@@ -72,12 +74,12 @@ async fn of_two_replacements_in_one_call_the_later_one_counts_after_a_lost_reply
         "neither came again"
     );
 
-    let world = World::new(Behaviour::LosesOne, 100);
+    let world = ClientFixture::new(FakeStoreBehaviour::LosesReplyThenUp, 100);
     world.client.enqueue(&both).await.expect("stored");
     assert_eq!(world.store.payloads(), ["v2"]);
 
     // The later one was sent, and the earlier one was not.
-    let world = World::new(Behaviour::Up, 100);
+    let world = ClientFixture::new(FakeStoreBehaviour::Up, 100);
     let [v1, v2] = &prepare::with_ids(&both).expect("ids")[..] else {
         panic!("two")
     };
@@ -89,26 +91,28 @@ async fn of_two_replacements_in_one_call_the_later_one_counts_after_a_lost_reply
         .spool
         .append("fake", std::slice::from_ref(v2), true, false)
         .expect("room");
-    world.store.take(std::slice::from_ref(v2)).expect("taken");
+    world.store.insert(std::slice::from_ref(v2)).expect("taken");
     assert_eq!(world.drain().await.sent, 2);
     assert_eq!(world.store.payloads(), ["v2"]);
 }
 
 #[tokio::test]
 async fn a_link_that_is_too_slow_for_a_batch_is_drained_all_the_same() {
-    let world = World::new(Behaviour::Full, 100);
+    let world = ClientFixture::new(FakeStoreBehaviour::Full, 100);
     let policies = [OnConflict::Replace, OnConflict::Keep, OnConflict::Reject];
     let jobs: Vec<NewJob> = (0..20)
         .map(|n| with_id(&n.to_string(), &n.to_string(), policies[n % 3]))
         .collect();
     world.client.enqueue(&jobs).await.expect("spooled");
 
-    world.store.set(Behaviour::Slow);
+    world
+        .store
+        .set_behaviour(FakeStoreBehaviour::LosesBatchReplies);
     assert_eq!(
         world.drain().await,
-        Drained {
+        SpoolDrainSummary {
             sent: 20,
-            ..Drained::default()
+            ..SpoolDrainSummary::default()
         }
     );
     assert!(
@@ -124,23 +128,27 @@ async fn a_link_that_is_too_slow_for_a_batch_is_drained_all_the_same() {
 
 #[tokio::test]
 async fn a_reschedule_that_may_have_been_done_is_not_set_aside() {
-    let world = World::new(Behaviour::Up, 100);
-    world.stored(with_id("theirs", "x", OnConflict::Keep)).await;
-    world.store.set(Behaviour::LosesReply);
+    let world = ClientFixture::new(FakeStoreBehaviour::Up, 100);
     world
-        .spooled(with_id("", "x", OnConflict::Reschedule))
+        .expect_stored(with_id("theirs", "x", OnConflict::Keep))
+        .await;
+    world
+        .store
+        .set_behaviour(FakeStoreBehaviour::LosesReplyThenFull);
+    world
+        .expect_spooled(with_id("", "x", OnConflict::Reschedule))
         .await;
 
     // It was due, and runs.
     world.store.jobs.lock()[0].payload = RUNNING.into();
     world
-        .spooled(with_id("", "x", OnConflict::Reschedule))
+        .expect_spooled(with_id("", "x", OnConflict::Reschedule))
         .await;
-    world.store.set(Behaviour::Up);
+    world.store.set_behaviour(FakeStoreBehaviour::Up);
     let drained = world.drain().await;
     assert_eq!(
         drained,
-        Drained {
+        SpoolDrainSummary {
             sent: 1,
             set_aside: 1,
             left: false
@@ -149,27 +157,27 @@ async fn a_reschedule_that_may_have_been_done_is_not_set_aside() {
     );
 
     // A drain into a full store has stored nothing, so it must leave no mark on the row.
-    world.store.set(Behaviour::Full);
+    world.store.set_behaviour(FakeStoreBehaviour::Full);
     world
-        .spooled(with_id("", "x", OnConflict::Reschedule))
+        .expect_spooled(with_id("", "x", OnConflict::Reschedule))
         .await;
     assert!(matches!(
         world.client.drain(None, false).await,
         Err(DrainError::Store(StoreError::Full(_)))
     ));
-    world.store.set(Behaviour::Up);
+    world.store.set_behaviour(FakeStoreBehaviour::Up);
     assert_eq!(
         world.drain().await,
-        Drained {
+        SpoolDrainSummary {
             set_aside: 1,
-            ..Drained::default()
+            ..SpoolDrainSummary::default()
         }
     );
 }
 
 #[tokio::test]
 async fn a_refusal_after_a_lost_reply_leaves_open_what_became_of_the_jobs() {
-    let world = World::new(Behaviour::LosesThenRefuses, 100);
+    let world = ClientFixture::new(FakeStoreBehaviour::LosesReplyThenRefuses, 100);
     let error = world
         .client
         .enqueue(&[job("1")])
@@ -188,13 +196,15 @@ async fn a_refusal_after_a_lost_reply_leaves_open_what_became_of_the_jobs() {
 #[tokio::test]
 async fn a_drain_that_dies_after_the_stores_answer_is_repeated_without_harm() {
     for on_conflict in [OnConflict::Keep, OnConflict::Reject, OnConflict::Replace] {
-        let world = World::new(Behaviour::Full, 100);
+        let world = ClientFixture::new(FakeStoreBehaviour::Full, 100);
         for id in ["a", "b", "c"] {
-            world.spooled(with_id(id, id, on_conflict)).await;
+            world.expect_spooled(with_id(id, id, on_conflict)).await;
         }
 
         // The reply is lost, and the drain ends without recording a result.
-        world.store.set(Behaviour::LosesReply);
+        world
+            .store
+            .set_behaviour(FakeStoreBehaviour::LosesReplyThenFull);
         let died = world.client.drain(None, false).await;
         assert!(
             matches!(died, Err(DrainError::Store(StoreError::Unreachable(_)))),
@@ -204,14 +214,14 @@ async fn a_drain_that_dies_after_the_stores_answer_is_repeated_without_harm() {
 
         world
             .store
-            .take(&[with_id("theirs", "y", OnConflict::Keep)])
+            .insert(&[with_id("theirs", "y", OnConflict::Keep)])
             .expect("taken");
-        world.store.set(Behaviour::Up);
+        world.store.set_behaviour(FakeStoreBehaviour::Up);
         assert_eq!(
             world.drain().await,
-            Drained {
+            SpoolDrainSummary {
                 sent: 3,
-                ..Drained::default()
+                ..SpoolDrainSummary::default()
             }
         );
         assert_eq!(

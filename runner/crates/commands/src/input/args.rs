@@ -4,17 +4,17 @@ use std::fmt::Display;
 use std::str::FromStr;
 
 use clap::Args;
-use hourhand_admin::operate::exit::{ActionError, flag};
-use hourhand_admin::operate::since::Since;
+use hourhand_admin::operate::exit::{ActionError, flag_error};
+use hourhand_admin::operate::since::ListStartTime;
 use hourhand_core::clock;
-use hourhand_core::job::Due;
+use hourhand_core::job::DueTime;
 use hourhand_util::units;
 
 /// A part of a list.
 #[derive(Debug, Args)]
 pub struct PageArgs {
     /// Only jobs that were enqueued or have finished since this time: a timestamp, or a duration back from now
-    #[arg(long, value_name = "WHEN", value_parser = filter::<String>)]
+    #[arg(long, value_name = "WHEN", value_parser = parse_filter::<String>)]
     pub since: Option<String>,
     /// Maximum number of jobs to list
     #[arg(long, value_name = "N", default_value_t = 100, value_parser = clap::value_parser!(u64).range(1..))]
@@ -28,13 +28,13 @@ pub struct PageArgs {
 ///
 /// # Errors
 /// When the text is not a valid timestamp or duration.
-pub(crate) fn since(text: Option<&str>) -> Result<Since, ActionError> {
-    Since::read(text).map_err(|error| flag("--since", &error))
+pub(crate) fn parse_since(text: Option<&str>) -> Result<ListStartTime, ActionError> {
+    ListStartTime::parse(text).map_err(|error| flag_error("--since", &error))
 }
 
 /// Parses a filter. An empty filter is an error and never matches everything: most likely a
 /// script's variable is not set.
-pub(crate) fn filter<T: FromStr<Err: Display>>(text: &str) -> Result<T, String> {
+pub(crate) fn parse_filter<T: FromStr<Err: Display>>(text: &str) -> Result<T, String> {
     if text.trim().is_empty() {
         return Err("an empty filter: name what is meant, or leave the option out".to_owned());
     }
@@ -42,7 +42,7 @@ pub(crate) fn filter<T: FromStr<Err: Display>>(text: &str) -> Result<T, String> 
 }
 
 /// Parses `KEY=VALUE`.
-pub fn meta(text: &str) -> Result<(String, String), String> {
+pub fn parse_meta(text: &str) -> Result<(String, String), String> {
     match text.split_once('=') {
         Some((key, value)) if !key.is_empty() => Ok((key.to_owned(), value.to_owned())),
         _ => Err(format!("expected KEY=VALUE, got {text:?}")),
@@ -53,16 +53,16 @@ pub fn meta(text: &str) -> Result<(String, String), String> {
 ///
 /// # Errors
 /// When the text is not a valid timestamp or duration.
-pub(crate) fn due(delay: Option<&str>, at: Option<&str>) -> Result<Due, ActionError> {
+pub(crate) fn parse_due(delay: Option<&str>, at: Option<&str>) -> Result<DueTime, ActionError> {
     let now_ms = clock::wall_ms();
     match (delay, at) {
-        (Some(text), _) => units::delay_ms(text, now_ms)
-            .map(Due::In)
-            .map_err(|e| flag("--delay", &e)),
-        (None, Some(text)) => units::due_instant_ms(text, now_ms)
-            .map(Due::At)
-            .map_err(|e| flag("--at", &e)),
-        (None, None) => Ok(Due::NOW),
+        (Some(text), _) => units::parse_delay_ms(text, now_ms)
+            .map(DueTime::In)
+            .map_err(|e| flag_error("--delay", &e)),
+        (None, Some(text)) => units::parse_due_time_ms(text, now_ms)
+            .map(DueTime::At)
+            .map_err(|e| flag_error("--at", &e)),
+        (None, None) => Ok(DueTime::NOW),
     }
 }
 
@@ -73,22 +73,22 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_empty_filter_is_none() {
+    fn an_empty_filter_is_rejected() {
         for text in ["", " ", "\t\n"] {
             assert!(
-                filter::<String>(text).is_err_and(|error| error.contains("an empty filter")),
+                parse_filter::<String>(text).is_err_and(|error| error.contains("an empty filter")),
                 "{text:?}"
             );
             assert!(
-                filter::<Name>(text).is_err_and(|error| error.contains("an empty filter")),
+                parse_filter::<Name>(text).is_err_and(|error| error.contains("an empty filter")),
                 "{text:?}"
             );
         }
         assert_eq!(
-            filter::<String>(" no route "),
+            parse_filter::<String>(" no route "),
             Ok(" no route ".to_owned()),
             "as it was typed"
         );
-        assert!(filter::<Name>("a b").is_err_and(|error| error.contains("invalid name")));
+        assert!(parse_filter::<Name>("a b").is_err_and(|error| error.contains("invalid name")));
     }
 }

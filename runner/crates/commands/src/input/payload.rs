@@ -16,20 +16,20 @@ use hourhand_core::job::PAYLOAD_BYTES_MAX;
 /// When the source cannot be read, or holds more than a payload may have. The rest is not read.
 pub fn read(payload: Option<&OsStr>, file: Option<&Path>) -> Result<Bytes, ActionError> {
     if let Some(path) = file {
-        return from_file(path);
+        return read_file(path);
     }
 
     match payload.map(OsStrExt::as_bytes) {
         None => Ok(Bytes::new()),
-        Some(b"-") => bounded(io::stdin().lock(), "stdin"),
+        Some(b"-") => read_limited(io::stdin().lock(), "stdin"),
         Some([b'@', path @ ..]) if !path.is_empty() => {
-            from_file(Path::new(OsStr::from_bytes(path)))
+            read_file(Path::new(OsStr::from_bytes(path)))
         }
-        Some(text) => bounded(text, "PAYLOAD"),
+        Some(text) => read_limited(text, "PAYLOAD"),
     }
 }
 
-fn from_file(path: &Path) -> Result<Bytes, ActionError> {
+fn read_file(path: &Path) -> Result<Bytes, ActionError> {
     let source_name = path.display().to_string();
     let unreadable = |error: io::Error| {
         ActionError::usage(format!(
@@ -43,16 +43,16 @@ fn from_file(path: &Path) -> Result<Bytes, ActionError> {
         return Err(unreadable(io::ErrorKind::IsADirectory.into()));
     }
     if metadata.is_file() && metadata.len() > PAYLOAD_BYTES_MAX as u64 {
-        return Err(too_large(
+        return Err(too_large_error(
             &source_name,
             &format!("{} bytes", metadata.len()),
         ));
     }
 
-    bounded(file, &source_name)
+    read_limited(file, &source_name)
 }
 
-fn bounded(source: impl Read, source_name: &str) -> Result<Bytes, ActionError> {
+fn read_limited(source: impl Read, source_name: &str) -> Result<Bytes, ActionError> {
     let mut bytes = Vec::new();
     source
         .take(PAYLOAD_BYTES_MAX as u64 + 1)
@@ -64,7 +64,7 @@ fn bounded(source: impl Read, source_name: &str) -> Result<Bytes, ActionError> {
         })?;
 
     if bytes.len() > PAYLOAD_BYTES_MAX {
-        return Err(too_large(
+        return Err(too_large_error(
             source_name,
             &format!("more than {PAYLOAD_BYTES_MAX} bytes"),
         ));
@@ -72,7 +72,7 @@ fn bounded(source: impl Read, source_name: &str) -> Result<Bytes, ActionError> {
     Ok(bytes.into())
 }
 
-fn too_large(source_name: &str, got: &str) -> ActionError {
+fn too_large_error(source_name: &str, got: &str) -> ActionError {
     ActionError::usage(format!(
         "payload from {source_name}: expected at most {PAYLOAD_BYTES_MAX} bytes (1 MiB), got {got}"
     ))
@@ -85,7 +85,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn bytes_arrive_as_they_are() {
+    fn a_payload_is_read_byte_for_byte() {
         let file = tempfile::NamedTempFile::new().expect("a temporary file");
         let bytes = b" \xff\x00[]\r\n\n";
         std::fs::write(file.path(), bytes).expect("written");
@@ -102,8 +102,8 @@ mod tests {
 
     #[test]
     fn a_byte_too_many_is_refused_without_reading_the_rest() {
-        struct Endless(usize);
-        impl Read for Endless {
+        struct EndlessReader(usize);
+        impl Read for EndlessReader {
             fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
                 self.0 += buffer.len();
                 assert!(self.0 <= 4 * PAYLOAD_BYTES_MAX, "reads on and on");
@@ -111,10 +111,12 @@ mod tests {
             }
         }
         assert_eq!(
-            bounded(Endless(0), "x").expect_err("endless").code,
+            read_limited(EndlessReader(0), "x")
+                .expect_err("endless")
+                .code,
             ExitCode::Usage
         );
-        assert!(bounded(&vec![0; PAYLOAD_BYTES_MAX][..], "x").is_ok());
+        assert!(read_limited(&vec![0; PAYLOAD_BYTES_MAX][..], "x").is_ok());
         let error = read(None, Some(Path::new("/dev/zero"))).expect_err("endless");
         assert!(error.message.contains("1 MiB"), "{error}");
         let file = tempfile::NamedTempFile::new().expect("a temporary file");
@@ -124,7 +126,7 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_be_read_is_named() {
+    fn a_read_error_names_the_path() {
         for path in ["/nowhere/at/all", "/"] {
             let error = read(None, Some(Path::new(path))).expect_err("unreadable");
             assert!(

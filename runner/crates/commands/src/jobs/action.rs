@@ -1,15 +1,15 @@
 //! Commands that cancel, retry or delete jobs by id. The exit code is the highest one among the jobs.
 
-use hourhand_admin::operate::act::{Answer, act};
+use hourhand_admin::operate::act::{JobChangeOut, change_jobs_by_id};
 use hourhand_admin::operate::exit::{ActionError, ExitCode};
-use hourhand_admin::operate::spooled::check_sent;
+use hourhand_admin::operate::spooled;
 use hourhand_config::{SpoolSettings, setup};
 use hourhand_core::names::{JobId, Name};
-use hourhand_store::{Change, Store};
+use hourhand_store::{JobChange, Store};
 
 use super::listing;
-use crate::context::Context;
-use crate::print::output::note;
+use crate::context::CommandContext;
+use crate::print::output::print_note;
 
 /// What a change does to the ids that finished jobs still reserve.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -20,18 +20,18 @@ pub(crate) enum ReservedIdPolicy {
 }
 
 /// Applies a change to the jobs with these ids, and prints an answer for each, in the same order.
-pub(crate) async fn run(
-    context: &mut Context,
-    change: Change,
+pub(crate) async fn change_jobs(
+    context: &mut CommandContext,
+    change: JobChange,
     ids: &[JobId],
     queue: Option<&Name>,
     id_policy: ReservedIdPolicy,
 ) -> Result<ExitCode, ActionError> {
-    let store = context.store()?;
-    check_spool(context, &*store, ids, queue).await?;
+    let store = context.open_store()?;
+    check_not_spooled(context, &*store, ids, queue).await?;
 
-    let source = context.machine.source();
-    let (mut answers, mut result) = act(&*store, change, &source, ids, queue).await;
+    let source = context.machine.job_source();
+    let (mut answers, mut result) = change_jobs_by_id(&*store, change, &source, ids, queue).await;
     for (answer, id) in answers.iter_mut().zip(ids) {
         if id_policy == ReservedIdPolicy::Free && result.is_ok() {
             result = answer.free_id(&*store, id).await;
@@ -39,22 +39,22 @@ pub(crate) async fn run(
     }
 
     let highest_code = answers.iter().map(|answer| answer.code).max();
-    report(context, answers);
+    print_answers(context, answers);
     result?;
     Ok(highest_code.unwrap_or(ExitCode::Done))
 }
 
 /// Fails if one of the jobs waits in this user's spool. The spool may be off: `enqueue --spool` fills it too.
-pub(super) async fn check_spool(
-    context: &mut Context,
+pub(super) async fn check_not_spooled(
+    context: &mut CommandContext,
     store: &dyn Store,
     ids: &[JobId],
     queue: Option<&Name>,
 ) -> Result<(), ActionError> {
     let settings = SpoolSettings::resolve(&context.layers, &context.machine).ok();
-    let spool = settings.as_ref().map(setup::spool);
+    let spool = settings.as_ref().map(setup::build_spool);
 
-    let sent = check_sent(store, spool, (ids, queue), |_| true).await?;
+    let sent = spooled::check_not_spooled(store, spool, (ids, queue), |_| true).await?;
     sent.map_err(|message| ActionError {
         code: ExitCode::Unavailable,
         message,
@@ -62,19 +62,19 @@ pub(super) async fn check_spool(
 }
 
 /// Prints the answers to stdout, and errors to stderr.
-fn report(context: &mut Context, answers: Vec<Answer<'_>>) {
+fn print_answers(context: &mut CommandContext, answers: Vec<JobChangeOut<'_>>) {
     for answer in &answers {
         if answer.code != ExitCode::Done {
-            note(&format!("error: {}", answer.message));
-        } else if !context.out.json() {
+            print_note(&format!("error: {}", answer.message));
+        } else if !context.out.is_json() {
             context.out.line(&answer.message);
         }
         if let Some(warning) = &answer.warning {
-            note(&format!("warning: {warning}"));
+            print_note(&format!("warning: {warning}"));
         }
     }
 
-    if context.out.json() {
-        listing::whole(context, answers);
+    if context.out.is_json() {
+        listing::print_json_list(context, answers);
     }
 }

@@ -1,15 +1,15 @@
 //! `batch`: lists, shows and deletes batches.
 
 use clap::Subcommand;
-use hourhand_admin::json::batch_out::{BatchOut, DeletedOut};
-use hourhand_admin::json::job_out::List;
-use hourhand_admin::operate::batches::{Reach, sort};
+use hourhand_admin::json::batch_out::{BatchDeletedOut, BatchOut};
+use hourhand_admin::json::job_out::ListPageOut;
+use hourhand_admin::operate::batches::{ScopedBatchStore, sort_and_dedup};
 use hourhand_admin::operate::exit::{ActionError, ExitCode};
 
 use super::listing::PAGE_MAX;
-use crate::context::Context;
-use crate::print::output::plain;
-use crate::print::table::Table;
+use crate::context::CommandContext;
+use crate::print::output::escape_line;
+use crate::print::table::TextTable;
 
 /// Commands of `batch`.
 #[derive(Debug, Subcommand)]
@@ -38,28 +38,31 @@ pub enum BatchCommand {
 }
 
 /// Runs `batch`.
-pub async fn run(context: &mut Context, command: &BatchCommand) -> Result<ExitCode, ActionError> {
-    let store = context.store()?;
-    let batches = Reach::new(&*store, None);
+pub async fn run(
+    context: &mut CommandContext,
+    command: &BatchCommand,
+) -> Result<ExitCode, ActionError> {
+    let store = context.open_store()?;
+    let batches = ScopedBatchStore::new(&*store, None);
 
     match command {
         BatchCommand::List { limit, cursor } => {
-            list(context, &batches, *limit, cursor.clone()).await?
+            list_batches(context, &batches, *limit, cursor.clone()).await?
         }
-        BatchCommand::Show { name } => show(context, &batches, name).await?,
+        BatchCommand::Show { name } => show_batch(context, &batches, name).await?,
         BatchCommand::Delete { name } => {
             batches.delete(name).await?;
             context
                 .out
-                .answer(&DeletedOut::new(name), &format!("{name} deleted"));
+                .json_or_text(&BatchDeletedOut::new(name), &format!("{name} deleted"));
         }
     }
     Ok(ExitCode::Done)
 }
 
-async fn list(
-    context: &mut Context,
-    batches: &Reach<'_>,
+async fn list_batches(
+    context: &mut CommandContext,
+    batches: &ScopedBatchStore<'_>,
     limit: u64,
     mut cursor: Option<String>,
 ) -> Result<(), ActionError> {
@@ -75,17 +78,17 @@ async fn list(
             break;
         }
     }
-    sort(&mut all);
+    sort_and_dedup(&mut all);
 
-    if context.out.json() {
-        context.out.value(&List {
+    if context.out.is_json() {
+        context.out.json_line(&ListPageOut {
             items: all.iter().map(BatchOut::from).collect(),
             cursor,
         });
         return Ok(());
     }
 
-    let mut table = Table::new(&[
+    let mut table = TextTable::new(&[
         "name",
         "state",
         "jobs",
@@ -97,7 +100,7 @@ async fn list(
     ]);
     for batch in &all {
         let out = BatchOut::from(batch);
-        table.row([
+        table.add_row([
             batch.name.clone(),
             batch.state.as_str().to_owned(),
             out.jobs.to_string(),
@@ -112,16 +115,20 @@ async fn list(
     Ok(())
 }
 
-async fn show(context: &mut Context, batches: &Reach<'_>, name: &str) -> Result<(), ActionError> {
+async fn show_batch(
+    context: &mut CommandContext,
+    batches: &ScopedBatchStore<'_>,
+    name: &str,
+) -> Result<(), ActionError> {
     let batch = batches.find(name).await?;
     let out = BatchOut::from(&batch);
-    if context.out.json() {
-        context.out.value(&out);
+    if context.out.is_json() {
+        context.out.json_line(&out);
         return Ok(());
     }
 
     let mut fields = vec![
-        ("name", plain(&batch.name)),
+        ("name", escape_line(&batch.name)),
         ("state", batch.state.as_str().to_owned()),
         ("jobs", out.jobs.to_string()),
         ("open", batch.open.to_string()),

@@ -3,27 +3,29 @@
 use clap::{Args, Subcommand};
 use hourhand_admin::json::job_out::EnqueuedOut;
 use hourhand_admin::json::schedule_out::{
-    ScheduleDetails, ScheduleOut, SchedulesOut, SlotOut, slots,
+    ScheduleDetailsOut, ScheduleOut, ScheduleSlotOut, SchedulesOut, upcoming_slots,
 };
-use hourhand_admin::operate::exit::{ActionError, ExitCode, flag};
-use hourhand_admin::operate::schedules::listed::Listed;
-use hourhand_admin::operate::schedules::{self, ScheduleAnswer};
+use hourhand_admin::operate::exit::{ActionError, ExitCode, flag_error};
+use hourhand_admin::operate::schedules::listed::ScheduleListing;
+use hourhand_admin::operate::schedules::{self, ScheduleChangeOut};
 use hourhand_core::clock;
 use hourhand_core::names::Name;
-use hourhand_fleet::schedules::slot_jobs::{follow_next, piling_up};
-use hourhand_handlers::schedule::{Record, Schedule, Spent, Times, Wanted};
+use hourhand_fleet::schedules::slot_jobs::{find_piling_up, refresh_next_times};
+use hourhand_handlers::schedule::{
+    Schedule, ScheduleRecord, ScheduleTimes, SpentSlotPeriods, UnparsedSchedule,
+};
 use hourhand_store::Store;
 use serde::Serialize;
 
-use crate::context::Context;
+use crate::context::CommandContext;
 use crate::input::{args, payload};
-use crate::print::output::{note, plain};
-use crate::print::table::Table;
+use crate::print::output::{escape_line, print_note};
+use crate::print::table::TextTable;
 
 mod check;
 
 /// Maximum number of warnings about schedules whose jobs pile up.
-const PILES_SHOWN: usize = 10;
+const BACKLOG_WARNINGS_MAX: usize = 10;
 /// How many upcoming times `cron add` prints.
 const PREVIEW_TIMES: usize = 3;
 
@@ -45,7 +47,7 @@ pub enum CronCommand {
         file: Option<std::path::PathBuf>,
     },
     /// Add a schedule, or replace the one with this name
-    Add(Box<AddArgs>),
+    Add(Box<CronAddArgs>),
     /// Remove a schedule, and cancel its due and rescheduled jobs
     Remove {
         /// Name of the schedule
@@ -73,7 +75,7 @@ pub enum CronCommand {
         force: bool,
     },
     /// Print the next times of a schedule, or of an expression that is not in use yet
-    Next(NextArgs),
+    Next(CronNextArgs),
 }
 
 /// Arguments of `cron add`.
@@ -83,7 +85,7 @@ pub enum CronCommand {
                         `@daily`, `@every 30s`, or a single time such as `2026-12-31 18:00`. The forms of Kubernetes, Spring, \
                         Quartz and AWS work too."
 )]
-pub struct AddArgs {
+pub struct CronAddArgs {
     /// Name of the schedule
     name: Name,
     /// When the schedule fires
@@ -130,7 +132,7 @@ pub struct AddArgs {
     #[arg(long, value_name = "KEY")]
     limit_key: Option<String>,
     /// Metadata of its jobs; may be given several times
-    #[arg(long, value_name = "KEY=VALUE", value_parser = args::meta)]
+    #[arg(long, value_name = "KEY=VALUE", value_parser = args::parse_meta)]
     meta: Vec<(String, String)>,
     /// Flags of `enqueue` that are refused with the reason
     #[arg(long = "id", hide = true)]
@@ -140,7 +142,7 @@ pub struct AddArgs {
 
 /// Arguments of `cron next`.
 #[derive(Debug, Args)]
-pub struct NextArgs {
+pub struct CronNextArgs {
     /// Name of a schedule, or an expression in quotes
     #[arg(value_name = "NAME|EXPRESSION")]
     what: String,
@@ -156,67 +158,96 @@ pub struct NextArgs {
 }
 
 /// Runs `cron`.
-pub async fn run(context: &mut Context, command: &CronCommand) -> Result<ExitCode, ActionError> {
+pub async fn run(
+    context: &mut CommandContext,
+    command: &CronCommand,
+) -> Result<ExitCode, ActionError> {
     match command {
-        CronCommand::List => list(context).await?,
-        CronCommand::Show { name } => show(context, name).await?,
+        CronCommand::List => list_schedules(context).await?,
+        CronCommand::Show { name } => show_schedule(context, name).await?,
         CronCommand::Check { file } => return check::run(context, file.clone()),
-        CronCommand::Add(args) => add(context, args).await?,
-        CronCommand::Next(args) => next(context, args).await?,
+        CronCommand::Add(args) => add_schedule(context, args).await?,
+        CronCommand::Next(args) => print_next_times(context, args).await?,
         CronCommand::Remove { name } => {
-            let source = context.machine.source();
-            let retention = hourhand_config::retention(&context.layers)?.finished;
-            schedules::remove(&*context.store()?, name, &source, retention, schedules::ANY).await?;
-            say(context, name, "removed");
+            let source = context.machine.job_source();
+            let retention = hourhand_config::resolve_retention(&context.layers)?.finished;
+            schedules::remove(
+                &*context.open_store()?,
+                name,
+                &source,
+                retention,
+                schedules::ALLOW_ANY_CHANGE,
+            )
+            .await?;
+            print_result(context, name, "removed");
         }
         CronCommand::Pause { name } => {
-            schedules::pause(&*context.store()?, name, true, schedules::ANY).await?;
-            say(context, name, "paused");
+            schedules::set_paused(
+                &*context.open_store()?,
+                name,
+                true,
+                schedules::ALLOW_ANY_CHANGE,
+            )
+            .await?;
+            print_result(context, name, "paused");
         }
         CronCommand::Resume { name, cancelled } => {
             if *cancelled {
-                schedules::restore(&*context.store()?, name).await?;
+                schedules::restore_cancelled_slots(&*context.open_store()?, name).await?;
             }
-            schedules::pause(&*context.store()?, name, false, schedules::ANY).await?;
-            say(context, name, "resumed");
+            schedules::set_paused(
+                &*context.open_store()?,
+                name,
+                false,
+                schedules::ALLOW_ANY_CHANGE,
+            )
+            .await?;
+            print_result(context, name, "resumed");
         }
         CronCommand::Trigger { name, force } => {
-            let source = context.machine.source();
-            let enqueued =
-                schedules::trigger(&*context.store()?, name, *force, &source, schedules::ANY)
-                    .await?;
+            let source = context.machine.job_source();
+            let enqueued = schedules::trigger(
+                &*context.open_store()?,
+                name,
+                *force,
+                &source,
+                schedules::ALLOW_ANY_CHANGE,
+            )
+            .await?;
             context
                 .out
-                .answer(&EnqueuedOut::from(&enqueued), enqueued.id.as_str());
+                .json_or_text(&EnqueuedOut::from(&enqueued), enqueued.id.as_str());
         }
     }
     Ok(ExitCode::Done)
 }
 
-fn say(context: &mut Context, name: &Name, result: &'static str) {
-    let answer = ScheduleAnswer {
+fn print_result(context: &mut CommandContext, name: &Name, result: &'static str) {
+    let answer = ScheduleChangeOut {
         name: name.as_str(),
         result,
         warnings: Vec::new(),
     };
-    context.out.answer(&answer, &format!("{name} {result}"));
+    context
+        .out
+        .json_or_text(&answer, &format!("{name} {result}"));
 }
 
-async fn list(context: &mut Context) -> Result<(), ActionError> {
-    let store = context.store()?;
-    let Listed {
+async fn list_schedules(context: &mut CommandContext) -> Result<(), ActionError> {
+    let store = context.open_store()?;
+    let ScheduleListing {
         schedules,
         broken,
         now_ms,
-    } = Listed::all(&*store).await?;
-    warn_of_piles(&*store, &schedules).await;
-    let schedules = follow_next(&*store, schedules, now_ms).await?;
+    } = ScheduleListing::read_all(&*store).await?;
+    warn_of_backlogs(&*store, &schedules).await;
+    let schedules = refresh_next_times(&*store, schedules, now_ms).await?;
     let items = schedules
         .iter()
         .map(|(name, record)| ScheduleOut::new(name, record, now_ms));
 
-    if context.out.json() {
-        context.out.value(&SchedulesOut {
+    if context.out.is_json() {
+        context.out.json_line(&SchedulesOut {
             items: items.collect(),
             cursor: None,
             broken,
@@ -224,66 +255,66 @@ async fn list(context: &mut Context) -> Result<(), ActionError> {
         return Ok(());
     }
 
-    let mut table = Table::new(&[
+    let mut table = TextTable::new(&[
         "name", "kind", "cron", "zone", "in words", "next", "last", "from",
     ]);
     for item in items {
-        table.row(item.cells());
+        table.add_row(item.table_cells());
     }
     table.print(&mut context.out, "no schedules");
 
     for broken in broken {
         context
             .out
-            .line(&format!("error: {}", plain(&broken.to_string())));
+            .line(&format!("error: {}", escape_line(&broken.to_string())));
     }
     Ok(())
 }
 
-async fn show(context: &mut Context, name: &Name) -> Result<(), ActionError> {
-    let store = context.store()?;
-    let listed = Listed::named(&*store, name).await?;
-    let mut details = ScheduleDetails::new(name, listed.record(name)?, listed.now_ms);
+async fn show_schedule(context: &mut CommandContext, name: &Name) -> Result<(), ActionError> {
+    let store = context.open_store()?;
+    let listed = ScheduleListing::read_named(&*store, name).await?;
+    let mut details = ScheduleDetailsOut::new(name, listed.record(name)?, listed.now_ms);
     details.broken = listed.broken;
 
     let lines: Vec<_> = details
-        .lines()
+        .labelled_lines()
         .iter()
-        .map(|(label, text)| format!("{label:8} {}", plain(text)))
+        .map(|(label, text)| format!("{label:8} {}", escape_line(text)))
         .collect();
-    context.out.answer(&details, &lines.join("\n"));
-    warn_of_piles(&*store, &listed.schedules).await;
+    context.out.json_or_text(&details, &lines.join("\n"));
+    warn_of_backlogs(&*store, &listed.schedules).await;
     Ok(())
 }
 
 /// Warns of the schedules that go on adding jobs to a queue that was just paused.
-pub(super) async fn warn_of_piles_in(store: &dyn Store, queue: &Name) {
-    let Ok((mut schedules, ..)) = schedules::all(store).await else {
+pub(super) async fn warn_of_backlogs_in_queue(store: &dyn Store, queue: &Name) {
+    let Ok((mut schedules, ..)) = schedules::read_all(store).await else {
         return;
     };
     schedules.retain(|(_, record)| record.schedule.queue == *queue);
-    warn_of_piles(store, &schedules).await;
+    warn_of_backlogs(store, &schedules).await;
 }
 
-async fn warn_of_piles(store: &dyn Store, schedules: &[(Name, Record)]) {
-    let piling = piling_up(store, schedules).await.unwrap_or_default();
-    for (name, reason) in piling.iter().take(PILES_SHOWN) {
-        note(&format!(
+async fn warn_of_backlogs(store: &dyn Store, schedules: &[(Name, ScheduleRecord)]) {
+    let piling = find_piling_up(store, schedules).await.unwrap_or_default();
+    for (name, reason) in piling.iter().take(BACKLOG_WARNINGS_MAX) {
+        print_note(&format!(
             "warning: {reason}, but schedule {name} adds a job for every time, and all run later. To stop that, give it a \
              deadline, or run: hourhand cron pause {name}"
         ));
     }
-    if piling.len() > PILES_SHOWN {
-        note(&format!(
+    if piling.len() > BACKLOG_WARNINGS_MAX {
+        print_note(&format!(
             "warning: the jobs of {} more schedules pile up too",
-            piling.len() - PILES_SHOWN
+            piling.len() - BACKLOG_WARNINGS_MAX
         ));
     }
 }
 
 /// The schedule as the flags describe it, still without its payload.
-fn schedule_from_flags(args: &AddArgs) -> Wanted {
-    let mut wanted = Wanted::of([
+fn schedule_from_flags(args: &CronAddArgs) -> UnparsedSchedule {
+    let mut wanted = UnparsedSchedule::from_parts([
         ("cron", Some(args.cron.clone())),
         ("kind", args.kind.as_ref().map(Name::to_string)),
         ("queue", args.queue.as_ref().map(Name::to_string)),
@@ -304,21 +335,21 @@ fn schedule_from_flags(args: &AddArgs) -> Wanted {
 }
 
 /// Parses a schedule. An error names the argument or flag that is wrong.
-fn parse_schedule(unparsed: &Wanted, name: &Name) -> Result<Schedule, ActionError> {
-    unparsed.read(name).map_err(|error| match error.key {
+fn parse_schedule(unparsed: &UnparsedSchedule, name: &Name) -> Result<Schedule, ActionError> {
+    unparsed.parse(name).map_err(|error| match error.key {
         "cron" => ActionError::usage(format!("EXPRESSION: {}", error.message)),
         "payload" => ActionError::usage(format!("PAYLOAD: {}", error.message)),
-        key => flag(&format!("--{}", key.replace('_', "-")), &error.message),
+        key => flag_error(&format!("--{}", key.replace('_', "-")), &error.message),
     })
 }
 
-async fn add(context: &mut Context, args: &AddArgs) -> Result<(), ActionError> {
+async fn add_schedule(context: &mut CommandContext, args: &CronAddArgs) -> Result<(), ActionError> {
     if !args.refused.is_empty() {
-        return Err(ActionError::usage(Wanted::WHY_REFUSED));
+        return Err(ActionError::usage(UnparsedSchedule::REJECTED_KEYS_REASON));
     }
 
     let mut unparsed = schedule_from_flags(args);
-    let times = times_of(&parse_schedule(&unparsed, &args.name)?)?;
+    let times = schedule_times(&parse_schedule(&unparsed, &args.name)?)?;
     let now_ms = clock::wall_ms();
 
     // The payload comes last, so that wrong flags are reported before stdin is read.
@@ -329,30 +360,39 @@ async fn add(context: &mut Context, args: &AddArgs) -> Result<(), ActionError> {
     unparsed.parts.insert("payload", text);
     let schedule = parse_schedule(&unparsed, &args.name)?;
 
-    let store = context.store_or_new()?;
-    let source = context.machine.source();
-    let added = schedules::add(&*store, &args.name, &schedule, &source, schedules::ANY).await?;
+    let store = context.open_or_create_store()?;
+    let source = context.machine.job_source();
+    let added = schedules::add(
+        &*store,
+        &args.name,
+        &schedule,
+        &source,
+        schedules::ALLOW_ANY_CHANGE,
+    )
+    .await?;
 
     let mut warnings = schedule.warnings(now_ms);
-    warnings.extend(added.yielded);
+    warnings.extend(added.takeover_warning);
     for warning in &warnings {
-        note(&format!("warning: {warning}"));
+        print_note(&format!("warning: {warning}"));
     }
-    note_translation(&args.cron, &times);
+    note_normalized_expression(&args.cron, &times);
 
     let name = args.name.as_str();
     let result = added.result;
-    let answer = ScheduleAnswer {
+    let answer = ScheduleChangeOut {
         name,
         result,
         warnings,
     };
-    context.out.answer(&answer, &format!("{name} {result}"));
+    context
+        .out
+        .json_or_text(&answer, &format!("{name} {result}"));
 
     if added.is_paused {
         note_paused(&args.name);
-    } else if !context.out.json() {
-        for slot in slots(
+    } else if !context.out.is_json() {
+        for slot in upcoming_slots(
             &times,
             now_ms,
             PREVIEW_TIMES,
@@ -366,13 +406,13 @@ async fn add(context: &mut Context, args: &AddArgs) -> Result<(), ActionError> {
     Ok(())
 }
 
-fn times_of(schedule: &Schedule) -> Result<Times, ActionError> {
+fn schedule_times(schedule: &Schedule) -> Result<ScheduleTimes, ActionError> {
     schedule.times().map_err(ActionError::failed)
 }
 
-fn note_translation(written: &str, times: &Times) {
+fn note_normalized_expression(written: &str, times: &ScheduleTimes) {
     if written.trim() != times.expression() {
-        note(&format!(
+        print_note(&format!(
             "read as {:?} in {}",
             times.expression(),
             times.zone()
@@ -381,7 +421,7 @@ fn note_translation(written: &str, times: &Times) {
 }
 
 fn note_paused(name: &Name) {
-    note(&format!(
+    print_note(&format!(
         "{name} is paused and does not fire: hourhand cron resume {name}"
     ));
 }
@@ -392,30 +432,30 @@ struct CronNextOut<'a> {
     cron: &'a str,
     tz: &'a str,
     words: String,
-    items: Vec<SlotOut>,
+    items: Vec<ScheduleSlotOut>,
     warnings: &'a [String],
 }
 
 /// When a stored schedule, or a bare expression, fires.
 struct ScheduleTiming {
     cron: String,
-    times: Times,
+    times: ScheduleTimes,
     until_ms: Option<u64>,
-    spent: Spent,
+    spent: SpentSlotPeriods,
 }
 
 impl ScheduleTiming {
     async fn from_store(
-        context: &Context,
+        context: &CommandContext,
         name: &Name,
-        args: &NextArgs,
+        args: &CronNextArgs,
     ) -> Result<Self, ActionError> {
         if args.tz.is_some() {
             let message = format!("expected an expression beside it, got the name {name}");
-            return Err(flag("--tz", &message));
+            return Err(flag_error("--tz", &message));
         }
 
-        let (record, _) = schedules::find(&*context.store()?, name).await?;
+        let (record, _) = schedules::find(&*context.open_store()?, name).await?;
         if record.paused {
             note_paused(name);
         }
@@ -424,37 +464,39 @@ impl ScheduleTiming {
         let spent = if args.from.is_none() {
             record.spent
         } else {
-            Spent::default()
+            SpentSlotPeriods::default()
         };
         Ok(Self {
             cron: record.schedule.cron.clone(),
-            times: times_of(&record.schedule)?,
+            times: schedule_times(&record.schedule)?,
             until_ms: record.schedule.until_ms,
             spent,
         })
     }
 
     fn from_expression(expression: &str, zone: Option<&str>) -> Result<Self, ActionError> {
-        let times = Times::parse(expression, zone).map_err(|(key, error)| match key {
-            "tz" => flag("--tz", &error),
+        let times = ScheduleTimes::parse(expression, zone).map_err(|(key, error)| match key {
+            "tz" => flag_error("--tz", &error),
             _ => ActionError::usage(error),
         })?;
-        note_translation(expression, &times);
+        note_normalized_expression(expression, &times);
 
         Ok(Self {
             cron: expression.to_owned(),
             times,
             until_ms: None,
-            spent: Spent::default(),
+            spent: SpentSlotPeriods::default(),
         })
     }
 }
 
-async fn next(context: &mut Context, args: &NextArgs) -> Result<(), ActionError> {
+async fn print_next_times(
+    context: &mut CommandContext,
+    args: &CronNextArgs,
+) -> Result<(), ActionError> {
     let from_ms = match &args.from {
-        Some(text) => {
-            hourhand_util::units::instant_ms(text).map_err(|error| flag("--from", &error))?
-        }
+        Some(text) => hourhand_util::units::parse_timestamp_ms(text)
+            .map_err(|error| flag_error("--from", &error))?,
         None => clock::wall_ms(),
     };
     let ScheduleTiming {
@@ -467,18 +509,18 @@ async fn next(context: &mut Context, args: &NextArgs) -> Result<(), ActionError>
         Err(_) => ScheduleTiming::from_expression(&args.what, args.tz.as_deref())?,
     };
 
-    let items = slots(&times, from_ms, args.count as usize, until_ms, &spent);
-    let warnings = &times.surprises(from_ms, until_ms);
-    if context.out.json() {
-        context.out.value(&CronNextOut {
+    let items = upcoming_slots(&times, from_ms, args.count as usize, until_ms, &spent);
+    let warnings = &times.warnings(from_ms, until_ms);
+    if context.out.is_json() {
+        context.out.json_line(&CronNextOut {
             cron: &cron,
             tz: times.zone(),
-            words: times.in_words(),
+            words: times.describe(),
             items,
             warnings,
         });
     } else if items.is_empty() {
-        note("it fires no more");
+        print_note("it fires no more");
     } else {
         for slot in &items {
             context.out.line(&format!("{}  {}", slot.at, slot.local));
@@ -486,7 +528,7 @@ async fn next(context: &mut Context, args: &NextArgs) -> Result<(), ActionError>
     }
 
     for warning in warnings {
-        note(&format!("warning: {warning}"));
+        print_note(&format!("warning: {warning}"));
     }
     Ok(())
 }

@@ -6,26 +6,28 @@
 use std::collections::BTreeMap;
 
 use clap::{Args, Subcommand, ValueEnum};
-use hourhand_admin::operate::bulk::{Counts, change_all, cutoff_ms};
-use hourhand_admin::operate::dead::{Group, OTHER, coarse_group, error_group};
+use hourhand_admin::operate::bulk::{BulkChangeCounts, change_all, cutoff_ms};
+use hourhand_admin::operate::dead::{
+    DeadLetterGroup, NO_ERROR_GROUP, coarse_error_group, error_group,
+};
 use hourhand_admin::operate::exit::{ActionError, ExitCode};
-use hourhand_admin::operate::search::Wanted;
-use hourhand_core::job::{JobView, State};
+use hourhand_admin::operate::search::JobSearchFilter;
+use hourhand_core::job::{JobState, JobView};
 use hourhand_core::names::{JobId, Name};
-use hourhand_store::{Change, ListQuery};
+use hourhand_store::{JobChange, ListQuery};
 use hourhand_util::units::rfc3339;
 use serde::Serialize;
 
 use super::action::{self, ReservedIdPolicy};
 use super::listing::{self, PAGE_MAX};
-use crate::context::Context;
-use crate::input::args::{PageArgs, filter, since};
-use crate::print::output::note;
-use crate::print::table::Table;
+use crate::context::CommandContext;
+use crate::input::args::{PageArgs, parse_filter, parse_since};
+use crate::print::output::print_note;
+use crate::print::table::TextTable;
 
 /// Commands of `dead`.
 #[derive(Debug, Subcommand)]
-pub enum DeadCommand {
+pub enum DeadLetterCommand {
     /// List dead letters, or count them by day, kind, error or message
     ///
     /// `--by message` and the dashboard group dead letters by the reason and the first line of the error. If that line ends
@@ -37,9 +39,9 @@ pub enum DeadCommand {
     List {
         /// Count them instead, grouped by day, kind, error or message
         #[arg(long, conflicts_with_all = ["limit", "cursor"])]
-        by: Option<By>,
+        by: Option<DeadLetterGrouping>,
         #[command(flatten)]
-        filter: DeadFilter,
+        filter: DeadLetterFilterArgs,
         #[command(flatten)]
         page: PageArgs,
     },
@@ -47,14 +49,14 @@ pub enum DeadCommand {
     ///
     /// Jobs are retried in the order of the given ids, or else the oldest first. So the jobs of an ordering key keep their
     /// order. `--all` and filters leave out a job whose id a newer job has taken: name it to retry it.
-    Retry(DeadSelection),
+    Retry(DeadLetterSelectionArgs),
     /// Delete dead letters
-    Delete(DeadSelection),
+    Delete(DeadLetterSelectionArgs),
 }
 
 /// How dead letters are grouped.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
-pub enum By {
+pub enum DeadLetterGrouping {
     /// The day (UTC) of their last attempt
     Day,
     /// The kind
@@ -67,28 +69,28 @@ pub enum By {
 
 /// Which dead letters to list.
 #[derive(Debug, Args)]
-pub struct DeadFilter {
+pub struct DeadLetterFilterArgs {
     /// Only dead letters of this kind
-    #[arg(long, value_parser = filter::<Name>)]
+    #[arg(long, value_parser = parse_filter::<Name>)]
     kind: Option<Name>,
     /// Only dead letters in this queue
-    #[arg(long, value_parser = filter::<Name>)]
+    #[arg(long, value_parser = parse_filter::<Name>)]
     queue: Option<Name>,
     /// Only dead letters whose reason or message contains this text, or a group of `dead list --by error`
-    #[arg(long, value_name = "TEXT", value_parser = filter::<String>)]
+    #[arg(long, value_name = "TEXT", value_parser = parse_filter::<String>)]
     error: Option<String>,
 }
 
 /// Which dead letters to change.
 #[derive(Debug, Args)]
-pub struct DeadSelection {
+pub struct DeadLetterSelectionArgs {
     /// Ids of the jobs
     #[arg(conflicts_with_all = ["kind", "error", "since", "all"])]
     id: Vec<JobId>,
     #[command(flatten)]
-    filter: DeadFilter,
+    filter: DeadLetterFilterArgs,
     /// Only dead letters since this time: a timestamp, or a duration back from now
-    #[arg(long, value_name = "WHEN", value_parser = filter::<String>)]
+    #[arg(long, value_name = "WHEN", value_parser = parse_filter::<String>)]
     since: Option<String>,
     /// All dead letters, or all in the queue with --queue
     #[arg(long, conflicts_with_all = ["kind", "error", "since"])]
@@ -99,19 +101,28 @@ pub struct DeadSelection {
 const GROUPS_MAX: usize = 10_000;
 
 /// Runs `dead`.
-pub async fn run(context: &mut Context, command: &DeadCommand) -> Result<ExitCode, ActionError> {
+pub async fn run(
+    context: &mut CommandContext,
+    command: &DeadLetterCommand,
+) -> Result<ExitCode, ActionError> {
     match command {
-        DeadCommand::List { by, filter, page } => list(context, *by, filter, page).await,
-        DeadCommand::Retry(selection) => change(context, Change::RequeueDead, selection).await,
-        DeadCommand::Delete(selection) => change(context, Change::DeleteDead, selection).await,
+        DeadLetterCommand::List { by, filter, page } => {
+            list_dead_letters(context, *by, filter, page).await
+        }
+        DeadLetterCommand::Retry(selection) => {
+            change_dead_letters(context, JobChange::RequeueDead, selection).await
+        }
+        DeadLetterCommand::Delete(selection) => {
+            change_dead_letters(context, JobChange::DeleteDead, selection).await
+        }
     }
 }
 
-fn query(filter: &DeadFilter, since_ms: Option<u64>) -> ListQuery {
+fn dead_letter_query(filter: &DeadLetterFilterArgs, since_ms: Option<u64>) -> ListQuery {
     ListQuery {
         queue: filter.queue.clone(),
         kind: filter.kind.clone(),
-        states: vec![State::Dead],
+        states: vec![JobState::Dead],
         error: filter.error.clone(),
         since_ms,
         limit: PAGE_MAX as usize,
@@ -119,31 +130,40 @@ fn query(filter: &DeadFilter, since_ms: Option<u64>) -> ListQuery {
     }
 }
 
-async fn list(
-    context: &mut Context,
-    by: Option<By>,
-    filter: &DeadFilter,
+async fn list_dead_letters(
+    context: &mut CommandContext,
+    by: Option<DeadLetterGrouping>,
+    filter: &DeadLetterFilterArgs,
     page: &PageArgs,
 ) -> Result<ExitCode, ActionError> {
-    let from = since(page.since.as_deref())?;
-    let store = context.store()?;
-    let mut query = query(filter, from.ms(&*store).await?);
+    let from = parse_since(page.since.as_deref())?;
+    let store = context.open_store()?;
+    let mut query = dead_letter_query(filter, from.resolve_ms(&*store).await?);
     let Some(by) = by else {
         query.cursor.clone_from(&page.cursor);
-        return listing::jobs(context, &*store, query, &Wanted::default(), page.limit).await;
+        return listing::print_jobs(
+            context,
+            &*store,
+            query,
+            &JobSearchFilter::default(),
+            page.limit,
+        )
+        .await;
     };
 
     // People need the status codes. Programs rely on the groups without them.
-    let grouping = if matches!(by, By::Error) && !context.out.json() {
-        By::Message
+    let grouping = if matches!(by, DeadLetterGrouping::Error) && !context.out.is_json() {
+        DeadLetterGrouping::Message
     } else {
         by
     };
-    let mut groups = Groups::default();
+    let mut groups = DeadLetterGroups::default();
     loop {
-        let page = Wanted::default().list(&*store, &query, |_| true).await?;
+        let page = JobSearchFilter::default()
+            .list(&*store, &query, |_| true)
+            .await?;
         for view in &page.items {
-            groups.add(key_of(grouping, view), died_at_ms(view));
+            groups.add(group_key(grouping, view), died_at_ms(view));
         }
         query.cursor = page.cursor;
         if query.cursor.is_none() {
@@ -156,53 +176,53 @@ async fn list(
 }
 
 #[derive(Debug, Default)]
-struct Groups(BTreeMap<String, Group>);
+struct DeadLetterGroups(BTreeMap<String, DeadLetterGroup>);
 
-impl Groups {
+impl DeadLetterGroups {
     fn add(&mut self, key: String, at_ms: u64) {
         let key = if self.0.len() < GROUPS_MAX || self.0.contains_key(&key) {
             key
         } else {
-            OTHER.to_owned()
+            NO_ERROR_GROUP.to_owned()
         };
         self.0
             .entry(key)
-            .or_insert_with(|| Group::from(at_ms))
+            .or_insert_with(|| DeadLetterGroup::starting_at(at_ms))
             .add(at_ms);
     }
 
     /// Prints the groups: days in order, others with the largest first.
-    fn print(self, context: &mut Context, by: By) {
+    fn print(self, context: &mut CommandContext, by: DeadLetterGrouping) {
         let column = match by {
-            By::Day => "day",
-            By::Kind => "kind",
-            By::Error => "error",
-            By::Message => "message",
+            DeadLetterGrouping::Day => "day",
+            DeadLetterGrouping::Kind => "kind",
+            DeadLetterGrouping::Error => "error",
+            DeadLetterGrouping::Message => "message",
         };
-        let mut groups: Vec<(String, Group)> = self.0.into_iter().collect();
-        if by != By::Day {
+        let mut groups: Vec<(String, DeadLetterGroup)> = self.0.into_iter().collect();
+        if by != DeadLetterGrouping::Day {
             groups.sort_by(|(a_key, a), (b_key, b)| {
                 b.count.cmp(&a.count).then_with(|| a_key.cmp(b_key))
             });
         }
 
-        if context.out.json() {
-            let items: Vec<GroupOut> = groups
+        if context.out.is_json() {
+            let items: Vec<DeadLetterGroupOut> = groups
                 .into_iter()
-                .map(|(key, group)| GroupOut {
+                .map(|(key, group)| DeadLetterGroupOut {
                     key: BTreeMap::from([(column, key)]),
                     count: group.count,
                     first_at: rfc3339(group.first_ms),
                     last_at: rfc3339(group.last_ms),
                 })
                 .collect();
-            listing::whole(context, items);
+            listing::print_json_list(context, items);
             return;
         }
 
-        let mut table = Table::new(&["count", column, "first", "last"]).uncut();
+        let mut table = TextTable::new(&["count", column, "first", "last"]).without_truncation();
         for (key, group) in groups {
-            table.row([
+            table.add_row([
                 group.count.to_string(),
                 key,
                 rfc3339(group.first_ms),
@@ -215,7 +235,7 @@ impl Groups {
 
 /// One group: `{"kind": ..., "count", "first_at", "last_at"}`.
 #[derive(Debug, Serialize)]
-struct GroupOut {
+struct DeadLetterGroupOut {
     #[serde(flatten)]
     key: BTreeMap<&'static str, String>,
     count: u64,
@@ -227,18 +247,18 @@ fn died_at_ms(view: &JobView) -> u64 {
     view.ended_us.unwrap_or_default() / 1_000
 }
 
-fn key_of(by: By, view: &JobView) -> String {
+fn group_key(by: DeadLetterGrouping, view: &JobView) -> String {
     match by {
-        By::Day => rfc3339(died_at_ms(view))[.."YYYY-MM-DD".len()].to_owned(),
-        By::Kind => view.job.kind.to_string(),
-        By::Error => coarse_group(view),
-        By::Message => error_group(view),
+        DeadLetterGrouping::Day => rfc3339(died_at_ms(view))[.."YYYY-MM-DD".len()].to_owned(),
+        DeadLetterGrouping::Kind => view.job.kind.to_string(),
+        DeadLetterGrouping::Error => coarse_error_group(view),
+        DeadLetterGrouping::Message => error_group(view),
     }
 }
 
 /// The answer: counts of dead letters.
 #[derive(Debug, Default, PartialEq, Eq, Serialize)]
-struct Changed {
+struct DeadLettersChangedOut {
     #[serde(skip_serializing_if = "Option::is_none")]
     requeued: Option<u64>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -251,16 +271,16 @@ struct Changed {
 
 /// Retries or deletes the selected dead letters. `change_until` builds the change from a cutoff
 /// time: jobs that died later are skipped.
-async fn change(
-    context: &mut Context,
-    change_until: fn(u64) -> Change,
-    selection: &DeadSelection,
+async fn change_dead_letters(
+    context: &mut CommandContext,
+    change_until: fn(u64) -> JobChange,
+    selection: &DeadLetterSelectionArgs,
 ) -> Result<ExitCode, ActionError> {
     let filter = &selection.filter;
     if !selection.id.is_empty() {
         let change = change_until(u64::MAX);
         let queue = filter.queue.as_ref();
-        return action::run(
+        return action::change_jobs(
             context,
             change,
             &selection.id,
@@ -277,16 +297,16 @@ async fn change(
         ));
     }
 
-    let from = since(selection.since.as_deref())?;
-    let store = context.store()?;
-    let query = query(filter, from.ms(&*store).await?);
+    let from = parse_since(selection.since.as_deref())?;
+    let store = context.open_store()?;
+    let query = dead_letter_query(filter, from.resolve_ms(&*store).await?);
     // Jobs that die later, maybe because of this retry, are not selected.
     let change = change_until(cutoff_ms(&*store).await?);
     let (counts, result) = change_all(
         &*store,
         change,
-        &context.machine.source(),
-        (query, &Wanted::default()),
+        &context.machine.job_source(),
+        (query, &JobSearchFilter::default()),
         |_| true,
         |_| true,
     )
@@ -294,21 +314,21 @@ async fn change(
 
     print_change_counts(context, change, counts);
     if result.is_err() {
-        note("run the same command again for the rest");
+        print_note("run the same command again for the rest");
     }
     result.map(|()| ExitCode::Done)
 }
 
-fn print_change_counts(context: &mut Context, change: Change, counts: Counts) {
-    let Counts {
+fn print_change_counts(context: &mut CommandContext, change: JobChange, counts: BulkChangeCounts) {
+    let BulkChangeCounts {
         done,
-        changed,
-        later,
+        changed_meanwhile: changed,
+        died_later: later,
         ..
     } = counts;
-    let answer = Changed {
-        requeued: matches!(change, Change::RequeueDead(_)).then_some(done),
-        deleted: matches!(change, Change::DeleteDead(_)).then_some(done),
+    let answer = DeadLettersChangedOut {
+        requeued: matches!(change, JobChange::RequeueDead(_)).then_some(done),
+        deleted: matches!(change, JobChange::DeleteDead(_)).then_some(done),
         skipped: changed + later,
         warning: counts.warning(),
     };
@@ -317,18 +337,18 @@ fn print_change_counts(context: &mut Context, change: Change, counts: Counts) {
     } else {
         "deleted"
     };
-    context.out.answer(&answer, &format!("{done} {verb}"));
+    context.out.json_or_text(&answer, &format!("{done} {verb}"));
 
     if let Some(warning) = answer.warning {
-        note(&format!("warning: {warning}"));
+        print_note(&format!("warning: {warning}"));
     }
     if changed > 0 {
-        note(&format!(
+        print_note(&format!(
             "{changed} skipped: another command has retried or deleted them"
         ));
     }
     if later > 0 {
-        note(&format!(
+        print_note(&format!(
             "{later} skipped: they died after this command started, or while the store's clock was ahead. Name their ids to include them"
         ));
     }
@@ -336,27 +356,30 @@ fn print_change_counts(context: &mut Context, change: Change, counts: Counts) {
 
 #[cfg(test)]
 mod tests {
-    use hourhand_fleet::samples::sample;
+    use hourhand_fleet::samples::dead_job;
 
     use super::*;
 
     #[test]
     fn dead_letters_are_counted_by_day_kind_and_error() {
-        let view = sample();
-        assert_eq!(key_of(By::Day, &view), "2026-12-01");
-        assert_eq!(key_of(By::Kind, &view), "order_close");
-        assert_eq!(key_of(By::Error, &view), "panic: bad id #");
+        let view = dead_job();
+        assert_eq!(group_key(DeadLetterGrouping::Day, &view), "2026-12-01");
+        assert_eq!(group_key(DeadLetterGrouping::Kind, &view), "order_close");
+        assert_eq!(
+            group_key(DeadLetterGrouping::Error, &view),
+            "panic: bad id #"
+        );
     }
 
     #[test]
     fn groups_are_bounded() {
-        let mut groups = Groups::default();
+        let mut groups = DeadLetterGroups::default();
         for n in 0..GROUPS_MAX as u64 + 5 {
             groups.add(n.to_string(), n);
         }
         groups.add("3".to_owned(), 50_000);
         assert_eq!(groups.0.len(), GROUPS_MAX + 1);
-        assert_eq!(groups.0[OTHER].count, 5);
+        assert_eq!(groups.0[NO_ERROR_GROUP].count, 5);
         assert_eq!(
             (
                 groups.0["3"].count,

@@ -6,26 +6,28 @@ use std::path::PathBuf;
 
 use clap::Args;
 use hourhand_admin::json::job_out::{EnqueuedOut, JobOut};
-use hourhand_admin::operate::enqueue::{conflict, unsure};
-use hourhand_admin::operate::exit::{ActionError, ExitCode, flag};
+use hourhand_admin::operate::enqueue::{explain_error, id_conflict_error};
+use hourhand_admin::operate::exit::{ActionError, ExitCode, flag_error};
 use hourhand_admin::operate::find::{removed_job, state_word};
-use hourhand_admin::operate::follow::{Followed, make_awaited};
-use hourhand_client::{Accepted, Spooled};
+use hourhand_admin::operate::follow::{JobPoller, make_awaited};
+use hourhand_client::{AcceptedJob, SpooledJob};
 use hourhand_core::clock;
-use hourhand_core::job::{IdUntil, JobView, Key, NewJob, OnConflict, Priority, State, facts};
+use hourhand_core::job::{
+    ConcurrencyKey, IdReservation, JobState, JobView, NewJob, OnConflict, Priority, facts,
+};
 use hourhand_core::names::{JobId, Name};
 use hourhand_core::steps::event;
-use hourhand_input::job_in::{id_until, when};
-use hourhand_store::{Disposition, Enqueued, FindJobs, Operate};
+use hourhand_input::job_in::{parse_id_until, parse_time_or_delay};
+use hourhand_store::{EnqueueDisposition, EnqueueReply, FindJobs, OperatorStore};
 use hourhand_telemetry::traces::TraceContext;
 use hourhand_util::units;
 use serde::Serialize;
 
-use super::outage::Outage;
-use crate::context::{Context, client};
-use crate::input::args::{due, meta};
+use super::outage::StoreOutageTracker;
+use crate::context::{CommandContext, client_with_spool};
+use crate::input::args::{parse_due, parse_meta};
 use crate::input::payload;
-use crate::print::output::{note, plain};
+use crate::print::output::{escape_line, print_note};
 use crate::print::show::{completion_note, outcome_line};
 
 mod items;
@@ -34,7 +36,7 @@ mod ndjson;
 mod remarks;
 
 pub(crate) use remarks::warn_unserved;
-use remarks::{kept_text, last_job_text, other_batch};
+use remarks::{id_taken_text, last_job_text, other_batch_warning};
 
 /// Flags of `enqueue`.
 #[derive(Debug, Args)]
@@ -75,8 +77,8 @@ pub struct EnqueueArgs {
     #[arg(long)]
     id: Option<JobId>,
     /// How long no other job may have the id: started, ended, or a duration from now [default: 12h after the end]
-    #[arg(long, value_name = "WHEN", requires = "id", value_parser = id_until)]
-    id_until: Option<IdUntil>,
+    #[arg(long, value_name = "WHEN", requires = "id", value_parser = parse_id_until)]
+    id_until: Option<IdReservation>,
     /// When debouncing with --on-conflict replace or reschedule: the longest total delay of the waiting job
     #[arg(long, value_name = "DURATION", requires = "id")]
     at_latest: Option<String>,
@@ -108,13 +110,13 @@ pub struct EnqueueArgs {
     #[arg(long, value_name = "DURATION", allow_hyphen_values = true)]
     timeout: Option<String>,
     /// Metadata for the handler and for operators; may be given several times
-    #[arg(long, value_name = "KEY=VALUE", value_parser = meta)]
+    #[arg(long, value_name = "KEY=VALUE", value_parser = parse_meta)]
     meta: Vec<(String, String)>,
     /// Wait until the job has finished, print its outcome and result, and exit 0 only if it completed
     #[arg(long, conflicts_with = "ndjson")]
     wait: bool,
     /// File with many jobs as JSON, one per line or in an array, keys named like these options; - for stdin
-    #[arg(long, value_name = "FILE", conflicts_with_all = SINGLE)]
+    #[arg(long, value_name = "FILE", conflicts_with_all = SINGLE_JOB_FLAGS)]
     ndjson: Option<PathBuf>,
     /// Line of the file to start at, counted from 1; in an array each job counts as a line
     #[arg(long, value_name = "N", requires = "ndjson", value_parser = clap::value_parser!(u64).range(1..))]
@@ -123,28 +125,28 @@ pub struct EnqueueArgs {
 
 /// The batch of the jobs (`--batch`), and the kind of its last job (`--then`).
 #[derive(Debug, Clone, Copy, Default)]
-pub(super) struct InBatch<'a> {
+pub(super) struct BatchOptions<'a> {
     name: Option<&'a str>,
-    then: Option<&'a Name>,
+    last_job_kind: Option<&'a Name>,
 }
 
-impl InBatch<'_> {
+impl BatchOptions<'_> {
     /// The last job of the batch. Its id is fixed, so repeating the command enqueues no second one.
-    fn follower(self, source: &str) -> Option<NewJob> {
-        let (name, kind) = self.name.zip(self.then)?;
+    fn last_job(self, source: &str) -> Option<NewJob> {
+        let (name, kind) = self.name.zip(self.last_job_kind)?;
         let id = JobId::new(&format!("after {name}")).ok();
         let job = NewJob {
             id,
             source: source.to_owned(),
             ..NewJob::new(kind.clone())
         };
-        Some(job.with_key(Key::AfterBatch(name)))
+        Some(job.with_key(ConcurrencyKey::AfterBatch(name)))
     }
 }
 
 /// A JSON answer, extended by the answer for the batch's last job (`--then`).
 #[derive(Debug, Serialize)]
-struct WithLast<'a, T> {
+struct AnswerWithLastJobOut<'a, T> {
     #[serde(flatten)]
     answer: T,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -152,7 +154,7 @@ struct WithLast<'a, T> {
 }
 
 /// Arguments of a single job. In NDJSON each line has its own.
-const SINGLE: [&str; 18] = [
+const SINGLE_JOB_FLAGS: [&str; 18] = [
     "kind",
     "payload",
     "payload_file",
@@ -174,35 +176,38 @@ const SINGLE: [&str; 18] = [
 ];
 
 /// Runs `enqueue`.
-pub async fn run(context: &mut Context, args: &EnqueueArgs) -> Result<ExitCode, ActionError> {
-    let batch_options = InBatch {
+pub async fn run(
+    context: &mut CommandContext,
+    args: &EnqueueArgs,
+) -> Result<ExitCode, ActionError> {
+    let batch_options = BatchOptions {
         name: args.batch.as_deref(),
-        then: args.then.as_ref(),
+        last_job_kind: args.then.as_ref(),
     };
     if let Some(path) = &args.ndjson {
         return ndjson::run(context, path, args.from_line.unwrap_or(1), batch_options).await;
     }
 
-    let job = new_job(args, context.machine.source())?;
+    let job = job_from_args(args, context.machine.job_source())?;
     submit(context, job, batch_options, args.wait).await
 }
 
 /// Enqueues one job, and prints its id or its end.
 pub(super) async fn submit(
-    context: &mut Context,
+    context: &mut CommandContext,
     mut job: NewJob,
-    batch_options: InBatch<'_>,
+    batch_options: BatchOptions<'_>,
     is_awaited: bool,
 ) -> Result<ExitCode, ActionError> {
     if is_awaited {
         make_awaited(&mut job)?;
     }
 
-    let store = context.store_or_new()?;
-    let client = client(context, &store)?;
+    let store = context.open_or_create_store()?;
+    let client = client_with_spool(context, &store)?;
 
     let mut jobs = vec![job.clone()];
-    if let Some(mut last_job) = batch_options.follower(&job.source) {
+    if let Some(mut last_job) = batch_options.last_job(&job.source) {
         let trace_meta = job.meta.iter().filter(|(key, _)| key == TraceContext::NAME);
         last_job.meta.extend(trace_meta.cloned());
         jobs.push(last_job);
@@ -210,17 +215,19 @@ pub(super) async fn submit(
     let answers = client
         .enqueue_checked(&jobs)
         .await
-        .map_err(|error| unsure(error, &job))?;
+        .map_err(|error| explain_error(error, &job))?;
 
     let last_job_answer = answers.get(1);
     if let Some(answer) = last_job_answer {
-        note(&last_job_text(answer));
+        print_note(&last_job_text(answer));
     }
     let then = last_job_answer.map(EnqueuedOut::from);
 
     let answer = match &answers[..] {
-        [Accepted::Stored(answer), ..] => answer,
-        [Accepted::Spooled(spooled), ..] => return say_spooled(context, spooled, then, is_awaited),
+        [AcceptedJob::Stored(answer), ..] => answer,
+        [AcceptedJob::Spooled(spooled), ..] => {
+            return print_spooled(context, spooled, then, is_awaited);
+        }
         _ => {
             return Err(ActionError::failed(
                 "the store returned no answer for the job",
@@ -230,31 +237,31 @@ pub(super) async fn submit(
     check_conflicts(&*store, &jobs, &answers).await?;
 
     // With `--wait --json`, the finished job is the only answer.
-    let answers_later = is_awaited && context.out.json();
+    let answers_later = is_awaited && context.out.is_json();
     if !answers_later {
-        let json = WithLast {
+        let json = AnswerWithLastJobOut {
             answer: EnqueuedOut::from(answer),
             then,
         };
-        context.out.answer(&json, answer.id.as_str());
+        context.out.json_or_text(&json, answer.id.as_str());
         context.out.flush();
     }
 
-    if answer.disposition == Disposition::Kept {
+    if answer.disposition == EnqueueDisposition::Kept {
         let text = if answer.state.is_finished() {
-            kept_text(&*store, &job.queue, answer).await
+            id_taken_text(&*store, &job.queue, answer).await
         } else {
             let state = state_word(&*store, &job.queue, &answer.id, answer.state).await;
             format!("{} exists and is {state}: nothing was enqueued", answer.id)
         };
-        note(&text);
+        print_note(&text);
     }
     if !answer.state.is_finished() {
         warn_unserved(&*store, [(&job.kind, Some(&job.queue))]).await;
     }
 
     if is_awaited {
-        wait(context, &*store, &job, answer).await
+        wait_and_print_outcome(context, &*store, &job, answer).await
     } else {
         Ok(ExitCode::Done)
     }
@@ -264,41 +271,41 @@ pub(super) async fn submit(
 async fn check_conflicts(
     store: &dyn FindJobs,
     jobs: &[NewJob],
-    answers: &[Accepted],
+    answers: &[AcceptedJob],
 ) -> Result<(), ActionError> {
     for (job, answer) in jobs.iter().zip(answers) {
-        if let Accepted::Stored(answer) = answer
-            && answer.disposition == Disposition::Conflict
+        if let AcceptedJob::Stored(answer) = answer
+            && answer.disposition == EnqueueDisposition::Conflict
         {
-            return Err(conflict(store, job, answer).await);
+            return Err(id_conflict_error(store, job, answer).await);
         }
     }
     Ok(())
 }
 
 /// Prints the answer for a job in the spool.
-fn say_spooled(
-    context: &mut Context,
-    spooled: &Spooled,
+fn print_spooled(
+    context: &mut CommandContext,
+    spooled: &SpooledJob,
     then: Option<EnqueuedOut<'_>>,
     is_awaited: bool,
 ) -> Result<ExitCode, ActionError> {
-    let json = WithLast {
+    let json = AnswerWithLastJobOut {
         answer: EnqueuedOut::from(spooled),
         then,
     };
-    context.out.answer(&json, spooled.id.as_str());
+    context.out.json_or_text(&json, spooled.id.as_str());
     context.out.flush();
 
-    let Spooled {
+    let SpooledJob {
         id,
         position,
         why: reason,
         ..
     } = spooled;
-    note(&format!(
+    print_note(&format!(
         "spooled: {}; {id} waits on this machine, at position {position}",
-        plain(reason)
+        escape_line(reason)
     ));
 
     if is_awaited {
@@ -312,31 +319,35 @@ fn say_spooled(
     Ok(ExitCode::Done)
 }
 
-fn new_job(args: &EnqueueArgs, source: String) -> Result<NewJob, ActionError> {
+fn job_from_args(args: &EnqueueArgs, source: String) -> Result<NewJob, ActionError> {
     // clap requires a kind without --ndjson.
     let kind = args
         .kind
         .clone()
         .ok_or_else(|| ActionError::usage("expected a KIND"))?;
-    let timeout = args.timeout.as_deref().map(units::rounded_ms).transpose();
+    let timeout = args
+        .timeout
+        .as_deref()
+        .map(units::parse_duration_ms_rounded)
+        .transpose();
 
     let mut keys = HashSet::new();
     if let Some((key, _)) = args.meta.iter().find(|(key, _)| !keys.insert(key)) {
-        return Err(flag(
+        return Err(flag_error(
             "--meta",
             &format!("expected each key once, got {key:?} twice"),
         ));
     }
     let mut meta = args.meta.clone();
-    facts::accept_given(&mut meta, &[]).map_err(|e| flag("--meta", &e))?;
+    facts::accept_given(&mut meta, &[]).map_err(|e| flag_error("--meta", &e))?;
 
     let mut job = NewJob {
         id: args.id.clone(),
         queue: args.queue.clone().unwrap_or_else(|| kind.clone()),
         priority: args.priority.unwrap_or_default(),
-        due: due(args.delay.as_deref(), args.at.as_deref())?,
+        due: parse_due(args.delay.as_deref(), args.at.as_deref())?,
         max_attempts: args.max_attempts,
-        timeout_ms: timeout.map_err(|e| flag("--timeout", &e))?,
+        timeout_ms: timeout.map_err(|e| flag_error("--timeout", &e))?,
         meta,
         source,
         on_conflict: args.on_conflict.unwrap_or_default(),
@@ -344,13 +355,13 @@ fn new_job(args: &EnqueueArgs, source: String) -> Result<NewJob, ActionError> {
     };
     job = with_time_limits(job, args)?;
 
-    let ordering = args.ordering_key.as_deref().map(Key::Ordering);
-    if let Some(key) = ordering.or(args.limit_key.as_deref().map(Key::Limit)) {
+    let ordering = args.ordering_key.as_deref().map(ConcurrencyKey::Ordering);
+    if let Some(key) = ordering.or(args.limit_key.as_deref().map(ConcurrencyKey::Limit)) {
         job = job.with_only_key(key).map_err(ActionError::usage)?;
     }
     if let Some(batch) = &args.batch {
-        if let Some(warning) = other_batch(&job, batch) {
-            note(&warning);
+        if let Some(warning) = other_batch_warning(&job, batch) {
+            print_note(&warning);
         }
         job = job.in_batch(batch);
     }
@@ -366,42 +377,45 @@ fn with_time_limits(mut job: NewJob, args: &EnqueueArgs) -> Result<NewJob, Actio
     let now_ms = clock::wall_ms();
 
     if let Some(text) = &args.expires_in {
-        let duration_ms = units::rounded_ms(text).map_err(|e| flag("--expires-in", &e))?;
+        let duration_ms =
+            units::parse_duration_ms_rounded(text).map_err(|e| flag_error("--expires-in", &e))?;
         job = job
             .expiring_in(duration_ms, now_ms)
-            .map_err(|e| flag("--expires-in", &format!("{e}, got {text:?}")))?;
+            .map_err(|e| flag_error("--expires-in", &format!("{e}, got {text:?}")))?;
     }
     if let Some(until) = args.id_until {
         job = job.id_until(until);
     }
     if let Some(text) = &args.at_latest {
-        let max_delay_ms = units::rounded_ms(text).map_err(|e| flag("--at-latest", &e))?;
+        let max_delay_ms =
+            units::parse_duration_ms_rounded(text).map_err(|e| flag_error("--at-latest", &e))?;
         job = job.at_latest(max_delay_ms);
     }
     if let Some(text) = &args.deadline {
-        let deadline = when(text, now_ms).map_err(|e| flag("--deadline", &e))?;
+        let deadline =
+            parse_time_or_delay(text, now_ms).map_err(|e| flag_error("--deadline", &e))?;
         job = job
             .with_deadline(deadline, now_ms)
-            .map_err(|e| flag(&format!("--deadline {text}"), &e))?;
+            .map_err(|e| flag_error(&format!("--deadline {text}"), &e))?;
     }
     Ok(job)
 }
 
 /// Waits until the job has finished, and prints its outcome.
-async fn wait(
-    context: &mut Context,
-    store: &dyn Operate,
+async fn wait_and_print_outcome(
+    context: &mut CommandContext,
+    store: &dyn OperatorStore,
     job: &NewJob,
-    answer: &Enqueued,
+    answer: &EnqueueReply,
 ) -> Result<ExitCode, ActionError> {
-    let view = finished(store, job, answer).await;
-    if view.is_err() && context.out.json() {
+    let view = poll_until_finished(store, job, answer).await;
+    if view.is_err() && context.out.is_json() {
         // The caller needs the id even if the store has failed.
-        context.out.value(&EnqueuedOut::from(answer));
+        context.out.json_line(&EnqueuedOut::from(answer));
     }
 
     let Some(view) = view? else {
-        note(&format!(
+        print_note(&format!(
             "the record of {} was removed by retention",
             answer.id
         ));
@@ -409,39 +423,39 @@ async fn wait(
         let state = removed_job(store, &job.queue, &answer.id)
             .await?
             .map_or(answer.state, |kept| kept.state);
-        let answer = Enqueued {
+        let answer = EnqueueReply {
             state,
             ..answer.clone()
         };
         context
             .out
-            .answer(&EnqueuedOut::from(&answer), state.as_str());
-        return Ok(code_of(state));
+            .json_or_text(&EnqueuedOut::from(&answer), state.as_str());
+        return Ok(exit_code_for(state));
     };
 
-    if context.out.json() {
-        context.out.value(&JobOut::from(&view));
+    if context.out.is_json() {
+        context.out.json_line(&JobOut::from(&view));
     } else {
         context.out.line(&outcome_line(&view));
         match view.result.as_deref().map(std::str::from_utf8) {
             Some(Ok(text)) => context.out.line(text),
-            Some(Err(_)) => note(&format!(
+            Some(Err(_)) => print_note(&format!(
                 "the result is not text: hourhand job show {} --json prints it",
                 view.job.id
             )),
             None => {
                 // If the job's result was not kept, this note has the reason.
                 if let Some(text) = completion_note(&view) {
-                    note(text);
+                    print_note(text);
                 }
             }
         }
     }
-    Ok(code_of(view.state))
+    Ok(exit_code_for(view.state))
 }
 
-fn code_of(state: State) -> ExitCode {
-    if state == State::Completed {
+fn exit_code_for(state: JobState) -> ExitCode {
+    if state == JobState::Completed {
         ExitCode::Done
     } else {
         ExitCode::Failed
@@ -449,20 +463,20 @@ fn code_of(state: State) -> ExitCode {
 }
 
 /// Waits until the job has finished. `None` if its record was removed first.
-async fn finished(
+async fn poll_until_finished(
     store: &dyn FindJobs,
     job: &NewJob,
-    answer: &Enqueued,
+    answer: &EnqueueReply,
 ) -> Result<Option<JobView>, ActionError> {
-    let mut job = Followed::enqueued(job, answer);
-    let mut outage = Outage::default();
+    let mut job = JobPoller::after_enqueue(job, answer);
+    let mut outage = StoreOutageTracker::default();
 
     loop {
-        if let Some(view) = outage.bridge(job.read(store).await)?
+        if let Some(view) = outage.tolerate(job.read(store).await)?
             && view.as_ref().is_none_or(|view| view.state.is_finished())
         {
             return Ok(view);
         }
-        tokio::time::sleep(job.pause()).await;
+        tokio::time::sleep(job.next_poll_interval()).await;
     }
 }

@@ -2,35 +2,35 @@
 
 use std::collections::{BTreeMap, HashMap};
 
-use hourhand_admin::json::job_line::{JobLine, LeftOut};
+use hourhand_admin::json::job_line::{ExportSkipReason, ExportedJobLine};
 use hourhand_admin::operate::exit::{ActionError, ExitCode};
-use hourhand_admin::operate::search::Wanted;
+use hourhand_admin::operate::search::JobSearchFilter;
 use hourhand_core::job::JobView;
 use hourhand_store::checks::lasting_record;
-use hourhand_store::{Counted, JobRef, ListQuery, Store, StoreError};
+use hourhand_store::{JobRef, ListQuery, QueueSelection, Store, StoreError};
 
 use super::listing::PAGE_MAX;
-use crate::context::Context;
-use crate::print::output::{note, plain};
+use crate::context::CommandContext;
+use crate::print::output::{escape_line, print_note};
 
 /// A way in which the lines differ from the jobs.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-enum Difference {
-    LeftOut(LeftOut),
+enum ExportDiscrepancy {
+    LeftOut(ExportSkipReason),
     StepsLost,
     IdOrderLost,
 }
 
-pub(super) async fn jobs(
-    context: &mut Context,
+pub(super) async fn export_jobs(
+    context: &mut CommandContext,
     store: &dyn Store,
     mut query: ListQuery,
-    wanted: &Wanted,
+    wanted: &JobSearchFilter,
 ) -> Result<ExitCode, ActionError> {
-    let mut export = Export {
+    let mut export = JobExporter {
         store,
-        now_ms: store.counts_of(Counted::None).await?.now_ms,
-        members: HashMap::new(),
+        now_ms: store.counts_of(QueueSelection::None).await?.now_ms,
+        printed_per_batch: HashMap::new(),
         differences: BTreeMap::new(),
     };
 
@@ -42,7 +42,7 @@ pub(super) async fn jobs(
         for view in page.items {
             match view.job.facts().after_batch() {
                 Some(_) => last_jobs.push(view),
-                None => export.print(context, &view).await?,
+                None => export.print_job(context, &view).await?,
             }
         }
         let Some(cursor) = page.cursor else { break };
@@ -50,41 +50,45 @@ pub(super) async fn jobs(
     }
 
     export.print_last_jobs(context, last_jobs).await?;
-    export.report()
+    export.report_differences()
 }
 
-struct Export<'a> {
+struct JobExporter<'a> {
     store: &'a dyn Store,
     now_ms: u64,
     /// The number of printed jobs of each batch.
-    members: HashMap<String, u64>,
+    printed_per_batch: HashMap<String, u64>,
     /// For each difference: the number of its jobs, and the id of the first.
-    differences: BTreeMap<Difference, (u64, String)>,
+    differences: BTreeMap<ExportDiscrepancy, (u64, String)>,
 }
 
-impl Export<'_> {
-    async fn print(&mut self, context: &mut Context, view: &JobView) -> Result<(), StoreError> {
+impl JobExporter<'_> {
+    async fn print_job(
+        &mut self,
+        context: &mut CommandContext,
+        view: &JobView,
+    ) -> Result<(), StoreError> {
         let is_untouched = self.is_untouched(view).await?;
-        let line = match JobLine::of(view, is_untouched, self.now_ms) {
+        let line = match ExportedJobLine::from_view(view, is_untouched, self.now_ms) {
             Ok(line) => line,
             Err(reason) => {
-                self.count(Difference::LeftOut(reason), view);
+                self.record_difference(ExportDiscrepancy::LeftOut(reason), view);
                 return Ok(());
             }
         };
-        context.out.value(&line);
+        context.out.json_line(&line);
 
         if let Some(batch) = view.job.batch() {
-            *self.members.entry(batch.to_owned()).or_default() += 1;
+            *self.printed_per_batch.entry(batch.to_owned()).or_default() += 1;
         }
         if view.job.has_stepped() {
-            self.count(Difference::StepsLost, view);
+            self.record_difference(ExportDiscrepancy::StepsLost, view);
         }
         if lasting_record(&view.job.id).is_some()
             && !view.state.is_finished()
             && view.job.event().is_none()
         {
-            self.count(Difference::IdOrderLost, view);
+            self.record_difference(ExportDiscrepancy::IdOrderLost, view);
         }
         Ok(())
     }
@@ -92,14 +96,14 @@ impl Export<'_> {
     /// Prints each last job once its whole batch is printed. It may itself be a member of another batch.
     async fn print_last_jobs(
         &mut self,
-        context: &mut Context,
+        context: &mut CommandContext,
         mut waiting: Vec<JobView>,
     ) -> Result<(), StoreError> {
         loop {
             let before = waiting.len();
             for view in std::mem::take(&mut waiting) {
                 if self.has_whole_batch(&view).await? {
-                    self.print(context, &view).await?;
+                    self.print_job(context, &view).await?;
                 } else {
                     waiting.push(view);
                 }
@@ -110,7 +114,10 @@ impl Export<'_> {
         }
 
         for view in &waiting {
-            self.count(Difference::LeftOut(LeftOut::LastOfBatch), view);
+            self.record_difference(
+                ExportDiscrepancy::LeftOut(ExportSkipReason::LastOfBatch),
+                view,
+            );
         }
         Ok(())
     }
@@ -123,7 +130,7 @@ impl Export<'_> {
         };
 
         let all = batch.open + batch.completed + batch.dead + batch.cancelled;
-        Ok(self.members.get(name).copied().unwrap_or(0) == all)
+        Ok(self.printed_per_batch.get(name).copied().unwrap_or(0) == all)
     }
 
     /// Whether the job has an expiry, and has neither run nor been requeued.
@@ -141,7 +148,7 @@ impl Export<'_> {
         Ok(!life.has_run && !life.was_requeued)
     }
 
-    fn count(&mut self, difference: Difference, view: &JobView) {
+    fn record_difference(&mut self, difference: ExportDiscrepancy, view: &JobView) {
         let (count, _first_id) = self
             .differences
             .entry(difference)
@@ -150,33 +157,39 @@ impl Export<'_> {
     }
 
     /// Fails if a job is missing that would have run.
-    fn report(self) -> Result<ExitCode, ActionError> {
+    fn report_differences(self) -> Result<ExitCode, ActionError> {
         let mut missing = 0;
         for (difference, (count, first)) in &self.differences {
             let text = match difference {
-                Difference::LeftOut(LeftOut::Internal) => {
+                ExportDiscrepancy::LeftOut(ExportSkipReason::Internal) => {
                     "left out, because schedules and runs enqueue them"
                 }
-                Difference::LeftOut(LeftOut::Expired) => "left out, because they have expired",
-                Difference::LeftOut(LeftOut::ExpiresIn) => {
+                ExportDiscrepancy::LeftOut(ExportSkipReason::Expired) => {
+                    "left out, because they have expired"
+                }
+                ExportDiscrepancy::LeftOut(ExportSkipReason::ExpiresIn) => {
                     "left out, because expires_in would count again from the import"
                 }
-                Difference::LeftOut(LeftOut::LastOfBatch) => {
+                ExportDiscrepancy::LeftOut(ExportSkipReason::LastOfBatch) => {
                     "left out, because the lines lack jobs of the batch before them"
                 }
-                Difference::StepsLost => "exported without their steps, so these runs start again",
-                Difference::IdOrderLost => {
+                ExportDiscrepancy::StepsLost => {
+                    "exported without their steps, so these runs start again"
+                }
+                ExportDiscrepancy::IdOrderLost => {
                     "exported under other ids, so newer jobs of their ids won't wait for them"
                 }
             };
-            note(&format!(
+            print_note(&format!(
                 "warning: {count} {text}, such as {}",
-                plain(first)
+                escape_line(first)
             ));
 
             if matches!(
                 difference,
-                Difference::LeftOut(LeftOut::ExpiresIn | LeftOut::LastOfBatch)
+                ExportDiscrepancy::LeftOut(
+                    ExportSkipReason::ExpiresIn | ExportSkipReason::LastOfBatch
+                )
             ) {
                 missing += count;
             }

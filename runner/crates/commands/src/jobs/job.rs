@@ -9,52 +9,54 @@ use clap::{Args, Subcommand};
 use hourhand_admin::json::job_out::JobOut;
 use hourhand_admin::operate::act;
 use hourhand_admin::operate::exit::{ActionError, ExitCode};
-use hourhand_admin::operate::find::{RemovedOut, find, locate, removed_jobs, what_waits};
-use hourhand_admin::operate::search::Wanted;
-use hourhand_admin::operate::steps::{advice, steps_of};
+use hourhand_admin::operate::find::{
+    RemovedJobOut, find_job, locate_job, read_wait_reasons, removed_jobs,
+};
+use hourhand_admin::operate::search::JobSearchFilter;
+use hourhand_admin::operate::steps::{read_steps, retry_or_reschedule_advice};
 use hourhand_core::clock::wall_ms;
 use hourhand_core::names::{JobId, Name};
-use hourhand_input::job_in::when;
-use hourhand_store::{Amendment, Change, ListQuery};
+use hourhand_input::job_in::parse_time_or_delay;
+use hourhand_store::{JobAmendment, JobChange, ListQuery};
 
 use super::action::{self, ReservedIdPolicy};
 use super::listing;
-use crate::context::Context;
-use crate::input::args::{PageArgs, due, filter, since};
+use crate::context::CommandContext;
+use crate::input::args::{PageArgs, parse_due, parse_filter, parse_since};
 use crate::input::payload;
-use crate::print::output::note;
+use crate::print::output::print_note;
 use crate::print::show;
 
 mod logs;
 mod replay;
 
-use replay::ReplayArgs;
+use replay::JobReplayArgs;
 
 /// Commands of `job`.
 #[derive(Debug, Subcommand)]
 pub enum JobCommand {
     /// List jobs: waiting ones by due time, then running ones, then finished ones with the newest first
-    List(ListArgs),
+    List(JobListArgs),
     /// Show all details of a job, including what it waits for
-    Show(OneJob),
+    Show(SingleJobArgs),
     /// Print the logs of a job's last 20 attempts
     Logs {
         #[command(flatten)]
-        job: OneJob,
+        job: SingleJobArgs,
         /// Keep printing until the job has finished
         #[arg(long)]
         follow: bool,
     },
     /// Run a recorded attempt again on this machine, without any effect, and compare the outcomes
-    Replay(ReplayArgs),
+    Replay(JobReplayArgs),
     /// Cancel waiting or running jobs. A running job is asked to stop
-    Cancel(SomeJobs),
+    Cancel(JobIdsArgs),
     /// Run finished jobs again as new, and scheduled ones now, in the order of the given ids
-    Retry(SomeJobs),
+    Retry(JobIdsArgs),
     /// Change the due time of a waiting job
     Reschedule {
         #[command(flatten)]
-        job: OneJob,
+        job: SingleJobArgs,
         /// Time from now until the job is due
         #[arg(
             long,
@@ -73,7 +75,7 @@ pub enum JobCommand {
         at: Option<String>,
     },
     /// End the sleep of a run now, or let its wait or call time out
-    Wake(OneJob),
+    Wake(SingleJobArgs),
     /// Change the payload or the deadline of a job that is not running
     ///
     /// The job keeps its id, history, key and batch, even a limit key that came from its old payload. A ready or blocked
@@ -84,11 +86,11 @@ pub enum JobCommand {
     ///
     /// The exit code is 4 if the job is running, or can't start by its deadline. The last job of a batch keeps its payload,
     /// which is the batch's job counts.
-    Edit(EditArgs),
+    Edit(JobEditArgs),
     /// Delete jobs that are not running, with their logs and history
     Delete {
         #[command(flatten)]
-        jobs: SomeJobs,
+        jobs: JobIdsArgs,
         /// Also free the ids of finished jobs, which otherwise stay taken
         #[arg(long)]
         free_id: bool,
@@ -97,19 +99,19 @@ pub enum JobCommand {
 
 /// One job.
 #[derive(Debug, Args)]
-pub struct OneJob {
+pub struct SingleJobArgs {
     /// Id of the job
     id: JobId,
     /// Queue of the job [default: search all]
-    #[arg(long, value_parser = filter::<Name>)]
+    #[arg(long, value_parser = parse_filter::<Name>)]
     queue: Option<Name>,
 }
 
 /// A job and its new payload.
 #[derive(Debug, Args)]
-pub struct EditArgs {
+pub struct JobEditArgs {
     #[command(flatten)]
-    job: OneJob,
+    job: SingleJobArgs,
     /// New payload: text, @FILE for the bytes of a file, or - for stdin
     #[arg(allow_negative_numbers = true, required_unless_present_any = ["payload_file", "deadline"])]
     payload: Option<OsString>,
@@ -126,28 +128,28 @@ pub struct EditArgs {
 
 /// Several jobs.
 #[derive(Debug, Args)]
-pub struct SomeJobs {
+pub struct JobIdsArgs {
     /// Ids of the jobs
     #[arg(required = true)]
     id: Vec<JobId>,
     /// Queue of the jobs [default: search all]
-    #[arg(long, value_parser = filter::<Name>)]
+    #[arg(long, value_parser = parse_filter::<Name>)]
     queue: Option<Name>,
 }
 
 /// Which jobs to list.
 #[derive(Debug, Args)]
-pub struct ListArgs {
+pub struct JobListArgs {
     /// List only jobs of this kind
-    #[arg(long, value_parser = filter::<Name>)]
+    #[arg(long, value_parser = parse_filter::<Name>)]
     kind: Option<Name>,
     /// List only jobs in this queue
-    #[arg(long, value_parser = filter::<Name>)]
+    #[arg(long, value_parser = parse_filter::<Name>)]
     queue: Option<Name>,
     /// List only jobs in these states, such as ready,running
-    #[arg(long, value_delimiter = ',', value_parser = filter::<StateWord>)]
+    #[arg(long, value_delimiter = ',', value_parser = parse_filter::<JobStateName>)]
     #[arg(default_value_if("ndjson", "true", "scheduled,ready,blocked,running"))]
-    state: Vec<StateWord>,
+    state: Vec<JobStateName>,
     /// List only jobs that have failed and wait for another attempt
     #[arg(long)]
     retrying: bool,
@@ -160,9 +162,9 @@ pub struct ListArgs {
 
 /// A state name as typed for `--state`, already validated.
 #[derive(Debug, Clone)]
-struct StateWord(String);
+struct JobStateName(String);
 
-impl FromStr for StateWord {
+impl FromStr for JobStateName {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
@@ -173,26 +175,29 @@ impl FromStr for StateWord {
 }
 
 /// Runs `job`.
-pub async fn run(context: &mut Context, command: &JobCommand) -> Result<ExitCode, ActionError> {
+pub async fn run(
+    context: &mut CommandContext,
+    command: &JobCommand,
+) -> Result<ExitCode, ActionError> {
     match command {
-        JobCommand::List(args) => list(context, args).await,
+        JobCommand::List(args) => list_jobs(context, args).await,
         JobCommand::Show(job) => show_job(context, job).await,
         JobCommand::Logs { job, follow } => {
             logs::run(context, job.queue.as_ref(), &job.id, *follow).await
         }
         JobCommand::Replay(args) => replay::run(context, args).await,
         JobCommand::Cancel(jobs) => {
-            let retention = hourhand_config::retention(&context.layers)?.finished;
+            let retention = hourhand_config::resolve_retention(&context.layers)?.finished;
             change_selected(
                 context,
-                Change::Cancel(retention),
+                JobChange::Cancel(retention),
                 jobs,
                 ReservedIdPolicy::Keep,
             )
             .await
         }
         JobCommand::Retry(jobs) => {
-            change_selected(context, Change::Requeue, jobs, ReservedIdPolicy::Keep).await
+            change_selected(context, JobChange::Requeue, jobs, ReservedIdPolicy::Keep).await
         }
         JobCommand::Delete { jobs, free_id } => {
             let id_policy = if *free_id {
@@ -200,77 +205,90 @@ pub async fn run(context: &mut Context, command: &JobCommand) -> Result<ExitCode
             } else {
                 ReservedIdPolicy::Keep
             };
-            change_selected(context, Change::Delete, jobs, id_policy).await
+            change_selected(context, JobChange::Delete, jobs, id_policy).await
         }
-        JobCommand::Wake(job) => wake(context, job).await,
-        JobCommand::Edit(args) => edit(context, args).await,
+        JobCommand::Wake(job) => wake_run(context, job).await,
+        JobCommand::Edit(args) => edit_job(context, args).await,
         JobCommand::Reschedule { job, delay, at } => {
-            reschedule(context, job, delay.as_deref(), at.as_deref()).await
+            reschedule_job(context, job, delay.as_deref(), at.as_deref()).await
         }
     }
 }
 
 async fn change_selected(
-    context: &mut Context,
-    change: Change,
-    jobs: &SomeJobs,
+    context: &mut CommandContext,
+    change: JobChange,
+    jobs: &JobIdsArgs,
     id_policy: ReservedIdPolicy,
 ) -> Result<ExitCode, ActionError> {
-    action::run(context, change, &jobs.id, jobs.queue.as_ref(), id_policy).await
+    action::change_jobs(context, change, &jobs.id, jobs.queue.as_ref(), id_policy).await
 }
 
 /// Prints all details of a job, with what it waits for.
-async fn show_job(context: &mut Context, job: &OneJob) -> Result<ExitCode, ActionError> {
-    let store = context.store()?;
-    let view = match find(&*store, job.queue.as_ref(), &job.id).await {
-        Err(error) if error.code == ExitCode::NotFound && context.out.json() => {
+async fn show_job(
+    context: &mut CommandContext,
+    job: &SingleJobArgs,
+) -> Result<ExitCode, ActionError> {
+    let store = context.open_store()?;
+    let view = match find_job(&*store, job.queue.as_ref(), &job.id).await {
+        Err(error) if error.code == ExitCode::NotFound && context.out.is_json() => {
             let removed = removed_jobs(&*store, job.queue.as_ref(), &job.id).await?;
             if let Some(reserved_id) = removed.into_iter().next() {
-                context.out.value(&RemovedOut::new(&job.id, reserved_id));
+                context
+                    .out
+                    .json_line(&RemovedJobOut::new(&job.id, reserved_id));
             }
             return Err(error);
         }
         found => found?,
     };
 
-    let (waits, now_ms) = what_waits(&*store, &view).await?;
-    let steps = steps_of(&*store, &view).await?;
+    let (waits, now_ms) = read_wait_reasons(&*store, &view).await?;
+    let steps = read_steps(&*store, &view).await?;
 
-    if context.out.json() {
-        let json = JobOut::from(&view).waiting_for(&waits).with_steps(&steps);
-        context.out.value(&json);
+    if context.out.is_json() {
+        let json = JobOut::from(&view)
+            .with_wait_reasons(&waits)
+            .with_steps(&steps);
+        context.out.json_line(&json);
     } else {
-        show::job(&mut context.out, &view, &waits, &steps, now_ms);
+        show::print_job_details(&mut context.out, &view, &waits, &steps, now_ms);
     }
     Ok(ExitCode::Done)
 }
 
-async fn list(context: &mut Context, args: &ListArgs) -> Result<ExitCode, ActionError> {
-    let from = since(args.page.since.as_deref())?;
-    let store = context.store()?;
+async fn list_jobs(
+    context: &mut CommandContext,
+    args: &JobListArgs,
+) -> Result<ExitCode, ActionError> {
+    let from = parse_since(args.page.since.as_deref())?;
+    let store = context.open_store()?;
 
     let query = ListQuery {
         queue: args.queue.clone(),
         kind: args.kind.clone(),
-        since_ms: from.ms(&*store).await?,
+        since_ms: from.resolve_ms(&*store).await?,
         cursor: args.page.cursor.clone(),
         ..ListQuery::default()
     };
     let query = query
         .in_states(args.state.iter().map(|word| &*word.0))
         .map_err(ActionError::usage)?;
-    let wanted = Wanted {
+    let wanted = JobSearchFilter {
         retrying: args.retrying,
-        ..Wanted::default()
+        ..JobSearchFilter::default()
     };
 
     if args.ndjson {
-        return super::export::jobs(context, &*store, query, &wanted).await;
+        return super::export::export_jobs(context, &*store, query, &wanted).await;
     }
-    listing::jobs(context, &*store, query, &wanted, args.page.limit).await
+    listing::print_jobs(context, &*store, query, &wanted, args.page.limit).await
 }
 
-async fn edit(context: &mut Context, args: &EditArgs) -> Result<ExitCode, ActionError> {
+async fn edit_job(
+    context: &mut CommandContext,
+    args: &JobEditArgs,
+) -> Result<ExitCode, ActionError> {
     let payload = match (args.payload.as_deref(), args.payload_file.as_deref()) {
         (None, None) => None,
         (text, file) => Some(payload::read(text, file)?),
@@ -278,12 +296,12 @@ async fn edit(context: &mut Context, args: &EditArgs) -> Result<ExitCode, Action
     let deadline = args
         .deadline
         .as_deref()
-        .map(|text| when(text, wall_ms()))
+        .map(|text| parse_time_or_delay(text, wall_ms()))
         .transpose();
     let deadline = deadline.map_err(|error| ActionError::usage(format!("--deadline: {error}")))?;
 
-    let store = context.store()?;
-    action::check_spool(
+    let store = context.open_store()?;
+    action::check_not_spooled(
         context,
         &*store,
         slice::from_ref(&args.job.id),
@@ -291,32 +309,42 @@ async fn edit(context: &mut Context, args: &EditArgs) -> Result<ExitCode, Action
     )
     .await?;
 
-    let job_ref = locate(&*store, args.job.queue.as_ref(), &args.job.id).await?;
-    let edit = Amendment {
+    let job_ref = locate_job(&*store, args.job.queue.as_ref(), &args.job.id).await?;
+    let edit = JobAmendment {
         payload,
         meta: Vec::new(),
         requeue: args.retry,
     };
-    let answer = act::edit(&*store, &job_ref, edit, deadline, &context.machine.source()).await?;
+    let answer = act::edit_job(
+        &*store,
+        &job_ref,
+        edit,
+        deadline,
+        &context.machine.job_source(),
+    )
+    .await?;
 
-    context.out.answer(&answer, &answer.message);
+    context.out.json_or_text(&answer, &answer.message);
     if let Some(warning) = &answer.warning {
-        note(&format!("warning: {warning}"));
+        print_note(&format!("warning: {warning}"));
     }
     Ok(ExitCode::Done)
 }
 
-async fn wake(context: &mut Context, job: &OneJob) -> Result<ExitCode, ActionError> {
-    let store = context.store()?;
-    let view = find(&*store, job.queue.as_ref(), &job.id).await?;
-    let step = act::wake(&*store, &view, &context.machine.source()).await?;
+async fn wake_run(
+    context: &mut CommandContext,
+    job: &SingleJobArgs,
+) -> Result<ExitCode, ActionError> {
+    let store = context.open_store()?;
+    let view = find_job(&*store, job.queue.as_ref(), &job.id).await?;
+    let step = act::wake(&*store, &view, &context.machine.job_source()).await?;
 
     let answer = serde_json::json!({"id": job.id, "queue": view.job.queue, "step": step.name});
     context
         .out
-        .answer(&answer, &format!("{}: the {step} ends now", job.id));
+        .json_or_text(&answer, &format!("{}: the {step} ends now", job.id));
     if view.state.is_finished() {
-        note(&format!(
+        print_note(&format!(
             "{} is {}: it goes on once you retry it",
             job.id, view.state
         ));
@@ -324,15 +352,15 @@ async fn wake(context: &mut Context, job: &OneJob) -> Result<ExitCode, ActionErr
     Ok(ExitCode::Done)
 }
 
-async fn reschedule(
-    context: &mut Context,
-    job: &OneJob,
+async fn reschedule_job(
+    context: &mut CommandContext,
+    job: &SingleJobArgs,
     delay: Option<&str>,
     at: Option<&str>,
 ) -> Result<ExitCode, ActionError> {
-    let due = due(delay, at)?;
-    let store = context.store()?;
-    action::check_spool(
+    let due = parse_due(delay, at)?;
+    let store = context.open_store()?;
+    action::check_not_spooled(
         context,
         &*store,
         slice::from_ref(&job.id),
@@ -340,23 +368,23 @@ async fn reschedule(
     )
     .await?;
 
-    let job_ref = locate(&*store, job.queue.as_ref(), &job.id).await?;
-    let Some(view) = act::reschedule(&*store, &job_ref, due, &context.machine.source()).await?
+    let job_ref = locate_job(&*store, job.queue.as_ref(), &job.id).await?;
+    let Some(view) = act::reschedule(&*store, &job_ref, due, &context.machine.job_source()).await?
     else {
-        note(&format!(
+        print_note(&format!(
             "{} was rescheduled, and has ended since: its record is gone",
             job.id
         ));
         return Ok(ExitCode::Done);
     };
 
-    let steps = steps_of(&*store, &view).await.unwrap_or_default();
-    if let Some(text) = advice(&steps) {
-        note(&text);
+    let steps = read_steps(&*store, &view).await.unwrap_or_default();
+    if let Some(text) = retry_or_reschedule_advice(&steps) {
+        print_note(&text);
     }
 
-    if context.out.json() {
-        context.out.value(&JobOut::from(&view));
+    if context.out.is_json() {
+        context.out.json_line(&JobOut::from(&view));
     } else {
         let due = hourhand_util::units::rfc3339(view.due_ms);
         context.out.line(&format!(

@@ -3,38 +3,38 @@
 //! A JSON list is streamed. If the store fails midway, the list is still closed: the JSON stays valid, and its cursor
 //! continues from there.
 
-use hourhand_admin::json::job_out::{JobOut, List};
+use hourhand_admin::json::job_out::{JobOut, ListPageOut};
 use hourhand_admin::operate::exit::{ActionError, ExitCode};
-use hourhand_admin::operate::search::Wanted;
+use hourhand_admin::operate::search::JobSearchFilter;
 use hourhand_store::{FindJobs, ListQuery};
 use serde::Serialize;
 
-use crate::context::Context;
-use crate::print::show::{job_row, job_table};
+use crate::context::CommandContext;
+use crate::print::show::{add_job_row, job_table};
 
 /// Maximum number of items in one page of a store.
 pub(crate) const PAGE_MAX: u64 = 1_000;
 
 /// Lists at most `limit` jobs, from the cursor of `query` on.
-pub async fn jobs(
-    context: &mut Context,
+pub async fn print_jobs(
+    context: &mut CommandContext,
     store: &dyn FindJobs,
     query: ListQuery,
-    wanted: &Wanted,
+    wanted: &JobSearchFilter,
     limit: u64,
 ) -> Result<ExitCode, ActionError> {
-    if context.out.json() {
-        jobs_json(context, store, query, wanted, limit).await
+    if context.out.is_json() {
+        stream_jobs_as_json(context, store, query, wanted, limit).await
     } else {
-        jobs_table(context, store, query, wanted, limit).await
+        print_jobs_as_table(context, store, query, wanted, limit).await
     }
 }
 
-async fn jobs_json(
-    context: &mut Context,
+async fn stream_jobs_as_json(
+    context: &mut CommandContext,
     store: &dyn FindJobs,
     mut query: ListQuery,
-    wanted: &Wanted,
+    wanted: &JobSearchFilter,
     limit: u64,
 ) -> Result<ExitCode, ActionError> {
     let mut remaining = limit;
@@ -81,11 +81,11 @@ async fn jobs_json(
     result
 }
 
-async fn jobs_table(
-    context: &mut Context,
+async fn print_jobs_as_table(
+    context: &mut CommandContext,
     store: &dyn FindJobs,
     mut query: ListQuery,
-    wanted: &Wanted,
+    wanted: &JobSearchFilter,
     limit: u64,
 ) -> Result<ExitCode, ActionError> {
     let mut remaining = limit;
@@ -94,7 +94,7 @@ async fn jobs_table(
         query.limit = remaining.min(PAGE_MAX) as usize;
         let page = wanted.list(store, &query, |_| true).await?;
         for view in &page.items {
-            job_row(&mut table, view);
+            add_job_row(&mut table, view);
         }
 
         remaining = remaining.saturating_sub(page.items.len() as u64);
@@ -109,8 +109,8 @@ async fn jobs_table(
 }
 
 /// Writes a complete list as one line of JSON.
-pub fn whole<T: Serialize>(context: &mut Context, items: Vec<T>) {
-    context.out.value(&List {
+pub fn print_json_list<T: Serialize>(context: &mut CommandContext, items: Vec<T>) {
+    context.out.json_line(&ListPageOut {
         items,
         cursor: None,
     });

@@ -3,24 +3,24 @@
 use std::sync::Arc;
 
 use clap::{Args, Subcommand, ValueEnum};
-use hourhand_admin::json::job_out::List;
+use hourhand_admin::json::job_out::ListPageOut;
 use hourhand_admin::operate::actions;
 use hourhand_admin::operate::exit::{ActionError, ExitCode};
 use hourhand_core::names::Name;
-use hourhand_sql::Error;
-use hourhand_sql::outbox::{self, Row, State};
-use hourhand_util::phrases::{listed, span};
+use hourhand_sql::SqlDriverError;
+use hourhand_sql::outbox::{self, OutboxRow, OutboxRowState};
+use hourhand_util::phrases::{abbreviated_list, human_duration};
 use hourhand_util::units::rfc3339;
 use serde::Serialize;
 use serde_json::json;
 
 use super::listing::PAGE_MAX;
-use crate::context::Context;
-use crate::print::output::note;
-use crate::print::table::Table;
+use crate::context::CommandContext;
+use crate::print::output::print_note;
+use crate::print::table::TextTable;
 
 /// How many characters of a job the table shows.
-const JOB_SHOWN: usize = 200;
+const JOB_CHARS_SHOWN: usize = 200;
 
 /// Commands of `outbox`.
 #[derive(Debug, Subcommand)]
@@ -31,7 +31,7 @@ pub enum OutboxCommand {
         database: Option<String>,
         /// Which rows to list
         #[arg(long, default_value = "refused")]
-        state: Listed,
+        state: OutboxRowFilter,
         /// Maximum number of rows to list, 1 to 1000
         #[arg(long, value_name = "N", default_value_t = 100, value_parser = clap::value_parser!(u64).range(1..=PAGE_MAX))]
         limit: u64,
@@ -44,17 +44,17 @@ pub enum OutboxCommand {
     /// First correct the row or the setting, or a runner refuses the row again. If one of the rows is not a refused row,
     /// the command changes nothing, and exits with 3.
     #[command(override_usage = "hourhand outbox retry [OPTIONS] [DATABASE] <ROW...|--all>")]
-    Retry(Selection),
+    Retry(OutboxRowSelectionArgs),
     /// Delete refused rows
     ///
     /// If one of the rows is not a refused row, the command changes nothing, and exits with 3.
     #[command(override_usage = "hourhand outbox delete [OPTIONS] [DATABASE] <ROW...|--all>")]
-    Delete(Selection),
+    Delete(OutboxRowSelectionArgs),
 }
 
 /// The states that can be listed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
-pub enum Listed {
+pub enum OutboxRowFilter {
     /// Rows that a runner has refused
     Refused,
     /// Rows that no runner has taken yet
@@ -65,7 +65,7 @@ pub enum Listed {
 
 /// Which refused rows to change.
 #[derive(Debug, Args)]
-pub struct Selection {
+pub struct OutboxRowSelectionArgs {
     /// Row numbers, from the column `seq`. If several databases have an outbox, name the database first
     #[arg(value_name = "ROW")]
     words: Vec<String>,
@@ -74,9 +74,9 @@ pub struct Selection {
     all: bool,
 }
 
-impl Selection {
+impl OutboxRowSelectionArgs {
     /// The name of the database, if the first word is one, and the numbers of the rows.
-    fn split(&self, context: &Context) -> (Option<&str>, &[String]) {
+    fn database_and_rows(&self, context: &CommandContext) -> (Option<&str>, &[String]) {
         let databases = &context.layers.operator().databases;
         let is_known = |word| databases.keys().any(|name| name.as_str() == word);
 
@@ -91,7 +91,7 @@ impl Selection {
 
 /// A row in the JSON of `list`.
 #[derive(Debug, Serialize)]
-struct RowOut<'a> {
+struct OutboxRowOut<'a> {
     seq: i64,
     action: &'a str,
     created_at: Option<String>,
@@ -101,8 +101,8 @@ struct RowOut<'a> {
     is_cut: bool,
 }
 
-impl<'a> From<&'a Row> for RowOut<'a> {
-    fn from(row: &'a Row) -> Self {
+impl<'a> From<&'a OutboxRow> for OutboxRowOut<'a> {
+    fn from(row: &'a OutboxRow) -> Self {
         Self {
             seq: row.seq,
             action: &row.action,
@@ -110,22 +110,25 @@ impl<'a> From<&'a Row> for RowOut<'a> {
             age_ms: row.age().as_millis() as u64,
             error: row.error.as_deref(),
             job: String::from_utf8_lossy(&row.job).into_owned(),
-            is_cut: row.is_cut,
+            is_cut: row.is_truncated,
         }
     }
 }
 
 /// Runs `outbox`.
-pub async fn run(context: &mut Context, command: &OutboxCommand) -> Result<ExitCode, ActionError> {
-    hourhand_config::all_problems(&context.layers, &context.machine).or(())?;
+pub async fn run(
+    context: &mut CommandContext,
+    command: &OutboxCommand,
+) -> Result<ExitCode, ActionError> {
+    hourhand_config::all_problems(&context.layers, &context.machine).into_result(())?;
 
     let (database, words) = match command {
         OutboxCommand::List { database, .. } => (database.as_deref(), &[][..]),
         OutboxCommand::Retry(selection) | OutboxCommand::Delete(selection) => {
-            selection.split(context)
+            selection.database_and_rows(context)
         }
     };
-    let table = table_of(context, database)?;
+    let table = select_table(context, database)?;
 
     let result = match *command {
         OutboxCommand::List {
@@ -133,18 +136,26 @@ pub async fn run(context: &mut Context, command: &OutboxCommand) -> Result<ExitC
             limit,
             cursor,
             ..
-        } => list(context, &table, state, limit as usize, cursor).await,
-        OutboxCommand::Retry(Selection { all, .. }) => {
-            change(context, &table, words, all, "retried", outbox::Table::retry).await
+        } => list_rows(context, &table, state, limit as usize, cursor).await,
+        OutboxCommand::Retry(OutboxRowSelectionArgs { all, .. }) => {
+            change_rows(
+                context,
+                &table,
+                words,
+                all,
+                "retried",
+                outbox::OutboxTable::retry,
+            )
+            .await
         }
-        OutboxCommand::Delete(Selection { all, .. }) => {
-            change(
+        OutboxCommand::Delete(OutboxRowSelectionArgs { all, .. }) => {
+            change_rows(
                 context,
                 &table,
                 words,
                 all,
                 "deleted",
-                outbox::Table::delete,
+                outbox::OutboxTable::delete,
             )
             .await
         }
@@ -154,7 +165,10 @@ pub async fn run(context: &mut Context, command: &OutboxCommand) -> Result<ExitC
 }
 
 /// The table of the database with this name, or else the only one.
-fn table_of(context: &Context, name: Option<&str>) -> Result<outbox::Table, ActionError> {
+fn select_table(
+    context: &CommandContext,
+    name: Option<&str>,
+) -> Result<outbox::OutboxTable, ActionError> {
     let databases = &context.layers.operator().databases;
     let with_outbox = || {
         databases
@@ -166,7 +180,7 @@ fn table_of(context: &Context, name: Option<&str>) -> Result<outbox::Table, Acti
         .filter(|settings| name.is_none_or(|name| name == settings.name.as_str()))
         .collect();
     if let [settings] = matching[..] {
-        return Ok(outbox::Table::new(Arc::clone(settings)));
+        return Ok(outbox::OutboxTable::new(Arc::clone(settings)));
     }
 
     if with_outbox().next().is_none() {
@@ -182,7 +196,7 @@ fn table_of(context: &Context, name: Option<&str>) -> Result<outbox::Table, Acti
         Some(name) if Name::new(name).is_ok() => name,
         Some(_) => "another text",
     };
-    let known = listed(with_outbox().map(|settings| &settings.name));
+    let known = abbreviated_list(with_outbox().map(|settings| &settings.name));
     Err(ActionError::usage(format!(
         "expected the name of a database with an outbox ({known}), got {got}"
     )))
@@ -190,12 +204,17 @@ fn table_of(context: &Context, name: Option<&str>) -> Result<outbox::Table, Acti
 
 /// Maps a database error to the command's error. The table's check has the better message for a
 /// missing table, column or privilege.
-async fn explained<T>(table: &outbox::Table, result: Result<T, Error>) -> Result<T, ActionError> {
+async fn explain_error<T>(
+    table: &outbox::OutboxTable,
+    result: Result<T, SqlDriverError>,
+) -> Result<T, ActionError> {
     let (code, error) = match result {
         Ok(value) => return Ok(value),
-        Err(error @ (Error::Unavailable(_) | Error::Broken(_) | Error::Conflict(_))) => {
-            (ExitCode::Unavailable, error)
-        }
+        Err(
+            error @ (SqlDriverError::Unavailable(_)
+            | SqlDriverError::ConnectionLost(_)
+            | SqlDriverError::Conflict(_)),
+        ) => (ExitCode::Unavailable, error),
         Err(error) => (ExitCode::Failed, table.check().await.err().unwrap_or(error)),
     };
     Err(ActionError {
@@ -204,50 +223,50 @@ async fn explained<T>(table: &outbox::Table, result: Result<T, Error>) -> Result
     })
 }
 
-async fn list(
-    context: &mut Context,
-    table: &outbox::Table,
-    filter: Listed,
+async fn list_rows(
+    context: &mut CommandContext,
+    table: &outbox::OutboxTable,
+    filter: OutboxRowFilter,
     limit: usize,
     after: Option<i64>,
 ) -> Result<(), ActionError> {
     // One extra row shows whether there is another page.
     let (rows, empty_text) = match filter {
-        Listed::Refused => (
-            table.list(State::Refused, after, limit + 1).await,
+        OutboxRowFilter::Refused => (
+            table.list(OutboxRowState::Refused, after, limit + 1).await,
             "no refused rows",
         ),
-        Listed::Waiting => (
-            table.list(State::Waiting, after, limit + 1).await,
+        OutboxRowFilter::Waiting => (
+            table.list(OutboxRowState::Waiting, after, limit + 1).await,
             "no waiting rows",
         ),
-        Listed::Ignored => (
+        OutboxRowFilter::Ignored => (
             table.list_ignored(after, limit + 1).await,
             "no ignored rows",
         ),
     };
-    let mut rows = explained(table, rows).await?;
+    let mut rows = explain_error(table, rows).await?;
     let cursor = (rows.len() > limit).then(|| rows[limit - 1].seq.to_string());
     rows.truncate(limit);
 
-    if context.out.json() {
-        context.out.value(&List {
-            items: rows.iter().map(RowOut::from).collect(),
+    if context.out.is_json() {
+        context.out.json_line(&ListPageOut {
+            items: rows.iter().map(OutboxRowOut::from).collect(),
             cursor,
         });
         return Ok(());
     }
 
-    let mut shown = Table::new(&["row", "age", "action", "error", "job"]);
+    let mut shown = TextTable::new(&["row", "age", "action", "error", "job"]);
     for row in &rows {
         let mut job = String::from_utf8_lossy(&row.job).into_owned();
-        if let Some((end, _)) = job.char_indices().nth(JOB_SHOWN) {
+        if let Some((end, _)) = job.char_indices().nth(JOB_CHARS_SHOWN) {
             job.replace_range(end.., "..");
         }
         let error = row.error.clone().unwrap_or_default();
-        shown.row([
+        shown.add_row([
             row.seq.to_string(),
-            span(row.age()),
+            human_duration(row.age()),
             row.action.clone(),
             error,
             job,
@@ -258,13 +277,13 @@ async fn list(
 }
 
 /// Retries or deletes rows, page by page and in the order of their numbers.
-async fn change(
-    context: &mut Context,
-    table: &outbox::Table,
+async fn change_rows(
+    context: &mut CommandContext,
+    table: &outbox::OutboxTable,
     row_numbers: &[String],
     all: bool,
     past_verb: &str,
-    apply: impl AsyncFn(&outbox::Table, &[i64]) -> Result<u64, Error>,
+    apply: impl AsyncFn(&outbox::OutboxTable, &[i64]) -> Result<u64, SqlDriverError>,
 ) -> Result<(), ActionError> {
     let rows = match (row_numbers, all) {
         ([], false) => {
@@ -277,19 +296,19 @@ async fn change(
                 "expected numbers of rows or --all, got both",
             ));
         }
-        ([], true) => explained(table, all_refused(table).await).await?,
-        (words, false) => named(table, words, past_verb).await?,
+        ([], true) => explain_error(table, all_refused_rows(table).await).await?,
+        (words, false) => parse_refused_rows(table, words, past_verb).await?,
     };
 
     let mut changed = 0;
     for page in rows.chunks(PAGE_MAX as usize) {
         let with_progress = |error: ActionError| {
-            error.and(&format!(
+            error.with_line(&format!(
                 "at least {changed} of {} rows were {past_verb}: `hourhand outbox list` shows the rest",
                 rows.len()
             ))
         };
-        let count = explained(table, apply(table, page).await)
+        let count = explain_error(table, apply(table, page).await)
             .await
             .map_err(with_progress)?;
         actions::report_many(
@@ -306,9 +325,9 @@ async fn change(
     let answer = json!({"database": table.settings().name, past_verb: changed, "skipped": skipped});
     context
         .out
-        .answer(&answer, &format!("{changed} {past_verb}"));
+        .json_or_text(&answer, &format!("{changed} {past_verb}"));
     if skipped > 0 {
-        note(&format!(
+        print_note(&format!(
             "{skipped} skipped: another command has retried or deleted them"
         ));
     }
@@ -316,11 +335,15 @@ async fn change(
 }
 
 /// The rows that are refused now. They are read before any change, so a row that is refused again counts once.
-async fn all_refused(table: &outbox::Table) -> Result<Vec<i64>, Error> {
+async fn all_refused_rows(table: &outbox::OutboxTable) -> Result<Vec<i64>, SqlDriverError> {
     let mut all = Vec::new();
     loop {
         let page = table
-            .list(State::Refused, all.last().copied(), PAGE_MAX as usize)
+            .list(
+                OutboxRowState::Refused,
+                all.last().copied(),
+                PAGE_MAX as usize,
+            )
             .await?;
         all.extend(page.iter().map(|row| row.seq));
         if page.len() < PAGE_MAX as usize {
@@ -330,8 +353,8 @@ async fn all_refused(table: &outbox::Table) -> Result<Vec<i64>, Error> {
 }
 
 /// Parses and sorts row numbers. Fails unless each is the number of a refused row.
-async fn named(
-    table: &outbox::Table,
+async fn parse_refused_rows(
+    table: &outbox::OutboxTable,
     words: &[String],
     past_verb: &str,
 ) -> Result<Vec<i64>, ActionError> {
@@ -349,8 +372,10 @@ async fn named(
     rows.dedup();
 
     for &seq in &rows {
-        let result = table.list(State::Refused, seq.checked_sub(1), 1).await;
-        let found = explained(table, result).await?;
+        let result = table
+            .list(OutboxRowState::Refused, seq.checked_sub(1), 1)
+            .await;
+        let found = explain_error(table, result).await?;
         if found.first().is_none_or(|row| row.seq != seq) {
             return Err(ActionError::not_found(format!(
                 "database {} has no refused row {seq}, so nothing was {past_verb}: `hourhand outbox list` has the numbers",

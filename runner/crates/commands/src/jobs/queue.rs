@@ -1,22 +1,22 @@
 //! `queue`: lists, pauses, resumes and purges queues.
 
 use clap::Subcommand;
-use hourhand_admin::json::stats_out::{QueueOut, StatsOut};
+use hourhand_admin::json::stats_out::{QueueCountsOut, StatsOut};
 use hourhand_admin::operate::actions;
 use hourhand_admin::operate::exit::{ActionError, ExitCode};
 use hourhand_admin::operate::queues::{
-    PausedOut, QueueDetails, details, look, pause, resume, unknown,
+    QueueDetailsOut, QueuePausedOut, details, no_such_queue, pause, read_counts_and_runners, resume,
 };
-use hourhand_admin::operate::schedules::{next_jobs, renew};
+use hourhand_admin::operate::schedules::{read_upcoming_jobs, restore_purged_jobs};
 use hourhand_core::names::Name;
-use hourhand_store::{Counted, Registered, Store};
+use hourhand_store::{QueueSelection, RegisteredSessions, Store};
 use serde::Serialize;
 
 use super::listing;
-use crate::context::Context;
+use crate::context::CommandContext;
 use crate::print::confirm::confirm;
-use crate::print::output::{Out, note};
-use crate::print::table::Table;
+use crate::print::output::{CommandOutput, print_note};
+use crate::print::table::TextTable;
 
 /// Commands of `queue`.
 #[derive(Debug, Subcommand)]
@@ -52,13 +52,16 @@ pub enum QueueCommand {
 }
 
 /// Runs `queue`.
-pub async fn run(context: &mut Context, command: &QueueCommand) -> Result<ExitCode, ActionError> {
+pub async fn run(
+    context: &mut CommandContext,
+    command: &QueueCommand,
+) -> Result<ExitCode, ActionError> {
     // A pause may be the first write, so it creates a missing store.
     let pauses = matches!(command, QueueCommand::Pause { .. });
     let store = if pauses {
-        context.store_or_new()?
+        context.open_or_create_store()?
     } else {
-        context.store()?
+        context.open_store()?
     };
 
     match command {
@@ -67,85 +70,89 @@ pub async fn run(context: &mut Context, command: &QueueCommand) -> Result<ExitCo
         QueueCommand::Pause { queue } => {
             let has_jobs = pause(&*store, queue).await?;
             if !has_jobs {
-                note(&format!(
+                print_note(&format!(
                     "queue {queue} has no job yet: later jobs will wait"
                 ));
             }
-            say_paused(context, queue, true);
-            super::cron::warn_of_piles_in(&*store, queue).await;
+            print_pause_state(context, queue, true);
+            super::cron::warn_of_backlogs_in_queue(&*store, queue).await;
         }
         QueueCommand::Resume { queue } => {
             resume(&*store, queue).await?;
-            say_paused(context, queue, false);
+            print_pause_state(context, queue, false);
         }
-        QueueCommand::Purge { queue, yes } => purge(context, &*store, queue, *yes).await?,
+        QueueCommand::Purge { queue, yes } => purge_queue(context, &*store, queue, *yes).await?,
     }
     Ok(ExitCode::Done)
 }
 
-async fn list_queues(context: &mut Context, store: &dyn Store) -> Result<(), ActionError> {
-    let (counts, Registered { sessions, reports }) = look(store, Counted::All).await?;
+async fn list_queues(context: &mut CommandContext, store: &dyn Store) -> Result<(), ActionError> {
+    let (counts, RegisteredSessions { sessions, reports }) =
+        read_counts_and_runners(store, QueueSelection::All).await?;
 
-    if context.out.json() {
+    if context.out.is_json() {
         let items = counts
             .queues
             .iter()
             .map(|queue| details(queue, &sessions, counts.now_ms))
             .collect();
-        listing::whole(context, items);
+        listing::print_json_list(context, items);
     } else {
         let stats = StatsOut::new(&counts, &sessions, &reports);
-        queue_table(&mut context.out, &stats);
+        print_queue_table(&mut context.out, &stats);
     }
     Ok(())
 }
 
 async fn show_queue(
-    context: &mut Context,
+    context: &mut CommandContext,
     store: &dyn Store,
     queue: &Name,
 ) -> Result<(), ActionError> {
-    let (counts, Registered { sessions, .. }) = look(store, Counted::One(queue)).await?;
-    let queue_counts = counts.queues.first().ok_or_else(|| unknown(queue))?;
+    let (counts, RegisteredSessions { sessions, .. }) =
+        read_counts_and_runners(store, QueueSelection::One(queue)).await?;
+    let queue_counts = counts.queues.first().ok_or_else(|| no_such_queue(queue))?;
     let details = details(queue_counts, &sessions, counts.now_ms);
 
-    if context.out.json() {
-        context.out.value(&details);
+    if context.out.is_json() {
+        context.out.json_line(&details);
     } else {
-        show(&mut context.out, &details);
+        print_queue_details(&mut context.out, &details);
     }
     Ok(())
 }
 
-fn say_paused(context: &mut Context, queue: &Name, paused: bool) {
-    let answer = PausedOut {
+fn print_pause_state(context: &mut CommandContext, queue: &Name, paused: bool) {
+    let answer = QueuePausedOut {
         queue: queue.as_str(),
         paused,
     };
     let verb = if paused { "paused" } else { "resumed" };
-    context.out.answer(&answer, &format!("{queue} {verb}"));
+    context
+        .out
+        .json_or_text(&answer, &format!("{queue} {verb}"));
 }
 
 /// Deletes the waiting jobs of a queue. Asks first unless `yes`. Jobs that arrive meanwhile stay.
-async fn purge(
-    context: &mut Context,
+async fn purge_queue(
+    context: &mut CommandContext,
     store: &dyn Store,
     queue: &Name,
     yes: bool,
 ) -> Result<(), ActionError> {
     #[derive(Serialize)]
-    struct Purged<'a> {
+    struct QueuePurgedOut<'a> {
         queue: &'a str,
         deleted: u64,
     }
 
     let count_waiting = async || {
-        let counts = store.counts_of(Counted::One(queue)).await?;
+        let counts = store.counts_of(QueueSelection::One(queue)).await?;
         counts
             .queues
             .first()
             .map(|q| q.scheduled + q.ready + q.blocked)
-            .ok_or_else(|| unknown(queue))
+            .ok_or_else(|| no_such_queue(queue))
     };
 
     let mark = store.purge_mark(queue).await?;
@@ -162,14 +169,14 @@ async fn purge(
         .await?;
     }
 
-    let next_jobs = next_jobs(store, queue).await?;
+    let next_jobs = read_upcoming_jobs(store, queue).await?;
     let mut deleted = 0;
     loop {
         let step = store.purge_step(queue, Some(mark)).await.map_err(|error| {
             if deleted > 0 {
-                note(&format!("jobs deleted before the store failed: {deleted}"));
+                print_note(&format!("jobs deleted before the store failed: {deleted}"));
             }
-            ActionError::unsure(error, "more jobs", "deleted")
+            ActionError::from_store_write(error, "more jobs", "deleted")
         })?;
         deleted += step.jobs;
         actions::report_many(step.jobs, format!("jobs in queue {queue} purged"));
@@ -178,23 +185,25 @@ async fn purge(
         }
     }
 
-    let schedules = renew(store, &next_jobs).await?;
+    let schedules = restore_purged_jobs(store, &next_jobs).await?;
     if schedules > 0 {
-        note(&format!(
+        print_note(&format!(
             "the next jobs of {schedules} schedules were enqueued again: hourhand cron pause stops them"
         ));
     }
 
-    let answer = Purged {
+    let answer = QueuePurgedOut {
         queue: queue.as_str(),
         deleted,
     };
-    context.out.answer(&answer, &format!("{deleted} deleted"));
+    context
+        .out
+        .json_or_text(&answer, &format!("{deleted} deleted"));
     Ok(())
 }
 
-pub(crate) fn queue_table(out: &mut Out, stats: &StatsOut<'_>) {
-    let mut table = Table::new(&[
+pub(crate) fn print_queue_table(out: &mut CommandOutput, stats: &StatsOut<'_>) {
+    let mut table = TextTable::new(&[
         "queue",
         "scheduled",
         "ready",
@@ -205,7 +214,7 @@ pub(crate) fn queue_table(out: &mut Out, stats: &StatsOut<'_>) {
         "notes",
     ]);
     for queue in &stats.queues {
-        table.row([
+        table.add_row([
             queue.queue.to_owned(),
             queue.scheduled.to_string(),
             queue.ready.to_string(),
@@ -213,7 +222,7 @@ pub(crate) fn queue_table(out: &mut Out, stats: &StatsOut<'_>) {
             queue.dead.to_string(),
             queue.completed.to_string(),
             queue.oldest_due_at.clone().unwrap_or_default(),
-            notes(queue),
+            queue_notes(queue),
         ]);
     }
 
@@ -226,7 +235,7 @@ pub(crate) fn queue_table(out: &mut Out, stats: &StatsOut<'_>) {
 }
 
 /// The notes on a queue: paused, not served, and the number of blocked jobs.
-fn notes(queue: &QueueOut<'_>) -> String {
+fn queue_notes(queue: &QueueCountsOut<'_>) -> String {
     let mut notes = Vec::new();
     if queue.paused {
         notes.push("paused".to_owned());
@@ -240,7 +249,7 @@ fn notes(queue: &QueueOut<'_>) -> String {
     notes.join(", ")
 }
 
-fn show(out: &mut Out, details: &QueueDetails<'_>) {
+fn print_queue_details(out: &mut CommandOutput, details: &QueueDetailsOut<'_>) {
     let queue = &details.counts;
     let kinds: Vec<&str> = details.kinds.iter().map(Name::as_str).collect();
     let first_due = queue.oldest_due_at.as_deref().unwrap_or("-");
@@ -266,7 +275,7 @@ fn show(out: &mut Out, details: &QueueDetails<'_>) {
                 queue.dead_dropped_total
             ),
         ),
-        ("notes", notes(queue)),
+        ("notes", queue_notes(queue)),
     ];
 
     out.fields(11, fields);
@@ -284,8 +293,8 @@ mod tests {
     fn a_paused_queue_without_runners_has_notes() {
         let counts = counts();
         let (mut out, captured) = captured(false, None);
-        show(&mut out, &details(&counts.queues[0], &[], NOW));
-        queue_table(&mut out, &StatsOut::new(&counts, &[], &Default::default()));
+        print_queue_details(&mut out, &details(&counts.queues[0], &[], NOW));
+        print_queue_table(&mut out, &StatsOut::new(&counts, &[], &Default::default()));
         out.flush();
         let text = captured.text();
         assert!(

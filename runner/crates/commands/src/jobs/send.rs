@@ -7,8 +7,8 @@ use hourhand_admin::operate::exit::{ActionError, ExitCode};
 use hourhand_core::job::NewJob;
 use hourhand_core::names::{JobId, Name};
 
-use super::enqueue::{InBatch, submit};
-use crate::context::Context;
+use super::enqueue::{BatchOptions, submit};
+use crate::context::CommandContext;
 use crate::input::payload;
 
 /// Arguments of `send`.
@@ -18,7 +18,7 @@ use crate::input::payload;
                   the exit code is 0 for each result. It is 1 if the event's job did not complete, as when \
                   there is no such run. It is 5 if the event went to the spool, where it is not lost."
 )]
-pub struct SendArgs {
+pub struct SendEventArgs {
     /// Kind of the run
     kind: Name,
     /// Id of the run
@@ -40,11 +40,14 @@ pub struct SendArgs {
 }
 
 /// Runs `send`.
-pub async fn run(context: &mut Context, args: &SendArgs) -> Result<ExitCode, ActionError> {
+pub async fn run(
+    context: &mut CommandContext,
+    args: &SendEventArgs,
+) -> Result<ExitCode, ActionError> {
     let mut job = NewJob {
         queue: args.queue.as_ref().unwrap_or(&args.kind).clone(),
         payload: payload::read(args.payload.as_deref(), None)?,
-        source: context.machine.source(),
+        source: context.machine.job_source(),
         ..NewJob::new(args.kind.clone())
     };
     if let Some(id) = &args.event_id {
@@ -54,5 +57,5 @@ pub async fn run(context: &mut Context, args: &SendArgs) -> Result<ExitCode, Act
     let event = job
         .into_event(&args.id, &args.event)
         .map_err(ActionError::usage)?;
-    submit(context, event, InBatch::default(), args.wait).await
+    submit(context, event, BatchOptions::default(), args.wait).await
 }

@@ -4,9 +4,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use clap::Subcommand;
-use hourhand_admin::json::job_out::List;
+use hourhand_admin::json::job_out::ListPageOut;
 use hourhand_admin::operate::exit::{ActionError, ExitCode};
-use hourhand_client::{Client, DrainError, Drained, Spool, SpoolDeleted, SpoolEntry, SpoolRest};
+use hourhand_client::{
+    Client, DrainError, Spool, SpoolCounts, SpoolDeleteOutcome, SpoolDrainSummary, SpoolEntry,
+};
 use hourhand_config::{SpoolSettings, StoreSettings, setup};
 use hourhand_core::names::{JobId, Name};
 use hourhand_store::StoreError;
@@ -14,13 +16,13 @@ use hourhand_util::units::rfc3339;
 use serde::Serialize;
 use serde_json::json;
 
-use crate::context::Context;
-use crate::input::args::filter;
-use crate::print::output::{note, plain};
-use crate::print::table::Table;
+use crate::context::CommandContext;
+use crate::input::args::parse_filter;
+use crate::print::output::{escape_line, print_note};
+use crate::print::table::TextTable;
 
 /// The pause between two attempts while another process is draining.
-const LOOK_EVERY: Duration = Duration::from_millis(50);
+const BUSY_RETRY_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Commands of `spool`.
 #[derive(Debug, Subcommand)]
@@ -48,7 +50,7 @@ pub enum SpoolCommand {
         #[arg(required = true)]
         id: Vec<JobId>,
         /// Queue of the jobs
-        #[arg(long, value_parser = filter::<Name>)]
+        #[arg(long, value_parser = parse_filter::<Name>)]
         queue: Option<Name>,
         /// Also delete jobs that still wait, which are then never enqueued
         #[arg(long)]
@@ -57,21 +59,26 @@ pub enum SpoolCommand {
 }
 
 /// Runs `spool`.
-pub async fn run(context: &mut Context, command: &SpoolCommand) -> Result<ExitCode, ActionError> {
+pub async fn run(
+    context: &mut CommandContext,
+    command: &SpoolCommand,
+) -> Result<ExitCode, ActionError> {
     let settings = SpoolSettings::resolve(&context.layers, &context.machine)?;
-    let spool = setup::spool(&settings);
+    let spool = setup::build_spool(&settings);
     match command {
-        SpoolCommand::List { limit, cursor } => list(context, &spool, *limit, cursor.as_deref()),
-        SpoolCommand::Drain { all } => drain(context, spool, *all).await,
+        SpoolCommand::List { limit, cursor } => {
+            list_spooled_jobs(context, &spool, *limit, cursor.as_deref())
+        }
+        SpoolCommand::Drain { all } => drain_spool(context, spool, *all).await,
         SpoolCommand::Delete { id, queue, waiting } => {
-            delete(context, &spool, id, queue.as_ref(), *waiting)
+            delete_spooled_jobs(context, &spool, id, queue.as_ref(), *waiting)
         }
     }
 }
 
 /// A job in the spool.
 #[derive(Debug, Serialize)]
-struct EntryOut<'a> {
+struct SpooledJobOut<'a> {
     id: &'a str,
     queue: &'a str,
     kind: &'a str,
@@ -84,7 +91,7 @@ struct EntryOut<'a> {
     reason: Option<&'a str>,
 }
 
-impl<'a> From<&'a SpoolEntry> for EntryOut<'a> {
+impl<'a> From<&'a SpoolEntry> for SpooledJobOut<'a> {
     fn from(entry: &'a SpoolEntry) -> Self {
         Self {
             id: &entry.id,
@@ -104,15 +111,15 @@ impl<'a> From<&'a SpoolEntry> for EntryOut<'a> {
     }
 }
 
-fn list(
-    context: &mut Context,
+fn list_spooled_jobs(
+    context: &mut CommandContext,
     spool: &Spool,
     limit: u64,
     cursor: Option<&str>,
 ) -> Result<ExitCode, ActionError> {
     let after = match cursor {
         None => 0,
-        Some(text) => place_in(text).ok_or_else(|| {
+        Some(text) => parse_cursor(text).ok_or_else(|| {
             ActionError::usage(format!(
                 "--cursor: expected the cursor of an earlier list, got {text:?}"
             ))
@@ -126,18 +133,18 @@ fn list(
         _ => None,
     };
 
-    let items: Vec<EntryOut<'_>> = entries.iter().map(EntryOut::from).collect();
-    if context.out.json() {
-        context.out.value(&List { items, cursor });
+    let items: Vec<SpooledJobOut<'_>> = entries.iter().map(SpooledJobOut::from).collect();
+    if context.out.is_json() {
+        context.out.json_line(&ListPageOut { items, cursor });
         return Ok(ExitCode::Done);
     }
 
-    let mut table = Table::new(&[
+    let mut table = TextTable::new(&[
         "id", "queue", "kind", "state", "accepted", "due", "store", "reason",
     ]);
     for item in items {
         let reason = item.reason.unwrap_or_default();
-        table.row([
+        table.add_row([
             item.id,
             item.queue,
             item.kind,
@@ -153,17 +160,17 @@ fn list(
 }
 
 /// Parses a cursor into a position in the spool. The file stores positions as `i64`, so larger values are invalid.
-fn place_in(cursor: &str) -> Option<u64> {
+fn parse_cursor(cursor: &str) -> Option<u64> {
     let position: u64 = cursor.parse().ok()?;
     i64::try_from(position).is_ok().then_some(position)
 }
 
 /// The error for a drain that a store error has interrupted, with the counts so far.
-fn cut_short(error: StoreError, sent: u64, waiting: u64) -> ActionError {
+fn interrupted_drain_error(error: StoreError, sent: u64, waiting: u64) -> ActionError {
     let mut error = ActionError::from(error);
     error.message = format!(
         "{}\n{sent} drained; {waiting} still wait in the spool, and none is lost",
-        plain(&error.message)
+        escape_line(&error.message)
     );
     error
 }
@@ -177,31 +184,35 @@ struct SpoolDrainedOut {
     for_other_stores: u64,
 }
 
-fn jobs_for_other_stores(counts: &SpoolRest) -> u64 {
+fn jobs_for_other_stores(counts: &SpoolCounts) -> u64 {
     counts.others.iter().map(|(_, jobs)| jobs).sum()
 }
 
-async fn drain(context: &mut Context, spool: Spool, all: bool) -> Result<ExitCode, ActionError> {
+async fn drain_spool(
+    context: &mut CommandContext,
+    spool: Spool,
+    all: bool,
+) -> Result<ExitCode, ActionError> {
     let settings = StoreSettings::resolve(&context.layers)?;
     let missing = settings.missing_file();
     let store = setup::open_store(&settings)?;
     let before = spool.rest(&store.address())?;
     let has_jobs_to_send = before.waiting > 0 || (all && !before.others.is_empty());
     if has_jobs_to_send && let Some(file) = missing {
-        note(&format!("creating the store {}", file.display()));
+        print_note(&format!("creating the store {}", file.display()));
     }
 
     let client = Client::new(Arc::clone(&store));
     client.set_spool(Some(spool.clone()));
     let result = loop {
         match client.drain_with_refusal(None, all).await {
-            Err(DrainError::Busy) => tokio::time::sleep(LOOK_EVERY).await,
+            Err(DrainError::Busy) => tokio::time::sleep(BUSY_RETRY_INTERVAL).await,
             result => break result,
         }
     };
 
     let rest = spool.rest(&store.address())?;
-    let unsent = |counts: &SpoolRest| {
+    let unsent = |counts: &SpoolCounts| {
         let others = if all {
             jobs_for_other_stores(counts)
         } else {
@@ -212,15 +223,19 @@ async fn drain(context: &mut Context, spool: Spool, all: bool) -> Result<ExitCod
     let drained = match result {
         Ok((drained, None)) => drained,
         Ok((drained, Some(refusal))) => {
-            return Err(cut_short(refusal, drained.sent, unsent(&rest)));
+            return Err(interrupted_drain_error(
+                refusal,
+                drained.sent,
+                unsent(&rest),
+            ));
         }
         Err(DrainError::Spool(error)) => return Err(error.into()),
-        Err(DrainError::Busy) => Drained::default(),
+        Err(DrainError::Busy) => SpoolDrainSummary::default(),
         Err(DrainError::Store(error)) => {
             let no_longer_waiting = unsent(&before).saturating_sub(unsent(&rest));
             let refused = rest.aside.saturating_sub(before.aside);
             let sent = no_longer_waiting.saturating_sub(refused);
-            return Err(cut_short(error, sent, unsent(&rest)));
+            return Err(interrupted_drain_error(error, sent, unsent(&rest)));
         }
     };
 
@@ -232,16 +247,16 @@ async fn drain(context: &mut Context, spool: Spool, all: bool) -> Result<ExitCod
     };
     context
         .out
-        .answer(&answer, &format!("{} drained", drained.sent));
+        .json_or_text(&answer, &format!("{} drained", drained.sent));
 
     for (other, jobs) in &rest.others {
-        note(&format!(
+        print_note(&format!(
             "{jobs} wait for {}: name that store with --store, or use --all if it is this store at an old address",
-            plain(other)
+            escape_line(other)
         ));
     }
     if rest.aside > 0 {
-        note(&format!(
+        print_note(&format!(
             "the store refused {}: hourhand spool list shows why",
             rest.aside
         ));
@@ -250,8 +265,8 @@ async fn drain(context: &mut Context, spool: Spool, all: bool) -> Result<ExitCod
     Ok(ExitCode::Done)
 }
 
-fn delete(
-    context: &mut Context,
+fn delete_spooled_jobs(
+    context: &mut CommandContext,
     spool: &Spool,
     ids: &[JobId],
     queue: Option<&Name>,
@@ -262,18 +277,18 @@ fn delete(
     for id in ids {
         let outcome = spool.delete(queue.map(Name::as_str), id.as_str(), include_waiting)?;
         let (result, code, message) = match outcome {
-            SpoolDeleted::Deleted(_) => ("deleted", ExitCode::Done, format!("{id} deleted")),
-            SpoolDeleted::NotFound => (
+            SpoolDeleteOutcome::Deleted(_) => ("deleted", ExitCode::Done, format!("{id} deleted")),
+            SpoolDeleteOutcome::NotFound => (
                 "not_found",
                 ExitCode::NotFound,
                 format!("there is no job {id} in the spool"),
             ),
-            SpoolDeleted::Waiting => (
+            SpoolDeleteOutcome::Waiting => (
                 "conflict",
                 ExitCode::Conflict,
                 format!("{id} still waits for the store: --waiting deletes it too"),
             ),
-            SpoolDeleted::Ambiguous(queues) => (
+            SpoolDeleteOutcome::Ambiguous(queues) => (
                 "ambiguous",
                 ExitCode::Conflict,
                 format!(
@@ -286,14 +301,14 @@ fn delete(
         highest_code = highest_code.max(code);
         answers.push(json!({ "id": id.as_str(), "result": result }));
         if code != ExitCode::Done {
-            note(&format!("error: {message}"));
-        } else if !context.out.json() {
+            print_note(&format!("error: {message}"));
+        } else if !context.out.is_json() {
             context.out.line(&message);
         }
     }
 
-    if context.out.json() {
-        context.out.value(&answers);
+    if context.out.is_json() {
+        context.out.json_line(&answers);
     }
     Ok(highest_code)
 }
@@ -304,8 +319,8 @@ mod tests {
 
     #[test]
     fn a_cursor_out_of_range_is_refused() {
-        assert_eq!(place_in("0"), Some(0));
-        assert_eq!(place_in("9223372036854775807"), Some(u64::MAX / 2));
+        assert_eq!(parse_cursor("0"), Some(0));
+        assert_eq!(parse_cursor("9223372036854775807"), Some(u64::MAX / 2));
         for text in [
             "9223372036854775808",
             "18446744073709551615",
@@ -314,7 +329,7 @@ mod tests {
             "x",
             "",
         ] {
-            assert_eq!(place_in(text), None, "{text}");
+            assert_eq!(parse_cursor(text), None, "{text}");
         }
     }
 }

@@ -8,24 +8,26 @@ use base64::engine::general_purpose::STANDARD as BASE64;
 use clap::Subcommand;
 use hourhand_admin::operate::actions;
 use hourhand_admin::operate::exit::{ActionError, ExitCode};
-use hourhand_core::effects::{BucketSeen, RESERVED_PREFIX, StateEntry, StateValue, is_reserved};
+use hourhand_core::effects::{
+    RESERVED_PREFIX, StateBucketSummary, StateEntry, StateValue, is_reserved,
+};
 use hourhand_core::names::Name;
-use hourhand_store::records::own::Bucket;
-use hourhand_store::{HandlerState, Page};
+use hourhand_store::records::own::ReservedBucket;
+use hourhand_store::{HandlerStateStore, Page};
 use serde::Serialize;
 use serde_json::json;
 
 use super::listing;
-use crate::context::Context;
+use crate::context::CommandContext;
 use crate::input::payload;
 use crate::print::confirm::confirm;
-use crate::print::output::note;
-use crate::print::show::bytes_shown;
-use crate::print::table::Table;
+use crate::print::output::print_note;
+use crate::print::show::preview_bytes;
+use crate::print::table::TextTable;
 
 /// Commands of `state`.
 #[derive(Debug, Subcommand)]
-pub enum StateCommand {
+pub enum HandlerStateCommand {
     /// List all buckets, or the entries of one
     List {
         /// Name of the bucket
@@ -64,27 +66,27 @@ pub enum StateCommand {
 
 /// An entry in JSON. A value that is not text is `value_base64`.
 #[derive(Debug, Serialize)]
-struct EntryOut<'a> {
+struct StateEntryOut<'a> {
     bucket: &'a str,
     key: &'a str,
     #[serde(flatten)]
-    value: ValueOut<'a>,
+    value: StateValueOut<'a>,
     version: u64,
 }
 
 #[derive(Debug, Serialize)]
-enum ValueOut<'a> {
+enum StateValueOut<'a> {
     #[serde(rename = "value")]
     Text(&'a str),
     #[serde(rename = "value_base64")]
     Bytes(String),
 }
 
-impl<'a> EntryOut<'a> {
+impl<'a> StateEntryOut<'a> {
     fn new(bucket: &'a Name, key: &'a str, found: &'a StateValue) -> Self {
         let value = match std::str::from_utf8(&found.value) {
-            Ok(text) => ValueOut::Text(text),
-            Err(_) => ValueOut::Bytes(BASE64.encode(&found.value)),
+            Ok(text) => StateValueOut::Text(text),
+            Err(_) => StateValueOut::Bytes(BASE64.encode(&found.value)),
         };
         Self {
             bucket: bucket.as_str(),
@@ -96,19 +98,22 @@ impl<'a> EntryOut<'a> {
 }
 
 /// Rejects a command on one of Hourhand's own buckets, and a write to any reserved name.
-fn check_bucket_access(command: &StateCommand) -> Result<(), ActionError> {
+fn check_bucket_access(command: &HandlerStateCommand) -> Result<(), ActionError> {
     let (bucket, is_write) = match command {
-        StateCommand::List { bucket: None } => return Ok(()),
-        StateCommand::List {
+        HandlerStateCommand::List { bucket: None } => return Ok(()),
+        HandlerStateCommand::List {
             bucket: Some(bucket),
         }
-        | StateCommand::Get { bucket, .. } => (bucket, false),
-        StateCommand::Set { bucket, .. } | StateCommand::Delete { bucket, .. } => (bucket, true),
+        | HandlerStateCommand::Get { bucket, .. } => (bucket, false),
+        HandlerStateCommand::Set { bucket, .. } | HandlerStateCommand::Delete { bucket, .. } => {
+            (bucket, true)
+        }
     };
 
     // A handler of 0.3 may have filled a bucket with a reserved name. That one can still be read.
-    if Bucket::named(bucket).is_some() || (is_write && is_reserved(bucket)) {
-        let purpose = Bucket::named(bucket).map_or("Hourhand's own records", Bucket::purpose);
+    if ReservedBucket::named(bucket).is_some() || (is_write && is_reserved(bucket)) {
+        let purpose =
+            ReservedBucket::named(bucket).map_or("Hourhand's own records", ReservedBucket::purpose);
         return Err(ActionError::usage(format!(
             "expected a bucket of handlers, got {bucket}, which is reserved for {purpose}: only Hourhand uses buckets that begin with `{RESERVED_PREFIX}`"
         )));
@@ -117,88 +122,99 @@ fn check_bucket_access(command: &StateCommand) -> Result<(), ActionError> {
 }
 
 /// Runs `state`.
-pub async fn run(context: &mut Context, command: &StateCommand) -> Result<ExitCode, ActionError> {
+pub async fn run(
+    context: &mut CommandContext,
+    command: &HandlerStateCommand,
+) -> Result<ExitCode, ActionError> {
     check_bucket_access(command)?;
 
     // Setting an entry may be the first write, so it creates a missing store.
-    let sets = matches!(command, StateCommand::Set { .. });
+    let sets = matches!(command, HandlerStateCommand::Set { .. });
     let store = if sets {
-        context.store_or_new()?
+        context.open_or_create_store()?
     } else {
-        context.store()?
+        context.open_store()?
     };
 
     match command {
-        StateCommand::List { bucket: None } => list_buckets(context, &*store).await?,
-        StateCommand::List {
+        HandlerStateCommand::List { bucket: None } => list_buckets(context, &*store).await?,
+        HandlerStateCommand::List {
             bucket: Some(bucket),
         } => list_entries(context, &*store, bucket).await?,
-        StateCommand::Get { bucket, key } => get(context, &*store, bucket, key).await?,
-        StateCommand::Set { bucket, key, value } => {
+        HandlerStateCommand::Get { bucket, key } => {
+            print_entry(context, &*store, bucket, key).await?
+        }
+        HandlerStateCommand::Set { bucket, key, value } => {
             let value = payload::read(Some(value), None)?;
-            let unsure = |error| ActionError::unsure(error, &entry_named(bucket, key), "set");
+            let unsure =
+                |error| ActionError::from_store_write(error, &describe_entry(bucket, key), "set");
             let version = store.set_state(bucket, key, &value).await.map_err(unsure)?;
             actions::report(format!("state in bucket {bucket} set"));
-            context.out.answer(
-                &EntryOut::new(bucket, key, &StateValue { value, version }),
-                &format!("{} set", entry_named(bucket, key)),
+            context.out.json_or_text(
+                &StateEntryOut::new(bucket, key, &StateValue { value, version }),
+                &format!("{} set", describe_entry(bucket, key)),
             );
         }
-        StateCommand::Delete {
+        HandlerStateCommand::Delete {
             bucket,
             key: Some(key),
             ..
         } => {
-            let unsure = |error| ActionError::unsure(error, &entry_named(bucket, key), "deleted");
+            let unsure = |error| {
+                ActionError::from_store_write(error, &describe_entry(bucket, key), "deleted")
+            };
             if !store.delete_state(bucket, key).await.map_err(unsure)? {
-                return Err(missing(bucket, key));
+                return Err(missing_entry_error(bucket, key));
             }
             actions::report(format!("state in bucket {bucket} deleted"));
-            say_deleted(context, bucket, 1);
+            print_deleted_count(context, bucket, 1);
         }
-        StateCommand::Delete {
+        HandlerStateCommand::Delete {
             bucket,
             key: None,
             yes,
         } => {
-            empty(context, &*store, bucket, *yes).await?;
+            delete_bucket(context, &*store, bucket, *yes).await?;
         }
     }
     Ok(ExitCode::Done)
 }
 
-fn entry_named(bucket: &Name, key: &str) -> String {
+fn describe_entry(bucket: &Name, key: &str) -> String {
     format!("{key:?} in bucket {bucket}")
 }
 
-fn missing(bucket: &Name, key: &str) -> ActionError {
-    ActionError::not_found(format!("there is no {}", entry_named(bucket, key)))
+fn missing_entry_error(bucket: &Name, key: &str) -> ActionError {
+    ActionError::not_found(format!("there is no {}", describe_entry(bucket, key)))
 }
 
-async fn list_buckets(context: &mut Context, store: &dyn HandlerState) -> Result<(), ActionError> {
+async fn list_buckets(
+    context: &mut CommandContext,
+    store: &dyn HandlerStateStore,
+) -> Result<(), ActionError> {
     #[derive(Serialize)]
-    struct BucketOut {
+    struct StateBucketOut {
         bucket: Name,
         entries: u64,
         bytes: u64,
     }
 
     let mut buckets = Page::all(|cursor| store.buckets(cursor)).await?;
-    buckets.retain(|summary| Bucket::named(&summary.bucket).is_none());
+    buckets.retain(|summary| ReservedBucket::named(&summary.bucket).is_none());
 
-    if context.out.json() {
-        let to_json = |summary: BucketSeen| BucketOut {
+    if context.out.is_json() {
+        let to_json = |summary: StateBucketSummary| StateBucketOut {
             bucket: summary.bucket,
             entries: summary.entries,
             bytes: summary.bytes,
         };
-        listing::whole(context, buckets.into_iter().map(to_json).collect());
+        listing::print_json_list(context, buckets.into_iter().map(to_json).collect());
         return Ok(());
     }
 
-    let mut table = Table::new(&["bucket", "entries", "bytes"]);
+    let mut table = TextTable::new(&["bucket", "entries", "bytes"]);
     for summary in buckets {
-        table.row([
+        table.add_row([
             summary.bucket.to_string(),
             summary.entries.to_string(),
             summary.bytes.to_string(),
@@ -209,8 +225,8 @@ async fn list_buckets(context: &mut Context, store: &dyn HandlerState) -> Result
 }
 
 async fn list_entries(
-    context: &mut Context,
-    store: &dyn HandlerState,
+    context: &mut CommandContext,
+    store: &dyn HandlerStateStore,
     bucket: &Name,
 ) -> Result<(), ActionError> {
     // Two pages may have the same entry.
@@ -220,50 +236,52 @@ async fn list_entries(
         .map(|StateEntry { key, found }| (key, found))
         .collect();
     if entries.is_empty() {
-        return Err(no_bucket(bucket));
+        return Err(empty_bucket_error(bucket));
     }
 
-    if context.out.json() {
+    if context.out.is_json() {
         let items = entries
             .iter()
-            .map(|(key, found)| EntryOut::new(bucket, key, found))
+            .map(|(key, found)| StateEntryOut::new(bucket, key, found))
             .collect();
-        listing::whole(context, items);
+        listing::print_json_list(context, items);
         return Ok(());
     }
 
-    let mut table = Table::new(&["key", "version", "value"]);
+    let mut table = TextTable::new(&["key", "version", "value"]);
     for (key, found) in &entries {
-        table.row([
+        table.add_row([
             key.clone(),
             found.version.to_string(),
-            bytes_shown(&found.value),
+            preview_bytes(&found.value),
         ]);
     }
     table.print(&mut context.out, "");
     Ok(())
 }
 
-fn no_bucket(bucket: &Name) -> ActionError {
+fn empty_bucket_error(bucket: &Name) -> ActionError {
     ActionError::not_found(format!("bucket {bucket} is empty"))
 }
 
 /// Prints a value byte for byte, or as text on a terminal.
-async fn get(
-    context: &mut Context,
-    store: &dyn HandlerState,
+async fn print_entry(
+    context: &mut CommandContext,
+    store: &dyn HandlerStateStore,
     bucket: &Name,
     key: &str,
 ) -> Result<(), ActionError> {
     let mut found = store.read_state(bucket, &[key.to_owned()]).await?;
     let Some(found) = found.values.pop().flatten() else {
-        return Err(missing(bucket, key));
+        return Err(missing_entry_error(bucket, key));
     };
 
-    if context.out.json() {
-        context.out.value(&EntryOut::new(bucket, key, &found));
-    } else if context.out.columns().is_some() {
-        context.out.line(&bytes_shown(&found.value));
+    if context.out.is_json() {
+        context
+            .out
+            .json_line(&StateEntryOut::new(bucket, key, &found));
+    } else if context.out.terminal_width().is_some() {
+        context.out.line(&preview_bytes(&found.value));
     } else {
         context.out.bytes(&found.value);
     }
@@ -271,15 +289,15 @@ async fn get(
 }
 
 /// Deletes a whole bucket. Asks first unless `yes`.
-async fn empty(
-    context: &mut Context,
-    store: &dyn HandlerState,
+async fn delete_bucket(
+    context: &mut CommandContext,
+    store: &dyn HandlerStateStore,
     bucket: &Name,
     yes: bool,
 ) -> Result<(), ActionError> {
     let before = store.read_state(bucket, &[]).await?;
     if before.entries == 0 {
-        return Err(no_bucket(bucket));
+        return Err(empty_bucket_error(bucket));
     }
 
     if !yes {
@@ -300,11 +318,11 @@ async fn empty(
     loop {
         let (count, has_more) = store.empty_bucket(bucket).await.map_err(|error| {
             if deleted > 0 {
-                note(&format!(
+                print_note(&format!(
                     "entries deleted before the store failed: {deleted}"
                 ));
             }
-            ActionError::unsure(error, "more entries", "deleted")
+            ActionError::from_store_write(error, "more entries", "deleted")
         })?;
         deleted += count;
         actions::report_many(count, format!("state in bucket {bucket} deleted"));
@@ -313,13 +331,15 @@ async fn empty(
         }
     }
 
-    say_deleted(context, bucket, deleted);
+    print_deleted_count(context, bucket, deleted);
     Ok(())
 }
 
-fn say_deleted(context: &mut Context, bucket: &Name, deleted: u64) {
+fn print_deleted_count(context: &mut CommandContext, bucket: &Name, deleted: u64) {
     let answer = json!({ "bucket": bucket.as_str(), "deleted": deleted });
-    context.out.answer(&answer, &format!("{deleted} deleted"));
+    context
+        .out
+        .json_or_text(&answer, &format!("{deleted} deleted"));
 }
 
 #[cfg(test)]
@@ -334,7 +354,7 @@ mod tests {
                 value: value.into(),
                 version: 7,
             };
-            serde_json::to_string(&EntryOut::new(&bucket, "k", &found)).expect("serialises")
+            serde_json::to_string(&StateEntryOut::new(&bucket, "k", &found)).expect("serialises")
         };
         assert_eq!(
             json(b"1"),

@@ -1,19 +1,19 @@
 //! `stats`: counts of all queues, the runners, and the problems.
 
-use hourhand_admin::json::stats_out::{StatsOut, by_attention};
+use hourhand_admin::json::stats_out::{StatsOut, sort_queues_by_urgency};
 use hourhand_admin::operate::exit::{ActionError, ExitCode};
-use hourhand_monitor::verdict::Problem;
-use hourhand_monitor::verdicts::Verdicts;
+use hourhand_monitor::verdict::FleetProblem;
+use hourhand_monitor::verdict_cache::HealthVerdictCache;
 use serde::Serialize;
 
-use super::queue::queue_table;
-use crate::context::Context;
-use crate::print::output::note;
+use super::queue::print_queue_table;
+use crate::context::CommandContext;
+use crate::print::output::print_note;
 use crate::print::problems::ProblemsOut;
-use crate::runners::runner::runner_table;
+use crate::runners::runner::print_runner_table;
 
 #[derive(Serialize)]
-struct Answer<'a> {
+struct StatsWithProblemsOut<'a> {
     #[serde(flatten)]
     stats: &'a StatsOut<'a>,
     #[serde(flatten)]
@@ -21,20 +21,20 @@ struct Answer<'a> {
 }
 
 /// Runs `stats`.
-pub async fn run(context: &mut Context) -> Result<ExitCode, ActionError> {
-    let (verdict, snapshot) = Verdicts::once(context.store()?).await?;
+pub async fn run(context: &mut CommandContext) -> Result<ExitCode, ActionError> {
+    let (verdict, snapshot) = HealthVerdictCache::read_once(context.open_store()?).await?;
     let mut counts = snapshot.counts.clone();
-    by_attention(&mut counts, &snapshot.sessions);
+    sort_queues_by_urgency(&mut counts, &snapshot.sessions);
     let stats = StatsOut::new(&counts, &snapshot.sessions, &snapshot.reports);
     let problems = ProblemsOut::new(&verdict);
 
-    if context.out.json() {
-        context.out.value(&Answer {
+    if context.out.is_json() {
+        context.out.json_line(&StatsWithProblemsOut {
             stats: &stats,
             problems: &problems,
         });
     } else {
-        queue_table(&mut context.out, &stats);
+        print_queue_table(&mut context.out, &stats);
         if stats.more_queues {
             context.out.line(
                 "some queues without waiting, running or dead jobs are left out: hourhand queue list shows all",
@@ -44,11 +44,11 @@ pub async fn run(context: &mut Context) -> Result<ExitCode, ActionError> {
         if !stats.runners.is_empty() {
             context.out.line("");
         }
-        runner_table(&mut context.out, &stats.runners, &stats.differences);
+        print_runner_table(&mut context.out, &stats.runners, &stats.differences);
 
         context.out.line("");
-        if verdict.problems.iter().all(Problem::is_calm) {
-            context.out.line(&problems.retrying.on_time());
+        if verdict.problems.iter().all(FleetProblem::is_on_time) {
+            context.out.line(&problems.retrying.on_time_headline());
         } else if let Some(retrying) = problems.retrying.text() {
             context.out.line(&retrying);
         }
@@ -56,7 +56,7 @@ pub async fn run(context: &mut Context) -> Result<ExitCode, ActionError> {
     }
 
     if stats.quarantined > 0 {
-        note(&format!(
+        print_note(&format!(
             "warning: {} index entries name no job and are in quarantine: hourhand doctor lists them with their queues",
             stats.quarantined
         ));

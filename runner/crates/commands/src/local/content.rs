@@ -11,16 +11,16 @@ use serde_json::{Map, Value, json};
 /// Largest fixture, in bytes.
 const FIXTURE_BYTES_MAX: u64 = 16 << 20;
 /// Bytes that are not JSON are written as an object with one of these keys.
-const TEXT: &str = "$text";
+const TEXT_KEY: &str = "$text";
 pub(super) const BASE64: &str = "$base64";
 
 /// The bytes for a value: its JSON without white space, or those of `{"$text": "..."}` and `{"$base64": "..."}`.
 ///
 /// # Errors
 /// When the base64 is wrong.
-pub(crate) fn bytes_of(value: &Value) -> Result<Bytes, String> {
+pub(crate) fn value_to_bytes(value: &Value) -> Result<Bytes, String> {
     if let Some((key, Value::String(text))) = only_entry(value) {
-        if key == TEXT {
+        if key == TEXT_KEY {
             return Ok(Bytes::from(text.clone()));
         }
         if key == BASE64 {
@@ -35,15 +35,15 @@ pub(super) fn only_entry(value: &Value) -> Option<(&String, &Value)> {
     object.iter().next()
 }
 
-/// The value for these bytes, which [`bytes_of`] reads back.
-pub fn value_of(bytes: &[u8]) -> Value {
+/// The value for these bytes, which [`value_to_bytes`] reads back.
+pub fn bytes_to_value(bytes: &[u8]) -> Value {
     if let Ok(value) = serde_json::from_slice::<Value>(bytes)
-        && only_entry(&value).is_none_or(|(key, _)| key != TEXT && key != BASE64)
+        && only_entry(&value).is_none_or(|(key, _)| key != TEXT_KEY && key != BASE64)
     {
         return value;
     }
     match std::str::from_utf8(bytes) {
-        Ok(text) => json!({ TEXT: text }),
+        Ok(text) => json!({ TEXT_KEY: text }),
         Err(_) => json!({ BASE64: STANDARD.encode(bytes) }),
     }
 }
@@ -66,11 +66,11 @@ pub fn from_base64(text: &str) -> Result<Bytes, String> {
 pub fn read_text(file: &Path) -> Result<String, String> {
     let bytes =
         hourhand_util::file::read(file, FIXTURE_BYTES_MAX).map_err(|error| error.to_string())?;
-    text::decoded(&bytes)
+    text::decode_text(&bytes)
 }
 
 /// Adds bytes to an answer: as text under `key`, or in base64 under `key_base64`. `None` becomes `null`.
-pub fn put(object: &mut Map<String, Value>, key: &str, bytes: Option<&[u8]>) {
+pub fn insert_bytes(object: &mut Map<String, Value>, key: &str, bytes: Option<&[u8]>) {
     let Some(bytes) = bytes else {
         object.insert(key.to_owned(), Value::Null);
         return;
@@ -83,25 +83,25 @@ pub fn put(object: &mut Map<String, Value>, key: &str, bytes: Option<&[u8]>) {
 }
 
 /// Whether two values are equal. 1 and 1.0 are.
-pub fn same(a: &Value, b: &Value) -> bool {
+pub fn json_equals(a: &Value, b: &Value) -> bool {
     match (a, b) {
         (Value::Number(a), Value::Number(b)) => {
-            a == b || (a.as_f64() == b.as_f64() && !both_whole(a, b))
+            a == b || (a.as_f64() == b.as_f64() && !are_both_integers(a, b))
         }
         (Value::Array(a), Value::Array(b)) => {
-            a.len() == b.len() && a.iter().zip(b).all(|(a, b)| same(a, b))
+            a.len() == b.len() && a.iter().zip(b).all(|(a, b)| json_equals(a, b))
         }
         (Value::Object(a), Value::Object(b)) => {
             a.len() == b.len()
                 && a.iter()
-                    .all(|(key, a)| b.get(key).is_some_and(|b| same(a, b)))
+                    .all(|(key, a)| b.get(key).is_some_and(|b| json_equals(a, b)))
         }
         _ => a == b,
     }
 }
 
 /// Whole numbers are compared exactly: as floating-point numbers, 2^53 and 2^53 + 1 are equal.
-fn both_whole(a: &serde_json::Number, b: &serde_json::Number) -> bool {
+fn are_both_integers(a: &serde_json::Number, b: &serde_json::Number) -> bool {
     !a.is_f64() && !b.is_f64()
 }
 
@@ -110,7 +110,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn bytes_go_through_their_value_and_back() {
+    fn bytes_round_trip_through_json() {
         for bytes in [
             &b"3"[..],
             b"\"Bob\"",
@@ -121,13 +121,13 @@ mod tests {
             b"{\"$text\":\"x\"}",
         ] {
             assert_eq!(
-                bytes_of(&value_of(bytes)).expect("a value"),
+                value_to_bytes(&bytes_to_value(bytes)).expect("a value"),
                 bytes,
                 "{bytes:?}"
             );
         }
         assert!(
-            bytes_of(&json!({ "$base64": "%" }))
+            value_to_bytes(&json!({ "$base64": "%" }))
                 .expect_err("no base64")
                 .contains("expected base64")
         );
@@ -152,10 +152,13 @@ mod tests {
 
     #[test]
     fn numbers_are_compared_by_their_value() {
-        assert!(same(&json!({"a": [1, 2.5]}), &json!({"a": [1.0, 2.5]})));
-        assert!(!same(&json!(1), &json!(true)));
-        assert!(!same(&json!({"a": 1}), &json!({"a": 1, "b": 2})));
-        assert!(!same(
+        assert!(json_equals(
+            &json!({"a": [1, 2.5]}),
+            &json!({"a": [1.0, 2.5]})
+        ));
+        assert!(!json_equals(&json!(1), &json!(true)));
+        assert!(!json_equals(&json!({"a": 1}), &json!({"a": 1, "b": 2})));
+        assert!(!json_equals(
             &json!(9_007_199_254_740_993_u64),
             &json!(9_007_199_254_740_992_u64)
         ));

@@ -6,22 +6,25 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 use clap::Args;
-use hourhand_admin::operate::exit::{ActionError, flag};
+use hourhand_admin::operate::exit::{ActionError, flag_error};
 use hourhand_core::names::Name;
-use hourhand_core::outcome::{Reason, RunEnd, capped};
+use hourhand_core::outcome::{FailureReason, SandboxOutcome, capped};
 use hourhand_sandbox::JobLog;
-use hourhand_sql::rules::{STATEMENTS_MAX, after_failure, ignored_failure, too_many_statements};
+use hourhand_sql::rules::{
+    STATEMENTS_MAX, commit_after_failure, statement_after_failure, too_many_statements,
+};
 use hourhand_sql::{
-    Access, Address, Attempt, Bounds, CallError, Control, Databases, Dialect, Grant, Peer, Rows,
-    Settings, Statement, UrlSource,
+    DatabaseAccess, DatabaseAttempt, DatabaseGrant, DatabaseRegistry, DatabaseSettings,
+    DatabaseUrl, ResultSet, SqlCallError, SqlDialect, SqlExecutor, Statement, StatementLimits,
+    TransactionControl, UrlSource,
 };
 use parking_lot::Mutex;
 
-use super::brief;
 use super::load::LoadedHandlers;
-use super::sql_answers::{self, SqlAnswer, one_line};
-use crate::context::Context;
-use crate::print::output::note;
+use super::sql_answers::{self, SqlMock, collapse_whitespace};
+use super::truncate_line;
+use crate::context::CommandContext;
+use crate::print::output::print_note;
 
 const FLAG: &str = "--database";
 /// The variable with the values of the flag, one on each line.
@@ -33,7 +36,7 @@ const STATEMENT_SHOWN_MAX: usize = 200;
 
 /// The flag that names real databases.
 #[derive(Debug, Args)]
-pub struct DatabaseArgs {
+pub struct TrialDatabaseArgs {
     /// Send statements to this database, and roll them back. Without =URL, the URL comes from hourhand.toml. May be given
     /// several times
     #[arg(long, value_name = "NAME[=URL]", env = DATABASES_VARIABLE, hide_env_values = true, value_delimiter = '\n')]
@@ -42,26 +45,33 @@ pub struct DatabaseArgs {
 
 /// The databases that `--database` names.
 pub struct RealDatabases {
-    settings: BTreeMap<Name, Arc<Settings>>,
-    pools: Arc<Databases>,
+    settings: BTreeMap<Name, Arc<DatabaseSettings>>,
+    pools: Arc<DatabaseRegistry>,
 }
 
-impl DatabaseArgs {
+impl TrialDatabaseArgs {
     /// Reads the flag of a command whose argument is `path`. No error quotes a URL.
     ///
     /// # Errors
     /// When a name or a URL is wrong.
-    pub fn read(&self, context: &Context, path: &Path) -> Result<RealDatabases, ActionError> {
+    pub fn read(
+        &self,
+        context: &CommandContext,
+        path: &Path,
+    ) -> Result<RealDatabases, ActionError> {
         if !self.database.is_empty() && path.to_string_lossy().contains("://") {
-            return Err(flag(FLAG, "expected NAME=URL, got a space before the URL"));
+            return Err(flag_error(
+                FLAG,
+                "expected NAME=URL, got a space before the URL",
+            ));
         }
 
         let mut all = BTreeMap::new();
         for text in self.database.iter().filter(|text| !text.is_empty()) {
             let settings = parse_database_flag(text, &context.layers.operator().databases)
-                .map_err(|reason| flag(FLAG, &reason))?;
+                .map_err(|reason| flag_error(FLAG, &reason))?;
             if let Some(duplicate) = all.insert(settings.name.clone(), Arc::new(settings)) {
-                return Err(flag(
+                return Err(flag_error(
                     FLAG,
                     &format!("expected each database once, got {} twice", duplicate.name),
                 ));
@@ -78,8 +88,8 @@ impl DatabaseArgs {
 /// Parses `NAME` or `NAME=URL` into settings without receipts. The URL overrides a configured one.
 fn parse_database_flag(
     text: &str,
-    configured: &BTreeMap<Name, Arc<Settings>>,
-) -> Result<Settings, String> {
+    configured: &BTreeMap<Name, Arc<DatabaseSettings>>,
+) -> Result<DatabaseSettings, String> {
     let (name, url) = match text.split_once('=') {
         Some((name, url)) => (name, Some(url)),
         None => (text, None),
@@ -87,25 +97,25 @@ fn parse_database_flag(
     let name =
         Name::new(name).map_err(|_| "expected NAME or NAME=URL, such as shop=sqlite:shop.db")?;
     let url = url
-        .map(Address::parse)
+        .map(DatabaseUrl::parse)
         .transpose()
         .map_err(|reason| format!("{name}: {reason}"))?;
-    let url = url.map(|url| UrlSource::Given(Box::new(url)));
+    let url = url.map(|url| UrlSource::Literal(Box::new(url)));
 
     let settings = match (url, configured.get(&name)) {
-        (Some(url), None) => Settings::new(name, url),
-        (Some(url), Some(known)) => Settings {
+        (Some(url), None) => DatabaseSettings::new(name, url),
+        (Some(url), Some(known)) => DatabaseSettings {
             url,
-            ..Settings::clone(known)
+            ..DatabaseSettings::clone(known)
         },
-        (None, Some(known)) => Settings::clone(known),
+        (None, Some(known)) => DatabaseSettings::clone(known),
         (None, None) => {
             return Err(format!(
                 "expected {name}=URL, or [databases.{name}] in hourhand.toml"
             ));
         }
     };
-    Ok(Settings {
+    Ok(DatabaseSettings {
         receipts: false,
         ..settings
     })
@@ -124,7 +134,7 @@ impl RealDatabases {
                 .map(|grant| grant.access)
                 .max();
             let Some(access) = max_access else {
-                return Err(flag(
+                return Err(flag_error(
                     FLAG,
                     &format!(
                         "expected a database that the manifest's allow.sql grants, got {name}"
@@ -140,12 +150,12 @@ impl RealDatabases {
                 .await
                 .map_err(|trouble| unavailable(trouble.message))?;
 
-            note(&format!(
+            print_note(&format!(
                 "using the database {name} at {}, and rolling back",
-                settings.address().map_err(unavailable)?
+                settings.read_url().map_err(unavailable)?
             ));
             if let Some(caveat) = self.pools.get(settings).caveat() {
-                note(&format!("warning: database {name}: {caveat}"));
+                print_note(&format!("warning: database {name}: {caveat}"));
             }
         }
         Ok(())
@@ -153,37 +163,37 @@ impl RealDatabases {
 }
 
 /// The databases of one trial.
-pub(super) struct TrialDatabases {
-    real: BTreeMap<Name, Arc<Settings>>,
-    pub(super) rehearsal: Attempt,
+pub(super) struct TrialSqlExecutor {
+    real: BTreeMap<Name, Arc<DatabaseSettings>>,
+    pub(super) rehearsal: DatabaseAttempt,
     log: Arc<JobLog>,
-    state: Mutex<State>,
+    state: Mutex<TrialSqlState>,
 }
 
 #[derive(Default)]
-struct State {
+struct TrialSqlState {
     /// `None` outside of a test case.
-    answers: Option<Vec<SqlAnswer>>,
+    answers: Option<Vec<SqlMock>>,
     statements: Vec<String>,
-    count: u32,
+    statement_count: u32,
     /// The mocked error that has aborted the transaction, and its database.
-    spoiled_by: Option<(String, Name)>,
-    is_ended: bool,
+    aborted_by: Option<(String, Name)>,
+    was_ended_by_database: bool,
 }
 
-impl TrialDatabases {
+impl TrialSqlExecutor {
     pub(super) fn new(
         real: &RealDatabases,
-        answers: Option<Vec<SqlAnswer>>,
+        answers: Option<Vec<SqlMock>>,
         log: &Arc<JobLog>,
     ) -> Self {
         Self {
             real: real.settings.clone(),
-            rehearsal: Attempt::rehearsal(Arc::clone(&real.pools), log.listener()),
+            rehearsal: DatabaseAttempt::rehearsal(Arc::clone(&real.pools), log.sql_listener()),
             log: Arc::clone(log),
-            state: Mutex::new(State {
+            state: Mutex::new(TrialSqlState {
                 answers,
-                ..State::default()
+                ..TrialSqlState::default()
             }),
         }
     }
@@ -196,21 +206,21 @@ impl TrialDatabases {
 
     /// Resets the state of the attempt. Returns `end`, or a failure if the attempt could not have
     /// committed.
-    pub(super) async fn end(&self, end: RunEnd) -> RunEnd {
-        let commit_error = self.rehearsal.try_commit().await;
+    pub(super) async fn finish_attempt(&self, end: SandboxOutcome) -> SandboxOutcome {
+        let commit_error = self.rehearsal.check_commit().await;
 
         let state = &mut *self.state.lock();
-        state.count = 0;
-        let aborted_by = state.spoiled_by.take();
-        let was_ended = std::mem::take(&mut state.is_ended);
+        state.statement_count = 0;
+        let aborted_by = state.aborted_by.take();
+        let was_ended = std::mem::take(&mut state.was_ended_by_database);
 
-        let mock_error =
-            aborted_by.map(|(error, name)| format!("database {name}: {}", ignored_failure(&error)));
-        let error_decides = was_ended || matches!(end, RunEnd::Completed(_));
+        let mock_error = aborted_by
+            .map(|(error, name)| format!("database {name}: {}", commit_after_failure(&error)));
+        let error_decides = was_ended || matches!(end, SandboxOutcome::Completed(_));
         match commit_error.or(mock_error) {
-            Some(error) if error_decides => RunEnd::Failed {
-                reason: Reason::Error,
-                message: self.log.scrub().marked(&error),
+            Some(error) if error_decides => SandboxOutcome::Failed {
+                reason: FailureReason::Error,
+                message: self.log.scrubber().redacted(&error),
                 after_ms: None,
             },
             _ => end,
@@ -218,60 +228,63 @@ impl TrialDatabases {
     }
 
     /// Answers without a database, by the rules of a real attempt.
-    fn answer(
+    fn mock_statement(
         &self,
-        grant: &Grant,
+        grant: &DatabaseGrant,
         statement: Statement<'_>,
-        state: &mut State,
-    ) -> Result<Rows, CallError> {
-        if state.count > STATEMENTS_MAX {
-            return Err(CallError::Limit(too_many_statements()));
+        state: &mut TrialSqlState,
+    ) -> Result<ResultSet, SqlCallError> {
+        if state.statement_count > STATEMENTS_MAX {
+            return Err(SqlCallError::Limit(too_many_statements()));
         }
 
         // The dialects differ only in rare forms of comments.
         statement
-            .check_lists(Dialect::Sqlite)
-            .map_err(CallError::Invalid)?;
+            .check_lists(SqlDialect::Sqlite)
+            .map_err(SqlCallError::Invalid)?;
         let control = statement
-            .control(Dialect::Postgres, grant.access)
-            .map_err(CallError::Invalid)?;
+            .transaction_control(SqlDialect::Postgres, grant.access)
+            .map_err(SqlCallError::Invalid)?;
 
-        let is_write = grant.access == Access::Write;
-        if let Some((error, _)) = &state.spoiled_by
+        let is_write = grant.access == DatabaseAccess::Write;
+        if let Some((error, _)) = &state.aborted_by
             && is_write
-            && control != Control::RollbackToSavepoint
+            && control != TransactionControl::RollbackToSavepoint
         {
-            return Err(CallError::Invalid(after_failure(error)));
+            return Err(SqlCallError::Invalid(statement_after_failure(error)));
         }
 
         let mock = match &mut state.answers {
-            Some(answers) => sql_answers::take(answers, grant, statement),
+            Some(answers) => sql_answers::use_matching_mock(answers, grant, statement),
             None => Err(format!("add {FLAG} {}=URL", grant.name)),
         };
         let mock = mock.map_err(|reason| self.log_unmocked(statement, &reason))?;
-        let rows = mock.reply.clone().map_err(CallError::Failed)?;
+        let rows = mock.reply.clone().map_err(SqlCallError::Failed)?;
 
         if is_write {
-            state.spoiled_by = None;
+            state.aborted_by = None;
         }
         Ok(rows)
     }
 
     /// Notes in the job's log that no mock matches a statement. Returns the error for the handler.
-    fn log_unmocked(&self, statement: Statement<'_>, reason: &str) -> CallError {
-        let scrubbed = self.log.scrub().marked(&one_line(statement.text));
-        let text = brief(&scrubbed, STATEMENT_SHOWN_MAX);
+    fn log_unmocked(&self, statement: Statement<'_>, reason: &str) -> SqlCallError {
+        let scrubbed = self
+            .log
+            .scrubber()
+            .redacted(&collapse_whitespace(statement.text));
+        let text = truncate_line(&scrubbed, STATEMENT_SHOWN_MAX);
         let message = format!("nothing answers the statement \"{text}\": {reason}");
 
         self.log.note(&message);
-        CallError::Invalid(message)
+        SqlCallError::Invalid(message)
     }
 }
 
 #[async_trait]
-impl Peer for TrialDatabases {
-    fn dialect(&self, grant: &Grant) -> Option<Dialect> {
-        self.rehearsal.dialect(&Grant {
+impl SqlExecutor for TrialSqlExecutor {
+    fn dialect(&self, grant: &DatabaseGrant) -> Option<SqlDialect> {
+        self.rehearsal.dialect(&DatabaseGrant {
             settings: self.real.get(&grant.name).cloned(),
             ..grant.clone()
         })
@@ -279,24 +292,24 @@ impl Peer for TrialDatabases {
 
     async fn run(
         &self,
-        grant: &Grant,
+        grant: &DatabaseGrant,
         statement: Statement<'_>,
-        bounds: Bounds,
-    ) -> Result<Rows, CallError> {
+        bounds: StatementLimits,
+    ) -> Result<ResultSet, SqlCallError> {
         let settings = {
             let state = &mut *self.state.lock();
-            state.count += 1;
-            if state.count <= STATEMENTS_MAX {
+            state.statement_count += 1;
+            if state.statement_count <= STATEMENTS_MAX {
                 state
                     .statements
                     .push(capped(statement.text.to_owned(), STATEMENT_BYTES_MAX));
             }
 
             let Some(settings) = self.real.get(&grant.name) else {
-                let answer = self.answer(grant, statement, state);
-                if let (Err(error), Access::Write) = (&answer, grant.access) {
+                let answer = self.mock_statement(grant, statement, state);
+                if let (Err(error), DatabaseAccess::Write) = (&answer, grant.access) {
                     state
-                        .spoiled_by
+                        .aborted_by
                         .get_or_insert_with(|| (error.to_string(), grant.name.clone()));
                 }
                 return answer;
@@ -304,12 +317,12 @@ impl Peer for TrialDatabases {
             Some(Arc::clone(settings))
         };
 
-        let real_grant = Grant {
+        let real_grant = DatabaseGrant {
             settings,
             ..grant.clone()
         };
         let answer = self.rehearsal.run(&real_grant, statement, bounds).await;
-        self.state.lock().is_ended = answer == Err(CallError::Ends);
+        self.state.lock().was_ended_by_database = answer == Err(SqlCallError::AttemptEnded);
         answer
     }
 }

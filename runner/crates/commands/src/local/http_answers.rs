@@ -5,13 +5,13 @@ use std::path::Path;
 
 use async_trait::async_trait;
 use bytes::Bytes;
-use hourhand_sandbox::HttpAnswers;
+use hourhand_sandbox::HttpMock;
 use http::{HeaderName, HeaderValue, Method, Request, Response, StatusCode, Uri};
 use parking_lot::Mutex;
 use serde::Deserialize;
 use serde_json::Value;
 
-use super::{brief, content};
+use super::{content, truncate_line};
 
 /// Maximum number of requests that are recorded.
 const REQUESTS_MAX: usize = 1_000;
@@ -21,16 +21,16 @@ const BODY_SHOWN_MAX: usize = 200;
 /// A fixture with answers.
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields, expecting = "struct AnswersFile")]
-struct AnswersFile {
-    http: Vec<AnswerTable>,
+struct HttpMocksFile {
+    http: Vec<HttpMockSpec>,
 }
 
 /// An answer as written in the fixture.
 #[derive(Debug, Clone, Deserialize)]
 #[serde(deny_unknown_fields, expecting = "struct AnswerTable")]
-pub struct AnswerTable {
-    request: RequestTable,
-    response: Option<ResponseTable>,
+pub struct HttpMockSpec {
+    request: MockRequestSpec,
+    response: Option<MockResponseSpec>,
     /// The request fails with this message.
     failure: Option<String>,
     /// How many requests get this answer; all if not given.
@@ -39,7 +39,7 @@ pub struct AnswerTable {
 
 #[derive(Debug, Clone, Deserialize)]
 #[serde(deny_unknown_fields, expecting = "struct RequestTable")]
-struct RequestTable {
+struct MockRequestSpec {
     /// Any method if not given.
     method: Option<String>,
     /// A `*` at the end matches any text.
@@ -55,7 +55,7 @@ struct RequestTable {
 
 #[derive(Debug, Clone, Default, Deserialize)]
 #[serde(deny_unknown_fields, expecting = "struct ResponseTable")]
-struct ResponseTable {
+struct MockResponseSpec {
     /// 200 if not given.
     status: Option<u16>,
     #[serde(default)]
@@ -68,7 +68,7 @@ struct ResponseTable {
 
 /// A validated mock: the requests that it matches, and its reply.
 #[derive(Debug, Clone)]
-struct Answer {
+struct HttpMockRule {
     method: Option<Method>,
     url: String,
     /// Whether the URL ended in `*`.
@@ -77,13 +77,13 @@ struct Answer {
     body: Option<Value>,
     body_contains: Option<String>,
     reply: Result<Response<Bytes>, String>,
-    left: Option<u32>,
+    remaining_uses: Option<u32>,
 }
 
 /// Answers the requests of one job.
 #[derive(Debug)]
-pub struct Answers {
-    answers: Mutex<Vec<Answer>>,
+pub struct MockHttpResponder {
+    answers: Mutex<Vec<HttpMockRule>>,
     requests: Mutex<Vec<String>>,
 }
 
@@ -91,33 +91,33 @@ pub struct Answers {
 ///
 /// # Errors
 /// When the file cannot be read or is wrong.
-pub fn read(file: &Path) -> Result<Vec<AnswerTable>, String> {
+pub fn read(file: &Path) -> Result<Vec<HttpMockSpec>, String> {
     let in_file = |message: String| format!("{}: {}", file.display(), message.trim_end());
     let text = content::read_text(file).map_err(in_file)?;
 
     let is_json = file
         .extension()
         .is_some_and(|extension| extension == "json");
-    let specs: Result<AnswersFile, String> = if is_json {
+    let specs: Result<HttpMocksFile, String> = if is_json {
         serde_json::from_str(&text).map_err(|error| error.to_string())
     } else {
         toml::from_str(&text).map_err(|error| error.to_string())
     };
 
     let specs = specs.map_err(in_file)?.http;
-    Answers::new(&specs).map_err(in_file)?;
+    MockHttpResponder::new(&specs).map_err(in_file)?;
     Ok(specs)
 }
 
-impl Answers {
+impl MockHttpResponder {
     /// Checks the answers.
     ///
     /// # Errors
     /// When an answer is wrong.
-    pub fn new(specs: &[AnswerTable]) -> Result<Self, String> {
+    pub fn new(specs: &[HttpMockSpec]) -> Result<Self, String> {
         let mut answers = Vec::new();
         for (index, spec) in specs.iter().enumerate() {
-            let answer = Answer::new(spec).map_err(|error| {
+            let answer = HttpMockRule::new(spec).map_err(|error| {
                 format!("http answer {} ({}): {error}", index + 1, spec.request.url)
             })?;
             answers.push(answer);
@@ -134,8 +134,8 @@ impl Answers {
         self.requests.lock().clone()
     }
 
-    fn find(&self, request: &Request<Bytes>) -> Result<Response<Bytes>, String> {
-        let url = normal(&request.uri().to_string());
+    fn respond(&self, request: &Request<Bytes>) -> Result<Response<Bytes>, String> {
+        let url = normalize_url(&request.uri().to_string());
         let line = format!("{} {url}", request.method());
         let mut requests = self.requests.lock();
         if requests.len() < REQUESTS_MAX {
@@ -145,26 +145,26 @@ impl Answers {
         let mut answers = self.answers.lock();
         let matching = answers
             .iter_mut()
-            .find(|answer| answer.left != Some(0) && answer.is_for(request, &url));
+            .find(|answer| answer.remaining_uses != Some(0) && answer.matches(request, &url));
         let Some(answer) = matching else {
-            let body = brief(&String::from_utf8_lossy(request.body()), BODY_SHOWN_MAX);
+            let body = truncate_line(&String::from_utf8_lossy(request.body()), BODY_SHOWN_MAX);
             return Err(format!("no fixture answers {line} with the body {body:?}"));
         };
 
-        answer.left = answer.left.map(|left| left - 1);
+        answer.remaining_uses = answer.remaining_uses.map(|left| left - 1);
         answer.reply.clone()
     }
 }
 
 #[async_trait]
-impl HttpAnswers for Answers {
+impl HttpMock for MockHttpResponder {
     async fn answer(&self, request: Request<Bytes>) -> Result<Response<Bytes>, String> {
-        self.find(&request)
+        self.respond(&request)
     }
 }
 
-impl Answer {
-    fn new(spec: &AnswerTable) -> Result<Self, String> {
+impl HttpMockRule {
+    fn new(spec: &HttpMockSpec) -> Result<Self, String> {
         let request = &spec.request;
         let method = request.method.as_ref().map(|method| {
             Method::from_bytes(method.trim().to_ascii_uppercase().as_bytes())
@@ -186,7 +186,7 @@ impl Answer {
         let headers = request
             .headers
             .iter()
-            .map(|(name, value)| Ok((header_name(name)?, value.clone())));
+            .map(|(name, value)| Ok((parse_header_name(name)?, value.clone())));
         let reply = match (&spec.response, &spec.failure) {
             (Some(response), None) => Ok(build_response(response)?),
             (None, Some(failure)) => Err(failure.clone()),
@@ -195,17 +195,17 @@ impl Answer {
 
         Ok(Self {
             method: method.transpose()?,
-            url: normal(url),
+            url: normalize_url(url),
             is_prefix,
             headers: headers.collect::<Result<_, String>>()?,
             body: request.body.clone(),
             body_contains: request.body_contains.clone(),
             reply,
-            left: spec.times,
+            remaining_uses: spec.times,
         })
     }
 
-    fn is_for(&self, request: &Request<Bytes>, url: &str) -> bool {
+    fn matches(&self, request: &Request<Bytes>, url: &str) -> bool {
         let url_matches = if self.is_prefix {
             url.starts_with(&self.url)
         } else {
@@ -238,16 +238,16 @@ impl Answer {
         let Some(expected) = &self.body else {
             return true;
         };
-        serde_json::from_slice(body).is_ok_and(|got: Value| content::same(expected, &got))
+        serde_json::from_slice(body).is_ok_and(|got: Value| content::json_equals(expected, &got))
     }
 }
 
-fn header_name(name: &str) -> Result<HeaderName, String> {
+fn parse_header_name(name: &str) -> Result<HeaderName, String> {
     name.parse()
         .map_err(|_| format!("headers: {name:?} is not a header name"))
 }
 
-fn build_response(spec: &ResponseTable) -> Result<Response<Bytes>, String> {
+fn build_response(spec: &MockResponseSpec) -> Result<Response<Bytes>, String> {
     let body = match (&spec.body, &spec.body_text, &spec.body_base64) {
         (None, None, None) => Bytes::new(),
         (Some(value), None, None) => Bytes::from(value.to_string()),
@@ -272,13 +272,15 @@ fn build_response(spec: &ResponseTable) -> Result<Response<Bytes>, String> {
     for (name, value) in &spec.headers {
         let value = HeaderValue::from_bytes(value.as_bytes())
             .map_err(|_| format!("headers: {value:?} is not a header value"))?;
-        response.headers_mut().insert(header_name(name)?, value);
+        response
+            .headers_mut()
+            .insert(parse_header_name(name)?, value);
     }
     Ok(response)
 }
 
 /// Normalises a URL: lower-case scheme and host, no default port, and a path.
-fn normal(url: &str) -> String {
+fn normalize_url(url: &str) -> String {
     let Ok(uri) = url.parse::<Uri>() else {
         return url.to_owned();
     };
@@ -318,14 +320,14 @@ mod tests {
         failure = "connection refused"
     "#;
 
-    fn said(text: &str) -> Result<Vec<AnswerTable>, String> {
-        toml::from_str::<AnswersFile>(text)
+    fn parse_mocks(text: &str) -> Result<Vec<HttpMockSpec>, String> {
+        toml::from_str::<HttpMocksFile>(text)
             .map(|file| file.http)
             .map_err(|error| error.to_string())
     }
 
-    fn ask(
-        answers: &Answers,
+    fn send_request(
+        answers: &MockHttpResponder,
         method: &str,
         url: &str,
         body: &'static str,
@@ -334,14 +336,14 @@ mod tests {
             .method(method)
             .uri(url)
             .header("key", "1");
-        answers.find(&request.body(Bytes::from(body)).expect("a request"))
+        answers.respond(&request.body(Bytes::from(body)).expect("a request"))
     }
 
     #[test]
-    fn the_first_answer_that_fits_and_is_left_is_given() {
-        let answers = Answers::new(&said(BANK).expect("answers")).expect("sound");
+    fn the_first_matching_mock_with_uses_left_answers() {
+        let answers = MockHttpResponder::new(&parse_mocks(BANK).expect("answers")).expect("sound");
         let charge = || {
-            ask(
+            send_request(
                 &answers,
                 "POST",
                 "https://bank.example/charge",
@@ -361,11 +363,11 @@ mod tests {
         );
         assert_eq!(second.headers()["retry-after"], "3");
         assert_eq!(
-            ask(&answers, "GET", "https://bank.example/down", "").expect_err("fails"),
+            send_request(&answers, "GET", "https://bank.example/down", "").expect_err("fails"),
             "connection refused"
         );
-        let none =
-            ask(&answers, "GET", "https://bank.example/else?a=1", "x").expect_err("no answer");
+        let none = send_request(&answers, "GET", "https://bank.example/else?a=1", "x")
+            .expect_err("no answer");
         assert_eq!(
             none,
             "no fixture answers GET https://bank.example/else?a=1 with the body \"x\""
@@ -375,7 +377,7 @@ mod tests {
     }
 
     #[test]
-    fn wrong_answers_are_refused() {
+    fn invalid_mocks_are_rejected() {
         for (answer, part) in [
             (
                 "request = { url = '/pay' }\nresponse = {}",
@@ -415,8 +417,8 @@ mod tests {
             ),
         ] {
             let text = format!("[[http]]\n{answer}");
-            let message = match said(&text) {
-                Ok(specs) => Answers::new(&specs).expect_err(answer),
+            let message = match parse_mocks(&text) {
+                Ok(specs) => MockHttpResponder::new(&specs).expect_err(answer),
                 Err(message) => message,
             };
             assert!(message.contains(part), "{answer}: {message}");

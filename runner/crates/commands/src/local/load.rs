@@ -9,26 +9,29 @@ use std::time::{Duration, SystemTime};
 use hourhand_admin::operate::exit::ActionError;
 use hourhand_config::setup;
 use hourhand_core::names::Name;
-use hourhand_handlers::manifest::{Operator, OperatorSettings};
+use hourhand_handlers::manifest::{OperatorSettings, ResolvedOperatorSettings};
 use hourhand_handlers::{
-    Handler, Registry, RegistryConfig, Snapshot, Status, is_webhook, served_stem,
+    Handler, HandlerFileStatus, HandlerRegistry, HandlerRegistryConfig, HandlersSnapshot,
+    is_webhook, served_stem,
 };
-use hourhand_sandbox::{BACKGROUND_MEMORY_PART, Format, Proxy, Sandbox, SandboxConfig};
+use hourhand_sandbox::{
+    BACKGROUND_MEMORY_DIVISOR, HandlerFileFormat, HttpProxy, Sandbox, SandboxConfig,
+};
 use tempfile::TempDir;
 
-use crate::context::Context;
-use crate::print::output::{note, plain};
+use crate::context::CommandContext;
+use crate::print::output::{escape_line, print_note};
 
 /// A module and its manifest.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Artifact {
+pub struct HandlerArtifact {
     /// The module's file.
     pub module: PathBuf,
     /// The manifest's file.
     pub manifest: Option<PathBuf>,
 }
 
-impl Artifact {
+impl HandlerArtifact {
     /// A module with the manifest of the same name in `dir`, if there is one. A candidate may use
     /// the stable version's.
     pub fn with_manifest_in(module: PathBuf, dir: &Path) -> Self {
@@ -56,8 +59,8 @@ impl Artifact {
 pub struct LoadedHandlers {
     /// The sandbox that runs them.
     pub sandbox: Arc<Sandbox>,
-    snapshot: Arc<Snapshot>,
-    _registry: Registry,
+    snapshot: Arc<HandlersSnapshot>,
+    _registry: HandlerRegistry,
     _dir: TempDir,
 }
 
@@ -66,14 +69,17 @@ impl LoadedHandlers {
     ///
     /// # Errors
     /// When one of them does not load, with the reason for each.
-    pub async fn load(context: &Context, artifacts: &[Artifact]) -> Result<Self, ActionError> {
+    pub async fn load(
+        context: &CommandContext,
+        artifacts: &[HandlerArtifact],
+    ) -> Result<Self, ActionError> {
         let operator = setup::operator_for_tests(context.layers.operator())?;
         let loaded = Self::load_with(context, operator, artifacts).await?;
 
         let warnings =
             BTreeSet::from_iter(loaded.snapshot.files.iter().flat_map(|file| &file.notes));
         for text in warnings {
-            note(&plain(&format!("warning: {text}")));
+            print_note(&escape_line(&format!("warning: {text}")));
         }
         Ok(loaded)
     }
@@ -83,8 +89,8 @@ impl LoadedHandlers {
     /// # Errors
     /// When it does not load.
     pub(crate) async fn load_for_replay(
-        context: &Context,
-        artifact: &Artifact,
+        context: &CommandContext,
+        artifact: &HandlerArtifact,
     ) -> Result<Self, ActionError> {
         let mut operator = setup::operator_for_replays(context.layers.operator());
         if hourhand_config::DeploySettings::resolve(&context.layers)?.is_from_store() {
@@ -94,11 +100,12 @@ impl LoadedHandlers {
     }
 
     async fn load_with(
-        context: &Context,
-        operator: Operator,
-        artifacts: &[Artifact],
+        context: &CommandContext,
+        operator: ResolvedOperatorSettings,
+        artifacts: &[HandlerArtifact],
     ) -> Result<Self, ActionError> {
-        let (_, cache_dir) = hourhand_config::handlers(&context.layers, &context.machine)?;
+        let (_, cache_dir) =
+            hourhand_config::resolve_handler_dirs(&context.layers, &context.machine)?;
         let dir = tempfile::tempdir()
             .map_err(|e| ActionError::failed(format!("cannot create a directory: {e}")))?;
 
@@ -111,20 +118,20 @@ impl LoadedHandlers {
             } else {
                 &stem
             };
-            let copy = place(artifact, stem, dir.path())?;
+            let copy = copy_artifact(artifact, stem, dir.path())?;
             sources.insert(copy, &artifact.module);
         }
 
         let settings = context.layers.operator();
         // A replay sends nothing, and may lack the file with the proxy's password as it lacks other secrets.
-        let proxy = if operator.stands_in {
+        let proxy = if operator.uses_placeholders {
             None
         } else {
             hourhand_config::proxy::resolve(&context.layers)?
         };
-        let config = RegistryConfig {
+        let config = HandlerRegistryConfig {
             operator: Arc::new(operator),
-            ..RegistryConfig::new(dir.path().to_owned())
+            ..HandlerRegistryConfig::new(dir.path().to_owned())
         };
         let (registry, sandbox) = load(config, cache_dir, settings, proxy).await?;
 
@@ -178,7 +185,7 @@ impl LoadedHandlers {
         let handler = self
             .snapshot
             .handler(kind)
-            .or_else(|| self.snapshot.by_pattern(kind))
+            .or_else(|| self.snapshot.handler_by_pattern(kind))
             .ok_or_else(|| {
                 format!(
                     "no handler serves {kind}: served kinds are {}",
@@ -194,10 +201,10 @@ impl LoadedHandlers {
 
 /// A message for each module that does not load. `sources` maps each temporary copy to the user's
 /// file, which the message names.
-fn load_errors(snapshot: &Snapshot, sources: &BTreeMap<PathBuf, &PathBuf>) -> Vec<String> {
+fn load_errors(snapshot: &HandlersSnapshot, sources: &BTreeMap<PathBuf, &PathBuf>) -> Vec<String> {
     let mut errors = Vec::new();
     for file in &snapshot.files {
-        if file.status != Status::Broken {
+        if file.status != HandlerFileStatus::Broken {
             continue;
         }
 
@@ -218,15 +225,15 @@ fn load_errors(snapshot: &Snapshot, sources: &BTreeMap<PathBuf, &PathBuf>) -> Ve
 /// # Errors
 /// When the sandbox cannot start, or the directory cannot be read.
 pub async fn load(
-    config: RegistryConfig,
+    config: HandlerRegistryConfig,
     cache_dir: Option<PathBuf>,
     settings: &OperatorSettings,
-    proxy: Option<Proxy>,
-) -> Result<(Registry, Arc<Sandbox>), ActionError> {
-    let sandbox = sandbox(cache_dir, settings, proxy)?;
-    let registry = Registry::start(config, Arc::clone(&sandbox));
+    proxy: Option<HttpProxy>,
+) -> Result<(HandlerRegistry, Arc<Sandbox>), ActionError> {
+    let sandbox = single_job_sandbox(cache_dir, settings, proxy)?;
+    let registry = HandlerRegistry::start(config, Arc::clone(&sandbox));
     let registry = registry.map_err(|error| ActionError::failed(error.to_string()))?;
-    registry.settled().await;
+    registry.wait_for_startup().await;
     Ok((registry, sandbox))
 }
 
@@ -234,16 +241,16 @@ pub async fn load(
 ///
 /// # Errors
 /// When it cannot start.
-pub fn sandbox(
+pub fn single_job_sandbox(
     cache_dir: Option<PathBuf>,
     settings: &OperatorSettings,
-    proxy: Option<Proxy>,
+    proxy: Option<HttpProxy>,
 ) -> Result<Arc<Sandbox>, ActionError> {
     let memory_bytes_max = setup::memory_bytes_max(settings);
     // A replay may use only a fraction of the total memory, so the total must be a multiple of the limit for one job.
     let memory_bytes_total = SandboxConfig::default()
         .memory_bytes_total
-        .max(BACKGROUND_MEMORY_PART * memory_bytes_max);
+        .max(BACKGROUND_MEMORY_DIVISOR * memory_bytes_max);
 
     let sandbox = SandboxConfig {
         concurrency: 1,
@@ -258,7 +265,11 @@ pub fn sandbox(
 
 /// Copies the module and its manifest into the directory. An old mtime makes the registry load them at once: it waits
 /// before it loads a recent file, which may be incomplete. Returns the module's copy.
-fn place(artifact: &Artifact, stem: &str, dir: &Path) -> Result<PathBuf, ActionError> {
+fn copy_artifact(
+    artifact: &HandlerArtifact,
+    stem: &str,
+    dir: &Path,
+) -> Result<PathBuf, ActionError> {
     let format = check_module(&artifact.module)?;
     let files = [
         (Some(&artifact.module), format.extension()),
@@ -282,7 +293,7 @@ fn place(artifact: &Artifact, stem: &str, dir: &Path) -> Result<PathBuf, ActionE
 ///
 /// # Errors
 /// When it is not a file, or has another name than a module.
-pub fn check_module(file: &Path) -> Result<Format, ActionError> {
+pub fn check_module(file: &Path) -> Result<HandlerFileFormat, ActionError> {
     let shown = file.display();
     let metadata = fs::metadata(file)
         .map_err(|error| ActionError::usage(format!("cannot read {shown}: {error}")))?;
@@ -292,8 +303,8 @@ pub fn check_module(file: &Path) -> Result<Format, ActionError> {
         )));
     }
 
-    match Format::of_file(file) {
-        Some(format) if format != Format::Webhook || is_webhook(file) => Ok(format),
+    match HandlerFileFormat::from_path(file) {
+        Some(format) if format != HandlerFileFormat::Webhook || is_webhook(file) => Ok(format),
         _ => Err(ActionError::usage(format!(
             "{shown}: runners load only *.wasm, *.sql and *.toml with [webhook], and no file whose name starts with a dot"
         ))),

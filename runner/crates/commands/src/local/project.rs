@@ -10,19 +10,19 @@ use std::process::{Child, Command, Stdio};
 use std::sync::LazyLock;
 
 use hourhand_handlers::is_webhook;
-use hourhand_sandbox::Format;
+use hourhand_sandbox::HandlerFileFormat;
 use serde_json::Value;
 
-pub use self::stop::BuildStop;
+pub use self::stop::BuildCanceller;
 use self::stop::wait_and_reap;
-use super::load::Artifact;
+use super::load::HandlerArtifact;
 
 mod stop;
 
 /// Directories in which npm projects and scripts leave their modules.
-const OUTPUT_FOLDERS: [&str; 3] = ["", "dist", "build"];
+const OUTPUT_DIRS: [&str; 3] = ["", "dist", "build"];
 /// Describes a project directory, for error messages.
-pub const WHAT_IS_ONE: &str = "a directory with a Cargo.toml, a package.json with a build script, or a build.sh, or with NAME.sql and NAME.toml, or with a NAME.toml that has [webhook]";
+pub const PROJECT_DESCRIPTION: &str = "a directory with a Cargo.toml, a package.json with a build script, or a build.sh, or with NAME.sql and NAME.toml, or with a NAME.toml that has [webhook]";
 
 /// Builds call `handler snapshot` of this binary. It is read once: after an upgrade, Linux appends "(deleted)".
 static BINARY: LazyLock<Option<PathBuf>> =
@@ -30,7 +30,7 @@ static BINARY: LazyLock<Option<PathBuf>> =
 
 /// How a project is built.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Tool {
+enum BuildTool {
     Cargo,
     Npm,
     Script,
@@ -40,10 +40,10 @@ enum Tool {
 
 /// A directory that can be built.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Project {
+pub struct HandlerProject {
     /// The directory.
     pub dir: PathBuf,
-    tool: Tool,
+    tool: BuildTool,
 }
 
 /// Why a build failed.
@@ -76,17 +76,17 @@ pub enum BuildError {
     Stopped,
 }
 
-impl Project {
+impl HandlerProject {
     /// The project in this directory, if there is one.
     pub fn find(dir: &Path) -> Option<Self> {
         let tool = if dir.join("Cargo.toml").is_file() {
-            Tool::Cargo
+            BuildTool::Cargo
         } else if has_npm_build(dir) {
-            Tool::Npm
+            BuildTool::Npm
         } else if dir.join("build.sh").is_file() {
-            Tool::Script
+            BuildTool::Script
         } else if !native_handlers_in(dir).is_empty() {
-            Tool::Copy
+            BuildTool::Copy
         } else {
             return None;
         };
@@ -98,7 +98,7 @@ impl Project {
 
     /// Whether all its handlers are webhooks.
     pub fn is_webhook(&self) -> bool {
-        self.tool == Tool::Copy
+        self.tool == BuildTool::Copy
             && native_handlers_in(&self.dir)
                 .iter()
                 .all(|artifact| artifact.module.extension() == Some("toml".as_ref()))
@@ -116,10 +116,10 @@ impl Project {
     /// The name of its build tool in messages.
     pub fn tool_name(&self) -> &'static str {
         match self.tool {
-            Tool::Cargo => "cargo",
-            Tool::Npm => "npm",
-            Tool::Script => "build.sh",
-            Tool::Copy => "no compiler",
+            BuildTool::Cargo => "cargo",
+            BuildTool::Npm => "npm",
+            BuildTool::Script => "build.sh",
+            BuildTool::Copy => "no compiler",
         }
     }
 
@@ -127,32 +127,35 @@ impl Project {
     ///
     /// # Errors
     /// [`BuildError`].
-    pub fn build(&self, stop: &BuildStop) -> Result<Vec<Artifact>, BuildError> {
+    pub fn build(&self, stop: &BuildCanceller) -> Result<Vec<HandlerArtifact>, BuildError> {
         let artifacts = match self.tool {
-            Tool::Cargo => self.cargo(stop)?,
-            Tool::Npm => self.run(stop, Command::new("npm").args(["run", "--silent", "build"]))?,
-            Tool::Script => self.run(stop, Command::new("sh").arg("build.sh"))?,
-            Tool::Copy => native_handlers_in(&self.dir),
+            BuildTool::Cargo => self.build_with_cargo(stop)?,
+            BuildTool::Npm => self
+                .build_with_script(stop, Command::new("npm").args(["run", "--silent", "build"]))?,
+            BuildTool::Script => {
+                self.build_with_script(stop, Command::new("sh").arg("build.sh"))?
+            }
+            BuildTool::Copy => native_handlers_in(&self.dir),
         };
         if artifacts.is_empty() {
-            return Err(BuildError::NoModule(self.no_module()));
+            return Err(BuildError::NoModule(self.no_module_message()));
         }
         Ok(artifacts)
     }
 
-    fn no_module(&self) -> String {
+    fn no_module_message(&self) -> String {
         match self.tool {
-            Tool::Cargo => format!(
+            BuildTool::Cargo => format!(
                 "{}: the build made no module: the crate needs crate-type = [\"cdylib\"], or must be a program",
                 self.dir.display()
             ),
-            Tool::Npm | Tool::Script => {
+            BuildTool::Npm | BuildTool::Script => {
                 format!(
                     "{}: no *.wasm in it, nor in its dist or build",
                     self.dir.display()
                 )
             }
-            Tool::Copy => {
+            BuildTool::Copy => {
                 format!(
                     "{}: no NAME.sql with a NAME.toml in it, and no webhook",
                     self.dir.display()
@@ -161,7 +164,7 @@ impl Project {
         }
     }
 
-    fn cargo(&self, stop: &BuildStop) -> Result<Vec<Artifact>, BuildError> {
+    fn build_with_cargo(&self, stop: &BuildCanceller) -> Result<Vec<HandlerArtifact>, BuildError> {
         let mut command = Command::new(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
         command.args(["build", "--release", "--target", "wasm32-wasip1"]);
         command
@@ -170,37 +173,41 @@ impl Project {
 
         let mut found = BTreeSet::new();
         let dir = self.dir.canonicalize().unwrap_or_else(|_| self.dir.clone());
-        self.wait(stop, &mut command, |child| {
+        self.run_tool(stop, &mut command, |child| {
             let Some(stdout) = child.stdout.take() else {
                 return;
             };
             // Other lines are output of build scripts.
             for line in BufReader::new(stdout).lines().map_while(Result::ok) {
                 if let Ok(message) = serde_json::from_str::<Value>(&line) {
-                    found.extend(modules_of(&message, &dir));
+                    found.extend(modules_in_cargo_message(&message, &dir));
                 }
             }
         })?;
         Ok(found.into_iter().collect())
     }
 
-    fn run(&self, stop: &BuildStop, command: &mut Command) -> Result<Vec<Artifact>, BuildError> {
+    fn build_with_script(
+        &self,
+        stop: &BuildCanceller,
+        command: &mut Command,
+    ) -> Result<Vec<HandlerArtifact>, BuildError> {
         // stdout is for the answer of this command.
         command.stdout(std::io::stderr());
         command.envs(BINARY.iter().map(|binary| ("HOURHAND_BIN", binary)));
 
-        let lacks_packages = self.tool == Tool::Npm && !self.dir.join("node_modules").exists();
-        match self.wait(stop, command, |_| {}) {
+        let lacks_packages = self.tool == BuildTool::Npm && !self.dir.join("node_modules").exists();
+        match self.run_tool(stop, command, |_| {}) {
             Err(BuildError::Failed { .. }) if lacks_packages => {
                 Err(BuildError::NotInstalled(self.name()))
             }
-            result => result.map(|()| self.modules_beside()),
+            result => result.map(|()| self.output_modules()),
         }
     }
 
-    fn wait(
+    fn run_tool(
         &self,
-        stop: &BuildStop,
+        stop: &BuildCanceller,
         command: &mut Command,
         while_running: impl FnOnce(&mut Child),
     ) -> Result<(), BuildError> {
@@ -226,10 +233,12 @@ impl Project {
         Ok(())
     }
 
-    fn modules_beside(&self) -> Vec<Artifact> {
-        OUTPUT_FOLDERS
+    fn output_modules(&self) -> Vec<HandlerArtifact> {
+        OUTPUT_DIRS
             .iter()
-            .flat_map(|folder| modules_in(Format::Wasm, &self.dir.join(folder), &self.dir))
+            .flat_map(|folder| {
+                modules_in(HandlerFileFormat::Wasm, &self.dir.join(folder), &self.dir)
+            })
             .collect()
     }
 }
@@ -241,7 +250,7 @@ fn has_npm_build(dir: &Path) -> bool {
 }
 
 /// The modules in a message of cargo, if it is about a handler below `dir`.
-fn modules_of(message: &Value, dir: &Path) -> Vec<Artifact> {
+fn modules_in_cargo_message(message: &Value, dir: &Path) -> Vec<HandlerArtifact> {
     let strings = |value: &Value| -> Vec<String> {
         value
             .as_array()
@@ -270,32 +279,33 @@ fn modules_of(message: &Value, dir: &Path) -> Vec<Artifact> {
             .is_some_and(|extension| extension == "wasm")
     });
     modules
-        .map(|module| Artifact::with_manifest_in(module, manifest_dir))
+        .map(|module| HandlerArtifact::with_manifest_in(module, manifest_dir))
         .collect()
 }
 
 /// The `.sql` files in `dir` that have a manifest, and the webhooks. Other files, such as a schema, are no handlers.
-fn native_handlers_in(dir: &Path) -> Vec<Artifact> {
-    let scripts = modules_in(Format::Sql, dir, dir)
+fn native_handlers_in(dir: &Path) -> Vec<HandlerArtifact> {
+    let scripts = modules_in(HandlerFileFormat::Sql, dir, dir)
         .into_iter()
         .filter(|artifact| artifact.manifest.is_some());
-    let webhooks = modules_in(Format::Webhook, dir, dir)
+    let webhooks = modules_in(HandlerFileFormat::Webhook, dir, dir)
         .into_iter()
         .filter(|artifact| is_webhook(&artifact.module));
     scripts.chain(webhooks).collect()
 }
 
 /// The modules in `dir`, with their manifests in `manifest_dir`.
-fn modules_in(format: Format, dir: &Path, manifest_dir: &Path) -> Vec<Artifact> {
+fn modules_in(format: HandlerFileFormat, dir: &Path, manifest_dir: &Path) -> Vec<HandlerArtifact> {
     let Ok(entries) = std::fs::read_dir(dir) else {
         return Vec::new();
     };
 
     let files = entries.filter_map(|entry| Some(entry.ok()?.path()));
-    let is_module = |file: &PathBuf| Format::of_file(file) == Some(format) && file.is_file();
-    let mut modules: Vec<Artifact> = files
+    let is_module =
+        |file: &PathBuf| HandlerFileFormat::from_path(file) == Some(format) && file.is_file();
+    let mut modules: Vec<HandlerArtifact> = files
         .filter(is_module)
-        .map(|module| Artifact::with_manifest_in(module, manifest_dir))
+        .map(|module| HandlerArtifact::with_manifest_in(module, manifest_dir))
         .collect();
     modules.sort();
     modules
@@ -310,20 +320,20 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_project_is_known_by_its_files() {
+    fn the_build_tool_is_detected_from_the_files() {
         let dir = tempfile::tempdir().expect("a folder");
-        let tool = || Project::find(dir.path()).map(|project| project.tool);
+        let tool = || HandlerProject::find(dir.path()).map(|project| project.tool);
         let write =
             |name: &str, text: &str| fs::write(dir.path().join(name), text).expect("a file");
         assert_eq!(tool(), None);
         write("build.sh", "");
-        assert_eq!(tool(), Some(Tool::Script));
+        assert_eq!(tool(), Some(BuildTool::Script));
         write("package.json", "{\"scripts\":{\"test\":\"x\"}}");
-        assert_eq!(tool(), Some(Tool::Script), "it has no build script");
+        assert_eq!(tool(), Some(BuildTool::Script), "it has no build script");
         write("package.json", "{\"scripts\":{\"build\":\"x\"}}");
-        assert_eq!(tool(), Some(Tool::Npm));
+        assert_eq!(tool(), Some(BuildTool::Npm));
         write("Cargo.toml", "");
-        assert_eq!(tool(), Some(Tool::Cargo));
+        assert_eq!(tool(), Some(BuildTool::Cargo));
     }
 
     #[test]
@@ -338,33 +348,39 @@ mod tests {
             })
         };
         let ours = dir.join("Cargo.toml");
-        let artifact = Artifact {
+        let artifact = HandlerArtifact {
             module: "/t/greet.wasm".into(),
             manifest: Some(dir.join("greet.toml")),
         };
         assert_eq!(
-            modules_of(&message("cdylib", &ours), &dir),
+            modules_in_cargo_message(&message("cdylib", &ours), &dir),
             std::slice::from_ref(&artifact)
         );
-        assert_eq!(modules_of(&message("bin", &ours), &dir), [artifact]);
-        assert_eq!(modules_of(&message("rlib", &ours), &dir), []);
         assert_eq!(
-            modules_of(&message("cdylib", Path::new("/elsewhere/Cargo.toml")), &dir),
+            modules_in_cargo_message(&message("bin", &ours), &dir),
+            [artifact]
+        );
+        assert_eq!(modules_in_cargo_message(&message("rlib", &ours), &dir), []);
+        assert_eq!(
+            modules_in_cargo_message(&message("cdylib", Path::new("/elsewhere/Cargo.toml")), &dir),
             []
         );
-        assert_eq!(modules_of(&json!({"reason": "build-finished"}), &dir), []);
+        assert_eq!(
+            modules_in_cargo_message(&json!({"reason": "build-finished"}), &dir),
+            []
+        );
     }
 
     #[test]
-    fn a_build_is_stopped_with_all_that_it_started() {
+    fn stopping_a_build_kills_its_child_processes() {
         let dir = tempfile::tempdir().expect("a folder");
         fs::write(
             dir.path().join("build.sh"),
             "sleep 1000 & echo $! > child\nwait\n",
         )
         .expect("a script");
-        let project = Project::find(dir.path()).expect("a project");
-        let stop = BuildStop::default();
+        let project = HandlerProject::find(dir.path()).expect("a project");
+        let stop = BuildCanceller::default();
         let building = {
             let stop = stop.clone();
             std::thread::spawn(move || project.build(&stop))
@@ -384,7 +400,9 @@ mod tests {
         while fs::read_to_string(&stat).is_ok_and(|stat| !stat.contains(") Z ")) {
             std::thread::sleep(std::time::Duration::from_millis(5));
         }
-        let again = Project::find(dir.path()).expect("a project").build(&stop);
+        let again = HandlerProject::find(dir.path())
+            .expect("a project")
+            .build(&stop);
         assert!(matches!(again, Err(BuildError::Stopped)), "{again:?}");
     }
 }

@@ -5,34 +5,38 @@ use std::collections::BTreeMap;
 use hourhand_admin::operate::exit::ActionError;
 use hourhand_admin::operate::releases::list;
 use hourhand_config::DeploySettings;
-use hourhand_handlers::Registry;
+use hourhand_handlers::HandlerRegistry;
 use hourhand_handlers::patterns::covers;
 use hourhand_handlers::release::{
-    Contents, FetchError, Fetcher, ModuleFiles, Place, Release, check_signature, files,
+    ModuleFiles, ModuleVersionLocation, Release, ReleaseContents, ReleaseFetchError,
+    ReleaseFetcher, check_signature, files,
 };
 use hourhand_store::Store;
 
-use crate::print::output::{note, plain};
+use crate::print::output::{escape_line, print_note};
 
-fn fetcher<'a>(store: &'a dyn Store, settings: &'a DeploySettings) -> Fetcher<'a> {
-    Fetcher {
+fn fetcher<'a>(store: &'a dyn Store, settings: &'a DeploySettings) -> ReleaseFetcher<'a> {
+    ReleaseFetcher {
         store,
-        at_hand: None,
+        local_files: None,
         keys: &settings.keys,
-        bytes_max: settings.bytes,
+        bytes_max: settings.bytes_max,
     }
 }
 
-fn failed(release: &Release, error: FetchError) -> ActionError {
+fn release_error(release: &Release, error: ReleaseFetchError) -> ActionError {
     match error {
-        FetchError::Store(error) => error.into(),
+        ReleaseFetchError::Store(error) => error.into(),
         error => ActionError::failed(format!("release {}: {error}", release.number)),
     }
 }
 
 /// The name and location of each module of a release: first the stable ones, then the candidates.
-fn places(release: &Release, modules: impl Iterator<Item = String>) -> Vec<(String, Place)> {
-    let stable = modules.map(|name| (name.clone(), release.place(&name)));
+fn module_locations(
+    release: &Release,
+    modules: impl Iterator<Item = String>,
+) -> Vec<(String, ModuleVersionLocation)> {
+    let stable = modules.map(|name| (name.clone(), release.module_location(&name)));
     let candidates = release
         .candidates
         .iter()
@@ -45,29 +49,29 @@ fn places(release: &Release, modules: impl Iterator<Item = String>) -> Vec<(Stri
 ///
 /// # Errors
 /// When its set cannot be read or has a wrong signature, and no other module serves.
-pub async fn serve(
-    registry: &Registry,
+pub async fn serve_release(
+    registry: &HandlerRegistry,
     store: &dyn Store,
     settings: &DeploySettings,
     release: Option<&Release>,
 ) -> Result<bool, ActionError> {
-    let mut contents = Contents::default();
+    let mut contents = ReleaseContents::default();
     let mut unread = Vec::new();
     let mut is_complete = true;
 
     if let Some(release) = release {
         let fetched = fetcher(store, settings)
-            .release(release)
+            .fetch_release(release)
             .await
-            .map_err(|error| failed(release, error))?;
+            .map_err(|error| release_error(release, error))?;
         contents = fetched.contents;
-        is_complete = fetched.left_out.is_empty();
+        is_complete = fetched.unreadable.is_empty();
 
-        for (name, error) in fetched.left_out {
+        for (name, error) in fetched.unreadable {
             match name {
                 Some(name) => unread.push((name, error.to_string())),
-                None if contents.modules.is_empty() => return Err(failed(release, error)),
-                None => note(&plain(&format!(
+                None if contents.modules.is_empty() => return Err(release_error(release, error)),
+                None => print_note(&escape_line(&format!(
                     "warning: release {}: {error}",
                     release.number
                 ))),
@@ -77,11 +81,11 @@ pub async fn serve(
 
     let registry = registry.clone();
     let served = tokio::task::spawn_blocking(move || {
-        let mut prepared = registry.prepare(&contents, &|_| true);
+        let mut prepared = registry.prepare_release(&contents, &|_| true);
         for (name, reason) in &unread {
             prepared.add_broken(name, reason);
         }
-        registry.serve(&prepared);
+        registry.serve_release(&prepared);
         is_complete
     });
     served
@@ -100,13 +104,13 @@ pub(crate) async fn version_at(
     sha256: &str,
     at_ms: u64,
 ) -> Result<Option<ModuleFiles>, ActionError> {
-    let (canaries, sets) = list::read(store).await?;
+    let (canaries, sets) = list::read_record_and_sets(store).await?;
     let mut releases = canaries.releases.list;
     releases.sort_by_key(|release| (release.at_ms > at_ms, release.at_ms.abs_diff(at_ms)));
 
     for release in &releases {
         let stable_names = release.modules(&sets).unwrap_or_default().into_keys();
-        for (name, location) in places(release, stable_names) {
+        for (name, location) in module_locations(release, stable_names) {
             let Some(module) = location.module(&name, &sets) else {
                 continue;
             };
@@ -118,10 +122,12 @@ pub(crate) async fn version_at(
 
             for set in location.sets() {
                 check_signature(&settings.keys, set, release.signatures.get(set))
-                    .map_err(|reason| failed(release, FetchError::Refused(reason)))?;
+                    .map_err(|reason| release_error(release, ReleaseFetchError::Refused(reason)))?;
             }
-            let fetched = fetcher(store, settings).module(&name, &module).await;
-            return fetched.map(Some).map_err(|error| failed(release, error));
+            let fetched = fetcher(store, settings).fetch_module(&name, &module).await;
+            return fetched
+                .map(Some)
+                .map_err(|error| release_error(release, error));
         }
     }
     Ok(None)
@@ -131,15 +137,17 @@ pub(crate) async fn version_at(
 ///
 /// # Errors
 /// When the store is unavailable.
-pub(crate) async fn manifests(store: &dyn Store) -> Result<Vec<(String, Vec<u8>)>, ActionError> {
-    let (canaries, sets) = list::read(store).await?;
+pub(crate) async fn current_manifests(
+    store: &dyn Store,
+) -> Result<Vec<(String, Vec<u8>)>, ActionError> {
+    let (canaries, sets) = list::read_record_and_sets(store).await?;
     let Some(release) = canaries.releases.current() else {
         return Ok(Vec::new());
     };
 
     let mut found = BTreeMap::new();
     let stable_names = release.modules(&sets).unwrap_or_default().into_keys();
-    for (name, location) in places(release, stable_names) {
+    for (name, location) in module_locations(release, stable_names) {
         if let Some(module) = location.module(&name, &sets)
             && let Some(file) = module.manifest
             && let Some(bytes) = files::read(store, &file).await?

@@ -1,22 +1,22 @@
 //! The outcome of a trial as text and as JSON.
 
-use hourhand_admin::json::job_out::ms_of_us;
-use hourhand_core::effects::Progress;
-use hourhand_core::job::{Due, NewJob};
+use hourhand_admin::json::job_out::micros_to_millis;
+use hourhand_core::effects::JobProgress;
+use hourhand_core::job::{DueTime, NewJob};
 use hourhand_core::outcome::{Outcome, RESULT_KEPT_BYTES};
 use hourhand_core::steps::{Step, TIMED_OUT};
 use hourhand_util::units::rfc3339;
 use serde_json::{Map, Value, json};
 
-use super::trial::Trial;
-use super::{brief, content, span, state};
-use crate::print::output::{Out, plain};
+use super::trial::TrialRunResult;
+use super::{content, format_exact_duration, state, truncate_line};
+use crate::print::output::{CommandOutput, escape_line};
 
 /// Maximum number of characters of a payload, a statement, a result or a value on a line.
-const SHOWN_MAX: usize = 400;
+const CHARS_SHOWN_MAX: usize = 400;
 
 /// The outcome of the job in a few words: `retry in 15s: error: no bank`.
-pub fn outcome_words(outcome: &Outcome) -> String {
+pub fn describe_outcome(outcome: &Outcome) -> String {
     let word = outcome.as_str();
     match outcome {
         Outcome::Completed { .. } | Outcome::Cancelled | Outcome::NotStarted { .. } => {
@@ -29,15 +29,15 @@ pub fn outcome_words(outcome: &Outcome) -> String {
         } => {
             format!(
                 "{word} in {}: {reason}: {}",
-                span(*delay_ms),
-                plain(message)
+                format_exact_duration(*delay_ms),
+                escape_line(message)
             )
         }
-        Outcome::Dead { reason, message } => format!("{word}: {reason}: {}", plain(message)),
-        Outcome::Snoozed { delay_ms } => format!("{word} for {}", span(*delay_ms)),
+        Outcome::Dead { reason, message } => format!("{word}: {reason}: {}", escape_line(message)),
+        Outcome::Snoozed { delay_ms } => format!("{word} for {}", format_exact_duration(*delay_ms)),
         Outcome::Released {
             message: Some(message),
-        } => format!("{word}: {}", plain(message)),
+        } => format!("{word}: {}", escape_line(message)),
         Outcome::Released { message: None } => word.to_owned(),
     }
 }
@@ -60,33 +60,33 @@ pub fn outcome_parts(outcome: &Outcome) -> (Option<&'static str>, Option<&str>, 
 }
 
 /// Duration and memory of a trial: `0.371 ms` and `1.1 MiB`.
-pub fn cost(trial: &Trial) -> (String, String) {
-    let ms = ms_of_us(trial.duration.as_micros() as u64);
+pub fn format_time_and_memory(trial: &TrialRunResult) -> (String, String) {
+    let ms = micros_to_millis(trial.duration.as_micros() as u64);
     let mebibytes = trial.memory_bytes_peak as f64 / f64::from(1 << 20);
     (format!("{ms:.3} ms"), format!("{mebibytes:.1} MiB"))
 }
 
 /// Writes the trial as text.
-pub fn show(out: &mut Out, trial: &Trial) {
-    let (time, memory) = cost(trial);
+pub fn print_trial(out: &mut CommandOutput, trial: &TrialRunResult) {
+    let (time, memory) = format_time_and_memory(trial);
     let (attempt, max) = trial.attempt;
     let handler = &trial.handler;
     let mut lines = vec![
-        ("outcome", outcome_words(&trial.outcome)),
+        ("outcome", describe_outcome(&trial.outcome)),
         ("time", time),
         ("memory", memory),
         (
             "attempt",
             format!(
                 "{attempt} of {max}, timeout {}",
-                span(handler.limits.timeout_ms)
+                format_exact_duration(handler.limits.timeout_ms)
             ),
         ),
         ("handler", format!("{} {}", handler.kind, handler.hash)),
     ];
 
     if let Some(progress) = trial.progress.last() {
-        lines.push(("progress", progress_words(progress)));
+        lines.push(("progress", describe_progress(progress)));
     }
     for (label, step) in &trial.steps {
         let result = match (&step.error, &step.value) {
@@ -94,41 +94,44 @@ pub fn show(out: &mut Out, trial: &Trial) {
             (_, Some(value)) => format!(" = {}", value.as_str()),
             _ => String::new(),
         };
-        lines.push(("step", brief(&format!("{label}{result}"), SHOWN_MAX)));
+        lines.push((
+            "step",
+            truncate_line(&format!("{label}{result}"), CHARS_SHOWN_MAX),
+        ));
     }
 
     for request in &trial.requests {
-        lines.push(("request", plain(request)));
+        lines.push(("request", escape_line(request)));
     }
     for statement in &trial.statements {
-        lines.push(("statement", brief(statement, SHOWN_MAX)));
+        lines.push(("statement", truncate_line(statement, CHARS_SHOWN_MAX)));
     }
     for child in &trial.children {
-        lines.push(("enqueued", child_words(child)));
+        lines.push(("enqueued", describe_child(child)));
     }
-    for change in state_lines(trial) {
+    for change in state_change_lines(trial) {
         lines.push(("state", change));
     }
     if let Some(result) = &trial.result {
-        lines.push(("result", result_words(trial, result)));
+        lines.push(("result", describe_result(trial, result)));
     }
 
     out.fields(9, lines);
     if !trial.log.is_empty() {
         out.line("log");
         for line in trial.log.lines() {
-            out.line(&format!("  {}", plain(line)));
+            out.line(&format!("  {}", escape_line(line)));
         }
     }
 }
 
-fn progress_words(progress: &Progress) -> String {
-    format!("{} % {}", progress.percent, plain(&progress.message))
+fn describe_progress(progress: &JobProgress) -> String {
+    format!("{} % {}", progress.percent, escape_line(&progress.message))
 }
 
-fn result_words(trial: &Trial, result: &[u8]) -> String {
+fn describe_result(trial: &TrialRunResult, result: &[u8]) -> String {
     let text = match std::str::from_utf8(result) {
-        Ok(text) => brief(text, SHOWN_MAX),
+        Ok(text) => truncate_line(text, CHARS_SHOWN_MAX),
         Err(_) => format!(
             "({} bytes that are not text: --json prints them)",
             result.len()
@@ -142,7 +145,7 @@ fn result_words(trial: &Trial, result: &[u8]) -> String {
     text
 }
 
-fn child_words(child: &NewJob) -> String {
+fn describe_child(child: &NewJob) -> String {
     let id = child
         .id
         .as_ref()
@@ -154,19 +157,23 @@ fn child_words(child: &NewJob) -> String {
         format!(" in {}", child.queue)
     };
     let due = match child.due {
-        Due::NOW => "now".to_owned(),
-        Due::In(ms) => format!("in {}", span(ms)),
-        Due::At(ms) => format!("at {}", rfc3339(ms)),
+        DueTime::NOW => "now".to_owned(),
+        DueTime::In(ms) => format!("in {}", format_exact_duration(ms)),
+        DueTime::At(ms) => format!("at {}", rfc3339(ms)),
     };
-    let payload = brief(&String::from_utf8_lossy(&child.payload), SHOWN_MAX);
-    format!("{}{}{queue}, due {due}: {payload}", child.kind, plain(&id))
+    let payload = truncate_line(&String::from_utf8_lossy(&child.payload), CHARS_SHOWN_MAX);
+    format!(
+        "{}{}{queue}, due {due}: {payload}",
+        child.kind,
+        escape_line(&id)
+    )
 }
 
 /// A line for each entry that has changed.
-fn state_lines(trial: &Trial) -> Vec<String> {
-    let before = state::values(&trial.state_before);
-    let after = state::values(&trial.state_after);
-    let shown = |value: &Value| brief(&value.to_string(), SHOWN_MAX);
+fn state_change_lines(trial: &TrialRunResult) -> Vec<String> {
+    let before = state::entries_to_json(&trial.state_before);
+    let after = state::entries_to_json(&trial.state_after);
+    let shown = |value: &Value| truncate_line(&value.to_string(), CHARS_SHOWN_MAX);
 
     let mut lines = Vec::new();
     for (key, value) in &after {
@@ -174,21 +181,21 @@ fn state_lines(trial: &Trial) -> Vec<String> {
             Some(old) if old == value => {}
             Some(old) => lines.push(format!(
                 "{} = {} (was {})",
-                plain(key),
+                escape_line(key),
                 shown(value),
                 shown(old)
             )),
-            None => lines.push(format!("{} = {} (new)", plain(key), shown(value))),
+            None => lines.push(format!("{} = {} (new)", escape_line(key), shown(value))),
         }
     }
     for (key, old) in before.iter().filter(|(key, _)| !after.contains_key(*key)) {
-        lines.push(format!("{} deleted (was {})", plain(key), shown(old)));
+        lines.push(format!("{} deleted (was {})", escape_line(key), shown(old)));
     }
     lines
 }
 
 /// The trial as JSON.
-pub fn value(trial: &Trial) -> Value {
+pub fn trial_to_json(trial: &TrialRunResult) -> Value {
     let (reason, message, delay_ms) = outcome_parts(&trial.outcome);
     let (attempt, max_attempts) = trial.attempt;
     let error = match &trial.outcome {
@@ -212,12 +219,12 @@ pub fn value(trial: &Trial) -> Value {
     put("max_attempts", max_attempts.into());
     put(
         "duration_ms",
-        ms_of_us(trial.duration.as_micros() as u64).into(),
+        micros_to_millis(trial.duration.as_micros() as u64).into(),
     );
     put("memory_bytes_peak", trial.memory_bytes_peak.into());
     put("log", trial.log.as_str().into());
 
-    let progress = |p: &Progress| json!({"percent": p.percent, "message": p.message});
+    let progress = |p: &JobProgress| json!({"percent": p.percent, "message": p.message});
     put("progress", trial.progress.iter().map(progress).collect());
     let steps = trial
         .steps
@@ -226,16 +233,19 @@ pub fn value(trial: &Trial) -> Value {
     put("steps", steps.collect());
     put("requests", trial.requests.clone().into());
     put("statements", trial.statements.clone().into());
-    put("enqueued", trial.children.iter().map(child_value).collect());
-    put("state", state::values(&trial.state_after).into());
-    content::put(&mut object, "result", trial.result.as_deref());
+    put(
+        "enqueued",
+        trial.children.iter().map(child_to_json).collect(),
+    );
+    put("state", state::entries_to_json(&trial.state_after).into());
+    content::insert_bytes(&mut object, "result", trial.result.as_deref());
     Value::Object(object)
 }
 
-fn step_to_json(trial: &Trial, step: &Step) -> Value {
+fn step_to_json(trial: &TrialRunResult, step: &Step) -> Value {
     json!({
         "kind": step.kind,
-        "name": trial.scrub.marked(&step.name),
+        "name": trial.scrub.redacted(&step.name),
         "value": serde_json::to_value(&step.value).ok(),
         "error": step.error,
         "wait_ms": step.wait_ms,
@@ -243,7 +253,7 @@ fn step_to_json(trial: &Trial, step: &Step) -> Value {
 }
 
 /// A job that would have been enqueued, with the keys of NDJSON.
-pub fn child_value(child: &NewJob) -> Value {
+pub fn child_to_json(child: &NewJob) -> Value {
     let mut object = Map::new();
     let mut put = |key: &str, value: Value| object.insert(key.to_owned(), value);
     put("kind", child.kind.as_str().into());
@@ -252,8 +262,8 @@ pub fn child_value(child: &NewJob) -> Value {
     put("priority", child.priority.as_str().into());
 
     let (delay_ms, at) = match child.due {
-        Due::In(ms) => (Some(ms), None),
-        Due::At(ms) => (None, Some(rfc3339(ms))),
+        DueTime::In(ms) => (Some(ms), None),
+        DueTime::At(ms) => (None, Some(rfc3339(ms))),
     };
     put("delay_ms", delay_ms.into());
     put("at", at.into());
@@ -266,6 +276,6 @@ pub fn child_value(child: &NewJob) -> Value {
         .map(|(k, v)| (k.clone(), v.as_str().into()))
         .collect();
     put("meta", meta.into());
-    content::put(&mut object, "payload", Some(&child.payload));
+    content::insert_bytes(&mut object, "payload", Some(&child.payload));
     Value::Object(object)
 }

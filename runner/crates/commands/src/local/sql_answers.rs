@@ -1,7 +1,7 @@
 //! Answers to statements from a test case, in place of a database.
 
 use hourhand_core::names::Name;
-use hourhand_sql::{DbError, Grant, Rows, Statement, Value};
+use hourhand_sql::{DatabaseGrant, DbError, ResultSet, SqlValue, Statement};
 use serde::Deserialize;
 use serde_json::value::RawValue;
 use serde_json::{Value as Json, json};
@@ -21,7 +21,7 @@ const RERUN_SQLSTATES: [&str; 2] = ["40001", "40P01"];
 /// A table `[[sql]]`.
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields, expecting = "struct AnswerTable")]
-struct AnswerTable {
+struct SqlMockSpec {
     database: Option<Name>,
     statement: String,
     parameters: Option<Vec<Json>>,
@@ -29,13 +29,13 @@ struct AnswerTable {
     rows: Option<Vec<Vec<Json>>>,
     changed: Option<u64>,
     last_id: Option<u64>,
-    error: Option<ErrorTable>,
+    error: Option<MockSqlErrorSpec>,
     times: Option<u32>,
 }
 
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields, expecting = "struct ErrorTable")]
-struct ErrorTable {
+struct MockSqlErrorSpec {
     sqlstate: String,
     message: String,
     #[serde(default)]
@@ -43,7 +43,7 @@ struct ErrorTable {
     constraint: Option<String>,
 }
 
-impl ErrorTable {
+impl MockSqlErrorSpec {
     fn into_error(self) -> Result<DbError, String> {
         let sqlstate = self.sqlstate;
         if sqlstate.len() != 5 {
@@ -68,26 +68,26 @@ impl ErrorTable {
 
 /// A validated mock: the statements that it matches, and its reply.
 #[derive(Debug, Clone)]
-pub struct SqlAnswer {
+pub struct SqlMock {
     /// Any database if `None`.
     database: Option<Name>,
     statement: String,
     /// Any parameters if `None`.
-    parameters: Option<Vec<Value>>,
-    pub(super) reply: Result<Rows, DbError>,
+    parameters: Option<Vec<SqlValue>>,
+    pub(super) reply: Result<ResultSet, DbError>,
     /// How many more statements get this answer; all if `None`.
-    left: Option<u32>,
+    remaining_uses: Option<u32>,
 }
 
 /// Checks the tables `[[sql]]` of a case.
 ///
 /// # Errors
 /// When an answer is wrong.
-pub fn read(tables: &[Json]) -> Result<Vec<SqlAnswer>, String> {
+pub fn read(tables: &[Json]) -> Result<Vec<SqlMock>, String> {
     let read = |(index, table): (usize, &Json)| {
-        let table = AnswerTable::deserialize(table).map_err(|error| error.to_string());
+        let table = SqlMockSpec::deserialize(table).map_err(|error| error.to_string());
         table
-            .and_then(SqlAnswer::new)
+            .and_then(SqlMock::new)
             .map_err(|error| format!("sql answer {}: {error}", index + 1))
     };
     tables.iter().enumerate().map(read).collect()
@@ -97,12 +97,12 @@ pub fn read(tables: &[Json]) -> Result<Vec<SqlAnswer>, String> {
 ///
 /// # Errors
 /// Why none matches. The message quotes no parameter.
-pub(super) fn take<'a>(
-    answers: &'a mut [SqlAnswer],
-    grant: &Grant,
+pub(super) fn use_matching_mock<'a>(
+    answers: &'a mut [SqlMock],
+    grant: &DatabaseGrant,
     statement: Statement<'_>,
-) -> Result<&'a SqlAnswer, String> {
-    let text = one_line(statement.text);
+) -> Result<&'a SqlMock, String> {
+    let text = collapse_whitespace(statement.text);
     let mut first_near_miss = None;
 
     for (number, answer) in (1..).zip(answers) {
@@ -110,18 +110,18 @@ pub(super) fn take<'a>(
             .database
             .as_ref()
             .is_none_or(|name| *name == grant.name);
-        if !database_matches || !fits(&answer.statement, &text) {
+        if !database_matches || !statement_matches(&answer.statement, &text) {
             continue;
         }
 
-        let mismatch = match answer.other_parameter(statement.parameters) {
+        let mismatch = match answer.first_differing_parameter(statement.parameters) {
             Some(index) => format!(
                 "parameter {} differs from that of answer {number}",
                 index + 1
             ),
-            None if answer.left == Some(0) => format!("answer {number} is used up"),
+            None if answer.remaining_uses == Some(0) => format!("answer {number} is used up"),
             None => {
-                answer.left = answer.left.map(|left| left - 1);
+                answer.remaining_uses = answer.remaining_uses.map(|left| left - 1);
                 return Ok(answer);
             }
         };
@@ -133,21 +133,21 @@ pub(super) fn take<'a>(
 }
 
 /// A statement with one space in place of each run of white space.
-pub fn one_line(text: &str) -> String {
+pub fn collapse_whitespace(text: &str) -> String {
     text.split_whitespace().collect::<Vec<_>>().join(" ")
 }
 
-/// Whether a statement is the expected one, whose `*` at the end matches any text. Both come from [`one_line`].
-pub fn fits(expected: &str, statement: &str) -> bool {
+/// Whether a statement is the expected one, whose `*` at the end matches any text. Both come from [`collapse_whitespace`].
+pub fn statement_matches(expected: &str, statement: &str) -> bool {
     match expected.strip_suffix('*') {
         Some(prefix) => statement.starts_with(prefix),
         None => statement == expected,
     }
 }
 
-impl SqlAnswer {
-    fn new(table: AnswerTable) -> Result<Self, String> {
-        let AnswerTable {
+impl SqlMock {
+    fn new(table: SqlMockSpec) -> Result<Self, String> {
+        let SqlMockSpec {
             database,
             statement,
             parameters,
@@ -173,12 +173,12 @@ impl SqlAnswer {
                     ));
                 }
 
-                let values = values("rows", &rows.concat())?;
+                let values = parse_values("rows", &rows.concat())?;
                 let columns = columns
                     .into_iter()
                     .map(|name| (name, String::new()))
                     .collect();
-                Ok(Rows {
+                Ok(ResultSet {
                     columns,
                     values,
                     changed: changed.unwrap_or(0),
@@ -196,23 +196,23 @@ impl SqlAnswer {
         };
 
         let parameters = parameters
-            .map(|parameters| values("parameters", &parameters))
+            .map(|parameters| parse_values("parameters", &parameters))
             .transpose()?;
         Ok(Self {
             database,
-            statement: one_line(&statement),
+            statement: collapse_whitespace(&statement),
             parameters,
             reply,
-            left: times,
+            remaining_uses: times,
         })
     }
 
     /// The index of the first parameter that differs.
-    fn other_parameter(&self, got: &[Value]) -> Option<usize> {
+    fn first_differing_parameter(&self, got: &[SqlValue]) -> Option<usize> {
         let expected = self.parameters.as_ref()?;
         (0..expected.len().max(got.len())).find(|index| {
             match (expected.get(*index), got.get(*index)) {
-                (Some(expected), Some(got)) => !is_same(expected, got),
+                (Some(expected), Some(got)) => !values_equal(expected, got),
                 _ => true,
             }
         })
@@ -220,37 +220,39 @@ impl SqlAnswer {
 }
 
 /// Whether two values are equal, whatever their types in the database: 1 and 1.0 are, and so are two arrays.
-fn is_same(expected: &Value, got: &Value) -> bool {
+fn values_equal(expected: &SqlValue, got: &SqlValue) -> bool {
     let equals = |got: Option<Json>| {
         let both = as_json(expected).zip(got);
-        both.is_some_and(|(expected, got)| content::same(&expected, &got))
+        both.is_some_and(|(expected, got)| content::json_equals(&expected, &got))
     };
 
     expected == got || equals(as_json(got)) || equals(with_numbers_as_text(got))
 }
 
-fn as_json(value: &Value) -> Option<Json> {
+fn as_json(value: &SqlValue) -> Option<Json> {
     match value {
-        Value::Integer(number) | Value::Milliseconds(number) => Some(json!(number)),
-        Value::Real(number) => Some(json!(number)),
-        Value::Json(text) | Value::Decimal(text) => serde_json::from_str(text).ok(),
-        Value::Texts(texts) => Some(json!(texts)),
-        Value::Text(text) | Value::Time(text) => Some(json!(text)),
-        Value::Null | Value::Boolean(_) | Value::Bytes(_) => None,
+        SqlValue::Integer(number) | SqlValue::Milliseconds(number) => Some(json!(number)),
+        SqlValue::Real(number) => Some(json!(number)),
+        SqlValue::Json(text) | SqlValue::Decimal(text) => serde_json::from_str(text).ok(),
+        SqlValue::Texts(texts) => Some(json!(texts)),
+        SqlValue::Text(text) | SqlValue::Time(text) => Some(json!(text)),
+        SqlValue::Null | SqlValue::Boolean(_) | SqlValue::Bytes(_) => None,
     }
 }
 
 /// A case may write a number as text, which keeps the digits of a decimal. The same holds for the elements of a list.
-fn with_numbers_as_text(value: &Value) -> Option<Json> {
+fn with_numbers_as_text(value: &SqlValue) -> Option<Json> {
     let as_text = |element: &RawValue| match serde_json::from_str(element.get()) {
         Ok(Json::Number(_) | Json::Bool(_)) | Err(_) => json!(element.get()),
         Ok(other) => other,
     };
 
     match value {
-        Value::Decimal(digits) => Some(json!(digits)),
-        Value::Integer(number) | Value::Milliseconds(number) => Some(json!(number.to_string())),
-        Value::Json(text) => {
+        SqlValue::Decimal(digits) => Some(json!(digits)),
+        SqlValue::Integer(number) | SqlValue::Milliseconds(number) => {
+            Some(json!(number.to_string()))
+        }
+        SqlValue::Json(text) => {
             let elements: Vec<&RawValue> = serde_json::from_str(text).ok()?;
             Some(elements.into_iter().map(as_text).collect())
         }
@@ -258,42 +260,44 @@ fn with_numbers_as_text(value: &Value) -> Option<Json> {
     }
 }
 
-fn values(key: &str, values: &[Json]) -> Result<Vec<Value>, String> {
+fn parse_values(key: &str, values: &[Json]) -> Result<Vec<SqlValue>, String> {
     values
         .iter()
-        .map(value)
+        .map(parse_value)
         .collect::<Result<_, _>>()
         .map_err(|error| format!("{key}: {error}"))
 }
 
-fn value(json: &Json) -> Result<Value, String> {
-    let element = |json: &Json| match value(json)? {
-        Value::Null => Ok(None),
-        Value::Text(text) => Ok(Some(text)),
+fn parse_value(json: &Json) -> Result<SqlValue, String> {
+    let element = |json: &Json| match parse_value(json)? {
+        SqlValue::Null => Ok(None),
+        SqlValue::Text(text) => Ok(Some(text)),
         _ => Err(format!("expected texts in {ARRAY}, got {json}")),
     };
     let only_entry = content::only_entry(json).map(|(key, value)| (key.as_str(), value));
 
     let parsed = match (json, only_entry) {
-        (_, Some((NULL, Json::Bool(true)))) => Value::Null,
-        (_, Some((BASE64, Json::String(text)))) => Value::Bytes(content::from_base64(text)?.into()),
+        (_, Some((NULL, Json::Bool(true)))) => SqlValue::Null,
+        (_, Some((BASE64, Json::String(text)))) => {
+            SqlValue::Bytes(content::from_base64(text)?.into())
+        }
         (_, Some((ARRAY, Json::Array(all)))) => {
-            Value::Texts(all.iter().map(element).collect::<Result<_, _>>()?)
+            SqlValue::Texts(all.iter().map(element).collect::<Result<_, _>>()?)
         }
         (Json::String(text), _) | (_, Some((TOML_TIME, Json::String(text)))) => {
-            Value::Text(text.clone())
+            SqlValue::Text(text.clone())
         }
         (_, Some((NULL | BASE64 | ARRAY, _))) | (Json::Null, _) => {
             return Err(format!(
                 "expected a value, {{ \"{NULL}\" = true }}, {{ \"{BASE64}\" = \"...\" }} or {{ \"{ARRAY}\" = [...] }}, got {json}"
             ));
         }
-        (Json::Bool(value), _) => Value::Boolean(*value),
+        (Json::Bool(value), _) => SqlValue::Boolean(*value),
         (Json::Number(number), _) => match number.as_i64() {
-            Some(integer) => Value::Integer(integer),
-            None => Value::Real(number.as_f64().unwrap_or_default()),
+            Some(integer) => SqlValue::Integer(integer),
+            None => SqlValue::Real(number.as_f64().unwrap_or_default()),
         },
-        (Json::Array(_) | Json::Object(_), _) => Value::Json(json.to_string()),
+        (Json::Array(_) | Json::Object(_), _) => SqlValue::Json(json.to_string()),
     };
     Ok(parsed)
 }
@@ -306,20 +310,20 @@ mod tests {
     fn a_toml_date_becomes_text() {
         let table: Json = toml::from_str("day = 2026-12-01").expect("valid TOML");
         assert_eq!(
-            value(&table["day"]),
-            Ok(Value::Text("2026-12-01".into())),
+            parse_value(&table["day"]),
+            Ok(SqlValue::Text("2026-12-01".into())),
             "{table}"
         );
     }
 
     #[test]
     fn a_case_may_write_the_numbers_of_a_module_as_text() {
-        let list = Value::Json(r#"[1.50, true, null, "a"]"#.into());
+        let list = SqlValue::Json(r#"[1.50, true, null, "a"]"#.into());
 
         for (written, got, expected) in [
-            (json!("1.50"), &Value::Decimal("1.50".into()), true),
-            (json!(1.5), &Value::Decimal("1.50".into()), true),
-            (json!("1.5"), &Value::Decimal("1.50".into()), false),
+            (json!("1.50"), &SqlValue::Decimal("1.50".into()), true),
+            (json!(1.5), &SqlValue::Decimal("1.50".into()), true),
+            (json!("1.5"), &SqlValue::Decimal("1.50".into()), false),
             (
                 json!({ARRAY: ["1.50", "true", {NULL: true}, "a"]}),
                 &list,
@@ -329,7 +333,7 @@ mod tests {
             (json!([1.5]), &list, false),
         ] {
             assert_eq!(
-                is_same(&value(&written).unwrap(), got),
+                values_equal(&parse_value(&written).unwrap(), got),
                 expected,
                 "{written}"
             );

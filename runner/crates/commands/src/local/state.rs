@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use async_trait::async_trait;
 use bytes::Bytes;
-use hourhand_core::effects::{Progress, StateChange, StateEffects, StateFound, StateValue};
+use hourhand_core::effects::{JobProgress, StateChange, StateEffects, StateSnapshot, StateValue};
 use hourhand_core::names::Name;
 use hourhand_sandbox::HostServices;
 use parking_lot::Mutex;
@@ -13,27 +13,27 @@ use serde_json::{Map, Value};
 use super::content;
 
 /// The entries of the handler's bucket, by key.
-pub type Entries = BTreeMap<String, Bytes>;
+pub type StateEntries = BTreeMap<String, Bytes>;
 
 /// The entries for an object of values.
 ///
 /// # Errors
 /// When a value is wrong.
-pub fn entries(values: &Map<String, Value>) -> Result<Entries, String> {
-    let mut entries = Entries::new();
+pub fn entries_from_json(values: &Map<String, Value>) -> Result<StateEntries, String> {
+    let mut entries = StateEntries::new();
     for (key, value) in values {
-        let bytes =
-            content::bytes_of(value).map_err(|error| format!("state entry {key:?}: {error}"))?;
+        let bytes = content::value_to_bytes(value)
+            .map_err(|error| format!("state entry {key:?}: {error}"))?;
         entries.insert(key.clone(), bytes);
     }
     Ok(entries)
 }
 
 /// The object of values for these entries.
-pub fn values(entries: &Entries) -> Map<String, Value> {
+pub fn entries_to_json(entries: &StateEntries) -> Map<String, Value> {
     entries
         .iter()
-        .map(|(key, bytes)| (key.clone(), content::value_of(bytes)))
+        .map(|(key, bytes)| (key.clone(), content::bytes_to_value(bytes)))
         .collect()
 }
 
@@ -41,7 +41,10 @@ pub fn values(entries: &Entries) -> Map<String, Value> {
 ///
 /// # Errors
 /// When a number is added to an entry that is not an integer. In a store that is a conflict.
-pub(crate) fn changed(before: &Entries, effects: &StateEffects) -> Result<Entries, String> {
+pub(crate) fn apply_changes(
+    before: &StateEntries,
+    effects: &StateEffects,
+) -> Result<StateEntries, String> {
     let mut after = before.clone();
     for (key, change) in &effects.changes {
         match change {
@@ -52,7 +55,7 @@ pub(crate) fn changed(before: &Entries, effects: &StateEffects) -> Result<Entrie
                 after.remove(key);
             }
             StateChange::Add(by) => {
-                let sum = added(after.get(key), *by).ok_or_else(|| {
+                let sum = add_to_counter(after.get(key), *by).ok_or_else(|| {
                     format!(
                         "state entry {key:?}: expected a 64-bit integer to which {by} can be added"
                     )
@@ -64,7 +67,7 @@ pub(crate) fn changed(before: &Entries, effects: &StateEffects) -> Result<Entrie
     Ok(after)
 }
 
-fn added(value: Option<&Bytes>, by: i64) -> Option<i64> {
+fn add_to_counter(value: Option<&Bytes>, by: i64) -> Option<i64> {
     let current: i64 = match value {
         Some(bytes) => std::str::from_utf8(bytes).ok()?.parse().ok()?,
         None => 0,
@@ -74,17 +77,17 @@ fn added(value: Option<&Bytes>, by: i64) -> Option<i64> {
 
 /// Serves state to one running job, and records its progress.
 #[derive(Debug)]
-pub(crate) struct LocalServices {
-    entries: Entries,
-    progress: Mutex<Vec<Progress>>,
+pub(crate) struct TrialHostServices {
+    entries: StateEntries,
+    progress: Mutex<Vec<JobProgress>>,
 }
 
 /// Maximum number of progress reports that are kept. The oldest are dropped.
 const PROGRESS_MAX: usize = 100;
 
-impl LocalServices {
+impl TrialHostServices {
     /// With these entries in the handler's bucket.
-    pub(crate) fn new(entries: Entries) -> Self {
+    pub(crate) fn new(entries: StateEntries) -> Self {
         Self {
             entries,
             progress: Mutex::default(),
@@ -92,21 +95,21 @@ impl LocalServices {
     }
 
     /// The progress reports, in order.
-    pub(crate) fn progress(&self) -> Vec<Progress> {
+    pub(crate) fn progress(&self) -> Vec<JobProgress> {
         self.progress.lock().clone()
     }
 }
 
 #[async_trait]
-impl HostServices for LocalServices {
-    async fn read_state(&self, _bucket: &Name, keys: &[String]) -> Result<StateFound, String> {
+impl HostServices for TrialHostServices {
+    async fn read_state(&self, _bucket: &Name, keys: &[String]) -> Result<StateSnapshot, String> {
         let value = |key: &String| {
             Some(StateValue {
                 value: self.entries.get(key)?.clone(),
                 version: 1,
             })
         };
-        Ok(StateFound {
+        Ok(StateSnapshot {
             values: keys.iter().map(value).collect(),
             entries: self.entries.len() as u64,
             bytes: self
@@ -117,7 +120,7 @@ impl HostServices for LocalServices {
         })
     }
 
-    fn progress(&self, progress: Progress) {
+    fn progress(&self, progress: JobProgress) {
         let mut all = self.progress.lock();
         if all.len() == PROGRESS_MAX {
             all.remove(0);
@@ -132,13 +135,13 @@ mod tests {
 
     use super::*;
 
-    fn of(value: &Value) -> Entries {
-        entries(value.as_object().expect("an object")).expect("entries")
+    fn entries_from(value: &Value) -> StateEntries {
+        entries_from_json(value.as_object().expect("an object")).expect("entries")
     }
 
     #[tokio::test]
     async fn entries_are_found_with_their_sizes() {
-        let services = LocalServices::new(of(&json!({"visits": 12, "first": "Bob"})));
+        let services = TrialHostServices::new(entries_from(&json!({"visits": 12, "first": "Bob"})));
         let keys = ["first".to_owned(), "none".to_owned()];
         let found = services
             .read_state(&Name::new("b").expect("a name"), &keys)
@@ -156,7 +159,7 @@ mod tests {
 
     #[test]
     fn changes_are_made_as_a_store_makes_them() {
-        let before = of(&json!({"a": 1, "b": "x", "c": true}));
+        let before = entries_from(&json!({"a": 1, "b": "x", "c": true}));
         let changes = vec![
             ("a".to_owned(), StateChange::Add(-3)),
             ("b".to_owned(), StateChange::Delete),
@@ -170,14 +173,14 @@ mod tests {
             changes,
             ..StateEffects::unbounded(Name::new("b").expect("a name"))
         };
-        let after = changed(&before, &effects).expect("no conflict");
+        let after = apply_changes(&before, &effects).expect("no conflict");
         assert_eq!(
-            Value::Object(values(&after)),
+            Value::Object(entries_to_json(&after)),
             json!({"a": -2, "c": false, "d": 7})
         );
         let changes = vec![("b".to_owned(), StateChange::Add(1))];
         let conflict =
-            changed(&before, &StateEffects { changes, ..effects }).expect_err("no number");
+            apply_changes(&before, &StateEffects { changes, ..effects }).expect_err("no number");
         assert!(conflict.contains("\"b\""), "{conflict}");
     }
 }

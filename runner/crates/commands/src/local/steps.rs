@@ -3,28 +3,28 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use hourhand_core::steps::event::{EventRef, check_event_name, check_payload};
-use hourhand_core::steps::{Json, Step, StepKind, TIMED_OUT};
+use hourhand_core::steps::{RawJson, Step, StepKind, TIMED_OUT};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 /// How the child of a call ends.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
-pub enum ChildAnswer {
+pub enum MockChildOutcome {
     Result(Value),
     Error(String),
 }
 
 /// The events and the answers of children that no step has taken yet.
 #[derive(Debug, Clone)]
-pub struct Given {
+pub struct MockStepInputs {
     /// The name and value of each event, in the order of their arrival.
     pub events: Vec<(String, Value)>,
     /// The outcomes of child jobs, by the name of the call.
-    pub calls: BTreeMap<String, VecDeque<ChildAnswer>>,
+    pub calls: BTreeMap<String, VecDeque<MockChildOutcome>>,
 }
 
-impl Given {
+impl MockStepInputs {
     pub(super) fn check(&self) -> Result<(), String> {
         for (name, value) in &self.events {
             check_event_name(name)?;
@@ -34,7 +34,7 @@ impl Given {
     }
 
     /// Ends a wait or a call. Without its event or the answer of a child, it times out.
-    pub(super) fn answer(&mut self, step: &mut Step, children: usize) {
+    pub(super) fn resolve_step(&mut self, step: &mut Step, children: usize) {
         if step.kind == StepKind::Wait {
             let next = self
                 .events
@@ -42,24 +42,24 @@ impl Given {
                 .position(|(name, _)| step.is_wait_for(name));
             match next.map(|index| self.events.remove(index)) {
                 Some((name, value)) => {
-                    let value = Json::of_event(value.to_string().as_bytes());
-                    step.end_with(EventRef::without_id(&name), value, 0);
+                    let value = RawJson::of_event(value.to_string().as_bytes());
+                    step.end_with_event(EventRef::without_id(&name), value, 0);
                 }
                 None => step.error = Some(TIMED_OUT.to_owned()),
             }
         } else if step.kind == StepKind::Call {
             let remaining = self.calls.entry(step.name.clone()).or_default();
-            let missing = ChildAnswer::Error(format!(
+            let missing = MockChildOutcome::Error(format!(
                 "{TIMED_OUT}: give an answer with [calls] or --call"
             ));
             let answers =
                 (0..children).map(|_| remaining.pop_front().unwrap_or_else(|| missing.clone()));
-            step.value = Some(Json::of(&Vec::from_iter(answers)));
+            step.value = Some(RawJson::of(&Vec::from_iter(answers)));
         }
     }
 
     /// A warning for each event and each call's answers that are left.
-    pub(super) fn unused(&self) -> impl Iterator<Item = String> {
+    pub(super) fn unused_warnings(&self) -> impl Iterator<Item = String> {
         let calls = self
             .calls
             .iter()
@@ -75,10 +75,10 @@ impl Given {
 }
 
 /// A step as a case expects it: `wait for "paid" 30m: timed out`.
-pub(super) fn words(step: &Step) -> String {
+pub(super) fn step_label(step: &Step) -> String {
     let length = step
         .wait_ms
-        .map(|ms| format!(" {}", super::span(ms)))
+        .map(|ms| format!(" {}", super::format_exact_duration(ms)))
         .unwrap_or_default();
     let failure = match step.error.as_deref() {
         None => "",

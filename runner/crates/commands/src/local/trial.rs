@@ -5,24 +5,26 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use hourhand_core::clock;
-use hourhand_core::effects::Progress;
+use hourhand_core::effects::JobProgress;
 use hourhand_core::job::{MAX_ATTEMPTS_MAX, NewJob};
 use hourhand_core::names::{JobId, Name};
-use hourhand_core::outcome::{Outcome, RunEnd};
+use hourhand_core::outcome::{Outcome, SandboxOutcome};
 use hourhand_core::steps::Step;
-use hourhand_engine::{Attempt, backoff_fact, outcome_of};
+use hourhand_engine::{AttemptPolicy, backoff_fact, decide_outcome};
 use hourhand_handlers::Handler;
-use hourhand_sandbox::{GuestJob, HostAccess, JobLog, RunId, RunSteps, Sandbox, Scrub, StopSignal};
+use hourhand_sandbox::{
+    GuestJob, HostAccess, JobLog, RunId, RunSteps, Sandbox, SecretScrubber, StopSignal,
+};
 
-use super::databases::{RealDatabases, TrialDatabases};
-use super::http_answers::{AnswerTable, Answers};
-use super::sql_answers::{SqlAnswer, one_line};
-use super::state::{self, Entries, LocalServices};
-use super::steps::{Given, words};
+use super::databases::{RealDatabases, TrialSqlExecutor};
+use super::http_answers::{HttpMockSpec, MockHttpResponder};
+use super::sql_answers::{SqlMock, collapse_whitespace};
+use super::state::{self, StateEntries, TrialHostServices};
+use super::steps::{MockStepInputs, step_label};
 
 /// The random value at which jitter is zero, so that the printed backoff has none.
 const NO_JITTER: f64 = 0.5;
-const LOST: &str = "the trial's transaction has ended, with the writes of earlier steps: mock the statements, or use `hourhand dev`";
+const TRANSACTION_LOST_MESSAGE: &str = "the trial's transaction has ended, with the writes of earlier steps: mock the statements, or use `hourhand dev`";
 
 /// The job to run.
 #[derive(Debug, Clone)]
@@ -44,13 +46,13 @@ pub struct TrialJob {
     /// Payload.
     pub payload: Bytes,
     /// The handler's state before the run.
-    pub state: Entries,
+    pub state: StateEntries,
     /// Answers to its HTTP requests; the network if `None`.
-    pub http: Option<Vec<AnswerTable>>,
+    pub http: Option<Vec<HttpMockSpec>>,
     /// Answers to its statements; `None` outside of a test case.
-    pub sql: Option<Vec<SqlAnswer>>,
+    pub sql: Option<Vec<SqlMock>>,
     /// Events, and answers to its calls.
-    pub given: Given,
+    pub step_inputs: MockStepInputs,
 }
 
 impl TrialJob {
@@ -78,13 +80,13 @@ impl TrialJob {
             payload: self.payload.clone(),
             ..NewJob::new(kind.clone())
         };
-        job.validate().and(self.given.check())
+        job.validate().and(self.step_inputs.check())
     }
 }
 
 /// A finished job.
 #[derive(Debug, Clone)]
-pub struct Trial {
+pub struct TrialRunResult {
     /// The handler.
     pub handler: Arc<Handler>,
     /// Number of the attempt, and the maximum number of attempts.
@@ -102,9 +104,9 @@ pub struct Trial {
     /// Jobs that would have been enqueued.
     pub children: Vec<NewJob>,
     /// The state before the run.
-    pub state_before: Entries,
+    pub state_before: StateEntries,
     /// The state after the run.
-    pub state_after: Entries,
+    pub state_after: StateEntries,
     /// HTTP requests, if fixtures answered them.
     pub requests: Vec<String>,
     /// Its statements, each on one line.
@@ -112,9 +114,9 @@ pub struct Trial {
     /// Its steps, each with the label by which a test case expects it.
     pub steps: Vec<(String, Step)>,
     /// Progress reports.
-    pub progress: Vec<Progress>,
+    pub progress: Vec<JobProgress>,
     /// The scrubber that has marked the message, the log, the requests, the statements and the progress.
-    pub scrub: Scrub,
+    pub scrub: SecretScrubber,
 }
 
 /// Runs the job. Each step has one attempt, which ends soon after its timeout at the latest.
@@ -126,9 +128,9 @@ pub async fn run(
     handler: &Arc<Handler>,
     mut job: TrialJob,
     real: &RealDatabases,
-) -> Result<Trial, String> {
+) -> Result<TrialRunResult, String> {
     let answers = match &job.http {
-        Some(specs) => Some(Arc::new(Answers::new(specs)?)),
+        Some(specs) => Some(Arc::new(MockHttpResponder::new(specs)?)),
         None => None,
     };
 
@@ -141,9 +143,9 @@ pub async fn run(
         max_attempts = max_attempts.min(cap);
     }
 
-    let services = Arc::new(LocalServices::new(job.state.clone()));
+    let services = Arc::new(TrialHostServices::new(job.state.clone()));
     let log = Arc::new(JobLog::new(limits.log_bytes));
-    let databases = Arc::new(TrialDatabases::new(real, job.sql.clone(), &log));
+    let databases = Arc::new(TrialSqlExecutor::new(real, job.sql.clone(), &log));
 
     let now_ms = clock::wall_ms();
     let mut steps = Vec::new();
@@ -153,7 +155,7 @@ pub async fn run(
 
     // Each iteration runs one step, or the whole of a handler without steps.
     let (mut end, effects) = loop {
-        let access = offer(handler, &services, answers.as_ref(), &databases);
+        let access = host_access(handler, &services, answers.as_ref(), &databases);
         let guest_job = guest_job(handler, &job, max_attempts, now_ms, &steps);
         let started = clock::monotonic();
         let report = sandbox
@@ -169,8 +171,8 @@ pub async fn run(
         duration += clock::monotonic().duration_since(started);
         memory_bytes_peak = report.memory_bytes_peak.max(memory_bytes_peak);
 
-        let mut end = databases.end(report.end).await;
-        let has_failed = !matches!(end, RunEnd::Completed(_));
+        let mut end = databases.finish_attempt(report.end).await;
+        let has_failed = !matches!(end, SandboxOutcome::Completed(_));
         let effects = match report.effects {
             Some(effects) if !has_failed => effects,
             _ => Default::default(),
@@ -180,13 +182,16 @@ pub async fn run(
         };
 
         match &mut end {
-            RunEnd::Completed(_) => job.given.answer(&mut new.step, effects.children.len()),
-            RunEnd::Failed {
+            SandboxOutcome::Completed(_) => job
+                .step_inputs
+                .resolve_step(&mut new.step, effects.children.len()),
+            SandboxOutcome::Failed {
                 reason, message, ..
             }
-            | RunEnd::Permanent { reason, message } => {
-                new.step.catch(*reason, message.clone(), job.attempt == 1);
-                *message = log.scrub().marked(&format!("{}: {message}", new.step));
+            | SandboxOutcome::Permanent { reason, message } => {
+                new.step
+                    .end_with_caught_failure(*reason, message.clone(), job.attempt == 1);
+                *message = log.scrubber().redacted(&format!("{}: {message}", new.step));
             }
             _ => break (end, effects),
         }
@@ -198,51 +203,54 @@ pub async fn run(
         let grants_to_undo: &[_] = if has_failed { &handler.grants.sql } else { &[] };
         let is_transaction_intact = databases.rehearsal.end_step(grants_to_undo).await;
         if !is_transaction_intact {
-            break (RunEnd::Released(LOST.to_owned()), effects);
+            break (
+                SandboxOutcome::Released(TRANSACTION_LOST_MESSAGE.to_owned()),
+                effects,
+            );
         }
         children.extend(effects.children);
     };
 
     let statements = databases.roll_back().await;
-    for unused in job.given.unused() {
+    for unused in job.step_inputs.unused_warnings() {
         log.note(&format!("mock: {unused}"));
     }
 
     let changed_state = effects
         .state
         .as_ref()
-        .map(|effects| state::changed(&job.state, effects));
+        .map(|effects| state::apply_changes(&job.state, effects));
     let state_after = match changed_state {
         None => job.state.clone(),
         Some(Ok(after)) => after,
         // A runner would release the job after this state conflict, and every attempt would end the same way.
         Some(Err(conflict)) => {
-            end = RunEnd::Released(conflict);
+            end = SandboxOutcome::Released(conflict);
             job.state.clone()
         }
     };
 
     let mut result = None;
-    if let RunEnd::Completed(bytes) = &end {
+    if let SandboxOutcome::Completed(bytes) = &end {
         result = (!bytes.is_empty()).then(|| bytes.clone());
         children.extend(effects.children);
     }
 
-    let policy = Attempt {
+    let policy = AttemptPolicy {
         number: job.attempt,
-        max: max_attempts,
+        max_attempts,
         backoff: handler.backoff,
         keep_results: handler.keep_results,
     };
-    let scrub = log.scrub();
+    let scrub = log.scrubber();
     let requests = answers
         .map(|answers| answers.requests())
         .unwrap_or_default();
 
-    Ok(Trial {
+    Ok(TrialRunResult {
         handler: Arc::clone(handler),
         attempt: (job.attempt, max_attempts),
-        outcome: outcome_of(end, policy, || NO_JITTER),
+        outcome: decide_outcome(end, policy, || NO_JITTER),
         result,
         log: log.text(),
         duration,
@@ -252,33 +260,33 @@ pub async fn run(
         state_after,
         requests: requests
             .iter()
-            .map(|request| scrub.marked(request))
+            .map(|request| scrub.redacted(request))
             .collect(),
         statements: statements
             .iter()
-            .map(|text| one_line(&scrub.marked(text)))
+            .map(|text| collapse_whitespace(&scrub.redacted(text)))
             .collect(),
         steps: steps
             .into_iter()
-            .map(|step| (scrub.marked(&words(&step)), step))
+            .map(|step| (scrub.redacted(&step_label(&step)), step))
             .collect(),
         progress: services.progress(),
         scrub,
     })
 }
 
-fn offer(
+fn host_access(
     handler: &Handler,
-    services: &Arc<LocalServices>,
-    answers: Option<&Arc<Answers>>,
-    databases: &Arc<TrialDatabases>,
+    services: &Arc<TrialHostServices>,
+    answers: Option<&Arc<MockHttpResponder>>,
+    databases: &Arc<TrialSqlExecutor>,
 ) -> HostAccess {
     HostAccess {
         grants: Arc::clone(&handler.grants),
         services: Some(Arc::clone(services) as Arc<dyn hourhand_sandbox::HostServices>),
-        http_answers: answers
-            .map(|answers| Arc::clone(answers) as Arc<dyn hourhand_sandbox::HttpAnswers>),
-        sql: Some(Arc::<TrialDatabases>::clone(databases)),
+        http_mock: answers
+            .map(|answers| Arc::clone(answers) as Arc<dyn hourhand_sandbox::HttpMock>),
+        sql: Some(Arc::<TrialSqlExecutor>::clone(databases)),
         recorder: None,
     }
 }
@@ -310,7 +318,7 @@ fn guest_job(
         meta: job.meta.clone(),
         facts: vec![backoff_fact(&handler.backoff, job.attempt, 0.0)],
         payload: job.payload.clone(),
-        steps: handler.steps.then(|| RunSteps {
+        steps: handler.has_steps.then(|| RunSteps {
             key: job.id.to_string(),
             done: done.into(),
             has_expired: false,

@@ -18,7 +18,7 @@ pub(crate) async fn confirm(
         )));
     }
 
-    if agrees(&question().await?) {
+    if ask_yes_no(&question().await?) {
         Ok(())
     } else {
         Err(ActionError::failed("nothing was deleted"))
@@ -26,7 +26,7 @@ pub(crate) async fn confirm(
 }
 
 /// Prints a question, and returns whether the answer is yes. Blocking.
-pub fn agrees(question: &str) -> bool {
+pub fn ask_yes_no(question: &str) -> bool {
     let mut stderr = std::io::stderr();
     let asked = stderr
         .write_all(question.as_bytes())

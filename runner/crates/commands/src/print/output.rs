@@ -11,7 +11,7 @@ use std::io::{self, BufWriter, IsTerminal, Write};
 use std::os::fd::AsRawFd;
 
 use hourhand_admin::operate::exit::ActionError;
-use hourhand_config::store::redacted;
+use hourhand_config::store::redact_url;
 use hourhand_telemetry::logging;
 use hourhand_util::terminal::{escaped, escaped_json};
 use serde::Serialize;
@@ -23,18 +23,18 @@ const COLUMNS_MIN: u16 = 20;
 const BUFFER_BYTES: usize = 64 << 10;
 
 /// The answer of a command, on its way to stdout.
-pub struct Out {
-    answer: Box<dyn Write + Send>,
+pub struct CommandOutput {
+    writer: Box<dyn Write + Send>,
     /// The first error in writing.
-    broken: Option<io::Error>,
+    write_error: Option<io::Error>,
     json: bool,
     /// Width of the terminal; `None` for a pipe or a file.
     columns: Option<usize>,
     /// The file descriptor to poll for a closed reader.
-    watched: Option<i32>,
+    polled_fd: Option<i32>,
 }
 
-impl Out {
+impl CommandOutput {
     /// Writes to stdout.
     pub fn stdout(json: bool) -> Self {
         let stdout = io::stdout();
@@ -44,21 +44,21 @@ impl Out {
         // stdout itself would write line by line.
         let answer = Box::new(BufWriter::with_capacity(BUFFER_BYTES, stdout));
         Self {
-            answer,
-            broken: None,
+            writer: answer,
+            write_error: None,
             json,
             columns,
-            watched,
+            polled_fd: watched,
         }
     }
 
     /// Whether the answer is JSON.
-    pub fn json(&self) -> bool {
+    pub fn is_json(&self) -> bool {
         self.json
     }
 
     /// Width of the terminal; `None` for a pipe or a file.
-    pub(crate) fn columns(&self) -> Option<usize> {
+    pub(crate) fn terminal_width(&self) -> Option<usize> {
         self.columns
     }
 
@@ -80,10 +80,10 @@ impl Out {
 
     /// Writes bytes unless an earlier write has failed, and keeps the first error.
     fn write_raw(&mut self, bytes: &[u8]) {
-        if self.broken.is_none()
-            && let Err(error) = self.answer.write_all(bytes)
+        if self.write_error.is_none()
+            && let Err(error) = self.writer.write_all(bytes)
         {
-            self.broken = Some(error);
+            self.write_error = Some(error);
         }
     }
 
@@ -109,17 +109,17 @@ impl Out {
     }
 
     /// Writes a value as one line of JSON.
-    pub fn value(&mut self, value: &impl Serialize) {
+    pub fn json_line(&mut self, value: &impl Serialize) {
         match serde_json::to_string(value) {
             Ok(text) => self.line(&text),
-            Err(error) => self.broken = Some(error.into()),
+            Err(error) => self.write_error = Some(error.into()),
         }
     }
 
     /// Writes an answer: `value` as one line of JSON, or else `text` as a line.
-    pub fn answer(&mut self, value: &impl Serialize, text: &str) {
+    pub fn json_or_text(&mut self, value: &impl Serialize, text: &str) {
         if self.json {
-            self.value(value)
+            self.json_line(value)
         } else {
             self.line(text)
         }
@@ -127,16 +127,16 @@ impl Out {
 
     /// Flushes what was written so far.
     pub fn flush(&mut self) {
-        if self.broken.is_none()
-            && let Err(error) = self.answer.flush()
+        if self.write_error.is_none()
+            && let Err(error) = self.writer.flush()
         {
-            self.broken = Some(error);
+            self.write_error = Some(error);
         }
     }
 
     /// Whether stdout has failed or its reader has closed it, so that a long command may stop.
     pub(crate) fn is_closed(&self) -> bool {
-        self.broken.is_some() || self.watched.is_some_and(has_no_reader)
+        self.write_error.is_some() || self.polled_fd.is_some_and(has_no_reader)
     }
 
     /// Flushes the rest.
@@ -145,7 +145,7 @@ impl Out {
     /// When the answer could not be written. A broken pipe is no error.
     pub fn finish(&mut self) -> Result<(), ActionError> {
         self.flush();
-        match self.broken.take() {
+        match self.write_error.take() {
             Some(error) if error.kind() != io::ErrorKind::BrokenPipe => Err(ActionError::failed(
                 format!("cannot write the answer: {error}"),
             )),
@@ -175,12 +175,12 @@ fn has_no_reader(fd: i32) -> bool {
 }
 
 /// Writes a line to stderr. A closed stderr is no error.
-pub fn note(text: &str) {
+pub fn print_note(text: &str) {
     let _ = writeln!(io::stderr().lock(), "{}", escaped(text));
 }
 
 /// Prints help, or what is wrong with `args`. A closed output is no error.
-pub fn explain(message: &clap::Error, args: &[OsString]) {
+pub fn print_clap_message(message: &clap::Error, args: &[OsString]) {
     let is_unsafe = |arg: &OsString| matches!(escaped(&arg.to_string_lossy()), Cow::Owned(_));
     let urls: Vec<&str> = args
         .iter()
@@ -198,13 +198,13 @@ pub fn explain(message: &clap::Error, args: &[OsString]) {
     // too, and are left out.
     let mut text = message.render().to_string();
     for url in urls {
-        text = text.replace(url, &redacted(url));
+        text = text.replace(url, &redact_url(url));
     }
     let _ = io::stderr().lock().write_all(escaped(&text).as_bytes());
 }
 
 /// Prints an error to stderr, with `error:` before each line.
-pub fn complain(error: &ActionError) {
+pub fn print_error(error: &ActionError) {
     let text: String = error
         .message
         .lines()
@@ -217,7 +217,7 @@ pub fn complain(error: &ActionError) {
 }
 
 /// `text` with all control characters escaped, so that it stays on one line.
-pub fn plain(text: &str) -> String {
+pub fn escape_line(text: &str) -> String {
     escaped(text).replace('\n', "\\n").replace('\t', "\\t")
 }
 
@@ -229,9 +229,9 @@ pub(crate) mod tests {
 
     /// An answer that a test can read.
     #[derive(Clone, Default)]
-    pub(crate) struct Captured(Arc<Mutex<Vec<u8>>>);
+    pub(crate) struct CapturedOutput(Arc<Mutex<Vec<u8>>>);
 
-    impl Captured {
+    impl CapturedOutput {
         pub(crate) fn text(&self) -> String {
             String::from_utf8(self.bytes()).expect("UTF-8")
         }
@@ -241,7 +241,7 @@ pub(crate) mod tests {
         }
     }
 
-    impl Write for Captured {
+    impl Write for CapturedOutput {
         fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
             self.0
                 .lock()
@@ -255,23 +255,23 @@ pub(crate) mod tests {
         }
     }
 
-    pub(crate) fn captured(json: bool, columns: Option<usize>) -> (Out, Captured) {
-        let captured = Captured::default();
+    pub(crate) fn captured(json: bool, columns: Option<usize>) -> (CommandOutput, CapturedOutput) {
+        let captured = CapturedOutput::default();
         (
-            Out {
-                answer: Box::new(captured.clone()),
-                broken: None,
+            CommandOutput {
+                writer: Box::new(captured.clone()),
+                write_error: None,
                 json,
                 columns,
-                watched: None,
+                polled_fd: None,
             },
             captured,
         )
     }
 
-    struct Failing(io::ErrorKind, usize);
+    struct FailingWriter(io::ErrorKind, usize);
 
-    impl Write for Failing {
+    impl Write for FailingWriter {
         fn write(&mut self, _: &[u8]) -> io::Result<usize> {
             self.1 += 1;
             assert!(self.1 == 1, "written to after it broke");
@@ -284,17 +284,17 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn a_reader_that_goes_away_is_no_error_and_a_full_disk_is() {
+    fn a_broken_pipe_is_no_error_but_a_full_disk_is() {
         for (kind, fine) in [
             (io::ErrorKind::BrokenPipe, true),
             (io::ErrorKind::StorageFull, false),
         ] {
-            let mut out = Out {
-                answer: Box::new(Failing(kind, 0)),
-                broken: None,
+            let mut out = CommandOutput {
+                writer: Box::new(FailingWriter(kind, 0)),
+                write_error: None,
                 json: false,
                 columns: None,
-                watched: None,
+                polled_fd: None,
             };
             out.line("a");
             assert!(out.is_closed());
@@ -313,12 +313,15 @@ pub(crate) mod tests {
         terminal.bytes(bytes);
         assert_eq!(seen.text(), "\\u{1b}[2J\u{fffd}\\r\n");
         let (mut terminal, seen) = captured(true, Some(80));
-        terminal.value(&"\u{9b}2J\u{1b}");
+        terminal.json_line(&"\u{9b}2J\u{1b}");
         assert_eq!(seen.text(), "\"\\u009b2J\\u001b\"\n");
     }
 
     #[test]
     fn control_characters_are_escaped() {
-        assert_eq!(plain("a\u{1b}[2Jé\n\t\u{9b}"), "a\\u{1b}[2Jé\\n\\t\\u{9b}");
+        assert_eq!(
+            escape_line("a\u{1b}[2Jé\n\t\u{9b}"),
+            "a\\u{1b}[2Jé\\n\\t\\u{9b}"
+        );
     }
 }

@@ -1,23 +1,23 @@
 //! The list of problems, as `stats` and the doctor show it.
 
-use hourhand_monitor::snapshot::retries::Retrying;
-use hourhand_monitor::verdict::{Problem, Verdict};
+use hourhand_monitor::snapshot::retries::RetryingJobCount;
+use hourhand_monitor::verdict::{FleetHealthVerdict, FleetProblem};
 use serde::Serialize;
 
-use super::output::{Out, plain};
+use super::output::{CommandOutput, escape_line};
 
 /// The JSON keys that `stats` and `doctor` share.
 #[derive(Debug, Default, Serialize)]
 pub(crate) struct ProblemsOut {
-    pub(crate) problems: Vec<Problem>,
+    pub(crate) problems: Vec<FleetProblem>,
     /// How many problems were left out of the list.
     more_problems: usize,
-    pub(crate) retrying: Retrying,
+    pub(crate) retrying: RetryingJobCount,
 }
 
 impl ProblemsOut {
-    pub(crate) fn new(verdict: &Verdict) -> Self {
-        let problems = verdict.shown().to_vec();
+    pub(crate) fn new(verdict: &FleetHealthVerdict) -> Self {
+        let problems = verdict.worst_problems().to_vec();
         Self {
             more_problems: verdict.problems.len() - problems.len(),
             problems,
@@ -25,17 +25,17 @@ impl ProblemsOut {
         }
     }
 
-    pub(crate) fn print(&self, out: &mut Out) {
+    pub(crate) fn print(&self, out: &mut CommandOutput) {
         for problem in &self.problems {
             out.line(&format!(
                 "{}: {}",
                 problem.state.as_str(),
-                plain(&problem.text())
+                escape_line(&problem.text())
             ));
             if let Some(error) = &problem.commonest_error {
-                out.line(&format!("  commonest error: {}", plain(error)));
+                out.line(&format!("  commonest error: {}", escape_line(error)));
             }
-            out.line(&format!("  next step: {}", plain(&problem.next_step)));
+            out.line(&format!("  next step: {}", escape_line(&problem.next_step)));
         }
 
         if self.more_problems > 0 {

@@ -1,28 +1,28 @@
 //! Jobs as text: a row of a list, all details, or the outcome in one line.
 
-use hourhand_admin::json::job_out::{duration_us, finished_us, ms_of_us};
-use hourhand_admin::json::step_out::StepOut;
-use hourhand_admin::json::waits_out::WaitOut;
-use hourhand_admin::operate::steps::advice;
+use hourhand_admin::json::job_out::{duration_us, finished_us, micros_to_millis};
+use hourhand_admin::json::step_out::RunStepOut;
+use hourhand_admin::json::waits_out::WaitReasonOut;
+use hourhand_admin::operate::steps::retry_or_reschedule_advice;
 use hourhand_core::job::facts::MAY_HAVE_WORKED;
-use hourhand_core::job::{JobView, Key, State};
+use hourhand_core::job::{ConcurrencyKey, JobState, JobView};
 use hourhand_core::steps::history::event_word;
 use hourhand_util::units::rfc3339;
 
-use super::output::{Out, plain};
-use super::table::Table;
+use super::output::{CommandOutput, escape_line};
+use super::table::TextTable;
 
 /// Maximum number of characters shown of a payload or a result; `--json` prints all.
 const TEXT_SHOWN_MAX: usize = 400;
 
 /// An empty table for jobs.
-pub(crate) fn job_table() -> Table {
-    Table::new(&["id", "kind", "queue", "state", "attempt", "due", "error"])
+pub(crate) fn job_table() -> TextTable {
+    TextTable::new(&["id", "kind", "queue", "state", "attempt", "due", "error"])
 }
 
 /// Adds a job to a table of jobs.
-pub(crate) fn job_row(table: &mut Table, view: &JobView) {
-    table.row([
+pub(crate) fn add_job_row(table: &mut TextTable, view: &JobView) {
+    table.add_row([
         view.job.id.to_string(),
         view.job.kind.to_string(),
         view.job.queue.to_string(),
@@ -39,18 +39,18 @@ pub(crate) fn job_row(table: &mut Table, view: &JobView) {
 /// How a job ended: `completed in 3.1 ms, 0.4 ms late`, `dead: timeout: ... (attempt 5 of 5)`.
 pub(crate) fn outcome_line(view: &JobView) -> String {
     let mut line = view.state.to_string();
-    if view.state == State::Completed {
+    if view.state == JobState::Completed {
         if let Some(us) = duration_us(view) {
-            line += &format!(" in {} ms", ms_of_us(us));
+            line += &format!(" in {} ms", micros_to_millis(us));
         }
         if let Some(us) = view.lateness_us {
-            line += &format!(", {} ms late", ms_of_us(us));
+            line += &format!(", {} ms late", micros_to_millis(us));
         }
         return line;
     }
 
     if let Some(error) = &view.error {
-        line += &format!(": {}: {}", error.reason, plain(&error.message));
+        line += &format!(": {}: {}", error.reason, escape_line(&error.message));
     }
     line + &format!(" (attempt {} of {})", view.attempt, view.max_attempts)
 }
@@ -65,7 +65,13 @@ pub(crate) fn completion_note(view: &JobView) -> Option<&str> {
 }
 
 /// Writes all details of a job. `now_ms` is the store's clock.
-pub fn job(out: &mut Out, view: &JobView, waits: &[WaitOut], steps: &[StepOut], now_ms: u64) {
+pub fn print_job_details(
+    out: &mut CommandOutput,
+    view: &JobView,
+    waits: &[WaitReasonOut],
+    steps: &[RunStepOut],
+    now_ms: u64,
+) {
     let mut fields = summary_fields(view);
     fields.extend(timing_fields(view, waits, now_ms));
     fields.extend(attempt_fields(view, steps));
@@ -76,7 +82,7 @@ pub fn job(out: &mut Out, view: &JobView, waits: &[WaitOut], steps: &[StepOut], 
         out.line("");
         step_table(steps).print(out, "");
     }
-    history(out, view);
+    print_history(out, view);
 }
 
 /// The label and value of each line of a job's details.
@@ -101,28 +107,36 @@ fn summary_fields(view: &JobView) -> JobDetailFields {
     fields
 }
 
-fn timing_fields(view: &JobView, waits: &[WaitOut], now_ms: u64) -> JobDetailFields {
+fn timing_fields(view: &JobView, waits: &[WaitReasonOut], now_ms: u64) -> JobDetailFields {
     let job = &view.job;
-    let timestamp = |ms: u64| format!("{} ({})", rfc3339(ms), relative(ms, now_ms));
-    let duration = |us: u64| format!("{} ms", ms_of_us(us));
+    let timestamp = |ms: u64| format!("{} ({})", rfc3339(ms), relative_time(ms, now_ms));
+    let duration = |us: u64| format!("{} ms", micros_to_millis(us));
 
-    let enqueued = format!("{} by {}", timestamp(job.enqueued_ms), plain(&job.source));
+    let enqueued = format!(
+        "{} by {}",
+        timestamp(job.enqueued_ms),
+        escape_line(&job.source)
+    );
     let mut fields = vec![("enqueued", enqueued), ("due", timestamp(view.due_ms))];
     fields.extend(job.deadline_ms().map(|ms| ("deadline", timestamp(ms))));
     fields.extend(job.expires_ms().map(|ms| ("expires", timestamp(ms))));
 
-    if let Some(Key::Ordering(key)) = job.key()
+    if let Some(ConcurrencyKey::Ordering(key)) = job.key()
         && !view.state.is_finished()
     {
         fields.push((
             "order",
             format!(
                 "by key {}, so no limit in [fleet.key] applies to this job",
-                plain(key)
+                escape_line(key)
             ),
         ));
     }
-    fields.extend(waits.iter().map(|wait| ("waits for", plain(&wait.message))));
+    fields.extend(
+        waits
+            .iter()
+            .map(|wait| ("waits for", escape_line(&wait.message))),
+    );
 
     if let Some(us) = view.started_us {
         fields.push(("started", timestamp(us / 1_000)));
@@ -143,7 +157,7 @@ fn timing_fields(view: &JobView, waits: &[WaitOut], now_ms: u64) -> JobDetailFie
 }
 
 /// Where the job ran, with its error, warnings and progress.
-fn attempt_fields(view: &JobView, steps: &[StepOut]) -> JobDetailFields {
+fn attempt_fields(view: &JobView, steps: &[RunStepOut]) -> JobDetailFields {
     let mut fields = Vec::new();
     for (name, text) in [
         ("runner", &view.runner),
@@ -151,13 +165,13 @@ fn attempt_fields(view: &JobView, steps: &[StepOut]) -> JobDetailFields {
         ("traceparent", &view.job.traceparent),
     ] {
         if let Some(text) = text {
-            fields.push((name, plain(text)));
+            fields.push((name, escape_line(text)));
         }
     }
 
     if let Some(error) = &view.error {
         let at = rfc3339(error.at_us / 1_000);
-        let message = plain(&error.message);
+        let message = escape_line(&error.message);
         fields.push((
             "error",
             format!(
@@ -170,21 +184,21 @@ fn attempt_fields(view: &JobView, steps: &[StepOut]) -> JobDetailFields {
         fields.push(("warnings", format!("{count}: see `hourhand job logs`")));
     }
     for warning in steps.iter().flat_map(|step| &step.warnings) {
-        fields.push(("warning", plain(warning)));
+        fields.push(("warning", escape_line(warning)));
     }
 
     if view.may_have_worked() {
         fields.push(("note", MAY_HAVE_WORKED.to_owned()));
     }
-    if let Some(text) = advice(steps)
+    if let Some(text) = retry_or_reschedule_advice(steps)
         && view.state.is_finished()
     {
-        fields.push(("note", plain(&text)));
+        fields.push(("note", escape_line(&text)));
     }
 
     if let Some(progress) = &view.progress {
         let at = rfc3339(progress.at_us / 1_000);
-        let message = plain(&progress.message);
+        let message = escape_line(&progress.message);
         let suffix = if message.is_empty() {
             String::new()
         } else {
@@ -201,17 +215,20 @@ fn attempt_fields(view: &JobView, steps: &[StepOut]) -> JobDetailFields {
 fn data_fields(view: &JobView) -> JobDetailFields {
     let mut fields = Vec::new();
     for (key, value) in view.job.shown_meta() {
-        fields.push(("meta", format!("{}={}", plain(key), plain(value))));
+        fields.push((
+            "meta",
+            format!("{}={}", escape_line(key), escape_line(value)),
+        ));
     }
-    fields.push(("payload", bytes_shown(&view.job.payload)));
+    fields.push(("payload", preview_bytes(&view.job.payload)));
     if let Some(result) = &view.result {
-        fields.push(("result", bytes_shown(result)));
+        fields.push(("result", preview_bytes(result)));
     }
     fields
 }
 
-fn step_table(steps: &[StepOut]) -> Table {
-    let mut table = Table::new(&[
+fn step_table(steps: &[RunStepOut]) -> TextTable {
+    let mut table = TextTable::new(&[
         "#", "step", "state", "started", "duration", "attempts", "value",
     ]);
     for step in steps {
@@ -219,7 +236,7 @@ fn step_table(steps: &[StepOut]) -> Table {
         let value = step.value_text();
         let result = step.error.as_ref().or(value.as_ref()).unwrap_or(&children);
 
-        table.row([
+        table.add_row([
             step.number.to_string(),
             step.title(),
             step.state.to_owned(),
@@ -228,25 +245,25 @@ fn step_table(steps: &[StepOut]) -> Table {
                 .map(|ms| format!("{ms} ms"))
                 .unwrap_or_default(),
             step.attempts.to_string(),
-            bytes_shown(result.as_bytes()),
+            preview_bytes(result.as_bytes()),
         ]);
     }
     table
 }
 
-fn history(out: &mut Out, view: &JobView) {
+fn print_history(out: &mut CommandOutput, view: &JobView) {
     if view.history.is_empty() {
         return;
     }
 
-    let mut table = Table::new(&["at", "event", "attempt", "runner", "handler", "why"]);
+    let mut table = TextTable::new(&["at", "event", "attempt", "runner", "handler", "why"]);
     for event in &view.history {
         let details = match (event.reason, &event.message) {
             (Some(reason), Some(message)) => format!("{reason}: {message}"),
             (Some(reason), None) => reason.to_string(),
             (None, message) => message.clone().unwrap_or_default(),
         };
-        table.row([
+        table.add_row([
             rfc3339(event.at_us / 1_000),
             event_word(event).to_owned(),
             event.attempt.to_string(),
@@ -260,22 +277,22 @@ fn history(out: &mut Out, view: &JobView) {
 }
 
 /// Bytes as text, cut after [`TEXT_SHOWN_MAX`] characters.
-pub(crate) fn bytes_shown(bytes: &[u8]) -> String {
+pub(crate) fn preview_bytes(bytes: &[u8]) -> String {
     let count = bytes.len();
     match std::str::from_utf8(bytes) {
         Err(_) => format!("({count} bytes that are not text: --json prints them)"),
         Ok(text) => match text.char_indices().nth(TEXT_SHOWN_MAX) {
             Some((end, _)) => format!(
                 "{}... ({count} bytes: --json prints all)",
-                plain(&text[..end])
+                escape_line(&text[..end])
             ),
-            None => plain(text),
+            None => escape_line(text),
         },
     }
 }
 
 /// The distance of `ms` from `now_ms` in its largest unit: `in 3m`, `2h ago`, `now`.
-pub(crate) fn relative(ms: u64, now_ms: u64) -> String {
+pub(crate) fn relative_time(ms: u64, now_ms: u64) -> String {
     let seconds = ms.abs_diff(now_ms) / 1_000;
     let (number, unit) = match seconds {
         0 => return "now".to_owned(),
@@ -295,8 +312,8 @@ pub(crate) fn relative(ms: u64, now_ms: u64) -> String {
 #[cfg(test)]
 mod tests {
     use bytes::Bytes;
-    use hourhand_core::effects::ProgressSeen;
-    use hourhand_fleet::samples::sample;
+    use hourhand_core::effects::StoredProgress;
+    use hourhand_fleet::samples::dead_job;
 
     use super::*;
     use crate::print::output::tests::captured;
@@ -304,20 +321,20 @@ mod tests {
     #[test]
     fn everything_about_a_job_is_shown() {
         let (mut out, captured) = captured(false, None);
-        let mut view = sample();
+        let mut view = dead_job();
         view.job.payload = Bytes::from_static(b"{\"a\": \"\x1b[2J\"}");
         view.result = Some(Bytes::from_static(b"\xff"));
-        view.progress = Some(ProgressSeen {
+        view.progress = Some(StoredProgress {
             percent: 40,
             message: "2 of 5\n".to_owned(),
             attempt: 2,
             at_us: 1_796_115_601_002_000,
         });
-        let waits = [WaitOut {
-            reason: hourhand_fleet::delay::Delay::NoRunner,
+        let waits = [WaitReasonOut {
+            reason: hourhand_fleet::delay::DelayCause::NoRunner,
             message: "a runner: none is live".to_owned(),
         }];
-        job(&mut out, &view, &waits, &[], view.due_ms + 60_000);
+        print_job_details(&mut out, &view, &waits, &[], view.due_ms + 60_000);
         let text = captured.text();
         for part in [
             "id          order 7\n",
@@ -340,15 +357,15 @@ mod tests {
 
     #[test]
     fn an_outcome_is_one_line() {
-        let mut view = sample();
+        let mut view = dead_job();
         assert_eq!(
             outcome_line(&view),
             "dead: panic: bad id 7 (attempt 2 of 2)"
         );
-        view.state = State::Completed;
+        view.state = JobState::Completed;
         view.error = None;
         assert_eq!(outcome_line(&view), "completed in 2.066 ms, 1.234 ms late");
-        view.state = State::Cancelled;
+        view.state = JobState::Cancelled;
         assert_eq!(outcome_line(&view), "cancelled (attempt 2 of 2)");
     }
 
@@ -361,7 +378,7 @@ mod tests {
             (1_007_200_000, "in 2h"),
             (827_200_000, "2d ago"),
         ] {
-            assert_eq!(relative(ms, 1_000_000_000), text);
+            assert_eq!(relative_time(ms, 1_000_000_000), text);
         }
     }
 }

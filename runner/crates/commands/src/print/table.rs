@@ -3,9 +3,9 @@
 //! If a table is too wide for the terminal, its longest cells are cut. If that is not enough, each row becomes a block
 //! of `name: value` lines. In a pipe nothing is cut.
 
-use super::output::{Out, note, plain};
+use super::output::{CommandOutput, escape_line, print_note};
 
-/// The default of [`Table::column_min`].
+/// The default of [`TextTable::column_min`].
 const COLUMN_MIN: usize = 10;
 /// Spaces between two columns.
 const GAP: usize = 2;
@@ -14,14 +14,14 @@ const ELLIPSIS: &str = "..";
 
 /// Rows under a header.
 #[derive(Debug)]
-pub struct Table {
+pub struct TextTable {
     header: Vec<&'static str>,
     rows: Vec<Vec<String>>,
     /// Columns are not cut below this width.
     column_min: usize,
 }
 
-impl Table {
+impl TextTable {
     /// A table with these columns.
     pub fn new(header: &[&'static str]) -> Self {
         Self {
@@ -32,7 +32,7 @@ impl Table {
     }
 
     /// Cuts no cell, for texts that users pass to another command.
-    pub fn uncut(self) -> Self {
+    pub fn without_truncation(self) -> Self {
         Self {
             column_min: usize::MAX,
             ..self
@@ -40,56 +40,56 @@ impl Table {
     }
 
     /// Adds a row, with a cell for each column.
-    pub fn row(&mut self, cells: impl IntoIterator<Item = impl AsRef<str>>) {
-        let cells: Vec<String> = cells.into_iter().map(|c| plain(c.as_ref())).collect();
+    pub fn add_row(&mut self, cells: impl IntoIterator<Item = impl AsRef<str>>) {
+        let cells: Vec<String> = cells.into_iter().map(|c| escape_line(c.as_ref())).collect();
         debug_assert_eq!(cells.len(), self.header.len());
         self.rows.push(cells);
     }
 
     /// Writes the table, or the note `empty` to stderr if it has no rows.
-    pub fn print(&self, out: &mut Out, empty: &str) {
+    pub fn print(&self, out: &mut CommandOutput, empty: &str) {
         if self.rows.is_empty() {
-            note(empty);
+            print_note(empty);
             return;
         }
-        for line in self.lines(out.columns()) {
+        for line in self.render(out.terminal_width()) {
             out.line(&line);
         }
     }
 
     /// Writes the table as one page of a list, and the cursor of the next page to stderr.
-    pub(crate) fn print_page(&self, out: &mut Out, empty: &str, cursor: Option<String>) {
+    pub(crate) fn print_page(&self, out: &mut CommandOutput, empty: &str, cursor: Option<String>) {
         self.print(out, empty);
         out.flush();
         if let Some(cursor) = cursor
             && !out.is_closed()
         {
-            note(&format!("there may be more: --cursor {cursor}"));
+            print_note(&format!("there may be more: --cursor {cursor}"));
         }
     }
 
-    fn lines(&self, columns: Option<usize>) -> Vec<String> {
+    fn render(&self, columns: Option<usize>) -> Vec<String> {
         let mut widths: Vec<usize> = self.header.iter().map(|h| h.len()).collect();
         for row in &self.rows {
             for (width, cell) in widths.iter_mut().zip(row) {
-                *width = (*width).max(width_of(cell));
+                *width = (*width).max(display_width(cell));
             }
         }
 
         if let Some(columns) = columns
-            && !fit(&mut widths, columns, self.column_min)
+            && !shrink_to_fit(&mut widths, columns, self.column_min)
         {
-            return self.blocks();
+            return self.render_as_blocks();
         }
 
         let header: Vec<String> = self.header.iter().map(|h| h.to_uppercase()).collect();
         std::iter::once(&header)
             .chain(&self.rows)
-            .map(|cells| aligned(cells, &widths))
+            .map(|cells| align_row(cells, &widths))
             .collect()
     }
 
-    fn blocks(&self) -> Vec<String> {
+    fn render_as_blocks(&self) -> Vec<String> {
         let label_width = self.header.iter().map(|h| h.len()).max().unwrap_or(0) + 1;
         let mut lines = Vec::new();
         for (index, row) in self.rows.iter().enumerate() {
@@ -107,7 +107,7 @@ impl Table {
 }
 
 /// Cuts the widest columns until all fit into `columns`. False if they cannot fit.
-fn fit(widths: &mut [usize], columns: usize, column_min: usize) -> bool {
+fn shrink_to_fit(widths: &mut [usize], columns: usize, column_min: usize) -> bool {
     let gaps = GAP * widths.len().saturating_sub(1);
     loop {
         let total: usize = widths.iter().sum::<usize>() + gaps;
@@ -126,27 +126,27 @@ fn fit(widths: &mut [usize], columns: usize, column_min: usize) -> bool {
     }
 }
 
-fn aligned(cells: &[String], widths: &[usize]) -> String {
+fn align_row(cells: &[String], widths: &[usize]) -> String {
     let mut line = String::new();
     for (cell, width) in cells.iter().zip(widths) {
-        let cell = cut(cell, *width);
+        let cell = truncate(cell, *width);
         line.push_str(&cell);
-        line.extend(std::iter::repeat_n(' ', width - width_of(&cell) + GAP));
+        line.extend(std::iter::repeat_n(' ', width - display_width(&cell) + GAP));
     }
     line.truncate(line.trim_end().len());
     line
 }
 
 /// `text` in at most `width` columns, with `..` where it was cut.
-fn cut(text: &str, width: usize) -> String {
-    if width_of(text) <= width {
+fn truncate(text: &str, width: usize) -> String {
+    if display_width(text) <= width {
         return text.to_owned();
     }
 
     let mut kept = String::new();
     for c in text.chars() {
-        let char_width = width_of(c.encode_utf8(&mut [0; 4]));
-        if width_of(&kept) + char_width + ELLIPSIS.len() > width {
+        let char_width = display_width(c.encode_utf8(&mut [0; 4]));
+        if display_width(&kept) + char_width + ELLIPSIS.len() > width {
             break;
         }
         kept.push(c);
@@ -154,7 +154,7 @@ fn cut(text: &str, width: usize) -> String {
     kept + ELLIPSIS
 }
 
-fn width_of(text: &str) -> usize {
+fn display_width(text: &str) -> usize {
     unicode_width::UnicodeWidthStr::width(text)
 }
 
@@ -162,16 +162,16 @@ fn width_of(text: &str) -> usize {
 mod tests {
     use super::*;
 
-    fn table() -> Table {
-        let mut table = Table::new(&["id", "state", "error"]);
-        table.row(["1-abcde", "dead", &"a long message ".repeat(10)]);
-        table.row(["order 7 界", "scheduled", ""]);
+    fn table() -> TextTable {
+        let mut table = TextTable::new(&["id", "state", "error"]);
+        table.add_row(["1-abcde", "dead", &"a long message ".repeat(10)]);
+        table.add_row(["order 7 界", "scheduled", ""]);
         table
     }
 
     #[test]
     fn in_a_pipe_nothing_is_cut() {
-        let lines = table().lines(None);
+        let lines = table().render(None);
         assert_eq!(lines[0], "ID          STATE      ERROR");
         assert!(lines[1].starts_with("1-abcde     dead       a long message"));
         assert!(lines[1].ends_with("a long message"));
@@ -181,26 +181,26 @@ mod tests {
     #[test]
     fn a_terminal_is_never_overrun_from_40_to_200_columns() {
         for columns in 40..200 {
-            for line in table().lines(Some(columns)) {
-                assert!(width_of(&line) <= columns, "{columns}: {line}");
+            for line in table().render(Some(columns)) {
+                assert!(display_width(&line) <= columns, "{columns}: {line}");
             }
         }
-        let lines = table().lines(Some(40));
+        let lines = table().render(Some(40));
         assert!(lines[1].ends_with(".."), "{}", lines[1]);
         assert_eq!(lines[0].find("STATE"), lines[1].find("dead"), "aligned");
     }
 
     #[test]
     fn rows_that_cannot_fit_become_blocks() {
-        let lines = table().lines(Some(20));
+        let lines = table().render(Some(20));
         assert_eq!(lines[..2], ["id:    1-abcde", "state: dead"]);
         assert_eq!(lines[3], "");
     }
 
     #[test]
     fn a_cell_stays_on_its_line() {
-        let mut table = Table::new(&["a"]);
-        table.row(["x\ny\u{1b}[31m"]);
-        assert_eq!(table.lines(None)[1], "x\\ny\\u{1b}[31m");
+        let mut table = TextTable::new(&["a"]);
+        table.add_row(["x\ny\u{1b}[31m"]);
+        assert_eq!(table.render(None)[1], "x\\ny\\u{1b}[31m");
     }
 }

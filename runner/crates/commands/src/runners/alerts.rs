@@ -3,11 +3,11 @@
 use clap::Subcommand;
 use hourhand_admin::operate::exit::{ActionError, ExitCode};
 use hourhand_config::AlertSettings;
-use hourhand_monitor::alerts::{self, Answer};
+use hourhand_monitor::alerts::{self, WebhookCallOutcome};
 use serde_json::json;
 
-use crate::context::Context;
-use crate::print::output::note;
+use crate::context::CommandContext;
+use crate::print::output::print_note;
 
 /// Commands of `alerts`.
 #[derive(Debug, Subcommand)]
@@ -20,7 +20,7 @@ pub enum AlertsCommand {
 
 /// Runs `alerts`.
 pub async fn run(
-    context: &mut Context,
+    context: &mut CommandContext,
     AlertsCommand::Test: &AlertsCommand,
 ) -> Result<ExitCode, ActionError> {
     let AlertSettings {
@@ -35,7 +35,7 @@ pub async fn run(
         ));
     };
     if after.is_none() {
-        note("warning: alert_after is off, so a runner with these settings sends no alerts");
+        print_note("warning: alert_after is off, so a runner with these settings sends no alerts");
     }
 
     let has_proxy_variable = ["HTTPS_PROXY", "https_proxy"]
@@ -43,15 +43,15 @@ pub async fn run(
         .any(|name| std::env::var_os(name).is_some());
     let ignores_proxy = has_proxy_variable && proxy.is_none();
     let format = webhook.format.as_str();
-    let Answer {
+    let WebhookCallOutcome {
         status,
-        answer,
+        body: answer,
         error,
         ..
-    } = alerts::test(name, webhooks, proxy).await;
+    } = alerts::send_test_alert(name, webhooks, proxy).await;
 
-    if context.out.json() {
-        context.out.value(&json!({
+    if context.out.is_json() {
+        context.out.json_line(&json!({
             "format": format,
             "accepted": error.is_none(),
             "status": status,
@@ -72,9 +72,8 @@ pub async fn run(
         "the test of the webhook failed, in the format {format}: {error}"
     ));
     Err(match status {
-        None if ignores_proxy => {
-            error.and("HTTPS_PROXY is ignored: if only a proxy leads there, set HOURHAND_PROXY")
-        }
+        None if ignores_proxy => error
+            .with_line("HTTPS_PROXY is ignored: if only a proxy leads there, set HOURHAND_PROXY"),
         _ => error,
     })
 }

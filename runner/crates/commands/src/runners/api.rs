@@ -8,7 +8,7 @@ use clap::Args;
 use hourhand_admin::operate::exit::{ActionError, ExitCode};
 use hourhand_config::HttpSettings;
 use hourhand_config::http::HttpAddress;
-use hourhand_web::api::{LocalToken, pinned, reached_here};
+use hourhand_web::api::{LocalTokenFile, loopback_if_unspecified, pinned};
 use http::header::{AUTHORIZATION, CONTENT_TYPE, HOST};
 use http::{Method, Request, StatusCode};
 use http_body_util::{BodyExt, Full};
@@ -20,15 +20,15 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpStream, UnixStream};
 use tokio::time::timeout;
 
-use crate::context::Context;
-use crate::print::output::note;
+use crate::context::CommandContext;
+use crate::print::output::print_note;
 
 mod listener;
 pub mod remote;
 
-const ANSWER_WITHIN: Duration = Duration::from_secs(35);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(35);
 
-const LINK_WITHIN: Duration = Duration::from_secs(3);
+const SIGN_IN_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The answer of `POST /v1/sign-in`.
 #[derive(Debug, Deserialize)]
@@ -39,7 +39,7 @@ pub(crate) struct SignInLink {
 
 /// A request.
 #[derive(Debug, Args)]
-pub struct ApiArgs {
+pub struct ApiRequestArgs {
     /// Path, such as /readyz or /v1/jobs?state=dead
     path: String,
     /// Method [default: GET, or POST with a body]
@@ -51,13 +51,16 @@ pub struct ApiArgs {
 }
 
 /// Runs `api`.
-pub async fn run(context: &mut Context, args: &ApiArgs) -> Result<ExitCode, ActionError> {
+pub async fn run(
+    context: &mut CommandContext,
+    args: &ApiRequestArgs,
+) -> Result<ExitCode, ActionError> {
     let (settings, state_dir) = hourhand_config::http(&context.layers, &context.machine)?;
-    let token = token(&settings, &state_dir)?;
-    let request = request(args, token.as_deref())?;
-    let (status, body) = timeout(ANSWER_WITHIN, send(&settings, request))
+    let token = choose_token(&settings, &state_dir)?;
+    let request = build_request(args, token.as_deref())?;
+    let (status, body) = timeout(REQUEST_TIMEOUT, send(&settings, request))
         .await
-        .map_err(|_| unavailable("the runner does not answer"))??;
+        .map_err(|_| unavailable_error("the runner does not answer"))??;
 
     context.out.bytes(&body);
     if !body.ends_with(b"\n") {
@@ -79,21 +82,24 @@ fn exit_code(status: StatusCode) -> ExitCode {
 
 /// Asks the runner on this machine for a new sign-in link. Its response also identifies its store. `None` if there is
 /// no runner, or it belongs to another user.
-pub(crate) async fn sign_in_link(settings: &HttpSettings, state_dir: &Path) -> Option<SignInLink> {
-    let (token, owner) = LocalToken::new(state_dir).read().ok()?;
+pub(crate) async fn request_sign_in_link(
+    settings: &HttpSettings,
+    state_dir: &Path,
+) -> Option<SignInLink> {
+    let (token, owner) = LocalTokenFile::new(state_dir).read().ok()?;
     if let Some(HttpAddress::Tcp(address)) = &settings.address
-        && listener::user_of(address.port()) != Some(owner)
+        && listener::uid_listening_on(address.port()) != Some(owner)
     {
         return None;
     }
 
-    let args = ApiArgs {
+    let args = ApiRequestArgs {
         path: "/v1/sign-in".to_owned(),
         method: Some(Method::POST),
         data: None,
     };
-    let request = request(&args, Some(&token)).ok()?;
-    let Ok(Ok((status, body))) = timeout(LINK_WITHIN, send(settings, request)).await else {
+    let request = build_request(&args, Some(&token)).ok()?;
+    let Ok(Ok((status, body))) = timeout(SIGN_IN_TIMEOUT, send(settings, request)).await else {
         return None;
     };
 
@@ -105,7 +111,7 @@ pub(crate) async fn sign_in_link(settings: &HttpSettings, state_dir: &Path) -> O
 }
 
 /// The token in `HOURHAND_TOKEN`.
-pub fn given_token() -> Option<String> {
+pub fn token_from_env() -> Option<String> {
     std::env::var("HOURHAND_TOKEN")
         .ok()
         .map(|token| token.trim().to_owned())
@@ -114,16 +120,16 @@ pub fn given_token() -> Option<String> {
 
 /// The token in `HOURHAND_TOKEN`, or else the local token of the runner's user.
 /// The local token is not sent to a port on which another user's process listens.
-fn token(settings: &HttpSettings, state_dir: &Path) -> Result<Option<String>, ActionError> {
-    if let Some(token) = given_token() {
+fn choose_token(settings: &HttpSettings, state_dir: &Path) -> Result<Option<String>, ActionError> {
+    if let Some(token) = token_from_env() {
         return Ok(Some(token));
     }
 
-    let file = LocalToken::new(state_dir);
+    let file = LocalTokenFile::new(state_dir);
     let (token, owner) = match file.read() {
         Ok(read) => read,
         Err(error) => {
-            note(&format!(
+            print_note(&format!(
                 "warning: no token: {}: {error}. Run this as the runner's user, with its state directory, or set HOURHAND_TOKEN",
                 file.path().display()
             ));
@@ -132,7 +138,8 @@ fn token(settings: &HttpSettings, state_dir: &Path) -> Result<Option<String>, Ac
     };
 
     if let Some(HttpAddress::Tcp(address)) = &settings.address
-        && let Some(other) = listener::user_of(address.port()).filter(|user| *user != owner)
+        && let Some(other) =
+            listener::uid_listening_on(address.port()).filter(|user| *user != owner)
     {
         return Err(ActionError::failed(format!(
             "a program of user {other} has port {}, and the token belongs to user {owner}: it is not sent",
@@ -142,7 +149,10 @@ fn token(settings: &HttpSettings, state_dir: &Path) -> Result<Option<String>, Ac
     Ok(Some(token))
 }
 
-fn request(args: &ApiArgs, token: Option<&str>) -> Result<Request<Full<Bytes>>, ActionError> {
+fn build_request(
+    args: &ApiRequestArgs,
+    token: Option<&str>,
+) -> Result<Request<Full<Bytes>>, ActionError> {
     let default_method = if args.data.is_some() {
         Method::POST
     } else {
@@ -185,7 +195,7 @@ async fn send(
         ));
     };
     let connect_error = |error| {
-        unavailable(&format!(
+        unavailable_error(&format!(
             "no runner serves the HTTP API at {address}: {error}. --http says where it is"
         ))
     };
@@ -193,14 +203,14 @@ async fn send(
     match address {
         HttpAddress::Unix(path) => {
             let stream = UnixStream::connect(path).await.map_err(connect_error)?;
-            exchange(stream, request).await
+            send_over(stream, request).await
         }
         HttpAddress::Tcp(socket_address) => {
-            let stream = TcpStream::connect(reached_here(*socket_address))
+            let stream = TcpStream::connect(loopback_if_unspecified(*socket_address))
                 .await
                 .map_err(connect_error)?;
             let Some(files) = &settings.tls else {
-                return exchange(stream, request).await;
+                return send_over(stream, request).await;
             };
 
             let tls = pinned::connector(files).map_err(ActionError::usage)?;
@@ -208,21 +218,21 @@ async fn send(
                 .connect(ServerName::from(socket_address.ip()), stream)
                 .await
                 .map_err(|error| {
-                    unavailable(&format!(
+                    unavailable_error(&format!(
                         "{error}: does {address} have the certificate in http_cert?"
                     ))
                 })?;
-            exchange(tls_stream, request).await
+            send_over(tls_stream, request).await
         }
     }
 }
 
-async fn exchange(
+async fn send_over(
     stream: impl AsyncRead + AsyncWrite + Send + Unpin + 'static,
     request: Request<Full<Bytes>>,
 ) -> Result<(StatusCode, Bytes), ActionError> {
     let failed =
-        |error: hyper::Error| unavailable(&format!("the HTTP API does not answer: {error}"));
+        |error: hyper::Error| unavailable_error(&format!("the HTTP API does not answer: {error}"));
     let (mut sender, connection) = http1::handshake(TokioIo::new(stream))
         .await
         .map_err(failed)?;
@@ -234,7 +244,7 @@ async fn exchange(
     Ok((status, body.to_bytes()))
 }
 
-fn unavailable(message: &str) -> ActionError {
+fn unavailable_error(message: &str) -> ActionError {
     ActionError {
         code: ExitCode::Unavailable,
         message: message.to_owned(),

@@ -8,65 +8,65 @@ use hourhand_admin::operate::exit::{ActionError, ExitCode};
 use hourhand_client::Client;
 use hourhand_config::http::HttpAddress;
 use hourhand_config::{HttpSettings, StoreSettings};
-use hourhand_store::store_view::StoreView;
+use hourhand_store::store_view::StoreStatsCache;
 use hourhand_telemetry::status::RunnerStatus;
-use hourhand_web::api::access::sign_in::mark_of;
-use hourhand_web::api::{Api, Certificate, LocalToken, reached_here};
+use hourhand_web::api::access::sign_in::store_fingerprint;
+use hourhand_web::api::{ApiState, LocalTokenFile, ServerCertificate, loopback_if_unspecified};
 use hourhand_web::dashboard;
 
-use super::api::sign_in_link;
-use super::beside::Beside;
-use crate::context::{Context, store_flags};
-use crate::print::output::note;
-use crate::stop::Stop;
+use super::api::request_sign_in_link;
+use super::background_thread::BackgroundThread;
+use crate::context::{CommandContext, store_flags};
+use crate::print::output::print_note;
+use crate::stop::ShutdownSignals;
 
 /// Port 0 on localhost: the system picks a free port.
 pub const ANY_PORT: HttpAddress =
     HttpAddress::Tcp(SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 0));
 
 /// Runs `dashboard`.
-pub async fn run(context: &mut Context) -> Result<ExitCode, ActionError> {
+pub async fn run(context: &mut CommandContext) -> Result<ExitCode, ActionError> {
     let (settings, state_dir) = hourhand_config::http(&context.layers, &context.machine)?;
-    let retention = hourhand_config::retention(&context.layers)?;
-    let store = context.store()?;
+    let retention = hourhand_config::resolve_retention(&context.layers)?;
+    let store = context.open_store()?;
 
-    let store_mark = mark_of(&*store);
-    if let Some(link) = sign_in_link(&settings, &state_dir).await
+    let store_mark = store_fingerprint(&*store);
+    if let Some(link) = request_sign_in_link(&settings, &state_dir).await
         && link.store == store_mark
-        && let Some(url) = url_of(&settings)
+        && let Some(url) = local_runner_url(&settings)
     {
-        note(&format!(
+        print_note(&format!(
             "the runner on this machine serves the dashboard of {}",
             store.describe()
         ));
-        show(&url, &link.path);
+        print_link(&url, &link.path);
         return Ok(ExitCode::Done);
     }
 
     let certificate = settings
         .tls
         .as_ref()
-        .map(Certificate::load)
+        .map(ServerCertificate::load)
         .transpose()
         .map_err(ActionError::usage)?;
-    note(&format!(
+    print_note(&format!(
         "no runner of this user serves {}: this command does, and runs no jobs",
         store.describe()
     ));
     let address = listen_address(context, &settings)?;
 
-    let local_token = LocalToken::new(&state_dir);
+    let local_token = LocalTokenFile::new(&state_dir);
     let failed = |error| {
         ActionError::failed(format!(
             "cannot make {}: {error}",
             local_token.path().display()
         ))
     };
-    local_token.make().map_err(failed)?;
+    local_token.create_if_missing().map_err(failed)?;
 
     let status = RunnerStatus::without_runner();
     let deploy = hourhand_config::DeploySettings::resolve(&context.layers)?;
-    let api = Arc::new(Api::new(
+    let api = Arc::new(ApiState::new(
         &settings,
         status,
         local_token.clone(),
@@ -75,17 +75,17 @@ pub async fn run(context: &mut Context) -> Result<ExitCode, ActionError> {
         &context.machine.host,
     ));
     let client = Client::new(Arc::clone(&store));
-    api.open(Arc::new(StoreView::new(store)), client);
+    api.attach_store(Arc::new(StoreStatsCache::new(store)), client);
     let router = dashboard::router(&api, store_flags(&StoreSettings::resolve(&context.layers)?));
 
-    let mut stop = Stop::new()?;
+    let mut stop = ShutdownSignals::new()?;
     let on_listening = |url: Option<String>| {
         let url = url.unwrap_or_default();
         let path = api.own_sign_in_path().unwrap_or_default();
-        show(&url, &path);
+        print_link(&url, &path);
     };
 
-    let requests = Beside::start("requests", |stopped| async { _ = stopped.await })?;
+    let requests = BackgroundThread::start("requests", |stopped| async { _ = stopped.await })?;
     let routes = (Arc::clone(&api), router, requests.runtime.clone());
     hourhand_web::api::serve(routes, address, certificate, on_listening, stop.requested()).await;
     Ok(ExitCode::Done)
@@ -93,7 +93,10 @@ pub async fn run(context: &mut Context) -> Result<ExitCode, ActionError> {
 
 /// The address from `--http`, or else any free port. The configured address is left to a runner,
 /// as programs enqueue there. Fails if the port cannot be bound.
-fn listen_address(context: &Context, settings: &HttpSettings) -> Result<HttpAddress, ActionError> {
+fn listen_address(
+    context: &CommandContext,
+    settings: &HttpSettings,
+) -> Result<HttpAddress, ActionError> {
     let is_from_flag = context
         .layers
         .find("http")
@@ -114,7 +117,7 @@ fn listen_address(context: &Context, settings: &HttpSettings) -> Result<HttpAddr
 }
 
 /// The URL of the runner on this machine.
-fn url_of(settings: &HttpSettings) -> Option<String> {
+fn local_runner_url(settings: &HttpSettings) -> Option<String> {
     let Some(HttpAddress::Tcp(address)) = &settings.address else {
         return None;
     };
@@ -123,26 +126,26 @@ fn url_of(settings: &HttpSettings) -> Option<String> {
     } else {
         "http"
     };
-    Some(format!("{scheme}://{}", reached_here(*address)))
+    Some(format!("{scheme}://{}", loopback_if_unspecified(*address)))
 }
 
 /// Prints a sign-in link for the user of this process, but only to a terminal: others might read it in a file or a log.
-pub(crate) fn announce(api: &Api, url: Option<String>) {
+pub(crate) fn announce_sign_in_link(api: &ApiState, url: Option<String>) {
     if let Some(url) = url
         && io::stderr().is_terminal()
         && let Some(path) = api.own_sign_in_path()
     {
-        show(&url, &path);
+        print_link(&url, &path);
     }
 }
 
-fn show(url: &str, path: &str) {
+fn print_link(url: &str, path: &str) {
     if io::stderr().is_terminal() {
-        note(&format!(
+        print_note(&format!(
             "dashboard: {url}{path} (works once, for 5 minutes)"
         ));
     } else {
-        note(&format!(
+        print_note(&format!(
             "dashboard: {url} (in a terminal, this command prints a link that signs in)"
         ));
     }

@@ -1,22 +1,22 @@
 //! `events`: lists the events of the fleet, or acknowledges one.
 
 use clap::{Args, Subcommand};
-use hourhand_admin::json::event_out::EventOut;
+use hourhand_admin::json::event_out::FleetEventOut;
 use hourhand_admin::operate::actions;
 use hourhand_admin::operate::exit::{ActionError, ExitCode};
-use hourhand_fleet::events::{self, Event, Sort};
+use hourhand_fleet::events::{self, FleetEventRecord, FleetEventType};
 use hourhand_util::units::rfc3339;
 
-use crate::context::Context;
+use crate::context::CommandContext;
 use crate::jobs::listing;
-use crate::print::table::Table;
+use crate::print::table::TextTable;
 
 /// Arguments of `events`.
 #[derive(Debug, Args)]
 pub struct EventsArgs {
     /// List only these sorts: `data_lost`, `release`, `reload`, `runner_lost`, `schedule_skipped`, `enqueues_refused`, `action`, `alert`
     #[arg(long, value_delimiter = ',', value_name = "A,B")]
-    only: Vec<Sort>,
+    only: Vec<FleetEventType>,
     #[command(subcommand)]
     command: Option<EventsCommand>,
 }
@@ -31,8 +31,8 @@ enum EventsCommand {
 }
 
 /// Runs `events`.
-pub async fn run(context: &mut Context, args: &EventsArgs) -> Result<ExitCode, ActionError> {
-    let store = context.store()?;
+pub async fn run(context: &mut CommandContext, args: &EventsArgs) -> Result<ExitCode, ActionError> {
+    let store = context.open_store()?;
 
     if let Some(EventsCommand::Ack { id }) = &args.command {
         if !args.only.is_empty() {
@@ -41,34 +41,35 @@ pub async fn run(context: &mut Context, args: &EventsArgs) -> Result<ExitCode, A
             ));
         }
 
-        let event = actions::acknowledge(&*store, id, &context.machine.operator()).await?;
-        let text = described(&event);
-        context.out.answer(&EventOut::from(event), &text);
+        let event =
+            actions::acknowledge_event(&*store, id, &context.machine.user_at_host()).await?;
+        let text = describe_event(&event);
+        context.out.json_or_text(&FleetEventOut::from(event), &text);
         return Ok(ExitCode::Done);
     }
 
     let mut list = events::list(&*store).await?;
     list.retain(|event| args.only.is_empty() || args.only.contains(&event.sort));
-    if context.out.json() {
-        listing::whole(context, list.into_iter().map(EventOut::from).collect());
+    if context.out.is_json() {
+        listing::print_json_list(context, list.into_iter().map(FleetEventOut::from).collect());
         return Ok(ExitCode::Done);
     }
 
     // As in a log, the latest event is next to the prompt.
-    let mut table = Table::new(&["id", "time", "by", "event"]);
+    let mut table = TextTable::new(&["id", "time", "by", "event"]);
     for event in list.iter().rev() {
-        table.row([
+        table.add_row([
             &event.id,
             &rfc3339(event.last_ms),
             event.by.as_deref().unwrap_or("-"),
-            &described(event),
+            &describe_event(event),
         ]);
     }
     table.print(&mut context.out, "no events");
     Ok(ExitCode::Done)
 }
 
-fn described(event: &Event) -> String {
+fn describe_event(event: &FleetEventRecord) -> String {
     let mut text = event.text.clone();
     if event.count > 1 {
         text += &format!(" ({} times since {})", event.count, rfc3339(event.first_ms));

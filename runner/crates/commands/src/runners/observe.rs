@@ -6,27 +6,27 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use hourhand_admin::operate::exit::{ActionError, ExitCode};
-use hourhand_config::{RunSettings, setup};
+use hourhand_config::{RunnerSettings, setup};
 use hourhand_core::names::Name;
 use hourhand_fleet::liveness::is_served;
-use hourhand_handlers::canary::Canaries;
-use hourhand_handlers::{Registry, RegistryConfig};
-use hourhand_store::store_view::StoreView;
-use hourhand_store::{KindMinute, StoreError};
+use hourhand_handlers::canary::CanariesRecord;
+use hourhand_handlers::{HandlerRegistry, HandlerRegistryConfig};
+use hourhand_store::store_view::StoreStatsCache;
+use hourhand_store::{KindMinuteCounts, StoreError};
 
-use crate::context::Context;
-use crate::local::load::{load, sandbox};
+use crate::context::CommandContext;
+use crate::local::load::{load, single_job_sandbox};
 use crate::local::released;
-use crate::stop::Stop;
+use crate::stop::ShutdownSignals;
 
 /// Runners report their runs every 5 s.
-const REPORT_EVERY: Duration = Duration::from_secs(10);
+const REPORT_INTERVAL: Duration = Duration::from_secs(10);
 /// Maximum number of kinds in one report.
 const KINDS_MAX: usize = 100;
 
 /// Observes until a signal.
-pub async fn run(context: &mut Context) -> Result<ExitCode, ActionError> {
-    let settings = RunSettings::resolve(&context.layers, &context.machine, false)?;
+pub async fn run(context: &mut CommandContext) -> Result<ExitCode, ActionError> {
+    let settings = RunnerSettings::resolve(&context.layers, &context.machine, false)?;
     super::run::check_handlers_directory(&settings)?;
     if settings.queues.is_some() {
         return Err(ActionError::usage(
@@ -36,37 +36,39 @@ pub async fn run(context: &mut Context) -> Result<ExitCode, ActionError> {
         ));
     }
 
-    let store = context.store()?;
-    let mut stop = Stop::new()?;
-    let operator = Arc::new(setup::operator(&settings.operator)?);
-    let config = RegistryConfig {
-        scan_every: settings.handlers_scan,
-        events: settings.handlers_events,
+    let store = context.open_store()?;
+    let mut stop = ShutdownSignals::new()?;
+    let operator = Arc::new(setup::resolve_operator(&settings.operator)?);
+    let config = HandlerRegistryConfig {
+        scan_interval: settings.handlers_scan,
+        uses_events: settings.handlers_events,
         operator,
-        ..RegistryConfig::new(settings.handlers.clone())
+        ..HandlerRegistryConfig::new(settings.handlers.clone())
     };
     let cache_dir = settings.cache_dir.clone();
     let operator = &settings.operator;
-    let registry = match settings.directory() {
+    let registry = match settings.handlers_dir() {
         Some(_) => {
             let (registry, _) = load(config, cache_dir, operator, None).await?;
             registry
         }
-        None => Registry::of_releases(config, sandbox(cache_dir, operator, None)?),
+        None => {
+            HandlerRegistry::for_releases(config, single_job_sandbox(cache_dir, operator, None)?)
+        }
     };
 
-    let mut observer = Observer {
+    let mut observer = FleetObserver {
         settings,
         registry,
-        view: StoreView::new(store),
-        seen: BTreeMap::new(),
-        release_ms: None,
+        view: StoreStatsCache::new(store),
+        previous_counts: BTreeMap::new(),
+        loaded_release_at_ms: None,
     };
     if observer.settings.deploy.is_from_store() {
-        observer.follow().await?;
+        observer.sync_versions().await?;
     }
 
-    let kinds: Vec<Name> = observer.kinds().into_iter().collect();
+    let kinds: Vec<Name> = observer.claimable_kinds().into_iter().collect();
     let kinds: Vec<&str> = kinds.iter().map(Name::as_str).collect();
     tracing::info!(
         kinds = kinds.join(","),
@@ -82,14 +84,14 @@ pub async fn run(context: &mut Context) -> Result<ExitCode, ActionError> {
     Ok(ExitCode::Done)
 }
 
-struct Observer {
-    settings: RunSettings,
-    registry: Registry,
-    view: StoreView,
+struct FleetObserver {
+    settings: RunnerSettings,
+    registry: HandlerRegistry,
+    view: StoreStatsCache,
     /// The run counts at the last poll.
-    seen: BTreeMap<RunCountKey, u64>,
+    previous_counts: BTreeMap<RunCountKey, u64>,
     /// The time of the release that is loaded, if the handlers come from the store.
-    release_ms: Option<u64>,
+    loaded_release_at_ms: Option<u64>,
 }
 
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
@@ -101,28 +103,28 @@ struct RunCountKey {
 
 /// The number of jobs of one kind that the fleet has claimed, and the versions that ran them.
 #[derive(Default)]
-struct Claimed {
+struct FleetClaimsOfKind {
     jobs: u64,
     versions: BTreeSet<String>,
 }
 
-impl Observer {
+impl FleetObserver {
     async fn observe(&mut self) {
         let mut is_first = true;
         loop {
-            match self.look().await {
+            match self.poll_new_claims().await {
                 // The first poll only sets the baseline: earlier runs are not reported.
                 Ok(_) if is_first => is_first = false,
-                Ok(claimed) => self.report(&claimed).await,
+                Ok(claimed) => self.log_claims(&claimed).await,
                 Err(error) => tracing::warn!(%error, "cannot see what the fleet has claimed"),
             }
-            tokio::time::sleep(REPORT_EVERY).await;
+            tokio::time::sleep(REPORT_INTERVAL).await;
             let _ = sd_notify::notify(&[sd_notify::NotifyState::Watchdog]);
         }
     }
 
     /// The kinds that this runner would claim.
-    fn kinds(&self) -> BTreeSet<Name> {
+    fn claimable_kinds(&self) -> BTreeSet<Name> {
         let handlers = &self.registry.snapshot().kinds;
         let is_wanted = |kind: &&Name| {
             self.settings
@@ -134,7 +136,7 @@ impl Observer {
     }
 
     /// The jobs that the fleet has claimed since the last poll, by kind.
-    async fn look(&mut self) -> Result<BTreeMap<String, Claimed>, StoreError> {
+    async fn poll_new_claims(&mut self) -> Result<BTreeMap<String, FleetClaimsOfKind>, StoreError> {
         let minute = self.view.look().await?.counts.now_ms / 60_000;
         let runs = self
             .view
@@ -142,7 +144,7 @@ impl Observer {
             .runs_since(minute.saturating_sub(2))
             .await?;
 
-        let mut claimed: BTreeMap<String, Claimed> = BTreeMap::new();
+        let mut claimed: BTreeMap<String, FleetClaimsOfKind> = BTreeMap::new();
         let mut current_counts = BTreeMap::new();
         for counts in runs.iter().filter(|counts| !counts.is_of_canary()) {
             let key = RunCountKey {
@@ -150,8 +152,8 @@ impl Observer {
                 kind: counts.kind.clone(),
                 version: counts.handler.clone(),
             };
-            let jobs = KindMinute::runs(counts);
-            let previous = self.seen.get(&key).copied().unwrap_or(0);
+            let jobs = KindMinuteCounts::runs(counts);
+            let previous = self.previous_counts.get(&key).copied().unwrap_or(0);
             let new = jobs.saturating_sub(previous);
             if new > 0 {
                 let of_kind = claimed.entry(counts.kind.clone()).or_default();
@@ -161,36 +163,36 @@ impl Observer {
             current_counts.insert(key, jobs);
         }
 
-        self.seen = current_counts;
+        self.previous_counts = current_counts;
         Ok(claimed)
     }
 
     /// Loads the versions that the store's record names: promotions, or the current release.
-    async fn follow(&mut self) -> Result<(), ActionError> {
+    async fn sync_versions(&mut self) -> Result<(), ActionError> {
         let store = self.view.store();
-        let canaries = Arc::new(Canaries::read(&store.canaries().await?.record)?);
-        self.registry.follow(Arc::clone(&canaries));
+        let canaries = Arc::new(CanariesRecord::parse(&store.canaries().await?.record)?);
+        self.registry.apply_promotions(Arc::clone(&canaries));
 
         let deploy = &self.settings.deploy;
         if let Some(release) = canaries.releases.current()
             && deploy.is_from_store()
-            && Some(release.at_ms) != self.release_ms
+            && Some(release.at_ms) != self.loaded_release_at_ms
         {
             let is_complete =
-                released::serve(&self.registry, &**store, deploy, Some(release)).await?;
-            self.release_ms = is_complete.then_some(release.at_ms);
+                released::serve_release(&self.registry, &**store, deploy, Some(release)).await?;
+            self.loaded_release_at_ms = is_complete.then_some(release.at_ms);
         }
         Ok(())
     }
 
-    async fn report(&mut self, claimed: &BTreeMap<String, Claimed>) {
-        if let Err(error) = self.follow().await {
+    async fn log_claims(&mut self, claimed: &BTreeMap<String, FleetClaimsOfKind>) {
+        if let Err(error) = self.sync_versions().await {
             tracing::warn!(%error, "cannot follow the versions of the fleet");
         }
 
         let snapshot = self.registry.snapshot();
-        let kinds = self.kinds();
-        for (kind, Claimed { jobs, versions }) in claimed.iter().take(KINDS_MAX) {
+        let kinds = self.claimable_kinds();
+        for (kind, FleetClaimsOfKind { jobs, versions }) in claimed.iter().take(KINDS_MAX) {
             let handler = match Name::new(kind) {
                 Ok(kind) if kinds.contains(&kind) => snapshot.handler(&kind),
                 _ => None,
@@ -213,11 +215,11 @@ impl Observer {
             );
         }
 
-        self.report_waiting(&kinds).await;
+        self.log_unserved_queues(&kinds).await;
     }
 
     /// Logs queues with overdue jobs for which only this runner has a handler.
-    async fn report_waiting(&self, kinds: &BTreeSet<Name>) {
+    async fn log_unserved_queues(&self, kinds: &BTreeSet<Name>) {
         let Ok(snapshot) = self.view.look().await else {
             return;
         };

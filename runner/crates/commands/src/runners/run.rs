@@ -4,48 +4,48 @@ use std::sync::Arc;
 
 use hourhand_admin::operate::exit::{ActionError, ExitCode};
 use hourhand_client::Client;
-use hourhand_config::{Problems, RunSettings, SpoolSettings, setup};
-use hourhand_core::troubles::Trouble;
-use hourhand_engine::{Reread, Runner, RunnerEnd, RunnerHandle};
+use hourhand_config::{RunnerSettings, SpoolSettings, ValidationErrors, setup};
+use hourhand_core::troubles::RunnerProblemKind;
+use hourhand_engine::{Runner, RunnerExit, RunnerHandle, SettingsRereader};
 use hourhand_monitor::alerts;
-use hourhand_store::store_view::StoreView;
+use hourhand_store::store_view::StoreStatsCache;
 use hourhand_store::{Store, StoreError};
 use hourhand_telemetry::status::RunnerStatus;
-use hourhand_web::api::{Api, Certificate, LocalToken};
+use hourhand_web::api::{ApiState, LocalTokenFile, ServerCertificate};
 use hourhand_web::dashboard;
 
-use super::beside::Beside;
-use super::dashboard::announce;
-use crate::context::{Context, store_flags};
+use super::background_thread::BackgroundThread;
+use super::dashboard::announce_sign_in_link;
+use crate::context::{CommandContext, store_flags};
 
 /// Runs a runner until it ends.
-pub fn run(context: &mut Context, until_idle: bool) -> Result<ExitCode, ActionError> {
-    let settings = RunSettings::resolve(&context.layers, &context.machine, until_idle)?;
+pub fn run(context: &mut CommandContext, until_idle: bool) -> Result<ExitCode, ActionError> {
+    let settings = RunnerSettings::resolve(&context.layers, &context.machine, until_idle)?;
     check_handlers_directory(&settings)?;
-    let reread = Reread::new(&context.layers, &context.machine);
+    let reread = SettingsRereader::new(&context.layers, &context.machine);
     let certificate = settings
         .http
         .tls
         .as_ref()
-        .map(Certificate::load)
+        .map(ServerCertificate::load)
         .transpose()
         .map_err(ActionError::usage)?;
 
     let runner = Runner::new(settings.clone())
-        .rereading(reread)
+        .rereading_settings(reread)
         .draining_outboxes(true)
         .tracing();
     let status = runner.status();
 
     // No sign-in link with `--json`: a JSON log must contain only JSON lines.
-    let shows_link = !context.out.json();
-    let _threads = beside(status, settings, certificate, shows_link)?;
-    code_of(runner.start().and_then(RunnerHandle::wait))
+    let shows_link = !context.out.is_json();
+    let _threads = start_background_threads(status, settings, certificate, shows_link)?;
+    runner_exit_code(runner.start().and_then(RunnerHandle::wait))
 }
 
 /// Fails if the handlers come from a directory that a runner cannot use.
-pub(super) fn check_handlers_directory(settings: &RunSettings) -> Result<(), ActionError> {
-    let Some(dir) = settings.directory() else {
+pub(super) fn check_handlers_directory(settings: &RunnerSettings) -> Result<(), ActionError> {
+    let Some(dir) = settings.handlers_dir() else {
         return Ok(());
     };
     setup::check_handlers_dir(dir).map_err(|error| ActionError::usage(format!("{error:#}")))
@@ -58,21 +58,21 @@ pub(super) fn check_handlers_directory(settings: &RunSettings) -> Result<(), Act
 ///
 /// # Errors
 /// When a thread cannot be started.
-pub fn beside(
+pub fn start_background_threads(
     status: RunnerStatus,
-    settings: RunSettings,
-    certificate: Option<Certificate>,
+    settings: RunnerSettings,
+    certificate: Option<ServerCertificate>,
     shows_link: bool,
-) -> Result<(Beside, Option<Beside>), ActionError> {
-    let local_token = LocalToken::new(&settings.state_dir);
-    let RunSettings {
+) -> Result<(BackgroundThread, Option<BackgroundThread>), ActionError> {
+    let local_token = LocalTokenFile::new(&settings.state_dir);
+    let RunnerSettings {
         http,
         retention,
         deploy,
         host,
         ..
     } = &settings;
-    let api = Arc::new(Api::new(
+    let api = Arc::new(ApiState::new(
         http,
         status.clone(),
         local_token.clone(),
@@ -85,7 +85,7 @@ pub fn beside(
         let api = Arc::clone(&api);
         let status = status.clone();
         let settings = settings.clone();
-        Beside::start("requests", move |stopped| async move {
+        BackgroundThread::start("requests", move |stopped| async move {
             tokio::select! {
                 () = open_api(&api, &status, &settings) => {}
                 _ = stopped => {}
@@ -96,19 +96,24 @@ pub fn beside(
 
     let request_runtime = requests.as_ref().map(|thread| thread.runtime.clone());
     let http = settings.http.address.clone().zip(request_runtime);
-    let listener = Beside::start("beside", move |stopped| async move {
+    let listener = BackgroundThread::start("beside", move |stopped| async move {
         let stopped = async { _ = stopped.await };
         let alerts = async {
-            let view = Arc::new(StoreView::new(store_beside(&status, &settings).await));
+            let view = Arc::new(StoreStatsCache::new(
+                background_store(&status, &settings).await,
+            ));
             alerts::watch(settings.alerts.clone(), view, Some(status.clone())).await;
         };
         let serve_http = async {
             let Some((address, requests)) = http else {
                 return stopped.await;
             };
-            if let Err(error) = local_token.make().and_then(|()| local_token.read()) {
+            if let Err(error) = local_token
+                .create_if_missing()
+                .and_then(|()| local_token.read())
+            {
                 tracing::warn!(%error, file = %local_token.path().display(), "cannot make the token of this machine's user");
-                Trouble::StateDir.begin("the local token", error);
+                RunnerProblemKind::StateDir.begin("the local token", error);
             }
 
             let routes = (
@@ -116,7 +121,8 @@ pub fn beside(
                 dashboard::router(&api, store_flags(&settings.store)),
                 requests,
             );
-            let on_listening = |url: Option<String>| announce(&api, url.filter(|_| shows_link));
+            let on_listening =
+                |url: Option<String>| announce_sign_in_link(&api, url.filter(|_| shows_link));
             hourhand_web::api::serve(routes, address, certificate, on_listening, stopped).await;
         };
         tokio::select! {
@@ -130,22 +136,22 @@ pub fn beside(
 }
 
 /// Gives the API its store once the runner has opened it, and then its spool.
-async fn open_api(api: &Api, status: &RunnerStatus, settings: &RunSettings) {
-    let store = store_beside(status, settings).await;
-    api.open(
-        Arc::new(StoreView::new(Arc::clone(&store))),
+async fn open_api(api: &ApiState, status: &RunnerStatus, settings: &RunnerSettings) {
+    let store = background_store(status, settings).await;
+    api.attach_store(
+        Arc::new(StoreStatsCache::new(Arc::clone(&store))),
         Client::new(store),
     );
-    follow_spool(api, status, &settings.spool).await;
+    sync_spool_settings(api, status, &settings.spool).await;
 }
 
 /// Gives the API the configured spool, and updates it when the settings are reloaded.
-async fn follow_spool(api: &Api, status: &RunnerStatus, settings: &SpoolSettings) {
+async fn sync_spool_settings(api: &ApiState, status: &RunnerStatus, settings: &SpoolSettings) {
     let mut changes = status.spool.subscribe();
     let mut settings = settings.clone();
 
     loop {
-        api.set_spool(settings.on.then(|| setup::spool(&settings)));
+        api.set_spool(settings.is_enabled.then(|| setup::build_spool(&settings)));
         // The sender lives as long as `status`.
         let _ = changes.changed().await;
         settings = changes.borrow_and_update().clone().unwrap_or(settings);
@@ -154,22 +160,22 @@ async fn follow_spool(api: &Api, status: &RunnerStatus, settings: &SpoolSettings
 
 /// Waits until the runner has opened its store, and returns a store for the side tasks. For Redis it has separate connections,
 /// so that neither a large request nor a busy thread here delays the runner's calls.
-async fn store_beside(status: &RunnerStatus, settings: &RunSettings) -> Arc<dyn Store> {
-    let shared = status.opened().await.store;
+async fn background_store(status: &RunnerStatus, settings: &RunnerSettings) -> Arc<dyn Store> {
+    let shared = status.wait_for_store().await.store;
     if settings.store.url.file().is_some() {
         return shared;
     }
-    setup::open_again(&settings.store).unwrap_or(shared)
+    setup::open_second_store(&settings.store).unwrap_or(shared)
 }
 
 /// Maps the end of a runner to the command's exit code or error.
-pub fn code_of(end: anyhow::Result<RunnerEnd>) -> Result<ExitCode, ActionError> {
+pub fn runner_exit_code(end: anyhow::Result<RunnerExit>) -> Result<ExitCode, ActionError> {
     match end {
-        Ok(RunnerEnd::Clean) => Ok(ExitCode::Done),
-        Ok(RunnerEnd::Unsettled) => Ok(ExitCode::Unavailable),
+        Ok(RunnerExit::Clean) => Ok(ExitCode::Done),
+        Ok(RunnerExit::Unsettled) => Ok(ExitCode::Unavailable),
         Err(error) => match error.downcast::<StoreError>() {
             Ok(error) => Err(error.into()),
-            Err(error) => match error.downcast::<Problems>() {
+            Err(error) => match error.downcast::<ValidationErrors>() {
                 Ok(problems) => Err(problems.into()),
                 Err(error) => Err(ActionError::failed(format!("{error:#}"))),
             },

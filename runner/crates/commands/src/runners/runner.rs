@@ -1,16 +1,16 @@
 //! `runner`: lists runners.
 
 use clap::Subcommand;
-use hourhand_admin::json::stats_out::{RunnerOut, runners};
+use hourhand_admin::json::stats_out::{RunnerOut, runners_out};
 use hourhand_admin::operate::exit::{ActionError, ExitCode};
-use hourhand_admin::operate::queues::look;
+use hourhand_admin::operate::queues::read_counts_and_runners;
 use hourhand_core::names::Name;
-use hourhand_fleet::differences::Difference;
-use hourhand_store::Counted;
+use hourhand_fleet::differences::VersionDifference;
+use hourhand_store::QueueSelection;
 
-use crate::context::Context;
-use crate::print::output::{Out, plain};
-use crate::print::table::Table;
+use crate::context::CommandContext;
+use crate::print::output::{CommandOutput, escape_line};
+use crate::print::table::TextTable;
 
 /// Commands of `runner`.
 #[derive(Debug, Subcommand)]
@@ -20,24 +20,31 @@ pub enum RunnerCommand {
 }
 
 /// Runs `runner`.
-pub async fn run(context: &mut Context, command: &RunnerCommand) -> Result<ExitCode, ActionError> {
+pub async fn run(
+    context: &mut CommandContext,
+    command: &RunnerCommand,
+) -> Result<ExitCode, ActionError> {
     let RunnerCommand::List = command;
-    let store = context.store()?;
-    let (counts, registered) = look(&*store, Counted::None).await?;
-    let runners = runners(&registered.sessions, &registered.reports, counts.now_ms);
+    let store = context.open_store()?;
+    let (counts, registered) = read_counts_and_runners(&*store, QueueSelection::None).await?;
+    let runners = runners_out(&registered.sessions, &registered.reports, counts.now_ms);
 
-    if context.out.json() {
-        context.out.value(&runners);
+    if context.out.is_json() {
+        context.out.json_line(&runners);
     } else {
-        runner_table(&mut context.out, &runners.items, &runners.differences);
+        print_runner_table(&mut context.out, &runners.items, &runners.differences);
         print_unavailable(&mut context.out, &runners.items);
     }
     Ok(ExitCode::Done)
 }
 
 /// Writes a table of runners, and the differences between them.
-pub(crate) fn runner_table(out: &mut Out, runners: &[RunnerOut<'_>], differences: &[Difference]) {
-    let mut table = Table::new(&[
+pub(crate) fn print_runner_table(
+    out: &mut CommandOutput,
+    runners: &[RunnerOut<'_>],
+    differences: &[VersionDifference],
+) {
+    let mut table = TextTable::new(&[
         "runner", "state", "running", "held", "slots", "failed", "seen", "version", "kinds",
     ]);
     for runner in runners {
@@ -61,7 +68,7 @@ pub(crate) fn runner_table(out: &mut Out, runners: &[RunnerOut<'_>], differences
             None => String::new(),
         };
 
-        table.row([
+        table.add_row([
             runner.runner.unwrap_or(runner.session).to_owned(),
             state,
             number(runner.running),
@@ -76,12 +83,12 @@ pub(crate) fn runner_table(out: &mut Out, runners: &[RunnerOut<'_>], differences
 
     table.print(out, "no runners");
     for difference in differences {
-        out.line(&plain(&difference.message));
+        out.line(&escape_line(&difference.message));
     }
 }
 
 /// Prints the applications and databases that are unavailable to a runner. `stats` has them among its problems.
-fn print_unavailable(out: &mut Out, runners: &[RunnerOut<'_>]) {
+fn print_unavailable(out: &mut CommandOutput, runners: &[RunnerOut<'_>]) {
     for runner in runners.iter().filter(|runner| runner.live) {
         let name = runner.runner.unwrap_or(runner.session);
         for wait in runner
@@ -89,7 +96,7 @@ fn print_unavailable(out: &mut Out, runners: &[RunnerOut<'_>]) {
             .iter()
             .filter(|wait| wait.is_unavailable())
         {
-            out.line(&plain(&format!(
+            out.line(&escape_line(&format!(
                 "{} is unavailable on {name}: {}",
                 wait.origin, wait.message
             )));
@@ -99,7 +106,7 @@ fn print_unavailable(out: &mut Out, runners: &[RunnerOut<'_>]) {
             .iter()
             .filter(|wait| wait.is_unavailable())
         {
-            out.line(&plain(&format!(
+            out.line(&escape_line(&format!(
                 "database {} is unavailable on {name}: {}",
                 wait.database, wait.message
             )));
@@ -118,9 +125,9 @@ mod tests {
     fn a_runner_that_went_silent_is_shown_as_such() {
         let sessions = [session(&["k"], 0), session(&["k"], 60_000)];
         let (mut out, captured) = captured(false, None);
-        runner_table(
+        print_runner_table(
             &mut out,
-            &runners(&sessions, &Default::default(), NOW).items,
+            &runners_out(&sessions, &Default::default(), NOW).items,
             &[],
         );
         out.flush();

@@ -7,13 +7,15 @@ use hourhand_core::clock;
 use hourhand_core::names::Name;
 use hourhand_store::StoredToken;
 use hourhand_util::units::rfc3339;
-use hourhand_web::api::access::tokens::{NewToken, Rights, Role, StoredRecord, check_name};
+use hourhand_web::api::access::tokens::{
+    NewApiToken, TokenRecord, TokenRights, TokenRole, check_name,
+};
 use serde::Serialize;
 
-use crate::context::Context;
+use crate::context::CommandContext;
 use crate::jobs::listing;
-use crate::print::output::note;
-use crate::print::table::Table;
+use crate::print::output::print_note;
+use crate::print::table::TextTable;
 
 /// Commands of `token`.
 #[derive(Debug, Subcommand)]
@@ -24,7 +26,7 @@ pub enum TokenCommand {
         name: Name,
         /// Roles of the token, separated by commas
         #[arg(long, required = true, value_delimiter = ',')]
-        role: Vec<Role>,
+        role: Vec<TokenRole>,
         /// Kinds that the token may enqueue, change and see [default: all]
         #[arg(long, value_delimiter = ',', value_name = "A,B")]
         kinds: Vec<Name>,
@@ -46,10 +48,10 @@ pub enum TokenCommand {
 
 /// A token in the answers.
 #[derive(Debug, Serialize)]
-struct TokenOut<'a> {
+struct ApiTokenOut<'a> {
     name: &'a str,
     #[serde(flatten)]
-    rights: Rights,
+    rights: TokenRights,
     created_at: String,
     created_by: String,
 }
@@ -67,7 +69,10 @@ struct TokenRevokedOut<'a> {
 }
 
 /// Runs `token`.
-pub async fn run(context: &mut Context, command: &TokenCommand) -> Result<ExitCode, ActionError> {
+pub async fn run(
+    context: &mut CommandContext,
+    command: &TokenCommand,
+) -> Result<ExitCode, ActionError> {
     match command {
         TokenCommand::Add {
             name,
@@ -78,13 +83,13 @@ pub async fn run(context: &mut Context, command: &TokenCommand) -> Result<ExitCo
         } => {
             check_name(name).map_err(ActionError::usage)?;
             let queues = if queues.is_empty() { kinds } else { queues }.clone();
-            if role.contains(&Role::Deploy) && !queues.is_empty() {
+            if role.contains(&TokenRole::Deploy) && !queues.is_empty() {
                 return Err(ActionError::usage(
                     "a token with the role deploy replaces the handlers of all kinds and queues: leave out --kinds and --queues",
                 ));
             }
 
-            let rights = Rights {
+            let rights = TokenRights {
                 roles: role.clone(),
                 queues,
                 kinds: kinds.clone(),
@@ -92,18 +97,26 @@ pub async fn run(context: &mut Context, command: &TokenCommand) -> Result<ExitCo
             };
             add_token(context, name, &rights).await?;
         }
-        TokenCommand::List => list(context).await?,
+        TokenCommand::List => list_tokens(context).await?,
         TokenCommand::Revoke { name } => revoke_token(context, name).await?,
     }
     Ok(ExitCode::Done)
 }
 
-async fn add_token(context: &mut Context, name: &Name, rights: &Rights) -> Result<(), ActionError> {
-    let record = StoredRecord::new(rights.clone(), clock::wall_ms(), context.machine.source());
-    let token = NewToken::new(name.clone(), record)
+async fn add_token(
+    context: &mut CommandContext,
+    name: &Name,
+    rights: &TokenRights,
+) -> Result<(), ActionError> {
+    let record = TokenRecord::new(
+        rights.clone(),
+        clock::wall_ms(),
+        context.machine.job_source(),
+    );
+    let token = NewApiToken::new(name.clone(), record)
         .map_err(|error| ActionError::failed(format!("cannot make a token: {error}")))?;
 
-    let store = context.store()?;
+    let store = context.open_store()?;
     let others = store.tokens().await?;
     if !store.add_token(&token.stored).await? {
         return Err(ActionError::conflict(format!(
@@ -116,15 +129,15 @@ async fn add_token(context: &mut Context, name: &Name, rights: &Rights) -> Resul
         name: name.as_str(),
         token: &token.text,
     };
-    context.out.answer(&answer, &token.text);
-    if let Some(warning) = weak_bounds(rights, &others) {
-        note(&format!("warning: {warning}"));
+    context.out.json_or_text(&answer, &token.text);
+    if let Some(warning) = weak_bounds_warning(rights, &others) {
+        print_note(&format!("warning: {warning}"));
     }
     Ok(())
 }
 
-async fn revoke_token(context: &mut Context, name: &Name) -> Result<(), ActionError> {
-    if !context.store()?.revoke_token(name).await? {
+async fn revoke_token(context: &mut CommandContext, name: &Name) -> Result<(), ActionError> {
+    if !context.open_store()?.revoke_token(name).await? {
         return Err(ActionError::not_found(format!("there is no token {name}")));
     }
     actions::report(format!("token {name} revoked"));
@@ -133,23 +146,25 @@ async fn revoke_token(context: &mut Context, name: &Name) -> Result<(), ActionEr
         name: name.as_str(),
         revoked: true,
     };
-    context.out.answer(&answer, &format!("{name} revoked"));
+    context
+        .out
+        .json_or_text(&answer, &format!("{name} revoked"));
     Ok(())
 }
 
 /// A warning if `--kinds` and `--queues` restrict a new token less than they seem to.
-fn weak_bounds(new: &Rights, others: &[StoredToken]) -> Option<String> {
+fn weak_bounds_warning(new: &TokenRights, others: &[StoredToken]) -> Option<String> {
     let starts_jobs = new
         .roles
         .iter()
-        .any(|role| matches!(role, Role::Enqueue | Role::Admin));
+        .any(|role| matches!(role, TokenRole::Enqueue | TokenRole::Admin));
     if new.kinds.is_empty() {
         let any_kind = "this token can run every handler, because a job of any kind can go into its queues: limit that with --kinds";
         return (starts_jobs && !new.queues.is_empty()).then(|| any_kind.to_owned());
     }
 
     for token in others {
-        let Some(StoredRecord { rights: other, .. }) = StoredRecord::read(token) else {
+        let Some(TokenRecord { rights: other, .. }) = TokenRecord::parse(token) else {
             continue;
         };
         let has_disjoint_kinds =
@@ -167,18 +182,18 @@ fn weak_bounds(new: &Rights, others: &[StoredToken]) -> Option<String> {
     None
 }
 
-async fn list(context: &mut Context) -> Result<(), ActionError> {
-    let tokens = context.store()?.tokens().await?;
+async fn list_tokens(context: &mut CommandContext) -> Result<(), ActionError> {
+    let tokens = context.open_store()?.tokens().await?;
     let mut items = Vec::with_capacity(tokens.len());
     for token in &tokens {
-        let Some(record) = StoredRecord::read(token) else {
-            note(&format!(
+        let Some(record) = TokenRecord::parse(token) else {
+            print_note(&format!(
                 "warning: the record of token {} is damaged, and it does not work: revoke it",
                 token.name
             ));
             continue;
         };
-        items.push(TokenOut {
+        items.push(ApiTokenOut {
             name: token.name.as_str(),
             rights: record.rights,
             created_at: rfc3339(record.created_ms),
@@ -186,12 +201,12 @@ async fn list(context: &mut Context) -> Result<(), ActionError> {
         });
     }
 
-    if context.out.json() {
-        listing::whole(context, items);
+    if context.out.is_json() {
+        listing::print_json_list(context, items);
         return Ok(());
     }
 
-    let mut table = Table::new(&[
+    let mut table = TextTable::new(&[
         "name", "roles", "queues", "kinds", "payloads", "created", "by",
     ]);
     for item in items {
@@ -210,7 +225,7 @@ async fn list(context: &mut Context) -> Result<(), ActionError> {
             "no"
         };
 
-        table.row([
+        table.add_row([
             item.name.to_owned(),
             roles.join(", "),
             listed(&item.rights.queues),

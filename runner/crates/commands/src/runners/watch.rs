@@ -5,13 +5,13 @@ use std::sync::Arc;
 use hourhand_admin::operate::exit::{ActionError, ExitCode};
 use hourhand_config::AlertSettings;
 use hourhand_monitor::alerts;
-use hourhand_store::store_view::StoreView;
+use hourhand_store::store_view::StoreStatsCache;
 
-use crate::context::Context;
-use crate::stop::Stop;
+use crate::context::CommandContext;
+use crate::stop::ShutdownSignals;
 
 /// Watches until a signal.
-pub async fn run(context: &mut Context) -> Result<ExitCode, ActionError> {
+pub async fn run(context: &mut CommandContext) -> Result<ExitCode, ActionError> {
     let settings = AlertSettings::resolve(&context.layers, &context.machine)?;
     if settings.after.is_none() {
         return Err(ActionError::usage(
@@ -19,8 +19,8 @@ pub async fn run(context: &mut Context) -> Result<ExitCode, ActionError> {
         ));
     }
 
-    let store = context.store()?;
-    let mut stop = Stop::new()?;
+    let store = context.open_store()?;
+    let mut stop = ShutdownSignals::new()?;
     tracing::info!(
         store = store.describe(),
         webhook = !settings.webhooks.is_empty(),
@@ -28,7 +28,7 @@ pub async fn run(context: &mut Context) -> Result<ExitCode, ActionError> {
     );
 
     tokio::select! {
-        () = alerts::watch(settings, Arc::new(StoreView::new(store)), None) => {}
+        () = alerts::watch(settings, Arc::new(StoreStatsCache::new(store)), None) => {}
         () = stop.requested() => {}
     }
     Ok(ExitCode::Done)

@@ -14,14 +14,14 @@ use hourhand_config::{StoreSettings, setup};
 use hourhand_core::clock::monotonic;
 use hourhand_monitor::alerts;
 use hourhand_store::maintain::copy::{
-    self, CANARY, Past, Plan, SCHEDULE, Survey, TOKEN, Terms, Transfer,
+    self, CANARY, CopyBaseline, CopyOptions, CopyPlan, CopyWriter, SCHEDULE, StoreInventory, TOKEN,
 };
-use hourhand_store::{Counted, ExportJobs, Maintain, Retention, Store, StoreError};
+use hourhand_store::{ExportJobs, MaintenanceStore, QueueSelection, Retention, Store, StoreError};
 
-use self::report::{Named, Report};
-use self::runner_watch::{RunnerWatch, has_live_runner, leases};
-use crate::context::{Context, open_or_create};
-use crate::print::output::{note, plain};
+use self::report::{CopyReportItem, StoreCopyReport};
+use self::runner_watch::{LiveRunnerDetector, all_leases, has_live_runner};
+use crate::context::{CommandContext, open_or_create};
+use crate::print::output::{escape_line, print_note};
 
 mod records;
 mod releases;
@@ -29,7 +29,7 @@ mod report;
 mod runner_watch;
 
 /// How often progress is printed.
-const SAY_EVERY: Duration = Duration::from_secs(2);
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Commands of `store`.
 #[derive(Debug, Subcommand)]
@@ -38,12 +38,12 @@ pub enum StoreCommand {
     ///
     /// The exit code is 1 if the command left something out, which it then lists. It is 4 if a runner works on the source,
     /// or if the stores have conflicts.
-    Copy(CopyArgs),
+    Copy(StoreCopyArgs),
 }
 
 /// Flags of `store copy`.
 #[derive(Debug, Args)]
-pub struct CopyArgs {
+pub struct StoreCopyArgs {
     /// Store to copy from. Its jobs are not changed
     #[arg(long, value_name = "URL", env = COPY_FROM, hide_env_values = true)]
     from: String,
@@ -58,11 +58,11 @@ pub struct CopyArgs {
     dry_run: bool,
     /// Which store wins where both have changed the same item. Without this flag, such a copy is refused
     #[arg(long, value_name = "STORE")]
-    prefer: Option<Side>,
+    prefer: Option<PreferredStore>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
-enum Side {
+enum PreferredStore {
     Source,
     Target,
 }
@@ -72,55 +72,60 @@ pub const COPY_FROM: &str = "HOURHAND_COPY_FROM";
 pub const COPY_TO: &str = "HOURHAND_COPY_TO";
 
 /// Runs `store`.
-pub async fn run(context: &mut Context, command: &StoreCommand) -> Result<ExitCode, ActionError> {
+pub async fn run(
+    context: &mut CommandContext,
+    command: &StoreCommand,
+) -> Result<ExitCode, ActionError> {
     let StoreCommand::Copy(args) = command;
-    let stores = open(context, args).await?;
+    let stores = open_stores(context, args).await?;
     let from = &*stores.from;
     let to = &*stores.to;
     if from.address() == to.address() {
-        return Err(same_store());
+        return Err(same_store_error());
     }
 
     // An unavailable target fails here, before the long check of the source.
     to.export_source().await?;
     let (source_watch, is_target_in_use) = tokio::try_join!(
-        RunnerWatch::start(from).await?.wait(from),
+        LiveRunnerDetector::start(from)
+            .await?
+            .confirm_none_live(from),
         has_live_runner(to)
     )?;
 
-    let mut decided = decide(&stores, args, is_target_in_use).await?;
-    let is_refused = |plan: &Plan| plan.is_refused(args.prefer.is_some());
+    let mut decided = plan_copy(&stores, args, is_target_in_use).await?;
+    let is_refused = |plan: &CopyPlan| plan.is_refused(args.prefer.is_some());
     let leased = leased_records_to_overwrite(&decided.plan);
     let may_reclaim = !is_target_in_use && !args.dry_run;
     if !leased.is_empty() && may_reclaim && !is_refused(&decided.plan) {
         // A lost runner of the target holds jobs that have progressed in the source.
         reclaim_records(to, &leased).await?;
-        decided = decide(&stores, args, is_target_in_use).await?;
+        decided = plan_copy(&stores, args, is_target_in_use).await?;
     }
     if is_refused(&decided.plan) {
         return Err(conflict_error(&decided.plan));
     }
 
-    let Decided {
+    let PlannedCopy {
         mut plan,
-        past,
+        baseline: past,
         unread,
     } = decided;
     let journals = if args.dry_run {
         0
     } else {
-        write(&stores, &mut plan, past, unread.is_empty(), args).await?
+        execute_plan(&stores, &mut plan, past, unread.is_empty(), args).await?
     };
     source_watch.check_again(from).await?;
 
-    let mut report = Report::of(&plan, &unread, args.dry_run);
+    let mut report = StoreCopyReport::from_plan(&plan, &unread, args.dry_run);
     report.journals = journals;
     // Alerts are not copied: after a rehearsal, the target would end alerts that still hold for the
     // source.
-    for key in alerts::open_keys(from).await.unwrap_or_default() {
-        note(&format!(
+    for key in alerts::open_alert_keys(from).await.unwrap_or_default() {
+        print_note(&format!(
             "the alert {} is open, and the target won't end it: resolve it by hand if you give up the source",
-            plain(&key)
+            escape_line(&key)
         ));
     }
     report.print(&mut context.out);
@@ -130,13 +135,13 @@ pub async fn run(context: &mut Context, command: &StoreCommand) -> Result<ExitCo
         0 => Ok(ExitCode::Done),
         count => Err(ActionError::failed(format!(
             "{}\nfor these {count}, the version of one store is left out; the rest {is} copied",
-            lines(&report.left_out)
+            join_item_lines(&report.left_out)
         ))),
     }
 }
 
 /// The record numbers of the target's jobs that the plan changes, and that a runner still leases.
-fn leased_records_to_overwrite(plan: &Plan) -> HashSet<u64> {
+fn leased_records_to_overwrite(plan: &CopyPlan) -> HashSet<u64> {
     plan.steps
         .values()
         .filter(|step| step.takes)
@@ -147,7 +152,7 @@ fn leased_records_to_overwrite(plan: &Plan) -> HashSet<u64> {
 }
 
 async fn reclaim_records(store: &dyn Store, records: &HashSet<u64>) -> Result<(), ActionError> {
-    for listed in leases(store).await? {
+    for listed in all_leases(store).await? {
         if records.contains(&listed.lease.record) {
             store.reclaim(&[listed], Retention::DEAD).await?;
         }
@@ -156,8 +161,8 @@ async fn reclaim_records(store: &dyn Store, records: &HashSet<u64>) -> Result<()
 }
 
 /// The error that lists the conflicts of a refused plan.
-fn conflict_error(plan: &Plan) -> ActionError {
-    let conflicts = lines(&Report::of(plan, &[], false).left_out);
+fn conflict_error(plan: &CopyPlan) -> ActionError {
+    let conflicts = join_item_lines(&StoreCopyReport::from_plan(plan, &[], false).left_out);
     let is_refused_despite_preference = plan.is_refused(true);
     let advice = if is_refused_despite_preference {
         ""
@@ -167,40 +172,49 @@ fn conflict_error(plan: &Plan) -> ActionError {
     ActionError::conflict(format!("{conflicts}\nnothing is copied{advice}"))
 }
 
-fn same_store() -> ActionError {
+fn same_store_error() -> ActionError {
     ActionError::usage("--from and --to name the same store")
 }
 
-fn lines(items: &[Named]) -> String {
-    Vec::from_iter(items.iter().map(Named::line)).join("\n")
+fn join_item_lines(items: &[CopyReportItem]) -> String {
+    Vec::from_iter(items.iter().map(CopyReportItem::line)).join("\n")
 }
 
 /// A copy before its first write.
-struct Decided {
-    plan: Plan,
-    past: Past,
+struct PlannedCopy {
+    plan: CopyPlan,
+    baseline: CopyBaseline,
     /// The item types, such as `job`, of which the source has some that can't be read.
     unread: Vec<&'static str>,
 }
 
 /// Reads both stores and plans the copy, without writing. `in_use` is whether a runner works on
 /// the target.
-async fn decide(stores: &Stores, args: &CopyArgs, in_use: bool) -> Result<Decided, ActionError> {
+async fn plan_copy(
+    stores: &SourceAndTargetStores,
+    args: &StoreCopyArgs,
+    in_use: bool,
+) -> Result<PlannedCopy, ActionError> {
     let to = &*stores.to;
-    let parts = Vec::from_iter(stores.parts.iter().map(|part| &**part as &dyn Maintain));
-    let now_ms = to.counts_of(Counted::None).await?.now_ms;
+    let parts = Vec::from_iter(
+        stores
+            .source_shards
+            .iter()
+            .map(|part| &**part as &dyn MaintenanceStore),
+    );
+    let now_ms = to.counts_of(QueueSelection::None).await?.now_ms;
 
-    let source = survey(&*stores.from, &parts, now_ms).await?;
-    let mut target = survey(to, &[to], now_ms).await?;
+    let source = read_inventory(&*stores.from, &parts, now_ms).await?;
+    let mut target = read_inventory(to, &[to], now_ms).await?;
     // Runners remove jobs while they are counted.
     target.unread.retain(|what| *what != "job");
 
-    let past = Past::read(&parts, to, &source).await?;
+    let past = CopyBaseline::read(&parts, to, &source).await?;
     let source_info = parts[0].export_source().await?;
     let target_info = to.export_source().await?;
     let backup = source_info.name.is_some() && source_info.name == target_info.name;
-    let source_wins = args.prefer == Some(Side::Source);
-    let terms = Terms {
+    let source_wins = args.prefer == Some(PreferredStore::Source);
+    let terms = CopyOptions {
         backup,
         is_ahead: backup && source_info.last > target_info.last,
         in_use,
@@ -212,19 +226,19 @@ async fn decide(stores: &Stores, args: &CopyArgs, in_use: bool) -> Result<Decide
     let mut unread = source.unread.clone();
     unread.retain(|what| *what != "batch");
 
-    Ok(Decided {
-        plan: Plan::new(source, target, &past, terms),
-        past,
+    Ok(PlannedCopy {
+        plan: CopyPlan::new(source, target, &past, terms),
+        baseline: past,
         unread,
     })
 }
 
-async fn survey(
+async fn read_inventory(
     store: &dyn Store,
-    parts: &[&dyn Maintain],
+    parts: &[&dyn MaintenanceStore],
     now_ms: u64,
-) -> Result<Survey, StoreError> {
-    let mut survey = Survey::default();
+) -> Result<StoreInventory, StoreError> {
+    let mut survey = StoreInventory::default();
     let counts = store.counts().await?;
     survey.has_quarantine = counts.orphans + counts.quarantined > 0;
     let counted_jobs: u64 = counts
@@ -246,25 +260,25 @@ async fn survey(
 }
 
 /// Writes the plan, and the ledger that the next copy reads. Returns the number of copied journals.
-async fn write(
-    stores: &Stores,
-    plan: &mut Plan,
-    past: Past,
+async fn execute_plan(
+    stores: &SourceAndTargetStores,
+    plan: &mut CopyPlan,
+    past: CopyBaseline,
     has_read_all: bool,
-    args: &CopyArgs,
+    args: &StoreCopyArgs,
 ) -> Result<u64, ActionError> {
     let to = &*stores.to;
-    let parts = Vec::from_iter(stores.parts.iter().map(|part| &**part));
+    let parts = Vec::from_iter(stores.source_shards.iter().map(|part| &**part));
 
     let mut sources = Vec::new();
     let mut lines = Vec::new();
     for part in &parts {
-        let (source, mut line) = copy::begin(*part, to).await?.ok_or_else(same_store)?;
+        let (source, mut line) = copy::begin(*part, to).await?.ok_or_else(same_store_error)?;
         line.reach(to, source.last).await?;
         sources.push(source);
         lines.push(line);
     }
-    let transfer = Transfer {
+    let transfer = CopyWriter {
         parts: &parts,
         lines: &lines,
         to,
@@ -272,9 +286,9 @@ async fn write(
 
     let mut last_progress_at = monotonic();
     let mut print_progress = |written: usize| {
-        if last_progress_at.elapsed() > SAY_EVERY {
+        if last_progress_at.elapsed() > PROGRESS_INTERVAL {
             last_progress_at = monotonic();
-            note(&format!("{written} jobs and other things written"));
+            print_note(&format!("{written} jobs and other things written"));
         }
     };
 
@@ -307,7 +321,7 @@ async fn write(
             .values()
             .filter(|step| step.is_done && step.source_job().is_some())
             .count();
-        ActionError::from(error).and(&format!(
+        ActionError::from(error).with_line(&format!(
             "jobs copied before that: {copied}; run the same command again for the rest"
         ))
     })?;
@@ -320,17 +334,21 @@ async fn write(
     Ok(journals)
 }
 
-struct Stores {
+struct SourceAndTargetStores {
     from: Arc<dyn Store>,
     /// The shards of the source, or the source itself. Each has its own sequence numbers, so each is copied separately.
-    parts: Vec<Arc<dyn Store>>,
+    source_shards: Vec<Arc<dyn Store>>,
     to: Arc<dyn Store>,
     /// Holds the temporary files that a dry run opens in place of the real ones.
-    _folder: Option<tempfile::TempDir>,
+    _temp_dir: Option<tempfile::TempDir>,
 }
 
-async fn open(context: &Context, args: &CopyArgs) -> Result<Stores, ActionError> {
-    let (mut from, mut to) = StoreSettings::pair(&context.layers, &args.from, &args.to)?;
+async fn open_stores(
+    context: &CommandContext,
+    args: &StoreCopyArgs,
+) -> Result<SourceAndTargetStores, ActionError> {
+    let (mut from, mut to) =
+        StoreSettings::resolve_for_copy(&context.layers, &args.from, &args.to)?;
     if let Some(file) = from.missing_file() {
         return Err(StoreError::Unreachable(format!("{}: no such file", file.display())).into());
     }
@@ -338,8 +356,8 @@ async fn open(context: &Context, args: &CopyArgs) -> Result<Stores, ActionError>
     let mut temp_dir = None;
     if args.dry_run {
         // Two temporary files would hide that both URLs name the same store.
-        if to.missing_file().is_none() && address_of(&from)? == address_of(&to)? {
-            return Err(same_store());
+        if to.missing_file().is_none() && store_address(&from)? == store_address(&to)? {
+            return Err(same_store_error());
         }
 
         let dir = tempfile::tempdir().map_err(|error| {
@@ -347,7 +365,7 @@ async fn open(context: &Context, args: &CopyArgs) -> Result<Stores, ActionError>
         })?;
         let from_url = url_for_dry_run(&from, &args.from, &dir.path().join("source.db"))?;
         let to_url = url_for_dry_run(&to, &args.to, &dir.path().join("target.db"))?;
-        (from, to) = StoreSettings::pair(&context.layers, &from_url, &to_url)?;
+        (from, to) = StoreSettings::resolve_for_copy(&context.layers, &from_url, &to_url)?;
         temp_dir = Some(dir);
     }
 
@@ -374,15 +392,15 @@ async fn open(context: &Context, args: &CopyArgs) -> Result<Stores, ActionError>
     } else {
         open_or_create(&to)?
     };
-    Ok(Stores {
+    Ok(SourceAndTargetStores {
         from: source,
-        parts,
+        source_shards: parts,
         to: target,
-        _folder: temp_dir,
+        _temp_dir: temp_dir,
     })
 }
 
-fn address_of(store: &StoreSettings) -> Result<String, StoreError> {
+fn store_address(store: &StoreSettings) -> Result<String, StoreError> {
     Ok(setup::open_store(store)?.address())
 }
 

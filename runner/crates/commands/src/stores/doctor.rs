@@ -5,22 +5,23 @@ use std::time::Duration;
 
 use clap::Args;
 use hourhand_admin::operate::actions;
-use hourhand_admin::operate::exit::{ActionError, ExitCode, flag};
+use hourhand_admin::operate::exit::{ActionError, ExitCode, flag_error};
 use hourhand_core::names::Name;
-use hourhand_fleet::delay::Delay;
-use hourhand_monitor::verdict::{EXPIRED_MIN, Problem, State};
-use hourhand_monitor::verdicts::Verdicts;
-use hourhand_store::maintain::examination::{Facts, Value};
+use hourhand_fleet::delay::DelayCause;
+use hourhand_monitor::verdict::{EXPIRED_MIN, FleetProblem, HealthState};
+use hourhand_monitor::verdict_cache::HealthVerdictCache;
+use hourhand_store::maintain::examination::{DiagnosticValue, DiagnosticValues};
 use hourhand_store::{
-    Counted, Examination, Finding, Maintain, SetAside, Severity, Store, StoreError,
+    DoctorFinding, MaintenanceStore, QuarantinedEntry, QueueSelection, Severity, Store,
+    StoreDiagnostics, StoreError,
 };
 use hourhand_util::units;
 use serde::Serialize;
 
-use self::databases::DatabaseOut;
-use self::smoke::SmokeOut;
-use crate::context::Context;
-use crate::print::output::{Out, note, plain};
+use self::databases::DatabaseCheckOut;
+use self::smoke::SmokeTestOut;
+use crate::context::CommandContext;
+use crate::print::output::{CommandOutput, escape_line, print_note};
 use crate::print::problems::ProblemsOut;
 
 mod databases;
@@ -32,9 +33,9 @@ mod smoke;
 mod unserved;
 
 /// Maximum number of quarantined entries that are printed.
-const ASIDE_SHOWN: usize = 20;
+const QUARANTINED_SHOWN_MAX: usize = 20;
 /// Default time after its due time in which a smoke job must finish.
-const SMOKE_WITHIN_MS: u64 = 30_000;
+const SMOKE_TIMEOUT_MS: u64 = 30_000;
 /// `--strict` accepts jobs that are late by less, as after a burst.
 const LATE_MAX: Duration = Duration::from_secs(30);
 
@@ -59,20 +60,24 @@ pub struct DoctorArgs {
 
 /// The answer of the doctor.
 #[derive(Debug, Serialize)]
-struct DoctorOut {
-    items: Vec<Finding>,
+struct DoctorReportOut {
+    items: Vec<DoctorFinding>,
     /// Always `null`, as this list is complete.
     cursor: Option<String>,
-    server: Facts,
-    databases: Vec<DatabaseOut>,
+    server: DiagnosticValues,
+    databases: Vec<DatabaseCheckOut>,
     #[serde(flatten)]
     problems: ProblemsOut,
     #[serde(skip_serializing_if = "Option::is_none")]
-    smoke: Option<SmokeOut>,
+    smoke: Option<SmokeTestOut>,
 }
 
-impl DoctorOut {
-    fn new(items: Vec<Finding>, server: Facts, databases: Vec<DatabaseOut>) -> Self {
+impl DoctorReportOut {
+    fn new(
+        items: Vec<DoctorFinding>,
+        server: DiagnosticValues,
+        databases: Vec<DatabaseCheckOut>,
+    ) -> Self {
         Self {
             items,
             cursor: None,
@@ -85,48 +90,57 @@ impl DoctorOut {
 }
 
 /// Runs `doctor`.
-pub async fn run(context: &mut Context, args: &DoctorArgs) -> Result<ExitCode, ActionError> {
-    let within = args.within.as_deref().map(units::duration_ms).transpose();
+pub async fn run(context: &mut CommandContext, args: &DoctorArgs) -> Result<ExitCode, ActionError> {
+    let within = args
+        .within
+        .as_deref()
+        .map(units::parse_duration_ms)
+        .transpose();
     let within_ms = within
-        .map_err(|error| flag("--within", &error))?
-        .unwrap_or(SMOKE_WITHIN_MS);
+        .map_err(|error| flag_error("--within", &error))?
+        .unwrap_or(SMOKE_TIMEOUT_MS);
 
     // The doctor's own smoke job may create the store, but only if a setting names it. A missing default store is most likely
     // not the one that the runners use.
     let may_be_new = args.smoke == Some(None) && context.layers.find("store").is_some();
     let store = if may_be_new {
-        context.store_or_new()
+        context.open_or_create_store()
     } else {
-        context.store()
+        context.open_store()
     };
     let examined = match store {
-        Ok(store) => look(&*store, args.repair).await.map(|found| (store, found)),
+        Ok(store) => examine_store(&*store, args.repair)
+            .await
+            .map(|found| (store, found)),
         Err(error) => Err(error),
     };
 
     // The databases are checked and reported even if the store has failed.
-    let (databases, mut database_findings) = databases::connect(context).await;
+    let (databases, mut database_findings) = databases::check_all(context).await;
     let (store, (server, data_findings)) = match examined {
         Ok(examined) => examined,
         Err(error) if databases.is_empty() => return Err(error),
         Err(error) => {
-            let out = DoctorOut::new(database_findings, Facts::default(), databases);
-            answer(context, &out, report::print_found);
+            let out =
+                DoctorReportOut::new(database_findings, DiagnosticValues::default(), databases);
+            print_report(context, &out, report::print_facts_and_findings);
             return Err(error);
         }
     };
     print_quarantined(&*store).await;
     print_damage_summary(&data_findings, args.repair);
 
-    let mut out = DoctorOut::new(data_findings, server.facts, databases);
-    out.server
-        .add("time_zones", hourhand_handlers::schedule::zone_data());
+    let mut out = DoctorReportOut::new(data_findings, server.facts, databases);
+    out.server.add(
+        "time_zones",
+        hourhand_handlers::schedule::zone_data_version(),
+    );
     out.items.extend(server.findings);
 
     let mut has_strict_problem = false;
     match tokio::try_join!(
-        Verdicts::once(store.clone()),
-        releases::look(&*store, &mut out.server)
+        HealthVerdictCache::read_once(store.clone()),
+        releases::check_all(&*store, &mut out.server)
     ) {
         Ok(((verdict, _), release_findings)) => {
             // A runner's report on an outbox table has the cause, so it replaces the doctor's own
@@ -135,7 +149,7 @@ pub async fn run(context: &mut Context, args: &DoctorArgs) -> Result<ExitCode, A
             database_findings.retain(|finding| {
                 !problems
                     .iter()
-                    .any(|problem| outboxes::repeats(finding, problem))
+                    .any(|problem| outboxes::duplicates_problem(finding, problem))
             });
 
             out.items.extend(unserved::findings(problems));
@@ -144,11 +158,11 @@ pub async fn run(context: &mut Context, args: &DoctorArgs) -> Result<ExitCode, A
             has_strict_problem = problems.iter().any(fails_strict);
         }
         // An error that was found already explains why the jobs cannot be counted.
-        Err(_) if out.items.iter().any(Finding::is_open_error) => {}
+        Err(_) if out.items.iter().any(DoctorFinding::is_open_error) => {}
         Err(error) => return Err(error.into()),
     }
     out.items.extend(database_findings);
-    out.items.extend(directories::look(context));
+    out.items.extend(directories::check_all(context));
 
     if let Some(kind) = &args.smoke {
         let timeout = Duration::from_millis(within_ms);
@@ -158,14 +172,14 @@ pub async fn run(context: &mut Context, args: &DoctorArgs) -> Result<ExitCode, A
                 out.items.extend(smoke_findings);
             }
             Err(error) => {
-                answer(context, &out, report::print);
+                print_report(context, &out, report::print);
                 return Err(error);
             }
         }
     }
-    answer(context, &out, report::print);
+    print_report(context, &out, report::print);
 
-    let has_error = out.items.iter().any(Finding::is_open_error);
+    let has_error = out.items.iter().any(DoctorFinding::is_open_error);
     let has_strict_failure = has_strict_problem || out.items.iter().any(is_strict_warning);
     if has_error || (args.strict && has_strict_failure) {
         return Ok(ExitCode::Failed);
@@ -173,7 +187,7 @@ pub async fn run(context: &mut Context, args: &DoctorArgs) -> Result<ExitCode, A
     Ok(ExitCode::Done)
 }
 
-fn print_damage_summary(findings: &[Finding], repair: bool) {
+fn print_damage_summary(findings: &[DoctorFinding], repair: bool) {
     let unrepaired = findings
         .iter()
         .filter(|finding| finding.is_open_error())
@@ -184,12 +198,12 @@ fn print_damage_summary(findings: &[Finding], repair: bool) {
         .count();
 
     if errors > 0 {
-        note(&summary(errors, unrepaired, repair));
+        print_note(&repair_summary(errors, unrepaired, repair));
     }
 }
 
 /// Whether a finding is a warning that makes `--strict` fail.
-fn is_strict_warning(finding: &Finding) -> bool {
+fn is_strict_warning(finding: &DoctorFinding) -> bool {
     let is_about_backlog =
         [unserved::CHECK, outboxes::WAITING, outboxes::REFUSED].contains(&finding.check);
     // The doctor may run on another machine, or as another user, than the runners.
@@ -199,36 +213,49 @@ fn is_strict_warning(finding: &Finding) -> bool {
 }
 
 /// Whether a problem makes `--strict` fail.
-fn fails_strict(problem: &Problem) -> bool {
+fn fails_strict(problem: &FleetProblem) -> bool {
     match (problem.state, problem.cause) {
         // Scripts run the doctor before the runners start, and while they are replaced.
-        (_, Delay::NoRunner | Delay::NoHandler | Delay::Versions | Delay::LostRunner) => false,
+        (
+            _,
+            DelayCause::NoRunner
+            | DelayCause::NoHandler
+            | DelayCause::Versions
+            | DelayCause::LostRunner,
+        ) => false,
         // A healthy fleet gets bad jobs too.
-        (_, Delay::DeadLetters | Delay::RefusedRows) => false,
-        (_, Delay::Expired) if problem.size < EXPIRED_MIN => false,
-        (State::Late, _) => problem.age >= Some(LATE_MAX),
-        (state, _) => state != State::Waiting,
+        (_, DelayCause::DeadLetters | DelayCause::RefusedRows) => false,
+        (_, DelayCause::Expired) if problem.size < EXPIRED_MIN => false,
+        (HealthState::Late, _) => problem.age >= Some(LATE_MAX),
+        (state, _) => state != HealthState::Waiting,
     }
 }
 
-fn answer(context: &mut Context, out: &DoctorOut, as_text: fn(&mut Out, &DoctorOut)) {
-    if context.out.json() {
-        context.out.value(out);
+fn print_report(
+    context: &mut CommandContext,
+    out: &DoctorReportOut,
+    as_text: fn(&mut CommandOutput, &DoctorReportOut),
+) {
+    if context.out.is_json() {
+        context.out.json_line(out);
     } else {
         as_text(&mut context.out, out);
     }
 }
 
 /// Checks the server and the data. A command that the server refuses may explain why the data cannot be read.
-async fn look(store: &dyn Store, repair: bool) -> Result<(Examination, Vec<Finding>), ActionError> {
+async fn examine_store(
+    store: &dyn Store,
+    repair: bool,
+) -> Result<(StoreDiagnostics, Vec<DoctorFinding>), ActionError> {
     let (mut server, refusal) = match store.examine().await {
         Ok(examination) => (examination, None),
         // The check of the data may show why the server refused, and whether that can be repaired.
-        Err(error @ StoreError::Refused(_)) => (Examination::default(), Some(error)),
+        Err(error @ StoreError::Refused(_)) => (StoreDiagnostics::default(), Some(error)),
         Err(error) => return Err(error.into()),
     };
     let place = match server.facts.get("store") {
-        Some(Value::Text(place)) => place.clone(),
+        Some(DiagnosticValue::Text(place)) => place.clone(),
         _ => store.describe(),
     };
 
@@ -248,7 +275,7 @@ async fn look(store: &dyn Store, repair: bool) -> Result<(Examination, Vec<Findi
         }
         Err(error) => {
             if repair {
-                note(
+                print_note(
                     "some damage may have been repaired before the store failed: run the doctor again",
                 );
             }
@@ -262,8 +289,8 @@ async fn look(store: &dyn Store, repair: bool) -> Result<(Examination, Vec<Findi
 }
 
 /// Prints the last quarantined entries. If the counts cannot be read, it prints nothing: the findings have the reason.
-async fn print_quarantined(store: &dyn Maintain) {
-    let Ok(counts) = store.counts_of(Counted::None).await else {
+async fn print_quarantined(store: &dyn MaintenanceStore) {
+    let Ok(counts) = store.counts_of(QueueSelection::None).await else {
         return;
     };
     let count = counts.orphans + counts.quarantined;
@@ -271,11 +298,15 @@ async fn print_quarantined(store: &dyn Maintain) {
         return;
     }
 
-    note(&format!(
+    print_note(&format!(
         "warning: the store has {count} quarantined index entries; the last ones:"
     ));
-    for quarantined in store.set_aside(ASIDE_SHOWN).await.unwrap_or_default() {
-        let SetAside {
+    for quarantined in store
+        .set_aside(QUARANTINED_SHOWN_MAX)
+        .await
+        .unwrap_or_default()
+    {
+        let QuarantinedEntry {
             at_ms,
             place,
             entry,
@@ -285,14 +316,14 @@ async fn print_quarantined(store: &dyn Maintain) {
         let job = job
             .map(|job| format!(", job {} of queue {}", job.id, job.queue))
             .unwrap_or_default();
-        note(&plain(&format!(
+        print_note(&escape_line(&format!(
             "  {} {place}: {entry}{job}: {reason}",
             units::rfc3339(at_ms)
         )));
     }
 }
 
-fn summary(all: usize, left: usize, repair: bool) -> String {
+fn repair_summary(all: usize, left: usize, repair: bool) -> String {
     match (left, repair) {
         (0, _) => format!("all {all} repaired"),
         (_, true) => format!("{} of {all} repaired, {left} left", all - left),
@@ -308,18 +339,20 @@ mod tests {
 
     #[test]
     fn strict_fails_for_late_and_failing_jobs_but_not_for_a_burst_or_an_update() {
-        let any = hourhand_monitor::verdict::unknown(&StoreError::Refused(String::new()));
+        let any = hourhand_monitor::verdict::unavailable_store_problem(&StoreError::Refused(
+            String::new(),
+        ));
         for (state, cause, seconds, fails) in [
-            (State::Late, Delay::FullRunners, 42, true),
-            (State::Late, Delay::FullRunners, 2, false),
-            (State::Late, Delay::NoRunner, 42, false),
-            (State::Failing, Delay::Failing, 0, true),
-            (State::Failing, Delay::Expired, 0, false),
-            (State::Held, Delay::HeldKey, 0, true),
-            (State::Broken, Delay::Versions, 42, false),
-            (State::Waiting, Delay::Rate, 42, false),
+            (HealthState::Late, DelayCause::FullRunners, 42, true),
+            (HealthState::Late, DelayCause::FullRunners, 2, false),
+            (HealthState::Late, DelayCause::NoRunner, 42, false),
+            (HealthState::Failing, DelayCause::Failing, 0, true),
+            (HealthState::Failing, DelayCause::Expired, 0, false),
+            (HealthState::Held, DelayCause::HeldKey, 0, true),
+            (HealthState::Broken, DelayCause::Versions, 42, false),
+            (HealthState::Waiting, DelayCause::Rate, 42, false),
         ] {
-            let problem = Problem {
+            let problem = FleetProblem {
                 state,
                 cause,
                 age: Some(Duration::from_secs(seconds)),
@@ -330,9 +363,9 @@ mod tests {
     }
 
     #[test]
-    fn the_summary_says_what_is_left() {
-        assert_eq!(summary(3, 0, true), "all 3 repaired");
-        assert_eq!(summary(3, 1, true), "2 of 3 repaired, 1 left");
-        assert!(summary(3, 3, false).starts_with("3 found: doctor --repair"));
+    fn the_repair_summary_counts_unrepaired_damage() {
+        assert_eq!(repair_summary(3, 0, true), "all 3 repaired");
+        assert_eq!(repair_summary(3, 1, true), "2 of 3 repaired, 1 left");
+        assert!(repair_summary(3, 3, false).starts_with("3 found: doctor --repair"));
     }
 }

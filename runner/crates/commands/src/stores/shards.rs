@@ -6,8 +6,8 @@ use hourhand_admin::operate::exit::{ActionError, ExitCode};
 use hourhand_config::{StoreSettings, setup};
 use hourhand_core::names::Name;
 
-use crate::context::Context;
-use crate::print::table::Table;
+use crate::context::CommandContext;
+use crate::print::table::TextTable;
 
 /// Commands of `shards`.
 #[derive(Debug, Subcommand)]
@@ -29,7 +29,10 @@ pub enum ShardsCommand {
 }
 
 /// Runs `shards`.
-pub async fn run(context: &mut Context, command: &ShardsCommand) -> Result<ExitCode, ActionError> {
+pub async fn run(
+    context: &mut CommandContext,
+    command: &ShardsCommand,
+) -> Result<ExitCode, ActionError> {
     let settings = StoreSettings::resolve(&context.layers)?;
     let store = setup::open_cluster(&settings)?.ok_or_else(|| {
         ActionError::usage(
@@ -50,12 +53,12 @@ pub async fn run(context: &mut Context, command: &ShardsCommand) -> Result<ExitC
     }
 
     let sharding = store.sharding().await?;
-    if context.out.json() {
-        context.out.value(&sharding);
+    if context.out.is_json() {
+        context.out.json_line(&sharding);
         return Ok(ExitCode::Done);
     }
 
-    let mut table = Table::new(&[
+    let mut table = TextTable::new(&[
         "shard", "slot", "node", "waiting", "running", "outbox", "enqueued", "notes",
     ]);
     for shard in &sharding.items {
@@ -76,7 +79,7 @@ pub async fn run(context: &mut Context, command: &ShardsCommand) -> Result<ExitC
         } else {
             "gets no new jobs"
         };
-        table.row(names.into_iter().chain(counts).chain([notes.to_owned()]));
+        table.add_row(names.into_iter().chain(counts).chain([notes.to_owned()]));
     }
     table.print(&mut context.out, "");
 

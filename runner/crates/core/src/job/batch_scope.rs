@@ -9,20 +9,20 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use super::NewJob;
-use super::facts::{Facts, META_AFTER_BATCH, META_BATCH, META_BATCHES};
+use super::facts::{META_AFTER_BATCH, META_BATCH, META_BATCHES, ReservedMetadata};
 use super::key::BATCH_BYTES_MAX;
 use crate::hex;
 
-const MARK: &str = "~of-";
+const SUFFIX_MARKER: &str = "~of-";
 /// How many bytes of the hash go into a suffix, as hex digits.
 const HASH_BYTES: usize = 8;
-const SUFFIX_BYTES: usize = MARK.len() + 2 * HASH_BYTES;
+const SUFFIX_BYTES: usize = SUFFIX_MARKER.len() + 2 * HASH_BYTES;
 
 /// The suffix that the batches of some tokens have in the store.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BatchScope(String);
 
-fn names_batch(key: &str) -> bool {
+fn holds_batch_name(key: &str) -> bool {
     key == META_BATCH || key == META_AFTER_BATCH
 }
 
@@ -30,21 +30,21 @@ impl BatchScope {
     /// The scope for a hash of a token's bounds.
     pub fn new(hash: &[u8; 32]) -> Self {
         let digits = hex::encode(&hash[..HASH_BYTES]);
-        Self(format!("{MARK}{digits}"))
+        Self(format!("{SUFFIX_MARKER}{digits}"))
     }
 
     /// Reads the scope from a stored job's metadata. A job has a scope if it stems from a bound
     /// token, or if an operator has put it into such a token's batch.
     pub fn of(meta: &[(String, String)]) -> Option<Self> {
         meta.iter()
-            .filter(|(key, _)| names_batch(key) || key == META_BATCHES)
+            .filter(|(key, _)| holds_batch_name(key) || key == META_BATCHES)
             .find_map(|(_, name)| Self::from_stored_name(name))
     }
 
     fn from_stored_name(name: &str) -> Option<Self> {
         let suffix_start = name.len().checked_sub(SUFFIX_BYTES)?;
         let suffix = name.get(suffix_start..)?;
-        let digits = suffix.strip_prefix(MARK)?;
+        let digits = suffix.strip_prefix(SUFFIX_MARKER)?;
 
         let is_hash = digits.bytes().all(|digit| digit.is_ascii_hexdigit());
         is_hash.then(|| Self(suffix.to_owned()))
@@ -60,7 +60,7 @@ impl BatchScope {
     /// # Errors
     /// When a name or the metadata has no room for the suffix.
     pub fn add_to(&self, job: &mut NewJob) -> Result<(), String> {
-        for (_, name) in job.meta.iter_mut().filter(|(key, _)| names_batch(key)) {
+        for (_, name) in job.meta.iter_mut().filter(|(key, _)| holds_batch_name(key)) {
             let bytes = name.len();
             let max_bytes = BATCH_BYTES_MAX - SUFFIX_BYTES;
             if bytes > max_bytes {
@@ -87,7 +87,7 @@ impl BatchScope {
     pub fn remove_from(&self, meta: &mut Vec<(String, String)>, payload: &mut Bytes) {
         meta.retain(|(key, _)| key != META_BATCHES);
 
-        if let Some(stored) = Facts::of(meta).after_batch()
+        if let Some(stored) = ReservedMetadata::new(meta).after_batch()
             && let Some(name) = stored.strip_suffix(&self.0)
             && let Ok(counts) = std::str::from_utf8(payload)
             && let Some(rest) = counts.strip_prefix(r#"{"batch":""#)
@@ -97,7 +97,7 @@ impl BatchScope {
             *payload = format!(r#"{{"batch":"{name}"{rest}"#).into();
         }
 
-        for (_, name) in meta.iter_mut().filter(|(key, _)| names_batch(key)) {
+        for (_, name) in meta.iter_mut().filter(|(key, _)| holds_batch_name(key)) {
             if let Some(unscoped) = name.strip_suffix(&self.0) {
                 name.truncate(unscoped.len());
             }
@@ -108,14 +108,14 @@ impl BatchScope {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::job::Key;
+    use crate::job::ConcurrencyKey;
 
     fn job() -> NewJob {
         NewJob::new("report".parse().expect("a name"))
     }
 
     #[test]
-    fn a_name_comes_back_as_it_was_given_even_if_it_looks_like_a_stored_one() {
+    fn a_batch_name_round_trips_even_if_it_ends_like_a_scope() {
         let own = BatchScope::new(&[1; 32]);
         let other = BatchScope::new(&[2; 32]);
 
@@ -125,7 +125,9 @@ mod tests {
             format!("x{}", other.0),
             format!("x{}", own.0),
         ] {
-            let given = job().in_batch("next").with_key(Key::AfterBatch(&name));
+            let given = job()
+                .in_batch("next")
+                .with_key(ConcurrencyKey::AfterBatch(&name));
             let mut stored = given.clone();
             own.add_to(&mut stored).expect("room");
             assert_eq!(BatchScope::of(&stored.meta), Some(own.clone()));

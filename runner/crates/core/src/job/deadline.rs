@@ -1,32 +1,32 @@
 //! The deadline and the expiry of a job. Keep in sync with lua/includes/holders.lua.
 
-use super::facts::{META_DEADLINE, expect, set};
-use super::{DELAY_MS_MAX, DUE_MS_MAX, Due, Job, NewJob};
+use super::facts::{META_DEADLINE, ensure_valid, set};
+use super::{DELAY_MS_MAX, DUE_MS_MAX, DueTime, Job, NewJob};
 
 /// Reads a value of [`META_DEADLINE`].
-pub(super) fn read(text: &str) -> Option<Due> {
+pub(super) fn parse(text: &str) -> Option<DueTime> {
     let parse_ms = |digits: &str, max: u64| {
         let ms = digits.parse().ok()?;
         (ms <= max && !digits.starts_with('+')).then_some(ms)
     };
 
     match text.strip_prefix('@') {
-        Some(digits) => parse_ms(digits, DUE_MS_MAX).map(Due::At),
-        None => parse_ms(text, DELAY_MS_MAX).map(Due::In),
+        Some(digits) => parse_ms(digits, DUE_MS_MAX).map(DueTime::At),
+        None => parse_ms(text, DELAY_MS_MAX).map(DueTime::In),
     }
 }
 
 /// The time that a deadline means, in milliseconds since 1970.
-fn time_of(deadline: Due, enqueued_ms: u64) -> Option<u64> {
+fn to_timestamp_ms(deadline: DueTime, enqueued_ms: u64) -> Option<u64> {
     match deadline {
-        Due::In(ms) => enqueued_ms.checked_add(ms),
-        Due::At(ms) => Some(ms),
+        DueTime::In(ms) => enqueued_ms.checked_add(ms),
+        DueTime::At(ms) => Some(ms),
     }
 }
 
 pub(super) fn check(text: &str) -> Result<(), String> {
-    expect(
-        read(text).is_some(),
+    ensure_valid(
+        parse(text).is_some(),
         "milliseconds, at most 100 years, or @ and milliseconds since 1970",
         text,
     )
@@ -38,10 +38,10 @@ impl NewJob {
     ///
     /// # Errors
     /// When the job would wait until its deadline.
-    pub fn with_deadline(mut self, deadline: Due, now_ms: u64) -> Result<Self, String> {
+    pub fn with_deadline(mut self, deadline: DueTime, now_ms: u64) -> Result<Self, String> {
         let text = match deadline {
-            Due::In(ms) => ms.to_string(),
-            Due::At(ms) => format!("@{ms}"),
+            DueTime::In(ms) => ms.to_string(),
+            DueTime::At(ms) => format!("@{ms}"),
         };
         set(&mut self.meta, META_DEADLINE, text);
 
@@ -50,7 +50,7 @@ impl NewJob {
         };
         let (accepted_ms, due_ms) = self.times(now_ms);
         let is_delayed = accepted_ms < due_ms;
-        if deadline_ms <= due_ms && (is_delayed || deadline == Due::NOW) {
+        if deadline_ms <= due_ms && (is_delayed || deadline == DueTime::NOW) {
             return Err(
                 "expected later than the job's due time: a duration counts from the enqueue"
                     .to_owned(),
@@ -63,14 +63,14 @@ impl NewJob {
     pub fn deadline_ms(&self, now_ms: u64) -> Option<u64> {
         let deadline = self.facts().deadline()?;
         let (accepted_ms, _) = self.times(now_ms);
-        time_of(deadline, accepted_ms)
+        to_timestamp_ms(deadline, accepted_ms)
     }
 }
 
 impl Job {
     /// The time after which no attempt starts, in milliseconds since 1970.
     pub fn deadline_ms(&self) -> Option<u64> {
-        time_of(self.facts().deadline()?, self.enqueued_ms)
+        to_timestamp_ms(self.facts().deadline()?, self.enqueued_ms)
     }
 
     /// The time that `expires_in` has set for its first start, in milliseconds since 1970.

@@ -1,21 +1,21 @@
 //! Reserved metadata: the *facts* that Hourhand keeps with a job, each under a key `hourhand.*`.
 //!
 //! Metadata stays with a job in both stores, the spool, shards and copies, and earlier versions
-//! keep it too. [`FACTS`] lists all facts, and [`Facts`] reads them. `make reference` writes
+//! keep it too. [`FACTS`] lists all facts, and [`ReservedMetadata`] reads them. `make reference` writes
 //! lua/includes/facts.lua from the list.
 
 mod check;
+mod job_methods;
 mod keys;
-mod of_job;
 mod read;
 
 pub use self::check::{accept_given, check_given};
-pub(super) use self::check::{check_size, check_stored, expect};
-pub use self::keys::*;
-pub use self::of_job::{
+pub(super) use self::check::{check_size, check_time_keys, ensure_valid};
+pub use self::job_methods::{
     MAY_HAVE_WORKED, awaited, has_life, set_awaited, set_made_ids, set_request,
 };
-pub use self::read::Facts;
+pub use self::keys::*;
+pub use self::read::ReservedMetadata;
 
 /// The room for hidden facts beyond [`META_BYTES_MAX`](super::META_BYTES_MAX) in a new job, in
 /// bytes. The stores add theirs without a limit.
@@ -23,59 +23,64 @@ pub const HIDDEN_BYTES_MAX: usize = 1 << 10;
 
 /// All reserved metadata keys.
 #[rustfmt::skip]
-pub const FACTS: [Fact; 33] = [
-    fact(META_ORDERING_KEY, Type::Key, Access::Anyone, Survives::CHANGES_AND_INHERITANCE),
-    fact(META_LIMIT_KEY, Type::Key, Access::Anyone, Survives::CHANGES_AND_INHERITANCE),
-    fact(META_BATCH, Type::Batch, Access::Anyone, Survives::ALL),
-    fact(META_AFTER_BATCH, Type::Batch, Access::Anyone, Survives::CHANGES_AND_INHERITANCE),
-    fact(META_EXPIRES, Type::Delay, Access::Anyone, Survives::CHANGES_AND_INHERITANCE),
-    fact(META_DEADLINE, Type::Deadline, Access::Anyone, Survives::CHANGES_AND_INHERITANCE),
-    fact(META_ID_UNTIL, Type::IdUntil, Access::Anyone, Survives::CHANGES_AND_INHERITANCE),
-    fact(META_AT_LATEST, Type::Milliseconds, Access::Anyone, Survives::CHANGES_AND_INHERITANCE),
-    fact(META_DEPTH, Type::Count, Access::Anyone, Survives::CHANGES),
-    fact(META_SCHEDULED_FOR, Type::Instant, Access::Anyone, Survives::CHANGES_AND_INHERITANCE),
-    fact(META_TO, Type::JobId, Access::Anyone, Survives::CHANGES_AND_INHERITANCE),
-    fact(META_EVENT, Type::EventName, Access::Anyone, Survives::CHANGES_AND_INHERITANCE),
-    fact(META_EVENT_ID, Type::EventId, Access::Anyone, Survives::CHANGES_AND_INHERITANCE),
-    fact(META_SCHEDULE, Type::Text, Access::Hourhand, Survives::CHANGES_AND_INHERITANCE),
-    fact(META_OVERLAP, Type::Text, Access::Hourhand, Survives::CHANGES_AND_INHERITANCE),
-    fact(META_PARENT, Type::Text, Access::Hourhand, Survives::CHANGES),
-    fact(META_RECEIPT, Type::Text, Access::Hourhand, Survives::CHANGES),
-    fact(META_OUTBOX_ROW, Type::OutboxRow, Access::Hourhand, Survives::CHANGES),
-    fact(META_EDITED_FROM, Type::Text, Access::Hourhand, Survives::CHANGES_AND_INHERITANCE),
-    fact(META_BATCHES, Type::Text, Access::Hourhand, Survives::CHANGES_AND_INHERITANCE),
-    fact(META_AWAITED, Type::Text, Access::Hidden, Survives::CHANGES),
-    fact(META_REQUEST, Type::Text, Access::Hidden, Survives::CHANGES),
-    fact(META_COMPLETED, Type::Microseconds, Access::Hidden, Survives::CHANGES),
-    fact(META_UNSURE, Type::Microseconds, Access::Hidden, Survives::CHANGES),
-    fact(META_FOLLOWS, Type::Records, Access::Hidden, Survives::CHANGES_AND_REPLACE),
-    fact(META_MADE_ID, Type::Text, Access::Hidden, Survives::CHANGES),
-    fact(META_OUTBOX_AFTER, Type::OutboxRow, Access::Hidden, Survives::CHANGES),
-    fact(META_STEPPED, Type::Microseconds, Access::Hidden, Survives::CHANGES),
-    fact(META_INBOX, Type::Text, Access::Hidden, Survives::CHANGES_AND_REPLACE),
-    fact(META_CALLER, Type::Json, Access::Hidden, Survives::CHANGES),
-    fact(META_UNKEPT, Type::Microseconds, Access::Hidden, Survives::NOTHING),
-    fact(META_SUMMARY, Type::Json, Access::Hidden, Survives::NOTHING),
-    fact(META_WARNINGS, Type::Count, Access::Hidden, Survives::NOTHING),
+pub const FACTS: [ReservedMetaKey; 33] = [
+    fact(META_ORDERING_KEY, MetaValueType::Key, MetaKeyAccess::Anyone, MetaKeyLifetime::CHANGES_AND_INHERITANCE),
+    fact(META_LIMIT_KEY, MetaValueType::Key, MetaKeyAccess::Anyone, MetaKeyLifetime::CHANGES_AND_INHERITANCE),
+    fact(META_BATCH, MetaValueType::Batch, MetaKeyAccess::Anyone, MetaKeyLifetime::ALL),
+    fact(META_AFTER_BATCH, MetaValueType::Batch, MetaKeyAccess::Anyone, MetaKeyLifetime::CHANGES_AND_INHERITANCE),
+    fact(META_EXPIRES, MetaValueType::Delay, MetaKeyAccess::Anyone, MetaKeyLifetime::CHANGES_AND_INHERITANCE),
+    fact(META_DEADLINE, MetaValueType::Deadline, MetaKeyAccess::Anyone, MetaKeyLifetime::CHANGES_AND_INHERITANCE),
+    fact(META_ID_UNTIL, MetaValueType::IdUntil, MetaKeyAccess::Anyone, MetaKeyLifetime::CHANGES_AND_INHERITANCE),
+    fact(META_AT_LATEST, MetaValueType::Milliseconds, MetaKeyAccess::Anyone, MetaKeyLifetime::CHANGES_AND_INHERITANCE),
+    fact(META_DEPTH, MetaValueType::Count, MetaKeyAccess::Anyone, MetaKeyLifetime::CHANGES),
+    fact(META_SCHEDULED_FOR, MetaValueType::Instant, MetaKeyAccess::Anyone, MetaKeyLifetime::CHANGES_AND_INHERITANCE),
+    fact(META_TO, MetaValueType::JobId, MetaKeyAccess::Anyone, MetaKeyLifetime::CHANGES_AND_INHERITANCE),
+    fact(META_EVENT, MetaValueType::EventName, MetaKeyAccess::Anyone, MetaKeyLifetime::CHANGES_AND_INHERITANCE),
+    fact(META_EVENT_ID, MetaValueType::EventId, MetaKeyAccess::Anyone, MetaKeyLifetime::CHANGES_AND_INHERITANCE),
+    fact(META_SCHEDULE, MetaValueType::Text, MetaKeyAccess::Hourhand, MetaKeyLifetime::CHANGES_AND_INHERITANCE),
+    fact(META_OVERLAP, MetaValueType::Text, MetaKeyAccess::Hourhand, MetaKeyLifetime::CHANGES_AND_INHERITANCE),
+    fact(META_PARENT, MetaValueType::Text, MetaKeyAccess::Hourhand, MetaKeyLifetime::CHANGES),
+    fact(META_RECEIPT, MetaValueType::Text, MetaKeyAccess::Hourhand, MetaKeyLifetime::CHANGES),
+    fact(META_OUTBOX_ROW, MetaValueType::OutboxRow, MetaKeyAccess::Hourhand, MetaKeyLifetime::CHANGES),
+    fact(META_EDITED_FROM, MetaValueType::Text, MetaKeyAccess::Hourhand, MetaKeyLifetime::CHANGES_AND_INHERITANCE),
+    fact(META_BATCHES, MetaValueType::Text, MetaKeyAccess::Hourhand, MetaKeyLifetime::CHANGES_AND_INHERITANCE),
+    fact(META_AWAITED, MetaValueType::Text, MetaKeyAccess::Hidden, MetaKeyLifetime::CHANGES),
+    fact(META_REQUEST, MetaValueType::Text, MetaKeyAccess::Hidden, MetaKeyLifetime::CHANGES),
+    fact(META_COMPLETED, MetaValueType::Microseconds, MetaKeyAccess::Hidden, MetaKeyLifetime::CHANGES),
+    fact(META_UNSURE, MetaValueType::Microseconds, MetaKeyAccess::Hidden, MetaKeyLifetime::CHANGES),
+    fact(META_FOLLOWS, MetaValueType::Records, MetaKeyAccess::Hidden, MetaKeyLifetime::CHANGES_AND_REPLACE),
+    fact(META_MADE_ID, MetaValueType::Text, MetaKeyAccess::Hidden, MetaKeyLifetime::CHANGES),
+    fact(META_OUTBOX_AFTER, MetaValueType::OutboxRow, MetaKeyAccess::Hidden, MetaKeyLifetime::CHANGES),
+    fact(META_STEPPED, MetaValueType::Microseconds, MetaKeyAccess::Hidden, MetaKeyLifetime::CHANGES),
+    fact(META_INBOX, MetaValueType::Text, MetaKeyAccess::Hidden, MetaKeyLifetime::CHANGES_AND_REPLACE),
+    fact(META_CALLER, MetaValueType::Json, MetaKeyAccess::Hidden, MetaKeyLifetime::CHANGES),
+    fact(META_UNKEPT, MetaValueType::Microseconds, MetaKeyAccess::Hidden, MetaKeyLifetime::NOTHING),
+    fact(META_SUMMARY, MetaValueType::Json, MetaKeyAccess::Hidden, MetaKeyLifetime::NOTHING),
+    fact(META_WARNINGS, MetaValueType::Count, MetaKeyAccess::Hidden, MetaKeyLifetime::NOTHING),
 ];
 
 /// The definition of a reserved metadata key.
 #[derive(Debug, Clone, Copy)]
-pub struct Fact {
+pub struct ReservedMetaKey {
     /// Its key in the metadata.
     pub key: &'static str,
     /// The type of its value.
-    pub value: Type,
+    pub value_type: MetaValueType,
     /// Who may set the key, and whether users see it.
-    pub access: Access,
+    pub access: MetaKeyAccess,
     /// The operations that preserve the key.
-    pub survives: Survives,
+    pub survives: MetaKeyLifetime,
 }
 
-const fn fact(key: &'static str, value: Type, access: Access, survives: Survives) -> Fact {
-    Fact {
+const fn fact(
+    key: &'static str,
+    value: MetaValueType,
+    access: MetaKeyAccess,
+    survives: MetaKeyLifetime,
+) -> ReservedMetaKey {
+    ReservedMetaKey {
         key,
-        value,
+        value_type: value,
         access,
         survives,
     }
@@ -83,7 +88,7 @@ const fn fact(key: &'static str, value: Type, access: Access, survives: Survives
 
 /// The type of a fact's value, which is stored as text.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Type {
+pub enum MetaValueType {
     /// The text of an ordering key or a limit key.
     Key,
     /// The name of a batch.
@@ -108,7 +113,7 @@ pub enum Type {
     EventName,
     /// The sender's id for an event.
     EventId,
-    /// A [`RowId`](crate::outbox::RowId).
+    /// A [`OutboxRowId`](crate::outbox::OutboxRowId).
     OutboxRow,
     /// Numbers of records, separated by spaces.
     Records,
@@ -120,7 +125,7 @@ pub enum Type {
 
 /// Who may set a reserved metadata key, and whether users see it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Access {
+pub enum MetaKeyAccess {
     /// Programs and handlers set it and see it.
     Anyone,
     /// Hourhand sets it. Handlers, the commands and the API show it.
@@ -132,7 +137,7 @@ pub enum Access {
 
 /// The operations on a job that preserve a reserved metadata key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Survives {
+pub struct MetaKeyLifetime {
     /// A retry, an edit, a reschedule, a cancel, a requeue, and a copy into another store.
     /// Otherwise only a view of the job has the fact, from an event of its history.
     pub changes: bool,
@@ -142,7 +147,7 @@ pub struct Survives {
     pub inheritance: bool,
 }
 
-impl Survives {
+impl MetaKeyLifetime {
     const NOTHING: Self = Self {
         changes: false,
         replace: false,
@@ -167,7 +172,7 @@ impl Survives {
 }
 
 /// The fact with this key.
-pub fn fact_of(key: &str) -> Option<&'static Fact> {
+pub fn find_reserved_key(key: &str) -> Option<&'static ReservedMetaKey> {
     if !key.starts_with(PREFIX) {
         return None;
     }
@@ -176,11 +181,11 @@ pub fn fact_of(key: &str) -> Option<&'static Fact> {
 
 /// Whether a key of the metadata is that of a hidden fact.
 pub fn is_hidden(key: &str) -> bool {
-    fact_of(key).is_some_and(|fact| fact.access == Access::Hidden)
+    find_reserved_key(key).is_some_and(|fact| fact.access == MetaKeyAccess::Hidden)
 }
 
 /// The bytes of the metadata that count towards [`META_BYTES_MAX`](super::META_BYTES_MAX).
-pub fn shown_bytes(meta: &[(String, String)]) -> usize {
+pub fn visible_bytes(meta: &[(String, String)]) -> usize {
     meta.iter()
         .filter(|(key, _)| !is_hidden(key))
         .map(|(key, value)| key.len() + value.len())

@@ -1,11 +1,11 @@
 //! How long a job's id stays taken, so that no other job can use it.
 
-use super::facts::{Facts, META_AT_LATEST, META_ID_UNTIL, expect, set};
+use super::facts::{META_AT_LATEST, META_ID_UNTIL, ReservedMetadata, ensure_valid, set};
 use super::{Job, NewJob};
 
 /// How long a job's id stays taken.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum IdUntil {
+pub enum IdReservation {
     /// Until the job starts for the first time.
     Started,
     /// Until the job has ended.
@@ -14,8 +14,8 @@ pub enum IdUntil {
     For(u64),
 }
 
-impl IdUntil {
-    pub(super) fn read(text: &str) -> Option<Self> {
+impl IdReservation {
+    pub(super) fn parse(text: &str) -> Option<Self> {
         match text {
             "started" => Some(Self::Started),
             "ended" => Some(Self::Ended),
@@ -33,25 +33,25 @@ impl IdUntil {
 }
 
 pub(super) fn check(text: &str) -> Result<(), String> {
-    expect(
-        IdUntil::read(text).is_some(),
+    ensure_valid(
+        IdReservation::parse(text).is_some(),
         "started, ended or milliseconds",
         text,
     )
 }
 
 /// The `id_until` in a job's metadata, if there is a valid one.
-pub fn id_until(meta: &[(String, String)]) -> Option<IdUntil> {
-    Facts::of(meta).id_until()
+pub fn id_until(meta: &[(String, String)]) -> Option<IdReservation> {
+    ReservedMetadata::new(meta).id_until()
 }
 
 impl NewJob {
     /// The same job, with its id taken only for as long as `until` specifies.
-    pub fn id_until(mut self, until: IdUntil) -> Self {
+    pub fn id_until(mut self, until: IdReservation) -> Self {
         let text = match until {
-            IdUntil::Started => "started".to_owned(),
-            IdUntil::Ended => "ended".to_owned(),
-            IdUntil::For(ms) => ms.to_string(),
+            IdReservation::Started => "started".to_owned(),
+            IdReservation::Ended => "ended".to_owned(),
+            IdReservation::For(ms) => ms.to_string(),
         };
         set(&mut self.meta, META_ID_UNTIL, text);
         self
@@ -78,3 +78,7 @@ impl Job {
         Some(until.stays_ms(self.enqueued_ms, now_ms))
     }
 }
+
+// The names that released programs use.
+#[doc(hidden)]
+pub use self::IdReservation as IdUntil;

@@ -4,10 +4,10 @@ use super::facts::{
     META_AFTER_BATCH, META_BATCH, META_LIMIT_KEY, META_ORDERING_KEY, PREFIX, set, value,
 };
 use super::{Job, NewJob};
-use crate::names::{JobId, NAME_BYTES_MAX, shortened};
+use crate::names::{JobId, NAME_BYTES_MAX, quote_truncated};
 
 /// The metadata names under which a job's key can be stored.
-const NAMES: [&str; 3] = [META_ORDERING_KEY, META_LIMIT_KEY, META_AFTER_BATCH];
+const META_NAMES: [&str; 3] = [META_ORDERING_KEY, META_LIMIT_KEY, META_AFTER_BATCH];
 /// Longest key, in bytes.
 pub const KEY_BYTES_MAX: usize = 200;
 /// Longest name of a batch, in bytes.
@@ -17,7 +17,7 @@ const KIND_BYTES_MAX: usize = NAME_BYTES_MAX - 2;
 
 /// The key of a job. A job has one at most.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Key<'a> {
+pub enum ConcurrencyKey<'a> {
     /// Jobs with this key run one at a time, in order.
     Ordering(&'a str),
     /// Jobs with this key share the limits that the kind's manifest sets for each key.
@@ -27,7 +27,7 @@ pub enum Key<'a> {
     AfterBatch(&'a str),
 }
 
-impl<'a> Key<'a> {
+impl<'a> ConcurrencyKey<'a> {
     /// The key's text.
     pub fn as_str(self) -> &'a str {
         match self {
@@ -36,7 +36,7 @@ impl<'a> Key<'a> {
     }
 
     /// The metadata name under which this sort of key is stored.
-    fn meta(self) -> &'static str {
+    fn meta_name(self) -> &'static str {
         match self {
             Self::Ordering(_) => META_ORDERING_KEY,
             Self::Limit(_) => META_LIMIT_KEY,
@@ -46,23 +46,23 @@ impl<'a> Key<'a> {
 
     /// Writes the key into a job's metadata, replacing a key of any sort.
     pub fn put(self, meta: &mut Vec<(String, String)>) {
-        meta.retain(|(name, _)| !NAMES.contains(&name.as_str()));
-        meta.push((self.meta().to_owned(), self.as_str().to_owned()));
+        meta.retain(|(name, _)| !META_NAMES.contains(&name.as_str()));
+        meta.push((self.meta_name().to_owned(), self.as_str().to_owned()));
     }
 }
 
-fn key_in(meta: &[(String, String)]) -> Option<Key<'_>> {
+fn find_key(meta: &[(String, String)]) -> Option<ConcurrencyKey<'_>> {
     meta.iter().find_map(|(name, key)| match name.as_str() {
-        META_ORDERING_KEY => Some(Key::Ordering(key)),
-        META_LIMIT_KEY => Some(Key::Limit(key)),
-        META_AFTER_BATCH => Some(Key::AfterBatch(key)),
+        META_ORDERING_KEY => Some(ConcurrencyKey::Ordering(key)),
+        META_LIMIT_KEY => Some(ConcurrencyKey::Limit(key)),
+        META_AFTER_BATCH => Some(ConcurrencyKey::AfterBatch(key)),
         _ => None,
     })
 }
 
 impl NewJob {
     /// The same job with this key instead of any other.
-    pub fn with_key(mut self, key: Key<'_>) -> Self {
+    pub fn with_key(mut self, key: ConcurrencyKey<'_>) -> Self {
         key.put(&mut self.meta);
         self
     }
@@ -71,12 +71,12 @@ impl NewJob {
     ///
     /// # Errors
     /// When its metadata has a key of another sort.
-    pub fn with_only_key(self, key: Key<'_>) -> Result<Self, String> {
-        let other = NAMES
+    pub fn with_only_key(self, key: ConcurrencyKey<'_>) -> Result<Self, String> {
+        let other = META_NAMES
             .into_iter()
-            .find(|name| *name != key.meta() && value(&self.meta, name).is_some());
+            .find(|name| *name != key.meta_name() && value(&self.meta, name).is_some());
         if let Some(other) = other {
-            let setting = key.meta().trim_start_matches(PREFIX);
+            let setting = key.meta_name().trim_start_matches(PREFIX);
             return Err(format!(
                 "{setting}: expected no other key beside it, got {other} in the metadata"
             ));
@@ -86,8 +86,8 @@ impl NewJob {
     }
 
     /// The job's ordering key, its limit key, or the batch that it waits for.
-    pub fn key(&self) -> Option<Key<'_>> {
-        key_in(&self.meta)
+    pub fn key(&self) -> Option<ConcurrencyKey<'_>> {
+        find_key(&self.meta)
     }
 
     /// The same job in a batch.
@@ -101,7 +101,7 @@ impl NewJob {
         self.facts().batch()
     }
 
-    pub(super) fn check_key(&self) -> Result<(), String> {
+    pub(super) fn check_key_and_batch(&self) -> Result<(), String> {
         if let Some(batch) = self.batch() {
             check_batch(batch)?;
         }
@@ -109,7 +109,7 @@ impl NewJob {
         let mut keys = self
             .meta
             .iter()
-            .filter(|(name, _)| NAMES.contains(&name.as_str()));
+            .filter(|(name, _)| META_NAMES.contains(&name.as_str()));
         let Some((_, key)) = keys.next() else {
             return Ok(());
         };
@@ -121,7 +121,7 @@ impl NewJob {
         }
         check(key)?;
 
-        if let Some(Key::AfterBatch(batch)) = self.key() {
+        if let Some(ConcurrencyKey::AfterBatch(batch)) = self.key() {
             check_batch(batch)?;
             if self.batch() == Some(batch) {
                 return Err("a job cannot come after its own batch".to_owned());
@@ -159,7 +159,7 @@ pub(super) fn check_batch(name: &str) -> Result<(), String> {
         return Err(format!(
             "invalid batch {}: expected 1 to {BATCH_BYTES_MAX} bytes without control characters, quotes and backslashes, \
              and no white space at either end",
-            shortened(name)
+            quote_truncated(name)
         ));
     }
     Ok(())
@@ -172,7 +172,7 @@ impl Job {
     }
 
     /// The job's ordering key, its limit key, or the batch that it waits for.
-    pub fn key(&self) -> Option<Key<'_>> {
-        key_in(&self.meta)
+    pub fn key(&self) -> Option<ConcurrencyKey<'_>> {
+        find_key(&self.meta)
     }
 }

@@ -3,7 +3,7 @@
 //! A note is one string, because programs build the type that carries it. The facts stand before
 //! the text, between marks.
 
-use super::State;
+use super::JobState;
 use crate::outcome::HistoryEvent;
 
 /// The start of the sentence about a completion whose log has warnings. Their number follows.
@@ -18,7 +18,7 @@ const WARNINGS_MARK: char = '\u{1d}';
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct CompletionNote<'a> {
     /// Why the handler's result was not kept.
-    pub unkept: Option<&'a str>,
+    pub dropped_result_reason: Option<&'a str>,
     /// How many warnings its log has.
     pub warnings: u64,
 }
@@ -27,10 +27,10 @@ impl<'a> CompletionNote<'a> {
     /// The note for a settlement. `None` if there is nothing to note.
     pub fn encode(self) -> Option<String> {
         if self.warnings == 0 {
-            return self.unkept.map(str::to_owned);
+            return self.dropped_result_reason.map(str::to_owned);
         }
 
-        let unkept = self.unkept.unwrap_or_default();
+        let unkept = self.dropped_result_reason.unwrap_or_default();
         Some(format!(
             "{WARNINGS_MARK}{}{WARNINGS_MARK}{unkept}",
             self.warnings
@@ -47,14 +47,14 @@ impl<'a> CompletionNote<'a> {
         let (warnings, text) = marked.or(sentence).unwrap_or(("0", note));
 
         Self {
-            unkept: (!text.is_empty()).then_some(text),
+            dropped_result_reason: (!text.is_empty()).then_some(text),
             warnings: warnings.parse().unwrap_or(0),
         }
     }
 
     /// The message of the completion's event.
     pub fn message(self) -> String {
-        match (self.unkept, self.warnings) {
+        match (self.dropped_result_reason, self.warnings) {
             (unkept, 0) => unkept.unwrap_or_default().to_owned(),
             (None, count) => format!("{WARNINGS_NOTE}{count}"),
             (Some(reason), count) => format!("{reason}; {WARNINGS_NOTE}{count}"),
@@ -64,7 +64,7 @@ impl<'a> CompletionNote<'a> {
 
 /// The part of a completion's message that counts the warnings in the log.
 pub fn warnings_note(event: &HistoryEvent) -> Option<&str> {
-    if event.event != State::Completed.as_str() {
+    if event.event != JobState::Completed.as_str() {
         return None;
     }
 

@@ -2,9 +2,9 @@
 
 use bytes::Bytes;
 
-use super::{Job, State};
+use super::{Job, JobState};
 use crate::names::JobId;
-use crate::outcome::{Failure, HistoryEvent};
+use crate::outcome::{AttemptFailure, HistoryEvent};
 
 /// A job with its state, last attempt and history, as `job show` prints it.
 #[derive(Debug, Clone, PartialEq)]
@@ -12,7 +12,7 @@ pub struct JobView {
     /// The job as it was enqueued.
     pub job: Job,
     /// The job's current state.
-    pub state: State,
+    pub state: JobState,
     /// The attempt that runs or ran last; 0 before the first.
     pub attempt: u32,
     /// Attempts it may use: the job's own limit, else the handler's at the last claim, else the
@@ -33,20 +33,20 @@ pub struct JobView {
     /// First 12 hex digits of the sha256 of the module that ran it last.
     pub handler: Option<String>,
     /// Why the last attempt failed, if it did.
-    pub error: Option<Failure>,
+    pub error: Option<AttemptFailure>,
     /// What the handler returned, if it is kept.
     pub result: Option<Bytes>,
     /// The progress of the current or last attempt, if it reported any.
-    pub progress: Option<ProgressSeen>,
+    pub progress: Option<StoredProgress>,
     /// The first 10 and the last 40 events of its life.
     pub history: Vec<HistoryEvent>,
     /// Set if the job is due but its key keeps it from starting. Names a job that holds the key, or
     /// one of the key's places.
-    pub blocked: Option<Blocked>,
+    pub blocked: Option<BlockedByKey>,
 }
 
 impl JobView {
-    /// The word for its state. `blocked` jobs are [`State::Ready`].
+    /// The word for its state. `blocked` jobs are [`JobState::Ready`].
     pub fn state_word(&self) -> &'static str {
         if self.blocked.is_some() {
             BLOCKED
@@ -61,14 +61,14 @@ pub const BLOCKED: &str = "blocked";
 
 /// Why a job is blocked.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Blocked {
+pub struct BlockedByKey {
     /// A job that must run first. `None` if the key's rate limit blocks the job.
     pub by: Option<JobId>,
 }
 
 /// The last progress that a job reported.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct ProgressSeen {
+pub struct StoredProgress {
     /// 0 to 100.
     pub percent: u8,
     /// What the job was doing.

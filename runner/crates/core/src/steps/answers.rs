@@ -2,23 +2,23 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{Json, RUN_BYTES_MAX, Step, StepKind};
+use super::{RUN_BYTES_MAX, RawJson, Step, StepKind};
 
-/// The room that [`fit`] leaves for later steps, in bytes.
+/// The room that [`drop_oversized_results`] leaves for later steps, in bytes.
 const SPARE_BYTES: usize = 128 << 10;
 
 /// How the child of a call has ended.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
-pub enum Answer {
-    Result(Json),
+pub enum ChildOutcome {
+    Result(RawJson),
     Error(String),
 }
 
-impl Answer {
+impl ChildOutcome {
     /// The answer of a child that has completed.
     pub fn of_result(result: &[u8]) -> Self {
-        match Json::of_text(result) {
+        match RawJson::of_text(result) {
             Some(json) => Self::Result(json),
             None => Self::Error("completed, but its result is not text: return JSON".to_owned()),
         }
@@ -31,7 +31,7 @@ impl Answer {
 
 impl Step {
     /// The answers of a call that has ended before. Empty for any other step.
-    pub fn answers(&self) -> Vec<Answer> {
+    pub fn answers(&self) -> Vec<ChildOutcome> {
         match (self.kind, &self.value) {
             (StepKind::Call, Some(json)) => serde_json::from_str(json.as_str()).unwrap_or_default(),
             _ => Vec::new(),
@@ -40,11 +40,11 @@ impl Step {
 }
 
 /// Replaces the results that don't fit into a run of `run_bytes` with errors.
-pub fn fit(answers: &mut [Answer], run_bytes: usize) {
+pub fn drop_oversized_results(answers: &mut [ChildOutcome], run_bytes: usize) {
     let mut free_bytes = RUN_BYTES_MAX.saturating_sub(run_bytes + SPARE_BYTES);
 
     for answer in answers {
-        let Answer::Result(result) = answer else {
+        let ChildOutcome::Result(result) = answer else {
             continue;
         };
         let bytes = result.as_str().len();
@@ -52,7 +52,7 @@ pub fn fit(answers: &mut [Answer], run_bytes: usize) {
             Some(remaining) => free_bytes = remaining,
             None => {
                 let message = format!("completed, but the run has no room for its {bytes} bytes");
-                *answer = Answer::Error(message);
+                *answer = ChildOutcome::Error(message);
             }
         }
     }

@@ -6,16 +6,16 @@ use sha2::{Digest, Sha256};
 
 use super::{EVENT_BYTES_MAX, NAME_BYTES_MAX, check_name};
 use crate::hex;
-use crate::job::IdUntil;
-use crate::job::facts::{Facts, META_EVENT, META_EVENT_ID, META_ID_UNTIL, META_TO, set};
-use crate::job::{Due, Job, Key, NewJob, OnConflict, Priority};
-use crate::names::{JobId, shortened};
+use crate::job::IdReservation;
+use crate::job::facts::{META_EVENT, META_EVENT_ID, META_ID_UNTIL, META_TO, ReservedMetadata, set};
+use crate::job::{ConcurrencyKey, DueTime, Job, NewJob, OnConflict, Priority};
+use crate::names::{JobId, quote_truncated};
 use crate::spelled;
 
 spelled! {
     /// The result of an event's job, as a JSON string.
     #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-    pub enum Delivery: Serialize, Deserialize {
+    pub enum EventDeliveryResult: Serialize, Deserialize {
         /// The run has the event, or gets it when it waits for it.
         Delivered = "delivered",
         /// The run's last wait for this name has ended without it. A later wait can still read it.
@@ -48,7 +48,7 @@ impl EventRef {
     }
 
     /// Identifies an event by its name, and by the event id in its job's metadata.
-    pub fn new(name: &str, facts: Facts<'_>) -> Self {
+    pub fn new(name: &str, facts: ReservedMetadata<'_>) -> Self {
         Self {
             name: name.to_owned(),
             id: facts.event_id().map(str::to_owned),
@@ -98,7 +98,7 @@ pub fn check_event_id(id: &str) -> Result<(), String> {
         format!(
             "invalid id {} of an event: expected 1 to {NAME_BYTES_MAX} bytes, no control characters, no white space at \
              either end",
-            shortened(id)
+            quote_truncated(id)
         )
     })
 }
@@ -111,7 +111,7 @@ pub fn check_event_name(name: &str) -> Result<(), String> {
     if name.contains('@') {
         return Err(format!(
             "invalid name {}: expected no @ in the name of an event",
-            shortened(name)
+            quote_truncated(name)
         ));
     }
     check_name(name)
@@ -134,7 +134,7 @@ pub fn check_payload(payload: &[u8]) -> Result<(), String> {
 
     // Other text arrives as a string. A run would keep a mistyped object, and ignore its
     // correction.
-    match serde_json::from_str::<super::Json>(text) {
+    match serde_json::from_str::<super::RawJson>(text) {
         Err(error) if text.trim_start().starts_with(['{', '[']) => {
             Err(format!("event with invalid JSON: {error}"))
         }
@@ -160,15 +160,17 @@ impl NewJob {
         check_payload(&self.payload)?;
 
         let own_key = ordering_key(to);
-        let has_other_key = self.key().is_some_and(|key| key != Key::Ordering(&own_key));
+        let has_other_key = self
+            .key()
+            .is_some_and(|key| key != ConcurrencyKey::Ordering(&own_key));
         if self.id.as_ref().is_some_and(|id| *id != event.job_id(to)) {
             return Err("an event's job has no id of its own: use event_id".to_owned());
         }
 
         let id_until = self.facts().id_until();
-        let has_other_id_until = id_until.is_some_and(|until| until != IdUntil::Ended);
+        let has_other_id_until = id_until.is_some_and(|until| until != IdReservation::Ended);
         let forbidden_settings = [
-            ("due time", self.due != Due::NOW),
+            ("due time", self.due != DueTime::NOW),
             ("key", has_other_key),
             ("priority", self.priority == Priority::Low),
             ("timeout", self.timeout_ms.is_some()),
@@ -198,7 +200,7 @@ pub fn addressed(mut job: NewJob, to: &JobId, name: &str) -> NewJob {
 
     let event = EventRef::new(name, job.facts());
     if event.id.is_some() {
-        job = job.with_key(Key::Ordering(&ordering_key(to)));
+        job = job.with_key(ConcurrencyKey::Ordering(&ordering_key(to)));
     }
     NewJob {
         id: Some(event.job_id(to)),
@@ -213,8 +215,8 @@ pub fn addressed(mut job: NewJob, to: &JobId, name: &str) -> NewJob {
 /// # Errors
 /// As [`NewJob::into_event`].
 pub fn from_meta(job: NewJob) -> Result<NewJob, String> {
-    let run_id = job.facts().event_to().map(JobId::new);
-    let name = job.facts().event().map(str::to_owned);
+    let run_id = job.facts().event_run_id().map(JobId::new);
+    let name = job.facts().event_name().map(str::to_owned);
 
     match (run_id, name) {
         (None, None) if job.facts().event_id().is_some() => {
@@ -237,7 +239,7 @@ pub fn from_meta(job: NewJob) -> Result<NewJob, String> {
 /// A repeat with another payload follows the first event, so that the run gets its warning. One
 /// such repeat is enough.
 pub fn takes_id_from(event: &NewJob, holder: &Job) -> bool {
-    let address = event.facts().event_to().zip(event.facts().event());
+    let address = event.facts().event_run_id().zip(event.facts().event_name());
     if address.is_none() || event.kind != holder.kind {
         return false;
     }
@@ -249,7 +251,7 @@ pub fn takes_id_from(event: &NewJob, holder: &Job) -> bool {
 impl Job {
     /// If it is an event: the id of its run, and its name.
     pub fn event(&self) -> Option<(&str, &str)> {
-        let name = self.facts().event()?;
-        Some((self.facts().event_to()?, name))
+        let name = self.facts().event_name()?;
+        Some((self.facts().event_run_id()?, name))
     }
 }

@@ -10,8 +10,8 @@ use std::collections::{BTreeMap, HashSet};
 
 use serde::{Deserialize, Serialize};
 
-use super::event::{Delivery, EventRef};
-use super::{EVENT_BYTES_MAX, Json, Step};
+use super::event::{EventDeliveryResult, EventRef};
+use super::{EVENT_BYTES_MAX, RawJson, Step};
 
 /// How many ids of read events a run passes to the run to which it hands over.
 const HANDED_IDS_MAX: usize = 100;
@@ -21,7 +21,7 @@ const DROPPED_NAMES_MAX: usize = 10;
 /// The events that have reached a run. It is stored as JSON, so its keys can't change.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-pub struct Inbox {
+pub struct EventInbox {
     /// In the order of their arrival. The next arrival removes those that the run has read.
     events: Vec<EventRef>,
     /// The last events that were read before a hand-over.
@@ -34,11 +34,11 @@ pub struct Inbox {
 
 /// An event, and what the store has of its run.
 #[derive(Debug)]
-pub struct Arrival<'a> {
+pub struct IncomingEvent<'a> {
     pub event: &'a EventRef,
-    pub value: &'a Json,
+    pub value: &'a RawJson,
     /// The value of an unread event with the same name and id.
-    pub stored_value: Option<&'a Json>,
+    pub stored_value: Option<&'a RawJson>,
     pub steps: &'a [Step],
     /// Whether the run has completed, expired or was cancelled.
     pub has_ended: bool,
@@ -49,15 +49,18 @@ pub struct Arrival<'a> {
 #[error(
     "the run has {0} unread events, whose names and ids fill {EVENT_BYTES_MAX} bytes: retry this event when it has read some"
 )]
-pub struct InboxFull(usize);
+pub struct InboxFullError(usize);
 
-impl Inbox {
+impl EventInbox {
     /// Decides about an event, and adds it if the run can read it.
     ///
     /// # Errors
     /// When there is no room.
-    pub fn receive(&mut self, arrival: &Arrival<'_>) -> Result<Delivery, InboxFull> {
-        let Arrival { event, steps, .. } = *arrival;
+    pub fn receive(
+        &mut self,
+        arrival: &IncomingEvent<'_>,
+    ) -> Result<EventDeliveryResult, InboxFullError> {
+        let IncomingEvent { event, steps, .. } = *arrival;
         let reader = steps
             .iter()
             .find(|step| step.event().as_ref() == Some(event));
@@ -69,28 +72,28 @@ impl Inbox {
                 Some(step) => step.value.as_ref(),
                 None => arrival.stored_value,
             };
-            let differs = first_value.is_some_and(|first| !first.has_value_of(arrival.value));
+            let differs = first_value.is_some_and(|first| !first.is_equivalent(arrival.value));
             if differs && event.id.is_none() {
                 self.count_dropped(&event.name);
             }
-            return Ok(Delivery::Repeat);
+            return Ok(EventDeliveryResult::Repeat);
         }
         if arrival.has_ended {
-            return Ok(Delivery::TooLate);
+            return Ok(EventDeliveryResult::TooLate);
         }
 
         let is_late = self.is_late(&event.name, steps);
         self.add(event, steps)?;
         Ok(if is_late {
-            Delivery::Late
+            EventDeliveryResult::Late
         } else {
-            Delivery::Delivered
+            EventDeliveryResult::Delivered
         })
     }
 
     /// The events that none of these steps has read, the oldest first.
     pub fn unread(&self, steps: &[Step]) -> Vec<EventRef> {
-        let read = read_by(steps);
+        let read = events_read_by(steps);
         let unread = self.events.iter().filter(|event| !read.contains(event));
         unread.cloned().collect()
     }
@@ -104,7 +107,7 @@ impl Inbox {
     /// The events that a wait may get. It takes the first one that is stored. Version 0.4 stores
     /// events without listing them.
     pub fn candidates_for(&self, wait: &Step, steps: &[Step]) -> Vec<EventRef> {
-        let read = read_by(steps);
+        let read = events_read_by(steps);
         let unlisted = wait
             .event_names()
             .map(EventRef::without_id)
@@ -161,7 +164,7 @@ impl Inbox {
         }
     }
 
-    fn add(&mut self, event: &EventRef, steps: &[Step]) -> Result<(), InboxFull> {
+    fn add(&mut self, event: &EventRef, steps: &[Step]) -> Result<(), InboxFullError> {
         // After a loss of data, the last step may give its event back.
         let settled_steps = &steps[..steps.len().saturating_sub(1)];
         self.events = self.unread(settled_steps);
@@ -169,7 +172,7 @@ impl Inbox {
 
         if self.is_too_large() {
             self.events.pop();
-            return Err(InboxFull(self.events.len()));
+            return Err(InboxFullError(self.events.len()));
         }
         Ok(())
     }
@@ -181,10 +184,10 @@ impl Inbox {
     }
 
     fn is_too_large(&self) -> bool {
-        Json::of(self).as_str().len() > EVENT_BYTES_MAX
+        RawJson::of(self).as_str().len() > EVENT_BYTES_MAX
     }
 }
 
-fn read_by(steps: &[Step]) -> HashSet<EventRef> {
+fn events_read_by(steps: &[Step]) -> HashSet<EventRef> {
     steps.iter().filter_map(Step::event).collect()
 }

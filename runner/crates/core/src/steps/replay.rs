@@ -10,26 +10,26 @@ mod tests;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
-use super::{Marker, Step, StepKind};
+use super::{CodeChangeMarker, Step, StepKind};
 
 /// Replays the stored steps of a run during one attempt.
 #[derive(Debug)]
-pub struct Replay {
+pub struct StepReplay {
     stored: Arc<[Step]>,
     /// The indexes of the stored steps that the handler has not asked for, in ascending order.
-    unasked: VecDeque<usize>,
+    unmatched: VecDeque<usize>,
     /// The index after the step that the handler has asked for last. Added steps are stored out of
     /// order, and don't move it.
     cursor: usize,
-    markers: BTreeMap<String, MarkerState>,
+    markers: BTreeMap<String, ChangeMarkerState>,
     /// Whether a marker has been false since the cursor last moved.
     is_after_false_marker: bool,
     /// The uses of markers that are true, and that no stored step has yet.
-    new_markers: Vec<Marker>,
+    new_markers: Vec<CodeChangeMarker>,
 }
 
 #[derive(Debug, Default)]
-struct MarkerState {
+struct ChangeMarkerState {
     /// How often the handler has asked for it.
     uses: u32,
     last_answer: bool,
@@ -42,12 +42,12 @@ struct MarkerState {
 /// The handler's code doesn't match the run's stored steps, so that continuing would be unsafe.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "{fault}, and the code has not reached the stored {ahead} (number {number}). Roll back the change, or put it under the \
+    "{kind}, and the code has not reached the stored {ahead} (number {number}). Roll back the change, or put it under the \
      marker `changed` with the old steps in the other branch. Then retry the run. If the code is the same, read the clock and \
      random numbers in a step"
 )]
-pub struct Mismatch {
-    pub fault: Fault,
+pub struct StepMismatchError {
+    pub kind: StepMismatchKind,
     /// The title of the stored step.
     ahead: String,
     /// Its number, from 1.
@@ -56,7 +56,7 @@ pub struct Mismatch {
 
 /// What the handler would do in the run's past.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-pub enum Fault {
+pub enum StepMismatchKind {
     #[error("it could repeat finished work: the run has used this name already")]
     RepeatedName,
     #[error("it would run for each past turn of a loop: another step was added in an earlier turn")]
@@ -71,7 +71,7 @@ pub enum Fault {
     HandOver,
 }
 
-impl Replay {
+impl StepReplay {
     pub fn new(stored: Arc<[Step]>) -> Self {
         let unasked = (0..stored.len())
             .filter(|index| !stored[*index].is_superseded())
@@ -79,7 +79,7 @@ impl Replay {
 
         Self {
             stored,
-            unasked,
+            unmatched: unasked,
             cursor: 0,
             markers: BTreeMap::new(),
             is_after_false_marker: false,
@@ -89,12 +89,12 @@ impl Replay {
 
     /// The index of the next stored step with the kind and name of this one. `None` if the step is
     /// new.
-    pub fn ask(&mut self, step: &Step) -> Option<usize> {
-        let has_same_name = |index: &usize| self.stored[*index].is_named_like(step);
-        let by_name = self.unasked.iter().copied().find(has_same_name);
+    pub fn match_stored_step(&mut self, step: &Step) -> Option<usize> {
+        let has_same_name = |index: &usize| self.stored[*index].has_same_kind_and_name(step);
+        let by_name = self.unmatched.iter().copied().find(has_same_name);
 
         let index = self.wait_with_changed_names(step, by_name).or(by_name)?;
-        self.mark_asked(index);
+        self.mark_matched(index);
 
         if self.stored[index].added_before.is_none() {
             self.move_cursor_past(index);
@@ -106,14 +106,14 @@ impl Replay {
     ///
     /// # Errors
     /// When the step must not run.
-    pub fn place(&self, step: &mut Step) -> Result<(), Mismatch> {
-        let next = self.ahead().next();
+    pub fn admit_new_step(&self, step: &mut Step) -> Result<(), StepMismatchError> {
+        let next = self.steps_ahead().next();
 
         if let Some(next) = next {
-            self.check_added(step, next)?;
+            self.check_added_step(step, next)?;
         }
         if let Some(replaced) = self.replaced_by_earlier_use(step) {
-            return Err(self.mismatch(Fault::RepeatedName, replaced));
+            return Err(self.mismatch(StepMismatchKind::RepeatedName, replaced));
         }
 
         step.added_before = next;
@@ -123,15 +123,15 @@ impl Replay {
 
     /// # Errors
     /// When the run must not hand over to a new run here.
-    pub fn admit_hand_over(&self) -> Result<(), Mismatch> {
-        match self.work_ahead() {
-            Some(work) => Err(self.mismatch(Fault::HandOver, work)),
+    pub fn admit_hand_over(&self) -> Result<(), StepMismatchError> {
+        match self.next_step_or_call() {
+            Some(work) => Err(self.mismatch(StepMismatchKind::HandOver, work)),
             None => Ok(()),
         }
     }
 
     /// Answers the next use of a marker: false if the run has passed this place without the change.
-    pub fn changed(&mut self, name: &str) -> bool {
+    pub fn evaluate_marker(&mut self, name: &str) -> bool {
         let state = self.markers.entry(name.to_owned()).or_default();
         let this_use = state.uses;
         state.uses += 1;
@@ -141,7 +141,7 @@ impl Replay {
         let was_true =
             stored_markers.any(|marker| marker.name == name && marker.uses.contains(&this_use));
         if !was_true {
-            if self.ahead().next().is_some() {
+            if self.steps_ahead().next().is_some() {
                 self.is_after_false_marker = true;
                 return false;
             }
@@ -151,7 +151,7 @@ impl Replay {
         let state = self.markers.entry(name.to_owned()).or_default();
         state.last_answer = true;
         for index in std::mem::take(&mut state.skipped) {
-            self.mark_asked(index);
+            self.mark_matched(index);
         }
         true
     }
@@ -162,13 +162,13 @@ impl Replay {
     }
 
     /// How many stored steps have the kind and name of this one.
-    pub fn uses_of(&self, step: &Step) -> usize {
+    pub fn count_uses(&self, step: &Step) -> usize {
         self.earlier_uses(step).count()
     }
 
     /// The next stored step, if it is this wait with more or fewer names.
     fn wait_with_changed_names(&self, wait: &Step, by_name: Option<usize>) -> Option<usize> {
-        let next = self.ahead().next()?;
+        let next = self.steps_ahead().next()?;
         let stored = &self.stored[next];
         if wait.kind != StepKind::Wait || stored.kind != StepKind::Wait {
             return None;
@@ -184,34 +184,36 @@ impl Replay {
         (covers(wait, stored) || covers(stored, wait)).then_some(next)
     }
 
-    fn check_added(&self, step: &Step, next: usize) -> Result<(), Mismatch> {
-        if self.uses_of(step) > 0 {
-            return Err(self.mismatch(Fault::RepeatedName, next));
+    fn check_added_step(&self, step: &Step, next: usize) -> Result<(), StepMismatchError> {
+        if self.count_uses(step) > 0 {
+            return Err(self.mismatch(StepMismatchKind::RepeatedName, next));
         }
 
         let mut stored_markers = self.stored[next].markers.iter();
         let has_lost_marker = stored_markers.any(|marker| !self.markers.contains_key(&marker.name));
         if has_lost_marker || self.is_after_false_marker {
-            return Err(self.mismatch(Fault::OtherBranch, next));
+            return Err(self.mismatch(StepMismatchKind::OtherBranch, next));
         }
 
         // Names such as "fee 1" and "fee 2" differ, but the sleeps or waits after them show the
         // loop.
-        let is_other_turn =
-            |insertion_index| match (self.pause_after(insertion_index), self.pause_after(next)) {
-                (Some(one), Some(other)) => {
-                    one != other && self.stored[one].is_named_like(&self.stored[other])
-                }
-                _ => false,
-            };
+        let is_other_turn = |insertion_index| match (
+            self.next_sleep_or_wait(insertion_index),
+            self.next_sleep_or_wait(next),
+        ) {
+            (Some(one), Some(other)) => {
+                one != other && self.stored[one].has_same_kind_and_name(&self.stored[other])
+            }
+            _ => false,
+        };
         let mut insertion_indexes = self.stored.iter().filter_map(|step| step.added_before);
         if insertion_indexes.any(is_other_turn) {
-            return Err(self.mismatch(Fault::SecondTurn, next));
+            return Err(self.mismatch(StepMismatchKind::SecondTurn, next));
         }
 
-        match self.work_ahead() {
+        match self.next_step_or_call() {
             Some(work) if step.kind == StepKind::Wait => {
-                Err(self.mismatch(Fault::WaitBeforeWork, work))
+                Err(self.mismatch(StepMismatchKind::WaitBeforeWork, work))
             }
             _ => Ok(()),
         }
@@ -222,15 +224,15 @@ impl Replay {
     fn replaced_by_earlier_use(&self, step: &Step) -> Option<usize> {
         self.earlier_uses(step).find_map(|earlier| {
             let insertion_index = earlier.added_before?;
-            let is_replaced = self.unasked.contains(&insertion_index);
+            let is_replaced = self.unmatched.contains(&insertion_index);
             (is_replaced && self.stored[insertion_index].handler == earlier.handler)
                 .then_some(insertion_index)
         })
     }
 
-    fn mark_asked(&mut self, index: usize) {
-        if let Ok(position) = self.unasked.binary_search(&index) {
-            self.unasked.remove(position);
+    fn mark_matched(&mut self, index: usize) {
+        if let Ok(position) = self.unmatched.binary_search(&index) {
+            self.unmatched.remove(position);
         }
     }
 
@@ -246,7 +248,7 @@ impl Replay {
             .values_mut()
             .filter(|marker| !marker.last_answer)
         {
-            let skipped = self.unasked.iter().copied().filter(is_passed);
+            let skipped = self.unmatched.iter().copied().filter(is_passed);
             marker.skipped.extend(skipped);
         }
         self.is_after_false_marker = false;
@@ -255,11 +257,11 @@ impl Replay {
 
     fn record_marker(&mut self, name: &str, this_use: u32) {
         let is_previous_use =
-            |marker: &&mut Marker| marker.name == name && marker.uses.end == this_use;
+            |marker: &&mut CodeChangeMarker| marker.name == name && marker.uses.end == this_use;
 
         match self.new_markers.iter_mut().find(is_previous_use) {
             Some(marker) => marker.uses.end += 1,
-            None => self.new_markers.push(Marker {
+            None => self.new_markers.push(CodeChangeMarker {
                 name: name.to_owned(),
                 uses: this_use..this_use + 1,
             }),
@@ -267,7 +269,7 @@ impl Replay {
     }
 
     /// The index of the first sleep or wait at or after `start`.
-    fn pause_after(&self, start: usize) -> Option<usize> {
+    fn next_sleep_or_wait(&self, start: usize) -> Option<usize> {
         (start..self.stored.len())
             .find(|index| matches!(self.stored[*index].kind, StepKind::Sleep | StepKind::Wait))
     }
@@ -275,26 +277,26 @@ impl Replay {
     fn earlier_uses<'a>(&'a self, step: &'a Step) -> impl Iterator<Item = &'a Step> {
         self.stored
             .iter()
-            .filter(|stored| stored.is_named_like(step) && !stored.is_superseded())
+            .filter(|stored| stored.has_same_kind_and_name(step) && !stored.is_superseded())
     }
 
     /// The indexes of the stored steps that lie ahead. The code has removed or moved those before
     /// the cursor.
-    fn ahead(&self) -> impl Iterator<Item = usize> {
-        self.unasked
+    fn steps_ahead(&self) -> impl Iterator<Item = usize> {
+        self.unmatched
             .iter()
             .copied()
             .filter(|index| *index >= self.cursor && self.stored[*index].added_before.is_none())
     }
 
-    fn work_ahead(&self) -> Option<usize> {
-        self.ahead()
+    fn next_step_or_call(&self) -> Option<usize> {
+        self.steps_ahead()
             .find(|index| matches!(self.stored[*index].kind, StepKind::Step | StepKind::Call))
     }
 
-    fn mismatch(&self, fault: Fault, index: usize) -> Mismatch {
-        Mismatch {
-            fault,
+    fn mismatch(&self, fault: StepMismatchKind, index: usize) -> StepMismatchError {
+        StepMismatchError {
+            kind: fault,
             ahead: self.stored[index].to_string(),
             number: index + 1,
         }

@@ -2,11 +2,11 @@
 //!
 //! | key | value |
 //! |---|---|
-//! | `RUN/0`, `RUN/1`, ... | the pages of one text: a line with the [`Head`], then the list of steps |
-//! | `INBOX@@inbox` | a line with a [`Head`], then the [`Inbox`](super::inbox::Inbox) |
-//! | `INBOX@NAME`, `INBOX@NAME@@ID` | a line with a [`Head`], then the payload of an event that no step has yet |
+//! | `RUN/0`, `RUN/1`, ... | the pages of one text: a line with the [`RunEntryHeader`], then the list of steps |
+//! | `INBOX@@inbox` | a line with a [`RunEntryHeader`], then the [`EventInbox`](super::event_list_key::EventInbox) |
+//! | `INBOX@NAME`, `INBOX@NAME@@ID` | a line with a [`RunEntryHeader`], then the payload of an event that no step has yet |
 //! | `RUN@NAME@CALL` | the same for an event of a call |
-//! | `EVENT@@decision` | a line with the [`Head`] of an event's job, then its result, until that job has completed |
+//! | `EVENT@@decision` | a line with the [`RunEntryHeader`] of an event's job, then its result, until that job has completed |
 //!
 //! The completion deletes the pages, and leaves a summary in the job's history.
 
@@ -15,7 +15,7 @@ use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
 use super::event::EventRef;
-use super::{Json, RUN_BYTES_MAX, Step};
+use super::{RUN_BYTES_MAX, RawJson, Step};
 use crate::effects::STATE_VALUE_BYTES_MAX;
 use crate::hex;
 use crate::job::{Job, JobView};
@@ -24,9 +24,9 @@ use crate::names::{JobId, Name};
 /// The name of the bucket.
 pub const BUCKET: &str = "hourhand.steps";
 /// The last page has room for the head, and for the times and the error or event of the last step.
-const PAGES: usize = RUN_BYTES_MAX / STATE_VALUE_BYTES_MAX + 1;
+const PAGES_MAX: usize = RUN_BYTES_MAX / STATE_VALUE_BYTES_MAX + 1;
 /// The room for steps in all pages, in bytes.
-pub const STEPS_ROOM_BYTES: usize = PAGES * STATE_VALUE_BYTES_MAX - HEAD_BYTES_MAX;
+pub const STEPS_ROOM_BYTES: usize = PAGES_MAX * STATE_VALUE_BYTES_MAX - HEAD_BYTES_MAX;
 const HEAD_BYTES_MAX: usize = 1 << 10;
 const FORMAT: u32 = 1;
 /// The format of steps that version 0.4 would misread. It makes a dead letter of such a run.
@@ -56,8 +56,8 @@ impl RunKey {
 
     /// The key of the job's events. It is that of its run, unless the job has the events of an
     /// earlier job.
-    pub fn of_inbox(job: &Job) -> Self {
-        match job.facts().inbox() {
+    pub fn for_inbox(job: &Job) -> Self {
+        match job.facts().inbox_key() {
             Some(key) => Self(key.to_owned()),
             None => Self::of(job),
         }
@@ -65,13 +65,13 @@ impl RunKey {
 
     /// The keys of all pages that the run can have.
     pub fn pages(&self) -> Vec<String> {
-        (0..PAGES)
+        (0..PAGES_MAX)
             .map(|page| format!("{}/{page}", self.0))
             .collect()
     }
 
     /// The key of the list of events.
-    pub fn inbox(&self) -> String {
+    pub fn event_list_key(&self) -> String {
         format!("{}@@inbox", self.0)
     }
 
@@ -84,19 +84,19 @@ impl RunKey {
     }
 
     /// The key of a child's result, or of the end of all children.
-    pub fn call_event(&self, name: &str) -> String {
+    pub fn call_event_key(&self, name: &str) -> String {
         format!("{}@{name}", self.0)
     }
 
     /// For the job of an event: the key of its result.
-    pub fn decision(&self) -> String {
+    pub fn delivery_result_key(&self) -> String {
         format!("{}@@decision", self.0)
     }
 }
 
 /// The first line of a run's state entry. It identifies the job to which the entry belongs.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Head {
+pub struct RunEntryHeader {
     format: u32,
     pub queue: Name,
     pub kind: Name,
@@ -112,7 +112,7 @@ pub struct Head {
     pub sent_ms: Option<u64>,
 }
 
-impl Head {
+impl RunEntryHeader {
     /// The head of a run without steps.
     pub fn of(job: &Job) -> Self {
         Self {
@@ -128,18 +128,18 @@ impl Head {
 
     /// Encodes an entry: this header as a line of JSON, then `body`.
     pub fn with(&self, body: &[u8]) -> Bytes {
-        [Json::of(self).as_str().as_bytes(), b"\n", body]
+        [RawJson::of(self).as_str().as_bytes(), b"\n", body]
             .concat()
             .into()
     }
 
     /// The head's line, then a value as JSON.
-    pub fn with_json(&self, value: &impl Serialize) -> Bytes {
-        self.with(Json::of(value).as_str().as_bytes())
+    pub fn encode_json(&self, value: &impl Serialize) -> Bytes {
+        self.with(RawJson::of(value).as_str().as_bytes())
     }
 
     /// The entry of an event.
-    pub fn with_event(&self, sent_ms: u64, payload: &[u8]) -> Bytes {
+    pub fn encode_event(&self, sent_ms: u64, payload: &[u8]) -> Bytes {
         let head = Self {
             sent_ms: Some(sent_ms),
             ..self.clone()
@@ -148,7 +148,7 @@ impl Head {
     }
 
     /// The text of a run's pages, in the oldest format that has these steps.
-    pub fn with_steps(&self, steps: &[Step]) -> Bytes {
+    pub fn encode_steps(&self, steps: &[Step]) -> Bytes {
         let is_extended = |step: &Step| {
             step.reopened
                 || step.received.is_some()
@@ -160,7 +160,7 @@ impl Head {
         if steps.iter().any(is_extended) {
             head.format = EXTENDED_FORMAT;
         }
-        head.with_json(&steps)
+        head.encode_json(&steps)
     }
 
     /// Splits what [`Self::with`] has joined. `None` if it is damaged, or of a newer version.
@@ -186,7 +186,7 @@ pub fn note_with_summary(steps: &[Step], note: Option<&str>) -> String {
         markers: Vec::new(),
         ..step.clone()
     };
-    let summary = Json::of(&steps.iter().map(without_data).collect::<Vec<_>>());
+    let summary = RawJson::of(&steps.iter().map(without_data).collect::<Vec<_>>());
 
     format!(
         "{SUMMARY_MARK}{}{SUMMARY_MARK}{}",
@@ -210,13 +210,13 @@ impl Job {
     /// Whether it has ever stored a step. Then it keeps its id even after it has expired, or a
     /// repeated enqueue would write again.
     pub fn is_run(&self) -> bool {
-        self.facts().stepped_us().is_some()
+        self.facts().first_step_us().is_some()
     }
 
     /// Whether it has stored a step since it last completed and was requeued. Only a version with
     /// steps may run it.
     pub fn has_stepped(&self) -> bool {
-        let stepped_us = self.facts().stepped_us();
+        let stepped_us = self.facts().first_step_us();
         stepped_us.is_some_and(|us| us > self.completed_us(&[], 0))
     }
 }

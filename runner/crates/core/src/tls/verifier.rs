@@ -17,26 +17,26 @@ use rustls::{
 };
 
 /// The object identifier of a common name (CN).
-const COMMON_NAME: &[u8] = &[0x55, 0x04, 0x03];
+const COMMON_NAME_OID: &[u8] = &[0x55, 0x04, 0x03];
 
 /// Which certificates of servers a client accepts.
 #[derive(Debug)]
-pub enum Policy {
+pub enum CertificatePolicy {
     /// A trusted certificate for the server's name. Only a listed certificate may have the name in
     /// its subject.
-    Web(Trusted),
+    Web(TrustedCertificates),
     /// A trusted certificate for the server's name, which may be in its subject: libpq's
     /// `verify-full`.
-    NameOrSubject(Trusted),
+    NameOrSubject(TrustedCertificates),
     /// A trusted certificate for any name: libpq's `verify-ca`.
-    AnyName(Trusted),
+    AnyName(TrustedCertificates),
     /// This certificate alone, whatever names and dates it has.
     Pinned(CertificateDer<'static>),
     /// Any certificate: libpq's `require`.
     Any,
 }
 
-impl Policy {
+impl CertificatePolicy {
     /// The settings of a client with this policy. The caller adds the client's certificate, or
     /// none.
     ///
@@ -44,7 +44,7 @@ impl Policy {
     /// When the cryptography supports no safe version of TLS.
     pub fn client(self) -> Result<ConfigBuilder<ClientConfig, WantsClientCert>, String> {
         let provider = super::provider();
-        let verifier = Verifier {
+        let verifier = CertificateVerifier {
             policy: self,
             algorithms: provider.signature_verification_algorithms,
         };
@@ -60,12 +60,12 @@ impl Policy {
 
 /// The trusted certificates: the listed ones, and those that a listed authority has issued.
 #[derive(Debug, Clone)]
-pub struct Trusted {
-    web: Arc<WebPkiServerVerifier>,
+pub struct TrustedCertificates {
+    webpki_verifier: Arc<WebPkiServerVerifier>,
     pub(super) listed: Arc<[CertificateDer<'static>]>,
 }
 
-impl Trusted {
+impl TrustedCertificates {
     /// `None` if none of the certificates is usable.
     pub fn new(listed: Arc<[CertificateDer<'static>]>) -> Option<Self> {
         let mut roots = RootCertStore::empty();
@@ -75,25 +75,28 @@ impl Trusted {
         let web = WebPkiServerVerifier::builder_with_provider(Arc::new(roots), provider)
             .build()
             .ok()?;
-        Some(Self { web, listed })
+        Some(Self {
+            webpki_verifier: web,
+            listed,
+        })
     }
 }
 
 #[derive(Debug)]
-struct Verifier {
-    policy: Policy,
+struct CertificateVerifier {
+    policy: CertificatePolicy,
     algorithms: WebPkiSupportedAlgorithms,
 }
 
-impl Verifier {
+impl CertificateVerifier {
     /// Where any certificate will do, its signature matters only for channel binding, which needs a
     /// readable one.
     fn skips_signature(&self, certificate: &CertificateDer<'_>) -> bool {
-        matches!(self.policy, Policy::Any) && !is_readable(certificate)
+        matches!(self.policy, CertificatePolicy::Any) && !is_readable(certificate)
     }
 }
 
-impl ServerCertVerifier for Verifier {
+impl ServerCertVerifier for CertificateVerifier {
     fn verify_server_cert(
         &self,
         certificate: &CertificateDer<'_>,
@@ -103,21 +106,23 @@ impl ServerCertVerifier for Verifier {
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
         let trusted = match &self.policy {
-            Policy::Web(trusted) | Policy::NameOrSubject(trusted) | Policy::AnyName(trusted) => {
-                trusted
-            }
-            Policy::Pinned(pinned) if pinned != certificate => {
+            CertificatePolicy::Web(trusted)
+            | CertificatePolicy::NameOrSubject(trusted)
+            | CertificatePolicy::AnyName(trusted) => trusted,
+            CertificatePolicy::Pinned(pinned) if pinned != certificate => {
                 return Err(CertificateError::ApplicationVerificationFailure.into());
             }
-            Policy::Pinned(_) | Policy::Any => return Ok(ServerCertVerified::assertion()),
+            CertificatePolicy::Pinned(_) | CertificatePolicy::Any => {
+                return Ok(ServerCertVerified::assertion());
+            }
         };
 
         let webpki_result =
             trusted
-                .web
+                .webpki_verifier
                 .verify_server_cert(certificate, intermediates, name, ocsp, now);
         let error = match webpki_result {
-            Err(Error::InvalidCertificate(error)) if is_authority(&error) => {
+            Err(Error::InvalidCertificate(error)) if is_ca_used_as_end_entity(&error) => {
                 CertificateError::UnknownIssuer
             }
             Err(Error::InvalidCertificate(error)) => error,
@@ -145,8 +150,10 @@ impl ServerCertVerifier for Verifier {
             ))
         );
         match self.policy {
-            Policy::NameOrSubject(_) if has_other_name => verify_name(certificate, name)?,
-            Policy::AnyName(_) if has_other_name => {}
+            CertificatePolicy::NameOrSubject(_) if has_other_name => {
+                verify_name(certificate, name)?
+            }
+            CertificatePolicy::AnyName(_) if has_other_name => {}
             _ => checked?,
         }
         Ok(ServerCertVerified::assertion())
@@ -187,7 +194,7 @@ pub fn is_readable(certificate: &CertificateDer<'_>) -> bool {
 }
 
 /// Whether the certificate was refused because it is that of an authority.
-fn is_authority(error: &CertificateError) -> bool {
+fn is_ca_used_as_end_entity(error: &CertificateError) -> bool {
     let CertificateError::Other(other) = error else {
         return false;
     };
@@ -211,7 +218,7 @@ fn verify_name(certificate: &CertificateDer<'_>, name: &ServerName<'_>) -> Resul
     let parsed = webpki::EndEntityCert::try_from(certificate).ok();
     let subject = parsed.as_ref().map(|parsed| parsed.subject());
     let presented = match subject.and_then(common_name) {
-        Some(common) if names(common, name) => return Ok(()),
+        Some(common) if common_name_matches(common, name) => return Ok(()),
         Some(common) => vec![format!("CN={common:?}")],
         None => Vec::new(),
     };
@@ -224,7 +231,7 @@ fn verify_name(certificate: &CertificateDer<'_>, name: &ServerName<'_>) -> Resul
 }
 
 /// Whether a common name stands for `name`. In `*.example.com`, the star is one label.
-fn names(common: &str, name: &ServerName<'_>) -> bool {
+fn common_name_matches(common: &str, name: &ServerName<'_>) -> bool {
     let text = name.to_str();
     match (common.strip_prefix("*."), name) {
         (Some(parent), ServerName::DnsName(_)) => text
@@ -238,10 +245,10 @@ fn names(common: &str, name: &ServerName<'_>) -> bool {
 /// in DER.
 fn common_name(mut subject: &[u8]) -> Option<&str> {
     let mut found = None;
-    while let Some(mut set) = take_value(&mut subject) {
-        while let Some(mut pair) = take_value(&mut set) {
-            if take_value(&mut pair)? == COMMON_NAME {
-                found = std::str::from_utf8(take_value(&mut pair)?).ok();
+    while let Some(mut set) = take_der_value(&mut subject) {
+        while let Some(mut pair) = take_der_value(&mut set) {
+            if take_der_value(&mut pair)? == COMMON_NAME_OID {
+                found = std::str::from_utf8(take_der_value(&mut pair)?).ok();
             }
         }
     }
@@ -250,14 +257,14 @@ fn common_name(mut subject: &[u8]) -> Option<&str> {
 
 /// The object identifier of the algorithm with which a certificate is signed.
 pub fn signature_algorithm(mut certificate: &[u8]) -> Option<&[u8]> {
-    let mut parts = take_value(&mut certificate)?;
-    let _signed_data = take_value(&mut parts)?;
-    let mut algorithm = take_value(&mut parts)?;
-    take_value(&mut algorithm)
+    let mut parts = take_der_value(&mut certificate)?;
+    let _signed_data = take_der_value(&mut parts)?;
+    let mut algorithm = take_der_value(&mut parts)?;
+    take_der_value(&mut algorithm)
 }
 
 /// Removes the first element from `der`, and returns its value without tag and length.
-fn take_value<'a>(der: &mut &'a [u8]) -> Option<&'a [u8]> {
+fn take_der_value<'a>(der: &mut &'a [u8]) -> Option<&'a [u8]> {
     // After the tag comes a length below 128, or 0x81 or 0x82 and a length of one or two bytes.
     let (length, rest) = match *der {
         [_, length @ ..=0x7f, rest @ ..] | [_, 0x81, length, rest @ ..] => {

@@ -1,6 +1,6 @@
-//! Tracks the store's canaries, starts the ramps that manifests declare, judges running canaries, and settles [`Orphans`].
+//! Tracks the store's canaries, starts the ramps that manifests declare, judges running canaries, and settles [`OrphanedCanaryDetector`].
 //!
-//! Every runner tracks them. One runner that has a candidate judges for the fleet ([`Reporter`](hourhand_fleet::reporter::Reporter)).
+//! Every runner tracks them. One runner that has a candidate judges for the fleet ([`AlertReporterElection`](hourhand_fleet::reporter::AlertReporterElection)).
 //! Changes are compare-and-swap, so two judges do no harm.
 
 use std::collections::BTreeSet;
@@ -9,96 +9,98 @@ use std::time::Duration;
 
 use hourhand_core::clock::{Monotonic, monotonic};
 use hourhand_core::names::Name;
-use hourhand_fleet::reporter::Reporter;
+use hourhand_fleet::reporter::AlertReporterElection;
 use hourhand_fleet::runners;
-use hourhand_handlers::Trial;
-use hourhand_handlers::canary::{Canaries, Canary, State};
+use hourhand_handlers::CanaryTrial;
+use hourhand_handlers::canary::{CanariesRecord, Canary, CanaryState};
 use hourhand_store::StoreError;
 use hourhand_util::loop_monitor::MonitoredLoop;
 use tokio::sync::watch;
 
 use super::known;
-use super::orphans::{Orphans, is_missing};
-use super::shadows::Shadows;
-use crate::liveness::heartbeat::Heartbeat;
-use crate::liveness::store_link::StoreLink;
-use crate::run::executor::Executor;
-use crate::shared::served::Served;
-use crate::shared::shutdown::Shutdown;
+use super::orphans::{OrphanedCanaryDetector, lacks_canary_versions};
+use super::shadows::ShadowRunQueue;
+use crate::liveness::heartbeat::HeartbeatSender;
+use crate::liveness::store_link::StoreHandle;
+use crate::run::executor::JobExecutor;
+use crate::shared::served::ServedHandlers;
+use crate::shared::shutdown::ShutdownSignal;
 
 /// How often running canaries are judged.
-const JUDGE_EVERY: Duration = Duration::from_secs(2);
+const JUDGE_INTERVAL: Duration = Duration::from_secs(2);
 /// How often the examples of shadows are checked, while there are any.
-const EXAMPLES_EVERY: Duration = Duration::from_secs(10);
+const EXAMPLE_CHECK_INTERVAL: Duration = Duration::from_secs(10);
 
-pub(crate) struct CanaryKeeper {
-    link: Arc<StoreLink>,
-    served: Arc<Served>,
-    shadows: Arc<Shadows>,
-    shutdown: Arc<Shutdown>,
-    heartbeat: Arc<Heartbeat>,
-    reporter: Arc<Reporter>,
+pub(crate) struct CanaryController {
+    link: Arc<StoreHandle>,
+    served: Arc<ServedHandlers>,
+    shadows: Arc<ShadowRunQueue>,
+    shutdown: Arc<ShutdownSignal>,
+    heartbeat: Arc<HeartbeatSender>,
+    reporter: Arc<AlertReporterElection>,
     monitored: MonitoredLoop,
     /// The version of the record, as heartbeats report it.
-    versions: watch::Receiver<u64>,
-    generations: watch::Receiver<u64>,
+    record_version: watch::Receiver<u64>,
+    registry_generation: watch::Receiver<u64>,
     /// Kinds already logged as having a canary whose versions this runner lacks.
-    without: BTreeSet<Name>,
+    warned_kinds: BTreeSet<Name>,
 }
 
-impl CanaryKeeper {
+impl CanaryController {
     pub(crate) fn new(
-        executor: &Executor,
-        heartbeat: &Arc<Heartbeat>,
-        shutdown: Arc<Shutdown>,
-        reporter: Arc<Reporter>,
+        executor: &JobExecutor,
+        heartbeat: &Arc<HeartbeatSender>,
+        shutdown: Arc<ShutdownSignal>,
+        reporter: Arc<AlertReporterElection>,
         monitored: MonitoredLoop,
     ) -> Self {
         let served = Arc::clone(&executor.served);
         Self {
             link: Arc::clone(&executor.link),
             shadows: Arc::clone(&executor.shadows),
-            versions: heartbeat.canaries(),
-            generations: served.registry.subscribe(),
+            record_version: heartbeat.subscribe_canaries(),
+            registry_generation: served.registry.subscribe(),
             served,
             shutdown,
             heartbeat: Arc::clone(heartbeat),
             reporter,
             monitored,
-            without: BTreeSet::new(),
+            warned_kinds: BTreeSet::new(),
         }
     }
 
     /// Runs until shutdown is complete. Makes no store call while there is no canary.
     pub(crate) async fn run(mut self) {
         // Modules and canaries may have been loaded before this loop started.
-        self.generations.mark_changed();
+        self.registry_generation.mark_changed();
         let mut next_example_check = monotonic();
-        let mut orphans = Orphans::default();
+        let mut orphans = OrphanedCanaryDetector::default();
         let mut adopted = self.served.canaries.subscribe();
         let mut had_clock = false;
 
-        while !self.shutdown.is_over() {
+        while !self.shutdown.is_finished() {
             let idle = self.monitored.idle();
             // Any runner may become the judge. Starting a ramp needs the store's clock, so polling
             // continues until one pass has had that clock.
             let needs_polling = self.served.canaries.get().canaries.any_running()
-                || orphans.lacks_any()
+                || orphans.has_missing_versions()
                 || self.has_examples()
-                || self.is_behind()
+                || self.is_record_stale()
                 || !had_clock;
             // The senders live as long as the runner.
             tokio::select! {
-                changed = self.versions.changed() => if changed.is_err() { return },
-                changed = self.generations.changed() => if changed.is_err() { return },
-                () = tokio::time::sleep(JUDGE_EVERY), if needs_polling => {}
-                () = self.shadows.arrived.notified() => tokio::time::sleep(JUDGE_EVERY).await,
+                changed = self.record_version.changed() => if changed.is_err() { return },
+                changed = self.registry_generation.changed() => if changed.is_err() { return },
+                () = tokio::time::sleep(JUDGE_INTERVAL), if needs_polling => {}
+                () = self.shadows.results_ready.notified() => tokio::time::sleep(JUDGE_INTERVAL).await,
             }
             drop(idle);
 
             had_clock = self.link.now_ms().is_some();
             let blocked = self.monitored.blocked_on_os();
-            let result = self.look(&mut next_example_check, &mut orphans).await;
+            let result = self
+                .update_canaries(&mut next_example_check, &mut orphans)
+                .await;
             drop(blocked);
 
             if adopted.has_changed().is_ok_and(|has_changed| has_changed) {
@@ -106,44 +108,44 @@ impl CanaryKeeper {
                 adopted.mark_unchanged();
                 self.heartbeat.request();
             }
-            self.tell_what_is_missing();
+            self.warn_about_missing_versions();
 
             match result {
-                Ok(()) => self.link.health.succeeded("canaries"),
+                Ok(()) => self.link.health.record_success("canaries"),
                 Err(error) => {
-                    orphans.interrupt();
-                    self.link.health.failed("canaries", &error);
+                    orphans.restart_waits();
+                    self.link.health.record_failure("canaries", &error);
                 }
             }
         }
     }
 
     /// Whether the record has changed since this runner has read it.
-    fn is_behind(&self) -> bool {
-        *self.versions.borrow() != self.served.canaries.get().version
+    fn is_record_stale(&self) -> bool {
+        *self.record_version.borrow() != self.served.canaries.get().version
     }
 
-    async fn look(
+    async fn update_canaries(
         &self,
         next_example_check: &mut Monotonic,
-        orphans: &mut Orphans,
+        orphans: &mut OrphanedCanaryDetector,
     ) -> Result<(), StoreError> {
-        if self.is_behind() {
-            known::read(&self.link, &self.served).await?;
+        if self.is_record_stale() {
+            known::refresh(&self.link, &self.served).await?;
         }
-        if self.shutdown.is_begun() {
+        if self.shutdown.has_begun() {
             return Ok(());
         }
 
-        self.follow_trials().await?;
-        self.settle_orphans(orphans).await?;
-        self.note_shadows().await?;
-        if self.reporter.is_judge() && self.served.canaries.get().canaries.any_running() {
-            self.judge().await?;
+        self.start_declared_ramps().await?;
+        self.resolve_orphans(orphans).await?;
+        self.flush_shadow_results().await?;
+        if self.reporter.is_canary_judge() && self.served.canaries.get().canaries.any_running() {
+            self.judge_running_canaries().await?;
         }
 
         if self.has_examples() && monotonic() >= *next_example_check {
-            *next_example_check = monotonic() + EXAMPLES_EVERY;
+            *next_example_check = monotonic() + EXAMPLE_CHECK_INTERVAL;
             self.remove_expired_examples().await?;
         }
         Ok(())
@@ -171,7 +173,7 @@ impl CanaryKeeper {
             }
         }
 
-        self.change(|canaries, _, _| {
+        self.change_record(|canaries, _, _| {
             for canary in canaries.kinds.values_mut() {
                 let examples = &mut canary.shadow.examples;
                 examples.retain(|example| !expired.contains(&example));
@@ -182,15 +184,15 @@ impl CanaryKeeper {
 
     /// Starts the manifest's ramp for each candidate that has not been tried yet. Adds the kinds that a canary lacks, because
     /// Hourhand 0.2 has written it or a shared manifest has changed.
-    async fn follow_trials(&self) -> Result<(), StoreError> {
+    async fn start_declared_ramps(&self) -> Result<(), StoreError> {
         let snapshot = self.served.registry.snapshot();
         if snapshot.candidates().next().is_none() {
             return Ok(());
         }
 
-        self.change(|canaries, now_ms, version| {
+        self.change_record(|canaries, now_ms, version| {
             for (kind, candidate) in snapshot.candidates() {
-                let Trial {
+                let CanaryTrial {
                     module,
                     kinds,
                     versions,
@@ -205,9 +207,9 @@ impl CanaryKeeper {
                     && !canaries.has_tried(kinds, versions)
                 {
                     let canary = Canary::new(versions.clone(), ramp.clone(), now_ms, version)
-                        .of_module(Some(module.clone()));
+                        .with_module(Some(module.clone()));
                     canaries.begin(kinds, canary, "its manifest has a ramp");
-                } else if let Some(canary) = canaries.of_mut(kinds, versions) {
+                } else if let Some(canary) = canaries.find_mut(kinds, versions) {
                     canary.add_kinds(std::slice::from_ref(kind));
                 }
             }
@@ -215,18 +217,23 @@ impl CanaryKeeper {
         .await
     }
 
-    async fn settle_orphans(&self, orphans: &mut Orphans) -> Result<(), StoreError> {
+    async fn resolve_orphans(
+        &self,
+        orphans: &mut OrphanedCanaryDetector,
+    ) -> Result<(), StoreError> {
         let cached = self.served.canaries.get();
         let snapshot = self.served.registry.snapshot();
         orphans.update(&cached.canaries, &snapshot, monotonic());
-        if !orphans.lacks_any() {
+        if !orphans.has_missing_versions() {
             return Ok(());
         }
 
-        let live = runners::live(&*self.link.store).await?;
-        for orphan in orphans.look(&cached.canaries, &snapshot, &live, monotonic()) {
-            self.change(|canaries, now_ms, version| orphan.settle(canaries, now_ms, version))
-                .await?;
+        let live = runners::read_live(&*self.link.store).await?;
+        for orphan in orphans.find_orphans(&cached.canaries, &snapshot, &live, monotonic()) {
+            self.change_record(|canaries, now_ms, version| {
+                orphan.restart_or_end(canaries, now_ms, version)
+            })
+            .await?;
         }
 
         // The next pass may come only after the files have changed again.
@@ -234,19 +241,19 @@ impl CanaryKeeper {
         Ok(())
     }
 
-    async fn judge(&self) -> Result<(), StoreError> {
+    async fn judge_running_canaries(&self) -> Result<(), StoreError> {
         let cached = self.served.canaries.get();
         let running = cached
             .canaries
             .kinds
             .values()
-            .filter(|canary| canary.state == State::Running);
+            .filter(|canary| canary.state == CanaryState::Running);
         let Some(since) = running.map(Canary::counts_since).min() else {
             return Ok(());
         };
 
         let minutes = self.link.store.runs_since(since).await?;
-        self.change(|canaries, now_ms, version| {
+        self.change_record(|canaries, now_ms, version| {
             for canary in canaries.kinds.values_mut() {
                 canary.judge(&minutes, now_ms, version);
             }
@@ -255,17 +262,17 @@ impl CanaryKeeper {
     }
 
     /// Adds this runner's new shadow results to the record.
-    async fn note_shadows(&self) -> Result<(), StoreError> {
-        let results = self.shadows.take();
+    async fn flush_shadow_results(&self) -> Result<(), StoreError> {
+        let results = self.shadows.take_results();
         if results.is_empty() {
             return Ok(());
         }
 
         let written = self
-            .change(|canaries, _, _| {
+            .change_record(|canaries, _, _| {
                 for (kind, result) in &results {
                     let kinds = std::slice::from_ref(kind);
-                    if let Some(canary) = canaries.of_mut(kinds, &result.versions) {
+                    if let Some(canary) = canaries.find_mut(kinds, &result.versions) {
                         canary.add_shadow(result.stats.clone());
                     }
                 }
@@ -273,17 +280,20 @@ impl CanaryKeeper {
             .await;
 
         if written.is_err() {
-            self.shadows.put_back(results);
+            self.shadows.put_back_results(results);
         }
         written
     }
 
-    async fn change(&self, change: impl FnMut(&mut Canaries, u64, u64)) -> Result<(), StoreError> {
-        known::change(&self.link, &self.served, change).await
+    async fn change_record(
+        &self,
+        change: impl FnMut(&mut CanariesRecord, u64, u64),
+    ) -> Result<(), StoreError> {
+        known::change_record(&self.link, &self.served, change).await
     }
 
     /// Logs, once for each, the canaries whose versions this runner does not have.
-    fn tell_what_is_missing(&mut self) {
+    fn warn_about_missing_versions(&mut self) {
         let cached = self.served.canaries.get();
         let snapshot = self.served.registry.snapshot();
 
@@ -297,18 +307,18 @@ impl CanaryKeeper {
 
         let mut missing = BTreeSet::new();
         for (kind, canary) in &cached.canaries.kinds {
-            if is_missing(canary, &snapshot) && !follows_release(kind, canary) {
+            if lacks_canary_versions(canary, &snapshot) && !follows_release(kind, canary) {
                 missing.insert(kind.clone());
             }
         }
 
-        for kind in missing.difference(&self.without) {
+        for kind in missing.difference(&self.warned_kinds) {
             let versions = &cached.canaries.kinds[kind].versions;
             tracing::warn!(
                 %kind, candidate = versions.candidate_name(), stable = versions.stable_name(),
                 "this runner has other versions than the canary, which has no effect on it"
             );
         }
-        self.without = missing;
+        self.warned_kinds = missing;
     }
 }

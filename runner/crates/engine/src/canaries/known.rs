@@ -5,41 +5,41 @@ use std::time::Duration;
 
 use arc_swap::ArcSwap;
 use hourhand_core::names::Name;
-use hourhand_core::troubles::Trouble;
-use hourhand_fleet::release_event::note_switch;
-use hourhand_handlers::canary::{Canaries, Event, What};
+use hourhand_core::troubles::RunnerProblemKind;
+use hourhand_fleet::release_event::record_release_switch;
+use hourhand_handlers::canary::{CanariesRecord, CanaryEvent, CanaryEventType};
 use hourhand_store::{StoreError, StoredCanaries};
 use tokio::sync::{Mutex, watch};
 
 use crate::liveness::store_health::RetryDelay;
-use crate::liveness::store_link::StoreLink;
-use crate::shared::served::Served;
+use crate::liveness::store_link::StoreHandle;
+use crate::shared::served::ServedHandlers;
 
 /// Most tries of a change that conflicts with other writers of the record.
-const TRIES: usize = 5;
+const CHANGE_TRIES_MAX: usize = 5;
 /// How long a new record waits until its promotions are in the cache directory.
-const REMEMBERED_WITHIN: Duration = Duration::from_secs(2);
+const SAVE_PROMOTIONS_TIMEOUT: Duration = Duration::from_secs(2);
 
 #[derive(Default)]
-pub(crate) struct KnownCanaries {
-    known: ArcSwap<Known>,
+pub(crate) struct CanariesRecordCache {
+    current: ArcSwap<CachedCanariesRecord>,
     adopted: watch::Sender<()>,
     /// Held from a call of the store until its answer is adopted, so that no older answer replaces a newer one.
-    asking: Mutex<()>,
+    store_call_lock: Mutex<()>,
 }
 
 #[derive(Default)]
-pub(crate) struct Known {
+pub(crate) struct CachedCanariesRecord {
     /// The record's version in the store.
     pub(crate) version: u64,
-    pub(crate) canaries: Arc<Canaries>,
+    pub(crate) canaries: Arc<CanariesRecord>,
     /// A newer version of Hourhand wrote the record: this runner ignores all canaries and changes nothing.
-    pub(crate) is_foreign: bool,
+    pub(crate) is_unreadable: bool,
 }
 
-impl KnownCanaries {
-    pub(crate) fn get(&self) -> Arc<Known> {
-        self.known.load_full()
+impl CanariesRecordCache {
+    pub(crate) fn get(&self) -> Arc<CachedCanariesRecord> {
+        self.current.load_full()
     }
 
     /// Subscribes to each record that this runner adopts.
@@ -52,45 +52,45 @@ impl KnownCanaries {
 ///
 /// # Errors
 /// When the store is unavailable.
-pub(crate) async fn read(link: &StoreLink, served: &Served) -> Result<(), StoreError> {
-    let _guard = served.canaries.asking.lock().await;
+pub(crate) async fn refresh(link: &StoreHandle, served: &ServedHandlers) -> Result<(), StoreError> {
+    let _guard = served.canaries.store_call_lock.lock().await;
     let StoredCanaries { version, record } = link.store.canaries().await?;
-    let canaries = Canaries::read(&record);
-    Trouble::StoreCalls.set("reading the canaries", canaries.as_ref().err());
+    let canaries = CanariesRecord::parse(&record);
+    RunnerProblemKind::StoreCalls.set("reading the canaries", canaries.as_ref().err());
 
     let cached = match canaries {
-        Ok(canaries) => Known {
+        Ok(canaries) => CachedCanariesRecord {
             version,
             canaries: Arc::new(canaries),
-            is_foreign: false,
+            is_unreadable: false,
         },
         Err(error) => {
             tracing::warn!(%error, "cannot read the canaries: the stable versions run all jobs of this runner");
-            Known {
+            CachedCanariesRecord {
                 version,
-                is_foreign: true,
-                ..Known::default()
+                is_unreadable: true,
+                ..CachedCanariesRecord::default()
             }
         }
     };
 
-    adopt(link, served, cached).await;
+    adopt_record(link, served, cached).await;
     Ok(())
 }
 
 /// Reads the canaries before the first claim, so that no job runs on a version that a promotion has replaced. Waits while the
 /// store is unavailable.
-pub(crate) async fn read_first(link: &StoreLink, served: &Served) {
+pub(crate) async fn load_at_startup(link: &StoreHandle, served: &ServedHandlers) {
     let mut delay = RetryDelay::default();
-    while let Err(error) = read(link, served).await {
-        link.health.failed("canaries", &error);
+    while let Err(error) = refresh(link, served).await {
+        link.health.record_failure("canaries", &error);
         if !error.is_passing() {
             return;
         }
         tokio::time::sleep(delay.after_failure()).await;
     }
 
-    link.health.succeeded("canaries");
+    link.health.record_success("canaries");
 }
 
 /// Changes the record by compare-and-swap. `change` gets the store's time and the record's next version. It runs again after a
@@ -98,33 +98,33 @@ pub(crate) async fn read_first(link: &StoreLink, served: &Served) {
 ///
 /// # Errors
 /// When the store is unavailable.
-pub(crate) async fn change(
-    link: &StoreLink,
-    served: &Served,
-    mut change: impl FnMut(&mut Canaries, u64, u64),
+pub(crate) async fn change_record(
+    link: &StoreHandle,
+    served: &ServedHandlers,
+    mut change: impl FnMut(&mut CanariesRecord, u64, u64),
 ) -> Result<(), StoreError> {
     let Some(now_ms) = link.now_ms() else {
         return Ok(());
     };
 
-    for _ in 0..TRIES {
-        let guard = served.canaries.asking.lock().await;
+    for _ in 0..CHANGE_TRIES_MAX {
+        let guard = served.canaries.store_call_lock.lock().await;
         let before = served.canaries.get();
-        let mut canaries = Canaries::clone(&before.canaries);
+        let mut canaries = CanariesRecord::clone(&before.canaries);
         change(&mut canaries, now_ms, before.version + 1);
-        if before.is_foreign || canaries == *before.canaries {
+        if before.is_unreadable || canaries == *before.canaries {
             return Ok(());
         }
 
         let has_promoted = canaries.release_promoted(now_ms);
         let written = link
             .store
-            .change_canaries(before.version, &canaries.record())
+            .change_canaries(before.version, &canaries.to_json())
             .await?;
         let Some(version) = written else {
             // Another writer has changed the record.
             drop(guard);
-            read(link, served).await?;
+            refresh(link, served).await?;
             continue;
         };
 
@@ -135,55 +135,58 @@ pub(crate) async fn change(
             None
         };
 
-        let record = Known {
+        let record = CachedCanariesRecord {
             version,
             canaries: Arc::new(canaries),
-            is_foreign: false,
+            is_unreadable: false,
         };
-        adopt(link, served, record).await;
+        adopt_record(link, served, record).await;
         drop(guard);
 
         let old_release = before.canaries.releases.current();
-        note_switch(&*link.store, old_release, new_release.as_ref(), None).await;
+        record_release_switch(&*link.store, old_release, new_release.as_ref(), None).await;
         return Ok(());
     }
     Ok(())
 }
 
 /// Counts and logs the latest event of each canary, if that event is new.
-fn report_new_events(link: &StoreLink, before: &Canaries, after: &Canaries) {
+fn report_new_events(link: &StoreHandle, before: &CanariesRecord, after: &CanariesRecord) {
     for (kind, canary) in &after.kinds {
         let previous_event = before.kinds.get(kind).and_then(|old| old.events.last());
         if let Some(event) = canary.events.last()
             && Some(event) != previous_event
         {
-            link.metrics.canary_decided(event.what);
-            log(kind, event);
+            link.metrics.record_canary_decision(event.what);
+            log_event(kind, event);
         }
     }
 }
 
-async fn adopt(link: &StoreLink, served: &Served, record: Known) {
-    link.metrics.canaries(&record.canaries);
+async fn adopt_record(link: &StoreHandle, served: &ServedHandlers, record: CachedCanariesRecord) {
+    link.metrics.set_canary_shares(&record.canaries);
     // The registry comes first: a heartbeat with the new version means that the snapshot follows it, and that the
     // candidate's file may go.
-    served.registry.follow(Arc::clone(&record.canaries));
+    served
+        .registry
+        .apply_promotions(Arc::clone(&record.canaries));
     if !record.canaries.kinds.is_empty() {
-        let _ = tokio::time::timeout(REMEMBERED_WITHIN, served.registry.remembered()).await;
+        let _ =
+            tokio::time::timeout(SAVE_PROMOTIONS_TIMEOUT, served.registry.flush_history()).await;
     }
 
-    served.canaries.known.store(Arc::new(record));
+    served.canaries.current.store(Arc::new(record));
     served.canaries.adopted.send_replace(());
 }
 
-fn log(kind: &Name, event: &Event) {
-    let Event {
+fn log_event(kind: &Name, event: &CanaryEvent) {
+    let CanaryEvent {
         what, percent, why, ..
     } = event;
     let candidate = event.candidate_name();
 
     match what {
-        What::Aborted => {
+        CanaryEventType::Aborted => {
             tracing::warn!(
                 %kind, candidate, percent, why,
                 "canary aborted: the stable version runs all jobs"

@@ -9,51 +9,56 @@ use std::time::Duration;
 use hourhand_core::clock::Monotonic;
 use hourhand_core::names::Name;
 use hourhand_fleet::report::LiveRunner;
-use hourhand_handlers::canary::{Canaries, Canary, State, Versions};
-use hourhand_handlers::{Snapshot, Trial};
+use hourhand_handlers::canary::{CanariesRecord, Canary, CanaryState, CanaryVersions};
+use hourhand_handlers::{CanaryTrial, HandlersSnapshot};
 
 /// How long the runners must agree before a canary begins again or ends.
-const AGREED_FOR: Duration = Duration::from_secs(4);
+const AGREEMENT_DELAY: Duration = Duration::from_secs(4);
 /// A candidate counts as removed if all runners lose it within this time after this runner.
-const GONE_WITHIN: Duration = Duration::from_secs(15);
+const REMOVAL_WINDOW: Duration = Duration::from_secs(15);
 /// How long any other candidate must be missing: the runners that have it may be restarting.
-const RESTARTED_WITHIN: Duration = Duration::from_secs(300);
+const RESTART_GRACE_PERIOD: Duration = Duration::from_secs(300);
 
 /// What becomes of a canary whose versions no live runner has.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) enum Fate {
+pub(super) enum OrphanedCanaryAction {
     /// Its candidate has a new stable version beside it.
-    BeginsAgain(Trial),
+    Restart(CanaryTrial),
     /// Its candidate is gone.
-    Ends,
+    End,
 }
 
 /// A canary whose versions have been missing for long enough to act.
-pub(super) struct Orphan {
+pub(super) struct OrphanedCanary {
     key: Name,
-    versions: Versions,
-    fate: Fate,
+    versions: CanaryVersions,
+    action: OrphanedCanaryAction,
 }
 
 #[derive(Default)]
-pub(super) struct Orphans {
+pub(super) struct OrphanedCanaryDetector {
     /// The undecided canaries of the kinds that this runner serves or has served, by the kind under
     /// which they are stored.
-    watched: BTreeMap<Name, Watched>,
+    watched: BTreeMap<Name, WatchedCanary>,
 }
 
-struct Watched {
-    versions: Versions,
-    is_here: bool,
+struct WatchedCanary {
+    versions: CanaryVersions,
+    is_loaded: bool,
     /// When this runner lost these versions.
-    lost: Option<Monotonic>,
+    unloaded_at: Option<Monotonic>,
     /// The action that every recent check has chosen, and the time of the first such check.
-    fate: Option<(Fate, Monotonic)>,
+    pending_action: Option<(OrphanedCanaryAction, Monotonic)>,
 }
 
-impl Orphans {
+impl OrphanedCanaryDetector {
     /// Records for each undecided canary whether this runner has its versions.
-    pub(super) fn update(&mut self, canaries: &Canaries, snapshot: &Snapshot, now: Monotonic) {
+    pub(super) fn update(
+        &mut self,
+        canaries: &CanariesRecord,
+        snapshot: &HandlersSnapshot,
+        now: Monotonic,
+    ) {
         let mut before = std::mem::take(&mut self.watched);
         for (key, canary) in &canaries.kinds {
             if !canary.is_undecided() {
@@ -69,50 +74,50 @@ impl Orphans {
             }
 
             let (unloaded_at, pending_action) = match previous {
-                Some(previous) if previous.is_here => (Some(now), None),
-                Some(previous) => (previous.lost, previous.fate),
+                Some(previous) if previous.is_loaded => (Some(now), None),
+                Some(previous) => (previous.unloaded_at, previous.pending_action),
                 None => (None, None),
             };
-            let watched = Watched {
+            let watched = WatchedCanary {
                 versions: canary.versions.clone(),
-                is_here: has_both_versions(canary, snapshot),
-                lost: unloaded_at,
-                fate: pending_action,
+                is_loaded: has_both_versions(canary, snapshot),
+                unloaded_at,
+                pending_action,
             };
             self.watched.insert(key.clone(), watched);
         }
     }
 
-    pub(super) fn lacks_any(&self) -> bool {
-        self.watched.values().any(|watched| !watched.is_here)
+    pub(super) fn has_missing_versions(&self) -> bool {
+        self.watched.values().any(|watched| !watched.is_loaded)
     }
 
     /// Starts all waits again. After an outage of the store, the heartbeats of other runners are missing for a moment.
-    pub(super) fn interrupt(&mut self) {
+    pub(super) fn restart_waits(&mut self) {
         for watched in self.watched.values_mut() {
-            watched.fate = None;
+            watched.pending_action = None;
         }
     }
 
     /// Returns the canaries for which the live runners have implied one action for long enough.
-    pub(super) fn look(
+    pub(super) fn find_orphans(
         &mut self,
-        canaries: &Canaries,
-        snapshot: &Snapshot,
+        canaries: &CanariesRecord,
+        snapshot: &HandlersSnapshot,
         live: &[LiveRunner],
         now: Monotonic,
-    ) -> Vec<Orphan> {
+    ) -> Vec<OrphanedCanary> {
         let mut orphans = Vec::new();
         for (key, watched) in &mut self.watched {
-            if watched.is_here {
+            if watched.is_loaded {
                 continue;
             }
 
-            let pending_action = watched.fate.take();
+            let pending_action = watched.pending_action.take();
             let Some(canary) = canaries.kinds.get(key) else {
                 continue;
             };
-            let Some(action) = fate(canary, snapshot, live) else {
+            let Some(action) = choose_action(canary, snapshot, live) else {
                 continue;
             };
 
@@ -121,30 +126,30 @@ impl Orphans {
                 _ => now,
             };
             let was_removed = watched
-                .lost
-                .is_some_and(|unloaded_at| since <= unloaded_at + GONE_WITHIN);
-            let wait = if action == Fate::Ends && !was_removed {
-                RESTARTED_WITHIN
+                .unloaded_at
+                .is_some_and(|unloaded_at| since <= unloaded_at + REMOVAL_WINDOW);
+            let wait = if action == OrphanedCanaryAction::End && !was_removed {
+                RESTART_GRACE_PERIOD
             } else {
-                AGREED_FOR
+                AGREEMENT_DELAY
             };
 
             if now >= since + wait {
-                orphans.push(Orphan {
+                orphans.push(OrphanedCanary {
                     key: key.clone(),
                     versions: watched.versions.clone(),
-                    fate: action.clone(),
+                    action: action.clone(),
                 });
             }
-            watched.fate = Some((action, since));
+            watched.pending_action = Some((action, since));
         }
         orphans
     }
 }
 
-impl Orphan {
+impl OrphanedCanary {
     /// Does nothing if another writer was faster. `version` is the record's next version.
-    pub(super) fn settle(&self, canaries: &mut Canaries, now_ms: u64, version: u64) {
+    pub(super) fn restart_or_end(&self, canaries: &mut CanariesRecord, now_ms: u64, version: u64) {
         let Some(canary) = canaries.kinds.get_mut(&self.key) else {
             return;
         };
@@ -152,23 +157,23 @@ impl Orphan {
             return;
         }
 
-        let trial = match &self.fate {
-            Fate::Ends => return canary.end(now_ms),
-            Fate::BeginsAgain(trial) => trial,
+        let trial = match &self.action {
+            OrphanedCanaryAction::End => return canary.end_without_verdict(now_ms),
+            OrphanedCanaryAction::Restart(trial) => trial,
         };
 
         let new = trial.versions.stable_name();
         let old = self.versions.stable_name();
         let reason = format!("{new} has replaced the stable version {old}");
         let restarted = Canary::new(trial.versions.clone(), canary.ramp.clone(), now_ms, version)
-            .of_module(Some(trial.module.clone()))
-            .in_state(canary.state);
+            .with_module(Some(trial.module.clone()))
+            .with_state(canary.state);
         canaries.begin(&trial.kinds, restarted, &reason);
     }
 }
 
 /// This runner's trial of a canary's module, with any versions.
-fn trial_here<'a>(canary: &Canary, snapshot: &'a Snapshot) -> Option<&'a Trial> {
+fn local_trial<'a>(canary: &Canary, snapshot: &'a HandlersSnapshot) -> Option<&'a CanaryTrial> {
     canary
         .kinds
         .iter()
@@ -177,40 +182,44 @@ fn trial_here<'a>(canary: &Canary, snapshot: &'a Snapshot) -> Option<&'a Trial> 
 }
 
 /// Whether this runner has loaded the canary's stable version and its candidate.
-fn has_both_versions(canary: &Canary, snapshot: &Snapshot) -> bool {
-    trial_here(canary, snapshot).is_some_and(|trial| canary.versions.matches(&trial.versions))
+fn has_both_versions(canary: &Canary, snapshot: &HandlersSnapshot) -> bool {
+    local_trial(canary, snapshot).is_some_and(|trial| canary.versions.matches(&trial.versions))
 }
 
 /// Whether a canary should apply to this runner, but the runner has other versions of its module.
-pub(super) fn is_missing(canary: &Canary, snapshot: &Snapshot) -> bool {
+pub(super) fn lacks_canary_versions(canary: &Canary, snapshot: &HandlersSnapshot) -> bool {
     let Some(handler) = canary.kinds.iter().find_map(|kind| snapshot.handler(kind)) else {
         return false;
     };
 
-    canary.state != State::Aborted
+    canary.state != CanaryState::Aborted
         && !has_both_versions(canary, snapshot)
         && !canary.versions.is_candidate(&handler.version.full_name())
 }
 
 /// `None` while a runner has the canary's versions, may still load them, or differs from the others.
-fn fate(canary: &Canary, snapshot: &Snapshot, live: &[LiveRunner]) -> Option<Fate> {
+fn choose_action(
+    canary: &Canary,
+    snapshot: &HandlersSnapshot,
+    live: &[LiveRunner],
+) -> Option<OrphanedCanaryAction> {
     if live.is_empty() || live.iter().any(|runner| runner.info.loading) {
         return None;
     }
 
-    let has_candidate = |trial: &Trial| canary.versions.has_candidate_of(&trial.versions);
+    let has_candidate = |trial: &CanaryTrial| canary.versions.has_same_candidate(&trial.versions);
     let trials = live.iter().filter_map(|runner| runner.trial(&canary.kinds));
-    let trials: Vec<Trial> = trials.filter(has_candidate).collect();
-    let Some(local) = trial_here(canary, snapshot).filter(|trial| has_candidate(trial)) else {
-        return trials.is_empty().then_some(Fate::Ends);
+    let trials: Vec<CanaryTrial> = trials.filter(has_candidate).collect();
+    let Some(local) = local_trial(canary, snapshot).filter(|trial| has_candidate(trial)) else {
+        return trials.is_empty().then_some(OrphanedCanaryAction::End);
     };
 
     let mut serving = live
         .iter()
-        .filter_map(|runner| runner.serving(&canary.kinds));
+        .filter_map(|runner| runner.stable_version(&canary.kinds));
     let runners_agree = trials
         .iter()
         .all(|trial| local.versions.matches(&trial.versions))
         && serving.all(|serving| local.versions.is_stable(&serving.version));
-    runners_agree.then(|| Fate::BeginsAgain(local.clone()))
+    runners_agree.then(|| OrphanedCanaryAction::Restart(local.clone()))
 }

@@ -4,62 +4,62 @@ use std::collections::{HashMap, HashSet};
 use std::hash::{BuildHasher, Hash};
 use std::time::Duration;
 
-use hourhand_core::outcome::{HistoryEvent, RunEnd};
+use hourhand_core::outcome::{HistoryEvent, SandboxOutcome};
 use hourhand_core::steps::Step;
-use hourhand_handlers::route::{CountedAs, Route};
+use hourhand_handlers::route::{CanaryCounterKey, HandlerVersionRoute};
 use hourhand_sandbox::RunReport;
-use hourhand_store::records::minutes::CanaryCount;
-use hourhand_store::{Settled, Settlement};
+use hourhand_store::records::minutes::CanaryRunEvent;
+use hourhand_store::{SettleReply, Settlement};
 use parking_lot::Mutex;
 
-use crate::run::executor::Executor;
+use crate::run::executor::JobExecutor;
 use crate::shared::active_job::ActiveJob;
 
 /// How long the end of a run waits for the history of its job.
-const ANSWER_WITHIN: Duration = Duration::from_secs(2);
+const HISTORY_TIMEOUT: Duration = Duration::from_secs(2);
 /// The most ids that a runner remembers. At this limit, it forgets them all.
 const IDS_MAX: usize = 100_000;
 const US_PER_MINUTE: u64 = 60_000_000;
 
 /// A run that has ended, and whose outcome the store has not yet confirmed.
-struct End {
-    counted_as: CountedAs,
+struct UnsettledCanaryRun {
+    counted_as: CanaryCounterKey,
     /// The events to count if its outcome is written.
-    counts: Vec<CanaryCount>,
-    /// The hashes that it has added to [`CanaryRuns::seen`].
-    seen: Vec<u64>,
+    counts: Vec<CanaryRunEvent>,
+    /// The hashes that it has added to [`CanaryRunCounter::seen`].
+    added_hashes: Vec<u64>,
     is_retry: bool,
 }
 
 #[derive(Default)]
-pub(crate) struct CanaryRuns {
+pub(crate) struct CanaryRunCounter {
     /// By the tokens of their jobs.
-    ends: Mutex<HashMap<u64, End>>,
+    unsettled: Mutex<HashMap<u64, UnsettledCanaryRun>>,
     /// Hashes of the ids that have completed or snoozed, and of the kinds that have snoozed.
     seen: Mutex<HashSet<u64>>,
 }
 
-impl CanaryRuns {
+impl CanaryRunCounter {
     /// What to count for a settled job, and under which name.
-    pub(crate) fn settled(
+    pub(crate) fn take_counts(
         &self,
         settlement: &Settlement,
-        answer: Settled,
-    ) -> Option<(CountedAs, Vec<CanaryCount>)> {
-        let mut unsettled = self.ends.lock();
+        answer: SettleReply,
+    ) -> Option<(CanaryCounterKey, Vec<CanaryRunEvent>)> {
+        let mut unsettled = self.unsettled.lock();
         if unsettled.is_empty() {
             return None;
         }
 
         let run = unsettled.remove(&settlement.lease.token)?;
         let count = match answer {
-            Settled::Done => return Some((run.counted_as, run.counts)),
-            Settled::Conflict => CanaryCount::TakenBack,
-            Settled::Stale => CanaryCount::Released,
+            SettleReply::Done => return Some((run.counted_as, run.counts)),
+            SettleReply::Conflict => CanaryRunEvent::TakenBack,
+            SettleReply::Stale => CanaryRunEvent::Released,
         };
 
         // The store has rejected the outcome, so the job's next run must count as new.
-        for hash in run.seen {
+        for hash in run.added_hashes {
             self.seen.lock().remove(&hash);
         }
         if run.is_retry {
@@ -69,7 +69,7 @@ impl CanaryRuns {
     }
 
     /// Returns the hash of `key` if the key is new.
-    fn see(&self, key: impl Hash) -> Option<u64> {
+    fn mark_seen(&self, key: impl Hash) -> Option<u64> {
         let mut seen = self.seen.lock();
         if seen.len() == IDS_MAX {
             seen.clear();
@@ -86,8 +86,12 @@ impl CanaryRuns {
 }
 
 /// Counts the start of a run, unless it is a retry or belongs to no canary.
-pub(crate) fn begun(executor: &Executor, job: &ActiveJob, route: &Route) {
-    let Some(counted_as) = &route.counted_as else {
+pub(crate) fn count_canary_start(
+    executor: &JobExecutor,
+    job: &ActiveJob,
+    route: &HandlerVersionRoute,
+) {
+    let Some(counted_as) = &route.canary_counter else {
         return;
     };
     if job.attempt > 1 {
@@ -96,64 +100,65 @@ pub(crate) fn begun(executor: &Executor, job: &ActiveJob, route: &Route) {
 
     let now_us = job.clock.now_us();
     let ready_us = job.ready_ms().saturating_mul(1_000);
-    let count = CanaryCount::Begun {
+    let count = CanaryRunEvent::Begun {
         delay_us: now_us.saturating_sub(ready_us),
     };
 
     let minute = now_us / US_PER_MINUTE;
-    let run_counts = &executor.link.runs;
-    run_counts.of_canary(minute, &counted_as.kind, &counted_as.name, count);
+    let run_counts = &executor.link.run_counts;
+    run_counts.count_for_canary(minute, &counted_as.kind, &counted_as.name, count);
 }
 
 /// Remembers the end of a run until its job is settled.
-pub(crate) async fn ended(
-    executor: &Executor,
+pub(crate) async fn record_canary_end(
+    executor: &JobExecutor,
     job: &ActiveJob,
-    counted_as: CountedAs,
+    counted_as: CanaryCounterKey,
     report: &RunReport,
     duration_us: u64,
 ) {
-    let runs = &executor.link.runs.of_canaries;
+    let runs = &executor.link.run_counts.canary_runs;
     let kind = job.job.kind.as_str();
     let is_retry = job.attempt > 1;
 
     // The id decides which version runs a job, so jobs with one id are not independent samples.
     let mut added_hashes = Vec::new();
     let mut mark_first_time = |event: &str| {
-        let new_hash = runs.see((kind, job.job.id.as_str(), &counted_as.name, event));
+        let new_hash = runs.mark_seen((kind, job.job.id.as_str(), &counted_as.name, event));
         added_hashes.extend(new_hash);
         new_hash.is_some()
     };
-    if matches!(report.end, RunEnd::Snoozed(_)) {
-        runs.see(kind);
+    if matches!(report.end, SandboxOutcome::Snoozed(_)) {
+        runs.mark_seen(kind);
     }
 
     let count = match report.end {
-        RunEnd::Failed { .. } | RunEnd::Permanent { .. }
-            if is_retry && began_ms(executor, job).await >= Some(counted_as.since_ms) =>
+        SandboxOutcome::Failed { .. } | SandboxOutcome::Permanent { .. }
+            if is_retry
+                && first_attempt_start_ms(executor, job).await >= Some(counted_as.since_ms) =>
         {
-            CanaryCount::FailedAgain
+            CanaryRunEvent::FailedAgain
         }
         _ if is_retry => return,
-        RunEnd::Completed(_) if mark_first_time("completed") => CanaryCount::Completed {
+        SandboxOutcome::Completed(_) if mark_first_time("completed") => CanaryRunEvent::Completed {
             duration_us,
             memory_bytes: report.memory_bytes_peak,
         },
-        RunEnd::Completed(_) => CanaryCount::CompletedAgain,
-        RunEnd::Failed { .. } | RunEnd::Permanent { .. } => CanaryCount::Failed,
-        RunEnd::Snoozed(_)
+        SandboxOutcome::Completed(_) => CanaryRunEvent::CompletedAgain,
+        SandboxOutcome::Failed { .. } | SandboxOutcome::Permanent { .. } => CanaryRunEvent::Failed,
+        SandboxOutcome::Snoozed(_)
             if mark_first_time("snoozed") && has_snoozed(executor, job).await == Some(false) =>
         {
-            CanaryCount::Snoozed
+            CanaryRunEvent::Snoozed
         }
-        RunEnd::Snoozed(_) | RunEnd::Cancelled => CanaryCount::TakenBack,
-        RunEnd::Released(_) | RunEnd::NoRoom(_) => CanaryCount::Released,
+        SandboxOutcome::Snoozed(_) | SandboxOutcome::Cancelled => CanaryRunEvent::TakenBack,
+        SandboxOutcome::Released(_) | SandboxOutcome::NoRoom(_) => CanaryRunEvent::Released,
     };
 
     let mut counts = vec![count];
     let has_ended = matches!(
         count,
-        CanaryCount::Completed { .. } | CanaryCount::CompletedAgain | CanaryCount::Failed
+        CanaryRunEvent::Completed { .. } | CanaryRunEvent::CompletedAgain | CanaryRunEvent::Failed
     );
     // Only kinds that snooze pay for a read of the store.
     if has_ended
@@ -161,22 +166,22 @@ pub(crate) async fn ended(
         && has_snoozed(executor, job).await == Some(true)
         && mark_first_time("ended")
     {
-        counts.push(CanaryCount::EndedAfterSnooze);
+        counts.push(CanaryRunEvent::EndedAfterSnooze);
     }
 
-    let run = End {
+    let run = UnsettledCanaryRun {
         counted_as,
         counts,
-        seen: added_hashes,
+        added_hashes,
         is_retry,
     };
-    runs.ends.lock().insert(job.token(), run);
+    runs.unsettled.lock().insert(job.token(), run);
 }
 
 /// Whether an earlier run has snoozed. A snooze keeps the attempt's number, so only the history
 /// shows it.
-async fn has_snoozed(executor: &Executor, job: &ActiveJob) -> Option<bool> {
-    let events = history(executor, job).await?;
+async fn has_snoozed(executor: &JobExecutor, job: &ActiveJob) -> Option<bool> {
+    let events = read_history(executor, job).await?;
     let Some(last_snooze) = events.iter().rfind(|entry| entry.event == "snoozed") else {
         return Some(false);
     };
@@ -187,8 +192,8 @@ async fn has_snoozed(executor: &Executor, job: &ActiveJob) -> Option<bool> {
 }
 
 /// When the run began that ended the job's first attempt.
-async fn began_ms(executor: &Executor, job: &ActiveJob) -> Option<u64> {
-    let events = history(executor, job).await?;
+async fn first_attempt_start_ms(executor: &JobExecutor, job: &ActiveJob) -> Option<u64> {
+    let events = read_history(executor, job).await?;
     let started = events
         .iter()
         .rfind(|entry| entry.event == "started" && entry.attempt == 1)?;
@@ -197,14 +202,14 @@ async fn began_ms(executor: &Executor, job: &ActiveJob) -> Option<u64> {
 }
 
 /// `None` if the store doesn't answer.
-async fn history(executor: &Executor, job: &ActiveJob) -> Option<Vec<HistoryEvent>> {
+async fn read_history(executor: &JobExecutor, job: &ActiveJob) -> Option<Vec<HistoryEvent>> {
     let store = executor.link.store.clone();
     let queue = job.job.queue.clone();
     let id = job.job.id.clone();
 
     let find =
-        async move { tokio::time::timeout(ANSWER_WITHIN, store.find(Some(&queue), &id)).await };
-    let Ok(Ok(Ok(mut found))) = executor.start_check.io.spawn(find).await else {
+        async move { tokio::time::timeout(HISTORY_TIMEOUT, store.find(Some(&queue), &id)).await };
+    let Ok(Ok(Ok(mut found))) = executor.schedule_gate.io.spawn(find).await else {
         return None;
     };
     Some(found.pop()?.history)

@@ -11,12 +11,12 @@ use std::{io, thread};
 
 use hourhand_core::clock::monotonic;
 use hourhand_core::names::Name;
-use hourhand_core::outcome::RunEnd;
+use hourhand_core::outcome::SandboxOutcome;
 use hourhand_handlers::Handler;
-use hourhand_handlers::canary::{Example, Shadow, Versions};
+use hourhand_handlers::canary::{CanaryVersions, ShadowDifferenceExample, ShadowRunStats};
 use hourhand_sandbox::{
-    BACKGROUND_RUNS_MAX, HostAccess, HostServices, JobLog, Journal, Limits, Recorder, Sandbox,
-    Scrub, StopSignal,
+    BACKGROUND_RUNS_MAX, HostAccess, HostServices, JobLimits, JobLog, Journal, JournalRecorder,
+    Sandbox, SecretScrubber, StopSignal,
 };
 use parking_lot::Mutex;
 use tokio::sync::mpsc::{Receiver, Sender, channel};
@@ -29,8 +29,8 @@ const WAITING_BYTES_MAX: usize = 64 << 20;
 const EXAMPLE_BYTES_MAX: usize = 500;
 
 /// The versions that are compared.
-pub(crate) struct ShadowOf {
-    pub(crate) versions: Versions,
+pub(crate) struct ShadowedVersions {
+    pub(crate) versions: CanaryVersions,
     pub(crate) stable: Arc<Handler>,
     pub(crate) candidate: Arc<Handler>,
 }
@@ -38,51 +38,51 @@ pub(crate) struct ShadowOf {
 /// A finished run on the stable version, which the candidate is to do again.
 pub(crate) struct ShadowRun {
     pub(crate) journal: Journal,
-    pub(crate) limits: Limits,
+    pub(crate) limits: JobLimits,
     /// Reads state that the original run did not read.
     pub(crate) services: Arc<dyn HostServices>,
 }
 
 /// The results of a kind's shadow runs that are not yet written to the store.
 pub(crate) struct PendingShadowStats {
-    pub(crate) versions: Versions,
-    pub(crate) stats: Shadow,
+    pub(crate) versions: CanaryVersions,
+    pub(crate) stats: ShadowRunStats,
 }
 
 impl PendingShadowStats {
-    fn new(versions: &Versions) -> Self {
+    fn new(versions: &CanaryVersions) -> Self {
         Self {
             versions: versions.clone(),
-            stats: Shadow::default(),
+            stats: ShadowRunStats::default(),
         }
     }
 }
 
 type ShadowStatsByKind = BTreeMap<Name, PendingShadowStats>;
 
-pub(crate) struct Shadows {
-    runs: Sender<(ShadowOf, ShadowRun)>,
+pub(crate) struct ShadowRunQueue {
+    runs: Sender<(ShadowedVersions, ShadowRun)>,
     waiting_bytes: Arc<AtomicUsize>,
     results: Arc<Mutex<ShadowStatsByKind>>,
-    pub(crate) arrived: Arc<Notify>,
+    pub(crate) results_ready: Arc<Notify>,
 }
 
-impl Shadows {
+impl ShadowRunQueue {
     /// Starts the thread.
     ///
     /// # Errors
     /// When the thread or its runtime cannot be created.
     pub(crate) fn start(sandbox: Arc<Sandbox>) -> io::Result<Self> {
         let (runs, queue) = channel(WAITING_MAX);
-        let worker = Worker {
+        let worker = ShadowRunWorker {
             sandbox,
             results: Arc::default(),
-            arrived: Arc::default(),
+            results_ready: Arc::default(),
             waiting_bytes: Arc::default(),
         };
-        let Worker {
+        let ShadowRunWorker {
             results,
-            arrived,
+            results_ready: arrived,
             waiting_bytes,
             ..
         } = worker.clone();
@@ -92,7 +92,7 @@ impl Shadows {
             .build()?;
         let work = move || {
             lower_priority();
-            runtime.block_on(worker.work(queue));
+            runtime.block_on(worker.run_queue(queue));
             runtime.shutdown_background();
         };
         thread::Builder::new()
@@ -103,12 +103,12 @@ impl Shadows {
             runs,
             waiting_bytes,
             results,
-            arrived,
+            results_ready: arrived,
         })
     }
 
     /// Queues a shadow run. Counts it as left out if `run` is `None` or the queue is full. Never blocks.
-    pub(crate) fn offer(&self, shadowed: ShadowOf, run: Option<ShadowRun>) {
+    pub(crate) fn submit(&self, shadowed: ShadowedVersions, run: Option<ShadowRun>) {
         let size = run.as_ref().map_or(0, |run| run.journal.size());
         let waiting_bytes = self.waiting_bytes.load(Relaxed);
 
@@ -119,18 +119,18 @@ impl Shadows {
             self.waiting_bytes.fetch_add(size, Relaxed);
             permit.send((shadowed, run));
         } else {
-            put(&self.results, &shadowed, |stats| stats.left_out += 1);
-            self.arrived.notify_one();
+            update_stats(&self.results, &shadowed, |stats| stats.left_out += 1);
+            self.results_ready.notify_one();
         }
     }
 
     /// Takes the results collected since the last call.
-    pub(crate) fn take(&self) -> ShadowStatsByKind {
+    pub(crate) fn take_results(&self) -> ShadowStatsByKind {
         std::mem::take(&mut *self.results.lock())
     }
 
     /// Puts back results that could not be written to the store.
-    pub(crate) fn put_back(&self, unwritten: ShadowStatsByKind) {
+    pub(crate) fn put_back_results(&self, unwritten: ShadowStatsByKind) {
         let mut results = self.results.lock();
         for (kind, older) in unwritten {
             let pending = results
@@ -141,12 +141,16 @@ impl Shadows {
             }
         }
 
-        self.arrived.notify_one();
+        self.results_ready.notify_one();
     }
 }
 
 /// Updates the pending results of a kind. Results of other versions are discarded first.
-fn put(results: &Mutex<ShadowStatsByKind>, shadowed: &ShadowOf, update: impl FnOnce(&mut Shadow)) {
+fn update_stats(
+    results: &Mutex<ShadowStatsByKind>,
+    shadowed: &ShadowedVersions,
+    update: impl FnOnce(&mut ShadowRunStats),
+) {
     let mut results = results.lock();
     let pending = results
         .entry(shadowed.candidate.kind.clone())
@@ -159,19 +163,19 @@ fn put(results: &Mutex<ShadowStatsByKind>, shadowed: &ShadowOf, update: impl FnO
 }
 
 #[derive(Clone)]
-struct Worker {
+struct ShadowRunWorker {
     sandbox: Arc<Sandbox>,
     results: Arc<Mutex<ShadowStatsByKind>>,
-    arrived: Arc<Notify>,
+    results_ready: Arc<Notify>,
     waiting_bytes: Arc<AtomicUsize>,
 }
 
-impl Worker {
+impl ShadowRunWorker {
     /// The body of the shadow thread. Ends when the runner is dropped.
-    async fn work(self, mut queue: Receiver<(ShadowOf, ShadowRun)>) {
+    async fn run_queue(self, mut queue: Receiver<(ShadowedVersions, ShadowRun)>) {
         let slots = Arc::new(Semaphore::new(BACKGROUND_RUNS_MAX));
         while let Some((shadowed, mut run)) = queue.recv().await {
-            run.journal.replay_with_steps(shadowed.candidate.steps);
+            run.journal.replay_with_steps(shadowed.candidate.has_steps);
             let Ok(slot) = Arc::clone(&slots).acquire_owned().await else {
                 return;
             };
@@ -185,33 +189,37 @@ impl Worker {
         }
     }
 
-    async fn run_shadow(&self, shadowed: &ShadowOf, run: &ShadowRun) {
+    async fn run_shadow(&self, shadowed: &ShadowedVersions, run: &ShadowRun) {
         // Real jobs have priority: skip the shadow while more than half of the memory is in use.
         let has_room = self.sandbox.memory_in_use() <= self.sandbox.memory_cap() / 2;
         let compared = if has_room {
-            compare(&self.sandbox, shadowed, run).await
+            replay_and_compare(&self.sandbox, shadowed, run).await
         } else {
             None
         };
 
-        let stats = compared.unwrap_or(Shadow {
+        let stats = compared.unwrap_or(ShadowRunStats {
             left_out: 1,
-            ..Shadow::default()
+            ..ShadowRunStats::default()
         });
-        put(&self.results, shadowed, |total| total.add(stats));
-        self.arrived.notify_one();
+        update_stats(&self.results, shadowed, |total| total.add(stats));
+        self.results_ready.notify_one();
     }
 }
 
 /// Replays a run on the candidate and compares. `None` if there was no room for it, it was stopped, or it left no journal.
-async fn compare(sandbox: &Sandbox, shadowed: &ShadowOf, run: &ShadowRun) -> Option<Shadow> {
+async fn replay_and_compare(
+    sandbox: &Sandbox,
+    shadowed: &ShadowedVersions,
+    run: &ShadowRun,
+) -> Option<ShadowRunStats> {
     let candidate = &shadowed.candidate;
-    let recorder = Recorder::replay(&run.journal, Scrub::default());
+    let recorder = JournalRecorder::replay(&run.journal, SecretScrubber::default());
     let job = run.journal.guest_job();
     let access = HostAccess {
         grants: Arc::clone(&candidate.grants),
         services: Some(Arc::clone(&run.services)),
-        http_answers: None,
+        http_mock: None,
         sql: None,
         recorder: Some(Arc::clone(&recorder)),
     };
@@ -223,29 +231,39 @@ async fn compare(sandbox: &Sandbox, shadowed: &ShadowOf, run: &ShadowRun) -> Opt
         .run_with(&candidate.module, job, &run.limits, access, stop, log)
         .await;
     let duration = monotonic().saturating_duration_since(began);
-    if matches!(report.end, RunEnd::NoRoom(_) | RunEnd::Released(_)) {
+    if matches!(
+        report.end,
+        SandboxOutcome::NoRoom(_) | SandboxOutcome::Released(_)
+    ) {
         return None;
     }
 
     let replayed = recorder.journal(&report, duration).ok()?;
     let duration_us = [run.journal.duration_us, replayed.duration_us];
     let memory_bytes = [run.journal.memory_bytes, replayed.memory_bytes];
-    let example = difference(shadowed, &run.journal, replayed).map(|difference| Example {
-        job: format!("{}/{}", run.journal.job.queue, run.journal.job.id),
-        enqueued_ms: run.journal.job.enqueued_ms,
-        difference,
+    let example = describe_difference(shadowed, &run.journal, replayed).map(|difference| {
+        ShadowDifferenceExample {
+            job: format!("{}/{}", run.journal.job.queue, run.journal.job.id),
+            enqueued_ms: run.journal.job.enqueued_ms,
+            difference,
+        }
     });
-    Some(Shadow::of(example, duration_us, memory_bytes))
+    Some(ShadowRunStats::from_run(example, duration_us, memory_bytes))
 }
 
 /// The first difference between two runs, without the values that either version's manifest hides.
-fn difference(shadowed: &ShadowOf, original: &Journal, mut replayed: Journal) -> Option<String> {
+fn describe_difference(
+    shadowed: &ShadowedVersions,
+    original: &Journal,
+    mut replayed: Journal,
+) -> Option<String> {
     original.outputs.difference(&replayed.outputs)?;
 
-    let scrub = Scrub::new(&[&shadowed.stable.grants, &shadowed.candidate.grants]);
-    let [clean_original, clean_replayed] = scrub.clean([original.clone(), replayed.clone()]);
+    let scrub = SecretScrubber::new(&[&shadowed.stable.grants, &shadowed.candidate.grants]);
+    let [clean_original, clean_replayed] =
+        scrub.redact_journals([original.clone(), replayed.clone()]);
     if let Some(shown) = clean_original.outputs.difference(&clean_replayed.outputs) {
-        return Some(scrub.message(shown, EXAMPLE_BYTES_MAX));
+        return Some(scrub.redact_and_truncate(shown, EXAMPLE_BYTES_MAX));
     }
 
     // Each version has scrubbed its message by its own manifest, which is no difference between the runs.

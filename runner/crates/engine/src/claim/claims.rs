@@ -5,40 +5,41 @@ use std::sync::Arc;
 
 use hourhand_core::clock::{Monotonic, monotonic};
 use hourhand_store::{
-    BATCH_MAX, CLAIM_LANES_MAX, ClaimRequest, Claimed, GetsKey, LaneHead, StoreError,
+    BATCH_MAX, CLAIM_LANES_MAX, ClaimReply, ClaimRequest, JobKeyAssignment, LaneNextDue, StoreError,
 };
 
 use super::job_keys::{
-    PassedLimits, needs_keys, take_misplaced, with_its_key, with_keys, without_keys,
+    KeyLimitBypassWarnings, keyed_lane_claim, needs_keys, take_misplaced, unkeyed_lane_claims,
+    with_payload_key,
 };
-use crate::liveness::heartbeat::Heartbeat;
-use crate::liveness::session::Session;
-use crate::liveness::store_link::StoreLink;
-use crate::shared::served::Served;
+use crate::liveness::heartbeat::HeartbeatSender;
+use crate::liveness::session::RunnerSession;
+use crate::liveness::store_link::StoreHandle;
+use crate::shared::served::ServedHandlers;
 
-pub(super) struct Claims {
-    link: Arc<StoreLink>,
-    session: Arc<Session>,
-    heartbeat: Arc<Heartbeat>,
-    served: Arc<Served>,
+pub(super) struct ClaimClient {
+    link: Arc<StoreHandle>,
+    session: Arc<RunnerSession>,
+    heartbeat: Arc<HeartbeatSender>,
+    served: Arc<ServedHandlers>,
     /// Moving average, in microseconds.
     pub(super) round_trip_us: f64,
-    passed_limits: PassedLimits,
+    key_limit_warnings: KeyLimitBypassWarnings,
 }
 
-pub(super) enum NoClaim {
+pub(super) enum ClaimError {
     /// A heartbeat must first show that the store knows this session and its jobs.
-    NeedsBeat,
+    NeedsHeartbeat,
     /// The store call failed. The caller must end the session's claim.
-    Failed(StoreError),
+    Store(StoreError),
 }
 
-impl Claims {
+impl ClaimClient {
     pub(super) fn new(
-        link: Arc<StoreLink>,
-        session: Arc<Session>,
-        heartbeat: Arc<Heartbeat>,
-        served: Arc<Served>,
+        link: Arc<StoreHandle>,
+        session: Arc<RunnerSession>,
+        heartbeat: Arc<HeartbeatSender>,
+        served: Arc<ServedHandlers>,
     ) -> Self {
         Self {
             link,
@@ -46,15 +47,15 @@ impl Claims {
             heartbeat,
             served,
             round_trip_us: 500.0,
-            passed_limits: PassedLimits::default(),
+            key_limit_warnings: KeyLimitBypassWarnings::default(),
         }
     }
 
     /// The heartbeat counter that a claim may rely on. `None` while this runner may not own all its
     /// jobs in flight.
-    pub(super) fn relies_on(&self) -> Option<u64> {
-        let beat = self.heartbeat.rollback.claims_rely_on()?;
-        if self.session.contact.is_doubtful() {
+    pub(super) fn trusted_beat(&self) -> Option<u64> {
+        let beat = self.heartbeat.rollback.trusted_beat()?;
+        if self.session.contact.is_declared_lost() {
             return None;
         }
         Some(beat)
@@ -65,12 +66,12 @@ impl Claims {
     pub(super) async fn claim(
         &mut self,
         request: &mut ClaimRequest,
-    ) -> Result<(Claimed, Monotonic), NoClaim> {
+    ) -> Result<(ClaimReply, Monotonic), ClaimError> {
         let keyed_indexes: Vec<usize> = (0..request.lanes.len())
             .filter(|index| needs_keys(&self.served, &request.lanes[*index]))
             .collect();
         let (mut claimed, sent_at) = if keyed_indexes.is_empty() {
-            self.ask(request).await?
+            self.send_claim(request).await?
         } else {
             self.claim_by_keys(request, &keyed_indexes).await?
         };
@@ -79,9 +80,10 @@ impl Claims {
         self.give_keys(&misplaced).await;
 
         let elapsed = monotonic().duration_since(sent_at);
-        self.link.metrics.claimed(elapsed, &claimed.jobs);
-        self.heartbeat.share.claimed(&claimed.jobs);
-        self.passed_limits.warn(&request.lanes, &claimed.jobs);
+        self.link.metrics.record_claim(elapsed, &claimed.jobs);
+        self.heartbeat.share.spend_credit(&claimed.jobs);
+        self.key_limit_warnings
+            .warn_once_per_kind(&request.lanes, &claimed.jobs);
         Ok((claimed, sent_at))
     }
 
@@ -91,12 +93,12 @@ impl Claims {
         &mut self,
         request: &ClaimRequest,
         keyed_indexes: &[usize],
-    ) -> Result<(Claimed, Monotonic), NoClaim> {
-        let mut unkeyed_heads: Vec<LaneHead> = Vec::new();
+    ) -> Result<(ClaimReply, Monotonic), ClaimError> {
+        let mut unkeyed_heads: Vec<LaneNextDue> = Vec::new();
         for chunk in keyed_indexes.chunks(CLAIM_LANES_MAX / 2) {
             let lanes = chunk
                 .iter()
-                .flat_map(|index| without_keys(&request.lanes[*index]))
+                .flat_map(|index| unkeyed_lane_claims(&request.lanes[*index]))
                 .collect();
             let mut unkeyed_request = ClaimRequest {
                 lanes,
@@ -104,11 +106,11 @@ impl Claims {
                 suspect: true,
                 ..request.clone()
             };
-            let (Claimed { jobs, heads, .. }, _) = self.ask(&mut unkeyed_request).await?;
+            let (ClaimReply { jobs, heads, .. }, _) = self.send_claim(&mut unkeyed_request).await?;
 
-            let jobs: Vec<GetsKey> = jobs
+            let jobs: Vec<JobKeyAssignment> = jobs
                 .into_iter()
-                .map(|job| with_its_key(&self.served, job))
+                .map(|job| with_payload_key(&self.served, job))
                 .collect();
             self.give_keys(&jobs).await;
             self.session.end_claim();
@@ -119,9 +121,9 @@ impl Claims {
 
         let mut keyed_request = request.clone();
         for &index in keyed_indexes {
-            keyed_request.lanes[index] = with_keys(&request.lanes[index]);
+            keyed_request.lanes[index] = keyed_lane_claim(&request.lanes[index]);
         }
-        let (mut claimed, sent_at) = self.ask(&mut keyed_request).await?;
+        let (mut claimed, sent_at) = self.send_claim(&mut keyed_request).await?;
 
         for (&index, unkeyed_head) in keyed_indexes.iter().zip(unkeyed_heads) {
             claimed.heads[index] = claimed.heads[index].or_earlier(unkeyed_head);
@@ -130,13 +132,16 @@ impl Claims {
     }
 
     /// Begins a claim of the session, and makes one store call.
-    async fn ask(&mut self, request: &mut ClaimRequest) -> Result<(Claimed, Monotonic), NoClaim> {
-        request.beat = self.relies_on().ok_or(NoClaim::NeedsBeat)?;
+    async fn send_claim(
+        &mut self,
+        request: &mut ClaimRequest,
+    ) -> Result<(ClaimReply, Monotonic), ClaimError> {
+        request.beat = self.trusted_beat().ok_or(ClaimError::NeedsHeartbeat)?;
         request.first_token = self.session.begin_claim(2 * BATCH_MAX as u64);
 
         let sent_at = monotonic();
         let reply = self.link.store.claim(request).await;
-        let claimed = reply.map_err(NoClaim::Failed)?;
+        let claimed = reply.map_err(ClaimError::Store)?;
 
         let round_trip = monotonic().duration_since(sent_at);
         self.round_trip_us += (round_trip.as_micros() as f64 - self.round_trip_us) / 8.0;
@@ -144,14 +149,14 @@ impl Claims {
         let is_store_behind = claimed.beat < request.beat;
         if is_store_behind {
             self.session.end_claim();
-            return Err(NoClaim::NeedsBeat);
+            return Err(ClaimError::NeedsHeartbeat);
         }
-        self.heartbeat.rollback.claimed(claimed.beat);
+        self.heartbeat.rollback.record_claim_beat(claimed.beat);
         Ok((claimed, sent_at))
     }
 
     /// Returns claimed jobs to the store, into their lanes for keys.
-    async fn give_keys(&self, jobs: &[GetsKey]) {
+    async fn give_keys(&self, jobs: &[JobKeyAssignment]) {
         if jobs.is_empty() {
             return;
         }
@@ -165,7 +170,7 @@ impl Claims {
                 ?given,
                 "jobs did not get their keys: they are claimed again"
             );
-            self.session.lose_claim();
+            self.session.record_lost_claim();
         }
     }
 }

@@ -9,28 +9,28 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use hourhand_core::names::Name;
-use hourhand_fleet::liveness::serving;
-use hourhand_store::{ClaimedJob, KindMinute, RunnerInfo, SessionId, SessionSeen};
+use hourhand_fleet::liveness::serving_runners;
+use hourhand_store::{ClaimedJob, KindMinuteCounts, RunnerInfo, SessionId, SessionSnapshot};
 use hourhand_util::loop_monitor::MonitoredLoop;
 use parking_lot::Mutex;
 
-use crate::liveness::store_link::StoreLink;
-use crate::shared::shutdown::Shutdown;
+use crate::liveness::store_link::StoreHandle;
+use crate::shared::shutdown::ShutdownSignal;
 
 /// How often the runs of the fleet are read.
-const READ_EVERY: Duration = Duration::from_secs(1);
-const JOB: u64 = 100;
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+const CREDIT_PER_JOB: u64 = 100;
 /// Cap on a kind's saved credit, in jobs: after a pause, this runner must not take everything at once.
-const SAVED_MAX: u64 = 100;
+const SAVED_JOBS_MAX: u64 = 100;
 
-pub(crate) struct FleetShare {
+pub(crate) struct FleetShareLimiter {
     /// In percent; 100 is no limit.
     percent: u64,
     /// The credit of each kind that others serve too; `None` for the kinds that only this runner serves.
     credits: Mutex<BTreeMap<Name, Option<u64>>>,
 }
 
-impl FleetShare {
+impl FleetShareLimiter {
     pub(crate) fn new(percent: u8) -> Self {
         Self {
             percent: percent.into(),
@@ -44,18 +44,18 @@ impl FleetShare {
 
     /// How many jobs of a kind this runner may claim now. `None` if there is no limit. 0 until a
     /// heartbeat has reported the kind and shown which other runners serve it.
-    pub(crate) fn room(&self, kind: &Name) -> Option<u32> {
+    pub(crate) fn max_jobs(&self, kind: &Name) -> Option<u32> {
         if !self.is_limited() {
             return None;
         }
 
         match self.credits.lock().get(kind) {
-            Some(credit) => credit.map(|credit| (credit / JOB) as u32),
+            Some(credit) => credit.map(|credit| (credit / CREDIT_PER_JOB) as u32),
             None => Some(0),
         }
     }
 
-    pub(crate) fn claimed(&self, jobs: &[ClaimedJob]) {
+    pub(crate) fn spend_credit(&self, jobs: &[ClaimedJob]) {
         if !self.is_limited() {
             return;
         }
@@ -63,30 +63,30 @@ impl FleetShare {
         let mut credits = self.credits.lock();
         for job in jobs {
             if let Some(Some(credit)) = credits.get_mut(&job.job.kind) {
-                *credit = credit.saturating_sub(JOB);
+                *credit = credit.saturating_sub(CREDIT_PER_JOB);
             }
         }
     }
 
     /// Updates from a heartbeat's reply which kinds unlimited runners serve too. `sessions` have
     /// only the kinds that they can run now.
-    pub(crate) fn look_around(
+    pub(crate) fn update_shared_kinds(
         &self,
         own_session: &SessionId,
         own_info: &RunnerInfo,
-        sessions: &[SessionSeen],
+        sessions: &[SessionSnapshot],
         now_ms: u64,
     ) {
         if !self.is_limited() {
             return;
         }
 
-        let peers: Vec<SessionSeen> = sessions
+        let peers: Vec<SessionSnapshot> = sessions
             .iter()
             .filter(|peer| peer.session != *own_session)
             .cloned()
             .collect();
-        let unlimited: Vec<&RunnerInfo> = serving(&peers, now_ms)
+        let unlimited: Vec<&RunnerInfo> = serving_runners(&peers, now_ms)
             .filter(|info| info.share.is_none())
             .collect();
 
@@ -100,7 +100,7 @@ impl FleetShare {
     }
 
     /// Adds the credit for `jobs` runs of a kind in the fleet.
-    fn ran(&self, kind: &str, jobs: u64) {
+    fn earn_credit(&self, kind: &str, jobs: u64) {
         let mut credits = self.credits.lock();
         let entry = credits.iter_mut().find(|(name, _)| name.as_str() == kind);
         let Some((_, Some(credit))) = entry else {
@@ -108,7 +108,7 @@ impl FleetShare {
         };
 
         let earned = jobs * self.percent;
-        let max_credit = SAVED_MAX.max(earned / JOB) * JOB;
+        let max_credit = SAVED_JOBS_MAX.max(earned / CREDIT_PER_JOB) * CREDIT_PER_JOB;
         *credit = (*credit + earned).min(max_credit);
     }
 
@@ -116,7 +116,7 @@ impl FleetShare {
     fn credit_new_runs(&self, old_counts: &FleetRunCounts, counts: &FleetRunCounts) {
         for (key, runs) in counts {
             let old_runs = old_counts.get(key).copied().unwrap_or(0);
-            self.ran(&key.kind, runs.saturating_sub(old_runs));
+            self.earn_credit(&key.kind, runs.saturating_sub(old_runs));
         }
     }
 }
@@ -142,7 +142,7 @@ struct RunCountKey {
 }
 
 /// Indexes the store's run counts, without the separate counts for canaries.
-fn index_run_counts(minutes: &[KindMinute]) -> FleetRunCounts {
+fn index_run_counts(minutes: &[KindMinuteCounts]) -> FleetRunCounts {
     let mut by_key = HashMap::new();
     for counts in minutes.iter().filter(|counts| !counts.is_of_canary()) {
         let key = RunCountKey {
@@ -156,10 +156,10 @@ fn index_run_counts(minutes: &[KindMinute]) -> FleetRunCounts {
 }
 
 /// Turns the runs of the fleet into credit, if this runner's share is limited.
-pub(crate) async fn follow_fleet(
-    link: Arc<StoreLink>,
-    share: Arc<FleetShare>,
-    shutdown: Arc<Shutdown>,
+pub(crate) async fn poll_fleet_runs(
+    link: Arc<StoreHandle>,
+    share: Arc<FleetShareLimiter>,
+    shutdown: Arc<ShutdownSignal>,
     monitored: MonitoredLoop,
 ) {
     if !share.is_limited() {
@@ -168,7 +168,7 @@ pub(crate) async fn follow_fleet(
     }
 
     let mut last_counts: Option<FleetRunCounts> = None;
-    while !shutdown.is_over() {
+    while !shutdown.is_finished() {
         if let Some(now_ms) = link.now_ms() {
             // Runners report their runs some seconds late.
             let previous_minute = (now_ms / 60_000).saturating_sub(1);
@@ -178,7 +178,7 @@ pub(crate) async fn follow_fleet(
 
             match runs {
                 Ok(runs) => {
-                    link.health.succeeded("runs");
+                    link.health.record_success("runs");
                     let counts = index_run_counts(&runs);
                     // Runs from before this runner started earn no credit.
                     if let Some(old_counts) = &last_counts {
@@ -186,12 +186,12 @@ pub(crate) async fn follow_fleet(
                     }
                     last_counts = Some(counts);
                 }
-                Err(error) => link.health.failed("runs", &error),
+                Err(error) => link.health.record_failure("runs", &error),
             }
         }
 
         let _idle = monitored.idle();
-        tokio::time::sleep(READ_EVERY).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
@@ -203,30 +203,30 @@ mod tests {
 
     #[test]
     fn a_limit_holds_for_kinds_that_an_unlimited_runner_serves_and_grows_with_the_runs_of_all() {
-        let share = FleetShare::new(10);
+        let share = FleetShareLimiter::new(10);
         let own = session(&["a", "b"], 0);
         let about = own.info.clone().expect("info");
-        let look = |other: &SessionSeen| {
-            let other = SessionSeen {
+        let look = |other: &SessionSnapshot| {
+            let other = SessionSnapshot {
                 session: SessionId("other".into()),
                 ..other.clone()
             };
-            share.look_around(&own.session, &about, &[own.clone(), other], NOW);
-            (share.room(&name("a")), share.room(&name("b")))
+            share.update_shared_kinds(&own.session, &about, &[own.clone(), other], NOW);
+            (share.max_jobs(&name("a")), share.max_jobs(&name("b")))
         };
 
-        assert_eq!(share.room(&name("a")), Some(0), "nothing is known yet");
+        assert_eq!(share.max_jobs(&name("a")), Some(0), "nothing is known yet");
         let mut other = session(&["a"], 0);
         assert_eq!(look(&other), (Some(0), None), "nobody else serves b");
 
-        share.ran("a", 29);
-        share.ran("b", 1_000);
+        share.earn_credit("a", 29);
+        share.earn_credit("b", 1_000);
         assert_eq!(look(&other), (Some(2), None));
-        share.ran("a", 1);
+        share.earn_credit("a", 1);
         assert_eq!(look(&other), (Some(3), None), "the rest is not lost");
-        share.ran("a", 100_000);
+        share.earn_credit("a", 100_000);
         assert_eq!(look(&other), (Some(10_000), None));
-        share.ran("a", 10);
+        share.earn_credit("a", 10);
         assert_eq!(look(&other), (Some(100), None), "little of it is saved");
 
         other.info.as_mut().expect("info").queues = vec![name("vip")];
@@ -234,6 +234,6 @@ mod tests {
         other.info.as_mut().expect("info").queues = Vec::new();
         other.info.as_mut().expect("info").share = Some(50);
         assert_eq!(look(&other), (None, None), "it is limited too");
-        assert_eq!(FleetShare::new(100).room(&name("a")), None);
+        assert_eq!(FleetShareLimiter::new(100).max_jobs(&name("a")), None);
     }
 }

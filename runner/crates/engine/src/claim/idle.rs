@@ -7,52 +7,56 @@ use std::sync::atomic::Ordering::SeqCst;
 use std::time::Duration;
 
 use hourhand_core::clock::monotonic;
-use hourhand_core::job::{JobView, State};
-use hourhand_handlers::schedule::Slot;
+use hourhand_core::job::{JobState, JobView};
+use hourhand_handlers::schedule::ScheduleSlot;
 use hourhand_store::{
-    CLAIM_LANES_MAX, ClaimRequest, Counted, Lane, LaneClaim, LaneHead, ListQuery, StoreError,
+    CLAIM_LANES_MAX, ClaimRequest, Lane, LaneClaim, LaneNextDue, ListQuery, QueueSelection,
+    StoreError,
 };
 
-use crate::liveness::session::Session;
-use crate::liveness::store_link::StoreLink;
-use crate::shared::in_flight::InFlight;
-use crate::shared::next_due::NextDue;
+use crate::liveness::session::RunnerSession;
+use crate::liveness::store_link::StoreHandle;
+use crate::shared::in_flight::InFlightJobs;
+use crate::shared::lane_watcher::DueLaneWatcher;
 use crate::upkeep::leases;
 
 /// How often the jobs in flight are checked.
-const LOOK_EVERY: Duration = Duration::from_millis(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// How often all lanes are rechecked: no signal reports jobs that were cancelled, deleted or paused.
-const LOOK_AGAIN_EVERY: Duration = Duration::from_secs(3);
+const FULL_CHECK_INTERVAL: Duration = Duration::from_secs(3);
 
-pub(crate) struct IdleWatch {
-    pub(crate) link: Arc<StoreLink>,
-    pub(crate) session: Arc<Session>,
-    pub(crate) in_flight: Arc<InFlight>,
-    pub(crate) next_due: Arc<NextDue>,
+pub(crate) struct IdleDetector {
+    pub(crate) link: Arc<StoreHandle>,
+    pub(crate) session: Arc<RunnerSession>,
+    pub(crate) in_flight: Arc<InFlightJobs>,
+    pub(crate) next_due: Arc<DueLaneWatcher>,
     /// For the spool and each outbox table that this runner drains: whether jobs may still come from there.
-    pub(crate) sources: Vec<Arc<AtomicBool>>,
+    pub(crate) sources_have_jobs: Vec<Arc<AtomicBool>>,
 }
 
-impl IdleWatch {
+impl IdleDetector {
     /// Resolves once no job that this runner serves is scheduled, ready or running anywhere, nor waits in a
     /// spool or an outbox table that it drains.
-    pub(crate) async fn idle(self) {
-        self.next_due.served.registry.settled().await;
+    pub(crate) async fn wait_until_idle(self) {
+        self.next_due.served.registry.wait_for_startup().await;
 
         let mut last_full_check = monotonic();
         loop {
-            tokio::time::sleep(LOOK_EVERY).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
 
-            let is_full_check = monotonic().duration_since(last_full_check) >= LOOK_AGAIN_EVERY;
-            let may_get_jobs = self.sources.iter().any(|has_jobs| has_jobs.load(SeqCst))
-                || !self.link.slots.looked.load(SeqCst);
+            let is_full_check = monotonic().duration_since(last_full_check) >= FULL_CHECK_INTERVAL;
+            let may_get_jobs = self
+                .sources_have_jobs
+                .iter()
+                .any(|has_jobs| has_jobs.load(SeqCst))
+                || !self.link.schedule_runs.has_caught_up.load(SeqCst);
             if !may_get_jobs && matches!(self.has_nothing_left(is_full_check).await, Ok(true)) {
                 tracing::info!("no jobs left");
                 return;
             }
 
             if is_full_check {
-                self.next_due.look_at_all();
+                self.next_due.recheck_all_lanes();
                 last_full_check = monotonic();
             }
         }
@@ -75,10 +79,10 @@ impl IdleWatch {
 
         let only_schedules = ignores_schedules
             && is_at_rest()
-            && !leases::any_served(store, served).await?
-            && !self.has_work_waiting().await?;
+            && !leases::any_in_served_lanes(store, served).await?
+            && !self.has_startable_jobs().await?;
         let has_work = || !only_schedules && !self.next_due.lanes().are_empty();
-        if !is_at_rest() || has_work() || leases::any_served(store, served).await? {
+        if !is_at_rest() || has_work() || leases::any_in_served_lanes(store, served).await? {
             return Ok(false);
         }
         if only_schedules {
@@ -87,19 +91,19 @@ impl IdleWatch {
 
         if self.has_jobs_waiting().await? {
             // The claimer is unaware of these jobs: a signal is on its way, or was lost.
-            self.next_due.look_at_all();
+            self.next_due.recheck_all_lanes();
             return Ok(false);
         }
-        Ok(!leases::any_served(store, served).await? && is_at_rest())
+        Ok(!leases::any_in_served_lanes(store, served).await? && is_at_rest())
     }
 
     /// Whether a queue that is not paused has a job that [counts as work](Self::counts_as_work).
-    async fn has_work_waiting(&self) -> Result<bool, StoreError> {
+    async fn has_startable_jobs(&self) -> Result<bool, StoreError> {
         let Some(now_ms) = self.link.now_ms() else {
             return Ok(true);
         };
 
-        let states = vec![State::Scheduled, State::Ready];
+        let states = vec![JobState::Scheduled, JobState::Ready];
         let mut query = ListQuery {
             states,
             limit: 1_000,
@@ -115,7 +119,11 @@ impl IdleWatch {
                     continue;
                 }
 
-                let counts = self.link.store.counts_of(Counted::One(queue)).await?;
+                let counts = self
+                    .link
+                    .store
+                    .counts_of(QueueSelection::One(queue))
+                    .await?;
                 let is_paused = counts.queues.iter().any(|counts| counts.paused);
                 if !is_paused {
                     return Ok(true);
@@ -133,7 +141,8 @@ impl IdleWatch {
     /// Whether a waiting job is served here, is not blocked, and is no upcoming job of a schedule.
     fn counts_as_work(&self, view: &JobView, now_ms: u64) -> bool {
         let job = &view.job;
-        let is_upcoming_slot = view.due_ms > now_ms && Slot::of(&job.id, &job.meta).is_some();
+        let is_upcoming_slot =
+            view.due_ms > now_ms && ScheduleSlot::from_job(&job.id, &job.meta).is_some();
         // The blocking job counts by itself, unless it is dead or waits for another runner.
         let is_blocked_by_job = view
             .blocked
@@ -143,7 +152,7 @@ impl IdleWatch {
             return false;
         }
 
-        self.next_due.served.has(&Lane {
+        self.next_due.served.serves_lane(&Lane {
             queue: job.queue.clone(),
             kind: job.kind.clone(),
         })
@@ -152,7 +161,7 @@ impl IdleWatch {
     /// Whether any job waits in the served lanes. Checks with claims that take nothing.
     async fn has_jobs_waiting(&self) -> Result<bool, StoreError> {
         let mut lanes: Vec<Lane> = self.link.store.lanes().await?;
-        lanes.retain(|lane| self.next_due.served.has(lane));
+        lanes.retain(|lane| self.next_due.served.serves_lane(lane));
 
         for chunk in lanes.chunks(CLAIM_LANES_MAX) {
             let empty_claim = ClaimRequest {
@@ -170,7 +179,7 @@ impl IdleWatch {
             };
 
             let heads = self.link.store.claim(&empty_claim).await?.heads;
-            if heads.iter().any(|head| *head != LaneHead::default()) {
+            if heads.iter().any(|head| *head != LaneNextDue::default()) {
                 return Ok(true);
             }
         }

@@ -5,16 +5,16 @@
 
 use std::collections::HashSet;
 
-use hourhand_core::job::{Job, KEY_BYTES_MAX, Key};
+use hourhand_core::job::{ConcurrencyKey, Job, KEY_BYTES_MAX};
 use hourhand_core::names::Name;
 use hourhand_core::outcome::capped;
-use hourhand_store::{ClaimedJob, FleetLimits, GetsKey, LaneClaim, Limits};
+use hourhand_store::{ClaimedJob, FleetLimits, JobKeyAssignment, LaneClaim, ThroughputLimits};
 use serde_json::Value;
 
-use crate::shared::served::Served;
+use crate::shared::served::ServedHandlers;
 
 /// Whether the jobs of a lane get their keys from their payloads.
-pub(crate) fn needs_keys(served: &Served, claim: &LaneClaim) -> bool {
+pub(crate) fn needs_keys(served: &ServedHandlers, claim: &LaneClaim) -> bool {
     if claim.fleet.is_none() {
         return false;
     }
@@ -26,7 +26,7 @@ pub(crate) fn needs_keys(served: &Served, claim: &LaneClaim) -> bool {
 }
 
 /// The two lanes for a claim that takes only the jobs that have not been checked for a key.
-pub(crate) fn without_keys(claim: &LaneClaim) -> [LaneClaim; 2] {
+pub(crate) fn unkeyed_lane_claims(claim: &LaneClaim) -> [LaneClaim; 2] {
     // With shards, `fleet` also brings the jobs into the shard that has the keys.
     let plain = LaneClaim {
         fleet: Some(FleetLimits::default()),
@@ -35,13 +35,13 @@ pub(crate) fn without_keys(claim: &LaneClaim) -> [LaneClaim; 2] {
     };
     let keyed = LaneClaim {
         kind_max: Some(0),
-        ..with_keys(claim)
+        ..keyed_lane_claim(claim)
     };
     [plain, keyed]
 }
 
 /// The lane for a claim that takes only the jobs that have been checked for a key.
-pub(crate) fn with_keys(claim: &LaneClaim) -> LaneClaim {
+pub(crate) fn keyed_lane_claim(claim: &LaneClaim) -> LaneClaim {
     LaneClaim {
         lane: claim.lane.for_keys(),
         ..claim.clone()
@@ -50,7 +50,7 @@ pub(crate) fn with_keys(claim: &LaneClaim) -> LaneClaim {
 
 /// Sets a job's key from its payload, unless the job has a key or is an event. Returns whether it
 /// set one.
-fn find_key(served: &Served, job: &mut Job) -> bool {
+fn set_key_from_payload(served: &ServedHandlers, job: &mut Job) -> bool {
     let Some(handler) = served.handler(&job.kind) else {
         return false;
     };
@@ -59,18 +59,21 @@ fn find_key(served: &Served, job: &mut Job) -> bool {
     }
 
     if let Some(pointer) = handler.fleet.key_from.as_deref()
-        && let Some(key) = key_at(&job.payload, pointer)
+        && let Some(key) = key_at_pointer(&job.payload, pointer)
     {
-        Key::Limit(&key).put(&mut job.meta);
+        ConcurrencyKey::Limit(&key).put(&mut job.meta);
         return true;
     }
     false
 }
 
 /// The job with the key of its payload, if that has one.
-pub(crate) fn with_its_key(served: &Served, mut claimed: ClaimedJob) -> GetsKey {
-    find_key(served, &mut claimed.job);
-    GetsKey {
+pub(crate) fn with_payload_key(
+    served: &ServedHandlers,
+    mut claimed: ClaimedJob,
+) -> JobKeyAssignment {
+    set_key_from_payload(served, &mut claimed.job);
+    JobKeyAssignment {
         job: claimed,
         rate: None,
     }
@@ -80,37 +83,41 @@ pub(crate) fn with_its_key(served: &Served, mut claimed: ClaimedJob) -> GetsKey 
 ///
 /// A client that predates keys enqueues a job with a key into the ordinary lane. And a job that had
 /// no key may have one after an edit, or under a new manifest.
-pub(crate) fn take_misplaced(served: &Served, jobs: &mut Vec<ClaimedJob>) -> Vec<GetsKey> {
+pub(crate) fn take_misplaced(
+    served: &ServedHandlers,
+    jobs: &mut Vec<ClaimedJob>,
+) -> Vec<JobKeyAssignment> {
     let is_misplaced = |claimed: &mut ClaimedJob| {
         if claimed.lane.is_for_keys() {
-            find_key(served, &mut claimed.job)
+            set_key_from_payload(served, &mut claimed.job)
         } else {
             claimed.job.key().is_some()
         }
     };
 
     jobs.extract_if(.., is_misplaced)
-        .map(|job| GetsKey { job, rate: None })
+        .map(|job| JobKeyAssignment { job, rate: None })
         .collect()
 }
 
 /// The kinds for which the runner has logged that ordering keys bypass `[fleet.key]`.
 #[derive(Default)]
-pub(crate) struct PassedLimits(HashSet<Name>);
+pub(crate) struct KeyLimitBypassWarnings(HashSet<Name>);
 
-impl PassedLimits {
-    pub(crate) fn warn(&mut self, lanes: &[LaneClaim], jobs: &[ClaimedJob]) {
+impl KeyLimitBypassWarnings {
+    pub(crate) fn warn_once_per_kind(&mut self, lanes: &[LaneClaim], jobs: &[ClaimedJob]) {
         for claim in lanes {
             let has_key_limits = claim
                 .fleet
-                .is_some_and(|fleet| fleet.key != Limits::default());
+                .is_some_and(|fleet| fleet.key != ThroughputLimits::default());
             if !has_key_limits {
                 continue;
             }
 
             let kind = &claim.lane.kind;
             let with_ordering_key = jobs.iter().find(|claimed| {
-                claimed.job.kind == *kind && matches!(claimed.job.key(), Some(Key::Ordering(_)))
+                claimed.job.kind == *kind
+                    && matches!(claimed.job.key(), Some(ConcurrencyKey::Ordering(_)))
             });
             if let Some(claimed) = with_ordering_key
                 && self.0.insert(kind.clone())
@@ -127,7 +134,7 @@ impl PassedLimits {
 
 /// The value at a JSON pointer in the payload, as text, truncated if long. `None` if it is missing,
 /// empty, `null`, an object or an array.
-fn key_at(payload: &[u8], pointer: &str) -> Option<String> {
+fn key_at_pointer(payload: &[u8], pointer: &str) -> Option<String> {
     let payload: Value = serde_json::from_slice(payload).ok()?;
     let text = match payload.pointer(pointer)? {
         Value::String(text) => text.replace(char::is_control, "?"),
@@ -145,7 +152,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_key_is_the_text_at_its_place() {
+    fn a_key_is_the_scalar_at_the_json_pointer() {
         let payload = r#"{"customer":{"id":9007199254740993,"name":"a\nb"},"tags":["x"],"none":null,"is":true}"#;
         for (pointer, key) in [
             ("/customer/id", Some("9007199254740993")),
@@ -157,15 +164,15 @@ mod tests {
             ("/nothing", None),
         ] {
             assert_eq!(
-                key_at(payload.as_bytes(), pointer).as_deref(),
+                key_at_pointer(payload.as_bytes(), pointer).as_deref(),
                 key,
                 "{pointer}"
             );
         }
 
-        assert_eq!(key_at(b"no JSON", "/a"), None);
+        assert_eq!(key_at_pointer(b"no JSON", "/a"), None);
         assert_eq!(
-            key_at(format!(r#"{{"a":"{}"}}"#, "k".repeat(500)).as_bytes(), "/a")
+            key_at_pointer(format!(r#"{{"a":"{}"}}"#, "k".repeat(500)).as_bytes(), "/a")
                 .map(|key| key.len()),
             Some(200)
         );

@@ -2,23 +2,23 @@
 
 use std::sync::Arc;
 
-use hourhand_store::Wake;
-use hourhand_telemetry::metrics::{Loads, Metrics};
+use hourhand_store::WakeSignal;
+use hourhand_telemetry::metrics::{ModuleLoadCounter, RunnerMetrics};
 use hourhand_util::loop_monitor::MonitoredLoop;
 
-use crate::liveness::heartbeat::Heartbeat;
-use crate::liveness::store_link::StoreLink;
-use crate::run::executor::Executor;
-use crate::shared::next_due::NextDue;
+use crate::liveness::heartbeat::HeartbeatSender;
+use crate::liveness::store_link::StoreHandle;
+use crate::run::executor::JobExecutor;
+use crate::shared::lane_watcher::DueLaneWatcher;
 
 #[cfg(test)]
 mod tests;
 
 /// Turns the store's signals into earlier claims and heartbeats.
 pub(crate) async fn listen_to_store(
-    link: Arc<StoreLink>,
-    next_due: Arc<NextDue>,
-    heartbeat: Arc<Heartbeat>,
+    link: Arc<StoreHandle>,
+    next_due: Arc<DueLaneWatcher>,
+    heartbeat: Arc<HeartbeatSender>,
     monitored: MonitoredLoop,
 ) {
     let mut wakes = link.store.wakes();
@@ -30,13 +30,15 @@ pub(crate) async fn listen_to_store(
         drop(idle);
 
         match wake {
-            Wake::Due { lane, due_ms } => next_due.signalled(&lane, due_ms),
-            Wake::Heads(heads) => next_due.told(&heads),
-            Wake::Recall(session) if session == *heartbeat.session() => heartbeat.request(),
-            Wake::Recall(_) => {}
-            Wake::Missed => {
+            WakeSignal::Due { lane, due_ms } => next_due.on_due_signal(&lane, due_ms),
+            WakeSignal::Heads(heads) => next_due.on_heads_signal(&heads),
+            WakeSignal::Recall(session) if session == *heartbeat.session_id() => {
+                heartbeat.request()
+            }
+            WakeSignal::Recall(_) => {}
+            WakeSignal::Missed => {
                 heartbeat.request();
-                next_due.look_at_all();
+                next_due.recheck_all_lanes();
             }
         }
     }
@@ -44,21 +46,21 @@ pub(crate) async fn listen_to_store(
 
 /// Reacts to each change of the handlers: wakes the claimer for new kinds, and releases prefetched
 /// jobs that may no longer start.
-pub(crate) async fn follow_handlers(
-    executor: Arc<Executor>,
-    next_due: Arc<NextDue>,
-    heartbeat: Arc<Heartbeat>,
-    metrics: Arc<Metrics>,
+pub(crate) async fn listen_to_handler_changes(
+    executor: Arc<JobExecutor>,
+    next_due: Arc<DueLaneWatcher>,
+    heartbeat: Arc<HeartbeatSender>,
+    metrics: Arc<RunnerMetrics>,
     monitored: MonitoredLoop,
 ) {
     let registry = &executor.served.registry;
     let mut generations = registry.subscribe();
-    let mut loads = Loads::default();
+    let mut loads = ModuleLoadCounter::default();
 
     loop {
-        metrics.handlers(
+        metrics.record_handler_loads(
             &executor.served.kinds(),
-            loads.count(&registry.snapshot().files),
+            loads.count_new(&registry.snapshot().files),
         );
 
         let idle = monitored.idle();
@@ -72,13 +74,13 @@ pub(crate) async fn follow_handlers(
         for (kind, handler) in snapshot.handlers() {
             // If a kind's limit was lowered, only its running jobs continue.
             if let Some(limit) = handler.concurrency
-                && executor.in_flight.busy(kind) > limit
+                && executor.in_flight.active_count(kind) > limit
             {
                 executor.release_prefetched(|job| job.job.kind == *kind);
             }
         }
 
-        next_due.wake();
+        next_due.wake_claimer();
         heartbeat.request();
     }
 }

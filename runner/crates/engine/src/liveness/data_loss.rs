@@ -1,7 +1,7 @@
 //! Records that the store has lost data, also if that happened while this runner was down.
 //!
 //! A reboot can empty Redis, or set it back to its snapshot, and restart all its runners. So each
-//! machine keeps a [`Checkpoint`] in its state directory, and a runner compares it with the reply
+//! machine keeps a [`StoreCheckpoint`] in its state directory, and a runner compares it with the reply
 //! to its first heartbeat.
 
 use std::fs;
@@ -9,21 +9,21 @@ use std::path::PathBuf;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use hourhand_config::RunSettings;
+use hourhand_config::RunnerSettings;
 use hourhand_core::clock::{Monotonic, monotonic};
-use hourhand_fleet::events::{self, Event, Sort};
+use hourhand_fleet::events::{self, FleetEventRecord, FleetEventType};
 use hourhand_handlers::sha256_of;
-use hourhand_store::{Away, Pulse, Store};
-use hourhand_util::own_dir;
+use hourhand_store::{FleetDowntime, HeartbeatReply, Store};
+use hourhand_util::private_dir;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
-const RETRY: Duration = Duration::from_secs(2);
-const SAVE_EVERY: Duration = Duration::from_secs(5);
+const RETRY_INTERVAL: Duration = Duration::from_secs(2);
+const SAVE_INTERVAL: Duration = Duration::from_secs(5);
 
 /// The store's identity and sequence number at a heartbeat.
 #[derive(Serialize, Deserialize)]
-struct Checkpoint {
+struct StoreCheckpoint {
     identity: String,
     /// The time of the heartbeat, on the store's clock.
     beat_ms: u64,
@@ -32,8 +32,8 @@ struct Checkpoint {
     sequence: Option<u64>,
 }
 
-impl Checkpoint {
-    fn of(pulse: &Pulse) -> Self {
+impl StoreCheckpoint {
+    fn from_heartbeat(pulse: &HeartbeatReply) -> Self {
         Self {
             identity: pulse.identity.clone(),
             beat_ms: pulse.now_us / 1_000,
@@ -43,7 +43,7 @@ impl Checkpoint {
 
     /// The evidence that the store has lost data since this checkpoint. `gap` is its last period
     /// without heartbeats.
-    fn loss_until(&self, current: &Self, gap: Option<Away>) -> Option<&'static str> {
+    fn loss_evidence(&self, current: &Self, gap: Option<FleetDowntime>) -> Option<&'static str> {
         if current.identity != self.identity {
             return Some("it is another store than at a runner's last heartbeat");
         }
@@ -58,26 +58,26 @@ impl Checkpoint {
 
 /// Keeps this machine's checkpoint, and records losses as events.
 #[derive(Default)]
-pub(crate) struct LossRecorder {
+pub(crate) struct DataLossRecorder {
     file: OnceLock<PathBuf>,
-    state: Mutex<RecorderState>,
+    state: Mutex<DataLossRecorderState>,
     /// Allows one write of the file at a time.
     saving: tokio::sync::Mutex<()>,
 }
 
 #[derive(Default)]
-struct RecorderState {
+struct DataLossRecorderState {
     /// From the last heartbeat, or from the file before the first heartbeat.
-    checkpoint: Option<Checkpoint>,
+    checkpoint: Option<StoreCheckpoint>,
     is_from_file: bool,
     next_save: Option<Monotonic>,
     /// The losses that have no event yet. The file is their evidence, so it stays as it is meanwhile.
     unrecorded: usize,
 }
 
-impl LossRecorder {
+impl DataLossRecorder {
     /// Reads the checkpoint's file, and keeps it current from now on. Call it before the first heartbeat.
-    pub(crate) fn open_file(&self, settings: &RunSettings, store: &dyn Store) {
+    pub(crate) fn open_file(&self, settings: &RunnerSettings, store: &dyn Store) {
         // An embedded store loses data only if a user replaces its file.
         if settings.store.url.file().is_some() {
             return;
@@ -99,43 +99,44 @@ impl LossRecorder {
     }
 
     /// For the reply to the first heartbeat: the evidence that the store lost data before this runner started.
-    pub(crate) fn loss_before_start(&self, pulse: &Pulse) -> Option<&'static str> {
+    pub(crate) fn loss_before_start(&self, pulse: &HeartbeatReply) -> Option<&'static str> {
         let state = self.state.lock();
         if !state.is_from_file {
             return None;
         }
 
         let saved = state.checkpoint.as_ref()?;
-        saved.loss_until(&Checkpoint::of(pulse), pulse.away)
+        saved.loss_evidence(&StoreCheckpoint::from_heartbeat(pulse), pulse.away)
     }
 
     /// Records a loss since the last checkpoint in the background, and retries until the store takes the event.
-    pub(crate) fn record(self: &Arc<Self>, store: Arc<dyn Store>, evidence: &str) {
+    pub(crate) fn record_loss(self: &Arc<Self>, store: Arc<dyn Store>, evidence: &str) {
         let mut state = self.state.lock();
         state.unrecorded += 1;
 
         let intact_until_ms = state.checkpoint.as_ref().map_or(0, |last| last.beat_ms);
         let text =
             format!("the store has lost writes in a restart, a failover or a restore ({evidence})");
-        let event = Event::new(Sort::DataLost, "store", text).after(intact_until_ms);
+        let event = FleetEventRecord::new(FleetEventType::DataLost, "store", text)
+            .happened_after(intact_until_ms);
 
         let recorder = Arc::clone(self);
         tokio::spawn(async move {
             while events::record(&*store, event.clone()).await.is_err() {
-                tokio::time::sleep(RETRY).await;
+                tokio::time::sleep(RETRY_INTERVAL).await;
             }
             recorder.state.lock().unrecorded -= 1;
         });
     }
 
     /// Makes a heartbeat the checkpoint, and saves it in the background if that is due.
-    pub(crate) fn advance(self: &Arc<Self>, pulse: &Pulse) {
+    pub(crate) fn advance_checkpoint(self: &Arc<Self>, pulse: &HeartbeatReply) {
         let mut state = self.state.lock();
-        state.checkpoint = Some(Checkpoint::of(pulse));
+        state.checkpoint = Some(StoreCheckpoint::from_heartbeat(pulse));
         state.is_from_file = false;
 
         if state.next_save.is_none_or(|due| due <= monotonic()) {
-            state.next_save = Some(monotonic() + SAVE_EVERY);
+            state.next_save = Some(monotonic() + SAVE_INTERVAL);
             let recorder = Arc::clone(self);
             tokio::spawn(async move { recorder.save().await });
         }
@@ -157,8 +158,8 @@ impl LossRecorder {
 
         // The session's lock reports a state directory that can't be written.
         let _ = tokio::task::spawn_blocking(move || {
-            own_dir::make(file.parent().expect("it is in the state directory"))?;
-            own_dir::write_whole(&file, text.as_bytes(), fs::File::sync_all)
+            private_dir::create(file.parent().expect("it is in the state directory"))?;
+            private_dir::write_atomically(&file, text.as_bytes(), fs::File::sync_all)
         })
         .await;
     }
@@ -189,19 +190,19 @@ mod tests {
             ("an upgrade", of_0_4, "a", 71, 4_000, false),
             ("an upgrade and an empty store", of_0_4, "b", 71, 0, true),
         ] {
-            let saved: Checkpoint = serde_json::from_str(file).unwrap();
-            let now = Checkpoint {
+            let saved: StoreCheckpoint = serde_json::from_str(file).unwrap();
+            let now = StoreCheckpoint {
                 identity: identity.to_owned(),
                 beat_ms: 90_000,
                 sequence: Some(sequence),
             };
-            let gap = Away {
+            let gap = FleetDowntime {
                 from_ms: last_beat_ms,
                 to_ms: now.beat_ms,
             };
 
             assert_eq!(
-                saved.loss_until(&now, Some(gap)).is_some(),
+                saved.loss_evidence(&now, Some(gap)).is_some(),
                 is_loss,
                 "{case}"
             );

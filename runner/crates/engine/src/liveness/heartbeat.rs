@@ -5,60 +5,60 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::SeqCst;
 
-use hourhand_config::RunSettings;
+use hourhand_config::RunnerSettings;
 use hourhand_core::clock::monotonic;
 use hourhand_fleet::liveness::is_live;
 use hourhand_fleet::peer_reports::{self, with_runnable_kinds};
-use hourhand_fleet::report::Report;
-use hourhand_fleet::reporter::Reporter;
-use hourhand_store::records::own::{self, OutboxTerms};
-use hourhand_store::work::continuity::Watermark;
-use hourhand_store::work::heartbeats_of_0_3::OlderPeers;
-use hourhand_store::{Away, Pulse, RunnerInfo, SessionId, StoreError};
+use hourhand_fleet::report::RunnerReport;
+use hourhand_fleet::reporter::AlertReporterElection;
+use hourhand_store::records::own::{self, OutboxWaitSettingsKey};
+use hourhand_store::work::continuity::StoreWatermark;
+use hourhand_store::work::heartbeats_of_0_3::LegacyHeartbeatAdapter;
+use hourhand_store::{FleetDowntime, HeartbeatReply, RunnerInfo, SessionId, StoreError};
 use hourhand_util::loop_monitor::MonitoredLoop;
 use serde_json::value::RawValue;
 use tokio::sync::{Notify, watch};
 
-use super::data_loss::LossRecorder;
-use super::rollback::RollbackGuard;
-use super::session::Session;
-use super::store_link::StoreLink;
-use crate::claim::fleet_share::FleetShare;
-use crate::shared::in_flight::InFlight;
-use crate::shared::next_due::NextDue;
-use crate::shared::shutdown::Shutdown;
+use super::data_loss::DataLossRecorder;
+use super::rollback::DataLossRecovery;
+use super::session::RunnerSession;
+use super::store_link::StoreHandle;
+use crate::claim::fleet_share::FleetShareLimiter;
+use crate::shared::in_flight::InFlightJobs;
+use crate::shared::lane_watcher::DueLaneWatcher;
+use crate::shared::shutdown::ShutdownSignal;
 
 /// The data about schedules in the last heartbeat reply. Times are on the store's clock, in
 /// milliseconds since 1970.
 #[derive(Debug, Clone, Copy, Default)]
-pub(crate) struct SchedulesSeen {
+pub(crate) struct HeartbeatScheduleInfo {
     pub(crate) now_ms: u64,
     /// When the next schedule needs an update.
     pub(crate) wake_ms: Option<u64>,
     /// The last period in which no runner was alive.
-    pub(crate) away: Option<Away>,
+    pub(crate) downtime: Option<FleetDowntime>,
 }
 
-pub(crate) struct Heartbeat {
+pub(crate) struct HeartbeatSender {
     /// The fixed part of the runner's report about itself.
-    pub(crate) about: RunnerInfo,
-    link: Arc<StoreLink>,
-    session: Arc<Session>,
-    in_flight: Arc<InFlight>,
-    pub(crate) next_due: Arc<NextDue>,
-    shutdown: Arc<Shutdown>,
-    reporter: Arc<Reporter>,
-    pub(crate) share: Arc<FleetShare>,
-    pub(crate) rollback: RollbackGuard,
-    pub(crate) losses: Arc<LossRecorder>,
-    older_peers: OlderPeers,
+    pub(crate) static_info: RunnerInfo,
+    link: Arc<StoreHandle>,
+    session: Arc<RunnerSession>,
+    in_flight: Arc<InFlightJobs>,
+    pub(crate) next_due: Arc<DueLaneWatcher>,
+    shutdown: Arc<ShutdownSignal>,
+    reporter: Arc<AlertReporterElection>,
+    pub(crate) share: Arc<FleetShareLimiter>,
+    pub(crate) rollback: DataLossRecovery,
+    pub(crate) losses: Arc<DataLossRecorder>,
+    older_peers: LegacyHeartbeatAdapter,
     /// The store's identity. A store that has lost its identity gets a new one.
-    store_name: watch::Sender<String>,
+    store_identity: watch::Sender<String>,
     /// Allows one heartbeat at a time, because a reply is compared with the state from before its call.
     sending: tokio::sync::Mutex<()>,
-    schedules: watch::Sender<SchedulesSeen>,
-    canaries: watch::Sender<u64>,
-    wanted: Notify,
+    schedules: watch::Sender<HeartbeatScheduleInfo>,
+    canaries_version: watch::Sender<u64>,
+    requests: Notify,
     answered: Notify,
     /// On the store's clock, in milliseconds since 1970; 0 until the store has answered.
     started_ms: AtomicU64,
@@ -66,17 +66,17 @@ pub(crate) struct Heartbeat {
 
 /// The runner's parts that heartbeats report on, or pass their replies to.
 pub(crate) struct HeartbeatDependencies {
-    pub(crate) link: Arc<StoreLink>,
-    pub(crate) session: Arc<Session>,
-    pub(crate) in_flight: Arc<InFlight>,
-    pub(crate) next_due: Arc<NextDue>,
-    pub(crate) shutdown: Arc<Shutdown>,
-    pub(crate) reporter: Arc<Reporter>,
+    pub(crate) link: Arc<StoreHandle>,
+    pub(crate) session: Arc<RunnerSession>,
+    pub(crate) in_flight: Arc<InFlightJobs>,
+    pub(crate) next_due: Arc<DueLaneWatcher>,
+    pub(crate) shutdown: Arc<ShutdownSignal>,
+    pub(crate) reporter: Arc<AlertReporterElection>,
 }
 
-impl Heartbeat {
+impl HeartbeatSender {
     pub(crate) fn new(
-        settings: &RunSettings,
+        settings: &RunnerSettings,
         store_identity: String,
         parts: HeartbeatDependencies,
     ) -> Self {
@@ -100,22 +100,22 @@ impl Heartbeat {
         };
 
         Self {
-            about: static_info,
+            static_info,
             link: parts.link,
             session: parts.session,
             in_flight: parts.in_flight,
             next_due: parts.next_due,
             shutdown: parts.shutdown,
             reporter: parts.reporter,
-            share: Arc::new(FleetShare::new(settings.share)),
-            rollback: RollbackGuard::default(),
+            share: Arc::new(FleetShareLimiter::new(settings.share)),
+            rollback: DataLossRecovery::default(),
             losses: Arc::default(),
-            older_peers: OlderPeers::default(),
-            store_name: watch::Sender::new(store_identity),
+            older_peers: LegacyHeartbeatAdapter::default(),
+            store_identity: watch::Sender::new(store_identity),
             sending: tokio::sync::Mutex::default(),
             schedules: watch::Sender::default(),
-            canaries: watch::Sender::default(),
-            wanted: Notify::new(),
+            canaries_version: watch::Sender::default(),
+            requests: Notify::new(),
             answered: Notify::new(),
             started_ms: AtomicU64::new(0),
         }
@@ -131,40 +131,41 @@ impl Heartbeat {
     pub(crate) async fn send(
         &self,
         monitored: Option<&MonitoredLoop>,
-    ) -> Result<Pulse, StoreError> {
+    ) -> Result<HeartbeatReply, StoreError> {
         // The previous heartbeat may be restoring jobs, which takes many calls.
         let idle = monitored.map(MonitoredLoop::idle);
         let _send_guard = self.sending.lock().await;
         drop(idle);
 
         let store = &*self.link.store;
-        let holds = &self.link.holds;
+        let holds = &self.link.outbox_holds;
         let session = &self.session.id;
-        holds.load(store).await?;
+        holds.load_tables_once(store).await?;
 
         let watermark = self.rollback.watermark();
-        let lanes = self.next_due.lanes().watch_next();
+        let lanes = self.next_due.lanes().next_lanes_for_heartbeat();
         let sent_at = monotonic();
-        let (mut info, report) = self.info();
+        let (mut info, report) = self.build_report();
         self.older_peers.adapt(&mut info, &report);
 
         let reply = store
             .exchange_reports(session, (&info, Some(&*report)), watermark.beat, &lanes)
             .await;
-        let (mut pulse, reports) = reply.inspect_err(|_| holds.interrupt())?;
+        let (mut pulse, reports) = reply.inspect_err(|_| holds.on_store_failure())?;
 
         let round_trip = monotonic().duration_since(sent_at);
-        self.link.metrics.heartbeat(round_trip);
-        self.link.read_clock(pulse.now_us, sent_at);
+        self.link.metrics.record_heartbeat(round_trip);
+        self.link.sync_clock(pulse.now_us, sent_at);
         let store_now_ms = pulse.now_us / 1_000;
 
         // Update each part's view of the other runners.
-        self.reporter.choose(session, &pulse.sessions, store_now_ms);
+        self.reporter.elect(session, &pulse.sessions, store_now_ms);
         let peers = peer_reports::parse(&reports);
         let fleet = with_runnable_kinds(&pulse.sessions, &peers);
-        self.share.look_around(session, &info, &fleet, store_now_ms);
-        let steps_guard = &self.next_due.served.steps;
-        steps_guard.beat(session, &pulse, &reports, &self.next_due);
+        self.share
+            .update_shared_kinds(session, &info, &fleet, store_now_ms);
+        let steps_guard = &self.next_due.served.steps_guard;
+        steps_guard.on_heartbeat_reply(session, &pulse, &reports, &self.next_due);
         self.answered.notify_waiters();
 
         let live_sessions = pulse
@@ -175,8 +176,8 @@ impl Heartbeat {
         let signals = self.link.store.clone();
         self.next_due
             .lanes()
-            .turns
-            .learn(signals, session, &info, &fleet, store_now_ms);
+            .stagger
+            .update_fleet(signals, session, &info, &fleet, store_now_ms);
 
         self.notify_subscribers(&pulse, store_now_ms);
         // Only the first reply sets the start time.
@@ -186,56 +187,59 @@ impl Heartbeat {
 
         self.restore_if_data_lost(watermark, &mut pulse, monitored)
             .await?;
-        self.losses.advance(&pulse);
+        self.losses.advance_checkpoint(&pulse);
 
-        for database in holds.beat(&pulse, &peers) {
+        for database in holds.on_heartbeat_reply(&pulse, &peers) {
             // The setting may have been removed. A drainer writes the record again.
-            drop(own::delete(store, OutboxTerms(&database)).await);
+            drop(own::delete(store, OutboxWaitSettingsKey(&database)).await);
         }
 
         // This wakes the claimer, also for the jobs that were held.
-        self.next_due.watched(&lanes, &pulse);
+        self.next_due.on_heartbeat_reply(&lanes, &pulse);
         Ok(pulse)
     }
 
     /// Passes a reply on to the loops for schedules and canaries.
-    fn notify_subscribers(&self, pulse: &Pulse, store_now_ms: u64) {
+    fn notify_subscribers(&self, pulse: &HeartbeatReply, store_now_ms: u64) {
         // A period that ends in the future is from before the store's clock was set back.
         let downtime = pulse.away.filter(|away| away.to_ms <= store_now_ms);
-        self.schedules.send_replace(SchedulesSeen {
+        self.schedules.send_replace(HeartbeatScheduleInfo {
             now_ms: store_now_ms,
             wake_ms: pulse.schedules_ms,
-            away: downtime,
+            downtime,
         });
 
-        send_if_changed(&self.canaries, pulse.canaries);
+        send_if_changed(&self.canaries_version, pulse.canaries);
     }
 
     /// Compares a reply with the `watermark` from before its heartbeat. If the store has lost data,
     /// records the loss and restores the jobs in flight.
     async fn restore_if_data_lost(
         &self,
-        watermark: Watermark,
-        pulse: &mut Pulse,
+        watermark: StoreWatermark,
+        pulse: &mut HeartbeatReply,
         monitored: Option<&MonitoredLoop>,
     ) -> Result<(), StoreError> {
-        let was_restoring = self.rollback.is_pending();
+        let was_restoring = self.rollback.is_restore_pending();
         if let Some(evidence) = self.losses.loss_before_start(pulse) {
-            self.rollback.note_loss(evidence);
+            self.rollback.record_earlier_loss(evidence);
         }
 
         let on_declared_lost = || {
             self.session.distrust_claims();
             let has_jobs = !self.in_flight.is_empty();
-            self.session.contact.set_doubtful(has_jobs);
+            self.session.contact.set_declared_lost(has_jobs);
         };
-        let Some(evidence) = self.rollback.check(watermark, pulse, on_declared_lost) else {
+        let Some(evidence) = self
+            .rollback
+            .detect_loss(watermark, pulse, on_declared_lost)
+        else {
             return Ok(());
         };
 
-        self.link.holds.interrupt();
+        self.link.outbox_holds.on_store_failure();
         if !was_restoring {
-            self.losses.record(self.link.store.clone(), evidence);
+            self.losses.record_loss(self.link.store.clone(), evidence);
         }
         let identity = self
             .rollback
@@ -244,10 +248,10 @@ impl Heartbeat {
 
         // An emptied store had no identity at the heartbeat.
         pulse.identity.clone_from(&identity);
-        send_if_changed(&self.store_name, identity);
+        send_if_changed(&self.store_identity, identity);
 
         // The store may have lost lanes, and gained new ones.
-        self.next_due.look_at_all();
+        self.next_due.recheck_all_lanes();
         Ok(())
     }
 
@@ -260,26 +264,26 @@ impl Heartbeat {
 
     /// Requests a heartbeat now: an operator has recalled a job, or there is something new to report.
     pub(crate) fn request(&self) {
-        self.wanted.notify_one();
+        self.requests.notify_one();
     }
 
     /// Resolves when a heartbeat is requested.
     pub(crate) async fn requested(&self) {
         tokio::select! {
-            () = self.wanted.notified() => {}
+            () = self.requests.notified() => {}
             () = self.next_due.served.release_changed() => {}
             () = self.next_due.served.obstacles.new_limit.notified() => {}
         }
     }
 
     /// Subscribes to the data about schedules, which each reply updates.
-    pub(crate) fn schedules(&self) -> watch::Receiver<SchedulesSeen> {
+    pub(crate) fn subscribe_schedules(&self) -> watch::Receiver<HeartbeatScheduleInfo> {
         self.schedules.subscribe()
     }
 
     /// Subscribes to the version of the canary record.
-    pub(crate) fn canaries(&self) -> watch::Receiver<u64> {
-        self.canaries.subscribe()
+    pub(crate) fn subscribe_canaries(&self) -> watch::Receiver<u64> {
+        self.canaries_version.subscribe()
     }
 
     /// The last period without any runner, from a reply at or after `store_ms`. Sends a heartbeat
@@ -287,62 +291,65 @@ impl Heartbeat {
     ///
     /// # Errors
     /// As [`send`](Self::send).
-    pub(crate) async fn away_after(&self, store_ms: u64) -> Result<Option<Away>, StoreError> {
+    pub(crate) async fn last_downtime_as_of(
+        &self,
+        store_ms: u64,
+    ) -> Result<Option<FleetDowntime>, StoreError> {
         let last_reply = *self.schedules.borrow();
         if last_reply.now_ms >= store_ms {
-            return Ok(last_reply.away);
+            return Ok(last_reply.downtime);
         }
 
         self.send(None).await?;
-        Ok(self.schedules.borrow().away)
+        Ok(self.schedules.borrow().downtime)
     }
 
     /// The id of this runner's session.
-    pub(crate) fn session(&self) -> &SessionId {
+    pub(crate) fn session_id(&self) -> &SessionId {
         &self.session.id
     }
 
     /// Subscribes to the store's identity.
-    pub(crate) fn store_names(&self) -> watch::Receiver<String> {
-        self.store_name.subscribe()
+    pub(crate) fn subscribe_store_identity(&self) -> watch::Receiver<String> {
+        self.store_identity.subscribe()
     }
 
     /// Waits for the next heartbeat reply.
-    pub(crate) async fn answered(&self) {
+    pub(crate) async fn next_reply(&self) {
         self.answered.notified().await;
     }
 
     /// What the next heartbeat sends: the runner's state, and its detailed report as JSON.
-    fn info(&self) -> (RunnerInfo, Box<RawValue>) {
+    fn build_report(&self) -> (RunnerInfo, Box<RawValue>) {
         let counts = self.in_flight.counts();
         let served = &self.next_due.served;
         // Read before the handlers' report: once `loading` is false, `kinds` must be complete.
-        let loading = !served.registry.is_settled();
+        let loading = !served.registry.is_startup_complete();
 
-        served.obstacles.count(
-            |kind| self.in_flight.busy(kind),
+        served.obstacles.update_running_and_limits(
+            |kind| self.in_flight.active_count(kind),
             |kind| Some(served.handler(kind)?.fleet.limits.kind),
         );
 
-        let handlers = served.said();
+        let handlers = served.handler_report();
         let now_ms = self.link.now_ms().unwrap_or(0);
-        let report = Report {
-            obstacles: served.obstacles.at(monotonic()),
+        let report = RunnerReport {
+            obstacles: served.obstacles.report(monotonic()),
             databases: served.database_waits(),
             origins: served
                 .origins
                 .waits(&served.registry.snapshot(), monotonic()),
             outboxes: self.link.metrics.outboxes.reports(),
-            holds: self.link.holds.report(),
+            holds: self.link.outbox_holds.report(),
             troubles: hourhand_core::troubles::current(),
             work: Some(
                 self.link
-                    .runs
-                    .work(now_ms / 60_000, self.in_flight.slots_by_kind(now_ms)),
+                    .run_counts
+                    .recent_work(now_ms / 60_000, self.in_flight.slots_by_kind(now_ms)),
             ),
             ..handlers.report.clone()
         };
-        let (kinds, report) = report.write();
+        let (kinds, report) = report.into_heartbeat();
 
         let info = RunnerInfo {
             started_ms: self.started_ms.load(SeqCst),
@@ -350,11 +357,11 @@ impl Heartbeat {
             held: counts.prefetched as u32,
             loading,
             kinds,
-            stopping: self.shutdown.is_begun(),
+            stopping: self.shutdown.has_begun(),
             broken: handlers.broken.clone(),
             candidates: served.candidates(),
-            reports: self.reporter.reports(),
-            ..self.about.clone()
+            reports: self.reporter.has_webhook(),
+            ..self.static_info.clone()
         };
         (info, report)
     }

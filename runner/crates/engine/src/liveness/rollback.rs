@@ -7,54 +7,56 @@ use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::SeqCst;
 
 use hourhand_store::batch::calls;
-use hourhand_store::work::continuity::{Continuity, RollbackDetector, Watermark};
-use hourhand_store::{ClaimedJob, Offered, Pulse, RestoreJobs, Store, StoreError};
+use hourhand_store::work::continuity::{DataLossVerdict, RollbackDetector, StoreWatermark};
+use hourhand_store::{
+    ClaimedJob, HeartbeatReply, JobRestoreOutcome, RestoreJobs, Store, StoreError,
+};
 use hourhand_util::loop_monitor::MonitoredLoop;
 use parking_lot::Mutex;
 use tokio::sync::{RwLock, RwLockReadGuard};
 
-use crate::shared::in_flight::InFlight;
+use crate::shared::in_flight::InFlightJobs;
 
 #[derive(Default)]
-pub(crate) struct RollbackGuard {
-    state: Mutex<State>,
+pub(crate) struct DataLossRecovery {
+    state: Mutex<DataLossState>,
     /// Locked for writing during a restore, and for reading during a claim or settle.
     restoring: RwLock<()>,
-    restored: AtomicU64,
+    restore_count: AtomicU64,
 }
 
 #[derive(Default)]
-struct State {
+struct DataLossState {
     detector: RollbackDetector,
     /// Why the jobs in flight are to be restored; nothing is claimed until they are.
-    lost: Option<&'static str>,
+    loss_evidence: Option<&'static str>,
 }
 
 /// Counts the results of a restore.
 #[derive(Debug, Default)]
-struct Tally {
+struct RestoredJobCounts {
     kept: u64,
     restored: u64,
     taken: u64,
     refused: u64,
 }
 
-impl RollbackGuard {
+impl DataLossRecovery {
     /// The heartbeat counter that a claim relies on. A store with a lower counter returns no jobs,
     /// so that no job starts twice. `None` when a heartbeat must come first.
-    pub(crate) fn claims_rely_on(&self) -> Option<u64> {
+    pub(crate) fn trusted_beat(&self) -> Option<u64> {
         let state = self.state.lock();
         let beat = state.detector.watermark().beat;
-        (beat > 0 && state.lost.is_none()).then_some(beat)
+        (beat > 0 && state.loss_evidence.is_none()).then_some(beat)
     }
 
     /// Records the heartbeat counter in a claim's reply.
-    pub(crate) fn claimed(&self, beat: u64) {
+    pub(crate) fn record_claim_beat(&self, beat: u64) {
         self.state.lock().detector.claimed(beat);
     }
 
     /// The state that the reply to a heartbeat sent now will be compared with.
-    pub(crate) fn watermark(&self) -> Watermark {
+    pub(crate) fn watermark(&self) -> StoreWatermark {
         self.state.lock().detector.watermark()
     }
 
@@ -63,41 +65,41 @@ impl RollbackGuard {
     ///
     /// If other runners declared the session lost, calls `on_declared_lost` before any claim can
     /// rely on the new counter.
-    pub(crate) fn check(
+    pub(crate) fn detect_loss(
         &self,
-        before: Watermark,
-        pulse: &Pulse,
+        before: StoreWatermark,
+        pulse: &HeartbeatReply,
         on_declared_lost: impl FnOnce(),
     ) -> Option<&'static str> {
         let mut state = self.state.lock();
         let continuity = state.detector.check(before, pulse);
         match continuity {
-            Continuity::RolledBack(evidence) => state.lost = Some(evidence),
-            Continuity::Forgotten => on_declared_lost(),
-            Continuity::Intact => {}
+            DataLossVerdict::RolledBack(evidence) => state.loss_evidence = Some(evidence),
+            DataLossVerdict::Forgotten => on_declared_lost(),
+            DataLossVerdict::Intact => {}
         }
-        state.lost
+        state.loss_evidence
     }
 
     /// Records a loss from before this runner's start.
-    pub(crate) fn note_loss(&self, evidence: &'static str) {
-        self.state.lock().lost = Some(evidence);
+    pub(crate) fn record_earlier_loss(&self, evidence: &'static str) {
+        self.state.lock().loss_evidence = Some(evidence);
     }
 
     /// Whether a loss is known, and the jobs in flight are not restored yet.
-    pub(crate) fn is_pending(&self) -> bool {
-        self.state.lock().lost.is_some()
+    pub(crate) fn is_restore_pending(&self) -> bool {
+        self.state.lock().loss_evidence.is_some()
     }
 
     /// Blocks restores while the guard is held. Hold it across a store call that adds or removes
     /// jobs in flight.
-    pub(crate) async fn hold_off(&self) -> RwLockReadGuard<'_, ()> {
+    pub(crate) async fn block_restores(&self) -> RwLockReadGuard<'_, ()> {
         self.restoring.read().await
     }
 
     /// How often jobs were restored.
-    pub(crate) fn times_restored(&self) -> u64 {
-        self.restored.load(SeqCst)
+    pub(crate) fn restore_count(&self) -> u64 {
+        self.restore_count.load(SeqCst)
     }
 
     /// Restores all jobs in flight in a store that has lost data, and returns the store's identity.
@@ -107,24 +109,24 @@ impl RollbackGuard {
     pub(crate) async fn restore(
         &self,
         store: &dyn Store,
-        in_flight: &InFlight,
+        in_flight: &InFlightJobs,
         evidence: &'static str,
         monitored: Option<&MonitoredLoop>,
     ) -> Result<String, StoreError> {
         let identity = store.identity().await?;
 
-        let mut counts = Tally::default();
+        let mut counts = RestoredJobCounts::default();
         {
             let _restore_guard = self.restoring.write().await;
-            for batch in calls(in_flight.all(), |job| job.job.payload.len()) {
+            for batch in calls(in_flight.all_jobs(), |job| job.job.payload.len()) {
                 restore_batch(store, in_flight, &batch, monitored, &mut counts).await?;
             }
-            self.restored.fetch_add(1, SeqCst);
+            self.restore_count.fetch_add(1, SeqCst);
         }
 
         let mut state = self.state.lock();
         state.detector.set_identity(&identity);
-        state.lost = None;
+        state.loss_evidence = None;
 
         tracing::warn!(
             why = evidence,
@@ -141,10 +143,10 @@ impl RollbackGuard {
 /// Offers jobs to the store, and skips those that it refuses. Fails only on a transient error.
 async fn restore_batch(
     store: &dyn RestoreJobs,
-    in_flight: &InFlight,
+    in_flight: &InFlightJobs,
     jobs: &[ClaimedJob],
     monitored: Option<&MonitoredLoop>,
-    counts: &mut Tally,
+    counts: &mut RestoredJobCounts,
 ) -> Result<(), StoreError> {
     if let Some(monitored) = monitored {
         monitored.step();
@@ -153,7 +155,7 @@ async fn restore_batch(
     match store.offer(jobs).await {
         Ok(answers) => {
             for (job, answer) in jobs.iter().zip(answers) {
-                take_answer(in_flight, job.lease.token, answer, counts);
+                apply_restore_result(in_flight, job.lease.token, answer, counts);
             }
             Ok(())
         }
@@ -181,17 +183,22 @@ async fn restore_batch(
 }
 
 /// Gives a job its record number after a restore, or gives it up if another runner has it.
-fn take_answer(in_flight: &InFlight, token: u64, answer: Offered, counts: &mut Tally) {
+fn apply_restore_result(
+    in_flight: &InFlightJobs,
+    token: u64,
+    answer: JobRestoreOutcome,
+    counts: &mut RestoredJobCounts,
+) {
     match answer {
-        Offered::Kept { record } => {
+        JobRestoreOutcome::Kept { record } => {
             counts.kept += 1;
             in_flight.renumber(token, record);
         }
-        Offered::Restored { record } => {
+        JobRestoreOutcome::Restored { record } => {
             counts.restored += 1;
             in_flight.renumber(token, record);
         }
-        Offered::Taken => {
+        JobRestoreOutcome::Taken => {
             counts.taken += 1;
             in_flight.give_up(token);
         }

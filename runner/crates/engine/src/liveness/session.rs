@@ -6,14 +6,14 @@ use std::sync::atomic::Ordering::SeqCst;
 
 use hourhand_store::SessionId;
 
-use super::contact::Contact;
+use super::contact::StoreContactTracker;
 
 /// The value of `claiming_from` while no claim is in progress.
 const NO_CLAIM: u64 = u64::MAX;
 
-pub(crate) struct Session {
+pub(crate) struct RunnerSession {
     pub(crate) id: SessionId,
-    pub(crate) contact: Contact,
+    pub(crate) contact: StoreContactTracker,
     /// The first token that no claim has used.
     next_token: AtomicU64,
     /// The first token of the claim in progress, or [`NO_CLAIM`].
@@ -23,11 +23,11 @@ pub(crate) struct Session {
     /// How many of the lost claims are known to have left no lease behind.
     audited_claims: AtomicU64,
     /// Lower tokens are of claims that began before contact was last regained.
-    trusted_from: AtomicU64,
+    first_trusted_token: AtomicU64,
 }
 
-impl Session {
-    pub(crate) fn new(id: SessionId, contact: Contact) -> Self {
+impl RunnerSession {
+    pub(crate) fn new(id: SessionId, contact: StoreContactTracker) -> Self {
         Self {
             id,
             contact,
@@ -35,7 +35,7 @@ impl Session {
             claiming_from: AtomicU64::new(NO_CLAIM),
             lost_claims: AtomicU64::new(0),
             audited_claims: AtomicU64::new(0),
-            trusted_from: AtomicU64::new(0),
+            first_trusted_token: AtomicU64::new(0),
         }
     }
 
@@ -62,24 +62,25 @@ impl Session {
     }
 
     /// Whether the claim that used this token has ended.
-    pub(crate) fn has_claimed(&self, token: u64) -> bool {
+    pub(crate) fn has_claim_ended(&self, token: u64) -> bool {
         token < self.claiming_from.load(SeqCst) && token < self.next_token()
     }
 
     /// Keeps the jobs of all claims so far from starting. Call it before lost contact counts as
     /// regained: a claim's reply may still arrive, with jobs that other runners have taken over.
     pub(crate) fn distrust_claims(&self) {
-        self.trusted_from.fetch_max(self.next_token(), SeqCst);
+        self.first_trusted_token
+            .fetch_max(self.next_token(), SeqCst);
     }
 
     /// Whether contact has lasted since the claim that used this token.
     pub(crate) fn may_start(&self, token: u64) -> bool {
         // In this order: claims are distrusted before contact is regained.
-        !self.contact.is_lost() && token >= self.trusted_from.load(SeqCst)
+        !self.contact.is_lost() && token >= self.first_trusted_token.load(SeqCst)
     }
 
     /// Records that the store may hold a lease of this session for a job that is not in flight here.
-    pub(crate) fn lose_claim(&self) {
+    pub(crate) fn record_lost_claim(&self) {
         self.lost_claims.fetch_add(1, SeqCst);
     }
 
@@ -88,7 +89,7 @@ impl Session {
     }
 
     /// Records that the first `lost` lost claims have left no lease in the store.
-    pub(crate) fn audit_claims(&self, lost: u64) {
+    pub(crate) fn mark_claims_audited(&self, lost: u64) {
         self.audited_claims.store(lost, SeqCst);
     }
 

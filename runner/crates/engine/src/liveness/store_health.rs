@@ -8,36 +8,36 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use hourhand_core::clock::{Monotonic, monotonic};
-use hourhand_core::troubles::Trouble;
+use hourhand_core::troubles::RunnerProblemKind;
 use hourhand_store::StoreError;
 use parking_lot::Mutex;
 
 /// Minimum time between log lines about the store.
-const LINE_EVERY: Duration = Duration::from_secs(3);
+const LOG_INTERVAL: Duration = Duration::from_secs(3);
 /// The first and the largest upper bound of a [`RetryDelay`].
 const RETRY_MS_FIRST: u64 = 50;
 const RETRY_MS_MAX: u64 = 1_000;
 
 #[derive(Default)]
 pub(crate) struct StoreHealth {
-    state: Mutex<State>,
+    state: Mutex<StoreOutageState>,
 }
 
 #[derive(Default)]
-struct State {
+struct StoreOutageState {
     /// The calls that failed when they were last tried.
     failing: BTreeSet<&'static str>,
-    since: Option<Monotonic>,
-    ended: Option<Monotonic>,
-    logged: Option<Monotonic>,
+    began_at: Option<Monotonic>,
+    ended_at: Option<Monotonic>,
+    logged_at: Option<Monotonic>,
     failures: u64,
-    rejected: u64,
-    error: Option<StoreError>,
+    rejected_outcomes: u64,
+    last_error: Option<StoreError>,
 }
 
 /// A line that may be logged now.
 #[derive(Debug, PartialEq, Eq)]
-enum Line {
+enum StoreHealthLogLine {
     Unavailable { seconds: u64, failures: u64 },
     Available { outage_ms: u64, failures: u64 },
     Rejected { jobs: u64 },
@@ -45,18 +45,18 @@ enum Line {
 
 impl StoreHealth {
     /// Records that the store call `verb` has failed, and logs that if the rate limit allows.
-    pub(crate) fn failed(&self, verb: &'static str, error: &StoreError) {
+    pub(crate) fn record_failure(&self, verb: &'static str, error: &StoreError) {
         // An outage, a full store and failing claims are problems of their own.
         if !error.is_passing() && verb != "claim" {
-            Trouble::StoreCalls.recur(verb, error);
+            RunnerProblemKind::StoreCalls.recur(verb, error);
         }
 
         let line = {
             let mut state = self.state.lock();
-            state.error = Some(error.clone());
-            state.failed(verb, monotonic())
+            state.last_error = Some(error.clone());
+            state.record_failure(verb, monotonic())
         };
-        if let Some(Line::Unavailable { seconds, failures }) = line {
+        if let Some(StoreHealthLogLine::Unavailable { seconds, failures }) = line {
             tracing::warn!(
                 verb,
                 %error,
@@ -68,8 +68,8 @@ impl StoreHealth {
     }
 
     /// Records that the store call `verb` has succeeded.
-    pub(crate) fn succeeded(&self, verb: &'static str) {
-        self.state.lock().succeeded(verb, monotonic());
+    pub(crate) fn record_success(&self, verb: &'static str) {
+        self.state.lock().record_success(verb, monotonic());
     }
 
     /// Whether some call failed when it was last tried.
@@ -78,30 +78,30 @@ impl StoreHealth {
     }
 
     /// The last error, while some call is failing.
-    pub(crate) fn error(&self) -> Option<StoreError> {
+    pub(crate) fn current_error(&self) -> Option<StoreError> {
         let state = self.state.lock();
         if state.failing.is_empty() {
             return None;
         }
-        state.error.clone()
+        state.last_error.clone()
     }
 
     /// Counts outcomes that the store rejected because other runners have the jobs, or the jobs are gone.
-    pub(crate) fn rejected(&self, jobs: u64) {
-        self.state.lock().rejected += jobs;
+    pub(crate) fn count_rejected_outcomes(&self, jobs: u64) {
+        self.state.lock().rejected_outcomes += jobs;
     }
 
     /// Logs a pending line about recovery or rejected outcomes, if the rate limit allows. Call it periodically.
     pub(crate) fn log_pending(&self) {
-        let line = self.state.lock().pending(monotonic());
+        let line = self.state.lock().take_pending_line(monotonic());
         match line {
-            Some(Line::Available {
+            Some(StoreHealthLogLine::Available {
                 outage_ms,
                 failures,
             }) => {
                 tracing::info!(outage_ms, failures, "store available again");
             }
-            Some(Line::Rejected { jobs }) => {
+            Some(StoreHealthLogLine::Rejected { jobs }) => {
                 tracing::warn!(jobs, "outcomes rejected: lease no longer held");
             }
             _ => {}
@@ -109,53 +109,54 @@ impl StoreHealth {
     }
 }
 
-impl State {
-    fn failed(&mut self, verb: &'static str, now: Monotonic) -> Option<Line> {
+impl StoreOutageState {
+    fn record_failure(&mut self, verb: &'static str, now: Monotonic) -> Option<StoreHealthLogLine> {
         self.failing.insert(verb);
-        self.ended = None;
+        self.ended_at = None;
         self.failures += 1;
-        let since = *self.since.get_or_insert(now);
+        let since = *self.began_at.get_or_insert(now);
 
-        self.may_log(now).then(|| Line::Unavailable {
-            seconds: now.duration_since(since).as_secs(),
-            failures: self.failures,
-        })
+        self.admit_line(now)
+            .then(|| StoreHealthLogLine::Unavailable {
+                seconds: now.duration_since(since).as_secs(),
+                failures: self.failures,
+            })
     }
 
-    fn succeeded(&mut self, verb: &'static str, now: Monotonic) {
+    fn record_success(&mut self, verb: &'static str, now: Monotonic) {
         if self.failing.remove(verb) {
-            Trouble::StoreCalls.end(verb);
-            self.ended = self.failing.is_empty().then_some(now);
+            RunnerProblemKind::StoreCalls.end(verb);
+            self.ended_at = self.failing.is_empty().then_some(now);
         }
     }
 
-    fn pending(&mut self, now: Monotonic) -> Option<Line> {
-        if let (Some(since), Some(ended)) = (self.since, self.ended)
-            && self.may_log(now)
+    fn take_pending_line(&mut self, now: Monotonic) -> Option<StoreHealthLogLine> {
+        if let (Some(since), Some(ended)) = (self.began_at, self.ended_at)
+            && self.admit_line(now)
         {
             let failures = std::mem::take(&mut self.failures);
-            self.since = None;
-            self.ended = None;
-            return Some(Line::Available {
+            self.began_at = None;
+            self.ended_at = None;
+            return Some(StoreHealthLogLine::Available {
                 outage_ms: ended.duration_since(since).as_millis() as u64,
                 failures,
             });
         }
 
-        if self.rejected > 0 && self.may_log(now) {
-            let jobs = std::mem::take(&mut self.rejected);
-            return Some(Line::Rejected { jobs });
+        if self.rejected_outcomes > 0 && self.admit_line(now) {
+            let jobs = std::mem::take(&mut self.rejected_outcomes);
+            return Some(StoreHealthLogLine::Rejected { jobs });
         }
         None
     }
 
-    /// True at most once in [`LINE_EVERY`].
-    fn may_log(&mut self, now: Monotonic) -> bool {
+    /// True at most once in [`LOG_INTERVAL`].
+    fn admit_line(&mut self, now: Monotonic) -> bool {
         let is_allowed = self
-            .logged
-            .is_none_or(|logged_at| now.duration_since(logged_at) >= LINE_EVERY);
+            .logged_at
+            .is_none_or(|logged_at| now.duration_since(logged_at) >= LOG_INTERVAL);
         if is_allowed {
-            self.logged = Some(now);
+            self.logged_at = Some(now);
         }
         is_allowed
     }
@@ -206,62 +207,72 @@ mod tests {
 
     #[test]
     fn an_outage_costs_a_line_in_three_seconds_however_many_loops_fail() {
-        let mut state = State::default();
+        let mut state = StoreOutageState::default();
         let start = monotonic();
 
         let mut lines = 0;
         for ms in (0..9_000).step_by(10) {
             let now = start + Duration::from_millis(ms);
-            lines += usize::from(state.failed("claim", now).is_some());
+            lines += usize::from(state.record_failure("claim", now).is_some());
             // A call that succeeds beside it does not end the outage.
-            state.succeeded("heartbeat", now);
-            lines += usize::from(state.pending(now).is_some());
+            state.record_success("heartbeat", now);
+            lines += usize::from(state.take_pending_line(now).is_some());
         }
         assert_eq!(lines, 3);
     }
 
     #[test]
-    fn the_end_is_logged_once_every_call_succeeds_and_not_in_a_hurry() {
-        let mut state = State::default();
+    fn recovery_is_logged_once_after_every_call_has_succeeded() {
+        let mut state = StoreOutageState::default();
         let start = monotonic();
         let at = |ms| start + Duration::from_millis(ms);
 
         assert_eq!(
-            state.failed("claim", at(0)),
-            Some(Line::Unavailable {
+            state.record_failure("claim", at(0)),
+            Some(StoreHealthLogLine::Unavailable {
                 seconds: 0,
                 failures: 1
             })
         );
-        assert_eq!(state.failed("settle", at(10)), None);
+        assert_eq!(state.record_failure("settle", at(10)), None);
 
-        state.succeeded("claim", at(1_000));
-        assert_eq!(state.pending(at(4_000)), None, "settle still fails");
-
-        state.succeeded("settle", at(5_000));
+        state.record_success("claim", at(1_000));
         assert_eq!(
-            state.pending(at(5_000)),
-            Some(Line::Available {
+            state.take_pending_line(at(4_000)),
+            None,
+            "settle still fails"
+        );
+
+        state.record_success("settle", at(5_000));
+        assert_eq!(
+            state.take_pending_line(at(5_000)),
+            Some(StoreHealthLogLine::Available {
                 outage_ms: 5_000,
                 failures: 2
             })
         );
-        assert_eq!(state.pending(at(9_000)), None);
+        assert_eq!(state.take_pending_line(at(9_000)), None);
     }
 
     #[test]
     fn rejected_outcomes_are_summed_up() {
-        let mut state = State::default();
+        let mut state = StoreOutageState::default();
         let start = monotonic();
 
-        state.rejected += 60;
-        assert_eq!(state.pending(start), Some(Line::Rejected { jobs: 60 }));
-
-        state.rejected += 1;
-        assert_eq!(state.pending(start + Duration::from_secs(1)), None);
+        state.rejected_outcomes += 60;
         assert_eq!(
-            state.pending(start + Duration::from_secs(3)),
-            Some(Line::Rejected { jobs: 1 })
+            state.take_pending_line(start),
+            Some(StoreHealthLogLine::Rejected { jobs: 60 })
+        );
+
+        state.rejected_outcomes += 1;
+        assert_eq!(
+            state.take_pending_line(start + Duration::from_secs(1)),
+            None
+        );
+        assert_eq!(
+            state.take_pending_line(start + Duration::from_secs(3)),
+            Some(StoreHealthLogLine::Rejected { jobs: 1 })
         );
     }
 }

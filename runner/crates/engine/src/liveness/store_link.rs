@@ -2,45 +2,45 @@
 
 use std::sync::Arc;
 
-use hourhand_core::clock::{ClockTracker, Monotonic, StoreClock, monotonic};
+use hourhand_core::clock::{Monotonic, StoreClock, StoreClockEstimator, monotonic};
 use hourhand_store::Store;
-use hourhand_telemetry::metrics::Metrics;
-use hourhand_telemetry::status::{Ends, RunnerStatus};
+use hourhand_telemetry::metrics::RunnerMetrics;
+use hourhand_telemetry::status::{JobEndNotifier, RunnerStatus};
 use parking_lot::Mutex;
 
 use super::store_health::StoreHealth;
-use crate::outbox::Holds;
-use crate::schedules::slot_runs::SlotRuns;
+use crate::outbox::OutboxLagGate;
+use crate::schedules::slot_runs::ScheduleLastRunRecorder;
 use crate::shared::run_counts::RunCounts;
 
-pub(crate) struct StoreLink {
+pub(crate) struct StoreHandle {
     pub(crate) store: Arc<dyn Store>,
     pub(crate) health: StoreHealth,
-    pub(crate) metrics: Arc<Metrics>,
-    pub(crate) ends: Arc<Ends>,
-    pub(crate) runs: RunCounts,
-    pub(crate) slots: SlotRuns,
-    pub(crate) holds: Holds,
-    clock: Mutex<ClockTracker>,
+    pub(crate) metrics: Arc<RunnerMetrics>,
+    pub(crate) job_end_signals: Arc<JobEndNotifier>,
+    pub(crate) run_counts: RunCounts,
+    pub(crate) schedule_runs: ScheduleLastRunRecorder,
+    pub(crate) outbox_holds: OutboxLagGate,
+    clock: Mutex<StoreClockEstimator>,
 }
 
-impl StoreLink {
+impl StoreHandle {
     pub(crate) fn new(store: Arc<dyn Store>, status: &RunnerStatus) -> Self {
         Self {
             store,
             health: StoreHealth::default(),
             metrics: Arc::clone(&status.metrics),
-            ends: Arc::clone(&status.ends),
-            runs: RunCounts::default(),
-            slots: SlotRuns::default(),
-            holds: Holds::default(),
+            job_end_signals: Arc::clone(&status.job_ends),
+            run_counts: RunCounts::default(),
+            schedule_runs: ScheduleLastRunRecorder::default(),
+            outbox_holds: OutboxLagGate::default(),
             clock: Mutex::default(),
         }
     }
 
     /// Records a reading of the store's clock, in microseconds since 1970, from a call that was
     /// sent at `sent_at` and has just been answered.
-    pub(crate) fn read_clock(&self, store_us: u64, sent_at: Monotonic) -> StoreClock {
+    pub(crate) fn sync_clock(&self, store_us: u64, sent_at: Monotonic) -> StoreClock {
         self.clock.lock().observe(store_us, sent_at, monotonic())
     }
 

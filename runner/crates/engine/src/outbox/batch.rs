@@ -6,17 +6,17 @@
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::hash::{BuildHasher, RandomState};
 
-use hourhand_core::job::Due;
+use hourhand_core::job::DueTime;
 use hourhand_input::job_in;
-use hourhand_sql::Error;
-use hourhand_sql::outbox::{Drain, Row};
+use hourhand_sql::SqlDriverError;
+use hourhand_sql::outbox::{LockedOutbox, OutboxRow};
 
 use super::clocks::DatabaseTimestamp;
 use super::request::ROW_BYTES_MAX;
 
 /// The first rows of a batch, and the bytes after which it takes no further one.
-const FIRST_ROWS: usize = 1_000;
-const FIRST_BYTES: usize = 8 << 20;
+const FIRST_ROWS_MAX: usize = 1_000;
+const FIRST_BYTES_MAX: usize = 8 << 20;
 /// A batch takes no further id once its later rows have this weight, nor more of one id. A row weighs 1, and 1 for each 4 KiB.
 const LATER_WEIGHT_MAX: usize = 4_000;
 const BYTES_PER_WEIGHT: usize = 4 << 10;
@@ -24,76 +24,84 @@ const BYTES_PER_WEIGHT: usize = 4 << 10;
 const INDEXED_MAX: usize = 1_000_000;
 
 /// The hash of an id or of an ordering key.
-type Hash = u64;
+type IdOrKeyHash = u64;
 
 /// A row that names an id.
 #[derive(Clone, Copy)]
-struct NamedRow {
-    id: Hash,
+struct OutboxRowWithJobId {
+    id: IdOrKeyHash,
     seq: i64,
-    entry: NamedEntry,
+    entry: JobIdIndexEntry,
 }
 
 /// A row that enqueues a job with an ordering key. The rows of a key sort by their due times.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-struct KeyedRow {
-    key: Hash,
+struct OutboxRowWithOrderingKey {
+    key: IdOrKeyHash,
     due_ms: u64,
     seq: i64,
 }
 
 #[derive(Clone, Copy)]
-struct NamedEntry {
+struct JobIdIndexEntry {
     weight: u16,
     /// Whether the row must go with the earlier rows of its id.
     joins_earlier: bool,
 }
 
 #[derive(Clone, Copy)]
-struct KeyedEntry {
-    id: Option<Hash>,
+struct OrderingKeyIndexEntry {
+    id: Option<IdOrKeyHash>,
     weight: u16,
 }
 
-pub(super) struct Batches {
+pub(super) struct OutboxBatchReader {
     first_rows_max: usize,
-    by_id: BTreeMap<(Hash, i64), NamedEntry>,
+    by_id: BTreeMap<(IdOrKeyHash, i64), JobIdIndexEntry>,
     /// The waiting rows with an ordering key.
-    by_key: BTreeMap<KeyedRow, KeyedEntry>,
+    by_key: BTreeMap<OutboxRowWithOrderingKey, OrderingKeyIndexEntry>,
     /// What the last batch has taken out of `by_key`. It goes back if that batch fails.
-    taken: Vec<(KeyedRow, KeyedEntry)>,
+    taken: Vec<(OutboxRowWithOrderingKey, OrderingKeyIndexEntry)>,
     hasher: RandomState,
     /// The first row of the last batch.
-    first: i64,
-    last: i64,
+    first_seq: i64,
+    last_indexed_seq: i64,
 }
 
-impl Default for Batches {
+impl Default for OutboxBatchReader {
     fn default() -> Self {
-        Self::of_size(FIRST_ROWS)
+        Self::with_batch_size(FIRST_ROWS_MAX)
     }
 }
 
-impl Batches {
-    pub(super) fn of_size(first_rows_max: usize) -> Self {
+impl OutboxBatchReader {
+    pub(super) fn with_batch_size(first_rows_max: usize) -> Self {
         Self {
             first_rows_max,
             by_id: BTreeMap::new(),
             by_key: BTreeMap::new(),
             taken: Vec::new(),
             hasher: RandomState::new(),
-            first: 0,
-            last: 0,
+            first_seq: 0,
+            last_indexed_seq: 0,
         }
     }
 
     /// The rows of the next batch in order, each with all of its job, and whether more rows wait.
-    pub(super) async fn next(&mut self, drain: &mut Drain) -> Result<(Vec<Row>, bool), Error> {
-        let (mut rows, is_full) = self.first_rows(drain).await?;
-        let named: Vec<NamedRow> = rows.iter().filter_map(|row| self.named(row)).collect();
+    pub(super) async fn read_batch(
+        &mut self,
+        drain: &mut LockedOutbox,
+    ) -> Result<(Vec<OutboxRow>, bool), SqlDriverError> {
+        let (mut rows, is_full) = self.read_first_rows(drain).await?;
+        let named: Vec<OutboxRowWithJobId> = rows
+            .iter()
+            .filter_map(|row| self.parse_job_id(row))
+            .collect();
         // A batch that isn't full has all waiting rows.
-        let keyed: Vec<KeyedRow> = if is_full {
-            rows.iter().filter_map(|row| self.keyed(row)).collect()
+        let keyed: Vec<OutboxRowWithOrderingKey> = if is_full {
+            rows.iter()
+                .filter_map(|row| self.parse_ordering_key(row))
+                .collect()
         } else {
             Vec::new()
         };
@@ -110,7 +118,7 @@ impl Batches {
         self.begin_index_at(first_seq, &named, is_full);
         self.extend_index(drain, last_seq).await?;
 
-        let mut later = LaterRows::default();
+        let mut later = RelatedOutboxRows::default();
         let cutoff_seq = self.add_rows_of_ids(&named, &mut later);
         let last_kept_seq = cutoff_seq.map_or(last_seq, |seq| seq - 1);
         self.add_earlier_due(&keyed, last_kept_seq, now, &mut later);
@@ -120,10 +128,10 @@ impl Batches {
             let is_related = later.seqs.remove(&row.seq);
             is_related || cutoff_seq.is_none_or(|cutoff| row.seq < cutoff)
         });
-        for mut row in drain.numbered(&Vec::from_iter(later.seqs)).await? {
+        for mut row in drain.rows_by_seq(&Vec::from_iter(later.seqs)).await? {
             let is_sent_change = row.was_sent && row.action != "enqueue";
             if row.is_waiting || is_sent_change {
-                drain.complete(&mut row, ROW_BYTES_MAX).await?;
+                drain.read_full_job(&mut row, ROW_BYTES_MAX).await?;
                 rows.push(row);
             }
         }
@@ -133,96 +141,109 @@ impl Batches {
     }
 
     /// Keeps the index for the next batch of a backlog, and otherwise begins it again with the rows `named`.
-    fn begin_index_at(&mut self, first_seq: i64, named: &[NamedRow], is_backlog: bool) {
+    fn begin_index_at(&mut self, first_seq: i64, named: &[OutboxRowWithJobId], is_backlog: bool) {
         let taken = std::mem::take(&mut self.taken);
-        if first_seq == self.first {
+        if first_seq == self.first_seq {
             self.by_key.extend(taken);
         }
 
         // An unknown row has committed late, maybe with its cancel. An earlier one waits again.
-        let is_unknown = |row: &NamedRow| !self.by_id.contains_key(&(row.id, row.seq));
-        if !is_backlog || first_seq < self.first || named.iter().any(is_unknown) {
-            self.by_id = named.iter().map(NamedRow::indexed).collect();
+        let is_unknown = |row: &OutboxRowWithJobId| !self.by_id.contains_key(&(row.id, row.seq));
+        if !is_backlog || first_seq < self.first_seq || named.iter().any(is_unknown) {
+            self.by_id = named
+                .iter()
+                .map(OutboxRowWithJobId::to_index_entry)
+                .collect();
             self.by_key.clear();
-            self.last = first_seq;
+            self.last_indexed_seq = first_seq;
         }
-        self.first = first_seq;
+        self.first_seq = first_seq;
     }
 
     /// Returns the first waiting rows, and whether they fill a batch.
-    async fn first_rows(&self, drain: &mut Drain) -> Result<(Vec<Row>, bool), Error> {
+    async fn read_first_rows(
+        &self,
+        drain: &mut LockedOutbox,
+    ) -> Result<(Vec<OutboxRow>, bool), SqlDriverError> {
         let mut rows = Vec::new();
         let mut bytes = 0;
-        for mut row in drain.waiting(self.first_rows_max).await? {
-            drain.complete(&mut row, ROW_BYTES_MAX).await?;
+        for mut row in drain.waiting_rows(self.first_rows_max).await? {
+            drain.read_full_job(&mut row, ROW_BYTES_MAX).await?;
             bytes += row.job.len();
             rows.push(row);
-            if bytes > FIRST_BYTES {
+            if bytes > FIRST_BYTES_MAX {
                 break;
             }
         }
 
-        let is_full = rows.len() == self.first_rows_max || bytes > FIRST_BYTES;
+        let is_full = rows.len() == self.first_rows_max || bytes > FIRST_BYTES_MAX;
         Ok((rows, is_full))
     }
 
-    fn named(&self, row: &Row) -> Option<NamedRow> {
-        Some(NamedRow {
+    fn parse_job_id(&self, row: &OutboxRow) -> Option<OutboxRowWithJobId> {
+        Some(OutboxRowWithJobId {
             id: self.hasher.hash_one(job_in::parse_id(&row.job)?),
             seq: row.seq,
-            entry: NamedEntry {
-                weight: weight_of(row),
+            entry: JobIdIndexEntry {
+                weight: row_weight(row),
                 joins_earlier: row.action != "enqueue" || row.was_sent,
             },
         })
     }
 
-    fn keyed(&self, row: &Row) -> Option<KeyedRow> {
+    fn parse_ordering_key(&self, row: &OutboxRow) -> Option<OutboxRowWithOrderingKey> {
         // Most rows have no key, and need not be parsed.
         if row.action != "enqueue" || !str::from_utf8(&row.job).ok()?.contains("ordering_key") {
             return None;
         }
 
         let job = job_in::parse(&row.job, row.inserted_ms(), "").ok()?;
-        Some(KeyedRow {
+        Some(OutboxRowWithOrderingKey {
             key: self.hasher.hash_one((&job.queue, job.key()?.as_str())),
             due_ms: match job.due {
-                Due::In(ms) => row.inserted_ms() + ms,
-                Due::At(ms) => ms,
+                DueTime::In(ms) => row.inserted_ms() + ms,
+                DueTime::At(ms) => ms,
             },
             seq: row.seq,
         })
     }
 
     /// Indexes the rows up to the end of the table, except waiting rows up to `last_read_seq`.
-    async fn extend_index(&mut self, drain: &mut Drain, last_read_seq: i64) -> Result<(), Error> {
+    async fn extend_index(
+        &mut self,
+        drain: &mut LockedOutbox,
+        last_read_seq: i64,
+    ) -> Result<(), SqlDriverError> {
         let is_full = |index: &Self| index.by_id.len().max(index.by_key.len()) >= INDEXED_MAX;
         if is_full(self) {
-            self.by_id.retain(|(_, seq), _| *seq >= self.first);
-            self.by_key.retain(|row, _| row.seq >= self.first);
+            self.by_id.retain(|(_, seq), _| *seq >= self.first_seq);
+            self.by_key.retain(|row, _| row.seq >= self.first_seq);
         }
 
-        let table_end = drain.last_row().await?;
-        while self.last < table_end && !is_full(self) {
-            let rows = drain.later(self.last, last_read_seq).await?;
+        let table_end = drain.last_seq().await?;
+        while self.last_indexed_seq < table_end && !is_full(self) {
+            let rows = drain
+                .rows_after(self.last_indexed_seq, last_read_seq)
+                .await?;
             let page_end = rows.last().map_or(table_end, |row| row.seq);
             for mut row in rows {
-                drain.complete(&mut row, ROW_BYTES_MAX).await?;
+                drain.read_full_job(&mut row, ROW_BYTES_MAX).await?;
                 self.index_row(&row);
             }
-            self.last = page_end;
+            self.last_indexed_seq = page_end;
         }
         Ok(())
     }
 
-    fn index_row(&mut self, row: &Row) {
-        let named = self.named(row);
-        self.by_id.extend(named.as_ref().map(NamedRow::indexed));
+    fn index_row(&mut self, row: &OutboxRow) {
+        let named = self.parse_job_id(row);
+        self.by_id
+            .extend(named.as_ref().map(OutboxRowWithJobId::to_index_entry));
 
-        if let Some(keyed) = self.keyed(row) {
-            let entry = KeyedEntry {
+        if let Some(keyed) = self.parse_ordering_key(row) {
+            let entry = OrderingKeyIndexEntry {
                 id: named.map(|row| row.id),
-                weight: weight_of(row),
+                weight: row_weight(row),
             };
             self.by_key.insert(keyed, entry);
         }
@@ -230,7 +251,11 @@ impl Batches {
 
     /// Adds the later rows that share an id with `first_rows`. Returns the number of the first row
     /// for which the batch has no room.
-    fn add_rows_of_ids(&self, first_rows: &[NamedRow], later: &mut LaterRows) -> Option<i64> {
+    fn add_rows_of_ids(
+        &self,
+        first_rows: &[OutboxRowWithJobId],
+        later: &mut RelatedOutboxRows,
+    ) -> Option<i64> {
         let mut ids = HashSet::new();
         for first in first_rows.iter().filter(|row| ids.insert(row.id)) {
             if later.weight >= LATER_WEIGHT_MAX {
@@ -242,7 +267,13 @@ impl Batches {
     }
 
     /// Adds the rows of an id after the row `after`: up to `needed`, or up to the last that joins earlier ones.
-    fn add_rows_of_id(&self, id: Hash, after: i64, needed: i64, later: &mut LaterRows) {
+    fn add_rows_of_id(
+        &self,
+        id: IdOrKeyHash,
+        after: i64,
+        needed: i64,
+        later: &mut RelatedOutboxRows,
+    ) {
         let weight_before = later.weight;
         let mut weight = 0;
         let mut seqs = Vec::new();
@@ -264,19 +295,19 @@ impl Batches {
     /// Adds the jobs after row `last_seq` that a due job of `first_rows` would overtake in its key.
     fn add_earlier_due(
         &mut self,
-        first_rows: &[KeyedRow],
+        first_rows: &[OutboxRowWithOrderingKey],
         last_seq: i64,
         now: DatabaseTimestamp,
-        later: &mut LaterRows,
+        later: &mut RelatedOutboxRows,
     ) {
-        let mut latest_due: HashMap<Hash, u64> = HashMap::new();
+        let mut latest_due: HashMap<IdOrKeyHash, u64> = HashMap::new();
         for first in first_rows {
             let due_ms = latest_due.entry(first.key).or_default();
             *due_ms = first.due_ms.min(now.as_ms()).max(*due_ms);
         }
 
         for (key, due_ms) in latest_due {
-            let position = |due_ms| KeyedRow {
+            let position = |due_ms| OutboxRowWithOrderingKey {
                 key,
                 due_ms,
                 seq: i64::MIN,
@@ -298,23 +329,23 @@ impl Batches {
 
     /// Forgets the index.
     pub(super) fn reset(&mut self) {
-        *self = Self::of_size(self.first_rows_max);
+        *self = Self::with_batch_size(self.first_rows_max);
     }
 }
 
-impl NamedRow {
-    fn indexed(&self) -> ((Hash, i64), NamedEntry) {
+impl OutboxRowWithJobId {
+    fn to_index_entry(&self) -> ((IdOrKeyHash, i64), JobIdIndexEntry) {
         ((self.id, self.seq), self.entry)
     }
 }
 
 /// The numbers of the rows that go with the first rows of a batch.
 #[derive(Default)]
-struct LaterRows {
+struct RelatedOutboxRows {
     seqs: BTreeSet<i64>,
     weight: usize,
 }
 
-fn weight_of(row: &Row) -> u16 {
+fn row_weight(row: &OutboxRow) -> u16 {
     1 + (row.job.len() / BYTES_PER_WEIGHT) as u16
 }

@@ -6,10 +6,10 @@
 use std::ops::Add;
 use std::time::Duration;
 
-use hourhand_sql::outbox::{Drain, Row};
+use hourhand_sql::outbox::{LockedOutbox, OutboxRow};
 use serde::{Deserialize, Serialize};
 
-use crate::liveness::store_link::StoreLink;
+use crate::liveness::store_link::StoreHandle;
 
 /// Added to a measured offset, because the readings of both clocks are truncated to milliseconds.
 const ROUNDING_MARGIN_MS: i64 = 2;
@@ -30,15 +30,15 @@ impl DatabaseTimestamp {
         Self(ms)
     }
 
-    pub(super) fn row_inserted(row: &Row) -> Self {
+    pub(super) fn row_inserted(row: &OutboxRow) -> Self {
         Self(row.inserted_ms())
     }
 
-    pub(super) fn row_read(row: &Row) -> Self {
+    pub(super) fn row_read(row: &OutboxRow) -> Self {
         Self(row.read_ms)
     }
 
-    pub(super) fn turn_began(drain: &Drain) -> Self {
+    pub(super) fn turn_began(drain: &LockedOutbox) -> Self {
         Self(drain.began_ms)
     }
 
@@ -84,7 +84,7 @@ impl StoreTimestamp {
     }
 
     /// [`Self::MIN`] until the first heartbeat has read the store's clock.
-    pub(super) fn now(link: &StoreLink) -> Self {
+    pub(super) fn now(link: &StoreHandle) -> Self {
         link.now_ms().map_or(Self::MIN, Self::from_ms)
     }
 

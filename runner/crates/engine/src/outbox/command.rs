@@ -3,68 +3,70 @@
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::time::Duration;
 
-use hourhand_core::job::{Due, JobView, Key, NewJob};
+use hourhand_core::job::{ConcurrencyKey, DueTime, JobView, NewJob};
 use hourhand_core::names::{JobId, Name};
-use hourhand_store::batch::CallSize;
-use hourhand_store::work::outbox_rows::{IdRule, RowAction, RowCommand, RowTarget, WaitsFor};
+use hourhand_store::batch::StoreCallSize;
+use hourhand_store::work::outbox_rows::{
+    IdCollisionRule, LeaseWaitPolicy, OutboxRowAction, OutboxRowCommand, OutboxTargetJob,
+};
 
 use super::holds::BEHIND_MS_MAX;
-use super::request::Request;
+use super::request::OutboxRequest;
 
 /// How long a runner gets to release a job that it has claimed at the end of an outage.
-const RELEASE_WITHIN: Duration = Duration::from_millis(500);
+const RELEASE_TIMEOUT: Duration = Duration::from_millis(500);
 /// How long a runner gets to release a prefetched job. The runner may be lost.
-const RECALL_WITHIN: Duration = Duration::from_secs(5);
+const RECALL_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// What the store is to do for a row.
 #[derive(Clone)]
-pub(super) struct Command<'a> {
-    pub(super) request: &'a Request,
-    pub(super) action: PlannedAction<'a>,
+pub(super) struct PlannedOutboxCommand<'a> {
+    pub(super) request: &'a OutboxRequest,
+    pub(super) action: PlannedOutboxAction<'a>,
 }
 
 #[derive(Clone)]
-pub(super) enum PlannedAction<'a> {
-    Enqueue(&'a NewJob, IdRule),
-    Cancel(RowTarget),
+pub(super) enum PlannedOutboxAction<'a> {
+    Enqueue(&'a NewJob, IdCollisionRule),
+    Cancel(OutboxTargetJob),
     Reschedule {
-        target: RowTarget,
-        due: Due,
+        target: OutboxTargetJob,
+        due: DueTime,
         is_ordered: bool,
     },
 }
 
 /// Commands between which no job may start, in the order of their rows.
-pub(super) type Group<'a> = Vec<Command<'a>>;
+pub(super) type AtomicCommandGroup<'a> = Vec<PlannedOutboxCommand<'a>>;
 
-impl Command<'_> {
+impl PlannedOutboxCommand<'_> {
     /// The command for a call that is made now. `waited` is how long the row has been busy.
-    pub(super) fn for_call(&self, waited: Duration) -> RowCommand {
+    pub(super) fn to_store_command(&self, waited: Duration) -> OutboxRowCommand {
         let request = self.request;
         let action = match &self.action {
-            PlannedAction::Enqueue(job, id_rule) => {
-                RowAction::Enqueue(Box::new(request.job_for_call(job)), *id_rule)
+            PlannedOutboxAction::Enqueue(job, id_rule) => {
+                OutboxRowAction::Enqueue(Box::new(request.job_for_call(job)), *id_rule)
             }
-            PlannedAction::Cancel(target) => RowAction::Cancel(target.clone()),
-            PlannedAction::Reschedule {
+            PlannedOutboxAction::Cancel(target) => OutboxRowAction::Cancel(target.clone()),
+            PlannedOutboxAction::Reschedule {
                 target,
                 due,
                 is_ordered,
-            } => RowAction::Reschedule {
+            } => OutboxRowAction::Reschedule {
                 target: target.clone(),
                 due: request.due_for_call(*due, *is_ordered),
-                only_sooner: *due == Due::NOW,
+                only_sooner: *due == DueTime::NOW,
             },
         };
 
-        let waits_for = if waited < RELEASE_WITHIN && request.age_ms() > BEHIND_MS_MAX {
-            WaitsFor::AnyLease
-        } else if waited < RECALL_WITHIN {
-            WaitsFor::Prefetch
+        let waits_for = if waited < RELEASE_TIMEOUT && request.age_ms() > BEHIND_MS_MAX {
+            LeaseWaitPolicy::AnyLease
+        } else if waited < RECALL_TIMEOUT {
+            LeaseWaitPolicy::Prefetch
         } else {
-            WaitsFor::Nothing
+            LeaseWaitPolicy::Nothing
         };
-        RowCommand {
+        OutboxRowCommand {
             row: request.row,
             action,
             waits_for,
@@ -74,7 +76,7 @@ impl Command<'_> {
 
 /// Commands that share such a key go into one group.
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]
-enum Tie<'a> {
+enum CommandGroupingKey<'a> {
     Id(&'a JobId),
     OrderingKey(&'a Name, &'a str),
     /// Only of a batch whose last job is among the rows.
@@ -82,10 +84,10 @@ enum Tie<'a> {
 }
 
 /// Puts commands into one group if they have an id, an ordering key or an awaited batch in common.
-pub(super) fn groups<'a>(
-    commands: Vec<Command<'a>>,
+pub(super) fn group_related_commands<'a>(
+    commands: Vec<PlannedOutboxCommand<'a>>,
     holders: &HashMap<JobId, Vec<JobView>>,
-) -> Vec<Group<'a>> {
+) -> Vec<AtomicCommandGroup<'a>> {
     let mut awaited_batches = HashSet::new();
     for job in commands.iter().filter_map(|command| command.request.job()) {
         awaited_batches.extend(job.facts().after_batch());
@@ -96,13 +98,13 @@ pub(super) fn groups<'a>(
     for (index, command) in commands.iter().enumerate() {
         for key in grouping_keys(command.request, holders, &awaited_batches) {
             let first_index = *first_with_key.entry(key).or_insert(index);
-            sets.join(index, first_index);
+            sets.merge(index, first_index);
         }
     }
 
-    let mut groups: BTreeMap<usize, Group<'a>> = BTreeMap::new();
+    let mut groups: BTreeMap<usize, AtomicCommandGroup<'a>> = BTreeMap::new();
     for (index, command) in commands.into_iter().enumerate() {
-        let root = sets.first_of(index);
+        let root = sets.find_root(index);
         groups.entry(root).or_default().push(command);
     }
     groups.into_values().collect()
@@ -110,36 +112,40 @@ pub(super) fn groups<'a>(
 
 /// The request's id, and the ordering keys and awaited batches of the jobs with that id.
 fn grouping_keys<'a>(
-    request: &'a Request,
+    request: &'a OutboxRequest,
     holders: &'a HashMap<JobId, Vec<JobView>>,
     awaited_batches: &HashSet<&str>,
-) -> Vec<Tie<'a>> {
+) -> Vec<CommandGroupingKey<'a>> {
     let new_job = request
         .job()
         .map(|job| (&job.queue, job.key(), job.batch()));
     let stored = holders.get(&request.id).into_iter().flatten();
     let stored_jobs = stored.map(|view| (&view.job.queue, view.job.key(), view.job.batch()));
 
-    let mut keys = vec![Tie::Id(&request.id)];
+    let mut keys = vec![CommandGroupingKey::Id(&request.id)];
     for (queue, key, batch) in stored_jobs.chain(new_job) {
         match key {
-            Some(Key::Ordering(key)) => keys.push(Tie::OrderingKey(queue, key)),
-            Some(Key::AfterBatch(batch)) => keys.push(Tie::Batch(batch)),
-            Some(Key::Limit(_)) | None => {}
+            Some(ConcurrencyKey::Ordering(key)) => {
+                keys.push(CommandGroupingKey::OrderingKey(queue, key))
+            }
+            Some(ConcurrencyKey::AfterBatch(batch)) => keys.push(CommandGroupingKey::Batch(batch)),
+            Some(ConcurrencyKey::Limit(_)) | None => {}
         }
         if let Some(batch) = batch
             && awaited_batches.contains(batch)
         {
-            keys.push(Tie::Batch(batch));
+            keys.push(CommandGroupingKey::Batch(batch));
         }
     }
     keys
 }
 
 /// Packs groups into calls of the usual size. A larger group gets a call of its own.
-pub(super) fn calls(groups: Vec<Group<'_>>) -> Vec<Vec<Group<'_>>> {
-    let mut calls: Vec<Vec<Group<'_>>> = Vec::new();
-    let mut size = CallSize::default();
+pub(super) fn pack_into_calls(
+    groups: Vec<AtomicCommandGroup<'_>>,
+) -> Vec<Vec<AtomicCommandGroup<'_>>> {
+    let mut calls: Vec<Vec<AtomicCommandGroup<'_>>> = Vec::new();
+    let mut size = StoreCallSize::default();
     for group in groups {
         let jobs = group.iter().filter_map(|command| command.request.job());
         let bytes = jobs.map(|job| job.payload.len()).sum();
@@ -147,7 +153,7 @@ pub(super) fn calls(groups: Vec<Group<'_>>) -> Vec<Vec<Group<'_>>> {
         match calls.last_mut() {
             Some(call) if size.add(group.len(), bytes) => call.push(group),
             _ => {
-                size = CallSize::default();
+                size = StoreCallSize::default();
                 size.add(group.len(), bytes);
                 calls.push(vec![group]);
             }
@@ -157,7 +163,9 @@ pub(super) fn calls(groups: Vec<Group<'_>>) -> Vec<Vec<Group<'_>>> {
 }
 
 /// Halves a failed call, to find the row that caused the error. `Err` has that row once it's alone.
-pub(super) fn halves(mut call: Vec<Group<'_>>) -> Result<[Vec<Group<'_>>; 2], Command<'_>> {
+pub(super) fn bisect_call(
+    mut call: Vec<AtomicCommandGroup<'_>>,
+) -> Result<[Vec<AtomicCommandGroup<'_>>; 2], PlannedOutboxCommand<'_>> {
     if call.len() > 1 {
         let second = call.split_off(call.len() / 2);
         return Ok([call, second]);
@@ -183,7 +191,7 @@ impl UnionFind {
         }
     }
 
-    fn first_of(&mut self, mut number: usize) -> usize {
+    fn find_root(&mut self, mut number: usize) -> usize {
         while self.parents[number] != number {
             self.parents[number] = self.parents[self.parents[number]];
             number = self.parents[number];
@@ -191,9 +199,9 @@ impl UnionFind {
         number
     }
 
-    fn join(&mut self, one: usize, other: usize) {
-        let one = self.first_of(one);
-        let other = self.first_of(other);
+    fn merge(&mut self, one: usize, other: usize) {
+        let one = self.find_root(one);
+        let other = self.find_root(other);
         self.parents[one.max(other)] = one.min(other);
     }
 }

@@ -4,28 +4,28 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
-use hourhand_config::RunSettings;
+use hourhand_config::RunnerSettings;
 use hourhand_core::names::Name;
-use hourhand_sql::Settings;
+use hourhand_sql::DatabaseSettings;
 use hourhand_util::loop_monitor::LoopMonitor;
 use tokio::sync::watch;
 
 use super::OutboxDrainer;
-use crate::wiring::Core;
+use crate::wiring::RunnerComponents;
 
-pub(crate) struct Drainers {
-    settings: RunSettings,
-    core: Arc<Core>,
+pub(crate) struct OutboxDrainerSet {
+    settings: RunnerSettings,
+    core: Arc<RunnerComponents>,
     loops: LoopMonitor,
     stops_for_other_store: bool,
     /// A drainer ends when its sender is dropped.
-    running: BTreeMap<Name, watch::Sender<Arc<Settings>>>,
+    running: BTreeMap<Name, watch::Sender<Arc<DatabaseSettings>>>,
 }
 
-impl Drainers {
+impl OutboxDrainerSet {
     pub(crate) fn new(
-        settings: &RunSettings,
-        core: &Arc<Core>,
+        settings: &RunnerSettings,
+        core: &Arc<RunnerComponents>,
         loops: &LoopMonitor,
         stops_for_other_store: bool,
     ) -> Self {
@@ -39,9 +39,9 @@ impl Drainers {
     }
 
     /// Starts, changes and ends drainers. Returns `may_have_rows` of each new one.
-    pub(crate) fn follow(
+    pub(crate) fn sync_with_settings(
         &mut self,
-        databases: &BTreeMap<Name, Arc<Settings>>,
+        databases: &BTreeMap<Name, Arc<DatabaseSettings>>,
     ) -> Vec<Arc<AtomicBool>> {
         let mut before = std::mem::take(&mut self.running);
         let mut started = Vec::new();
@@ -50,7 +50,7 @@ impl Drainers {
             let Some(rules) = &database.outbox else {
                 continue;
             };
-            self.core.link.holds.add_own(name, rules);
+            self.core.link.outbox_holds.add_own_table(name, rules);
 
             let sender = before.remove(name).unwrap_or_else(|| {
                 let (sender, receiver) = watch::channel(Arc::clone(database));
@@ -64,7 +64,7 @@ impl Drainers {
                 started.push(Arc::clone(&drainer.may_have_rows));
 
                 let shutdown = self.core.shutdown.clone();
-                tokio::spawn(drainer.run(receiver, shutdown, self.loops.enter("outbox")));
+                tokio::spawn(drainer.run(receiver, shutdown, self.loops.register("outbox")));
                 sender
             });
 
@@ -76,7 +76,7 @@ impl Drainers {
         }
 
         for removed in before.keys() {
-            self.core.link.holds.remove_own(removed);
+            self.core.link.outbox_holds.remove_own_table(removed);
         }
         started
     }

@@ -5,55 +5,56 @@ use std::collections::{BTreeSet, HashMap};
 use futures_util::{StreamExt, TryStreamExt, stream};
 use hourhand_core::job::JobView;
 use hourhand_core::names::JobId;
-use hourhand_core::outbox::{RowId, RowResult};
-use hourhand_sql::outbox::Outbox;
+use hourhand_core::outbox::{OutboxRowId, OutboxRowResult};
+use hourhand_sql::outbox::OutboxSettings;
 use hourhand_store::{FindJobs, StoreError};
 
-use super::plan::{by_id, can_change};
-use super::request::{Action, Request};
+use super::plan::{can_change, group_by_id};
+use super::request::{OutboxRequest, RequestedOutboxAction};
 
-const CALLS_AT_ONCE: usize = 32;
+const CONCURRENT_CALLS_MAX: usize = 32;
 
 /// Reads the stored jobs that hold the requests' ids. Skips the ids whose jobs a plan doesn't need.
-pub(super) async fn read(
+pub(super) async fn read_jobs_by_id(
     store: &dyn FindJobs,
-    requests: &[Request],
-    results: &HashMap<RowId, RowResult>,
-    rules: &Outbox,
+    requests: &[OutboxRequest],
+    results: &HashMap<OutboxRowId, OutboxRowResult>,
+    rules: &OutboxSettings,
 ) -> Result<HashMap<JobId, Vec<JobView>>, StoreError> {
     let mut reads = Vec::new();
-    for (id, rows) in by_id(requests) {
+    for (id, rows) in group_by_id(requests) {
         let is_decided = rows
             .iter()
             .all(|request| results.contains_key(&request.row));
         let is_plain = matches!(rows[..], [request] if is_plain_enqueue(request));
         if !is_decided && !is_plain {
             reads.push(async move {
-                let jobs = of_id(store, id, &rows, rules).await?;
+                let jobs = find_jobs_with_id(store, id, &rows, rules).await?;
                 Ok((id.clone(), jobs))
             });
         }
     }
 
     stream::iter(reads)
-        .buffer_unordered(CALLS_AT_ONCE)
+        .buffer_unordered(CONCURRENT_CALLS_MAX)
         .try_collect()
         .await
 }
 
-fn is_plain_enqueue(request: &Request) -> bool {
+fn is_plain_enqueue(request: &OutboxRequest) -> bool {
     request.job().is_some() && request.is_new() && !request.depends_on_holder()
 }
 
-async fn of_id(
+async fn find_jobs_with_id(
     store: &dyn FindJobs,
     id: &JobId,
-    rows: &[&Request],
-    rules: &Outbox,
+    rows: &[&OutboxRequest],
+    rules: &OutboxSettings,
 ) -> Result<Vec<JobView>, StoreError> {
     // Most jobs are in the queue of their kind, which spares a search of all queues.
     if let [request] = rows
-        && let Action::Cancel(target) | Action::Reschedule(target, _) = &request.action
+        && let RequestedOutboxAction::Cancel(target) | RequestedOutboxAction::Reschedule(target, _) =
+            &request.action
         && let (Some(kind), None) = (&target.kind, &target.queue)
     {
         let found = store.find(Some(kind), id).await?;
@@ -66,8 +67,9 @@ async fn of_id(
     let mut queues = BTreeSet::new();
     for request in rows {
         match &request.action {
-            Action::Enqueue { job, .. } => queues.insert(&job.queue),
-            Action::Cancel(target) | Action::Reschedule(target, _) => match &target.queue {
+            RequestedOutboxAction::Enqueue { job, .. } => queues.insert(&job.queue),
+            RequestedOutboxAction::Cancel(target)
+            | RequestedOutboxAction::Reschedule(target, _) => match &target.queue {
                 Some(queue) => queues.insert(queue),
                 None => return store.find(None, id).await,
             },

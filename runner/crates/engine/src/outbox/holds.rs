@@ -9,11 +9,11 @@ use std::sync::atomic::Ordering::SeqCst;
 
 use hourhand_core::names::Name;
 use hourhand_fleet::liveness::is_live;
-use hourhand_fleet::outbox_report::Hold;
+use hourhand_fleet::outbox_report::OutboxJobHold;
 use hourhand_fleet::peer_reports::PeerReports;
-use hourhand_sql::outbox::Outbox;
-use hourhand_store::records::own::{self, OutboxTerms};
-use hourhand_store::{HandlerState, Pulse, StoreError};
+use hourhand_sql::outbox::OutboxSettings;
+use hourhand_store::records::own::{self, OutboxWaitSettingsKey};
+use hourhand_store::{HandlerStateStore, HeartbeatReply, StoreError};
 use parking_lot::Mutex;
 
 use super::clocks::StoreTimestamp;
@@ -21,41 +21,45 @@ use super::clocks::StoreTimestamp;
 /// How far a table may be behind. A report takes two heartbeats to reach another runner, each up to a second.
 pub(super) const BEHIND_MS_MAX: u64 = 3_000;
 /// The most that the time between two heartbeats counts. In a longer gap, the runner could not have claimed jobs anyway.
-const STEP_MS_MAX: u64 = 1_500;
+const HEARTBEAT_GAP_MS_MAX: u64 = 1_500;
 /// How long an expired hold is reported if no runner drains its table.
 const REPORTED_FOR_MS: u64 = 600_000;
 
 #[derive(Default)]
-pub(crate) struct Holds {
-    state: Mutex<State>,
+pub(crate) struct OutboxLagGate {
+    state: Mutex<OutboxLagGateState>,
     /// Lets fleets without an outbox table skip the lock for each job.
     has_tables: AtomicBool,
     is_loaded: AtomicBool,
 }
 
 #[derive(Default)]
-struct State {
-    tables: BTreeMap<Name, Hold>,
+struct OutboxLagGateState {
+    tables: BTreeMap<Name, OutboxJobHold>,
     /// The tables that this runner drains.
-    own: BTreeSet<Name>,
+    own_tables: BTreeSet<Name>,
     /// The first heartbeat after the runner's start, or after a fault of the store. A table must have been drained since.
-    since_ms: Option<u64>,
-    beat_ms: u64,
+    available_since_ms: Option<u64>,
+    last_heartbeat_ms: u64,
 }
 
-impl State {
+impl OutboxLagGateState {
     /// The time up to which a table must be drained.
-    fn needed_ms(&self, now_ms: u64) -> u64 {
-        match self.since_ms {
+    fn required_drained_ms(&self, now_ms: u64) -> u64 {
+        match self.available_since_ms {
             Some(since_ms) => since_ms.max(now_ms.saturating_sub(BEHIND_MS_MAX)),
             None => u64::MAX,
         }
     }
 
     /// Merges the progress that live runners report. Returns the tables that have a live drainer.
-    fn learn(&mut self, pulse: &Pulse, reports: &PeerReports) -> BTreeSet<Name> {
+    fn merge_peer_reports(
+        &mut self,
+        pulse: &HeartbeatReply,
+        reports: &PeerReports,
+    ) -> BTreeSet<Name> {
         let now_ms = pulse.now_us / 1_000;
-        let mut tables_with_drainer = self.own.clone();
+        let mut tables_with_drainer = self.own_tables.clone();
 
         for session in &pulse.sessions {
             if !is_live(session, now_ms) {
@@ -77,7 +81,7 @@ impl State {
                 let hold = self.tables.entry(name.clone()).or_default();
                 hold.drained_ms = hold.drained_ms.max(peer_drained_ms);
                 if let Some(peer_hold) = peer_hold
-                    && !self.own.contains(name)
+                    && !self.own_tables.contains(name)
                 {
                     hold.kinds.clone_from(&peer_hold.kinds);
                     hold.max_ms = peer_hold.max_ms;
@@ -89,16 +93,16 @@ impl State {
     }
 }
 
-impl Holds {
+impl OutboxLagGate {
     /// Whether jobs of a kind must not start now.
-    pub(crate) fn holds(&self, kind: &Name, now_ms: impl FnOnce() -> u64) -> bool {
+    pub(crate) fn blocks_kind(&self, kind: &Name, now_ms: impl FnOnce() -> u64) -> bool {
         if !self.has_tables.load(SeqCst) {
             return false;
         }
 
         let now_ms = now_ms();
         let state = self.state.lock();
-        let required_ms = state.needed_ms(now_ms);
+        let required_ms = state.required_drained_ms(now_ms);
         state
             .tables
             .values()
@@ -106,24 +110,24 @@ impl Holds {
     }
 
     /// Adds a table that this runner drains, or changes its settings.
-    pub(super) fn add_own(&self, database: &Name, rules: &Outbox) {
+    pub(super) fn add_own_table(&self, database: &Name, rules: &OutboxSettings) {
         let mut state = self.state.lock();
         let hold = state.tables.entry(database.clone()).or_default();
         hold.kinds.clone_from(&rules.kinds);
         hold.max_ms = rules.hold_ms;
 
-        state.own.insert(database.clone());
+        state.own_tables.insert(database.clone());
         self.has_tables.store(true, SeqCst);
     }
 
     /// This runner no longer drains the table.
-    pub(super) fn remove_own(&self, database: &Name) {
-        self.state.lock().own.remove(database);
+    pub(super) fn remove_own_table(&self, database: &Name) {
+        self.state.lock().own_tables.remove(database);
     }
 
     /// Records that the store has all rows committed before `until`. Returns whether jobs may have
     /// waited for that.
-    pub(super) fn drained(
+    pub(super) fn record_drained_until(
         &self,
         database: &Name,
         until: StoreTimestamp,
@@ -131,11 +135,11 @@ impl Holds {
     ) -> bool {
         let mut state = self.state.lock();
         // A store that is unavailable may come back without the last rows.
-        if state.since_ms.is_none() {
+        if state.available_since_ms.is_none() {
             return false;
         }
 
-        let required_ms = state.needed_ms(now.as_ms());
+        let required_ms = state.required_drained_ms(now.as_ms());
         let Some(hold) = state.tables.get_mut(database) else {
             return false;
         };
@@ -149,17 +153,20 @@ impl Holds {
     }
 
     /// Requires each table to be drained again, after a failed heartbeat or a loss of data.
-    pub(crate) fn interrupt(&self) {
-        self.state.lock().since_ms = None;
+    pub(crate) fn on_store_failure(&self) {
+        self.state.lock().available_since_ms = None;
     }
 
     /// Reads the store's records, once. Call it before the first claim.
-    pub(crate) async fn load(&self, store: &dyn HandlerState) -> Result<(), StoreError> {
+    pub(crate) async fn load_tables_once(
+        &self,
+        store: &dyn HandlerStateStore,
+    ) -> Result<(), StoreError> {
         if self.is_loaded.load(SeqCst) {
             return Ok(());
         }
 
-        let records = match own::read_all::<OutboxTerms<'_>>(store).await {
+        let records = match own::read_all::<OutboxWaitSettingsKey<'_>>(store).await {
             // A damaged bucket must not stop all jobs. Drainers report it, and heartbeats name their tables.
             Err(error) if !error.is_passing() => return Ok(()),
             records => records?,
@@ -178,19 +185,23 @@ impl Holds {
     }
 
     /// Updates each table's hold. Returns the tables whose hold has just expired without a drainer.
-    pub(crate) fn beat(&self, pulse: &Pulse, reports: &PeerReports) -> Vec<Name> {
+    pub(crate) fn on_heartbeat_reply(
+        &self,
+        pulse: &HeartbeatReply,
+        reports: &PeerReports,
+    ) -> Vec<Name> {
         let mut state = self.state.lock();
         let now_ms = pulse.now_us / 1_000;
-        let elapsed_ms = match state.beat_ms {
+        let elapsed_ms = match state.last_heartbeat_ms {
             0 => 0,
-            last_ms => now_ms.saturating_sub(last_ms).min(STEP_MS_MAX),
+            last_ms => now_ms.saturating_sub(last_ms).min(HEARTBEAT_GAP_MS_MAX),
         };
-        state.beat_ms = now_ms;
+        state.last_heartbeat_ms = now_ms;
         // The store's clock can be set back.
-        state.since_ms = Some(state.since_ms.unwrap_or(now_ms).min(now_ms));
+        state.available_since_ms = Some(state.available_since_ms.unwrap_or(now_ms).min(now_ms));
 
-        let tables_with_drainer = state.learn(pulse, reports);
-        let required_ms = state.needed_ms(now_ms);
+        let tables_with_drainer = state.merge_peer_reports(pulse, reports);
+        let required_ms = state.required_drained_ms(now_ms);
 
         let mut abandoned = Vec::new();
         state.tables.retain(|name, hold| {
@@ -224,12 +235,12 @@ impl Holds {
     }
 
     /// The tables for this runner's heartbeat.
-    pub(crate) fn report(&self) -> BTreeMap<Name, Hold> {
+    pub(crate) fn report(&self) -> BTreeMap<Name, OutboxJobHold> {
         let state = self.state.lock();
         let mut tables = state.tables.clone();
         tables.retain(|name, hold| {
-            hold.is_behind = hold.drained_ms < state.needed_ms(state.beat_ms);
-            hold.is_behind || state.own.contains(name)
+            hold.is_behind = hold.drained_ms < state.required_drained_ms(state.last_heartbeat_ms);
+            hold.is_behind || state.own_tables.contains(name)
         });
         tables
     }

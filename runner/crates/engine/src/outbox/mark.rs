@@ -9,21 +9,21 @@ use std::time::Duration;
 
 use hourhand_core::clock::{Monotonic, monotonic};
 use hourhand_core::names::Name;
-use hourhand_store::records::own::{self, OutboxMark};
-use hourhand_store::{HandlerState, StoreError};
+use hourhand_store::records::own::{self, OutboxMarkerKey};
+use hourhand_store::{HandlerStateStore, StoreError};
 use serde::{Deserialize, Serialize};
 
 use super::clocks::{ClockOffset, DatabaseTimestamp, StoreTimestamp};
-use crate::liveness::heartbeat::Heartbeat;
-use crate::liveness::store_link::StoreLink;
+use crate::liveness::heartbeat::HeartbeatSender;
+use crate::liveness::store_link::StoreHandle;
 
 /// The time between two reads of the mark while no row comes.
-const READ_EVERY: Duration = Duration::from_secs(2);
+const READ_INTERVAL: Duration = Duration::from_secs(2);
 /// The same in a cluster. The mark doesn't show the loss of another shard, so the rows of at least this time are sent again.
-const READ_IN_CLUSTER_EVERY: Duration = Duration::from_secs(15);
+const CLUSTER_READ_INTERVAL: Duration = Duration::from_secs(15);
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Serialize, Deserialize)]
-struct Entry {
+struct StoredOutboxWatermark {
     /// The `sent_at` of the batch.
     #[serde(rename = "sent_ms")]
     sent_at: DatabaseTimestamp,
@@ -43,8 +43,8 @@ struct Entry {
     lost_at: StoreTimestamp,
 }
 
-/// The values that a [`Mark`] records for a batch. See [`Entry`].
-pub(super) struct SentBatch {
+/// The values that a [`OutboxWatermark`] records for a batch. See [`StoredOutboxWatermark`].
+pub(super) struct SentOutboxBatch {
     /// When its turn began.
     pub(super) began_at: DatabaseTimestamp,
     pub(super) offset: ClockOffset,
@@ -55,7 +55,7 @@ pub(super) struct SentBatch {
 
 /// A runner's own evidence of a loss of data, which the mark may not show.
 #[derive(Debug, Clone, Copy, Default)]
-pub(super) struct Suspicion {
+pub(super) struct SuspectedDataLoss {
     /// If the table must be compared with the mark: the latest mark that is surely intact.
     pub(super) intact_until: Option<DatabaseTimestamp>,
     /// When the runner last detected a loss; 0 for never.
@@ -65,27 +65,31 @@ pub(super) struct Suspicion {
 /// The mark of one table. Batches write to two keys alternately. So an entry that was written just
 /// after a loss doesn't hide the loss: its predecessor is not the other entry.
 #[derive(Debug)]
-pub(super) struct Mark {
-    entry: Entry,
+pub(super) struct OutboxWatermark {
+    entry: StoredOutboxWatermark,
     database: Name,
     /// The key that the next batch writes to: 0 or 1.
     next_key: usize,
 }
 
-impl Mark {
+impl OutboxWatermark {
     pub(super) async fn read(
-        store: &dyn HandlerState,
+        store: &dyn HandlerStateStore,
         database: &Name,
     ) -> Result<Self, StoreError> {
-        let found = own::read(store, &[OutboxMark(database, 0), OutboxMark(database, 1)]).await?;
+        let found = own::read(
+            store,
+            &[OutboxMarkerKey(database, 0), OutboxMarkerKey(database, 1)],
+        )
+        .await?;
         let parse = |index: usize| serde_json::from_slice(found.get(index)?.as_ref()?).ok();
         let entries = [0, 1].map(|index| parse(index).unwrap_or_default());
 
-        Ok(Self::of(entries, database.clone()))
+        Ok(Self::from_entries(entries, database.clone()))
     }
 
     /// Uses the newer entry, unless batches are missing between the two.
-    fn of(entries: [Entry; 2], database: Name) -> Self {
+    fn from_entries(entries: [StoredOutboxWatermark; 2], database: Name) -> Self {
         let newer = usize::from(entries[1].sent_at > entries[0].sent_at);
         let older = 1 - newer;
         let are_consecutive = entries[newer].previous_sent_at == entries[older].sent_at;
@@ -121,7 +125,7 @@ impl Mark {
     }
 
     /// The time up to which the store has all sent rows.
-    pub(super) fn intact_until(&self, suspicion: Suspicion) -> DatabaseTimestamp {
+    pub(super) fn intact_until(&self, suspicion: SuspectedDataLoss) -> DatabaseTimestamp {
         match suspicion.intact_until {
             Some(limit) => self.entry.sent_at.min(limit),
             None => self.entry.sent_at,
@@ -129,18 +133,18 @@ impl Mark {
     }
 
     /// The time by which the store has last lost data; 0 for never.
-    pub(super) fn last_loss(&self, suspicion: Suspicion) -> StoreTimestamp {
+    pub(super) fn last_loss(&self, suspicion: SuspectedDataLoss) -> StoreTimestamp {
         self.entry.lost_at.max(suspicion.lost_at)
     }
 
     /// Records that the store has one more batch. Returns the batch's `sent_at`.
     pub(super) async fn advance(
         self,
-        store: &dyn HandlerState,
-        batch: SentBatch,
+        store: &dyn HandlerStateStore,
+        batch: SentOutboxBatch,
     ) -> Result<DatabaseTimestamp, StoreError> {
         let previous_sent_at = self.entry.sent_at;
-        let entry = Entry {
+        let entry = StoredOutboxWatermark {
             sent_at: batch.began_at.max(previous_sent_at.next_millisecond()),
             previous_sent_at,
             offset: batch.offset,
@@ -149,7 +153,7 @@ impl Mark {
             lost_at: batch.lost_at,
         };
 
-        let key = OutboxMark(&self.database, self.next_key);
+        let key = OutboxMarkerKey(&self.database, self.next_key);
         own::write(store, key, &serde_json::to_vec(&entry).unwrap_or_default()).await?;
         Ok(entry.sent_at)
     }
@@ -157,32 +161,32 @@ impl Mark {
 
 /// Notices a loss of data while no row comes, and one that the mark doesn't show: that of another shard, or of a batch whose
 /// mark was written just after it.
-pub(super) struct LossWatch {
-    heartbeat: Arc<Heartbeat>,
-    every: Duration,
-    read_at: Monotonic,
+pub(super) struct OutboxDataLossDetector {
+    heartbeat: Arc<HeartbeatSender>,
+    read_interval: Duration,
+    next_read: Monotonic,
     /// The last two marks that were read, the older first.
     recent_marks: Option<[DatabaseTimestamp; 2]>,
     /// The losses that the heartbeat has reported.
-    losses: u64,
-    pub(super) suspicion: Suspicion,
+    reported_losses: u64,
+    pub(super) suspicion: SuspectedDataLoss,
 }
 
-impl LossWatch {
-    pub(super) fn new(heartbeat: Arc<Heartbeat>, is_cluster: bool) -> Self {
+impl OutboxDataLossDetector {
+    pub(super) fn new(heartbeat: Arc<HeartbeatSender>, is_cluster: bool) -> Self {
         let read_interval = if is_cluster {
-            READ_IN_CLUSTER_EVERY
+            CLUSTER_READ_INTERVAL
         } else {
-            READ_EVERY
+            READ_INTERVAL
         };
 
         Self {
             heartbeat,
-            every: read_interval,
-            read_at: monotonic(),
+            read_interval,
+            next_read: monotonic(),
             recent_marks: None,
-            losses: 0,
-            suspicion: Suspicion {
+            reported_losses: 0,
+            suspicion: SuspectedDataLoss {
                 intact_until: Some(DatabaseTimestamp::MAX),
                 lost_at: StoreTimestamp::MIN,
             },
@@ -190,22 +194,24 @@ impl LossWatch {
     }
 
     /// Suspects a loss if a heartbeat has reported one, or if the store's mark has moved backwards.
-    pub(super) async fn look(&mut self, link: &StoreLink, database: &Name) {
-        let losses = self.heartbeat.rollback.times_restored();
-        if self.losses != losses {
-            self.losses = losses;
+    pub(super) async fn check_for_loss(&mut self, link: &StoreHandle, database: &Name) {
+        let losses = self.heartbeat.rollback.restore_count();
+        if self.reported_losses != losses {
+            self.reported_losses = losses;
             let intact_until = match self.recent_marks {
                 Some([older, _]) => older,
                 None => DatabaseTimestamp::MAX,
             };
-            self.doubt(link, intact_until);
+            self.suspect_loss(link, intact_until);
         }
 
-        if monotonic() < self.read_at {
+        if monotonic() < self.next_read {
             return;
         }
-        let mark = tokio::time::timeout(READ_EVERY, Mark::read(&*link.store, database)).await;
-        self.read_at = monotonic() + self.every;
+        let mark =
+            tokio::time::timeout(READ_INTERVAL, OutboxWatermark::read(&*link.store, database))
+                .await;
+        self.next_read = monotonic() + self.read_interval;
         let Ok(Ok(mark)) = mark else {
             return;
         };
@@ -213,7 +219,7 @@ impl LossWatch {
         let current = mark.entry.sent_at;
         let [older, newer] = self.recent_marks.unwrap_or([current; 2]);
         if current < newer {
-            self.doubt(link, DatabaseTimestamp::MAX);
+            self.suspect_loss(link, DatabaseTimestamp::MAX);
         }
 
         // During an outage, a loss may not have been reported yet.
@@ -225,23 +231,23 @@ impl LossWatch {
         self.recent_marks = Some([kept, current]);
     }
 
-    fn doubt(&mut self, link: &StoreLink, intact_until: DatabaseTimestamp) {
+    fn suspect_loss(&mut self, link: &StoreHandle, intact_until: DatabaseTimestamp) {
         let previous = self
             .suspicion
             .intact_until
             .unwrap_or(DatabaseTimestamp::MAX);
-        self.suspicion = Suspicion {
+        self.suspicion = SuspectedDataLoss {
             intact_until: Some(previous.min(intact_until)),
             lost_at: StoreTimestamp::now(link),
         };
     }
 
-    pub(super) fn is_in_doubt(&self) -> bool {
+    pub(super) fn suspects_loss(&self) -> bool {
         self.suspicion.intact_until.is_some()
     }
 
     /// Call it once the rows that may be lost are waiting again.
-    pub(super) fn settled(&mut self) {
+    pub(super) fn clear_suspicion(&mut self) {
         self.suspicion.intact_until = None;
     }
 }
@@ -250,17 +256,17 @@ impl LossWatch {
 mod tests {
     use super::*;
 
-    fn mark(entries: [(u64, u64); 2]) -> Mark {
-        let entries = entries.map(|(sent_ms, before_ms)| Entry {
+    fn mark(entries: [(u64, u64); 2]) -> OutboxWatermark {
+        let entries = entries.map(|(sent_ms, before_ms)| StoredOutboxWatermark {
             sent_at: DatabaseTimestamp::from_ms(sent_ms),
             previous_sent_at: DatabaseTimestamp::from_ms(before_ms),
             offset: ClockOffset(50),
-            ..Entry::default()
+            ..StoredOutboxWatermark::default()
         });
-        Mark::of(entries, Name::new("shop").expect("a name"))
+        OutboxWatermark::from_entries(entries, Name::new("shop").expect("a name"))
     }
 
-    fn offset_ms(mark: &Mark, measured_ms: i64, oldest_ms: u64) -> i64 {
+    fn offset_ms(mark: &OutboxWatermark, measured_ms: i64, oldest_ms: u64) -> i64 {
         let oldest_insert = DatabaseTimestamp::from_ms(oldest_ms);
         let ClockOffset(ms) = mark.smoothed_offset(ClockOffset(measured_ms), oldest_insert);
         ms
@@ -270,7 +276,7 @@ mod tests {
     fn an_entry_keeps_its_stored_format() {
         let json =
             r#"{"sent_ms":2,"before_ms":1,"offset_ms":-3,"newest_ms":4,"last_row":5,"lost_ms":6}"#;
-        let entry: Entry = serde_json::from_str(json).expect("an entry");
+        let entry: StoredOutboxWatermark = serde_json::from_str(json).expect("an entry");
         assert_eq!(serde_json::to_string(&entry).expect("JSON"), json);
     }
 

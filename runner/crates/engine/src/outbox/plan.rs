@@ -10,31 +10,31 @@ mod target;
 
 use std::collections::{HashMap, HashSet};
 
-use hourhand_core::job::{DELAY_MS_MAX, Due, JobView, NewJob, State};
+use hourhand_core::job::{DELAY_MS_MAX, DueTime, JobState, JobView, NewJob};
 use hourhand_core::names::JobId;
-use hourhand_core::outbox::{RowId, RowResult};
-use hourhand_input::job_in::Target;
-use hourhand_sql::outbox::Outbox;
-use hourhand_store::work::outbox_rows::IdRule;
+use hourhand_core::outbox::{OutboxRowId, OutboxRowResult};
+use hourhand_input::job_in::CancelOrRescheduleTarget;
+use hourhand_sql::outbox::OutboxSettings;
+use hourhand_store::work::outbox_rows::IdCollisionRule;
 
-use self::lost_jobs::LostJobs;
-pub(super) use self::lost_jobs::is_lost;
+use self::lost_jobs::PossiblyRunJobs;
+pub(super) use self::lost_jobs::is_lost_by_store;
 pub(super) use self::target::can_change;
-use self::target::{Found, Targets};
+use self::target::{TargetJobFinder, TargetJobLookupResult};
 use super::clocks::StoreTimestamp;
-use super::command::{Command, PlannedAction};
-use super::request::{Action, Request, SendState, is_ordered};
+use super::command::{PlannedOutboxAction, PlannedOutboxCommand};
+use super::request::{OutboxRequest, OutboxRowSendState, RequestedOutboxAction, is_ordering_key};
 
 /// What became of a row, or why it is refused.
-pub(super) type Answer = Result<RowResult, String>;
+pub(super) type OutboxRowOutcome = Result<OutboxRowResult, String>;
 /// The answers by the numbers of the rows.
-pub(super) type Answers = HashMap<i64, Answer>;
+pub(super) type OutboxRowOutcomes = HashMap<i64, OutboxRowOutcome>;
 
 /// The store's state before a batch, as far as the plan needs it.
-pub(super) struct Known<'a> {
-    pub(super) rules: &'a Outbox,
+pub(super) struct OutboxPlanContext<'a> {
+    pub(super) rules: &'a OutboxSettings,
     /// The results that the store has recorded.
-    pub(super) results: HashMap<RowId, RowResult>,
+    pub(super) results: HashMap<OutboxRowId, OutboxRowResult>,
     /// The jobs that have the ids of the rows, in the queues that the rows may mean.
     pub(super) holders: HashMap<JobId, Vec<JobView>>,
     pub(super) now: StoreTimestamp,
@@ -46,15 +46,15 @@ pub(super) struct Known<'a> {
 }
 
 #[derive(Default)]
-pub(super) struct Plan<'a> {
+pub(super) struct OutboxBatchPlan<'a> {
     /// In the order of the rows.
-    pub(super) commands: Vec<Command<'a>>,
+    pub(super) commands: Vec<PlannedOutboxCommand<'a>>,
     /// For the rows that need no command.
-    pub(super) answers: Answers,
+    pub(super) answers: OutboxRowOutcomes,
 }
 
 /// The requests by id, each list in order.
-pub(super) fn by_id(requests: &[Request]) -> HashMap<&JobId, Vec<&Request>> {
+pub(super) fn group_by_id(requests: &[OutboxRequest]) -> HashMap<&JobId, Vec<&OutboxRequest>> {
     let mut by_id: HashMap<_, Vec<_>> = HashMap::new();
     for request in requests {
         by_id.entry(&request.id).or_default().push(request);
@@ -62,18 +62,25 @@ pub(super) fn by_id(requests: &[Request]) -> HashMap<&JobId, Vec<&Request>> {
     by_id
 }
 
-pub(super) fn plan<'a>(requests: &'a [Request], context: &Known<'_>) -> Plan<'a> {
+pub(super) fn plan_batch<'a>(
+    requests: &'a [OutboxRequest],
+    context: &OutboxPlanContext<'_>,
+) -> OutboxBatchPlan<'a> {
     let new_rows = requests.iter().filter(|request| request.is_new());
     let joined_batches = new_rows.filter_map(|row| row.job()?.batch()).collect();
 
-    let mut plan = Plan::default();
-    for (id, rows) in by_id(requests) {
+    let mut plan = OutboxBatchPlan::default();
+    for (id, rows) in group_by_id(requests) {
         let holders = context.holders.get(id).map_or(&[][..], Vec::as_slice);
-        let mut planner = PlanOfId::new(&rows, holders, context, &joined_batches);
+        let mut planner = PerJobIdOutboxPlanner::new(&rows, holders, context, &joined_batches);
         for request in &rows {
-            match planner.decide(request) {
-                Decision::Command(action) => planner.commands.push(Command { request, action }),
-                Decision::Answer(answer) => _ = plan.answers.insert(request.row.seq, answer),
+            match planner.plan_row(request) {
+                OutboxRowDecision::Command(action) => planner
+                    .commands
+                    .push(PlannedOutboxCommand { request, action }),
+                OutboxRowDecision::Answer(answer) => {
+                    _ = plan.answers.insert(request.row.seq, answer)
+                }
             }
         }
 
@@ -88,11 +95,14 @@ pub(super) fn plan<'a>(requests: &'a [Request], context: &Known<'_>) -> Plan<'a>
 /// The commands that a full store gets ahead of the others. It still runs its jobs, so their cancels must not wait.
 ///
 /// An earlier due time could start a job that an unsent row replaces.
-pub(super) fn is_urgent(command: &Command<'_>, context: &Known<'_>) -> bool {
+pub(super) fn is_urgent(
+    command: &PlannedOutboxCommand<'_>,
+    context: &OutboxPlanContext<'_>,
+) -> bool {
     match &command.action {
-        PlannedAction::Enqueue(..) => false,
-        PlannedAction::Cancel(_) => true,
-        PlannedAction::Reschedule { target, due, .. } => {
+        PlannedOutboxAction::Enqueue(..) => false,
+        PlannedOutboxAction::Cancel(_) => true,
+        PlannedOutboxAction::Reschedule { target, due, .. } => {
             let due_ms = command.request.due_ms(*due);
             let mut holders = context.holders.get(&target.job.id).into_iter().flatten();
             holders.any(|view| view.job.queue == target.job.queue && view.due_ms < due_ms)
@@ -100,124 +110,140 @@ pub(super) fn is_urgent(command: &Command<'_>, context: &Known<'_>) -> bool {
     }
 }
 
-enum Decision<'a> {
-    Command(PlannedAction<'a>),
-    Answer(Answer),
+enum OutboxRowDecision<'a> {
+    Command(PlannedOutboxAction<'a>),
+    Answer(OutboxRowOutcome),
 }
 
-impl Decision<'_> {
-    const SUPERSEDED: Self = Self::Answer(Ok(RowResult::Superseded));
+impl OutboxRowDecision<'_> {
+    const SUPERSEDED: Self = Self::Answer(Ok(OutboxRowResult::Superseded));
 }
 
 /// The state of the plan for the rows of one id.
-struct PlanOfId<'a, 'b> {
-    known: &'b Known<'b>,
-    rows: &'b [&'a Request],
+struct PerJobIdOutboxPlanner<'a, 'b> {
+    context: &'b OutboxPlanContext<'b>,
+    rows: &'b [&'a OutboxRequest],
     holders: &'b [JobView],
     /// Whether a job of the id has an ordering key, in the store or among the rows.
     is_ordered: bool,
-    commands: Vec<Command<'a>>,
-    targets: Targets<'b>,
-    lost_jobs: LostJobs<'b>,
+    commands: Vec<PlannedOutboxCommand<'a>>,
+    targets: TargetJobFinder<'b>,
+    lost_jobs: PossiblyRunJobs<'b>,
 }
 
-impl<'a: 'b, 'b> PlanOfId<'a, 'b> {
+impl<'a: 'b, 'b> PerJobIdOutboxPlanner<'a, 'b> {
     fn new(
-        rows: &'b [&'a Request],
+        rows: &'b [&'a OutboxRequest],
         holders: &'b [JobView],
-        context: &'b Known<'b>,
+        context: &'b OutboxPlanContext<'b>,
         joined_batches: &'b HashSet<&str>,
     ) -> Self {
         let stored_keys = holders.iter().map(|view| view.job.key());
         let new_keys = rows.iter().filter_map(|row| row.job()).map(NewJob::key);
 
         Self {
-            known: context,
+            context,
             rows,
             holders,
-            is_ordered: stored_keys.chain(new_keys).any(is_ordered),
+            is_ordered: stored_keys.chain(new_keys).any(is_ordering_key),
             commands: Vec::new(),
-            targets: Targets::new(holders, context.rules),
-            lost_jobs: LostJobs::new(holders, context, joined_batches),
+            targets: TargetJobFinder::new(holders, context.rules),
+            lost_jobs: PossiblyRunJobs::new(holders, context, joined_batches),
         }
     }
 
-    fn decide(&mut self, request: &'a Request) -> Decision<'a> {
+    fn plan_row(&mut self, request: &'a OutboxRequest) -> OutboxRowDecision<'a> {
         match &request.action {
-            Action::Enqueue { job, .. } => self.enqueue(request, job),
-            Action::Cancel(target) => self.change(request, target, None),
-            Action::Reschedule(target, due) => self.change(request, target, Some(*due)),
+            RequestedOutboxAction::Enqueue { job, .. } => self.plan_enqueue(request, job),
+            RequestedOutboxAction::Cancel(target) => self.plan_change(request, target, None),
+            RequestedOutboxAction::Reschedule(target, due) => {
+                self.plan_change(request, target, Some(*due))
+            }
         }
     }
 
-    fn enqueue(&mut self, request: &'a Request, job: &'a NewJob) -> Decision<'a> {
-        if let Some(result) = self.known.results.get(&request.row) {
-            return Decision::Answer(Ok(*result));
+    fn plan_enqueue(
+        &mut self,
+        request: &'a OutboxRequest,
+        job: &'a NewJob,
+    ) -> OutboxRowDecision<'a> {
+        if let Some(result) = self.context.results.get(&request.row) {
+            return OutboxRowDecision::Answer(Ok(*result));
         }
         if let Err(reason) = check_due(request, job.due) {
-            return Decision::Answer(Err(reason));
+            return OutboxRowDecision::Answer(Err(reason));
         }
 
         let holder = self.holders.iter().find(|view| view.job.queue == job.queue);
-        let overrides = |view| newer::overrides_enqueue(view, request, job, self.rows, self.known);
+        let overrides =
+            |view| newer::overrides_enqueue(view, request, job, self.rows, self.context);
         if holder.is_some_and(overrides) {
-            return Decision::SUPERSEDED;
+            return OutboxRowDecision::SUPERSEDED;
         }
 
         // A row that the store has lost does what it did at first.
-        let is_running = holder.is_some_and(|view| view.state == State::Running);
+        let is_running = holder.is_some_and(|view| view.state == JobState::Running);
         let is_done_by_later_job = holder.is_some_and(|view| {
             let is_from_elsewhere = view.job.facts().outbox_row().is_none();
-            let is_later = view.job.enqueued_ms >= request.due_ms(Due::NOW);
+            let is_later = view.job.enqueued_ms >= request.due_ms(DueTime::NOW);
             is_from_elsewhere && is_later && view.state.is_finished()
         });
         let id_rule = match request.send_state.first_result() {
-            Some(RowResult::Created) if is_done_by_later_job => IdRule::Usual,
-            Some(RowResult::Created) => self.lost_jobs.rule_for_resend(request, job),
-            Some(RowResult::Replaced) if is_running => IdRule::Take,
-            Some(RowResult::Replaced) => IdRule::Usual,
-            Some(RowResult::Kept | RowResult::Rescheduled) => IdRule::Merge,
-            Some(_) => return Decision::SUPERSEDED,
+            Some(OutboxRowResult::Created) if is_done_by_later_job => IdCollisionRule::Usual,
+            Some(OutboxRowResult::Created) => self.lost_jobs.rule_for_resend(request, job),
+            Some(OutboxRowResult::Replaced) if is_running => IdCollisionRule::Take,
+            Some(OutboxRowResult::Replaced) => IdCollisionRule::Usual,
+            Some(OutboxRowResult::Kept | OutboxRowResult::Rescheduled) => IdCollisionRule::Merge,
+            Some(_) => return OutboxRowDecision::SUPERSEDED,
             None => self.lost_jobs.rule_for_new_row(request, job),
         };
 
-        self.targets.note_enqueue(job);
-        self.lost_jobs.note_enqueue(request, job, id_rule);
-        Decision::Command(PlannedAction::Enqueue(job, id_rule))
+        self.targets.record_enqueue(job);
+        self.lost_jobs.record_enqueue(request, job, id_rule);
+        OutboxRowDecision::Command(PlannedOutboxAction::Enqueue(job, id_rule))
     }
 
     /// Plans a cancel, or with `due` a reschedule.
-    fn change(&mut self, request: &'a Request, target: &Target, due: Option<Due>) -> Decision<'a> {
+    fn plan_change(
+        &mut self,
+        request: &'a OutboxRequest,
+        target: &CancelOrRescheduleTarget,
+        due: Option<DueTime>,
+    ) -> OutboxRowDecision<'a> {
         let decided = self.decided_result(request);
         if let Some(result) = decided
             && !self.applies_again(request)
         {
-            return Decision::Answer(Ok(result));
+            return OutboxRowDecision::Answer(Ok(result));
         }
 
         let found = match due.map(|due| check_due(request, due)) {
-            Some(Err(reason)) => Found::Refused(reason),
+            Some(Err(reason)) => TargetJobLookupResult::Refused(reason),
             _ => self.targets.find(request, target),
         };
         let mut target = match (found, decided) {
-            (Found::Job(target), _) => target,
-            (_, Some(result)) => return Decision::Answer(Ok(result)),
-            (Found::NoJob, None) => return Decision::Answer(Ok(RowResult::NotFound)),
-            (Found::Refused(reason), None) => return Decision::Answer(Err(reason)),
+            (TargetJobLookupResult::Job(target), _) => target,
+            (_, Some(result)) => return OutboxRowDecision::Answer(Ok(result)),
+            (TargetJobLookupResult::NoJob, None) => {
+                return OutboxRowDecision::Answer(Ok(OutboxRowResult::NotFound));
+            }
+            (TargetJobLookupResult::Refused(reason), None) => {
+                return OutboxRowDecision::Answer(Err(reason));
+            }
         };
         target.only_after_change |= decided.is_some();
 
         let Some(due) = due else {
-            self.targets.note_cancel(&target.job.queue);
-            return Decision::Command(PlannedAction::Cancel(target));
+            self.targets.record_cancel(&target.job.queue);
+            return OutboxRowDecision::Command(PlannedOutboxAction::Cancel(target));
         };
         let queue = &target.job.queue;
         if self.lost_jobs.must_stay_due(request, queue, due) && decided.is_none() {
-            return Decision::Answer(Ok(RowResult::TooLate));
+            return OutboxRowDecision::Answer(Ok(OutboxRowResult::TooLate));
         }
 
-        self.lost_jobs.note_reschedule(request, queue, due);
-        Decision::Command(PlannedAction::Reschedule {
+        self.lost_jobs.record_reschedule(request, queue, due);
+        OutboxRowDecision::Command(PlannedOutboxAction::Reschedule {
             target,
             due,
             is_ordered: self.is_ordered,
@@ -225,25 +251,27 @@ impl<'a: 'b, 'b> PlanOfId<'a, 'b> {
     }
 
     /// The first result of a cancel or a reschedule, from the store or else from the table.
-    fn first_result(&self, request: &Request) -> Option<RowResult> {
-        let recorded = self.known.results.get(&request.row).copied();
+    fn first_result(&self, request: &OutboxRequest) -> Option<OutboxRowResult> {
+        let recorded = self.context.results.get(&request.row).copied();
         recorded.or(request.send_state.first_result())
     }
 
     /// The result of a cancel or a reschedule, unless it is new or the store has lost its effect.
-    fn decided_result(&self, request: &Request) -> Option<RowResult> {
+    fn decided_result(&self, request: &OutboxRequest) -> Option<OutboxRowResult> {
         let first = self.first_result(request);
-        let is_decided = self.known.results.contains_key(&request.row)
+        let is_decided = self.context.results.contains_key(&request.row)
             || first.is_some_and(|result| !result.has_effect())
-            || matches!(request.send_state, SendState::Sent(_));
+            || matches!(request.send_state, OutboxRowSendState::Sent(_));
 
-        is_decided.then(|| first.unwrap_or(RowResult::Superseded))
+        is_decided.then(|| first.unwrap_or(OutboxRowResult::Superseded))
     }
 
     /// Whether a decided cancel or reschedule must follow an earlier command of its id. It follows a row that has committed
     /// late. If it had an effect, it also follows a row that the store has lost.
-    fn applies_again(&self, request: &Request) -> bool {
-        let had_effect = self.first_result(request).is_none_or(RowResult::has_effect);
+    fn applies_again(&self, request: &OutboxRequest) -> bool {
+        let had_effect = self
+            .first_result(request)
+            .is_none_or(OutboxRowResult::has_effect);
         self.commands
             .iter()
             .any(|earlier| had_effect || earlier.request.is_new())
@@ -251,9 +279,9 @@ impl<'a: 'b, 'b> PlanOfId<'a, 'b> {
 }
 
 /// Refuses a due time over 100 years ahead. The store would refuse the whole call for it.
-fn check_due(request: &Request, due: Due) -> Result<(), String> {
+fn check_due(request: &OutboxRequest, due: DueTime) -> Result<(), String> {
     match due {
-        Due::At(ms) if ms > request.due_ms(Due::NOW) + DELAY_MS_MAX => Err(format!(
+        DueTime::At(ms) if ms > request.due_ms(DueTime::NOW) + DELAY_MS_MAX => Err(format!(
             "due time {ms} ms: expected at most 100 years ahead"
         )),
         _ => Ok(()),
@@ -263,18 +291,20 @@ fn check_due(request: &Request, due: Due) -> Result<(), String> {
 /// Lets a resent job skip the wait for its predecessor, if a later resent job takes over its id.
 ///
 /// A busy id can have hundreds of lost jobs, nearly all of which have ended before. In a chain, each would add up to 30 seconds.
-fn unchain_resends(commands: &mut [Command<'_>]) {
+fn unchain_resends(commands: &mut [PlannedOutboxCommand<'_>]) {
     let mut queues_taken_later = HashSet::new();
     for command in commands.iter_mut().rev() {
         match &mut command.action {
-            PlannedAction::Enqueue(job, id_rule @ IdRule::Take) if !command.request.is_new() => {
+            PlannedOutboxAction::Enqueue(job, id_rule @ IdCollisionRule::Take)
+                if !command.request.is_new() =>
+            {
                 let is_taken_later = !queues_taken_later.insert(job.queue.clone());
                 if is_taken_later {
-                    *id_rule = IdRule::TakeUnordered;
+                    *id_rule = IdCollisionRule::TakeUnordered;
                 }
             }
             // A cancel also reaches the jobs that its job waits for.
-            PlannedAction::Cancel(target) => _ = queues_taken_later.remove(&target.job.queue),
+            PlannedOutboxAction::Cancel(target) => _ = queues_taken_later.remove(&target.job.queue),
             _ => {}
         }
     }

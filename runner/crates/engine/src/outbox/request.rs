@@ -5,13 +5,13 @@ use std::time::Duration;
 use hourhand_core::clock::{self, Monotonic, monotonic};
 use hourhand_core::hex;
 use hourhand_core::job::facts::{self, META_DEADLINE, META_EXPIRES, META_OUTBOX_ROW};
-use hourhand_core::job::{AGE_MS_MAX, Due, Key, NewJob, OnConflict};
+use hourhand_core::job::{AGE_MS_MAX, ConcurrencyKey, DueTime, NewJob, OnConflict};
 use hourhand_core::names::{JobId, Name};
-use hourhand_core::outbox::{RowId, RowResult};
-use hourhand_input::job_in::{self, Target};
+use hourhand_core::outbox::{OutboxRowId, OutboxRowResult};
+use hourhand_input::job_in::{self, CancelOrRescheduleTarget};
 use hourhand_sandbox::grants::kind_covers;
-use hourhand_sql::outbox::{Outbox, Row};
-use hourhand_store::work::outbox_rows::source_of;
+use hourhand_sql::outbox::{OutboxRow, OutboxSettings};
+use hourhand_store::work::outbox_rows::outbox_source;
 use sha2::{Digest, Sha256};
 
 use super::clocks::StoreTimestamp;
@@ -20,37 +20,40 @@ use super::clocks::StoreTimestamp;
 pub(super) const ROW_BYTES_MAX: usize = 2 << 20;
 
 /// A valid row.
-pub(super) struct Request {
-    pub(super) row: RowId,
+pub(super) struct OutboxRequest {
+    pub(super) row: OutboxRowId,
     /// The id of its job.
     pub(super) id: JobId,
-    pub(super) action: Action,
-    pub(super) send_state: SendState,
-    times: RowTimes,
+    pub(super) action: RequestedOutboxAction,
+    pub(super) send_state: OutboxRowSendState,
+    times: OutboxRowTimestamps,
     /// Its age at `read_at`.
     age: Duration,
     read_at: Monotonic,
 }
 
-pub(super) enum Action {
-    Enqueue { job: Box<NewJob>, names_id: bool },
-    Cancel(Target),
-    Reschedule(Target, Due),
+pub(super) enum RequestedOutboxAction {
+    Enqueue {
+        job: Box<NewJob>,
+        has_explicit_id: bool,
+    },
+    Cancel(CancelOrRescheduleTarget),
+    Reschedule(CancelOrRescheduleTarget, DueTime),
 }
 
 /// Whether a row was sent before, according to the table.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum SendState {
+pub(super) enum OutboxRowSendState {
     /// It was never marked as sent. A drainer may have applied it before a crash.
     New,
     /// It was sent, and waits again. The table may have its first result.
-    Resent(Option<RowResult>),
+    Resent(Option<OutboxRowResult>),
     /// It is a sent cancel or reschedule, which is in the batch only because an earlier row of its id waits.
-    Sent(Option<RowResult>),
+    Sent(Option<OutboxRowResult>),
 }
 
-impl SendState {
-    fn of(row: &Row) -> Self {
+impl OutboxRowSendState {
+    fn from_row(row: &OutboxRow) -> Self {
         match (row.was_sent, row.is_waiting) {
             (false, _) => Self::New,
             (true, true) => Self::Resent(row.result),
@@ -58,7 +61,7 @@ impl SendState {
         }
     }
 
-    pub(super) fn first_result(self) -> Option<RowResult> {
+    pub(super) fn first_result(self) -> Option<OutboxRowResult> {
         match self {
             Self::New => None,
             Self::Resent(result) | Self::Sent(result) => result,
@@ -67,23 +70,23 @@ impl SendState {
 }
 
 #[derive(Debug, Clone, Copy)]
-pub(super) struct RowTimes {
+pub(super) struct OutboxRowTimestamps {
     pub(super) inserted_at: StoreTimestamp,
     /// Like `inserted_at`, but not before any earlier row. They differ if `created_at` is the start
     /// of the transaction.
     pub(super) ordered_at: StoreTimestamp,
 }
 
-impl Request {
+impl OutboxRequest {
     /// # Errors
     /// Why the row is refused.
-    pub(super) fn read(
-        row: &Row,
-        times: RowTimes,
+    pub(super) fn parse(
+        row: &OutboxRow,
+        times: OutboxRowTimestamps,
         database: &Name,
-        rules: &Outbox,
+        rules: &OutboxSettings,
     ) -> Result<Self, String> {
-        if row.is_cut {
+        if row.is_truncated {
             return Err(format!(
                 "job: expected at most {ROW_BYTES_MAX} bytes (2 MiB), got more"
             ));
@@ -92,13 +95,13 @@ impl Request {
         let age = row.age();
         let read_at = monotonic();
         let inserted_wall_ms = clock::wall_ms().saturating_sub(age.as_millis() as u64);
-        let (id, action) = read_action(row, inserted_wall_ms, database, rules)?;
+        let (id, action) = parse_action(row, inserted_wall_ms, database, rules)?;
 
         Ok(Self {
             row: row.id(),
             id,
             action,
-            send_state: SendState::of(row),
+            send_state: OutboxRowSendState::from_row(row),
             times,
             age,
             read_at,
@@ -106,17 +109,17 @@ impl Request {
     }
 
     /// The time that a due time of this row means, on the store's clock.
-    pub(super) fn due_ms(&self, due: Due) -> u64 {
+    pub(super) fn due_ms(&self, due: DueTime) -> u64 {
         match due {
-            Due::NOW => self.times.ordered_at.as_ms(),
-            Due::In(delay_ms) => self.times.inserted_at.as_ms() + delay_ms,
-            Due::At(ms) => ms,
+            DueTime::NOW => self.times.ordered_at.as_ms(),
+            DueTime::In(delay_ms) => self.times.inserted_at.as_ms() + delay_ms,
+            DueTime::At(ms) => ms,
         }
     }
 
     /// Whether it was never marked as sent.
     pub(super) fn is_new(&self) -> bool {
-        self.send_state == SendState::New
+        self.send_state == OutboxRowSendState::New
     }
 
     pub(super) fn age_ms(&self) -> u64 {
@@ -126,16 +129,16 @@ impl Request {
     /// The job of an enqueue.
     pub(super) fn job(&self) -> Option<&NewJob> {
         match &self.action {
-            Action::Enqueue { job, .. } => Some(job),
-            Action::Cancel(_) | Action::Reschedule(..) => None,
+            RequestedOutboxAction::Enqueue { job, .. } => Some(job),
+            RequestedOutboxAction::Cancel(_) | RequestedOutboxAction::Reschedule(..) => None,
         }
     }
 
     /// Whether it is an enqueue whose result depends on how far the job with its id has got.
     pub(super) fn depends_on_holder(&self) -> bool {
-        let Action::Enqueue {
+        let RequestedOutboxAction::Enqueue {
             job,
-            names_id: true,
+            has_explicit_id: true,
         } = &self.action
         else {
             return false;
@@ -150,11 +153,13 @@ impl Request {
     }
 
     /// The due time of a reschedule, for a call of the store that is made now.
-    pub(super) fn due_for_call(&self, due: Due, is_ordered: bool) -> Due {
+    pub(super) fn due_for_call(&self, due: DueTime, is_ordered: bool) -> DueTime {
         let age_ms = self.age_ms();
         match due {
-            Due::In(delay_ms) if delay_ms > age_ms && !is_ordered => Due::In(delay_ms - age_ms),
-            _ => Due::At(self.due_ms(due)),
+            DueTime::In(delay_ms) if delay_ms > age_ms && !is_ordered => {
+                DueTime::In(delay_ms - age_ms)
+            }
+            _ => DueTime::At(self.due_ms(due)),
         }
     }
 
@@ -171,26 +176,28 @@ impl Request {
             if let Some(ms) = job.facts().expires_in_ms() {
                 facts::set(&mut job.meta, META_EXPIRES, shortened(ms));
             }
-            if let Some(Due::In(ms)) = job.facts().deadline() {
+            if let Some(DueTime::In(ms)) = job.facts().deadline() {
                 facts::set(&mut job.meta, META_DEADLINE, shortened(ms));
             }
         }
 
         job.due = match job.due {
-            Due::In(ms) if !is_ordered(job.key()) => Due::In(ms.saturating_sub(excess_ms)),
-            due => Due::At(self.due_ms(due)),
+            DueTime::In(ms) if !is_ordering_key(job.key()) => {
+                DueTime::In(ms.saturating_sub(excess_ms))
+            }
+            due => DueTime::At(self.due_ms(due)),
         };
         job
     }
 }
 
 /// `inserted_wall_ms` is on this machine's clock.
-fn read_action(
-    row: &Row,
+fn parse_action(
+    row: &OutboxRow,
     inserted_wall_ms: u64,
     database: &Name,
-    rules: &Outbox,
-) -> Result<(JobId, Action), String> {
+    rules: &OutboxSettings,
+) -> Result<(JobId, RequestedOutboxAction), String> {
     let parse_target = || {
         let target = job_in::parse_target(&row.job, inserted_wall_ms)?;
         check_listed(rules, target.kind.as_ref(), target.queue.as_ref())?;
@@ -202,14 +209,14 @@ fn read_action(
             let mut job = Box::new(job_in::parse(
                 &row.job,
                 inserted_wall_ms,
-                &source_of(database),
+                &outbox_source(database),
             )?);
             check_listed(rules, Some(&job.kind), Some(&job.queue))?;
 
             let has_explicit_id = job.id.is_some();
             let id = match &job.id {
                 Some(id) => id.clone(),
-                None => id_of(row)?,
+                None => generate_job_id(row)?,
             };
             job.id = Some(id.clone());
             job.meta
@@ -218,22 +225,25 @@ fn read_action(
             job.validate()?;
             Ok((
                 id,
-                Action::Enqueue {
+                RequestedOutboxAction::Enqueue {
                     job,
-                    names_id: has_explicit_id,
+                    has_explicit_id,
                 },
             ))
         }
         "cancel" => {
             let target = parse_target()?;
-            Ok((target.id.clone(), Action::Cancel(target)))
+            Ok((target.id.clone(), RequestedOutboxAction::Cancel(target)))
         }
         "reschedule" => {
             let target = parse_target()?;
             let due = target
                 .due
                 .ok_or("delay: expected delay or at for a reschedule, got neither")?;
-            Ok((target.id.clone(), Action::Reschedule(target, due)))
+            Ok((
+                target.id.clone(),
+                RequestedOutboxAction::Reschedule(target, due),
+            ))
         }
         other => Err(format!(
             "action: expected enqueue, cancel or reschedule, got {other:?}"
@@ -243,12 +253,12 @@ fn read_action(
 
 /// The jobs of an ordering key run by their due times. So they get timestamps: a delay would vary
 /// with the duration of each call.
-pub(super) fn is_ordered(key: Option<Key<'_>>) -> bool {
-    matches!(key, Some(Key::Ordering(_)))
+pub(super) fn is_ordering_key(key: Option<ConcurrencyKey<'_>>) -> bool {
+    matches!(key, Some(ConcurrencyKey::Ordering(_)))
 }
 
 /// The id for a row without one.
-fn id_of(row: &Row) -> Result<JobId, String> {
+fn generate_job_id(row: &OutboxRow) -> Result<JobId, String> {
     let hash = Sha256::new()
         .chain_update(row.created_ms.to_le_bytes())
         .chain_update(&row.job)
@@ -259,7 +269,7 @@ fn id_of(row: &Row) -> Result<JobId, String> {
 
 /// Checks that the setting `outbox` lists a kind and a queue.
 pub(super) fn check_listed(
-    rules: &Outbox,
+    rules: &OutboxSettings,
     kind: Option<&Name>,
     queue: Option<&Name>,
 ) -> Result<(), String> {

@@ -6,42 +6,52 @@ use std::time::Duration;
 use hourhand_client::conflict;
 use hourhand_core::clock::monotonic;
 use hourhand_core::names::Name;
-use hourhand_core::outbox::{RowId, RowResult};
-use hourhand_sql::outbox::{Drain, Outbox};
-use hourhand_store::work::outbox_rows::{IdRule, RowCall, RowReply};
-use hourhand_store::{Cause, Disposition, Enqueued, OutboxRows, Retention, StoreError};
+use hourhand_core::outbox::{OutboxRowId, OutboxRowResult};
+use hourhand_sql::outbox::{LockedOutbox, OutboxSettings};
+use hourhand_store::work::outbox_rows::{IdCollisionRule, OutboxRowBatch, OutboxRowReply};
+use hourhand_store::{
+    ApplyOutboxRows, EnqueueDisposition, EnqueueReply, Retention, StoreError, StoreErrorCause,
+};
 use hourhand_util::units::rfc3339;
 
 use super::clocks::StoreTimestamp;
-use super::command::{Command, Group, PlannedAction, calls, groups, halves};
-use super::plan::{Answer, Answers, Known, Plan, is_lost, is_urgent, plan};
-use super::request::Request;
-use super::{Stop, holders};
+use super::command::{
+    AtomicCommandGroup, PlannedOutboxAction, PlannedOutboxCommand, bisect_call,
+    group_related_commands, pack_into_calls,
+};
+use super::plan::{
+    OutboxBatchPlan, OutboxPlanContext, OutboxRowOutcome, OutboxRowOutcomes, is_lost_by_store,
+    is_urgent, plan_batch,
+};
+use super::request::OutboxRequest;
+use super::{OutboxDrainError, holders};
 
 /// The pause before busy rows are sent again. It is short, because their jobs may soon be prefetched again.
 const BUSY_PAUSE: Duration = Duration::from_millis(2);
 
-pub(super) struct Sender<'a> {
-    pub(super) store: &'a dyn OutboxRows,
+pub(super) struct OutboxRequestSender<'a> {
+    pub(super) store: &'a dyn ApplyOutboxRows,
     pub(super) database: &'a Name,
-    pub(super) rules: &'a Outbox,
+    pub(super) rules: &'a OutboxSettings,
     pub(super) retention: Retention,
 }
 
-impl Sender<'_> {
+impl OutboxRequestSender<'_> {
     /// Reads the recorded results of the requests, and the jobs that hold their ids.
-    pub(super) async fn read(
+    pub(super) async fn read_plan_context(
         &self,
-        requests: &[Request],
+        requests: &[OutboxRequest],
         now: StoreTimestamp,
         last_loss: StoreTimestamp,
-    ) -> Result<Known<'_>, StoreError> {
-        let rows: Vec<RowId> = requests.iter().map(|request| request.row).collect();
+    ) -> Result<OutboxPlanContext<'_>, StoreError> {
+        let rows: Vec<OutboxRowId> = requests.iter().map(|request| request.row).collect();
         let results = self.store.row_results(self.database, &rows).await?;
-        let holders = holders::read(self.store, requests, &results, self.rules).await?;
+        let holders = holders::read_jobs_by_id(self.store, requests, &results, self.rules).await?;
 
-        let has_lost_rows = requests.iter().any(|request| is_lost(request, &results));
-        Ok(Known {
+        let has_lost_rows = requests
+            .iter()
+            .any(|request| is_lost_by_store(request, &results));
+        Ok(OutboxPlanContext {
             rules: self.rules,
             results,
             holders,
@@ -53,35 +63,39 @@ impl Sender<'_> {
 
     pub(super) async fn send(
         &self,
-        drain: &mut Drain,
-        requests: &[Request],
-        context: &Known<'_>,
-    ) -> Result<Answers, Stop> {
-        let Plan {
+        drain: &mut LockedOutbox,
+        requests: &[OutboxRequest],
+        context: &OutboxPlanContext<'_>,
+    ) -> Result<OutboxRowOutcomes, OutboxDrainError> {
+        let OutboxBatchPlan {
             commands,
             mut answers,
-        } = plan(requests, context);
+        } = plan_batch(requests, context);
 
-        let all = groups(commands.clone(), &context.holders);
-        let sent = self.carry_out(drain, all, &mut answers).await;
+        let all = group_related_commands(commands.clone(), &context.holders);
+        let sent = self.send_until_answered(drain, all, &mut answers).await;
 
         // A full store gets only the urgent commands now. The whole batch is sent again later.
-        if let Err(Stop::Store(StoreError::Full(_))) = sent {
+        if let Err(OutboxDrainError::Store(StoreError::Full(_))) = sent {
             let mut urgent = commands;
             urgent.retain(|command| is_urgent(command, context));
-            self.carry_out(drain, groups(urgent, &context.holders), &mut answers)
-                .await?;
+            self.send_until_answered(
+                drain,
+                group_related_commands(urgent, &context.holders),
+                &mut answers,
+            )
+            .await?;
         }
         sent.map(|()| answers)
     }
 
     /// Sends the commands, and those that are busy again, until each has an answer.
-    async fn carry_out(
+    async fn send_until_answered(
         &self,
-        drain: &mut Drain,
-        groups: Vec<Group<'_>>,
-        answers: &mut Answers,
-    ) -> Result<(), Stop> {
+        drain: &mut LockedOutbox,
+        groups: Vec<AtomicCommandGroup<'_>>,
+        answers: &mut OutboxRowOutcomes,
+    ) -> Result<(), OutboxDrainError> {
         let mut busy = self
             .send_once(drain, groups, Duration::ZERO, answers)
             .await?;
@@ -100,22 +114,22 @@ impl Sender<'_> {
     /// that are busy, because a runner has their job.
     async fn send_once<'a>(
         &self,
-        drain: &mut Drain,
-        groups: Vec<Group<'a>>,
+        drain: &mut LockedOutbox,
+        groups: Vec<AtomicCommandGroup<'a>>,
         waited: Duration,
-        answers: &mut Answers,
-    ) -> Result<Vec<Group<'a>>, Stop> {
+        answers: &mut OutboxRowOutcomes,
+    ) -> Result<Vec<AtomicCommandGroup<'a>>, OutboxDrainError> {
         let mut busy = Vec::new();
-        let mut unsent = calls(groups);
+        let mut unsent = pack_into_calls(groups);
         unsent.reverse();
 
         while let Some(call) = unsent.pop() {
-            drain.hold().await?;
-            match self.store.apply_rows(&self.row_call(&call, waited)).await {
-                Ok(replies) => busy.extend(self.note_replies(call, replies, answers).await),
+            drain.confirm_lock().await?;
+            match self.store.apply_rows(&self.build_call(&call, waited)).await {
+                Ok(replies) => busy.extend(self.record_replies(call, replies, answers).await),
                 Err(error) => {
                     let reason = refusal_reason(error)?;
-                    match halves(call) {
+                    match bisect_call(call) {
                         Ok([first, second]) => unsent.extend([second, first]),
                         Err(command) => _ = answers.insert(command.request.row.seq, Err(reason)),
                     }
@@ -125,31 +139,31 @@ impl Sender<'_> {
         Ok(busy)
     }
 
-    fn row_call(&self, call: &[Group<'_>], waited: Duration) -> RowCall {
-        RowCall {
+    fn build_call(&self, call: &[AtomicCommandGroup<'_>], waited: Duration) -> OutboxRowBatch {
+        OutboxRowBatch {
             database: self.database.clone(),
             retention: self.retention,
             rows: call
                 .iter()
                 .flatten()
-                .map(|command| command.for_call(waited))
+                .map(|command| command.to_store_command(waited))
                 .collect(),
         }
     }
 
     /// Returns the commands that are busy.
-    async fn note_replies<'a>(
+    async fn record_replies<'a>(
         &self,
-        call: Vec<Group<'a>>,
-        replies: Vec<RowReply>,
-        answers: &mut Answers,
-    ) -> Vec<Group<'a>> {
+        call: Vec<AtomicCommandGroup<'a>>,
+        replies: Vec<OutboxRowReply>,
+        answers: &mut OutboxRowOutcomes,
+    ) -> Vec<AtomicCommandGroup<'a>> {
         let mut replies = replies.into_iter();
         let mut busy_groups = Vec::new();
         for group in call {
             let mut busy = Vec::new();
             for (command, reply) in group.into_iter().zip(&mut replies) {
-                match self.answer(&command, reply).await {
+                match self.interpret_reply(&command, reply).await {
                     Some(answer) => _ = answers.insert(command.request.row.seq, answer),
                     None => busy.push(command),
                 }
@@ -162,25 +176,35 @@ impl Sender<'_> {
     }
 
     /// The row's result, or the reason to refuse the row. `None` for a busy row.
-    async fn answer(&self, command: &Command<'_>, reply: RowReply) -> Option<Answer> {
+    async fn interpret_reply(
+        &self,
+        command: &PlannedOutboxCommand<'_>,
+        reply: OutboxRowReply,
+    ) -> Option<OutboxRowOutcome> {
         let request = command.request;
         let reason = match (reply, &command.action) {
-            (RowReply::Busy, _) => return None,
-            (RowReply::Result(result), _) => return Some(Ok(result)),
+            (OutboxRowReply::Busy, _) => return None,
+            (OutboxRowReply::Result(result), _) => return Some(Ok(result)),
             // The job into which the row had merged has started since.
-            (RowReply::Conflict(..), PlannedAction::Enqueue(_, IdRule::Merge)) => {
-                return Some(Ok(RowResult::Superseded));
+            (
+                OutboxRowReply::Conflict(..),
+                PlannedOutboxAction::Enqueue(_, IdCollisionRule::Merge),
+            ) => {
+                return Some(Ok(OutboxRowResult::Superseded));
             }
-            (RowReply::Conflict(state, due_ms), PlannedAction::Enqueue(job, _)) => {
-                let enqueued = Enqueued {
+            (OutboxRowReply::Conflict(state, due_ms), PlannedOutboxAction::Enqueue(job, _)) => {
+                let enqueued = EnqueueReply {
                     id: request.id.clone(),
-                    disposition: Disposition::Conflict,
+                    disposition: EnqueueDisposition::Conflict,
                     state,
                     due_ms,
                 };
                 conflict::explain(self.store, job, &enqueued).await
             }
-            (RowReply::PastDeadline(deadline_ms), PlannedAction::Reschedule { due, .. }) => {
+            (
+                OutboxRowReply::PastDeadline(deadline_ms),
+                PlannedOutboxAction::Reschedule { due, .. },
+            ) => {
                 let deadline = rfc3339(deadline_ms);
                 let due = rfc3339(request.due_ms(*due));
                 format!(
@@ -197,8 +221,9 @@ impl Sender<'_> {
 /// The reason for refusing a row, if one row can have caused the error. A store that refuses everything also refuses the mark,
 /// so no row is marked then.
 fn refusal_reason(error: StoreError) -> Result<String, StoreError> {
-    let is_general =
-        error.is_unsure() || error.is_locked_out() || error.is_caused_by(Cause::Permission);
+    let is_general = error.is_unsure()
+        || error.is_locked_out()
+        || error.is_caused_by(StoreErrorCause::Permission);
     match &error {
         StoreError::Invalid(_) => Ok(error.text().trim_start_matches("job 0: ").to_owned()),
         StoreError::Refused(_) if !is_general => Ok(error.to_string()),

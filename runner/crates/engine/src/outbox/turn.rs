@@ -5,96 +5,96 @@ use std::collections::{BTreeMap, HashSet};
 
 use hourhand_core::clock::monotonic;
 use hourhand_core::names::Name;
-use hourhand_core::outbox::RowResult;
-use hourhand_core::throttled::Throttled;
-use hourhand_core::troubles::Trouble;
-use hourhand_sql::outbox::{Drain, Outbox, Row};
-use hourhand_store::{OutboxRows, Retention};
-use hourhand_telemetry::metrics::RowCounts;
+use hourhand_core::outbox::OutboxRowResult;
+use hourhand_core::throttled::LogThrottle;
+use hourhand_core::troubles::RunnerProblemKind;
+use hourhand_sql::outbox::{LockedOutbox, OutboxRow, OutboxSettings};
+use hourhand_store::{ApplyOutboxRows, Retention};
+use hourhand_telemetry::metrics::DrainedRowCounts;
 
-use super::Stop;
-use super::batch::Batches;
+use super::OutboxDrainError;
+use super::batch::OutboxBatchReader;
 use super::clocks::{ClockOffset, DatabaseTimestamp, StoreTimestamp};
-use super::mark::{Mark, SentBatch, Suspicion};
-use super::plan::{Answer, Answers};
-use super::request::{Request, RowTimes};
-use super::send::Sender;
+use super::mark::{OutboxWatermark, SentOutboxBatch, SuspectedDataLoss};
+use super::plan::{OutboxRowOutcome, OutboxRowOutcomes};
+use super::request::{OutboxRequest, OutboxRowTimestamps};
+use super::send::OutboxRequestSender;
 
 /// What a drainer keeps between its turns at one table.
-pub(super) struct Turns {
+pub(super) struct OutboxBatchProcessor {
     pub(super) database: Name,
-    pub(super) rules: Outbox,
-    pub(super) batches: Batches,
+    pub(super) rules: OutboxSettings,
+    pub(super) reader: OutboxBatchReader,
     retention: Retention,
     /// Whether sent rows that the store lacks belong to another store. Otherwise this store has lost them.
     stops_for_other_store: bool,
-    /// For each of [`RowResult::IGNORED`], so that frequent cancels without a job hide no lost enqueue.
-    ignored_logged: [Throttled; 3],
+    /// For each of [`OutboxRowResult::IGNORED`], so that frequent cancels without a job hide no lost enqueue.
+    ignored_log_throttles: [LogThrottle; 3],
 }
 
 #[derive(Default)]
-pub(super) struct TurnEnd {
-    pub(super) counts: RowCounts,
+pub(super) struct OutboxBatchSummary {
+    pub(super) counts: DrainedRowCounts,
     /// Whether more rows wait.
     pub(super) has_more: bool,
 }
 
-pub(super) type StoreTime<'a> = &'a (dyn Fn() -> StoreTimestamp + Sync);
+pub(super) type StoreClockFn<'a> = &'a (dyn Fn() -> StoreTimestamp + Sync);
 
-impl Turns {
+impl OutboxBatchProcessor {
     pub(super) fn new(
         database: Name,
-        rules: Outbox,
+        rules: OutboxSettings,
         retention: Retention,
         stops_for_other_store: bool,
     ) -> Self {
         Self {
             database,
             rules,
-            batches: Batches::default(),
+            reader: OutboxBatchReader::default(),
             retention,
             stops_for_other_store,
-            ignored_logged: std::array::from_fn(|_| Throttled::new()),
+            ignored_log_throttles: std::array::from_fn(|_| LogThrottle::new()),
         }
     }
 
     /// Sends a batch. If the store has lost rows, it lets those wait again instead, so that they go first.
     pub(super) async fn send_batch(
         &mut self,
-        store: &dyn OutboxRows,
-        store_now: StoreTime<'_>,
-        drain: &mut Drain,
-        suspicion: Suspicion,
-    ) -> Result<TurnEnd, Stop> {
+        store: &dyn ApplyOutboxRows,
+        store_now: StoreClockFn<'_>,
+        drain: &mut LockedOutbox,
+        suspicion: SuspectedDataLoss,
+    ) -> Result<OutboxBatchSummary, OutboxDrainError> {
         let began_at = DatabaseTimestamp::turn_began(drain);
         let first_offset = ClockOffset::measure(store_now(), began_at);
 
-        let mark = Mark::read(store, &self.database).await?;
+        let mark = OutboxWatermark::read(store, &self.database).await?;
         let intact_until = mark.intact_until(suspicion);
-        if let Some(summary) = self.resend_lost_rows(drain, intact_until).await? {
+        if let Some(summary) = self.rewind_lost_rows(drain, intact_until).await? {
             return Ok(summary);
         }
 
-        let (rows, has_more) = self.batches.next(drain).await?;
+        let (rows, has_more) = self.reader.read_batch(drain).await?;
         let oldest_insert = rows.iter().map(DatabaseTimestamp::row_inserted).min();
         let (Some(oldest_insert), Some(last)) = (oldest_insert, rows.last()) else {
-            return Ok(TurnEnd::default());
+            return Ok(OutboxBatchSummary::default());
         };
 
         let store_time = store_now();
-        let database_time = DatabaseTimestamp::row_read(last) + last.read.elapsed();
+        let database_time = DatabaseTimestamp::row_read(last) + last.read_at.elapsed();
         let second_offset = ClockOffset::measure(store_time, database_time);
         let offset = mark.smoothed_offset(first_offset.min(second_offset), oldest_insert);
 
-        let mut parsed = self.read_rows(&rows, &mark, offset);
-        let sender = Sender {
+        let mut parsed = self.parse_rows(&rows, &mark, offset);
+        let sender = OutboxRequestSender {
             store,
             database: &self.database,
             rules: &self.rules,
             retention: self.retention,
         };
         let context = sender
-            .read(&parsed.requests, store_now(), mark.last_loss(suspicion))
+            .read_plan_context(&parsed.requests, store_now(), mark.last_loss(suspicion))
             .await?;
         let answers = sender.send(drain, &parsed.requests, &context).await?;
         parsed.answers.extend(answers);
@@ -106,8 +106,8 @@ impl Turns {
             context.lost_at
         };
 
-        drain.hold().await?;
-        let batch = SentBatch {
+        drain.confirm_lock().await?;
+        let batch = SentOutboxBatch {
             began_at,
             offset,
             last_row: last.seq,
@@ -116,17 +116,17 @@ impl Turns {
         };
         let sent_at = mark.advance(store, batch).await?;
         let counts = self.mark_rows(drain, &rows, &parsed, sent_at).await?;
-        Ok(TurnEnd { counts, has_more })
+        Ok(OutboxBatchSummary { counts, has_more })
     }
 
     /// Sets the rows sent after `intact_until` back to waiting. `None` if there are none.
-    async fn resend_lost_rows(
+    async fn rewind_lost_rows(
         &self,
-        drain: &mut Drain,
+        drain: &mut LockedOutbox,
         intact_until: DatabaseTimestamp,
-    ) -> Result<Option<TurnEnd>, Stop> {
+    ) -> Result<Option<OutboxBatchSummary>, OutboxDrainError> {
         if self.stops_for_other_store && drain.has_sent_after(intact_until.as_ms()).await? {
-            return Err(Stop::OtherStore);
+            return Err(OutboxDrainError::OtherStore);
         }
 
         let resent = drain.rewind(intact_until.as_ms()).await?;
@@ -140,31 +140,37 @@ impl Turns {
             rows = resent,
             "the store may have lost rows of the outbox table: sending them again"
         );
-        Trouble::SharedOutbox.recur(database, "this store keeps missing rows that were sent");
+        RunnerProblemKind::SharedOutbox
+            .recur(database, "this store keeps missing rows that were sent");
 
-        Ok(Some(TurnEnd {
-            counts: RowCounts {
+        Ok(Some(OutboxBatchSummary {
+            counts: DrainedRowCounts {
                 resent,
-                ..RowCounts::default()
+                ..DrainedRowCounts::default()
             },
             has_more: true,
         }))
     }
 
     /// Turns rows into requests with times on the store's clock, and refuses the invalid rows.
-    fn read_rows(&self, rows: &[Row], mark: &Mark, offset: ClockOffset) -> ReadRows {
-        let mut parsed = ReadRows::default();
+    fn parse_rows(
+        &self,
+        rows: &[OutboxRow],
+        mark: &OutboxWatermark,
+        offset: ClockOffset,
+    ) -> ParsedOutboxRows {
+        let mut parsed = ParsedOutboxRows::default();
         for row in rows {
             let inserted_at = DatabaseTimestamp::row_inserted(row);
             let read_at = DatabaseTimestamp::row_read(row);
             let earliest_insert = mark.earliest_insert(row.seq).min(read_at);
             parsed.newest_insert = parsed.newest_insert.max(inserted_at).max(earliest_insert);
 
-            let times = RowTimes {
+            let times = OutboxRowTimestamps {
                 inserted_at: inserted_at.to_store_time(offset),
                 ordered_at: parsed.newest_insert.to_store_time(offset),
             };
-            match Request::read(row, times, &self.database, &self.rules) {
+            match OutboxRequest::parse(row, times, &self.database, &self.rules) {
                 Ok(request) => parsed.requests.push(request),
                 Err(reason) => _ = parsed.answers.insert(row.seq, Err(reason)),
             }
@@ -176,18 +182,18 @@ impl Turns {
     /// they must be sent again with the rows that they follow.
     async fn mark_rows(
         &mut self,
-        drain: &mut Drain,
-        rows: &[Row],
-        parsed: &ReadRows,
+        drain: &mut LockedOutbox,
+        rows: &[OutboxRow],
+        parsed: &ParsedOutboxRows,
         sent_at: DatabaseTimestamp,
-    ) -> Result<RowCounts, Stop> {
+    ) -> Result<DrainedRowCounts, OutboxDrainError> {
         let dependent = parsed
             .requests
             .iter()
             .filter(|request| request.depends_on_holder());
         let needs_result: HashSet<i64> = dependent.map(|request| request.row.seq).collect();
 
-        let mut counts = RowCounts::default();
+        let mut counts = DrainedRowCounts::default();
         let mut refused = Vec::new();
         let mut sent: BTreeMap<SentRowUpdate, Vec<i64>> = BTreeMap::new();
         for row in rows {
@@ -195,7 +201,7 @@ impl Turns {
                 Err(reason) if row.is_waiting => refused.push((row.seq, reason)),
                 answer => {
                     let update = SentRowUpdate {
-                        result: new_result(row, answer),
+                        result: result_to_write(row, answer),
                         needs_result: needs_result.contains(&row.seq),
                     };
                     sent.entry(update).or_default().push(row.seq);
@@ -205,7 +211,7 @@ impl Turns {
         }
 
         for (row, reason) in &refused {
-            drain.refuse(*row, reason).await?;
+            drain.mark_refused(*row, reason).await?;
         }
         for (update, seqs) in &sent {
             drain
@@ -231,9 +237,9 @@ impl Turns {
     fn count_and_log_ignored(
         &mut self,
         sent: &BTreeMap<SentRowUpdate, Vec<i64>>,
-        counts: &mut RowCounts,
+        counts: &mut DrainedRowCounts,
     ) {
-        for (index, result) in RowResult::IGNORED.into_iter().enumerate() {
+        for (index, result) in OutboxRowResult::IGNORED.into_iter().enumerate() {
             let with_result = sent
                 .iter()
                 .filter(|(update, _)| update.result == Some(result));
@@ -241,13 +247,13 @@ impl Turns {
             counts.ignored[index] = rows.len() as u64;
 
             if let Some(row) = rows.iter().min()
-                && let Some(left_out) = self.ignored_logged[index].admit(monotonic())
+                && let Some(left_out) = self.ignored_log_throttles[index].admit(monotonic())
             {
                 tracing::warn!(
                     database = %self.database,
                     rows = rows.len(),
                     row,
-                    why = result.why_ignored(),
+                    why = result.ignored_reason(),
                     left_out,
                     "rows of the outbox table had no effect: hourhand outbox list --state ignored shows them"
                 );
@@ -260,21 +266,21 @@ impl Turns {
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 struct SentRowUpdate {
     /// `None` keeps the row's result.
-    result: Option<RowResult>,
+    result: Option<OutboxRowResult>,
     /// Whether a resend of the row would need its first result.
     needs_result: bool,
 }
 
 #[derive(Default)]
-struct ReadRows {
-    requests: Vec<Request>,
+struct ParsedOutboxRows {
+    requests: Vec<OutboxRequest>,
     /// At first only those of the invalid rows.
-    answers: Answers,
+    answers: OutboxRowOutcomes,
     newest_insert: DatabaseTimestamp,
 }
 
 /// The result to write into a sent row. It keeps its first result, unless it has an effect only now.
-fn new_result(row: &Row, answer: &Answer) -> Option<RowResult> {
+fn result_to_write(row: &OutboxRow, answer: &OutboxRowOutcome) -> Option<OutboxRowResult> {
     let result = *answer.as_ref().ok()?;
     let had_no_effect = row.result.is_some_and(|first| !first.has_effect());
     let has_effect_only_now = had_no_effect && result.has_effect();

@@ -4,27 +4,27 @@ use std::sync::Arc;
 use std::thread;
 
 use anyhow::Context;
-use hourhand_handlers::Registry;
+use hourhand_handlers::HandlerRegistry;
 use hourhand_store::Store;
 use hourhand_util::loop_monitor::LoopMonitor;
 use tokio::sync::oneshot;
 
-use crate::{Runner, RunnerEnd};
+use crate::{Runner, RunnerExit};
 
 /// A runner that was started. Dropping it stops the runner, and waits for that.
 pub struct RunnerHandle {
-    thread: Option<thread::JoinHandle<anyhow::Result<RunnerEnd>>>,
+    thread: Option<thread::JoinHandle<anyhow::Result<RunnerExit>>>,
     stop: Option<oneshot::Sender<()>>,
-    ready: oneshot::Receiver<Parts>,
+    ready: oneshot::Receiver<RunnerServices>,
 }
 
 /// The parts of a runner that its caller may use.
 #[derive(Clone)]
-pub struct Parts {
+pub struct RunnerServices {
     /// Its store.
     pub store: Arc<dyn Store>,
     /// Its handlers.
-    pub registry: Registry,
+    pub registry: HandlerRegistry,
     /// The runtime for store calls.
     pub io: tokio::runtime::Handle,
     /// Its loops.
@@ -55,14 +55,14 @@ impl Runner {
 }
 
 impl RunnerHandle {
-    /// Waits until the store has answered and the runner claims jobs. Its handlers may still load ([`Registry::settled`]).
+    /// Waits until the store has answered and the runner claims jobs. Its handlers may still load ([`HandlerRegistry::wait_for_startup`]).
     /// `None` when it ended before; [`wait`](Self::wait) returns the reason. Call it only once.
-    pub async fn ready(&mut self) -> Option<Parts> {
+    pub async fn ready(&mut self) -> Option<RunnerServices> {
         (&mut self.ready).await.ok()
     }
 
     /// As [`ready`](Self::ready), for a thread that may block.
-    pub fn wait_ready(&mut self) -> Option<Parts> {
+    pub fn wait_ready(&mut self) -> Option<RunnerServices> {
         let (_, closed) = oneshot::channel();
         let ready = std::mem::replace(&mut self.ready, closed);
         ready.blocking_recv().ok()
@@ -77,11 +77,11 @@ impl RunnerHandle {
     ///
     /// # Errors
     /// When the runner could not be set up, the store rejected it, or one of its loops failed.
-    pub fn wait(mut self) -> anyhow::Result<RunnerEnd> {
-        self.join().unwrap_or(Ok(RunnerEnd::Clean))
+    pub fn wait(mut self) -> anyhow::Result<RunnerExit> {
+        self.join().unwrap_or(Ok(RunnerExit::Clean))
     }
 
-    fn join(&mut self) -> Option<anyhow::Result<RunnerEnd>> {
+    fn join(&mut self) -> Option<anyhow::Result<RunnerExit>> {
         let joined = self.thread.take()?.join();
         Some(joined.unwrap_or_else(|_| Err(anyhow::anyhow!("the runner panicked"))))
     }

@@ -5,58 +5,58 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use hourhand_config::{RunSettings, StoreSettings, StoreUrl, setup};
+use hourhand_config::{RunnerSettings, StoreSettings, StoreUrl, setup};
 use hourhand_core::names::Name;
-use hourhand_core::troubles::Trouble;
-use hourhand_handlers::manifest::{Operator, OperatorSettings};
+use hourhand_core::troubles::RunnerProblemKind;
+use hourhand_handlers::manifest::{OperatorSettings, ResolvedOperatorSettings};
 use hourhand_sandbox::grants::SecretText;
-use hourhand_sql::outbox::Table;
-use hourhand_sql::{Access, Databases, Settings, UrlSource};
+use hourhand_sql::outbox::OutboxTable;
+use hourhand_sql::{DatabaseAccess, DatabaseRegistry, DatabaseSettings, UrlSource};
 use hourhand_util::file::is_open_for_writing;
 use hourhand_util::secret_source::SecretSource;
 
-use crate::outbox::Drainers;
-use crate::shared::served::Served;
+use crate::outbox::OutboxDrainerSet;
+use crate::shared::served::ServedHandlers;
 
 /// How often the files are read. Kubernetes replaces them without a signal.
-const LOOK_EVERY: Duration = Duration::from_secs(5);
+const POLL_INTERVAL: Duration = Duration::from_secs(5);
 /// The same while a value is new or rejected. At this rate, an idle runner uses a fifth more CPU time.
-const LOOK_AGAIN_AFTER: Duration = Duration::from_secs(1);
-const NEW_PIPE: &str =
+const FAST_POLL_INTERVAL: Duration = Duration::from_secs(1);
+const NEW_PIPE_ERROR: &str =
     "expected a regular file, got a pipe: a runner reads those only when it starts";
 
-pub(crate) struct Rotation {
-    served: Arc<Served>,
-    drainers: Option<Drainers>,
+pub(crate) struct CredentialRotator {
+    served: Arc<ServedHandlers>,
+    drainers: Option<OutboxDrainerSet>,
     /// The settings with which the store was opened.
     store: StoreSettings,
     /// The last URL that the store has accepted.
-    accepted: String,
-    sources: Arc<Sources>,
-    last_read: Option<Values>,
+    accepted_store_url: String,
+    sources: Arc<CredentialSources>,
+    last_read: Option<RereadCredentials>,
     /// Whether the last two polls found the same values.
     is_steady: bool,
     /// Why a value is not in use, by the key of its setting.
-    faults: BTreeMap<String, String>,
+    rejections: BTreeMap<String, String>,
 }
 
 /// The settings that name the values, as of the last SIGHUP.
-struct Sources {
+struct CredentialSources {
     store: StoreUrl,
     operator: OperatorSettings,
 }
 
 #[derive(Clone, PartialEq)]
-struct Values {
+struct RereadCredentials {
     store: Result<StoreUrl, String>,
     /// Only those that differ from the values in use.
     secrets: Vec<(String, Result<SecretText, String>)>,
-    databases: Vec<(Name, Result<Arc<Settings>, String>)>,
+    databases: Vec<(Name, Result<Arc<DatabaseSettings>, String>)>,
 }
 
-impl Sources {
+impl CredentialSources {
     /// Reads each source, and keeps the values that differ from `current`. Blocking.
-    fn read(&self, current: &Operator) -> Values {
+    fn read(&self, current: &ResolvedOperatorSettings) -> RereadCredentials {
         let store = self.store.reread();
 
         let mut secrets = Vec::new();
@@ -75,7 +75,7 @@ impl Sources {
             }
         }
 
-        Values {
+        RereadCredentials {
             store,
             secrets,
             databases,
@@ -97,7 +97,7 @@ fn changed_secret(
     old: Option<&SecretText>,
 ) -> Result<Option<SecretText>, String> {
     let new = if is_pipe(source) {
-        old.ok_or(NEW_PIPE)?.clone()
+        old.ok_or(NEW_PIPE_ERROR)?.clone()
     } else {
         SecretText(source.read()?)
     };
@@ -114,36 +114,36 @@ fn changed_secret(
 }
 
 fn changed_database(
-    configured: &Settings,
-    old: Option<&Arc<Settings>>,
-) -> Result<Option<Arc<Settings>>, String> {
+    configured: &DatabaseSettings,
+    old: Option<&Arc<DatabaseSettings>>,
+) -> Result<Option<Arc<DatabaseSettings>>, String> {
     let new = match &configured.url {
-        UrlSource::Secret(source) if is_pipe(source) => Arc::new(Settings {
-            url: old.ok_or(NEW_PIPE)?.url.clone(),
+        UrlSource::Secret(source) if is_pipe(source) => Arc::new(DatabaseSettings {
+            url: old.ok_or(NEW_PIPE_ERROR)?.url.clone(),
             ..configured.clone()
         }),
-        _ => configured.resolved()?,
+        _ => configured.with_resolved_url()?,
     };
 
     let has_changed = Some(&new) != old;
     Ok(has_changed.then_some(new))
 }
 
-async fn check_outbox(database: &Arc<Settings>) -> Result<(), String> {
-    let table = Table::new(Arc::clone(database));
+async fn check_outbox(database: &Arc<DatabaseSettings>) -> Result<(), String> {
+    let table = OutboxTable::new(Arc::clone(database));
     let checked = table.check().await;
     table.close().await;
     checked.map(drop).map_err(|error| error.to_string())
 }
 
-impl Rotation {
+impl CredentialRotator {
     pub(crate) fn new(
-        settings: &RunSettings,
-        served: Arc<Served>,
-        drainers: Option<Drainers>,
+        settings: &RunnerSettings,
+        served: Arc<ServedHandlers>,
+        drainers: Option<OutboxDrainerSet>,
     ) -> Self {
         let store = settings.store.clone();
-        let sources = Arc::new(Sources {
+        let sources = Arc::new(CredentialSources {
             store: store.url.clone(),
             operator: settings.operator.clone(),
         });
@@ -153,11 +153,11 @@ impl Rotation {
             served,
             drainers,
             store,
-            accepted,
+            accepted_store_url: accepted,
             sources,
             last_read: None,
             is_steady: false,
-            faults: BTreeMap::new(),
+            rejections: BTreeMap::new(),
         }
     }
 
@@ -165,14 +165,14 @@ impl Rotation {
     ///
     /// # Errors
     /// When they lack a secret or a database of a handler that serves. Nothing changes then.
-    pub(super) fn follow(&mut self, settings: &RunSettings) -> Result<bool, String> {
+    pub(super) fn update_sources(&mut self, settings: &RunnerSettings) -> Result<bool, String> {
         let mut next = Arc::unwrap_or_clone(self.served.registry.operator());
         // The limits of the start still apply.
         let operator = OperatorSettings {
             limits: next.limits.clone(),
             ..settings.operator.clone()
         };
-        if let Some(problem) = operator.exposed_urls().next() {
+        if let Some(problem) = operator.exposed_url_problems().next() {
             return Err(problem);
         }
 
@@ -180,7 +180,7 @@ impl Rotation {
             .retain(|name, _| operator.secrets.contains_key(name));
         next.databases
             .retain(|name, _| operator.databases.contains_key(name));
-        self.serve(next)?;
+        self.set_operator_settings(next)?;
 
         let url = &settings.store.url;
         let is_same_store = self.store.url.redis.has_place_of(url.expose());
@@ -189,20 +189,20 @@ impl Rotation {
         } else {
             self.sources.store.clone()
         };
-        self.sources = Arc::new(Sources { store, operator });
+        self.sources = Arc::new(CredentialSources { store, operator });
         Ok(is_same_store)
     }
 
-    pub(super) fn pause(&self) -> Duration {
-        if self.is_steady && self.faults.is_empty() {
-            LOOK_EVERY
+    pub(super) fn poll_interval(&self) -> Duration {
+        if self.is_steady && self.rejections.is_empty() {
+            POLL_INTERVAL
         } else {
-            LOOK_AGAIN_AFTER
+            FAST_POLL_INTERVAL
         }
     }
 
     /// Reads all sources. A file may be half written, so values apply only once two polls agree.
-    pub(super) async fn look(&mut self) {
+    pub(super) async fn poll_sources(&mut self) {
         let sources = Arc::clone(&self.sources);
         let current = self.served.registry.operator();
         let Ok(values) = tokio::task::spawn_blocking(move || sources.read(&current)).await else {
@@ -212,13 +212,16 @@ impl Rotation {
         self.is_steady = self.last_read.as_ref() == Some(&values);
         self.last_read = Some(values.clone());
         if self.is_steady {
-            let outcomes = self.take(values).await;
-            self.report(outcomes);
+            let outcomes = self.apply_values(values).await;
+            self.report_outcomes(outcomes);
         }
     }
 
     /// Puts the values that work into use, all at once. Returns the outcome for each changed setting.
-    async fn take(&mut self, values: Values) -> BTreeMap<String, Result<(), String>> {
+    async fn apply_values(
+        &mut self,
+        values: RereadCredentials,
+    ) -> BTreeMap<String, Result<(), String>> {
         let mut next = Arc::unwrap_or_clone(self.served.registry.operator());
         let mut outcomes = BTreeMap::new();
         for (name, secret) in values.secrets {
@@ -233,17 +236,18 @@ impl Rotation {
             outcomes.insert(format!("databases.{name}"), outcome);
         }
 
-        if let Err(reason) = self.serve(next) {
+        if let Err(reason) = self.set_operator_settings(next) {
             for outcome in outcomes.values_mut().filter(|outcome| outcome.is_ok()) {
                 *outcome = Err(reason.clone());
             }
         }
 
         // A Redis that restarts loses an unsaved password, and this runner's next start would fail.
-        let is_accepted = matches!(&values.store, Ok(url) if url.expose() == self.accepted);
+        let is_accepted =
+            matches!(&values.store, Ok(url) if url.expose() == self.accepted_store_url);
         if !is_accepted || self.store.url.redis.has_fallen_back() {
             let outcome = match values.store {
-                Ok(url) => self.try_store(url).await,
+                Ok(url) => self.rotate_store_login(url).await,
                 Err(reason) => Err(reason),
             };
             outcomes.insert("store".to_owned(), outcome);
@@ -254,12 +258,12 @@ impl Rotation {
     /// Puts a secret into `next`, unless the registry would reject the result.
     fn rotate_secret(
         &self,
-        next: &mut Operator,
+        next: &mut ResolvedOperatorSettings,
         name: &str,
         secret: SecretText,
     ) -> Result<(), String> {
         let with_secret = next.clone().with_secret(name, secret);
-        if let Some(reason) = self.served.registry.objection_to(&with_secret) {
+        if let Some(reason) = self.served.registry.conflict_with_operator(&with_secret) {
             return Err(reason);
         }
 
@@ -270,9 +274,9 @@ impl Rotation {
     /// Puts a database into `next`, unless it has a new URL that doesn't work.
     async fn rotate_database(
         &self,
-        next: &mut Operator,
+        next: &mut ResolvedOperatorSettings,
         name: &Name,
-        new: Arc<Settings>,
+        new: Arc<DatabaseSettings>,
     ) -> Result<(), String> {
         if let Some(old) = next.databases.get(name)
             && old.url != new.url
@@ -285,18 +289,22 @@ impl Rotation {
     }
 
     /// A changed URL must allow the access that the old one allows now.
-    async fn check_new_url(&self, new: &Arc<Settings>, old: &Arc<Settings>) -> Result<(), String> {
+    async fn check_new_url(
+        &self,
+        new: &Arc<DatabaseSettings>,
+        old: &Arc<DatabaseSettings>,
+    ) -> Result<(), String> {
         let mut in_use = self.served.databases_in_use().into_iter();
         let working = in_use.find(|(database, access)| {
-            *database.name() == new.name && database.trouble(*access).is_none()
+            *database.name() == new.name && database.outage(*access).is_none()
         });
-        let access = working.map_or(Access::Read, |(_, access)| access);
+        let access = working.map_or(DatabaseAccess::Read, |(_, access)| access);
 
         // No job gets this connection: in MySQL, it would lack the rights that are granted after a
         // failed try.
-        let separate_pools = Databases::default();
+        let separate_pools = DatabaseRegistry::default();
         let checked = separate_pools.get(new).check(access).await;
-        separate_pools.tidy();
+        separate_pools.close_unused();
         checked.map_err(|outage| outage.message)?;
 
         if new.outbox.is_some()
@@ -310,7 +318,7 @@ impl Rotation {
 
     /// Tests a login, and switches to it. The store's new connections fall back to earlier logins,
     /// so the test needs a separate client.
-    async fn try_store(&mut self, url: StoreUrl) -> Result<(), String> {
+    async fn rotate_store_login(&mut self, url: StoreUrl) -> Result<(), String> {
         if !self.store.url.redis.has_place_of(url.expose()) {
             return Err(
                 "expected only another user or password, got another store: that needs a restart"
@@ -322,27 +330,27 @@ impl Rotation {
             url: StoreUrl::new(url.expose())?,
             ..self.store.clone()
         };
-        let test_call = async { setup::open_again(&settings)?.lanes().await };
+        let test_call = async { setup::open_second_store(&settings)?.lanes().await };
         test_call.await.map_err(|error| error.to_string())?;
 
         self.store.url.redis.renew(url.expose());
-        self.accepted = url.expose().to_owned();
+        self.accepted_store_url = url.expose().to_owned();
         Ok(())
     }
 
-    fn serve(&mut self, next: Operator) -> Result<(), String> {
+    fn set_operator_settings(&mut self, next: ResolvedOperatorSettings) -> Result<(), String> {
         if next != *self.served.registry.operator() {
             self.served.registry.set_operator(next.clone())?;
             if let Some(drainers) = &mut self.drainers {
-                drainers.follow(&next.databases);
+                drainers.sync_with_settings(&next.databases);
             }
             self.served.retry_handlers();
         }
         Ok(())
     }
 
-    fn report(&mut self, outcomes: BTreeMap<String, Result<(), String>>) {
-        let before = std::mem::take(&mut self.faults);
+    fn report_outcomes(&mut self, outcomes: BTreeMap<String, Result<(), String>>) {
+        let before = std::mem::take(&mut self.rejections);
         for (setting, outcome) in outcomes {
             let Err(reason) = outcome else {
                 tracing::info!(setting, "new value in use");
@@ -355,11 +363,11 @@ impl Rotation {
                     "new value rejected: the old one stays in use"
                 );
             }
-            self.faults.insert(setting, reason);
+            self.rejections.insert(setting, reason);
         }
 
-        for setting in before.keys().chain(self.faults.keys()) {
-            Trouble::Secrets.set(setting, self.faults.get(setting));
+        for setting in before.keys().chain(self.rejections.keys()) {
+            RunnerProblemKind::Secrets.set(setting, self.rejections.get(setting));
         }
     }
 }

@@ -4,43 +4,45 @@
 use std::sync::Arc;
 
 use anyhow::Context;
-use hourhand_config::{RunSettings, setup};
+use hourhand_config::{RunnerSettings, setup};
 use hourhand_core::hex;
 use hourhand_fleet::events;
-use hourhand_handlers::manifest::Operator;
-use hourhand_handlers::{FOLLOW, Registry, RegistryConfig, Versions};
+use hourhand_handlers::manifest::ResolvedOperatorSettings;
+use hourhand_handlers::{
+    HandlerRegistry, HandlerRegistryConfig, HandlerVersionCache, PAIRING_TIMEOUT,
+};
 use hourhand_sandbox::{Sandbox, SandboxConfig};
 use hourhand_store::{ExamineStore, Retention, SessionId, Store, StoreError};
-use hourhand_telemetry::metrics::Metrics;
+use hourhand_telemetry::metrics::RunnerMetrics;
 use hourhand_telemetry::status::{ClaimHealth, RunnerStatus};
 use hourhand_util::loop_monitor::LoopMonitor;
 
-use super::systemd::ServiceManager;
+use super::systemd::SystemdNotifier;
 use crate::liveness::store_health::{RetryDelay, StoreHealth};
 use crate::upkeep::leases;
-use crate::upkeep::session_lock::GoneSessions;
+use crate::upkeep::session_lock::DeadLocalSessions;
 
 // The compiler process may use as much memory as all guests together, within these bounds.
 const COMPILE_BYTES_MIN: u64 = 1 << 30;
 const COMPILE_BYTES_MAX: u64 = 4 << 30;
 
-pub(crate) struct Started {
+pub(crate) struct RunnerStartupResult {
     pub(crate) sandbox: Arc<Sandbox>,
-    pub(crate) registry: Registry,
+    pub(crate) registry: HandlerRegistry,
     /// The store's identity.
     pub(crate) identity: String,
 }
 
 /// Creates the sandbox and the registry, waits for the store, and reclaims this host's lost jobs.
 pub(crate) async fn start(
-    settings: &RunSettings,
-    operator: Arc<Operator>,
+    settings: &RunnerSettings,
+    operator: Arc<ResolvedOperatorSettings>,
     store: &dyn Store,
-    manager: &ServiceManager,
+    manager: &SystemdNotifier,
     status: &RunnerStatus,
     loops: &LoopMonitor,
     warns_about_store: bool,
-) -> anyhow::Result<Started> {
+) -> anyhow::Result<RunnerStartupResult> {
     let for_sandbox = sandbox_config(settings, loops);
     let for_registry = registry_config(settings, operator, loops);
     let is_from_store = settings.deploy.is_from_store();
@@ -49,28 +51,28 @@ pub(crate) async fn start(
     let created = tokio::task::spawn_blocking(move || {
         let sandbox = Sandbox::new(for_sandbox)?;
         let registry = if is_from_store {
-            Registry::of_releases(for_registry, Arc::clone(&sandbox))
+            HandlerRegistry::for_releases(for_registry, Arc::clone(&sandbox))
         } else {
-            Registry::start(for_registry, Arc::clone(&sandbox))?
+            HandlerRegistry::start(for_registry, Arc::clone(&sandbox))?
         };
         anyhow::Ok((sandbox, registry))
     });
     let (sandbox, registry) = created.await.context("the start was interrupted")??;
 
-    let identity = first_contact(store, manager, &status.claims).await?;
+    let identity = wait_for_store(store, manager, &status.claims).await?;
     if warns_about_store {
-        log_warnings(store).await;
+        log_store_warnings(store).await;
     }
-    reclaim_own(store, settings, &identity, &status.metrics).await;
+    reclaim_local_sessions(store, settings, &identity, &status.metrics).await;
 
-    Ok(Started {
+    Ok(RunnerStartupResult {
         sandbox,
         registry,
         identity,
     })
 }
 
-fn sandbox_config(settings: &RunSettings, loops: &LoopMonitor) -> SandboxConfig {
+fn sandbox_config(settings: &RunnerSettings, loops: &LoopMonitor) -> SandboxConfig {
     SandboxConfig {
         concurrency: settings.concurrency,
         memory_bytes_max: setup::memory_bytes_max(&settings.operator),
@@ -79,7 +81,7 @@ fn sandbox_config(settings: &RunSettings, loops: &LoopMonitor) -> SandboxConfig 
         compile_memory_bytes_max: settings
             .memory_bytes_total
             .clamp(COMPILE_BYTES_MIN, COMPILE_BYTES_MAX),
-        io: Some(tokio::runtime::Handle::current()),
+        io_runtime: Some(tokio::runtime::Handle::current()),
         resolver: None,
         proxy: settings.proxy.clone(),
         loops: loops.clone(),
@@ -88,30 +90,30 @@ fn sandbox_config(settings: &RunSettings, loops: &LoopMonitor) -> SandboxConfig 
 }
 
 fn registry_config(
-    settings: &RunSettings,
-    operator: Arc<Operator>,
+    settings: &RunnerSettings,
+    operator: Arc<ResolvedOperatorSettings>,
     loops: &LoopMonitor,
-) -> RegistryConfig {
-    RegistryConfig {
-        scan_every: settings.handlers_scan,
-        events: settings.handlers_events,
+) -> HandlerRegistryConfig {
+    HandlerRegistryConfig {
+        scan_interval: settings.handlers_scan,
+        uses_events: settings.handlers_events,
         // `run --until-idle` and `dev` are to run the newest code.
-        stands_in: !settings.until_idle && settings.handlers_follow.is_none(),
-        follow: settings.handlers_follow.unwrap_or(FOLLOW),
+        serves_last_while_compiling: !settings.until_idle && settings.handlers_follow.is_none(),
+        pairing_timeout: settings.handlers_follow.unwrap_or(PAIRING_TIMEOUT),
         versions: settings
             .cache_dir
             .as_deref()
-            .map(|dir| Versions::of_folder(dir, &settings.handlers)),
+            .map(|dir| HandlerVersionCache::for_directory(dir, &settings.handlers)),
         operator,
         loops: loops.clone(),
-        ..RegistryConfig::new(settings.handlers.clone())
+        ..HandlerRegistryConfig::new(settings.handlers.clone())
     }
 }
 
 /// Waits until the store answers, and returns its identity.
-async fn first_contact(
+async fn wait_for_store(
     store: &dyn Store,
-    manager: &ServiceManager,
+    manager: &SystemdNotifier,
     claims: &ClaimHealth,
 ) -> anyhow::Result<String> {
     let health = StoreHealth::default();
@@ -120,15 +122,15 @@ async fn first_contact(
     loop {
         match store.identity().await {
             Ok(identity) => {
-                health.succeeded("identity");
+                health.record_success("identity");
                 health.log_pending();
-                manager.status("loading the handlers");
+                manager.notify_status("loading the handlers");
                 return Ok(identity);
             }
             Err(error) if error.is_passing() => {
-                health.failed("identity", &error);
-                claims.failed(&error);
-                manager.status("waiting for the store");
+                health.record_failure("identity", &error);
+                claims.record_failure(&error);
+                manager.notify_status("waiting for the store");
             }
             Err(error) => return Err(error.into()),
         }
@@ -137,7 +139,7 @@ async fn first_contact(
 }
 
 /// Logs warnings about the store's configuration. The runner starts in any case.
-async fn log_warnings(store: &dyn ExamineStore) {
+async fn log_store_warnings(store: &dyn ExamineStore) {
     match store.warnings().await {
         Ok(warnings) => {
             for warning in warnings {
@@ -150,8 +152,13 @@ async fn log_warnings(store: &dyn ExamineStore) {
 
 /// Reclaims at once the jobs of earlier runners on this host: their locks are free, so they are gone. If that fails, the jobs
 /// are reclaimed when their leases expire.
-async fn reclaim_own(store: &dyn Store, settings: &RunSettings, identity: &str, metrics: &Metrics) {
-    let gone = match GoneSessions::find(&settings.state_dir, identity) {
+async fn reclaim_local_sessions(
+    store: &dyn Store,
+    settings: &RunnerSettings,
+    identity: &str,
+    metrics: &RunnerMetrics,
+) {
+    let gone = match DeadLocalSessions::find(&settings.state_dir, identity) {
         Ok(gone) => gone,
         Err(error) => {
             tracing::warn!(
@@ -162,37 +169,38 @@ async fn reclaim_own(store: &dyn Store, settings: &RunSettings, identity: &str, 
         }
     };
 
-    match reclaim_all(store, &gone.sessions(), settings.retention.dead, metrics).await {
-        Ok(()) => gone.forget(),
+    match reclaim_sessions(store, &gone.sessions(), settings.retention.dead, metrics).await {
+        Ok(()) => gone.remove_files(),
         Err(error) => {
             tracing::warn!(%error, "earlier sessions of this host are left to their lease")
         }
     }
 }
 
-async fn reclaim_all(
+async fn reclaim_sessions(
     store: &dyn Store,
     sessions: &[SessionId],
     retention: Retention,
-    metrics: &Metrics,
+    metrics: &RunnerMetrics,
 ) -> Result<(), StoreError> {
     if sessions.is_empty() {
         return Ok(());
     }
 
-    let leases = leases::all(store).await?;
+    let leases = leases::list_all(store).await?;
     for session in sessions {
         let event =
-            leases::reclaim(store, session, None, &leases, retention, "restart", metrics).await?;
+            leases::reclaim_session(store, session, None, &leases, retention, "restart", metrics)
+                .await?;
         if let Some(event) = event {
-            events::note(store, event).await;
+            events::record_or_warn(store, event).await;
         }
     }
     Ok(())
 }
 
 /// A new, random session id.
-pub(crate) fn new_session() -> anyhow::Result<SessionId> {
+pub(crate) fn new_session_id() -> anyhow::Result<SessionId> {
     let mut bytes = [0u8; 12];
     getrandom::fill(&mut bytes)
         .map_err(|error| anyhow::anyhow!("no randomness from the system: {error}"))?;

@@ -5,62 +5,66 @@ use std::time::Duration;
 
 use anyhow::Context;
 use hourhand_core::clock::monotonic;
-use hourhand_sandbox::Stop;
+use hourhand_sandbox::AttemptStopReason;
 use hourhand_store::StoreError;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::task::JoinHandle;
 
-use crate::RunnerEnd;
-use crate::liveness::heartbeat::Heartbeat;
-use crate::liveness::store_link::StoreLink;
-use crate::run::executor::Executor;
+use crate::RunnerExit;
+use crate::liveness::heartbeat::HeartbeatSender;
+use crate::liveness::store_link::StoreHandle;
+use crate::run::executor::JobExecutor;
 use crate::shared::run_counts::fold_runs;
-use crate::shared::shutdown::Shutdown;
+use crate::shared::shutdown::ShutdownSignal;
 use crate::upkeep::leases;
-use crate::upkeep::session_lock::SessionLock;
+use crate::upkeep::session_lock::SessionFileLock;
 
 /// How often the runner checks whether jobs are still in flight.
-const LOOK_EVERY: Duration = Duration::from_millis(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// Extra time after the grace period for stopped guests to end and for their outcomes to be written.
-const AFTER_GRACE: Duration = Duration::from_secs(2);
+const SETTLE_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long the last report of counts may take, and the last checkpoint.
-const LAST_REPORT_MAX: Duration = Duration::from_millis(500);
+const LAST_REPORT_TIMEOUT: Duration = Duration::from_millis(500);
 /// How often a runner that stops folds the counts, at most.
 const LAST_FOLDS_MAX: usize = 3;
 /// How long a second signal leaves for releasing jobs.
-const AFTER_SECOND_SIGNAL: Duration = Duration::from_millis(500);
+const FORCED_STOP_TIMEOUT: Duration = Duration::from_millis(500);
 /// Signals this soon after the begin of a stop are the same request: `timeout` signals its child, and then the whole group.
-const SAME_SIGNAL_WITHIN: Duration = Duration::from_secs(1);
+const DUPLICATE_SIGNAL_WINDOW: Duration = Duration::from_secs(1);
 
-pub(crate) struct Stopping {
-    pub(crate) link: Arc<StoreLink>,
-    pub(crate) heartbeat: Arc<Heartbeat>,
-    pub(crate) lock: Arc<SessionLock>,
-    pub(crate) executor: Arc<Executor>,
-    pub(crate) shutdown: Arc<Shutdown>,
+pub(crate) struct GracefulShutdown {
+    pub(crate) link: Arc<StoreHandle>,
+    pub(crate) heartbeat: Arc<HeartbeatSender>,
+    pub(crate) lock: Arc<SessionFileLock>,
+    pub(crate) executor: Arc<JobExecutor>,
+    pub(crate) shutdown: Arc<ShutdownSignal>,
     /// How long running jobs may go on.
     pub(crate) grace: Duration,
 }
 
-impl Stopping {
+impl GracefulShutdown {
     /// Ends the runner once `outcome_writer` has written every outcome, or the time is up. A second
     /// signal cuts the wait short.
     pub(crate) async fn stop(
         self,
         outcome_writer: JoinHandle<()>,
-        signals: &mut StopSignals,
-    ) -> RunnerEnd {
-        let exit = self.finish(outcome_writer, signals).await;
+        signals: &mut StopSignalListener,
+    ) -> RunnerExit {
+        let exit = self.drain_and_end_session(outcome_writer, signals).await;
         self.executor.dead_letters.log_last();
 
         match exit {
-            RunnerEnd::Clean => self.lock.remove(),
-            RunnerEnd::Unsettled => self.lock.leave(),
+            RunnerExit::Clean => self.lock.remove(),
+            RunnerExit::Unsettled => self.lock.leave_for_recovery(),
         }
         exit
     }
 
-    async fn finish(&self, outcome_writer: JoinHandle<()>, signals: &mut StopSignals) -> RunnerEnd {
+    async fn drain_and_end_session(
+        &self,
+        outcome_writer: JoinHandle<()>,
+        signals: &mut StopSignalListener,
+    ) -> RunnerExit {
         self.shutdown.begin();
         self.executor.release_prefetched(|_| true);
         let running = self.executor.in_flight.counts().running;
@@ -71,32 +75,32 @@ impl Stopping {
         );
 
         let timeout = tokio::select! {
-            () = self.finish_jobs(&outcome_writer) => AFTER_GRACE,
-            () = signals.second() => {
+            () = self.finish_jobs(&outcome_writer) => SETTLE_TIMEOUT,
+            () = signals.wait_for_second() => {
                 tracing::warn!("second stop signal: ending now");
                 self.release_running();
-                let _ = tokio::time::timeout(AFTER_SECOND_SIGNAL, self.emptied()).await;
-                AFTER_SECOND_SIGNAL
+                let _ = tokio::time::timeout(FORCED_STOP_TIMEOUT, self.wait_until_drained()).await;
+                FORCED_STOP_TIMEOUT
             }
         };
 
-        let is_drained = self.is_done();
+        let is_drained = self.is_drained();
         self.shutdown.finish();
         self.executor.close();
         if !is_drained {
             let left = self.executor.in_flight.counts();
             tracing::warn!(
                 running = left.running,
-                unsettled = left.ending,
+                unsettled = left.unsettled,
                 "jobs are left to recovery"
             );
-            return RunnerEnd::Unsettled;
+            return RunnerExit::Unsettled;
         }
 
         if !outcome_writer.is_finished() {
             let _ = tokio::time::timeout(timeout, outcome_writer).await;
         }
-        self.leave_store(timeout).await
+        self.end_session(timeout).await
     }
 
     /// Waits for the running jobs, and releases those that outlast the grace.
@@ -106,7 +110,7 @@ impl Stopping {
 
         loop {
             self.executor.release_prefetched(|_| true);
-            if self.is_done() || outcome_writer.is_finished() {
+            if self.is_drained() || outcome_writer.is_finished() {
                 return;
             }
 
@@ -115,32 +119,32 @@ impl Stopping {
                 has_released = true;
                 self.release_running();
             }
-            if waited >= self.grace + AFTER_GRACE {
+            if waited >= self.grace + SETTLE_TIMEOUT {
                 return;
             }
-            tokio::time::sleep(LOOK_EVERY).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 
     /// Asks every guest to end now. The attempt doesn't count.
     fn release_running(&self) {
-        self.executor.in_flight.stop_all(Stop::Release);
+        self.executor.in_flight.stop_all(AttemptStopReason::Release);
     }
 
     /// Whether no job is in flight and no claim is in progress.
-    fn is_done(&self) -> bool {
+    fn is_drained(&self) -> bool {
         !self.executor.session.is_claiming() && self.executor.in_flight.is_empty()
     }
 
-    async fn emptied(&self) {
-        while !self.is_done() {
+    async fn wait_until_drained(&self) {
+        while !self.is_drained() {
             self.executor.release_prefetched(|_| true);
-            tokio::time::sleep(LOOK_EVERY).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 
     /// Releases the leases of lost claims, reports the last counts, and ends the session.
-    async fn leave_store(&self, timeout: Duration) -> RunnerEnd {
+    async fn end_session(&self, timeout: Duration) -> RunnerExit {
         let session = &self.executor.session;
         if session.has_unaudited_claims() {
             let released = tokio::time::timeout(timeout, self.release_leases()).await;
@@ -148,21 +152,22 @@ impl Stopping {
                 tracing::warn!(
                     "cannot find out whether the store holds leases of this runner: their jobs are left to recovery"
                 );
-                return RunnerEnd::Unsettled;
+                return RunnerExit::Unsettled;
             }
         }
 
         if !self.link.health.is_failing() {
-            let report = self.link.runs.report(&*self.link.store, &session.id);
-            let _ = tokio::time::timeout(LAST_REPORT_MAX, report).await;
-            let _ = tokio::time::timeout(LAST_REPORT_MAX, self.heartbeat.save_checkpoint()).await;
+            let report = self.link.run_counts.report(&*self.link.store, &session.id);
+            let _ = tokio::time::timeout(LAST_REPORT_TIMEOUT, report).await;
+            let _ =
+                tokio::time::timeout(LAST_REPORT_TIMEOUT, self.heartbeat.save_checkpoint()).await;
         }
 
         let ended = tokio::time::timeout(timeout, self.link.store.end_session(&session.id)).await;
         let error = match ended {
             Ok(Ok(())) => {
                 let _ = tokio::time::timeout(timeout, self.fold_last_runs()).await;
-                return RunnerEnd::Clean;
+                return RunnerExit::Clean;
             }
             Ok(Err(error)) => error.to_string(),
             Err(_) => "no answer".to_owned(),
@@ -171,7 +176,7 @@ impl Stopping {
             error,
             "cannot end the session: it stays listed until its lease is over"
         );
-        RunnerEnd::Clean
+        RunnerExit::Clean
     }
 
     /// Folds the per-minute run counts now, because they may expire before the next runner starts.
@@ -187,22 +192,22 @@ impl Stopping {
 
     /// Releases every lease of this session, which has no jobs in flight any more.
     async fn release_leases(&self) -> Result<(), StoreError> {
-        let leases = leases::all(&*self.link.store).await?;
+        let leases = leases::list_all(&*self.link.store).await?;
         let own = leases
             .iter()
             .filter(|listed| listed.lease.session == self.executor.session.id);
-        leases::release(&*self.link.store, &self.executor.policy, own, || {}).await
+        leases::release_orphaned(&*self.link.store, &self.executor.retention, own, || {}).await
     }
 }
 
 /// SIGTERM and SIGINT.
-pub(crate) struct StopSignals {
+pub(crate) struct StopSignalListener {
     terminate: Signal,
     interrupt: Signal,
     received: bool,
 }
 
-impl StopSignals {
+impl StopSignalListener {
     pub(crate) fn new() -> anyhow::Result<Self> {
         let listen = |kind| signal(kind).context("cannot listen to signals");
         Ok(Self {
@@ -213,25 +218,26 @@ impl StopSignals {
     }
 
     /// Resolves at the first stop signal, or at once if one has already arrived.
-    pub(crate) async fn first(&mut self) {
+    pub(crate) async fn wait_for_first(&mut self) {
         if !self.received {
-            self.next().await;
+            self.wait_for_next().await;
             self.received = true;
         }
     }
 
     /// Resolves at a signal that comes too late to be a duplicate of the first one.
-    async fn second(&mut self) {
+    async fn wait_for_second(&mut self) {
         let ignore_duplicates = async {
             loop {
-                self.next().await;
+                self.wait_for_next().await;
             }
         };
-        let _: Result<(), _> = tokio::time::timeout(SAME_SIGNAL_WITHIN, ignore_duplicates).await;
-        self.next().await;
+        let _: Result<(), _> =
+            tokio::time::timeout(DUPLICATE_SIGNAL_WINDOW, ignore_duplicates).await;
+        self.wait_for_next().await;
     }
 
-    async fn next(&mut self) {
+    async fn wait_for_next(&mut self) {
         tokio::select! {
             _ = self.terminate.recv() => {}
             _ = self.interrupt.recv() => {}

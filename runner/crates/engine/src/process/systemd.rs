@@ -9,26 +9,26 @@ use std::thread;
 use std::time::Duration;
 
 use hourhand_core::clock::monotonic;
-use hourhand_util::loop_monitor::{LoopMonitor, Watch};
+use hourhand_util::loop_monitor::{LoopMonitor, LoopStallDetector};
 use sd_notify::NotifyState;
 
-use crate::liveness::store_link::StoreLink;
-use crate::shared::in_flight::InFlight;
-use crate::shared::served::Served;
-use crate::shared::shutdown::Shutdown;
+use crate::liveness::store_link::StoreHandle;
+use crate::shared::in_flight::InFlightJobs;
+use crate::shared::served::ServedHandlers;
+use crate::shared::shutdown::ShutdownSignal;
 
 /// Longest interval between checks of the runner.
-const LOOK_EVERY: Duration = Duration::from_secs(5);
+const CHECK_INTERVAL_MAX: Duration = Duration::from_secs(5);
 /// How many notifications may wait; more are dropped.
 const WAITING_MAX: usize = 16;
 /// How long the end of the process waits for the last notification.
-const FLUSH_WITHIN: Duration = Duration::from_secs(1);
+const FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
 
-enum Notification {
+enum SystemdNotification {
     Status(String),
     Ready(String),
     Stopping(String),
-    Alive,
+    Watchdog,
     /// Answers once everything before it is sent.
     Flush(SyncSender<()>),
 }
@@ -41,26 +41,26 @@ pub(crate) enum RunnerReadiness {
 }
 
 /// The connection to the service manager, if there is one.
-pub(crate) struct ServiceManager {
-    notifications: Option<SyncSender<Notification>>,
+pub(crate) struct SystemdNotifier {
+    notifications: Option<SyncSender<SystemdNotification>>,
     watchdog: Option<Duration>,
 }
 
 /// The parts of a runner that the status line and the watchdog are based on.
-pub(crate) struct Reported {
-    pub(crate) link: Arc<StoreLink>,
-    pub(crate) in_flight: Arc<InFlight>,
-    pub(crate) served: Arc<Served>,
-    pub(crate) shutdown: Arc<Shutdown>,
+pub(crate) struct SystemdStatusSources {
+    pub(crate) link: Arc<StoreHandle>,
+    pub(crate) in_flight: Arc<InFlightJobs>,
+    pub(crate) served: Arc<ServedHandlers>,
+    pub(crate) shutdown: Arc<ShutdownSignal>,
     pub(crate) loops: LoopMonitor,
 }
 
-impl ServiceManager {
+impl SystemdNotifier {
     /// Finds the manager by the variables that it sets.
     ///
     /// # Errors
     /// When its thread cannot be made.
-    pub(crate) fn find() -> std::io::Result<Self> {
+    pub(crate) fn from_env() -> std::io::Result<Self> {
         if std::env::var_os("NOTIFY_SOCKET").is_none() {
             return Ok(Self {
                 notifications: None,
@@ -81,31 +81,31 @@ impl ServiceManager {
     }
 
     /// Sets the line that `systemctl status` shows.
-    pub(crate) fn status(&self, line: impl Into<String>) {
-        self.notify(Notification::Status(line.into()));
+    pub(crate) fn notify_status(&self, line: impl Into<String>) {
+        self.notify(SystemdNotification::Status(line.into()));
     }
 
     /// Reports that the runner is ready.
-    pub(crate) fn ready(&self, runner: &Reported) {
-        self.notify(Notification::Ready(runner.status()));
+    pub(crate) fn notify_ready(&self, runner: &SystemdStatusSources) {
+        self.notify(SystemdNotification::Ready(runner.status_line()));
     }
 
     /// Reports that a graceful shutdown has begun.
-    pub(crate) fn stopping(&self, running: usize) {
+    pub(crate) fn notify_stopping(&self, running: usize) {
         let line = format!("stopping; running: {running}");
-        self.notify(Notification::Stopping(line));
+        self.notify(SystemdNotification::Stopping(line));
     }
 
     /// Waits, for a moment at most, until everything is sent: the process is about to end.
     pub(crate) fn flush(&self) {
         let (done, flushed) = sync_channel(1);
-        if self.notify(Notification::Flush(done)) {
-            let _ = flushed.recv_timeout(FLUSH_WITHIN);
+        if self.notify(SystemdNotification::Flush(done)) {
+            let _ = flushed.recv_timeout(FLUSH_TIMEOUT);
         }
     }
 
     /// False when it will not be sent: there is no manager, or it does not read.
-    fn notify(&self, notification: Notification) -> bool {
+    fn notify(&self, notification: SystemdNotification) -> bool {
         self.notifications
             .as_ref()
             .is_some_and(|sender| sender.try_send(notification).is_ok())
@@ -113,39 +113,43 @@ impl ServiceManager {
 
     /// Logs stalled loops. While the runner is serving, also updates the status and pings the
     /// watchdog, but pings only if every loop has made progress since the last ping. Never returns.
-    pub(crate) async fn watch(&self, runner: &Reported, readiness: RunnerReadiness) {
+    pub(crate) async fn run_watchdog(
+        &self,
+        runner: &SystemdStatusSources,
+        readiness: RunnerReadiness,
+    ) {
         let interval = match self.watchdog {
             // Four checks per watchdog period: a busy machine may delay some of them.
-            Some(period) => (period / 4).min(LOOK_EVERY),
-            None => LOOK_EVERY,
+            Some(period) => (period / 4).min(CHECK_INTERVAL_MAX),
+            None => CHECK_INTERVAL_MAX,
         };
-        let mut stall_detector = Watch::default();
+        let mut stall_detector = LoopStallDetector::default();
         let mut last_status = String::new();
 
         loop {
             tokio::time::sleep(interval).await;
-            let progress = runner.loops.signs();
+            let progress = runner.loops.progress();
             stall_detector.log_stalled(&progress, monotonic());
-            let may_ping = self.watchdog.is_some() && stall_detector.all_went_on(&progress);
+            let may_ping = self.watchdog.is_some() && stall_detector.all_made_progress(&progress);
             if readiness == RunnerReadiness::Loading {
                 continue;
             }
 
             if may_ping {
-                self.notify(Notification::Alive);
+                self.notify(SystemdNotification::Watchdog);
             }
 
-            let status = runner.status();
-            let needs_update = !runner.shutdown.is_begun() && status != last_status;
-            if needs_update && self.notify(Notification::Status(status.clone())) {
+            let status = runner.status_line();
+            let needs_update = !runner.shutdown.has_begun() && status != last_status;
+            if needs_update && self.notify(SystemdNotification::Status(status.clone())) {
                 last_status = status;
             }
         }
     }
 }
 
-impl Reported {
-    fn status(&self) -> String {
+impl SystemdStatusSources {
+    fn status_line(&self) -> String {
         if self.link.health.is_failing() {
             return "store unavailable, retrying".to_owned();
         }
@@ -160,19 +164,19 @@ impl Reported {
 }
 
 /// The body of the thread: sends notifications until the runner is dropped.
-fn send_all(to_send: &Receiver<Notification>) {
+fn send_all(to_send: &Receiver<SystemdNotification>) {
     let mut has_warned = false;
     while let Ok(notification) = to_send.recv() {
         let sent = match &notification {
-            Notification::Status(line) => sd_notify::notify(&[NotifyState::Status(line)]),
-            Notification::Ready(line) => {
+            SystemdNotification::Status(line) => sd_notify::notify(&[NotifyState::Status(line)]),
+            SystemdNotification::Ready(line) => {
                 sd_notify::notify(&[NotifyState::Ready, NotifyState::Status(line)])
             }
-            Notification::Stopping(line) => {
+            SystemdNotification::Stopping(line) => {
                 sd_notify::notify(&[NotifyState::Stopping, NotifyState::Status(line)])
             }
-            Notification::Alive => sd_notify::notify(&[NotifyState::Watchdog]),
-            Notification::Flush(done) => {
+            SystemdNotification::Watchdog => sd_notify::notify(&[NotifyState::Watchdog]),
+            SystemdNotification::Flush(done) => {
                 let _ = done.send(());
                 Ok(())
             }

@@ -10,11 +10,13 @@ use std::sync::Once;
 use std::time::Duration;
 
 use bytes::Bytes;
-use hourhand_config::RunSettings;
-use hourhand_core::troubles::Trouble;
-use hourhand_handlers::release::{File, FileHash, Release, Releases, Set, Sets};
+use hourhand_config::RunnerSettings;
+use hourhand_core::troubles::RunnerProblemKind;
+use hourhand_handlers::release::{
+    FileHash, FileHashAndSize, HandlerSetIndex, HandlerSetsById, Release, ReleaseHistory,
+};
 use hourhand_handlers::sha256_of;
-use hourhand_util::own_dir;
+use hourhand_util::private_dir;
 use parking_lot::Mutex;
 
 const LIST_FILE: &str = "releases.json";
@@ -24,16 +26,16 @@ const OTHER_CACHES_BYTES_MAX: u64 = 1 << 30;
 /// A temporary file of this age has no writer any more.
 const ABANDONED_AFTER: Duration = Duration::from_secs(3_600);
 
-pub(super) struct OwnCopy {
+pub(super) struct LocalReleaseCache {
     dir: Option<PathBuf>,
     bytes_max: u64,
     in_memory: Mutex<BTreeMap<FileHash, Bytes>>,
     warned: Once,
 }
 
-impl OwnCopy {
+impl LocalReleaseCache {
     /// The key is made of settings, because a store that loses its data also loses its identity. Does no IO.
-    pub(super) fn new(settings: &RunSettings) -> Self {
+    pub(super) fn new(settings: &RunnerSettings) -> Self {
         let absolute = |path: &Path| {
             std::path::absolute(path)
                 .unwrap_or_default()
@@ -53,20 +55,20 @@ impl OwnCopy {
 
         Self {
             dir: settings.cache_dir.as_ref().map(dir_in),
-            bytes_max: settings.deploy.bytes,
+            bytes_max: settings.deploy.bytes_max,
             in_memory: Mutex::default(),
             warned: Once::new(),
         }
     }
 
-    pub(super) fn list(&self) -> Releases {
+    pub(super) fn read_list(&self) -> ReleaseHistory {
         self.read(LIST_FILE)
             .and_then(|bytes| serde_json::from_slice(&bytes).ok())
             .unwrap_or_default()
     }
 
-    pub(super) fn keep_list(&self, list: &[Release]) {
-        let releases = Releases {
+    pub(super) fn save_list(&self, list: &[Release]) {
+        let releases = ReleaseHistory {
             list: list.to_vec(),
             pending: None,
         };
@@ -76,20 +78,20 @@ impl OwnCopy {
     }
 
     /// A file, which may be damaged.
-    pub(super) fn unchecked(&self, hash: &FileHash) -> Option<Bytes> {
+    pub(super) fn read_unverified(&self, hash: &FileHash) -> Option<Bytes> {
         let in_memory = self.in_memory.lock().get(hash).cloned();
         in_memory.or_else(|| self.read(hash.as_str()))
     }
 
     /// A file, if its contents match its hash.
-    pub(super) fn file(&self, hash: &FileHash) -> Option<Bytes> {
-        self.unchecked(hash)
-            .filter(|bytes| FileHash::of(bytes) == *hash)
+    pub(super) fn read_verified(&self, hash: &FileHash) -> Option<Bytes> {
+        self.read_unverified(hash)
+            .filter(|bytes| FileHash::from_contents(bytes) == *hash)
     }
 
-    pub(super) fn keep(&self, files: BTreeMap<FileHash, Bytes>) {
+    pub(super) fn save_files(&self, files: BTreeMap<FileHash, Bytes>) {
         for (hash, bytes) in files {
-            let is_cached = self.unchecked(&hash).as_ref() == Some(&bytes);
+            let is_cached = self.read_unverified(&hash).as_ref() == Some(&bytes);
             if is_cached {
                 continue;
             }
@@ -102,15 +104,23 @@ impl OwnCopy {
     }
 
     /// The files of a release, as far as its indexes are here.
-    pub(super) fn files_of(&self, release: &Release) -> impl Iterator<Item = File> + use<> {
-        let read_set = |id: &FileHash| Some((id.clone(), Set::parse(&self.file(id)?).ok()?));
-        let sets: Sets = release.sets().into_iter().filter_map(read_set).collect();
+    pub(super) fn files_of(
+        &self,
+        release: &Release,
+    ) -> impl Iterator<Item = FileHashAndSize> + use<> {
+        let read_set = |id: &FileHash| {
+            Some((
+                id.clone(),
+                HandlerSetIndex::parse(&self.read_verified(id)?).ok()?,
+            ))
+        };
+        let sets: HandlerSetsById = release.sets().into_iter().filter_map(read_set).collect();
         release.files(&sets).into_values().map(|(_, file)| file)
     }
 
     /// Removes all files but those of the releases `in_use`. On disk, those of the newest releases of `list` stay too, as far
     /// as `deploy_bytes` has room.
-    pub(super) fn trim(&self, in_use: &[Release], list: &[Release]) {
+    pub(super) fn remove_unused_files(&self, in_use: &[Release], list: &[Release]) {
         let sizes = |release| {
             self.files_of(release)
                 .map(|file| (file.hash.to_string(), file.bytes))
@@ -128,8 +138,10 @@ impl OwnCopy {
             }
         }
 
-        let Some(dir) = self.trusted() else { return };
-        for entry in entries(&dir) {
+        let Some(dir) = self.checked_dir() else {
+            return;
+        };
+        for entry in dir_entries(&dir) {
             let name = entry.file_name().to_string_lossy().into_owned();
             let age = || entry.metadata().ok()?.modified().ok()?.elapsed().ok();
             let is_being_written =
@@ -141,14 +153,14 @@ impl OwnCopy {
     }
 
     /// Removes the oldest copies for other stores, until the rest are within the limits.
-    pub(super) fn trim_others(&self) {
+    pub(super) fn trim_other_caches(&self) {
         let Some(own) = &self.dir else { return };
-        let Some(root) = own.parent().and_then(|root| own_dir::check(root).ok()) else {
+        let Some(root) = own.parent().and_then(|root| private_dir::check(root).ok()) else {
             return;
         };
 
         let is_other = |entry: &fs::DirEntry| Some(&*entry.file_name()) != own.file_name();
-        let mut others = Vec::from_iter(entries(&root).filter(is_other));
+        let mut others = Vec::from_iter(dir_entries(&root).filter(is_other));
         others.sort_by_cached_key(|other| {
             let modified = other.metadata().and_then(|metadata| metadata.modified());
             Reverse(modified.ok())
@@ -163,20 +175,23 @@ impl OwnCopy {
         }
     }
 
-    fn trusted(&self) -> Option<PathBuf> {
-        own_dir::check(self.dir.as_ref()?).ok()
+    fn checked_dir(&self) -> Option<PathBuf> {
+        private_dir::check(self.dir.as_ref()?).ok()
     }
 
     fn read(&self, name: &str) -> Option<Bytes> {
-        fs::read(self.trusted()?.join(name)).ok().map(Bytes::from)
+        fs::read(self.checked_dir()?.join(name))
+            .ok()
+            .map(Bytes::from)
     }
 
     /// Returns whether the file is now on disk. Only the first failure is logged.
     fn write(&self, name: &str, bytes: &[u8]) -> bool {
         let Some(dir) = &self.dir else { return false };
-        let written = own_dir::make(dir)
-            .and_then(|dir| own_dir::write_whole(&dir.join(name), bytes, fs::File::sync_all));
-        Trouble::CacheDir.set("releases", written.as_ref().err());
+        let written = private_dir::create(dir).and_then(|dir| {
+            private_dir::write_atomically(&dir.join(name), bytes, fs::File::sync_all)
+        });
+        RunnerProblemKind::CacheDir.set("releases", written.as_ref().err());
 
         if let Err(error) = &written {
             self.warned.call_once(|| {
@@ -191,11 +206,11 @@ impl OwnCopy {
 }
 
 fn dir_bytes(dir: &Path) -> u64 {
-    let files = entries(dir).filter_map(|entry| entry.metadata().ok());
+    let files = dir_entries(dir).filter_map(|entry| entry.metadata().ok());
     files.map(|metadata| metadata.len()).sum()
 }
 
 /// Ignores all errors.
-fn entries(dir: &Path) -> impl Iterator<Item = fs::DirEntry> + use<> {
+fn dir_entries(dir: &Path) -> impl Iterator<Item = fs::DirEntry> + use<> {
     fs::read_dir(dir).into_iter().flatten().flatten()
 }

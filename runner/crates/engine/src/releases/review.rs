@@ -5,31 +5,31 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use hourhand_core::outcome::capped;
-use hourhand_handlers::release::Prepared;
-use hourhand_sandbox::Script;
-use hourhand_sql::{Access, Error, Preparer, Settings};
+use hourhand_handlers::release::PreparedRelease;
+use hourhand_sandbox::SqlScript;
+use hourhand_sql::{DatabaseAccess, DatabaseSettings, SqlDriverError, StatementChecker};
 
-use crate::shared::served::Served;
+use crate::shared::served::ServedHandlers;
 use crate::shared::served::report::NOTE_BYTES_MAX;
 
 /// How long a database has for all statements of a release.
-const TIME_MAX: Duration = Duration::from_secs(30);
+const CHECK_TIMEOUT: Duration = Duration::from_secs(30);
 /// Most warnings in a heartbeat.
 const WARNINGS_MAX: usize = 20;
 
 /// A `.sql` handler.
-struct File<'a> {
-    script: &'a Script,
-    access: Access,
+struct SqlHandlerFile<'a> {
+    script: &'a SqlScript,
+    access: DatabaseAccess,
     /// Whether this runner would run its jobs.
     is_wanted: bool,
 }
 
 /// The `.sql` handlers of one database, by the names of their files.
-type Files<'a> = BTreeMap<String, File<'a>>;
+type SqlHandlerFilesByName<'a> = BTreeMap<String, SqlHandlerFile<'a>>;
 
 #[derive(Default)]
-struct Findings {
+struct SqlCheckFindings {
     errors: Vec<String>,
     warnings: Vec<String>,
 }
@@ -39,11 +39,14 @@ struct Findings {
 ///
 /// # Errors
 /// The statements that can never run, also those of other kinds.
-pub(super) async fn review(prepared: &Prepared, served: &Served) -> Result<Vec<String>, String> {
+pub(super) async fn review_deploy(
+    prepared: &PreparedRelease,
+    served: &ServedHandlers,
+) -> Result<Vec<String>, String> {
     let mut databases = BTreeMap::new();
     let mut warnings = BTreeSet::new();
-    for (handler, notes) in &prepared.new {
-        let is_wanted = served.wants(&handler.kind);
+    for (handler, notes) in &prepared.new_handlers {
+        let is_wanted = served.allows_kind(&handler.kind);
         if is_wanted {
             warnings.extend(notes.iter().cloned());
         }
@@ -53,9 +56,9 @@ pub(super) async fn review(prepared: &Prepared, served: &Served) -> Result<Vec<S
         {
             let (_, files) = databases
                 .entry(&grant.name)
-                .or_insert((settings, Files::new()));
+                .or_insert((settings, SqlHandlerFilesByName::new()));
             let file_name = handler.module.format().file_name(&handler.name);
-            let file = files.entry(file_name).or_insert(File {
+            let file = files.entry(file_name).or_insert(SqlHandlerFile {
                 script,
                 access: grant.access,
                 is_wanted,
@@ -66,7 +69,7 @@ pub(super) async fn review(prepared: &Prepared, served: &Served) -> Result<Vec<S
 
     let checks = databases
         .values()
-        .map(|(settings, files)| in_database(settings, files));
+        .map(|(settings, files)| check_with_timeout(settings, files));
     let mut errors = Vec::new();
     for findings in join_all(checks).await {
         errors.extend(findings.errors);
@@ -94,12 +97,15 @@ fn truncate_warnings(warnings: BTreeSet<String>) -> Vec<String> {
     kept
 }
 
-async fn in_database(settings: &Settings, files: &Files<'_>) -> Findings {
-    let mut findings = Findings::default();
-    let preparing = prepare(settings, files, &mut findings);
-    let result = match tokio::time::timeout(TIME_MAX, preparing).await {
+async fn check_with_timeout(
+    settings: &DatabaseSettings,
+    files: &SqlHandlerFilesByName<'_>,
+) -> SqlCheckFindings {
+    let mut findings = SqlCheckFindings::default();
+    let preparing = prepare_statements(settings, files, &mut findings);
+    let result = match tokio::time::timeout(CHECK_TIMEOUT, preparing).await {
         Ok(result) => result,
-        Err(_) => Err(format!("it took more than {} s", TIME_MAX.as_secs())),
+        Err(_) => Err(format!("it took more than {} s", CHECK_TIMEOUT.as_secs())),
     };
 
     if let Err(reason) = result
@@ -113,19 +119,19 @@ async fn in_database(settings: &Settings, files: &Files<'_>) -> Findings {
     findings
 }
 
-async fn prepare(
-    settings: &Settings,
-    files: &Files<'_>,
-    findings: &mut Findings,
+async fn prepare_statements(
+    settings: &DatabaseSettings,
+    files: &SqlHandlerFilesByName<'_>,
+    findings: &mut SqlCheckFindings,
 ) -> Result<(), String> {
-    let mut checker = Preparer::connect(settings)
+    let mut checker = StatementChecker::connect(settings)
         .await
         .map_err(|outage| outage.message)?;
 
     for (name, file) in files {
         for (error, text) in file.script.prepare(&mut checker, file.access).await? {
             match error {
-                Error::Invalid(_) => findings.errors.push(format!("{name}:{text}")),
+                SqlDriverError::Invalid(_) => findings.errors.push(format!("{name}:{text}")),
                 _ if file.is_wanted => findings.warnings.push(format!("{name}:{text}")),
                 _ => {}
             }
@@ -137,8 +143,8 @@ async fn prepare(
         .filter(|file| file.is_wanted)
         .map(|file| file.access)
         .max();
-    let needs_receipts = settings.receipts && access == Some(Access::Write);
-    if access > Some(Access::Read)
+    let needs_receipts = settings.receipts && access == Some(DatabaseAccess::Write);
+    if access > Some(DatabaseAccess::Read)
         && let Err(error) = checker.check_writes(needs_receipts).await
     {
         findings.warnings.push(format!(

@@ -1,20 +1,20 @@
 //! Keeps attempts from starting after a job's `deadline`, and the first one after its `expires_in`.
 
-use hourhand_core::outcome::{Outcome, Reason, RunEnd};
+use hourhand_core::outcome::{FailureReason, Outcome, SandboxOutcome};
 use hourhand_handlers::Handler;
 use hourhand_sandbox::{HostAccess, RunReport};
 use hourhand_store::checks::lasting_name;
-use hourhand_store::{JobRef, Life, Settlement};
+use hourhand_store::{JobLifecycleFlags, JobRef, Settlement};
 use hourhand_util::units::rfc3339;
 
-use super::executor::Executor;
-use super::guest_job::{guest_job, limits};
+use super::executor::JobExecutor;
+use super::guest_job::{build_guest_job, effective_limits};
 use crate::shared::active_job::ActiveJob;
 
 /// A shortened wait ends this long after the deadline: runners only estimate the store's clock.
 const MARGIN_MS: u64 = 100;
 
-pub(super) enum Timing {
+pub(super) enum JobExpiryStatus {
     InTime,
     /// The job was to start by this time, in milliseconds since 1970.
     Expired(u64),
@@ -23,9 +23,9 @@ pub(super) enum Timing {
 }
 
 /// Whether an attempt may start now. Calls the store only if `expires_in` has passed.
-pub(super) async fn check(executor: &Executor, job: &ActiveJob) -> Timing {
-    if let Some(deadline_ms) = passed(job) {
-        return Timing::Expired(deadline_ms);
+pub(super) async fn check_expiry(executor: &JobExecutor, job: &ActiveJob) -> JobExpiryStatus {
+    if let Some(deadline_ms) = passed_deadline_ms(job) {
+        return JobExpiryStatus::Expired(deadline_ms);
     }
 
     // `expires_in` is compared with the time of the claim, as in the stores: a job that was claimed
@@ -33,18 +33,18 @@ pub(super) async fn check(executor: &Executor, job: &ActiveJob) -> Timing {
     let is_first_attempt = job.attempt <= 1;
     let start_by_ms = match job.job.start_by_ms(job.due_ms, is_first_attempt) {
         Some(start_by_ms) if start_by_ms < job.taken_ms => start_by_ms,
-        _ => return Timing::InTime,
+        _ => return JobExpiryStatus::InTime,
     };
 
-    match Box::pin(stored_life(executor, job)).await {
-        Some(life) if life.has_run || life.was_requeued => Timing::InTime,
-        Some(_) => Timing::Expired(start_by_ms),
-        None => Timing::Unknown,
+    match Box::pin(read_job_life(executor, job)).await {
+        Some(life) if life.has_run || life.was_requeued => JobExpiryStatus::InTime,
+        Some(_) => JobExpiryStatus::Expired(start_by_ms),
+        None => JobExpiryStatus::Unknown,
     }
 }
 
 /// The job's `deadline`, if it has passed.
-pub(super) fn passed(job: &ActiveJob) -> Option<u64> {
+pub(super) fn passed_deadline_ms(job: &ActiveJob) -> Option<u64> {
     let deadline_ms = job.job.deadline_ms()?;
     let now_ms = job.taken_ms.max(job.store_now_ms());
     (deadline_ms < now_ms).then_some(deadline_ms)
@@ -52,7 +52,10 @@ pub(super) fn passed(job: &ActiveJob) -> Option<u64> {
 
 /// Reads from the store whether the job has run or was requeued before. `None` if the store doesn't
 /// answer, or has lost the job.
-pub(super) async fn stored_life(executor: &Executor, job: &ActiveJob) -> Option<Life> {
+pub(super) async fn read_job_life(
+    executor: &JobExecutor,
+    job: &ActiveJob,
+) -> Option<JobLifecycleFlags> {
     let store = executor.link.store.clone();
     let job_ref = JobRef {
         queue: job.job.queue.clone(),
@@ -60,7 +63,7 @@ pub(super) async fn stored_life(executor: &Executor, job: &ActiveJob) -> Option<
     };
 
     let read = async move { store.life(&job_ref).await };
-    match executor.state.io.spawn(read).await {
+    match executor.state_reader.io.spawn(read).await {
         Ok(Ok(life)) => life,
         Ok(Err(_)) | Err(_) => None,
     }
@@ -68,8 +71,8 @@ pub(super) async fn stored_life(executor: &Executor, job: &ActiveJob) -> Option<
 
 /// Lets the handler of an expired run return if it has no step left, because its work is done.
 /// `None` for any other job.
-pub(super) async fn return_of_run(
-    executor: &Executor,
+pub(super) async fn finish_expired_run(
+    executor: &JobExecutor,
     job: &ActiveJob,
     handler: &Handler,
 ) -> Option<RunReport> {
@@ -81,8 +84,8 @@ pub(super) async fn return_of_run(
         grants: handler.grants.clone(),
         ..HostAccess::default()
     };
-    let guest = guest_job(job, handler);
-    let limits = limits(job, handler);
+    let guest = build_guest_job(job, handler);
+    let limits = effective_limits(job, handler);
     let run = executor.sandbox.run_with(
         &handler.module,
         guest,
@@ -94,24 +97,30 @@ pub(super) async fn return_of_run(
     let report = run.await;
 
     match report.end {
-        RunEnd::Completed(_) | RunEnd::Released(_) | RunEnd::NoRoom(_) => Some(report),
+        SandboxOutcome::Completed(_) | SandboxOutcome::Released(_) | SandboxOutcome::NoRoom(_) => {
+            Some(report)
+        }
         _ => None,
     }
 }
 
 /// Ends a job as expired, and frees its id unless it has stored a step.
-pub(super) fn expired(executor: &Executor, job: &ActiveJob, start_by_ms: u64) -> Settlement {
+pub(super) fn expired_settlement(
+    executor: &JobExecutor,
+    job: &ActiveJob,
+    start_by_ms: u64,
+) -> Settlement {
     let subject = if job.job.has_stepped() {
         "its next step"
     } else {
         "it"
     };
     let outcome = Outcome::NotStarted {
-        reason: Reason::Expired,
+        reason: FailureReason::Expired,
         message: format!("{subject} was to start by {}", rfc3339(start_by_ms)),
     };
 
-    let mut settlement = executor.without_run(job, outcome);
+    let mut settlement = executor.settlement_without_run(job, outcome);
     if !job.job.is_run() {
         settlement.id_memory.age_ms = 0;
     }
@@ -119,7 +128,7 @@ pub(super) fn expired(executor: &Executor, job: &ActiveJob, start_by_ms: u64) ->
 }
 
 /// Shortens a retry or snooze, so that the job ends when it expires, and frees its key and its batch.
-pub(super) fn bound_wait(job: &ActiveJob, settlement: &mut Settlement) {
+pub(super) fn cap_delay_at_expiry(job: &ActiveJob, settlement: &mut Settlement) {
     let is_start = settlement.is_start();
     let (Outcome::Retry { delay_ms, .. } | Outcome::Snoozed { delay_ms }) = &mut settlement.outcome
     else {

@@ -7,11 +7,11 @@ use hourhand_sandbox::JobLog;
 use hourhand_store::{ClaimedJob, Settlement};
 
 /// Called for each run, on the guests' threads: must not block.
-pub trait RunnerEvents: Debug + Send + Sync {
+pub trait JobRunObserver: Debug + Send + Sync {
     /// A job has a slot, and its run begins. Its log grows meanwhile.
-    fn begun(&self, job: &ClaimedJob, log: &Arc<JobLog>);
+    fn on_run_start(&self, job: &ClaimedJob, log: &Arc<JobLog>);
 
     /// The run has ended, and `settlement` will be written. Its lease matches that of the job
-    /// passed to [`Self::begun`].
-    fn ended(&self, settlement: &Settlement);
+    /// passed to [`Self::on_run_start`].
+    fn on_run_end(&self, settlement: &Settlement);
 }

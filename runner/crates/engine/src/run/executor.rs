@@ -8,70 +8,70 @@ use hourhand_core::clock::{Monotonic, StoreClock, monotonic};
 use hourhand_core::names::Name;
 use hourhand_core::outcome::Outcome;
 use hourhand_handlers::Handler;
-use hourhand_sandbox::{Limits, Sandbox};
-use hourhand_store::{ClaimedJob, Settled, Settlement};
-use hourhand_telemetry::traces::Tracer;
+use hourhand_sandbox::{JobLimits, Sandbox};
+use hourhand_store::{ClaimedJob, SettleReply, Settlement};
+use hourhand_telemetry::traces::AttemptTracer;
 use hourhand_util::loop_monitor::MonitoredLoop;
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
-use super::events::RunnerEvents;
+use super::events::JobRunObserver;
 use super::executor_pool::ExecutorPool;
 use super::run_job::run_in_slot;
-use super::sql_run::Repeats;
-use super::start_check::StartCheck;
-use super::timer::Timer;
-use crate::canaries::shadows::Shadows;
-use crate::liveness::session::Session;
-use crate::liveness::store_link::StoreLink;
-use crate::settle::completer::Outcomes;
+use super::sql_run::SqlRetryCounter;
+use super::start_check::ScheduledJobStartGate;
+use super::timer::PrefetchTimer;
+use crate::canaries::shadows::ShadowRunQueue;
+use crate::liveness::session::RunnerSession;
+use crate::liveness::store_link::StoreHandle;
+use crate::settle::completer::OutcomeSender;
 use crate::settle::dead_letters::DeadLetterLog;
-use crate::shared::active_job::{ActiveJob, StateReader};
-use crate::shared::in_flight::{Due, InFlight};
-use crate::shared::memory_pressure::{MemoryPressure, Room};
-use crate::shared::record_policy::RecordPolicy;
-use crate::shared::served::Served;
+use crate::shared::active_job::{ActiveJob, HandlerStateReader};
+use crate::shared::in_flight::{DueJobAction, InFlightJobs};
+use crate::shared::memory_pressure::{MemoryHeadroom, MemoryPressure};
+use crate::shared::retention_policy::RetentionPolicy;
+use crate::shared::served::ServedHandlers;
 
 /// A job that has a slot.
-pub(crate) struct Slot {
-    pub(super) executor: Arc<Executor>,
+pub(crate) struct RunnableJob {
+    pub(super) executor: Arc<JobExecutor>,
     pub(super) job: Arc<ActiveJob>,
 }
 
-pub(crate) struct Executor {
+pub(crate) struct JobExecutor {
     /// This runner's name, for records.
-    pub(crate) name: String,
-    pub(crate) served: Arc<Served>,
+    pub(crate) runner_name: String,
+    pub(crate) served: Arc<ServedHandlers>,
     pub(crate) sandbox: Arc<Sandbox>,
-    pub(crate) session: Arc<Session>,
-    pub(crate) in_flight: Arc<InFlight>,
-    pub(crate) outcomes: Outcomes,
-    pub(crate) policy: RecordPolicy,
-    pub(crate) events: Option<Arc<dyn RunnerEvents>>,
-    pub(crate) tracer: Option<Tracer>,
-    pub(crate) state: StateReader,
-    pub(crate) link: Arc<StoreLink>,
-    pub(crate) start_check: StartCheck,
-    pub(crate) memory: MemoryPressure,
-    pub(crate) store_name: watch::Receiver<String>,
-    pub(crate) repeats: Repeats,
+    pub(crate) session: Arc<RunnerSession>,
+    pub(crate) in_flight: Arc<InFlightJobs>,
+    pub(crate) outcomes: OutcomeSender,
+    pub(crate) retention: RetentionPolicy,
+    pub(crate) events: Option<Arc<dyn JobRunObserver>>,
+    pub(crate) tracer: Option<AttemptTracer>,
+    pub(crate) state_reader: HandlerStateReader,
+    pub(crate) link: Arc<StoreHandle>,
+    pub(crate) schedule_gate: ScheduledJobStartGate,
+    pub(crate) memory_pressure: MemoryPressure,
+    pub(crate) store_identity: watch::Receiver<String>,
+    pub(crate) sql_repeats: SqlRetryCounter,
     pub(crate) dead_letters: DeadLetterLog,
-    pub(crate) shadows: Arc<Shadows>,
-    pub(crate) pool: Arc<ExecutorPool<Slot>>,
-    /// Starts prefetched jobs. `None` before [`Self::start`] and after [`Self::close`].
-    pub(crate) timer: Mutex<Option<Timer>>,
-    pub(crate) recalled: Mutex<Option<Monotonic>>,
+    pub(crate) shadows: Arc<ShadowRunQueue>,
+    pub(crate) pool: Arc<ExecutorPool<RunnableJob>>,
+    /// Starts prefetched jobs. `None` before [`Self::start_timer`] and after [`Self::close`].
+    pub(crate) timer: Mutex<Option<PrefetchTimer>>,
+    pub(crate) last_recall_at: Mutex<Option<Monotonic>>,
 }
 
-impl Executor {
+impl JobExecutor {
     /// Starts the thread for prefetched jobs.
     ///
     /// # Errors
     /// When the thread cannot be made.
-    pub(crate) fn start(self, monitored: MonitoredLoop) -> std::io::Result<Arc<Self>> {
+    pub(crate) fn start_timer(self, monitored: MonitoredLoop) -> std::io::Result<Arc<Self>> {
         let executor = Arc::new(self);
         let weak_executor = Arc::downgrade(&executor);
-        let timer = Timer::start(monitored, move |token| {
+        let timer = PrefetchTimer::start(monitored, move |token| {
             if let Some(executor) = weak_executor.upgrade() {
                 executor.start_due(token);
             }
@@ -97,47 +97,54 @@ impl Executor {
     ) -> Arc<ActiveJob> {
         let log_bytes = match self.served.handler(&claimed.job.kind) {
             Some(handler) => handler.limits.log_bytes,
-            None => Limits::default().log_bytes,
+            None => JobLimits::default().log_bytes,
         };
 
-        let job = ActiveJob::new(claimed, clock, claimed_ms, log_bytes, self.state.clone());
+        let job = ActiveJob::new(
+            claimed,
+            clock,
+            claimed_ms,
+            log_bytes,
+            self.state_reader.clone(),
+        );
         Arc::new(job)
     }
 
     /// Starts jobs that are due, in this order; releases those for which no slot is left.
     pub(crate) fn start_all(self: &Arc<Self>, jobs: Vec<Arc<ActiveJob>>) {
-        let (with_slot, without_slot): (Vec<_>, Vec<_>) =
-            jobs.into_iter().partition(|job| self.in_flight.start(job));
+        let (with_slot, without_slot): (Vec<_>, Vec<_>) = jobs
+            .into_iter()
+            .partition(|job| self.in_flight.try_start(job));
 
         for job in &without_slot {
             self.release(job);
         }
-        self.run(with_slot);
+        self.submit_to_pool(with_slot);
     }
 
     /// Keeps a job until it is due, and starts it then.
     pub(crate) fn prefetch(&self, job: &Arc<ActiveJob>) {
         self.in_flight.prefetch(job);
         if let Some(timer) = &*self.timer.lock() {
-            timer.at(job.clock.instant_of(job.due_ms), job.token());
+            timer.schedule(job.clock.instant_of(job.due_ms), job.token());
         }
     }
 
     /// Starts a prefetched job that is due, or releases it. Runs on the timer's thread.
     fn start_due(self: &Arc<Self>, token: u64) {
         match self.in_flight.take_due(token) {
-            Due::Start(job) => self.run(vec![job]),
-            Due::NoSlot(job) => self.release(&job),
-            Due::Gone => {}
+            DueJobAction::Start(job) => self.submit_to_pool(vec![job]),
+            DueJobAction::Release(job) => self.release(&job),
+            DueJobAction::AlreadyReleased => {}
         }
     }
 
-    fn run(self: &Arc<Self>, jobs: Vec<Arc<ActiveJob>>) {
+    fn submit_to_pool(self: &Arc<Self>, jobs: Vec<Arc<ActiveJob>>) {
         if jobs.is_empty() {
             return;
         }
 
-        let runnable = jobs.into_iter().map(|job| Slot {
+        let runnable = jobs.into_iter().map(|job| RunnableJob {
             executor: Arc::clone(self),
             job,
         });
@@ -146,23 +153,23 @@ impl Executor {
 
     /// Logs the dead letters among settled jobs, which are still in flight. Does nothing if there
     /// is an event listener, which shows them itself.
-    pub(crate) fn log_dead_letters(&self, settlements: &[Settlement], answers: &[Settled]) {
+    pub(crate) fn log_dead_letters(&self, settlements: &[Settlement], answers: &[SettleReply]) {
         if self.events.is_none() {
             self.dead_letters
-                .settled(settlements, answers, &self.in_flight);
+                .log_settled(settlements, answers, &self.in_flight);
         }
     }
 
     /// The settlement of a job whose history gets no run.
-    pub(super) fn without_run(&self, job: &ActiveJob, outcome: Outcome) -> Settlement {
+    pub(super) fn settlement_without_run(&self, job: &ActiveJob, outcome: Outcome) -> Settlement {
         let handler = self.served.handler(&job.job.kind);
-        self.policy
+        self.retention
             .settlement(job, handler.as_deref(), outcome, None)
     }
 
     /// Releases a job that never started.
     fn release(&self, job: &ActiveJob) {
-        self.outcomes.send(self.policy.release(job), None);
+        self.outcomes.send(self.retention.release(job), None);
     }
 
     /// Releases the prefetched jobs that match `filter`.
@@ -174,7 +181,7 @@ impl Executor {
 
     /// Releases a prefetched job that an operator or an enqueue has recalled.
     pub(crate) fn recall(&self, token: u64) {
-        *self.recalled.lock() = Some(monotonic());
+        *self.last_recall_at.lock() = Some(monotonic());
         self.release_prefetched(|job| job.lease.token == token);
     }
 
@@ -184,7 +191,7 @@ impl Executor {
             .in_flight
             .take_prefetched(|job| job.lease.token == token);
         for job in &taken {
-            let settlement = self.without_run(job, Outcome::Cancelled);
+            let settlement = self.settlement_without_run(job, Outcome::Cancelled);
             self.outcomes.send(settlement, None);
         }
         !taken.is_empty()
@@ -192,20 +199,22 @@ impl Executor {
 
     /// How many more jobs of a kind may start now, by its manifest, its databases, and the memory
     /// and open files that are left. `None` if there is no limit.
-    pub(crate) fn most_now(&self, kind: &Name) -> Option<u32> {
+    pub(crate) fn max_starts(&self, kind: &Name) -> Option<u32> {
         let Some(handler) = self.served.handler(kind) else {
             return Some(0);
         };
 
         let by_manifest = handler
             .concurrency
-            .map(|limit| limit.saturating_sub(self.in_flight.busy(kind)));
+            .map(|limit| limit.saturating_sub(self.in_flight.active_count(kind)));
         if by_manifest == Some(0) {
             return by_manifest;
         }
 
-        let by_memory = self.memory.most(kind, || self.headroom_for(&handler));
-        let by_databases = self.served.room_in_databases(&handler, &self.in_flight);
+        let by_memory = self
+            .memory_pressure
+            .max_starts(kind, || self.headroom_for(&handler));
+        let by_databases = self.served.database_capacity(&handler, &self.in_flight);
         [by_manifest, by_databases, by_memory]
             .into_iter()
             .flatten()
@@ -213,7 +222,7 @@ impl Executor {
     }
 
     /// How many more jobs of a handler fit into the memory and the open files that are left.
-    fn headroom_for(&self, handler: &Handler) -> Room {
+    fn headroom_for(&self, handler: &Handler) -> MemoryHeadroom {
         let sandbox = &self.sandbox;
         let module = &handler.module;
 
@@ -223,9 +232,9 @@ impl Executor {
 
         let by_memory = memory_left / memory_per_job.max(1);
         let by_files = sandbox.files_left() / files_per_job.max(1);
-        Room {
+        MemoryHeadroom {
             jobs: by_memory.min(by_files),
-            unused: self.in_flight.counts().running == 0,
+            is_runner_idle: self.in_flight.counts().running == 0,
         }
     }
 }

@@ -14,25 +14,25 @@ use parking_lot::Mutex;
 use tokio::runtime::Handle;
 
 /// A worker yields its thread to other tasks after this many jobs.
-const JOBS_IN_A_ROW: usize = 64;
+const YIELD_BUDGET: usize = 64;
 /// A job that has to wait uses this much more of the budget. So the jobs whose replies have come
 /// end before many more begin, and the live instances stay in the processor's cache. It costs
 /// nothing while guests compute, because each yield would then delay the queue by a time slice.
-const WAITING_JOB_ADDS: usize = 7;
+const WAITING_JOB_COST: usize = 7;
 
 /// A pool of workers. `J` is the type of a job.
 pub(crate) struct ExecutorPool<J> {
-    guests: Handle,
+    runtime: Handle,
     /// How many workers may take from the queue at once: as many as there are threads.
-    most: usize,
-    guests_compute: Box<dyn Fn() -> bool + Send + Sync>,
-    inner: Mutex<Inner<J>>,
+    max_workers: usize,
+    has_computing_guests: Box<dyn Fn() -> bool + Send + Sync>,
+    state: Mutex<WorkerPoolState<J>>,
 }
 
-struct Inner<J> {
+struct WorkerPoolState<J> {
     queue: VecDeque<J>,
     /// Workers that are taking from the queue, not counting those whose job waits.
-    working: usize,
+    active_workers: usize,
 }
 
 impl<J: Send + 'static> ExecutorPool<J> {
@@ -42,21 +42,21 @@ impl<J: Send + 'static> ExecutorPool<J> {
         threads: usize,
         has_computing_guests: impl Fn() -> bool + Send + Sync + 'static,
     ) -> Self {
-        let state = Mutex::new(Inner {
+        let state = Mutex::new(WorkerPoolState {
             queue: VecDeque::new(),
-            working: 0,
+            active_workers: 0,
         });
         Self {
-            guests: runtime,
-            most: threads.max(1),
-            guests_compute: Box::new(has_computing_guests),
-            inner: state,
+            runtime,
+            max_workers: threads.max(1),
+            has_computing_guests: Box::new(has_computing_guests),
+            state,
         }
     }
 
     /// Whether all guest threads have work now.
     pub(crate) fn is_saturated(&self) -> bool {
-        let metrics = self.guests.metrics();
+        let metrics = self.runtime.metrics();
         // The count is odd while a thread sleeps.
         (0..metrics.num_workers())
             .all(|thread| metrics.worker_park_unpark_count(thread).is_multiple_of(2))
@@ -67,38 +67,38 @@ impl<J: Send + 'static> ExecutorPool<J> {
     where
         F: Future<Output = ()> + Send + 'static,
     {
-        let mut state = self.inner.lock();
+        let mut state = self.state.lock();
         state.queue.extend(jobs);
-        let free_permits = self.most.saturating_sub(state.working);
+        let free_permits = self.max_workers.saturating_sub(state.active_workers);
         let new_workers = state.queue.len().min(free_permits);
-        state.working += new_workers;
+        state.active_workers += new_workers;
         drop(state);
 
         for _ in 0..new_workers {
-            self.guests.spawn(Arc::clone(self).work(run, 0));
+            self.runtime.spawn(Arc::clone(self).run_worker(run, 0));
         }
     }
 
     /// Runs queued jobs until none is left, or until other workers have all permits.
-    async fn work<F>(self: Arc<Self>, run: fn(J) -> F, spent_budget: usize)
+    async fn run_worker<F>(self: Arc<Self>, run: fn(J) -> F, spent_budget: usize)
     where
         F: Future<Output = ()> + Send + 'static,
     {
-        let mut permit = Place {
+        let mut permit = WorkerPermit {
             pool: self,
             run,
-            taken: true,
-            in_a_row: spent_budget,
+            is_held: true,
+            spent_budget,
         };
 
         loop {
-            if permit.in_a_row >= JOBS_IN_A_ROW {
-                permit.in_a_row = 0;
+            if permit.spent_budget >= YIELD_BUDGET {
+                permit.spent_budget = 0;
                 tokio::task::yield_now().await;
             }
 
-            let Some(job) = permit.next() else { return };
-            permit.in_a_row += 1;
+            let Some(job) = permit.next_job() else { return };
+            permit.spent_budget += 1;
 
             // Most jobs end in their first poll.
             let mut job_future = pin!(run(job));
@@ -107,9 +107,9 @@ impl<J: Send + 'static> ExecutorPool<J> {
                 continue;
             }
 
-            permit.leave();
+            permit.hand_over();
             job_future.await;
-            if !permit.take_again() {
+            if !permit.try_reacquire() {
                 return;
             }
         }
@@ -117,62 +117,62 @@ impl<J: Send + 'static> ExecutorPool<J> {
 }
 
 /// A worker's permit to take jobs from the queue.
-struct Place<J: Send + 'static, F: Future<Output = ()> + Send + 'static> {
+struct WorkerPermit<J: Send + 'static, F: Future<Output = ()> + Send + 'static> {
     pool: Arc<ExecutorPool<J>>,
     run: fn(J) -> F,
-    taken: bool,
-    /// How much of [`JOBS_IN_A_ROW`] this permit has used since its last yield.
-    in_a_row: usize,
+    is_held: bool,
+    /// How much of [`YIELD_BUDGET`] this permit has used since its last yield.
+    spent_budget: usize,
 }
 
-impl<J: Send + 'static, F: Future<Output = ()> + Send + 'static> Place<J, F> {
+impl<J: Send + 'static, F: Future<Output = ()> + Send + 'static> WorkerPermit<J, F> {
     /// The next job. If there is none, releases the permit.
-    fn next(&mut self) -> Option<J> {
-        let mut state = self.pool.inner.lock();
+    fn next_job(&mut self) -> Option<J> {
+        let mut state = self.pool.state.lock();
         let job = state.queue.pop_front();
         if job.is_none() {
-            state.working -= 1;
-            self.taken = false;
+            state.active_workers -= 1;
+            self.is_held = false;
         }
         job
     }
 
     /// Hands the permit to a new worker if jobs are queued, and releases it otherwise.
-    fn leave(&mut self) {
-        if !self.taken {
+    fn hand_over(&mut self) {
+        if !self.is_held {
             return;
         }
-        self.taken = false;
+        self.is_held = false;
 
-        let mut state = self.pool.inner.lock();
+        let mut state = self.pool.state.lock();
         if state.queue.is_empty() {
-            state.working -= 1;
+            state.active_workers -= 1;
             return;
         }
         drop(state);
 
-        let spent_budget = if (self.pool.guests_compute)() {
+        let spent_budget = if (self.pool.has_computing_guests)() {
             0
         } else {
-            self.in_a_row + WAITING_JOB_ADDS
+            self.spent_budget + WAITING_JOB_COST
         };
-        let next_worker = Arc::clone(&self.pool).work(self.run, spent_budget);
-        self.pool.guests.spawn(next_worker);
+        let next_worker = Arc::clone(&self.pool).run_worker(self.run, spent_budget);
+        self.pool.runtime.spawn(next_worker);
     }
 
     /// Takes a permit again if one is free and jobs are queued. True if it did.
-    fn take_again(&mut self) -> bool {
-        let mut state = self.pool.inner.lock();
-        self.taken = !state.queue.is_empty() && state.working < self.pool.most;
-        state.working += usize::from(self.taken);
-        self.taken
+    fn try_reacquire(&mut self) -> bool {
+        let mut state = self.pool.state.lock();
+        self.is_held = !state.queue.is_empty() && state.active_workers < self.pool.max_workers;
+        state.active_workers += usize::from(self.is_held);
+        self.is_held
     }
 }
 
-impl<J: Send + 'static, F: Future<Output = ()> + Send + 'static> Drop for Place<J, F> {
+impl<J: Send + 'static, F: Future<Output = ()> + Send + 'static> Drop for WorkerPermit<J, F> {
     /// Passes the permit on, so that the queue keeps moving after a panic.
     fn drop(&mut self) {
-        self.leave();
+        self.hand_over();
     }
 }
 
@@ -186,17 +186,17 @@ mod tests {
 
     use super::*;
 
-    type Done = mpsc::UnboundedSender<usize>;
-    type Job = (usize, Option<oneshot::Receiver<()>>, Done);
+    type JobDoneSender = mpsc::UnboundedSender<usize>;
+    type TestJob = (usize, Option<oneshot::Receiver<()>>, JobDoneSender);
 
-    async fn run((number, until, done): Job) {
+    async fn run((number, until, done): TestJob) {
         if let Some(until) = until {
             let _ = until.await;
         }
         let _ = done.send(number);
     }
 
-    fn threads(count: usize) -> tokio::runtime::Runtime {
+    fn runtime_with_threads(count: usize) -> tokio::runtime::Runtime {
         tokio::runtime::Builder::new_multi_thread()
             .worker_threads(count)
             .enable_all()
@@ -205,13 +205,13 @@ mod tests {
     }
 
     #[test]
-    fn jobs_that_wait_keep_none_of_the_others() {
-        let runtime = threads(2);
+    fn waiting_jobs_do_not_block_other_jobs() {
+        let runtime = runtime_with_threads(2);
         let pool = Arc::new(ExecutorPool::new(runtime.handle().clone(), 2, || false));
         let (done, mut ended) = mpsc::unbounded_channel();
 
         let mut wake = Vec::new();
-        let mut jobs: Vec<Job> = Vec::new();
+        let mut jobs: Vec<TestJob> = Vec::new();
         for number in 0..300 {
             let mut until = None;
             if number % 3 == 0 {
@@ -242,12 +242,12 @@ mod tests {
                 "and workers are there for what comes later"
             );
         });
-        assert_eq!(pool.inner.lock().queue.len(), 0);
+        assert_eq!(pool.state.lock().queue.len(), 0);
     }
 
     #[test]
-    fn a_single_thread_runs_them_in_their_order() {
-        let runtime = threads(1);
+    fn a_single_thread_runs_jobs_in_order() {
+        let runtime = runtime_with_threads(1);
         let pool = Arc::new(ExecutorPool::new(runtime.handle().clone(), 1, || false));
         let (done, mut ended) = mpsc::unbounded_channel();
 
@@ -258,21 +258,21 @@ mod tests {
     }
 
     #[test]
-    fn a_job_that_computes_keeps_none_waiting_while_a_thread_is_free() {
+    fn a_computing_job_blocks_no_other_while_a_thread_is_free() {
         static GO_ON: AtomicUsize = AtomicUsize::new(0);
-        async fn computes((number, _, done): Job) {
+        async fn computes((number, _, done): TestJob) {
             while number == 0 && GO_ON.load(SeqCst) == 0 {
                 std::thread::yield_now();
             }
             let _ = done.send(number);
         }
 
-        let runtime = threads(2);
+        let runtime = runtime_with_threads(2);
         let pool = Arc::new(ExecutorPool::new(runtime.handle().clone(), 2, || false));
         let (done, mut ended) = mpsc::unbounded_channel();
 
         pool.push([(0, None, done.clone())], computes);
-        while !pool.inner.lock().queue.is_empty() {
+        while !pool.state.lock().queue.is_empty() {
             std::thread::yield_now();
         }
 
@@ -283,14 +283,14 @@ mod tests {
         assert_eq!(runtime.block_on(ended.recv()), Some(0));
     }
 
-    async fn panics_at_first((number, _, done): Job) {
+    async fn panics_at_first((number, _, done): TestJob) {
         assert_ne!(number, 0, "as this test wants it");
         let _ = done.send(number);
     }
 
     #[test]
-    fn a_panic_stops_nobody_else() {
-        let runtime = threads(1);
+    fn a_panicking_job_does_not_stop_the_queue() {
+        let runtime = runtime_with_threads(1);
         let pool = Arc::new(ExecutorPool::new(runtime.handle().clone(), 1, || false));
         let (done, mut ended) = mpsc::unbounded_channel();
 
@@ -306,10 +306,10 @@ mod tests {
     }
 
     static AT_ONCE: AtomicUsize = AtomicUsize::new(0);
-    static MOST: AtomicUsize = AtomicUsize::new(0);
+    static MAX_AT_ONCE: AtomicUsize = AtomicUsize::new(0);
 
-    async fn busy((_, _, done): Job) {
-        MOST.fetch_max(AT_ONCE.fetch_add(1, SeqCst) + 1, SeqCst);
+    async fn busy((_, _, done): TestJob) {
+        MAX_AT_ONCE.fetch_max(AT_ONCE.fetch_add(1, SeqCst) + 1, SeqCst);
         std::thread::sleep(Duration::from_micros(100));
         AT_ONCE.fetch_sub(1, SeqCst);
         let _ = done.send(0);
@@ -317,7 +317,7 @@ mod tests {
 
     #[test]
     fn no_more_workers_than_threads_take_jobs() {
-        let runtime = threads(4);
+        let runtime = runtime_with_threads(4);
         let pool = Arc::new(ExecutorPool::new(runtime.handle().clone(), 2, || false));
         let (done, mut ended) = mpsc::unbounded_channel();
 
@@ -328,9 +328,13 @@ mod tests {
             runtime.block_on(ended.recv());
         }
 
-        assert!(MOST.load(SeqCst) <= 2, "{} at once", MOST.load(SeqCst));
+        assert!(
+            MAX_AT_ONCE.load(SeqCst) <= 2,
+            "{} at once",
+            MAX_AT_ONCE.load(SeqCst)
+        );
         runtime.block_on(async {
-            while pool.inner.lock().working > 0 {
+            while pool.state.lock().active_workers > 0 {
                 tokio::task::yield_now().await;
             }
         });

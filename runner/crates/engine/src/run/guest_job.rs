@@ -3,19 +3,19 @@
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 
 use hourhand_core::job::BatchScope;
-use hourhand_core::outcome::{Reason, RunEnd};
+use hourhand_core::outcome::{FailureReason, SandboxOutcome};
 use hourhand_core::steps::EVENT_BYTES_MAX;
 use hourhand_handlers::Handler;
-use hourhand_sandbox::{GuestJob, Limits, RunReport};
+use hourhand_sandbox::{GuestJob, JobLimits, RunReport};
 use hourhand_store::ClaimedJob;
 
 use super::retry_policy::backoff_fact;
 use crate::shared::active_job::ActiveJob;
-use crate::shared::record_policy::run_id;
-use crate::steps::call::is_called;
+use crate::shared::retention_policy::run_id;
+use crate::steps::call::has_caller;
 
 /// What the guest sees of its job.
-pub(super) fn guest_job(claimed: &ActiveJob, handler: &Handler) -> GuestJob {
+pub(super) fn build_guest_job(claimed: &ActiveJob, handler: &Handler) -> GuestJob {
     let job = &claimed.job;
 
     // Follow-up jobs inherit the trace context, and the journal keeps it for replays.
@@ -56,12 +56,12 @@ pub(super) fn guest_job(claimed: &ActiveJob, handler: &Handler) -> GuestJob {
 
 /// The handler's limits, lowered for this job. The timeout is the smaller of the job's and the
 /// handler's. The result of a job that a run has called must fit into an event.
-pub(super) fn limits(claimed: &ClaimedJob, handler: &Handler) -> Limits {
+pub(super) fn effective_limits(claimed: &ClaimedJob, handler: &Handler) -> JobLimits {
     let mut limits = handler.limits.clone();
     if let Some(timeout_ms) = claimed.job.timeout_ms {
         limits.timeout_ms = limits.timeout_ms.min(timeout_ms);
     }
-    if is_called(&claimed.job) {
+    if has_caller(&claimed.job) {
         limits.output_bytes = limits.output_bytes.min(EVENT_BYTES_MAX);
     }
     limits
@@ -69,7 +69,7 @@ pub(super) fn limits(claimed: &ClaimedJob, handler: &Handler) -> Limits {
 
 /// Keeps the follow-up jobs of a bound token's job in the batches of that token. Fails the job
 /// permanently if one of them then exceeds a size limit.
-pub(super) fn in_scope_of(parent: &ClaimedJob, mut report: RunReport) -> RunReport {
+pub(super) fn inherit_batch_scope(parent: &ClaimedJob, mut report: RunReport) -> RunReport {
     let Some(effects) = &mut report.effects else {
         return report;
     };
@@ -81,8 +81,8 @@ pub(super) fn in_scope_of(parent: &ClaimedJob, mut report: RunReport) -> RunRepo
     if let Err(error) = children.try_for_each(|child| scope.add_to(child)) {
         // Needs no scrubber: the sandbox has validated the job, so the error has only sizes, and no
         // text of the handler.
-        report.end = RunEnd::Permanent {
-            reason: Reason::Permanent,
+        report.end = SandboxOutcome::Permanent {
+            reason: FailureReason::Permanent,
             message: format!("cannot enqueue a job: {error}"),
         };
         report.effects = None;

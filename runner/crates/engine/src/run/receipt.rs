@@ -6,31 +6,31 @@ use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use hourhand_core::hex;
 use hourhand_core::job::facts::{META_AFTER_BATCH, META_RECEIPT};
-use hourhand_core::job::{Due, Job, NewJob, Priority};
+use hourhand_core::job::{DueTime, Job, NewJob, Priority};
 use hourhand_core::names::{JobId, Name};
 use hourhand_core::steps::Step;
-use hourhand_handlers::schedule::Slot;
+use hourhand_handlers::schedule::ScheduleSlot;
 use hourhand_sandbox::RunSteps;
-use hourhand_sql::receipts::Key;
+use hourhand_sql::receipts::ReceiptKey;
 use percent_encoding::{AsciiSet, CONTROLS, percent_decode_str, utf8_percent_encode};
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
 /// The outcome of a step has its own format, so that version 0.3 doesn't complete the job from it.
-fn format(steps: &[Step]) -> u32 {
+fn format_version(steps: &[Step]) -> u32 {
     if steps.is_empty() { 1 } else { 2 }
 }
 
 /// The key of a job. Unlike the record number, it is the same in each attempt and each copy of the
 /// job. The payload is part of it, because a replaced job may keep its enqueue time.
-pub(crate) fn key_of(namespace: &Name, job: &Job) -> Key {
-    hash(namespace, job, &job.payload)
+pub(crate) fn job_receipt_key(namespace: &Name, job: &Job) -> ReceiptKey {
+    hash_job(namespace, job, &job.payload)
 }
 
 /// The key of a run. It omits the payload, because an edit keeps the run, and a `replace` gives a
 /// started job a new enqueue time.
-pub(crate) fn key_of_run(namespace: &Name, job: &Job, life_us: u64) -> Key {
-    hash(namespace, job, format!("\0run {life_us}").as_bytes())
+pub(crate) fn run_receipt_key(namespace: &Name, job: &Job, life_us: u64) -> ReceiptKey {
+    hash_job(namespace, job, format!("\0run {life_us}").as_bytes())
 }
 
 /// The key of a run's next step. It uses the step's number, because the receipt is looked up before
@@ -38,7 +38,7 @@ pub(crate) fn key_of_run(namespace: &Name, job: &Job, life_us: u64) -> Key {
 ///
 /// `None` for the first step, which has the job's own key: its kind may gain or lose steps between
 /// two attempts.
-pub(super) fn key_of_step(run: &RunSteps) -> Option<Key> {
+pub(super) fn step_receipt_key(run: &RunSteps) -> Option<ReceiptKey> {
     if run.done.is_empty() {
         return None;
     }
@@ -51,12 +51,12 @@ pub(super) fn key_of_step(run: &RunSteps) -> Option<Key> {
 ///
 /// The store builds that payload from the batch's counts, which can differ after a restore. With
 /// the alias, the job keeps the key that it had first.
-pub(crate) fn alias_of(namespace: &Name, job: &Job) -> Option<Key> {
+pub(crate) fn batch_job_alias(namespace: &Name, job: &Job) -> Option<ReceiptKey> {
     let is_last_of_batch = job.facts().after_batch().is_some();
-    is_last_of_batch.then(|| hash(namespace, job, META_AFTER_BATCH.as_bytes()))
+    is_last_of_batch.then(|| hash_job(namespace, job, META_AFTER_BATCH.as_bytes()))
 }
 
-fn hash(namespace: &Name, job: &Job, payload: &[u8]) -> Key {
+fn hash_job(namespace: &Name, job: &Job, payload: &[u8]) -> ReceiptKey {
     let origin = enqueue_origin(job);
     let parts = [
         namespace.as_str(),
@@ -82,7 +82,7 @@ fn hash(namespace: &Name, job: &Job, payload: &[u8]) -> Key {
 fn enqueue_origin(job: &Job) -> String {
     if let Some(origin) = job.facts().receipt() {
         format!("child {origin}")
-    } else if let Some(slot) = Slot::of(&job.id, &job.meta) {
+    } else if let Some(slot) = ScheduleSlot::from_job(&job.id, &job.meta) {
         format!("slot {}", slot.slot_ms)
     } else if let Some(row) = job.facts().outbox_row() {
         format!("row {row}")
@@ -95,21 +95,21 @@ fn enqueue_origin(job: &Job) -> String {
 ///
 /// Only that store shows whether an old receipt is still needed, and only the record finds a job
 /// whose id a newer one has taken. The label is ASCII, which every database encoding supports.
-pub(crate) fn label(store: &str, record: u64, job: &Job) -> String {
+pub(crate) fn receipt_label(store: &str, record: u64, job: &Job) -> String {
     const ESCAPED: &AsciiSet = &CONTROLS.add(b'%');
 
     let escaped_id = utf8_percent_encode(job.id.as_str(), ESCAPED);
     format!("{store}/{record}/{}/{}", job.queue, escaped_id)
 }
 
-/// The job that a [`label`] names.
+/// The job that a [`receipt_label`] names.
 pub(crate) struct ReceiptJobRef {
     pub(crate) record: u64,
     pub(crate) queue: Name,
     pub(crate) id: JobId,
 }
 
-pub(crate) fn job_in(label: &str) -> Option<ReceiptJobRef> {
+pub(crate) fn parse_receipt_label(label: &str) -> Option<ReceiptJobRef> {
     let mut parts = label.splitn(4, '/').skip(1);
     let record = parts.next()?;
     let queue = parts.next()?;
@@ -124,7 +124,7 @@ pub(crate) fn job_in(label: &str) -> Option<ReceiptJobRef> {
 
 /// The outcome of an attempt that has committed.
 #[derive(Debug, Clone, PartialEq)]
-pub(crate) struct Written {
+pub(crate) struct ReceiptOutcome {
     /// When the attempt was claimed, in milliseconds since 1970 on the store's clock.
     pub(crate) taken_ms: u64,
     pub(crate) result: Bytes,
@@ -136,13 +136,13 @@ pub(crate) struct Written {
 }
 
 #[derive(Serialize, Deserialize)]
-struct Stored {
+struct SerializedReceiptOutcome {
     format: u32,
     taken_ms: u64,
     #[serde(default, skip_serializing_if = "String::is_empty")]
     result: String,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    jobs: Vec<StoredJob>,
+    jobs: Vec<SerializedFollowUpJob>,
     /// The last wait, if any, and then the step.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     steps: Vec<Step>,
@@ -153,12 +153,12 @@ struct Stored {
 
 /// The fields of a follow-up job that the handler chose. The rest follows from its parent.
 #[derive(Serialize, Deserialize)]
-struct StoredJob {
+struct SerializedFollowUpJob {
     kind: String,
     queue: String,
     id: String,
     priority: Priority,
-    due: StoredDue,
+    due: SerializedDueTime,
     max_attempts: Option<u32>,
     timeout_ms: Option<u64>,
     meta: Vec<(String, String)>,
@@ -167,12 +167,12 @@ struct StoredJob {
 
 #[derive(Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
-enum StoredDue {
+enum SerializedDueTime {
     In(u64),
     At(u64),
 }
 
-impl StoredJob {
+impl SerializedFollowUpJob {
     fn from_new_job(job: &NewJob) -> Self {
         Self {
             kind: job.kind.to_string(),
@@ -180,8 +180,8 @@ impl StoredJob {
             id: job.id.as_ref().map(JobId::to_string).unwrap_or_default(),
             priority: job.priority,
             due: match job.due {
-                Due::In(ms) => StoredDue::In(ms),
-                Due::At(ms) => StoredDue::At(ms),
+                DueTime::In(ms) => SerializedDueTime::In(ms),
+                DueTime::At(ms) => SerializedDueTime::At(ms),
             },
             max_attempts: job.max_attempts,
             timeout_ms: job.timeout_ms,
@@ -197,8 +197,8 @@ impl StoredJob {
             queue: Name::new(&self.queue).ok()?,
             priority: self.priority,
             due: match self.due {
-                StoredDue::In(ms) => Due::In(ms),
-                StoredDue::At(ms) => Due::At(ms),
+                SerializedDueTime::In(ms) => DueTime::In(ms),
+                SerializedDueTime::At(ms) => DueTime::At(ms),
             },
             payload: STANDARD.decode(self.payload).ok()?.into(),
             max_attempts: self.max_attempts,
@@ -209,9 +209,9 @@ impl StoredJob {
     }
 }
 
-impl Written {
+impl ReceiptOutcome {
     /// The column `outcome`: JSON, with result and payloads in base64.
-    pub(crate) fn bytes(&self) -> Vec<u8> {
+    pub(crate) fn encode(&self) -> Vec<u8> {
         let mut last_wait = self.last_wait.clone();
         let mut steps = Vec::new();
         if let Some(step) = &self.step {
@@ -219,11 +219,15 @@ impl Written {
             steps.push(Step::clone(step));
         }
 
-        let stored = Stored {
-            format: format(&steps),
+        let stored = SerializedReceiptOutcome {
+            format: format_version(&steps),
             taken_ms: self.taken_ms,
             result: STANDARD.encode(&self.result),
-            jobs: self.children.iter().map(StoredJob::from_new_job).collect(),
+            jobs: self
+                .children
+                .iter()
+                .map(SerializedFollowUpJob::from_new_job)
+                .collect(),
             steps,
             last_wait,
         };
@@ -232,13 +236,16 @@ impl Written {
     }
 
     /// Parses the column `outcome`. It is untrusted: any writer of the database can change it.
-    pub(crate) fn read(bytes: &[u8]) -> Option<Self> {
-        let mut stored: Stored = serde_json::from_slice(bytes).ok()?;
-        if stored.format != format(&stored.steps) {
+    pub(crate) fn decode(bytes: &[u8]) -> Option<Self> {
+        let mut stored: SerializedReceiptOutcome = serde_json::from_slice(bytes).ok()?;
+        if stored.format != format_version(&stored.steps) {
             return None;
         }
 
-        let children = stored.jobs.into_iter().map(StoredJob::into_new_job);
+        let children = stored
+            .jobs
+            .into_iter()
+            .map(SerializedFollowUpJob::into_new_job);
         let children = children.collect::<Option<_>>()?;
         let step = stored.steps.pop().map(Box::new);
         let wait_before_step = stored.steps.pop().map(Box::new);
@@ -254,13 +261,13 @@ impl Written {
 
     /// Whether the job has completed after this receipt was written, which means that an operator
     /// has retried it. `completed_us` is from [`Job::completed_us`].
-    pub(crate) fn is_of_an_earlier_life(&self, completed_us: u64) -> bool {
+    pub(crate) fn predates_completion(&self, completed_us: u64) -> bool {
         self.taken_ms <= completed_us / 1_000
     }
 
     /// The follow-up jobs, with the metadata that gives each the same key, however often it is
     /// enqueued from this receipt.
-    pub(crate) fn marked_children(&self, parent: &Key) -> Vec<NewJob> {
+    pub(crate) fn marked_children(&self, parent: &ReceiptKey) -> Vec<NewJob> {
         let hash = Sha256::new()
             .chain_update(parent)
             .chain_update(self.taken_ms.to_le_bytes())
@@ -286,12 +293,12 @@ mod tests {
     #[test]
     fn a_stored_outcome_reads_as_it_was_written() {
         let stored = r#"{"format":1,"taken_ms":5,"result":"/w==","jobs":[{"kind":"k","queue":"q","id":"a/b","priority":"low","due":{"in":7},"max_attempts":2,"timeout_ms":null,"meta":[["a","b"]],"payload":"e30="}]}"#;
-        let written = Written::read(stored.as_bytes()).unwrap();
+        let written = ReceiptOutcome::decode(stored.as_bytes()).unwrap();
         assert_eq!(
             (&written.result[..], &written.children[0].payload[..]),
             (&[255][..], &b"{}"[..])
         );
-        assert_eq!(String::from_utf8(written.bytes()).unwrap(), stored);
+        assert_eq!(String::from_utf8(written.encode()).unwrap(), stored);
 
         for other in [
             "",
@@ -299,12 +306,12 @@ mod tests {
             r#"{"format":2,"taken_ms":5}"#,
             &stored.replace("\"k\"", "\"k k\""),
         ] {
-            assert_eq!(Written::read(other.as_bytes()), None, "{other}");
+            assert_eq!(ReceiptOutcome::decode(other.as_bytes()), None, "{other}");
         }
     }
 
     #[test]
-    fn the_key_of_a_job_stays() {
+    fn the_key_and_label_of_a_job_keep_their_format() {
         let job = Job {
             id: JobId::new("order-7").unwrap(),
             kind: name("order_close"),
@@ -319,7 +326,7 @@ mod tests {
             payload: Bytes::from_static(b"{}"),
         };
 
-        let hex = hex::encode(key_of(&name("hourhand"), &job));
+        let hex = hex::encode(job_receipt_key(&name("hourhand"), &job));
         assert_eq!(
             hex,
             "6d6ebc8ab4498a5c1b0a4a1310cf0554fe06947b2807d70980994ec7c0ca87d0"
@@ -329,8 +336,8 @@ mod tests {
             id: JobId::new("é/%41").unwrap(),
             ..job
         };
-        assert_eq!(label("5f", 9, &job), "5f/9/orders/%C3%A9/%2541");
-        let parsed = job_in(&label("5f", 9, &job)).unwrap();
+        assert_eq!(receipt_label("5f", 9, &job), "5f/9/orders/%C3%A9/%2541");
+        let parsed = parse_receipt_label(&receipt_label("5f", 9, &job)).unwrap();
         assert_eq!(
             (parsed.record, parsed.queue, parsed.id),
             (9, job.queue, job.id)

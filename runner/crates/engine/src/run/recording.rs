@@ -5,30 +5,33 @@ use std::sync::Arc;
 use hourhand_core::effects::JOURNAL_BYTES_MAX;
 use hourhand_core::outcome::Outcome;
 use hourhand_handlers::Handler;
-use hourhand_handlers::manifest::Record;
-use hourhand_handlers::route::Route;
-use hourhand_sandbox::{GuestJob, Journal, Recorder, Scrub};
+use hourhand_handlers::manifest::RecordingMode;
+use hourhand_handlers::route::HandlerVersionRoute;
+use hourhand_sandbox::{GuestJob, Journal, JournalRecorder, SecretScrubber};
 
-use super::executor::Executor;
-use super::guest_job::limits;
-use crate::canaries::shadows::{ShadowOf, ShadowRun};
+use super::executor::JobExecutor;
+use super::guest_job::effective_limits;
+use crate::canaries::shadows::{ShadowRun, ShadowedVersions};
 use crate::shared::active_job::ActiveJob;
 
 /// A recorder, if the manifest or a shadow needs a journal.
-pub(super) fn begin(route: &Route, guest_job: &GuestJob) -> Option<Arc<Recorder>> {
-    let is_recorded = route.shadow.is_some() || route.handler.record != Record::Off;
+pub(super) fn start_recorder(
+    route: &HandlerVersionRoute,
+    guest_job: &GuestJob,
+) -> Option<Arc<JournalRecorder>> {
+    let is_recorded = route.shadow.is_some() || route.handler.record != RecordingMode::Off;
     if !is_recorded {
         return None;
     }
 
-    Recorder::record(&route.handler.sha256, guest_job)
+    JournalRecorder::record(&route.handler.sha256, guest_job)
 }
 
 /// Keeps the journal of a run that has completed or failed, and queues its shadow run.
-pub(super) fn end(
-    executor: &Executor,
+pub(super) fn finish_recording(
+    executor: &JobExecutor,
     job: &Arc<ActiveJob>,
-    route: &Route,
+    route: &HandlerVersionRoute,
     journal: Option<Result<Journal, String>>,
     outcome: &Outcome,
 ) {
@@ -47,7 +50,7 @@ pub(super) fn end(
     }
 
     if let Some((versions, candidate)) = route.shadow.clone() {
-        let limits = limits(job, &candidate);
+        let limits = effective_limits(job, &candidate);
         let services = Arc::<ActiveJob>::clone(job);
         // Without a journal, the job is counted as left out.
         let run = journal.ok().map(|journal| ShadowRun {
@@ -56,12 +59,12 @@ pub(super) fn end(
             services,
         });
 
-        let shadow = ShadowOf {
+        let shadow = ShadowedVersions {
             versions,
             stable: Arc::clone(&route.handler),
             candidate,
         };
-        executor.shadows.offer(shadow, run);
+        executor.shadows.submit(shadow, run);
     }
 }
 
@@ -75,15 +78,15 @@ fn keep_journal(
     journal: Result<&Journal, &String>,
     has_failed: bool,
 ) -> Result<(), String> {
-    let is_unwanted =
-        handler.record == Record::Off || (handler.record == Record::Failures && !has_failed);
+    let is_unwanted = handler.record == RecordingMode::Off
+        || (handler.record == RecordingMode::Failures && !has_failed);
     if is_unwanted {
         return Ok(());
     }
 
     let journal = journal.map_err(String::clone)?;
-    let [cleaned] = Scrub::new(&[&handler.grants]).clean([journal.clone()]);
-    let bytes = cleaned.bytes();
+    let [cleaned] = SecretScrubber::new(&[&handler.grants]).redact_journals([journal.clone()]);
+    let bytes = cleaned.to_bytes();
     if bytes.len() > JOURNAL_BYTES_MAX {
         return Err(format!(
             "it has {} bytes, over the limit of {JOURNAL_BYTES_MAX}",

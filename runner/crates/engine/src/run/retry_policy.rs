@@ -3,7 +3,9 @@
 use bytes::Bytes;
 use hourhand_core::backoff::Backoff;
 use hourhand_core::job::DELAY_MS_MAX;
-use hourhand_core::outcome::{MESSAGE_BYTES_MAX, Outcome, RESULT_KEPT_BYTES, RunEnd, capped};
+use hourhand_core::outcome::{
+    MESSAGE_BYTES_MAX, Outcome, RESULT_KEPT_BYTES, SandboxOutcome, capped,
+};
 use hourhand_sandbox::GuestJob;
 
 /// Shortest snooze, in milliseconds: a handler that asks for less would spin through the store.
@@ -11,11 +13,11 @@ const SNOOZE_MS_MIN: u64 = 1_000;
 
 /// The attempt that ended, with the settings that decide its outcome.
 #[derive(Debug, Clone, Copy, PartialEq)]
-pub struct Attempt {
+pub struct AttemptPolicy {
     /// Its number, from 1.
     pub number: u32,
     /// The maximum number of attempts.
-    pub max: u32,
+    pub max_attempts: u32,
     /// How long the next one waits.
     pub backoff: Backoff,
     /// Keep results above [`RESULT_KEPT_BYTES`].
@@ -24,18 +26,22 @@ pub struct Attempt {
 
 /// The outcome of a run that ended with `end`. `random` returns a uniform number in 0.0..1.0 for
 /// the jitter.
-pub fn outcome_of(end: RunEnd, attempt: Attempt, random: impl FnOnce() -> f64) -> Outcome {
+pub fn decide_outcome(
+    end: SandboxOutcome,
+    attempt: AttemptPolicy,
+    random: impl FnOnce() -> f64,
+) -> Outcome {
     match end {
-        RunEnd::Completed(result) => Outcome::Completed {
-            result: kept(result, attempt.keep_results),
+        SandboxOutcome::Completed(result) => Outcome::Completed {
+            result: result_to_keep(result, attempt.keep_results),
         },
-        RunEnd::Failed {
+        SandboxOutcome::Failed {
             reason, message, ..
-        } if attempt.number >= attempt.max => Outcome::Dead {
+        } if attempt.number >= attempt.max_attempts => Outcome::Dead {
             reason,
             message: capped(message, MESSAGE_BYTES_MAX),
         },
-        RunEnd::Failed {
+        SandboxOutcome::Failed {
             reason,
             message,
             after_ms,
@@ -48,17 +54,17 @@ pub fn outcome_of(end: RunEnd, attempt: Attempt, random: impl FnOnce() -> f64) -
                 delay_ms: delay_ms.min(DELAY_MS_MAX),
             }
         }
-        RunEnd::Permanent { reason, message } => Outcome::Dead {
+        SandboxOutcome::Permanent { reason, message } => Outcome::Dead {
             reason,
             message: capped(message, MESSAGE_BYTES_MAX),
         },
-        RunEnd::Snoozed(ms) => Outcome::Snoozed {
+        SandboxOutcome::Snoozed(ms) => Outcome::Snoozed {
             delay_ms: ms.clamp(SNOOZE_MS_MIN, DELAY_MS_MAX),
         },
-        RunEnd::Released(message) | RunEnd::NoRoom(message) => Outcome::Released {
+        SandboxOutcome::Released(message) | SandboxOutcome::NoRoom(message) => Outcome::Released {
             message: Some(capped(message, MESSAGE_BYTES_MAX)),
         },
-        RunEnd::Cancelled => Outcome::Cancelled,
+        SandboxOutcome::Cancelled => Outcome::Cancelled,
     }
 }
 
@@ -73,46 +79,49 @@ pub fn backoff_fact(backoff: &Backoff, attempt: u32, random: f64) -> (String, St
 
 /// Makes a failure on a candidate retryable: the stable version gets another attempt, even after a
 /// permanent failure or the last attempt.
-pub(crate) fn retried_on_stable(end: RunEnd, attempt: Attempt) -> (RunEnd, Attempt) {
+pub(crate) fn make_retryable_on_stable(
+    end: SandboxOutcome,
+    attempt: AttemptPolicy,
+) -> (SandboxOutcome, AttemptPolicy) {
     let (reason, message, after_ms) = match end {
-        RunEnd::Failed {
+        SandboxOutcome::Failed {
             reason,
             message,
             after_ms,
         } => (reason, message, after_ms),
-        RunEnd::Permanent { reason, message } => (reason, message, None),
+        SandboxOutcome::Permanent { reason, message } => (reason, message, None),
         end => return (end, attempt),
     };
 
     let message = format!("{message} (on a candidate: the stable version retries it)");
-    let end = RunEnd::Failed {
+    let end = SandboxOutcome::Failed {
         reason,
         message,
         after_ms,
     };
-    let attempt = Attempt {
-        max: attempt.max.max(attempt.number + 1),
+    let attempt = AttemptPolicy {
+        max_attempts: attempt.max_attempts.max(attempt.number + 1),
         ..attempt
     };
     (end, attempt)
 }
 
 /// The result as the record keeps it: none when it is empty, or large and not asked for.
-pub(super) fn kept(result: Bytes, keep_large: bool) -> Option<Bytes> {
-    (!result.is_empty() && fits(&result, keep_large)).then_some(result)
+pub(super) fn result_to_keep(result: Bytes, keep_large: bool) -> Option<Bytes> {
+    (!result.is_empty() && may_keep_result(&result, keep_large)).then_some(result)
 }
 
-fn fits(result: &Bytes, keep_large: bool) -> bool {
+fn may_keep_result(result: &Bytes, keep_large: bool) -> bool {
     keep_large || result.len() <= RESULT_KEPT_BYTES
 }
 
 /// Why the record has no result, if the run had one that is not kept.
-pub(crate) fn unkept(end: &RunEnd, attempt: Attempt) -> Option<String> {
-    let RunEnd::Completed(result) = end else {
+pub(crate) fn dropped_result_note(end: &SandboxOutcome, attempt: AttemptPolicy) -> Option<String> {
+    let SandboxOutcome::Completed(result) = end else {
         return None;
     };
 
-    if fits(result, attempt.keep_results) {
+    if may_keep_result(result, attempt.keep_results) {
         return None;
     }
 
@@ -125,27 +134,27 @@ pub(crate) fn unkept(end: &RunEnd, attempt: Attempt) -> Option<String> {
 
 #[cfg(test)]
 mod tests {
-    use hourhand_core::outcome::Reason;
+    use hourhand_core::outcome::FailureReason;
 
     use super::*;
 
-    fn attempt(number: u32, max: u32) -> Attempt {
+    fn attempt(number: u32, max: u32) -> AttemptPolicy {
         let backoff = Backoff {
             base_ms: 1_000,
             max_ms: 60_000,
             jitter: 0.0,
         };
-        Attempt {
+        AttemptPolicy {
             number,
-            max,
+            max_attempts: max,
             backoff,
             keep_results: false,
         }
     }
 
-    fn failed(after_ms: Option<u64>) -> RunEnd {
-        RunEnd::Failed {
-            reason: Reason::Error,
+    fn failed(after_ms: Option<u64>) -> SandboxOutcome {
+        SandboxOutcome::Failed {
+            reason: FailureReason::Error,
             message: "no".to_owned(),
             after_ms,
         }
@@ -154,23 +163,23 @@ mod tests {
     #[test]
     fn a_failure_is_tried_again_by_the_backoff_until_attempts_are_used_up() {
         let retry = |delay_ms| Outcome::Retry {
-            reason: Reason::Error,
+            reason: FailureReason::Error,
             message: "no".to_owned(),
             delay_ms,
         };
 
         assert_eq!(
-            outcome_of(failed(None), attempt(1, 3), || 0.5),
+            decide_outcome(failed(None), attempt(1, 3), || 0.5),
             retry(1_000)
         );
         assert_eq!(
-            outcome_of(failed(None), attempt(2, 3), || 0.5),
+            decide_outcome(failed(None), attempt(2, 3), || 0.5),
             retry(2_000)
         );
         assert_eq!(
-            outcome_of(failed(None), attempt(3, 3), || 0.5),
+            decide_outcome(failed(None), attempt(3, 3), || 0.5),
             Outcome::Dead {
-                reason: Reason::Error,
+                reason: FailureReason::Error,
                 message: "no".to_owned()
             }
         );
@@ -179,7 +188,7 @@ mod tests {
     #[test]
     fn a_delay_that_the_handler_names_goes_before_the_backoff() {
         assert!(matches!(
-            outcome_of(failed(Some(7)), attempt(1, 3), || 0.5),
+            decide_outcome(failed(Some(7)), attempt(1, 3), || 0.5),
             Outcome::Retry { delay_ms: 7, .. }
         ));
     }
@@ -199,14 +208,14 @@ mod tests {
 
     #[test]
     fn a_permanent_failure_never_retries() {
-        let end = RunEnd::Permanent {
-            reason: Reason::Decode,
+        let end = SandboxOutcome::Permanent {
+            reason: FailureReason::Decode,
             message: "bad".to_owned(),
         };
         assert!(matches!(
-            outcome_of(end, attempt(1, 10), || 0.5),
+            decide_outcome(end, attempt(1, 10), || 0.5),
             Outcome::Dead {
-                reason: Reason::Decode,
+                reason: FailureReason::Decode,
                 ..
             }
         ));
@@ -215,38 +224,38 @@ mod tests {
     #[test]
     fn a_snooze_is_a_second_at_least() {
         assert_eq!(
-            outcome_of(RunEnd::Snoozed(0), attempt(1, 1), || 0.5),
+            decide_outcome(SandboxOutcome::Snoozed(0), attempt(1, 1), || 0.5),
             Outcome::Snoozed { delay_ms: 1_000 }
         );
     }
 
     #[test]
     fn a_large_result_is_kept_only_if_the_kind_asks() {
-        let large = RunEnd::Completed(Bytes::from(vec![7; RESULT_KEPT_BYTES + 1]));
+        let large = SandboxOutcome::Completed(Bytes::from(vec![7; RESULT_KEPT_BYTES + 1]));
         assert_eq!(
-            outcome_of(large.clone(), attempt(1, 1), || 0.5),
+            decide_outcome(large.clone(), attempt(1, 1), || 0.5),
             Outcome::Completed { result: None }
         );
 
-        let note = unkept(&large, attempt(1, 1)).expect("the record has the reason");
+        let note = dropped_result_note(&large, attempt(1, 1)).expect("the record has the reason");
         assert!(
             note.starts_with("its result of 4097 bytes was not kept: `results = true`"),
             "{note}"
         );
 
-        let asks = Attempt {
+        let asks = AttemptPolicy {
             keep_results: true,
             ..attempt(1, 1)
         };
-        assert_eq!(unkept(&large, asks), None);
+        assert_eq!(dropped_result_note(&large, asks), None);
         assert!(matches!(
-            outcome_of(large, asks, || 0.5),
+            decide_outcome(large, asks, || 0.5),
             Outcome::Completed { result: Some(_) }
         ));
 
-        let exact = RunEnd::Completed(Bytes::from(vec![7; RESULT_KEPT_BYTES]));
+        let exact = SandboxOutcome::Completed(Bytes::from(vec![7; RESULT_KEPT_BYTES]));
         assert!(matches!(
-            outcome_of(exact, attempt(1, 1), || 0.5),
+            decide_outcome(exact, attempt(1, 1), || 0.5),
             Outcome::Completed { result: Some(_) }
         ));
     }

@@ -2,17 +2,22 @@
 
 use std::sync::Arc;
 
-use hourhand_handlers::route::{JobToRoute, Route, Stage, Wait, route};
+use hourhand_handlers::route::{
+    HandlerVersionRoute, JobRunStage, JobToRoute, RoutingWaitReason, route,
+};
 use hourhand_store::ClaimedJob;
 
-use super::executor::Executor;
-use crate::shared::served::Served;
+use super::executor::JobExecutor;
+use crate::shared::served::ServedHandlers;
 
 /// The version that runs this job if it starts now, or why the job must wait. `None` if its kind
 /// has no handler.
-pub(super) async fn route_of(executor: &Executor, job: &ClaimedJob) -> Option<Result<Route, Wait>> {
-    let routed = among_loaded(&executor.served, job);
-    if !matches!(routed, Some(Err(Wait::NoVersionWithSteps))) {
+pub(super) async fn route_job(
+    executor: &JobExecutor,
+    job: &ClaimedJob,
+) -> Option<Result<HandlerVersionRoute, RoutingWaitReason>> {
+    let routed = route_among_loaded(&executor.served, job);
+    if !matches!(routed, Some(Err(RoutingWaitReason::NoVersionWithSteps))) {
         return routed;
     }
 
@@ -20,31 +25,35 @@ pub(super) async fn route_of(executor: &Executor, job: &ClaimedJob) -> Option<Re
     let served = Arc::clone(&executor.served);
     let kind = job.job.kind.clone();
     let load = move || served.registry.load_last_with_steps(&kind);
-    _ = executor.state.io.spawn_blocking(load).await;
+    _ = executor.state_reader.io.spawn_blocking(load).await;
 
-    among_loaded(&executor.served, job)
+    route_among_loaded(&executor.served, job)
 }
 
-fn among_loaded(served: &Served, job: &ClaimedJob) -> Option<Result<Route, Wait>> {
+fn route_among_loaded(
+    served: &ServedHandlers,
+    job: &ClaimedJob,
+) -> Option<Result<HandlerVersionRoute, RoutingWaitReason>> {
     let snapshot = served.registry.snapshot();
     let versions = snapshot.kinds.get(&job.job.kind)?;
 
     let facts = JobToRoute {
         id: &job.job.id,
         attempt: job.attempt,
-        stage: stage_of(job),
+        stage: routing_stage(job),
         // Other jobs don't take the guard's lock.
-        meets_old_runner: versions.has_steps() && served.steps.has_old_runner_for(&job.job.queue),
+        queue_has_old_runner: versions.has_steps()
+            && served.steps_guard.has_old_runner_for(&job.job.queue),
     };
     Some(route(versions, &served.canaries.get().canaries, &facts))
 }
 
-fn stage_of(job: &ClaimedJob) -> Stage {
+fn routing_stage(job: &ClaimedJob) -> JobRunStage {
     if job.job.event().is_some() {
-        Stage::Event
+        JobRunStage::Event
     } else if job.job.has_stepped() {
-        Stage::OpenRun
+        JobRunStage::OpenRun
     } else {
-        Stage::New
+        JobRunStage::New
     }
 }

@@ -7,44 +7,46 @@ use futures_util::FutureExt;
 use hourhand_core::backoff::Backoff;
 use hourhand_core::clock::{BootTime, Monotonic, boot_time, monotonic};
 use hourhand_core::job::notes::CompletionNote;
-use hourhand_core::outcome::{MESSAGE_BYTES_MAX, Reason, RunEnd, capped};
+use hourhand_core::outcome::{FailureReason, MESSAGE_BYTES_MAX, SandboxOutcome, capped};
 use hourhand_handlers::Handler;
-use hourhand_handlers::route::{Route, Wait};
+use hourhand_handlers::route::{HandlerVersionRoute, RoutingWaitReason};
 use hourhand_sandbox::RunReport;
-use hourhand_store::{ClaimedJob, RunFacts, Settlement};
+use hourhand_store::{AttemptDetails, ClaimedJob, Settlement};
 
-use super::deadline::{self, Timing};
-use super::executor::{Executor, Slot};
-use super::guest_job::guest_job;
-use super::provisions::{Finished, Provisions};
+use super::attempt_resources::{AttemptResources, FinishedAttempt};
+use super::deadline::{self, JobExpiryStatus};
+use super::executor::{JobExecutor, RunnableJob};
+use super::guest_job::build_guest_job;
 use super::recording;
-use super::retry_policy::{Attempt, outcome_of, retried_on_stable, unkept};
-use super::routing::route_of;
-use super::sql_run::{SqlRun, with_receipts};
+use super::retry_policy::{
+    AttemptPolicy, decide_outcome, dropped_result_note, make_retryable_on_stable,
+};
+use super::routing::route_job;
+use super::sql_run::{SqlHandlerRun, receipt_database};
 use crate::canaries::runs;
 use crate::random_unit;
 use crate::settle::pending_outcomes::settlement_bytes;
 use crate::shared::active_job::ActiveJob;
 use crate::steps::call::send_result;
-use crate::steps::turn::{Attempted, Turn};
+use crate::steps::turn::{StepAttemptResult, StepRunDriver};
 
 /// Runs a job on a guest thread, and sends its outcome to be settled. A panic of the runner costs
 /// the job an attempt, never the slot.
-pub(crate) async fn run_in_slot(Slot { executor, job }: Slot) {
-    executor.link.slots.begun(&job);
+pub(crate) async fn run_in_slot(RunnableJob { executor, job }: RunnableJob) {
+    executor.link.schedule_runs.record_start(&job);
 
-    let refusal = match deadline::check(&executor, &job).await {
-        Timing::InTime => {
-            let outcome = executor.start_check.refusal(&job).await;
-            outcome.map(|outcome| executor.without_run(&job, outcome))
+    let refusal = match deadline::check_expiry(&executor, &job).await {
+        JobExpiryStatus::InTime => {
+            let outcome = executor.schedule_gate.refusal(&job).await;
+            outcome.map(|outcome| executor.settlement_without_run(&job, outcome))
         }
-        Timing::Expired(start_by_ms) => {
-            Some(Box::pin(end_late(&executor, &job, start_by_ms)).await)
+        JobExpiryStatus::Expired(start_by_ms) => {
+            Some(Box::pin(end_expired_job(&executor, &job, start_by_ms)).await)
         }
-        Timing::Unknown => Some(executor.policy.release(&job)),
+        JobExpiryStatus::Unknown => Some(executor.retention.release(&job)),
     };
     if let Some(mut settlement) = refusal {
-        deadline::bound_wait(&job, &mut settlement);
+        deadline::cap_delay_at_expiry(&job, &mut settlement);
         free_slot(&executor, &job, &settlement);
         let job_with_log = settlement.run.is_some().then_some(job);
         executor.outcomes.send(settlement, job_with_log);
@@ -52,7 +54,7 @@ pub(crate) async fn run_in_slot(Slot { executor, job }: Slot) {
     }
 
     if let Some(events) = &executor.events {
-        events.begun(&job, &job.log);
+        events.on_run_start(&job, &job.log);
     }
     let traced = executor.tracer.as_ref().and_then(|tracer| {
         let trace = tracer.begin(&job, job.store_now_ms())?;
@@ -60,18 +62,20 @@ pub(crate) async fn run_in_slot(Slot { executor, job }: Slot) {
     });
 
     let run = AssertUnwindSafe(run_job(&executor, &job)).catch_unwind();
-    let mut settlement = run.await.unwrap_or_else(|_| after_panic(&executor, &job));
-    deadline::bound_wait(&job, &mut settlement);
+    let mut settlement = run
+        .await
+        .unwrap_or_else(|_| settlement_after_panic(&executor, &job));
+    deadline::cap_delay_at_expiry(&job, &mut settlement);
 
     if let Some((tracer, trace)) = traced {
         tracer.end(trace, &job, &job.log, &settlement);
     }
     if let Some(events) = &executor.events {
-        events.ended(&settlement);
+        events.on_run_end(&settlement);
     }
     executor
-        .start_check
-        .ended(&job, settlement.is_start())
+        .schedule_gate
+        .record_attempt_end(&job, settlement.is_start())
         .await;
 
     free_slot(&executor, &job, &settlement);
@@ -79,81 +83,89 @@ pub(crate) async fn run_in_slot(Slot { executor, job }: Slot) {
 }
 
 /// Frees the job's slot, and counts the memory that its log and outcome use until it is settled.
-fn free_slot(executor: &Executor, job: &ActiveJob, settlement: &Settlement) {
+fn free_slot(executor: &JobExecutor, job: &ActiveJob, settlement: &Settlement) {
     let outcome_bytes = job.log.bytes() + settlement_bytes(settlement);
-    executor.in_flight.returned(job.token(), outcome_bytes);
+    executor.in_flight.free_slot(job.token(), outcome_bytes);
 }
 
 /// The result of an attempt that releases its job without a run in the history.
-fn released(executor: &Executor, job: &ActiveJob) -> Attempted {
-    Attempted {
-        settlement: executor.policy.release(job),
+fn released(executor: &JobExecutor, job: &ActiveJob) -> StepAttemptResult {
+    StepAttemptResult {
+        settlement: executor.retention.release(job),
         step: None,
     }
 }
 
 /// Ends a job that has expired. If it has a receipt, it completes. After a loss of data, even a
 /// first attempt may have one.
-async fn end_late(executor: &Arc<Executor>, job: &Arc<ActiveJob>, start_by_ms: u64) -> Settlement {
-    let handler = match route_of(executor, job).await {
+async fn end_expired_job(
+    executor: &Arc<JobExecutor>,
+    job: &Arc<ActiveJob>,
+    start_by_ms: u64,
+) -> Settlement {
+    let handler = match route_job(executor, job).await {
         Some(Ok(route)) if job.job.has_stepped() => Some(route.handler),
-        Some(Err(Wait::NoVersionWithSteps)) => {
-            return deadline::expired(executor, job, start_by_ms);
+        Some(Err(RoutingWaitReason::NoVersionWithSteps)) => {
+            return deadline::expired_settlement(executor, job, start_by_ms);
         }
         // No canary tries a job that has expired.
         _ => executor.served.handler(&job.job.kind),
     };
     let Some(handler) = handler else {
-        return executor.policy.release(job);
+        return executor.retention.release(job);
     };
 
-    let may_have_finished = with_receipts(&handler).is_some() || handler.steps;
+    let may_have_finished = receipt_database(&handler).is_some() || handler.has_steps;
     if !may_have_finished || job.job.event().is_some() {
-        return deadline::expired(executor, job, start_by_ms);
+        return deadline::expired_settlement(executor, job, start_by_ms);
     }
 
-    let ending = without_new_work(executor, job, &handler, start_by_ms);
-    if handler.steps {
-        Turn::new(executor, job, &handler).take(ending, true).await
+    let ending = finish_without_new_work(executor, job, &handler, start_by_ms);
+    if handler.has_steps {
+        StepRunDriver::new(executor, job, &handler)
+            .advance_run(ending, true)
+            .await
     } else {
         ending.await.settlement
     }
 }
 
 /// Completes an expired job from its receipt or its finished steps. Otherwise ends it as expired.
-async fn without_new_work(
-    executor: &Arc<Executor>,
+async fn finish_without_new_work(
+    executor: &Arc<JobExecutor>,
     job: &Arc<ActiveJob>,
     handler: &Arc<Handler>,
     start_by_ms: u64,
-) -> Attempted {
+) -> StepAttemptResult {
     let started_at = monotonic();
     let started_boot_time = boot_time();
 
     let mut finished = None;
-    if with_receipts(handler).is_some() {
+    if receipt_database(handler).is_some() {
         let may_have_run = true;
-        let Some(run) = SqlRun::start(executor, job, handler, may_have_run).await else {
+        let Some(run) = SqlHandlerRun::start(executor, job, handler, may_have_run).await else {
             return released(executor, job);
         };
         // The handler could start only if there is neither a receipt nor a database error.
         if run.peer().is_none() {
-            let empty_report = RunReport::before_start(RunEnd::Released(String::new()));
+            let empty_report = RunReport::before_start(SandboxOutcome::Released(String::new()));
             finished = Some(run.finish(empty_report).await);
         }
     }
     if finished.is_none() {
-        finished = deadline::return_of_run(executor, job, handler)
+        finished = deadline::finish_expired_run(executor, job, handler)
             .await
-            .map(Finished::Now);
+            .map(FinishedAttempt::Ran);
     }
 
     let mut report = match finished {
-        Some(Finished::Earlier(report) | Finished::Now(report)) => report,
-        Some(Finished::Unstarted(_) | Finished::Waits(..)) => return released(executor, job),
+        Some(FinishedAttempt::FromReceipt(report) | FinishedAttempt::Ran(report)) => report,
+        Some(FinishedAttempt::NotStarted(_) | FinishedAttempt::Postponed(..)) => {
+            return released(executor, job);
+        }
         None => {
-            return Attempted {
-                settlement: deadline::expired(executor, job, start_by_ms),
+            return StepAttemptResult {
+                settlement: deadline::expired_settlement(executor, job, start_by_ms),
                 step: None,
             };
         }
@@ -162,86 +174,97 @@ async fn without_new_work(
 
     // If the receipts can't be read, the job becomes a dead letter: after a retry, `expires_in`
     // would no longer apply.
-    let last_attempt = Attempt {
-        max: job.attempt,
+    let last_attempt = AttemptPolicy {
+        max_attempts: job.attempt,
         keep_results: handler.keep_results,
-        ..attempt(job)
+        ..default_attempt_policy(job)
     };
-    let outcome = outcome_of(report.end, last_attempt, random_unit);
-    let metadata = facts(executor, job, handler, started_at, started_boot_time);
+    let outcome = decide_outcome(report.end, last_attempt, random_unit);
+    let metadata = run_metadata(executor, job, handler, started_at, started_boot_time);
 
     let mut settlement = executor
-        .policy
+        .retention
         .settlement(job, Some(handler), outcome, Some(metadata));
     settlement.effects = report.effects;
-    Attempted {
+    StepAttemptResult {
         settlement,
         step: report.step,
     }
 }
 
 /// Chooses the handler's version and runs the job, or releases it if it may no longer start.
-async fn run_job(executor: &Arc<Executor>, job: &Arc<ActiveJob>) -> Settlement {
+async fn run_job(executor: &Arc<JobExecutor>, job: &Arc<ActiveJob>) -> Settlement {
     // The version that is chosen at this moment is the job's for the whole attempt.
-    let routed = route_of(executor, job).await;
+    let routed = route_job(executor, job).await;
 
     // The store rejects the release if another runner has the job. Otherwise the job can be claimed again.
     if !executor.session.may_start(job.token()) {
-        return executor.policy.release(job);
+        return executor.retention.release(job);
     }
     // The claim may have waited through an outage, after which an outbox table holds the kind.
     let now_ms = || job.store_now_ms();
-    if executor.link.holds.holds(&job.job.kind, now_ms) {
-        return executor.policy.release(job);
+    if executor
+        .link
+        .outbox_holds
+        .blocks_kind(&job.job.kind, now_ms)
+    {
+        return executor.retention.release(job);
     }
 
     match routed {
-        Some(Ok(route)) if route.handler.steps || job.job.event().is_some() => {
+        Some(Ok(route)) if route.handler.has_steps || job.job.event().is_some() => {
             Box::pin(run_with_steps(executor, job, route)).await
         }
-        Some(Ok(route)) => run_on(executor, job, route).await.settlement,
+        Some(Ok(route)) => run_attempt(executor, job, route).await.settlement,
         Some(Err(wait)) => {
-            let outcome = executor.served.steps.postpone(job, wait);
-            executor.without_run(job, outcome)
+            let outcome = executor.served.steps_guard.postpone(job, wait);
+            executor.settlement_without_run(job, outcome)
         }
-        None => executor.policy.release(job),
+        None => executor.retention.release(job),
     }
 }
 
 /// Delivers an event to its run, or executes the next step of a run.
 async fn run_with_steps(
-    executor: &Arc<Executor>,
+    executor: &Arc<JobExecutor>,
     job: &Arc<ActiveJob>,
-    route: Route,
+    route: HandlerVersionRoute,
 ) -> Settlement {
-    let turn = Turn::new(executor, job, &route.handler);
+    let turn = StepRunDriver::new(executor, job, &route.handler);
     if job.job.event().is_some() {
-        return turn.deliver().await;
+        return turn.deliver_event().await;
     }
 
-    let attempt = Box::pin(run_on(executor, job, route));
-    turn.take(attempt, false).await
+    let attempt = Box::pin(run_attempt(executor, job, route));
+    turn.advance_run(attempt, false).await
 }
 
 /// Runs one attempt on the version in `route`, and builds its settlement.
-async fn run_on(executor: &Arc<Executor>, job: &Arc<ActiveJob>, route: Route) -> Attempted {
+async fn run_attempt(
+    executor: &Arc<JobExecutor>,
+    job: &Arc<ActiveJob>,
+    route: HandlerVersionRoute,
+) -> StepAttemptResult {
     let handler = &route.handler;
-    let mut guest_job = guest_job(job, handler);
-    let Some(provisions) = Provisions::obtain(executor, job, &route, &mut guest_job).await else {
+    let mut guest_job = build_guest_job(job, handler);
+    let Some(provisions) = AttemptResources::acquire(executor, job, &route, &mut guest_job).await
+    else {
         return released(executor, job);
     };
     // The wait for a connection may have been long. The next claim ends the job.
-    if deadline::passed(job).is_some() {
+    if deadline::passed_deadline_ms(job).is_some() {
         return released(executor, job);
     }
 
-    let recorder = recording::begin(&route, &guest_job);
-    runs::begun(executor, job, &route);
+    let recorder = recording::start_recorder(&route, &guest_job);
+    runs::count_canary_start(executor, job, &route);
 
     let started_at = monotonic();
     let started_boot_time = boot_time();
-    let report = provisions.run(guest_job, recorder.clone()).await;
-    executor.memory.ended(&job.job.kind, &report.end);
+    let report = provisions.run_handler(guest_job, recorder.clone()).await;
+    executor
+        .memory_pressure
+        .record_run_end(&job.job.kind, &report.end);
 
     // The journal gets the handler's own report: a replay commits nothing, and has the names of
     // batches as the handler gave them.
@@ -250,44 +273,44 @@ async fn run_on(executor: &Arc<Executor>, job: &Arc<ActiveJob>, route: Route) ->
     // After a commit, a further attempt on the stable version would write again.
     let retries_on_stable = route.is_trial && !provisions.has_committed();
     let mut wait_reason = match &report.end {
-        RunEnd::NoRoom(reason) if !provisions.has_committed() => Some(reason.clone()),
+        SandboxOutcome::NoRoom(reason) if !provisions.has_committed() => Some(reason.clone()),
         _ => None,
     };
 
     let finished = provisions.finish(report).await;
-    let has_started = !matches!(finished, Finished::Unstarted(_));
-    let mut counted_as = route.counted_as.as_ref();
+    let has_started = !matches!(finished, FinishedAttempt::NotStarted(_));
+    let mut counted_as = route.canary_counter.as_ref();
     let mut report = match finished {
-        Finished::Now(report) | Finished::Unstarted(report) => report,
-        Finished::Waits(report, reason) => {
+        FinishedAttempt::Ran(report) | FinishedAttempt::NotStarted(report) => report,
+        FinishedAttempt::Postponed(report, reason) => {
             wait_reason = Some(capped(reason, MESSAGE_BYTES_MAX));
             report
         }
         // The outcome is that of an earlier attempt, so no replay or canary may use this one.
-        Finished::Earlier(report) => {
+        FinishedAttempt::FromReceipt(report) => {
             journal = None;
             counted_as = None;
             report
         }
     };
 
-    let attempt = Attempt {
+    let attempt = AttemptPolicy {
         backoff: handler.backoff,
         keep_results: handler.keep_results,
-        ..attempt(job)
+        ..default_attempt_policy(job)
     };
     let note = match report.end {
-        RunEnd::Completed(_) => note(job, &report.end, attempt),
+        SandboxOutcome::Completed(_) => completion_note(job, &report.end, attempt),
         _ => wait_reason,
     };
-    let metadata = RunFacts {
+    let metadata = AttemptDetails {
         note,
-        ..facts(executor, job, handler, started_at, started_boot_time)
+        ..run_metadata(executor, job, handler, started_at, started_boot_time)
     };
 
     if let Some(counted_as) = counted_as {
         let duration_us = metadata.duration_us;
-        Box::pin(runs::ended(
+        Box::pin(runs::record_canary_end(
             executor,
             job,
             counted_as.clone(),
@@ -301,37 +324,41 @@ async fn run_on(executor: &Arc<Executor>, job: &Arc<ActiveJob>, route: Route) ->
     }
 
     send_result(job, &mut report);
-    let end = whose_timeout(report.end, job, handler);
+    let end = explain_timeout(report.end, job, handler);
     let outcome = if retries_on_stable {
-        let (end, attempt) = retried_on_stable(end, attempt);
-        outcome_of(end, attempt, random_unit)
+        let (end, attempt) = make_retryable_on_stable(end, attempt);
+        decide_outcome(end, attempt, random_unit)
     } else {
-        outcome_of(end, attempt, random_unit)
+        decide_outcome(end, attempt, random_unit)
     };
-    recording::end(executor, job, &route, journal, &outcome);
+    recording::finish_recording(executor, job, &route, journal, &outcome);
 
     let mut settlement = executor
-        .policy
+        .retention
         .settlement(job, Some(handler), outcome, Some(metadata));
     settlement.effects = report.effects;
-    Attempted {
+    StepAttemptResult {
         settlement,
         step: report.step,
     }
 }
 
 /// The note for the `completed` event: why the result or log is not kept, and the log's warnings.
-fn note(job: &ActiveJob, end: &RunEnd, attempt: Attempt) -> Option<String> {
-    let unkept = unkept(end, attempt).or_else(|| job.log.unkept());
+fn completion_note(
+    job: &ActiveJob,
+    end: &SandboxOutcome,
+    attempt: AttemptPolicy,
+) -> Option<String> {
+    let unkept = dropped_result_note(end, attempt).or_else(|| job.log.result_drop_reason());
     let note = CompletionNote {
-        unkept: unkept.as_deref(),
+        dropped_result_reason: unkept.as_deref(),
         warnings: job.log.warnings(),
     };
     note.encode()
 }
 
 /// The settlement of a job during which the runner panicked.
-fn after_panic(executor: &Executor, job: &ActiveJob) -> Settlement {
+fn settlement_after_panic(executor: &JobExecutor, job: &ActiveJob) -> Settlement {
     tracing::error!(
         job.id = %job.job.id,
         job.kind = %job.job.kind,
@@ -339,28 +366,31 @@ fn after_panic(executor: &Executor, job: &ActiveJob) -> Settlement {
         "the runner panicked while it ran a job"
     );
 
-    let end = RunEnd::Failed {
-        reason: Reason::Trap,
+    let end = SandboxOutcome::Failed {
+        reason: FailureReason::Trap,
         message: "the runner failed while it ran this job; its log has the reason".to_owned(),
         after_ms: None,
     };
-    executor.without_run(job, outcome_of(end, attempt(job), random_unit))
+    executor.settlement_without_run(
+        job,
+        decide_outcome(end, default_attempt_policy(job), random_unit),
+    )
 }
 
 /// The job's attempt, with the default backoff and result retention.
-pub(crate) fn attempt(claimed: &ClaimedJob) -> Attempt {
-    Attempt {
+pub(crate) fn default_attempt_policy(claimed: &ClaimedJob) -> AttemptPolicy {
+    AttemptPolicy {
         number: claimed.attempt,
-        max: claimed.max_attempts,
+        max_attempts: claimed.max_attempts,
         backoff: Backoff::default(),
         keep_results: false,
     }
 }
 
 /// Adds to a timeout's message whether the job's or the handler's limit applied.
-fn whose_timeout(end: RunEnd, claimed: &ClaimedJob, handler: &Handler) -> RunEnd {
-    let RunEnd::Failed {
-        reason: Reason::Timeout,
+fn explain_timeout(end: SandboxOutcome, claimed: &ClaimedJob, handler: &Handler) -> SandboxOutcome {
+    let SandboxOutcome::Failed {
+        reason: FailureReason::Timeout,
         message,
         after_ms,
     } = end
@@ -376,8 +406,8 @@ fn whose_timeout(end: RunEnd, claimed: &ClaimedJob, handler: &Handler) -> RunEnd
         _ => "the handler's timeout".to_owned(),
     };
 
-    RunEnd::Failed {
-        reason: Reason::Timeout,
+    SandboxOutcome::Failed {
+        reason: FailureReason::Timeout,
         message: format!("{message} ({source})"),
         after_ms,
     }
@@ -385,19 +415,19 @@ fn whose_timeout(end: RunEnd, claimed: &ClaimedJob, handler: &Handler) -> RunEnd
 
 /// The run's metadata, with times on the store's clock. The start is also given on the boot clock,
 /// because a run's duration includes time in which the machine slept.
-pub(crate) fn facts(
-    executor: &Executor,
+pub(crate) fn run_metadata(
+    executor: &JobExecutor,
     job: &ActiveJob,
     handler: &Handler,
     started_at: Monotonic,
     started_boot_time: BootTime,
-) -> RunFacts {
+) -> AttemptDetails {
     let started_us = job.clock.us_at(started_at);
-    RunFacts {
+    AttemptDetails {
         started_us,
         duration_us: boot_time().since(started_boot_time).as_micros() as u64,
         lateness_us: started_us.saturating_sub(job.ready_ms().saturating_mul(1_000)),
-        runner: executor.name.clone(),
+        runner: executor.runner_name.clone(),
         handler: handler.hash.clone(),
         note: None,
     }

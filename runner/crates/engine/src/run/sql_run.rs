@@ -7,52 +7,58 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
-use hourhand_core::effects::Effects;
+use hourhand_core::effects::HandlerEffects;
 use hourhand_core::job::JobView;
-use hourhand_core::outcome::{MESSAGE_BYTES_MAX, Reason, RunEnd};
+use hourhand_core::outcome::{FailureReason, MESSAGE_BYTES_MAX, SandboxOutcome};
 use hourhand_handlers::Handler;
-use hourhand_sandbox::{Format, NewStep, RunReport, RunSteps, Stop, enqueued_again};
-use hourhand_sql::receipts::{Key, Receipt, first_key};
-use hourhand_sql::{Access, Attempt, Grant, Peer, Settings, Verdict};
+use hourhand_sandbox::{
+    AttemptStopReason, HandlerFileFormat, NewStep, RunReport, RunSteps, recheck_enqueued_jobs,
+};
+use hourhand_sql::receipts::{Receipt, ReceiptKey, first_key};
+use hourhand_sql::{
+    DatabaseAccess, DatabaseAttempt, DatabaseGrant, DatabaseSettings, DatabaseVerdict, SqlExecutor,
+};
 use hourhand_store::checks::lasting_name;
 use parking_lot::Mutex;
 
-use super::executor::Executor;
-use super::guest_job::{guest_job, in_scope_of, limits};
-use super::provisions::Finished;
-use super::receipt::{Written, alias_of, key_of, key_of_step, label};
-use super::retry_policy::kept;
-use super::sql_spans::{self, Traced};
+use super::attempt_resources::FinishedAttempt;
+use super::executor::JobExecutor;
+use super::guest_job::{build_guest_job, effective_limits, inherit_batch_scope};
+use super::receipt::{
+    ReceiptOutcome, batch_job_alias, job_receipt_key, receipt_label, step_receipt_key,
+};
+use super::retry_policy::result_to_keep;
+use super::sql_spans::{self, TracedSqlExecutor};
 use crate::shared::active_job::ActiveJob;
-use crate::steps::call::is_called;
+use crate::steps::call::has_caller;
 
-/// After this many of [`Verdict::Again`] in a row, the job counts as their cause, and the last one
+/// After this many of [`DatabaseVerdict::Retry`] in a row, the job counts as their cause, and the last one
 /// uses an attempt.
 const REPEATS_MAX: u32 = 10;
 /// The maximum number of jobs whose repeats are counted. Other runners may have ended them.
 const COUNTED_JOBS_MAX: usize = 10_000;
-/// After this many of [`Verdict::Wait`] in a row, a job snoozes so that others can pass. Either its
+/// After this many of [`DatabaseVerdict::Wait`] in a row, a job snoozes so that others can pass. Either its
 /// database works again each time, or only its candidate lacks one.
 const WAITS_MAX: u32 = 3;
 /// How long a job snoozes after [`WAITS_MAX`].
-const ASIDE_MS: u64 = 5_000;
+const SNOOZE_MS: u64 = 5_000;
 
 /// Counts how often in a row a database made the runner release each job, by record number.
 #[derive(Default)]
-pub(crate) struct Repeats(Mutex<HashMap<u64, SqlVerdictStreak>>);
+pub(crate) struct SqlRetryCounter(Mutex<HashMap<u64, SqlVerdictStreak>>);
 
 struct SqlVerdictStreak {
-    variant: Discriminant<Verdict>,
+    variant: Discriminant<DatabaseVerdict>,
     count: u32,
 }
 
-impl Repeats {
+impl SqlRetryCounter {
     /// Records the verdict of a run. Returns how often in a row the job was released with such a
     /// verdict, up to [`REPEATS_MAX`].
-    fn count(&self, record: u64, verdict: Option<&Verdict>) -> u32 {
+    fn count_verdict(&self, record: u64, verdict: Option<&DatabaseVerdict>) -> u32 {
         let mut streaks = self.0.lock();
         let old_streak = streaks.remove(&record);
-        let Some(verdict @ (Verdict::Wait(_) | Verdict::Again(_))) = verdict else {
+        let Some(verdict @ (DatabaseVerdict::Wait(_) | DatabaseVerdict::Retry(_))) = verdict else {
             return 0;
         };
 
@@ -74,41 +80,45 @@ impl Repeats {
     }
 }
 
-pub(super) struct SqlRun {
-    job: Arc<SqlJob>,
+pub(super) struct SqlHandlerRun {
+    context: Arc<SqlJobContext>,
     handler: Arc<Handler>,
     /// An error if the handler must not start.
-    attempt: Result<Arc<Attempt>, Verdict>,
+    attempt: Result<Arc<DatabaseAttempt>, DatabaseVerdict>,
 }
 
-struct SqlJob {
-    executor: Arc<Executor>,
+struct SqlJobContext {
+    executor: Arc<JobExecutor>,
     job: Arc<ActiveJob>,
-    key: Key,
-    label: String,
+    receipt_key: ReceiptKey,
+    receipt_label: String,
 }
 
-impl SqlRun {
+impl SqlHandlerRun {
     /// Waits for a connection, and looks up a receipt if the job `may_have_run`. `None` if the job
     /// is stopped meanwhile.
     pub(super) async fn start(
-        executor: &Arc<Executor>,
+        executor: &Arc<JobExecutor>,
         job: &Arc<ActiveJob>,
         handler: &Arc<Handler>,
         may_have_run: bool,
     ) -> Option<Self> {
         let served = &executor.served;
         let databases = &served.databases;
-        let step_key = job.steps.get().and_then(key_of_step);
+        let step_key = job.steps.get().and_then(step_receipt_key);
         let may_have_run = may_have_run || job.steps.get().and_then(RunSteps::last_wait).is_some();
-        let key = step_key.unwrap_or_else(|| key_of(&served.namespace, &job.job));
-        let label = label(&executor.store_name.borrow(), job.lease.record, &job.job);
+        let key = step_key.unwrap_or_else(|| job_receipt_key(&served.namespace, &job.job));
+        let label = receipt_label(
+            &executor.store_identity.borrow(),
+            job.lease.record,
+            &job.job,
+        );
 
         let starting = async {
             // The last job of a batch keeps the key that it had first.
-            let key = if let Some(alias) = alias_of(&served.namespace, &job.job)
+            let key = if let Some(alias) = batch_job_alias(&served.namespace, &job.job)
                 && step_key.is_none()
-                && let Some(settings) = with_receipts(handler)
+                && let Some(settings) = receipt_database(handler)
             {
                 let database = databases.get(settings);
                 let receipt = Receipt {
@@ -120,20 +130,20 @@ impl SqlRun {
                 Ok(key)
             };
 
-            let context = Arc::new(SqlJob {
+            let context = Arc::new(SqlJobContext {
                 executor: Arc::clone(executor),
                 job: Arc::clone(job),
-                key: key.clone().unwrap_or_default(),
-                label: label.clone(),
+                receipt_key: key.clone().unwrap_or_default(),
+                receipt_label: label.clone(),
             });
             let attempt = match key {
                 Ok(_) => {
                     let grants = &handler.grants.sql;
-                    Attempt::start(
+                    DatabaseAttempt::start(
                         databases,
                         grants,
                         context.clone(),
-                        job.log.listener(),
+                        job.log.sql_listener(),
                         may_have_run,
                     )
                     .await
@@ -142,7 +152,7 @@ impl SqlRun {
             };
 
             Self {
-                job: context,
+                context,
                 handler: Arc::clone(handler),
                 attempt: attempt.map(Arc::new),
             }
@@ -156,14 +166,14 @@ impl SqlRun {
     }
 
     /// The peer that executes the handler's statements. `None` if the handler must not start.
-    pub(super) fn peer(&self) -> Option<Arc<dyn Peer>> {
+    pub(super) fn peer(&self) -> Option<Arc<dyn SqlExecutor>> {
         let peer = Arc::clone(self.attempt.as_ref().ok()?);
-        let Some(trace) = self.job.job.trace.get() else {
+        let Some(trace) = self.context.job.trace.get() else {
             return Some(peer);
         };
 
-        let databases = Arc::clone(&self.job.executor.served.databases);
-        Some(Arc::new(Traced {
+        let databases = Arc::clone(&self.context.executor.served.databases);
+        Some(Arc::new(TracedSqlExecutor {
             peer,
             trace: Arc::clone(trace),
             databases,
@@ -171,47 +181,53 @@ impl SqlRun {
     }
 
     /// Commits or rolls back, and applies the database's verdict to the handler's report.
-    pub(super) async fn finish(self, report: RunReport) -> Finished {
-        let SqlJob { executor, job, .. } = &*self.job;
+    pub(super) async fn finish(self, report: RunReport) -> FinishedAttempt {
+        let SqlJobContext { executor, job, .. } = &*self.context;
         let (report, verdict) = match &self.attempt {
-            Ok(attempt) => self.end(attempt, report).await,
+            Ok(attempt) => self.end_transaction(attempt, report).await,
             Err(verdict) => (report, Some(verdict.clone())),
         };
-        let verdict = self.after_a_commit(verdict, &report.end);
-        let repeats = executor.repeats.count(job.lease.record, verdict.as_ref());
+        let verdict = self.charge_attempt_if_committed(verdict, &report.end);
+        let repeats = executor
+            .sql_repeats
+            .count_verdict(job.lease.record, verdict.as_ref());
 
-        let scrubbed = |message| job.log.scrub().message(message, MESSAGE_BYTES_MAX);
-        let failed = |message| RunEnd::Failed {
-            reason: Reason::Error,
+        let scrubbed = |message| {
+            job.log
+                .scrubber()
+                .redact_and_truncate(message, MESSAGE_BYTES_MAX)
+        };
+        let failed = |message| SandboxOutcome::Failed {
+            reason: FailureReason::Error,
             message: scrubbed(message),
             after_ms: None,
         };
         let postponed = |end, reason, report: RunReport| match report.end {
             // A commit without a reply may have written, so the run counts as a start.
-            RunEnd::Completed(_) => Finished::Now(without_effects(report, end)),
-            _ => Finished::Waits(without_effects(report, end), scrubbed(reason)),
+            SandboxOutcome::Completed(_) => FinishedAttempt::Ran(without_effects(report, end)),
+            _ => FinishedAttempt::Postponed(without_effects(report, end), scrubbed(reason)),
         };
 
         let end = match verdict {
-            None => return Finished::Now(report),
-            Some(Verdict::Receipt(outcome)) => {
-                return Finished::Earlier(self.of_receipt(&outcome, report));
+            None => return FinishedAttempt::Ran(report),
+            Some(DatabaseVerdict::AlreadyCommitted(outcome)) => {
+                return FinishedAttempt::FromReceipt(self.report_from_receipt(&outcome, report));
             }
-            Some(_) if report.end == RunEnd::Cancelled => RunEnd::Cancelled,
-            Some(Verdict::Again(reason)) if repeats >= REPEATS_MAX => {
+            Some(_) if report.end == SandboxOutcome::Cancelled => SandboxOutcome::Cancelled,
+            Some(DatabaseVerdict::Retry(reason)) if repeats >= REPEATS_MAX => {
                 failed(format!("{reason}, {REPEATS_MAX} times in a row"))
             }
-            Some(Verdict::Wait(reason)) if repeats >= WAITS_MAX => {
+            Some(DatabaseVerdict::Wait(reason)) if repeats >= WAITS_MAX => {
                 job.log.note(&reason);
-                return postponed(RunEnd::Snoozed(ASIDE_MS), reason, report);
+                return postponed(SandboxOutcome::Snoozed(SNOOZE_MS), reason, report);
             }
-            Some(Verdict::Wait(reason) | Verdict::Again(reason)) => {
-                let end = RunEnd::Released(scrubbed(reason.clone()));
+            Some(DatabaseVerdict::Wait(reason) | DatabaseVerdict::Retry(reason)) => {
+                let end = SandboxOutcome::Released(scrubbed(reason.clone()));
                 return postponed(end, reason, report);
             }
-            Some(Verdict::Failed(reason)) => failed(reason),
+            Some(DatabaseVerdict::Failed(reason)) => failed(reason),
         };
-        Finished::Now(without_effects(report, end))
+        FinishedAttempt::Ran(without_effects(report, end))
     }
 
     pub(super) fn has_committed(&self) -> bool {
@@ -222,122 +238,138 @@ impl SqlRun {
 
     /// Once a statement has committed, a repetition counts as an attempt. The exception is a module
     /// that is released at a shutdown, which is expected to resume where it was.
-    fn after_a_commit(&self, verdict: Option<Verdict>, end: &RunEnd) -> Option<Verdict> {
+    fn charge_attempt_if_committed(
+        &self,
+        verdict: Option<DatabaseVerdict>,
+        end: &SandboxOutcome,
+    ) -> Option<DatabaseVerdict> {
         if !self.has_committed() {
             return verdict;
         }
 
         let reason = match (&verdict, end) {
-            (Some(Verdict::Wait(reason) | Verdict::Again(reason)), _) => reason,
-            (None, RunEnd::Released(reason) | RunEnd::NoRoom(reason))
-                if self.handler.module.format() == Format::Sql =>
+            (Some(DatabaseVerdict::Wait(reason) | DatabaseVerdict::Retry(reason)), _) => reason,
+            (None, SandboxOutcome::Released(reason) | SandboxOutcome::NoRoom(reason))
+                if self.handler.module.format() == HandlerFileFormat::Sql =>
             {
                 reason
             }
             _ => return verdict,
         };
-        Some(Verdict::Failed(format!(
+        Some(DatabaseVerdict::Failed(format!(
             "{reason}; a statement may have committed, so this counts as an attempt"
         )))
     }
 
     /// Commits with a receipt if the handler has completed, and rolls back otherwise. Returns a
     /// verdict if the database overrules the report.
-    async fn end(&self, attempt: &Attempt, mut report: RunReport) -> (RunReport, Option<Verdict>) {
-        let job = &self.job.job;
+    async fn end_transaction(
+        &self,
+        attempt: &DatabaseAttempt,
+        mut report: RunReport,
+    ) -> (RunReport, Option<DatabaseVerdict>) {
+        let job = &self.context.job;
         let last_wait = job.steps.get().and_then(RunSteps::last_wait);
 
         // The end of a run has no statements. It needs a receipt only for a hand-over, or to keep
         // the path that a wait has chosen.
-        let is_end_of_run = self.handler.steps
+        let is_end_of_run = self.handler.has_steps
             && report.step.is_none()
-            && matches!(report.end, RunEnd::Completed(_));
+            && matches!(report.end, SandboxOutcome::Completed(_));
         if is_end_of_run && last_wait.is_none() && report.effects.is_none() {
             return (report, attempt.stop().await);
         }
 
         let mut outcome = Vec::new();
-        if let RunEnd::Completed(result) = &report.end
-            && with_receipts(&self.handler).is_some()
+        if let SandboxOutcome::Completed(result) = &report.end
+            && receipt_database(&self.handler).is_some()
         {
-            let keeps_large_result = self.handler.keep_results || is_called(&job.job);
+            let keeps_large_result = self.handler.keep_results || has_caller(&job.job);
             let result = match report.step {
                 Some(_) => None,
-                None => kept(result.clone(), keeps_large_result),
+                None => result_to_keep(result.clone(), keeps_large_result),
             };
             let children = report.effects.take().map(|effects| effects.children);
 
-            let written = Written {
+            let written = ReceiptOutcome {
                 taken_ms: job.taken_ms,
                 result: result.unwrap_or_default(),
                 step: report.step.as_ref().map(|new| Box::new(new.step.clone())),
                 last_wait: last_wait.cloned().map(Box::new),
                 children: children.unwrap_or_default(),
             };
-            outcome = written.bytes();
+            outcome = written.encode();
             report = self.with_children(&written, report);
         }
 
         // Before the commit, because this can fail the job.
-        let report = in_scope_of(job, report);
+        let report = inherit_batch_scope(job, report);
 
         let verdict = match &report.end {
-            RunEnd::Completed(_) => self.commit(attempt, &outcome).await,
-            RunEnd::Failed {
-                reason: Reason::Timeout,
+            SandboxOutcome::Completed(_) => self.commit(attempt, &outcome).await,
+            SandboxOutcome::Failed {
+                reason: FailureReason::Timeout,
                 ..
             } => {
-                let timeout = Duration::from_millis(limits(job, &self.handler).timeout_ms);
+                let timeout =
+                    Duration::from_millis(effective_limits(job, &self.handler).timeout_ms);
                 attempt.fail(Some(timeout)).await
             }
-            RunEnd::Failed { .. } | RunEnd::Permanent { .. } | RunEnd::Snoozed(_) => {
-                attempt.fail(None).await
+            SandboxOutcome::Failed { .. }
+            | SandboxOutcome::Permanent { .. }
+            | SandboxOutcome::Snoozed(_) => attempt.fail(None).await,
+            SandboxOutcome::Released(_) | SandboxOutcome::NoRoom(_) | SandboxOutcome::Cancelled => {
+                attempt.stop().await
             }
-            RunEnd::Released(_) | RunEnd::NoRoom(_) | RunEnd::Cancelled => attempt.stop().await,
         };
         (report, verdict)
     }
 
     /// Commits within a trace span. `None` if the commit has succeeded.
-    async fn commit(&self, attempt: &Attempt, outcome: &[u8]) -> Option<Verdict> {
-        let span = self.job.job.trace.get().and_then(|trace| {
+    async fn commit(&self, attempt: &DatabaseAttempt, outcome: &[u8]) -> Option<DatabaseVerdict> {
+        let span = self.context.job.trace.get().and_then(|trace| {
             let grant = write_grant(&self.handler)?;
-            sql_spans::begin(trace, &self.job.executor.served.databases, grant, "COMMIT")
+            sql_spans::begin_span(
+                trace,
+                &self.context.executor.served.databases,
+                grant,
+                "COMMIT",
+            )
         });
 
         let verdict = attempt.commit(outcome).await.err();
 
         if let Some(span) = span {
-            let has_failed = !matches!(verdict, None | Some(Verdict::Receipt(_)));
-            span.answered(None, has_failed.then(|| "aborted".to_owned()));
+            let has_failed = !matches!(verdict, None | Some(DatabaseVerdict::AlreadyCommitted(_)));
+            span.record_response(None, has_failed.then(|| "aborted".to_owned()));
         }
         verdict
     }
 
     /// Completes the job as the attempt that wrote the receipt would have.
-    fn of_receipt(&self, outcome: &[u8], mut report: RunReport) -> RunReport {
-        let job = &self.job.job;
+    fn report_from_receipt(&self, outcome: &[u8], mut report: RunReport) -> RunReport {
+        let job = &self.context.job;
         let handler = &self.handler;
         report.step = None;
 
-        let Some(mut written) = Written::read(outcome) else {
+        let Some(mut written) = ReceiptOutcome::decode(outcome) else {
             let message = format!(
                 "its receipt has no outcome that this version can read, so it may have written only a part: check the \
                  database; to run it again, delete the row of hourhand_receipts whose job is {:?}",
-                self.job.label
+                self.context.receipt_label
             );
-            return dead(Reason::Permanent, message, report);
+            return fail_permanently(FailureReason::Permanent, message, report);
         };
 
         if let Some(wait) = written.last_wait.take() {
-            job.wait_of_receipt.get_or_init(|| wait);
+            job.wait_from_receipt.get_or_init(|| wait);
         }
         if let Some(step) = written.step.take() {
-            if !handler.steps {
+            if !handler.has_steps {
                 let message = format!(
                     "it has written its {step}: deploy a version with steps, and retry the job"
                 );
-                return dead(Reason::Permanent, message, report);
+                return fail_permanently(FailureReason::Permanent, message, report);
             }
             report.step = Some(Box::new(NewStep {
                 step: *step,
@@ -346,12 +378,12 @@ impl SqlRun {
         }
 
         let children = std::mem::take(&mut written.children);
-        match enqueued_again(&guest_job(job, handler), &handler.grants, children) {
+        match recheck_enqueued_jobs(&build_guest_job(job, handler), &handler.grants, children) {
             Ok(children) => written.children = children,
             Err(error) => {
                 let message =
                     format!("it has written, but a job in its receipt cannot be enqueued: {error}");
-                return dead(Reason::Denied, message, report);
+                return fail_permanently(FailureReason::Denied, message, report);
             }
         }
 
@@ -360,17 +392,17 @@ impl SqlRun {
             "an earlier attempt has written to the database: the {part} completes from its receipt"
         ));
         let report = RunReport {
-            end: RunEnd::Completed(written.result.clone()),
+            end: SandboxOutcome::Completed(written.result.clone()),
             ..report
         };
-        in_scope_of(job, self.with_children(&written, report))
+        inherit_batch_scope(job, self.with_children(&written, report))
     }
 
     /// Replaces the report's effects with the receipt's follow-up jobs. Fails the job permanently
     /// if they are invalid.
-    fn with_children(&self, written: &Written, report: RunReport) -> RunReport {
-        let effects = Effects {
-            children: written.marked_children(&self.job.key),
+    fn with_children(&self, written: &ReceiptOutcome, report: RunReport) -> RunReport {
+        let effects = HandlerEffects {
+            children: written.marked_children(&self.context.receipt_key),
             state: None,
         };
 
@@ -381,7 +413,7 @@ impl SqlRun {
             },
             Err(error) => {
                 let message = format!("with the metadata of its receipt, {error}");
-                dead(Reason::Permanent, message, report)
+                fail_permanently(FailureReason::Permanent, message, report)
             }
         }
     }
@@ -389,38 +421,43 @@ impl SqlRun {
 
 /// Tries to write the receipt of a step that has caught its failure. After a loss of data, the step
 /// could otherwise succeed.
-pub(crate) async fn record_caught(
-    executor: &Arc<Executor>,
+pub(crate) async fn record_caught_failure(
+    executor: &Arc<JobExecutor>,
     job: &Arc<ActiveJob>,
     handler: &Arc<Handler>,
     step: NewStep,
 ) {
-    if with_receipts(handler).is_none() {
+    if receipt_database(handler).is_none() {
         return;
     }
 
     let may_have_run = false;
-    if let Some(run) = SqlRun::start(executor, job, handler, may_have_run).await {
-        let mut report = RunReport::before_start(RunEnd::Completed(Default::default()));
+    if let Some(run) = SqlHandlerRun::start(executor, job, handler, may_have_run).await {
+        let mut report = RunReport::before_start(SandboxOutcome::Completed(Default::default()));
         report.step = Some(Box::new(step));
         run.finish(report).await;
     }
 }
 
 /// The database in which the handler's jobs have receipts.
-pub(super) fn with_receipts(handler: &Handler) -> Option<&Arc<Settings>> {
+pub(super) fn receipt_database(handler: &Handler) -> Option<&Arc<DatabaseSettings>> {
     let settings = write_grant(handler)?.settings.as_ref()?;
     settings.receipts.then_some(settings)
 }
 
 /// The grant of the database in which the handler has its transaction.
-fn write_grant(handler: &Handler) -> Option<&Grant> {
+fn write_grant(handler: &Handler) -> Option<&DatabaseGrant> {
     let grants = &handler.grants.sql;
-    grants.iter().find(|grant| grant.access == Access::Write)
+    grants
+        .iter()
+        .find(|grant| grant.access == DatabaseAccess::Write)
 }
 
 /// Reads a running job from the store, with its history.
-pub(crate) async fn views_of(executor: &Executor, job: &ActiveJob) -> Result<Vec<JobView>, String> {
+pub(crate) async fn read_job_views(
+    executor: &JobExecutor,
+    job: &ActiveJob,
+) -> Result<Vec<JobView>, String> {
     let store = Arc::clone(&executor.link.store);
     let queue = job.job.queue.clone();
     // A newer job may have its id.
@@ -428,18 +465,18 @@ pub(crate) async fn views_of(executor: &Executor, job: &ActiveJob) -> Result<Vec
     let find = async move { store.find(Some(&queue), &name).await };
 
     // Not on the guest threads: they may all be computing when the store replies.
-    match executor.state.io.spawn(find).await {
+    match executor.state_reader.io.spawn(find).await {
         Ok(views) => views.map_err(|error| error.to_string()),
         Err(join_error) => Err(join_error.to_string()),
     }
 }
 
-fn dead(reason: Reason, message: String, report: RunReport) -> RunReport {
-    without_effects(report, RunEnd::Permanent { reason, message })
+fn fail_permanently(reason: FailureReason, message: String, report: RunReport) -> RunReport {
+    without_effects(report, SandboxOutcome::Permanent { reason, message })
 }
 
 /// The report with another end, and without the jobs and state that the handler wrote.
-fn without_effects(report: RunReport, end: RunEnd) -> RunReport {
+fn without_effects(report: RunReport, end: SandboxOutcome) -> RunReport {
     RunReport {
         end,
         effects: None,
@@ -448,11 +485,11 @@ fn without_effects(report: RunReport, end: RunEnd) -> RunReport {
 }
 
 #[async_trait]
-impl hourhand_sql::Job for SqlJob {
+impl hourhand_sql::ReceiptJob for SqlJobContext {
     fn receipt(&self) -> Receipt<'_> {
         Receipt {
-            key: &self.key,
-            job: &self.label,
+            key: &self.receipt_key,
+            job: &self.receipt_label,
         }
     }
 
@@ -461,18 +498,19 @@ impl hourhand_sql::Job for SqlJob {
     }
 
     fn is_leased(&self) -> bool {
-        !self.executor.session.contact.is_lost() && self.job.stop.get() != Some(Stop::Lost)
+        !self.executor.session.contact.is_lost()
+            && self.job.stop.reason() != Some(AttemptStopReason::Lost)
     }
 
     async fn has_completed_with(&self, outcome: &[u8]) -> Result<bool, String> {
-        let Some(written) = Written::read(outcome) else {
+        let Some(written) = ReceiptOutcome::decode(outcome) else {
             return Ok(false);
         };
 
-        let views = views_of(&self.executor, &self.job).await?;
+        let views = read_job_views(&self.executor, &self.job).await?;
         Ok(views.iter().any(|view| {
             let completed_us = self.job.job.completed_us(&view.history, self.job.taken_ms);
-            written.is_of_an_earlier_life(completed_us)
+            written.predates_completion(completed_us)
         }))
     }
 }
@@ -483,12 +521,12 @@ mod tests {
 
     #[test]
     fn only_the_same_verdicts_of_one_job_count_in_a_row() {
-        let repeats = Repeats::default();
-        let again = Verdict::Again(String::new());
-        let wait = Verdict::Wait(String::new());
+        let repeats = SqlRetryCounter::default();
+        let again = DatabaseVerdict::Retry(String::new());
+        let wait = DatabaseVerdict::Wait(String::new());
         let counts = |verdict, times| {
             (0..times)
-                .map(|_| repeats.count(7, verdict))
+                .map(|_| repeats.count_verdict(7, verdict))
                 .collect::<Vec<u32>>()
         };
 
@@ -496,7 +534,7 @@ mod tests {
             counts(Some(&again), 12),
             [1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 1, 2]
         );
-        assert_eq!(repeats.count(8, Some(&again)), 1);
+        assert_eq!(repeats.count_verdict(8, Some(&again)), 1);
         assert_eq!(
             [
                 counts(Some(&wait), 2),

@@ -3,8 +3,11 @@
 use std::sync::Arc;
 
 use async_trait::async_trait;
-use hourhand_sandbox::{Attribute, OpenSpan, Trace};
-use hourhand_sql::{Bounds, CallError, Databases, Dialect, Grant, Peer, Rows, Server, Statement};
+use hourhand_sandbox::{AttemptTrace, OpenSpanGuard, SpanAttributeValue};
+use hourhand_sql::{
+    DatabaseGrant, DatabaseRegistry, DatabaseServer, ResultSet, SqlCallError, SqlDialect,
+    SqlExecutor, Statement, StatementLimits,
+};
 
 /// The first words that name a span. No other text of a handler gets into a name.
 const OPERATIONS: [&str; 8] = [
@@ -12,61 +15,62 @@ const OPERATIONS: [&str; 8] = [
 ];
 
 /// Passes statements on to `peer`, each within a span.
-pub(super) struct Traced {
-    pub(super) peer: Arc<dyn Peer>,
-    pub(super) trace: Arc<Trace>,
-    pub(super) databases: Arc<Databases>,
+pub(super) struct TracedSqlExecutor {
+    pub(super) peer: Arc<dyn SqlExecutor>,
+    pub(super) trace: Arc<AttemptTrace>,
+    pub(super) databases: Arc<DatabaseRegistry>,
 }
 
 #[async_trait]
-impl Peer for Traced {
-    fn dialect(&self, grant: &Grant) -> Option<Dialect> {
+impl SqlExecutor for TracedSqlExecutor {
+    fn dialect(&self, grant: &DatabaseGrant) -> Option<SqlDialect> {
         self.peer.dialect(grant)
     }
 
     async fn run(
         &self,
-        grant: &Grant,
+        grant: &DatabaseGrant,
         statement: Statement<'_>,
-        bounds: Bounds,
-    ) -> Result<Rows, CallError> {
-        let span = begin(&self.trace, &self.databases, grant, statement.text);
+        bounds: StatementLimits,
+    ) -> Result<ResultSet, SqlCallError> {
+        let span = begin_span(&self.trace, &self.databases, grant, statement.text);
         let result = self.peer.run(grant, statement, bounds).await;
 
         // OpenTelemetry's conventions use the SQLSTATE only for PostgreSQL, which has no codes.
         let status = match &result {
-            Err(CallError::Failed(error)) if error.code == 0 => Some(error.sqlstate.clone()),
-            Err(CallError::Failed(error)) => Some(error.code.to_string()),
+            Err(SqlCallError::Failed(error)) if error.code == 0 => Some(error.sqlstate.clone()),
+            Err(SqlCallError::Failed(error)) => Some(error.code.to_string()),
             _ => None,
         };
         let error = match &result {
-            Ok(_) | Err(CallError::Failed(_)) => status.clone(),
-            Err(CallError::Limit(_)) => Some("limit".to_owned()),
-            Err(CallError::Invalid(_)) => Some("invalid".to_owned()),
-            Err(CallError::Ends) => Some("aborted".to_owned()),
+            Ok(_) | Err(SqlCallError::Failed(_)) => status.clone(),
+            Err(SqlCallError::Limit(_)) => Some("limit".to_owned()),
+            Err(SqlCallError::Invalid(_)) => Some("invalid".to_owned()),
+            Err(SqlCallError::AttemptEnded) => Some("aborted".to_owned()),
         };
 
         if let Some(span) = span {
-            let status = status.map(|status| ("db.response.status_code", Attribute::text(status)));
-            span.answered(status, error);
+            let status =
+                status.map(|status| ("db.response.status_code", SpanAttributeValue::text(status)));
+            span.record_response(status, error);
         }
         result
     }
 }
 
 /// Begins the span of a statement. `None` if it gets none, or if the database's URL cannot be read.
-pub(super) fn begin(
-    trace: &Arc<Trace>,
-    databases: &Databases,
-    grant: &Grant,
+pub(super) fn begin_span(
+    trace: &Arc<AttemptTrace>,
+    databases: &DatabaseRegistry,
+    grant: &DatabaseGrant,
     text: &str,
-) -> Option<OpenSpan> {
+) -> Option<OpenSpanGuard> {
     let database = databases.get(grant.settings.as_ref()?);
-    let address = database.known_address().ok()?;
+    let address = database.url().ok()?;
     let dialect = address.dialect();
 
-    trace.call(|| {
-        let shape = Statement::of(text).shape(dialect);
+    trace.begin_call_span(|| {
+        let shape = Statement::new(text).redacted_text(dialect);
         let first_word = shape.split([' ', '(']).next().unwrap_or_default();
         let operation = OPERATIONS
             .into_iter()
@@ -76,23 +80,26 @@ pub(super) fn begin(
             None => grant.name.to_string(),
         };
 
-        let system = if dialect == Dialect::Postgres {
+        let system = if dialect == SqlDialect::Postgres {
             "postgresql"
         } else {
             dialect.as_str()
         };
         let mut attributes = vec![
-            ("db.system.name", Attribute::text(system)),
-            ("db.query.text", Attribute::text(shape)),
-            ("hourhand.database", Attribute::text(grant.name.as_str())),
+            ("db.system.name", SpanAttributeValue::text(system)),
+            ("db.query.text", SpanAttributeValue::text(shape)),
+            (
+                "hourhand.database",
+                SpanAttributeValue::text(grant.name.as_str()),
+            ),
         ];
-        if let Some((host, port, database)) = address.server().map(Server::place) {
-            attributes.push(("server.address", Attribute::text(host)));
+        if let Some((host, port, database)) = address.server().map(DatabaseServer::location) {
+            attributes.push(("server.address", SpanAttributeValue::text(host)));
             if let Some(port) = port {
-                attributes.push(("server.port", Attribute::Number(port.into())));
+                attributes.push(("server.port", SpanAttributeValue::Number(port.into())));
             }
             if let Some(database) = database {
-                attributes.push(("db.namespace", Attribute::text(database)));
+                attributes.push(("db.namespace", SpanAttributeValue::text(database)));
             }
         }
         (name, attributes)

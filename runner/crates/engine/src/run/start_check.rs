@@ -8,40 +8,42 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use hourhand_core::names::Name;
-use hourhand_core::outcome::{Outcome, Reason};
-use hourhand_fleet::schedules::slot_jobs::{holder_of, is_job_of, job_of};
-use hourhand_handlers::schedule::{Holder, Overlap, Record, Slot, SlotJob, slot_text};
-use hourhand_store::{JobRef, ScheduleChanged, Store, StoreError, StoredSchedule};
+use hourhand_core::outcome::{FailureReason, Outcome};
+use hourhand_fleet::schedules::slot_jobs::{find_holder, overlap_applies_to, read_slot_job};
+use hourhand_handlers::schedule::{
+    OverlapLockHolder, OverlapPolicy, ScheduleRecord, ScheduleSlot, SlotJobState, format_slot,
+};
+use hourhand_store::{JobRef, ScheduleChangeOutcome, Store, StoreError, StoredSchedule};
 use tokio::runtime::Handle;
 
-use crate::liveness::heartbeat::Heartbeat;
+use crate::liveness::heartbeat::HeartbeatSender;
 use crate::random_unit;
 use crate::shared::active_job::ActiveJob;
 
 /// The longest start delay that counts as punctual, in milliseconds.
-const LATE_MS: u64 = 250;
+const PUNCTUAL_MS_MAX: u64 = 250;
 /// How often an update of the schedule is tried when it conflicts with other writers.
-const TRIES: usize = 100;
+const UPDATE_TRIES_MAX: usize = 100;
 /// How long an outcome waits until the end of its run is in the schedule's record.
-const NOTE_END_WITHIN: Duration = Duration::from_secs(2);
+const RECORD_END_TIMEOUT: Duration = Duration::from_secs(2);
 /// The bounds of the snooze of a job that waits for a schedule's holder, before jitter.
 const SNOOZE_MS_MIN: u64 = 1_000;
 const SNOOZE_MS_MAX: u64 = 20_000;
 
 #[derive(Clone)]
-pub(crate) struct StartCheck {
+pub(crate) struct ScheduledJobStartGate {
     pub(crate) store: Arc<dyn Store>,
     /// The IO runtime, where store calls make progress even while all guest threads are busy.
     pub(crate) io: Handle,
-    pub(crate) heartbeat: Arc<Heartbeat>,
+    pub(crate) heartbeat: Arc<HeartbeatSender>,
 }
 
-impl StartCheck {
+impl ScheduledJobStartGate {
     /// The outcome of a job that must not start now, or `None` if it may. A punctual slot that may
     /// overlap costs no store call.
     pub(crate) async fn refusal(&self, job: &Arc<ActiveJob>) -> Option<Outcome> {
-        let name = schedule_of(job)?;
-        if !has_overlap(job) && is_punctual(job) {
+        let name = schedule_name(job)?;
+        if !has_overlap_rule(job) && is_punctual(job) {
             return None;
         }
 
@@ -49,7 +51,7 @@ impl StartCheck {
         let checked_job = job.clone();
         let task = self
             .io
-            .spawn(async move { gate.check(&name, &checked_job).await });
+            .spawn(async move { gate.try_acquire_schedule(&name, &checked_job).await });
 
         match task.await.ok()? {
             Ok(refusal) => refusal,
@@ -70,18 +72,22 @@ impl StartCheck {
     ///
     /// Call this before the outcome is settled: from then on another runner may check the next job,
     /// and this job's record may be gone.
-    pub(crate) async fn ended(&self, job: &Arc<ActiveJob>, has_started: bool) {
-        let Some(name) = schedule_of(job) else {
+    pub(crate) async fn record_attempt_end(&self, job: &Arc<ActiveJob>, has_started: bool) {
+        let Some(name) = schedule_name(job) else {
             return;
         };
-        if !has_overlap(job) {
+        if !has_overlap_rule(job) {
             return;
         }
 
         let gate = self.clone();
         let job = job.clone();
         let task = self.io.spawn(async move {
-            tokio::time::timeout(NOTE_END_WITHIN, gate.note_end(&name, &job, has_started)).await
+            tokio::time::timeout(
+                RECORD_END_TIMEOUT,
+                gate.write_attempt_end(&name, &job, has_started),
+            )
+            .await
         });
         // After a failure, one of the slots that passed during the run may start. It overlaps no
         // other job.
@@ -97,33 +103,36 @@ impl StartCheck {
     async fn compare_and_set(
         &self,
         stored: &StoredSchedule,
-        new: Record,
+        new: ScheduleRecord,
     ) -> Result<bool, StoreError> {
-        let results = self.store.change_schedules(&[new.noted(stored)]).await?;
-        Ok(results == [ScheduleChanged::Done])
+        let results = self
+            .store
+            .change_schedules(&[new.record_only_change(stored)])
+            .await?;
+        Ok(results == [ScheduleChangeOutcome::Done])
     }
 
     /// Updates the schedule's record, and retries after conflicts while the job holds the schedule.
-    async fn note_end(
+    async fn write_attempt_end(
         &self,
         name: &Name,
         job: &ActiveJob,
         has_started: bool,
     ) -> Result<(), StoreError> {
         while let Some(stored) = self.read_schedule(name).await? {
-            let record = Record::read(&stored)?;
+            let record = ScheduleRecord::from_stored(&stored)?;
             if own_hold(name, &record, job).is_none() {
                 break;
             }
 
             let ended = if has_started || job.attempt > 1 {
-                Record {
+                ScheduleRecord {
                     ran_until_ms: Some(job.store_now_ms()),
                     ..record
                 }
             } else {
                 // The job is like one that has just fallen due: it may give way to a newer one.
-                Record {
+                ScheduleRecord {
                     holder: None,
                     started_ms: None,
                     ran_until_ms: job.due_ms.checked_sub(1),
@@ -139,40 +148,44 @@ impl StartCheck {
 
     /// Returns the outcome of a job that must not start now. Otherwise makes the job the holder of
     /// its schedule, unless the schedule allows overlaps.
-    async fn check(&self, name: &Name, job: &ActiveJob) -> Result<Option<Outcome>, StoreError> {
+    async fn try_acquire_schedule(
+        &self,
+        name: &Name,
+        job: &ActiveJob,
+    ) -> Result<Option<Outcome>, StoreError> {
         let job_ref = JobRef {
             queue: job.job.queue.clone(),
             id: job.job.id.clone(),
         };
         let life = self.store.life(&job_ref).await?.unwrap_or_default();
-        let is_firing = slot_of(job).is_some() && !life.has_run && !life.was_requeued;
+        let is_firing = slot_time_ms(job).is_some() && !life.has_run && !life.was_requeued;
 
-        for _ in 0..TRIES {
+        for _ in 0..UPDATE_TRIES_MAX {
             let Some(stored) = self.read_schedule(name).await? else {
                 return Ok(None);
             };
-            let record = Record::read(&stored)?;
+            let record = ScheduleRecord::from_stored(&stored)?;
 
             if is_firing && self.is_missed(&stored, &record, job).await? {
                 let message = "no runner was there at its time".to_owned();
                 return Ok(Some(Outcome::NotStarted {
-                    reason: Reason::Expired,
+                    reason: FailureReason::Expired,
                     message,
                 }));
             }
 
-            let is_exclusive = record.schedule.overlap != Overlap::Allow
-                && is_job_of(name, &record.schedule, &job.job);
+            let is_exclusive = record.schedule.overlap != OverlapPolicy::Allow
+                && overlap_applies_to(name, &record.schedule, &job.job);
             if !is_exclusive {
                 return Ok(None);
             }
 
             let mut updated = record.clone();
             let refusal = if is_firing {
-                self.skip(name, &mut updated, job).await?
+                self.skip_if_overlapping(name, &mut updated, job).await?
             } else {
                 let holder = self.other_holder(name, &record, job).await?;
-                holder.map(|holder| wait_for(&holder, job))
+                holder.map(|holder| snooze_behind_holder(&holder, job))
             };
 
             if refusal.is_none() {
@@ -180,14 +193,14 @@ impl StartCheck {
                 let continues_hold = job.attempt > 1 || !life.was_requeued;
                 let holder = match own_hold(name, &record, job) {
                     Some(holder) if continues_hold => holder,
-                    _ => Holder {
+                    _ => OverlapLockHolder {
                         queue: job_ref.queue.clone(),
                         id: job_ref.id.clone(),
                         since_ms: job.taken_ms,
                     },
                 };
                 updated.holder = Some(holder);
-                updated.started_ms = slot_of(job).or(record.started_ms);
+                updated.started_ms = slot_time_ms(job).or(record.started_ms);
             } else if updated == record {
                 return Ok(refusal);
             }
@@ -206,18 +219,18 @@ impl StartCheck {
     async fn is_missed(
         &self,
         stored: &StoredSchedule,
-        record: &Record,
+        record: &ScheduleRecord,
         job: &ActiveJob,
     ) -> Result<bool, StoreError> {
         let ready_ms = job.ready_ms();
-        let Some(slot) = slot_of(job) else {
+        let Some(slot) = slot_time_ms(job) else {
             return Ok(false);
         };
-        if job.store_now_ms() <= ready_ms + LATE_MS {
+        if job.store_now_ms() <= ready_ms + PUNCTUAL_MS_MAX {
             return Ok(false);
         }
 
-        let Some(downtime) = self.heartbeat.away_after(ready_ms).await? else {
+        let Some(downtime) = self.heartbeat.last_downtime_as_of(ready_ms).await? else {
             return Ok(false);
         };
         // An operator may have moved the job to a time after the runners were back.
@@ -225,26 +238,26 @@ impl StartCheck {
             return Ok(false);
         }
 
-        Ok(record.missed(stored, &[slot], downtime) == [slot])
+        Ok(record.missed_slots(stored, &[slot], downtime) == [slot])
     }
 
     /// The job that holds the schedule now, unless that is `job` itself.
     async fn other_holder(
         &self,
         name: &Name,
-        record: &Record,
+        record: &ScheduleRecord,
         job: &ActiveJob,
-    ) -> Result<Option<Holder>, StoreError> {
-        let holder = holder_of(&*self.store, name, record, job.store_now_ms()).await?;
-        Ok(holder.filter(|holder| !is_same(holder, job)))
+    ) -> Result<Option<OverlapLockHolder>, StoreError> {
+        let holder = find_holder(&*self.store, name, record, job.store_now_ms()).await?;
+        Ok(holder.filter(|holder| !is_holder(holder, job)))
     }
 
     /// Cancels a slot that overlaps another job or gives way to a newer slot. `record` gets the
     /// time up to which slots are skipped.
-    async fn skip(
+    async fn skip_if_overlapping(
         &self,
         name: &Name,
-        record: &mut Record,
+        record: &mut ScheduleRecord,
         job: &ActiveJob,
     ) -> Result<Option<Outcome>, StoreError> {
         let until_ms = record.skips_until_ms(job.store_now_ms());
@@ -253,83 +266,85 @@ impl StartCheck {
             format!("job {} had not ended", holder.id)
         } else if job.due_ms < until_ms && own_hold(name, record, job).is_none() {
             "another job ran at its time, or a newer one was due too".to_owned()
-        } else if let Some(newer) = self.newer(name, record, job).await? {
+        } else if let Some(newer) = self.superseding_slot(name, record, job).await? {
             record.ran_until_ms = Some(record.schedule.due_ms(name, newer));
             format!(
                 "the job of {} was due too, and runs instead",
-                slot_text(newer)
+                format_slot(newer)
             )
         } else {
             return Ok(None);
         };
 
         Ok(Some(Outcome::NotStarted {
-            reason: Reason::Cancelled,
+            reason: FailureReason::Cancelled,
             message,
         }))
     }
 
     /// The newest due slot, if it is to run instead of this job. A job to which another gave way
     /// does not give way itself: in a queue that is always behind, no slot would run.
-    async fn newer(
+    async fn superseding_slot(
         &self,
         name: &Name,
-        record: &Record,
+        record: &ScheduleRecord,
         job: &ActiveJob,
     ) -> Result<Option<u64>, StoreError> {
-        let Some(newest) = record.contenders(name, job.store_now_ms()).pop() else {
+        let Some(newest) = record.contending_slots(name, job.store_now_ms()).pop() else {
             return Ok(None);
         };
 
         let newest_due_ms = record.schedule.due_ms(name, newest);
-        let is_newer = newest_due_ms > job.due_ms && Some(newest) > slot_of(job);
+        let is_newer = newest_due_ms > job.due_ms && Some(newest) > slot_time_ms(job);
         let has_superseded_another = record.ran_until_ms == Some(job.due_ms);
         if !is_newer || has_superseded_another {
             return Ok(None);
         }
 
-        let newest_job = job_of(&*self.store, name, &record.schedule.queue, newest).await?;
+        let newest_job = read_slot_job(&*self.store, name, &record.schedule.queue, newest).await?;
         let runs_instead = match newest_job {
-            SlotJob::Waits { due_ms, .. } => (newest_due_ms..=job.store_now_ms()).contains(&due_ms),
+            SlotJobState::Waiting { due_ms, .. } => {
+                (newest_due_ms..=job.store_now_ms()).contains(&due_ms)
+            }
             // It was claimed together with this job.
-            SlotJob::Started => true,
+            SlotJobState::Started => true,
             _ => false,
         };
         Ok(runs_instead.then_some(newest))
     }
 }
 
-fn schedule_of(job: &ActiveJob) -> Option<Name> {
+fn schedule_name(job: &ActiveJob) -> Option<Name> {
     job.job.facts().schedule()
 }
 
-fn slot_of(job: &ActiveJob) -> Option<u64> {
-    Slot::of(&job.job.id, &job.job.meta).map(|slot| slot.slot_ms)
+fn slot_time_ms(job: &ActiveJob) -> Option<u64> {
+    ScheduleSlot::from_job(&job.job.id, &job.job.meta).map(|slot| slot.slot_ms)
 }
 
-fn has_overlap(job: &ActiveJob) -> bool {
+fn has_overlap_rule(job: &ActiveJob) -> bool {
     job.job.facts().overlap().is_some()
 }
 
 /// Whether the job belongs to a slot whose time is about now.
 fn is_punctual(job: &ActiveJob) -> bool {
-    slot_of(job).is_some_and(|slot_ms| slot_ms.abs_diff(job.store_now_ms()) <= LATE_MS)
+    slot_time_ms(job).is_some_and(|slot_ms| slot_ms.abs_diff(job.store_now_ms()) <= PUNCTUAL_MS_MAX)
 }
 
-fn is_same(holder: &Holder, job: &ActiveJob) -> bool {
+fn is_holder(holder: &OverlapLockHolder, job: &ActiveJob) -> bool {
     holder.id == job.job.id && holder.queue == job.job.queue
 }
 
 /// The schedule's last holder, if that is `job`.
-fn own_hold(name: &Name, record: &Record, job: &ActiveJob) -> Option<Holder> {
+fn own_hold(name: &Name, record: &ScheduleRecord, job: &ActiveJob) -> Option<OverlapLockHolder> {
     record
         .last_holder(name, job.store_now_ms())
-        .filter(|holder| is_same(holder, job))
+        .filter(|holder| is_holder(holder, job))
 }
 
 /// The longer a schedule has been held, the longer the snooze. Jitter keeps it out of step with the
 /// schedule's slots.
-fn wait_for(holder: &Holder, job: &ActiveJob) -> Outcome {
+fn snooze_behind_holder(holder: &OverlapLockHolder, job: &ActiveJob) -> Outcome {
     let held_ms = job.store_now_ms().saturating_sub(holder.since_ms);
     let base_ms = (held_ms / 4).clamp(SNOOZE_MS_MIN, SNOOZE_MS_MAX);
     let jitter = 0.5 + random_unit();

@@ -13,23 +13,23 @@ use parking_lot::{Condvar, Mutex};
 
 /// A thread that calls back with each token at its time. Dropping the timer ends the thread, and
 /// pending tokens never fire.
-pub(crate) struct Timer {
-    shared: Arc<Shared>,
+pub(crate) struct PrefetchTimer {
+    shared: Arc<SharedTimerQueue>,
 }
 
 #[derive(Default)]
-struct Shared {
-    state: Mutex<State>,
-    sooner: Condvar,
+struct SharedTimerQueue {
+    state: Mutex<TimerQueue>,
+    changed: Condvar,
 }
 
 #[derive(Default)]
-struct State {
+struct TimerQueue {
     pending: BinaryHeap<Reverse<(Monotonic, u64)>>,
-    closed: bool,
+    is_closed: bool,
 }
 
-impl Timer {
+impl PrefetchTimer {
     /// Starts the thread. `fire` is called on it and must not block; a panic in it ends the thread, which
     /// `monitored` reports.
     ///
@@ -39,16 +39,16 @@ impl Timer {
         monitored: MonitoredLoop,
         fire: impl Fn(u64) + Send + 'static,
     ) -> std::io::Result<Self> {
-        let shared = Arc::new(Shared::default());
+        let shared = Arc::new(SharedTimerQueue::default());
         let thread_shared = Arc::clone(&shared);
         thread::Builder::new()
             .name("timer".to_owned())
-            .spawn(move || run(&thread_shared, &monitored, fire))?;
+            .spawn(move || fire_due_tokens(&thread_shared, &monitored, fire))?;
         Ok(Self { shared })
     }
 
     /// Fires `token` at `at`, or at once when that is past.
-    pub(crate) fn at(&self, at: Monotonic, token: u64) {
+    pub(crate) fn schedule(&self, at: Monotonic, token: u64) {
         let mut state = self.shared.state.lock();
         let is_first = state
             .pending
@@ -57,29 +57,29 @@ impl Timer {
 
         state.pending.push(Reverse((at, token)));
         if is_first {
-            self.shared.sooner.notify_one();
+            self.shared.changed.notify_one();
         }
     }
 }
 
-impl Drop for Timer {
+impl Drop for PrefetchTimer {
     fn drop(&mut self) {
-        self.shared.state.lock().closed = true;
-        self.shared.sooner.notify_one();
+        self.shared.state.lock().is_closed = true;
+        self.shared.changed.notify_one();
     }
 }
 
-fn run(shared: &Shared, monitored: &MonitoredLoop, fire: impl Fn(u64)) {
+fn fire_due_tokens(shared: &SharedTimerQueue, monitored: &MonitoredLoop, fire: impl Fn(u64)) {
     let mut state = shared.state.lock();
-    while !state.closed {
+    while !state.is_closed {
         let Some(&Reverse((at, token))) = state.pending.peek() else {
             let _idle = monitored.idle();
-            shared.sooner.wait(&mut state);
+            shared.changed.wait(&mut state);
             continue;
         };
         if monotonic() < at {
             let _idle = monitored.idle();
-            shared.sooner.wait_until(&mut state, at);
+            shared.changed.wait_until(&mut state, at);
             continue;
         }
 
@@ -99,7 +99,7 @@ mod tests {
     #[test]
     fn tokens_fire_in_order_of_time_and_never_early() {
         let (sender, fired) = mpsc::channel();
-        let monitored = hourhand_util::loop_monitor::LoopMonitor::default().enter("timer");
+        let monitored = hourhand_util::loop_monitor::LoopMonitor::default().register("timer");
         let (all_set, gate) = mpsc::channel::<()>();
         let fire = move |token| {
             let when = monotonic();
@@ -107,14 +107,14 @@ mod tests {
             let _ = gate.recv();
             sender.send((token, when)).unwrap();
         };
-        let timer = Timer::start(monitored, fire).unwrap();
+        let timer = PrefetchTimer::start(monitored, fire).unwrap();
 
         let start = monotonic();
         let at = |ms| start + Duration::from_millis(ms);
-        timer.at(start, 0);
-        timer.at(at(30), 3);
-        timer.at(at(10), 1);
-        timer.at(at(20), 2);
+        timer.schedule(start, 0);
+        timer.schedule(at(30), 3);
+        timer.schedule(at(10), 1);
+        timer.schedule(at(20), 2);
         drop(all_set);
 
         for expected in 0..4 {

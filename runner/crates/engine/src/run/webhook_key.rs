@@ -1,18 +1,21 @@
 //! The key from which a webhook handler makes its `Webhook-Id`.
 
-use hourhand_core::job::State;
+use hourhand_core::job::JobState;
 use hourhand_core::job::facts::has_life;
 use hourhand_core::outcome::{HISTORY_FIRST, HISTORY_LAST, HistoryEvent};
 use hourhand_sandbox::sha256_of;
 
-use super::deadline::stored_life;
-use super::executor::Executor;
-use super::receipt::key_of;
-use super::sql_run::views_of;
+use super::deadline::read_job_life;
+use super::executor::JobExecutor;
+use super::receipt::job_receipt_key;
+use super::sql_run::read_job_views;
 use crate::shared::active_job::ActiveJob;
 
 /// The events that a webhook job has had. `None` if the store fails, or the job is stopped meanwhile.
-pub(super) async fn history_of(executor: &Executor, job: &ActiveJob) -> Option<Vec<HistoryEvent>> {
+pub(super) async fn read_history(
+    executor: &JobExecutor,
+    job: &ActiveJob,
+) -> Option<Vec<HistoryEvent>> {
     // A snooze and an operator's retry move the due time, so a job that is due since its enqueue
     // has had neither.
     if job.due_ms == job.job.enqueued_ms {
@@ -20,7 +23,7 @@ pub(super) async fn history_of(executor: &Executor, job: &ActiveJob) -> Option<V
     }
 
     let views = tokio::select! {
-        views = views_of(executor, job) => views.ok()?,
+        views = read_job_views(executor, job) => views.ok()?,
         _ = job.stop.stopped() => return None,
     };
     let view = views.into_iter().next();
@@ -32,13 +35,13 @@ pub(super) async fn history_of(executor: &Executor, job: &ActiveJob) -> Option<V
 /// application would drop the job as a duplicate.
 ///
 /// `None` if the store fails.
-pub(super) async fn of(
-    executor: &Executor,
+pub(super) async fn idempotency_key(
+    executor: &JobExecutor,
     job: &ActiveJob,
     history: &[HistoryEvent],
 ) -> Option<String> {
-    let generation = life_of(executor, job, history).await?;
-    let key = key_of(&executor.served.namespace, &job.job);
+    let generation = key_generation(executor, job, history).await?;
+    let key = job_receipt_key(&executor.served.namespace, &job.job);
     Some(sha256_of(&[&key[..], &generation.to_le_bytes()].concat()))
 }
 
@@ -48,14 +51,22 @@ pub(super) async fn of(
 /// number is the time of this claim, because an earlier key would make the application skip the
 /// work. Such a retry can't be detected after one that has stored a time, so that time still
 /// counts: see docs/upgrade/from-0.3.md.
-async fn life_of(executor: &Executor, job: &ActiveJob, history: &[HistoryEvent]) -> Option<u64> {
-    let is_end =
-        |event: &HistoryEvent| matches!(event.event.parse(), Ok(State::Completed | State::Dead));
+async fn key_generation(
+    executor: &JobExecutor,
+    job: &ActiveJob,
+    history: &[HistoryEvent],
+) -> Option<u64> {
+    let is_end = |event: &HistoryEvent| {
+        matches!(
+            event.event.parse(),
+            Ok(JobState::Completed | JobState::Dead)
+        )
+    };
     let may_have_dropped_end = !has_life(&job.job.meta)
         && history.len() >= HISTORY_FIRST + HISTORY_LAST
         && !history[HISTORY_FIRST..].iter().any(is_end);
 
-    if may_have_dropped_end && stored_life(executor, job).await?.was_requeued {
+    if may_have_dropped_end && read_job_life(executor, job).await?.was_requeued {
         return Some(job.taken_ms);
     }
     Some(job.job.life_us(history, job.taken_ms))

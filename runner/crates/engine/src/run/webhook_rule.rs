@@ -8,12 +8,13 @@ use std::time::Duration;
 
 use hourhand_core::job::notes::MAY_HAVE_RUN_NOTE;
 use hourhand_core::outcome::HistoryEvent;
-use hourhand_sandbox::Delivery;
+use hourhand_sandbox::WebhookDelivery;
 
-use crate::shared::origins::Turn;
+use crate::shared::origins::CrashIsolationPeriod;
 
-/// The note of a job that snoozes because another job holds [`Turn::Long`].
-pub(super) const NO_TURN_NOTE: &str = "waits for another job that may have crashed the receiver";
+/// The note of a job that snoozes because another job holds [`CrashIsolationPeriod::Long`].
+pub(super) const ISOLATION_WAIT_NOTE: &str =
+    "waits for another job that may have crashed the receiver";
 /// A job snoozes for this time after its first free failure, and then for twice as long each time.
 const SNOOZE_FIRST: Duration = Duration::from_secs(1);
 const SNOOZE_MAX: Duration = Duration::from_secs(60);
@@ -22,61 +23,69 @@ const FAILURES_REPORTED: u32 = 5;
 
 /// What the end of a request means for its job.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Verdict {
+pub(super) enum WebhookAttemptVerdict {
     /// The run counts as it has ended.
     Counts,
     /// The job has not started, and keeps its position in the queue.
-    KeepsPlace,
+    Release,
     /// The job has not started, and lets other jobs pass.
-    StepsAside,
+    Snooze,
     /// The job may have started, and uses no attempt.
     MayHaveRun,
     /// The job may have started again, and uses an attempt.
     MayHaveRunAgain,
 }
 
-pub(super) fn verdict(delivery: Delivery, is_repeat_after_good_probe: bool) -> Verdict {
+pub(super) fn judge_delivery(
+    delivery: WebhookDelivery,
+    is_repeat_after_good_probe: bool,
+) -> WebhookAttemptVerdict {
     match delivery {
-        Delivery::Answered | Delivery::Strained | Delivery::TimedOut | Delivery::Dropped => {
-            Verdict::Counts
+        WebhookDelivery::Answered
+        | WebhookDelivery::Overloaded
+        | WebhookDelivery::TimedOut
+        | WebhookDelivery::Dropped => WebhookAttemptVerdict::Counts,
+        WebhookDelivery::Busy | WebhookDelivery::Unsent => WebhookAttemptVerdict::Release,
+        WebhookDelivery::Rejected => WebhookAttemptVerdict::Snooze,
+        WebhookDelivery::Unknown if is_repeat_after_good_probe => {
+            WebhookAttemptVerdict::MayHaveRunAgain
         }
-        Delivery::Busy | Delivery::Unsent => Verdict::KeepsPlace,
-        Delivery::TurnedAway => Verdict::StepsAside,
-        Delivery::Unknown if is_repeat_after_good_probe => Verdict::MayHaveRunAgain,
-        Delivery::Unknown => Verdict::MayHaveRun,
+        WebhookDelivery::Unknown => WebhookAttemptVerdict::MayHaveRun,
     }
 }
 
 /// A job's failures since the receiver's last answer for it, or since an operator's retry.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub(super) struct EarlierFailures {
+pub(super) struct WebhookFailureHistory {
     /// The failures that used no attempt.
-    free: u32,
+    free_failures: u32,
     /// `Some` if the job may have run.
-    pub(super) turn: Option<Turn>,
+    pub(super) isolation: Option<CrashIsolationPeriod>,
     /// The rejected requests since the last request that may have started the function.
-    pub(super) turned_away: u32,
+    pub(super) rejections: u32,
 }
 
-impl EarlierFailures {
-    pub(super) fn of(history: &[HistoryEvent]) -> Self {
+impl WebhookFailureHistory {
+    pub(super) fn from_history(history: &[HistoryEvent]) -> Self {
         let mut failures = Self::default();
         for event in history {
             let note = event.message.as_deref();
             let may_have_run = note.is_some_and(|note| note.starts_with(MAY_HAVE_RUN_NOTE));
             if may_have_run {
-                failures.turned_away = 0;
+                failures.rejections = 0;
             }
 
             match event.event.as_str() {
-                "retry" if may_have_run => failures.turn = Some(Turn::Long),
+                "retry" if may_have_run => failures.isolation = Some(CrashIsolationPeriod::Long),
                 "snoozed" if may_have_run => {
-                    failures.free += 1;
-                    failures.turn.get_or_insert(Turn::Short);
+                    failures.free_failures += 1;
+                    failures
+                        .isolation
+                        .get_or_insert(CrashIsolationPeriod::Short);
                 }
                 "snoozed" if note.is_some() => {
-                    failures.free += 1;
-                    failures.turned_away += u32::from(note != Some(NO_TURN_NOTE));
+                    failures.free_failures += 1;
+                    failures.rejections += u32::from(note != Some(ISOLATION_WAIT_NOTE));
                 }
                 "retry" | "snoozed" | "requeued" => failures = Self::default(),
                 _ => {}
@@ -86,35 +95,35 @@ impl EarlierFailures {
     }
 
     pub(super) fn are_many(self) -> bool {
-        self.free >= FAILURES_REPORTED
+        self.free_failures >= FAILURES_REPORTED
     }
 
     pub(super) fn next_snooze(self) -> Duration {
-        let factor = 2_u32.saturating_pow(self.free);
+        let factor = 2_u32.saturating_pow(self.free_failures);
         SNOOZE_FIRST.saturating_mul(factor).min(SNOOZE_MAX)
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use Verdict::{Counts, KeepsPlace, MayHaveRun, MayHaveRunAgain, StepsAside};
+    use WebhookAttemptVerdict::{Counts, MayHaveRun, MayHaveRunAgain, Release, Snooze};
 
     use super::*;
 
     #[test]
-    fn only_a_failure_that_can_mean_either_depends_on_the_probe() {
+    fn only_an_ambiguous_failure_depends_on_the_probe() {
         for (delivery, at_first, confirmed) in [
-            (Delivery::Answered, Counts, Counts),
-            (Delivery::Strained, Counts, Counts),
-            (Delivery::TimedOut, Counts, Counts),
-            (Delivery::Dropped, Counts, Counts),
-            (Delivery::Unsent, KeepsPlace, KeepsPlace),
-            (Delivery::Busy, KeepsPlace, KeepsPlace),
-            (Delivery::TurnedAway, StepsAside, StepsAside),
-            (Delivery::Unknown, MayHaveRun, MayHaveRunAgain),
+            (WebhookDelivery::Answered, Counts, Counts),
+            (WebhookDelivery::Overloaded, Counts, Counts),
+            (WebhookDelivery::TimedOut, Counts, Counts),
+            (WebhookDelivery::Dropped, Counts, Counts),
+            (WebhookDelivery::Unsent, Release, Release),
+            (WebhookDelivery::Busy, Release, Release),
+            (WebhookDelivery::Rejected, Snooze, Snooze),
+            (WebhookDelivery::Unknown, MayHaveRun, MayHaveRunAgain),
         ] {
-            assert_eq!(verdict(delivery, false), at_first, "{delivery:?}");
-            assert_eq!(verdict(delivery, true), confirmed, "{delivery:?}");
+            assert_eq!(judge_delivery(delivery, false), at_first, "{delivery:?}");
+            assert_eq!(judge_delivery(delivery, true), confirmed, "{delivery:?}");
         }
     }
 
@@ -136,25 +145,35 @@ mod tests {
         for (events, turn, snooze_s) in [
             (vec![], None, 1),
             (vec![turned_away], None, 2),
-            (vec![free, turned_away], Some(Turn::Short), 4),
-            (vec![turned_away, free], Some(Turn::Short), 4),
             (
-                vec![counted, ("snoozed", Some(NO_TURN_NOTE))],
-                Some(Turn::Long),
+                vec![free, turned_away],
+                Some(CrashIsolationPeriod::Short),
+                4,
+            ),
+            (
+                vec![turned_away, free],
+                Some(CrashIsolationPeriod::Short),
+                4,
+            ),
+            (
+                vec![counted, ("snoozed", Some(ISOLATION_WAIT_NOTE))],
+                Some(CrashIsolationPeriod::Long),
                 2,
             ),
-            (vec![free; 40], Some(Turn::Short), 60),
-            (vec![free, counted, free], Some(Turn::Long), 4),
+            (vec![free; 40], Some(CrashIsolationPeriod::Short), 60),
+            (
+                vec![free, counted, free],
+                Some(CrashIsolationPeriod::Long),
+                4,
+            ),
             (vec![free, ("retry", Some("POST"))], None, 1),
             (vec![free, ("snoozed", None)], None, 1),
             (vec![free, ("requeued", Some("by ada"))], None, 1),
         ] {
-            let failures = EarlierFailures::of(&Vec::from_iter(events.iter().map(event)));
-            assert_eq!(failures.turn, turn, "{events:?}");
-            assert_eq!(
-                failures.turned_away > 0,
-                events.last() == Some(&turned_away)
-            );
+            let failures =
+                WebhookFailureHistory::from_history(&Vec::from_iter(events.iter().map(event)));
+            assert_eq!(failures.isolation, turn, "{events:?}");
+            assert_eq!(failures.rejections > 0, events.last() == Some(&turned_away));
             assert_eq!(failures.next_snooze().as_secs(), snooze_s, "{events:?}");
         }
     }

@@ -11,49 +11,52 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use hourhand_core::clock::{Monotonic, monotonic, wall_ms};
 use hourhand_core::names::Name;
-use hourhand_fleet::schedules::slot_jobs::follow;
-use hourhand_handlers::canary::Canaries;
-use hourhand_handlers::schedule::{Declared, Origin, Record, SCHEDULES_FILE, Schedule, Upheld};
-use hourhand_handlers::schedules_file::FileSchedules;
-use hourhand_handlers::{Snapshot, Status};
+use hourhand_fleet::schedules::slot_jobs::refresh_record;
+use hourhand_handlers::canary::CanariesRecord;
+use hourhand_handlers::schedule::{
+    SCHEDULES_FILE, Schedule, ScheduleDeclaringRunner, ScheduleFileDeclaration, ScheduleOrigin,
+    ScheduleRecord,
+};
+use hourhand_handlers::schedules_file::ParsedSchedulesFile;
+use hourhand_handlers::{HandlerFileStatus, HandlersSnapshot};
 use hourhand_store::{
-    Counted, Page, RunnerSessions, ScheduleChange, ScheduleChanged, SessionId, Store, StoreError,
-    StoredSchedule,
+    Page, QueueSelection, RunnerSessions, ScheduleChange, ScheduleChangeOutcome, SessionId, Store,
+    StoreError, StoredSchedule,
 };
 use tokio::sync::watch;
 
-use self::log::{log_changes, log_surprises};
+use self::log::{log_changes, log_schedule_warnings};
 use super::write::write_changes;
-use crate::liveness::heartbeat::SchedulesSeen;
-use crate::shared::served::Served;
-use crate::shared::served::file_reports::name_of;
+use crate::liveness::heartbeat::HeartbeatScheduleInfo;
+use crate::shared::served::ServedHandlers;
+use crate::shared::served::file_reports::file_name;
 use crate::shared::served::report::ScheduleLocation;
 
 mod log;
 
 /// How often the files are compared with the store: a schedule that overrode them may be gone.
-const COMPARE_EVERY: Duration = Duration::from_secs(30);
+const COMPARE_INTERVAL: Duration = Duration::from_secs(30);
 /// A successor removes a schedule once all its runners have been gone this long, in milliseconds. They may be restarting.
-const LEFT_MS: u64 = 60_000;
+const ORPHAN_GRACE_MS: u64 = 60_000;
 /// The home of all runners whose handlers come from the store.
-pub(crate) const RELEASES: &str = "releases";
+pub(crate) const RELEASES_HOME: &str = "releases";
 
-pub(crate) struct DeclaredSchedules {
-    pub(super) served: Arc<Served>,
+pub(crate) struct DeclaredScheduleSyncer {
+    pub(super) served: Arc<ServedHandlers>,
     /// This runner's entry, with `file_ms` left at 0.
-    me: Upheld,
+    this_runner: ScheduleDeclaringRunner,
     /// The time of its release, or 0 without one. `None` with a directory.
     release_ms: Option<u64>,
-    file: watch::Receiver<Arc<FileSchedules>>,
+    schedules_file: watch::Receiver<Arc<ParsedSchedulesFile>>,
     generations: watch::Receiver<u64>,
     /// The files that this runner has, by name.
     files: BTreeSet<String>,
     /// Whether all modules found at startup have been loaded.
     is_loaded: bool,
     /// When to compare the files with the store again.
-    due: Option<Monotonic>,
+    next_comparison: Option<Monotonic>,
     /// The schedules that the files declare. `None` for a schedule with an error.
-    told: BTreeMap<Name, Option<Entry>>,
+    entries: BTreeMap<Name, Option<ScheduleFromFile>>,
     /// Files that have an error: their schedules stay as they are.
     unreadable: BTreeSet<String>,
     /// Schedules whose name conflict has already been logged.
@@ -61,11 +64,11 @@ pub(crate) struct DeclaredSchedules {
 }
 
 /// The ids of the sessions registered in the store, each with whether its runner is stopping.
-type Live = BTreeMap<String, bool>;
+type IsStoppingBySession = BTreeMap<String, bool>;
 
 /// A schedule, and the file that it is in.
 #[derive(Debug, Clone, PartialEq, Eq)]
-struct Entry {
+struct ScheduleFromFile {
     schedule: Schedule,
     file: String,
     /// The file's modification time, or the time of its release.
@@ -74,7 +77,7 @@ struct Entry {
 
 /// The result of comparing the files with the store.
 #[derive(Default)]
-struct Compared {
+struct ScheduleSyncDiff {
     changes: Vec<ScheduleChange>,
     added: Vec<Name>,
     changed: Vec<Name>,
@@ -83,26 +86,26 @@ struct Compared {
 
 /// The state of the fleet against which the files are compared.
 struct ScheduleSyncContext {
-    sessions: Live,
+    sessions: IsStoppingBySession,
     /// Whether this runner may change the schedules that a later release has declared.
     overrides_later_release: bool,
     /// With the store's time at the comparison.
-    heartbeat: SchedulesSeen,
+    heartbeat: HeartbeatScheduleInfo,
 }
 
-impl DeclaredSchedules {
-    /// `home` is this runner's machine and directory of handlers, or [`RELEASES`].
+impl DeclaredScheduleSyncer {
+    /// `home` is this runner's machine and directory of handlers, or [`RELEASES_HOME`].
     pub(crate) fn new(
-        served: Arc<Served>,
+        served: Arc<ServedHandlers>,
         session: &SessionId,
         runner: &str,
         home: String,
     ) -> Self {
         let registry = &served.registry;
         Self {
-            file: registry.schedules(),
+            schedules_file: registry.schedules(),
             generations: registry.subscribe(),
-            me: Upheld {
+            this_runner: ScheduleDeclaringRunner {
                 session: session.to_string(),
                 runner: runner.to_owned(),
                 home,
@@ -112,43 +115,44 @@ impl DeclaredSchedules {
             release_ms: None,
             files: BTreeSet::new(),
             is_loaded: false,
-            due: None,
-            told: BTreeMap::new(),
+            next_comparison: None,
+            entries: BTreeMap::new(),
             unreadable: BTreeSet::new(),
             warned: BTreeSet::new(),
             served,
         }
     }
 
-    /// Resolves when the schedules in the files may have changed. Then call [`read`](Self::read).
-    pub(crate) async fn changed(&mut self) {
+    /// Resolves when the schedules in the files may have changed. Then call [`read_files`](Self::read_files).
+    pub(crate) async fn wait_for_change(&mut self) {
         if !self.is_loaded {
-            return self.served.registry.settled().await;
+            return self.served.registry.wait_for_startup().await;
         }
 
         // The senders live as long as the registry.
         tokio::select! {
-            changed = self.file.changed() => drop(changed),
+            changed = self.schedules_file.changed() => drop(changed),
             changed = self.generations.changed() => drop(changed),
         }
     }
 
     /// Reads the schedules that the files declare now.
-    pub(crate) async fn read(&mut self) {
+    pub(crate) async fn read_files(&mut self) {
         // A release changes the file and the snapshot while it holds the lock of this channel.
         let (file, snapshot) = {
-            let guard = self.file.borrow_and_update();
+            let guard = self.schedules_file.borrow_and_update();
             (Arc::clone(&guard), self.served.registry.snapshot())
         };
-        self.release_ms = (self.me.home == RELEASES).then_some(file.changed_ms);
+        self.release_ms = (self.this_runner.home == RELEASES_HOME).then_some(file.changed_ms);
 
         let errors = file.errors.iter().cloned().collect();
-        self.served.report_schedules(ScheduleLocation::File, errors);
+        self.served
+            .report_schedule_errors(ScheduleLocation::File, errors);
 
         self.files = snapshot
             .files
             .iter()
-            .map(|file| name_of(&file.file))
+            .map(|file| file_name(&file.file))
             .collect();
         if file.changed_ms > 0 || !file.schedules.is_empty() {
             self.files.insert(SCHEDULES_FILE.to_owned());
@@ -157,15 +161,15 @@ impl DeclaredSchedules {
         let broken = snapshot
             .files
             .iter()
-            .filter(|file| file.status == Status::Broken);
-        let mut unreadable: BTreeSet<String> = broken.map(|file| name_of(&file.file)).collect();
-        if !file.is_whole {
+            .filter(|file| file.status == HandlerFileStatus::Broken);
+        let mut unreadable: BTreeSet<String> = broken.map(|file| file_name(&file.file)).collect();
+        if !file.is_complete {
             unreadable.insert(SCHEDULES_FILE.to_owned());
         }
 
         let mut entries = read_module_schedules(&snapshot, self.release_ms).await;
         for (name, schedule) in &file.schedules {
-            let entry = schedule.clone().map(|schedule| Entry {
+            let entry = schedule.clone().map(|schedule| ScheduleFromFile {
                 schedule,
                 file: SCHEDULES_FILE.to_owned(),
                 file_ms: file.changed_ms,
@@ -173,34 +177,34 @@ impl DeclaredSchedules {
             entries.insert(name.clone(), entry);
         }
 
-        if !self.is_loaded || entries != self.told || unreadable != self.unreadable {
-            log_surprises(&entries, &self.told);
-            self.told = entries;
+        if !self.is_loaded || entries != self.entries || unreadable != self.unreadable {
+            log_schedule_warnings(&entries, &self.entries);
+            self.entries = entries;
             self.unreadable = unreadable;
             self.is_loaded = true;
             self.warned.clear();
-            self.again();
+            self.request_comparison();
         }
     }
 
     /// Requests another comparison with the store, which may have lost schedules or had a wrong clock.
-    pub(crate) fn again(&mut self) {
-        self.due = self.is_loaded.then(monotonic);
+    pub(crate) fn request_comparison(&mut self) {
+        self.next_comparison = self.is_loaded.then(monotonic);
     }
 
     /// Whether the files have been read, and the last comparison has left nothing to write.
-    pub(crate) fn is_stored(&self) -> bool {
-        self.is_loaded && self.due.is_none_or(|due| due > monotonic())
+    pub(crate) fn is_synced(&self) -> bool {
+        self.is_loaded && self.next_comparison.is_none_or(|due| due > monotonic())
     }
 
     /// Compares the files with the store, if a comparison is due, and writes the differences.
-    pub(crate) async fn bring(
+    pub(crate) async fn sync_to_store(
         &mut self,
         store: &dyn Store,
-        heartbeat: SchedulesSeen,
+        heartbeat: HeartbeatScheduleInfo,
     ) -> Result<(), StoreError> {
         let now = monotonic();
-        let is_due = match self.due {
+        let is_due = match self.next_comparison {
             Some(due) => due <= now,
             None => heartbeat.wake_ms.is_some(),
         };
@@ -208,21 +212,23 @@ impl DeclaredSchedules {
             return Ok(());
         }
 
-        let sessions = live(store).await?;
+        let sessions = read_sessions(store).await?;
         let listed = Page::all(|cursor| store.schedules(cursor)).await?;
         let stored: BTreeMap<_, _> = listed
             .into_iter()
             .map(|schedule| (schedule.name.clone(), schedule))
             .collect();
-        let now_ms = store.counts_of(Counted::None).await?.now_ms;
+        let now_ms = store.counts_of(QueueSelection::None).await?.now_ms;
         let records = self.read_records(store, &stored, now_ms).await?;
 
         // `store copy` can bring the schedules of a later release without that release.
-        let has_later_release = records.iter().any(|(_, record)| self.is_behind(record));
+        let has_later_release = records
+            .iter()
+            .any(|(_, record)| self.is_from_later_release(record));
         let context = ScheduleSyncContext {
             sessions,
             overrides_later_release: has_later_release && self.has_current_release(store).await?,
-            heartbeat: SchedulesSeen {
+            heartbeat: HeartbeatScheduleInfo {
                 now_ms,
                 ..heartbeat
             },
@@ -234,10 +240,10 @@ impl DeclaredSchedules {
 
         let is_all_written = answers
             .iter()
-            .all(|answer| *answer == ScheduleChanged::Done);
-        let has_schedules = !stored.is_empty() || !self.told.is_empty();
-        self.due = if is_all_written {
-            has_schedules.then(|| now + COMPARE_EVERY)
+            .all(|answer| *answer == ScheduleChangeOutcome::Done);
+        let has_schedules = !stored.is_empty() || !self.entries.is_empty();
+        self.next_comparison = if is_all_written {
+            has_schedules.then(|| now + COMPARE_INTERVAL)
         } else {
             // Another writer may have interfered, or a prefetched job must be released first.
             Some(now)
@@ -252,22 +258,22 @@ impl DeclaredSchedules {
         store: &dyn Store,
         schedules: &'a BTreeMap<Name, StoredSchedule>,
         now_ms: u64,
-    ) -> Result<Vec<(&'a StoredSchedule, Record)>, StoreError> {
+    ) -> Result<Vec<(&'a StoredSchedule, ScheduleRecord)>, StoreError> {
         let mut records = Vec::with_capacity(schedules.len());
         for (name, stored) in schedules {
-            let Ok(mut record) = Record::read(stored) else {
+            let Ok(mut record) = ScheduleRecord::from_stored(stored) else {
                 continue;
             };
 
-            let differs = match (self.told.get(name), &record.origin) {
+            let differs = match (self.entries.get(name), &record.origin) {
                 (Some(Some(entry)), _) => entry.schedule != record.schedule,
-                (None, Origin::Declared(declared)) => {
-                    self.had(declared) || declared.left_ms.is_some()
+                (None, ScheduleOrigin::Declared(declared)) => {
+                    self.was_declared_here(declared) || declared.left_ms.is_some()
                 }
                 _ => false,
             };
-            if differs || record.is_ahead(now_ms) {
-                record = follow(store, name, record, now_ms).await?;
+            if differs || record.is_ahead_of_clock(now_ms) {
+                record = refresh_record(store, name, record, now_ms).await?;
             }
             records.push((stored, record));
         }
@@ -277,7 +283,7 @@ impl DeclaredSchedules {
     /// Whether this runner's files are those of the store's current release.
     async fn has_current_release(&self, store: &dyn Store) -> Result<bool, StoreError> {
         let stored = store.canaries().await?;
-        let releases = Canaries::read(&stored.record)?.releases;
+        let releases = CanariesRecord::parse(&stored.record)?.releases;
 
         Ok(releases.current().map(|release| release.at_ms) == self.release_ms)
     }
@@ -286,18 +292,18 @@ impl DeclaredSchedules {
     fn compare(
         &mut self,
         stored_schedules: &BTreeMap<Name, StoredSchedule>,
-        records: Vec<(&StoredSchedule, Record)>,
+        records: Vec<(&StoredSchedule, ScheduleRecord)>,
         context: &ScheduleSyncContext,
-    ) -> Compared {
+    ) -> ScheduleSyncDiff {
         let now_ms = context.heartbeat.now_ms;
-        let mut diff = Compared::default();
+        let mut diff = ScheduleSyncDiff::default();
 
-        for (name, entry) in &self.told {
+        for (name, entry) in &self.entries {
             if let Some(entry) = entry
                 && !stored_schedules.contains_key(name)
             {
                 let new = self.new_record(entry.clone(), now_ms);
-                diff.changes.extend(new.look_after(name, 0, now_ms, None));
+                diff.changes.extend(new.advance(name, 0, now_ms, None));
                 diff.added.push(name.clone());
             }
         }
@@ -306,14 +312,14 @@ impl DeclaredSchedules {
             let changes_before = diff.changes.len();
             if record.is_removed() {
                 self.compare_removed(&mut diff, stored, &record, now_ms);
-            } else if context.overrides_later_release || !self.is_behind(&record) {
+            } else if context.overrides_later_release || !self.is_from_later_release(&record) {
                 self.compare_existing(&mut diff, stored, &record, context);
             }
 
             // A record that is ahead of the store's clock needs a new plan in any case.
             let is_unchanged = diff.changes.len() == changes_before;
-            if is_unchanged && record.is_ahead(now_ms) {
-                let downtime = context.heartbeat.away;
+            if is_unchanged && record.is_ahead_of_clock(now_ms) {
+                let downtime = context.heartbeat.downtime;
                 let change = record.change_to(record.clone(), stored, now_ms, downtime);
                 diff.changes.extend(change);
             }
@@ -325,18 +331,20 @@ impl DeclaredSchedules {
     /// is no longer needed.
     fn compare_removed(
         &self,
-        diff: &mut Compared,
+        diff: &mut ScheduleSyncDiff,
         stored: &StoredSchedule,
-        record: &Record,
+        record: &ScheduleRecord,
         now_ms: u64,
     ) {
         let name = &stored.name;
-        if let Some(Some(entry)) = self.told.get(name) {
-            let new = self.new_record(entry.clone(), now_ms).after(Some(record));
-            let change = new.look_after(name, stored.version, now_ms, None);
+        if let Some(Some(entry)) = self.entries.get(name) {
+            let new = self
+                .new_record(entry.clone(), now_ms)
+                .inherit_from_removed(Some(record));
+            let change = new.advance(name, stored.version, now_ms, None);
             diff.changes.extend(change);
             diff.added.push(name.clone());
-        } else if !record.is_needed(now_ms) {
+        } else if !record.has_state_to_keep(now_ms) {
             diff.changes.push(record.remove(stored, now_ms));
         }
     }
@@ -344,53 +352,54 @@ impl DeclaredSchedules {
     /// Keeps, replaces or removes a stored schedule, depending on what this runner's files declare.
     fn compare_existing(
         &mut self,
-        diff: &mut Compared,
+        diff: &mut ScheduleSyncDiff,
         stored: &StoredSchedule,
-        record: &Record,
+        record: &ScheduleRecord,
         context: &ScheduleSyncContext,
     ) {
         let name = &stored.name;
         let sessions = &context.sessions;
         let now_ms = context.heartbeat.now_ms;
-        let entry = self.told.get(name).cloned();
+        let entry = self.entries.get(name).cloned();
         let is_invalid = entry == Some(None);
 
         match (&record.origin, entry) {
             // While its entry or its file has an error, a schedule stays as it is.
-            (Origin::Declared(declared), _)
-                if self.had(declared)
+            (ScheduleOrigin::Declared(declared), _)
+                if self.was_declared_here(declared)
                     && (is_invalid || self.unreadable.contains(&declared.file)) =>
             {
                 let newest_ms = declared.upheld.iter().map(|runner| runner.file_ms).max();
-                let runners = self.upheld(declared, sessions, Some(newest_ms.unwrap_or_default()));
+                let runners =
+                    self.declaring_runners(declared, sessions, Some(newest_ms.unwrap_or_default()));
                 diff.changes
-                    .extend(with_upheld(record, declared, runners, stored));
+                    .extend(update_declaring_runners(record, declared, runners, stored));
             }
             (_, Some(Some(entry))) if record.schedule.yields_to(&entry.schedule) => {
                 if self.warned.insert(name.clone()) {
-                    tracing::warn!(schedule = %name, file = entry.file, "{}", record.yielded());
+                    tracing::warn!(schedule = %name, file = entry.file, "{}", record.name_taken_warning());
                 }
 
                 let new = self.new_record(entry, now_ms);
                 diff.changes.extend(record.yield_to(new, stored, now_ms));
                 diff.added.push(name.clone());
             }
-            (_, Some(Some(entry))) => self.compare_one(diff, stored, record, entry, context),
+            (_, Some(Some(entry))) => self.compare_with_entry(diff, stored, record, entry, context),
             // Only a runner whose files declared the schedule may remove it at once.
-            (Origin::Declared(declared), None) if self.had(declared) => {
-                let others = self.upheld(declared, sessions, None);
+            (ScheduleOrigin::Declared(declared), None) if self.was_declared_here(declared) => {
+                let others = self.declaring_runners(declared, sessions, None);
                 if others.is_empty() {
                     diff.changes.push(record.remove(stored, now_ms));
                     diff.removed.push(name.clone());
                 } else {
                     diff.changes
-                        .extend(with_upheld(record, declared, others, stored));
+                        .extend(update_declaring_runners(record, declared, others, stored));
                 }
             }
-            (Origin::Declared(declared), None)
-                if self.upheld(declared, sessions, None).is_empty() =>
+            (ScheduleOrigin::Declared(declared), None)
+                if self.declaring_runners(declared, sessions, None).is_empty() =>
             {
-                self.compare_left(diff, stored, record, declared, now_ms);
+                self.compare_orphaned(diff, stored, record, declared, now_ms);
             }
             _ => {}
         }
@@ -398,34 +407,34 @@ impl DeclaredSchedules {
 
     /// Handles a schedule whose runners are gone. Only a successor removes it: a runner that serves
     /// its jobs, and has its file without it. Otherwise, the schedule's runners may just be down.
-    fn compare_left(
+    fn compare_orphaned(
         &mut self,
-        diff: &mut Compared,
+        diff: &mut ScheduleSyncDiff,
         stored: &StoredSchedule,
-        record: &Record,
-        declared: &Declared,
+        record: &ScheduleRecord,
+        declared: &ScheduleFileDeclaration,
         now_ms: u64,
     ) {
         let name = &stored.name;
         let file = &declared.file;
 
         let Some(left_ms) = declared.left_ms else {
-            let origin = Origin::Declared(Declared {
+            let origin = ScheduleOrigin::Declared(ScheduleFileDeclaration {
                 left_ms: Some(now_ms),
                 ..declared.clone()
             });
-            let orphaned = Record {
+            let orphaned = ScheduleRecord {
                 origin,
                 ..record.clone()
             };
-            diff.changes.push(orphaned.noted(stored));
+            diff.changes.push(orphaned.record_only_change(stored));
             return;
         };
-        if now_ms < left_ms + LEFT_MS {
+        if now_ms < left_ms + ORPHAN_GRACE_MS {
             return;
         }
 
-        let is_successor = self.served.has(&record.lane())
+        let is_successor = self.served.serves_lane(&record.lane())
             && self.files.contains(file)
             && !self.unreadable.contains(file);
         if is_successor {
@@ -437,35 +446,40 @@ impl DeclaredSchedules {
     }
 
     /// Whether a runner with a later release has declared the schedule.
-    fn is_behind(&self, record: &Record) -> bool {
-        let is_later = |runner: &Upheld| {
-            runner.home == RELEASES
+    fn is_from_later_release(&self, record: &ScheduleRecord) -> bool {
+        let is_later = |runner: &ScheduleDeclaringRunner| {
+            runner.home == RELEASES_HOME
                 && self
                     .release_ms
                     .is_some_and(|own_ms| own_ms < runner.file_ms)
         };
-        matches!(&record.origin, Origin::Declared(declared) if declared.upheld.iter().any(is_later))
+        matches!(&record.origin, ScheduleOrigin::Declared(declared) if declared.upheld.iter().any(is_later))
     }
 
     /// Whether a runner with this host and handlers directory declared the schedule, in this session or an earlier one.
-    fn had(&self, declared: &Declared) -> bool {
+    fn was_declared_here(&self, declared: &ScheduleFileDeclaration) -> bool {
         declared
             .upheld
             .iter()
-            .any(|runner| runner.home == self.me.home)
+            .any(|runner| runner.home == self.this_runner.home)
     }
 
     /// The runners that declare a schedule: the other live ones, and this one if `file_ms` (its file's modification time) is given.
-    fn upheld(&self, declared: &Declared, sessions: &Live, file_ms: Option<u64>) -> Vec<Upheld> {
+    fn declaring_runners(
+        &self,
+        declared: &ScheduleFileDeclaration,
+        sessions: &IsStoppingBySession,
+        file_ms: Option<u64>,
+    ) -> Vec<ScheduleDeclaringRunner> {
         // A runner that is stopping no longer updates its entry. If it has this runner's files,
         // this runner's entry replaces it.
-        let is_active = |runner: &Upheld| match sessions.get(&runner.session) {
-            Some(is_stopping) => !is_stopping || runner.home != self.me.home,
+        let is_active = |runner: &ScheduleDeclaringRunner| match sessions.get(&runner.session) {
+            Some(is_stopping) => !is_stopping || runner.home != self.this_runner.home,
             None => false,
         };
 
         let mut runners = declared.upheld.clone();
-        runners.retain(|runner| runner.session != self.me.session && is_active(runner));
+        runners.retain(|runner| runner.session != self.this_runner.session && is_active(runner));
         runners.extend(file_ms.map(|file_ms| self.own_declaration(file_ms)));
 
         // Sorted, so that every runner computes the same list.
@@ -473,25 +487,25 @@ impl DeclaredSchedules {
         runners
     }
 
-    fn own_declaration(&self, file_ms: u64) -> Upheld {
-        Upheld {
+    fn own_declaration(&self, file_ms: u64) -> ScheduleDeclaringRunner {
+        ScheduleDeclaringRunner {
             file_ms,
-            ..self.me.clone()
+            ..self.this_runner.clone()
         }
     }
 
     /// Replaces a stored schedule with this runner's entry, unless a command has added the schedule
     /// or another runner has a newer file.
-    fn compare_one(
+    fn compare_with_entry(
         &mut self,
-        diff: &mut Compared,
+        diff: &mut ScheduleSyncDiff,
         stored: &StoredSchedule,
-        record: &Record,
-        entry: Entry,
+        record: &ScheduleRecord,
+        entry: ScheduleFromFile,
         context: &ScheduleSyncContext,
     ) {
         let name = &stored.name;
-        let Origin::Declared(declared) = &record.origin else {
+        let ScheduleOrigin::Declared(declared) = &record.origin else {
             if self.warned.insert(name.clone()) {
                 tracing::warn!(
                     schedule = %name, file = entry.file,
@@ -502,22 +516,22 @@ impl DeclaredSchedules {
         };
 
         let sessions = &context.sessions;
-        let runners = self.upheld(declared, sessions, Some(entry.file_ms));
+        let runners = self.declaring_runners(declared, sessions, Some(entry.file_ms));
         let replaces = record.schedule != entry.schedule
             && self.wins_conflict(name, &entry, declared, sessions);
         if !replaces {
             diff.changes
-                .extend(with_upheld(record, declared, runners, stored));
+                .extend(update_declaring_runners(record, declared, runners, stored));
             return;
         }
 
-        let new = Record {
+        let new = ScheduleRecord {
             schedule: entry.schedule.clone(),
             origin: self.origin(&entry, runners),
             ..record.clone()
         };
         let heartbeat = context.heartbeat;
-        if let Ok(change) = record.change_to(new, stored, heartbeat.now_ms, heartbeat.away) {
+        if let Ok(change) = record.change_to(new, stored, heartbeat.now_ms, heartbeat.downtime) {
             diff.changes.push(change);
             diff.changed.push(name.clone());
         }
@@ -528,20 +542,22 @@ impl DeclaredSchedules {
     fn wins_conflict(
         &mut self,
         name: &Name,
-        entry: &Entry,
-        declared: &Declared,
-        sessions: &Live,
+        entry: &ScheduleFromFile,
+        declared: &ScheduleFileDeclaration,
+        sessions: &IsStoppingBySession,
     ) -> bool {
-        let others = self.upheld(declared, sessions, None);
+        let others = self.declaring_runners(declared, sessions, None);
         // Ignore runners with the same host and directory: they just haven't reread the file yet.
-        let elsewhere = others.iter().filter(|other| other.home != self.me.home);
+        let elsewhere = others
+            .iter()
+            .filter(|other| other.home != self.this_runner.home);
         let Some(newest) = elsewhere.max_by_key(|other| other.rank()) else {
             return true;
         };
 
         let is_newer = newest.rank() < self.own_declaration(entry.file_ms).rank();
         if self.warned.insert(name.clone()) {
-            let runner = &self.me.runner;
+            let runner = &self.this_runner.runner;
             let other = &newest.runner;
             if is_newer {
                 tracing::warn!(
@@ -559,15 +575,19 @@ impl DeclaredSchedules {
     }
 
     /// The record of a schedule that only this runner has declared so far.
-    fn new_record(&self, entry: Entry, now_ms: u64) -> Record {
+    fn new_record(&self, entry: ScheduleFromFile, now_ms: u64) -> ScheduleRecord {
         let origin = self.origin(&entry, vec![self.own_declaration(entry.file_ms)]);
-        Record::new(entry.schedule, origin, now_ms)
+        ScheduleRecord::new(entry.schedule, origin, now_ms)
     }
 
-    fn origin(&self, entry: &Entry, runners: Vec<Upheld>) -> Origin {
-        Origin::Declared(Declared {
+    fn origin(
+        &self,
+        entry: &ScheduleFromFile,
+        runners: Vec<ScheduleDeclaringRunner>,
+    ) -> ScheduleOrigin {
+        ScheduleOrigin::Declared(ScheduleFileDeclaration {
             file: entry.file.clone(),
-            runner: self.me.runner.clone(),
+            runner: self.this_runner.runner.clone(),
             upheld: runners,
             left_ms: None,
         })
@@ -575,13 +595,13 @@ impl DeclaredSchedules {
 }
 
 /// The change that records which runners declare a schedule. `None` if the record is up to date.
-fn with_upheld(
-    record: &Record,
-    declared: &Declared,
-    runners: Vec<Upheld>,
+fn update_declaring_runners(
+    record: &ScheduleRecord,
+    declared: &ScheduleFileDeclaration,
+    runners: Vec<ScheduleDeclaringRunner>,
     stored: &StoredSchedule,
 ) -> Option<ScheduleChange> {
-    let mut new = Declared {
+    let mut new = ScheduleFileDeclaration {
         upheld: runners,
         left_ms: None,
         ..declared.clone()
@@ -595,18 +615,18 @@ fn with_upheld(
         return None;
     }
 
-    let updated = Record {
-        origin: Origin::Declared(new),
+    let updated = ScheduleRecord {
+        origin: ScheduleOrigin::Declared(new),
         ..record.clone()
     };
-    Some(updated.noted(stored))
+    Some(updated.record_only_change(stored))
 }
 
 /// The schedules that modules declare, by kind. Without `release_ms`, each gets its file's time.
 async fn read_module_schedules(
-    snapshot: &Snapshot,
+    snapshot: &HandlersSnapshot,
     release_ms: Option<u64>,
-) -> BTreeMap<Name, Option<Entry>> {
+) -> BTreeMap<Name, Option<ScheduleFromFile>> {
     let mut modules = Vec::new();
     for (_, handler) in snapshot.handlers() {
         if let Some(schedule) = &handler.schedule {
@@ -618,9 +638,9 @@ async fn read_module_schedules(
     let reading = tokio::task::spawn_blocking(move || {
         let mut entries = BTreeMap::new();
         for (kind, schedule, path) in modules {
-            let entry = Entry {
+            let entry = ScheduleFromFile {
                 schedule,
-                file: name_of(&path),
+                file: file_name(&path),
                 file_ms: release_ms.or_else(|| modified_ms(&path)).unwrap_or(0),
             };
             entries.insert(kind, Some(entry));
@@ -635,8 +655,8 @@ fn modified_ms(path: &Path) -> Option<u64> {
     Some(modified.duration_since(UNIX_EPOCH).ok()?.as_millis() as u64)
 }
 
-async fn live(store: &dyn RunnerSessions) -> Result<Live, StoreError> {
-    let mut sessions = Live::new();
+async fn read_sessions(store: &dyn RunnerSessions) -> Result<IsStoppingBySession, StoreError> {
+    let mut sessions = IsStoppingBySession::new();
     for snapshot in store.sessions().await? {
         let is_stopping = snapshot.info.is_some_and(|info| info.stopping);
         sessions.insert(snapshot.session.to_string(), is_stopping);

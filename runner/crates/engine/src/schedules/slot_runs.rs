@@ -6,9 +6,11 @@ use std::sync::atomic::AtomicBool;
 use hourhand_core::clock::monotonic;
 use hourhand_core::names::Name;
 use hourhand_core::outcome::Outcome;
-use hourhand_core::throttled::Throttled;
-use hourhand_handlers::schedule::{LastRun, Record, Slot};
-use hourhand_store::{BATCH_MAX, ScheduleChanged, Schedules, Settled, Settlement, StoreError};
+use hourhand_core::throttled::LogThrottle;
+use hourhand_handlers::schedule::{LastScheduledRun, ScheduleRecord, ScheduleSlot};
+use hourhand_store::{
+    BATCH_MAX, ScheduleChangeOutcome, ScheduleStore, SettleReply, Settlement, StoreError,
+};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
@@ -22,22 +24,22 @@ struct ScheduleAndQueue {
 }
 
 #[derive(Default)]
-pub(crate) struct SlotRuns {
+pub(crate) struct ScheduleLastRunRecorder {
     /// Slots whose jobs run, with their times, by token.
     running: Mutex<HashMap<u64, (ScheduleAndQueue, u64)>>,
     /// The last finished run of each schedule, until it is written to the store.
-    ended: Mutex<BTreeMap<ScheduleAndQueue, LastRun>>,
-    pub(crate) arrived: Notify,
+    ended: Mutex<BTreeMap<ScheduleAndQueue, LastScheduledRun>>,
+    pub(crate) run_ended: Notify,
     /// Whether schedules have been updated since startup, so that missed jobs are enqueued.
-    pub(crate) looked: AtomicBool,
-    refused: Mutex<Throttled>,
+    pub(crate) has_caught_up: AtomicBool,
+    refusal_log_throttle: Mutex<LogThrottle>,
 }
 
-impl SlotRuns {
+impl ScheduleLastRunRecorder {
     /// Remembers the schedule of a job until the job is settled.
-    pub(crate) fn begun(&self, job: &ActiveJob) {
+    pub(crate) fn record_start(&self, job: &ActiveJob) {
         if !job.job.meta.is_empty()
-            && let Some(slot) = Slot::of(&job.job.id, &job.job.meta)
+            && let Some(slot) = ScheduleSlot::from_job(&job.job.id, &job.job.meta)
         {
             let key = ScheduleAndQueue {
                 schedule: slot.schedule,
@@ -49,13 +51,18 @@ impl SlotRuns {
 
     /// Logs, rate-limited, a schedule that can't be read, such as one that a newer runner wrote.
     pub(crate) fn log_refused(&self, error: &StoreError) {
-        if let Some(left_out) = self.refused.lock().admit(monotonic()) {
+        if let Some(left_out) = self.refusal_log_throttle.lock().admit(monotonic()) {
             tracing::warn!(%error, left_out, "cannot look after a schedule");
         }
     }
 
     /// Records the last run of each schedule whose job these outcomes finish.
-    pub(crate) fn settled(&self, settlements: &[Settlement], answers: &[Settled], now_ms: u64) {
+    pub(crate) fn record_settled(
+        &self,
+        settlements: &[Settlement],
+        answers: &[SettleReply],
+        now_ms: u64,
+    ) {
         let mut running = self.running.lock();
         if running.is_empty() {
             return;
@@ -69,11 +76,11 @@ impl SlotRuns {
                 settlement.outcome,
                 Outcome::Completed { .. } | Outcome::Dead { .. } | Outcome::Cancelled
             );
-            if !is_final || *answer != Settled::Done {
+            if !is_final || *answer != SettleReply::Done {
                 continue;
             }
 
-            let last = LastRun {
+            let last = LastScheduledRun {
                 slot_ms,
                 ended_ms: now_ms,
                 state: settlement.outcome.as_str().to_owned(),
@@ -83,13 +90,16 @@ impl SlotRuns {
                 ended.insert(key, last);
             }
         }
-        self.arrived.notify_one();
+        self.run_ended.notify_one();
     }
 
     /// Writes the pending last runs. Any that the store refuses are dropped: no job depends on them.
-    pub(crate) async fn report(&self, store: &dyn Schedules) -> Result<(), StoreError> {
+    pub(crate) async fn flush_last_runs(
+        &self,
+        store: &dyn ScheduleStore,
+    ) -> Result<(), StoreError> {
         loop {
-            let batch: BTreeMap<ScheduleAndQueue, LastRun> = {
+            let batch: BTreeMap<ScheduleAndQueue, LastScheduledRun> = {
                 let ended = self.ended.lock();
                 ended
                     .iter()
@@ -101,7 +111,7 @@ impl SlotRuns {
                 return Ok(());
             }
 
-            let written = write(store, &batch).await;
+            let written = write_last_runs(store, &batch).await;
             if written.as_ref().is_err_and(StoreError::is_passing) {
                 return written.map(drop);
             }
@@ -117,7 +127,7 @@ impl SlotRuns {
 
 /// Whether a run is later than the previous one. A slot that is still ahead was run early, and must
 /// not hide a regular run.
-fn replaces(run: &LastRun, previous: Option<&LastRun>) -> bool {
+fn replaces(run: &LastScheduledRun, previous: Option<&LastScheduledRun>) -> bool {
     let Some(previous) = previous else {
         return true;
     };
@@ -127,16 +137,16 @@ fn replaces(run: &LastRun, previous: Option<&LastRun>) -> bool {
 }
 
 /// Writes the last runs. Returns the schedules that need a retry because of a concurrent change.
-async fn write(
-    store: &dyn Schedules,
-    last_runs: &BTreeMap<ScheduleAndQueue, LastRun>,
+async fn write_last_runs(
+    store: &dyn ScheduleStore,
+    last_runs: &BTreeMap<ScheduleAndQueue, LastScheduledRun>,
 ) -> Result<Vec<Name>, StoreError> {
     let mut names: Vec<Name> = last_runs.keys().map(|key| key.schedule.clone()).collect();
     names.dedup();
 
     let mut changes = Vec::with_capacity(names.len());
     for stored in store.schedules_named(&names).await? {
-        let Ok(record) = Record::read(&stored) else {
+        let Ok(record) = ScheduleRecord::from_stored(&stored) else {
             continue;
         };
         let key = ScheduleAndQueue {
@@ -147,11 +157,11 @@ async fn write(
         if let Some(last) = last_runs.get(&key)
             && replaces(last, record.last.as_ref())
         {
-            let updated = Record {
+            let updated = ScheduleRecord {
                 last: Some(last.clone()),
                 ..record
             };
-            changes.push(updated.noted(&stored));
+            changes.push(updated.record_only_change(&stored));
         }
     }
     if changes.is_empty() {
@@ -162,6 +172,6 @@ async fn write(
     let stale = changes
         .into_iter()
         .zip(answers)
-        .filter(|(_, answer)| *answer != ScheduleChanged::Done);
+        .filter(|(_, answer)| *answer != ScheduleChangeOutcome::Done);
     Ok(stale.map(|(change, _)| change.name).collect())
 }

@@ -1,16 +1,17 @@
 //! Writes changes of schedules to the store, in calls of a size that the store accepts.
 
-use hourhand_core::troubles::Trouble;
+use hourhand_core::troubles::RunnerProblemKind;
 use hourhand_store::{
-    BATCH_MAX, BATCH_PAYLOAD_BYTES_MAX, ScheduleChange, ScheduleChanged, Schedules, StoreError,
+    BATCH_MAX, BATCH_PAYLOAD_BYTES_MAX, ScheduleChange, ScheduleChangeOutcome, ScheduleStore,
+    StoreError,
 };
 
 /// Writes any number of changes in batches. An invalid change does not block the others, and a store that is too full for
 /// some does not block the removals.
 pub(super) async fn write_changes(
-    store: &dyn Schedules,
+    store: &dyn ScheduleStore,
     changes: &[ScheduleChange],
-) -> Result<Vec<ScheduleChanged>, StoreError> {
+) -> Result<Vec<ScheduleChangeOutcome>, StoreError> {
     let answers = write_batches(store, changes).await;
     if matches!(answers, Err(StoreError::Full(_))) {
         let removals = changes.iter().filter(|change| change.jobs.is_empty());
@@ -20,9 +21,9 @@ pub(super) async fn write_changes(
 }
 
 async fn write_batches(
-    store: &dyn Schedules,
+    store: &dyn ScheduleStore,
     changes: &[ScheduleChange],
-) -> Result<Vec<ScheduleChanged>, StoreError> {
+) -> Result<Vec<ScheduleChangeOutcome>, StoreError> {
     let mut answers = Vec::with_capacity(changes.len());
     for batch in split_into_batches(changes) {
         match store.change_schedules(batch).await {
@@ -36,9 +37,9 @@ async fn write_batches(
 
 /// An invalid change is logged, and gets no answer.
 async fn write_one_by_one(
-    store: &dyn Schedules,
+    store: &dyn ScheduleStore,
     changes: &[ScheduleChange],
-) -> Result<Vec<ScheduleChanged>, StoreError> {
+) -> Result<Vec<ScheduleChangeOutcome>, StoreError> {
     let mut answers = Vec::new();
     for change in changes {
         match store.change_schedules(std::slice::from_ref(change)).await {
@@ -48,7 +49,7 @@ async fn write_one_by_one(
                     schedule = %change.name, error,
                     "the store does not take a schedule"
                 );
-                Trouble::StoreCalls.recur(&format!("schedule {}", change.name), error);
+                RunnerProblemKind::StoreCalls.recur(&format!("schedule {}", change.name), error);
             }
             Err(error) => return Err(error),
         }

@@ -6,26 +6,26 @@
 use std::sync::Arc;
 
 use hourhand_core::clock::monotonic;
-use hourhand_core::outcome::{MESSAGE_BYTES_MAX, Outcome, Reason, capped};
+use hourhand_core::outcome::{FailureReason, MESSAGE_BYTES_MAX, Outcome, capped};
 use hourhand_core::steps::stored;
-use hourhand_core::throttled::Throttled;
-use hourhand_core::troubles::Trouble;
+use hourhand_core::throttled::LogThrottle;
+use hourhand_core::troubles::RunnerProblemKind;
 use hourhand_store::batch::calls;
-use hourhand_store::{Settled, Settlement, StoreError};
+use hourhand_store::{SettleReply, Settlement, StoreError};
 use hourhand_util::loop_monitor::MonitoredLoop;
 use parking_lot::Mutex;
 use tokio::sync::mpsc;
 
-use super::pending_outcomes::{Batch, PendingOutcome, PendingOutcomes};
-use crate::liveness::heartbeat::Heartbeat;
+use super::pending_outcomes::{OutcomeBatch, PendingOutcome, PendingOutcomeQueue};
+use crate::liveness::heartbeat::HeartbeatSender;
 use crate::liveness::store_health::RetryDelay;
-use crate::liveness::store_link::StoreLink;
-use crate::run::executor::Executor;
+use crate::liveness::store_link::StoreHandle;
+use crate::run::executor::JobExecutor;
 use crate::shared::active_job::ActiveJob;
-use crate::shared::gathering::{self, Gathering};
-use crate::shared::next_due::NextDue;
-use crate::shared::record_policy::mark_made_ids;
-use crate::shared::shutdown::Shutdown;
+use crate::shared::batch_linger::{self, BatchLinger};
+use crate::shared::lane_watcher::DueLaneWatcher;
+use crate::shared::retention_policy::mark_generated_ids;
+use crate::shared::shutdown::ShutdownSignal;
 
 /// A lane is blocked once the store has refused this many of its outcomes.
 const REFUSED_MAX: usize = 10;
@@ -34,9 +34,9 @@ const REFUSED_MAX: usize = 10;
 pub(crate) type OutcomeReceiver = mpsc::UnboundedReceiver<PendingOutcome>;
 
 /// The sending end of the channel of outcomes.
-pub(crate) struct Outcomes(Mutex<Option<mpsc::UnboundedSender<PendingOutcome>>>);
+pub(crate) struct OutcomeSender(Mutex<Option<mpsc::UnboundedSender<PendingOutcome>>>);
 
-impl Outcomes {
+impl OutcomeSender {
     pub(crate) fn new() -> (Self, OutcomeReceiver) {
         let (sender, receiver) = mpsc::unbounded_channel();
         (Self(Mutex::new(Some(sender))), receiver)
@@ -44,7 +44,7 @@ impl Outcomes {
 
     /// Queues an outcome for the completer. `job` is `Some` if the job ran.
     pub(crate) fn send(&self, mut settlement: Settlement, job: Option<Arc<ActiveJob>>) {
-        mark_made_ids(&mut settlement);
+        mark_generated_ids(&mut settlement);
 
         let sender = self.0.lock();
         let is_sent = match &*sender {
@@ -72,26 +72,26 @@ enum LogWriteResult {
     StaleLease,
 }
 
-pub(crate) struct Completer {
-    link: Arc<StoreLink>,
-    next_due: Arc<NextDue>,
-    heartbeat: Arc<Heartbeat>,
-    executor: Arc<Executor>,
-    shutdown: Arc<Shutdown>,
+pub(crate) struct OutcomeWriter {
+    link: Arc<StoreHandle>,
+    next_due: Arc<DueLaneWatcher>,
+    heartbeat: Arc<HeartbeatSender>,
+    executor: Arc<JobExecutor>,
+    shutdown: Arc<ShutdownSignal>,
     monitored: MonitoredLoop,
     /// Number of runs whose state changes conflicted with concurrent ones.
     conflicts: u64,
-    conflicts_logged: Throttled,
-    refusals_logged: Throttled,
+    conflict_log_throttle: LogThrottle,
+    refusal_log_throttle: LogThrottle,
 }
 
-impl Completer {
+impl OutcomeWriter {
     pub(crate) fn new(
-        link: Arc<StoreLink>,
-        next_due: Arc<NextDue>,
-        heartbeat: Arc<Heartbeat>,
-        executor: Arc<Executor>,
-        shutdown: Arc<Shutdown>,
+        link: Arc<StoreHandle>,
+        next_due: Arc<DueLaneWatcher>,
+        heartbeat: Arc<HeartbeatSender>,
+        executor: Arc<JobExecutor>,
+        shutdown: Arc<ShutdownSignal>,
         monitored: MonitoredLoop,
     ) -> Self {
         Self {
@@ -102,18 +102,18 @@ impl Completer {
             shutdown,
             monitored,
             conflicts: 0,
-            conflicts_logged: Throttled::new(),
-            refusals_logged: Throttled::new(),
+            conflict_log_throttle: LogThrottle::new(),
+            refusal_log_throttle: LogThrottle::new(),
         }
     }
 
     /// Writes outcomes until the channel is closed and all are written. One batch is written at a
     /// time. Outcomes that arrive meanwhile form the next batch.
     pub(crate) async fn run(mut self, mut outcomes: OutcomeReceiver) {
-        let mut pending = PendingOutcomes::default();
+        let mut pending = PendingOutcomeQueue::default();
         loop {
             let idle = self.monitored.idle();
-            let Some(batch) = self.next(&mut pending, &mut outcomes).await else {
+            let Some(batch) = self.next_batch(&mut pending, &mut outcomes).await else {
                 return;
             };
             drop(idle);
@@ -128,35 +128,35 @@ impl Completer {
                 .map(|outcome| (outcome.settlement, outcome.job))
                 .unzip();
             let jobs = jobs.into_iter().flatten().collect();
-            let refused = self.write(settlements, jobs).await;
+            let refused = self.write_batch(settlements, jobs).await;
 
             if let Some(lane) = retried_lane
                 && refused.is_empty()
             {
-                pending.accept(&lane);
-                self.next_due.lanes().unbar(&lane.clone().served());
+                pending.requeue_refused(&lane);
+                self.next_due.lanes().unblock(&lane.clone().served());
             }
             for settlement in refused {
                 self.queue_refused(&mut pending, settlement);
             }
             if !pending.has_refused() {
-                self.link.health.succeeded("settle_alone");
+                self.link.health.record_success("settle_alone");
             }
         }
     }
 
     /// Queues a refused outcome for a retry, and blocks its lane if that has many.
-    fn queue_refused(&self, pending: &mut PendingOutcomes, settlement: Settlement) {
+    fn queue_refused(&self, pending: &mut PendingOutcomeQueue, settlement: Settlement) {
         let lane = settlement.lane.clone();
-        pending.refuse(settlement, monotonic());
+        pending.push_refused(settlement, monotonic());
 
         // One refusal may be that job's own fault. Many refused outcomes would fill the runner and
         // block all other jobs.
-        if pending.refused_of(&lane) < REFUSED_MAX {
+        if pending.refused_count(&lane) < REFUSED_MAX {
             return;
         }
 
-        let is_newly_blocked = self.next_due.lanes().bar(&lane.clone().served());
+        let is_newly_blocked = self.next_due.lanes().block(&lane.clone().served());
         if is_newly_blocked {
             tracing::error!(
                 queue = %lane.queue,
@@ -168,33 +168,33 @@ impl Completer {
 
     /// Waits briefly for more jobs to end, if the runner is busy.
     async fn let_batch_fill(&self) {
-        let mut linger = Gathering::default();
+        let mut linger = BatchLinger::default();
         loop {
-            let unsettled = self.executor.in_flight.counts().ending;
-            if unsettled == 0 || !linger.goes_on(&self.executor, unsettled) {
+            let unsettled = self.executor.in_flight.counts().unsettled;
+            if unsettled == 0 || !linger.should_wait(&self.executor, unsettled) {
                 return;
             }
-            tokio::time::sleep(gathering::STEP).await;
+            tokio::time::sleep(batch_linger::STEP).await;
         }
     }
 
     /// Waits for the next batch. `None` once all outcomes are written and the channel is closed.
-    async fn next(
+    async fn next_batch(
         &self,
-        pending: &mut PendingOutcomes,
+        pending: &mut PendingOutcomeQueue,
         outcomes: &mut OutcomeReceiver,
-    ) -> Option<Batch> {
+    ) -> Option<OutcomeBatch> {
         loop {
             self.let_batch_fill().await;
             while let Ok(outcome) = outcomes.try_recv() {
                 pending.push(outcome);
             }
-            if let Some(batch) = pending.next(monotonic()) {
+            if let Some(batch) = pending.pop_batch(monotonic()) {
                 return Some(batch);
             }
 
             let counts = self.executor.in_flight.counts();
-            let is_drained = self.shutdown.is_begun()
+            let is_drained = self.shutdown.has_begun()
                 && !self.executor.session.is_claiming()
                 && counts.running + counts.prefetched == 0;
             if is_drained && outcomes.is_empty() && pending.release_refused() {
@@ -216,7 +216,7 @@ impl Completer {
 
     /// Writes the logs and journals of `jobs`, then the outcomes, and retries until the store has
     /// answered for each outcome. Returns the outcomes that the store refused even when sent alone.
-    async fn write(
+    async fn write_batch(
         &mut self,
         mut settlements: Vec<Settlement>,
         mut jobs: Vec<Arc<ActiveJob>>,
@@ -231,18 +231,20 @@ impl Completer {
             }
 
             self.monitored.step();
-            let restore_count = self.heartbeat.rollback.times_restored();
+            let restore_count = self.heartbeat.rollback.restore_count();
             match self.settle(&mut settlements).await {
                 Ok(answers) => {
-                    self.link.health.succeeded("settle");
-                    self.link.ends.signal(jobs.iter().map(|job| &job.job.id));
+                    self.link.health.record_success("settle");
+                    self.link
+                        .job_end_signals
+                        .notify(jobs.iter().map(|job| &job.job.id));
                     self.log_conflicts(&settlements, &answers);
 
-                    let stale = rejected(settlements, &answers);
+                    let stale = stale_settlements(settlements, &answers);
                     if stale.is_empty() || !self.was_restored_since(restore_count).await {
                         // Normal after a reclaim: nothing was changed, and the store counts them.
-                        self.link.health.rejected(stale.len() as u64);
-                        self.executor.in_flight.settled(lease_tokens(&stale));
+                        self.link.health.count_rejected_outcomes(stale.len() as u64);
+                        self.executor.in_flight.remove_settled(lease_tokens(&stale));
                         return Vec::new();
                     }
 
@@ -261,25 +263,28 @@ impl Completer {
                     // A retry would not help. Drop the job from those in flight: the rescuer then
                     // releases its lease.
                     tracing::error!(%message, "the store does not accept an outcome");
-                    self.executor.session.lose_claim();
-                    self.executor.in_flight.settled(lease_tokens(&settlements));
+                    self.executor.session.record_lost_claim();
+                    self.executor
+                        .in_flight
+                        .remove_settled(lease_tokens(&settlements));
                     return Vec::new();
                 }
                 Err(error @ StoreError::Refused(_)) if settlements.len() == 1 => {
                     // Only an operator can repair this. Other outcomes must not wait for it.
-                    self.link.health.failed("settle_alone", &error);
+                    self.link.health.record_failure("settle_alone", &error);
                     return settlements;
                 }
                 Err(StoreError::Invalid(_) | StoreError::Refused(_)) => {
                     // One of them may be at fault: write each alone.
                     let mut refused = Vec::new();
                     for settlement in settlements {
-                        refused.extend(Box::pin(self.write(vec![settlement], Vec::new())).await);
+                        refused
+                            .extend(Box::pin(self.write_batch(vec![settlement], Vec::new())).await);
                     }
                     return refused;
                 }
                 Err(error) => {
-                    self.link.health.failed("settle", &error);
+                    self.link.health.record_failure("settle", &error);
                     tokio::time::sleep(delay.after_failure()).await;
                 }
             }
@@ -288,9 +293,9 @@ impl Completer {
 
     /// Makes one `settle` call while restores are blocked. Settled jobs leave the in-flight set
     /// before a restore can begin.
-    async fn settle(&self, settlements: &mut [Settlement]) -> Result<Vec<Settled>, StoreError> {
+    async fn settle(&self, settlements: &mut [Settlement]) -> Result<Vec<SettleReply>, StoreError> {
         let idle = self.monitored.idle();
-        let _restore_guard = self.heartbeat.rollback.hold_off().await;
+        let _restore_guard = self.heartbeat.rollback.block_restores().await;
         drop(idle);
 
         self.executor.in_flight.update_records(settlements);
@@ -305,15 +310,15 @@ impl Completer {
         let settled_tokens = settlements
             .iter()
             .zip(&answers)
-            .filter(|(_, answer)| **answer != Settled::Stale)
+            .filter(|(_, answer)| **answer != SettleReply::Stale)
             .map(|(settlement, _)| settlement.lease.token);
-        self.executor.in_flight.settled(settled_tokens);
+        self.executor.in_flight.remove_settled(settled_tokens);
         Ok(answers)
     }
 
     /// Counts outcomes for the metrics, the charts and the schedules.
-    fn count_settled(&self, settlements: &[Settlement], answers: &[Settled]) {
-        self.link.metrics.settled(settlements, answers);
+    fn count_settled(&self, settlements: &[Settlement], answers: &[SettleReply]) {
+        self.link.metrics.record_settlements(settlements, answers);
         let Some(now_ms) = self.link.now_ms() else {
             return;
         };
@@ -324,15 +329,17 @@ impl Completer {
         };
         let minute = now_ms / 60_000;
         self.link
-            .runs
-            .settled(settlements, answers, minute, has_failed_before);
-        self.link.slots.settled(settlements, answers, now_ms);
+            .run_counts
+            .count_settled(settlements, answers, minute, has_failed_before);
+        self.link
+            .schedule_runs
+            .record_settled(settlements, answers, now_ms);
     }
 
     /// Writes the final log and progress of each job. Returns false if the write failed. Outcomes
     /// don't wait for a success, but a retry of the outcomes retries the logs too.
     async fn write_logs(&self, jobs: &[Arc<ActiveJob>]) -> bool {
-        let restore_count = self.heartbeat.rollback.times_restored();
+        let restore_count = self.heartbeat.rollback.restore_count();
         match self.write_logs_once(jobs).await {
             // The lease may have been restored since.
             Ok(LogWriteResult::StaleLease) if self.was_restored_since(restore_count).await => {
@@ -344,7 +351,7 @@ impl Completer {
 
     /// Writes the journals of runs. A journal that the store refuses is dropped: no job depends on it.
     async fn write_journals(&mut self, jobs: &[Arc<ActiveJob>]) {
-        let journals = jobs.iter().filter_map(|job| job.journal());
+        let journals = jobs.iter().filter_map(|job| job.journal_write());
         for batch in calls(journals, |write| write.journal.len()) {
             self.monitored.step();
             let blocked = self.monitored.blocked_on_os();
@@ -352,16 +359,16 @@ impl Completer {
             drop(blocked);
 
             let lasting_error = written.as_ref().err().filter(|error| !error.is_passing());
-            Trouble::StoreCalls.set("journals", lasting_error);
+            RunnerProblemKind::StoreCalls.set("journals", lasting_error);
 
             match written {
-                Ok(_) => self.link.health.succeeded("write_journals"),
+                Ok(_) => self.link.health.record_success("write_journals"),
                 Err(error) if error.is_passing() => {
-                    self.link.health.failed("write_journals", &error)
+                    self.link.health.record_failure("write_journals", &error)
                 }
                 Err(error) => {
-                    self.link.health.succeeded("write_journals");
-                    if let Some(left_out) = self.refusals_logged.admit(monotonic()) {
+                    self.link.health.record_success("write_journals");
+                    if let Some(left_out) = self.refusal_log_throttle.admit(monotonic()) {
                         tracing::warn!(
                             %error,
                             left_out,
@@ -387,14 +394,14 @@ impl Completer {
             let written = self.link.store.write_logs(&batch).await;
             drop(blocked);
 
-            let answers =
-                written.inspect_err(|error| self.link.health.failed("write_logs", error))?;
-            if answers.contains(&Settled::Stale) {
+            let answers = written
+                .inspect_err(|error| self.link.health.record_failure("write_logs", error))?;
+            if answers.contains(&SettleReply::Stale) {
                 result = LogWriteResult::StaleLease;
             }
         }
 
-        self.link.health.succeeded("write_logs");
+        self.link.health.record_success("write_logs");
         Ok(result)
     }
 
@@ -402,17 +409,17 @@ impl Completer {
     /// Sends a heartbeat to find out, and retries it until the store answers.
     async fn was_restored_since(&self, restore_count: u64) -> bool {
         let mut delay = RetryDelay::default();
-        while self.heartbeat.rollback.times_restored() == restore_count {
+        while self.heartbeat.rollback.restore_count() == restore_count {
             self.monitored.step();
             match self.heartbeat.send(Some(&self.monitored)).await {
                 Ok(_) => break,
                 Err(error) => {
-                    self.link.health.failed("heartbeat", &error);
+                    self.link.health.record_failure("heartbeat", &error);
                     tokio::time::sleep(delay.after_failure()).await;
                 }
             }
         }
-        self.heartbeat.rollback.times_restored() != restore_count
+        self.heartbeat.rollback.restore_count() != restore_count
     }
 
     /// Turns the outcome into a dead letter: the store can never accept the jobs and state that the
@@ -432,9 +439,12 @@ impl Completer {
         );
 
         let handler = self.next_due.served.handler(&kind);
-        settlement.retention = self.executor.policy.dead_of(handler.as_deref());
+        settlement.retention = self
+            .executor
+            .retention
+            .dead_letter_retention(handler.as_deref());
         settlement.outcome = Outcome::Dead {
-            reason: Reason::Error,
+            reason: FailureReason::Error,
             message,
         };
         settlement.effects = None;
@@ -443,9 +453,9 @@ impl Completer {
     /// Logs runs that are repeated because of a conflict: another writer changed state that they
     /// had read, or filled the bucket. Occasional conflicts are normal, so the warning is
     /// rate-limited.
-    fn log_conflicts(&mut self, settlements: &[Settlement], answers: &[Settled]) {
+    fn log_conflicts(&mut self, settlements: &[Settlement], answers: &[SettleReply]) {
         for (settlement, answer) in settlements.iter().zip(answers) {
-            if *answer != Settled::Conflict {
+            if *answer != SettleReply::Conflict {
                 continue;
             }
 
@@ -462,7 +472,7 @@ impl Completer {
             let record = settlement.lease.record;
             let total = self.conflicts;
 
-            match self.conflicts_logged.admit(monotonic()) {
+            match self.conflict_log_throttle.admit(monotonic()) {
                 Some(left_out) => tracing::warn!(
                     %kind, record, total, left_out,
                     "state changed while a job ran: the job runs again"
@@ -489,10 +499,10 @@ fn lease_tokens(settlements: &[Settlement]) -> impl Iterator<Item = u64> {
 }
 
 /// The settlements whose lease is no longer held.
-fn rejected(settlements: Vec<Settlement>, answers: &[Settled]) -> Vec<Settlement> {
+fn stale_settlements(settlements: Vec<Settlement>, answers: &[SettleReply]) -> Vec<Settlement> {
     let answered = settlements.into_iter().zip(answers);
     answered
-        .filter(|(_, answer)| **answer == Settled::Stale)
+        .filter(|(_, answer)| **answer == SettleReply::Stale)
         .map(|(settlement, _)| settlement)
         .collect()
 }

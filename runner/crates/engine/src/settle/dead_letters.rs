@@ -7,12 +7,12 @@ use std::time::Duration;
 use hourhand_core::clock::{Monotonic, monotonic};
 use hourhand_core::job::{self, Job};
 use hourhand_core::names::Name;
-use hourhand_core::outcome::{Outcome, Reason, capped};
-use hourhand_store::{FindJobs, Lane, LeaseSeen, ListQuery, Settled, Settlement};
+use hourhand_core::outcome::{FailureReason, Outcome, capped};
+use hourhand_store::{FindJobs, Lane, ListQuery, ListedLease, SettleReply, Settlement};
 use parking_lot::Mutex;
 
 use crate::shared::active_job::ActiveJob;
-use crate::shared::in_flight::InFlight;
+use crate::shared::in_flight::InFlightJobs;
 
 /// How many dead letters in a [`PERIOD`] get a line of their own.
 const LINES_MAX: usize = 10;
@@ -22,19 +22,19 @@ const PERIOD: Duration = Duration::from_secs(10);
 const ERROR_BYTES_MAX: usize = 300;
 
 #[derive(Default)]
-pub(crate) struct DeadLetterLog(Mutex<State>);
+pub(crate) struct DeadLetterLog(Mutex<DeadLetterLogPeriod>);
 
 #[derive(Default)]
-struct State {
+struct DeadLetterLogPeriod {
     /// When the period began.
     since: Option<Monotonic>,
     /// Lines in this period.
     lines: usize,
     /// Dead letters without a line, by kind and reason.
-    others: HashMap<(Name, Reason), Others>,
+    unlogged: HashMap<(Name, FailureReason), UnloggedDeadLetters>,
 }
 
-struct Others {
+struct UnloggedDeadLetters {
     jobs: u64,
     /// The message of the first one.
     error: String,
@@ -42,41 +42,41 @@ struct Others {
 
 /// The summary line for the dead letters that got no line of their own.
 #[derive(Debug, PartialEq, Eq)]
-struct Rest {
+struct DeadLetterSummary {
     jobs: u64,
     /// The commonest kind and reason, and how many have both.
     kind: Name,
-    reason: Reason,
+    reason: FailureReason,
     alike: u64,
     error: String,
 }
 
 impl DeadLetterLog {
     /// Logs the dead letters among settled jobs, which are still in flight.
-    pub(crate) fn settled(
+    pub(crate) fn log_settled(
         &self,
         settlements: &[Settlement],
-        answers: &[Settled],
-        in_flight: &InFlight,
+        answers: &[SettleReply],
+        in_flight: &InFlightJobs,
     ) {
         for (settlement, answer) in settlements.iter().zip(answers) {
             if let Outcome::Dead { reason, message } = &settlement.outcome
-                && *answer == Settled::Done
+                && *answer == SettleReply::Done
                 && let Some(job) = in_flight.get(settlement.lease.token)
             {
-                self.died(&job, *reason, message);
+                self.log_or_count(&job, *reason, message);
             }
         }
     }
 
-    fn died(&self, claimed: &ActiveJob, reason: Reason, message: &str) {
+    fn log_or_count(&self, claimed: &ActiveJob, reason: FailureReason, message: &str) {
         let job = &claimed.job;
         let gets_line = self
             .0
             .lock()
-            .has_line(&job.kind, reason, message, monotonic());
+            .admit_line(&job.kind, reason, message, monotonic());
         if gets_line {
-            log(job, claimed.attempt, reason, message, claimed.trace_id());
+            log_dead_letter(job, claimed.attempt, reason, message, claimed.trace_id());
         }
     }
 
@@ -87,46 +87,52 @@ impl DeadLetterLog {
         if let Some(since) = period.since
             && now.saturating_duration_since(since) >= PERIOD
         {
-            let summary = period.take_rest();
+            let summary = period.take_summary();
             drop(period);
-            log_rest(summary);
+            log_summary(summary);
         }
     }
 
     /// Logs the last summary line when the runner ends.
     pub(crate) fn log_last(&self) {
-        let summary = self.0.lock().take_rest();
-        log_rest(summary);
+        let summary = self.0.lock().take_summary();
+        log_summary(summary);
     }
 }
 
-impl State {
+impl DeadLetterLogPeriod {
     /// Whether a dead letter gets a line of its own. Otherwise counts it for the summary.
-    fn has_line(&mut self, kind: &Name, reason: Reason, message: &str, now: Monotonic) -> bool {
+    fn admit_line(
+        &mut self,
+        kind: &Name,
+        reason: FailureReason,
+        message: &str,
+        now: Monotonic,
+    ) -> bool {
         self.since.get_or_insert(now);
         if self.lines < LINES_MAX {
             self.lines += 1;
             return true;
         }
 
-        let entry = self.others.entry((kind.clone(), reason));
-        let group = entry.or_insert_with(|| Others {
+        let entry = self.unlogged.entry((kind.clone(), reason));
+        let group = entry.or_insert_with(|| UnloggedDeadLetters {
             jobs: 0,
-            error: one_line(reason, message),
+            error: sanitize_message(reason, message),
         });
         group.jobs += 1;
         false
     }
 
     /// Ends the period, and summarizes its dead letters that got no line.
-    fn take_rest(&mut self) -> Option<Rest> {
+    fn take_summary(&mut self) -> Option<DeadLetterSummary> {
         self.since = None;
         self.lines = 0;
-        let groups = std::mem::take(&mut self.others);
+        let groups = std::mem::take(&mut self.unlogged);
 
         let jobs = groups.values().map(|group| group.jobs).sum();
         let ((kind, reason), commonest) = groups.into_iter().max_by_key(|(_, group)| group.jobs)?;
-        Some(Rest {
+        Some(DeadLetterSummary {
             jobs,
             kind,
             reason,
@@ -138,9 +144,9 @@ impl State {
 
 /// Logs the dead letters of a lost runner: up to `dead_count` of these leases, which were reclaimed
 /// after `since_ms`.
-pub(crate) async fn log_lost(
+pub(crate) async fn log_lost_jobs(
     store: &dyn FindJobs,
-    leases: &[LeaseSeen],
+    leases: &[ListedLease],
     dead_count: u64,
     since_ms: u64,
 ) {
@@ -157,7 +163,7 @@ pub(crate) async fn log_lost(
         let query = ListQuery {
             queue: Some(lane.queue.clone()),
             kind: Some(lane.kind.clone()),
-            states: vec![job::State::Dead],
+            states: vec![job::JobState::Dead],
             since_ms: Some(since_ms),
             limit: lines_left,
             ..ListQuery::default()
@@ -169,17 +175,23 @@ pub(crate) async fn log_lost(
 
         for view in page.items {
             if let Some(error) = view.error
-                && error.reason == Reason::Lost
+                && error.reason == FailureReason::Lost
             {
-                log(&view.job, view.attempt, error.reason, &error.message, None);
+                log_dead_letter(&view.job, view.attempt, error.reason, &error.message, None);
                 lines_left -= 1;
             }
         }
     }
 }
 
-fn log(job: &Job, attempt: u32, reason: Reason, message: &str, trace_id: Option<String>) {
-    let error = one_line(reason, message);
+fn log_dead_letter(
+    job: &Job,
+    attempt: u32,
+    reason: FailureReason,
+    message: &str,
+    trace_id: Option<String>,
+) {
+    let error = sanitize_message(reason, message);
     // The id and the error are untrusted, and are quoted so that they can't pass for log fields.
     tracing::warn!(
         kind = %job.kind,
@@ -193,7 +205,7 @@ fn log(job: &Job, attempt: u32, reason: Reason, message: &str, trace_id: Option<
     );
 }
 
-fn log_rest(summary: Option<Rest>) {
+fn log_summary(summary: Option<DeadLetterSummary>) {
     let Some(summary) = summary else {
         return;
     };
@@ -209,8 +221,8 @@ fn log_rest(summary: Option<Rest>) {
 }
 
 /// A message of a handler as one short line without control characters.
-fn one_line(reason: Reason, message: &str) -> String {
-    if reason == Reason::Decode {
+fn sanitize_message(reason: FailureReason, message: &str) -> String {
+    if reason == FailureReason::Decode {
         // The message quotes the payload, which must never be logged.
         return "the payload is not what the handler expects: `hourhand job show` has the details"
             .to_owned();
@@ -224,8 +236,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn of_thousands_a_few_have_lines_and_the_rest_is_counted_with_the_commonest_reason() {
-        let mut state = State::default();
+    fn a_flood_of_dead_letters_gets_a_few_lines_and_a_summary() {
+        let mut state = DeadLetterLogPeriod::default();
         let now = monotonic();
         let close: Name = "close".parse().unwrap();
         let notify: Name = "notify".parse().unwrap();
@@ -233,37 +245,42 @@ mod tests {
         let mut lines = 0;
         for n in 0..5_000 {
             let (kind, reason) = match n % 5 {
-                0 => (&notify, Reason::Timeout),
-                1 => (&close, Reason::Timeout),
-                _ => (&close, Reason::Error),
+                0 => (&notify, FailureReason::Timeout),
+                1 => (&close, FailureReason::Timeout),
+                _ => (&close, FailureReason::Error),
             };
-            lines += usize::from(state.has_line(kind, reason, "bank\nis \u{1b}[2Jdown", now));
+            lines += usize::from(state.admit_line(kind, reason, "bank\nis \u{1b}[2Jdown", now));
         }
         assert_eq!(lines, LINES_MAX);
 
-        let summary = state.take_rest().expect("a line");
+        let summary = state.take_summary().expect("a line");
         assert_eq!((summary.jobs, summary.alike), (4_990, 2_994));
         assert_eq!(
             (summary.kind, summary.reason),
-            (close.clone(), Reason::Error)
+            (close.clone(), FailureReason::Error)
         );
         assert_eq!(summary.error, "bank is  [2Jdown");
 
-        assert_eq!(state.take_rest(), None, "all are logged");
+        assert_eq!(state.take_summary(), None, "all are logged");
         assert!(
-            state.has_line(&close, Reason::Error, "", now),
+            state.admit_line(&close, FailureReason::Error, "", now),
             "a new period"
         );
     }
 
     #[test]
     fn a_message_is_one_line_of_bounded_length() {
-        assert_eq!(one_line(Reason::Error, "bad\r\nid\n"), "bad  id");
+        assert_eq!(
+            sanitize_message(FailureReason::Error, "bad\r\nid\n"),
+            "bad  id"
+        );
         let quoted = "invalid type: integer `4111111111111111`, expected a string";
         assert!(
-            !one_line(Reason::Decode, quoted).contains("4111"),
+            !sanitize_message(FailureReason::Decode, quoted).contains("4111"),
             "no log has a payload"
         );
-        assert!(one_line(Reason::Error, &"é".repeat(5_000)).len() <= ERROR_BYTES_MAX);
+        assert!(
+            sanitize_message(FailureReason::Error, &"é".repeat(5_000)).len() <= ERROR_BYTES_MAX
+        );
     }
 }

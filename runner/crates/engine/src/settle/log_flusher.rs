@@ -8,33 +8,33 @@ use std::time::Duration;
 use hourhand_store::batch::calls;
 use hourhand_util::loop_monitor::MonitoredLoop;
 
-use crate::liveness::store_link::StoreLink;
+use crate::liveness::store_link::StoreHandle;
 use crate::shared::active_job::ActiveJob;
-use crate::shared::in_flight::InFlight;
-use crate::shared::shutdown::Shutdown;
+use crate::shared::in_flight::InFlightJobs;
+use crate::shared::shutdown::ShutdownSignal;
 
-const FLUSH_EVERY: Duration = Duration::from_millis(500);
+const FLUSH_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Writes changed logs periodically, until shutdown is complete.
 pub(crate) async fn flush_logs(
-    link: Arc<StoreLink>,
-    in_flight: Arc<InFlight>,
-    shutdown: Arc<Shutdown>,
+    link: Arc<StoreHandle>,
+    in_flight: Arc<InFlightJobs>,
+    shutdown: Arc<ShutdownSignal>,
     monitored: MonitoredLoop,
 ) {
     // The last written version of each log, by lease token.
     let mut flushed: HashMap<u64, u64> = HashMap::new();
 
-    while !shutdown.is_over() {
+    while !shutdown.is_finished() {
         if in_flight.is_empty() {
             // An idle runner does not wake up for this.
             let _idle = monitored.idle();
             in_flight.arrived.notified().await;
         }
         monitored.step();
-        tokio::time::sleep(FLUSH_EVERY).await;
+        tokio::time::sleep(FLUSH_INTERVAL).await;
 
-        let running = in_flight.running();
+        let running = in_flight.running_jobs();
         flushed.retain(|token, _| running.iter().any(|job| job.token() == *token));
 
         // Read the versions before the logs, so that the next flush writes lines added in between.
@@ -59,13 +59,13 @@ pub(crate) async fn flush_logs(
 
             match written {
                 Ok(_) => {
-                    link.health.succeeded("write_logs");
+                    link.health.record_success("write_logs");
                     for log in &batch {
                         flushed.insert(log.lease.token, versions[&log.lease.token]);
                     }
                 }
                 Err(error) => {
-                    link.health.failed("write_logs", &error);
+                    link.health.record_failure("write_logs", &error);
                     if error.is_passing() {
                         break;
                     }

@@ -7,7 +7,7 @@ use hourhand_core::clock::Monotonic;
 use hourhand_core::effects::StateChange;
 use hourhand_core::job::NewJob;
 use hourhand_core::outcome::Outcome;
-use hourhand_store::batch::CallSize;
+use hourhand_store::batch::StoreCallSize;
 use hourhand_store::{Lane, Settlement};
 
 use crate::liveness::store_health::RetryDelay;
@@ -20,32 +20,32 @@ pub(crate) struct PendingOutcome {
 }
 
 /// Outcomes that are written with one call.
-pub(crate) struct Batch {
+pub(crate) struct OutcomeBatch {
     pub(crate) outcomes: Vec<PendingOutcome>,
     /// The batch is a single outcome that the store refused earlier.
     pub(crate) is_retry: bool,
 }
 
 #[derive(Default)]
-pub(crate) struct PendingOutcomes {
+pub(crate) struct PendingOutcomeQueue {
     fresh: VecDeque<PendingOutcome>,
     /// Outcomes that the store refused even when sent alone. They share one retry time, at which
     /// one of each lane is retried.
     refused: BTreeMap<Lane, VecDeque<PendingOutcome>>,
     /// The lanes that have not had their retry in this round.
-    round: Vec<Lane>,
+    lanes_to_retry: Vec<Lane>,
     retry_at: Option<Monotonic>,
     delay: RetryDelay,
-    released: bool,
+    has_released_refused: bool,
 }
 
-impl PendingOutcomes {
+impl PendingOutcomeQueue {
     pub(crate) fn push(&mut self, outcome: PendingOutcome) {
         self.fresh.push_back(outcome);
     }
 
     /// Queues an outcome that the store refused. Its log is already written.
-    pub(crate) fn refuse(&mut self, settlement: Settlement, now: Monotonic) {
+    pub(crate) fn push_refused(&mut self, settlement: Settlement, now: Monotonic) {
         let lane = settlement.lane.clone();
         let outcome = PendingOutcome {
             settlement,
@@ -57,7 +57,7 @@ impl PendingOutcomes {
     }
 
     /// Requeues a lane's refused outcomes at once, because the store has accepted one of them.
-    pub(crate) fn accept(&mut self, lane: &Lane) {
+    pub(crate) fn requeue_refused(&mut self, lane: &Lane) {
         if let Some(outcomes) = self.refused.remove(lane) {
             self.fresh.extend(outcomes);
         }
@@ -67,10 +67,10 @@ impl PendingOutcomes {
     /// At shutdown, releases the jobs whose outcomes the store refuses, so that they don't count as
     /// crashed. Returns false if there are none, or if this was already tried.
     pub(crate) fn release_refused(&mut self) -> bool {
-        if !self.has_refused() || self.released {
+        if !self.has_refused() || self.has_released_refused {
             return false;
         }
-        self.released = true;
+        self.has_released_refused = true;
 
         for mut outcome in std::mem::take(&mut self.refused).into_values().flatten() {
             let message = Some("the store refused its outcome".to_owned());
@@ -82,7 +82,7 @@ impl PendingOutcomes {
     }
 
     /// How many outcomes of this lane the store has refused.
-    pub(crate) fn refused_of(&self, lane: &Lane) -> usize {
+    pub(crate) fn refused_count(&self, lane: &Lane) -> usize {
         self.refused.get(lane).map_or(0, VecDeque::len)
     }
 
@@ -101,26 +101,26 @@ impl PendingOutcomes {
 
     /// The next batch: one refused outcome if its retry is due, otherwise as many new outcomes as
     /// fit in one call.
-    pub(crate) fn next(&mut self, now: Monotonic) -> Option<Batch> {
-        if self.round.is_empty() && self.retry_at().is_some_and(|at| at <= now) {
+    pub(crate) fn pop_batch(&mut self, now: Monotonic) -> Option<OutcomeBatch> {
+        if self.lanes_to_retry.is_empty() && self.retry_at().is_some_and(|at| at <= now) {
             self.retry_at = None;
-            self.round = self.refused.keys().rev().cloned().collect();
+            self.lanes_to_retry = self.refused.keys().rev().cloned().collect();
         }
 
-        while let Some(lane) = self.round.pop() {
+        while let Some(lane) = self.lanes_to_retry.pop() {
             let Some(refused) = self.refused.get_mut(&lane) else {
                 continue;
             };
             let outcomes = refused.pop_front().into_iter().collect();
             self.refused.retain(|_, refused| !refused.is_empty());
-            return Some(Batch {
+            return Some(OutcomeBatch {
                 outcomes,
                 is_retry: true,
             });
         }
 
-        let outcomes = next_batch(&mut self.fresh);
-        (!outcomes.is_empty()).then_some(Batch {
+        let outcomes = take_fitting_outcomes(&mut self.fresh);
+        (!outcomes.is_empty()).then_some(OutcomeBatch {
             outcomes,
             is_retry: false,
         })
@@ -128,11 +128,11 @@ impl PendingOutcomes {
 }
 
 /// As many outcomes as fit in one call, by number of writes and by bytes.
-fn next_batch(waiting: &mut VecDeque<PendingOutcome>) -> Vec<PendingOutcome> {
+fn take_fitting_outcomes(waiting: &mut VecDeque<PendingOutcome>) -> Vec<PendingOutcome> {
     let mut batch = Vec::new();
-    let mut call = CallSize::default();
+    let mut call = StoreCallSize::default();
     while let Some(next) = waiting.front() {
-        let SettlementSize { writes, bytes } = size(&next.settlement);
+        let SettlementSize { writes, bytes } = settlement_size(&next.settlement);
         if !call.add(writes, bytes) {
             break;
         }
@@ -143,7 +143,7 @@ fn next_batch(waiting: &mut VecDeque<PendingOutcome>) -> Vec<PendingOutcome> {
 
 /// About how much a settlement keeps in memory, in bytes.
 pub(crate) fn settlement_bytes(settlement: &Settlement) -> usize {
-    size(settlement).bytes
+    settlement_size(settlement).bytes
 }
 
 struct SettlementSize {
@@ -152,7 +152,7 @@ struct SettlementSize {
     bytes: usize,
 }
 
-fn size(settlement: &Settlement) -> SettlementSize {
+fn settlement_size(settlement: &Settlement) -> SettlementSize {
     let mut total = SettlementSize {
         writes: 1,
         bytes: result_bytes(&settlement.outcome),
@@ -212,19 +212,19 @@ mod tests {
 
     use bytes::Bytes;
     use hourhand_core::clock::monotonic;
-    use hourhand_core::effects::Effects;
+    use hourhand_core::effects::HandlerEffects;
     use hourhand_core::names::Name;
-    use hourhand_store::{BATCH_MAX, IdMemory, Lease, Retention, SessionId};
+    use hourhand_store::{BATCH_MAX, IdRetention, Lease, Retention, SessionId};
 
     use super::*;
 
-    fn ended(token: u64, children: usize, child_bytes: usize) -> PendingOutcome {
+    fn completed_outcome(token: u64, children: usize, child_bytes: usize) -> PendingOutcome {
         let kind = Name::new("k").unwrap();
         let child = NewJob {
             payload: Bytes::from(vec![0; child_bytes]),
             ..NewJob::new(kind.clone())
         };
-        let effects = Effects {
+        let effects = HandlerEffects {
             children: vec![child; children],
             state: None,
         };
@@ -242,7 +242,7 @@ mod tests {
             outcome: Outcome::Completed { result: None },
             run: None,
             retention: Retention::FINISHED,
-            id_memory: IdMemory::default(),
+            id_memory: IdRetention::default(),
             effects: (children > 0).then(|| Box::new(effects)),
             receipt: Bytes::new(),
         };
@@ -252,35 +252,38 @@ mod tests {
         }
     }
 
-    fn batches(sizes: &[(usize, usize)]) -> Vec<usize> {
-        let mut waiting = PendingOutcomes::default();
+    fn batch_sizes(sizes: &[(usize, usize)]) -> Vec<usize> {
+        let mut waiting = PendingOutcomeQueue::default();
         for (n, (children, bytes)) in sizes.iter().enumerate() {
-            waiting.push(ended(n as u64, *children, *bytes));
+            waiting.push(completed_outcome(n as u64, *children, *bytes));
         }
         let now = monotonic();
-        std::iter::from_fn(|| Some(waiting.next(now)?.outcomes.len())).collect()
+        std::iter::from_fn(|| Some(waiting.pop_batch(now)?.outcomes.len())).collect()
     }
 
     #[test]
-    fn plain_outcomes_travel_by_the_batch() {
+    fn outcomes_without_effects_fill_whole_batches() {
         assert_eq!(
-            batches(&vec![(0, 0); 2 * BATCH_MAX + 1]),
+            batch_sizes(&vec![(0, 0); 2 * BATCH_MAX + 1]),
             [BATCH_MAX, BATCH_MAX, 1]
         );
     }
 
     #[test]
-    fn children_count_and_many_of_them_travel_alone() {
-        assert_eq!(batches(&[(0, 0), (1_000, 0), (0, 0), (0, 0)]), [1, 1, 2]);
-        assert_eq!(batches(&[(100, 0), (100, 0), (100, 0)]), [2, 1]);
+    fn follow_up_jobs_count_towards_the_batch_size() {
         assert_eq!(
-            batches(&[(2, 100 << 10), (1, 50 << 10), (1, 50 << 10)]),
+            batch_sizes(&[(0, 0), (1_000, 0), (0, 0), (0, 0)]),
+            [1, 1, 2]
+        );
+        assert_eq!(batch_sizes(&[(100, 0), (100, 0), (100, 0)]), [2, 1]);
+        assert_eq!(
+            batch_sizes(&[(2, 100 << 10), (1, 50 << 10), (1, 50 << 10)]),
             [2, 1]
         );
-        assert_eq!(batches(&[(2, 1 << 20), (0, 0)]), [1, 1]);
+        assert_eq!(batch_sizes(&[(2, 1 << 20), (0, 0)]), [1, 1]);
     }
 
-    fn tokens(batch: Option<Batch>) -> Vec<u64> {
+    fn tokens(batch: Option<OutcomeBatch>) -> Vec<u64> {
         let outcomes = batch.into_iter().flat_map(|batch| batch.outcomes);
         outcomes
             .map(|outcome| outcome.settlement.lease.token)
@@ -289,21 +292,21 @@ mod tests {
 
     #[test]
     fn a_refused_outcome_delays_no_other_and_is_tried_again_alone() {
-        let mut waiting = PendingOutcomes::default();
+        let mut waiting = PendingOutcomeQueue::default();
         let start = monotonic();
         for token in 1..=2 {
-            waiting.refuse(ended(token, 0, 0).settlement, start);
+            waiting.push_refused(completed_outcome(token, 0, 0).settlement, start);
         }
         for token in 3..=5 {
-            waiting.push(ended(token, 0, 0));
+            waiting.push(completed_outcome(token, 0, 0));
         }
 
         assert_eq!(
-            tokens(waiting.next(start)),
+            tokens(waiting.pop_batch(start)),
             [3, 4, 5],
             "the others do not wait"
         );
-        assert_eq!(tokens(waiting.next(start)), [0; 0], "not at once");
+        assert_eq!(tokens(waiting.pop_batch(start)), [0; 0], "not at once");
 
         let at = waiting.retry_at().expect("a time");
         assert!(
@@ -311,45 +314,45 @@ mod tests {
             "but soon"
         );
 
-        let batch = waiting.next(at).expect("its time has come");
+        let batch = waiting.pop_batch(at).expect("its time has come");
         assert!(batch.is_retry);
         assert_eq!(tokens(Some(batch)), [1], "one alone");
 
-        waiting.refuse(ended(1, 0, 0).settlement, at);
-        assert_eq!(tokens(waiting.next(at)), [0; 0], "one at a time");
+        waiting.push_refused(completed_outcome(1, 0, 0).settlement, at);
+        assert_eq!(tokens(waiting.pop_batch(at)), [0; 0], "one at a time");
         let at = waiting.retry_at().expect("a time");
-        assert_eq!(tokens(waiting.next(at)), [2], "in turn");
+        assert_eq!(tokens(waiting.pop_batch(at)), [2], "in turn");
         assert!(waiting.has_refused());
     }
 
     #[test]
     fn each_lane_is_tried_in_each_round_and_one_that_works_again_waits_for_no_other() {
-        let mut waiting = PendingOutcomes::default();
+        let mut waiting = PendingOutcomeQueue::default();
         let start = monotonic();
         for (token, queue) in [(1, "a"), (2, "a"), (3, "b"), (4, "b")] {
-            let mut ended = ended(token, 0, 0);
+            let mut ended = completed_outcome(token, 0, 0);
             ended.settlement.lane.queue = Name::new(queue).unwrap();
-            waiting.refuse(ended.settlement, start);
+            waiting.push_refused(ended.settlement, start);
         }
 
         let at = waiting.retry_at().expect("a time");
         assert_eq!(
-            (tokens(waiting.next(at)), tokens(waiting.next(at))),
+            (tokens(waiting.pop_batch(at)), tokens(waiting.pop_batch(at))),
             (vec![1], vec![3])
         );
 
-        waiting.accept(&Lane {
+        waiting.requeue_refused(&Lane {
             queue: Name::new("b").unwrap(),
             kind: Name::new("k").unwrap(),
         });
         assert_eq!(
-            (tokens(waiting.next(at)), tokens(waiting.next(at))),
+            (tokens(waiting.pop_batch(at)), tokens(waiting.pop_batch(at))),
             (vec![4], vec![])
         );
 
         // At the end the rest is released, once.
         assert!(waiting.release_refused() && !waiting.release_refused());
-        let batch = waiting.next(at).expect("released");
+        let batch = waiting.pop_batch(at).expect("released");
         assert!(matches!(
             batch.outcomes[0].settlement.outcome,
             Outcome::Released { .. }
@@ -358,19 +361,19 @@ mod tests {
 
     #[test]
     fn when_a_refused_outcome_is_written_the_others_follow_at_once() {
-        let mut waiting = PendingOutcomes::default();
+        let mut waiting = PendingOutcomeQueue::default();
         let start = monotonic();
         for token in 1..=3 {
-            waiting.refuse(ended(token, 0, 0).settlement, start);
+            waiting.push_refused(completed_outcome(token, 0, 0).settlement, start);
         }
 
         let at = waiting.retry_at().expect("a time");
-        assert_eq!(tokens(waiting.next(at)), [1]);
+        assert_eq!(tokens(waiting.pop_batch(at)), [1]);
 
-        waiting.accept(&ended(1, 0, 0).settlement.lane);
-        assert_eq!(tokens(waiting.next(at)), [2, 3]);
+        waiting.requeue_refused(&completed_outcome(1, 0, 0).settlement.lane);
+        assert_eq!(tokens(waiting.pop_batch(at)), [2, 3]);
         assert_eq!(
-            (tokens(waiting.next(at)), waiting.retry_at()),
+            (tokens(waiting.pop_batch(at)), waiting.retry_at()),
             (vec![], None)
         );
         assert!(!waiting.has_refused());

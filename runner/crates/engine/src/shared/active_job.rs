@@ -8,11 +8,11 @@ use std::sync::{Arc, OnceLock};
 use async_trait::async_trait;
 use bytes::Bytes;
 use hourhand_core::clock::StoreClock;
-use hourhand_core::effects::{Progress, StateFound};
+use hourhand_core::effects::{JobProgress, StateSnapshot};
 use hourhand_core::names::Name;
 use hourhand_core::steps::{Step, log_heading};
-use hourhand_sandbox::{HostServices, JobLog, RunSteps, StopSignal, Trace};
-use hourhand_store::{ClaimedJob, HandlerState, JournalWrite, Lease, LogWrite};
+use hourhand_sandbox::{AttemptTrace, HostServices, JobLog, RunSteps, StopSignal};
+use hourhand_store::{ClaimedJob, HandlerStateStore, JournalWrite, Lease, LogWrite};
 use parking_lot::Mutex;
 use tokio::task::JoinHandle;
 
@@ -28,25 +28,25 @@ pub(crate) struct ActiveJob {
     pub(crate) taken_ms: u64,
     pub(crate) stop: StopSignal,
     pub(crate) log: Arc<JobLog>,
-    progress: Mutex<Option<Progress>>,
+    progress: Mutex<Option<JobProgress>>,
     /// Counts the job's progress reports.
     progress_version: AtomicU64,
-    state: StateReader,
+    state_reader: HandlerStateReader,
     /// The journal of the attempt, if it is to be stored.
     journal: Mutex<Option<Bytes>>,
     /// Set when the attempt begins, if the runner exports traces.
-    pub(crate) trace: OnceLock<Arc<Trace>>,
+    pub(crate) trace: OnceLock<Arc<AttemptTrace>>,
     /// Set before a handler with steps starts.
     pub(crate) steps: OnceLock<RunSteps>,
     /// Set if a run resumes from a receipt: the [`RunSteps::last_wait`] of the attempt that wrote
     /// the receipt.
-    pub(crate) wait_of_receipt: OnceLock<Box<Step>>,
+    pub(crate) wait_from_receipt: OnceLock<Box<Step>>,
 }
 
 /// Reads state for running jobs.
 #[derive(Clone)]
-pub(crate) struct StateReader {
-    pub(crate) store: Arc<dyn HandlerState>,
+pub(crate) struct HandlerStateReader {
+    pub(crate) store: Arc<dyn HandlerStateStore>,
     /// The IO runtime, where store calls make progress even while all guest threads are busy.
     pub(crate) io: tokio::runtime::Handle,
 }
@@ -57,7 +57,7 @@ impl ActiveJob {
         clock: StoreClock,
         claimed_ms: u64,
         log_bytes: usize,
-        state: StateReader,
+        state: HandlerStateReader,
     ) -> Self {
         Self {
             taken_ms: claimed_ms.max(claimed.due_ms),
@@ -69,11 +69,11 @@ impl ActiveJob {
             log: Arc::new(JobLog::new(log_bytes)),
             progress: Mutex::default(),
             progress_version: AtomicU64::new(0),
-            state,
+            state_reader: state,
             journal: Mutex::default(),
             trace: OnceLock::new(),
             steps: OnceLock::new(),
-            wait_of_receipt: OnceLock::new(),
+            wait_from_receipt: OnceLock::new(),
         }
     }
 
@@ -96,7 +96,7 @@ impl ActiveJob {
     }
 
     /// The job as it was claimed, with the current record number.
-    pub(crate) fn current(&self) -> ClaimedJob {
+    pub(crate) fn with_current_lease(&self) -> ClaimedJob {
         ClaimedJob {
             lease: self.current_lease(),
             ..self.claimed.clone()
@@ -109,7 +109,7 @@ impl ActiveJob {
     }
 
     /// Memory that the payload and the outcome use until the job is settled, in bytes.
-    pub(crate) fn ending_bytes(&self) -> usize {
+    pub(crate) fn unsettled_bytes(&self) -> usize {
         self.claimed.job.payload.len() + self.outcome_bytes.load(Ordering::SeqCst)
     }
 
@@ -123,7 +123,7 @@ impl ActiveJob {
     }
 
     /// The journal, for the store.
-    pub(crate) fn journal(&self) -> Option<JournalWrite> {
+    pub(crate) fn journal_write(&self) -> Option<JournalWrite> {
         let journal = self.journal.lock().clone()?;
         Some(JournalWrite {
             lease: self.current_lease(),
@@ -179,14 +179,14 @@ impl Deref for ActiveJob {
 
 #[async_trait]
 impl HostServices for ActiveJob {
-    async fn read_state(&self, bucket: &Name, keys: &[String]) -> Result<StateFound, String> {
-        let store = self.state.store.clone();
+    async fn read_state(&self, bucket: &Name, keys: &[String]) -> Result<StateSnapshot, String> {
+        let store = self.state_reader.store.clone();
         let bucket = bucket.clone();
         let keys = keys.to_vec();
         let read = async move { store.read_state(&bucket, &keys).await };
 
         // Not on the guest threads: they may all be computing when the store replies.
-        let task = AbortOnDrop(self.state.io.spawn(read));
+        let task = AbortOnDrop(self.state_reader.io.spawn(read));
         match task.join().await {
             Ok(Ok(found)) => Ok(found),
             Ok(Err(error)) => Err(error.to_string()),
@@ -196,12 +196,12 @@ impl HostServices for ActiveJob {
         }
     }
 
-    fn progress(&self, progress: Progress) {
+    fn progress(&self, progress: JobProgress) {
         *self.progress.lock() = Some(progress);
         self.progress_version.fetch_add(1, Ordering::AcqRel);
     }
 
-    fn trace(&self) -> Option<&Arc<Trace>> {
+    fn trace(&self) -> Option<&Arc<AttemptTrace>> {
         self.trace.get()
     }
 }

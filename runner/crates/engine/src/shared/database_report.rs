@@ -5,10 +5,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use hourhand_core::names::Name;
 use hourhand_core::outcome::capped;
 use hourhand_fleet::database_wait::{DatabaseState, DatabaseWait, MESSAGE_BYTES_MAX};
-use hourhand_sql::Usage;
-use hourhand_telemetry::metrics::DatabaseSample;
+use hourhand_sql::PoolUsage;
+use hourhand_telemetry::metrics::DatabaseMetricsSample;
 
-use super::served::Served;
+use super::served::ServedHandlers;
 
 /// Kinds with the same cause share one entry of the heartbeat. Entries are sorted by these fields.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
@@ -18,7 +18,7 @@ struct DatabaseWaitCause {
     message: String,
 }
 
-impl Served {
+impl ServedHandlers {
     /// The databases that kinds wait for.
     pub(crate) fn database_waits(&self) -> Vec<DatabaseWait> {
         let mut waits: BTreeMap<DatabaseWaitCause, BTreeSet<Name>> = BTreeMap::new();
@@ -34,7 +34,7 @@ impl Served {
 
         for (database, _) in self.databases_in_use() {
             let name = database.name();
-            let Usage { busy, max, .. } = database.usage();
+            let PoolUsage { busy, max, .. } = database.usage();
             if busy < max {
                 continue;
             }
@@ -70,11 +70,11 @@ impl Served {
     }
 
     /// The databases in use, for the metrics.
-    pub(crate) fn database_samples(&self) -> Vec<DatabaseSample> {
+    pub(crate) fn database_samples(&self) -> Vec<DatabaseMetricsSample> {
         let waiting = self.waiting_for_databases();
         let databases = self.databases_in_use();
 
-        let samples = databases.iter().map(|(database, _)| DatabaseSample {
+        let samples = databases.iter().map(|(database, _)| DatabaseMetricsSample {
             name: database.name().clone(),
             is_up: waiting.iter().all(|kind| kind.database != *database.name()),
             usage: database.usage(),

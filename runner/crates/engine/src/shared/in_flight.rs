@@ -11,10 +11,10 @@ use std::sync::atomic::{AtomicBool, AtomicUsize};
 use std::time::Duration;
 
 use hourhand_core::names::Name;
-use hourhand_fleet::work::SlotUse;
-use hourhand_sandbox::Stop;
+use hourhand_fleet::work::KindSlotUsage;
+use hourhand_sandbox::AttemptStopReason;
 use hourhand_store::{ClaimedJob, Settlement};
-use hourhand_telemetry::metrics::Slots;
+use hourhand_telemetry::metrics::RunnerSlotCounts;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
@@ -25,62 +25,62 @@ mod tests;
 
 /// Claims pause while unsettled jobs and their outcomes use this much memory, in bytes: an outage
 /// must not exhaust memory.
-const ENDING_BYTES_MAX: usize = 64 << 20;
+const UNSETTLED_BYTES_MAX: usize = 64 << 20;
 
 /// The stage of a job in flight.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Place {
+enum InFlightStage {
     /// Claimed a moment before it is due.
     Prefetched,
     Running,
     /// Its outcome is on the way to the store.
-    Ending,
+    Unsettled,
 }
 
-struct Entry {
+struct InFlightEntry {
     job: Arc<ActiveJob>,
-    place: Place,
+    stage: InFlightStage,
 }
 
-pub(crate) struct InFlight {
+pub(crate) struct InFlightJobs {
     slots: usize,
-    inner: Mutex<Inner>,
+    table: Mutex<InFlightTable>,
     /// Notified when a slot comes free or a job leaves.
     pub(crate) changed: Notify,
     /// Notified when a job is added.
     pub(crate) arrived: Notify,
-    /// Whether jobs were in flight since the last call of [`Self::has_worked`].
+    /// Whether jobs were in flight since the last call of [`Self::take_was_used`].
     was_used: AtomicBool,
     /// How many slots must be free before a returning guest notifies `changed`.
-    free_wanted: AtomicUsize,
+    notify_threshold: AtomicUsize,
 }
 
 #[derive(Default)]
-struct Inner {
+struct InFlightTable {
     /// By lease token.
-    entries: HashMap<u64, Entry>,
+    entries: HashMap<u64, InFlightEntry>,
     running: usize,
     prefetched: usize,
     suspects: usize,
     /// Memory that ended jobs and their outcomes use, in bytes.
-    ending_bytes: usize,
+    unsettled_bytes: usize,
     /// The number of prefetched and running jobs of each kind. A kind without any has no entry.
-    busy: HashMap<Name, u32>,
+    active_by_kind: HashMap<Name, u32>,
     /// Whether any job's record number has changed since its claim.
-    renumbered: bool,
+    any_renumbered: bool,
 }
 
 /// How many jobs may be claimed now.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Room {
+pub(crate) struct ClaimCapacity {
     /// Jobs that are due.
     pub(crate) due: usize,
     /// Jobs that fall due in a moment.
-    pub(crate) ahead: usize,
+    pub(crate) prefetch: usize,
     /// Whether the claim may include a *suspect*, a job with which runners crashed twice in a row.
     /// At most one is in flight, so that the next crash makes a dead letter of only one job. Jobs
     /// with one crash are not limited: they recover together after a runner was killed.
-    pub(crate) suspect: bool,
+    pub(crate) allows_suspect: bool,
 }
 
 /// The number of jobs in each stage.
@@ -88,55 +88,60 @@ pub(crate) struct Room {
 pub(crate) struct InFlightCounts {
     pub(crate) prefetched: usize,
     pub(crate) running: usize,
-    pub(crate) ending: usize,
+    pub(crate) unsettled: usize,
 }
 
 /// What becomes of a prefetched job that is due.
-pub(crate) enum Due {
+pub(crate) enum DueJobAction {
     /// It has a slot now.
     Start(Arc<ActiveJob>),
     /// No slot is free: release it, another runner may have one.
-    NoSlot(Arc<ActiveJob>),
-    Gone,
+    Release(Arc<ActiveJob>),
+    AlreadyReleased,
 }
 
-impl InFlight {
+impl InFlightJobs {
     pub(crate) fn new(slots: usize) -> Self {
         Self {
             slots,
-            inner: Mutex::default(),
+            table: Mutex::default(),
             changed: Notify::new(),
             arrived: Notify::new(),
             was_used: AtomicBool::new(true),
-            free_wanted: AtomicUsize::new(1),
+            notify_threshold: AtomicUsize::new(1),
         }
     }
 
     /// Allows as many due jobs as slots are free, and as many prefetched jobs as would have a slot.
     /// Allows none while too many outcomes wait for the store.
-    pub(crate) fn room(&self) -> Room {
-        let table = self.inner.lock();
+    pub(crate) fn claim_capacity(&self) -> ClaimCapacity {
+        let table = self.table.lock();
 
         let unsettled_max = 4 * self.slots + 1_000;
-        if table.ending() >= unsettled_max || table.ending_bytes >= ENDING_BYTES_MAX {
-            return Room {
+        if table.unsettled() >= unsettled_max || table.unsettled_bytes >= UNSETTLED_BYTES_MAX {
+            return ClaimCapacity {
                 due: 0,
-                ahead: 0,
-                suspect: false,
+                prefetch: 0,
+                allows_suspect: false,
             };
         }
 
         let due = self.slots.saturating_sub(table.running);
-        Room {
+        ClaimCapacity {
             due,
-            ahead: due.saturating_sub(table.prefetched),
-            suspect: table.suspects == 0,
+            prefetch: due.saturating_sub(table.prefetched),
+            allows_suspect: table.suspects == 0,
         }
     }
 
     /// The number of prefetched and running jobs of a kind.
-    pub(crate) fn busy(&self, kind: &Name) -> u32 {
-        self.inner.lock().busy.get(kind).copied().unwrap_or(0)
+    pub(crate) fn active_count(&self, kind: &Name) -> u32 {
+        self.table
+            .lock()
+            .active_by_kind
+            .get(kind)
+            .copied()
+            .unwrap_or(0)
     }
 
     /// How many jobs may run at once.
@@ -146,39 +151,39 @@ impl InFlight {
 
     /// Whether every slot is taken.
     pub(crate) fn is_full(&self) -> bool {
-        self.inner.lock().running >= self.slots
+        self.table.lock().running >= self.slots
     }
 
     /// Adds a due job, and takes a slot for it. Returns false if prefetched jobs took the slots
     /// during the claim. The caller must then release the job.
-    pub(crate) fn start(&self, job: &Arc<ActiveJob>) -> bool {
-        let mut table = self.inner.lock();
+    pub(crate) fn try_start(&self, job: &Arc<ActiveJob>) -> bool {
+        let mut table = self.table.lock();
         let has_slot = table.running < self.slots;
         let stage = if has_slot {
-            Place::Running
+            InFlightStage::Running
         } else {
-            Place::Ending
+            InFlightStage::Unsettled
         };
         table.add(job, stage);
         drop(table);
 
-        self.note_arrival();
+        self.notify_arrival();
         has_slot
     }
 
     /// Keeps a job until it is due.
     pub(crate) fn prefetch(&self, job: &Arc<ActiveJob>) {
-        self.inner.lock().add(job, Place::Prefetched);
-        self.note_arrival();
+        self.table.lock().add(job, InFlightStage::Prefetched);
+        self.notify_arrival();
     }
 
-    fn note_arrival(&self) {
+    fn notify_arrival(&self) {
         self.was_used.store(true, SeqCst);
         self.arrived.notify_one();
     }
 
     /// Whether jobs are in flight, or have been since the last call.
-    pub(crate) fn has_worked(&self) -> bool {
+    pub(crate) fn take_was_used(&self) -> bool {
         let was_used = self.was_used.swap(false, SeqCst);
         let is_used = !self.is_empty();
         if is_used {
@@ -188,19 +193,19 @@ impl InFlight {
     }
 
     /// Gives a slot to a prefetched job that is now due. If none is free, returns the job to be released.
-    pub(crate) fn take_due(&self, token: u64) -> Due {
-        let mut table = self.inner.lock();
+    pub(crate) fn take_due(&self, token: u64) -> DueJobAction {
+        let mut table = self.table.lock();
         let has_slot = table.running < self.slots;
 
         let Some(job) = table.take_prefetched(token) else {
-            return Due::Gone;
+            return DueJobAction::AlreadyReleased;
         };
         if !has_slot {
-            return Due::NoSlot(job);
+            return DueJobAction::Release(job);
         }
 
-        table.put(token, Place::Running);
-        Due::Start(job)
+        table.set_stage(token, InFlightStage::Running);
+        DueJobAction::Start(job)
     }
 
     /// Returns the prefetched jobs that match `filter`, and keeps them from starting. The caller
@@ -209,11 +214,11 @@ impl InFlight {
         &self,
         filter: impl Fn(&ClaimedJob) -> bool,
     ) -> Vec<Arc<ActiveJob>> {
-        let mut table = self.inner.lock();
+        let mut table = self.table.lock();
         let tokens: Vec<u64> = table
             .entries
             .values()
-            .filter(|entry| entry.place == Place::Prefetched && filter(&entry.job))
+            .filter(|entry| entry.stage == InFlightStage::Prefetched && filter(&entry.job))
             .map(|entry| entry.job.token())
             .collect();
 
@@ -224,44 +229,44 @@ impl InFlight {
     }
 
     /// Frees the slot of a job whose guest has returned. The job stays until it is settled.
-    pub(crate) fn returned(&self, token: u64, outcome_bytes: usize) {
-        let mut table = self.inner.lock();
+    pub(crate) fn free_slot(&self, token: u64, outcome_bytes: usize) {
+        let mut table = self.table.lock();
         if let Some(entry) = table.entries.get(&token)
-            && entry.place == Place::Running
+            && entry.stage == InFlightStage::Running
         {
             // Set the size first, so that the total grows now by as much as it shrinks when the job
             // leaves.
             entry.job.set_outcome_bytes(outcome_bytes);
-            table.put(token, Place::Ending);
+            table.set_stage(token, InFlightStage::Unsettled);
         }
 
         let free_slots = self.slots.saturating_sub(table.running);
         drop(table);
 
-        if free_slots >= self.free_wanted.load(SeqCst) {
+        if free_slots >= self.notify_threshold.load(SeqCst) {
             self.changed.notify_one();
         }
     }
 
     /// Resolves when a quarter of the slots is free, or after `timeout`. A runner that was full
     /// waits for this, so that it claims a batch instead of one job at a time.
-    pub(crate) async fn some_free(&self, timeout: Duration) {
+    pub(crate) async fn wait_for_free_slots(&self, timeout: Duration) {
         let wanted = (self.slots / 4).max(1);
-        self.free_wanted.store(wanted, SeqCst);
+        self.notify_threshold.store(wanted, SeqCst);
 
         let enough = async {
-            while self.slots.saturating_sub(self.inner.lock().running) < wanted {
+            while self.slots.saturating_sub(self.table.lock().running) < wanted {
                 self.changed.notified().await;
             }
         };
 
         let _ = tokio::time::timeout(timeout, enough).await;
-        self.free_wanted.store(1, SeqCst);
+        self.notify_threshold.store(1, SeqCst);
     }
 
     /// Removes jobs whose outcomes the store has answered.
-    pub(crate) fn settled(&self, tokens: impl IntoIterator<Item = u64>) {
-        let mut table = self.inner.lock();
+    pub(crate) fn remove_settled(&self, tokens: impl IntoIterator<Item = u64>) {
+        let mut table = self.table.lock();
         for token in tokens {
             table.remove(token);
         }
@@ -270,13 +275,13 @@ impl InFlight {
     }
 
     /// All jobs, in the order of their records.
-    pub(crate) fn all(&self) -> Vec<ClaimedJob> {
+    pub(crate) fn all_jobs(&self) -> Vec<ClaimedJob> {
         let mut jobs: Vec<ClaimedJob> = self
-            .inner
+            .table
             .lock()
             .entries
             .values()
-            .map(|entry| entry.job.current())
+            .map(|entry| entry.job.with_current_lease())
             .collect();
         jobs.sort_unstable_by_key(|job| job.lease.record);
         jobs
@@ -284,18 +289,18 @@ impl InFlight {
 
     /// Sets the record number of a job.
     pub(crate) fn renumber(&self, token: u64, record: u64) {
-        let mut table = self.inner.lock();
+        let mut table = self.table.lock();
         let has_changed = table
             .entries
             .get(&token)
             .is_some_and(|entry| entry.job.renumber(record));
-        table.renumbered |= has_changed;
+        table.any_renumbered |= has_changed;
     }
 
     /// Updates the settlements' leases to the current record numbers of their jobs.
     pub(crate) fn update_records(&self, settlements: &mut [Settlement]) {
-        let table = self.inner.lock();
-        if !table.renumbered {
+        let table = self.table.lock();
+        if !table.any_renumbered {
             return;
         }
 
@@ -309,120 +314,123 @@ impl InFlight {
     /// Gives up a job that another runner now owns: removes it if prefetched, stops it if running.
     /// A pending outcome is left to the store, which rejects it.
     pub(crate) fn give_up(&self, token: u64) {
-        let mut table = self.inner.lock();
+        let mut table = self.table.lock();
         let Some(entry) = table.entries.get(&token) else {
             return;
         };
 
-        match entry.place {
-            Place::Running => entry.job.stop.stop(Stop::Lost),
-            Place::Prefetched => {
+        match entry.stage {
+            InFlightStage::Running => entry.job.stop.stop(AttemptStopReason::Lost),
+            InFlightStage::Prefetched => {
                 table.remove(token);
                 drop(table);
                 self.changed.notify_one();
             }
-            Place::Ending => {}
+            InFlightStage::Unsettled => {}
         }
     }
 
     /// The tokens of the prefetched and running jobs.
-    pub(crate) fn working(&self) -> HashSet<u64> {
-        let table = self.inner.lock();
+    pub(crate) fn active_tokens(&self) -> HashSet<u64> {
+        let table = self.table.lock();
         let active = table
             .entries
             .iter()
-            .filter(|(_, entry)| entry.place != Place::Ending);
+            .filter(|(_, entry)| entry.stage != InFlightStage::Unsettled);
         active.map(|(token, _)| *token).collect()
     }
 
     /// Asks a running job to stop.
-    pub(crate) fn stop(&self, token: u64, reason: Stop) {
-        if let Some(entry) = self.inner.lock().entries.get(&token)
-            && entry.place == Place::Running
+    pub(crate) fn stop(&self, token: u64, reason: AttemptStopReason) {
+        if let Some(entry) = self.table.lock().entries.get(&token)
+            && entry.stage == InFlightStage::Running
         {
             entry.job.stop.stop(reason);
         }
     }
 
     /// Asks all running jobs to stop.
-    pub(crate) fn stop_all(&self, reason: Stop) {
-        for job in self.running() {
+    pub(crate) fn stop_all(&self, reason: AttemptStopReason) {
+        for job in self.running_jobs() {
             job.stop.stop(reason);
         }
     }
 
-    pub(crate) fn running(&self) -> Vec<Arc<ActiveJob>> {
-        let table = self.inner.lock();
+    pub(crate) fn running_jobs(&self) -> Vec<Arc<ActiveJob>> {
+        let table = self.table.lock();
         let running = table
             .entries
             .values()
-            .filter(|entry| entry.place == Place::Running);
+            .filter(|entry| entry.stage == InFlightStage::Running);
         running.map(|entry| Arc::clone(&entry.job)).collect()
     }
 
     /// The running jobs of each kind. `now_ms` is the store's clock.
-    pub(crate) fn slots_by_kind(&self, now_ms: u64) -> BTreeMap<Name, SlotUse> {
-        let mut kinds: BTreeMap<Name, SlotUse> = BTreeMap::new();
+    pub(crate) fn slots_by_kind(&self, now_ms: u64) -> BTreeMap<Name, KindSlotUsage> {
+        let mut kinds: BTreeMap<Name, KindSlotUsage> = BTreeMap::new();
 
-        for job in self.running() {
+        for job in self.running_jobs() {
             let oldest_seconds = now_ms.saturating_sub(job.taken_ms) / 1_000;
-            kinds.entry(job.job.kind.clone()).or_default().add(SlotUse {
-                jobs: 1,
-                oldest_seconds,
-            });
+            kinds
+                .entry(job.job.kind.clone())
+                .or_default()
+                .add(KindSlotUsage {
+                    jobs: 1,
+                    oldest_seconds,
+                });
         }
         kinds
     }
 
     pub(crate) fn get(&self, token: u64) -> Option<Arc<ActiveJob>> {
-        let table = self.inner.lock();
+        let table = self.table.lock();
         table
             .entries
             .get(&token)
             .map(|entry| Arc::clone(&entry.job))
     }
 
-    pub(crate) fn has(&self, token: u64) -> bool {
-        self.inner.lock().entries.contains_key(&token)
+    pub(crate) fn contains(&self, token: u64) -> bool {
+        self.table.lock().entries.contains_key(&token)
     }
 
     /// The number of jobs in each stage.
     pub(crate) fn counts(&self) -> InFlightCounts {
-        let table = self.inner.lock();
+        let table = self.table.lock();
         InFlightCounts {
             prefetched: table.prefetched,
             running: table.running,
-            ending: table.ending(),
+            unsettled: table.unsettled(),
         }
     }
 
     /// Slot usage, for metrics.
-    pub(crate) fn use_of_slots(&self) -> Slots {
+    pub(crate) fn slot_usage(&self) -> RunnerSlotCounts {
         let counts = self.counts();
-        Slots {
-            all: self.slots,
+        RunnerSlotCounts {
+            total: self.slots,
             running: counts.running,
             prefetched: counts.prefetched,
         }
     }
 
     pub(crate) fn is_empty(&self) -> bool {
-        self.inner.lock().entries.is_empty()
+        self.table.lock().entries.is_empty()
     }
 }
 
-impl Inner {
-    fn ending(&self) -> usize {
+impl InFlightTable {
+    fn unsettled(&self) -> usize {
         self.entries.len() - self.running - self.prefetched
     }
 
-    fn add(&mut self, job: &Arc<ActiveJob>, stage: Place) {
+    fn add(&mut self, job: &Arc<ActiveJob>, stage: InFlightStage) {
         self.suspects += usize::from(job.is_suspect());
         self.increment_counters(job, stage);
 
-        let entry = Entry {
+        let entry = InFlightEntry {
             job: Arc::clone(job),
-            place: stage,
+            stage,
         };
         self.entries.insert(job.token(), entry);
     }
@@ -430,67 +438,67 @@ impl Inner {
     fn remove(&mut self, token: u64) {
         if let Some(entry) = self.entries.remove(&token) {
             self.suspects -= usize::from(entry.job.is_suspect());
-            self.decrement_counters(&entry.job, entry.place);
+            self.decrement_counters(&entry.job, entry.stage);
         }
     }
 
-    fn put(&mut self, token: u64, stage: Place) {
+    fn set_stage(&mut self, token: u64, stage: InFlightStage) {
         let Some(entry) = self.entries.get_mut(&token) else {
             return;
         };
         let job = Arc::clone(&entry.job);
-        let old_stage = std::mem::replace(&mut entry.place, stage);
+        let old_stage = std::mem::replace(&mut entry.stage, stage);
 
         self.decrement_counters(&job, old_stage);
         self.increment_counters(&job, stage);
     }
 
     /// Counts a job that enters a stage.
-    fn increment_counters(&mut self, job: &ActiveJob, stage: Place) {
+    fn increment_counters(&mut self, job: &ActiveJob, stage: InFlightStage) {
         match stage {
-            Place::Prefetched => self.prefetched += 1,
-            Place::Running => self.running += 1,
-            Place::Ending => {
-                self.ending_bytes += job.ending_bytes();
+            InFlightStage::Prefetched => self.prefetched += 1,
+            InFlightStage::Running => self.running += 1,
+            InFlightStage::Unsettled => {
+                self.unsettled_bytes += job.unsettled_bytes();
                 return;
             }
         }
 
         let kind = &job.job.kind;
-        match self.busy.get_mut(kind) {
+        match self.active_by_kind.get_mut(kind) {
             Some(count) => *count += 1,
-            None => _ = self.busy.insert(kind.clone(), 1),
+            None => _ = self.active_by_kind.insert(kind.clone(), 1),
         }
     }
 
     /// Stops counting a job that leaves a stage.
-    fn decrement_counters(&mut self, job: &ActiveJob, stage: Place) {
+    fn decrement_counters(&mut self, job: &ActiveJob, stage: InFlightStage) {
         match stage {
-            Place::Prefetched => self.prefetched -= 1,
-            Place::Running => self.running -= 1,
-            Place::Ending => {
-                self.ending_bytes -= job.ending_bytes();
+            InFlightStage::Prefetched => self.prefetched -= 1,
+            InFlightStage::Running => self.running -= 1,
+            InFlightStage::Unsettled => {
+                self.unsettled_bytes -= job.unsettled_bytes();
                 return;
             }
         }
 
         let kind = &job.job.kind;
-        match self.busy.get_mut(kind) {
-            Some(1) => _ = self.busy.remove(kind),
+        match self.active_by_kind.get_mut(kind) {
+            Some(1) => _ = self.active_by_kind.remove(kind),
             Some(count) => *count -= 1,
             None => {}
         }
     }
 
-    /// Moves a prefetched job to [`Place::Ending`]. `None` if the job is not prefetched.
+    /// Moves a prefetched job to [`InFlightStage::Unsettled`]. `None` if the job is not prefetched.
     fn take_prefetched(&mut self, token: u64) -> Option<Arc<ActiveJob>> {
         let entry = self.entries.get(&token)?;
-        if entry.place != Place::Prefetched {
+        if entry.stage != InFlightStage::Prefetched {
             return None;
         }
 
         let job = Arc::clone(&entry.job);
-        self.put(token, Place::Ending);
+        self.set_stage(token, InFlightStage::Unsettled);
         Some(job)
     }
 }

@@ -7,12 +7,11 @@
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet, VecDeque};
 
 use hourhand_core::names::Name;
-use hourhand_handlers::{Handler, Snapshot};
-use hourhand_store::{CLAIM_LANES_MAX, ClaimedJob, FleetLimits, Lane, LaneClaim, LaneHead};
+use hourhand_handlers::{Handler, HandlersSnapshot};
+use hourhand_store::{CLAIM_LANES_MAX, ClaimedJob, FleetLimits, Lane, LaneClaim, LaneNextDue};
 
-pub(crate) use self::fairness::Window;
+use super::claim_stagger::ClaimStagger;
 use super::earliest;
-use super::turns::Turns;
 
 mod fairness;
 #[cfg(test)]
@@ -20,18 +19,18 @@ mod tests;
 
 /// The lanes that are served here. Times are milliseconds on the store's clock.
 #[derive(Default)]
-pub(crate) struct Lanes {
-    kinds: BTreeMap<Name, Kind>,
-    pub(crate) turns: Turns,
+pub(crate) struct LaneScheduler {
+    kinds: BTreeMap<Name, KindLanes>,
+    pub(crate) stagger: ClaimStagger,
     /// The lanes whose first job falls due later, earliest first.
-    later: BTreeSet<PlannedLaneCheck>,
+    planned_checks: BTreeSet<PlannedLaneCheck>,
     /// Lanes in which suspects wait while this runner has one in flight.
-    suspects: BTreeSet<Lane>,
+    lanes_with_suspects: BTreeSet<Lane>,
     /// Advances with each claim, so that the kinds take turns at being first.
-    turn: usize,
-    pub(crate) all: Vec<Lane>,
-    /// The index in [`Self::all`] at which the next heartbeat continues its check.
-    watched: usize,
+    rotation: usize,
+    pub(crate) all_lanes: Vec<Lane>,
+    /// The index in [`Self::all_lanes`] at which the next heartbeat continues its check.
+    heartbeat_cursor: usize,
 }
 
 /// When to claim from a lane. Ordered by time.
@@ -43,24 +42,24 @@ struct PlannedLaneCheck {
 }
 
 /// The lanes of one kind, by queue.
-struct Kind {
-    terms: Terms,
-    lanes: HashMap<Name, Known>,
+struct KindLanes {
+    settings: KindClaimSettings,
+    lanes: HashMap<Name, LaneState>,
     /// The queues with due jobs, in round-robin order. An entry is valid only while the lane's
-    /// state is [`Known::Due`].
+    /// state is [`LaneState::Due`].
     due: VecDeque<Name>,
     /// The same for unchecked lanes.
-    unseen: VecDeque<Name>,
+    unchecked: VecDeque<Name>,
     /// Alternates between due and unchecked lanes, so that neither starve the others.
-    unseen_next: bool,
+    prefers_unchecked: bool,
     /// Claimed jobs divided by the weight: the kind with the lowest value goes first. Used only if
     /// some kind has a weight above 1.
-    served: f64,
+    weighted_claims: f64,
 }
 
 /// The settings of a kind's handler that a claim sends to the store.
 #[derive(Debug, Clone, Copy)]
-struct Terms {
+struct KindClaimSettings {
     max_attempts: u32,
     attempts_cap: Option<u32>,
     weight: u32,
@@ -69,92 +68,96 @@ struct Terms {
 
 /// The state of a lane, as far as this runner knows.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Known {
+enum LaneState {
     /// Unknown: a claim must check the lane.
-    Unseen,
+    Unchecked,
     /// Jobs are due.
     Due,
-    /// The first job is due at `due_ms`, and this runner checks at `check_ms`: see [`Turns`].
+    /// The first job is due at `due_ms`, and this runner checks at `check_ms`: see [`ClaimStagger`].
     Later { due_ms: u64, check_ms: u64 },
     /// No job waits there.
     Empty,
     /// A claim on the lane is in progress. Holds the earliest due time signalled meanwhile.
     Claiming(Option<u64>),
     /// The store refuses outcomes of its jobs: no more of them start.
-    Barred,
+    Blocked,
 }
 
-impl Lanes {
+impl LaneScheduler {
     /// Merges the store's list of lanes. Marks new lanes as unchecked, or with `recheck_all` every
     /// lane. A lane known only from a signal stays, because it may be newer than the list.
-    pub(crate) fn learn(
+    pub(crate) fn merge_lane_list(
         &mut self,
         listed: impl IntoIterator<Item = Lane>,
-        snapshot: &Snapshot,
+        snapshot: &HandlersSnapshot,
         serves: impl Fn(&Lane) -> bool,
         recheck_all: bool,
     ) {
-        let settings_for = |kind: &Name| snapshot.handler(kind).map(|handler| Terms::of(handler));
+        let settings_for = |kind: &Name| {
+            snapshot
+                .handler(kind)
+                .map(|handler| KindClaimSettings::from_handler(handler))
+        };
         let default_lanes = snapshot.kinds.keys().map(|kind| Lane {
             queue: kind.clone(),
             kind: kind.clone(),
         });
 
         let served_lanes = listed.into_iter().chain(default_lanes).filter(serves);
-        self.renew(served_lanes, settings_for, recheck_all);
+        self.rebuild(served_lanes, settings_for, recheck_all);
     }
 
     /// Rebuilds all indexes from the listed lanes and the known lanes that may have jobs. Drops the
     /// kinds that have no settings.
-    fn renew(
+    fn rebuild(
         &mut self,
         listed: impl Iterator<Item = Lane>,
-        settings_for: impl Fn(&Name) -> Option<Terms>,
+        settings_for: impl Fn(&Name) -> Option<KindClaimSettings>,
         recheck_all: bool,
     ) {
         let mut old_kinds = std::mem::take(&mut self.kinds);
         let min_claims = old_kinds
             .values()
-            .map(|kind| kind.served)
+            .map(|kind| kind.weighted_claims)
             .min_by(f64::total_cmp)
             .unwrap_or(0.0);
         let queues_by_kind = queues_to_keep(listed, &old_kinds);
 
-        self.later = BTreeSet::new();
-        self.all = Vec::new();
-        self.watched = 0;
+        self.planned_checks = BTreeSet::new();
+        self.all_lanes = Vec::new();
+        self.heartbeat_cursor = 0;
 
         for (name, queues) in queues_by_kind {
             let Some(settings) = settings_for(&name) else {
                 continue;
             };
-            let mut kind = Kind::new(settings);
+            let mut kind = KindLanes::new(settings);
             let mut old_states = HashMap::new();
             let mut recheck = recheck_all;
 
             if let Some(old) = old_kinds.remove(&name) {
                 // Under new limits, jobs may start earlier. Only a claim sends limits to the store.
-                recheck |= old.terms.fleet != settings.fleet;
+                recheck |= old.settings.fleet != settings.fleet;
                 // A kind keeps its lead over the least served kind. A new kind starts without one.
-                kind.served = old.served - min_claims;
+                kind.weighted_claims = old.weighted_claims - min_claims;
                 old_states = old.lanes;
             }
 
             for queue in queues {
                 let state = match old_states.get(&queue) {
                     // As if a job were signalled, so that another claim follows this one.
-                    Some(Known::Claiming(_)) if recheck => Known::Claiming(Some(0)),
+                    Some(LaneState::Claiming(_)) if recheck => LaneState::Claiming(Some(0)),
                     Some(state) if !recheck => *state,
-                    _ => Known::Unseen,
+                    _ => LaneState::Unchecked,
                 };
                 let lane = Lane {
                     queue: queue.clone(),
                     kind: name.clone(),
                 };
 
-                kind.index_lane(&lane, state, &mut self.later);
+                kind.index_lane(&lane, state, &mut self.planned_checks);
                 kind.lanes.insert(queue, state);
-                self.all.push(lane);
+                self.all_lanes.push(lane);
             }
             self.kinds.insert(name, kind);
         }
@@ -162,39 +165,46 @@ impl Lanes {
 
     /// Handles a signal that the lane's first job of some priority is due at `due_ms`. Returns
     /// false if the kind is not known yet.
-    pub(crate) fn signalled(&mut self, lane: &Lane, due_ms: u64) -> bool {
+    pub(crate) fn on_due_signal(&mut self, lane: &Lane, due_ms: u64) -> bool {
         let Some(kind) = self.kinds.get_mut(&lane.kind) else {
             return false;
         };
         if !kind.lanes.contains_key(&lane.queue) {
-            self.all.push(lane.clone());
+            self.all_lanes.push(lane.clone());
         }
 
-        let state = kind.lanes.entry(lane.queue.clone()).or_insert(Known::Empty);
-        let check_ms = due_ms + self.turns.delay_ms(lane, due_ms);
+        let state = kind
+            .lanes
+            .entry(lane.queue.clone())
+            .or_insert(LaneState::Empty);
+        let check_ms = due_ms + self.stagger.delay_ms(lane, due_ms);
         match state {
-            Known::Due | Known::Barred => {}
-            Known::Claiming(signalled_ms) => *signalled_ms = earliest(*signalled_ms, Some(due_ms)),
+            LaneState::Due | LaneState::Blocked => {}
+            LaneState::Claiming(signalled_ms) => {
+                *signalled_ms = earliest(*signalled_ms, Some(due_ms))
+            }
             // The earlier job may already have been claimed.
-            Known::Later {
+            LaneState::Later {
                 due_ms: old_due_ms,
                 check_ms: old_check_ms,
             } if *old_due_ms <= due_ms => {
-                let state = Known::Later {
+                let state = LaneState::Later {
                     due_ms: *old_due_ms,
                     check_ms: check_ms.min(*old_check_ms),
                 };
-                self.put(lane, state);
+                self.set_state(lane, state);
             }
-            Known::Later { .. } | Known::Empty => self.put(lane, Known::Later { due_ms, check_ms }),
+            LaneState::Later { .. } | LaneState::Empty => {
+                self.set_state(lane, LaneState::Later { due_ms, check_ms })
+            }
             // Jobs of another priority may be due: a claim will show it.
-            Known::Unseen => self.put(lane, Known::Due),
+            LaneState::Unchecked => self.set_state(lane, LaneState::Due),
         }
         true
     }
 
     /// Changes the state of a known lane, and updates the indexes.
-    fn put(&mut self, lane: &Lane, new_state: Known) {
+    fn set_state(&mut self, lane: &Lane, new_state: LaneState) {
         let Some(kind) = self.kinds.get_mut(&lane.kind) else {
             return;
         };
@@ -207,73 +217,76 @@ impl Lanes {
             return;
         }
 
-        if let Known::Later { check_ms, .. } = old_state {
-            self.later.remove(&PlannedLaneCheck::new(lane, check_ms));
+        if let LaneState::Later { check_ms, .. } = old_state {
+            self.planned_checks
+                .remove(&PlannedLaneCheck::new(lane, check_ms));
         }
-        kind.index_lane(lane, new_state, &mut self.later);
+        kind.index_lane(lane, new_state, &mut self.planned_checks);
     }
 
-    /// Blocks claims from this lane until [`Self::unbar`]. Returns whether it is newly blocked.
-    pub(crate) fn bar(&mut self, lane: &Lane) -> bool {
-        let is_new = self.known(lane).is_some_and(|state| state != Known::Barred);
+    /// Blocks claims from this lane until [`Self::unblock`]. Returns whether it is newly blocked.
+    pub(crate) fn block(&mut self, lane: &Lane) -> bool {
+        let is_new = self
+            .state(lane)
+            .is_some_and(|state| state != LaneState::Blocked);
         if is_new {
-            self.put(lane, Known::Barred);
+            self.set_state(lane, LaneState::Blocked);
         }
         is_new
     }
 
     /// Marks a blocked lane as unchecked, so that claims resume.
-    pub(crate) fn unbar(&mut self, lane: &Lane) {
-        if self.known(lane) == Some(Known::Barred) {
-            self.put(lane, Known::Unseen);
+    pub(crate) fn unblock(&mut self, lane: &Lane) {
+        if self.state(lane) == Some(LaneState::Blocked) {
+            self.set_state(lane, LaneState::Unchecked);
         }
     }
 
     /// Handles the store's signal after another runner's claim. `next_ms` is when the lane's first
     /// remaining job is due, if there is one.
-    pub(crate) fn told(&mut self, lane: &Lane, next_ms: Option<u64>) {
-        let state = self.known(lane);
-        if state == Some(Known::Due)
+    pub(crate) fn on_head_signal(&mut self, lane: &Lane, next_ms: Option<u64>) {
+        let state = self.state(lane);
+        if state == Some(LaneState::Due)
             && let Some(kind) = self.kinds.get_mut(&lane.kind)
         {
             kind.due.retain(|queue| *queue != lane.queue);
         }
 
-        if matches!(state, Some(Known::Later { .. } | Known::Due)) {
+        if matches!(state, Some(LaneState::Later { .. } | LaneState::Due)) {
             let new_state = match next_ms {
-                Some(due_ms) => self.later_at(lane, due_ms),
-                None => Known::Empty,
+                Some(due_ms) => self.state_for_later_job(lane, due_ms),
+                None => LaneState::Empty,
             };
-            self.put(lane, new_state);
+            self.set_state(lane, new_state);
         }
     }
 
-    fn later_at(&self, lane: &Lane, due_ms: u64) -> Known {
-        Known::Later {
+    fn state_for_later_job(&self, lane: &Lane, due_ms: u64) -> LaneState {
+        LaneState::Later {
             due_ms,
-            check_ms: due_ms + self.turns.delay_ms(lane, due_ms),
+            check_ms: due_ms + self.stagger.delay_ms(lane, due_ms),
         }
     }
 
     /// Marks as due the lanes whose check is planned by `horizon_ms`. With `allows_suspect`, also
     /// marks those in which suspects wait.
-    pub(crate) fn ripen(&mut self, horizon_ms: u64, allows_suspect: bool) {
+    pub(crate) fn mark_due_lanes(&mut self, horizon_ms: u64, allows_suspect: bool) {
         while self
-            .next_ms()
+            .next_check_ms()
             .is_some_and(|check_ms| check_ms <= horizon_ms)
-            && let Some(PlannedLaneCheck { kind, queue, .. }) = self.later.pop_first()
+            && let Some(PlannedLaneCheck { kind, queue, .. }) = self.planned_checks.pop_first()
         {
-            self.put(&Lane { queue, kind }, Known::Due);
+            self.set_state(&Lane { queue, kind }, LaneState::Due);
         }
 
         if allows_suspect {
-            for lane in std::mem::take(&mut self.suspects) {
-                self.put(&lane, Known::Due);
+            for lane in std::mem::take(&mut self.lanes_with_suspects) {
+                self.set_state(&lane, LaneState::Due);
             }
         }
     }
 
-    fn known(&self, lane: &Lane) -> Option<Known> {
+    fn state(&self, lane: &Lane) -> Option<LaneState> {
         self.kinds.get(&lane.kind)?.lanes.get(&lane.queue).copied()
     }
 
@@ -284,26 +297,28 @@ impl Lanes {
 
     /// Whether suspects wait until the one in flight has ended.
     pub(crate) fn has_suspects(&self) -> bool {
-        !self.suspects.is_empty()
+        !self.lanes_with_suspects.is_empty()
     }
 
     /// When to check for the next job that is not due yet.
-    pub(crate) fn next_ms(&self) -> Option<u64> {
-        self.later.first().map(|check| check.check_ms)
+    pub(crate) fn next_check_ms(&self) -> Option<u64> {
+        self.planned_checks.first().map(|check| check.check_ms)
     }
 
     /// Whether all lanes are checked, and no job is known to wait in them.
     pub(crate) fn are_empty(&self) -> bool {
-        let has_none = |kind: &Kind| kind.due.is_empty() && kind.unseen.is_empty();
-        self.later.is_empty() && self.suspects.is_empty() && self.kinds.values().all(has_none)
+        let has_none = |kind: &KindLanes| kind.due.is_empty() && kind.unchecked.is_empty();
+        self.planned_checks.is_empty()
+            && self.lanes_with_suspects.is_empty()
+            && self.kinds.values().all(has_none)
     }
 
     /// Updates the lanes of a claim from its reply. Unless `allows_suspect` is set, waiting
     /// suspects can't be claimed now.
-    pub(crate) fn looked(
+    pub(crate) fn on_claim_reply(
         &mut self,
         claims: &[LaneClaim],
-        heads: &[LaneHead],
+        heads: &[LaneNextDue],
         jobs: &[ClaimedJob],
         horizon_ms: u64,
         allows_suspect: bool,
@@ -319,7 +334,7 @@ impl Lanes {
             .partition(|(claim, _)| delivered.contains(&(&claim.lane.queue, &claim.lane.kind)));
 
         for (LaneClaim { lane, .. }, head) in without_jobs.into_iter().chain(with_jobs) {
-            let Some(Known::Claiming(signalled_ms)) = self.known(lane) else {
+            let Some(LaneState::Claiming(signalled_ms)) = self.state(lane) else {
                 continue;
             };
 
@@ -327,38 +342,41 @@ impl Lanes {
             if allows_suspect {
                 next_due_ms = earliest(next_due_ms, head.suspect_ms);
             } else if head.suspect_ms.is_some() {
-                self.suspects.insert(lane.clone());
+                self.lanes_with_suspects.insert(lane.clone());
             }
 
             let state = match next_due_ms {
-                None => Known::Empty,
-                Some(due_ms) if due_ms <= horizon_ms => Known::Due,
-                Some(due_ms) => self.later_at(lane, due_ms),
+                None => LaneState::Empty,
+                Some(due_ms) if due_ms <= horizon_ms => LaneState::Due,
+                Some(due_ms) => self.state_for_later_job(lane, due_ms),
             };
-            self.put(lane, state);
+            self.set_state(lane, state);
         }
     }
 
     /// Marks the lanes of a claim as unchecked, because the claim failed or was not sent.
-    pub(crate) fn not_looked(&mut self, claims: &[LaneClaim]) {
+    pub(crate) fn on_claim_failed(&mut self, claims: &[LaneClaim]) {
         for LaneClaim { lane, .. } in claims {
-            self.put(lane, Known::Unseen);
+            self.set_state(lane, LaneState::Unchecked);
         }
     }
 
     /// The next lanes for a heartbeat to check, round-robin among those with no known due jobs.
-    pub(crate) fn watch_next(&mut self) -> Vec<Lane> {
-        if self.watched >= self.all.len() {
-            self.watched = 0;
+    pub(crate) fn next_lanes_for_heartbeat(&mut self) -> Vec<Lane> {
+        if self.heartbeat_cursor >= self.all_lanes.len() {
+            self.heartbeat_cursor = 0;
         }
 
         let mut lanes = Vec::new();
         while lanes.len() < CLAIM_LANES_MAX
-            && let Some(lane) = self.all.get(self.watched)
+            && let Some(lane) = self.all_lanes.get(self.heartbeat_cursor)
         {
-            self.watched += 1;
-            let is_quiet = matches!(self.known(lane), Some(Known::Later { .. } | Known::Empty));
-            if is_quiet && !self.suspects.contains(lane) {
+            self.heartbeat_cursor += 1;
+            let is_quiet = matches!(
+                self.state(lane),
+                Some(LaneState::Later { .. } | LaneState::Empty)
+            );
+            if is_quiet && !self.lanes_with_suspects.contains(lane) {
                 lanes.push(lane.clone());
             }
         }
@@ -367,45 +385,52 @@ impl Lanes {
 
     /// Handles a heartbeat's finding that the first job of these lanes is due at `next_ms`. If that
     /// is earlier than expected, marks the lanes as unchecked.
-    pub(crate) fn watched(&mut self, lanes: &[Lane], next_ms: u64) {
+    pub(crate) fn on_heartbeat_reply(&mut self, lanes: &[Lane], next_ms: u64) {
         // A lane that was claimed from or signalled since the heartbeat has newer information.
-        let expected_due_ms = |lane: &Lane| match self.known(lane) {
-            Some(Known::Later { due_ms, .. }) => due_ms,
-            Some(Known::Unseen | Known::Due | Known::Claiming(_) | Known::Barred) => 0,
-            Some(Known::Empty) | None => u64::MAX,
+        let expected_due_ms = |lane: &Lane| match self.state(lane) {
+            Some(LaneState::Later { due_ms, .. }) => due_ms,
+            Some(
+                LaneState::Unchecked | LaneState::Due | LaneState::Claiming(_) | LaneState::Blocked,
+            ) => 0,
+            Some(LaneState::Empty) | None => u64::MAX,
         };
         let expected_ms = lanes.iter().map(expected_due_ms).min();
 
         let was_signal_lost = expected_ms.is_some_and(|expected_ms| next_ms < expected_ms);
         if was_signal_lost {
             for lane in lanes {
-                self.put(lane, Known::Unseen);
+                self.set_state(lane, LaneState::Unchecked);
             }
         }
     }
 }
 
-impl Kind {
-    fn new(terms: Terms) -> Self {
+impl KindLanes {
+    fn new(terms: KindClaimSettings) -> Self {
         Self {
-            terms,
+            settings: terms,
             lanes: HashMap::new(),
             due: VecDeque::new(),
-            unseen: VecDeque::new(),
-            unseen_next: false,
-            served: 0.0,
+            unchecked: VecDeque::new(),
+            prefers_unchecked: false,
+            weighted_claims: 0.0,
         }
     }
 
     /// Adds a lane of this kind to the index for its new state, if that state has one.
-    fn index_lane(&mut self, lane: &Lane, state: Known, checks: &mut BTreeSet<PlannedLaneCheck>) {
+    fn index_lane(
+        &mut self,
+        lane: &Lane,
+        state: LaneState,
+        checks: &mut BTreeSet<PlannedLaneCheck>,
+    ) {
         match state {
-            Known::Due => self.due.push_back(lane.queue.clone()),
-            Known::Unseen => self.unseen.push_back(lane.queue.clone()),
-            Known::Later { check_ms, .. } => {
+            LaneState::Due => self.due.push_back(lane.queue.clone()),
+            LaneState::Unchecked => self.unchecked.push_back(lane.queue.clone()),
+            LaneState::Later { check_ms, .. } => {
                 checks.insert(PlannedLaneCheck::new(lane, check_ms));
             }
-            Known::Empty | Known::Claiming(_) | Known::Barred => {}
+            LaneState::Empty | LaneState::Claiming(_) | LaneState::Blocked => {}
         }
     }
 }
@@ -420,13 +445,13 @@ impl PlannedLaneCheck {
     }
 }
 
-impl Terms {
-    fn of(handler: &Handler) -> Self {
+impl KindClaimSettings {
+    fn from_handler(handler: &Handler) -> Self {
         Self {
             max_attempts: handler.max_attempts,
             attempts_cap: handler.attempts_cap,
             weight: handler.weight,
-            fleet: handler.fleet.claimed(),
+            fleet: handler.fleet.claim_limits(),
         }
     }
 }
@@ -434,7 +459,7 @@ impl Terms {
 /// The queues of each kind that are listed, or that may still have jobs.
 fn queues_to_keep(
     listed: impl Iterator<Item = Lane>,
-    old_kinds: &BTreeMap<Name, Kind>,
+    old_kinds: &BTreeMap<Name, KindLanes>,
 ) -> BTreeMap<Name, BTreeSet<Name>> {
     let mut queues_by_kind: BTreeMap<Name, BTreeSet<Name>> = BTreeMap::new();
     for lane in listed {
@@ -447,7 +472,7 @@ fn queues_to_keep(
     for (name, kind) in old_kinds {
         let queues = queues_by_kind.entry(name.clone()).or_default();
         for (queue, state) in &kind.lanes {
-            if *state != Known::Empty {
+            if *state != LaneState::Empty {
                 queues.insert(queue.clone());
             }
         }

@@ -13,48 +13,49 @@ use std::time::Duration;
 
 use hourhand_core::clock::{Monotonic, monotonic};
 use hourhand_core::names::Name;
-use hourhand_core::outcome::RunEnd;
-use hourhand_core::throttled::Throttled;
+use hourhand_core::outcome::SandboxOutcome;
+use hourhand_core::throttled::LogThrottle;
 use parking_lot::Mutex;
 
 /// How long a kind is short after a refusal.
-const SHORT_FOR: Duration = Duration::from_secs(5);
+const SHORTAGE_DURATION: Duration = Duration::from_secs(5);
 /// How long a refusal is remembered. Another refusal in this time continues the same shortage.
-const REMEMBERED_FOR: Duration = Duration::from_secs(30);
+const REFUSAL_TTL: Duration = Duration::from_secs(30);
 /// Minimum time between claims of short kinds: a job that has just started may not have allocated
 /// all its memory yet.
-const ONE_EVERY: Duration = Duration::from_millis(100);
+const START_INTERVAL: Duration = Duration::from_millis(100);
 /// A kind that has been short for longer than this gets turns in which other kinds wait. A turn
 /// begins at each doubling of that time, and lasts a quarter of it. So some turn eventually
 /// outlasts even long-running jobs.
-const PATIENCE: Duration = Duration::from_secs(10);
+const STARVATION_THRESHOLD: Duration = Duration::from_secs(10);
 
 #[derive(Default)]
 pub(crate) struct MemoryPressure {
     /// Lets jobs skip the lock while no kind is short.
-    any: AtomicBool,
-    state: Mutex<State>,
+    has_shortages: AtomicBool,
+    state: Mutex<MemoryPressureState>,
 }
 
 #[derive(Default)]
-struct State {
-    kinds: HashMap<Name, Short>,
+struct MemoryPressureState {
+    shortages: HashMap<Name, MemoryShortage>,
     /// When a kind that is short may start jobs again.
-    next: Option<Monotonic>,
-    logged: Throttled,
+    next_start_at: Option<Monotonic>,
+    log_throttle: LogThrottle,
 }
 
 /// A period in which a kind's jobs were refused memory.
 #[derive(Debug, Clone, Copy)]
-struct Short {
+struct MemoryShortage {
     since: Monotonic,
-    last: Monotonic,
+    last_refusal: Monotonic,
 }
 
-impl Short {
-    /// Whether other kinds must wait now: see [`PATIENCE`].
-    fn has_turn(&self, now: Monotonic) -> bool {
-        let periods = now.duration_since(self.since).as_secs_f64() / PATIENCE.as_secs_f64();
+impl MemoryShortage {
+    /// Whether other kinds must wait now: see [`STARVATION_THRESHOLD`].
+    fn has_exclusive_turn(&self, now: Monotonic) -> bool {
+        let periods =
+            now.duration_since(self.since).as_secs_f64() / STARVATION_THRESHOLD.as_secs_f64();
         if periods < 1.0 {
             return false;
         }
@@ -66,29 +67,29 @@ impl Short {
 
 /// The room that is left for jobs of one kind.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Room {
+pub(crate) struct MemoryHeadroom {
     /// How many more jobs fit.
     pub(crate) jobs: u64,
     /// No job is running, so waiting would free nothing.
-    pub(crate) unused: bool,
+    pub(crate) is_runner_idle: bool,
 }
 
 impl MemoryPressure {
     /// Records how a run of this kind has ended.
-    pub(crate) fn ended(&self, kind: &Name, end: &RunEnd) {
+    pub(crate) fn record_run_end(&self, kind: &Name, end: &SandboxOutcome) {
         match end {
-            RunEnd::NoRoom(reason) => self.refused(kind, reason),
-            _ => self.served(kind),
+            SandboxOutcome::NoRoom(reason) => self.record_refusal(kind, reason),
+            _ => self.record_success(kind),
         }
     }
 
     /// Records that a guest of this kind was refused memory or open files.
-    fn refused(&self, kind: &Name, reason: &str) {
+    fn record_refusal(&self, kind: &Name, reason: &str) {
         let now = monotonic();
         let mut state = self.state.lock();
-        state.refused(kind, now);
-        self.any.store(true, Relaxed);
-        let logged = state.logged.admit(now);
+        state.record_refusal(kind, now);
+        self.has_shortages.store(true, Relaxed);
+        let logged = state.log_throttle.admit(now);
         drop(state);
 
         if let Some(left_out) = logged {
@@ -103,73 +104,79 @@ impl MemoryPressure {
 
     /// Records that a job of this kind got its memory, so other kinds need not wait for it. The
     /// kind stays short for a while, because its next job may need more.
-    fn served(&self, kind: &Name) {
-        if self.any.load(Relaxed)
-            && let Some(shortage) = self.state.lock().kinds.get_mut(kind)
+    fn record_success(&self, kind: &Name) {
+        if self.has_shortages.load(Relaxed)
+            && let Some(shortage) = self.state.lock().shortages.get_mut(kind)
         {
             shortage.since = monotonic();
         }
     }
 
     /// How many more jobs of a kind may start now. `None` if there is no limit.
-    pub(crate) fn most(&self, kind: &Name, headroom: impl FnOnce() -> Room) -> Option<u32> {
-        if !self.any.load(Relaxed) {
+    pub(crate) fn max_starts(
+        &self,
+        kind: &Name,
+        headroom: impl FnOnce() -> MemoryHeadroom,
+    ) -> Option<u32> {
+        if !self.has_shortages.load(Relaxed) {
             return None;
         }
 
         let mut state = self.state.lock();
-        let max_starts = state.most(kind, monotonic(), headroom);
-        self.any.store(!state.kinds.is_empty(), Relaxed);
+        let max_starts = state.max_starts(kind, monotonic(), headroom);
+        self.has_shortages
+            .store(!state.shortages.is_empty(), Relaxed);
         max_starts
     }
 }
 
-impl State {
-    fn refused(&mut self, kind: &Name, now: Monotonic) {
-        let new = Short {
+impl MemoryPressureState {
+    fn record_refusal(&mut self, kind: &Name, now: Monotonic) {
+        let new = MemoryShortage {
             since: now,
-            last: now,
+            last_refusal: now,
         };
-        let shortage = self.kinds.entry(kind.clone()).or_insert(new);
-        shortage.last = now;
+        let shortage = self.shortages.entry(kind.clone()).or_insert(new);
+        shortage.last_refusal = now;
     }
 
     /// How many more jobs of a kind may start now. `None` if there is no limit.
-    fn most(
+    fn max_starts(
         &mut self,
         kind: &Name,
         now: Monotonic,
-        headroom: impl FnOnce() -> Room,
+        headroom: impl FnOnce() -> MemoryHeadroom,
     ) -> Option<u32> {
-        self.kinds
-            .retain(|_, shortage| now.duration_since(shortage.last) < REMEMBERED_FOR);
-        let shortage = self.kinds.get(kind).copied();
+        self.shortages
+            .retain(|_, shortage| now.duration_since(shortage.last_refusal) < REFUSAL_TTL);
+        let shortage = self.shortages.get(kind).copied();
 
         // Of two short kinds, the one that has been short for longer goes first.
-        let must_yield = self.kinds.iter().any(|(other_kind, other)| {
+        let must_yield = self.shortages.iter().any(|(other_kind, other)| {
             other_kind != kind
-                && other.has_turn(now)
+                && other.has_exclusive_turn(now)
                 && shortage.is_none_or(|own| other.since < own.since)
         });
         if must_yield {
             return Some(0);
         }
 
-        let is_short = shortage.is_some_and(|own| now.duration_since(own.last) < SHORT_FOR);
+        let is_short =
+            shortage.is_some_and(|own| now.duration_since(own.last_refusal) < SHORTAGE_DURATION);
         if !is_short {
             return None;
         }
-        if self.next.is_some_and(|next| now < next) {
+        if self.next_start_at.is_some_and(|next| now < next) {
             return Some(0);
         }
 
         let headroom = headroom();
         let mut max_starts = u32::try_from(headroom.jobs).unwrap_or(u32::MAX);
-        if headroom.unused {
+        if headroom.is_runner_idle {
             max_starts = max_starts.max(1);
         }
         if max_starts > 0 {
-            self.next = Some(now + ONE_EVERY);
+            self.next_start_at = Some(now + START_INTERVAL);
         }
         Some(max_starts)
     }
@@ -185,79 +192,79 @@ mod tests {
 
     #[test]
     fn a_kind_that_was_refused_waits_for_room_and_the_others_do_not() {
-        let mut state = State::default();
+        let mut state = MemoryPressureState::default();
         let start = monotonic();
         let at = |ms| start + Duration::from_millis(ms);
         let memory = |left: u64, unused| {
-            move || Room {
+            move || MemoryHeadroom {
                 jobs: left / 60,
-                unused,
+                is_runner_idle: unused,
             }
         };
         let big = name("big");
         let small = name("small");
 
         assert_eq!(
-            state.most(&big, at(0), memory(0, false)),
+            state.max_starts(&big, at(0), memory(0, false)),
             None,
             "nobody was refused"
         );
 
-        state.refused(&big, at(0));
-        assert_eq!(state.most(&big, at(1), memory(59, false)), Some(0));
-        assert_eq!(state.most(&small, at(1), memory(59, false)), None);
-        assert_eq!(state.most(&big, at(2), memory(130, false)), Some(2));
+        state.record_refusal(&big, at(0));
+        assert_eq!(state.max_starts(&big, at(1), memory(59, false)), Some(0));
+        assert_eq!(state.max_starts(&small, at(1), memory(59, false)), None);
+        assert_eq!(state.max_starts(&big, at(2), memory(130, false)), Some(2));
         assert_eq!(
-            state.most(&big, at(100), memory(130, false)),
+            state.max_starts(&big, at(100), memory(130, false)),
             Some(0),
             "those may not have taken theirs yet"
         );
         assert_eq!(
-            state.most(&big, at(300), memory(0, true)),
+            state.max_starts(&big, at(300), memory(0, true)),
             Some(1),
             "alone it runs, whatever it needs"
         );
         assert_eq!(
-            state.most(&big, at(5_001), memory(0, false)),
+            state.max_starts(&big, at(5_001), memory(0, false)),
             None,
             "it is tried again"
         );
     }
 
     #[test]
-    fn of_two_that_are_short_the_one_that_waits_for_longer_goes_first() {
-        let mut state = State::default();
+    fn the_kind_with_the_older_shortage_goes_first() {
+        let mut state = MemoryPressureState::default();
         let start = monotonic();
-        let room = || Room {
+        let room = || MemoryHeadroom {
             jobs: 1,
-            unused: false,
+            is_runner_idle: false,
         };
 
-        state.refused(&name("z"), start);
+        state.record_refusal(&name("z"), start);
         let later = start + Duration::from_secs(11);
-        state.refused(&name("a"), later);
-        state.refused(&name("z"), later);
+        state.record_refusal(&name("a"), later);
+        state.record_refusal(&name("z"), later);
 
-        assert_eq!(state.most(&name("a"), later, room), Some(0));
-        assert_eq!(state.most(&name("z"), later, room), Some(1));
+        assert_eq!(state.max_starts(&name("a"), later, room), Some(0));
+        assert_eq!(state.max_starts(&name("z"), later, room), Some(1));
     }
 
     #[test]
     fn others_wait_now_and_then_for_a_kind_that_is_short_for_long() {
-        let mut state = State::default();
+        let mut state = MemoryPressureState::default();
         let start = monotonic();
-        let memory = || Room {
+        let memory = || MemoryHeadroom {
             jobs: 0,
-            unused: false,
+            is_runner_idle: false,
         };
 
         let waits: Vec<u64> = (0..40)
             .filter(|second| {
                 let now = start + Duration::from_secs(*second) + Duration::from_millis(1);
                 if second % 5 == 0 {
-                    state.refused(&name("big"), now);
+                    state.record_refusal(&name("big"), now);
                 }
-                state.most(&name("small"), now, memory) == Some(0)
+                state.max_starts(&name("small"), now, memory) == Some(0)
             })
             .collect();
 

@@ -8,43 +8,43 @@ use hourhand_core::clock::{Monotonic, monotonic};
 use hourhand_core::names::Name;
 use hourhand_core::outcome::capped;
 use hourhand_fleet::database_wait::{DatabaseState, MESSAGE_BYTES_MAX};
-use hourhand_fleet::origin_wait::OriginWait;
-use hourhand_handlers::{Handler, Snapshot};
-use hourhand_sandbox::Probe;
-use hourhand_sandbox::grants::Origin;
+use hourhand_fleet::origin_wait::WebhookOriginWait;
+use hourhand_handlers::{Handler, HandlersSnapshot};
+use hourhand_sandbox::ProbeResult;
+use hourhand_sandbox::grants::OriginPattern;
 use hourhand_store::LaneClaim;
 use parking_lot::Mutex;
 
-pub(crate) use self::server::{End, Request};
-use self::server::{Server, Want};
-use self::turns::Turns;
-pub(crate) use self::turns::{HeldTurn, Turn};
+use self::isolation::CrashIsolationLocks;
+pub(crate) use self::isolation::{CrashIsolationGuard, CrashIsolationPeriod};
+pub(crate) use self::server::{OpenWebhookRequest, WebhookRequestResult};
+use self::server::{WebhookKindDemand, WebhookServerState};
 use super::earliest;
-use super::in_flight::{InFlight, Room};
-use super::served::Served;
+use super::in_flight::{ClaimCapacity, InFlightJobs};
+use super::served::ServedHandlers;
 
+mod isolation;
 mod limit;
 mod outage;
 mod server;
 #[cfg(test)]
 mod tests;
-mod turns;
 
 /// How long a server counts as busy after it had no capacity for a claim. A waiting claimer polls
 /// once a second.
 const BUSY_FOR: Duration = Duration::from_secs(3);
 
 #[derive(Default)]
-pub(crate) struct Origins(Mutex<HashMap<Origin, Server>>);
+pub(crate) struct WebhookOrigins(Mutex<HashMap<OriginPattern, WebhookServerState>>);
 
 /// How many webhook jobs one claim may take.
 #[derive(Default)]
-pub(crate) struct Shares {
+pub(crate) struct WebhookClaimLimits {
     /// By kind.
-    pub(crate) most: BTreeMap<Name, u32>,
+    pub(crate) max_jobs: BTreeMap<Name, u32>,
     contested: Vec<OversubscribedOrigin>,
     /// When the first pause ends that holds a kind back.
-    pub(crate) opens_at: Option<Monotonic>,
+    pub(crate) pause_ends_at: Option<Monotonic>,
 }
 
 /// An origin whose kinds together could take more jobs than it has capacity for.
@@ -54,13 +54,13 @@ struct OversubscribedOrigin {
     kinds: Vec<Name>,
 }
 
-impl Shares {
+impl WebhookClaimLimits {
     /// Cuts a claim down to the capacity of oversubscribed origins, and sorts their lanes. The
     /// store then picks jobs by priority, and otherwise in the lanes' order.
-    pub(crate) fn bound(&self, capacity: &mut Room, lanes: &mut [LaneClaim]) {
+    pub(crate) fn restrict_claim(&self, capacity: &mut ClaimCapacity, lanes: &mut [LaneClaim]) {
         for origin in &self.contested {
             capacity.due = capacity.due.min(origin.capacity as usize);
-            capacity.ahead = 0;
+            capacity.prefetch = 0;
 
             let rank = |claim: &LaneClaim| {
                 origin
@@ -84,38 +84,39 @@ impl Shares {
     }
 }
 
-pub(crate) fn origin_of(handler: &Handler) -> Option<&Origin> {
+pub(crate) fn webhook_origin(handler: &Handler) -> Option<&OriginPattern> {
     Some(&handler.grants.webhook.as_ref()?.url.origin)
 }
 
-impl Served {
+impl ServedHandlers {
     /// How many jobs one claim may take of each of these kinds that is a webhook. `other_limit`
     /// returns a kind's limit without regard to its server.
-    pub(crate) fn shares_of_origins<'a>(
+    pub(crate) fn webhook_claim_limits<'a>(
         &self,
         kinds: impl Iterator<Item = &'a Name>,
         other_limit: impl Fn(&Name) -> Option<u32>,
-        in_flight: &InFlight,
-    ) -> Shares {
+        in_flight: &InFlightJobs,
+    ) -> WebhookClaimLimits {
         let snapshot = self.registry.snapshot();
-        let mut limits = Shares::default();
+        let mut limits = WebhookClaimLimits::default();
 
-        let mut demands_by_origin: HashMap<&Origin, Vec<Want<'_>>> = HashMap::new();
+        let mut demands_by_origin: HashMap<&OriginPattern, Vec<WebhookKindDemand<'_>>> =
+            HashMap::new();
         for (kind, versions) in kinds.filter_map(|kind| snapshot.kinds.get_key_value(kind)) {
             let handler = &versions.stable;
-            let Some(origin) = origin_of(handler) else {
+            let Some(origin) = webhook_origin(handler) else {
                 continue;
             };
 
-            let demand = Want {
+            let demand = WebhookKindDemand {
                 kind,
                 manifest: &handler.name,
                 weight: handler.weight,
-                most: other_limit(kind).unwrap_or(u32::MAX),
-                busy: in_flight.busy(kind),
+                max_jobs: other_limit(kind).unwrap_or(u32::MAX),
+                claimed: in_flight.active_count(kind),
             };
-            limits.most.insert(kind.clone(), 0);
-            if demand.most > 0 {
+            limits.max_jobs.insert(kind.clone(), 0);
+            if demand.max_jobs > 0 {
                 demands_by_origin.entry(origin).or_default().push(demand);
             }
         }
@@ -124,26 +125,26 @@ impl Served {
             let origin_handlers = || {
                 snapshot
                     .handlers()
-                    .filter(|(_, handler)| origin_of(handler) == Some(origin))
+                    .filter(|(_, handler)| webhook_origin(handler) == Some(origin))
             };
             let fixed_limit = origin_handlers()
                 .filter_map(|(_, handler)| handler.grants.webhook.as_ref()?.parallel)
                 .min();
             let claimed = origin_handlers()
-                .map(|(kind, _)| in_flight.busy(kind))
+                .map(|(kind, _)| in_flight.active_count(kind))
                 .sum();
 
             let now = monotonic();
-            let capacity = self.origins.with(origin, |server| {
-                let capacity = server.share(&mut demands, claimed, fixed_limit, now);
-                limits.opens_at = earliest(limits.opens_at, server.opens_at(now));
+            let capacity = self.origins.with_server(origin, |server| {
+                let capacity = server.allocate_capacity(&mut demands, claimed, fixed_limit, now);
+                limits.pause_ends_at = earliest(limits.pause_ends_at, server.pause_ends_at(now));
                 capacity
             });
 
             for demand in &demands {
-                limits.most.insert(demand.kind.clone(), demand.most);
+                limits.max_jobs.insert(demand.kind.clone(), demand.max_jobs);
             }
-            let total_demand: u32 = demands.iter().map(|demand| demand.most).sum();
+            let total_demand: u32 = demands.iter().map(|demand| demand.max_jobs).sum();
             if total_demand > capacity {
                 let kinds = demands.iter().map(|demand| demand.kind.clone()).collect();
                 limits
@@ -155,42 +156,63 @@ impl Served {
     }
 }
 
-impl Origins {
-    fn with<T>(&self, origin: &Origin, action: impl FnOnce(&mut Server) -> T) -> T {
+impl WebhookOrigins {
+    fn with_server<T>(
+        &self,
+        origin: &OriginPattern,
+        action: impl FnOnce(&mut WebhookServerState) -> T,
+    ) -> T {
         action(self.0.lock().entry(origin.clone()).or_default())
     }
 
-    /// Counts a request, until [`Self::end`].
-    pub(crate) fn begin(&self, origin: &Origin, kind: &Name, manifest: &str) -> Request {
-        self.with(origin, |server| server.begin(kind, manifest, monotonic()))
+    /// Counts a request, until [`Self::end_request`].
+    pub(crate) fn begin_request(
+        &self,
+        origin: &OriginPattern,
+        kind: &Name,
+        manifest: &str,
+    ) -> OpenWebhookRequest {
+        self.with_server(origin, |server| {
+            server.begin_request(kind, manifest, monotonic())
+        })
     }
 
     /// Closes a request. Returns whether its job was refused so often that it may block the other jobs.
-    pub(crate) fn end(&self, origin: &Origin, request: &Request, end: Option<End>) -> bool {
-        self.with_log(origin, &request.manifest, |server| {
-            server.end(request, end, monotonic())
+    pub(crate) fn end_request(
+        &self,
+        origin: &OriginPattern,
+        request: &OpenWebhookRequest,
+        end: Option<WebhookRequestResult>,
+    ) -> bool {
+        self.with_outage_logging(origin, &request.manifest, |server| {
+            server.end_request(request, end, monotonic())
         })
     }
 
-    pub(crate) fn turns(&self, origin: &Origin) -> Turns {
-        self.with(origin, |server| server.turns.clone())
+    pub(crate) fn isolation_locks(&self, origin: &OriginPattern) -> CrashIsolationLocks {
+        self.with_server(origin, |server| server.isolation_locks.clone())
     }
 
     /// Records the result of a probe. Returns the reason if the probe's job must not be sent.
-    pub(crate) fn probed(&self, origin: &Origin, manifest: &str, probe: Probe) -> Option<String> {
-        self.with_log(origin, manifest, |server| {
-            server.probed(manifest, probe, monotonic())
+    pub(crate) fn record_probe(
+        &self,
+        origin: &OriginPattern,
+        manifest: &str,
+        probe: ProbeResult,
+    ) -> Option<String> {
+        self.with_outage_logging(origin, manifest, |server| {
+            server.record_probe(manifest, probe, monotonic())
         })
     }
 
-    /// Like [`Self::with`], and logs the beginning and the end of an outage.
-    fn with_log<T>(
+    /// Like [`Self::with_server`], and logs the beginning and the end of an outage.
+    fn with_outage_logging<T>(
         &self,
-        origin: &Origin,
+        origin: &OriginPattern,
         handler: &str,
-        action: impl FnOnce(&mut Server) -> T,
+        action: impl FnOnce(&mut WebhookServerState) -> T,
     ) -> T {
-        self.with(origin, |server| {
+        self.with_server(origin, |server| {
             let was_down = server.outage_cause(handler).is_some();
             let result = action(server);
 
@@ -206,25 +228,31 @@ impl Origins {
     }
 
     /// The servers that kinds wait for. Also forgets those that are idle.
-    pub(crate) fn waits(&self, snapshot: &Snapshot, now: Monotonic) -> Vec<OriginWait> {
+    pub(crate) fn waits(
+        &self,
+        snapshot: &HandlersSnapshot,
+        now: Monotonic,
+    ) -> Vec<WebhookOriginWait> {
         let mut servers = self.0.lock();
-        servers.retain(|_, server| server.tidy(now));
+        servers.retain(|_, server| server.forget_idle_kinds(now));
 
         let mut waits = BTreeMap::new();
         for (origin, server) in &*servers {
-            let busy_message =
-                format!("it takes no more requests now, with {} open", server.open());
+            let busy_message = format!(
+                "it takes no more requests now, with {} open",
+                server.open_requests()
+            );
 
             for (name, kind) in &server.kinds {
                 let Some(handler) = snapshot.handler(name) else {
                     continue;
                 };
-                if origin_of(handler) != Some(origin) {
+                if webhook_origin(handler) != Some(origin) {
                     continue;
                 }
 
                 let failure = server.outage_cause(&handler.name).or(kind.stuck_job(now));
-                let was_held_back = kind.refused.is_some_and(|at| now < at + BUSY_FOR);
+                let was_held_back = kind.held_back_at.is_some_and(|at| now < at + BUSY_FOR);
                 let (state, cause) = match failure {
                     Some(cause) => (DatabaseState::Unavailable, cause),
                     None if server.keeps_refusing() || was_held_back => {
@@ -234,7 +262,7 @@ impl Origins {
                 };
 
                 let key = (state, origin.to_string(), cause.to_owned());
-                let wait = waits.entry(key).or_insert_with(|| OriginWait {
+                let wait = waits.entry(key).or_insert_with(|| WebhookOriginWait {
                     origin: origin.to_string(),
                     state,
                     kinds: Vec::new(),

@@ -10,89 +10,91 @@ use std::time::Duration;
 
 use hourhand_core::clock::monotonic;
 use hourhand_core::names::Name;
-use hourhand_core::outcome::{Outcome, Reason};
+use hourhand_core::outcome::{FailureReason, Outcome};
 use hourhand_fleet::run_history;
-use hourhand_fleet::work::{EXPIRED_LATELY, LATELY, Runs, SlotUse, Work};
-use hourhand_store::records::minutes::{CanaryCount, MINUTES_KEPT, OTHERS};
-use hourhand_store::{KindMinute, MinuteCounts, SessionId, Settled, Settlement};
+use hourhand_fleet::work::{
+    AttemptCounts, KindSlotUsage, RECENT_EXPIRY_MINUTES, RECENT_MINUTES, RunnerWorkload,
+};
+use hourhand_store::records::minutes::{CanaryRunEvent, MINUTES_KEPT, OTHERS};
+use hourhand_store::{KindMinuteCounts, MinuteCountStore, SessionId, SettleReply, Settlement};
 use hourhand_util::loop_monitor::MonitoredLoop;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
-use super::shutdown::Shutdown;
-use crate::canaries::runs::CanaryRuns;
-use crate::liveness::session::Session;
-use crate::liveness::store_link::StoreLink;
+use super::shutdown::ShutdownSignal;
+use crate::canaries::runs::CanaryRunCounter;
+use crate::liveness::session::RunnerSession;
+use crate::liveness::store_link::StoreHandle;
 
 /// How often new counts are reported.
-const REPORT_EVERY: Duration = Duration::from_secs(5);
+const REPORT_INTERVAL: Duration = Duration::from_secs(5);
 /// How often the store's minutes are folded into the history of a week.
-const FOLD_EVERY: Duration = Duration::from_secs(120);
+const FOLD_INTERVAL: Duration = Duration::from_secs(120);
 /// Other runners may still report counts for so many past minutes.
 const MINUTES_OPEN: u64 = 2;
 /// The maximum number of unreported counts. Further kinds are counted together.
-const WAITING_MAX: usize = 500;
+const UNREPORTED_MAX: usize = 500;
 
 /// This runner's run counts, buffered until they are reported.
 #[derive(Default)]
 pub(crate) struct RunCounts {
-    waiting: Mutex<Waiting>,
+    unreported: Mutex<UnreportedRunCounts>,
     arrived: Notify,
     /// The reported counts of the last minutes, by minute and kind.
-    reported: Mutex<BTreeMap<(u64, String), Runs>>,
+    reported: Mutex<BTreeMap<(u64, String), AttemptCounts>>,
     /// The expired jobs, by minute and kind, for heartbeats.
     expired: Mutex<BTreeMap<(u64, Name), u64>>,
     /// Runs that count for canaries too.
-    pub(crate) of_canaries: CanaryRuns,
+    pub(crate) canary_runs: CanaryRunCounter,
     /// Allows one report at a time.
-    report: tokio::sync::Mutex<Report>,
+    report: tokio::sync::Mutex<RunCountReport>,
     /// The first minute that the history may lack. It starts at 0, because the runner before this
     /// one may have been killed.
-    unfolded: AtomicU64,
+    first_unfolded_minute: AtomicU64,
 }
 
 /// Counts that are not in a report yet.
 #[derive(Default)]
-struct Waiting {
+struct UnreportedRunCounts {
     /// For each kind, its minutes and handlers.
-    own: BTreeMap<Name, Vec<KindMinute>>,
-    /// The number of counts in [`Self::own`].
+    by_kind: BTreeMap<Name, Vec<KindMinuteCounts>>,
+    /// The number of counts in [`Self::by_kind`].
     len: usize,
-    /// One count for each minute, shared by all kinds beyond [`WAITING_MAX`].
-    others: Vec<KindMinute>,
+    /// One count for each minute, shared by all kinds beyond [`UNREPORTED_MAX`].
+    overflow: Vec<KindMinuteCounts>,
 }
 
 /// The last report.
 #[derive(Default)]
-struct Report {
+struct RunCountReport {
     number: u64,
     /// Empty once the store has answered.
-    counts: Vec<KindMinute>,
+    counts: Vec<KindMinuteCounts>,
 }
 
 impl RunCounts {
     /// Counts these settled outcomes under `minute`. `has_failed` returns whether an earlier
     /// attempt of the job has failed.
-    pub(crate) fn settled(
+    pub(crate) fn count_settled(
         &self,
         settlements: &[Settlement],
-        answers: &[Settled],
+        answers: &[SettleReply],
         minute: u64,
         has_failed: impl Fn(&Settlement) -> bool,
     ) {
-        let mut unreported = self.waiting.lock();
+        let mut unreported = self.unreported.lock();
         for (settlement, answer) in settlements.iter().zip(answers) {
-            if *answer != Settled::Stale {
+            if *answer != SettleReply::Stale {
                 let kind = settlement.lane.served_kind();
                 let handler = settlement.run.as_ref().map_or("", |run| &run.handler);
-                unreported.of(minute, &kind, handler, |counts| {
+                unreported.update(minute, &kind, handler, |counts| {
                     counts.settled(settlement, *answer);
                     match settlement.outcome {
                         Outcome::Retry { reason, .. } | Outcome::Dead { reason, .. } => {
                             counts.count_reason(reason)
                         }
                         Outcome::NotStarted {
-                            reason: Reason::Expired,
+                            reason: FailureReason::Expired,
                             ..
                         } => counts.count_expired(has_failed(settlement)),
                         _ => {}
@@ -100,9 +102,9 @@ impl RunCounts {
                 });
             }
 
-            if let Some((counted_as, ends)) = self.of_canaries.settled(settlement, *answer) {
+            if let Some((counted_as, ends)) = self.canary_runs.take_counts(settlement, *answer) {
                 for end in ends {
-                    unreported.of(minute, &counted_as.kind, &counted_as.name, |counts| {
+                    unreported.update(minute, &counted_as.kind, &counted_as.name, |counts| {
                         counts.of_canary(end)
                     });
                 }
@@ -113,35 +115,47 @@ impl RunCounts {
     }
 
     /// Adds a count for a canary, without waiting for a settlement.
-    pub(crate) fn of_canary(&self, minute: u64, kind: &Name, counted_as: &str, count: CanaryCount) {
-        self.waiting
+    pub(crate) fn count_for_canary(
+        &self,
+        minute: u64,
+        kind: &Name,
+        counted_as: &str,
+        count: CanaryRunEvent,
+    ) {
+        self.unreported
             .lock()
-            .of(minute, kind, counted_as, |counts| counts.of_canary(count));
+            .update(minute, kind, counted_as, |counts| counts.of_canary(count));
         self.arrived.notify_one();
     }
 
     /// The recent runs and expired jobs, for the heartbeat in this minute. Forgets older counts.
-    pub(crate) fn work(&self, minute: u64, slots: BTreeMap<Name, SlotUse>) -> Work {
+    pub(crate) fn recent_work(
+        &self,
+        minute: u64,
+        slots: BTreeMap<Name, KindSlotUsage>,
+    ) -> RunnerWorkload {
         let mut reported = self.reported.lock();
         // The store's clock may have been set back.
-        reported.retain(|(counted_minute, _), _| counted_minute.abs_diff(minute) < LATELY);
-        let mut kinds: BTreeMap<&str, Runs> = BTreeMap::new();
+        reported.retain(|(counted_minute, _), _| counted_minute.abs_diff(minute) < RECENT_MINUTES);
+        let mut kinds: BTreeMap<&str, AttemptCounts> = BTreeMap::new();
         for ((_, kind), runs) in &*reported {
             kinds.entry(kind).or_default().add(*runs);
         }
 
         let mut by_minute = self.expired.lock();
-        by_minute.retain(|(counted_minute, _), _| counted_minute.abs_diff(minute) < EXPIRED_LATELY);
+        by_minute.retain(|(counted_minute, _), _| {
+            counted_minute.abs_diff(minute) < RECENT_EXPIRY_MINUTES
+        });
         let mut expired = BTreeMap::new();
         for ((_, kind), jobs) in &*by_minute {
             *expired.entry(kind.clone()).or_default() += jobs;
         }
 
-        Work::new(kinds, slots, expired)
+        RunnerWorkload::new(kinds, slots, expired)
     }
 
     /// Logs the expired jobs among new counts, and keeps their number for heartbeats.
-    fn note_expired(&self, new: &[KindMinute]) {
+    fn record_expired(&self, new: &[KindMinuteCounts]) {
         for counts in new.iter().filter(|counts| counts.expired() > 0) {
             let jobs = counts.expired();
             tracing::warn!(kind = %counts.kind, jobs, "jobs expired");
@@ -154,13 +168,13 @@ impl RunCounts {
     }
 
     /// Sends the unreported counts to the store.
-    pub(crate) async fn report(&self, store: &dyn MinuteCounts, session: &SessionId) {
+    pub(crate) async fn report(&self, store: &dyn MinuteCountStore, session: &SessionId) {
         let mut report = self.report.lock().await;
         loop {
             if report.counts.is_empty() {
-                let unreported = std::mem::take(&mut *self.waiting.lock());
+                let unreported = std::mem::take(&mut *self.unreported.lock());
                 report.counts = unreported.into_counts();
-                self.note_expired(&report.counts);
+                self.record_expired(&report.counts);
                 if report.counts.is_empty() {
                     return;
                 }
@@ -186,75 +200,86 @@ impl RunCounts {
     }
 
     /// Keeps reported counts for the heartbeats, and marks their minute for the next fold.
-    fn remember_reported(&self, counts: KindMinute) {
-        self.unfolded.fetch_min(counts.minute, Relaxed);
+    fn remember_reported(&self, counts: KindMinuteCounts) {
+        self.first_unfolded_minute.fetch_min(counts.minute, Relaxed);
         if counts.is_of_canary() {
             return;
         }
 
-        let runs = Runs::of(&counts);
+        let runs = AttemptCounts::from_minute(&counts);
         let key = (counts.minute, counts.kind);
         self.reported.lock().entry(key).or_default().add(runs);
     }
 }
 
-impl Waiting {
+impl UnreportedRunCounts {
     /// Applies `change` to the counts of a minute, kind and handler, which it creates if needed.
-    fn of(
+    fn update(
         &mut self,
         minute: u64,
         kind: &Name,
         handler: &str,
-        change: impl FnOnce(&mut KindMinute),
+        change: impl FnOnce(&mut KindMinuteCounts),
     ) {
-        for counts in self.own.get_mut(kind).into_iter().flatten() {
+        for counts in self.by_kind.get_mut(kind).into_iter().flatten() {
             if counts.minute == minute && counts.handler == handler {
                 return change(counts);
             }
         }
 
-        if self.len < WAITING_MAX {
-            let mut new = KindMinute::new(minute, kind.as_str(), handler);
+        if self.len < UNREPORTED_MAX {
+            let mut new = KindMinuteCounts::new(minute, kind.as_str(), handler);
             change(&mut new);
-            self.own.entry(kind.clone()).or_default().push(new);
+            self.by_kind.entry(kind.clone()).or_default().push(new);
             self.len += 1;
             return;
         }
 
-        if self.others.last().is_none_or(|last| last.minute != minute) {
-            if self.others.len() as u64 == MINUTES_KEPT {
-                self.others.remove(0);
+        if self
+            .overflow
+            .last()
+            .is_none_or(|last| last.minute != minute)
+        {
+            if self.overflow.len() as u64 == MINUTES_KEPT {
+                self.overflow.remove(0);
             }
-            self.others.push(KindMinute::new(minute, OTHERS, ""));
+            self.overflow
+                .push(KindMinuteCounts::new(minute, OTHERS, ""));
         }
-        if let Some(last) = self.others.last_mut() {
+        if let Some(last) = self.overflow.last_mut() {
             change(last);
         }
     }
 
-    fn into_counts(self) -> Vec<KindMinute> {
-        self.own
+    fn into_counts(self) -> Vec<KindMinuteCounts> {
+        self.by_kind
             .into_values()
             .flatten()
-            .chain(self.others)
+            .chain(self.overflow)
             .collect()
     }
 }
 
 /// Folds the counts of all runners into the history. Returns whether it wrote a step. After a
 /// failure, the next call catches up, as long as the store still has the minutes.
-pub(crate) async fn fold_runs(link: &StoreLink) -> bool {
+pub(crate) async fn fold_runs(link: &StoreHandle) -> bool {
     let Some(now_ms) = link.now_ms() else {
         return false;
     };
 
     let first_open_minute = (now_ms / 60_000).saturating_sub(MINUTES_OPEN);
     // The store's clock may have been set back.
-    let since_minute = link.runs.unfolded.load(Relaxed).min(first_open_minute);
+    let since_minute = link
+        .run_counts
+        .first_unfolded_minute
+        .load(Relaxed)
+        .min(first_open_minute);
 
-    match run_history::fold(&*link.store, since_minute).await {
+    match run_history::roll_up_minutes(&*link.store, since_minute).await {
         Ok(has_written) => {
-            link.runs.unfolded.store(first_open_minute, Relaxed);
+            link.run_counts
+                .first_unfolded_minute
+                .store(first_open_minute, Relaxed);
             has_written
         }
         Err(error) => {
@@ -266,41 +291,41 @@ pub(crate) async fn fold_runs(link: &StoreLink) -> bool {
 
 /// Reports new counts and folds them, until shutdown is complete. An idle runner only reads, once for each fold.
 pub(crate) async fn report_runs(
-    link: Arc<StoreLink>,
-    session: Arc<Session>,
-    shutdown: Arc<Shutdown>,
+    link: Arc<StoreHandle>,
+    session: Arc<RunnerSession>,
+    shutdown: Arc<ShutdownSignal>,
     monitored: MonitoredLoop,
 ) {
-    let mut fold_at = monotonic() + FOLD_EVERY;
-    while !shutdown.is_over() {
+    let mut fold_at = monotonic() + FOLD_INTERVAL;
+    while !shutdown.is_finished() {
         let idle = monitored.idle();
         let until_fold = fold_at.saturating_duration_since(monotonic());
-        let arrival = tokio::time::timeout(until_fold, link.runs.arrived.notified());
+        let arrival = tokio::time::timeout(until_fold, link.run_counts.arrived.notified());
         let has_new_counts = arrival.await.is_ok();
         if has_new_counts {
-            tokio::time::sleep(REPORT_EVERY).await;
+            tokio::time::sleep(REPORT_INTERVAL).await;
         }
         drop(idle);
 
         let _blocked = monitored.blocked_on_os();
-        link.runs.report(&*link.store, &session.id).await;
+        link.run_counts.report(&*link.store, &session.id).await;
 
         if monotonic() >= fold_at {
             fold_runs(&link).await;
-            fold_at = monotonic() + FOLD_EVERY;
+            fold_at = monotonic() + FOLD_INTERVAL;
         }
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use hourhand_store::{IdMemory, Lane, Lease, Retention, RunFacts};
+    use hourhand_store::{AttemptDetails, IdRetention, Lane, Lease, Retention};
 
     use super::*;
 
     fn settlement(kind: &str, handler: &str) -> Settlement {
         let name = Name::new(kind).expect("a name");
-        let run = RunFacts {
+        let run = AttemptDetails {
             started_us: 0,
             duration_us: 7,
             lateness_us: 7,
@@ -325,7 +350,7 @@ mod tests {
                 count: None,
                 bytes: None,
             },
-            id_memory: IdMemory::default(),
+            id_memory: IdRetention::default(),
             effects: None,
             receipt: bytes::Bytes::new(),
         }
@@ -340,15 +365,15 @@ mod tests {
             settlement("a", "one"),
         ];
 
-        counts.settled(
+        counts.count_settled(
             &batch,
-            &[Settled::Done, Settled::Stale, Settled::Conflict],
+            &[SettleReply::Done, SettleReply::Stale, SettleReply::Conflict],
             7,
             |_| false,
         );
-        counts.settled(&batch[..1], &[Settled::Done], 8, |_| false);
+        counts.count_settled(&batch[..1], &[SettleReply::Done], 8, |_| false);
 
-        let waiting = std::mem::take(&mut *counts.waiting.lock()).into_counts();
+        let waiting = std::mem::take(&mut *counts.unreported.lock()).into_counts();
         let seen: Vec<_> = waiting
             .iter()
             .map(|count| (count.minute, &*count.handler, count.outcomes, count.runs()))
@@ -363,17 +388,17 @@ mod tests {
     }
 
     #[test]
-    fn what_waits_for_a_report_has_a_limit() {
+    fn unreported_counts_are_bounded() {
         let counts = RunCounts::default();
         for minute in 0..2 * MINUTES_KEPT {
             let batch: Vec<Settlement> = (0..20)
                 .map(|n| settlement(&format!("kind{n}"), "one"))
                 .collect();
-            counts.settled(&batch, &[Settled::Done; 20], minute, |_| false);
+            counts.count_settled(&batch, &[SettleReply::Done; 20], minute, |_| false);
         }
 
-        let waiting = std::mem::take(&mut *counts.waiting.lock()).into_counts();
-        assert_eq!(waiting.len(), WAITING_MAX + MINUTES_KEPT as usize);
+        let waiting = std::mem::take(&mut *counts.unreported.lock()).into_counts();
+        assert_eq!(waiting.len(), UNREPORTED_MAX + MINUTES_KEPT as usize);
         let last = waiting.last().expect("the others");
         assert_eq!(
             (last.minute, &*last.kind, last.runs()),

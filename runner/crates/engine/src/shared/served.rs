@@ -3,94 +3,94 @@
 use std::collections::{BTreeSet, HashSet};
 use std::sync::Arc;
 
-use hourhand_config::RunSettings;
+use hourhand_config::RunnerSettings;
 use hourhand_core::names::Name;
-use hourhand_handlers::{Handler, Registry};
-use hourhand_sql::Databases;
+use hourhand_handlers::{Handler, HandlerRegistry};
+use hourhand_sql::DatabaseRegistry;
 use hourhand_store::Lane;
 use tokio::sync::Notify;
 
-use super::origins::Origins;
-use crate::canaries::known::KnownCanaries;
+use super::origins::WebhookOrigins;
+use crate::canaries::known::CanariesRecordCache;
 
 mod databases;
 pub(crate) mod file_reports;
 mod obstacles;
 pub(crate) mod report;
 
-pub(crate) struct Served {
-    pub(crate) registry: Registry,
+pub(crate) struct ServedHandlers {
+    pub(crate) registry: HandlerRegistry,
     /// Only these kinds; all when empty.
-    kinds: HashSet<Name>,
+    only_kinds: HashSet<Name>,
     /// Only these queues; all when empty.
-    queues: HashSet<Name>,
-    pub(crate) canaries: KnownCanaries,
+    only_queues: HashSet<Name>,
+    pub(crate) canaries: CanariesRecordCache,
     pub(crate) namespace: Name,
-    pub(crate) databases: Arc<Databases>,
-    pub(crate) origins: Origins,
-    pub(crate) steps: crate::steps::guard::Guard,
+    pub(crate) databases: Arc<DatabaseRegistry>,
+    pub(crate) origins: WebhookOrigins,
+    pub(crate) steps_guard: crate::steps::guard::StepSupportMonitor,
     /// Notified at SIGHUP, if the handlers come from the store.
-    pub(crate) reloads: Option<Arc<Notify>>,
-    pub(crate) obstacles: obstacles::MetObstacles,
-    reporting: report::Reporting,
+    pub(crate) reload_requests: Option<Arc<Notify>>,
+    pub(crate) obstacles: obstacles::ClaimObstacleTracker,
+    reporting: report::HandlerReportCache,
 }
 
-impl Served {
-    pub(crate) fn new(registry: Registry, settings: &RunSettings) -> Self {
+impl ServedHandlers {
+    pub(crate) fn new(registry: HandlerRegistry, settings: &RunnerSettings) -> Self {
         let to_set = |names: &Option<BTreeSet<Name>>| names.iter().flatten().cloned().collect();
 
         Self {
             registry,
-            kinds: to_set(&settings.kinds),
-            queues: to_set(&settings.queues),
-            canaries: KnownCanaries::default(),
+            only_kinds: to_set(&settings.kinds),
+            only_queues: to_set(&settings.queues),
+            canaries: CanariesRecordCache::default(),
             namespace: settings.store.namespace.clone(),
             databases: Arc::default(),
-            origins: Origins::default(),
-            steps: Default::default(),
-            reloads: settings.deploy.is_from_store().then(Arc::default),
-            obstacles: obstacles::MetObstacles::default(),
-            reporting: report::Reporting::new(settings.deploy.is_from_store()),
+            origins: WebhookOrigins::default(),
+            steps_guard: Default::default(),
+            reload_requests: settings.deploy.is_from_store().then(Arc::default),
+            obstacles: obstacles::ClaimObstacleTracker::default(),
+            reporting: report::HandlerReportCache::new(settings.deploy.is_from_store()),
         }
     }
 
     /// Retries the handlers that have failed to load.
     pub(crate) fn retry_handlers(&self) {
-        match &self.reloads {
+        match &self.reload_requests {
             Some(reloads) => reloads.notify_one(),
             None => self.registry.reload(),
         }
     }
 
     /// Whether the settings let this runner serve a kind.
-    pub(crate) fn wants(&self, kind: &Name) -> bool {
-        self.kinds.is_empty() || self.kinds.contains(kind) || self.wants_pattern_of(kind)
+    pub(crate) fn allows_kind(&self, kind: &Name) -> bool {
+        self.only_kinds.is_empty() || self.only_kinds.contains(kind) || self.allows_pattern_of(kind)
     }
 
     /// Whether the settings name a handler whose pattern matches this kind.
-    fn wants_pattern_of(&self, kind: &Name) -> bool {
+    fn allows_pattern_of(&self, kind: &Name) -> bool {
         self.registry
             .snapshot()
-            .by_pattern(kind)
-            .is_some_and(|handler| self.kinds.contains(&handler.kind))
+            .handler_by_pattern(kind)
+            .is_some_and(|handler| self.only_kinds.contains(&handler.kind))
     }
 
     /// Whether this runner claims from a lane.
-    pub(crate) fn has(&self, lane: &Lane) -> bool {
+    pub(crate) fn serves_lane(&self, lane: &Lane) -> bool {
         let snapshot = self.registry.snapshot();
-        let is_allowed =
-            self.wants(&lane.kind) && (self.queues.is_empty() || self.queues.contains(&lane.queue));
+        let is_allowed = self.allows_kind(&lane.kind)
+            && (self.only_queues.is_empty() || self.only_queues.contains(&lane.queue));
         if !is_allowed {
             return false;
         }
 
-        snapshot.kinds.contains_key(&lane.kind) || snapshot.by_pattern(&lane.kind).is_some()
+        snapshot.kinds.contains_key(&lane.kind) || snapshot.handler_by_pattern(&lane.kind).is_some()
     }
 
     /// The kinds that are served now, in order.
     pub(crate) fn kinds(&self) -> Vec<Name> {
         let snapshot = self.registry.snapshot();
-        let kinds = snapshot.kinds.keys().filter(|kind| self.wants(kind));
+        let kinds = snapshot.kinds.keys().filter(|kind| self.allows_kind(kind));
         kinds.cloned().collect()
     }
 

@@ -3,15 +3,15 @@
 
 use bytes::Bytes;
 use hourhand_core::job::facts::{META_CALLER, set};
-use hourhand_core::job::{Job, JobView, Key, NewJob, State};
+use hourhand_core::job::{ConcurrencyKey, Job, JobState, JobView, NewJob};
 use hourhand_core::names::{JobId, Name};
-use hourhand_core::outcome::{RunEnd, capped};
-use hourhand_core::steps::answers::{self, Answer};
+use hourhand_core::outcome::{SandboxOutcome, capped};
+use hourhand_core::steps::answers::{self, ChildOutcome};
 use hourhand_core::steps::event::{EventRef, addressed};
-use hourhand_core::steps::stored::{Head, RunKey};
-use hourhand_core::steps::{Json, Step, StepKind, check_size, stored_bytes};
+use hourhand_core::steps::stored::{RunEntryHeader, RunKey};
+use hourhand_core::steps::{RawJson, Step, StepKind, check_size, stored_bytes};
 use hourhand_sandbox::RunReport;
-use hourhand_store::run::Run;
+use hourhand_store::run::StoredRun;
 use hourhand_store::{Store, StoreError};
 use serde::{Deserialize, Serialize};
 
@@ -25,22 +25,22 @@ const POLL_MS_MAX: u64 = 60_000;
 
 /// Identifies the call to which a child job or an event belongs. The value of [`META_CALLER`].
 #[derive(Clone, Serialize, Deserialize)]
-pub(super) struct Caller {
+pub(super) struct CallingRunRef {
     pub(super) run: RunKey,
-    pub(super) head: Head,
+    pub(super) head: RunEntryHeader,
     /// The number and the time of the call's step.
     pub(super) call: String,
     /// The index of a child in the call; `None` for the last job.
     pub(super) child: Option<usize>,
 }
 
-impl Caller {
-    pub(super) fn of(job: &Job) -> Option<Self> {
+impl CallingRunRef {
+    pub(super) fn from_job(job: &Job) -> Option<Self> {
         job.facts().caller()
     }
 
     /// The run, if its last step is a call.
-    fn of_last_step(run: &Run) -> Option<Self> {
+    fn from_last_step(run: &StoredRun) -> Option<Self> {
         let step = run.steps.last()?;
         if step.kind != StepKind::Call {
             return None;
@@ -56,23 +56,23 @@ impl Caller {
     }
 
     /// Reads the steps of the run. A call doesn't use its inbox.
-    pub(super) async fn read_run(&self, store: &dyn Store) -> Result<Run, StoreError> {
-        Run::read(store, self.run.clone(), self.run.clone(), self.head.clone()).await
+    pub(super) async fn read_run(&self, store: &dyn Store) -> Result<StoredRun, StoreError> {
+        StoredRun::read(store, self.run.clone(), self.run.clone(), self.head.clone()).await
     }
 
     /// Whether the run can still use this event. An operator's retry can reopen a call that has ended, if no step follows it.
-    pub(super) fn is_needed_by(&self, run: &Run) -> bool {
-        let is_last_step = Self::of_last_step(run).is_some_and(|last| last.call == self.call);
+    pub(super) fn is_needed_by(&self, run: &StoredRun) -> bool {
+        let is_last_step = Self::from_last_step(run).is_some_and(|last| last.call == self.call);
         is_last_step && (run.open().is_some() || self.child.is_some())
     }
 
     /// Whether this event wakes the run. A reopened call has no last job.
-    pub(super) fn wakes(&self, run: &Run) -> bool {
+    pub(super) fn wakes(&self, run: &StoredRun) -> bool {
         run.open()
             .is_some_and(|call| self.child.is_none() || call.reopened)
     }
 
-    pub(super) fn batch(&self) -> String {
+    pub(super) fn batch_name(&self) -> String {
         format!("call-{}-{}", self.run.0, self.call)
     }
 
@@ -84,18 +84,18 @@ impl Caller {
     }
 
     /// Makes `job` a member of the call's batch, or that batch's last job.
-    fn marked(&self, mut job: NewJob) -> NewJob {
-        let caller = Json::of(self).as_str().to_owned();
+    fn attach_to(&self, mut job: NewJob) -> NewJob {
+        let caller = RawJson::of(self).as_str().to_owned();
         set(&mut job.meta, META_CALLER, caller);
 
         match self.child {
-            Some(_) => job.in_batch(&self.batch()),
-            None => job.with_key(Key::AfterBatch(&self.batch())),
+            Some(_) => job.in_batch(&self.batch_name()),
+            None => job.with_key(ConcurrencyKey::AfterBatch(&self.batch_name())),
         }
     }
 
-    fn event(&self, payload: Bytes) -> NewJob {
-        let Head {
+    fn event_job(&self, payload: Bytes) -> NewJob {
+        let RunEntryHeader {
             queue, kind, id, ..
         } = self.head.clone();
         let job = NewJob {
@@ -104,22 +104,23 @@ impl Caller {
             source: "call".to_owned(),
             ..NewJob::new(kind)
         };
-        self.marked(addressed(job, &id, &self.event_name(self.child)))
+        self.attach_to(addressed(job, &id, &self.event_name(self.child)))
     }
 }
 
 /// Whether a run waits for the job's result.
-pub(crate) fn is_called(job: &Job) -> bool {
+pub(crate) fn has_caller(job: &Job) -> bool {
     job.facts().has_caller()
 }
 
 /// Makes these jobs the children of the run's new call.
-pub(super) fn begin(run: &mut Run, jobs: &mut Vec<NewJob>) {
-    let (Some(caller), Some(step)) = (Caller::of_last_step(run), run.steps.last_mut()) else {
+pub(super) fn attach_children(run: &mut StoredRun, jobs: &mut Vec<NewJob>) {
+    let (Some(caller), Some(step)) = (CallingRunRef::from_last_step(run), run.steps.last_mut())
+    else {
         return;
     };
     if jobs.is_empty() {
-        step.value = Json::of_text(b"[]");
+        step.value = RawJson::of_text(b"[]");
         step.ended_ms = Some(step.started_ms);
         return;
     }
@@ -130,38 +131,39 @@ pub(super) fn begin(run: &mut Run, jobs: &mut Vec<NewJob>) {
         .collect();
 
     let attach = |(index, job)| {
-        let child = Caller {
+        let child = CallingRunRef {
             child: Some(index),
             ..caller.clone()
         };
-        child.marked(job)
+        child.attach_to(job)
     };
-    let last_job = caller.event(Bytes::new());
+    let last_job = caller.event_job(Bytes::new());
     let children = jobs.drain(..).enumerate().map(attach);
     *jobs = children.chain([last_job]).collect();
 }
 
 /// Lets the completion of a child send its result.
 pub(crate) fn send_result(job: &ActiveJob, report: &mut RunReport) {
-    if let RunEnd::Completed(result) = &report.end
+    if let SandboxOutcome::Completed(result) = &report.end
         && report.step.is_none()
-        && let Some(caller) = Caller::of(&job.job)
-        && job.log.unkept().is_none()
+        && let Some(caller) = CallingRunRef::from_job(&job.job)
+        && job.log.result_drop_reason().is_none()
     {
         let effects = report.effects.get_or_insert_default();
-        effects.children.push(caller.event(result.clone()));
+        effects.children.push(caller.event_job(result.clone()));
     }
 }
 
 /// Ends the run's call, if its children have ended or its timeout has passed. If no event may wake
 /// the run, returns the milliseconds until the next check.
-pub(super) async fn collect(
+pub(super) async fn collect_results(
     store: &dyn Store,
-    run: &mut Run,
+    run: &mut StoredRun,
     now_ms: u64,
     is_retried: bool,
 ) -> Result<Option<u64>, StoreError> {
-    let (Some(caller), Some(mut call)) = (Caller::of_last_step(run), run.open().cloned()) else {
+    let (Some(caller), Some(mut call)) = (CallingRunRef::from_last_step(run), run.open().cloned())
+    else {
         return Ok(None);
     };
 
@@ -169,13 +171,13 @@ pub(super) async fn collect(
     let last_job = EventRef::without_id(&last_event).job_id(&run.head.id);
     let has_last_event = run.take_call_events(store, &[last_event]).await?[0].is_some();
     if !has_last_event && now_ms < call.until_ms() {
-        if is_open(store, &run.head.queue, &last_job).await? {
+        if is_unfinished(store, &run.head.queue, &last_job).await? {
             return Ok(None);
         }
 
         // The call is reopened, or an operator has cancelled the last job together with the run, and retried only the run.
         for (queue, id) in &call.children {
-            if is_open(store, queue, id).await? {
+            if is_unfinished(store, queue, id).await? {
                 let age_ms = now_ms.saturating_sub(call.started_ms);
                 let pause_ms = (age_ms / 4).clamp(POLL_MS_MIN, POLL_MS_MAX);
                 return Ok(Some(pause_ms.min(call.until_ms() - now_ms)));
@@ -183,8 +185,8 @@ pub(super) async fn collect(
         }
     }
 
-    let mut answers = answers_of(store, run, &caller, &call).await?;
-    call.value = Some(Json::of(&answers));
+    let mut answers = child_outcomes(store, run, &caller, &call).await?;
+    call.value = Some(RawJson::of(&answers));
     call.ended_ms = Some(now_ms);
     run.steps.pop();
 
@@ -195,20 +197,20 @@ pub(super) async fn collect(
                  doesn't fit"
             )));
         }
-        answers::fit(&mut answers, stored_bytes(&run.steps));
-        call.value = Some(Json::of(&answers));
+        answers::drop_oversized_results(&mut answers, stored_bytes(&run.steps));
+        call.value = Some(RawJson::of(&answers));
     }
     run.steps.push(call);
     Ok(None)
 }
 
 /// The answer of each child. A reopened call keeps the results that it had.
-async fn answers_of(
+async fn child_outcomes(
     store: &dyn Store,
-    run: &mut Run,
-    caller: &Caller,
+    run: &mut StoredRun,
+    caller: &CallingRunRef,
     call: &Step,
-) -> Result<Vec<Answer>, StoreError> {
+) -> Result<Vec<ChildOutcome>, StoreError> {
     let name_of = |child| caller.event_name(Some(child));
     let names = Vec::from_iter((0..call.children.len()).map(name_of));
     let events = run.take_call_events(store, &names).await?;
@@ -217,45 +219,45 @@ async fn answers_of(
     let mut answers = Vec::new();
     for (index, (queue, id)) in call.children.iter().enumerate() {
         let answer = match (&events[index], earlier.get(index)) {
-            (Some(event), _) => Answer::of_result(&event.payload),
-            (None, Some(result @ Answer::Result(_))) => result.clone(),
-            (None, _) => look_up(store, queue, id, &run.head, &names[index]).await?,
+            (Some(event), _) => ChildOutcome::of_result(&event.payload),
+            (None, Some(result @ ChildOutcome::Result(_))) => result.clone(),
+            (None, _) => look_up_child_outcome(store, queue, id, &run.head, &names[index]).await?,
         };
         answers.push(answer);
     }
     Ok(answers)
 }
 
-async fn is_open(store: &dyn Store, queue: &Name, id: &JobId) -> Result<bool, StoreError> {
+async fn is_unfinished(store: &dyn Store, queue: &Name, id: &JobId) -> Result<bool, StoreError> {
     let views = store.find(Some(queue), id).await?;
     Ok(views.iter().any(|view| !view.state.is_finished()))
 }
 
 /// The answer of a child whose result has not come. The result may be under way, and a runner of version 0.3 sends none.
-async fn look_up(
+async fn look_up_child_outcome(
     store: &dyn Store,
     queue: &Name,
     id: &JobId,
-    run: &Head,
+    run: &RunEntryHeader,
     event: &str,
-) -> Result<Answer, StoreError> {
+) -> Result<ChildOutcome, StoreError> {
     let child = store.find(Some(queue), id).await?.pop();
     let event_id = EventRef::without_id(event).job_id(&run.id);
     if let Some(event) = store.find(Some(&run.queue), &event_id).await?.pop() {
-        return Ok(Answer::of_result(&event.job.payload));
+        return Ok(ChildOutcome::of_result(&event.job.payload));
     }
 
     let reason = match child {
         None => "deleted, or ended without a record".to_owned(),
         Some(JobView {
-            state: State::Completed,
+            state: JobState::Completed,
             job,
             history,
             result,
             ..
         }) => match history.last().and_then(|event| job.unkept_result(event)) {
             Some(reason) => format!("completed, but {reason}"),
-            None => return Ok(Answer::of_result(&result.unwrap_or_default())),
+            None => return Ok(ChildOutcome::of_result(&result.unwrap_or_default())),
         },
         Some(JobView { state, .. }) if !state.is_finished() => {
             format!("timed out: the job is {state}, and may still complete")
@@ -267,5 +269,5 @@ async fn look_up(
         }) => format!("{state}: {}", error.message),
         Some(JobView { state, .. }) => state.to_string(),
     };
-    Ok(Answer::Error(capped(reason, ERROR_BYTES_MAX)))
+    Ok(ChildOutcome::Error(capped(reason, ERROR_BYTES_MAX)))
 }

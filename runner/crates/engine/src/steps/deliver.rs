@@ -3,55 +3,55 @@
 //! One change of state stores the event and the job's result, if the run has not changed since it was read. So the result is
 //! true, and a job that runs again after a crash can't reach a later run of the same id.
 
-use hourhand_core::effects::{Effects, StateChange, StateEffects};
-use hourhand_core::job::{Due, JobView};
+use hourhand_core::effects::{HandlerEffects, StateChange, StateEffects};
+use hourhand_core::job::{DueTime, JobView};
 use hourhand_core::names::JobId;
-use hourhand_core::outcome::{Outcome, Reason, RunEnd};
-use hourhand_core::steps::Json;
-use hourhand_core::steps::event::{Delivery, EventRef, check_payload};
-use hourhand_core::steps::inbox::Arrival;
-use hourhand_core::steps::stored::{Head, RunKey, bucket};
-use hourhand_store::run::{Run, find_job, read_json};
-use hourhand_store::{Change, JobRef, RunFacts, Settlement, StoreError, Verdict};
+use hourhand_core::outcome::{FailureReason, Outcome, SandboxOutcome};
+use hourhand_core::steps::RawJson;
+use hourhand_core::steps::event::{EventDeliveryResult, EventRef, check_payload};
+use hourhand_core::steps::inbox::IncomingEvent;
+use hourhand_core::steps::stored::{RunEntryHeader, RunKey, bucket};
+use hourhand_store::run::{StoredRun, find_job, read_json};
+use hourhand_store::{AttemptDetails, JobChange, JobChangeOutcome, JobRef, Settlement, StoreError};
 use serde::{Deserialize, Serialize};
 
-use super::call::Caller;
-use super::recipient::Recipient;
-use super::turn::Turn;
+use super::call::CallingRunRef;
+use super::recipient::EventRecipientJob;
+use super::turn::StepRunDriver;
 use crate::random_unit;
-use crate::run::retry_policy::{Attempt, outcome_of};
-use crate::run::run_job::attempt;
+use crate::run::retry_policy::{AttemptPolicy, decide_outcome};
+use crate::run::run_job::default_attempt_policy;
 
 /// How often an event reads a run that keeps changing, before it pauses.
-const TRIES: usize = 10;
+const DELIVERY_TRIES_MAX: usize = 10;
 /// The pause of an event whose run is busy, in milliseconds.
-const PAUSE_MS: u64 = 50;
+const BUSY_PAUSE_MS: u64 = 50;
 
 /// What an event's job has done. It is stored as JSON until that job has completed.
 #[derive(Serialize, Deserialize)]
-struct Decision {
-    delivery: Delivery,
+struct StoredEventDelivery {
+    delivery: EventDeliveryResult,
     /// The run, if it is parked for this event.
-    wakes: Option<(RunKey, Head)>,
+    wakes: Option<(RunKey, RunEntryHeader)>,
 }
 
-impl Turn {
-    pub(crate) async fn deliver(self) -> Settlement {
+impl StepRunDriver {
+    pub(crate) async fn deliver_event(self) -> Settlement {
         let this = self.clone();
         let delivering = async move {
             let (run_id, name) = this.job.job.event().unwrap_or_default();
-            match Caller::of(&this.job.job) {
-                Some(caller) => this.to_call(caller, name).await,
-                None => this.to_run(run_id, name).await,
+            match CallingRunRef::from_job(&this.job.job) {
+                Some(caller) => this.deliver_to_call(caller, name).await,
+                None => this.deliver_to_run(run_id, name).await,
             }
         };
 
-        self.on_io(delivering)
+        self.on_io_runtime(delivering)
             .await
-            .unwrap_or_else(|error| self.after_error(&error))
+            .unwrap_or_else(|error| self.settlement_for_error(&error))
     }
 
-    async fn to_run(&self, run_id: &str, name: &str) -> Result<Settlement, StoreError> {
+    async fn deliver_to_run(&self, run_id: &str, name: &str) -> Result<Settlement, StoreError> {
         let job = &self.job.job;
         let event = EventRef::new(name, job.facts());
 
@@ -61,32 +61,32 @@ impl Turn {
         let id = JobId::new(run_id).map_err(|error| StoreError::Invalid(error.to_string()))?;
 
         let decision_key = self.decision_key();
-        for _ in 0..TRIES {
+        for _ in 0..DELIVERY_TRIES_MAX {
             let (decision, recipient) = tokio::try_join!(
                 read_json(self.store(), &decision_key),
-                Recipient::find(self.store(), &job.queue, &id),
+                EventRecipientJob::find(self.store(), &job.queue, &id),
             )?;
 
             if let Some(decision) = decision {
-                return self.resume(decision).await;
+                return self.resume_delivery(decision).await;
             }
             let Some(recipient) = recipient else {
-                return self.without_run(&id).await;
+                return self.settle_without_run(&id).await;
             };
-            if let Some(reason) = self.refusal(&recipient) {
-                return Ok(self.fails(reason));
+            if let Some(reason) = self.refusal_reason(&recipient) {
+                return Ok(self.failed_settlement(reason));
             }
             if let Some(settlement) = self.try_deliver(recipient, &event).await? {
                 return Ok(settlement);
             }
         }
-        Ok(self.waits(PAUSE_MS, "its run is busy".to_owned()))
+        Ok(self.snoozed_settlement(BUSY_PAUSE_MS, "its run is busy".to_owned()))
     }
 
     /// `None` if the run has changed meanwhile.
     async fn try_deliver(
         &self,
-        recipient: Recipient,
+        recipient: EventRecipientJob,
         event: &EventRef,
     ) -> Result<Option<Settlement>, StoreError> {
         let store = self.store();
@@ -97,111 +97,116 @@ impl Turn {
 
         let stored_value = run.unread_value(store, event).await?;
         let wakes = recipient.is_parked_for(&run, event);
-        let arrival = Arrival {
+        let arrival = IncomingEvent {
             event,
-            value: &Json::of_event(&job.payload),
+            value: &RawJson::of_event(&job.payload),
             stored_value: stored_value.as_ref(),
             steps: &run.steps,
             has_ended: recipient.has_ended(self.now_ms()),
         };
         let delivery = match run.inbox.receive(&arrival) {
-            Ok(delivery) if arrival.has_ended => return Ok(Some(self.ends(delivery))),
+            Ok(delivery) if arrival.has_ended => {
+                return Ok(Some(self.completed_settlement(delivery)));
+            }
             Ok(delivery) => delivery,
-            Err(full) => return Ok(Some(self.fails(full.to_string()))),
+            Err(full) => return Ok(Some(self.failed_settlement(full.to_string()))),
         };
 
         let is_before_first_step = run.steps.is_empty();
         if is_before_first_step {
-            recipient.keep_inbox(store, &self.actor()).await?;
+            recipient.pin_inbox_key(store, &self.actor()).await?;
         }
-        if !self.commit(run, event, delivery, wakes).await? {
+        if !self.commit_delivery(run, event, delivery, wakes).await? {
             return Ok(None);
         }
-        if is_before_first_step && recipient.take_back_if_gone(store, event).await? {
+        if is_before_first_step && recipient.delete_event_if_run_is_gone(store, event).await? {
             store.delete_state(&bucket(), &self.decision_key()).await?;
             return Ok(None);
         }
 
         let parked = wakes.then_some(recipient.view);
-        self.conclude(delivery, parked).await.map(Some)
+        self.finish_delivery(delivery, parked).await.map(Some)
     }
 
     /// Stores the inbox, the event and the decision. False if the run has changed since it was read.
-    async fn commit(
+    async fn commit_delivery(
         &self,
-        mut run: Run,
+        mut run: StoredRun,
         event: &EventRef,
-        delivery: Delivery,
+        delivery: EventDeliveryResult,
         wakes: bool,
     ) -> Result<bool, StoreError> {
         let job = &self.job.job;
-        let decision = Decision {
+        let decision = StoredEventDelivery {
             delivery,
             wakes: wakes.then(|| (run.key.clone(), run.head.clone())),
         };
 
         run.put_inbox();
-        if delivery != Delivery::Repeat {
+        if delivery != EventDeliveryResult::Repeat {
             run.put_event(event, job.enqueued_ms, &job.payload);
         }
 
         let mut effects = run.into_effects();
-        let entry = StateChange::Set(Head::of(job).with_json(&decision));
+        let entry = StateChange::Set(RunEntryHeader::of(job).encode_json(&decision));
         effects.changes.push((self.decision_key(), entry));
         self.store().change_state(&effects).await
     }
 
     /// Continues after an earlier attempt has stored the event.
-    async fn resume(&self, decision: Decision) -> Result<Settlement, StoreError> {
+    async fn resume_delivery(
+        &self,
+        decision: StoredEventDelivery,
+    ) -> Result<Settlement, StoreError> {
         let Some((key, head)) = decision.wakes else {
-            return self.conclude(decision.delivery, None).await;
+            return self.finish_delivery(decision.delivery, None).await;
         };
 
         // The job to which the run has handed over keeps its due time.
         let view = find_job(self.store(), &key, &head).await?;
         let parked = view.filter(|view| view.job.has_stepped());
-        self.conclude(decision.delivery, parked).await
+        self.finish_delivery(decision.delivery, parked).await
     }
 
     /// Wakes the run, and completes the job. The completion deletes the decision.
-    async fn conclude(
+    async fn finish_delivery(
         &self,
-        delivery: Delivery,
+        delivery: EventDeliveryResult,
         parked: Option<JobView>,
     ) -> Result<Settlement, StoreError> {
         if let Some(run) = parked
-            && let Some(pause) = self.wake(run, &self.actor()).await?
+            && let Some(pause) = self.wake_run(run, &self.actor()).await?
         {
             return Ok(pause);
         }
 
         let mut state = StateEffects::unbounded(bucket());
         state.changes = vec![(self.decision_key(), StateChange::Delete)];
-        let effects = Effects {
+        let effects = HandlerEffects {
             children: Vec::new(),
             state: Some(state),
         };
         Ok(Settlement {
             effects: Some(Box::new(effects)),
-            ..self.ends(delivery)
+            ..self.completed_settlement(delivery)
         })
     }
 
     /// Completes the event's job if the id of its run is still reserved, and fails it otherwise.
-    async fn without_run(&self, id: &JobId) -> Result<Settlement, StoreError> {
+    async fn settle_without_run(&self, id: &JobId) -> Result<Settlement, StoreError> {
         let queue = &self.job.job.queue;
         if !self.store().kept_ids(Some(queue), id).await?.is_empty() {
-            return Ok(self.ends(Delivery::Unknown));
+            return Ok(self.completed_settlement(EventDeliveryResult::Unknown));
         }
 
-        Ok(self.fails(format!(
+        Ok(self.failed_settlement(format!(
             "there is no run {:?} in queue {queue}: check the id and the queue",
             id.as_str()
         )))
     }
 
     /// Why the recipient can't take this event, if so.
-    fn refusal(&self, recipient: &Recipient) -> Option<String> {
+    fn refusal_reason(&self, recipient: &EventRecipientJob) -> Option<String> {
         let kind = &self.job.job.kind;
 
         if recipient.job.kind != *kind {
@@ -220,22 +225,26 @@ impl Turn {
 
     /// In a canary, the run may get another version than its event.
     fn kind_has_steps(&self) -> bool {
-        let served = self.executor.served.said();
+        let served = self.executor.served.handler_report();
         let mut with_steps = served.report.steps.iter().flatten();
-        self.handler.steps || with_steps.any(|kind| *kind == self.job.job.kind)
+        self.handler.has_steps || with_steps.any(|kind| *kind == self.job.job.kind)
     }
 
     /// Delivers the result of a child, or the end of all children. It stores the event first, and
     /// only then checks whether the run needs it.
-    async fn to_call(&self, caller: Caller, name: &str) -> Result<Settlement, StoreError> {
+    async fn deliver_to_call(
+        &self,
+        caller: CallingRunRef,
+        name: &str,
+    ) -> Result<Settlement, StoreError> {
         let store = self.store();
         let job = &self.job.job;
         if caller.child.is_none() {
-            store.delete_batch(&caller.batch()).await?;
+            store.delete_batch(&caller.batch_name()).await?;
         }
 
-        let key = caller.run.call_event(name);
-        let entry = caller.head.with_event(job.enqueued_ms, &job.payload);
+        let key = caller.run.call_event_key(name);
+        let entry = caller.head.encode_event(job.enqueued_ms, &job.payload);
         store.set_state(&bucket(), &key, &entry).await?;
 
         let run = caller.read_run(store).await?;
@@ -243,60 +252,64 @@ impl Turn {
             store.delete_state(&bucket(), &key).await?;
         } else if caller.wakes(&run)
             && let Some(view) = find_job(store, &run.key, &run.head).await?
-            && let Some(pause) = self.wake(view, "the end of its child jobs").await?
+            && let Some(pause) = self.wake_run(view, "the end of its child jobs").await?
         {
             return Ok(pause);
         }
 
         // The records of these jobs would push those of runs out of the kind's retention.
-        let mut settlement = self.ends(Delivery::Delivered);
+        let mut settlement = self.completed_settlement(EventDeliveryResult::Delivered);
         settlement.retention.age_ms = Some(0);
         Ok(settlement)
     }
 
     /// Makes a run due. A running one needs no waking: it reads the event, or its commit conflicts. Returns a settlement if the
     /// job must try again.
-    async fn wake(&self, run: JobView, actor: &str) -> Result<Option<Settlement>, StoreError> {
+    async fn wake_run(&self, run: JobView, actor: &str) -> Result<Option<Settlement>, StoreError> {
         let job = JobRef {
             queue: run.job.queue,
             id: run.job.id,
         };
-        let change = Change::Reschedule(Due::NOW);
+        let change = JobChange::Reschedule(DueTime::NOW);
         let outcomes = self.store().change(&[job], change, actor).await?;
 
-        let is_prefetched = outcomes.contains(&Verdict::Asked);
-        let pause = || self.waits(PAUSE_MS, "a runner has prefetched its run".to_owned());
+        let is_prefetched = outcomes.contains(&JobChangeOutcome::Asked);
+        let pause =
+            || self.snoozed_settlement(BUSY_PAUSE_MS, "a runner has prefetched its run".to_owned());
         Ok(is_prefetched.then(pause))
     }
 
     fn decision_key(&self) -> String {
-        RunKey::of(&self.job.job).decision()
+        RunKey::of(&self.job.job).delivery_result_key()
     }
 
     /// The event, as the history of its run names it.
     fn actor(&self) -> String {
-        let name = self.job.job.facts().event().unwrap_or_default();
+        let name = self.job.job.facts().event_name().unwrap_or_default();
         format!("event \"{name}\"")
     }
 
     /// Uses an attempt of the event's job.
-    fn fails(&self, message: String) -> Settlement {
-        let failed = RunEnd::Failed {
-            reason: Reason::Error,
+    fn failed_settlement(&self, message: String) -> Settlement {
+        let failed = SandboxOutcome::Failed {
+            reason: FailureReason::Error,
             message,
             after_ms: None,
         };
-        let attempt = Attempt {
+        let attempt = AttemptPolicy {
             backoff: self.handler.backoff,
-            ..attempt(&self.job)
+            ..default_attempt_policy(&self.job)
         };
-        self.settlement(outcome_of(failed, attempt, random_unit), self.facts())
+        self.settlement(
+            decide_outcome(failed, attempt, random_unit),
+            self.attempt_details(),
+        )
     }
 
-    fn ends(&self, delivery: Delivery) -> Settlement {
-        let details = RunFacts {
+    fn completed_settlement(&self, delivery: EventDeliveryResult) -> Settlement {
+        let details = AttemptDetails {
             handler: String::new(),
-            ..self.facts()
+            ..self.attempt_details()
         };
         let result = Some(format!("\"{delivery}\"").into());
         self.settlement(Outcome::Completed { result }, details)

@@ -4,44 +4,44 @@ use std::collections::BTreeSet;
 
 use hourhand_core::names::Name;
 use hourhand_core::outcome::Outcome;
-use hourhand_core::troubles::{self, Trouble};
+use hourhand_core::troubles::{self, RunnerProblemKind};
 use hourhand_fleet::liveness::is_live;
-use hourhand_fleet::report::{LiveRunner, live};
-use hourhand_handlers::route::Wait;
-use hourhand_store::{Pulse, Reports, SessionId};
+use hourhand_fleet::report::{LiveRunner, live_runners};
+use hourhand_handlers::route::RoutingWaitReason;
+use hourhand_store::{HeartbeatReply, ReportsBySession, SessionId};
 use parking_lot::Mutex;
 
 use crate::shared::active_job::ActiveJob;
-use crate::shared::next_due::NextDue;
+use crate::shared::lane_watcher::DueLaneWatcher;
 
 // The bounds of the time until a job that must wait is checked again.
 const WAIT_MS_MIN: u64 = 1_000;
 const WAIT_MS_MAX: u64 = 30_000;
 
 #[derive(Default)]
-pub(crate) struct Guard {
+pub(crate) struct StepSupportMonitor {
     /// The live sessions that support steps. Their reports are parsed only once.
-    new: Mutex<BTreeSet<SessionId>>,
+    sessions_with_steps: Mutex<BTreeSet<SessionId>>,
     /// The live runners that don't.
-    old: Mutex<Vec<LiveRunner>>,
+    runners_without_steps: Mutex<Vec<LiveRunner>>,
     /// The kind of the last run that found no version with steps, and the store's time then.
     stranded: Mutex<Option<(Name, u64)>>,
     /// Whether this runner deletes the steps of ended runs for the whole fleet.
-    pub(super) sweeps: tokio::sync::watch::Sender<bool>,
+    pub(super) is_sweeper: tokio::sync::watch::Sender<bool>,
 }
 
-impl Guard {
+impl StepSupportMonitor {
     /// Sorts the live runners by their support for steps, elects the sweeper, and reports the runs
     /// that are in danger or have no version with steps.
-    pub(crate) fn beat(
+    pub(crate) fn on_heartbeat_reply(
         &self,
         own_session: &SessionId,
-        pulse: &Pulse,
-        reports: &Reports,
-        lane_watcher: &NextDue,
+        pulse: &HeartbeatReply,
+        reports: &ReportsBySession,
+        lane_watcher: &DueLaneWatcher,
     ) {
         let now_ms = pulse.now_us / 1_000;
-        let handlers = lane_watcher.served.said();
+        let handlers = lane_watcher.served.handler_report();
         let has_steps = |kind: &Name| {
             handlers
                 .report
@@ -51,7 +51,7 @@ impl Guard {
                 .any(|other| other == kind)
         };
 
-        let mut with_steps = self.new.lock();
+        let mut with_steps = self.sessions_with_steps.lock();
         let (unchanged, unchecked): (Vec<_>, Vec<_>) = pulse
             .sessions
             .iter()
@@ -64,37 +64,37 @@ impl Guard {
             .collect();
 
         let mut without_steps = Vec::new();
-        for runner in live(&unchecked, reports, now_ms) {
+        for runner in live_runners(&unchecked, reports, now_ms) {
             if runner.steps().is_some() {
                 with_steps.insert(runner.session);
             } else {
                 without_steps.push(runner);
             }
         }
-        self.sweeps
+        self.is_sweeper
             .send_replace(with_steps.first() == Some(own_session));
 
         let serves_runs = |runner: &&LiveRunner| {
             let lanes = lane_watcher.lanes();
             lanes
-                .all
+                .all_lanes
                 .iter()
                 .any(|lane| has_steps(&lane.kind) && runner.endangers_runs(&lane.queue))
         };
         report_old_runner(without_steps.iter().find(serves_runs));
-        *self.old.lock() = without_steps;
+        *self.runners_without_steps.lock() = without_steps;
 
         let mut stranded = self.stranded.lock();
         stranded.take_if(|(kind, at_ms)| {
             let is_outdated = now_ms.abs_diff(*at_ms) > 2 * WAIT_MS_MAX;
             has_steps(kind) || is_outdated
         });
-        Trouble::NoSteps.set("kind", stranded.as_ref().map(|(kind, _)| kind));
+        RunnerProblemKind::NoSteps.set("kind", stranded.as_ref().map(|(kind, _)| kind));
     }
 
     /// Whether a live runner without support for steps takes jobs of this queue.
     pub(crate) fn has_old_runner_for(&self, queue: &Name) -> bool {
-        self.old
+        self.runners_without_steps
             .lock()
             .iter()
             .any(|runner| runner.endangers_runs(queue))
@@ -102,8 +102,8 @@ impl Guard {
 
     /// The snooze of a job that must wait, which uses no attempt. Reports a run that has no version
     /// with steps.
-    pub(crate) fn postpone(&self, job: &ActiveJob, wait: Wait) -> Outcome {
-        if wait == Wait::NoVersionWithSteps {
+    pub(crate) fn postpone(&self, job: &ActiveJob, wait: RoutingWaitReason) -> Outcome {
+        if wait == RoutingWaitReason::NoVersionWithSteps {
             let kind = &job.job.kind;
             let before = self.stranded.lock().replace((kind.clone(), job.taken_ms));
             if before.is_none() {
@@ -121,7 +121,8 @@ impl Guard {
 /// Sets or clears the problem that a runner without support for steps serves a queue of runs.
 fn report_old_runner(runner: Option<&LiveRunner>) {
     let runner = runner.map(|runner| &runner.info.name);
-    let is_new = runner.is_some() && !troubles::current().contains_key(Trouble::OldRunner.as_str());
+    let is_new = runner.is_some()
+        && !troubles::current().contains_key(RunnerProblemKind::OldRunner.as_str());
     if is_new {
         tracing::error!(
             runner,
@@ -129,5 +130,5 @@ fn report_old_runner(runner: Option<&LiveRunner>) {
         );
     }
 
-    Trouble::OldRunner.set("no run starts beside", runner);
+    RunnerProblemKind::OldRunner.set("no run starts beside", runner);
 }

@@ -1,22 +1,24 @@
 //! Finds the undelivered events of a waiting run. Each is still a job.
 
-use hourhand_core::job::{Due, Job, JobView};
+use hourhand_core::job::{DueTime, Job, JobView};
 use hourhand_core::steps::Step;
 use hourhand_core::steps::event::{EventRef, ordering_key};
 use hourhand_store::checks::lasting_name;
-use hourhand_store::{JobRef, KeyRef, Store, StoreError};
+use hourhand_store::{ConcurrencyKeyRef, JobRef, Store, StoreError};
 
 /// Makes the jobs of undelivered events due, because they may have failed before their run existed.
 /// Returns whether the wait's timeout must be postponed: after an outage, an event's job starts
 /// together with the timeout, and must win.
-pub(super) async fn hasten(
+pub(super) async fn make_event_jobs_due(
     store: &dyn Store,
     run: &Job,
     wait: &Step,
     now_ms: u64,
 ) -> Result<bool, StoreError> {
-    let (mut jobs, first_with_id) =
-        tokio::try_join!(without_ids(store, run, wait), first_with_id(store, run))?;
+    let (mut jobs, first_with_id) = tokio::try_join!(
+        event_jobs_without_id(store, run, wait),
+        first_event_job_with_id(store, run)
+    )?;
     jobs.extend(first_with_id);
 
     let mut is_pending = false;
@@ -35,13 +37,13 @@ pub(super) async fn hasten(
                 queue: view.job.queue,
                 id: view.job.id,
             };
-            store.reschedule(&job, Due::NOW).await?;
+            store.reschedule(&job, DueTime::NOW).await?;
         }
     }
     Ok(is_pending)
 }
 
-async fn without_ids(
+async fn event_jobs_without_id(
     store: &dyn Store,
     run: &Job,
     wait: &Step,
@@ -65,8 +67,11 @@ async fn without_ids(
     Ok(jobs)
 }
 
-async fn first_with_id(store: &dyn Store, run: &Job) -> Result<Option<JobView>, StoreError> {
-    let key = KeyRef {
+async fn first_event_job_with_id(
+    store: &dyn Store,
+    run: &Job,
+) -> Result<Option<JobView>, StoreError> {
+    let key = ConcurrencyKeyRef {
         queue: run.queue.clone(),
         kind: None,
         key: ordering_key(&run.id),

@@ -1,22 +1,22 @@
 //! The run to which an event goes.
 
 use hourhand_core::job::facts::META_INBOX;
-use hourhand_core::job::{Job, JobView, State};
+use hourhand_core::job::{Job, JobState, JobView};
 use hourhand_core::names::{JobId, Name};
 use hourhand_core::steps::event::EventRef;
 use hourhand_core::steps::stored::{RunKey, bucket};
 use hourhand_store::checks::lasting_name;
-use hourhand_store::run::Run;
-use hourhand_store::{Amendment, JobRef, Store, StoreError};
+use hourhand_store::run::StoredRun;
+use hourhand_store::{JobAmendment, JobRef, Store, StoreError};
 
-pub(super) struct Recipient {
+pub(super) struct EventRecipientJob {
     /// Its id is the name that leads to the job in the store.
     pub(super) view: JobView,
     /// With the id that its handler sees.
     pub(super) job: Job,
 }
 
-impl Recipient {
+impl EventRecipientJob {
     /// The oldest unfinished job of an id, because later ones wait for it. If all have finished, it is the newest.
     pub(super) async fn find(
         store: &dyn Store,
@@ -47,9 +47,12 @@ impl Recipient {
     }
 
     /// Reads its run. A completed one has the steps of its summary. `None` if the job has ended or changed since it was found.
-    pub(super) async fn read_run(&self, store: &dyn Store) -> Result<Option<Run>, StoreError> {
-        let mut run = Run::of(store, &self.job).await?;
-        if self.view.state == State::Completed {
+    pub(super) async fn read_run(
+        &self,
+        store: &dyn Store,
+    ) -> Result<Option<StoredRun>, StoreError> {
+        let mut run = StoredRun::of(store, &self.job).await?;
+        if self.view.state == JobState::Completed {
             run.steps = self.view.completed_steps();
             return Ok(Some(run));
         }
@@ -74,11 +77,11 @@ impl Recipient {
 
     pub(super) fn has_ended(&self, now_ms: u64) -> bool {
         let has_expired = self.job.deadline_ms().is_some_and(|ms| ms < now_ms);
-        has_expired || matches!(self.view.state, State::Completed | State::Cancelled)
+        has_expired || matches!(self.view.state, JobState::Completed | JobState::Cancelled)
     }
 
     /// Whether this event must wake the run. A run that has its event already may be pausing before a retry of the next step.
-    pub(super) fn is_parked_for(&self, run: &Run, event: &EventRef) -> bool {
+    pub(super) fn is_parked_for(&self, run: &StoredRun, event: &EventRef) -> bool {
         let Some(wait) = run.open().filter(|step| step.is_wait_for(&event.name)) else {
             return false;
         };
@@ -89,12 +92,12 @@ impl Recipient {
     }
 
     /// Lets a job that has not started keep its events through a `replace`, which gives it another [`RunKey`].
-    pub(super) async fn keep_inbox(
+    pub(super) async fn pin_inbox_key(
         &self,
         store: &dyn Store,
         actor: &str,
     ) -> Result<(), StoreError> {
-        if self.job.facts().inbox().is_some() || self.view.attempt > 0 {
+        if self.job.facts().inbox_key().is_some() || self.view.attempt > 0 {
             return Ok(());
         }
 
@@ -102,7 +105,7 @@ impl Recipient {
             queue: self.job.queue.clone(),
             id: self.view.job.id.clone(),
         };
-        let amendment = Amendment {
+        let amendment = JobAmendment {
             payload: None,
             meta: vec![(META_INBOX.to_owned(), RunKey::of(&self.job).0)],
             requeue: false,
@@ -113,24 +116,26 @@ impl Recipient {
 
     /// Deletes an event that was stored just after its run was replaced or had completed. A run
     /// without steps has no entry that would have made that write conflict.
-    pub(super) async fn take_back_if_gone(
+    pub(super) async fn delete_event_if_run_is_gone(
         &self,
         store: &dyn Store,
         event: &EventRef,
     ) -> Result<bool, StoreError> {
-        let inbox = RunKey::of_inbox(&self.job);
+        let inbox = RunKey::for_inbox(&self.job);
         let current = self.find_again(store).await?;
-        if current.is_some_and(|current| RunKey::of_inbox(&current.job) == inbox) {
+        if current.is_some_and(|current| RunKey::for_inbox(&current.job) == inbox) {
             return Ok(false);
         }
 
-        store.delete_state(&bucket(), &inbox.inbox()).await?;
+        store
+            .delete_state(&bucket(), &inbox.event_list_key())
+            .await?;
         store.delete_state(&bucket(), &inbox.event(event)).await
     }
 
     /// The present recipient for its id, unless that has completed.
     async fn find_again(&self, store: &dyn Store) -> Result<Option<Self>, StoreError> {
         let current = Self::find(store, &self.job.queue, &self.job.id).await?;
-        Ok(current.filter(|current| current.view.state != State::Completed))
+        Ok(current.filter(|current| current.view.state != JobState::Completed))
     }
 }

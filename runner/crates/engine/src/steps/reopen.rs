@@ -2,11 +2,11 @@
 
 use hourhand_core::job::JobView;
 use hourhand_core::steps::{Step, StepKind};
-use hourhand_store::{Change, JobRef, Store, StoreError};
+use hourhand_store::{JobChange, JobRef, Store, StoreError};
 
 /// Where the handler has failed after the stored failure.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum FailedAt {
+pub(super) enum RunFailureLocation {
     /// No step has acted on the stored failure.
     OutsideSteps,
     /// The step may be an undo that has done a part of its work.
@@ -14,19 +14,20 @@ pub(super) enum FailedAt {
 }
 
 /// Lets a step run again, or a call wait again for its failed children. False if the failure must stay.
-pub(super) async fn reopen(
+pub(super) async fn reopen_failed_step(
     store: &dyn Store,
     step: &mut Step,
-    failed_at: FailedAt,
+    failed_at: RunFailureLocation,
     now_ms: u64,
 ) -> Result<bool, StoreError> {
     let children = failed_children(step);
-    if failed_at == FailedAt::NextStep && !was_any_retried(store, &children, step).await? {
+    if failed_at == RunFailureLocation::NextStep && !was_any_retried(store, &children, step).await?
+    {
         return Ok(false);
     }
 
     if step.kind == StepKind::Call {
-        let change = Change::RequeueDead(now_ms);
+        let change = JobChange::RequeueDead(now_ms);
         store
             .change(&children, change, "a retry of its run")
             .await?;

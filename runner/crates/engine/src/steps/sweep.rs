@@ -9,28 +9,28 @@ use std::time::Duration;
 
 use hourhand_core::clock::monotonic;
 use hourhand_core::effects::StateEntry;
-use hourhand_core::job::{Job, JobView, State};
+use hourhand_core::job::{Job, JobState, JobView};
 use hourhand_core::names::JobId;
-use hourhand_core::steps::stored::{Head, RunKey, bucket};
-use hourhand_core::troubles::Trouble;
+use hourhand_core::steps::stored::{RunEntryHeader, RunKey, bucket};
+use hourhand_core::troubles::RunnerProblemKind;
 use hourhand_store::checks::is_lasting_name_of;
 use hourhand_store::run::find_job;
 use hourhand_store::{ListQuery, Store, StoreError};
 
-use crate::liveness::store_link::StoreLink;
-use crate::shared::served::Served;
+use crate::liveness::store_link::StoreHandle;
+use crate::shared::served::ServedHandlers;
 
 /// The pause between two passes, and the age from which a mark counts, in milliseconds.
-const APART_MS: u64 = 3_600_000;
+const SWEEP_INTERVAL_MS: u64 = 3_600_000;
 /// The pause after a run that stays. Without it, a pass over many parked runs takes a fifth of a core from the jobs.
-const AFTER_OPEN_RUN: Duration = Duration::from_millis(20);
+const OPEN_RUN_PAUSE: Duration = Duration::from_millis(20);
 /// The pause after a pass that has failed.
 const RETRY_MS: u64 = 60_000;
 const LIST_PAGE_SIZE: usize = 100;
 
 /// The stored state of a run that has no job.
 struct OrphanedRun {
-    head: Head,
+    head: RunEntryHeader,
     /// The keys and versions of its first page and of its events.
     entries: BTreeSet<(String, u64)>,
 }
@@ -48,14 +48,14 @@ type PendingDeletionMarks = HashMap<String, PendingDeletionMark>;
 
 /// Makes a pass when this runner becomes the sweeper, and then hourly. Without runs, a pass is one
 /// read.
-pub(crate) async fn sweep(link: Arc<StoreLink>, served: Arc<Served>) {
-    let mut is_sweeper = served.steps.sweeps.subscribe();
+pub(crate) async fn sweep_orphaned_runs(link: Arc<StoreHandle>, served: Arc<ServedHandlers>) {
+    let mut is_sweeper = served.steps_guard.is_sweeper.subscribe();
     while is_sweeper.wait_for(|is_sweeper| *is_sweeper).await.is_ok() {
-        let pause_ms = match pass(&link).await {
-            Ok(()) => APART_MS,
+        let pause_ms = match sweep_once(&link).await {
+            Ok(()) => SWEEP_INTERVAL_MS,
             Err(error) => {
                 if !error.is_passing() {
-                    Trouble::StoreCalls.recur("deleting the steps of ended runs", error);
+                    RunnerProblemKind::StoreCalls.recur("deleting the steps of ended runs", error);
                 }
                 RETRY_MS
             }
@@ -64,10 +64,10 @@ pub(crate) async fn sweep(link: Arc<StoreLink>, served: Arc<Served>) {
     }
 }
 
-async fn pass(link: &StoreLink) -> Result<(), StoreError> {
+async fn sweep_once(link: &StoreHandle) -> Result<(), StoreError> {
     let store = &*link.store;
     let (mut orphans, mut marks) = find_orphans_and_marks(store).await?;
-    spare_renamed(store, &mut orphans).await?;
+    exclude_renamed_runs(store, &mut orphans).await?;
 
     for (run, orphan) in &orphans {
         mark_or_delete_entries(link, run, orphan, &mut marks).await?;
@@ -99,8 +99,8 @@ async fn find_orphans_and_marks(
             }
 
             let run = RunKey(key.split(['/', '@']).next().unwrap_or_default().to_owned());
-            if let Some((head, _)) = Head::split(&found.value)
-                && !has_job(store, &run, &head).await?
+            if let Some((head, _)) = RunEntryHeader::split(&found.value)
+                && !has_uncompleted_job(store, &run, &head).await?
             {
                 let orphan = orphans.entry(run).or_insert(OrphanedRun {
                     head,
@@ -120,7 +120,7 @@ async fn find_orphans_and_marks(
 /// Marks each entry of an orphan, or deletes the entry if its mark is old enough. Takes the
 /// entries' marks out of `marks`.
 async fn mark_or_delete_entries(
-    link: &StoreLink,
+    link: &StoreHandle,
     run: &RunKey,
     orphan: &OrphanedRun,
     marks: &mut PendingDeletionMarks,
@@ -138,7 +138,7 @@ async fn mark_or_delete_entries(
             .filter(|mark| mark.version == *version);
 
         // The scan may have taken minutes, so check the job and the entry again.
-        let is_job_back = has_job(store, run, &orphan.head).await?;
+        let is_job_back = has_uncompleted_job(store, run, &orphan.head).await?;
         let is_event = key.contains('@');
         let keys = if is_event {
             vec![key.clone()]
@@ -158,7 +158,7 @@ async fn mark_or_delete_entries(
             continue;
         };
 
-        if now_ms.saturating_sub(mark.since_ms) >= APART_MS {
+        if now_ms.saturating_sub(mark.since_ms) >= SWEEP_INTERVAL_MS {
             // The first page goes last, because only it names the job.
             let stored_count = values.iter().flatten().count();
             for key in keys[..stored_count].iter().rev() {
@@ -170,18 +170,25 @@ async fn mark_or_delete_entries(
     Ok(())
 }
 
-async fn has_job(store: &dyn Store, run: &RunKey, head: &Head) -> Result<bool, StoreError> {
+async fn has_uncompleted_job(
+    store: &dyn Store,
+    run: &RunKey,
+    head: &RunEntryHeader,
+) -> Result<bool, StoreError> {
     let view = paced(find_job(store, run, head)).await?;
-    let has_job = view.is_some_and(|view| view.state != State::Completed);
+    let has_job = view.is_some_and(|view| view.state != JobState::Completed);
     if has_job {
-        tokio::time::sleep(AFTER_OPEN_RUN).await;
+        tokio::time::sleep(OPEN_RUN_PAUSE).await;
     }
     Ok(has_job)
 }
 
 /// Removes the runs from `orphans` whose job has lost its id to a newer one, and has got another
 /// record in a copy. Only a list finds such a job.
-async fn spare_renamed(store: &dyn Store, orphans: &mut OrphanedRuns) -> Result<(), StoreError> {
+async fn exclude_renamed_runs(
+    store: &dyn Store,
+    orphans: &mut OrphanedRuns,
+) -> Result<(), StoreError> {
     let mut ids = BTreeMap::new();
     let mut lanes = BTreeSet::new();
     for OrphanedRun { head, .. } in orphans.values() {
@@ -189,8 +196,8 @@ async fn spare_renamed(store: &dyn Store, orphans: &mut OrphanedRuns) -> Result<
         lanes.insert((head.queue.clone(), head.kind.clone()));
     }
 
-    let mut states = State::ALL.to_vec();
-    states.retain(|state| *state != State::Completed);
+    let mut states = JobState::ALL.to_vec();
+    states.retain(|state| *state != JobState::Completed);
 
     for (queue, kind) in lanes {
         let mut query = ListQuery {
@@ -233,7 +240,7 @@ fn exclude_runs_of_job(job: &Job, ids: &BTreeMap<String, JobId>, orphans: &mut O
                 ..job.clone()
             };
             orphans.remove(&RunKey::of(&original));
-            orphans.remove(&RunKey::of_inbox(&original));
+            orphans.remove(&RunKey::for_inbox(&original));
         }
     }
 }

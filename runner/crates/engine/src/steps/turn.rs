@@ -6,48 +6,48 @@
 use std::sync::Arc;
 
 use hourhand_core::clock::{boot_time, monotonic};
-use hourhand_core::effects::Effects;
+use hourhand_core::effects::HandlerEffects;
 use hourhand_core::hex;
 use hourhand_core::job::facts::has_life;
 use hourhand_core::job::{Job, NewJob};
-use hourhand_core::outcome::{MESSAGE_BYTES_MAX, Outcome, Reason, capped};
+use hourhand_core::outcome::{FailureReason, MESSAGE_BYTES_MAX, Outcome, capped};
 use hourhand_core::steps::history::event_word;
 use hourhand_core::steps::stored::{RunKey, STEPS_ROOM_BYTES};
 use hourhand_core::steps::{Step, StepKind, TIMED_OUT, check_size, stored_bytes};
 use hourhand_handlers::Handler;
 use hourhand_sandbox::{NewStep, RunSteps};
-use hourhand_store::run::Run;
-use hourhand_store::{RunFacts, Settlement, Store, StoreError};
+use hourhand_store::run::StoredRun;
+use hourhand_store::{AttemptDetails, Settlement, Store, StoreError};
 
-use super::complete::complete;
-use super::reopen::{FailedAt, reopen};
+use super::complete::complete_run;
+use super::reopen::{RunFailureLocation, reopen_failed_step};
 use super::{call, pending};
-use crate::run::executor::Executor;
-use crate::run::receipt::key_of_run;
-use crate::run::run_job::facts;
-use crate::run::sql_run::{record_caught, views_of};
+use crate::run::executor::JobExecutor;
+use crate::run::receipt::run_receipt_key;
+use crate::run::run_job::run_metadata;
+use crate::run::sql_run::{read_job_views, record_caught_failure};
 use crate::shared::active_job::ActiveJob;
 
 /// The snooze of a job after an error of the store, and of a wait whose event is still undelivered.
-const AGAIN_MS: u64 = 1_000;
+const RECHECK_DELAY_MS: u64 = 1_000;
 
 /// The settlement of an attempt as if it were a whole job, and its step.
-pub(crate) struct Attempted {
+pub(crate) struct StepAttemptResult {
     pub(crate) settlement: Settlement,
     pub(crate) step: Option<Box<NewStep>>,
 }
 
 /// Advances a claimed run by one step, or delivers a claimed event.
 #[derive(Clone)]
-pub(crate) struct Turn {
-    pub(super) executor: Arc<Executor>,
+pub(crate) struct StepRunDriver {
+    pub(super) executor: Arc<JobExecutor>,
     pub(super) job: Arc<ActiveJob>,
     pub(super) handler: Arc<Handler>,
 }
 
-impl Turn {
+impl StepRunDriver {
     pub(crate) fn new(
-        executor: &Arc<Executor>,
+        executor: &Arc<JobExecutor>,
         job: &Arc<ActiveJob>,
         handler: &Arc<Handler>,
     ) -> Self {
@@ -59,38 +59,38 @@ impl Turn {
     }
 
     /// Makes the run's next step with `attempt`, unless it still waits. A run that `has_expired` doesn't wait.
-    pub(crate) async fn take(
+    pub(crate) async fn advance_run(
         self,
-        attempt: impl Future<Output = Attempted>,
+        attempt: impl Future<Output = StepAttemptResult>,
         has_expired: bool,
     ) -> Settlement {
         let advancing = async {
-            let run = self.on_io(self.clone().read()).await?;
+            let run = self.on_io_runtime(self.clone().read_run()).await?;
             let is_retried = self.is_retried().await?;
             if run.open().is_some() && !has_expired {
-                let waiting = self.clone().go_on_waiting(run, is_retried);
-                return self.on_io(waiting).await;
+                let waiting = self.clone().check_open_step(run, is_retried);
+                return self.on_io_runtime(waiting).await;
             }
 
             let namespace = &self.executor.served.namespace;
-            let key = hex::encode(key_of_run(namespace, &self.job.job, run.head.life_us));
+            let key = hex::encode(run_receipt_key(namespace, &self.job.job, run.head.life_us));
             self.job.steps.get_or_init(|| RunSteps {
                 key,
                 done: run.steps.as_slice().into(),
                 has_expired,
                 is_retried,
             });
-            self.end(run, attempt.await, is_retried).await
+            self.settle_attempt(run, attempt.await, is_retried).await
         };
 
         advancing
             .await
-            .unwrap_or_else(|error| self.after_error(&error))
+            .unwrap_or_else(|error| self.settlement_for_error(&error))
     }
 
-    async fn read(self) -> Result<Run, StoreError> {
+    async fn read_run(self) -> Result<StoredRun, StoreError> {
         let job = &self.job.job;
-        let mut run = Run::of(self.store(), job).await?;
+        let mut run = StoredRun::of(self.store(), job).await?;
         self.check_not_handed_over(&run).await?;
 
         if job.has_stepped() && run.steps.is_empty() {
@@ -106,18 +106,18 @@ impl Turn {
 
     /// Whether an operator has retried the run since its last step.
     async fn is_retried(&self) -> Result<bool, StoreError> {
-        Ok(has_life(&self.job.job.meta) && self.has_since_last_step(&["requeued"]).await?)
+        Ok(has_life(&self.job.job.meta) && self.has_event_since_last_step(&["requeued"]).await?)
     }
 
     /// Whether the open step may have run before, also without using an attempt.
     async fn has_run_step_before(&self) -> Result<bool, StoreError> {
         let events = ["released", "snoozed", "requeued"];
-        Ok(self.job.attempt > 1 || self.has_since_last_step(&events).await?)
+        Ok(self.job.attempt > 1 || self.has_event_since_last_step(&events).await?)
     }
 
     /// Whether the job's history has one of these events after its last stored step.
-    async fn has_since_last_step(&self, events: &[&str]) -> Result<bool, StoreError> {
-        let views = views_of(&self.executor, &self.job).await;
+    async fn has_event_since_last_step(&self, events: &[&str]) -> Result<bool, StoreError> {
+        let views = read_job_views(&self.executor, &self.job).await;
         let views = views.map_err(StoreError::NotReady)?;
 
         let latest_first = views.iter().flat_map(|view| view.history.iter().rev());
@@ -128,7 +128,7 @@ impl Turn {
     }
 
     /// Refuses the retry of a completed run that has handed over. It would take the events of the present run.
-    async fn check_not_handed_over(&self, run: &Run) -> Result<(), StoreError> {
+    async fn check_not_handed_over(&self, run: &StoredRun) -> Result<(), StoreError> {
         let job = &self.job.job;
         let has_completed_before = job.facts().completed_us().is_some_and(|us| us != 0);
         if !has_completed_before {
@@ -137,7 +137,7 @@ impl Turn {
 
         let holder = self.store().find(Some(&job.queue), &job.id).await?.pop();
         let is_later_run =
-            |other: &Job| RunKey::of(other) != run.key && RunKey::of_inbox(other) == run.inbox_key;
+            |other: &Job| RunKey::of(other) != run.key && RunKey::for_inbox(other) == run.inbox_key;
         if holder.is_some_and(|view| is_later_run(&view.job)) {
             let reason = "this run has handed over, and a later one has its events: enqueue its payload with another id";
             return Err(StoreError::Invalid(reason.to_owned()));
@@ -147,17 +147,22 @@ impl Turn {
 
     /// Parks the run again, or stores the end of its wait or call. Such an end can depend on
     /// timing, so the handler sees it only once it is stored.
-    async fn go_on_waiting(self, mut run: Run, is_retried: bool) -> Result<Settlement, StoreError> {
+    async fn check_open_step(
+        self,
+        mut run: StoredRun,
+        is_retried: bool,
+    ) -> Result<Settlement, StoreError> {
         let now_ms = self.now_ms();
         let mut delay_ms = None;
 
         match run.open_mut() {
             Some(step) if step.kind == StepKind::Call => {
-                delay_ms = call::collect(self.store(), &mut run, now_ms, is_retried).await?;
+                delay_ms =
+                    call::collect_results(self.store(), &mut run, now_ms, is_retried).await?;
             }
             Some(wait) if wait.kind == StepKind::Wait => {
-                if pending::hasten(self.store(), &self.job.job, wait, now_ms).await? {
-                    delay_ms = Some(AGAIN_MS);
+                if pending::make_event_jobs_due(self.store(), &self.job.job, wait, now_ms).await? {
+                    delay_ms = Some(RECHECK_DELAY_MS);
                 } else if wait.until_ms() <= now_ms {
                     wait.error = Some(TIMED_OUT.to_owned());
                     wait.ended_ms = Some(now_ms);
@@ -165,27 +170,27 @@ impl Turn {
             }
             _ => {}
         }
-        self.park(run, Vec::new(), self.facts(), delay_ms)
+        self.park(run, Vec::new(), self.attempt_details(), delay_ms)
     }
 
     /// Gives a new wait its stored event, or makes the jobs of undelivered events due.
-    async fn begin_wait(self, mut run: Run) -> Result<Run, StoreError> {
+    async fn begin_wait(self, mut run: StoredRun) -> Result<StoredRun, StoreError> {
         run.catch_up(self.store(), self.now_ms()).await?;
         if let Some(wait) = run.open() {
-            pending::hasten(self.store(), &self.job.job, wait, self.now_ms()).await?;
+            pending::make_event_jobs_due(self.store(), &self.job.job, wait, self.now_ms()).await?;
         }
         Ok(run)
     }
 
     /// Turns the outcome of the handler into the run's settlement: stores a finished or caught
     /// step, completes the run, or reopens a failed step after an operator's retry.
-    async fn end(
+    async fn settle_attempt(
         &self,
-        mut run: Run,
-        attempted: Attempted,
+        mut run: StoredRun,
+        attempted: StepAttemptResult,
         is_retried: bool,
     ) -> Result<Settlement, StoreError> {
-        let Attempted {
+        let StepAttemptResult {
             mut settlement,
             step: new_step,
         } = attempted;
@@ -202,21 +207,21 @@ impl Turn {
             && let Some(last) = run.steps.last_mut().filter(|step| step.holds_failure())
         {
             let failed_at = match new_step {
-                Some(_) => FailedAt::NextStep,
-                None => FailedAt::OutsideSteps,
+                Some(_) => RunFailureLocation::NextStep,
+                None => RunFailureLocation::OutsideSteps,
             };
-            if reopen(self.store(), last, failed_at, self.now_ms()).await? {
+            if reopen_failed_step(self.store(), last, failed_at, self.now_ms()).await? {
                 return self.park(run, Vec::new(), details, Some(0));
             }
         }
 
-        if let Some(earlier) = self.job.wait_of_receipt.get() {
+        if let Some(earlier) = self.job.wait_from_receipt.get() {
             run.restore_last(Step::clone(earlier));
         }
 
         let Some(mut new_step) = new_step else {
             if matches!(settlement.outcome, Outcome::Completed { .. }) {
-                complete(&self.job, run, &mut settlement);
+                complete_run(&self.job, run, &mut settlement);
             }
             return Ok(settlement);
         };
@@ -226,14 +231,15 @@ impl Turn {
                 let is_only_attempt = !run.repeats_step() && !self.has_run_step_before().await?;
                 new_step
                     .step
-                    .catch(*reason, message.clone(), is_only_attempt);
+                    .end_with_caught_failure(*reason, message.clone(), is_only_attempt);
 
                 let caught = NewStep::clone(&new_step);
-                let recording = record_caught(&self.executor, &self.job, &self.handler, caught);
+                let recording =
+                    record_caught_failure(&self.executor, &self.job, &self.handler, caught);
                 Box::pin(recording).await;
             }
             Outcome::Dead { message, .. } | Outcome::Retry { message, .. } => {
-                let title = self.job.log.scrub().marked(&new_step.step.to_string());
+                let title = self.job.log.scrubber().redacted(&new_step.step.to_string());
                 *message = capped(format!("{title}: {message}"), MESSAGE_BYTES_MAX);
                 return Ok(settlement);
             }
@@ -247,13 +253,13 @@ impl Turn {
     /// Appends a step to the run, starts its call or wait, and parks the run.
     async fn store_step(
         &self,
-        mut run: Run,
+        mut run: StoredRun,
         mut step: Step,
         mut jobs: Vec<NewJob>,
-        details: RunFacts,
+        details: AttemptDetails,
     ) -> Result<Settlement, StoreError> {
         // A restored wait may have given back the event of this step.
-        let delay_ms = self.job.wait_of_receipt.get().map(|_| 0);
+        let delay_ms = self.job.wait_from_receipt.get().map(|_| 0);
 
         let kind = step.kind;
         if kind == StepKind::Step {
@@ -268,9 +274,9 @@ impl Turn {
         run.steps.push(step);
 
         match kind {
-            StepKind::Call => call::begin(&mut run, &mut jobs),
+            StepKind::Call => call::attach_children(&mut run, &mut jobs),
             StepKind::Wait if delay_ms.is_none() => {
-                run = self.on_io(self.clone().begin_wait(run)).await?;
+                run = self.on_io_runtime(self.clone().begin_wait(run)).await?;
             }
             StepKind::Step | StepKind::Sleep | StepKind::Wait => {}
         }
@@ -280,9 +286,9 @@ impl Turn {
     /// Commits the run with these jobs. It is due in `delay_ms`, or else when its last step ends.
     fn park(
         &self,
-        run: Run,
+        run: StoredRun,
         children: Vec<NewJob>,
-        details: RunFacts,
+        details: AttemptDetails,
         delay_ms: Option<u64>,
     ) -> Result<Settlement, StoreError> {
         let remaining_ms = run
@@ -302,7 +308,7 @@ impl Turn {
             Some(error) => format!("{step}: {error}"),
             None => step.to_string(),
         });
-        let effects = Effects {
+        let effects = HandlerEffects {
             children,
             state: Some(run.into_effects()),
         };
@@ -311,7 +317,7 @@ impl Turn {
         let outcome = Outcome::Snoozed {
             delay_ms: delay_ms.unwrap_or(remaining_ms),
         };
-        let parked = self.settlement(outcome, RunFacts { note, ..details });
+        let parked = self.settlement(outcome, AttemptDetails { note, ..details });
         Ok(Settlement {
             effects: Some(Box::new(effects)),
             ..parked
@@ -319,37 +325,37 @@ impl Turn {
     }
 
     /// Only invalid data is the job's fault.
-    pub(super) fn after_error(&self, error: &StoreError) -> Settlement {
+    pub(super) fn settlement_for_error(&self, error: &StoreError) -> Settlement {
         match error {
             StoreError::Invalid(_) => {
                 let outcome = Outcome::Dead {
-                    reason: Reason::Permanent,
+                    reason: FailureReason::Permanent,
                     message: error.to_string(),
                 };
-                self.settlement(outcome, self.facts())
+                self.settlement(outcome, self.attempt_details())
             }
-            _ => self.waits(AGAIN_MS, error.to_string()),
+            _ => self.snoozed_settlement(RECHECK_DELAY_MS, error.to_string()),
         }
     }
 
     /// Postpones the job, and commits nothing.
-    pub(super) fn waits(&self, delay_ms: u64, reason: String) -> Settlement {
-        let details = RunFacts {
+    pub(super) fn snoozed_settlement(&self, delay_ms: u64, reason: String) -> Settlement {
+        let details = AttemptDetails {
             note: Some(reason),
-            ..self.facts()
+            ..self.attempt_details()
         };
         self.settlement(Outcome::Snoozed { delay_ms }, details)
     }
 
-    pub(super) fn settlement(&self, outcome: Outcome, details: RunFacts) -> Settlement {
+    pub(super) fn settlement(&self, outcome: Outcome, details: AttemptDetails) -> Settlement {
         self.executor
-            .policy
+            .retention
             .settlement(&self.job, Some(&self.handler), outcome, Some(details))
     }
 
     /// The details of an attempt in which no handler ran.
-    pub(super) fn facts(&self) -> RunFacts {
-        facts(
+    pub(super) fn attempt_details(&self) -> AttemptDetails {
+        run_metadata(
             &self.executor,
             &self.job,
             &self.handler,
@@ -367,11 +373,11 @@ impl Turn {
     }
 
     /// Calls the store from the I/O threads: the guests' threads may all be computing when it answers.
-    pub(super) async fn on_io<T: Send + 'static>(
+    pub(super) async fn on_io_runtime<T: Send + 'static>(
         &self,
         calls: impl Future<Output = Result<T, StoreError>> + Send + 'static,
     ) -> Result<T, StoreError> {
-        let joined = self.executor.state.io.spawn(calls).await;
+        let joined = self.executor.state_reader.io.spawn(calls).await;
         joined.map_err(|error| StoreError::NotReady(error.to_string()))?
     }
 }

@@ -7,33 +7,33 @@ use std::time::Duration;
 
 use futures_util::{StreamExt, TryStreamExt, stream};
 use hourhand_core::clock::{Monotonic, monotonic};
-use hourhand_core::job::{JobView, State};
+use hourhand_core::job::{JobState, JobView};
 use hourhand_core::names::Name;
-use hourhand_core::troubles::Trouble;
-use hourhand_sql::receipts::Old;
-use hourhand_sql::{Access, Database};
+use hourhand_core::troubles::RunnerProblemKind;
+use hourhand_sql::receipts::ExpiredReceipts;
+use hourhand_sql::{Database, DatabaseAccess};
 use hourhand_store::checks::lasting_name;
 use hourhand_store::{Store, StoreError};
 use hourhand_util::loop_monitor::MonitoredLoop;
 use tokio::task::{AbortHandle, JoinSet};
 
-use crate::run::receipt::{ReceiptJobRef, alias_of, job_in, key_of};
-use crate::shared::served::Served;
-use crate::shared::shutdown::Shutdown;
+use crate::run::receipt::{ReceiptJobRef, batch_job_alias, job_receipt_key, parse_receipt_label};
+use crate::shared::served::ServedHandlers;
+use crate::shared::shutdown::ShutdownSignal;
 
-const LOOK_EVERY: Duration = Duration::from_secs(2);
+const POLL_INTERVAL: Duration = Duration::from_secs(2);
 /// The longest time between two sweeps of a database. A shorter one would keep a serverless database awake.
-const SWEEP_AT_LEAST_EVERY: Duration = Duration::from_secs(3_600);
+const SWEEP_INTERVAL_MAX: Duration = Duration::from_secs(3_600);
 /// The longest time before a failed sweep is retried.
-const RETRY_AT_LEAST_EVERY: Duration = Duration::from_secs(60);
+const RETRY_INTERVAL_MAX: Duration = Duration::from_secs(60);
 /// The jobs that a sweep looks up in the store at once.
-const LOOKUPS_AT_ONCE: usize = 16;
+const CONCURRENT_LOOKUPS_MAX: usize = 16;
 
 /// Runs until shutdown is complete.
-pub(crate) async fn keep_databases(
-    served: Arc<Served>,
+pub(crate) async fn maintain_databases(
+    served: Arc<ServedHandlers>,
     store: Arc<dyn Store>,
-    shutdown: Arc<Shutdown>,
+    shutdown: Arc<ShutdownSignal>,
     monitored: MonitoredLoop,
 ) {
     // Checks and sweeps wait for databases, and must not delay each other.
@@ -41,7 +41,7 @@ pub(crate) async fn keep_databases(
     let mut sweeps: HashMap<Name, (Monotonic, AbortHandle)> = HashMap::new();
     let mut logged_warnings = HashMap::new();
 
-    while !shutdown.is_over() {
+    while !shutdown.is_finished() {
         monitored.step();
         while tasks.try_join_next().is_some() {}
 
@@ -49,30 +49,31 @@ pub(crate) async fn keep_databases(
         for (database, access) in in_use.clone() {
             let name = database.name().clone();
             let settings = database.settings();
-            let interval = SWEEP_AT_LEAST_EVERY.min(settings.keep_receipts / 2);
+            let interval = SWEEP_INTERVAL_MAX.min(settings.keep_receipts / 2);
             let is_sweep_due = sweeps
                 .get(&name)
                 .is_none_or(|(began, task)| began.elapsed() >= interval && task.is_finished());
-            let writes_receipts = access == Access::Write && settings.receipts;
+            let writes_receipts = access == DatabaseAccess::Write && settings.receipts;
 
             warn_about_time_zone(&database, &mut logged_warnings);
 
-            let needs_check = database.want(access);
+            let needs_check = database.require_access(access);
             if needs_check {
-                tasks.spawn(async move { drop(database.examine(access).await) });
-            } else if writes_receipts && is_sweep_due && database.trouble(access).is_none() {
-                let sweeping = sweep(Arc::clone(&served), Arc::clone(&store), database, interval);
+                tasks.spawn(async move { drop(database.check_and_report(access).await) });
+            } else if writes_receipts && is_sweep_due && database.outage(access).is_none() {
+                let sweeping =
+                    sweep_receipts(Arc::clone(&served), Arc::clone(&store), database, interval);
                 let task = tasks.spawn(sweeping);
                 sweeps.insert(name, (monotonic(), task));
             }
         }
 
         // The references in `in_use` keep those databases from being closed.
-        served.databases.tidy();
+        served.databases.close_unused();
         drop(in_use);
 
         let _idle = monitored.idle();
-        tokio::time::sleep(LOOK_EVERY).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
@@ -94,8 +95,8 @@ fn warn_about_time_zone(database: &Database, logged: &mut HashMap<Name, Option<S
 }
 
 /// Retries while the database is in use and available, so that a failure is reported as long as it lasts.
-async fn sweep(
-    served: Arc<Served>,
+async fn sweep_receipts(
+    served: Arc<ServedHandlers>,
     store: Arc<dyn Store>,
     database: Arc<Database>,
     interval: Duration,
@@ -108,29 +109,29 @@ async fn sweep(
             .any(|(used, _)| Arc::ptr_eq(used, &database))
     };
 
-    while is_in_use() && database.trouble(Access::Write).is_none() {
-        match delete_old(&served, &*store, &database).await {
+    while is_in_use() && database.outage(DatabaseAccess::Write).is_none() {
+        match delete_old_receipts(&served, &*store, &database).await {
             Ok(deleted) => {
                 tracing::debug!(database = name, deleted, "old receipts deleted");
                 break;
             }
             Err(error) => {
                 tracing::warn!(database = name, %error, "cannot delete old receipts");
-                Trouble::Receipts.recur(name, error);
+                RunnerProblemKind::Receipts.recur(name, error);
             }
         }
-        tokio::time::sleep(interval.clamp(LOOK_EVERY, RETRY_AT_LEAST_EVERY)).await;
+        tokio::time::sleep(interval.clamp(POLL_INTERVAL, RETRY_INTERVAL_MAX)).await;
     }
-    Trouble::Receipts.end(name);
+    RunnerProblemKind::Receipts.end(name);
 }
 
 /// Deletes the old receipts of this store, except those that a job may still need.
-async fn delete_old(
-    served: &Served,
+async fn delete_old_receipts(
+    served: &ServedHandlers,
     store: &dyn Store,
     database: &Database,
 ) -> anyhow::Result<u64> {
-    let expired = Old::of(&served.databases, database)?;
+    let expired = ExpiredReceipts::new(&served.databases, database)?;
     let prefix = format!("{}/", store.identity().await?);
     let mut kept = 0;
     let mut deleted = 0;
@@ -144,9 +145,9 @@ async fn delete_old(
 
         let listed = page.len();
         let lookups = stream::iter(page)
-            .map(|(key, label)| unless_needed(store, &served.namespace, key, label));
+            .map(|(key, label)| key_if_deletable(store, &served.namespace, key, label));
         let keys: Vec<Option<Vec<u8>>> = lookups
-            .buffer_unordered(LOOKUPS_AT_ONCE)
+            .buffer_unordered(CONCURRENT_LOOKUPS_MAX)
             .try_collect()
             .await?;
         let keys: Vec<Vec<u8>> = keys.into_iter().flatten().collect();
@@ -166,17 +167,17 @@ async fn delete_old(
 }
 
 /// The key of a receipt, unless the store has its job in a state from which it can still complete.
-async fn unless_needed(
+async fn key_if_deletable(
     store: &dyn Store,
     namespace: &Name,
     key: Vec<u8>,
     label: String,
 ) -> Result<Option<Vec<u8>>, StoreError> {
-    let Some(ReceiptJobRef { record, queue, id }) = job_in(&label) else {
+    let Some(ReceiptJobRef { record, queue, id }) = parse_receipt_label(&label) else {
         return Ok(Some(key));
     };
 
-    let is_open = |view: &JobView| view.state != State::Completed;
+    let is_open = |view: &JobView| view.state != JobState::Completed;
     let by_record = store.find(Some(&queue), &lasting_name(&id, record)).await?;
     let is_needed = match by_record.first() {
         Some(view) => is_open(view),
@@ -186,8 +187,8 @@ async fn unless_needed(
             // The last job of a batch may have had another key at first.
             let may_own_receipt = |view: &JobView| {
                 view.job.has_stepped()
-                    || key_of(namespace, &view.job) == *key
-                    || alias_of(namespace, &view.job).is_some()
+                    || job_receipt_key(namespace, &view.job) == *key
+                    || batch_job_alias(namespace, &view.job).is_some()
             };
             views
                 .iter()

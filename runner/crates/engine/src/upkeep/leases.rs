@@ -2,37 +2,37 @@
 
 use std::collections::HashSet;
 
-use hourhand_fleet::events::{Event, Sort};
+use hourhand_fleet::events::{FleetEventRecord, FleetEventType};
 use hourhand_store::{
-    BATCH_MAX, Counted, LeaseSeen, Page, ReclaimJobs, Retention, SessionId, SessionSeen,
-    SettleJobs, Settlement, Store, StoreError,
+    BATCH_MAX, ListedLease, Page, QueueSelection, ReclaimJobs, Retention, SessionId,
+    SessionSnapshot, SettleJobs, Settlement, Store, StoreError,
 };
-use hourhand_telemetry::metrics::Metrics;
+use hourhand_telemetry::metrics::RunnerMetrics;
 
-use crate::settle::dead_letters::log_lost;
-use crate::shared::record_policy::RecordPolicy;
-use crate::shared::served::Served;
+use crate::settle::dead_letters::log_lost_jobs;
+use crate::shared::retention_policy::RetentionPolicy;
+use crate::shared::served::ServedHandlers;
 
 /// Every lease in the store, page by page. Bounded by the slots of the fleet.
-pub(crate) async fn all(store: &dyn ReclaimJobs) -> Result<Vec<LeaseSeen>, StoreError> {
+pub(crate) async fn list_all(store: &dyn ReclaimJobs) -> Result<Vec<ListedLease>, StoreError> {
     Page::all(|cursor| store.leases(cursor)).await
 }
 
 /// Whether any runner has a job of a lane that is served here.
-pub(crate) async fn any_served(
+pub(crate) async fn any_in_served_lanes(
     store: &dyn ReclaimJobs,
-    served: &Served,
+    served: &ServedHandlers,
 ) -> Result<bool, StoreError> {
-    let leases = all(store).await?;
+    let leases = list_all(store).await?;
     let lanes: HashSet<_> = leases.into_iter().map(|listed| listed.lane).collect();
-    Ok(lanes.iter().any(|lane| served.has(lane)))
+    Ok(lanes.iter().any(|lane| served.serves_lane(lane)))
 }
 
 /// Releases leases of a session whose jobs are not in flight: the replies to their claims were lost.
-pub(crate) async fn release<'a>(
+pub(crate) async fn release_orphaned<'a>(
     store: &dyn SettleJobs,
-    policy: &RecordPolicy,
-    leases: impl IntoIterator<Item = &'a LeaseSeen>,
+    policy: &RetentionPolicy,
+    leases: impl IntoIterator<Item = &'a ListedLease>,
     on_progress: impl Fn(),
 ) -> Result<(), StoreError> {
     let leases = leases.into_iter();
@@ -56,16 +56,16 @@ pub(crate) async fn release<'a>(
 ///
 /// # Errors
 /// The store's error. The next call continues where this one stopped.
-pub(crate) async fn reclaim(
+pub(crate) async fn reclaim_session(
     store: &dyn Store,
     session: &SessionId,
     beat: Option<u64>,
-    leases: &[LeaseSeen],
+    leases: &[ListedLease],
     dead_retention: Retention,
     reason: &str,
-    metrics: &Metrics,
-) -> Result<Option<Event>, StoreError> {
-    let lost_leases: Vec<LeaseSeen> = leases
+    metrics: &RunnerMetrics,
+) -> Result<Option<FleetEventRecord>, StoreError> {
+    let lost_leases: Vec<ListedLease> = leases
         .iter()
         .filter(|listed| listed.lease.session == *session)
         .cloned()
@@ -73,9 +73,9 @@ pub(crate) async fn reclaim(
 
     for batch in lost_leases.chunks(BATCH_MAX) {
         // Other runners' jobs may have died in the same lanes a moment ago.
-        let since_ms = store.counts_of(Counted::None).await?.now_ms;
+        let since_ms = store.counts_of(QueueSelection::None).await?.now_ms;
         let counts = store.reclaim_silent(batch, beat, dead_retention).await?;
-        metrics.reclaimed(&counts);
+        metrics.record_reclaimed(&counts);
 
         let is_session_alive = beat.is_some() && counts.stale == batch.len() as u64;
         if is_session_alive {
@@ -91,7 +91,7 @@ pub(crate) async fn reclaim(
             stale = counts.stale,
             "reclaimed jobs of a lost runner"
         );
-        log_lost(store, batch, counts.dead, since_ms).await;
+        log_lost_jobs(store, batch, counts.dead, since_ms).await;
     }
 
     let sessions = store.sessions().await?;
@@ -100,20 +100,21 @@ pub(crate) async fn reclaim(
 
     match snapshot {
         Some(snapshot) if beat.is_none_or(|beat| beat == snapshot.beat) => {
-            Ok(lost_runner(snapshot))
+            Ok(lost_runner_event(snapshot))
         }
         _ => Ok(None),
     }
 }
 
 /// `None` for a runner that was stopping anyway.
-fn lost_runner(session: SessionSeen) -> Option<Event> {
+fn lost_runner_event(session: SessionSnapshot) -> Option<FleetEventRecord> {
     let info = session.info.filter(|info| !info.stopping)?;
     let text = format!(
         "runner {} on {} vanished without stopping",
         info.name, info.host
     );
-    let event = Event::new(Sort::RunnerLost, info.name, text).after(session.beat_ms);
+    let event = FleetEventRecord::new(FleetEventType::RunnerLost, info.name, text)
+        .happened_after(session.beat_ms);
 
     // A first heartbeat has no start time yet.
     let started_ms = if info.started_ms == 0 {
@@ -121,7 +122,7 @@ fn lost_runner(session: SessionSeen) -> Option<Event> {
     } else {
         info.started_ms
     };
-    Some(Event {
+    Some(FleetEventRecord {
         started_ms: Some(started_ms),
         ..event
     })

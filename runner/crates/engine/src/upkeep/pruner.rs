@@ -5,38 +5,38 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use hourhand_core::clock::monotonic;
-use hourhand_store::Pruned;
+use hourhand_store::PruneProgress;
 use hourhand_util::loop_monitor::MonitoredLoop;
 
-use crate::liveness::store_link::StoreLink;
-use crate::shared::in_flight::InFlight;
-use crate::shared::shutdown::Shutdown;
+use crate::liveness::store_link::StoreHandle;
+use crate::shared::in_flight::InFlightJobs;
+use crate::shared::shutdown::ShutdownSignal;
 
 mod dropped;
 
-use dropped::Dropped;
+use dropped::DroppedDeadLetterTracker;
 
 /// The interval between steps while this runner has jobs, or something has expired.
-const PRUNE_EVERY: Duration = Duration::from_secs(5);
+const PRUNE_INTERVAL: Duration = Duration::from_secs(5);
 /// The longest interval between steps: other runners may have finished jobs and exited.
-const PRUNE_AT_LEAST: Duration = Duration::from_secs(300);
+const PRUNE_INTERVAL_MAX: Duration = Duration::from_secs(300);
 /// The pause between steps while there is more to prune.
 const BACKLOG_PAUSE: Duration = Duration::from_millis(10);
 
 /// Prunes until shutdown is complete.
-pub(crate) async fn prune(
-    link: Arc<StoreLink>,
-    in_flight: Arc<InFlight>,
-    shutdown: Arc<Shutdown>,
+pub(crate) async fn run_pruner(
+    link: Arc<StoreHandle>,
+    in_flight: Arc<InFlightJobs>,
+    shutdown: Arc<ShutdownSignal>,
     monitored: MonitoredLoop,
 ) {
-    let mut dropped = Dropped::default();
+    let mut dropped = DroppedDeadLetterTracker::default();
     let mut next_prune = monotonic();
 
-    while !shutdown.is_over() {
+    while !shutdown.is_finished() {
         monitored.step();
-        let mut pause = PRUNE_EVERY;
-        if in_flight.has_worked() || next_prune <= monotonic() {
+        let mut pause = PRUNE_INTERVAL;
+        if in_flight.take_was_used() || next_prune <= monotonic() {
             next_prune = monotonic();
             let blocked = monitored.blocked_on_os();
             let pruned = link.store.prune().await;
@@ -44,16 +44,18 @@ pub(crate) async fn prune(
 
             match pruned {
                 Ok(pruned) => {
-                    link.health.succeeded("prune");
+                    link.health.record_success("prune");
                     log_dropped(&mut dropped, &pruned);
 
                     let until_expiry = pruned.again_ms.map(Duration::from_millis);
-                    next_prune += until_expiry.unwrap_or(PRUNE_AT_LEAST).min(PRUNE_AT_LEAST);
+                    next_prune += until_expiry
+                        .unwrap_or(PRUNE_INTERVAL_MAX)
+                        .min(PRUNE_INTERVAL_MAX);
                     if pruned.more {
                         pause = BACKLOG_PAUSE;
                     }
                 }
-                Err(error) => link.health.failed("prune", &error),
+                Err(error) => link.health.record_failure("prune", &error),
             }
         }
 
@@ -62,8 +64,8 @@ pub(crate) async fn prune(
     }
 }
 
-fn log_dropped(dropped: &mut Dropped, pruned: &Pruned) {
-    if let Some(line) = dropped.take_in(pruned, monotonic()) {
+fn log_dropped(dropped: &mut DroppedDeadLetterTracker, pruned: &PruneProgress) {
+    if let Some(line) = dropped.record_totals(pruned, monotonic()) {
         tracing::warn!(
             dropped = line.dropped, queues = line.queues, queue = %line.queue, total = line.total,
             "dead letters were dropped by a limit (dead_count, dead_bytes) before their age"

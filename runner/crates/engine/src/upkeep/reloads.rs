@@ -4,11 +4,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use hourhand_core::names::Name;
-use hourhand_fleet::events::{self, Event, Sort};
-use hourhand_handlers::{Registry, Snapshot};
+use hourhand_fleet::events::{self, FleetEventRecord, FleetEventType};
+use hourhand_handlers::{HandlerRegistry, HandlersSnapshot};
 use hourhand_store::Store;
 
-type Modules = BTreeMap<String, ServingModule>;
+type ServingModulesByName = BTreeMap<String, ServingModule>;
 
 struct ServingModule {
     /// `MODULE+MANIFEST` in short hashes.
@@ -17,22 +17,26 @@ struct ServingModule {
 }
 
 /// Runs as long as the runner. The handlers that load at startup cause no event.
-pub(crate) async fn record_reloads(registry: Registry, store: Arc<dyn Store>, runner: String) {
+pub(crate) async fn record_reloads(
+    registry: HandlerRegistry,
+    store: Arc<dyn Store>,
+    runner: String,
+) {
     let mut generations = registry.subscribe();
-    registry.settled().await;
-    let mut before = modules(&registry.snapshot());
+    registry.wait_for_startup().await;
+    let mut before = serving_modules(&registry.snapshot());
 
     while generations.changed().await.is_ok() {
-        let after = modules(&registry.snapshot());
-        for event in changes(&before, &after, &runner) {
-            events::note(&*store, event).await;
+        let after = serving_modules(&registry.snapshot());
+        for event in reload_events(&before, &after, &runner) {
+            events::record_or_warn(&*store, event).await;
         }
         before = after;
     }
 }
 
-fn modules(snapshot: &Snapshot) -> Modules {
-    let mut modules = Modules::new();
+fn serving_modules(snapshot: &HandlersSnapshot) -> ServingModulesByName {
+    let mut modules = ServingModulesByName::new();
     for (kind, handler) in snapshot.handlers() {
         let module = modules
             .entry(handler.name.clone())
@@ -45,7 +49,11 @@ fn modules(snapshot: &Snapshot) -> Modules {
     modules
 }
 
-fn changes(before: &Modules, after: &Modules, runner: &str) -> Vec<Event> {
+fn reload_events(
+    before: &ServingModulesByName,
+    after: &ServingModulesByName,
+    runner: &str,
+) -> Vec<FleetEventRecord> {
     let names: BTreeSet<&String> = before.keys().chain(after.keys()).collect();
     let mut events = Vec::new();
 
@@ -62,7 +70,7 @@ fn changes(before: &Modules, after: &Modules, runner: &str) -> Vec<Event> {
 
         // The subject names no runner, so that all runners count the same change in one event.
         let text = format!("handler {change} on {runner}");
-        let mut event = Event::new(Sort::Reload, change, text);
+        let mut event = FleetEventRecord::new(FleetEventType::Reload, change, text);
         event.kinds.clone_from(&module.kinds);
         events.push(event);
     }
@@ -73,7 +81,7 @@ fn changes(before: &Modules, after: &Modules, runner: &str) -> Vec<Event> {
 mod tests {
     use super::*;
 
-    fn serving(versions: &[(&str, &str)]) -> Modules {
+    fn serving(versions: &[(&str, &str)]) -> ServingModulesByName {
         let module = |(name, version): &(&str, &str)| {
             let module = ServingModule {
                 version: (*version).to_owned(),
@@ -89,7 +97,7 @@ mod tests {
         let before = serving(&[("gone", "1+none"), ("mail", "2+none"), ("same", "3+none")]);
         let after = serving(&[("mail", "2+a"), ("new", "4+none"), ("same", "3+none")]);
 
-        let events = changes(&before, &after, "r1");
+        let events = reload_events(&before, &after, "r1");
 
         assert_eq!(
             Vec::from_iter(events.iter().map(|event| event.text.as_str())),

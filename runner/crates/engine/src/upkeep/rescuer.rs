@@ -8,59 +8,61 @@ use std::sync::Arc;
 
 use hourhand_core::clock::{BootTime, boot_time, monotonic};
 use hourhand_fleet::events;
-use hourhand_sandbox::Stop;
-use hourhand_store::{LeaseSeen, Pulse, Recall, RecallAction, StoreError};
+use hourhand_sandbox::AttemptStopReason;
+use hourhand_store::{HeartbeatReply, LeaseRecall, ListedLease, RecallAction, StoreError};
 use hourhand_util::loop_monitor::MonitoredLoop;
 
 use super::leases;
-use crate::liveness::heartbeat::Heartbeat;
-use crate::liveness::session::Session;
-use crate::liveness::store_link::StoreLink;
-use crate::run::executor::Executor;
-use crate::shared::in_flight::InFlight;
-use crate::shared::shutdown::Shutdown;
+use crate::liveness::heartbeat::HeartbeatSender;
+use crate::liveness::session::RunnerSession;
+use crate::liveness::store_link::StoreHandle;
+use crate::run::executor::JobExecutor;
+use crate::shared::in_flight::InFlightJobs;
+use crate::shared::shutdown::ShutdownSignal;
 
 mod detector;
 
 use detector::{FleetActivity, LostSessionDetector};
 
-pub(crate) struct Rescuer {
-    link: Arc<StoreLink>,
-    session: Arc<Session>,
-    in_flight: Arc<InFlight>,
-    heartbeat: Arc<Heartbeat>,
-    executor: Arc<Executor>,
-    shutdown: Arc<Shutdown>,
+pub(crate) struct LeaseRecoveryLoop {
+    link: Arc<StoreHandle>,
+    session: Arc<RunnerSession>,
+    in_flight: Arc<InFlightJobs>,
+    heartbeat: Arc<HeartbeatSender>,
+    executor: Arc<JobExecutor>,
+    shutdown: Arc<ShutdownSignal>,
     monitored: MonitoredLoop,
     detector: LostSessionDetector,
     /// Whether the loss of contact, which blocks the calls of jobs, has been logged.
-    logged_lost: bool,
+    has_logged_lost_contact: bool,
     /// Tokens of leases in the last scan whose jobs were not in flight.
-    unknown: HashSet<u64>,
+    leases_without_job: HashSet<u64>,
     /// Tokens of jobs in flight for which the last scan found no lease.
-    gone: HashSet<u64>,
+    jobs_without_lease: HashSet<u64>,
 }
 
 /// A snapshot of this runner, taken before it lists the store's leases.
-struct Before {
+struct RunnerStateBeforeLeaseScan {
     /// Tokens of jobs in flight.
-    working: HashSet<u64>,
+    active_tokens: HashSet<u64>,
     /// How often jobs were restored.
-    restored: u64,
+    restore_count: u64,
     /// How many claims had brought no reply.
     lost_claims: u64,
 }
 
-impl Rescuer {
+impl LeaseRecoveryLoop {
     pub(crate) fn new(
-        link: Arc<StoreLink>,
-        heartbeat: Arc<Heartbeat>,
-        executor: Arc<Executor>,
-        shutdown: Arc<Shutdown>,
+        link: Arc<StoreHandle>,
+        heartbeat: Arc<HeartbeatSender>,
+        executor: Arc<JobExecutor>,
+        shutdown: Arc<ShutdownSignal>,
         monitored: MonitoredLoop,
     ) -> Self {
         let session = Arc::clone(&executor.session);
-        executor.sandbox.allow_calls_until(session.contact.until());
+        executor
+            .sandbox
+            .allow_requests_until(session.contact.expires_at());
         let detector = LostSessionDetector::new(session.contact.lease());
 
         Self {
@@ -72,25 +74,25 @@ impl Rescuer {
             shutdown,
             monitored,
             detector,
-            logged_lost: false,
-            unknown: HashSet::new(),
-            gone: HashSet::new(),
+            has_logged_lost_contact: false,
+            leases_without_job: HashSet::new(),
+            jobs_without_lease: HashSet::new(),
         }
     }
 
     /// Sends heartbeats until shutdown is complete.
     pub(crate) async fn run(mut self) {
-        while !self.shutdown.is_over() {
+        while !self.shutdown.is_finished() {
             self.monitored.step();
             let started = monotonic();
-            let activity = match self.beat().await {
+            let activity = match self.heartbeat_and_reconcile().await {
                 Ok(activity) => {
-                    self.link.health.succeeded("heartbeat");
+                    self.link.health.record_success("heartbeat");
                     activity
                 }
                 Err(error) => {
-                    self.link.health.failed("heartbeat", &error);
-                    self.detector.missed();
+                    self.link.health.record_failure("heartbeat", &error);
+                    self.detector.restart_watches();
                     // Without a reply, assume that there are leases.
                     FleetActivity::HasLeases
                 }
@@ -98,7 +100,7 @@ impl Rescuer {
             self.link.health.log_pending();
             self.executor.dead_letters.log_pending();
 
-            let next = started + self.detector.next_look(activity);
+            let next = started + self.detector.plan_next_check(activity);
             tokio::select! {
                 () = tokio::time::sleep_until(next.into()) => {}
                 () = self.heartbeat.requested() => {}
@@ -107,33 +109,33 @@ impl Rescuer {
     }
 
     /// Sends one heartbeat and acts on the reply.
-    async fn beat(&mut self) -> Result<FleetActivity, StoreError> {
+    async fn heartbeat_and_reconcile(&mut self) -> Result<FleetActivity, StoreError> {
         let contact = &self.session.contact;
         let sent_at = boot_time();
         let was_expired = contact.is_expired();
-        self.log_lost(was_expired);
+        self.log_lost_contact(was_expired);
 
-        let before = self.before();
+        let before = self.snapshot_runner();
         let pulse = self.heartbeat.send(Some(&self.monitored)).await?;
         self.monitored.step();
-        if !was_expired && !self.session.contact.is_doubtful() {
+        if !was_expired && !self.session.contact.is_declared_lost() {
             self.confirm_contact(sent_at);
         }
 
         self.answer_recalls(&pulse.recalls);
         if pulse.leased {
-            self.walk(&pulse).await?;
+            self.scan_leases(&pulse).await?;
         } else {
             // There are no leases, so a scan at the time of the heartbeat would have found none.
-            self.look_at_leases(&pulse, before, Vec::new()).await?;
+            self.reconcile_leases(&pulse, before, Vec::new()).await?;
         }
 
-        if was_expired || self.session.contact.is_doubtful() {
+        if was_expired || self.session.contact.is_declared_lost() {
             self.session.distrust_claims();
             // Scan again, so that jobs which other runners took over are stopped before calls and
             // claims resume.
-            self.walk(&pulse).await?;
-            self.session.contact.set_doubtful(false);
+            self.scan_leases(&pulse).await?;
+            self.session.contact.set_declared_lost(false);
             self.confirm_contact(sent_at);
         }
 
@@ -147,56 +149,56 @@ impl Rescuer {
     /// Records that this runner owned every job in flight at `sent_at`, and extends the time in
     /// which jobs may make calls.
     fn confirm_contact(&self, sent_at: BootTime) {
-        self.session.contact.confirmed(sent_at);
+        self.session.contact.confirm_heartbeat(sent_at);
         self.executor
             .sandbox
-            .allow_calls_until(self.session.contact.until());
+            .allow_requests_until(self.session.contact.expires_at());
     }
 
     /// Logs, once per loss of contact, that the lease has expired.
-    fn log_lost(&mut self, is_expired: bool) {
-        if is_expired && !self.logged_lost {
+    fn log_lost_contact(&mut self, is_expired: bool) {
+        if is_expired && !self.has_logged_lost_contact {
             tracing::warn!(
                 "out of touch with the store for a whole lease: requests of jobs are stopped until it is back"
             );
         }
-        self.logged_lost = is_expired;
+        self.has_logged_lost_contact = is_expired;
     }
 
-    fn before(&self) -> Before {
+    fn snapshot_runner(&self) -> RunnerStateBeforeLeaseScan {
         // Read the counters first, so that a concurrent restore or lost claim counts as later than the snapshot.
-        let restored = self.heartbeat.rollback.times_restored();
+        let restored = self.heartbeat.rollback.restore_count();
         let lost_claims = self.session.lost_claims();
-        Before {
-            working: self.in_flight.working(),
-            restored,
+        RunnerStateBeforeLeaseScan {
+            active_tokens: self.in_flight.active_tokens(),
+            restore_count: restored,
             lost_claims,
         }
     }
 
-    async fn walk(&mut self, pulse: &Pulse) -> Result<(), StoreError> {
-        let before = self.before();
-        let leases = leases::all(&*self.link.store).await?;
+    async fn scan_leases(&mut self, pulse: &HeartbeatReply) -> Result<(), StoreError> {
+        let before = self.snapshot_runner();
+        let leases = leases::list_all(&*self.link.store).await?;
         self.monitored.step();
-        self.look_at_leases(pulse, before, leases).await
+        self.reconcile_leases(pulse, before, leases).await
     }
 
     /// Acts on the list of leases: gives up jobs that were taken over, releases orphaned leases, and reclaims the jobs of lost sessions.
-    async fn look_at_leases(
+    async fn reconcile_leases(
         &mut self,
-        pulse: &Pulse,
-        before: Before,
-        leases: Vec<LeaseSeen>,
+        pulse: &HeartbeatReply,
+        before: RunnerStateBeforeLeaseScan,
+        leases: Vec<ListedLease>,
     ) -> Result<(), StoreError> {
         let lost_claims = before.lost_claims;
-        self.give_up_taken(before, &leases);
+        self.give_up_reclaimed_jobs(before, &leases);
 
         let holders = leases.iter().map(|listed| listed.lease.session.clone());
         let lost_sessions =
             self.detector
                 .observe(boot_time(), &self.session.id, &pulse.sessions, holders);
-        if self.release_unknown(&leases).await? {
-            self.session.audit_claims(lost_claims);
+        if self.release_orphaned_leases(&leases).await? {
+            self.session.mark_claims_audited(lost_claims);
         }
 
         for session in lost_sessions {
@@ -204,17 +206,17 @@ impl Rescuer {
             // The runner may be back by now: the store compares the beat in the same step.
             let snapshot = pulse.sessions.iter().find(|other| other.session == session);
             let beat = Some(snapshot.map_or(0, |snapshot| snapshot.beat));
-            let retention = self.executor.policy.dead;
+            let retention = self.executor.retention.dead;
 
-            let StoreLink { store, metrics, .. } = &*self.link;
-            let event = leases::reclaim(
+            let StoreHandle { store, metrics, .. } = &*self.link;
+            let event = leases::reclaim_session(
                 &**store, &session, beat, &leases, retention, "lost", metrics,
             )
             .await?;
             if let Some(event) = event {
                 // The next heartbeat doesn't wait for this.
                 let store = Arc::clone(store);
-                tokio::spawn(async move { events::note(&*store, event).await });
+                tokio::spawn(async move { events::record_or_warn(&*store, event).await });
             }
         }
         Ok(())
@@ -224,39 +226,46 @@ impl Rescuer {
     /// contact. Two scans must agree, and each must have begun with the job already in flight. A
     /// scan that overlaps a restore doesn't count, because the restore got the store's answer for
     /// each job.
-    fn give_up_taken(&mut self, before: Before, leases: &[LeaseSeen]) {
-        let mut without_lease = before.working;
-        for LeaseSeen { lease, .. } in leases {
+    fn give_up_reclaimed_jobs(
+        &mut self,
+        before: RunnerStateBeforeLeaseScan,
+        leases: &[ListedLease],
+    ) {
+        let mut without_lease = before.active_tokens;
+        for ListedLease { lease, .. } in leases {
             if lease.session == self.session.id {
                 without_lease.remove(&lease.token);
             }
         }
-        if self.heartbeat.rollback.times_restored() != before.restored {
+        if self.heartbeat.rollback.restore_count() != before.restore_count {
             without_lease.clear();
         }
 
-        for token in without_lease.intersection(&self.gone) {
+        for token in without_lease.intersection(&self.jobs_without_lease) {
             self.in_flight.give_up(*token);
         }
-        self.gone = without_lease;
+        self.jobs_without_lease = without_lease;
     }
 
     /// Releases this session's leases that have no job in flight, because their claim reply was
     /// lost. A claim is never retried, since it would take jobs twice. Two scans must agree,
     /// because a lease may end between the scan and this check. True if two scans in a row found
     /// none.
-    async fn release_unknown(&mut self, leases: &[LeaseSeen]) -> Result<bool, StoreError> {
-        let is_orphaned = |listed: &&LeaseSeen| {
+    async fn release_orphaned_leases(
+        &mut self,
+        leases: &[ListedLease],
+    ) -> Result<bool, StoreError> {
+        let is_orphaned = |listed: &&ListedLease| {
             let token = listed.lease.token;
             // In this order: a claim's jobs are in flight before it ends.
             listed.lease.session == self.session.id
-                && self.session.has_claimed(token)
-                && !self.in_flight.has(token)
+                && self.session.has_claim_ended(token)
+                && !self.in_flight.contains(token)
         };
-        let orphaned: Vec<&LeaseSeen> = leases.iter().filter(is_orphaned).collect();
+        let orphaned: Vec<&ListedLease> = leases.iter().filter(is_orphaned).collect();
 
-        let before = std::mem::take(&mut self.unknown);
-        self.unknown
+        let before = std::mem::take(&mut self.leases_without_job);
+        self.leases_without_job
             .extend(orphaned.iter().map(|listed| listed.lease.token));
         let confirmed = orphaned
             .into_iter()
@@ -264,18 +273,18 @@ impl Rescuer {
 
         let store = &*self.link.store;
         let on_progress = || self.monitored.step();
-        leases::release(store, &self.executor.policy, confirmed, on_progress).await?;
-        Ok(before.is_empty() && self.unknown.is_empty())
+        leases::release_orphaned(store, &self.executor.retention, confirmed, on_progress).await?;
+        Ok(before.is_empty() && self.leases_without_job.is_empty())
     }
 
     /// Cancels or releases the jobs in flight that operators have recalled.
-    fn answer_recalls(&self, recalls: &[Recall]) {
+    fn answer_recalls(&self, recalls: &[LeaseRecall]) {
         // A token is unique in its session: it names the job.
-        for &Recall { token, action, .. } in recalls {
+        for &LeaseRecall { token, action, .. } in recalls {
             match action {
                 RecallAction::Cancel => {
                     if !self.executor.cancel_prefetched(token) {
-                        self.in_flight.stop(token, Stop::Cancel);
+                        self.in_flight.stop(token, AttemptStopReason::Cancel);
                     }
                 }
                 RecallAction::Release => self.executor.recall(token),

@@ -14,7 +14,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use hourhand_core::clock::{self, HostClock, SystemClock};
-use hourhand_core::troubles::Trouble;
+use hourhand_core::troubles::RunnerProblemKind;
 use hourhand_store::SessionId;
 use hourhand_util::loop_monitor::MonitoredLoop;
 use parking_lot::Mutex;
@@ -25,20 +25,20 @@ const OTHER_BOOT_KEPT_MS: u128 = 24 * 3_600 * 1_000;
 const BOOT_ID_BYTES_MAX: u64 = 1_024;
 
 /// The locked file of a session. Dropping it removes the file and frees the lock.
-struct LockedFile {
+struct LockedSessionFile {
     path: PathBuf,
     _locked: File,
 }
 
 /// The lock of a runner's session, in a directory named after the store's current identity.
-pub(crate) struct SessionLock {
+pub(crate) struct SessionFileLock {
     state_dir: PathBuf,
     session: SessionId,
-    file: Mutex<Option<LockedFile>>,
+    file: Mutex<Option<LockedSessionFile>>,
 }
 
 /// Files of sessions that are gone, each locked here so that no second runner recovers it too.
-pub(crate) struct GoneSessions {
+pub(crate) struct DeadLocalSessions {
     found: Vec<DeadSessionFile>,
 }
 
@@ -48,14 +48,14 @@ struct DeadSessionFile {
     _locked: File,
 }
 
-impl LockedFile {
+impl LockedSessionFile {
     /// Makes and locks the file of `session`, in the directory of this store.
     ///
     /// # Errors
     /// When the directory cannot be made or written.
     fn create(state_dir: &Path, store_identity: &str, session: &SessionId) -> io::Result<Self> {
-        let dir = folder(state_dir, store_identity);
-        make_private(&dir)?;
+        let dir = sessions_dir(state_dir, store_identity);
+        create_private_dir(&dir)?;
 
         // Lock before the rename, so that no other runner ever finds the file unlocked.
         let temp_path = dir.join(format!("{session}.new"));
@@ -75,8 +75,8 @@ impl LockedFile {
     }
 }
 
-impl SessionLock {
-    /// Creates no file yet: [`Self::take`] does.
+impl SessionFileLock {
+    /// Creates no file yet: [`Self::acquire`] does.
     pub(crate) fn new(state_dir: &Path, session: &SessionId) -> Self {
         Self {
             state_dir: state_dir.to_owned(),
@@ -87,27 +87,27 @@ impl SessionLock {
 
     /// Creates the lock file for this store identity, and removes the previous one. If that fails (on a read-only system, say),
     /// logs a warning. Recovery after a crash then waits for the lease.
-    pub(crate) fn take(&self, store_identity: &str) {
+    pub(crate) fn acquire(&self, store_identity: &str) {
         let mut current = self.file.lock();
-        let dir = folder(&self.state_dir, store_identity);
+        let dir = sessions_dir(&self.state_dir, store_identity);
         let current_dir = current.as_ref().and_then(|file| file.path.parent());
         if current_dir == Some(&*dir) {
             return;
         }
 
-        let created = LockedFile::create(&self.state_dir, store_identity, &self.session);
+        let created = LockedSessionFile::create(&self.state_dir, store_identity, &self.session);
         if let Err(error) = &created {
             tracing::warn!(
                 %error, dir = %self.state_dir.display(),
                 "cannot lock a session file: after a crash, jobs wait for the lease; choose another --state-dir"
             );
         }
-        Trouble::StateDir.set("the session file", created.as_ref().err());
+        RunnerProblemKind::StateDir.set("the session file", created.as_ref().err());
         *current = created.ok();
     }
 
     /// Moves the lock file whenever the store's identity changes, as it does when the store has lost it.
-    pub(crate) async fn follow(
+    pub(crate) async fn follow_store_identity(
         self: Arc<Self>,
         mut identities: watch::Receiver<String>,
         monitored: MonitoredLoop,
@@ -121,7 +121,7 @@ impl SessionLock {
             drop(idle);
 
             let identity = identities.borrow_and_update().clone();
-            self.take(&identity);
+            self.acquire(&identity);
         }
     }
 
@@ -131,31 +131,31 @@ impl SessionLock {
     }
 
     /// Leaves the file to the next start on this host: this session ends with jobs in flight.
-    pub(crate) fn leave(&self) {
+    pub(crate) fn leave_for_recovery(&self) {
         // The kernel frees the lock when the process exits.
         std::mem::forget(self.file.lock().take());
     }
 }
 
-impl Drop for LockedFile {
+impl Drop for LockedSessionFile {
     fn drop(&mut self) {
         // Remove the file while it is still locked, so that no other runner mistakes it for a dead session's.
         let _ = fs::remove_file(&self.path);
     }
 }
 
-impl GoneSessions {
+impl DeadLocalSessions {
     /// Finds and locks the files of this store's sessions whose processes are gone.
     ///
     /// # Errors
     /// When the directory cannot be read.
     pub(crate) fn find(state_dir: &Path, store_identity: &str) -> io::Result<Self> {
-        Self::of_boot(state_dir, store_identity, SystemClock.boot_id())
+        Self::find_in_boot(state_dir, store_identity, SystemClock.boot_id())
     }
 
-    fn of_boot(state_dir: &Path, store_identity: &str, boot: &str) -> io::Result<Self> {
+    fn find_in_boot(state_dir: &Path, store_identity: &str, boot: &str) -> io::Result<Self> {
         let mut found = Vec::new();
-        let entries = match fs::read_dir(folder(state_dir, store_identity)) {
+        let entries = match fs::read_dir(sessions_dir(state_dir, store_identity)) {
             Ok(entries) => entries,
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Self { found }),
             Err(error) => return Err(error),
@@ -163,7 +163,7 @@ impl GoneSessions {
 
         for entry in entries {
             let path = entry?.path();
-            let Some(session) = session_of(&path) else {
+            let Some(session) = session_id_from_path(&path) else {
                 continue;
             };
             let Ok(mut file) = OpenOptions::new().read(true).write(true).open(&path) else {
@@ -171,7 +171,7 @@ impl GoneSessions {
             };
 
             match file.try_lock() {
-                Ok(()) if is_of_boot(&mut file, boot)? => found.push(DeadSessionFile {
+                Ok(()) if has_boot_id(&mut file, boot)? => found.push(DeadSessionFile {
                     session,
                     path,
                     _locked: file,
@@ -191,7 +191,7 @@ impl GoneSessions {
     }
 
     /// Removes the files. Call it once the sessions' jobs are reclaimed.
-    pub(crate) fn forget(self) {
+    pub(crate) fn remove_files(self) {
         for file in self.found {
             let _ = fs::remove_file(&file.path);
         }
@@ -199,7 +199,7 @@ impl GoneSessions {
 }
 
 /// Whether the session of a file began in this boot of this machine.
-fn is_of_boot(file: &mut File, boot: &str) -> io::Result<bool> {
+fn has_boot_id(file: &mut File, boot: &str) -> io::Result<bool> {
     let mut written = String::new();
     // A file that is not UTF-8 has no boot id.
     match file.take(BOOT_ID_BYTES_MAX).read_to_string(&mut written) {
@@ -217,17 +217,17 @@ fn is_old(file: &File) -> io::Result<bool> {
     Ok(u128::from(clock::wall_ms()).saturating_sub(modified_ms) > OTHER_BOOT_KEPT_MS)
 }
 
-fn folder(state_dir: &Path, store_identity: &str) -> PathBuf {
+fn sessions_dir(state_dir: &Path, store_identity: &str) -> PathBuf {
     state_dir.join("sessions").join(store_identity)
 }
 
-fn session_of(path: &Path) -> Option<SessionId> {
+fn session_id_from_path(path: &Path) -> Option<SessionId> {
     let name = path.file_name()?.to_str()?.strip_suffix(".session")?;
     let is_valid = !name.is_empty() && name.bytes().all(|byte| byte.is_ascii_alphanumeric());
     is_valid.then(|| SessionId(name.into()))
 }
 
-fn make_private(dir: &Path) -> io::Result<()> {
+fn create_private_dir(dir: &Path) -> io::Result<()> {
     use std::os::unix::fs::DirBuilderExt;
     fs::DirBuilder::new()
         .recursive(true)
@@ -246,23 +246,25 @@ mod tests {
     #[test]
     fn a_live_session_is_not_gone_and_a_dead_one_is() {
         let dir = tempfile::tempdir().unwrap();
-        let live = LockedFile::create(dir.path(), "store1", &id("live")).unwrap();
-        let crashed = LockedFile::create(dir.path(), "store1", &id("crashed")).unwrap();
+        let live = LockedSessionFile::create(dir.path(), "store1", &id("live")).unwrap();
+        let crashed = LockedSessionFile::create(dir.path(), "store1", &id("crashed")).unwrap();
         // A crash frees the lock and leaves the file.
         let path = crashed.path.clone();
         let left = fs::read(&path).unwrap();
         drop(crashed);
         fs::write(&path, left).unwrap();
 
-        let gone = GoneSessions::find(dir.path(), "store1").unwrap();
+        let gone = DeadLocalSessions::find(dir.path(), "store1").unwrap();
         assert_eq!(gone.sessions(), [id("crashed")]);
-        let second = GoneSessions::find(dir.path(), "store1").unwrap();
+        let second = DeadLocalSessions::find(dir.path(), "store1").unwrap();
         assert_eq!(second.sessions(), [], "another runner is recovering it");
-        gone.forget();
+        gone.remove_files();
         assert!(!path.exists());
         drop(live);
         assert_eq!(
-            GoneSessions::find(dir.path(), "store1").unwrap().sessions(),
+            DeadLocalSessions::find(dir.path(), "store1")
+                .unwrap()
+                .sessions(),
             []
         );
     }
@@ -270,7 +272,7 @@ mod tests {
     #[test]
     fn the_lock_of_another_machine_proves_nothing() {
         let dir = tempfile::tempdir().unwrap();
-        let file = LockedFile::create(dir.path(), "store1", &id("theirs")).unwrap();
+        let file = LockedSessionFile::create(dir.path(), "store1", &id("theirs")).unwrap();
         let path = file.path.clone();
         // This is how a live session's file looks where machines don't share locks.
         fs::write(&path, "another boot").unwrap();
@@ -278,19 +280,21 @@ mod tests {
         drop(file);
         fs::write(&path, bytes).unwrap();
         assert_eq!(
-            GoneSessions::find(dir.path(), "store1").unwrap().sessions(),
+            DeadLocalSessions::find(dir.path(), "store1")
+                .unwrap()
+                .sessions(),
             []
         );
         assert!(path.exists(), "it may be in use");
 
-        let gone = GoneSessions::of_boot(dir.path(), "store1", "another boot").unwrap();
+        let gone = DeadLocalSessions::find_in_boot(dir.path(), "store1", "another boot").unwrap();
         assert_eq!(gone.sessions(), [id("theirs")]);
         drop(gone);
 
         for unknown in ["", clock::BOOT_UNKNOWN] {
             fs::write(&path, unknown).unwrap();
             assert_eq!(
-                GoneSessions::of_boot(dir.path(), "store1", unknown)
+                DeadLocalSessions::find_in_boot(dir.path(), "store1", unknown)
                     .unwrap()
                     .sessions(),
                 [],
@@ -301,7 +305,9 @@ mod tests {
         let long_ago = std::time::UNIX_EPOCH + std::time::Duration::from_secs(1_000_000);
         File::open(&path).unwrap().set_modified(long_ago).unwrap();
         assert_eq!(
-            GoneSessions::find(dir.path(), "store1").unwrap().sessions(),
+            DeadLocalSessions::find(dir.path(), "store1")
+                .unwrap()
+                .sessions(),
             []
         );
         assert!(!path.exists(), "the lease has dealt with it");
@@ -310,17 +316,21 @@ mod tests {
     #[test]
     fn a_file_follows_the_name_of_its_store() {
         let dir = tempfile::tempdir().unwrap();
-        let lock = SessionLock::new(dir.path(), &id("mine"));
-        let has_file = |store: &str| folder(dir.path(), store).join("mine.session").exists();
+        let lock = SessionFileLock::new(dir.path(), &id("mine"));
+        let has_file = |store: &str| {
+            sessions_dir(dir.path(), store)
+                .join("mine.session")
+                .exists()
+        };
         for again in ["a file", "the same file"] {
-            lock.take("store1");
+            lock.acquire("store1");
             assert!(has_file("store1"), "{again}");
         }
-        lock.take("store2");
+        lock.acquire("store2");
         assert!(!has_file("store1") && has_file("store2"));
-        lock.leave();
+        lock.leave_for_recovery();
         assert!(has_file("store2"), "left to the next start");
-        lock.take("store3");
+        lock.acquire("store3");
         lock.remove();
         assert!(!has_file("store3"));
     }
@@ -329,20 +339,26 @@ mod tests {
     fn another_store_and_foreign_files_are_left_alone() {
         let dir = tempfile::tempdir().unwrap();
         assert_eq!(
-            GoneSessions::find(dir.path(), "none").unwrap().sessions(),
+            DeadLocalSessions::find(dir.path(), "none")
+                .unwrap()
+                .sessions(),
             []
         );
-        let folder = folder(dir.path(), "store1");
+        let folder = sessions_dir(dir.path(), "store1");
         fs::create_dir_all(&folder).unwrap();
         for name in ["notes.txt", ".session", "a b.session", "..session"] {
             fs::write(folder.join(name), "").unwrap();
         }
         assert_eq!(
-            GoneSessions::find(dir.path(), "store1").unwrap().sessions(),
+            DeadLocalSessions::find(dir.path(), "store1")
+                .unwrap()
+                .sessions(),
             []
         );
         assert_eq!(
-            GoneSessions::find(dir.path(), "store2").unwrap().sessions(),
+            DeadLocalSessions::find(dir.path(), "store2")
+                .unwrap()
+                .sessions(),
             []
         );
     }

@@ -7,39 +7,39 @@ use std::time::Duration;
 
 use hourhand_client::{Client, DrainError, Spool, SpoolError};
 use hourhand_core::clock::monotonic;
-use hourhand_core::troubles::Trouble;
+use hourhand_core::troubles::RunnerProblemKind;
 use hourhand_store::StoreError;
 use hourhand_util::loop_monitor::MonitoredLoop;
 use tokio::sync::watch;
 
-use crate::liveness::heartbeat::Heartbeat;
-use crate::liveness::store_link::StoreLink;
-use crate::shared::shutdown::Shutdown;
+use crate::liveness::heartbeat::HeartbeatSender;
+use crate::liveness::store_link::StoreHandle;
+use crate::shared::shutdown::ShutdownSignal;
 
 /// Longest interval between checks of the spool directory. It is also checked after each heartbeat reply, which shows that the
 /// store is available. Without a spool file, that check is the whole cost.
-const LOOK_EVERY: Duration = Duration::from_secs(5);
+const POLL_INTERVAL: Duration = Duration::from_secs(5);
 /// How long one drain lasts before the settings are checked again.
 const DRAIN_FOR: Duration = Duration::from_secs(1);
 
 pub(crate) struct SpoolDrainer {
-    link: Arc<StoreLink>,
-    heartbeat: Arc<Heartbeat>,
-    shutdown: Arc<Shutdown>,
+    link: Arc<StoreHandle>,
+    heartbeat: Arc<HeartbeatSender>,
+    shutdown: Arc<ShutdownSignal>,
     monitored: MonitoredLoop,
     /// Whether the spool may have jobs that the store can still accept.
-    waits: Arc<AtomicBool>,
+    may_have_jobs: Arc<AtomicBool>,
     /// Why the spool cannot be used, as it was logged last.
-    unusable: Option<SpoolError>,
+    logged_spool_error: Option<SpoolError>,
     /// Why the store refuses some of its jobs, as it was logged last.
-    refused: Option<StoreError>,
+    logged_refusal: Option<StoreError>,
 }
 
 impl SpoolDrainer {
     pub(crate) fn new(
-        link: Arc<StoreLink>,
-        heartbeat: Arc<Heartbeat>,
-        shutdown: Arc<Shutdown>,
+        link: Arc<StoreHandle>,
+        heartbeat: Arc<HeartbeatSender>,
+        shutdown: Arc<ShutdownSignal>,
         may_have_jobs: Arc<AtomicBool>,
         monitored: MonitoredLoop,
     ) -> Self {
@@ -48,16 +48,16 @@ impl SpoolDrainer {
             heartbeat,
             shutdown,
             monitored,
-            waits: may_have_jobs,
-            unusable: None,
-            refused: None,
+            may_have_jobs,
+            logged_spool_error: None,
+            logged_refusal: None,
         }
     }
 
     /// Drains the configured spool until shutdown is complete.
     pub(crate) async fn run(mut self, mut configured: watch::Receiver<Option<Spool>>) {
         let client = Client::new(Arc::clone(&self.link.store));
-        while !self.shutdown.is_over() {
+        while !self.shutdown.is_finished() {
             self.monitored.step();
             let spool = configured.borrow_and_update().clone().filter(Spool::exists);
             let has_spool = spool.is_some();
@@ -67,10 +67,10 @@ impl SpoolDrainer {
                 continue;
             }
             if !has_spool {
-                self.waits.store(false, SeqCst);
-                self.unusable = None;
-                Trouble::Spool.end_all();
-                self.link.health.succeeded("drain");
+                self.may_have_jobs.store(false, SeqCst);
+                self.logged_spool_error = None;
+                RunnerProblemKind::Spool.end_all();
+                self.link.health.record_success("drain");
             }
 
             let changed = async {
@@ -81,8 +81,8 @@ impl SpoolDrainer {
             };
             tokio::select! {
                 () = changed => {}
-                () = self.heartbeat.answered() => {}
-                () = tokio::time::sleep(LOOK_EVERY) => {}
+                () = self.heartbeat.next_reply() => {}
+                () = tokio::time::sleep(POLL_INTERVAL) => {}
             }
         }
     }
@@ -97,21 +97,23 @@ impl SpoolDrainer {
                 return false;
             }
         };
-        self.waits.store(drained.left, SeqCst);
-        self.link.metrics.spooled_rejected(drained.set_aside);
+        self.may_have_jobs.store(drained.left, SeqCst);
+        self.link
+            .metrics
+            .record_rejected_spooled_jobs(drained.set_aside);
 
         if let Some(error) = &refused
-            && self.refused != refused
+            && self.logged_refusal != refused
         {
             tracing::warn!(
                 %error,
                 "the store refuses some jobs from the spool for now: they wait there, and the others are sent"
             );
         }
-        Trouble::Spool.set("sending", refused.as_ref());
-        self.unusable = None;
-        self.refused = refused;
-        self.link.health.succeeded("drain");
+        RunnerProblemKind::Spool.set("sending", refused.as_ref());
+        self.logged_spool_error = None;
+        self.logged_refusal = refused;
+        self.link.health.record_success("drain");
 
         if drained.sent > 0 {
             tracing::info!(jobs = drained.sent, "enqueued jobs from the spool");
@@ -130,14 +132,14 @@ impl SpoolDrainer {
             DrainError::Spool(_) => true,
             DrainError::Busy => false,
         };
-        self.waits.store(!needs_operator, SeqCst);
+        self.may_have_jobs.store(!needs_operator, SeqCst);
 
         match error {
-            DrainError::Store(error) => self.link.health.failed("drain", &error),
-            DrainError::Spool(error) if self.unusable.as_ref() != Some(&error) => {
+            DrainError::Store(error) => self.link.health.record_failure("drain", &error),
+            DrainError::Spool(error) if self.logged_spool_error.as_ref() != Some(&error) => {
                 tracing::warn!(%error, "cannot drain the spool, retrying");
-                Trouble::Spool.begin("sending", &error);
-                self.unusable = Some(error);
+                RunnerProblemKind::Spool.begin("sending", &error);
+                self.logged_spool_error = Some(error);
             }
             DrainError::Busy | DrainError::Spool(_) => {}
         }
@@ -151,6 +153,6 @@ impl SpoolDrainer {
         };
 
         let quarantined = (rest.aside > 0).then_some(rest.aside);
-        Trouble::Spool.set("jobs that the store has refused", quarantined);
+        RunnerProblemKind::Spool.set("jobs that the store has refused", quarantined);
     }
 }

@@ -15,7 +15,11 @@ fn store() -> (SqliteStore, TempDir) {
 }
 
 /// Records the event `later_ms` after `NOW`, and returns the counts in the list.
-async fn counts_with(store: &dyn Store, event: Event, later_ms: u64) -> Vec<u64> {
+async fn record_and_list_counts(
+    store: &dyn Store,
+    event: FleetEventRecord,
+    later_ms: u64,
+) -> Vec<u64> {
     record_at(store, event, NOW + later_ms)
         .await
         .expect("recorded");
@@ -27,19 +31,19 @@ async fn counts_with(store: &dyn Store, event: Event, later_ms: u64) -> Vec<u64>
 #[tokio::test]
 async fn close_repeats_of_one_subject_are_one_event() {
     let (store, _dir) = store();
-    let pause = |who| Event::new(Sort::Action, "pause", "paused").by(who);
+    let pause = |who| FleetEventRecord::new(FleetEventType::Action, "pause", "paused").by(who);
 
-    assert_eq!(counts_with(&store, pause("ada"), 0).await, [1]);
+    assert_eq!(record_and_list_counts(&store, pause("ada"), 0).await, [1]);
     assert_eq!(
-        counts_with(&store, pause("ada").times(4), 600_000).await,
+        record_and_list_counts(&store, pause("ada").with_count(4), 600_000).await,
         [5]
     );
     assert_eq!(
-        counts_with(&store, pause("bob").times(2), 600_001).await,
+        record_and_list_counts(&store, pause("bob").with_count(2), 600_001).await,
         [2, 5]
     );
     assert_eq!(
-        counts_with(&store, pause("ada"), 1_200_001).await,
+        record_and_list_counts(&store, pause("ada"), 1_200_001).await,
         [1, 2, 5]
     );
 }
@@ -48,15 +52,21 @@ async fn close_repeats_of_one_subject_are_one_event() {
 async fn rare_refusals_do_not_add_up() {
     let (store, _dir) = store();
     for (later_ms, counts) in [(0, &[1][..]), (120_000, &[2]), (240_001, &[1, 2])] {
-        let refusal = Event::new(Sort::EnqueuesRefused, "400", "");
-        assert_eq!(counts_with(&store, refusal, later_ms).await, counts);
+        let refusal = FleetEventRecord::new(FleetEventType::EnqueuesRefused, "400", "");
+        assert_eq!(
+            record_and_list_counts(&store, refusal, later_ms).await,
+            counts
+        );
     }
 }
 
 #[tokio::test]
 async fn a_loss_counts_once_outlasts_a_flood_and_is_acknowledged_only_as_shown() {
     let (store, _dir) = store();
-    let loss = |intact_ms| Event::new(Sort::DataLost, "store", "lost").after(NOW + intact_ms);
+    let loss = |intact_ms| {
+        FleetEventRecord::new(FleetEventType::DataLost, "store", "lost")
+            .happened_after(NOW + intact_ms)
+    };
     let oldest_id = async || {
         list(&store)
             .await
@@ -66,11 +76,18 @@ async fn a_loss_counts_once_outlasts_a_flood_and_is_acknowledged_only_as_shown()
             .id
     };
 
-    assert_eq!(counts_with(&store, loss(0), 5).await, [1]);
-    assert_eq!(counts_with(&store, loss(1), 6).await, [1], "another runner");
+    assert_eq!(record_and_list_counts(&store, loss(0), 5).await, [1]);
+    assert_eq!(
+        record_and_list_counts(&store, loss(1), 6).await,
+        [1],
+        "another runner"
+    );
 
     let shown_id = oldest_id().await;
-    assert_eq!(counts_with(&store, loss(7), 9_000_000).await, [2]);
+    assert_eq!(
+        record_and_list_counts(&store, loss(7), 9_000_000).await,
+        [2]
+    );
     assert!(
         acknowledge(&store, &shown_id, "ada")
             .await
@@ -79,8 +96,8 @@ async fn a_loss_counts_once_outlasts_a_flood_and_is_acknowledged_only_as_shown()
     );
 
     for n in 1..=110 {
-        let action = Event::new(Sort::Action, n.to_string(), "");
-        let counts = counts_with(&store, action, 9_000_000 + n).await;
+        let action = FleetEventRecord::new(FleetEventType::Action, n.to_string(), "");
+        let counts = record_and_list_counts(&store, action, 9_000_000 + n).await;
         assert_eq!(
             (counts.len() as u64, counts.last()),
             (n.min(100) + 1, Some(&2))
@@ -91,12 +108,16 @@ async fn a_loss_counts_once_outlasts_a_flood_and_is_acknowledged_only_as_shown()
         .await
         .expect("it is there");
     assert_eq!(
-        counts_with(&store, loss(8), 9_001_000).await.len(),
+        record_and_list_counts(&store, loss(8), 9_001_000)
+            .await
+            .len(),
         101,
         "a runner that comes back late"
     );
     assert_eq!(
-        counts_with(&store, loss(9_001_000), 9_002_000).await.len(),
+        record_and_list_counts(&store, loss(9_001_000), 9_002_000)
+            .await
+            .len(),
         102
     );
 }

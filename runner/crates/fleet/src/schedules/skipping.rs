@@ -1,20 +1,20 @@
 //! Finds schedules with `overlap = "skip"` that no longer run, because one of their jobs doesn't end.
 
 use hourhand_core::names::{JobId, Name};
-use hourhand_handlers::schedule::{Holder, Overlap, Record};
+use hourhand_handlers::schedule::{OverlapLockHolder, OverlapPolicy, ScheduleRecord};
 use hourhand_store::{Store, StoreError};
 
-use super::slot_jobs::holder_of;
-use crate::events::{Event, Sort};
+use super::slot_jobs::find_holder;
+use crate::events::{FleetEventRecord, FleetEventType};
 
 /// This many skipped times in a row are a problem.
 const SKIPPED_MIN: usize = 3;
 /// One is enough if the job is this old: a nightly schedule shouldn't miss three nights.
-const LONG_MS: u64 = 6 * 3_600_000;
+const LONG_BLOCKED_MS: u64 = 6 * 3_600_000;
 
 /// A schedule that skips its times.
 #[derive(Debug, Clone)]
-pub struct Skipping {
+pub struct BlockedSchedule {
     pub schedule: Name,
     pub kind: Name,
     /// The job that blocks it.
@@ -23,35 +23,35 @@ pub struct Skipping {
     pub skipped: usize,
 }
 
-impl Skipping {
+impl BlockedSchedule {
     /// `Some` if a job blocks the schedule. Calls the store only if the record shows enough skipped
     /// times.
-    pub async fn of(
+    pub async fn detect(
         store: &dyn Store,
         name: &Name,
-        record: &Record,
+        record: &ScheduleRecord,
         now_ms: u64,
     ) -> Result<Option<Self>, StoreError> {
-        let Some(found) = Self::in_record(name, record, now_ms) else {
+        let Some(found) = Self::detect_in_record(name, record, now_ms) else {
             return Ok(None);
         };
 
-        let holder = holder_of(store, name, record, now_ms).await?;
+        let holder = find_holder(store, name, record, now_ms).await?;
         Ok(holder.is_some().then_some(found))
     }
 
-    fn in_record(name: &Name, record: &Record, now_ms: u64) -> Option<Self> {
-        if record.schedule.overlap != Overlap::Skip || record.paused {
+    fn detect_in_record(name: &Name, record: &ScheduleRecord, now_ms: u64) -> Option<Self> {
+        if record.schedule.overlap != OverlapPolicy::Skip || record.paused {
             return None;
         }
 
-        let Holder {
+        let OverlapLockHolder {
             id: job, since_ms, ..
         } = record.last_holder(name, now_ms)?;
         let times = record.schedule.times().ok()?;
-        let skipped = record.count_due(name, &times, since_ms, now_ms);
+        let skipped = record.count_due_slots(name, &times, since_ms, now_ms);
 
-        let is_long_blocked = since_ms + LONG_MS <= now_ms;
+        let is_long_blocked = since_ms + LONG_BLOCKED_MS <= now_ms;
         let threshold = if is_long_blocked { 1 } else { SKIPPED_MIN };
         (skipped >= threshold).then(|| Self {
             schedule: name.clone(),
@@ -63,12 +63,12 @@ impl Skipping {
     }
 
     /// Of the schedules that these events are about, those that still skip their times.
-    pub async fn still(
+    pub async fn still_blocked(
         store: &dyn Store,
-        events: &[Event],
+        events: &[FleetEventRecord],
         now_ms: u64,
     ) -> Result<Vec<Self>, StoreError> {
-        let open = crate::events::open(events, Sort::ScheduleSkipped);
+        let open = crate::events::latest_unacknowledged(events, FleetEventType::ScheduleSkipped);
         let names: Vec<Name> = open
             .filter_map(|event| Name::new(&event.name).ok())
             .collect();
@@ -78,16 +78,16 @@ impl Skipping {
 
         let mut found = Vec::new();
         for stored in store.schedules_named(&names).await? {
-            let Ok(record) = Record::read(&stored) else {
+            let Ok(record) = ScheduleRecord::from_stored(&stored) else {
                 continue;
             };
-            found.extend(Self::of(store, &stored.name, &record, now_ms).await?);
+            found.extend(Self::detect(store, &stored.name, &record, now_ms).await?);
         }
         Ok(found)
     }
 
     /// The event to record. Each blocking job counts once.
-    pub fn event(&self) -> Event {
+    pub fn to_event(&self) -> FleetEventRecord {
         let Self {
             schedule,
             job,
@@ -95,6 +95,7 @@ impl Skipping {
             ..
         } = self;
         let text = format!("schedule {schedule} skips its times, because job {job} has not ended");
-        Event::new(Sort::ScheduleSkipped, schedule.as_str(), text).after(*since_ms)
+        FleetEventRecord::new(FleetEventType::ScheduleSkipped, schedule.as_str(), text)
+            .happened_after(*since_ms)
     }
 }

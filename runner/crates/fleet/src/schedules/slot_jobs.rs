@@ -1,46 +1,48 @@
 //! Reads what has become of the jobs of schedules, for commands and for runners.
 
 use futures_util::{StreamExt, TryStreamExt, stream};
-use hourhand_core::job::{BatchScope, Job, JobView, State};
+use hourhand_core::job::{BatchScope, Job, JobState, JobView};
 use hourhand_core::names::Name;
-use hourhand_handlers::schedule::{Holder, Overlap, Record, Schedule, SlotJob, slot_id, source_of};
-use hourhand_store::{Counted, FindJobs, JobRef, Store, StoreError};
+use hourhand_handlers::schedule::{
+    OverlapLockHolder, OverlapPolicy, Schedule, ScheduleRecord, SlotJobState, job_source, slot_id,
+};
+use hourhand_store::{FindJobs, JobRef, QueueSelection, Store, StoreError};
 
-use crate::delay::Delay;
-use crate::liveness::{is_lane_served, serving};
+use crate::delay::DelayCause;
+use crate::liveness::{is_lane_served, serving_runners};
 use crate::runners;
-use crate::why_waiting::{Why, why_waiting};
+use crate::why_waiting::{LaneWaitReason, why_waiting};
 
 /// How many slots of a schedule, and how many schedules of a list, are read at once.
-const AT_ONCE: usize = 16;
+const CONCURRENT_READS: usize = 16;
 /// The value of [`META_OVERLAP`] for a triggered job that must not overlap.
-pub const WAIT: &str = "wait";
+pub const OVERLAP_WAIT: &str = "wait";
 
 /// The state of the job that a schedule enqueued for the time `slot_ms`.
-pub async fn job_of(
+pub async fn read_slot_job(
     store: &dyn FindJobs,
     name: &Name,
     queue: &Name,
     slot_ms: u64,
-) -> Result<SlotJob, StoreError> {
+) -> Result<SlotJobState, StoreError> {
     let Some(id) = slot_id(name, slot_ms) else {
-        return Ok(SlotJob::Gone);
+        return Ok(SlotJobState::Gone);
     };
     let Some(view) = store.find(Some(queue), &id).await?.pop() else {
-        return Ok(SlotJob::Gone);
+        return Ok(SlotJobState::Gone);
     };
 
-    if view.state == State::Cancelled {
-        return Ok(SlotJob::Gone);
+    if view.state == JobState::Cancelled {
+        return Ok(SlotJobState::Gone);
     }
     if view.state.is_finished() {
-        return Ok(SlotJob::Ended);
+        return Ok(SlotJobState::Ended);
     }
-    if view.state == State::Running || has_run(store, &view).await? {
-        return Ok(SlotJob::Started);
+    if view.state == JobState::Running || has_run(store, &view).await? {
+        return Ok(SlotJobState::Started);
     }
 
-    Ok(SlotJob::Waits {
+    Ok(SlotJobState::Waiting {
         enqueued_ms: view.job.enqueued_ms,
         due_ms: view.due_ms,
         deadline_ms: view.job.deadline_ms(),
@@ -57,12 +59,12 @@ pub async fn has_run(store: &dyn FindJobs, view: &JobView) -> Result<bool, Store
 }
 
 /// Whether the schedule's `overlap` applies to a job.
-pub fn is_job_of(name: &Name, schedule: &Schedule, job: &Job) -> bool {
+pub fn overlap_applies_to(name: &Name, schedule: &Schedule, job: &Job) -> bool {
     let overlap = job.facts().overlap();
-    let allows_overlap = overlap == Some(Overlap::Allow.as_str());
+    let allows_overlap = overlap == Some(OverlapPolicy::Allow.as_str());
 
     // In another queue, the metadata may be forged, or that of a bound token's schedule of this name.
-    let is_fired_or_triggered = job.source == source_of(name) || overlap == Some(WAIT);
+    let is_fired_or_triggered = job.source == job_source(name) || overlap == Some(OVERLAP_WAIT);
     let has_moved = is_fired_or_triggered && BatchScope::of(&job.meta) == schedule.scope;
 
     // A handler may have passed its own metadata on to a follow-up job.
@@ -73,12 +75,12 @@ pub fn is_job_of(name: &Name, schedule: &Schedule, job: &Job) -> bool {
 }
 
 /// The job that holds a schedule: it runs, or waits for its next attempt.
-pub async fn holder_of(
+pub async fn find_holder(
     store: &dyn FindJobs,
     name: &Name,
-    record: &Record,
+    record: &ScheduleRecord,
     now_ms: u64,
-) -> Result<Option<Holder>, StoreError> {
+) -> Result<Option<OverlapLockHolder>, StoreError> {
     let Some(holder) = record.last_holder(name, now_ms) else {
         return Ok(None);
     };
@@ -100,17 +102,17 @@ pub async fn holder_of(
     };
     let has_ended = view.state.is_finished() || is_past_deadline() || was_requeued();
 
-    let holds = view.state == State::Running || (!has_ended && has_run(store, &view).await?);
-    Ok((holds && is_job_of(name, &record.schedule, &view.job)).then_some(holder))
+    let holds = view.state == JobState::Running || (!has_ended && has_run(store, &view).await?);
+    Ok((holds && overlap_applies_to(name, &record.schedule, &view.job)).then_some(holder))
 }
 
 /// The states of the jobs of the record's waiting slots that are `wanted`.
-pub async fn jobs_of(
+pub async fn read_slot_jobs(
     store: &dyn FindJobs,
     name: &Name,
-    record: &Record,
+    record: &ScheduleRecord,
     wanted: impl Fn(u64) -> bool,
-) -> Result<Vec<(u64, SlotJob)>, StoreError> {
+) -> Result<Vec<(u64, SlotJobState)>, StoreError> {
     let slots: Vec<u64> = record
         .waiting
         .iter()
@@ -119,45 +121,45 @@ pub async fn jobs_of(
         .collect();
 
     let jobs = stream::iter(slots).map(|slot| async move {
-        let job = job_of(store, name, &record.schedule.queue, slot).await?;
+        let job = read_slot_job(store, name, &record.schedule.queue, slot).await?;
         Ok((slot, job))
     });
-    jobs.buffered(AT_ONCE).try_collect().await
+    jobs.buffered(CONCURRENT_READS).try_collect().await
 }
 
 /// The record, up to date with the jobs of all its waiting slots.
-pub async fn follow(
+pub async fn refresh_record(
     store: &dyn FindJobs,
     name: &Name,
-    record: Record,
+    record: ScheduleRecord,
     now_ms: u64,
-) -> Result<Record, StoreError> {
-    let jobs = jobs_of(store, name, &record, |_| true).await?;
-    Ok(record.following(name, &jobs, now_ms))
+) -> Result<ScheduleRecord, StoreError> {
+    let jobs = read_slot_jobs(store, name, &record, |_| true).await?;
+    Ok(record.with_job_states(name, &jobs, now_ms))
 }
 
 /// The schedules for a list: a time whose job was cancelled, moved or run early is not their next one.
-pub async fn follow_next(
+pub async fn refresh_next_times(
     store: &dyn FindJobs,
-    schedules: Vec<(Name, Record)>,
+    schedules: Vec<(Name, ScheduleRecord)>,
     now_ms: u64,
-) -> Result<Vec<(Name, Record)>, StoreError> {
+) -> Result<Vec<(Name, ScheduleRecord)>, StoreError> {
     let followed = stream::iter(schedules).map(|(name, record)| async move {
-        let may_be_next = |slot: u64| !record.has_ended(slot) || slot > now_ms;
-        let jobs = jobs_of(store, &name, &record, may_be_next).await?;
-        let record = record.following(&name, &jobs, now_ms);
+        let may_be_next = |slot: u64| !record.is_last_run(slot) || slot > now_ms;
+        let jobs = read_slot_jobs(store, &name, &record, may_be_next).await?;
+        let record = record.with_job_states(&name, &jobs, now_ms);
         Ok((name, record))
     });
-    followed.buffered(AT_ONCE).try_collect().await
+    followed.buffered(CONCURRENT_READS).try_collect().await
 }
 
 /// The schedules that add a job for every time although none can start, each with the reason.
-pub async fn piling_up<'a>(
+pub async fn find_piling_up<'a>(
     store: &dyn Store,
-    schedules: &'a [(Name, Record)],
+    schedules: &'a [(Name, ScheduleRecord)],
 ) -> Result<Vec<(&'a Name, String)>, StoreError> {
-    let is_unbounded = |record: &Record| {
-        record.schedule.overlap == Overlap::Allow
+    let is_unbounded = |record: &ScheduleRecord| {
+        record.schedule.overlap == OverlapPolicy::Allow
             && record.schedule.job.deadline_ms.is_none()
             && record.fires_after(record.looked_ms)
     };
@@ -165,7 +167,7 @@ pub async fn piling_up<'a>(
         return Ok(Vec::new());
     }
 
-    let counts = store.counts_of(Counted::Busy).await?;
+    let counts = store.counts_of(QueueSelection::Busy).await?;
     let sessions = store.sessions().await?;
     let paused: Vec<&Name> = counts
         .queues
@@ -174,8 +176,8 @@ pub async fn piling_up<'a>(
         .map(|queue_counts| &queue_counts.queue)
         .collect();
     // Without any runner, `missed` applies.
-    let has_runners = serving(&sessions, counts.now_ms).next().is_some();
-    let runners = runners::live(store).await?;
+    let has_runners = serving_runners(&sessions, counts.now_ms).next().is_some();
+    let runners = runners::read_live(store).await?;
 
     let mut piling = Vec::new();
     for (name, record) in schedules.iter().filter(|(_, record)| is_unbounded(record)) {
@@ -184,8 +186,10 @@ pub async fn piling_up<'a>(
             format!("queue {queue} is paused")
         } else if has_runners && !is_lane_served(kind, queue, &sessions, counts.now_ms) {
             format!("no live runner serves kind {kind} in queue {queue}")
-        } else if let Why::Database(Delay::UnavailableDatabase | Delay::UnavailableOrigin, _) =
-            why_waiting(&record.lane(), None, &runners)
+        } else if let LaneWaitReason::Dependency(
+            DelayCause::UnavailableDatabase | DelayCause::UnavailableOrigin,
+            _,
+        ) = why_waiting(&record.lane(), None, &runners)
         {
             format!("a database or server of kind {kind} is unavailable")
         } else {

@@ -3,14 +3,17 @@
 use std::time::Duration;
 
 use hourhand_core::names::Name;
-use hourhand_util::phrases::span;
+use hourhand_util::phrases::human_duration;
 
-use crate::delay::Delay;
+use crate::delay::DelayCause;
 use crate::report::LiveRunner;
 
 /// Why a kind waits for a database, with a text that follows the words "waits for". `runners` are those that take its
 /// jobs. `None` if one of them can start a job. If one has only run out of connections, that is the reason.
-pub(super) fn waits_for_database(kind: &Name, runners: &[&LiveRunner]) -> Option<(Delay, String)> {
+pub(super) fn waits_for_database(
+    kind: &Name,
+    runners: &[&LiveRunner],
+) -> Option<(DelayCause, String)> {
     // `Unavailable` sorts before `Busy`. Each runner's worst wait counts, and of these the mildest.
     let mut waits = Vec::new();
     for runner in runners {
@@ -28,12 +31,15 @@ pub(super) fn waits_for_database(kind: &Name, runners: &[&LiveRunner]) -> Option
         wait.state.as_str(),
         wait.message
     );
-    Some((wait.state.delay(), text))
+    Some((wait.state.delay_cause(), text))
 }
 
 /// Why a kind waits for its server, with a text that follows the words "waits for". `runners` are those that take its
 /// jobs. `None` if one of them can start a job.
-pub(super) fn waits_for_origin(kind: &Name, runners: &[&LiveRunner]) -> Option<(Delay, String)> {
+pub(super) fn waits_for_origin(
+    kind: &Name,
+    runners: &[&LiveRunner],
+) -> Option<(DelayCause, String)> {
     let mut waits = Vec::new();
     for runner in runners {
         let wait = runner
@@ -45,9 +51,9 @@ pub(super) fn waits_for_origin(kind: &Name, runners: &[&LiveRunner]) -> Option<(
     let (runner, wait) = waits.into_iter().max_by_key(|(_, wait)| wait.state)?;
 
     let delay = if wait.is_unavailable() {
-        Delay::UnavailableOrigin
+        DelayCause::UnavailableOrigin
     } else {
-        Delay::BusyOrigin
+        DelayCause::BusyOrigin
     };
     let text = format!(
         "{}, which is {} on {runner}: {}",
@@ -70,7 +76,7 @@ pub(super) fn waits_for_outbox(kind: &Name, runners: &[&LiveRunner]) -> Option<S
     }
 
     let (database, hold) = last_hold?;
-    let left = span(Duration::from_millis(hold.max_ms - hold.used_ms));
+    let left = human_duration(Duration::from_millis(hold.max_ms - hold.used_ms));
     Some(format!(
         "the outbox table of {database}, which may have cancels, for at most {left} more"
     ))
@@ -80,8 +86,8 @@ pub(super) fn waits_for_outbox(kind: &Name, runners: &[&LiveRunner]) -> Option<S
 mod tests {
     use super::*;
     use crate::database_wait::DatabaseState;
-    use crate::report::Report;
-    use crate::samples::{name, runner, wait};
+    use crate::report::RunnerReport;
+    use crate::samples::{database_wait, name, runner};
 
     #[test]
     fn a_kind_waits_if_no_runner_can_start_it() {
@@ -89,28 +95,28 @@ mod tests {
         let runner_with = |databases| {
             runner(
                 &["a", "b", "c"],
-                Report {
+                RunnerReport {
                     databases,
-                    ..Report::default()
+                    ..RunnerReport::default()
                 },
             )
         };
         let down = runner_with(vec![
-            wait("reports", Busy, &["a"]),
-            wait("shop", Unavailable, &["a", "b"]),
+            database_wait("reports", Busy, &["a"]),
+            database_wait("shop", Unavailable, &["a", "b"]),
         ]);
-        let busy = runner_with(vec![wait("shop", Busy, &["a", "b"])]);
+        let busy = runner_with(vec![database_wait("shop", Busy, &["a", "b"])]);
         let healthy = runner_with(Vec::new());
 
         let reason = |kind, runners: &[&LiveRunner]| waits_for_database(&name(kind), runners);
         let text = "database shop, which is unavailable on host:7: why".to_owned();
         assert_eq!(
             reason("a", &[&down, &down]),
-            Some((Delay::UnavailableDatabase, text))
+            Some((DelayCause::UnavailableDatabase, text))
         );
         assert_eq!(
             reason("b", &[&busy, &down]).map(|wait| wait.0),
-            Some(Delay::BusyDatabase)
+            Some(DelayCause::BusyDatabase)
         );
         assert_eq!(
             [

@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 
 /// An entry in a canary's history.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Event {
+pub struct CanaryEvent {
     /// When, in milliseconds since 1970.
     pub at_ms: u64,
     /// The candidate's module.
@@ -14,25 +14,25 @@ pub struct Event {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub candidate_manifest: Option<String>,
     /// The type of event.
-    pub what: What,
+    pub what: CanaryEventType,
     /// The share from then on, in percent.
     pub percent: u8,
     /// The reason, with the counts behind it.
     pub why: String,
 }
 
-impl Event {
+impl CanaryEvent {
     /// The candidate's display name, as
     /// [`Versions::candidate_name`](super::Versions::candidate_name).
     pub fn candidate_name(&self) -> String {
-        super::versions::name(&self.candidate, self.candidate_manifest.as_deref())
+        super::versions::display_name(&self.candidate, self.candidate_manifest.as_deref())
     }
 }
 
 spelled! {
     /// The type of a canary's event.
     #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-    pub enum What: Serialize, Deserialize {
+    pub enum CanaryEventType: Serialize, Deserialize {
         /// The candidate got its first share, or a new one from an operator.
         Started = "started",
         /// The candidate runs finished jobs again.

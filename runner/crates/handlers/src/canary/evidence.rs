@@ -1,7 +1,7 @@
 //! A sequential test of whether a candidate is worse than the stable version. It stays valid however often it is evaluated.
 //!
 //! A candidate runs a random share `s` of the jobs. If it is no worse, each failure is the candidate's with probability `s` at
-//! most, however the overall failure rate varies. Of `n` failures, `x` were the candidate's. [`evidence`] is the likelihood
+//! most, however the overall failure rate varies. Of `n` failures, `x` were the candidate's. [`log_evidence`] is the likelihood
 //! ratio of that result: a probability above `s` against `s`, averaged over all higher probabilities. For a candidate that is
 //! no worse, the chance that the ratio ever exceeds 1/α is at most α (arXiv 2011.03567, restricted to shares above `s`).
 
@@ -11,7 +11,7 @@ use statrs::function::beta::{beta_reg, ln_beta};
 const PRIOR_WEIGHT: f64 = 10.0;
 
 /// The logarithm of the evidence that a candidate with this share of the jobs is worse.
-pub(super) fn evidence(candidate_failures: u64, all_failures: u64, share: f64) -> f64 {
+pub(super) fn log_evidence(candidate_failures: u64, all_failures: u64, share: f64) -> f64 {
     if all_failures == 0 || share <= 0.0 || share >= 1.0 {
         return 0.0;
     }
@@ -40,13 +40,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn five_failures_of_a_tenth_of_the_jobs_say_enough_and_even_ones_say_nothing() {
-        assert!(evidence(5, 5, 0.1).exp() > 125.0);
-        assert!(evidence(4, 4, 0.1).exp() < 100.0);
-        assert!(evidence(3, 3, 0.01).exp() > 125.0);
-        assert!(evidence(100, 1_000, 0.1) < 0.0);
-        assert!(evidence(0, 1_000_000, 0.1) < 0.0, "a better one");
-        assert!(evidence(200, 1_000, 0.1) > 10.0);
-        assert_eq!((evidence(0, 0, 0.1), evidence(5, 5, 1.0)), (0.0, 0.0));
+    fn evidence_is_strong_only_if_failures_exceed_the_candidates_share() {
+        assert!(log_evidence(5, 5, 0.1).exp() > 125.0);
+        assert!(log_evidence(4, 4, 0.1).exp() < 100.0);
+        assert!(log_evidence(3, 3, 0.01).exp() > 125.0);
+        assert!(log_evidence(100, 1_000, 0.1) < 0.0);
+        assert!(log_evidence(0, 1_000_000, 0.1) < 0.0, "a better one");
+        assert!(log_evidence(200, 1_000, 0.1) > 10.0);
+        assert_eq!(
+            (log_evidence(0, 0, 0.1), log_evidence(5, 5, 1.0)),
+            (0.0, 0.0)
+        );
     }
 }

@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 /// A job that the candidate did differently.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[schemars(inline)]
-pub struct Example {
+pub struct ShadowDifferenceExample {
     /// `QUEUE/ID`.
     pub job: String,
     /// When the job was enqueued, in milliseconds since 1970: a later job may have the same id. 0 if version 0.2 wrote it.
@@ -20,7 +20,7 @@ pub struct Example {
     pub difference: String,
 }
 
-impl Example {
+impl ShadowDifferenceExample {
     /// Whether the store no longer has its job, or the job's last attempt is older than a journal may be.
     ///
     /// # Errors

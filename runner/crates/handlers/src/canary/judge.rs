@@ -10,42 +10,42 @@
 use std::collections::BTreeMap;
 
 use hourhand_core::names::Name;
-use hourhand_store::KindMinute;
+use hourhand_store::KindMinuteCounts;
 use serde::{Deserialize, Serialize};
 
-use super::{Canary, Ground, Sides, State, What};
+use super::{Canary, CanaryCriterion, CanaryEventType, CanaryState, StableAndCandidateTallies};
 
 /// The jobs that a candidate has to complete in a step.
 const COMPLETED_MIN: u64 = 200;
 /// The minimum number of the stable version's jobs that a candidate is compared with.
-const STABLE_MIN: u64 = 100;
+const STABLE_JOBS_MIN: u64 = 100;
 /// Reasons to wait may alternate, and each event is an alert. One is not repeated within this time.
 const REPEAT_AFTER_MS: u64 = 600_000;
 /// Counts are copied into the record after this many minutes, because stores keep them for only an hour.
-const KEPT_MINUTES: u64 = 30;
+const CHECKPOINT_AFTER_MINUTES: u64 = 30;
 /// Runners report their counts within so many minutes.
-const OPEN_MINUTES: u64 = 3;
+const REPORT_DELAY_MINUTES: u64 = 3;
 
-type ByKind = BTreeMap<Name, Sides>;
+type CanaryTalliesByKind = BTreeMap<Name, StableAndCandidateTallies>;
 
 /// The counts of a ramp.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
-pub(super) struct Count {
+pub(super) struct CanaryRampCounts {
     /// Identifies the counts of this step in the store.
     number: u64,
     /// Counts of this step before this minute are in the record.
     minute: u64,
     #[serde(default)]
-    step: ByKind,
+    step: CanaryTalliesByKind,
     /// The sums of the earlier steps.
     #[serde(default)]
-    earlier: ByKind,
+    earlier: CanaryTalliesByKind,
     /// Hourhand 0.2 keeps counts of this step in these two, and can't read a record without them.
-    sides: Sides,
-    before: Sides,
+    sides: StableAndCandidateTallies,
+    before: StableAndCandidateTallies,
 }
 
-impl Count {
+impl CanaryRampCounts {
     pub(super) fn new(number: u64, now_ms: u64) -> Self {
         Self {
             number,
@@ -59,7 +59,11 @@ impl Count {
     }
 
     /// The counts of a kind in this step and all earlier ones.
-    fn of_ramp(&self, kind: &Name, step: &Sides) -> Sides {
+    fn ramp_totals(
+        &self,
+        kind: &Name,
+        step: &StableAndCandidateTallies,
+    ) -> StableAndCandidateTallies {
         self.earlier
             .get(kind)
             .cloned()
@@ -70,11 +74,11 @@ impl Count {
 
 /// How judging changed a canary.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Judged {
+pub enum CanaryJudgement {
     /// It is as before.
-    Same,
+    Unchanged,
     /// Only its counts changed.
-    Counted,
+    CountsUpdated,
     /// It has a new event.
     Decided,
 }
@@ -86,47 +90,52 @@ impl Canary {
     }
 
     /// The totals of all kinds in this step: the counts in the record plus those in `minutes`.
-    pub fn sides(&self, minutes: &[KindMinute]) -> Sides {
-        pooled(&self.step_until(u64::MAX, minutes))
+    pub fn step_totals(&self, minutes: &[KindMinuteCounts]) -> StableAndCandidateTallies {
+        sum_over_kinds(&self.step_tallies_before(u64::MAX, minutes))
     }
 
     /// Judges the canary. `minutes` has all counts since [`counts_since`](Self::counts_since). `version` is the record's next
     /// version, used if the canary changes.
-    pub fn judge(&mut self, minutes: &[KindMinute], now_ms: u64, version: u64) -> Judged {
-        if self.state != State::Running {
-            return Judged::Same;
+    pub fn judge(
+        &mut self,
+        minutes: &[KindMinuteCounts],
+        now_ms: u64,
+        version: u64,
+    ) -> CanaryJudgement {
+        if self.state != CanaryState::Running {
+            return CanaryJudgement::Unchanged;
         }
 
-        let step = self.step_until(u64::MAX, minutes);
-        if self.decide_by(&step, now_ms, version) {
-            return Judged::Decided;
+        let step = self.step_tallies_before(u64::MAX, minutes);
+        if self.decide_step(&step, now_ms, version) {
+            return CanaryJudgement::Decided;
         }
 
-        let first_open_minute = (now_ms / 60_000).saturating_sub(OPEN_MINUTES);
-        if first_open_minute < self.count.minute + KEPT_MINUTES {
-            return Judged::Same;
+        let first_open_minute = (now_ms / 60_000).saturating_sub(REPORT_DELAY_MINUTES);
+        if first_open_minute < self.count.minute + CHECKPOINT_AFTER_MINUTES {
+            return CanaryJudgement::Unchanged;
         }
 
         // Copy the final counts into the record, before the store drops them.
-        let step = self.step_until(first_open_minute, minutes);
+        let step = self.step_tallies_before(first_open_minute, minutes);
         let earlier = std::mem::take(&mut self.count.earlier);
-        self.count = Count {
+        self.count = CanaryRampCounts {
             number: self.count.number,
             minute: first_open_minute,
             step,
             earlier,
-            ..Count::default()
+            ..CanaryRampCounts::default()
         };
-        Judged::Counted
+        CanaryJudgement::CountsUpdated
     }
 
     /// The counts of each kind in this step, before the minute `end`.
-    fn step_until(&self, end: u64, minutes: &[KindMinute]) -> ByKind {
+    fn step_tallies_before(&self, end: u64, minutes: &[KindMinuteCounts]) -> CanaryTalliesByKind {
         let counts = &self.count;
         // The counts of Hourhand 0.2 have no kind, so the first kind gets them.
         let mut legacy = counts.sides.clone().plus(&counts.before);
 
-        let mut by_kind = ByKind::new();
+        let mut by_kind = CanaryTalliesByKind::new();
         for kind in &self.kinds {
             let recorded = counts.step.get(kind).cloned().unwrap_or_default();
             let mut tallies = recorded.plus(&std::mem::take(&mut legacy));
@@ -134,7 +143,7 @@ impl Canary {
             let unrecorded = minutes.iter().filter(|entry| {
                 (counts.minute..end).contains(&entry.minute) && entry.kind == kind.as_str()
             });
-            tallies.add(counts.number, unrecorded);
+            tallies.add_minutes(counts.number, unrecorded);
             by_kind.insert(kind.clone(), tallies);
         }
 
@@ -142,15 +151,16 @@ impl Canary {
     }
 
     /// Aborts, waits, raises the share or promotes. Returns whether there is a new event.
-    fn decide_by(&mut self, step: &ByKind, now_ms: u64, version: u64) -> bool {
+    fn decide_step(&mut self, step: &CanaryTalliesByKind, now_ms: u64, version: u64) -> bool {
         let percent = self.percent();
         let share = f64::from(percent) / 100.0;
         let step_count = self.ramp.steps.len().max(1);
 
-        let abort =
-            |tallies: &Sides, test_count: usize| tallies.abort(share, test_count * step_count);
-        if let Some(reason) = first_ground(step, abort) {
-            self.decide(State::Aborted, now_ms, &reason);
+        let abort = |tallies: &StableAndCandidateTallies, test_count: usize| {
+            tallies.abort_criterion(share, test_count * step_count)
+        };
+        if let Some(reason) = describe_first_finding(step, abort) {
+            self.decide(CanaryState::Aborted, now_ms, &reason);
             return true;
         }
 
@@ -163,63 +173,73 @@ impl Canary {
             return false;
         }
 
-        let compared = self.compared(step);
-        if let Some(reason) = self.hindrance(step, &compared) {
-            return self.wait(reason, now_ms);
+        let compared = self.comparable_tallies(step);
+        if let Some(reason) = self.reason_to_wait(step, &compared) {
+            return self.record_wait(reason, now_ms);
         }
         let is_last_step = self.step + 1 >= self.ramp.steps.len();
-        if is_last_step && let Some(reason) = self.unproven(step) {
-            return self.wait(reason, now_ms);
+        if is_last_step && let Some(reason) = self.unproven_kind_reason(step) {
+            return self.record_wait(reason, now_ms);
         }
 
         let reason = format!(
             "no worse at {percent} %: {}",
-            pooled(&compared).numbers(Ground::Failed)
+            sum_over_kinds(&compared).describe_counts(CanaryCriterion::Failed)
         );
         if is_last_step {
-            self.decide(State::Promoted, now_ms, &reason);
+            self.decide(CanaryState::Promoted, now_ms, &reason);
         } else {
             self.begin_next_step(step, now_ms, version, reason);
         }
         true
     }
 
-    fn begin_next_step(&mut self, step: &ByKind, now_ms: u64, version: u64, reason: String) {
+    fn begin_next_step(
+        &mut self,
+        step: &CanaryTalliesByKind,
+        now_ms: u64,
+        version: u64,
+        reason: String,
+    ) {
         let earlier = step
             .iter()
-            .map(|(kind, tallies)| (kind.clone(), self.count.of_ramp(kind, tallies)))
+            .map(|(kind, tallies)| (kind.clone(), self.count.ramp_totals(kind, tallies)))
             .collect();
-        self.count = Count {
+        self.count = CanaryRampCounts {
             earlier,
-            ..Count::new(version, now_ms)
+            ..CanaryRampCounts::new(version, now_ms)
         };
 
         self.step += 1;
         self.since_ms = now_ms;
-        self.note(What::Raised, now_ms, reason);
+        self.record_event(CanaryEventType::Raised, now_ms, reason);
     }
 
     /// The counts of this step. If the stable version has too few in it, those of its earlier steps are added.
-    fn compared(&self, step: &ByKind) -> ByKind {
+    fn comparable_tallies(&self, step: &CanaryTalliesByKind) -> CanaryTalliesByKind {
         let mut compared = step.clone();
-        if pooled(step).stable.jobs() < STABLE_MIN {
+        if sum_over_kinds(step).stable.jobs() < STABLE_JOBS_MIN {
             for (kind, sides) in &mut compared {
-                sides.stable = self.count.of_ramp(kind, sides).stable;
+                sides.stable = self.count.ramp_totals(kind, sides).stable;
             }
         }
         compared
     }
 
     /// Why the ramp can't leave a step that has lasted long enough.
-    fn hindrance(&self, step: &ByKind, compared: &ByKind) -> Option<String> {
-        let Sides { stable, candidate } = pooled(compared);
+    fn reason_to_wait(
+        &self,
+        step: &CanaryTalliesByKind,
+        compared: &CanaryTalliesByKind,
+    ) -> Option<String> {
+        let StableAndCandidateTallies { stable, candidate } = sum_over_kinds(compared);
         let stable_jobs = stable.jobs();
         let completed = candidate.completed();
         let begun = candidate.begun();
 
         let shortfall =
-            format!("the stable version has run {stable_jobs} jobs, {STABLE_MIN} are needed");
-        if stable_jobs < STABLE_MIN && self.percent() == 100 {
+            format!("the stable version has run {stable_jobs} jobs, {STABLE_JOBS_MIN} are needed");
+        if stable_jobs < STABLE_JOBS_MIN && self.percent() == 100 {
             let kind = self.kinds.first().map_or("KIND", Name::as_str);
             return Some(format!(
                 "nothing to compare with: {shortfall}, and it gets none at 100 %. Begin the ramp with a lower share, or run: \
@@ -231,27 +251,27 @@ impl Canary {
                 "too few jobs to say: {completed} of {begun} runs on the candidate have completed, {COMPLETED_MIN} are needed"
             ));
         }
-        if stable_jobs < STABLE_MIN {
+        if stable_jobs < STABLE_JOBS_MIN {
             return Some(format!("too few jobs to compare with: {shortfall}"));
         }
 
-        let is_candidate_alone = pooled(step).stable.jobs() < STABLE_MIN;
-        let doubt_by_retries = |tallies: &Sides, test_count| {
-            let has_doubt =
-                is_candidate_alone && tallies.has_doubt(Ground::FailedAlone, test_count);
-            has_doubt.then_some(Ground::FailedAlone)
+        let is_candidate_alone = sum_over_kinds(step).stable.jobs() < STABLE_JOBS_MIN;
+        let doubt_by_retries = |tallies: &StableAndCandidateTallies, test_count| {
+            let has_doubt = is_candidate_alone
+                && tallies.has_doubt(CanaryCriterion::FailedVersusRetries, test_count);
+            has_doubt.then_some(CanaryCriterion::FailedVersusRetries)
         };
-        let reason = first_ground(compared, Sides::doubt)
-            .or_else(|| first_ground(step, doubt_by_retries))?;
+        let reason = describe_first_finding(compared, StableAndCandidateTallies::doubt_criterion)
+            .or_else(|| describe_first_finding(step, doubt_by_retries))?;
         Some(format!("more {reason}"))
     }
 
     /// Describes a kind that has had jobs in this ramp, but that the candidate has not been shown
     /// to handle. A rare kind has too few jobs for any statistical test.
-    fn unproven(&self, step: &ByKind) -> Option<String> {
+    fn unproven_kind_reason(&self, step: &CanaryTalliesByKind) -> Option<String> {
         let mut kinds = step
             .iter()
-            .map(|(kind, sides)| (kind, self.count.of_ramp(kind, sides)));
+            .map(|(kind, sides)| (kind, self.count.ramp_totals(kind, sides)));
         let (kind, sides) = kinds.find(|(_, sides)| !sides.is_proven())?;
 
         let [candidate, stable] = [sides.candidate, sides.stable]
@@ -263,46 +283,49 @@ impl Canary {
 
     /// Records why the ramp waits, if the reason has changed in more than its numbers. Returns
     /// whether there is a new event.
-    fn wait(&mut self, reason: String, now_ms: u64) -> bool {
+    fn record_wait(&mut self, reason: String, now_ms: u64) -> bool {
         let waits_newest_first = self
             .events
             .iter()
             .rev()
-            .take_while(|event| event.what == What::Waiting);
+            .take_while(|event| event.what == CanaryEventType::Waiting);
         let is_repeat = waits_newest_first.enumerate().any(|(index, event)| {
             let is_recent = index == 0 || now_ms < event.at_ms + REPEAT_AFTER_MS;
             is_recent && event.why.split(':').next() == reason.split(':').next()
         });
 
         if !is_repeat {
-            self.note(What::Waiting, now_ms, reason);
+            self.record_event(CanaryEventType::Waiting, now_ms, reason);
         }
         !is_repeat
     }
 }
 
-fn pooled(by_kind: &ByKind) -> Sides {
-    by_kind.values().fold(Sides::default(), Sides::plus)
+fn sum_over_kinds(by_kind: &CanaryTalliesByKind) -> StableAndCandidateTallies {
+    by_kind.values().fold(
+        StableAndCandidateTallies::default(),
+        StableAndCandidateTallies::plus,
+    )
 }
 
 /// Applies a test to all kinds together, and then to each alone, because a busy kind would hide a
 /// rare one. The test also gets the number of these applications. Describes the first criterion
 /// that it returns.
-fn first_ground(
-    by_kind: &ByKind,
-    test: impl Fn(&Sides, usize) -> Option<Ground>,
+fn describe_first_finding(
+    by_kind: &CanaryTalliesByKind,
+    test: impl Fn(&StableAndCandidateTallies, usize) -> Option<CanaryCriterion>,
 ) -> Option<String> {
     let separate_tests = if by_kind.len() > 1 { by_kind.len() } else { 0 };
     let test_count = 1 + separate_tests;
 
-    let total = pooled(by_kind);
+    let total = sum_over_kinds(by_kind);
     if let Some(criterion) = test(&total, test_count) {
-        return Some(total.why(criterion));
+        return Some(total.describe(criterion));
     }
 
     for (kind, tallies) in by_kind.iter().take(separate_tests) {
         if let Some(criterion) = test(tallies, test_count) {
-            return Some(format!("{}, of kind {kind}", tallies.why(criterion)));
+            return Some(format!("{}, of kind {kind}", tallies.describe(criterion)));
         }
     }
     None

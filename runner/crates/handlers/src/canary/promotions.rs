@@ -4,85 +4,87 @@
 
 use hourhand_core::names::Name;
 
-use super::{Canaries, Canary, State, Versions};
+use super::{CanariesRecord, Canary, CanaryState, CanaryVersions};
 
 /// The recorded status of a candidate's promotion over a stable version.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Promotion {
+pub enum PromotionStatus {
     /// The candidate serves.
-    Stands,
+    InEffect,
     /// The stable version serves: the candidate was aborted, is on trial, or was forgotten by `restart`.
     Withdrawn,
     /// The record doesn't mention it, as after a loss of data.
     Unknown,
 }
 
-impl Canaries {
+impl CanariesRecord {
     /// Whether the candidate of `versions` was promoted over their stable version. `kinds` are those of the module.
-    pub fn promotion(&self, kinds: &[Name], versions: &Versions) -> Promotion {
+    pub fn promotion(&self, kinds: &[Name], versions: &CanaryVersions) -> PromotionStatus {
         // For a candidate of a release only its own canary counts: a rollback may have undone a chain.
-        let is_on_trial = match self.of(kinds, versions) {
-            Some(canary) => canary.state != State::Promoted,
+        let is_on_trial = match self.find(kinds, versions) {
+            Some(canary) => canary.state != CanaryState::Promoted,
             None => self.releases.has_candidate(kinds, versions),
         };
         if is_on_trial {
-            return Promotion::Withdrawn;
+            return PromotionStatus::Withdrawn;
         }
 
         let all = self.promotions(kinds);
-        let standing = standing(&all);
+        let standing = promotions_in_effect(&all);
         if has_chain(&standing, versions) {
-            return Promotion::Stands;
+            return PromotionStatus::InEffect;
         }
 
         let stands_elsewhere = standing
             .iter()
-            .any(|promoted| promoted.has_candidate_of(versions));
+            .any(|promoted| promoted.has_same_candidate(versions));
         if has_chain(&all, versions) || (!stands_elsewhere && self.has_seen(kinds, versions)) {
-            return Promotion::Withdrawn;
+            return PromotionStatus::Withdrawn;
         }
 
-        Promotion::Unknown
+        PromotionStatus::Unknown
     }
 
     /// Whether a promotion over the module with this hash is in effect. The hash has at least 12
     /// hex digits.
     pub fn has_successor(&self, kinds: &[Name], stable_hash: &str) -> bool {
-        standing(&self.promotions(kinds))
+        promotions_in_effect(&self.promotions(kinds))
             .iter()
             .any(|promoted| stable_hash.starts_with(&promoted.stable))
     }
 
     /// The promotions of a module that no operator has withdrawn, oldest first.
-    pub(super) fn promotions(&self, kinds: &[Name]) -> Vec<&Versions> {
-        let is_promoted = |canary: &Canary| canary.state == State::Promoted;
+    pub(super) fn promotions(&self, kinds: &[Name]) -> Vec<&CanaryVersions> {
+        let is_promoted = |canary: &Canary| canary.state == CanaryState::Promoted;
         let mut current: Vec<&Canary> = self.entries(kinds).map(|(_, canary)| canary).collect();
         current.retain(|canary| is_promoted(canary));
         current.sort_by_key(|canary| canary.since_ms);
 
         let earlier = self
-            .keys(kinds)
+            .history_keys(kinds)
             .into_iter()
             .filter_map(|key| self.promoted.get(&key))
             .flatten();
-        let mut all: Vec<&Versions> = earlier
+        let mut all: Vec<&CanaryVersions> = earlier
             .chain(current.iter().map(|canary| &canary.versions))
             .collect();
 
         // Hourhand 0.2 drops the manifests when it rewrites the record.
-        all.retain(|promoted| !promoted.is_of_manifest() || promoted.stable_manifest.is_some());
-        all.retain(|promoted| self.of(kinds, promoted).is_none_or(is_promoted));
+        all.retain(|promoted| {
+            !promoted.differs_only_in_manifest() || promoted.stable_manifest.is_some()
+        });
+        all.retain(|promoted| self.find(kinds, promoted).is_none_or(is_promoted));
         all
     }
 }
 
 /// Whether `next` was promoted over the candidate of `before`.
-pub(super) fn follows(next: &Versions, before: &Versions) -> bool {
+pub(super) fn follows(next: &CanaryVersions, before: &CanaryVersions) -> bool {
     starts_at(next, &before.candidate, before.own_manifest())
 }
 
 /// Whether the stable version of a promotion is this one. An unknown manifest matches any.
-fn starts_at(promoted: &Versions, module: &str, manifest: Option<&str>) -> bool {
+fn starts_at(promoted: &CanaryVersions, module: &str, manifest: Option<&str>) -> bool {
     let is_same_manifest = match (promoted.stable_manifest.as_deref(), manifest) {
         (Some(recorded), Some(given)) => recorded == given,
         _ => true,
@@ -91,7 +93,7 @@ fn starts_at(promoted: &Versions, module: &str, manifest: Option<&str>) -> bool 
 }
 
 /// Leaves out the promotions over a version that was itself promoted later.
-fn standing<'a>(all: &[&'a Versions]) -> Vec<&'a Versions> {
+fn promotions_in_effect<'a>(all: &[&'a CanaryVersions]) -> Vec<&'a CanaryVersions> {
     let mut in_effect = Vec::new();
     for (index, promotion) in all.iter().enumerate() {
         let is_undone = all[index + 1..]
@@ -105,8 +107,8 @@ fn standing<'a>(all: &[&'a Versions]) -> Vec<&'a Versions> {
 }
 
 /// Whether these promotions, in their order, lead from the stable version of `versions` to their candidate.
-fn has_chain(promotions: &[&Versions], versions: &Versions) -> bool {
-    let mut reached: Vec<&Versions> = Vec::new();
+fn has_chain(promotions: &[&CanaryVersions], versions: &CanaryVersions) -> bool {
+    let mut reached: Vec<&CanaryVersions> = Vec::new();
     for promoted in promotions {
         let starts_chain = starts_at(
             promoted,
@@ -120,5 +122,5 @@ fn has_chain(promotions: &[&Versions], versions: &Versions) -> bool {
 
     reached
         .iter()
-        .any(|promoted| promoted.has_candidate_of(versions))
+        .any(|promoted| promoted.has_same_candidate(versions))
 }

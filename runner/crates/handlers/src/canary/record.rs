@@ -10,15 +10,15 @@ use hourhand_store::StoreError;
 use serde::{Deserialize, Serialize};
 
 use super::promotions::follows;
-use super::{Canary, State, Versions};
-use crate::release::Releases;
+use super::{Canary, CanaryState, CanaryVersions};
+use crate::release::ReleaseHistory;
 
 /// How many earlier candidates of a module are remembered.
 const PAST_KEPT: usize = 20;
 
 /// All canaries of a namespace.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
-pub struct Canaries {
+pub struct CanariesRecord {
     /// The latest canary of each module that has had any, under one of its kinds.
     pub kinds: BTreeMap<Name, Canary>,
     /// The modules of earlier candidates, oldest first, under each kind. Hourhand 0.2 starts no ramp for them.
@@ -26,20 +26,20 @@ pub struct Canaries {
     tried: BTreeMap<Name, Vec<String>>,
     /// Earlier candidates with their manifests, oldest first.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
-    earlier: BTreeMap<Name, Vec<Earlier>>,
+    earlier: BTreeMap<Name, Vec<PastCanaryCandidate>>,
     /// Earlier promotions, oldest first.
     #[serde(default)]
-    pub(super) promoted: BTreeMap<Name, Vec<Versions>>,
+    pub(super) promoted: BTreeMap<Name, Vec<CanaryVersions>>,
     /// The releases. They share the record, so that a promotion and its release are one write.
-    #[serde(default, skip_serializing_if = "Releases::is_empty")]
-    pub releases: Releases,
+    #[serde(default, skip_serializing_if = "ReleaseHistory::is_empty")]
+    pub releases: ReleaseHistory,
 }
 
 /// A candidate whose canary was replaced or forgotten.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-struct Earlier {
+struct PastCanaryCandidate {
     #[serde(flatten)]
-    versions: Versions,
+    versions: CanaryVersions,
     /// Its ramp may begin again.
     is_open: bool,
 }
@@ -55,18 +55,18 @@ enum CandidateTrialStatus {
     Tried,
 }
 
-impl Canaries {
+impl CanariesRecord {
     /// Reads the record of a store; empty text means no canaries.
     ///
     /// # Errors
     /// When it is damaged, or a newer version of Hourhand has written it.
-    pub fn read(record: &str) -> Result<Self, StoreError> {
+    pub fn parse(record: &str) -> Result<Self, StoreError> {
         if record.is_empty() {
             return Ok(Self::default());
         }
 
         let mut all: Self = serde_json::from_str(record).map_err(|error| {
-            let error = hourhand_util::problems::cut_short(error.to_string());
+            let error = hourhand_util::problems::truncate_middle(error.to_string());
             StoreError::Refused(format!(
                 "the canaries cannot be read by this version: {error}"
             ))
@@ -79,13 +79,13 @@ impl Canaries {
     }
 
     /// The record for the store.
-    pub fn record(&self) -> String {
+    pub fn to_json(&self) -> String {
         // Cannot fail: strings, numbers and names all serialize to JSON.
         serde_json::to_string(self).unwrap_or_default()
     }
 
     /// Replaces everything under `kind` with what the record of another store has there.
-    pub fn take(&mut self, kind: &Name, other: &Self) {
+    pub fn copy_kind_from(&mut self, kind: &Name, other: &Self) {
         fn copy_entry<T: Clone>(
             target: &mut BTreeMap<Name, T>,
             kind: &Name,
@@ -107,17 +107,18 @@ impl Canaries {
     pub fn any_running(&self) -> bool {
         self.kinds
             .values()
-            .any(|canary| canary.state == State::Running)
+            .any(|canary| canary.state == CanaryState::Running)
     }
 
     /// The canary of the module with these kinds, if these are its versions.
-    pub fn of(&self, kinds: &[Name], versions: &Versions) -> Option<&Canary> {
-        self.most_careful(kinds, versions).map(|(_, canary)| canary)
+    pub fn find(&self, kinds: &[Name], versions: &CanaryVersions) -> Option<&Canary> {
+        self.entry_with_smallest_share(kinds, versions)
+            .map(|(_, canary)| canary)
     }
 
-    /// The mutable form of [`of`](Self::of).
-    pub fn of_mut(&mut self, kinds: &[Name], versions: &Versions) -> Option<&mut Canary> {
-        let (key, _) = self.most_careful(kinds, versions)?;
+    /// The mutable form of [`find`](Self::find).
+    pub fn find_mut(&mut self, kinds: &[Name], versions: &CanaryVersions) -> Option<&mut Canary> {
+        let (key, _) = self.entry_with_smallest_share(kinds, versions)?;
         let key = key.clone();
         self.kinds.get_mut(&key)
     }
@@ -127,13 +128,13 @@ impl Canaries {
         let (key, canary) = self
             .entries(kinds)
             .max_by_key(|(_, canary)| canary.since_ms)?;
-        self.most_careful(kinds, &canary.versions)
+        self.entry_with_smallest_share(kinds, &canary.versions)
             .or(Some((key, canary)))
     }
 
     /// Whether this candidate has or had a canary, beside any stable version. Then its ramp does not begin by itself.
-    pub fn has_tried(&self, kinds: &[Name], versions: &Versions) -> bool {
-        self.last_sight(kinds, versions) == CandidateTrialStatus::Tried
+    pub fn has_tried(&self, kinds: &[Name], versions: &CanaryVersions) -> bool {
+        self.candidate_trial_status(kinds, versions) == CandidateTrialStatus::Tried
     }
 
     /// Begins a canary in place of the one before. `kinds` are those of the module: at least one.
@@ -150,14 +151,18 @@ impl Canaries {
             }
         }
         for kind in kinds {
-            remember(
+            push_to_history(
                 self.tried.entry(kind.clone()).or_default(),
                 canary.versions.candidate.clone(),
             );
         }
 
         canary.add_kinds(kinds);
-        canary.note(canary.state.begun(), canary.since_ms, reason.to_owned());
+        canary.record_event(
+            canary.state.entry_event(),
+            canary.since_ms,
+            reason.to_owned(),
+        );
         self.kinds.insert(key, canary);
     }
 
@@ -165,14 +170,14 @@ impl Canaries {
     pub fn decide(
         &mut self,
         kinds: &[Name],
-        versions: &Versions,
-        state: State,
+        versions: &CanaryVersions,
+        state: CanaryState,
         now_ms: u64,
         reason: &str,
     ) -> bool {
         let mut was_found = false;
         for canary in self.kinds.values_mut() {
-            if canary.is_of(kinds) && canary.versions.matches(versions) {
+            if canary.has_any_kind(kinds) && canary.versions.matches(versions) {
                 canary.decide(state, now_ms, reason);
                 was_found = true;
             }
@@ -181,7 +186,7 @@ impl Canaries {
     }
 
     /// Forgets what was decided about these versions. Runners that serve their candidate go back to the stable version.
-    pub fn forget(&mut self, kinds: &[Name], versions: &Versions) {
+    pub fn forget(&mut self, kinds: &[Name], versions: &CanaryVersions) {
         let Some(key) = self.retire(kinds, versions) else {
             return;
         };
@@ -192,21 +197,25 @@ impl Canaries {
             }
         }
 
-        let forgotten = Earlier {
+        let forgotten = PastCanaryCandidate {
             versions: versions.clone(),
             is_open: true,
         };
-        remember(self.earlier.entry(key).or_default(), forgotten);
+        push_to_history(self.earlier.entry(key).or_default(), forgotten);
     }
 
     /// Whether the record mentions this candidate.
-    pub(crate) fn has_seen(&self, kinds: &[Name], versions: &Versions) -> bool {
-        self.last_sight(kinds, versions) != CandidateTrialStatus::Unseen
+    pub(crate) fn has_seen(&self, kinds: &[Name], versions: &CanaryVersions) -> bool {
+        self.candidate_trial_status(kinds, versions) != CandidateTrialStatus::Unseen
     }
 
     /// The status of a candidate according to the latest entry that mentions it.
-    fn last_sight(&self, kinds: &[Name], versions: &Versions) -> CandidateTrialStatus {
-        let keys = self.keys(kinds);
+    fn candidate_trial_status(
+        &self,
+        kinds: &[Name],
+        versions: &CanaryVersions,
+    ) -> CandidateTrialStatus {
+        let keys = self.history_keys(kinds);
         let earlier = keys
             .iter()
             .filter_map(|key| self.earlier.get(key))
@@ -221,7 +230,7 @@ impl Canaries {
             .collect();
 
         // Hourhand 0.2 records earlier candidates only in `tried`, without their manifests.
-        if mentions.is_empty() && !versions.is_of_manifest() {
+        if mentions.is_empty() && !versions.differs_only_in_manifest() {
             let mut tried = keys.iter().filter_map(|key| self.tried.get(key));
             if tried.any(|modules| modules.contains(&versions.candidate)) {
                 return CandidateTrialStatus::Tried;
@@ -230,7 +239,7 @@ impl Canaries {
 
         let latest = mentions
             .iter()
-            .rfind(|(recorded, _)| recorded.has_candidate_of(versions));
+            .rfind(|(recorded, _)| recorded.has_same_candidate(versions));
         match latest {
             Some((_, may_restart)) if *may_restart => CandidateTrialStatus::MayRestart,
             Some(_) => CandidateTrialStatus::Tried,
@@ -240,11 +249,13 @@ impl Canaries {
 
     /// The entries of the module with these kinds. Only Hourhand 0.2 writes more than one.
     pub(super) fn entries(&self, kinds: &[Name]) -> impl Iterator<Item = (&Name, &Canary)> {
-        self.kinds.iter().filter(|(_, canary)| canary.is_of(kinds))
+        self.kinds
+            .iter()
+            .filter(|(_, canary)| canary.has_any_kind(kinds))
     }
 
     /// The kinds under which the past of a module may be stored.
-    pub(super) fn keys(&self, kinds: &[Name]) -> BTreeSet<Name> {
+    pub(super) fn history_keys(&self, kinds: &[Name]) -> BTreeSet<Name> {
         kinds
             .iter()
             .chain(self.entries(kinds).map(|(key, _)| key))
@@ -253,49 +264,53 @@ impl Canaries {
     }
 
     /// Of the entries with these versions, the one that gives the candidate the fewest jobs.
-    fn most_careful(&self, kinds: &[Name], versions: &Versions) -> Option<(&Name, &Canary)> {
+    fn entry_with_smallest_share(
+        &self,
+        kinds: &[Name],
+        versions: &CanaryVersions,
+    ) -> Option<(&Name, &Canary)> {
         let found = self
             .entries(kinds)
             .filter(|(_, canary)| canary.versions.matches(versions));
         found.min_by_key(|(_, canary)| {
             (
                 canary.percent(),
-                canary.state != State::Aborted,
-                canary.state == State::Promoted,
+                canary.state != CanaryState::Aborted,
+                canary.state == CanaryState::Promoted,
             )
         })
     }
 
     /// Moves the module's canary into its history, and withdraws any promotion of `versions`.
     /// Returns the kind under which the history is now stored.
-    fn retire(&mut self, kinds: &[Name], versions: &Versions) -> Option<Name> {
+    fn retire(&mut self, kinds: &[Name], versions: &CanaryVersions) -> Option<Name> {
         let key = kinds
             .iter()
             .find(|kind| self.kinds.contains_key(*kind))
             .or(kinds.first())?
             .clone();
 
-        let mut promoted: Vec<Versions> = Vec::new();
+        let mut promoted: Vec<CanaryVersions> = Vec::new();
         for promotion in self.promotions(kinds) {
             if !promotion.matches(versions) {
                 promoted.retain(|older| older != promotion);
                 promoted.push(promotion.clone());
             }
         }
-        shorten(&mut promoted);
+        trim_promotions(&mut promoted);
 
-        let keys = self.keys(kinds);
+        let keys = self.history_keys(kinds);
         let mut earlier = Vec::new();
         for key in &keys {
             self.promoted.remove(key);
             earlier.extend(self.earlier.remove(key).unwrap_or_default());
         }
         for canary in keys.iter().filter_map(|key| self.kinds.remove(key)) {
-            let retired = Earlier {
+            let retired = PastCanaryCandidate {
                 versions: canary.versions,
                 is_open: canary.is_gone,
             };
-            remember(&mut earlier, retired);
+            push_to_history(&mut earlier, retired);
         }
 
         if !promoted.is_empty() {
@@ -309,14 +324,14 @@ impl Canaries {
 }
 
 /// Makes `new` the last entry, without a duplicate, and drops the oldest ones over the limit.
-fn remember<T: PartialEq>(history: &mut Vec<T>, new: T) {
+fn push_to_history<T: PartialEq>(history: &mut Vec<T>, new: T) {
     history.retain(|entry| *entry != new);
     history.push(new);
     history.drain(..history.len().saturating_sub(PAST_KEPT));
 }
 
 /// Drops the oldest promotions. The start of a chain stays, because directories may still have that version.
-fn shorten(promoted: &mut Vec<Versions>) {
+fn trim_promotions(promoted: &mut Vec<CanaryVersions>) {
     while promoted.len() > PAST_KEPT {
         let oldest = promoted.remove(0);
         if let Some(next) = promoted.first_mut()

@@ -3,7 +3,7 @@
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::Example;
+use super::ShadowDifferenceExample;
 
 /// The maximum number of examples of differences.
 const EXAMPLES_MAX: usize = 10;
@@ -11,7 +11,7 @@ const EXAMPLES_MAX: usize = 10;
 /// The runs of a shadow.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[schemars(inline)]
-pub struct Shadow {
+pub struct ShadowRunStats {
     /// Jobs that ran again on the candidate.
     pub compared: u64,
     /// Jobs for which the candidate did something else.
@@ -23,12 +23,16 @@ pub struct Shadow {
     /// The peak memory of the compared runs: first of the stable version, then of the candidate.
     pub memory_bytes: [u64; 2],
     /// The latest differences, as long as they are kept. The list is always empty over HTTP.
-    pub examples: Vec<Example>,
+    pub examples: Vec<ShadowDifferenceExample>,
 }
 
-impl Shadow {
+impl ShadowRunStats {
     /// One compared run, with its example if the candidate did something else.
-    pub fn of(example: Option<Example>, duration_us: [u64; 2], memory_bytes: [u64; 2]) -> Self {
+    pub fn from_run(
+        example: Option<ShadowDifferenceExample>,
+        duration_us: [u64; 2],
+        memory_bytes: [u64; 2],
+    ) -> Self {
         Self {
             compared: 1,
             different: u64::from(example.is_some()),

@@ -1,11 +1,11 @@
 //! Counts the runs of a canary's two sides: the stable version and the candidate.
 
-use hourhand_store::KindMinute;
+use hourhand_store::KindMinuteCounts;
 use serde::{Deserialize, Serialize};
 
 /// The runs of one side. Only first attempts count: a failure of the candidate is retried on the stable version.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Tally {
+pub struct CanaryRunTally {
     /// Runs that completed or failed.
     pub runs: u64,
     /// Those that failed.
@@ -38,11 +38,11 @@ pub struct Tally {
 
 /// The runs of both sides.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Sides {
+pub struct StableAndCandidateTallies {
     /// Those of the stable version.
-    pub stable: Tally,
+    pub stable: CanaryRunTally,
     /// Those of the candidate.
-    pub candidate: Tally,
+    pub candidate: CanaryRunTally,
 }
 
 /// The name under which stores count the stable version's runs in the counting period `number`.
@@ -55,39 +55,43 @@ pub(super) fn candidate_counter(number: u64) -> String {
     format!("c{number}")
 }
 
-impl Sides {
+impl StableAndCandidateTallies {
     /// Adds the minutes that belong to the counting period `number`.
-    pub(super) fn add<'a>(&mut self, number: u64, minutes: impl Iterator<Item = &'a KindMinute>) {
+    pub(super) fn add_minutes<'a>(
+        &mut self,
+        number: u64,
+        minutes: impl Iterator<Item = &'a KindMinuteCounts>,
+    ) {
         let stable = stable_counter(number);
         let candidate = candidate_counter(number);
 
         for counts in minutes {
             if counts.handler == stable {
-                self.stable.add(counts);
+                self.stable.add_minute(counts);
             } else if counts.handler == candidate {
-                self.candidate.add(counts);
+                self.candidate.add_minute(counts);
             }
         }
     }
 
     pub(super) fn plus(mut self, more: &Self) -> Self {
-        self.stable.join(&more.stable);
-        self.candidate.join(&more.candidate);
+        self.stable.merge(&more.stable);
+        self.candidate.merge(&more.candidate);
         self
     }
 
     /// The stable version's and the candidate's runs that took longer than usual.
-    pub(super) fn slow(&self) -> [u64; 2] {
-        beyond_usual([&self.stable.duration, &self.candidate.duration])
+    pub(super) fn slow_runs(&self) -> [u64; 2] {
+        count_outliers([&self.stable.duration, &self.candidate.duration])
     }
 
     /// The stable version's and the candidate's runs that used more memory than usual.
-    pub(super) fn fat(&self) -> [u64; 2] {
-        beyond_usual([&self.stable.memory, &self.candidate.memory])
+    pub(super) fn high_memory_runs(&self) -> [u64; 2] {
+        count_outliers([&self.stable.memory, &self.candidate.memory])
     }
 }
 
-impl Tally {
+impl CanaryRunTally {
     pub(super) fn completed(&self) -> u64 {
         self.runs.saturating_sub(self.failed)
     }
@@ -121,7 +125,7 @@ impl Tally {
         self.snoozed.saturating_sub(self.ended_after_snooze)
     }
 
-    fn add(&mut self, counts: &KindMinute) {
+    fn add_minute(&mut self, counts: &KindMinuteCounts) {
         let [
             completed,
             failed,
@@ -133,11 +137,14 @@ impl Tally {
         ] = counts.outcomes;
         let begun = counts.start_delay.iter().sum();
         let [duration, memory] = match counts.fine.as_deref() {
-            Some([duration, memory]) => [trimmed(duration), trimmed(memory)],
+            Some([duration, memory]) => [
+                without_trailing_zeros(duration),
+                without_trailing_zeros(memory),
+            ],
             None => Default::default(),
         };
 
-        self.join(&Self {
+        self.merge(&Self {
             runs: completed + failed,
             failed,
             failed_again,
@@ -151,7 +158,7 @@ impl Tally {
         });
     }
 
-    pub(super) fn join(&mut self, more: &Self) {
+    pub(super) fn merge(&mut self, more: &Self) {
         self.runs += more.runs;
         self.failed += more.failed;
         self.failed_again += more.failed_again;
@@ -178,17 +185,18 @@ fn add_histogram(sums: &mut Vec<u64>, counts: &[u64]) {
 ///
 /// A batch on a busy machine has a long tail, which would hide any candidate. So four times the stable version's median is the
 /// limit if that is lower, and most runs of the candidate exceed it.
-fn beyond_usual([stable, candidate]: [&[u64]; 2]) -> [u64; 2] {
+fn count_outliers([stable, candidate]: [&[u64]; 2]) -> [u64; 2] {
     const BUCKETS_PER_DOUBLING: usize = 2;
 
-    let (Some(median), Some(tail)) = (percentile(stable, 50), percentile(stable, 95)) else {
+    let (Some(median), Some(tail)) = (percentile_bucket(stable, 50), percentile_bucket(stable, 95))
+    else {
         return [0, 0];
     };
 
     let twice_tail = tail + BUCKETS_PER_DOUBLING;
     let four_times_median = median + 2 * BUCKETS_PER_DOUBLING;
     let is_mostly_above =
-        percentile(candidate, 50).is_some_and(|bucket| bucket > four_times_median);
+        percentile_bucket(candidate, 50).is_some_and(|bucket| bucket > four_times_median);
     let limit = if is_mostly_above {
         four_times_median.min(twice_tail)
     } else {
@@ -199,7 +207,7 @@ fn beyond_usual([stable, candidate]: [&[u64]; 2]) -> [u64; 2] {
 }
 
 /// The bucket of a percentile; `None` without any run.
-fn percentile(counts: &[u64], percent: u64) -> Option<usize> {
+fn percentile_bucket(counts: &[u64], percent: u64) -> Option<usize> {
     let mut remaining = (counts.iter().sum::<u64>() * percent).div_ceil(100);
     counts.iter().position(|count| {
         remaining = remaining.saturating_sub(*count);
@@ -207,7 +215,7 @@ fn percentile(counts: &[u64], percent: u64) -> Option<usize> {
     })
 }
 
-fn trimmed(counts: &[u64]) -> Vec<u64> {
+fn without_trailing_zeros(counts: &[u64]) -> Vec<u64> {
     let end = counts
         .iter()
         .rposition(|count| *count > 0)

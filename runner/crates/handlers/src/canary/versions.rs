@@ -7,11 +7,11 @@ use serde::{Deserialize, Serialize};
 use crate::versions::version::VersionKey;
 
 /// Stands for the manifest of a candidate that uses that of the stable version.
-const SHARED: &str = "shared";
+const SHARED_MANIFEST: &str = "shared";
 
 /// The versions of a canary, in the first 12 hex digits of their hashes.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub struct Versions {
+pub struct CanaryVersions {
     /// The module that has served so far.
     pub stable: String,
     /// The new module on trial.
@@ -24,9 +24,13 @@ pub struct Versions {
     pub candidate_manifest: Option<String>,
 }
 
-impl Versions {
+impl CanaryVersions {
     /// The versions of a trial; `None` if the candidate is a copy of the stable version.
-    pub fn of(stable: &VersionKey, candidate: &VersionKey, has_own_manifest: bool) -> Option<Self> {
+    pub fn from_keys(
+        stable: &VersionKey,
+        candidate: &VersionKey,
+        has_own_manifest: bool,
+    ) -> Option<Self> {
         let has_same_module = stable.sha256 == candidate.sha256;
         if has_same_module && (!has_own_manifest || stable.manifest == candidate.manifest) {
             return None;
@@ -49,13 +53,13 @@ impl Versions {
             candidate_manifest: if has_own_manifest {
                 own_manifest
             } else {
-                Some(SHARED.to_owned())
+                Some(SHARED_MANIFEST.to_owned())
             },
         })
     }
 
     /// Two modules with any manifests.
-    pub fn of_modules(stable: String, candidate: String) -> Self {
+    pub fn from_modules(stable: String, candidate: String) -> Self {
         Self {
             stable,
             candidate,
@@ -68,17 +72,17 @@ impl Versions {
     pub fn matches(&self, local: &Self) -> bool {
         self.stable == local.stable
             && self.stable_manifest == local.stable_manifest
-            && self.has_candidate_of(local)
+            && self.has_same_candidate(local)
     }
 
     /// Whether the recorded candidate is a runner's `local` one, beside any stable version.
-    pub fn has_candidate_of(&self, local: &Self) -> bool {
+    pub fn has_same_candidate(&self, local: &Self) -> bool {
         if self.candidate != local.candidate {
             return false;
         }
 
         match (&self.candidate_manifest, local.own_manifest()) {
-            (None, _) => !local.is_of_manifest(),
+            (None, _) => !local.differs_only_in_manifest(),
             // The candidate's manifest may have been moved onto that of the stable version.
             (Some(_), None) => true,
             (Some(recorded), Some(own)) => recorded == own,
@@ -86,7 +90,7 @@ impl Versions {
     }
 
     /// Whether only the manifests differ.
-    pub fn is_of_manifest(&self) -> bool {
+    pub fn differs_only_in_manifest(&self) -> bool {
         self.stable == self.candidate
     }
 
@@ -94,7 +98,7 @@ impl Versions {
     pub fn own_manifest(&self) -> Option<&str> {
         self.candidate_manifest
             .as_deref()
-            .filter(|manifest| *manifest != SHARED)
+            .filter(|manifest| *manifest != SHARED_MANIFEST)
     }
 
     /// Whether the version with this [full name](VersionKey::full_name) is the stable one.
@@ -110,16 +114,16 @@ impl Versions {
     /// The stable version's display name: `MODULE`, or `MODULE+MANIFEST` if only the manifests
     /// differ.
     pub fn stable_name(&self) -> String {
-        name(&self.stable, self.stable_manifest.as_deref())
+        display_name(&self.stable, self.stable_manifest.as_deref())
     }
 
     /// The candidate's display name: `MODULE`, or `MODULE+MANIFEST` if it has its own manifest.
     pub fn candidate_name(&self) -> String {
-        name(&self.candidate, self.own_manifest())
+        display_name(&self.candidate, self.own_manifest())
     }
 }
 
-pub(super) fn name(module: &str, manifest: Option<&str>) -> String {
+pub(super) fn display_name(module: &str, manifest: Option<&str>) -> String {
     match manifest {
         Some(manifest) => format!("{module}+{manifest}"),
         None => module.to_owned(),

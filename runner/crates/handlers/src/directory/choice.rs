@@ -5,39 +5,44 @@ use std::path::Path;
 
 use hourhand_core::clock::Monotonic;
 
-use super::Directory;
-use super::entry::Entry;
-use super::problem::Problem;
-use crate::canary::Canaries;
-use crate::publish::{Agree, Choice, Chosen};
-use crate::versions::candidate::{is_candidate, manifest_of, served_stem, stable_stem};
-use crate::versions::history_file::{HistoryChange, HistoryUpdate};
-use crate::versions::promotions::InDirectory;
-use crate::versions::version::LoadedVersion;
-use crate::which_serves::{Candidate, Candidates, Source, decide};
-use crate::{HandlerStatus, PinStatus, SHORT_HASH_LEN};
+use super::HandlersDirState;
+use super::entry::HandlersDirEntry;
+use super::problem::HandlerFileProblem;
+use crate::canary::CanariesRecord;
+use crate::publish::{BuildHandlersFn, ChosenHandlerVersion, ServingVersionsChoice};
+use crate::versions::candidate::{is_candidate, manifest_path_of, served_stem, stable_stem};
+use crate::versions::history_file::{VersionHistoryChange, VersionHistoryUpdate};
+use crate::versions::promotions::VersionsInDirectory;
+use crate::versions::version::LoadedHandlerVersion;
+use crate::which_serves::{
+    AvailableModuleVersions, ServingVersionSource, VersionAvailability, decide,
+};
+use crate::{HandlerStatus, SHORT_HASH_LEN, VersionPinStatus};
 
 /// The state of a module's candidate file, such as `charge.next.wasm`.
 #[derive(Default)]
-struct Next {
-    version: Option<LoadedVersion>,
+struct CandidateLoadState {
+    version: Option<LoadedHandlerVersion>,
     /// It was present at startup, and has neither loaded nor failed yet.
-    is_open: bool,
+    is_pending: bool,
 }
 
-impl Directory {
+impl HandlersDirState {
     /// Pairs modules with manifests, applies the promotions in `canaries`, and chooses the serving
     /// version of each name. Appends the resulting history changes to `updates`.
-    pub(crate) fn choose(
+    pub(crate) fn choose_versions(
         &mut self,
-        build_handlers: Agree<'_>,
-        canaries: Option<&Canaries>,
+        build_handlers: BuildHandlersFn<'_>,
+        canaries: Option<&CanariesRecord>,
         now: Monotonic,
         wall_ms: u64,
-        updates: &mut Vec<HistoryUpdate>,
-    ) -> Choice {
+        updates: &mut Vec<VersionHistoryUpdate>,
+    ) -> ServingVersionsChoice {
         for path in self.removed.drain(..) {
-            updates.push(HistoryUpdate::new(&path, HistoryChange::Removed));
+            updates.push(VersionHistoryUpdate::new(
+                &path,
+                VersionHistoryChange::Removed,
+            ));
         }
 
         let mut candidates = self.pair_all(build_handlers, now, wall_ms);
@@ -47,23 +52,26 @@ impl Directory {
             }
 
             let candidate = candidates.remove(&entry.stem).unwrap_or_default();
-            if let Some(change) = entry.follow_promotions(&candidate, canaries) {
-                updates.push(HistoryUpdate::new(path, change));
+            if let Some(change) = entry.sync_promotions(&candidate, canaries) {
+                updates.push(VersionHistoryUpdate::new(path, change));
             }
             entry.pair_promoted(path, &candidate, build_handlers, wall_ms);
             entry.awaits_promotion =
-                entry.must_await_promotion(&candidate, canaries, self.stands_in);
+                entry.must_await_promotion(&candidate, canaries, self.serves_last_while_compiling);
         }
 
-        let available: Vec<_> = self.iter().map(|(_, entry)| entry.versions(now)).collect();
+        let available: Vec<_> = self
+            .iter()
+            .map(|(_, entry)| entry.available_versions(now))
+            .collect();
         let decision = decide(&available);
 
         let mut chosen = Vec::new();
         for ((path, entry), source) in self.iter_mut().zip(&decision.sources) {
-            let serving = source.and_then(|source| entry.chosen(path, source));
+            let serving = source.and_then(|source| entry.chosen_version(path, source));
             if let Some(serving) = &serving {
-                entry.last = Some(serving.version.clone());
-                entry.has_begun |= canaries.is_some();
+                entry.last_served = Some(serving.version.clone());
+                entry.has_begun_serving |= canaries.is_some();
             }
             chosen.push(serving);
         }
@@ -79,37 +87,41 @@ impl Directory {
             }
         }
 
-        Choice {
+        ServingVersionsChoice {
             chosen,
             decision,
             broken,
             ignored,
-            reserved,
+            reserved_kinds: reserved,
         }
     }
 
     /// Pairs each module with its manifest. Returns the candidates, by their stable module's name.
     fn pair_all(
         &mut self,
-        build_handlers: Agree<'_>,
+        build_handlers: BuildHandlersFn<'_>,
         now: Monotonic,
         wall_ms: u64,
-    ) -> BTreeMap<String, Next> {
+    ) -> BTreeMap<String, CandidateLoadState> {
         let mut candidates = BTreeMap::new();
 
         for (path, entry) in self.by_stem.values_mut() {
-            entry.pair_up(path, self.follow, now, wall_ms, &|version| {
+            entry.pair_with_manifest(path, self.pairing_timeout, now, wall_ms, &|version| {
                 build_handlers(path, version)
             });
 
             if let Some(stable) = stable_stem(&entry.stem) {
-                let version = entry.pairing.usable().or(entry.last.as_ref()).cloned();
-                let is_pending = version.is_none() && entry.keeps_the_start_waiting(now);
+                let version = entry
+                    .pairing
+                    .usable()
+                    .or(entry.last_served.as_ref())
+                    .cloned();
+                let is_pending = version.is_none() && entry.blocks_startup(now);
                 candidates.insert(
                     stable.to_owned(),
-                    Next {
+                    CandidateLoadState {
                         version,
-                        is_open: is_pending,
+                        is_pending,
                     },
                 );
             }
@@ -119,22 +131,22 @@ impl Directory {
     }
 }
 
-impl Entry {
+impl HandlersDirEntry {
     /// Makes the promoted version usable, if this entry or its candidate has loaded that module.
     fn pair_promoted(
         &mut self,
         path: &Path,
-        candidate: &Next,
-        build_handlers: Agree<'_>,
+        candidate: &CandidateLoadState,
+        build_handlers: BuildHandlersFn<'_>,
         wall_ms: u64,
     ) {
-        let loaded_versions = candidate.version.iter().chain(&self.last);
+        let loaded_versions = candidate.version.iter().chain(&self.last_served);
         let loaded_modules = loaded_versions
             .map(|version| &version.module)
-            .chain(&self.module.module);
+            .chain(&self.module.last_loaded);
 
         self.promoted
-            .pair_up(path, loaded_modules, wall_ms, |version| {
+            .pair_with_manifest(path, loaded_modules, wall_ms, |version| {
                 build_handlers(path, version)
             });
     }
@@ -143,69 +155,79 @@ impl Entry {
     /// promotion.
     fn must_await_promotion(
         &self,
-        candidate: &Next,
-        canaries: Option<&Canaries>,
+        candidate: &CandidateLoadState,
+        canaries: Option<&CanariesRecord>,
         serves_last_while_compiling: bool,
     ) -> bool {
         // Without a fallback, a new stable file is awaited, because it would end the promotion.
-        let may_end =
-            !serves_last_while_compiling && self.module.awaited && self.promoted.usable.is_some();
-        let may_begin =
-            candidate.is_open && (self.promoted.problem.is_some() || self.has_successor(canaries));
+        let may_end = !serves_last_while_compiling
+            && self.module.is_awaited_at_startup
+            && self.promoted.usable.is_some();
+        let may_begin = candidate.is_pending
+            && (self.promoted.problem.is_some() || self.has_successor(canaries));
 
-        !self.has_begun && (may_end || may_begin || self.promoted.is_open())
+        !self.has_begun_serving && (may_end || may_begin || self.promoted.is_pending())
     }
 
     /// The version in the directory, if it can serve and was not rolled back.
-    fn allowed_in_directory(&self) -> Option<&LoadedVersion> {
+    fn allowed_in_directory(&self) -> Option<&LoadedHandlerVersion> {
         self.pairing.usable().filter(|it| !self.is_rolled_back(it))
     }
 
     /// The version that serves if the stable file can't. `None` under a pin or a promotion.
-    fn stand_in(&self) -> Option<&LoadedVersion> {
+    fn fallback_version(&self) -> Option<&LoadedHandlerVersion> {
         if self.pinned.is_some() || self.promoted.promotions.stable().is_some() {
             return None;
         }
 
-        self.last.as_ref()
+        self.last_served.as_ref()
     }
 
     /// Updates the promotions from the directory and the store. Returns the change to persist.
-    fn follow_promotions(
+    fn sync_promotions(
         &mut self,
-        candidate: &Next,
-        canaries: Option<&Canaries>,
-    ) -> Option<HistoryChange> {
+        candidate: &CandidateLoadState,
+        canaries: Option<&CanariesRecord>,
+    ) -> Option<VersionHistoryChange> {
         if candidate.version.is_none() && self.promoted.promotions.stable().is_none() {
             return None;
         }
 
         let before = self.promoted.promotions.clone();
-        let in_directory = InDirectory {
-            stable: self.allowed_in_directory().map(LoadedVersion::outline),
-            rolled_back: self.rolled_back_in_directory().map(LoadedVersion::outline),
-            stand_in: self.stand_in().map(LoadedVersion::outline),
-            candidate: candidate.version.as_ref().map(LoadedVersion::outline),
+        let in_directory = VersionsInDirectory {
+            stable: self
+                .allowed_in_directory()
+                .map(LoadedHandlerVersion::descriptor),
+            rolled_back: self
+                .rolled_back_in_directory()
+                .map(LoadedHandlerVersion::descriptor),
+            fallback: self
+                .fallback_version()
+                .map(LoadedHandlerVersion::descriptor),
+            candidate: candidate
+                .version
+                .as_ref()
+                .map(LoadedHandlerVersion::descriptor),
         };
 
         let promotions = &mut self.promoted.promotions;
-        let withdrawn = promotions.follow(&in_directory, canaries);
+        let withdrawn = promotions.sync(&in_directory, canaries);
         if self.pinned.is_none() {
             promotions.end_rolled_back(&self.rolled_back);
         }
 
         (*promotions != before)
-            .then(|| HistoryChange::Promotions(Box::new(promotions.clone()), withdrawn))
+            .then(|| VersionHistoryChange::Promotions(Box::new(promotions.clone()), withdrawn))
     }
 
     /// Whether the store records a promotion over this entry's stable version.
-    fn has_successor(&self, canaries: Option<&Canaries>) -> bool {
+    fn has_successor(&self, canaries: Option<&CanariesRecord>) -> bool {
         let stable = self
             .promoted
             .usable
             .as_ref()
             .or(self.allowed_in_directory())
-            .or(self.stand_in());
+            .or(self.fallback_version());
         let (Some(canaries), Some(stable)) = (canaries, stable) else {
             return false;
         };
@@ -214,52 +236,66 @@ impl Entry {
     }
 
     /// The versions of this entry among which [`decide`] chooses.
-    fn versions(&self, now: Monotonic) -> Candidates<'_> {
+    fn available_versions(&self, now: Monotonic) -> AvailableModuleVersions<'_> {
         // A canary's candidate serves no kind by itself.
         if is_candidate(&self.stem) {
             let no_kinds: &[_] = &[];
-            return Candidates {
-                directory: Candidate::or_unusable(self.pairing.usable().map(|_| no_kinds)),
-                last: Candidate::or_missing(self.last.as_ref().map(|_| no_kinds)),
-                ..Candidates::of(&self.stem)
+            return AvailableModuleVersions {
+                directory: VersionAvailability::usable_or_unusable(
+                    self.pairing.usable().map(|_| no_kinds),
+                ),
+                last_served: VersionAvailability::usable_or_missing(
+                    self.last_served.as_ref().map(|_| no_kinds),
+                ),
+                ..AvailableModuleVersions::empty(&self.stem)
             };
         }
 
-        let kinds = LoadedVersion::kinds;
+        let kinds = LoadedHandlerVersion::kinds;
         let pinned = match &self.pinned {
-            Some(pinned) => Candidate::or_unusable(pinned.usable.as_ref().map(kinds)),
-            None => Candidate::Missing,
+            Some(pinned) => {
+                VersionAvailability::usable_or_unusable(pinned.usable.as_ref().map(kinds))
+            }
+            None => VersionAvailability::Missing,
         };
-        let promoted = if !self.module.is_there() {
-            Candidate::Missing
+        let promoted = if !self.module.exists() {
+            VersionAvailability::Missing
         } else if self.awaits_promotion {
-            Candidate::Awaited
+            VersionAvailability::Awaited
         } else {
             let has_promotion = self.promoted.promotions.stable().is_some();
-            Candidate::of(has_promotion, self.promoted.usable.as_ref().map(kinds))
+            VersionAvailability::new(has_promotion, self.promoted.usable.as_ref().map(kinds))
         };
         let directory_kinds = self.allowed_in_directory().map(kinds);
 
-        Candidates {
+        AvailableModuleVersions {
             stem: &self.stem,
             pinned,
             promoted,
-            directory: Candidate::of(self.module.is_there(), directory_kinds),
-            last: Candidate::or_missing(self.last.as_ref().map(kinds)),
-            awaited: self.awaited(),
-            unread: self.is_unread(now),
+            directory: VersionAvailability::new(self.module.exists(), directory_kinds),
+            last_served: VersionAvailability::usable_or_missing(
+                self.last_served.as_ref().map(kinds),
+            ),
+            reserved_kinds: self.reserved_kinds(),
+            has_unknown_kinds: self.has_unknown_kinds(now),
         }
     }
 
-    fn chosen(&self, path: &Path, source: Source) -> Option<Chosen> {
+    fn chosen_version(
+        &self,
+        path: &Path,
+        source: ServingVersionSource,
+    ) -> Option<ChosenHandlerVersion> {
         let version = match source {
-            Source::Pin => self.pinned.as_ref()?.usable.as_ref(),
-            Source::Promoted => self.promoted.usable.as_ref(),
-            Source::Directory | Source::Release => self.pairing.usable(),
-            Source::Last => self.last.as_ref(),
+            ServingVersionSource::Pin => self.pinned.as_ref()?.usable.as_ref(),
+            ServingVersionSource::Promoted => self.promoted.usable.as_ref(),
+            ServingVersionSource::Directory | ServingVersionSource::Release => {
+                self.pairing.usable()
+            }
+            ServingVersionSource::Last => self.last_served.as_ref(),
         };
 
-        Some(Chosen {
+        Some(ChosenHandlerVersion {
             path: path.to_owned(),
             version: version?.clone(),
             source,
@@ -267,20 +303,20 @@ impl Entry {
         })
     }
 
-    fn pin_status(&self) -> Option<PinStatus> {
+    fn pin_status(&self) -> Option<VersionPinStatus> {
         let pin = &self.pinned.as_ref()?.pin;
-        Some(PinStatus {
-            wanted: pin.wanted.clone().unwrap_or_else(|error| error),
+        Some(VersionPinStatus {
+            hash_or_error: pin.hash_prefix.clone().unwrap_or_else(|error| error),
             since_ms: pin.since_ms,
-            folder_sha256: self.module.sha256(),
+            directory_sha256: self.module.sha256(),
         })
     }
 
     /// The statuses of files that fail to load or conflict, and of pinned and promoted versions that can't serve.
     fn broken_files(&self, path: &Path, now: Monotonic) -> Vec<HandlerStatus> {
-        let manifest_path = manifest_of(path);
+        let manifest_path = manifest_path_of(path);
         let stem = served_stem(&self.stem);
-        let status_for = |file: &Path, problem: &Problem| HandlerStatus {
+        let status_for = |file: &Path, problem: &HandlerFileProblem| HandlerStatus {
             pin: self.pin_status(),
             ..HandlerStatus::broken(
                 file.to_owned(),
@@ -301,7 +337,7 @@ impl Entry {
         if let Some(pinned) = &self.pinned
             && let Some(message) = &pinned.problem
         {
-            let problem = Problem::without_hash(message.clone(), pinned.pin.since_ms);
+            let problem = HandlerFileProblem::without_hash(message.clone(), pinned.pin.since_ms);
             statuses.push(status_for(path, &problem));
         }
         if let Some(problem) = &self.promoted.problem {

@@ -6,89 +6,92 @@ use std::time::Duration;
 
 use hourhand_core::clock::Monotonic;
 use hourhand_core::names::Name;
-use hourhand_sandbox::{Format, HandlerMetadata};
+use hourhand_sandbox::{HandlerFileFormat, HandlerMetadata};
 
 use super::file_check::format_of;
-use super::manifest_file::ManifestFile;
-use super::module_file::ModuleFile;
-use super::pairing::{FileState, Pairing};
-use super::problem::Problem;
+use super::manifest_file::ManifestFileTracker;
+use super::module_file::ModuleFileTracker;
+use super::pairing::{FileLoadState, ModuleManifestPairing};
+use super::problem::HandlerFileProblem;
 use super::when_to_load::SCAN_PAUSE;
-use crate::files::loader::{LoadOrder, Loaded};
+use crate::files::loader::{ModuleLoadOutcome, ModuleLoadRequest};
 use crate::files::module_path;
-use crate::files::scan::ScannedName;
+use crate::files::scan::ScannedHandlerFiles;
 use crate::versions::candidate::{is_candidate, served_stem};
 use crate::versions::pinned_version::PinnedVersion;
 use crate::versions::promoted_version::PromotedVersion;
-use crate::versions::restore::{Restore, RestoreError, RestoreOrder, Restored, Which};
-use crate::versions::rolled_back::RolledBack;
-use crate::versions::version::{LoadedVersion, VersionKey};
+use crate::versions::restore::{
+    RestoredVersion, VersionRestoreError, VersionRestoreRequest, VersionRestoreTracker,
+    VersionToRestore,
+};
+use crate::versions::rolled_back::RolledBackVersions;
+use crate::versions::version::{LoadedHandlerVersion, VersionKey};
 use crate::{SHORT_HASH_LEN, manifest};
 
 #[derive(Debug)]
-pub(crate) struct Entry {
+pub(crate) struct HandlersDirEntry {
     pub(crate) stem: String,
-    pub(crate) module: ModuleFile,
+    pub(crate) module: ModuleFileTracker,
     /// A module file of this name in the other format.
-    pub(crate) other_format: Option<(PathBuf, Problem)>,
-    pub(crate) manifest: ManifestFile,
+    pub(crate) other_format: Option<(PathBuf, HandlerFileProblem)>,
+    pub(crate) manifest: ManifestFileTracker,
     /// Combines the module and the manifest into a version.
-    pub(crate) pairing: Pairing,
+    pub(crate) pairing: ModuleManifestPairing,
     pub(crate) pinned: Option<PinnedVersion>,
     /// The versions in the history, while there is a pin.
     pub(super) served_before_pin: Vec<VersionKey>,
-    pub(super) rolled_back: RolledBack,
+    pub(super) rolled_back: RolledBackVersions,
     pub(crate) promoted: PromotedVersion,
     /// Its kinds wait, because the version that should serve them may be a promoted one that is still loading.
     pub(crate) awaits_promotion: bool,
     /// Whether a version has served since the store's promotions are known. From then on, its kinds never wait.
-    pub(crate) has_begun: bool,
+    pub(crate) has_begun_serving: bool,
     /// The version that served last.
-    pub(crate) last: Option<LoadedVersion>,
+    pub(crate) last_served: Option<LoadedHandlerVersion>,
     /// The version that served before this runner started. It is restored once, and only if nothing else can serve.
-    restore: Restore,
+    restore: VersionRestoreTracker,
     /// The kinds that the module is expected to serve, as far as they are known before it is loaded.
-    expected: Vec<Name>,
-    at_start: bool,
+    expected_kinds: Vec<Name>,
+    was_present_at_startup: bool,
 }
 
-impl Entry {
+impl HandlersDirEntry {
     pub(crate) fn new(stem: String, now: Monotonic) -> Self {
         Self {
-            module: ModuleFile::new(now),
+            module: ModuleFileTracker::new(now),
             other_format: None,
-            manifest: ManifestFile::new(now),
-            pairing: Pairing::default(),
+            manifest: ManifestFileTracker::new(now),
+            pairing: ModuleManifestPairing::default(),
             pinned: None,
             served_before_pin: Vec::new(),
-            rolled_back: RolledBack::default(),
+            rolled_back: RolledBackVersions::default(),
             promoted: PromotedVersion::default(),
             awaits_promotion: false,
-            has_begun: false,
-            last: None,
-            restore: Restore::default(),
-            expected: Name::new(served_stem(&stem)).into_iter().collect(),
-            at_start: false,
+            has_begun_serving: false,
+            last_served: None,
+            restore: VersionRestoreTracker::default(),
+            expected_kinds: Name::new(served_stem(&stem)).into_iter().collect(),
+            was_present_at_startup: false,
             stem,
         }
     }
 
     /// Applies the result of a scan.
-    pub(crate) fn take_in(
+    pub(crate) fn apply_scan(
         &mut self,
-        scanned: &ScannedName,
+        scanned: &ScannedHandlerFiles,
         is_first_scan: bool,
         now: Monotonic,
         wall_ms: u64,
     ) {
-        self.take_in_pin(scanned);
-        self.at_start |= is_first_scan;
+        self.update_pin(scanned);
+        self.was_present_at_startup |= is_first_scan;
         self.manifest
-            .take_in(&scanned.path, &scanned.manifest, now, wall_ms);
+            .apply_scan(&scanned.path, &scanned.manifest, now, wall_ms);
 
         let is_deleted =
             self.module
-                .take_in(&scanned.path, &scanned.module, is_first_scan, now, wall_ms);
+                .apply_scan(&scanned.path, &scanned.module, is_first_scan, now, wall_ms);
         if is_deleted {
             self.reset_after_deletion(now);
         }
@@ -100,11 +103,11 @@ impl Entry {
         {
             self.rolled_back = rolled_back.clone();
             // The restored version may be rolled back now.
-            self.restore = Restore::default();
+            self.restore = VersionRestoreTracker::default();
         }
 
         self.log_new_problem(&scanned.path, now);
-        self.take_in_other_format(scanned, wall_ms);
+        self.update_other_format(scanned, wall_ms);
     }
 
     /// Resets the entry, but keeps the pin and the state that a pinned version needs.
@@ -114,26 +117,29 @@ impl Entry {
 
         self.manifest = previous.manifest;
         self.pinned = previous.pinned;
-        self.last = previous.last;
+        self.last_served = previous.last_served;
         self.restore = previous.restore;
         self.promoted = previous.promoted;
         self.rolled_back = previous.rolled_back;
     }
 
     /// Records or clears the problem of a second module file with this name.
-    fn take_in_other_format(&mut self, scanned: &ScannedName, since_ms: u64) {
+    fn update_other_format(&mut self, scanned: &ScannedHandlerFiles, since_ms: u64) {
         let Some(file) = &scanned.other_format else {
             self.other_format = None;
             return;
         };
 
         if self.other_format.is_none() {
-            let message = module_path::ignored_for(&scanned.path);
-            self.other_format = Some((file.clone(), Problem::without_hash(message, since_ms)));
+            let message = module_path::shadowed_message(&scanned.path);
+            self.other_format = Some((
+                file.clone(),
+                HandlerFileProblem::without_hash(message, since_ms),
+            ));
         }
     }
 
-    fn take_in_pin(&mut self, scanned: &ScannedName) {
+    fn update_pin(&mut self, scanned: &ScannedHandlerFiles) {
         match (&scanned.pin, &self.pinned) {
             (Some(pin), Some(pinned)) if pinned.pin == *pin => {}
             (Some(pin), _) => self.pinned = Some(PinnedVersion::new(&scanned.path, pin.clone())),
@@ -146,35 +152,41 @@ impl Entry {
     }
 
     /// Pairs the pinned module, the restored one and the one in the directory with their manifests.
-    pub(crate) fn pair_up(
+    pub(crate) fn pair_with_manifest(
         &mut self,
         path: &Path,
         pairing_timeout: Duration,
         now: Monotonic,
         wall_ms: u64,
-        build_handlers: &impl Fn(&mut LoadedVersion) -> Result<(), String>,
+        build_handlers: &impl Fn(&mut LoadedHandlerVersion) -> Result<(), String>,
     ) {
         let manifest = self.manifest.state(now);
         if let Some(pinned) = &mut self.pinned {
-            pinned.pair_up(path, &manifest, wall_ms, build_handlers);
+            pinned.pair_with_manifest(path, &manifest, wall_ms, build_handlers);
         }
 
-        if self.last.is_none()
-            && let Some(restored) = &self.restore.found
+        if self.last_served.is_none()
+            && let Some(restored) = &self.restore.restored
             && (!restored.was_removed || self.rolled_back_in_directory().is_some())
-            && let Some(mut version) = restored.version(&manifest, wall_ms)
+            && let Some(mut version) = restored.to_loaded_version(&manifest, wall_ms)
             && build_handlers(&mut version).is_ok()
         {
-            self.last = Some(version);
+            self.last_served = Some(version);
         }
 
         // The pin of a rollback was deleted before its version had loaded.
-        if self.pinned.is_none() && self.last.as_ref().is_some_and(|it| self.is_rolled_back(it)) {
-            self.last = None;
+        if self.pinned.is_none()
+            && self
+                .last_served
+                .as_ref()
+                .is_some_and(|it| self.is_rolled_back(it))
+        {
+            self.last_served = None;
         }
 
         // A webhook has no second file, so one that was moved in is complete.
-        let is_complete = format_of(path) == Format::Webhook && self.module.timing.moved_in;
+        let is_complete =
+            format_of(path) == HandlerFileFormat::Webhook && self.module.timing.was_moved_in;
         let timeout = if is_complete {
             Duration::ZERO
         } else {
@@ -194,54 +206,57 @@ impl Entry {
         }
     }
 
-    pub(crate) fn is_rolled_back(&self, version: &LoadedVersion) -> bool {
-        !self.rolled_back.is_empty() && self.rolled_back.has(&version.key())
+    pub(crate) fn is_rolled_back(&self, version: &LoadedHandlerVersion) -> bool {
+        !self.rolled_back.is_empty() && self.rolled_back.contains(&version.key())
     }
 
     /// The version in the directory, if it was rolled back.
-    pub(super) fn rolled_back_in_directory(&self) -> Option<&LoadedVersion> {
+    pub(super) fn rolled_back_in_directory(&self) -> Option<&LoadedHandlerVersion> {
         self.pairing.usable().filter(|it| self.is_rolled_back(it))
     }
 
     /// The kinds reserved for this module while it loads: it was present at startup and most likely serves them.
-    pub(crate) fn awaited(&self) -> &[Name] {
+    pub(crate) fn reserved_kinds(&self) -> &[Name] {
         if self.awaits_promotion {
             if let Some(promoted) = self.promoted.promotions.stable() {
                 return &promoted.kinds;
             }
-            if let Some(stable) = self.last.as_ref().or(self.pairing.usable()) {
+            if let Some(stable) = self.last_served.as_ref().or(self.pairing.usable()) {
                 return &stable.kinds;
             }
         }
 
-        let is_loading = self.module.awaited || (self.at_start && self.is_pin_pending());
-        if is_loading && self.last.is_none() {
-            &self.expected
+        let is_loading = self.module.is_awaited_at_startup
+            || (self.was_present_at_startup && self.is_pin_pending());
+        if is_loading && self.last_served.is_none() {
+            &self.expected_kinds
         } else {
             &[]
         }
     }
 
     fn is_pin_pending(&self) -> bool {
-        self.pinned.as_ref().is_some_and(PinnedVersion::is_open)
+        self.pinned.as_ref().is_some_and(PinnedVersion::is_pending)
     }
 
     /// Whether the module was present at startup and its kinds are still unknown. False for a file that keeps changing.
-    pub(crate) fn is_unread(&self, now: Monotonic) -> bool {
-        let is_new = self.at_start && self.last.is_none() && self.pairing.usable().is_none();
+    pub(crate) fn has_unknown_kinds(&self, now: Monotonic) -> bool {
+        let is_new = self.was_present_at_startup
+            && self.last_served.is_none()
+            && self.pairing.usable().is_none();
         is_new
-            && !self.module.is_held()
+            && !self.module.has_deferred_problem()
             && !self.module.is_compiling()
-            && self.keeps_the_start_waiting(now)
+            && self.blocks_startup(now)
     }
 
     /// Whether only a version from before this runner started can serve.
     fn needs_restore(&self, now: Monotonic) -> bool {
         let cannot_serve = match &self.pinned {
             Some(pinned) => pinned.problem.is_some(),
-            None if self.promoted.is_open() => false,
+            None if self.promoted.is_pending() => false,
             None => {
-                self.module.is_held()
+                self.module.has_deferred_problem()
                     || self.module.problem(now).is_some()
                     || self.manifest.problem(now).is_some()
                     || self.pairing.problem.is_some()
@@ -249,105 +264,116 @@ impl Entry {
             }
         };
 
-        self.last.is_none() && cannot_serve
+        self.last_served.is_none() && cannot_serve
     }
 
     /// Whether nothing serves until the module in the directory is compiled.
     fn waits_for_compiler(&self) -> bool {
-        self.last.is_none()
+        self.last_served.is_none()
             && self.pinned.is_none()
-            && !self.promoted.is_open()
+            && !self.promoted.is_pending()
             && self.module.is_compiling()
     }
 
     /// The stored version to load now, if any: for a pin, for a promotion, or because nothing else can serve.
-    pub(crate) fn restore_order(
+    pub(crate) fn next_restore_request(
         &mut self,
         path: &Path,
         serves_last_while_compiling: bool,
         now: Monotonic,
-    ) -> Option<RestoreOrder> {
-        let pinned = self.pinned.as_mut().and_then(|pinned| pinned.order(now));
-        let pinned_or_promoted = pinned.or_else(|| self.promoted.order(now));
+    ) -> Option<VersionRestoreRequest> {
+        let pinned = self
+            .pinned
+            .as_mut()
+            .and_then(|pinned| pinned.next_restore_target(now));
+        let pinned_or_promoted = pinned.or_else(|| self.promoted.next_restore_target(now));
 
         let needs_last = self.needs_restore(now);
         let wants_last = needs_last || (serves_last_while_compiling && self.waits_for_compiler());
         let target = match pinned_or_promoted {
             Some(target) => target,
-            None if wants_last && self.restore.order(now) => Which::Last,
+            None if wants_last && self.restore.start_if_due(now) => VersionToRestore::LastServed,
             None => return None,
         };
 
         // During a compilation, a fallback is only useful if its code is cached: compiling it too
         // would only add to the wait.
-        let compiled_only = target == Which::Last && !needs_last;
-        let last = self.last.as_ref().map(|last| &last.module);
-        Some(RestoreOrder {
+        let compiled_only = target == VersionToRestore::LastServed && !needs_last;
+        let last = self.last_served.as_ref().map(|last| &last.module);
+        Some(VersionRestoreRequest {
             path: path.to_owned(),
             stem: self.stem.clone(),
-            which: target,
+            target,
             compiled_only,
-            loaded: self.module.module.iter().chain(last).cloned().collect(),
+            loaded: self
+                .module
+                .last_loaded
+                .iter()
+                .chain(last)
+                .cloned()
+                .collect(),
         })
     }
 
-    pub(crate) fn restored(
+    pub(crate) fn apply_restore_result(
         &mut self,
-        request: &RestoreOrder,
-        restored: Result<Option<Restored>, RestoreError>,
+        request: &VersionRestoreRequest,
+        restored: Result<Option<RestoredVersion>, VersionRestoreError>,
         wall_ms: u64,
     ) {
-        match (&request.which, &mut self.pinned) {
-            (Which::Last, _) => {
-                if let Some(error) = self.restore.loaded(restored) {
+        match (&request.target, &mut self.pinned) {
+            (VersionToRestore::LastServed, _) => {
+                if let Some(error) = self.restore.apply_result(restored) {
                     tracing::error!(
                         file = %request.path.display(), error,
                         "cannot load the version that served last"
                     );
                 }
             }
-            (Which::Pinned(pin), Some(pinned)) => pinned.loaded(&request.path, pin, restored),
-            (Which::Pinned(_), None) | (Which::WithSteps(_), _) => {}
-            (Which::Promoted(sha256), _) => {
+            (VersionToRestore::Pinned(pin), Some(pinned)) => {
+                pinned.apply_restore_result(&request.path, pin, restored)
+            }
+            (VersionToRestore::Pinned(_), None) | (VersionToRestore::WithSteps(_), _) => {}
+            (VersionToRestore::Promoted(sha256), _) => {
                 self.promoted
-                    .loaded(&request.path, sha256, restored, wall_ms)
+                    .apply_restore_result(&request.path, sha256, restored, wall_ms)
             }
         }
     }
 
     /// Clears all recorded failures, so that the files are loaded again.
-    pub(crate) fn try_again(&mut self) {
-        self.module.try_again();
-        self.manifest.try_again();
-        self.pairing.try_again();
-        self.restore.try_again();
-        self.promoted.try_again();
+    pub(crate) fn retry_failed(&mut self) {
+        self.module.retry_failed();
+        self.manifest.retry_failed();
+        self.pairing.retry_failed();
+        self.restore.retry_failed();
+        self.promoted.retry_failed();
         if let Some(pinned) = &mut self.pinned {
-            pinned.try_again();
+            pinned.retry_failed();
         }
     }
 
     /// Whether startup must wait for this entry: it was present at startup, and what it serves is not yet known. The
     /// wait for a file that keeps changing times out.
-    pub(crate) fn keeps_the_start_waiting(&self, now: Monotonic) -> bool {
-        let waits_for_manifest = self.manifest.keeps_the_start_waiting(now);
+    pub(crate) fn blocks_startup(&self, now: Monotonic) -> bool {
+        let waits_for_manifest = self.manifest.blocks_startup(now);
         // With a manifest that keeps changing, the pinned version may never be known.
         let has_manifest_timed_out =
-            !waits_for_manifest && matches!(self.manifest.state(now), FileState::Pending);
+            !waits_for_manifest && matches!(self.manifest.state(now), FileLoadState::Pending);
         let waits_for_pin = self.is_pin_pending() && !has_manifest_timed_out;
-        let waits_for_restore = self.needs_restore(now) && self.restore.is_open();
+        let waits_for_restore = self.needs_restore(now) && self.restore.is_pending();
 
-        self.module.keeps_the_start_waiting(now)
-            || self.promoted.is_open()
+        self.module.blocks_startup(now)
+            || self.promoted.is_pending()
             || waits_for_pin
-            || (self.at_start && (waits_for_manifest || waits_for_restore))
+            || (self.was_present_at_startup && (waits_for_manifest || waits_for_restore))
     }
 
     /// Records that a scan missed this entry. Returns whether the entry now counts as deleted.
-    pub(crate) fn is_gone(&mut self, path: &Path, now: Monotonic) -> bool {
-        let is_deleted = self.module.timing.is_deleted(now);
+    pub(crate) fn record_missing(&mut self, path: &Path, now: Monotonic) -> bool {
+        let is_deleted = self.module.timing.record_missing(now);
 
-        if is_deleted && self.last.is_some() {
+        if is_deleted && self.last_served.is_some() {
             if is_candidate(&self.stem) {
                 tracing::info!(file = %path.display(), "candidate removed");
             } else {
@@ -358,31 +384,34 @@ impl Entry {
         is_deleted
     }
 
-    pub(crate) fn load_order(
+    pub(crate) fn next_load_request(
         &mut self,
         path: &Path,
         bytes_max: u64,
         now: Monotonic,
         wall_ms: u64,
-    ) -> Option<LoadOrder> {
-        let request = self.module.order(path, &self.stem, bytes_max, now, wall_ms);
+    ) -> Option<ModuleLoadRequest> {
+        let request = self
+            .module
+            .next_load_request(path, &self.stem, bytes_max, now, wall_ms);
         self.log_new_problem(path, now);
         request
     }
 
     /// Records that the module needs compiling, which may take minutes. `declared` lists its handlers.
-    pub(crate) fn compiles(
+    pub(crate) fn record_compiling(
         &mut self,
-        request: &LoadOrder,
+        request: &ModuleLoadRequest,
         declared: &[HandlerMetadata],
         now: Monotonic,
     ) {
-        if self.module.compiles(request)
-            && let FileState::Ready(parsed, _) = self.manifest.state(now)
+        if self.module.record_compiling(request)
+            && let FileLoadState::Ready(parsed, _) = self.manifest.state(now)
         {
             let manifest = parsed.as_ref().map(|parsed| &parsed.manifest);
-            self.expected =
-                manifest::kinds(served_stem(&self.stem), declared, manifest).unwrap_or_default();
+            self.expected_kinds =
+                manifest::served_kinds(served_stem(&self.stem), declared, manifest)
+                    .unwrap_or_default();
         }
     }
 
@@ -392,38 +421,39 @@ impl Entry {
             return Vec::new();
         }
 
-        let declared = match &self.module.module {
+        let declared = match &self.module.last_loaded {
             Some(module) => module.declared(),
             None => &[],
         };
         let manifest_state = self.manifest.state(now);
         let manifest = match &manifest_state {
-            FileState::Ready(Some(parsed), _) => Some(&parsed.manifest),
+            FileLoadState::Ready(Some(parsed), _) => Some(&parsed.manifest),
             _ => None,
         };
 
-        let mut kinds = manifest::kinds(&self.stem, declared, manifest).unwrap_or_default();
-        kinds.extend_from_slice(&self.expected);
+        let mut kinds = manifest::served_kinds(&self.stem, declared, manifest).unwrap_or_default();
+        kinds.extend_from_slice(&self.expected_kinds);
         kinds
     }
 
-    pub(crate) fn loaded(
+    pub(crate) fn apply_load_result(
         &mut self,
-        request: &LoadOrder,
-        loaded: Loaded,
+        request: &ModuleLoadRequest,
+        loaded: ModuleLoadOutcome,
         now: Monotonic,
         wall_ms: u64,
     ) {
-        self.module.loaded(request, loaded, now, wall_ms);
+        self.module.apply_load_result(request, loaded, now, wall_ms);
         self.log_new_problem(&request.path, now);
     }
 
     fn log_new_problem(&mut self, path: &Path, now: Monotonic) {
-        let Some(Problem { message, .. }) = self.module.new_problem(now) else {
+        let Some(HandlerFileProblem { message, .. }) = self.module.take_unlogged_problem(now)
+        else {
             return;
         };
 
-        let serving = match &self.last {
+        let serving = match &self.last_served {
             Some(last) => &last.module.sha256()[..SHORT_HASH_LEN],
             None => "none",
         };
@@ -432,7 +462,7 @@ impl Entry {
 
     /// The time until this entry needs a rescan that no file system event will trigger.
     pub(crate) fn next_check(&self, pairing_timeout: Duration, now: Monotonic) -> Option<Duration> {
-        if let Some(wait) = self.module.timing.next_look_if_missing() {
+        if let Some(wait) = self.module.timing.next_check_if_missing() {
             return Some(wait);
         }
 

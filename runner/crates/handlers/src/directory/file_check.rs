@@ -5,33 +5,33 @@ use std::path::Path;
 
 use hourhand_core::names::Name;
 use hourhand_sandbox::{
-    Format, HandlerMetadata, Inspection, SCRIPT_BYTES_MAX, Script, check_script, declared_in,
-    inspect,
+    HandlerFileFormat, HandlerMetadata, ModuleInspection, SCRIPT_BYTES_MAX, SqlScript,
+    check_script, inspect, read_handler_metadata,
 };
-use hourhand_util::problems::Problems;
+use hourhand_util::problems::ValidationErrors;
 
 use super::manifest_file::manifest_beside;
 use crate::MODULE_BYTES_MAX;
 use crate::files::module_path;
-use crate::manifest::{self, Effective, Manifest, Operator};
+use crate::manifest::{self, EffectiveHandlerSettings, Manifest, ResolvedOperatorSettings};
 use crate::versions::candidate::{
-    is_candidate, served_stem, stable_of, stable_stem, without_stable,
+    is_candidate, missing_stable_message, served_stem, stable_path_of, stable_stem,
 };
 
-const NO_WEBHOOK: &str =
+const NO_WEBHOOK_MESSAGE: &str =
     "it has no table [webhook], so it is no handler by itself: name its .wasm or .sql file";
 const NOT_SCANNED_MESSAGE: &str =
     "a runner looks at *.wasm, *.sql and *.toml only, and at no file whose name begins with a dot";
 
 /// The result of checking a module file as a runner would.
 #[derive(Debug)]
-pub struct FileCheck {
+pub struct ModuleFileReport {
     /// The description of the module.
-    pub inspection: Inspection,
+    pub inspection: ModuleInspection,
     /// The kinds that it serves, or would serve without the refusal.
     pub kinds: Vec<Name>,
     /// The limits and grants of each kind. Empty if module, manifest and operator settings conflict.
-    pub effective: Vec<(Name, Effective)>,
+    pub effective: Vec<(Name, EffectiveHandlerSettings)>,
     /// Why a runner does not serve it.
     pub refusal: Option<String>,
     /// Warnings about statements that may behave unexpectedly.
@@ -43,16 +43,16 @@ pub struct FileCheck {
 pub fn check_file(
     path: &Path,
     bytes: &[u8],
-    operator: &Operator,
+    operator: &ResolvedOperatorSettings,
     memory_bytes_max: u64,
     cache_dir: Option<&Path>,
-) -> FileCheck {
+) -> ModuleFileReport {
     let format = format_of(path);
     let stem = stem_of(path);
     let inspection = inspect(format, &stem, bytes, memory_bytes_max, cache_dir);
     let refusal = refusal_of_module(path, bytes.len() as u64, &inspection);
 
-    let mut check = FileCheck {
+    let mut check = ModuleFileReport {
         inspection,
         kinds: Vec::new(),
         effective: Vec::new(),
@@ -65,8 +65,8 @@ pub fn check_file(
 
     let declared = &check.inspection.declared;
     let served = manifest_beside(path).and_then(|manifest| {
-        check.kinds = manifest::kinds(served_stem(&stem), declared, manifest.as_ref())?;
-        effective_of(
+        check.kinds = manifest::served_kinds(served_stem(&stem), declared, manifest.as_ref())?;
+        checked_effective_settings(
             format,
             &stem,
             &check.kinds,
@@ -81,7 +81,7 @@ pub fn check_file(
     }
 
     let script = parse_if_script(format, bytes);
-    match review(script.as_ref(), &check.effective) {
+    match review_script(script.as_ref(), &check.effective) {
         Ok(warnings) => check.warnings = warnings,
         Err(reason) => {
             // The inspection lacks the database, so its error may be that of another dialect.
@@ -91,11 +91,14 @@ pub fn check_file(
         }
     }
 
-    if let Some(stable) = stable_of(path) {
+    if let Some(stable) = stable_path_of(path) {
         let stable_kinds = kinds_of_file(&stable).unwrap_or_default();
         let shares_a_kind = check.kinds.iter().any(|kind| stable_kinds.contains(kind));
         if check.refusal.is_none() && !shares_a_kind {
-            check.refusal = check.kinds.first().map(|kind| without_stable(path, kind));
+            check.refusal = check
+                .kinds
+                .first()
+                .map(|kind| missing_stable_message(path, kind));
         }
     }
 
@@ -103,33 +106,33 @@ pub fn check_file(
 }
 
 /// Why a runner would refuse the module file itself, whatever its manifest grants.
-fn refusal_of_module(path: &Path, len: u64, inspection: &Inspection) -> Option<String> {
+fn refusal_of_module(path: &Path, len: u64, inspection: &ModuleInspection) -> Option<String> {
     let format = format_of(path);
     let stem = stem_of(path);
 
-    if let Some(refusal) = refused_unread(format, &stem, len, MODULE_BYTES_MAX) {
+    if let Some(refusal) = refusal_by_name_or_size(format, &stem, len, MODULE_BYTES_MAX) {
         return Some(refusal);
     }
-    if format == Format::Webhook && !module_path::is_webhook(path) {
-        return Some(NO_WEBHOOK.to_owned());
+    if format == HandlerFileFormat::Webhook && !module_path::is_webhook(path) {
+        return Some(NO_WEBHOOK_MESSAGE.to_owned());
     }
     if let Some(refusal) = &inspection.refusal {
         return Some(refusal.to_string());
     }
-    if Format::of_file(path).is_none() {
+    if HandlerFileFormat::from_path(path).is_none() {
         return Some(NOT_SCANNED_MESSAGE.to_owned());
     }
 
-    let preferred = module_path::of(path.parent().unwrap_or(Path::new("")), &stem);
+    let preferred = module_path::resolve_from_files(path.parent().unwrap_or(Path::new("")), &stem);
     let is_shadowed = format_of(&preferred) != format && preferred.exists();
-    is_shadowed.then(|| module_path::ignored_for(&preferred))
+    is_shadowed.then(|| module_path::shadowed_message(&preferred))
 }
 
 /// The statements of a `.sql` handler; `None` for another format, or an invalid script.
-pub(crate) fn parse_if_script(format: Format, bytes: &[u8]) -> Option<Script> {
+pub(crate) fn parse_if_script(format: HandlerFileFormat, bytes: &[u8]) -> Option<SqlScript> {
     match format {
-        Format::Sql => Script::read(bytes).ok(),
-        Format::Wasm | Format::Webhook => None,
+        HandlerFileFormat::Sql => SqlScript::read(bytes).ok(),
+        HandlerFileFormat::Wasm | HandlerFileFormat::Webhook => None,
     }
 }
 
@@ -137,9 +140,9 @@ pub(crate) fn parse_if_script(format: Format, bytes: &[u8]) -> Option<Script> {
 ///
 /// # Errors
 /// Why the script cannot run on that database.
-pub(crate) fn review(
-    script: Option<&Script>,
-    effective: &[(Name, Effective)],
+pub(crate) fn review_script(
+    script: Option<&SqlScript>,
+    effective: &[(Name, EffectiveHandlerSettings)],
 ) -> Result<Vec<String>, String> {
     let grant = effective
         .first()
@@ -154,8 +157,8 @@ pub(crate) fn review(
 /// The notes on a handler of the file `name`: those on its limits and grants, and the warning for a script that can lose rows.
 pub(crate) fn take_notes(
     name: &str,
-    script: Option<&Script>,
-    effective: &mut Effective,
+    script: Option<&SqlScript>,
+    effective: &mut EffectiveHandlerSettings,
 ) -> Vec<String> {
     let mut notes = std::mem::take(&mut effective.notes);
 
@@ -171,21 +174,21 @@ pub(crate) fn take_notes(
 
 /// The kinds that another module of the directory would serve.
 fn kinds_of_file(path: &Path) -> Option<Vec<Name>> {
-    let bytes = crate::files::read::whole(path, MODULE_BYTES_MAX).ok()?;
+    let bytes = crate::files::read::whole_file(path, MODULE_BYTES_MAX).ok()?;
     let manifest = manifest_beside(path).ok()?;
 
-    kinds_of(format_of(path), &stem_of(path), &bytes, manifest.as_ref()).ok()
+    module_kinds(format_of(path), &stem_of(path), &bytes, manifest.as_ref()).ok()
 }
 
 /// The name of a module file without the extension; `None` for a file that runners ignore.
 pub(crate) fn stem(name: &str) -> Option<&str> {
-    let format = Format::of_file(Path::new(name))?;
+    let format = HandlerFileFormat::from_path(Path::new(name))?;
     name.strip_suffix(format.extension())?.strip_suffix('.')
 }
 
 /// The format of any file. One that runners ignore counts as WebAssembly.
-pub(crate) fn format_of(path: &Path) -> Format {
-    Format::of_file(path).unwrap_or(Format::Wasm)
+pub(crate) fn format_of(path: &Path) -> HandlerFileFormat {
+    HandlerFileFormat::from_path(path).unwrap_or(HandlerFileFormat::Wasm)
 }
 
 /// Like `stem`, for any path. For a file that runners ignore, returns the whole file name.
@@ -201,15 +204,15 @@ fn is_reserved(stem: &str) -> bool {
 }
 
 /// Why a file is refused by its name or size alone, without reading it.
-pub(crate) fn refused_unread(
-    format: Format,
+pub(crate) fn refusal_by_name_or_size(
+    format: HandlerFileFormat,
     stem: &str,
     len: u64,
     bytes_max: u64,
 ) -> Option<String> {
     if is_reserved(stem) {
         Some(format!("the name {stem:?} is reserved"))
-    } else if format == Format::Sql && len > SCRIPT_BYTES_MAX {
+    } else if format == HandlerFileFormat::Sql && len > SCRIPT_BYTES_MAX {
         Some(format!(
             "it is over the limit of {SCRIPT_BYTES_MAX} bytes for a .sql handler; keep dumps in another directory"
         ))
@@ -227,30 +230,33 @@ pub(crate) fn refused_unread(
 ///
 /// # Errors
 /// Why it serves none.
-pub(crate) fn kinds_of(
-    format: Format,
+pub(crate) fn module_kinds(
+    format: HandlerFileFormat,
     stem: &str,
     bytes: &[u8],
     manifest: Option<&Manifest>,
 ) -> Result<Vec<Name>, String> {
-    if let Some(refusal) = refused_unread(format, stem, bytes.len() as u64, MODULE_BYTES_MAX) {
+    if let Some(refusal) =
+        refusal_by_name_or_size(format, stem, bytes.len() as u64, MODULE_BYTES_MAX)
+    {
         return Err(refusal);
     }
 
     let declared = match format {
-        Format::Wasm => declared_in(bytes),
-        Format::Sql => check_script(bytes).map(|()| Vec::new()),
-        Format::Webhook => Ok(Vec::new()),
+        HandlerFileFormat::Wasm => read_handler_metadata(bytes),
+        HandlerFileFormat::Sql => check_script(bytes).map(|()| Vec::new()),
+        HandlerFileFormat::Webhook => Ok(Vec::new()),
     };
     let declared = declared.map_err(|error| error.to_string())?;
 
     check_format(format, stem, manifest)?;
-    manifest::kinds(served_stem(stem), &declared, manifest).map_err(|error| error.to_string())
+    manifest::served_kinds(served_stem(stem), &declared, manifest)
+        .map_err(|error| error.to_string())
 }
 
 /// Checks that the manifest sets no variable that the module has read during its build.
 pub(crate) fn check_early_reads(bytes: &[u8], manifest: Option<&Manifest>) -> Result<(), String> {
-    let declared = declared_in(bytes).unwrap_or_default();
+    let declared = read_handler_metadata(bytes).unwrap_or_default();
     manifest::early_reads::check(&declared, manifest, &[])
         .map(drop)
         .map_err(|error| error.to_string())
@@ -259,22 +265,23 @@ pub(crate) fn check_early_reads(bytes: &[u8], manifest: Option<&Manifest>) -> Re
 /// The limits and grants of the kinds of a module.
 ///
 /// # Errors
-/// Those of [`manifest::effective_of`], a `.sql` handler without exactly one database, a module with `[webhook]`, and
+/// Those of [`manifest::checked_effective_settings`], a `.sql` handler without exactly one database, a module with `[webhook]`, and
 /// a webhook without it.
-pub(crate) fn effective_of(
-    format: Format,
+pub(crate) fn checked_effective_settings(
+    format: HandlerFileFormat,
     stem: &str,
     kinds: &[Name],
     declared: &[HandlerMetadata],
     manifest: Option<&Manifest>,
-    operator: &Operator,
-) -> Result<Vec<(Name, Effective)>, Problems> {
-    check_format(format, stem, manifest).map_err(Problems::one)?;
-    let settings_by_kind = manifest::effective_of(kinds, declared, manifest, operator)?;
+    operator: &ResolvedOperatorSettings,
+) -> Result<Vec<(Name, EffectiveHandlerSettings)>, ValidationErrors> {
+    check_format(format, stem, manifest).map_err(ValidationErrors::one)?;
+    let settings_by_kind =
+        manifest::effective_settings_by_kind(kinds, declared, manifest, operator)?;
 
     for (_, effective) in &settings_by_kind {
-        if format == Format::Sql && effective.grants.sql.is_empty() {
-            return Err(Problems::one(format!(
+        if format == HandlerFileFormat::Sql && effective.grants.sql.is_empty() {
+            return Err(ValidationErrors::one(format!(
                 "a .sql handler needs its database, and the operator does not allow it: {}",
                 effective.notes.join("; ")
             )));
@@ -286,7 +293,11 @@ pub(crate) fn effective_of(
 
 /// Whether the manifest suits the format. The statements of a `.sql` handler name no database, so its manifest must name
 /// exactly one.
-fn check_format(format: Format, stem: &str, manifest: Option<&Manifest>) -> Result<(), String> {
+fn check_format(
+    format: HandlerFileFormat,
+    stem: &str,
+    manifest: Option<&Manifest>,
+) -> Result<(), String> {
     let database_count = manifest
         .and_then(|manifest| manifest.allow.sql.databases.as_ref())
         .map_or(0, |databases| databases.len());
@@ -297,22 +308,24 @@ fn check_format(format: Format, stem: &str, manifest: Option<&Manifest>) -> Resu
     };
 
     match (format, database_count) {
-        (Format::Wasm | Format::Sql, _) if has_webhook => Err(format!(
+        (HandlerFileFormat::Wasm | HandlerFileFormat::Sql, _) if has_webhook => Err(format!(
             "{} has [webhook], and there is also the module {}: remove one of the two",
             manifest_name(),
             format.file_name(stem)
         )),
-        (Format::Webhook, _) if !has_webhook => Err(format!(
+        (HandlerFileFormat::Webhook, _) if !has_webhook => Err(format!(
             "{stem}.toml has no table [webhook], and there is no {stem}.wasm or {stem}.sql: add one of them, or remove \
              the file"
         )),
-        (Format::Wasm | Format::Webhook, _) | (Format::Sql, 1) => Ok(()),
-        (Format::Sql, 0) => Err(format!(
+        (HandlerFileFormat::Wasm | HandlerFileFormat::Webhook, _) | (HandlerFileFormat::Sql, 1) => {
+            Ok(())
+        }
+        (HandlerFileFormat::Sql, 0) => Err(format!(
             "a .sql handler needs a database: add [allow] sql = {{ NAME = \"write\" }} to {}. If the file is no \
              handler, move it to another directory",
             manifest_name()
         )),
-        (Format::Sql, _) => Err(format!(
+        (HandlerFileFormat::Sql, _) => Err(format!(
             "{}: allow.sql: expected one database for a .sql handler, got {database_count}",
             manifest_name()
         )),
@@ -321,7 +334,7 @@ fn check_format(format: Format, stem: &str, manifest: Option<&Manifest>) -> Resu
 
 /// The kinds for which a module declares steps.
 pub(crate) fn kinds_with_steps(bytes: &[u8]) -> Vec<Name> {
-    declared_in(bytes)
+    read_handler_metadata(bytes)
         .into_iter()
         .flatten()
         .filter(|handler| handler.steps)

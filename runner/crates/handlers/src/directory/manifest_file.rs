@@ -8,83 +8,86 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use hourhand_core::clock::Monotonic;
-use hourhand_util::problems::Problems;
+use hourhand_util::problems::ValidationErrors;
 use hourhand_util::text;
 
-use super::pairing::FileState;
-use super::problem::{Problem, UnreadablePath};
-use super::when_to_load::{HOLD_BACK, LoadTiming, RESTLESS, RETRY, ReadPolicy};
-use crate::files::scan::{FileId, PathState};
+use super::pairing::FileLoadState;
+use super::problem::{HandlerFileProblem, UnreadablePath};
+use super::when_to_load::{
+    CHANGING_FILE_TIMEOUT, ERROR_REPORT_DELAY, FileReadDebouncer, FileRereadPolicy, REREAD_INTERVAL,
+};
+use crate::files::scan::{FileFingerprint, PathState};
 use crate::manifest::{self, MANIFEST_BYTES_MAX, Manifest};
-use crate::versions::candidate::manifest_of;
+use crate::versions::candidate::manifest_path_of;
 use crate::versions::version::ParsedManifest;
 
 /// The state of one manifest file.
 #[derive(Debug)]
-pub(crate) struct ManifestFile {
-    timing: LoadTiming,
+pub(crate) struct ManifestFileTracker {
+    timing: FileReadDebouncer,
     /// The last manifest that was valid.
-    good: Option<Arc<ParsedManifest>>,
-    problem: Option<Problem>,
+    last_valid: Option<Arc<ParsedManifest>>,
+    problem: Option<HandlerFileProblem>,
     /// The file is invalid but may still be being written, so the error is not reported yet.
-    is_held: bool,
+    is_error_deferred: bool,
     unreadable: Option<UnreadablePath>,
 }
 
 /// The result of reading a manifest.
 #[derive(Debug)]
-pub(crate) enum ManifestRead {
-    Good(Arc<ParsedManifest>),
+pub(crate) enum ManifestReadOutcome {
+    Valid(Arc<ParsedManifest>),
     /// The manifest is invalid, for these reasons.
-    Broken(String),
+    Invalid(String),
     Unreadable(String),
     /// It has changed since the scan.
     Changed,
 }
 
-impl ManifestFile {
+impl ManifestFileTracker {
     pub(crate) fn new(now: Monotonic) -> Self {
         Self {
-            timing: LoadTiming::new(now),
-            good: None,
+            timing: FileReadDebouncer::new(now),
+            last_valid: None,
             problem: None,
-            is_held: false,
+            is_error_deferred: false,
             unreadable: None,
         }
     }
 
     /// The state of the manifest in the directory. It is `Ready` with `None` if there is no file.
-    pub(crate) fn state(&self, now: Monotonic) -> FileState<Option<Arc<ParsedManifest>>> {
+    pub(crate) fn state(&self, now: Monotonic) -> FileLoadState<Option<Arc<ParsedManifest>>> {
         if self.problem(now).is_some() {
-            return FileState::Broken;
+            return FileLoadState::Broken;
         }
-        if self.unreadable.is_some() || self.timing.is_missing() || self.is_held {
-            return FileState::Pending;
+        if self.unreadable.is_some() || self.timing.is_missing() || self.is_error_deferred {
+            return FileLoadState::Pending;
         }
 
-        match self.timing.id {
-            None => FileState::Ready(None, None),
-            Some(fingerprint) if self.timing.read == Some(fingerprint) => {
-                FileState::Ready(self.good.clone(), Some(fingerprint))
+        match self.timing.last_seen {
+            None => FileLoadState::Ready(None, None),
+            Some(fingerprint) if self.timing.last_read == Some(fingerprint) => {
+                FileLoadState::Ready(self.last_valid.clone(), Some(fingerprint))
             }
-            Some(_) => FileState::Pending,
+            Some(_) => FileLoadState::Pending,
         }
     }
 
     /// Why the newest contents are unreadable or invalid.
-    pub(crate) fn problem(&self, now: Monotonic) -> Option<&Problem> {
+    pub(crate) fn problem(&self, now: Monotonic) -> Option<&HandlerFileProblem> {
         match &self.unreadable {
             Some(unreadable) => unreadable.problem(now),
             None => self.problem.as_ref(),
         }
     }
 
-    pub(crate) fn keeps_the_start_waiting(&self, now: Monotonic) -> bool {
-        matches!(self.state(now), FileState::Pending) && self.timing.unread_for(now) < RESTLESS
+    pub(crate) fn blocks_startup(&self, now: Monotonic) -> bool {
+        matches!(self.state(now), FileLoadState::Pending)
+            && self.timing.unread_for(now) < CHANGING_FILE_TIMEOUT
     }
 
     /// Applies what a scan saw of the manifest of the module at `path`.
-    pub(crate) fn take_in(
+    pub(crate) fn apply_scan(
         &mut self,
         path: &Path,
         scanned: &PathState,
@@ -92,22 +95,22 @@ impl ManifestFile {
         wall_ms: u64,
     ) {
         if let PathState::Unreadable(reason) = scanned {
-            let path = manifest_of(path);
+            let path = manifest_path_of(path);
             self.unreadable
                 .get_or_insert_with(|| UnreadablePath::new(&path, reason, now, wall_ms))
-                .new_problem(now);
+                .take_unreported_problem(now);
             return;
         }
         self.unreadable = None;
 
         if let PathState::File(fingerprint) = scanned {
-            self.timing.is_there();
-            if self.timing.id != Some(*fingerprint) {
-                self.is_held = false;
-                self.timing.changed(*fingerprint, now, wall_ms);
+            self.timing.record_present();
+            if self.timing.last_seen != Some(*fingerprint) {
+                self.is_error_deferred = false;
+                self.timing.record_change(*fingerprint, now, wall_ms);
             }
-        } else if self.timing.id.is_some() {
-            let is_deleted = self.timing.is_deleted(now);
+        } else if self.timing.last_seen.is_some() {
+            let is_deleted = self.timing.record_missing(now);
             if is_deleted {
                 *self = Self::new(now);
             }
@@ -115,21 +118,21 @@ impl ManifestFile {
     }
 
     /// Clears the error, so that the same contents are read again.
-    pub(crate) fn try_again(&mut self) {
+    pub(crate) fn retry_failed(&mut self) {
         if self.problem.take().is_some() {
-            self.timing.forget();
+            self.timing.force_reread();
         }
     }
 
     /// The fingerprint of the file, if a read is due now.
-    pub(crate) fn due(&self, now: Monotonic) -> Option<FileId> {
-        let fingerprint = self.timing.id?;
-        if self.timing.read == Some(fingerprint) || self.timing.is_missing() {
+    pub(crate) fn due_for_read(&self, now: Monotonic) -> Option<FileFingerprint> {
+        let fingerprint = self.timing.last_seen?;
+        if self.timing.last_read == Some(fingerprint) || self.timing.is_missing() {
             return None;
         }
 
-        let policy = ReadPolicy {
-            interval: RETRY,
+        let policy = FileRereadPolicy {
+            interval: REREAD_INTERVAL,
             rereads_unchanged: true,
             reads_while_changing: true,
         };
@@ -137,92 +140,103 @@ impl ManifestFile {
     }
 
     /// Applies the result of a read.
-    pub(crate) fn read(
+    pub(crate) fn apply_read_result(
         &mut self,
-        fingerprint: FileId,
-        read: ManifestRead,
+        fingerprint: FileFingerprint,
+        read: ManifestReadOutcome,
         now: Monotonic,
         wall_ms: u64,
     ) {
-        self.timing.tried(now);
-        self.is_held = false;
+        self.timing.record_attempt(now);
+        self.is_error_deferred = false;
 
         match read {
-            ManifestRead::Good(manifest) => {
-                self.good = Some(manifest);
+            ManifestReadOutcome::Valid(manifest) => {
+                self.last_valid = Some(manifest);
                 self.problem = None;
-                self.timing.read = Some(fingerprint);
+                self.timing.last_read = Some(fingerprint);
             }
-            ManifestRead::Broken(_) if self.is_young(&fingerprint, now, wall_ms) => {
-                self.is_held = true
+            ManifestReadOutcome::Invalid(_)
+                if self.may_be_incomplete(&fingerprint, now, wall_ms) =>
+            {
+                self.is_error_deferred = true
             }
-            ManifestRead::Broken(message) => {
-                self.report(message, wall_ms);
-                self.timing.read = Some(fingerprint);
+            ManifestReadOutcome::Invalid(message) => {
+                self.record_problem(message, wall_ms);
+                self.timing.last_read = Some(fingerprint);
             }
-            ManifestRead::Unreadable(message) => self.report(message, wall_ms),
-            ManifestRead::Changed => self.timing.not_tried(),
+            ManifestReadOutcome::Unreadable(message) => self.record_problem(message, wall_ms),
+            ManifestReadOutcome::Changed => self.timing.discard_attempt(),
         }
     }
 
     /// Whether the file may still be being written. The modification time may be in the future, so this also checks when
     /// the change was seen and how long the file has kept changing.
-    fn is_young(&self, fingerprint: &FileId, now: Monotonic, wall_ms: u64) -> bool {
-        Duration::from_millis(fingerprint.age_ms(wall_ms)) < HOLD_BACK
-            && now.duration_since(self.timing.changed_at) < HOLD_BACK
-            && self.timing.unread_for(now) < RESTLESS
+    fn may_be_incomplete(
+        &self,
+        fingerprint: &FileFingerprint,
+        now: Monotonic,
+        wall_ms: u64,
+    ) -> bool {
+        Duration::from_millis(fingerprint.age_ms(wall_ms)) < ERROR_REPORT_DELAY
+            && now.duration_since(self.timing.changed_at) < ERROR_REPORT_DELAY
+            && self.timing.unread_for(now) < CHANGING_FILE_TIMEOUT
     }
 
-    fn report(&mut self, message: String, since_ms: u64) {
+    fn record_problem(&mut self, message: String, since_ms: u64) {
         let is_new = self
             .problem
             .as_ref()
             .is_none_or(|previous| previous.message != message);
         if is_new {
-            self.problem = Some(Problem::without_hash(message, since_ms));
+            self.problem = Some(HandlerFileProblem::without_hash(message, since_ms));
         }
     }
 
     /// The time until this file needs a rescan that no file system event will trigger.
     pub(crate) fn next_check(&self, now: Monotonic) -> Option<Duration> {
-        if let Some(wait) = self.timing.next_look_if_missing() {
+        if let Some(wait) = self.timing.next_check_if_missing() {
             return Some(wait);
         }
 
         match &self.unreadable {
             Some(unreadable) => unreadable.next_check(now),
-            None => self.timing.next_read(RETRY, now),
+            None => self.timing.next_read(REREAD_INTERVAL, now),
         }
     }
 }
 
 /// Reads the manifest of the module at `path`, if it is the one that the scan saw.
-pub(crate) fn read(path: &Path, fingerprint: &FileId) -> ManifestRead {
-    let path = manifest_of(path);
+pub(crate) fn read_if_unchanged(path: &Path, fingerprint: &FileFingerprint) -> ManifestReadOutcome {
+    let path = manifest_path_of(path);
     let file_name = path.file_name().unwrap_or_default().to_string_lossy();
     if fingerprint.len > MANIFEST_BYTES_MAX {
         let message = format!(
             "{file_name}: expected at most {MANIFEST_BYTES_MAX} bytes, got {}",
             fingerprint.len
         );
-        return ManifestRead::Broken(message);
+        return ManifestReadOutcome::Invalid(message);
     }
 
-    let text = match crate::files::read::unchanged(&path, fingerprint, FileId::eq) {
+    let text = match crate::files::read::if_unchanged(&path, fingerprint, FileFingerprint::eq) {
         Ok(Some(bytes)) => {
-            text::decoded(&bytes).map_err(|message| format!("{file_name}: {message}"))
+            text::decode_text(&bytes).map_err(|message| format!("{file_name}: {message}"))
         }
-        Ok(None) => return ManifestRead::Changed,
+        Ok(None) => return ManifestReadOutcome::Changed,
         // Deleted since the scan: the next scan sees that.
-        Err(error) if error.kind() == std::io::ErrorKind::NotFound => return ManifestRead::Changed,
+        Err(error) if error.kind() == std::io::ErrorKind::NotFound => {
+            return ManifestReadOutcome::Changed;
+        }
         Err(error) => {
-            return ManifestRead::Unreadable(format!("{file_name}: cannot be read: {error}"));
+            return ManifestReadOutcome::Unreadable(format!(
+                "{file_name}: cannot be read: {error}"
+            ));
         }
     };
 
-    match text.and_then(|text| parsed(&file_name, text).map_err(|problems| problems.to_string())) {
-        Ok(parsed) => ManifestRead::Good(Arc::new(parsed)),
-        Err(message) => ManifestRead::Broken(message),
+    match text.and_then(|text| parse(&file_name, text).map_err(|problems| problems.to_string())) {
+        Ok(parsed) => ManifestReadOutcome::Valid(Arc::new(parsed)),
+        Err(message) => ManifestReadOutcome::Invalid(message),
     }
 }
 
@@ -230,25 +244,25 @@ pub(crate) fn read(path: &Path, fingerprint: &FileId) -> ManifestRead {
 ///
 /// # Errors
 /// All errors in the manifest, or why it can't be read.
-pub(crate) fn manifest_beside(path: &Path) -> Result<Option<Manifest>, Problems> {
-    let manifest_path = manifest_of(path);
+pub(crate) fn manifest_beside(path: &Path) -> Result<Option<Manifest>, ValidationErrors> {
+    let manifest_path = manifest_path_of(path);
     let fingerprint = match PathState::at(&manifest_path) {
         PathState::File(fingerprint) => fingerprint,
         PathState::Missing => return Ok(None),
         PathState::Unreadable(reason) => {
-            return Err(Problems::one(format!(
+            return Err(ValidationErrors::one(format!(
                 "{}: cannot be accessed: {reason}",
                 manifest_path.display()
             )));
         }
     };
 
-    match read(path, &fingerprint) {
-        ManifestRead::Good(parsed) => Ok(Some(parsed.manifest.clone())),
-        ManifestRead::Broken(message) | ManifestRead::Unreadable(message) => {
-            Err(Problems::one(message))
+    match read_if_unchanged(path, &fingerprint) {
+        ManifestReadOutcome::Valid(parsed) => Ok(Some(parsed.manifest.clone())),
+        ManifestReadOutcome::Invalid(message) | ManifestReadOutcome::Unreadable(message) => {
+            Err(ValidationErrors::one(message))
         }
-        ManifestRead::Changed => Err(Problems::one(format!(
+        ManifestReadOutcome::Changed => Err(ValidationErrors::one(format!(
             "{}: it has just changed: try again",
             manifest_path.display()
         ))),
@@ -259,7 +273,7 @@ pub(crate) fn manifest_beside(path: &Path) -> Result<Option<Manifest>, Problems>
 ///
 /// # Errors
 /// All errors in the manifest.
-pub(crate) fn parsed(file_name: &str, text: String) -> Result<ParsedManifest, Problems> {
+pub(crate) fn parse(file_name: &str, text: String) -> Result<ParsedManifest, ValidationErrors> {
     let mut manifest = manifest::parse(file_name, &text)?;
     for dir in &mut manifest.allow.dirs {
         // Resolve symlinks, as for the operator's directories, so that no link leads outside those. A missing directory is left unchanged.

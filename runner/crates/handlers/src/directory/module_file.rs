@@ -8,72 +8,74 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use hourhand_core::clock::Monotonic;
-use hourhand_sandbox::{LoadError, Module};
+use hourhand_sandbox::{HandlerModule, ModuleLoadError};
 
 use super::file_check;
-use super::pairing::FileState;
-use super::problem::{Problem, UnreadablePath};
-use super::retries::Retries;
-use super::when_to_load::{HOLD_BACK, LoadTiming, RESTLESS, RETRY, ReadPolicy};
-use crate::files::loader::{LoadOrder, Loaded};
-use crate::files::scan::{FileId, PathState};
+use super::pairing::FileLoadState;
+use super::problem::{HandlerFileProblem, UnreadablePath};
+use super::retries::RetryBackoff;
+use super::when_to_load::{
+    CHANGING_FILE_TIMEOUT, ERROR_REPORT_DELAY, FileReadDebouncer, FileRereadPolicy, REREAD_INTERVAL,
+};
+use crate::files::loader::{ModuleLoadOutcome, ModuleLoadRequest};
+use crate::files::scan::{FileFingerprint, PathState};
 
-/// Like [`HOLD_BACK`], for a truncated file.
-const HOLD_BACK_INCOMPLETE: Duration = Duration::from_secs(10);
+/// Like [`ERROR_REPORT_DELAY`], for a truncated file.
+const TRUNCATED_REPORT_DELAY: Duration = Duration::from_secs(10);
 
 /// The state of one module file.
 #[derive(Debug)]
-pub(crate) struct ModuleFile {
-    pub(crate) timing: LoadTiming,
+pub(crate) struct ModuleFileTracker {
+    pub(crate) timing: FileReadDebouncer,
     length_changed_at: Monotonic,
     /// The file was written in place since the last scan. Its modification time may come from another machine's clock.
-    in_place: bool,
+    is_written_in_place: bool,
     /// When the file began to change repeatedly. Time spent loading it is not counted.
     changing_since: Option<Monotonic>,
     /// The fingerprint of the file that is being loaded, and when the load began.
-    loading: Option<(FileId, Monotonic)>,
+    loading: Option<(FileFingerprint, Monotonic)>,
     /// It is being compiled, which may take minutes.
-    compiling: bool,
+    is_compiling: bool,
     /// The backoff for compilations that failed because the machine lacked resources.
-    compilations: Retries,
+    compile_backoff: RetryBackoff,
     /// The hash that was read last while the file kept changing.
     read_hash: Option<String>,
     /// Only the file's timestamps have changed since it was loaded.
-    touched: bool,
+    is_only_touched: bool,
     /// The last module that loaded.
-    pub(crate) module: Option<Arc<Module>>,
+    pub(crate) last_loaded: Option<Arc<HandlerModule>>,
     /// A failure that is held back, and when to report it.
-    held: Option<(Problem, Monotonic)>,
-    problem: Option<Problem>,
-    is_logged: bool,
+    deferred_problem: Option<(HandlerFileProblem, Monotonic)>,
+    problem: Option<HandlerFileProblem>,
+    is_problem_logged: bool,
     unreadable: Option<UnreadablePath>,
     /// The file was present at startup, and its first load has no result yet.
-    pub(crate) awaited: bool,
+    pub(crate) is_awaited_at_startup: bool,
 }
 
-impl ModuleFile {
+impl ModuleFileTracker {
     pub(crate) fn new(now: Monotonic) -> Self {
         Self {
-            timing: LoadTiming::new(now),
+            timing: FileReadDebouncer::new(now),
             length_changed_at: now,
-            in_place: false,
+            is_written_in_place: false,
             changing_since: None,
             loading: None,
-            compiling: false,
-            compilations: Retries::default(),
+            is_compiling: false,
+            compile_backoff: RetryBackoff::default(),
             read_hash: None,
-            touched: false,
-            module: None,
-            held: None,
+            is_only_touched: false,
+            last_loaded: None,
+            deferred_problem: None,
             problem: None,
-            is_logged: true,
+            is_problem_logged: true,
             unreadable: None,
-            awaited: false,
+            is_awaited_at_startup: false,
         }
     }
 
     /// Applies what a scan saw at the module's path. Returns true once a file that existed counts as deleted.
-    pub(crate) fn take_in(
+    pub(crate) fn apply_scan(
         &mut self,
         path: &Path,
         scanned: &PathState,
@@ -83,13 +85,13 @@ impl ModuleFile {
     ) -> bool {
         match scanned {
             PathState::Missing => {
-                let existed = self.is_there() || self.problem.is_some();
-                return existed && self.timing.is_deleted(now);
+                let existed = self.exists() || self.problem.is_some();
+                return existed && self.timing.record_missing(now);
             }
             PathState::File(fingerprint) => {
                 self.unreadable = None;
-                if self.timing.id != Some(*fingerprint) {
-                    self.changed(*fingerprint, now, wall_ms);
+                if self.timing.last_seen != Some(*fingerprint) {
+                    self.record_change(*fingerprint, now, wall_ms);
                 }
             }
             PathState::Unreadable(reason) => {
@@ -98,39 +100,40 @@ impl ModuleFile {
             }
         }
 
-        self.timing.is_there();
-        self.awaited |= is_first_scan;
+        self.timing.record_present();
+        self.is_awaited_at_startup |= is_first_scan;
         false
     }
 
-    fn changed(&mut self, fingerprint: FileId, now: Monotonic, wall_ms: u64) {
-        let previous = self.timing.id;
-        if !previous.is_some_and(|previous| previous.same_length(&fingerprint)) {
+    fn record_change(&mut self, fingerprint: FileFingerprint, now: Monotonic, wall_ms: u64) {
+        let previous = self.timing.last_seen;
+        if !previous.is_some_and(|previous| previous.same_file_and_length(&fingerprint)) {
             // The contents are new, so failures of the old contents no longer matter.
             self.length_changed_at = now;
-            self.held = None;
-            self.compilations = Retries::default();
+            self.deferred_problem = None;
+            self.compile_backoff = RetryBackoff::default();
         }
-        if self.timing.read == Some(fingerprint) {
-            self.held = None;
+        if self.timing.last_read == Some(fingerprint) {
+            self.deferred_problem = None;
         }
         if previous.is_some() {
             self.changing_since.get_or_insert(now);
         }
 
-        self.timing.changed(fingerprint, now, wall_ms);
-        self.in_place = previous.is_some_and(|previous| previous.same_file(&fingerprint));
-        self.timing.moved_in &= !self.in_place;
-        self.touched = false;
+        self.timing.record_change(fingerprint, now, wall_ms);
+        self.is_written_in_place =
+            previous.is_some_and(|previous| previous.same_file(&fingerprint));
+        self.timing.was_moved_in &= !self.is_written_in_place;
+        self.is_only_touched = false;
     }
 
     /// Whether anything exists at the module's path.
-    pub(crate) fn is_there(&self) -> bool {
-        self.timing.id.is_some() || self.unreadable.is_some()
+    pub(crate) fn exists(&self) -> bool {
+        self.timing.last_seen.is_some() || self.unreadable.is_some()
     }
 
     /// Why the newest contents do not load.
-    pub(crate) fn problem(&self, now: Monotonic) -> Option<&Problem> {
+    pub(crate) fn problem(&self, now: Monotonic) -> Option<&HandlerFileProblem> {
         match &self.unreadable {
             Some(unreadable) => unreadable.problem(now),
             None => self.problem.as_ref(),
@@ -138,32 +141,37 @@ impl ModuleFile {
     }
 
     /// The problem, if it is new since the last call.
-    pub(crate) fn new_problem(&mut self, now: Monotonic) -> Option<Problem> {
-        if !self.is_logged {
-            self.is_logged = true;
+    pub(crate) fn take_unlogged_problem(&mut self, now: Monotonic) -> Option<HandlerFileProblem> {
+        if !self.is_problem_logged {
+            self.is_problem_logged = true;
             return self.problem.clone();
         }
 
-        let problem = self.unreadable.as_mut()?.new_problem(now)?.clone();
-        self.awaited = false;
+        let problem = self
+            .unreadable
+            .as_mut()?
+            .take_unreported_problem(now)?
+            .clone();
+        self.is_awaited_at_startup = false;
         Some(problem)
     }
 
     /// The state of the module in the directory.
-    pub(crate) fn state(&self, now: Monotonic) -> FileState<Arc<Module>> {
+    pub(crate) fn state(&self, now: Monotonic) -> FileLoadState<Arc<HandlerModule>> {
         if self.problem(now).is_some() {
-            return FileState::Broken;
+            return FileLoadState::Broken;
         }
 
         // A file of which only the timestamps keep changing counts as known once it has been read.
-        let is_known = self.timing.id == self.timing.read || self.touched;
-        let is_pending = self.loading.is_some() || self.held.is_some() || self.unreadable.is_some();
+        let is_known = self.timing.last_seen == self.timing.last_read || self.is_only_touched;
+        let is_pending =
+            self.loading.is_some() || self.deferred_problem.is_some() || self.unreadable.is_some();
 
-        match &self.module {
+        match &self.last_loaded {
             Some(module) if is_known && !is_pending => {
-                FileState::Ready(Arc::clone(module), self.timing.read)
+                FileLoadState::Ready(Arc::clone(module), self.timing.last_read)
             }
-            _ => FileState::Pending,
+            _ => FileLoadState::Pending,
         }
     }
 
@@ -180,77 +188,81 @@ impl ModuleFile {
 
     /// The hash of the last module that loaded.
     fn loaded_sha256(&self) -> Option<&str> {
-        self.module.as_deref().map(Module::sha256)
+        self.last_loaded.as_deref().map(HandlerModule::sha256)
     }
 
     /// Whether a load has failed, and the report is deferred because a copy may be in progress.
-    pub(crate) fn is_held(&self) -> bool {
-        self.held.is_some()
+    pub(crate) fn has_deferred_problem(&self) -> bool {
+        self.deferred_problem.is_some()
     }
 
     pub(crate) fn is_compiling(&self) -> bool {
-        self.compiling
+        self.is_compiling
     }
 
     /// Whether startup must wait for this file's first load. The wait for a file that keeps changing ends after
-    /// [`RESTLESS`]. The wait for a queued or running load has no limit.
-    pub(crate) fn keeps_the_start_waiting(&self, now: Monotonic) -> bool {
+    /// [`CHANGING_FILE_TIMEOUT`]. The wait for a queued or running load has no limit.
+    pub(crate) fn blocks_startup(&self, now: Monotonic) -> bool {
         let has_timed_out = self
             .changing_since
-            .is_some_and(|since| now.duration_since(since) >= RESTLESS);
-        self.awaited && (self.loading.is_some() || !has_timed_out)
+            .is_some_and(|since| now.duration_since(since) >= CHANGING_FILE_TIMEOUT);
+        self.is_awaited_at_startup && (self.loading.is_some() || !has_timed_out)
     }
 
     /// Forgets a failure, so that the same contents are loaded again.
-    pub(crate) fn try_again(&mut self) {
+    pub(crate) fn retry_failed(&mut self) {
         // A load in progress already counts as the retry.
         if self.loading.is_none() && self.problem.take().is_some() {
-            self.timing.forget();
+            self.timing.force_reread();
         }
     }
 
     /// The load to start now, if one is due.
-    pub(crate) fn order(
+    pub(crate) fn next_load_request(
         &mut self,
         path: &Path,
         stem: &str,
         bytes_max: u64,
         now: Monotonic,
         wall_ms: u64,
-    ) -> Option<LoadOrder> {
-        let fingerprint = self.timing.id?;
+    ) -> Option<ModuleLoadRequest> {
+        let fingerprint = self.timing.last_seen?;
         if !self.can_start_load() {
             return None;
         }
 
-        if let Some((problem, _)) = self.held.take_if(|(_, report_at)| *report_at <= now) {
-            self.report(problem);
-            self.awaited = false;
+        if let Some((problem, _)) = self
+            .deferred_problem
+            .take_if(|(_, report_at)| *report_at <= now)
+        {
+            self.record_problem(problem);
+            self.is_awaited_at_startup = false;
         }
-        if self.timing.read == Some(fingerprint) || !self.is_due(now) {
+        if self.timing.last_read == Some(fingerprint) || !self.is_load_due(now) {
             return None;
         }
 
         let format = file_check::format_of(path);
-        if let Some(message) = file_check::refused_unread(format, stem, fingerprint.len, bytes_max)
+        if let Some(message) =
+            file_check::refusal_by_name_or_size(format, stem, fingerprint.len, bytes_max)
         {
-            self.report(Problem::without_hash(message, wall_ms));
-            self.timing.read = Some(fingerprint);
-            self.awaited = false;
+            self.record_problem(HandlerFileProblem::without_hash(message, wall_ms));
+            self.timing.last_read = Some(fingerprint);
+            self.is_awaited_at_startup = false;
             return None;
         }
 
         self.loading = Some((fingerprint, now));
-        self.timing.tried(now);
+        self.timing.record_attempt(now);
 
-        Some(LoadOrder {
+        Some(ModuleLoadRequest {
             path: path.to_owned(),
             stem: stem.to_owned(),
-            id: fingerprint,
-            known: self.known_hashes(),
+            fingerprint,
+            known_hashes: self.known_hashes(),
             // For a file that keeps changing, only two reads with the same hash prove that it is complete.
-            twice: !self.timing.is_quiet(now),
-            read: self.read_hash.clone(),
+            needs_two_reads: !self.timing.is_quiet(now),
+            previous_hash: self.read_hash.clone(),
         })
     }
 
@@ -264,19 +276,19 @@ impl ModuleFile {
         if let Some(problem) = &self.problem {
             hashes.extend(problem.sha256.clone());
         }
-        if let Some((problem, _)) = &self.held {
+        if let Some((problem, _)) = &self.deferred_problem {
             hashes.extend(problem.sha256.clone());
         }
 
         hashes
     }
 
-    fn is_due(&self, now: Monotonic) -> bool {
+    fn is_load_due(&self, now: Monotonic) -> bool {
         // If the length is stable, the contents most likely are too.
-        let is_length_stable = now.duration_since(self.length_changed_at) >= RETRY;
-        let policy = ReadPolicy {
-            interval: self.compilations.pause(),
-            rereads_unchanged: self.held.is_none(),
+        let is_length_stable = now.duration_since(self.length_changed_at) >= REREAD_INTERVAL;
+        let policy = FileRereadPolicy {
+            interval: self.compile_backoff.delay(),
+            rereads_unchanged: self.deferred_problem.is_none(),
             reads_while_changing: is_length_stable,
         };
 
@@ -284,24 +296,24 @@ impl ModuleFile {
     }
 
     /// Records that the load needs a compilation. Returns false if the request is stale.
-    pub(crate) fn compiles(&mut self, request: &LoadOrder) -> bool {
+    pub(crate) fn record_compiling(&mut self, request: &ModuleLoadRequest) -> bool {
         let is_current = self
             .loading
-            .is_some_and(|(fingerprint, _)| fingerprint == request.id);
-        self.compiling |= is_current;
+            .is_some_and(|(fingerprint, _)| fingerprint == request.fingerprint);
+        self.is_compiling |= is_current;
         is_current
     }
 
-    pub(crate) fn loaded(
+    pub(crate) fn apply_load_result(
         &mut self,
-        request: &LoadOrder,
-        loaded: Loaded,
+        request: &ModuleLoadRequest,
+        loaded: ModuleLoadOutcome,
         now: Monotonic,
         wall_ms: u64,
     ) {
         let Some((_, started_at)) = self
             .loading
-            .take_if(|(fingerprint, _)| *fingerprint == request.id)
+            .take_if(|(fingerprint, _)| *fingerprint == request.fingerprint)
         else {
             return;
         };
@@ -311,113 +323,125 @@ impl ModuleFile {
             *changing_since += now.duration_since(started_at.max(*changing_since));
         }
         self.read_hash = None;
-        self.compiling = false;
+        self.is_compiling = false;
 
         // The result is stale if the file was replaced or its length has changed.
         let is_stale = self
             .timing
-            .id
-            .is_none_or(|current| !current.same_length(&request.id));
-        let needs_reread = is_stale || matches!(loaded, Loaded::Changed | Loaded::ReadOnce(_));
+            .last_seen
+            .is_none_or(|current| !current.same_file_and_length(&request.fingerprint));
+        let needs_reread = is_stale
+            || matches!(
+                loaded,
+                ModuleLoadOutcome::Changed | ModuleLoadOutcome::ReadOnce(_)
+            );
         match loaded {
-            Loaded::NotNow(_) if !is_stale => self.compilations.failed(),
-            _ => self.compilations = Retries::default(),
+            ModuleLoadOutcome::OutOfResources(_) if !is_stale => {
+                self.compile_backoff.record_failure()
+            }
+            _ => self.compile_backoff = RetryBackoff::default(),
         }
 
         match loaded {
-            _ if is_stale => self.timing.not_tried(),
-            Loaded::Changed if self.timing.id == Some(request.id) => self.timing.not_tried(),
-            Loaded::Changed => {}
-            Loaded::ReadOnce(sha256) => self.read_hash = Some(sha256),
-            Loaded::Known(sha256) => {
+            _ if is_stale => self.timing.discard_attempt(),
+            ModuleLoadOutcome::Changed if self.timing.last_seen == Some(request.fingerprint) => {
+                self.timing.discard_attempt()
+            }
+            ModuleLoadOutcome::Changed => {}
+            ModuleLoadOutcome::ReadOnce(sha256) => self.read_hash = Some(sha256),
+            ModuleLoadOutcome::KnownHash(sha256) => {
                 if self.loaded_sha256() == Some(&sha256) {
                     self.clear_problems();
                 }
-                self.timing.read = Some(request.id);
+                self.timing.last_read = Some(request.fingerprint);
             }
-            Loaded::Version(module) => {
-                self.module = Some(module);
+            ModuleLoadOutcome::Loaded(module) => {
+                self.last_loaded = Some(module);
                 self.clear_problems();
-                self.timing.read = Some(request.id);
+                self.timing.last_read = Some(request.fingerprint);
             }
-            Loaded::Failed { sha256, error } => self.failed(request, sha256, &error, now, wall_ms),
-            Loaded::Unreadable(reason) => {
+            ModuleLoadOutcome::Failed { sha256, error } => {
+                self.record_load_failure(request, sha256, &error, now, wall_ms)
+            }
+            ModuleLoadOutcome::Unreadable(reason) => {
                 let message = format!("cannot be read: {reason}");
-                self.report(Problem::without_hash(message, wall_ms));
+                self.record_problem(HandlerFileProblem::without_hash(message, wall_ms));
             }
-            Loaded::NotNow(message) => self.report(Problem::without_hash(message, wall_ms)),
+            ModuleLoadOutcome::OutOfResources(message) => {
+                self.record_problem(HandlerFileProblem::without_hash(message, wall_ms))
+            }
         }
 
-        self.touched = !needs_reread;
-        if !needs_reread && self.held.is_none() {
-            self.awaited = false;
+        self.is_only_touched = !needs_reread;
+        if !needs_reread && self.deferred_problem.is_none() {
+            self.is_awaited_at_startup = false;
         }
     }
 
     fn clear_problems(&mut self) {
         self.problem = None;
-        self.held = None;
+        self.deferred_problem = None;
     }
 
     /// Records a failed load. If the file was written recently, the report is deferred.
-    fn failed(
+    fn record_load_failure(
         &mut self,
-        request: &LoadOrder,
+        request: &ModuleLoadRequest,
         sha256: String,
-        error: &LoadError,
+        error: &ModuleLoadError,
         now: Monotonic,
         wall_ms: u64,
     ) {
-        let age = if self.in_place {
+        let age = if self.is_written_in_place {
             now.duration_since(self.timing.changed_at)
         } else {
-            Duration::from_millis(request.id.age_ms(wall_ms))
+            Duration::from_millis(request.fingerprint.age_ms(wall_ms))
         };
         let report_delay = match error {
-            LoadError::Incomplete(_) => HOLD_BACK_INCOMPLETE,
-            _ => HOLD_BACK,
+            ModuleLoadError::Incomplete(_) => TRUNCATED_REPORT_DELAY,
+            _ => ERROR_REPORT_DELAY,
         };
 
-        let problem = Problem {
+        let problem = HandlerFileProblem {
             sha256: Some(sha256),
             message: error.to_string(),
             since_ms: wall_ms,
         };
         let is_already_deferred = self
-            .held
+            .deferred_problem
             .as_ref()
             .is_some_and(|(deferred, _)| deferred.sha256 == problem.sha256);
 
         if age >= report_delay {
-            self.held = None;
-            self.report(problem);
-            self.timing.read = Some(request.id);
+            self.deferred_problem = None;
+            self.record_problem(problem);
+            self.timing.last_read = Some(request.fingerprint);
         } else if !is_already_deferred {
-            self.held = Some((problem, now + (report_delay - age)));
+            self.deferred_problem = Some((problem, now + (report_delay - age)));
         }
     }
 
     /// Records the problem unless it is already known, so that the same contents are reported only once.
-    fn report(&mut self, problem: Problem) {
-        let is_same = |previous: &Problem| {
+    fn record_problem(&mut self, problem: HandlerFileProblem) {
+        let is_same = |previous: &HandlerFileProblem| {
             previous.sha256 == problem.sha256
                 && (previous.sha256.is_some() || previous.message == problem.message)
         };
 
         if !self.problem.as_ref().is_some_and(is_same) {
             self.problem = Some(problem);
-            self.is_logged = false;
+            self.is_problem_logged = false;
         }
     }
 
     /// The time until this file needs a rescan that no file system event will trigger.
     pub(crate) fn next_check(&self, now: Monotonic) -> Option<Duration> {
         let until_report = self
-            .held
+            .deferred_problem
             .as_ref()
             .map(|(_, report_at)| report_at.saturating_duration_since(now));
         let until_read = if self.can_start_load() {
-            self.timing.next_read(self.compilations.pause(), now)
+            self.timing.next_read(self.compile_backoff.delay(), now)
         } else {
             None
         };

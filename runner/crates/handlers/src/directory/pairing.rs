@@ -8,44 +8,44 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use hourhand_core::clock::Monotonic;
-use hourhand_sandbox::{Format, Module};
+use hourhand_sandbox::{HandlerFileFormat, HandlerModule};
 
-use super::problem::Problem;
-use crate::files::scan::FileId;
-use crate::versions::version::{LoadedVersion, ParsedManifest};
+use super::problem::HandlerFileProblem;
+use crate::files::scan::FileFingerprint;
+use crate::versions::version::{LoadedHandlerVersion, ParsedManifest};
 
 /// The state of a module file or a manifest file.
 #[derive(Debug, Clone)]
-pub(crate) enum FileState<T> {
+pub(crate) enum FileLoadState<T> {
     /// It is being written, read or compiled.
     Pending,
     Broken,
     /// The contents, and the fingerprint of their file; `None` if there is no file.
-    Ready(T, Option<FileId>),
+    Ready(T, Option<FileFingerprint>),
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct ModuleAndManifestFingerprints {
-    module: Option<FileId>,
-    manifest: Option<FileId>,
+    module: Option<FileFingerprint>,
+    manifest: Option<FileFingerprint>,
 }
 
 /// The version formed by the module and the manifest of one entry.
 #[derive(Debug, Default)]
-pub(crate) struct Pairing {
-    usable: Option<LoadedVersion>,
-    last_usable: Option<(LoadedVersion, ModuleAndManifestFingerprints)>,
+pub(crate) struct ModuleManifestPairing {
+    usable: Option<LoadedHandlerVersion>,
+    last_usable: Option<(LoadedHandlerVersion, ModuleAndManifestFingerprints)>,
     /// The last pair of files that conflicted. `problem` has the reason.
     refused: Option<ModuleAndManifestFingerprints>,
-    pub(crate) problem: Option<Problem>,
+    pub(crate) problem: Option<HandlerFileProblem>,
     /// The version that is waiting for its second file, and when the wait began. Writing the same contents again does not restart the wait.
-    incomplete: Option<(LoadedVersion, Monotonic)>,
+    incomplete: Option<(LoadedHandlerVersion, Monotonic)>,
     is_waiting: bool,
 }
 
-impl Pairing {
+impl ModuleManifestPairing {
     /// The version in the directory, if it may serve.
-    pub(crate) fn usable(&self) -> Option<&LoadedVersion> {
+    pub(crate) fn usable(&self) -> Option<&LoadedHandlerVersion> {
         self.usable.as_ref()
     }
 
@@ -53,22 +53,22 @@ impl Pairing {
     /// long to wait for the second file. Returns true if there is a new problem.
     pub(crate) fn update(
         &mut self,
-        module: FileState<Arc<Module>>,
-        manifest: FileState<Option<Arc<ParsedManifest>>>,
+        module: FileLoadState<Arc<HandlerModule>>,
+        manifest: FileLoadState<Option<Arc<ParsedManifest>>>,
         timeout: Duration,
         now: Monotonic,
         wall_ms: u64,
-        build_handlers: impl FnOnce(&mut LoadedVersion) -> Result<(), String>,
+        build_handlers: impl FnOnce(&mut LoadedHandlerVersion) -> Result<(), String>,
     ) -> bool {
         self.usable = None;
         self.is_waiting = false;
-        if matches!(module, FileState::Broken) || matches!(manifest, FileState::Broken) {
+        if matches!(module, FileLoadState::Broken) || matches!(manifest, FileLoadState::Broken) {
             self.incomplete = None;
         }
 
         let (
-            FileState::Ready(module, module_fingerprint),
-            FileState::Ready(manifest, manifest_fingerprint),
+            FileLoadState::Ready(module, module_fingerprint),
+            FileLoadState::Ready(manifest, manifest_fingerprint),
         ) = (module, manifest)
         else {
             return false;
@@ -81,19 +81,19 @@ impl Pairing {
             return false;
         }
 
-        let mut version = LoadedVersion::new(module, manifest, wall_ms);
+        let mut version = LoadedHandlerVersion::new(module, manifest, wall_ms);
         if let Some((last, _)) = &self.last_usable
-            && last.is(&version)
+            && last.has_same_contents(&version)
         {
             version = last.clone();
-        } else if self.may_follow(&files, &version, timeout, now) {
+        } else if self.waits_for_second_file(&files, &version, timeout, now) {
             self.is_waiting = true;
             return false;
         } else {
             self.incomplete = None;
             if let Err(message) = build_handlers(&mut version) {
                 self.refused = Some(files);
-                return self.report(message, &version, wall_ms);
+                return self.record_problem(message, &version, wall_ms);
             }
         }
 
@@ -106,7 +106,12 @@ impl Pairing {
     }
 
     /// Records why the two files conflict. Returns whether the message is new.
-    fn report(&mut self, message: String, version: &LoadedVersion, since_ms: u64) -> bool {
+    fn record_problem(
+        &mut self,
+        message: String,
+        version: &LoadedHandlerVersion,
+        since_ms: u64,
+    ) -> bool {
         let is_new = self
             .problem
             .as_ref()
@@ -118,7 +123,7 @@ impl Pairing {
                 .manifest
                 .is_none()
                 .then(|| version.module.sha256().to_owned());
-            self.problem = Some(Problem {
+            self.problem = Some(HandlerFileProblem {
                 sha256,
                 message,
                 since_ms,
@@ -130,10 +135,10 @@ impl Pairing {
 
     /// Whether to keep waiting for the second file after only one has changed. There is no wait if neither the old nor
     /// the new version has a manifest. A webhook waits like any manifest: its first part may be valid by itself.
-    fn may_follow(
+    fn waits_for_second_file(
         &mut self,
         files: &ModuleAndManifestFingerprints,
-        version: &LoadedVersion,
+        version: &LoadedHandlerVersion,
         timeout: Duration,
         now: Monotonic,
     ) -> bool {
@@ -143,15 +148,15 @@ impl Pairing {
 
         let module_changed = files.module != last_files.module;
         let manifest_changed = files.manifest != last_files.manifest;
-        let only_one_changed =
-            version.module.format() == Format::Webhook || module_changed != manifest_changed;
+        let only_one_changed = version.module.format() == HandlerFileFormat::Webhook
+            || module_changed != manifest_changed;
         let uses_manifest = version.manifest.is_some() || last.manifest.is_some();
         if !only_one_changed || !uses_manifest {
             return false;
         }
 
         let waiting_since = match &self.incomplete {
-            Some((incomplete, since)) if incomplete.is(version) => *since,
+            Some((incomplete, since)) if incomplete.has_same_contents(version) => *since,
             _ => {
                 self.incomplete = Some((version.clone(), now));
                 now
@@ -161,7 +166,7 @@ impl Pairing {
     }
 
     /// Clears the problem, so that the same files are paired again.
-    pub(crate) fn try_again(&mut self) {
+    pub(crate) fn retry_failed(&mut self) {
         self.refused = None;
         self.problem = None;
     }
@@ -186,24 +191,24 @@ mod tests {
         MemorySection, MemoryType, TypeSection,
     };
 
-    use super::super::manifest_file::parsed;
+    use super::super::manifest_file::parse;
     use super::*;
     use hourhand_core::clock;
     use hourhand_sandbox::{Sandbox, SandboxConfig};
 
-    const FOLLOW: Duration = Duration::from_secs(5);
+    const PAIRING_TIMEOUT: Duration = Duration::from_secs(5);
 
     /// Two modules that do nothing, and differ in their hashes.
-    static MODULES: LazyLock<[Arc<Module>; 2]> = LazyLock::new(|| {
+    static MODULES: LazyLock<[Arc<HandlerModule>; 2]> = LazyLock::new(|| {
         let sandbox = Sandbox::new(SandboxConfig {
             concurrency: 1,
             ..SandboxConfig::default()
         })
         .unwrap();
-        ["one", "two"].map(|mark| Arc::new(sandbox.load("k", &program(mark)).unwrap()))
+        ["one", "two"].map(|mark| Arc::new(sandbox.load("k", &empty_module(mark)).unwrap()))
     });
 
-    fn program(mark: &str) -> Vec<u8> {
+    fn empty_module(mark: &str) -> Vec<u8> {
         let mut module = wasm_encoder::Module::new();
         let mut types = TypeSection::new();
         types.ty().function([], []);
@@ -244,44 +249,44 @@ mod tests {
         module.finish()
     }
 
-    struct Names {
-        pairing: Pairing,
+    struct PairingFixture {
+        pairing: ModuleManifestPairing,
         start: Monotonic,
-        module: FileState<Arc<Module>>,
-        manifest: FileState<Option<Arc<ParsedManifest>>>,
+        module: FileLoadState<Arc<HandlerModule>>,
+        manifest: FileLoadState<Option<Arc<ParsedManifest>>>,
     }
 
-    impl Names {
+    impl PairingFixture {
         fn new() -> Self {
             let mut fixture = Self {
-                pairing: Pairing::default(),
+                pairing: ModuleManifestPairing::default(),
                 start: clock::monotonic(),
-                module: FileState::Pending,
-                manifest: FileState::Ready(None, None),
+                module: FileLoadState::Pending,
+                manifest: FileLoadState::Ready(None, None),
             };
             fixture.put_module(0);
             fixture
         }
 
         fn put_module(&mut self, n: usize) {
-            self.module = FileState::Ready(
+            self.module = FileLoadState::Ready(
                 Arc::clone(&MODULES[n]),
-                Some(FileId::fake(n as u64 + 10, 1, 1)),
+                Some(FileFingerprint::fake(n as u64 + 10, 1, 1)),
             );
         }
 
         fn put_manifest(&mut self, seconds: u64) {
-            let written = parsed("k.toml", format!("timeout = '{seconds}s'")).unwrap();
-            self.manifest = FileState::Ready(
+            let written = parse("k.toml", format!("timeout = '{seconds}s'")).unwrap();
+            self.manifest = FileLoadState::Ready(
                 Some(Arc::new(written)),
-                Some(FileId::fake(seconds + 100, 1, 1)),
+                Some(FileFingerprint::fake(seconds + 100, 1, 1)),
             );
         }
 
         /// The module and the timeout that serve at `ms` milliseconds after the start.
-        fn at(&mut self, ms: u64) -> Option<(usize, Option<u64>)> {
+        fn serving_at(&mut self, ms: u64) -> Option<(usize, Option<u64>)> {
             let now = self.start + Duration::from_millis(ms);
-            let build_handlers = |pair: &mut LoadedVersion| match pair
+            let build_handlers = |pair: &mut LoadedHandlerVersion| match pair
                 .manifest
                 .as_ref()
                 .and_then(|m| m.manifest.timeout_ms)
@@ -293,7 +298,7 @@ mod tests {
             self.pairing.update(
                 self.module.clone(),
                 self.manifest.clone(),
-                FOLLOW,
+                PAIRING_TIMEOUT,
                 now,
                 ms,
                 build_handlers,
@@ -317,16 +322,16 @@ mod tests {
     #[test]
     fn a_module_and_its_manifest_begin_together_in_either_order() {
         for module_first in [true, false] {
-            let mut fixture = Names::new();
+            let mut fixture = PairingFixture::new();
             fixture.put_manifest(1);
-            assert_eq!(fixture.at(0), Some((0, Some(1_000))));
+            assert_eq!(fixture.serving_at(0), Some((0, Some(1_000))));
             if module_first {
                 fixture.put_module(1)
             } else {
                 fixture.put_manifest(2)
             }
             assert_eq!(
-                (fixture.at(1_000), fixture.at(5_900)),
+                (fixture.serving_at(1_000), fixture.serving_at(5_900)),
                 (None, None),
                 "the other may follow"
             );
@@ -335,95 +340,101 @@ mod tests {
             } else {
                 fixture.put_module(1)
             }
-            assert_eq!(fixture.at(5_950), Some((1, Some(2_000))));
+            assert_eq!(fixture.serving_at(5_950), Some((1, Some(2_000))));
         }
     }
 
     #[test]
-    fn one_that_is_written_anew_again_and_again_counts_too_and_another_one_waits_anew() {
-        let mut fixture = Names::new();
+    fn only_new_contents_restart_the_wait_for_the_second_file() {
+        let mut fixture = PairingFixture::new();
         fixture.put_manifest(1);
-        fixture.at(0);
+        fixture.serving_at(0);
         fixture.put_manifest(2);
-        assert_eq!(fixture.at(1_000), None);
-        let manifest = std::mem::replace(&mut fixture.manifest, FileState::Pending);
-        assert_eq!(fixture.at(4_000), None);
+        assert_eq!(fixture.serving_at(1_000), None);
+        let manifest = std::mem::replace(&mut fixture.manifest, FileLoadState::Pending);
+        assert_eq!(fixture.serving_at(4_000), None);
         fixture.manifest = manifest;
-        assert_eq!(fixture.at(6_000), Some((0, Some(2_000))));
+        assert_eq!(fixture.serving_at(6_000), Some((0, Some(2_000))));
 
         fixture.put_module(1);
-        assert_eq!(fixture.at(7_000), None);
-        fixture.module = FileState::Pending;
+        assert_eq!(fixture.serving_at(7_000), None);
+        fixture.module = FileLoadState::Pending;
         assert_eq!(
             (
-                fixture.at(60_000),
-                fixture.pairing.next_check(FOLLOW, fixture.start)
+                fixture.serving_at(60_000),
+                fixture.pairing.next_check(PAIRING_TIMEOUT, fixture.start)
             ),
             (None, None)
         );
         fixture.put_manifest(3);
         fixture.put_module(0);
-        assert_eq!(fixture.at(61_000), None, "another change");
+        assert_eq!(fixture.serving_at(61_000), None, "another change");
     }
 
     #[test]
-    fn one_that_comes_alone_counts_after_a_moment() {
-        let mut fixture = Names::new();
-        assert_eq!(fixture.at(0), Some((0, None)));
+    fn a_single_changed_file_serves_after_the_timeout() {
+        let mut fixture = PairingFixture::new();
+        assert_eq!(fixture.serving_at(0), Some((0, None)));
         fixture.put_module(1);
         assert_eq!(
-            fixture.at(100),
+            fixture.serving_at(100),
             Some((1, None)),
             "there is no manifest to wait for"
         );
 
         fixture.put_manifest(3);
-        assert_eq!((fixture.at(1_000), fixture.at(5_999)), (None, None));
+        assert_eq!(
+            (fixture.serving_at(1_000), fixture.serving_at(5_999)),
+            (None, None)
+        );
         assert_eq!(
             fixture
                 .pairing
-                .next_check(FOLLOW, fixture.start + Duration::from_secs(2)),
+                .next_check(PAIRING_TIMEOUT, fixture.start + Duration::from_secs(2)),
             Some(Duration::from_secs(4))
         );
-        assert_eq!(fixture.at(6_000), Some((1, Some(3_000))));
+        assert_eq!(fixture.serving_at(6_000), Some((1, Some(3_000))));
 
-        fixture.manifest = FileState::Ready(None, None);
+        fixture.manifest = FileLoadState::Ready(None, None);
         assert_eq!(
-            (fixture.at(7_000), fixture.at(12_000)),
+            (fixture.serving_at(7_000), fixture.serving_at(12_000)),
             (None, Some((1, None)))
         );
     }
 
     #[test]
-    fn while_one_is_on_its_way_or_broken_or_they_disagree_nothing_of_it_serves() {
-        let mut fixture = Names::new();
-        fixture.at(0);
+    fn pending_broken_or_conflicting_files_do_not_serve() {
+        let mut fixture = PairingFixture::new();
+        fixture.serving_at(0);
         fixture.put_manifest(2);
-        fixture.module = FileState::Pending;
+        fixture.module = FileLoadState::Pending;
         assert_eq!(
-            (fixture.at(1_000), fixture.at(60_000)),
+            (fixture.serving_at(1_000), fixture.serving_at(60_000)),
             (None, None),
             "it takes a minute to compile"
         );
-        fixture.module = FileState::Broken;
-        assert_eq!(fixture.at(61_000), None);
+        fixture.module = FileLoadState::Broken;
+        assert_eq!(fixture.serving_at(61_000), None);
         fixture.put_module(1);
-        assert_eq!(fixture.at(62_000), Some((1, Some(2_000))));
+        assert_eq!(fixture.serving_at(62_000), Some((1, Some(2_000))));
 
         fixture.put_manifest(13);
-        assert_eq!((fixture.at(70_000), fixture.at(75_000)), (None, None));
+        assert_eq!(
+            (fixture.serving_at(70_000), fixture.serving_at(75_000)),
+            (None, None)
+        );
         let problem = fixture.pairing.problem.clone().unwrap();
         assert_eq!(
             (problem.message.as_str(), problem.since_ms),
             ("13 is no good", 75_000)
         );
-        fixture.at(76_000);
+        fixture.serving_at(76_000);
         assert_eq!(fixture.pairing.problem, Some(problem));
 
         // Reverting to the last usable version takes effect at once.
         fixture.put_manifest(2);
         assert_eq!(
-            (fixture.at(77_000), &fixture.pairing.problem),
+            (fixture.serving_at(77_000), &fixture.pairing.problem),
             (Some((1, Some(2_000))), &None)
         );
     }

@@ -5,19 +5,19 @@ use std::time::Duration;
 
 use hourhand_core::clock::Monotonic;
 
-use super::when_to_load::{HOLD_BACK, RESTLESS};
+use super::when_to_load::{CHANGING_FILE_TIMEOUT, ERROR_REPORT_DELAY};
 use crate::files::writers::BEING_WRITTEN;
 
 /// Why the newest contents of a file are not used.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Problem {
+pub(crate) struct HandlerFileProblem {
     /// The hash of the contents, if they are the cause of the problem.
     pub(crate) sha256: Option<String>,
     pub(crate) message: String,
     pub(crate) since_ms: u64,
 }
 
-impl Problem {
+impl HandlerFileProblem {
     /// A problem that the contents of a module didn't cause.
     pub(crate) fn without_hash(message: String, since_ms: u64) -> Self {
         Self {
@@ -34,7 +34,7 @@ impl Problem {
 pub(crate) struct UnreadablePath {
     report_at: Monotonic,
     is_reported: bool,
-    problem: Problem,
+    problem: HandlerFileProblem,
 }
 
 impl UnreadablePath {
@@ -45,25 +45,31 @@ impl UnreadablePath {
                 format!(
                     "{name}: {reason}: it loads when the writer closes it, or when it is copied again"
                 ),
-                RESTLESS,
+                CHANGING_FILE_TIMEOUT,
             ),
-            _ => (format!("{name}: cannot be accessed: {reason}"), HOLD_BACK),
+            _ => (
+                format!("{name}: cannot be accessed: {reason}"),
+                ERROR_REPORT_DELAY,
+            ),
         };
 
         Self {
             report_at: now + report_delay,
             is_reported: false,
-            problem: Problem::without_hash(message, since_ms),
+            problem: HandlerFileProblem::without_hash(message, since_ms),
         }
     }
 
     /// The problem, once it is time to report it.
-    pub(crate) fn problem(&self, now: Monotonic) -> Option<&Problem> {
+    pub(crate) fn problem(&self, now: Monotonic) -> Option<&HandlerFileProblem> {
         (now >= self.report_at).then_some(&self.problem)
     }
 
     /// Like `problem`, but returns the problem only once.
-    pub(crate) fn new_problem(&mut self, now: Monotonic) -> Option<&Problem> {
+    pub(crate) fn take_unreported_problem(
+        &mut self,
+        now: Monotonic,
+    ) -> Option<&HandlerFileProblem> {
         if self.is_reported || self.problem(now).is_none() {
             return None;
         }

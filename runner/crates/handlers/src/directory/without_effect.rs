@@ -4,12 +4,12 @@ use std::path::Path;
 
 use hourhand_core::names::Name;
 
-use super::entry::Entry;
+use super::entry::HandlersDirEntry;
 use crate::IgnoredFile;
-use crate::versions::candidate::manifest_of;
-use crate::versions::version::LoadedVersion;
+use crate::versions::candidate::manifest_path_of;
+use crate::versions::version::LoadedHandlerVersion;
 
-impl Entry {
+impl HandlersDirEntry {
     /// The valid file of this entry that has no effect, with the reason. `path` is the module file.
     pub(super) fn ignored_file(&self, path: &Path) -> Option<IgnoredFile> {
         let in_directory = self.pairing.usable()?;
@@ -18,16 +18,19 @@ impl Entry {
         let (file, reason) = match (&self.pinned, promoted) {
             (Some(_), _) => (
                 path.to_owned(),
-                self.why_pinned_out(promoted.unwrap_or(in_directory))?,
+                self.overridden_by_pin_message(promoted.unwrap_or(in_directory))?,
             ),
-            (None, Some(_)) => (manifest_of(path), self.why_manifest_unused(in_directory)?),
-            (None, None) => (path.to_owned(), self.why_rolled_back(in_directory)?),
+            (None, Some(_)) => (
+                manifest_path_of(path),
+                self.unused_manifest_message(in_directory)?,
+            ),
+            (None, None) => (path.to_owned(), self.rolled_back_message(in_directory)?),
         };
         Some(IgnoredFile { file, reason })
     }
 
     /// Only a new version gets a message. The operator has set the pin to replace the earlier ones.
-    fn why_pinned_out(&self, version: &LoadedVersion) -> Option<String> {
+    fn overridden_by_pin_message(&self, version: &LoadedHandlerVersion) -> Option<String> {
         let pinned = self.pinned.as_ref()?.usable.as_ref()?.key();
         let key = version.key();
         if key == pinned || self.served_before_pin.contains(&key) || self.is_rolled_back(version) {
@@ -41,8 +44,11 @@ impl Entry {
         ))
     }
 
-    fn why_manifest_unused(&self, in_directory: &LoadedVersion) -> Option<String> {
-        let is_edited = self.promoted.promotions.ignores(&in_directory.outline());
+    fn unused_manifest_message(&self, in_directory: &LoadedHandlerVersion) -> Option<String> {
+        let is_edited = self
+            .promoted
+            .promotions
+            .ignores_manifest_edit(&in_directory.descriptor());
         if !is_edited || self.is_rolled_back(in_directory) {
             return None;
         }
@@ -53,7 +59,7 @@ impl Entry {
         ))
     }
 
-    fn why_rolled_back(&self, in_directory: &LoadedVersion) -> Option<String> {
+    fn rolled_back_message(&self, in_directory: &LoadedHandlerVersion) -> Option<String> {
         self.is_rolled_back(in_directory).then(|| {
             format!(
                 "version {} was rolled back: deploy a fixed one, or allow it with {}",
@@ -63,7 +69,7 @@ impl Entry {
         })
     }
 
-    fn unpin_command(&self, version: &LoadedVersion) -> String {
+    fn unpin_command(&self, version: &LoadedHandlerVersion) -> String {
         let kind = version
             .kinds
             .first()

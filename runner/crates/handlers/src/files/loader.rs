@@ -11,44 +11,48 @@ use std::time::Duration;
 
 use hourhand_core::clock;
 use hourhand_core::names::Name;
-use hourhand_sandbox::{Format, HandlerMetadata, LoadError, Module, declared_in};
+use hourhand_sandbox::{
+    HandlerFileFormat, HandlerMetadata, HandlerModule, ModuleLoadError, read_handler_metadata,
+};
 use hourhand_util::loop_monitor::MonitoredLoop;
 
 use super::read;
-use super::scan::FileId;
+use super::scan::FileFingerprint;
 use crate::directory::{file_check, manifest_file};
-use crate::registry::Shared;
-use crate::versions::history_file::HistoryUpdate;
+use crate::registry::HandlerRegistryState;
+use crate::versions::history_file::VersionHistoryUpdate;
 use crate::versions::pins;
-use crate::versions::restore::{RestoreError, RestoreOrder, Restored, RestoredManifest, Which};
-use crate::{SHORT_HASH_LEN, Versions, served_stem, sha256_of};
+use crate::versions::restore::{
+    RestoredManifest, RestoredVersion, VersionRestoreError, VersionRestoreRequest, VersionToRestore,
+};
+use crate::{HandlerVersionCache, SHORT_HASH_LEN, served_stem, sha256_of};
 
 #[derive(Debug, Clone)]
-pub(crate) struct LoadOrder {
+pub(crate) struct ModuleLoadRequest {
     pub(crate) path: PathBuf,
     pub(crate) stem: String,
     /// The file state that the scan saw.
-    pub(crate) id: FileId,
+    pub(crate) fingerprint: FileFingerprint,
     /// Hashes that needn't be loaded again: those of the last module that loaded, and of the latest failures.
-    pub(crate) known: Vec<String>,
+    pub(crate) known_hashes: Vec<String>,
     /// If set, the contents are accepted only when their hash equals that of the previous read.
-    pub(crate) twice: bool,
-    pub(crate) read: Option<String>,
+    pub(crate) needs_two_reads: bool,
+    pub(crate) previous_hash: Option<String>,
 }
 
 /// The result of a load.
 #[derive(Debug)]
-pub(crate) enum Loaded {
+pub(crate) enum ModuleLoadOutcome {
     /// The file has one of the request's known hashes.
-    Known(String),
-    Version(Arc<Module>),
+    KnownHash(String),
+    Loaded(Arc<HandlerModule>),
     Failed {
         sha256: String,
-        error: LoadError,
+        error: ModuleLoadError,
     },
     Unreadable(String),
     /// The machine lacked the resources to compile it now.
-    NotNow(String),
+    OutOfResources(String),
     /// The file has changed since the scan.
     Changed,
     /// The first of two reads gave this hash. The file may be incomplete.
@@ -56,18 +60,18 @@ pub(crate) enum Loaded {
 }
 
 /// The module needs compiling, which the first thread doesn't do. Holds the module's declared handlers.
-struct NeedsCompiler(Vec<HandlerMetadata>);
+struct ModuleNeedsCompiling(Vec<HandlerMetadata>);
 
 /// How often a new snapshot is published while more loads are queued.
-const PUBLISH_EVERY: Duration = Duration::from_millis(100);
+const PUBLISH_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Processes load requests until the sender is dropped. If `compiler` is set, modules that need
 /// compiling are forwarded to it.
-pub(crate) fn run(
-    shared: &Shared,
+pub(crate) fn run_module_loader(
+    shared: &HandlerRegistryState,
     monitored: &MonitoredLoop,
-    requests: &Receiver<LoadOrder>,
-    compiler: Option<&Sender<LoadOrder>>,
+    requests: &Receiver<ModuleLoadRequest>,
+    compiler: Option<&Sender<ModuleLoadRequest>>,
     wake_scanner: &SyncSender<()>,
 ) {
     let mut published_at = clock::monotonic();
@@ -81,7 +85,7 @@ pub(crate) fn run(
         }
     };
 
-    while let Some(request) = next(monitored, requests, before_idle) {
+    while let Some(request) = receive_next(monitored, requests, before_idle) {
         if shared.stopping.load(Ordering::Acquire) {
             return;
         }
@@ -89,16 +93,24 @@ pub(crate) fn run(
         let blocked = monitored.blocked_on_os();
         let may_compile = compiler.is_none();
         // Catch panics: a request without a result would leave its file pending forever.
-        let loaded = catch_unwind(AssertUnwindSafe(|| load(shared, &request, may_compile)))
-            .unwrap_or_else(|_| Ok(Loaded::Unreadable("loading it panicked".to_owned())));
+        let loaded = catch_unwind(AssertUnwindSafe(|| {
+            load_module(shared, &request, may_compile)
+        }))
+        .unwrap_or_else(|_| {
+            Ok(ModuleLoadOutcome::Unreadable(
+                "loading it panicked".to_owned(),
+            ))
+        });
         drop(blocked);
 
         let now = clock::monotonic();
         let needs_compiler = loaded.is_err();
         if let Some(entry) = shared.directory.lock().get_mut(&request.path) {
             match loaded {
-                Ok(loaded) => entry.loaded(&request, loaded, now, clock::wall_ms()),
-                Err(NeedsCompiler(declared)) => entry.compiles(&request, &declared, now),
+                Ok(loaded) => entry.apply_load_result(&request, loaded, now, clock::wall_ms()),
+                Err(ModuleNeedsCompiling(declared)) => {
+                    entry.record_compiling(&request, &declared, now)
+                }
             }
         }
         if needs_compiler && let Some(compiler) = compiler {
@@ -106,7 +118,7 @@ pub(crate) fn run(
             let _ = compiler.send(request);
         }
 
-        if now.duration_since(published_at) >= PUBLISH_EVERY {
+        if now.duration_since(published_at) >= PUBLISH_INTERVAL {
             published_at = now;
             shared.publish();
             let _ = wake_scanner.try_send(());
@@ -114,50 +126,54 @@ pub(crate) fn run(
     }
 }
 
-pub(crate) enum Task {
-    Restore(RestoreOrder),
-    Remember(HistoryUpdate),
+pub(crate) enum VersionStoreTask {
+    Restore(VersionRestoreRequest),
+    UpdateHistory(VersionHistoryUpdate),
     /// Answers when all earlier tasks are done.
-    Tell(tokio::sync::oneshot::Sender<()>),
+    Flush(tokio::sync::oneshot::Sender<()>),
 }
 
 /// Processes restores and history updates until the sender is dropped.
-pub(crate) fn run_versions(
-    shared: &Shared,
+pub(crate) fn run_version_tasks(
+    shared: &HandlerRegistryState,
     monitored: &MonitoredLoop,
-    tasks: &Receiver<Task>,
+    tasks: &Receiver<VersionStoreTask>,
     wake_scanner: &SyncSender<()>,
 ) {
     let versions = shared.config.versions.as_ref();
     if let Some(versions) = versions {
-        versions.note_removed(|stem| shared.directory.lock().get(stem).is_some());
+        versions.record_removed_modules(|stem| shared.directory.lock().get(stem).is_some());
     }
 
-    while let Some(task) = next(monitored, tasks, || {}) {
+    while let Some(task) = receive_next(monitored, tasks, || {}) {
         if shared.stopping.load(Ordering::Acquire) {
             return;
         }
 
         let blocked = monitored.blocked_on_os();
         let request = match task {
-            Task::Restore(request) => request,
-            Task::Remember(update) => {
+            VersionStoreTask::Restore(request) => request,
+            VersionStoreTask::UpdateHistory(update) => {
                 if let Some(versions) = versions {
-                    versions.remember(&update);
+                    versions.update_history(&update);
                 }
                 continue;
             }
-            Task::Tell(reply) => {
+            VersionStoreTask::Flush(reply) => {
                 let _ = reply.send(());
                 continue;
             }
         };
-        let restored = catch_unwind(AssertUnwindSafe(|| restore(shared, &request)))
-            .unwrap_or_else(|_| Err(RestoreError::Failed("loading it panicked".to_owned())));
+        let restored =
+            catch_unwind(AssertUnwindSafe(|| restore(shared, &request))).unwrap_or_else(|_| {
+                Err(VersionRestoreError::Failed(
+                    "loading it panicked".to_owned(),
+                ))
+            });
         drop(blocked);
 
         if let Some(entry) = shared.directory.lock().get_mut(&request.path) {
-            entry.restored(&request, restored, clock::wall_ms());
+            entry.apply_restore_result(&request, restored, clock::wall_ms());
         }
         shared.publish();
         let _ = wake_scanner.try_send(());
@@ -165,7 +181,7 @@ pub(crate) fn run_versions(
 }
 
 /// The next message; `None` when the sender is dropped. Calls `before_idle` before it blocks.
-fn next<T>(
+fn receive_next<T>(
     monitored: &MonitoredLoop,
     receiver: &Receiver<T>,
     before_idle: impl FnOnce(),
@@ -184,37 +200,42 @@ fn next<T>(
 
 /// Loads a stored version; `None` when there is none.
 pub(crate) fn restore(
-    shared: &Shared,
-    request: &RestoreOrder,
-) -> Result<Option<Restored>, RestoreError> {
+    shared: &HandlerRegistryState,
+    request: &VersionRestoreRequest,
+) -> Result<Option<RestoredVersion>, VersionRestoreError> {
     let versions = shared.config.versions.as_ref();
     let mut was_removed = false;
     let mut error_prefix = String::new();
 
-    let stored = match &request.which {
-        Which::Pinned(pin) => {
-            let wanted = pin.wanted.clone()?;
+    let stored = match &request.target {
+        VersionToRestore::Pinned(pin) => {
+            let wanted = pin.hash_prefix.clone()?;
             error_prefix = format!("it is pinned to {wanted}: ");
             let bytes_max = shared.config.module_bytes_max;
-            Some(pins::find(&request.path, &wanted, versions, bytes_max)?)
+            Some(pins::find_version(
+                &request.path,
+                &wanted,
+                versions,
+                bytes_max,
+            )?)
         }
-        Which::Promoted(sha256) => {
+        VersionToRestore::Promoted(sha256) => {
             let bytes = versions
-                .and_then(|versions| versions.of_either(&request.stem, sha256))
+                .and_then(|versions| versions.read_stable_or_candidate(&request.stem, sha256))
                 .ok_or_else(|| "it is no longer kept: put it into the directory".to_owned())?;
-            Some(pins::StoredVersion {
+            Some(pins::StoredHandlerVersion {
                 bytes,
                 manifest: pins::StoredManifest::Unknown,
             })
         }
-        Which::WithSteps(kind) => {
+        VersionToRestore::WithSteps(kind) => {
             versions.and_then(|versions| latest_with_steps(versions, &request.stem, kind))
         }
-        Which::Last => {
+        VersionToRestore::LastServed => {
             let Some(versions) = versions else {
                 return Ok(None);
             };
-            let last = versions.last(&request.stem)?;
+            let last = versions.read_last_served(&request.stem)?;
             was_removed = last.is_none();
             last.or_else(|| versions.last_before_rollback(&request.stem))
         }
@@ -224,7 +245,7 @@ pub(crate) fn restore(
     };
 
     let sha256 = sha256_of(&stored.bytes);
-    if let (Which::Pinned(_), Some(versions)) = (&request.which, versions) {
+    if let (VersionToRestore::Pinned(_), Some(versions)) = (&request.target, versions) {
         versions.keep_if_new(&request.stem, &sha256, &stored.bytes);
     }
 
@@ -233,13 +254,13 @@ pub(crate) fn restore(
         pins::StoredManifest::Unknown => RestoredManifest::Directory,
         pins::StoredManifest::None => RestoredManifest::Own(None),
         pins::StoredManifest::Text(text) => {
-            let parsed = manifest_file::parsed(&format!("{}.toml", request.stem), text)
+            let parsed = manifest_file::parse(&format!("{}.toml", request.stem), text)
                 .map_err(|problems| format!("{error_prefix}{problems}"))?;
             RestoredManifest::Own(Some(Arc::new(parsed)))
         }
     };
 
-    Ok(Some(Restored {
+    Ok(Some(RestoredVersion {
         module,
         manifest,
         was_removed,
@@ -247,25 +268,29 @@ pub(crate) fn restore(
 }
 
 /// The most recently served version that is still stored, and in which `kind` has steps.
-fn latest_with_steps(versions: &Versions, stem: &str, kind: &Name) -> Option<pins::StoredVersion> {
+fn latest_with_steps(
+    versions: &HandlerVersionCache,
+    stem: &str,
+    kind: &Name,
+) -> Option<pins::StoredHandlerVersion> {
     let history = versions.history(stem).ok()?;
 
     history
         .served()
         .iter()
         .rev()
-        .filter_map(|served| versions.stored(stem, &served.version).ok()?)
+        .filter_map(|served| versions.read_version(stem, &served.version).ok()?)
         .find(|stored| file_check::kinds_with_steps(&stored.bytes).contains(kind))
 }
 
 /// Loads the bytes of a stored version, unless the request has that module already.
 fn load_stored_module(
-    shared: &Shared,
-    request: &RestoreOrder,
+    shared: &HandlerRegistryState,
+    request: &VersionRestoreRequest,
     bytes: &[u8],
     sha256: &str,
     error_prefix: &str,
-) -> Result<Arc<Module>, RestoreError> {
+) -> Result<Arc<HandlerModule>, VersionRestoreError> {
     if let Some(module) = request
         .loaded
         .iter()
@@ -274,9 +299,12 @@ fn load_stored_module(
         return Ok(Arc::clone(module));
     }
 
-    let format = Format::of_stored(bytes);
-    if request.compiled_only && format == Format::Wasm && !shared.sandbox.has_code(bytes, sha256) {
-        return Err(RestoreError::NotCompiled);
+    let format = HandlerFileFormat::from_contents(bytes);
+    if request.compiled_only
+        && format == HandlerFileFormat::Wasm
+        && !shared.sandbox.has_cached_code(bytes, sha256)
+    {
+        return Err(VersionRestoreError::NotCompiled);
     }
 
     let module = shared
@@ -286,28 +314,41 @@ fn load_stored_module(
     Ok(Arc::new(module))
 }
 
-fn load(shared: &Shared, request: &LoadOrder, may_compile: bool) -> Result<Loaded, NeedsCompiler> {
-    let bytes = match read::unchanged(&request.path, &request.id, FileId::same_length) {
+fn load_module(
+    shared: &HandlerRegistryState,
+    request: &ModuleLoadRequest,
+    may_compile: bool,
+) -> Result<ModuleLoadOutcome, ModuleNeedsCompiling> {
+    let bytes = match read::if_unchanged(
+        &request.path,
+        &request.fingerprint,
+        FileFingerprint::same_file_and_length,
+    ) {
         Ok(Some(bytes)) => bytes,
-        Ok(None) => return Ok(Loaded::Changed),
+        Ok(None) => return Ok(ModuleLoadOutcome::Changed),
         // Deleted since the scan: the next scan sees that.
-        Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(Loaded::Changed),
-        Err(error) => return Ok(Loaded::Unreadable(error.to_string())),
+        Err(error) if error.kind() == std::io::ErrorKind::NotFound => {
+            return Ok(ModuleLoadOutcome::Changed);
+        }
+        Err(error) => return Ok(ModuleLoadOutcome::Unreadable(error.to_string())),
     };
 
     let sha256 = sha256_of(&bytes);
-    if request.known.contains(&sha256) {
-        return Ok(Loaded::Known(sha256));
+    if request.known_hashes.contains(&sha256) {
+        return Ok(ModuleLoadOutcome::KnownHash(sha256));
     }
-    if request.twice && request.read.as_ref() != Some(&sha256) {
-        return Ok(Loaded::ReadOnce(sha256));
+    if request.needs_two_reads && request.previous_hash.as_ref() != Some(&sha256) {
+        return Ok(ModuleLoadOutcome::ReadOnce(sha256));
     }
 
     let format = file_check::format_of(&request.path);
-    if !may_compile && format == Format::Wasm && !shared.sandbox.has_code(&bytes, &sha256) {
+    if !may_compile
+        && format == HandlerFileFormat::Wasm
+        && !shared.sandbox.has_cached_code(&bytes, &sha256)
+    {
         // A module that cannot be parsed is refused at once.
-        if let Ok(declared) = declared_in(&bytes) {
-            return Err(NeedsCompiler(declared));
+        if let Ok(declared) = read_handler_metadata(&bytes) {
+            return Err(ModuleNeedsCompiling(declared));
         }
     }
 
@@ -316,8 +357,10 @@ fn load(shared: &Shared, request: &LoadOrder, may_compile: bool) -> Result<Loade
     let module = match shared.sandbox.load_as(format, stem, &bytes) {
         Ok(module) => module,
         // The contents didn't cause this failure, so their hash is not recorded as known.
-        Err(error @ LoadError::NotNow(_)) => return Ok(Loaded::NotNow(error.to_string())),
-        Err(error) => return Ok(Loaded::Failed { sha256, error }),
+        Err(error @ ModuleLoadError::Transient(_)) => {
+            return Ok(ModuleLoadOutcome::OutOfResources(error.to_string()));
+        }
+        Err(error) => return Ok(ModuleLoadOutcome::Failed { sha256, error }),
     };
 
     let duration_ms = clock::monotonic().duration_since(started).as_millis() as u64;
@@ -330,5 +373,5 @@ fn load(shared: &Shared, request: &LoadOrder, may_compile: bool) -> Result<Loade
     if let Some(versions) = &shared.config.versions {
         versions.keep(&request.stem, &sha256, &bytes);
     }
-    Ok(Loaded::Version(Arc::new(module)))
+    Ok(ModuleLoadOutcome::Loaded(Arc::new(module)))
 }

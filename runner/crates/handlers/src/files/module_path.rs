@@ -3,7 +3,7 @@
 use std::io::Read;
 use std::path::{Path, PathBuf};
 
-use hourhand_sandbox::Format;
+use hourhand_sandbox::HandlerFileFormat;
 
 use super::read;
 use super::scan::PathState;
@@ -13,25 +13,25 @@ use crate::schedule::SCHEDULES_FILE;
 use crate::versions::candidate::stable_stem;
 
 /// Whether the version of a name that served last is a webhook.
-pub(crate) type WasWebhook<'a> = &'a dyn Fn(&str) -> bool;
+pub(crate) type WasWebhookPredicate<'a> = &'a dyn Fn(&str) -> bool;
 
 /// The module files that differ from `file` only in their extension, with their states. Only the first one counts.
 ///
 /// A `.wasm` file comes first, so that an unrelated `.sql` file of the same name can't stop a handler.
-pub(crate) fn all(
+pub(crate) fn existing_files(
     file: &Path,
-    was_webhook: WasWebhook<'_>,
+    was_webhook: WasWebhookPredicate<'_>,
 ) -> impl Iterator<Item = (PathState, PathBuf)> {
-    let existing = |format: Format| {
+    let existing = |format: HandlerFileFormat| {
         let path = file.with_extension(format.extension());
         let state = PathState::at(&path);
         (state != PathState::Missing).then_some((state, path))
     };
 
-    let wasm = existing(Format::Wasm);
-    let sql = existing(Format::Sql);
+    let wasm = existing(HandlerFileFormat::Wasm);
+    let sql = existing(HandlerFileFormat::Sql);
     let webhook = if wasm.is_none() && sql.is_none() {
-        existing(Format::Webhook).filter(|(_, path)| is_handler(path, was_webhook))
+        existing(HandlerFileFormat::Webhook).filter(|(_, path)| is_handler(path, was_webhook))
     } else {
         None
     };
@@ -41,10 +41,11 @@ pub(crate) fn all(
 
 /// Whether a manifest without a module is a handler. A webhook that serves stays one whatever happens to its file, so
 /// that a typo doesn't remove it. The candidate of a webhook is expected to be one too.
-fn is_handler(manifest: &Path, was_webhook: WasWebhook<'_>) -> bool {
+fn is_handler(manifest: &Path, was_webhook: WasWebhookPredicate<'_>) -> bool {
     let dir = manifest.parent().unwrap_or(Path::new(""));
     let stem = stem_of(manifest);
-    let is_stable_webhook = |stable| format_of(&first(dir, stable, was_webhook)) == Format::Webhook;
+    let is_stable_webhook =
+        |stable| format_of(&resolve(dir, stable, was_webhook)) == HandlerFileFormat::Webhook;
 
     is_webhook(manifest) || was_webhook(&stem) || stable_stem(&stem).is_some_and(is_stable_webhook)
 }
@@ -55,7 +56,7 @@ pub fn is_webhook(manifest: &Path) -> bool {
     if manifest.ends_with(SCHEDULES_FILE) {
         return false;
     }
-    let Ok(file) = read::open(manifest) else {
+    let Ok(file) = read::open_regular_file(manifest) else {
         return false;
     };
 
@@ -64,23 +65,23 @@ pub fn is_webhook(manifest: &Path) -> bool {
         .take(MANIFEST_BYTES_MAX)
         .read_to_end(&mut bytes)
         .is_ok();
-    was_read && Format::of_stored(&bytes) == Format::Webhook
+    was_read && HandlerFileFormat::from_contents(&bytes) == HandlerFileFormat::Webhook
 }
 
 /// The module file of the name `stem` in `dir`. It need not exist.
-pub(crate) fn first(dir: &Path, stem: &str, was_webhook: WasWebhook<'_>) -> PathBuf {
-    let default = dir.join(Format::Wasm.file_name(stem));
-    let first = all(&default, was_webhook).next();
+pub(crate) fn resolve(dir: &Path, stem: &str, was_webhook: WasWebhookPredicate<'_>) -> PathBuf {
+    let default = dir.join(HandlerFileFormat::Wasm.file_name(stem));
+    let first = existing_files(&default, was_webhook).next();
     first.map_or(default, |(_, path)| path)
 }
 
-/// Like [`first`], but ignores which version served last.
-pub(crate) fn of(dir: &Path, stem: &str) -> PathBuf {
-    first(dir, stem, &|_| false)
+/// Like [`resolve`], but ignores which version served last.
+pub(crate) fn resolve_from_files(dir: &Path, stem: &str) -> PathBuf {
+    resolve(dir, stem, &|_| false)
 }
 
 /// The message for a file that is ignored because `first` has the same name.
-pub(crate) fn ignored_for(first: &Path) -> String {
+pub(crate) fn shadowed_message(first: &Path) -> String {
     let first = first.file_name().unwrap_or_default().to_string_lossy();
     format!("it is ignored, because {first} has the same name: remove one of the two")
 }

@@ -6,13 +6,13 @@ use std::io::{self, Read};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 
-use super::scan::FileId;
+use super::scan::FileFingerprint;
 
 /// Opens a regular file, links followed.
 ///
 /// # Errors
 /// When it cannot be opened, or is a directory, a pipe or a device.
-pub(crate) fn open(path: &Path) -> io::Result<File> {
+pub(crate) fn open_regular_file(path: &Path) -> io::Result<File> {
     let file = OpenOptions::new()
         .read(true)
         .custom_flags(libc::O_NONBLOCK | libc::O_CLOEXEC)
@@ -28,19 +28,23 @@ pub(crate) fn open(path: &Path) -> io::Result<File> {
 }
 
 /// The whole file, if it has at most `bytes_max`.
-pub(crate) fn whole(path: &Path, bytes_max: u64) -> io::Result<Vec<u8>> {
-    hourhand_util::file::read_open(&open(path)?, bytes_max)
+pub(crate) fn whole_file(path: &Path, bytes_max: u64) -> io::Result<Vec<u8>> {
+    hourhand_util::file::read_open(&open_regular_file(path)?, bytes_max)
 }
 
 /// Reads the whole file; `None` unless it matches `scanned` both before and after the read.
-pub(crate) fn unchanged(
+pub(crate) fn if_unchanged(
     path: &Path,
-    scanned: &FileId,
-    is_same: impl Fn(&FileId, &FileId) -> bool,
+    scanned: &FileFingerprint,
+    is_same: impl Fn(&FileFingerprint, &FileFingerprint) -> bool,
 ) -> io::Result<Option<Vec<u8>>> {
-    let mut file = open(path)?;
-    let matches_scan =
-        |file: &File| Ok::<_, io::Error>(is_same(&FileId::of(&file.metadata()?), scanned));
+    let mut file = open_regular_file(path)?;
+    let matches_scan = |file: &File| {
+        Ok::<_, io::Error>(is_same(
+            &FileFingerprint::from_metadata(&file.metadata()?),
+            scanned,
+        ))
+    };
     if !matches_scan(&file)? {
         return Ok(None);
     }

@@ -13,19 +13,19 @@ use std::time::Duration;
 use hourhand_core::clock::monotonic;
 use parking_lot::Mutex;
 
-use super::module_path::{self, WasWebhook};
-use super::strays::{self, Strays};
-use super::writers::Writers;
+use super::module_path::{self, WasWebhookPredicate};
+use super::strays::{self, StrayFileTracker};
+use super::writers::FileWriteTracker;
 use crate::directory::file_check;
-use crate::versions::candidate::manifest_of;
-use crate::versions::pins::{self, Pin};
-use crate::versions::rolled_back::RolledBack;
+use crate::versions::candidate::manifest_path_of;
+use crate::versions::pins::{self, VersionPin};
+use crate::versions::rolled_back::RolledBackVersions;
 use crate::versions::version::VersionKey;
-use crate::{FOLLOW, IgnoredFile, RegistryConfig};
+use crate::{HandlerRegistryConfig, IgnoredFile, PAIRING_TIMEOUT};
 
 /// A fingerprint of a file's metadata. It changes whenever the file changes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct FileId {
+pub(crate) struct FileFingerprint {
     device: u64,
     inode: u64,
     pub(crate) len: u64,
@@ -34,8 +34,8 @@ pub(crate) struct FileId {
     changed_ns: i128,
 }
 
-impl FileId {
-    pub(crate) fn of(metadata: &Metadata) -> Self {
+impl FileFingerprint {
+    pub(crate) fn from_metadata(metadata: &Metadata) -> Self {
         let ns = |seconds: i64, ns: i64| i128::from(seconds) * 1_000_000_000 + i128::from(ns);
         Self {
             device: metadata.dev(),
@@ -52,7 +52,7 @@ impl FileId {
     }
 
     /// Whether both are the same inode with the same length. The timestamps may differ.
-    pub(crate) fn same_length(&self, other: &Self) -> bool {
+    pub(crate) fn same_file_and_length(&self, other: &Self) -> bool {
         (self.device, self.inode, self.len) == (other.device, other.inode, other.len)
     }
 
@@ -67,7 +67,7 @@ impl FileId {
     }
 
     /// The time from its last write to its last move or other change, in milliseconds; `None` if the write is later.
-    pub(crate) fn untouched_ms(&self) -> Option<u64> {
+    pub(crate) fn mtime_to_ctime_ms(&self) -> Option<u64> {
         u64::try_from(self.changed_ns - self.modified_ns)
             .ok()
             .map(|ns| ns.div_ceil(1_000_000))
@@ -90,7 +90,7 @@ impl FileId {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum PathState {
     Missing,
-    File(FileId),
+    File(FileFingerprint),
     /// Its metadata cannot be read, for this reason. That is not the same as no file.
     Unreadable(String),
 }
@@ -98,7 +98,9 @@ pub(crate) enum PathState {
 impl PathState {
     pub(crate) fn at(path: &Path) -> Self {
         let error = match fs::metadata(path) {
-            Ok(metadata) if metadata.is_file() => return Self::File(FileId::of(&metadata)),
+            Ok(metadata) if metadata.is_file() => {
+                return Self::File(FileFingerprint::from_metadata(&metadata));
+            }
             Ok(_) => return Self::Missing,
             Err(error) => error,
         };
@@ -115,7 +117,7 @@ impl PathState {
 
 /// One entry of the directory, as a scan saw it.
 #[derive(Debug, Clone)]
-pub(crate) struct ScannedName {
+pub(crate) struct ScannedHandlerFiles {
     /// The path of the module file, links not resolved.
     pub(crate) path: PathBuf,
     /// The name without the extension.
@@ -126,38 +128,44 @@ pub(crate) struct ScannedName {
     pub(crate) other_format: Option<PathBuf>,
     /// The manifest file.
     pub(crate) manifest: PathState,
-    pub(crate) pin: Option<Pin>,
+    pub(crate) pin: Option<VersionPin>,
     /// The versions in the history. Empty without a pin.
     pub(crate) served_before_pin: Vec<VersionKey>,
     /// `None` if no versions are kept, or they can't be read.
-    pub(crate) rolled_back: Option<RolledBack>,
+    pub(crate) rolled_back: Option<RolledBackVersions>,
 }
 
 /// Scans the handlers directory, and tracks unfinished writes and stray files between scans.
 #[derive(Debug, Default)]
-pub(crate) struct Scanner {
-    pub(crate) writers: Arc<Writers>,
-    pub(crate) strays: Mutex<Strays>,
+pub(crate) struct HandlersDirScanner {
+    pub(crate) writers: Arc<FileWriteTracker>,
+    pub(crate) strays: Mutex<StrayFileTracker>,
     has_scanned: AtomicBool,
 }
 
-impl Scanner {
+impl HandlersDirScanner {
     /// Lists all entries of the directory that have a module file or a pin.
     pub(crate) fn scan(
         &self,
-        config: &RegistryConfig,
-        was_webhook: WasWebhook<'_>,
-    ) -> io::Result<Vec<ScannedName>> {
+        config: &HandlerRegistryConfig,
+        was_webhook: WasWebhookPredicate<'_>,
+    ) -> io::Result<Vec<ScannedHandlerFiles>> {
         let (mut names, strays) = list_directory(config, was_webhook)?;
         let is_first = !self.has_scanned.swap(true, Ordering::Relaxed);
 
-        let grace = if is_first { Duration::ZERO } else { FOLLOW };
-        self.strays.lock().take_in(strays, grace, monotonic());
+        let grace = if is_first {
+            Duration::ZERO
+        } else {
+            PAIRING_TIMEOUT
+        };
+        self.strays.lock().apply_scan(strays, grace, monotonic());
 
         for name in &mut names {
-            let manifest = manifest_of(&name.path);
-            self.writers.check(&name.path, &mut name.module, is_first);
-            self.writers.check(&manifest, &mut name.manifest, is_first);
+            let manifest = manifest_path_of(&name.path);
+            self.writers
+                .mark_if_being_written(&name.path, &mut name.module, is_first);
+            self.writers
+                .mark_if_being_written(&manifest, &mut name.manifest, is_first);
         }
 
         Ok(names)
@@ -166,9 +174,9 @@ impl Scanner {
 
 /// Groups the directory's files by handler name. Also returns the files that belong to no handler.
 fn list_directory(
-    config: &RegistryConfig,
-    was_webhook: WasWebhook<'_>,
-) -> io::Result<(Vec<ScannedName>, Vec<IgnoredFile>)> {
+    config: &HandlerRegistryConfig,
+    was_webhook: WasWebhookPredicate<'_>,
+) -> io::Result<(Vec<ScannedHandlerFiles>, Vec<IgnoredFile>)> {
     let dir = &config.dir;
     let mut files = BTreeMap::new();
     let mut pins = BTreeMap::new();
@@ -187,17 +195,20 @@ fn list_directory(
         } else if let Some(stem) = file_check::stem(&name) {
             files.insert(stem.to_owned(), entry.path());
         } else if file_check::stem(&name.to_ascii_lowercase()).is_some() {
-            strays.push(strays::in_upper_case(&entry.path()));
+            strays.push(strays::upper_case_extension(&entry.path()));
         }
     }
 
     let mut names = Vec::new();
     for (stem, file) in files {
         let pin = pins.remove(&stem);
-        let mut modules = module_path::all(&file, was_webhook);
+        let mut modules = module_path::existing_files(&file, was_webhook);
         let (module, path) = match modules.next() {
             Some(first) => first,
-            None if pin.is_some() => (PathState::Missing, module_path::of(dir, &stem)),
+            None if pin.is_some() => (
+                PathState::Missing,
+                module_path::resolve_from_files(dir, &stem),
+            ),
             None => {
                 strays.extend(strays::unpaired_manifest(&file));
                 continue;
@@ -212,10 +223,10 @@ fn list_directory(
         let served = history.iter().flat_map(|history| history.served());
         let served_before_pin = served.map(|entry| entry.version.clone()).collect();
 
-        names.push(ScannedName {
+        names.push(ScannedHandlerFiles {
             served_before_pin,
             other_format: modules.next().map(|(_, path)| path),
-            manifest: PathState::at(&manifest_of(&path)),
+            manifest: PathState::at(&manifest_path_of(&path)),
             rolled_back: versions.and_then(|kept| kept.rolled_back(&stem).ok()),
             stem,
             path,

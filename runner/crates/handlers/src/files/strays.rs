@@ -11,7 +11,7 @@ use crate::schedule::SCHEDULES_FILE;
 
 /// TOML files with another purpose. The last three exist if a project's directory is also the
 /// handlers directory.
-const OTHER_TOML: [&str; 4] = [
+const NON_MANIFEST_FILES: [&str; 4] = [
     SCHEDULES_FILE,
     "hourhand.toml",
     "Cargo.toml",
@@ -22,7 +22,7 @@ const OTHER_TOML: [&str; 4] = [
 pub(crate) fn unpaired_manifest(file: &Path) -> Option<IgnoredFile> {
     let stem = file.file_stem()?.to_string_lossy();
     let is_manifest =
-        file.extension()? == "toml" && !OTHER_TOML.iter().any(|name| file.ends_with(name));
+        file.extension()? == "toml" && !NON_MANIFEST_FILES.iter().any(|name| file.ends_with(name));
 
     is_manifest.then(|| IgnoredFile {
         file: file.to_owned(),
@@ -33,7 +33,7 @@ pub(crate) fn unpaired_manifest(file: &Path) -> Option<IgnoredFile> {
 }
 
 /// A file such as `charge.WASM`.
-pub(crate) fn in_upper_case(file: &Path) -> IgnoredFile {
+pub(crate) fn upper_case_extension(file: &Path) -> IgnoredFile {
     IgnoredFile {
         file: file.to_owned(),
         reason: "write its extension in lower case".to_owned(),
@@ -42,11 +42,11 @@ pub(crate) fn in_upper_case(file: &Path) -> IgnoredFile {
 
 /// The stray files of the last scan, each with the time from which it is reported.
 #[derive(Debug, Default)]
-pub(crate) struct Strays(BTreeMap<IgnoredFile, Monotonic>);
+pub(crate) struct StrayFileTracker(BTreeMap<IgnoredFile, Monotonic>);
 
-impl Strays {
+impl StrayFileTracker {
     /// Applies a scan. A new file is reported only after `grace`, because a deploy copies one file after the other.
-    pub(crate) fn take_in(&mut self, files: Vec<IgnoredFile>, grace: Duration, now: Monotonic) {
+    pub(crate) fn apply_scan(&mut self, files: Vec<IgnoredFile>, grace: Duration, now: Monotonic) {
         let previous = std::mem::take(&mut self.0);
         for file in files {
             let report_at = previous.get(&file).copied().unwrap_or(now + grace);
@@ -55,7 +55,7 @@ impl Strays {
     }
 
     /// The files to report now.
-    pub(crate) fn due(&self, now: Monotonic) -> Vec<IgnoredFile> {
+    pub(crate) fn files_to_report(&self, now: Monotonic) -> Vec<IgnoredFile> {
         let due = self.0.iter().filter(|(_, due)| **due <= now);
         due.map(|(file, _)| file.clone()).collect()
     }
@@ -80,16 +80,16 @@ mod tests {
         let start = hourhand_core::clock::monotonic();
         let at = |seconds| start + Duration::from_secs(seconds);
         let grace = Duration::from_secs(5);
-        let files = vec![in_upper_case(Path::new("k.WASM"))];
-        let mut strays = Strays::default();
+        let files = vec![upper_case_extension(Path::new("k.WASM"))];
+        let mut strays = StrayFileTracker::default();
 
-        strays.take_in(files.clone(), grace, at(0));
-        strays.take_in(files.clone(), grace, at(4));
-        assert_eq!(strays.due(at(4)), []);
-        assert_eq!(strays.due(at(5)), files);
+        strays.apply_scan(files.clone(), grace, at(0));
+        strays.apply_scan(files.clone(), grace, at(4));
+        assert_eq!(strays.files_to_report(at(4)), []);
+        assert_eq!(strays.files_to_report(at(5)), files);
 
-        strays.take_in(Vec::new(), grace, at(6));
-        strays.take_in(files, grace, at(7));
-        assert_eq!(strays.due(at(8)), []);
+        strays.apply_scan(Vec::new(), grace, at(6));
+        strays.apply_scan(files, grace, at(7));
+        assert_eq!(strays.files_to_report(at(8)), []);
     }
 }

@@ -17,61 +17,61 @@ use hourhand_core::clock::{self, Monotonic};
 use notify::event::{AccessKind, AccessMode, ModifyKind};
 use notify::{Event, EventKind, RecommendedWatcher, RecursiveMode, Watcher};
 
-use super::writers::Writers;
-use crate::RegistryConfig;
+use super::writers::FileWriteTracker;
+use crate::HandlerRegistryConfig;
 
 /// The delay between two attempts to set up the watch.
-const RETRY: Duration = Duration::from_secs(60);
+const RETRY_INTERVAL: Duration = Duration::from_secs(60);
 
 /// The watch on the handlers directory. It is renewed when another directory replaces the one at the path.
-pub(crate) struct Watch {
+pub(crate) struct HandlersDirWatch {
     dir: PathBuf,
-    scan_every: Duration,
-    events: bool,
-    hint: SyncSender<()>,
-    writers: Arc<Writers>,
+    scan_interval: Duration,
+    uses_events: bool,
+    wake_scanner: SyncSender<()>,
+    writers: Arc<FileWriteTracker>,
     /// The device and inode numbers of the watched directory.
-    watching: Option<(u64, u64)>,
+    watched_inode: Option<(u64, u64)>,
     /// Events stop when this is dropped.
     watcher: Option<RecommendedWatcher>,
     /// The directory was moved or deleted. Another one may take its path, and even its inode number.
-    lost: Arc<AtomicBool>,
-    refused_at: Option<Monotonic>,
-    is_reported: bool,
+    is_dir_lost: Arc<AtomicBool>,
+    failed_at: Option<Monotonic>,
+    is_failure_logged: bool,
 }
 
-impl Watch {
+impl HandlersDirWatch {
     /// Watches the directory, and wakes the scanner for each relevant event. Logs how changes are
     /// detected.
     pub(crate) fn new(
-        config: &RegistryConfig,
+        config: &HandlerRegistryConfig,
         wake_scanner: SyncSender<()>,
-        writers: Arc<Writers>,
+        writers: Arc<FileWriteTracker>,
     ) -> Self {
         let mut watch = Self {
             dir: config.dir.clone(),
-            scan_every: config.scan_every,
-            events: config.events,
-            hint: wake_scanner,
+            scan_interval: config.scan_interval,
+            uses_events: config.uses_events,
+            wake_scanner,
             writers,
-            watching: None,
+            watched_inode: None,
             watcher: None,
-            lost: Arc::default(),
-            refused_at: None,
-            is_reported: false,
+            is_dir_lost: Arc::default(),
+            failed_at: None,
+            is_failure_logged: false,
         };
 
-        watch.follow();
-        watch.log();
+        watch.renew_if_needed();
+        watch.log_detection_method();
         watch
     }
 
-    fn log(&self) {
+    fn log_detection_method(&self) {
         let dir = std::path::absolute(&self.dir).unwrap_or_else(|_| self.dir.clone());
         let dir = dir.display();
-        let every_ms = self.scan_every.as_millis() as u64;
+        let every_ms = self.scan_interval.as_millis() as u64;
 
-        if !self.events {
+        if !self.uses_events {
             tracing::info!(
                 %dir, every_ms,
                 "file system events are off: scanning the handlers directory for changes"
@@ -88,8 +88,8 @@ impl Watch {
     }
 
     /// Renews the watch if the directory at the path was replaced, or if a retry is due.
-    pub(crate) fn follow(&mut self) {
-        if !self.events {
+    pub(crate) fn renew_if_needed(&mut self) {
+        if !self.uses_events {
             return;
         }
         let Ok(metadata) = fs::metadata(&self.dir) else {
@@ -97,23 +97,23 @@ impl Watch {
         };
 
         let inode = (metadata.dev(), metadata.ino());
-        let was_lost = self.lost.swap(false, Ordering::AcqRel);
-        let was_replaced = was_lost || self.watching != Some(inode);
+        let was_lost = self.is_dir_lost.swap(false, Ordering::AcqRel);
+        let was_replaced = was_lost || self.watched_inode != Some(inode);
         let now = clock::monotonic();
         let is_retry_due = self
-            .refused_at
-            .is_some_and(|failed_at| now.duration_since(failed_at) >= RETRY);
+            .failed_at
+            .is_some_and(|failed_at| now.duration_since(failed_at) >= RETRY_INTERVAL);
         if !was_replaced && !is_retry_due {
             return;
         }
 
-        self.watching = Some(inode);
-        match self.start() {
+        self.watched_inode = Some(inode);
+        match self.start_watcher() {
             Ok(watcher) => {
                 self.watcher = Some(watcher);
-                self.refused_at = None;
-                if self.is_reported {
-                    self.is_reported = false;
+                self.failed_at = None;
+                if self.is_failure_logged {
+                    self.is_failure_logged = false;
                     tracing::info!(
                         dir = %self.dir.display(),
                         "file system events for the handlers directory are back"
@@ -122,10 +122,10 @@ impl Watch {
             }
             Err(error) => {
                 self.watcher = None;
-                self.refused_at = Some(now);
-                if !self.is_reported {
-                    self.is_reported = true;
-                    let every_ms = self.scan_every.as_millis() as u64;
+                self.failed_at = Some(now);
+                if !self.is_failure_logged {
+                    self.is_failure_logged = true;
+                    let every_ms = self.scan_interval.as_millis() as u64;
                     tracing::warn!(
                         dir = %self.dir.display(), %error, every_ms,
                         "no file system events for the handlers directory: scanning it for changes"
@@ -135,18 +135,18 @@ impl Watch {
         }
     }
 
-    fn start(&self) -> notify::Result<RecommendedWatcher> {
-        let wake_scanner = self.hint.clone();
-        let is_dir_lost = Arc::clone(&self.lost);
+    fn start_watcher(&self) -> notify::Result<RecommendedWatcher> {
+        let wake_scanner = self.wake_scanner.clone();
+        let is_dir_lost = Arc::clone(&self.is_dir_lost);
         let dir = self.dir.clone();
         let writers = Arc::clone(&self.writers);
 
         // Events were lost while there was no watch.
-        writers.note(None);
+        writers.record_event(None);
 
         let mut watcher = notify::recommended_watcher(move |event: notify::Result<Event>| {
             let event = event.as_ref().ok();
-            writers.note(event);
+            writers.record_event(event);
 
             if event.is_some_and(|event| ends_the_watch(event, &dir)) {
                 is_dir_lost.store(true, Ordering::Release);

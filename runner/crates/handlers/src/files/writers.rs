@@ -17,7 +17,7 @@ use notify::event::{AccessKind, AccessMode, ModifyKind, RenameMode};
 use notify::{Event, EventKind};
 use parking_lot::Mutex;
 
-use super::scan::{FileId, PathState};
+use super::scan::{FileFingerprint, PathState};
 use super::watch::network_file_system;
 
 /// The reason in the [`PathState::Unreadable`] of such a file.
@@ -26,37 +26,40 @@ const UNCHANGED_FOR: Duration = Duration::from_secs(5);
 
 /// Tracks which files of one directory are being written.
 #[derive(Debug, Default)]
-pub(crate) struct Writers {
-    events: Mutex<Events>,
-    seen: Mutex<HashMap<PathBuf, FileWriteProgress>>,
+pub(crate) struct FileWriteTracker {
+    events: Mutex<FileWriteEvents>,
+    files: Mutex<HashMap<PathBuf, FileWriteProgress>>,
 }
 
 #[derive(Debug, Clone, Copy)]
 struct FileWriteProgress {
-    fingerprint: FileId,
+    fingerprint: FileFingerprint,
     /// Since when the file has this fingerprint. `None` once the file counts as complete.
     unfinished_since: Option<Monotonic>,
 }
 
 #[derive(Debug, Default)]
-struct Events {
-    last: HashMap<OsString, Last>,
+struct FileWriteEvents {
+    last: HashMap<OsString, LastFileEvent>,
     /// The number that pairs the two events of a move, if the moved file is open.
-    moving: Option<usize>,
+    open_file_move_cookie: Option<usize>,
 }
 
 /// The last event of a file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Last {
+enum LastFileEvent {
     Write,
     /// It was closed or moved into place in this state. Through a link, it can change without an event.
-    End(FileId),
+    Finished(FileFingerprint),
 }
 
-impl Writers {
+impl FileWriteTracker {
     /// Records an event of the directory; `None` if events were lost.
-    pub(crate) fn note(&self, event: Option<&Event>) {
-        let Events { last, moving } = &mut *self.events.lock();
+    pub(crate) fn record_event(&self, event: Option<&Event>) {
+        let FileWriteEvents {
+            last,
+            open_file_move_cookie: moving,
+        } = &mut *self.events.lock();
         let Some(event) = event.filter(|event| !event.need_rescan()) else {
             last.clear();
             return;
@@ -70,18 +73,18 @@ impl Writers {
             PathState::File(fingerprint) => Some(fingerprint),
             _ => None,
         };
-        let was_open = last.get(name) == Some(&Last::Write);
+        let was_open = last.get(name) == Some(&LastFileEvent::Write);
         // Setting a file's times has the event of a write too, but no close.
-        let is_write = |current: FileId| {
-            let is_still_finished = matches!(last.get(name), Some(Last::End(finished)) if finished.same_length(&current));
-            current.untouched_ms() == Some(0) && !is_still_finished
+        let is_write = |current: FileFingerprint| {
+            let is_still_finished = matches!(last.get(name), Some(LastFileEvent::Finished(finished)) if finished.same_file_and_length(&current));
+            current.mtime_to_ctime_ms() == Some(0) && !is_still_finished
         };
 
         let latest = match event.kind {
             EventKind::Modify(ModifyKind::Data(_))
                 if !was_open && fingerprint().is_some_and(is_write) =>
             {
-                Some(Last::Write)
+                Some(LastFileEvent::Write)
             }
             EventKind::Modify(ModifyKind::Name(RenameMode::From)) => {
                 *moving = if was_open { event.tracker() } else { None };
@@ -90,11 +93,11 @@ impl Writers {
             EventKind::Modify(ModifyKind::Name(RenameMode::To))
                 if moving.is_some() && *moving == event.tracker() =>
             {
-                Some(Last::Write)
+                Some(LastFileEvent::Write)
             }
             EventKind::Modify(ModifyKind::Name(RenameMode::To))
             | EventKind::Access(AccessKind::Close(AccessMode::Write)) => {
-                fingerprint().map(Last::End)
+                fingerprint().map(LastFileEvent::Finished)
             }
             EventKind::Create(_) | EventKind::Remove(_) => None,
             _ => return,
@@ -107,16 +110,21 @@ impl Writers {
     }
 
     /// If the file is being written, sets `state` to unreadable with [`BEING_WRITTEN`]. Blocking.
-    pub(crate) fn check(&self, path: &Path, state: &mut PathState, is_first_scan: bool) {
+    pub(crate) fn mark_if_being_written(
+        &self,
+        path: &Path,
+        state: &mut PathState,
+        is_first_scan: bool,
+    ) {
         let fingerprint = match *state {
             PathState::File(fingerprint) if is_text(path) => fingerprint,
             _ => {
-                self.seen.lock().remove(path);
+                self.files.lock().remove(path);
                 return;
             }
         };
 
-        let unchanged_since = match self.seen.lock().get(path) {
+        let unchanged_since = match self.files.lock().get(path) {
             Some(known) if known.fingerprint == fingerprint => match known.unfinished_since {
                 Some(since) => since,
                 None => return,
@@ -128,10 +136,10 @@ impl Writers {
         // The file's times may come from another machine's clock, so its age counts only at the
         // start.
         let is_old = fingerprint
-            .untouched_ms()
+            .mtime_to_ctime_ms()
             .is_some_and(|ms| ms >= min_age_ms)
             || (is_first_scan && fingerprint.age_ms(clock::wall_ms()) >= min_age_ms);
-        let is_being_written = by_lease(path)
+        let is_being_written = has_writer_by_lease(path)
             .or_else(|| self.has_writer_by_events(path, &fingerprint))
             .unwrap_or(!is_old && unchanged_since.elapsed() < UNCHANGED_FOR);
 
@@ -139,24 +147,26 @@ impl Writers {
             fingerprint,
             unfinished_since: is_being_written.then_some(unchanged_since),
         };
-        self.seen.lock().insert(path.to_owned(), progress);
+        self.files.lock().insert(path.to_owned(), progress);
         if is_being_written {
             *state = PathState::Unreadable(BEING_WRITTEN.to_owned());
         }
     }
 
     /// Whether the file is open for writing; `None` if its events don't show that.
-    fn has_writer_by_events(&self, path: &Path, fingerprint: &FileId) -> Option<bool> {
+    fn has_writer_by_events(&self, path: &Path, fingerprint: &FileFingerprint) -> Option<bool> {
         match self.events.lock().last.get(path.file_name()?)? {
-            Last::Write => Some(true),
-            Last::End(finished) if finished.same_length(fingerprint) => Some(false),
-            Last::End(_) => None,
+            LastFileEvent::Write => Some(true),
+            LastFileEvent::Finished(finished) if finished.same_file_and_length(fingerprint) => {
+                Some(false)
+            }
+            LastFileEvent::Finished(_) => None,
         }
     }
 
     /// Whether a file is being written, so that another scan should follow soon. Forgets deleted files.
-    pub(crate) fn are_at_work(&self) -> bool {
-        let mut files = self.seen.lock();
+    pub(crate) fn has_unfinished_writes(&self) -> bool {
+        let mut files = self.files.lock();
         files.retain(|path, file| file.unfinished_since.is_none() || path.exists());
         files.values().any(|file| file.unfinished_since.is_some())
     }
@@ -164,8 +174,8 @@ impl Writers {
 
 /// For a command that reads a file once: whether it is being written. Where that can't be seen, this waits until a text file
 /// is old enough, and the caller must check that it is unchanged.
-pub(crate) fn is_written_after_a_wait(path: &Path, fingerprint: &FileId) -> bool {
-    if let Some(has_writer) = by_lease(path) {
+pub(crate) fn is_being_written_or_wait(path: &Path, fingerprint: &FileFingerprint) -> bool {
+    if let Some(has_writer) = has_writer_by_lease(path) {
         return has_writer;
     }
 
@@ -178,11 +188,11 @@ pub(crate) fn is_written_after_a_wait(path: &Path, fingerprint: &FileId) -> bool
 
 /// Whether a process is known to have the file open for writing.
 pub fn is_open_for_writing(path: &Path) -> bool {
-    by_lease(path) == Some(true)
+    has_writer_by_lease(path) == Some(true)
 }
 
 /// Whether a process has the file open for writing; `None` if a file lease can't show that.
-fn by_lease(path: &Path) -> Option<bool> {
+fn has_writer_by_lease(path: &Path) -> Option<bool> {
     // A network file system refuses leases for other reasons, and has writers on other machines.
     if network_file_system(path).is_some() {
         return None;

@@ -2,114 +2,121 @@
 
 use std::collections::BTreeSet;
 
-use hourhand_sandbox::grants::{DirGrant, EnqueueRule, HttpRule, Origin, SqlRule, StateRule};
-use hourhand_util::document::{Item, Keys};
-use hourhand_util::secret_source::{absolute, variable};
+use hourhand_sandbox::grants::{
+    DirGrant, EnqueueRule, HttpRule, OriginPattern, SqlRule, StateRule,
+};
+use hourhand_util::document::{TomlTableReader, TomlValue};
+use hourhand_util::secret_source::{parse_absolute_path, parse_variable_name};
 
-use super::{Allow, EnvAsk, EnvValue, missing_keys, read_variable_name, secret};
+use super::{
+    EnvVarSource, ManifestGrants, RequestedEnvVar, missing_keys, read_variable_name, secret,
+};
 
 /// The longest value of a variable, in bytes.
 const ENV_VALUE_BYTES_MAX: usize = 32 << 10;
 
 /// Reads `[allow]`. `webhook_targets` is `Some` if the manifest has a valid `[webhook]`.
-pub(crate) fn read(item: Item<'_>, webhook_targets: Option<&[Origin]>) -> Option<Allow> {
-    let keys = item.keys("a table, as in [allow]")?;
+pub(crate) fn read(
+    item: TomlValue<'_>,
+    webhook_targets: Option<&[OriginPattern]>,
+) -> Option<ManifestGrants> {
+    let keys = item.table_reader("a table, as in [allow]")?;
     let http = HttpRule::read(&keys);
-    let state = StateRule::of_manifest(&keys);
+    let state = StateRule::from_manifest(&keys);
     let targets = webhook_targets.unwrap_or(http.targets());
 
-    let allow = Allow {
-        env: keys.take("env", env).unwrap_or_default(),
+    let allow = ManifestGrants {
+        env: keys.take("env", read_env).unwrap_or_default(),
         secrets: keys
             .take("secrets", |item| secret::read(item, targets))
             .unwrap_or_default(),
-        sql: SqlRule::of_manifest(&keys, &state),
+        sql: SqlRule::from_manifest(&keys, &state),
         state,
-        enqueue: EnqueueRule::of_manifest(&keys),
-        dirs: keys.take("dirs", dirs).unwrap_or_default(),
+        enqueue: EnqueueRule::from_manifest(&keys),
+        dirs: keys.take("dirs", read_dirs).unwrap_or_default(),
         http,
     };
     if webhook_targets.is_some() {
         reject_grants_that_need_code(&keys, &allow);
     }
-    keys.end();
+    keys.report_unknown_keys();
 
     Some(allow)
 }
 
 /// Reports the grants that a webhook cannot use.
-fn reject_grants_that_need_code(keys: &Keys<'_>, allow: &Allow) {
+fn reject_grants_that_need_code(keys: &TomlTableReader<'_>, allow: &ManifestGrants) {
     for key in ["dirs", "enqueue", "env", "http", "sql", "state"] {
         keys.take(key, |item| {
-            item.wrong::<()>("remove it: a [webhook] only posts to its url")
+            item.report_error::<()>("remove it: a [webhook] only posts to its url")
         });
     }
 
     if allow.secrets.iter().any(|secret| secret.readable) {
         let message = "expected a header or a certificate for each: a [webhook] has no code that reads a secret";
-        keys.take("secrets", |item| item.wrong::<()>(message));
+        keys.take("secrets", |item| item.report_error::<()>(message));
     }
 }
 
 /// Parses `allow.env`. A list such as `["TZ"]` passes variables of the runner through. A table sets values: `{ MODE =
 /// "live", ZONE = { from = "TZ" } }`.
-fn env(item: Item<'_>) -> Option<Vec<EnvAsk>> {
+fn read_env(item: TomlValue<'_>) -> Option<Vec<RequestedEnvVar>> {
     if item.is_list() {
         return item.list("a list of names", |entry| {
             let name = read_variable_name(entry)?;
-            Some(EnvAsk {
-                value: EnvValue::Runner(name.clone()),
+            Some(RequestedEnvVar {
+                value: EnvVarSource::RunnerVariable(name.clone()),
                 name,
             })
         });
     }
 
-    let keys =
-        item.keys("a table such as { MODE = \"live\" }, or a list of names to pass through")?;
-    Some(keys.each(|key, entry| {
-        let name = variable(&entry, key)?;
+    let keys = item
+        .table_reader("a table such as { MODE = \"live\" }, or a list of names to pass through")?;
+    Some(keys.read_entries(|key, entry| {
+        let name = parse_variable_name(&entry, key)?;
         let value = if entry.is_table() {
             read_passed_variable(entry)?
         } else {
             read_literal_value(entry)?
         };
-        Some(EnvAsk { name, value })
+        Some(RequestedEnvVar { name, value })
     }))
 }
 
 /// Reads `{ from = "NAME" }`, which passes a variable of the runner through.
-fn read_passed_variable(item: Item<'_>) -> Option<EnvValue> {
-    let keys = item.keys("a table")?;
+fn read_passed_variable(item: TomlValue<'_>) -> Option<EnvVarSource> {
+    let keys = item.table_reader("a table")?;
     let from = keys.take("from", read_variable_name);
     let has_from = keys.item("from").is_some();
-    keys.end();
+    keys.report_unknown_keys();
 
     if !has_from {
-        return item.wrong("expected { from = \"NAME\" }, got no from");
+        return item.report_error("expected { from = \"NAME\" }, got no from");
     }
-    from.map(EnvValue::Runner)
+    from.map(EnvVarSource::RunnerVariable)
 }
 
-fn read_literal_value(item: Item<'_>) -> Option<EnvValue> {
+fn read_literal_value(item: TomlValue<'_>) -> Option<EnvVarSource> {
     let text = item.text(
         "a text in quotes, or { from = \"NAME\" } to pass a variable of the runner through",
     )?;
     if text.len() > ENV_VALUE_BYTES_MAX || text.contains('\0') {
-        return item.wrong("expected at most 32KiB without a NUL character");
+        return item.report_error("expected at most 32KiB without a NUL character");
     }
 
-    Some(EnvValue::Text(text.to_owned()))
+    Some(EnvVarSource::Literal(text.to_owned()))
 }
 
-fn dirs(item: Item<'_>) -> Option<Vec<DirGrant>> {
+fn read_dirs(item: TomlValue<'_>) -> Option<Vec<DirGrant>> {
     let dirs = item.list(
         "a list of tables such as { host = \"/srv/x\", guest = \"/data\" }",
-        dir,
+        read_dir,
     )?;
 
     let mut seen = BTreeSet::new();
     if let Some(dir) = dirs.iter().find(|dir| !seen.insert(&dir.guest)) {
-        return item.wrong(&format!(
+        return item.report_error(&format!(
             "the guest path {:?} is there more than once",
             dir.guest
         ));
@@ -118,17 +125,22 @@ fn dirs(item: Item<'_>) -> Option<Vec<DirGrant>> {
     Some(dirs)
 }
 
-fn dir(item: Item<'_>) -> Option<DirGrant> {
-    let keys =
-        item.keys("a table such as { host = \"/srv/x\", guest = \"/data\", writable = false }")?;
-    let host = keys.take("host", |item| item.parsed("an absolute path", absolute));
-    let guest = keys.take("guest", |item| item.parsed("an absolute path", absolute));
+fn read_dir(item: TomlValue<'_>) -> Option<DirGrant> {
+    let keys = item.table_reader(
+        "a table such as { host = \"/srv/x\", guest = \"/data\", writable = false }",
+    )?;
+    let host = keys.take("host", |item| {
+        item.parsed("an absolute path", parse_absolute_path)
+    });
+    let guest = keys.take("guest", |item| {
+        item.parsed("an absolute path", parse_absolute_path)
+    });
     let writable = keys.take("writable", |item| item.boolean());
     let missing = missing_keys(&keys, &["host", "guest"]);
-    keys.end();
+    keys.report_unknown_keys();
 
     if !missing.is_empty() {
-        return item.wrong(&format!(
+        return item.report_error(&format!(
             "expected host and guest, got no {}",
             missing.join(" and no ")
         ));

@@ -1,12 +1,12 @@
 //! Finds the variables of a manifest that a module in TypeScript or Python has read during its build.
 
-use hourhand_sandbox::{EarlyRead, HandlerMetadata};
-use hourhand_util::problems::Problems;
+use hourhand_sandbox::{BuildTimeEnvRead, HandlerMetadata};
+use hourhand_util::problems::ValidationErrors;
 
-use super::{EnvAsk, EnvValue, Manifest};
+use super::{EnvVarSource, Manifest, RequestedEnvVar};
 
 /// The longest text of a module in a message, in characters.
-const TEXT_MAX: usize = 200;
+const MESSAGE_CHARS_MAX: usize = 200;
 
 /// Returns warnings about variables that the module read during its build. All handlers of a module
 /// share its top-level code.
@@ -18,17 +18,17 @@ pub(crate) fn check(
     declared: &[HandlerMetadata],
     manifest: Option<&Manifest>,
     granted: &[&(String, String)],
-) -> Result<Vec<String>, Problems> {
-    let mut problems = Problems::default();
+) -> Result<Vec<String>, ValidationErrors> {
+    let mut problems = ValidationErrors::default();
     let mut notes = Vec::new();
     let Some(Manifest { file, allow, .. }) = manifest else {
         return Ok(notes);
     };
 
-    for EnvAsk { name, value } in &allow.env {
+    for RequestedEnvVar { name, value } in &allow.env {
         let value = match value {
-            EnvValue::Text(text) => Some(text),
-            EnvValue::Runner(_) => granted
+            EnvVarSource::Literal(text) => Some(text),
+            EnvVarSource::RunnerVariable(_) => granted
                 .iter()
                 .find(|(granted_name, _)| granted_name == name)
                 .map(|(_, text)| text),
@@ -37,8 +37,9 @@ pub(crate) fn check(
             continue;
         };
 
-        let location = shown(&read.place);
-        let remedy = shown(read.remedy.as_deref().unwrap_or("read it inside a handler"));
+        let location = sanitize_for_message(&read.place);
+        let remedy =
+            sanitize_for_message(read.remedy.as_deref().unwrap_or("read it inside a handler"));
         let variables = if read.name == "*" {
             "all variables"
         } else {
@@ -55,7 +56,7 @@ pub(crate) fn check(
         }
     }
 
-    problems.or(notes)
+    problems.into_result(notes)
 }
 
 /// Finds a build-time read of the variable that did not assume `value`, preferring an error to a
@@ -64,8 +65,8 @@ fn most_severe_stale_read<'a>(
     declared: &'a [HandlerMetadata],
     variable: &str,
     value: Option<&String>,
-) -> Option<&'a EarlyRead> {
-    let may_have_assumed_value = |read: &EarlyRead| match value {
+) -> Option<&'a BuildTimeEnvRead> {
+    let may_have_assumed_value = |read: &BuildTimeEnvRead| match value {
         Some(value) => read.assumed.contains(value),
         None => !read.assumed.is_empty(),
     };
@@ -73,18 +74,18 @@ fn most_severe_stale_read<'a>(
     declared
         .iter()
         .flat_map(|handler| &handler.early_env)
-        .filter(|read| covers(read, variable) && !may_have_assumed_value(read))
+        .filter(|read| matches_variable(read, variable) && !may_have_assumed_value(read))
         .min_by_key(|read| read.warn_only)
 }
 
-fn shown(text: &str) -> String {
+fn sanitize_for_message(text: &str) -> String {
     text.chars()
         .filter(|c| !c.is_control())
-        .take(TEXT_MAX)
+        .take(MESSAGE_CHARS_MAX)
         .collect()
 }
 
-fn covers(read: &EarlyRead, variable: &str) -> bool {
+fn matches_variable(read: &BuildTimeEnvRead, variable: &str) -> bool {
     let is_same = |a: &str, b: &str| a == b || (read.any_case && a.eq_ignore_ascii_case(b));
 
     match read.name.strip_suffix('*') {

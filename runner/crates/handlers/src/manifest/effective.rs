@@ -4,22 +4,24 @@
 use hourhand_core::backoff::Backoff;
 use hourhand_core::job::MAX_ATTEMPTS_DEFAULT;
 use hourhand_core::names::Name;
-use hourhand_sandbox::grants::{Grants, Narrowing};
-use hourhand_sandbox::{Asks, HandlerMetadata, Limits};
-use hourhand_util::document::{units_of_bytes, units_of_ms};
-use hourhand_util::problems::Problems;
+use hourhand_sandbox::grants::{GrantNarrower, Grants};
+use hourhand_sandbox::{HandlerMetadata, JobLimits, RequestedGrants};
+use hourhand_util::document::{format_duration_ms, format_size_bytes};
+use hourhand_util::problems::ValidationErrors;
 
-use crate::canary::Ramp;
-use crate::schedule::{Schedule, Wanted};
+use crate::canary::CanaryRamp;
+use crate::schedule::{Schedule, UnparsedSchedule};
 
-use super::operator::Operator;
-use super::{Fleet, Keep, Manifest, Record, Retry, early_reads};
+use super::operator::ResolvedOperatorSettings;
+use super::{
+    FleetLimitSettings, Manifest, RecordingMode, RetentionOverrides, RetryOverrides, early_reads,
+};
 
 /// The effective limits and grants of a handler.
 #[derive(Debug, Clone, PartialEq)]
-pub struct Effective {
+pub struct EffectiveHandlerSettings {
     /// The resource limits of a job.
-    pub limits: Limits,
+    pub limits: JobLimits,
     /// The maximum attempts of a job that doesn't set its own.
     pub max_attempts: u32,
     /// The operator's cap on attempts. It also applies to jobs that set their own number.
@@ -29,7 +31,7 @@ pub struct Effective {
     /// Keep results over 4 KiB.
     pub keep_results: bool,
     /// Its jobs are runs, which consist of steps.
-    pub steps: bool,
+    pub has_steps: bool,
     /// The handler's grants.
     pub grants: Grants,
     /// Jobs of the kind that one runner runs at once.
@@ -37,15 +39,15 @@ pub struct Effective {
     /// Jobs of the kind that are claimed for each job of a kind of weight 1.
     pub weight: u32,
     /// Limits across all runners.
-    pub fleet: Fleet,
+    pub fleet: FleetLimitSettings,
     /// The steps by which a candidate is promoted automatically.
-    pub ramp: Option<Ramp>,
+    pub ramp: Option<CanaryRamp>,
     /// Which attempts are recorded for replay.
-    pub record: Record,
+    pub record: RecordingMode,
     /// How long completed and cancelled jobs are kept.
-    pub retention_finished: Keep,
+    pub retention_finished: RetentionOverrides,
     /// How long dead letters are kept.
-    pub retention_dead: Keep,
+    pub retention_dead: RetentionOverrides,
     /// The schedule of the kind, if the module declares one.
     pub schedule: Option<Schedule>,
     /// The requests of the module or the manifest that were reduced or not granted.
@@ -58,11 +60,11 @@ pub struct Effective {
 ///
 /// # Errors
 /// The manifest names a kind that the module lacks, or the file name is not a valid kind.
-pub fn kinds(
+pub fn served_kinds(
     stem: &str,
     declared: &[HandlerMetadata],
     manifest: Option<&Manifest>,
-) -> Result<Vec<Name>, Problems> {
+) -> Result<Vec<Name>, ValidationErrors> {
     let declared_kinds = || declared.iter().map(|handler| &handler.kind);
 
     if let Some((kinds, location)) = manifest.and_then(|manifest| manifest.kinds.as_ref()) {
@@ -71,7 +73,7 @@ pub fn kinds(
         if let Some(unknown) = kinds.iter().find(is_unknown) {
             let available: Vec<&str> = declared_kinds().map(Name::as_str).collect();
             let available = available.join(", ");
-            return Err(Problems::one(format!(
+            return Err(ValidationErrors::one(format!(
                 "{location}: expected kinds that the module has handlers for ({available}), got {unknown}"
             )));
         }
@@ -83,7 +85,7 @@ pub fn kinds(
     }
 
     Name::new(stem).map(|kind| vec![kind]).map_err(|error| {
-        Problems::one(format!(
+        ValidationErrors::one(format!(
             "it declares no kind, and its file name is not a valid one: {error}; name a kind in its manifest"
         ))
     })
@@ -92,17 +94,17 @@ pub fn kinds(
 /// The effective limits and grants of each of these kinds. `declared` is the metadata in the module.
 ///
 /// # Errors
-/// As [`effective`], and when the manifest sets a variable that the module read during its build.
-pub fn effective_of(
+/// As [`effective_settings`], and when the manifest sets a variable that the module read during its build.
+pub fn effective_settings_by_kind(
     kinds: &[Name],
     declared: &[HandlerMetadata],
     manifest: Option<&Manifest>,
-    operator: &Operator,
-) -> Result<Vec<(Name, Effective)>, Problems> {
+    operator: &ResolvedOperatorSettings,
+) -> Result<Vec<(Name, EffectiveHandlerSettings)>, ValidationErrors> {
     let mut by_kind = Vec::new();
     for kind in kinds {
         let metadata = declared.iter().find(|handler| handler.kind == *kind);
-        let settings = effective(kind, metadata, manifest, operator)?;
+        let settings = effective_settings(kind, metadata, manifest, operator)?;
         by_kind.push((kind.clone(), settings));
     }
 
@@ -125,24 +127,24 @@ pub fn effective_of(
 ///
 /// # Errors
 /// When the manifest names a database that is missing, or a secret that is missing or unfit for its use, or the module's schedule is invalid.
-pub fn effective(
+pub fn effective_settings(
     kind: &Name,
     declared: Option<&HandlerMetadata>,
     manifest: Option<&Manifest>,
-    operator: &Operator,
-) -> Result<Effective, Problems> {
+    operator: &ResolvedOperatorSettings,
+) -> Result<EffectiveHandlerSettings, ValidationErrors> {
     let no_manifest = Manifest::default();
-    let no_requests = Asks::default();
+    let no_requests = RequestedGrants::default();
     let configured = manifest.unwrap_or(&no_manifest);
-    let mut resolver = Layers {
-        asks: declared.map_or(&no_requests, |declared| &declared.asks),
+    let mut resolver = GrantResolver {
+        module_requests: declared.map_or(&no_requests, |declared| &declared.requested),
         operator,
-        narrowing: Narrowing::new(manifest.map(|manifest| manifest.file.as_str()), kind),
-        problems: Problems::default(),
+        narrowing: GrantNarrower::new(manifest.map(|manifest| manifest.file.as_str()), kind),
+        problems: ValidationErrors::default(),
     };
 
     let schedule = declared_schedule(kind, declared)?;
-    let limits = resolver.limits(declared, configured);
+    let limits = resolver.resolve_limits(declared, configured);
 
     // The manifest overrides the module here, even with a larger number, because a job's own number overrides both anyway.
     let attempts = configured
@@ -153,13 +155,17 @@ pub fn effective(
     let max_attempts =
         resolver
             .narrowing
-            .count("attempts", attempts, MAX_ATTEMPTS_DEFAULT, attempts_cap);
+            .limit_u32("attempts", attempts, MAX_ATTEMPTS_DEFAULT, attempts_cap);
     let concurrency = match (configured.concurrency, operator.limits.concurrency) {
         (None, cap) => cap,
-        (requested, cap) => Some(resolver.narrowing.count("concurrency", requested, 0, cap)),
+        (requested, cap) => Some(
+            resolver
+                .narrowing
+                .limit_u32("concurrency", requested, 0, cap),
+        ),
     };
 
-    let mut grants = resolver.grants(configured);
+    let mut grants = resolver.resolve_grants(configured);
     let has_steps = declared.is_some_and(|handler| handler.steps);
     let withheld_note = if has_steps {
         withhold_from_steps(kind, &mut grants)
@@ -168,15 +174,15 @@ pub fn effective(
     };
     let not_granted = resolver.narrowing.into_notes();
 
-    let effective = Effective {
+    let effective = EffectiveHandlerSettings {
         limits,
         max_attempts,
         attempts_cap,
         backoff: effective_backoff(declared, &configured.retry),
         keep_results: configured
-            .results
+            .keep_results
             .unwrap_or_else(|| declared.is_some_and(|handler| handler.keep_results)),
-        steps: has_steps,
+        has_steps,
         grants,
         concurrency,
         weight: configured.weight.unwrap_or(1),
@@ -190,26 +196,28 @@ pub fn effective(
         not_granted,
     };
 
-    resolver.problems.or(effective)
+    resolver.problems.into_result(effective)
 }
 
 /// Parses the cron schedule in the module's metadata, if it has one.
 fn declared_schedule(
     kind: &Name,
     declared: Option<&HandlerMetadata>,
-) -> Result<Option<Schedule>, Problems> {
+) -> Result<Option<Schedule>, ValidationErrors> {
     let Some((cron, tz)) = declared.and_then(|handler| handler.cron.clone()) else {
         return Ok(None);
     };
 
-    match Wanted::of([("cron", Some(cron)), ("tz", tz)]).read(kind) {
+    match UnparsedSchedule::from_parts([("cron", Some(cron)), ("tz", tz)]).parse(kind) {
         Ok(schedule) => Ok(Some(schedule)),
-        Err(error) => Err(Problems::one(format!("the schedule of {kind}: {error}"))),
+        Err(error) => Err(ValidationErrors::one(format!(
+            "the schedule of {kind}: {error}"
+        ))),
     }
 }
 
 /// Applies the manifest's `[retry]` to the module's backoff.
-fn effective_backoff(declared: Option<&HandlerMetadata>, retry: &Retry) -> Backoff {
+fn effective_backoff(declared: Option<&HandlerMetadata>, retry: &RetryOverrides) -> Backoff {
     let module = declared
         .and_then(|handler| handler.backoff)
         .unwrap_or_default();
@@ -241,16 +249,20 @@ fn withhold_from_steps(kind: &Name, grants: &mut Grants) -> Option<String> {
 }
 
 /// The sources of settings that are being combined, with the notes and errors collected so far.
-pub(crate) struct Layers<'a> {
-    pub(crate) asks: &'a Asks,
-    pub(crate) operator: &'a Operator,
-    pub(crate) narrowing: Narrowing<'a>,
-    pub(crate) problems: Problems,
+pub(crate) struct GrantResolver<'a> {
+    pub(crate) module_requests: &'a RequestedGrants,
+    pub(crate) operator: &'a ResolvedOperatorSettings,
+    pub(crate) narrowing: GrantNarrower<'a>,
+    pub(crate) problems: ValidationErrors,
 }
 
-impl Layers<'_> {
-    fn limits(&mut self, declared: Option<&HandlerMetadata>, manifest: &Manifest) -> Limits {
-        let default = Limits::default();
+impl GrantResolver<'_> {
+    fn resolve_limits(
+        &mut self,
+        declared: Option<&HandlerMetadata>,
+        manifest: &Manifest,
+    ) -> JobLimits {
+        let default = JobLimits::default();
         let ceiling = &self.operator.limits;
         let smaller = |a: Option<u64>, b: Option<u64>| a.into_iter().chain(b).min();
 
@@ -260,17 +272,17 @@ impl Layers<'_> {
             smaller(module_timeout_ms, manifest.timeout_ms),
             default.timeout_ms,
             ceiling.timeout_ms,
-            units_of_ms,
+            format_duration_ms,
         );
 
         // Memory always has an upper bound, because the sandbox's pool cannot grow.
         let memory_max = ceiling.memory_bytes.unwrap_or(default.memory_bytes);
         let memory_bytes = self.narrowing.limit(
             "memory",
-            smaller(self.asks.memory_bytes, manifest.memory_bytes),
+            smaller(self.module_requests.memory_bytes, manifest.memory_bytes),
             default.memory_bytes,
             Some(memory_max),
-            units_of_bytes,
+            format_size_bytes,
         );
 
         let output_bytes = self.narrowing.limit(
@@ -278,17 +290,17 @@ impl Layers<'_> {
             manifest.output_bytes,
             default.output_bytes as u64,
             ceiling.output_bytes,
-            units_of_bytes,
+            format_size_bytes,
         );
         let log_bytes = self.narrowing.limit(
             "logs",
             manifest.log_bytes,
             default.log_bytes as u64,
             ceiling.log_bytes,
-            units_of_bytes,
+            format_size_bytes,
         );
 
-        Limits {
+        JobLimits {
             timeout_ms,
             memory_bytes,
             output_bytes: output_bytes as usize,

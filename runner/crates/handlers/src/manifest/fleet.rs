@@ -1,11 +1,11 @@
 //! Parses the table `[fleet]`: limits across all runners, and where a job's payload has its limit key.
 
-use hourhand_store::{FleetLimits, Limits, Rate};
-use hourhand_util::document::Item;
-use hourhand_util::problems::cut_short;
-use hourhand_util::units::duration_ms;
+use hourhand_store::{FleetLimits, StartRateLimit, ThroughputLimits};
+use hourhand_util::document::TomlValue;
+use hourhand_util::problems::truncate_middle;
+use hourhand_util::units::parse_duration_ms;
 
-use super::{CONCURRENCY_MAX, Keys};
+use super::{CONCURRENCY_MAX, TomlTableReader};
 
 /// The highest rate, in starts per second.
 const RATE_MAX: u64 = 100_000;
@@ -18,36 +18,36 @@ const BURST_YEARS_MAX: u64 = 20;
 /// reaches the full rate.
 const DEFAULT_BURST_WINDOW_US: u64 = 100_000;
 /// How two limits on starts are written.
-const TWO_RATES: &str =
+const TWO_RATES_HINT: &str =
     "for at most 10 a second and 2000 a day, write rate = \"1990/d\" and burst = 10";
 /// The longest JSON pointer, in bytes.
 const POINTER_BYTES_MAX: usize = 1_000;
 
 /// Limits across all runners.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Fleet {
+pub struct FleetLimitSettings {
     /// The limits.
     pub limits: FleetLimits,
     /// A JSON pointer to the limit key in the payload, for jobs enqueued without a key.
     pub key_from: Option<String>,
 }
 
-impl Fleet {
+impl FleetLimitSettings {
     /// The limits for claims; `None` without any.
-    pub fn claimed(&self) -> Option<FleetLimits> {
+    pub fn claim_limits(&self) -> Option<FleetLimits> {
         (self.limits != FleetLimits::default()).then_some(self.limits)
     }
 }
 
-pub(crate) fn read(item: Item<'_>) -> Option<Fleet> {
-    let keys = item.keys("a table, as in [fleet]")?;
-    let kind = limits(&keys, &item)?;
+pub(crate) fn read(item: TomlValue<'_>) -> Option<FleetLimitSettings> {
+    let keys = item.table_reader("a table, as in [fleet]")?;
+    let kind = read_limits(&keys, &item)?;
     let dead_keeps_key = keys.take("on_dead", read_dead_keeps_key);
     let key = keys.take("key", read_key_table);
-    keys.end();
+    keys.report_unknown_keys();
 
     let (key, key_from) = key.unwrap_or_default();
-    Some(Fleet {
+    Some(FleetLimitSettings {
         limits: FleetLimits {
             kind,
             key,
@@ -57,7 +57,7 @@ pub(crate) fn read(item: Item<'_>) -> Option<Fleet> {
     })
 }
 
-fn read_dead_keeps_key(item: Item<'_>) -> Option<bool> {
+fn read_dead_keeps_key(item: TomlValue<'_>) -> Option<bool> {
     item.parsed("\"continue\" or \"hold\"", |text| {
         match &*text.trim().to_ascii_lowercase() {
             "continue" => Ok(false),
@@ -68,56 +68,58 @@ fn read_dead_keeps_key(item: Item<'_>) -> Option<bool> {
 }
 
 /// Reads `[fleet.key]`: the limits for each limit key, and the JSON pointer to that key.
-fn read_key_table(item: Item<'_>) -> Option<(Limits, Option<String>)> {
-    let keys = item.keys("a table, as in [fleet.key]")?;
+fn read_key_table(item: TomlValue<'_>) -> Option<(ThroughputLimits, Option<String>)> {
+    let keys = item.table_reader("a table, as in [fleet.key]")?;
     let from = keys.take("from", |item| {
-        item.parsed("a JSON pointer, as in \"/customer/id\"", pointer)
+        item.parsed("a JSON pointer, as in \"/customer/id\"", parse_json_pointer)
     });
-    let limits = limits(&keys, &item)?;
-    keys.end();
+    let limits = read_limits(&keys, &item)?;
+    keys.report_unknown_keys();
 
-    if limits == Limits::default() {
-        return item.wrong("expected concurrency or rate, got neither");
+    if limits == ThroughputLimits::default() {
+        return item.report_error("expected concurrency or rate, got neither");
     }
     Some((limits, from))
 }
 
-fn limits(keys: &Keys<'_>, table: &Item<'_>) -> Option<Limits> {
+fn read_limits(keys: &TomlTableReader<'_>, table: &TomlValue<'_>) -> Option<ThroughputLimits> {
     let concurrency = keys.take("concurrency", |item| item.whole_u32(1..=CONCURRENCY_MAX));
-    let one_rate = format!("one rate, as in \"100/s\" ({TWO_RATES})");
-    let interval_us = keys.take("rate", |item| item.parsed(&one_rate, interval_us));
+    let one_rate = format!("one rate, as in \"100/s\" ({TWO_RATES_HINT})");
+    let interval_us = keys.take("rate", |item| {
+        item.parsed(&one_rate, parse_rate_interval_us)
+    });
     let burst = keys.take("burst", |item| item.whole_u32(1..=RATE_MAX as u32));
 
     if burst.is_some() && interval_us.is_none() {
-        return table.wrong("expected a rate beside burst, got none");
+        return table.report_error("expected a rate beside burst, got none");
     }
     if let Some((burst, interval_us)) = burst.zip(interval_us) {
         let max_burst = BURST_YEARS_MAX * INTERVAL_US_MAX / interval_us;
         if u64::from(burst) > max_burst {
-            return table.wrong(&format!(
+            return table.report_error(&format!(
                 "expected a burst of at most {max_burst}, which this rate starts in {BURST_YEARS_MAX} years, got {burst}"
             ));
         }
     }
 
-    let rate = interval_us.map(|interval_us| Rate {
+    let rate = interval_us.map(|interval_us| StartRateLimit {
         interval_us,
         burst: burst.unwrap_or_else(|| DEFAULT_BURST_WINDOW_US.div_ceil(interval_us).max(1) as u32),
     });
-    Some(Limits { concurrency, rate })
+    Some(ThroughputLimits { concurrency, rate })
 }
 
 /// Parses a rate such as `100/s` or `3/15m` into the interval between two starts, in microseconds.
-fn interval_us(text: &str) -> Result<u64, String> {
-    let error = |expected: &str| cut_short(format!("expected {expected}, got {text:?}"));
+fn parse_rate_interval_us(text: &str) -> Result<u64, String> {
+    let error = |expected: &str| truncate_middle(format!("expected {expected}, got {text:?}"));
     if text.matches('/').count() > 1 {
-        return Err(error(&format!("one rate ({TWO_RATES})")));
+        return Err(error(&format!("one rate ({TWO_RATES_HINT})")));
     }
 
     let malformed = || error("starts and a duration, as in 100/s, 30/min, 2000/d or 3/15m");
     let (starts, period) = text.split_once('/').ok_or_else(malformed)?;
     let starts: u128 = starts.trim().parse().map_err(|_| malformed())?;
-    let period_ms = period_ms(period.trim()).ok_or_else(malformed)?;
+    let period_ms = parse_period_ms(period.trim()).ok_or_else(malformed)?;
 
     let period_us = u128::from(period_ms) * 1_000;
     let interval_us = period_us
@@ -129,7 +131,7 @@ fn interval_us(text: &str) -> Result<u64, String> {
 }
 
 /// Parses the duration of a rate, in milliseconds. The unit may be a word. A missing number is 1.
-fn period_ms(text: &str) -> Option<u64> {
+fn parse_period_ms(text: &str) -> Option<u64> {
     let number = text.trim_end_matches(|c: char| c.is_ascii_alphabetic());
     let unit = &text[number.len()..];
 
@@ -148,10 +150,10 @@ fn period_ms(text: &str) -> Option<u64> {
         number.trim_end()
     };
 
-    duration_ms(&format!("{number}{unit}")).ok()
+    parse_duration_ms(&format!("{number}{unit}")).ok()
 }
 
-pub(crate) fn pointer(text: &str) -> Result<String, String> {
+pub(crate) fn parse_json_pointer(text: &str) -> Result<String, String> {
     let has_valid_escapes = text
         .split('~')
         .skip(1)
@@ -183,7 +185,7 @@ mod tests {
             ("2/1h30m", 2_700_000_000),
             ("1/y", INTERVAL_US_MAX),
         ] {
-            assert_eq!(interval_us(text), Ok(us), "{text}");
+            assert_eq!(parse_rate_interval_us(text), Ok(us), "{text}");
         }
 
         for (texts, expected) in [
@@ -196,7 +198,7 @@ mod tests {
         ] {
             for text in texts {
                 assert!(
-                    interval_us(text).is_err_and(|error| error.contains(expected)),
+                    parse_rate_interval_us(text).is_err_and(|error| error.contains(expected)),
                     "{text}"
                 );
             }

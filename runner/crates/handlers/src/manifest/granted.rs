@@ -4,13 +4,16 @@ use std::collections::BTreeMap;
 
 use hourhand_core::names::Name;
 use hourhand_sandbox::grants::{
-    CertificateGrant, ClientCertificate, DirGrant, Grants, HttpGrant, Injection, Origin,
-    SecretGrant, SecretText, common,
+    CertificateGrant, ClientCertificate, DirGrant, Grants, HttpGrant, OriginPattern, SecretGrant,
+    SecretHeader, SecretText, intersect_grants,
 };
-use hourhand_sql::Grant;
+use hourhand_sql::DatabaseGrant;
 
-use super::effective::Layers;
-use super::{Allow, EnvValue, Manifest, Operator, SecretAsk, is_printable_ascii};
+use super::effective::GrantResolver;
+use super::{
+    EnvVarSource, Manifest, ManifestGrants, RequestedSecret, ResolvedOperatorSettings,
+    is_printable_ascii,
+};
 
 /// Whether a handler gets a secret that its manifest requests.
 pub(super) enum SecretAccess {
@@ -19,15 +22,15 @@ pub(super) enum SecretAccess {
     Denied,
 }
 
-impl Layers<'_> {
-    pub(crate) fn grants(&mut self, manifest: &Manifest) -> Grants {
+impl GrantResolver<'_> {
+    pub(crate) fn resolve_grants(&mut self, manifest: &Manifest) -> Grants {
         let allow = &manifest.allow;
         let limits = &self.operator.limits;
         let ceiling = &limits.allow;
-        let requested = self.asks;
+        let requested = self.module_requests;
 
-        let private = limits.private.as_deref().unwrap_or_default();
-        let webhook_url = self.webhook_url(manifest);
+        let private = limits.private_networks.as_deref().unwrap_or_default();
+        let webhook_url = self.resolve_webhook_url(manifest);
         let mut http_rule = allow.http.clone();
         if let Some(url) = &webhook_url {
             http_rule.targets = Some(vec![url.origin.clone()]);
@@ -38,16 +41,16 @@ impl Layers<'_> {
             requested.http.as_deref(),
             &mut self.narrowing,
         );
-        let env = self.env(allow);
+        let env = self.grant_env(allow);
 
         let mut secrets = Vec::new();
         let mut certificates = Vec::new();
         for request in &allow.secrets {
-            let SecretAccess::Granted(value) = self.value_of(request) else {
+            let SecretAccess::Granted(value) = self.look_up_secret(request) else {
                 continue;
             };
-            certificates.extend(self.certificate(request, value.as_ref(), &http));
-            secrets.extend(self.secret(request, value, &http));
+            certificates.extend(self.grant_certificate(request, value.as_ref(), &http));
+            secrets.extend(self.grant_secret(request, value, &http));
         }
 
         let mut grants = Grants {
@@ -63,14 +66,14 @@ impl Layers<'_> {
                 requested.enqueue.as_deref(),
                 &mut self.narrowing,
             ),
-            sql: self.sql(allow),
+            sql: self.grant_databases(allow),
             dirs: allow
                 .dirs
                 .iter()
-                .filter(|dir| self.dir(dir))
+                .filter(|dir| self.check_dir(dir))
                 .cloned()
                 .collect(),
-            hidden: manifest.record_without.clone(),
+            hidden_pointers: manifest.record_without.clone(),
             webhook: None,
             manifest: (!manifest.file.is_empty()).then(|| manifest.file.clone()),
             http,
@@ -80,10 +83,10 @@ impl Layers<'_> {
         }
         self.add_former_secrets(&mut grants);
 
-        for name in self.asks.secrets.iter().flatten() {
+        for name in self.module_requests.secrets.iter().flatten() {
             if !allow.secrets.iter().any(|request| request.name == *name) {
                 self.narrowing
-                    .ungranted("allow.secrets", &format!("the secret {name}"));
+                    .note_ungranted("allow.secrets", &format!("the secret {name}"));
             }
         }
 
@@ -105,11 +108,11 @@ impl Layers<'_> {
         }
     }
 
-    fn sql(&mut self, allow: &Allow) -> Vec<Grant> {
-        let Operator {
+    fn grant_databases(&mut self, allow: &ManifestGrants) -> Vec<DatabaseGrant> {
+        let ResolvedOperatorSettings {
             databases,
             limits,
-            stands_in,
+            uses_placeholders: stands_in,
             is_offline,
             ..
         } = self.operator;
@@ -133,7 +136,7 @@ impl Layers<'_> {
             }
         }
 
-        let grant = |(name, access): (&Name, _)| Grant {
+        let grant = |(name, access): (&Name, _)| DatabaseGrant {
             name: name.clone(),
             access,
             settings: databases.get(name).filter(|_| connects).cloned(),
@@ -146,22 +149,22 @@ impl Layers<'_> {
             .collect()
     }
 
-    fn env(&mut self, allow: &Allow) -> Vec<(String, String)> {
+    fn grant_env(&mut self, allow: &ManifestGrants) -> Vec<(String, String)> {
         let mut env = Vec::new();
         for request in &allow.env {
             let name = &request.name;
-            if is_excluded(self.asks.env.as_deref(), name) {
+            if is_excluded(self.module_requests.env.as_deref(), name) {
                 continue;
             }
 
             match &request.value {
-                EnvValue::Text(text) => env.push((name.clone(), text.clone())),
-                EnvValue::Runner(from) if !self.operator.limits.env.contains(from) => {
+                EnvVarSource::Literal(text) => env.push((name.clone(), text.clone())),
+                EnvVarSource::RunnerVariable(from) if !self.operator.limits.env.contains(from) => {
                     self.narrowing.note(&format!(
                         "allow.env.{name}: {from} is not passed through: [ceiling] env does not list it"
                     ));
                 }
-                EnvValue::Runner(from) => match self.operator.environment.get(from) {
+                EnvVarSource::RunnerVariable(from) => match self.operator.environment.get(from) {
                     Some(text) => env.push((name.clone(), text.clone())),
                     None => self.narrowing.note(&format!(
                         "allow.env.{name}: {from} is not set in the runner's environment"
@@ -170,10 +173,10 @@ impl Layers<'_> {
             }
         }
 
-        for name in self.asks.env.iter().flatten() {
+        for name in self.module_requests.env.iter().flatten() {
             if !allow.env.iter().any(|request| request.name == *name) {
                 self.narrowing
-                    .ungranted("allow.env", &format!("the variable {name}"));
+                    .note_ungranted("allow.env", &format!("the variable {name}"));
             }
         }
 
@@ -182,17 +185,17 @@ impl Layers<'_> {
 
     /// Finds the operator's secret, and checks that neither the operator nor the module excludes
     /// it.
-    pub(super) fn value_of(&mut self, request: &SecretAsk) -> SecretAccess {
+    pub(super) fn look_up_secret(&mut self, request: &RequestedSecret) -> SecretAccess {
         let name = &request.name;
         let value = match self.operator.secrets.get(name) {
             Some(Some(value)) => Some(value.clone()),
-            _ if self.operator.stands_in => Some(SecretText::stand_in(name)),
+            _ if self.operator.uses_placeholders => Some(SecretText::placeholder(name)),
             Some(None) => None,
             None => {
                 let available = join_names(self.operator.secrets.keys().map(String::as_str));
                 self.problems.push(format!(
                     "{}: expected one of the operator's secrets, which [secrets] in hourhand.toml names ({available}), got {name}",
-                    request.origin
+                    request.location
                 ));
                 return SecretAccess::Denied;
             }
@@ -204,26 +207,34 @@ impl Layers<'_> {
             ));
             return SecretAccess::Denied;
         }
-        if is_excluded(self.asks.secrets.as_deref(), name) {
+        if is_excluded(self.module_requests.secrets.as_deref(), name) {
             return SecretAccess::Denied;
         }
 
         SecretAccess::Granted(value)
     }
 
-    fn certificate(
+    fn grant_certificate(
         &mut self,
-        request: &SecretAsk,
+        request: &RequestedSecret,
         value: Option<&SecretText>,
         http: &HttpGrant,
     ) -> Option<CertificateGrant> {
-        let to = common(&request.certificate_to, &http.allow, Origin::covers);
+        let to = intersect_grants(
+            &request.certificate_targets,
+            &http.allow,
+            OriginPattern::covers,
+        );
         if to.is_empty() {
             return None;
         }
 
         // A replay opens no connection, and may have only a placeholder.
-        let pem = if self.operator.stands_in { None } else { value };
+        let pem = if self.operator.uses_placeholders {
+            None
+        } else {
+            value
+        };
         match pem.map(ClientCertificate::parse).transpose() {
             Ok(certificate) => Some(CertificateGrant {
                 name: request.name.clone(),
@@ -233,16 +244,16 @@ impl Layers<'_> {
             Err(got) => {
                 self.problems.push(format!(
                     "{}: expected a secret in PEM with a certificate and its private key, got {got}",
-                    request.origin
+                    request.location
                 ));
                 None
             }
         }
     }
 
-    fn secret(
+    fn grant_secret(
         &mut self,
-        request: &SecretAsk,
+        request: &RequestedSecret,
         value: Option<SecretText>,
         http: &HttpGrant,
     ) -> Option<SecretGrant> {
@@ -260,7 +271,7 @@ impl Layers<'_> {
         {
             self.problems.push(format!(
                 "{}: expected a secret of printable ASCII, which a header can carry, got one with other characters",
-                request.origin
+                request.location
             ));
             return None;
         }
@@ -269,8 +280,8 @@ impl Layers<'_> {
         for injection in &request.injections {
             // A target that is no longer allowed needs no secret.
             let requested_target = std::slice::from_ref(&injection.to);
-            for to in common(requested_target, &http.allow, Origin::covers) {
-                injections.push(Injection {
+            for to in intersect_grants(requested_target, &http.allow, OriginPattern::covers) {
+                injections.push(SecretHeader {
                     to,
                     ..injection.clone()
                 });
@@ -288,7 +299,7 @@ impl Layers<'_> {
     }
 
     /// Whether the operator lists the directory or one of its ancestors. Adds a note if not.
-    fn dir(&mut self, dir: &DirGrant) -> bool {
+    fn check_dir(&mut self, dir: &DirGrant) -> bool {
         let listed = &self.operator.limits.dirs;
         let is_listed = listed.iter().any(|root| dir.host.starts_with(root));
         if !is_listed {

@@ -12,9 +12,9 @@ use hourhand_core::names::Name;
 use hourhand_sandbox::grants::{
     EnqueueRule, HttpRule, SecretText, SqlRule, StateRule, private_networks,
 };
-use hourhand_sql::{Settings, UrlSource};
-use hourhand_util::document::Item;
-use hourhand_util::problems::Problems;
+use hourhand_sql::{DatabaseSettings, UrlSource};
+use hourhand_util::document::TomlValue;
+use hourhand_util::problems::ValidationErrors;
 use hourhand_util::secret_source::{self, SecretSource};
 use ipnet::IpNet;
 
@@ -41,18 +41,18 @@ pub struct OperatorLimits {
     /// The cap on attempts. It also applies to jobs that set their own number.
     pub attempts: Option<u32>,
     /// Private networks that HTTP requests may reach. Without the list, modules reach none, and webhooks the usual ones.
-    pub private: Option<Vec<IpNet>>,
+    pub private_networks: Option<Vec<IpNet>>,
     /// Variables of the runner that manifests may pass on.
     pub env: Vec<String>,
     /// Directories that manifests may grant, including their subdirectories.
     pub dirs: Vec<PathBuf>,
     /// Limits of what manifests grant.
-    pub allow: AllowLimits,
+    pub allow: OperatorGrantLimits,
 }
 
 /// The table `[ceiling.allow]`.
 #[derive(Debug, Clone, Default, PartialEq)]
-pub struct AllowLimits {
+pub struct OperatorGrantLimits {
     /// Targets and limits of HTTP requests.
     pub http: HttpRule,
     /// Names of secrets that manifests may use.
@@ -73,12 +73,12 @@ pub struct OperatorSettings {
     /// Secrets by name, each with the location of its key for messages.
     pub secrets: BTreeMap<String, (SecretSource, String)>,
     /// Databases by name.
-    pub databases: BTreeMap<Name, Arc<Settings>>,
+    pub databases: BTreeMap<Name, Arc<DatabaseSettings>>,
 }
 
 /// The operator's settings with secrets and variables resolved.
 #[derive(Debug, Clone, Default, PartialEq)]
-pub struct Operator {
+pub struct ResolvedOperatorSettings {
     /// Limits for any handler.
     pub limits: OperatorLimits,
     /// Secrets by name. The value is `None` for commands that run no jobs.
@@ -88,13 +88,13 @@ pub struct Operator {
     /// Variables that the limits allow and that are set.
     pub environment: BTreeMap<String, String>,
     /// For replays: whether a placeholder is used for each missing secret.
-    pub stands_in: bool,
+    pub uses_placeholders: bool,
     /// Databases by name.
-    pub databases: BTreeMap<Name, Arc<Settings>>,
+    pub databases: BTreeMap<Name, Arc<DatabaseSettings>>,
     /// For tests and checks of handlers: a database need not be in `databases`, and no grant has its settings.
     pub is_offline: bool,
     /// Whether the handlers come from the store.
-    pub is_of_releases: bool,
+    pub is_for_releases: bool,
     /// For a version that a deploy has accepted before: a variable that it read during its build only causes a note.
     pub allows_early_reads: bool,
 }
@@ -108,18 +108,18 @@ impl OperatorSettings {
         &self,
         get_env: impl Fn(&str) -> Option<String>,
         read_file: impl Fn(&Path) -> std::io::Result<Vec<u8>>,
-    ) -> Result<Operator, Problems> {
-        let (operator, problems) = self.resolve_some(get_env, read_file);
-        problems.or(operator)
+    ) -> Result<ResolvedOperatorSettings, ValidationErrors> {
+        let (operator, problems) = self.resolve_partially(get_env, read_file);
+        problems.into_result(operator)
     }
 
     /// Like `resolve`, but returns the secrets that could be read together with the errors of the others.
-    pub fn resolve_some(
+    pub fn resolve_partially(
         &self,
         get_env: impl Fn(&str) -> Option<String>,
         read_file: impl Fn(&Path) -> std::io::Result<Vec<u8>>,
-    ) -> (Operator, Problems) {
-        let mut problems = Problems::default();
+    ) -> (ResolvedOperatorSettings, ValidationErrors) {
+        let mut problems = ValidationErrors::default();
         let mut operator = self.without_secrets(&get_env);
 
         for (name, (source, location)) in &self.secrets {
@@ -137,7 +137,10 @@ impl OperatorSettings {
     }
 
     /// Like `resolve`, for commands that run no jobs: secrets have their names but no values.
-    pub fn without_secrets(&self, get_env: impl Fn(&str) -> Option<String>) -> Operator {
+    pub fn without_secrets(
+        &self,
+        get_env: impl Fn(&str) -> Option<String>,
+    ) -> ResolvedOperatorSettings {
         let environment = self
             .limits
             .env
@@ -150,17 +153,17 @@ impl OperatorSettings {
             .map(|name| (name.clone(), None))
             .collect();
 
-        Operator {
+        ResolvedOperatorSettings {
             limits: self.limits.clone(),
             secrets,
             environment,
             databases: self.databases.clone(),
-            ..Operator::default()
+            ..ResolvedOperatorSettings::default()
         }
     }
 
     /// A problem for each variable with the URL of a database that `[ceiling] env` would pass to handlers.
-    pub fn exposed_urls(&self) -> impl Iterator<Item = String> {
+    pub fn exposed_url_problems(&self) -> impl Iterator<Item = String> {
         self.databases.values().filter_map(|database| match &database.url {
             UrlSource::Secret(SecretSource::Variable(name)) if self.limits.env.contains(name) => Some(format!(
                 "ceiling.env: expected no variable with the URL of a database, got {name}, which databases.{}.url \
@@ -172,7 +175,7 @@ impl OperatorSettings {
     }
 }
 
-impl Operator {
+impl ResolvedOperatorSettings {
     /// Replaces the value of a secret, and keeps the old value for scrubbing.
     pub fn with_secret(mut self, name: &str, value: SecretText) -> Self {
         if let Some(Some(old)) = self.secrets.insert(name.to_owned(), Some(value)) {
@@ -187,14 +190,14 @@ impl Operator {
     /// that the operator lists.
     pub fn for_releases(&self) -> Self {
         Self {
-            is_of_releases: true,
+            is_for_releases: true,
             allows_early_reads: true,
             ..self.clone()
         }
     }
 
     /// Resolves the symlinks in the allowed directories. A missing directory stays as it is.
-    pub fn with_real_dirs(
+    pub fn with_canonical_dirs(
         mut self,
         canonicalize: impl Fn(&Path) -> std::io::Result<PathBuf>,
     ) -> Self {
@@ -208,16 +211,16 @@ impl Operator {
 }
 
 /// Reads the table `[ceiling]`.
-pub fn read_limits(item: Item<'_>) -> Option<OperatorLimits> {
-    let keys = item.keys("a table, as in [ceiling]")?;
+pub fn read_limits(item: TomlValue<'_>) -> Option<OperatorLimits> {
+    let keys = item.table_reader("a table, as in [ceiling]")?;
     let limits = OperatorLimits {
         timeout_ms: keys.take("timeout", super::read_timeout),
-        memory_bytes: keys.take("memory", super::read_memory),
-        output_bytes: keys.take("output", super::read_output),
-        log_bytes: keys.take("logs", super::read_logs),
+        memory_bytes: keys.take("memory", super::read_memory_limit),
+        output_bytes: keys.take("output", super::read_output_limit),
+        log_bytes: keys.take("logs", super::read_log_limit),
         concurrency: keys.take("concurrency", |item| item.whole_u32(1..=CONCURRENCY_MAX)),
         attempts: keys.take("attempts", |item| item.whole_u32(1..=MAX_ATTEMPTS_MAX)),
-        private: keys.take("private", private_networks),
+        private_networks: keys.take("private", private_networks),
         env: keys
             .take("env", |item| {
                 item.list("a list of variables of the runner", read_variable_name)
@@ -226,38 +229,38 @@ pub fn read_limits(item: Item<'_>) -> Option<OperatorLimits> {
         dirs: keys
             .take("dirs", |item| {
                 item.list("a list of directories", |entry| {
-                    entry.parsed("a directory in quotes", secret_source::absolute)
+                    entry.parsed("a directory in quotes", secret_source::parse_absolute_path)
                 })
             })
             .unwrap_or_default(),
-        allow: keys.take("allow", read_allow).unwrap_or_default(),
+        allow: keys.take("allow", read_grant_limits).unwrap_or_default(),
     };
-    keys.end();
+    keys.report_unknown_keys();
 
     Some(limits)
 }
 
-fn read_allow(item: Item<'_>) -> Option<AllowLimits> {
-    let keys = item.keys("a table, as in [ceiling.allow]")?;
-    let allow = AllowLimits {
+fn read_grant_limits(item: TomlValue<'_>) -> Option<OperatorGrantLimits> {
+    let keys = item.table_reader("a table, as in [ceiling.allow]")?;
+    let allow = OperatorGrantLimits {
         http: HttpRule::read(&keys),
         secrets: keys.take("secrets", |item| {
             item.list("a list of names of secrets", secret::read_name)
         }),
-        state: StateRule::of_ceiling(&keys),
-        enqueue: EnqueueRule::of_ceiling(&keys),
-        sql: SqlRule::of_ceiling(&keys),
+        state: StateRule::from_ceiling(&keys),
+        enqueue: EnqueueRule::from_ceiling(&keys),
+        sql: SqlRule::from_ceiling(&keys),
     };
-    keys.end();
+    keys.report_unknown_keys();
 
     Some(allow)
 }
 
 /// Reads the table `[secrets]`.
-pub fn read_secrets(item: Item<'_>) -> Option<BTreeMap<String, (SecretSource, String)>> {
-    let keys = item.keys("a table, as in [secrets]")?;
-    let secrets = keys.each(|key, entry| {
-        let name = secret::name(&entry, key)?;
+pub fn read_secrets(item: TomlValue<'_>) -> Option<BTreeMap<String, (SecretSource, String)>> {
+    let keys = item.table_reader("a table, as in [secrets]")?;
+    let secrets = keys.read_entries(|key, entry| {
+        let name = secret::validate_name(&entry, key)?;
         let source = SecretSource::parse(entry)?;
         Some((name, (source, entry.origin())))
     });

@@ -1,14 +1,14 @@
 //! Parses `[allow] secrets`: the operator's secrets that a handler may read, or that the runner uses in its requests.
 
-use hourhand_sandbox::grants::{Injection, Origin, Scheme, common};
-use hourhand_util::document::Item;
+use hourhand_sandbox::grants::{OriginPattern, Scheme, SecretHeader, intersect_grants};
+use hourhand_util::document::TomlValue;
 
-use super::{SecretAsk, is_printable_ascii, missing_keys};
+use super::{RequestedSecret, is_printable_ascii, missing_keys};
 
 /// The longest name of a header, and the longest format of its value, in bytes.
 const HEADER_BYTES_MAX: usize = 256;
 /// Headers that only the HTTP client sets.
-const RESERVED: [&str; 10] = [
+const RESERVED_HEADERS: [&str; 10] = [
     "connection",
     "content-length",
     "expect",
@@ -21,29 +21,32 @@ const RESERVED: [&str; 10] = [
     "upgrade",
 ];
 
-pub(crate) fn read(item: Item<'_>, allowed_targets: &[Origin]) -> Option<Vec<SecretAsk>> {
+pub(crate) fn read(
+    item: TomlValue<'_>,
+    allowed_targets: &[OriginPattern],
+) -> Option<Vec<RequestedSecret>> {
     if item.is_list() {
         return item.list("a list of names", |entry| {
             let name = read_name(entry)?;
-            Some(readable(name, &entry))
+            Some(readable_secret(name, &entry))
         });
     }
 
-    let keys = item.keys("a list of names, or a table of names with what each is for")?;
-    let secrets = keys.each(|key, entry| {
-        let name = name(&entry, key)?;
-        ask(name, entry, allowed_targets)
+    let keys = item.table_reader("a list of names, or a table of names with what each is for")?;
+    let secrets = keys.read_entries(|key, entry| {
+        let name = validate_name(&entry, key)?;
+        read_requested_secret(name, entry, allowed_targets)
     });
 
     for (index, secret) in secrets.iter().enumerate() {
         for earlier in &secrets[..index] {
-            let shared_targets = common(
-                &secret.certificate_to,
-                &earlier.certificate_to,
-                Origin::covers,
+            let shared_targets = intersect_grants(
+                &secret.certificate_targets,
+                &earlier.certificate_targets,
+                OriginPattern::covers,
             );
             if let Some(to) = shared_targets.first() {
-                return item.wrong(&format!(
+                return item.report_error(&format!(
                     "expected one certificate for {to}, got {} and {}",
                     earlier.name, secret.name
                 ));
@@ -54,72 +57,76 @@ pub(crate) fn read(item: Item<'_>, allowed_targets: &[Origin]) -> Option<Vec<Sec
     Some(secrets)
 }
 
-pub(super) fn readable(name: String, item: &Item<'_>) -> SecretAsk {
-    SecretAsk {
+pub(super) fn readable_secret(name: String, item: &TomlValue<'_>) -> RequestedSecret {
+    RequestedSecret {
         name,
         readable: true,
         injections: Vec::new(),
-        certificate_to: Vec::new(),
-        origin: item.origin(),
+        certificate_targets: Vec::new(),
+        location: item.origin(),
     }
 }
 
 /// How the runner uses a secret in requests.
-enum Use {
-    Header(Injection),
-    Certificate(Origin),
+enum SecretUsage {
+    Header(SecretHeader),
+    Certificate(OriginPattern),
 }
 
-pub(super) fn read_name(item: Item<'_>) -> Option<String> {
+pub(super) fn read_name(item: TomlValue<'_>) -> Option<String> {
     let text = item.text("the name of a secret in quotes")?;
-    name(&item, text)
+    validate_name(&item, text)
 }
 
 /// Validates the name of a secret. It may have the characters of a variable name, plus `-` and `.`.
-pub(crate) fn name(item: &Item<'_>, text: &str) -> Option<String> {
+pub(crate) fn validate_name(item: &TomlValue<'_>, text: &str) -> Option<String> {
     if hourhand_core::names::Name::new(text).is_ok() {
         return Some(text.to_owned());
     }
 
     // Not quoted: the value may be the secret itself.
-    item.wrong("expected the name of a secret: 1 to 128 characters of A-Z a-z 0-9 _ . -, the first a letter, a digit or _")
+    item.report_error("expected the name of a secret: 1 to 128 characters of A-Z a-z 0-9 _ . -, the first a letter, a digit or _")
 }
 
-fn ask(name: String, item: Item<'_>, allowed_targets: &[Origin]) -> Option<SecretAsk> {
+fn read_requested_secret(
+    name: String,
+    item: TomlValue<'_>,
+    allowed_targets: &[OriginPattern],
+) -> Option<RequestedSecret> {
     const EXPECTED: &str = "\"read\", or a table such as { to = \"https://api.example.com\", header = \"authorization\", \
                         format = \"Bearer {}\" }";
 
-    let mut secret = readable(name, &item);
+    let mut secret = readable_secret(name, &item);
     let usages = if item.is_list() {
-        item.list(EXPECTED, |entry| one_use(entry, allowed_targets))?
+        item.list(EXPECTED, |entry| read_usage(entry, allowed_targets))?
     } else if item.is_table() {
-        vec![one_use(item, allowed_targets)?]
+        vec![read_usage(item, allowed_targets)?]
     } else {
         return match item.text(EXPECTED)? {
             "read" => Some(secret),
-            _ => item.wrong(&format!("expected {EXPECTED}, got another text")),
+            _ => item.report_error(&format!("expected {EXPECTED}, got another text")),
         };
     };
 
     secret.readable = false;
     for usage in usages {
         match usage {
-            Use::Header(injection) => secret.injections.push(injection),
-            Use::Certificate(to) => secret.certificate_to.push(to),
+            SecretUsage::Header(injection) => secret.injections.push(injection),
+            SecretUsage::Certificate(to) => secret.certificate_targets.push(to),
         }
     }
 
     Some(secret)
 }
 
-fn target(item: Item<'_>, allowed_targets: &[Origin]) -> Option<Origin> {
+fn read_target(item: TomlValue<'_>, allowed_targets: &[OriginPattern]) -> Option<OriginPattern> {
     let to = item.parsed(
         "a target such as \"https://api.example.com\"",
-        Origin::parse,
+        OriginPattern::parse,
     )?;
 
     if to.is_any_host() {
-        return item.wrong(&format!(
+        return item.report_error(&format!(
             "expected a named target, got {to}, which would send the secret to any server"
         ));
     }
@@ -127,60 +134,63 @@ fn target(item: Item<'_>, allowed_targets: &[Origin]) -> Option<Origin> {
         return Some(to);
     }
 
-    item.wrong(&format!(
+    item.report_error(&format!(
         "expected a target that allow.http has, got {to}: add it there"
     ))
 }
 
-fn one_use(item: Item<'_>, allowed_targets: &[Origin]) -> Option<Use> {
-    let keys = item
-        .keys("a table such as { to = \"https://api.example.com\", header = \"authorization\" }")?;
-    let to = keys.take("to", |item| target(item, allowed_targets));
+fn read_usage(item: TomlValue<'_>, allowed_targets: &[OriginPattern]) -> Option<SecretUsage> {
+    let keys = item.table_reader(
+        "a table such as { to = \"https://api.example.com\", header = \"authorization\" }",
+    )?;
+    let to = keys.take("to", |item| read_target(item, allowed_targets));
     let is_certificate = keys
         .take("certificate", |item| item.boolean())
         .unwrap_or(false);
-    let header = keys.take("header", |item| item.parsed("the name of a header", header));
+    let header = keys.take("header", |item| {
+        item.parsed("the name of a header", parse_header_name)
+    });
     let format = keys.take("format", read_header_format);
 
     let missing = missing_keys(&keys, &["to", "header"]);
     let has_to = keys.item("to").is_some();
     let has_header = keys.item("header").is_some();
     let has_format = keys.item("format").is_some();
-    keys.end();
+    keys.report_unknown_keys();
 
     if is_certificate {
         if has_header || has_format {
-            return item.wrong("expected a header or certificate = true, got both");
+            return item.report_error("expected a header or certificate = true, got both");
         }
         if !has_to {
-            return item.wrong("expected to and certificate, got no to");
+            return item.report_error("expected to and certificate, got no to");
         }
 
         let to = to?;
         if to.scheme != Scheme::Https {
-            return item.wrong(&format!(
+            return item.report_error(&format!(
                 "expected an https target for a certificate, got {to}"
             ));
         }
-        return Some(Use::Certificate(to));
+        return Some(SecretUsage::Certificate(to));
     }
 
     if !missing.is_empty() {
-        return item.wrong(&format!(
+        return item.report_error(&format!(
             "expected to and header, got no {}",
             missing.join(" and no ")
         ));
     }
 
     let format = if has_format { format? } else { "{}".to_owned() };
-    Some(Use::Header(Injection {
+    Some(SecretUsage::Header(SecretHeader {
         to: to?,
         header: header?,
         format,
     }))
 }
 
-fn read_header_format(item: Item<'_>) -> Option<String> {
+fn read_header_format(item: TomlValue<'_>) -> Option<String> {
     let text = item.text("a text with {} for the secret")?;
 
     let fits_header = text.bytes().all(is_printable_ascii)
@@ -188,14 +198,15 @@ fn read_header_format(item: Item<'_>) -> Option<String> {
         && text.trim() == text;
     let has_one_placeholder = text.matches("{}").count() == 1;
     if !fits_header || !has_one_placeholder {
-        return item
-            .wrong("expected printable ASCII with {} once, for the secret, as in \"Bearer {}\"");
+        return item.report_error(
+            "expected printable ASCII with {} once, for the secret, as in \"Bearer {}\"",
+        );
     }
 
     Some(text.to_owned())
 }
 
-pub(super) fn header(text: &str) -> Result<String, String> {
+pub(super) fn parse_header_name(text: &str) -> Result<String, String> {
     let is_token_byte = |b: u8| b.is_ascii_alphanumeric() || b"!#$%&'*+-.^_`|~".contains(&b);
     let lowercase = text.to_ascii_lowercase();
     if text.is_empty() || text.len() > HEADER_BYTES_MAX || !text.bytes().all(is_token_byte) {
@@ -205,7 +216,7 @@ pub(super) fn header(text: &str) -> Result<String, String> {
         );
     }
 
-    if RESERVED.contains(&lowercase.as_str()) {
+    if RESERVED_HEADERS.contains(&lowercase.as_str()) {
         return Err(format!(
             "expected a header that a handler may set, got {lowercase:?}, which the client sets itself"
         ));

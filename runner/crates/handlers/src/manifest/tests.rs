@@ -6,13 +6,13 @@ mod targets;
 use std::path::Path;
 
 use hourhand_core::job::MAX_ATTEMPTS_DEFAULT;
-use hourhand_sandbox::grants::{Injection, Origin, SecretText};
-use hourhand_sandbox::{Asks, HandlerMetadata, Limits};
-use hourhand_store::{self as queue, FleetLimits, Rate};
+use hourhand_sandbox::grants::{OriginPattern, SecretHeader, SecretText};
+use hourhand_sandbox::{HandlerMetadata, JobLimits, RequestedGrants};
+use hourhand_store::{self as queue, FleetLimits, StartRateLimit};
 
 use super::*;
 
-const EVERYTHING: &str = r#"
+const FULL_MANIFEST: &str = r#"
 kinds = ["order_close", "order_open"]
 timeout = "3s"
 memory = "64MiB"
@@ -62,11 +62,11 @@ two = [
 ]
 "#;
 
-fn read(text: &str) -> Manifest {
+fn parse_valid(text: &str) -> Manifest {
     parse("m.toml", text).unwrap_or_else(|problems| panic!("{problems}"))
 }
 
-fn wrong(text: &str) -> Vec<String> {
+fn parse_errors(text: &str) -> Vec<String> {
     parse("m.toml", text).expect_err("it is wrong").0
 }
 
@@ -75,7 +75,7 @@ fn name(text: &str) -> Name {
 }
 
 /// Builds an operator from this TOML text. Its environment has `TZ`, and each secret's value is derived from its variable's name.
-fn operator(text: &str) -> Operator {
+fn operator(text: &str) -> ResolvedOperatorSettings {
     let settings = operator_settings(text).unwrap_or_else(|problems| panic!("{problems}"));
     let variable = |name: &str| {
         (name == "TZ" || name.starts_with("SECRET")).then(|| format!("value-of-{name}"))
@@ -85,10 +85,10 @@ fn operator(text: &str) -> Operator {
         .unwrap_or_else(|problems| panic!("{problems}"))
 }
 
-fn operator_settings(text: &str) -> Result<OperatorSettings, Problems> {
-    let table = Document::table(text, "h.toml")?;
-    let document = Document::new("h.toml", text);
-    let keys = document.keys(&table);
+fn operator_settings(text: &str) -> Result<OperatorSettings, ValidationErrors> {
+    let table = TomlDocument::parse_table(text, "h.toml")?;
+    let document = TomlDocument::new("h.toml", text);
+    let keys = document.table_reader(&table);
     let settings = OperatorSettings {
         limits: keys
             .take("ceiling", operator::read_limits)
@@ -102,11 +102,11 @@ fn operator_settings(text: &str) -> Result<OperatorSettings, Problems> {
             })
             .unwrap_or_default(),
     };
-    keys.end();
-    document.problems().or(settings)
+    keys.report_unknown_keys();
+    document.problems().into_result(settings)
 }
 
-fn module(asks: Asks) -> HandlerMetadata {
+fn module_metadata(asks: RequestedGrants) -> HandlerMetadata {
     HandlerMetadata {
         cron: None,
         kind: name("k"),
@@ -115,19 +115,19 @@ fn module(asks: Asks) -> HandlerMetadata {
         backoff: None,
         keep_results: false,
         steps: false,
-        asks,
+        requested: asks,
         early_env: Vec::new(),
     }
 }
 
-fn of(manifest: &str, operator: &Operator) -> Effective {
-    effective(&name("k"), None, Some(&read(manifest)), operator)
+fn effective_for(manifest: &str, operator: &ResolvedOperatorSettings) -> EffectiveHandlerSettings {
+    effective_settings(&name("k"), None, Some(&parse_valid(manifest)), operator)
         .unwrap_or_else(|problems| panic!("{problems}"))
 }
 
 #[test]
 fn every_key_is_read() {
-    let manifest = read(EVERYTHING);
+    let manifest = parse_valid(FULL_MANIFEST);
     assert_eq!(
         manifest.kinds.as_ref().unwrap().0,
         [name("order_close"), name("order_open")]
@@ -141,11 +141,11 @@ fn every_key_is_read() {
         (Some(2 << 20), Some(16 << 10))
     );
     assert_eq!(
-        (manifest.concurrency, manifest.weight, manifest.results),
+        (manifest.concurrency, manifest.weight, manifest.keep_results),
         (Some(4), Some(3), Some(true))
     );
 
-    let keep = |age, count, bytes| Keep {
+    let keep = |age, count, bytes| RetentionOverrides {
         age_ms: Some(age),
         count: Some(count),
         bytes: Some(bytes),
@@ -159,7 +159,7 @@ fn every_key_is_read() {
         keep(Some(172_800_000), None, Some(1 << 20))
     );
 
-    let retry = Retry {
+    let retry = RetryOverrides {
         attempts: Some(9),
         base_ms: Some(1_000),
         max_ms: Some(60_000),
@@ -167,7 +167,7 @@ fn every_key_is_read() {
     };
     assert_eq!(manifest.retry, retry);
 
-    let Allow {
+    let ManifestGrants {
         http,
         env,
         secrets,
@@ -203,15 +203,15 @@ fn every_key_is_read() {
         limits
     );
 
-    let ask = |name: &str, value| EnvAsk {
+    let ask = |name: &str, value| RequestedEnvVar {
         name: name.to_owned(),
         value,
     };
     assert_eq!(
         env,
         [
-            ask("MODE", EnvValue::Text("live".to_owned())),
-            ask("ZONE", EnvValue::Runner("TZ".to_owned()))
+            ask("MODE", EnvVarSource::Literal("live".to_owned())),
+            ask("ZONE", EnvVarSource::RunnerVariable("TZ".to_owned()))
         ]
     );
 
@@ -264,23 +264,23 @@ fn every_key_is_read() {
 
 #[test]
 fn limits_over_all_runners_are_read() {
-    let fleet = |text| of(text, &Operator::default()).fleet;
+    let fleet = |text| effective_for(text, &ResolvedOperatorSettings::default()).fleet;
     assert_eq!(
         (
-            fleet("timeout = '1s'").claimed(),
-            fleet("[fleet]").claimed()
+            fleet("timeout = '1s'").claim_limits(),
+            fleet("[fleet]").claim_limits()
         ),
         (None, None)
     );
 
-    let rate = |interval_us, burst| Some(Rate { interval_us, burst });
+    let rate = |interval_us, burst| Some(StartRateLimit { interval_us, burst });
     let all = "[fleet]\nconcurrency = 5\nrate = '100/s'\non_dead = 'hold'\n\
                [fleet.key]\nfrom = '/customer/id'\nconcurrency = 2\nrate = '30/m'\nburst = 4";
-    let kind = queue::Limits {
+    let kind = queue::ThroughputLimits {
         concurrency: Some(5),
         rate: rate(10_000, 10),
     };
-    let key = queue::Limits {
+    let key = queue::ThroughputLimits {
         concurrency: Some(2),
         rate: rate(2_000_000, 4),
     };
@@ -292,7 +292,7 @@ fn limits_over_all_runners_are_read() {
 
     assert_eq!(
         fleet(all),
-        Fleet {
+        FleetLimitSettings {
             limits,
             key_from: Some("/customer/id".to_owned())
         }
@@ -304,9 +304,10 @@ fn limits_over_all_runners_are_read() {
 }
 
 #[test]
-fn short_forms_mean_what_they_say() {
+fn short_forms_of_keys_are_parsed() {
     let allow =
-        read("[allow]\nstate = true\nenqueue = ['*']\nenv = ['TZ']\nsecrets = ['a', 'b']").allow;
+        parse_valid("[allow]\nstate = true\nenqueue = ['*']\nenv = ['TZ']\nsecrets = ['a', 'b']")
+            .allow;
     assert_eq!(
         allow.state,
         StateRule {
@@ -317,9 +318,9 @@ fn short_forms_mean_what_they_say() {
     assert_eq!(allow.enqueue.kinds.unwrap(), ["*"]);
     assert_eq!(
         allow.env,
-        [EnvAsk {
+        [RequestedEnvVar {
             name: "TZ".to_owned(),
-            value: EnvValue::Runner("TZ".to_owned())
+            value: EnvVarSource::RunnerVariable("TZ".to_owned())
         }]
     );
     assert!(
@@ -329,16 +330,22 @@ fn short_forms_mean_what_they_say() {
             .all(|secret| secret.readable && secret.injections.is_empty())
     );
     assert_eq!(
-        read("[allow]\nstate = false").allow.state.allowed,
+        parse_valid("[allow]\nstate = false").allow.state.allowed,
         Some(false)
     );
     assert_eq!(
-        read("[allow]\nstate = 'shared'").allow.state.bucket,
+        parse_valid("[allow]\nstate = 'shared'").allow.state.bucket,
         Some(name("shared"))
     );
-    assert_eq!(read("").allow, Allow::default());
-    assert_eq!(read("[retry]\njitter = 0.25").retry.jitter, Some(0.25));
-    assert_eq!(read("\u{feff}timeout = '1s'").timeout_ms, Some(1_000));
+    assert_eq!(parse_valid("").allow, ManifestGrants::default());
+    assert_eq!(
+        parse_valid("[retry]\njitter = 0.25").retry.jitter,
+        Some(0.25)
+    );
+    assert_eq!(
+        parse_valid("\u{feff}timeout = '1s'").timeout_ms,
+        Some(1_000)
+    );
 }
 
 #[test]
@@ -551,7 +558,7 @@ fn each_mistake_names_file_line_key_and_what_is_allowed() {
         ("a = \n", "m.toml:1: not valid TOML"),
         ("'a\\nb' = 1", "unknown key"),
     ] {
-        let messages = wrong(text);
+        let messages = parse_errors(text);
         assert_eq!(messages.len(), 1, "{text}: {messages:?}");
         assert!(
             messages[0].contains(expected),
@@ -566,8 +573,8 @@ fn each_mistake_names_file_line_key_and_what_is_allowed() {
 }
 
 #[test]
-fn all_mistakes_of_a_file_are_said_together_in_its_order() {
-    let messages = wrong(
+fn all_errors_are_reported_in_file_order() {
+    let messages = parse_errors(
         "wait = 1\ntimeout = '0'\n[allow]\nhttp = ['a', 'b']\nstate = 1\n[retry]\nattempts = 0\n",
     );
     let lines: Vec<&str> = messages
@@ -603,7 +610,7 @@ fn no_message_has_a_secret_in_it() {
         ),
         format!("[allow.env]\nA = '{SECRET}\n"),
     ] {
-        let messages = wrong(&text).join("\n");
+        let messages = parse_errors(&text).join("\n");
         assert!(!messages.contains("hunter2"), "{text}: {messages}");
     }
 
@@ -624,36 +631,40 @@ fn no_message_has_a_secret_in_it() {
 #[test]
 fn kinds_come_from_the_manifest_or_the_module_or_the_file_s_name() {
     let declared = [
-        module(Asks::default()),
+        module_metadata(RequestedGrants::default()),
         HandlerMetadata {
             kind: name("l"),
-            ..module(Asks::default())
+            ..module_metadata(RequestedGrants::default())
         },
     ];
 
-    assert_eq!(kinds("stem", &[], None), Ok(vec![name("stem")]));
+    assert_eq!(served_kinds("stem", &[], None), Ok(vec![name("stem")]));
     assert_eq!(
-        kinds("stem", &declared, None),
+        served_kinds("stem", &declared, None),
         Ok(vec![name("k"), name("l")])
     );
     assert_eq!(
-        kinds("stem", &declared, Some(&read("kinds = ['l']"))),
+        served_kinds("stem", &declared, Some(&parse_valid("kinds = ['l']"))),
         Ok(vec![name("l")])
     );
     assert_eq!(
-        kinds("a b", &[], Some(&read("kinds = ['x', 'y']"))),
+        served_kinds("a b", &[], Some(&parse_valid("kinds = ['x', 'y']"))),
         Ok(vec![name("x"), name("y")])
     );
 
-    let problem = kinds("stem", &declared, Some(&read("\nkinds = ['l', 'z']")))
-        .unwrap_err()
-        .to_string();
+    let problem = served_kinds(
+        "stem",
+        &declared,
+        Some(&parse_valid("\nkinds = ['l', 'z']")),
+    )
+    .unwrap_err()
+    .to_string();
     assert_eq!(
         problem,
         "m.toml:2: kinds: expected kinds that the module has handlers for (k, l), got z"
     );
     assert!(
-        kinds("a b", &[], None)
+        served_kinds("a b", &[], None)
             .unwrap_err()
             .to_string()
             .contains("declares no kind")
@@ -662,8 +673,9 @@ fn kinds_come_from_the_manifest_or_the_module_or_the_file_s_name() {
 
 #[test]
 fn without_manifest_and_ceiling_nothing_is_granted_and_defaults_hold() {
-    let plain = effective(&name("k"), None, None, &Operator::default()).unwrap();
-    assert_eq!(plain.limits, Limits::default());
+    let plain =
+        effective_settings(&name("k"), None, None, &ResolvedOperatorSettings::default()).unwrap();
+    assert_eq!(plain.limits, JobLimits::default());
     assert_eq!(plain.grants, hourhand_sandbox::grants::Grants::default());
     assert_eq!(
         (plain.max_attempts, plain.attempts_cap),
@@ -678,18 +690,18 @@ fn without_manifest_and_ceiling_nothing_is_granted_and_defaults_hold() {
 }
 
 #[test]
-fn of_each_limit_the_narrowest_of_three_layers_counts() {
-    let asks = Asks {
+fn smallest_limit_of_module_manifest_and_operator_applies() {
+    let asks = RequestedGrants {
         memory_bytes: Some(96 << 20),
-        ..Asks::default()
+        ..RequestedGrants::default()
     };
     let module = HandlerMetadata {
         timeout_ms: Some(10_000),
-        ..module(asks)
+        ..module_metadata(asks)
     };
     let resolve = |manifest: &str, ceiling: &str| {
-        let manifest = read(manifest);
-        effective(
+        let manifest = parse_valid(manifest);
+        effective_settings(
             &name("k"),
             Some(&module),
             Some(&manifest),
@@ -722,8 +734,8 @@ fn of_each_limit_the_narrowest_of_three_layers_counts() {
 
     let all = "timeout = '3s'\nmemory = '1GiB'\noutput = '4MiB'\nlogs = '256KiB'\nconcurrency = 9\n[retry]\nattempts = 9";
     let low = "[ceiling]\ntimeout = '2s'\nmemory = '512MiB'\noutput = '2MiB'\nlogs = '8KiB'\nconcurrency = 2\nattempts = 3";
-    let capped = of(all, &operator(low));
-    let expected = Limits {
+    let capped = effective_for(all, &operator(low));
+    let expected = JobLimits {
         timeout_ms: 2_000,
         memory_bytes: 512 << 20,
         output_bytes: 2 << 20,
@@ -737,7 +749,7 @@ fn of_each_limit_the_narrowest_of_three_layers_counts() {
     assert_eq!(capped.notes.len(), 6, "{:?}", capped.notes);
 
     // Defaults are capped too, without a note.
-    let silent = of("", &operator(low));
+    let silent = effective_for("", &operator(low));
     assert_eq!(
         (
             silent.limits.timeout_ms,
@@ -749,7 +761,7 @@ fn of_each_limit_the_narrowest_of_three_layers_counts() {
     assert_eq!((silent.max_attempts, silent.notes.len()), (3, 0));
 
     // The pool is sized for 128 MiB unless the operator's limits set another size.
-    let large = of("memory = '1GiB'", &Operator::default());
+    let large = effective_for("memory = '1GiB'", &ResolvedOperatorSettings::default());
     assert_eq!(
         (large.limits.memory_bytes, large.notes.len()),
         (128 << 20, 1)
@@ -757,7 +769,7 @@ fn of_each_limit_the_narrowest_of_three_layers_counts() {
 }
 
 #[test]
-fn retries_are_the_manifest_s_before_the_module_s_part_by_part() {
+fn manifest_overrides_module_retry_settings_key_by_key() {
     let backoff = hourhand_core::backoff::Backoff {
         base_ms: 7,
         max_ms: 70,
@@ -767,14 +779,14 @@ fn retries_are_the_manifest_s_before_the_module_s_part_by_part() {
         max_attempts: Some(2),
         backoff: Some(backoff),
         keep_results: true,
-        ..module(Asks::default())
+        ..module_metadata(RequestedGrants::default())
     };
     let resolve = |manifest: &str| {
-        effective(
+        effective_settings(
             &name("k"),
             Some(&module),
-            Some(&read(manifest)),
-            &Operator::default(),
+            Some(&parse_valid(manifest)),
+            &ResolvedOperatorSettings::default(),
         )
         .unwrap()
     };
@@ -811,8 +823,8 @@ fn retries_are_the_manifest_s_before_the_module_s_part_by_part() {
 
 #[test]
 fn retention_changes_what_it_names_and_nothing_else() {
-    let manifest = read("[retention]\ncompleted_age = '0'\ndead_age = 'off'");
-    let kept = manifest.retention_finished.over(Retention::FINISHED);
+    let manifest = parse_valid("[retention]\ncompleted_age = '0'\ndead_age = 'off'");
+    let kept = manifest.retention_finished.apply_to(Retention::FINISHED);
     assert_eq!(
         kept,
         Retention {
@@ -821,13 +833,16 @@ fn retention_changes_what_it_names_and_nothing_else() {
         }
     );
     assert_eq!(
-        manifest.retention_dead.over(Retention::DEAD),
+        manifest.retention_dead.apply_to(Retention::DEAD),
         Retention {
             age_ms: None,
             ..Retention::DEAD
         }
     );
-    assert_eq!(Keep::default().over(Retention::DEAD), Retention::DEAD);
+    assert_eq!(
+        RetentionOverrides::default().apply_to(Retention::DEAD),
+        Retention::DEAD
+    );
 }
 
 #[test]
@@ -835,22 +850,22 @@ fn http_is_what_all_three_layers_allow() {
     let resolve = |manifest: &str, asked: Option<&[&str]>, ceiling: &str| {
         let http = asked.map(|list| {
             list.iter()
-                .map(|text| Origin::parse(text).unwrap())
+                .map(|text| OriginPattern::parse(text).unwrap())
                 .collect()
         });
-        let module = module(Asks {
+        let module = module_metadata(RequestedGrants {
             http,
-            ..Asks::default()
+            ..RequestedGrants::default()
         });
-        effective(
+        effective_settings(
             &name("k"),
             Some(&module),
-            Some(&read(manifest)),
+            Some(&parse_valid(manifest)),
             &operator(ceiling),
         )
         .unwrap()
     };
-    let targets = |effective: &Effective| {
+    let targets = |effective: &EffectiveHandlerSettings| {
         effective
             .grants
             .http
@@ -930,11 +945,14 @@ fn http_is_what_all_three_layers_allow() {
 }
 
 #[test]
-fn variables_of_the_runner_need_the_ceiling_s_word() {
+fn runner_variables_pass_only_if_the_operator_lists_them() {
     let manifest = "[allow.env]\nMODE = 'live'\nZONE = { from = 'TZ' }\nHOMES = { from = 'HOME' }";
-    let env = |operator: &Operator| of(manifest, operator).grants.env;
+    let env = |operator: &ResolvedOperatorSettings| effective_for(manifest, operator).grants.env;
     let pair = |name: &str, value: &str| (name.to_owned(), value.to_owned());
-    assert_eq!(env(&Operator::default()), [pair("MODE", "live")]);
+    assert_eq!(
+        env(&ResolvedOperatorSettings::default()),
+        [pair("MODE", "live")]
+    );
 
     let listed = operator("[ceiling]\nenv = ['TZ', 'HOME']");
     assert_eq!(
@@ -942,13 +960,19 @@ fn variables_of_the_runner_need_the_ceiling_s_word() {
         [pair("MODE", "live"), pair("ZONE", "value-of-TZ")],
         "HOME is not set"
     );
-    assert!(of(manifest, &listed).notes[0].contains("HOME is not set"));
+    assert!(effective_for(manifest, &listed).notes[0].contains("HOME is not set"));
 
-    let metadata = module(Asks {
+    let metadata = module_metadata(RequestedGrants {
         env: Some(vec!["MODE".to_owned(), "X".to_owned()]),
-        ..Asks::default()
+        ..RequestedGrants::default()
     });
-    let effective = effective(&name("k"), Some(&metadata), Some(&read(manifest)), &listed).unwrap();
+    let effective = effective_settings(
+        &name("k"),
+        Some(&metadata),
+        Some(&parse_valid(manifest)),
+        &listed,
+    )
+    .unwrap();
     assert_eq!(effective.grants.env, [pair("MODE", "live")]);
     assert!(
         effective.notes[0].contains("asks for the variable X"),
@@ -962,7 +986,7 @@ fn secrets_are_the_operator_s_and_go_where_both_layers_allow() {
     let manifest = "[allow]\nhttp = ['https://*.a.b', 'https://c.d']\n[allow.secrets]\nread_me = 'read'\n\
                     put = [{ to = 'https://*.a.b', header = 'x-key' }, { to = 'https://c.d', header = 'x-key' }]";
     let secrets = "[secrets]\nread_me = { env = 'SECRET_A' }\nput = { file = '/run/put' }\nother = { env = 'SECRET_B' }\n";
-    let grants = of(manifest, &operator(secrets)).grants;
+    let grants = effective_for(manifest, &operator(secrets)).grants;
     let [put, read_me] = &grants.secrets[..] else {
         panic!("{grants:?}")
     };
@@ -976,8 +1000,8 @@ fn secrets_are_the_operator_s_and_go_where_both_layers_allow() {
         "no line end"
     );
 
-    let injected = |to: &str| Injection {
-        to: Origin::parse(to).unwrap(),
+    let injected = |to: &str| SecretHeader {
+        to: OriginPattern::parse(to).unwrap(),
         header: "x-key".to_owned(),
         format: "{}".to_owned(),
     };
@@ -991,7 +1015,7 @@ fn secrets_are_the_operator_s_and_go_where_both_layers_allow() {
     let narrow = operator(&format!(
         "{secrets}[ceiling.allow]\nhttp = ['https://x.a.b']\nsecrets = ['put']"
     ));
-    let narrowed = of(manifest, &narrow);
+    let narrowed = effective_for(manifest, &narrow);
     assert_eq!(narrowed.grants.secrets.len(), 1);
     assert_eq!(
         narrowed.grants.secrets[0].injections,
@@ -1004,10 +1028,10 @@ fn secrets_are_the_operator_s_and_go_where_both_layers_allow() {
             .any(|note| note.contains("read_me is not allowed by [ceiling.allow] secrets"))
     );
 
-    let unknown = effective(
+    let unknown = effective_settings(
         &name("k"),
         None,
-        Some(&read(manifest)),
+        Some(&parse_valid(manifest)),
         &operator("[secrets]\nput = { env = 'SECRET_A' }"),
     );
     let problem = unknown.unwrap_err().to_string();
@@ -1018,15 +1042,15 @@ fn secrets_are_the_operator_s_and_go_where_both_layers_allow() {
     );
     assert!(problem.contains("(put), got read_me"), "{problem}");
 
-    let odd = Operator {
+    let odd = ResolvedOperatorSettings {
         secrets: [
             ("put".to_owned(), Some(SecretText("a\nb".to_owned()))),
             ("read_me".to_owned(), None),
         ]
         .into(),
-        ..Operator::default()
+        ..ResolvedOperatorSettings::default()
     };
-    let problem = effective(&name("k"), None, Some(&read(manifest)), &odd)
+    let problem = effective_settings(&name("k"), None, Some(&parse_valid(manifest)), &odd)
         .unwrap_err()
         .to_string();
     assert!(
@@ -1037,7 +1061,8 @@ fn secrets_are_the_operator_s_and_go_where_both_layers_allow() {
 
 #[test]
 fn state_and_enqueue_are_narrowed_by_each_layer() {
-    let state = |manifest: &str, ceiling: &str| of(manifest, &operator(ceiling)).grants.state;
+    let state =
+        |manifest: &str, ceiling: &str| effective_for(manifest, &operator(ceiling)).grants.state;
     let own = state("[allow]\nstate = true", "").unwrap();
     assert_eq!(
         (own.bucket.as_str(), own.entries_max, own.bytes_max),
@@ -1054,17 +1079,17 @@ fn state_and_enqueue_are_narrowed_by_each_layer() {
         None
     );
 
-    let refuses = module(Asks {
+    let refuses = module_metadata(RequestedGrants {
         state: Some(false),
         enqueue: Some(vec!["a_b".to_owned()]),
-        ..Asks::default()
+        ..RequestedGrants::default()
     });
-    let manifest = read("[allow]\nstate = true\nenqueue = ['a_*', 'c']");
-    let both = effective(
+    let manifest = parse_valid("[allow]\nstate = true\nenqueue = ['a_*', 'c']");
+    let both = effective_settings(
         &name("k"),
         Some(&refuses),
         Some(&manifest),
-        &Operator::default(),
+        &ResolvedOperatorSettings::default(),
     )
     .unwrap()
     .grants;
@@ -1074,7 +1099,7 @@ fn state_and_enqueue_are_narrowed_by_each_layer() {
     );
 
     let enqueue = |ceiling: &str| {
-        effective(&name("k"), None, Some(&manifest), &operator(ceiling))
+        effective_settings(&name("k"), None, Some(&manifest), &operator(ceiling))
             .unwrap()
             .grants
             .enqueue
@@ -1098,15 +1123,20 @@ fn state_and_enqueue_are_narrowed_by_each_layer() {
 fn only_directories_under_those_of_the_operator_are_granted() {
     let dirs =
         "[allow]\ndirs = [{ host = '/srv/x/a', guest = '/a' }, { host = '/srv/xy', guest = '/b' }]";
-    assert_eq!(of(dirs, &Operator::default()).grants.dirs, []);
-    let some = of(dirs, &operator("[ceiling]\ndirs = ['/srv/x']"));
+    assert_eq!(
+        effective_for(dirs, &ResolvedOperatorSettings::default())
+            .grants
+            .dirs,
+        []
+    );
+    let some = effective_for(dirs, &operator("[ceiling]\ndirs = ['/srv/x']"));
     assert_eq!(some.grants.dirs.len(), 1);
     assert_eq!(some.grants.dirs[0].guest, "/a");
     assert_eq!(some.notes.len(), 1, "{:?}", some.notes);
 }
 
 #[test]
-fn a_secret_that_is_not_to_be_had_is_named_without_its_value() {
+fn unreadable_secret_is_reported_without_its_value() {
     let settings = operator_settings(
         "[secrets]\na = { env = 'NONE' }\nb = { file = '/none' }\nc = { file = '/empty' }\nd = { file = '/bytes' }",
     );
@@ -1129,7 +1159,7 @@ fn a_secret_that_is_not_to_be_had_is_named_without_its_value() {
 }
 
 #[test]
-fn a_ceiling_is_as_strict_as_a_manifest() {
+fn invalid_operator_settings_are_rejected() {
     for (text, expected) in [
         (
             "[ceiling]\ntimeot = '1s'",
@@ -1163,11 +1193,11 @@ fn a_ceiling_is_as_strict_as_a_manifest() {
 }
 
 /// The manifest reference for users. The tests parse all its examples and check that it mentions every key.
-const PAGE: &str = include_str!("../../../../../docs/reference/manifest.md");
+const REFERENCE_PAGE: &str = include_str!("../../../../../docs/reference/manifest.md");
 
 /// The examples of the page for a file of this name.
 fn examples(file: &str) -> Vec<&'static str> {
-    let blocks = PAGE
+    let blocks = REFERENCE_PAGE
         .split("```toml\n")
         .skip(1)
         .filter_map(|rest| rest.split("```").next());
@@ -1182,20 +1212,25 @@ fn examples(file: &str) -> Vec<&'static str> {
 }
 
 #[test]
-fn the_examples_of_the_page_are_what_they_say() {
+fn reference_page_examples_are_valid() {
     let manifests = examples("order_close.toml");
     assert!(manifests.len() >= 6, "{manifests:?}");
     let [ceiling] = examples("hourhand.toml")[..] else {
         panic!("one example of a ceiling")
     };
     // As for a replay, because the test's secrets are no certificates.
-    let operator = Operator {
-        stands_in: true,
+    let operator = ResolvedOperatorSettings {
+        uses_placeholders: true,
         ..operator(&ceiling.replace("SIGNING_KEY", "SECRET"))
     };
 
     for text in manifests {
-        let effective = effective(&name("order_close"), None, Some(&read(text)), &operator);
+        let effective = effective_settings(
+            &name("order_close"),
+            None,
+            Some(&parse_valid(text)),
+            &operator,
+        );
         let effective = effective.unwrap_or_else(|problems| panic!("{text}\n{problems}"));
         // The page's `[ceiling]` example omits one secret on purpose, to show that it can.
         let surprising = effective
@@ -1207,7 +1242,7 @@ fn the_examples_of_the_page_are_what_they_say() {
 }
 
 #[test]
-fn the_page_has_every_key_and_default() {
+fn reference_page_has_every_key_and_default() {
     // The error for an unknown key lists the valid keys of its table.
     for (text, is_operator_setting) in [
         ("none = 1", false),
@@ -1223,7 +1258,7 @@ fn the_page_has_every_key_and_default() {
         let problems = if is_operator_setting {
             operator_settings(text).unwrap_err().0
         } else {
-            wrong(text)
+            parse_errors(text)
         };
         let keys = problems[0]
             .split("expected one of ")
@@ -1237,50 +1272,53 @@ fn the_page_has_every_key_and_default() {
                 format!(".{key}]"),
             ];
             assert!(
-                forms.iter().any(|form| PAGE.contains(form)),
+                forms.iter().any(|form| REFERENCE_PAGE.contains(form)),
                 "{text}: {key}"
             );
         }
     }
 
-    let defaults = Limits::default();
+    let defaults = JobLimits::default();
     let http = hourhand_sandbox::grants::HttpGrant::default();
     for default in [
         format!(
             "| `timeout` | `\"{}\"` |",
-            document::units_of_ms(defaults.timeout_ms)
+            document::format_duration_ms(defaults.timeout_ms)
         ),
         format!(
             "| `memory` | `\"{}\"` |",
-            document::units_of_bytes(defaults.memory_bytes)
+            document::format_size_bytes(defaults.memory_bytes)
         ),
         format!(
             "| `output` | `\"{}\"` |",
-            document::units_of_bytes(defaults.output_bytes as u64)
+            document::format_size_bytes(defaults.output_bytes as u64)
         ),
         format!(
             "| `logs` | `\"{}\"` |",
-            document::units_of_bytes(defaults.log_bytes as u64)
+            document::format_size_bytes(defaults.log_bytes as u64)
         ),
         format!("| `attempts` | {MAX_ATTEMPTS_DEFAULT} |"),
         format!("requests = {} ", http.requests_max),
         format!("connections = {} ", http.connections_max),
         format!(
             "sent = \"{}\" ",
-            document::units_of_bytes(http.sent_bytes_max)
+            document::format_size_bytes(http.sent_bytes_max)
         ),
         format!(
             "received = \"{}\" ",
-            document::units_of_bytes(http.received_bytes_max)
+            document::format_size_bytes(http.received_bytes_max)
         ),
-        format!("timeout = \"{}\" ", document::units_of_ms(http.timeout_ms)),
+        format!(
+            "timeout = \"{}\" ",
+            document::format_duration_ms(http.timeout_ms)
+        ),
     ] {
-        assert!(PAGE.contains(&default), "{default}");
+        assert!(REFERENCE_PAGE.contains(&default), "{default}");
     }
 }
 
 #[test]
-fn lists_and_tables_have_an_end_and_so_has_what_is_said_of_a_file() {
+fn lists_and_tables_have_at_most_1000_entries() {
     let list = |entries: usize, entry: fn(usize) -> String| -> String {
         (0..entries).map(entry).collect::<Vec<_>>().join(", ")
     };
@@ -1345,12 +1383,12 @@ fn a_secret_for_a_wildcard_is_sent_by_one_rule_however_many_targets_are_below_it
     let text = "[allow]\nhttp = ['https://a.b.test', 'https://*.b.test', 'https://c.b.test']\n\
                 secrets.s = { to = 'https://*.b.test', header = 'x-key' }";
     let manifest = parse("k.toml", text).unwrap();
-    let operator = Operator {
-        stands_in: true,
-        ..Operator::default()
+    let operator = ResolvedOperatorSettings {
+        uses_placeholders: true,
+        ..ResolvedOperatorSettings::default()
     };
 
-    let grants = effective(&Name::new("k").unwrap(), None, Some(&manifest), &operator)
+    let grants = effective_settings(&Name::new("k").unwrap(), None, Some(&manifest), &operator)
         .unwrap()
         .grants;
     let targets: Vec<String> = grants.secrets[0]

@@ -1,19 +1,21 @@
 //! The table `[webhook]`, which makes a manifest a handler by itself, and the grant that follows from it.
 
-use hourhand_sandbox::grants::{Grants, Origin, SecretGrant, SecretText, WebhookGrant, WebhookUrl};
-use hourhand_util::document::Item;
+use hourhand_sandbox::grants::{
+    Grants, OriginPattern, SecretGrant, SecretText, WebhookGrant, WebhookUrl,
+};
+use hourhand_util::document::TomlValue;
 use ipnet::IpNet;
 
-use super::effective::Layers;
+use super::effective::GrantResolver;
 use super::granted::{SecretAccess, is_excluded};
 use super::{
-    CONCURRENCY_MAX, Manifest, Operator, SecretAsk, is_printable_ascii, missing_keys,
-    read_variable_name, secret,
+    CONCURRENCY_MAX, Manifest, RequestedSecret, ResolvedOperatorSettings, is_printable_ascii,
+    missing_keys, read_variable_name, secret,
 };
 
 /// The private networks that a webhook reaches unless the operator lists some. Link-local addresses are left out, because
 /// clouds serve metadata there. The sandbox refuses the metadata addresses within these networks.
-const PRIVATE: [&str; 7] = [
+const DEFAULT_PRIVATE_NETWORKS: [&str; 7] = [
     "127.0.0.0/8",
     "10.0.0.0/8",
     "100.64.0.0/10",
@@ -33,36 +35,36 @@ const HEADERS_BYTES_MAX: usize = 8 << 10;
 
 /// The table `[webhook]`.
 #[derive(Debug, Clone, PartialEq)]
-pub struct Webhook {
-    url: Url,
-    secrets: Vec<SecretAsk>,
+pub struct WebhookSettings {
+    url: WebhookUrlSource,
+    secrets: Vec<RequestedSecret>,
     headers: Vec<(String, String)>,
     requires_outcome: bool,
     parallel: Option<u32>,
 }
 
 #[derive(Debug, Clone, PartialEq)]
-enum Url {
-    Written(WebhookUrl),
+enum WebhookUrlSource {
+    Literal(WebhookUrl),
     /// The name of a variable of the runner.
     Variable(String),
 }
 
-impl Webhook {
+impl WebhookSettings {
     /// The targets that its `[allow.secrets]` may name.
-    pub(super) fn targets(&self) -> Vec<Origin> {
+    pub(super) fn targets(&self) -> Vec<OriginPattern> {
         match &self.url {
-            Url::Written(url) => vec![url.origin.clone()],
-            Url::Variable(_) => ["http://*:*", "https://*:*"]
+            WebhookUrlSource::Literal(url) => vec![url.origin.clone()],
+            WebhookUrlSource::Variable(_) => ["http://*:*", "https://*:*"]
                 .into_iter()
-                .flat_map(Origin::parse)
+                .flat_map(OriginPattern::parse)
                 .collect(),
         }
     }
 }
 
-pub(super) fn read(item: Item<'_>) -> Option<Webhook> {
-    let keys = item.keys("a table, as in [webhook]")?;
+pub(super) fn read(item: TomlValue<'_>) -> Option<WebhookSettings> {
+    let keys = item.table_reader("a table, as in [webhook]")?;
     let url = keys.take("url", read_url);
     let secrets = keys.take("secret", read_secrets);
     let headers = keys.take("headers", read_headers).unwrap_or_default();
@@ -71,16 +73,16 @@ pub(super) fn read(item: Item<'_>) -> Option<Webhook> {
         .unwrap_or(false);
     let parallel = keys.take("parallel", |item| item.whole_u32(1..=CONCURRENCY_MAX));
     let missing = missing_keys(&keys, &["url", "secret"]);
-    keys.end();
+    keys.report_unknown_keys();
 
     if !missing.is_empty() {
-        return item.wrong(&format!(
+        return item.report_error(&format!(
             "expected url and secret, got no {}. If the file is no handler, move it to another directory",
             missing.join(" and no ")
         ));
     }
 
-    Some(Webhook {
+    Some(WebhookSettings {
         url: url?,
         secrets: secrets?,
         headers,
@@ -89,36 +91,38 @@ pub(super) fn read(item: Item<'_>) -> Option<Webhook> {
     })
 }
 
-fn read_url(item: Item<'_>) -> Option<Url> {
+fn read_url(item: TomlValue<'_>) -> Option<WebhookUrlSource> {
     const EXPECTED: &str = "a URL in quotes, or { env = \"NAME\" }";
 
     if !item.is_table() {
-        return item.parsed(EXPECTED, WebhookUrl::parse).map(Url::Written);
+        return item
+            .parsed(EXPECTED, WebhookUrl::parse)
+            .map(WebhookUrlSource::Literal);
     }
 
-    let keys = item.keys(EXPECTED)?;
+    let keys = item.table_reader(EXPECTED)?;
     let name = keys.take("env", read_variable_name);
     let has_env = keys.item("env").is_some();
-    keys.end();
+    keys.report_unknown_keys();
 
     if !has_env {
-        return item.wrong(&format!("expected {EXPECTED}, got no env"));
+        return item.report_error(&format!("expected {EXPECTED}, got no env"));
     }
-    name.map(Url::Variable)
+    name.map(WebhookUrlSource::Variable)
 }
 
 /// A manifest only names its secrets. If it could read variables and files, it would get around the operator's limits.
-fn read_secrets(item: Item<'_>) -> Option<Vec<SecretAsk>> {
+fn read_secrets(item: TomlValue<'_>) -> Option<Vec<RequestedSecret>> {
     const HINT: &str = "the name of a secret that hourhand.toml defines, as in [secrets] shop = { env = \"SHOP_SECRET\" }";
 
-    let read_secret = |item: Item<'_>| {
+    let read_secret = |item: TomlValue<'_>| {
         let text = item.text(HINT)?;
         // Rejected here, because later messages would quote the secret as a name.
         if text.starts_with("whsec_") {
-            return item.wrong(&format!("expected {HINT}, got a secret itself"));
+            return item.report_error(&format!("expected {HINT}, got a secret itself"));
         }
-        let name = secret::name(&item, text)?;
-        Some(secret::readable(name, &item))
+        let name = secret::validate_name(&item, text)?;
+        Some(secret::readable_secret(name, &item))
     };
 
     let secrets = if item.is_list() {
@@ -127,7 +131,7 @@ fn read_secrets(item: Item<'_>) -> Option<Vec<SecretAsk>> {
         vec![read_secret(item)?]
     };
     if !(1..=SECRETS_MAX).contains(&secrets.len()) {
-        return item.wrong(&format!(
+        return item.report_error(&format!(
             "expected 1 to {SECRETS_MAX} secrets, got {}",
             secrets.len()
         ));
@@ -136,17 +140,17 @@ fn read_secrets(item: Item<'_>) -> Option<Vec<SecretAsk>> {
     Some(secrets)
 }
 
-fn read_headers(item: Item<'_>) -> Option<Vec<(String, String)>> {
+fn read_headers(item: TomlValue<'_>) -> Option<Vec<(String, String)>> {
     let headers = item
-        .keys("a table such as { x-tenant = \"shop\" }")?
-        .each(read_header);
+        .table_reader("a table such as { x-tenant = \"shop\" }")?
+        .read_entries(read_header);
 
     let bytes: usize = headers
         .iter()
         .map(|(name, value)| name.len() + value.len())
         .sum();
     if bytes > HEADERS_BYTES_MAX {
-        return item.wrong(&format!(
+        return item.report_error(&format!(
             "expected at most {HEADERS_BYTES_MAX} bytes, got {bytes}"
         ));
     }
@@ -154,20 +158,20 @@ fn read_headers(item: Item<'_>) -> Option<Vec<(String, String)>> {
     Some(headers)
 }
 
-fn read_header(name: &str, entry: Item<'_>) -> Option<(String, String)> {
-    let name = match secret::header(name) {
+fn read_header(name: &str, entry: TomlValue<'_>) -> Option<(String, String)> {
+    let name = match secret::parse_header_name(name) {
         Ok(name) => name,
-        Err(message) => return entry.wrong(&message),
+        Err(message) => return entry.report_error(&message),
     };
     if WebhookGrant::HEADERS.contains(&name.as_str()) {
-        return entry.wrong(&format!(
+        return entry.report_error(&format!(
             "expected another header than {name}, which the runner sets"
         ));
     }
 
     let value = entry.text("a text in quotes ([allow.secrets] puts a secret into a header)")?;
     if !value.bytes().all(is_printable_ascii) {
-        return entry.wrong("expected printable ASCII, got other characters");
+        return entry.report_error("expected printable ASCII, got other characters");
     }
 
     Some((name, value.to_owned()))
@@ -181,18 +185,18 @@ fn looks_private(host: &str) -> bool {
     !is_ipv6 && zone.is_none_or(|zone| PRIVATE_ZONES.contains(&zone))
 }
 
-impl Layers<'_> {
+impl GrantResolver<'_> {
     /// The URL of the manifest's webhook. `None` if there is no webhook, or a problem with its variable.
-    pub(super) fn webhook_url(&mut self, manifest: &Manifest) -> Option<WebhookUrl> {
+    pub(super) fn resolve_webhook_url(&mut self, manifest: &Manifest) -> Option<WebhookUrl> {
         let name = match &manifest.webhook.as_ref()?.url {
-            Url::Written(url) => return Some(url.clone()),
-            Url::Variable(name) => name,
+            WebhookUrlSource::Literal(url) => return Some(url.clone()),
+            WebhookUrlSource::Variable(name) => name,
         };
-        let Operator {
+        let ResolvedOperatorSettings {
             limits,
             environment,
             secrets,
-            stands_in,
+            uses_placeholders: stands_in,
             is_offline,
             ..
         } = self.operator;
@@ -236,8 +240,8 @@ impl Layers<'_> {
         };
         let limits = &self.operator.limits;
 
-        if limits.private.is_none() && !self.operator.is_of_releases {
-            grants.http.private = PRIVATE
+        if limits.private_networks.is_none() && !self.operator.is_for_releases {
+            grants.http.private = DEFAULT_PRIVATE_NETWORKS
                 .iter()
                 .flat_map(|network| network.parse::<IpNet>())
                 .collect();
@@ -254,10 +258,14 @@ impl Layers<'_> {
 
         // The request's body nests the payload under `payload`.
         for pointer in &manifest.record_without {
-            grants.hidden.push(format!("/payload{pointer}"));
+            grants.hidden_pointers.push(format!("/payload{pointer}"));
         }
 
-        for SecretAsk { name, origin, .. } in webhook.secrets.iter().chain(&manifest.allow.secrets)
+        for RequestedSecret {
+            name,
+            location: origin,
+            ..
+        } in webhook.secrets.iter().chain(&manifest.allow.secrets)
         {
             if is_excluded(limits.allow.secrets.as_deref(), name) {
                 self.problems.push(format!(
@@ -287,14 +295,14 @@ impl Layers<'_> {
         }
 
         let host = &url.origin.host;
-        let is_release = self.operator.is_of_releases;
-        if url.is_ruled_out(&grants.http) {
+        let is_release = self.operator.is_for_releases;
+        if url.is_denied_by(&grants.http) {
             let denied = format!(
                 "webhook.url: {host} is not public, so every attempt is denied: [ceiling] private must have it, and \
                  [ceiling.allow] http, if set, must name it without *"
             );
             // Such a release doesn't load, so that its deploy fails and no job dies of it.
-            if is_release && !self.operator.stands_in {
+            if is_release && !self.operator.uses_placeholders {
                 self.problems.push(format!("{file}: {denied}"));
             } else {
                 self.narrowing.note(&denied);
@@ -311,24 +319,24 @@ impl Layers<'_> {
     /// that the scrubber hides it.
     fn grant_signing_secrets(
         &mut self,
-        requests: &[SecretAsk],
+        requests: &[RequestedSecret],
         grants: &mut Grants,
     ) -> Vec<SecretText> {
         let mut signing_secrets = Vec::new();
         for request in requests {
-            let SecretAccess::Granted(value) = self.value_of(request) else {
+            let SecretAccess::Granted(value) = self.look_up_secret(request) else {
                 continue;
             };
             let value = value.map(SecretText::without_line_end);
 
-            if !self.operator.stands_in
+            if !self.operator.uses_placeholders
                 && let Some(value) = &value
             {
-                match WebhookGrant::key(value) {
+                match WebhookGrant::signing_key(value) {
                     Ok(_) => signing_secrets.push(value.clone()),
                     Err(message) => self
                         .problems
-                        .push(format!("{}: {}: {message}", request.origin, request.name)),
+                        .push(format!("{}: {}: {message}", request.location, request.name)),
                 }
             }
 

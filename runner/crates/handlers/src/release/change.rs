@@ -2,31 +2,34 @@
 
 use std::collections::BTreeMap;
 
-use hourhand_sandbox::Format;
+use hourhand_sandbox::HandlerFileFormat;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::record::{Candidate, NamedFiles, Place, RELEASES_KEPT, Release, Releases, What};
-use super::set::{FileHash, Module, Sets};
-use super::signature::Signature;
-use crate::canary::{Canaries, Canary, State, Versions};
+use super::record::{
+    ModuleVersionLocation, NamedFilesByHash, RELEASES_KEPT, Release, ReleaseAction,
+    ReleaseCanaryCandidate, ReleaseHistory,
+};
+use super::set::{FileHash, HandlerSetsById, ModuleIndexEntry};
+use super::signature::DeploySignature;
+use crate::canary::{CanariesRecord, Canary, CanaryState, CanaryVersions};
 
 /// What a command asks for.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(tag = "what", rename_all = "snake_case", deny_unknown_fields)]
 #[schemars(inline)]
-pub enum Change {
+pub enum ReleaseChangeRequest {
     /// Serve this set. Promotions and candidates end, and pins stay.
     Deploy {
         /// For `deploy` and `candidate`: the index of the set, as `hourhand deploy` writes it.
         index: String,
         /// For `deploy` and `candidate`: the signature of the set, followed by the 32 bytes of its public key, in base64.
-        signature: Option<Signature>,
+        signature: Option<DeploySignature>,
     },
     /// Try the modules of this set that differ from those that serve.
     Candidate {
         index: String,
-        signature: Option<Signature>,
+        signature: Option<DeploySignature>,
     },
     /// Make all candidates the stable versions.
     Promote {},
@@ -53,9 +56,9 @@ pub enum Change {
     Unpin { module: String },
 }
 
-impl Change {
+impl ReleaseChangeRequest {
     /// The index and the signature of the set that it uploads.
-    pub fn upload(&self) -> Option<(&str, Option<&Signature>)> {
+    pub fn upload(&self) -> Option<(&str, Option<&DeploySignature>)> {
         match self {
             Self::Deploy { index, signature } | Self::Candidate { index, signature } => {
                 Some((index, signature.as_ref()))
@@ -67,13 +70,13 @@ impl Change {
     /// The id of the set that it uploads.
     fn uploaded_set(&self) -> Option<FileHash> {
         let (index, _) = self.upload()?;
-        Some(FileHash::of(index.as_bytes()))
+        Some(FileHash::from_contents(index.as_bytes()))
     }
 }
 
 /// Why a change is refused. Each message includes the remedy.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Refused {
+pub enum ReleaseChangeError {
     /// The release, module, pin or canary does not exist.
     NotFound(String),
     /// The change conflicts with the current release.
@@ -81,28 +84,28 @@ pub enum Refused {
 }
 
 /// The size of these files together.
-pub fn bytes_of(files: &NamedFiles) -> u64 {
+pub fn total_bytes(files: &NamedFilesByHash) -> u64 {
     files.values().map(|(_, file)| file.bytes).sum()
 }
 
-impl Releases {
+impl ReleaseHistory {
     /// The release that a change would make. `sets` has the uploaded set, and all that the store still has of the others.
     ///
     /// # Errors
     /// Why the change is refused.
-    pub fn plan(
+    pub fn plan_release(
         &self,
-        change: &Change,
+        change: &ReleaseChangeRequest,
         id: u64,
         by: &str,
-        sets: &Sets,
-    ) -> Result<Release, Refused> {
+        sets: &HandlerSetsById,
+    ) -> Result<Release, ReleaseChangeError> {
         let set = change.uploaded_set();
         let mut next = match (self.current(), change, &set) {
             (Some(current), ..) => current.clone(),
-            (None, Change::Deploy { .. }, Some(set)) => Release::of_set(set),
+            (None, ReleaseChangeRequest::Deploy { .. }, Some(set)) => Release::from_set(set),
             _ => {
-                return Err(Refused::NotFound(
+                return Err(ReleaseChangeError::NotFound(
                     "there is no release yet: run `hourhand deploy DIR`".to_owned(),
                 ));
             }
@@ -114,51 +117,53 @@ impl Releases {
         }
 
         next.what = match change {
-            Change::Deploy { .. } => {
+            ReleaseChangeRequest::Deploy { .. } => {
                 next.set = uploaded;
                 next.promoted.clear();
                 next.candidates.clear();
                 check_pins_signed(&next, change)?;
-                What::Deploy
+                ReleaseAction::Deploy
             }
-            Change::Candidate { .. } => {
+            ReleaseChangeRequest::Candidate { .. } => {
                 add_candidates(&mut next, &uploaded, sets)?;
-                What::Candidate
+                ReleaseAction::Candidate
             }
-            Change::Promote {} | Change::Abort {} if next.candidates.is_empty() => {
-                return Err(no_canary(&next));
+            ReleaseChangeRequest::Promote {} | ReleaseChangeRequest::Abort {}
+                if next.candidates.is_empty() =>
+            {
+                return Err(no_canary_error(&next));
             }
-            Change::Promote {} => What::Promotion(next.promote(|_| true)),
-            Change::Abort {} => self.end_candidates(&mut next),
-            Change::Rollback { to: None } if !next.candidates.is_empty() => {
+            ReleaseChangeRequest::Promote {} => ReleaseAction::Promotion(next.promote(|_| true)),
+            ReleaseChangeRequest::Abort {} => self.end_candidates(&mut next),
+            ReleaseChangeRequest::Rollback { to: None } if !next.candidates.is_empty() => {
                 self.end_candidates(&mut next)
             }
-            Change::Rollback { to } => {
+            ReleaseChangeRequest::Rollback { to } => {
                 let target = match to {
-                    Some(number) => self.numbered(*number)?,
+                    Some(number) => self.find_by_number(*number)?,
                     None => self
                         .rollback_target(sets)
-                        .ok_or_else(|| no_way_back(&other_versions(&next)))?,
+                        .ok_or_else(|| no_rollback_target_error(&describe_other_versions(&next)))?,
                 };
-                next = back_to(target, &next);
-                What::Rollback(target.number)
+                next = rollback_release(target, &next);
+                ReleaseAction::Rollback(target.number)
             }
-            Change::ModuleRollback { module } => {
-                let target = self
-                    .module_rollback_target(module, sets)
-                    .ok_or_else(|| no_way_back(&format!("another version of {module}")))?;
-                pin(&mut next, module, target, sets)?;
-                What::ModuleRollback(module.clone())
+            ReleaseChangeRequest::ModuleRollback { module } => {
+                let target = self.module_rollback_target(module, sets).ok_or_else(|| {
+                    no_rollback_target_error(&format!("another version of {module}"))
+                })?;
+                pin_module(&mut next, module, target, sets)?;
+                ReleaseAction::ModuleRollback(module.clone())
             }
-            Change::Pin { module, release } => {
-                pin(&mut next, module, self.numbered(*release)?, sets)?;
-                What::Pin(module.clone())
+            ReleaseChangeRequest::Pin { module, release } => {
+                pin_module(&mut next, module, self.find_by_number(*release)?, sets)?;
+                ReleaseAction::Pin(module.clone())
             }
-            Change::Unpin { module } => {
-                next.pins
-                    .remove(module)
-                    .ok_or_else(|| Refused::NotFound(format!("{module} is not pinned")))?;
-                What::Unpin(module.clone())
+            ReleaseChangeRequest::Unpin { module } => {
+                next.pins.remove(module).ok_or_else(|| {
+                    ReleaseChangeError::NotFound(format!("{module} is not pinned"))
+                })?;
+                ReleaseAction::Unpin(module.clone())
             }
         };
 
@@ -170,34 +175,34 @@ impl Releases {
             left: false,
             ..next
         }
-        .tidied();
+        .without_unused_signatures();
 
         // An unpin needs no other set than the release before it, and is the way out of a pin that is lost.
-        if matches!(change, Change::Unpin { .. }) {
+        if matches!(change, ReleaseChangeRequest::Unpin { .. }) {
             return Ok(next);
         }
         check_stored(next, sets)
     }
 
     /// Removes all candidates from `next`. That counts as a rollback to the release before them.
-    fn end_candidates(&self, next: &mut Release) -> What {
+    fn end_candidates(&self, next: &mut Release) -> ReleaseAction {
         next.candidates.clear();
-        let definition = next.clone().tidied().definition();
+        let definition = next.clone().without_unused_signatures().definition();
         let same = self
             .list
             .iter()
             .rfind(|release| release.definition() == definition);
 
-        What::Rollback(same.unwrap_or(next).number)
+        ReleaseAction::Rollback(same.unwrap_or(next).number)
     }
 
-    fn numbered(&self, number: u64) -> Result<&Release, Refused> {
+    fn find_by_number(&self, number: u64) -> Result<&Release, ReleaseChangeError> {
         if let Some(release) = self.list.iter().find(|release| release.number == number) {
             return Ok(release);
         }
 
         let kept = Vec::from_iter(self.list.iter().map(|release| release.number.to_string()));
-        Err(Refused::NotFound(format!(
+        Err(ReleaseChangeError::NotFound(format!(
             "there is no release {number}: expected one of {}",
             kept.join(", ")
         )))
@@ -205,10 +210,10 @@ impl Releases {
 
     /// Where `deploy rollback` goes if there is no candidate: the last release with other versions or schedules that no rollback has left.
     /// Modules that are pinned now make no difference.
-    pub fn rollback_target(&self, sets: &Sets) -> Option<&Release> {
+    pub fn rollback_target(&self, sets: &HandlerSetsById) -> Option<&Release> {
         let current = self.current()?;
-        self.last_other(|release| {
-            let release = back_to(release, current);
+        self.last_differing(|release| {
+            let release = rollback_release(release, current);
             let versions = release
                 .modules(sets)?
                 .into_iter()
@@ -220,13 +225,15 @@ impl Releases {
     }
 
     /// Where `handler rollback` goes: the last release with another version of this module that no rollback has left.
-    pub fn module_rollback_target(&self, name: &str, sets: &Sets) -> Option<&Release> {
-        self.last_other(|release| Some(release.place(name).module(name, sets)?.version()))
+    pub fn module_rollback_target(&self, name: &str, sets: &HandlerSetsById) -> Option<&Release> {
+        self.last_differing(|release| {
+            Some(release.module_location(name).module(name, sets)?.version())
+        })
     }
 
     /// The latest release whose `served_by` differs from the current one's, and that was not rolled
     /// back. Of releases that serve the same, only the last counts: rolling it back excludes them all.
-    fn last_other<T: PartialEq>(
+    fn last_differing<T: PartialEq>(
         &self,
         served_by: impl Fn(&Release) -> Option<T>,
     ) -> Option<&Release> {
@@ -246,13 +253,17 @@ impl Releases {
     }
 
     /// The files of all releases and of the pending one, each once.
-    pub fn files(&self, sets: &Sets) -> NamedFiles {
+    pub fn files(&self, sets: &HandlerSetsById) -> NamedFilesByHash {
         self.all().flat_map(|release| release.files(sets)).collect()
     }
 
     /// Drops the oldest releases until `fits`, but neither the current one nor the one that a rollback goes to. Returns
     /// whether the rest fits.
-    pub fn drop_until(&mut self, sets: &Sets, fits: impl Fn(&Self) -> bool) -> bool {
+    pub fn drop_oldest_until(
+        &mut self,
+        sets: &HandlerSetsById,
+        fits: impl Fn(&Self) -> bool,
+    ) -> bool {
         let protected =
             [self.current(), self.rollback_target(sets)].map(|it| it.map(|release| release.number));
 
@@ -271,19 +282,19 @@ impl Releases {
     }
 }
 
-impl Canaries {
-    /// Like [`Releases::plan`], but also checks the decisions of canaries.
+impl CanariesRecord {
+    /// Like [`ReleaseHistory::plan_release`], but also checks the decisions of canaries.
     ///
     /// # Errors
     /// Also when it deploys a candidate again that the current release has, and that was aborted.
-    pub fn plan(
+    pub fn plan_release(
         &self,
-        change: &Change,
+        change: &ReleaseChangeRequest,
         id: u64,
         by: &str,
-        sets: &Sets,
-    ) -> Result<Release, Refused> {
-        let next = self.releases.plan(change, id, by, sets)?;
+        sets: &HandlerSetsById,
+    ) -> Result<Release, ReleaseChangeError> {
+        let next = self.releases.plan_release(change, id, by, sets)?;
         let uploaded = change.uploaded_set();
 
         for (name, candidate) in &next.candidates {
@@ -292,7 +303,7 @@ impl Canaries {
                     .releases
                     .has_candidate(&candidate.kinds, &candidate.versions);
             if is_redeployed && self.is_candidate_aborted(candidate) {
-                return Err(Refused::Conflict(format!(
+                return Err(ReleaseChangeError::Conflict(format!(
                     "this candidate of {name} was aborted, and gets no jobs: change it, or leave it out. To try it anew, \
                      first end it with `hourhand deploy abort`"
                 )));
@@ -302,9 +313,9 @@ impl Canaries {
         Ok(next)
     }
 
-    fn is_candidate_aborted(&self, candidate: &Candidate) -> bool {
-        self.of(&candidate.kinds, &candidate.versions)
-            .is_some_and(Canary::is_given_up)
+    fn is_candidate_aborted(&self, candidate: &ReleaseCanaryCandidate) -> bool {
+        self.find(&candidate.kinds, &candidate.versions)
+            .is_some_and(Canary::was_aborted_after_running)
     }
 
     /// Makes the pending release the current one, with a number above `above`, and frees the slot. If it is the same as the
@@ -312,7 +323,12 @@ impl Canaries {
     ///
     /// # Errors
     /// When another release has come since the change was planned, or it promotes an aborted candidate.
-    pub fn switch(&mut self, sets: &Sets, now_ms: u64, above: u64) -> Result<(), Refused> {
+    pub fn switch_to_pending(
+        &mut self,
+        sets: &HandlerSetsById,
+        now_ms: u64,
+        above: u64,
+    ) -> Result<(), ReleaseChangeError> {
         let Some(pending) = self.releases.pending.clone() else {
             return Ok(());
         };
@@ -321,9 +337,9 @@ impl Canaries {
         if let Some(current) = self.releases.list.last_mut() {
             let has_base_changed = pending.base != Some(current.id);
             // A deploy takes nothing but the pins from the release before it.
-            let depends_on_base = next.what != What::Deploy || next.pins != current.pins;
+            let depends_on_base = next.what != ReleaseAction::Deploy || next.pins != current.pins;
             if has_base_changed && depends_on_base {
-                return Err(Refused::Conflict(format!(
+                return Err(ReleaseChangeError::Conflict(format!(
                     "release {} ({}) came meanwhile: run the command again",
                     current.number, current.what
                 )));
@@ -337,10 +353,10 @@ impl Canaries {
             current.left = next.what.is_rollback();
         }
 
-        if matches!(next.what, What::Promotion(_)) {
+        if matches!(next.what, ReleaseAction::Promotion(_)) {
             self.promote_canaries(now_ms, &next.by)?;
         }
-        if let What::Rollback(target) = next.what {
+        if let ReleaseAction::Rollback(target) = next.what {
             for release in &mut self.releases.list {
                 release.left |= release.number > target;
             }
@@ -356,30 +372,30 @@ impl Canaries {
         self.reset_canaries_of_new_candidates(&before, &next);
 
         self.releases
-            .drop_until(sets, |releases| releases.list.len() <= RELEASES_KEPT);
+            .drop_oldest_until(sets, |releases| releases.list.len() <= RELEASES_KEPT);
         Ok(())
     }
 
     fn end_canaries_of_removed_candidates(&mut self, previous: &Release, now_ms: u64) {
         for candidate in previous.candidates.values() {
-            let Candidate {
+            let ReleaseCanaryCandidate {
                 kinds, versions, ..
             } = candidate;
             let is_removed = !self.releases.has_candidate(kinds, versions);
 
-            if let Some(canary) = self.of_mut(kinds, versions)
+            if let Some(canary) = self.find_mut(kinds, versions)
                 && is_removed
                 && canary.is_undecided()
             {
-                canary.end(now_ms);
+                canary.end_without_verdict(now_ms);
             }
         }
     }
 
     /// A new candidate starts over, whatever was decided about that version before.
-    fn reset_canaries_of_new_candidates(&mut self, before: &Releases, next: &Release) {
+    fn reset_canaries_of_new_candidates(&mut self, before: &ReleaseHistory, next: &Release) {
         for candidate in next.candidates.values() {
-            let Candidate {
+            let ReleaseCanaryCandidate {
                 kinds, versions, ..
             } = candidate;
 
@@ -391,7 +407,7 @@ impl Canaries {
 
     /// Marks the canaries of all candidates as promoted. This is part of the switch, because runners
     /// may abort a candidate until then.
-    fn promote_canaries(&mut self, now_ms: u64, by: &str) -> Result<(), Refused> {
+    fn promote_canaries(&mut self, now_ms: u64, by: &str) -> Result<(), ReleaseChangeError> {
         let candidates = self
             .releases
             .current()
@@ -400,14 +416,14 @@ impl Canaries {
 
         for (name, candidate) in &candidates {
             if self.is_candidate_aborted(candidate) {
-                return Err(Refused::Conflict(format!(
+                return Err(ReleaseChangeError::Conflict(format!(
                     "the canary of {name} was aborted: deploy a fix with --canary, or run `hourhand deploy abort`"
                 )));
             }
             self.decide(
                 &candidate.kinds,
                 &candidate.versions,
-                State::Promoted,
+                CanaryState::Promoted,
                 now_ms,
                 by,
             );
@@ -418,7 +434,7 @@ impl Canaries {
 }
 
 /// What a rollback to `target` serves. The pins of `current` hold, and those that have ended don't come back as pins.
-fn back_to(target: &Release, current: &Release) -> Release {
+fn rollback_release(target: &Release, current: &Release) -> Release {
     let mut next = Release {
         candidates: BTreeMap::new(),
         pins: current.pins.clone(),
@@ -436,7 +452,10 @@ fn back_to(target: &Release, current: &Release) -> Release {
 }
 
 /// A signed deploy is what makes a key usable in `deploy_keys`, so that key must cover the pins too.
-fn check_pins_signed(next: &Release, change: &Change) -> Result<(), Refused> {
+fn check_pins_signed(
+    next: &Release,
+    change: &ReleaseChangeRequest,
+) -> Result<(), ReleaseChangeError> {
     let is_signed = change
         .upload()
         .is_some_and(|(_, signature)| signature.is_some());
@@ -447,12 +466,12 @@ fn check_pins_signed(next: &Release, change: &Change) -> Result<(), Refused> {
     let unsigned_pin = next
         .pins
         .iter()
-        .find(|(_, location)| !location.sets().all(|set| next.is_signed_alike(set)));
+        .find(|(_, location)| !location.sets().all(|set| next.has_same_signer(set)));
     let Some((name, _)) = unsigned_pin else {
         return Ok(());
     };
 
-    Err(Refused::Conflict(format!(
+    Err(ReleaseChangeError::Conflict(format!(
         "{name} is pinned to a version that this key has not signed, so runners with only this key would not serve it: \
          put the version that is to serve into the directory, deploy that as before, run `hourhand handler unpin {name} \
          --handlers-from store`, and then sign with this key"
@@ -460,13 +479,13 @@ fn check_pins_signed(next: &Release, change: &Change) -> Result<(), Refused> {
 }
 
 /// Refuses a release that needs a set which the store has lost.
-fn check_stored(next: Release, sets: &Sets) -> Result<Release, Refused> {
+fn check_stored(next: Release, sets: &HandlerSetsById) -> Result<Release, ReleaseChangeError> {
     let lost_pin = next
         .pins
         .iter()
         .find(|(name, location)| location.module(name, sets).is_none());
     if let Some((name, _)) = lost_pin {
-        return Err(Refused::Conflict(format!(
+        return Err(ReleaseChangeError::Conflict(format!(
             "the store has lost the version that {name} is pinned to: deploy the directory that had it, or run \
              `hourhand handler unpin {name} --handlers-from store`"
         )));
@@ -474,15 +493,15 @@ fn check_stored(next: Release, sets: &Sets) -> Result<Release, Refused> {
 
     for set in next.sets() {
         if !sets.contains_key(set) {
-            return Err(lost(set));
+            return Err(lost_set_error(set));
         }
     }
 
     Ok(next)
 }
 
-fn no_canary(current: &Release) -> Refused {
-    Refused::NotFound(format!(
+fn no_canary_error(current: &Release) -> ReleaseChangeError {
+    ReleaseChangeError::NotFound(format!(
         "release {} ({}) has no canary: `hourhand deploy DIR --canary 10` starts one, and `hourhand deploy rollback` \
          undoes a promotion",
         current.number, current.what
@@ -490,7 +509,7 @@ fn no_canary(current: &Release) -> Refused {
 }
 
 /// Describes the missing rollback target for an error message, with the pinned modules.
-fn other_versions(current: &Release) -> String {
+fn describe_other_versions(current: &Release) -> String {
     let pinned = Vec::from_iter(current.pins.keys().map(String::as_str)).join(", ");
 
     if pinned.is_empty() {
@@ -500,24 +519,29 @@ fn other_versions(current: &Release) -> String {
     }
 }
 
-fn no_way_back(what: &str) -> Refused {
-    Refused::NotFound(format!(
+fn no_rollback_target_error(what: &str) -> ReleaseChangeError {
+    ReleaseChangeError::NotFound(format!(
         "no earlier release has {what} to go back to: `hourhand deploy list` shows the releases"
     ))
 }
 
-fn lost(set: &FileHash) -> Refused {
-    Refused::Conflict(format!(
+fn lost_set_error(set: &FileHash) -> ReleaseChangeError {
+    ReleaseChangeError::Conflict(format!(
         "the store has lost the index of set {}: deploy a directory",
         set.short()
     ))
 }
 
 /// Pins the module `name` in `next` to its version in the release `from`, and ends its candidate.
-fn pin(next: &mut Release, name: &str, from: &Release, sets: &Sets) -> Result<(), Refused> {
-    let location = from.place(name);
+fn pin_module(
+    next: &mut Release,
+    name: &str,
+    from: &Release,
+    sets: &HandlerSetsById,
+) -> Result<(), ReleaseChangeError> {
+    let location = from.module_location(name);
     if location.module(name, sets).is_none() {
-        return Err(Refused::NotFound(format!(
+        return Err(ReleaseChangeError::NotFound(format!(
             "release {} has no module {name}",
             from.number
         )));
@@ -536,15 +560,21 @@ fn pin(next: &mut Release, name: &str, from: &Release, sets: &Sets) -> Result<()
 
 /// Makes each module of the set a candidate if it differs from the serving version. If it is the
 /// same, the module loses its candidate. Modules outside the set keep theirs.
-fn add_candidates(next: &mut Release, set: &FileHash, sets: &Sets) -> Result<(), Refused> {
-    let serving = next.modules(sets).ok_or_else(|| lost(&next.set))?;
-    let uploaded = sets.get(set).ok_or_else(|| lost(set))?;
+fn add_candidates(
+    next: &mut Release,
+    set: &FileHash,
+    sets: &HandlerSetsById,
+) -> Result<(), ReleaseChangeError> {
+    let serving = next
+        .modules(sets)
+        .ok_or_else(|| lost_set_error(&next.set))?;
+    let uploaded = sets.get(set).ok_or_else(|| lost_set_error(set))?;
     let count_before = next.candidates.len();
     let mut has_added = false;
 
     for (name, module) in &uploaded.modules {
-        let stable: &Module = serving.get(name).ok_or_else(|| {
-            Refused::NotFound(format!(
+        let stable: &ModuleIndexEntry = serving.get(name).ok_or_else(|| {
+            ReleaseChangeError::NotFound(format!(
                 "{name} has no stable version to compare with: deploy it without --canary"
             ))
         })?;
@@ -552,26 +582,28 @@ fn add_candidates(next: &mut Release, set: &FileHash, sets: &Sets) -> Result<(),
         // The manifest of a webhook is its module.
         let shares_manifest = module.manifest.is_none()
             && stable.manifest.is_some()
-            && stable.format != Format::Webhook;
-        let Place {
+            && stable.format != HandlerFileFormat::Webhook;
+        let ModuleVersionLocation {
             set: stable_set,
             manifest_set,
-        } = next.place(name);
-        let place = Place {
+        } = next.module_location(name);
+        let place = ModuleVersionLocation {
             set: set.clone(),
             manifest_set: shares_manifest.then(|| manifest_set.unwrap_or(stable_set)),
         };
-        let candidate = place.module(name, sets).ok_or_else(|| lost(set))?;
+        let candidate = place
+            .module(name, sets)
+            .ok_or_else(|| lost_set_error(set))?;
         let has_own_manifest = true;
         let Some(versions) =
-            Versions::of(&stable.version(), &candidate.version(), has_own_manifest)
+            CanaryVersions::from_keys(&stable.version(), &candidate.version(), has_own_manifest)
         else {
             next.candidates.remove(name);
             continue;
         };
 
         if next.pins.contains_key(name) {
-            return Err(Refused::Conflict(format!(
+            return Err(ReleaseChangeError::Conflict(format!(
                 "{name} is pinned, so a candidate would never serve: unpin it, or leave it out of the directory"
             )));
         }
@@ -579,7 +611,7 @@ fn add_candidates(next: &mut Release, set: &FileHash, sets: &Sets) -> Result<(),
         has_added = true;
         next.candidates.insert(
             name.clone(),
-            Candidate {
+            ReleaseCanaryCandidate {
                 place,
                 kinds: stable.kinds.clone(),
                 versions,
@@ -591,7 +623,7 @@ fn add_candidates(next: &mut Release, set: &FileHash, sets: &Sets) -> Result<(),
     if has_added || has_removed {
         return Ok(());
     }
-    Err(Refused::Conflict(
+    Err(ReleaseChangeError::Conflict(
         "no module differs from the version that serves, so there is no candidate".to_owned(),
     ))
 }

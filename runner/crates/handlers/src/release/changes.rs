@@ -5,13 +5,13 @@ use std::collections::BTreeMap;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::record::{Place, Release};
-use super::set::Sets;
+use super::record::{ModuleVersionLocation, Release};
+use super::set::HandlerSetsById;
 
 /// How a release differs from the previous one.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[schemars(rename = "ReleaseChanges")]
-pub struct Changes {
+pub struct ReleaseDiff {
     /// Modules that begin to serve.
     pub added: Vec<String>,
     /// Modules whose version changes.
@@ -36,9 +36,9 @@ pub struct Changes {
     pub unchanged: bool,
 }
 
-impl Changes {
+impl ReleaseDiff {
     /// The changes from `current` to `next`.
-    pub fn between(current: Option<&Release>, next: &Release, sets: &Sets) -> Self {
+    pub fn between(current: Option<&Release>, next: &Release, sets: &HandlerSetsById) -> Self {
         let modules =
             |release: Option<&Release>| release.and_then(|it| it.modules(sets)).unwrap_or_default();
         let before = modules(current);
@@ -61,35 +61,37 @@ impl Changes {
         let new_schedules = schedule_names(Some(next));
 
         let candidate_version = |release: Option<&Release>, name: &str| {
-            let location: &Place = &release?.candidates.get(name)?.place;
+            let location: &ModuleVersionLocation = &release?.candidates.get(name)?.place;
             Some(location.module(name, sets)?.version())
         };
         let old_candidates = current.iter().flat_map(|current| current.candidates.keys());
 
         Self {
-            added: those(after.keys(), |name| !before.contains_key(name)),
-            changed: those(after.keys(), |name| {
+            added: filter_names(after.keys(), |name| !before.contains_key(name)),
+            changed: filter_names(after.keys(), |name| {
                 before
                     .get(name)
                     .is_some_and(|old| old.version() != after[name].version())
             }),
-            removed: those(before.keys(), |name| !after.contains_key(name)),
-            pinned: those(next.pins.keys(), |name| {
+            removed: filter_names(before.keys(), |name| !after.contains_key(name)),
+            pinned: filter_names(next.pins.keys(), |name| {
                 deployed.get(name) != after.get(name)
             }),
-            candidates: those(next.candidates.keys(), |name| {
+            candidates: filter_names(next.candidates.keys(), |name| {
                 candidate_version(current, name) != candidate_version(Some(next), name)
             }),
-            candidates_ended: those(old_candidates, |name| !next.candidates.contains_key(name)),
-            manifests_removed: those(after.keys(), |name| {
+            candidates_ended: filter_names(old_candidates, |name| {
+                !next.candidates.contains_key(name)
+            }),
+            manifests_removed: filter_names(after.keys(), |name| {
                 after[name].manifest.is_none()
                     && before.get(name).is_some_and(|old| old.manifest.is_some())
             }),
             schedules: current.and_then(schedules) != schedules(next),
-            schedules_added: those(new_schedules.iter(), |name| {
+            schedules_added: filter_names(new_schedules.iter(), |name| {
                 old_schedules.iter().all(|old| old != name)
             }),
-            schedules_removed: those(old_schedules.iter(), |name| {
+            schedules_removed: filter_names(old_schedules.iter(), |name| {
                 new_schedules.iter().all(|new| new != name)
             }),
             unchanged: current.is_some_and(|current| current.definition() == next.definition()),
@@ -127,7 +129,7 @@ impl Changes {
     }
 
     /// All changes in one line.
-    pub fn in_short(&self) -> String {
+    pub fn summary(&self) -> String {
         let lines = self.lines();
         if lines.is_empty() {
             "the same versions".to_owned()
@@ -137,7 +139,7 @@ impl Changes {
     }
 }
 
-fn those<'a>(
+fn filter_names<'a>(
     names: impl Iterator<Item = &'a String>,
     predicate: impl Fn(&str) -> bool,
 ) -> Vec<String> {

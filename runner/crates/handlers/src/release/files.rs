@@ -9,89 +9,101 @@ use std::ops::Range;
 use bytes::Bytes;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use hourhand_core::hex;
-use hourhand_store::records::own::{self, Bucket, PIECE_BYTES, ReleaseFile, ReleasePiece};
-use hourhand_store::{HandlerState, StoreError};
+use hourhand_store::records::own::{
+    self, PIECE_BYTES, ReleaseChunkKey, ReleaseFileKey, ReservedBucket,
+};
+use hourhand_store::{HandlerStateStore, StoreError};
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
 use super::record::Release;
-use super::set::{File, FileHash, INDEX_BYTES_MAX, Set, Sets};
+use super::set::{FileHash, FileHashAndSize, HandlerSetIndex, HandlerSetsById, INDEX_BYTES_MAX};
 use crate::MODULE_BYTES_MAX;
 
-/// The pieces of one read, and of one [`put`].
-const STEP_PIECES: usize = 4;
-/// The maximum size of one [`put`], in bytes.
-pub const PUT_BYTES_MAX: usize = STEP_PIECES * PIECE_BYTES;
-const CALLS_AT_ONCE: usize = 16;
+/// The pieces of one read, and of one [`put_part`].
+const PIECES_PER_PART: usize = 4;
+/// The maximum size of one [`put_part`], in bytes.
+pub const PUT_BYTES_MAX: usize = PIECES_PER_PART * PIECE_BYTES;
+const CONCURRENT_CALLS_MAX: usize = 16;
 
 /// An entry of the catalog.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Listed {
+pub struct FileCatalogEntry {
     /// The size of the whole file.
     pub bytes: u64,
-    /// Whether its pieces were found to have its hash. [`put`] changes no such file.
+    /// Whether its pieces were found to have its hash. [`put_part`] changes no such file.
     pub is_whole: bool,
 }
 
-fn keys(hash: &FileHash, pieces: Range<usize>) -> Vec<ReleasePiece<'_>> {
+fn piece_keys(hash: &FileHash, pieces: Range<usize>) -> Vec<ReleaseChunkKey<'_>> {
     pieces
-        .map(|piece| ReleasePiece(hash.as_str(), piece))
+        .map(|piece| ReleaseChunkKey(hash.as_str(), piece))
         .collect()
 }
 
-fn pieces_of(bytes: u64) -> usize {
+fn piece_count(bytes: u64) -> usize {
     (bytes.min(MODULE_BYTES_MAX) as usize).div_ceil(PIECE_BYTES)
 }
 
 /// A damaged entry counts as the largest file, so that [`remove`] finds all its pieces.
-fn listed(value: &[u8]) -> Listed {
-    serde_json::from_slice(value).unwrap_or(Listed {
+fn parse_catalog_entry(value: &[u8]) -> FileCatalogEntry {
+    serde_json::from_slice(value).unwrap_or(FileCatalogEntry {
         bytes: MODULE_BYTES_MAX,
         is_whole: false,
     })
 }
 
 /// Runs small calls of the store with limited concurrency. Stops at the first error.
-async fn all<T>(
+async fn run_concurrently<T>(
     calls: Vec<impl Future<Output = Result<T, StoreError>>>,
 ) -> Result<Vec<T>, StoreError> {
     stream::iter(calls)
-        .buffered(CALLS_AT_ONCE)
+        .buffered(CONCURRENT_CALLS_MAX)
         .try_collect()
         .await
 }
 
 /// All files of which the store may have pieces.
-pub async fn catalog(store: &dyn HandlerState) -> Result<BTreeMap<FileHash, Listed>, StoreError> {
-    let entries = own::read_all::<ReleaseFile<'_>>(store).await?.into_iter();
+pub async fn read_catalog(
+    store: &dyn HandlerStateStore,
+) -> Result<BTreeMap<FileHash, FileCatalogEntry>, StoreError> {
+    let entries = own::read_all::<ReleaseFileKey<'_>>(store)
+        .await?
+        .into_iter();
     Ok(entries
-        .filter_map(|(hash, value)| Some((FileHash::try_from(hash).ok()?, listed(&value))))
+        .filter_map(|(hash, value)| {
+            Some((FileHash::try_from(hash).ok()?, parse_catalog_entry(&value)))
+        })
         .collect())
 }
 
 /// The bytes that the pieces of all files take, with their keys.
-pub async fn bytes_used(store: &dyn HandlerState) -> Result<u64, StoreError> {
-    let bucket = store.read_state(&Bucket::ReleasePieces.name(), &[]).await?;
+pub async fn bytes_used(store: &dyn HandlerStateStore) -> Result<u64, StoreError> {
+    let bucket = store
+        .read_state(&ReservedBucket::ReleasePieces.name(), &[])
+        .await?;
     Ok(bucket.bytes)
 }
 
-/// Enters files into the catalog, as whole or as open for [`put`].
-pub async fn list(
-    store: &dyn HandlerState,
-    files: &[&File],
+/// Enters files into the catalog, as whole or as open for [`put_part`].
+pub async fn write_catalog_entries(
+    store: &dyn HandlerStateStore,
+    files: &[&FileHashAndSize],
     is_whole: bool,
 ) -> Result<(), StoreError> {
     let mut calls = Vec::new();
     for file in files {
-        let entry = Listed {
+        let entry = FileCatalogEntry {
             bytes: file.bytes,
             is_whole,
         };
         let value = serde_json::to_vec(&entry).unwrap_or_default();
-        calls.push(async move { own::write(store, ReleaseFile(file.hash.as_str()), &value).await });
+        calls.push(
+            async move { own::write(store, ReleaseFileKey(file.hash.as_str()), &value).await },
+        );
     }
 
-    all(calls).await.map(drop)
+    run_concurrently(calls).await.map(drop)
 }
 
 /// Writes a part of a file that is open. `offset` is a multiple of [`PUT_BYTES_MAX`], and the part has that size unless it is
@@ -99,14 +111,15 @@ pub async fn list(
 ///
 /// # Errors
 /// [`StoreError::Invalid`] for another file or part.
-pub async fn put(
-    store: &dyn HandlerState,
+pub async fn put_part(
+    store: &dyn HandlerStateStore,
     hash: &FileHash,
     offset: u64,
     part: &[u8],
 ) -> Result<(), StoreError> {
-    let found = own::read_one(store, ReleaseFile(hash.as_str())).await?;
-    let Some(Listed { bytes, is_whole }) = found.as_deref().map(listed) else {
+    let found = own::read_one(store, ReleaseFileKey(hash.as_str())).await?;
+    let Some(FileCatalogEntry { bytes, is_whole }) = found.as_deref().map(parse_catalog_entry)
+    else {
         return Err(StoreError::Invalid(format!(
             "expected a file that the deploy lacks, got {hash}"
         )));
@@ -129,57 +142,60 @@ pub async fn put(
 }
 
 async fn write_part(
-    store: &dyn HandlerState,
+    store: &dyn HandlerStateStore,
     hash: &FileHash,
     offset: usize,
     part: &[u8],
 ) -> Result<(), StoreError> {
     let first_piece = offset / PIECE_BYTES;
-    let part_keys = keys(hash, first_piece..first_piece + STEP_PIECES);
+    let part_keys = piece_keys(hash, first_piece..first_piece + PIECES_PER_PART);
 
     let mut calls = Vec::new();
     for (key, piece) in part_keys.into_iter().zip(part.chunks(PIECE_BYTES)) {
         calls.push(own::write(store, key, piece));
     }
 
-    all(calls).await.map(drop)
+    run_concurrently(calls).await.map(drop)
 }
 
 /// Writes a whole file. The caller has checked that `hash` is that of `bytes`.
 pub async fn write(
-    store: &dyn HandlerState,
+    store: &dyn HandlerStateStore,
     hash: &FileHash,
     bytes: &[u8],
 ) -> Result<(), StoreError> {
-    let file = File {
+    let file = FileHashAndSize {
         hash: hash.clone(),
         bytes: bytes.len() as u64,
     };
 
-    list(store, &[&file], false).await?;
+    write_catalog_entries(store, &[&file], false).await?;
     for (index, part) in bytes.chunks(PUT_BYTES_MAX).enumerate() {
         write_part(store, hash, index * PUT_BYTES_MAX, part).await?;
     }
-    list(store, &[&file], true).await
+    write_catalog_entries(store, &[&file], true).await
 }
 
 /// Reads a file; `None` if it is missing, cut or damaged.
-pub async fn read(store: &dyn HandlerState, file: &File) -> Result<Option<Bytes>, StoreError> {
-    let bytes = read_pieces(store, &file.hash, pieces_of(file.bytes)).await?;
+pub async fn read(
+    store: &dyn HandlerStateStore,
+    file: &FileHashAndSize,
+) -> Result<Option<Bytes>, StoreError> {
+    let bytes = read_pieces(store, &file.hash, piece_count(file.bytes)).await?;
     Ok(bytes.filter(|bytes| bytes.len() as u64 == file.bytes))
 }
 
 /// Reads up to `pieces` pieces, and checks their hash. Hashing each part as it arrives keeps the
 /// thread free for other tasks.
 async fn read_pieces(
-    store: &dyn HandlerState,
+    store: &dyn HandlerStateStore,
     hash: &FileHash,
     pieces: usize,
 ) -> Result<Option<Bytes>, StoreError> {
     let mut bytes = Vec::new();
     let mut digest = Sha256::new();
 
-    for part_keys in keys(hash, 0..pieces).chunks(STEP_PIECES) {
+    for part_keys in piece_keys(hash, 0..pieces).chunks(PIECES_PER_PART) {
         let found = own::read(store, part_keys).await?;
         for piece in found.iter().map_while(Option::as_ref) {
             digest.update(piece);
@@ -196,7 +212,7 @@ async fn read_pieces(
 
 /// Reads the index of a set; `None` if it is missing or damaged.
 pub async fn read_index(
-    store: &dyn HandlerState,
+    store: &dyn HandlerStateStore,
     set: &FileHash,
 ) -> Result<Option<Bytes>, StoreError> {
     read_pieces(store, set, INDEX_BYTES_MAX / PIECE_BYTES).await
@@ -208,18 +224,18 @@ pub async fn read_index(
 /// [`StoreError::Refused`] for an index that this version can't read, because the files that it
 /// needs are then unknown.
 pub async fn read_sets(
-    store: &dyn HandlerState,
+    store: &dyn HandlerStateStore,
     releases: &[&Release],
-) -> Result<Sets, StoreError> {
+) -> Result<HandlerSetsById, StoreError> {
     let mut ids = Vec::from_iter(releases.iter().flat_map(|release| release.sets()));
     ids.sort();
     ids.dedup();
 
-    let mut sets = Sets::new();
+    let mut sets = HandlerSetsById::new();
     for id in ids {
         if let Some(index) = read_index(store, id).await? {
             let refused = |error| StoreError::Refused(format!("set {}: {error}", id.short()));
-            sets.insert(id.clone(), Set::parse(&index).map_err(refused)?);
+            sets.insert(id.clone(), HandlerSetIndex::parse(&index).map_err(refused)?);
         }
     }
 
@@ -227,19 +243,22 @@ pub async fn read_sets(
 }
 
 /// Deletes a file of the catalog.
-pub async fn remove(store: &dyn HandlerState, file: &File) -> Result<(), StoreError> {
+pub async fn remove(
+    store: &dyn HandlerStateStore,
+    file: &FileHashAndSize,
+) -> Result<(), StoreError> {
     // A removal that is cut short must not leave a file that counts as whole.
-    match list(store, &[file], false).await {
+    match write_catalog_entries(store, &[file], false).await {
         // A full store still deletes.
         Err(StoreError::Full(_)) => {}
         result => result?,
     }
 
     let mut calls = Vec::new();
-    for key in keys(&file.hash, 0..pieces_of(file.bytes)) {
+    for key in piece_keys(&file.hash, 0..piece_count(file.bytes)) {
         calls.push(own::delete(store, key));
     }
-    all(calls).await?;
+    run_concurrently(calls).await?;
 
-    own::delete(store, ReleaseFile(file.hash.as_str())).await
+    own::delete(store, ReleaseFileKey(file.hash.as_str())).await
 }

@@ -8,16 +8,18 @@ use std::sync::Arc;
 use bytes::Bytes;
 use hourhand_core::clock;
 use hourhand_core::names::Name;
-use hourhand_sandbox::{Format, LoadError, Module, Sandbox};
+use hourhand_sandbox::{HandlerFileFormat, HandlerModule, ModuleLoadError, Sandbox};
 
 use crate::directory::{file_check, manifest_file};
-use crate::manifest::Operator;
-use crate::publish::{Choice, Chosen, agree};
-use crate::schedules_file::{self, FileSchedules};
+use crate::manifest::ResolvedOperatorSettings;
+use crate::publish::{ChosenHandlerVersion, ServingVersionsChoice, build_handlers};
+use crate::schedules_file::{self, ParsedSchedulesFile};
 use crate::snapshot::one_line;
 use crate::versions::candidate::{candidate_stem, is_candidate, served_stem};
-use crate::versions::version::{LoadedVersion, ParsedManifest};
-use crate::which_serves::{Candidate, Candidates, Decision, Source, decide};
+use crate::versions::version::{LoadedHandlerVersion, ParsedManifest};
+use crate::which_serves::{
+    AvailableModuleVersions, ServingDecision, ServingVersionSource, VersionAvailability, decide,
+};
 use crate::{Handler, HandlerStatus, sha256_of};
 
 /// A module with its manifest.
@@ -26,7 +28,7 @@ pub struct ModuleFiles {
     /// Its name: `charge` of `charge.wasm`. A candidate has that of its stable version.
     pub name: String,
     /// Its format.
-    pub format: Format,
+    pub format: HandlerFileFormat,
     /// The module. For a webhook, its manifest.
     pub bytes: Bytes,
     /// The text of its manifest.
@@ -37,7 +39,7 @@ pub struct ModuleFiles {
 
 /// The files that a release serves.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Contents {
+pub struct ReleaseContents {
     /// The stable versions.
     pub modules: Vec<ModuleFiles>,
     /// The candidates. Each counts as having a manifest of its own.
@@ -50,26 +52,26 @@ pub struct Contents {
     pub changed_ms: u64,
 }
 
-/// A release that is loaded, as far as it loads. [`Registry::serve`](crate::Registry::serve) puts it into service.
+/// A release that is loaded, as far as it loads. [`HandlerRegistry::serve_release`](crate::HandlerRegistry::serve_release) puts it into service.
 #[derive(Debug, Clone)]
-pub struct Prepared {
-    pub(crate) choice: Choice,
-    pub(crate) schedules: Arc<FileSchedules>,
+pub struct PreparedRelease {
+    pub(crate) choice: ServingVersionsChoice,
+    pub(crate) schedules: Arc<ParsedSchedulesFile>,
     problems: Vec<String>,
-    lacking: Vec<String>,
+    failed_modules: Vec<String>,
     /// The handlers of the [new](ModuleFiles::is_new) modules, each with the notes on its limits and grants.
-    pub new: Vec<(Handler, Vec<String>)>,
+    pub new_handlers: Vec<(Handler, Vec<String>)>,
 }
 
-impl Prepared {
+impl PreparedRelease {
     /// The load errors of the wanted modules and the schedules, each as `FILE: reason`.
     pub fn problems(&self) -> &[String] {
         &self.problems
     }
 
     /// The names of the wanted modules that don't load. That of a candidate ends in `.next`.
-    pub fn lacking(&self) -> &[String] {
-        &self.lacking
+    pub fn failed_modules(&self) -> &[String] {
+        &self.failed_modules
     }
 
     /// Lists a module as broken whose files could not be read.
@@ -98,7 +100,7 @@ impl Prepared {
 
 impl ModuleFiles {
     /// The name of its module file.
-    pub fn file(&self) -> String {
+    pub fn file_name(&self) -> String {
         self.format.file_name(&self.name)
     }
 
@@ -107,17 +109,17 @@ impl ModuleFiles {
     /// # Errors
     /// Why it serves none.
     pub fn kinds(&self) -> Result<Vec<Name>, String> {
-        let parsed = self.parsed()?;
+        let parsed = self.parse_manifest()?;
         let manifest = parsed.as_ref().map(|it| &it.manifest);
         if self.is_new {
             file_check::check_early_reads(&self.bytes, manifest)?;
         }
-        file_check::kinds_of(self.format, &self.name, &self.bytes, manifest)
+        file_check::module_kinds(self.format, &self.name, &self.bytes, manifest)
     }
 
     /// `FILE: reason`. The reason of a webhook begins with its file already.
-    fn problem(&self, reason: &str) -> String {
-        let prefix = format!("{}:", self.file());
+    fn format_problem(&self, reason: &str) -> String {
+        let prefix = format!("{}:", self.file_name());
         let reason = one_line(reason);
 
         if reason.starts_with(&prefix) {
@@ -127,19 +129,23 @@ impl ModuleFiles {
         }
     }
 
-    fn parsed(&self) -> Result<Option<ParsedManifest>, String> {
+    fn parse_manifest(&self) -> Result<Option<ParsedManifest>, String> {
         let Some(text) = &self.manifest else {
             return Ok(None);
         };
 
-        manifest_file::parsed(&format!("{}.toml", self.name), text.clone())
+        manifest_file::parse(&format!("{}.toml", self.name), text.clone())
             .map(Some)
             .map_err(|problems| one_line(&problems.to_string()))
     }
 
     /// Checks and loads this version. Reuses its module if that is among the `loaded` ones.
-    fn load(&self, loaded: &[Arc<Module>], sandbox: &Sandbox) -> Result<LoadedVersion, LoadError> {
-        self.kinds().map_err(LoadError::Refused)?;
+    fn load(
+        &self,
+        loaded: &[Arc<HandlerModule>],
+        sandbox: &Sandbox,
+    ) -> Result<LoadedHandlerVersion, ModuleLoadError> {
+        self.kinds().map_err(ModuleLoadError::Refused)?;
 
         let sha256 = sha256_of(&self.bytes);
         let reusable = loaded
@@ -150,19 +156,27 @@ impl ModuleFiles {
             None => Arc::new(self.load_catching_panics(sandbox)?),
         };
 
-        let manifest = self.parsed().map_err(LoadError::Refused)?.map(Arc::new);
-        Ok(LoadedVersion::new(module, manifest, clock::wall_ms()))
+        let manifest = self
+            .parse_manifest()
+            .map_err(ModuleLoadError::Refused)?
+            .map(Arc::new);
+        Ok(LoadedHandlerVersion::new(
+            module,
+            manifest,
+            clock::wall_ms(),
+        ))
     }
 
-    fn load_catching_panics(&self, sandbox: &Sandbox) -> Result<Module, LoadError> {
+    fn load_catching_panics(&self, sandbox: &Sandbox) -> Result<HandlerModule, ModuleLoadError> {
         let load = AssertUnwindSafe(|| sandbox.load_as(self.format, &self.name, &self.bytes));
-        catch_unwind(load).map_err(|_| LoadError::Refused("loading it panicked".to_owned()))?
+        catch_unwind(load)
+            .map_err(|_| ModuleLoadError::Refused("loading it panicked".to_owned()))?
     }
 }
 
 /// The problems that show without a compiler and without a runner's settings, each as `FILE: reason`.
-pub fn check(contents: &Contents) -> Vec<String> {
-    let mut problems = schedules(contents).problems();
+pub fn check_contents(contents: &ReleaseContents) -> Vec<String> {
+    let mut problems = parse_schedules(contents).problems();
 
     // The first module with each kind.
     let mut modules_by_kind: BTreeMap<Name, &ModuleFiles> = BTreeMap::new();
@@ -170,7 +184,7 @@ pub fn check(contents: &Contents) -> Vec<String> {
         let kinds = match module.kinds() {
             Ok(kinds) => kinds,
             Err(reason) => {
-                problems.push(module.problem(&reason));
+                problems.push(module.format_problem(&reason));
                 continue;
             }
         };
@@ -179,8 +193,8 @@ pub fn check(contents: &Contents) -> Vec<String> {
             if let Some(other) = modules_by_kind.get(&kind) {
                 problems.push(format!(
                     "{}: {} has the kind {kind} too: take it out of one of them",
-                    module.file(),
-                    other.file()
+                    module.file_name(),
+                    other.file_name()
                 ));
             } else {
                 modules_by_kind.insert(kind, module);
@@ -190,7 +204,7 @@ pub fn check(contents: &Contents) -> Vec<String> {
 
     for candidate in &contents.candidates {
         if let Err(reason) = check_candidate(candidate, &modules_by_kind) {
-            problems.push(candidate.problem(&reason));
+            problems.push(candidate.format_problem(&reason));
         }
     }
 
@@ -213,7 +227,7 @@ fn check_candidate(
         {
             return Err(format!(
                 "{} has the kind {kind} too: take it out of one of them",
-                other.file()
+                other.file_name()
             ));
         }
     }
@@ -221,9 +235,9 @@ fn check_candidate(
     Ok(())
 }
 
-fn schedules(contents: &Contents) -> FileSchedules {
+fn parse_schedules(contents: &ReleaseContents) -> ParsedSchedulesFile {
     let file = schedules_file::parse(contents.schedules.as_deref().unwrap_or_default());
-    FileSchedules {
+    ParsedSchedulesFile {
         changed_ms: contents.changed_ms,
         ..file
     }
@@ -232,14 +246,14 @@ fn schedules(contents: &Contents) -> FileSchedules {
 /// Loads all modules. A problem counts if its module has a wanted kind, or is new and would load on
 /// no runner. Blocking.
 pub(crate) fn prepare(
-    contents: &Contents,
+    contents: &ReleaseContents,
     is_wanted: &dyn Fn(&Name) -> bool,
-    loaded: &[Arc<Module>],
+    loaded: &[Arc<HandlerModule>],
     sandbox: &Sandbox,
-    operator: &Operator,
-) -> Prepared {
-    let schedules = schedules(contents);
-    let strict = Operator {
+    operator: &ResolvedOperatorSettings,
+) -> PreparedRelease {
+    let schedules = parse_schedules(contents);
+    let strict = ResolvedOperatorSettings {
         allows_early_reads: false,
         ..operator.clone()
     };
@@ -265,12 +279,12 @@ pub(crate) fn prepare(
         let load_result = module.load(loaded, sandbox);
         let fails_on_every_runner = !matches!(
             load_result,
-            Ok(_) | Err(LoadError::TooLarge(_) | LoadError::NotNow(_))
+            Ok(_) | Err(ModuleLoadError::TooLarge(_) | ModuleLoadError::Transient(_))
         );
         let built = match load_result {
             Ok(mut version) => {
                 version.has_own_manifest = is_candidate(&stem);
-                agree(&path, &mut version, sandbox, operator).map(|()| version)
+                build_handlers(&path, &mut version, sandbox, operator).map(|()| version)
             }
             Err(error) => Err(error.to_string()),
         };
@@ -281,10 +295,10 @@ pub(crate) fn prepare(
                     new_handlers.extend_from_slice(&version.handlers);
                 }
 
-                let serving = Chosen {
+                let serving = ChosenHandlerVersion {
                     path,
                     version,
-                    source: Source::Release,
+                    source: ServingVersionSource::Release,
                     pin: None,
                 };
                 chosen.push((stem, serving));
@@ -300,7 +314,7 @@ pub(crate) fn prepare(
                     } else {
                         ""
                     };
-                    problems.push(format!("{prefix}{}", module.problem(&reason)));
+                    problems.push(format!("{prefix}{}", module.format_problem(&reason)));
                     failed_modules.push(stem.clone());
                 }
 
@@ -320,29 +334,29 @@ pub(crate) fn prepare(
     let reserved = contents
         .kinds
         .iter()
-        .filter(|kind| decision.server(kind).is_none())
+        .filter(|kind| decision.serving_module_index(kind).is_none())
         .cloned()
         .collect();
     let chosen = chosen.into_iter().map(|(_, chosen)| Some(chosen)).collect();
-    let choice = Choice {
+    let choice = ServingVersionsChoice {
         chosen,
         decision,
         broken,
         ignored: Vec::new(),
-        reserved,
+        reserved_kinds: reserved,
     };
 
-    Prepared {
+    PreparedRelease {
         choice,
         schedules: Arc::new(schedules),
         problems,
-        lacking: failed_modules,
-        new: new_handlers,
+        failed_modules,
+        new_handlers,
     }
 }
 
 /// Decides which of the loaded modules, each given with its file stem, serves each kind.
-fn assign_kinds(modules: &[(String, Chosen)]) -> Decision {
+fn assign_kinds(modules: &[(String, ChosenHandlerVersion)]) -> ServingDecision {
     let mut available = Vec::new();
     for (stem, chosen) in modules {
         // A canary's candidate serves no kind by itself.
@@ -351,9 +365,9 @@ fn assign_kinds(modules: &[(String, Chosen)]) -> Decision {
         } else {
             chosen.version.kinds()
         };
-        available.push(Candidates {
-            directory: Candidate::Usable(kinds),
-            ..Candidates::of(stem)
+        available.push(AvailableModuleVersions {
+            directory: VersionAvailability::Usable(kinds),
+            ..AvailableModuleVersions::empty(stem)
         });
     }
 

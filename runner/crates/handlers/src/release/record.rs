@@ -5,9 +5,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use hourhand_core::names::Name;
 use serde::{Deserialize, Serialize};
 
-use super::set::{File, FileHash, Module, Sets};
-use super::signature::Signature;
-use crate::canary::{Canaries, Promotion, Versions};
+use super::set::{FileHash, FileHashAndSize, HandlerSetsById, ModuleIndexEntry};
+use super::signature::DeploySignature;
+use crate::canary::{CanariesRecord, CanaryVersions, PromotionStatus};
 
 /// The maximum number of releases that are kept.
 pub const RELEASES_KEPT: usize = 10;
@@ -16,12 +16,12 @@ pub const SLOT_LEASE_MS: u64 = 10_000;
 
 /// All releases of a namespace.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
-pub struct Releases {
+pub struct ReleaseHistory {
     /// Oldest first. The last one is current.
     pub list: Vec<Release>,
     /// The slot for the one change that may be in progress.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub pending: Option<Pending>,
+    pub pending: Option<PendingRelease>,
 }
 
 /// What the whole fleet serves, from one switch to the next.
@@ -36,7 +36,7 @@ pub struct Release {
     /// Who made it.
     pub by: String,
     /// How it was made.
-    pub what: What,
+    pub what: ReleaseAction,
     /// The message of its deploy, such as a commit. Hourhand 0.3 drops it when it rewrites the record.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub message: Option<String>,
@@ -44,16 +44,16 @@ pub struct Release {
     pub set: FileHash,
     /// Versions that serve in place of those of the set until the next deploy, by module: mostly promoted candidates.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
-    pub promoted: BTreeMap<String, Place>,
+    pub promoted: BTreeMap<String, ModuleVersionLocation>,
     /// Pinned versions, by module.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
-    pub pins: BTreeMap<String, Place>,
+    pub pins: BTreeMap<String, ModuleVersionLocation>,
     /// Candidates, by module.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
-    pub candidates: BTreeMap<String, Candidate>,
+    pub candidates: BTreeMap<String, ReleaseCanaryCandidate>,
     /// The signatures of those of its sets that have one.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
-    pub signatures: BTreeMap<FileHash, Signature>,
+    pub signatures: BTreeMap<FileHash, DeploySignature>,
     /// Whether it was rolled back, or skipped by a rollback. No later rollback goes to it, except by
     /// its number.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
@@ -63,7 +63,7 @@ pub struct Release {
 /// How a release was made.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum What {
+pub enum ReleaseAction {
     /// A deploy of a whole set.
     Deploy,
     /// A deploy of candidates.
@@ -80,7 +80,7 @@ pub enum What {
     Unpin(String),
 }
 
-impl What {
+impl ReleaseAction {
     /// Whether it goes back to earlier versions.
     pub fn is_rollback(&self) -> bool {
         matches!(self, Self::Rollback(_) | Self::ModuleRollback(_))
@@ -92,7 +92,7 @@ impl What {
     }
 }
 
-impl std::fmt::Display for What {
+impl std::fmt::Display for ReleaseAction {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
             Self::Deploy => write!(f, "deploy"),
@@ -108,7 +108,7 @@ impl std::fmt::Display for What {
 
 /// The sets that hold the files of a module version.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Place {
+pub struct ModuleVersionLocation {
     /// The set with the module.
     pub set: FileHash,
     /// The set with its manifest, if that is another one: a candidate without a manifest uses that of the stable version.
@@ -116,14 +116,14 @@ pub struct Place {
     pub manifest_set: Option<FileHash>,
 }
 
-impl Place {
+impl ModuleVersionLocation {
     /// The ids of its sets.
     pub fn sets(&self) -> impl Iterator<Item = &FileHash> {
         [&self.set].into_iter().chain(&self.manifest_set)
     }
 
     /// The version of the module `name` that is here; `None` if `sets` lacks it.
-    pub fn module(&self, name: &str, sets: &Sets) -> Option<Module> {
+    pub fn module(&self, name: &str, sets: &HandlerSetsById) -> Option<ModuleIndexEntry> {
         let module_in = |set: &FileHash| sets.get(set)?.modules.get(name);
         let mut module = module_in(&self.set)?.clone();
 
@@ -142,18 +142,18 @@ impl Place {
 
 /// A candidate of a release.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub struct Candidate {
+pub struct ReleaseCanaryCandidate {
     /// The sets with its files.
-    pub place: Place,
+    pub place: ModuleVersionLocation,
     /// The kinds of the stable version. With `versions`, they find its canary.
     pub kinds: Vec<Name>,
     /// The stable version and the candidate.
-    pub versions: Versions,
+    pub versions: CanaryVersions,
 }
 
 /// The change that is under way.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub struct Pending {
+pub struct PendingRelease {
     /// The release that it makes.
     pub release: Release,
     /// The id of the release that was current at its start.
@@ -172,26 +172,26 @@ pub struct Pending {
     pub dry_run: bool,
 }
 
-impl Pending {
+impl PendingRelease {
     /// Whether its lease lasts. One that ends far ahead is from before a jump of the store's clock.
-    pub fn is_held(&self, now_ms: u64) -> bool {
+    pub fn is_lease_valid(&self, now_ms: u64) -> bool {
         let plausible_ends_ms = now_ms + 1..=now_ms + 2 * SLOT_LEASE_MS;
         plausible_ends_ms.contains(&self.until_ms)
     }
 }
 
 /// Files with a name for people, by hash.
-pub type NamedFiles = BTreeMap<FileHash, (String, File)>;
+pub type NamedFilesByHash = BTreeMap<FileHash, (String, FileHashAndSize)>;
 
 impl Release {
     /// A release of this set alone.
-    pub(super) fn of_set(set: &FileHash) -> Self {
+    pub(super) fn from_set(set: &FileHash) -> Self {
         Self {
             number: 0,
             id: 0,
             at_ms: 0,
             by: String::new(),
-            what: What::Deploy,
+            what: ReleaseAction::Deploy,
             message: None,
             set: set.clone(),
             promoted: BTreeMap::new(),
@@ -204,7 +204,7 @@ impl Release {
 
     /// The ids of all sets that it uses.
     pub fn sets(&self) -> BTreeSet<&FileHash> {
-        self.places()
+        self.override_locations()
             .flat_map(|(_, location)| location.sets())
             .chain([&self.set])
             .collect()
@@ -212,11 +212,11 @@ impl Release {
 
     /// Whether it has a signature, and the same key has signed all its sets.
     pub fn is_signed(&self) -> bool {
-        self.sets().into_iter().all(|set| self.is_signed_alike(set))
+        self.sets().into_iter().all(|set| self.has_same_signer(set))
     }
 
     /// Whether one key has signed both `set` and the set of the last full deploy.
-    pub(super) fn is_signed_alike(&self, set: &FileHash) -> bool {
+    pub(super) fn has_same_signer(&self, set: &FileHash) -> bool {
         match (self.signatures.get(set), self.signatures.get(&self.set)) {
             (Some(given), Some(deployed)) => given.signer() == deployed.signer(),
             _ => false,
@@ -224,7 +224,7 @@ impl Release {
     }
 
     /// The locations of all promoted, pinned and candidate versions, by module.
-    fn places(&self) -> impl Iterator<Item = (&String, &Place)> {
+    fn override_locations(&self) -> impl Iterator<Item = (&String, &ModuleVersionLocation)> {
         let candidates = self
             .candidates
             .iter()
@@ -233,16 +233,16 @@ impl Release {
     }
 
     /// The location of a module's serving version: a pin comes first, then a promotion, then the set.
-    pub fn place(&self, name: &str) -> Place {
+    pub fn module_location(&self, name: &str) -> ModuleVersionLocation {
         let location = self.pins.get(name).or_else(|| self.promoted.get(name));
-        location.cloned().unwrap_or_else(|| Place {
+        location.cloned().unwrap_or_else(|| ModuleVersionLocation {
             set: self.set.clone(),
             manifest_set: None,
         })
     }
 
     /// The versions that serve, by module; `None` if `sets` lacks one.
-    pub fn modules(&self, sets: &Sets) -> Option<BTreeMap<String, Module>> {
+    pub fn modules(&self, sets: &HandlerSetsById) -> Option<BTreeMap<String, ModuleIndexEntry>> {
         let names = sets
             .get(&self.set)?
             .modules
@@ -250,21 +250,21 @@ impl Release {
             .chain(self.promoted.keys())
             .chain(self.pins.keys());
         names
-            .map(|name| Some((name.clone(), self.place(name).module(name, sets)?)))
+            .map(|name| Some((name.clone(), self.module_location(name).module(name, sets)?)))
             .collect()
     }
 
     /// All files that the store keeps for it, as far as `sets` has its indexes. The indexes are among them.
-    pub fn files(&self, sets: &Sets) -> NamedFiles {
+    pub fn files(&self, sets: &HandlerSetsById) -> NamedFilesByHash {
         let index_file = |id: &FileHash| {
-            let file = File {
+            let file = FileHashAndSize {
                 hash: id.clone(),
                 bytes: sets.get(id)?.index_bytes,
             };
             Some((format!("the index of set {}", id.short()), file))
         };
         let override_files = self
-            .places()
+            .override_locations()
             .filter_map(|(name, location)| Some(location.module(name, sets)?.files(name)));
         let deployed_files = sets.get(&self.set).into_iter().flat_map(|set| set.files());
 
@@ -290,7 +290,10 @@ impl Release {
     }
 
     /// Makes the chosen candidates the stable versions. Returns their names.
-    pub(super) fn promote(&mut self, is_chosen: impl Fn(&Candidate) -> bool) -> Vec<String> {
+    pub(super) fn promote(
+        &mut self,
+        is_chosen: impl Fn(&ReleaseCanaryCandidate) -> bool,
+    ) -> Vec<String> {
         let mut names = Vec::new();
         for (name, candidate) in self
             .candidates
@@ -304,14 +307,14 @@ impl Release {
     }
 
     /// Drops the signatures of sets that it no longer uses.
-    pub(super) fn tidied(mut self) -> Self {
+    pub(super) fn without_unused_signatures(mut self) -> Self {
         let used: BTreeSet<FileHash> = self.sets().into_iter().cloned().collect();
         self.signatures.retain(|set, _| used.contains(set));
         self
     }
 }
 
-impl Releases {
+impl ReleaseHistory {
     /// Whether there is neither a release nor a slot.
     pub fn is_empty(&self) -> bool {
         self.list.is_empty() && self.pending.is_none()
@@ -323,7 +326,7 @@ impl Releases {
     }
 
     /// Whether the current release has this candidate for the module with these kinds.
-    pub fn has_candidate(&self, kinds: &[Name], versions: &Versions) -> bool {
+    pub fn has_candidate(&self, kinds: &[Name], versions: &CanaryVersions) -> bool {
         let Some(current) = self.current() else {
             return false;
         };
@@ -335,7 +338,7 @@ impl Releases {
     }
 
     /// The release that runners are to load beside the current one.
-    pub fn loading(&self) -> Option<&Pending> {
+    pub fn loading(&self) -> Option<&PendingRelease> {
         self.pending.as_ref().filter(|pending| pending.loading)
     }
 
@@ -349,7 +352,7 @@ impl Releases {
     /// Takes the list of `known` if its last switch is later, as after a loss of data. Returns whether it did.
     ///
     /// The candidates end: the abort of one may be lost too.
-    pub fn restore(&mut self, known: &Self) -> bool {
+    pub fn restore_if_newer(&mut self, known: &Self) -> bool {
         let at_ms = |releases: &Self| releases.current().map(|release| release.at_ms);
         let is_later = at_ms(known) > at_ms(self);
 
@@ -377,7 +380,7 @@ impl Releases {
     }
 }
 
-impl Canaries {
+impl CanariesRecord {
     /// Makes a new release of the candidates that are promoted. Call it after each change, before the record is written.
     /// Returns whether there were any.
     pub fn release_promoted(&mut self, now_ms: u64) -> bool {
@@ -385,17 +388,18 @@ impl Canaries {
             return false;
         };
         let promoted = next.promote(|candidate| {
-            self.promotion(&candidate.kinds, &candidate.versions) == Promotion::Stands
+            self.promotion(&candidate.kinds, &candidate.versions) == PromotionStatus::InEffect
         });
         if promoted.is_empty() {
             return false;
         }
 
-        next.what = What::Promotion(promoted);
+        next.what = ReleaseAction::Promotion(promoted);
         // The time of the switch serves as the id: no other release has it.
         next.id = now_ms.max(next.at_ms.saturating_add(1));
         next.by = "canary".to_owned();
-        self.releases.push(next.tidied(), now_ms, 0);
+        self.releases
+            .push(next.without_unused_signatures(), now_ms, 0);
 
         // A rollback goes to the release before, so the oldest ones can go.
         let excess = self.releases.list.len().saturating_sub(RELEASES_KEPT);

@@ -6,12 +6,12 @@ use std::collections::BTreeMap;
 use std::fmt;
 
 use hourhand_core::names::Name;
-use hourhand_sandbox::Format;
-use hourhand_util::problems::cut_short;
+use hourhand_sandbox::HandlerFileFormat;
+use hourhand_util::problems::truncate_middle;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::directory::file_check::refused_unread;
+use crate::directory::file_check::refusal_by_name_or_size;
 use crate::manifest::MANIFEST_BYTES_MAX;
 use crate::versions::candidate::stable_stem;
 use crate::versions::version::{ManifestKey, VersionKey};
@@ -22,7 +22,7 @@ pub const MODULES_MAX: usize = 500;
 /// The largest index, in bytes.
 pub const INDEX_BYTES_MAX: usize = 256 << 10;
 /// The version of the index's format.
-const FORMAT: u32 = 1;
+const INDEX_FORMAT_VERSION: u32 = 1;
 
 /// The SHA-256 hash of a file: 64 lowercase hex digits. It is safe as a file name.
 #[derive(
@@ -34,7 +34,7 @@ pub struct FileHash(String);
 
 impl FileHash {
     /// The hash of these bytes.
-    pub fn of(bytes: &[u8]) -> Self {
+    pub fn from_contents(bytes: &[u8]) -> Self {
         Self(sha256_of(bytes))
     }
 
@@ -58,7 +58,7 @@ impl TryFrom<String> for FileHash {
             return Ok(Self(text));
         }
 
-        Err(cut_short(format!(
+        Err(truncate_middle(format!(
             "expected a hash of 64 lowercase hex digits, got {text:?}"
         )))
     }
@@ -72,18 +72,18 @@ impl fmt::Display for FileHash {
 
 /// A file, by its contents.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct File {
+pub struct FileHashAndSize {
     /// Its hash.
     pub hash: FileHash,
     /// Its size.
     pub bytes: u64,
 }
 
-impl File {
+impl FileHashAndSize {
     /// The file with these contents.
-    pub fn of(bytes: &[u8]) -> Self {
+    pub fn from_contents(bytes: &[u8]) -> Self {
         Self {
-            hash: FileHash::of(bytes),
+            hash: FileHash::from_contents(bytes),
             bytes: bytes.len() as u64,
         }
     }
@@ -91,14 +91,14 @@ impl File {
 
 /// A module with its manifest: one version of a handler.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Module {
+pub struct ModuleIndexEntry {
     /// The format of `file`.
-    #[serde(with = "FormatName")]
-    pub format: Format,
+    #[serde(with = "ModuleFormatSerde")]
+    pub format: HandlerFileFormat,
     /// The module. That of a webhook is its manifest.
-    pub file: File,
+    pub file: FileHashAndSize,
     /// The manifest, in UTF-8. An empty one counts as none.
-    pub manifest: Option<File>,
+    pub manifest: Option<FileHashAndSize>,
     /// The kinds that it declares. Commands use them to find a module without reading it; runners don't.
     pub kinds: Vec<Name>,
     /// Those of them that have steps.
@@ -107,14 +107,14 @@ pub struct Module {
 }
 
 #[derive(Serialize, Deserialize)]
-#[serde(remote = "Format", rename_all = "lowercase")]
-enum FormatName {
+#[serde(remote = "HandlerFileFormat", rename_all = "lowercase")]
+enum ModuleFormatSerde {
     Wasm,
     Sql,
     Webhook,
 }
 
-impl Module {
+impl ModuleIndexEntry {
     /// Its version.
     pub fn version(&self) -> VersionKey {
         let manifest = self
@@ -128,7 +128,10 @@ impl Module {
     }
 
     /// Its files with their names, if the module is called `name`.
-    pub(super) fn files(&self, name: &str) -> impl Iterator<Item = (String, File)> + use<> {
+    pub(super) fn files(
+        &self,
+        name: &str,
+    ) -> impl Iterator<Item = (String, FileHashAndSize)> + use<> {
         let manifest = self
             .manifest
             .clone()
@@ -141,12 +144,12 @@ impl Module {
 
 /// The index of a set.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Set {
+pub struct HandlerSetIndex {
     format: u32,
     /// By name: the stem of the module's file.
-    pub modules: BTreeMap<String, Module>,
+    pub modules: BTreeMap<String, ModuleIndexEntry>,
     /// `schedules.toml`, in UTF-8.
-    pub schedules: Option<File>,
+    pub schedules: Option<FileHashAndSize>,
     /// The schedules in that file. Commands use them to say what changes; runners don't.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub schedule_names: Vec<Name>,
@@ -156,17 +159,17 @@ pub struct Set {
 }
 
 /// Indexes, by the ids of their sets.
-pub type Sets = BTreeMap<FileHash, Set>;
+pub type HandlerSetsById = BTreeMap<FileHash, HandlerSetIndex>;
 
-impl Set {
+impl HandlerSetIndex {
     /// The index of a set with these files. The same files always give the same text.
-    pub fn index(
-        modules: BTreeMap<String, Module>,
-        schedules: Option<(File, Vec<Name>)>,
+    pub fn serialize_index(
+        modules: BTreeMap<String, ModuleIndexEntry>,
+        schedules: Option<(FileHashAndSize, Vec<Name>)>,
     ) -> String {
         let (schedules, names) = schedules.unzip();
         let index = Self {
-            format: FORMAT,
+            format: INDEX_FORMAT_VERSION,
             modules,
             schedules,
             schedule_names: names.unwrap_or_default(),
@@ -190,21 +193,21 @@ impl Set {
         }
 
         let set: Self = serde_json::from_slice(index).map_err(|error| {
-            cut_short(format!(
+            truncate_middle(format!(
                 "this version cannot read the index of the set: {error}"
             ))
         })?;
-        if set.format != FORMAT {
+        if set.format != INDEX_FORMAT_VERSION {
             return Err(format!(
-                "expected an index of format {FORMAT}, got {}: upgrade Hourhand",
+                "expected an index of format {INDEX_FORMAT_VERSION}, got {}: upgrade Hourhand",
                 set.format
             ));
         }
 
-        check_count(set.modules.len())?;
+        check_module_count(set.modules.len())?;
         for (name, module) in &set.modules {
             check_module(module.format, name, module.file.bytes).map_err(|error| {
-                cut_short(format!("{:?}: {error}", module.format.file_name(name)))
+                truncate_middle(format!("{:?}: {error}", module.format.file_name(name)))
             })?;
         }
         set.check_file_sizes()?;
@@ -219,7 +222,7 @@ impl Set {
     fn check_file_sizes(&self) -> Result<(), String> {
         let mut sizes = BTreeMap::new();
 
-        for (name, File { hash, bytes }) in self.files() {
+        for (name, FileHashAndSize { hash, bytes }) in self.files() {
             if name.ends_with(".toml") && bytes > MANIFEST_BYTES_MAX {
                 return Err(format!(
                     "{name}: expected at most {MANIFEST_BYTES_MAX} bytes, got {bytes}"
@@ -236,7 +239,7 @@ impl Set {
     }
 
     /// Its files with their names, without the index.
-    pub(super) fn files(&self) -> impl Iterator<Item = (String, File)> {
+    pub(super) fn files(&self) -> impl Iterator<Item = (String, FileHashAndSize)> {
         let schedules = self
             .schedules
             .clone()
@@ -249,7 +252,7 @@ impl Set {
 }
 
 /// Checks the number of modules of a set.
-pub(super) fn check_count(modules: usize) -> Result<(), String> {
+pub(super) fn check_module_count(modules: usize) -> Result<(), String> {
     match modules {
         1..=MODULES_MAX => Ok(()),
         _ => Err(format!(
@@ -259,7 +262,11 @@ pub(super) fn check_count(modules: usize) -> Result<(), String> {
 }
 
 /// Checks the name and the size of a module.
-pub(super) fn check_module(format: Format, name: &str, bytes: u64) -> Result<(), String> {
+pub(super) fn check_module(
+    format: HandlerFileFormat,
+    name: &str,
+    bytes: u64,
+) -> Result<(), String> {
     Name::new(name).map_err(|error| format!("{error}; rename the file"))?;
     if let Some(stable) = stable_stem(name) {
         let file = format.file_name(stable);
@@ -268,7 +275,7 @@ pub(super) fn check_module(format: Format, name: &str, bytes: u64) -> Result<(),
         ));
     }
 
-    match refused_unread(format, name, bytes, MODULE_BYTES_MAX) {
+    match refusal_by_name_or_size(format, name, bytes, MODULE_BYTES_MAX) {
         Some(refusal) => Err(refusal),
         None => Ok(()),
     }

@@ -16,15 +16,16 @@ use serde::{Deserialize, Serialize};
 use super::set::FileHash;
 
 /// The DER before the 32 bytes of a private key, and of a public key (RFC 8410).
-const PRIVATE_DER: &[u8] = b"\x30\x2e\x02\x01\x00\x30\x05\x06\x03\x2b\x65\x70\x04\x22\x04\x20";
-const PUBLIC_DER: &[u8] = b"\x30\x2a\x30\x05\x06\x03\x2b\x65\x70\x03\x21\x00";
-const SIGNED_BYTES: usize = 64;
+const PRIVATE_DER_PREFIX: &[u8] =
+    b"\x30\x2e\x02\x01\x00\x30\x05\x06\x03\x2b\x65\x70\x04\x22\x04\x20";
+const PUBLIC_DER_PREFIX: &[u8] = b"\x30\x2a\x30\x05\x06\x03\x2b\x65\x70\x03\x21\x00";
+const SIGNATURE_BYTES: usize = 64;
 const KEY_BYTES: usize = 32;
-const BEGIN: &str = "-----BEGIN PRIVATE KEY-----";
-const END: &str = "-----END PRIVATE KEY-----";
+const PEM_BEGIN: &str = "-----BEGIN PRIVATE KEY-----";
+const PEM_END: &str = "-----END PRIVATE KEY-----";
 
 /// The signed text. Its prefix keeps a signature for another purpose from counting.
-fn message(set: &FileHash) -> String {
+fn signed_message(set: &FileHash) -> String {
     format!("hourhand set {set}")
 }
 
@@ -43,8 +44,8 @@ impl PrivateKey {
             .map_err(|_| "the system gave no random numbers")?;
 
         Ok(format!(
-            "{BEGIN}\n{}\n{END}\n",
-            BASE64.encode([PRIVATE_DER, &seed].concat())
+            "{PEM_BEGIN}\n{}\n{PEM_END}\n",
+            BASE64.encode([PRIVATE_DER_PREFIX, &seed].concat())
         ))
     }
 
@@ -61,8 +62,8 @@ impl PrivateKey {
     }
 
     fn decode_pem(pem: &str) -> Option<Self> {
-        let (_, rest) = pem.split_once(BEGIN)?;
-        let (body, _) = rest.split_once(END)?;
+        let (_, rest) = pem.split_once(PEM_BEGIN)?;
+        let (body, _) = rest.split_once(PEM_END)?;
         let der = BASE64
             .decode(String::from_iter(body.split_whitespace()))
             .ok()?;
@@ -78,9 +79,9 @@ impl PrivateKey {
     }
 
     /// Signs the set with this id.
-    pub fn sign(&self, set: &FileHash) -> Signature {
-        let signed = self.0.sign(message(set).as_bytes());
-        Signature(BASE64.encode([signed.as_ref(), self.0.public_key().as_ref()].concat()))
+    pub fn sign(&self, set: &FileHash) -> DeploySignature {
+        let signed = self.0.sign(signed_message(set).as_bytes());
+        DeploySignature(BASE64.encode([signed.as_ref(), self.0.public_key().as_ref()].concat()))
     }
 }
 
@@ -94,9 +95,9 @@ impl FromStr for PublicKey {
     /// The error has no part of the text, which may be a private key.
     fn from_str(text: &str) -> Result<Self, String> {
         let der = BASE64.decode(text.trim()).unwrap_or_default();
-        let got = match der.strip_prefix(PUBLIC_DER) {
+        let got = match der.strip_prefix(PUBLIC_DER_PREFIX) {
             Some(key) if key.len() == KEY_BYTES => return Ok(Self(key.to_vec())),
-            _ if der.starts_with(PRIVATE_DER) || text.contains(BEGIN) => "a private key",
+            _ if der.starts_with(PRIVATE_DER_PREFIX) || text.contains(PEM_BEGIN) => "a private key",
             _ => "another text",
         };
         Err(format!(
@@ -107,7 +108,7 @@ impl FromStr for PublicKey {
 
 impl fmt::Display for PublicKey {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&BASE64.encode([PUBLIC_DER, &self.0].concat()))
+        f.write_str(&BASE64.encode([PUBLIC_DER_PREFIX, &self.0].concat()))
     }
 }
 
@@ -115,12 +116,12 @@ impl fmt::Display for PublicKey {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(try_from = "String")]
 #[schemars(inline)]
-pub struct Signature(String);
+pub struct DeploySignature(String);
 
-impl Signature {
+impl DeploySignature {
     /// The public key inside the signature, unverified. Only [`check_signature`] proves anything.
     pub(super) fn signer(&self) -> PublicKey {
-        PublicKey(self.bytes().split_off(SIGNED_BYTES))
+        PublicKey(self.bytes().split_off(SIGNATURE_BYTES))
     }
 
     fn bytes(&self) -> Vec<u8> {
@@ -128,12 +129,12 @@ impl Signature {
     }
 }
 
-impl TryFrom<String> for Signature {
+impl TryFrom<String> for DeploySignature {
     type Error = &'static str;
 
     fn try_from(text: String) -> Result<Self, Self::Error> {
         let signature = Self(text);
-        if signature.bytes().len() != SIGNED_BYTES + KEY_BYTES {
+        if signature.bytes().len() != SIGNATURE_BYTES + KEY_BYTES {
             return Err("expected a signature with its public key, 96 bytes in base64");
         }
 
@@ -148,14 +149,14 @@ impl TryFrom<String> for Signature {
 pub fn check_signature(
     keys: &[PublicKey],
     set: &FileHash,
-    signature: Option<&Signature>,
+    signature: Option<&DeploySignature>,
 ) -> Result<(), String> {
-    let mut bytes = signature.map(Signature::bytes).unwrap_or_default();
-    bytes.truncate(SIGNED_BYTES);
+    let mut bytes = signature.map(DeploySignature::bytes).unwrap_or_default();
+    bytes.truncate(SIGNATURE_BYTES);
 
     let has_signed = |key: &PublicKey| {
         UnparsedPublicKey::new(&ED25519, &key.0)
-            .verify(message(set).as_bytes(), &bytes)
+            .verify(signed_message(set).as_bytes(), &bytes)
             .is_ok()
     };
     if keys.is_empty() || keys.iter().any(has_signed) {

@@ -1,13 +1,13 @@
 use std::path::Path;
 use std::sync::LazyLock;
 
-use hourhand_sandbox::{Format, Sandbox, SandboxConfig};
+use hourhand_sandbox::{HandlerFileFormat, Sandbox, SandboxConfig};
 
 use super::*;
-use crate::canary::{Canary, Ramp};
-use crate::manifest::{Operator, effective_of};
-use crate::versions::version::LoadedVersion;
-use crate::{OnTrial, Trial};
+use crate::canary::{Canary, CanaryRamp};
+use crate::manifest::{ResolvedOperatorSettings, effective_settings_by_kind};
+use crate::versions::version::LoadedHandlerVersion;
+use crate::{CanaryTrial, CandidateHandler};
 
 /// Any handler. The table names its copies by their `hash`.
 static HANDLER: LazyLock<Handler> = LazyLock::new(|| {
@@ -16,11 +16,14 @@ static HANDLER: LazyLock<Handler> = LazyLock::new(|| {
         ..SandboxConfig::default()
     };
     let sandbox = Sandbox::new(config).unwrap();
-    let module = sandbox.load_as(Format::Sql, "k", b"select 1;").unwrap();
-    let version = LoadedVersion::new(Arc::new(module), None, 0);
+    let module = sandbox
+        .load_as(HandlerFileFormat::Sql, "k", b"select 1;")
+        .unwrap();
+    let version = LoadedHandlerVersion::new(Arc::new(module), None, 0);
 
     let kinds = [Name::new("k").unwrap()];
-    let effective = effective_of(&kinds, &[], None, &Operator::default());
+    let effective =
+        effective_settings_by_kind(&kinds, &[], None, &ResolvedOperatorSettings::default());
     let (kind, effective) = effective.unwrap().remove(0);
     Handler::new(&kind, Path::new("k.sql"), &version, effective)
 });
@@ -89,43 +92,43 @@ fn source_canary_attempt_and_steps_decide_the_version() {
             id: &id,
             attempt: attempt.parse().unwrap(),
             stage: match stage.trim_end_matches(", old") {
-                "new" => Stage::New,
-                "open" => Stage::OpenRun,
-                _ => Stage::Event,
+                "new" => JobRunStage::New,
+                "open" => JobRunStage::OpenRun,
+                _ => JobRunStage::Event,
             },
-            meets_old_runner: stage.ends_with("old"),
+            queue_has_old_runner: stage.ends_with("old"),
         };
 
         let routed = match route(&versions, &canaries, &job) {
-            Ok(route) => described(&route, &canaries),
+            Ok(route) => describe_route(&route, &canaries),
             Err(wait) => format!("{wait:?}"),
         };
         assert_eq!(routed, expected, "{row}");
     }
 }
 
-fn trial() -> Trial {
-    Trial {
+fn trial() -> CanaryTrial {
+    CanaryTrial {
         module: "k".to_owned(),
         kinds: vec![HANDLER.kind.clone()],
-        versions: Versions::of_modules("stable".to_owned(), "candidate".to_owned()),
+        versions: CanaryVersions::from_modules("stable".to_owned(), "candidate".to_owned()),
         changes_sql: false,
         drops_steps: Vec::new(),
     }
 }
 
-fn versions(source: &str, has_candidate: bool, with_steps: &str) -> KindVersions {
+fn versions(source: &str, has_candidate: bool, with_steps: &str) -> KindHandlerVersions {
     let handler = |name: &str| {
         Arc::new(Handler {
             hash: name.to_owned(),
-            steps: with_steps.contains(name),
+            has_steps: with_steps.contains(name),
             ..HANDLER.clone()
         })
     };
-    KindVersions {
+    KindHandlerVersions {
         stable: handler("stable"),
         source: serde_json::from_value(source.into()).unwrap(),
-        candidate: has_candidate.then(|| OnTrial {
+        candidate: has_candidate.then(|| CandidateHandler {
             handler: handler("candidate"),
             trial: Arc::new(trial()),
         }),
@@ -133,28 +136,28 @@ fn versions(source: &str, has_candidate: bool, with_steps: &str) -> KindVersions
     }
 }
 
-fn canaries(state: &str) -> Canaries {
-    let mut canaries = Canaries::default();
+fn canaries(state: &str) -> CanariesRecord {
+    let mut canaries = CanariesRecord::default();
     let (state, percent) = match state {
         "-" | "none" => return canaries,
-        "in" => (State::Running, 100),
-        "out" => (State::Running, 0),
+        "in" => (CanaryState::Running, 100),
+        "out" => (CanaryState::Running, 0),
         other => (serde_json::from_value(other.into()).unwrap(), 100),
     };
-    let canary = Canary::new(trial().versions, Ramp::fixed(percent), 1_000, 1);
-    canaries.begin(&trial().kinds, canary.in_state(state), "test");
+    let canary = Canary::new(trial().versions, CanaryRamp::fixed(percent), 1_000, 1);
+    canaries.begin(&trial().kinds, canary.with_state(state), "test");
     canaries
 }
 
-fn described(route: &Route, canaries: &Canaries) -> String {
+fn describe_route(route: &HandlerVersionRoute, canaries: &CanariesRecord) -> String {
     assert_eq!(route.stable.hash, "stable");
 
     let mut parts = vec![route.handler.hash.as_str()];
     if route.is_trial {
         parts.push("trial");
     }
-    if let Some(counted_as) = &route.counted_as {
-        let of_candidate = canaries.kinds[&counted_as.kind].counted_as(true);
+    if let Some(counted_as) = &route.canary_counter {
+        let of_candidate = canaries.kinds[&counted_as.kind].counter_name(true);
         parts.push(if counted_as.name == of_candidate {
             "counts for the candidate"
         } else {

@@ -1,17 +1,17 @@
 //! Brings a record up to date with the jobs of its slots, which operators may have cancelled, deleted, moved or run early.
 
 use hourhand_core::job::facts::META_DEADLINE;
-use hourhand_core::job::{Due, NewJob};
+use hourhand_core::job::{DueTime, NewJob};
 use hourhand_core::names::Name;
 
-use super::Record;
-use super::slots::AHEAD_MS;
+use super::ScheduleRecord;
+use super::slots::ENQUEUE_AHEAD_MS;
 
 /// The state of a slot's job. Times are in milliseconds since 1970.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum SlotJob {
+pub enum SlotJobState {
     /// It has not started.
-    Waits {
+    Waiting {
         /// When it was enqueued.
         enqueued_ms: u64,
         /// When it is due.
@@ -27,10 +27,10 @@ pub enum SlotJob {
     Gone,
 }
 
-/// The waiting jobs that [`Record::following`] found rescheduled. They are an input of the next
+/// The waiting jobs that [`ScheduleRecord::with_job_states`] found rescheduled. They are an input of the next
 /// change, and are not stored.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Followed {
+pub struct RescheduledSlots {
     jobs: Vec<RescheduledSlotJob>,
 }
 
@@ -42,7 +42,7 @@ struct RescheduledSlotJob {
     deadline_ms: Option<u64>,
 }
 
-impl Followed {
+impl RescheduledSlots {
     fn find(&self, slot: u64) -> Option<&RescheduledSlotJob> {
         self.jobs.iter().find(|job| job.slot == slot)
     }
@@ -52,12 +52,12 @@ impl Followed {
     }
 
     /// The due time to which an operator has moved the job of a slot.
-    pub(super) fn moved_to(&self, slot: u64) -> Option<u64> {
+    pub(super) fn rescheduled_due_ms(&self, slot: u64) -> Option<u64> {
         self.find(slot).map(|job| job.due_ms)
     }
 
     /// The slots whose jobs are moved to a time after `now_ms`.
-    pub fn postponed(&self, now_ms: u64) -> impl Iterator<Item = u64> {
+    pub fn postponed_slots(&self, now_ms: u64) -> impl Iterator<Item = u64> {
         self.jobs
             .iter()
             .filter(move |job| job.due_ms > now_ms)
@@ -65,10 +65,10 @@ impl Followed {
     }
 
     /// Gives a new job for `slot` the due time and the deadline of the rescheduled one.
-    pub(super) fn moving(&self, slot: u64, mut job: NewJob) -> Option<NewJob> {
+    pub(super) fn apply_to_job(&self, slot: u64, mut job: NewJob) -> Option<NewJob> {
         let rescheduled = self.find(slot)?;
 
-        job.due = Due::At(rescheduled.due_ms);
+        job.due = DueTime::At(rescheduled.due_ms);
         job.meta.retain(|(key, _)| key != META_DEADLINE);
         if let Some(deadline_ms) = rescheduled.deadline_ms {
             job.meta
@@ -79,14 +79,19 @@ impl Followed {
     }
 }
 
-impl Record {
+impl ScheduleRecord {
     /// Updates the record from the states of some slots' jobs. A future slot whose job was started,
     /// rescheduled or cancelled gets no other job.
     #[must_use]
-    pub fn following(mut self, name: &Name, jobs: &[(u64, SlotJob)], now_ms: u64) -> Self {
+    pub fn with_job_states(
+        mut self,
+        name: &Name,
+        jobs: &[(u64, SlotJobState)],
+        now_ms: u64,
+    ) -> Self {
         for &(slot, job) in jobs {
             match job {
-                SlotJob::Waits {
+                SlotJobState::Waiting {
                     enqueued_ms,
                     due_ms,
                     deadline_ms,
@@ -101,16 +106,18 @@ impl Record {
                         });
                     }
                 }
-                SlotJob::Started => {}
-                SlotJob::Ended | SlotJob::Gone => self.waiting.retain(|waiting| *waiting != slot),
+                SlotJobState::Started => {}
+                SlotJobState::Ended | SlotJobState::Gone => {
+                    self.waiting.retain(|waiting| *waiting != slot)
+                }
             }
 
             let is_untouched =
-                matches!(job, SlotJob::Waits { .. }) && !self.followed.contains(slot);
+                matches!(job, SlotJobState::Waiting { .. }) && !self.followed.contains(slot);
             if slot > now_ms && !is_untouched {
                 self.spent.add(slot, slot);
-                let ran_early =
-                    matches!(job, SlotJob::Started | SlotJob::Ended) || self.has_ended(slot);
+                let ran_early = matches!(job, SlotJobState::Started | SlotJobState::Ended)
+                    || self.is_last_run(slot);
                 if ran_early {
                     self.early_ms = self.early_ms.max(Some(slot));
                 }
@@ -122,21 +129,21 @@ impl Record {
 
     /// Lets cancelled future slots fire again. A slot that has run early doesn't fire again.
     #[must_use]
-    pub fn restored(mut self, now_ms: u64) -> Self {
+    pub fn with_cancelled_slots_restored(mut self, now_ms: u64) -> Self {
         let spent_until_ms = now_ms.max(self.looked_ms).max(self.early_ms.unwrap_or(0));
         self.spent.forget_after(spent_until_ms);
         self
     }
 
     /// Whether the job of a past slot may still wait, because an operator has postponed it.
-    pub fn may_have_moved(&self, now_ms: u64) -> bool {
+    pub fn may_have_postponed_job(&self, now_ms: u64) -> bool {
         self.waiting.iter().any(|slot| {
-            slot + self.schedule.jitter_ms + AHEAD_MS <= now_ms && !self.has_ended(*slot)
+            slot + self.schedule.jitter_ms + ENQUEUE_AHEAD_MS <= now_ms && !self.is_last_run(*slot)
         })
     }
 
     /// Whether the last run was that of this slot.
-    pub fn has_ended(&self, slot: u64) -> bool {
+    pub fn is_last_run(&self, slot: u64) -> bool {
         self.last.as_ref().is_some_and(|last| last.slot_ms == slot)
     }
 }

@@ -1,15 +1,15 @@
 //! The state of `overlap = "skip"` in a schedule's record.
 //!
-//! Only the job that holds the schedule runs. A slot that was due before [`Record::ran_until_ms`] is left out.
+//! Only the job that holds the schedule runs. A slot that was due before [`ScheduleRecord::ran_until_ms`] is left out.
 
 use hourhand_core::names::{JobId, Name};
 use serde::{Deserialize, Serialize};
 
-use super::{CLOCK_MS, Overlap, Record, Times, slot_id};
+use super::{CLOCK_TOLERANCE_MS, OverlapPolicy, ScheduleRecord, ScheduleTimes, slot_id};
 
 /// The job that took a schedule last. It holds the schedule until it ends.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Holder {
+pub struct OverlapLockHolder {
     /// The job's queue. The schedule may have changed its queue since.
     pub queue: Name,
     /// Its id.
@@ -18,19 +18,19 @@ pub struct Holder {
     pub since_ms: u64,
 }
 
-impl Record {
-    /// Where [`count_left_out`](Self::count_left_out) stops.
-    pub const LEFT_OUT_MAX: usize = 100;
+impl ScheduleRecord {
+    /// Where [`count_skipped_slots`](Self::count_skipped_slots) stops.
+    pub const SKIPPED_COUNT_MAX: usize = 100;
 
     /// The job that took the schedule last. Version 0.3 stores only its slot. With overlaps, it is that of the last slot.
-    pub fn last_holder(&self, name: &Name, now_ms: u64) -> Option<Holder> {
+    pub fn last_holder(&self, name: &Name, now_ms: u64) -> Option<OverlapLockHolder> {
         let since_ms = match self.schedule.overlap {
-            Overlap::Skip if self.holder.is_some() => return self.holder.clone(),
-            Overlap::Skip => self.started_ms?,
-            Overlap::Allow => self.schedule.times().ok()?.until(now_ms)?,
+            OverlapPolicy::Skip if self.holder.is_some() => return self.holder.clone(),
+            OverlapPolicy::Skip => self.started_ms?,
+            OverlapPolicy::Allow => self.schedule.times().ok()?.slot_at_or_before(now_ms)?,
         };
 
-        Some(Holder {
+        Some(OverlapLockHolder {
             queue: self.schedule.queue.clone(),
             id: slot_id(name, since_ms)?,
             since_ms,
@@ -38,23 +38,23 @@ impl Record {
     }
 
     /// The slot that has started last, if the schedule leaves out overlaps and no end of its job is recorded.
-    pub fn unfinished_ms(&self) -> Option<u64> {
+    pub fn unfinished_slot_ms(&self) -> Option<u64> {
         let slot = self.started_ms?;
         let is_unfinished = self.last.as_ref().is_none_or(|last| last.slot_ms < slot);
 
-        (self.schedule.overlap == Overlap::Skip && is_unfinished).then_some(slot)
+        (self.schedule.overlap == OverlapPolicy::Skip && is_unfinished).then_some(slot)
     }
 
     /// How many slots were skipped as overlaps since the last job started.
-    pub fn count_left_out(&self, name: &Name, times: &Times, now_ms: u64) -> usize {
+    pub fn count_skipped_slots(&self, name: &Name, times: &ScheduleTimes, now_ms: u64) -> usize {
         let holder = match self.schedule.overlap {
-            Overlap::Skip => self.last_holder(name, now_ms),
-            Overlap::Allow => None,
+            OverlapPolicy::Skip => self.last_holder(name, now_ms),
+            OverlapPolicy::Allow => None,
         };
-        let contenders = self.contenders(name, now_ms);
+        let contenders = self.contending_slots(name, now_ms);
 
         let (from_ms, to_ms) = match (holder, contenders.as_slice()) {
-            (Some(holder), _) if self.unfinished_ms().is_some() => (holder.since_ms, now_ms),
+            (Some(holder), _) if self.unfinished_slot_ms().is_some() => (holder.since_ms, now_ms),
             (_, [oldest, .., newest]) => (
                 oldest.saturating_sub(1),
                 self.schedule.due_ms(name, *newest),
@@ -63,18 +63,24 @@ impl Record {
             (None, _) => return 0,
         };
 
-        self.count_due(name, times, from_ms, to_ms)
+        self.count_due_slots(name, times, from_ms, to_ms)
     }
 
     /// How many slots after `from_ms` were due before `to_ms`.
-    pub fn count_due(&self, name: &Name, times: &Times, from_ms: u64, to_ms: u64) -> usize {
+    pub fn count_due_slots(
+        &self,
+        name: &Name,
+        times: &ScheduleTimes,
+        from_ms: u64,
+        to_ms: u64,
+    ) -> usize {
         let slots = std::iter::successors(Some(from_ms), |ms| self.schedule.slot_after(times, *ms));
         let is_due =
             |slot: &u64| *slot <= self.settled_ms && self.schedule.due_ms(name, *slot) < to_ms;
 
         slots
             .skip(1)
-            .take(Self::LEFT_OUT_MAX)
+            .take(Self::SKIPPED_COUNT_MAX)
             .take_while(is_due)
             .count()
     }
@@ -82,13 +88,13 @@ impl Record {
     /// Slots that were due before this time are left out. A time in the future is from before the store's clock was set back.
     pub fn skips_until_ms(&self, now_ms: u64) -> u64 {
         self.ran_until_ms
-            .filter(|ms| *ms <= now_ms + CLOCK_MS)
+            .filter(|ms| *ms <= now_ms + CLOCK_TOLERANCE_MS)
             .unwrap_or(0)
     }
 
     /// The due slots that may still start, in order. Empty if the schedule allows overlaps.
-    pub fn contenders(&self, name: &Name, now_ms: u64) -> Vec<u64> {
-        if self.schedule.overlap != Overlap::Skip {
+    pub fn contending_slots(&self, name: &Name, now_ms: u64) -> Vec<u64> {
+        if self.schedule.overlap != OverlapPolicy::Skip {
             return Vec::new();
         }
 

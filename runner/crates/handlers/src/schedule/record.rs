@@ -2,28 +2,33 @@
 
 use hourhand_core::job::NewJob;
 use hourhand_core::names::{JobId, Name};
-use hourhand_store::{Away, Lane, ScheduleChange, ScheduleText, StoreError, StoredSchedule};
-use hourhand_util::problems::cut_short;
+use hourhand_store::{
+    FleetDowntime, Lane, ScheduleChange, ScheduleContent, StoreError, StoredSchedule,
+};
+use hourhand_util::problems::truncate_middle;
 use hourhand_util::units;
 use serde::{Deserialize, Serialize};
 
-use super::slots::{plan, unseen};
+use super::slots::{plan_slots, unattended_period};
 use super::spent::REMEMBERED_MS;
-use super::{Followed, Holder, JITTER_MS_MAX, Overlap, Schedule, Spent, Times, slot_id};
+use super::{
+    JITTER_MS_MAX, OverlapLockHolder, OverlapPolicy, RescheduledSlots, Schedule, ScheduleTimes,
+    SpentSlotPeriods, slot_id,
+};
 
 /// A clock that is set back by less than this changes nothing, in milliseconds.
-pub const CLOCK_MS: u64 = 60_000;
+pub const CLOCK_TOLERANCE_MS: u64 = 60_000;
 /// The start of a record with settings of jobs. Earlier versions can't read it, so they can't drop the settings.
-const WITH_SETTINGS: &str = r#"{"with_job_settings":"#;
+const JOB_SETTINGS_WRAPPER: &str = r#"{"with_job_settings":"#;
 
 /// A schedule's definition and its current state.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Record {
+pub struct ScheduleRecord {
     /// The definition.
     #[serde(flatten)]
     pub schedule: Schedule,
     /// Where it comes from.
-    pub origin: Origin,
+    pub origin: ScheduleOrigin,
     /// Whether it is paused.
     #[serde(default)]
     pub paused: bool,
@@ -46,43 +51,43 @@ pub struct Record {
     pub ran_until_ms: Option<u64>,
     /// The job that took the schedule last. Read it with [`last_holder`](Self::last_holder).
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub holder: Option<Holder>,
+    pub holder: Option<OverlapLockHolder>,
     /// The slots that never get a job again.
-    #[serde(default, skip_serializing_if = "Spent::is_empty")]
-    pub spent: Spent,
+    #[serde(default, skip_serializing_if = "SpentSlotPeriods::is_empty")]
+    pub spent: SpentSlotPeriods,
     /// The latest slot whose job has run ahead of its time.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub early_ms: Option<u64>,
-    /// The slots whose jobs are rescheduled, as [`following`](Self::following) found them.
+    /// The slots whose jobs are rescheduled, as [`with_job_states`](Self::with_job_states) found them.
     #[serde(skip)]
-    pub followed: Followed,
+    pub followed: RescheduledSlots,
     /// The last slot whose job has ended.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub last: Option<LastRun>,
+    pub last: Option<LastScheduledRun>,
 }
 
 /// Where a schedule comes from.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
-pub enum Origin {
+pub enum ScheduleOrigin {
     /// A user added it.
     Added {
         /// Who: `cli:ada@web-1`.
         by: String,
     },
     /// Runners have it in their directory of handlers.
-    Declared(Declared),
+    Declared(ScheduleFileDeclaration),
 }
 
 /// A schedule that runners have in their directory of handlers.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Declared {
+pub struct ScheduleFileDeclaration {
     /// The file: `schedules.toml` or `report.wasm`.
     pub file: String,
     /// The runner whose file is in effect.
     pub runner: String,
     /// The runner sessions whose files declare the schedule.
-    pub upheld: Vec<Upheld>,
+    pub upheld: Vec<ScheduleDeclaringRunner>,
     /// When a runner first noticed that none of these sessions is alive, in milliseconds since 1970.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub left_ms: Option<u64>,
@@ -90,7 +95,7 @@ pub struct Declared {
 
 /// A runner whose file names a schedule.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Upheld {
+pub struct ScheduleDeclaringRunner {
     /// Its session.
     pub session: String,
     /// Its name.
@@ -103,7 +108,7 @@ pub struct Upheld {
     pub started_ms: u64,
 }
 
-impl Upheld {
+impl ScheduleDeclaringRunner {
     /// If the runners' files differ, the one with the higher rank wins.
     pub fn rank(&self) -> (u64, u64, &str) {
         (self.file_ms, self.started_ms, &self.session)
@@ -112,7 +117,7 @@ impl Upheld {
 
 /// How the last slot's job has ended.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct LastRun {
+pub struct LastScheduledRun {
     /// The slot, in milliseconds since 1970.
     pub slot_ms: u64,
     /// When it ended, in milliseconds since 1970.
@@ -121,9 +126,9 @@ pub struct LastRun {
     pub state: String,
 }
 
-impl Record {
+impl ScheduleRecord {
     /// A new schedule. Its first slot is after `now_ms`.
-    pub fn new(schedule: Schedule, origin: Origin, now_ms: u64) -> Self {
+    pub fn new(schedule: Schedule, origin: ScheduleOrigin, now_ms: u64) -> Self {
         Self {
             schedule,
             origin,
@@ -135,9 +140,9 @@ impl Record {
             started_ms: None,
             ran_until_ms: None,
             holder: None,
-            spent: Spent::default(),
+            spent: SpentSlotPeriods::default(),
             early_ms: None,
-            followed: Followed::default(),
+            followed: RescheduledSlots::default(),
             last: None,
         }
     }
@@ -146,15 +151,15 @@ impl Record {
     ///
     /// # Errors
     /// When it is damaged, or a newer version of Hourhand has written it.
-    pub fn read(stored: &StoredSchedule) -> Result<Self, StoreError> {
+    pub fn from_stored(stored: &StoredSchedule) -> Result<Self, StoreError> {
         let unwrapped = stored
             .record
-            .strip_prefix(WITH_SETTINGS)
+            .strip_prefix(JOB_SETTINGS_WRAPPER)
             .and_then(|rest| rest.strip_suffix('}'));
         let text = unwrapped.unwrap_or(&stored.record);
 
-        let record = serde_json::from_str(text).map_err(|error| cut_short(error.to_string()));
-        record.and_then(Self::in_range).map_err(|error| {
+        let record = serde_json::from_str(text).map_err(|error| truncate_middle(error.to_string()));
+        record.and_then(Self::check_ranges).map_err(|error| {
             StoreError::Refused(format!(
                 "schedule {} cannot be read by this version: {error}",
                 stored.name
@@ -163,14 +168,14 @@ impl Record {
     }
 
     /// Refuses numbers that no version writes: sums with them would overflow.
-    fn in_range(self) -> Result<Self, String> {
+    fn check_ranges(self) -> Result<Self, String> {
         let latest = self
             .settled_ms
             .max(self.looked_ms)
             .max(self.spent.latest_ms());
         let latest = self.waiting.iter().copied().fold(latest, u64::max);
 
-        if self.schedule.jitter_ms > JITTER_MS_MAX || units::date_of(latest).is_none() {
+        if self.schedule.jitter_ms > JITTER_MS_MAX || units::checked_rfc3339(latest).is_none() {
             return Err(
                 "expected a jitter of at most 24h and times before the year 10000".to_owned(),
             );
@@ -179,7 +184,7 @@ impl Record {
     }
 
     /// The next slot, or the earlier time of a rescheduled job; `None` while it is paused, and after its end.
-    pub fn next_ms(&self, times: &Times, now_ms: u64) -> Option<u64> {
+    pub fn next_run_ms(&self, times: &ScheduleTimes, now_ms: u64) -> Option<u64> {
         if self.paused {
             return None;
         }
@@ -188,12 +193,12 @@ impl Record {
             .waiting
             .iter()
             .copied()
-            .find(|slot| self.is_to_come(*slot, now_ms));
-        let next_slot = waiting.or_else(|| self.slot_after(times, now_ms));
+            .find(|slot| self.is_future_unspent_slot(*slot, now_ms));
+        let next_slot = waiting.or_else(|| self.unspent_slot_after(times, now_ms));
         let rescheduled = self
             .followed
-            .postponed(now_ms)
-            .filter_map(|slot| self.followed.moved_to(slot));
+            .postponed_slots(now_ms)
+            .filter_map(|slot| self.followed.rescheduled_due_ms(slot));
 
         rescheduled.chain(next_slot).min()
     }
@@ -202,27 +207,27 @@ impl Record {
     pub fn fires_after(&self, now_ms: u64) -> bool {
         self.schedule
             .times()
-            .is_ok_and(|times| self.next_ms(&times, now_ms).is_some())
+            .is_ok_and(|times| self.next_run_ms(&times, now_ms).is_some())
     }
 
-    pub(super) fn slot_after(&self, times: &Times, ms: u64) -> Option<u64> {
+    pub(super) fn unspent_slot_after(&self, times: &ScheduleTimes, ms: u64) -> Option<u64> {
         self.spent
-            .first_free(ms, |ms| self.schedule.slot_after(times, ms))
+            .first_unspent_slot(ms, |ms| self.schedule.slot_after(times, ms))
     }
 
     /// Whether a slot lies ahead, and its job has not been taken early.
-    pub(super) fn is_to_come(&self, slot: u64, now_ms: u64) -> bool {
-        slot > now_ms && !self.spent.has(slot)
+    pub(super) fn is_future_unspent_slot(&self, slot: u64, now_ms: u64) -> bool {
+        slot > now_ms && !self.spent.contains(slot)
     }
 
     /// Whether the job of a slot is neither due nor rescheduled. A change of the schedule deletes no other job.
-    pub(super) fn is_upcoming(&self, name: &Name, slot: u64, now_ms: u64) -> bool {
+    pub(super) fn has_upcoming_job(&self, name: &Name, slot: u64, now_ms: u64) -> bool {
         self.schedule.due_ms(name, slot) > now_ms && !self.followed.contains(slot)
     }
 
     /// The change that writes this record, and leaves its jobs and its stored `wake_ms` alone.
-    pub fn noted(&self, stored: &StoredSchedule) -> ScheduleChange {
-        self.written(&stored.name, stored.version, stored.wake_ms)
+    pub fn record_only_change(&self, stored: &StoredSchedule) -> ScheduleChange {
+        self.write_change(&stored.name, stored.version, stored.wake_ms)
     }
 
     /// The change that enqueues the jobs of the next slots, and decides about those that have passed. `away` is the last period
@@ -230,19 +235,19 @@ impl Record {
     ///
     /// # Errors
     /// When this version does not know the expression.
-    pub fn look_after(
+    pub fn advance(
         mut self,
         name: &Name,
         version: u64,
         now_ms: u64,
-        away: Option<Away>,
+        away: Option<FleetDowntime>,
     ) -> Result<ScheduleChange, StoreError> {
         let times = self
             .schedule
             .times()
             .map_err(|error| StoreError::Refused(format!("schedule {name}: {error}")))?;
-        self.spend_planned(&times);
-        let plan = plan(&self, name, &times, now_ms, away);
+        self.spend_slot_shifted_by_zone_data(&times);
+        let plan = plan_slots(&self, name, &times, now_ms, away);
 
         if plan.settled_ms > self.settled_ms.max(now_ms) {
             self.planned = times
@@ -254,14 +259,16 @@ impl Record {
         self.spent = plan.spent;
 
         self.waiting = plan.waiting;
-        self.waiting.extend(self.followed.postponed(now_ms));
+        self.waiting.extend(self.followed.postponed_slots(now_ms));
         self.waiting.sort_unstable();
         self.waiting.dedup();
 
-        let mut change = self.written(name, version, plan.wake_ms);
-        for slot in plan.slots {
+        let mut change = self.write_change(name, version, plan.wake_ms);
+        for slot in plan.slots_to_enqueue {
             if !self.followed.contains(slot) {
-                change.jobs.extend(self.schedule.job_of(name, &times, slot));
+                change
+                    .jobs
+                    .extend(self.schedule.job_for_slot(name, &times, slot));
             }
         }
 
@@ -270,7 +277,7 @@ impl Record {
 
     /// With other time zone data, the local time that was planned last may fall later. Marks the
     /// difference as spent, so that this time gets no second job.
-    fn spend_planned(&mut self, times: &Times) {
+    fn spend_slot_shifted_by_zone_data(&mut self, times: &ScheduleTimes) {
         let Some((slot, planned_offset_s)) =
             self.planned.filter(|(slot, _)| *slot == self.settled_ms)
         else {
@@ -297,16 +304,17 @@ impl Record {
         mut new: Self,
         stored: &StoredSchedule,
         now_ms: u64,
-        away: Option<Away>,
+        away: Option<FleetDowntime>,
     ) -> Result<ScheduleChange, StoreError> {
         let clock_was_corrected = self.looked_ms > now_ms + REMEMBERED_MS;
         if clock_was_corrected {
-            new.spent = Spent::default();
+            new.spent = SpentSlotPeriods::default();
         }
 
         let name = &stored.name;
         let is_withdrawn = |slot: &&u64| {
-            self.is_upcoming(name, **slot, now_ms) && (new.paused || new.is_to_come(**slot, now_ms))
+            self.has_upcoming_job(name, **slot, now_ms)
+                && (new.paused || new.is_future_unspent_slot(**slot, now_ms))
         };
         let (mut withdrawn, mut kept): (Vec<u64>, Vec<u64>) =
             self.waiting.iter().partition(is_withdrawn);
@@ -318,7 +326,7 @@ impl Record {
         // accepts it.
         let mut replacements = Vec::new();
         if new.paused == self.paused {
-            for slot in self.followed.postponed(now_ms) {
+            for slot in self.followed.postponed_slots(now_ms) {
                 replacements.extend(self.replacement_job(&new.schedule, name, slot));
                 withdrawn.push(slot);
             }
@@ -335,7 +343,7 @@ impl Record {
         };
 
         // A slot that falls due before the store takes the change has its job, and must not get another one.
-        let due_ms = |slot: &u64| new.followed.moved_to(*slot).unwrap_or(*slot);
+        let due_ms = |slot: &u64| new.followed.rescheduled_due_ms(*slot).unwrap_or(*slot);
         let before_ms = withdrawn
             .iter()
             .map(due_ms)
@@ -343,8 +351,8 @@ impl Record {
             .min();
 
         let holder = match new.schedule.overlap {
-            Overlap::Skip => self.last_holder(name, now_ms),
-            Overlap::Allow => None,
+            OverlapPolicy::Skip => self.last_holder(name, now_ms),
+            OverlapPolicy::Allow => None,
         };
         let new = Self {
             waiting: kept,
@@ -355,11 +363,11 @@ impl Record {
         let away = if new.paused {
             None
         } else {
-            unseen(stored.wake_ms, now_ms, away)
+            unattended_period(stored.wake_ms, now_ms, away)
         };
 
-        let mut change = new.look_after(name, stored.version, now_ms, away)?;
-        change.withdrawn.extend(self.jobs_of(name, &withdrawn));
+        let mut change = new.advance(name, stored.version, now_ms, away)?;
+        change.withdrawn.extend(self.slot_job_ids(name, &withdrawn));
         change.jobs.extend(replacements);
         Ok(ScheduleChange {
             before_ms,
@@ -370,8 +378,8 @@ impl Record {
     /// The job that replaces the rescheduled job of `slot` when the definition becomes `schedule`.
     fn replacement_job(&self, schedule: &Schedule, name: &Name, slot: u64) -> Option<NewJob> {
         let times = schedule.times().ok()?;
-        let job = schedule.job_of(name, &times, slot)?;
-        self.followed.moving(slot, job)
+        let job = schedule.job_for_slot(name, &times, slot)?;
+        self.followed.apply_to_job(slot, job)
     }
 
     /// The change that deletes this schedule, and adds `new` under its name. `new` inherits no
@@ -385,19 +393,19 @@ impl Record {
         stored: &StoredSchedule,
         now_ms: u64,
     ) -> Result<ScheduleChange, StoreError> {
-        let mut change = new.look_after(&stored.name, stored.version, now_ms, None)?;
+        let mut change = new.advance(&stored.name, stored.version, now_ms, None)?;
 
         // Rescheduled jobs are withdrawn too, because `new` may need their ids.
         let future_slots =
             Vec::from_iter(self.waiting.iter().copied().filter(|slot| *slot > now_ms));
         change
             .withdrawn
-            .extend(self.jobs_of(&stored.name, &future_slots));
+            .extend(self.slot_job_ids(&stored.name, &future_slots));
         Ok(change)
     }
 
     /// The warning for an operator whose schedule has taken the name of this one.
-    pub fn yielded(&self) -> String {
+    pub fn name_taken_warning(&self) -> String {
         let Lane { queue, kind } = self.lane();
         format!(
             "a schedule of a bound token had this name, and is removed (kind {kind}, queue {queue})"
@@ -405,19 +413,24 @@ impl Record {
     }
 
     /// Whether the record's last update is in the future, which means that the store's clock was wrong.
-    pub fn is_ahead(&self, now_ms: u64) -> bool {
-        self.looked_ms > now_ms + CLOCK_MS
+    pub fn is_ahead_of_clock(&self, now_ms: u64) -> bool {
+        self.looked_ms > now_ms + CLOCK_TOLERANCE_MS
     }
 
     /// The change that writes this record during a copy between stores. Slots that have had a job
     /// according to the `other` store's record get no second one. Unless paused, the schedule is
     /// due for an update at once.
-    pub fn copied(mut self, other: Option<&Self>, name: &Name, version: u64) -> ScheduleChange {
+    pub fn into_copy_change(
+        mut self,
+        other: Option<&Self>,
+        name: &Name,
+        version: u64,
+    ) -> ScheduleChange {
         let passed_ms = other.map_or(0, |other| other.settled_ms.min(other.looked_ms));
         self.settled_ms = self.settled_ms.max(passed_ms);
 
         let wake_ms = (!self.paused).then_some(self.looked_ms);
-        self.written(name, version, wake_ms)
+        self.write_change(name, version, wake_ms)
     }
 
     /// The lane of the schedule's jobs.
@@ -429,7 +442,7 @@ impl Record {
     }
 
     /// The change that stores this record, without any jobs.
-    pub(super) fn written(
+    pub(super) fn write_change(
         &self,
         name: &Name,
         version: u64,
@@ -440,17 +453,17 @@ impl Record {
         let record = if self.schedule.job.is_default() {
             record
         } else {
-            [WITH_SETTINGS, &record, "}"].concat()
+            [JOB_SETTINGS_WRAPPER, &record, "}"].concat()
         };
 
         ScheduleChange::new(
             name.clone(),
             version,
-            Some(ScheduleText { wake_ms, record }),
+            Some(ScheduleContent { wake_ms, record }),
         )
     }
 
-    pub(super) fn jobs_of(&self, name: &Name, slots: &[u64]) -> Vec<(Lane, JobId)> {
+    pub(super) fn slot_job_ids(&self, name: &Name, slots: &[u64]) -> Vec<(Lane, JobId)> {
         slots
             .iter()
             .filter_map(|slot| Some((self.lane(), slot_id(name, *slot)?)))

@@ -2,29 +2,29 @@
 
 use hourhand_store::{ScheduleChange, StoredSchedule};
 
-use super::{JobSettings, Origin, Record, Schedule};
+use super::{Schedule, ScheduleOrigin, ScheduleRecord, ScheduledJobSettings};
 
 /// The end of a removed schedule. Earlier versions keep it too, and fire nothing after it.
-const REMOVED: Option<u64> = Some(0);
+const REMOVED_UNTIL_MS: Option<u64> = Some(0);
 /// How long a record stays for a job whose end is never reported, in milliseconds.
-const UNFINISHED_MS: u64 = 30 * 86_400_000;
+const UNFINISHED_RETENTION_MS: u64 = 30 * 86_400_000;
 
-impl Record {
+impl ScheduleRecord {
     /// Whether the schedule is removed. Users don't see its record.
     pub fn is_removed(&self) -> bool {
-        self.schedule.until_ms == REMOVED
+        self.schedule.until_ms == REMOVED_UNTIL_MS
     }
 
     /// Whether the record has a pause, a future slot that must not fire, or a job that others must
     /// not overlap.
-    pub fn is_needed(&self, now_ms: u64) -> bool {
+    pub fn has_state_to_keep(&self, now_ms: u64) -> bool {
         let ended_ms = self.last.as_ref().map_or(0, |last| last.ended_ms);
         let is_held = self
             .holder
             .as_ref()
             .is_some_and(|holder| ended_ms < holder.since_ms);
-        let may_be_running =
-            (is_held || self.unfinished_ms().is_some()) && now_ms < self.looked_ms + UNFINISHED_MS;
+        let may_be_running = (is_held || self.unfinished_slot_ms().is_some())
+            && now_ms < self.looked_ms + UNFINISHED_RETENTION_MS;
 
         self.paused || self.spent.latest_ms() > now_ms || may_be_running
     }
@@ -34,12 +34,12 @@ impl Record {
         let (upcoming, waiting): (Vec<u64>, Vec<u64>) = self
             .waiting
             .iter()
-            .partition(|slot| self.is_upcoming(&stored.name, **slot, now_ms));
+            .partition(|slot| self.has_upcoming_job(&stored.name, **slot, now_ms));
 
         let schedule = Schedule {
-            until_ms: REMOVED,
+            until_ms: REMOVED_UNTIL_MS,
             payload: String::new(),
-            job: JobSettings::default(),
+            job: ScheduledJobSettings::default(),
             ..self.schedule.clone()
         };
         let mut removed = Self {
@@ -47,28 +47,28 @@ impl Record {
             waiting,
             ..self.clone()
         };
-        if let Origin::Declared(declared) = &mut removed.origin {
+        if let ScheduleOrigin::Declared(declared) = &mut removed.origin {
             declared.upheld.clear();
         }
 
-        let mut change = removed.written(&stored.name, stored.version, None);
-        if !self.is_needed(now_ms) {
+        let mut change = removed.write_change(&stored.name, stored.version, None);
+        if !self.has_state_to_keep(now_ms) {
             change.becomes = None;
         }
-        change.withdrawn = self.jobs_of(&stored.name, &upcoming);
+        change.withdrawn = self.slot_job_ids(&stored.name, &upcoming);
 
         change
     }
 
     /// A new record with the state of the `removed` one of the same owner. Only a file's schedule comes back paused.
     #[must_use]
-    pub fn after(self, removed: Option<&Self>) -> Self {
+    pub fn inherit_from_removed(self, removed: Option<&Self>) -> Self {
         let Some(old) = removed.filter(|old| old.schedule.scope == self.schedule.scope) else {
             return self;
         };
 
         Self {
-            paused: old.paused && matches!(self.origin, Origin::Declared(_)),
+            paused: old.paused && matches!(self.origin, ScheduleOrigin::Declared(_)),
             schedule: self.schedule,
             origin: self.origin,
             settled_ms: self.settled_ms,

@@ -4,14 +4,15 @@ use std::collections::BTreeMap;
 
 use hourhand_core::job::facts::{META_DEADLINE, META_LIMIT_KEY, META_ORDERING_KEY};
 use hourhand_core::job::{NewJob, Priority};
-use hourhand_util::document::units_of_ms;
+use hourhand_util::document::format_duration_ms;
 use hourhand_util::units;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 /// The settings of a schedule's jobs.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-pub struct JobSettings {
+#[schemars(rename = "JobSettings")]
+pub struct ScheduledJobSettings {
     /// No attempt starts later than this after the scheduled time.
     pub deadline_ms: Option<u64>,
     #[schemars(with = "String", extend("enum" = Priority::ALL))]
@@ -23,20 +24,24 @@ pub struct JobSettings {
     pub(super) meta: BTreeMap<String, String>,
 }
 
-impl JobSettings {
+impl ScheduledJobSettings {
     pub(super) fn is_default(&self) -> bool {
         *self == Self::default()
     }
 
     /// Parses one setting. Returns whether `key` names a job setting.
-    pub(super) fn set(&mut self, key: &str, text: &str) -> Result<bool, String> {
+    pub(super) fn set_if_known(&mut self, key: &str, text: &str) -> Result<bool, String> {
         match key {
-            "deadline" => self.deadline_ms = Some(units::rounded_ms(text)?),
+            "deadline" => self.deadline_ms = Some(units::parse_duration_ms_rounded(text)?),
             "priority" => self.priority = text.parse()?,
             "max_attempts" => {
-                self.max_attempts = Some(units::whole(text)?.try_into().unwrap_or(u32::MAX))
+                self.max_attempts = Some(
+                    units::parse_whole_number(text)?
+                        .try_into()
+                        .unwrap_or(u32::MAX),
+                )
             }
-            "timeout" => self.timeout_ms = Some(units::rounded_ms(text)?),
+            "timeout" => self.timeout_ms = Some(units::parse_duration_ms_rounded(text)?),
             "ordering_key" => self.ordering_key = Some(text.to_owned()),
             "limit_key" => self.limit_key = Some(text.to_owned()),
             _ => return Ok(false),
@@ -71,15 +76,15 @@ impl JobSettings {
     }
 
     /// Lists the settings that differ from the defaults, if any: `deadline 10m, priority high`.
-    pub fn in_words(&self) -> Option<String> {
+    pub fn describe(&self) -> Option<String> {
         let priority =
             (self.priority != Priority::Normal).then(|| self.priority.as_str().to_owned());
         let max_attempts = self.max_attempts.map(|number| number.to_string());
         let settings = [
-            ("deadline", self.deadline_ms.map(units_of_ms)),
+            ("deadline", self.deadline_ms.map(format_duration_ms)),
             ("priority", priority),
             ("max attempts", max_attempts),
-            ("timeout", self.timeout_ms.map(units_of_ms)),
+            ("timeout", self.timeout_ms.map(format_duration_ms)),
             ("ordering key", self.ordering_key.clone()),
             ("limit key", self.limit_key.clone()),
         ];

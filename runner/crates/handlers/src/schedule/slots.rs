@@ -2,48 +2,52 @@
 
 use hourhand_core::names::Name;
 use hourhand_store::records::schedules::AWAY_MS;
-use hourhand_store::{Away, StoredSchedule};
+use hourhand_store::{FleetDowntime, StoredSchedule};
 
-use super::{Overlap, Record, Schedule, Spent, Times};
+use super::{OverlapPolicy, Schedule, ScheduleRecord, ScheduleTimes, SpentSlotPeriods};
 
 #[cfg(test)]
 mod tests;
 
 /// Jobs are enqueued this many milliseconds ahead of their slots.
-pub(super) const AHEAD_MS: u64 = 10_000;
+pub(super) const ENQUEUE_AHEAD_MS: u64 = 10_000;
 /// If slots are closer together than this, in milliseconds, a runner updates the schedule this long before its first slot without a job.
-const SPARE_MS: u64 = 5_000;
+const WAKE_MARGIN_MS: u64 = 5_000;
 /// The maximum number of slots to catch up on if live runners did not update a schedule.
-const LATE_MAX: usize = 100;
+const LATE_SLOTS_MAX: usize = 100;
 
 /// The maximum number of waiting slots that a record tracks. With jitter, more jobs may be waiting.
 const WAITING_MAX: usize = 1_000;
 
 /// The jobs to enqueue for a schedule now, and its new state. Slots are in milliseconds since 1970.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) struct Plan {
+pub(super) struct SchedulePlan {
     /// Slots that get their job.
-    pub(super) slots: Vec<u64>,
+    pub(super) slots_to_enqueue: Vec<u64>,
     /// Slots whose jobs may be waiting afterwards.
     pub(super) waiting: Vec<u64>,
-    /// See [`Record::settled_ms`].
+    /// See [`ScheduleRecord::settled_ms`].
     pub(super) settled_ms: u64,
     /// When to update the schedule next. `None` if it is paused or has no more slots.
     pub(super) wake_ms: Option<u64>,
-    /// See [`Record::spent`].
-    pub(super) spent: Spent,
+    /// See [`ScheduleRecord::spent`].
+    pub(super) spent: SpentSlotPeriods,
 }
 
 /// A period without runners, and those of its slots that still run.
 struct OutageCatchUp {
-    outage: Away,
+    outage: FleetDowntime,
     /// Newest first.
     slots: Vec<u64>,
 }
 
 /// The period in which no runner updated a schedule that was due for an update at `wake_ms`. It can be longer than `away`, the
 /// last period without any runner, because the live runners may not have handled schedules.
-pub fn unseen(wake_ms: Option<u64>, now_ms: u64, away: Option<Away>) -> Option<Away> {
+pub fn unattended_period(
+    wake_ms: Option<u64>,
+    now_ms: u64,
+    away: Option<FleetDowntime>,
+) -> Option<FleetDowntime> {
     let Some(wake_ms) = wake_ms.filter(|wake| wake + AWAY_MS < now_ms) else {
         return away;
     };
@@ -53,7 +57,7 @@ pub fn unseen(wake_ms: Option<u64>, now_ms: u64, away: Option<Away>) -> Option<A
         _ => wake_ms,
     };
 
-    Some(Away {
+    Some(FleetDowntime {
         // Subtract 1 ms, so that the period includes the slot at its start.
         from_ms: start_ms.saturating_sub(1),
         to_ms: now_ms,
@@ -61,35 +65,45 @@ pub fn unseen(wake_ms: Option<u64>, now_ms: u64, away: Option<Away>) -> Option<A
 }
 
 /// The slots until a time, newest first.
-fn slots_until(schedule: &Schedule, times: &Times, ms: u64) -> impl Iterator<Item = u64> {
+fn slots_until(schedule: &Schedule, times: &ScheduleTimes, ms: u64) -> impl Iterator<Item = u64> {
     let end_ms = schedule.until_ms.map_or(ms, |until_ms| until_ms.min(ms));
-    let last = times.until(end_ms);
-    std::iter::successors(last, |slot| times.until(slot.checked_sub(1)?))
+    let last = times.slot_at_or_before(end_ms);
+    std::iter::successors(last, |slot| times.slot_at_or_before(slot.checked_sub(1)?))
 }
 
 /// The slots that fell due in a period without runners and are caught up on: the last ones, newest first.
-fn made_up(schedule: &Schedule, name: &Name, times: &Times, away: Away) -> Vec<u64> {
+fn slots_to_catch_up(
+    schedule: &Schedule,
+    name: &Name,
+    times: &ScheduleTimes,
+    away: FleetDowntime,
+) -> Vec<u64> {
     let candidates = slots_until(schedule, times, away.to_ms)
         .take_while(|slot| slot + schedule.jitter_ms > away.from_ms);
     let missed = candidates
         .take(WAITING_MAX)
-        .filter(|slot| passed_in(away, schedule.due_ms(name, *slot)));
-    missed.take(schedule.missed.most()).collect()
+        .filter(|slot| is_during(away, schedule.due_ms(name, *slot)));
+    missed.take(schedule.missed.catch_up_max()).collect()
 }
 
-fn passed_in(away: Away, ms: u64) -> bool {
+fn is_during(away: FleetDowntime, ms: u64) -> bool {
     away.from_ms < ms && ms <= away.to_ms
 }
 
-impl Record {
+impl ScheduleRecord {
     /// Those of `slots` that fell due without a runner and are not caught up on. A slot from before a change of the schedule's
     /// times is never missed.
-    pub fn missed(&self, stored: &StoredSchedule, slots: &[u64], away: Away) -> Vec<u64> {
+    pub fn missed_slots(
+        &self,
+        stored: &StoredSchedule,
+        slots: &[u64],
+        away: FleetDowntime,
+    ) -> Vec<u64> {
         // A runner that was gone again before it updated the schedule has not ended the outage.
-        let away = unseen(stored.wake_ms, away.to_ms, Some(away)).unwrap_or(away);
+        let away = unattended_period(stored.wake_ms, away.to_ms, Some(away)).unwrap_or(away);
 
         let mut slots = slots.to_vec();
-        slots.retain(|slot| passed_in(away, self.schedule.due_ms(&stored.name, *slot)));
+        slots.retain(|slot| is_during(away, self.schedule.due_ms(&stored.name, *slot)));
         if slots.is_empty() {
             return Vec::new();
         }
@@ -97,21 +111,26 @@ impl Record {
             return Vec::new();
         };
 
-        let caught_up = made_up(&self.schedule, &stored.name, &times, away);
-        let is_current_slot = |slot: u64| times.until(slot) == Some(slot);
+        let caught_up = slots_to_catch_up(&self.schedule, &stored.name, &times, away);
+        let is_current_slot = |slot: u64| times.slot_at_or_before(slot) == Some(slot);
         slots.retain(|slot| is_current_slot(*slot) && !caught_up.contains(slot));
         slots
     }
 
     /// The waiting slots that will not run: the missed ones, and all contenders but the newest and the oldest, which keeps
     /// the schedule's place in the queue.
-    pub fn surplus(&self, stored: &StoredSchedule, now_ms: u64, away: Option<Away>) -> Vec<u64> {
+    pub fn surplus_slots(
+        &self,
+        stored: &StoredSchedule,
+        now_ms: u64,
+        away: Option<FleetDowntime>,
+    ) -> Vec<u64> {
         let is_unmoved = |slot: &u64| !self.followed.contains(*slot);
         let missed = away
-            .map(|away| self.missed(stored, &self.waiting, away))
+            .map(|away| self.missed_slots(stored, &self.waiting, away))
             .unwrap_or_default();
 
-        let mut contenders = self.contenders(&stored.name, now_ms);
+        let mut contenders = self.contending_slots(&stored.name, now_ms);
         contenders.retain(|slot| is_unmoved(slot) && !missed.contains(slot));
         contenders.pop();
 
@@ -123,23 +142,23 @@ impl Record {
     }
 }
 
-pub(super) fn plan(
-    record: &Record,
+pub(super) fn plan_slots(
+    record: &ScheduleRecord,
     name: &Name,
-    times: &Times,
+    times: &ScheduleTimes,
     now_ms: u64,
-    away: Option<Away>,
-) -> Plan {
+    away: Option<FleetDowntime>,
+) -> SchedulePlan {
     let schedule = &record.schedule;
     let catch_up = away.map(|outage| OutageCatchUp {
         outage,
-        slots: made_up(schedule, name, times, outage),
+        slots: slots_to_catch_up(schedule, name, times, outage),
     });
     let mut waiting = record.waiting.clone();
-    let spent = spent(record, now_ms, catch_up.as_ref());
+    let spent = updated_spent_periods(record, now_ms, catch_up.as_ref());
     if record.paused {
-        return Plan {
-            slots: Vec::new(),
+        return SchedulePlan {
+            slots_to_enqueue: Vec::new(),
             waiting,
             settled_ms: now_ms,
             wake_ms: None,
@@ -147,42 +166,46 @@ pub(super) fn plan(
         };
     }
 
-    let mut slots = passed(record, name, times, now_ms, catch_up.as_ref());
-    slots.retain(|slot| !record.spent.has(*slot));
+    let mut slots = overdue_slots(record, name, times, now_ms, catch_up.as_ref());
+    slots.retain(|slot| !record.spent.contains(*slot));
     waiting.extend(&slots);
 
     // Enqueue the slots of the near future, and at least one future slot.
     let mut settled_ms = now_ms.max(record.settled_ms);
-    let mut next_slot = record.slot_after(times, settled_ms);
-    let mut has_future_job = waiting.iter().any(|slot| record.is_to_come(*slot, now_ms));
+    let mut next_slot = record.unspent_slot_after(times, settled_ms);
+    let mut has_future_job = waiting
+        .iter()
+        .any(|slot| record.is_future_unspent_slot(*slot, now_ms));
     while let Some(slot) = next_slot {
-        if has_future_job && slot > now_ms + AHEAD_MS {
+        if has_future_job && slot > now_ms + ENQUEUE_AHEAD_MS {
             break;
         }
         slots.push(slot);
         waiting.push(slot);
         settled_ms = slot;
         has_future_job = true;
-        next_slot = record.slot_after(times, slot);
+        next_slot = record.unspent_slot_after(times, slot);
     }
 
     // Stop tracking jobs that have been due for a while: they have started, or wait for a reason such as a paused queue.
-    let contenders = record.contenders(name, now_ms);
+    let contenders = record.contending_slots(name, now_ms);
     let may_contend = |slot: &u64| {
-        (schedule.overlap == Overlap::Skip && slots.contains(slot)) || contenders.contains(slot)
+        (schedule.overlap == OverlapPolicy::Skip && slots.contains(slot))
+            || contenders.contains(slot)
     };
-    waiting.retain(|slot| *slot + schedule.jitter_ms + AHEAD_MS > now_ms || may_contend(slot));
+    waiting
+        .retain(|slot| *slot + schedule.jitter_ms + ENQUEUE_AHEAD_MS > now_ms || may_contend(slot));
     waiting.sort_unstable();
     waiting.drain(..waiting.len().saturating_sub(WAITING_MAX));
 
     let wake_ms = match next_slot {
         _ if !has_future_job => None,
-        Some(slot) => Some(settled_ms.min(slot - SPARE_MS)),
+        Some(slot) => Some(settled_ms.min(slot - WAKE_MARGIN_MS)),
         None => Some(settled_ms),
     };
 
-    Plan {
-        slots,
+    SchedulePlan {
+        slots_to_enqueue: slots,
         waiting,
         settled_ms,
         wake_ms,
@@ -192,14 +215,18 @@ pub(super) fn plan(
 
 /// The record's spent times, and those since its last update. Missed slots are not spent: the clock may have jumped over
 /// them, and be set back.
-fn spent(record: &Record, now_ms: u64, catch_up: Option<&OutageCatchUp>) -> Spent {
+fn updated_spent_periods(
+    record: &ScheduleRecord,
+    now_ms: u64,
+    catch_up: Option<&OutageCatchUp>,
+) -> SpentSlotPeriods {
     let mut spent = record.spent.clone();
     let mut from_ms = record.looked_ms + 1;
 
     if let Some(OutageCatchUp { outage, slots }) = catch_up {
         // The slots that the last update enqueued may have run while no runner updated the
         // schedule.
-        let ran_until_ms = outage.from_ms.max(record.looked_ms + AHEAD_MS);
+        let ran_until_ms = outage.from_ms.max(record.looked_ms + ENQUEUE_AHEAD_MS);
         spent.add(from_ms, ran_until_ms.min(now_ms));
 
         let resumed_ms = slots.last().copied().unwrap_or(outage.to_ms + 1);
@@ -212,10 +239,10 @@ fn spent(record: &Record, now_ms: u64, catch_up: Option<&OutageCatchUp>) -> Spen
 }
 
 /// The slots until now that have no job yet and still get one, in order.
-fn passed(
-    record: &Record,
+fn overdue_slots(
+    record: &ScheduleRecord,
     name: &Name,
-    times: &Times,
+    times: &ScheduleTimes,
     now_ms: u64,
     catch_up: Option<&OutageCatchUp>,
 ) -> Vec<u64> {
@@ -224,15 +251,15 @@ fn passed(
     let unsettled_until = |ms| slots_until(schedule, times, ms).take_while(is_unsettled);
 
     let mut slots: Vec<u64> = match catch_up {
-        None => unsettled_until(now_ms).take(LATE_MAX).collect(),
+        None => unsettled_until(now_ms).take(LATE_SLOTS_MAX).collect(),
         Some(OutageCatchUp { outage, slots }) => {
             let after_outage =
                 unsettled_until(now_ms).take_while(|slot| slot + schedule.jitter_ms > outage.to_ms);
             let before_outage = unsettled_until(outage.from_ms);
             let late = after_outage
                 .chain(before_outage)
-                .filter(|slot| !passed_in(*outage, schedule.due_ms(name, *slot)))
-                .take(LATE_MAX);
+                .filter(|slot| !is_during(*outage, schedule.due_ms(name, *slot)))
+                .take(LATE_SLOTS_MAX);
             let caught_up = slots.iter().copied().filter(is_unsettled);
 
             late.chain(caught_up).collect()

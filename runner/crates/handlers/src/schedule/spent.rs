@@ -10,25 +10,29 @@ const PERIODS_MAX: usize = 64;
 /// Periods whose slots have had their job, in order: first and last millisecond since 1970.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(transparent)]
-pub struct Spent(Vec<(u64, u64)>);
+pub struct SpentSlotPeriods(Vec<(u64, u64)>);
 
-impl Spent {
+impl SpentSlotPeriods {
     /// Whether it has no period.
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
 
     /// The first slot after `ms` that is not spent.
-    pub fn first_free(&self, ms: u64, slot_after: impl Fn(u64) -> Option<u64>) -> Option<u64> {
+    pub fn first_unspent_slot(
+        &self,
+        ms: u64,
+        slot_after: impl Fn(u64) -> Option<u64>,
+    ) -> Option<u64> {
         let mut slot = slot_after(ms)?;
-        while let Some(end) = self.end_of(slot) {
+        while let Some(end) = self.end_of_period_containing(slot) {
             slot = slot_after(end)?;
         }
         Some(slot)
     }
 
-    pub(super) fn has(&self, slot: u64) -> bool {
-        self.end_of(slot).is_some()
+    pub(super) fn contains(&self, slot: u64) -> bool {
+        self.end_of_period_containing(slot).is_some()
     }
 
     pub(super) fn latest_ms(&self) -> u64 {
@@ -63,7 +67,7 @@ impl Spent {
         self.0.retain(|(from, _)| *from <= ms);
     }
 
-    fn end_of(&self, slot: u64) -> Option<u64> {
+    fn end_of_period_containing(&self, slot: u64) -> Option<u64> {
         self.0
             .iter()
             .find(|(from, to)| (*from..=*to).contains(&slot))

@@ -3,51 +3,51 @@
 use std::collections::HashMap;
 use std::sync::LazyLock;
 
-use hourhand_util::document::units_of_ms;
+use hourhand_util::document::format_duration_ms;
 use hourhand_util::units;
 use jiff::civil::{Date, DateTime};
 use jiff::tz::TimeZone;
 use jiff::{Timestamp, ZonedDateTime};
 use parking_lot::Mutex;
 
-use self::expression::EXPECTED;
-use self::pattern::{Pattern, Seek};
+use self::expression::EXPECTED_EXPRESSION;
+use self::pattern::{CronPattern, SearchDirection};
 
 mod expression;
 mod pattern;
-mod surprises;
 #[cfg(test)]
 mod tests;
+mod warnings;
 mod zones;
 
-pub use zones::zone_data;
+pub use zones::zone_data_version;
 
 /// The longest expression, in bytes.
 const EXPRESSION_BYTES_MAX: usize = 256;
 /// The longest interval of `@every`, in milliseconds: 366 days.
 const EVERY_MS_MAX: u64 = 366 * 86_400_000;
 /// The maximum number of expressions in the cache of descriptions.
-const WORDS_KEPT: usize = 10_000;
+const DESCRIPTION_CACHE_MAX: usize = 10_000;
 
 /// The slots of a schedule. They are whole seconds, in milliseconds since 1970.
 #[derive(Debug, Clone)]
-pub struct Times {
+pub struct ScheduleTimes {
     /// The expression as it is stored.
     text: String,
-    rule: Rule,
+    rule: RecurrenceRule,
     zone: TimeZone,
 }
 
 #[derive(Debug, Clone)]
-enum Rule {
-    Cron(Box<Pattern>),
+enum RecurrenceRule {
+    Cron(Box<CronPattern>),
     /// Counted from 1970, so that neither a restart nor a change moves it. In seconds.
     Every(u64),
     /// One time, in seconds since 1970.
     Once(u64),
 }
 
-impl Times {
+impl ScheduleTimes {
     /// Parses an expression and a time zone. Without a zone here or in the expression, times are in UTC.
     ///
     /// # Errors
@@ -61,13 +61,13 @@ impl Times {
 
         let given_zone = zone
             .into()
-            .map(zones::named)
+            .map(zones::parse)
             .transpose()
             .map_err(tz_error)?;
-        let expression = of_right_size(expression.trim()).map_err(cron_error)?;
-        let (text, inline_zone) = expression::without_zone(expression);
+        let expression = check_length(expression.trim()).map_err(cron_error)?;
+        let (text, inline_zone) = expression::split_off_zone(expression);
         let inline_zone = inline_zone
-            .map(zones::named)
+            .map(zones::parse)
             .transpose()
             .map_err(cron_error)?;
 
@@ -83,8 +83,8 @@ impl Times {
         let zone = inline_zone.or(given_zone).unwrap_or(TimeZone::UTC);
 
         let text = expression::translate(text).map_err(cron_error)?;
-        of_right_size(&text).map_err(cron_error)?;
-        let rule = rule_of(&text, &zone).map_err(cron_error)?;
+        check_length(&text).map_err(cron_error)?;
+        let rule = parse_rule(&text, &zone).map_err(cron_error)?;
 
         Ok(Self { text, rule, zone })
     }
@@ -93,14 +93,14 @@ impl Times {
     ///
     /// # Errors
     /// When only a newer version of Hourhand accepts the expression or the zone.
-    pub fn accepted(expression: &str, zone: &str) -> Result<Self, String> {
+    pub fn parse_stored(expression: &str, zone: &str) -> Result<Self, String> {
         let is_plain =
             expression.len() <= EXPRESSION_BYTES_MAX && expression.split_whitespace().count() < 7;
-        if is_plain && let Some(pattern) = Pattern::parse(expression) {
+        if is_plain && let Some(pattern) = CronPattern::parse(expression) {
             return Ok(Self {
                 text: expression.to_owned(),
-                rule: Rule::Cron(Box::new(pattern)),
-                zone: zones::named(zone)?,
+                rule: RecurrenceRule::Cron(Box::new(pattern)),
+                zone: zones::parse(zone)?,
             });
         }
 
@@ -108,34 +108,38 @@ impl Times {
     }
 
     /// The first slot after this time.
-    pub fn after(&self, ms: u64) -> Option<u64> {
+    pub fn slot_after(&self, ms: u64) -> Option<u64> {
         let second = ms / 1_000;
         let next = match &self.rule {
-            Rule::Cron(pattern) => self.find(pattern, second, Seek::After)?,
-            Rule::Every(interval_s) => (second / interval_s + 1) * interval_s,
-            Rule::Once(at_s) if *at_s > second => *at_s,
-            Rule::Once(_) => return None,
+            RecurrenceRule::Cron(pattern) => {
+                self.find_cron_slot_s(pattern, second, SearchDirection::After)?
+            }
+            RecurrenceRule::Every(interval_s) => (second / interval_s + 1) * interval_s,
+            RecurrenceRule::Once(at_s) if *at_s > second => *at_s,
+            RecurrenceRule::Once(_) => return None,
         };
         next.checked_mul(1_000)
     }
 
     /// The last slot at or before this time.
-    pub fn until(&self, ms: u64) -> Option<u64> {
+    pub fn slot_at_or_before(&self, ms: u64) -> Option<u64> {
         let second = ms / 1_000;
         let last = match &self.rule {
-            Rule::Cron(pattern) => self.find(pattern, second, Seek::Until)?,
-            Rule::Every(interval_s) => second / interval_s * interval_s,
-            Rule::Once(at_s) if *at_s <= second => *at_s,
-            Rule::Once(_) => return None,
+            RecurrenceRule::Cron(pattern) => {
+                self.find_cron_slot_s(pattern, second, SearchDirection::AtOrBefore)?
+            }
+            RecurrenceRule::Every(interval_s) => second / interval_s * interval_s,
+            RecurrenceRule::Once(at_s) if *at_s <= second => *at_s,
+            RecurrenceRule::Once(_) => return None,
         };
         last.checked_mul(1_000)
     }
 
     /// Parses the end of a schedule, in milliseconds since 1970: a time, or a day, which counts to its last second.
-    pub fn end_ms(&self, text: &str) -> Result<u64, String> {
+    pub fn parse_end_ms(&self, text: &str) -> Result<u64, String> {
         let end_s = match self.last_second_of_day(text) {
             Some(second) => second,
-            None => moment(text, &self.zone)?,
+            None => parse_time_s(text, &self.zone)?,
         };
         Ok(end_s * 1_000)
     }
@@ -148,22 +152,22 @@ impl Times {
         }
 
         let next_day = day.tomorrow().ok()?;
-        let midnight_s = moment(&format!("{next_day} 00:00"), &self.zone).ok()?;
+        let midnight_s = parse_time_s(&format!("{next_day} 00:00"), &self.zone).ok()?;
         midnight_s.checked_sub(1)
     }
 
     /// The zone's offset at a slot, in seconds, if the slots are times of the day and not intervals.
     pub(super) fn fixed_offset_s(&self, ms: u64) -> Option<i32> {
         let is_fixed = match &self.rule {
-            Rule::Cron(pattern) => pattern.is_fixed(),
-            Rule::Every(_) => false,
-            Rule::Once(_) => true,
+            RecurrenceRule::Cron(pattern) => pattern.is_fixed_time(),
+            RecurrenceRule::Every(_) => false,
+            RecurrenceRule::Once(_) => true,
         };
         if !is_fixed || self.zone() == "UTC" {
             return None;
         }
 
-        let time = self.at(ms / 1_000)?;
+        let time = self.zoned_time(ms / 1_000)?;
         Some(time.offset().seconds())
     }
 
@@ -178,16 +182,16 @@ impl Times {
     }
 
     /// A time as people in its zone read it, with its offset.
-    pub fn local(&self, ms: u64) -> String {
-        match self.at(ms / 1_000) {
+    pub fn format_local(&self, ms: u64) -> String {
+        match self.zoned_time(ms / 1_000) {
             Some(time) => time.strftime("%a %Y-%m-%d %H:%M:%S %:z").to_string(),
             None => units::rfc3339(ms),
         }
     }
 
     /// A time for programs: RFC 3339 with the offset of the zone.
-    pub fn stamp(&self, ms: u64) -> String {
-        match self.at(ms / 1_000) {
+    pub fn format_rfc3339(&self, ms: u64) -> String {
+        match self.zoned_time(ms / 1_000) {
             Some(time) => time
                 .strftime("%Y-%m-%dT%H:%M:%S%:z")
                 .to_string()
@@ -197,37 +201,44 @@ impl Times {
     }
 
     /// Describes the times in words: `at 02:00, on Monday`.
-    pub fn in_words(&self) -> String {
+    pub fn describe(&self) -> String {
         match &self.rule {
-            Rule::Cron(pattern) => words_of(&self.text, pattern),
-            Rule::Every(interval_s) => format!("every {}", units_of_ms(interval_s * 1_000)),
-            Rule::Once(at_s) => format!("once, at {}", self.local(at_s * 1_000)),
+            RecurrenceRule::Cron(pattern) => cached_description(&self.text, pattern),
+            RecurrenceRule::Every(interval_s) => {
+                format!("every {}", format_duration_ms(interval_s * 1_000))
+            }
+            RecurrenceRule::Once(at_s) => format!("once, at {}", self.format_local(at_s * 1_000)),
         }
     }
 
-    fn find(&self, pattern: &Pattern, second: u64, seek: Seek) -> Option<u64> {
+    fn find_cron_slot_s(
+        &self,
+        pattern: &CronPattern,
+        second: u64,
+        seek: SearchDirection,
+    ) -> Option<u64> {
         let from = Timestamp::from_second(i64::try_from(second).ok()?).ok()?;
-        let found = pattern.find(from, &self.zone, seek)?;
+        let found = pattern.find_in_zone(from, &self.zone, seek)?;
         u64::try_from(found.as_second()).ok()
     }
 
-    fn at(&self, second: u64) -> Option<ZonedDateTime> {
+    fn zoned_time(&self, second: u64) -> Option<ZonedDateTime> {
         let stamp = Timestamp::from_second(i64::try_from(second).ok()?).ok()?;
         Some(stamp.to_zoned_datetime(self.zone.clone()))
     }
 }
 
 /// Describes an expression in words. Cached, because describing is the slowest part of listing schedules, and many share an expression.
-fn words_of(expression: &str, pattern: &Pattern) -> String {
+fn cached_description(expression: &str, pattern: &CronPattern) -> String {
     static CACHE: LazyLock<Mutex<HashMap<String, String>>> = LazyLock::new(Mutex::default);
 
     if let Some(description) = CACHE.lock().get(expression) {
         return description.clone();
     }
 
-    let description = pattern.in_words();
+    let description = pattern.describe();
     let mut cache = CACHE.lock();
-    if cache.len() >= WORDS_KEPT {
+    if cache.len() >= DESCRIPTION_CACHE_MAX {
         cache.clear();
     }
     cache.insert(expression.to_owned(), description.clone());
@@ -235,44 +246,49 @@ fn words_of(expression: &str, pattern: &Pattern) -> String {
     description
 }
 
-fn of_right_size(text: &str) -> Result<&str, String> {
+fn check_length(text: &str) -> Result<&str, String> {
     match text.len() {
-        0 => Err(format!("{EXPECTED}, got none")),
+        0 => Err(format!("{EXPECTED_EXPRESSION}, got none")),
         1..=EXPRESSION_BYTES_MAX => Ok(text),
         bytes => Err(format!(
-            "{EXPECTED}, of at most {EXPRESSION_BYTES_MAX} bytes, got {bytes} bytes"
+            "{EXPECTED_EXPRESSION}, of at most {EXPRESSION_BYTES_MAX} bytes, got {bytes} bytes"
         )),
     }
 }
 
 /// Parses an expression in its stored form.
-fn rule_of(text: &str, zone: &TimeZone) -> Result<Rule, String> {
+fn parse_rule(text: &str, zone: &TimeZone) -> Result<RecurrenceRule, String> {
     if let Some(interval) = text.strip_prefix("@every") {
-        let ms = units::duration_ms(interval.trim()).map_err(|error| format!("@every: {error}"))?;
+        let ms = units::parse_duration_ms(interval.trim())
+            .map_err(|error| format!("@every: {error}"))?;
         if !(1_000..=EVERY_MS_MAX).contains(&ms) || ms % 1_000 > 0 {
             return Err(format!(
                 "@every: expected whole seconds, from 1s to 366d, got {}",
                 interval.trim()
             ));
         }
-        return Ok(Rule::Every(ms / 1_000));
+        return Ok(RecurrenceRule::Every(ms / 1_000));
     }
 
-    if expression::is_time(text) {
-        return moment(text, zone).map(Rule::Once);
+    if expression::is_single_time(text) {
+        return parse_time_s(text, zone).map(RecurrenceRule::Once);
     }
 
-    let pattern = Pattern::parse(text).ok_or_else(|| format!("{EXPECTED}, got {text:?}"))?;
+    let pattern =
+        CronPattern::parse(text).ok_or_else(|| format!("{EXPECTED_EXPRESSION}, got {text:?}"))?;
     let before_epoch = jiff::civil::date(1969, 12, 31).at(23, 59, 59, 0);
-    if pattern.on_clock(before_epoch, Seek::After).is_none() {
+    if pattern
+        .find_civil_time(before_epoch, SearchDirection::After)
+        .is_none()
+    {
         return Err(format!("{text:?} names a date that never comes"));
     }
 
-    Ok(Rule::Cron(Box::new(pattern)))
+    Ok(RecurrenceRule::Cron(Box::new(pattern)))
 }
 
 /// Parses one time, in seconds since 1970: with an offset, or as clocks show it in the zone.
-fn moment(text: &str, zone: &TimeZone) -> Result<u64, String> {
+fn parse_time_s(text: &str, zone: &TimeZone) -> Result<u64, String> {
     let invalid = || {
         format!(
             "expected a time such as \"2026-12-31 18:00\" or \"2026-12-31T18:00:00Z\", got {text:?}"

@@ -8,11 +8,11 @@ use hourhand_core::names::Name;
 use crate::files::module_path;
 
 /// The suffix of a candidate's file stem.
-const SUFFIX: &str = ".next";
+const CANDIDATE_SUFFIX: &str = ".next";
 
 /// The file stem of the stable version; `None` if the module is not a candidate.
 pub fn stable_stem(stem: &str) -> Option<&str> {
-    stem.strip_suffix(SUFFIX)
+    stem.strip_suffix(CANDIDATE_SUFFIX)
         .filter(|stable| !stable.is_empty())
 }
 
@@ -23,13 +23,13 @@ pub(crate) fn is_candidate(stem: &str) -> bool {
 
 /// The file stem of a module's candidate.
 pub(crate) fn candidate_stem(stable: &str) -> String {
-    format!("{stable}{SUFFIX}")
+    format!("{stable}{CANDIDATE_SUFFIX}")
 }
 
 /// The module file of the stable version; `None` if the module is not a candidate.
-pub(crate) fn stable_of(path: &Path) -> Option<PathBuf> {
+pub(crate) fn stable_path_of(path: &Path) -> Option<PathBuf> {
     let stem = path.file_stem()?.to_string_lossy();
-    let stable = module_path::of(path.parent()?, stable_stem(&stem)?);
+    let stable = module_path::resolve_from_files(path.parent()?, stable_stem(&stem)?);
     if stable.exists() {
         return Some(stable);
     }
@@ -45,7 +45,7 @@ pub fn served_stem(stem: &str) -> &str {
 
 /// The manifest of the module at `path`, which need not exist. A candidate without its own gets
 /// that of the stable version.
-pub(crate) fn manifest_of(path: &Path) -> PathBuf {
+pub(crate) fn manifest_path_of(path: &Path) -> PathBuf {
     let own = path.with_extension("toml");
     let stem = path.file_stem().unwrap_or_default().to_string_lossy();
 
@@ -58,8 +58,8 @@ pub(crate) fn manifest_of(path: &Path) -> PathBuf {
 }
 
 /// The message for a candidate whose stable version is missing, or serves none of its kinds.
-pub(crate) fn without_stable(path: &Path, kind: &Name) -> String {
-    let stable = stable_of(path).unwrap_or_default();
+pub(crate) fn missing_stable_message(path: &Path, kind: &Name) -> String {
+    let stable = stable_path_of(path).unwrap_or_default();
     let name = stable.file_name().unwrap_or_default().to_string_lossy();
 
     if stable.exists() {

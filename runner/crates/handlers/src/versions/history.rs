@@ -4,15 +4,15 @@
 //! Each version appears once, at its latest deployment. A rollback marks the newer versions as rolled back. They stay in
 //! the list, but later rollbacks skip them.
 
-use super::rolled_back::RolledBack;
+use super::rolled_back::RolledBackVersions;
 use super::version::{ManifestKey, VersionKey, is_sha256};
 
 /// The maximum number of versions in the list. Up to as many rolled-back versions are kept in addition.
 const LENGTH_MAX: usize = crate::VERSIONS_KEPT;
 /// The line in the history file that marks the module as removed from the handlers directory.
-const REMOVED: &str = "removed";
+const REMOVED_MARKER: &str = "removed";
 /// The last word in the line of a version that was rolled back.
-const LEFT: &str = "left";
+const ROLLED_BACK_MARKER: &str = "left";
 
 /// A version that has served.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -38,7 +38,7 @@ impl ServedVersion {
 
         let rolled_back = match rest {
             [] => false,
-            [LEFT] => true,
+            [ROLLED_BACK_MARKER] => true,
             _ => return None,
         };
         let manifest = match manifest {
@@ -66,7 +66,7 @@ impl ServedVersion {
             ManifestKey::Directory => "?",
         };
         let marker = if self.rolled_back {
-            format!(" {LEFT}")
+            format!(" {ROLLED_BACK_MARKER}")
         } else {
             String::new()
         };
@@ -80,26 +80,26 @@ impl ServedVersion {
 
 /// The versions that have served, the oldest first.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct History {
+pub struct DeploymentHistory {
     served: Vec<ServedVersion>,
-    removed: bool,
+    is_removed: bool,
 }
 
-impl History {
+impl DeploymentHistory {
     /// Builds a history from versions of which only the order is known.
-    pub(crate) fn of(served: Vec<ServedVersion>) -> Self {
+    pub(crate) fn from_versions(served: Vec<ServedVersion>) -> Self {
         Self {
             served,
-            removed: false,
+            is_removed: false,
         }
     }
 
-    /// Parses what [`text`](Self::text) wrote. Other lines are skipped.
+    /// Parses what [`to_text`](Self::to_text) wrote. Other lines are skipped.
     pub(crate) fn parse(text: &str) -> Self {
         let mut history = Self::default();
         for line in text.lines() {
-            if line == REMOVED {
-                history.removed = true;
+            if line == REMOVED_MARKER {
+                history.is_removed = true;
             } else if let Some(served) = ServedVersion::parse_line(line) {
                 history.served.push(served);
             }
@@ -109,10 +109,10 @@ impl History {
     }
 
     /// The contents of the history file: a line for each version, and one if the module was removed.
-    pub(crate) fn text(&self) -> String {
+    pub(crate) fn to_text(&self) -> String {
         let mut text: String = self.served.iter().map(ServedVersion::to_line).collect();
-        if self.removed {
-            text += &format!("{REMOVED}\n");
+        if self.is_removed {
+            text += &format!("{REMOVED_MARKER}\n");
         }
 
         text
@@ -129,13 +129,13 @@ impl History {
     }
 
     /// The version that served last; `None` when its module was removed.
-    pub fn last(&self) -> Option<&ServedVersion> {
-        if self.removed { None } else { self.newest() }
+    pub fn newest_unless_removed(&self) -> Option<&ServedVersion> {
+        if self.is_removed { None } else { self.newest() }
     }
 
     /// Records that a version from the handlers directory has begun to serve.
-    pub(crate) fn deployed(&mut self, version: VersionKey, since_ms: u64) {
-        self.removed = false;
+    pub(crate) fn record_deploy(&mut self, version: VersionKey, since_ms: u64) {
+        self.is_removed = false;
         if self
             .newest()
             .is_some_and(|newest| newest.version == version)
@@ -145,7 +145,7 @@ impl History {
 
         // An entry with the same module and an unknown manifest counts as the same version.
         let is_same = |served: &ServedVersion| {
-            served.version == version || served.version.is_half_of(&version)
+            served.version == version || served.version.is_partial_key_of(&version)
         };
         self.served.retain(|served| !is_same(served));
         self.served.push(ServedVersion {
@@ -177,15 +177,15 @@ impl History {
     }
 
     /// Records that a pinned version has begun to serve, and marks newer versions as rolled back.
-    pub(crate) fn pinned(&mut self, version: VersionKey, since_ms: u64) {
-        let Some(index) = self.place(&version) else {
-            return self.deployed(version, since_ms);
+    pub(crate) fn record_pin(&mut self, version: VersionKey, since_ms: u64) {
+        let Some(index) = self.index_of(&version) else {
+            return self.record_deploy(version, since_ms);
         };
 
-        self.removed = false;
+        self.is_removed = false;
         let served = &mut self.served[index];
         served.rolled_back = false;
-        if served.version.is_half_of(&version) {
+        if served.version.is_partial_key_of(&version) {
             served.version = version;
         }
 
@@ -195,18 +195,18 @@ impl History {
     }
 
     /// Records that the promotion of a version was withdrawn, so that no rollback goes to it.
-    pub(crate) fn withdrawn(&mut self, version: &VersionKey) {
+    pub(crate) fn record_withdrawal(&mut self, version: &VersionKey) {
         for served in &mut self.served {
-            if served.version == *version || version.is_half_of(&served.version) {
+            if served.version == *version || version.is_partial_key_of(&served.version) {
                 served.rolled_back = true;
             }
         }
     }
 
     /// Marks the versions of rollbacks that no runner has seen, because a deploy has deleted their pin first.
-    pub(crate) fn apply_rollbacks(&mut self, rolled_back: &RolledBack) {
+    pub(crate) fn apply_rollbacks(&mut self, rolled_back: &RolledBackVersions) {
         for served in &mut self.served {
-            served.rolled_back |= rolled_back.has(&served.version);
+            served.rolled_back |= rolled_back.contains(&served.version);
         }
     }
 
@@ -214,12 +214,12 @@ impl History {
     /// and those that are `about_to_serve`.
     ///
     /// Their modules also count without a manifest, because a deploy into an emptied directory may copy the module first.
-    pub fn left_by_rollback(
+    pub fn versions_to_roll_back(
         &self,
         target: &VersionKey,
         about_to_serve: &[&VersionKey],
     ) -> Vec<VersionKey> {
-        let newer = match self.place(target) {
+        let newer = match self.index_of(target) {
             Some(index) => &self.served[index + 1..],
             None => &[],
         };
@@ -236,28 +236,33 @@ impl History {
         rolled_back
     }
 
-    pub(crate) fn removed(&mut self) {
-        self.removed = !self.served.is_empty();
+    pub(crate) fn record_removal(&mut self) {
+        self.is_removed = !self.served.is_empty();
     }
 
     /// The rollback target for `version`: the newest earlier version that was not rolled back.
-    pub fn before(&self, version: &VersionKey) -> Option<&ServedVersion> {
-        self.served[..self.place(version)?]
+    pub fn rollback_target(&self, version: &VersionKey) -> Option<&ServedVersion> {
+        self.served[..self.index_of(version)?]
             .iter()
             .rfind(|served| !served.rolled_back)
     }
 
     /// The rollback target for the version in the handlers directory, which may not have served yet.
-    pub fn before_folder(&self, version: Option<&VersionKey>) -> Option<&ServedVersion> {
+    pub fn rollback_target_for_directory(
+        &self,
+        version: Option<&VersionKey>,
+    ) -> Option<&ServedVersion> {
         let newest = self.newest()?;
         match version {
-            Some(version) if newest.version == *version && !self.removed => self.before(version),
+            Some(version) if newest.version == *version && !self.is_removed => {
+                self.rollback_target(version)
+            }
             _ => Some(newest),
         }
     }
 
     /// The index of `version` in the list. Falls back to the module hash alone, because a pin may pair a module with another manifest.
-    fn place(&self, version: &VersionKey) -> Option<usize> {
+    fn index_of(&self, version: &VersionKey) -> Option<usize> {
         let exact = self
             .served
             .iter()
@@ -281,10 +286,10 @@ mod tests {
         }
     }
 
-    fn deployed(versions: &[u8]) -> History {
-        let mut history = History::default();
+    fn deployed(versions: &[u8]) -> DeploymentHistory {
+        let mut history = DeploymentHistory::default();
         for n in versions {
-            history.deployed(version(*n), u64::from(*n));
+            history.record_deploy(version(*n), u64::from(*n));
         }
         history
     }
@@ -294,7 +299,7 @@ mod tests {
     }
 
     /// The whole list as numbers. Rolled-back versions have 100 added.
-    fn all(history: &History) -> Vec<u8> {
+    fn all(history: &DeploymentHistory) -> Vec<u8> {
         history
             .served
             .iter()
@@ -303,39 +308,48 @@ mod tests {
     }
 
     #[test]
-    fn going_back_goes_back_always() {
+    fn rollback_target_is_an_earlier_version_that_was_not_rolled_back() {
         let mut history = deployed(&[1, 2]);
-        assert_eq!(number(history.before_folder(Some(&version(2)))), Some(1));
-        history.pinned(version(1), 3);
         assert_eq!(
-            number(history.before(&version(1))),
+            number(history.rollback_target_for_directory(Some(&version(2)))),
+            Some(1)
+        );
+        history.record_pin(version(1), 3);
+        assert_eq!(
+            number(history.rollback_target(&version(1))),
             None,
             "nothing served before, and 2 was rolled back"
         );
 
         // Versions copied in during the pin never served. So the version that serves after the pin directly follows 1.
-        history.deployed(version(7), 7);
+        history.record_deploy(version(7), 7);
         assert_eq!(all(&history), [1, 102, 7]);
-        assert_eq!(number(history.before_folder(Some(&version(7)))), Some(1));
+        assert_eq!(
+            number(history.rollback_target_for_directory(Some(&version(7)))),
+            Some(1)
+        );
 
         // From a version that has not served, a rollback goes to the one that served last.
-        assert_eq!(number(history.before_folder(Some(&version(8)))), Some(7));
-        assert_eq!(number(history.before_folder(None)), Some(7));
-        assert_eq!(number(history.before(&version(8))), None);
+        assert_eq!(
+            number(history.rollback_target_for_directory(Some(&version(8)))),
+            Some(7)
+        );
+        assert_eq!(number(history.rollback_target_for_directory(None)), Some(7));
+        assert_eq!(number(history.rollback_target(&version(8))), None);
     }
 
     #[test]
     fn a_version_that_was_rolled_back_and_is_pinned_again_has_its_old_place() {
         let mut history = deployed(&[1, 2, 3]);
-        history.pinned(version(2), 4);
-        history.pinned(version(1), 5);
+        history.record_pin(version(2), 4);
+        history.record_pin(version(1), 5);
         assert_eq!(all(&history), [1, 102, 103]);
 
         // Unpinned, then pinned to the middle version.
-        history.deployed(version(3), 6);
-        history.pinned(version(2), 7);
+        history.record_deploy(version(3), 6);
+        history.record_pin(version(2), 7);
         assert_eq!(
-            (all(&history), number(history.before(&version(2)))),
+            (all(&history), number(history.rollback_target(&version(2)))),
             (vec![1, 2, 103], Some(1))
         );
     }
@@ -343,9 +357,12 @@ mod tests {
     #[test]
     fn an_old_version_that_is_deployed_again_is_the_newest() {
         let history = deployed(&[1, 2, 3, 1]);
-        assert_eq!(number(history.before_folder(Some(&version(1)))), Some(3));
-        assert_eq!(number(history.before(&version(3))), Some(2));
-        assert_eq!(number(history.before(&version(2))), None);
+        assert_eq!(
+            number(history.rollback_target_for_directory(Some(&version(1)))),
+            Some(3)
+        );
+        assert_eq!(number(history.rollback_target(&version(3))), Some(2));
+        assert_eq!(number(history.rollback_target(&version(2))), None);
         assert_eq!(all(&deployed(&[1, 2, 3, 4, 5, 6, 7])), [3, 4, 5, 6, 7]);
     }
 
@@ -359,17 +376,20 @@ mod tests {
         let two = ManifestKey::Hash("b".repeat(64));
 
         let mut history = deployed(&[1]);
-        history.deployed(with(one.clone()), 2);
+        history.record_deploy(with(one.clone()), 2);
         assert_eq!(
-            history.before(&with(one.clone())).unwrap().version,
+            history.rollback_target(&with(one.clone())).unwrap().version,
             version(1)
         );
 
         // Pinned by hand, with the manifest in the directory: no new deployment.
-        history.deployed(version(2), 3);
-        history.pinned(with(two), 4);
+        history.record_deploy(version(2), 3);
+        history.record_pin(with(two), 4);
         assert_eq!(
-            (all(&history), number(history.before(&with(one.clone())))),
+            (
+                all(&history),
+                number(history.rollback_target(&with(one.clone())))
+            ),
             (vec![1, 1, 102], Some(1))
         );
 
@@ -379,24 +399,24 @@ mod tests {
             since_ms: 1,
             rolled_back: false,
         };
-        let mut history = History::of(vec![half]);
-        history.pinned(with(one.clone()), 2);
+        let mut history = DeploymentHistory::from_versions(vec![half]);
+        history.record_pin(with(one.clone()), 2);
         assert_eq!(history.served[0].version, with(one));
     }
 
     #[test]
     fn a_rollback_leaves_the_later_versions_and_their_modules_without_a_manifest() {
         let with = |n, manifest| VersionKey {
-            manifest: ManifestKey::of(Some(manifest)),
+            manifest: ManifestKey::from_text(Some(manifest)),
             ..version(n)
         };
         let mut history = deployed(&[1]);
         for served in [with(1, "good"), with(1, "bad"), with(2, "bad")] {
-            history.deployed(served, 2);
+            history.record_deploy(served, 2);
         }
 
         assert_eq!(
-            history.left_by_rollback(&with(1, "good"), &[&with(3, "new")]),
+            history.versions_to_roll_back(&with(1, "good"), &[&with(3, "new")]),
             [
                 with(1, "bad"),
                 version(1),
@@ -409,24 +429,27 @@ mod tests {
     }
 
     #[test]
-    fn what_was_removed_does_not_serve_again_by_itself() {
+    fn removed_module_has_no_last_version_until_it_is_deployed_again() {
         let mut history = deployed(&[1, 2, 3]);
-        history.pinned(version(2), 4);
-        history.removed();
+        history.record_pin(version(2), 4);
+        history.record_removal();
         assert_eq!(
-            (number(history.last()), number(history.before_folder(None))),
+            (
+                number(history.newest_unless_removed()),
+                number(history.rollback_target_for_directory(None))
+            ),
             (None, Some(2))
         );
-        assert_eq!(History::parse(&history.text()), history);
-        history.deployed(version(2), 9);
-        assert_eq!(number(history.last()), Some(2));
+        assert_eq!(DeploymentHistory::parse(&history.to_text()), history);
+        history.record_deploy(version(2), 9);
+        assert_eq!(number(history.newest_unless_removed()), Some(2));
     }
 
     #[test]
     fn invalid_history_lines_are_skipped() {
         assert_eq!(
-            History::parse("x\n1 2 3\nremoved 1\n\n"),
-            History::default()
+            DeploymentHistory::parse("x\n1 2 3\nremoved 1\n\n"),
+            DeploymentHistory::default()
         );
     }
 }

@@ -1,4 +1,4 @@
-//! Persists the [`History`] of each module, its [`Promotions`] and the manifests of its versions across restarts. The files are beside the
+//! Persists the [`DeploymentHistory`] of each module, its [`Promotions`] and the manifests of its versions across restarts. The files are beside the
 //! modules that `kept_versions` stores.
 
 use std::fs::{self, File};
@@ -6,33 +6,33 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use hourhand_core::clock;
-use hourhand_core::troubles::Trouble;
-use hourhand_sandbox::Format;
-use hourhand_util::own_dir;
+use hourhand_core::troubles::RunnerProblemKind;
+use hourhand_sandbox::HandlerFileFormat;
+use hourhand_util::private_dir;
 
 use super::candidate::candidate_stem;
-use super::history::{History, ServedVersion};
-use super::kept_versions::{file_in, put};
-use super::pins::{self, StoredManifest, StoredVersion};
-use super::promotions::Promotions;
-use super::version::{LoadedVersion, ManifestKey, VersionKey};
+use super::history::{DeploymentHistory, ServedVersion};
+use super::kept_versions::{module_path_in, write_with_current_mtime};
+use super::pins::{self, StoredHandlerVersion, StoredManifest};
+use super::promotions::ModulePromotionHistory;
+use super::version::{LoadedHandlerVersion, ManifestKey, VersionKey};
 use crate::directory::file_check::stem_of;
-use crate::{MODULE_BYTES_MAX, VERSIONS_KEPT, Versions, sha256_of};
+use crate::{HandlerVersionCache, MODULE_BYTES_MAX, VERSIONS_KEPT, sha256_of};
 
-const HISTORY: &str = "served";
-const PROMOTIONS: &str = "promoted";
+const HISTORY_FILE: &str = "served";
+const PROMOTIONS_FILE: &str = "promoted";
 
 /// A change to write into a module's history file.
 #[derive(Debug, Clone)]
-pub(crate) struct HistoryUpdate {
+pub(crate) struct VersionHistoryUpdate {
     /// The module file.
     path: PathBuf,
     stem: String,
-    change: HistoryChange,
+    change: VersionHistoryChange,
 }
 
-impl HistoryUpdate {
-    pub(crate) fn new(path: &Path, change: HistoryChange) -> Self {
+impl VersionHistoryUpdate {
+    pub(crate) fn new(path: &Path, change: VersionHistoryChange) -> Self {
         Self {
             path: path.to_owned(),
             stem: stem_of(path),
@@ -42,35 +42,37 @@ impl HistoryUpdate {
 }
 
 #[derive(Debug, Clone)]
-pub(crate) enum HistoryChange {
+pub(crate) enum VersionHistoryChange {
     /// A version in the handlers directory, or a promoted one, begins to serve.
-    Deployed(LoadedVersion),
-    Pinned(LoadedVersion),
+    Deployed(LoadedHandlerVersion),
+    Pinned(LoadedHandlerVersion),
     /// The promotions from now on, and the versions whose promotion was withdrawn.
-    Promotions(Box<Promotions>, Vec<VersionKey>),
+    Promotions(Box<ModulePromotionHistory>, Vec<VersionKey>),
     Removed,
 }
 
-impl Versions {
+impl HandlerVersionCache {
     /// Which versions of a module have served.
     ///
     /// # Errors
     /// When the directory cannot be read, or other users may write it.
-    pub fn history(&self, stem: &str) -> io::Result<History> {
-        let dir = match own_dir::check(&self.dir().join(stem)) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(History::default()),
+    pub fn history(&self, stem: &str) -> io::Result<DeploymentHistory> {
+        let dir = match private_dir::check(&self.dir().join(stem)) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {
+                return Ok(DeploymentHistory::default());
+            }
             checked => checked?,
         };
 
-        match fs::read_to_string(dir.join(HISTORY)) {
-            Ok(text) => Ok(History::parse(&text)),
+        match fs::read_to_string(dir.join(HISTORY_FILE)) {
+            Ok(text) => Ok(DeploymentHistory::parse(&text)),
             Err(error) if error.kind() == io::ErrorKind::NotFound => self.infer_history(stem),
             Err(error) => Err(error),
         }
     }
 
     /// Derives a history from the kept modules, for the cache of an older Hourhand that wrote none.
-    fn infer_history(&self, stem: &str) -> io::Result<History> {
+    fn infer_history(&self, stem: &str) -> io::Result<DeploymentHistory> {
         let newest_first = self.list(stem)?.into_iter().take(VERSIONS_KEPT);
         let served = newest_first.rev().map(|module| ServedVersion {
             version: VersionKey {
@@ -81,23 +83,23 @@ impl Versions {
             rolled_back: false,
         });
 
-        Ok(History::of(served.collect()))
+        Ok(DeploymentHistory::from_versions(served.collect()))
     }
 
     /// The history of a module, in which all rolled-back versions are marked.
     ///
     /// # Errors
     /// As for [`history`](Self::history).
-    pub(crate) fn history_with_rollbacks(&self, stem: &str) -> io::Result<History> {
+    pub(crate) fn history_with_rollbacks(&self, stem: &str) -> io::Result<DeploymentHistory> {
         let mut history = self.history(stem)?;
         history.apply_rollbacks(&self.rolled_back(stem).unwrap_or_default());
         Ok(history)
     }
 
     /// The promotions of a module that this machine has followed. None if they can't be read: the store has them too.
-    pub(crate) fn promotions(&self, stem: &str) -> Promotions {
-        let bytes =
-            own_dir::check(&self.dir().join(stem)).and_then(|dir| fs::read(dir.join(PROMOTIONS)));
+    pub(crate) fn promotions(&self, stem: &str) -> ModulePromotionHistory {
+        let bytes = private_dir::check(&self.dir().join(stem))
+            .and_then(|dir| fs::read(dir.join(PROMOTIONS_FILE)));
         bytes
             .ok()
             .and_then(|bytes| serde_json::from_slice(&bytes).ok())
@@ -105,19 +107,19 @@ impl Versions {
     }
 
     /// A kept module of a name or of its candidate.
-    pub(crate) fn of_either(&self, stem: &str, sha256: &str) -> Option<Vec<u8>> {
+    pub(crate) fn read_stable_or_candidate(&self, stem: &str, sha256: &str) -> Option<Vec<u8>> {
         [stem, &candidate_stem(stem)]
             .into_iter()
-            .find_map(|stem| self.bytes(stem, sha256).ok()?)
+            .find_map(|stem| self.read_module(stem, sha256).ok()?)
     }
 
     /// Creates the history file of a module if it is missing. Without the file, every kept version would count as having served.
-    pub(crate) fn begin_history(&self, stem: &str, dir: &Path) -> io::Result<()> {
-        let path = dir.join(HISTORY);
+    pub(crate) fn ensure_history_file(&self, stem: &str, dir: &Path) -> io::Result<()> {
+        let path = dir.join(HISTORY_FILE);
         if path.exists() {
             Ok(())
         } else {
-            put(&path, self.history(stem)?.text().as_bytes())
+            write_with_current_mtime(&path, self.history(stem)?.to_text().as_bytes())
         }
     }
 
@@ -125,15 +127,19 @@ impl Versions {
     ///
     /// # Errors
     /// When they cannot be read.
-    pub fn stored(&self, stem: &str, version: &VersionKey) -> io::Result<Option<StoredVersion>> {
-        let Some(bytes) = self.bytes(stem, &version.sha256)? else {
+    pub fn read_version(
+        &self,
+        stem: &str,
+        version: &VersionKey,
+    ) -> io::Result<Option<StoredHandlerVersion>> {
+        let Some(bytes) = self.read_module(stem, &version.sha256)? else {
             return Ok(None);
         };
         let manifest = match &version.manifest {
             ManifestKey::None => StoredManifest::None,
             ManifestKey::Directory => StoredManifest::Unknown,
             ManifestKey::Hash(hash) => {
-                match fs::read_to_string(manifest_in(&self.dir().join(stem), hash)) {
+                match fs::read_to_string(manifest_path_in(&self.dir().join(stem), hash)) {
                     Ok(text) if sha256_of(text.as_bytes()) == *hash => StoredManifest::Text(text),
                     Ok(_) => return Ok(None),
                     Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
@@ -142,17 +148,20 @@ impl Versions {
             }
         };
 
-        Ok(Some(StoredVersion { bytes, manifest }))
+        Ok(Some(StoredHandlerVersion { bytes, manifest }))
     }
 
     /// The version of a module that served last.
-    pub(crate) fn last(&self, stem: &str) -> Result<Option<StoredVersion>, String> {
-        let last = self
-            .history_with_rollbacks(stem)
-            .and_then(|history| match history.last() {
-                Some(last) => self.stored(stem, &last.version),
+    pub(crate) fn read_last_served(
+        &self,
+        stem: &str,
+    ) -> Result<Option<StoredHandlerVersion>, String> {
+        let last = self.history_with_rollbacks(stem).and_then(|history| {
+            match history.newest_unless_removed() {
+                Some(last) => self.read_version(stem, &last.version),
                 None => Ok(None),
-            });
+            }
+        });
         last.map_err(|error| {
             format!(
                 "{} cannot be read: {error}",
@@ -162,9 +171,9 @@ impl Versions {
     }
 
     /// The version that a rollback keeps in service, even if its module was removed since. `None` without a rollback.
-    pub(crate) fn last_before_rollback(&self, stem: &str) -> Option<StoredVersion> {
+    pub(crate) fn last_before_rollback(&self, stem: &str) -> Option<StoredHandlerVersion> {
         let history = self.history_during_rollback(stem)?;
-        self.stored(stem, &history.newest()?.version).ok()?
+        self.read_version(stem, &history.newest()?.version).ok()?
     }
 
     /// The manifest with which a module has served. `None` without a rollback.
@@ -176,11 +185,11 @@ impl Versions {
         let history = self.history_during_rollback(stem)?;
         let mut served = history.served().iter();
         let good = served.rfind(|it| !it.rolled_back && it.version.sha256 == sha256)?;
-        Some(self.stored(stem, &good.version).ok()??.manifest)
+        Some(self.read_version(stem, &good.version).ok()??.manifest)
     }
 
     /// The history of a module; `None` unless it has rolled-back versions.
-    fn history_during_rollback(&self, stem: &str) -> Option<History> {
+    fn history_during_rollback(&self, stem: &str) -> Option<DeploymentHistory> {
         if self.rolled_back(stem).ok()?.is_empty() {
             return None;
         }
@@ -189,13 +198,13 @@ impl Versions {
     }
 
     /// Writes a change into the history, for the next runner and for `handler rollback`. Failures are logged.
-    pub(crate) fn remember(&self, update: &HistoryUpdate) {
-        if !self.writes() {
+    pub(crate) fn update_history(&self, update: &VersionHistoryUpdate) {
+        if !self.is_writable() {
             return;
         }
 
-        let written = self.try_remember(update);
-        Trouble::CacheDir.set("the history of versions", written.as_ref().err());
+        let written = self.try_update_history(update);
+        RunnerProblemKind::CacheDir.set("the history of versions", written.as_ref().err());
         if let Err(error) = written {
             tracing::warn!(
                 dir = %self.dir().display(), file = %update.path.display(), %error,
@@ -204,9 +213,9 @@ impl Versions {
         }
     }
 
-    fn try_remember(&self, update: &HistoryUpdate) -> io::Result<()> {
-        let HistoryUpdate { path, stem, change } = update;
-        let dir = own_dir::make(&self.dir().join(stem))?;
+    fn try_update_history(&self, update: &VersionHistoryUpdate) -> io::Result<()> {
+        let VersionHistoryUpdate { path, stem, change } = update;
+        let dir = private_dir::create(&self.dir().join(stem))?;
         // Another runner may use the same directories.
         let lock = File::open(&dir)?;
         lock.lock()?;
@@ -215,45 +224,52 @@ impl Versions {
         let mut history = before.clone();
         let since_ms = clock::wall_ms();
         match change {
-            HistoryChange::Deployed(version) => {
-                history.deployed(kept(&dir, path, version)?, since_ms)
+            VersionHistoryChange::Deployed(version) => {
+                history.record_deploy(store_version_files(&dir, path, version)?, since_ms)
             }
-            HistoryChange::Pinned(version) => history.pinned(kept(&dir, path, version)?, since_ms),
-            HistoryChange::Promotions(promotions, withdrawn) => {
-                self.keep_promotions(&dir, stem, promotions)?;
+            VersionHistoryChange::Pinned(version) => {
+                history.record_pin(store_version_files(&dir, path, version)?, since_ms)
+            }
+            VersionHistoryChange::Promotions(promotions, withdrawn) => {
+                self.write_promotions(&dir, stem, promotions)?;
                 for version in withdrawn {
-                    history.withdrawn(version);
+                    history.record_withdrawal(version);
                 }
             }
-            HistoryChange::Removed => history.removed(),
+            VersionHistoryChange::Removed => history.record_removal(),
         }
 
         if history == before {
             return Ok(());
         }
-        put(&dir.join(HISTORY), history.text().as_bytes())?;
+        write_with_current_mtime(&dir.join(HISTORY_FILE), history.to_text().as_bytes())?;
         remove_unused_manifests(&dir, &history)
     }
 
     /// Writes the promotions file, or deletes it if there are none. Also keeps the promoted module.
-    fn keep_promotions(&self, dir: &Path, stem: &str, promotions: &Promotions) -> io::Result<()> {
-        if *promotions == Promotions::default() {
-            return pins::gone(&dir.join(PROMOTIONS)).map(drop);
+    fn write_promotions(
+        &self,
+        dir: &Path,
+        stem: &str,
+        promotions: &ModulePromotionHistory,
+    ) -> io::Result<()> {
+        if *promotions == ModulePromotionHistory::default() {
+            return pins::remove_if_exists(&dir.join(PROMOTIONS_FILE)).map(drop);
         }
 
-        self.begin_history(stem, dir)?;
+        self.ensure_history_file(stem, dir)?;
         if let Some(promoted) = promotions.stable()
-            && !file_in(dir, &promoted.sha256).exists()
-            && let Some(bytes) = self.of_either(stem, &promoted.sha256)
+            && !module_path_in(dir, &promoted.sha256).exists()
+            && let Some(bytes) = self.read_stable_or_candidate(stem, &promoted.sha256)
         {
-            put(&file_in(dir, &promoted.sha256), &bytes)?;
+            write_with_current_mtime(&module_path_in(dir, &promoted.sha256), &bytes)?;
         }
 
-        put(&dir.join(PROMOTIONS), &serde_json::to_vec(promotions)?)
+        write_with_current_mtime(&dir.join(PROMOTIONS_FILE), &serde_json::to_vec(promotions)?)
     }
 
     /// Records which modules were removed while no runner watched the directory.
-    pub(crate) fn note_removed(&self, is_in_directory: impl Fn(&str) -> bool) {
+    pub(crate) fn record_removed_modules(&self, is_in_directory: impl Fn(&str) -> bool) {
         for stem in self.stems().unwrap_or_default() {
             if is_in_directory(&stem) {
                 continue;
@@ -261,12 +277,12 @@ impl Versions {
 
             let was_serving = self
                 .history(&stem)
-                .is_ok_and(|history| history.last().is_some());
+                .is_ok_and(|history| history.newest_unless_removed().is_some());
             if was_serving {
-                self.remember(&HistoryUpdate {
+                self.update_history(&VersionHistoryUpdate {
                     path: PathBuf::from(&stem),
                     stem,
-                    change: HistoryChange::Removed,
+                    change: VersionHistoryChange::Removed,
                 });
             }
         }
@@ -274,23 +290,25 @@ impl Versions {
 }
 
 /// Whether the kept version of a name that served last is a webhook.
-pub(crate) fn was_webhook(versions: Option<&Versions>, stem: &str) -> bool {
-    let last = versions.and_then(|versions| versions.last(stem).ok()?);
-    last.is_some_and(|last| Format::of_stored(&last.bytes) == Format::Webhook)
+pub(crate) fn was_webhook(versions: Option<&HandlerVersionCache>, stem: &str) -> bool {
+    let last = versions.and_then(|versions| versions.read_last_served(stem).ok()?);
+    last.is_some_and(|last| {
+        HandlerFileFormat::from_contents(&last.bytes) == HandlerFileFormat::Webhook
+    })
 }
 
 /// The hash of the module that served last, read from the history file in `dir`.
 pub(crate) fn last_served_in(dir: &Path) -> Option<String> {
-    let history = History::parse(&fs::read_to_string(dir.join(HISTORY)).ok()?);
+    let history = DeploymentHistory::parse(&fs::read_to_string(dir.join(HISTORY_FILE)).ok()?);
     history.newest().map(|newest| newest.version.sha256.clone())
 }
 
-fn manifest_in(dir: &Path, hash: &str) -> PathBuf {
+fn manifest_path_in(dir: &Path, hash: &str) -> PathBuf {
     dir.join(format!("{hash}.toml"))
 }
 
 /// Deletes the manifests in `dir` that no version of the history uses.
-fn remove_unused_manifests(dir: &Path, history: &History) -> io::Result<()> {
+fn remove_unused_manifests(dir: &Path, history: &DeploymentHistory) -> io::Result<()> {
     for entry in fs::read_dir(dir)? {
         let path = entry?.path();
         if path.extension().is_none_or(|extension| extension != "toml") {
@@ -314,17 +332,21 @@ fn remove_unused_manifests(dir: &Path, history: &History) -> io::Result<()> {
 }
 
 /// Stores the manifest of a version, and its module too if that is missing from `dir`. `path` is the module file.
-fn kept(dir: &Path, path: &Path, version: &LoadedVersion) -> io::Result<VersionKey> {
+fn store_version_files(
+    dir: &Path,
+    path: &Path,
+    version: &LoadedHandlerVersion,
+) -> io::Result<VersionKey> {
     let key = version.key();
     if let (ManifestKey::Hash(hash), Some(parsed)) = (&key.manifest, &version.manifest) {
-        put(&manifest_in(dir, hash), parsed.text.as_bytes())?;
+        write_with_current_mtime(&manifest_path_in(dir, hash), parsed.text.as_bytes())?;
     }
 
-    let module = file_in(dir, &key.sha256);
+    let module = module_path_in(dir, &key.sha256);
     if !module.exists()
-        && let Ok(found) = pins::find(path, &key.sha256, None, MODULE_BYTES_MAX)
+        && let Ok(found) = pins::find_version(path, &key.sha256, None, MODULE_BYTES_MAX)
     {
-        put(&module, &found.bytes)?;
+        write_with_current_mtime(&module, &found.bytes)?;
     }
 
     Ok(key)

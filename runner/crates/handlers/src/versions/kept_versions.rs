@@ -10,8 +10,8 @@ use std::path::{Component, Path, PathBuf};
 use std::time::{Duration, UNIX_EPOCH};
 
 use hourhand_core::clock;
-use hourhand_core::troubles::Trouble;
-use hourhand_util::own_dir;
+use hourhand_core::troubles::RunnerProblemKind;
+use hourhand_util::private_dir;
 
 use super::history_file;
 use super::version::is_sha256;
@@ -29,17 +29,17 @@ const DIR_KEY_LEN: usize = 16;
 
 /// The kept versions of one handlers directory.
 #[derive(Debug, Clone)]
-pub struct Versions {
+pub struct HandlerVersionCache {
     /// The directory with the versions of all handlers directories.
     root: PathBuf,
     /// The subdirectory for this handlers directory.
     dir: PathBuf,
-    writes: bool,
+    is_writable: bool,
 }
 
 /// A module that is kept.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Version {
+pub struct CachedModuleVersion {
     /// The hash of its bytes: 64 hex digits.
     pub sha256: String,
     /// When it last replaced another one, in milliseconds since 1970.
@@ -48,9 +48,9 @@ pub struct Version {
     pub size_bytes: u64,
 }
 
-impl Versions {
+impl HandlerVersionCache {
     /// The versions of the handlers directory `handlers`, below `cache_dir`. Does no IO yet.
-    pub fn of_folder(cache_dir: &Path, handlers: &Path) -> Self {
+    pub fn for_directory(cache_dir: &Path, handlers: &Path) -> Self {
         // One key for all ways to write the path. Links are not resolved: a deployment may replace the directory under
         // the same name.
         let handlers = normalize_lexically(handlers);
@@ -60,20 +60,20 @@ impl Versions {
         Self {
             dir: root.join(&key[..DIR_KEY_LEN]),
             root,
-            writes: true,
+            is_writable: true,
         }
     }
 
     /// Disables writing: no versions are added or removed.
     pub fn read_only(self) -> Self {
         Self {
-            writes: false,
+            is_writable: false,
             ..self
         }
     }
 
-    pub(crate) fn writes(&self) -> bool {
-        self.writes
+    pub(crate) fn is_writable(&self) -> bool {
+        self.is_writable
     }
 
     /// The directory of the versions.
@@ -85,18 +85,18 @@ impl Versions {
     ///
     /// # Errors
     /// When the directory cannot be read, or other users may write it.
-    pub fn list(&self, stem: &str) -> io::Result<Vec<Version>> {
-        let dir = match own_dir::check(&self.dir.join(stem)) {
+    pub fn list(&self, stem: &str) -> io::Result<Vec<CachedModuleVersion>> {
+        let dir = match private_dir::check(&self.dir.join(stem)) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
             checked => checked?,
         };
 
-        let mut found: Vec<(Duration, Version)> = Vec::new();
+        let mut found: Vec<(Duration, CachedModuleVersion)> = Vec::new();
         for entry in fs::read_dir(dir)? {
             let entry = entry?;
             let name = entry.file_name();
             let metadata = entry.metadata()?;
-            let Some(sha256) = name.to_str().and_then(hash_in) else {
+            let Some(sha256) = name.to_str().and_then(hash_from_file_name) else {
                 continue;
             };
 
@@ -105,7 +105,7 @@ impl Versions {
                 .duration_since(UNIX_EPOCH)
                 .unwrap_or_default();
             let since_ms = mtime.as_millis() as u64;
-            let version = Version {
+            let version = CachedModuleVersion {
                 sha256: sha256.to_owned(),
                 since_ms,
                 size_bytes: metadata.len(),
@@ -140,9 +140,9 @@ impl Versions {
     ///
     /// # Errors
     /// When they cannot be read.
-    pub fn bytes(&self, stem: &str, sha256: &str) -> io::Result<Option<Vec<u8>>> {
-        let dir = own_dir::check(&self.dir.join(stem))?;
-        match fs::read(file_in(&dir, sha256)) {
+    pub fn read_module(&self, stem: &str, sha256: &str) -> io::Result<Option<Vec<u8>>> {
+        let dir = private_dir::check(&self.dir.join(stem))?;
+        match fs::read(module_path_in(&dir, sha256)) {
             Ok(bytes) => Ok((sha256_of(&bytes) == sha256).then_some(bytes)),
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
             Err(error) => Err(error),
@@ -151,12 +151,12 @@ impl Versions {
 
     /// Keeps a version that was loaded. Failures are logged.
     pub(crate) fn keep(&self, stem: &str, sha256: &str, bytes: &[u8]) {
-        if !self.writes {
+        if !self.is_writable {
             return;
         }
 
         let kept = self.try_keep(stem, sha256, bytes);
-        Trouble::CacheDir.set("versions for rollbacks", kept.as_ref().err());
+        RunnerProblemKind::CacheDir.set("versions for rollbacks", kept.as_ref().err());
         if let Err(error) = kept {
             tracing::warn!(
                 dir = %self.dir.display(), handler = stem, hash = &sha256[..SHORT_HASH_LEN], %error,
@@ -167,8 +167,8 @@ impl Versions {
 
     /// Removes old versions. It reads all directories, so call it only when no more loads are pending.
     pub(crate) fn trim(&self) {
-        if self.writes {
-            trim(self, BYTES_MAX, FILES_MAX);
+        if self.is_writable {
+            trim_to_limits(self, BYTES_MAX, FILES_MAX);
         }
     }
 
@@ -189,9 +189,9 @@ impl Versions {
             return Ok(());
         }
 
-        let dir = own_dir::make(&self.dir.join(stem))?;
-        self.begin_history(stem, &dir)?;
-        put(&file_in(&dir, sha256), bytes)?;
+        let dir = private_dir::create(&self.dir.join(stem))?;
+        self.ensure_history_file(stem, &dir)?;
+        write_with_current_mtime(&module_path_in(&dir, sha256), bytes)?;
 
         self.remove_unused_modules(stem, &dir)
     }
@@ -207,10 +207,10 @@ impl Versions {
                 .iter()
                 .any(|served| served.version.sha256 == old.sha256);
             let is_promoted = promotions
-                .latest()
+                .latest_two()
                 .any(|promoted| promoted.sha256 == old.sha256);
             if !has_served && !is_promoted {
-                fs::remove_file(file_in(dir, &old.sha256))?;
+                fs::remove_file(module_path_in(dir, &old.sha256))?;
             }
         }
 
@@ -234,24 +234,24 @@ fn normalize_lexically(path: &Path) -> PathBuf {
 }
 
 /// The file of a version, in the directory of its module.
-pub(crate) fn file_in(dir: &Path, sha256: &str) -> PathBuf {
+pub(crate) fn module_path_in(dir: &Path, sha256: &str) -> PathBuf {
     dir.join(format!("{sha256}.{EXTENSION}"))
 }
 
 /// Writes a file with a modification time of now.
-pub(crate) fn put(path: &Path, bytes: &[u8]) -> io::Result<()> {
+pub(crate) fn write_with_current_mtime(path: &Path, bytes: &[u8]) -> io::Result<()> {
     let now = UNIX_EPOCH + Duration::from_micros(clock::wall_us());
-    own_dir::write_whole(path, bytes, |file| file.set_modified(now))
+    private_dir::write_atomically(path, bytes, |file| file.set_modified(now))
 }
 
-fn hash_in(name: &str) -> Option<&str> {
+fn hash_from_file_name(name: &str) -> Option<&str> {
     let hash = name.strip_suffix(EXTENSION)?.strip_suffix('.')?;
     is_sha256(hash).then_some(hash)
 }
 
 /// Removes the oldest versions in the cache until the rest is within the limits. Versions that may serve go after all
 /// others, and those of this handlers directory last.
-fn trim(cache: &Versions, bytes_max: u64, files_max: usize) {
+fn trim_to_limits(cache: &HandlerVersionCache, bytes_max: u64, files_max: usize) {
     let mut files = Vec::new();
     for handlers_dir in paths_in(&cache.root) {
         for module_dir in paths_in(&handlers_dir) {
@@ -297,7 +297,7 @@ struct CachedModuleFile {
 
 /// The module files in the cache directory of one name. Unreadable ones are skipped.
 fn module_files_in(dir: &Path) -> Vec<CachedModuleFile> {
-    let last_served = history_file::last_served_in(dir).map(|sha256| file_in(dir, &sha256));
+    let last_served = history_file::last_served_in(dir).map(|sha256| module_path_in(dir, &sha256));
     let inspect = |path: PathBuf| {
         let metadata = fs::metadata(&path).ok().filter(fs::Metadata::is_file)?;
         let mtime = metadata.modified().ok()?.duration_since(UNIX_EPOCH).ok()?;
@@ -335,11 +335,11 @@ mod tests {
 
     use super::*;
 
-    fn versions(cache: &Path) -> Versions {
-        Versions::of_folder(cache, Path::new("/srv/handlers"))
+    fn versions(cache: &Path) -> HandlerVersionCache {
+        HandlerVersionCache::for_directory(cache, Path::new("/srv/handlers"))
     }
 
-    fn hashes(versions: &Versions) -> Vec<String> {
+    fn hashes(versions: &HandlerVersionCache) -> Vec<String> {
         versions
             .list("k")
             .unwrap()
@@ -349,7 +349,7 @@ mod tests {
     }
 
     #[test]
-    fn the_last_five_are_kept_and_one_that_serves_again_is_the_last() {
+    fn five_newest_versions_are_kept_and_a_reloaded_one_becomes_newest() {
         let cache = tempfile::tempdir().unwrap();
         let versions = versions(cache.path());
         assert_eq!(versions.list("k").unwrap(), []);
@@ -364,8 +364,8 @@ mod tests {
 
         versions.keep("k", &all[3], &[3]);
         assert_eq!(hashes(&versions)[..2], [all[3].clone(), all[6].clone()]);
-        assert_eq!(versions.bytes("k", &all[3]).unwrap(), Some(vec![3]));
-        assert_eq!(versions.bytes("k", &all[0]).unwrap(), None);
+        assert_eq!(versions.read_module("k", &all[3]).unwrap(), Some(vec![3]));
+        assert_eq!(versions.read_module("k", &all[0]).unwrap(), None);
         assert_eq!(versions.stems().unwrap(), ["k"]);
 
         let mode = |path: &Path| fs::metadata(path).unwrap().permissions().mode() & 0o777;
@@ -374,30 +374,35 @@ mod tests {
             (0o700, 0o700)
         );
 
-        let same = Versions::of_folder(cache.path(), Path::new("/srv/x/.././/handlers/"));
+        let same =
+            HandlerVersionCache::for_directory(cache.path(), Path::new("/srv/x/.././/handlers/"));
         assert_eq!(same.dir(), versions.dir());
         // Another directory has no versions.
-        let other = Versions::of_folder(cache.path(), Path::new("/srv/other"));
+        let other = HandlerVersionCache::for_directory(cache.path(), Path::new("/srv/other"));
         assert_eq!(other.list("k").unwrap(), []);
     }
 
     #[test]
-    fn what_is_damaged_is_not_there_and_a_folder_that_others_may_write_is_not_trusted() {
+    fn damaged_modules_and_world_writable_directories_are_not_read() {
         let cache = tempfile::tempdir().unwrap();
         let versions = versions(cache.path());
         let sha256 = sha256_of(b"module");
         versions.keep("k", &sha256, b"module");
-        fs::write(file_in(&versions.dir().join("k"), &sha256), b"mOdule").unwrap();
-        assert_eq!(versions.bytes("k", &sha256).unwrap(), None);
+        fs::write(
+            module_path_in(&versions.dir().join("k"), &sha256),
+            b"mOdule",
+        )
+        .unwrap();
+        assert_eq!(versions.read_module("k", &sha256).unwrap(), None);
 
         fs::set_permissions(versions.dir().join("k"), fs::Permissions::from_mode(0o777)).unwrap();
         let error = versions.list("k").unwrap_err();
         assert_eq!(error.kind(), io::ErrorKind::PermissionDenied);
-        assert!(versions.bytes("k", &sha256).is_err());
+        assert!(versions.read_module("k", &sha256).is_err());
     }
 
     #[test]
-    fn who_only_looks_keeps_nothing() {
+    fn read_only_cache_writes_nothing() {
         let cache = tempfile::tempdir().unwrap();
         let versions = versions(cache.path()).read_only();
         versions.keep("k", &sha256_of(b"module"), b"module");
@@ -405,10 +410,10 @@ mod tests {
     }
 
     #[test]
-    fn all_together_are_bounded_and_the_oldest_go_first() {
+    fn trim_removes_the_oldest_first_and_serving_versions_last() {
         let cache = tempfile::tempdir().unwrap();
         let versions = versions(cache.path());
-        let other = Versions::of_folder(cache.path(), Path::new("/srv/other"));
+        let other = HandlerVersionCache::for_directory(cache.path(), Path::new("/srv/other"));
         for (of, byte) in [(&versions, 1), (&versions, 2), (&versions, 3), (&other, 4)] {
             of.keep("k", &sha256_of(&[byte; 100]), &[byte; 100]);
         }
@@ -422,11 +427,11 @@ mod tests {
 
         // By the history the oldest version serves, and the newest is about to.
         let may_serve = [3, 1].map(|byte| sha256_of(&[byte; 100]));
-        trim(&other, 350, 10);
+        trim_to_limits(&other, 350, 10);
         assert!(hashes(&versions) == may_serve && other.dir().exists());
-        trim(&versions, 350, 2);
+        trim_to_limits(&versions, 350, 2);
         assert!(hashes(&versions) == may_serve && !other.dir().exists());
-        trim(&versions, 0, 1);
+        trim_to_limits(&versions, 0, 1);
         assert!(!versions.dir().exists() && versions.root.exists());
     }
 }

@@ -9,87 +9,89 @@ use std::time::Duration;
 
 use hourhand_core::clock::Monotonic;
 
-use super::pins::Pin;
-use super::restore::{Restore, RestoreError, Restored, Which};
-use super::version::{LoadedVersion, ParsedManifest};
+use super::pins::VersionPin;
+use super::restore::{
+    RestoredVersion, VersionRestoreError, VersionRestoreTracker, VersionToRestore,
+};
+use super::version::{LoadedHandlerVersion, ParsedManifest};
 use crate::SHORT_HASH_LEN;
-use crate::directory::pairing::FileState;
+use crate::directory::pairing::FileLoadState;
 
 /// A pin, and the result of loading its version.
 #[derive(Debug)]
 pub(crate) struct PinnedVersion {
-    pub(crate) pin: Pin,
-    restore: Restore,
+    pub(crate) pin: VersionPin,
+    restore: VersionRestoreTracker,
     /// The version that the pin names, if it may serve.
-    pub(crate) usable: Option<LoadedVersion>,
+    pub(crate) usable: Option<LoadedHandlerVersion>,
     /// Why it does not serve.
     pub(crate) problem: Option<String>,
 }
 
 impl PinnedVersion {
-    pub(crate) fn new(path: &Path, pin: Pin) -> Self {
+    pub(crate) fn new(path: &Path, pin: VersionPin) -> Self {
         let mut pinned = Self {
             pin,
-            restore: Restore::default(),
+            restore: VersionRestoreTracker::default(),
             usable: None,
             problem: None,
         };
 
-        match pinned.pin.wanted.clone() {
+        match pinned.pin.hash_prefix.clone() {
             Ok(hash_prefix) => {
                 tracing::info!(
                     file = %path.display(), hash = hash_prefix.get(..SHORT_HASH_LEN),
                     "handler pinned: the version in the handlers directory is ignored"
                 );
             }
-            Err(message) => pinned.report(path, format!("its pin: {message}")),
+            Err(message) => pinned.record_problem(path, format!("its pin: {message}")),
         }
 
         pinned
     }
 
     /// Whether the pinned version has neither loaded nor failed yet.
-    pub(crate) fn is_open(&self) -> bool {
+    pub(crate) fn is_pending(&self) -> bool {
         self.usable.is_none() && self.problem.is_none()
     }
 
     /// The load to start now for this pin, if one is due.
-    pub(crate) fn order(&mut self, now: Monotonic) -> Option<Which> {
-        let has_started = self.pin.wanted.is_ok() && self.restore.order(now);
-        has_started.then(|| Which::Pinned(self.pin.clone()))
+    pub(crate) fn next_restore_target(&mut self, now: Monotonic) -> Option<VersionToRestore> {
+        let has_started = self.pin.hash_prefix.is_ok() && self.restore.start_if_due(now);
+        has_started.then(|| VersionToRestore::Pinned(self.pin.clone()))
     }
 
-    pub(crate) fn loaded(
+    pub(crate) fn apply_restore_result(
         &mut self,
         path: &Path,
-        pin: &Pin,
-        loaded: Result<Option<Restored>, RestoreError>,
+        pin: &VersionPin,
+        loaded: Result<Option<RestoredVersion>, VersionRestoreError>,
     ) {
         if self.pin == *pin
-            && let Some(message) = self.restore.loaded(loaded)
+            && let Some(message) = self.restore.apply_result(loaded)
         {
-            self.report(path, message);
+            self.record_problem(path, message);
         }
     }
 
     /// Pairs the pinned module with its manifest, which may be the one in the directory.
-    pub(crate) fn pair_up(
+    pub(crate) fn pair_with_manifest(
         &mut self,
         path: &Path,
-        manifest: &FileState<Option<Arc<ParsedManifest>>>,
+        manifest: &FileLoadState<Option<Arc<ParsedManifest>>>,
         wall_ms: u64,
-        build_handlers: impl FnOnce(&mut LoadedVersion) -> Result<(), String>,
+        build_handlers: impl FnOnce(&mut LoadedHandlerVersion) -> Result<(), String>,
     ) {
-        let Some(restored) = &self.restore.found else {
+        let Some(restored) = &self.restore.restored else {
             return;
         };
-        let Some(mut version) = restored.version(manifest, wall_ms) else {
-            if matches!(manifest, FileState::Broken) && self.usable.is_none() {
+        let Some(mut version) = restored.to_loaded_version(manifest, wall_ms) else {
+            if matches!(manifest, FileLoadState::Broken) && self.usable.is_none() {
                 let message = format!(
                     "it is pinned to {}, and its manifest is broken",
-                    self.wanted()
+                    self.hash_prefix()
                 );
-                self.report(path, message);
+                self.record_problem(path, message);
             }
             return;
         };
@@ -97,7 +99,7 @@ impl PinnedVersion {
         let is_unchanged = self
             .usable
             .as_ref()
-            .is_some_and(|usable| usable.is(&version));
+            .is_some_and(|usable| usable.has_same_contents(&version));
         if is_unchanged {
             self.problem = None;
             return;
@@ -109,17 +111,17 @@ impl PinnedVersion {
                 self.problem = None;
             }
             Err(reason) => {
-                let message = format!("it is pinned to {}: {reason}", self.wanted());
-                self.report(path, message);
+                let message = format!("it is pinned to {}: {reason}", self.hash_prefix());
+                self.record_problem(path, message);
             }
         }
     }
 
-    fn wanted(&self) -> &str {
-        self.pin.wanted.as_deref().unwrap_or_default()
+    fn hash_prefix(&self) -> &str {
+        self.pin.hash_prefix.as_deref().unwrap_or_default()
     }
 
-    fn report(&mut self, path: &Path, message: String) {
+    fn record_problem(&mut self, path: &Path, message: String) {
         if self.problem.as_ref() != Some(&message) {
             tracing::error!(file = %path.display(), error = message, "the pinned version does not serve");
             self.problem = Some(message);
@@ -127,16 +129,16 @@ impl PinnedVersion {
     }
 
     /// Retries at once if the pinned version was not found.
-    pub(crate) fn try_again(&mut self) {
-        if self.pin.wanted.is_ok() && self.restore.found.is_none() {
+    pub(crate) fn retry_failed(&mut self) {
+        if self.pin.hash_prefix.is_ok() && self.restore.restored.is_none() {
             self.problem = None;
-            self.restore.try_again();
+            self.restore.retry_failed();
         }
     }
 
     /// The time until a failed load is retried.
     pub(crate) fn next_check(&self, now: Monotonic) -> Option<Duration> {
-        match self.pin.wanted {
+        match self.pin.hash_prefix {
             Ok(_) => self.restore.next_check(now),
             Err(_) => None,
         }

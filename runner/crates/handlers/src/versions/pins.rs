@@ -11,28 +11,28 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::time::UNIX_EPOCH;
 
-use hourhand_sandbox::Format;
-use hourhand_util::own_dir;
-use hourhand_util::text::{self, TextReader};
+use hourhand_sandbox::HandlerFileFormat;
+use hourhand_util::private_dir;
+use hourhand_util::text::{self, Utf8TranscodingReader};
 
 use crate::directory::file_check;
 use crate::files::{module_path, read};
 use crate::manifest::MANIFEST_BYTES_MAX;
-use crate::{MODULE_BYTES_MAX, Versions, sha256_of};
+use crate::{HandlerVersionCache, MODULE_BYTES_MAX, sha256_of};
 
 /// The minimum and maximum number of hex digits that identify a version. Records of runs hold twelve.
 const DIGITS_MIN: usize = 12;
 const DIGITS_MAX: usize = 64;
 /// The prefix of the first line of the manifest's copy. The hash of its module follows.
-const FIRST_WORDS: &str = "# manifest of ";
+const MANIFEST_HEADER_PREFIX: &str = "# manifest of ";
 /// The longest pin, in bytes.
 const FILE_BYTES_MAX: u64 = 4_096;
 
 /// The contents of a pin.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Pin {
+pub struct VersionPin {
     /// The hash or hash prefix of the pinned version, or the error in the pin file.
-    pub wanted: Result<String, String>,
+    pub hash_prefix: Result<String, String>,
     /// When the pin was written, in milliseconds since 1970.
     pub since_ms: u64,
     /// When the copy of the manifest was written. A new copy means a new version.
@@ -51,33 +51,33 @@ pub fn pin_file(dir: &Path, stem: &str) -> PathBuf {
 }
 
 /// The copy of the pinned module. It has this name in every format.
-pub fn copy_file(dir: &Path, stem: &str) -> PathBuf {
+pub fn module_copy_path(dir: &Path, stem: &str) -> PathBuf {
     dir.join(format!(".{stem}.pinned.wasm"))
 }
 
 /// The copy of its manifest. The first line names the module that it belongs to.
-fn manifest_file(dir: &Path, stem: &str) -> PathBuf {
+fn manifest_copy_path(dir: &Path, stem: &str) -> PathBuf {
     dir.join(format!(".{stem}.pinned.toml"))
 }
 
-fn first_line(sha256: &str) -> String {
-    format!("{FIRST_WORDS}{sha256}\n")
+fn manifest_header(sha256: &str) -> String {
+    format!("{MANIFEST_HEADER_PREFIX}{sha256}\n")
 }
 
 /// A module with its manifest, not loaded.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct StoredVersion {
+pub struct StoredHandlerVersion {
     /// The module.
     pub bytes: Vec<u8>,
     /// Its manifest.
     pub manifest: StoredManifest,
 }
 
-impl StoredVersion {
+impl StoredHandlerVersion {
     /// The manifest that applies. A webhook is its own manifest, whatever is stored with it.
     pub(crate) fn applied_manifest(&self) -> StoredManifest {
-        if Format::of_stored(&self.bytes) == Format::Webhook
-            && let Ok(text) = text::decoded(&self.bytes)
+        if HandlerFileFormat::from_contents(&self.bytes) == HandlerFileFormat::Webhook
+            && let Ok(text) = text::decode_text(&self.bytes)
         {
             return StoredManifest::Text(text);
         }
@@ -98,22 +98,22 @@ pub enum StoredManifest {
 }
 
 /// Reads the pin of a module; `None` when it has none.
-pub fn read(dir: &Path, stem: &str) -> Option<Pin> {
+pub fn read(dir: &Path, stem: &str) -> Option<VersionPin> {
     let contents = read_text_and_mtime(&pin_file(dir, stem));
-    let manifest_ms = fs::metadata(manifest_file(dir, stem))
+    let manifest_ms = fs::metadata(manifest_copy_path(dir, stem))
         .and_then(|metadata| mtime_ms(&metadata))
         .ok();
 
     match contents {
-        Ok((text, since_ms)) => Some(Pin {
-            wanted: wanted(&text),
+        Ok((text, since_ms)) => Some(VersionPin {
+            hash_prefix: parse_hash_prefix(&text),
             since_ms,
             manifest_ms,
         }),
         Err(error) if error.kind() == io::ErrorKind::NotFound => None,
         // An unreadable pin is still a pin, so no other version may begin to serve.
-        Err(error) => Some(Pin {
-            wanted: Err(format!("cannot be read: {error}")),
+        Err(error) => Some(VersionPin {
+            hash_prefix: Err(format!("cannot be read: {error}")),
             since_ms: 0,
             manifest_ms,
         }),
@@ -121,11 +121,11 @@ pub fn read(dir: &Path, stem: &str) -> Option<Pin> {
 }
 
 fn read_text_and_mtime(path: &Path) -> io::Result<(String, u64)> {
-    let file = read::open(path)?;
+    let file = read::open_regular_file(path)?;
     let modified_ms = mtime_ms(&file.metadata()?)?;
 
     let mut text = String::new();
-    TextReader::new(file.take(FILE_BYTES_MAX)).read_to_string(&mut text)?;
+    Utf8TranscodingReader::new(file.take(FILE_BYTES_MAX)).read_to_string(&mut text)?;
     Ok((text, modified_ms))
 }
 
@@ -139,7 +139,7 @@ fn mtime_ms(metadata: &fs::Metadata) -> io::Result<u64> {
 ///
 /// # Errors
 /// A message with the expected form and a description of the input.
-pub fn wanted(text: &str) -> Result<String, String> {
+pub fn parse_hash_prefix(text: &str) -> Result<String, String> {
     let text = text.trim();
     let is_hex = text.bytes().all(|b| b.is_ascii_hexdigit());
     if is_hex && (DIGITS_MIN..=DIGITS_MAX).contains(&text.len()) {
@@ -159,25 +159,27 @@ pub fn wanted(text: &str) -> Result<String, String> {
 ///
 /// # Errors
 /// When the directory cannot be written.
-pub fn write(dir: &Path, stem: &str, version: &StoredVersion) -> io::Result<()> {
+pub fn write(dir: &Path, stem: &str, version: &StoredHandlerVersion) -> io::Result<()> {
     let sha256 = sha256_of(&version.bytes);
     // The same users may read these files and the module, whatever the umask is.
-    let module = fs::metadata(module_path::of(dir, stem));
+    let module = fs::metadata(module_path::resolve_from_files(dir, stem));
     let mode = module.map_or(0o644, |module| module.permissions().mode() & 0o777);
 
-    put(&copy_file(dir, stem), &version.bytes, mode)?;
+    write_synced(&module_copy_path(dir, stem), &version.bytes, mode)?;
 
-    let manifest_path = manifest_file(dir, stem);
-    let header = first_line(&sha256);
+    let manifest_path = manifest_copy_path(dir, stem);
+    let header = manifest_header(&sha256);
     match &version.manifest {
         StoredManifest::Unknown => {
-            gone(&manifest_path)?;
+            remove_if_exists(&manifest_path)?;
         }
-        StoredManifest::None => put(&manifest_path, header.as_bytes(), mode)?,
-        StoredManifest::Text(text) => put(&manifest_path, (header + text).as_bytes(), mode)?,
+        StoredManifest::None => write_synced(&manifest_path, header.as_bytes(), mode)?,
+        StoredManifest::Text(text) => {
+            write_synced(&manifest_path, (header + text).as_bytes(), mode)?
+        }
     }
 
-    put(&pin_file(dir, stem), format!("{sha256}\n").as_bytes(), mode)
+    write_synced(&pin_file(dir, stem), format!("{sha256}\n").as_bytes(), mode)
 }
 
 /// Removes the pin of a module, and the copies. False when there was no pin.
@@ -185,14 +187,14 @@ pub fn write(dir: &Path, stem: &str, version: &StoredVersion) -> io::Result<()> 
 /// # Errors
 /// When the directory cannot be written.
 pub fn remove(dir: &Path, stem: &str) -> io::Result<bool> {
-    let was_pinned = gone(&pin_file(dir, stem))?;
-    gone(&copy_file(dir, stem))?;
-    gone(&manifest_file(dir, stem))?;
+    let was_pinned = remove_if_exists(&pin_file(dir, stem))?;
+    remove_if_exists(&module_copy_path(dir, stem))?;
+    remove_if_exists(&manifest_copy_path(dir, stem))?;
     Ok(was_pinned)
 }
 
 /// Removes a file. False when there was none.
-pub(crate) fn gone(path: &Path) -> io::Result<bool> {
+pub(crate) fn remove_if_exists(path: &Path) -> io::Result<bool> {
     match fs::remove_file(path) {
         Ok(()) => Ok(true),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(false),
@@ -200,8 +202,8 @@ pub(crate) fn gone(path: &Path) -> io::Result<bool> {
     }
 }
 
-fn put(path: &Path, bytes: &[u8], mode: u32) -> io::Result<()> {
-    own_dir::write_whole(path, bytes, |file| {
+fn write_synced(path: &Path, bytes: &[u8], mode: u32) -> io::Result<()> {
+    private_dir::write_atomically(path, bytes, |file| {
         file.set_permissions(fs::Permissions::from_mode(mode))?;
         file.sync_all()
     })
@@ -212,29 +214,29 @@ fn put(path: &Path, bytes: &[u8], mode: u32) -> io::Result<()> {
 ///
 /// # Errors
 /// The places that were searched.
-pub(crate) fn find(
+pub(crate) fn find_version(
     file: &Path,
     hash_prefix: &str,
-    versions: Option<&Versions>,
+    versions: Option<&HandlerVersionCache>,
     bytes_max: u64,
-) -> Result<StoredVersion, String> {
+) -> Result<StoredHandlerVersion, String> {
     let dir = file.parent().unwrap_or(Path::new(""));
     let stem = &file_check::stem_of(file);
     let with_manifest = |bytes: Vec<u8>| {
         let sha256 = sha256_of(&bytes);
-        let mut manifest = own_manifest(dir, stem, &sha256)?;
+        let mut manifest = read_manifest_copy(dir, stem, &sha256)?;
         // A deploy may delete the copy and leave the pin. After a rollback, the directory's manifest is likely the bad one.
         if manifest == StoredManifest::Unknown
             && let Some(good) = versions.and_then(|it| it.manifest_before_rollback(stem, &sha256))
         {
             manifest = good;
         }
-        Ok(StoredVersion { bytes, manifest })
+        Ok(StoredHandlerVersion { bytes, manifest })
     };
 
     let mut searched = Vec::new();
     if let Some(versions) = versions {
-        match kept(versions, stem, hash_prefix) {
+        match read_kept_by_prefix(versions, stem, hash_prefix) {
             Ok(Some(bytes)) => return with_manifest(bytes),
             Ok(None) => searched.push(format!("the versions kept in {}", versions.dir().display())),
             Err(error) => searched.push(format!(
@@ -244,8 +246,8 @@ pub(crate) fn find(
         }
     }
 
-    for path in [copy_file(dir, stem), file.to_owned()] {
-        match read::whole(&path, bytes_max) {
+    for path in [module_copy_path(dir, stem), file.to_owned()] {
+        match read::whole_file(&path, bytes_max) {
             Ok(bytes) if sha256_of(&bytes).starts_with(hash_prefix) => return with_manifest(bytes),
             Ok(_) => searched.push(path.display().to_string()),
             Err(error) => searched.push(format!("{} ({error})", path.display())),
@@ -259,22 +261,22 @@ pub(crate) fn find(
 }
 
 /// The copy beside the pin, if its hash begins with `hash_prefix`.
-pub fn copy(dir: &Path, stem: &str, hash_prefix: &str) -> Option<StoredVersion> {
-    let bytes = read::whole(&copy_file(dir, stem), MODULE_BYTES_MAX).ok()?;
+pub fn read_pinned_copy(dir: &Path, stem: &str, hash_prefix: &str) -> Option<StoredHandlerVersion> {
+    let bytes = read::whole_file(&module_copy_path(dir, stem), MODULE_BYTES_MAX).ok()?;
     let sha256 = sha256_of(&bytes);
-    let manifest = own_manifest(dir, stem, &sha256).ok()?;
+    let manifest = read_manifest_copy(dir, stem, &sha256).ok()?;
     sha256
         .starts_with(hash_prefix)
-        .then_some(StoredVersion { bytes, manifest })
+        .then_some(StoredHandlerVersion { bytes, manifest })
 }
 
 /// The copy of the manifest, if it belongs to this module.
-fn own_manifest(dir: &Path, stem: &str, sha256: &str) -> Result<StoredManifest, String> {
-    let path = manifest_file(dir, stem);
+fn read_manifest_copy(dir: &Path, stem: &str, sha256: &str) -> Result<StoredManifest, String> {
+    let path = manifest_copy_path(dir, stem);
     let unreadable = |error: io::Error| format!("{} cannot be read: {error}", path.display());
-    let text = match read::whole(&path, MANIFEST_BYTES_MAX + FILE_BYTES_MAX) {
+    let text = match read::whole_file(&path, MANIFEST_BYTES_MAX + FILE_BYTES_MAX) {
         Ok(bytes) => {
-            text::decoded(&bytes).map_err(|message| unreadable(io::Error::other(message)))?
+            text::decode_text(&bytes).map_err(|message| unreadable(io::Error::other(message)))?
         }
         Err(error) if error.kind() == io::ErrorKind::NotFound => {
             return Ok(StoredManifest::Unknown);
@@ -282,10 +284,10 @@ fn own_manifest(dir: &Path, stem: &str, sha256: &str) -> Result<StoredManifest, 
         Err(error) => return Err(unreadable(error)),
     };
 
-    let text = match text.strip_prefix(&first_line(sha256)) {
+    let text = match text.strip_prefix(&manifest_header(sha256)) {
         Some(text) => text,
         // It belongs to another version, which was pinned before or is about to be.
-        None if text.starts_with(FIRST_WORDS) => return Ok(StoredManifest::Unknown),
+        None if text.starts_with(MANIFEST_HEADER_PREFIX) => return Ok(StoredManifest::Unknown),
         // It was written by hand.
         None => &text,
     };
@@ -298,7 +300,11 @@ fn own_manifest(dir: &Path, stem: &str, sha256: &str) -> Result<StoredManifest, 
 }
 
 /// The bytes of the kept module whose hash begins with `hash_prefix`. Fails if several match.
-fn kept(versions: &Versions, stem: &str, hash_prefix: &str) -> Result<Option<Vec<u8>>, String> {
+fn read_kept_by_prefix(
+    versions: &HandlerVersionCache,
+    stem: &str,
+    hash_prefix: &str,
+) -> Result<Option<Vec<u8>>, String> {
     let all = versions.list(stem).map_err(|error| error.to_string())?;
     let mut matching = all
         .iter()
@@ -314,7 +320,7 @@ fn kept(versions: &Versions, stem: &str, hash_prefix: &str) -> Result<Option<Vec
     }
 
     versions
-        .bytes(stem, &first.sha256)
+        .read_module(stem, &first.sha256)
         .map_err(|error| error.to_string())
 }
 
@@ -326,10 +332,10 @@ mod tests {
     fn a_pin_is_hex_digits_and_nothing_else() {
         let hash = sha256_of(b"module");
         assert_eq!(
-            wanted(&format!(" {}\n", hash.to_uppercase())),
+            parse_hash_prefix(&format!(" {}\n", hash.to_uppercase())),
             Ok(hash.clone())
         );
-        assert_eq!(wanted(&hash[..12]), Ok(hash[..12].to_owned()));
+        assert_eq!(parse_hash_prefix(&hash[..12]), Ok(hash[..12].to_owned()));
         for text in [
             "",
             "latest",
@@ -338,14 +344,14 @@ mod tests {
             "0123456789ag",
         ] {
             assert!(
-                wanted(text)
+                parse_hash_prefix(text)
                     .unwrap_err()
                     .contains("expected 12 to 64 hex digits"),
                 "{text}"
             );
         }
         // It may be a link to a secret.
-        let secret = wanted("hunter2-of-the-root-user").unwrap_err();
+        let secret = parse_hash_prefix("hunter2-of-the-root-user").unwrap_err();
         assert!(
             secret.contains("got 24 bytes") && !secret.contains("hunter2"),
             "{secret}"
@@ -357,7 +363,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let dir = dir.path();
         assert_eq!(read(dir, "a.b"), None);
-        let version = |bytes: &[u8], manifest| StoredVersion {
+        let version = |bytes: &[u8], manifest| StoredHandlerVersion {
             bytes: bytes.to_vec(),
             manifest,
         };
@@ -365,8 +371,8 @@ mod tests {
         write(dir, "a.b", &version(b"one", StoredManifest::None)).unwrap();
         write(dir, "a.b", &version(b"two", text())).unwrap();
         let hash = sha256_of(b"two");
-        assert_eq!(read(dir, "a.b").unwrap().wanted, Ok(hash.clone()));
-        assert_eq!(fs::read(copy_file(dir, "a.b")).unwrap(), b"two");
+        assert_eq!(read(dir, "a.b").unwrap().hash_prefix, Ok(hash.clone()));
+        assert_eq!(fs::read(module_copy_path(dir, "a.b")).unwrap(), b"two");
         assert_eq!(
             fs::read_dir(dir).unwrap().count(),
             3,
@@ -375,10 +381,10 @@ mod tests {
         let file = dir.join("a.b.wasm");
 
         assert_eq!(
-            find(&file, &hash[..12], None, 10),
+            find_version(&file, &hash[..12], None, 10),
             Ok(version(b"two", text()))
         );
-        let none = find(&file, &sha256_of(b"one"), None, 10).unwrap_err();
+        let none = find_version(&file, &sha256_of(b"one"), None, 10).unwrap_err();
         assert!(
             none.contains(".a.b.pinned.wasm") && none.contains("unpin it"),
             "{none}"
@@ -386,11 +392,11 @@ mod tests {
         fs::write(&file, b"one").unwrap();
         // The manifest belongs to another version.
         assert_eq!(
-            find(&file, &sha256_of(b"one"), None, 10),
+            find_version(&file, &sha256_of(b"one"), None, 10),
             Ok(version(b"one", StoredManifest::Unknown))
         );
         assert!(
-            find(&file, &sha256_of(b"one"), None, 2)
+            find_version(&file, &sha256_of(b"one"), None, 2)
                 .unwrap_err()
                 .contains("too large")
         );
@@ -401,18 +407,18 @@ mod tests {
     }
 
     #[test]
-    fn a_pin_that_cannot_be_read_is_still_one() {
+    fn unreadable_pin_file_is_a_pin_with_an_error() {
         let dir = tempfile::tempdir().unwrap();
         fs::write(dir.path().join("k.pin"), [0xff; 12]).unwrap();
         assert!(
             read(dir.path(), "k")
                 .unwrap()
-                .wanted
+                .hash_prefix
                 .unwrap_err()
                 .contains("cannot be read")
         );
         fs::create_dir(dir.path().join("d.pin")).unwrap();
-        assert!(read(dir.path(), "d").unwrap().wanted.is_err());
+        assert!(read(dir.path(), "d").unwrap().hash_prefix.is_err());
 
         // A FIFO without a writer: a blocking read would wait forever.
         let pipe = dir.path().join("p.pin");
@@ -423,10 +429,10 @@ mod tests {
                 .unwrap()
                 .success()
         );
-        let refusal = read(dir.path(), "p").unwrap().wanted.unwrap_err();
+        let refusal = read(dir.path(), "p").unwrap().hash_prefix.unwrap_err();
         assert!(refusal.contains("expected a regular file"), "{refusal}");
         assert!(
-            read::whole(&pipe, 10)
+            read::whole_file(&pipe, 10)
                 .unwrap_err()
                 .to_string()
                 .contains("expected a regular file")

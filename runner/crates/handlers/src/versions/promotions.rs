@@ -1,5 +1,5 @@
 //! The candidates that have taken the place of a module in the handlers directory. Runners and commands both call
-//! [`Promotions::follow`]. No IO, no clock.
+//! [`ModulePromotionHistory::sync`]. No IO, no clock.
 //!
 //! The store records each promotion. Each machine persists which ones it has applied, and over which
 //! file. So a promoted version stays when its file is replaced by the next candidate, and ends when
@@ -7,81 +7,81 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::rolled_back::RolledBack;
-use super::version::{ManifestKey, Outline, VersionKey};
+use super::rolled_back::RolledBackVersions;
+use super::version::{ManifestKey, VersionDescriptor, VersionKey};
 use crate::VERSIONS_KEPT;
-use crate::canary::{Canaries, Canary, Promotion, Versions};
+use crate::canary::{CanariesRecord, Canary, CanaryVersions, PromotionStatus};
 
 /// How many ended promotions are remembered.
 const ENDED_KEPT: usize = 20;
 
 /// The versions of one name in the handlers directory, as far as they can serve.
 #[derive(Debug, Default)]
-pub(crate) struct InDirectory {
-    pub(crate) stable: Option<Outline>,
+pub(crate) struct VersionsInDirectory {
+    pub(crate) stable: Option<VersionDescriptor>,
     /// In place of `stable`, a version that was rolled back.
-    pub(crate) rolled_back: Option<Outline>,
+    pub(crate) rolled_back: Option<VersionDescriptor>,
     /// The version that serves in place of a stable file that can't.
-    pub(crate) stand_in: Option<Outline>,
-    pub(crate) candidate: Option<Outline>,
+    pub(crate) fallback: Option<VersionDescriptor>,
+    pub(crate) candidate: Option<VersionDescriptor>,
 }
 
 /// The promoted versions of one name, the oldest first. The last one is the stable version.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Promotions {
+pub(crate) struct ModulePromotionHistory {
     /// The version in the directory that they replace.
-    over: Option<Outline>,
-    steps: Vec<Step>,
+    over: Option<VersionDescriptor>,
+    steps: Vec<AppliedPromotion>,
     /// The promotions that new versions in the directory have ended. The store may still have them, and their files may come back.
-    ended: Vec<Step>,
+    ended: Vec<AppliedPromotion>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-struct Step {
-    version: Outline,
+struct AppliedPromotion {
+    version: VersionDescriptor,
     /// The trial that promoted it.
-    trial: Versions,
+    trial: CanaryVersions,
     /// The time of the last decision in the store's record that this promotion has followed.
     decided_ms: u64,
 }
 
-impl Promotions {
+impl ModulePromotionHistory {
     /// The promoted version that is the stable one now.
-    pub(crate) fn stable(&self) -> Option<&Outline> {
+    pub(crate) fn stable(&self) -> Option<&VersionDescriptor> {
         self.steps.last().map(|step| &step.version)
     }
 
     /// The stable version, and the one that comes back if its promotion is withdrawn.
-    pub(crate) fn latest(&self) -> impl Iterator<Item = &Outline> {
+    pub(crate) fn latest_two(&self) -> impl Iterator<Item = &VersionDescriptor> {
         self.steps.iter().rev().take(2).map(|step| &step.version)
     }
 
     /// Whether the stable file's manifest was edited since the promotion, which has no effect on the promoted version.
-    pub(crate) fn ignores(&self, in_directory: &Outline) -> bool {
-        let differs = |version: &Outline| version.manifest != in_directory.manifest;
+    pub(crate) fn ignores_manifest_edit(&self, in_directory: &VersionDescriptor) -> bool {
+        let differs = |version: &VersionDescriptor| version.manifest != in_directory.manifest;
         self.stable().is_some_and(differs) && self.over.as_ref().is_some_and(differs)
     }
 
     /// Updates the promotions from the directory, and from the store's record if that is known.
     /// Returns the versions whose promotion was withdrawn.
-    pub(crate) fn follow(
+    pub(crate) fn sync(
         &mut self,
-        directory: &InDirectory,
-        canaries: Option<&Canaries>,
+        directory: &VersionsInDirectory,
+        canaries: Option<&CanariesRecord>,
     ) -> Vec<VersionKey> {
         if let Some(stable) = &directory.stable {
-            self.follow_directory(stable);
+            self.end_superseded_by(stable);
         }
 
         let mut withdrawn = Vec::new();
         if let Some(canaries) = canaries {
             // First, because the record voids a promotion if the version before it is promoted again.
-            self.adopt(directory, canaries);
+            self.adopt_promoted_candidate(directory, canaries);
             withdrawn = self.pop_withdrawn(canaries);
-            self.adopt(directory, canaries);
+            self.adopt_promoted_candidate(directory, canaries);
 
             if let Some(step) = self.steps.last_mut()
-                && let Some(canary) = canaries.of(&step.version.kinds, &step.trial)
+                && let Some(canary) = canaries.find(&step.version.kinds, &step.trial)
             {
                 step.decided_ms = step.decided_ms.max(canary.since_ms);
             }
@@ -102,13 +102,13 @@ impl Promotions {
     }
 
     /// Removes the latest promotions, as far as the store has withdrawn them. Returns their versions.
-    fn pop_withdrawn(&mut self, canaries: &Canaries) -> Vec<VersionKey> {
-        let is_withdrawn = |step: &mut Step| {
-            canaries.promotion(&step.version.kinds, &step.trial) == Promotion::Withdrawn
+    fn pop_withdrawn(&mut self, canaries: &CanariesRecord) -> Vec<VersionKey> {
+        let is_withdrawn = |step: &mut AppliedPromotion| {
+            canaries.promotion(&step.version.kinds, &step.trial) == PromotionStatus::Withdrawn
         };
 
         let mut withdrawn = Vec::new();
-        while let Some(Step { version, .. }) = self.steps.pop_if(is_withdrawn) {
+        while let Some(AppliedPromotion { version, .. }) = self.steps.pop_if(is_withdrawn) {
             // A version that shared its manifest may have served with several, so its key names none.
             let manifest = if version.has_own_manifest {
                 version.key().manifest
@@ -126,8 +126,11 @@ impl Promotions {
 
     /// Ends the latest promotions, as far as their versions were rolled back. Call it only without a pin: after `unpin`,
     /// the promoted version serves again.
-    pub(crate) fn end_rolled_back(&mut self, rolled_back: &RolledBack) {
-        while let Some(step) = self.steps.pop_if(|it| rolled_back.has(&it.version.key())) {
+    pub(crate) fn end_rolled_back(&mut self, rolled_back: &RolledBackVersions) {
+        while let Some(step) = self
+            .steps
+            .pop_if(|it| rolled_back.contains(&it.version.key()))
+        {
             self.ended.push(step);
         }
 
@@ -138,7 +141,7 @@ impl Promotions {
 
     /// A new module in the directory ends all promotions. So does a new manifest, if it is for the promoted module. A directory
     /// that only catches up with an earlier promotion leaves the later ones.
-    fn follow_directory(&mut self, stable: &Outline) {
+    fn end_superseded_by(&mut self, stable: &VersionDescriptor) {
         let (Some(replaced), Some(promoted)) = (&self.over, self.stable()) else {
             return;
         };
@@ -169,7 +172,7 @@ impl Promotions {
     }
 
     /// Whether the directory has ended the promotion of this candidate, and its `canary` has had no decision since.
-    fn has_ended(&self, candidate: &Outline, canary: Option<&Canary>) -> bool {
+    fn has_ended(&self, candidate: &VersionDescriptor, canary: Option<&Canary>) -> bool {
         let last_ended = self
             .ended
             .iter()
@@ -182,20 +185,24 @@ impl Promotions {
     }
 
     /// Makes the candidate the stable version, if the store has promoted it over the current one.
-    fn adopt(&mut self, directory: &InDirectory, canaries: &Canaries) {
+    fn adopt_promoted_candidate(
+        &mut self,
+        directory: &VersionsInDirectory,
+        canaries: &CanariesRecord,
+    ) {
         let stable = self
             .stable()
             .or(directory.stable.as_ref())
-            .or(directory.stand_in.as_ref());
+            .or(directory.fallback.as_ref());
         let (Some(stable), Some(candidate)) = (stable, &directory.candidate) else {
             return;
         };
-        let Some(trial) = candidate.against(&stable.key()) else {
+        let Some(trial) = candidate.trial_against(&stable.key()) else {
             return;
         };
 
-        let is_promoted = canaries.promotion(&candidate.kinds, &trial) == Promotion::Stands;
-        if !is_promoted || self.has_ended(candidate, canaries.of(&candidate.kinds, &trial)) {
+        let is_promoted = canaries.promotion(&candidate.kinds, &trial) == PromotionStatus::InEffect;
+        if !is_promoted || self.has_ended(candidate, canaries.find(&candidate.kinds, &trial)) {
             return;
         }
 
@@ -207,9 +214,9 @@ impl Promotions {
             .clone()
             .or(directory.rolled_back.clone())
             .or(self.over.take())
-            .or(directory.stand_in.clone());
+            .or(directory.fallback.clone());
 
-        self.steps.push(Step {
+        self.steps.push(AppliedPromotion {
             version: candidate.clone(),
             trial,
             decided_ms,
@@ -218,19 +225,19 @@ impl Promotions {
     }
 }
 
-fn keep_newest(oldest_first: &mut Vec<Step>, max: usize) {
+fn keep_newest(oldest_first: &mut Vec<AppliedPromotion>, max: usize) {
     let excess = oldest_first.len().saturating_sub(max);
     oldest_first.drain(..excess);
 }
 
-impl Outline {
+impl VersionDescriptor {
     /// The versions of this candidate's trial; `None` if it is a copy of the stable version.
-    pub(crate) fn against(&self, stable: &VersionKey) -> Option<Versions> {
+    pub(crate) fn trial_against(&self, stable: &VersionKey) -> Option<CanaryVersions> {
         if !self.has_own_manifest && self.sha256 == stable.sha256 {
             return None;
         }
 
-        Versions::of(stable, &self.key(), self.has_own_manifest)
+        CanaryVersions::from_keys(stable, &self.key(), self.has_own_manifest)
     }
 }
 

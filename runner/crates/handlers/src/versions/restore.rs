@@ -6,41 +6,41 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use hourhand_core::clock::Monotonic;
-use hourhand_sandbox::Module;
+use hourhand_sandbox::HandlerModule;
 
-use super::pins::Pin;
-use super::version::{LoadedVersion, ParsedManifest};
-use crate::directory::pairing::FileState;
-use crate::directory::retries::Retries;
+use super::pins::VersionPin;
+use super::version::{LoadedHandlerVersion, ParsedManifest};
+use crate::directory::pairing::FileLoadState;
+use crate::directory::retries::RetryBackoff;
 
 #[derive(Debug, Clone)]
-pub(crate) struct RestoreOrder {
+pub(crate) struct VersionRestoreRequest {
     /// The path of the module file, which may be missing.
     pub(crate) path: PathBuf,
     pub(crate) stem: String,
-    pub(crate) which: Which,
+    pub(crate) target: VersionToRestore,
     /// Restore the version only if its compiled code is cached.
     pub(crate) compiled_only: bool,
     /// Modules that are already loaded and can be reused.
-    pub(crate) loaded: Vec<Arc<Module>>,
+    pub(crate) loaded: Vec<Arc<HandlerModule>>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum Which {
+pub(crate) enum VersionToRestore {
     /// The one that a pin names.
-    Pinned(Pin),
+    Pinned(VersionPin),
     /// The promoted one, whose module has this hash.
     Promoted(String),
     /// The one that served last.
-    Last,
+    LastServed,
     /// The last one in which this kind has steps.
     WithSteps(hourhand_core::names::Name),
 }
 
 /// A stored version that was loaded.
 #[derive(Debug, Clone)]
-pub(crate) struct Restored {
-    pub(crate) module: Arc<Module>,
+pub(crate) struct RestoredVersion {
+    pub(crate) module: Arc<HandlerModule>,
     pub(crate) manifest: RestoredManifest,
     /// Its module was removed after it served. So it may only stand in for a rolled-back version.
     pub(crate) was_removed: bool,
@@ -55,20 +55,20 @@ pub(crate) enum RestoredManifest {
     Directory,
 }
 
-impl Restored {
+impl RestoredVersion {
     /// The version; `None` while its manifest is not known. `manifest` is the one in the directory.
-    pub(crate) fn version(
+    pub(crate) fn to_loaded_version(
         &self,
-        manifest: &FileState<Option<Arc<ParsedManifest>>>,
+        manifest: &FileLoadState<Option<Arc<ParsedManifest>>>,
         since_ms: u64,
-    ) -> Option<LoadedVersion> {
+    ) -> Option<LoadedHandlerVersion> {
         let manifest = match (&self.manifest, manifest) {
             (RestoredManifest::Own(own), _) => own.clone(),
-            (RestoredManifest::Directory, FileState::Ready(manifest, _)) => manifest.clone(),
+            (RestoredManifest::Directory, FileLoadState::Ready(manifest, _)) => manifest.clone(),
             (RestoredManifest::Directory, _) => return None,
         };
 
-        Some(LoadedVersion::new(
+        Some(LoadedHandlerVersion::new(
             Arc::clone(&self.module),
             manifest,
             since_ms,
@@ -78,14 +78,14 @@ impl Restored {
 
 /// Why a stored version was not loaded.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum RestoreError {
+pub(crate) enum VersionRestoreError {
     /// It would have to be compiled first.
     NotCompiled,
     /// The load failed, with this message.
     Failed(String),
 }
 
-impl From<String> for RestoreError {
+impl From<String> for VersionRestoreError {
     fn from(message: String) -> Self {
         Self::Failed(message)
     }
@@ -93,43 +93,43 @@ impl From<String> for RestoreError {
 
 /// A stored version and the attempts to load it.
 #[derive(Debug, Default)]
-pub(crate) struct Restore {
-    pub(crate) found: Option<Restored>,
+pub(crate) struct VersionRestoreTracker {
+    pub(crate) restored: Option<RestoredVersion>,
     /// There is no such version.
     is_missing: bool,
     is_loading: bool,
-    retries: Retries,
+    backoff: RetryBackoff,
     /// The last failure.
     failure: Option<String>,
 }
 
-impl Restore {
+impl VersionRestoreTracker {
     /// Whether a load should start now. If so, marks it as started.
-    pub(crate) fn order(&mut self, now: Monotonic) -> bool {
-        let is_due = self.is_wanted() && !self.is_loading && self.retries.may_begin(now);
+    pub(crate) fn start_if_due(&mut self, now: Monotonic) -> bool {
+        let is_due = self.needs_loading() && !self.is_loading && self.backoff.may_begin(now);
         if is_due {
             self.is_loading = true;
-            self.retries.begin(now);
+            self.backoff.record_attempt(now);
         }
         is_due
     }
 
     /// Applies the result of a load. Returns the error if it differs from the previous one.
-    pub(crate) fn loaded(
+    pub(crate) fn apply_result(
         &mut self,
-        loaded: Result<Option<Restored>, RestoreError>,
+        loaded: Result<Option<RestoredVersion>, VersionRestoreError>,
     ) -> Option<String> {
         self.is_loading = false;
 
         match loaded {
             Ok(found) => {
                 self.is_missing = found.is_none();
-                self.found = found;
+                self.restored = found;
                 None
             }
             Err(error) => {
-                self.retries.failed();
-                let RestoreError::Failed(message) = error else {
+                self.backoff.record_failure();
+                let VersionRestoreError::Failed(message) = error else {
                     return None;
                 };
 
@@ -140,27 +140,27 @@ impl Restore {
         }
     }
 
-    fn is_wanted(&self) -> bool {
-        self.found.is_none() && !self.is_missing
+    fn needs_loading(&self) -> bool {
+        self.restored.is_none() && !self.is_missing
     }
 
     /// Whether the first load has no result yet.
-    pub(crate) fn is_open(&self) -> bool {
-        self.is_wanted() && self.retries.failures() == 0
+    pub(crate) fn is_pending(&self) -> bool {
+        self.needs_loading() && self.backoff.failures() == 0
     }
 
     /// Resets the backoff, so that a version that was not found is retried at once.
-    pub(crate) fn try_again(&mut self) {
+    pub(crate) fn retry_failed(&mut self) {
         self.is_missing = false;
-        self.retries = Retries::default();
+        self.backoff = RetryBackoff::default();
     }
 
     /// The time until a failed load is retried.
     pub(crate) fn next_check(&self, now: Monotonic) -> Option<Duration> {
-        if !self.is_wanted() || self.is_loading {
+        if !self.needs_loading() || self.is_loading {
             return None;
         }
 
-        self.retries.next_check(now)
+        self.backoff.next_check(now)
     }
 }

@@ -7,12 +7,12 @@
 
 use std::{fs, io};
 
-use hourhand_util::own_dir;
+use hourhand_util::private_dir;
 use serde::{Deserialize, Serialize};
 
 use super::pins;
 use super::version::VersionKey;
-use crate::Versions;
+use crate::HandlerVersionCache;
 
 const FILE: &str = "rolled-back";
 /// The length of the list at which its oldest versions are dropped.
@@ -20,23 +20,23 @@ const LENGTH_MAX: usize = 100;
 
 /// The rolled-back versions of one module name, the oldest first.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct RolledBack {
+pub struct RolledBackVersions {
     versions: Vec<VersionKey>,
 }
 
-impl RolledBack {
+impl RolledBackVersions {
     /// Whether no version was rolled back.
     pub fn is_empty(&self) -> bool {
         self.versions.is_empty()
     }
 
     /// Whether this version was rolled back.
-    pub fn has(&self, version: &VersionKey) -> bool {
+    pub fn contains(&self, version: &VersionKey) -> bool {
         self.versions.contains(version)
     }
 
     /// Records a rollback from the `replaced` versions to `target`.
-    pub fn add(&mut self, replaced: &[VersionKey], target: &VersionKey) {
+    pub fn record_rollback(&mut self, replaced: &[VersionKey], target: &VersionKey) {
         for version in replaced {
             self.remove(version);
             self.versions.push(version.clone());
@@ -52,19 +52,19 @@ impl RolledBack {
     }
 }
 
-impl Versions {
+impl HandlerVersionCache {
     /// The rolled-back versions of a module.
     ///
     /// # Errors
     /// When the list cannot be read, or other users may write its directory.
-    pub fn rolled_back(&self, stem: &str) -> io::Result<RolledBack> {
+    pub fn rolled_back(&self, stem: &str) -> io::Result<RolledBackVersions> {
         let dir = self.dir().join(stem);
         // Each scan asks for each module, and the check of the directory costs several system calls.
         if !fs::exists(dir.join(FILE))? {
-            return Ok(RolledBack::default());
+            return Ok(RolledBackVersions::default());
         }
 
-        let bytes = fs::read(own_dir::check(&dir)?.join(FILE))?;
+        let bytes = fs::read(private_dir::check(&dir)?.join(FILE))?;
         Ok(serde_json::from_slice(&bytes)?)
     }
 
@@ -72,16 +72,16 @@ impl Versions {
     ///
     /// # Errors
     /// When the list cannot be written.
-    pub fn set_rolled_back(&self, stem: &str, rolled_back: &RolledBack) -> io::Result<()> {
+    pub fn set_rolled_back(&self, stem: &str, rolled_back: &RolledBackVersions) -> io::Result<()> {
         let dir = self.dir().join(stem);
         if rolled_back.is_empty() {
-            return pins::gone(&dir.join(FILE)).map(drop);
+            return pins::remove_if_exists(&dir.join(FILE)).map(drop);
         }
 
-        let path = own_dir::make(&dir)?.join(FILE);
+        let path = private_dir::create(&dir)?.join(FILE);
         let bytes = serde_json::to_vec(rolled_back)?;
         // Synced like the pin: a list that a power cut has emptied would let the bad version serve.
-        own_dir::write_whole(&path, &bytes, fs::File::sync_all)
+        private_dir::write_atomically(&path, &bytes, fs::File::sync_all)
     }
 }
 
@@ -93,7 +93,7 @@ mod tests {
     fn version(module: &str, manifest: Option<&str>) -> VersionKey {
         VersionKey {
             sha256: module.to_owned(),
-            manifest: ManifestKey::of(manifest),
+            manifest: ManifestKey::from_text(manifest),
         }
     }
 
@@ -101,9 +101,9 @@ mod tests {
     fn the_target_of_a_later_rollback_may_serve_again() {
         let first = version("first", None);
         let second = version("second", None);
-        let mut rolled_back = RolledBack::default();
-        rolled_back.add(std::slice::from_ref(&second), &first);
-        rolled_back.add(&[first.clone(), second.clone()], &second);
+        let mut rolled_back = RolledBackVersions::default();
+        rolled_back.record_rollback(std::slice::from_ref(&second), &first);
+        rolled_back.record_rollback(&[first.clone(), second.clone()], &second);
 
         assert_eq!(rolled_back.versions, [first]);
     }
@@ -111,9 +111,9 @@ mod tests {
     #[test]
     fn the_stored_form_stays_readable() {
         let text = r#"{"versions":[{"sha256":"a","manifest":{"hash":"b"}},{"sha256":"a","manifest":"none"}]}"#;
-        let rolled_back: RolledBack = serde_json::from_str(text).unwrap();
+        let rolled_back: RolledBackVersions = serde_json::from_str(text).unwrap();
 
-        assert!(rolled_back.has(&version("a", None)));
+        assert!(rolled_back.contains(&version("a", None)));
         assert_eq!(serde_json::to_string(&rolled_back).unwrap(), text);
     }
 }

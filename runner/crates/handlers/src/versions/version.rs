@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use hourhand_core::names::Name;
-use hourhand_sandbox::Module;
+use hourhand_sandbox::HandlerModule;
 use serde::{Deserialize, Serialize};
 
 use super::candidate::is_candidate;
@@ -46,7 +46,7 @@ impl VersionKey {
     }
 
     /// Whether this key has the same module as `other` and an unknown manifest.
-    pub(crate) fn is_half_of(&self, other: &Self) -> bool {
+    pub(crate) fn is_partial_key_of(&self, other: &Self) -> bool {
         self.manifest == ManifestKey::Directory && self.sha256 == other.sha256
     }
 }
@@ -61,7 +61,7 @@ impl ManifestKey {
     }
 
     /// The key of a manifest with this text. An empty one counts as none.
-    pub(crate) fn of(text: Option<&str>) -> Self {
+    pub(crate) fn from_text(text: Option<&str>) -> Self {
         match text {
             None | Some("") => Self::None,
             Some(text) => Self::Hash(sha256_of(text.as_bytes())),
@@ -83,7 +83,7 @@ pub(crate) struct ParsedManifest {
 
 /// A version without the bytes of its module.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Outline {
+pub(crate) struct VersionDescriptor {
     pub(crate) sha256: String,
     /// The text of its manifest.
     pub(crate) manifest: Option<String>,
@@ -93,19 +93,19 @@ pub(crate) struct Outline {
     pub(crate) kinds: Vec<Name>,
 }
 
-impl Outline {
+impl VersionDescriptor {
     pub(crate) fn key(&self) -> VersionKey {
         VersionKey {
             sha256: self.sha256.clone(),
-            manifest: ManifestKey::of(self.manifest.as_deref()),
+            manifest: ManifestKey::from_text(self.manifest.as_deref()),
         }
     }
 }
 
 /// A version whose module is loaded.
 #[derive(Debug, Clone)]
-pub(crate) struct LoadedVersion {
-    pub(crate) module: Arc<Module>,
+pub(crate) struct LoadedHandlerVersion {
+    pub(crate) module: Arc<HandlerModule>,
     pub manifest: Option<Arc<ParsedManifest>>,
     /// Whether that is a candidate's own manifest.
     pub(crate) has_own_manifest: bool,
@@ -116,9 +116,9 @@ pub(crate) struct LoadedVersion {
     pub(crate) kinds: Arc<[Name]>,
 }
 
-impl LoadedVersion {
+impl LoadedHandlerVersion {
     pub(crate) fn new(
-        module: Arc<Module>,
+        module: Arc<HandlerModule>,
         manifest: Option<Arc<ParsedManifest>>,
         since_ms: u64,
     ) -> Self {
@@ -141,8 +141,8 @@ impl LoadedVersion {
         &self.kinds
     }
 
-    pub(crate) fn outline(&self) -> Outline {
-        Outline {
+    pub(crate) fn descriptor(&self) -> VersionDescriptor {
+        VersionDescriptor {
             sha256: self.module.sha256().to_owned(),
             manifest: self.manifest.as_ref().map(|parsed| parsed.text.clone()),
             has_own_manifest: self.has_own_manifest,
@@ -151,7 +151,8 @@ impl LoadedVersion {
     }
 
     pub(crate) fn key(&self) -> VersionKey {
-        let manifest = ManifestKey::of(self.manifest.as_ref().map(|parsed| parsed.text.as_str()));
+        let manifest =
+            ManifestKey::from_text(self.manifest.as_ref().map(|parsed| parsed.text.as_str()));
         VersionKey {
             sha256: self.module.sha256().to_owned(),
             manifest,
@@ -159,7 +160,7 @@ impl LoadedVersion {
     }
 
     /// Whether both have the same contents.
-    pub(crate) fn is(&self, other: &Self) -> bool {
+    pub(crate) fn has_same_contents(&self, other: &Self) -> bool {
         self.module.sha256() == other.module.sha256() && self.manifest == other.manifest
     }
 }

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use hourhand_core::job::{BATCH_BYTES_MAX, KEY_BYTES_MAX, MAX_ATTEMPTS_MAX, OnConflict, Priority};
-use hourhand_util::schema::{Duration, Name, Time};
+use hourhand_util::schema::{DurationSchema, NameSchema, TimestampSchema};
 use schemars::JsonSchema;
 use serde_json::Value;
 
@@ -27,16 +27,16 @@ keys! {
     /// A job to enqueue. The API also accepts unambiguous values of other types, such as a number as `id`, or 0 as `delay`.
     NewJob, JOB {
         /// Names the handler that runs the job.
-        kind: Name,
+        kind: NameSchema,
         /// The handler gets the text of this JSON, byte for byte.
         payload: Option<Value>,
         /// In place of `payload`: any bytes.
         #[schemars(extend("contentEncoding" = "base64"))]
         payload_base64: Option<String>,
         /// Time until the job is due.
-        delay: Option<Duration>,
+        delay: Option<DurationSchema>,
         /// In place of `delay`: when the job is due.
-        at: Option<Time>,
+        at: Option<TimestampSchema>,
         /// Unique within the queue, which makes the request safe to repeat with the default `on_conflict` and `id_until`,
         /// unless the store has lost the job. By default, an id is generated.
         id: Option<String>,
@@ -52,7 +52,7 @@ keys! {
         #[schemars(range(min = 1, max = MAX_ATTEMPTS_MAX))]
         max_attempts: Option<u32>,
         /// The longest duration of an attempt. It can only shorten the handler's timeout.
-        timeout: Option<Duration>,
+        timeout: Option<DurationSchema>,
         /// Metadata. Keys that begin with `hourhand.` are reserved.
         meta: Option<BTreeMap<String, String>>,
         /// W3C trace context. If it is missing or invalid, the job gets the request's header of this name.
@@ -60,7 +60,7 @@ keys! {
         /// No attempt starts after this time: a timestamp, or a duration from the request.
         deadline: Option<String>,
         /// Like `deadline`, but only for the first attempt.
-        expires_in: Option<Duration>,
+        expires_in: Option<DurationSchema>,
         /// Jobs of a queue with the same key run one at a time, in order. No limit in `[fleet.key]` applies to them.
         #[schemars(length(min = 1, max = KEY_BYTES_MAX))]
         ordering_key: Option<String>,
@@ -71,7 +71,7 @@ keys! {
         /// How long no other job may have the id: `started`, `ended`, or a duration from now.
         id_until: Option<String>,
         /// With `replace` or `reschedule`: the longest that the waiting job can be postponed in all.
-        at_latest: Option<Duration>,
+        at_latest: Option<DurationSchema>,
         /// The batch of the job.
         #[schemars(length(min = 1, max = BATCH_BYTES_MAX))]
         batch: Option<String>,

@@ -11,20 +11,22 @@ use hourhand_util::units;
 use serde::de::{Deserializer as _, MapAccess, Visitor};
 use serde_json::value::RawValue;
 
-use crate::fields::shown;
+use crate::fields::excerpt;
 
 /// The longest JSON text of a word, a duration or a time.
 const WORD_BYTES_MAX: usize = 1 << 10;
 /// The longest JSON text of `meta`: the largest valid one fits with escapes and indentation.
 const META_TEXT_BYTES_MAX: usize = 32 * META_BYTES_MAX;
 
-pub(super) fn payload(text: Option<&str>, base64: Option<&str>) -> Result<Bytes, String> {
+pub(super) fn parse_payload(text: Option<&str>, base64: Option<&str>) -> Result<Bytes, String> {
     match (text, base64) {
         (None, None) => Ok(Bytes::new()),
         (Some(_), Some(_)) => {
             Err("payload_base64: expected either payload or payload_base64, got both".to_owned())
         }
-        (Some(raw), None) if raw.len() > PAYLOAD_BYTES_MAX => Err(too_large("payload", raw.len())),
+        (Some(raw), None) if raw.len() > PAYLOAD_BYTES_MAX => {
+            Err(payload_too_large("payload", raw.len()))
+        }
         (Some(raw), None) => Ok(Bytes::copy_from_slice(raw.as_bytes())),
         (None, Some(raw)) => decode_base64_payload(raw),
     }
@@ -34,13 +36,13 @@ fn decode_base64_payload(raw: &str) -> Result<Bytes, String> {
     const PADDING_BYTES_MAX: usize = 2;
 
     // Ruby and MIME break the lines.
-    let mut text = string("payload_base64", raw)?;
+    let mut text = parse_string("payload_base64", raw)?;
     text.retain(|c| c != '\n' && c != '\r');
 
     // Four characters are three bytes: do not decode a payload that is too large.
     let padded_bytes = text.len() / 4 * 3;
     if padded_bytes > PAYLOAD_BYTES_MAX + PADDING_BYTES_MAX {
-        return Err(too_large("payload_base64", padded_bytes));
+        return Err(payload_too_large("payload_base64", padded_bytes));
     }
 
     let bytes = BASE64.decode(&text).map_err(|error| {
@@ -49,7 +51,7 @@ fn decode_base64_payload(raw: &str) -> Result<Bytes, String> {
     Ok(bytes.into())
 }
 
-fn too_large(key: &str, bytes: usize) -> String {
+fn payload_too_large(key: &str, bytes: usize) -> String {
     format!("{key}: payload of {bytes} bytes: expected at most {PAYLOAD_BYTES_MAX} (1 MiB)")
 }
 
@@ -72,7 +74,7 @@ impl<'de> Visitor<'de> for ObjectEntriesVisitor {
     }
 }
 
-pub(super) fn meta(raw: &str) -> Result<Vec<(String, String)>, String> {
+pub(super) fn parse_meta(raw: &str) -> Result<Vec<(String, String)>, String> {
     if raw.len() > META_TEXT_BYTES_MAX {
         return Err(format!(
             "meta of {} bytes: expected at most {META_BYTES_MAX}",
@@ -86,12 +88,12 @@ pub(super) fn meta(raw: &str) -> Result<Vec<(String, String)>, String> {
 
     let pairs = serde_json::Deserializer::from_str(raw)
         .deserialize_map(ObjectEntriesVisitor)
-        .map_err(|_| format!("meta: expected an object of texts, got {}", shown(raw)))?;
+        .map_err(|_| format!("meta: expected an object of texts, got {}", excerpt(raw)))?;
     let mut seen_keys = HashSet::with_capacity(pairs.len());
     if let Some((key, _)) = pairs.iter().find(|(key, _)| !seen_keys.insert(key)) {
         return Err(format!(
             "meta: expected each key once, got {:?} twice",
-            shown(key)
+            excerpt(key)
         ));
     }
 
@@ -100,7 +102,8 @@ pub(super) fn meta(raw: &str) -> Result<Vec<(String, String)>, String> {
         let value = match value.get() {
             "null" => continue,
             raw if is_number(raw) || raw == "true" || raw == "false" => raw.to_owned(),
-            raw => string("meta", raw).map_err(|error| format!("{error} for {:?}", shown(&key)))?,
+            raw => parse_string("meta", raw)
+                .map_err(|error| format!("{error} for {:?}", excerpt(&key)))?,
         };
         meta.push((key, value));
     }
@@ -110,9 +113,9 @@ pub(super) fn meta(raw: &str) -> Result<Vec<(String, String)>, String> {
 }
 
 /// The text of a JSON string.
-pub(super) fn string(key: &str, raw: &str) -> Result<String, String> {
+pub(super) fn parse_string(key: &str, raw: &str) -> Result<String, String> {
     serde_json::from_str(raw)
-        .map_err(|_| format!("{key}: expected a text in quotes, got {}", shown(raw)))
+        .map_err(|_| format!("{key}: expected a text in quotes, got {}", excerpt(raw)))
 }
 
 fn is_number(raw: &str) -> bool {
@@ -120,7 +123,7 @@ fn is_number(raw: &str) -> bool {
 }
 
 /// A text, or a whole number as its digits.
-pub(super) fn label(key: &str, raw: &str) -> Result<String, String> {
+pub(super) fn parse_string_or_integer(key: &str, raw: &str) -> Result<String, String> {
     let (sign, number) = match raw.strip_prefix('-') {
         Some(number) => ("-", number),
         None => ("", raw),
@@ -130,14 +133,14 @@ pub(super) fn label(key: &str, raw: &str) -> Result<String, String> {
         Some(digits) => Ok(format!("{sign}{digits}")),
         None if is_number(raw) => Err(format!(
             "{key}: expected a text in quotes or a whole number, got {}",
-            shown(raw)
+            excerpt(raw)
         )),
-        None => string(key, raw),
+        None => parse_string(key, raw),
     }
 }
 
 /// Parses a text. A number is parsed as its digits, so that the message names what it lacks.
-pub(super) fn parsed<T>(
+pub(super) fn parse_text_with<T>(
     key: &str,
     raw: &str,
     parse: impl FnOnce(&str) -> Result<T, String>,
@@ -145,14 +148,14 @@ pub(super) fn parsed<T>(
     if raw.len() > WORD_BYTES_MAX {
         return Err(format!(
             "{key}: expected at most {WORD_BYTES_MAX} bytes, got {}",
-            shown(raw)
+            excerpt(raw)
         ));
     }
 
     let text = if is_number(raw) {
         raw.to_owned()
     } else {
-        string(key, raw)?
+        parse_string(key, raw)?
     };
     parse(&text).map_err(|error| format!("{key}: {error}"))
 }

@@ -8,57 +8,57 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use hourhand_config::alerts::Format;
+use hourhand_config::alerts::AlertFormat;
 use hourhand_core::clock::{Monotonic, monotonic};
-use hourhand_core::troubles::Trouble;
-use hourhand_fleet::events::{self, Event};
-use hourhand_fleet::open_alert::{Open, Subject};
+use hourhand_core::troubles::RunnerProblemKind;
+use hourhand_fleet::events::{self, FleetEventRecord};
+use hourhand_fleet::open_alert::{AlertSubject, OpenAlert};
 use hourhand_store::Store;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use super::history;
-use super::message::{Message, Status};
-use super::post::{Failure, Poster};
+use super::message::{AlertMessage, AlertStatus};
+use super::post::{AlertDeliveryError, AlertWebhookClient};
 
 /// The longest time between two calls about an open alert, for Alertmanager. It ends alerts that are not repeated.
-const REPEAT_MAX: Duration = Duration::from_secs(30);
+const REPEAT_INTERVAL_MAX: Duration = Duration::from_secs(30);
 /// Urgent messages overtake others that have waited less than this.
-const HEAD_START: Duration = Duration::from_secs(120);
+const URGENT_HEAD_START: Duration = Duration::from_secs(120);
 
 /// The alerts that were sent since the last write to the store, by key: `Some` if open, `None` if resolved.
-pub(super) type Changes = BTreeMap<String, Option<Open>>;
+pub(super) type UnsavedAlertChanges = BTreeMap<String, Option<OpenAlert>>;
 
 #[derive(Default)]
-pub(super) struct Board {
-    open: Mutex<BTreeMap<String, Alert>>,
-    changed: Notify,
+pub(super) struct AlertDispatcher {
+    alerts: Mutex<BTreeMap<String, AlertDeliveryState>>,
+    message_queued: Notify,
     has_webhook: bool,
     /// The alerts that other processes have raised at the same receiver.
-    left: Mutex<BTreeMap<String, Open>>,
-    unsaved: Mutex<Changes>,
-    to_save: Notify,
+    inherited: Mutex<BTreeMap<String, OpenAlert>>,
+    unsaved: Mutex<UnsavedAlertChanges>,
+    save_needed: Notify,
     /// One dispatcher for each further member of an Alertmanager cluster, so that a member that hangs
     /// delays no other.
-    members: Vec<Self>,
+    cluster_members: Vec<Self>,
     /// The events that are not recorded yet.
-    events: Mutex<Vec<Event>>,
-    news: Notify,
+    unrecorded_events: Mutex<Vec<FleetEventRecord>>,
+    event_queued: Notify,
 }
 
-struct Alert {
-    message: Arc<Message>,
+struct AlertDeliveryState {
+    message: Arc<AlertMessage>,
     /// When this message is to be sent; `None` once the webhook has it.
     send_at: Option<Monotonic>,
     /// The form in which the receiver may have this alert as open.
-    known: Option<Open>,
+    open_at_receiver: Option<OpenAlert>,
     /// Why the latest call has failed.
     error: Option<String>,
     /// Since when every check has found the problem gone.
-    good_since: Option<Monotonic>,
+    healthy_since: Option<Monotonic>,
 }
 
-impl Board {
+impl AlertDispatcher {
     pub(super) fn new(has_webhook: bool) -> Self {
         Self {
             has_webhook,
@@ -69,66 +69,71 @@ impl Board {
     /// A dispatcher that posts to `count` URLs.
     pub(super) fn for_urls(count: usize) -> Self {
         Self {
-            members: (1..count).map(|_| Self::new(true)).collect(),
+            cluster_members: (1..count).map(|_| Self::new(true)).collect(),
             ..Self::new(count > 0)
         }
     }
 
     /// This dispatcher, then those of the further cluster members.
-    fn each(&self) -> impl Iterator<Item = &Self> {
-        std::iter::once(self).chain(&self.members)
+    fn with_cluster_members(&self) -> impl Iterator<Item = &Self> {
+        std::iter::once(self).chain(&self.cluster_members)
     }
 
     /// Writes the events of the alerts to the store, until the future is dropped.
-    pub(super) async fn record(&self, store: &dyn Store) {
+    pub(super) async fn run_event_recorder(&self, store: &dyn Store) {
         loop {
-            self.news.notified().await;
-            let unrecorded = std::mem::take(&mut *self.events.lock());
+            self.event_queued.notified().await;
+            let unrecorded = std::mem::take(&mut *self.unrecorded_events.lock());
             for event in unrecorded {
-                events::note(store, event).await;
+                events::record_or_warn(store, event).await;
             }
         }
     }
 
     /// Whether the alert with this key is firing.
     pub(super) fn is_open(&self, key: &str) -> bool {
-        self.firing(key).is_some()
+        self.firing_message(key).is_some()
     }
 
     /// The last message of an open alert.
-    pub(super) fn firing(&self, key: &str) -> Option<Arc<Message>> {
-        let alerts = self.open.lock();
+    pub(super) fn firing_message(&self, key: &str) -> Option<Arc<AlertMessage>> {
+        let alerts = self.alerts.lock();
         let message = &alerts.get(key)?.message;
-        (message.status == Status::Firing).then(|| Arc::clone(message))
+        (message.status == AlertStatus::Firing).then(|| Arc::clone(message))
     }
 
     /// The last messages of the open alerts with this subject.
-    pub(super) fn open(&self, subject: Subject) -> Vec<Arc<Message>> {
-        let alerts = self.open.lock();
+    pub(super) fn firing_messages(&self, subject: AlertSubject) -> Vec<Arc<AlertMessage>> {
+        let alerts = self.alerts.lock();
         alerts
             .values()
             .map(|alert| &alert.message)
-            .filter(|message| message.alert == subject && message.status == Status::Firing)
+            .filter(|message| message.alert == subject && message.status == AlertStatus::Firing)
             .cloned()
             .collect()
     }
 
     /// Publishes a message that needs no action, and opens no alert.
-    pub(super) fn tell(&self, message: Message) {
-        self.publish(Message {
-            status: Status::Info,
+    pub(super) fn publish_info(&self, message: AlertMessage) {
+        self.publish(AlertMessage {
+            status: AlertStatus::Info,
             ..message
         });
     }
 
     /// Resolves the alert with this message's key, if it is open. The resolution has this message's
     /// text and context, and takes its other fields from the open alert.
-    pub(super) fn resolve(&self, resolution: Message) {
-        let Message {
+    pub(super) fn resolve(&self, resolution: AlertMessage) {
+        let AlertMessage {
             key, text, context, ..
         } = resolution;
-        if let Some(open) = self.firing(&key) {
-            self.publish(Message::end_of(open.to_open(), key, text, &context));
+        if let Some(open) = self.firing_message(&key) {
+            self.publish(AlertMessage::resolving(
+                open.to_open_alert(),
+                key,
+                text,
+                &context,
+            ));
         }
     }
 
@@ -136,16 +141,20 @@ impl Board {
     /// for `recovery_time`.
     pub(super) fn track_recovery(
         &self,
-        resolution: Message,
+        resolution: AlertMessage,
         is_healthy: bool,
         now: Monotonic,
         recovery_time: Duration,
     ) {
-        let healthy_since = self.open.lock().get_mut(&resolution.key).and_then(|alert| {
-            let is_recovering = is_healthy && alert.message.status == Status::Firing;
-            alert.good_since = is_recovering.then(|| alert.good_since.unwrap_or(now));
-            alert.good_since
-        });
+        let healthy_since = self
+            .alerts
+            .lock()
+            .get_mut(&resolution.key)
+            .and_then(|alert| {
+                let is_recovering = is_healthy && alert.message.status == AlertStatus::Firing;
+                alert.healthy_since = is_recovering.then(|| alert.healthy_since.unwrap_or(now));
+                alert.healthy_since
+            });
 
         if healthy_since.is_some_and(|since| since + recovery_time <= now) {
             self.resolve(resolution);
@@ -154,54 +163,56 @@ impl Board {
 
     /// Whether an open alert is about to end.
     pub(super) fn has_recovering_alert(&self) -> bool {
-        self.open
+        self.alerts
             .lock()
             .values()
-            .any(|alert| alert.good_since.is_some())
+            .any(|alert| alert.healthy_since.is_some())
     }
 
     /// Drops the alerts about the store without resolving them. Another runner reports on the store
     /// from now on, and finds the open alerts there.
     pub(super) fn hand_over(&self) {
-        for board in self.each() {
-            let mut alerts = board.open.lock();
-            alerts.retain(|_, alert| alert.message.alert == Subject::Claims);
+        for board in self.with_cluster_members() {
+            let mut alerts = board.alerts.lock();
+            alerts.retain(|_, alert| alert.message.alert == AlertSubject::Claims);
         }
-        self.left.lock().clear();
+        self.inherited.lock().clear();
     }
 
     /// Inherits the stored alerts of other processes. If the store has lost an open alert of this
     /// process, queues that alert to be saved again.
-    pub(super) fn inherit(&self, mut stored: BTreeMap<String, Open>) {
-        let alerts = self.open.lock();
+    pub(super) fn sync_with_stored(&self, mut stored: BTreeMap<String, OpenAlert>) {
+        let alerts = self.alerts.lock();
         for (key, alert) in alerts.iter() {
             let is_stored = stored.remove(key).is_some();
-            if !is_stored && alert.known.is_some() {
-                self.unsaved.lock().insert(key.clone(), alert.known.clone());
-                self.to_save.notify_one();
+            if !is_stored && alert.open_at_receiver.is_some() {
+                self.unsaved
+                    .lock()
+                    .insert(key.clone(), alert.open_at_receiver.clone());
+                self.save_needed.notify_one();
             }
         }
-        *self.left.lock() = stored;
+        *self.inherited.lock() = stored;
     }
 
     /// The alerts that only other processes have raised.
-    pub(super) fn left(&self) -> BTreeMap<String, Open> {
-        self.left.lock().clone()
+    pub(super) fn inherited_alerts(&self) -> BTreeMap<String, OpenAlert> {
+        self.inherited.lock().clone()
     }
 
-    pub(super) fn changes(&self) -> Changes {
+    pub(super) fn unsaved_changes(&self) -> UnsavedAlertChanges {
         self.unsaved.lock().clone()
     }
 
-    pub(super) async fn next_changes(&self) -> Changes {
-        while self.changes().is_empty() {
-            self.to_save.notified().await;
+    pub(super) async fn wait_for_unsaved_changes(&self) -> UnsavedAlertChanges {
+        while self.unsaved_changes().is_empty() {
+            self.save_needed.notified().await;
         }
-        self.changes()
+        self.unsaved_changes()
     }
 
     /// Removes saved changes from the unsaved ones. A newer change of the same alert stays.
-    pub(super) fn saved(&self, changes: &Changes) {
+    pub(super) fn mark_saved(&self, changes: &UnsavedAlertChanges) {
         self.unsaved
             .lock()
             .retain(|key, open| changes.get(key) != Some(open));
@@ -209,64 +220,68 @@ impl Board {
 
     /// Records that the receiver may have an alert as open, or with `None`, that it has the resolution.
     /// Queues the change to be saved.
-    fn set_known(&self, key: &str, open_alert: Option<Open>) {
-        if let Some(alert) = self.open.lock().get_mut(key)
-            && alert.known != open_alert
+    fn set_open_at_receiver(&self, key: &str, open_alert: Option<OpenAlert>) {
+        if let Some(alert) = self.alerts.lock().get_mut(key)
+            && alert.open_at_receiver != open_alert
         {
-            alert.known.clone_from(&open_alert);
+            alert.open_at_receiver.clone_from(&open_alert);
             self.unsaved.lock().insert(key.to_owned(), open_alert);
-            self.to_save.notify_one();
+            self.save_needed.notify_one();
         }
     }
 
     /// Logs a message and queues it for every URL. A firing message opens or updates its alert. The
     /// message also becomes an event, unless it only repeats an open alert.
-    pub(super) fn publish(&self, message: Message) {
+    pub(super) fn publish(&self, message: AlertMessage) {
         message.log();
 
-        let is_repeat = self.firing(&message.key).is_some_and(|open| {
+        let is_repeat = self.firing_message(&message.key).is_some_and(|open| {
             open.status == message.status
                 && open.urgent == message.urgent
                 && open.cause == message.cause
         });
         if !is_repeat {
-            self.events.lock().push(history::event(&message));
-            self.news.notify_one();
+            self.unrecorded_events
+                .lock()
+                .push(history::alert_event(&message));
+            self.event_queued.notify_one();
         }
 
-        let inherited = self.left.lock().remove(&message.key);
-        for board in self.each() {
-            board.queue(message.clone(), inherited.clone());
+        let inherited = self.inherited.lock().remove(&message.key);
+        for board in self.with_cluster_members() {
+            board.queue_for_delivery(message.clone(), inherited.clone());
         }
     }
 
-    fn queue(&self, message: Message, inherited: Option<Open>) {
-        let mut alerts = self.open.lock();
-        if message.status != Status::Firing && !self.has_webhook {
+    fn queue_for_delivery(&self, message: AlertMessage, inherited: Option<OpenAlert>) {
+        let mut alerts = self.alerts.lock();
+        if message.status != AlertStatus::Firing && !self.has_webhook {
             alerts.remove(&message.key);
             return;
         }
 
         let (open_at_receiver, error) = match alerts.remove(&message.key) {
-            Some(previous) => (previous.known, previous.error),
+            Some(previous) => (previous.open_at_receiver, previous.error),
             None => (None, None),
         };
-        let alert = Alert {
+        let alert = AlertDeliveryState {
             message: Arc::new(message),
             send_at: Some(monotonic()),
-            known: open_at_receiver.or(inherited),
+            open_at_receiver: open_at_receiver.or(inherited),
             error,
-            good_since: None,
+            healthy_since: None,
         };
         alerts.insert(alert.message.key.clone(), alert);
-        self.changed.notify_one();
+        self.message_queued.notify_one();
     }
 
     /// The next message for the webhook, and when to send it. Drops the alerts that were resolved
     /// before the receiver got them.
-    fn next(&self) -> Option<(Monotonic, Arc<Message>)> {
-        let mut alerts = self.open.lock();
-        alerts.retain(|_, alert| alert.known.is_some() || alert.message.status != Status::Resolved);
+    fn next_delivery(&self) -> Option<(Monotonic, Arc<AlertMessage>)> {
+        let mut alerts = self.alerts.lock();
+        alerts.retain(|_, alert| {
+            alert.open_at_receiver.is_some() || alert.message.status != AlertStatus::Resolved
+        });
 
         let pending = alerts
             .values()
@@ -277,7 +292,7 @@ impl Board {
             let rank = if message.urgent {
                 send_at
             } else {
-                send_at + HEAD_START
+                send_at + URGENT_HEAD_START
             };
             (now.max(send_at), rank)
         })
@@ -285,11 +300,11 @@ impl Board {
 
     /// Records a delivery, and schedules the repeat of an open alert after `repeat`. If the alert has
     /// a newer message by now, that one stays queued.
-    fn delivered(&self, message: &Arc<Message>, repeat: Option<Duration>) {
-        let is_firing = message.status == Status::Firing;
-        self.set_known(&message.key, is_firing.then(|| message.to_open()));
+    fn mark_delivered(&self, message: &Arc<AlertMessage>, repeat: Option<Duration>) {
+        let is_firing = message.status == AlertStatus::Firing;
+        self.set_open_at_receiver(&message.key, is_firing.then(|| message.to_open_alert()));
 
-        let mut alerts = self.open.lock();
+        let mut alerts = self.alerts.lock();
         let Some(alert) = alerts.get_mut(&message.key) else {
             return;
         };
@@ -303,58 +318,68 @@ impl Board {
     }
 
     /// Schedules the retry of a message that was not delivered. Other alerts don't wait for it.
-    fn rejected(&self, message: &Arc<Message>, failure: Failure) {
-        let mut alerts = self.open.lock();
+    fn mark_failed(&self, message: &Arc<AlertMessage>, failure: AlertDeliveryError) {
+        let mut alerts = self.alerts.lock();
         if let Some(alert) = alerts.get_mut(&message.key)
             && Arc::ptr_eq(&alert.message, message)
         {
-            alert.send_at = Some(monotonic() + failure.rest);
+            alert.send_at = Some(monotonic() + failure.retry_after);
             alert.error = Some(failure.error);
         }
     }
 
     /// Sends the queued messages to each URL, until the future is dropped.
-    pub(super) async fn post(&self, clients: Vec<Poster>, alert_after: Duration) {
-        let urls = self.each().zip(clients).zip(1..);
-        let loops = urls
-            .map(|((board, client), url_number)| board.post_to(client, url_number, alert_after));
+    pub(super) async fn run_deliveries(
+        &self,
+        clients: Vec<AlertWebhookClient>,
+        alert_after: Duration,
+    ) {
+        let urls = self.with_cluster_members().zip(clients).zip(1..);
+        let loops = urls.map(|((board, client), url_number)| {
+            board.run_delivery_loop(client, url_number, alert_after)
+        });
         join_all(loops).await;
     }
 
-    async fn post_to(&self, mut client: Poster, url_number: u32, alert_after: Duration) {
-        let needs_repeats = client.format() == Format::Alertmanager;
-        let repeat = needs_repeats.then_some(alert_after.min(REPEAT_MAX));
+    async fn run_delivery_loop(
+        &self,
+        mut client: AlertWebhookClient,
+        url_number: u32,
+        alert_after: Duration,
+    ) {
+        let needs_repeats = client.format() == AlertFormat::Alertmanager;
+        let repeat = needs_repeats.then_some(alert_after.min(REPEAT_INTERVAL_MAX));
 
         loop {
             let error = self
-                .open
+                .alerts
                 .lock()
                 .values()
                 .find_map(|alert| alert.error.clone());
-            Trouble::AlertWebhook.set(&format!("URL {url_number}"), error);
+            RunnerProblemKind::AlertWebhook.set(&format!("URL {url_number}"), error);
 
-            client.wait().await;
-            let Some((send_at, message)) = self.next() else {
-                self.changed.notified().await;
+            client.wait_for_rate_limit().await;
+            let Some((send_at, message)) = self.next_delivery() else {
+                self.message_queued.notified().await;
                 continue;
             };
             if send_at > monotonic() {
                 tokio::select! {
                     () = tokio::time::sleep_until(send_at.into()) => {}
-                    () = self.changed.notified() => {}
+                    () = self.message_queued.notified() => {}
                 }
                 continue;
             }
 
             match self.send(&mut client, &message).await {
-                Ok(()) => self.delivered(&message, repeat),
+                Ok(()) => self.mark_delivered(&message, repeat),
                 Err(failure) => {
                     tracing::warn!(
                         error = failure.error,
                         key = message.key,
                         "an alert did not reach the webhook, trying again later"
                     );
-                    self.rejected(&message, failure);
+                    self.mark_failed(&message, failure);
                 }
             }
         }
@@ -362,21 +387,25 @@ impl Board {
 
     /// Sends a message. For a pager, each severity is a separate alert, so a change of severity first
     /// resolves the old one. A pager gets no message that needs no action.
-    async fn send(&self, client: &mut Poster, message: &Message) -> Result<(), Failure> {
+    async fn send(
+        &self,
+        client: &mut AlertWebhookClient,
+        message: &AlertMessage,
+    ) -> Result<(), AlertDeliveryError> {
         let open_as_urgent = self
-            .open
+            .alerts
             .lock()
             .get(&message.key)
-            .and_then(|alert| Some(alert.known.as_ref()?.urgent));
+            .and_then(|alert| Some(alert.open_at_receiver.as_ref()?.urgent));
         let is_pager = client.format().is_pager();
-        let is_firing = message.status == Status::Firing;
+        let is_firing = message.status == AlertStatus::Firing;
 
         if is_pager
             && let Some(urgent) = open_as_urgent
             && (!is_firing || urgent != message.urgent)
         {
-            let resolution = Message {
-                status: Status::Resolved,
+            let resolution = AlertMessage {
+                status: AlertStatus::Resolved,
                 urgent,
                 ..message.clone()
             };
@@ -385,7 +414,7 @@ impl Board {
 
         if is_firing {
             // A failed call may still have arrived, and then needs a resolution later.
-            self.set_known(&message.key, Some(message.to_open()));
+            self.set_open_at_receiver(&message.key, Some(message.to_open_alert()));
         }
         if is_firing || !is_pager {
             client.deliver(message).await
@@ -398,102 +427,104 @@ impl Board {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::alerts::message::Context;
+    use crate::alerts::message::AlertReporterContext;
 
-    fn message(key: &str) -> Message {
-        Message::new(
-            Subject::Overdue,
+    fn message(key: &str) -> AlertMessage {
+        AlertMessage::new(
+            AlertSubject::Overdue,
             key.to_owned(),
             String::new(),
-            &Context::default(),
+            &AlertReporterContext::default(),
         )
     }
 
-    fn next(board: &Board) -> Option<(String, Status)> {
+    fn next(board: &AlertDispatcher) -> Option<(String, AlertStatus)> {
         board
-            .next()
+            .next_delivery()
             .map(|(_, message)| (message.key.clone(), message.status))
     }
 
     #[test]
     fn a_webhook_gets_the_latest_state_of_each_alert() {
-        let board = Board::new(true);
+        let board = AlertDispatcher::new(true);
         board.resolve(message("never raised"));
         board.publish(message("short"));
         board.resolve(message("short"));
         assert_eq!(next(&board), None, "it is over before it was sent");
         board.publish(message("a"));
-        let (_, sent) = board.next().expect("a message");
+        let (_, sent) = board.next_delivery().expect("a message");
         // While that is on its way, the alert ends.
         board.resolve(message("a"));
         assert!(!board.is_open("a"));
-        board.delivered(&sent, None);
-        assert_eq!(next(&board), Some(("a".to_owned(), Status::Resolved)));
-        board.delivered(&board.next().expect("a message").1, None);
+        board.mark_delivered(&sent, None);
+        assert_eq!(next(&board), Some(("a".to_owned(), AlertStatus::Resolved)));
+        board.mark_delivered(&board.next_delivery().expect("a message").1, None);
         assert_eq!(next(&board), None);
-        assert!(board.open.lock().is_empty());
+        assert!(board.alerts.lock().is_empty());
     }
 
     #[test]
     fn a_rejected_message_keeps_no_other_waiting() {
-        let board = Board::new(true);
+        let board = AlertDispatcher::new(true);
         board.publish(message("a"));
-        let (_, refused) = board.next().expect("a message");
+        let (_, refused) = board.next_delivery().expect("a message");
         board.publish(message("b"));
-        board.rejected(
+        board.mark_failed(
             &refused,
-            Failure {
+            AlertDeliveryError {
                 error: "refused".to_owned(),
-                rest: Duration::from_secs(60),
+                retry_after: Duration::from_secs(60),
             },
         );
-        let (at, other) = board.next().expect("a message");
+        let (at, other) = board.next_delivery().expect("a message");
         assert!(other.key == "b" && at <= monotonic());
-        board.delivered(&other, None);
-        let (at, again) = board.next().expect("a message");
+        board.mark_delivered(&other, None);
+        let (at, again) = board.next_delivery().expect("a message");
         assert!(again.key == "a" && at > monotonic());
 
         // A newer message of the same alert is sent at once.
         board.publish(message("a"));
-        assert!(board.next().expect("a message").0 <= monotonic());
+        assert!(board.next_delivery().expect("a message").0 <= monotonic());
     }
 
     #[test]
     fn an_alert_that_the_store_has_lost_is_written_again() {
-        let board = Board::new(true);
+        let board = AlertDispatcher::new(true);
         board.publish(message("a"));
-        board.delivered(&board.next().expect("a message").1, None);
-        let written = board.changes();
-        board.saved(&written);
-        board.inherit([("a".to_owned(), Message::to_open(&message("a")))].into());
-        assert!(board.changes().is_empty() && board.left().is_empty());
-        board.inherit(BTreeMap::new());
-        assert_eq!(board.changes(), written);
+        board.mark_delivered(&board.next_delivery().expect("a message").1, None);
+        let written = board.unsaved_changes();
+        board.mark_saved(&written);
+        board.sync_with_stored(
+            [("a".to_owned(), AlertMessage::to_open_alert(&message("a")))].into(),
+        );
+        assert!(board.unsaved_changes().is_empty() && board.inherited_alerts().is_empty());
+        board.sync_with_stored(BTreeMap::new());
+        assert_eq!(board.unsaved_changes(), written);
     }
 
     #[test]
     fn an_urgent_message_goes_first() {
-        let board = Board::new(true);
-        board.publish(Message {
+        let board = AlertDispatcher::new(true);
+        board.publish(AlertMessage {
             urgent: false,
             ..message("a")
         });
-        board.publish(Message {
+        board.publish(AlertMessage {
             urgent: true,
             ..message("b")
         });
-        assert_eq!(next(&board), Some(("b".to_owned(), Status::Firing)));
+        assert_eq!(next(&board), Some(("b".to_owned(), AlertStatus::Firing)));
     }
 
     #[test]
     fn a_broken_webhook_leaves_one_message_an_alert() {
-        let board = Board::new(true);
+        let board = AlertDispatcher::new(true);
         for _ in 0..1_000 {
             board.publish(message("a"));
             board.resolve(message("a"));
             board.publish(message("b"));
         }
-        assert_eq!(next(&board), Some(("b".to_owned(), Status::Firing)));
-        assert_eq!(board.open.lock().len(), 1);
+        assert_eq!(next(&board), Some(("b".to_owned(), AlertStatus::Firing)));
+        assert_eq!(board.alerts.lock().len(), 1);
     }
 }

@@ -3,33 +3,33 @@
 use std::collections::BTreeMap;
 
 use hourhand_core::names::Name;
-use hourhand_fleet::report::Report;
-use hourhand_handlers::canary::{Canaries, Event, What};
+use hourhand_fleet::report::RunnerReport;
+use hourhand_handlers::canary::{CanariesRecord, CanaryEvent, CanaryEventType};
 use hourhand_store::StoreError;
-use hourhand_store::store_view::Seen;
+use hourhand_store::store_view::StoreSnapshot;
 
 /// The first poll also finds decisions up to this old, in milliseconds. The previous reporter may
 /// have stopped before it saw them.
 const OVERLAP_MS: u64 = 60_000;
 
 #[derive(Default)]
-pub(super) struct CanaryEvents {
+pub(super) struct CanaryEventPoller {
     /// Earlier decisions are not reported. By the store's clock.
     since_ms: Option<u64>,
     /// The version of the canaries record at the last read.
-    version: u64,
+    record_version: u64,
     /// The last event of each kind.
-    last: BTreeMap<Name, Event>,
+    last_events: BTreeMap<Name, CanaryEvent>,
 }
 
-impl CanaryEvents {
+impl CanaryEventPoller {
     /// Returns the decisions since the last poll. It reads the store only after a runner has reported
     /// another version of the record.
-    pub(super) async fn look(
+    pub(super) async fn poll(
         &mut self,
-        store: &dyn hourhand_store::Canaries,
-        reading: &Seen,
-    ) -> Result<Vec<(Name, Event)>, StoreError> {
+        store: &dyn hourhand_store::CanaryStore,
+        reading: &StoreSnapshot,
+    ) -> Result<Vec<(Name, CanaryEvent)>, StoreError> {
         let since_ms = *self
             .since_ms
             .get_or_insert(reading.counts.now_ms.saturating_sub(OVERLAP_MS));
@@ -37,20 +37,20 @@ impl CanaryEvents {
         let mut reports = reading
             .sessions
             .iter()
-            .filter_map(|session| Report::read(session, &reading.reports));
-        if reports.all(|report| report.follows == self.version) {
+            .filter_map(|session| RunnerReport::from_heartbeat(session, &reading.reports));
+        if reports.all(|report| report.follows == self.record_version) {
             return Ok(Vec::new());
         }
 
         let stored = store.canaries().await?;
-        if stored.version == self.version {
+        if stored.version == self.record_version {
             return Ok(Vec::new());
         }
-        self.version = stored.version;
+        self.record_version = stored.version;
 
         let mut new_events = Vec::new();
-        for (kind, canary) in Canaries::read(&stored.record)?.kinds {
-            let last_reported = self.last.get(&kind);
+        for (kind, canary) in CanariesRecord::parse(&stored.record)?.kinds {
+            let last_reported = self.last_events.get(&kind);
             let first_unreported = canary
                 .events
                 .iter()
@@ -63,36 +63,40 @@ impl CanaryEvents {
                 }
             }
             if let Some(last) = canary.events.last() {
-                self.last.insert(kind, last.clone());
+                self.last_events.insert(kind, last.clone());
             }
         }
         Ok(new_events)
     }
 }
 
-pub(super) fn text(kind: &Name, event: &Event) -> String {
+pub(super) fn describe_event(kind: &Name, event: &CanaryEvent) -> String {
     let candidate = event.candidate_name();
     let percent = event.percent;
     let reason = &event.why;
 
     match event.what {
-        What::Started | What::Raised => {
+        CanaryEventType::Started | CanaryEventType::Raised => {
             format!("canary of {kind}: {candidate} runs {percent} % of the jobs ({reason})")
         }
-        What::Waiting => format!("canary of {kind}: {candidate} stays at {percent} % ({reason})"),
-        What::Shadowed => {
+        CanaryEventType::Waiting => {
+            format!("canary of {kind}: {candidate} stays at {percent} % ({reason})")
+        }
+        CanaryEventType::Shadowed => {
             format!("canary of {kind}: {candidate} runs finished jobs again as a shadow ({reason})")
         }
-        What::Aborted => {
+        CanaryEventType::Aborted => {
             format!(
                 "canary of {kind}: {candidate} was aborted, the stable version runs all jobs ({reason})"
             )
         }
-        What::Ended => {
+        CanaryEventType::Ended => {
             format!(
                 "canary of {kind}: the trial of {candidate} has ended without a verdict ({reason})"
             )
         }
-        What::Promoted => format!("canary of {kind}: {candidate} runs all jobs ({reason})"),
+        CanaryEventType::Promoted => {
+            format!("canary of {kind}: {candidate} runs all jobs ({reason})")
+        }
     }
 }

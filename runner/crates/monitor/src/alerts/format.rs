@@ -7,9 +7,9 @@ use std::time::Duration;
 
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use bytes::Bytes;
-use hourhand_config::alerts::{Format, Webhook};
+use hourhand_config::alerts::{AlertFormat, AlertWebhook};
 use hourhand_core::hex;
-use hourhand_fleet::open_alert::Subject;
+use hourhand_fleet::open_alert::AlertSubject;
 use hourhand_util::terminal::escaped;
 use http::header::{AUTHORIZATION, CONTENT_TYPE};
 use http::{Request, StatusCode};
@@ -17,50 +17,56 @@ use ring::hmac;
 use serde_json::{Value, json};
 use url::Position;
 
-use super::message::{Message, Status};
+use super::message::{AlertMessage, AlertStatus};
 
 /// For each receiver, a part of its URLs and the formats that it accepts, its native format first.
-const RECEIVERS: [(&str, &[Format]); 8] = [
+const KNOWN_RECEIVERS: [(&str, &[AlertFormat]); 8] = [
     (
         "//hooks.slack.com/services/",
-        &[Format::Slack, Format::Hourhand, Format::Text],
+        &[AlertFormat::Slack, AlertFormat::Hourhand, AlertFormat::Text],
     ),
-    ("/triggers/manual/paths/invoke", &[Format::Teams]),
+    ("/triggers/manual/paths/invoke", &[AlertFormat::Teams]),
     (
         "//chat.googleapis.com/",
-        &[Format::GoogleChat, Format::Text],
+        &[AlertFormat::GoogleChat, AlertFormat::Text],
     ),
-    ("/open-apis/bot/v2/hook/", &[Format::Feishu]),
-    ("/robot/send", &[Format::DingTalk]),
-    ("/cgi-bin/webhook/send", &[Format::WeCom]),
-    ("pagerduty.com/v2/enqueue", &[Format::PagerDuty]),
-    ("/api/v2/alerts", &[Format::Alertmanager]),
+    ("/open-apis/bot/v2/hook/", &[AlertFormat::Feishu]),
+    ("/robot/send", &[AlertFormat::DingTalk]),
+    ("/cgi-bin/webhook/send", &[AlertFormat::WeCom]),
+    ("pagerduty.com/v2/enqueue", &[AlertFormat::PagerDuty]),
+    ("/api/v2/alerts", &[AlertFormat::Alertmanager]),
 ];
 
 /// The format that the webhook needs, if its URL is of a known receiver that doesn't take the configured one.
-pub(super) fn needed(webhook: &Webhook) -> Option<Format> {
+pub(super) fn required_format(webhook: &AlertWebhook) -> Option<AlertFormat> {
     let url = &webhook.url[..Position::AfterPath];
-    let (_, formats) = RECEIVERS.iter().find(|(part, _)| url.contains(part))?;
+    let (_, formats) = KNOWN_RECEIVERS
+        .iter()
+        .find(|(part, _)| url.contains(part))?;
     (!formats.contains(&webhook.format)).then_some(formats[0])
 }
 
 /// The pause after each call that keeps to the receiver's rate limit.
-pub(super) fn pause(format: Format) -> Duration {
+pub(super) fn min_call_interval(format: AlertFormat) -> Duration {
     Duration::from_secs(match format {
-        Format::Hourhand | Format::Alertmanager => 0,
-        Format::Text | Format::Slack | Format::GoogleChat | Format::Feishu | Format::PagerDuty => 1,
+        AlertFormat::Hourhand | AlertFormat::Alertmanager => 0,
+        AlertFormat::Text
+        | AlertFormat::Slack
+        | AlertFormat::GoogleChat
+        | AlertFormat::Feishu
+        | AlertFormat::PagerDuty => 1,
         // Half of their limit of 20 calls a minute, because `watch` may send too. Above the limit,
         // DingTalk blocks the bot for 10 minutes.
-        Format::DingTalk | Format::WeCom => 6,
+        AlertFormat::DingTalk | AlertFormat::WeCom => 6,
         // A workflow posts 25 cards in 5 minutes.
-        Format::Teams => 12,
+        AlertFormat::Teams => 12,
     })
 }
 
 /// Builds the HTTP request for a message, with the signature or login that its receiver needs.
-pub(super) fn request(
-    webhook: &Webhook,
-    message: &Message,
+pub(super) fn build_request(
+    webhook: &AlertWebhook,
+    message: &AlertMessage,
     now_ms: u64,
 ) -> http::Result<Request<Bytes>> {
     let secret = webhook.secret.as_ref().map(|secret| secret.0.as_str());
@@ -73,23 +79,23 @@ pub(super) fn request(
         .header(CONTENT_TYPE, "application/json");
 
     match (webhook.format, secret) {
-        (Format::Hourhand | Format::Text, Some(secret)) => {
+        (AlertFormat::Hourhand | AlertFormat::Text, Some(secret)) => {
             request = request
-                .header("webhook-signature", signature(secret, seconds, &body))
+                .header("webhook-signature", body_signature(secret, seconds, &body))
                 .header("webhook-timestamp", seconds);
         }
-        (Format::DingTalk, Some(_)) => {
-            let sign = sign(webhook, now_ms).unwrap_or_default();
+        (AlertFormat::DingTalk, Some(_)) => {
+            let sign = chat_bot_signature(webhook, now_ms).unwrap_or_default();
             url.query_pairs_mut()
                 .append_pair("timestamp", &now_ms.to_string())
                 .append_pair("sign", &sign);
         }
         // A bearer token has no colon.
-        (Format::Alertmanager, Some(login)) if login.contains(':') => {
+        (AlertFormat::Alertmanager, Some(login)) if login.contains(':') => {
             let credentials = BASE64_STANDARD.encode(login);
             request = request.header(AUTHORIZATION, format!("Basic {credentials}"));
         }
-        (Format::Alertmanager, Some(token)) => {
+        (AlertFormat::Alertmanager, Some(token)) => {
             request = request.header(AUTHORIZATION, format!("Bearer {token}").into_bytes())
         }
         _ => {}
@@ -98,49 +104,51 @@ pub(super) fn request(
     request.uri(&url[..Position::AfterQuery]).body(body.into())
 }
 
-fn build_body(webhook: &Webhook, message: &Message, now_ms: u64) -> Vec<u8> {
+fn build_body(webhook: &AlertWebhook, message: &AlertMessage, now_ms: u64) -> Vec<u8> {
     let body = match webhook.format {
-        Format::Hourhand => return own(message),
-        Format::Text | Format::GoogleChat => json!({"text": chat::text(message)}),
-        Format::Slack => chat::slack(message),
-        Format::Teams => chat::teams(message),
-        Format::Feishu => {
-            let mut body = json!({"msg_type": "text", "content": {"text": chat::text(message)}});
-            if let Some(sign) = sign(webhook, now_ms) {
+        AlertFormat::Hourhand => return hourhand_body(message),
+        AlertFormat::Text | AlertFormat::GoogleChat => json!({"text": chat::plain_text(message)}),
+        AlertFormat::Slack => chat::slack_body(message),
+        AlertFormat::Teams => chat::teams_body(message),
+        AlertFormat::Feishu => {
+            let mut body =
+                json!({"msg_type": "text", "content": {"text": chat::plain_text(message)}});
+            if let Some(sign) = chat_bot_signature(webhook, now_ms) {
                 body["sign"] = sign.into();
                 body["timestamp"] = (now_ms / 1_000).to_string().into();
             }
             body
         }
-        Format::DingTalk | Format::WeCom => {
-            json!({"msgtype": "text", "text": {"content": chat::text(message)}})
+        AlertFormat::DingTalk | AlertFormat::WeCom => {
+            json!({"msgtype": "text", "text": {"content": chat::plain_text(message)}})
         }
-        Format::PagerDuty => {
+        AlertFormat::PagerDuty => {
             let routing_key = webhook.secret.as_ref().map(|secret| secret.0.as_str());
-            pager::pagerduty(message, routing_key.unwrap_or_default())
+            pager::pagerduty_body(message, routing_key.unwrap_or_default())
         }
-        Format::Alertmanager => pager::alertmanager(message, now_ms),
+        AlertFormat::Alertmanager => pager::alertmanager_body(message, now_ms),
     };
 
     body.to_string().into_bytes()
 }
 
 /// The body in the default format.
-fn own(message: &Message) -> Vec<u8> {
-    let prefix = if message.status == Status::Resolved {
+fn hourhand_body(message: &AlertMessage) -> Vec<u8> {
+    let prefix = if message.status == AlertStatus::Resolved {
         "Hourhand, over"
     } else {
         "Hourhand"
     };
     let text = match message.alert {
         // These have texts from jobs and files, and chat programs show this format too.
-        Subject::Held | Subject::Failing | Subject::Broken | Subject::Versions => {
-            chat::inert(&message.text, usize::MAX)
-        }
+        AlertSubject::Held
+        | AlertSubject::Failing
+        | AlertSubject::Broken
+        | AlertSubject::Versions => chat::defuse_markup(&message.text, usize::MAX),
         _ => escaped(&message.text).into_owned(),
     };
 
-    let body = Message {
+    let body = AlertMessage {
         text: format!("{prefix}: {text}"),
         ..message.clone()
     };
@@ -148,29 +156,29 @@ fn own(message: &Message) -> Vec<u8> {
 }
 
 /// The signature of Feishu or DingTalk. It is good for any message within an hour, so it is a secret too.
-pub(super) fn sign(webhook: &Webhook, now_ms: u64) -> Option<String> {
+pub(super) fn chat_bot_signature(webhook: &AlertWebhook, now_ms: u64) -> Option<String> {
     let secret = webhook.secret.as_ref()?.0.as_str();
     let tag = match webhook.format {
         // Time and secret are the key, and the signed text is empty.
-        Format::Feishu => code(&format!("{}\n{secret}", now_ms / 1_000), b""),
-        Format::DingTalk => code(secret, format!("{now_ms}\n{secret}").as_bytes()),
+        AlertFormat::Feishu => hmac_sha256(&format!("{}\n{secret}", now_ms / 1_000), b""),
+        AlertFormat::DingTalk => hmac_sha256(secret, format!("{now_ms}\n{secret}").as_bytes()),
         _ => return None,
     };
     Some(BASE64_STANDARD.encode(tag))
 }
 
-fn code(key: &str, text: &[u8]) -> hmac::Tag {
+fn hmac_sha256(key: &str, text: &[u8]) -> hmac::Tag {
     hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, key.as_bytes()), text)
 }
 
 /// HMAC-SHA256 of the time, a dot and the body, in hex digits. Receivers depend on this form, which is not that of Standard Webhooks.
-fn signature(secret: &str, time: u64, body: &[u8]) -> String {
-    let tag = code(secret, &[time.to_string().as_bytes(), b".", body].concat());
+fn body_signature(secret: &str, time: u64, body: &[u8]) -> String {
+    let tag = hmac_sha256(secret, &[time.to_string().as_bytes(), b".", body].concat());
     hex::encode(tag)
 }
 
 /// Whether the receiver has accepted the message. Some refuse with status 200.
-pub(super) fn is_accepted(format: Format, status: StatusCode, response_body: &str) -> bool {
+pub(super) fn is_accepted(format: AlertFormat, status: StatusCode, response_body: &str) -> bool {
     let json: Value = serde_json::from_str(response_body).unwrap_or_default();
     let number = |key: &str| {
         json[key]
@@ -184,20 +192,21 @@ pub(super) fn is_accepted(format: Format, status: StatusCode, response_body: &st
     let is_feishu_error = |key| matches!(number(key), Some(9_499 | 11_232 | 19_000..20_000));
     let is_refused = is_feishu_error("code")
         || is_feishu_error("StatusCode")
-        || is_error("code") && !matches!(format, Format::Hourhand | Format::Text)
+        || is_error("code") && !matches!(format, AlertFormat::Hourhand | AlertFormat::Text)
         || is_error("errcode")
         || json["ok"] == false
         || response_body.contains("Microsoft Teams endpoint returned HTTP error");
 
     let is_expected = match format {
-        Format::Hourhand | Format::Text => true,
-        Format::Feishu => number("code").or(number("StatusCode")) == Some(0),
-        Format::DingTalk | Format::WeCom => number("errcode") == Some(0),
-        Format::PagerDuty => status == StatusCode::ACCEPTED,
+        AlertFormat::Hourhand | AlertFormat::Text => true,
+        AlertFormat::Feishu => number("code").or(number("StatusCode")) == Some(0),
+        AlertFormat::DingTalk | AlertFormat::WeCom => number("errcode") == Some(0),
+        AlertFormat::PagerDuty => status == StatusCode::ACCEPTED,
         // An HTML page comes from a proxy or a login, not from the receiver.
-        Format::Slack | Format::Teams | Format::GoogleChat | Format::Alertmanager => {
-            !response_body.trim_start().starts_with('<')
-        }
+        AlertFormat::Slack
+        | AlertFormat::Teams
+        | AlertFormat::GoogleChat
+        | AlertFormat::Alertmanager => !response_body.trim_start().starts_with('<'),
     };
 
     status.is_success() && is_expected && !is_refused
@@ -209,32 +218,32 @@ mod tests {
     use url::Url;
 
     use super::*;
-    use crate::alerts::message::Context;
+    use crate::alerts::message::AlertReporterContext;
 
     #[test]
     fn the_signature_is_the_released_one() {
         let url = Url::parse("https://hooks.example.com/T0?a=1#part").expect("a URL");
-        let webhook = Webhook {
+        let webhook = AlertWebhook {
             url,
-            format: Format::Hourhand,
+            format: AlertFormat::Hourhand,
             secret: Some(SecretText("hush".to_owned())),
         };
-        let message = Message::new(
-            Subject::Test,
+        let message = AlertMessage::new(
+            AlertSubject::Test,
             String::new(),
             String::new(),
-            &Context::default(),
+            &AlertReporterContext::default(),
         );
-        let request = request(&webhook, &message, 1_800_000_000_999).expect("a request");
+        let request = build_request(&webhook, &message, 1_800_000_000_999).expect("a request");
         assert_eq!(request.uri(), "https://hooks.example.com/T0?a=1");
         assert_eq!(request.headers()["webhook-timestamp"], "1800000000");
         assert_eq!(
             request.headers()["webhook-signature"],
-            signature("hush", 1_800_000_000, request.body())
+            body_signature("hush", 1_800_000_000, request.body())
         );
         // printf '1800000000.{"order": 17,  "paid": true}' | openssl dgst -sha256 -hmac hush
         assert_eq!(
-            signature("hush", 1_800_000_000, br#"{"order": 17,  "paid": true}"#),
+            body_signature("hush", 1_800_000_000, br#"{"order": 17,  "paid": true}"#),
             "870625e32a153a19089408e16297714d2d367077ff182f446b67e5b0df7faefa"
         );
     }
@@ -244,41 +253,41 @@ mod tests {
         for (url, format, expected) in [
             (
                 "https://hooks.slack.com/services/T0/B0/x",
-                Format::Hourhand,
+                AlertFormat::Hourhand,
                 None,
             ),
             (
                 "https://hooks.slack.com/services/T0/B0/x",
-                Format::Teams,
-                Some(Format::Slack),
+                AlertFormat::Teams,
+                Some(AlertFormat::Slack),
             ),
             (
                 "https://chat.googleapis.com/v1/spaces/x/messages",
-                Format::Text,
+                AlertFormat::Text,
                 None,
             ),
             (
                 "https://chat.googleapis.com/v1/spaces/x/messages",
-                Format::Hourhand,
-                Some(Format::GoogleChat),
+                AlertFormat::Hourhand,
+                Some(AlertFormat::GoogleChat),
             ),
             (
                 "https://events.eu.pagerduty.com/v2/enqueue",
-                Format::Hourhand,
-                Some(Format::PagerDuty),
+                AlertFormat::Hourhand,
+                Some(AlertFormat::PagerDuty),
             ),
             (
                 "https://example.com/relay?to=/api/v2/alerts",
-                Format::Hourhand,
+                AlertFormat::Hourhand,
                 None,
             ),
         ] {
-            let webhook = Webhook {
+            let webhook = AlertWebhook {
                 url: Url::parse(url).expect("a URL"),
                 format,
                 secret: None,
             };
-            assert_eq!(needed(&webhook), expected, "{url}");
+            assert_eq!(required_format(&webhook), expected, "{url}");
         }
     }
 }

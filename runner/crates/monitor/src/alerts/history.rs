@@ -3,15 +3,15 @@
 use std::collections::HashSet;
 use std::time::Duration;
 
-use hourhand_fleet::events::{Event, Sort};
-use hourhand_fleet::open_alert::Open;
+use hourhand_fleet::events::{FleetEventRecord, FleetEventType};
+use hourhand_fleet::open_alert::OpenAlert;
 
-use super::matching::is_about;
-use super::message::{Message, Status};
-use crate::verdict::Verdict;
+use super::matching::alert_covers_problem;
+use super::message::{AlertMessage, AlertStatus};
+use crate::verdict::FleetHealthVerdict;
 
-pub(super) fn event(message: &Message) -> Event {
-    let Message {
+pub(super) fn alert_event(message: &AlertMessage) -> FleetEventRecord {
+    let AlertMessage {
         key,
         text,
         status,
@@ -19,36 +19,42 @@ pub(super) fn event(message: &Message) -> Event {
         ..
     } = message;
     let event = match status {
-        Status::Resolved => Event::new(Sort::Alert, end_of(key), format!("ended: {text}")),
-        Status::Info => Event::new(Sort::Alert, key, text),
-        Status::Firing => Event::new(Sort::Alert, key, format!("fired: {text}")),
+        AlertStatus::Resolved => FleetEventRecord::new(
+            FleetEventType::Alert,
+            end_event_name(key),
+            format!("ended: {text}"),
+        ),
+        AlertStatus::Info => FleetEventRecord::new(FleetEventType::Alert, key, text),
+        AlertStatus::Firing => {
+            FleetEventRecord::new(FleetEventType::Alert, key, format!("fired: {text}"))
+        }
     };
 
-    let alert = (*status == Status::Firing).then(|| Box::new(message.to_open()));
-    Event {
+    let alert = (*status == AlertStatus::Firing).then(|| Box::new(message.to_open_alert()));
+    FleetEventRecord {
         alert,
         ..event.by(&context.runner)
     }
 }
 
 /// The name of the event that ends the alert with this key.
-fn end_of(key: &str) -> String {
+fn end_event_name(key: &str) -> String {
     format!("{key} ended")
 }
 
 /// The alerts that have fired and not ended, the latest first. Their problems must still exist, because a reporter that stops
 /// records no end.
-pub fn open_alerts(verdict: &Verdict) -> Vec<(&Event, &Open)> {
+pub fn open_alerts(verdict: &FleetHealthVerdict) -> Vec<(&FleetEventRecord, &OpenAlert)> {
     let mut open = Vec::new();
     let mut newer_names = HashSet::new();
 
     let alert_events = verdict
         .events
         .iter()
-        .filter(|event| event.sort == Sort::Alert);
+        .filter(|event| event.sort == FleetEventType::Alert);
     for event in alert_events {
         let is_latest = newer_names.insert(&event.name);
-        if !is_latest || newer_names.contains(&end_of(&event.name)) {
+        if !is_latest || newer_names.contains(&end_event_name(&event.name)) {
             continue;
         }
         let Some(alert) = event.alert.as_deref() else {
@@ -58,7 +64,7 @@ pub fn open_alerts(verdict: &Verdict) -> Vec<(&Event, &Open)> {
         let has_problem = verdict
             .problems
             .iter()
-            .any(|problem| is_about(&event.name, alert, problem, Duration::ZERO));
+            .any(|problem| alert_covers_problem(&event.name, alert, problem, Duration::ZERO));
         if has_problem {
             open.push((event, alert));
         }

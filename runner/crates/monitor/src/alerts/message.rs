@@ -1,18 +1,18 @@
 //! The content of an alert: a text for people, and fields for programs.
 
 use hourhand_core::names::Name;
-use hourhand_core::outcome::Reason;
-use hourhand_fleet::delay::Delay;
-use hourhand_fleet::open_alert::{Open, Subject};
+use hourhand_core::outcome::FailureReason;
+use hourhand_fleet::delay::DelayCause;
+use hourhand_fleet::open_alert::{AlertSubject, OpenAlert};
 use hourhand_util::units::rfc3339;
 use serde::Serialize;
 
-use crate::verdict::{Problem, State};
+use crate::verdict::{FleetProblem, HealthState};
 
 /// Whether a message opens an alert, resolves it, or only informs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
-pub(super) enum Status {
+pub(super) enum AlertStatus {
     Firing,
     Resolved,
     Info,
@@ -20,7 +20,7 @@ pub(super) enum Status {
 
 /// The state of the reporting process, which every alert includes. `None` means unknown.
 #[derive(Debug, Clone, Default, Serialize)]
-pub(super) struct Context {
+pub(super) struct AlertReporterContext {
     /// The process that reports.
     pub(super) runner: String,
     /// The store's address, without any password.
@@ -37,16 +37,16 @@ pub(super) struct Context {
 
 /// One message of an alert. Fields that don't apply are `None`.
 #[derive(Debug, Clone, Serialize)]
-pub(super) struct Message {
+pub(super) struct AlertMessage {
     /// Chat programs show the field of this name.
     pub(super) text: String,
     /// Identifies the alert: all its messages have the same key.
     pub(super) key: String,
-    pub(super) status: Status,
-    pub(super) alert: Subject,
+    pub(super) status: AlertStatus,
+    pub(super) alert: AlertSubject,
     /// The state of its problem. A message about a canary has no problem.
-    pub(super) state: Option<State>,
-    pub(super) cause: Option<Delay>,
+    pub(super) state: Option<HealthState>,
+    pub(super) cause: Option<DelayCause>,
     pub(super) next_step: Option<String>,
     pub(super) size: Option<u64>,
     /// The kind, module, schedule or database that its problem is about.
@@ -62,21 +62,21 @@ pub(super) struct Message {
     /// New dead letters.
     pub(super) dead: Option<u64>,
     /// Why most of them failed.
-    pub(super) reason: Option<Reason>,
+    pub(super) reason: Option<FailureReason>,
     /// The database of an outbox table.
     pub(super) database: Option<Name>,
     /// Its refused rows.
     pub(super) refused: Option<u64>,
     #[serde(flatten)]
-    pub(super) context: Context,
+    pub(super) context: AlertReporterContext,
     /// When it was noticed, by the clock of the process that reports.
     pub(super) at: String,
 }
 
-impl Message {
+impl AlertMessage {
     /// The fields that are stored while the alert is open.
-    pub(super) fn to_open(&self) -> Open {
-        Open {
+    pub(super) fn to_open_alert(&self) -> OpenAlert {
+        OpenAlert {
             alert: self.alert,
             urgent: self.urgent,
             runner: self.context.runner.clone(),
@@ -90,13 +90,18 @@ impl Message {
     }
 
     /// The message that resolves an open alert.
-    pub(super) fn end_of(open: Open, key: String, text: String, context: &Context) -> Self {
-        let state = State::ALL
+    pub(super) fn resolving(
+        open: OpenAlert,
+        key: String,
+        text: String,
+        context: &AlertReporterContext,
+    ) -> Self {
+        let state = HealthState::ALL
             .into_iter()
             .find(|state| Some(state.as_str()) == open.state.as_deref());
 
         Self {
-            status: Status::Resolved,
+            status: AlertStatus::Resolved,
             urgent: open.urgent,
             state,
             queue: open.queue,
@@ -107,11 +112,16 @@ impl Message {
         }
     }
 
-    pub(super) fn new(alert: Subject, key: String, text: String, context: &Context) -> Self {
+    pub(super) fn new(
+        alert: AlertSubject,
+        key: String,
+        text: String,
+        context: &AlertReporterContext,
+    ) -> Self {
         Self {
             text,
             key,
-            status: Status::Firing,
+            status: AlertStatus::Firing,
             alert,
             state: None,
             cause: None,
@@ -133,7 +143,7 @@ impl Message {
     }
 
     /// Copies the state, cause, size, name, urgency and next step of a problem.
-    pub(super) fn about(self, problem: &Problem) -> Self {
+    pub(super) fn with_problem(self, problem: &FleetProblem) -> Self {
         Self {
             state: Some(problem.state),
             cause: Some(problem.cause),
@@ -151,13 +161,13 @@ impl Message {
             ($level:ident, $prefix:literal) => {
                 tracing::$level!(
                     alert = self.alert.as_str(),
-                    cause = self.cause.map(Delay::as_str),
+                    cause = self.cause.map(DelayCause::as_str),
                     queue = self.queue.as_ref().map(Name::as_str),
                     kind = self.kind.as_ref().map(Name::as_str),
                     overdue = self.overdue,
                     late_seconds = self.late_seconds,
                     dead = self.dead,
-                    reason = self.reason.map(Reason::as_str),
+                    reason = self.reason.map(FailureReason::as_str),
                     database = self.database.as_ref().map(Name::as_str),
                     refused = self.refused,
                     last_claim_seconds = self.context.last_claim_seconds,
@@ -174,10 +184,10 @@ impl Message {
         }
 
         match self.status {
-            Status::Firing => log_at!(warn, "alert"),
-            Status::Resolved => log_at!(info, "alert over"),
+            AlertStatus::Firing => log_at!(warn, "alert"),
+            AlertStatus::Resolved => log_at!(info, "alert over"),
             // The process that has decided about a canary has logged that already.
-            Status::Info => {}
+            AlertStatus::Info => {}
         }
     }
 }

@@ -5,118 +5,120 @@ use std::time::Duration;
 
 use hourhand_core::clock::Monotonic;
 use hourhand_core::names::Name;
-use hourhand_fleet::delay::Delay;
-use hourhand_fleet::open_alert::Subject;
+use hourhand_fleet::delay::DelayCause;
+use hourhand_fleet::open_alert::AlertSubject;
 use hourhand_fleet::outbox_report::{OutboxReport, refused_rows};
 
-use super::dead_letters::PERIOD;
-use super::message::Message;
-use super::outlet::Outlet;
+use super::dead_letters::REPORT_INTERVAL;
+use super::message::AlertMessage;
+use super::sink::AlertSink;
 use crate::verdict;
 
 /// Fires and resolves the alerts about outbox tables.
-pub(super) struct Outboxes {
-    after: Duration,
-    tables: BTreeMap<Name, Table>,
+pub(super) struct OutboxAlerter {
+    alert_after: Duration,
+    tables: BTreeMap<Name, OutboxTableAlertState>,
 }
 
-struct Table {
+struct OutboxTableAlertState {
     /// When a runner last reported it, and how long its rows had waited then.
-    reported: Monotonic,
-    waited: Duration,
+    last_reported: Monotonic,
+    oldest_row_age: Duration,
     /// The number of refused rows in the last alert, and when a higher one may be sent.
-    refused: u64,
-    next_refused: Monotonic,
+    alerted_refused_rows: u64,
+    next_refused_alert: Monotonic,
 }
 
-impl Outlet<'_> {
-    fn message(&self, alert: Subject, database: &Name, text: String) -> Message {
-        let key = self.key(&format!("{}/{database}", alert.as_str()));
-        Message {
+impl AlertSink<'_> {
+    fn outbox_message(&self, alert: AlertSubject, database: &Name, text: String) -> AlertMessage {
+        let key = self.alert_key(&format!("{}/{database}", alert.as_str()));
+        AlertMessage {
             database: Some(database.clone()),
-            ..Message::new(alert, key, text, self.context)
+            ..AlertMessage::new(alert, key, text, self.context)
         }
     }
 }
 
-impl Outboxes {
+impl OutboxAlerter {
     pub(super) fn new(alert_after: Duration) -> Self {
         Self {
-            after: alert_after,
+            alert_after,
             tables: BTreeMap::new(),
         }
     }
 
     /// Whether no row was late at the last check.
-    pub(super) fn is_calm(&self) -> bool {
+    pub(super) fn has_no_late_row(&self) -> bool {
         self.tables
             .values()
-            .all(|table| table.waited < Duration::from_secs(1))
+            .all(|table| table.oldest_row_age < Duration::from_secs(1))
     }
 
     /// Fires and resolves alerts by the runners' latest reports.
-    pub(super) fn look(
+    pub(super) fn update(
         &mut self,
         reports: BTreeMap<Name, OutboxReport>,
         now: Monotonic,
-        outlet: &Outlet<'_>,
+        outlet: &AlertSink<'_>,
     ) {
         for (database, report) in reports {
-            let new = Table {
-                reported: now,
-                waited: Duration::ZERO,
-                refused: 0,
-                next_refused: now,
+            let new = OutboxTableAlertState {
+                last_reported: now,
+                oldest_row_age: Duration::ZERO,
+                alerted_refused_rows: 0,
+                next_refused_alert: now,
             };
             let table = self.tables.entry(database.clone()).or_insert(new);
-            table.reported = now;
+            table.last_reported = now;
 
-            table.look_at_waiting(&database, &report, self.after, outlet);
+            table.check_waiting_rows(&database, &report, self.alert_after, outlet);
             if let Some(rows) = report.refused {
-                table.look_at_refused(&database, rows, outlet);
+                table.check_refused_rows(&database, rows, outlet);
             }
         }
     }
 
     /// Ends the alerts of tables that no runner has reported for a while. A restart takes less time.
-    pub(super) fn forget_unreported(&mut self, now: Monotonic, outlet: &Outlet<'_>) {
-        let is_gone = |_: &Name, table: &mut Table| {
-            now.saturating_duration_since(table.reported) > self.after
+    pub(super) fn resolve_unreported(&mut self, now: Monotonic, outlet: &AlertSink<'_>) {
+        let is_gone = |_: &Name, table: &mut OutboxTableAlertState| {
+            now.saturating_duration_since(table.last_reported) > self.alert_after
         };
 
         for (database, _) in self.tables.extract_if(.., is_gone) {
-            for alert in [Subject::Outbox, Subject::OutboxRefused] {
+            for alert in [AlertSubject::Outbox, AlertSubject::OutboxRefused] {
                 let text = format!(
                     "no live runner is set to drain the outbox of database {database} any more"
                 );
-                outlet.board.resolve(outlet.message(alert, &database, text));
+                outlet
+                    .dispatcher
+                    .resolve(outlet.outbox_message(alert, &database, text));
             }
         }
     }
 }
 
-impl Table {
+impl OutboxTableAlertState {
     /// Alerts if the oldest row stays old. A row can be old when it appears: after a long transaction,
     /// a retry, or a loss of data. So an alert takes two checks between which the table has not caught
     /// up.
-    fn look_at_waiting(
+    fn check_waiting_rows(
         &mut self,
         database: &Name,
         report: &OutboxReport,
         alert_after: Duration,
-        outlet: &Outlet<'_>,
+        outlet: &AlertSink<'_>,
     ) {
         let waited = report.waited();
-        let waited_before = std::mem::replace(&mut self.waited, waited);
-        let message = |text| outlet.message(Subject::Outbox, database, text);
+        let waited_before = std::mem::replace(&mut self.oldest_row_age, waited);
+        let message = |text| outlet.outbox_message(AlertSubject::Outbox, database, text);
 
         let is_on_time = report.is_readable && waited < alert_after / 2;
         let resolution = message(format!(
             "the outbox of database {database} is on time again"
         ));
         outlet
-            .board
-            .track_recovery(resolution, is_on_time, self.reported, alert_after);
+            .dispatcher
+            .track_recovery(resolution, is_on_time, self.last_reported, alert_after);
 
         let is_stuck =
             waited >= alert_after && waited_before >= alert_after / 2 && waited > waited_before;
@@ -124,51 +126,52 @@ impl Table {
             return;
         }
 
-        let problem = verdict::runners::stuck_outbox(database, report);
+        let problem = verdict::runners::stuck_outbox_problem(database, report);
         let text = format!(
             "the outbox of database {database} is stuck: {}",
             report.explanation()
         );
-        let message = Message {
+        let message = AlertMessage {
             late_seconds: Some(waited.as_secs()),
-            ..message(text).about(&problem)
+            ..message(text).with_problem(&problem)
         };
 
         // The end of an error is no new cause: the table catches up next.
         let open_cause = outlet
-            .board
-            .firing(&message.key)
+            .dispatcher
+            .firing_message(&message.key)
             .and_then(|open| open.cause);
-        let is_reported =
-            open_cause.is_some_and(|cause| [cause, Delay::TooSlow].contains(&report.delay()));
+        let is_reported = open_cause
+            .is_some_and(|cause| [cause, DelayCause::TooSlow].contains(&report.delay_cause()));
         if !is_reported {
-            outlet.board.publish(message);
+            outlet.dispatcher.publish(message);
         }
     }
 
     /// Alerts about refused rows. It leaves out their reasons, which can quote a row.
-    fn look_at_refused(&mut self, database: &Name, rows: u64, outlet: &Outlet<'_>) {
-        let message = |text| outlet.message(Subject::OutboxRefused, database, text);
-        let is_update_due = rows > self.refused && self.next_refused <= self.reported;
+    fn check_refused_rows(&mut self, database: &Name, rows: u64, outlet: &AlertSink<'_>) {
+        let message = |text| outlet.outbox_message(AlertSubject::OutboxRefused, database, text);
+        let is_update_due =
+            rows > self.alerted_refused_rows && self.next_refused_alert <= self.last_reported;
 
         if rows == 0 {
             let text = format!("the outbox of database {database} has no refused rows");
-            outlet.board.resolve(message(text));
-        } else if self.refused == 0 || is_update_due {
+            outlet.dispatcher.resolve(message(text));
+        } else if self.alerted_refused_rows == 0 || is_update_due {
             let text = format!(
                 "the outbox of database {database} has {}: `hourhand outbox list {database}` shows why",
                 refused_rows(rows)
             );
-            let problem = verdict::runners::refusing_outbox(database, rows);
-            outlet.board.publish(Message {
+            let problem = verdict::runners::refused_rows_problem(database, rows);
+            outlet.dispatcher.publish(AlertMessage {
                 refused: Some(rows),
-                ..message(text).about(&problem)
+                ..message(text).with_problem(&problem)
             });
-            self.refused = rows;
-            self.next_refused = self.reported + PERIOD;
+            self.alerted_refused_rows = rows;
+            self.next_refused_alert = self.last_reported + REPORT_INTERVAL;
         }
 
-        self.refused = self.refused.min(rows);
+        self.alerted_refused_rows = self.alerted_refused_rows.min(rows);
     }
 }
 
@@ -178,21 +181,21 @@ mod tests {
     use hourhand_fleet::samples::name;
 
     use super::*;
-    use crate::alerts::board::Board;
-    use crate::alerts::message::Context;
+    use crate::alerts::board::AlertDispatcher;
+    use crate::alerts::message::AlertReporterContext;
 
     /// Takes a report every ten seconds: the age of the oldest row, and the number of refused rows. Returns the number in the
     /// open alert after each report.
-    fn open(alert: Subject, looks: &[Option<(u64, u64)>]) -> Vec<Option<u64>> {
-        let board = Board::new(false);
-        let context = Context::default();
+    fn alert_values_after(alert: AlertSubject, looks: &[Option<(u64, u64)>]) -> Vec<Option<u64>> {
+        let board = AlertDispatcher::new(false);
+        let context = AlertReporterContext::default();
         let start = monotonic();
-        let outlet = Outlet {
-            board: &board,
+        let outlet = AlertSink {
+            dispatcher: &board,
             context: &context,
-            store: "s",
+            store_name: "s",
         };
-        let mut outboxes = Outboxes::new(Duration::from_secs(30));
+        let mut outboxes = OutboxAlerter::new(Duration::from_secs(30));
         let look = |(n, look): (u64, &Option<(u64, u64)>)| {
             let report = |&(waited_s, rows): &(u64, u64)| {
                 let waited_ms = waited_s * 1_000;
@@ -208,10 +211,10 @@ mod tests {
                 )
             };
             let now = start + Duration::from_secs(10 * n);
-            outboxes.look(look.iter().map(report).collect(), now, &outlet);
-            outboxes.forget_unreported(now, &outlet);
+            outboxes.update(look.iter().map(report).collect(), now, &outlet);
+            outboxes.resolve_unreported(now, &outlet);
             board
-                .open(alert)
+                .firing_messages(alert)
                 .first()
                 .and_then(|message| message.late_seconds.or(message.refused))
         };
@@ -221,8 +224,8 @@ mod tests {
     #[test]
     fn only_rows_that_stay_old_raise_an_alert() {
         let stuck = |ages: &[u64]| {
-            open(
-                Subject::Outbox,
+            alert_values_after(
+                AlertSubject::Outbox,
                 &Vec::from_iter(ages.iter().map(|age| Some((*age, 0)))),
             )
         };
@@ -247,11 +250,11 @@ mod tests {
     }
 
     #[test]
-    fn more_refused_rows_are_news_once_in_ten_minutes_and_a_restart_ends_nothing() {
+    fn the_refused_rows_alert_updates_every_ten_minutes_and_survives_a_restart() {
         let mut looks = vec![Some((0, 1))];
         looks.extend([Some((0, 5)); 60]);
         looks.extend([Some((0, 0)), Some((0, 2)), None, None, None, None]);
-        let open = open(Subject::OutboxRefused, &looks);
+        let open = alert_values_after(AlertSubject::OutboxRefused, &looks);
         assert_eq!(
             open[59..],
             [

@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use hourhand_core::clock::Monotonic;
 use hourhand_core::names::Name;
-use hourhand_fleet::delay::Delay;
+use hourhand_fleet::delay::DelayCause;
 
-use crate::verdict::Problem;
+use crate::verdict::FleetProblem;
 
 /// Finds the late queues that don't catch up.
 ///
@@ -15,51 +15,51 @@ use crate::verdict::Problem;
 /// queue is found only if its oldest job is no less late than a while ago. It counts as late until
 /// that delay is below half of `alert_after`, so that alerts don't flap. Jobs that have waited for a
 /// limit are late only since they were last seen doing so.
-pub(super) struct LateQueues {
-    after: Duration,
-    queues: BTreeMap<Name, Late>,
+pub(super) struct LateQueueDetector {
+    alert_after: Duration,
+    queues: BTreeMap<Name, QueueDelaySample>,
     /// By queue and kind, the last check at which the backlog waited for a limit.
-    limited: BTreeMap<(Name, Name), Monotonic>,
+    last_limited: BTreeMap<(Name, Name), Monotonic>,
 }
 
 /// The delay of a queue's oldest job at an earlier check.
-struct Late {
+struct QueueDelaySample {
     at: Monotonic,
-    late: Duration,
+    delay: Duration,
 }
 
 /// A queue that deserves an alert.
-pub(super) struct Found<'a> {
+pub(super) struct OverdueQueue<'a> {
     pub(super) queue: &'a Name,
-    pub(super) overdue: u64,
+    pub(super) overdue_jobs: u64,
     /// How long its oldest job has been due.
-    pub(super) late: Duration,
+    pub(super) delay: Duration,
     /// The problem whose cause the alert names.
-    pub(super) problem: &'a Problem,
+    pub(super) problem: &'a FleetProblem,
 }
 
 /// Whether its jobs keep to a limit over all runners.
-pub(super) fn is_limited(problem: &Problem) -> bool {
-    problem.is_calm() && matches!(problem.cause, Delay::Rate | Delay::FleetLimit)
+pub(super) fn waits_for_fleet_limit(problem: &FleetProblem) -> bool {
+    problem.is_on_time() && matches!(problem.cause, DelayCause::Rate | DelayCause::FleetLimit)
 }
 
-fn lanes(problem: &Problem) -> impl Iterator<Item = (Name, Name)> {
+fn affected_lanes(problem: &FleetProblem) -> impl Iterator<Item = (Name, Name)> {
     problem
         .kinds
         .iter()
         .filter_map(|kind| Some((problem.queue.clone()?, kind.clone())))
 }
 
-impl LateQueues {
+impl LateQueueDetector {
     pub(super) fn new(alert_after: Duration) -> Self {
         Self {
-            after: alert_after,
+            alert_after,
             queues: BTreeMap::new(),
-            limited: BTreeMap::new(),
+            last_limited: BTreeMap::new(),
         }
     }
 
-    pub(super) fn has(&self, queue: &Name) -> bool {
+    pub(super) fn is_late(&self, queue: &Name) -> bool {
         self.queues.contains_key(queue)
     }
 
@@ -68,26 +68,30 @@ impl LateQueues {
     }
 
     /// Records the delays in a new verdict, and returns the queues that deserve an alert.
-    pub(super) fn look<'a>(&mut self, problems: &'a [Problem], now: Monotonic) -> Vec<Found<'a>> {
+    pub(super) fn find_stuck_queues<'a>(
+        &mut self,
+        problems: &'a [FleetProblem],
+        now: Monotonic,
+    ) -> Vec<OverdueQueue<'a>> {
         self.update_limited_lanes(problems, now);
 
         let mut previous_samples = std::mem::take(&mut self.queues);
         let mut stuck = Vec::new();
-        for (name, queue) in self.by_queue(problems, now) {
-            if queue.late < self.after / 2 {
+        for (name, queue) in self.group_by_queue(problems, now) {
+            if queue.delay < self.alert_after / 2 {
                 continue;
             }
 
-            let mut sample = Late {
+            let mut sample = QueueDelaySample {
                 at: now,
-                late: queue.late,
+                delay: queue.delay,
             };
             if let Some(previous) = previous_samples.remove(name) {
                 let is_too_soon_to_compare =
-                    now.saturating_duration_since(previous.at) < self.after / 4;
+                    now.saturating_duration_since(previous.at) < self.alert_after / 4;
                 if is_too_soon_to_compare {
                     sample = previous;
-                } else if queue.late >= self.after && queue.late >= previous.late {
+                } else if queue.delay >= self.alert_after && queue.delay >= previous.delay {
                     stuck.push(queue);
                 }
             }
@@ -97,65 +101,69 @@ impl LateQueues {
     }
 
     /// Records the lanes that wait for a limit now. Earlier entries stay while their lanes are overdue.
-    fn update_limited_lanes(&mut self, problems: &[Problem], now: Monotonic) {
-        let previous = std::mem::take(&mut self.limited);
+    fn update_limited_lanes(&mut self, problems: &[FleetProblem], now: Monotonic) {
+        let previous = std::mem::take(&mut self.last_limited);
 
         let overdue = problems.iter().filter(|problem| problem.is_overdue());
-        for lane in overdue.flat_map(lanes) {
+        for lane in overdue.flat_map(affected_lanes) {
             if let Some(&at) = previous.get(&lane) {
-                self.limited.insert(lane, at);
+                self.last_limited.insert(lane, at);
             }
         }
 
-        let limited = problems.iter().filter(|problem| is_limited(problem));
-        for lane in limited.flat_map(lanes) {
-            self.limited.insert(lane, now);
+        let limited = problems
+            .iter()
+            .filter(|problem| waits_for_fleet_limit(problem));
+        for lane in limited.flat_map(affected_lanes) {
+            self.last_limited.insert(lane, now);
         }
     }
 
     /// The age of a problem, but at most the time since its lanes last waited for a limit.
-    fn late(&self, problem: &Problem, now: Monotonic) -> Option<Duration> {
+    fn delay_since_limited(&self, problem: &FleetProblem, now: Monotonic) -> Option<Duration> {
         let age = problem.age?;
-        let time_since_limited = |lane| match self.limited.get(&lane) {
+        let time_since_limited = |lane| match self.last_limited.get(&lane) {
             Some(&at) => now.saturating_duration_since(at),
             None => Duration::MAX,
         };
 
-        let longest = lanes(problem).map(time_since_limited).max();
+        let longest = affected_lanes(problem).map(time_since_limited).max();
         Some(age.min(longest.unwrap_or(Duration::MAX)))
     }
 
     /// Sums the overdue jobs of each queue, and picks the problem that its alert names.
-    fn by_queue<'a>(
+    fn group_by_queue<'a>(
         &self,
-        problems: &'a [Problem],
+        problems: &'a [FleetProblem],
         now: Monotonic,
-    ) -> BTreeMap<&'a Name, Found<'a>> {
+    ) -> BTreeMap<&'a Name, OverdueQueue<'a>> {
         // A job without a handler stays late whatever becomes of the others, so it hides no cause but a pause.
-        let rank = |problem: &Problem| {
-            let late = self.late(problem, now);
+        let rank = |problem: &FleetProblem| {
+            let late = self.delay_since_limited(problem, now);
             (
-                late >= Some(self.after),
+                late >= Some(self.alert_after),
                 problem.is_urgent(),
-                problem.cause != Delay::NoHandler,
+                problem.cause != DelayCause::NoHandler,
                 late,
             )
         };
 
-        let mut queues: BTreeMap<&Name, Found<'a>> = BTreeMap::new();
+        let mut queues: BTreeMap<&Name, OverdueQueue<'a>> = BTreeMap::new();
         for problem in problems.iter().filter(|problem| problem.is_overdue()) {
-            let (Some(queue), Some(late)) = (&problem.queue, self.late(problem, now)) else {
+            let (Some(queue), Some(late)) =
+                (&problem.queue, self.delay_since_limited(problem, now))
+            else {
                 continue;
             };
 
-            let sum = queues.entry(queue).or_insert(Found {
+            let sum = queues.entry(queue).or_insert(OverdueQueue {
                 queue,
-                overdue: 0,
-                late,
+                overdue_jobs: 0,
+                delay: late,
                 problem,
             });
-            sum.overdue += problem.size;
-            sum.late = sum.late.max(late);
+            sum.overdue_jobs += problem.size;
+            sum.delay = sum.delay.max(late);
             if rank(problem) > rank(sum.problem) {
                 sum.problem = problem;
             }
@@ -170,16 +178,16 @@ mod tests {
     use hourhand_fleet::samples::name;
 
     use super::*;
-    use crate::scene::late_by;
+    use crate::snapshot_builder::problems_of_late_job;
 
     /// Takes the queue's delay at checks ten seconds apart. Returns whether each check finds it.
     fn found(late_s: &[u64]) -> Vec<bool> {
-        let mut queues = LateQueues::new(Duration::from_secs(30));
+        let mut queues = LateQueueDetector::new(Duration::from_secs(30));
         let start = monotonic();
         let is_found = |(n, late_s): (u64, &u64)| {
             !queues
-                .look(
-                    &late_by(late_s * 1_000),
+                .find_stuck_queues(
+                    &problems_of_late_job(late_s * 1_000),
                     start + Duration::from_secs(10 * n),
                 )
                 .is_empty()
@@ -207,16 +215,16 @@ mod tests {
 
     #[test]
     fn the_time_in_which_a_backlog_kept_to_its_rate_does_not_count() {
-        let mut queues = LateQueues::new(Duration::from_secs(30));
+        let mut queues = LateQueueDetector::new(Duration::from_secs(30));
         let start = monotonic();
-        let mut limited = late_by(1_200_000);
-        limited[0].state = crate::verdict::State::Waiting;
-        limited[0].cause = Delay::Rate;
-        queues.look(&limited, start);
+        let mut limited = problems_of_late_job(1_200_000);
+        limited[0].state = crate::verdict::HealthState::Waiting;
+        limited[0].cause = DelayCause::Rate;
+        queues.find_stuck_queues(&limited, start);
         let is_found = |s| {
             !queues
-                .look(
-                    &late_by((1_200 + s) * 1_000),
+                .find_stuck_queues(
+                    &problems_of_late_job((1_200 + s) * 1_000),
                     start + Duration::from_secs(s),
                 )
                 .is_empty()
@@ -226,12 +234,12 @@ mod tests {
 
     #[test]
     fn a_queue_is_late_until_its_oldest_job_is_half_as_late() {
-        let mut queues = LateQueues::new(Duration::from_secs(30));
+        let mut queues = LateQueueDetector::new(Duration::from_secs(30));
         let name = name("q");
         for (late_ms, is_late) in [(14_999, false), (15_000, true), (14_999, false)] {
-            queues.look(&late_by(late_ms), monotonic());
+            queues.find_stuck_queues(&problems_of_late_job(late_ms), monotonic());
             assert_eq!(
-                (queues.has(&name), queues.is_empty()),
+                (queues.is_late(&name), queues.is_empty()),
                 (is_late, !is_late),
                 "{late_ms}"
             );

@@ -3,47 +3,47 @@
 use std::time::Duration;
 
 use base64::prelude::{BASE64_STANDARD, Engine as _};
-use hourhand_config::alerts::{Format, Webhook};
+use hourhand_config::alerts::{AlertFormat, AlertWebhook};
 use hourhand_core::clock::{Monotonic, monotonic, wall_ms};
 use hourhand_sandbox::grants::{Grants, SecretGrant, SecretText};
-use hourhand_sandbox::{OwnClient, Proxy, Scrub, retry_after_ms};
+use hourhand_sandbox::{HttpProxy, RunnerHttpClient, SecretScrubber, retry_after_ms};
 
 use super::format;
-use super::message::Message;
+use super::message::AlertMessage;
 
 /// How long one try may take.
-const WITHIN: Duration = Duration::from_secs(5);
+const CALL_TIMEOUT: Duration = Duration::from_secs(5);
 /// The pauses between the tries.
-const PAUSES: [Duration; 2] = [Duration::from_secs(1), Duration::from_secs(4)];
+const RETRY_DELAYS: [Duration; 2] = [Duration::from_secs(1), Duration::from_secs(4)];
 /// When a message that could not be delivered is sent again.
-const REST: Duration = Duration::from_secs(60);
+const REDELIVERY_DELAY: Duration = Duration::from_secs(60);
 /// The longest `Retry-After` that counts.
 const RETRY_AFTER_MAX: Duration = Duration::from_secs(300);
 /// How much of an answer is shown, in bytes.
 const SHOWN_BYTES: usize = 500;
 /// Parts of the paths of known receivers, which are also in many of their errors. Every other part may be a token.
-const WORDS: [&str; 10] = [
+const PUBLIC_PATH_SEGMENTS: [&str; 10] = [
     "alerts", "enqueue", "hook", "hooks", "invoke", "messages", "robot", "send", "services",
     "webhook",
 ];
 
 /// Sends messages to one webhook.
-pub(super) struct Poster {
-    client: OwnClient,
-    webhook: Webhook,
+pub(super) struct AlertWebhookClient {
+    client: RunnerHttpClient,
+    webhook: AlertWebhook,
     /// The start of its errors, if there are several URLs.
-    label: String,
+    error_prefix: String,
     /// The earliest time at which the receiver accepts another call.
-    free_at: Monotonic,
+    next_call_at: Monotonic,
 }
 
 /// The outcome of one call of the webhook.
 #[derive(Debug, Default)]
-pub struct Answer {
+pub struct WebhookCallOutcome {
     /// The HTTP status; `None` without an answer.
     pub status: Option<u16>,
     /// The start of its body, on one line.
-    pub answer: Option<String>,
+    pub body: Option<String>,
     /// Why the message has not arrived.
     pub error: Option<String>,
     /// The wait that a refusal asks for.
@@ -51,14 +51,17 @@ pub struct Answer {
 }
 
 /// A message has not arrived.
-pub(super) struct Failure {
+pub(super) struct AlertDeliveryError {
     pub(super) error: String,
     /// When to send it again.
-    pub(super) rest: Duration,
+    pub(super) retry_after: Duration,
 }
 
-impl Poster {
-    pub(super) fn all(webhooks: Vec<Webhook>, proxy: Option<&Proxy>) -> Vec<Self> {
+impl AlertWebhookClient {
+    pub(super) fn for_each_url(
+        webhooks: Vec<AlertWebhook>,
+        proxy: Option<&HttpProxy>,
+    ) -> Vec<Self> {
         let count = webhooks.len();
         let label = |url_number| {
             if count > 1 {
@@ -74,8 +77,8 @@ impl Poster {
     }
 
     /// Logs a warning if the format cannot work at this URL.
-    fn new(webhook: Webhook, label: String, proxy: Option<Proxy>) -> Self {
-        if let Some(needed) = format::needed(&webhook) {
+    fn new(webhook: AlertWebhook, label: String, proxy: Option<HttpProxy>) -> Self {
+        if let Some(needed) = format::required_format(&webhook) {
             tracing::warn!(
                 alert_format = webhook.format.as_str(),
                 needed = needed.as_str(),
@@ -83,81 +86,97 @@ impl Poster {
             );
         }
         Self {
-            client: OwnClient::new(proxy),
+            client: RunnerHttpClient::new(proxy),
             webhook,
-            label,
-            free_at: monotonic(),
+            error_prefix: label,
+            next_call_at: monotonic(),
         }
     }
 
-    pub(super) fn format(&self) -> Format {
+    pub(super) fn format(&self) -> AlertFormat {
         self.webhook.format
     }
 
     /// Waits until the receiver takes another call.
-    pub(super) async fn wait(&self) {
-        tokio::time::sleep_until(self.free_at.into()).await;
+    pub(super) async fn wait_for_rate_limit(&self) {
+        tokio::time::sleep_until(self.next_call_at.into()).await;
     }
 
     /// Sends a message, in three tries. A long `Retry-After` ends them, because the message may be outdated by then.
     ///
     /// # Errors
     /// When the last try has failed.
-    pub(super) async fn deliver(&mut self, message: &Message) -> Result<(), Failure> {
-        let mut pauses = PAUSES.into_iter();
+    pub(super) async fn deliver(
+        &mut self,
+        message: &AlertMessage,
+    ) -> Result<(), AlertDeliveryError> {
+        let mut pauses = RETRY_DELAYS.into_iter();
         loop {
-            let answer = self.call(message).await;
+            let answer = self.send_once(message).await;
             let Some(error) = answer.error else {
                 return Ok(());
             };
-            if answer.retry_after > WITHIN {
-                return Err(Failure {
+            if answer.retry_after > CALL_TIMEOUT {
+                return Err(AlertDeliveryError {
                     error,
-                    rest: answer.retry_after,
+                    retry_after: answer.retry_after,
                 });
             }
 
             match pauses.next() {
                 Some(pause) => tokio::time::sleep(pause).await,
-                None => return Err(Failure { error, rest: REST }),
+                None => {
+                    return Err(AlertDeliveryError {
+                        error,
+                        retry_after: REDELIVERY_DELAY,
+                    });
+                }
             }
         }
     }
 
     /// Sends a message once.
-    pub(super) async fn call(&mut self, message: &Message) -> Answer {
-        self.wait().await;
+    pub(super) async fn send_once(&mut self, message: &AlertMessage) -> WebhookCallOutcome {
+        self.wait_for_rate_limit().await;
 
         let now_ms = wall_ms();
-        let answer = match self.exchange(message, now_ms).await {
+        let answer = match self.send_request(message, now_ms).await {
             Ok(answer) => answer,
-            Err(error) => Answer {
+            Err(error) => WebhookCallOutcome {
                 // Errors of TLS and of a proxy contain the host's name.
-                error: Some(self.shown(error, now_ms)),
-                ..Answer::default()
+                error: Some(self.scrubbed_excerpt(error, now_ms)),
+                ..WebhookCallOutcome::default()
             },
         };
 
-        let pause = answer.retry_after.max(format::pause(self.format()));
-        self.free_at = monotonic() + pause;
-        Answer {
-            error: answer.error.map(|error| format!("{}{error}", self.label)),
+        let pause = answer
+            .retry_after
+            .max(format::min_call_interval(self.format()));
+        self.next_call_at = monotonic() + pause;
+        WebhookCallOutcome {
+            error: answer
+                .error
+                .map(|error| format!("{}{error}", self.error_prefix)),
             ..answer
         }
     }
 
-    async fn exchange(&self, message: &Message, now_ms: u64) -> Result<Answer, String> {
-        let request =
-            format::request(&self.webhook, message, now_ms).map_err(|error| error.to_string())?;
-        let (head, body) = self.client.send(request, WITHIN).await?.into_parts();
+    async fn send_request(
+        &self,
+        message: &AlertMessage,
+        now_ms: u64,
+    ) -> Result<WebhookCallOutcome, String> {
+        let request = format::build_request(&self.webhook, message, now_ms)
+            .map_err(|error| error.to_string())?;
+        let (head, body) = self.client.send(request, CALL_TIMEOUT).await?.into_parts();
         let status = head.status;
         let body = String::from_utf8_lossy(&body);
 
-        let excerpt = self.shown(body.to_string(), now_ms);
-        let mut answer = Answer {
+        let excerpt = self.scrubbed_excerpt(body.to_string(), now_ms);
+        let mut answer = WebhookCallOutcome {
             status: Some(status.as_u16()),
-            answer: Some(excerpt.clone()),
-            ..Answer::default()
+            body: Some(excerpt.clone()),
+            ..WebhookCallOutcome::default()
         };
 
         if !format::is_accepted(self.format(), status, &body) {
@@ -176,9 +195,9 @@ impl Poster {
     }
 
     /// The start of a text, on one line and without the secrets of a call at this time.
-    fn shown(&self, text: String, now_ms: u64) -> String {
-        let text = scrub(&self.webhook, now_ms)
-            .message(text, SHOWN_BYTES)
+    fn scrubbed_excerpt(&self, text: String, now_ms: u64) -> String {
+        let text = secret_scrubber(&self.webhook, now_ms)
+            .redact_and_truncate(text, SHOWN_BYTES)
             .replace(char::is_control, " ");
         text.split_whitespace().collect::<Vec<_>>().join(" ")
     }
@@ -186,7 +205,7 @@ impl Poster {
 
 /// Builds a scrubber for everything that a receiver may quote: the secret as it is sent, and each
 /// part of the URL that can be a token.
-fn scrub(webhook: &Webhook, now_ms: u64) -> Scrub {
+fn secret_scrubber(webhook: &AlertWebhook, now_ms: u64) -> SecretScrubber {
     let mut secrets = Vec::new();
     let mut hide = |setting: &str, value: &str| {
         secrets.push(SecretGrant {
@@ -199,7 +218,7 @@ fn scrub(webhook: &Webhook, now_ms: u64) -> Scrub {
 
     let url = &webhook.url;
     for segment in url.path().split('/') {
-        if !WORDS.contains(&segment) {
+        if !PUBLIC_PATH_SEGMENTS.contains(&segment) {
             hide("alert_webhook", segment);
         }
     }
@@ -221,12 +240,12 @@ fn scrub(webhook: &Webhook, now_ms: u64) -> Scrub {
         hide("alert_secret", password);
         hide("alert_secret", &BASE64_STANDARD.encode(secret));
     }
-    if let Some(signature) = format::sign(webhook, now_ms) {
+    if let Some(signature) = format::chat_bot_signature(webhook, now_ms) {
         hide("alert_secret", &signature);
         hide("alert_secret", &now_ms.to_string());
     }
 
-    Scrub::new(&[&Grants {
+    SecretScrubber::new(&[&Grants {
         secrets,
         ..Grants::default()
     }])

@@ -6,91 +6,91 @@ use std::time::Duration;
 
 use hourhand_core::clock::Monotonic;
 use hourhand_core::names::Name;
-use hourhand_fleet::delay::Delay;
-use hourhand_fleet::liveness::{is_live, serving};
-use hourhand_fleet::open_alert::Subject;
+use hourhand_fleet::delay::DelayCause;
+use hourhand_fleet::liveness::{is_live, serving_runners};
+use hourhand_fleet::open_alert::AlertSubject;
 use hourhand_fleet::report::LiveRunner;
-use hourhand_fleet::work::LATELY;
-use hourhand_store::SessionSeen;
-use hourhand_util::phrases::{jobs, listed, span};
+use hourhand_fleet::work::RECENT_MINUTES;
+use hourhand_store::SessionSnapshot;
+use hourhand_util::phrases::{abbreviated_list, human_duration, job_count};
 
-use super::lasting::NEWS_AFTER;
-use super::message::Message;
-use super::outlet::Outlet;
-use super::overdue::{Found, LateQueues};
-use crate::verdict::Verdict;
+use super::message::AlertMessage;
+use super::overdue::{LateQueueDetector, OverdueQueue};
+use super::persistent::UPDATE_INTERVAL_FACTOR;
+use super::sink::AlertSink;
+use crate::verdict::FleetHealthVerdict;
 use crate::verdict::unserved::START_A_RUNNER;
 
 /// How many queues get an alert of their own. For an urgent queue only urgent alerts count, so paused
 /// queues can't crowd it out.
-const QUEUES_MAX: usize = 10;
+const OWN_ALERTS_MAX: usize = 10;
 const NO_RUNNER: &str = "no runner is live, start one with `hourhand run`";
 
-pub(super) struct Queues {
-    after: Duration,
-    late: LateQueues,
+pub(super) struct LateQueueAlerter {
+    alert_after: Duration,
+    detector: LateQueueDetector,
     /// The store's time of the last reading.
-    read_ms: Option<u64>,
-    sharing: BTreeMap<Name, Member>,
+    last_reading_ms: Option<u64>,
+    shared_members: BTreeMap<Name, SharedAlertMember>,
     /// When the shared alert may next report new members.
-    next_members: Monotonic,
+    next_members_update: Monotonic,
     /// When open alerts may next report a changed cause.
-    next_causes: Monotonic,
+    next_causes_update: Monotonic,
 }
 
 /// A late queue that shares an alert.
-struct Member {
+struct SharedAlertMember {
     urgent: bool,
-    told: bool,
+    is_reported: bool,
 }
 
-impl Queues {
+impl LateQueueAlerter {
     pub(super) fn new(alert_after: Duration, now: Monotonic) -> Self {
         Self {
-            after: alert_after,
-            late: LateQueues::new(alert_after),
-            read_ms: None,
-            sharing: BTreeMap::new(),
-            next_members: now,
-            next_causes: now,
+            alert_after,
+            detector: LateQueueDetector::new(alert_after),
+            last_reading_ms: None,
+            shared_members: BTreeMap::new(),
+            next_members_update: now,
+            next_causes_update: now,
         }
     }
 
     /// Fires, updates and resolves alerts by a new verdict. `is_runner` is false in `hourhand watch`.
-    pub(super) fn look(
+    pub(super) fn update(
         &mut self,
-        verdict: &Verdict,
+        verdict: &FleetHealthVerdict,
         is_runner: bool,
         now: Monotonic,
-        outlet: &Outlet<'_>,
+        outlet: &AlertSink<'_>,
     ) {
-        let Some(reading) = &verdict.seen else {
+        let Some(reading) = &verdict.reading else {
             return;
         };
 
         // A large store's reading serves several checks. Compared with itself, a queue that catches
         // up would seem stuck.
         let reading_ms = reading.counts.now_ms;
-        if self.read_ms == Some(reading_ms) {
+        if self.last_reading_ms == Some(reading_ms) {
             return;
         }
-        self.read_ms = Some(reading_ms);
+        self.last_reading_ms = Some(reading_ms);
 
-        let mut stuck = self.late.look(&verdict.problems, now);
+        let mut stuck = self.detector.find_stuck_queues(&verdict.problems, now);
         let has_no_runner = !reading
             .sessions
             .iter()
             .any(|session| has_started(session, reading_ms));
         let mut causes = verdict.problems.iter().map(|problem| problem.cause);
-        if has_no_runner && (is_runner || causes.any(|cause| cause == Delay::FailingClaims)) {
+        if has_no_runner && (is_runner || causes.any(|cause| cause == DelayCause::FailingClaims)) {
             // Runners only seem lost, because their heartbeats fail. The alert about the claims or
             // the store covers that.
             return;
         }
 
-        let no_runner_key = outlet.key("runners");
-        let had_no_runner_alert = outlet.board.is_open(&no_runner_key);
-        self.resolve(verdict, has_no_runner, now, outlet);
+        let no_runner_key = outlet.alert_key("runners");
+        let had_no_runner_alert = outlet.dispatcher.is_open(&no_runner_key);
+        self.resolve_recovered(verdict, has_no_runner, now, outlet);
         if had_no_runner_alert {
             // A new runner has until the end of that alert to catch up.
             return;
@@ -98,36 +98,38 @@ impl Queues {
         if has_no_runner {
             if !stuck.is_empty() {
                 stuck.sort_by_key(|late| !late.problem.is_urgent());
-                let message = shared(no_runner_key, &stuck, Some(Delay::NoRunner), outlet);
-                outlet.board.publish(message);
+                let message =
+                    shared_message(no_runner_key, &stuck, Some(DelayCause::NoRunner), outlet);
+                outlet.dispatcher.publish(message);
             }
             return;
         }
 
-        let is_runner_loading = serving(&reading.sessions, reading_ms).any(|info| info.loading);
-        stuck.sort_by_key(|late| Reverse((late.problem.is_urgent(), late.late)));
+        let is_runner_loading =
+            serving_runners(&reading.sessions, reading_ms).any(|info| info.loading);
+        stuck.sort_by_key(|late| Reverse((late.problem.is_urgent(), late.delay)));
         self.publish_own_alerts(&stuck, is_runner_loading, now, outlet);
 
-        stuck.retain(|late| self.sharing.contains_key(late.queue));
-        self.report_sharing(stuck, now, outlet);
+        stuck.retain(|late| self.shared_members.contains_key(late.queue));
+        self.publish_shared_alert(stuck, now, outlet);
     }
 
     /// Fires or updates the alerts of single queues. Queues over the limit join the shared alert.
     fn publish_own_alerts(
         &mut self,
-        stuck: &[Found<'_>],
+        stuck: &[OverdueQueue<'_>],
         is_runner_loading: bool,
         now: Monotonic,
-        outlet: &Outlet<'_>,
+        outlet: &AlertSink<'_>,
     ) {
-        let mut own_alerts = outlet.board.open(Subject::Overdue);
+        let mut own_alerts = outlet.dispatcher.firing_messages(AlertSubject::Overdue);
         own_alerts.retain(|alert| alert.queue.is_some());
         let mut total_count = own_alerts.len();
         let mut urgent_count = own_alerts.iter().filter(|alert| alert.urgent).count();
 
-        let may_update_causes = self.next_causes <= now;
+        let may_update_causes = self.next_causes_update <= now;
         if may_update_causes {
-            self.next_causes = now + NEWS_AFTER * self.after;
+            self.next_causes_update = now + UPDATE_INTERVAL_FACTOR * self.alert_after;
         }
 
         for late in stuck {
@@ -145,16 +147,18 @@ impl Queues {
                 }
             } else {
                 let competing_alerts = if is_urgent { urgent_count } else { total_count };
-                if !self.gets_place(late, competing_alerts) {
+                if !self.try_assign_own_alert(late, competing_alerts) {
                     continue;
                 }
                 total_count += 1;
                 urgent_count += usize::from(is_urgent);
             }
 
-            let may_be_loading_handler = cause == Delay::NoHandler && is_runner_loading;
+            let may_be_loading_handler = cause == DelayCause::NoHandler && is_runner_loading;
             if !may_be_loading_handler {
-                outlet.board.publish(alone(late, outlet));
+                outlet
+                    .dispatcher
+                    .publish(single_queue_message(late, outlet));
             }
         }
     }
@@ -162,28 +166,33 @@ impl Queues {
     /// Returns whether a queue gets an alert of its own. Otherwise the queue joins the shared alert,
     /// and can leave it only by becoming urgent. A thousand queues that recover in turn must not each
     /// get an alert in turn.
-    fn gets_place(&mut self, late: &Found<'_>, competing_alerts: usize) -> bool {
+    fn try_assign_own_alert(&mut self, late: &OverdueQueue<'_>, competing_alerts: usize) -> bool {
         let urgent = late.problem.is_urgent();
-        let is_reported = match self.sharing.remove(late.queue) {
-            Some(member) if member.urgent || !urgent => member.told,
-            _ if competing_alerts < QUEUES_MAX => return true,
+        let is_reported = match self.shared_members.remove(late.queue) {
+            Some(member) if member.urgent || !urgent => member.is_reported,
+            _ if competing_alerts < OWN_ALERTS_MAX => return true,
             _ => false,
         };
 
-        let member = Member {
+        let member = SharedAlertMember {
             urgent,
-            told: is_reported,
+            is_reported,
         };
-        self.sharing.insert(late.queue.clone(), member);
+        self.shared_members.insert(late.queue.clone(), member);
         false
     }
 
     /// Sends the shared alert at once if it is new or has another urgency. Updates for new members
     /// are throttled.
-    fn report_sharing(&mut self, mut stuck: Vec<Found<'_>>, now: Monotonic, outlet: &Outlet<'_>) {
-        let key = outlet.key("more-queues");
-        let urgent = self.sharing.values().any(|member| member.urgent);
-        let is_reported = |late: &Found<'_>| self.sharing[late.queue].told;
+    fn publish_shared_alert(
+        &mut self,
+        mut stuck: Vec<OverdueQueue<'_>>,
+        now: Monotonic,
+        outlet: &AlertSink<'_>,
+    ) {
+        let key = outlet.alert_key("more-queues");
+        let urgent = self.shared_members.values().any(|member| member.urgent);
+        let is_reported = |late: &OverdueQueue<'_>| self.shared_members[late.queue].is_reported;
 
         stuck.sort_by_key(|late| (!late.problem.is_urgent(), is_reported(late)));
         let Some(worst) = stuck.first() else {
@@ -194,57 +203,69 @@ impl Queues {
             return;
         }
 
-        let open_alert = outlet.board.firing(&key);
+        let open_alert = outlet.dispatcher.firing_message(&key);
         if open_alert.is_some_and(|open| open.urgent == urgent) {
-            if now < self.next_members || stuck.iter().all(is_reported) {
+            if now < self.next_members_update || stuck.iter().all(is_reported) {
                 return;
             }
-            self.next_members = now + NEWS_AFTER * self.after;
+            self.next_members_update = now + UPDATE_INTERVAL_FACTOR * self.alert_after;
         }
 
-        outlet.board.publish(shared(key, &stuck, None, outlet));
+        outlet
+            .dispatcher
+            .publish(shared_message(key, &stuck, None, outlet));
         for late in stuck {
-            if let Some(member) = self.sharing.get_mut(late.queue) {
-                member.told = true;
+            if let Some(member) = self.shared_members.get_mut(late.queue) {
+                member.is_reported = true;
             }
         }
     }
 
     /// Resolves the alerts about queues that have been on time for as long as an alert takes to fire.
-    fn resolve(
+    fn resolve_recovered(
         &mut self,
-        verdict: &Verdict,
+        verdict: &FleetHealthVerdict,
         has_no_runner: bool,
         now: Monotonic,
-        outlet: &Outlet<'_>,
+        outlet: &AlertSink<'_>,
     ) {
-        let is_late = |queue: &Name| self.late.has(queue) || waits_for_application(queue, verdict);
-        self.sharing.retain(|queue, _| self.late.has(queue));
+        let is_late =
+            |queue: &Name| self.detector.is_late(queue) || waits_for_application(queue, verdict);
+        self.shared_members
+            .retain(|queue, _| self.detector.is_late(queue));
 
-        for open in outlet.board.open(Subject::Overdue) {
+        for open in outlet.dispatcher.firing_messages(AlertSubject::Overdue) {
             let (is_healthy, text) = match (&open.queue, open.cause) {
                 (Some(queue), _) => (!is_late(queue), format!("queue {queue} is on time again")),
                 (None, Some(_)) if !has_no_runner => (true, "a runner is live again".to_owned()),
-                (None, Some(_)) => (self.late.is_empty(), "no queue is late any more".to_owned()),
+                (None, Some(_)) => (
+                    self.detector.is_empty(),
+                    "no queue is late any more".to_owned(),
+                ),
                 (None, None) => (
-                    self.sharing.is_empty(),
+                    self.shared_members.is_empty(),
                     "no other queue is late any more".to_owned(),
                 ),
             };
-            let resolution = Message::new(Subject::Overdue, open.key.clone(), text, outlet.context);
+            let resolution = AlertMessage::new(
+                AlertSubject::Overdue,
+                open.key.clone(),
+                text,
+                outlet.context,
+            );
             outlet
-                .board
-                .track_recovery(resolution, is_healthy, now, self.after);
+                .dispatcher
+                .track_recovery(resolution, is_healthy, now, self.alert_after);
         }
     }
 }
 
 /// Whether the receiver of a webhook kind in this queue is down. A job that probes the receiver runs
 /// or snoozes, but is still late.
-fn waits_for_application(queue: &Name, verdict: &Verdict) -> bool {
-    let Verdict {
-        seen,
-        hour,
+fn waits_for_application(queue: &Name, verdict: &FleetHealthVerdict) -> bool {
+    let FleetHealthVerdict {
+        reading: seen,
+        last_hour: hour,
         runners,
         ..
     } = verdict;
@@ -255,7 +276,9 @@ fn waits_for_application(queue: &Name, verdict: &Verdict) -> bool {
 
     let has_completed_lately = |kind: &Name| {
         hour.counts.iter().any(|runs| {
-            runs.minute + LATELY > hour.minute && runs.kind == kind.as_str() && runs.succeeded() > 0
+            runs.minute + RECENT_MINUTES > hour.minute
+                && runs.kind == kind.as_str()
+                && runs.succeeded() > 0
         })
     };
     let mut waiting_kinds = runners
@@ -267,43 +290,48 @@ fn waits_for_application(queue: &Name, verdict: &Verdict) -> bool {
     has_jobs && waiting_kinds.any(|kind| counts.kinds.contains(kind) && !has_completed_lately(kind))
 }
 
-fn alone(stuck: &Found<'_>, outlet: &Outlet<'_>) -> Message {
-    let Found {
+fn single_queue_message(stuck: &OverdueQueue<'_>, outlet: &AlertSink<'_>) -> AlertMessage {
+    let OverdueQueue {
         queue,
-        overdue,
-        late,
+        overdue_jobs: overdue,
+        delay: late,
         problem,
     } = *stuck;
 
     let reason = match problem.cause {
-        Delay::PausedQueue => "the queue is paused",
-        Delay::NoRunner => NO_RUNNER,
+        DelayCause::PausedQueue => "the queue is paused",
+        DelayCause::NoRunner => NO_RUNNER,
         _ => &problem.detail,
     };
     let text = format!(
         "{} of queue {queue}, overdue by up to {}: {reason}",
-        jobs(overdue),
-        span(late)
+        job_count(overdue),
+        human_duration(late)
     );
 
-    let key = outlet.key(&format!("overdue/{queue}"));
-    Message {
+    let key = outlet.alert_key(&format!("overdue/{queue}"));
+    AlertMessage {
         queue: Some(queue.clone()),
         overdue: Some(overdue),
         late_seconds: Some(late.as_secs()),
-        ..Message::new(Subject::Overdue, key, text, outlet.context).about(problem)
+        ..AlertMessage::new(AlertSubject::Overdue, key, text, outlet.context).with_problem(problem)
     }
 }
 
 /// One alert for several queues. The first is the worst.
-fn shared(key: String, stuck: &[Found<'_>], cause: Option<Delay>, outlet: &Outlet<'_>) -> Message {
+fn shared_message(
+    key: String,
+    stuck: &[OverdueQueue<'_>],
+    cause: Option<DelayCause>,
+    outlet: &AlertSink<'_>,
+) -> AlertMessage {
     let late = stuck
         .iter()
-        .map(|member| member.late)
+        .map(|member| member.delay)
         .max()
         .unwrap_or_default();
-    let overdue = stuck.iter().map(|member| member.overdue).sum();
-    let queues = listed(stuck.iter().map(|member| member.queue));
+    let overdue = stuck.iter().map(|member| member.overdue_jobs).sum();
+    let queues = abbreviated_list(stuck.iter().map(|member| member.queue));
 
     let (reason, next_step) = if cause.is_some() {
         (format!(": {NO_RUNNER}"), START_A_RUNNER)
@@ -312,22 +340,23 @@ fn shared(key: String, stuck: &[Found<'_>], cause: Option<Delay>, outlet: &Outle
     };
     let text = format!(
         "{} of queues {queues}, overdue by up to {}{reason}",
-        jobs(overdue),
-        span(late)
+        job_count(overdue),
+        human_duration(late)
     );
 
-    Message {
+    AlertMessage {
         cause,
         size: Some(overdue),
         next_step: Some(next_step.to_owned()),
         overdue: Some(overdue),
         late_seconds: Some(late.as_secs()),
-        ..Message::new(Subject::Overdue, key, text, outlet.context).about(stuck[0].problem)
+        ..AlertMessage::new(AlertSubject::Overdue, key, text, outlet.context)
+            .with_problem(stuck[0].problem)
     }
 }
 
 /// Whether a runner is live, and no longer waits for its first handler.
-fn has_started(session: &SessionSeen, now_ms: u64) -> bool {
+fn has_started(session: &SessionSnapshot, now_ms: u64) -> bool {
     let is_loading_first_handler = session
         .info
         .as_ref()
@@ -341,33 +370,35 @@ mod tests {
     use hourhand_fleet::samples::{NOW, session};
 
     use super::*;
-    use crate::alerts::board::Board;
-    use crate::alerts::message::Context;
-    use crate::scene::Scene;
+    use crate::alerts::board::AlertDispatcher;
+    use crate::alerts::message::AlertReporterContext;
+    use crate::snapshot_builder::TestSnapshotBuilder;
 
     /// Whether the alert is open after each look, ten seconds apart. The queue is `L`ate, on time (`.`), or its only job is
     /// `P`robing or `S`noozing. `=` repeats a late reading.
     fn open_after(looks: &str) -> String {
-        let board = Board::new(false);
-        let outlet = Outlet {
-            board: &board,
-            context: &Context::default(),
-            store: "s",
+        let board = AlertDispatcher::new(false);
+        let outlet = AlertSink {
+            dispatcher: &board,
+            context: &AlertReporterContext::default(),
+            store_name: "s",
         };
         let start = monotonic();
-        let mut queues = Queues::new(Duration::from_secs(30), start);
+        let mut queues = LateQueueAlerter::new(Duration::from_secs(30), start);
         let mut now_ms = NOW;
 
         let mut open = String::new();
         for (index, look) in (0..).zip(looks.chars()) {
             now_ms += u64::from(look != '=');
             let scene = match look {
-                '.' => Scene::new(),
-                'S' => Scene::new().scheduled("k", 1).application_down(),
-                'P' => Scene::new().running(1, 3).application_down(),
-                _ => Scene::new().overdue(1, 90_000),
+                '.' => TestSnapshotBuilder::new(),
+                'S' => TestSnapshotBuilder::new()
+                    .scheduled("k", 1)
+                    .application_down(),
+                'P' => TestSnapshotBuilder::new().running(1, 3).application_down(),
+                _ => TestSnapshotBuilder::new().overdue(1, 90_000),
             };
-            queues.look(
+            queues.update(
                 &scene.at(now_ms).verdict(),
                 true,
                 start + Duration::from_secs(10 * index),

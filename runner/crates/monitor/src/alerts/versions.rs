@@ -5,60 +5,65 @@ use std::time::Duration;
 
 use hourhand_core::clock::Monotonic;
 use hourhand_core::names::Name;
-use hourhand_fleet::differences::{Difference, What};
-use hourhand_fleet::open_alert::Subject;
-use hourhand_util::phrases::span;
+use hourhand_fleet::differences::{FleetDifferenceType, VersionDifference};
+use hourhand_fleet::open_alert::AlertSubject;
+use hourhand_util::phrases::human_duration;
 
-use super::message::Message;
-use super::outlet::Outlet;
-use crate::verdict::runners::of_difference;
+use super::message::AlertMessage;
+use super::sink::AlertSink;
+use crate::verdict::runners::version_difference_problem;
 
 /// A difference is reported once it has made no progress for this multiple of `alert_after`.
-const LASTS: u32 = 10;
+const STALL_FACTOR: u32 = 10;
 /// Most differences in a message.
-const TOLD_MAX: usize = 3;
+const LISTED_DIFFERENCES_MAX: usize = 3;
 
 /// Tracks the differences between runners, each by its first kind. A difference of releases has no kind.
-pub(super) struct Versions {
-    after: Duration,
-    lasting: BTreeMap<Option<Name>, Lasting>,
+pub(super) struct VersionMismatchAlerter {
+    alert_after: Duration,
+    tracked: BTreeMap<Option<Name>, TrackedVersionMismatch>,
 }
 
-struct Lasting {
+struct TrackedVersionMismatch {
     /// The fewest runners that each version has had. In a rolling update, the old version's number keeps falling.
-    fewest: BTreeMap<String, usize>,
+    min_runners: BTreeMap<String, usize>,
     /// The last progress: a new version, or a new low of one.
-    since: Monotonic,
-    seen: Monotonic,
+    last_progress: Monotonic,
+    last_seen: Monotonic,
     /// Its sort when it was reported, and whether it had a reason.
-    told: Option<(What, bool)>,
+    reported_as: Option<(FleetDifferenceType, bool)>,
 }
 
-impl Lasting {
+impl TrackedVersionMismatch {
     /// Records that the difference still exists, and whether its rollout has made progress.
-    fn observe(&mut self, difference: &Difference, now: Monotonic) {
-        self.seen = now;
+    fn observe(&mut self, difference: &VersionDifference, now: Monotonic) {
+        self.last_seen = now;
 
         for (version, runners) in &difference.runners {
-            let previous_min = self.fewest.get(version);
+            let previous_min = self.min_runners.get(version);
             if previous_min.is_none_or(|&min| runners.len() < min) {
-                self.fewest.insert(version.clone(), runners.len());
-                self.since = now;
+                self.min_runners.insert(version.clone(), runners.len());
+                self.last_progress = now;
             }
         }
     }
 }
 
-impl Versions {
+impl VersionMismatchAlerter {
     pub(super) fn new(alert_after: Duration) -> Self {
         Self {
-            after: alert_after,
-            lasting: BTreeMap::new(),
+            alert_after,
+            tracked: BTreeMap::new(),
         }
     }
 
     /// Fires, updates or resolves the alert by the differences of a new reading.
-    pub(super) fn look(&mut self, differences: &[Difference], now: Monotonic, outlet: &Outlet<'_>) {
+    pub(super) fn update(
+        &mut self,
+        differences: &[VersionDifference],
+        now: Monotonic,
+        outlet: &AlertSink<'_>,
+    ) {
         let mut stalled = Vec::new();
         let mut has_unreported = false;
 
@@ -67,53 +72,61 @@ impl Versions {
             .filter(|difference| difference.is_fault())
         {
             let first_kind = difference.kinds.first().cloned();
-            let tracked = self.lasting.entry(first_kind).or_insert(Lasting {
-                fewest: BTreeMap::new(),
-                since: now,
-                seen: now,
-                told: None,
-            });
+            let tracked = self
+                .tracked
+                .entry(first_kind)
+                .or_insert(TrackedVersionMismatch {
+                    min_runners: BTreeMap::new(),
+                    last_progress: now,
+                    last_seen: now,
+                    reported_as: None,
+                });
             tracked.observe(difference, now);
 
-            let stalled_for = now.saturating_duration_since(tracked.since);
-            if tracked.told.is_some() || stalled_for >= self.after * LASTS {
+            let stalled_for = now.saturating_duration_since(tracked.last_progress);
+            if tracked.reported_as.is_some() || stalled_for >= self.alert_after * STALL_FACTOR {
                 let state = Some((difference.what, difference.reason.is_some()));
-                has_unreported |= tracked.told != state;
-                tracked.told = state;
+                has_unreported |= tracked.reported_as != state;
+                tracked.reported_as = state;
                 stalled.push(difference);
             }
         }
 
         // A restarting runner is missing for a moment, which must not resolve the alert.
-        self.lasting
-            .retain(|_, tracked| now.saturating_duration_since(tracked.seen) < self.after * 2);
+        self.tracked.retain(|_, tracked| {
+            now.saturating_duration_since(tracked.last_seen) < self.alert_after * 2
+        });
 
-        let key = outlet.key("versions");
-        let message = |text| Message::new(Subject::Versions, key, text, outlet.context);
+        let key = outlet.alert_key("versions");
+        let message = |text| AlertMessage::new(AlertSubject::Versions, key, text, outlet.context);
         if has_unreported {
-            let text = describe_differences(&stalled, self.after * LASTS);
+            let text = describe_differences(&stalled, self.alert_after * STALL_FACTOR);
             let kind = stalled
                 .iter()
                 .find_map(|difference| difference.kinds.first().cloned());
-            outlet.board.publish(Message {
+            outlet.dispatcher.publish(AlertMessage {
                 kind,
-                ..message(text).about(&of_difference(stalled[0]))
+                ..message(text).with_problem(&version_difference_problem(stalled[0]))
             });
-        } else if self.lasting.values().all(|tracked| tracked.told.is_none()) {
+        } else if self
+            .tracked
+            .values()
+            .all(|tracked| tracked.reported_as.is_none())
+        {
             let text = "the live runners no longer differ in their versions".to_owned();
-            outlet.board.resolve(message(text));
+            outlet.dispatcher.resolve(message(text));
         }
     }
 }
 
-fn describe_differences(differences: &[&Difference], min_age: Duration) -> String {
+fn describe_differences(differences: &[&VersionDifference], min_age: Duration) -> String {
     // The error of a manifest ends with the wrong value, which may be a secret.
     let texts: Vec<&str> = differences
         .iter()
-        .take(TOLD_MAX)
+        .take(LISTED_DIFFERENCES_MAX)
         .filter_map(|difference| difference.message.split(", got ").next())
         .collect();
-    let more = if differences.len() > TOLD_MAX {
+    let more = if differences.len() > LISTED_DIFFERENCES_MAX {
         ". `hourhand runner list` shows more"
     } else {
         ""
@@ -121,7 +134,7 @@ fn describe_differences(differences: &[&Difference], min_age: Duration) -> Strin
 
     format!(
         "for {} or longer, {}{more}",
-        span(min_age),
+        human_duration(min_age),
         texts.join(". Also, ")
     )
 }
@@ -133,26 +146,26 @@ mod tests {
     use hourhand_fleet::samples::runner_on;
 
     use super::*;
-    use crate::alerts::board::Board;
-    use crate::alerts::message::Context;
+    use crate::alerts::board::AlertDispatcher;
+    use crate::alerts::message::AlertReporterContext;
 
     /// Looks once a minute at runners with these versions, one letter for each. Returns `!` where the alert is open.
     fn open(fleets: &str) -> String {
-        let board = Board::new(false);
-        let context = Context::default();
+        let board = AlertDispatcher::new(false);
+        let context = AlertReporterContext::default();
         let start = monotonic();
-        let outlet = Outlet {
-            board: &board,
+        let outlet = AlertSink {
+            dispatcher: &board,
             context: &context,
-            store: "s",
+            store_name: "s",
         };
-        let mut versions = Versions::new(Duration::from_secs(60));
+        let mut versions = VersionMismatchAlerter::new(Duration::from_secs(60));
         let look = |(minute, fleet): (u64, &str)| {
             let live: Vec<_> = fleet
                 .chars()
                 .map(|version| runner_on("r", &version.to_string()))
                 .collect();
-            versions.look(
+            versions.update(
                 &differences(&live),
                 start + Duration::from_secs(60 * minute),
                 &outlet,

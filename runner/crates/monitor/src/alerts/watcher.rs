@@ -5,139 +5,139 @@ use std::time::Duration;
 
 use hourhand_core::clock::{Monotonic, monotonic};
 use hourhand_core::names::Name;
-use hourhand_fleet::liveness::serving;
-use hourhand_fleet::open_alert::Subject;
-use hourhand_fleet::report::{LiveRunner, outboxes};
-use hourhand_handlers::canary::Event;
-use hourhand_store::store_view::{Seen, StoreView};
+use hourhand_fleet::liveness::serving_runners;
+use hourhand_fleet::open_alert::AlertSubject;
+use hourhand_fleet::report::{LiveRunner, merged_outbox_reports};
+use hourhand_handlers::canary::CanaryEvent;
+use hourhand_store::store_view::{StoreSnapshot, StoreStatsCache};
 use hourhand_store::{Store, StoreError};
-use hourhand_telemetry::status::{NotReady, READY_FOR, RunnerStatus};
-use hourhand_util::phrases::span;
-use hourhand_util::units::counted;
+use hourhand_telemetry::status::{NotReadyReason, READY_FOR, RunnerStatus};
+use hourhand_util::phrases::human_duration;
+use hourhand_util::units::count_with_noun;
 
-use super::board::Board;
-use super::canaries::{self, CanaryEvents};
-use super::dead_letters::{DeadLetters, News, PERIOD};
-use super::lasting::Lasting;
-use super::ledger::Ledger;
-use super::message::{Context, Message};
-use super::outboxes::Outboxes;
-use super::outlet::Outlet;
-use super::overdue::is_limited;
-use super::queues::Queues;
-use super::versions::Versions;
-use crate::verdict::{self, Verdict};
-use crate::verdicts::Verdicts;
+use super::board::AlertDispatcher;
+use super::canaries::{self, CanaryEventPoller};
+use super::dead_letters::{DeadLetterAlertUpdate, DeadLetterTracker, REPORT_INTERVAL};
+use super::ledger::OpenAlertStore;
+use super::message::{AlertMessage, AlertReporterContext};
+use super::outboxes::OutboxAlerter;
+use super::overdue::waits_for_fleet_limit;
+use super::persistent::PersistentProblemAlerter;
+use super::queues::LateQueueAlerter;
+use super::sink::AlertSink;
+use super::versions::VersionMismatchAlerter;
+use crate::verdict::{self, FleetHealthVerdict};
+use crate::verdict_cache::HealthVerdictCache;
 
 /// The longest time between two checks while something is late.
 const CHECK_INTERVAL_MAX: Duration = Duration::from_secs(10);
 /// The longest time between two checks of the store while nothing is late.
 const IDLE_CHECK_INTERVAL_MAX: Duration = Duration::from_secs(30);
 
-pub(super) struct Watcher {
-    after: Duration,
-    view: Arc<StoreView>,
-    verdicts: Verdicts,
+pub(super) struct AlertWatcher {
+    alert_after: Duration,
+    view: Arc<StoreStatsCache>,
+    verdicts: HealthVerdictCache,
     runner: Option<RunnerStatus>,
-    context: Context,
+    context: AlertReporterContext,
     /// `None` without a webhook.
-    ledger: Option<Ledger>,
-    store: OfStore,
+    alert_store: Option<OpenAlertStore>,
+    alerters: StoreAlerters,
     /// `watch` has not been able to read the store since then.
-    failing: Option<Monotonic>,
+    unreadable_since: Option<Monotonic>,
 }
 
 /// The state of the alerts about the store, while this process reports them.
-struct OfStore {
-    queues: Queues,
-    dead: DeadLetters,
-    canaries: CanaryEvents,
-    outboxes: Outboxes,
-    versions: Versions,
-    lasting: Lasting,
+struct StoreAlerters {
+    queues: LateQueueAlerter,
+    dead_letters: DeadLetterTracker,
+    canaries: CanaryEventPoller,
+    outboxes: OutboxAlerter,
+    versions: VersionMismatchAlerter,
+    persistent: PersistentProblemAlerter,
     /// The store's name, which begins the keys of its alerts.
-    name: Option<String>,
-    next_look: Monotonic,
+    store_name: Option<String>,
+    next_check: Monotonic,
 }
 
-impl OfStore {
+impl StoreAlerters {
     fn new(alert_after: Duration) -> Self {
         let now = monotonic();
         Self {
-            queues: Queues::new(alert_after, now),
-            dead: DeadLetters::new(now),
-            canaries: CanaryEvents::default(),
-            outboxes: Outboxes::new(alert_after),
-            versions: Versions::new(alert_after),
-            lasting: Lasting::new(alert_after),
-            name: None,
-            next_look: now,
+            queues: LateQueueAlerter::new(alert_after, now),
+            dead_letters: DeadLetterTracker::new(now),
+            canaries: CanaryEventPoller::default(),
+            outboxes: OutboxAlerter::new(alert_after),
+            versions: VersionMismatchAlerter::new(alert_after),
+            persistent: PersistentProblemAlerter::new(alert_after),
+            store_name: None,
+            next_check: now,
         }
     }
 }
 
-impl Watcher {
+impl AlertWatcher {
     pub(super) fn new(
         name: String,
         alert_after: Duration,
-        view: Arc<StoreView>,
+        view: Arc<StoreStatsCache>,
         runner: Option<RunnerStatus>,
-        ledger: Option<Ledger>,
+        ledger: Option<OpenAlertStore>,
     ) -> Self {
-        let context = Context {
+        let context = AlertReporterContext {
             runner: name,
             store: view.store().describe(),
-            ..Context::default()
+            ..AlertReporterContext::default()
         };
         let own_claims = runner.as_ref().map(|runner| runner.claims.clone());
 
         Self {
-            after: alert_after,
-            verdicts: Verdicts::new(view.clone(), own_claims),
+            alert_after,
+            verdicts: HealthVerdictCache::new(view.clone(), own_claims),
             view,
             runner,
             context,
-            ledger,
-            store: OfStore::new(alert_after),
-            failing: None,
+            alert_store: ledger,
+            alerters: StoreAlerters::new(alert_after),
+            unreadable_since: None,
         }
     }
 
     /// Checks for problems until the future is dropped.
-    pub(super) async fn run(mut self, board: &Board) {
+    pub(super) async fn run(mut self, board: &AlertDispatcher) {
         let mut was_reporter = false;
 
         loop {
             let began = monotonic();
-            self.look_at_claims(board);
+            self.check_own_claims(board);
 
             let is_reporter = self
                 .runner
                 .as_ref()
-                .is_none_or(|runner| runner.reporter.is_chosen());
+                .is_none_or(|runner| runner.reporter.is_reporter());
             if !is_reporter {
                 // Another runner reports. If this one takes over, it must start from that moment.
-                self.store = OfStore::new(self.after);
+                self.alerters = StoreAlerters::new(self.alert_after);
                 if was_reporter {
                     board.hand_over();
                 }
-            } else if self.store.next_look <= began || board.has_recovering_alert() {
-                let result = self.look_at_store(board).await;
-                self.look_at_error(result.err(), board);
+            } else if self.alerters.next_check <= began || board.has_recovering_alert() {
+                let result = self.check_store(board).await;
+                self.check_store_readable(result.err(), board);
             }
             was_reporter = is_reporter;
 
-            let interval = CHECK_INTERVAL_MAX.min(self.after / 3);
+            let interval = CHECK_INTERVAL_MAX.min(self.alert_after / 3);
             let next_check = (began + interval).max(monotonic());
-            rest(next_check, interval).await;
+            sleep_until_next_check(next_check, interval).await;
         }
     }
 
     /// Alerts if this runner's own claims fail. A runner whose slots are all busy is healthy: jobs
     /// that wait for it get the alert `overdue`.
-    fn look_at_claims(&mut self, board: &Board) {
+    fn check_own_claims(&mut self, board: &AlertDispatcher) {
         let Some(runner) = &self.runner else { return };
-        self.context.last_claim_seconds = Some(runner.claims.since_good().as_secs());
+        self.context.last_claim_seconds = Some(runner.claims.time_since_success().as_secs());
         self.context.round_trip_ms = runner
             .claims
             .round_trip()
@@ -146,25 +146,25 @@ impl Watcher {
         let name = &self.context.runner;
         let message = |text| {
             let key = format!("claims/{name}");
-            Message::new(Subject::Claims, key, text, &self.context)
+            AlertMessage::new(AlertSubject::Claims, key, text, &self.context)
         };
 
-        let readiness = runner.claims.ready();
-        let is_healthy = matches!(readiness, Ok(()) | Err(NotReady::Full { .. }));
+        let readiness = runner.claims.check_ready();
+        let is_healthy = matches!(readiness, Ok(()) | Err(NotReadyReason::Full { .. }));
         let resolution = message(format!("runner {name} claims jobs again"));
-        board.track_recovery(resolution, is_healthy, monotonic(), self.after);
+        board.track_recovery(resolution, is_healthy, monotonic(), self.alert_after);
 
-        if let Err(ref reason @ NotReady::NoClaim { since, ref error }) = readiness
-            && since >= self.after.max(READY_FOR)
+        if let Err(ref reason @ NotReadyReason::NoClaim { since, ref error }) = readiness
+            && since >= self.alert_after.max(READY_FOR)
         {
             let problem = match error {
                 Some(error @ (StoreError::Unreachable(_) | StoreError::NotReady(_))) => {
-                    verdict::unknown(error)
+                    verdict::unavailable_store_problem(error)
                 }
-                _ => verdict::runners::failing_claims(),
+                _ => verdict::runners::failing_claims_problem(),
             };
             let message =
-                message(format!("runner {name} starts no jobs: {reason}")).about(&problem);
+                message(format!("runner {name} starts no jobs: {reason}")).with_problem(&problem);
             if !board.is_open(&message.key) {
                 board.publish(message);
             }
@@ -172,87 +172,98 @@ impl Watcher {
     }
 
     /// Alerts if `hourhand watch` can't read the store. In a runner, the alert about claims covers that.
-    fn look_at_error(&mut self, error: Option<StoreError>, board: &Board) {
+    fn check_store_readable(&mut self, error: Option<StoreError>, board: &AlertDispatcher) {
         if self.runner.is_some() {
             return;
         }
 
         let name = &self.context.runner;
-        let message =
-            |text| Message::new(Subject::Store, format!("store/{name}"), text, &self.context);
+        let message = |text| {
+            AlertMessage::new(
+                AlertSubject::Store,
+                format!("store/{name}"),
+                text,
+                &self.context,
+            )
+        };
         let resolution = message(format!("{name} can read the store again"));
-        board.track_recovery(resolution, error.is_none(), monotonic(), self.after);
+        board.track_recovery(resolution, error.is_none(), monotonic(), self.alert_after);
 
         let Some(error) = error else {
-            self.failing = None;
+            self.unreadable_since = None;
             return;
         };
 
         let now = monotonic();
-        let unreadable_since = *self.failing.get_or_insert(now);
+        let unreadable_since = *self.unreadable_since.get_or_insert(now);
         let outage = now.saturating_duration_since(unreadable_since);
 
         let text = format!(
             "{name} has not been able to read the store for {}: {error}",
-            span(outage)
+            human_duration(outage)
         );
-        let message = message(text).about(&verdict::unknown(&error));
-        if outage >= self.after && !board.is_open(&message.key) {
+        let message = message(text).with_problem(&verdict::unavailable_store_problem(&error));
+        if outage >= self.alert_after && !board.is_open(&message.key) {
             board.publish(message);
         }
     }
 
     /// Reads the latest verdict, passes it to every alerter, and schedules the next check.
-    async fn look_at_store(&mut self, board: &Board) -> Result<(), StoreError> {
+    async fn check_store(&mut self, board: &AlertDispatcher) -> Result<(), StoreError> {
         let began = monotonic();
         let (verdict, reading) = match self.verdicts.read().await {
             Ok(latest) => latest,
             Err(error) => {
-                self.look_at_outboxes(board, None);
+                self.check_outboxes(board, None);
                 return Err(error);
             }
         };
 
-        if self.store.name.is_none() {
-            self.store.name = Some(name_of(&**self.view.store()).await?);
+        if self.alerters.store_name.is_none() {
+            self.alerters.store_name = Some(read_store_name(&**self.view.store()).await?);
         }
-        if let Some(ledger) = &self.ledger {
-            ledger.inherit(board).await;
+        if let Some(ledger) = &self.alert_store {
+            ledger.load_into(board).await;
         }
         self.update_context(&reading);
-        self.look_at_outboxes(board, Some(&verdict.runners));
+        self.check_outboxes(board, Some(&verdict.runners));
 
-        let outlet = Outlet {
-            board,
+        let outlet = AlertSink {
+            dispatcher: board,
             context: &self.context,
-            store: self.store.name.as_deref().unwrap_or_default(),
+            store_name: self.alerters.store_name.as_deref().unwrap_or_default(),
         };
         let store = &**self.view.store();
-        self.store
+        self.alerters
             .versions
-            .look(&verdict.differences, began, &outlet);
-        self.store.lasting.look(&verdict, began, &outlet);
+            .update(&verdict.differences, began, &outlet);
+        self.alerters.persistent.update(&verdict, began, &outlet);
 
-        self.store.dead.look(store, &reading.counts).await?;
-        for (kind, update) in self.store.dead.news(began) {
-            report_dead(kind, &update, &outlet);
+        self.alerters
+            .dead_letters
+            .poll(store, &reading.counts)
+            .await?;
+        for (kind, update) in self.alerters.dead_letters.take_due_updates(began) {
+            report_dead_letters(kind, &update, &outlet);
         }
-        for (kind, event) in self.store.canaries.look(store, &reading).await? {
+        for (kind, event) in self.alerters.canaries.poll(store, &reading).await? {
             report_canary(&kind, &event, &outlet);
         }
 
         let is_runner = self.runner.is_some();
-        self.store.queues.look(&verdict, is_runner, began, &outlet);
-        if let Some(ledger) = &mut self.ledger {
-            ledger.end_left(&verdict, began, &outlet);
+        self.alerters
+            .queues
+            .update(&verdict, is_runner, began, &outlet);
+        if let Some(ledger) = &mut self.alert_store {
+            ledger.resolve_inherited(&verdict, began, &outlet);
         }
 
-        self.store.next_look = began + self.min_time_to_next_check(&verdict);
+        self.alerters.next_check = began + self.min_time_to_next_check(&verdict);
         Ok(())
     }
 
-    fn update_context(&mut self, reading: &Seen) {
-        let runners = || serving(&reading.sessions, reading.counts.now_ms);
+    fn update_context(&mut self, reading: &StoreSnapshot) {
+        let runners = || serving_runners(&reading.sessions, reading.counts.now_ms);
         self.context.slots = Some(runners().map(|info| info.concurrency).sum());
         self.context.running = Some(runners().map(|info| info.running).sum());
 
@@ -262,16 +273,17 @@ impl Watcher {
     }
 
     /// While nothing is late, one check in each `alert_after` is early enough.
-    fn min_time_to_next_check(&self, verdict: &Verdict) -> Duration {
+    fn min_time_to_next_check(&self, verdict: &FleetHealthVerdict) -> Duration {
         let has_late_jobs = verdict
             .problems
             .iter()
-            .any(|problem| problem.is_overdue() || is_limited(problem));
-        let is_idle =
-            !has_late_jobs && self.store.outboxes.is_calm() && self.store.lasting.is_calm();
+            .any(|problem| problem.is_overdue() || waits_for_fleet_limit(problem));
+        let is_idle = !has_late_jobs
+            && self.alerters.outboxes.has_no_late_row()
+            && self.alerters.persistent.has_no_pending_alert();
 
         if is_idle {
-            IDLE_CHECK_INTERVAL_MAX.min(self.after)
+            IDLE_CHECK_INTERVAL_MAX.min(self.alert_after)
         } else {
             Duration::ZERO
         }
@@ -279,15 +291,15 @@ impl Watcher {
 
     /// Checks the outbox tables. `runners` is `None` if the store can't be read. A runner then still
     /// has its own reports.
-    fn look_at_outboxes(&mut self, board: &Board, runners: Option<&[LiveRunner]>) {
-        let Some(store) = &self.store.name else {
+    fn check_outboxes(&mut self, board: &AlertDispatcher, runners: Option<&[LiveRunner]>) {
+        let Some(store) = &self.alerters.store_name else {
             return;
         };
         let now = monotonic();
-        let outlet = Outlet {
-            board,
+        let outlet = AlertSink {
+            dispatcher: board,
             context: &self.context,
-            store,
+            store_name: store,
         };
 
         let Some(runners) = runners else {
@@ -296,19 +308,21 @@ impl Watcher {
                 .iter()
                 .flat_map(|runner| runner.metrics.outboxes.reports())
                 .collect();
-            return self.store.outboxes.look(own_reports, now, &outlet);
+            return self.alerters.outboxes.update(own_reports, now, &outlet);
         };
 
-        self.store.outboxes.look(outboxes(runners), now, &outlet);
+        self.alerters
+            .outboxes
+            .update(merged_outbox_reports(runners), now, &outlet);
         if !runners.is_empty() {
-            self.store.outboxes.forget_unreported(now, &outlet);
+            self.alerters.outboxes.resolve_unreported(now, &outlet);
         }
     }
 }
 
 /// [`Store::identity`] writes. If the store rejects writes, this reads the name that it may have
 /// already.
-async fn name_of(store: &dyn Store) -> Result<String, StoreError> {
+async fn read_store_name(store: &dyn Store) -> Result<String, StoreError> {
     match store.identity().await {
         Err(error @ StoreError::NotReady(_)) => {
             let source = store.export_source().await.ok();
@@ -318,51 +332,54 @@ async fn name_of(store: &dyn Store) -> Result<String, StoreError> {
     }
 }
 
-fn report_canary(kind: &Name, event: &Event, outlet: &Outlet<'_>) {
+fn report_canary(kind: &Name, event: &CanaryEvent, outlet: &AlertSink<'_>) {
     // Each decision has its own key, so the next one doesn't replace it before it is sent.
-    let key = outlet.key(&format!("canary/{kind}/{}", event.at_ms));
-    let text = canaries::text(kind, event);
-    outlet.board.tell(Message {
+    let key = outlet.alert_key(&format!("canary/{kind}/{}", event.at_ms));
+    let text = canaries::describe_event(kind, event);
+    outlet.dispatcher.publish_info(AlertMessage {
         kind: Some(kind.clone()),
-        ..Message::new(Subject::Canary, key, text, outlet.context)
+        ..AlertMessage::new(AlertSubject::Canary, key, text, outlet.context)
     });
 }
 
-fn report_dead(kind: Name, update: &News, outlet: &Outlet<'_>) {
-    let key = outlet.key(&format!("dead/{kind}"));
-    let message = |text| Message {
+fn report_dead_letters(kind: Name, update: &DeadLetterAlertUpdate, outlet: &AlertSink<'_>) {
+    let key = outlet.alert_key(&format!("dead/{kind}"));
+    let message = |text| AlertMessage {
         kind: Some(kind.clone()),
-        ..Message::new(Subject::DeadLetters, key, text, outlet.context)
+        ..AlertMessage::new(AlertSubject::DeadLetters, key, text, outlet.context)
     };
 
     match *update {
-        News::New {
+        DeadLetterAlertUpdate::New {
             count,
             more,
             reason,
         } => {
             let at_least = if more { "at least " } else { "" };
-            let letters = counted(count, "new dead letter");
+            let letters = count_with_noun(count, "new dead letter");
             let text =
                 format!("{at_least}{letters} of kind {kind}; the commonest reason: {reason}");
-            let problem = verdict::failures::dead_letters(kind.as_str(), count);
+            let problem = verdict::failures::dead_letters_problem(kind.as_str(), count);
 
-            outlet.board.publish(Message {
+            outlet.dispatcher.publish(AlertMessage {
                 dead: Some(count),
                 reason: Some(reason),
-                ..message(text).about(&problem)
+                ..message(text).with_problem(&problem)
             });
         }
-        News::Over => {
-            let text = format!("no new dead letters of kind {kind} for {}", span(PERIOD));
-            outlet.board.resolve(message(text));
+        DeadLetterAlertUpdate::Resolved => {
+            let text = format!(
+                "no new dead letters of kind {kind} for {}",
+                human_duration(REPORT_INTERVAL)
+            );
+            outlet.dispatcher.resolve(message(text));
         }
     }
 }
 
 /// Sleeps until the next check. If the process was suspended meanwhile, it sleeps another
 /// `interval`, so that the other loops catch up first and cause no false alert.
-async fn rest(mut until: Monotonic, interval: Duration) {
+async fn sleep_until_next_check(mut until: Monotonic, interval: Duration) {
     loop {
         tokio::time::sleep_until(until.into()).await;
         let now = monotonic();

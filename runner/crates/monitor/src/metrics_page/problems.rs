@@ -7,15 +7,15 @@ use std::time::Duration;
 use hourhand_core::names::Name;
 use hourhand_store::records::minutes::OTHERS;
 
-use super::writer::Writer;
-use crate::verdict::{Problem, State};
+use super::writer::PrometheusWriter;
+use crate::verdict::{FleetProblem, HealthState};
 
 /// Most kinds, modules, schedules and databases with series of their own, in each state.
 pub(super) const NAMES_MAX: usize = 20;
 
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct ProblemMetricLabels {
-    pub(super) state: State,
+    pub(super) state: HealthState,
     pub(super) cause: &'static str,
     /// Empty if the problem has no queue.
     pub(super) queue: String,
@@ -36,17 +36,17 @@ impl ProblemMetricLabels {
 
 /// The problems at one moment.
 #[derive(Debug, Default)]
-pub(super) struct ProblemSample {
-    counts: BTreeMap<State, u64>,
+pub(super) struct ProblemMetrics {
+    counts: BTreeMap<HealthState, u64>,
     /// The sum of the sizes, and the highest age.
     pub(super) series: BTreeMap<ProblemMetricLabels, (u64, Option<Duration>)>,
 }
 
-impl ProblemSample {
+impl ProblemMetrics {
     /// Sums the problems by their labels. `is_shown` returns whether a queue has series of its own.
-    pub(super) fn new(problems: &[Problem], is_shown: impl Fn(&Name) -> bool) -> Self {
+    pub(super) fn new(problems: &[FleetProblem], is_shown: impl Fn(&Name) -> bool) -> Self {
         let mut sample = Self::default();
-        let mut shown_names: BTreeMap<State, BTreeSet<&str>> = BTreeMap::new();
+        let mut shown_names: BTreeMap<HealthState, BTreeSet<&str>> = BTreeMap::new();
 
         for problem in problems {
             *sample.counts.entry(problem.state).or_default() += 1;
@@ -83,18 +83,18 @@ impl ProblemSample {
     /// For a store that answers, but has not been read yet.
     pub(super) fn unknown() -> Self {
         Self {
-            counts: [(State::Unknown, 1)].into(),
+            counts: [(HealthState::Unknown, 1)].into(),
             ..Self::default()
         }
     }
 
-    pub(super) fn encode(&self, metrics: &mut Writer<'_>) -> fmt::Result {
+    pub(super) fn encode(&self, metrics: &mut PrometheusWriter<'_>) -> fmt::Result {
         let count = |state| self.counts.get(&state).copied().unwrap_or(0);
         metrics.gauges(
             "hourhand_problems",
             "Problems on the dashboard's overview. Every state always has a series. If the store can't be \
              read, `unknown` is 1 and the others are 0",
-            State::ALL.map(|state| ([("state", state.as_str())], count(state))),
+            HealthState::ALL.map(|state| ([("state", state.as_str())], count(state))),
         )?;
 
         let all = || {

@@ -3,45 +3,45 @@
 use std::collections::HashMap;
 use std::time::Duration;
 
-use hourhand_admin::json::stats_out::attention;
+use hourhand_admin::json::stats_out::urgency_sort_key;
 use hourhand_core::clock::Monotonic;
 use hourhand_core::names::Name;
-use hourhand_fleet::differences::What;
+use hourhand_fleet::differences::FleetDifferenceType;
 use hourhand_fleet::liveness::{is_live, is_queue_served};
 use hourhand_store::QueueCounts;
-use hourhand_store::store_view::Seen;
+use hourhand_store::store_view::StoreSnapshot;
 
-use crate::verdict::{State, Verdict};
+use crate::verdict::{FleetHealthVerdict, HealthState};
 
 /// Most queues with series of their own.
 pub(super) const QUEUES_MAX: usize = 50;
 /// A queue that has needed attention counts as needing it for so long. So a new queue can't displace it at each reading.
-const REMEMBERED: Duration = Duration::from_secs(10 * 60);
+const URGENCY_RETENTION: Duration = Duration::from_secs(10 * 60);
 
 /// The store's counts at one moment.
 #[derive(Debug)]
-pub(super) struct StoreSample {
+pub(super) struct StoreMetrics {
     /// The queues with series of their own, by name.
-    pub(super) queues: Vec<(Name, QueueSample)>,
+    pub(super) queues: Vec<(Name, QueueMetrics)>,
     /// All others together; `None` when there are none.
-    pub(super) others: Option<QueueSample>,
+    pub(super) others: Option<QueueMetrics>,
     /// Runners that are live.
     pub(super) runners: u64,
     /// How many differences of each sort they have.
-    pub(super) differences: [(What, u64); What::ALL.len()],
+    pub(super) differences: [(FleetDifferenceType, u64); FleetDifferenceType::ALL.len()],
     /// Index entries that name no job.
     pub(super) quarantined: u64,
 }
 
 /// The numbers of one queue, or of several together.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(super) struct QueueSample {
+pub(super) struct QueueMetrics {
     /// Jobs in each of [`STATES`].
     pub(super) jobs: [u64; STATES.len()],
     /// Jobs that have been due for a second or longer.
     pub(super) overdue: u64,
-    /// The highest of the [`Verdict::overdue_ages`].
-    pub(super) oldest_due_ms: u64,
+    /// The highest of the [`FleetHealthVerdict::overdue_ages`].
+    pub(super) oldest_due_age_ms: u64,
     /// Queues with overdue jobs that no live runner serves. Of a single queue, 0 or 1.
     pub(super) unserved: u64,
     /// Paused queues.
@@ -58,46 +58,50 @@ pub(super) const STATES: [&str; 7] = [
     "cancelled",
 ];
 
-/// The attention that a queue needs, the most first: the state of its worst problem, and then its rank by [`attention`].
-type Rank = (State, u8);
+/// The attention that a queue needs, the most first: the state of its worst problem, and then its rank by [`urgency_sort_key`].
+type QueueUrgencyRank = (HealthState, u8);
 
 /// The queues with series of their own. Only a more urgent queue displaces one of them.
 #[derive(Debug, Default)]
-pub(super) struct ShownQueues {
+pub(super) struct QueuesWithOwnSeries {
     peaks: HashMap<Name, PeakQueueUrgency>,
 }
 
-/// The most urgent rank that a queue has had within [`REMEMBERED`], and when.
+/// The most urgent rank that a queue has had within [`URGENCY_RETENTION`], and when.
 #[derive(Debug)]
 struct PeakQueueUrgency {
-    rank: Rank,
+    rank: QueueUrgencyRank,
     at: Monotonic,
 }
 
-impl ShownQueues {
+impl QueuesWithOwnSeries {
     /// Whether a queue has series of its own.
-    pub(super) fn has(&self, queue: &Name) -> bool {
+    pub(super) fn contains(&self, queue: &Name) -> bool {
         self.peaks.contains_key(queue)
     }
 
     /// Updates the selection of queues, and returns the store's metrics; `None` if the store doesn't
     /// answer.
-    pub(super) fn sample(&mut self, verdict: &Verdict, now: Monotonic) -> Option<StoreSample> {
-        let reading = verdict.seen.as_deref()?;
+    pub(super) fn sample(
+        &mut self,
+        verdict: &FleetHealthVerdict,
+        now: Monotonic,
+    ) -> Option<StoreMetrics> {
+        let reading = verdict.reading.as_deref()?;
         let overdue_ages = verdict.overdue_ages();
-        self.choose(verdict, reading, now);
+        self.update_selection(verdict, reading, now);
 
         // An idle queue may be missing from the counts. It keeps its series.
-        let mut queues: HashMap<&Name, QueueSample> = self
+        let mut queues: HashMap<&Name, QueueMetrics> = self
             .peaks
             .keys()
-            .map(|queue| (queue, QueueSample::default()))
+            .map(|queue| (queue, QueueMetrics::default()))
             .collect();
         let mut others = None;
         for counts in &reading.counts.queues {
             let sample = match queues.get_mut(&counts.queue) {
                 Some(sample) => sample,
-                None => others.get_or_insert_with(QueueSample::default),
+                None => others.get_or_insert_with(QueueMetrics::default),
             };
             let late = overdue_ages.get(&counts.queue).copied().unwrap_or_default();
             sample.add(counts, reading, late.as_millis() as u64);
@@ -114,7 +118,7 @@ impl ShownQueues {
             .sessions
             .iter()
             .filter(|session| is_live(session, counts.now_ms));
-        let differences = What::ALL.map(|sort| {
+        let differences = FleetDifferenceType::ALL.map(|sort| {
             let of_sort = verdict
                 .differences
                 .iter()
@@ -122,7 +126,7 @@ impl ShownQueues {
             (sort, of_sort.count() as u64)
         });
 
-        Some(StoreSample {
+        Some(StoreMetrics {
             queues,
             others,
             runners: live_runners.count() as u64,
@@ -131,9 +135,14 @@ impl ShownQueues {
         })
     }
 
-    fn choose(&mut self, verdict: &Verdict, reading: &Seen, now: Monotonic) {
+    fn update_selection(
+        &mut self,
+        verdict: &FleetHealthVerdict,
+        reading: &StoreSnapshot,
+        now: Monotonic,
+    ) {
         // In reverse order, a queue's worst problem overwrites its others.
-        let worst_states: HashMap<&Name, State> = verdict
+        let worst_states: HashMap<&Name, HealthState> = verdict
             .problems
             .iter()
             .rev()
@@ -143,15 +152,15 @@ impl ShownQueues {
         let mut candidates = Vec::new();
         for counts in &reading.counts.queues {
             let (category, tiebreaker) =
-                attention(counts, &reading.sessions, reading.counts.now_ms);
+                urgency_sort_key(counts, &reading.sessions, reading.counts.now_ms);
             let worst_state = worst_states.get(&counts.queue).copied();
-            let rank = (worst_state.unwrap_or(State::Waiting), category);
+            let rank = (worst_state.unwrap_or(HealthState::Waiting), category);
 
             let Some(peak) = self.peaks.get_mut(&counts.queue) else {
                 candidates.push((rank, tiebreaker, &counts.queue));
                 continue;
             };
-            if rank <= peak.rank || now.saturating_duration_since(peak.at) >= REMEMBERED {
+            if rank <= peak.rank || now.saturating_duration_since(peak.at) >= URGENCY_RETENTION {
                 *peak = PeakQueueUrgency { rank, at: now };
             }
         }
@@ -177,8 +186,8 @@ impl ShownQueues {
     }
 }
 
-impl QueueSample {
-    fn add(&mut self, counts: &QueueCounts, reading: &Seen, late_ms: u64) {
+impl QueueMetrics {
+    fn add(&mut self, counts: &QueueCounts, reading: &StoreSnapshot, late_ms: u64) {
         let now_ms = reading.counts.now_ms;
         let jobs_by_state = [
             counts.scheduled,
@@ -195,7 +204,7 @@ impl QueueSample {
 
         let is_unserved = counts.overdue > 0 && !is_queue_served(counts, &reading.sessions, now_ms);
         self.overdue += counts.overdue;
-        self.oldest_due_ms = self.oldest_due_ms.max(late_ms);
+        self.oldest_due_age_ms = self.oldest_due_age_ms.max(late_ms);
         self.paused += u64::from(counts.paused);
         self.unserved += u64::from(is_unserved);
     }

@@ -4,14 +4,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use hourhand_core::names::Name;
-use hourhand_fleet::differences::What;
+use hourhand_fleet::differences::FleetDifferenceType;
 
 use super::problems::ProblemMetricLabels;
 use super::{
-    DatabaseSample, MetricsPage, OutboxMetrics, OutboxReport, Page, ProblemSample, Recorded,
-    Sample, Slots, StoreSample,
+    DatabaseMetricsSample, MetricsPage, MetricsSnapshot, OutboxMetrics, OutboxReport,
+    ProblemMetrics, RecordedMetrics, RunnerSlotCounts, StoreMetrics, VerdictMetrics,
 };
-use crate::verdict::State;
+use crate::verdict::HealthState;
 
 impl MetricsPage {
     /// The text of a runner that uses every feature. `placeholder` stands for each name, and for the cause of a problem.
@@ -22,13 +22,13 @@ impl MetricsPage {
     pub fn specimen(placeholder: &'static str) -> String {
         let name = || Name::new(placeholder).expect("a valid name");
 
-        let mut recorded = Recorded::default();
-        recorded.kinds.others.run.observe(Duration::ZERO);
+        let mut recorded = RecordedMetrics::default();
+        recorded.kinds.others.run_duration.observe(Duration::ZERO);
         recorded.kinds.others.outcomes.fill(1);
         recorded.canary_shares.push((name(), 0.0));
 
-        let mut problems = ProblemSample::default();
-        for state in State::ALL {
+        let mut problems = ProblemMetrics::default();
+        for state in HealthState::ALL {
             let labels = ProblemMetricLabels {
                 state,
                 cause: placeholder,
@@ -38,11 +38,11 @@ impl MetricsPage {
             problems.series.insert(labels, (0, Some(Duration::ZERO)));
         }
 
-        let store = StoreSample {
+        let store = StoreMetrics {
             queues: vec![(name(), Default::default())],
             others: None,
             runners: 0,
-            differences: What::ALL.map(|what| (what, 0)),
+            differences: FleetDifferenceType::ALL.map(|what| (what, 0)),
             quarantined: 0,
         };
         let outbox = OutboxReport {
@@ -52,15 +52,15 @@ impl MetricsPage {
             obstacle: None,
         };
 
-        let page = Page {
+        let page = MetricsSnapshot {
             recorded,
-            slots: Some(Slots {
-                all: 0,
+            slots: Some(RunnerSlotCounts {
+                total: 0,
                 running: 0,
                 prefetched: 0,
             }),
             connections: Some(Default::default()),
-            databases: vec![DatabaseSample {
+            databases: vec![DatabaseMetricsSample {
                 name: name(),
                 is_up: true,
                 usage: Default::default(),
@@ -72,12 +72,12 @@ impl MetricsPage {
             }],
             spans: Some(Default::default()),
             since_claim: Duration::ZERO,
-            sample: Arc::new(Sample {
+            sample: Arc::new(VerdictMetrics {
                 problems,
-                is_up: true,
+                is_store_up: true,
                 store: Some(store),
             }),
         };
-        page.text()
+        page.render()
     }
 }

@@ -7,19 +7,19 @@ use bytes::Bytes;
 use hourhand_core::outcome::Outcome;
 use hourhand_fleet::samples::{NOW, counts, name, session};
 use hourhand_sqlite::{SqliteOptions, SqliteStore};
-use hourhand_store::store_view::{Seen, StoreView};
+use hourhand_store::store_view::{StoreSnapshot, StoreStatsCache};
 use hourhand_store::{
-    Backlog, Backlogs, IdMemory, Lane, Lease, Pile, QueueCounts, Retention, RunFacts, SessionId,
-    Settled, Settlement,
+    AttemptDetails, BacklogsByLane, IdRetention, JobCountSince, Lane, LaneBacklog, Lease,
+    QueueCounts, Retention, SessionId, SettleReply, Settlement,
 };
 use hourhand_telemetry::status::RunnerStatus;
 
-use super::problems::{NAMES_MAX, ProblemSample};
-use super::queues::{QUEUES_MAX, ShownQueues};
+use super::problems::{NAMES_MAX, ProblemMetrics};
+use super::queues::{QUEUES_MAX, QueuesWithOwnSeries};
 use super::*;
-use crate::scene::Scene;
-use crate::verdict::{Problem, Verdict};
-use crate::verdicts::Verdicts;
+use crate::snapshot_builder::TestSnapshotBuilder;
+use crate::verdict::{FleetHealthVerdict, FleetProblem};
+use crate::verdict_cache::HealthVerdictCache;
 
 fn queue(queue: &str, late_ms: u64) -> QueueCounts {
     QueueCounts {
@@ -31,38 +31,38 @@ fn queue(queue: &str, late_ms: u64) -> QueueCounts {
     }
 }
 
-fn seen(queues: Vec<QueueCounts>) -> Verdict {
-    let mut backlogs = Backlogs::default();
+fn verdict_for(queues: Vec<QueueCounts>) -> FleetHealthVerdict {
+    let mut backlogs = BacklogsByLane::default();
     for counts in queues.iter().filter(|counts| counts.overdue > 0) {
-        let overdue = Pile::new(counts.overdue, counts.oldest_due_ms);
+        let overdue = JobCountSince::new(counts.overdue, counts.oldest_due_ms);
         let lane = Lane {
             queue: counts.queue.clone(),
             kind: name("close"),
         };
         backlogs.add(
             &lane,
-            Backlog {
+            LaneBacklog {
                 overdue,
-                ..Backlog::default()
+                ..LaneBacklog::default()
             },
         );
     }
 
-    let counts = hourhand_store::Counts { queues, ..counts() };
+    let counts = hourhand_store::NamespaceCounts { queues, ..counts() };
     let sessions = vec![session(&["close"], 0)];
-    let seen = Seen {
+    let seen = StoreSnapshot {
         counts,
         backlogs,
         sessions,
         reports: Default::default(),
         took: Duration::ZERO,
     };
-    Scene::without_runners()
-        .seen(|empty| *empty = seen)
+    TestSnapshotBuilder::without_runners()
+        .edit_reading(|empty| *empty = seen)
         .verdict()
 }
 
-fn settlement(kind: &str, outcome: Outcome, run: Option<RunFacts>) -> Settlement {
+fn settlement(kind: &str, outcome: Outcome, run: Option<AttemptDetails>) -> Settlement {
     Settlement {
         lease: Lease {
             record: 1,
@@ -76,14 +76,14 @@ fn settlement(kind: &str, outcome: Outcome, run: Option<RunFacts>) -> Settlement
         outcome,
         run,
         retention: Retention::FINISHED,
-        id_memory: IdMemory::default(),
+        id_memory: IdRetention::default(),
         effects: None,
         receipt: Bytes::new(),
     }
 }
 
-fn facts(lateness_us: u64) -> RunFacts {
-    RunFacts {
+fn run_details(lateness_us: u64) -> AttemptDetails {
+    AttemptDetails {
         started_us: 1,
         duration_us: 2_000,
         lateness_us,
@@ -94,8 +94,8 @@ fn facts(lateness_us: u64) -> RunFacts {
 }
 
 #[test]
-fn a_hundred_thousand_queues_are_fifty_and_the_rest_together() {
-    let mut shown = ShownQueues::default();
+fn fifty_queues_get_series_and_the_rest_are_summed() {
+    let mut shown = QueuesWithOwnSeries::default();
     let queues = (0..100_000).map(|n| {
         queue(
             &format!("customer-{n:05}"),
@@ -103,11 +103,11 @@ fn a_hundred_thousand_queues_are_fifty_and_the_rest_together() {
         )
     });
     let sample = shown
-        .sample(&seen(queues.collect()), monotonic())
+        .sample(&verdict_for(queues.collect()), monotonic())
         .expect("a store");
 
     assert_eq!(sample.queues.len(), QUEUES_MAX);
-    let late = |queue: &super::queues::QueueSample| (queue.oldest_due_ms, queue.overdue);
+    let late = |queue: &super::queues::QueueMetrics| (queue.oldest_due_age_ms, queue.overdue);
     assert!(
         sample
             .queues
@@ -123,13 +123,13 @@ fn a_hundred_thousand_queues_are_fifty_and_the_rest_together() {
 fn a_queue_keeps_its_place_until_another_needs_more_attention_for_ten_minutes() {
     let start = monotonic();
     let all = |late: &dyn Fn(usize) -> u64| {
-        seen(
+        verdict_for(
             (0..60)
                 .map(|n| queue(&format!("q{n:02}"), late(n)))
                 .collect(),
         )
     };
-    let mut shown = ShownQueues::default();
+    let mut shown = QueuesWithOwnSeries::default();
     let mut names_at = |late: &dyn Fn(usize) -> u64, minute: u64| -> BTreeSet<String> {
         let sample = shown
             .sample(&all(late), start + Duration::from_secs(60 * minute))
@@ -160,29 +160,29 @@ fn a_queue_keeps_its_place_until_another_needs_more_attention_for_ten_minutes() 
 }
 
 #[test]
-fn a_shown_queue_that_the_store_leaves_out_is_at_rest() {
-    let mut shown = ShownQueues::default();
-    shown.sample(&seen(vec![queue("orders", 0)]), monotonic());
+fn a_shown_queue_missing_from_the_counts_reports_zeros() {
+    let mut shown = QueuesWithOwnSeries::default();
+    shown.sample(&verdict_for(vec![queue("orders", 0)]), monotonic());
     let sample = shown
-        .sample(&seen(Vec::new()), monotonic())
+        .sample(&verdict_for(Vec::new()), monotonic())
         .expect("a store");
     assert_eq!(sample.queues, [(name("orders"), Default::default())]);
     assert_eq!(sample.others, None);
 }
 
 #[test]
-fn a_thousand_problems_with_names_are_twenty_and_the_rest_together() {
-    let late = seen(vec![queue("orders", 5_000)]).problems.remove(0);
+fn twenty_problem_names_get_series_and_the_rest_are_summed() {
+    let late = verdict_for(vec![queue("orders", 5_000)]).problems.remove(0);
     let named = |n: u64| {
         let age = Some(Duration::from_secs(n));
-        Problem {
+        FleetProblem {
             queue: None,
             name: Some(format!("name-{n}")),
             age,
             ..late.clone()
         }
     };
-    let sample = ProblemSample::new(&(1..=1_000).map(named).collect::<Vec<_>>(), |_| true);
+    let sample = ProblemMetrics::new(&(1..=1_000).map(named).collect::<Vec<_>>(), |_| true);
     assert_eq!(sample.series.len(), NAMES_MAX + 1);
     let others = sample
         .series
@@ -197,25 +197,25 @@ async fn page(status: &RunnerStatus, dir: &std::path::Path) -> String {
     let store = SqliteStore::open(&dir.join("jobs.db"), &name("n"), SqliteOptions::default());
     let store: std::sync::Arc<dyn hourhand_store::Store> =
         std::sync::Arc::new(store.expect("a path"));
-    status.has_opened(store.clone());
+    status.set_store(store.clone());
     MetricsPage::new(
         status.clone(),
-        Verdicts::new(StoreView::new(store).into(), None),
+        HealthVerdictCache::new(StoreStatsCache::new(store).into(), None),
     )
-    .text()
+    .render()
     .await
 }
 
 #[tokio::test]
-async fn two_thousand_kinds_are_a_hundred_and_the_rest_together() {
+async fn a_hundred_kinds_get_series_and_the_rest_are_summed() {
     let status = RunnerStatus::default();
     let kinds: Vec<Name> = (0..2_000).map(|n| name(&format!("kind-{n}"))).collect();
-    status.metrics.handlers(&kinds[..1], (1, 0));
+    status.metrics.record_handler_loads(&kinds[..1], (1, 0));
     for kind in &kinds {
         let done = settlement(
             kind.as_str(),
             Outcome::Completed { result: None },
-            Some(facts(900)),
+            Some(run_details(900)),
         );
         // Released, because no handler was left.
         let unserved = settlement(
@@ -224,14 +224,14 @@ async fn two_thousand_kinds_are_a_hundred_and_the_rest_together() {
             None,
         );
         let answers = [
-            Settled::Done,
-            Settled::Conflict,
-            Settled::Stale,
-            Settled::Done,
+            SettleReply::Done,
+            SettleReply::Conflict,
+            SettleReply::Stale,
+            SettleReply::Done,
         ];
         status
             .metrics
-            .settled(&[done.clone(), done.clone(), done, unserved], &answers);
+            .record_settlements(&[done.clone(), done.clone(), done, unserved], &answers);
     }
 
     let dir = tempfile::tempdir().expect("a directory");
@@ -253,11 +253,11 @@ async fn two_thousand_kinds_are_a_hundred_and_the_rest_together() {
 }
 
 #[tokio::test]
-async fn without_its_store_a_runner_shows_what_it_knows_itself() {
+async fn an_unreadable_store_leaves_only_the_runners_own_metrics() {
     let status = RunnerStatus::default();
-    status.metrics.heartbeat(Duration::from_millis(3));
-    status.metrics.watch_slots(|| Slots {
-        all: 8,
+    status.metrics.record_heartbeat(Duration::from_millis(3));
+    status.metrics.watch_slots(|| RunnerSlotCounts {
+        total: 8,
         running: 5,
         prefetched: 1,
     });
@@ -286,9 +286,9 @@ async fn without_its_store_a_runner_shows_what_it_knows_itself() {
 }
 
 #[test]
-fn every_outcome_has_its_word() {
+fn outcome_labels_match_the_names_of_outcomes() {
     let message = String::new;
-    let reason = hourhand_core::outcome::Reason::Error;
+    let reason = hourhand_core::outcome::FailureReason::Error;
     let outcomes = [
         Outcome::Completed { result: None },
         Outcome::Retry {

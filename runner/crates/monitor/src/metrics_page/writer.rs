@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use hourhand_telemetry::metrics::histogram::Histogram;
+use hourhand_telemetry::metrics::histogram::DurationHistogram;
 use prometheus_client::encoding::{
     DescriptorEncoder, EncodeCounterValue, EncodeGaugeValue, MetricEncoder, NoLabelSet,
 };
@@ -10,11 +10,11 @@ use prometheus_client::metrics::MetricType;
 use prometheus_client::metrics::exemplar::Exemplar;
 
 /// Writes metrics with their samples, each with `N` labels.
-pub(super) struct Writer<'a>(pub(super) DescriptorEncoder<'a>);
+pub(super) struct PrometheusWriter<'a>(pub(super) DescriptorEncoder<'a>);
 
-type Labels<'l, const N: usize> = [(&'static str, &'l str); N];
+type MetricLabels<'l, const N: usize> = [(&'static str, &'l str); N];
 
-impl Writer<'_> {
+impl PrometheusWriter<'_> {
     pub(super) fn gauge(
         &mut self,
         name: &str,
@@ -28,9 +28,9 @@ impl Writer<'_> {
         &mut self,
         name: &str,
         help: &str,
-        samples: impl IntoIterator<Item = (Labels<'l, N>, V)>,
+        samples: impl IntoIterator<Item = (MetricLabels<'l, N>, V)>,
     ) -> fmt::Result {
-        self.all(
+        self.write_family(
             name,
             help,
             MetricType::Gauge,
@@ -44,14 +44,14 @@ impl Writer<'_> {
         &mut self,
         name: &str,
         help: &str,
-        samples: impl IntoIterator<Item = (Labels<'l, N>, u64)>,
+        samples: impl IntoIterator<Item = (MetricLabels<'l, N>, u64)>,
     ) -> fmt::Result {
-        self.all(
+        self.write_family(
             name,
             help,
             MetricType::Counter,
             samples,
-            |mut sample, value| counted(&mut sample, &value),
+            |mut sample, value| write_counter(&mut sample, &value),
         )
     }
 
@@ -59,27 +59,27 @@ impl Writer<'_> {
         &mut self,
         name: &str,
         help: &str,
-        samples: impl IntoIterator<Item = (Labels<'l, N>, &'h Histogram)>,
+        samples: impl IntoIterator<Item = (MetricLabels<'l, N>, &'h DurationHistogram)>,
     ) -> fmt::Result {
-        self.all(
+        self.write_family(
             name,
             help,
             MetricType::Histogram,
             samples,
             |mut sample, histogram| {
-                let sum = histogram.sum();
+                let sum = histogram.sum_seconds();
                 let count = histogram.count();
                 sample.encode_histogram::<NoLabelSet>(sum, count, &histogram.buckets(), None)
             },
         )
     }
 
-    fn all<'l, const N: usize, V>(
+    fn write_family<'l, const N: usize, V>(
         &mut self,
         name: &str,
         help: &str,
         kind: MetricType,
-        samples: impl IntoIterator<Item = (Labels<'l, N>, V)>,
+        samples: impl IntoIterator<Item = (MetricLabels<'l, N>, V)>,
         write: impl Fn(MetricEncoder<'_>, V) -> fmt::Result,
     ) -> fmt::Result {
         let mut metric = self.0.encode_descriptor(name, help, None, kind)?;
@@ -90,6 +90,6 @@ impl Writer<'_> {
     }
 }
 
-fn counted(sample: &mut MetricEncoder<'_>, value: &impl EncodeCounterValue) -> fmt::Result {
+fn write_counter(sample: &mut MetricEncoder<'_>, value: &impl EncodeCounterValue) -> fmt::Result {
     sample.encode_counter(value, None::<&Exemplar<NoLabelSet, f64>>)
 }

@@ -5,42 +5,42 @@ use std::time::Duration;
 use hourhand_admin::operate::schedules;
 use hourhand_core::clock::{Monotonic, monotonic};
 use hourhand_core::names::Name;
-use hourhand_fleet::delay::Delay::{self, *};
+use hourhand_fleet::delay::DelayCause::{self, *};
 use hourhand_fleet::events;
 use hourhand_fleet::liveness::is_lane_served;
-use hourhand_fleet::report::live;
-use hourhand_fleet::schedules::skipping::Skipping;
-use hourhand_store::store_view::{SeenWithLanes, StoreView};
-use hourhand_store::{Finding, Lane, Store, StoreError};
+use hourhand_fleet::report::live_runners;
+use hourhand_fleet::schedules::skipping::BlockedSchedule;
+use hourhand_store::store_view::{StoreSnapshotWithLanes, StoreStatsCache};
+use hourhand_store::{DoctorFinding, Lane, Store, StoreError};
 
-use super::retry_search::RetrySearch;
-use super::{Snapshot, UnreadablePart};
+use super::retry_search::RetryingJobScanner;
+use super::{FleetSnapshot, UnreadableSnapshotPart};
 
 /// Findings and schedules change slowly. The pause after reading them is this multiple of the read's
 /// duration, within the bounds below.
 const REFRESH_INTERVAL_FACTOR: u32 = 100;
-const PAUSE_MIN: Duration = Duration::from_secs(5);
-const PAUSE_MAX: Duration = Duration::from_secs(60);
+const REFRESH_INTERVAL_MIN: Duration = Duration::from_secs(5);
+const REFRESH_INTERVAL_MAX: Duration = Duration::from_secs(60);
 
 #[derive(Default)]
-pub(crate) struct SnapshotReader {
-    retry_search: RetrySearch,
-    findings: Vec<Finding>,
+pub(crate) struct FleetSnapshotReader {
+    retry_search: RetryingJobScanner,
+    findings: Vec<DoctorFinding>,
     schedules: Vec<(Name, Lane)>,
     last_refresh_took: Duration,
     next_refresh: Option<Monotonic>,
 }
 
-impl SnapshotReader {
+impl FleetSnapshotReader {
     /// Reads the parts of a snapshot that `reading` lacks. Fails only if the store doesn't answer.
     pub(crate) async fn read(
         &mut self,
-        view: &StoreView,
-        reading: &SeenWithLanes,
+        view: &StoreStatsCache,
+        reading: &StoreSnapshotWithLanes,
         own_claim_error: Option<StoreError>,
-    ) -> Result<Snapshot, StoreError> {
+    ) -> Result<FleetSnapshot, StoreError> {
         let store = &**view.store();
-        let seen = &reading.seen;
+        let seen = &reading.snapshot;
         let counts = &seen.counts;
 
         let held_keys = async {
@@ -56,7 +56,7 @@ impl SnapshotReader {
         };
         let events = async {
             let events = events::list(store).await?;
-            let skipping = Skipping::still(store, &events, counts.now_ms).await?;
+            let skipping = BlockedSchedule::still_blocked(store, &events, counts.now_ms).await?;
             Ok((events, skipping))
         };
         let (hour, held_keys, events, takes_jobs) =
@@ -69,28 +69,28 @@ impl SnapshotReader {
             _ => None,
         };
         if self.next_refresh.is_none_or(|next| next <= monotonic()) {
-            self.refresh(store, reading).await;
+            self.refresh_findings_and_schedules(store, reading).await;
         }
 
         let mut unreadable = Vec::new();
-        let (events, skipping) = or_empty(
+        let (events, skipping) = or_note_unreadable(
             events,
             "events",
             &[DataLost, LostRunner, SkippedSchedule, RefusedEnqueues],
             &mut unreadable,
         );
-        let hour = or_empty(hour, "counts of runs", &[Failing, Expired], &mut unreadable);
+        let hour = or_note_unreadable(hour, "counts of runs", &[Failing, Expired], &mut unreadable);
         let retries = self.retry_search.read(store, counts, &hour).await;
 
-        Ok(Snapshot {
-            seen: seen.clone(),
+        Ok(FleetSnapshot {
+            reading: seen.clone(),
             waiting: reading.waiting.clone(),
-            runners: live(&seen.sessions, &seen.reports, counts.now_ms),
-            hour,
-            held_keys: or_empty(held_keys, "keys", &[HeldKey], &mut unreadable),
+            runners: live_runners(&seen.sessions, &seen.reports, counts.now_ms),
+            last_hour: hour,
+            held_keys: or_note_unreadable(held_keys, "keys", &[HeldKey], &mut unreadable),
             events,
-            skipping,
-            retries: or_empty(retries, "retries", &[Retrying], &mut unreadable),
+            skipping_schedules: skipping,
+            retries: or_note_unreadable(retries, "retries", &[Retrying], &mut unreadable),
             schedules: self.schedules.clone(),
             findings: self.findings.clone(),
             enqueue_error,
@@ -100,10 +100,13 @@ impl SnapshotReader {
     }
 
     /// Reads the findings and the schedules. It ignores errors: the store's user may lack the permission, which the doctor reports.
-    async fn refresh(
+    async fn refresh_findings_and_schedules(
         &mut self,
         store: &dyn Store,
-        SeenWithLanes { seen, waiting }: &SeenWithLanes,
+        StoreSnapshotWithLanes {
+            snapshot: seen,
+            waiting,
+        }: &StoreSnapshotWithLanes,
     ) {
         let began = monotonic();
         let now_ms = seen.counts.now_ms;
@@ -116,7 +119,7 @@ impl SnapshotReader {
             .keys()
             .all(|lane| is_lane_served(&lane.kind, &lane.queue, &seen.sessions, now_ms));
         if !are_all_lanes_served {
-            let (all, ..) = schedules::all(store).await.unwrap_or_default();
+            let (all, ..) = schedules::read_all(store).await.unwrap_or_default();
             for (name, record) in all {
                 if record.fires_after(now_ms) {
                     self.schedules.push((name, record.lane().served()));
@@ -127,21 +130,22 @@ impl SnapshotReader {
         // One slow reading is no reason for a long pause.
         let took = monotonic().saturating_duration_since(began);
         let pause = took.min(self.last_refresh_took) * REFRESH_INTERVAL_FACTOR;
-        self.next_refresh = Some(monotonic() + pause.clamp(PAUSE_MIN, PAUSE_MAX));
+        self.next_refresh =
+            Some(monotonic() + pause.clamp(REFRESH_INTERVAL_MIN, REFRESH_INTERVAL_MAX));
         self.last_refresh_took = took;
     }
 }
 
-fn or_empty<T: Default>(
+fn or_note_unreadable<T: Default>(
     result: Result<T, StoreError>,
     name: &'static str,
-    causes: &'static [Delay],
-    unreadable: &mut Vec<UnreadablePart>,
+    causes: &'static [DelayCause],
+    unreadable: &mut Vec<UnreadableSnapshotPart>,
 ) -> T {
     match result {
         Ok(value) => value,
         Err(error) => {
-            unreadable.push(UnreadablePart {
+            unreadable.push(UnreadableSnapshotPart {
                 name,
                 error,
                 causes,

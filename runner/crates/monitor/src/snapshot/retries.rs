@@ -3,23 +3,23 @@
 use std::collections::BTreeSet;
 
 use hourhand_admin::operate::dead::{error_group, headline};
-use hourhand_core::job::{JobView, Key};
+use hourhand_core::job::{ConcurrencyKey, JobView};
 use hourhand_core::names::{JobId, Name};
-use hourhand_util::problems::cut_short;
+use hourhand_util::problems::truncate_middle;
 
 /// Retries are long if they delay a job by this many milliseconds. The default retries end earlier.
-pub(crate) const LONG_MS: u64 = 300_000;
+pub(crate) const LONG_RETRY_MS: u64 = 300_000;
 
 /// The retrying jobs that a search has found.
 #[derive(Debug, Default)]
-pub struct Retries {
-    pub(crate) found: Vec<Retry>,
+pub struct RetryingJobs {
+    pub(crate) found: Vec<RetryingJob>,
     /// The queues that may have more.
-    pub(crate) partial: BTreeSet<Name>,
+    pub(crate) partial_queues: BTreeSet<Name>,
 }
 
 #[derive(Debug)]
-pub(crate) struct Retry {
+pub(crate) struct RetryingJob {
     pub queue: Name,
     pub kind: Name,
     pub id: JobId,
@@ -27,7 +27,7 @@ pub(crate) struct Retry {
     pub max_attempts: u32,
     pub has_ordering_key: bool,
     /// Its first failure and its next attempt, in milliseconds since 1970.
-    pub failed_ms: u64,
+    pub first_failure_ms: u64,
     pub due_ms: u64,
     /// Its last error, with ids and numbers as `#`.
     pub error_group: String,
@@ -37,7 +37,7 @@ pub(crate) struct Retry {
 
 /// A number of retrying jobs.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, serde::Serialize)]
-pub struct Retrying {
+pub struct RetryingJobCount {
     /// How many were found.
     pub jobs: u64,
     /// Whether the search ended early where more are likely.
@@ -45,7 +45,7 @@ pub struct Retrying {
     pub is_partial: bool,
 }
 
-impl Retrying {
+impl RetryingJobCount {
     /// The words beside a headline; `None` if no job is retrying.
     pub fn text(self) -> Option<String> {
         let at_least = if self.is_partial { "at least " } else { "" };
@@ -58,7 +58,7 @@ impl Retrying {
     }
 
     /// The headline if no problem delays a job.
-    pub fn on_time(self) -> String {
+    pub fn on_time_headline(self) -> String {
         match self.text() {
             Some(text) => format!("All on time, but {text}"),
             None => "All on time".to_owned(),
@@ -66,22 +66,22 @@ impl Retrying {
     }
 }
 
-impl Retries {
+impl RetryingJobs {
     /// Counts the jobs of the wanted queues.
-    pub fn count(&self, is_wanted: impl Fn(&Name) -> bool) -> Retrying {
+    pub fn count(&self, is_wanted: impl Fn(&Name) -> bool) -> RetryingJobCount {
         let jobs = self
             .found
             .iter()
             .filter(|retry| is_wanted(&retry.queue))
             .count() as u64;
-        Retrying {
+        RetryingJobCount {
             jobs,
-            is_partial: self.partial.iter().any(is_wanted),
+            is_partial: self.partial_queues.iter().any(is_wanted),
         }
     }
 }
 
-impl Retry {
+impl RetryingJob {
     pub(crate) fn new(view: JobView) -> Self {
         // A job that has snoozed had recovered from its earlier failures.
         let since_last_snooze = view
@@ -103,9 +103,9 @@ impl Retry {
 
         Self {
             error_group: error_group(&view),
-            error: cut_short(headline(message)),
-            has_ordering_key: matches!(view.job.key(), Some(Key::Ordering(_))),
-            failed_ms: first_failure.map_or(view.due_ms, |event| event.at_us / 1_000),
+            error: truncate_middle(headline(message)),
+            has_ordering_key: matches!(view.job.key(), Some(ConcurrencyKey::Ordering(_))),
+            first_failure_ms: first_failure.map_or(view.due_ms, |event| event.at_us / 1_000),
             due_ms: view.due_ms,
             attempt: view.attempt,
             max_attempts: view.max_attempts,

@@ -4,21 +4,21 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use hourhand_admin::operate::search::{SEARCH_FOR, Wanted};
+use hourhand_admin::operate::search::{JobSearchFilter, SEARCH_TIME_BUDGET};
 use hourhand_core::clock::{Monotonic, monotonic};
 use hourhand_core::names::Name;
-use hourhand_store::store_view::LastHour;
-use hourhand_store::{Counts, FindJobs, ListQuery, StoreError};
+use hourhand_store::store_view::LastHourCounts;
+use hourhand_store::{FindJobs, ListQuery, NamespaceCounts, StoreError};
 
-use super::retries::{LONG_MS, Retries, Retry};
+use super::retries::{LONG_RETRY_MS, RetryingJob, RetryingJobs};
 
 /// A queue with more waiting jobs is large: it is searched only for kinds that have failed.
-const SMALL_MAX: u64 = 2_000;
+const SMALL_QUEUE_JOBS_MAX: u64 = 2_000;
 /// The first page of a search in a large queue. Its size bounds how long claims wait for Redis.
-const SMALL_PAGE: usize = 10;
+const LARGE_QUEUE_PAGE_SIZE: usize = 10;
 /// This many scopes get one page even after the deadline, so that a backlog can't hide the retries
 /// beside it.
-const PLACES_SURE: usize = 20;
+const GUARANTEED_SCOPES: usize = 20;
 /// The scan of a scope ends after this many retries.
 const FOUND_MAX: usize = 1_000;
 /// The pause after a search, as a multiple of its duration.
@@ -27,44 +27,44 @@ const PAUSE_MAX: Duration = Duration::from_secs(120);
 
 /// A queue, or one kind in it, that may have retries. Scopes are scanned in their `Ord` order.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
-struct Place {
+struct RetryScanScope {
     /// `None` for all kinds of a small queue.
     kind: Option<Name>,
     /// Whether its last failure is so old that the default retries are over.
-    is_calm: bool,
+    has_no_recent_failure: bool,
     queue: Name,
     failed_total: u64,
 }
 
 #[derive(Default)]
 struct RetryScanResult {
-    found: Vec<Retry>,
+    found: Vec<RetryingJob>,
     /// Whether the scan has reached the end of its scope.
     is_complete: bool,
 }
 
 /// Repeats the search, less often if it takes long or nothing fails.
 #[derive(Default)]
-pub(crate) struct RetrySearch {
-    last: Arc<Retries>,
-    places: Vec<Place>,
+pub(crate) struct RetryingJobScanner {
+    last: Arc<RetryingJobs>,
+    scopes: Vec<RetryScanScope>,
     took: Duration,
     began: Option<Monotonic>,
     pause: Duration,
 }
 
-impl RetrySearch {
+impl RetryingJobScanner {
     /// Scans for retrying jobs, or returns the last result during the pause between two scans.
     pub(crate) async fn read(
         &mut self,
         store: &dyn FindJobs,
-        counts: &Counts,
-        hour: &LastHour,
-    ) -> Result<Arc<Retries>, StoreError> {
-        let scopes = self.places_of(counts, hour);
+        counts: &NamespaceCounts,
+        hour: &LastHourCounts,
+    ) -> Result<Arc<RetryingJobs>, StoreError> {
+        let scopes = self.scopes_to_scan(counts, hour);
         let began = monotonic();
 
-        let is_quiet = self.last.found.is_empty() && scopes == self.places;
+        let is_quiet = self.last.found.is_empty() && scopes == self.scopes;
         let pause = if is_quiet { PAUSE_MAX } else { self.pause };
         let is_pausing = self
             .began
@@ -74,23 +74,27 @@ impl RetrySearch {
         }
 
         // Each page reads the list of all lanes, which is slow in a store with very many queues.
-        let guaranteed_scopes = if counts.left_out { 1 } else { PLACES_SURE };
-        let deadline = began + SEARCH_FOR;
-        let mut retries = Retries::default();
+        let guaranteed_scopes = if counts.left_out {
+            1
+        } else {
+            GUARANTEED_SCOPES
+        };
+        let deadline = began + SEARCH_TIME_BUDGET;
+        let mut retries = RetryingJobs::default();
         let mut is_costly = false;
 
         for (index, scope) in scopes.iter().enumerate() {
             let has_time = index < guaranteed_scopes || monotonic() < deadline;
             let scan = if has_time {
-                scope.search(store, deadline).await?
+                scope.scan(store, deadline).await?
             } else {
                 RetryScanResult::default()
             };
 
             if !scan.is_complete {
-                let likely_has_more = !scope.is_calm || !scan.found.is_empty();
+                let likely_has_more = !scope.has_no_recent_failure || !scan.found.is_empty();
                 if likely_has_more {
-                    retries.partial.insert(scope.queue.clone());
+                    retries.partial_queues.insert(scope.queue.clone());
                 }
                 is_costly |= scope.kind.is_some();
             }
@@ -107,7 +111,7 @@ impl RetrySearch {
 
         *self = Self {
             last: Arc::new(retries),
-            places: scopes,
+            scopes,
             took,
             began: Some(began),
             pause,
@@ -115,7 +119,11 @@ impl RetrySearch {
         Ok(Arc::clone(&self.last))
     }
 
-    fn places_of(&self, counts: &Counts, hour: &LastHour) -> Vec<Place> {
+    fn scopes_to_scan(
+        &self,
+        counts: &NamespaceCounts,
+        hour: &LastHourCounts,
+    ) -> Vec<RetryScanScope> {
         let kinds_failed_since = |minute: u64| -> BTreeSet<&str> {
             let failed = hour
                 .counts
@@ -126,14 +134,15 @@ impl RetrySearch {
 
         let mut suspects = kinds_failed_since(0);
         suspects.extend(self.last.found.iter().map(|retry| retry.kind.as_str()));
-        let recently_failed = kinds_failed_since(hour.minute.saturating_sub(LONG_MS / 60_000));
+        let recently_failed =
+            kinds_failed_since(hour.minute.saturating_sub(LONG_RETRY_MS / 60_000));
         let has_no_recent_failure = |kind: &Name| !recently_failed.contains(kind.as_str());
 
         let mut scopes = Vec::new();
         for queue in counts.queues.iter().filter(|queue| queue.failed_total > 0) {
-            let scope = |kind, has_no_recent_failure| Place {
+            let scope = |kind, has_no_recent_failure| RetryScanScope {
                 kind,
-                is_calm: has_no_recent_failure,
+                has_no_recent_failure,
                 queue: queue.queue.clone(),
                 failed_total: queue.failed_total,
             };
@@ -141,7 +150,7 @@ impl RetrySearch {
             let waiting_jobs = queue.scheduled + queue.ready + queue.blocked;
             match waiting_jobs {
                 0 => {}
-                1..=SMALL_MAX if !counts.left_out => {
+                1..=SMALL_QUEUE_JOBS_MAX if !counts.left_out => {
                     scopes.push(scope(None, queue.kinds.iter().all(has_no_recent_failure)))
                 }
                 _ => {
@@ -161,15 +170,15 @@ impl RetrySearch {
     }
 }
 
-impl Place {
+impl RetryScanScope {
     /// Lists the retrying jobs until the deadline, but reads at least one page.
-    async fn search(
+    async fn scan(
         &self,
         store: &dyn FindJobs,
         deadline: Monotonic,
     ) -> Result<RetryScanResult, StoreError> {
         let limit = if self.kind.is_some() {
-            SMALL_PAGE
+            LARGE_QUEUE_PAGE_SIZE
         } else {
             FOUND_MAX
         };
@@ -179,9 +188,9 @@ impl Place {
             limit,
             ..ListQuery::default()
         };
-        let filter = Wanted {
+        let filter = JobSearchFilter {
             retrying: true,
-            ..Wanted::default()
+            ..JobSearchFilter::default()
         };
 
         let mut found = Vec::new();
@@ -190,7 +199,7 @@ impl Place {
             // Pages grow among retries, where the store skips few jobs.
             query.limit = FOUND_MAX.min(limit + page.items.len());
             query.cursor = page.cursor;
-            found.extend(page.items.into_iter().map(Retry::new));
+            found.extend(page.items.into_iter().map(RetryingJob::new));
 
             let is_complete = query.cursor.is_none();
             if is_complete || found.len() >= FOUND_MAX || monotonic() >= deadline {
@@ -203,7 +212,7 @@ impl Place {
 #[cfg(test)]
 mod tests {
     use hourhand_fleet::samples::{counts, name};
-    use hourhand_store::{KindMinute, QueueCounts};
+    use hourhand_store::{KindMinuteCounts, QueueCounts};
 
     use super::*;
 
@@ -225,16 +234,16 @@ mod tests {
                 ..QueueCounts::none(name("q"))
             }];
             let failure = ago.map(|ago| {
-                let mut runs = KindMinute::new(100 - ago, "k", "");
+                let mut runs = KindMinuteCounts::new(100 - ago, "k", "");
                 runs.outcomes[1] = 1;
                 runs
             });
-            let hour = LastHour {
+            let hour = LastHourCounts {
                 minute: 100,
                 counts: Vec::from_iter(failure),
             };
-            let scopes = RetrySearch::default().places_of(
-                &Counts {
+            let scopes = RetryingJobScanner::default().scopes_to_scan(
+                &NamespaceCounts {
                     queues,
                     left_out: false,
                     ..counts()
@@ -242,7 +251,11 @@ mod tests {
                 &hour,
             );
             assert_eq!(
-                Vec::from_iter(scopes.into_iter().map(|scope| (scope.kind, scope.is_calm))),
+                Vec::from_iter(
+                    scopes
+                        .into_iter()
+                        .map(|scope| (scope.kind, scope.has_no_recent_failure))
+                ),
                 expected
             );
         }

@@ -3,67 +3,71 @@
 use std::cmp::Reverse;
 use std::time::Duration;
 
-use hourhand_fleet::delay::Delay;
-use hourhand_fleet::events::{Event, Sort, open};
+use hourhand_fleet::delay::DelayCause;
+use hourhand_fleet::events::{FleetEventRecord, FleetEventType, latest_unacknowledged};
 use hourhand_fleet::report::LiveRunner;
-use hourhand_fleet::schedules::skipping::Skipping;
-use hourhand_util::phrases::listed;
-use hourhand_util::units::{counted, rfc3339};
+use hourhand_fleet::schedules::skipping::BlockedSchedule;
+use hourhand_util::phrases::abbreviated_list;
+use hourhand_util::units::{count_with_noun, rfc3339};
 
-use super::{Problem, State};
-use crate::snapshot::Snapshot;
+use super::{FleetProblem, HealthState};
+use crate::snapshot::FleetSnapshot;
 
 /// How long a lost runner is a problem. After that the fleet is taken to be smaller on purpose.
-const MISSED_FOR_MS: u64 = 3_600_000;
+const LOST_RUNNER_REPORTED_FOR_MS: u64 = 3_600_000;
 /// A runner that was lost this many times in a row is a problem, although it comes back.
 const CRASHES_MIN: u64 = 3;
 /// Refused enqueues are a problem from this number on, if they go on for the time below.
 const REFUSED_MIN: u64 = 5;
 const REFUSED_FOR_MS: u64 = 8_000;
 
-pub(super) fn problems(snapshot: &Snapshot) -> Vec<Problem> {
-    let Snapshot {
+pub(super) fn problems(snapshot: &FleetSnapshot) -> Vec<FleetProblem> {
+    let FleetSnapshot {
         events,
-        skipping,
+        skipping_schedules: skipping,
         runners,
         ..
     } = snapshot;
     let now_ms = snapshot.now_ms();
 
     let data_loss = events.iter().find(|event| event.needs_acknowledgement());
-    let mut problems = Vec::from_iter(data_loss.map(lost_data));
-    problems.extend(lost_runners(events, runners, now_ms));
-    problems.extend(skipping.iter().map(skipping_schedule));
+    let mut problems = Vec::from_iter(data_loss.map(lost_data_problem));
+    problems.extend(lost_runners_problem(events, runners, now_ms));
+    problems.extend(skipping.iter().map(skipping_schedule_problem));
 
-    let refusals = open(events, Sort::EnqueuesRefused).filter(|event| event.takes_repeat(now_ms));
-    problems.extend(refusals.filter_map(refused_enqueues));
+    let refusals = latest_unacknowledged(events, FleetEventType::EnqueuesRefused)
+        .filter(|event| event.takes_repeat(now_ms));
+    problems.extend(refusals.filter_map(refused_enqueues_problem));
     problems
 }
 
 /// A time in a headline, to the second.
-fn moment(ms: u64) -> String {
+fn format_timestamp(ms: u64) -> String {
     rfc3339(ms - ms % 1_000)
         .replace('T', " ")
         .replace(".000Z", " UTC")
 }
 
-fn lost_data(event: &Event) -> Problem {
+fn lost_data_problem(event: &FleetEventRecord) -> FleetProblem {
     let again = if event.count > 1 {
-        format!(", and last at {}", moment(event.last_ms))
+        format!(", and last at {}", format_timestamp(event.last_ms))
     } else {
         String::new()
     };
-    let summary = format!("the store lost data at {}{again}", moment(event.first_ms));
+    let summary = format!(
+        "the store lost data at {}{again}",
+        format_timestamp(event.first_ms)
+    );
     let next_step = format!(
         "enqueue the lost jobs again unless their work is done, and check tokens, schedules, \
          pauses and cancels; then run `hourhand events ack {}`",
         event.id
     );
 
-    Problem::new(State::Failing, Delay::DataLost, summary)
-        .about("store", event.count)
-        .because(&event.text)
-        .next(next_step)
+    FleetProblem::new(HealthState::Failing, DelayCause::DataLost, summary)
+        .with_subject("store", event.count)
+        .with_detail(&event.text)
+        .with_next_step(next_step)
 }
 
 /// The problem of lost runners that were not replaced, or keep crashing.
@@ -71,9 +75,15 @@ fn lost_data(event: &Event) -> Problem {
 /// Any runner that has started since a loss replaces the lost one, because pods get new names.
 /// Without any live runner, a replacement may have done its work and stopped, and `no_runner` is the
 /// problem.
-fn lost_runners(events: &[Event], runners: &[LiveRunner], now_ms: u64) -> Option<Problem> {
-    let mut lost = Vec::from_iter(open(events, Sort::RunnerLost));
-    lost.retain(|event| now_ms < event.last_ms + MISSED_FOR_MS && !may_have_stopped(event, events));
+fn lost_runners_problem(
+    events: &[FleetEventRecord],
+    runners: &[LiveRunner],
+    now_ms: u64,
+) -> Option<FleetProblem> {
+    let mut lost = Vec::from_iter(latest_unacknowledged(events, FleetEventType::RunnerLost));
+    lost.retain(|event| {
+        now_ms < event.last_ms + LOST_RUNNER_REPORTED_FOR_MS && !may_have_stopped(event, events)
+    });
     lost.sort_by_key(|event| Reverse(event.after_ms));
 
     // Acknowledging the last loss of a series ends the whole series. A runner that is back is in no
@@ -82,7 +92,7 @@ fn lost_runners(events: &[Event], runners: &[LiveRunner], now_ms: u64) -> Option
         .iter()
         .filter(|event| event.acknowledged_by.is_some());
     let acknowledged_until_ms = acknowledged.filter_map(|event| event.started_ms).max();
-    let is_open = |event: &Event| {
+    let is_open = |event: &FleetEventRecord| {
         event.takes_repeat(now_ms)
             && (is_back(event, runners) || event.after_ms >= acknowledged_until_ms)
     };
@@ -91,9 +101,9 @@ fn lost_runners(events: &[Event], runners: &[LiveRunner], now_ms: u64) -> Option
         .copied()
         .filter(|event| !is_back(event, runners))
         .collect();
-    let crashing = lost
-        .iter()
-        .find(|event| is_open(event) && in_a_row(event, &predecessors) >= CRASHES_MIN);
+    let crashing = lost.iter().find(|event| {
+        is_open(event) && count_consecutive_losses(event, &predecessors) >= CRASHES_MIN
+    });
 
     let mut replacement_starts = replacement_start_times(events, &lost, runners);
     let mut details = Vec::new();
@@ -105,7 +115,7 @@ fn lost_runners(events: &[Event], runners: &[LiveRunner], now_ms: u64) -> Option
                 .is_some();
 
         if crashing == Some(event) {
-            let losses = in_a_row(event, &predecessors);
+            let losses = count_consecutive_losses(event, &predecessors);
             details.push(format!(
                 "{} is the last of {losses} losses in a row",
                 event.name
@@ -119,29 +129,36 @@ fn lost_runners(events: &[Event], runners: &[LiveRunner], now_ms: u64) -> Option
     }
 
     let size = details.len() as u64;
-    let summary = format!("{} vanished without stopping", counted(size, "runner"));
+    let summary = format!(
+        "{} vanished without stopping",
+        count_with_noun(size, "runner")
+    );
     let next_step = "read the machine's log, and start the runner again; if it is gone on purpose, \
                      acknowledge its entry in `hourhand events`";
-    let problem = Problem::new(State::Failing, Delay::LostRunner, summary)
-        .because(listed(&details))
-        .next(next_step);
-    Some(Problem { size, ..problem })
+    let problem = FleetProblem::new(HealthState::Failing, DelayCause::LostRunner, summary)
+        .with_detail(abbreviated_list(&details))
+        .with_next_step(next_step);
+    Some(FleetProblem { size, ..problem })
 }
 
 /// Whether a live runner has the name of this lost one.
-fn is_back(loss: &Event, runners: &[LiveRunner]) -> bool {
+fn is_back(loss: &FleetEventRecord, runners: &[LiveRunner]) -> bool {
     runners.iter().any(|runner| runner.info.name == loss.name)
 }
 
 /// The start times of the runners that may have replaced a lost one, in ascending order. A
 /// replacement counts even if it was lost in turn.
-fn replacement_start_times(events: &[Event], lost: &[&Event], runners: &[LiveRunner]) -> Vec<u64> {
+fn replacement_start_times(
+    events: &[FleetEventRecord],
+    lost: &[&FleetEventRecord],
+    runners: &[LiveRunner],
+) -> Vec<u64> {
     let never_lost = runners
         .iter()
         .filter(|runner| lost.iter().all(|event| event.name != runner.info.name));
     let gone = events
         .iter()
-        .filter(|event| event.sort == Sort::RunnerLost && !is_back(event, runners));
+        .filter(|event| event.sort == FleetEventType::RunnerLost && !is_back(event, runners));
 
     let mut starts = Vec::from_iter(never_lost.map(|runner| runner.info.started_ms));
     starts.extend(gone.filter_map(|event| event.started_ms));
@@ -150,16 +167,16 @@ fn replacement_start_times(events: &[Event], lost: &[&Event], runners: &[LiveRun
 }
 
 /// Whether the store has lost data since this runner's last heartbeat. A backup lists runners that have stopped since.
-fn may_have_stopped(loss: &Event, events: &[Event]) -> bool {
+fn may_have_stopped(loss: &FleetEventRecord, events: &[FleetEventRecord]) -> bool {
     let silence = loss.after_ms.unwrap_or(0)..loss.last_ms;
     events
         .iter()
-        .any(|event| event.sort == Sort::DataLost && silence.contains(&event.last_ms))
+        .any(|event| event.sort == FleetEventType::DataLost && silence.contains(&event.last_ms))
 }
 
 /// Counts the losses of this runner and of its predecessors, whose names can differ: the default name has the process id.
-fn in_a_row(last: &Event, lost: &[&Event]) -> u64 {
-    let predecessor = |next: &&Event| {
+fn count_consecutive_losses(last: &FleetEventRecord, lost: &[&FleetEventRecord]) -> u64 {
+    let predecessor = |next: &&FleetEventRecord| {
         let started_ms = next.started_ms.min(next.after_ms);
         lost.iter()
             .copied()
@@ -171,24 +188,24 @@ fn in_a_row(last: &Event, lost: &[&Event]) -> u64 {
         .sum()
 }
 
-fn skipping_schedule(skipping: &Skipping) -> Problem {
-    let Skipping { schedule, job, .. } = skipping;
+fn skipping_schedule_problem(skipping: &BlockedSchedule) -> FleetProblem {
+    let BlockedSchedule { schedule, job, .. } = skipping;
     let skipped = skipping.skipped as u64;
     let summary = format!(
         "schedule {schedule} has skipped at least {}",
-        counted(skipped, "time")
+        count_with_noun(skipped, "time")
     );
 
-    Problem::new(State::Failing, Delay::SkippedSchedule, summary)
-        .about(schedule.as_str(), skipped)
-        .because(format!("its job {job} has not ended"))
-        .next(format!(
+    FleetProblem::new(HealthState::Failing, DelayCause::SkippedSchedule, summary)
+        .with_subject(schedule.as_str(), skipped)
+        .with_detail(format!("its job {job} has not ended"))
+        .with_next_step(format!(
             "`hourhand job show {job}` shows why; cancel the job if it hangs"
         ))
         .affecting([&skipping.kind])
 }
 
-fn refused_enqueues(event: &Event) -> Option<Problem> {
+fn refused_enqueues_problem(event: &FleetEventRecord) -> Option<FleetProblem> {
     let lasted_ms = event.last_ms.saturating_sub(event.first_ms);
     if event.count < REFUSED_MIN || lasted_ms < REFUSED_FOR_MS {
         return None;
@@ -197,10 +214,10 @@ fn refused_enqueues(event: &Event) -> Option<Problem> {
     let summary = format!("{} enqueues were refused", event.count);
     let next_step =
         "read the answers in the application's log, remove the cause, and enqueue those jobs again";
-    let problem = Problem::new(State::Failing, Delay::RefusedEnqueues, summary)
-        .about(&event.name, event.count)
-        .because(&event.text)
-        .next(next_step)
-        .aged(Some(Duration::from_millis(lasted_ms)));
+    let problem = FleetProblem::new(HealthState::Failing, DelayCause::RefusedEnqueues, summary)
+        .with_subject(&event.name, event.count)
+        .with_detail(&event.text)
+        .with_next_step(next_step)
+        .with_age(Some(Duration::from_millis(lasted_ms)));
     Some(problem)
 }

@@ -4,54 +4,54 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use hourhand_core::names::Name;
-use hourhand_core::outcome::Reason;
-use hourhand_fleet::delay::Delay;
-use hourhand_fleet::work::{EXPIRED_LATELY, LATELY, Runs};
-use hourhand_store::KindMinute;
-use hourhand_util::phrases::{jobs, listed, span};
-use hourhand_util::units::counted;
+use hourhand_core::outcome::FailureReason;
+use hourhand_fleet::delay::DelayCause;
+use hourhand_fleet::work::{AttemptCounts, RECENT_EXPIRY_MINUTES, RECENT_MINUTES};
+use hourhand_store::KindMinuteCounts;
+use hourhand_util::phrases::{abbreviated_list, human_duration, job_count};
+use hourhand_util::units::count_with_noun;
 
-use super::kind_history::{KindHistories, KindHistory};
-use super::{Problem, State};
-use crate::snapshot::Snapshot;
-use crate::snapshot::retries::{LONG_MS, Retry};
+use super::kind_history::{KindRunHistory, RunHistoriesByKind};
+use super::{FleetProblem, HealthState};
+use crate::snapshot::FleetSnapshot;
+use crate::snapshot::retries::{LONG_RETRY_MS, RetryingJob};
 
 /// Jobs can expire on purpose. Without a failure, a kind is failing from this number on, if more expire than complete.
 pub const EXPIRED_MIN: u64 = 20;
 /// Up to this percentage, failures are occasional. A minute with more is bad.
 const OCCASIONAL_PERCENT: u64 = 1;
 /// Failures last if half of this many minutes with runs are bad, and so is their sum.
-const LASTING_MINUTES: usize = 10;
+const SUSTAINED_MINUTES: usize = 10;
 /// Lasting failures are over after this many good minutes with runs.
 const RECOVERY_MINUTES: usize = 3;
 /// From this number on, one job's failures are not occasional.
-const REPEATED: u32 = 3;
+const REPEATED_ATTEMPTS_MIN: u32 = 3;
 /// After this many milliseconds, the counts of runs include the jobs that ran beside a failed one.
-const COUNTED_MS: u64 = 15_000;
+const COUNTS_LAG_MS: u64 = 15_000;
 
 /// The runs of a kind, by minute since 1970.
-type Minutes = BTreeMap<u64, Runs>;
+type RunsByMinute = BTreeMap<u64, AttemptCounts>;
 
 /// Whether failures are a problem at once.
-fn is_acute(runs: Runs) -> bool {
-    let most_fail = runs.failed >= 3 && runs.percent() > 50;
-    let many_fail = runs.failed >= 20 && runs.percent() > 10;
+fn is_acute(runs: AttemptCounts) -> bool {
+    let most_fail = runs.failed >= 3 && runs.failure_percent() > 50;
+    let many_fail = runs.failed >= 20 && runs.failure_percent() > 10;
     most_fail || many_fail
 }
 
-pub(super) fn is_bad(runs: Runs) -> bool {
-    runs.percent() > OCCASIONAL_PERCENT
+pub(super) fn has_high_failure_rate(runs: AttemptCounts) -> bool {
+    runs.failure_percent() > OCCASIONAL_PERCENT
 }
 
 pub(super) fn problems(
-    snapshot: &Snapshot,
-    histories: &KindHistories<'_>,
-    queue_problems: &[Problem],
-) -> Vec<Problem> {
+    snapshot: &FleetSnapshot,
+    histories: &RunHistoriesByKind<'_>,
+    queue_problems: &[FleetProblem],
+) -> Vec<FleetProblem> {
     let mut problems = Vec::new();
     for (kind, history) in histories {
-        let attempts_problem = failing(kind, history, snapshot)
-            .or_else(|| retrying(kind, history, snapshot, queue_problems));
+        let attempts_problem = failing_problem(kind, history, snapshot)
+            .or_else(|| retrying_problem(kind, history, snapshot, queue_problems));
         if let Some(mut problem) = attempts_problem {
             problem.commonest_error = commonest_error(&history.retries);
             problems.push(problem);
@@ -59,21 +59,22 @@ pub(super) fn problems(
 
         let dead = history.new_dead;
         if dead.jobs > 0 {
-            problems.push(dead_letters(kind, dead.jobs).aged(snapshot.age(dead.since_ms)));
+            problems
+                .push(dead_letters_problem(kind, dead.jobs).with_age(snapshot.age(dead.since_ms)));
         }
-        problems.extend(expired(kind, history));
+        problems.extend(expired_problem(kind, history));
     }
     problems
 }
 
-fn of_kind(kind: &str, cause: Delay, size: u64, summary: &str) -> Problem {
-    Problem::new(State::Failing, cause, format!("{kind}: {summary}"))
-        .about(kind, size)
+fn kind_problem(kind: &str, cause: DelayCause, size: u64, summary: &str) -> FleetProblem {
+    FleetProblem::new(HealthState::Failing, cause, format!("{kind}: {summary}"))
+        .with_subject(kind, size)
         .affecting(&Name::new(kind))
 }
 
 /// The command that lists the jobs of a kind. The label of the kinds that are counted together is no filter.
-fn job_list(filter: &str, kind: &str) -> String {
+fn job_list_command(filter: &str, kind: &str) -> String {
     match Name::new(kind) {
         Ok(_) => format!("`hourhand job list {filter} --kind {kind}`"),
         Err(_) => format!("`hourhand job list {filter}`"),
@@ -81,34 +82,42 @@ fn job_list(filter: &str, kind: &str) -> String {
 }
 
 /// The problem of a kind whose failures last, or are acute in the fleet or on any runner.
-fn failing(kind: &str, history: &KindHistory<'_>, snapshot: &Snapshot) -> Option<Problem> {
-    let mut minutes = Minutes::new();
+fn failing_problem(
+    kind: &str,
+    history: &KindRunHistory<'_>,
+    snapshot: &FleetSnapshot,
+) -> Option<FleetProblem> {
+    let mut minutes = RunsByMinute::new();
     for counts in &history.counts {
         minutes
             .entry(counts.minute)
             .or_default()
-            .add(Runs::of(counts));
+            .add(AttemptCounts::from_minute(counts));
     }
 
-    let recent_runs = history.runs_in_last(LATELY);
+    let recent_runs = history.runs_in_last(RECENT_MINUTES);
     let mut is_acute_now = is_acute(recent_runs);
     let mut runner_rates = Vec::new();
     for runner in &snapshot.runners {
         for (name, runs) in runner.work().iter().flat_map(|work| &work.failing) {
-            if name.as_str() == kind && is_bad(*runs) {
+            if name.as_str() == kind && has_high_failure_rate(*runs) {
                 is_acute_now |= recent_runs.failed > 0 && is_acute(*runs);
-                runner_rates.push(format!("{} % fail on {}", runs.percent(), runner.info.name));
+                runner_rates.push(format!(
+                    "{} % fail on {}",
+                    runs.failure_percent(),
+                    runner.info.name
+                ));
             }
         }
     }
 
     let window = if is_acute_now {
-        LATELY
+        RECENT_MINUTES
     } else {
-        lasting(&minutes, history.minute)?
+        sustained_failure_window(&minutes, history.current_minute)?
     };
-    let counts = history.last(window);
-    let runs = Runs::of(&counts);
+    let counts = history.sum_of_last(window);
+    let runs = AttemptCounts::from_minute(&counts);
     let reason = commonest_reason(&counts);
 
     let mut details = Vec::new();
@@ -116,7 +125,7 @@ fn failing(kind: &str, history: &KindHistory<'_>, snapshot: &Snapshot) -> Option
         details.push(format!("the commonest reason is {reason}"));
     }
     if snapshot.runners.len() > 1 && !runner_rates.is_empty() {
-        details.push(listed(runner_rates));
+        details.push(abbreviated_list(runner_rates));
     }
 
     let are_most_dead = counts.dead() * 2 > runs.failed;
@@ -129,25 +138,28 @@ fn failing(kind: &str, history: &KindHistory<'_>, snapshot: &Snapshot) -> Option
     // "At least", because runners report their counts a few seconds late.
     let summary = format!(
         "at least {} ({} %) failed in the last {window} minutes",
-        counted(runs.failed, "attempt"),
-        runs.percent()
+        count_with_noun(runs.failed, "attempt"),
+        runs.failure_percent()
     );
-    let problem = of_kind(kind, Delay::Failing, runs.failed, &summary)
-        .aged(failing_for(&minutes, snapshot.now_ms()))
-        .because(details.join("; "))
-        .next(format!("{} shows the errors", job_list(filter, kind)));
+    let problem = kind_problem(kind, DelayCause::Failing, runs.failed, &summary)
+        .with_age(failure_streak_age(&minutes, snapshot.now_ms()))
+        .with_detail(details.join("; "))
+        .with_next_step(format!(
+            "{} shows the errors",
+            job_list_command(filter, kind)
+        ));
     Some(problem)
 }
 
 /// `None` if no reason is recorded, as by runners of 0.4.
-fn commonest_reason(counts: &KindMinute) -> Option<Reason> {
-    let reason = Reason::ALL
+fn commonest_reason(counts: &KindMinuteCounts) -> Option<FailureReason> {
+    let reason = FailureReason::ALL
         .into_iter()
         .max_by_key(|reason| counts.failed_with(*reason))?;
     (counts.failed_with(reason) > 0).then_some(reason)
 }
 
-fn commonest_error(retries: &[&Retry]) -> Option<String> {
+fn commonest_error(retries: &[&RetryingJob]) -> Option<String> {
     let mut groups: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
     for retry in retries {
         groups
@@ -161,33 +173,38 @@ fn commonest_error(retries: &[&Retry]) -> Option<String> {
 }
 
 /// If a kind's failures are sustained, the number of minutes from their first bad minute up to now.
-fn lasting(minutes: &Minutes, current_minute: u64) -> Option<u64> {
+fn sustained_failure_window(minutes: &RunsByMinute, current_minute: u64) -> Option<u64> {
     let bad_among_last = |count| {
         minutes
             .iter()
             .rev()
             .take(count)
-            .filter(|(_, runs)| is_bad(**runs))
+            .filter(|(_, runs)| has_high_failure_rate(**runs))
     };
     let (latest_bad, _) = bad_among_last(RECOVERY_MINUTES).next()?;
-    let (first_bad, _) = bad_among_last(LASTING_MINUTES).next_back()?;
+    let (first_bad, _) = bad_among_last(SUSTAINED_MINUTES).next_back()?;
 
-    let is_recent = latest_bad + LASTING_MINUTES as u64 >= current_minute;
+    let is_recent = latest_bad + SUSTAINED_MINUTES as u64 >= current_minute;
     // In a minute with few runs, a single failure is bad.
-    let sum = Runs::sum(minutes.values().rev().take(LASTING_MINUTES).copied());
-    let is_sustained =
-        is_recent && is_bad(sum) && bad_among_last(LASTING_MINUTES).count() * 2 >= LASTING_MINUTES;
+    let sum = AttemptCounts::sum(minutes.values().rev().take(SUSTAINED_MINUTES).copied());
+    let is_sustained = is_recent
+        && has_high_failure_rate(sum)
+        && bad_among_last(SUSTAINED_MINUTES).count() * 2 >= SUSTAINED_MINUTES;
 
     is_sustained.then(|| current_minute + 1 - first_bad)
 }
 
 /// The age of the latest streak of bad minutes, counted from the end of its first minute. `None`
 /// while that minute lasts.
-fn failing_for(minutes: &Minutes, now_ms: u64) -> Option<Duration> {
+fn failure_streak_age(minutes: &RunsByMinute, now_ms: u64) -> Option<Duration> {
     let mut first = None;
-    for (minute, runs) in minutes.iter().rev().skip_while(|(_, runs)| !is_bad(**runs)) {
-        let is_before_gap = first.is_some_and(|first| minute + LATELY < first);
-        if !is_bad(*runs) || is_before_gap {
+    for (minute, runs) in minutes
+        .iter()
+        .rev()
+        .skip_while(|(_, runs)| !has_high_failure_rate(**runs))
+    {
+        let is_before_gap = first.is_some_and(|first| minute + RECENT_MINUTES < first);
+        if !has_high_failure_rate(*runs) || is_before_gap {
             break;
         }
         first = Some(*minute);
@@ -199,31 +216,32 @@ fn failing_for(minutes: &Minutes, now_ms: u64) -> Option<Duration> {
 }
 
 /// The problem of a kind whose jobs have more than an occasional retry.
-fn retrying(
+fn retrying_problem(
     kind: &str,
-    history: &KindHistory<'_>,
-    snapshot: &Snapshot,
-    queue_problems: &[Problem],
-) -> Option<Problem> {
+    history: &KindRunHistory<'_>,
+    snapshot: &FleetSnapshot,
+    queue_problems: &[FleetProblem],
+) -> Option<FleetProblem> {
     let now_ms = snapshot.now_ms();
     let hour = history.runs_in_last(60);
 
     let mut stuck = history.retries.clone();
     stuck.retain(|retry| {
-        let waits_long = retry.due_ms >= retry.failed_ms + LONG_MS;
-        let few_complete = hour.completed <= hour.failed && now_ms >= retry.failed_ms + COUNTED_MS;
-        let keeps_failing =
-            retry.attempt >= REPEATED && (few_complete || now_ms >= retry.failed_ms + LONG_MS);
+        let waits_long = retry.due_ms >= retry.first_failure_ms + LONG_RETRY_MS;
+        let few_complete =
+            hour.completed <= hour.failed && now_ms >= retry.first_failure_ms + COUNTS_LAG_MS;
+        let keeps_failing = retry.attempt >= REPEATED_ATTEMPTS_MIN
+            && (few_complete || now_ms >= retry.first_failure_ms + LONG_RETRY_MS);
         let may_block = retry.has_ordering_key
             && queue_problems.iter().any(|problem| {
-                problem.cause == Delay::Key && problem.queue.as_ref() == Some(&retry.queue)
+                problem.cause == DelayCause::Key && problem.queue.as_ref() == Some(&retry.queue)
             });
         keeps_failing || waits_long && (few_complete || may_block)
     });
-    let oldest = stuck.iter().min_by_key(|retry| retry.failed_ms)?;
+    let oldest = stuck.iter().min_by_key(|retry| retry.first_failure_ms)?;
 
     let size = stuck.len() as u64;
-    let wait = span(Duration::from_millis(oldest.due_ms.saturating_sub(now_ms)));
+    let wait = human_duration(Duration::from_millis(oldest.due_ms.saturating_sub(now_ms)));
     let key_note = if oldest.has_ordering_key {
         "; it holds its ordering key"
     } else {
@@ -234,46 +252,51 @@ fn retrying(
         oldest.id, oldest.attempt, oldest.max_attempts
     );
 
-    let summary = format!("{} delayed by retries", jobs(size));
-    let problem = of_kind(kind, Delay::Retrying, size, &summary)
-        .aged(snapshot.age(Some(oldest.failed_ms)))
-        .because(detail)
-        .next(job_list("--retrying", kind) + " shows the errors; then retry or cancel the jobs");
+    let summary = format!("{} delayed by retries", job_count(size));
+    let problem = kind_problem(kind, DelayCause::Retrying, size, &summary)
+        .with_age(snapshot.age(Some(oldest.first_failure_ms)))
+        .with_detail(detail)
+        .with_next_step(
+            job_list_command("--retrying", kind)
+                + " shows the errors; then retry or cancel the jobs",
+        );
     Some(problem)
 }
 
-pub(crate) fn dead_letters(kind: &str, count: u64) -> Problem {
-    let summary = counted(count, "new dead letter");
-    of_kind(kind, Delay::DeadLetters, count, &summary).next(format!(
+pub(crate) fn dead_letters_problem(kind: &str, count: u64) -> FleetProblem {
+    let summary = count_with_noun(count, "new dead letter");
+    kind_problem(kind, DelayCause::DeadLetters, count, &summary).with_next_step(format!(
         "`hourhand dead list --kind {kind} --by message` shows why; then retry or delete them"
     ))
 }
 
 /// A job that fails and then expires counts like a dead letter: one is enough.
-fn expired(kind: &str, history: &KindHistory<'_>) -> Option<Problem> {
-    let counts = history.last(EXPIRED_LATELY);
+fn expired_problem(kind: &str, history: &KindRunHistory<'_>) -> Option<FleetProblem> {
+    let counts = history.sum_of_last(RECENT_EXPIRY_MINUTES);
     let size = counts.expired();
     if size == 0 {
         return None;
     }
 
     let summary = format!(
-        "{} expired in the last {EXPIRED_LATELY} minutes",
-        jobs(size)
+        "{} expired in the last {RECENT_EXPIRY_MINUTES} minutes",
+        job_count(size)
     );
-    let mut problem = of_kind(kind, Delay::Expired, size, &summary);
-    let list = job_list("--state cancelled", kind);
+    let mut problem = kind_problem(kind, DelayCause::Expired, size, &summary);
+    let list = job_list_command("--state cancelled", kind);
 
     let failed = counts.expired_after_failure();
     if failed > 0 {
-        let problem = problem.because(format!("{} had failed before", jobs(failed)));
-        return Some(problem.next(list + " lists them, and `hourhand job show` has their errors"));
+        let problem = problem.with_detail(format!("{} had failed before", job_count(failed)));
+        return Some(
+            problem.with_next_step(list + " lists them, and `hourhand job show` has their errors"),
+        );
     }
 
     let may_be_on_purpose = size < EXPIRED_MIN || size <= counts.succeeded();
     if may_be_on_purpose {
-        problem.state = State::Waiting;
+        problem.state = HealthState::Waiting;
     }
     let next_step = list + " lists them; remove the cause of their delay, or give them more time";
-    Some(problem.next(next_step))
+    Some(problem.with_next_step(next_step))
 }

@@ -2,30 +2,30 @@
 
 use std::collections::BTreeMap;
 
-use hourhand_fleet::work::Runs;
-use hourhand_store::{KindMinute, Pile};
+use hourhand_fleet::work::AttemptCounts;
+use hourhand_store::{JobCountSince, KindMinuteCounts};
 
-use crate::snapshot::Snapshot;
-use crate::snapshot::retries::Retry;
+use crate::snapshot::FleetSnapshot;
+use crate::snapshot::retries::RetryingJob;
 
 /// By kind. A store with many kinds counts some of them together, under a label that is no name.
-pub(super) type KindHistories<'a> = BTreeMap<&'a str, KindHistory<'a>>;
+pub(super) type RunHistoriesByKind<'a> = BTreeMap<&'a str, KindRunHistory<'a>>;
 
 #[derive(Default)]
-pub(super) struct KindHistory<'a> {
+pub(super) struct KindRunHistory<'a> {
     /// The current minute, since 1970.
-    pub minute: u64,
+    pub current_minute: u64,
     /// The last hour, by minute and version.
-    pub counts: Vec<&'a KindMinute>,
-    pub retries: Vec<&'a Retry>,
-    pub new_dead: Pile,
+    pub counts: Vec<&'a KindMinuteCounts>,
+    pub retries: Vec<&'a RetryingJob>,
+    pub new_dead: JobCountSince,
 }
 
-pub(super) fn of(snapshot: &Snapshot) -> KindHistories<'_> {
-    let mut kinds = KindHistories::new();
-    for counts in &snapshot.hour.counts {
+pub(super) fn group_by_kind(snapshot: &FleetSnapshot) -> RunHistoriesByKind<'_> {
+    let mut kinds = RunHistoriesByKind::new();
+    for counts in &snapshot.last_hour.counts {
         let history = kinds.entry(&counts.kind).or_default();
-        history.minute = snapshot.hour.minute;
+        history.current_minute = snapshot.last_hour.minute;
         history.counts.push(counts);
     }
 
@@ -34,16 +34,19 @@ pub(super) fn of(snapshot: &Snapshot) -> KindHistories<'_> {
         history.retries.push(retry);
     }
 
-    for (lane, backlog) in &snapshot.seen.backlogs.0 {
+    for (lane, backlog) in &snapshot.reading.backlogs.0 {
         let history = kinds.entry(lane.kind.as_str()).or_default();
         history.new_dead.add(backlog.new_dead);
     }
     kinds
 }
 
-impl KindHistory<'_> {
-    pub(super) fn sum(&self, is_wanted: impl Fn(&KindMinute) -> bool) -> KindMinute {
-        let mut sum = KindMinute::default();
+impl KindRunHistory<'_> {
+    pub(super) fn sum_where(
+        &self,
+        is_wanted: impl Fn(&KindMinuteCounts) -> bool,
+    ) -> KindMinuteCounts {
+        let mut sum = KindMinuteCounts::default();
         for counts in &self.counts {
             if is_wanted(counts) {
                 sum.add(counts);
@@ -53,11 +56,11 @@ impl KindHistory<'_> {
     }
 
     /// Sums the counts of the last `minutes` minutes, including the current one.
-    pub(super) fn last(&self, minutes: u64) -> KindMinute {
-        self.sum(|counts| counts.minute + minutes > self.minute)
+    pub(super) fn sum_of_last(&self, minutes: u64) -> KindMinuteCounts {
+        self.sum_where(|counts| counts.minute + minutes > self.current_minute)
     }
 
-    pub(super) fn runs_in_last(&self, minutes: u64) -> Runs {
-        Runs::of(&self.last(minutes))
+    pub(super) fn runs_in_last(&self, minutes: u64) -> AttemptCounts {
+        AttemptCounts::from_minute(&self.sum_of_last(minutes))
     }
 }

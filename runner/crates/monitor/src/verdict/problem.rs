@@ -4,15 +4,15 @@ use std::time::Duration;
 
 use hourhand_core::names::{JobId, Name};
 use hourhand_core::spelled;
-use hourhand_core::troubles::Trouble;
-use hourhand_fleet::delay::Delay;
-use hourhand_util::phrases::{NAMED_MAX, span};
+use hourhand_core::troubles::RunnerProblemKind;
+use hourhand_fleet::delay::DelayCause;
+use hourhand_util::phrases::{LISTED_NAMES_MAX, human_duration};
 use serde::{Serialize, Serializer};
 
 spelled! {
     /// The sorts of problem, the worst first.
     #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-    pub enum State: Serialize {
+    pub enum HealthState: Serialize {
         /// The store doesn't answer, so anything may be wrong.
         Unknown = "unknown",
         /// Jobs are due, and should have started.
@@ -30,11 +30,11 @@ spelled! {
 
 /// Something that is wrong, or waits. Only `commonest_error` can have a payload, a key or text of a handler.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
-pub struct Problem {
+pub struct FleetProblem {
     /// Its sort.
-    pub state: State,
+    pub state: HealthState,
     /// Its cause. No two problems have the same state, cause, queue and name.
-    pub cause: Delay,
+    pub cause: DelayCause,
     /// The queue of its jobs, if it is about one.
     pub queue: Option<Name>,
     /// Otherwise, the kind, module, schedule, database or origin that it is about.
@@ -68,8 +68,8 @@ fn serialize_seconds<S: Serializer>(
     age.map(|age| age.as_secs()).serialize(serializer)
 }
 
-impl Problem {
-    pub(super) fn new(state: State, cause: Delay, summary: impl Into<String>) -> Self {
+impl FleetProblem {
+    pub(super) fn new(state: HealthState, cause: DelayCause, summary: impl Into<String>) -> Self {
         Self {
             state,
             cause,
@@ -87,7 +87,7 @@ impl Problem {
         }
     }
 
-    pub(super) fn about(self, name: &str, size: u64) -> Self {
+    pub(super) fn with_subject(self, name: &str, size: u64) -> Self {
         Self {
             name: Some(name.to_owned()),
             size,
@@ -105,23 +105,23 @@ impl Problem {
 
     pub(super) fn affecting<'a>(self, kinds: impl IntoIterator<Item = &'a Name>) -> Self {
         Self {
-            kinds: kinds.into_iter().take(NAMED_MAX).cloned().collect(),
+            kinds: kinds.into_iter().take(LISTED_NAMES_MAX).cloned().collect(),
             ..self
         }
     }
 
-    pub(super) fn aged(self, age: Option<Duration>) -> Self {
+    pub(super) fn with_age(self, age: Option<Duration>) -> Self {
         Self { age, ..self }
     }
 
-    pub(super) fn because(self, detail: impl Into<String>) -> Self {
+    pub(super) fn with_detail(self, detail: impl Into<String>) -> Self {
         Self {
             detail: detail.into(),
             ..self
         }
     }
 
-    pub(super) fn next(self, step: impl Into<String>) -> Self {
+    pub(super) fn with_next_step(self, step: impl Into<String>) -> Self {
         Self {
             next_step: step.into(),
             ..self
@@ -131,39 +131,48 @@ impl Problem {
     /// Whether it should wake an operator, once it has lasted.
     pub fn is_urgent(&self) -> bool {
         match self.cause {
-            Delay::HeldKey | Delay::FailingClaims | Delay::RefusingStore | Delay::DataLost => true,
+            DelayCause::HeldKey
+            | DelayCause::FailingClaims
+            | DelayCause::RefusingStore
+            | DelayCause::DataLost => true,
             // Clients repeat requests that exceed the rate limit.
-            Delay::RefusedEnqueues => self.name.as_deref() != Some("429"),
-            _ if self.is_trouble(Trouble::NoSteps) || self.is_trouble(Trouble::OldRunner) => true,
-            _ => self.state <= State::Late,
+            DelayCause::RefusedEnqueues => self.name.as_deref() != Some("429"),
+            _ if self.is_trouble(RunnerProblemKind::NoSteps)
+                || self.is_trouble(RunnerProblemKind::OldRunner) =>
+            {
+                true
+            }
+            _ => self.state <= HealthState::Late,
         }
     }
 
     /// Whether its jobs are due in a queue, and no key or limit over all runners holds them back. A pause may be
     /// forgotten, so its due jobs count.
     pub fn is_overdue(&self) -> bool {
-        let is_paused_with_due_jobs = self.cause == Delay::PausedQueue && self.age.is_some();
-        self.queue.is_some() && (self.state == State::Late || is_paused_with_due_jobs)
+        let is_paused_with_due_jobs = self.cause == DelayCause::PausedQueue && self.age.is_some();
+        self.queue.is_some() && (self.state == HealthState::Late || is_paused_with_due_jobs)
     }
 
     /// Whether its jobs are on time: they keep to a limit, or wait for their turn.
-    pub fn is_calm(&self) -> bool {
-        self.state == State::Waiting && !self.is_overdue() && self.cause != Delay::Expired
+    pub fn is_on_time(&self) -> bool {
+        self.state == HealthState::Waiting
+            && !self.is_overdue()
+            && self.cause != DelayCause::Expired
     }
 
     /// Its age for people. Failures are counted by minute, and only their last minutes are known.
-    pub fn lasted(&self) -> Option<String> {
+    pub fn age_text(&self) -> Option<String> {
         let age = self.age?;
         match self.state {
-            State::Failing if self.cause == Delay::Failing && age.as_secs() < 60 => None,
-            State::Failing => Some(format!("at least {}", span(age))),
-            _ => Some(span(age)),
+            HealthState::Failing if self.cause == DelayCause::Failing && age.as_secs() < 60 => None,
+            HealthState::Failing => Some(format!("at least {}", human_duration(age))),
+            _ => Some(human_duration(age)),
         }
     }
 
     /// Its summary, age and detail in one line.
     pub fn text(&self) -> String {
-        let age = match self.lasted() {
+        let age = match self.age_text() {
             Some(age) => format!(", for {age}"),
             None => String::new(),
         };

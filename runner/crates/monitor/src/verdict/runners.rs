@@ -3,99 +3,102 @@
 use std::collections::BTreeMap;
 
 use hourhand_core::names::Name;
-use hourhand_fleet::delay::Delay;
-use hourhand_fleet::differences::{Difference, What};
+use hourhand_fleet::delay::DelayCause;
+use hourhand_fleet::differences::{FleetDifferenceType, VersionDifference};
 use hourhand_fleet::outbox_report::{OutboxReport, STUCK_AFTER, refused_rows};
-use hourhand_fleet::report::{LiveRunner, outboxes};
-use hourhand_util::phrases::listed;
+use hourhand_fleet::report::{LiveRunner, merged_outbox_reports};
+use hourhand_util::phrases::abbreviated_list;
 
-use super::{Problem, State, troubles};
-use crate::snapshot::Snapshot;
+use super::{FleetProblem, HealthState, troubles};
+use crate::snapshot::FleetSnapshot;
 
 pub(super) const REPAIR_ORIGIN: &str = "start or repair the application";
 
-pub(super) const DRAIN_IT: &str = "check that a runner with the setting `outbox` runs, and read its log; after a bulk insert, wait";
+pub(super) const DRAIN_OUTBOX: &str = "check that a runner with the setting `outbox` runs, and read its log; after a bulk insert, wait";
 
-pub(super) fn problems(snapshot: &Snapshot, differences: &[Difference]) -> Vec<Problem> {
+pub(super) fn problems(
+    snapshot: &FleetSnapshot,
+    differences: &[VersionDifference],
+) -> Vec<FleetProblem> {
     let mut problems = Vec::new();
 
     // The rows of an outbox table are in no queue yet, so no queue is late.
-    let tables = outboxes(&snapshot.runners);
+    let tables = merged_outbox_reports(&snapshot.runners);
     for (database, table) in &tables {
         if table.waited() >= STUCK_AFTER {
-            problems.push(stuck_outbox(database, table));
+            problems.push(stuck_outbox_problem(database, table));
         }
         if let Some(rows @ 1..) = table.refused {
-            problems.push(refusing_outbox(database, rows));
+            problems.push(refused_rows_problem(database, rows));
         }
     }
 
     // Runners often share their files and their settings, so each fault is one problem, with the first runner's error.
     let mut fleet_faults = BTreeMap::new();
     for runner in &snapshot.runners {
-        for (subject, error) in faults(runner, &tables) {
+        for (subject, error) in reported_faults(runner, &tables) {
             let (_, names) = fleet_faults.entry(subject).or_insert((error, Vec::new()));
             names.push(runner.info.name.as_str());
         }
     }
     if let Some(error) = &snapshot.own_claim_error {
         fleet_faults
-            .entry((Delay::FailingClaims, "claims"))
+            .entry((DelayCause::FailingClaims, "claims"))
             .or_insert((error.to_string(), vec!["this runner"]));
     }
 
     for ((cause, name), (error, runners)) in fleet_faults {
-        let problem = of_fault(cause, name).about(name, runners.len() as u64);
-        problems.push(problem.because(format!("on {}: {error}", listed(runners))));
+        let problem = fault_problem(cause, name).with_subject(name, runners.len() as u64);
+        problems.push(problem.with_detail(format!("on {}: {error}", abbreviated_list(runners))));
     }
 
     for difference in differences {
         if difference.is_fault() {
-            problems.push(of_difference(difference));
+            problems.push(version_difference_problem(difference));
         }
     }
     problems
 }
 
 /// The errors that one runner reports, by their cause and the name of their subject.
-fn faults<'a>(
+fn reported_faults<'a>(
     runner: &'a LiveRunner,
     tables: &BTreeMap<Name, OutboxReport>,
-) -> BTreeMap<(Delay, &'a str), String> {
+) -> BTreeMap<(DelayCause, &'a str), String> {
     let mut faults = BTreeMap::new();
     let mut add = |cause, name: &'a str, error: &str| {
         faults.entry((cause, name)).or_insert(error.to_owned());
     };
 
     for module in &runner.info.broken {
-        add(Delay::BrokenModule, &module.kind, &module.error);
+        add(DelayCause::BrokenModule, &module.kind, &module.error);
     }
     let Some(report) = &runner.report else {
         return faults;
     };
 
     for schedule in &report.schedules {
-        add(Delay::BrokenSchedule, &schedule.name, &schedule.error);
+        add(DelayCause::BrokenSchedule, &schedule.name, &schedule.error);
     }
     for ignored in &report.ignored {
-        add(Delay::IgnoredFile, &ignored.file, &ignored.reason);
+        add(DelayCause::IgnoredFile, &ignored.file, &ignored.reason);
     }
     for (kind, notes) in &report.not_granted {
-        add(Delay::NotGranted, kind, notes);
+        add(DelayCause::NotGranted, kind, notes);
     }
     for (trouble, error) in &report.troubles {
-        add(Delay::Trouble, trouble, error);
+        add(DelayCause::Trouble, trouble, error);
     }
     if let Some(error) = &report.obstacles.claims {
-        add(Delay::FailingClaims, "claims", error);
+        add(DelayCause::FailingClaims, "claims", error);
     }
 
     for wait in report.origins.iter().filter(|wait| wait.is_unavailable()) {
-        add(Delay::UnavailableOrigin, &wait.origin, &wait.message);
+        add(DelayCause::UnavailableOrigin, &wait.origin, &wait.message);
     }
     for wait in report.databases.iter().filter(|wait| wait.is_unavailable()) {
         add(
-            Delay::UnavailableDatabase,
+            DelayCause::UnavailableDatabase,
             wait.database.as_str(),
             &wait.message,
         );
@@ -105,7 +108,7 @@ fn faults<'a>(
         let is_drained_elsewhere = tables[database].waited() < STUCK_AFTER;
         if !own_report.is_readable && own_report.waited() >= STUCK_AFTER && is_drained_elsewhere {
             add(
-                Delay::UnavailableDatabase,
+                DelayCause::UnavailableDatabase,
                 database.as_str(),
                 &own_report.explanation(),
             );
@@ -114,7 +117,7 @@ fn faults<'a>(
     for (database, hold) in &report.holds {
         if hold.has_expired() {
             add(
-                Delay::Outbox,
+                DelayCause::Outbox,
                 database.as_str(),
                 "`outbox.hold` has passed, so cancels can come too late",
             );
@@ -123,59 +126,69 @@ fn faults<'a>(
     faults
 }
 
-fn of_fault(cause: Delay, name: &str) -> Problem {
-    let broken = |summary| Problem::new(State::Broken, cause, summary);
+fn fault_problem(cause: DelayCause, name: &str) -> FleetProblem {
+    let broken = |summary| FleetProblem::new(HealthState::Broken, cause, summary);
     let unavailable = |dependency| {
         let summary = format!("{dependency} {name} is unavailable");
-        Problem::new(State::Failing, cause, summary)
+        FleetProblem::new(HealthState::Failing, cause, summary)
     };
 
     match cause {
-        Delay::BrokenModule => broken(format!("module {name} doesn’t load"))
-            .next("replace or remove its file; `hourhand handler list` has the whole error"),
-        Delay::BrokenSchedule => broken(format!("schedule {name} doesn’t load"))
-            .next("correct or remove it; `hourhand cron list` shows whether it still fires"),
-        Delay::IgnoredFile => broken(format!("file {name} has no effect"))
-            .next("remove this cause; `hourhand handler list` shows what serves"),
-        Delay::NotGranted => broken(format!("handler {name} gets less than it asks for"))
-            .next("allow it in the manifest and in `[ceiling]`, or let the handler ask for less"),
-        Delay::FailingClaims => failing_claims(),
-        Delay::UnavailableOrigin => unavailable("application").next(REPAIR_ORIGIN),
-        Delay::UnavailableDatabase => unavailable("database")
-            .next("remove this cause; its jobs wait or go to other runners, and use no attempts"),
-        Delay::Outbox => {
+        DelayCause::BrokenModule => broken(format!("module {name} doesn’t load")).with_next_step(
+            "replace or remove its file; `hourhand handler list` has the whole error",
+        ),
+        DelayCause::BrokenSchedule => broken(format!("schedule {name} doesn’t load"))
+            .with_next_step(
+                "correct or remove it; `hourhand cron list` shows whether it still fires",
+            ),
+        DelayCause::IgnoredFile => broken(format!("file {name} has no effect"))
+            .with_next_step("remove this cause; `hourhand handler list` shows what serves"),
+        DelayCause::NotGranted => broken(format!("handler {name} gets less than it asks for"))
+            .with_next_step(
+                "allow it in the manifest and in `[ceiling]`, or let the handler ask for less",
+            ),
+        DelayCause::FailingClaims => failing_claims_problem(),
+        DelayCause::UnavailableOrigin => unavailable("application").with_next_step(REPAIR_ORIGIN),
+        DelayCause::UnavailableDatabase => unavailable("database").with_next_step(
+            "remove this cause; its jobs wait or go to other runners, and use no attempts",
+        ),
+        DelayCause::Outbox => {
             let summary = format!("jobs start although the outbox of {name} is not drained");
-            Problem::new(State::Held, cause, summary).next(DRAIN_IT)
+            FleetProblem::new(HealthState::Held, cause, summary).with_next_step(DRAIN_OUTBOX)
         }
         _ => troubles::problem(name),
     }
 }
 
-pub(crate) fn failing_claims() -> Problem {
-    Problem::new(State::Failing, Delay::FailingClaims, "claims fail")
-        .next("run `hourhand doctor` on that runner's machine")
+pub(crate) fn failing_claims_problem() -> FleetProblem {
+    FleetProblem::new(
+        HealthState::Failing,
+        DelayCause::FailingClaims,
+        "claims fail",
+    )
+    .with_next_step("run `hourhand doctor` on that runner's machine")
 }
 
-pub(crate) fn stuck_outbox(database: &Name, report: &OutboxReport) -> Problem {
+pub(crate) fn stuck_outbox_problem(database: &Name, report: &OutboxReport) -> FleetProblem {
     let summary = format!("the outbox of {database} is stuck");
-    Problem::new(State::Late, report.delay(), summary)
-        .about(database.as_str(), 1)
-        .aged(Some(report.waited()))
-        .because(report.why())
-        .next(report.next_step())
+    FleetProblem::new(HealthState::Late, report.delay_cause(), summary)
+        .with_subject(database.as_str(), 1)
+        .with_age(Some(report.waited()))
+        .with_detail(report.reason())
+        .with_next_step(report.next_step())
 }
 
-pub(crate) fn refusing_outbox(database: &Name, rows: u64) -> Problem {
+pub(crate) fn refused_rows_problem(database: &Name, rows: u64) -> FleetProblem {
     let summary = format!("the outbox of {database} has {}", refused_rows(rows));
-    Problem::new(State::Held, Delay::RefusedRows, summary)
-        .about(database.as_str(), rows)
-        .next(format!(
+    FleetProblem::new(HealthState::Held, DelayCause::RefusedRows, summary)
+        .with_subject(database.as_str(), rows)
+        .with_next_step(format!(
             "`hourhand outbox list {database}` shows why; then retry or delete them"
         ))
 }
 
-pub(crate) fn of_difference(difference: &Difference) -> Problem {
-    let Difference {
+pub(crate) fn version_difference_problem(difference: &VersionDifference) -> FleetProblem {
+    let VersionDifference {
         what,
         kinds,
         runners,
@@ -185,21 +198,23 @@ pub(crate) fn of_difference(difference: &Difference) -> Problem {
 
     let name = kinds.first().map_or(what.as_str(), Name::as_str);
     let summary = match what {
-        What::Release => "runners don’t serve the current release".to_owned(),
-        What::Refused => format!("a new version of {name} doesn’t load"),
+        FleetDifferenceType::Release => "runners don’t serve the current release".to_owned(),
+        FleetDifferenceType::Refused => format!("a new version of {name} doesn’t load"),
         _ => format!("runners differ in their version of {name}"),
     };
     let next_step = match what {
         _ if reason.is_some() => "remove the cause on that runner; its log has the whole error",
-        What::Release => "wait until they have loaded it; their logs show what keeps them",
+        FleetDifferenceType::Release => {
+            "wait until they have loaded it; their logs show what keeps them"
+        }
         _ => {
             "unless an update is under way, give all machines the same module and manifest, and the same pins"
         }
     };
 
-    Problem::new(State::Broken, Delay::Versions, summary)
-        .about(name, runners.values().flatten().count() as u64)
+    FleetProblem::new(HealthState::Broken, DelayCause::Versions, summary)
+        .with_subject(name, runners.values().flatten().count() as u64)
         .affecting(kinds)
-        .because(message)
-        .next(next_step)
+        .with_detail(message)
+        .with_next_step(next_step)
 }

@@ -2,30 +2,32 @@
 
 use std::collections::BTreeSet;
 
-use hourhand_fleet::delay::Delay;
+use hourhand_fleet::delay::DelayCause;
 use hourhand_store::{Severity, StoreError};
 
-use super::{Problem, State};
-use crate::snapshot::{Snapshot, UnreadablePart};
+use super::{FleetProblem, HealthState};
+use crate::snapshot::{FleetSnapshot, UnreadableSnapshotPart};
 
 /// The doctor's checks whose warnings count. Its other warnings are about choices, such as a Redis without persistence.
-const WORSENING: [&str; 5] = ["clients", "disk", "log-size", "memory", "replication"];
+const WORSENING_CHECKS: [&str; 5] = ["clients", "disk", "log-size", "memory", "replication"];
 
-pub(super) fn problems(snapshot: &Snapshot) -> Vec<Problem> {
+pub(super) fn problems(snapshot: &FleetSnapshot) -> Vec<FleetProblem> {
     let mut problems = Vec::new();
-    for UnreadablePart { name, error, .. } in &snapshot.unreadable {
-        problems.push(Problem {
+    for UnreadableSnapshotPart { name, error, .. } in &snapshot.unreadable {
+        problems.push(FleetProblem {
             summary: format!("the store’s {name} can’t be read"),
-            ..unknown(error).about(name, 1)
+            ..unavailable_store_problem(error).with_subject(name, 1)
         });
     }
 
     if let Some(error) = &snapshot.enqueue_error {
         let summary = "the store takes no new jobs";
-        let problem = Problem::new(State::Failing, Delay::RefusingStore, summary)
-            .about("store", 1)
-            .because(error.to_string())
-            .next("remove this cause; until then, enqueues fail and schedules don’t fire");
+        let problem = FleetProblem::new(HealthState::Failing, DelayCause::RefusingStore, summary)
+            .with_subject("store", 1)
+            .with_detail(error.to_string())
+            .with_next_step(
+                "remove this cause; until then, enqueues fail and schedules don’t fire",
+            );
         problems.push(problem);
 
         // Warnings about risks add nothing once the store refuses jobs.
@@ -36,13 +38,13 @@ pub(super) fn problems(snapshot: &Snapshot) -> Vec<Problem> {
     let mut reported = BTreeSet::new();
     for finding in &snapshot.findings {
         let check = finding.check;
-        let is_risk = finding.severity == Severity::Error || WORSENING.contains(&check);
+        let is_risk = finding.severity == Severity::Error || WORSENING_CHECKS.contains(&check);
         if is_risk && reported.insert(check) {
             let summary = format!("the store is at risk ({check})");
-            let problem = Problem::new(State::Failing, Delay::StoreAtRisk, summary)
-                .about(check, 1)
-                .because(format!("{}: {}", finding.place, finding.message))
-                .next(finding.fix.clone().unwrap_or_default());
+            let problem = FleetProblem::new(HealthState::Failing, DelayCause::StoreAtRisk, summary)
+                .with_subject(check, 1)
+                .with_detail(format!("{}: {}", finding.place, finding.message))
+                .with_next_step(finding.fix.clone().unwrap_or_default());
             problems.push(problem);
         }
     }
@@ -50,9 +52,11 @@ pub(super) fn problems(snapshot: &Snapshot) -> Vec<Problem> {
 }
 
 /// The problem of a store that doesn't answer.
-pub fn unknown(error: &StoreError) -> Problem {
+pub fn unavailable_store_problem(error: &StoreError) -> FleetProblem {
     let summary = "the store doesn’t answer";
-    Problem::new(State::Unknown, Delay::UnavailableStore, summary)
-        .because(error.to_string())
-        .next("check the store's server and the way to it; `hourhand doctor` names the error")
+    FleetProblem::new(HealthState::Unknown, DelayCause::UnavailableStore, summary)
+        .with_detail(error.to_string())
+        .with_next_step(
+            "check the store's server and the way to it; `hourhand doctor` names the error",
+        )
 }

@@ -1,23 +1,23 @@
 //! The thresholds and ages of single rules.
 
-use hourhand_admin::json::waits_out::waits_for;
-use hourhand_core::job::{JobView, State as JobState};
-use hourhand_core::outcome::{HistoryEvent, Reason};
-use hourhand_fleet::events::Sort;
-use hourhand_fleet::report::LimitUse;
-use hourhand_fleet::samples::{NOW, name, sample};
-use hourhand_fleet::work::Runs;
+use hourhand_admin::json::waits_out::wait_reasons;
+use hourhand_core::job::{JobState, JobView};
+use hourhand_core::outcome::{FailureReason, HistoryEvent};
+use hourhand_fleet::events::FleetEventType;
+use hourhand_fleet::report::ReportedLimitUsage;
+use hourhand_fleet::samples::{NOW, dead_job, name};
+use hourhand_fleet::work::AttemptCounts;
 
 use super::*;
-use crate::scene::{Scene, lane};
-use crate::snapshot::retries::Retry;
+use crate::snapshot::retries::RetryingJob;
+use crate::snapshot_builder::{TestSnapshotBuilder, lane};
 
 /// Each entry has how many minutes ago, and the completed and the failed attempts.
-fn with_runs(runs: &[(u64, u64, u64)]) -> Scene {
-    runs.iter()
-        .fold(Scene::new(), |scene, &(ago, completed, failed)| {
-            scene.ran(ago, completed, failed)
-        })
+fn with_runs(runs: &[(u64, u64, u64)]) -> TestSnapshotBuilder {
+    runs.iter().fold(
+        TestSnapshotBuilder::new(),
+        |scene, &(ago, completed, failed)| scene.ran(ago, completed, failed),
+    )
 }
 
 #[test]
@@ -25,54 +25,70 @@ fn a_late_job_waits_for_the_cause_of_its_problem() {
     let mut job = JobView {
         state: JobState::Ready,
         due_ms: NOW - 9_000,
-        ..sample()
+        ..dead_job()
     };
     job.job.queue = name("q");
     job.job.kind = name("k");
-    let rate = LimitUse {
+    let rate = ReportedLimitUsage {
         interval_us: Some(1_000),
         percent: 100,
         met_ms: Some(NOW),
-        ..LimitUse::default()
+        ..ReportedLimitUsage::default()
     };
-    let places = LimitUse {
+    let places = ReportedLimitUsage {
         places: Some(2),
         running: 2,
-        ..LimitUse::default()
+        ..ReportedLimitUsage::default()
     };
 
     for (scene, expected) in [
-        (Scene::new(), Delay::TooSlow),
-        (Scene::new().ran(0, 0, 1), Delay::Failing),
-        (Scene::new().using_limit(rate), Delay::Rate),
-        (Scene::new().using_limit(places), Delay::FleetLimit),
+        (TestSnapshotBuilder::new(), DelayCause::TooSlow),
+        (TestSnapshotBuilder::new().ran(0, 0, 1), DelayCause::Failing),
         (
-            Scene::new().report(|it| it.obstacles.no_room = vec![name("k")]),
-            Delay::Limit,
+            TestSnapshotBuilder::new().using_limit(rate),
+            DelayCause::Rate,
         ),
         (
-            Scene::new().report(|it| it.obstacles.claims = Some("NOPERM".to_owned())),
-            Delay::FailingClaims,
-        ),
-        (Scene::new().running(128, 1), Delay::FullRunners),
-        (
-            Scene::new().info(|info| info.queues = vec![name("vip")]),
-            Delay::NoHandler,
+            TestSnapshotBuilder::new().using_limit(places),
+            DelayCause::FleetLimit,
         ),
         (
-            Scene::new().info(|info| info.stopping = true),
-            Delay::NoRunner,
+            TestSnapshotBuilder::new().edit_report(|it| it.obstacles.no_room = vec![name("k")]),
+            DelayCause::Limit,
         ),
-        (Scene::without_runners(), Delay::NoRunner),
+        (
+            TestSnapshotBuilder::new()
+                .edit_report(|it| it.obstacles.claims = Some("NOPERM".to_owned())),
+            DelayCause::FailingClaims,
+        ),
+        (
+            TestSnapshotBuilder::new().running(128, 1),
+            DelayCause::FullRunners,
+        ),
+        (
+            TestSnapshotBuilder::new().edit_info(|info| info.queues = vec![name("vip")]),
+            DelayCause::NoHandler,
+        ),
+        (
+            TestSnapshotBuilder::new().edit_info(|info| info.stopping = true),
+            DelayCause::NoRunner,
+        ),
+        (TestSnapshotBuilder::without_runners(), DelayCause::NoRunner),
     ] {
         let snapshot = scene.overdue(5, 9_000).snapshot();
-        let backlog = snapshot.seen.backlogs.0[&lane("k")];
-        let runs = Runs::sum(snapshot.hour.counts.iter().map(Runs::of));
-        let waits = waits_for(&job, None, &snapshot.runners, false, Some((backlog, runs)));
+        let backlog = snapshot.reading.backlogs.0[&lane("k")];
+        let runs = AttemptCounts::sum(
+            snapshot
+                .last_hour
+                .counts
+                .iter()
+                .map(AttemptCounts::from_minute),
+        );
+        let waits = wait_reasons(&job, None, &snapshot.runners, false, Some((backlog, runs)));
         let verdict = judge(snapshot);
 
         assert_eq!([verdict.problems[0].cause, waits[0].reason], [expected; 2]);
-        let is_limited = matches!(expected, Delay::Rate | Delay::FleetLimit);
+        let is_limited = matches!(expected, DelayCause::Rate | DelayCause::FleetLimit);
         assert_eq!(
             verdict
                 .overdue_ages()
@@ -123,7 +139,7 @@ fn a_low_failure_rate_is_a_problem_while_it_lasts() {
             .verdict()
             .problems
             .iter()
-            .any(|problem| problem.cause == Delay::Failing)
+            .any(|problem| problem.cause == DelayCause::Failing)
     };
 
     for minutes in [
@@ -178,8 +194,8 @@ fn long_retries_are_a_problem_and_occasional_ones_are_not() {
         let failure = |ago_s: u64| HistoryEvent {
             at_us: (NOW - ago_s * 1_000) * 1_000,
             attempt: 1,
-            reason: Some(Reason::Error),
-            ..sample().history.remove(0)
+            reason: Some(FailureReason::Error),
+            ..dead_job().history.remove(0)
         };
         // The first failure is from before an operator's retry.
         let history = vec![failure(99_000), failure(failed_ago_s)];
@@ -188,15 +204,17 @@ fn long_retries_are_a_problem_and_occasional_ones_are_not() {
             max_attempts: 5,
             due_ms: NOW + due_in_s * 1_000,
             history,
-            ..sample()
+            ..dead_job()
         };
         job.job.kind = name("k");
         let verdict = with_runs(runs)
-            .long_retry(|retry| *retry = Retry::new(job))
+            .long_retry(|retry| *retry = RetryingJob::new(job))
             .verdict();
 
-        let expected =
-            is_problem.then_some((Delay::Retrying, Some(Duration::from_secs(failed_ago_s))));
+        let expected = is_problem.then_some((
+            DelayCause::Retrying,
+            Some(Duration::from_secs(failed_ago_s)),
+        ));
         assert_eq!(
             verdict
                 .problems
@@ -206,7 +224,7 @@ fn long_retries_are_a_problem_and_occasional_ones_are_not() {
             "{case}"
         );
         assert_eq!(
-            verdict.retries.count(|_| true).on_time(),
+            verdict.retries.count(|_| true).on_time_headline(),
             "All on time, but 1 job is retrying"
         );
     }
@@ -215,20 +233,20 @@ fn long_retries_are_a_problem_and_occasional_ones_are_not() {
 #[test]
 fn lost_runners_are_a_problem_if_they_are_missed_or_keep_crashing() {
     let ago = |minutes: u64| NOW - minutes * 60_000;
-    let event = |sort, name: &str, ms| Event {
+    let event = |sort, name: &str, ms| FleetEventRecord {
         first_ms: ms,
         last_ms: ms,
-        ..Event::new(sort, name, "")
+        ..FleetEventRecord::new(sort, name, "")
     };
-    let lost = |name, started, silent| Event {
+    let lost = |name, started, silent| FleetEventRecord {
         started_ms: Some(ago(started)),
-        ..event(Sort::RunnerLost, name, ago(silent) + 30_000).after(ago(silent))
+        ..event(FleetEventType::RunnerLost, name, ago(silent) + 30_000).happened_after(ago(silent))
     };
-    let acknowledged = Event {
+    let acknowledged = FleetEventRecord {
         acknowledged_by: Some("ada".to_owned()),
         ..lost("h:2", 5, 4)
     };
-    let restore = event(Sort::DataLost, "store", ago(2) + 1);
+    let restore = event(FleetEventType::DataLost, "store", ago(2) + 1);
 
     // The events, when the live runners started, and the problem.
     for (events, starts, expected) in [
@@ -241,18 +259,18 @@ fn lost_runners_are_a_problem_if_they_are_missed_or_keep_crashing() {
         (vec![lost("h:1", 9, 2)], &[], ""),
         (vec![lost("h:1", 9, 2), restore], &[90], ""),
         (
-            vec![acknowledged.clone(), lost("h:1", 9, 6).times(3)],
+            vec![acknowledged.clone(), lost("h:1", 9, 6).with_count(3)],
             &[1],
             "",
         ),
         // The live runner is host:7.
         (
-            vec![acknowledged.clone(), lost("host:7", 9, 6).times(3)],
+            vec![acknowledged.clone(), lost("host:7", 9, 6).with_count(3)],
             &[1],
             "host:7 is the last of 3 losses in a row",
         ),
         (
-            vec![lost("h:2", 5, 4), lost("host:7", 9, 6).times(2)],
+            vec![lost("h:2", 5, 4), lost("host:7", 9, 6).with_count(2)],
             &[1],
             "h:2 has not been replaced",
         ),
@@ -273,17 +291,18 @@ fn lost_runners_are_a_problem_if_they_are_missed_or_keep_crashing() {
             "",
         ),
     ] {
-        let mut scene = Scene::without_runners().with(|it| it.events.clone_from(&events));
+        let mut scene =
+            TestSnapshotBuilder::without_runners().with(|it| it.events.clone_from(&events));
         for started in starts {
             scene = scene
                 .with_runner("host:7")
-                .info(|info| info.started_ms = ago(*started));
+                .edit_info(|info| info.started_ms = ago(*started));
         }
         let problem = scene
             .verdict()
             .problems
             .into_iter()
-            .find(|one| one.cause == Delay::LostRunner);
+            .find(|one| one.cause == DelayCause::LostRunner);
         assert_eq!(
             problem.map(|one| one.detail).unwrap_or_default(),
             expected,

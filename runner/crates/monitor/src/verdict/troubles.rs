@@ -1,29 +1,30 @@
 //! The problem for each [`Trouble`] that runners report.
 
-use hourhand_core::troubles::Trouble;
+use hourhand_core::troubles::RunnerProblemKind;
 use hourhand_core::words::named;
-use hourhand_fleet::delay::Delay;
+use hourhand_fleet::delay::DelayCause;
 
-use super::{Problem, State};
+use super::{FleetProblem, HealthState};
 
-impl Problem {
+impl FleetProblem {
     /// Whether it stands for this trouble.
-    pub fn is_trouble(&self, trouble: Trouble) -> bool {
-        self.cause == Delay::Trouble && self.name.as_deref() == Some(trouble.as_str())
+    pub fn is_trouble(&self, trouble: RunnerProblemKind) -> bool {
+        self.cause == DelayCause::Trouble && self.name.as_deref() == Some(trouble.as_str())
     }
 }
 
 /// The problem for a trouble's name. A runner of a later version may report an unknown name.
-pub(super) fn problem(word: &str) -> Problem {
-    let (summary, next_step) = match named(&Trouble::ALL, Trouble::as_str, word) {
+pub(super) fn problem(word: &str) -> FleetProblem {
+    let (summary, next_step) = match named(&RunnerProblemKind::ALL, RunnerProblemKind::as_str, word)
+    {
         Some(trouble) => summary_and_next_step(trouble),
         None => ("a runner has trouble", "read its log"),
     };
-    Problem::new(State::Broken, Delay::Trouble, summary).next(next_step)
+    FleetProblem::new(HealthState::Broken, DelayCause::Trouble, summary).with_next_step(next_step)
 }
 
-fn summary_and_next_step(trouble: Trouble) -> (&'static str, &'static str) {
-    use Trouble::*;
+fn summary_and_next_step(trouble: RunnerProblemKind) -> (&'static str, &'static str) {
+    use RunnerProblemKind::*;
     match trouble {
         AlertWebhook => (
             "alerts don’t reach the webhook",

@@ -3,36 +3,39 @@
 use std::collections::BTreeMap;
 
 use hourhand_core::names::Name;
-use hourhand_fleet::delay::Delay;
+use hourhand_fleet::delay::DelayCause;
 use hourhand_fleet::liveness::is_lane_served;
-use hourhand_fleet::why_waiting::{Why, too_many_kinds, why_waiting};
+use hourhand_fleet::why_waiting::{LaneWaitReason, too_many_kinds_message, why_waiting};
 use hourhand_store::Lane;
-use hourhand_util::phrases::{jobs, listed};
+use hourhand_util::phrases::{abbreviated_list, job_count};
 
-use super::{Problem, State};
-use crate::snapshot::Snapshot;
+use super::{FleetProblem, HealthState};
+use crate::snapshot::FleetSnapshot;
 
 pub(crate) const START_A_RUNNER: &str = "start a runner with `hourhand run`; if one is running, read its log, and run `hourhand doctor`";
 
 /// Whether runners are live, and have loaded all their handlers.
-pub(super) fn are_handlers_known(Snapshot { runners, .. }: &Snapshot) -> bool {
+pub(super) fn are_handlers_known(FleetSnapshot { runners, .. }: &FleetSnapshot) -> bool {
     !runners.is_empty() && !runners.iter().any(|runner| runner.info.loading)
 }
 
 /// The problems of unserved schedules and jobs, except those that `queue_problems` has already.
-pub(super) fn problems(snapshot: &Snapshot, queue_problems: &[Problem]) -> Vec<Problem> {
+pub(super) fn problems(
+    snapshot: &FleetSnapshot,
+    queue_problems: &[FleetProblem],
+) -> Vec<FleetProblem> {
     if !are_handlers_known(snapshot) {
-        return Vec::from_iter(no_runner(snapshot, queue_problems));
+        return Vec::from_iter(no_runner_problem(snapshot, queue_problems));
     }
 
-    let seen = &snapshot.seen;
+    let seen = &snapshot.reading;
     let is_served =
         |lane: &Lane| is_lane_served(&lane.kind, &lane.queue, &seen.sessions, snapshot.now_ms());
 
     let mut problems = Vec::new();
     for (name, lane) in &snapshot.schedules {
         if !is_served(lane) {
-            problems.push(unserved_schedule(name, lane));
+            problems.push(unserved_schedule_problem(name, lane));
         }
     }
 
@@ -52,47 +55,57 @@ pub(super) fn problems(snapshot: &Snapshot, queue_problems: &[Problem]) -> Vec<P
     for (queue, lanes) in by_queue {
         let size = lanes.iter().map(|lane| snapshot.waiting.0[lane]).sum();
         let kinds = lanes.iter().map(|lane| &lane.kind);
-        let summary = format!("{queue}: {} without a handler", jobs(size));
-        let problem = Problem::new(State::Held, Delay::NoHandler, summary)
+        let summary = format!("{queue}: {} without a handler", job_count(size));
+        let problem = FleetProblem::new(HealthState::Held, DelayCause::NoHandler, summary)
             .in_queue(queue, size)
             .affecting(kinds.clone());
 
         let reason = why_waiting(lanes[0], None, &snapshot.runners);
-        problems.push(explain_no_handler(problem, &reason, queue, &listed(kinds)));
+        problems.push(explain_no_handler(
+            problem,
+            &reason,
+            queue,
+            &abbreviated_list(kinds),
+        ));
     }
     problems
 }
 
 /// Adds the detail and the next step to a problem with the cause `no_handler`.
 pub(super) fn explain_no_handler(
-    problem: Problem,
-    reason: &Why<'_>,
+    problem: FleetProblem,
+    reason: &LaneWaitReason<'_>,
     queue: &Name,
     kinds: &str,
-) -> Problem {
+) -> FleetProblem {
     let note = match reason {
-        Why::OtherQueues(_) => {
+        LaneWaitReason::OtherQueues(_) => {
             return problem
-                .because(format!(
+                .with_detail(format!(
                     "no live runner with a handler for {kinds} takes this queue"
                 ))
-                .next(format!(
+                .with_next_step(format!(
                     "add {queue} to the setting `queues` of such a runner"
                 ));
         }
-        Why::TooManyKinds(runner) => format!("; {}", too_many_kinds(runner)),
-        Why::Broken(_, module) => format!("; module {} does not load", module.kind),
+        LaneWaitReason::TooManyKinds(runner) => format!("; {}", too_many_kinds_message(runner)),
+        LaneWaitReason::BrokenModule(_, module) => {
+            format!("; module {} does not load", module.kind)
+        }
         _ => String::new(),
     };
 
     let detail = format!("no live runner has a handler for {kinds}, or takes this queue{note}");
     let next_step = "add the handler, or delete jobs with a mistyped kind; `hourhand handler list` \
                      shows modules with errors";
-    problem.because(detail).next(next_step)
+    problem.with_detail(detail).with_next_step(next_step)
 }
 
-fn no_runner(snapshot: &Snapshot, queue_problems: &[Problem]) -> Option<Problem> {
-    let queues = snapshot.seen.counts.queues.iter();
+fn no_runner_problem(
+    snapshot: &FleetSnapshot,
+    queue_problems: &[FleetProblem],
+) -> Option<FleetProblem> {
+    let queues = snapshot.reading.counts.queues.iter();
     let size = queues
         .map(|queue| queue.scheduled + queue.ready + queue.blocked + queue.running)
         .sum();
@@ -100,26 +113,28 @@ fn no_runner(snapshot: &Snapshot, queue_problems: &[Problem]) -> Option<Problem>
         || !snapshot.has_no_runner()
         || queue_problems
             .iter()
-            .any(|problem| problem.cause == Delay::NoRunner)
+            .any(|problem| problem.cause == DelayCause::NoRunner)
     {
         return None;
     }
 
-    let problem = Problem::new(State::Held, Delay::NoRunner, "no runner is live")
-        .because(format!(
+    let problem = FleetProblem::new(HealthState::Held, DelayCause::NoRunner, "no runner is live")
+        .with_detail(format!(
             "none has sent a heartbeat lately, so {} will be late",
-            jobs(size)
+            job_count(size)
         ))
-        .next(START_A_RUNNER);
-    Some(Problem { size, ..problem })
+        .with_next_step(START_A_RUNNER);
+    Some(FleetProblem { size, ..problem })
 }
 
-fn unserved_schedule(name: &Name, Lane { queue, kind }: &Lane) -> Problem {
+fn unserved_schedule_problem(name: &Name, Lane { queue, kind }: &Lane) -> FleetProblem {
     let summary = format!("schedule {name} has no handler");
-    Problem::new(State::Broken, Delay::UnservedSchedule, summary)
-        .about(name.as_str(), 1)
-        .because(format!(
+    FleetProblem::new(HealthState::Broken, DelayCause::UnservedSchedule, summary)
+        .with_subject(name.as_str(), 1)
+        .with_detail(format!(
             "no live runner serves kind {kind} in queue {queue}"
         ))
-        .next("correct the schedule's kind or queue, add the handler, or pause the schedule")
+        .with_next_step(
+            "correct the schedule's kind or queue, add the handler, or pause the schedule",
+        )
 }

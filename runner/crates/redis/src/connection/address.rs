@@ -8,7 +8,7 @@ const DATABASE_MAX: i64 = i32::MAX as i64;
 
 /// How the address of the primary is discovered.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum Question {
+pub(crate) enum PrimaryDiscoveryMode {
     /// From sentinels, as the primary with this master name.
     Sentinels(String),
     /// From the nodes of a cluster, as the primary that serves our slot.
@@ -16,33 +16,35 @@ pub(crate) enum Question {
 }
 
 /// A valid URL that lists sentinels, or nodes of a cluster.
-pub(crate) struct Guides {
+pub(crate) struct MultiHostUrl {
     /// In the order of the URL.
-    pub(crate) hosts: Vec<Address>,
-    pub(crate) question: Question,
+    pub(crate) hosts: Vec<ServerUrl>,
+    pub(crate) discovery: PrimaryDiscoveryMode,
     /// How to connect to the primary. Its address comes from the hosts.
-    pub(crate) server: ConnectionInfo,
+    pub(crate) primary_info: ConnectionInfo,
     pub(crate) tls: bool,
     /// The URL without credentials, for messages.
     pub(crate) label: String,
 }
 
 /// A valid URL of one server.
-pub(crate) struct Address {
+pub(crate) struct ServerUrl {
     pub(crate) info: ConnectionInfo,
     /// Scheme, host, port and database, for messages.
     pub(crate) label: String,
     pub(crate) tls: bool,
 }
 
-impl Address {
+impl ServerUrl {
     /// Parses `redis://` or `rediss://[user][:password@]host[:port][/database]`. A `?protocol=` may
     /// follow, because other programs that share the URL may use RESP3. Hourhand always uses RESP2.
     ///
     /// # Errors
     /// The reason why the URL is invalid. The message quotes no part of the URL.
-    pub(crate) fn read(url: &str) -> Result<Self, &'static str> {
-        let info = url.into_connection_info().map_err(|_| problem(url))?;
+    pub(crate) fn parse(url: &str) -> Result<Self, &'static str> {
+        let info = url
+            .into_connection_info()
+            .map_err(|_| explain_invalid_url(url))?;
         let db = info.redis_settings().db();
         if !(0..=DATABASE_MAX).contains(&db) {
             return Err("the database after the / is not a number from 0 on");
@@ -52,13 +54,13 @@ impl Address {
             ConnectionAddr::Tcp(host, _) | ConnectionAddr::TcpTls { host, .. }
                 if host.contains(',') =>
             {
-                return Err(SEVERAL);
+                return Err(SEVERAL_HOSTS_HINT);
             }
             ConnectionAddr::Tcp(host, port) => {
-                (format!("redis://{}:{port}/{db}", bracketed(host)), false)
+                (format!("redis://{}:{port}/{db}", bracket_ipv6(host)), false)
             }
             ConnectionAddr::TcpTls { host, port, .. } => {
-                (format!("rediss://{}:{port}/{db}", bracketed(host)), true)
+                (format!("rediss://{}:{port}/{db}", bracket_ipv6(host)), true)
             }
             ConnectionAddr::Unix(path) => (format!("redis+unix://{}", path.display()), false),
             _ => return Err("it is an unknown kind of address"),
@@ -72,10 +74,10 @@ impl Address {
             return Err("the port is not a number from 1 to 65535");
         }
         if matches!(info.addr(), ConnectionAddr::TcpTls { insecure: true, .. }) {
-            return Err(INSECURE);
+            return Err(INSECURE_TLS_HINT);
         }
         if !tls && url.contains('#') {
-            return Err(ESCAPES);
+            return Err(ESCAPING_HINT);
         }
 
         Ok(Self { info, label, tls })
@@ -94,16 +96,16 @@ fn without_scheme(url: &str) -> &str {
     url.split_once("://").map_or(url, |(_, rest)| rest)
 }
 
-pub(crate) const ESCAPES: &str =
+pub(crate) const ESCAPING_HINT: &str =
     "a # / ? @ or % in a user name or password is written %23 %2F %3F %40 or %25";
 
-const INSECURE: &str = "TLS without a check of the certificate (#insecure) is not supported: name a file with the server's authority in SSL_CERT_FILE";
+const INSECURE_TLS_HINT: &str = "TLS without a check of the certificate (#insecure) is not supported: name a file with the server's authority in SSL_CERT_FILE";
 
-const SEVERAL: &str = "several hosts are those of sentinels or of a cluster: redis+sentinel://host:port,host:port/master-name or \
+const SEVERAL_HOSTS_HINT: &str = "several hosts are those of sentinels or of a cluster: redis+sentinel://host:port,host:port/master-name or \
      redis+cluster://host:port,host:port";
 
 /// A host as it is written in a URL: an IPv6 address gets brackets.
-pub(crate) fn bracketed(host: &str) -> String {
+pub(crate) fn bracket_ipv6(host: &str) -> String {
     if host.contains(':') {
         format!("[{host}]")
     } else {
@@ -112,19 +114,19 @@ pub(crate) fn bracketed(host: &str) -> String {
 }
 
 /// Explains why the client library rejected a URL. The library's own error gives no reason.
-fn problem(url: &str) -> &'static str {
+fn explain_invalid_url(url: &str) -> &'static str {
     let rest = without_scheme(url);
     let authority = rest.split(['/', '?', '#']).next().unwrap_or_default();
     // The password contains an unescaped `/`, `?` or `#`.
     if rest.contains('@') && !authority.contains('@') {
-        return ESCAPES;
+        return ESCAPING_HINT;
     }
 
     let host = authority
         .rsplit_once('@')
         .map_or(authority, |(_, host)| host);
     if host.contains(',') {
-        return SEVERAL;
+        return SEVERAL_HOSTS_HINT;
     }
 
     let (name, port) = match host.rsplit_once(']') {
@@ -154,7 +156,7 @@ fn problem(url: &str) -> &'static str {
     }
 
     if url.contains('#') {
-        return ESCAPES;
+        return ESCAPING_HINT;
     }
     "expected redis://[user:password@]host[:port][/database]"
 }
@@ -164,7 +166,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_address_is_shown_as_it_is_written() {
+    fn label_has_port_and_database_but_no_login() {
         for (url, label) in [
             ("redis://h", "redis://h:6379/0"),
             ("rediss://u:p%23%2F@h:7/3", "rediss://h:7/3"),
@@ -172,7 +174,7 @@ mod tests {
             ("redis://h/1?protocol=resp3", "redis://h:6379/1"),
         ] {
             assert_eq!(
-                Address::read(url).map(|a| a.label).as_deref(),
+                ServerUrl::parse(url).map(|a| a.label).as_deref(),
                 Ok(label),
                 "{url}"
             );
@@ -180,7 +182,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_wrong_is_said() {
+    fn invalid_server_url_names_the_mistake() {
         for (url, part) in [
             ("redis://h:x", "the port"),
             ("redis://h:99999", "the port"),
@@ -201,7 +203,7 @@ mod tests {
             ("redis://a,b/0", "redis+sentinel://"),
             ("redis://:S3cr3t@a:1,b:2/0", "redis+sentinel://"),
         ] {
-            let problem = Address::read(url).map(|a| a.label).expect_err(url);
+            let problem = ServerUrl::parse(url).map(|a| a.label).expect_err(url);
             assert!(problem.contains(part), "{url}: {problem}");
         }
     }

@@ -7,20 +7,20 @@ use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use hourhand_core::clock::{Monotonic, monotonic};
-use hourhand_store::{Cause, StoreError};
+use hourhand_store::{StoreError, StoreErrorCause};
 use redis::aio::MultiplexedConnection;
 use redis::{Cmd, Value};
 use tokio::time::sleep;
 
-use super::errors::{Consequence, consequence, is_foreign_data, store_error};
-use super::traffic::in_time;
-use super::{ConnectionHandle, SharedConnection, foreign_data, left};
+use super::errors::{ErrorRecovery, is_foreign_data, recovery_for, store_error};
+use super::traffic::with_extendable_deadline;
+use super::{ConnectionHandle, SharedConnection, foreign_data, time_until};
 use crate::format::arguments::pack;
-use crate::format::scripts::Script;
+use crate::format::scripts::LuaScript;
 
 /// Whether a call may be sent again after its connection was lost.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Repeat {
+pub(crate) enum ResendPolicy {
     /// Retry once: a second run does no harm.
     Once,
     /// Never retry: only the caller can find out whether the call took effect.
@@ -53,34 +53,34 @@ impl SendHistory {
 }
 
 /// A reply, and the connection on which it arrived.
-pub(crate) struct Sent {
+pub(crate) struct ReplyWithConnection {
     pub(crate) value: Value,
     pub(crate) connection: MultiplexedConnection,
-    /// The connection's number, for [`SharedConnection::forget`].
-    pub(crate) number: u64,
+    /// The connection's number, for [`SharedConnection::disconnect_if_current`].
+    pub(crate) connection_number: u64,
 }
 
 /// A call whose reply was lost is retried only within this time after it was first sent. The
 /// scripts recognise a retry for a little longer (lua/enqueue.lua).
-pub(super) const REPEAT_WITHIN: Duration = Duration::from_secs(15);
+pub(super) const RESEND_WINDOW: Duration = Duration::from_secs(15);
 
 /// The pause before a call is sent again after a cluster node redirected it. The call's slot is
 /// migrating to another node, or has just migrated.
-const MOVED_PAUSE: Duration = Duration::from_millis(20);
+const REDIRECT_DELAY: Duration = Duration::from_millis(20);
 
 /// Most words of one call, with the command's name: the limit of ElastiCache Serverless. A script's
 /// arguments are packed into one if there are more. Its keys can't be, so callers keep to
 /// [`KEYS_MAX`].
 const WORDS_MAX: usize = 3_999;
 /// The words before the keys of a script: the command, the script, and the number of keys.
-const BEFORE_KEYS: usize = 3;
+const WORDS_BEFORE_KEYS: usize = 3;
 /// Most keys of one script. It also needs at least one, by which a service routes it.
-pub(crate) const KEYS_MAX: usize = WORDS_MAX - BEFORE_KEYS - 1;
+pub(crate) const KEYS_MAX: usize = WORDS_MAX - WORDS_BEFORE_KEYS - 1;
 /// The arguments of a script that takes only keys.
 pub(crate) const NO_ARGUMENTS: &[&str] = &[];
 
 /// Keys or arguments of a script, as bytes.
-pub(super) fn words(items: &[impl AsRef<[u8]>]) -> Vec<&[u8]> {
+pub(super) fn byte_slices(items: &[impl AsRef<[u8]>]) -> Vec<&[u8]> {
     items.iter().map(AsRef::as_ref).collect()
 }
 
@@ -89,60 +89,60 @@ impl SharedConnection {
     ///
     /// The future is boxed and not generic. Otherwise the compiler checks and builds all of it
     /// again for each caller.
-    pub(crate) fn script<'a>(
+    pub(crate) fn run_script<'a>(
         &'a self,
-        script: &'a Script,
+        script: &'a LuaScript,
         keys: &'a [impl AsRef<[u8]>],
         args: &'a [impl AsRef<[u8]>],
-        resend: Repeat,
+        resend: ResendPolicy,
     ) -> BoxFuture<'a, Result<Value, StoreError>> {
-        self.script_of_words(script, words(keys), words(args), resend)
+        self.run_script_boxed(script, byte_slices(keys), byte_slices(args), resend)
     }
 
-    fn script_of_words<'a>(
+    fn run_script_boxed<'a>(
         &'a self,
-        script: &'a Script,
+        script: &'a LuaScript,
         keys: Vec<&'a [u8]>,
         args: Vec<&'a [u8]>,
-        resend: Repeat,
+        resend: ResendPolicy,
     ) -> BoxFuture<'a, Result<Value, StoreError>> {
         Box::pin(async move {
             let history = SendHistory::NoReplyLost;
             let reply = self
-                .run(script, keys, &args, resend, self.deadline(), history)
+                .run_script_until(script, keys, &args, resend, self.deadline(), history)
                 .await?;
             Ok(reply.value)
         })
     }
 
     /// Runs a script with a deadline. Returns the reply with its connection.
-    pub(crate) async fn run(
+    pub(crate) async fn run_script_until(
         &self,
-        script: &Script,
+        script: &LuaScript,
         mut keys: Vec<&[u8]>,
         args: &[&[u8]],
-        resend: Repeat,
+        resend: ResendPolicy,
         deadline: Monotonic,
         mut history: SendHistory,
-    ) -> Result<Sent, StoreError> {
+    ) -> Result<ReplyWithConnection, StoreError> {
         // Only a connection shows whether the user may use gates.
         if !self.keys.may_use_gates() {
-            self.reach(deadline)
+            self.ensure_connected(deadline)
                 .await
                 .map_err(|error| history.adjust_error(error))?;
         }
-        self.keys.withhold_gates(&mut keys);
+        self.keys.mask_forbidden_keys(&mut keys);
         let keys = &keys;
 
-        let has_too_many_words = BEFORE_KEYS + keys.len() + args.len() > WORDS_MAX;
-        let packed = has_too_many_words.then(|| (script.unpacking(), [pack(args)]));
+        let has_too_many_words = WORDS_BEFORE_KEYS + keys.len() + args.len() > WORDS_MAX;
+        let packed = has_too_many_words.then(|| (script.with_packed_arguments(), [pack(args)]));
         let script = match &packed {
             Some((unpacking_script, _)) => unpacking_script,
             None => script,
         };
         let build_command = |command, text| match &packed {
-            Some((_, packed_args)) => call(command, text, keys, packed_args),
-            None => call(command, text, keys, args),
+            Some((_, packed_args)) => script_command(command, text, keys, packed_args),
+            None => script_command(command, text, keys, args),
         };
 
         let mut result = self
@@ -153,7 +153,7 @@ impl SharedConnection {
                 &mut history,
             )
             .await;
-        if matches!(result, Err(Failed::NoScript)) {
+        if matches!(result, Err(SendCommandError::NoScript)) {
             tracing::debug!(
                 script = script.name,
                 "the store does not know the script yet"
@@ -164,21 +164,29 @@ impl SharedConnection {
 
         let error = match result {
             Ok(reply) => return Ok(reply),
-            Err(Failed::Foreign(error)) => self.named(keys.iter().copied(), error, deadline).await,
+            Err(SendCommandError::WrongType(error)) => {
+                self.explain_wrong_type(keys.iter().copied(), error, deadline)
+                    .await
+            }
             Err(error) => error.into_store_error(),
         };
         Err(history.adjust_error(error))
     }
 
     /// Runs a plain command.
-    pub(crate) async fn command(&self, cmd: &Cmd, resend: Repeat) -> Result<Value, StoreError> {
+    pub(crate) async fn run_command(
+        &self,
+        cmd: &Cmd,
+        resend: ResendPolicy,
+    ) -> Result<Value, StoreError> {
         let deadline = self.deadline();
         let mut history = SendHistory::NoReplyLost;
 
         let error = match self.send(cmd, resend, deadline, &mut history).await {
             Ok(reply) => return Ok(reply.value),
-            Err(Failed::Foreign(error)) => {
-                self.named(foreign_data::words(cmd), error, deadline).await
+            Err(SendCommandError::WrongType(error)) => {
+                self.explain_wrong_type(foreign_data::command_words(cmd), error, deadline)
+                    .await
             }
             Err(error) => error.into_store_error(),
         };
@@ -186,13 +194,17 @@ impl SharedConnection {
     }
 
     /// The connection with its number. Connects if there is none, and waits while a slot moves.
-    pub(crate) async fn reach(&self, deadline: Monotonic) -> Result<ConnectionHandle, StoreError> {
+    pub(crate) async fn ensure_connected(
+        &self,
+        deadline: Monotonic,
+    ) -> Result<ConnectionHandle, StoreError> {
         loop {
-            match self.connection(deadline).await {
+            match self.get_or_connect(deadline).await {
                 Err(error)
-                    if error.is_caused_by(Cause::SlotMoving) && left(deadline) > MOVED_PAUSE =>
+                    if error.is_caused_by(StoreErrorCause::SlotMoving)
+                        && time_until(deadline) > REDIRECT_DELAY =>
                 {
-                    sleep(MOVED_PAUSE).await;
+                    sleep(REDIRECT_DELAY).await;
                 }
                 opened => return opened,
             }
@@ -204,10 +216,10 @@ impl SharedConnection {
     async fn send(
         &self,
         cmd: &Cmd,
-        mut resend: Repeat,
+        mut resend: ResendPolicy,
         deadline: Monotonic,
         history: &mut SendHistory,
-    ) -> Result<Sent, Failed> {
+    ) -> Result<ReplyWithConnection, SendCommandError> {
         let first_sent_at = monotonic();
 
         loop {
@@ -215,61 +227,74 @@ impl SharedConnection {
                 number,
                 mut connection,
                 traffic,
-            } = self.reach(deadline).await.map_err(Failed::Store)?;
+            } = self
+                .ensure_connected(deadline)
+                .await
+                .map_err(SendCommandError::Store)?;
 
-            let cancel_guard = self.unanswered(number);
-            let bytes_in_flight = traffic.send(size_of(cmd));
+            let cancel_guard = self.guard_call(number);
+            let bytes_in_flight = traffic.record_send(argument_bytes(cmd));
             let reply = cmd.query_async::<Value>(&mut connection);
-            let reply = in_time(deadline, || traffic.alive_until(self.call_timeout), reply).await;
-            cancel_guard.over();
+            let reply = with_extendable_deadline(
+                deadline,
+                || traffic.alive_until(self.call_timeout),
+                reply,
+            )
+            .await;
+            cancel_guard.disarm();
             drop(bytes_in_flight);
 
             let Some(reply) = reply else {
-                self.forget(number).await;
-                return Err(Failed::Store(self.no_answer()));
+                self.disconnect_if_current(number).await;
+                return Err(SendCommandError::Store(self.call_timeout_error()));
             };
             let error = match reply {
                 Ok(value) => {
-                    return Ok(Sent {
+                    return Ok(ReplyWithConnection {
                         value,
                         connection,
-                        number,
+                        connection_number: number,
                     });
                 }
                 Err(error) => error,
             };
 
-            match consequence(&error) {
-                Consequence::SendWhole => return Err(Failed::NoScript),
-                Consequence::Keep if is_foreign_data(&error) => {
-                    return Err(Failed::Foreign(store_error(&error, &self.label)));
+            match recovery_for(&error) {
+                ErrorRecovery::SendScriptBody => return Err(SendCommandError::NoScript),
+                ErrorRecovery::KeepConnection if is_foreign_data(&error) => {
+                    return Err(SendCommandError::WrongType(store_error(
+                        &error,
+                        &self.label,
+                    )));
                 }
-                Consequence::Keep => return Err(Failed::Store(store_error(&error, &self.label))),
-                Consequence::Reconnect => {
-                    self.forget(number).await;
-                    return Err(Failed::Store(store_error(&error, &self.label)));
+                ErrorRecovery::KeepConnection => {
+                    return Err(SendCommandError::Store(store_error(&error, &self.label)));
                 }
-                Consequence::Moved => {
+                ErrorRecovery::Reconnect => {
+                    self.disconnect_if_current(number).await;
+                    return Err(SendCommandError::Store(store_error(&error, &self.label)));
+                }
+                ErrorRecovery::Redirected => {
                     if error.code() != Some("TRYAGAIN") {
-                        self.forget(number).await;
+                        self.disconnect_if_current(number).await;
                     }
 
                     // The node did not run the call, so sending it again is safe.
-                    if left(deadline) <= MOVED_PAUSE {
-                        return Err(Failed::Store(store_error(&error, &self.label)));
+                    if time_until(deadline) <= REDIRECT_DELAY {
+                        return Err(SendCommandError::Store(store_error(&error, &self.label)));
                     }
-                    sleep(MOVED_PAUSE).await;
+                    sleep(REDIRECT_DELAY).await;
                 }
-                Consequence::Lost => {
+                ErrorRecovery::ConnectionLost => {
                     *history = SendHistory::ReplyLost;
-                    self.forget(number).await;
+                    self.disconnect_if_current(number).await;
 
                     let is_late =
-                        monotonic().saturating_duration_since(first_sent_at) >= REPEAT_WITHIN;
-                    if resend == Repeat::Never || is_late {
-                        return Err(Failed::Store(store_error(&error, &self.label)));
+                        monotonic().saturating_duration_since(first_sent_at) >= RESEND_WINDOW;
+                    if resend == ResendPolicy::Never || is_late {
+                        return Err(SendCommandError::Store(store_error(&error, &self.label)));
                     }
-                    resend = Repeat::Never;
+                    resend = ResendPolicy::Never;
                 }
             }
         }
@@ -277,7 +302,7 @@ impl SharedConnection {
 }
 
 /// The command that runs a script.
-pub(super) fn call(
+pub(super) fn script_command(
     command: &str,
     script: &str,
     keys: &[impl AsRef<[u8]>],
@@ -288,7 +313,7 @@ pub(super) fn call(
 
     let key_bytes: usize = keys.iter().map(|key| key.as_ref().len()).sum();
     let arg_bytes: usize = args.iter().map(|arg| arg.as_ref().len()).sum();
-    let word_count = keys.len() + args.len() + BEFORE_KEYS;
+    let word_count = keys.len() + args.len() + WORDS_BEFORE_KEYS;
     let mut cmd = Cmd::with_capacity(
         word_count,
         key_bytes + arg_bytes + script.len() + SPARE_BYTES,
@@ -305,17 +330,17 @@ pub(super) fn call(
 }
 
 /// Why a call returned no value.
-enum Failed {
+enum SendCommandError {
     NoScript,
     /// One of our keys has the wrong type (WRONGTYPE). The server's error doesn't name the key.
-    Foreign(StoreError),
+    WrongType(StoreError),
     Store(StoreError),
 }
 
-impl Failed {
+impl SendCommandError {
     fn into_store_error(self) -> StoreError {
         match self {
-            Self::Store(error) | Self::Foreign(error) => error,
+            Self::Store(error) | Self::WrongType(error) => error,
             Self::NoScript => {
                 StoreError::NotReady("the store forgets scripts as fast as it gets them".to_owned())
             }
@@ -324,7 +349,7 @@ impl Failed {
 }
 
 /// The bytes of a command's arguments.
-fn size_of(cmd: &Cmd) -> usize {
+fn argument_bytes(cmd: &Cmd) -> usize {
     let word = |arg: redis::Arg<&[u8]>| match arg {
         redis::Arg::Simple(word) => word.len(),
         _ => 1,

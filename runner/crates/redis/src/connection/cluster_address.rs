@@ -1,19 +1,19 @@
 //! Parses the URL of a Redis Cluster. Errors name the mistake and never show a password.
 
-use super::address::{Address, ESCAPES, Guides, Question};
+use super::address::{ESCAPING_HINT, MultiHostUrl, PrimaryDiscoveryMode, ServerUrl};
 
-const PATH_FORM: &str = "in a cluster, Hourhand uses database 0 alone: end the URL after the hosts, and keep deployments apart with `namespace`";
-const ONE_USER: &str =
+const PATH_HINT: &str = "in a cluster, Hourhand uses database 0 alone: end the URL after the hosts, and keep deployments apart with `namespace`";
+const ONE_LOGIN_HINT: &str =
     "user and password stand once, before the first host, and an @ in them is written %40";
-const HOSTS_FORM: &str = "expected only hosts with their ports, separated by commas";
+const HOSTS_HINT: &str = "expected only hosts with their ports, separated by commas";
 
 /// Whether a URL names the nodes of a cluster.
 pub fn is_cluster(url: &str) -> bool {
-    scheme_of(url).is_some()
+    split_scheme(url).is_some()
 }
 
 /// The scheme for the servers, and the text after `://`.
-fn scheme_of(url: &str) -> Option<(&'static str, &str)> {
+fn split_scheme(url: &str) -> Option<(&'static str, &str)> {
     match url.split_once("://")? {
         ("redis+cluster", rest) => Some(("redis", rest)),
         ("rediss+cluster", rest) => Some(("rediss", rest)),
@@ -27,42 +27,42 @@ fn scheme_of(url: &str) -> Option<(&'static str, &str)> {
 ///
 /// # Errors
 /// The reason why the URL is invalid. The message quotes no part of the URL.
-pub(crate) fn read(url: &str) -> Result<Guides, &'static str> {
-    let (scheme, rest) = scheme_of(url).ok_or("expected a URL of a cluster")?;
+pub(crate) fn parse(url: &str) -> Result<MultiHostUrl, &'static str> {
+    let (scheme, rest) = split_scheme(url).ok_or("expected a URL of a cluster")?;
     // Ignore `?protocol=`, as for a single server: other programs that share the URL may need it.
     let rest = rest.split_once("?protocol=").map_or(rest, |(rest, _)| rest);
     let (authority, path) = rest.split_once('/').unwrap_or((rest, ""));
 
     // The password contains an unescaped `/`, `?` or `#`.
     if rest.contains(['#', '?']) || path.contains('@') {
-        return Err(ESCAPES);
+        return Err(ESCAPING_HINT);
     }
     if !matches!(path, "" | "0") {
-        return Err(PATH_FORM);
+        return Err(PATH_HINT);
     }
 
     let (login, hosts) = match authority.rsplit_once('@') {
-        Some((login, _)) if login.contains('@') => return Err(ONE_USER),
+        Some((login, _)) if login.contains('@') => return Err(ONE_LOGIN_HINT),
         Some((login, hosts)) => (format!("{login}@"), hosts),
         None => (String::new(), authority),
     };
     // Such text may be a misplaced password, which messages would show as a host name.
     if hosts.contains(['&', ';', '=']) {
-        return Err(HOSTS_FORM);
+        return Err(HOSTS_HINT);
     }
 
-    let hosts: Vec<Address> = hosts
+    let hosts: Vec<ServerUrl> = hosts
         .split(',')
-        .map(|host| Address::read(&format!("{scheme}://{login}{host}")))
+        .map(|host| ServerUrl::parse(&format!("{scheme}://{login}{host}")))
         .collect::<Result<_, _>>()?;
-    let host_list: Vec<&str> = hosts.iter().map(Address::host_and_port).collect();
+    let host_list: Vec<&str> = hosts.iter().map(ServerUrl::host_and_port).collect();
     let label = format!("{scheme}+cluster://{}", host_list.join(","));
-    let server = Address::read(&format!("{scheme}://{login}host"))?;
+    let server = ServerUrl::parse(&format!("{scheme}://{login}host"))?;
 
-    Ok(Guides {
+    Ok(MultiHostUrl {
         hosts,
-        question: Question::Cluster,
-        server: server.info,
+        discovery: PrimaryDiscoveryMode::Cluster,
+        primary_info: server.info,
         tls: server.tls,
         label,
     })
@@ -90,7 +90,7 @@ mod tests {
             ),
         ] {
             assert_eq!(
-                read(url).map(|parsed| parsed.label).as_deref(),
+                parse(url).map(|parsed| parsed.label).as_deref(),
                 Ok(label),
                 "{url}"
             );
@@ -100,13 +100,13 @@ mod tests {
     #[test]
     fn login_applies_to_all_nodes() {
         let parsed =
-            read("rediss+cluster://u:p%40@a,b").unwrap_or_else(|problem| panic!("{problem}"));
+            parse("rediss+cluster://u:p%40@a,b").unwrap_or_else(|problem| panic!("{problem}"));
         assert!(parsed.tls);
         for info in parsed
             .hosts
             .iter()
             .map(|host| &host.info)
-            .chain([&parsed.server])
+            .chain([&parsed.primary_info])
         {
             let settings = info.redis_settings();
             assert_eq!(
@@ -117,7 +117,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_wrong_is_said() {
+    fn invalid_cluster_url_names_the_mistake_without_the_password() {
         for (url, part) in [
             ("redis+cluster://", "no host"),
             ("redis+cluster://a,,b", "no host"),
@@ -135,7 +135,7 @@ mod tests {
             ),
             ("redis+cluster://a&password=S3cr3t", "only hosts"),
         ] {
-            let problem = read(url).map(|parsed| parsed.label).expect_err(url);
+            let problem = parse(url).map(|parsed| parsed.label).expect_err(url);
             assert!(
                 problem.contains(part) && !problem.contains("S3cr3t"),
                 "{url}: {problem}"

@@ -7,11 +7,11 @@ use redis::aio::MultiplexedConnection;
 use redis::{AsyncConnectionConfig, Cmd, RedisConnectionInfo};
 
 use super::database;
-use super::errors::{SUPPORTED, refusal, store_error};
-use super::login::{Answer, LoggedIn, log_in};
-use super::stream::Endpoint;
-use super::traffic::Traffic;
-use crate::format::keys::{Keys, ServerMode};
+use super::errors::{SUPPORTED_SERVERS, error_from_line, store_error};
+use super::login::{HandshakeReply, LoggedInStream, log_in};
+use super::stream::ServerEndpoint;
+use super::traffic::TrafficMonitor;
+use crate::format::keys::{RedisKeyNames, ServerMode};
 use crate::format::layout;
 
 /// The oldest major version of Redis that runs our scripts. They need script flags and errors as
@@ -20,37 +20,40 @@ const VERSION_MIN: u32 = 7;
 
 /// Servers that report a recent Redis version but can't run the scripts. Each is recognised by its
 /// own field in INFO.
-const LOOKALIKES: [(&str, &str); 1] = [("dragonfly_version:", "Dragonfly")];
+const INCOMPATIBLE_SERVERS: [(&str, &str); 1] = [("dragonfly_version:", "Dragonfly")];
 
-/// The number of [`questions`].
-const ASKED: usize = 5;
+/// The number of [`probe_commands`].
+const PROBE_COUNT: usize = 5;
 
 /// A connection, and its traffic.
-pub(crate) type Connected = (MultiplexedConnection, Arc<Traffic>);
+pub(crate) type MonitoredConnection = (MultiplexedConnection, Arc<TrafficMonitor>);
 
 /// Settings that make the client library skip its own handshake, because the connection is already
 /// logged in.
-pub(crate) fn nothing_more() -> RedisConnectionInfo {
+pub(crate) fn no_handshake_settings() -> RedisConnectionInfo {
     RedisConnectionInfo::default().set_skip_set_lib_name()
 }
 
 /// Connects without checking the server: for a sentinel, or for a server that was already checked.
-pub(crate) async fn connect(
-    server: &Endpoint,
+pub(crate) async fn connect_unchecked(
+    server: &ServerEndpoint,
     label: &str,
-    connect_traffic: &Arc<Traffic>,
-) -> Result<Connected, StoreError> {
+    connect_traffic: &Arc<TrafficMonitor>,
+) -> Result<MonitoredConnection, StoreError> {
     let logged_in = log_in(server, label, connect_traffic, &[]).await?;
-    multiplexed(logged_in, label).await
+    into_multiplexed(logged_in, label).await
 }
 
 /// Turns a logged-in stream into a multiplexed connection without timeouts. The caller has its own
 /// deadlines. The library's timeouts would fail single calls but keep a dead connection.
-async fn multiplexed(logged_in: LoggedIn, label: &str) -> Result<Connected, StoreError> {
+async fn into_multiplexed(
+    logged_in: LoggedInStream,
+    label: &str,
+) -> Result<MonitoredConnection, StoreError> {
     let config = AsyncConnectionConfig::new()
         .set_connection_timeout(None)
         .set_response_timeout(None);
-    let settings = nothing_more();
+    let settings = no_handshake_settings();
     let connecting = MultiplexedConnection::new_with_config(&settings, logged_in.stream, config);
     let (connection, driver) = connecting
         .await
@@ -66,69 +69,69 @@ async fn multiplexed(logged_in: LoggedIn, label: &str) -> Result<Connected, Stor
 /// # Errors
 /// When the server is unavailable or unsupported. Without this check, the scripts would fail one by
 /// one.
-pub(crate) async fn dial(
-    server: &Endpoint,
-    keys: &Keys,
+pub(crate) async fn connect_checked(
+    server: &ServerEndpoint,
+    keys: &RedisKeyNames,
     label: &str,
-    connect_traffic: &Arc<Traffic>,
-) -> Result<Connected, StoreError> {
-    let logged_in = dial_lone(server, keys, label, connect_traffic).await?;
-    multiplexed(logged_in, label).await
+    connect_traffic: &Arc<TrafficMonitor>,
+) -> Result<MonitoredConnection, StoreError> {
+    let logged_in = open_checked_stream(server, keys, label, connect_traffic).await?;
+    into_multiplexed(logged_in, label).await
 }
 
-/// Like [`dial`], but returns the plain stream, for one caller at a time.
+/// Like [`connect_checked`], but returns the plain stream, for one caller at a time.
 ///
 /// # Errors
-/// As [`dial`].
-pub(crate) async fn dial_lone(
-    server: &Endpoint,
-    keys: &Keys,
+/// As [`connect_checked`].
+pub(crate) async fn open_checked_stream(
+    server: &ServerEndpoint,
+    keys: &RedisKeyNames,
     label: &str,
-    connect_traffic: &Arc<Traffic>,
-) -> Result<LoggedIn, StoreError> {
-    let logged_in = log_in(server, label, connect_traffic, &questions(keys)).await?;
+    connect_traffic: &Arc<TrafficMonitor>,
+) -> Result<LoggedInStream, StoreError> {
+    let logged_in = log_in(server, label, connect_traffic, &probe_commands(keys)).await?;
 
-    check(&logged_in, keys, label, ServerMode::Standalone)?;
-    let database_reply = &logged_in.answers[ASKED - 1];
+    check_probe_replies(&logged_in, keys, label, ServerMode::Standalone)?;
+    let database_reply = &logged_in.replies[PROBE_COUNT - 1];
     database::check(database_reply, server, keys, label, connect_traffic).await?;
 
     Ok(logged_in)
 }
 
-/// Like [`dial`], but also checks that the server is a primary, standalone or in a cluster.
+/// Like [`connect_checked`], but also checks that the server is a primary, standalone or in a cluster.
 ///
 /// # Errors
-/// As [`dial`], and [`StoreError::NotReady`] when it is a replica.
-pub(crate) async fn dial_primary(
-    server: &Endpoint,
-    keys: &Keys,
+/// As [`connect_checked`], and [`StoreError::NotReady`] when it is a replica.
+pub(crate) async fn connect_to_primary(
+    server: &ServerEndpoint,
+    keys: &RedisKeyNames,
     label: &str,
-    connect_traffic: &Arc<Traffic>,
+    connect_traffic: &Arc<TrafficMonitor>,
     mode: ServerMode,
-) -> Result<Connected, StoreError> {
-    let mut commands = questions(keys).to_vec();
-    commands.push(info("replication"));
+) -> Result<MonitoredConnection, StoreError> {
+    let mut commands = probe_commands(keys).to_vec();
+    commands.push(info_command("replication"));
     if mode == ServerMode::Cluster {
         commands.push(redis::cmd("CLUSTER").arg("INFO").clone());
     }
     let logged_in = log_in(server, label, connect_traffic, &commands).await?;
 
-    check(&logged_in, keys, label, mode)?;
+    check_probe_replies(&logged_in, keys, label, mode)?;
     if mode == ServerMode::Standalone {
-        let database_reply = &logged_in.answers[ASKED - 1];
+        let database_reply = &logged_in.replies[PROBE_COUNT - 1];
         database::check(database_reply, server, keys, label, connect_traffic).await?;
     }
 
-    if let Some(replication_reply) = logged_in.answers.get(ASKED)
-        && let Some(replication) = readable(replication_reply, label)?
-        && field(replication, "role:").is_some_and(|role| role != "master")
+    if let Some(replication_reply) = logged_in.replies.get(PROBE_COUNT)
+        && let Some(replication) = permitted_info(replication_reply, label)?
+        && info_field(replication, "role:").is_some_and(|role| role != "master")
     {
         return Err(StoreError::NotReady(format!("{label} is a replica")));
     }
 
     // A primary that is cut off from its cluster may still answer reads after a replica has
     // replaced it.
-    if let Some(Ok(cluster_info)) = logged_in.answers.get(ASKED + 1)
+    if let Some(Ok(cluster_info)) = logged_in.replies.get(PROBE_COUNT + 1)
         && cluster_info.contains("cluster_state:fail")
     {
         return Err(StoreError::NotReady(format!(
@@ -136,21 +139,21 @@ pub(crate) async fn dial_primary(
         )));
     }
 
-    multiplexed(logged_in, label).await
+    into_multiplexed(logged_in, label).await
 }
 
 /// The commands that each new connection sends first. The last one asks for the database number.
-fn questions(keys: &Keys) -> [Cmd; ASKED] {
+fn probe_commands(keys: &RedisKeyNames) -> [Cmd; PROBE_COUNT] {
     [
-        info("server"),
-        layout::question(keys),
-        keys.gates_question(),
-        keys.journals_question(),
-        database::question(keys),
+        info_command("server"),
+        layout::read_command(keys),
+        keys.gates_permission_probe(),
+        keys.journals_permission_probe(),
+        database::read_command(keys),
     ]
 }
 
-fn info(section: &str) -> Cmd {
+fn info_command(section: &str) -> Cmd {
     let mut info = redis::cmd("INFO");
     info.arg(section);
     info
@@ -158,35 +161,39 @@ fn info(section: &str) -> Cmd {
 
 /// The reply to INFO. `None` if the Redis user lacks permission for INFO, which running jobs
 /// doesn't need.
-fn readable<'a>(reply: &'a Answer, label: &str) -> Result<Option<&'a str>, StoreError> {
+fn permitted_info<'a>(
+    reply: &'a HandshakeReply,
+    label: &str,
+) -> Result<Option<&'a str>, StoreError> {
     match reply {
         Ok(info) => Ok(Some(info)),
         Err(reason) if reason.starts_with("NOPERM ") => Ok(None),
-        Err(reason) => Err(refusal(reason, label)),
+        Err(reason) => Err(error_from_line(reason, label)),
     }
 }
 
-/// Checks the replies to [`questions`], and that the database was selected. Stores whether the user
+/// Checks the replies to [`probe_commands`], and that the database was selected. Stores whether the user
 /// may use gates and journals.
-fn check(
-    logged_in: &LoggedIn,
-    keys: &Keys,
+fn check_probe_replies(
+    logged_in: &LoggedInStream,
+    keys: &RedisKeyNames,
     label: &str,
     mode: ServerMode,
 ) -> Result<(), StoreError> {
-    let [info, layout, gates, journals, ..] = &*logged_in.answers else {
+    let [info, layout, gates, journals, ..] = &*logged_in.replies else {
         return Ok(());
     };
-    if let Some(info) = readable(info, label)? {
+    if let Some(info) = permitted_info(info, label)? {
         check_server(info, label, mode)?;
     }
 
     logged_in.check_database(label)?;
     layout::check(layout, keys, label)?;
 
-    let is_denied = |reply: &Answer| matches!(reply, Err(reason) if reason.starts_with("NOPERM "));
-    keys.learn_gates(!is_denied(gates));
-    keys.learn_journals(!is_denied(journals));
+    let is_denied =
+        |reply: &HandshakeReply| matches!(reply, Err(reason) if reason.starts_with("NOPERM "));
+    keys.set_gates_permitted(!is_denied(gates));
+    keys.set_journals_permitted(!is_denied(journals));
     Ok(())
 }
 
@@ -194,25 +201,25 @@ fn check(
 fn check_server(info: &str, label: &str, mode: ServerMode) -> Result<(), StoreError> {
     let refused = |reason: String| Err(StoreError::Refused(format!("{label} {reason}")));
 
-    for (name, server) in LOOKALIKES {
-        if let Some(version) = field(info, name) {
+    for (name, server) in INCOMPATIBLE_SERVERS {
+        if let Some(version) = info_field(info, name) {
             return refused(format!(
-                "is {server} {version}, which cannot run Hourhand's scripts: {SUPPORTED}"
+                "is {server} {version}, which cannot run Hourhand's scripts: {SUPPORTED_SERVERS}"
             ));
         }
     }
 
-    let version = field(info, "redis_version:").unwrap_or_default();
+    let version = info_field(info, "redis_version:").unwrap_or_default();
     let major = version
         .split('.')
         .next()
         .and_then(|major| major.parse::<u32>().ok());
     if major.is_none_or(|major| major < VERSION_MIN) {
-        return refused(format!("runs Redis {version:?}: {SUPPORTED}"));
+        return refused(format!("runs Redis {version:?}: {SUPPORTED_SERVERS}"));
     }
 
     // Valkey calls this field `server_mode`.
-    match field(info, "redis_mode:").or_else(|| field(info, "server_mode:")) {
+    match info_field(info, "redis_mode:").or_else(|| info_field(info, "server_mode:")) {
         Some("cluster") if mode == ServerMode::Standalone => {
             let scheme = if label.starts_with("rediss") { "rediss" } else { "redis" };
             refused(format!(
@@ -227,7 +234,7 @@ fn check_server(info: &str, label: &str, mode: ServerMode) -> Result<(), StoreEr
     }
 }
 
-fn field<'a>(info: &'a str, name: &str) -> Option<&'a str> {
+fn info_field<'a>(info: &'a str, name: &str) -> Option<&'a str> {
     info.lines()
         .find_map(|line| line.strip_prefix(name))
         .map(str::trim)
@@ -238,7 +245,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_server_is_judged_by_its_own_kind() {
+    fn server_of_wrong_product_version_or_mode_is_refused() {
         for (info, expected) in [
             ("redis_version:7.0.15\r\nredis_mode:standalone\r\n", None),
             (

@@ -12,40 +12,40 @@ use hourhand_store::StoreError;
 use hourhand_store::checks::random_text;
 use redis::Cmd;
 
-use super::errors::refusal;
-use super::login::{Answer, log_in};
-use super::stream::Endpoint;
-use super::traffic::Traffic;
-use super::{Repeat, SharedConnection};
-use crate::format::keys::{Keys, RANDOM_TOKEN_LEN};
-use crate::work::enqueue::ONCE_SECONDS;
+use super::errors::error_from_line;
+use super::login::{HandshakeReply, log_in};
+use super::stream::ServerEndpoint;
+use super::traffic::TrafficMonitor;
+use super::{ResendPolicy, SharedConnection};
+use crate::format::keys::{RANDOM_TOKEN_LEN, RedisKeyNames};
+use crate::work::enqueue::REPLY_TTL_SECONDS;
 
 /// The field of the key `meta` that holds the number.
-const FIELD: &str = "database";
+const DATABASE_FIELD: &str = "database";
 
 /// Writes the key of the test. As a script, it also works on a full server.
-const WRITE: &str =
+const WRITE_PROBE_KEY: &str =
     "#!lua flags=allow-oom\nreturn redis.call('SET', KEYS[1], 'same', 'EX', ARGV[1])";
 
 /// The command that reads the stored number.
-pub(super) fn question(keys: &Keys) -> Cmd {
+pub(super) fn read_command(keys: &RedisKeyNames) -> Cmd {
     redis::cmd("HGET")
         .arg(keys.global("meta"))
-        .arg(FIELD)
+        .arg(DATABASE_FIELD)
         .clone()
 }
 
-/// Checks the reply to [`question`] against the number in the URL.
+/// Checks the reply to [`read_command`] against the number in the URL.
 ///
 /// # Errors
 /// [`StoreError::Refused`] if the keys belong to another number, and the server's error if it can't
 /// be tested for now.
 pub(super) async fn check(
-    reply: &Answer,
-    server: &Endpoint,
-    keys: &Keys,
+    reply: &HandshakeReply,
+    server: &ServerEndpoint,
+    keys: &RedisKeyNames,
     label: &str,
-    connect_traffic: &Arc<Traffic>,
+    connect_traffic: &Arc<TrafficMonitor>,
 ) -> Result<(), StoreError> {
     // Later calls report a missing permission, or foreign data.
     let Ok(stored) = reply else { return Ok(()) };
@@ -60,13 +60,13 @@ pub(super) async fn check(
 
         match &*log_in(server, label, connect_traffic, &probe)
             .await?
-            .answers
+            .replies
         {
             [Ok(_), Ok(_), Ok(value), _] if value == "same" => {
                 return Err(StoreError::Refused(format!(
                     "{label}: this server has the same keys under every database number, and the namespace {} belongs to \
                      database {other}. For separate jobs, set another `namespace`. For the same jobs, end the URL with \
-                     /{other}, or release them from that number with `redis-cli HDEL '{}' {FIELD}`",
+                     /{other}, or release them from that number with `redis-cli HDEL '{}' {DATABASE_FIELD}`",
                     keys.namespace(),
                     keys.global("meta")
                 )));
@@ -79,7 +79,7 @@ pub(super) async fn check(
             [Err(reason), Ok(_), _, other_reply]
                 if other_reply == reply && is_temporary_write_error(reason) =>
             {
-                return Err(refusal(reason, label));
+                return Err(error_from_line(reason, label));
             }
             _ => return Ok(()),
         }
@@ -91,16 +91,20 @@ pub(super) async fn check(
 
 /// Commands that write a key, select the `other` database, and read that key and the stored number
 /// there.
-fn shared_keys_probe(keys: &Keys, other: i64) -> Result<[Cmd; 4], StoreError> {
+fn shared_keys_probe(keys: &RedisKeyNames, other: i64) -> Result<[Cmd; 4], StoreError> {
     let key = keys.random_reply_key()?;
     let mut write = redis::cmd("EVAL");
-    write.arg(WRITE).arg(1).arg(&key).arg(ONCE_SECONDS);
+    write
+        .arg(WRITE_PROBE_KEY)
+        .arg(1)
+        .arg(&key)
+        .arg(REPLY_TTL_SECONDS);
 
     Ok([
         write,
         redis::cmd("SELECT").arg(other).clone(),
         redis::cmd("GET").arg(&key).clone(),
-        question(keys),
+        read_command(keys),
     ])
 }
 
@@ -112,20 +116,22 @@ impl SharedConnection {
     /// Stores the database number, if the data lacks it, and gives the store its id. A copy
     /// recognises a backup by that id, also a backup from before the first runner. Call this after
     /// a write, so that reading commands leave no keys.
-    pub(crate) async fn store_database(&self) {
+    pub(crate) async fn store_database_number(&self) {
         let Some(number) = self.keys.database_to_store.lock().take() else {
             return;
         };
 
         let mut set = redis::cmd("HSET");
-        set.arg(self.keys.global("meta")).arg(FIELD).arg(number);
+        set.arg(self.keys.global("meta"))
+            .arg(DATABASE_FIELD)
+            .arg(number);
         // After a failure, the next connection finds the number missing again.
-        self.command(&set, Repeat::Never).await.ok();
+        self.run_command(&set, ResendPolicy::Never).await.ok();
 
         if let Ok(name) = random_text(RANDOM_TOKEN_LEN) {
             let mut set = redis::cmd("HSETNX");
             set.arg(self.keys.global("meta")).arg("store_id").arg(name);
-            self.command(&set, Repeat::Never).await.ok();
+            self.run_command(&set, ResendPolicy::Never).await.ok();
         }
     }
 }

@@ -1,29 +1,29 @@
 //! Classifies errors from Redis: what happens to the connection, and which error the caller gets.
 
-use hourhand_store::{Cause, StoreError};
+use hourhand_store::{StoreError, StoreErrorCause};
 use redis::{ErrorKind, RedisError, ServerError};
 
 use crate::format::layout;
 
 /// The meaning of an error for its connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Consequence {
+pub(crate) enum ErrorRecovery {
     /// The server has not cached the script: send its full text.
-    SendWhole,
+    SendScriptBody,
     /// The connection is fine.
-    Keep,
+    KeepConnection,
     /// The server is not, or no longer, the right one. The next call reconnects, which after a
     /// failover leads to the new primary.
     Reconnect,
     /// In a cluster, our slot has moved or is moving to another node. The call did not run, and can
     /// be sent again.
-    Moved,
+    Redirected,
     /// The connection broke. The call may or may not have taken effect.
-    Lost,
+    ConnectionLost,
 }
 
 /// Error codes of a server that is not a usable primary, or is still starting.
-const RECONNECT: [&str; 7] = [
+const RECONNECT_CODES: [&str; 7] = [
     "READONLY",
     "LOADING",
     "MASTERDOWN",
@@ -34,35 +34,35 @@ const RECONNECT: [&str; 7] = [
 ];
 /// Error codes of a node whose slots are migrating. A script gets TRYAGAIN while only some of its
 /// keys are on the node, even if the other keys simply don't exist.
-const MOVED: [&str; 3] = ["MOVED", "ASK", "TRYAGAIN"];
+const REDIRECT_CODES: [&str; 3] = ["MOVED", "ASK", "TRYAGAIN"];
 /// Error codes of a busy server. The connection is fine.
-const BUSY: [&str; 3] = ["BUSY", "MISCONF", "EXECABORT"];
+const BUSY_CODES: [&str; 3] = ["BUSY", "MISCONF", "EXECABORT"];
 /// The error code that a script returns when the data has a newer layout than this program
 /// supports.
-const NEWER_LAYOUT: &str = "HOURHAND_LAYOUT";
+const NEWER_LAYOUT_CODE: &str = "HOURHAND_LAYOUT";
 /// Error codes that an operator must act on. Until then, reconnecting doesn't help.
-const REFUSED: [&str; 6] = [
+const REFUSED_CODES: [&str; 6] = [
     "WRONGPASS",
     "NOAUTH",
     "NOPERM",
     "NOPROTO",
     "DENIED",
-    NEWER_LAYOUT,
+    NEWER_LAYOUT_CODE,
 ];
 
 /// How servers reject a call for its size. A retry gets the same error, and the server may close
 /// the connection.
-const TOO_LARGE: [&str; 3] = [
+const TOO_LARGE_MESSAGES: [&str; 3] = [
     "Protocol error: invalid multibulk length",
     "Protocol error: invalid bulk length",
     "max request size exceeded",
 ];
 
 /// The servers that Hourhand works with.
-pub(crate) const SUPPORTED: &str = "expected Redis 7.0 or newer, or Valkey";
+pub(crate) const SUPPORTED_SERVERS: &str = "expected Redis 7.0 or newer, or Valkey";
 
 /// The advice for one of our keys that holds another program's data.
-pub(crate) const FOREIGN_FIX: &str =
+pub(crate) const FOREIGN_DATA_ADVICE: &str =
     "`hourhand doctor --repair` quarantines it; the program that wrote it needs another prefix";
 
 /// Whether Redis rejected a command because a key has the wrong type. The error doesn't name the
@@ -72,7 +72,9 @@ pub(crate) fn is_foreign_data(error: &RedisError) -> bool {
 }
 
 fn is_too_large(detail: &str) -> bool {
-    TOO_LARGE.iter().any(|text| detail.starts_with(text))
+    TOO_LARGE_MESSAGES
+        .iter()
+        .any(|text| detail.starts_with(text))
 }
 
 /// Inside a script, a missing permission has the code ERR, with one of these two messages.
@@ -81,24 +83,26 @@ fn is_denied_in_script(detail: &str) -> bool {
         || detail.starts_with("ACL failure in script")
 }
 
-pub(crate) fn consequence(error: &RedisError) -> Consequence {
-    let Some(error) = inner(error) else {
-        return Consequence::Lost;
+pub(crate) fn recovery_for(error: &RedisError) -> ErrorRecovery {
+    let Some(error) = first_server_error(error) else {
+        return ErrorRecovery::ConnectionLost;
     };
 
     match error.code() {
-        "NOSCRIPT" => Consequence::SendWhole,
-        code if MOVED.contains(&code) => Consequence::Moved,
-        code if RECONNECT.contains(&code) || REFUSED.contains(&code) => Consequence::Reconnect,
-        "ERR" if is_too_large(error.details().unwrap_or_default()) => Consequence::Reconnect,
-        _ => Consequence::Keep,
+        "NOSCRIPT" => ErrorRecovery::SendScriptBody,
+        code if REDIRECT_CODES.contains(&code) => ErrorRecovery::Redirected,
+        code if RECONNECT_CODES.contains(&code) || REFUSED_CODES.contains(&code) => {
+            ErrorRecovery::Reconnect
+        }
+        "ERR" if is_too_large(error.details().unwrap_or_default()) => ErrorRecovery::Reconnect,
+        _ => ErrorRecovery::KeepConnection,
     }
 }
 
 /// The error for the caller. `label` is host, port and database, never the password.
 pub(crate) fn store_error(error: &RedisError, label: &str) -> StoreError {
-    if let Some(error) = inner(error) {
-        return answered(error.code(), error.details().unwrap_or_default(), label);
+    if let Some(error) = first_server_error(error) {
+        return error_from_code(error.code(), error.details().unwrap_or_default(), label);
     }
 
     if error.kind() == ErrorKind::Parse {
@@ -117,33 +121,33 @@ pub(crate) fn store_error(error: &RedisError, label: &str) -> StoreError {
 
 /// The error that the server returned, if any. For a transaction, this is the error that aborted
 /// it.
-fn inner(error: &RedisError) -> Option<ServerError> {
+fn first_server_error(error: &RedisError) -> Option<ServerError> {
     let errors = error.clone().into_server_errors()?;
     let (_, first) = errors.first()?;
     Some(first.clone())
 }
 
 /// The error for the caller when the server refused a command with this line.
-pub(crate) fn refusal(line: &str, label: &str) -> StoreError {
+pub(crate) fn error_from_line(line: &str, label: &str) -> StoreError {
     let (code, detail) = line.split_once(' ').unwrap_or((line, ""));
-    answered(code, detail, label)
+    error_from_code(code, detail, label)
 }
 
 /// Translates an error code of Redis or of our scripts into an error with advice for the operator.
-fn answered(code: &str, detail: &str, label: &str) -> StoreError {
+fn error_from_code(code: &str, detail: &str, label: &str) -> StoreError {
     use StoreError::{Full, Invalid, NotReady, Refused};
 
     // Cut off the command's arguments, which Redis appends and which may contain a password.
-    let detail = without_script(detail)
+    let detail = strip_script_location(detail)
         .split(", with args beginning with")
         .next()
         .unwrap_or_default();
 
     match code {
-        "HOURHAND_INVALID" => Invalid(invalid_text(detail)),
-        "HOURHAND_WRONGTYPE" => Refused(format!("{label}: key {detail}; {FOREIGN_FIX}")),
-        "HOURHAND_ELSEWHERE" => shard_changed(label),
-        NEWER_LAYOUT => Refused(layout::newer(label, detail)),
+        "HOURHAND_INVALID" => Invalid(invalid_job_message(detail)),
+        "HOURHAND_WRONGTYPE" => Refused(format!("{label}: key {detail}; {FOREIGN_DATA_ADVICE}")),
+        "HOURHAND_ELSEWHERE" => shard_changed_error(label),
+        NEWER_LAYOUT_CODE => Refused(layout::too_new_message(label, detail)),
         "WRONGTYPE" => Refused(format!(
             "{label}: a key of ours holds foreign data: {detail}; `hourhand doctor` finds it"
         )),
@@ -158,14 +162,14 @@ fn answered(code: &str, detail: &str, label: &str) -> StoreError {
                 "write :PASSWORD@ before the host in the store's URL"
             };
             let message = format!("{label} wants a password: {fix}");
-            StoreError::caused_by(Cause::Login, Refused, &message)
+            StoreError::caused_by(StoreErrorCause::Login, Refused, &message)
         }
-        "WRONGPASS" => wrong_login(label, &format!(" in the store's URL ({detail})")),
+        "WRONGPASS" => login_error(label, &format!(" in the store's URL ({detail})")),
         "NOPERM" | "ERR" if code == "NOPERM" || is_denied_in_script(detail) => {
             let message = format!(
                 "{label}: the user lacks a permission ({code} {detail}): `hourhand doctor` names the rule that grants it"
             );
-            StoreError::caused_by(Cause::Permission, Refused, &message)
+            StoreError::caused_by(StoreErrorCause::Permission, Refused, &message)
         }
         "DENIED" => Refused(format!(
             "{label} is in protected mode: without a password it accepts clients of its own machine alone. Set `requirepass` \
@@ -179,10 +183,10 @@ fn answered(code: &str, detail: &str, label: &str) -> StoreError {
             "{label} accepts no call of this size ({detail}): use smaller payloads, or enqueue fewer jobs at once"
         )),
         "ERR" if detail.contains("compiling script") => Refused(format!(
-            "{label} cannot run Hourhand's scripts ({detail}): {SUPPORTED}"
+            "{label} cannot run Hourhand's scripts ({detail}): {SUPPORTED_SERVERS}"
         )),
         "ERR" if detail.starts_with("unknown command") => Refused(format!(
-            "{label} lacks a command of Redis ({detail}): {SUPPORTED}"
+            "{label} lacks a command of Redis ({detail}): {SUPPORTED_SERVERS}"
         )),
         "READONLY" => NotReady(format!(
             "{label} is a replica, which takes no writes: expected the primary, or its sentinels \
@@ -207,14 +211,14 @@ fn answered(code: &str, detail: &str, label: &str) -> StoreError {
         "CLUSTERDOWN" => NotReady(format!(
             "{label}: CLUSTERDOWN {detail}; another node may have failed: `redis-cli CLUSTER NODES` lists all"
         )),
-        code if MOVED.contains(&code) => {
+        code if REDIRECT_CODES.contains(&code) => {
             let message = format!(
                 "{label}: the slot of Hourhand's keys is moving to another node ({code}). If this lasts, the move was \
                  interrupted: `redis-cli --cluster check HOST:PORT` shows that, and `redis-cli --cluster fix HOST:PORT` ends it"
             );
-            StoreError::caused_by(Cause::SlotMoving, NotReady, &message)
+            StoreError::caused_by(StoreErrorCause::SlotMoving, NotReady, &message)
         }
-        code if RECONNECT.contains(&code) || BUSY.contains(&code) => {
+        code if RECONNECT_CODES.contains(&code) || BUSY_CODES.contains(&code) => {
             NotReady(format!("{label}: {code} {detail}"))
         }
         code => Refused(format!("{label}: {code} {detail}")),
@@ -222,19 +226,23 @@ fn answered(code: &str, detail: &str, label: &str) -> StoreError {
 }
 
 /// The error for a rejected login. `rest` ends the sentence.
-pub(crate) fn wrong_login(label: &str, rest: &str) -> StoreError {
+pub(crate) fn login_error(label: &str, rest: &str) -> StoreError {
     let message = format!("{label} does not accept the user name or password{rest}");
-    StoreError::caused_by(Cause::Login, StoreError::Refused, &message)
+    StoreError::caused_by(StoreErrorCause::Login, StoreError::Refused, &message)
 }
 
 /// The error for a call that lua/includes/guard.lua rejected.
-pub(crate) fn shard_changed(label: &str) -> StoreError {
+pub(crate) fn shard_changed_error(label: &str) -> StoreError {
     let message = format!("{label}: the shard of these jobs has just changed");
-    StoreError::caused_by(Cause::ShardChanged, StoreError::NotReady, &message)
+    StoreError::caused_by(
+        StoreErrorCause::ShardChanged,
+        StoreError::NotReady,
+        &message,
+    )
 }
 
 /// Strips the source location from a script's error: ` script: <sha>, on @user_script:<line>.`
-fn without_script(detail: &str) -> &str {
+fn strip_script_location(detail: &str) -> &str {
     detail
         .rsplit_once(" script: ")
         .map_or(detail, |(text, _)| text)
@@ -250,7 +258,7 @@ fn one_line(error: &RedisError) -> String {
 }
 
 /// Turns a script's `index message` into `job index: message`, with the caller's index.
-fn invalid_text(detail: &str) -> String {
+fn invalid_job_message(detail: &str) -> String {
     match detail.split_once(' ') {
         Some((index, message)) if index.parse::<usize>().is_ok() => {
             format!("job {index}: {message}")
@@ -263,14 +271,14 @@ fn invalid_text(detail: &str) -> String {
 mod tests {
     use super::*;
 
-    fn answer(text: &str) -> RedisError {
+    fn error_reply(text: &str) -> RedisError {
         let line = format!("-{text}\r\n");
         let value = redis::parse_redis_value(line.as_bytes()).expect("an answer");
         value.extract_error().expect_err("an error")
     }
 
     #[test]
-    fn a_server_that_is_the_wrong_one_now_is_left_and_the_call_may_be_tried_again() {
+    fn unusable_primary_causes_a_reconnect_and_a_temporary_error() {
         for text in [
             "READONLY You can't write against a read only replica.",
             "UNBLOCKED force unblock from blocking operation, instance state changed (master -> replica?)",
@@ -280,8 +288,8 @@ mod tests {
             "CLUSTERDOWN The cluster is down",
             "NOMASTERLINK Can't SYNC while not connected with my master",
         ] {
-            let error = answer(text);
-            assert_eq!(consequence(&error), Consequence::Reconnect, "{text}");
+            let error = error_reply(text);
+            assert_eq!(recovery_for(&error), ErrorRecovery::Reconnect, "{text}");
             let translated = store_error(&error, "redis://h:6379/0");
             assert!(
                 matches!(&translated, StoreError::NotReady(message) if message.contains("redis://h:6379/0")),
@@ -297,24 +305,32 @@ mod tests {
             "MOVED 13907 127.0.0.1:6381",
             "ASK 13907 127.0.0.1:6381",
         ] {
-            assert_eq!(consequence(&answer(text)), Consequence::Moved, "{text}");
+            assert_eq!(
+                recovery_for(&error_reply(text)),
+                ErrorRecovery::Redirected,
+                "{text}"
+            );
             assert!(
-                store_error(&answer(text), "redis+cluster://h:6379").is_passing(),
+                store_error(&error_reply(text), "redis+cluster://h:6379").is_passing(),
                 "{text}"
             );
         }
     }
 
     #[test]
-    fn a_server_that_cannot_now_is_kept() {
+    fn busy_or_full_server_keeps_its_connection() {
         for text in [
             "OOM command not allowed when used memory > 'maxmemory'.",
             "MISCONF Redis is configured to save RDB snapshots, but it's currently unable to persist to disk.",
             "BUSY Redis is busy running a script.",
             "EXECABORT Transaction discarded because of previous errors.",
         ] {
-            let error = answer(text);
-            assert_eq!(consequence(&error), Consequence::Keep, "{text}");
+            let error = error_reply(text);
+            assert_eq!(
+                recovery_for(&error),
+                ErrorRecovery::KeepConnection,
+                "{text}"
+            );
             assert!(
                 store_error(&error, "redis://h:6379/0").is_passing(),
                 "{text}"
@@ -325,26 +341,26 @@ mod tests {
     #[test]
     fn unknown_script_is_sent_in_full() {
         assert_eq!(
-            consequence(&answer("NOSCRIPT No matching script.")),
-            Consequence::SendWhole
+            recovery_for(&error_reply("NOSCRIPT No matching script.")),
+            ErrorRecovery::SendScriptBody
         );
     }
 
     #[test]
     fn missing_permission_causes_a_reconnect() {
         assert_eq!(
-            consequence(&answer("NOPERM this user has no permissions")),
-            Consequence::Reconnect
+            recovery_for(&error_reply("NOPERM this user has no permissions")),
+            ErrorRecovery::Reconnect
         );
     }
 
     #[test]
-    fn who_is_not_let_in_is_told_from_who_meets_foreign_data() {
+    fn only_login_errors_count_as_locked_out() {
         for text in [
             "NOAUTH Authentication required.",
             "WRONGPASS invalid username-password pair",
         ] {
-            let translated = store_error(&answer(text), "redis://h:6379/0");
+            let translated = store_error(&error_reply(text), "redis://h:6379/0");
             assert!(
                 translated.is_locked_out() && translated.text().contains("password"),
                 "{translated:?}"
@@ -354,7 +370,7 @@ mod tests {
             "HOURHAND_WRONGTYPE hourhand:{0}:q:password_reset:ready holds a string, expected a zset",
             "NOPERM this user has no permissions to access the channel certificate_password",
         ] {
-            let translated = store_error(&answer(text), "redis://h:6379/0");
+            let translated = store_error(&error_reply(text), "redis://h:6379/0");
             assert!(
                 matches!(translated, StoreError::Refused(_)) && !translated.is_locked_out(),
                 "{translated:?}"
@@ -365,16 +381,24 @@ mod tests {
     #[test]
     fn missing_permission_is_recognised_in_a_script_but_not_in_a_key_name() {
         let in_script = "ERR The user executing the script can't run this command or subcommand";
-        assert!(refusal(in_script, "redis://h:6379/0").is_caused_by(Cause::Permission));
+        assert!(
+            error_from_line(in_script, "redis://h:6379/0")
+                .is_caused_by(StoreErrorCause::Permission)
+        );
         let foreign =
             "HOURHAND_WRONGTYPE hourhand:{0}:q:NOPERM:ready holds a string, expected a zset";
-        assert!(!refusal(foreign, "redis://h:6379/0").is_caused_by(Cause::Permission));
+        assert!(
+            !error_from_line(foreign, "redis://h:6379/0").is_caused_by(StoreErrorCause::Permission)
+        );
     }
 
     #[test]
-    fn where_in_a_script_it_was_is_cut() {
+    fn script_location_is_stripped_from_errors() {
         let raised = "0 invalid id script: 1f2e, on @user_script:54.";
-        assert_eq!(invalid_text(without_script(raised)), "job 0: invalid id");
-        assert_eq!(without_script("a plain answer"), "a plain answer");
+        assert_eq!(
+            invalid_job_message(strip_script_location(raised)),
+            "job 0: invalid id"
+        );
+        assert_eq!(strip_script_location("a plain answer"), "a plain answer");
     }
 }

@@ -6,11 +6,11 @@ use hourhand_store::StoreError;
 use redis::{Arg, Cmd};
 use tokio::time::timeout;
 
-use super::{SharedConnection, left};
-use crate::connection::errors::FOREIGN_FIX;
+use super::{SharedConnection, time_until};
+use crate::connection::errors::FOREIGN_DATA_ADVICE;
 
 /// The arguments of a command, with its keys.
-pub(super) fn words(cmd: &Cmd) -> impl Iterator<Item = &[u8]> {
+pub(super) fn command_words(cmd: &Cmd) -> impl Iterator<Item = &[u8]> {
     cmd.args_iter().filter_map(|arg| match arg {
         Arg::Simple(word) => Some(word),
         _ => None,
@@ -20,22 +20,22 @@ pub(super) fn words(cmd: &Cmd) -> impl Iterator<Item = &[u8]> {
 impl SharedConnection {
     /// Returns an error that names the key with the wrong type. Returns `error` itself if the key
     /// can't be found, or was repaired meanwhile.
-    pub(super) async fn named<'a>(
+    pub(super) async fn explain_wrong_type<'a>(
         &self,
         words: impl Iterator<Item = &'a [u8]>,
         error: StoreError,
         deadline: Monotonic,
     ) -> StoreError {
         let expected_types: Vec<(&[u8], &str)> = words
-            .filter_map(|word| Some((word, self.keys.read(word).expected_type()?)))
+            .filter_map(|word| Some((word, self.keys.classify(word).expected_type()?)))
             .collect();
 
         let mut pipe = redis::pipe();
         for (key, _) in &expected_types {
             pipe.cmd("TYPE").arg(*key);
         }
-        let types = timeout(left(deadline), async {
-            let mut connection = self.connection(deadline).await.ok()?.connection;
+        let types = timeout(time_until(deadline), async {
+            let mut connection = self.get_or_connect(deadline).await.ok()?.connection;
             pipe.query_async::<Vec<String>>(&mut connection).await.ok()
         });
         let Ok(Some(actual_types)) = types.await else {
@@ -46,7 +46,7 @@ impl SharedConnection {
             if actual != "none" && actual != expected {
                 let key = String::from_utf8_lossy(key);
                 return StoreError::Refused(format!(
-                    "{}: key {key} is not ours: it holds a {actual}, expected a {expected}; {FOREIGN_FIX}",
+                    "{}: key {key} is not ours: it holds a {actual}, expected a {expected}; {FOREIGN_DATA_ADVICE}",
                     self.label
                 ));
             }

@@ -11,34 +11,34 @@ use hourhand_store::StoreError;
 use redis::{Cmd, RedisConnectionInfo};
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 
-use super::errors::{refusal, wrong_login};
-use super::no_connection::{NoConnection, cause, is_end};
-use super::stream::{self, Endpoint, Stream};
-use super::traffic::Traffic;
+use super::connect_error::{ConnectError, is_closed_by_peer, rustls_error};
+use super::errors::{error_from_line, login_error};
+use super::stream::{self, ServerEndpoint, TransportStream};
+use super::traffic::TrafficMonitor;
 
 /// The reply to a handshake command: a text, or the server's error.
-pub(crate) type Answer = Result<String, String>;
+pub(crate) type HandshakeReply = Result<String, String>;
 
 /// Most bytes of a reply. A longer one does not come from Redis.
-const ANSWER_MAX: u64 = 1 << 20;
+const REPLY_BYTES_MAX: u64 = 1 << 20;
 /// How many bytes of a non-Redis reply are kept for the error message.
-const SHOWN: usize = 120;
+const FOREIGN_BYTES_SHOWN: usize = 120;
 
 /// The name and version that CLIENT LIST shows for this client. Servers before Redis 7.2 don't
 /// support CLIENT SETINFO.
-const NAMES: [(&str, &str); 2] = [
+const CLIENT_INFO: [(&str, &str); 2] = [
     ("LIB-NAME", "hourhand"),
     ("LIB-VER", env!("CARGO_PKG_VERSION")),
 ];
 
 /// A connection that is logged in and has tried to select its database.
-pub(crate) struct LoggedIn {
-    pub(crate) stream: Box<dyn Stream>,
-    pub(crate) traffic: Arc<Traffic>,
+pub(crate) struct LoggedInStream {
+    pub(crate) stream: Box<dyn TransportStream>,
+    pub(crate) traffic: Arc<TrafficMonitor>,
     /// Why the server did not select the database of the URL.
-    no_database: Option<String>,
+    select_error: Option<String>,
     /// One reply for each of the caller's commands.
-    pub(crate) answers: Vec<Answer>,
+    pub(crate) replies: Vec<HandshakeReply>,
 }
 
 /// Connects, logs in, and sends the commands in `probes`, whose replies must be texts.
@@ -46,44 +46,44 @@ pub(crate) struct LoggedIn {
 /// # Errors
 /// When there is no connection, or the server refuses each login of the URL's versions.
 pub(crate) async fn log_in(
-    server: &Endpoint,
+    server: &ServerEndpoint,
     label: &str,
-    connect_traffic: &Arc<Traffic>,
+    connect_traffic: &Arc<TrafficMonitor>,
     probes: &[Cmd],
-) -> Result<LoggedIn, StoreError> {
+) -> Result<LoggedInStream, StoreError> {
     let mut last_rejection = None;
 
-    for (version, login) in server.url.logins(server.is_guide) {
+    for (version, login) in server.url.logins(server.is_discovery_host) {
         match log_in_as(&login, server, label, connect_traffic, probes).await {
             Err(error) if error.is_locked_out() => last_rejection = Some(error),
-            Ok(logged_in) if !server.url.knows(&version) => {
+            Ok(logged_in) if !server.url.has_version(&version) => {
                 server.url.renew(&version);
                 return Ok(logged_in);
             }
             Ok(logged_in) if last_rejection.is_some() => {
-                server.url.note_fallback();
+                server.url.record_fallback();
                 return Ok(logged_in);
             }
             result => return result,
         }
     }
 
-    Err(last_rejection.unwrap_or_else(|| wrong_login(label, "")))
+    Err(last_rejection.unwrap_or_else(|| login_error(label, "")))
 }
 
 async fn log_in_as(
     settings: &RedisConnectionInfo,
-    server: &Endpoint,
+    server: &ServerEndpoint,
     label: &str,
-    connect_traffic: &Arc<Traffic>,
+    connect_traffic: &Arc<TrafficMonitor>,
     probes: &[Cmd],
-) -> Result<LoggedIn, StoreError> {
+) -> Result<LoggedInStream, StoreError> {
     let auth = settings.password().map(|password| {
         let mut auth = redis::cmd("AUTH");
         auth.arg(settings.username()).arg(password);
         auth
     });
-    let set_client_info = NAMES.map(|(attribute, value)| {
+    let set_client_info = CLIENT_INFO.map(|(attribute, value)| {
         redis::cmd("CLIENT")
             .arg("SETINFO")
             .arg(attribute)
@@ -102,45 +102,45 @@ async fn log_in_as(
         .chain(probes.iter().cloned())
         .collect();
 
-    let traffic = Traffic::within(connect_traffic);
+    let traffic = TrafficMonitor::reporting_to(connect_traffic);
     let is_announced = !server.url_hosts.is_empty();
-    let to_store_error = |error: NoConnection| error.error(label, is_announced);
+    let to_store_error = |error: ConnectError| error.to_store_error(label, is_announced);
     let stream = stream::open(server, &traffic)
         .await
         .map_err(to_store_error)?;
-    let (stream, replies) = match exchange(stream, &commands).await {
+    let (stream, replies) = match send_handshake(stream, &commands).await {
         Ok(result) => result,
-        Err(NoConnection::Closed(_)) if stream::speaks_tls(&server.info).await => {
-            return Err(to_store_error(NoConnection::WantsTls));
+        Err(ConnectError::Closed(_)) if stream::speaks_tls(&server.info).await => {
+            return Err(to_store_error(ConnectError::TlsRequired));
         }
         Err(error) => return Err(to_store_error(error)),
     };
 
     let mut replies = replies.into_iter();
     if sends_auth && let Some(Err(reason)) = replies.next() {
-        return Err(no_login(&reason, label));
+        return Err(auth_error(&reason, label));
     }
     let select_error = if sends_select {
         replies.next().and_then(Result::err)
     } else {
         None
     };
-    let replies = replies.skip(NAMES.len()).collect();
+    let replies = replies.skip(CLIENT_INFO.len()).collect();
 
-    Ok(LoggedIn {
+    Ok(LoggedInStream {
         stream,
         traffic,
-        no_database: select_error,
-        answers: replies,
+        select_error,
+        replies,
     })
 }
 
-impl LoggedIn {
+impl LoggedInStream {
     /// # Errors
     /// When the server did not select the database of the URL. The reply to another handshake
     /// command may show why: a cluster has only database 0.
     pub(crate) fn check_database(&self, label: &str) -> Result<(), StoreError> {
-        match &self.no_database {
+        match &self.select_error {
             None => Ok(()),
             Some(reason) if reason.starts_with("ERR ") => Err(StoreError::Refused(format!(
                 "{label}: the server does not have this database ({reason}): end the URL with a lower number or without \
@@ -150,33 +150,33 @@ impl LoggedIn {
                 "{label}: this user may not choose a database: `redis-cli ACL SETUSER <user> +select`, or end the URL \
                  without a number"
             ))),
-            Some(reason) => Err(refusal(reason, label)),
+            Some(reason) => Err(error_from_line(reason, label)),
         }
     }
 }
 
-fn no_login(reason: &str, label: &str) -> StoreError {
+fn auth_error(reason: &str, label: &str) -> StoreError {
     if reason.contains("without any password configured") {
-        return wrong_login(
+        return login_error(
             label,
             ": the server has no password, and the URL has one: remove it from the URL, or set \
              `requirepass` there",
         );
     }
     if reason.starts_with("ERR unknown command") {
-        return wrong_login(
+        return login_error(
             label,
             ": it has no command AUTH; its settings may have renamed it",
         );
     }
-    refusal(reason, label)
+    error_from_line(reason, label)
 }
 
 /// Sends the commands, and reads an answer for each.
-async fn exchange(
-    stream: Box<dyn Stream>,
+async fn send_handshake(
+    stream: Box<dyn TransportStream>,
     commands: &[Cmd],
-) -> Result<(Box<dyn Stream>, Vec<Answer>), NoConnection> {
+) -> Result<(Box<dyn TransportStream>, Vec<HandshakeReply>), ConnectError> {
     let mut stream = BufReader::new(stream);
     let packed: Vec<u8> = commands.iter().flat_map(Cmd::get_packed_command).collect();
 
@@ -185,14 +185,14 @@ async fn exchange(
     let _ = stream.write_all(&packed).await;
     let _ = stream.flush().await;
 
-    let mut replies: Vec<Answer> = Vec::with_capacity(commands.len());
+    let mut replies: Vec<HandshakeReply> = Vec::with_capacity(commands.len());
     while replies.len() < commands.len() {
-        match answer(&mut stream).await {
+        match read_reply(&mut stream).await {
             Ok(reply) => replies.push(reply),
-            Err(NoConnection::Closed(end)) => {
+            Err(ConnectError::Closed(end)) => {
                 return Err(match replies.pop() {
-                    Some(Err(reason)) => NoConnection::Dismissed(reason),
-                    _ => NoConnection::Closed(end),
+                    Some(Err(reason)) => ConnectError::ClosedWithError(reason),
+                    _ => ConnectError::Closed(end),
                 });
             }
             Err(error) => return Err(error),
@@ -201,28 +201,30 @@ async fn exchange(
 
     match stream.buffer() {
         [] => Ok((stream.into_inner(), replies)),
-        surplus => Err(NoConnection::Foreign(surplus.to_vec())),
+        surplus => Err(ConnectError::NotRedis(surplus.to_vec())),
     }
 }
 
 /// Reads one reply of a type that handshake commands return: simple string, error, integer or bulk
 /// string.
-async fn answer(stream: &mut BufReader<Box<dyn Stream>>) -> Result<Answer, NoConnection> {
-    let buffered = stream.fill_buf().await.map_err(broken)?;
+async fn read_reply(
+    stream: &mut BufReader<Box<dyn TransportStream>>,
+) -> Result<HandshakeReply, ConnectError> {
+    let buffered = stream.fill_buf().await.map_err(classify_io_error)?;
     let may_be_redis = matches!(buffered.first(), None | Some(b'+' | b'-' | b':' | b'$'));
     if !may_be_redis {
-        let shown = &buffered[..buffered.len().min(SHOWN)];
-        return Err(NoConnection::Foreign(shown.to_vec()));
+        let shown = &buffered[..buffered.len().min(FOREIGN_BYTES_SHOWN)];
+        return Err(ConnectError::NotRedis(shown.to_vec()));
     }
 
     let mut line = Vec::new();
     (&mut *stream)
-        .take(ANSWER_MAX)
+        .take(REPLY_BYTES_MAX)
         .read_until(b'\n', &mut line)
         .await
-        .map_err(broken)?;
+        .map_err(classify_io_error)?;
     if line.last() != Some(&b'\n') {
-        return Err(broken(io::ErrorKind::UnexpectedEof.into()));
+        return Err(classify_io_error(io::ErrorKind::UnexpectedEof.into()));
     }
 
     let text = String::from_utf8_lossy(&line[1..]).trim_end().to_owned();
@@ -230,12 +232,15 @@ async fn answer(stream: &mut BufReader<Box<dyn Stream>>) -> Result<Answer, NoCon
         b'-' => Ok(Err(text)),
         b'$' if text == "-1" => Ok(Ok(String::new())),
         b'$' => {
-            let Ok(size @ ..=ANSWER_MAX) = text.parse::<u64>() else {
-                return Err(NoConnection::Foreign(line));
+            let Ok(size @ ..=REPLY_BYTES_MAX) = text.parse::<u64>() else {
+                return Err(ConnectError::NotRedis(line));
             };
 
             let mut body = vec![0; size as usize + "\r\n".len()];
-            stream.read_exact(&mut body).await.map_err(broken)?;
+            stream
+                .read_exact(&mut body)
+                .await
+                .map_err(classify_io_error)?;
             Ok(Ok(String::from_utf8_lossy(&body).trim_end().to_owned()))
         }
         _ => Ok(Ok(text)),
@@ -244,11 +249,11 @@ async fn answer(stream: &mut BufReader<Box<dyn Stream>>) -> Result<Answer, NoCon
 
 /// Classifies an IO error during the handshake. With TLS 1.3 a server may reject a client even
 /// after the TLS handshake.
-fn broken(error: io::Error) -> NoConnection {
-    match cause(&error) {
-        Some(_) => NoConnection::Tls(error),
-        None if is_end(&error) => NoConnection::Closed(error),
-        None => NoConnection::Refused(error),
+fn classify_io_error(error: io::Error) -> ConnectError {
+    match rustls_error(&error) {
+        Some(_) => ConnectError::Tls(error),
+        None if is_closed_by_peer(&error) => ConnectError::Closed(error),
+        None => ConnectError::Refused(error),
     }
 }
 
@@ -259,30 +264,32 @@ mod tests {
     use super::*;
 
     /// Runs the handshake against a server that sends these bytes and closes the connection.
-    async fn met(bytes: &[u8]) -> Result<Vec<Answer>, NoConnection> {
+    async fn handshake_with(bytes: &[u8]) -> Result<Vec<HandshakeReply>, ConnectError> {
         let (ours, mut theirs) = duplex(1 << 10);
         theirs.write_all(bytes).await.expect("room");
         drop(theirs);
         let questions = [redis::cmd("INFO"), redis::cmd("HGET")];
-        exchange(Box::new(ours), &questions)
+        send_handshake(Box::new(ours), &questions)
             .await
             .map(|(_, answers)| answers)
     }
 
     #[tokio::test]
-    async fn the_reason_is_read_although_the_connection_is_closed() {
-        let two = met(b"$4\r\na\r\nb\r\n$-1\r\n").await.expect("two answers");
+    async fn replies_are_read_although_the_connection_is_closed() {
+        let two = handshake_with(b"$4\r\na\r\nb\r\n$-1\r\n")
+            .await
+            .expect("two answers");
         assert_eq!(two, [Ok("a\r\nb".to_owned()), Ok(String::new())]);
-        let refused = met(b"-NOAUTH Authentication required.\r\n+OK\r\n")
+        let refused = handshake_with(b"-NOAUTH Authentication required.\r\n+OK\r\n")
             .await
             .expect("two answers");
         assert_eq!(
             refused[0],
             Err("NOAUTH Authentication required.".to_owned())
         );
-        let last = met(b"-ERR max number of clients reached\r\n").await;
+        let last = handshake_with(b"-ERR max number of clients reached\r\n").await;
         assert!(
-            matches!(&last, Err(NoConnection::Dismissed(reason)) if reason.starts_with("ERR max")),
+            matches!(&last, Err(ConnectError::ClosedWithError(reason)) if reason.starts_with("ERR max")),
             "{last:?}"
         );
     }
@@ -291,7 +298,7 @@ mod tests {
     async fn truncated_replies_count_as_a_closed_connection() {
         for cut in [&b""[..], b"+OK\r\n", b"$9\r\nab", b"+O"] {
             assert!(
-                matches!(met(cut).await, Err(NoConnection::Closed(_))),
+                matches!(handshake_with(cut).await, Err(ConnectError::Closed(_))),
                 "{cut:?}"
             );
         }
@@ -306,7 +313,10 @@ mod tests {
             b"+1\r\n+2\r\n+3\r\n",
         ] {
             assert!(
-                matches!(met(foreign).await, Err(NoConnection::Foreign(_))),
+                matches!(
+                    handshake_with(foreign).await,
+                    Err(ConnectError::NotRedis(_))
+                ),
                 "{foreign:?}"
             );
         }

@@ -13,87 +13,87 @@ use std::time::Duration;
 
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use hourhand_core::clock::monotonic;
-use hourhand_store::{Cause, StoreError};
+use hourhand_store::{StoreError, StoreErrorCause};
 use parking_lot::Mutex;
 use redis::aio::MultiplexedConnection;
 use redis::io::tcp::socket2::TcpKeepalive;
 use redis::{Cmd, ConnectionAddr, ConnectionInfo, RedisError, Value};
 use tokio::time::timeout;
 
-use super::Opened;
-use super::address::{Address, Guides, Question, bracketed};
-use super::connect::{connect, dial_primary};
+use super::OpenedConnection;
+use super::address::{MultiHostUrl, PrimaryDiscoveryMode, ServerUrl, bracket_ipv6};
+use super::connect::{connect_to_primary, connect_unchecked};
 use super::errors::store_error;
-use super::slot::{Served, served};
-use super::stream::Endpoint;
-use super::traffic::{Traffic, in_time};
+use super::slot::{ClusterTopology, parse_cluster_slots};
+use super::stream::ServerEndpoint;
+use super::traffic::{TrafficMonitor, with_extendable_deadline};
 use super::url::RedisUrl;
-use crate::format::keys::{Keys, ServerMode};
+use crate::format::keys::{RedisKeyNames, ServerMode};
 
 /// Finds one primary.
-pub(crate) struct Finder {
+pub(crate) struct PrimaryFinder {
     /// In a cluster: the shard whose primary is wanted.
     shard: usize,
     url: RedisUrl,
-    question: Question,
-    server: ConnectionInfo,
+    discovery: PrimaryDiscoveryMode,
+    primary_info: ConnectionInfo,
     tls: bool,
     /// The hosts in the URL, without their ports.
     url_hosts: Vec<String>,
     /// In the order in which they are asked. The one that answered last comes first.
-    guides: Mutex<Vec<Arc<Guide>>>,
+    nodes: Mutex<Vec<Arc<SentinelOrClusterNode>>>,
 }
 
-struct Guide {
-    address: Endpoint,
+struct SentinelOrClusterNode {
+    endpoint: ServerEndpoint,
     label: String,
     /// Whether the URL lists this node. The other nodes of a cluster are discovered with CLUSTER
     /// SLOTS.
     is_in_url: bool,
     /// A cached connection that has worked before. Each request takes it out, and puts it back
     /// after the reply.
-    kept: Mutex<Option<MultiplexedConnection>>,
+    cached_connection: Mutex<Option<MultiplexedConnection>>,
 }
 
 /// TCP keepalive: idle time before the first probe, interval, and number of probes. A dead
 /// connection ends within ten seconds.
-const ALIVE_AFTER: Duration = Duration::from_secs(5);
-const ALIVE_EVERY: Duration = Duration::from_secs(1);
-const ALIVE_TRIES: u32 = 5;
+const KEEPALIVE_IDLE: Duration = Duration::from_secs(5);
+const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(1);
+const KEEPALIVE_PROBES: u32 = 5;
 /// How long one node is asked alone before the next one is asked too.
 const HEAD_START: Duration = Duration::from_millis(250);
 /// Once another node has answered, the remaining nodes may stay silent for this many `HEAD_START`
 /// intervals.
-const QUIET_MAX: u32 = 4;
+const SILENT_INTERVALS_MAX: u32 = 4;
 /// How long a sentinel may take to confirm the primary.
-const ANSWERS_WITHIN: Duration = Duration::from_secs(1);
+const CONFIRM_TIMEOUT: Duration = Duration::from_secs(1);
 
-impl Finder {
+impl PrimaryFinder {
     /// Does not connect.
-    pub(crate) fn new(parsed_url: Guides, url: &RedisUrl, shard: usize) -> Self {
-        let Guides {
+    pub(crate) fn new(parsed_url: MultiHostUrl, url: &RedisUrl, shard: usize) -> Self {
+        let MultiHostUrl {
             hosts,
-            question,
-            server,
+            discovery: question,
+            primary_info: server,
             tls,
             label: _,
         } = parsed_url;
 
-        let role = if question == Question::Cluster {
+        let role = if question == PrimaryDiscoveryMode::Cluster {
             "node"
         } else {
             "sentinel"
         };
-        let node = |address: Address| {
+        let node = |address: ServerUrl| {
             let label = format!("{role} {}", address.host_and_port());
-            Arc::new(Guide {
-                address: Endpoint {
-                    is_guide: true,
-                    ..Endpoint::new(kept_alive(address.info), url)
+            Arc::new(SentinelOrClusterNode {
+                endpoint: ServerEndpoint {
+                    is_discovery_host: true,
+                    ..ServerEndpoint::new(with_keepalive(address.info), url)
                 },
                 label,
                 is_in_url: true,
-                kept: Mutex::default(),
+                cached_connection: Mutex::default(),
             })
         };
 
@@ -107,21 +107,21 @@ impl Finder {
         Self {
             shard,
             url: url.clone(),
-            question,
-            server: kept_alive(server),
+            discovery: question,
+            primary_info: with_keepalive(server),
             tls,
             url_hosts,
-            guides: nodes,
+            nodes,
         }
     }
 
     /// With sentinels, an old primary may accept writes for some seconds after a failover, and lose
     /// them. In a cluster, the old primary rejects them.
-    pub(crate) fn may_be_behind(&self) -> bool {
-        self.question != Question::Cluster
+    pub(crate) fn uses_sentinels(&self) -> bool {
+        self.discovery != PrimaryDiscoveryMode::Cluster
     }
 
-    /// Connects to the primary and checks the layout of its data: see [`dial_primary`]. The
+    /// Connects to the primary and checks the layout of its data: see [`connect_to_primary`]. The
     /// requests to the nodes are staggered: each starts a little after the previous one. So an
     /// unresponsive node doesn't hold up the others, and a distant one can use the whole timeout.
     /// `time_limit` is the timeout of the whole attempt.
@@ -131,15 +131,15 @@ impl Finder {
     /// of these errors is temporary.
     pub(crate) async fn open(
         &self,
-        keys: &Keys,
+        keys: &RedisKeyNames,
         label: &str,
         time_limit: Duration,
-        connect_traffic: &Arc<Traffic>,
-    ) -> Result<Opened, StoreError> {
-        let nodes = self.guides.lock().clone();
+        connect_traffic: &Arc<TrafficMonitor>,
+    ) -> Result<OpenedConnection, StoreError> {
+        let nodes = self.nodes.lock().clone();
         let mut unasked = nodes.into_iter();
-        let query = |node: Arc<Guide>| async move {
-            let reply = self.ask(&node, connect_traffic).await;
+        let query = |node: Arc<SentinelOrClusterNode>| async move {
+            let reply = self.query_primary(&node, connect_traffic).await;
             (node, reply)
         };
 
@@ -152,7 +152,7 @@ impl Finder {
             if pending.is_empty() {
                 match unasked.next() {
                     Some(node) => pending.push(query(node)),
-                    None => return Err(no_primary(label, &errors)),
+                    None => return Err(no_primary_error(label, &errors)),
                 }
             }
 
@@ -163,9 +163,9 @@ impl Finder {
                     silent_intervals += 1;
                     if let Some(node) = unasked.next() {
                         pending.push(query(node));
-                    } else if silent_intervals >= QUIET_MAX && !errors.is_empty() {
+                    } else if silent_intervals >= SILENT_INTERVALS_MAX && !errors.is_empty() {
                         // The errors of the other nodes are more useful than a timeout of this one.
-                        return Err(no_primary(label, &errors));
+                        return Err(no_primary_error(label, &errors));
                     }
                     continue;
                 }
@@ -186,15 +186,17 @@ impl Finder {
 
             // A dead server must not use all of the time: the next node may name another.
             let server_timeout = time_limit / 2;
-            let connecting = self.dial(host, port, keys, &server, connect_traffic);
+            let connecting = self.connect_to(host, port, keys, &server, connect_traffic);
             let alive_until = || connect_traffic.alive_until(server_timeout);
-            match in_time(monotonic() + server_timeout, alive_until, connecting).await {
+            match with_extendable_deadline(monotonic() + server_timeout, alive_until, connecting)
+                .await
+            {
                 Some(Ok(opened)) => {
-                    self.move_guide(&node, 0);
+                    self.move_node(&node, 0);
                     return Ok(opened);
                 }
                 Some(Err(error)) => errors.push(error),
-                None => errors.push(silent(&server)),
+                None => errors.push(no_answer_error(&server)),
             }
             tried_servers.push(server);
         }
@@ -202,24 +204,24 @@ impl Finder {
 
     /// Whether the node that answered last now reports a primary other than `server`. If that node
     /// fails, the next call asks the next node.
-    pub(crate) async fn name_another_than(&self, server: &str) -> bool {
-        let Some(node) = self.guides.lock().first().cloned() else {
+    pub(crate) async fn reports_other_primary(&self, server: &str) -> bool {
+        let Some(node) = self.nodes.lock().first().cloned() else {
             return false;
         };
 
-        let reply = timeout(ANSWERS_WITHIN, self.ask(&node, &Arc::default())).await;
+        let reply = timeout(CONFIRM_TIMEOUT, self.query_primary(&node, &Arc::default())).await;
         match reply {
             Ok(Ok((host, port))) => format!("{host}:{port}") != server,
             Ok(Err(_)) | Err(_) => {
-                self.move_guide(&node, usize::MAX);
+                self.move_node(&node, usize::MAX);
                 false
             }
         }
     }
 
     /// Moves a node to this position in the order, or to the end if the list is shorter.
-    fn move_guide(&self, node: &Arc<Guide>, to: usize) {
-        let mut nodes = self.guides.lock();
+    fn move_node(&self, node: &Arc<SentinelOrClusterNode>, to: usize) {
+        let mut nodes = self.nodes.lock();
         if let Some(from) = nodes.iter().position(|known| Arc::ptr_eq(known, node)) {
             let node = nodes.remove(from);
             let to = to.min(nodes.len());
@@ -228,56 +230,62 @@ impl Finder {
     }
 
     /// Asks one node for the primary's address.
-    async fn ask(
+    async fn query_primary(
         &self,
-        node: &Guide,
-        connect_traffic: &Arc<Traffic>,
+        node: &SentinelOrClusterNode,
+        connect_traffic: &Arc<TrafficMonitor>,
     ) -> Result<(String, u16), StoreError> {
         let reply = match self.query_cached_connection(node).await {
             Some(reply) => Ok(reply),
             None => {
                 let (mut connection, _) =
-                    connect(&node.address, &node.label, connect_traffic).await?;
-                let reply = self.question().query_async(&mut connection).await;
-                *node.kept.lock() = reply.is_ok().then_some(connection);
+                    connect_unchecked(&node.endpoint, &node.label, connect_traffic).await?;
+                let reply = self.discovery_command().query_async(&mut connection).await;
+                *node.cached_connection.lock() = reply.is_ok().then_some(connection);
                 reply
             }
         };
 
-        match &self.question {
-            Question::Sentinels(master) => by_sentinel(reply, master, &node.label),
-            Question::Cluster => self.by_node(reply, node),
+        match &self.discovery {
+            PrimaryDiscoveryMode::Sentinels(master) => {
+                primary_from_sentinel_reply(reply, master, &node.label)
+            }
+            PrimaryDiscoveryMode::Cluster => self.primary_from_slots(reply, node),
         }
     }
 
     /// `None` if the node has no cached connection, or the query fails: the connection may have
     /// been closed.
-    async fn query_cached_connection(&self, node: &Guide) -> Option<Value> {
-        let mut connection = node.kept.lock().take()?;
-        let reply = self.question().query_async(&mut connection).await.ok()?;
+    async fn query_cached_connection(&self, node: &SentinelOrClusterNode) -> Option<Value> {
+        let mut connection = node.cached_connection.lock().take()?;
+        let reply = self
+            .discovery_command()
+            .query_async(&mut connection)
+            .await
+            .ok()?;
 
-        *node.kept.lock() = Some(connection);
+        *node.cached_connection.lock() = Some(connection);
         Some(reply)
     }
 
-    fn question(&self) -> Cmd {
-        match &self.question {
-            Question::Sentinels(master) => redis::cmd("SENTINEL")
+    fn discovery_command(&self) -> Cmd {
+        match &self.discovery {
+            PrimaryDiscoveryMode::Sentinels(master) => redis::cmd("SENTINEL")
                 .arg("get-master-addr-by-name")
                 .arg(master)
                 .clone(),
             // CLUSTER SHARDS would work too, but older proxies and managed services support only
             // CLUSTER SLOTS.
-            Question::Cluster => redis::cmd("CLUSTER").arg("SLOTS").clone(),
+            PrimaryDiscoveryMode::Cluster => redis::cmd("CLUSTER").arg("SLOTS").clone(),
         }
     }
 
     /// Reads the primary's address from a node's reply. The other nodes in the reply are asked from
     /// now on too, because all nodes in the URL may be replaced while a runner is running.
-    fn by_node(
+    fn primary_from_slots(
         &self,
         reply: Result<Value, RedisError>,
-        node: &Guide,
+        node: &SentinelOrClusterNode,
     ) -> Result<(String, u16), StoreError> {
         let label = &node.label;
         let slots = reply.map_err(|error| match error.code() {
@@ -296,7 +304,7 @@ impl Finder {
 
         // A node leaves out its own address if that is unknown or hidden. Then use the host that we
         // connected to.
-        let topology = served(slots, host_of(&node.address.info), self.shard);
+        let topology = parse_cluster_slots(slots, host_of(&node.endpoint.info), self.shard);
         self.update_nodes(&topology);
 
         match topology.primary {
@@ -312,35 +320,35 @@ impl Finder {
     }
 
     /// Adds the cluster's new nodes, and removes the discovered nodes that have left it.
-    fn update_nodes(&self, topology: &Served) {
-        let mut known_nodes = self.guides.lock();
+    fn update_nodes(&self, topology: &ClusterTopology) {
+        let mut known_nodes = self.nodes.lock();
 
         // A node that was removed from the cluster answers with an empty list. Then the known nodes
         // stay.
         if topology.primary.is_some() {
-            let is_in_cluster = |known: &Guide| {
+            let is_in_cluster = |known: &SentinelOrClusterNode| {
                 topology
                     .nodes
                     .iter()
-                    .any(|(host, port)| known.label == place_of(host, *port))
+                    .any(|(host, port)| known.label == node_label(host, *port))
             };
             known_nodes.retain(|known| known.is_in_url || is_in_cluster(known));
         }
 
         for (host, port) in &topology.nodes {
-            let label = place_of(host, *port);
+            let label = node_label(host, *port);
             if known_nodes.iter().all(|known| known.label != label) {
-                known_nodes.push(Arc::new(Guide {
-                    address: self.server_at(host.clone(), *port),
+                known_nodes.push(Arc::new(SentinelOrClusterNode {
+                    endpoint: self.endpoint_at(host.clone(), *port),
                     label,
                     is_in_url: false,
-                    kept: Mutex::default(),
+                    cached_connection: Mutex::default(),
                 }));
             }
         }
     }
 
-    fn server_at(&self, host: String, port: u16) -> Endpoint {
+    fn endpoint_at(&self, host: String, port: u16) -> ServerEndpoint {
         let address = if self.tls {
             ConnectionAddr::TcpTls {
                 host,
@@ -351,40 +359,40 @@ impl Finder {
         } else {
             ConnectionAddr::Tcp(host, port)
         };
-        let info = self.server.clone().set_addr(address);
+        let info = self.primary_info.clone().set_addr(address);
 
-        Endpoint {
+        ServerEndpoint {
             url_hosts: self.url_hosts.clone(),
-            ..Endpoint::new(info, &self.url)
+            ..ServerEndpoint::new(info, &self.url)
         }
     }
 
-    async fn dial(
+    async fn connect_to(
         &self,
         host: String,
         port: u16,
-        keys: &Keys,
+        keys: &RedisKeyNames,
         host_and_port: &str,
-        connect_traffic: &Arc<Traffic>,
-    ) -> Result<Opened, StoreError> {
-        let endpoint = self.server_at(host, port);
-        let mode = match self.question {
-            Question::Sentinels(_) => ServerMode::Standalone,
-            Question::Cluster => ServerMode::Cluster,
+        connect_traffic: &Arc<TrafficMonitor>,
+    ) -> Result<OpenedConnection, StoreError> {
+        let endpoint = self.endpoint_at(host, port);
+        let mode = match self.discovery {
+            PrimaryDiscoveryMode::Sentinels(_) => ServerMode::Standalone,
+            PrimaryDiscoveryMode::Cluster => ServerMode::Cluster,
         };
 
         let (connection, traffic) =
-            dial_primary(&endpoint, keys, host_and_port, connect_traffic, mode).await?;
-        Ok(Opened {
+            connect_to_primary(&endpoint, keys, host_and_port, connect_traffic, mode).await?;
+        Ok(OpenedConnection {
             connection,
             traffic,
-            address: Arc::new(endpoint),
-            server: Some(host_and_port.to_owned()),
+            endpoint: Arc::new(endpoint),
+            primary_address: Some(host_and_port.to_owned()),
         })
     }
 }
 
-fn by_sentinel(
+fn primary_from_sentinel_reply(
     reply: Result<Value, RedisError>,
     master: &str,
     label: &str,
@@ -410,17 +418,17 @@ fn host_of(info: &ConnectionInfo) -> &str {
     }
 }
 
-fn place_of(host: &str, port: u16) -> String {
-    format!("node {}:{port}", bracketed(host))
+fn node_label(host: &str, port: u16) -> String {
+    format!("node {}:{port}", bracket_ipv6(host))
 }
 
 /// Turns on TCP keepalive, so that a connection ends soon after its server is gone. Also sets
 /// TCP_NODELAY.
-pub(crate) fn kept_alive(info: ConnectionInfo) -> ConnectionInfo {
+pub(crate) fn with_keepalive(info: ConnectionInfo) -> ConnectionInfo {
     let keepalive = TcpKeepalive::new()
-        .with_time(ALIVE_AFTER)
-        .with_interval(ALIVE_EVERY)
-        .with_retries(ALIVE_TRIES);
+        .with_time(KEEPALIVE_IDLE)
+        .with_interval(KEEPALIVE_INTERVAL)
+        .with_retries(KEEPALIVE_PROBES);
     let tcp = info
         .tcp_settings()
         .clone()
@@ -429,20 +437,23 @@ pub(crate) fn kept_alive(info: ConnectionInfo) -> ConnectionInfo {
     info.set_tcp_settings(tcp)
 }
 
-fn silent(label: &str) -> StoreError {
+fn no_answer_error(label: &str) -> StoreError {
     StoreError::NotReady(format!("no answer from {label} in time"))
 }
 
 /// Combines the errors of all nodes and servers. The result is temporary if any of them is.
-fn no_primary(label: &str, errors: &[StoreError]) -> StoreError {
+fn no_primary_error(label: &str, errors: &[StoreError]) -> StoreError {
     let messages: Vec<&str> = errors.iter().map(StoreError::text).collect();
     let text = format!("{label}: no primary found: {}", messages.join("; "));
 
     let is_temporary = errors.iter().any(StoreError::is_passing);
-    let (variant, causes): (fn(String) -> StoreError, &[Cause]) = if is_temporary {
-        (StoreError::NotReady, &[Cause::SlotMoving])
+    let (variant, causes): (fn(String) -> StoreError, &[StoreErrorCause]) = if is_temporary {
+        (StoreError::NotReady, &[StoreErrorCause::SlotMoving])
     } else {
-        (StoreError::Refused, &[Cause::Login, Cause::Permission])
+        (
+            StoreError::Refused,
+            &[StoreErrorCause::Login, StoreErrorCause::Permission],
+        )
     };
 
     // Callers act on the cause of any one error.
@@ -461,32 +472,38 @@ mod tests {
 
     #[test]
     fn a_moving_slot_and_a_missing_permission_stay_the_cause() {
-        use crate::connection::errors::refusal;
+        use crate::connection::errors::error_from_line;
         assert!(
-            no_primary("p", &[silent("a"), refusal("ASK 1 b:2", "b")])
-                .is_caused_by(Cause::SlotMoving)
+            no_primary_error(
+                "p",
+                &[no_answer_error("a"), error_from_line("ASK 1 b:2", "b")]
+            )
+            .is_caused_by(StoreErrorCause::SlotMoving)
         );
-        assert!(no_primary("p", &[refusal("NOPERM no", "a")]).is_caused_by(Cause::Permission));
+        assert!(
+            no_primary_error("p", &[error_from_line("NOPERM no", "a")])
+                .is_caused_by(StoreErrorCause::Permission)
+        );
     }
 
     #[test]
-    fn a_login_that_one_guide_rejects_locks_out_unless_another_may_answer_later() {
-        let login = crate::connection::errors::wrong_login("a", "");
+    fn rejected_login_locks_out_unless_another_node_may_answer_later() {
+        let login = crate::connection::errors::login_error("a", "");
         let other = StoreError::Refused("b is not a sentinel".to_owned());
-        assert!(no_primary("p", &[other.clone(), login.clone()]).is_locked_out());
-        assert!(!no_primary("p", &[other]).is_locked_out());
-        assert!(!no_primary("p", &[silent("b"), login]).is_locked_out());
+        assert!(no_primary_error("p", &[other.clone(), login.clone()]).is_locked_out());
+        assert!(!no_primary_error("p", &[other]).is_locked_out());
+        assert!(!no_primary_error("p", &[no_answer_error("b"), login]).is_locked_out());
     }
 
     #[test]
-    fn a_node_that_knows_nobody_makes_no_other_forgotten() {
-        let url = cluster_address::read("redis+cluster://old")
+    fn empty_slots_reply_keeps_the_known_nodes() {
+        let url = cluster_address::parse("redis+cluster://old")
             .unwrap_or_else(|problem| panic!("{problem}"));
-        let finder = Finder::new(url, &RedisUrl::new("redis+cluster://old", || None), 0);
-        let old = finder.guides.lock()[0].clone();
+        let finder = PrimaryFinder::new(url, &RedisUrl::new("redis+cluster://old", || None), 0);
+        let old = finder.nodes.lock()[0].clone();
         let labels = || {
             finder
-                .guides
+                .nodes
                 .lock()
                 .iter()
                 .map(|node| node.label.clone())
@@ -495,7 +512,7 @@ mod tests {
         let read_slots = |text: &str| {
             let answer =
                 redis::parse_redis_value(text.replace(' ', "\r\n").as_bytes()).expect("an answer");
-            finder.by_node(Ok(answer), &old)
+            finder.primary_from_slots(Ok(answer), &old)
         };
 
         assert_eq!(

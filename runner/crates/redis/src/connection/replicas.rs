@@ -7,23 +7,23 @@
 use std::time::Duration;
 
 use hourhand_core::clock::Monotonic;
-use hourhand_store::{Cause, StoreError};
+use hourhand_store::{StoreError, StoreErrorCause};
 use redis::{FromRedisValue, Pipeline, Value};
 use tokio::time::timeout;
 
-use super::calls::{SendHistory, Sent, words};
+use super::calls::{ReplyWithConnection, SendHistory, byte_slices};
 use super::errors::store_error;
-use super::{OnceCall, Repeat, SharedConnection};
+use super::{IdempotentScriptCall, ResendPolicy, SharedConnection};
 use crate::RedisStore;
-use crate::format::scripts::Script;
-use crate::shards::Guard;
+use crate::format::scripts::LuaScript;
+use crate::shards::ShardPlacementGuard;
 
 /// How long replicas may take to acknowledge, in milliseconds. A healthy replica needs less.
-const PATIENCE_MS: u64 = 1_000;
+const WAIT_TIMEOUT_MS: u64 = 1_000;
 /// Extra time for the reply to WAIT to cross the network.
-const REPLY_PATIENCE: Duration = Duration::from_millis(500);
+const WAIT_REPLY_MARGIN: Duration = Duration::from_millis(500);
 /// The items before the jobs in the reply of lua/work/claim.lua.
-const BEFORE_JOBS: usize = 4;
+const CLAIM_HEADER_ITEMS: usize = 4;
 
 /// The size of an enqueue, which decides its connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -40,17 +40,17 @@ impl EnqueueSize {
 }
 
 /// The number of replicas that must have an enqueue, and the connection.
-pub(crate) struct Replicas {
-    wanted: u32,
+pub(crate) struct ReplicaWaiter {
+    required: u32,
     connection: SharedConnection,
 }
 
-impl Replicas {
+impl ReplicaWaiter {
     /// `None` if enqueues wait for no replicas.
     pub(crate) fn new(required: u32, connection: &SharedConnection) -> Option<Self> {
         (required > 0).then(|| Self {
-            wanted: required,
-            connection: connection.beside(),
+            required,
+            connection: connection.second_connection(),
         })
     }
 
@@ -60,8 +60,8 @@ impl Replicas {
     }
 
     /// The number of replicas.
-    pub(crate) fn wanted(&self) -> u32 {
-        self.wanted
+    pub(crate) fn required(&self) -> u32 {
+        self.required
     }
 }
 
@@ -70,7 +70,7 @@ impl RedisStore {
     /// stores the reply for a retry. The direct connection may change that key.
     pub(crate) async fn run_enqueue(
         &self,
-        call: OnceCall<'_>,
+        call: IdempotentScriptCall<'_>,
         reply_key: &mut String,
         size: EnqueueSize,
     ) -> Result<Value, StoreError> {
@@ -78,15 +78,15 @@ impl RedisStore {
             let reply = self.run_and_wait(call, reply_key, size).await?;
             // Nil means that nothing was written.
             if reply != Value::Nil {
-                self.connection.store_database().await;
+                self.connection.store_database_number().await;
             }
             return Ok(reply);
         };
 
-        let [meta, reserved] = Guard::keys(&self.keys);
+        let [meta, reserved] = ShardPlacementGuard::keys(&self.keys);
         let keys = [call.keys, &[&meta, &reserved]].concat();
         let args = [call.args, &[guard.argument()]].concat();
-        let guarded_call = OnceCall {
+        let guarded_call = IdempotentScriptCall {
             keys: &keys,
             args: &args,
             ..call
@@ -97,29 +97,36 @@ impl RedisStore {
 
     async fn run_and_wait(
         &self,
-        call: OnceCall<'_>,
+        call: IdempotentScriptCall<'_>,
         reply_key: &mut String,
         size: EnqueueSize,
     ) -> Result<Value, StoreError> {
-        let OnceCall { script, args, .. } = call;
+        let IdempotentScriptCall { script, args, .. } = call;
         let Some(replicas) = self.replicas.as_deref() else {
             if size == EnqueueSize::OneJob {
-                return self.connection.small_script(call, reply_key).await;
+                return self.connection.run_small_script(call, reply_key).await;
             }
-            let keys = call.keys_with(reply_key);
+            let keys = call.keys_with_reply_key(reply_key);
             return self
                 .connection
-                .script(script, &keys, args, Repeat::Once)
+                .run_script(script, &keys, args, ResendPolicy::Once)
                 .await;
         };
 
         let deadline = replicas.connection.deadline();
-        let keys = call.keys_with(reply_key);
-        let args = words(args);
+        let keys = call.keys_with_reply_key(reply_key);
+        let args = byte_slices(args);
         let history = SendHistory::NoReplyLost;
         let script_reply = replicas
             .connection
-            .run(script, words(&keys), &args, Repeat::Once, deadline, history)
+            .run_script_until(
+                script,
+                byte_slices(&keys),
+                &args,
+                ResendPolicy::Once,
+                deadline,
+                history,
+            )
             .await?;
         if script_reply.value == Value::Nil {
             // Nothing was written.
@@ -135,37 +142,45 @@ impl RedisStore {
     /// repeated enqueue.
     pub(crate) async fn run_claim(
         &self,
-        script: &Script,
+        script: &LuaScript,
         keys: &[String],
         args: &[String],
     ) -> Result<Value, StoreError> {
         let connection = &self.connection;
-        let keys = words(keys);
-        let args = words(args);
+        let keys = byte_slices(keys);
+        let args = byte_slices(args);
         let deadline = connection.deadline();
         let history = SendHistory::NoReplyLost;
         let script_reply = connection
-            .run(script, keys, &args, Repeat::Never, deadline, history)
+            .run_script_until(script, keys, &args, ResendPolicy::Never, deadline, history)
             .await?;
 
         let has_jobs =
-            matches!(&script_reply.value, Value::Array(items) if items.len() > BEFORE_JOBS);
-        if self.replicas.is_none() || !has_jobs || connection.works_alone(&script_reply).await {
+            matches!(&script_reply.value, Value::Array(items) if items.len() > CLAIM_HEADER_ITEMS);
+        if self.replicas.is_none()
+            || !has_jobs
+            || connection.is_unreplicated_primary(&script_reply).await
+        {
             return Ok(script_reply.value);
         }
 
         // A failover promotes the replica with the most data. Waiting for more would stop all jobs
         // while one is down.
         let mut wait = redis::pipe();
-        wait.cmd("WAIT").arg(1).arg(PATIENCE_MS);
-        let reason = match connection.after(&script_reply, &wait).await {
+        wait.cmd("WAIT").arg(1).arg(WAIT_TIMEOUT_MS);
+        let reason = match connection
+            .send_on_same_connection(&script_reply, &wait)
+            .await
+        {
             Ok(0_u32) => format!(
                 "{}: look at the replicas (INFO replication)",
                 connection.label()
             ),
             // The user of a runner that enqueues nothing may lack the permission, which the doctor
             // reports.
-            Err(error) if !error.is_caused_by(Cause::Permission) => error.text().to_owned(),
+            Err(error) if !error.is_caused_by(StoreErrorCause::Permission) => {
+                error.text().to_owned()
+            }
             _ => return Ok(script_reply.value),
         };
 
@@ -179,35 +194,39 @@ impl RedisStore {
 impl SharedConnection {
     /// Sends commands on the connection of a script, so that they reach the same server. Only one
     /// has a reply.
-    async fn after<T: FromRedisValue>(
+    async fn send_on_same_connection<T: FromRedisValue>(
         &self,
-        script_reply: &Sent,
+        script_reply: &ReplyWithConnection,
         pipe: &Pipeline,
     ) -> Result<T, StoreError> {
         let mut connection = script_reply.connection.clone();
-        let cancel_guard = self.unanswered(script_reply.number);
-        let time_limit = Duration::from_millis(PATIENCE_MS) + REPLY_PATIENCE;
+        let cancel_guard = self.guard_call(script_reply.connection_number);
+        let time_limit = Duration::from_millis(WAIT_TIMEOUT_MS) + WAIT_REPLY_MARGIN;
         let reply = match timeout(time_limit, pipe.query_async::<(T,)>(&mut connection)).await {
             Ok(reply) => reply.map_err(|error| store_error(&error, self.label())),
             Err(_) => Err(StoreError::Unreachable("no answer in time".to_owned())),
         };
-        cancel_guard.over();
+        cancel_guard.disarm();
 
         if reply.as_ref().is_err_and(StoreError::is_passing) {
-            self.forget(script_reply.number).await;
+            self.disconnect_if_current(script_reply.connection_number)
+                .await;
         }
         let (value,) = reply?;
         Ok(value)
     }
 
     /// Whether the primary has no replica, and no `min-replicas-to-write` that asks for one.
-    async fn works_alone(&self, script_reply: &Sent) -> bool {
+    async fn is_unreplicated_primary(&self, script_reply: &ReplyWithConnection) -> bool {
         const SIGNS_OF_REPLICATION: [&str; 3] =
             ["state=online", "min_slaves_good_slaves:", "role:slave"];
 
         let mut pipe = redis::pipe();
         pipe.cmd("INFO").arg("replication");
-        let Ok(info) = self.after::<String>(script_reply, &pipe).await else {
+        let Ok(info) = self
+            .send_on_same_connection::<String>(script_reply, &pipe)
+            .await
+        else {
             return false;
         };
 
@@ -215,10 +234,14 @@ impl SharedConnection {
     }
 }
 
-impl Replicas {
+impl ReplicaWaiter {
     /// Waits until the required number of replicas have the script's writes.
-    async fn wait(&self, script_reply: &Sent, reply_key: &str) -> Result<(), StoreError> {
-        let required = self.wanted;
+    async fn wait(
+        &self,
+        script_reply: &ReplyWithConnection,
+        reply_key: &str,
+    ) -> Result<(), StoreError> {
+        let required = self.required;
         let mut pipe = redis::pipe();
 
         // WAIT covers only the writes of its own connection. A retried script may write nothing,
@@ -226,16 +249,24 @@ impl Replicas {
         // here: WAIT then covers the jobs too.
         pipe.cmd("EXPIRE")
             .arg(reply_key)
-            .arg(crate::work::enqueue::ONCE_SECONDS)
+            .arg(crate::work::enqueue::REPLY_TTL_SECONDS)
             .ignore();
-        pipe.cmd("WAIT").arg(required).arg(PATIENCE_MS);
+        pipe.cmd("WAIT").arg(required).arg(WAIT_TIMEOUT_MS);
 
-        let detail = match self.connection.after::<u32>(script_reply, &pipe).await {
+        let detail = match self
+            .connection
+            .send_on_same_connection::<u32>(script_reply, &pipe)
+            .await
+        {
             Ok(confirmed) if confirmed >= required => return Ok(()),
             Ok(confirmed) => {
-                format!("only {confirmed} of {required} replicas have it after {PATIENCE_MS} ms")
+                format!(
+                    "only {confirmed} of {required} replicas have it after {WAIT_TIMEOUT_MS} ms"
+                )
             }
-            Err(error @ StoreError::Refused(_)) => return Err(self.never_known(error.text())),
+            Err(error @ StoreError::Refused(_)) => {
+                return Err(self.wait_refused_error(error.text()));
+            }
             Err(error) => format!(
                 "whether {required} replicas have it is not known: {}",
                 error.text()
@@ -250,13 +281,13 @@ impl Replicas {
 
     /// The error for a rejected WAIT. A retry does not help: an operator must grant the permission,
     /// or turn off waiting for replicas.
-    fn never_known(&self, reason: &str) -> StoreError {
+    fn wait_refused_error(&self, reason: &str) -> StoreError {
         let message = format!(
             "{} has taken it, but cannot be asked whether {} replicas have it: {reason}; waiting for replicas needs \
              the commands EXPIRE and WAIT: set wait_replicas to 0 if the server withholds them",
             self.connection.label(),
-            self.wanted
+            self.required
         );
-        StoreError::caused_by(Cause::AfterWrite, StoreError::Refused, &message)
+        StoreError::caused_by(StoreErrorCause::AfterWrite, StoreError::Refused, &message)
     }
 }

@@ -1,24 +1,25 @@
 //! Parses a URL with sentinels and the primary that they watch. Errors name the mistake and never
 //! show a password.
 
-use super::address::{Address, ESCAPES, Guides, Question};
+use super::address::{ESCAPING_HINT, MultiHostUrl, PrimaryDiscoveryMode, ServerUrl};
 
 /// The default port of a sentinel.
 const PORT_DEFAULT: u16 = 26_379;
 /// What must follow the hosts.
-const PATH_FORM: &str =
+const PATH_HINT: &str =
     "expected /master-name after the sentinels, and then /database if it is not 0";
-const NAME_FORM: &str = "the name of the master has other characters than A-Z a-z 0-9 . _ and -";
-const QUERY_FORM: &str = "expected only sentinel_user and sentinel_password after the ?";
-const USER_ALONE: &str = "sentinel_user needs a sentinel_password";
+const MASTER_NAME_HINT: &str =
+    "the name of the master has other characters than A-Z a-z 0-9 . _ and -";
+const QUERY_HINT: &str = "expected only sentinel_user and sentinel_password after the ?";
+const MISSING_PASSWORD_HINT: &str = "sentinel_user needs a sentinel_password";
 
 /// Whether a URL names sentinels.
 pub(crate) fn is_sentinel(url: &str) -> bool {
-    scheme_of(url).is_some()
+    split_scheme(url).is_some()
 }
 
 /// The scheme for the servers, and the text after `://`.
-fn scheme_of(url: &str) -> Option<(&'static str, &str)> {
+fn split_scheme(url: &str) -> Option<(&'static str, &str)> {
     match url.split_once("://")? {
         ("redis+sentinel", rest) => Some(("redis", rest)),
         ("rediss+sentinel", rest) => Some(("rediss", rest)),
@@ -32,40 +33,40 @@ fn scheme_of(url: &str) -> Option<(&'static str, &str)> {
 ///
 /// # Errors
 /// The reason why the URL is invalid. The message quotes no part of the URL.
-pub(crate) fn read(url: &str) -> Result<Guides, &'static str> {
-    let (scheme, rest) = scheme_of(url).ok_or("expected a URL of sentinels")?;
+pub(crate) fn parse(url: &str) -> Result<MultiHostUrl, &'static str> {
+    let (scheme, rest) = split_scheme(url).ok_or("expected a URL of sentinels")?;
     if rest.contains('#') {
-        return Err(ESCAPES);
+        return Err(ESCAPING_HINT);
     }
 
     let (rest, query) = rest.split_once('?').unwrap_or((rest, ""));
     let (authority, path) = rest.split_once('/').unwrap_or((rest, ""));
     // The password contains an unescaped `/`, `?` or `@`.
     if [path, query].iter().any(|part| part.contains('@')) {
-        return Err(ESCAPES);
+        return Err(ESCAPING_HINT);
     }
 
     let (user, hosts) = authority.rsplit_once('@').unwrap_or(("", authority));
     // This is a query without its `?`. It may contain a password, which messages would show as a
     // host name.
     if hosts.contains(['&', ';', '=']) {
-        return Err(QUERY_FORM);
+        return Err(QUERY_HINT);
     }
 
-    let sentinel_login = credentials(query)?;
+    let sentinel_login = sentinel_credentials(query)?;
     let mut sentinels = Vec::new();
     for host in hosts.split(',') {
-        let sentinel_url = format!("{scheme}://{sentinel_login}{}", with_port(host));
-        sentinels.push(Address::read(&sentinel_url)?);
+        let sentinel_url = format!("{scheme}://{sentinel_login}{}", with_default_port(host));
+        sentinels.push(ServerUrl::parse(&sentinel_url)?);
     }
 
     let (master, db) = path.split_once('/').unwrap_or((path, ""));
     if master.is_empty() {
-        return Err(PATH_FORM);
+        return Err(PATH_HINT);
     }
     let is_name_char = |c: char| c.is_ascii_alphanumeric() || ".-_".contains(c);
     if !master.chars().all(is_name_char) {
-        return Err(NAME_FORM);
+        return Err(MASTER_NAME_HINT);
     }
 
     let user = if user.is_empty() {
@@ -73,23 +74,23 @@ pub(crate) fn read(url: &str) -> Result<Guides, &'static str> {
     } else {
         format!("{user}@")
     };
-    let server = Address::read(&format!("{scheme}://{user}host/{db}"))?;
+    let server = ServerUrl::parse(&format!("{scheme}://{user}host/{db}"))?;
 
-    let listed: Vec<&str> = sentinels.iter().map(Address::host_and_port).collect();
+    let listed: Vec<&str> = sentinels.iter().map(ServerUrl::host_and_port).collect();
     let db = server.info.redis_settings().db();
     let label = format!("{scheme}+sentinel://{}/{master}/{db}", listed.join(","));
 
-    Ok(Guides {
+    Ok(MultiHostUrl {
         hosts: sentinels,
-        question: Question::Sentinels(master.to_owned()),
-        server: server.info,
+        discovery: PrimaryDiscoveryMode::Sentinels(master.to_owned()),
+        primary_info: server.info,
         tls: server.tls,
         label,
     })
 }
 
-fn with_port(host: &str) -> String {
-    // Skip the colons of an IPv6 address in brackets. `Address::read` finds invalid hosts later.
+fn with_default_port(host: &str) -> String {
+    // Skip the colons of an IPv6 address in brackets. `ServerUrl::parse` finds invalid hosts later.
     let tail = host.rsplit_once(']').map_or(host, |(_, tail)| tail);
     if host.is_empty() || tail.contains(':') {
         host.to_owned()
@@ -99,7 +100,7 @@ fn with_port(host: &str) -> String {
 }
 
 /// The user and password for the sentinels, as `user:password@`. `query` is the text after `?`.
-fn credentials(query: &str) -> Result<String, &'static str> {
+fn sentinel_credentials(query: &str) -> Result<String, &'static str> {
     let mut user = None;
     let mut password = None;
 
@@ -107,10 +108,10 @@ fn credentials(query: &str) -> Result<String, &'static str> {
         let (setting, value) = match pair.split_once('=') {
             Some(("sentinel_user", value)) => (&mut user, value),
             Some(("sentinel_password", value)) => (&mut password, value),
-            _ => return Err(QUERY_FORM),
+            _ => return Err(QUERY_HINT),
         };
         if value.contains(['/', '?']) {
-            return Err(ESCAPES);
+            return Err(ESCAPING_HINT);
         }
         *setting = Some(value.replace(':', "%3A"));
     }
@@ -118,7 +119,7 @@ fn credentials(query: &str) -> Result<String, &'static str> {
     match (user, password) {
         (Some(user), Some(password)) => Ok(format!("{user}:{password}@")),
         (None, Some(password)) => Ok(format!(":{password}@")),
-        (Some(_), None) => Err(USER_ALONE),
+        (Some(_), None) => Err(MISSING_PASSWORD_HINT),
         (None, None) => Ok(String::new()),
     }
 }
@@ -129,8 +130,8 @@ mod tests {
 
     use super::*;
 
-    fn valid(url: &str) -> Guides {
-        read(url).unwrap_or_else(|problem| panic!("{url}: {problem}"))
+    fn parse_valid(url: &str) -> MultiHostUrl {
+        parse(url).unwrap_or_else(|problem| panic!("{url}: {problem}"))
     }
 
     #[test]
@@ -153,14 +154,14 @@ mod tests {
                 "redis+sentinel://a:26379/m/0",
             ),
         ] {
-            assert_eq!(valid(url).label, label, "{url}");
+            assert_eq!(parse_valid(url).label, label, "{url}");
         }
     }
 
     #[test]
     fn servers_and_sentinels_have_credentials_of_their_own() {
         let parsed =
-            valid("redis+sentinel://u:p%40@a,b/m/3?sentinel_user=w&sentinel_password=s:%26");
+            parse_valid("redis+sentinel://u:p%40@a,b/m/3?sentinel_user=w&sentinel_password=s:%26");
         let login_of = |info: &ConnectionInfo| {
             let settings = info.redis_settings();
             (
@@ -170,7 +171,7 @@ mod tests {
             )
         };
         assert_eq!(
-            login_of(&parsed.server),
+            login_of(&parsed.primary_info),
             (Some("u".to_owned()), Some("p@".to_owned()), 3)
         );
         for sentinel in &parsed.hosts {
@@ -182,7 +183,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_wrong_is_said() {
+    fn invalid_sentinel_url_names_the_mistake_without_the_password() {
         for (url, part) in [
             ("redis+sentinel://", "no host"),
             ("redis+sentinel:///m", "no host"),
@@ -210,7 +211,7 @@ mod tests {
                 "needs a sentinel_password",
             ),
         ] {
-            let problem = read(url).map(|a| a.label).expect_err(url);
+            let problem = parse(url).map(|a| a.label).expect_err(url);
             assert!(
                 problem.contains(part) && !problem.contains("S3cr3t"),
                 "{url}: {problem}"

@@ -4,7 +4,7 @@ use redis::Value;
 
 /// The hash tag of each shard, and its slot: CRC16 of the tag, modulo 16384. The tags are chosen so
 /// that N shards land on N different nodes, for N = 2 to 6, 8 or 16 nodes with equal slot ranges.
-pub(crate) const TAGS: [(&str, u16); 16] = [
+pub(crate) const SHARD_TAGS: [(&str, u16); 16] = [
     ("0", 13907),
     ("1bj", 4657),
     ("2fy", 9719),
@@ -25,7 +25,7 @@ pub(crate) const TAGS: [(&str, u16); 16] = [
 
 /// A node's view of its cluster, from CLUSTER SLOTS.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub(crate) struct Served {
+pub(crate) struct ClusterTopology {
     /// Host and port of the primary that serves our slot.
     pub(crate) primary: Option<(String, u16)>,
     /// Host and port of every node that serves any slot, replicas included.
@@ -33,8 +33,8 @@ pub(crate) struct Served {
 }
 
 /// Parses the reply to CLUSTER SLOTS. `own_host` is the host of the node that replied.
-pub(crate) fn served(slots: Value, own_host: &str, shard: usize) -> Served {
-    let mut topology = Served::default();
+pub(crate) fn parse_cluster_slots(slots: Value, own_host: &str, shard: usize) -> ClusterTopology {
+    let mut topology = ClusterTopology::default();
     let Value::Array(ranges) = slots else {
         return topology;
     };
@@ -44,10 +44,10 @@ pub(crate) fn served(slots: Value, own_host: &str, shard: usize) -> Served {
         let [Value::Int(first), Value::Int(last), nodes @ ..] = &*range else {
             continue;
         };
-        let (_, our_slot) = TAGS[shard];
+        let (_, our_slot) = SHARD_TAGS[shard];
         let has_our_slot = (*first..=*last).contains(&i64::from(our_slot));
 
-        let nodes = nodes.iter().filter_map(|node| read_node(node, own_host));
+        let nodes = nodes.iter().filter_map(|node| parse_node(node, own_host));
         for (index, node) in nodes.enumerate() {
             // The primary comes first.
             if index == 0 && has_our_slot {
@@ -61,7 +61,7 @@ pub(crate) fn served(slots: Value, own_host: &str, shard: usize) -> Served {
     topology
 }
 
-fn read_node(node: &Value, own_host: &str) -> Option<(String, u16)> {
+fn parse_node(node: &Value, own_host: &str) -> Option<(String, u16)> {
     let Value::Array(node) = node else {
         return None;
     };
@@ -72,7 +72,7 @@ fn read_node(node: &Value, own_host: &str) -> Option<(String, u16)> {
     let host = match host {
         // The node is configured to announce a host name, but has none. Its IP address is in the
         // metadata at the end.
-        Value::BulkString(host) if host == b"?" => text_after(rest.last()?, "ip")?,
+        Value::BulkString(host) if host == b"?" => metadata_value(rest.last()?, "ip")?,
         Value::BulkString(host) if !host.is_empty() => String::from_utf8(host.clone()).ok()?,
         _ => own_host.to_owned(),
     };
@@ -80,7 +80,7 @@ fn read_node(node: &Value, own_host: &str) -> Option<(String, u16)> {
 }
 
 /// The value of `name` in a list of alternating names and values.
-fn text_after(list: &Value, name: &str) -> Option<String> {
+fn metadata_value(list: &Value, name: &str) -> Option<String> {
     let Value::Array(list) = list else {
         return None;
     };
@@ -97,10 +97,10 @@ fn text_after(list: &Value, name: &str) -> Option<String> {
 mod tests {
     use super::*;
 
-    fn read(text: &str) -> Served {
+    fn topology_from(text: &str) -> ClusterTopology {
         let slots =
             redis::parse_redis_value(text.replace(' ', "\r\n").as_bytes()).expect("an answer");
-        served(slots, "me", 0)
+        parse_cluster_slots(slots, "me", 0)
     }
 
     #[test]
@@ -110,8 +110,8 @@ mod tests {
                     *3 :13908 :16383 *3 $1 a :1 $2 id ";
         let expected = [node("a", 1), node("b", 2), node("c", 3)];
         assert_eq!(
-            read(reply),
-            Served {
+            topology_from(reply),
+            ClusterTopology {
                 primary: Some(expected[1].clone()),
                 nodes: expected.to_vec()
             }
@@ -120,22 +120,26 @@ mod tests {
         // A node whose own address is unknown or hidden.
         for host in ["$0 ", "$-1"] {
             let reply = format!("*1 *3 :0 :16383 *3 {host} :7 $2 id ");
-            assert_eq!(read(&reply).primary, Some(node("me", 7)), "{reply}");
+            assert_eq!(
+                topology_from(&reply).primary,
+                Some(node("me", 7)),
+                "{reply}"
+            );
         }
 
         let nameless = "*1 *3 :0 :16383 *4 $1 ? :7 $2 id *2 $2 ip $1 i ";
         assert_eq!(
-            read(nameless).primary,
+            topology_from(nameless).primary,
             Some(node("i", 7)),
             "one without the host name that it is to give"
         );
 
         assert_eq!(
-            read("*1 *3 :0 :100 *3 $1 a :1 $2 id ").primary,
+            topology_from("*1 *3 :0 :100 *3 $1 a :1 $2 id ").primary,
             None,
             "our slot is not served"
         );
-        assert_eq!(read("*0 "), Served::default());
-        assert_eq!(read("+OK "), Served::default());
+        assert_eq!(topology_from("*0 "), ClusterTopology::default());
+        assert_eq!(topology_from("+OK "), ClusterTopology::default());
     }
 }

@@ -15,58 +15,58 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpStream, UnixStream, lookup_host};
 use tokio_rustls::TlsConnector;
 
-use super::no_connection::NoConnection;
-use super::traffic::{Traffic, Watched};
+use super::connect_error::ConnectError;
+use super::traffic::{MonitoredStream, TrafficMonitor};
 use super::url::RedisUrl;
 
 /// Any transport.
-pub(crate) trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
+pub(crate) trait TransportStream: AsyncRead + AsyncWrite + Send + Unpin {}
 
-impl<T: AsyncRead + AsyncWrite + Send + Unpin> Stream for T {}
+impl<T: AsyncRead + AsyncWrite + Send + Unpin> TransportStream for T {}
 
 /// A server's address and login.
-pub(crate) struct Endpoint {
+pub(crate) struct ServerEndpoint {
     pub(crate) info: ConnectionInfo,
     /// The hosts in the store's URL, if one of them announced this server. Services announce their
     /// nodes by IP address, and have a certificate only for the name in the URL.
     pub(crate) url_hosts: Vec<String>,
     pub(crate) url: RedisUrl,
     /// Whether it is one of several hosts in the URL, which are asked for the primary.
-    pub(crate) is_guide: bool,
+    pub(crate) is_discovery_host: bool,
 }
 
-impl Endpoint {
+impl ServerEndpoint {
     pub(crate) fn new(info: ConnectionInfo, url: &RedisUrl) -> Self {
         Self {
             info,
             url_hosts: Vec::new(),
             url: url.clone(),
-            is_guide: false,
+            is_discovery_host: false,
         }
     }
 }
 
 /// Opens a transport.
 pub(crate) async fn open(
-    server: &Endpoint,
-    traffic: &Arc<Traffic>,
-) -> Result<Box<dyn Stream>, NoConnection> {
+    server: &ServerEndpoint,
+    traffic: &Arc<TrafficMonitor>,
+) -> Result<Box<dyn TransportStream>, ConnectError> {
     let settings = server.info.tcp_settings();
 
     match server.info.addr() {
         ConnectionAddr::Tcp(host, port) => {
-            let stream = tcp(host, *port, settings).await?;
-            Ok(Box::new(Watched::new(stream, traffic)))
+            let stream = open_tcp(host, *port, settings).await?;
+            Ok(Box::new(MonitoredStream::new(stream, traffic)))
         }
         ConnectionAddr::TcpTls { host, port, .. } => {
-            let mut opened = secured(host, *port, host, settings, traffic).await;
+            let mut opened = open_tls(host, *port, host, settings, traffic).await;
 
             // A server that was announced by IP address may have a certificate for a host in the
             // URL.
             for name in server.url_hosts.iter().filter(|name| *name != host) {
                 let is_ip_address = host.parse::<IpAddr>().is_ok();
-                if is_ip_address && opened.as_ref().is_err_and(NoConnection::is_wrong_name) {
-                    opened = secured(host, *port, name, settings, traffic).await;
+                if is_ip_address && opened.as_ref().is_err_and(ConnectError::is_wrong_name) {
+                    opened = open_tls(host, *port, name, settings, traffic).await;
                 }
             }
             opened
@@ -74,32 +74,32 @@ pub(crate) async fn open(
         ConnectionAddr::Unix(path) => {
             let stream = UnixStream::connect(path)
                 .await
-                .map_err(NoConnection::Refused)?;
-            Ok(Box::new(Watched::new(stream, traffic)))
+                .map_err(ConnectError::Refused)?;
+            Ok(Box::new(MonitoredStream::new(stream, traffic)))
         }
-        _ => Err(NoConnection::Refused(io::ErrorKind::Unsupported.into())),
+        _ => Err(ConnectError::Refused(io::ErrorKind::Unsupported.into())),
     }
 }
 
 /// Opens a TLS connection to a server whose certificate is valid for `name`.
-async fn secured(
+async fn open_tls(
     host: &str,
     port: u16,
     name: &str,
     settings: &TcpSettings,
-    traffic: &Arc<Traffic>,
-) -> Result<Box<dyn Stream>, NoConnection> {
+    traffic: &Arc<TrafficMonitor>,
+) -> Result<Box<dyn TransportStream>, ConnectError> {
     let name = ServerName::try_from(name.to_owned()).map_err(|_| {
-        NoConnection::Unverifiable("no certificate can be for this host name".to_owned())
+        ConnectError::Unverifiable("no certificate can be for this host name".to_owned())
     })?;
-    let config = tls::config().await.map_err(NoConnection::Unverifiable)?;
+    let config = tls::config().await.map_err(ConnectError::Unverifiable)?;
     let connector = TlsConnector::from(config);
 
-    let tcp_stream = Watched::new(tcp(host, port, settings).await?, traffic);
+    let tcp_stream = MonitoredStream::new(open_tcp(host, port, settings).await?, traffic);
     let tls_stream = connector
         .connect(name, tcp_stream)
         .await
-        .map_err(NoConnection::Tls)?;
+        .map_err(ConnectError::Tls)?;
     Ok(Box::new(tls_stream))
 }
 
@@ -109,20 +109,24 @@ pub(crate) async fn speaks_tls(server: &ConnectionInfo) -> bool {
         return false;
     };
 
-    match secured(host, *port, host, server.tcp_settings(), &Arc::default()).await {
+    match open_tls(host, *port, host, server.tcp_settings(), &Arc::default()).await {
         Ok(_) => true,
-        Err(error) => error.is_about_certificates(),
+        Err(error) => error.is_certificate_error(),
     }
 }
 
 /// Connects to all addresses of the host at once, and keeps the first connection that succeeds.
-async fn tcp(host: &str, port: u16, settings: &TcpSettings) -> Result<TcpStream, NoConnection> {
+async fn open_tcp(
+    host: &str,
+    port: u16,
+    settings: &TcpSettings,
+) -> Result<TcpStream, ConnectError> {
     let addresses: Vec<_> = lookup_host((host, port))
         .await
-        .map_err(NoConnection::Unknown)?
+        .map_err(ConnectError::UnknownHost)?
         .collect();
     if addresses.is_empty() {
-        return Err(NoConnection::Unknown(io::Error::other(
+        return Err(ConnectError::UnknownHost(io::Error::other(
             "the name has no address",
         )));
     }
@@ -130,13 +134,13 @@ async fn tcp(host: &str, port: u16, settings: &TcpSettings) -> Result<TcpStream,
     let attempts = addresses
         .into_iter()
         .map(|address| Box::pin(TcpStream::connect(address)));
-    let (stream, _) = select_ok(attempts).await.map_err(NoConnection::Refused)?;
+    let (stream, _) = select_ok(attempts).await.map_err(ConnectError::Refused)?;
 
-    set(&stream, settings).map_err(NoConnection::Refused)?;
+    apply_tcp_settings(&stream, settings).map_err(ConnectError::Refused)?;
     Ok(stream)
 }
 
-fn set(stream: &TcpStream, settings: &TcpSettings) -> io::Result<()> {
+fn apply_tcp_settings(stream: &TcpStream, settings: &TcpSettings) -> io::Result<()> {
     let socket = SockRef::from(stream);
     socket.set_tcp_nodelay(settings.nodelay())?;
     if let Some(keepalive) = settings.keepalive() {

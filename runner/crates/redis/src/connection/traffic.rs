@@ -16,49 +16,49 @@ use hourhand_core::clock::{Monotonic, monotonic};
 use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
-/// The slowest network that counts as alive, in bytes/s, for a call with the timeout [`USUAL`].
+/// The slowest network that counts as alive, in bytes/s, for a call with the timeout [`REFERENCE_TIMEOUT`].
 /// With a shorter timeout, the network must be faster.
-const SLOWEST: u64 = 12 << 10;
-const USUAL: Duration = Duration::from_secs(5);
+const MIN_BYTES_PER_SECOND: u64 = 12 << 10;
+const REFERENCE_TIMEOUT: Duration = Duration::from_secs(5);
 /// The upper limit for extending a call's deadline.
-const LONGEST: Duration = Duration::from_secs(300);
+const EXTENSION_MAX: Duration = Duration::from_secs(300);
 
 /// The traffic of one connection.
 #[derive(Debug)]
-pub(crate) struct Traffic {
-    state: Mutex<State>,
+pub(crate) struct TrafficMonitor {
+    state: Mutex<TrafficCounters>,
     /// The traffic of the attempt to connect that opened this connection, which is updated too.
-    connect_traffic: Option<Arc<Traffic>>,
+    connect_traffic: Option<Arc<TrafficMonitor>>,
 }
 
 #[derive(Debug)]
-struct State {
+struct TrafficCounters {
     /// When data came in last.
-    heard: Monotonic,
+    last_received_at: Monotonic,
     /// Whether there is a connection.
     connected: bool,
     /// Total bytes sent, and the part of them up to the end of the last answered call.
-    sent: u64,
-    answered: u64,
+    sent_bytes: u64,
+    answered_bytes: u64,
 }
 
-impl Default for Traffic {
+impl Default for TrafficMonitor {
     fn default() -> Self {
         Self {
-            state: Mutex::new(State {
-                heard: monotonic(),
+            state: Mutex::new(TrafficCounters {
+                last_received_at: monotonic(),
                 connected: false,
-                sent: 0,
-                answered: 0,
+                sent_bytes: 0,
+                answered_bytes: 0,
             }),
             connect_traffic: None,
         }
     }
 }
 
-impl Traffic {
+impl TrafficMonitor {
     /// The traffic of a connection that is opened during this attempt to connect.
-    pub(crate) fn within(connect_traffic: &Arc<Self>) -> Arc<Self> {
+    pub(crate) fn reporting_to(connect_traffic: &Arc<Self>) -> Arc<Self> {
         Arc::new(Self {
             connect_traffic: Some(Arc::clone(connect_traffic)),
             ..Self::default()
@@ -66,12 +66,12 @@ impl Traffic {
     }
 
     /// Counts a call of this many bytes. The call is in flight until the returned guard is dropped.
-    pub(crate) fn send(&self, bytes: usize) -> Sent<'_> {
+    pub(crate) fn record_send(&self, bytes: usize) -> InFlightBytesGuard<'_> {
         let mut state = self.state.lock();
-        state.sent += bytes as u64;
-        Sent {
+        state.sent_bytes += bytes as u64;
+        InFlightBytesGuard {
             traffic: self,
-            end: state.sent,
+            end_offset: state.sent_bytes,
         }
     }
 
@@ -79,11 +79,14 @@ impl Traffic {
     /// plus the time to transfer unanswered bytes.
     pub(crate) fn alive_until(&self, max_silence: Duration) -> Monotonic {
         let state = self.state.lock();
-        let unanswered_bytes = state.sent - state.answered;
-        let timeout_ratio = max_silence.as_secs_f64() / USUAL.as_secs_f64();
-        let transfer_seconds = unanswered_bytes as f64 / SLOWEST as f64 * timeout_ratio;
+        let unanswered_bytes = state.sent_bytes - state.answered_bytes;
+        let timeout_ratio = max_silence.as_secs_f64() / REFERENCE_TIMEOUT.as_secs_f64();
+        let transfer_seconds =
+            unanswered_bytes as f64 / MIN_BYTES_PER_SECOND as f64 * timeout_ratio;
 
-        state.heard + max_silence + Duration::from_secs_f64(transfer_seconds).min(LONGEST)
+        state.last_received_at
+            + max_silence
+            + Duration::from_secs_f64(transfer_seconds).min(EXTENSION_MAX)
     }
 
     /// Whether a server has accepted a connection.
@@ -91,37 +94,37 @@ impl Traffic {
         self.state.lock().connected
     }
 
-    fn connected(&self) {
+    fn record_connected(&self) {
         self.state.lock().connected = true;
         if let Some(connect_traffic) = &self.connect_traffic {
-            connect_traffic.connected();
+            connect_traffic.record_connected();
         }
     }
 
-    fn heard(&self) {
-        self.state.lock().heard = monotonic();
+    fn record_received(&self) {
+        self.state.lock().last_received_at = monotonic();
         if let Some(connect_traffic) = &self.connect_traffic {
-            connect_traffic.heard();
+            connect_traffic.record_received();
         }
     }
 }
 
 /// A guard for a call in flight. When it is dropped, all calls sent before it are answered, or
 /// never will be.
-pub(crate) struct Sent<'a> {
-    traffic: &'a Traffic,
-    end: u64,
+pub(crate) struct InFlightBytesGuard<'a> {
+    traffic: &'a TrafficMonitor,
+    end_offset: u64,
 }
 
-impl Drop for Sent<'_> {
+impl Drop for InFlightBytesGuard<'_> {
     fn drop(&mut self) {
         let mut state = self.traffic.state.lock();
-        state.answered = state.answered.max(self.end);
+        state.answered_bytes = state.answered_bytes.max(self.end_offset);
     }
 }
 
 /// Runs `work` with a deadline, which `alive_until` may extend. `None` on a timeout.
-pub(crate) async fn in_time<T>(
+pub(crate) async fn with_extendable_deadline<T>(
     deadline: Monotonic,
     alive_until: impl Fn() -> Monotonic,
     work: impl Future<Output = T>,
@@ -134,24 +137,24 @@ pub(crate) async fn in_time<T>(
             return Some(output);
         }
 
-        extended_deadline = alive_until().min(deadline + LONGEST);
+        extended_deadline = alive_until().min(deadline + EXTENSION_MAX);
         if extended_deadline <= monotonic() {
             return None;
         }
     }
 }
 
-/// A stream that records in its `Traffic` when data comes in.
-pub(crate) struct Watched<S> {
+/// A stream that records in its `TrafficMonitor` when data comes in.
+pub(crate) struct MonitoredStream<S> {
     stream: S,
-    traffic: Arc<Traffic>,
+    traffic: Arc<TrafficMonitor>,
 }
 
-impl<S> Watched<S> {
+impl<S> MonitoredStream<S> {
     /// A new connection counts as incoming data.
-    pub(crate) fn new(stream: S, traffic: &Arc<Traffic>) -> Self {
-        traffic.connected();
-        traffic.heard();
+    pub(crate) fn new(stream: S, traffic: &Arc<TrafficMonitor>) -> Self {
+        traffic.record_connected();
+        traffic.record_received();
         Self {
             stream,
             traffic: Arc::clone(traffic),
@@ -159,7 +162,7 @@ impl<S> Watched<S> {
     }
 }
 
-impl<S: AsyncRead + Unpin> AsyncRead for Watched<S> {
+impl<S: AsyncRead + Unpin> AsyncRead for MonitoredStream<S> {
     fn poll_read(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
@@ -168,13 +171,13 @@ impl<S: AsyncRead + Unpin> AsyncRead for Watched<S> {
         let before = buffer.filled().len();
         let polled = Pin::new(&mut self.stream).poll_read(cx, buffer);
         if buffer.filled().len() > before {
-            self.traffic.heard();
+            self.traffic.record_received();
         }
         polled
     }
 }
 
-impl<S: AsyncWrite + Unpin> AsyncWrite for Watched<S> {
+impl<S: AsyncWrite + Unpin> AsyncWrite for MonitoredStream<S> {
     fn poll_write(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
@@ -197,20 +200,20 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_answer_has_the_time_that_a_slow_way_needs_for_what_was_sent() {
-        let traffic = Traffic::default();
+    fn deadline_grows_with_the_unanswered_bytes() {
+        let traffic = TrafficMonitor::default();
         let seconds = |max_silence| {
-            let received_at = traffic.state.lock().heard;
+            let received_at = traffic.state.lock().last_received_at;
             traffic
                 .alive_until(Duration::from_secs(max_silence))
                 .duration_since(received_at)
                 .as_secs()
         };
 
-        let small = traffic.send(800);
+        let small = traffic.record_send(800);
         assert_eq!(seconds(5), 5);
 
-        let large = traffic.send(1_200 << 10);
+        let large = traffic.record_send(1_200 << 10);
         assert_eq!(
             (seconds(5), seconds(1)),
             (105, 21),

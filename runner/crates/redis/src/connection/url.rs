@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use parking_lot::Mutex;
 use redis::RedisConnectionInfo;
 
-use super::address::{Address, Guides};
+use super::address::{MultiHostUrl, ServerUrl};
 use super::{cluster_address, sentinel_address};
 
 /// How many versions of a URL a new connection tries. A server may get a new password later than
@@ -27,28 +27,29 @@ pub struct RedisUrl {
 }
 
 /// The hosts of a URL.
-pub(crate) enum Hosts {
-    One(Address),
-    Several(Guides),
+pub(crate) enum ParsedRedisUrl {
+    SingleHost(ServerUrl),
+    MultiHost(MultiHostUrl),
 }
 
-impl Hosts {
+impl ParsedRedisUrl {
     /// Parses a URL. The error quotes no part of it.
-    pub(crate) fn read(url: &str) -> Result<Self, &'static str> {
+    pub(crate) fn parse(url: &str) -> Result<Self, &'static str> {
         if url.len() > URL_BYTES_MAX {
             Err("it is longer than 16 KiB")
         } else if sentinel_address::is_sentinel(url) {
-            sentinel_address::read(url).map(Self::Several)
+            sentinel_address::parse(url).map(Self::MultiHost)
         } else if cluster_address::is_cluster(url) {
-            cluster_address::read(url).map(Self::Several)
+            cluster_address::parse(url).map(Self::MultiHost)
         } else {
-            Address::read(url).map(Self::One)
+            ServerUrl::parse(url).map(Self::SingleHost)
         }
     }
 
     /// The URL without its logins.
     pub(crate) fn label(&self) -> &str {
-        let (Self::One(Address { label, .. }) | Self::Several(Guides { label, .. })) = self;
+        let (Self::SingleHost(ServerUrl { label, .. })
+        | Self::MultiHost(MultiHostUrl { label, .. })) = self;
         label
     }
 }
@@ -66,7 +67,10 @@ impl RedisUrl {
 
     /// Whether `text` differs at most in its logins.
     pub fn has_place_of(&self, text: &str) -> bool {
-        match (Hosts::read(text), Hosts::read(&self.text)) {
+        match (
+            ParsedRedisUrl::parse(text),
+            ParsedRedisUrl::parse(&self.text),
+        ) {
             (Ok(new), Ok(old)) => new.label() == old.label(),
             _ => false,
         }
@@ -87,11 +91,11 @@ impl RedisUrl {
         self.has_fallen_back.load(Ordering::Relaxed)
     }
 
-    pub(crate) fn note_fallback(&self) {
+    pub(crate) fn record_fallback(&self) {
         self.has_fallen_back.store(true, Ordering::Relaxed);
     }
 
-    pub(crate) fn knows(&self, text: &str) -> bool {
+    pub(crate) fn has_version(&self, text: &str) -> bool {
         self.versions.lock().iter().any(|known| known == text)
     }
 
@@ -108,13 +112,13 @@ impl RedisUrl {
 
         let mut logins = Vec::new();
         for text in versions {
-            let Ok(parsed) = Hosts::read(&text) else {
+            let Ok(parsed) = ParsedRedisUrl::parse(&text) else {
                 continue;
             };
             let info = match &parsed {
-                Hosts::One(server) => &server.info,
-                Hosts::Several(url) if is_discovery_host => &url.hosts[0].info,
-                Hosts::Several(url) => &url.server,
+                ParsedRedisUrl::SingleHost(server) => &server.info,
+                ParsedRedisUrl::MultiHost(url) if is_discovery_host => &url.hosts[0].info,
+                ParsedRedisUrl::MultiHost(url) => &url.primary_info,
             };
             logins.push((text, info.redis_settings().clone()));
         }

@@ -7,12 +7,12 @@ const TYPICAL_ARGUMENT_BYTES: usize = 32;
 
 /// The bytes of all arguments, and the offset at which each argument ends.
 #[derive(Debug)]
-pub(crate) struct Arguments {
+pub(crate) struct ScriptArguments {
     bytes: Vec<u8>,
     ends: Vec<usize>,
 }
 
-impl Arguments {
+impl ScriptArguments {
     /// Reserves memory for this many arguments of usual size.
     pub(crate) fn with_capacity(count: usize) -> Self {
         Self {
@@ -22,23 +22,23 @@ impl Arguments {
     }
 
     pub(crate) fn push(&mut self, argument: impl AsRef<[u8]>) {
-        self.go_on(argument);
+        self.append(argument);
         self.ends.push(self.bytes.len());
     }
 
-    pub(crate) fn push_text(&mut self, text: fmt::Arguments<'_>) {
-        self.begin(text);
+    pub(crate) fn push_fmt(&mut self, text: fmt::Arguments<'_>) {
+        self.append_fmt(text);
         self.ends.push(self.bytes.len());
     }
 
     /// Begins an argument. The next push ends it.
-    pub(crate) fn begin(&mut self, text: fmt::Arguments<'_>) {
+    pub(crate) fn append_fmt(&mut self, text: fmt::Arguments<'_>) {
         // Writing to a `Vec` cannot fail.
         let _ = self.bytes.write_fmt(text);
     }
 
     /// Appends to the current argument without ending it.
-    pub(crate) fn go_on(&mut self, part: impl AsRef<[u8]>) {
+    pub(crate) fn append(&mut self, part: impl AsRef<[u8]>) {
         self.bytes.extend_from_slice(part.as_ref());
     }
 
@@ -56,7 +56,7 @@ impl Arguments {
 }
 
 /// All arguments as one: a MessagePack array of strings, for
-/// [`Script::unpacking`](super::scripts::Script::unpacking).
+/// [`LuaScript::with_packed_arguments`](super::scripts::LuaScript::with_packed_arguments).
 pub(crate) fn pack(args: &[impl AsRef<[u8]>]) -> Vec<u8> {
     const ARRAY_32: u8 = 0xdd;
     const STRING_32: u8 = 0xdb;
@@ -77,12 +77,12 @@ mod tests {
 
     #[test]
     fn arguments_come_out_as_they_went_in() {
-        let mut args = Arguments::with_capacity(3);
+        let mut args = ScriptArguments::with_capacity(3);
         args.push("one");
         args.push("");
-        args.begin(format_args!("{}:", 2));
-        args.go_on(b"\x00\xff");
-        args.push_text(format_args!(",{}", 3));
+        args.append_fmt(format_args!("{}:", 2));
+        args.append(b"\x00\xff");
+        args.push_fmt(format_args!(",{}", 3));
         assert_eq!(args.slices(), [&b"one"[..], b"", b"2:\x00\xff,3"]);
     }
 }

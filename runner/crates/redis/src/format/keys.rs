@@ -11,11 +11,11 @@ use hourhand_core::names::Name;
 use hourhand_store::checks::random_text;
 use hourhand_store::{Lane, StoreError};
 
-use crate::connection::slot::TAGS;
+use crate::connection::slot::SHARD_TAGS;
 
 mod parse;
 
-pub(crate) use parse::{KeyName, finished_lane, listed_lane};
+pub(crate) use parse::{RedisKeyKind, lane_of_size_counter, parse_lane};
 
 /// The keys that every shard has, with their types. Scripts refer to them by their position in this
 /// list (lua/includes/globals.lua).
@@ -60,19 +60,19 @@ const GATES: [(&str, &str); 7] = [
 const ENQUEUE_GATES: [usize; 6] = [0, 1, 2, 5, 4, 6];
 
 /// Sorted sets that exist only with several shards.
-const OF_SHARDS: [&str; 3] = [
+const SHARDING_KEYS: [&str; 3] = [
     "shards",   // the shard map: facts by version. `meta` has the highest version under `shards`
     "outbox",   // lua/includes/outbox.lua. `meta` has its last number under `posted`
     "reserved", // lua/includes/reserved.lua
 ];
 
 /// The keys that lua/enqueue.lua takes, in its order.
-const ENQUEUE: [&str; 9] = [
+const ENQUEUE_KEYS: [&str; 9] = [
     "seq", "jobs", "past", "running", "ids", "lanes", "totals", "meta", "logs",
 ];
 
-/// The position of the key for the stored reply, right after the [`ENQUEUE`].
-pub(crate) const ONCE_KEY: usize = ENQUEUE.len();
+/// The position of the key for the stored reply, right after the [`ENQUEUE_KEYS`].
+pub(crate) const REPLY_KEY_INDEX: usize = ENQUEUE_KEYS.len();
 
 /// A hash of the values that the doctor has quarantined. A whole key is quarantined by renaming it
 /// to `quarantine:<name>`.
@@ -99,21 +99,21 @@ const SCHEDULES: &str = "schedules";
 /// credentials.
 const JOURNALS: &str = "journals";
 /// The position of their keys among the globals of a script.
-const JOURNALS_AT: usize = GLOBALS.len() + GATES.len();
+const JOURNALS_START: usize = GLOBALS.len() + GATES.len();
 
 /// Asks whether scripts may get a key, and may run the command in the argument, if there is one.
 /// The server gives a script only keys that the user may both read and write. The flag lets it run
 /// on a replica and on a full server.
-const MAY_USE: &str = "#!lua flags=no-writes
+const PERMISSION_PROBE: &str = "#!lua flags=no-writes
 if ARGV[1] and not redis.acl_check_cmd(ARGV[1], KEYS[1], '-', '-') then
   return redis.error_reply(\"NOPERM this user has no permissions to run the '\" .. ARGV[1]:lower() .. \"' command\")
 end
 return 0";
 
 /// The four due indexes of a lane: by priority, and suspects.
-const DUE_PARTS: [char; 4] = ['h', 'n', 'l', 's'];
+const DUE_INDEX_LETTERS: [char; 4] = ['h', 'n', 'l', 's'];
 /// The three finished indexes of a queue: completed, cancelled, dead.
-const DONE_STATES: [char; 3] = ['c', 'x', 'd'];
+const FINISHED_INDEX_LETTERS: [char; 3] = ['c', 'x', 'd'];
 
 /// The length of a random idempotency token or store id.
 pub(crate) const RANDOM_TOKEN_LEN: usize = 20;
@@ -128,7 +128,7 @@ pub(crate) enum ServerMode {
 
 /// The keys of one shard of one namespace.
 #[derive(Debug)]
-pub(crate) struct Keys {
+pub(crate) struct RedisKeyNames {
     namespace: Name,
     prefix: String,
     /// The keys of `GLOBALS`, followed by the keys of `GATES` and of journals.
@@ -149,10 +149,10 @@ pub(crate) struct Keys {
     shard: Option<usize>,
 }
 
-impl Keys {
+impl RedisKeyNames {
     /// `shard` is `None` for a store without shard support, which uses the keys of shard 0.
     pub(crate) fn new(namespace: &Name, mode: ServerMode, shard: Option<usize>) -> Self {
-        let (bare_tag, _slot) = TAGS[shard.unwrap_or(0)];
+        let (bare_tag, _slot) = SHARD_TAGS[shard.unwrap_or(0)];
         let tag = format!("{{{bare_tag}}}");
         let prefix = format!("{namespace}:{tag}:");
 
@@ -160,7 +160,7 @@ impl Keys {
         globals.extend(GATES.map(|(name, _)| format!("{namespace}:keyed:{tag}:{name}")));
         globals.extend(["all", "age"].map(|name| format!("{namespace}:{JOURNALS}:{tag}:{name}")));
 
-        let enqueue = ENQUEUE.map(|name| format!("{prefix}{name}")).to_vec();
+        let enqueue = ENQUEUE_KEYS.map(|name| format!("{prefix}{name}")).to_vec();
         let tokens = match mode {
             // A key without our hash tag would be on another node.
             ServerMode::Cluster => format!("{TOKENS}:{tag}"),
@@ -194,7 +194,7 @@ impl Keys {
     }
 
     /// The global keys with these names, for scripts that need only a few.
-    pub(crate) fn some(&self, names: &[&str]) -> Vec<String> {
+    pub(crate) fn globals_named(&self, names: &[&str]) -> Vec<String> {
         names
             .iter()
             .map(|name| self.global(name).to_owned())
@@ -212,31 +212,31 @@ impl Keys {
     }
 
     /// A command that only a user who may use gates can run.
-    pub(crate) fn gates_question(&self) -> redis::Cmd {
+    pub(crate) fn gates_permission_probe(&self) -> redis::Cmd {
         redis::cmd("EVAL")
-            .arg(MAY_USE)
+            .arg(PERMISSION_PROBE)
             .arg(1)
-            .arg(self.of_gates_named("lines"))
+            .arg(self.gate_key("lines"))
             .arg("ZLEXCOUNT")
             .clone()
     }
 
-    /// Stores whether the server accepted [`Self::gates_question`].
-    pub(crate) fn learn_gates(&self, is_permitted: bool) {
+    /// Stores whether the server accepted [`Self::gates_permission_probe`].
+    pub(crate) fn set_gates_permitted(&self, is_permitted: bool) {
         self.may_use_gates.store(is_permitted, Relaxed);
     }
 
     /// A command that only a user who may use journals can run.
-    pub(crate) fn journals_question(&self) -> redis::Cmd {
+    pub(crate) fn journals_permission_probe(&self) -> redis::Cmd {
         redis::cmd("EVAL")
-            .arg(MAY_USE)
+            .arg(PERMISSION_PROBE)
             .arg(1)
-            .arg(&self.globals[JOURNALS_AT + 1])
+            .arg(&self.globals[JOURNALS_START + 1])
             .clone()
     }
 
-    /// Stores whether the server accepted [`Self::journals_question`].
-    pub(crate) fn learn_journals(&self, is_permitted: bool) {
+    /// Stores whether the server accepted [`Self::journals_permission_probe`].
+    pub(crate) fn set_journals_permitted(&self, is_permitted: bool) {
         self.may_use_journals.store(is_permitted, Relaxed);
     }
 
@@ -244,17 +244,17 @@ impl Keys {
     pub(crate) fn permitted_journals(&self) -> Option<&str> {
         self.may_use_journals
             .load(Relaxed)
-            .then(|| self.globals[JOURNALS_AT].as_str())
+            .then(|| self.globals[JOURNALS_START].as_str())
     }
 
     /// Replaces the keys of gates and of journals among the globals of a script with the key `seq`,
     /// if the user may not use them.
-    pub(crate) fn withhold_gates(&self, keys: &mut [&[u8]]) {
+    pub(crate) fn mask_forbidden_keys(&self, keys: &mut [&[u8]]) {
         if !self.may_use_gates() {
-            self.mask_globals(keys, GLOBALS.len()..JOURNALS_AT);
+            self.mask_globals(keys, GLOBALS.len()..JOURNALS_START);
         }
         if self.permitted_journals().is_none() {
-            self.mask_globals(keys, JOURNALS_AT..self.globals.len());
+            self.mask_globals(keys, JOURNALS_START..self.globals.len());
         }
     }
 
@@ -269,13 +269,13 @@ impl Keys {
     }
 
     /// The keys that every shard has, without the keys of gates, for scripts that only read jobs.
-    pub(crate) fn of_jobs(&self) -> &[String] {
+    pub(crate) fn job_keys(&self) -> &[String] {
         &self.globals[..GLOBALS.len()]
     }
 
     /// The keys of gates.
-    pub(crate) fn of_gates(&self) -> &[String] {
-        &self.globals[GLOBALS.len()..JOURNALS_AT]
+    pub(crate) fn gate_keys(&self) -> &[String] {
+        &self.globals[GLOBALS.len()..JOURNALS_START]
     }
 
     /// A pattern for all keys of gates, for messages.
@@ -283,48 +283,48 @@ impl Keys {
         format!("{}:keyed:{}:*", self.namespace, self.tag)
     }
 
-    fn of_gates_named(&self, name: &str) -> &str {
+    fn gate_key(&self, name: &str) -> &str {
         GATES
             .iter()
             .position(|(known, _)| *known == name)
-            .map_or("", |index| &self.of_gates()[index])
+            .map_or("", |index| &self.gate_keys()[index])
     }
 
-    /// The keys for lua/enqueue.lua, with an empty slot at [`ONCE_KEY`] for the key of the stored
+    /// The keys for lua/enqueue.lua, with an empty slot at [`REPLY_KEY_INDEX`] for the key of the stored
     /// reply. `keyed` adds the keys of gates.
     pub(crate) fn for_enqueue(&self, keyed: bool) -> Vec<String> {
         let mut keys = self.enqueue.clone();
         keys.push(String::new());
         if keyed {
-            keys.extend(ENQUEUE_GATES.map(|index| self.of_gates()[index].clone()));
+            keys.extend(ENQUEUE_GATES.map(|index| self.gate_keys()[index].clone()));
         }
         keys
     }
 
     /// A lane's due indexes: high, normal, low, suspects.
-    pub(crate) fn due(&self, lane: &Lane) -> [String; 4] {
-        DUE_PARTS.map(|letter| self.due_part(lane, letter))
+    pub(crate) fn due_indexes(&self, lane: &Lane) -> [String; 4] {
+        DUE_INDEX_LETTERS.map(|letter| self.due_index(lane, letter))
     }
 
     /// A lane's due indexes without that of suspects: high, normal, low.
     pub(crate) fn priority_indexes(&self, lane: &Lane) -> [String; 3] {
-        let [by_priority @ .., _suspects] = self.due(lane);
+        let [by_priority @ .., _suspects] = self.due_indexes(lane);
         by_priority
     }
 
     /// One due index of a lane, by its letter.
-    pub(crate) fn due_part(&self, lane: &Lane, letter: impl std::fmt::Display) -> String {
+    pub(crate) fn due_index(&self, lane: &Lane, letter: impl std::fmt::Display) -> String {
         format!("{}due:{}:{}:{letter}", self.prefix, lane.queue, lane.kind)
     }
 
-    /// A lane's finished indexes: completed, cancelled, dead. See [`done_name`].
-    pub(crate) fn done(&self, lane: &Lane) -> [String; 3] {
-        let name = done_name(lane);
-        DONE_STATES.map(|state| format!("{}done:{name}:{state}", self.prefix))
+    /// A lane's finished indexes: completed, cancelled, dead. See [`finished_index_name`].
+    pub(crate) fn finished_indexes(&self, lane: &Lane) -> [String; 3] {
+        let name = finished_index_name(lane);
+        FINISHED_INDEX_LETTERS.map(|state| format!("{}done:{name}:{state}", self.prefix))
     }
 
     /// The finished index whose bytes this field of `sizes` counts.
-    pub(crate) fn done_counted_by(&self, counter: &str) -> String {
+    pub(crate) fn finished_index_counted_by(&self, counter: &str) -> String {
         format!("{}done:{counter}", self.prefix)
     }
 
@@ -339,13 +339,13 @@ impl Keys {
     }
 
     /// The key that stores a call's reply for a retry.
-    pub(crate) fn once(&self, token: &str) -> String {
+    pub(crate) fn reply_key(&self, token: &str) -> String {
         format!("{}once:{token}", self.prefix)
     }
 
     /// A [reply key](Self::once) with a new random token.
     pub(crate) fn random_reply_key(&self) -> Result<String, StoreError> {
-        Ok(self.once(&random_text(RANDOM_TOKEN_LEN)?))
+        Ok(self.reply_key(&random_text(RANDOM_TOKEN_LEN)?))
     }
 
     /// The shard's number; `None` for a store without shard support.
@@ -354,8 +354,8 @@ impl Keys {
     }
 
     /// The keys of the map, the outbox and the reserved ids.
-    pub(crate) fn of_shards(&self) -> [String; 3] {
-        OF_SHARDS.map(|name| format!("{}{name}", self.prefix))
+    pub(crate) fn sharding_keys(&self) -> [String; 3] {
+        SHARDING_KEYS.map(|name| format!("{}{name}", self.prefix))
     }
 
     /// The key of the tokens.
@@ -375,7 +375,7 @@ impl Keys {
 
     /// The keys of journals: a hash of all, and their index by age.
     pub(crate) fn journals(&self) -> [String; 2] {
-        [0, 1].map(|index| self.globals[JOURNALS_AT + index].clone())
+        [0, 1].map(|index| self.globals[JOURNALS_START + index].clone())
     }
 
     /// A pattern for the keys of journals.
@@ -389,7 +389,7 @@ impl Keys {
     }
 
     /// A pattern for the keys of all minutes.
-    pub(crate) fn minutes(&self) -> String {
+    pub(crate) fn minutes_pattern(&self) -> String {
         format!("{}:{MINUTES}:{}:*", self.namespace, self.tag)
     }
 
@@ -400,9 +400,9 @@ impl Keys {
 
     /// The name that a whole key gets in quarantine. The caller increments `suffix` while the name
     /// is taken.
-    pub(crate) fn aside(&self, key: &[u8], suffix: usize) -> Vec<u8> {
+    pub(crate) fn quarantined_name(&self, key: &[u8], suffix: usize) -> Vec<u8> {
         let mut new_name = format!("{}{QUARANTINE}:", self.prefix).into_bytes();
-        new_name.extend_from_slice(self.rest(key).unwrap_or(key));
+        new_name.extend_from_slice(self.strip_shard_prefix(key).unwrap_or(key));
         if suffix > 0 {
             new_name.extend_from_slice(format!(":{suffix}").as_bytes());
         }
@@ -410,7 +410,7 @@ impl Keys {
     }
 
     /// A key without the shard's prefix; `None` for the key of another program.
-    pub(crate) fn rest<'a>(&self, key: &'a [u8]) -> Option<&'a [u8]> {
+    pub(crate) fn strip_shard_prefix<'a>(&self, key: &'a [u8]) -> Option<&'a [u8]> {
         key.strip_prefix(self.prefix.as_bytes())
     }
 
@@ -432,7 +432,7 @@ impl Keys {
 /// The earliest versions with this layout keep the finished jobs of all kinds under the queue's
 /// name alone, and look nowhere else. So a job whose kind differs from its queue may be in either
 /// index (`with_queue_named_lanes`).
-pub(crate) fn done_name(lane: &Lane) -> String {
+pub(crate) fn finished_index_name(lane: &Lane) -> String {
     if lane.kind == lane.queue {
         lane.queue.to_string()
     } else {
@@ -445,16 +445,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn keys_of_two_namespaces_never_meet() {
+    fn keys_of_two_namespaces_do_not_collide() {
         let name = |text: &str| Name::new(text).expect("a name");
         let lane = Lane {
             queue: name("b.c"),
             kind: name("d"),
         };
-        let one = Keys::new(&name("a"), ServerMode::Standalone, None);
-        let two = Keys::new(&name("a.b"), ServerMode::Standalone, None);
-        assert_eq!(one.due(&lane)[0], "a:{0}:due:b.c:d:h");
-        assert_eq!(two.due(&lane)[3], "a.b:{0}:due:b.c:d:s");
+        let one = RedisKeyNames::new(&name("a"), ServerMode::Standalone, None);
+        let two = RedisKeyNames::new(&name("a.b"), ServerMode::Standalone, None);
+        assert_eq!(one.due_indexes(&lane)[0], "a:{0}:due:b.c:d:h");
+        assert_eq!(two.due_indexes(&lane)[3], "a.b:{0}:due:b.c:d:s");
         assert_eq!(one.global("seq"), "a:{0}:seq");
     }
 }

@@ -7,59 +7,62 @@ use hourhand_core::names::Name;
 use hourhand_store::{Lane, StoreError};
 use redis::Value;
 
-use super::keys::{finished_lane, listed_lane};
-use super::reply::{Items, number};
+use super::keys::{lane_of_size_counter, parse_lane};
+use super::reply::{ArrayReplyReader, into_number};
 use super::scan::{SCAN_START, scan_command};
 use crate::RedisStore;
-use crate::connection::Repeat;
+use crate::connection::ResendPolicy;
 
 /// Counters in one step of the search for idle lanes.
-const SIZES_STEP: usize = 5_000;
+const SIZES_SCAN_COUNT: usize = 5_000;
 
 impl RedisStore {
     /// The keys of a call for most scripts: those that every shard has, and seven for each lane.
-    pub(crate) fn lane_keys(&self, lanes: &Lanes) -> Vec<String> {
-        let without_twins = &lanes.list[..lanes.list.len() - lanes.twins];
-        self.learn_lanes(without_twins);
+    pub(crate) fn lane_keys(&self, lanes: &NumberedLanes) -> Vec<String> {
+        let without_twins = &lanes.list[..lanes.list.len() - lanes.twin_count];
+        self.remember_keyed_lanes(without_twins);
 
         let mut keys = self.keys.globals().to_vec();
         for lane in &lanes.list {
-            keys.extend(self.keys.due(lane));
-            keys.extend(self.keys.done(lane));
+            keys.extend(self.keys.due_indexes(lane));
+            keys.extend(self.keys.finished_indexes(lane));
         }
         keys
     }
 
     /// Remembers the keyed lanes (lanes for jobs with keys) among these.
-    pub(crate) fn learn_lanes<'a>(&self, lanes: impl IntoIterator<Item = &'a Lane>) {
-        self.with_keys.learn(lanes);
+    pub(crate) fn remember_keyed_lanes<'a>(&self, lanes: impl IntoIterator<Item = &'a Lane>) {
+        self.keyed_lanes.remember(lanes);
     }
 
     /// The indexes of the given lanes that also have a keyed lane. Empty if the user may not use
     /// gates.
-    pub(crate) fn beside<'a>(&self, lanes: impl Iterator<Item = &'a Lane>) -> Vec<usize> {
+    pub(crate) fn indexes_with_keyed_lane<'a>(
+        &self,
+        lanes: impl Iterator<Item = &'a Lane>,
+    ) -> Vec<usize> {
         if self.keys.may_use_gates() {
-            self.with_keys.beside(lanes)
+            self.keyed_lanes.indexes_with_keyed_lane(lanes)
         } else {
             Vec::new()
         }
     }
 
     /// Whether this lane also has a keyed lane.
-    pub(crate) fn has_keys_in(&self, lane: &Lane) -> bool {
-        !self.beside([lane].into_iter()).is_empty()
+    pub(crate) fn has_keyed_lane(&self, lane: &Lane) -> bool {
+        !self.indexes_with_keyed_lane([lane].into_iter()).is_empty()
     }
 
     /// Checks that the Redis user may use gates, before a step that can't do without them.
     ///
     /// # Errors
     /// When the user still lacks the permission.
-    pub(crate) async fn need_gates(&self) -> Result<(), StoreError> {
+    pub(crate) async fn require_gates(&self) -> Result<(), StoreError> {
         if !self.keys.may_use_gates() {
             self.connection
-                .command(&self.keys.gates_question(), Repeat::Once)
+                .run_command(&self.keys.gates_permission_probe(), ResendPolicy::Once)
                 .await?;
-            self.keys.learn_gates(true);
+            self.keys.set_gates_permitted(true);
         }
         Ok(())
     }
@@ -68,15 +71,22 @@ impl RedisStore {
     pub(crate) async fn listed_lanes(&self) -> Result<Vec<Lane>, StoreError> {
         let mut cmd = redis::cmd("SMEMBERS");
         cmd.arg(self.keys.global("lanes"));
-        read_lanes(self.connection.command(&cmd, Repeat::Once).await?)
+        parse_lanes(
+            self.connection
+                .run_command(&cmd, ResendPolicy::Once)
+                .await?,
+        )
     }
 
     /// Whether there are idle lanes that are not listed.
     pub(crate) async fn has_unlisted_lanes(&self) -> Result<bool, StoreError> {
         let mut cmd = redis::cmd("HEXISTS");
         cmd.arg(self.keys.global("meta")).arg("unlisted");
-        let reply = self.connection.command(&cmd, Repeat::Once).await?;
-        Ok(number::<u64>(reply)? > 0)
+        let reply = self
+            .connection
+            .run_command(&cmd, ResendPolicy::Once)
+            .await?;
+        Ok(into_number::<u64>(reply)? > 0)
     }
 
     /// All lanes, in order.
@@ -89,11 +99,11 @@ impl RedisStore {
         // An idle lane still has counters for its finished jobs.
         let mut cursor = Some(SCAN_START.to_owned());
         while let Some(from) = cursor {
-            let cmd = scan_command("HSCAN", self.keys.global("sizes"), &from, SIZES_STEP);
+            let cmd = scan_command("HSCAN", self.keys.global("sizes"), &from, SIZES_SCAN_COUNT);
             let (next, mut items) = self.scan_step(&cmd).await?;
             while !items.is_empty() {
-                lanes.extend(finished_lane(&items.text()?));
-                items.value()?;
+                lanes.extend(lane_of_size_counter(&items.next_text()?));
+                items.next_value()?;
             }
             cursor = next;
         }
@@ -103,10 +113,10 @@ impl RedisStore {
         Ok(lanes)
     }
 
-    pub(crate) async fn lanes_of(&self, queue: &Name) -> Result<Lanes, StoreError> {
+    pub(crate) async fn lanes_of_queue(&self, queue: &Name) -> Result<NumberedLanes, StoreError> {
         let mut lanes = self.all_lanes().await?;
         lanes.retain(|lane| lane.queue == *queue);
-        Ok(Lanes::of(lanes))
+        Ok(NumberedLanes::new(lanes))
     }
 
     /// Every queue that a job was ever enqueued to.
@@ -119,7 +129,7 @@ impl RedisStore {
             cmd.arg(self.keys.global("totals"));
             let mut items = self.query_items(&cmd).await?;
             while !items.is_empty() {
-                let counter = items.text()?;
+                let counter = items.next_text()?;
                 if let Some(queue) = counter.strip_suffix(":enqueued")
                     && let Ok(queue) = Name::new(queue)
                 {
@@ -134,27 +144,27 @@ impl RedisStore {
 
 /// The distinct lanes of a call, with their numbers.
 #[derive(Debug, Default)]
-pub(crate) struct Lanes {
+pub(crate) struct NumberedLanes {
     pub(crate) list: Vec<Lane>,
-    places: HashMap<Lane, usize>,
+    numbers: HashMap<Lane, usize>,
     /// How many lanes at the end are only twins of others, and may not exist.
-    twins: usize,
+    twin_count: usize,
 }
 
-impl Lanes {
-    pub(crate) fn of(lanes: impl IntoIterator<Item = Lane>) -> Self {
+impl NumberedLanes {
+    pub(crate) fn new(lanes: impl IntoIterator<Item = Lane>) -> Self {
         let mut all = Self::default();
         for lane in lanes {
-            all.place(&lane);
+            all.insert(&lane);
         }
         all
     }
 
     /// Adds, for each queue, the lane whose kind equals the queue's name. That lane's finished
-    /// indexes may hold jobs of other kinds: see [`done_name`](super::keys::done_name).
-    pub(crate) fn with_namesakes(mut self) -> Self {
+    /// indexes may hold jobs of other kinds: see [`finished_index_name`](super::keys::finished_index_name).
+    pub(crate) fn with_queue_named_lanes(mut self) -> Self {
         for lane in self.list.clone() {
-            self.place(&Lane {
+            self.insert(&Lane {
                 kind: lane.queue.clone(),
                 queue: lane.queue,
             });
@@ -167,26 +177,26 @@ impl Lanes {
     pub(crate) fn with_twins(mut self) -> Self {
         let count_before = self.list.len();
         for index in 0..count_before {
-            self.place(&twin(&self.list[index]));
+            self.insert(&twin_lane(&self.list[index]));
         }
-        self.twins = self.list.len() - count_before;
+        self.twin_count = self.list.len() - count_before;
         self
     }
 
     /// The lane's number, from 1. Adds the lane if it is new.
-    pub(crate) fn place(&mut self, lane: &Lane) -> usize {
-        if let Some(number) = self.places.get(lane) {
+    pub(crate) fn insert(&mut self, lane: &Lane) -> usize {
+        if let Some(number) = self.numbers.get(lane) {
             return *number;
         }
 
         self.list.push(lane.clone());
-        self.places.insert(lane.clone(), self.list.len());
+        self.numbers.insert(lane.clone(), self.list.len());
         self.list.len()
     }
 
     /// The lane's number; 0 if it is not among them.
     pub(crate) fn number(&self, lane: &Lane) -> usize {
-        self.places.get(lane).copied().unwrap_or(0)
+        self.numbers.get(lane).copied().unwrap_or(0)
     }
 }
 
@@ -196,7 +206,7 @@ pub(crate) fn needs_gates(job: &NewJob) -> bool {
 }
 
 /// The other lane of the same queue and kind: the one for keys, or the ordinary one.
-pub(crate) fn twin(lane: &Lane) -> Lane {
+pub(crate) fn twin_lane(lane: &Lane) -> Lane {
     if lane.is_for_keys() {
         lane.clone().served()
     } else {
@@ -206,7 +216,7 @@ pub(crate) fn twin(lane: &Lane) -> Lane {
 
 /// The lane of a queue and kind, and its lane for keys. A job's metadata doesn't show in which of
 /// them a store has it.
-pub(crate) fn both_lanes(queue: &Name, kind: &Name) -> [Lane; 2] {
+pub(crate) fn plain_and_keyed_lanes(queue: &Name, kind: &Name) -> [Lane; 2] {
     let lane = Lane {
         queue: queue.clone(),
         kind: kind.clone(),
@@ -216,7 +226,7 @@ pub(crate) fn both_lanes(queue: &Name, kind: &Name) -> [Lane; 2] {
 }
 
 /// Appends the lanes as arguments: their count, then queue and kind of each.
-pub(crate) fn push_lanes(args: &mut Vec<Vec<u8>>, lanes: &Lanes) {
+pub(crate) fn push_lanes(args: &mut Vec<Vec<u8>>, lanes: &NumberedLanes) {
     args.push(lanes.list.len().to_string().into());
     for lane in &lanes.list {
         args.extend([lane.queue.as_str().into(), lane.kind.as_str().into()]);
@@ -224,13 +234,13 @@ pub(crate) fn push_lanes(args: &mut Vec<Vec<u8>>, lanes: &Lanes) {
 }
 
 /// Parses the set `lanes`.
-fn read_lanes(reply: Value) -> Result<Vec<Lane>, StoreError> {
-    let mut list = Items::of(reply)?;
+fn parse_lanes(reply: Value) -> Result<Vec<Lane>, StoreError> {
+    let mut list = ArrayReplyReader::new(reply)?;
     let mut lanes = Vec::with_capacity(list.len());
     while !list.is_empty() {
-        let text = list.text()?;
+        let text = list.next_text()?;
         // An invalid name is skipped. The doctor reports it.
-        lanes.extend(listed_lane(text.as_bytes()));
+        lanes.extend(parse_lane(text.as_bytes()));
     }
 
     lanes.sort_unstable();

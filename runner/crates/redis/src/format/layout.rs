@@ -12,46 +12,52 @@
 use hourhand_store::StoreError;
 use redis::Cmd;
 
-use super::keys::Keys;
-use crate::connection::errors::refusal;
-use crate::connection::login::Answer;
+use super::keys::RedisKeyNames;
+use crate::connection::errors::error_from_line;
+use crate::connection::login::HandshakeReply;
 
 /// The layout version of a namespace with shards. Without shards it stays 1, so that earlier
 /// releases can work on the namespace. Any change of keys or values that the previous release would
 /// misread needs a higher version.
-pub(crate) const WITH_SHARDS: u64 = 2;
+pub(crate) const SHARDED_LAYOUT: u64 = 2;
 const UNSHARDED_LAYOUT: u64 = 1;
 
 /// The highest layout that a store with these keys can work on.
-pub(crate) fn known(keys: &Keys) -> u64 {
+pub(crate) fn max_supported(keys: &RedisKeyNames) -> u64 {
     if keys.shard().is_some() {
-        WITH_SHARDS
+        SHARDED_LAYOUT
     } else {
         UNSHARDED_LAYOUT
     }
 }
 
 /// The field of the key `meta` that holds the layout version. Without it, the data has layout 1.
-const FIELD: &str = "layout";
+const LAYOUT_FIELD: &str = "layout";
 
 /// The command that reads the layout version.
-pub(crate) fn question(keys: &Keys) -> Cmd {
+pub(crate) fn read_command(keys: &RedisKeyNames) -> Cmd {
     let mut cmd = redis::cmd("HGET");
-    cmd.arg(keys.global("meta")).arg(FIELD);
+    cmd.arg(keys.global("meta")).arg(LAYOUT_FIELD);
     cmd
 }
 
-/// Rejects data with a newer layout. `reply` is the reply to [`question`].
+/// Rejects data with a newer layout. `reply` is the reply to [`read_command`].
 ///
 /// # Errors
 /// [`StoreError::Refused`] with both versions, or the server's error if it is not ready.
-pub(crate) fn check(reply: &Answer, keys: &Keys, label: &str) -> Result<(), StoreError> {
+pub(crate) fn check(
+    reply: &HandshakeReply,
+    keys: &RedisKeyNames,
+    label: &str,
+) -> Result<(), StoreError> {
     match reply {
         Ok(version) => match version.parse::<u64>() {
-            Ok(layout) if layout > known(keys) => Err(StoreError::Refused(newer(label, version))),
+            Ok(layout) if layout > max_supported(keys) => {
+                Err(StoreError::Refused(too_new_message(label, version)))
+            }
             _ => Ok(()),
         },
-        Err(reason) => match refusal(reason, label) {
+        Err(reason) => match error_from_line(reason, label) {
             // A missing permission, or another program's data in our key. Later calls will report
             // it.
             StoreError::Refused(_) => Ok(()),
@@ -61,14 +67,14 @@ pub(crate) fn check(reply: &Answer, keys: &Keys, label: &str) -> Result<(), Stor
 }
 
 /// The error message for data with a newer layout.
-pub(crate) fn newer(label: &str, version: &str) -> String {
-    if version == WITH_SHARDS.to_string() {
+pub(crate) fn too_new_message(label: &str, version: &str) -> String {
+    if version == SHARDED_LAYOUT.to_string() {
         return format!(
             "{label} holds a namespace with shards: expected the URL of its cluster (redis+cluster://), and in a Rust program \
              `ClusterStore` instead of `RedisStore`"
         );
     }
     format!(
-        "{label} holds data of layout {version}, and this Hourhand knows layouts up to {WITH_SHARDS}: use a newer Hourhand"
+        "{label} holds data of layout {version}, and this Hourhand knows layouts up to {SHARDED_LAYOUT}: use a newer Hourhand"
     )
 }

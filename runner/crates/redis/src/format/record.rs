@@ -11,15 +11,17 @@ use hourhand_core::job::{Job, Priority};
 use hourhand_core::names::{JobId, Name};
 use hourhand_store::{Lane, served_kind};
 
-mod life;
+mod history;
 
-pub(crate) use life::{LeaseParts, PastText, lease_parts, read_lease, read_past, read_progress};
-pub use life::{Raw, read_view};
+pub(crate) use history::{
+    LeaseFields, ParsedJobHistory, parse_lease, parse_lease_fields, parse_past, parse_progress,
+};
+pub use history::{RawJobData, read_view};
 
 /// Separates the parts of a record.
-pub(crate) const UNIT: u8 = 0x1f;
+pub(crate) const FIELD_SEPARATOR: u8 = 0x1f;
 /// Separates the options of a record, and marks a generated id.
-pub(crate) const MARK: char = '\u{1e}';
+pub(crate) const OPTION_SEPARATOR: char = '\u{1e}';
 /// The fields of a record are: maximum attempts, queue, kind, id, enqueue time, delay, options and
 /// payload.
 const FIELD_COUNT: usize = 8;
@@ -27,40 +29,40 @@ const OPTIONS_INDEX: usize = 6;
 /// The last option of a last job whose batch has ended, with its separator.
 const BATCH_ENDED_OPTION: [u8; 2] = *b"\x1eb";
 
-/// The length of [`rid_text`], and of a position in the enqueue order.
+/// The length of [`record_id_text`], and of a position in the enqueue order.
 pub(crate) const RECORD_ID_DIGITS: usize = 14;
 /// The fixed overhead that is counted for a job's `past` entry: PAST_COST in
 /// lua/includes/finish.lua.
 pub(crate) const PAST_OVERHEAD_BYTES: usize = 128;
 
 /// A record id in Redis, with 14 digits: the value of the sequence at the enqueue.
-pub(crate) fn rid_text(record: u64) -> String {
+pub(crate) fn record_id_text(record: u64) -> String {
     format!("{record:014}")
 }
 
 /// Whether `text` is the id of this record.
-pub(crate) fn is_rid_of(text: &str, record: u64) -> bool {
+pub(crate) fn is_record_id_text(text: &str, record: u64) -> bool {
     text.len() == RECORD_ID_DIGITS && text.parse() == Ok(record)
 }
 
-/// The reverse of [`rid_text`]. `None` for any other spelling of the number.
+/// The reverse of [`record_id_text`]. `None` for any other spelling of the number.
 pub(crate) fn parse_record_id(text: &str) -> Option<u64> {
     let record = text.parse().ok()?;
-    (rid_text(record) == text).then_some(record)
+    (record_id_text(record) == text).then_some(record)
 }
 
 /// Parses a record. Returns the job and its first due time.
-pub(crate) fn read_record(record_id: u64, bytes: &[u8]) -> Option<(Job, u64)> {
+pub(crate) fn parse_record(record_id: u64, bytes: &[u8]) -> Option<(Job, u64)> {
     let name = |text: &str| Name::new(text).ok();
     let copy_payload = |offset: usize| Bytes::copy_from_slice(&bytes[offset..]);
 
-    read_record_with(record_id, bytes, name, copy_payload)
+    parse_record_with(record_id, bytes, name, copy_payload)
 }
 
 /// The lane in which the job of a record waits.
-pub(crate) fn lane_in(record: &[u8]) -> Option<Lane> {
+pub(crate) fn lane_of_record(record: &[u8]) -> Option<Lane> {
     let mut names = record
-        .splitn(4, |b| *b == UNIT)
+        .splitn(4, |b| *b == FIELD_SEPARATOR)
         .skip(1)
         .map(|name| std::str::from_utf8(name).ok());
 
@@ -75,16 +77,18 @@ pub(crate) fn lane_in(record: &[u8]) -> Option<Lane> {
 }
 
 /// Whether the record is that of a last job whose batch has ended: its options end with `b`.
-pub(crate) fn has_final_numbers(record: &[u8]) -> bool {
+pub(crate) fn has_batch_ended_flag(record: &[u8]) -> bool {
     record
-        .split(|b| *b == UNIT)
+        .split(|b| *b == FIELD_SEPARATOR)
         .nth(OPTIONS_INDEX)
         .is_some_and(|options| options.ends_with(&BATCH_ENDED_OPTION))
 }
 
-/// The record with the option that [`has_final_numbers`] looks for.
-pub(crate) fn with_final_numbers(mut record: Vec<u8>) -> Vec<u8> {
-    let up_to_options = record.split(|b| *b == UNIT).take(OPTIONS_INDEX + 1);
+/// The record with the option that [`has_batch_ended_flag`] looks for.
+pub(crate) fn with_batch_ended_flag(mut record: Vec<u8>) -> Vec<u8> {
+    let up_to_options = record
+        .split(|b| *b == FIELD_SEPARATOR)
+        .take(OPTIONS_INDEX + 1);
     let payload_start: usize = up_to_options.map(|field| field.len() + 1).sum();
     let options_end = payload_start - 1;
 
@@ -92,16 +96,16 @@ pub(crate) fn with_final_numbers(mut record: Vec<u8>) -> Vec<u8> {
     record
 }
 
-/// Like [`read_record`], with two callbacks: `name` looks up a queue or kind name, and `payload`
+/// Like [`parse_record`], with two callbacks: `name` looks up a queue or kind name, and `payload`
 /// returns the record's bytes from an offset on.
-pub(crate) fn read_record_with(
+pub(crate) fn parse_record_with(
     record_id: u64,
     bytes: &[u8],
     mut name: impl FnMut(&str) -> Option<Name>,
     payload: impl FnOnce(usize) -> Bytes,
 ) -> Option<(Job, u64)> {
     // A program in another language may have written invalid UTF-8.
-    let mut fields = bytes.splitn(FIELD_COUNT, |b| *b == UNIT);
+    let mut fields = bytes.splitn(FIELD_COUNT, |b| *b == FIELD_SEPARATOR);
     let mut next_field = || fields.next().map(String::from_utf8_lossy);
 
     let max_attempts = next_field()?;
@@ -114,11 +118,11 @@ pub(crate) fn read_record_with(
     };
 
     let id = next_field()?;
-    let id = match id.strip_prefix(MARK) {
+    let id = match id.strip_prefix(OPTION_SEPARATOR) {
         Some(random) => JobId::new(&format!("{record_id}-{random}")).ok()?,
         // An invalid id is replaced by the record's number.
         None => JobId::new(&id)
-            .or_else(|_| JobId::new(&rid_text(record_id)))
+            .or_else(|_| JobId::new(&record_id_text(record_id)))
             .ok()?,
     };
 
@@ -145,8 +149,8 @@ pub(crate) fn read_record_with(
         source: String::new(),
         payload,
     };
-    for option in options.split(MARK) {
-        read_option(&mut job, option);
+    for option in options.split(OPTION_SEPARATOR) {
+        apply_option(&mut job, option);
     }
 
     Some((job, enqueued_ms.saturating_add(delay_ms)))
@@ -154,7 +158,7 @@ pub(crate) fn read_record_with(
 
 /// Replaces the job's id with `name`, the `<id>~<record>` of lua/includes/name.lua. An empty `name`
 /// leaves the id as it is.
-pub(crate) fn called(mut job: Job, name: &str) -> Job {
+pub(crate) fn with_lasting_name(mut job: Job, name: &str) -> Job {
     if let Ok(name) = JobId::new(name) {
         job.id = name;
     }
@@ -170,17 +174,17 @@ pub(crate) fn priority_letter(priority: Priority) -> &'static str {
     }
 }
 
-/// The record of a job with an id, as lua/enqueue.lua writes it: the reverse of [`read_record`].
-pub(crate) fn record_text(job: &Job, due_ms: u64) -> Vec<u8> {
-    let (mut text, rest) = record_around_id(job, &Lane::from(job), due_ms);
+/// The record of a job with an id, as lua/enqueue.lua writes it: the reverse of [`parse_record`].
+pub(crate) fn encode_record(job: &Job, due_ms: u64) -> Vec<u8> {
+    let (mut text, rest) = encode_record_around_id(job, &Lane::from(job), due_ms);
     text.extend_from_slice(job.id.as_str().as_bytes());
     text.extend(rest);
     text
 }
 
-/// Like [`record_text`], but returns the parts before and after the id.
-pub(crate) fn record_around_id(job: &Job, lane: &Lane, due_ms: u64) -> (Vec<u8>, Vec<u8>) {
-    let header = Head {
+/// Like [`encode_record`], but returns the parts before and after the id.
+pub(crate) fn encode_record_around_id(job: &Job, lane: &Lane, due_ms: u64) -> (Vec<u8>, Vec<u8>) {
+    let header = JobRecordHeader {
         max_attempts: job.max_attempts,
         lane,
         priority: job.priority,
@@ -189,13 +193,13 @@ pub(crate) fn record_around_id(job: &Job, lane: &Lane, due_ms: u64) -> (Vec<u8>,
         meta: meta_text(&job.meta),
         source: &job.source,
     };
-    let (before_id, before_payload) = header.text();
+    let (before_id, before_payload) = header.encode();
 
     let delay = match due_ms.saturating_sub(job.enqueued_ms) {
         0 => String::new(),
         ms => base36(ms),
     };
-    let unit = char::from(UNIT);
+    let unit = char::from(FIELD_SEPARATOR);
     let enqueued = base36(job.enqueued_ms);
     let mut rest = format!("{unit}{enqueued}{unit}{delay}").into_bytes();
     rest.extend(before_payload);
@@ -214,7 +218,7 @@ pub(crate) fn meta_text(meta: &[(String, String)]) -> Vec<u8> {
 
 /// The parts of a record, without id, times and payload.
 #[derive(PartialEq)]
-pub(crate) struct Head<'a> {
+pub(crate) struct JobRecordHeader<'a> {
     pub(crate) max_attempts: Option<u32>,
     pub(crate) lane: &'a Lane,
     pub(crate) priority: Priority,
@@ -225,11 +229,11 @@ pub(crate) struct Head<'a> {
     pub(crate) source: &'a str,
 }
 
-impl Head<'_> {
+impl JobRecordHeader<'_> {
     /// Two parts of the record: the bytes before the id, and the bytes between the timestamps and
     /// the payload.
-    pub(crate) fn text(&self) -> (Vec<u8>, Vec<u8>) {
-        let unit = char::from(UNIT);
+    pub(crate) fn encode(&self) -> (Vec<u8>, Vec<u8>) {
+        let unit = char::from(FIELD_SEPARATOR);
         let max_attempts = self
             .max_attempts
             .map(|max_attempts| max_attempts.to_string())
@@ -253,9 +257,9 @@ impl Head<'_> {
             options.push(format!("s{}", self.source).into_bytes());
         }
 
-        let mut before_payload = vec![UNIT];
-        before_payload.extend(options.join(MARK.to_string().as_bytes()));
-        before_payload.push(UNIT);
+        let mut before_payload = vec![FIELD_SEPARATOR];
+        before_payload.extend(options.join(OPTION_SEPARATOR.to_string().as_bytes()));
+        before_payload.push(FIELD_SEPARATOR);
         (before_id.into_bytes(), before_payload)
     }
 }
@@ -277,7 +281,7 @@ fn base36(mut number: u64) -> String {
         .collect()
 }
 
-fn read_option(job: &mut Job, option: &str) {
+fn apply_option(job: &mut Job, option: &str) {
     let mut letters = option.chars();
     let letter = letters.next();
     let value = letters.as_str();
@@ -298,14 +302,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn words_that_are_no_utf_8_are_read_as_far_as_they_go() {
+    fn record_with_invalid_utf_8_or_id_is_still_parsed() {
         let record = b"\x1fq\x1f\x1f7\xfc\x1fa\x1f\x1fsM\xfcller\x1e\x1f\xff\x1f";
-        let (job, _) = read_record(9, record).expect("a job");
+        let (job, _) = parse_record(9, record).expect("a job");
         assert_eq!(
             (job.id.as_str(), &*job.source, &job.payload[..]),
             ("7\u{fffd}", "M\u{fffd}ller", &b"\xff\x1f"[..])
         );
-        let (job, _) = read_record(9, b"\x1fq\x1f\x1f \x1fa\x1f\x1f\x1f").expect("a job");
+        let (job, _) = parse_record(9, b"\x1fq\x1f\x1f \x1fa\x1f\x1f\x1f").expect("a job");
         assert_eq!(
             job.id.as_str(),
             "00000000000009",
@@ -346,7 +350,7 @@ mod tests {
         };
         for (job, due_ms) in [(plain, 35), (full, 1_796_000_000_123)] {
             assert_eq!(
-                read_record(9, &record_text(&job, due_ms)),
+                parse_record(9, &encode_record(&job, due_ms)),
                 Some((job, due_ms))
             );
         }

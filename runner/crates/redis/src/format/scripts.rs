@@ -10,22 +10,22 @@ use std::sync::{Arc, LazyLock};
 /// A script for Redis. It is assembled at its first use, because a command needs only a few of
 /// them.
 #[derive(Debug)]
-pub(crate) struct Script {
+pub(crate) struct LuaScript {
     pub(crate) name: &'static str,
-    text: LazyLock<Text, Box<dyn FnOnce() -> Text + Send>>,
+    text: LazyLock<ScriptText, Box<dyn FnOnce() -> ScriptText + Send>>,
 }
 
 /// The text of a script, with the digest by which it is called.
 #[derive(Debug)]
-pub(crate) struct Text {
+pub(crate) struct ScriptText {
     pub(crate) body: String,
     pub(crate) sha: String,
 }
 
-impl Deref for Script {
-    type Target = Text;
+impl Deref for LuaScript {
+    type Target = ScriptText;
 
-    fn deref(&self) -> &Text {
+    fn deref(&self) -> &ScriptText {
         &self.text
     }
 }
@@ -44,7 +44,7 @@ pub struct ScriptEdit {
 
 /// Why a script could not be assembled.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
-pub(crate) enum ScriptError {
+pub(crate) enum ScriptAssemblyError {
     /// No file has this name.
     #[error("include {0:?} is missing")]
     Missing(String),
@@ -53,17 +53,17 @@ pub(crate) enum ScriptError {
     Circular(String),
     /// The text of an edit does not occur.
     #[error("the edit of {0:?} does not apply: its text does not occur there")]
-    Edit(String),
+    EditDoesNotApply(String),
 }
 
 macro_rules! lua {
     ($($directory:literal: $($name:ident)+;)+) => {
         /// Every script by its command's name.
         #[derive(Debug)]
-        pub(crate) struct LuaScripts { $($(pub(crate) $name: Script,)+)+ }
+        pub(crate) struct LuaScripts { $($(pub(crate) $name: LuaScript,)+)+ }
 
         impl LuaScripts {
-            pub(crate) fn load(edits: &[ScriptEdit]) -> Result<Self, ScriptError> {
+            pub(crate) fn load(edits: &[ScriptEdit]) -> Result<Self, ScriptAssemblyError> {
                 let mut files: Vec<(String, String)> = Vec::new();
                 for (name, text) in [$($((
                     stringify!($name),
@@ -75,16 +75,16 @@ macro_rules! lua {
                     files.push((format!("includes/{name}"), (*text).to_owned()));
                 }
 
-                apply(edits, &mut files)?;
+                apply_edits(edits, &mut files)?;
                 if cfg!(test) || !edits.is_empty() {
                     $($(assemble(stringify!($name), &files)?;)+)+
                 }
 
                 let files = Arc::from(files);
-                Ok(Self { $($($name: Script::new(stringify!($name), &files),)+)+ })
+                Ok(Self { $($($name: LuaScript::new(stringify!($name), &files),)+)+ })
             }
 
-            fn all(&self) -> Vec<&Script> {
+            fn all(&self) -> Vec<&LuaScript> {
                 vec![$($(&self.$name,)+)+]
             }
         }
@@ -187,11 +187,12 @@ pub fn script_texts() -> BTreeMap<&'static str, String> {
 
 impl LuaScripts {
     /// Prepends lua/includes/guard.lua to the scripts that create jobs.
-    pub(crate) fn guarded(self) -> Self {
+    pub(crate) fn with_shard_guard(self) -> Self {
         let guard = concat!("\n", include_str!("../../lua/includes/guard.lua"));
         // The shebang stays the first line.
-        let guarded =
-            |script: Script| Script::of(script.name, move || script.body.replacen('\n', guard, 1));
+        let guarded = |script: LuaScript| {
+            LuaScript::lazy(script.name, move || script.body.replacen('\n', guard, 1))
+        };
 
         Self {
             enqueue: guarded(self.enqueue),
@@ -205,27 +206,27 @@ impl LuaScripts {
     }
 }
 
-impl Script {
+impl LuaScript {
     fn new(name: &'static str, files: &Arc<[(String, String)]>) -> Self {
         let files = Arc::clone(files);
         // Only an edit can break a script, and `load` has checked those.
         let broken = |error| format!("return redis.error_reply([[broken script: {error}]])");
-        Self::of(name, move || assemble(name, &files).unwrap_or_else(broken))
+        Self::lazy(name, move || assemble(name, &files).unwrap_or_else(broken))
     }
 
     /// This script for a call whose arguments are [packed](super::arguments::pack) into one.
-    pub(crate) fn unpacking(&self) -> Self {
+    pub(crate) fn with_packed_arguments(&self) -> Self {
         let unpack =
             "\nfor i, argument in ipairs(cmsgpack.unpack(ARGV[1])) do ARGV[i] = argument end\n";
         // The shebang stays the first line.
         let body = self.body.replacen('\n', unpack, 1);
-        Self::of(self.name, || body)
+        Self::lazy(self.name, || body)
     }
 
-    fn of(name: &'static str, body: impl FnOnce() -> String + Send + 'static) -> Self {
+    fn lazy(name: &'static str, body: impl FnOnce() -> String + Send + 'static) -> Self {
         let text = || {
             let body = body();
-            Text {
+            ScriptText {
                 sha: redis::Script::new(&body).get_hash().to_owned(),
                 body,
             }
@@ -239,28 +240,32 @@ impl Script {
 }
 
 /// The text of a script with its includes.
-fn assemble(name: &str, files: &[(String, String)]) -> Result<String, ScriptError> {
+fn assemble(name: &str, files: &[(String, String)]) -> Result<String, ScriptAssemblyError> {
     const INITIAL_CAPACITY: usize = 32 << 10;
 
     let mut body = String::with_capacity(INITIAL_CAPACITY);
-    let source = lookup(name, files).ok_or_else(|| ScriptError::Missing(name.to_owned()))?;
-    expand(source, files, &mut Vec::new(), &mut Vec::new(), &mut body)?;
+    let source =
+        file_text(name, files).ok_or_else(|| ScriptAssemblyError::Missing(name.to_owned()))?;
+    expand_includes(source, files, &mut Vec::new(), &mut Vec::new(), &mut body)?;
     Ok(body)
 }
 
-fn apply(edits: &[ScriptEdit], files: &mut [(String, String)]) -> Result<(), ScriptError> {
+fn apply_edits(
+    edits: &[ScriptEdit],
+    files: &mut [(String, String)],
+) -> Result<(), ScriptAssemblyError> {
     for edit in edits {
         match files.iter_mut().find(|(name, _)| *name == edit.file) {
             Some((_, text)) if text.contains(&edit.find) => {
                 *text = text.replace(&edit.find, &edit.replace)
             }
-            _ => return Err(ScriptError::Edit(edit.file.clone())),
+            _ => return Err(ScriptAssemblyError::EditDoesNotApply(edit.file.clone())),
         }
     }
     Ok(())
 }
 
-fn lookup<'a>(name: &str, files: &'a [(String, String)]) -> Option<&'a str> {
+fn file_text<'a>(name: &str, files: &'a [(String, String)]) -> Option<&'a str> {
     files
         .iter()
         .find(|(known, _)| known == name)
@@ -268,13 +273,13 @@ fn lookup<'a>(name: &str, files: &'a [(String, String)]) -> Option<&'a str> {
 }
 
 /// Appends `source` to `body` with its includes. Each include is added once.
-fn expand<'a>(
+fn expand_includes<'a>(
     source: &'a str,
     files: &'a [(String, String)],
     include_stack: &mut Vec<&'a str>,
     included: &mut Vec<&'a str>,
     body: &mut String,
-) -> Result<(), ScriptError> {
+) -> Result<(), ScriptAssemblyError> {
     for line in source.lines() {
         let Some(name) = line.strip_prefix("--- @include ").map(str::trim) else {
             body.push_str(line);
@@ -283,17 +288,17 @@ fn expand<'a>(
         };
 
         if include_stack.contains(&name) {
-            return Err(ScriptError::Circular(name.to_owned()));
+            return Err(ScriptAssemblyError::Circular(name.to_owned()));
         }
         if included.contains(&name) {
             continue;
         }
 
-        let text = lookup(&format!("includes/{name}"), files)
-            .ok_or_else(|| ScriptError::Missing(name.to_owned()))?;
+        let text = file_text(&format!("includes/{name}"), files)
+            .ok_or_else(|| ScriptAssemblyError::Missing(name.to_owned()))?;
         included.push(name);
         include_stack.push(name);
-        expand(text, files, include_stack, included, body)?;
+        expand_includes(text, files, include_stack, included, body)?;
         include_stack.pop();
     }
     Ok(())
@@ -303,13 +308,13 @@ fn expand<'a>(
 mod tests {
     use super::*;
 
-    fn resolve(source: &str, includes: &[(&str, &str)]) -> Result<String, ScriptError> {
+    fn resolve(source: &str, includes: &[(&str, &str)]) -> Result<String, ScriptAssemblyError> {
         let files: Vec<_> = includes
             .iter()
             .map(|(n, t)| (format!("includes/{n}"), (*t).to_owned()))
             .collect();
         let mut body = String::new();
-        expand(source, &files, &mut Vec::new(), &mut Vec::new(), &mut body).map(|()| body)
+        expand_includes(source, &files, &mut Vec::new(), &mut Vec::new(), &mut body).map(|()| body)
     }
 
     #[test]
@@ -355,11 +360,11 @@ mod tests {
         let includes = [("a", "--- @include b"), ("b", "--- @include a")];
         assert_eq!(
             resolve("--- @include c", &includes),
-            Err(ScriptError::Missing("c".to_owned()))
+            Err(ScriptAssemblyError::Missing("c".to_owned()))
         );
         assert_eq!(
             resolve("--- @include a", &includes),
-            Err(ScriptError::Circular("a".to_owned()))
+            Err(ScriptAssemblyError::Circular("a".to_owned()))
         );
     }
 
@@ -372,7 +377,7 @@ mod tests {
         };
         assert!(matches!(
             LuaScripts::load(&[edit]),
-            Err(ScriptError::Edit(_))
+            Err(ScriptAssemblyError::EditDoesNotApply(_))
         ));
     }
 }

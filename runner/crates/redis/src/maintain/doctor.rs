@@ -12,66 +12,71 @@ use std::collections::{BTreeSet, HashSet};
 
 use async_trait::async_trait;
 use hourhand_core::names::Name;
-use hourhand_store::{Finding, JobRef, Lane, RepairStore, SetAside, Severity, StoreError};
+use hourhand_store::{
+    DoctorFinding, JobRef, Lane, QuarantinedEntry, RepairStore, Severity, StoreError,
+};
 
-use self::names::Index;
+use self::names::LaneIndexKey;
 use crate::RedisStore;
-use crate::connection::{KEYS_MAX, NO_ARGUMENTS, Repeat};
-use crate::format::lanes::Lanes;
-use crate::format::record::{RECORD_ID_DIGITS, read_record, rid_text};
-use crate::format::reply::{Items, bytes, unexpected};
-use crate::format::scripts::Script;
+use crate::connection::{KEYS_MAX, NO_ARGUMENTS, ResendPolicy};
+use crate::format::lanes::NumberedLanes;
+use crate::format::record::{RECORD_ID_DIGITS, parse_record, record_id_text};
+use crate::format::reply::{ArrayReplyReader, into_bytes, unexpected_data};
+use crate::format::scripts::LuaScript;
 
 mod counters;
+mod jobs;
 mod names;
 mod schedules;
 mod state;
-mod walks;
 
 /// Keys, entries or fields in one step.
-const STEP: usize = 100;
+const STEP_ITEMS: usize = 100;
 /// How often the jobs are counted again because a lane was added meanwhile.
-const CENSUS_TRIES: usize = 5;
+const JOB_COUNT_TRIES: usize = 5;
 
 #[async_trait]
 impl RepairStore for RedisStore {
-    async fn doctor(&self, repair: bool) -> Result<Vec<Finding>, StoreError> {
-        let mut doctor = Doctor {
+    async fn doctor(&self, repair: bool) -> Result<Vec<DoctorFinding>, StoreError> {
+        let mut doctor = DoctorRun {
             store: self,
             repair,
-            found: Vec::new(),
-            seen: HashSet::new(),
-            known: HashSet::new(),
+            findings: Vec::new(),
+            checked_keys: HashSet::new(),
+            reported: HashSet::new(),
             lanes: BTreeSet::new(),
             indexes: Vec::new(),
             buckets: BTreeSet::new(),
-            order_max: 0,
-            record_max: 0,
+            sequence_max: 0,
+            record_bytes_max: 0,
         };
 
-        doctor.look_at_names().await?;
+        doctor.check_all_keys().await?;
         if !doctor.has_unrepaired_key_type() {
-            doctor.look_at_lanes().await?;
-            doctor.look_at_entries().await?;
-            doctor.look_at_leases().await?;
-            doctor.look_at_records().await?;
-            doctor.look_at_belongings().await?;
-            doctor.look_at_counters().await?;
-            doctor.look_at_state().await?;
-            doctor.look_at_schedules().await?;
-            doctor.look_at_floors().await?;
+            doctor.check_lanes().await?;
+            doctor.check_index_entries().await?;
+            doctor.check_leases().await?;
+            doctor.check_records().await?;
+            doctor.check_job_references().await?;
+            doctor.check_counters().await?;
+            doctor.check_state().await?;
+            doctor.check_schedules().await?;
+            doctor.check_sequence().await?;
         }
 
-        let is_warning = |finding: &Finding| finding.severity == Severity::Warning;
-        if doctor.found.iter().all(is_warning) {
-            doctor.take_census().await?;
+        let is_warning = |finding: &DoctorFinding| finding.severity == Severity::Warning;
+        if doctor.findings.iter().all(is_warning) {
+            doctor.check_job_count().await?;
         }
-        Ok(doctor.found)
+        Ok(doctor.findings)
     }
 
-    async fn set_aside(&self, max: usize) -> Result<Vec<SetAside>, StoreError> {
+    async fn set_aside(&self, max: usize) -> Result<Vec<QuarantinedEntry>, StoreError> {
         let mut quarantined = Vec::new();
-        for (key, reason) in [("orphans", SetAside::ORPHAN), ("dirt", SetAside::DIRT)] {
+        for (key, reason) in [
+            ("orphans", QuarantinedEntry::ORPHAN),
+            ("dirt", QuarantinedEntry::DIRT),
+        ] {
             let mut cmd = redis::cmd("ZREVRANGE");
             cmd.arg(self.keys.global(key))
                 .arg(0)
@@ -80,7 +85,7 @@ impl RepairStore for RedisStore {
             let mut items = self.query_items(&cmd).await?;
 
             while !items.is_empty() {
-                let text = items.text()?;
+                let text = items.next_text()?;
                 let at_ms = items.next_score()?.unwrap_or(0);
 
                 // The member has three parts: the index that the entry came from, its score, and
@@ -88,10 +93,10 @@ impl RepairStore for RedisStore {
                 let mut words = text.splitn(3, ' ');
                 let place = words.next().unwrap_or_default().to_owned();
                 let entry = words.nth(1).unwrap_or_default().to_owned();
-                quarantined.push(SetAside {
+                quarantined.push(QuarantinedEntry {
                     at_ms,
                     place,
-                    job: self.job_of(&entry).await?,
+                    job: self.job_of_index_entry(&entry).await?,
                     entry,
                     why: reason,
                 });
@@ -106,7 +111,7 @@ impl RepairStore for RedisStore {
 
 impl RedisStore {
     /// The job whose record an entry of a due index names.
-    async fn job_of(&self, entry: &str) -> Result<Option<JobRef>, StoreError> {
+    async fn job_of_index_entry(&self, entry: &str) -> Result<Option<JobRef>, StoreError> {
         // After a first attempt, an entry consists of the job's position in the order, its record
         // id and its attempts.
         let digits = if entry.len() > RECORD_ID_DIGITS {
@@ -119,10 +124,14 @@ impl RedisStore {
         };
 
         let mut cmd = redis::cmd("HGET");
-        cmd.arg(self.keys.global("jobs")).arg(rid_text(record));
-        let reply = self.connection.command(&cmd, Repeat::Once).await?;
+        cmd.arg(self.keys.global("jobs"))
+            .arg(record_id_text(record));
+        let reply = self
+            .connection
+            .run_command(&cmd, ResendPolicy::Once)
+            .await?;
 
-        let parsed = read_record(record, &bytes(reply)?);
+        let parsed = parse_record(record, &into_bytes(reply)?);
         Ok(parsed.map(|(job, _)| JobRef {
             queue: job.queue,
             id: job.id,
@@ -131,57 +140,57 @@ impl RedisStore {
 }
 
 /// The state of one run of the doctor on a namespace.
-struct Doctor<'a> {
+struct DoctorRun<'a> {
     store: &'a RedisStore,
     repair: bool,
-    found: Vec<Finding>,
+    findings: Vec<DoctorFinding>,
     /// The checked keys: SCAN may return one twice.
-    seen: HashSet<Vec<u8>>,
+    checked_keys: HashSet<Vec<u8>>,
     /// The check and the place of each finding so far: SCAN may return an entry twice.
-    known: HashSet<(&'static str, String)>,
+    reported: HashSet<(&'static str, String)>,
     /// The lanes with valid names.
     lanes: BTreeSet<Lane>,
     /// The existing indexes.
-    indexes: Vec<Index>,
+    indexes: Vec<LaneIndexKey>,
     /// The buckets of state that have entries.
     buckets: BTreeSet<Name>,
     /// The largest record id or state version seen so far.
-    order_max: u64,
+    sequence_max: u64,
     /// The largest record so far, in bytes.
-    record_max: u64,
+    record_bytes_max: u64,
 }
 
-impl Doctor<'_> {
+impl DoctorRun<'_> {
     /// Whether a key still has the wrong type. Further checks would fail on that key.
     fn has_unrepaired_key_type(&self) -> bool {
-        self.found
+        self.findings
             .iter()
             .any(|finding| finding.check == "wrong-type" && finding.repaired.is_none())
     }
 
     /// Adds a finding, unless it is a duplicate.
-    fn note(&mut self, finding: Finding) {
-        if self.known.insert((finding.check, finding.place.clone())) {
-            self.found.push(finding);
+    fn add_finding(&mut self, finding: DoctorFinding) {
+        if self.reported.insert((finding.check, finding.place.clone())) {
+            self.findings.push(finding);
         }
     }
 
-    fn add(
+    fn report(
         &mut self,
         check: &str,
         place: impl Into<String>,
         message: impl Into<String>,
         repaired: Option<String>,
     ) -> Result<(), StoreError> {
-        let finding = Finding::new(check, place.into(), message.into(), repaired);
-        self.note(finding.ok_or_else(|| unexpected("an unknown finding"))?);
+        let finding = DoctorFinding::new(check, place.into(), message.into(), repaired);
+        self.add_finding(finding.ok_or_else(|| unexpected_data("an unknown finding"))?);
         Ok(())
     }
 
     /// Runs a script that returns findings, and adds them.
-    async fn ask(
+    async fn run_check_script(
         &mut self,
-        script: &Script,
+        script: &LuaScript,
         mut keys: Vec<String>,
         args: &[Vec<u8>],
     ) -> Result<(), StoreError> {
@@ -191,47 +200,54 @@ impl Doctor<'_> {
         let reply = self
             .store
             .connection
-            .script(script, &keys, args, Repeat::Once)
+            .run_script(script, &keys, args, ResendPolicy::Once)
             .await?;
 
-        let mut items = Items::of(reply)?;
+        let mut items = ArrayReplyReader::new(reply)?;
         while !items.is_empty() {
-            let check = items.text()?;
-            let place = items.text()?;
-            let message = items.text()?;
+            let check = items.next_text()?;
+            let place = items.next_text()?;
+            let message = items.next_text()?;
             let repaired = items.next_optional_text()?;
-            self.add(&check, place, message, repaired)?;
+            self.report(&check, place, message, repaired)?;
         }
         Ok(())
     }
 
     /// The repair flag, `1` or `0`: the first argument of a script that may repair.
-    fn mends(&self) -> Vec<u8> {
+    fn repair_argument(&self) -> Vec<u8> {
         u8::from(self.repair).to_string().into_bytes()
     }
 
     /// Checks that the stored sequence number and maximum record size are not below those in use.
-    async fn look_at_floors(&mut self) -> Result<(), StoreError> {
+    async fn check_sequence(&mut self) -> Result<(), StoreError> {
         let args = [
-            self.mends(),
-            self.order_max.to_string().into_bytes(),
-            self.record_max.to_string().into_bytes(),
+            self.repair_argument(),
+            self.sequence_max.to_string().into_bytes(),
+            self.record_bytes_max.to_string().into_bytes(),
         ];
         let keys = self.store.keys.globals().to_vec();
 
-        self.ask(&self.store.scripts.check_sequence, keys, &args)
+        self.run_check_script(&self.store.scripts.check_sequence, keys, &args)
             .await
     }
 
     /// Checks that there are as many index entries and leases as job records. This holds only if no
     /// other check found an error.
-    async fn take_census(&mut self) -> Result<(), StoreError> {
-        for _ in 0..CENSUS_TRIES {
+    async fn check_job_count(&mut self) -> Result<(), StoreError> {
+        for _ in 0..JOB_COUNT_TRIES {
             let mut keys = self.store.keys.globals().to_vec();
             let lanes = self.store.all_lanes().await?;
-            keys.extend(lanes.iter().flat_map(|lane| self.store.keys.due(lane)));
-            for lane in &Lanes::of(lanes.iter().cloned()).with_namesakes().list {
-                keys.extend(self.store.keys.done(lane));
+            keys.extend(
+                lanes
+                    .iter()
+                    .flat_map(|lane| self.store.keys.due_indexes(lane)),
+            );
+            for lane in &NumberedLanes::new(lanes.iter().cloned())
+                .with_queue_named_lanes()
+                .list
+            {
+                keys.extend(self.store.keys.finished_indexes(lane));
             }
             if keys.len() > KEYS_MAX {
                 return Ok(());
@@ -241,12 +257,12 @@ impl Doctor<'_> {
             let reply = self
                 .store
                 .connection
-                .script(script, &keys, NO_ARGUMENTS, Repeat::Once)
+                .run_script(script, &keys, NO_ARGUMENTS, ResendPolicy::Once)
                 .await?;
-            let mut items = Items::of(reply)?;
-            let records: u64 = items.number()?;
-            let places: u64 = items.number()?;
-            let lane_count: u64 = items.number()?;
+            let mut items = ArrayReplyReader::new(reply)?;
+            let records: u64 = items.next_number()?;
+            let places: u64 = items.next_number()?;
+            let lane_count: u64 = items.next_number()?;
 
             let have_lanes_changed = lane_count != lanes.len() as u64;
             if have_lanes_changed {
@@ -255,7 +271,7 @@ impl Doctor<'_> {
 
             if records != places {
                 let message = format!("{records} jobs have {places} places in indexes and leases");
-                self.add("count", "jobs", message, None)?;
+                self.report("count", "jobs", message, None)?;
             }
             return Ok(());
         }

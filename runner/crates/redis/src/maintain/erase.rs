@@ -6,7 +6,7 @@
 use hourhand_store::StoreError;
 
 use crate::RedisStore;
-use crate::connection::Repeat;
+use crate::connection::ResendPolicy;
 use crate::format::scan::{SCAN_START, scan_keys_command};
 
 /// Keys in one step. SCAN goes through the keys of other programs too.
@@ -24,11 +24,11 @@ impl RedisStore {
         for pattern in [
             keys.pattern(),
             keys.tokens(),
-            keys.minutes(),
+            keys.minutes_pattern(),
             keys.schedules_pattern(),
             keys.journals_pattern(),
         ] {
-            deleted += self.unlink(pattern).await?;
+            deleted += self.delete_matching_keys(pattern).await?;
         }
         Ok(deleted)
     }
@@ -38,10 +38,10 @@ impl RedisStore {
     /// # Errors
     /// As [`erase`](Self::erase).
     pub async fn forget_answers(&self) -> Result<u64, StoreError> {
-        self.unlink(self.keys.once("*")).await
+        self.delete_matching_keys(self.keys.reply_key("*")).await
     }
 
-    async fn unlink(&self, pattern: String) -> Result<u64, StoreError> {
+    async fn delete_matching_keys(&self, pattern: String) -> Result<u64, StoreError> {
         let mut cursor = Some(SCAN_START.to_owned());
         let mut deleted = 0;
 
@@ -53,10 +53,12 @@ impl RedisStore {
                 // UNLINK frees the memory of large keys in the background.
                 let mut unlink = redis::cmd("UNLINK");
                 while !items.is_empty() {
-                    unlink.arg(&items.bytes()?[..]);
+                    unlink.arg(&items.next_bytes()?[..]);
                     deleted += 1;
                 }
-                self.connection.command(&unlink, Repeat::Once).await?;
+                self.connection
+                    .run_command(&unlink, ResendPolicy::Once)
+                    .await?;
             }
             cursor = next;
         }

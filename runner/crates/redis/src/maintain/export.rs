@@ -4,26 +4,26 @@ use std::collections::BTreeMap;
 
 use async_trait::async_trait;
 use bytes::Bytes;
-use hourhand_core::job::Key;
+use hourhand_core::job::ConcurrencyKey;
 use hourhand_core::names::{JobId, Name};
-use hourhand_store::history::{Owner, finished_state};
+use hourhand_store::history::{LeaseOwner, finished_state};
 use hourhand_store::maintain::copy::{
-    ExportedJob, ExportedState, JobEnd, Origin, RememberedId, marks_of,
+    CopySourceInfo, ExportedJob, ExportedState, JobEnd, RememberedId, marks_of,
 };
 use hourhand_store::operate::listing::invalid_cursor;
 use hourhand_store::work::recovery::LostLease;
-use hourhand_store::{AttemptLog, ExportJobs, Exported, IdMemory, JobRef, Page, StoreError};
+use hourhand_store::{AttemptLog, ExportJobs, ExportedItem, IdRetention, JobRef, Page, StoreError};
 
 use crate::RedisStore;
-use crate::connection::Repeat;
-use crate::format::lanes::{Lanes, push_lanes};
+use crate::connection::ResendPolicy;
+use crate::format::lanes::{NumberedLanes, push_lanes};
 use crate::format::record::{
-    PastText, has_final_numbers, lane_in, parse_record_id, read_lease, read_past, read_progress,
-    read_record, rid_text,
+    ParsedJobHistory, has_batch_ended_flag, lane_of_record, parse_lease, parse_past,
+    parse_progress, parse_record, parse_record_id, record_id_text,
 };
-use crate::format::reply::{Items, text, unexpected};
-use crate::format::scan::{SCAN_START, Walk, scan_command};
-use crate::operate::view::Place;
+use crate::format::reply::{ArrayReplyReader, into_text, unexpected_data};
+use crate::format::scan::{HashScanMode, SCAN_START, scan_command};
+use crate::operate::view::JobLocation;
 
 /// Most jobs of a page.
 const PAGE_JOBS: usize = 100;
@@ -39,8 +39,8 @@ pub(crate) const NEVER_MS: u64 = 9_000_000_000_000_000;
 
 #[async_trait]
 impl ExportJobs for RedisStore {
-    async fn export_source(&self) -> Result<Origin, StoreError> {
-        self.check_is_no_other_shard().await?;
+    async fn export_source(&self) -> Result<CopySourceInfo, StoreError> {
+        self.reject_partial_cluster_backup().await?;
 
         let mut cmd = redis::cmd("HMGET");
         cmd.arg(self.keys.global("meta"))
@@ -48,14 +48,17 @@ impl ExportJobs for RedisStore {
             .arg("copied");
         let mut meta = self.query_items(&cmd).await?;
         let name = meta.next_optional_text()?;
-        let marks = meta.text()?;
+        let marks = meta.next_text()?;
 
         let mut cmd = redis::cmd("GET");
         cmd.arg(self.keys.global("seq"));
-        let sequence = self.connection.command(&cmd, Repeat::Once).await?;
-        let last = text(sequence)?.parse().unwrap_or(0);
+        let sequence = self
+            .connection
+            .run_command(&cmd, ResendPolicy::Once)
+            .await?;
+        let last = into_text(sequence)?.parse().unwrap_or(0);
 
-        Ok(Origin {
+        Ok(CopySourceInfo {
             name,
             last,
             marks: marks_of(&marks),
@@ -64,7 +67,7 @@ impl ExportJobs for RedisStore {
 
     async fn export_jobs(&self, jobs: &[JobRef]) -> Result<Vec<Option<ExportedJob>>, StoreError> {
         let locations = self.locate(jobs).await?;
-        let existing: Vec<Place> = locations.iter().flatten().cloned().collect();
+        let existing: Vec<JobLocation> = locations.iter().flatten().cloned().collect();
         let mut exported = self.export_records(&existing).await?.into_iter();
 
         let in_request_order = locations.iter().map(|location| match location {
@@ -76,101 +79,108 @@ impl ExportJobs for RedisStore {
 
     /// Exports queues, state, remembered ids and jobs, in this order. A cursor is
     /// `<phase>:<position>`.
-    async fn export(&self, cursor: Option<String>) -> Result<Page<Exported>, StoreError> {
+    async fn export(&self, cursor: Option<String>) -> Result<Page<ExportedItem>, StoreError> {
         let cursor = cursor.unwrap_or_else(|| "queues:0".to_owned());
         let phase_and_position = cursor
             .split_once(':')
             .filter(|(_, position)| position.parse::<u64>().is_ok());
 
         match phase_and_position {
-            Some(("jobs", position)) => self.export_page(position).await,
-            Some(("ids", position)) => self.export_ids(position).await,
+            Some(("jobs", position)) => self.export_jobs_page(position).await,
+            Some(("ids", position)) => self.export_ids_page(position).await,
             Some(("queues", _)) => {
                 let queues = self.counts().await?.queues;
-                let items = queues.into_iter().map(Exported::from).collect();
+                let items = queues.into_iter().map(ExportedItem::from).collect();
                 Ok(Page {
                     items,
                     cursor: Some("state::0".to_owned()),
                 })
             }
-            _ if cursor.starts_with("state:") => self.export_state(&cursor).await,
+            _ if cursor.starts_with("state:") => self.export_state_page(&cursor).await,
             _ => Err(invalid_cursor(&cursor)),
         }
     }
 }
 
 impl RedisStore {
-    async fn export_page(&self, position: &str) -> Result<Page<Exported>, StoreError> {
-        let count = self.jobs_in_a_step(PAGE_JOBS).await?;
-        let (next, mut entries) = self.walk("jobs", position, count, Walk::Records).await?;
+    async fn export_jobs_page(&self, position: &str) -> Result<Page<ExportedItem>, StoreError> {
+        let count = self.records_per_step(PAGE_JOBS).await?;
+        let (next, mut entries) = self
+            .scan_global_hash("jobs", position, count, HashScanMode::Records)
+            .await?;
 
         let mut jobs = Vec::new();
         while !entries.is_empty() {
-            let record_id = entries.text()?;
-            let _size = entries.value()?;
-            let header = entries.bytes()?;
+            let record_id = entries.next_text()?;
+            let _size = entries.next_value()?;
+            let header = entries.next_bytes()?;
 
             // A damaged job cannot be copied. The doctor reports it.
             if let Some(record) = parse_record_id(&record_id)
-                && read_record(record, &header).is_some()
-                && let Some(lane) = lane_in(&header)
+                && parse_record(record, &header).is_some()
+                && let Some(lane) = lane_of_record(&header)
             {
-                jobs.push(Place { record, lane });
+                jobs.push(JobLocation { record, lane });
             }
         }
 
         let jobs = self.export_records(&jobs).await?.into_iter().flatten();
-        let items = jobs.map(|job| Exported::Job(Box::new(job))).collect();
+        let items = jobs.map(|job| ExportedItem::Job(Box::new(job))).collect();
         Ok(Page {
             items,
             cursor: next.map(|next| format!("jobs:{next}")),
         })
     }
 
-    async fn export_records(&self, jobs: &[Place]) -> Result<Vec<Option<ExportedJob>>, StoreError> {
+    async fn export_records(
+        &self,
+        jobs: &[JobLocation],
+    ) -> Result<Vec<Option<ExportedJob>>, StoreError> {
         let mut items = Vec::with_capacity(jobs.len());
         while items.len() < jobs.len() {
-            self.export_some(&jobs[items.len()..], &mut items).await?;
+            self.export_records_step(&jobs[items.len()..], &mut items)
+                .await?;
         }
         Ok(items)
     }
 
     /// Exports as many of the first jobs as fit into one script call.
-    async fn export_some(
+    async fn export_records_step(
         &self,
-        jobs: &[Place],
+        jobs: &[JobLocation],
         items: &mut Vec<Option<ExportedJob>>,
     ) -> Result<(), StoreError> {
-        let lanes = Lanes::of(jobs.iter().map(|job| job.lane.clone())).with_namesakes();
+        let lanes =
+            NumberedLanes::new(jobs.iter().map(|job| job.lane.clone())).with_queue_named_lanes();
         let mut args = vec![STEP_BYTES.to_string().into_bytes()];
         push_lanes(&mut args, &lanes);
-        for Place { record, lane } in jobs {
+        for JobLocation { record, lane } in jobs {
             args.extend([
                 lanes.number(lane).to_string().into(),
-                rid_text(*record).into(),
+                record_id_text(*record).into(),
             ]);
         }
 
         let keys = self.lane_keys(&lanes);
         let reply = self
             .connection
-            .script(&self.scripts.export, &keys, &args, Repeat::Once)
+            .run_script(&self.scripts.export, &keys, &args, ResendPolicy::Once)
             .await?;
-        let mut reply = Items::of(reply)?;
-        let now_us = reply.number()?;
+        let mut reply = ArrayReplyReader::new(reply)?;
+        let now_us = reply.next_number()?;
         let answered = reply.len() / ITEMS_PER_JOB;
         if answered == 0 || answered > jobs.len() {
-            return Err(unexpected("an export of other jobs"));
+            return Err(unexpected_data("an export of other jobs"));
         }
 
-        for Place { record, .. } in &jobs[..answered] {
-            let mut job = read_exported(*record, &mut reply, now_us, self.id_memory)?;
+        for JobLocation { record, .. } in &jobs[..answered] {
+            let mut job = read_exported_job(*record, &mut reply, now_us, self.id_memory)?;
 
             // The waiting last job of a batch carries the counts of the batch's ended jobs.
             if let Some(job) = &mut job
                 && job.end.is_none()
                 && !job.is_freed
-                && let Some(Key::AfterBatch(batch)) = job.job.key()
+                && let Some(ConcurrencyKey::AfterBatch(batch)) = job.job.key()
                 && let Some(batch) = self.batch(batch).await?
             {
                 job.tell_ended(&batch.name, [batch.completed, batch.dead, batch.cancelled]);
@@ -180,15 +190,15 @@ impl RedisStore {
         Ok(())
     }
 
-    async fn export_ids(&self, position: &str) -> Result<Page<Exported>, StoreError> {
+    async fn export_ids_page(&self, position: &str) -> Result<Page<ExportedItem>, StoreError> {
         let cmd = scan_command("HSCAN", self.keys.global("ids"), position, PAGE_IDS);
         let (next, mut fields) = self.scan_step(&cmd).await?;
 
         let mut items = Vec::new();
         while !fields.is_empty() {
-            let field = fields.text()?;
-            let value = fields.text()?;
-            items.extend(read_remembered(&field, &value).map(Exported::Id));
+            let field = fields.next_text()?;
+            let value = fields.next_text()?;
+            items.extend(parse_remembered_id(&field, &value).map(ExportedItem::Id));
         }
 
         let cursor = match next {
@@ -202,7 +212,7 @@ impl RedisStore {
     }
 
     /// A page of one bucket, `state:<bucket>:<cursor in it>`. Without a bucket, the first one.
-    async fn export_state(&self, cursor: &str) -> Result<Page<Exported>, StoreError> {
+    async fn export_state_page(&self, cursor: &str) -> Result<Page<ExportedItem>, StoreError> {
         const NEXT_PHASE: &str = "ids:0";
 
         let invalid = || invalid_cursor(cursor);
@@ -211,7 +221,7 @@ impl RedisStore {
         let position = parts.next().ok_or_else(invalid)?;
 
         let bucket = match bucket {
-            "" => self.bucket_behind(None).await?,
+            "" => self.next_bucket(None).await?,
             name => Some(Name::new(name).map_err(|_| invalid())?),
         };
         let Some(bucket) = bucket else {
@@ -224,14 +234,14 @@ impl RedisStore {
         let page = self.state_page(&bucket, Some(position.to_owned())).await?;
         let next_cursor = if let Some(position) = page.cursor {
             format!("state:{bucket}:{position}")
-        } else if let Some(next_bucket) = self.bucket_behind(Some(&bucket)).await? {
+        } else if let Some(next_bucket) = self.next_bucket(Some(&bucket)).await? {
             format!("state:{next_bucket}:{SCAN_START}")
         } else {
             NEXT_PHASE.to_owned()
         };
 
         let exported = |entry| {
-            Exported::State(ExportedState {
+            ExportedItem::State(ExportedState {
                 bucket: bucket.clone(),
                 entry,
             })
@@ -245,38 +255,38 @@ impl RedisStore {
 }
 
 /// Parses one job of export.lua's reply. `None` if it was deleted meanwhile.
-fn read_exported(
+fn read_exported_job(
     record: u64,
-    reply: &mut Items,
+    reply: &mut ArrayReplyReader,
     now_us: u64,
-    id_memory: IdMemory,
+    id_memory: IdRetention,
 ) -> Result<Option<ExportedJob>, StoreError> {
-    let text = reply.bytes()?;
-    let past = reply.bytes()?;
-    let lease = reply.bytes()?;
-    let recall = reply.text()?;
-    let runner = reply.text()?;
+    let text = reply.next_bytes()?;
+    let past = reply.next_bytes()?;
+    let lease = reply.next_bytes()?;
+    let recall = reply.next_text()?;
+    let runner = reply.next_text()?;
     let ended_ms = reply.next_optional_number()?;
-    let progress = read_progress(&reply.bytes()?);
-    let lasting_name = reply.text()?;
-    let logs = read_logs(reply.list()?)?;
-    let gate_flags = reply.text()?;
+    let progress = parse_progress(&reply.next_bytes()?);
+    let lasting_name = reply.next_text()?;
+    let logs = read_logs(reply.next_list()?)?;
+    let gate_flags = reply.next_text()?;
 
-    let Some((job, due_ms)) = read_record(record, &text) else {
+    let Some((job, due_ms)) = parse_record(record, &text) else {
         return Ok(None);
     };
     let has_id = lasting_name.is_empty();
     let mut exported = ExportedJob::untouched(record, job, has_id, due_ms, logs);
     exported.is_member = gate_flags.contains('m');
-    exported.is_freed = has_final_numbers(&text);
+    exported.is_freed = has_batch_ended_flag(&text);
 
     let mut owner = None;
-    if let Some(past) = read_past(&past) {
-        add_past(&mut exported, &past, ended_ms);
-        owner = past.settled();
+    if let Some(past) = parse_past(&past) {
+        apply_history(&mut exported, &past, ended_ms);
+        owner = past.last_settled_lease();
     }
 
-    if let Some(lease) = read_lease(&lease) {
+    if let Some(lease) = parse_lease(&lease) {
         let lost = LostLease {
             for_key: lease.for_key,
             attempt: lease.attempt,
@@ -288,7 +298,7 @@ fn read_exported(
             cancel: recall == format!("{} {} c", lease.session, lease.token),
         };
         exported.take_back(&lost, id_memory, now_us);
-        owner = Some(Owner {
+        owner = Some(LeaseOwner {
             session: lease.session,
             token: lease.token,
         });
@@ -300,7 +310,7 @@ fn read_exported(
     Ok(Some(exported))
 }
 
-fn add_past(job: &mut ExportedJob, past: &PastText<'_>, ended_ms: Option<u64>) {
+fn apply_history(job: &mut ExportedJob, past: &ParsedJobHistory<'_>, ended_ms: Option<u64>) {
     job.attempt = past.attempt;
     job.max_attempts = past.max_attempts;
     job.crashes = past.crashes;
@@ -320,11 +330,11 @@ fn add_past(job: &mut ExportedJob, past: &PastText<'_>, ended_ms: Option<u64>) {
     });
 }
 
-fn read_logs(mut list: Items) -> Result<Vec<AttemptLog>, StoreError> {
+fn read_logs(mut list: ArrayReplyReader) -> Result<Vec<AttemptLog>, StoreError> {
     let mut logs = BTreeMap::new();
     while !list.is_empty() {
-        let number = list.number()?;
-        logs.insert(number, list.text()?);
+        let number = list.next_number()?;
+        logs.insert(number, list.next_text()?);
     }
 
     Ok(logs
@@ -334,7 +344,7 @@ fn read_logs(mut list: Items) -> Result<Vec<AttemptLog>, StoreError> {
 }
 
 /// Parses an entry of `ids`, if it is the remembered id of a finished job.
-fn read_remembered(field: &str, value: &str) -> Option<RememberedId> {
+fn parse_remembered_id(field: &str, value: &str) -> Option<RememberedId> {
     let (queue, id) = field.split_once('/')?;
     let mut words = value.strip_prefix('~')?.split(' ');
     Some(RememberedId {

@@ -4,18 +4,20 @@
 use async_trait::async_trait;
 use hourhand_core::names::Name;
 use hourhand_store::history::letter_of;
-use hourhand_store::maintain::copy::{self, CopyNotes, ExportedJob, MARK, Put};
-use hourhand_store::{Exported, ImportJobs, Imported, Lane, Source, StoreError};
+use hourhand_store::maintain::copy::{self, CopyNotes, ExportedJob, ImportWrite, MARK};
+use hourhand_store::{CopySource, ExportedItem, ImportJobs, ImportOutcome, Lane, StoreError};
 
 use super::export::NEVER_MS;
 use crate::RedisStore;
-use crate::connection::Repeat;
-use crate::format::lanes::{Lanes, both_lanes, push_lanes};
-use crate::format::record::{PAST_OVERHEAD_BYTES, record_text, rid_text, with_final_numbers};
-use crate::format::reply::{Items, number, text, unexpected};
+use crate::connection::ResendPolicy;
+use crate::format::lanes::{NumberedLanes, plain_and_keyed_lanes, push_lanes};
+use crate::format::record::{
+    PAST_OVERHEAD_BYTES, encode_record, record_id_text, with_batch_ended_flag,
+};
+use crate::format::reply::{ArrayReplyReader, into_number, into_text, unexpected_data};
 
 /// The field of `meta` that has a note.
-fn field_of(line: &str, topic: &str) -> String {
+fn note_field(line: &str, topic: &str) -> String {
     match (line, topic) {
         ("", "") => "copied".to_owned(),
         (_, "") => format!("from:{line}"),
@@ -28,10 +30,15 @@ fn field_of(line: &str, topic: &str) -> String {
 impl CopyNotes for RedisStore {
     async fn copy_note(&self, line: &str, topic: &str) -> Result<Option<String>, StoreError> {
         let mut cmd = redis::cmd("HGET");
-        cmd.arg(self.keys.global("meta")).arg(field_of(line, topic));
-        match self.connection.command(&cmd, Repeat::Once).await? {
+        cmd.arg(self.keys.global("meta"))
+            .arg(note_field(line, topic));
+        match self
+            .connection
+            .run_command(&cmd, ResendPolicy::Once)
+            .await?
+        {
             redis::Value::Nil => Ok(None),
-            note => text(note).map(Some),
+            note => into_text(note).map(Some),
         }
     }
 
@@ -41,14 +48,14 @@ impl CopyNotes for RedisStore {
         topic: &str,
         text: Option<&str>,
     ) -> Result<(), StoreError> {
-        let field = field_of(line, topic);
+        let field = note_field(line, topic);
         // The call reserves no numbers. Without a text, it deletes the note.
         let mut args = vec!["0", &field];
         args.extend(text);
 
         let keys = self.keys.globals();
         self.connection
-            .script(&self.scripts.copy_note, keys, &args, Repeat::Once)
+            .run_script(&self.scripts.copy_note, keys, &args, ResendPolicy::Once)
             .await
             .map(drop)
     }
@@ -61,31 +68,33 @@ impl ImportJobs for RedisStore {
         let keys = self.keys.globals();
         let reply = self
             .connection
-            .script(&self.scripts.copy_note, keys, &args, Repeat::Once)
+            .run_script(&self.scripts.copy_note, keys, &args, ResendPolicy::Once)
             .await?;
-        number(reply)
+        into_number(reply)
     }
 
-    async fn put(&self, items: &[Put]) -> Result<Vec<bool>, StoreError> {
+    async fn put(&self, items: &[ImportWrite]) -> Result<Vec<bool>, StoreError> {
         let mut lanes = Vec::new();
         let mut buckets: Vec<&Name> = Vec::new();
         let mut has_gates = false;
         for item in items {
             match item {
-                Put::Job { job, .. } => {
+                ImportWrite::Job { job, .. } => {
                     has_gates |= job.job.key().is_some() || job.job.batch().is_some();
-                    lanes.extend(both_lanes(&job.job.queue, &job.job.kind));
+                    lanes.extend(plain_and_keyed_lanes(&job.job.queue, &job.job.kind));
                 }
-                Put::State { bucket, .. } if !buckets.contains(&bucket) => buckets.push(bucket),
-                Put::Batch(..) => has_gates = true,
-                Put::State { .. } | Put::Id(_) | Put::Queue(_) => {}
+                ImportWrite::State { bucket, .. } if !buckets.contains(&bucket) => {
+                    buckets.push(bucket)
+                }
+                ImportWrite::Batch(..) => has_gates = true,
+                ImportWrite::State { .. } | ImportWrite::Id(_) | ImportWrite::Queue(_) => {}
             }
         }
         if has_gates {
-            self.need_gates().await?;
+            self.require_gates().await?;
         }
 
-        let lanes = Lanes::of(lanes).with_namesakes();
+        let lanes = NumberedLanes::new(lanes).with_queue_named_lanes();
         let mut keys = self.lane_keys(&lanes);
         // Lua counts keys from 1.
         let first_bucket_key = keys.len() + 1;
@@ -102,24 +111,24 @@ impl ImportJobs for RedisStore {
         // No retry: it would add totals twice, and report its own writes as changes by others.
         let reply = self
             .connection
-            .script(&self.scripts.import, &keys, &args, Repeat::Never)
+            .run_script(&self.scripts.import, &keys, &args, ResendPolicy::Never)
             .await?;
-        let mut reply = Items::of(reply)?;
+        let mut reply = ArrayReplyReader::new(reply)?;
         if reply.len() != items.len() {
-            return Err(unexpected("answers for other items"));
+            return Err(unexpected_data("answers for other items"));
         }
 
         items
             .iter()
-            .map(|_| Ok(reply.number::<u64>()? == 1))
+            .map(|_| Ok(reply.next_number::<u64>()? == 1))
             .collect()
     }
 
     async fn import(
         &self,
-        source: &Source,
-        items: &[Exported],
-    ) -> Result<Vec<Imported>, StoreError> {
+        source: &CopySource,
+        items: &[ExportedItem],
+    ) -> Result<Vec<ImportOutcome>, StoreError> {
         copy::import(self, source, items).await
     }
 }
@@ -127,18 +136,20 @@ impl ImportJobs for RedisStore {
 /// The arguments of an item for import.lua. The keys of `buckets` follow each other, from the
 /// number `first_bucket_key` on.
 fn item_arguments(
-    item: &Put,
-    lanes: &Lanes,
+    item: &ImportWrite,
+    lanes: &NumberedLanes,
     buckets: &[&Name],
     first_bucket_key: usize,
 ) -> Vec<Vec<u8>> {
     match item {
-        Put::Job { job, over, id_from } => job_arguments(job, over.as_deref(), *id_from, lanes),
-        Put::Id(id) => {
+        ImportWrite::Job { job, over, id_from } => {
+            job_arguments(job, over.as_deref(), *id_from, lanes)
+        }
+        ImportWrite::Id(id) => {
             let state = letter_of(id.state);
             to_arguments(&[&"i", &id.queue, &id.id, &state, &id.due_ms, &id.forget_ms])
         }
-        Put::Queue(queue) => {
+        ImportWrite::Queue(queue) => {
             let [enqueued, completed, failed, dropped] = &queue.totals;
             let kinds = Vec::from_iter(queue.kinds.iter().map(Name::as_str)).join(" ");
             to_arguments(&[
@@ -151,7 +162,7 @@ fn item_arguments(
                 dropped,
             ])
         }
-        Put::State {
+        ImportWrite::State {
             bucket,
             key,
             value,
@@ -167,7 +178,7 @@ fn item_arguments(
             }
             args
         }
-        Put::Batch(name, state, [completed, dead, cancelled]) => {
+        ImportWrite::Batch(name, state, [completed, dead, cancelled]) => {
             let state_letter = &state.as_str()[..1];
             to_arguments(&[&"b", name, &state_letter, completed, dead, cancelled])
         }
@@ -186,11 +197,11 @@ fn job_arguments(
     exported: &ExportedJob,
     over: Option<&[u8]>,
     id_from: u64,
-    lanes: &Lanes,
+    lanes: &NumberedLanes,
 ) -> Vec<Vec<u8>> {
-    let mut record = record_text(&exported.job, exported.first_due_ms);
+    let mut record = encode_record(&exported.job, exported.first_due_ms);
     if exported.is_freed {
-        record = with_final_numbers(record);
+        record = with_batch_ended_flag(record);
     }
     let past = encode_past(exported, record.len());
     let ended_ms = exported.end.map_or(0, |end| end.at_ms);
@@ -218,13 +229,13 @@ fn job_arguments(
     let mut args = vec![
         b"j".to_vec(),
         lane.into(),
-        rid_text(exported.record).into(),
+        record_id_text(exported.record).into(),
         record,
         past,
         ended_ms.to_string().into(),
         progress.unwrap_or_default().into(),
         flags.into(),
-        rid_text(id_from).into(),
+        record_id_text(id_from).into(),
         over.unwrap_or_default().to_vec(),
     ];
     for log in &exported.logs {
@@ -262,7 +273,7 @@ fn encode_past(exported: &ExportedJob, record_bytes: usize) -> Vec<u8> {
         result,
         ..
     } = exported;
-    let order = rid_text(exported.place);
+    let order = record_id_text(exported.place);
     let result_bytes = result.len();
     let header = format!(
         "{state} {attempt} {max_attempts} {crashes} {due_ms} {order} {size} {expire_ms} {forget_ms} - 0 {events}\n{result_bytes}:"

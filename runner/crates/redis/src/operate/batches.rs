@@ -3,18 +3,18 @@
 use async_trait::async_trait;
 use hourhand_core::names::{JobId, Name};
 use hourhand_store::{
-    BATCH_MAX, BatchDeleted, BatchQuery, BatchSeen, BatchState, Batches, JobRef, LAST_JOBS_SHOWN,
-    Page, StoreError,
+    BATCH_MAX, BatchQuery, BatchSnapshot, BatchState, BatchStore, DeleteBatchOutcome, JobRef,
+    LAST_JOBS_SHOWN, Page, StoreError,
 };
 
 use crate::RedisStore;
-use crate::connection::Repeat;
-use crate::format::reply::{Items, unexpected};
-use crate::format::scripts::Script;
+use crate::connection::ResendPolicy;
+use crate::format::reply::{ArrayReplyReader, unexpected_data};
+use crate::format::scripts::LuaScript;
 
 #[async_trait]
-impl Batches for RedisStore {
-    async fn batches(&self, query: &BatchQuery) -> Result<Page<BatchSeen>, StoreError> {
+impl BatchStore for RedisStore {
+    async fn batches(&self, query: &BatchQuery) -> Result<Page<BatchSnapshot>, StoreError> {
         query.check()?;
 
         let cursor = query.cursor.as_deref().unwrap_or("g0");
@@ -29,20 +29,20 @@ impl Batches for RedisStore {
         let limit = query.limit.min(BATCH_MAX).to_string();
         let args = [cursor, &limit, &query.prefix, &query.suffix];
         let mut reply = self
-            .on_batches(&self.scripts.batches, &args, Repeat::Once)
+            .run_batch_script(&self.scripts.batches, &args, ResendPolicy::Once)
             .await?;
 
         let cursor = reply.next_optional_text()?;
         let mut items = Vec::with_capacity(reply.len());
         while !reply.is_empty() {
-            items.push(read_batch(reply.list()?)?);
+            items.push(read_batch(reply.next_list()?)?);
         }
         Ok(Page { items, cursor })
     }
 
-    async fn batch(&self, name: &str) -> Result<Option<BatchSeen>, StoreError> {
+    async fn batch(&self, name: &str) -> Result<Option<BatchSnapshot>, StoreError> {
         let reply = self
-            .on_batches(&self.scripts.batch, &[name], Repeat::Once)
+            .run_batch_script(&self.scripts.batch, &[name], ResendPolicy::Once)
             .await?;
 
         if reply.is_empty() {
@@ -51,60 +51,60 @@ impl Batches for RedisStore {
         read_batch(reply).map(Some)
     }
 
-    async fn delete_batch(&self, name: &str) -> Result<BatchDeleted, StoreError> {
+    async fn delete_batch(&self, name: &str) -> Result<DeleteBatchOutcome, StoreError> {
         // A retry would report the batch that the first call deleted as missing.
         let mut reply = self
-            .on_batches(&self.scripts.delete_batch, &[name], Repeat::Never)
+            .run_batch_script(&self.scripts.delete_batch, &[name], ResendPolicy::Never)
             .await?;
 
-        match reply.text()?.as_str() {
-            "done" => Ok(BatchDeleted::Done),
-            "notfound" => Ok(BatchDeleted::NotFound),
-            "in use" => read_batch(reply.list()?).map(BatchDeleted::InUse),
-            _ => Err(unexpected("an unknown verdict")),
+        match reply.next_text()?.as_str() {
+            "done" => Ok(DeleteBatchOutcome::Done),
+            "notfound" => Ok(DeleteBatchOutcome::NotFound),
+            "in use" => read_batch(reply.next_list()?).map(DeleteBatchOutcome::InUse),
+            _ => Err(unexpected_data("an unknown verdict")),
         }
     }
 }
 
 impl RedisStore {
-    async fn on_batches(
+    async fn run_batch_script(
         &self,
-        script: &Script,
+        script: &LuaScript,
         args: &[&str],
-        resend: Repeat,
-    ) -> Result<Items, StoreError> {
-        self.need_gates().await?;
+        resend: ResendPolicy,
+    ) -> Result<ArrayReplyReader, StoreError> {
+        self.require_gates().await?;
 
         let shown = LAST_JOBS_SHOWN.to_string();
         let args = [args, &[shown.as_str()]].concat();
         let reply = self
             .connection
-            .script(script, self.keys.globals(), &args, resend)
+            .run_script(script, self.keys.globals(), &args, resend)
             .await?;
-        Items::of(reply)
+        ArrayReplyReader::new(reply)
     }
 }
 
 /// Parses a batch of lua/includes/batch_seen.lua.
-fn read_batch(mut items: Items) -> Result<BatchSeen, StoreError> {
-    let name = items.text()?;
-    let state = BatchState::of_letter(&items.text()?);
-    let changed_ms: u64 = items.number()?;
-    let mut batch = BatchSeen {
+fn read_batch(mut items: ArrayReplyReader) -> Result<BatchSnapshot, StoreError> {
+    let name = items.next_text()?;
+    let state = BatchState::of_letter(&items.next_text()?);
+    let changed_ms: u64 = items.next_number()?;
+    let mut batch = BatchSnapshot {
         name,
         state,
         changed_ms: (changed_ms > 0).then_some(changed_ms),
-        open: items.number()?,
-        completed: items.number()?,
-        dead: items.number()?,
-        cancelled: items.number()?,
+        open: items.next_number()?,
+        completed: items.next_number()?,
+        dead: items.next_number()?,
+        cancelled: items.next_number()?,
         last_jobs: Vec::new(),
     };
 
-    let mut jobs = items.list()?;
+    let mut jobs = items.next_list()?;
     while !jobs.is_empty() {
-        let queue = Name::new(&jobs.text()?);
-        let id = JobId::new(&jobs.text()?);
+        let queue = Name::new(&jobs.next_text()?);
+        let id = JobId::new(&jobs.next_text()?);
         if let (Ok(queue), Ok(id)) = (queue, id) {
             batch.last_jobs.push(JobRef { queue, id });
         }

@@ -5,22 +5,22 @@
 //! never reused, so a job that is deleted in between is simply not found.
 
 use async_trait::async_trait;
-use hourhand_core::job::Due;
+use hourhand_core::job::DueTime;
 use hourhand_store::operate::change::message_of;
-use hourhand_store::{Amendment, Change, ChangeJobs, JobRef, StoreError, Verdict};
+use hourhand_store::{ChangeJobs, JobAmendment, JobChange, JobChangeOutcome, JobRef, StoreError};
 use redis::Value;
 
-use super::view::{Place, READ_BYTES_MAX};
+use super::view::{JobLocation, READ_BYTES_MAX};
 use crate::RedisStore;
-use crate::connection::Repeat;
-use crate::format::lanes::{Lanes, push_lanes};
-use crate::format::record::rid_text;
-use crate::format::reply::{Items, unexpected};
-use crate::format::scripts::Script;
-use crate::work::settle::push_policy;
+use crate::connection::ResendPolicy;
+use crate::format::lanes::{NumberedLanes, push_lanes};
+use crate::format::record::record_id_text;
+use crate::format::reply::{ArrayReplyReader, unexpected_data};
+use crate::format::scripts::LuaScript;
+use crate::work::settle::push_retention_policy;
 
 /// Jobs that one script changes.
-const STEP: usize = 250;
+const JOBS_PER_SCRIPT: usize = 250;
 /// Most lookups of one job. The lookup is repeated if a newer job may have replaced the job
 /// meanwhile.
 const LOOKUPS_MAX: usize = 3;
@@ -32,31 +32,39 @@ impl ChangeJobs for RedisStore {
     async fn change(
         &self,
         jobs: &[JobRef],
-        change: Change,
+        change: JobChange,
         by: &str,
-    ) -> Result<Vec<Verdict>, StoreError> {
+    ) -> Result<Vec<JobChangeOutcome>, StoreError> {
         let message = message_of(by)?.into_bytes();
         let scripts = &self.scripts;
 
         let (script, options) = match change {
-            Change::Cancel(retention) => {
+            JobChange::Cancel(retention) => {
                 let mut options = vec![message];
-                push_policy(&mut options, retention, self.id_memory.untrimmed());
+                push_retention_policy(&mut options, retention, self.id_memory.untrimmed());
                 (&scripts.cancel, options)
             }
-            Change::Reschedule(due) => (&scripts.reschedule, vec![message, due_text(due).into()]),
-            Change::Requeue => (&scripts.requeue, vec![message, Vec::new()]),
-            Change::RequeueDead(until_ms) => {
+            JobChange::Reschedule(due) => (
+                &scripts.reschedule,
+                vec![message, clamped_due_text(due).into()],
+            ),
+            JobChange::Requeue => (&scripts.requeue, vec![message, Vec::new()]),
+            JobChange::RequeueDead(until_ms) => {
                 (&scripts.requeue, vec![message, until_ms.to_string().into()])
             }
-            Change::Delete => (&scripts.delete, vec![Vec::new()]),
-            Change::DeleteDead(until_ms) => (&scripts.delete, vec![until_ms.to_string().into()]),
+            JobChange::Delete => (&scripts.delete, vec![Vec::new()]),
+            JobChange::DeleteDead(until_ms) => (&scripts.delete, vec![until_ms.to_string().into()]),
         };
 
-        self.act(script, &options, jobs).await
+        self.locate_and_change(script, &options, jobs).await
     }
 
-    async fn amend(&self, job: &JobRef, edit: &Amendment, by: &str) -> Result<Verdict, StoreError> {
+    async fn amend(
+        &self,
+        job: &JobRef,
+        edit: &JobAmendment,
+        by: &str,
+    ) -> Result<JobChangeOutcome, StoreError> {
         edit.check()?;
 
         let requeue = if edit.requeue { "requeue" } else { "" };
@@ -68,34 +76,38 @@ impl ChangeJobs for RedisStore {
         let options = [message_of(by)?.into(), requeue.into(), payload, meta.into()];
 
         let jobs = std::slice::from_ref(job);
-        let verdicts = self.act(&self.scripts.edit, &options, jobs).await?;
+        let verdicts = self
+            .locate_and_change(&self.scripts.edit, &options, jobs)
+            .await?;
         Ok(verdicts[0])
     }
 
-    async fn release(&self, job: &JobRef) -> Result<Verdict, StoreError> {
+    async fn release(&self, job: &JobRef) -> Result<JobChangeOutcome, StoreError> {
         let jobs = std::slice::from_ref(job);
-        let verdicts = self.act(&self.scripts.release, &[], jobs).await?;
+        let verdicts = self
+            .locate_and_change(&self.scripts.release, &[], jobs)
+            .await?;
         Ok(verdicts[0])
     }
 }
 
 /// A due time for a script: `+ms` from now, or `@ms` since 1970.
-fn due_text(due: Due) -> String {
+fn clamped_due_text(due: DueTime) -> String {
     match due {
-        Due::In(ms) => format!("+{}", ms.min(DUE_MS_MAX)),
-        Due::At(ms) => format!("@{}", ms.min(DUE_MS_MAX)),
+        DueTime::In(ms) => format!("+{}", ms.min(DUE_MS_MAX)),
+        DueTime::At(ms) => format!("@{}", ms.min(DUE_MS_MAX)),
     }
 }
 
 impl RedisStore {
     /// Runs a script that takes the lane and record id of each job, and returns a verdict for each.
-    async fn act(
+    async fn locate_and_change(
         &self,
-        script: &Script,
+        script: &LuaScript,
         options: &[Vec<u8>],
         jobs: &[JobRef],
-    ) -> Result<Vec<Verdict>, StoreError> {
-        let mut verdicts = vec![Verdict::NotFound; jobs.len()];
+    ) -> Result<Vec<JobChangeOutcome>, StoreError> {
+        let mut verdicts = vec![JobChangeOutcome::NotFound; jobs.len()];
         let mut pending: Vec<usize> = (0..jobs.len()).collect();
 
         for _ in 0..LOOKUPS_MAX {
@@ -109,11 +121,11 @@ impl RedisStore {
             }
 
             pending.clear();
-            let answers = self.act_on(script, options, &located).await?;
+            let answers = self.change_located(script, options, &located).await?;
             for ((index, _), verdict) in located.iter().zip(answers) {
                 verdicts[*index] = verdict;
                 // The job existed a moment ago. A newer job may have its id now.
-                if verdict == Verdict::NotFound {
+                if verdict == JobChangeOutcome::NotFound {
                     pending.push(*index);
                 }
             }
@@ -124,29 +136,29 @@ impl RedisStore {
         Ok(verdicts)
     }
 
-    async fn act_on(
+    async fn change_located(
         &self,
-        script: &Script,
+        script: &LuaScript,
         options: &[Vec<u8>],
-        located: &[(usize, Place)],
-    ) -> Result<Vec<Verdict>, StoreError> {
+        located: &[(usize, JobLocation)],
+    ) -> Result<Vec<JobChangeOutcome>, StoreError> {
         if located
             .iter()
             .any(|(_, location)| location.lane.is_for_keys())
         {
-            self.need_gates().await?;
+            self.require_gates().await?;
         }
 
         let mut verdicts = Vec::with_capacity(located.len());
         while verdicts.len() < located.len() {
             let remaining = &located[verdicts.len()..];
-            let step = &remaining[..remaining.len().min(STEP)];
-            let lanes = Lanes::of(step.iter().map(|(_, location)| location.lane.clone()));
+            let step = &remaining[..remaining.len().min(JOBS_PER_SCRIPT)];
+            let lanes = NumberedLanes::new(step.iter().map(|(_, location)| location.lane.clone()));
             // Only a cancel ends jobs, and it changes no finished one.
             let lanes = if script.name == "cancel" {
                 lanes.with_twins()
             } else {
-                lanes.with_namesakes()
+                lanes.with_queue_named_lanes()
             };
 
             let mut args: Vec<Vec<u8>> = vec![READ_BYTES_MAX.to_string().into()];
@@ -154,36 +166,36 @@ impl RedisStore {
             args.extend_from_slice(options);
             for (_, location) in step {
                 args.push(lanes.number(&location.lane).to_string().into());
-                args.push(rid_text(location.record).into());
+                args.push(record_id_text(location.record).into());
             }
 
             // A retry would report on jobs that the first call already changed, so a lost reply is
             // an error.
             let reply = self
                 .connection
-                .script(script, &self.lane_keys(&lanes), &args, Repeat::Never)
+                .run_script(script, &self.lane_keys(&lanes), &args, ResendPolicy::Never)
                 .await?;
 
             let count_before = verdicts.len();
             read_verdicts(reply, &mut verdicts)?;
             if verdicts.len() == count_before || verdicts.len() > located.len() {
-                return Err(unexpected("verdicts for other jobs"));
+                return Err(unexpected_data("verdicts for other jobs"));
             }
         }
         Ok(verdicts)
     }
 }
 
-fn read_verdicts(reply: Value, verdicts: &mut Vec<Verdict>) -> Result<(), StoreError> {
-    let mut items = Items::of(reply)?;
+fn read_verdicts(reply: Value, verdicts: &mut Vec<JobChangeOutcome>) -> Result<(), StoreError> {
+    let mut items = ArrayReplyReader::new(reply)?;
     while !items.is_empty() {
-        let verdict = match items.text()?.as_str() {
-            "done" => Verdict::Done,
-            "asked" => Verdict::Asked,
-            "notfound" => Verdict::NotFound,
+        let verdict = match items.next_text()?.as_str() {
+            "done" => JobChangeOutcome::Done,
+            "asked" => JobChangeOutcome::Asked,
+            "notfound" => JobChangeOutcome::NotFound,
             state => match state.parse() {
-                Ok(state) => Verdict::Conflict(state),
-                Err(_) => return Err(unexpected("an unknown verdict")),
+                Ok(state) => JobChangeOutcome::Conflict(state),
+                Err(_) => return Err(unexpected_data("an unknown verdict")),
             },
         };
         verdicts.push(verdict);

@@ -5,17 +5,17 @@ use std::collections::{BTreeMap, HashSet};
 use async_trait::async_trait;
 use hourhand_core::names::Name;
 use hourhand_store::{
-    Backlog, Backlogs, CountJobs, Counted, Counts, Lane, LaneCounts, Pile, QueueCounts, StoreError,
-    WaitingJobs,
+    BacklogsByLane, CountJobs, JobCountSince, Lane, LaneBacklog, LaneCounts, NamespaceCounts,
+    QueueCounts, QueueSelection, StoreError, WaitingJobsByLane,
 };
 
 use crate::RedisStore;
-use crate::connection::{NO_ARGUMENTS, Repeat};
-use crate::format::lanes::{Lanes, push_lanes};
-use crate::format::reply::Items;
+use crate::connection::{NO_ARGUMENTS, ResendPolicy};
+use crate::format::lanes::{NumberedLanes, push_lanes};
+use crate::format::reply::ArrayReplyReader;
 
 /// Lanes that one script counts.
-const LANES_STEP: usize = 150;
+const LANES_PER_SCRIPT: usize = 150;
 
 /// The lanes and queues that a count covers.
 struct LanesToCount {
@@ -27,19 +27,27 @@ struct LanesToCount {
 
 #[async_trait]
 impl CountJobs for RedisStore {
-    async fn counts_by_lane(&self, which: Counted<'_>) -> Result<(Counts, Backlogs), StoreError> {
+    async fn counts_by_lane(
+        &self,
+        which: QueueSelection<'_>,
+    ) -> Result<(NamespaceCounts, BacklogsByLane), StoreError> {
         let lanes = self.count_lanes(which).await?;
         Ok((lanes.counts, lanes.backlogs))
     }
 
-    async fn count_lanes(&self, which: Counted<'_>) -> Result<LaneCounts, StoreError> {
-        self.counts_with(which, &[]).await
+    async fn count_lanes(&self, which: QueueSelection<'_>) -> Result<LaneCounts, StoreError> {
+        self.count_lanes_with_busy(which, &[]).await
     }
 
     async fn takes_jobs(&self) -> Result<(), StoreError> {
         let keys = [self.keys.global("meta")];
         self.connection
-            .script(&self.scripts.has_room, &keys, NO_ARGUMENTS, Repeat::Once)
+            .run_script(
+                &self.scripts.has_room,
+                &keys,
+                NO_ARGUMENTS,
+                ResendPolicy::Once,
+            )
             .await
             .map(drop)
     }
@@ -49,22 +57,22 @@ impl RedisStore {
     /// Selects the lanes that `which` asks for. The queues in `busy` count as busy.
     async fn lanes_to_count(
         &self,
-        which: Counted<'_>,
+        which: QueueSelection<'_>,
         busy: &[Name],
     ) -> Result<LanesToCount, StoreError> {
         let (mut lanes, is_partial) = match which {
-            Counted::All | Counted::One(_) => (self.all_lanes().await?, false),
-            Counted::Busy => (self.listed_lanes().await?, self.has_unlisted_lanes().await?),
-            Counted::None => (Vec::new(), true),
+            QueueSelection::All | QueueSelection::One(_) => (self.all_lanes().await?, false),
+            QueueSelection::Busy => (self.listed_lanes().await?, self.has_unlisted_lanes().await?),
+            QueueSelection::None => (Vec::new(), true),
         };
         let is_wanted = |queue: &Name| match which {
-            Counted::All | Counted::Busy => true,
-            Counted::One(one) => queue == one,
-            Counted::None => false,
+            QueueSelection::All | QueueSelection::Busy => true,
+            QueueSelection::One(one) => queue == one,
+            QueueSelection::None => false,
         };
         lanes.retain(|lane| is_wanted(&lane.queue));
 
-        let mut paused = if which == Counted::None {
+        let mut paused = if which == QueueSelection::None {
             Vec::new()
         } else {
             self.paused_queues().await?
@@ -77,7 +85,7 @@ impl RedisStore {
             .chain(busy)
             .filter(|queue| !listed.contains(queue))
             .collect();
-        if which == Counted::Busy && !unlisted.is_empty() {
+        if which == QueueSelection::Busy && !unlisted.is_empty() {
             // Idle but paused queues are counted too.
             let all = self.all_lanes().await?;
             lanes.extend(
@@ -94,9 +102,9 @@ impl RedisStore {
     }
 
     /// Like `count_lanes`, but also treats the queues in `busy` as busy.
-    pub(crate) async fn counts_with(
+    pub(crate) async fn count_lanes_with_busy(
         &self,
-        which: Counted<'_>,
+        which: QueueSelection<'_>,
         busy: &[Name],
     ) -> Result<LaneCounts, StoreError> {
         let LanesToCount {
@@ -116,7 +124,7 @@ impl RedisStore {
             );
         }
 
-        let mut counts = Counts {
+        let mut counts = NamespaceCounts {
             queues: Vec::new(),
             now_ms: 0,
             stale_total: 0,
@@ -127,8 +135,8 @@ impl RedisStore {
 
         let existing_lanes: HashSet<&Lane> = lanes.iter().collect();
         let mut counted_queues = HashSet::new();
-        let mut backlogs = Backlogs::default();
-        let mut waiting = WaitingJobs::default();
+        let mut backlogs = BacklogsByLane::default();
+        let mut waiting = WaitingJobsByLane::default();
 
         for step in split_into_calls(&lanes) {
             let mut args = Vec::new();
@@ -136,14 +144,14 @@ impl RedisStore {
             let keys = self.lane_keys(&step);
             let reply = self
                 .connection
-                .script(&self.scripts.counts, &keys, &args, Repeat::Once)
+                .run_script(&self.scripts.counts, &keys, &args, ResendPolicy::Once)
                 .await?;
 
-            let mut items = Items::of(reply)?;
-            counts.now_ms = items.number()?;
-            counts.stale_total = items.number()?;
-            counts.orphans = items.number()?;
-            counts.quarantined = items.number()?;
+            let mut items = ArrayReplyReader::new(reply)?;
+            counts.now_ms = items.next_number()?;
+            counts.stale_total = items.next_number()?;
+            counts.orphans = items.next_number()?;
+            counts.quarantined = items.next_number()?;
 
             for lane in &step.list {
                 let queue = queues
@@ -153,10 +161,10 @@ impl RedisStore {
                     queue.add_kind(&lane.kind);
                 }
 
-                let waiting_jobs = items.number()?;
+                let waiting_jobs = items.next_number()?;
                 let is_first = counted_queues.insert(lane.queue.clone());
                 waiting.add(lane, waiting_jobs);
-                let backlog = add_lane(queue, waiting_jobs, &mut items, is_first)?;
+                let backlog = add_lane_counts(queue, waiting_jobs, &mut items, is_first)?;
                 backlogs.add(lane, backlog);
             }
         }
@@ -176,7 +184,7 @@ impl RedisStore {
 
         let mut queues = Vec::with_capacity(items.len());
         while !items.is_empty() {
-            queues.extend(items.text()?.parse::<Name>().ok());
+            queues.extend(items.next_text()?.parse::<Name>().ok());
         }
         Ok(queues)
     }
@@ -189,43 +197,45 @@ impl RedisStore {
     /// The store's clock, in microseconds since 1970.
     pub(crate) async fn now_us(&self) -> Result<u64, StoreError> {
         let mut items = self.query_items(&redis::cmd("TIME")).await?;
-        let seconds: u64 = items.number()?;
-        let micros: u64 = items.number()?;
+        let seconds: u64 = items.next_number()?;
+        let micros: u64 = items.next_number()?;
 
         Ok(seconds * 1_000_000 + micros)
     }
 }
 
 /// The lanes of each script call. There is at least one call, which reads the store's totals.
-fn split_into_calls(lanes: &[Lane]) -> Vec<Lanes> {
-    let all = Lanes::of(lanes.iter().cloned()).with_namesakes().list;
+fn split_into_calls(lanes: &[Lane]) -> Vec<NumberedLanes> {
+    let all = NumberedLanes::new(lanes.iter().cloned())
+        .with_queue_named_lanes()
+        .list;
     if all.is_empty() {
-        return vec![Lanes::default()];
+        return vec![NumberedLanes::default()];
     }
 
-    all.chunks(LANES_STEP)
-        .map(|step| Lanes::of(step.iter().cloned()))
+    all.chunks(LANES_PER_SCRIPT)
+        .map(|step| NumberedLanes::new(step.iter().cloned()))
         .collect()
 }
 
 /// Adds one lane of counts.lua's reply: the lane's numbers, and its queue's, which each of its
 /// lanes repeats.
-fn add_lane(
+fn add_lane_counts(
     queue: &mut QueueCounts,
     waiting: u64,
-    items: &mut Items,
+    items: &mut ArrayReplyReader,
     is_first_of_queue: bool,
-) -> Result<Backlog, StoreError> {
-    let ready: u64 = items.number()?;
-    let overdue: u64 = items.number()?;
-    let blocked: u64 = items.number()?;
-    let prefetched: u64 = items.number()?;
+) -> Result<LaneBacklog, StoreError> {
+    let ready: u64 = items.next_number()?;
+    let overdue: u64 = items.next_number()?;
+    let blocked: u64 = items.next_number()?;
+    let prefetched: u64 = items.next_number()?;
     let oldest_due_ms = items.next_optional_number()?;
     let oldest_blocked_ms = items.next_optional_number()?;
-    let backlog = Backlog {
-        overdue: Pile::new(overdue, oldest_due_ms),
-        blocked: Pile::new(blocked, oldest_blocked_ms),
-        new_dead: Pile::new(items.number()?, items.next_optional_number()?),
+    let backlog = LaneBacklog {
+        overdue: JobCountSince::new(overdue, oldest_due_ms),
+        blocked: JobCountSince::new(blocked, oldest_blocked_ms),
+        new_dead: JobCountSince::new(items.next_number()?, items.next_optional_number()?),
     };
 
     queue.ready += ready;
@@ -237,21 +247,21 @@ fn add_lane(
         (a, b) => a.or(b),
     };
 
-    queue.completed += items.number::<u64>()?;
-    queue.cancelled += items.number::<u64>()?;
-    queue.dead += items.number::<u64>()?;
-    queue.enqueued_total = items.number()?;
-    queue.completed_total = items.number()?;
-    queue.failed_total = items.number()?;
-    queue.dead_dropped_total = items.number()?;
+    queue.completed += items.next_number::<u64>()?;
+    queue.cancelled += items.next_number::<u64>()?;
+    queue.dead += items.next_number::<u64>()?;
+    queue.enqueued_total = items.next_number()?;
+    queue.completed_total = items.next_number()?;
+    queue.failed_total = items.next_number()?;
+    queue.dead_dropped_total = items.next_number()?;
 
     // Prefetched jobs have leases, but count as scheduled.
-    let queue_leases: u64 = items.number()?;
+    let queue_leases: u64 = items.next_number()?;
     if is_first_of_queue {
         queue.running = queue_leases;
     }
     queue.running = queue.running.saturating_sub(prefetched);
 
-    queue.paused = items.number::<u64>()? > 0;
+    queue.paused = items.next_number::<u64>()? > 0;
     Ok(backlog)
 }

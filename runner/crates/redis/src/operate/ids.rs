@@ -4,43 +4,47 @@
 use async_trait::async_trait;
 use hourhand_core::names::{JobId, Name};
 use hourhand_store::checks::named_record;
-use hourhand_store::{JobIds, JobRef, KeptId, StoreError};
+use hourhand_store::{JobRef, ReservedJobId, ReservedJobIds, StoreError};
 
 use crate::RedisStore;
-use crate::connection::Repeat;
-use crate::format::record::rid_text;
-use crate::format::reply::Items;
+use crate::connection::ResendPolicy;
+use crate::format::record::record_id_text;
+use crate::format::reply::ArrayReplyReader;
 
-const QUEUES_STEP: usize = 250;
+const QUEUES_PER_SCRIPT: usize = 250;
 
 #[async_trait]
-impl JobIds for RedisStore {
-    async fn kept_ids(&self, queue: Option<&Name>, id: &JobId) -> Result<Vec<KeptId>, StoreError> {
+impl ReservedJobIds for RedisStore {
+    async fn kept_ids(
+        &self,
+        queue: Option<&Name>,
+        id: &JobId,
+    ) -> Result<Vec<ReservedJobId>, StoreError> {
         let queues = match queue {
             Some(queue) => vec![queue.clone()],
             None => self.queues().await?,
         };
-        let record = named_record(id).map(rid_text).unwrap_or_default();
+        let record = named_record(id).map(record_id_text).unwrap_or_default();
 
         let mut kept = Vec::new();
-        for step in queues.chunks(QUEUES_STEP) {
+        for step in queues.chunks(QUEUES_PER_SCRIPT) {
             let mut args = vec![id.as_str(), &record];
             args.extend(step.iter().map(Name::as_str));
             let script = &self.scripts.kept_ids;
             let reply = self
                 .connection
-                .script(script, self.keys.of_jobs(), &args, Repeat::Once)
+                .run_script(script, self.keys.job_keys(), &args, ResendPolicy::Once)
                 .await?;
-            let mut items = Items::of(reply)?;
+            let mut items = ArrayReplyReader::new(reply)?;
 
             for queue in step {
-                let state = items.text()?;
-                let due_ms = items.number()?;
-                let until_ms = items.number()?;
-                let has_record = items.number::<u8>()? > 0;
+                let state = items.next_text()?;
+                let due_ms = items.next_number()?;
+                let until_ms = items.next_number()?;
+                let has_record = items.next_number::<u8>()? > 0;
 
                 if let Ok(state) = state.parse() {
-                    kept.push(KeptId {
+                    kept.push(ReservedJobId {
                         queue: queue.clone(),
                         state,
                         due_ms,
@@ -60,13 +64,15 @@ impl JobIds for RedisStore {
             .collect();
 
         // No retry: a second run could not report which ids the first run freed.
-        let keys = self.keys.of_jobs();
+        let keys = self.keys.job_keys();
         let reply = self
             .connection
-            .script(&self.scripts.free_ids, keys, &args, Repeat::Never)
+            .run_script(&self.scripts.free_ids, keys, &args, ResendPolicy::Never)
             .await?;
 
-        let mut items = Items::of(reply)?;
-        ids.iter().map(|_| Ok(items.number::<u8>()? > 0)).collect()
+        let mut items = ArrayReplyReader::new(reply)?;
+        ids.iter()
+            .map(|_| Ok(items.next_number::<u8>()? > 0))
+            .collect()
     }
 }

@@ -3,50 +3,62 @@
 use async_trait::async_trait;
 use hourhand_core::job::JobView;
 use hourhand_core::names::{JobId, KEYED, Name};
-use hourhand_store::operate::keys::{BACKLOG_STEP, BacklogStep, FirstJob, HELD_STEP};
-use hourhand_store::{JobKeys, KeyRef, KeySeen, Page, StoreError, served_kind};
+use hourhand_store::operate::keys::{BACKLOG_STEP, FirstJobOfKey, HELD_STEP, KeyBacklogPage};
+use hourhand_store::{
+    ConcurrencyKeyRef, ConcurrencyKeyStatus, InspectJobKeys, Page, StoreError, served_kind,
+};
 
 use super::view::READ_BYTES_MAX;
 use crate::RedisStore;
-use crate::connection::Repeat;
-use crate::format::reply::{Items, unexpected};
-use crate::format::scripts::Script;
+use crate::connection::ResendPolicy;
+use crate::format::reply::{ArrayReplyReader, unexpected_data};
+use crate::format::scripts::LuaScript;
 
 /// Most keys that one script describes.
-const KEYS_MAX: usize = 50;
+const KEYS_PER_SCRIPT: usize = 50;
 
 #[async_trait]
-impl JobKeys for RedisStore {
-    async fn keys(&self, names: &[KeyRef]) -> Result<Vec<KeySeen>, StoreError> {
+impl InspectJobKeys for RedisStore {
+    async fn keys(
+        &self,
+        names: &[ConcurrencyKeyRef],
+    ) -> Result<Vec<ConcurrencyKeyStatus>, StoreError> {
         let mut keys = Vec::new();
         let mut rest = names;
 
         while !rest.is_empty() {
             let mut args = vec![READ_BYTES_MAX.to_string()];
-            args.extend(rest.iter().take(KEYS_MAX).map(gate_of));
-            let mut reply = self.on_keys(&self.scripts.keys, &args).await?;
+            args.extend(rest.iter().take(KEYS_PER_SCRIPT).map(gate_name));
+            let mut reply = self.run_keys_script(&self.scripts.keys, &args).await?;
             if reply.is_empty() || reply.len() > rest.len() {
-                return Err(unexpected("answers for other keys"));
+                return Err(unexpected_data("answers for other keys"));
             }
 
             let (answered, others) = rest.split_at(reply.len());
             for name in answered {
-                keys.extend(read_key(name, reply.list()?)?);
+                keys.extend(read_key_status(name, reply.next_list()?)?);
             }
             rest = others;
         }
         Ok(keys)
     }
 
-    async fn key_jobs(&self, name: &KeyRef, limit: usize) -> Result<Vec<JobView>, StoreError> {
+    async fn key_jobs(
+        &self,
+        name: &ConcurrencyKeyRef,
+        limit: usize,
+    ) -> Result<Vec<JobView>, StoreError> {
         let mut reply = self
-            .on_keys(&self.scripts.key_jobs, &[gate_of(name), limit.to_string()])
+            .run_keys_script(
+                &self.scripts.key_jobs,
+                &[gate_name(name), limit.to_string()],
+            )
             .await?;
         let records: Vec<u64> = (0..reply.len())
-            .map(|_| reply.number())
+            .map(|_| reply.next_number())
             .collect::<Result<_, _>>()?;
 
-        let views = self.views(&records).await?;
+        let views = self.read_views(&records).await?;
         Ok(views.into_iter().map(|(_, view)| view).collect())
     }
 
@@ -54,18 +66,18 @@ impl JobKeys for RedisStore {
         &self,
         queue: Option<&Name>,
         cursor: &str,
-    ) -> Result<Page<KeyRef>, StoreError> {
-        let [_, ordering_prefix] = starts_of(queue);
+    ) -> Result<Page<ConcurrencyKeyRef>, StoreError> {
+        let [_, ordering_prefix] = gate_prefixes(queue);
         let from = format!("o{cursor}").max(ordering_prefix.clone());
         let args = [ordering_prefix, from, HELD_STEP.to_string()];
-        let mut reply = self.on_keys(&self.scripts.held_step, &args).await?;
+        let mut reply = self.run_keys_script(&self.scripts.held_step, &args).await?;
 
         let mut page = Page {
-            cursor: reply.text()?.strip_prefix('o').map(str::to_owned),
+            cursor: reply.next_text()?.strip_prefix('o').map(str::to_owned),
             items: Vec::new(),
         };
         while !reply.is_empty() {
-            page.items.extend(key_of(&reply.text()?));
+            page.items.extend(parse_gate_name(&reply.next_text()?));
         }
         Ok(page)
     }
@@ -75,8 +87,8 @@ impl JobKeys for RedisStore {
         queue: Option<&Name>,
         cursor: &str,
         samples: Option<usize>,
-    ) -> Result<BacklogStep, StoreError> {
-        let [limit_prefix, ordering_prefix] = starts_of(queue);
+    ) -> Result<KeyBacklogPage, StoreError> {
+        let [limit_prefix, ordering_prefix] = gate_prefixes(queue);
         let samples = samples
             .map(|samples| samples.to_string())
             .unwrap_or_default();
@@ -87,37 +99,43 @@ impl JobKeys for RedisStore {
             BACKLOG_STEP.to_string(),
             samples,
         ];
-        let mut reply = self.on_keys(&self.scripts.backlog_step, &args).await?;
+        let mut reply = self
+            .run_keys_script(&self.scripts.backlog_step, &args)
+            .await?;
 
         let mut page = Page {
             cursor: reply.next_optional_text()?,
             items: Vec::new(),
         };
-        let stride = reply.number()?;
+        let stride = reply.next_number()?;
         while !reply.is_empty() {
-            let gate = reply.text()?;
-            let jobs = reply.number()?;
-            if let Some(key) = key_of(&gate) {
+            let gate = reply.next_text()?;
+            let jobs = reply.next_number()?;
+            if let Some(key) = parse_gate_name(&gate) {
                 page.items.push((key, jobs));
             }
         }
-        Ok(BacklogStep { page, stride })
+        Ok(KeyBacklogPage { page, stride })
     }
 }
 
 impl RedisStore {
     /// For a user who may not use gates, the scripts find no keys.
-    async fn on_keys(&self, script: &Script, args: &[String]) -> Result<Items, StoreError> {
+    async fn run_keys_script(
+        &self,
+        script: &LuaScript,
+        args: &[String],
+    ) -> Result<ArrayReplyReader, StoreError> {
         let reply = self
             .connection
-            .script(script, self.keys.globals(), args, Repeat::Once)
+            .run_script(script, self.keys.globals(), args, ResendPolicy::Once)
             .await?;
-        Items::of(reply)
+        ArrayReplyReader::new(reply)
     }
 }
 
 /// The prefixes of the gates of limit keys and of ordering keys, in one queue or in all.
-fn starts_of(queue: Option<&Name>) -> [String; 2] {
+fn gate_prefixes(queue: Option<&Name>) -> [String; 2] {
     match queue {
         Some(queue) => [format!("l{queue}:"), format!("o{queue}/")],
         None => ["l".to_owned(), "o".to_owned()],
@@ -125,14 +143,14 @@ fn starts_of(queue: Option<&Name>) -> [String; 2] {
 }
 
 /// The name of a key's gate. A limit key has a kind, and an ordering key has none.
-fn gate_of(KeyRef { queue, kind, key }: &KeyRef) -> String {
+fn gate_name(ConcurrencyKeyRef { queue, kind, key }: &ConcurrencyKeyRef) -> String {
     match kind {
         Some(kind) => format!("l{queue}:{kind}{KEYED}/{key}"),
         None => format!("o{queue}/{key}"),
     }
 }
 
-fn key_of(gate: &str) -> Option<KeyRef> {
+fn parse_gate_name(gate: &str) -> Option<ConcurrencyKeyRef> {
     let (owner, key) = gate.get(1..)?.split_once('/')?;
     let (queue, kind) = match owner.split_once(':') {
         Some((queue, kind)) => {
@@ -142,7 +160,7 @@ fn key_of(gate: &str) -> Option<KeyRef> {
         None => (owner, None),
     };
 
-    Some(KeyRef {
+    Some(ConcurrencyKeyRef {
         queue: Name::new(queue).ok()?,
         kind,
         key: key.to_owned(),
@@ -150,24 +168,27 @@ fn key_of(gate: &str) -> Option<KeyRef> {
 }
 
 /// Parses an answer of lua/operate/keys/keys.lua.
-fn read_key(name: &KeyRef, mut items: Items) -> Result<Option<KeySeen>, StoreError> {
+fn read_key_status(
+    name: &ConcurrencyKeyRef,
+    mut items: ArrayReplyReader,
+) -> Result<Option<ConcurrencyKeyStatus>, StoreError> {
     if items.is_empty() {
         return Ok(None);
     }
 
-    let waiting = items.number()?;
-    let due = items.number()?;
+    let waiting = items.next_number()?;
+    let due = items.next_number()?;
     let oldest_due_ms = items.next_optional_number()?;
 
-    let id = JobId::new(&items.text()?);
-    let kind = Name::new(&items.text()?);
-    let state = items.text()?.parse();
+    let id = JobId::new(&items.next_text()?);
+    let kind = Name::new(&items.next_text()?);
+    let state = items.next_text()?.parse();
     let (Ok(id), Ok(kind), Ok(state)) = (id, kind, state) else {
         return Ok(None);
     };
-    let has_run = items.text()? == "1";
-    let is_over_rate = items.text()? == "1";
-    let first = FirstJob {
+    let has_run = items.next_text()? == "1";
+    let is_over_rate = items.next_text()? == "1";
+    let first = FirstJobOfKey {
         id,
         kind: served_kind(&kind).into_owned(),
         state,
@@ -175,7 +196,7 @@ fn read_key(name: &KeyRef, mut items: Items) -> Result<Option<KeySeen>, StoreErr
         is_over_rate,
     };
 
-    Ok(Some(KeySeen {
+    Ok(Some(ConcurrencyKeyStatus {
         name: name.clone(),
         waiting,
         due,

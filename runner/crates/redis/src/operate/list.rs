@@ -4,72 +4,72 @@ use std::cmp::Ordering;
 use std::collections::HashMap;
 
 use async_trait::async_trait;
-use hourhand_core::job::{JobView, State};
+use hourhand_core::job::{JobState, JobView};
 use hourhand_core::names::{JobId, Name};
 use hourhand_store::checks::{lasting_name, named_record};
 use hourhand_store::operate::listing::{
-    PAGE_BYTES, Phase, begin, cursor_behind, entries_of, lane_wanted, skips_untried, wanted,
+    ListingPhase, PAGE_BYTES, begin, cursor_behind, entries_of, lane_wanted, skips_untried, wanted,
 };
-use hourhand_store::{FindJobs, JobRef, Lane, Life, ListQuery, Page, StoreError};
+use hourhand_store::{FindJobs, JobLifecycleFlags, JobRef, Lane, ListQuery, Page, StoreError};
 
 use crate::RedisStore;
-use crate::connection::Repeat;
-use crate::format::lanes::Lanes;
-use crate::format::record::{RECORD_ID_DIGITS, read_lease, rid_text};
-use crate::format::reply::Items;
+use crate::connection::ResendPolicy;
+use crate::format::lanes::NumberedLanes;
+use crate::format::record::{RECORD_ID_DIGITS, parse_lease, record_id_text};
+use crate::format::reply::ArrayReplyReader;
 use crate::format::scan::SCAN_START;
-use crate::shards::with_shard;
+use crate::shards::global_record_id;
 
 /// Indexes that one script reads.
-const STEP_INDEXES: usize = 256;
+const INDEXES_PER_SCRIPT: usize = 256;
 /// The smallest step that [skips](skips_untried) entries. It scans about 2,000 of them, and a full
 /// step about 25,000.
-const STEP_TRIED_MIN: usize = 10;
+const SKIPPING_STEP_MIN: usize = 10;
 
 /// Separates the shard's number from the rest of a cursor.
-const IN_SHARD: char = '_';
+const SHARD_SEPARATOR: char = '_';
 /// Members are digits, so this text sorts after all of them.
 const AFTER_ALL_MEMBERS: &str = "~";
 
 /// An entry of an index.
 #[derive(Debug, Clone, PartialEq, Eq)]
-struct Entry {
+struct IndexEntry {
     score: u64,
     member: String,
 }
 
 /// An entry with its shard.
-struct InShard<'a> {
+struct ShardIndexEntry<'a> {
     shard: usize,
     store: &'a RedisStore,
-    entry: Entry,
+    entry: IndexEntry,
 }
 
-impl InShard<'_> {
+impl ShardIndexEntry<'_> {
     /// The score and the text by which a cursor names this entry.
     fn cursor_position(&self) -> (u64, String) {
-        let Entry { score, member } = &self.entry;
+        let IndexEntry { score, member } = &self.entry;
 
-        if self.shard == 0 && !member.contains(IN_SHARD) {
+        if self.shard == 0 && !member.contains(SHARD_SEPARATOR) {
             (*score, member.clone())
         } else {
-            (*score, format!("{member}{IN_SHARD}{}", self.shard))
+            (*score, format!("{member}{SHARD_SEPARATOR}{}", self.shard))
         }
     }
 }
 
 /// Entries in order, and whether the phase has more.
-struct Step {
-    entries: Vec<Entry>,
-    more: bool,
+struct IndexEntryPage {
+    entries: Vec<IndexEntry>,
+    has_more: bool,
 }
 
-impl Step {
+impl IndexEntryPage {
     /// Ends the phase before the first entry that is out of range.
-    fn keep_while(&mut self, is_in_range: impl Fn(&Entry) -> bool) {
+    fn keep_while(&mut self, is_in_range: impl Fn(&IndexEntry) -> bool) {
         if let Some(end) = self.entries.iter().position(|entry| !is_in_range(entry)) {
             self.entries.truncate(end);
-            self.more = false;
+            self.has_more = false;
         }
     }
 }
@@ -88,10 +88,10 @@ impl FindJobs for RedisStore {
         // id is looked up again.
         let mut earlier_records = Vec::new();
         loop {
-            let mut records = self.given_ids(&queues, id).await?;
+            let mut records = self.records_with_id(&queues, id).await?;
             // A job copied from another store is found both by its record id and in `ids`.
             records.retain(|record| found.iter().all(|(known, _)| known != record));
-            let views = self.views(&records).await?;
+            let views = self.read_views(&records).await?;
 
             let with_id = views.iter().filter(|(_, view)| view.job.id == *id);
             if with_id.count() == records.len() || records == earlier_records {
@@ -104,39 +104,39 @@ impl FindJobs for RedisStore {
     }
 
     async fn list(&self, query: &ListQuery) -> Result<Page<JobView>, StoreError> {
-        list_of(&[(0, self)], query).await
+        list_across_shards(&[(0, self)], query).await
     }
 
-    async fn life(&self, job: &JobRef) -> Result<Option<Life>, StoreError> {
+    async fn life(&self, job: &JobRef) -> Result<Option<JobLifecycleFlags>, StoreError> {
         let Some(location) = self.locate_one(job).await? else {
             return Ok(None);
         };
 
         let script = &self.scripts.life;
-        let args = [rid_text(location.record)];
+        let args = [record_id_text(location.record)];
         let reply = self
             .connection
-            .script(script, self.keys.of_jobs(), &args, Repeat::Once)
+            .run_script(script, self.keys.job_keys(), &args, ResendPolicy::Once)
             .await?;
-        let mut flags = Items::of(reply)?;
+        let mut flags = ArrayReplyReader::new(reply)?;
         if flags.is_empty() {
             return Ok(None);
         }
 
-        Ok(Some(Life {
-            has_run: flags.number::<u8>()? > 0,
-            was_requeued: flags.number::<u8>()? > 0,
+        Ok(Some(JobLifecycleFlags {
+            has_run: flags.next_number::<u8>()? > 0,
+            was_requeued: flags.next_number::<u8>()? > 0,
         }))
     }
 }
 
 /// A page of the jobs of these shards. `shards` has the number and the store of each.
-pub(crate) async fn list_of(
+pub(crate) async fn list_across_shards(
     shards: &[(usize, &RedisStore)],
     query: &ListQuery,
 ) -> Result<Page<JobView>, StoreError> {
     let parse_position = |rest: &str| {
-        let (member, shard) = rest.rsplit_once(IN_SHARD).unwrap_or((rest, "0"));
+        let (member, shard) = rest.rsplit_once(SHARD_SEPARATOR).unwrap_or((rest, "0"));
         Some((shard.parse::<usize>().ok()?, member.to_owned()))
     };
     let Some((phase, after)) = begin(query, parse_position)? else {
@@ -156,19 +156,19 @@ pub(crate) async fn list_of(
                 Ordering::Equal => member,
                 Ordering::Greater => "",
             };
-            Entry {
+            IndexEntry {
                 score: *score,
                 member: member.to_owned(),
             }
         });
 
         let step = match phase {
-            Phase::Waiting => store.waiting_step(query, after).await?,
-            Phase::Running => store.running_step(query, after).await?,
-            Phase::Finished => store.finished_step(query, after).await?,
+            ListingPhase::Waiting => store.waiting_entries(query, after).await?,
+            ListingPhase::Running => store.running_entries(query, after).await?,
+            ListingPhase::Finished => store.finished_entries(query, after).await?,
         };
-        has_more |= step.more;
-        entries.extend(step.entries.into_iter().map(|entry| InShard {
+        has_more |= step.has_more;
+        entries.extend(step.entries.into_iter().map(|entry| ShardIndexEntry {
             shard,
             store,
             entry,
@@ -177,7 +177,7 @@ pub(crate) async fn list_of(
 
     entries.sort_by(|a, b| {
         let ascending = (a.entry.score, a.shard).cmp(&(b.entry.score, b.shard));
-        if phase == Phase::Finished {
+        if phase == ListingPhase::Finished {
             ascending.reverse()
         } else {
             ascending
@@ -187,10 +187,12 @@ pub(crate) async fn list_of(
     // Only the first entries are sure to have no gaps: an entry that a shard did not return may
     // sort before later ones.
     let gapless_count = entries.len().min(step_size(phase, query));
-    let (items, read_count) = view_step(query, &entries[..gapless_count]).await?;
+    let (items, read_count) = read_matching_views(query, &entries[..gapless_count]).await?;
 
     let position = if has_more || read_count < entries.len() {
-        entries[..read_count].last().map(InShard::cursor_position)
+        entries[..read_count]
+            .last()
+            .map(ShardIndexEntry::cursor_position)
     } else {
         None
     };
@@ -202,19 +204,21 @@ pub(crate) async fn list_of(
 
 /// How many entries a step returns. Redis serves no claim during a step, so a small page of one
 /// lane takes a small step. Spread over many lanes, such a step would skip next to nothing.
-fn step_size(phase: Phase, query: &ListQuery) -> usize {
+fn step_size(phase: ListingPhase, query: &ListQuery) -> usize {
     let is_one_lane = query.queue.is_some() && query.kind.is_some();
-    if phase == Phase::Waiting && skips_untried(query) && is_one_lane {
-        return query.limit.clamp(STEP_TRIED_MIN, entries_of(phase, query));
+    if phase == ListingPhase::Waiting && skips_untried(query) && is_one_lane {
+        return query
+            .limit
+            .clamp(SKIPPING_STEP_MIN, entries_of(phase, query));
     }
     entries_of(phase, query)
 }
 
 /// Reads the jobs of the first entries until the page is full. Returns the views that match the
 /// query, and how many entries were read.
-async fn view_step(
+async fn read_matching_views(
     query: &ListQuery,
-    entries: &[InShard<'_>],
+    entries: &[ShardIndexEntry<'_>],
 ) -> Result<(Vec<JobView>, usize), StoreError> {
     let mut items = Vec::new();
     let mut payload_bytes = 0;
@@ -227,11 +231,13 @@ async fn view_step(
         }
 
         let shard = current.shard;
-        let cache_key = (shard, record_of(&current.entry.member));
+        let cache_key = (shard, record_id_of_member(&current.entry.member));
         if !cache.contains_key(&cache_key) {
             let upcoming = entries[index..].iter().filter(|next| next.shard == shard);
-            let records: Vec<u64> = upcoming.map(|next| record_of(&next.entry.member)).collect();
-            let (views, processed) = current.store.view_some(&records).await?;
+            let records: Vec<u64> = upcoming
+                .map(|next| record_id_of_member(&next.entry.member))
+                .collect();
+            let (views, processed) = current.store.read_views_step(&records).await?;
 
             for &record in &records[..processed] {
                 cache.insert((shard, record), None);
@@ -260,13 +266,13 @@ impl RedisStore {
         queue: Option<&Name>,
         id: &JobId,
     ) -> Result<Vec<(u64, JobView)>, StoreError> {
-        let mut found = self.views(named_record(id).as_slice()).await?;
+        let mut found = self.read_views(named_record(id).as_slice()).await?;
         found.retain(|(_, view)| queue.is_none_or(|queue| *queue == view.job.queue));
 
         let shard = self.keys.shard().unwrap_or(0);
         if let Some((record, JobView { job, .. })) = found.first()
             && job.id != *id
-            && lasting_name(&job.id, with_shard(shard, *record)) != *id
+            && lasting_name(&job.id, global_record_id(shard, *record)) != *id
         {
             // The id may be the name that version 0.3 printed.
             let job = JobRef {
@@ -280,27 +286,30 @@ impl RedisStore {
     }
 
     /// The next entries of the due indexes that match the query.
-    async fn waiting_step(
+    async fn waiting_entries(
         &self,
         query: &ListQuery,
-        mut after: Option<Entry>,
-    ) -> Result<Step, StoreError> {
-        let lanes = self.lanes_for(query).await?;
-        let indexes: Vec<String> = lanes.iter().flat_map(|lane| self.keys.due(lane)).collect();
+        mut after: Option<IndexEntry>,
+    ) -> Result<IndexEntryPage, StoreError> {
+        let lanes = self.lanes_matching(query).await?;
+        let indexes: Vec<String> = lanes
+            .iter()
+            .flat_map(|lane| self.keys.due_indexes(lane))
+            .collect();
 
         // The current time separates ready jobs from scheduled ones.
         let wants = |state| query.states.is_empty() || query.states.contains(&state);
-        let now_ms = if wants(State::Scheduled) && wants(State::Ready) {
+        let now_ms = if wants(JobState::Scheduled) && wants(JobState::Ready) {
             None
         } else {
             Some(self.now_ms().await?)
         };
         if let Some(now_ms) = now_ms
-            && wants(State::Scheduled)
+            && wants(JobState::Scheduled)
             && after.is_none()
         {
             // Skip all jobs that are due.
-            after = Some(Entry {
+            after = Some(IndexEntry {
                 score: now_ms,
                 member: AFTER_ALL_MEMBERS.to_owned(),
             });
@@ -308,10 +317,15 @@ impl RedisStore {
 
         let direction = if skips_untried(query) { "tried" } else { "asc" };
         let mut step = self
-            .merged(&indexes, direction, after, step_size(Phase::Waiting, query))
+            .merge_indexes(
+                &indexes,
+                direction,
+                after,
+                step_size(ListingPhase::Waiting, query),
+            )
             .await?;
         if let Some(now_ms) = now_ms
-            && wants(State::Ready)
+            && wants(JobState::Ready)
         {
             step.keep_while(|entry| entry.score <= now_ms);
         }
@@ -319,17 +333,17 @@ impl RedisStore {
     }
 
     /// The next entries of the finished indexes that match the query, newest first.
-    async fn finished_step(
+    async fn finished_entries(
         &self,
         query: &ListQuery,
-        after: Option<Entry>,
-    ) -> Result<Step, StoreError> {
-        let lanes = Lanes::of(self.lanes_for(query).await?).with_namesakes();
-        let states = [State::Completed, State::Cancelled, State::Dead];
+        after: Option<IndexEntry>,
+    ) -> Result<IndexEntryPage, StoreError> {
+        let lanes = NumberedLanes::new(self.lanes_matching(query).await?).with_queue_named_lanes();
+        let states = [JobState::Completed, JobState::Cancelled, JobState::Dead];
 
         let mut indexes = Vec::new();
         for lane in &lanes.list {
-            for (key, state) in self.keys.done(lane).into_iter().zip(states) {
+            for (key, state) in self.keys.finished_indexes(lane).into_iter().zip(states) {
                 if query.states.is_empty() || query.states.contains(&state) {
                     indexes.push(key);
                 }
@@ -337,7 +351,12 @@ impl RedisStore {
         }
 
         let mut step = self
-            .merged(&indexes, "desc", after, entries_of(Phase::Finished, query))
+            .merge_indexes(
+                &indexes,
+                "desc",
+                after,
+                entries_of(ListingPhase::Finished, query),
+            )
             .await?;
         if let Some(since_ms) = query.since_ms {
             step.keep_while(|entry| entry.score >= since_ms);
@@ -347,17 +366,17 @@ impl RedisStore {
 
     /// Leases have no order. There are at most as many as all runners have slots, so this reads
     /// them all and sorts them by record id.
-    async fn running_step(
+    async fn running_entries(
         &self,
         query: &ListQuery,
-        after: Option<Entry>,
-    ) -> Result<Step, StoreError> {
+        after: Option<IndexEntry>,
+    ) -> Result<IndexEntryPage, StoreError> {
         let mut records = Vec::new();
         let mut cursor = Some(SCAN_START.to_owned());
         while let Some(from) = cursor {
-            let (entries, next) = self.scan_running(&from).await?;
+            let (entries, next) = self.scan_leases(&from).await?;
             let wanted = entries.into_iter().filter(|(_, lease)| {
-                read_lease(lease).is_none_or(|lease| lane_wanted(&lease.queue, &lease.kind, query))
+                parse_lease(lease).is_none_or(|lease| lane_wanted(&lease.queue, &lease.kind, query))
             });
             records.extend(wanted.map(|(record, _)| record));
             cursor = next;
@@ -373,48 +392,45 @@ impl RedisStore {
         records.sort_unstable();
         records.dedup();
 
-        let limit = entries_of(Phase::Running, query);
+        let limit = entries_of(ListingPhase::Running, query);
         let has_more = records.len() > limit;
         records.truncate(limit);
         let entries = records
             .into_iter()
-            .map(|score| Entry {
+            .map(|score| IndexEntry {
                 score,
-                member: rid_text(score),
+                member: record_id_text(score),
             })
             .collect();
-        Ok(Step {
-            entries,
-            more: has_more,
-        })
+        Ok(IndexEntryPage { entries, has_more })
     }
 
     /// Up to `limit` entries after `after` from all indexes, merged. `list.lua` describes
     /// `direction`.
-    async fn merged(
+    async fn merge_indexes(
         &self,
         indexes: &[String],
         direction: &str,
-        after: Option<Entry>,
+        after: Option<IndexEntry>,
         limit: usize,
-    ) -> Result<Step, StoreError> {
+    ) -> Result<IndexEntryPage, StoreError> {
         let (score, member) = after
             .map(|entry| (entry.score.to_string(), entry.member))
             .unwrap_or_default();
         let args = [direction, &score, &member, &limit.to_string()];
 
-        let mut entries: Vec<Entry> = Vec::new();
+        let mut entries: Vec<IndexEntry> = Vec::new();
         let mut has_more = false;
-        for step in indexes.chunks(STEP_INDEXES) {
+        for step in indexes.chunks(INDEXES_PER_SCRIPT) {
             let reply = self
                 .connection
-                .script(&self.scripts.list, step, &args, Repeat::Once)
+                .run_script(&self.scripts.list, step, &args, ResendPolicy::Once)
                 .await?;
 
-            let mut items = Items::of(reply)?;
+            let mut items = ArrayReplyReader::new(reply)?;
             // A script call that has more entries has returned `limit` of them, so the rest can't
             // be among the first `limit` overall.
-            has_more |= items.number::<u8>()? > 0;
+            has_more |= items.next_number::<u8>()? > 0;
             entries.extend(read_entries(items)?);
 
             entries.sort_unstable_by(|a, b| {
@@ -428,13 +444,10 @@ impl RedisStore {
             has_more |= entries.len() > limit;
             entries.truncate(limit);
         }
-        Ok(Step {
-            entries,
-            more: has_more,
-        })
+        Ok(IndexEntryPage { entries, has_more })
     }
 
-    async fn lanes_for(&self, query: &ListQuery) -> Result<Vec<Lane>, StoreError> {
+    async fn lanes_matching(&self, query: &ListQuery) -> Result<Vec<Lane>, StoreError> {
         let mut lanes = self.all_lanes().await?;
         lanes.retain(|lane| lane_wanted(&lane.queue, &lane.kind, query));
         Ok(lanes)
@@ -443,7 +456,7 @@ impl RedisStore {
 
 /// The record id in a member of a due or finished index, or of the running phase. 0 if the member
 /// is malformed.
-fn record_of(member: &str) -> u64 {
+fn record_id_of_member(member: &str) -> u64 {
     let digits = match member.as_bytes().get(RECORD_ID_DIGITS) {
         // The record id alone, or with the size of a finished job.
         None | Some(b':') => member.get(..RECORD_ID_DIGITS),
@@ -454,13 +467,13 @@ fn record_of(member: &str) -> u64 {
     digits.and_then(|digits| digits.parse().ok()).unwrap_or(0)
 }
 
-fn read_entries(mut items: Items) -> Result<Vec<Entry>, StoreError> {
+fn read_entries(mut items: ArrayReplyReader) -> Result<Vec<IndexEntry>, StoreError> {
     let mut entries = Vec::with_capacity(items.len() / 2);
     while !items.is_empty() {
-        let member = items.text()?;
+        let member = items.next_text()?;
         // A score that is no whole number belongs to no job. Claims quarantine such entries.
         let score = items.next_score()?.unwrap_or(0);
-        entries.push(Entry { score, member });
+        entries.push(IndexEntry { score, member });
     }
     Ok(entries)
 }

@@ -2,21 +2,21 @@
 
 use async_trait::async_trait;
 use hourhand_core::names::Name;
-use hourhand_store::{Lane, ManageQueues, Purged, StoreError};
+use hourhand_store::{Lane, ManageQueues, PurgeProgress, StoreError};
 
 use crate::RedisStore;
-use crate::connection::Repeat;
-use crate::format::lanes::{Lanes, push_lanes};
-use crate::format::reply::Items;
+use crate::connection::ResendPolicy;
+use crate::format::lanes::{NumberedLanes, push_lanes};
+use crate::format::reply::ArrayReplyReader;
 use crate::format::scan::SCAN_START;
 
 /// Most jobs that one purge deletes, and most bytes of records that it reads.
 const PURGE_JOBS: usize = 500;
 const PURGE_BYTES: usize = 4 << 20;
 /// Lanes in one script call. Each has seven keys.
-const LANES_STEP: usize = 500;
+const LANES_PER_SCRIPT: usize = 500;
 /// Leases in one step of a recall.
-const RECALL_STEP: &str = "500";
+const LEASES_PER_RECALL: &str = "500";
 
 #[async_trait]
 impl ManageQueues for RedisStore {
@@ -26,31 +26,35 @@ impl ManageQueues for RedisStore {
         let args = [queue.as_str()];
         let keys = self.keys.globals();
         self.connection
-            .script(&self.scripts.pause, keys, &args, Repeat::Once)
+            .run_script(&self.scripts.pause, keys, &args, ResendPolicy::Once)
             .await?;
 
-        self.recall_held(queue, None).await.map(drop)
+        self.recall_prefetched(queue, None).await.map(drop)
     }
 
     async fn resume(&self, queue: &Name) -> Result<(), StoreError> {
-        for lanes in self.steps_of(queue).await? {
+        for lanes in self.lanes_by_call(queue).await? {
             let mut args: Vec<Vec<u8>> = vec![queue.as_str().into()];
             push_lanes(&mut args, &lanes);
             let keys = self.lane_keys(&lanes);
             self.connection
-                .script(&self.scripts.resume, &keys, &args, Repeat::Once)
+                .run_script(&self.scripts.resume, &keys, &args, ResendPolicy::Once)
                 .await?;
         }
         Ok(())
     }
 
-    async fn purge_step(&self, queue: &Name, mark: Option<u64>) -> Result<Purged, StoreError> {
+    async fn purge_step(
+        &self,
+        queue: &Name,
+        mark: Option<u64>,
+    ) -> Result<PurgeProgress, StoreError> {
         let (jobs, mark) = self.purge_up_to(queue, PURGE_JOBS, mark).await?;
         // Prefetched jobs count as scheduled. Their runners must release them first, and a later
         // step deletes them.
-        let more = jobs > 0 || self.recall_held(queue, Some(mark)).await? > 0;
+        let more = jobs > 0 || self.recall_prefetched(queue, Some(mark)).await? > 0;
 
-        Ok(Purged { jobs, more, mark })
+        Ok(PurgeProgress { jobs, more, mark })
     }
 
     async fn purge_mark(&self, queue: &Name) -> Result<u64, StoreError> {
@@ -70,7 +74,7 @@ impl RedisStore {
     ) -> Result<(u64, u64), StoreError> {
         let mut purged = 0;
 
-        for lanes in self.steps_of(queue).await? {
+        for lanes in self.lanes_by_call(queue).await? {
             let up_to = mark.map(|mark| mark.to_string()).unwrap_or_default();
             let mut args: Vec<Vec<u8>> = vec![
                 max_jobs.to_string().into(),
@@ -82,11 +86,11 @@ impl RedisStore {
             let keys = self.lane_keys(&lanes);
             let reply = self
                 .connection
-                .script(&self.scripts.purge, &keys, &args, Repeat::Never)
+                .run_script(&self.scripts.purge, &keys, &args, ResendPolicy::Never)
                 .await?;
-            let mut reply = Items::of(reply)?;
-            purged = reply.number()?;
-            mark = Some(reply.number()?);
+            let mut reply = ArrayReplyReader::new(reply)?;
+            purged = reply.next_number()?;
+            mark = Some(reply.next_number()?);
 
             if purged > 0 {
                 break;
@@ -97,37 +101,37 @@ impl RedisStore {
 
     /// The lanes of a queue, split into at least one script call. Each call ends with all lanes for
     /// keys, as a purge needs.
-    async fn steps_of(&self, queue: &Name) -> Result<Vec<Lanes>, StoreError> {
-        let lanes = self.lanes_of(queue).await?.list;
+    async fn lanes_by_call(&self, queue: &Name) -> Result<Vec<NumberedLanes>, StoreError> {
+        let lanes = self.lanes_of_queue(queue).await?.list;
         let (keyed, plain): (Vec<_>, Vec<_>) = lanes.into_iter().partition(Lane::is_for_keys);
         if plain.is_empty() {
-            return Ok(vec![Lanes::of(keyed)]);
+            return Ok(vec![NumberedLanes::new(keyed)]);
         }
 
         Ok(plain
-            .chunks(LANES_STEP)
-            .map(|step| Lanes::of([step, &keyed].concat()))
+            .chunks(LANES_PER_SCRIPT)
+            .map(|step| NumberedLanes::new([step, &keyed].concat()))
             .collect())
     }
 
     /// Asks runners to release a queue's prefetched jobs, up to position `mark` in the enqueue
     /// order if there is one. Returns the number of these jobs.
-    async fn recall_held(&self, queue: &Name, mark: Option<u64>) -> Result<u64, StoreError> {
+    async fn recall_prefetched(&self, queue: &Name, mark: Option<u64>) -> Result<u64, StoreError> {
         let mark = mark.map(|mark| mark.to_string()).unwrap_or_default();
         let mut cursor = SCAN_START.to_owned();
         let mut prefetched = 0;
 
         loop {
-            let args = [queue.as_str(), &cursor, RECALL_STEP, &mark];
+            let args = [queue.as_str(), &cursor, LEASES_PER_RECALL, &mark];
             let script = &self.scripts.recall;
             let reply = self
                 .connection
-                .script(script, self.keys.globals(), &args, Repeat::Once)
+                .run_script(script, self.keys.globals(), &args, ResendPolicy::Once)
                 .await?;
-            let mut reply = Items::of(reply)?;
+            let mut reply = ArrayReplyReader::new(reply)?;
 
-            cursor = reply.text()?;
-            prefetched += reply.number::<u64>()?;
+            cursor = reply.next_text()?;
+            prefetched += reply.next_number::<u64>()?;
             if cursor == SCAN_START {
                 return Ok(prefetched);
             }

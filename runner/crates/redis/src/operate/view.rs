@@ -1,14 +1,14 @@
 //! Looks up jobs: their record ids and lanes, and their full views.
 
-use hourhand_core::job::{Blocked, JobView, State};
+use hourhand_core::job::{BlockedByKey, JobState, JobView};
 use hourhand_core::names::{JobId, Name};
 use hourhand_store::checks::named_record;
 use hourhand_store::{JobRef, Lane, StoreError};
 
 use crate::RedisStore;
-use crate::connection::Repeat;
-use crate::format::record::{Raw, read_view, rid_text};
-use crate::format::reply::{Items, unexpected};
+use crate::connection::ResendPolicy;
+use crate::format::record::{RawJobData, read_view, record_id_text};
+use crate::format::reply::{ArrayReplyReader, unexpected_data};
 
 /// Bytes of records after which a script ends its answer early.
 pub(crate) const READ_BYTES_MAX: usize = 1 << 20;
@@ -19,14 +19,14 @@ const ITEMS_PER_VIEW: usize = 6;
 
 /// Where a job is stored: its record id and its lane.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Place {
+pub(crate) struct JobLocation {
     pub(crate) record: u64,
     pub(crate) lane: Lane,
 }
 
 impl RedisStore {
     /// The record ids of the jobs that were enqueued with this id, in any of these queues.
-    pub(crate) async fn given_ids(
+    pub(crate) async fn records_with_id(
         &self,
         queues: &[Name],
         id: &JobId,
@@ -50,13 +50,16 @@ impl RedisStore {
     }
 
     /// The location of a job; `None` if there is no such job.
-    pub(crate) async fn locate_one(&self, job: &JobRef) -> Result<Option<Place>, StoreError> {
+    pub(crate) async fn locate_one(&self, job: &JobRef) -> Result<Option<JobLocation>, StoreError> {
         let mut locations = self.locate(std::slice::from_ref(job)).await?;
         Ok(locations.pop().flatten())
     }
 
     /// The locations of jobs, in the order of the request.
-    pub(crate) async fn locate(&self, jobs: &[JobRef]) -> Result<Vec<Option<Place>>, StoreError> {
+    pub(crate) async fn locate(
+        &self,
+        jobs: &[JobRef],
+    ) -> Result<Vec<Option<JobLocation>>, StoreError> {
         let mut locations = Vec::with_capacity(jobs.len());
 
         while locations.len() < jobs.len() {
@@ -64,25 +67,27 @@ impl RedisStore {
             let step = &remaining[..remaining.len().min(READ_JOBS_MAX)];
             let mut args: Vec<String> = vec![READ_BYTES_MAX.to_string()];
             for job in step {
-                let record = named_record(&job.id).map(rid_text).unwrap_or_default();
+                let record = named_record(&job.id)
+                    .map(record_id_text)
+                    .unwrap_or_default();
                 args.extend([job.queue.to_string(), job.id.to_string(), record]);
             }
 
             let script = &self.scripts.locate;
             let reply = self
                 .connection
-                .script(script, self.keys.of_jobs(), &args, Repeat::Once)
+                .run_script(script, self.keys.job_keys(), &args, ResendPolicy::Once)
                 .await?;
-            let mut reply = Items::of(reply)?;
+            let mut reply = ArrayReplyReader::new(reply)?;
             if reply.is_empty() {
-                return Err(unexpected("places of no jobs"));
+                return Err(unexpected_data("places of no jobs"));
             }
 
             for job in step.iter().take(reply.len() / 2) {
                 let record = reply.next_optional_number()?;
-                let kind = Name::new(&reply.text()?).ok();
+                let kind = Name::new(&reply.next_text()?).ok();
 
-                let location = record.zip(kind).map(|(record, kind)| Place {
+                let location = record.zip(kind).map(|(record, kind)| JobLocation {
                     record,
                     lane: Lane {
                         queue: job.queue.clone(),
@@ -96,12 +101,15 @@ impl RedisStore {
     }
 
     /// The views of jobs that exist, in the order of the request.
-    pub(crate) async fn views(&self, records: &[u64]) -> Result<Vec<(u64, JobView)>, StoreError> {
+    pub(crate) async fn read_views(
+        &self,
+        records: &[u64],
+    ) -> Result<Vec<(u64, JobView)>, StoreError> {
         let mut views = Vec::with_capacity(records.len());
         let mut processed = 0;
 
         while processed < records.len() {
-            let (step_views, step_count) = self.view_some(&records[processed..]).await?;
+            let (step_views, step_count) = self.read_views_step(&records[processed..]).await?;
             views.extend(step_views);
             processed += step_count;
         }
@@ -110,69 +118,72 @@ impl RedisStore {
 
     /// The views of as many of the first jobs as fit into one script call. Also returns how many
     /// records it has processed.
-    pub(crate) async fn view_some(
+    pub(crate) async fn read_views_step(
         &self,
         records: &[u64],
     ) -> Result<(Vec<(u64, JobView)>, usize), StoreError> {
         let step = &records[..records.len().min(READ_JOBS_MAX)];
         let mut args: Vec<String> = vec![READ_BYTES_MAX.to_string()];
-        args.extend(step.iter().copied().map(rid_text));
+        args.extend(step.iter().copied().map(record_id_text));
 
         let script = &self.scripts.view;
         let reply = self
             .connection
-            .script(script, self.keys.of_jobs(), &args, Repeat::Once)
+            .run_script(script, self.keys.job_keys(), &args, ResendPolicy::Once)
             .await?;
-        let mut reply = Items::of(reply)?;
+        let mut reply = ArrayReplyReader::new(reply)?;
 
-        let now_ms = reply.number()?;
+        let now_ms = reply.next_number()?;
         let processed = reply.len() / ITEMS_PER_VIEW;
         if processed == 0 || processed > step.len() {
-            return Err(unexpected("views of other jobs"));
+            return Err(unexpected_data("views of other jobs"));
         }
 
         let mut views = Vec::with_capacity(processed);
         for record in &step[..processed] {
-            let raw = Raw {
-                record: &reply.bytes()?,
-                past: &reply.bytes()?,
-                lease: &reply.bytes()?,
-                runner: &reply.text()?,
-                progress: &reply.bytes()?,
-                name: &reply.text()?,
+            let raw = RawJobData {
+                record: &reply.next_bytes()?,
+                past: &reply.next_bytes()?,
+                lease: &reply.next_bytes()?,
+                runner: &reply.next_text()?,
+                progress: &reply.next_bytes()?,
+                name: &reply.next_text()?,
             };
             if let Some(view) = read_view(*record, raw, now_ms) {
                 views.push((*record, view));
             }
         }
 
-        self.note_blocked(&mut views).await?;
+        self.fill_in_blocked(&mut views).await?;
         Ok((views, processed))
     }
 
     /// For each due job with a key, records whether the key blocks it from starting.
-    async fn note_blocked(&self, views: &mut [(u64, JobView)]) -> Result<(), StoreError> {
+    async fn fill_in_blocked(&self, views: &mut [(u64, JobView)]) -> Result<(), StoreError> {
         let mut due: Vec<&mut (u64, JobView)> = views
             .iter_mut()
-            .filter(|(_, view)| view.state == State::Ready && view.job.key().is_some())
+            .filter(|(_, view)| view.state == JobState::Ready && view.job.key().is_some())
             .collect();
         if due.is_empty() || !self.keys.may_use_gates() {
             return Ok(());
         }
 
-        let records: Vec<String> = due.iter().map(|(record, _)| rid_text(*record)).collect();
+        let records: Vec<String> = due
+            .iter()
+            .map(|(record, _)| record_id_text(*record))
+            .collect();
         let script = &self.scripts.blocked;
         let reply = self
             .connection
-            .script(script, self.keys.globals(), &records, Repeat::Once)
+            .run_script(script, self.keys.globals(), &records, ResendPolicy::Once)
             .await?;
-        let mut reply = Items::of(reply)?;
+        let mut reply = ArrayReplyReader::new(reply)?;
 
         for (_, view) in &mut due {
             // Empty if the job may start. Otherwise `-`, and the id of the blocking job if there is
             // one.
-            let status = reply.text()?;
-            view.blocked = status.strip_prefix('-').map(|by| Blocked {
+            let status = reply.next_text()?;
+            view.blocked = status.strip_prefix('-').map(|by| BlockedByKey {
                 by: JobId::new(by).ok(),
             });
         }

@@ -2,14 +2,14 @@
 
 use async_trait::async_trait;
 use hourhand_store::records::canaries::check_canaries;
-use hourhand_store::{Canaries, StoreError, StoredCanaries};
+use hourhand_store::{CanaryStore, StoreError, StoredCanaries};
 
 use crate::RedisStore;
-use crate::connection::Repeat;
-use crate::format::reply::text;
+use crate::connection::ResendPolicy;
+use crate::format::reply::into_text;
 
 #[async_trait]
-impl Canaries for RedisStore {
+impl CanaryStore for RedisStore {
     async fn canaries(&self) -> Result<StoredCanaries, StoreError> {
         let mut cmd = redis::cmd("HMGET");
         cmd.arg(self.keys.global("meta"))
@@ -18,8 +18,8 @@ impl Canaries for RedisStore {
         let mut items = self.query_items(&cmd).await?;
 
         Ok(StoredCanaries {
-            version: items.text()?.parse().unwrap_or(0),
-            record: items.text()?,
+            version: items.next_text()?.parse().unwrap_or(0),
+            record: items.next_text()?,
         })
     }
 
@@ -31,9 +31,9 @@ impl Canaries for RedisStore {
         let args = [expected_version.as_str(), record];
         let reply = self
             .connection
-            .script(script, self.keys.of_jobs(), &args, Repeat::Once)
+            .run_script(script, self.keys.job_keys(), &args, ResendPolicy::Once)
             .await?;
 
-        Ok(text(reply)?.parse().ok())
+        Ok(into_text(reply)?.parse().ok())
     }
 }

@@ -7,41 +7,49 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use hourhand_core::clock::{Monotonic, monotonic};
 use hourhand_store::records::journals::{JOURNAL_MS_MAX, check_journals};
-use hourhand_store::{JobRef, JournalWrite, Journals, Settled, StoreError, StoredJournal};
+use hourhand_store::{JobRef, JournalStore, JournalWrite, SettleReply, StoreError, StoredJournal};
 
 use crate::RedisStore;
-use crate::connection::Repeat;
-use crate::format::lanes::{Lanes, push_lanes};
-use crate::format::record::rid_text;
-use crate::format::reply::{number, text};
-use crate::operate::view::Place;
-use crate::work::settle::{fitting, read_settled};
+use crate::connection::ResendPolicy;
+use crate::format::lanes::{NumberedLanes, push_lanes};
+use crate::format::record::record_id_text;
+use crate::format::reply::{into_number, into_text};
+use crate::operate::view::JobLocation;
+use crate::work::settle::{count_fitting, read_settled};
 
-const STEP: u64 = 500;
+const JOURNALS_PER_SCRIPT: u64 = 500;
 /// How often all journals are checked for pruning.
-const PRUNE_EVERY: Duration = Duration::from_secs(300);
+const PRUNE_INTERVAL: Duration = Duration::from_secs(300);
 /// The highest number of an attempt whose journal is looked for, if the caller names none.
-const ATTEMPTS: u32 = hourhand_core::job::MAX_ATTEMPTS_MAX;
+const ATTEMPT_MAX: u32 = hourhand_core::job::MAX_ATTEMPTS_MAX;
 
 #[async_trait]
-impl Journals for RedisStore {
-    async fn write_journals(&self, journals: &[JournalWrite]) -> Result<Vec<Settled>, StoreError> {
+impl JournalStore for RedisStore {
+    async fn write_journals(
+        &self,
+        journals: &[JournalWrite],
+    ) -> Result<Vec<SettleReply>, StoreError> {
         check_journals(journals)?;
 
         let mut settled = Vec::with_capacity(journals.len());
         while settled.len() < journals.len() {
             let rest = &journals[settled.len()..];
-            let step = fitting(rest.iter().map(|write| write.journal.len()));
+            let step = count_fitting(rest.iter().map(|write| write.journal.len()));
 
-            let keys = [self.keys.of_jobs(), &self.keys.journals()].concat();
+            let keys = [self.keys.job_keys(), &self.keys.journals()].concat();
             let args: Vec<Vec<u8>> = rest[..step].iter().flat_map(journal_arguments).collect();
             let reply = self
                 .connection
-                .script(&self.scripts.write_journals, &keys, &args, Repeat::Once)
+                .run_script(
+                    &self.scripts.write_journals,
+                    &keys,
+                    &args,
+                    ResendPolicy::Once,
+                )
                 .await?;
 
             // The user may have got the permission after the connection was opened.
-            self.keys.learn_journals(true);
+            self.keys.set_journals_permitted(true);
             settled.extend(read_settled(reply, step)?);
         }
         Ok(settled)
@@ -52,7 +60,7 @@ impl Journals for RedisStore {
         job: &JobRef,
         journal: &StoredJournal,
     ) -> Result<bool, StoreError> {
-        let Some(Place { record, lane }) = self.locate_one(job).await? else {
+        let Some(JobLocation { record, lane }) = self.locate_one(job).await? else {
             return Ok(false);
         };
         let StoredJournal {
@@ -61,20 +69,24 @@ impl Journals for RedisStore {
             journal,
         } = journal;
 
-        let lanes = Lanes::of([lane]).with_namesakes();
+        let lanes = NumberedLanes::new([lane]).with_queue_named_lanes();
         let mut keys = self.lane_keys(&lanes);
         keys.extend(self.keys.journals());
 
-        let texts = [rid_text(record), attempt.to_string(), at_ms.to_string()];
+        let texts = [
+            record_id_text(record),
+            attempt.to_string(),
+            at_ms.to_string(),
+        ];
         let mut args = Vec::from(texts.map(String::into_bytes));
         args.push(journal.to_vec());
         push_lanes(&mut args, &lanes);
 
         let reply = self
             .connection
-            .script(&self.scripts.copy_journal, &keys, &args, Repeat::Once)
+            .run_script(&self.scripts.copy_journal, &keys, &args, ResendPolicy::Once)
             .await?;
-        Ok(number::<u64>(reply)? == 1)
+        Ok(into_number::<u64>(reply)? == 1)
     }
 
     async fn journal(
@@ -85,10 +97,10 @@ impl Journals for RedisStore {
         let Some(location) = self.locate_one(job).await? else {
             return Ok(None);
         };
-        let Some((_, view)) = self.views(&[location.record]).await?.pop() else {
+        let Some((_, view)) = self.read_views(&[location.record]).await?.pop() else {
             return Ok(None);
         };
-        let record = rid_text(location.record);
+        let record = record_id_text(location.record);
 
         let newest = self.newest_journal(&record, attempt).await?;
         let now_ms = self.now_ms().await?;
@@ -103,7 +115,11 @@ impl Journals for RedisStore {
         // The journals may be those of a job that was replaced: see lua/includes/journals.lua.
         let [journals, _] = self.keys.journals();
         let get_list = redis::cmd("HGET").arg(&journals).arg(&record).clone();
-        let list = text(self.connection.command(&get_list, Repeat::Once).await?)?;
+        let list = into_text(
+            self.connection
+                .run_command(&get_list, ResendPolicy::Once)
+                .await?,
+        )?;
         if let Some(enqueued_ms) = list.lines().nth(1)
             && enqueued_ms != view.job.enqueued_ms.to_string()
         {
@@ -112,7 +128,10 @@ impl Journals for RedisStore {
 
         let mut cmd = redis::cmd("HGET");
         cmd.arg(journals).arg(format!("{record}:{attempt}"));
-        let reply = self.connection.command(&cmd, Repeat::Once).await?;
+        let reply = self
+            .connection
+            .run_command(&cmd, ResendPolicy::Once)
+            .await?;
         let redis::Value::BulkString(stored) = reply else {
             return Ok(None);
         };
@@ -132,7 +151,7 @@ impl Journals for RedisStore {
 /// The arguments of a journal for write_journals.lua.
 fn journal_arguments(write: &JournalWrite) -> [Vec<u8>; 5] {
     [
-        rid_text(write.lease.record).into(),
+        record_id_text(write.lease.record).into(),
         write.lease.session.to_string().into(),
         write.lease.token.to_string().into(),
         write.attempt.to_string().into(),
@@ -149,7 +168,7 @@ impl RedisStore {
     ) -> Result<Option<(u64, u32)>, StoreError> {
         let attempts = match attempt {
             Some(attempt) => attempt..=attempt,
-            None => 1..=ATTEMPTS,
+            None => 1..=ATTEMPT_MAX,
         };
 
         let [_, by_age] = self.keys.journals();
@@ -170,11 +189,11 @@ impl RedisStore {
     }
 
     /// Removes the journals that are too old, or whose jobs are gone. Runs at most once per
-    /// [`PRUNE_EVERY`].
+    /// [`PRUNE_INTERVAL`].
     pub(crate) async fn prune_journals(&self) -> Result<(), StoreError> {
         let now = monotonic();
-        let is_long_ago = |last: Monotonic| now.saturating_duration_since(last) >= PRUNE_EVERY;
-        if !self.journals_pruned.lock().is_none_or(is_long_ago) {
+        let is_long_ago = |last: Monotonic| now.saturating_duration_since(last) >= PRUNE_INTERVAL;
+        if !self.journals_pruned_at.lock().is_none_or(is_long_ago) {
             return Ok(());
         }
 
@@ -185,20 +204,21 @@ impl RedisStore {
         // The script returns the position to continue from, or 0 at the end.
         let mut position = 1;
         loop {
-            let args = [JOURNAL_MS_MAX, STEP, position].map(|number| number.to_string());
+            let args =
+                [JOURNAL_MS_MAX, JOURNALS_PER_SCRIPT, position].map(|number| number.to_string());
             let reply = self
                 .connection
-                .script(script, &keys, &args, Repeat::Once)
+                .run_script(script, &keys, &args, ResendPolicy::Once)
                 .await;
             position = match reply {
-                Ok(reply) => number(reply)?,
+                Ok(reply) => into_number(reply)?,
                 // This Redis user has no permission for journals, so it has written none.
                 Err(StoreError::Refused(_)) => 0,
                 Err(error) => return Err(error),
             };
 
             if position == 0 {
-                *self.journals_pruned.lock() = Some(now);
+                *self.journals_pruned_at.lock() = Some(now);
                 return Ok(());
             }
         }

@@ -4,28 +4,28 @@ use std::collections::BTreeMap;
 
 use async_trait::async_trait;
 use hourhand_store::records::minutes::{
-    MINUTE_KINDS_MAX, MINUTES_KEPT, Minute, REPORTERS_MAX, check_counts, lines,
+    MINUTE_KINDS_MAX, MINUTES_KEPT, REPORTERS_MAX, StoredMinuteCounts, check_counts, lines,
 };
-use hourhand_store::{KindMinute, MinuteCounts, SessionId, StoreError};
+use hourhand_store::{KindMinuteCounts, MinuteCountStore, SessionId, StoreError};
 
 use crate::RedisStore;
-use crate::connection::{NO_ARGUMENTS, Repeat};
-use crate::format::reply::Items;
+use crate::connection::{NO_ARGUMENTS, ResendPolicy};
+use crate::format::reply::ArrayReplyReader;
 
 const MICROS_PER_MINUTE: u64 = 60_000_000;
-const STEP: u64 = 20;
+const MINUTES_PER_SCRIPT: u64 = 20;
 
 #[async_trait]
-impl MinuteCounts for RedisStore {
+impl MinuteCountStore for RedisStore {
     async fn count_runs(
         &self,
         session: &SessionId,
         number: u64,
-        minutes: &[KindMinute],
+        minutes: &[KindMinuteCounts],
     ) -> Result<(), StoreError> {
         check_counts(session, minutes)?;
 
-        let mut by_minute: BTreeMap<u64, Vec<&KindMinute>> = BTreeMap::new();
+        let mut by_minute: BTreeMap<u64, Vec<&KindMinuteCounts>> = BTreeMap::new();
         for kind in minutes {
             by_minute.entry(kind.minute).or_default().push(kind);
         }
@@ -51,12 +51,12 @@ impl MinuteCounts for RedisStore {
 
         // Safe to retry: the script recognises a duplicate report by its number.
         self.connection
-            .script(&self.scripts.count_runs, &keys, &args, Repeat::Once)
+            .run_script(&self.scripts.count_runs, &keys, &args, ResendPolicy::Once)
             .await
             .map(drop)
     }
 
-    async fn runs_since(&self, minute: u64) -> Result<Vec<KindMinute>, StoreError> {
+    async fn runs_since(&self, minute: u64) -> Result<Vec<KindMinuteCounts>, StoreError> {
         let mut next_minute = minute;
         let mut kinds = Vec::new();
 
@@ -72,7 +72,7 @@ impl MinuteCounts for RedisStore {
 
             for text in texts {
                 if next_minute <= current_minute {
-                    kinds.extend(Minute::read(next_minute, &text).into_kinds());
+                    kinds.extend(StoredMinuteCounts::read(next_minute, &text).into_kinds());
                 }
                 next_minute = next_minute.saturating_add(1);
             }
@@ -84,21 +84,26 @@ impl MinuteCounts for RedisStore {
 }
 
 impl RedisStore {
-    /// The store's current minute, and the texts of up to [`STEP`] minutes from `first` on.
+    /// The store's current minute, and the texts of up to [`MINUTES_PER_SCRIPT`] minutes from `first` on.
     async fn read_minutes(&self, first: u64) -> Result<(u64, Vec<String>), StoreError> {
-        let keys: Vec<String> = (0..STEP)
+        let keys: Vec<String> = (0..MINUTES_PER_SCRIPT)
             .map(|minute| self.keys.minute(first.saturating_add(minute)))
             .collect();
         let reply = self
             .connection
-            .script(&self.scripts.runs_since, &keys, NO_ARGUMENTS, Repeat::Once)
+            .run_script(
+                &self.scripts.runs_since,
+                &keys,
+                NO_ARGUMENTS,
+                ResendPolicy::Once,
+            )
             .await?;
 
-        let mut items = Items::of(reply)?;
-        let current_minute = items.number()?;
+        let mut items = ArrayReplyReader::new(reply)?;
+        let current_minute = items.next_number()?;
         let mut texts = Vec::with_capacity(items.len());
         while !items.is_empty() {
-            texts.push(items.text()?);
+            texts.push(items.next_text()?);
         }
         Ok((current_minute, texts))
     }

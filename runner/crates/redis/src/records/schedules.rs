@@ -1,23 +1,24 @@
 //! Stores schedules: a hash of all, and an index by next wake-up time.
 
 use async_trait::async_trait;
-use hourhand_core::job::Due;
+use hourhand_core::job::DueTime;
 use hourhand_core::names::Name;
 use hourhand_store::operate::listing::invalid_cursor;
 use hourhand_store::records::schedules::{SCHEDULES_MAX, check_changes, too_many_schedules};
 use hourhand_store::{
-    BATCH_MAX, Lane, Page, ScheduleChange, ScheduleChanged, Schedules, StoreError, StoredSchedule,
+    BATCH_MAX, Lane, Page, ScheduleChange, ScheduleChangeOutcome, ScheduleStore, StoreError,
+    StoredSchedule,
 };
 
 use crate::RedisStore;
-use crate::connection::Repeat;
-use crate::format::lanes::{Lanes, push_lanes};
-use crate::format::reply::{Items, unexpected};
+use crate::connection::ResendPolicy;
+use crate::format::lanes::{NumberedLanes, push_lanes};
+use crate::format::reply::{ArrayReplyReader, unexpected_data};
 use crate::format::scan::{SCAN_START, scan_command};
-use crate::work::commit::{part_number, record_parts};
+use crate::work::commit::{due_index_number, encode_record_header};
 
 /// Schedules of a page.
-const PAGE: usize = 1_000;
+const PAGE_SCHEDULES: usize = 1_000;
 
 /// The lanes in which a change of schedules searches for the jobs to withdraw.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -28,7 +29,7 @@ enum LanesToWithdrawFrom {
 }
 
 #[async_trait]
-impl Schedules for RedisStore {
+impl ScheduleStore for RedisStore {
     async fn schedules(&self, cursor: Option<String>) -> Result<Page<StoredSchedule>, StoreError> {
         let from = cursor.as_deref().unwrap_or(SCAN_START);
         if from.parse::<u64>().is_err() {
@@ -36,15 +37,19 @@ impl Schedules for RedisStore {
         }
 
         let [hash_key, _] = self.keys.schedules();
-        let cmd = scan_command("HSCAN", &hash_key, from, PAGE);
+        let cmd = scan_command("HSCAN", &hash_key, from, PAGE_SCHEDULES);
         let (cursor, mut fields) = self.scan_step(&cmd).await?;
 
         let mut items = Vec::with_capacity(fields.len() / 2);
         while !fields.is_empty() {
-            let name = fields.text()?;
-            let text = fields.text()?;
+            let name = fields.next_text()?;
+            let text = fields.next_text()?;
             // Skip a schedule with an invalid name, which no command would accept.
-            items.extend(Name::new(&name).ok().and_then(|name| read(name, &text)));
+            items.extend(
+                Name::new(&name)
+                    .ok()
+                    .and_then(|name| parse_schedule(name, &text)),
+            );
         }
         Ok(Page { items, cursor })
     }
@@ -64,7 +69,7 @@ impl Schedules for RedisStore {
 
         let mut found = Vec::with_capacity(names.len());
         for name in names {
-            found.extend(read(name.clone(), &fields.text()?));
+            found.extend(parse_schedule(name.clone(), &fields.next_text()?));
         }
         Ok(found)
     }
@@ -84,7 +89,7 @@ impl Schedules for RedisStore {
 
         let mut names = Vec::with_capacity(found.len());
         while !found.is_empty() {
-            names.extend(Name::new(&found.text()?).ok());
+            names.extend(Name::new(&found.next_text()?).ok());
         }
         self.schedules_named(&names).await
     }
@@ -92,7 +97,7 @@ impl Schedules for RedisStore {
     async fn change_schedules(
         &self,
         changes: &[ScheduleChange],
-    ) -> Result<Vec<ScheduleChanged>, StoreError> {
+    ) -> Result<Vec<ScheduleChangeOutcome>, StoreError> {
         check_changes(changes)?;
         if changes.is_empty() {
             return Ok(Vec::new());
@@ -100,29 +105,29 @@ impl Schedules for RedisStore {
 
         let mut new_jobs = changes.iter().flat_map(|change| &change.jobs);
         if new_jobs.any(|job| job.key().is_some()) {
-            self.need_gates().await?;
+            self.require_gates().await?;
         }
 
         let answers = self
             .send_changes(changes, LanesToWithdrawFrom::Plain)
             .await?;
         if let Some(answers) = answers {
-            self.connection.store_database().await;
+            self.connection.store_database_number().await;
             return Ok(answers);
         }
 
         // Keyed lanes come second, so that a user who may not use gates can change other schedules.
-        self.need_gates().await?;
+        self.require_gates().await?;
         self.send_changes(changes, LanesToWithdrawFrom::PlainAndKeyed)
             .await?
-            .ok_or_else(|| unexpected("a job in an unknown lane"))
+            .ok_or_else(|| unexpected_data("a job in an unknown lane"))
     }
 }
 
 impl RedisStore {
     /// Recomputes the earliest wake-up time of all schedules, which heartbeats read. A script call
     /// without changes does that.
-    pub(crate) async fn change_schedules_meta(&self) -> Result<(), StoreError> {
+    pub(crate) async fn recompute_next_schedule_wake(&self) -> Result<(), StoreError> {
         self.send_changes(&[], LanesToWithdrawFrom::Plain)
             .await
             .map(drop)
@@ -134,7 +139,7 @@ impl RedisStore {
         &self,
         changes: &[ScheduleChange],
         withdraw_from: LanesToWithdrawFrom,
-    ) -> Result<Option<Vec<ScheduleChanged>>, StoreError> {
+    ) -> Result<Option<Vec<ScheduleChangeOutcome>>, StoreError> {
         let jobs = changes
             .iter()
             .flat_map(|change| &change.jobs)
@@ -143,10 +148,10 @@ impl RedisStore {
             .iter()
             .flat_map(|change| &change.withdrawn)
             .map(|(lane, _)| lane.clone());
-        let mut lanes = Lanes::of(jobs.chain(withdrawn.clone()));
+        let mut lanes = NumberedLanes::new(jobs.chain(withdrawn.clone()));
         if withdraw_from == LanesToWithdrawFrom::PlainAndKeyed {
             for lane in withdrawn {
-                lanes.place(&lane.for_keys());
+                lanes.insert(&lane.for_keys());
             }
         }
 
@@ -169,19 +174,19 @@ impl RedisStore {
         };
         let reply = self
             .connection
-            .script(script, &keys, &args, Repeat::Once)
+            .run_script(script, &keys, &args, ResendPolicy::Once)
             .await?;
-        let mut items = Items::of(reply)?;
+        let mut items = ArrayReplyReader::new(reply)?;
 
         let mut answers = Vec::with_capacity(changes.len());
         while !items.is_empty() {
-            answers.push(match items.text()?.as_str() {
-                "done" => ScheduleChanged::Done,
-                "stale" => ScheduleChanged::Stale,
-                "held" => ScheduleChanged::Held,
+            answers.push(match items.next_text()?.as_str() {
+                "done" => ScheduleChangeOutcome::Done,
+                "stale" => ScheduleChangeOutcome::Stale,
+                "held" => ScheduleChangeOutcome::Held,
                 "keyed" => return Ok(None),
                 "full" => return Err(too_many_schedules()),
-                _ => return Err(unexpected("an unknown answer to a schedule")),
+                _ => return Err(unexpected_data("an unknown answer to a schedule")),
             });
         }
         Ok(Some(answers))
@@ -192,7 +197,7 @@ impl RedisStore {
 fn push_change(
     args: &mut Vec<Vec<u8>>,
     change: &ScheduleChange,
-    lanes: &Lanes,
+    lanes: &NumberedLanes,
 ) -> Result<(), StoreError> {
     let decimal = |number: usize| number.to_string().into_bytes();
     let optional_time = |ms: Option<u64>| ms.map(|ms| ms.to_string()).unwrap_or_default();
@@ -216,16 +221,16 @@ fn push_change(
 
     args.push(decimal(change.jobs.len()));
     for job in &change.jobs {
-        let Due::At(due_ms) = job.due else {
-            return Err(unexpected("a slot without a time"));
+        let DueTime::At(due_ms) = job.due else {
+            return Err(unexpected_data("a slot without a time"));
         };
         let id = job.id.as_ref().map_or("", |id| id.as_str());
-        let (before_id, mut after_times) = record_parts(job);
+        let (before_id, mut after_times) = encode_record_header(job);
         after_times.extend_from_slice(&job.payload);
 
         args.extend([
             decimal(lanes.number(&Lane::from(job))),
-            part_number(job.priority).into(),
+            due_index_number(job.priority).into(),
             id.into(),
             due_ms.to_string().into(),
             before_id,
@@ -236,7 +241,7 @@ fn push_change(
 }
 
 /// Parses `version wake_ms record`. `None` if there is none, or it is damaged.
-pub(crate) fn read(name: Name, text: &str) -> Option<StoredSchedule> {
+pub(crate) fn parse_schedule(name: Name, text: &str) -> Option<StoredSchedule> {
     let mut parts = text.splitn(3, ' ');
     let version = parts.next()?.parse().ok()?;
     let wake = parts.next()?;

@@ -5,16 +5,16 @@
 use async_trait::async_trait;
 use bytes::Bytes;
 use hourhand_core::effects::{
-    BucketSeen, StateChange, StateEffects, StateEntry, StateFound, StateValue,
+    StateBucketSummary, StateChange, StateEffects, StateEntry, StateSnapshot, StateValue,
 };
 use hourhand_core::names::Name;
 use hourhand_store::checks::{check_state_entry, check_state_keys};
 use hourhand_store::operate::listing::invalid_cursor;
-use hourhand_store::{HandlerState, Page, StoreError};
+use hourhand_store::{HandlerStateStore, Page, StoreError};
 
 use crate::RedisStore;
-use crate::connection::Repeat;
-use crate::format::reply::{Items, number, unexpected};
+use crate::connection::ResendPolicy;
+use crate::format::reply::{ArrayReplyReader, into_number, unexpected_data};
 use crate::format::scan::{SCAN_START, scan_command};
 
 /// Buckets of a page.
@@ -22,7 +22,7 @@ const PAGE_BUCKETS: usize = 500;
 /// Entries of a page. Each may be large.
 const PAGE_ENTRIES: usize = 50;
 /// Entries that one step deletes.
-const DELETE_STEP: usize = 50;
+const ENTRIES_PER_DELETE: usize = 50;
 
 /// Adds the arguments that lua/includes/commit_state.lua reads.
 pub(crate) fn push_reads_and_changes(args: &mut Vec<Vec<u8>>, state: &StateEffects) {
@@ -43,7 +43,7 @@ pub(crate) fn push_reads_and_changes(args: &mut Vec<Vec<u8>>, state: &StateEffec
 }
 
 /// Parses an entry of lua/includes/state.lua: version, space, value.
-pub(crate) fn read_value(bytes: &Bytes) -> Option<StateValue> {
+pub(crate) fn parse_state_value(bytes: &Bytes) -> Option<StateValue> {
     let space = bytes.iter().position(|byte| *byte == b' ')?;
     let version = std::str::from_utf8(&bytes[..space]).ok()?.parse().ok()?;
     Some(StateValue {
@@ -53,14 +53,18 @@ pub(crate) fn read_value(bytes: &Bytes) -> Option<StateValue> {
 }
 
 /// Parses the size of a bucket: `entries bytes`.
-pub(crate) fn read_holding(text: &str) -> Option<(u64, u64)> {
+pub(crate) fn parse_bucket_size(text: &str) -> Option<(u64, u64)> {
     let (entries, bytes) = text.split_once(' ')?;
     Some((entries.parse().ok()?, bytes.parse().ok()?))
 }
 
 #[async_trait]
-impl HandlerState for RedisStore {
-    async fn read_state(&self, bucket: &Name, keys: &[String]) -> Result<StateFound, StoreError> {
+impl HandlerStateStore for RedisStore {
+    async fn read_state(
+        &self,
+        bucket: &Name,
+        keys: &[String],
+    ) -> Result<StateSnapshot, StoreError> {
         check_state_keys(keys)?;
 
         let mut args = vec![bucket.as_str()];
@@ -68,25 +72,28 @@ impl HandlerState for RedisStore {
         let script = &self.scripts.state_read;
         let reply = self
             .connection
-            .script(script, &self.bucket_keys(bucket), &args, Repeat::Once)
+            .run_script(script, &self.bucket_keys(bucket), &args, ResendPolicy::Once)
             .await?;
 
-        let mut items = Items::of(reply)?;
-        let entries = items.number()?;
-        let bytes = items.number()?;
+        let mut items = ArrayReplyReader::new(reply)?;
+        let entries = items.next_number()?;
+        let bytes = items.next_number()?;
         let mut values = Vec::with_capacity(keys.len());
         for _ in keys {
-            values.push(read_value(&items.bytes()?));
+            values.push(parse_state_value(&items.next_bytes()?));
         }
 
-        Ok(StateFound {
+        Ok(StateSnapshot {
             values,
             entries,
             bytes,
         })
     }
 
-    async fn buckets(&self, cursor: Option<String>) -> Result<Page<BucketSeen>, StoreError> {
+    async fn buckets(
+        &self,
+        cursor: Option<String>,
+    ) -> Result<Page<StateBucketSummary>, StoreError> {
         let after = match &cursor {
             Some(name) => Some(Name::new(name).map_err(|_| invalid_cursor(name))?),
             None => None,
@@ -96,7 +103,7 @@ impl HandlerState for RedisStore {
         let mut buckets: Vec<Name> = Vec::with_capacity(names.len());
         let is_page_full = names.len() == PAGE_BUCKETS;
         while !names.is_empty() {
-            buckets.extend(Name::new(&names.text()?).ok());
+            buckets.extend(Name::new(&names.next_text()?).ok());
         }
         if buckets.is_empty() {
             return Ok(Page {
@@ -119,8 +126,8 @@ impl HandlerState for RedisStore {
         };
         for bucket in buckets {
             // The bucket may have been emptied meanwhile.
-            if let Some((entries, bytes)) = read_holding(&sizes.text()?) {
-                items.push(BucketSeen {
+            if let Some((entries, bytes)) = parse_bucket_size(&sizes.next_text()?) {
+                items.push(StateBucketSummary {
                     bucket,
                     entries,
                     bytes,
@@ -145,10 +152,10 @@ impl HandlerState for RedisStore {
 
         let mut items = Vec::with_capacity(fields.len() / 2);
         while !fields.is_empty() {
-            let key = fields.text()?;
-            let value = fields.bytes()?;
+            let key = fields.next_text()?;
+            let value = fields.next_bytes()?;
             // A damaged entry is skipped. The doctor reports it.
-            items.extend(read_value(&value).map(|found| StateEntry { key, found }));
+            items.extend(parse_state_value(&value).map(|found| StateEntry { key, found }));
         }
         Ok(Page { items, cursor })
     }
@@ -161,9 +168,9 @@ impl HandlerState for RedisStore {
         // Safe to retry: a second run sets the same value again.
         let reply = self
             .connection
-            .script(script, &self.bucket_keys(bucket), &args, Repeat::Once)
+            .run_script(script, &self.bucket_keys(bucket), &args, ResendPolicy::Once)
             .await?;
-        number(reply)
+        into_number(reply)
     }
 
     async fn change_state(&self, effects: &StateEffects) -> Result<bool, StoreError> {
@@ -179,9 +186,14 @@ impl HandlerState for RedisStore {
         // No retry: a second run would report a conflict with the first.
         let reply = self
             .connection
-            .script(&self.scripts.state_change, &keys, &args, Repeat::Never)
+            .run_script(
+                &self.scripts.state_change,
+                &keys,
+                &args,
+                ResendPolicy::Never,
+            )
             .await?;
-        Ok(number::<u64>(reply)? == 1)
+        Ok(into_number::<u64>(reply)? == 1)
     }
 
     async fn delete_state(&self, bucket: &Name, key: &str) -> Result<bool, StoreError> {
@@ -192,30 +204,44 @@ impl HandlerState for RedisStore {
         // No retry: a second run would report the entry as missing.
         let reply = self
             .connection
-            .script(script, &self.bucket_keys(bucket), &args, Repeat::Never)
+            .run_script(
+                script,
+                &self.bucket_keys(bucket),
+                &args,
+                ResendPolicy::Never,
+            )
             .await?;
-        Ok(Items::of(reply)?.number::<u64>()? > 0)
+        Ok(ArrayReplyReader::new(reply)?.next_number::<u64>()? > 0)
     }
 
     async fn empty_bucket(&self, bucket: &Name) -> Result<(u64, bool), StoreError> {
-        let step = DELETE_STEP.to_string();
+        let step = ENTRIES_PER_DELETE.to_string();
         let args = [bucket.as_str(), "", &step];
         let script = &self.scripts.state_delete;
         let reply = self
             .connection
-            .script(script, &self.bucket_keys(bucket), &args, Repeat::Never)
+            .run_script(
+                script,
+                &self.bucket_keys(bucket),
+                &args,
+                ResendPolicy::Never,
+            )
             .await?;
 
-        let mut items = Items::of(reply)?;
-        let deleted: u64 = items.number()?;
-        let remaining: u64 = items.number()?;
+        let mut items = ArrayReplyReader::new(reply)?;
+        let deleted: u64 = items.next_number()?;
+        let remaining: u64 = items.next_number()?;
         Ok((deleted, remaining > 0))
     }
 }
 
 impl RedisStore {
     /// The first `limit` names of buckets that sort after `after`.
-    async fn bucket_names(&self, after: Option<&Name>, limit: usize) -> Result<Items, StoreError> {
+    async fn bucket_names(
+        &self,
+        after: Option<&Name>,
+        limit: usize,
+    ) -> Result<ArrayReplyReader, StoreError> {
         let from = match after {
             Some(bucket) => format!("({bucket}"),
             None => "-".to_owned(),
@@ -229,7 +255,7 @@ impl RedisStore {
     }
 
     /// The next bucket in order of name.
-    pub(crate) async fn bucket_behind(
+    pub(crate) async fn next_bucket(
         &self,
         bucket: Option<&Name>,
     ) -> Result<Option<Name>, StoreError> {
@@ -239,10 +265,10 @@ impl RedisStore {
         }
 
         // An invalid name is an error: returning `None` would silently end the iteration early.
-        let text = names.text()?;
+        let text = names.next_text()?;
         Name::new(&text)
             .map(Some)
-            .map_err(|error| unexpected(&format!("a bucket's name: {error}")))
+            .map_err(|error| unexpected_data(&format!("a bucket's name: {error}")))
     }
 
     /// The keys that every shard has, and the bucket's entries.

@@ -3,14 +3,14 @@
 use async_trait::async_trait;
 use hourhand_core::names::Name;
 use hourhand_store::records::tokens::{check_token, too_many_tokens};
-use hourhand_store::{ApiTokens, StoreError, StoredToken, TOKENS_MAX};
+use hourhand_store::{ApiTokenStore, StoreError, StoredToken, TOKENS_MAX};
 
 use crate::RedisStore;
-use crate::connection::Repeat;
-use crate::format::reply::{number, text, unexpected};
+use crate::connection::ResendPolicy;
+use crate::format::reply::{into_number, into_text, unexpected_data};
 
 #[async_trait]
-impl ApiTokens for RedisStore {
+impl ApiTokenStore for RedisStore {
     async fn tokens(&self) -> Result<Vec<StoredToken>, StoreError> {
         let mut cmd = redis::cmd("HGETALL");
         cmd.arg(self.keys.tokens());
@@ -18,8 +18,8 @@ impl ApiTokens for RedisStore {
 
         let mut tokens = Vec::with_capacity(fields.len() / 2);
         while !fields.is_empty() {
-            let name = fields.text()?;
-            let record = fields.text()?;
+            let name = fields.next_text()?;
+            let record = fields.next_text()?;
             // Skip a token with an invalid name: the API could not refer to it, so it does not
             // accept it either.
             if let Ok(name) = Name::new(&name) {
@@ -38,14 +38,14 @@ impl ApiTokens for RedisStore {
         let script = &self.scripts.add_token;
         let reply = self
             .connection
-            .script(script, &[self.keys.tokens()], &args, Repeat::Once)
+            .run_script(script, &[self.keys.tokens()], &args, ResendPolicy::Once)
             .await?;
 
-        match text(reply)?.as_str() {
+        match into_text(reply)?.as_str() {
             "added" => Ok(true),
             "taken" => Ok(false),
             "full" => Err(too_many_tokens()),
-            _ => Err(unexpected("an unknown answer to a token")),
+            _ => Err(unexpected_data("an unknown answer to a token")),
         }
     }
 
@@ -54,7 +54,10 @@ impl ApiTokens for RedisStore {
         cmd.arg(self.keys.tokens()).arg(name.as_str());
 
         // No retry: a second run would report the token as missing.
-        let deleted = self.connection.command(&cmd, Repeat::Never).await?;
-        Ok(number::<u64>(deleted)? > 0)
+        let deleted = self
+            .connection
+            .run_command(&cmd, ResendPolicy::Never)
+            .await?;
+        Ok(into_number::<u64>(deleted)? > 0)
     }
 }

@@ -9,39 +9,39 @@ use hourhand_core::clock::{StoreClock, monotonic};
 use hourhand_core::job::Priority;
 use hourhand_store::checks::check_claim;
 use hourhand_store::{
-    BATCH_PAYLOAD_BYTES_MAX, ClaimJobs, ClaimRequest, Claimed, ClaimedJob, GetsKey, Lane,
-    LaneClaim, LaneHead, StoreError,
+    BATCH_PAYLOAD_BYTES_MAX, ClaimJobs, ClaimReply, ClaimRequest, ClaimedJob, JobKeyAssignment,
+    Lane, LaneClaim, LaneNextDue, StoreError,
 };
 
-use super::map::{Map, hash};
-use super::moving::Unmoved;
-use super::{ClusterStore, HOME, with_shard};
+use super::map::{ShardMap, stable_hash};
+use super::moving::LaneAwaitingMove;
+use super::{ClusterStore, HOME_SHARD, global_record_id};
 
 /// The head of a lane that was not checked. It counts as due, so the runner claims again.
-const MAY_BE_DUE: LaneHead = LaneHead {
+const MAY_BE_DUE: LaneNextDue = LaneNextDue {
     due_ms: Some(1),
     suspect_ms: None,
 };
 
 /// The jobs that a shard may still have after a claim.
-enum Left {
+enum JobsLeftInShard {
     Nothing,
     /// Perhaps jobs of this priority, or of a lower one.
-    Lower(Priority),
+    LowerPriority(Priority),
     /// Unknown: the runner must send a heartbeat before it claims again.
     Unknown,
 }
 
 /// The state of one claim across shards.
-struct Claiming {
+struct MultiShardClaim {
     /// The request, reduced by the jobs claimed so far.
-    rest: ClaimRequest,
+    remaining: ClaimRequest,
     /// For each lane, whether its jobs run in shard 0 alone.
-    at_home: Vec<bool>,
+    is_home_only: Vec<bool>,
     due: Vec<ClaimedJob>,
-    ahead: Vec<ClaimedJob>,
+    prefetched: Vec<ClaimedJob>,
     /// The head (next due times) of each lane, by shard and index of the lane.
-    heads: BTreeMap<(usize, usize), LaneHead>,
+    heads: BTreeMap<(usize, usize), LaneNextDue>,
     damaged: u64,
     /// The slowest clock among the shards that returned jobs, or else among all that answered. With
     /// this clock, no job starts early.
@@ -50,35 +50,36 @@ struct Claiming {
     beat: u64,
 }
 
-impl Claiming {
+impl MultiShardClaim {
     /// The indexes of the request's lanes that are claimed in this shard.
-    fn lanes_in(&self, shard: usize) -> Vec<usize> {
-        (0..self.at_home.len())
-            .filter(|index| shard == HOME || !self.at_home[*index])
+    fn lane_indexes_in(&self, shard: usize) -> Vec<usize> {
+        (0..self.is_home_only.len())
+            .filter(|index| shard == HOME_SHARD || !self.is_home_only[*index])
             .collect()
     }
 
     fn has_jobs(&self) -> bool {
-        self.due.len() + self.ahead.len() > 0
+        self.due.len() + self.prefetched.len() > 0
     }
 
     fn jobs(&self) -> impl Iterator<Item = &ClaimedJob> {
-        self.due.iter().chain(&self.ahead)
+        self.due.iter().chain(&self.prefetched)
     }
 
     /// Whether the claim returns now, without asking more shards.
     fn has_enough(&self) -> bool {
         let bytes: usize = self.jobs().map(|job| job.job.payload.len()).sum();
-        let is_full = self.rest.due_max == 0 && (!self.due.is_empty() || self.rest.ahead_max == 0);
+        let is_full =
+            self.remaining.due_max == 0 && (!self.due.is_empty() || self.remaining.ahead_max == 0);
         // The jobs of a runner must not wait for a slow shard.
-        let is_for_runner = self.rest.beat > 0;
+        let is_for_runner = self.remaining.beat > 0;
 
         self.has_jobs() && (is_full || is_for_runner || bytes >= BATCH_PAYLOAD_BYTES_MAX)
     }
 
     /// Adds a claimed job, and reduces the remaining request by it.
     fn add_job(&mut self, job: ClaimedJob, is_due: bool) {
-        let remaining = &mut self.rest;
+        let remaining = &mut self.remaining;
         remaining.first_token += 1;
         remaining.suspect &= !job.is_suspect();
         for claim in &mut remaining.lanes {
@@ -90,16 +91,16 @@ impl Claiming {
         let (room, jobs) = if is_due {
             (&mut remaining.due_max, &mut self.due)
         } else {
-            (&mut remaining.ahead_max, &mut self.ahead)
+            (&mut remaining.ahead_max, &mut self.prefetched)
         };
         *room = room.saturating_sub(1);
         jobs.push(job);
     }
 
-    fn answer(self, request: &ClaimRequest) -> Claimed {
+    fn into_claimed(self, request: &ClaimRequest) -> ClaimReply {
         let Self {
             due: mut jobs,
-            ahead,
+            prefetched: ahead,
             damaged,
             clock,
             beat,
@@ -107,14 +108,14 @@ impl Claiming {
         } = self;
         jobs.extend(ahead);
 
-        let mut heads = vec![LaneHead::default(); request.lanes.len()];
+        let mut heads = vec![LaneNextDue::default(); request.lanes.len()];
         for ((_shard, index), head) in self.heads {
             heads[index] = heads[index].or_earlier(head);
         }
 
         let now_us = clock.map_or(0, |clock| clock.now_us());
         let next_due_ms = request.next_due_ms(&jobs, &heads);
-        Claimed {
+        ClaimReply {
             jobs,
             now_us,
             answered_us: now_us,
@@ -130,48 +131,52 @@ impl Claiming {
 impl ClaimJobs for ClusterStore {
     async fn lanes(&self) -> Result<Vec<Lane>, StoreError> {
         // A job in an outbox may be the first of its lane.
-        for shard in self.spread_map().await? {
+        for shard in self.sync_map_with_all().await? {
             self.try_relay(shard).await;
         }
 
-        let per_shard = self.in_all(|shard| shard.lanes()).await?;
+        let per_shard = self.call_used_shards(|shard| shard.lanes()).await?;
         let lanes: BTreeSet<Lane> = per_shard.into_iter().flatten().collect();
         Ok(lanes.into_iter().collect())
     }
 
-    async fn claim(&self, request: &ClaimRequest) -> Result<Claimed, StoreError> {
+    async fn claim(&self, request: &ClaimRequest) -> Result<ClaimReply, StoreError> {
         check_claim(request)?;
         // Heartbeats refresh the map, and signals show which shards have due jobs. A caller without
         // a beat gets neither.
         let asks_all_shards = request.beat == 0;
         if asks_all_shards {
-            self.relay_all().await?;
+            self.relay_all_outboxes().await?;
         }
 
-        let map = self.map();
-        if map.is_single() {
-            let claimed = self.home().claim(request).await?;
-            self.note_beat(request, HOME, claimed.beat);
+        let map = self.cached_map();
+        if map.uses_only_home() {
+            let claimed = self.home_shard().claim(request).await?;
+            self.record_claim_beat(request, HOME_SHARD, claimed.beat);
             return Ok(claimed);
         }
 
-        let mut claiming = Claiming {
-            rest: request.clone(),
-            at_home: self.home_only_lanes(request),
+        let mut claiming = MultiShardClaim {
+            remaining: request.clone(),
+            is_home_only: self.home_only_lanes(request),
             due: Vec::new(),
-            ahead: Vec::new(),
+            prefetched: Vec::new(),
             heads: BTreeMap::new(),
             damaged: 0,
             clock: None,
             beat: request.beat,
         };
 
-        let unmoved = self.move_home(&map, request, &claiming.at_home).await?;
+        let unmoved = self
+            .move_jobs_to_home(&map, request, &claiming.is_home_only)
+            .await?;
         for lane in &unmoved {
-            claiming.heads.insert((lane.shard, lane.place), lane.head);
+            claiming
+                .heads
+                .insert((lane.shard, lane.lane_index), lane.head);
         }
 
-        let mut turns = self.turns(&map, &claiming, asks_all_shards);
+        let mut turns = self.shards_to_ask(&map, &claiming, asks_all_shards);
         while !turns.is_empty() && !claiming.has_enough() {
             turns.sort_by_key(|(_, highest)| *highest);
             let is_backlog_free = !asks_all_shards
@@ -185,25 +190,25 @@ impl ClaimJobs for ClusterStore {
                 Some(&(_, highest_of_next)) if !is_backlog_free => highest_of_next,
                 _ => Priority::Low,
             };
-            match self.claim_in(shard, lowest, &mut claiming).await? {
-                Left::Nothing => {}
-                Left::Lower(highest) => turns.push((shard, highest)),
-                Left::Unknown => {
-                    return Ok(Claimed {
+            match self.claim_in_shard(shard, lowest, &mut claiming).await? {
+                JobsLeftInShard::Nothing => {}
+                JobsLeftInShard::LowerPriority(highest) => turns.push((shard, highest)),
+                JobsLeftInShard::Unknown => {
+                    return Ok(ClaimReply {
                         beat: 0,
-                        ..claiming.answer(request)
+                        ..claiming.into_claimed(request)
                     });
                 }
             }
         }
 
         self.complete_heads(&map, request, &unmoved, &mut claiming);
-        Ok(claiming.answer(request))
+        Ok(claiming.into_claimed(request))
     }
 
     /// Applies to shard 0 only. A job of another shard has no lease there, and stays unchanged.
-    async fn give_keys(&self, jobs: &[GetsKey]) -> Result<u64, StoreError> {
-        self.home().give_keys(jobs).await
+    async fn give_keys(&self, jobs: &[JobKeyAssignment]) -> Result<u64, StoreError> {
+        self.home_shard().give_keys(jobs).await
     }
 }
 
@@ -218,7 +223,7 @@ impl ClusterStore {
 
         let is_home_only = |claim: &LaneClaim| {
             limited_kinds.contains(&claim.lane.served_kind())
-                || self.0.with_state.lock().contains(&claim.lane.kind)
+                || self.0.kinds_with_state.lock().contains(&claim.lane.kind)
         };
         request.lanes.iter().map(is_home_only).collect()
     }
@@ -226,26 +231,26 @@ impl ClusterStore {
     /// Fills in the next due times that the claim did not read: from the cache, or as due now.
     fn complete_heads(
         &self,
-        map: &Map,
+        map: &ShardMap,
         request: &ClaimRequest,
-        unmoved: &[Unmoved],
-        claiming: &mut Claiming,
+        unmoved: &[LaneAwaitingMove],
+        claiming: &mut MultiShardClaim,
     ) {
         for backlog in unmoved.iter().filter(|lane| lane.has_backlog) {
             // Shard 0 may have run out of this lane's jobs now.
-            let lane = &request.lanes[backlog.place].lane;
+            let lane = &request.lanes[backlog.lane_index].lane;
             if claiming.jobs().any(|job| job.lane == *lane) {
                 claiming
                     .heads
-                    .insert((backlog.shard, backlog.place), MAY_BE_DUE);
+                    .insert((backlog.shard, backlog.lane_index), MAY_BE_DUE);
             }
         }
 
-        for shard in map.used() {
+        for shard in map.used_shards() {
             let cache = self.head_cache(shard).lock();
-            for index in claiming.lanes_in(shard) {
-                let head = match cache.of(&request.lanes[index].lane) {
-                    Some(cached) if !claiming.at_home[index] => cached,
+            for index in claiming.lane_indexes_in(shard) {
+                let head = match cache.get(&request.lanes[index].lane) {
+                    Some(cached) if !claiming.is_home_only[index] => cached,
                     _ => MAY_BE_DUE,
                 };
                 claiming.heads.entry((shard, index)).or_insert(head);
@@ -255,23 +260,25 @@ impl ClusterStore {
 
     /// The shards to ask, at least one, in random order. Each comes with the highest priority that
     /// may be due there.
-    fn turns(
+    fn shards_to_ask(
         &self,
-        map: &Map,
-        claiming: &Claiming,
+        map: &ShardMap,
+        claiming: &MultiShardClaim,
         asks_all_shards: bool,
     ) -> Vec<(usize, Priority)> {
-        let request = &claiming.rest;
-        let mut shuffled = map.used();
-        shuffled.retain(|shard| *shard == HOME || !claiming.lanes_in(*shard).is_empty());
+        let request = &claiming.remaining;
+        let mut shuffled = map.used_shards();
+        shuffled
+            .retain(|shard| *shard == HOME_SHARD || !claiming.lane_indexes_in(*shard).is_empty());
 
         let seed = getrandom::u64().unwrap_or(request.first_token);
-        shuffled.sort_by_key(|shard| hash(&(seed ^ *shard as u64).to_le_bytes()));
+        shuffled.sort_by_key(|shard| stable_hash(&(seed ^ *shard as u64).to_le_bytes()));
 
         let may_have_jobs = |shard: &usize| {
             let cache = self.head_cache(*shard).lock();
-            claiming.lanes_in(*shard).into_iter().any(|index| {
-                claiming.at_home[index] || cache.may_have(&request.lanes[index].lane, request)
+            claiming.lane_indexes_in(*shard).into_iter().any(|index| {
+                claiming.is_home_only[index]
+                    || cache.may_have_jobs(&request.lanes[index].lane, request)
             })
         };
         let likely: Vec<usize> = shuffled.iter().copied().filter(may_have_jobs).collect();
@@ -283,36 +290,36 @@ impl ClusterStore {
 
         asked
             .into_iter()
-            .map(|shard| (shard, self.head_cache(shard).lock().highest()))
+            .map(|shard| (shard, self.head_cache(shard).lock().highest_due_priority()))
             .collect()
     }
 
     /// Claims jobs down to the priority `lowest` in one shard, adds them to `claiming`, and caches
     /// the shard's next due times.
-    async fn claim_in(
+    async fn claim_in_shard(
         &self,
         shard: usize,
         lowest: Priority,
-        claiming: &mut Claiming,
-    ) -> Result<Left, StoreError> {
-        let Some(beat) = self.beat_in(&claiming.rest, shard) else {
-            return Ok(Left::Unknown);
+        claiming: &mut MultiShardClaim,
+    ) -> Result<JobsLeftInShard, StoreError> {
+        let Some(beat) = self.beat_for_claim(&claiming.remaining, shard) else {
+            return Ok(JobsLeftInShard::Unknown);
         };
 
-        let lane_indexes = claiming.lanes_in(shard);
+        let lane_indexes = claiming.lane_indexes_in(shard);
         let lanes = lane_indexes
             .iter()
-            .map(|index| claiming.rest.lanes[*index].clone())
+            .map(|index| claiming.remaining.lanes[*index].clone())
             .collect();
         let request = ClaimRequest {
             lanes,
             beat,
-            session: claiming.rest.session.clone(),
-            ..claiming.rest
+            session: claiming.remaining.session.clone(),
+            ..claiming.remaining
         };
 
         let cache = self.head_cache(shard);
-        let cache_generation = cache.lock().changes;
+        let cache_generation = cache.lock().generation;
         let claimed = self.shard(shard).claim_down_to(&request, lowest).await?;
 
         // Keep the slowest clock. The first shard with jobs replaces those without.
@@ -328,9 +335,9 @@ impl ClusterStore {
             .min_by_key(|clock| clock.us_at(received_at));
 
         if claimed.beat < beat {
-            return Ok(Left::Unknown);
+            return Ok(JobsLeftInShard::Unknown);
         }
-        let runner_beat = self.note_beat(&claiming.rest, shard, claimed.beat);
+        let runner_beat = self.record_claim_beat(&claiming.remaining, shard, claimed.beat);
         claiming.beat = claiming.beat.max(runner_beat);
         claiming.damaged += claimed.damaged;
 
@@ -344,7 +351,7 @@ impl ClusterStore {
 
         for mut job in claimed.jobs {
             let is_due = job.due_ms <= now_ms;
-            job.lease.record = with_shard(shard, job.lease.record);
+            job.lease.record = global_record_id(shard, job.lease.record);
             claiming.add_job(job, is_due);
         }
         for (&index, &head) in lane_indexes.iter().zip(&claimed.heads) {
@@ -356,13 +363,13 @@ impl ClusterStore {
         cache.clock = Some(clock);
         cache.is_drained = !has_more_by(now_ms);
         let lanes = request.lanes.into_iter().map(|claim| claim.lane);
-        cache.keep(cache_generation, lanes.zip(claimed.heads), highest_left);
+        cache.store_unless_stale(cache_generation, lanes.zip(claimed.heads), highest_left);
 
         match next_lower {
             Some(priority) if has_more_by(now_ms + request.look_ahead_ms) => {
-                Ok(Left::Lower(priority))
+                Ok(JobsLeftInShard::LowerPriority(priority))
             }
-            _ => Ok(Left::Nothing),
+            _ => Ok(JobsLeftInShard::Nothing),
         }
     }
 }

@@ -5,25 +5,29 @@ use std::collections::BTreeSet;
 
 use async_trait::async_trait;
 use futures_util::future::join_all;
-use hourhand_core::job::{DELAY_MS_MAX, Due, NewJob, OnConflict};
+use hourhand_core::job::{DELAY_MS_MAX, DueTime, NewJob, OnConflict};
 use hourhand_core::names::JobId;
 use hourhand_store::checks::{check_batch, is_same_row};
-use hourhand_store::{Disposition, EnqueueJobs, Enqueued, FindJobs, StoreError};
+use hourhand_store::{EnqueueDisposition, EnqueueJobs, EnqueueReply, FindJobs, StoreError};
 
-use super::placing::{Guard, Place, TRIES, Wish, before_writing};
-use super::{ClusterStore, each, grouped};
+use super::placing::{
+    PLACEMENT_TRIES, ShardPlacement, ShardPlacementGuard, ShardPlacementRequest, as_nothing_written,
+};
+use super::{ClusterStore, group_by_shard, run_concurrently};
 
 #[async_trait]
 impl EnqueueJobs for ClusterStore {
-    async fn enqueue(&self, jobs: &[NewJob]) -> Result<Vec<Enqueued>, StoreError> {
+    async fn enqueue(&self, jobs: &[NewJob]) -> Result<Vec<EnqueueReply>, StoreError> {
         check_batch(jobs)?;
-        self.check_due_times(jobs).await.map_err(before_writing)?;
+        self.check_due_times(jobs)
+            .await
+            .map_err(as_nothing_written)?;
 
         let mut answers = vec![None; jobs.len()];
         let mut failure = None;
-        for attempt in 0..TRIES {
+        for attempt in 0..PLACEMENT_TRIES {
             let is_retry = attempt > 0;
-            if let Err(error) = self.enqueue_rest(jobs, &mut answers, is_retry).await {
+            if let Err(error) = self.enqueue_unanswered(jobs, &mut answers, is_retry).await {
                 failure = Some(error);
                 break;
             }
@@ -32,11 +36,11 @@ impl EnqueueJobs for ClusterStore {
             }
         }
 
-        let error = failure.unwrap_or_else(|| self.always_refused());
+        let error = failure.unwrap_or_else(|| self.out_of_tries_error());
         if error.is_unsure() || answers.iter().all(Option::is_none) {
             Err(error)
         } else {
-            Err(in_part(&error))
+            Err(partial_enqueue_error(&error))
         }
     }
 }
@@ -47,11 +51,11 @@ impl ClusterStore {
     async fn check_due_times(&self, jobs: &[NewJob]) -> Result<(), StoreError> {
         let first_due_after = |limit_ms| {
             jobs.iter()
-                .position(|job| matches!(job.due, Due::At(ms) if ms > limit_ms))
+                .position(|job| matches!(job.due, DueTime::At(ms) if ms > limit_ms))
         };
 
         if first_due_after(DELAY_MS_MAX).is_some()
-            && let Some(index) = first_due_after(self.home().now_ms().await? + DELAY_MS_MAX)
+            && let Some(index) = first_due_after(self.home_shard().now_ms().await? + DELAY_MS_MAX)
         {
             let (_, due_ms) = jobs[index].times(0);
             return Err(StoreError::Invalid(format!(
@@ -62,41 +66,45 @@ impl ClusterStore {
     }
 
     /// Tries once to enqueue the jobs that have no result yet.
-    async fn enqueue_rest(
+    async fn enqueue_unanswered(
         &self,
         jobs: &[NewJob],
-        answers: &mut [Option<Enqueued>],
+        answers: &mut [Option<EnqueueReply>],
         is_retry: bool,
     ) -> Result<(), StoreError> {
         let unanswered: Vec<usize> = (0..jobs.len())
             .filter(|index| answers[*index].is_none())
             .collect();
-        let requests: Vec<Wish<'_>> = unanswered
+        let requests: Vec<ShardPlacementRequest<'_>> = unanswered
             .iter()
-            .map(|index| Wish::from(&jobs[*index]))
+            .map(|index| ShardPlacementRequest::from(&jobs[*index]))
             .collect();
         let (placements, version) = self
-            .place(&requests, is_retry)
+            .choose_shards(&requests, is_retry)
             .await
-            .map_err(before_writing)?;
+            .map_err(as_nothing_written)?;
 
         let mut placed = Vec::with_capacity(unanswered.len());
         for (index, placement) in unanswered.into_iter().zip(placements) {
             match placement {
-                Place::In(shard) | Place::Beside(shard) => placed.push((shard, (index, placement))),
-                Place::Behind(shard) => return self.relay(shard).await.map_err(before_writing),
-                Place::Taken(state, due_ms) => {
+                ShardPlacement::In(shard) | ShardPlacement::WithExistingJob(shard) => {
+                    placed.push((shard, (index, placement)))
+                }
+                ShardPlacement::AwaitsOutbox(shard) => {
+                    return self.relay_outbox(shard).await.map_err(as_nothing_written);
+                }
+                ShardPlacement::IdTaken(state, due_ms) => {
                     let Some(id) = &jobs[index].id else { continue };
                     let is_duplicate = self
-                        .is_kept(&jobs[index], id)
+                        .is_duplicate(&jobs[index], id)
                         .await
-                        .map_err(before_writing)?;
-                    answers[index] = Some(Enqueued {
+                        .map_err(as_nothing_written)?;
+                    answers[index] = Some(EnqueueReply {
                         id: id.clone(),
                         disposition: if is_duplicate {
-                            Disposition::Kept
+                            EnqueueDisposition::Kept
                         } else {
-                            Disposition::Conflict
+                            EnqueueDisposition::Conflict
                         },
                         state,
                         due_ms,
@@ -105,17 +113,21 @@ impl ClusterStore {
             }
         }
 
-        let groups = grouped(placed);
-        let map = self.map();
+        let groups = group_by_shard(placed);
+        let map = self.cached_map();
         // No new job leads to a shard beyond the current count.
-        let overfull = map.overfull.keys().filter(|shard| **shard < map.shards());
+        let overfull = map
+            .overfull
+            .keys()
+            .filter(|shard| **shard < map.shard_count());
         let shards: BTreeSet<usize> = groups.keys().chain(overfull).copied().collect();
         if shards.len() > 1 {
             // Check all shards first. Otherwise each retry would succeed only in part, for as long
             // as a node is down or full.
-            let is_map_current = each(shards, |shard| self.has_room(shard, version))
-                .await
-                .map_err(before_writing)?;
+            let is_map_current =
+                run_concurrently(shards, |shard| self.check_room_and_map(shard, version))
+                    .await
+                    .map_err(as_nothing_written)?;
             if is_map_current.contains(&false) {
                 return Ok(());
             }
@@ -123,7 +135,7 @@ impl ClusterStore {
 
         let calls: Vec<_> = groups
             .iter()
-            .map(|(shard, group)| self.enqueue_in(*shard, version, jobs, group))
+            .map(|(shard, group)| self.enqueue_in_shard(*shard, version, jobs, group))
             .collect();
         let mut errors = Vec::new();
         let mut was_any_rejected = false;
@@ -143,7 +155,7 @@ impl ClusterStore {
     }
 
     /// Whether a job whose id is [taken](Place::Taken) is a duplicate. Otherwise it is in conflict.
-    pub(super) async fn is_kept(&self, job: &NewJob, id: &JobId) -> Result<bool, StoreError> {
+    pub(super) async fn is_duplicate(&self, job: &NewJob, id: &JobId) -> Result<bool, StoreError> {
         let holders = self.find(Some(&job.queue), id).await?;
         let is_same_kind = holders.iter().all(|holder| holder.job.kind == job.kind);
         let is_same_job = holders
@@ -155,23 +167,23 @@ impl ClusterStore {
 
     /// Fails if the shard accepts no new jobs. Returns false if the map has changed, so that the
     /// jobs may belong in another shard.
-    async fn has_room(&self, shard: usize, version: u64) -> Result<bool, StoreError> {
+    async fn check_room_and_map(&self, shard: usize, version: u64) -> Result<bool, StoreError> {
         let result = self.check_room(shard).await;
-        let accepted = self.unless_refused(shard, version, result).await?;
+        let accepted = self.handle_guard_rejection(shard, version, result).await?;
         Ok(accepted.is_some())
     }
 
     /// Enqueues the jobs whose indexes are in `group`. `None` if the shard's guard rejected them.
-    async fn enqueue_in(
+    async fn enqueue_in_shard(
         &self,
         shard: usize,
         version: u64,
         jobs: &[NewJob],
-        group: &[(usize, Place)],
-    ) -> Result<Option<Vec<Enqueued>>, StoreError> {
-        let mut guard = Guard::of(version);
+        group: &[(usize, ShardPlacement)],
+    ) -> Result<Option<Vec<EnqueueReply>>, StoreError> {
+        let mut guard = ShardPlacementGuard::for_map_version(version);
         for &(index, placement) in group {
-            guard.add(Wish::from(&jobs[index]), placement);
+            guard.add_local_job(ShardPlacementRequest::from(&jobs[index]), placement);
         }
 
         let jobs: Cow<'_, [NewJob]> = if group.len() == jobs.len() {
@@ -183,8 +195,8 @@ impl ClusterStore {
                 .collect()
         };
 
-        let result = self.guarded(shard, guard).enqueue(&jobs).await;
-        self.unless_refused(shard, version, result).await
+        let result = self.shard_with_guard(shard, guard).enqueue(&jobs).await;
+        self.handle_guard_rejection(shard, version, result).await
     }
 }
 
@@ -206,12 +218,12 @@ fn combine_shard_errors(errors: &[StoreError], was_any_rejected: bool) -> Result
     if !was_any_rejected && errors.iter().all(is_like_first) {
         Err(first.clone())
     } else {
-        Err(in_part(first))
+        Err(partial_enqueue_error(first))
     }
 }
 
 /// The error for an enqueue that may have succeeded in only some shards.
-fn in_part(error: &StoreError) -> StoreError {
+fn partial_enqueue_error(error: &StoreError) -> StoreError {
     StoreError::Unreachable(format!(
         "not all shards have taken their jobs: {}",
         error.text()

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use hourhand_core::clock::{Monotonic, StoreClock, monotonic};
 use hourhand_core::job::Priority;
-use hourhand_store::{ClaimRequest, Lane, LaneHead, Wake, WakeSignals};
+use hourhand_store::{ClaimRequest, Lane, LaneNextDue, WakeSignal, WakeSignals};
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 
@@ -14,49 +14,51 @@ use super::ClusterStore;
 
 /// Most signals that are buffered for the receiver. On overflow, the shards report that signals
 /// were missed.
-const WAITING_MAX: usize = 1_024;
+const BUFFERED_SIGNALS_MAX: usize = 1_024;
 
 /// How long a shard with only low-priority jobs due is passed over. This is limited, because no
 /// signal is sent when a scheduled job becomes due.
-const LOW_FOR: Duration = Duration::from_millis(50);
+const LOW_PRIORITY_TTL: Duration = Duration::from_millis(50);
 
 /// A cache of a shard's next due time for each lane. Claims fill it, signals update it, and each
 /// heartbeat clears it.
 #[derive(Default)]
-pub(super) struct Heads {
-    lanes: HashMap<Lane, LaneHead>,
+pub(super) struct NextDueTimeCache {
+    lanes: HashMap<Lane, LaneNextDue>,
     /// The highest priority that may be due, and since when that is known.
-    priority: Option<(Priority, Monotonic)>,
+    highest_priority: Option<(Priority, Monotonic)>,
     /// Whether the last claim took all due jobs.
     pub(super) is_drained: bool,
     pub(super) clock: Option<StoreClock>,
     /// Incremented by each signal and heartbeat, to detect a reply that became stale in transit.
-    pub(super) changes: u64,
+    pub(super) generation: u64,
     /// The number of signal listeners. Without a listener, nothing is cached.
     listeners: usize,
 }
 
-impl Heads {
-    pub(super) fn of(&self, lane: &Lane) -> Option<LaneHead> {
+impl NextDueTimeCache {
+    pub(super) fn get(&self, lane: &Lane) -> Option<LaneNextDue> {
         self.lanes.get(lane).copied()
     }
 
     /// The highest priority that may be due.
-    pub(super) fn highest(&self) -> Priority {
-        match self.priority {
+    pub(super) fn highest_due_priority(&self) -> Priority {
+        match self.highest_priority {
             None => Priority::High,
-            Some((Priority::Low, since)) if monotonic() >= since + LOW_FOR => Priority::High,
+            Some((Priority::Low, since)) if monotonic() >= since + LOW_PRIORITY_TTL => {
+                Priority::High
+            }
             Some((priority, _)) => priority,
         }
     }
 
     /// Whether a claim may get a job of this lane.
-    pub(super) fn may_have(&self, lane: &Lane, request: &ClaimRequest) -> bool {
-        let Some(head) = self.of(lane) else {
+    pub(super) fn may_have_jobs(&self, lane: &Lane, request: &ClaimRequest) -> bool {
+        let Some(head) = self.get(lane) else {
             return true;
         };
         let Some(clock) = self.clock else {
-            return head != LaneHead::default();
+            return head != LaneNextDue::default();
         };
 
         let horizon_ms = clock.now_us() / 1_000 + request.look_ahead_ms + 1;
@@ -68,42 +70,42 @@ impl Heads {
 
     /// Caches the heads from a reply, unless a signal or heartbeat has come since the call was
     /// sent.
-    pub(super) fn keep(
+    pub(super) fn store_unless_stale(
         &mut self,
         generation_at_send: u64,
-        heads: impl Iterator<Item = (Lane, LaneHead)>,
+        heads: impl Iterator<Item = (Lane, LaneNextDue)>,
         priority: Option<Priority>,
     ) {
-        if self.listeners > 0 && self.changes == generation_at_send {
+        if self.listeners > 0 && self.generation == generation_at_send {
             self.lanes.extend(heads);
-            self.priority = priority.map(|priority| (priority, monotonic()));
+            self.highest_priority = priority.map(|priority| (priority, monotonic()));
         }
     }
 
     /// Applies the signal for a job that is due earlier than all other jobs of its priority.
-    fn signalled(&mut self, lane: &Lane, due_ms: u64) {
-        self.changes += 1;
-        self.priority = None;
+    fn apply_due_signal(&mut self, lane: &Lane, due_ms: u64) {
+        self.generation += 1;
+        self.highest_priority = None;
 
         if let Some(head) = self.lanes.get_mut(lane) {
-            *head = head.or_earlier(LaneHead {
+            *head = head.or_earlier(LaneNextDue {
                 due_ms: Some(due_ms),
                 suspect_ms: None,
             });
         }
     }
 
-    pub(super) fn forget(&mut self) {
-        self.changes += 1;
-        self.priority = None;
+    pub(super) fn clear(&mut self) {
+        self.generation += 1;
+        self.highest_priority = None;
         self.lanes.clear();
     }
 }
 
 impl WakeSignals for ClusterStore {
-    fn wakes(&self) -> mpsc::Receiver<Wake> {
-        let (sender, receiver) = mpsc::channel(WAITING_MAX);
-        tokio::spawn(self.clone().listen_to_all(sender));
+    fn wakes(&self) -> mpsc::Receiver<WakeSignal> {
+        let (sender, receiver) = mpsc::channel(BUFFERED_SIGNALS_MAX);
+        tokio::spawn(self.clone().forward_all_signals(sender));
         receiver
     }
 
@@ -114,14 +116,19 @@ impl WakeSignals for ClusterStore {
     }
 
     fn tells_heads_of(&self, lane: &Lane) -> bool {
-        self.home().tells_heads_of(lane)
+        self.home_shard().tells_heads_of(lane)
     }
 }
 
 impl ClusterStore {
     /// Stores the next due time of a lane in one shard. Returns the earliest of all shards, if each
     /// is known and the lane has no suspects.
-    fn merge(&self, shard: usize, lane: &Lane, due_ms: Option<u64>) -> Option<LaneHead> {
+    fn merge_lane_head(
+        &self,
+        shard: usize,
+        lane: &Lane,
+        due_ms: Option<u64>,
+    ) -> Option<LaneNextDue> {
         self.head_cache(shard)
             .lock()
             .lanes
@@ -129,10 +136,10 @@ impl ClusterStore {
             .or_default()
             .due_ms = due_ms;
 
-        let used_shards = self.map().used();
-        let mut earliest = LaneHead::default();
+        let used_shards = self.cached_map().used_shards();
+        let mut earliest = LaneNextDue::default();
         for shard in used_shards {
-            let head = self.head_cache(shard).lock().of(lane)?;
+            let head = self.head_cache(shard).lock().get(lane)?;
             earliest = earliest.or_earlier(head);
         }
 
@@ -140,15 +147,15 @@ impl ClusterStore {
     }
 
     /// Runs a listener for each used shard, also for shards that are added later.
-    async fn listen_to_all(self, sender: mpsc::Sender<Wake>) {
+    async fn forward_all_signals(self, sender: mpsc::Sender<WakeSignal>) {
         let mut maps = self.0.map.subscribe();
         let mut shards_with_listener = BTreeSet::new();
         let mut listeners = JoinSet::new();
 
         while !sender.is_closed() {
-            for shard in self.map().used() {
+            for shard in self.cached_map().used_shards() {
                 if shards_with_listener.insert(shard) {
-                    listeners.spawn(self.clone().listen_to(shard, sender.clone()));
+                    listeners.spawn(self.clone().forward_shard_signals(shard, sender.clone()));
                 }
             }
             tokio::select! {
@@ -161,7 +168,7 @@ impl ClusterStore {
     }
 
     /// Applies a shard's signals to its cache and passes them on, until the receiver is dropped.
-    async fn listen_to(self, shard: usize, sender: mpsc::Sender<Wake>) {
+    async fn forward_shard_signals(self, shard: usize, sender: mpsc::Sender<WakeSignal>) {
         let mut wakes = self.shard(shard).wakes();
         let cache = self.head_cache(shard);
         cache.lock().listeners += 1;
@@ -173,16 +180,16 @@ impl ClusterStore {
             };
 
             match &mut wake {
-                Wake::Due { lane, due_ms } => cache.lock().signalled(lane, *due_ms),
-                Wake::Missed => cache.lock().forget(),
-                Wake::Heads(lanes) => lanes.retain_mut(|(lane, due_ms)| {
-                    let Some(earliest) = self.merge(shard, lane, *due_ms) else {
+                WakeSignal::Due { lane, due_ms } => cache.lock().apply_due_signal(lane, *due_ms),
+                WakeSignal::Missed => cache.lock().clear(),
+                WakeSignal::Heads(lanes) => lanes.retain_mut(|(lane, due_ms)| {
+                    let Some(earliest) = self.merge_lane_head(shard, lane, *due_ms) else {
                         return false;
                     };
                     *due_ms = earliest.due_ms;
                     true
                 }),
-                Wake::Recall(_) => {}
+                WakeSignal::Recall(_) => {}
             }
 
             // Ignore the error: if the receiver is gone, the `select!` above ends the loop.
@@ -191,6 +198,6 @@ impl ClusterStore {
 
         let mut cache = cache.lock();
         cache.listeners -= 1;
-        cache.forget();
+        cache.clear();
     }
 }

@@ -4,16 +4,17 @@
 use std::sync::Arc;
 
 use async_trait::async_trait;
-use hourhand_core::effects::{BucketSeen, StateEffects, StateEntry, StateFound};
+use hourhand_core::effects::{StateBucketSummary, StateEffects, StateEntry, StateSnapshot};
 use hourhand_core::job::JobView;
 use hourhand_core::names::Name;
-use hourhand_store::maintain::copy::{self, CopyNotes, ExportedJob, Origin, Put};
-use hourhand_store::operate::keys::BacklogStep;
+use hourhand_store::maintain::copy::{self, CopyNotes, CopySourceInfo, ExportedJob, ImportWrite};
+use hourhand_store::operate::keys::KeyBacklogPage;
 use hourhand_store::{
-    ApiTokens, BatchDeleted, BatchQuery, BatchSeen, Batches, Canaries, ExportJobs, Exported,
-    HandlerState, ImportJobs, Imported, JobKeys, JobRef, KeyRef, KeySeen, KindMinute, MinuteCounts,
-    Page, ScheduleChange, ScheduleChanged, Schedules, SessionId, Source, Store, StoreError,
-    StoredCanaries, StoredSchedule, StoredToken,
+    ApiTokenStore, BatchQuery, BatchSnapshot, BatchStore, CanaryStore, ConcurrencyKeyRef,
+    ConcurrencyKeyStatus, CopySource, DeleteBatchOutcome, ExportJobs, ExportedItem,
+    HandlerStateStore, ImportJobs, ImportOutcome, InspectJobKeys, JobRef, KindMinuteCounts,
+    MinuteCountStore, Page, ScheduleChange, ScheduleChangeOutcome, ScheduleStore, SessionId, Store,
+    StoreError, StoredCanaries, StoredSchedule, StoredToken,
 };
 
 use super::ClusterStore;
@@ -25,10 +26,10 @@ impl ClusterStore {
     /// # Errors
     /// When a shard is unavailable or refuses.
     pub async fn parts(&self) -> Result<Vec<Arc<dyn Store>>, StoreError> {
-        self.relay_all().await?;
+        self.relay_all_outboxes().await?;
 
         let mut stores: Vec<Arc<dyn Store>> = Vec::new();
-        for shard in self.map().used() {
+        for shard in self.cached_map().used_shards() {
             stores.push(Arc::new(self.shard(shard).clone()));
         }
         Ok(stores)
@@ -36,8 +37,8 @@ impl ClusterStore {
 
     /// Returns shard 0, or an error if other shards have had jobs.
     async fn only_shard(&self) -> Result<&RedisStore, StoreError> {
-        if self.read_map().await?.is_single() {
-            return Ok(self.home());
+        if self.read_map().await?.uses_only_home() {
+            return Ok(self.home_shard());
         }
         Err(StoreError::Refused(format!(
             "{} has had jobs in several shards: copy into another store, and set its shards afterwards",
@@ -65,9 +66,9 @@ macro_rules! forward {
 }
 
 forward! {
-    HandlerState for store => store.home();
-    fn read_state(bucket: &Name, keys: &[String]) -> StateFound;
-    fn buckets(cursor: Option<String>) -> Page<BucketSeen>;
+    HandlerStateStore for store => store.home_shard();
+    fn read_state(bucket: &Name, keys: &[String]) -> StateSnapshot;
+    fn buckets(cursor: Option<String>) -> Page<StateBucketSummary>;
     fn state_page(bucket: &Name, cursor: Option<String>) -> Page<StateEntry>;
     fn set_state(bucket: &Name, key: &str, value: &[u8]) -> u64;
     fn change_state(effects: &StateEffects) -> bool;
@@ -75,51 +76,51 @@ forward! {
     fn empty_bucket(bucket: &Name) -> (u64, bool);
     {
         fn expect_state(&self, kind: &Name) {
-            self.0.with_state.lock().insert(kind.clone());
+            self.0.kinds_with_state.lock().insert(kind.clone());
         }
     }
 }
 
 forward! {
-    ApiTokens for store => store.home();
+    ApiTokenStore for store => store.home_shard();
     fn tokens() -> Vec<StoredToken>;
     fn add_token(token: &StoredToken) -> bool;
     fn revoke_token(name: &Name) -> bool;
 }
 
 forward! {
-    Schedules for store => store.home();
+    ScheduleStore for store => store.home_shard();
     fn schedules(cursor: Option<String>) -> Page<StoredSchedule>;
     fn schedules_named(names: &[Name]) -> Vec<StoredSchedule>;
     fn schedules_due() -> Vec<StoredSchedule>;
-    fn change_schedules(changes: &[ScheduleChange]) -> Vec<ScheduleChanged>;
+    fn change_schedules(changes: &[ScheduleChange]) -> Vec<ScheduleChangeOutcome>;
 }
 
 forward! {
-    Batches for store => store.home();
-    fn batches(query: &BatchQuery) -> Page<BatchSeen>;
-    fn batch(name: &str) -> Option<BatchSeen>;
-    fn delete_batch(name: &str) -> BatchDeleted;
+    BatchStore for store => store.home_shard();
+    fn batches(query: &BatchQuery) -> Page<BatchSnapshot>;
+    fn batch(name: &str) -> Option<BatchSnapshot>;
+    fn delete_batch(name: &str) -> DeleteBatchOutcome;
 }
 
 forward! {
-    JobKeys for store => store.home();
-    fn keys(names: &[KeyRef]) -> Vec<KeySeen>;
-    fn key_jobs(name: &KeyRef, limit: usize) -> Vec<JobView>;
-    fn held_step(queue: Option<&Name>, cursor: &str) -> Page<KeyRef>;
-    fn backlog_step(queue: Option<&Name>, cursor: &str, samples: Option<usize>) -> BacklogStep;
+    InspectJobKeys for store => store.home_shard();
+    fn keys(names: &[ConcurrencyKeyRef]) -> Vec<ConcurrencyKeyStatus>;
+    fn key_jobs(name: &ConcurrencyKeyRef, limit: usize) -> Vec<JobView>;
+    fn held_step(queue: Option<&Name>, cursor: &str) -> Page<ConcurrencyKeyRef>;
+    fn backlog_step(queue: Option<&Name>, cursor: &str, samples: Option<usize>) -> KeyBacklogPage;
 }
 
 forward! {
-    Canaries for store => store.home();
+    CanaryStore for store => store.home_shard();
     fn canaries() -> StoredCanaries;
     fn change_canaries(version: u64, record: &str) -> Option<u64>;
 }
 
 forward! {
-    MinuteCounts for store => store.home();
-    fn count_runs(session: &SessionId, number: u64, minutes: &[KindMinute]) -> ();
-    fn runs_since(minute: u64) -> Vec<KindMinute>;
+    MinuteCountStore for store => store.home_shard();
+    fn count_runs(session: &SessionId, number: u64, minutes: &[KindMinuteCounts]) -> ();
+    fn runs_since(minute: u64) -> Vec<KindMinuteCounts>;
 }
 
 forward! {
@@ -130,21 +131,21 @@ forward! {
 
 forward! {
     ExportJobs for store => store.only_shard().await?;
-    fn export_source() -> Origin;
-    fn export(cursor: Option<String>) -> Page<Exported>;
+    fn export_source() -> CopySourceInfo;
+    fn export(cursor: Option<String>) -> Page<ExportedItem>;
     fn export_jobs(jobs: &[JobRef]) -> Vec<Option<ExportedJob>>;
 }
 
 forward! {
     ImportJobs for store => store.only_shard().await?;
     fn reserve_numbers(count: u64) -> u64;
-    fn put(items: &[Put]) -> Vec<bool>;
+    fn put(items: &[ImportWrite]) -> Vec<bool>;
     {
         async fn import(
             &self,
-            source: &Source,
-            items: &[Exported],
-        ) -> Result<Vec<Imported>, StoreError> {
+            source: &CopySource,
+            items: &[ExportedItem],
+        ) -> Result<Vec<ImportOutcome>, StoreError> {
             copy::import(self, source, items).await
         }
     }

@@ -6,57 +6,58 @@ use hourhand_core::names::{JobId, Name};
 use hourhand_store::checks::{check_logs, lasting_record};
 use hourhand_store::records::journals::check_journals;
 use hourhand_store::{
-    Amendment, AttemptLog, Change, ChangeJobs, FindJobs, JobIds, JobLogs, JobRef, JournalWrite,
-    Journals, KeptId, Life, ListQuery, LogWrite, Page, Settled, StoreError, StoredJournal, Verdict,
+    AttemptLog, ChangeJobs, FindJobs, JobAmendment, JobChange, JobChangeOutcome, JobLifecycleFlags,
+    JobLogs, JobRef, JournalStore, JournalWrite, ListQuery, LogWrite, Page, ReservedJobId,
+    ReservedJobIds, SettleReply, StoreError, StoredJournal,
 };
 
-use super::map::Map;
-use super::{ClusterStore, HOME, by_shard, in_shards};
+use super::map::ShardMap;
+use super::{ClusterStore, HOME_SHARD, call_per_shard, localize_leases};
 use crate::RedisStore;
-use crate::operate::list::list_of;
+use crate::operate::list::list_across_shards;
 
 /// The shards to search before shard 0, where a moving job ends up. Version 0.3 printed lasting
 /// names without the shard. Such a name is first that of a job in shard 0.
-pub(super) fn searched_first(map: &Map, jobs: &[JobRef]) -> Vec<usize> {
+pub(super) fn shards_to_search_first(map: &ShardMap, jobs: &[JobRef]) -> Vec<usize> {
     if jobs.iter().any(|job| lasting_record(&job.id).is_some()) {
-        map.used()
+        map.used_shards()
     } else {
-        map.others()
+        map.other_used_shards()
     }
 }
 
 impl ClusterStore {
     /// The shard that holds this job; shard 0 if there is no such job.
-    async fn shard_with(&self, job: &JobRef) -> Result<&RedisStore, StoreError> {
+    async fn shard_holding(&self, job: &JobRef) -> Result<&RedisStore, StoreError> {
         let map = self.read_map().await?;
 
-        for shard in searched_first(&map, std::slice::from_ref(job)) {
+        for shard in shards_to_search_first(&map, std::slice::from_ref(job)) {
             if self.shard(shard).locate_one(job).await?.is_some() {
                 return Ok(self.shard(shard));
             }
         }
-        Ok(self.home())
+        Ok(self.home_shard())
     }
 
-    /// Like [`Self::shard_with`], but empties all outboxes first, so that a moving job is found
+    /// Like [`Self::shard_holding`], but empties all outboxes first, so that a moving job is found
     /// too.
-    async fn shard_after_relay(&self, job: &JobRef) -> Result<&RedisStore, StoreError> {
-        self.relay_all().await?;
-        self.shard_with(job).await
+    async fn shard_holding_after_relay(&self, job: &JobRef) -> Result<&RedisStore, StoreError> {
+        self.relay_all_outboxes().await?;
+        self.shard_holding(job).await
     }
 
     /// Applies the change in this shard to the jobs that were not found so far, and updates their
     /// verdicts.
-    async fn change_in(
+    async fn change_in_shard(
         &self,
         shard: usize,
         jobs: &[JobRef],
-        change: Change,
+        change: JobChange,
         by: &str,
-        verdicts: &mut [Verdict],
+        verdicts: &mut [JobChangeOutcome],
     ) -> Result<(), StoreError> {
         let indexes: Vec<usize> = (0..jobs.len())
-            .filter(|index| verdicts[*index] == Verdict::NotFound)
+            .filter(|index| verdicts[*index] == JobChangeOutcome::NotFound)
             .collect();
         if indexes.is_empty() {
             return Ok(());
@@ -74,10 +75,16 @@ impl ClusterStore {
 #[async_trait]
 impl FindJobs for ClusterStore {
     async fn find(&self, queue: Option<&Name>, id: &JobId) -> Result<Vec<JobView>, StoreError> {
-        let mut found = self.in_all(|shard| shard.find(queue, id)).await?.concat();
-        if found.is_empty() && !self.map().is_single() {
-            self.relay_all().await?;
-            found = self.in_all(|shard| shard.find(queue, id)).await?.concat();
+        let mut found = self
+            .call_used_shards(|shard| shard.find(queue, id))
+            .await?
+            .concat();
+        if found.is_empty() && !self.cached_map().uses_only_home() {
+            self.relay_all_outboxes().await?;
+            found = self
+                .call_used_shards(|shard| shard.find(queue, id))
+                .await?
+                .concat();
         }
 
         // A job that is moving between shards may be found in both. For a lasting name, the first
@@ -90,17 +97,17 @@ impl FindJobs for ClusterStore {
     }
 
     async fn list(&self, query: &ListQuery) -> Result<Page<JobView>, StoreError> {
-        let used = self.read_map().await?.used();
+        let used = self.read_map().await?.used_shards();
         let shards: Vec<_> = used
             .into_iter()
             .map(|shard| (shard, self.shard(shard)))
             .collect();
-        list_of(&shards, query).await
+        list_across_shards(&shards, query).await
     }
 
-    async fn life(&self, job: &JobRef) -> Result<Option<Life>, StoreError> {
-        match self.shard_with(job).await?.life(job).await? {
-            None => self.shard_after_relay(job).await?.life(job).await,
+    async fn life(&self, job: &JobRef) -> Result<Option<JobLifecycleFlags>, StoreError> {
+        match self.shard_holding(job).await?.life(job).await? {
+            None => self.shard_holding_after_relay(job).await?.life(job).await,
             life => Ok(life),
         }
     }
@@ -113,30 +120,30 @@ impl ChangeJobs for ClusterStore {
     async fn change(
         &self,
         jobs: &[JobRef],
-        change: Change,
+        change: JobChange,
         by: &str,
-    ) -> Result<Vec<Verdict>, StoreError> {
-        let mut verdicts = vec![Verdict::NotFound; jobs.len()];
-        let mut relay_result = self.relay_all().await;
-        if self.map().is_single() {
+    ) -> Result<Vec<JobChangeOutcome>, StoreError> {
+        let mut verdicts = vec![JobChangeOutcome::NotFound; jobs.len()];
+        let mut relay_result = self.relay_all_outboxes().await;
+        if self.cached_map().uses_only_home() {
             relay_result?;
-            return self.home().change(jobs, change, by).await;
+            return self.home_shard().change(jobs, change, by).await;
         }
 
         let change_result: Result<(), StoreError> = async {
-            for shard in searched_first(&self.map(), jobs) {
-                self.change_in(shard, jobs, change, by, &mut verdicts)
+            for shard in shards_to_search_first(&self.cached_map(), jobs) {
+                self.change_in_shard(shard, jobs, change, by, &mut verdicts)
                     .await?;
             }
 
-            if relay_result.is_ok() && verdicts.contains(&Verdict::NotFound) {
-                relay_result = self.relay_all().await;
+            if relay_result.is_ok() && verdicts.contains(&JobChangeOutcome::NotFound) {
+                relay_result = self.relay_all_outboxes().await;
             }
-            self.change_in(HOME, jobs, change, by, &mut verdicts)
+            self.change_in_shard(HOME_SHARD, jobs, change, by, &mut verdicts)
                 .await?;
 
             // A job that was not found may be in an outbox.
-            if verdicts.contains(&Verdict::NotFound) {
+            if verdicts.contains(&JobChangeOutcome::NotFound) {
                 relay_result
             } else {
                 Ok(())
@@ -146,7 +153,11 @@ impl ChangeJobs for ClusterStore {
 
         match change_result {
             Ok(()) => Ok(verdicts),
-            Err(error) if verdicts.iter().all(|verdict| *verdict == Verdict::NotFound) => {
+            Err(error)
+                if verdicts
+                    .iter()
+                    .all(|verdict| *verdict == JobChangeOutcome::NotFound) =>
+            {
                 Err(error)
             }
             Err(error) => Err(StoreError::Unreachable(format!(
@@ -156,29 +167,43 @@ impl ChangeJobs for ClusterStore {
         }
     }
 
-    async fn amend(&self, job: &JobRef, edit: &Amendment, by: &str) -> Result<Verdict, StoreError> {
-        match self.shard_with(job).await?.amend(job, edit, by).await? {
-            Verdict::NotFound => {
-                let shard = self.shard_after_relay(job).await?;
+    async fn amend(
+        &self,
+        job: &JobRef,
+        edit: &JobAmendment,
+        by: &str,
+    ) -> Result<JobChangeOutcome, StoreError> {
+        match self.shard_holding(job).await?.amend(job, edit, by).await? {
+            JobChangeOutcome::NotFound => {
+                let shard = self.shard_holding_after_relay(job).await?;
                 shard.amend(job, edit, by).await
             }
             verdict => Ok(verdict),
         }
     }
 
-    async fn release(&self, job: &JobRef) -> Result<Verdict, StoreError> {
-        match self.shard_with(job).await?.release(job).await? {
-            Verdict::NotFound => self.shard_after_relay(job).await?.release(job).await,
+    async fn release(&self, job: &JobRef) -> Result<JobChangeOutcome, StoreError> {
+        match self.shard_holding(job).await?.release(job).await? {
+            JobChangeOutcome::NotFound => {
+                self.shard_holding_after_relay(job)
+                    .await?
+                    .release(job)
+                    .await
+            }
             verdict => Ok(verdict),
         }
     }
 }
 
 #[async_trait]
-impl JobIds for ClusterStore {
-    async fn kept_ids(&self, queue: Option<&Name>, id: &JobId) -> Result<Vec<KeptId>, StoreError> {
+impl ReservedJobIds for ClusterStore {
+    async fn kept_ids(
+        &self,
+        queue: Option<&Name>,
+        id: &JobId,
+    ) -> Result<Vec<ReservedJobId>, StoreError> {
         let mut kept = self
-            .in_all(|shard| shard.kept_ids(queue, id))
+            .call_used_shards(|shard| shard.kept_ids(queue, id))
             .await?
             .concat();
         kept.sort_by(|a, b| a.queue.cmp(&b.queue));
@@ -186,7 +211,7 @@ impl JobIds for ClusterStore {
     }
 
     async fn free_ids(&self, ids: &[JobRef]) -> Result<Vec<bool>, StoreError> {
-        let freed = self.in_all(|shard| shard.free_ids(ids)).await?;
+        let freed = self.call_used_shards(|shard| shard.free_ids(ids)).await?;
 
         Ok((0..ids.len())
             .map(|index| freed.iter().any(|in_shard| in_shard[index]))
@@ -196,27 +221,34 @@ impl JobIds for ClusterStore {
 
 #[async_trait]
 impl JobLogs for ClusterStore {
-    async fn write_logs(&self, logs: &[LogWrite]) -> Result<Vec<Settled>, StoreError> {
+    async fn write_logs(&self, logs: &[LogWrite]) -> Result<Vec<SettleReply>, StoreError> {
         check_logs(logs)?;
 
         let write =
             |shard, group: Vec<_>| async move { self.shard(shard).write_logs(&group).await };
-        by_shard(in_shards(logs, |log| &mut log.lease), write).await
+        call_per_shard(localize_leases(logs, |log| &mut log.lease), write).await
     }
 
     async fn marked_logs(&self, job: &JobRef) -> Result<Vec<AttemptLog>, StoreError> {
-        self.shard_with(job).await?.marked_logs(job).await
+        self.shard_holding(job).await?.marked_logs(job).await
     }
 }
 
 #[async_trait]
-impl Journals for ClusterStore {
-    async fn write_journals(&self, journals: &[JournalWrite]) -> Result<Vec<Settled>, StoreError> {
+impl JournalStore for ClusterStore {
+    async fn write_journals(
+        &self,
+        journals: &[JournalWrite],
+    ) -> Result<Vec<SettleReply>, StoreError> {
         check_journals(journals)?;
 
         let write =
             |shard, group: Vec<_>| async move { self.shard(shard).write_journals(&group).await };
-        by_shard(in_shards(journals, |journal| &mut journal.lease), write).await
+        call_per_shard(
+            localize_leases(journals, |journal| &mut journal.lease),
+            write,
+        )
+        .await
     }
 
     async fn copy_journal(
@@ -224,7 +256,10 @@ impl Journals for ClusterStore {
         job: &JobRef,
         journal: &StoredJournal,
     ) -> Result<bool, StoreError> {
-        self.shard_with(job).await?.copy_journal(job, journal).await
+        self.shard_holding(job)
+            .await?
+            .copy_journal(job, journal)
+            .await
     }
 
     async fn journal(
@@ -232,6 +267,6 @@ impl Journals for ClusterStore {
         job: &JobRef,
         attempt: Option<u32>,
     ) -> Result<Option<StoredJournal>, StoreError> {
-        self.shard_with(job).await?.journal(job, attempt).await
+        self.shard_holding(job).await?.journal(job, attempt).await
     }
 }

@@ -9,18 +9,18 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use hourhand_core::names::{JobId, Name};
 
-use super::{HOME, SHARDS_MAX};
+use super::{HOME_SHARD, SHARDS_MAX};
 
 /// Facts with their versions.
-pub(super) type Facts = BTreeMap<String, u64>;
+pub(super) type ShardMapFacts = BTreeMap<String, u64>;
 
 #[derive(Debug, Default)]
-pub(super) struct Map {
-    pub(super) facts: Facts,
+pub(super) struct ShardMap {
+    pub(super) facts: ShardMapFacts,
     /// The version of the newest fact; 0 for an empty map.
     pub(super) version: u64,
-    shards: Numbers,
-    buckets: BTreeMap<Name, Numbers>,
+    shards: SettingHistory,
+    buckets: BTreeMap<Name, SettingHistory>,
     /// The shards other than shard 0 that have ever had jobs.
     used: BTreeSet<usize>,
     /// The shards in which every enqueue needs room (room.rs), each with the version of that
@@ -30,21 +30,21 @@ pub(super) struct Map {
 
 /// All values that a setting has had, the current one last. The default is 1.
 #[derive(Debug, Default)]
-struct Numbers(Vec<usize>);
+struct SettingHistory(Vec<usize>);
 
-impl Numbers {
-    fn now(&self) -> usize {
+impl SettingHistory {
+    fn current(&self) -> usize {
         self.0.last().copied().unwrap_or(1)
     }
 
-    fn ever(&self) -> impl Iterator<Item = usize> {
+    fn all_values(&self) -> impl Iterator<Item = usize> {
         self.0.iter().copied().chain([1])
     }
 }
 
-impl Map {
+impl ShardMap {
     /// Builds the map from its facts. Invalid facts are ignored.
-    pub(super) fn of(facts: Facts) -> Self {
+    pub(super) fn from_facts(facts: ShardMapFacts) -> Self {
         let mut oldest_first: Vec<(u64, &str)> = facts
             .iter()
             .map(|(fact, version)| (*version, &**fact))
@@ -86,75 +86,83 @@ impl Map {
     }
 
     /// Merges this map with the facts of another copy.
-    pub(super) fn with(&self, others: &Facts) -> Self {
+    pub(super) fn merged_with(&self, others: &ShardMapFacts) -> Self {
         let mut facts = self.facts.clone();
         for (fact, version) in others {
             let newest_version = facts.entry(fact.clone()).or_default();
             *newest_version = (*newest_version).max(*version);
         }
-        Self::of(facts)
+        Self::from_facts(facts)
     }
 
-    pub(super) fn shards(&self) -> usize {
-        self.shards.now()
+    pub(super) fn shard_count(&self) -> usize {
+        self.shards.current()
     }
 
     /// The most shards that there ever were.
-    pub(super) fn most_shards(&self) -> usize {
-        self.shards.ever().max().unwrap_or(1)
+    pub(super) fn max_shard_count(&self) -> usize {
+        self.shards.all_values().max().unwrap_or(1)
     }
 
-    pub(super) fn buckets_of(&self, queue: &Name) -> usize {
-        self.buckets.get(queue).map_or(1, Numbers::now)
+    pub(super) fn bucket_count(&self, queue: &Name) -> usize {
+        self.buckets.get(queue).map_or(1, SettingHistory::current)
     }
 
     /// The queues with more than one bucket.
-    pub(super) fn buckets(&self) -> BTreeMap<Name, usize> {
+    pub(super) fn bucket_counts(&self) -> BTreeMap<Name, usize> {
         let all = self
             .buckets
             .iter()
-            .map(|(queue, history)| (queue.clone(), history.now().min(self.shards())));
+            .map(|(queue, history)| (queue.clone(), history.current().min(self.shard_count())));
         all.filter(|(_, buckets)| *buckets > 1).collect()
     }
 
     /// The shards that have ever had jobs, in order. Claims, lists and counts skip the others.
-    pub(super) fn used(&self) -> Vec<usize> {
-        [HOME].into_iter().chain(self.others()).collect()
+    pub(super) fn used_shards(&self) -> Vec<usize> {
+        [HOME_SHARD]
+            .into_iter()
+            .chain(self.other_used_shards())
+            .collect()
     }
 
-    /// Like [`Self::used`], without shard 0.
-    pub(super) fn others(&self) -> Vec<usize> {
+    /// Like [`Self::used_shards`], without shard 0.
+    pub(super) fn other_used_shards(&self) -> Vec<usize> {
         self.used.iter().copied().collect()
     }
 
     pub(super) fn is_used(&self, shard: usize) -> bool {
-        shard == HOME || self.used.contains(&shard)
+        shard == HOME_SHARD || self.used.contains(&shard)
     }
 
     /// Whether all jobs are in shard 0.
-    pub(super) fn is_single(&self) -> bool {
+    pub(super) fn uses_only_home(&self) -> bool {
         self.used.is_empty()
     }
 
     /// The shard of a new job. The hash of its id selects its bucket; without an id, `random` does.
-    pub(super) fn place(&self, queue: &Name, id: Option<&JobId>, random: u64) -> usize {
+    pub(super) fn shard_for_new_job(&self, queue: &Name, id: Option<&JobId>, random: u64) -> usize {
         let job_hash = match id {
-            Some(id) => hash(id.as_str().as_bytes()),
+            Some(id) => stable_hash(id.as_str().as_bytes()),
             None => random,
         };
-        shard_of(queue, job_hash, self.shards(), self.buckets_of(queue))
+        shard_of(
+            queue,
+            job_hash,
+            self.shard_count(),
+            self.bucket_count(queue),
+        )
     }
 
     /// The shards in which this map or an earlier one may have placed a job with this id. Shard 0
     /// is among them.
-    pub(super) fn places(&self, queue: &Name, id: &JobId) -> Vec<usize> {
-        let job_hash = hash(id.as_str().as_bytes());
-        let never_set = Numbers::default();
+    pub(super) fn possible_shards(&self, queue: &Name, id: &JobId) -> Vec<usize> {
+        let job_hash = stable_hash(id.as_str().as_bytes());
+        let never_set = SettingHistory::default();
         let bucket_history = self.buckets.get(queue).unwrap_or(&never_set);
 
-        let all = self.shards.ever().flat_map(|shards| {
+        let all = self.shards.all_values().flat_map(|shards| {
             bucket_history
-                .ever()
+                .all_values()
                 .map(move |buckets| shard_of(queue, job_hash, shards, buckets))
         });
         let used: BTreeSet<usize> = all.filter(|shard| self.is_used(*shard)).collect();
@@ -164,7 +172,7 @@ impl Map {
 
 /// A queue's buckets lie in consecutive shards, from the shard that the queue's name hashes to.
 fn shard_of(queue: &Name, job_hash: u64, shards: usize, buckets: usize) -> usize {
-    let first_shard = hash(queue.as_str().as_bytes()) % shards as u64;
+    let first_shard = stable_hash(queue.as_str().as_bytes()) % shards as u64;
     let bucket = job_hash % buckets.min(shards) as u64;
 
     (first_shard + bucket) as usize % shards
@@ -172,7 +180,7 @@ fn shard_of(queue: &Name, job_hash: u64, shards: usize, buckets: usize) -> usize
 
 /// FNV-1a, mixed once more so that its low bits depend on all others. Changing this function
 /// changes the data layout.
-pub(super) fn hash(bytes: &[u8]) -> u64 {
+pub(super) fn stable_hash(bytes: &[u8]) -> u64 {
     const FNV_OFFSET_BASIS: u64 = 0xcbf2_9ce4_8422_2325;
     const FNV_PRIME: u64 = 0x100_0000_01b3;
     const GOLDEN_RATIO: u64 = 0x9e37_79b9_7f4a_7c15;
@@ -189,8 +197,8 @@ pub(super) fn hash(bytes: &[u8]) -> u64 {
 mod tests {
     use super::*;
 
-    fn map(facts: &[&str]) -> Map {
-        Map::of(
+    fn map(facts: &[&str]) -> ShardMap {
+        ShardMap::from_facts(
             facts
                 .iter()
                 .map(|fact| (*fact).to_owned())
@@ -211,13 +219,13 @@ mod tests {
 
         let mut jobs = [0; 4];
         for id in &ids {
-            jobs[map.place(&queue, Some(id), 0)] += 1;
+            jobs[map.shard_for_new_job(&queue, Some(id), 0)] += 1;
         }
         assert_eq!(jobs, [978, 989, 1036, 997]);
     }
 
     #[test]
-    fn the_places_of_an_id_are_those_of_all_earlier_maps() {
+    fn possible_shards_of_an_id_cover_all_earlier_maps() {
         let facts = [
             "used 1",
             "used 2",
@@ -233,14 +241,14 @@ mod tests {
 
         for earlier in (0..=facts.len()).map(|n| map(&facts[..n])) {
             for id in &ids {
-                let earlier_shard = earlier.place(&queue, Some(id), 0);
-                assert!(last.places(&queue, id).contains(&earlier_shard));
+                let earlier_shard = earlier.shard_for_new_job(&queue, Some(id), 0);
+                assert!(last.possible_shards(&queue, id).contains(&earlier_shard));
             }
         }
     }
 
     #[test]
-    fn of_two_copies_the_newer_numbers_hold_and_invalid_facts_say_nothing() {
+    fn merge_prefers_newer_settings_and_ignores_invalid_facts() {
         let other = map(&[
             "used 2",
             "used 16",
@@ -250,9 +258,13 @@ mod tests {
             "buckets 0 q",
             "",
         ]);
-        let merged = map(&["used 1", "shards 4"]).with(&other.facts);
+        let merged = map(&["used 1", "shards 4"]).merged_with(&other.facts);
         assert_eq!(
-            (merged.shards(), merged.most_shards(), merged.used()),
+            (
+                merged.shard_count(),
+                merged.max_shard_count(),
+                merged.used_shards()
+            ),
             (3, 4, vec![0, 1, 2])
         );
     }

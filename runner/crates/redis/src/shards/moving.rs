@@ -6,21 +6,21 @@
 //! and backlogs stay in the shards that have accepted them. While shard 0 is full, a lane gets due
 //! jobs there only when it has run out of them.
 
-use hourhand_store::{BATCH_MAX, BATCH_PAYLOAD_BYTES_MAX, ClaimRequest, LaneHead, StoreError};
+use hourhand_store::{BATCH_MAX, BATCH_PAYLOAD_BYTES_MAX, ClaimRequest, LaneNextDue, StoreError};
 
-use super::map::Map;
-use super::{ClusterStore, HOME, each, grouped};
-use crate::connection::Repeat;
-use crate::format::lanes::{Lanes, push_lanes};
-use crate::format::reply::Items;
+use super::map::ShardMap;
+use super::{ClusterStore, HOME_SHARD, group_by_shard, run_concurrently};
+use crate::connection::ResendPolicy;
+use crate::format::lanes::{NumberedLanes, push_lanes};
+use crate::format::reply::ArrayReplyReader;
 
 /// A due job moves once it would be among this many first jobs of its lane and priority in shard 0.
-const NEXT_JOBS: usize = 32;
+const MOVE_AHEAD_JOBS: usize = 32;
 /// No signal comes when shard 0 wants more of a backlog, so callers ask this often.
-const ASK_MS: u64 = 100;
+const BACKLOG_POLL_MS: u64 = 100;
 
 /// The due times up to which jobs move to shard 0: the reply of lua/shards/wants_jobs.lua.
-struct Wanted {
+struct JobMoveCutoffs {
     /// The timestamp up to which jobs count as due.
     due_by_ms: u64,
     /// For each lane of the claim and each priority, the latest due time.
@@ -28,12 +28,12 @@ struct Wanted {
 }
 
 /// A lane that still has jobs to move from a shard.
-pub(super) struct Unmoved {
+pub(super) struct LaneAwaitingMove {
     pub(super) shard: usize,
     /// The index of the lane in the claim.
-    pub(super) place: usize,
+    pub(super) lane_index: usize,
     /// When to claim again.
-    pub(super) head: LaneHead,
+    pub(super) head: LaneNextDue,
     /// Whether some of them are due, and wait for shard 0 to want them.
     pub(super) has_backlog: bool,
 }
@@ -41,13 +41,13 @@ pub(super) struct Unmoved {
 impl ClusterStore {
     /// Moves one step of jobs from each other shard. `is_home_only` has for each lane whether its
     /// jobs run in shard 0 alone.
-    pub(super) async fn move_home(
+    pub(super) async fn move_jobs_to_home(
         &self,
-        map: &Map,
+        map: &ShardMap,
         request: &ClaimRequest,
         is_home_only: &[bool],
-    ) -> Result<Vec<Unmoved>, StoreError> {
-        let home_clock = self.head_cache(HOME).lock().clock;
+    ) -> Result<Vec<LaneAwaitingMove>, StoreError> {
+        let home_clock = self.head_cache(HOME_SHARD).lock().clock;
         let horizon_ms = match home_clock {
             // Without a beat, the caller gets no signals that keep the heads up to date.
             Some(clock) if request.beat > 0 => {
@@ -58,22 +58,22 @@ impl ClusterStore {
 
         let mut sources = Vec::new();
         let mut unmoved = Vec::new();
-        for shard in map.others() {
+        for shard in map.other_used_shards() {
             for (lane_index, claim) in request.lanes.iter().enumerate() {
                 if !is_home_only[lane_index] || claim.lane.is_for_keys() {
                     continue;
                 }
 
-                let cached_head = self.head_cache(shard).lock().of(&claim.lane);
+                let cached_head = self.head_cache(shard).lock().get(&claim.lane);
                 if let Some(head) = cached_head
                     && let Some(horizon_ms) = horizon_ms
                     && head.due_ms.is_none_or(|due_ms| due_ms > horizon_ms)
                     && head.suspect_ms.is_none()
                 {
                     // No job is due yet.
-                    unmoved.push(Unmoved {
+                    unmoved.push(LaneAwaitingMove {
                         shard,
-                        place: lane_index,
+                        lane_index,
                         head,
                         has_backlog: false,
                     });
@@ -84,37 +84,44 @@ impl ClusterStore {
         }
 
         if !sources.is_empty() {
-            let cutoffs = self.wanted(request).await?;
+            let cutoffs = self.read_move_cutoffs(request).await?;
             let move_from =
-                |(shard, lane_indexes)| self.depart(shard, request, lane_indexes, &cutoffs);
-            let per_shard = each(grouped(sources), move_from).await?;
+                |(shard, lane_indexes)| self.move_jobs_from(shard, request, lane_indexes, &cutoffs);
+            let per_shard = run_concurrently(group_by_shard(sources), move_from).await?;
             unmoved.extend(per_shard.into_iter().flatten());
         }
         Ok(unmoved)
     }
 
     /// Asks shard 0 which jobs of the claim's lanes it takes now.
-    async fn wanted(&self, request: &ClaimRequest) -> Result<Wanted, StoreError> {
-        let store = self.home();
+    async fn read_move_cutoffs(
+        &self,
+        request: &ClaimRequest,
+    ) -> Result<JobMoveCutoffs, StoreError> {
+        let store = self.home_shard();
         let lanes = &request.lanes;
         let keys: Vec<String> = lanes
             .iter()
             .flat_map(|claim| store.keys.priority_indexes(&claim.lane))
             .collect();
 
-        let is_full = self.is_full(HOME).await?;
-        let jobs_ahead = if is_full { 0 } else { NEXT_JOBS };
+        let is_full = self.is_full(HOME_SHARD).await?;
+        let jobs_ahead = if is_full { 0 } else { MOVE_AHEAD_JOBS };
         let args = [request.look_ahead_ms.to_string(), jobs_ahead.to_string()];
         let reply = store
             .connection
-            .script(&store.scripts.wants_jobs, &keys, &args, Repeat::Once)
+            .run_script(&store.scripts.wants_jobs, &keys, &args, ResendPolicy::Once)
             .await?;
-        let mut reply = Items::of(reply)?;
+        let mut reply = ArrayReplyReader::new(reply)?;
 
-        let due_by_ms = reply.number()?;
+        let due_by_ms = reply.next_number()?;
         let mut latest_ms: Vec<[u64; 3]> = Vec::with_capacity(lanes.len());
         for _ in lanes {
-            latest_ms.push([reply.number()?, reply.number()?, reply.number()?]);
+            latest_ms.push([
+                reply.next_number()?,
+                reply.next_number()?,
+                reply.next_number()?,
+            ]);
         }
 
         // A claim that also names the lane for keys only passes the jobs on to that lane, where
@@ -132,7 +139,7 @@ impl ClusterStore {
             }
         }
 
-        Ok(Wanted {
+        Ok(JobMoveCutoffs {
             due_by_ms,
             latest_ms,
         })
@@ -140,26 +147,26 @@ impl ClusterStore {
 
     /// Moves the jobs of these lanes up to the cutoffs through the shard's outbox to shard 0.
     /// Returns when each lane has its next job to move.
-    async fn depart(
+    async fn move_jobs_from(
         &self,
         shard: usize,
         request: &ClaimRequest,
         lane_indexes: Vec<usize>,
-        cutoffs: &Wanted,
-    ) -> Result<Vec<Unmoved>, StoreError> {
-        let Wanted {
+        cutoffs: &JobMoveCutoffs,
+    ) -> Result<Vec<LaneAwaitingMove>, StoreError> {
+        let JobMoveCutoffs {
             due_by_ms,
             latest_ms,
         } = cutoffs;
         let store = self.shard(shard);
         let cache = self.head_cache(shard);
 
-        let lanes = Lanes::of(
+        let lanes = NumberedLanes::new(
             lane_indexes
                 .iter()
                 .map(|index| request.lanes[*index].lane.clone()),
         );
-        let [_, outbox, reserved] = store.keys.of_shards();
+        let [_, outbox, reserved] = store.keys.sharding_keys();
         let keys = [store.lane_keys(&lanes), vec![outbox, reserved]].concat();
 
         let mut args = [BATCH_MAX, BATCH_PAYLOAD_BYTES_MAX]
@@ -173,14 +180,14 @@ impl ClusterStore {
         args.extend([due_by_ms.to_string(), times.join(" ")].map(String::into_bytes));
         push_lanes(&mut args, &lanes);
 
-        let cache_generation = cache.lock().changes;
+        let cache_generation = cache.lock().generation;
         let reply = store
             .connection
-            .script(&store.scripts.depart, &keys, &args, Repeat::Once)
+            .run_script(&store.scripts.depart, &keys, &args, ResendPolicy::Once)
             .await?;
-        let mut reply = Items::of(reply)?;
+        let mut reply = ArrayReplyReader::new(reply)?;
 
-        let has_moved = reply.number::<u64>()? > 0;
+        let has_moved = reply.next_number::<u64>()? > 0;
         if has_moved {
             self.try_relay(shard).await;
         }
@@ -188,7 +195,7 @@ impl ClusterStore {
         let mut unmoved = Vec::new();
         let mut cacheable_heads = Vec::new();
         for (lane_index, lane) in lane_indexes.into_iter().zip(lanes.list) {
-            let mut head = LaneHead {
+            let mut head = LaneNextDue {
                 due_ms: reply.next_optional_number()?,
                 suspect_ms: None,
             };
@@ -197,11 +204,11 @@ impl ClusterStore {
             if !has_backlog {
                 cacheable_heads.push((lane, head));
             } else if !has_moved {
-                head.due_ms = Some(due_by_ms + ASK_MS);
+                head.due_ms = Some(due_by_ms + BACKLOG_POLL_MS);
             }
-            unmoved.push(Unmoved {
+            unmoved.push(LaneAwaitingMove {
                 shard,
-                place: lane_index,
+                lane_index,
                 head,
                 has_backlog,
             });
@@ -209,7 +216,7 @@ impl ClusterStore {
 
         cache
             .lock()
-            .keep(cache_generation, cacheable_heads.into_iter(), None);
+            .store_unless_stale(cache_generation, cacheable_heads.into_iter(), None);
         Ok(unmoved)
     }
 }

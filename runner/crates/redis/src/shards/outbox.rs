@@ -11,32 +11,34 @@ use std::sync::atomic::Ordering::Relaxed;
 use bytes::Bytes;
 use hourhand_core::clock::monotonic;
 use hourhand_core::job::Job;
-use hourhand_core::throttled::Throttled;
-use hourhand_core::troubles::Trouble;
+use hourhand_core::throttled::LogThrottle;
+use hourhand_core::troubles::RunnerProblemKind;
 use hourhand_store::work::skipped_children;
 use hourhand_store::{BATCH_MAX, BATCH_PAYLOAD_BYTES_MAX, Lane, StoreError};
 use parking_lot::Mutex;
 
-use super::placing::{Guard, Relayed, TRIES, Wish};
-use super::{ClusterStore, HOME, SHARDS_MAX, grouped};
+use super::placing::{
+    PLACEMENT_TRIES, RelayedEntryRef, ShardPlacementGuard, ShardPlacementRequest,
+};
+use super::{ClusterStore, HOME_SHARD, SHARDS_MAX, group_by_shard};
 use crate::connection::replicas::EnqueueSize;
-use crate::connection::{OnceCall, Repeat};
-use crate::format::lanes::{Lanes, push_lanes};
-use crate::format::record::{lane_in, read_record_with};
-use crate::format::reply::{Items, text, unexpected};
-use crate::work::settle::ONCE_SECONDS;
+use crate::connection::{IdempotentScriptCall, ResendPolicy};
+use crate::format::lanes::{NumberedLanes, push_lanes};
+use crate::format::record::{lane_of_record, parse_record_with};
+use crate::format::reply::{ArrayReplyReader, into_text, unexpected_data};
+use crate::work::settle::REPLY_TTL_SECONDS;
 
 /// Limits the log lines about outboxes that can't be relayed.
-static SAID: Mutex<Throttled> = Mutex::new(Throttled::new());
+static RELAY_WARNINGS: Mutex<LogThrottle> = Mutex::new(LogThrottle::new());
 
 /// The state of delivery to one target shard, during one relay of an outbox.
 #[derive(Clone, Copy)]
-enum Way {
+enum ShardDeliveryState {
     Open,
     /// Too few replicas have the entries up to this number, so they stay in the outbox. Later
     /// entries stay too, and are delivered without waiting for replicas.
     Unreplicated(u64),
-    Closed,
+    Failed,
 }
 
 // The letters of lua/includes/outbox.lua. A job with any other letter moves without its id.
@@ -46,18 +48,18 @@ const NEW_JOB_TAKING_ID: char = 'c';
 const JOB_MOVING_WITH_ID: char = 'm';
 
 /// A job on its way to another shard.
-struct Entry {
+struct ShardOutboxEntry {
     text: Bytes,
     number: u64,
-    shard: usize,
+    target_shard: usize,
     letter: char,
     job: Job,
     lane: Lane,
 }
 
-impl Entry {
+impl ShardOutboxEntry {
     /// Parses `number shard letter length\n`, then `length` bytes for arrive.lua, then the record.
-    fn read(text: Bytes) -> Option<Self> {
+    fn parse(text: Bytes) -> Option<Self> {
         let header_end = text.iter().position(|byte| *byte == b'\n')?;
         let mut words = std::str::from_utf8(&text[..header_end]).ok()?.split(' ');
         let number = words.next()?.parse().ok()?;
@@ -69,13 +71,13 @@ impl Entry {
         let skipped_bytes: usize = words.next()?.parse().ok()?;
 
         let record = text[header_end + 1..].get(skipped_bytes..)?;
-        let (job, _) = read_record_with(0, record, |name| name.parse().ok(), |_| Bytes::new())?;
+        let (job, _) = parse_record_with(0, record, |name| name.parse().ok(), |_| Bytes::new())?;
         Some(Self {
             number,
-            shard,
+            target_shard: shard,
             letter,
             job,
-            lane: lane_in(record)?,
+            lane: lane_of_record(record)?,
             text,
         })
     }
@@ -86,17 +88,17 @@ impl Entry {
 
     /// The input for choosing the entry's shard. An existing job that moves goes to shard 0, and
     /// needs no check of its id.
-    fn wish(&self, from: usize) -> Wish<'_> {
+    fn placement_request(&self, from: usize) -> ShardPlacementRequest<'_> {
         let is_new = matches!(self.letter, NEW_JOB | NEW_JOB_TAKING_ID);
 
-        Wish {
+        ShardPlacementRequest {
             queue: &self.job.queue,
             id: is_new.then_some(&self.job.id),
             has_gate: self.has_gate() || !is_new,
             takes_id: self.letter == NEW_JOB_TAKING_ID,
-            relayed: Some(Relayed {
+            relayed: Some(RelayedEntryRef {
                 from,
-                to: self.shard,
+                to: self.target_shard,
                 number: self.number,
             }),
         }
@@ -106,80 +108,84 @@ impl Entry {
 impl ClusterStore {
     /// Relays the entries that a shard's outbox has now. If delivery to one shard fails, it still
     /// delivers to the others.
-    pub(super) async fn relay(&self, shard: usize) -> Result<(), StoreError> {
+    pub(super) async fn relay_outbox(&self, shard: usize) -> Result<(), StoreError> {
         let mut pending = BTreeSet::from([shard]);
 
-        for _ in 0..TRIES {
+        for _ in 0..PLACEMENT_TRIES {
             let Some(from) = pending.pop_first() else {
                 break;
             };
-            let result = self.relay_one(from).await;
-            self.0.shards[from].is_stuck.store(result.is_err(), Relaxed);
+            let result = self.relay_one_hop(from).await;
+            self.0.shards[from]
+                .has_relay_failed
+                .store(result.is_err(), Relaxed);
             pending.extend(result?);
         }
 
         if pending.is_empty() {
             Ok(())
         } else {
-            Err(self.always_refused())
+            Err(self.out_of_tries_error())
         }
     }
 
-    /// Like [`Self::relay`], for a caller whose own work is done: errors are only logged. If the
+    /// Like [`Self::relay_outbox`], for a caller whose own work is done: errors are only logged. If the
     /// last relay failed, this one runs in the background.
     pub(super) async fn try_relay(&self, shard: usize) {
-        if self.0.shards[shard].is_stuck.load(Relaxed) {
-            self.relay_soon(shard)
+        if self.0.shards[shard].has_relay_failed.load(Relaxed) {
+            self.relay_in_background(shard)
         } else {
             self.relay_or_log(shard).await
         }
     }
 
     async fn relay_or_log(&self, shard: usize) {
-        if let Err(error) = self.relay(shard).await
-            && let Some(left_out) = SAID.lock().admit(monotonic())
+        if let Err(error) = self.relay_outbox(shard).await
+            && let Some(left_out) = RELAY_WARNINGS.lock().admit(monotonic())
         {
             tracing::warn!(shard, %error, left_out, "jobs wait in the outbox of a shard");
-            Trouble::StoreCalls.recur("moving jobs between shards", error);
+            RunnerProblemKind::StoreCalls.recur("moving jobs between shards", error);
         }
     }
 
     /// Relays all outboxes, so that their jobs can be seen.
-    pub(super) async fn relay_all(&self) -> Result<(), StoreError> {
-        for shard in self.spread_map().await? {
-            self.relay(shard).await?;
+    pub(super) async fn relay_all_outboxes(&self) -> Result<(), StoreError> {
+        for shard in self.sync_map_with_all().await? {
+            self.relay_outbox(shard).await?;
         }
         Ok(())
     }
 
     /// Relays in the background, unless this program is doing so already.
-    pub(super) fn relay_soon(&self, shard: usize) {
-        if self.0.shards[shard].relaying.try_lock().is_ok() {
+    pub(super) fn relay_in_background(&self, shard: usize) {
+        if self.0.shards[shard].relay_lock.try_lock().is_ok() {
             let store = self.clone();
             tokio::spawn(async move { store.relay_or_log(shard).await });
         }
     }
 
     /// Relays one outbox. Returns the target shards that forwarded entries into their own outboxes.
-    async fn relay_one(&self, from: usize) -> Result<Vec<usize>, StoreError> {
-        let _relay_guard = self.0.shards[from].relaying.lock().await;
+    async fn relay_one_hop(&self, from: usize) -> Result<Vec<usize>, StoreError> {
+        let _relay_guard = self.0.shards[from].relay_lock.lock().await;
         let (newest, mut entries) = self.read_outbox(from, 0, &[]).await?;
 
-        let mut targets = [Way::Open; SHARDS_MAX];
+        let mut targets = [ShardDeliveryState::Open; SHARDS_MAX];
         let mut forwarding_shards = Vec::new();
         let mut first_error = None;
         while entries.first().is_some_and(|first| first.number <= newest) {
             let mut arrived = Vec::new();
-            for (to, group) in grouped(entries.iter().map(|entry| (entry.shard, entry))) {
+            for (to, group) in
+                group_by_shard(entries.iter().map(|entry| (entry.target_shard, entry)))
+            {
                 let unreplicated_up_to = match targets[to] {
-                    Way::Open => None,
-                    Way::Unreplicated(number) => Some(number),
-                    Way::Closed => continue,
+                    ShardDeliveryState::Open => None,
+                    ShardDeliveryState::Unreplicated(number) => Some(number),
+                    ShardDeliveryState::Failed => continue,
                 };
 
                 let (delivered, ()) = tokio::join!(
                     self.deliver(from, to, unreplicated_up_to, &group),
-                    self.note_if_full(to)
+                    self.mark_if_overfull(to)
                 );
                 match &delivered {
                     Ok(forwarding_shard) if unreplicated_up_to.is_none() => {
@@ -187,9 +193,10 @@ impl ClusterStore {
                         arrived.extend(group);
                     }
                     Ok(_) | Err(StoreError::Unreplicated(_)) => {
-                        targets[to] = Way::Unreplicated(group[group.len() - 1].number)
+                        targets[to] =
+                            ShardDeliveryState::Unreplicated(group[group.len() - 1].number)
                     }
-                    Err(_) => targets[to] = Way::Closed,
+                    Err(_) => targets[to] = ShardDeliveryState::Failed,
                 }
                 first_error = first_error.or(delivered.err());
             }
@@ -210,10 +217,10 @@ impl ClusterStore {
         &self,
         shard: usize,
         after: u64,
-        arrived: &[&Entry],
-    ) -> Result<(u64, Vec<Entry>), StoreError> {
+        arrived: &[&ShardOutboxEntry],
+    ) -> Result<(u64, Vec<ShardOutboxEntry>), StoreError> {
         let store = self.shard(shard);
-        let [_, keys @ ..] = store.keys.of_shards();
+        let [_, keys @ ..] = store.keys.sharding_keys();
 
         let mut args = vec![
             BATCH_MAX.to_string(),
@@ -231,15 +238,15 @@ impl ClusterStore {
 
         let reply = store
             .connection
-            .script(&store.scripts.read_outbox, &keys, &args, Repeat::Once)
+            .run_script(&store.scripts.read_outbox, &keys, &args, ResendPolicy::Once)
             .await?;
-        let mut reply = Items::of(reply)?;
+        let mut reply = ArrayReplyReader::new(reply)?;
 
         let newest = reply.next_optional_number()?.unwrap_or(u64::MAX);
         let mut entries = Vec::new();
         while !reply.is_empty() {
-            let damaged = || unexpected(&format!("an entry of {} is no job", keys[0]));
-            entries.push(Entry::read(reply.bytes()?).ok_or_else(damaged)?);
+            let damaged = || unexpected_data(&format!("an entry of {} is no job", keys[0]));
+            entries.push(ShardOutboxEntry::parse(reply.next_bytes()?).ok_or_else(damaged)?);
         }
         Ok((newest, entries))
     }
@@ -247,35 +254,38 @@ impl ClusterStore {
     /// Delivers entries to shard `to`. Only that shard can detect a duplicate delivery, so an entry
     /// goes there even if it now belongs in another shard. `to` then forwards it through its own
     /// outbox, and this function returns `to`. `unreplicated_up_to` is the number in
-    /// [`Way::Unreplicated`].
+    /// [`ShardDeliveryState::Unreplicated`].
     async fn deliver(
         &self,
         from: usize,
         to: usize,
         unreplicated_up_to: Option<u64>,
-        entries: &[&Entry],
+        entries: &[&ShardOutboxEntry],
     ) -> Result<Option<usize>, StoreError> {
         let store = self.shard(to);
         if entries.iter().any(|entry| entry.has_gate()) {
-            store.need_gates().await?;
+            store.require_gates().await?;
         }
 
-        let lanes = Lanes::of(entries.iter().map(|entry| entry.lane.clone()));
-        let [_, outbox, _] = store.keys.of_shards();
+        let lanes = NumberedLanes::new(entries.iter().map(|entry| entry.lane.clone()));
+        let [_, outbox, _] = store.keys.sharding_keys();
         let keys = [store.lane_keys(&lanes), vec![outbox, String::new()]].concat();
         let keys: Vec<&str> = keys.iter().map(String::as_str).collect();
-        let requests: Vec<Wish<'_>> = entries.iter().map(|entry| entry.wish(from)).collect();
+        let requests: Vec<ShardPlacementRequest<'_>> = entries
+            .iter()
+            .map(|entry| entry.placement_request(from))
+            .collect();
 
-        for attempt in 0..TRIES {
+        for attempt in 0..PLACEMENT_TRIES {
             // A job may be sent to shard 0 because its own shard rejected it, and must not be sent
             // back.
-            let asks_own_shard = attempt > 0 || to == HOME;
-            let (placements, version) = self.place(&requests, asks_own_shard).await?;
+            let asks_own_shard = attempt > 0 || to == HOME_SHARD;
+            let (placements, version) = self.choose_shards(&requests, asks_own_shard).await?;
 
-            let mut guard = Guard::of(version);
+            let mut guard = ShardPlacementGuard::for_map_version(version);
             let mut forwards = false;
             let mut args: Vec<Vec<u8>> = vec![
-                ONCE_SECONDS.into(),
+                REPLY_TTL_SECONDS.into(),
                 from.to_string().into(),
                 unreplicated_up_to.unwrap_or(0).to_string().into(),
             ];
@@ -283,7 +293,7 @@ impl ClusterStore {
             for (entry, placement) in entries.iter().zip(placements) {
                 let destination = match placement.shard() {
                     Some(shard) if shard == to => {
-                        guard.add(entry.wish(from), placement);
+                        guard.add_local_job(entry.placement_request(from), placement);
                         String::new()
                     }
                     Some(shard) => {
@@ -297,31 +307,31 @@ impl ClusterStore {
             }
 
             let args: Vec<&[u8]> = args.iter().map(Vec::as_slice).collect();
-            let call = OnceCall {
+            let call = IdempotentScriptCall {
                 script: &store.scripts.arrive,
                 keys: &keys,
-                once_at: keys.len() - 1,
+                reply_key_index: keys.len() - 1,
                 args: &args,
             };
 
             let mut reply_key = store.keys.random_reply_key()?;
-            let mut guarded = self.guarded(to, guard);
+            let mut guarded = self.shard_with_guard(to, guard);
             if unreplicated_up_to.is_some() {
                 guarded.replicas = None;
             }
             let result = guarded
                 .run_enqueue(call, &mut reply_key, EnqueueSize::Bulk)
                 .await;
-            let Some(reply) = self.unless_refused(to, version, result).await? else {
+            let Some(reply) = self.handle_guard_rejection(to, version, result).await? else {
                 continue;
             };
 
-            let skipped = text(reply)?;
+            let skipped = into_text(reply)?;
             if !skipped.is_empty() {
                 skipped_children::log_arrived(&skipped.lines().collect::<Vec<_>>());
             }
             return Ok(forwards.then_some(to));
         }
-        Err(self.always_refused())
+        Err(self.out_of_tries_error())
     }
 }

@@ -5,37 +5,37 @@ use std::collections::{HashMap, HashSet};
 
 use async_trait::async_trait;
 use hourhand_core::names::Name;
-use hourhand_core::outbox::{RowId, RowResult};
-use hourhand_store::work::outbox_rows::{RowAction, RowCall, RowReply};
-use hourhand_store::{JobRef, OutboxRows, StoreError};
+use hourhand_core::outbox::{OutboxRowId, OutboxRowResult};
+use hourhand_store::work::outbox_rows::{OutboxRowAction, OutboxRowBatch, OutboxRowReply};
+use hourhand_store::{ApplyOutboxRows, JobRef, StoreError};
 
-use super::jobs::searched_first;
-use super::placing::{Guard, Place, TRIES, Wish};
-use super::{ClusterStore, HOME, each, grouped};
+use super::jobs::shards_to_search_first;
+use super::placing::{PLACEMENT_TRIES, ShardPlacement, ShardPlacementGuard, ShardPlacementRequest};
+use super::{ClusterStore, HOME_SHARD, group_by_shard, run_concurrently};
 
 #[async_trait]
-impl OutboxRows for ClusterStore {
-    async fn apply_rows(&self, call: &RowCall) -> Result<Vec<RowReply>, StoreError> {
+impl ApplyOutboxRows for ClusterStore {
+    async fn apply_rows(&self, call: &OutboxRowBatch) -> Result<Vec<OutboxRowReply>, StoreError> {
         call.check()?;
 
         let mut answers = vec![None; call.rows.len()];
-        for attempt in 0..TRIES {
+        for attempt in 0..PLACEMENT_TRIES {
             let is_retry = attempt > 0;
             self.apply_unanswered(call, &mut answers, is_retry).await?;
             if answers.iter().all(Option::is_some) {
                 return Ok(answers.into_iter().flatten().collect());
             }
         }
-        Err(self.always_refused())
+        Err(self.out_of_tries_error())
     }
 
     async fn row_results(
         &self,
         database: &Name,
-        rows: &[RowId],
-    ) -> Result<HashMap<RowId, RowResult>, StoreError> {
+        rows: &[OutboxRowId],
+    ) -> Result<HashMap<OutboxRowId, OutboxRowResult>, StoreError> {
         let per_shard = self
-            .in_all(|shard| shard.row_results(database, rows))
+            .call_used_shards(|shard| shard.row_results(database, rows))
             .await?;
         Ok(per_shard.into_iter().flatten().collect())
     }
@@ -43,9 +43,9 @@ impl OutboxRows for ClusterStore {
     async fn forget_row_results(
         &self,
         database: &Name,
-        first_kept: RowId,
+        first_kept: OutboxRowId,
     ) -> Result<(), StoreError> {
-        self.in_all(|shard| shard.forget_row_results(database, first_kept))
+        self.call_used_shards(|shard| shard.forget_row_results(database, first_kept))
             .await
             .map(drop)
     }
@@ -55,35 +55,35 @@ impl ClusterStore {
     /// Tries once to apply the rows that have no answer yet.
     async fn apply_unanswered(
         &self,
-        call: &RowCall,
-        answers: &mut [Option<RowReply>],
+        call: &OutboxRowBatch,
+        answers: &mut [Option<OutboxRowReply>],
         is_retry: bool,
     ) -> Result<(), StoreError> {
         let unanswered: Vec<usize> = (0..answers.len())
             .filter(|index| answers[*index].is_none())
             .collect();
-        let actions: Vec<&RowAction> = unanswered
+        let actions: Vec<&OutboxRowAction> = unanswered
             .iter()
             .map(|index| &call.rows[*index].action)
             .collect();
 
         let mut stored_placements = self.locate_targets(&actions).await?.into_iter();
-        let new_jobs: Vec<Wish<'_>> = actions
+        let new_jobs: Vec<ShardPlacementRequest<'_>> = actions
             .iter()
-            .filter(|action| matches!(action, RowAction::Enqueue(..)))
-            .map(|action| wish_of(action))
+            .filter(|action| matches!(action, OutboxRowAction::Enqueue(..)))
+            .map(|action| placement_request(action))
             .collect();
-        let (new_placements, version) = self.place(&new_jobs, is_retry).await?;
+        let (new_placements, version) = self.choose_shards(&new_jobs, is_retry).await?;
         let mut new_placements = new_placements.into_iter();
 
         let mut placed = Vec::new();
         let mut last_placements = HashMap::new();
         let mut postponed = HashSet::new();
         for (index, action) in unanswered.into_iter().zip(actions) {
-            let job = action.place();
+            let job = action.queue_and_id();
             let earlier = last_placements.get(&job).copied();
             let placement = match action {
-                RowAction::Enqueue(..) => new_placements.next(),
+                OutboxRowAction::Enqueue(..) => new_placements.next(),
                 _ => {
                     // Always advance: each cancel and reschedule has an item.
                     let stored = stored_placements.next();
@@ -93,8 +93,16 @@ impl ClusterStore {
 
             match (placement, action) {
                 _ if postponed.contains(&job) => {}
-                (Some(Place::Behind(shard)), _) => return self.relay(shard).await,
-                (Some(placement @ (Place::In(shard) | Place::Beside(shard))), _) => {
+                (Some(ShardPlacement::AwaitsOutbox(shard)), _) => {
+                    return self.relay_outbox(shard).await;
+                }
+                (
+                    Some(
+                        placement @ (ShardPlacement::In(shard)
+                        | ShardPlacement::WithExistingJob(shard)),
+                    ),
+                    _,
+                ) => {
                     last_placements.insert(job, placement);
                     placed.push((shard, (index, placement)));
                 }
@@ -102,12 +110,15 @@ impl ClusterStore {
                 _ if earlier.is_some() => {
                     postponed.insert(job);
                 }
-                (Some(Place::Taken(state, due_ms)), RowAction::Enqueue(new_job, _)) => {
+                (
+                    Some(ShardPlacement::IdTaken(state, due_ms)),
+                    OutboxRowAction::Enqueue(new_job, _),
+                ) => {
                     let Some(id) = &new_job.id else { continue };
-                    let reply = if self.is_kept(new_job, id).await? {
-                        RowReply::Result(RowResult::Kept)
+                    let reply = if self.is_duplicate(new_job, id).await? {
+                        OutboxRowReply::Result(OutboxRowResult::Kept)
                     } else {
-                        RowReply::Conflict(state, due_ms)
+                        OutboxRowReply::Conflict(state, due_ms)
                     };
                     answers[index] = Some(reply);
                 }
@@ -115,9 +126,9 @@ impl ClusterStore {
             }
         }
 
-        let groups = grouped(placed);
-        let applied = each(&groups, |(shard, rows)| {
-            self.apply_in(*shard, version, call, rows)
+        let groups = group_by_shard(placed);
+        let applied = run_concurrently(&groups, |(shard, rows)| {
+            self.apply_in_shard(*shard, version, call, rows)
         })
         .await?;
         for (rows, shard_answers) in groups.values().zip(applied) {
@@ -130,66 +141,77 @@ impl ClusterStore {
 
     /// The shard of the stored job of each cancel and reschedule. Searches in the order in which a
     /// job can move.
-    async fn locate_targets(&self, actions: &[&RowAction]) -> Result<Vec<Place>, StoreError> {
+    async fn locate_targets(
+        &self,
+        actions: &[&OutboxRowAction],
+    ) -> Result<Vec<ShardPlacement>, StoreError> {
         let mut jobs: Vec<JobRef> = Vec::new();
         for action in actions {
-            if let RowAction::Cancel(target) | RowAction::Reschedule { target, .. } = action {
+            if let OutboxRowAction::Cancel(target) | OutboxRowAction::Reschedule { target, .. } =
+                action
+            {
                 jobs.push(target.job.clone());
             }
         }
-        let mut placements = vec![Place::In(HOME); jobs.len()];
+        let mut placements = vec![ShardPlacement::In(HOME_SHARD); jobs.len()];
         if jobs.is_empty() {
             return Ok(placements);
         }
 
-        self.relay_all().await?;
+        self.relay_all_outboxes().await?;
         // If several shards have a job with this name, the first shard counts.
-        for shard in searched_first(&self.map(), &jobs).into_iter().rev() {
+        for shard in shards_to_search_first(&self.cached_map(), &jobs)
+            .into_iter()
+            .rev()
+        {
             let found = self.shard(shard).locate(&jobs).await?;
             for (placement, found) in placements.iter_mut().zip(found) {
                 if found.is_some() {
-                    *placement = Place::Beside(shard);
+                    *placement = ShardPlacement::WithExistingJob(shard);
                 }
             }
         }
-        if placements.contains(&Place::In(HOME)) {
-            self.relay_all().await?;
+        if placements.contains(&ShardPlacement::In(HOME_SHARD)) {
+            self.relay_all_outboxes().await?;
         }
         Ok(placements)
     }
 
     /// `None` if a job belongs in another shard by now.
-    async fn apply_in(
+    async fn apply_in_shard(
         &self,
         shard: usize,
         version: u64,
-        call: &RowCall,
-        rows: &[(usize, Place)],
-    ) -> Result<Option<Vec<RowReply>>, StoreError> {
-        let mut guard = Guard::of(version);
+        call: &OutboxRowBatch,
+        rows: &[(usize, ShardPlacement)],
+    ) -> Result<Option<Vec<OutboxRowReply>>, StoreError> {
+        let mut guard = ShardPlacementGuard::for_map_version(version);
         let mut commands = Vec::with_capacity(rows.len());
         for (index, placement) in rows {
-            guard.add(wish_of(&call.rows[*index].action), *placement);
+            guard.add_local_job(placement_request(&call.rows[*index].action), *placement);
             commands.push(call.rows[*index].clone());
         }
 
-        let shard_call = RowCall {
+        let shard_call = OutboxRowBatch {
             database: call.database.clone(),
             retention: call.retention,
             rows: commands,
         };
-        let answers = self.guarded(shard, guard).apply_rows(&shard_call).await;
-        self.unless_refused(shard, version, answers).await
+        let answers = self
+            .shard_with_guard(shard, guard)
+            .apply_rows(&shard_call)
+            .await;
+        self.handle_guard_rejection(shard, version, answers).await
     }
 }
 
-fn wish_of(action: &RowAction) -> Wish<'_> {
-    if let RowAction::Enqueue(job, _) = action {
-        return Wish::from(&**job);
+fn placement_request(action: &OutboxRowAction) -> ShardPlacementRequest<'_> {
+    if let OutboxRowAction::Enqueue(job, _) = action {
+        return ShardPlacementRequest::from(&**job);
     }
 
-    let (queue, id) = action.place();
-    Wish {
+    let (queue, id) = action.queue_and_id();
+    ShardPlacementRequest {
         queue,
         id,
         has_gate: false,

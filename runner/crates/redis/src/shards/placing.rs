@@ -11,28 +11,28 @@ use std::collections::{BTreeSet, HashMap};
 use std::fmt::Write;
 use std::sync::Arc;
 
-use hourhand_core::job::{NewJob, OnConflict, State};
+use hourhand_core::job::{JobState, NewJob, OnConflict};
 use hourhand_core::names::{JobId, Name};
 use hourhand_store::checks::named_record;
-use hourhand_store::{Cause, StoreError};
+use hourhand_store::{StoreError, StoreErrorCause};
 
-use super::map::Map;
-use super::{ClusterStore, HOME, by_shard, each};
+use super::map::ShardMap;
+use super::{ClusterStore, HOME_SHARD, call_per_shard, run_concurrently};
 use crate::RedisStore;
-use crate::connection::Repeat;
-use crate::connection::errors::shard_changed;
-use crate::format::keys::Keys;
+use crate::connection::ResendPolicy;
+use crate::connection::errors::shard_changed_error;
+use crate::format::keys::RedisKeyNames;
 use crate::format::lanes::needs_gates;
-use crate::format::record::rid_text;
-use crate::format::reply::{Items, text, unexpected};
+use crate::format::record::record_id_text;
+use crate::format::reply::{ArrayReplyReader, into_text, unexpected_data};
 
 /// Most tries to choose the shards for one call. The first job of each shard changes the map, which
 /// can force another try.
-pub(super) const TRIES: usize = 2 * super::SHARDS_MAX;
+pub(super) const PLACEMENT_TRIES: usize = 2 * super::SHARDS_MAX;
 
 /// The properties of a new job that determine its shard.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Wish<'a> {
+pub(super) struct ShardPlacementRequest<'a> {
     pub(super) queue: &'a Name,
     pub(super) id: Option<&'a JobId>,
     /// Whether it has a key or a batch, and so must be in shard 0.
@@ -40,23 +40,23 @@ pub(super) struct Wish<'a> {
     /// Whether the job may take over the id of a finished job. Without a gate, it does so
     /// atomically, in the finished job's shard.
     pub(super) takes_id: bool,
-    pub(super) relayed: Option<Relayed>,
+    pub(super) relayed: Option<RelayedEntryRef>,
 }
 
 /// The entry of an outbox that holds a new job. If shard `to` has taken it before, its id stays
 /// with the job there.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct Relayed {
+pub(super) struct RelayedEntryRef {
     pub(super) from: usize,
     pub(super) to: usize,
     pub(super) number: u64,
 }
 
-impl Wish<'_> {
+impl ShardPlacementRequest<'_> {
     /// The job's three arguments for lua/shards/ask_ids.lua in `shard`.
     fn id_query_arguments(&self, shard: usize, reserves_id: bool) -> [String; 3] {
         let queue_and_id = format!("{}/{}", self.queue, self.id.map_or("", JobId::as_str));
-        let record_id = self.id.and_then(named_record).map(rid_text);
+        let record_id = self.id.and_then(named_record).map(record_id_text);
 
         let mut flags = String::new();
         if !self.has_gate {
@@ -78,7 +78,7 @@ impl Wish<'_> {
     }
 }
 
-impl<'a> From<&'a NewJob> for Wish<'a> {
+impl<'a> From<&'a NewJob> for ShardPlacementRequest<'a> {
     fn from(job: &'a NewJob) -> Self {
         Self {
             queue: &job.queue,
@@ -95,71 +95,75 @@ impl<'a> From<&'a NewJob> for Wish<'a> {
 
 /// Where a new job goes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Place {
+pub(super) enum ShardPlacement {
     /// Into this shard. No other shard holds its id.
     In(usize),
     /// Into this shard, where an existing job holds the same id, or had it and may still run.
-    Beside(usize),
+    WithExistingJob(usize),
     /// Nowhere: the job must be in shard 0, but a job in another shard holds its id. The fields are
     /// that job's state and due time.
-    Taken(State, u64),
+    IdTaken(JobState, u64),
     /// Nowhere yet: the job with its id is in the outbox of this shard.
-    Behind(usize),
+    AwaitsOutbox(usize),
 }
 
-impl Place {
+impl ShardPlacement {
     pub(super) fn shard(self) -> Option<usize> {
         match self {
-            Self::In(shard) | Self::Beside(shard) => Some(shard),
-            Self::Taken(..) | Self::Behind(_) => None,
+            Self::In(shard) | Self::WithExistingJob(shard) => Some(shard),
+            Self::IdTaken(..) | Self::AwaitsOutbox(_) => None,
         }
     }
 }
 
 /// The status of an id in one shard.
 #[derive(Debug, Clone, Copy)]
-enum Said {
+enum IdStatusInShard {
     Free,
     /// The id is reserved for a job in shard 0.
     Reserved,
     /// The job with this id is in the shard's outbox.
     Moving,
     /// A job with this state and due time holds the id.
-    Has(State, u64),
+    HeldByJob(JobState, u64),
 }
 
 /// The assumptions under which a shard was chosen. lua/includes/guard.lua checks that they still
 /// hold.
 #[derive(Debug)]
-pub(crate) struct Guard {
+pub(crate) struct ShardPlacementGuard {
     argument: String,
     /// The jobs enqueued by handlers that go through the outbox, with their target shards.
-    posted: HashMap<(Name, JobId), usize>,
+    outbox_targets: HashMap<(Name, JobId), usize>,
 }
 
-impl Guard {
+impl ShardPlacementGuard {
     /// A guard that rejects nothing, for calls that create no job.
-    pub(crate) fn open() -> Self {
-        Self::of(u64::MAX)
+    pub(crate) fn permissive() -> Self {
+        Self::for_map_version(u64::MAX)
     }
 
     /// A guard for a shard that was chosen with this version of the map.
-    pub(super) fn of(version: u64) -> Self {
+    pub(super) fn for_map_version(version: u64) -> Self {
         Self {
             argument: version.to_string(),
-            posted: HashMap::new(),
+            outbox_targets: HashMap::new(),
         }
     }
 
     /// Adds a job that the call writes.
-    pub(super) fn add(&mut self, request: Wish<'_>, placement: Place) {
+    pub(super) fn add_local_job(
+        &mut self,
+        request: ShardPlacementRequest<'_>,
+        placement: ShardPlacement,
+    ) {
         let Some(id) = request.id else { return };
 
         // `-`: the id must not be reserved for shard 0. `+`: a job in this shard must have the id.
         let sign = match placement {
-            Place::In(1..) => '-',
-            Place::Beside(_) if named_record(id).is_none() => '+',
-            Place::Beside(1..) => '-',
+            ShardPlacement::In(1..) => '-',
+            ShardPlacement::WithExistingJob(_) if named_record(id).is_none() => '+',
+            ShardPlacement::WithExistingJob(1..) => '-',
             _ => return,
         };
 
@@ -168,27 +172,29 @@ impl Guard {
     }
 
     /// Adds a job that the call puts into the outbox.
-    pub(super) fn post(&mut self, request: Wish<'_>, shard: usize) {
+    pub(super) fn add_outbox_job(&mut self, request: ShardPlacementRequest<'_>, shard: usize) {
         if let Some(id) = request.id {
-            self.posted
+            self.outbox_targets
                 .insert((request.queue.clone(), id.clone()), shard);
         }
     }
 
-    pub(super) fn posts(&self) -> bool {
-        !self.posted.is_empty()
+    pub(super) fn has_outbox_jobs(&self) -> bool {
+        !self.outbox_targets.is_empty()
     }
 
-    pub(crate) fn posted_to(&self, queue: &Name, id: &JobId) -> Option<usize> {
-        self.posted.get(&(queue.clone(), id.clone())).copied()
+    pub(crate) fn outbox_target(&self, queue: &Name, id: &JobId) -> Option<usize> {
+        self.outbox_targets
+            .get(&(queue.clone(), id.clone()))
+            .copied()
     }
 
     pub(crate) fn argument(&self) -> &[u8] {
         self.argument.as_bytes()
     }
 
-    pub(crate) fn keys(keys: &Keys) -> [String; 2] {
-        let [.., reserved] = keys.of_shards();
+    pub(crate) fn keys(keys: &RedisKeyNames) -> [String; 2] {
+        let [.., reserved] = keys.sharding_keys();
         [keys.global("meta").to_owned(), reserved]
     }
 }
@@ -197,27 +203,27 @@ impl ClusterStore {
     /// Chooses the shard of each job, and returns the placements with the map's version. Jobs with
     /// the same id get the same placement, and so do the jobs of one queue without ids. A retry
     /// sets `asks_own_shard`, because the job's own shard may have rejected the id as reserved.
-    pub(super) async fn place(
+    pub(super) async fn choose_shards(
         &self,
-        requests: &[Wish<'_>],
+        requests: &[ShardPlacementRequest<'_>],
         asks_own_shard: bool,
-    ) -> Result<(Vec<Place>, u64), StoreError> {
-        if self.map().version == 0 {
-            let placements = vec![Place::In(HOME); requests.len()];
+    ) -> Result<(Vec<ShardPlacement>, u64), StoreError> {
+        if self.cached_map().version == 0 {
+            let placements = vec![ShardPlacement::In(HOME_SHARD); requests.len()];
             return Ok((placements, self.version_without_map()));
         }
 
-        let (requests, request_indexes) = distinct(requests);
+        let (requests, request_indexes) = deduplicate(requests);
         let random = getrandom::u64().unwrap_or(0);
         let mut needs_home: Vec<bool> = requests.iter().map(|request| request.has_gate).collect();
 
         loop {
-            let map = self.map();
+            let map = self.cached_map();
             let shard_of = |index: usize| {
                 if needs_home[index] {
-                    HOME
+                    HOME_SHARD
                 } else {
-                    map.place(requests[index].queue, requests[index].id, random)
+                    map.shard_for_new_job(requests[index].queue, requests[index].id, random)
                 }
             };
             let shards: Vec<usize> = (0..requests.len()).map(shard_of).collect();
@@ -227,31 +233,36 @@ impl ClusterStore {
                 continue;
             }
             let distinct_shards = BTreeSet::from_iter(shards.clone());
-            each(distinct_shards, |shard| self.fence(shard, &map)).await?;
+            run_concurrently(distinct_shards, |shard| self.fence_older_maps(shard, &map)).await?;
 
             let queries = id_queries(&map, &requests, &shards, asks_own_shard);
             let query_shard = |shard, indexes: Vec<usize>| {
                 let jobs = indexes
                     .into_iter()
                     .map(|index| (requests[index], needs_home[index]));
-                self.ask_ids(shard, &map, jobs.collect())
+                self.query_id_statuses(shard, &map, jobs.collect())
             };
-            let statuses = by_shard(queries.clone(), query_shard).await?;
+            let statuses = call_per_shard(queries.clone(), query_shard).await?;
 
-            let mut placements: Vec<Place> = shards.into_iter().map(Place::In).collect();
+            let mut placements: Vec<ShardPlacement> =
+                shards.into_iter().map(ShardPlacement::In).collect();
             let mut must_choose_again = false;
             for ((shard, index), status) in queries.into_iter().zip(statuses) {
                 match status {
-                    Said::Reserved if !needs_home[index] => {
+                    IdStatusInShard::Reserved if !needs_home[index] => {
                         needs_home[index] = true;
                         must_choose_again = true;
                     }
-                    Said::Free | Said::Reserved => {}
-                    Said::Moving => placements[index] = Place::Behind(shard),
-                    Said::Has(state, due_ms) if requests[index].has_gate => {
-                        placements[index] = Place::Taken(state, due_ms);
+                    IdStatusInShard::Free | IdStatusInShard::Reserved => {}
+                    IdStatusInShard::Moving => {
+                        placements[index] = ShardPlacement::AwaitsOutbox(shard)
                     }
-                    Said::Has(..) => placements[index] = Place::Beside(shard),
+                    IdStatusInShard::HeldByJob(state, due_ms) if requests[index].has_gate => {
+                        placements[index] = ShardPlacement::IdTaken(state, due_ms);
+                    }
+                    IdStatusInShard::HeldByJob(..) => {
+                        placements[index] = ShardPlacement::WithExistingJob(shard)
+                    }
                 }
             }
 
@@ -264,17 +275,17 @@ impl ClusterStore {
 
     /// Asks a shard for the status of the jobs' ids. The flag beside each job reserves its id for
     /// shard 0.
-    async fn ask_ids(
+    async fn query_id_statuses(
         &self,
         shard: usize,
-        map: &Map,
-        jobs: Vec<(Wish<'_>, bool)>,
-    ) -> Result<Vec<Said>, StoreError> {
-        self.fence(shard, map).await?;
+        map: &ShardMap,
+        jobs: Vec<(ShardPlacementRequest<'_>, bool)>,
+    ) -> Result<Vec<IdStatusInShard>, StoreError> {
+        self.fence_older_maps(shard, map).await?;
 
         let store = self.shard(shard);
-        let [.., reserved] = store.keys.of_shards();
-        let keys = [store.keys.of_jobs(), &[reserved]].concat();
+        let [.., reserved] = store.keys.sharding_keys();
+        let keys = [store.keys.job_keys(), &[reserved]].concat();
         let mut args = Vec::with_capacity(3 * jobs.len());
         for (request, reserves_id) in &jobs {
             args.extend(request.id_query_arguments(shard, *reserves_id));
@@ -282,25 +293,29 @@ impl ClusterStore {
 
         let reply = store
             .connection
-            .script(&store.scripts.ask_ids, &keys, &args, Repeat::Once)
+            .run_script(&store.scripts.ask_ids, &keys, &args, ResendPolicy::Once)
             .await?;
-        let mut reply = Items::of(reply)?;
+        let mut reply = ArrayReplyReader::new(reply)?;
 
         let mut statuses = Vec::with_capacity(jobs.len());
         for _ in &jobs {
-            let answer = reply.text()?;
+            let answer = reply.next_text()?;
             let (word, number) = answer.split_once(' ').unwrap_or((&answer, "0"));
             let number = number
                 .parse()
-                .map_err(|_| unexpected("not a whole number"))?;
+                .map_err(|_| unexpected_data("not a whole number"))?;
 
             let status = match word {
-                "free" => Said::Free,
-                "moving" if self.arrived_from(shard).await? < number => Said::Moving,
-                "moving" | "reserved" => Said::Reserved,
+                "free" => IdStatusInShard::Free,
+                "moving" if self.last_arrived_from(shard).await? < number => {
+                    IdStatusInShard::Moving
+                }
+                "moving" | "reserved" => IdStatusInShard::Reserved,
                 state => {
-                    let state = state.parse().map_err(|_| unexpected("an unknown state"))?;
-                    Said::Has(state, number)
+                    let state = state
+                        .parse()
+                        .map_err(|_| unexpected_data("an unknown state"))?;
+                    IdStatusInShard::HeldByJob(state, number)
                 }
             };
             statuses.push(status);
@@ -309,17 +324,21 @@ impl ClusterStore {
     }
 
     /// The number of the last entry of this shard's outbox that has arrived in shard 0.
-    async fn arrived_from(&self, shard: usize) -> Result<u64, StoreError> {
+    async fn last_arrived_from(&self, shard: usize) -> Result<u64, StoreError> {
         let mut cmd = redis::cmd("HGET");
-        cmd.arg(self.home().keys.global("meta"))
+        cmd.arg(self.home_shard().keys.global("meta"))
             .arg(format!("arrived:{shard}"));
 
-        let reply = self.home().connection.command(&cmd, Repeat::Once).await?;
-        Ok(text(reply)?.parse().unwrap_or(0))
+        let reply = self
+            .home_shard()
+            .connection
+            .run_command(&cmd, ResendPolicy::Once)
+            .await?;
+        Ok(into_text(reply)?.parse().unwrap_or(0))
     }
 
     /// The shard's store with this guard, for one call that creates jobs.
-    pub(super) fn guarded(&self, shard: usize, guard: Guard) -> RedisStore {
+    pub(super) fn shard_with_guard(&self, shard: usize, guard: ShardPlacementGuard) -> RedisStore {
         RedisStore {
             guard: Some(Arc::new(guard)),
             ..self.shard(shard).clone()
@@ -328,17 +347,22 @@ impl ClusterStore {
 
     /// Checks the result of a guarded call that used this `version` of the map. `None` if the guard
     /// rejected the call: the caller then chooses the shards again.
-    pub(super) async fn unless_refused<T>(
+    pub(super) async fn handle_guard_rejection<T>(
         &self,
         shard: usize,
         version: u64,
         result: Result<T, StoreError>,
     ) -> Result<Option<T>, StoreError> {
         match result {
-            Err(error) if error.is_caused_by(Cause::ShardChanged) => {
-                let shard_copy = self.share_map(shard).await.map_err(before_writing)?;
+            Err(error) if error.is_caused_by(StoreErrorCause::ShardChanged) => {
+                let shard_copy = self
+                    .sync_map_with(shard)
+                    .await
+                    .map_err(as_nothing_written)?;
                 if !shard_copy.has_version {
-                    self.search_before_writing().await.map_err(before_writing)?;
+                    self.search_map_before_writing()
+                        .await
+                        .map_err(as_nothing_written)?;
                 }
                 Ok(None)
             }
@@ -353,15 +377,15 @@ impl ClusterStore {
         }
     }
 
-    /// The error after [`TRIES`] refusals.
-    pub(super) fn always_refused(&self) -> StoreError {
-        shard_changed(self.home().connection.label())
+    /// The error after [`PLACEMENT_TRIES`] refusals.
+    pub(super) fn out_of_tries_error(&self) -> StoreError {
+        shard_changed_error(self.home_shard().connection.label())
     }
 }
 
 /// Converts an error from before any job was written, so that the caller can be sure that no job is
 /// stored.
-pub(super) fn before_writing(error: StoreError) -> StoreError {
+pub(super) fn as_nothing_written(error: StoreError) -> StoreError {
     match error {
         StoreError::Unreachable(reason) | StoreError::Unreplicated(reason) => {
             StoreError::NotReady(reason)
@@ -372,8 +396,8 @@ pub(super) fn before_writing(error: StoreError) -> StoreError {
 
 /// The ids to check in shards that may hold them, each as a shard and an index into `requests`.
 fn id_queries(
-    map: &Map,
-    requests: &[Wish<'_>],
+    map: &ShardMap,
+    requests: &[ShardPlacementRequest<'_>],
     chosen_shards: &[usize],
     asks_own_shard: bool,
 ) -> Vec<(usize, usize)> {
@@ -383,13 +407,13 @@ fn id_queries(
         let Some(id) = request.id else { continue };
         // An id that contains a record id may have been generated by any shard.
         let candidates = if named_record(id).is_some() {
-            map.used()
+            map.used_shards()
         } else {
-            map.places(request.queue, id)
+            map.possible_shards(request.queue, id)
         };
 
         for shard in candidates {
-            if shard != chosen_shards[index] || (asks_own_shard && shard != HOME) {
+            if shard != chosen_shards[index] || (asks_own_shard && shard != HOME_SHARD) {
                 queries.push((shard, index));
             }
         }
@@ -399,7 +423,9 @@ fn id_queries(
 
 /// Merges the requests with the same queue and id. Also returns, for each given request, its index
 /// in the merged list.
-fn distinct<'a>(requests: &[Wish<'a>]) -> (Vec<Wish<'a>>, Vec<usize>) {
+fn deduplicate<'a>(
+    requests: &[ShardPlacementRequest<'a>],
+) -> (Vec<ShardPlacementRequest<'a>>, Vec<usize>) {
     let mut merged = Vec::new();
     let mut index_by_key = HashMap::new();
     let mut indexes = Vec::with_capacity(requests.len());

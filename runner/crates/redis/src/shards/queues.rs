@@ -5,22 +5,27 @@ use std::collections::{BTreeMap, BTreeSet};
 use async_trait::async_trait;
 use hourhand_core::names::Name;
 use hourhand_store::{
-    Backlogs, CountJobs, Counted, Counts, LaneCounts, ManageQueues, Purged, QueueCounts,
-    StoreError, WaitingJobs,
+    BacklogsByLane, CountJobs, LaneCounts, ManageQueues, NamespaceCounts, PurgeProgress,
+    QueueCounts, QueueSelection, StoreError, WaitingJobsByLane,
 };
 
-use super::{ClusterStore, HOME, each};
+use super::{ClusterStore, HOME_SHARD, run_concurrently};
 
 #[async_trait]
 impl CountJobs for ClusterStore {
-    async fn counts_by_lane(&self, which: Counted<'_>) -> Result<(Counts, Backlogs), StoreError> {
+    async fn counts_by_lane(
+        &self,
+        which: QueueSelection<'_>,
+    ) -> Result<(NamespaceCounts, BacklogsByLane), StoreError> {
         let lanes = self.count_lanes(which).await?;
         Ok((lanes.counts, lanes.backlogs))
     }
 
-    async fn count_lanes(&self, which: Counted<'_>) -> Result<LaneCounts, StoreError> {
-        let mut shards = self.in_all(|shard| shard.count_lanes(which)).await?;
-        if which == Counted::Busy
+    async fn count_lanes(&self, which: QueueSelection<'_>) -> Result<LaneCounts, StoreError> {
+        let mut shards = self
+            .call_used_shards(|shard| shard.count_lanes(which))
+            .await?;
+        if which == QueueSelection::Busy
             && shards.len() > 1
             && shards.iter().any(|shard| shard.counts.left_out)
         {
@@ -31,11 +36,13 @@ impl CountJobs for ClusterStore {
                 .flat_map(|shard| &shard.counts.queues)
                 .map(|queue| queue.queue.clone())
                 .collect();
-            shards = self.in_all(|shard| shard.counts_with(which, &busy)).await?;
+            shards = self
+                .call_used_shards(|shard| shard.count_lanes_with_busy(which, &busy))
+                .await?;
         }
 
-        let mut backlogs = Backlogs::default();
-        let mut waiting = WaitingJobs::default();
+        let mut backlogs = BacklogsByLane::default();
+        let mut waiting = WaitingJobsByLane::default();
         for shard in &shards {
             for (lane, backlog) in &shard.backlogs.0 {
                 backlogs.add(lane, *backlog);
@@ -45,7 +52,7 @@ impl CountJobs for ClusterStore {
             }
         }
 
-        let shards: Vec<Counts> = shards.into_iter().map(|shard| shard.counts).collect();
+        let shards: Vec<NamespaceCounts> = shards.into_iter().map(|shard| shard.counts).collect();
         let mut queues: BTreeMap<&Name, QueueCounts> = BTreeMap::new();
         for queue in shards.iter().flat_map(|counts| &counts.queues) {
             queues
@@ -54,10 +61,10 @@ impl CountJobs for ClusterStore {
                 .or_insert_with(|| queue.clone());
         }
 
-        let sum = |field: fn(&Counts) -> u64| shards.iter().map(field).sum();
-        let counts = Counts {
+        let sum = |field: fn(&NamespaceCounts) -> u64| shards.iter().map(field).sum();
+        let counts = NamespaceCounts {
             queues: queues.into_values().collect(),
-            now_ms: shards[HOME].now_ms,
+            now_ms: shards[HOME_SHARD].now_ms,
             stale_total: sum(|counts| counts.stale_total),
             orphans: sum(|counts| counts.orphans),
             quarantined: sum(|counts| counts.quarantined),
@@ -71,7 +78,9 @@ impl CountJobs for ClusterStore {
     }
 
     async fn takes_jobs(&self) -> Result<(), StoreError> {
-        self.in_all(|shard| shard.takes_jobs()).await.map(drop)
+        self.call_used_shards(|shard| shard.takes_jobs())
+            .await
+            .map(drop)
     }
 }
 
@@ -80,50 +89,60 @@ impl ManageQueues for ClusterStore {
     // Pause shard 0 before reading the map: a concurrent `set_shards` copies the paused queues from
     // shard 0.
     async fn pause(&self, queue: &Name) -> Result<(), StoreError> {
-        self.home().pause(queue).await?;
+        self.home_shard().pause(queue).await?;
 
-        let others = 1..self.read_map().await?.most_shards();
-        each(others, |shard| self.shard(shard).pause(queue))
+        let others = 1..self.read_map().await?.max_shard_count();
+        run_concurrently(others, |shard| self.shard(shard).pause(queue))
             .await
             .map(drop)
-            .map_err(in_part)
+            .map_err(partly_done_error)
     }
 
     async fn resume(&self, queue: &Name) -> Result<(), StoreError> {
-        self.home().resume(queue).await?;
+        self.home_shard().resume(queue).await?;
 
-        let others = 1..self.read_map().await?.most_shards();
-        each(others, |shard| self.shard(shard).resume(queue))
+        let others = 1..self.read_map().await?.max_shard_count();
+        run_concurrently(others, |shard| self.shard(shard).resume(queue))
             .await
             .map(drop)
-            .map_err(in_part)
+            .map_err(partly_done_error)
     }
 
     /// The caller passes the purge mark of shard 0. This store keeps the marks of the other shards
     /// between steps.
-    async fn purge_step(&self, queue: &Name, mark: Option<u64>) -> Result<Purged, StoreError> {
+    async fn purge_step(
+        &self,
+        queue: &Name,
+        mark: Option<u64>,
+    ) -> Result<PurgeProgress, StoreError> {
         let mark = match mark {
             Some(mark) => mark,
             None => self.purge_mark(queue).await?,
         };
 
-        let others = self.0.purges.lock().get(queue).cloned().unwrap_or_default();
-        let marks: Vec<(usize, u64)> = [(HOME, mark)].into_iter().chain(others).collect();
-        let steps = each(marks.clone(), |(shard, mark)| {
+        let others = self
+            .0
+            .purge_marks
+            .lock()
+            .get(queue)
+            .cloned()
+            .unwrap_or_default();
+        let marks: Vec<(usize, u64)> = [(HOME_SHARD, mark)].into_iter().chain(others).collect();
+        let steps = run_concurrently(marks.clone(), |(shard, mark)| {
             self.shard(shard).purge_step(queue, Some(mark))
         })
         .await;
         let steps = if marks.len() > 1 {
-            steps.map_err(in_part)?
+            steps.map_err(partly_done_error)?
         } else {
             steps?
         };
 
         let more = steps.iter().any(|step| step.more);
         if !more {
-            self.0.purges.lock().remove(queue);
+            self.0.purge_marks.lock().remove(queue);
         }
-        Ok(Purged {
+        Ok(PurgeProgress {
             jobs: steps.iter().map(|step| step.jobs).sum(),
             more,
             mark,
@@ -131,18 +150,22 @@ impl ManageQueues for ClusterStore {
     }
 
     async fn purge_mark(&self, queue: &Name) -> Result<u64, StoreError> {
-        self.relay_all().await?;
+        self.relay_all_outboxes().await?;
 
-        let shards = self.map().used();
-        let marks = each(shards.clone(), |shard| self.shard(shard).purge_mark(queue)).await?;
+        let shards = self.cached_map().used_shards();
+        let marks =
+            run_concurrently(shards.clone(), |shard| self.shard(shard).purge_mark(queue)).await?;
 
         let others = shards.into_iter().zip(marks.iter().copied()).skip(1);
-        self.0.purges.lock().insert(queue.clone(), others.collect());
-        Ok(marks[HOME])
+        self.0
+            .purge_marks
+            .lock()
+            .insert(queue.clone(), others.collect());
+        Ok(marks[HOME_SHARD])
     }
 }
 
-fn in_part(error: StoreError) -> StoreError {
+fn partly_done_error(error: StoreError) -> StoreError {
     StoreError::Unreachable(format!(
         "not done in all shards, so repeat it: {}",
         error.text()
@@ -152,17 +175,17 @@ fn in_part(error: StoreError) -> StoreError {
 impl ClusterStore {
     /// Copies the paused queues from the other shards to a shard that is new or has lost data.
     pub(super) async fn restore_pauses(&self, shard: usize) -> Result<(), StoreError> {
-        let sources = if shard == HOME {
-            self.map().others()
+        let sources = if shard == HOME_SHARD {
+            self.cached_map().other_used_shards()
         } else {
-            vec![HOME]
+            vec![HOME_SHARD]
         };
 
         // Read this shard's pauses first: a resume reaches shard 0 first, so this order doesn't
         // undo it.
-        let already_paused = self.paused_in(shard).await?;
+        let already_paused = self.paused_queues_in(shard).await?;
         for source in sources {
-            let paused = self.paused_in(source).await?;
+            let paused = self.paused_queues_in(source).await?;
             for queue in paused.difference(&already_paused) {
                 self.shard(shard).pause(queue).await?;
             }
@@ -172,10 +195,14 @@ impl ClusterStore {
 
     /// Makes the first `shards` shards pause exactly the queues that are paused in shard 0.
     pub(super) async fn copy_pauses(&self, shards: usize) -> Result<(), StoreError> {
-        let mut wanted = self.paused_in(HOME).await?;
+        let mut wanted = self.paused_queues_in(HOME_SHARD).await?;
         loop {
             for shard in 1..shards {
-                for queue in self.paused_in(shard).await?.symmetric_difference(&wanted) {
+                for queue in self
+                    .paused_queues_in(shard)
+                    .await?
+                    .symmetric_difference(&wanted)
+                {
                     let store = self.shard(shard);
                     if wanted.contains(queue) {
                         store.pause(queue).await?
@@ -186,7 +213,7 @@ impl ClusterStore {
             }
 
             // A pause or resume during the copy may have been overwritten: then copy again.
-            let paused_now = self.paused_in(HOME).await?;
+            let paused_now = self.paused_queues_in(HOME_SHARD).await?;
             if paused_now == wanted {
                 return Ok(());
             }
@@ -194,7 +221,10 @@ impl ClusterStore {
         }
     }
 
-    pub(super) async fn paused_in(&self, shard: usize) -> Result<BTreeSet<Name>, StoreError> {
+    pub(super) async fn paused_queues_in(
+        &self,
+        shard: usize,
+    ) -> Result<BTreeSet<Name>, StoreError> {
         let queues = self.shard(shard).paused_queues().await?;
         Ok(queues.into_iter().collect())
     }

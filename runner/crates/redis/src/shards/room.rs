@@ -11,7 +11,7 @@ use super::ClusterStore;
 
 /// A shard counts as overfull for at least this long. Each change of the map costs all callers a
 /// retry.
-const OVERFULL_MS: u64 = 2_000;
+const OVERFULL_MS_MIN: u64 = 2_000;
 
 impl ClusterStore {
     /// Fails if the shard accepts no new jobs.
@@ -29,8 +29,8 @@ impl ClusterStore {
 
     /// Marks a full shard as overfull in the map. Call it with each delivery to a shard. After a
     /// failure, the next delivery tries again.
-    pub(super) async fn note_if_full(&self, shard: usize) {
-        let is_marked = self.map().overfull.contains_key(&shard);
+    pub(super) async fn mark_if_overfull(&self, shard: usize) {
+        let is_marked = self.cached_map().overfull.contains_key(&shard);
         if is_marked || self.is_full(shard).await != Ok(true) {
             return;
         }
@@ -40,15 +40,15 @@ impl ClusterStore {
                 shard,
                 "a full shard had to take jobs: all shards refuse new jobs until it has room"
             );
-            self.spread_map().await.ok();
+            self.sync_map_with_all().await.ok();
         }
     }
 
     /// Notes in the background which overfull shards have room again. `now_ms` is the clock of
     /// shard 0, as in the versions of facts. After a failure, the next heartbeat tries again.
-    pub(super) fn note_room(&self, now_ms: u64) {
-        for (&shard, &since_ms) in &self.map().overfull {
-            if now_ms < since_ms + OVERFULL_MS {
+    pub(super) fn recheck_overfull_shards(&self, now_ms: u64) {
+        for (&shard, &since_ms) in &self.cached_map().overfull {
+            if now_ms < since_ms + OVERFULL_MS_MIN {
                 continue;
             }
 

@@ -10,15 +10,15 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use hourhand_store::{Cause, StoreError};
+use hourhand_store::{StoreError, StoreErrorCause};
 
-use super::map::Map;
-use super::{ClusterStore, HOME, SHARDS_MAX, Shared};
+use super::map::ShardMap;
+use super::{ClusterStore, ClusterStoreState, HOME_SHARD, SHARDS_MAX};
 use crate::RedisStore;
-use crate::connection::Repeat;
+use crate::connection::ResendPolicy;
 use crate::connection::cluster_address::is_cluster;
-use crate::format::keys::{Keys, ServerMode};
-use crate::format::reply::number;
+use crate::format::keys::{RedisKeyNames, ServerMode};
+use crate::format::reply::into_number;
 
 /// The first and the longest pause before unavailable slots are asked again. Each pause is twice
 /// the one before.
@@ -27,7 +27,7 @@ const RETRY_DELAY_MAX: Duration = Duration::from_secs(30);
 
 /// What a search does if no shard has a map.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum IfNone {
+pub(super) enum OnMissingShardMap {
     StoreVersion,
     WriteNothing,
 }
@@ -35,68 +35,78 @@ pub(super) enum IfNone {
 impl ClusterStore {
     /// Searches, unless this program has done so. While a slot is unavailable, it goes on in the
     /// background: that slot may have no keys of this namespace, and must not stop the program.
-    pub(super) async fn search_once(&self, on_missing: IfNone) -> Result<(), StoreError> {
+    pub(super) async fn search_map_once(
+        &self,
+        on_missing: OnMissingShardMap,
+    ) -> Result<(), StoreError> {
         let mut has_searched = self.0.has_searched.lock().await;
         if *has_searched {
             return Ok(());
         }
 
-        self.search_on(on_missing, &mut has_searched).await
+        self.search_map_with_retries(on_missing, &mut has_searched)
+            .await
     }
 
     /// Searches if shard 0 has no version of the map, which lua/includes/guard.lua wants before the
     /// first job.
-    pub(super) async fn search_before_writing(&self) -> Result<(), StoreError> {
+    pub(super) async fn search_map_before_writing(&self) -> Result<(), StoreError> {
         let mut has_searched = self.0.has_searched.lock().await;
-        if self.share_map(HOME).await?.has_version {
+        if self.sync_map_with(HOME_SHARD).await?.has_version {
             return Ok(());
         }
 
-        let has_fallback_version = self.map().version == 0 && self.version_without_map() > 0;
+        let has_fallback_version = self.cached_map().version == 0 && self.version_without_map() > 0;
         if has_fallback_version {
             return Ok(());
         }
 
-        self.search_on(IfNone::StoreVersion, &mut has_searched)
+        self.search_map_with_retries(OnMissingShardMap::StoreVersion, &mut has_searched)
             .await
     }
 
     /// The version for the guard while this program has no map. After a search that could store no
     /// version, it is one that passes in a shard without a version, and is older than every map.
     pub(super) fn version_without_map(&self) -> u64 {
-        self.0.has_searched_in_part.load(Relaxed).into()
+        self.0.was_search_incomplete.load(Relaxed).into()
     }
 
     /// Searches. The first search also starts a task that retries the unavailable shards.
-    async fn search_on(
+    async fn search_map_with_retries(
         &self,
-        on_missing: IfNone,
+        on_missing: OnMissingShardMap,
         has_searched: &mut bool,
     ) -> Result<(), StoreError> {
-        let unavailable = self.search(on_missing).await?;
+        let unavailable = self.search_map(on_missing).await?;
 
         if !*has_searched {
             *has_searched = true;
-            tokio::spawn(search_again(Arc::downgrade(&self.0), unavailable));
+            tokio::spawn(retry_unavailable_shards(
+                Arc::downgrade(&self.0),
+                unavailable,
+            ));
         }
         Ok(())
     }
 
     /// Merges the maps of all shards. If shard 0 has lost a part of the map, restores that part and
     /// the paused queues. Returns the shards that are unavailable.
-    pub(super) async fn search(&self, on_missing: IfNone) -> Result<Vec<usize>, StoreError> {
-        self.search_in(&Vec::from_iter(1..SHARDS_MAX), on_missing)
+    pub(super) async fn search_map(
+        &self,
+        on_missing: OnMissingShardMap,
+    ) -> Result<Vec<usize>, StoreError> {
+        self.search_map_in(&Vec::from_iter(1..SHARDS_MAX), on_missing)
             .await
     }
 
-    /// Like [`Self::search`], for only these shards.
-    async fn search_in(
+    /// Like [`Self::search_map`], for only these shards.
+    async fn search_map_in(
         &self,
         shards: &[usize],
-        on_missing: IfNone,
+        on_missing: OnMissingShardMap,
     ) -> Result<Vec<usize>, StoreError> {
-        let Shared { url, options, .. } = &*self.0;
-        let home = self.home();
+        let ClusterStoreState { url, options, .. } = &*self.0;
+        let home = self.home_shard();
         let read_copy = |shard| async move {
             // A store of its own closes its connections afterwards. Most of these shards will never
             // be used.
@@ -108,35 +118,36 @@ impl ClusterStore {
                 Some(shard),
             )?;
             store
-                .map_copy(&Map::default(), &[], IfNone::WriteNothing)
+                .update_shard_map(&ShardMap::default(), &[], OnMissingShardMap::WriteNothing)
                 .await
         };
 
         let mut copies = join_all(shards.iter().copied().take(1).map(read_copy)).await;
         // A user who is limited to shard 0 searches in every command, so one refusal must be
         // enough.
-        let is_denied = matches!(&*copies, [Err(error)] if error.is_caused_by(Cause::Permission));
+        let is_denied =
+            matches!(&*copies, [Err(error)] if error.is_caused_by(StoreErrorCause::Permission));
         if !is_denied {
             copies.extend(join_all(shards.iter().copied().skip(1).map(read_copy)).await);
         }
         let has_read_all = copies.iter().all(Result::is_ok);
 
-        let mut merged = Map::of(self.map().facts.clone());
+        let mut merged = ShardMap::from_facts(self.cached_map().facts.clone());
         for copy in copies.iter().flatten() {
             if let Some(facts) = &copy.facts {
-                merged = merged.with(facts);
+                merged = merged.merged_with(facts);
             }
         }
 
         let on_missing = if merged.version == 0 && has_read_all {
             on_missing
         } else {
-            IfNone::WriteNothing
+            OnMissingShardMap::WriteNothing
         };
-        let home_facts = home.map_copy(&merged, &[], on_missing).await?.facts;
-        self.learn(&merged.facts);
+        let home_facts = home.update_shard_map(&merged, &[], on_missing).await?.facts;
+        self.merge_facts(&merged.facts);
         if let Some(home_facts) = home_facts {
-            self.learn(&home_facts);
+            self.merge_facts(&home_facts);
 
             let has_home_lost_facts = merged
                 .facts
@@ -148,7 +159,7 @@ impl ClusterStore {
         }
 
         let is_incomplete = merged.version == 0 && !has_read_all;
-        self.0.has_searched_in_part.store(is_incomplete, Relaxed);
+        self.0.was_search_incomplete.store(is_incomplete, Relaxed);
 
         let mut unavailable = Vec::new();
         for (&shard, copy) in shards.iter().zip(copies) {
@@ -161,11 +172,12 @@ impl ClusterStore {
 
     /// Writes the paused queues and the map back to shard 0, which has lost data.
     async fn restore_home_shard(&self) -> Result<(), StoreError> {
-        self.restore_pauses(HOME).await?;
-        self.copy_pauses(self.map().most_shards()).await?;
-        self.share_map(HOME).await?;
+        self.restore_pauses(HOME_SHARD).await?;
+        self.copy_pauses(self.cached_map().max_shard_count())
+            .await?;
+        self.sync_map_with(HOME_SHARD).await?;
 
-        self.0.has_restored.store(true, Relaxed);
+        self.0.has_restored_map.store(true, Relaxed);
         tracing::warn!("shard 0 had lost data: the shard counts were restored from other shards");
         Ok(())
     }
@@ -173,7 +185,7 @@ impl ClusterStore {
 
 /// Searches these shards for the map, with backoff, until all have answered or the store is
 /// dropped.
-async fn search_again(shared: Weak<Shared>, mut unavailable: Vec<usize>) {
+async fn retry_unavailable_shards(shared: Weak<ClusterStoreState>, mut unavailable: Vec<usize>) {
     let mut delay = RETRY_DELAY_MIN;
 
     while !unavailable.is_empty() {
@@ -184,7 +196,7 @@ async fn search_again(shared: Weak<Shared>, mut unavailable: Vec<usize>) {
             return;
         };
         unavailable = store
-            .search_in(&unavailable, IfNone::WriteNothing)
+            .search_map_in(&unavailable, OnMissingShardMap::WriteNothing)
             .await
             .unwrap_or(unavailable);
     }
@@ -194,9 +206,13 @@ impl RedisStore {
     /// Fails if this is a single server without jobs in shard 0, but with the data of another
     /// shard: the backup of one node of a cluster. That server would look like a store without
     /// jobs.
-    pub(crate) async fn check_is_no_other_shard(&self) -> Result<(), StoreError> {
+    pub(crate) async fn reject_partial_cluster_backup(&self) -> Result<(), StoreError> {
         let query_number = async |cmd: redis::Cmd| {
-            number::<u64>(self.connection.command(&cmd, Repeat::Once).await?)
+            into_number::<u64>(
+                self.connection
+                    .run_command(&cmd, ResendPolicy::Once)
+                    .await?,
+            )
         };
         let label = self.connection.label();
         if is_cluster(label) || query_number(redis::Cmd::hlen(self.keys.global("jobs"))).await? > 0
@@ -205,7 +221,7 @@ impl RedisStore {
         }
 
         for shard in 1..SHARDS_MAX {
-            let keys = Keys::new(&self.namespace, ServerMode::Standalone, Some(shard));
+            let keys = RedisKeyNames::new(&self.namespace, ServerMode::Standalone, Some(shard));
             match query_number(redis::Cmd::hexists(keys.global("meta"), "shards")).await {
                 // A user may have access to shard 0 alone.
                 Ok(0) | Err(StoreError::Refused(_)) => {}

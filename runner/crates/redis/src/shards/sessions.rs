@@ -11,47 +11,50 @@ use std::collections::BTreeSet;
 use async_trait::async_trait;
 use hourhand_store::checks::{check_heartbeat, check_offer, too_many};
 use hourhand_store::operate::listing::invalid_cursor;
-use hourhand_store::work::continuity::{Continuity, RollbackDetector};
+use hourhand_store::work::continuity::{DataLossVerdict, RollbackDetector};
 use hourhand_store::{
-    BATCH_MAX, ClaimRequest, ClaimedJob, Lane, LeaseSeen, Offered, Page, Pulse, ReclaimJobs,
-    Reclaimed, Registered, Reports, RestoreJobs, Retention, RunnerInfo, RunnerSessions, SessionId,
-    SessionSeen, StoreError,
+    BATCH_MAX, ClaimRequest, ClaimedJob, HeartbeatReply, JobRestoreOutcome, Lane, ListedLease,
+    Page, ReclaimCounts, ReclaimJobs, RegisteredSessions, ReportsBySession, RestoreJobs, Retention,
+    RunnerInfo, RunnerSessions, SessionId, SessionSnapshot, StoreError,
 };
 use serde_json::value::RawValue;
 
-use super::{ClusterStore, HOME, SHARDS_MAX, by_shard, each, grouped, in_shards, with_shard};
+use super::{
+    ClusterStore, HOME_SHARD, SHARDS_MAX, call_per_shard, global_record_id, group_by_shard,
+    localize_leases, run_concurrently,
+};
 
 /// The amount that each break adds to the runner's beat.
-const BREAK: u64 = 1 << 44;
+const BEATS_PER_BREAK: u64 = 1 << 44;
 
 /// The beats and breaks that one session has seen in the shards.
 #[derive(Default)]
-pub(super) struct Beats {
+pub(super) struct SessionHeartbeatState {
     shards: [RollbackDetector; SHARDS_MAX],
     breaks: u64,
     /// The value of `breaks` at the last loss of data.
-    last_loss: u64,
+    breaks_at_last_loss: u64,
     /// The shards that have lost data, until the runner claims again.
-    have_lost: BTreeSet<usize>,
+    shards_with_loss: BTreeSet<usize>,
 }
 
 impl ClusterStore {
     /// The beat to send with a claim in this shard; `None` if a heartbeat must come first.
-    pub(super) fn beat_in(&self, request: &ClaimRequest, shard: usize) -> Option<u64> {
+    pub(super) fn beat_for_claim(&self, request: &ClaimRequest, shard: usize) -> Option<u64> {
         if request.beat == 0 {
             return Some(0);
         }
 
         let mut sessions = self.0.sessions.lock();
         let beats = sessions.get_mut(&request.session)?;
-        let has_unreported_break = beats.breaks != request.beat / BREAK;
+        let has_unreported_break = beats.breaks != request.beat / BEATS_PER_BREAK;
         if has_unreported_break {
             return None;
         }
-        beats.have_lost.clear();
+        beats.shards_with_loss.clear();
 
-        let beat = if shard == HOME {
-            request.beat % BREAK
+        let beat = if shard == HOME_SHARD {
+            request.beat % BEATS_PER_BREAK
         } else {
             beats.shards[shard].watermark().beat
         };
@@ -59,23 +62,23 @@ impl ClusterStore {
     }
 
     /// Records the beat in a shard's reply to a claim. Returns the beat to report to the runner.
-    pub(super) fn note_beat(&self, request: &ClaimRequest, shard: usize, beat: u64) -> u64 {
-        let breaks = request.beat / BREAK;
+    pub(super) fn record_claim_beat(&self, request: &ClaimRequest, shard: usize, beat: u64) -> u64 {
+        let breaks = request.beat / BEATS_PER_BREAK;
         if let Some(beats) = self.0.sessions.lock().get_mut(&request.session)
             && beats.breaks == breaks
         {
             beats.shards[shard].claimed(beat);
         }
 
-        if shard == HOME {
-            breaks * BREAK + beat
+        if shard == HOME_SHARD {
+            breaks * BEATS_PER_BREAK + beat
         } else {
             request.beat
         }
     }
 
     /// Sends a heartbeat to one shard. Counts a break if the shard has lost data or the session.
-    async fn heartbeat_in(
+    async fn heartbeat_in_shard(
         &self,
         shard: usize,
         session: &SessionId,
@@ -83,61 +86,67 @@ impl ClusterStore {
         report: Option<&RawValue>,
         known_beat: u64,
         lanes: &[Lane],
-    ) -> Result<(Pulse, Reports), StoreError> {
+    ) -> Result<(HeartbeatReply, ReportsBySession), StoreError> {
         let store = self.shard(shard);
         let watermark = {
             let mut sessions = self.0.sessions.lock();
             let beats = sessions.entry(session.clone()).or_default();
             beats.shards[shard].watermark()
         };
-        let known_beat = if shard == HOME {
-            known_beat % BREAK
+        let known_beat = if shard == HOME_SHARD {
+            known_beat % BEATS_PER_BREAK
         } else {
             watermark.beat
         };
 
         // Reports are read from shard 0 only.
-        let report = if shard == HOME { report } else { None };
+        let report = if shard == HOME_SHARD { report } else { None };
         let (mut pulse, reports) = store
             .exchange_reports(session, (info, report), known_beat, lanes)
             .await?;
-        if shard != HOME && pulse.identity.is_empty() {
+        if shard != HOME_SHARD && pulse.identity.is_empty() {
             self.restore_pauses(shard).await?;
             pulse.identity = store.identity().await?;
         }
 
         // Clear the cached due times, because a signal may have been lost.
-        self.head_cache(shard).lock().forget();
+        self.head_cache(shard).lock().clear();
 
         let mut sessions = self.0.sessions.lock();
         let beats = sessions.entry(session.clone()).or_default();
         let continuity = beats.shards[shard].check(watermark, &pulse);
         beats.shards[shard].set_identity(&pulse.identity);
 
-        if continuity != Continuity::Intact && !self.map().is_single() {
+        if continuity != DataLossVerdict::Intact && !self.cached_map().uses_only_home() {
             beats.breaks += 1;
-            if continuity != Continuity::Forgotten {
-                beats.last_loss = beats.breaks;
-                beats.have_lost.insert(shard);
+            if continuity != DataLossVerdict::Forgotten {
+                beats.breaks_at_last_loss = beats.breaks;
+                beats.shards_with_loss.insert(shard);
             }
         }
         Ok((pulse, reports))
     }
 
-    async fn beat_of(&self, shard: usize, session: &SessionId) -> Result<u64, StoreError> {
+    async fn read_session_beat(
+        &self,
+        shard: usize,
+        session: &SessionId,
+    ) -> Result<u64, StoreError> {
         let sessions = self.shard(shard).sessions().await?;
         let registered = sessions.iter().find(|seen| seen.session == *session);
         Ok(registered.map_or(0, |seen| seen.beat))
     }
 
     /// Offers in-flight jobs to a shard, which restores those that it has lost.
-    async fn offer_to(
+    async fn offer_to_shard(
         &self,
         shard: usize,
         jobs: Vec<ClaimedJob>,
-    ) -> Result<Vec<Offered>, StoreError> {
+    ) -> Result<Vec<JobRestoreOutcome>, StoreError> {
         let is_intact = match self.0.sessions.lock().get(&jobs[0].lease.session) {
-            Some(beats) => !beats.have_lost.is_empty() && !beats.have_lost.contains(&shard),
+            Some(beats) => {
+                !beats.shards_with_loss.is_empty() && !beats.shards_with_loss.contains(&shard)
+            }
             None => false,
         };
 
@@ -145,7 +154,7 @@ impl ClusterStore {
             // Don't offer jobs to an intact shard: it would restore a job that has finished and was
             // removed, as if it had been lost.
             jobs.iter()
-                .map(|job| Offered::Kept {
+                .map(|job| JobRestoreOutcome::Kept {
                     record: job.lease.record,
                 })
                 .collect()
@@ -154,8 +163,10 @@ impl ClusterStore {
         };
 
         for answer in &mut answers {
-            if let Offered::Kept { record } | Offered::Restored { record } = answer {
-                *record = with_shard(shard, *record);
+            if let JobRestoreOutcome::Kept { record } | JobRestoreOutcome::Restored { record } =
+                answer
+            {
+                *record = global_record_id(shard, *record);
             }
         }
         Ok(answers)
@@ -163,7 +174,7 @@ impl ClusterStore {
 }
 
 /// Adds the heartbeat reply of another shard to that of shard 0.
-fn merge(pulse: &mut Pulse, shard: usize, other: Pulse) {
+fn merge_shard_reply(pulse: &mut HeartbeatReply, shard: usize, other: HeartbeatReply) {
     let known: BTreeSet<SessionId> = pulse
         .sessions
         .iter()
@@ -173,12 +184,12 @@ fn merge(pulse: &mut Pulse, shard: usize, other: Pulse) {
         if !known.contains(&seen.session) {
             pulse
                 .sessions
-                .push(SessionSeen::heard(seen.session, 0, 0, ""));
+                .push(SessionSnapshot::heard(seen.session, 0, 0, ""));
         }
     }
 
     for mut recall in other.recalls {
-        recall.record = with_shard(shard, recall.record);
+        recall.record = global_record_id(shard, recall.record);
         pulse.recalls.push(recall);
     }
 
@@ -195,33 +206,38 @@ impl RunnerSessions for ClusterStore {
         (info, report): (&RunnerInfo, Option<&RawValue>),
         known_beat: u64,
         lanes: &[Lane],
-    ) -> Result<(Pulse, Reports), StoreError> {
+    ) -> Result<(HeartbeatReply, ReportsBySession), StoreError> {
         check_heartbeat(session, lanes)?;
         if known_beat == 0 {
             self.0.sessions.lock().remove(session);
         }
 
-        for shard in self.spread_map().await? {
-            self.relay_soon(shard);
+        for shard in self.sync_map_with_all().await? {
+            self.relay_in_background(shard);
         }
 
-        let others = self.map().others();
-        let beat_in = |shard| self.heartbeat_in(shard, session, info, report, known_beat, lanes);
-        let pulses = each(others.clone(), beat_in).await?;
+        let others = self.cached_map().other_used_shards();
+        let beat_in =
+            |shard| self.heartbeat_in_shard(shard, session, info, report, known_beat, lanes);
+        let pulses = run_concurrently(others.clone(), beat_in).await?;
 
         // Shard 0 comes last: other runners watch its beat, and must reclaim the jobs of a runner
         // that can't reach all shards.
-        let (mut pulse, reports) = beat_in(HOME).await?;
-        self.note_room(pulse.now_us / 1_000);
+        let (mut pulse, reports) = beat_in(HOME_SHARD).await?;
+        self.recheck_overfull_shards(pulse.now_us / 1_000);
         for (shard, (other, _)) in others.into_iter().zip(pulses) {
-            merge(&mut pulse, shard, other);
+            merge_shard_reply(&mut pulse, shard, other);
         }
 
         let (breaks, last_loss, have_lost) = match self.0.sessions.lock().get(session) {
-            Some(beats) => (beats.breaks, beats.last_loss, beats.have_lost.clone()),
+            Some(beats) => (
+                beats.breaks,
+                beats.breaks_at_last_loss,
+                beats.shards_with_loss.clone(),
+            ),
             None => (0, 0, BTreeSet::new()),
         };
-        let reported_breaks = known_beat / BREAK;
+        let reported_breaks = known_beat / BEATS_PER_BREAK;
         let has_unreported_loss = reported_breaks < last_loss;
         if has_unreported_loss {
             for shard in have_lost {
@@ -229,7 +245,7 @@ impl RunnerSessions for ClusterStore {
             }
         }
 
-        pulse.beat += breaks * BREAK;
+        pulse.beat += breaks * BEATS_PER_BREAK;
         pulse.beat_before = if has_unreported_loss {
             // A beat that went back shows the runner a loss of data.
             Some(0)
@@ -237,34 +253,36 @@ impl RunnerSessions for ClusterStore {
             // A missing beat shows the runner that its session was removed.
             None
         } else {
-            pulse.beat_before.map(|beat| breaks * BREAK + beat)
+            pulse
+                .beat_before
+                .map(|beat| breaks * BEATS_PER_BREAK + beat)
         };
         Ok((pulse, reports))
     }
 
     async fn end_session(&self, session: &SessionId) -> Result<(), StoreError> {
-        let others = self.read_map().await?.others();
-        each(others, |shard| self.shard(shard).end_session(session)).await?;
+        let others = self.read_map().await?.other_used_shards();
+        run_concurrently(others, |shard| self.shard(shard).end_session(session)).await?;
 
-        self.home().end_session(session).await
+        self.home_shard().end_session(session).await
     }
 
-    async fn sessions(&self) -> Result<Vec<SessionSeen>, StoreError> {
-        self.home().sessions().await
+    async fn sessions(&self) -> Result<Vec<SessionSnapshot>, StoreError> {
+        self.home_shard().sessions().await
     }
 
-    async fn registered(&self) -> Result<Registered, StoreError> {
-        self.home().registered().await
+    async fn registered(&self) -> Result<RegisteredSessions, StoreError> {
+        self.home_shard().registered().await
     }
 }
 
 #[async_trait]
 impl ReclaimJobs for ClusterStore {
     /// A cursor is `<shard>:<cursor in it>`.
-    async fn leases(&self, cursor: Option<String>) -> Result<Page<LeaseSeen>, StoreError> {
+    async fn leases(&self, cursor: Option<String>) -> Result<Page<ListedLease>, StoreError> {
         let used = match cursor {
-            None => self.read_map().await?.used(),
-            Some(_) => self.map().used(),
+            None => self.read_map().await?.used_shards(),
+            Some(_) => self.cached_map().used_shards(),
         };
 
         let cursor = cursor.as_deref().unwrap_or("0:");
@@ -278,7 +296,7 @@ impl ReclaimJobs for ClusterStore {
         let shard_cursor = (!position.is_empty()).then(|| position.to_owned());
         let mut page = self.shard(shard).leases(shard_cursor).await?;
         for seen in &mut page.items {
-            seen.lease.record = with_shard(shard, seen.lease.record);
+            seen.lease.record = global_record_id(shard, seen.lease.record);
         }
 
         page.cursor = match page.cursor {
@@ -293,23 +311,23 @@ impl ReclaimJobs for ClusterStore {
 
     async fn reclaim_silent(
         &self,
-        leases: &[LeaseSeen],
+        leases: &[ListedLease],
         beat: Option<u64>,
         dead: Retention,
-    ) -> Result<Reclaimed, StoreError> {
+    ) -> Result<ReclaimCounts, StoreError> {
         if leases.len() > BATCH_MAX {
             return Err(too_many(leases.len()));
         }
 
-        let mut total = Reclaimed::default();
-        for (shard, group) in grouped(in_shards(leases, |seen| &mut seen.lease)) {
+        let mut total = ReclaimCounts::default();
+        for (shard, group) in group_by_shard(localize_leases(leases, |seen| &mut seen.lease)) {
             let session = &group[0].lease.session;
             let mut shard_beat = beat;
-            if shard != HOME && beat.is_some() {
+            if shard != HOME_SHARD && beat.is_some() {
                 // Read this shard's beat before that of shard 0: a runner that comes back meanwhile
                 // then changes one of the two.
-                shard_beat = Some(self.beat_of(shard, session).await?);
-                if Some(self.beat_of(HOME, session).await?) != beat {
+                shard_beat = Some(self.read_session_beat(shard, session).await?);
+                if Some(self.read_session_beat(HOME_SHARD, session).await?) != beat {
                     total.stale += group.len() as u64;
                     continue;
                 }
@@ -330,10 +348,10 @@ impl ReclaimJobs for ClusterStore {
 
 #[async_trait]
 impl RestoreJobs for ClusterStore {
-    async fn offer(&self, jobs: &[ClaimedJob]) -> Result<Vec<Offered>, StoreError> {
+    async fn offer(&self, jobs: &[ClaimedJob]) -> Result<Vec<JobRestoreOutcome>, StoreError> {
         check_offer(jobs)?;
 
-        let jobs = in_shards(jobs, |job| &mut job.lease);
-        by_shard(jobs, |shard, group| self.offer_to(shard, group)).await
+        let jobs = localize_leases(jobs, |job| &mut job.lease);
+        call_per_shard(jobs, |shard, group| self.offer_to_shard(shard, group)).await
     }
 }

@@ -4,32 +4,35 @@
 use async_trait::async_trait;
 use hourhand_core::outcome::Outcome;
 use hourhand_store::checks::check_settlements;
-use hourhand_store::{SettleJobs, Settled, Settlement, StoreError};
+use hourhand_store::{SettleJobs, SettleReply, Settlement, StoreError};
 
-use super::placing::{Guard, TRIES, Wish};
-use super::{ClusterStore, HOME, by_shard, in_shards};
-use crate::work::settle::together;
+use super::placing::{PLACEMENT_TRIES, ShardPlacementGuard, ShardPlacementRequest};
+use super::{ClusterStore, HOME_SHARD, call_per_shard, localize_leases};
+use crate::work::settle::commit_batch_len;
 
 #[async_trait]
 impl SettleJobs for ClusterStore {
-    async fn settle(&self, settlements: &[Settlement]) -> Result<Vec<Settled>, StoreError> {
+    async fn settle(&self, settlements: &[Settlement]) -> Result<Vec<SettleReply>, StoreError> {
         check_settlements(settlements)?;
 
-        let settlements = in_shards(settlements, |settlement| &mut settlement.lease);
-        by_shard(settlements, |shard, group| self.settle_in(shard, group)).await
+        let settlements = localize_leases(settlements, |settlement| &mut settlement.lease);
+        call_per_shard(settlements, |shard, group| {
+            self.settle_in_shard(shard, group)
+        })
+        .await
     }
 }
 
 impl ClusterStore {
-    async fn settle_in(
+    async fn settle_in_shard(
         &self,
         shard: usize,
         mut settlements: Vec<Settlement>,
-    ) -> Result<Vec<Settled>, StoreError> {
-        let released = if shard == HOME {
+    ) -> Result<Vec<SettleReply>, StoreError> {
+        let released = if shard == HOME_SHARD {
             Vec::new()
         } else {
-            self.release_with_state(&mut settlements)
+            self.release_stateful_completions(&mut settlements)
         };
 
         let mut settled = Vec::with_capacity(settlements.len());
@@ -44,8 +47,8 @@ impl ClusterStore {
             let answers = if plain_count > 0 {
                 self.shard(shard).settle(&rest[..plain_count]).await?
             } else {
-                let with_effects = &rest[..together(rest)];
-                self.commit_in(shard, with_effects, &mut has_used_outbox)
+                let with_effects = &rest[..commit_batch_len(rest)];
+                self.commit_in_shard(shard, with_effects, &mut has_used_outbox)
                     .await?
             };
             settled.extend(answers);
@@ -56,8 +59,8 @@ impl ClusterStore {
         }
 
         for index in released {
-            if settled[index] == Settled::Done {
-                settled[index] = Settled::Conflict;
+            if settled[index] == SettleReply::Done {
+                settled[index] = SettleReply::Conflict;
             }
         }
         Ok(settled)
@@ -66,7 +69,7 @@ impl ClusterStore {
     /// Turns completions that used state into releases, and returns their indexes. Their kinds
     /// began to use state after the claim. The next claim moves these jobs to shard 0, which holds
     /// the state.
-    fn release_with_state(&self, settlements: &mut [Settlement]) -> Vec<usize> {
+    fn release_stateful_completions(&self, settlements: &mut [Settlement]) -> Vec<usize> {
         let mut released = Vec::new();
 
         for (index, settlement) in settlements.iter_mut().enumerate() {
@@ -85,38 +88,42 @@ impl ClusterStore {
     }
 
     /// Commits completions with their follow-up jobs. Those for other shards go into the outbox.
-    async fn commit_in(
+    async fn commit_in_shard(
         &self,
         shard: usize,
         settlements: &[Settlement],
         has_used_outbox: &mut bool,
-    ) -> Result<Vec<Settled>, StoreError> {
+    ) -> Result<Vec<SettleReply>, StoreError> {
         let children = settlements
             .iter()
             .filter_map(Settlement::commits)
             .flat_map(|effects| &effects.children);
-        let requests: Vec<Wish<'_>> = children.map(Wish::from).collect();
+        let requests: Vec<ShardPlacementRequest<'_>> =
+            children.map(ShardPlacementRequest::from).collect();
 
-        for attempt in 0..TRIES {
+        for attempt in 0..PLACEMENT_TRIES {
             let is_retry = attempt > 0;
-            let (placements, version) = self.place(&requests, is_retry).await?;
+            let (placements, version) = self.choose_shards(&requests, is_retry).await?;
 
-            let mut guard = Guard::of(version);
+            let mut guard = ShardPlacementGuard::for_map_version(version);
             for (request, placement) in requests.iter().zip(placements) {
                 match placement.shard() {
-                    Some(target) if target == shard => guard.add(*request, placement),
+                    Some(target) if target == shard => guard.add_local_job(*request, placement),
                     // A job whose id is taken goes through the outbox too: the id may be free once
                     // the parent job has ended.
-                    target => guard.post(*request, target.unwrap_or(HOME)),
+                    target => guard.add_outbox_job(*request, target.unwrap_or(HOME_SHARD)),
                 }
             }
-            *has_used_outbox |= guard.posts();
+            *has_used_outbox |= guard.has_outbox_jobs();
 
-            let result = self.guarded(shard, guard).commit_some(settlements).await;
-            if let Some(settled) = self.unless_refused(shard, version, result).await? {
+            let result = self
+                .shard_with_guard(shard, guard)
+                .commit_with_effects(settlements)
+                .await;
+            if let Some(settled) = self.handle_guard_rejection(shard, version, result).await? {
                 return Ok(settled);
             }
         }
-        Err(self.always_refused())
+        Err(self.out_of_tries_error())
     }
 }

@@ -7,12 +7,12 @@ use std::time::Duration;
 use async_trait::async_trait;
 use hourhand_core::names::Name;
 use hourhand_store::{
-    Examination, ExamineStore, Finding, PruneJobs, Pruned, RepairStore, SetAside, Severity,
-    StoreError,
+    DoctorFinding, ExamineStore, PruneJobs, PruneProgress, QuarantinedEntry, RepairStore, Severity,
+    StoreDiagnostics, StoreError,
 };
 
-use super::search::IfNone;
-use super::{ClusterStore, HOME, each};
+use super::search::OnMissingShardMap;
+use super::{ClusterStore, HOME_SHARD, run_concurrently};
 
 /// How often, and how far apart, the paused queues of shards are compared. They differ briefly
 /// during a pause or resume.
@@ -21,29 +21,29 @@ const PAUSE_COMPARISON_INTERVAL: Duration = Duration::from_millis(20);
 
 /// The results that the shards have returned while pruning.
 #[derive(Default)]
-pub(super) struct PruneRound {
+pub(super) struct ClusterPruneRound {
     /// The totals of dropped dead letters, by queue and shard.
     dropped: HashMap<Name, BTreeMap<usize, u64>>,
     /// The shards that have looked at every queue in this round.
-    through: BTreeSet<usize>,
+    finished_shards: BTreeSet<usize>,
 }
 
 #[async_trait]
 impl PruneJobs for ClusterStore {
-    async fn prune(&self) -> Result<Pruned, StoreError> {
-        let used = self.read_map().await?.used();
-        let steps = each(used.clone(), |shard| self.shard(shard).prune()).await?;
+    async fn prune(&self) -> Result<PruneProgress, StoreError> {
+        let used = self.read_map().await?.used_shards();
+        let steps = run_concurrently(used.clone(), |shard| self.shard(shard).prune()).await?;
 
-        let mut pruned = Pruned::default();
+        let mut pruned = PruneProgress::default();
         let mut queues = BTreeSet::new();
-        let mut round = self.0.pruned.lock();
+        let mut round = self.0.prune_round.lock();
         for (&shard, step) in used.iter().zip(steps) {
             pruned.jobs += step.jobs;
             pruned.ids += step.ids;
             pruned.more |= step.more;
             pruned.again_ms = pruned.again_ms.into_iter().chain(step.again_ms).min();
             if step.round {
-                round.through.insert(shard);
+                round.finished_shards.insert(shard);
             }
 
             for (queue, total) in step.dead_dropped {
@@ -63,9 +63,9 @@ impl PruneJobs for ClusterStore {
             pruned.dead_dropped.push((queue, total));
         }
 
-        pruned.round = round.through.len() == used.len();
+        pruned.round = round.finished_shards.len() == used.len();
         if pruned.round {
-            round.through.clear();
+            round.finished_shards.clear();
         }
         Ok(pruned)
     }
@@ -73,21 +73,28 @@ impl PruneJobs for ClusterStore {
 
 #[async_trait]
 impl ExamineStore for ClusterStore {
-    async fn quick_findings(&self) -> Result<Vec<Finding>, StoreError> {
-        Ok(self.in_all(|shard| shard.quick_findings()).await?.concat())
+    async fn quick_findings(&self) -> Result<Vec<DoctorFinding>, StoreError> {
+        Ok(self
+            .call_used_shards(|shard| shard.quick_findings())
+            .await?
+            .concat())
     }
 
     /// Examines all shards. The server details in the report are those of shard 0.
-    async fn examine(&self) -> Result<Examination, StoreError> {
-        let mut examination = self.home().examine().await?;
+    async fn examine(&self) -> Result<StoreDiagnostics, StoreError> {
+        let mut examination = self.home_shard().examine().await?;
 
         // Ignore a failure here: the findings of shard 0 already explain a rejection.
         let map = self.read_map().await.unwrap_or_default();
         if map.version > 0 {
-            examination.findings = self.placed(HOME, Ok(examination.findings)).await;
+            examination.findings = self
+                .label_findings(HOME_SHARD, Ok(examination.findings))
+                .await;
         }
 
-        let other_shards: BTreeSet<usize> = (1..map.shards()).chain(map.others()).collect();
+        let other_shards: BTreeSet<usize> = (1..map.shard_count())
+            .chain(map.other_used_shards())
+            .collect();
         for shard in other_shards {
             let findings = self
                 .shard(shard)
@@ -98,7 +105,7 @@ impl ExamineStore for ClusterStore {
             if findings.is_ok() || !map.is_used(shard) {
                 examination
                     .findings
-                    .extend(self.placed(shard, findings).await);
+                    .extend(self.label_findings(shard, findings).await);
             }
         }
         Ok(examination)
@@ -107,23 +114,27 @@ impl ExamineStore for ClusterStore {
 
 #[async_trait]
 impl RepairStore for ClusterStore {
-    async fn doctor(&self, repair: bool) -> Result<Vec<Finding>, StoreError> {
-        let mut findings = self.home().doctor(repair).await?;
-        findings.extend(self.look_at_map().await?);
+    async fn doctor(&self, repair: bool) -> Result<Vec<DoctorFinding>, StoreError> {
+        let mut findings = self.home_shard().doctor(repair).await?;
+        findings.extend(self.check_shard_map().await?);
 
-        for shard in self.map().others() {
+        for shard in self.cached_map().other_used_shards() {
             let result = self.shard(shard).doctor(repair).await;
-            findings.extend(self.placed(shard, result).await);
+            findings.extend(self.label_findings(shard, result).await);
         }
 
-        if !self.map().is_single() && !findings.iter().any(Finding::is_open_error) {
-            findings.extend(self.look_between_shards().await?);
+        if !self.cached_map().uses_only_home() && !findings.iter().any(DoctorFinding::is_open_error)
+        {
+            findings.extend(self.check_across_shards().await?);
         }
         Ok(findings)
     }
 
-    async fn set_aside(&self, max: usize) -> Result<Vec<SetAside>, StoreError> {
-        let mut quarantined = self.in_all(|shard| shard.set_aside(max)).await?.concat();
+    async fn set_aside(&self, max: usize) -> Result<Vec<QuarantinedEntry>, StoreError> {
+        let mut quarantined = self
+            .call_used_shards(|shard| shard.set_aside(max))
+            .await?
+            .concat();
         quarantined.sort_by_key(|item| std::cmp::Reverse(item.at_ms));
         quarantined.truncate(max);
         Ok(quarantined)
@@ -132,8 +143,8 @@ impl RepairStore for ClusterStore {
 
 impl ClusterStore {
     /// Searches all shards for the map. Returns a finding if shard 0 had lost it.
-    async fn look_at_map(&self) -> Result<Option<Finding>, StoreError> {
-        match self.search(IfNone::WriteNothing).await {
+    async fn check_shard_map(&self) -> Result<Option<DoctorFinding>, StoreError> {
+        match self.search_map(OnMissingShardMap::WriteNothing).await {
             Ok(_) => {}
             // The findings of shard 0 already explain a rejection.
             Err(StoreError::Refused(_)) => return Ok(None),
@@ -141,7 +152,7 @@ impl ClusterStore {
         }
 
         // An earlier call of this program may have restored the map.
-        let was_restored = self.0.has_restored.swap(false, Relaxed);
+        let was_restored = self.0.has_restored_map.swap(false, Relaxed);
         if !was_restored {
             return Ok(None);
         }
@@ -149,7 +160,7 @@ impl ClusterStore {
         let message =
             "it had lost the numbers of shards and buckets, and has them from the others again";
         let fix = "check whether it has lost jobs too";
-        Ok(Some(Finding::around(
+        Ok(Some(DoctorFinding::around(
             "shards",
             Severity::Warning,
             "shard 0",
@@ -159,11 +170,11 @@ impl ClusterStore {
     }
 
     /// Labels a shard's findings with its number and node. An error becomes a finding.
-    async fn placed(
+    async fn label_findings(
         &self,
         shard: usize,
-        findings: Result<Vec<Finding>, StoreError>,
-    ) -> Vec<Finding> {
+        findings: Result<Vec<DoctorFinding>, StoreError>,
+    ) -> Vec<DoctorFinding> {
         let connection = &self.shard(shard).connection;
         let mut name = format!("shard {shard}");
 
@@ -171,7 +182,7 @@ impl ClusterStore {
             Ok(findings) => findings,
             Err(error) => {
                 let fix = "give its slot a primary that this user may use: `redis-cli CLUSTER NODES` lists the nodes";
-                return vec![Finding::around(
+                return vec![DoctorFinding::around(
                     "shards",
                     Severity::Error,
                     name,
@@ -181,10 +192,10 @@ impl ClusterStore {
             }
         };
 
-        if let Ok(server) = connection.server().await {
+        if let Ok(server) = connection.current_endpoint().await {
             name += &format!(" on {}", server.info.addr());
         }
-        for Finding { place, .. } in &mut findings {
+        for DoctorFinding { place, .. } in &mut findings {
             *place = if place == connection.label() {
                 name.clone()
             } else {
@@ -197,8 +208,8 @@ impl ClusterStore {
     /// The queues that are paused in this shard or in shard 0, but not in both.
     async fn paused_differently(&self, shard: usize) -> Result<BTreeSet<Name>, StoreError> {
         let compare = || async {
-            let in_home = self.paused_in(HOME).await?;
-            let in_shard = self.paused_in(shard).await?;
+            let in_home = self.paused_queues_in(HOME_SHARD).await?;
+            let in_shard = self.paused_queues_in(shard).await?;
             Ok::<_, StoreError>(&in_home ^ &in_shard)
         };
 
@@ -215,13 +226,13 @@ impl ClusterStore {
     }
 
     /// Outboxes that can't be relayed, and queues that are paused in only some shards.
-    async fn look_between_shards(&self) -> Result<Vec<Finding>, StoreError> {
+    async fn check_across_shards(&self) -> Result<Vec<DoctorFinding>, StoreError> {
         let mut findings = Vec::new();
-        for shard in self.map().used() {
+        for shard in self.cached_map().used_shards() {
             let place = format!("shard {shard}");
-            if let Err(error) = self.relay(shard).await {
+            if let Err(error) = self.relay_outbox(shard).await {
                 let message = format!("jobs wait in its outbox: {}", error.text());
-                findings.push(Finding::around(
+                findings.push(DoctorFinding::around(
                     "shards",
                     Severity::Error,
                     &place,
@@ -233,7 +244,7 @@ impl ClusterStore {
             for queue in self.paused_differently(shard).await? {
                 let message = format!("queue {queue} is paused in only some shards");
                 let fix = format!("hourhand queue pause {queue}, or hourhand queue resume {queue}");
-                findings.push(Finding::around(
+                findings.push(DoctorFinding::around(
                     "shards",
                     Severity::Warning,
                     &place,

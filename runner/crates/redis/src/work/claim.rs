@@ -9,17 +9,19 @@ use hourhand_core::job::Priority;
 use hourhand_core::names::Name;
 use hourhand_store::checks::check_claim;
 use hourhand_store::{
-    BATCH_PAYLOAD_BYTES_MAX, ClaimJobs, ClaimRequest, Claimed, ClaimedJob, FleetLimits, GetsKey,
-    Lane, LaneClaim, LaneHead, Lease, Limits, StoreError,
+    BATCH_PAYLOAD_BYTES_MAX, ClaimJobs, ClaimReply, ClaimRequest, ClaimedJob, FleetLimits,
+    JobKeyAssignment, Lane, LaneClaim, LaneNextDue, Lease, StoreError, ThroughputLimits,
 };
 use redis::Value;
 
-use super::commit::part_number;
+use super::commit::due_index_number;
 use crate::RedisStore;
-use crate::connection::Repeat;
-use crate::format::lanes::{Lanes, push_lanes};
-use crate::format::record::{UNIT, lease_parts, read_record_with, record_around_id, rid_text};
-use crate::format::reply::{Items, number, unexpected};
+use crate::connection::ResendPolicy;
+use crate::format::lanes::{NumberedLanes, push_lanes};
+use crate::format::record::{
+    FIELD_SEPARATOR, encode_record_around_id, parse_lease_fields, parse_record_with, record_id_text,
+};
+use crate::format::reply::{ArrayReplyReader, into_number, unexpected_data};
 
 /// The items for each job in the reply to a claim: record id, record and lease.
 const ITEMS_PER_JOB: usize = 3;
@@ -30,22 +32,22 @@ impl ClaimJobs for RedisStore {
         let lanes = self.listed_lanes().await?;
         if lanes.iter().any(Lane::is_for_keys) {
             // The user may have got the permission meanwhile. Without it, jobs with keys wait.
-            self.need_gates().await.ok();
+            self.require_gates().await.ok();
         }
 
-        self.learn_lanes(&lanes);
+        self.remember_keyed_lanes(&lanes);
         let served: BTreeSet<Lane> = lanes.into_iter().map(Lane::served).collect();
         Ok(served.into_iter().collect())
     }
 
-    async fn claim(&self, request: &ClaimRequest) -> Result<Claimed, StoreError> {
+    async fn claim(&self, request: &ClaimRequest) -> Result<ClaimReply, StoreError> {
         self.claim_down_to(request, Priority::Low).await
     }
 
-    async fn give_keys(&self, jobs: &[GetsKey]) -> Result<u64, StoreError> {
-        self.need_gates().await?;
+    async fn give_keys(&self, jobs: &[JobKeyAssignment]) -> Result<u64, StoreError> {
+        self.require_gates().await?;
 
-        let lanes = Lanes::of(jobs.iter().flat_map(|assignment| {
+        let lanes = NumberedLanes::new(jobs.iter().flat_map(|assignment| {
             [
                 assignment.job.lane.clone(),
                 assignment.job.lane.clone().served().for_keys(),
@@ -63,19 +65,22 @@ impl ClaimJobs for RedisStore {
                 ..
             } = &assignment.job;
             let target = lane.clone().served().for_keys();
-            let (before_id, after_id) = record_around_id(job, &target, *due_ms);
+            let (before_id, after_id) = encode_record_around_id(job, &target, *due_ms);
             // The record keeps its times and its payload.
-            let options = after_id.split(|b| *b == UNIT).nth(3).unwrap_or_default();
+            let options = after_id
+                .split(|b| *b == FIELD_SEPARATOR)
+                .nth(3)
+                .unwrap_or_default();
 
             let lane_numbers =
                 [lane, &target].map(|lane| lanes.number(lane).to_string().into_bytes());
             args.extend(lane_numbers);
             args.extend([
-                rid_text(lease.record).into(),
+                record_id_text(lease.record).into(),
                 lease.session.0.as_bytes().to_vec(),
                 lease.token.to_string().into(),
                 before_id,
-                [&[UNIT][..], options, &[UNIT]].concat(),
+                [&[FIELD_SEPARATOR][..], options, &[FIELD_SEPARATOR]].concat(),
             ]);
         }
 
@@ -83,9 +88,9 @@ impl ClaimJobs for RedisStore {
         let keys = self.lane_keys(&lanes);
         let reply = self
             .connection
-            .script(&self.scripts.give_keys, &keys, &args, Repeat::Once)
+            .run_script(&self.scripts.give_keys, &keys, &args, ResendPolicy::Once)
             .await?;
-        number(reply)
+        into_number(reply)
     }
 }
 
@@ -95,11 +100,11 @@ impl RedisStore {
         &self,
         request: &ClaimRequest,
         lowest: Priority,
-    ) -> Result<Claimed, StoreError> {
+    ) -> Result<ClaimReply, StoreError> {
         check_claim(request)?;
         let uses_gates = |claim: &LaneClaim| claim.fleet.is_some() || claim.lane.is_for_keys();
         if request.lanes.iter().any(uses_gates) {
-            self.need_gates().await?;
+            self.require_gates().await?;
         }
 
         let mut keys = self.keys.globals().to_vec();
@@ -112,13 +117,14 @@ impl RedisStore {
             u8::from(request.suspect).to_string(),
             BATCH_PAYLOAD_BYTES_MAX.to_string(),
             request.beat.to_string(),
-            u8::from(self.tells_heads.load(Relaxed)).to_string(),
-            part_number(lowest).to_owned(),
+            u8::from(self.publishes_heads.load(Relaxed)).to_string(),
+            due_index_number(lowest).to_owned(),
         ];
 
         // Keyed lanes (lanes for jobs with keys), if there are any, follow the requested lanes,
         // unless they are among them.
-        let mut with_keyed_lane = self.beside(request.lanes.iter().map(|claim| &claim.lane));
+        let mut with_keyed_lane =
+            self.indexes_with_keyed_lane(request.lanes.iter().map(|claim| &claim.lane));
         with_keyed_lane.retain(|index| {
             let for_keys = request.lanes[*index].lane.for_keys();
             request.lanes.iter().all(|claim| claim.lane != for_keys)
@@ -133,19 +139,19 @@ impl RedisStore {
         });
 
         for (claim, lane) in lanes.chain(keyed) {
-            keys.extend(self.keys.due(&lane));
+            keys.extend(self.keys.due_indexes(&lane));
             args.extend([
                 lane.queue.to_string(),
                 lane.kind.to_string(),
-                policy_text(claim),
+                lane_settings_text(claim),
             ]);
         }
 
         // A claim is never retried after a lost reply: it would take jobs twice. The runner finds
         // those jobs in the list of leases and releases them, which doesn't count as an attempt.
-        let mut reply = match usual(request) {
+        let mut reply = match fast_path_lane(request) {
             Some(claim) if with_keyed_lane.is_empty() => {
-                self.claim_lane(request, claim, lowest).await
+                self.try_fast_claim(request, claim, lowest).await
             }
             _ => Ok(Value::Nil),
         };
@@ -155,24 +161,24 @@ impl RedisStore {
 
         if matches!(reply, Err(StoreError::Unreachable(_))) {
             // The runner lists the leases over the heartbeat connection, which may be dead too.
-            self.heartbeats.let_go();
+            self.heartbeat_connection.try_disconnect();
         }
         read_claimed(reply?, request, &with_keyed_lane)
     }
 
     /// The fast path, lua/work/claim_lane.lua. Returns nil, and claims nothing, if the claim needs
     /// the general script.
-    async fn claim_lane(
+    async fn try_fast_claim(
         &self,
         request: &ClaimRequest,
         claim: &LaneClaim,
         lowest: Priority,
     ) -> Result<Value, StoreError> {
-        let mut keys = self.keys.some(&[
+        let mut keys = self.keys.globals_named(&[
             "jobs", "running", "paused", "totals", "sessions", "holders", "meta", "past", "sizes",
             "recalls",
         ]);
-        keys.extend(self.keys.due(&claim.lane));
+        keys.extend(self.keys.due_indexes(&claim.lane));
         let args = [
             request.session.to_string(),
             request.first_token.to_string(),
@@ -181,11 +187,11 @@ impl RedisStore {
             request.look_ahead_ms.to_string(),
             BATCH_PAYLOAD_BYTES_MAX.to_string(),
             request.beat.to_string(),
-            u8::from(self.tells_heads.load(Relaxed)).to_string(),
+            u8::from(self.publishes_heads.load(Relaxed)).to_string(),
             claim.lane.queue.to_string(),
             claim.lane.kind.to_string(),
             claim.max_attempts.to_string(),
-            part_number(lowest).to_owned(),
+            due_index_number(lowest).to_owned(),
         ];
 
         self.run_claim(&self.scripts.claim_lane, &keys, &args).await
@@ -194,7 +200,7 @@ impl RedisStore {
 
 /// The lane of a claim that can take the fast path: the claim has exactly one lane, and that lane
 /// has no limits.
-fn usual(request: &ClaimRequest) -> Option<&LaneClaim> {
+fn fast_path_lane(request: &ClaimRequest) -> Option<&LaneClaim> {
     let [claim] = &request.lanes[..] else {
         return None;
     };
@@ -204,7 +210,7 @@ fn usual(request: &ClaimRequest) -> Option<&LaneClaim> {
 }
 
 /// The settings of a lane's kind for lua/work/claim.lua. Most kinds have only a number of attempts.
-fn policy_text(claim: &LaneClaim) -> String {
+fn lane_settings_text(claim: &LaneClaim) -> String {
     let LaneClaim {
         max_attempts,
         weight,
@@ -234,7 +240,7 @@ fn policy_text(claim: &LaneClaim) -> String {
         dead_keeps_key,
     }) = fleet
     {
-        for Limits { concurrency, rate } in [kind, key] {
+        for ThroughputLimits { concurrency, rate } in [kind, key] {
             let (interval, burst) = match rate {
                 Some(rate) => (rate.interval_us.to_string(), rate.burst),
                 None => ("-".to_owned(), 1),
@@ -252,25 +258,29 @@ fn read_claimed(
     reply: Value,
     request: &ClaimRequest,
     with_keyed_lane: &[usize],
-) -> Result<Claimed, StoreError> {
-    let mut items = Items::of(reply)?;
-    let now_us = items.number()?;
+) -> Result<ClaimReply, StoreError> {
+    let mut items = ArrayReplyReader::new(reply)?;
+    let now_us = items.next_number()?;
 
-    let mut heads: Vec<LaneHead> = items.text()?.split_whitespace().map(read_head).collect();
+    let mut heads: Vec<LaneNextDue> = items
+        .next_text()?
+        .split_whitespace()
+        .map(parse_lane_head)
+        .collect();
     if heads.len() != request.lanes.len() + with_keyed_lane.len() {
-        return Err(unexpected("a claim of other lanes"));
+        return Err(unexpected_data("a claim of other lanes"));
     }
     let keyed_heads = heads.split_off(request.lanes.len());
     for (&index, keyed_head) in with_keyed_lane.iter().zip(keyed_heads) {
         heads[index] = heads[index].or_earlier(keyed_head);
     }
 
-    let damaged = items.number()?;
-    let beat = items.number()?;
+    let damaged = items.next_number()?;
+    let beat = items.next_number()?;
     let jobs = read_claimed_jobs(items, request)?;
 
     let next_due_ms = request.next_due_ms(&jobs, &heads);
-    Ok(Claimed {
+    Ok(ClaimReply {
         jobs,
         now_us,
         answered_us: now_us,
@@ -282,33 +292,35 @@ fn read_claimed(
 }
 
 fn read_claimed_jobs(
-    mut items: Items,
+    mut items: ArrayReplyReader,
     request: &ClaimRequest,
 ) -> Result<Vec<ClaimedJob>, StoreError> {
     let mut jobs = Vec::with_capacity(items.len() / ITEMS_PER_JOB);
-    let mut names = Names {
+    let mut names = LaneNameInterner {
         lanes: &request.lanes,
-        last: 0,
+        last_match: 0,
     };
     let with_limits = request.lanes.iter().filter(|claim| claim.fleet.is_some());
     let limited_kinds: Vec<&Name> = with_limits.map(|claim| &claim.lane.kind).collect();
 
     while !items.is_empty() {
-        let record: u64 = items.number()?;
-        let text = items.bytes()?;
-        let job = read_record_with(
+        let record: u64 = items.next_number()?;
+        let text = items.next_bytes()?;
+        let job = parse_record_with(
             record,
             &text,
-            |name| names.of(name),
+            |name| names.intern(name),
             |offset| text.slice(offset..),
         );
-        let (job, _) = job.ok_or_else(|| unexpected("a record that is none"))?;
+        let (job, _) = job.ok_or_else(|| unexpected_data("a record that is none"))?;
 
-        let receipt = items.bytes()?;
+        let receipt = items.next_bytes()?;
         let text = String::from_utf8_lossy(&receipt);
-        let lease = lease_parts(&text).ok_or_else(|| unexpected("a lease that is none"))?;
-        let (Some(queue), Some(kind)) = (names.of(lease.queue), names.of(lease.kind)) else {
-            return Err(unexpected("a lease of no lane"));
+        let lease =
+            parse_lease_fields(&text).ok_or_else(|| unexpected_data("a lease that is none"))?;
+        let (Some(queue), Some(kind)) = (names.intern(lease.queue), names.intern(lease.kind))
+        else {
+            return Err(unexpected_data("a lease of no lane"));
         };
         let lane = Lane { queue, kind };
 
@@ -336,9 +348,9 @@ fn read_claimed_jobs(
 
 /// Parses `due_ms/suspect_ms`. `-` means no waiting job, and a missing second part means no
 /// suspect.
-fn read_head(text: &str) -> LaneHead {
+fn parse_lane_head(text: &str) -> LaneNextDue {
     let (due, suspect) = text.split_once('/').unwrap_or((text, ""));
-    LaneHead {
+    LaneNextDue {
         due_ms: due.parse().ok(),
         suspect_ms: suspect.parse().ok(),
     }
@@ -346,22 +358,22 @@ fn read_head(text: &str) -> LaneHead {
 
 /// Looks up queue and kind names in the request, so that claimed jobs share them instead of
 /// allocating copies.
-struct Names<'a> {
+struct LaneNameInterner<'a> {
     lanes: &'a [LaneClaim],
     /// The index of the lane that matched last. The search starts there, because jobs of one lane
     /// follow each other.
-    last: usize,
+    last_match: usize,
 }
 
-impl Names<'_> {
-    fn of(&mut self, text: &str) -> Option<Name> {
-        let search_order = (self.last..self.lanes.len()).chain(0..self.last);
+impl LaneNameInterner<'_> {
+    fn intern(&mut self, text: &str) -> Option<Name> {
+        let search_order = (self.last_match..self.lanes.len()).chain(0..self.last_match);
 
         for index in search_order {
             let lane = &self.lanes[index].lane;
             for name in [&lane.queue, &lane.kind] {
                 if name.as_str() == text {
-                    self.last = index;
+                    self.last_match = index;
                     return Some(name.clone());
                 }
             }

@@ -4,24 +4,24 @@
 use std::collections::HashMap;
 
 use hourhand_core::effects::StateEffects;
-use hourhand_core::job::{DELAY_MS_MAX, Due, NewJob, Priority};
+use hourhand_core::job::{DELAY_MS_MAX, DueTime, NewJob, Priority};
 use hourhand_core::names::{JobId, Name};
 use hourhand_core::outcome::Outcome;
 use hourhand_store::checks::named_record;
 use hourhand_store::history::event_text;
 use hourhand_store::work::skipped_children;
-use hourhand_store::{Lane, Settled, Settlement, StoreError};
+use hourhand_store::{Lane, SettleReply, Settlement, StoreError};
 use redis::Value;
 
 use super::enqueue::due_text;
-use super::settle::{ONCE_SECONDS, Policies, read_settled};
+use super::settle::{REPLY_TTL_SECONDS, RetentionPolicies, read_settled};
 use crate::RedisStore;
-use crate::connection::Repeat;
-use crate::format::lanes::{Lanes, needs_gates, push_lanes};
-use crate::format::record::{Head, meta_text, rid_text};
-use crate::format::reply::text as reply_text;
+use crate::connection::ResendPolicy;
+use crate::format::lanes::{NumberedLanes, needs_gates, push_lanes};
+use crate::format::record::{JobRecordHeader, meta_text, record_id_text};
+use crate::format::reply::into_text as reply_text;
 use crate::records::state::push_reads_and_changes;
-use crate::shards::Guard;
+use crate::shards::ShardPlacementGuard;
 
 /// A bucket of state with its limits. Handlers that share a bucket may have different limits.
 #[derive(PartialEq, Eq)]
@@ -58,18 +58,19 @@ fn distinct_buckets(settlements: &[Settlement]) -> Vec<StateBucketLimits<'_>> {
 
 impl RedisStore {
     /// Writes completions together with their effects.
-    pub(crate) async fn commit_some(
+    pub(crate) async fn commit_with_effects(
         &self,
         settlements: &[Settlement],
-    ) -> Result<Vec<Settled>, StoreError> {
+    ) -> Result<Vec<SettleReply>, StoreError> {
         let lanes =
-            Lanes::of(settlements.iter().map(|settlement| settlement.lane.clone())).with_twins();
-        let child_lanes = Lanes::of(follow_up_jobs(settlements).map(Lane::from));
+            NumberedLanes::new(settlements.iter().map(|settlement| settlement.lane.clone()))
+                .with_twins();
+        let child_lanes = NumberedLanes::new(follow_up_jobs(settlements).map(Lane::from));
         let buckets = distinct_buckets(settlements);
 
-        self.learn_lanes(&child_lanes.list);
+        self.remember_keyed_lanes(&child_lanes.list);
         if follow_up_jobs(settlements).any(needs_gates) {
-            self.need_gates().await?;
+            self.require_gates().await?;
         }
 
         let mut keys = self.lane_keys(&lanes);
@@ -80,21 +81,21 @@ impl RedisStore {
             keys.push(self.keys.state(limits.bucket));
         }
         if self.guard.is_some() {
-            let [_, outbox, _] = self.keys.of_shards();
+            let [_, outbox, _] = self.keys.sharding_keys();
             keys.push(outbox);
         }
         keys.push(self.keys.random_reply_key()?);
 
-        let templates = Classes::new(&child_lanes, self.guard.as_deref());
+        let templates = FollowUpJobTemplates::new(&child_lanes, self.guard.as_deref());
         let mut args = commit_arguments(settlements, &lanes, &buckets, templates);
         if let Some(guard) = &self.guard {
-            keys.extend(Guard::keys(&self.keys));
+            keys.extend(ShardPlacementGuard::keys(&self.keys));
             args.push(guard.argument().to_vec());
         }
 
         let reply = self
             .connection
-            .script(&self.scripts.commit, &keys, &args, Repeat::Once)
+            .run_script(&self.scripts.commit, &keys, &args, ResendPolicy::Once)
             .await?;
 
         // The first line has a letter for each settlement.
@@ -129,14 +130,14 @@ fn log_skipped_children(line: &str, settlements: &[Settlement]) {
 /// the completions, which refer to those by number.
 fn commit_arguments(
     settlements: &[Settlement],
-    lanes: &Lanes,
+    lanes: &NumberedLanes,
     buckets: &[StateBucketLimits<'_>],
-    mut templates: Classes<'_>,
+    mut templates: FollowUpJobTemplates<'_>,
 ) -> Vec<Vec<u8>> {
-    let mut policies = Policies::default();
+    let mut policies = RetentionPolicies::default();
     let mut completions = Vec::new();
     for settlement in settlements {
-        let policy = policies.place(settlement.retention, settlement.id_memory);
+        let policy = policies.insert(settlement.retention, settlement.id_memory);
         push_completion(
             &mut completions,
             settlement,
@@ -147,7 +148,7 @@ fn commit_arguments(
         );
     }
 
-    let mut args: Vec<Vec<u8>> = vec![ONCE_SECONDS.into()];
+    let mut args: Vec<Vec<u8>> = vec![REPLY_TTL_SECONDS.into()];
     push_lanes(&mut args, lanes);
     push_lanes(&mut args, templates.lanes);
 
@@ -160,8 +161,8 @@ fn commit_arguments(
         ]);
     }
 
-    policies.push(&mut args);
-    args.push(templates.known.len().to_string().into());
+    policies.push_arguments(&mut args);
+    args.push(templates.numbers.len().to_string().into());
     args.extend(templates.args);
     args.extend(completions);
     args
@@ -172,10 +173,10 @@ fn commit_arguments(
 fn push_completion(
     args: &mut Vec<Vec<u8>>,
     settlement: &Settlement,
-    lanes: &Lanes,
+    lanes: &NumberedLanes,
     buckets: &[StateBucketLimits<'_>],
     policy_number: usize,
-    templates: &mut Classes<'_>,
+    templates: &mut FollowUpJobTemplates<'_>,
 ) {
     let Some(effects) = settlement.commits() else {
         return;
@@ -183,9 +184,9 @@ fn push_completion(
     let (result, due) = match (&settlement.outcome, settlement.fixed_due_ms()) {
         (Outcome::Completed { result }, _) => (result.as_deref(), Vec::new()),
         (Outcome::Snoozed { delay_ms }, None) => {
-            (None, due_text(Due::In(DELAY_MS_MAX.min(*delay_ms))))
+            (None, due_text(DueTime::In(DELAY_MS_MAX.min(*delay_ms))))
         }
-        (_, due_ms) => (None, due_text(Due::At(due_ms.unwrap_or(0)))),
+        (_, due_ms) => (None, due_text(DueTime::At(due_ms.unwrap_or(0)))),
     };
 
     let decimal = |number: usize| number.to_string().into_bytes();
@@ -196,7 +197,7 @@ fn push_completion(
     };
     args.extend([
         decimal(lanes.number(&settlement.lane)),
-        rid_text(lease.record).into(),
+        record_id_text(lease.record).into(),
         lease.session.0.as_bytes().to_vec(),
         lease.token.to_string().into(),
         decimal(policy_number),
@@ -221,7 +222,7 @@ fn push_completion(
     for child in &effects.children {
         let Some(id) = &child.id else { return };
         args.extend([
-            decimal(templates.place(child, id)),
+            decimal(templates.insert(child, id)),
             id.as_str().into(),
             child.payload.to_vec(),
         ]);
@@ -229,7 +230,7 @@ fn push_completion(
 }
 
 /// The position of a priority's due index among the due indexes of a lane, from 1.
-pub(crate) fn part_number(priority: Priority) -> &'static str {
+pub(crate) fn due_index_number(priority: Priority) -> &'static str {
     match priority {
         Priority::High => "1",
         Priority::Normal => "2",
@@ -239,9 +240,9 @@ pub(crate) fn part_number(priority: Priority) -> &'static str {
 
 /// Two parts of a new job's record: the bytes before the id, and the bytes between the timestamps
 /// and the payload.
-pub(crate) fn record_parts(job: &NewJob) -> (Vec<u8>, Vec<u8>) {
+pub(crate) fn encode_record_header(job: &NewJob) -> (Vec<u8>, Vec<u8>) {
     let lane = Lane::from(job);
-    let header = Head {
+    let header = JobRecordHeader {
         max_attempts: job.max_attempts,
         lane: &lane,
         priority: job.priority,
@@ -250,35 +251,37 @@ pub(crate) fn record_parts(job: &NewJob) -> (Vec<u8>, Vec<u8>) {
         meta: meta_text(&job.meta),
         source: &job.source,
     };
-    header.text()
+    header.encode()
 }
 
 /// Deduplicates the parts that follow-up jobs have in common, so that each such template is sent
 /// and assembled once. A call usually has one template. The script calls it a class.
-struct Classes<'a> {
-    lanes: &'a Lanes,
-    guard: Option<&'a Guard>,
-    known: HashMap<[Vec<u8>; 7], usize>,
+struct FollowUpJobTemplates<'a> {
+    lanes: &'a NumberedLanes,
+    guard: Option<&'a ShardPlacementGuard>,
+    numbers: HashMap<[Vec<u8>; 7], usize>,
     args: Vec<Vec<u8>>,
 }
 
-impl<'a> Classes<'a> {
-    fn new(lanes: &'a Lanes, guard: Option<&'a Guard>) -> Self {
+impl<'a> FollowUpJobTemplates<'a> {
+    fn new(lanes: &'a NumberedLanes, guard: Option<&'a ShardPlacementGuard>) -> Self {
         Self {
             lanes,
             guard,
-            known: HashMap::new(),
+            numbers: HashMap::new(),
             args: Vec::new(),
         }
     }
 
     /// The number of a job's template, from 1. Adds the template if it is new.
-    fn place(&mut self, job: &NewJob, id: &JobId) -> usize {
+    fn insert(&mut self, job: &NewJob, id: &JobId) -> usize {
         let lane = self.lanes.number(&Lane::from(job));
-        let due_index = part_number(job.priority);
-        let (before_id, before_payload) = record_parts(job);
+        let due_index = due_index_number(job.priority);
+        let (before_id, before_payload) = encode_record_header(job);
         let has_record_id = if named_record(id).is_some() { "1" } else { "" };
-        let shard = self.guard.and_then(|guard| guard.posted_to(&job.queue, id));
+        let shard = self
+            .guard
+            .and_then(|guard| guard.outbox_target(&job.queue, id));
         let shard = shard.map(|shard| shard.to_string()).unwrap_or_default();
 
         let template = [
@@ -291,8 +294,8 @@ impl<'a> Classes<'a> {
             shard.into(),
         ];
 
-        let next_number = self.known.len() + 1;
-        *self.known.entry(template).or_insert_with_key(|template| {
+        let next_number = self.numbers.len() + 1;
+        *self.numbers.entry(template).or_insert_with_key(|template| {
             self.args.extend(template.iter().cloned());
             next_number
         })

@@ -5,16 +5,18 @@ use std::collections::HashSet;
 
 use hourhand_core::outcome::Outcome;
 use hourhand_store::history::event_text;
-use hourhand_store::{Retention, Settled, Settlement, StoreError};
+use hourhand_store::{Retention, SettleReply, Settlement, StoreError};
 use redis::Value;
 
-use super::settle::{push_policy, read_answers};
+use super::settle::{answer_letters, push_retention_policy};
 use crate::RedisStore;
-use crate::connection::Repeat;
-use crate::format::arguments::Arguments;
-use crate::format::lanes::twin;
-use crate::format::record::{LeaseParts, PAST_OVERHEAD_BYTES, is_rid_of, lease_parts};
-use crate::format::reply::text;
+use crate::connection::ResendPolicy;
+use crate::format::arguments::ScriptArguments;
+use crate::format::lanes::twin_lane;
+use crate::format::record::{
+    LeaseFields, PAST_OVERHEAD_BYTES, is_record_id_text, parse_lease_fields,
+};
+use crate::format::reply::into_text;
 
 // The numbers of arguments of lua/work/complete.lua.
 const ARGUMENTS_PER_GROUP: usize = 9;
@@ -23,20 +25,20 @@ const ARGUMENTS_PER_JOB: usize = 7;
 impl RedisStore {
     /// Settles outcomes without effects: plain completions with the fast script, the others with
     /// lua/work/settle.lua.
-    pub(crate) async fn settle_plain(
+    pub(crate) async fn settle_without_effects(
         &self,
         settlements: &[Settlement],
-    ) -> Result<Vec<Settled>, StoreError> {
+    ) -> Result<Vec<SettleReply>, StoreError> {
         let mut answers = vec![None; settlements.len()];
-        let groups = classes(settlements);
+        let groups = group_fast_completions(settlements);
         let fast_indexes: Vec<usize> = groups
             .iter()
             .flat_map(|group| group.jobs.iter().map(|(index, _)| *index))
             .collect();
 
         let needs_both_scripts = fast_indexes.len() < settlements.len();
-        if fast_indexes.is_empty() || (needs_both_scripts && !all_differ(settlements)) {
-            return self.settle_some(settlements).await;
+        if fast_indexes.is_empty() || (needs_both_scripts && !are_distinct_jobs(settlements)) {
+            return self.settle_with_general_script(settlements).await;
         }
 
         // Settle the other outcomes first: if one of them is invalid, nothing is written.
@@ -44,26 +46,26 @@ impl RedisStore {
         for &index in &fast_indexes {
             is_fast[index] = true;
         }
-        self.settle_those(settlements, &mut answers, |index, _| !is_fast[index])
+        self.settle_selected(settlements, &mut answers, |index, _| !is_fast[index])
             .await?;
 
-        let completed = self.complete_usual(&groups, fast_indexes.len()).await?;
+        let completed = self.complete_fast(&groups, fast_indexes.len()).await?;
         for (index, is_completed) in fast_indexes.into_iter().zip(completed) {
-            answers[index] = is_completed.then_some(Settled::Done);
+            answers[index] = is_completed.then_some(SettleReply::Done);
         }
 
         // The general script takes the jobs that the fast script left unchanged.
-        self.settle_those(settlements, &mut answers, |_, answer| answer.is_none())
+        self.settle_selected(settlements, &mut answers, |_, answer| answer.is_none())
             .await?;
         Ok(answers.into_iter().flatten().collect())
     }
 
     /// Settles the selected outcomes with lua/work/settle.lua, and fills in their answers.
-    async fn settle_those(
+    async fn settle_selected(
         &self,
         settlements: &[Settlement],
-        answers: &mut [Option<Settled>],
-        is_selected: impl Fn(usize, &Option<Settled>) -> bool,
+        answers: &mut [Option<SettleReply>],
+        is_selected: impl Fn(usize, &Option<SettleReply>) -> bool,
     ) -> Result<(), StoreError> {
         let indexes: Vec<usize> = (0..settlements.len())
             .filter(|index| is_selected(*index, &answers[*index]))
@@ -76,7 +78,10 @@ impl RedisStore {
             .iter()
             .map(|index| settlements[*index].clone())
             .collect();
-        for (index, settled) in indexes.into_iter().zip(self.settle_some(&selected).await?) {
+        for (index, settled) in indexes
+            .into_iter()
+            .zip(self.settle_with_general_script(&selected).await?)
+        {
             answers[index] = Some(settled);
         }
         Ok(())
@@ -84,12 +89,12 @@ impl RedisStore {
 
     /// Runs the fast script. Returns for each job whether it was completed. The other jobs are
     /// unchanged.
-    async fn complete_usual(
+    async fn complete_fast(
         &self,
-        groups: &[Class<'_>],
+        groups: &[CompletionGroup<'_>],
         job_count: usize,
     ) -> Result<Vec<bool>, StoreError> {
-        let mut keys = self.keys.some(&[
+        let mut keys = self.keys.globals_named(&[
             "running", "recalls", "past", "totals", "holders", "sizes", "logs",
         ]);
         // Without the permission for journals, `logs` stands in for their key.
@@ -97,85 +102,90 @@ impl RedisStore {
         keys.push(journals.unwrap_or(self.keys.global("logs")).to_owned());
 
         let argument_count = ARGUMENTS_PER_GROUP * groups.len() + ARGUMENTS_PER_JOB * job_count;
-        let mut args = Arguments::with_capacity(argument_count);
+        let mut args = ScriptArguments::with_capacity(argument_count);
         for group in groups {
-            keys.extend(self.completed(group));
-            group.push(&mut args);
+            keys.extend(self.completed_indexes(group));
+            group.push_arguments(&mut args);
         }
 
         // Safe to retry: a second run finds no lease, and reports the job as unknown.
         let reply = self
             .connection
-            .script(&self.scripts.complete, &keys, &args.slices(), Repeat::Once)
+            .run_script(
+                &self.scripts.complete,
+                &keys,
+                &args.slices(),
+                ResendPolicy::Once,
+            )
             .await?;
         if reply == Value::Nil {
             return Ok(vec![false; job_count]);
         }
 
-        let mut answers = text(reply)?;
+        let mut answers = into_text(reply)?;
         let needs_trimming = answers.ends_with('+');
         if needs_trimming {
             answers.pop();
-            if let Err(error) = self.trim(groups).await {
+            if let Err(error) = self.trim_completed(groups).await {
                 // The jobs are completed anyway, and the next completion trims again.
                 tracing::debug!(%error, "finished jobs over the limit are kept until later");
             }
         }
 
-        let letters = read_answers(answers, job_count)?;
+        let letters = answer_letters(answers, job_count)?;
         Ok(letters.into_iter().map(|letter| letter == 'D').collect())
     }
 
     /// Removes the oldest completed jobs that exceed the retention limits.
-    async fn trim(&self, groups: &[Class<'_>]) -> Result<(), StoreError> {
+    async fn trim_completed(&self, groups: &[CompletionGroup<'_>]) -> Result<(), StoreError> {
         let mut keys = self.keys.globals().to_vec();
         let mut args = Vec::new();
 
         for (index, group) in groups.iter().enumerate() {
             // If a lane has several policies in one call, the last one applies.
-            let has_same_lane = |later: &Class<'_>| later.like.lane == group.like.lane;
+            let has_same_lane = |later: &CompletionGroup<'_>| later.first.lane == group.first.lane;
             if groups[index + 1..].iter().any(has_same_lane) {
                 continue;
             }
 
-            keys.extend(self.completed(group));
+            keys.extend(self.completed_indexes(group));
             let Settlement {
                 lane,
                 retention,
                 id_memory,
                 ..
-            } = group.like;
+            } = group.first;
             args.extend([&lane.queue, &lane.kind].map(|name| name.as_str().into()));
-            push_policy(&mut args, *retention, *id_memory);
+            push_retention_policy(&mut args, *retention, *id_memory);
         }
 
         self.connection
-            .script(&self.scripts.trim, &keys, &args, Repeat::Once)
+            .run_script(&self.scripts.trim, &keys, &args, ResendPolicy::Once)
             .await
             .map(drop)
     }
 
     /// The indexes of completed jobs of a group's lane, and of its twin.
-    fn completed(&self, group: &Class<'_>) -> [String; 2] {
-        [&group.like.lane, &twin(&group.like.lane)].map(|lane| {
-            let [completed, ..] = self.keys.done(lane);
+    fn completed_indexes(&self, group: &CompletionGroup<'_>) -> [String; 2] {
+        [&group.first.lane, &twin_lane(&group.first.lane)].map(|lane| {
+            let [completed, ..] = self.keys.finished_indexes(lane);
             completed
         })
     }
 }
 
 /// Groups the completions that can take the fast path. Each keeps its index in `settlements`.
-fn classes(settlements: &[Settlement]) -> Vec<Class<'_>> {
-    let mut groups: Vec<Class<'_>> = Vec::new();
+fn group_fast_completions(settlements: &[Settlement]) -> Vec<CompletionGroup<'_>> {
+    let mut groups: Vec<CompletionGroup<'_>> = Vec::new();
 
     for (index, settlement) in settlements.iter().enumerate() {
-        let Some(completion) = Usual::of(settlement) else {
+        let Some(completion) = FastPathCompletion::from_settlement(settlement) else {
             continue;
         };
-        match groups.iter_mut().find(|group| group.takes(settlement)) {
+        match groups.iter_mut().find(|group| group.accepts(settlement)) {
             Some(group) => group.jobs.push((index, completion)),
-            None => groups.push(Class {
-                like: settlement,
+            None => groups.push(CompletionGroup {
+                first: settlement,
                 jobs: vec![(index, completion)],
             }),
         }
@@ -184,7 +194,7 @@ fn classes(settlements: &[Settlement]) -> Vec<Class<'_>> {
 }
 
 /// Whether no job is settled twice in this call. Settlements of one job must be written in order.
-fn all_differ(settlements: &[Settlement]) -> bool {
+fn are_distinct_jobs(settlements: &[Settlement]) -> bool {
     let mut seen = HashSet::with_capacity(settlements.len());
     settlements
         .iter()
@@ -193,55 +203,55 @@ fn all_differ(settlements: &[Settlement]) -> bool {
 
 /// Settlements with the same lane, session and retention policy. These shared arguments are sent
 /// once.
-struct Class<'a> {
-    like: &'a Settlement,
-    jobs: Vec<(usize, Usual<'a>)>,
+struct CompletionGroup<'a> {
+    first: &'a Settlement,
+    jobs: Vec<(usize, FastPathCompletion<'a>)>,
 }
 
-impl Class<'_> {
-    fn takes(&self, other: &Settlement) -> bool {
+impl CompletionGroup<'_> {
+    fn accepts(&self, other: &Settlement) -> bool {
         let Settlement {
             lane,
             lease,
             retention,
             id_memory,
             ..
-        } = self.like;
+        } = self.first;
         *lane == other.lane
             && lease.session == other.lease.session
             && *retention == other.retention
             && *id_memory == other.id_memory
     }
 
-    fn push(&self, args: &mut Arguments) {
-        args.push(self.like.lane.queue.as_str());
-        args.push(self.like.lane.kind.as_str());
-        args.push(&*self.like.lease.session.0);
+    fn push_arguments(&self, args: &mut ScriptArguments) {
+        args.push(self.first.lane.queue.as_str());
+        args.push(self.first.lane.kind.as_str());
+        args.push(&*self.first.lease.session.0);
 
         let mut policy = Vec::new();
-        push_policy(&mut policy, self.like.retention, self.like.id_memory);
+        push_retention_policy(&mut policy, self.first.retention, self.first.id_memory);
         for argument in &policy {
             args.push(argument);
         }
 
         args.push(self.jobs.len().to_string());
         for (_, completion) in &self.jobs {
-            completion.push(args);
+            completion.push_arguments(args);
         }
     }
 }
 
 /// A completion that can take the fast path, which is for jobs without a history. A job with a
 /// place in a gate has no receipt, and so never takes it.
-struct Usual<'a> {
+struct FastPathCompletion<'a> {
     settlement: &'a Settlement,
     result: &'a [u8],
-    lease: LeaseParts<'a>,
+    lease: LeaseFields<'a>,
 }
 
-impl<'a> Usual<'a> {
+impl<'a> FastPathCompletion<'a> {
     /// `None` if the settlement needs the general script.
-    fn of(settlement: &'a Settlement) -> Option<Self> {
+    fn from_settlement(settlement: &'a Settlement) -> Option<Self> {
         let Outcome::Completed { result } = &settlement.outcome else {
             return None;
         };
@@ -249,13 +259,14 @@ impl<'a> Usual<'a> {
         settlement.run.as_ref()?;
 
         let receipt = std::str::from_utf8(&settlement.receipt).ok()?;
-        let lease = lease_parts(receipt)?;
-        let is_own_receipt = is_rid_of(lease.member, settlement.lease.record)
+        let lease = parse_lease_fields(receipt)?;
+        let is_own_receipt = is_record_id_text(lease.member, settlement.lease.record)
             && lease.token == settlement.lease.token
             && lease.session == &*settlement.lease.session.0
             && lease.queue == settlement.lane.queue.as_str()
             && lease.kind == settlement.lane.kind.as_str();
-        if !is_own_receipt || settlement.commits().is_some() || !keeps(settlement.retention) {
+        if !is_own_receipt || settlement.commits().is_some() || !keeps_record(settlement.retention)
+        {
             return None;
         }
 
@@ -267,13 +278,13 @@ impl<'a> Usual<'a> {
     }
 
     /// The arguments for lua/work/complete.lua.
-    fn push(&self, args: &mut Arguments) {
+    fn push_arguments(&self, args: &mut ScriptArguments) {
         let Self {
             settlement,
             result,
             lease,
         } = self;
-        let LeaseParts {
+        let LeaseFields {
             session,
             token,
             attempt,
@@ -297,19 +308,19 @@ impl<'a> Usual<'a> {
         args.push(&settlement.receipt);
 
         // The job's `past` entry in three pieces: see lua/includes/past.lua.
-        args.push_text(format_args!(
+        args.push_fmt(format_args!(
             "c {attempt} {max_attempts} {crashes} {due_ms} {order:014} "
         ));
-        args.push_text(format_args!("{bytes}"));
-        args.begin(format_args!("{session} {token} 1\n{}:", result.len()));
-        args.go_on(result);
-        args.push_text(format_args!(
+        args.push_fmt(format_args!("{bytes}"));
+        args.append_fmt(format_args!("{session} {token} 1\n{}:", result.len()));
+        args.append(result);
+        args.push_fmt(format_args!(
             ",{event_bytes}:{letter}{attempt}\u{1f}{rest},"
         ));
 
         match lease.id {
             "" => args.push(""),
-            _ => args.push_text(format_args!("{due_ms}")),
+            _ => args.push_fmt(format_args!("{due_ms}")),
         }
         args.push(lease.id);
     }
@@ -320,6 +331,6 @@ fn decimal_digits(number: u32) -> usize {
 }
 
 /// Whether a policy keeps the record. If not, lua/work/settle.lua settles the job.
-fn keeps(retention: Retention) -> bool {
+fn keeps_record(retention: Retention) -> bool {
     ![retention.age_ms, retention.count, retention.bytes].contains(&Some(0))
 }

@@ -4,35 +4,37 @@
 use std::collections::HashSet;
 
 use hourhand_core::job::facts::{META_BATCHES, PREFIX, is_hidden};
-use hourhand_core::job::{NewJob, OnConflict, State};
+use hourhand_core::job::{JobState, NewJob, OnConflict};
 use hourhand_core::names::JobId;
 use hourhand_store::checks::generated_record;
-use hourhand_store::{Disposition, Enqueued, Lane, StoreError};
+use hourhand_store::{EnqueueDisposition, EnqueueReply, Lane, StoreError};
 use redis::Value;
 
-use super::enqueue::{Once, due_text};
+use super::enqueue::{IdempotencyToken, due_text};
 use crate::RedisStore;
-use crate::connection::OnceCall;
+use crate::connection::IdempotentScriptCall;
 use crate::connection::replicas::EnqueueSize;
-use crate::format::arguments::Arguments;
-use crate::format::record::{Head, MARK, UNIT, meta_text, priority_letter};
-use crate::format::reply::{text, unexpected};
+use crate::format::arguments::ScriptArguments;
+use crate::format::record::{
+    FIELD_SEPARATOR, JobRecordHeader, OPTION_SEPARATOR, meta_text, priority_letter,
+};
+use crate::format::reply::{into_text, unexpected_data};
 
 impl RedisStore {
     /// Enqueues validated jobs if they are new and need no special handling. Otherwise it writes
     /// nothing and returns `None`. `id_suffix` is the random part of generated ids.
-    pub(crate) async fn enqueue_lane(
+    pub(crate) async fn try_fast_enqueue(
         &self,
         jobs: &[NewJob],
-        idempotency: &mut Once<'_>,
+        idempotency: &mut IdempotencyToken<'_>,
         id_suffix: &str,
-    ) -> Result<Option<Vec<Enqueued>>, StoreError> {
-        let Some(first) = jobs.first().filter(|first| are_usual(jobs, first)) else {
+    ) -> Result<Option<Vec<EnqueueReply>>, StoreError> {
+        let Some(first) = jobs.first().filter(|first| fit_fast_path(jobs, first)) else {
             return Ok(None);
         };
 
         let lane = Lane::from(first);
-        let index = self.keys.due_part(&lane, priority_letter(first.priority));
+        let index = self.keys.due_index(&lane, priority_letter(first.priority));
         // The first key is reserved for the stored reply.
         let mut keys = vec![""];
         keys.extend(["seq", "jobs", "totals", "meta", "lanes"].map(|name| self.keys.global(name)));
@@ -41,29 +43,31 @@ impl RedisStore {
             keys.push(self.keys.global("ids"));
         }
 
-        let args = arguments(jobs, &lane, idempotency.token, id_suffix);
-        let call = OnceCall {
+        let args = fast_enqueue_arguments(jobs, &lane, idempotency.token, id_suffix);
+        let call = IdempotentScriptCall {
             script: &self.scripts.enqueue_lane,
             keys: &keys,
-            once_at: 0,
+            reply_key_index: 0,
             args: &args.slices(),
         };
         let size = EnqueueSize::for_job_count(jobs.len());
-        let reply = self.run_enqueue(call, &mut idempotency.key, size).await?;
+        let reply = self
+            .run_enqueue(call, &mut idempotency.reply_key, size)
+            .await?;
         if reply == Value::Nil {
             return Ok(None);
         }
 
-        match created(jobs, id_suffix, &text(reply)?) {
+        match parse_created(jobs, id_suffix, &into_text(reply)?) {
             Some(enqueued) => Ok(Some(enqueued)),
-            None => Err(unexpected("no time and sequence")),
+            None => Err(unexpected_data("no time and sequence")),
         }
     }
 }
 
 /// Whether the jobs can take the fast path: they go into one due index, are probably new, and need
 /// no rule that only lua/enqueue.lua has.
-fn are_usual(jobs: &[NewJob], first: &NewJob) -> bool {
+fn fit_fast_path(jobs: &[NewJob], first: &NewJob) -> bool {
     let mut ids = HashSet::new();
     let needs_general_script =
         |key: &str| key.starts_with(PREFIX) && key != META_BATCHES && !is_hidden(key);
@@ -91,20 +95,25 @@ fn are_usual(jobs: &[NewJob], first: &NewJob) -> bool {
     true
 }
 
-fn arguments(jobs: &[NewJob], lane: &Lane, token: &str, id_suffix: &str) -> Arguments {
+fn fast_enqueue_arguments(
+    jobs: &[NewJob],
+    lane: &Lane,
+    token: &str,
+    id_suffix: &str,
+) -> ScriptArguments {
     let Lane { queue, kind } = lane;
-    let mut args = Arguments::with_capacity(4 + 8 * jobs.len());
+    let mut args = ScriptArguments::with_capacity(4 + 8 * jobs.len());
     args.push(token);
-    args.push_text(format_args!("{queue}:{kind}"));
-    args.push_text(format_args!("{queue}:enqueued"));
-    args.push_text(format_args!("{}", jobs.len()));
+    args.push_fmt(format_args!("{queue}:{kind}"));
+    args.push_fmt(format_args!("{queue}:enqueued"));
+    args.push_fmt(format_args!("{}", jobs.len()));
 
-    let generated_id = format!("{MARK}{id_suffix}");
+    let generated_id = format!("{OPTION_SEPARATOR}{id_suffix}");
     let mut last_header = None;
     let mut before_id = Vec::new();
     let mut before_payload = Vec::new();
     for job in jobs {
-        let header = Head {
+        let header = JobRecordHeader {
             max_attempts: job.max_attempts,
             lane,
             priority: job.priority,
@@ -115,22 +124,22 @@ fn arguments(jobs: &[NewJob], lane: &Lane, token: &str, id_suffix: &str) -> Argu
         };
         // Consecutive jobs usually have the same header, which is then encoded once.
         if last_header.as_ref() != Some(&header) {
-            (before_id, before_payload) = header.text();
+            (before_id, before_payload) = header.encode();
             last_header = Some(header);
         }
 
-        args.go_on(&before_id);
-        args.go_on(job.id.as_ref().map_or(&*generated_id, JobId::as_str));
-        args.push([UNIT]);
+        args.append(&before_id);
+        args.append(job.id.as_ref().map_or(&*generated_id, JobId::as_str));
+        args.push([FIELD_SEPARATOR]);
         args.push(due_text(job.due));
-        args.go_on(&before_payload);
+        args.append(&before_payload);
         args.push(&job.payload);
     }
 
     for (number, job) in (1..).zip(jobs) {
         if let Some(id) = &job.id {
-            args.push_text(format_args!("{queue}/{id}"));
-            args.push_text(format_args!("{number}"));
+            args.push_fmt(format_args!("{queue}/{id}"));
+            args.push_fmt(format_args!("{number}"));
         }
     }
     args
@@ -138,7 +147,7 @@ fn arguments(jobs: &[NewJob], lane: &Lane, token: &str, id_suffix: &str) -> Argu
 
 /// Builds the results for the new jobs from the script's reply: the store's time and the last
 /// sequence number used.
-fn created(jobs: &[NewJob], id_suffix: &str, reply: &str) -> Option<Vec<Enqueued>> {
+fn parse_created(jobs: &[NewJob], id_suffix: &str, reply: &str) -> Option<Vec<EnqueueReply>> {
     let (now_ms, last_record) = reply.split_once(' ')?;
     let now_ms: u64 = now_ms.parse().ok()?;
     let last_record: u64 = last_record.parse().ok()?;
@@ -152,14 +161,14 @@ fn created(jobs: &[NewJob], id_suffix: &str, reply: &str) -> Option<Vec<Enqueued
             None => JobId::new(&format!("{record}-{id_suffix}")).ok()?,
         };
         let state = if due_ms > now_ms {
-            State::Scheduled
+            JobState::Scheduled
         } else {
-            State::Ready
+            JobState::Ready
         };
 
-        enqueued.push(Enqueued {
+        enqueued.push(EnqueueReply {
             id,
-            disposition: Disposition::Created,
+            disposition: EnqueueDisposition::Created,
             state,
             due_ms,
         });

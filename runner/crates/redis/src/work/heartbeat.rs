@@ -7,19 +7,19 @@ use hourhand_store::checks::check_heartbeat;
 use hourhand_store::records::schedules::AWAY_MS;
 use hourhand_store::work::session::said;
 use hourhand_store::{
-    Away, Lane, Pulse, Recall, RecallAction, Registered, Reports, RunnerInfo, RunnerSessions,
-    SessionId, SessionSeen, StoreError,
+    FleetDowntime, HeartbeatReply, Lane, LeaseRecall, RecallAction, RegisteredSessions,
+    ReportsBySession, RunnerInfo, RunnerSessions, SessionId, SessionSnapshot, StoreError,
 };
 use serde_json::value::RawValue;
 
 use crate::RedisStore;
-use crate::connection::Repeat;
+use crate::connection::ResendPolicy;
 use crate::format::layout;
-use crate::format::reply::Items;
+use crate::format::reply::ArrayReplyReader;
 
 /// Most occupied places in gates that one heartbeat checks for a missing lease
 /// (lua/work/mend_gates.lua).
-const PLACES_STEP: &str = "1000";
+const GATE_PLACES_PER_CHECK: &str = "1000";
 
 #[async_trait]
 impl RunnerSessions for RedisStore {
@@ -29,58 +29,64 @@ impl RunnerSessions for RedisStore {
         (info, report): (&RunnerInfo, Option<&RawValue>),
         known_beat: u64,
         lanes: &[Lane],
-    ) -> Result<(Pulse, Reports), StoreError> {
+    ) -> Result<(HeartbeatReply, ReportsBySession), StoreError> {
         check_heartbeat(session, lanes)?;
 
         let json = said(info, report, self.lease)?;
         let runner_text = format!("{}\u{1f}{json}", info.name.replace(char::is_control, "?"));
-        let numbers =
-            [known_beat, layout::known(&self.keys), AWAY_MS].map(|number| number.to_string());
+        let numbers = [known_beat, layout::max_supported(&self.keys), AWAY_MS]
+            .map(|number| number.to_string());
         let mut args = vec![&*session.0, &*runner_text];
         args.extend(numbers.iter().map(String::as_str));
 
         let mut keys = self.keys.globals().to_vec();
-        let with_keyed_lane = self.beside(lanes.iter());
+        let with_keyed_lane = self.indexes_with_keyed_lane(lanes.iter());
         let keyed_lanes: Vec<Lane> = with_keyed_lane
             .iter()
             .map(|index| lanes[*index].for_keys())
             .collect();
         for lane in lanes.iter().chain(&keyed_lanes) {
-            keys.extend(self.keys.due(lane));
+            keys.extend(self.keys.due_indexes(lane));
             args.push(lane.queue.as_str());
         }
 
         let reply = self
-            .heartbeats
-            .script(&self.scripts.heartbeat, &keys, &args, Repeat::Once)
+            .heartbeat_connection
+            .run_script(&self.scripts.heartbeat, &keys, &args, ResendPolicy::Once)
             .await;
-        self.connection.follow(&self.heartbeats, reply.is_err());
-        let mut items = Items::of(reply?)?;
-        self.heartbeats.store_database().await;
+        self.connection
+            .disconnect_along_with(&self.heartbeat_connection, reply.is_err());
+        let mut items = ArrayReplyReader::new(reply?)?;
+        self.heartbeat_connection.store_database_number().await;
 
-        let now_us = items.number()?;
-        let beat = items.number()?;
+        let now_us = items.next_number()?;
+        let beat = items.next_number()?;
         let beat_before = items.next_optional_number()?;
-        let mark = items.number()?;
-        let identity = items.text()?;
-        let Registered { sessions, reports } = read_sessions(items.list()?)?;
-        let recalls = read_recalls(items.list()?)?;
+        let mark = items.next_number()?;
+        let identity = items.next_text()?;
+        let RegisteredSessions { sessions, reports } = read_sessions(items.next_list()?)?;
+        let recalls = read_recalls(items.next_list()?)?;
         let next_due_ms = items.next_optional_number()?;
-        let leased = items.number::<u64>()? > 0;
-        let lanes = items.number()?;
+        let leased = items.next_number::<u64>()? > 0;
+        let lanes = items.next_number()?;
         let schedules_ms = items.next_optional_number()?;
-        let away = read_away(&items.text()?);
-        let gates_need_check = items.number::<u64>()? > 0;
-        let canaries = items.number()?;
+        let away = parse_downtime(&items.next_text()?);
+        let gates_need_check = items.next_number::<u64>()? > 0;
+        let canaries = items.next_number()?;
 
         if gates_need_check {
             let script = &self.scripts.mend_gates;
-            self.heartbeats
-                .script(script, self.keys.globals(), &[PLACES_STEP], Repeat::Once)
+            self.heartbeat_connection
+                .run_script(
+                    script,
+                    self.keys.globals(),
+                    &[GATE_PLACES_PER_CHECK],
+                    ResendPolicy::Once,
+                )
                 .await?;
         }
 
-        let pulse = Pulse {
+        let pulse = HeartbeatReply {
             now_us,
             beat,
             beat_before,
@@ -102,26 +108,29 @@ impl RunnerSessions for RedisStore {
         let mut cmd = redis::cmd("HDEL");
         cmd.arg(self.keys.global("sessions"))
             .arg(session.0.as_bytes());
-        self.connection.command(&cmd, Repeat::Once).await.map(drop)
+        self.connection
+            .run_command(&cmd, ResendPolicy::Once)
+            .await
+            .map(drop)
     }
 
-    async fn sessions(&self) -> Result<Vec<SessionSeen>, StoreError> {
+    async fn sessions(&self) -> Result<Vec<SessionSnapshot>, StoreError> {
         Ok(self.registered().await?.sessions)
     }
 
-    async fn registered(&self) -> Result<Registered, StoreError> {
+    async fn registered(&self) -> Result<RegisteredSessions, StoreError> {
         let mut cmd = redis::cmd("HGETALL");
         cmd.arg(self.keys.global("sessions"));
         read_sessions(self.query_items(&cmd).await?)
     }
 }
 
-fn read_sessions(mut list: Items) -> Result<Registered, StoreError> {
-    let mut registered = Registered::default();
+fn read_sessions(mut list: ArrayReplyReader) -> Result<RegisteredSessions, StoreError> {
+    let mut registered = RegisteredSessions::default();
     while !list.is_empty() {
-        let session = SessionId(Arc::from(list.text()?));
-        let text = list.text()?;
-        let (status, json) = read_session(session, &text);
+        let session = SessionId(Arc::from(list.next_text()?));
+        let text = list.next_text()?;
+        let (status, json) = parse_session(session, &text);
         registered.add(status, json);
     }
     Ok(registered)
@@ -129,7 +138,7 @@ fn read_sessions(mut list: Items) -> Result<Registered, StoreError> {
 
 /// Parses `beat beat_ms \31 name \31 JSON`. The text is empty for a session that has leases but no
 /// entry in `sessions`.
-fn read_session(session: SessionId, text: &str) -> (SessionSeen, &str) {
+fn parse_session(session: SessionId, text: &str) -> (SessionSnapshot, &str) {
     let mut parts = text.splitn(3, '\u{1f}');
     let (beat, beat_ms) = parts
         .next()
@@ -139,36 +148,36 @@ fn read_session(session: SessionId, text: &str) -> (SessionSeen, &str) {
     let beat_ms = beat_ms.parse().unwrap_or(0);
 
     let json = parts.nth(1).unwrap_or_default();
-    (SessionSeen::heard(session, beat, beat_ms, json), json)
+    (SessionSnapshot::heard(session, beat, beat_ms, json), json)
 }
 
 /// Parses the last period without any runner: `from_ms to_ms`.
-fn read_away(text: &str) -> Option<Away> {
+fn parse_downtime(text: &str) -> Option<FleetDowntime> {
     let (from, to) = text.split_once(' ')?;
-    Some(Away {
+    Some(FleetDowntime {
         from_ms: from.parse().ok()?,
         to_ms: to.parse().ok()?,
     })
 }
 
 /// Reads the requests to cancel or release jobs of this session.
-fn read_recalls(mut list: Items) -> Result<Vec<Recall>, StoreError> {
+fn read_recalls(mut list: ArrayReplyReader) -> Result<Vec<LeaseRecall>, StoreError> {
     let mut recalls = Vec::new();
     while !list.is_empty() {
-        let record = list.number()?;
-        recalls.extend(read_recall(record, &list.text()?));
+        let record = list.next_number()?;
+        recalls.extend(parse_recall(record, &list.next_text()?));
     }
     Ok(recalls)
 }
 
-fn read_recall(record: u64, text: &str) -> Option<Recall> {
+fn parse_recall(record: u64, text: &str) -> Option<LeaseRecall> {
     let (token, action) = text.split_once(' ')?;
     let action = match action {
         "c" => RecallAction::Cancel,
         "r" => RecallAction::Release,
         _ => return None,
     };
-    Some(Recall {
+    Some(LeaseRecall {
         record,
         token: token.parse().ok()?,
         action,

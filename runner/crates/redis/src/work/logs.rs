@@ -2,19 +2,19 @@
 
 use async_trait::async_trait;
 use hourhand_store::checks::check_logs;
-use hourhand_store::{AttemptLog, JobLogs, JobRef, LogWrite, Settled, StoreError};
+use hourhand_store::{AttemptLog, JobLogs, JobRef, LogWrite, SettleReply, StoreError};
 
-use super::settle::{fitting, read_settled};
+use super::settle::{count_fitting, read_settled};
 use crate::RedisStore;
-use crate::connection::Repeat;
-use crate::format::record::rid_text;
-use crate::format::reply::text;
+use crate::connection::ResendPolicy;
+use crate::format::record::record_id_text;
+use crate::format::reply::into_text;
 
 const ARGUMENTS_PER_LOG: usize = 6;
 
 #[async_trait]
 impl JobLogs for RedisStore {
-    async fn write_logs(&self, logs: &[LogWrite]) -> Result<Vec<Settled>, StoreError> {
+    async fn write_logs(&self, logs: &[LogWrite]) -> Result<Vec<SettleReply>, StoreError> {
         if logs.is_empty() {
             return Ok(Vec::new());
         }
@@ -23,8 +23,8 @@ impl JobLogs for RedisStore {
         let mut settled = Vec::with_capacity(logs.len());
         while settled.len() < logs.len() {
             let rest = &logs[settled.len()..];
-            let step = fitting(rest.iter().map(|log| log.text.len()));
-            settled.extend(self.log_some(&rest[..step]).await?);
+            let step = count_fitting(rest.iter().map(|log| log.text.len()));
+            settled.extend(self.write_logs_step(&rest[..step]).await?);
         }
         Ok(settled)
     }
@@ -33,12 +33,16 @@ impl JobLogs for RedisStore {
         let Some(location) = self.locate_one(job).await? else {
             return Ok(Vec::new());
         };
-        let record = rid_text(location.record);
+        let record = record_id_text(location.record);
 
         let key = self.keys.global("logs");
         let mut get = redis::cmd("HGET");
         get.arg(key).arg(&record);
-        let list = text(self.connection.command(&get, Repeat::Once).await?)?;
+        let list = into_text(
+            self.connection
+                .run_command(&get, ResendPolicy::Once)
+                .await?,
+        )?;
 
         // The first line has the numbers of the logs. The job's progress follows it.
         let list = list.lines().next().unwrap_or_default();
@@ -59,17 +63,17 @@ impl JobLogs for RedisStore {
 
         let mut logs = Vec::with_capacity(numbers.len());
         for number in numbers {
-            logs.push(AttemptLog::kept(number, items.text()?));
+            logs.push(AttemptLog::kept(number, items.next_text()?));
         }
         Ok(logs)
     }
 }
 
 impl RedisStore {
-    async fn log_some(&self, logs: &[LogWrite]) -> Result<Vec<Settled>, StoreError> {
+    async fn write_logs_step(&self, logs: &[LogWrite]) -> Result<Vec<SettleReply>, StoreError> {
         let mut args: Vec<Vec<u8>> = Vec::with_capacity(logs.len() * ARGUMENTS_PER_LOG);
         for log in logs {
-            args.push(rid_text(log.lease.record).into());
+            args.push(record_id_text(log.lease.record).into());
             args.push(log.lease.session.0.as_bytes().to_vec());
             args.push(log.lease.token.to_string().into());
             args.push(log.attempt.to_string().into());
@@ -84,7 +88,12 @@ impl RedisStore {
 
         let reply = self
             .connection
-            .script(&self.scripts.logs, self.keys.of_jobs(), &args, Repeat::Once)
+            .run_script(
+                &self.scripts.logs,
+                self.keys.job_keys(),
+                &args,
+                ResendPolicy::Once,
+            )
             .await?;
         read_settled(reply, logs.len())
     }

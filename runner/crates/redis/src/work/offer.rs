@@ -2,23 +2,23 @@
 
 use async_trait::async_trait;
 use hourhand_store::checks::check_offer;
-use hourhand_store::{ClaimedJob, Offered, RestoreJobs, StoreError};
+use hourhand_store::{ClaimedJob, JobRestoreOutcome, RestoreJobs, StoreError};
 
 use crate::RedisStore;
-use crate::connection::Repeat;
-use crate::format::lanes::{Lanes, push_lanes};
-use crate::format::record::{priority_letter, record_around_id, rid_text};
-use crate::format::reply::{Items, unexpected};
+use crate::connection::ResendPolicy;
+use crate::format::lanes::{NumberedLanes, push_lanes};
+use crate::format::record::{encode_record_around_id, priority_letter, record_id_text};
+use crate::format::reply::{ArrayReplyReader, unexpected_data};
 
 #[async_trait]
 impl RestoreJobs for RedisStore {
-    async fn offer(&self, jobs: &[ClaimedJob]) -> Result<Vec<Offered>, StoreError> {
+    async fn offer(&self, jobs: &[ClaimedJob]) -> Result<Vec<JobRestoreOutcome>, StoreError> {
         check_offer(jobs)?;
         if jobs.is_empty() {
             return Ok(Vec::new());
         }
 
-        let lanes = Lanes::of(jobs.iter().map(|claimed| claimed.lane.clone()));
+        let lanes = NumberedLanes::new(jobs.iter().map(|claimed| claimed.lane.clone()));
         let mut args = Vec::new();
         push_lanes(&mut args, &lanes);
         for claimed in jobs {
@@ -29,26 +29,26 @@ impl RestoreJobs for RedisStore {
         let keys = self.lane_keys(&lanes);
         let reply = self
             .connection
-            .script(&self.scripts.offer, &keys, &args, Repeat::Once)
+            .run_script(&self.scripts.offer, &keys, &args, ResendPolicy::Once)
             .await?;
 
-        let mut items = Items::of(reply)?;
+        let mut items = ArrayReplyReader::new(reply)?;
         let mut answers = Vec::with_capacity(jobs.len());
         while !items.is_empty() {
-            let word = items.text()?;
-            let record = items.text()?.parse();
+            let word = items.next_text()?;
+            let record = items.next_text()?.parse();
             answers.push(match (word.as_str(), record) {
-                ("kept", Ok(record)) => Offered::Kept { record },
-                ("restored", Ok(record)) => Offered::Restored { record },
-                ("taken", _) => Offered::Taken,
-                _ => return Err(unexpected("an unknown answer to an offer")),
+                ("kept", Ok(record)) => JobRestoreOutcome::Kept { record },
+                ("restored", Ok(record)) => JobRestoreOutcome::Restored { record },
+                ("taken", _) => JobRestoreOutcome::Taken,
+                _ => return Err(unexpected_data("an unknown answer to an offer")),
             });
         }
 
         if answers.len() == jobs.len() {
             Ok(answers)
         } else {
-            Err(unexpected("answers for other jobs"))
+            Err(unexpected_data("answers for other jobs"))
         }
     }
 }
@@ -56,11 +56,11 @@ impl RestoreJobs for RedisStore {
 /// Appends the arguments from which the script rebuilds a job's lease and record.
 fn push_offer(args: &mut Vec<Vec<u8>>, claimed: &ClaimedJob, lane_number: usize) {
     let ClaimedJob { job, lease, .. } = claimed;
-    let (before_id, after_id) = record_around_id(job, &claimed.lane, claimed.due_ms);
+    let (before_id, after_id) = encode_record_around_id(job, &claimed.lane, claimed.due_ms);
 
     args.extend([
         lane_number.to_string().into(),
-        rid_text(lease.record).into(),
+        record_id_text(lease.record).into(),
         lease.session.0.as_bytes().to_vec(),
         lease.token.to_string().into(),
         claimed.attempt.to_string().into(),

@@ -5,37 +5,37 @@ use std::collections::BTreeMap;
 
 use async_trait::async_trait;
 use hourhand_core::names::Name;
-use hourhand_store::{PruneJobs, Pruned, StoreError};
+use hourhand_store::{PruneJobs, PruneProgress, StoreError};
 
 use crate::RedisStore;
-use crate::connection::Repeat;
-use crate::format::keys::{finished_lane, listed_lane};
-use crate::format::lanes::{Lanes, push_lanes};
-use crate::format::reply::Items;
+use crate::connection::ResendPolicy;
+use crate::format::keys::{lane_of_size_counter, parse_lane};
+use crate::format::lanes::{NumberedLanes, push_lanes};
+use crate::format::reply::ArrayReplyReader;
 use crate::format::scan::{SCAN_START, scan_command};
 
 /// About how many lanes one call looks at.
-const CALL_LANES: usize = 200;
+const LANES_PER_CALL: usize = 200;
 /// A finished index has up to four counters in `sizes`.
-const COUNTERS: usize = 4;
+const COUNTERS_PER_INDEX: usize = 4;
 /// Most lanes of one script, and most jobs that it removes.
-const SCRIPT_LANES: usize = 100;
-const SCRIPT_JOBS: usize = 500;
+const LANES_PER_SCRIPT: usize = 100;
+const JOBS_PER_SCRIPT: usize = 500;
 
 /// Progress of the current round through all lanes.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Round {
+pub(crate) struct PruneRound {
     /// Where the next call continues.
-    at: LaneScanPosition,
+    position: LaneScanPosition,
     /// Whether there are unlisted idle lanes, which can be found only by their finished indexes.
-    unlisted: bool,
+    has_unlisted_lanes: bool,
     /// Milliseconds until the earliest expiry in the lanes that this round has covered.
-    again_ms: Option<u64>,
+    next_expiry_in_ms: Option<u64>,
 }
 
 #[derive(Debug, Clone, Default)]
 struct LaneScanPosition {
-    source: Names,
+    source: LaneScanSource,
     /// `None` at the start of the source.
     cursor: Option<String>,
 }
@@ -43,46 +43,49 @@ struct LaneScanPosition {
 /// Where a round finds lanes: first in the set `lanes`, then among the counters of finished
 /// indexes.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-enum Names {
+enum LaneScanSource {
     #[default]
-    Listed,
-    Finished,
+    LaneList,
+    FinishedIndexes,
 }
 
 #[async_trait]
 impl PruneJobs for RedisStore {
-    async fn prune(&self) -> Result<Pruned, StoreError> {
+    async fn prune(&self) -> Result<PruneProgress, StoreError> {
         self.prune_journals().await?;
 
         let mut round = self.prune_round.lock().await;
-        let (lanes, next) = self.lanes_from(&round).await?;
+        let (lanes, next) = self.next_lanes_to_prune(&round).await?;
 
-        let mut pruned = Pruned::default();
+        let mut pruned = PruneProgress::default();
         let mut dropped = BTreeMap::new();
         let mut newly_unlisted = 0;
-        for step in lanes.list.chunks(SCRIPT_LANES) {
-            let lanes = Lanes::of(step.iter().cloned());
+        for step in lanes.list.chunks(LANES_PER_SCRIPT) {
+            let lanes = NumberedLanes::new(step.iter().cloned());
             let mut args = vec![
-                SCRIPT_JOBS.to_string().into(),
+                JOBS_PER_SCRIPT.to_string().into(),
                 self.id_memory.bytes.to_string().into(),
             ];
             push_lanes(&mut args, &lanes);
             let keys = self.lane_keys(&lanes);
             let reply = self
                 .connection
-                .script(&self.scripts.prune, &keys, &args, Repeat::Once)
+                .run_script(&self.scripts.prune, &keys, &args, ResendPolicy::Once)
                 .await?;
 
-            let mut items = Items::of(reply)?;
-            pruned.jobs += items.number::<u64>()?;
-            pruned.ids += items.number::<u64>()?;
-            pruned.more = items.number::<u64>()? > 0;
+            let mut items = ArrayReplyReader::new(reply)?;
+            pruned.jobs += items.next_number::<u64>()?;
+            pruned.ids += items.next_number::<u64>()?;
+            pruned.more = items.next_number::<u64>()? > 0;
             let again_ms: Option<u64> = items.next_optional_number()?;
-            round.again_ms = [round.again_ms, again_ms].into_iter().flatten().min();
-            round.unlisted = items.number::<u64>()? > 0;
-            newly_unlisted += items.number::<u64>()?;
+            round.next_expiry_in_ms = [round.next_expiry_in_ms, again_ms]
+                .into_iter()
+                .flatten()
+                .min();
+            round.has_unlisted_lanes = items.next_number::<u64>()? > 0;
+            newly_unlisted += items.next_number::<u64>()?;
             for lane in step {
-                dropped.insert(lane.queue.clone(), items.number()?);
+                dropped.insert(lane.queue.clone(), items.next_number()?);
             }
 
             if pruned.more {
@@ -99,17 +102,17 @@ impl PruneJobs for RedisStore {
 
         match next {
             Some(position) => {
-                round.at = position;
+                round.position = position;
                 pruned.again_ms = Some(0);
                 // Where jobs were removed, there are probably more.
                 pruned.more = pruned.jobs + newly_unlisted > 0;
             }
             None => {
-                pruned.again_ms = round.again_ms;
+                pruned.again_ms = round.next_expiry_in_ms;
                 pruned.round = true;
-                *round = Round {
-                    unlisted: round.unlisted,
-                    ..Round::default()
+                *round = PruneRound {
+                    has_unlisted_lanes: round.has_unlisted_lanes,
+                    ..PruneRound::default()
                 };
             }
         }
@@ -119,14 +122,16 @@ impl PruneJobs for RedisStore {
 
 impl RedisStore {
     /// The next lanes to prune, and where the next call continues; `None` at the end of the round.
-    async fn lanes_from(
+    async fn next_lanes_to_prune(
         &self,
-        round: &Round,
-    ) -> Result<(Lanes, Option<LaneScanPosition>), StoreError> {
-        let LaneScanPosition { source, mut cursor } = round.at.clone();
+        round: &PruneRound,
+    ) -> Result<(NumberedLanes, Option<LaneScanPosition>), StoreError> {
+        let LaneScanPosition { source, mut cursor } = round.position.clone();
         let (command, key, count) = match source {
-            Names::Listed => ("SSCAN", "lanes", CALL_LANES),
-            Names::Finished => ("HSCAN", "sizes", CALL_LANES * COUNTERS),
+            LaneScanSource::LaneList => ("SSCAN", "lanes", LANES_PER_CALL),
+            LaneScanSource::FinishedIndexes => {
+                ("HSCAN", "sizes", LANES_PER_CALL * COUNTERS_PER_INDEX)
+            }
         };
 
         let mut lanes = Vec::new();
@@ -135,26 +140,26 @@ impl RedisStore {
             let cmd = scan_command(command, self.keys.global(key), from, count);
             let (next, mut items) = self.scan_step(&cmd).await?;
             while !items.is_empty() {
-                let name = items.text()?;
-                if source == Names::Listed {
-                    lanes.extend(listed_lane(name.as_bytes()));
+                let name = items.next_text()?;
+                if source == LaneScanSource::LaneList {
+                    lanes.extend(parse_lane(name.as_bytes()));
                 } else {
-                    let _bytes = items.value()?;
-                    lanes.extend(finished_lane(&name));
+                    let _bytes = items.next_value()?;
+                    lanes.extend(lane_of_size_counter(&name));
                 }
             }
 
             cursor = next;
-            if cursor.is_none() || lanes.len() >= CALL_LANES {
+            if cursor.is_none() || lanes.len() >= LANES_PER_CALL {
                 break;
             }
         }
 
         let next_position = if cursor.is_some() {
             Some(LaneScanPosition { source, cursor })
-        } else if source == Names::Listed && round.unlisted {
+        } else if source == LaneScanSource::LaneList && round.has_unlisted_lanes {
             Some(LaneScanPosition {
-                source: Names::Finished,
+                source: LaneScanSource::FinishedIndexes,
                 cursor: None,
             })
         } else {
@@ -164,8 +169,8 @@ impl RedisStore {
         // Whether a lane is idle also depends on the lane whose kind equals the queue's name. The
         // scan of finished indexes finds that lane by itself.
         let lanes = match source {
-            Names::Listed => Lanes::of(lanes).with_namesakes(),
-            Names::Finished => Lanes::of(lanes),
+            LaneScanSource::LaneList => NumberedLanes::new(lanes).with_queue_named_lanes(),
+            LaneScanSource::FinishedIndexes => NumberedLanes::new(lanes),
         };
         Ok((lanes, next_position))
     }

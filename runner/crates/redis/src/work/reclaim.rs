@@ -7,58 +7,58 @@ use async_trait::async_trait;
 use hourhand_store::checks::too_many;
 use hourhand_store::operate::listing::invalid_cursor;
 use hourhand_store::{
-    BATCH_MAX, Lane, Lease, LeaseSeen, Page, ReclaimJobs, Reclaimed, Retention, SessionId,
+    BATCH_MAX, Lane, Lease, ListedLease, Page, ReclaimCounts, ReclaimJobs, Retention, SessionId,
     StoreError,
 };
 
-use super::settle::push_policy;
+use super::settle::push_retention_policy;
 use crate::RedisStore;
-use crate::connection::Repeat;
-use crate::format::lanes::{Lanes, push_lanes};
-use crate::format::record::{read_lease, rid_text};
-use crate::format::reply::Items;
-use crate::format::scan::{SCAN_START, scan_command, step_of};
+use crate::connection::ResendPolicy;
+use crate::format::lanes::{NumberedLanes, push_lanes};
+use crate::format::record::{parse_lease, record_id_text};
+use crate::format::reply::ArrayReplyReader;
+use crate::format::scan::{SCAN_START, parse_scan_reply, scan_command};
 
 /// Leases in one step of an iteration.
 const SCAN_COUNT: usize = 500;
 
 #[async_trait]
 impl ReclaimJobs for RedisStore {
-    async fn leases(&self, cursor: Option<String>) -> Result<Page<LeaseSeen>, StoreError> {
+    async fn leases(&self, cursor: Option<String>) -> Result<Page<ListedLease>, StoreError> {
         let from = cursor.as_deref().unwrap_or(SCAN_START);
-        let (entries, cursor) = self.scan_running(from).await?;
+        let (entries, cursor) = self.scan_leases(from).await?;
 
         let items = entries
             .into_iter()
-            .filter_map(|(record, text)| read_lease_seen(record, &text))
+            .filter_map(|(record, text)| parse_listed_lease(record, &text))
             .collect();
         Ok(Page { items, cursor })
     }
 
     async fn reclaim_silent(
         &self,
-        leases: &[LeaseSeen],
+        leases: &[ListedLease],
         beat: Option<u64>,
         dead: Retention,
-    ) -> Result<Reclaimed, StoreError> {
+    ) -> Result<ReclaimCounts, StoreError> {
         if leases.is_empty() {
-            return Ok(Reclaimed::default());
+            return Ok(ReclaimCounts::default());
         }
         if leases.len() > BATCH_MAX {
             return Err(too_many(leases.len()));
         }
 
-        let lanes = Lanes::of(leases.iter().map(|seen| seen.lane.clone())).with_twins();
+        let lanes = NumberedLanes::new(leases.iter().map(|seen| seen.lane.clone())).with_twins();
         let keys = self.lane_keys(&lanes);
 
         let mut args = Vec::new();
         push_lanes(&mut args, &lanes);
-        push_policy(&mut args, dead, self.id_memory);
-        push_policy(&mut args, Retention::FINISHED, self.id_memory);
+        push_retention_policy(&mut args, dead, self.id_memory);
+        push_retention_policy(&mut args, Retention::FINISHED, self.id_memory);
         args.push(beat.map(|beat| beat.to_string()).unwrap_or_default().into());
         for seen in leases {
             args.push(lanes.number(&seen.lane).to_string().into());
-            args.push(rid_text(seen.lease.record).into());
+            args.push(record_id_text(seen.lease.record).into());
             args.push(seen.lease.session.0.as_bytes().to_vec());
             args.push(seen.lease.token.to_string().into());
         }
@@ -67,22 +67,22 @@ impl ReclaimJobs for RedisStore {
         // but not its work.
         let reply = self
             .connection
-            .script(&self.scripts.reclaim, &keys, &args, Repeat::Once)
+            .run_script(&self.scripts.reclaim, &keys, &args, ResendPolicy::Once)
             .await?;
 
-        let mut items = Items::of(reply)?;
-        Ok(Reclaimed {
-            ready: items.number()?,
-            dead: items.number()?,
-            cancelled: items.number()?,
-            stale: items.number()?,
+        let mut items = ArrayReplyReader::new(reply)?;
+        Ok(ReclaimCounts {
+            ready: items.next_number()?,
+            dead: items.next_number()?,
+            cancelled: items.next_number()?,
+            stale: items.next_number()?,
         })
     }
 }
 
 impl RedisStore {
     /// One step through the leases: record ids with their text in `running`, and the next cursor.
-    pub(crate) async fn scan_running(
+    pub(crate) async fn scan_leases(
         &self,
         cursor: &str,
     ) -> Result<(Vec<(u64, bytes::Bytes)>, Option<String>), StoreError> {
@@ -91,13 +91,16 @@ impl RedisStore {
         }
 
         let cmd = scan_command("HSCAN", self.keys.global("running"), cursor, SCAN_COUNT);
-        let reply = self.heartbeats.command(&cmd, Repeat::Once).await?;
-        let (next_cursor, mut list) = step_of(reply)?;
+        let reply = self
+            .heartbeat_connection
+            .run_command(&cmd, ResendPolicy::Once)
+            .await?;
+        let (next_cursor, mut list) = parse_scan_reply(reply)?;
 
         let mut entries = Vec::with_capacity(list.len() / 2);
         while !list.is_empty() {
-            let record = list.text()?;
-            let text = list.bytes()?;
+            let record = list.next_text()?;
+            let text = list.next_bytes()?;
             if let Ok(record) = record.parse() {
                 entries.push((record, text));
             }
@@ -106,9 +109,9 @@ impl RedisStore {
     }
 }
 
-fn read_lease_seen(record: u64, text: &[u8]) -> Option<LeaseSeen> {
-    let lease = read_lease(text)?;
-    Some(LeaseSeen {
+fn parse_listed_lease(record: u64, text: &[u8]) -> Option<ListedLease> {
+    let lease = parse_lease(text)?;
+    Some(ListedLease {
         lease: Lease {
             record,
             session: SessionId(lease.session.into()),

@@ -2,24 +2,24 @@
 //! path for plain completions, and `commit` has the completions that also write jobs or state.
 
 use async_trait::async_trait;
-use hourhand_core::effects::{Effects, StateChange};
+use hourhand_core::effects::{HandlerEffects, StateChange};
 use hourhand_core::job::DELAY_MS_MAX;
 use hourhand_core::outcome::Outcome;
 use hourhand_store::checks::{check_settlements, random_text};
 use hourhand_store::history::event_text;
-use hourhand_store::{IdMemory, Retention, SettleJobs, Settled, Settlement, StoreError};
+use hourhand_store::{IdRetention, Retention, SettleJobs, SettleReply, Settlement, StoreError};
 use redis::Value;
 
 use crate::RedisStore;
-use crate::connection::Repeat;
+use crate::connection::ResendPolicy;
 use crate::format::keys::RANDOM_TOKEN_LEN;
-use crate::format::lanes::{Lanes, push_lanes};
-use crate::format::record::rid_text;
-use crate::format::reply::{text, unexpected};
+use crate::format::lanes::{NumberedLanes, push_lanes};
+use crate::format::record::record_id_text;
+use crate::format::reply::{into_text, unexpected_data};
 
 /// How long a settle's reply is stored for a retry, in seconds. It is stored only if a retry could
 /// not derive it from the jobs' data.
-pub(crate) const ONCE_SECONDS: &str = "20";
+pub(crate) const REPLY_TTL_SECONDS: &str = "20";
 /// Most bytes of results or logs in one script.
 const SCRIPT_BYTES_MAX: usize = 1 << 20;
 /// Most completions in one call of lua/work/commit.lua, and most follow-up jobs in a call that has
@@ -34,54 +34,59 @@ const LUA_EXACT_MAX: u64 = 1 << 52;
 
 #[async_trait]
 impl SettleJobs for RedisStore {
-    async fn settle(&self, settlements: &[Settlement]) -> Result<Vec<Settled>, StoreError> {
+    async fn settle(&self, settlements: &[Settlement]) -> Result<Vec<SettleReply>, StoreError> {
         check_settlements(settlements)?;
 
         let mut settled = Vec::with_capacity(settlements.len());
         while settled.len() < settlements.len() {
             let rest = &settlements[settled.len()..];
-            let committing = together(rest);
+            let committing = commit_batch_len(rest);
             if committing > 0 {
-                settled.extend(self.commit_some(&rest[..committing]).await?);
+                settled.extend(self.commit_with_effects(&rest[..committing]).await?);
                 continue;
             }
 
             let plain = rest
                 .iter()
                 .take_while(|settlement| settlement.commits().is_none());
-            let step = fitting(plain.map(result_bytes));
-            settled.extend(self.settle_plain(&rest[..step]).await?);
+            let step = count_fitting(plain.map(result_bytes));
+            settled.extend(self.settle_without_effects(&rest[..step]).await?);
         }
         Ok(settled)
     }
 }
 
 impl RedisStore {
-    pub(crate) async fn settle_some(
+    pub(crate) async fn settle_with_general_script(
         &self,
         settlements: &[Settlement],
-    ) -> Result<Vec<Settled>, StoreError> {
+    ) -> Result<Vec<SettleReply>, StoreError> {
         let token = random_text(RANDOM_TOKEN_LEN)?;
         let lanes =
-            Lanes::of(settlements.iter().map(|settlement| settlement.lane.clone())).with_twins();
+            NumberedLanes::new(settlements.iter().map(|settlement| settlement.lane.clone()))
+                .with_twins();
         let mut keys = self.lane_keys(&lanes);
-        keys.push(self.keys.once(&token));
+        keys.push(self.keys.reply_key(&token));
         let args = settle_arguments(settlements, &lanes, token);
 
         let reply = self
             .connection
-            .script(&self.scripts.settle, &keys, &args, Repeat::Once)
+            .run_script(&self.scripts.settle, &keys, &args, ResendPolicy::Once)
             .await?;
         read_settled(reply, settlements.len())
     }
 }
 
-fn settle_arguments(settlements: &[Settlement], lanes: &Lanes, token: String) -> Vec<Vec<u8>> {
-    let mut policies = Policies::default();
+fn settle_arguments(
+    settlements: &[Settlement],
+    lanes: &NumberedLanes,
+    token: String,
+) -> Vec<Vec<u8>> {
+    let mut policies = RetentionPolicies::default();
     let mut items: Vec<Vec<u8>> = Vec::with_capacity(settlements.len() * ARGUMENTS_PER_SETTLEMENT);
 
     for settlement in settlements {
-        let policy = policies.place(settlement.retention, settlement.id_memory);
+        let policy = policies.insert(settlement.retention, settlement.id_memory);
         let lease = &settlement.lease;
         let (letter, delay_ms, result) = match &settlement.outcome {
             Outcome::Completed { result } => ("c", 0, result.as_deref().unwrap_or_default()),
@@ -103,7 +108,7 @@ fn settle_arguments(settlements: &[Settlement], lanes: &Lanes, token: String) ->
             .unwrap_or(delay_ms.min(DELAY_MS_MAX));
 
         items.push(lanes.number(&settlement.lane).to_string().into());
-        items.push(rid_text(lease.record).into());
+        items.push(record_id_text(lease.record).into());
         items.push(lease.session.0.as_bytes().to_vec());
         items.push(lease.token.to_string().into());
         items.push(letter.into());
@@ -113,15 +118,15 @@ fn settle_arguments(settlements: &[Settlement], lanes: &Lanes, token: String) ->
         items.push(result.to_vec());
     }
 
-    let mut args: Vec<Vec<u8>> = vec![token.into(), ONCE_SECONDS.into()];
+    let mut args: Vec<Vec<u8>> = vec![token.into(), REPLY_TTL_SECONDS.into()];
     push_lanes(&mut args, lanes);
-    policies.push(&mut args);
+    policies.push_arguments(&mut args);
     args.extend(items);
     args
 }
 
 /// How many of the first items fit one script, by their sizes in bytes. At least 1.
-pub(crate) fn fitting(sizes: impl Iterator<Item = usize>) -> usize {
+pub(crate) fn count_fitting(sizes: impl Iterator<Item = usize>) -> usize {
     let mut count = 0;
     let mut bytes = 0;
 
@@ -137,7 +142,7 @@ pub(crate) fn fitting(sizes: impl Iterator<Item = usize>) -> usize {
 
 /// How many of the first settlements fit into one call of lua/work/commit.lua. 0 if the first has
 /// no effects.
-pub(crate) fn together(settlements: &[Settlement]) -> usize {
+pub(crate) fn commit_batch_len(settlements: &[Settlement]) -> usize {
     let mut count = 0;
     let mut jobs = 0;
     let mut bytes = 0;
@@ -168,7 +173,7 @@ fn result_bytes(settlement: &Settlement) -> usize {
 }
 
 /// The estimated size of a handler's follow-up jobs and changes of state.
-fn effects_bytes(effects: &Effects) -> usize {
+fn effects_bytes(effects: &HandlerEffects) -> usize {
     let mut bytes = 0;
     for child in &effects.children {
         bytes += JOB_OVERHEAD_BYTES + child.payload.len();
@@ -187,33 +192,36 @@ fn effects_bytes(effects: &Effects) -> usize {
 pub(crate) fn read_settled(
     reply: Value,
     expected_count: usize,
-) -> Result<Vec<Settled>, StoreError> {
-    let letters = read_answers(text(reply)?, expected_count)?;
+) -> Result<Vec<SettleReply>, StoreError> {
+    let letters = answer_letters(into_text(reply)?, expected_count)?;
     let answers = letters.into_iter().map(|letter| match letter {
-        'D' => Settled::Done,
-        'C' => Settled::Conflict,
-        _ => Settled::Stale,
+        'D' => SettleReply::Done,
+        'C' => SettleReply::Conflict,
+        _ => SettleReply::Stale,
     });
     Ok(answers.collect())
 }
 
 /// Parses a reply of one letter for each item.
-pub(crate) fn read_answers(reply: String, expected_count: usize) -> Result<Vec<char>, StoreError> {
+pub(crate) fn answer_letters(
+    reply: String,
+    expected_count: usize,
+) -> Result<Vec<char>, StoreError> {
     let answers: Vec<char> = reply.chars().collect();
     if answers.len() == expected_count {
         Ok(answers)
     } else {
-        Err(unexpected("answers for others than were asked for"))
+        Err(unexpected_data("answers for others than were asked for"))
     }
 }
 
 /// The distinct retention policies of a call.
 #[derive(Debug, Default)]
-pub(crate) struct Policies(Vec<(Retention, IdMemory)>);
+pub(crate) struct RetentionPolicies(Vec<(Retention, IdRetention)>);
 
-impl Policies {
+impl RetentionPolicies {
     /// The policy's number, from 1. Adds the policy if it is new.
-    pub(crate) fn place(&mut self, retention: Retention, memory: IdMemory) -> usize {
+    pub(crate) fn insert(&mut self, retention: Retention, memory: IdRetention) -> usize {
         let policy = (retention, memory);
         if let Some(index) = self.0.iter().position(|known| *known == policy) {
             return index + 1;
@@ -224,16 +232,20 @@ impl Policies {
     }
 
     /// Appends the policies as arguments: their count, and five arguments for each.
-    pub(crate) fn push(self, args: &mut Vec<Vec<u8>>) {
+    pub(crate) fn push_arguments(self, args: &mut Vec<Vec<u8>>) {
         args.push(self.0.len().to_string().into());
         for (retention, memory) in self.0 {
-            push_policy(args, retention, memory);
+            push_retention_policy(args, retention, memory);
         }
     }
 }
 
 /// The five arguments of a retention policy: see lua/includes/finish.lua.
-pub(crate) fn push_policy(args: &mut Vec<Vec<u8>>, retention: Retention, memory: IdMemory) {
+pub(crate) fn push_retention_policy(
+    args: &mut Vec<Vec<u8>>,
+    retention: Retention,
+    memory: IdRetention,
+) {
     for limit in [retention.age_ms, retention.count, retention.bytes] {
         match limit {
             Some(limit) if limit < LUA_EXACT_MAX => args.push(limit.to_string().into()),

@@ -1,7 +1,7 @@
 //! Receives wake-up signals: a separate Pub/Sub connection that subscribes to the channel on which
 //! the scripts publish.
 //!
-//! Signals may be lost during a reconnect, and when the receiver is too slow. [`Wake::Missed`]
+//! Signals may be lost during a reconnect, and when the receiver is too slow. [`WakeSignal::Missed`]
 //! follows each time.
 //!
 //! A dead connection is found by the kernel's TCP keepalive, which costs the server nothing, and by
@@ -16,8 +16,8 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use futures_util::StreamExt;
-use hourhand_core::troubles::Trouble;
-use hourhand_store::{Lane, SessionId, Wake, WakeSignals};
+use hourhand_core::troubles::RunnerProblemKind;
+use hourhand_store::{Lane, SessionId, WakeSignal, WakeSignals};
 use redis::aio::{PubSub, PubSubSink, PubSubStream};
 use redis::{Msg, RedisError};
 use tokio::sync::mpsc;
@@ -25,19 +25,19 @@ use tokio::sync::mpsc::error::TrySendError;
 use tokio::time::{sleep, timeout};
 
 use crate::RedisStore;
-use crate::connection::connect::nothing_more;
+use crate::connection::connect::no_handshake_settings;
 use crate::connection::login::log_in;
-use crate::format::keys::listed_lane;
+use crate::format::keys::parse_lane;
 
 /// Most signals that are buffered for the receiver. After an overflow, the receiver checks all
 /// lanes anyway.
-const WAITING_MAX: usize = 1_024;
+const BUFFERED_SIGNALS_MAX: usize = 1_024;
 /// How often a silent connection is checked with PING, and how long the answer may take.
-const PING_AFTER: Duration = Duration::from_secs(60);
-const PING_PATIENCE: Duration = Duration::from_secs(5);
+const PING_INTERVAL: Duration = Duration::from_secs(60);
+const PING_TIMEOUT: Duration = Duration::from_secs(5);
 /// The delay between attempts to connect doubles from the first value up to the second.
-const PAUSE_MIN: Duration = Duration::from_millis(100);
-const PAUSE_MAX: Duration = Duration::from_secs(1);
+const RECONNECT_DELAY_MIN: Duration = Duration::from_millis(100);
+const RECONNECT_DELAY_MAX: Duration = Duration::from_secs(1);
 
 enum SubscribeError {
     /// The Redis user lacks the permission for the channel.
@@ -57,27 +57,27 @@ impl From<RedisError> for SubscribeError {
 }
 
 impl WakeSignals for RedisStore {
-    fn wakes(&self) -> mpsc::Receiver<Wake> {
-        let (sender, receiver) = mpsc::channel(WAITING_MAX);
+    fn wakes(&self) -> mpsc::Receiver<WakeSignal> {
+        let (sender, receiver) = mpsc::channel(BUFFERED_SIGNALS_MAX);
         tokio::spawn(listen(self.clone(), sender));
         receiver
     }
 
     fn tell_heads(&self, are_wanted: bool) {
-        self.tells_heads.store(are_wanted, Relaxed);
+        self.publishes_heads.store(are_wanted, Relaxed);
     }
 
     fn tells_heads_of(&self, lane: &Lane) -> bool {
-        self.tells_heads.load(Relaxed) && !self.has_keys_in(lane)
+        self.publishes_heads.load(Relaxed) && !self.has_keyed_lane(lane)
     }
 }
 
 /// Subscribes and passes signals on, and reconnects with backoff, until the receiver is dropped.
-async fn listen(store: RedisStore, sender: mpsc::Sender<Wake>) {
-    let mut delay = PAUSE_MIN;
+async fn listen(store: RedisStore, sender: mpsc::Sender<WakeSignal>) {
+    let mut delay = RECONNECT_DELAY_MIN;
     let mut has_warned = false;
-    let mut call_reconnects = store.connection.renewals();
-    let mut heartbeat_reconnects = store.heartbeats.renewals();
+    let mut call_reconnects = store.connection.watch_reconnects();
+    let mut heartbeat_reconnects = store.heartbeat_connection.watch_reconnects();
 
     loop {
         // Mark these as seen before connecting, so that no later reconnect is missed.
@@ -90,16 +90,16 @@ async fn listen(store: RedisStore, sender: mpsc::Sender<Wake>) {
 
         match connected {
             Ok(Ok((sink, stream))) => {
-                delay = PAUSE_MIN;
+                delay = RECONNECT_DELAY_MIN;
                 has_warned = false;
                 tokio::select! {
-                    () = relay(&store, sink, stream, &sender) => {}
+                    () = forward_signals(&store, sink, stream, &sender) => {}
                     Ok(()) = call_reconnects.changed() => {}
                     Ok(()) = heartbeat_reconnects.changed() => {}
                 }
             }
             Ok(Err(SubscribeError::Denied(error))) => {
-                Trouble::StoreCalls.begin("wake-ups", &error);
+                RunnerProblemKind::StoreCalls.begin("wake-ups", &error);
                 if !has_warned {
                     has_warned = true;
                     warn_of_refusal(&store, &error);
@@ -110,19 +110,19 @@ async fn listen(store: RedisStore, sender: mpsc::Sender<Wake>) {
 
         // Signals may be lost from now on. If the channel is full, the receiver looks at all lanes
         // anyway.
-        if let Err(TrySendError::Closed(_)) = sender.try_send(Wake::Missed) {
+        if let Err(TrySendError::Closed(_)) = sender.try_send(WakeSignal::Missed) {
             return;
         }
         tokio::select! {
             () = sender.closed() => return,
-            () = sleep(delay) => delay = (delay * 2).min(PAUSE_MAX),
+            () = sleep(delay) => delay = (delay * 2).min(RECONNECT_DELAY_MAX),
         }
     }
 }
 
 /// Connects, and subscribes to the channel of wake-ups.
 async fn subscribe(store: &RedisStore) -> Result<(PubSubSink, PubSubStream), SubscribeError> {
-    let Ok(server) = store.connection.server().await else {
+    let Ok(server) = store.connection.current_endpoint().await else {
         return Err(SubscribeError::Unavailable);
     };
     let Ok(logged_in) = log_in(&server, store.connection.label(), &Arc::default(), &[]).await
@@ -130,11 +130,11 @@ async fn subscribe(store: &RedisStore) -> Result<(PubSubSink, PubSubStream), Sub
         return Err(SubscribeError::Unavailable);
     };
 
-    let pubsub = PubSub::new(&nothing_more(), logged_in.stream).await?;
+    let pubsub = PubSub::new(&no_handshake_settings(), logged_in.stream).await?;
     let (mut sink, stream) = pubsub.split();
     sink.subscribe(store.keys.wake_channel()).await?;
 
-    Trouble::StoreCalls.end("wake-ups");
+    RunnerProblemKind::StoreCalls.end("wake-ups");
     Ok((sink, stream))
 }
 
@@ -149,18 +149,18 @@ fn warn_of_refusal(store: &RedisStore, error: &RedisError) {
 }
 
 /// Passes signals on until the connection or the receiver ends.
-async fn relay(
+async fn forward_signals(
     store: &RedisStore,
     mut sink: PubSubSink,
     mut stream: PubSubStream,
-    sender: &mpsc::Sender<Wake>,
+    sender: &mpsc::Sender<WakeSignal>,
 ) {
     let mut has_missed_signals = true;
     loop {
         if has_missed_signals {
             // Wait for room in the channel: until the receiver has `Missed`, other signals don't
             // matter.
-            if sender.send(Wake::Missed).await.is_err() {
+            if sender.send(WakeSignal::Missed).await.is_err() {
                 return;
             }
             has_missed_signals = false;
@@ -168,12 +168,12 @@ async fn relay(
 
         let message = tokio::select! {
             () = sender.closed() => return,
-            message = timeout(PING_AFTER, stream.next()) => message,
+            message = timeout(PING_INTERVAL, stream.next()) => message,
         };
         match message {
-            Ok(Some(message)) => has_missed_signals = !hand_on(store, &message, sender),
+            Ok(Some(message)) => has_missed_signals = !try_forward(store, &message, sender),
             Ok(None) => return,
-            Err(_) => match timeout(PING_PATIENCE, sink.ping::<redis::Value>()).await {
+            Err(_) => match timeout(PING_TIMEOUT, sink.ping::<redis::Value>()).await {
                 Ok(Ok(_)) => {}
                 _ => return,
             },
@@ -182,21 +182,21 @@ async fn relay(
 }
 
 /// Parses a message and passes its signal to the receiver. Returns false if the channel was full.
-fn hand_on(store: &RedisStore, message: &Msg, sender: &mpsc::Sender<Wake>) -> bool {
-    let wake = match read_wake(message.get_payload_bytes()) {
+fn try_forward(store: &RedisStore, message: &Msg, sender: &mpsc::Sender<WakeSignal>) -> bool {
+    let wake = match parse_signal(message.get_payload_bytes()) {
         None => return true,
-        Some(Wake::Due { lane, due_ms }) => {
-            store.learn_lanes([&lane]);
-            Wake::Due {
+        Some(WakeSignal::Due { lane, due_ms }) => {
+            store.remember_keyed_lanes([&lane]);
+            WakeSignal::Due {
                 lane: lane.served(),
                 due_ms,
             }
         }
-        Some(Wake::Heads(mut heads)) => {
+        Some(WakeSignal::Heads(mut heads)) => {
             // Drop the heads of lanes that also have a keyed lane, whose jobs may become due
             // earlier.
-            heads.retain(|(lane, _)| !store.has_keys_in(lane));
-            Wake::Heads(heads)
+            heads.retain(|(lane, _)| !store.has_keyed_lane(lane));
+            WakeSignal::Heads(heads)
         }
         Some(wake) => wake,
     };
@@ -206,16 +206,16 @@ fn hand_on(store: &RedisStore, message: &Msg, sender: &mpsc::Sender<Wake>) -> bo
 
 /// Parses `due <queue>:<kind> <due_ms>`, `heads` with a lane and a due time or `-` for each,
 /// `recall <session>`, or `shards <version>` of a new map. Unknown signals are skipped.
-fn read_wake(payload: &[u8]) -> Option<Wake> {
+fn parse_signal(payload: &[u8]) -> Option<WakeSignal> {
     let text = std::str::from_utf8(payload).ok()?;
     let mut words = text.split(' ');
 
     match (words.next()?, words.next()?) {
-        ("due", lane) => Some(Wake::Due {
-            lane: listed_lane(lane.as_bytes())?,
+        ("due", lane) => Some(WakeSignal::Due {
+            lane: parse_lane(lane.as_bytes())?,
             due_ms: words.next()?.parse().ok()?,
         }),
-        ("shards", _) => Some(Wake::Missed),
+        ("shards", _) => Some(WakeSignal::Missed),
         ("heads", first) => {
             let mut heads = Vec::new();
             let mut lane = Some(first);
@@ -224,12 +224,12 @@ fn read_wake(payload: &[u8]) -> Option<Wake> {
                     "-" => None,
                     due_ms => Some(due_ms.parse().ok()?),
                 };
-                heads.push((listed_lane(name.as_bytes())?, next_ms));
+                heads.push((parse_lane(name.as_bytes())?, next_ms));
                 lane = words.next();
             }
-            Some(Wake::Heads(heads))
+            Some(WakeSignal::Heads(heads))
         }
-        ("recall", session) => Some(Wake::Recall(SessionId(session.into()))),
+        ("recall", session) => Some(WakeSignal::Recall(SessionId(session.into()))),
         _ => None,
     }
 }
@@ -239,22 +239,25 @@ mod tests {
     use super::*;
 
     #[test]
-    fn signals_of_others_are_left_out() {
+    fn signals_are_parsed_and_malformed_ones_skipped() {
         assert!(matches!(
-            read_wake(b"due q:k 17"),
-            Some(Wake::Due { due_ms: 17, .. })
+            parse_signal(b"due q:k 17"),
+            Some(WakeSignal::Due { due_ms: 17, .. })
         ));
         assert_eq!(
-            read_wake(b"recall s1"),
-            Some(Wake::Recall(SessionId("s1".into())))
+            parse_signal(b"recall s1"),
+            Some(WakeSignal::Recall(SessionId("s1".into())))
         );
         let lane = |queue: &str| Lane {
             queue: queue.parse().expect("a name"),
             kind: "k".parse().expect("a name"),
         };
         assert_eq!(
-            read_wake(b"heads q:k 17 r:k -"),
-            Some(Wake::Heads(vec![(lane("q"), Some(17)), (lane("r"), None)]))
+            parse_signal(b"heads q:k 17 r:k -"),
+            Some(WakeSignal::Heads(vec![
+                (lane("q"), Some(17)),
+                (lane("r"), None)
+            ]))
         );
 
         for odd in [
@@ -268,7 +271,7 @@ mod tests {
             b"hello",
             b"\xff x",
         ] {
-            assert_eq!(read_wake(odd), None);
+            assert_eq!(parse_signal(odd), None);
         }
     }
 }

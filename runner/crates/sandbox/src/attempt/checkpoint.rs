@@ -13,7 +13,7 @@ use hourhand_core::clock;
 use wasmtime::{CallHook, CallHookHandler, Result, Store, StoreContextMut, Trap, UpdateDeadline};
 
 use super::guest::GuestState;
-use crate::limits::cpu_slots::Slice;
+use crate::limits::cpu_slots::YieldOnce;
 use crate::limits::host_usage;
 
 /// The grace period in which a cancelled guest may end by itself, if it has called `is-cancelled`.
@@ -21,12 +21,12 @@ pub(super) const CANCEL_GRACE: Duration = Duration::from_secs(1);
 
 /// Sets the checks of a store. Call it before instantiation, because start functions run guest code too.
 pub(super) fn install(store: &mut Store<GuestState>) {
-    store.data_mut().ticking.begin_slice();
-    store.call_hook_async(Hook);
+    store.data_mut().tick_guard.begin_slice();
+    store.call_hook_async(CheckpointCallHook);
     store.set_epoch_deadline(1);
     // The hook runs around this callback too, and yields there.
     store.epoch_deadline_callback(|mut store| {
-        check(store.data_mut())?;
+        check_stop_and_deadline(store.data_mut())?;
         Ok(UpdateDeadline::Continue(1))
     });
 }
@@ -36,22 +36,22 @@ pub(super) fn install(store: &mut Store<GuestState>) {
 /// # Errors
 /// [`Trap::Interrupt`] when the run is stopped or past its deadline.
 pub(crate) async fn pass(state: &mut GuestState) -> Result<()> {
-    if state.ticking.is_slice_over() {
-        check(state)?;
+    if state.tick_guard.is_slice_over() {
+        check_stop_and_deadline(state)?;
         state.preempted.mark();
-        Slice::over().await;
-        state.ticking.begin_slice();
+        YieldOnce::new().await;
+        state.tick_guard.begin_slice();
     }
     Ok(())
 }
 
-fn check(state: &mut GuestState) -> Result<()> {
+fn check_stop_and_deadline(state: &mut GuestState) -> Result<()> {
     check_stop(state)?;
 
     let now = clock::monotonic();
     let mut deadline = state.deadline;
-    if state.stop.may_end_itself() {
-        let grace_end = *state.cancelled_until.get_or_insert(now + CANCEL_GRACE);
+    if state.stop.has_cancel_grace() {
+        let grace_end = *state.cancel_grace_end.get_or_insert(now + CANCEL_GRACE);
         deadline = deadline.min(grace_end);
     }
 
@@ -63,16 +63,16 @@ fn check(state: &mut GuestState) -> Result<()> {
 }
 
 fn check_stop(state: &GuestState) -> Result<()> {
-    if state.stop.get().is_some() && !state.stop.may_end_itself() {
+    if state.stop.reason().is_some() && !state.stop.has_cancel_grace() {
         return Err(Trap::Interrupt.into());
     }
     Ok(())
 }
 
-struct Hook;
+struct CheckpointCallHook;
 
 // Written without `async_trait`, which would allocate a future twice for each host call.
-impl CallHookHandler<GuestState> for Hook {
+impl CallHookHandler<GuestState> for CheckpointCallHook {
     fn handle_call_event<'hook, 'store, 'future>(
         &'hook self,
         mut store: StoreContextMut<'store, GuestState>,
@@ -86,20 +86,20 @@ impl CallHookHandler<GuestState> for Hook {
         let checked = match event {
             CallHook::CallingHost => check_stop(state),
             CallHook::ReturningFromHost => host_usage::after_call(state),
-            CallHook::CallingWasm | CallHook::ReturningFromWasm => return go_on(),
+            CallHook::CallingWasm | CallHook::ReturningFromWasm => return ready_ok(),
         };
 
         match checked {
             Err(error) => Box::pin(ready(Err(error))),
-            Ok(()) if state.ticking.is_slice_over() => {
+            Ok(()) if state.tick_guard.is_slice_over() => {
                 Box::pin(async move { pass(store.data_mut()).await })
             }
-            Ok(()) => go_on(),
+            Ok(()) => ready_ok(),
         }
     }
 }
 
 /// A ready future of size zero, so its box allocates nothing.
-fn go_on() -> BoxFuture<'static, Result<()>> {
+fn ready_ok() -> BoxFuture<'static, Result<()>> {
     Box::pin(poll_fn(|_| Poll::Ready(Ok(()))))
 }

@@ -1,25 +1,25 @@
-//! Classifies the end of a run: maps the results of wasmtime and the guest to a [`RunEnd`].
+//! Classifies the end of a run: maps the results of wasmtime and the guest to a [`SandboxOutcome`].
 //!
 //! The order of the checks matters: first what the host did, then what the guest reported, then what its trap suggests.
 //! Decisions use the types of errors, not their texts: a backtrace contains names that the module chose.
 
 use bytes::Bytes;
-use hourhand_core::outcome::{MESSAGE_BYTES_MAX, Reason, RunEnd};
+use hourhand_core::outcome::{FailureReason, MESSAGE_BYTES_MAX, SandboxOutcome};
 use wasmtime::{PoolConcurrencyLimitError, Trap, WasmBacktrace};
 use wasmtime_wasi::I32Exit;
 
 use super::bindings::HandlerResult;
 use super::bindings::hourhand::job::types::Failure;
 use super::command;
-use super::direct::TooMuchAtOnce;
+use super::direct::CopyLimitError;
 use super::guest::GuestState;
-use super::output::OutputFull;
+use super::output::OutputLimitError;
 use super::stack_overflow;
-use super::stop::Stop;
-use crate::Limits;
-use crate::capabilities::TooManyCalls;
-use crate::limits::limiter::{RunnerFilesFull, RunnerMemoryFull};
-use crate::module::load::Entry;
+use super::stop::AttemptStopReason;
+use crate::JobLimits;
+use crate::capabilities::TooManyHostCallsError;
+use crate::limits::limiter::{RunnerFileLimitError, RunnerMemoryFullError};
+use crate::module::load::HandlerEntryPoint;
 
 /// The shortest snooze, in milliseconds.
 const SNOOZE_MS_MIN: u64 = 1_000;
@@ -34,171 +34,199 @@ const HOSTCALL_FUEL_EXHAUSTED: &str = "too much data is being copied";
 const RESOURCE_TABLE_FULL: &str = "resource table has no free keys";
 const TRAP_PREFIX: &str = "wasm trap: ";
 
-pub(crate) enum Ended {
+pub(crate) enum GuestCallEnd {
     /// The call returned what the handler returned, or a trap.
-    Called(wasmtime::Result<HandlerResult>),
+    Returned(wasmtime::Result<HandlerResult>),
     /// The guest's future was dropped at the timeout.
     TimedOut,
-    Stopped(Stop),
+    Stopped(AttemptStopReason),
     HostPanic(String),
 }
 
 /// Maps the reason of a stop to the end of the run.
-pub(crate) fn stopped(reason: Stop) -> RunEnd {
+pub(crate) fn end_from_stop(reason: AttemptStopReason) -> SandboxOutcome {
     match reason {
-        Stop::Cancel => RunEnd::Cancelled,
-        Stop::Release => RunEnd::Released("the runner stops".to_owned()),
-        Stop::Lost => RunEnd::Released("the runner had lost its lease".to_owned()),
+        AttemptStopReason::Cancel => SandboxOutcome::Cancelled,
+        AttemptStopReason::Release => SandboxOutcome::Released("the runner stops".to_owned()),
+        AttemptStopReason::Lost => {
+            SandboxOutcome::Released("the runner had lost its lease".to_owned())
+        }
     }
 }
 
 /// The end of a run whose guest has ended. Its message is scrubbed, and has at most [`MESSAGE_BYTES_MAX`].
-pub(crate) fn run_end(ended: Ended, state: &GuestState, limits: &Limits) -> RunEnd {
+pub(crate) fn run_end(
+    ended: GuestCallEnd,
+    state: &GuestState,
+    limits: &JobLimits,
+) -> SandboxOutcome {
     state.log.end();
 
     let mut end = match ended {
-        Ended::Called(Ok(Ok(result))) => completed(result, limits),
+        GuestCallEnd::Returned(Ok(Ok(result))) => end_from_result(result, limits),
         // An interpreter turns the denied growth into an exception of the handler.
-        Ended::Called(Ok(Err(Failure::Retry(retry)))) if state.memory.denied() => RunEnd::Failed {
-            reason: Reason::Memory,
-            message: format!("memory limit {}: {}", state.memory.limit(), retry.message),
-            after_ms: retry.after_ms,
-        },
-        Ended::Called(Ok(Err(failure))) => handler_said(failure),
-        Ended::Called(Err(error)) => trapped(&error, state, limits),
-        Ended::TimedOut => timeout(limits),
-        Ended::Stopped(reason) => stopped(reason),
-        Ended::HostPanic(text) => {
+        GuestCallEnd::Returned(Ok(Err(Failure::Retry(retry))))
+            if state.memory.was_growth_denied() =>
+        {
+            SandboxOutcome::Failed {
+                reason: FailureReason::Memory,
+                message: format!(
+                    "memory limit {}: {}",
+                    state.memory.describe_limit(),
+                    retry.message
+                ),
+                after_ms: retry.after_ms,
+            }
+        }
+        GuestCallEnd::Returned(Ok(Err(failure))) => end_from_failure(failure),
+        GuestCallEnd::Returned(Err(error)) => end_from_trap(&error, state, limits),
+        GuestCallEnd::TimedOut => timeout_failure(limits),
+        GuestCallEnd::Stopped(reason) => end_from_stop(reason),
+        GuestCallEnd::HostPanic(text) => {
             tracing::error!(
-                panic = state.log.scrub().marked(&text),
+                panic = state.log.scrubber().redacted(&text),
                 "the sandbox panicked"
             );
-            failed(Reason::Trap, format!("the sandbox itself failed: {text}"))
+            failed(
+                FailureReason::Trap,
+                format!("the sandbox itself failed: {text}"),
+            )
         }
     };
 
-    if let RunEnd::Failed {
+    if let SandboxOutcome::Failed {
         reason, message, ..
     }
-    | RunEnd::Permanent { reason, message } = &mut end
+    | SandboxOutcome::Permanent { reason, message } = &mut end
     {
         let may_follow_refusal = matches!(
             reason,
-            Reason::Error | Reason::Permanent | Reason::Panic | Reason::Trap | Reason::Exit
+            FailureReason::Error
+                | FailureReason::Permanent
+                | FailureReason::Panic
+                | FailureReason::Trap
+                | FailureReason::Exit
         );
         if may_follow_refusal {
             add_refusals(state, reason, message);
         }
 
-        let scrubber = state.log.scrub();
-        *message = scrubber.message(std::mem::take(message), MESSAGE_BYTES_MAX);
+        let scrubber = state.log.scrubber();
+        *message = scrubber.redact_and_truncate(std::mem::take(message), MESSAGE_BYTES_MAX);
     }
     end
 }
 
 /// Refused calls explain why a guest then fails by itself. Only a missing grant changes the reason.
-fn add_refusals(state: &GuestState, reason: &mut Reason, message: &mut String) {
-    let denial = state.capabilities.denied();
+fn add_refusals(state: &GuestState, reason: &mut FailureReason, message: &mut String) {
+    let denial = state.capabilities.last_denial();
     if denial.is_some() {
-        *reason = Reason::Denied;
+        *reason = FailureReason::Denied;
     }
 
-    for refusal in denial.iter().chain(&state.capabilities.limit) {
+    for refusal in denial.iter().chain(&state.capabilities.last_limit_refusal) {
         if !message.contains(refusal) {
             *message += &format!(" (after: {refusal})");
         }
     }
 }
 
-fn completed(result: Vec<u8>, limits: &Limits) -> RunEnd {
+fn end_from_result(result: Vec<u8>, limits: &JobLimits) -> SandboxOutcome {
     if result.len() > limits.output_bytes {
-        return output(&format!("a result of {} bytes", result.len()), limits);
+        return output_limit_failure(&format!("a result of {} bytes", result.len()), limits);
     }
-    RunEnd::Completed(Bytes::from(result))
+    SandboxOutcome::Completed(Bytes::from(result))
 }
 
-fn handler_said(failure: Failure) -> RunEnd {
+fn end_from_failure(failure: Failure) -> SandboxOutcome {
     match failure {
-        Failure::Retry(retry) => RunEnd::Failed {
-            reason: Reason::Error,
+        Failure::Retry(retry) => SandboxOutcome::Failed {
+            reason: FailureReason::Error,
             message: retry.message,
             after_ms: retry.after_ms,
         },
-        Failure::Permanent(message) => RunEnd::Permanent {
-            reason: Reason::Permanent,
+        Failure::Permanent(message) => SandboxOutcome::Permanent {
+            reason: FailureReason::Permanent,
             message,
         },
-        Failure::Decode(message) => RunEnd::Permanent {
-            reason: Reason::Decode,
+        Failure::Decode(message) => SandboxOutcome::Permanent {
+            reason: FailureReason::Decode,
             message,
         },
-        Failure::Snooze(ms) => RunEnd::Snoozed(ms.max(SNOOZE_MS_MIN)),
+        Failure::Snooze(ms) => SandboxOutcome::Snoozed(ms.max(SNOOZE_MS_MIN)),
     }
 }
 
-fn trapped(error: &wasmtime::Error, state: &GuestState, limits: &Limits) -> RunEnd {
+fn end_from_trap(
+    error: &wasmtime::Error,
+    state: &GuestState,
+    limits: &JobLimits,
+) -> SandboxOutcome {
     let trap = error.downcast_ref::<Trap>();
     let was_interrupted = trap == Some(&Trap::Interrupt);
-    if was_interrupted && let Some(reason) = state.stop.get() {
-        return stopped(reason);
+    if was_interrupted && let Some(reason) = state.stop.reason() {
+        return end_from_stop(reason);
     }
     if let Some(message) = runner_shortage(error, trap) {
-        return RunEnd::NoRoom(message);
+        return SandboxOutcome::NoRoom(message);
     }
 
     if let Some(I32Exit(code)) = error.downcast_ref::<I32Exit>() {
         return match (&state.command, code) {
-            (Some(command), code) => command.ended(*code, &state.log),
-            (None, 0) => RunEnd::Completed(Bytes::new()),
-            (None, code) => failed(Reason::Exit, format!("exit code {code}")),
+            (Some(command), code) => command.end_from_exit_code(*code, &state.log),
+            (None, 0) => SandboxOutcome::Completed(Bytes::new()),
+            (None, code) => failed(FailureReason::Exit, format!("exit code {code}")),
         };
     }
-    if error.is::<OutputFull>() {
-        return output("stdout", limits);
+    if error.is::<OutputLimitError>() {
+        return output_limit_failure("stdout", limits);
     }
     if was_interrupted {
-        return timeout(limits);
+        return timeout_failure(limits);
     }
-    if let Some(too_many) = error.downcast_ref::<TooManyCalls>() {
-        return failed(Reason::Trap, too_many.to_string());
+    if let Some(too_many) = error.downcast_ref::<TooManyHostCallsError>() {
+        return failed(FailureReason::Trap, too_many.to_string());
     }
 
     if let Some(panic) = &state.panic {
         // File and line come first, because a long message is truncated at its end.
         let message = format!("{}:{}: {}", panic.file, panic.line, panic.message);
-        return failed(Reason::Panic, message);
+        return failed(FailureReason::Panic, message);
     }
-    if state.memory.denied() {
-        let message = format!("memory limit {}", state.memory.limit());
-        return failed(Reason::Memory, message);
+    if state.memory.was_growth_denied() {
+        let message = format!("memory limit {}", state.memory.describe_limit());
+        return failed(FailureReason::Memory, message);
     }
 
     if let Some(message) = stack_overflow::message(error) {
-        return failed(Reason::Stack, message);
+        return failed(FailureReason::Stack, message);
     }
-    if trap.is_none() && too_much_at_once(error) {
+    if trap.is_none() && exceeds_copy_limit(error) {
         let was_in_host_call = error.is::<WasmBacktrace>();
         if was_in_host_call {
             let message = "a host call carried too much data at once".to_owned();
-            return failed(Reason::Trap, message);
+            return failed(FailureReason::Trap, message);
         }
-        return output("the result", limits);
+        return output_limit_failure("the result", limits);
     }
     if trap == Some(&Trap::UnreachableCodeReached)
         && let Some(panic) = printed_panic(state)
     {
-        return failed(Reason::Panic, panic);
+        return failed(FailureReason::Panic, panic);
     }
 
-    failed(Reason::Trap, trap_text_with_hints(error, trap, state))
+    failed(
+        FailureReason::Trap,
+        trap_text_with_hints(error, trap, state),
+    )
 }
 
 /// Describes the resource that the runner has run out of, if that caused the error.
 fn runner_shortage(error: &wasmtime::Error, trap: Option<&Trap>) -> Option<String> {
-    if let Some(full) = error.downcast_ref::<RunnerMemoryFull>() {
+    if let Some(full) = error.downcast_ref::<RunnerMemoryFullError>() {
         return Some(full.to_string());
     }
-    if let Some(full) = error.downcast_ref::<RunnerFilesFull>() {
+    if let Some(full) = error.downcast_ref::<RunnerFileLimitError>() {
         return Some(full.to_string());
     }
     if let Some(exhausted) = error.downcast_ref::<PoolConcurrencyLimitError>() {
@@ -219,41 +247,41 @@ fn trap_text_with_hints(
 ) -> String {
     let mut text = trap_text(error, trap);
 
-    let is_stack_pointer_known = matches!(state.module.entry(), Entry::Direct(_));
+    let is_stack_pointer_known = matches!(state.module.entry(), HandlerEntryPoint::Direct(_));
     if trap == Some(&Trap::MemoryOutOfBounds) && !is_stack_pointer_known {
         text += &format!(
             " (if this is a stack overflow: {})",
-            stack_overflow::SETTING
+            stack_overflow::STACK_SIZE_HINT
         );
     }
 
     // Commands report no panics, so their last stderr lines explain more than the trap.
     if state.command.is_some()
-        && let Some(stderr) = command::last_words(&state.log)
+        && let Some(stderr) = command::stderr_tail(&state.log)
     {
         text = format!("{text}: {stderr}");
     }
     text
 }
 
-fn failed(reason: Reason, message: String) -> RunEnd {
-    RunEnd::Failed {
+fn failed(reason: FailureReason, message: String) -> SandboxOutcome {
+    SandboxOutcome::Failed {
         reason,
         message,
         after_ms: None,
     }
 }
 
-fn timeout(limits: &Limits) -> RunEnd {
+fn timeout_failure(limits: &JobLimits) -> SandboxOutcome {
     failed(
-        Reason::Timeout,
+        FailureReason::Timeout,
         format!("timeout after {} ms", limits.timeout_ms.max(1)),
     )
 }
 
-fn output(subject: &str, limits: &Limits) -> RunEnd {
+fn output_limit_failure(subject: &str, limits: &JobLimits) -> SandboxOutcome {
     failed(
-        Reason::Output,
+        FailureReason::Output,
         format!(
             "{subject} is over the output limit {} bytes",
             limits.output_bytes
@@ -270,8 +298,8 @@ pub(super) fn cause_beginning_with(error: &wasmtime::Error, prefix: &str) -> Opt
         .find(|cause| cause.starts_with(prefix))
 }
 
-fn too_much_at_once(error: &wasmtime::Error) -> bool {
-    error.is::<TooMuchAtOnce>() || cause_beginning_with(error, HOSTCALL_FUEL_EXHAUSTED).is_some()
+fn exceeds_copy_limit(error: &wasmtime::Error) -> bool {
+    error.is::<CopyLimitError>() || cause_beginning_with(error, HOSTCALL_FUEL_EXHAUSTED).is_some()
 }
 
 /// Whether the host ran out of memory: without a pool, each instance maps new memory. An error raised after the module's

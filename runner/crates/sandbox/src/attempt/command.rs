@@ -5,14 +5,14 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use hourhand_core::outcome::{MESSAGE_BYTES_MAX, Reason, RunEnd, capped};
+use hourhand_core::outcome::{FailureReason, MESSAGE_BYTES_MAX, SandboxOutcome, capped};
 use hourhand_util::units::rfc3339;
 use parking_lot::Mutex;
 use wasmtime_wasi::WasiCtxBuilder;
 use wasmtime_wasi::p2::pipe::MemoryInputPipe;
 
 use super::log::JobLog;
-use super::output::Output;
+use super::output::GuestOutputSink;
 use crate::GuestJob;
 
 /// The handler asks for a retry: `EX_TEMPFAIL` of sysexits.h.
@@ -20,10 +20,10 @@ const EXIT_RETRY: i32 = 75;
 /// The handler reports that a retry cannot help: `EX_DATAERR` of sysexits.h.
 const EXIT_PERMANENT: i32 = 65;
 /// The number of trailing stderr lines that become the message of a failure.
-const LAST_WORDS_LINES: usize = 4;
+const STDERR_TAIL_LINES: usize = 4;
 
 /// The input of one command, and its result so far.
-pub(crate) struct Command {
+pub(crate) struct WasiCommandIo {
     name: String,
     variables: Vec<(String, String)>,
     payload: Bytes,
@@ -31,7 +31,7 @@ pub(crate) struct Command {
     result_bytes_max: usize,
 }
 
-impl Command {
+impl WasiCommandIo {
     /// Creates the command for `job`. `name` is its file name without `.wasm`. `deadline_ms` is when it is stopped, in
     /// milliseconds since 1970.
     pub(crate) fn new(
@@ -42,7 +42,7 @@ impl Command {
     ) -> Self {
         Self {
             name: name.to_owned(),
-            variables: variables(job, deadline_ms),
+            variables: job_variables(job, deadline_ms),
             payload: job.payload.clone(),
             result: Arc::default(),
             result_bytes_max,
@@ -50,46 +50,46 @@ impl Command {
     }
 
     /// Sets the command's arguments, environment variables, stdin and stdout. stderr still goes to the log.
-    pub(crate) fn set_up(&self, wasi: &mut WasiCtxBuilder) {
+    pub(crate) fn configure_wasi(&self, wasi: &mut WasiCtxBuilder) {
         wasi.arg(&self.name)
             .envs(&self.variables)
             .stdin(MemoryInputPipe::new(self.payload.clone()))
-            .stdout(Output::Result {
+            .stdout(GuestOutputSink::Result {
                 buffer: Arc::clone(&self.result),
                 bytes_max: self.result_bytes_max,
             });
     }
 
-    pub(crate) fn bytes(&self) -> usize {
+    pub(crate) fn result_bytes(&self) -> usize {
         self.result.lock().len()
     }
 
     /// The outcome of a command with this exit code.
-    pub(crate) fn ended(&self, code: i32, log: &JobLog) -> RunEnd {
+    pub(crate) fn end_from_exit_code(&self, code: i32, log: &JobLog) -> SandboxOutcome {
         let stderr_or =
-            |fallback: String| capped(last_words(log).unwrap_or(fallback), MESSAGE_BYTES_MAX);
+            |fallback: String| capped(stderr_tail(log).unwrap_or(fallback), MESSAGE_BYTES_MAX);
 
         match code {
             0 => {
                 let result = std::mem::take(&mut *self.result.lock());
-                RunEnd::Completed(Bytes::from(result))
+                SandboxOutcome::Completed(Bytes::from(result))
             }
-            EXIT_RETRY => RunEnd::Failed {
-                reason: Reason::Error,
+            EXIT_RETRY => SandboxOutcome::Failed {
+                reason: FailureReason::Error,
                 message: stderr_or(format!("exit code {code}: retry later")),
                 after_ms: None,
             },
-            EXIT_PERMANENT => RunEnd::Permanent {
-                reason: Reason::Permanent,
+            EXIT_PERMANENT => SandboxOutcome::Permanent {
+                reason: FailureReason::Permanent,
                 message: stderr_or(format!("exit code {code}: a retry cannot help")),
             },
             code => {
-                let stderr = last_words(log)
+                let stderr = stderr_tail(log)
                     .map(|stderr| format!(": {stderr}"))
                     .unwrap_or_default();
                 let message = capped(format!("exit code {code}{stderr}"), MESSAGE_BYTES_MAX);
-                RunEnd::Failed {
-                    reason: Reason::Exit,
+                SandboxOutcome::Failed {
+                    reason: FailureReason::Exit,
                     message,
                     after_ms: None,
                 }
@@ -99,13 +99,13 @@ impl Command {
 }
 
 /// The last lines that a command wrote to stderr, if any: the only explanation of its failure.
-pub(crate) fn last_words(log: &JobLog) -> Option<String> {
+pub(crate) fn stderr_tail(log: &JobLog) -> Option<String> {
     let text = log.text();
     let mut lines: Vec<&str> = text
         .lines()
         .rev()
         .filter(|line| !line.trim().is_empty())
-        .take(LAST_WORDS_LINES)
+        .take(STDERR_TAIL_LINES)
         .collect();
     if lines.is_empty() {
         return None;
@@ -116,7 +116,7 @@ pub(crate) fn last_words(log: &JobLog) -> Option<String> {
 }
 
 /// The variables that describe the job, each name once.
-fn variables(job: &GuestJob, deadline_ms: u64) -> Vec<(String, String)> {
+fn job_variables(job: &GuestJob, deadline_ms: u64) -> Vec<(String, String)> {
     let mut variables: Vec<(String, String)> = [
         ("ID", job.id.clone()),
         ("KIND", job.kind.clone()),
@@ -135,11 +135,13 @@ fn variables(job: &GuestJob, deadline_ms: u64) -> Vec<(String, String)> {
     let facts = job
         .facts
         .iter()
-        .map(|(key, value)| (format!("HOURHAND_{}", shouted(key)), value.clone()));
-    let meta = job
-        .meta
-        .iter()
-        .map(|(key, value)| (format!("HOURHAND_META_{}", shouted(key)), value.clone()));
+        .map(|(key, value)| (format!("HOURHAND_{}", to_variable_name(key)), value.clone()));
+    let meta = job.meta.iter().map(|(key, value)| {
+        (
+            format!("HOURHAND_META_{}", to_variable_name(key)),
+            value.clone(),
+        )
+    });
     variables.extend(facts.chain(meta));
 
     // Two keys may map to the same variable name; the first wins. `HOURHAND_META` contains both.
@@ -149,7 +151,7 @@ fn variables(job: &GuestJob, deadline_ms: u64) -> Vec<(String, String)> {
 }
 
 /// Converts a key for use in a variable name: upper case, with `_` for other characters than letters and digits.
-fn shouted(key: &str) -> String {
+fn to_variable_name(key: &str) -> String {
     key.chars()
         .map(|c| {
             if c.is_ascii_alphanumeric() {
@@ -208,7 +210,7 @@ mod tests {
             ("TEN-ANT", "b"),
             ("q\"", "\n"),
         ]);
-        let variables = variables(&job, 61_000);
+        let variables = job_variables(&job, 61_000);
         let value_of = |name: &str| {
             let found: Vec<&str> = variables
                 .iter()
@@ -243,14 +245,14 @@ mod tests {
     }
 
     #[test]
-    fn the_last_words_are_the_last_lines_with_something_on_them() {
+    fn the_stderr_tail_is_the_last_non_blank_lines() {
         let log = JobLog::new(1_000);
-        assert_eq!(last_words(&log), None);
+        assert_eq!(stderr_tail(&log), None);
         log.print(b"\n \n");
-        assert_eq!(last_words(&log), None);
+        assert_eq!(stderr_tail(&log), None);
         log.print(b"one\ntwo\nthree\n\nfour\n  five\n\n");
         assert_eq!(
-            last_words(&log).as_deref(),
+            stderr_tail(&log).as_deref(),
             Some("two\nthree\nfour\n  five")
         );
     }

@@ -15,9 +15,9 @@ use super::bindings::HandlerResult;
 use super::bindings::hourhand::job::types::{self as wit, Job};
 use super::guest::GuestState;
 use super::preview1;
-use super::stack_overflow::StackPointerWrapped;
-use crate::LoadError;
-use crate::module::module_info::ModuleInfo;
+use super::stack_overflow::StackPointerWrappedError;
+use crate::ModuleLoadError;
+use crate::module::module_info::WasmModuleInfo;
 use crate::module::{stack_pointer, world};
 
 mod core_function;
@@ -26,9 +26,9 @@ pub(crate) mod tests;
 mod types;
 mod values;
 
-pub(crate) use core_function::CoreFunction;
+pub(crate) use core_function::HostFunctionAbi;
 pub(crate) use types::{FromGuest, ToGuest, record, test_order, variant};
-pub(crate) use values::{AbiLayout, GuestValueReader, GuestValueWriter, TooMuchAtOnce};
+pub(crate) use values::{AbiLayout, CopyLimitError, GuestValueReader, GuestValueWriter};
 
 record!(wit::Job<'_> {
     id, kind, queue, attempt, max_attempts, enqueued_at, due_at, deadline, meta, facts, payload
@@ -38,14 +38,14 @@ variant!(wit::Failure { Retry(retry), Permanent(message), Snooze(ms), Decode(mes
 variant!(wit::Refusal { Denied(message), Limit(message), Invalid(message), Unavailable(message) });
 
 const HANDLE: &str = "hourhand:job/handler@0.1.0#handle";
-const AFTER_HANDLE: &str = "cabi_post_hourhand:job/handler@0.1.0#handle";
+const POST_RETURN: &str = "cabi_post_hourhand:job/handler@0.1.0#handle";
 const INITIALIZE: &str = "_initialize";
 const REALLOC: &str = "cabi_realloc";
 /// The SDK exports a function whose name is this prefix followed by the kind.
-const SDK_EXPORT: &str = "the handler of the kind ";
+const SDK_EXPORT_PREFIX: &str = "the handler of the kind ";
 const MEMORY: &str = "memory";
 /// The WASI preview 1 functions that behave the same with and without the adapter, for valid arguments.
-const WASI: [&str; 11] = [
+const SUPPORTED_WASI_FUNCTIONS: [&str; 11] = [
     "args_get",
     "args_sizes_get",
     "clock_res_get",
@@ -61,22 +61,22 @@ const WASI: [&str; 11] = [
 
 /// Whether the core module of a handler can run directly. Only those of the SDK do: the adapter accepts arguments that
 /// WASI does not allow, such as unaligned addresses, and modules of other tools may rely on that.
-pub(crate) fn is_possible(info: &ModuleInfo) -> bool {
+pub(crate) fn can_run_unwrapped(info: &WasmModuleInfo) -> bool {
     let is_offered = |import: &String| match import.rsplit_once('.') {
-        Some((preview1::WASI, name)) => WASI.contains(&name),
+        Some((preview1::WASI, name)) => SUPPORTED_WASI_FUNCTIONS.contains(&name),
         Some((interface, name)) => world::core_signature(interface, name).is_some(),
         None => false,
     };
     // wit-component accepts alternative export names for the same functions, and would call those.
     // After an upgrade, compare these prefixes with the names in its `validation.rs`.
     let is_alternative_name = |export: &String| {
-        export.starts_with("cm32p2") || (export.starts_with("cabi_post_") && export != AFTER_HANDLE)
+        export.starts_with("cm32p2") || (export.starts_with("cabi_post_") && export != POST_RETURN)
     };
     let is_exported = |name: &str| info.exports.iter().any(|export| export == name);
     let is_built_with_sdk = info
         .exports
         .iter()
-        .any(|export| export.starts_with(SDK_EXPORT));
+        .any(|export| export.starts_with(SDK_EXPORT_PREFIX));
 
     is_built_with_sdk
         && info.imports.iter().all(is_offered)
@@ -85,19 +85,22 @@ pub(crate) fn is_possible(info: &ModuleInfo) -> bool {
 }
 
 /// A linked handler that runs without a component around it.
-pub(crate) struct DirectHandler {
+pub(crate) struct CoreModuleHandler {
     linked: InstancePre<GuestState>,
     memory: ModuleExport,
     realloc: ModuleExport,
     handle: ModuleExport,
     initialize: Option<ModuleExport>,
-    after_handle: Option<ModuleExport>,
+    post_return: Option<ModuleExport>,
 }
 
-impl DirectHandler {
-    pub(crate) fn link(linker: &Linker<GuestState>, module: &Module) -> Result<Self, LoadError> {
+impl CoreModuleHandler {
+    pub(crate) fn link(
+        linker: &Linker<GuestState>,
+        module: &Module,
+    ) -> Result<Self, ModuleLoadError> {
         let refused = |reason: String| {
-            LoadError::Refused(format!(
+            ModuleLoadError::Refused(format!(
                 "{reason}; build it with the hourhand-sdk of this runner's version"
             ))
         };
@@ -115,7 +118,7 @@ impl DirectHandler {
             realloc: export(REALLOC)?,
             handle: export(HANDLE)?,
             initialize: module.get_export_index(INITIALIZE),
-            after_handle: module.get_export_index(AFTER_HANDLE),
+            post_return: module.get_export_index(POST_RETURN),
         })
     }
 
@@ -129,29 +132,33 @@ impl DirectHandler {
         let memory = instance
             .get_module_export(&mut *store, &self.memory)
             .and_then(Extern::into_memory);
-        let heap = Arc::new(Heap {
+        let heap = Arc::new(GuestHeap {
             memory: memory.ok_or_else(|| Error::msg("the module exports no memory"))?,
-            realloc: function(store, instance, &self.realloc)?,
+            realloc: typed_export(store, instance, &self.realloc)?,
             bytes_max: store.hostcall_fuel(),
         });
         if let Some(initialize) = &self.initialize {
-            heap.call::<(), ()>(store, instance, initialize, ()).await?;
+            heap.call_with_host_access::<(), ()>(store, instance, initialize, ())
+                .await?;
         }
 
         let job_address = heap
             .allocate(store, Job::LAYOUT.align, Job::LAYOUT.size)
             .await?;
-        heap.put(store, job_address, &job).await?;
-        let result_address = match heap.call(store, instance, &self.handle, job_address).await {
-            Err(error) if heap.has_lost_stack(store, instance) => {
-                return Err(error.context(StackPointerWrapped));
+        heap.write_value(store, job_address, &job).await?;
+        let result_address = match heap
+            .call_with_host_access(store, instance, &self.handle, job_address)
+            .await
+        {
+            Err(error) if heap.has_stack_pointer_wrapped(store, instance) => {
+                return Err(error.context(StackPointerWrappedError));
             }
             called => called?,
         };
 
         let result = heap.reader(store.as_context()).read_at(result_address)?;
-        if let Some(after_handle) = &self.after_handle {
-            function::<u32, ()>(store, instance, after_handle)?
+        if let Some(after_handle) = &self.post_return {
+            typed_export::<u32, ()>(store, instance, after_handle)?
                 .call_async(store, result_address)
                 .await?;
         }
@@ -159,7 +166,7 @@ impl DirectHandler {
     }
 }
 
-fn function<P: WasmParams, R: WasmResults>(
+fn typed_export<P: WasmParams, R: WasmResults>(
     store: &mut Store<GuestState>,
     instance: Instance,
     export: &ModuleExport,
@@ -173,20 +180,20 @@ fn function<P: WasmParams, R: WasmResults>(
 }
 
 /// The memory of an instance, and its allocator.
-pub(crate) struct Heap {
+pub(crate) struct GuestHeap {
     memory: Memory,
     realloc: TypedFunc<(u32, u32, u32, u32), u32>,
     /// The maximum number of bytes that one host call or the result may copy to the host.
     bytes_max: usize,
 }
 
-impl Heap {
+impl GuestHeap {
     fn reader<'a>(&self, store: StoreContext<'a, GuestState>) -> GuestValueReader<'a> {
         GuestValueReader::new(self.memory.data(store), self.bytes_max)
     }
 
     /// Whether the stack pointer lies outside the memory.
-    fn has_lost_stack(&self, store: &mut Store<GuestState>, instance: Instance) -> bool {
+    fn has_stack_pointer_wrapped(&self, store: &mut Store<GuestState>, instance: Instance) -> bool {
         let global = instance.get_global(&mut *store, stack_pointer::EXPORT);
         let pointer = global.and_then(|global| global.get(&mut *store).i32());
         pointer
@@ -194,14 +201,14 @@ impl Heap {
     }
 
     /// Calls a function that may call the host.
-    async fn call<P: WasmParams + Sync, R: WasmResults + Sync>(
+    async fn call_with_host_access<P: WasmParams + Sync, R: WasmResults + Sync>(
         self: &Arc<Self>,
         store: &mut Store<GuestState>,
         instance: Instance,
         export: &ModuleExport,
         arguments: P,
     ) -> wasmtime::Result<R> {
-        let function = function(store, instance, export)?;
+        let function = typed_export(store, instance, export)?;
         store.data_mut().heap = Some(Arc::clone(self));
         let result = function.call_async(&mut *store, arguments).await;
         store.data_mut().heap = None;
@@ -221,7 +228,7 @@ impl Heap {
     }
 
     /// Writes a value to an address, and its texts and lists to memory that the guest allocates.
-    async fn put(
+    async fn write_value(
         &self,
         store: &mut impl AsContextMut<Data = GuestState>,
         address: u32,

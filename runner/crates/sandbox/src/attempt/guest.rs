@@ -12,22 +12,22 @@ use wasmtime_wasi::p2::{DynInputStream, DynPollable};
 use wasmtime_wasi::{WasiCtxBuilder, WasiCtxView, WasiView};
 use wasmtime_wasi_http::{WasiHttpCtxView, WasiHttpView};
 
-use super::command::Command;
-use super::direct::Heap;
+use super::command::WasiCommandIo;
+use super::direct::GuestHeap;
 use super::log::JobLog;
-use super::output::Output;
-use super::preview1::Listing;
+use super::output::GuestOutputSink;
+use super::preview1::DirectoryListing;
 use super::stop::StopSignal;
-use crate::Recorder;
-use crate::capabilities::Capabilities;
-use crate::capabilities::files::calls::Opened;
+use crate::JournalRecorder;
+use crate::capabilities::CapabilityState;
+use crate::capabilities::files::calls::OpenFiles;
 use crate::grants::Grants;
-use crate::journal::{RecordedMonotonic, RecordedWall, SeededRng};
-use crate::limits::cpu_slots::Preempted;
-use crate::limits::host_usage::HostUsage;
-use crate::limits::limiter::JobMemory;
-use crate::limits::ticker::Ticking;
-use crate::module::load::Module;
+use crate::journal::{RecordedMonotonicClock, RecordedWallClock, SeededRng};
+use crate::limits::cpu_slots::PreemptionFlag;
+use crate::limits::host_usage::HostResourceUsage;
+use crate::limits::limiter::JobMemoryLimiter;
+use crate::limits::ticker::EpochTickGuard;
+use crate::module::load::HandlerModule;
 
 /// Host resources (streams, pollables) that a guest may hold.
 const RESOURCES_MAX: usize = 1_000;
@@ -38,31 +38,31 @@ const RESOURCES_MAX_WITH_DIRS: usize = 128;
 pub(crate) struct GuestState {
     /// WASI, with the table of the resources that the host holds for the guest.
     pub(crate) wasi: WasiP1Ctx,
-    pub(crate) memory: JobMemory,
-    pub(crate) usage: HostUsage,
-    pub(crate) opened: Option<Opened>,
+    pub(crate) memory: JobMemoryLimiter,
+    pub(crate) usage: HostResourceUsage,
+    pub(crate) open_files: Option<OpenFiles>,
     /// Directories that a plain program is listing, by their descriptors.
-    pub(crate) listings: BTreeMap<i32, Listing>,
+    pub(crate) listings: BTreeMap<i32, DirectoryListing>,
     pub(crate) deadline: Monotonic,
-    pub(crate) ticking: Ticking,
-    pub(crate) preempted: Preempted,
+    pub(crate) tick_guard: EpochTickGuard,
+    pub(crate) preempted: PreemptionFlag,
     pub(crate) stop: StopSignal,
     pub(crate) log: Arc<JobLog>,
     pub(crate) panic: Option<PanicReport>,
-    pub(crate) capabilities: Capabilities,
+    pub(crate) capabilities: CapabilityState,
     /// The end of the grace period of a cancelled guest that has called `is-cancelled`.
-    pub(crate) cancelled_until: Option<Monotonic>,
-    pub(super) module: Module,
-    pub(crate) command: Option<Command>,
+    pub(crate) cancel_grace_end: Option<Monotonic>,
+    pub(super) module: HandlerModule,
+    pub(crate) command: Option<WasiCommandIo>,
     /// The seeded random generator of a plain program, if its run is recorded or replayed.
     pub(crate) rng: Option<SeededRng>,
     /// The heap of a directly run handler. Set only while the handler may call the host.
-    pub(crate) heap: Option<Arc<Heap>>,
-    subscriptions: Vec<Subscription>,
+    pub(crate) heap: Option<Arc<GuestHeap>>,
+    subscriptions: Vec<StreamSubscription>,
 }
 
 /// The one pollable of an input stream, and the number of handles that the guest has to it.
-struct Subscription {
+struct StreamSubscription {
     stream: u32,
     pollable: u32,
     handles: usize,
@@ -77,38 +77,41 @@ pub(crate) struct PanicReport {
 }
 
 /// The parts of a [`GuestState`] that enforce the limits of an attempt.
-pub(crate) struct Bounds {
-    pub(crate) memory: JobMemory,
-    pub(crate) usage: HostUsage,
-    pub(crate) opened: Option<Opened>,
+pub(crate) struct AttemptLimiters {
+    pub(crate) memory: JobMemoryLimiter,
+    pub(crate) usage: HostResourceUsage,
+    pub(crate) open_files: Option<OpenFiles>,
     pub(crate) deadline: Monotonic,
-    pub(crate) ticking: Ticking,
+    pub(crate) tick_guard: EpochTickGuard,
     pub(crate) stop: StopSignal,
     pub(crate) log: Arc<JobLog>,
 }
 
 /// WASI for one guest, without its directories.
-pub(crate) fn wasi(
+pub(crate) fn wasi_builder(
     grants: &Grants,
-    recorder: Option<&Arc<Recorder>>,
-    command: Option<&Command>,
+    recorder: Option<&Arc<JournalRecorder>>,
+    command: Option<&WasiCommandIo>,
     log: &Arc<JobLog>,
 ) -> WasiCtxBuilder {
     // The builder's defaults grant nothing: no files, no network, no environment, no arguments, an empty stdin. Clock
     // and random numbers are real.
     let mut wasi = WasiCtxBuilder::new();
-    let log = Output::Log(Arc::clone(log));
+    let log = GuestOutputSink::Log(Arc::clone(log));
     wasi.stdout(log.clone()).stderr(log);
 
     // Set the command's variables before the manifest's: if two have the same name, guests use the first.
     if let Some(command) = command {
-        command.set_up(&mut wasi);
+        command.configure_wasi(&mut wasi);
     }
     wasi.envs(&grants.env);
 
     if let Some(recorder) = recorder {
-        wasi.wall_clock(RecordedWall(Arc::clone(recorder)));
-        wasi.monotonic_clock(RecordedMonotonic(Arc::clone(recorder), clock::monotonic()));
+        wasi.wall_clock(RecordedWallClock(Arc::clone(recorder)));
+        wasi.monotonic_clock(RecordedMonotonicClock(
+            Arc::clone(recorder),
+            clock::monotonic(),
+        ));
         wasi.secure_random(recorder.rng("secure"))
             .insecure_random(recorder.rng("insecure"));
         let mut seed = [0; 16];
@@ -119,20 +122,20 @@ pub(crate) fn wasi(
 }
 
 impl GuestState {
-    /// `wasi` comes from [`wasi`], with the directories added.
+    /// `wasi` comes from [`wasi_builder`], with the directories added.
     pub(crate) fn new(
-        module: &Module,
-        bounds: Bounds,
+        module: &HandlerModule,
+        bounds: AttemptLimiters,
         mut wasi: WasiP1Ctx,
-        capabilities: Capabilities,
-        command: Option<Command>,
+        capabilities: CapabilityState,
+        command: Option<WasiCommandIo>,
     ) -> Self {
-        let Bounds {
+        let AttemptLimiters {
             memory,
             usage,
-            opened,
+            open_files: opened,
             deadline,
-            ticking,
+            tick_guard: ticking,
             stop,
             log,
         } = bounds;
@@ -149,16 +152,16 @@ impl GuestState {
             wasi,
             memory,
             usage,
-            opened,
+            open_files: opened,
             listings: BTreeMap::new(),
             deadline,
-            ticking,
-            preempted: Preempted::default(),
+            tick_guard: ticking,
+            preempted: PreemptionFlag::default(),
             stop,
             log,
             panic: None,
             capabilities,
-            cancelled_until: None,
+            cancel_grace_end: None,
             module: module.clone(),
             command,
             rng: None,
@@ -183,7 +186,7 @@ impl GuestState {
         }
 
         let pollable = HostInputStream::subscribe(self.wasi.ctx().table, stream)?;
-        self.subscriptions.push(Subscription {
+        self.subscriptions.push(StreamSubscription {
             stream: stream_id,
             pollable: pollable.rep(),
             handles: 1,
@@ -210,8 +213,10 @@ impl GuestState {
     }
 
     /// The file name of the handler's manifest.
-    pub(crate) fn manifest(&self) -> String {
-        self.capabilities.grants().manifest_of(self.module.name())
+    pub(crate) fn manifest_file(&self) -> String {
+        self.capabilities
+            .grants()
+            .manifest_file_for(self.module.name())
     }
 }
 

@@ -10,28 +10,28 @@ use wasmtime_wasi::p2::bindings::io::poll::Host as _;
 
 use super::guest::GuestState;
 use super::{preview1, random};
-use crate::capabilities::{self, Linkers};
+use crate::capabilities::{self, HostLinkers};
 
 /// The wasmtime-wasi interface whose `poll` function we replace.
-const POLL: &str = "wasi:io/poll@0.2.12";
+const POLL_INTERFACE: &str = "wasi:io/poll@0.2.12";
 /// Objects that a guest may poll at once. The host keeps the list until one is ready.
 const POLLED_MAX: usize = 10_000;
 
 /// The linkers with all that components, and handlers that run directly, may import.
-pub(crate) fn linkers(engine: &Engine) -> wasmtime::Result<Linkers> {
+pub(crate) fn build_linkers(engine: &Engine) -> wasmtime::Result<HostLinkers> {
     let mut linker = Linker::new(engine);
     wasmtime_wasi::p2::add_to_linker_async(&mut linker)?;
 
     linker.allow_shadowing(true);
     linker
-        .instance(POLL)?
-        .func_wrap_async("poll", |store, (list,)| Box::new(poll(store, list)))?;
+        .instance(POLL_INTERFACE)?
+        .func_wrap_async("poll", |store, (list,)| Box::new(bounded_poll(store, list)))?;
     random::link(&mut linker)?;
     linker.allow_shadowing(false);
 
     // With the generator of WASI 0.2, a journal replays on a handler whether or not the handler is wrapped.
-    let direct = preview1::wasi_linker(engine, random::Generator::Secure)?;
-    let mut linkers = Linkers {
+    let direct = preview1::wasi_linker(engine, random::RandomGeneratorKind::Secure)?;
+    let mut linkers = HostLinkers {
         component: linker,
         direct,
     };
@@ -39,7 +39,7 @@ pub(crate) fn linkers(engine: &Engine) -> wasmtime::Result<Linkers> {
     Ok(linkers)
 }
 
-async fn poll(
+async fn bounded_poll(
     mut store: StoreContextMut<'_, GuestState>,
     list: Vec<Resource<DynPollable>>,
 ) -> wasmtime::Result<(Vec<u32>,)> {
@@ -65,7 +65,11 @@ mod tests {
         let mut linker = Linker::<GuestState>::new(&Engine::default());
         wasmtime_wasi::p2::add_to_linker_async(&mut linker).unwrap();
 
-        for (interface, name) in [(POLL, "poll"), random::SECURE_BYTES, random::INSECURE_BYTES] {
+        for (interface, name) in [
+            (POLL_INTERFACE, "poll"),
+            random::SECURE_BYTES,
+            random::INSECURE_BYTES,
+        ] {
             // Without shadowing, only a second definition fails.
             let mut instance = linker.instance(interface).unwrap();
             let defined = instance.func_wrap(name, |_, (): ()| Ok(()));

@@ -7,34 +7,34 @@
 use std::sync::{Arc, OnceLock};
 
 use hourhand_core::outcome::MESSAGE_BYTES_MAX;
-use hourhand_sql::{Level, Listener};
+use hourhand_sql::{NoticeLevel, ServerNoticeLog};
 use parking_lot::Mutex;
 
-use crate::Scrub;
+use crate::SecretScrubber;
 
 /// The log of one attempt: stdout, stderr and log lines in their order.
 #[derive(Debug)]
 pub struct JobLog {
     cap: usize,
-    kept: Mutex<Kept>,
-    scrub: OnceLock<Scrub>,
+    buffer: Mutex<LogBuffer>,
+    scrubber: OnceLock<SecretScrubber>,
 }
 
 #[derive(Debug, Default)]
-struct Kept {
+struct LogBuffer {
     head: Vec<u8>,
     /// The newest bytes after the head. Once full, `tail_start` is the position of the oldest.
     tail: Vec<u8>,
     tail_start: usize,
     /// Bytes that were overwritten.
-    cut: u64,
+    cut_bytes: u64,
     /// Whether the last byte ended a line.
     at_line_start: bool,
     /// Whether the guest has ended, so that no write completes the last line.
     has_ended: bool,
     version: u64,
     warnings: u64,
-    unkept: Option<String>,
+    result_drop_reason: Option<String>,
 }
 
 /// A copy of a log's first and last bytes.
@@ -48,40 +48,40 @@ struct LogHeadAndTail {
 impl JobLog {
     /// An empty log that keeps about `cap` bytes.
     pub fn new(cap: usize) -> Self {
-        let buffer = Mutex::new(Kept {
+        let buffer = Mutex::new(LogBuffer {
             at_line_start: true,
-            ..Kept::default()
+            ..LogBuffer::default()
         });
         Self {
             cap,
-            kept: buffer,
-            scrub: OnceLock::new(),
+            buffer,
+            scrubber: OnceLock::new(),
         }
     }
 
     /// Sets the scrubber of the attempt, before the guest starts.
-    pub(crate) fn begin(&self, scrub: Scrub) {
-        self.scrub.get_or_init(|| scrub);
+    pub(crate) fn set_scrubber(&self, scrub: SecretScrubber) {
+        self.scrubber.get_or_init(|| scrub);
     }
 
     /// Notes that the guest writes no more.
     pub(crate) fn end(&self) {
-        self.kept.lock().has_ended = true;
+        self.buffer.lock().has_ended = true;
     }
 
     /// The scrubber of the attempt. Before the attempt, it changes nothing.
-    pub fn scrub(&self) -> Scrub {
-        self.scrub.get().cloned().unwrap_or_default()
+    pub fn scrubber(&self) -> SecretScrubber {
+        self.scrubber.get().cloned().unwrap_or_default()
     }
 
     /// Changes with each write; 0 while nothing was written.
     pub fn version(&self) -> u64 {
-        self.kept.lock().version
+        self.buffer.lock().version
     }
 
     /// Its size, in bytes.
     pub fn bytes(&self) -> usize {
-        let buffer = self.kept.lock();
+        let buffer = self.buffer.lock();
         buffer.head.len() + buffer.tail.len()
     }
 
@@ -93,23 +93,23 @@ impl JobLog {
             cut_bytes,
         } = self.scrubbed_parts();
         if cut_bytes == 0 {
-            return shown(&[head, tail].concat(), self.cap);
+            return escape_within(&[head, tail].concat(), self.cap);
         }
 
         let tail_cap = self.cap / 2;
-        let incomplete = torn_end(&head);
+        let incomplete = incomplete_suffix_len(&head);
         let head = &head[..head.len() - incomplete];
         let (head_text, head_rest) = escaped_head(head, self.cap - tail_cap);
         let (tail_text, tail_rest) = escaped_tail(&tail, tail_cap);
 
         let omitted_bytes = cut_bytes + (incomplete + head_rest + tail_rest) as u64;
-        joined(head_text, omitted_bytes, &tail_text)
+        join_around_cut(head_text, omitted_bytes, &tail_text)
     }
 
     /// The head, the tail, and the number of bytes between them. Scrubbing them here, and not each write, finds a value
     /// that came in several writes, and costs a guest nothing for output that is cut anyway.
     fn scrubbed_parts(&self) -> LogHeadAndTail {
-        let buffer = self.kept.lock();
+        let buffer = self.buffer.lock();
         let LogHeadAndTail {
             mut head,
             mut tail,
@@ -125,7 +125,7 @@ impl JobLog {
         head = without_colours(head);
         tail = without_colours(tail);
 
-        let Some(scrub) = self.scrub.get().filter(|scrub| scrub.is_active()) else {
+        let Some(scrub) = self.scrubber.get().filter(|scrub| scrub.is_active()) else {
             return LogHeadAndTail {
                 head,
                 tail,
@@ -137,8 +137,8 @@ impl JobLog {
             let last_newline = tail.iter().rposition(|byte| *byte == b'\n');
             tail.truncate(last_newline.map_or(0, |index| index + 1));
         }
-        scrub.mark_output(&mut head);
-        scrub.mark_output(&mut tail);
+        scrub.redact_output(&mut head);
+        scrub.redact_output(&mut tail);
 
         if cut_bytes > 0 {
             // Either side of the cut may have a piece of a value, so the cut grows by the size of one.
@@ -158,7 +158,7 @@ impl JobLog {
     /// Adds output of the guest.
     pub(crate) fn print(&self, bytes: &[u8]) {
         if !bytes.is_empty() {
-            let mut buffer = self.kept.lock();
+            let mut buffer = self.buffer.lock();
             buffer.push(bytes, self.cap);
             buffer.version += 1;
         }
@@ -166,45 +166,48 @@ impl JobLog {
 
     /// Adds a `WARN` line of the runner, which the job's record does not count.
     pub fn note(&self, message: &str) {
-        self.line("WARN", message);
+        self.add_line("WARN", message);
     }
 
     /// Adds a warning about the job's work, which the job's record counts.
     pub fn warn(&self, message: &str) {
         self.note(message);
-        self.kept.lock().warnings += 1;
+        self.buffer.lock().warnings += 1;
     }
 
     /// How often [`Self::warn`] was called.
     pub fn warnings(&self) -> u64 {
-        self.kept.lock().warnings
+        self.buffer.lock().warnings
     }
 
     /// Explains why the attempt completes without its result, here and in the job's record.
     pub(crate) fn drop_result(&self, reason: String) {
         self.note(&reason);
-        self.kept.lock().unkept = Some(self.scrub().message(reason, MESSAGE_BYTES_MAX));
+        self.buffer.lock().result_drop_reason = Some(
+            self.scrubber()
+                .redact_and_truncate(reason, MESSAGE_BYTES_MAX),
+        );
     }
 
     /// Why the attempt has completed without its result.
-    pub fn unkept(&self) -> Option<String> {
-        self.kept.lock().unkept.clone()
+    pub fn result_drop_reason(&self) -> Option<String> {
+        self.buffer.lock().result_drop_reason.clone()
     }
 
     /// A listener that adds the warnings and notices of a database server to this log.
-    pub fn listener(self: &Arc<Self>) -> Listener {
+    pub fn sql_listener(self: &Arc<Self>) -> ServerNoticeLog {
         // An unused connection keeps its last listener.
         let log = Arc::downgrade(self);
-        Listener::new(move |level, message| match (log.upgrade(), level) {
-            (Some(log), Level::Warning) => log.warn(message),
-            (Some(log), Level::Notice) => log.line("INFO", message),
+        ServerNoticeLog::new(move |level, message| match (log.upgrade(), level) {
+            (Some(log), NoticeLevel::Warning) => log.warn(message),
+            (Some(log), NoticeLevel::Notice) => log.add_line("INFO", message),
             (None, _) => {}
         })
     }
 
     /// Adds a separate line: `LEVEL message`.
-    pub fn line(&self, level: &str, message: &str) {
-        let mut buffer = self.kept.lock();
+    pub fn add_line(&self, level: &str, message: &str) {
+        let mut buffer = self.buffer.lock();
         if !buffer.at_line_start {
             buffer.push(b"\n", self.cap);
         }
@@ -216,7 +219,7 @@ impl JobLog {
     }
 }
 
-impl Kept {
+impl LogBuffer {
     fn push(&mut self, mut bytes: &[u8], cap: usize) {
         let Some(last) = bytes.last() else { return };
         self.at_line_start = *last == b'\n';
@@ -229,7 +232,7 @@ impl Kept {
         let tail_cap = cap / 2;
         if bytes.len() >= tail_cap {
             let skipped = bytes.len() - tail_cap;
-            self.cut += (self.tail.len() + skipped) as u64;
+            self.cut_bytes += (self.tail.len() + skipped) as u64;
             self.tail.clear();
             self.tail.extend_from_slice(&bytes[skipped..]);
             self.tail_start = 0;
@@ -241,7 +244,7 @@ impl Kept {
         bytes = &bytes[into_free..];
 
         // The tail is full: overwrite the oldest bytes, in at most two pieces.
-        self.cut += bytes.len() as u64;
+        self.cut_bytes += bytes.len() as u64;
         while !bytes.is_empty() {
             let piece = (tail_cap - self.tail_start).min(bytes.len());
             self.tail[self.tail_start..self.tail_start + piece].copy_from_slice(&bytes[..piece]);
@@ -255,7 +258,7 @@ impl Kept {
         LogHeadAndTail {
             head: self.head.clone(),
             tail: [older, newer].concat(),
-            cut_bytes: self.cut,
+            cut_bytes: self.cut_bytes,
         }
     }
 }
@@ -286,7 +289,7 @@ fn without_colours(output: Vec<u8>) -> Vec<u8> {
 }
 
 /// All of `bytes` as text. Its middle is cut if escaping makes it longer than `cap`.
-fn shown(bytes: &[u8], cap: usize) -> String {
+fn escape_within(bytes: &[u8], cap: usize) -> String {
     let (text, rest) = escaped_head(bytes, cap);
     if rest == 0 {
         return text;
@@ -295,10 +298,10 @@ fn shown(bytes: &[u8], cap: usize) -> String {
     let (head, rest) = escaped_head(bytes, cap - cap / 2);
     let after_head = &bytes[bytes.len() - rest..];
     let (tail, cut) = escaped_tail(after_head, cap / 2);
-    joined(head, cut as u64, &tail)
+    join_around_cut(head, cut as u64, &tail)
 }
 
-fn joined(mut head: String, cut: u64, tail: &str) -> String {
+fn join_around_cut(mut head: String, cut: u64, tail: &str) -> String {
     if !head.is_empty() && !head.ends_with('\n') {
         head.push('\n');
     }
@@ -350,7 +353,7 @@ fn escaped_tail(bytes: &[u8], budget: usize) -> (String, usize) {
 }
 
 /// The number of bytes at the end that begin an incomplete character.
-fn torn_end(bytes: &[u8]) -> usize {
+fn incomplete_suffix_len(bytes: &[u8]) -> usize {
     let invalid_len = bytes
         .utf8_chunks()
         .last()
@@ -402,13 +405,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_fits_is_shown_whole() {
+    fn a_log_within_its_cap_is_not_cut() {
         let log = JobLog::new(100);
         assert_eq!((log.version(), log.text().as_str()), (0, ""));
         log.print(b"a b\tc\n");
-        log.line("INFO", "paid");
+        log.add_line("INFO", "paid");
         log.print(b"no end");
-        log.line("WARN", "on its own line");
+        log.add_line("WARN", "on its own line");
         assert_eq!(
             log.text(),
             "a b\tc\nINFO paid\nno end\nWARN on its own line\n"
@@ -417,7 +420,7 @@ mod tests {
     }
 
     #[test]
-    fn a_character_may_come_in_pieces_and_what_is_none_is_replaced() {
+    fn split_characters_are_joined_and_invalid_utf8_is_replaced() {
         let log = JobLog::new(100);
         let euro = "\u{20AC}".as_bytes();
         log.print(&euro[..1]);
@@ -432,7 +435,7 @@ mod tests {
     #[test]
     fn colours_are_removed_before_secrets_are_hidden() {
         let log = JobLog::new(200);
-        log.begin(Scrub::of(&[("k", "ABCDEFGHIJKL")], &[]));
+        log.set_scrubber(SecretScrubber::for_test(&[("k", "ABCDEFGHIJKL")], &[]));
         log.print(b"\x1b[2m12:00\x1b[0m \x1b[1;3");
         log.print(b"2mINFO\x1b[m ABCDEF\x1b[0mGHIJKL \x1b[3");
         log.end();
@@ -462,7 +465,7 @@ mod tests {
         const KEY: &str = "ABCDEFGHIJ\nKLMNOPQRSTUVWXYZ";
         for (before, after) in (0..130).flat_map(|n| [(n, 0), (n, 200), (200, n)]) {
             let log = JobLog::new(200);
-            log.begin(Scrub::of(&[("k", KEY)], &[]));
+            log.set_scrubber(SecretScrubber::for_test(&[("k", KEY)], &[]));
             log.print(&b".\n".repeat(before)[..before]);
             for piece in KEY
                 .as_bytes()
@@ -491,7 +494,7 @@ mod tests {
     }
 
     #[test]
-    fn the_length_of_an_escape_is_known() {
+    fn escaped_len_agrees_with_push_escaped() {
         for character in (0..0x300)
             .chain([0x20AC, 0x1F600])
             .filter_map(char::from_u32)

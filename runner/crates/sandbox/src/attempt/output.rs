@@ -18,10 +18,10 @@ const WRITE_BYTES_MAX: usize = 64 << 10;
 /// A command wrote more to stdout than a result may have.
 #[derive(Debug, thiserror::Error)]
 #[error("more on stdout than a result may have")]
-pub(crate) struct OutputFull;
+pub(crate) struct OutputLimitError;
 
 #[derive(Clone)]
-pub(crate) enum Output {
+pub(crate) enum GuestOutputSink {
     Log(Arc<JobLog>),
     /// A write beyond the limit ends the command, because output can't be taken back.
     Result {
@@ -30,14 +30,14 @@ pub(crate) enum Output {
     },
 }
 
-impl Output {
-    fn push(&self, bytes: &[u8]) -> Result<(), OutputFull> {
+impl GuestOutputSink {
+    fn push(&self, bytes: &[u8]) -> Result<(), OutputLimitError> {
         match self {
             Self::Log(log) => log.print(bytes),
             Self::Result { buffer, bytes_max } => {
                 let mut buffer = buffer.lock();
                 if bytes.len() > bytes_max.saturating_sub(buffer.len()) {
-                    return Err(OutputFull);
+                    return Err(OutputLimitError);
                 }
                 buffer.extend_from_slice(bytes);
             }
@@ -46,13 +46,13 @@ impl Output {
     }
 }
 
-impl IsTerminal for Output {
+impl IsTerminal for GuestOutputSink {
     fn is_terminal(&self) -> bool {
         false
     }
 }
 
-impl StdoutStream for Output {
+impl StdoutStream for GuestOutputSink {
     fn async_stream(&self) -> Box<dyn AsyncWrite + Send + Sync> {
         Box::new(self.clone())
     }
@@ -62,7 +62,7 @@ impl StdoutStream for Output {
     }
 }
 
-impl OutputStream for Output {
+impl OutputStream for GuestOutputSink {
     fn write(&mut self, bytes: Bytes) -> StreamResult<()> {
         self.push(&bytes)
             .map_err(|full| StreamError::Trap(full.into()))
@@ -78,11 +78,11 @@ impl OutputStream for Output {
 }
 
 #[async_trait::async_trait]
-impl Pollable for Output {
+impl Pollable for GuestOutputSink {
     async fn ready(&mut self) {}
 }
 
-impl AsyncWrite for Output {
+impl AsyncWrite for GuestOutputSink {
     fn poll_write(
         self: Pin<&mut Self>,
         _: &mut Context<'_>,
@@ -108,7 +108,7 @@ mod tests {
     #[test]
     fn a_result_is_kept_up_to_its_limit() {
         let buffer = Arc::<Mutex<Vec<u8>>>::default();
-        let stdout = Output::Result {
+        let stdout = GuestOutputSink::Result {
             buffer: Arc::clone(&buffer),
             bytes_max: 5,
         };

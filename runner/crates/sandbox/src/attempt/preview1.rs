@@ -9,14 +9,14 @@ use wasmtime_wasi::p1::wasi_snapshot_preview1::WasiSnapshotPreview1;
 use wasmtime_wasi::p1::{self, WasiP1Ctx};
 
 use super::guest::GuestState;
-use super::random::{self, Generator};
-use crate::LoadError;
+use super::random::{self, RandomGeneratorKind};
+use crate::ModuleLoadError;
 
 mod listing;
 mod transfer;
 
-pub(crate) use listing::Listing;
-use transfer::{Buffers, Transfer};
+pub(crate) use listing::DirectoryListing;
+use transfer::{FileIoArguments, FileIoOperation};
 
 pub(crate) const WASI: &str = "wasi_snapshot_preview1";
 const START: &str = "_start";
@@ -25,19 +25,19 @@ const COPY_BYTES_MAX: usize = 4 << 20;
 /// The error code of a call that succeeds.
 const SUCCESS: i32 = 0;
 /// The error code of all calls to sockets.
-const NO_SOCKET: i32 = 57;
+const ERRNO_NOTSOCK: i32 = 57;
 
-pub(crate) type Program = InstancePre<GuestState>;
+pub(crate) type LinkedWasiProgram = InstancePre<GuestState>;
 
 /// A linker with all that programs may import.
-pub(crate) fn linker(engine: &Engine) -> wasmtime::Result<Linker<GuestState>> {
-    wasi_linker(engine, Generator::Program)
+pub(crate) fn program_linker(engine: &Engine) -> wasmtime::Result<Linker<GuestState>> {
+    wasi_linker(engine, RandomGeneratorKind::Program)
 }
 
 /// A linker with WASI preview 1.
 pub(super) fn wasi_linker(
     engine: &Engine,
-    generator: Generator,
+    generator: RandomGeneratorKind,
 ) -> wasmtime::Result<Linker<GuestState>> {
     let mut linker = Linker::new(engine);
     p1::add_to_linker_async(&mut linker, |state: &mut GuestState| &mut state.wasi)?;
@@ -52,7 +52,7 @@ pub(super) fn wasi_linker(
         WASI,
         "fd_readdir",
         |caller, (fd, buffer, length, cookie, used_address)| {
-            Box::new(listing::read(
+            Box::new(listing::fd_readdir(
                 caller,
                 fd,
                 buffer,
@@ -71,12 +71,15 @@ pub(super) fn wasi_linker(
 
 /// Replaces the functions that read and write files with ones that copy in pieces.
 fn override_transfers(linker: &mut Linker<GuestState>) -> wasmtime::Result<()> {
-    for (name, transfer) in [("fd_read", Transfer::Read), ("fd_write", Transfer::Write)] {
+    for (name, transfer) in [
+        ("fd_read", FileIoOperation::Read),
+        ("fd_write", FileIoOperation::Write),
+    ] {
         linker.func_wrap_async(
             WASI,
             name,
             move |caller, (fd, iovecs, count, result_address)| {
-                let args = Buffers {
+                let args = FileIoArguments {
                     fd,
                     iovecs,
                     count,
@@ -88,14 +91,14 @@ fn override_transfers(linker: &mut Linker<GuestState>) -> wasmtime::Result<()> {
     }
 
     for (name, transfer) in [
-        ("fd_pread", Transfer::ReadAt as fn(u64) -> _),
-        ("fd_pwrite", Transfer::WriteAt),
+        ("fd_pread", FileIoOperation::ReadAt as fn(u64) -> _),
+        ("fd_pwrite", FileIoOperation::WriteAt),
     ] {
         linker.func_wrap_async(
             WASI,
             name,
             move |caller, (fd, iovecs, count, offset, result_address)| {
-                let args = Buffers {
+                let args = FileIoArguments {
                     fd,
                     iovecs,
                     count,
@@ -110,45 +113,48 @@ fn override_transfers(linker: &mut Linker<GuestState>) -> wasmtime::Result<()> {
 
 /// Lets all socket functions fail silently. Those of wasmtime-wasi log a line at each call.
 fn override_sockets(linker: &mut Linker<GuestState>) -> wasmtime::Result<()> {
-    linker.func_wrap(WASI, "sock_accept", |_: i32, _: i32, _: i32| NO_SOCKET)?;
+    linker.func_wrap(WASI, "sock_accept", |_: i32, _: i32, _: i32| ERRNO_NOTSOCK)?;
     linker.func_wrap(
         WASI,
         "sock_recv",
-        |_: i32, _: i32, _: i32, _: i32, _: i32, _: i32| NO_SOCKET,
+        |_: i32, _: i32, _: i32, _: i32, _: i32, _: i32| ERRNO_NOTSOCK,
     )?;
     linker.func_wrap(
         WASI,
         "sock_send",
-        |_: i32, _: i32, _: i32, _: i32, _: i32| NO_SOCKET,
+        |_: i32, _: i32, _: i32, _: i32, _: i32| ERRNO_NOTSOCK,
     )?;
-    linker.func_wrap(WASI, "sock_shutdown", |_: i32, _: i32| NO_SOCKET)?;
+    linker.func_wrap(WASI, "sock_shutdown", |_: i32, _: i32| ERRNO_NOTSOCK)?;
     Ok(())
 }
 
 /// Links a program.
 ///
 /// # Errors
-/// [`LoadError::Refused`] when the program imports more than WASI preview 1, or has no valid `_start`.
-pub(crate) fn link(linker: &Linker<GuestState>, module: &Module) -> Result<Program, LoadError> {
+/// [`ModuleLoadError::Refused`] when the program imports more than WASI preview 1, or has no valid `_start`.
+pub(crate) fn link(
+    linker: &Linker<GuestState>,
+    module: &Module,
+) -> Result<LinkedWasiProgram, ModuleLoadError> {
     let start_type = module
         .get_export(START)
         .and_then(|export| export.func().cloned());
     let is_valid = start_type.is_some_and(|ty| ty.params().len() + ty.results().len() == 0);
     if !is_valid {
-        return Err(LoadError::Refused(format!(
+        return Err(ModuleLoadError::Refused(format!(
             "its {START} has arguments or results; build it for wasm32-wasip1"
         )));
     }
 
     linker.instantiate_pre(module).map_err(|error| {
-        LoadError::Refused(format!(
+        ModuleLoadError::Refused(format!(
             "{error:#}; to programs the sandbox offers WASI preview 1, nothing else"
         ))
     })
 }
 
 /// Runs the program to its end. A return counts as exit code 0.
-pub(crate) async fn run(program: &Program, store: &mut Store<GuestState>) -> Error {
+pub(crate) async fn run(program: &LinkedWasiProgram, store: &mut Store<GuestState>) -> Error {
     let call = async {
         let instance = program.instantiate_async(&mut *store).await?;
         let start = instance.get_typed_func::<(), ()>(&mut *store, START)?;
@@ -160,7 +166,7 @@ pub(crate) async fn run(program: &Program, store: &mut Store<GuestState>) -> Err
     }
 }
 
-pub(super) fn memory_of(caller: &mut Caller<'_, GuestState>) -> wasmtime::Result<Memory> {
+pub(super) fn exported_memory(caller: &mut Caller<'_, GuestState>) -> wasmtime::Result<Memory> {
     let memory = caller.get_export("memory").and_then(Extern::into_memory);
     memory.ok_or_else(|| Error::msg("the program exports no memory"))
 }
@@ -194,6 +200,6 @@ pub(super) fn guest_slice(
 struct AlignedScratchMemory<const BYTES: usize>([u8; BYTES]);
 
 /// Sets enough host-call fuel for the copies of the next wasmtime-wasi call. The caller has already limited their size.
-fn allow_copies(wasi: &mut WasiP1Ctx) {
+fn refill_hostcall_fuel(wasi: &mut WasiP1Ctx) {
     wasi.set_hostcall_fuel(COPY_BYTES_MAX);
 }

@@ -23,14 +23,14 @@ pub(super) const INSECURE_BYTES: (&str, &str) =
 
 /// The generator of a function. Each has its own sequence in a journal.
 #[derive(Debug, Clone, Copy)]
-pub(super) enum Generator {
+pub(super) enum RandomGeneratorKind {
     Secure,
     Insecure,
     /// For `random_get` of plain programs.
     Program,
 }
 
-impl Generator {
+impl RandomGeneratorKind {
     async fn fill(self, state: &mut GuestState, buffer: &mut [u8]) -> Result<()> {
         for piece in buffer.chunks_mut(PIECE_BYTES) {
             checkpoint::pass(state).await?;
@@ -55,13 +55,13 @@ impl Generator {
 /// Replaces the functions of WASI 0.2 that return random bytes. The linker must allow shadowing.
 pub(super) fn link(linker: &mut Linker<GuestState>) -> Result<()> {
     for ((interface, name), generator) in [
-        (SECURE_BYTES, Generator::Secure),
-        (INSECURE_BYTES, Generator::Insecure),
+        (SECURE_BYTES, RandomGeneratorKind::Secure),
+        (INSECURE_BYTES, RandomGeneratorKind::Insecure),
     ] {
         linker
             .instance(interface)?
             .func_wrap_async(name, move |store, (length,)| {
-                Box::new(bytes(store, generator, length))
+                Box::new(random_bytes(store, generator, length))
             })?;
     }
     Ok(())
@@ -70,7 +70,7 @@ pub(super) fn link(linker: &mut Linker<GuestState>) -> Result<()> {
 /// Replaces `random_get` of preview 1. The linker must allow shadowing.
 pub(super) fn link_preview1(
     linker: &mut wasmtime::Linker<GuestState>,
-    generator: Generator,
+    generator: RandomGeneratorKind,
 ) -> Result<()> {
     linker.func_wrap_async(
         preview1::WASI,
@@ -87,12 +87,12 @@ pub(super) fn link_preview1(
     Ok(())
 }
 
-async fn bytes(
+async fn random_bytes(
     mut store: StoreContextMut<'_, GuestState>,
-    generator: Generator,
+    generator: RandomGeneratorKind,
     length: u64,
 ) -> Result<(Vec<u8>,)> {
-    host_usage::reserve_answer(store.data_mut(), length)?;
+    host_usage::reserve_reply_buffer(store.data_mut(), length)?;
     let mut bytes = vec![0; usize::try_from(length)?];
     generator.fill(store.data_mut(), &mut bytes).await?;
     Ok((bytes,))
@@ -100,13 +100,13 @@ async fn bytes(
 
 async fn random_get(
     mut caller: Caller<'_, GuestState>,
-    generator: Generator,
+    generator: RandomGeneratorKind,
     address: usize,
     length: usize,
 ) -> Result<u32> {
     const SUCCESS: u32 = 0;
 
-    let (memory, state) = preview1::memory_of(&mut caller)?.data_and_store_mut(&mut caller);
+    let (memory, state) = preview1::exported_memory(&mut caller)?.data_and_store_mut(&mut caller);
     let buffer = preview1::guest_slice(memory, address, length)?;
     generator.fill(state, buffer).await?;
     Ok(SUCCESS)

@@ -10,8 +10,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::FutureExt;
 use hourhand_core::clock;
-use hourhand_core::effects::Effects;
-use hourhand_core::outcome::{Reason, RunEnd};
+use hourhand_core::effects::HandlerEffects;
+use hourhand_core::outcome::{FailureReason, SandboxOutcome};
 use tokio::time::{Instant, timeout_at};
 use wasmtime::{Engine, Store};
 use wasmtime_wasi::{I32Exit, WasiCtxBuilder};
@@ -21,28 +21,30 @@ use crate::grants::Grants;
 use super::bindings::HandlerResult;
 use super::bindings::hourhand::job::types::Job;
 use super::checkpoint::{self, CANCEL_GRACE};
-use super::classify::{self, Ended};
-use super::command::Command;
-use super::guest::{self, Bounds, GuestState};
+use super::classify::{self, GuestCallEnd};
+use super::command::WasiCommandIo;
+use super::guest::{self, AttemptLimiters, GuestState};
 use super::log::JobLog;
-use super::stop::{Stop, StopSignal};
+use super::stop::{AttemptStopReason, StopSignal};
 use super::{preview1, script, webhook};
-use crate::capabilities::Capabilities;
-use crate::capabilities::files::calls::{FileCalls, Opened, Threads};
+use crate::capabilities::CapabilityState;
+use crate::capabilities::files::calls::{FileThreadPool, FileThreadPools, OpenFiles};
 use crate::capabilities::files::{self as dirs, calls as file_calls};
-use crate::capabilities::http::webhook::{CONNECT_WITHIN, Delivery};
-use crate::capabilities::http::{Client, GuestHttp, Network};
-use crate::capabilities::outside::Outside;
+use crate::capabilities::gateway::IoGateway;
+use crate::capabilities::http::webhook::{CONNECT_TIMEOUT, WebhookDelivery};
+use crate::capabilities::http::{GuestHttpState, HttpTransport, SharedHttpClient};
 use crate::journal::RecordedStep;
 use crate::limits::cpu_slots::CpuSlots;
-use crate::limits::host_usage::{self, HostUsage};
-use crate::limits::limiter::{JobMemory, Meter};
-use crate::limits::ticker::Ticker;
-use crate::module::load::{Entry, Module};
-use crate::{HostAccess, Limits, NewStep, Recorder, RunId, RunSteps, Sandbox, Scrub};
+use crate::limits::host_usage::{self, HostResourceUsage};
+use crate::limits::limiter::{JobMemoryLimiter, SharedResourceBudget};
+use crate::limits::ticker::EpochTicker;
+use crate::module::load::{HandlerEntryPoint, HandlerModule};
+use crate::{
+    HostAccess, JobLimits, JournalRecorder, NewStep, RunId, RunSteps, Sandbox, SecretScrubber,
+};
 
 /// Time after the deadline for a checkpoint to stop a computing guest, before its future is dropped.
-const GRACE: Duration = Duration::from_millis(20);
+const CHECKPOINT_GRACE: Duration = Duration::from_millis(20);
 /// The limit on the bytes that one host call or the result may copy to the host. A larger output limit raises it.
 const CALL_BYTES_MIN: usize = 16 << 20;
 /// How far the limit on copies lies above a large output limit, in bytes.
@@ -91,20 +93,20 @@ impl GuestJob {
 #[derive(Debug, Clone, PartialEq)]
 pub struct RunReport {
     /// How the run ended.
-    pub end: RunEnd,
+    pub end: SandboxOutcome,
     /// The highest use of memory, in bytes.
     pub memory_bytes_peak: u64,
     /// Jobs and state that are committed with its completion. `None` for every other end.
-    pub effects: Option<Box<Effects>>,
+    pub effects: Option<Box<HandlerEffects>>,
     /// What became of a webhook's request. `None` if the run shows nothing about a server.
-    pub delivery: Option<Delivery>,
+    pub delivery: Option<WebhookDelivery>,
     /// With a step, a completion is the end of that step, and its result is the step's value.
     pub step: Option<Box<NewStep>>,
 }
 
 impl RunReport {
     /// The report of a run that ends before its handler starts.
-    pub fn before_start(end: RunEnd) -> Self {
+    pub fn before_start(end: SandboxOutcome) -> Self {
         Self {
             end,
             memory_bytes_peak: 0,
@@ -116,22 +118,22 @@ impl RunReport {
 }
 
 /// What the handler returned, or the trap that ended it.
-pub(super) type Called = wasmtime::Result<HandlerResult>;
+pub(super) type GuestCallResult = wasmtime::Result<HandlerResult>;
 
 /// The engine, and all else that the runs of a process share.
-pub(crate) struct SharedEngine {
+pub(crate) struct SharedSandboxResources {
     pub(crate) engine: Engine,
     /// Memory and open files of all jobs.
-    pub(crate) meter: Arc<Meter>,
-    pub(crate) files: Arc<Meter>,
+    pub(crate) memory: Arc<SharedResourceBudget>,
+    pub(crate) files: Arc<SharedResourceBudget>,
     pub(crate) cpu_slots: CpuSlots,
     /// The CPU slots and the separate memory budget of background runs (replays).
-    pub(crate) background: CpuSlots,
-    pub(crate) background_memory: Arc<Meter>,
-    pub(crate) ticker: Ticker,
-    pub(crate) file_calls: FileCalls,
-    pub(crate) http: Arc<Client>,
-    pub(crate) network: Arc<Network>,
+    pub(crate) background_cpu_slots: CpuSlots,
+    pub(crate) background_memory: Arc<SharedResourceBudget>,
+    pub(crate) ticker: EpochTicker,
+    pub(crate) file_thread_pools: FileThreadPools,
+    pub(crate) http: Arc<SharedHttpClient>,
+    pub(crate) network: Arc<HttpTransport>,
 }
 
 impl Sandbox {
@@ -139,9 +141,9 @@ impl Sandbox {
     /// than its timeout. Call it on the guest runtime: a guest that computes holds its thread for 10 ms at a time.
     pub async fn run(
         &self,
-        module: &Module,
+        module: &HandlerModule,
         job: GuestJob,
-        limits: &Limits,
+        limits: &JobLimits,
         stop: StopSignal,
         log: Arc<JobLog>,
     ) -> RunReport {
@@ -152,46 +154,49 @@ impl Sandbox {
     /// Like `run`, but with the grants and services in `access`.
     pub async fn run_with(
         &self,
-        module: &Module,
+        module: &HandlerModule,
         job: GuestJob,
-        limits: &Limits,
+        limits: &JobLimits,
         mut access: HostAccess,
         stop: StopSignal,
         log: Arc<JobLog>,
     ) -> RunReport {
         let shared = &self.shared;
-        if let Some(reason) = stop.get() {
-            return RunReport::before_start(classify::stopped(reason));
+        if let Some(reason) = stop.reason() {
+            return RunReport::before_start(classify::end_from_stop(reason));
         }
 
         begin_scrubbing(module, &job, &mut access, &log);
         let recorder = access.recorder.clone();
-        let gateway = Outside::new(access, &shared.network);
+        let gateway = IoGateway::new(access, &shared.network);
 
         let timeout = Duration::from_millis(limits.timeout_ms.max(1));
         let connect_time = if gateway.grants.webhook.is_some() {
-            CONNECT_WITHIN
+            CONNECT_TIMEOUT
         } else {
             Duration::ZERO
         };
         let deadline = clock::monotonic() + connect_time + timeout;
-        let ticking = shared.ticker.guest();
+        let ticking = shared.ticker.register_guest();
 
         let is_replay = recorder
             .as_ref()
             .is_some_and(|recorder| recorder.is_replay());
         let (slots, meter) = if is_replay {
-            (&shared.background, &shared.background_memory)
+            (&shared.background_cpu_slots, &shared.background_memory)
         } else {
-            (&shared.cpu_slots, &shared.meter)
+            (&shared.cpu_slots, &shared.memory)
         };
-        let memory = JobMemory::new(Arc::clone(meter), limits.memory_bytes);
+        let memory = JobMemoryLimiter::new(Arc::clone(meter), limits.memory_bytes);
 
         let command = match module.entry() {
-            Entry::Handler(_) | Entry::Direct(_) | Entry::Script(_) | Entry::Webhook => None,
-            Entry::Command(_) | Entry::Program(_) => {
-                let deadline_ms = ends_at(timeout, recorder.as_deref());
-                Some(Command::new(
+            HandlerEntryPoint::Handler(_)
+            | HandlerEntryPoint::Direct(_)
+            | HandlerEntryPoint::Script(_)
+            | HandlerEntryPoint::Webhook => None,
+            HandlerEntryPoint::Command(_) | HandlerEntryPoint::Program(_) => {
+                let deadline_ms = wall_deadline_ms(timeout, recorder.as_deref());
+                Some(WasiCommandIo::new(
                     module.name(),
                     &job,
                     deadline_ms,
@@ -199,11 +204,12 @@ impl Sandbox {
                 ))
             }
         };
-        let hard_deadline = Instant::from_std(deadline + GRACE);
-        let mut wasi = guest::wasi(&gateway.grants, recorder.as_ref(), command.as_ref(), &log);
+        let hard_deadline = Instant::from_std(deadline + CHECKPOINT_GRACE);
+        let mut wasi =
+            guest::wasi_builder(&gateway.grants, recorder.as_ref(), command.as_ref(), &log);
         let mut file_threads = None;
         if !gateway.grants.dirs.is_empty() {
-            match with_dirs(shared, module, &gateway.grants, wasi, hard_deadline, &stop).await {
+            match open_dirs(shared, module, &gateway.grants, wasi, hard_deadline, &stop).await {
                 Ok((wasi_with_dirs, threads)) => {
                     wasi = wasi_with_dirs;
                     file_threads = Some(threads);
@@ -212,17 +218,17 @@ impl Sandbox {
             }
         }
 
-        let http = GuestHttp::new(&shared.http, &gateway, module, deadline, &log);
-        let capabilities = Capabilities::new(gateway, http, &job);
-        let needs_accounting = host_usage::may_be_much(module, &capabilities);
-        let usage = HostUsage::new(Arc::clone(&shared.files), needs_accounting);
-        let opened = file_threads.clone().map(Opened::new);
-        let bounds = Bounds {
+        let http = GuestHttpState::new(&shared.http, &gateway, module, deadline, &log);
+        let capabilities = CapabilityState::new(gateway, http, &job);
+        let needs_accounting = host_usage::needs_accounting(module, &capabilities);
+        let usage = HostResourceUsage::new(Arc::clone(&shared.files), needs_accounting);
+        let opened = file_threads.clone().map(OpenFiles::new);
+        let bounds = AttemptLimiters {
             memory,
             usage,
-            opened,
+            open_files: opened,
             deadline,
-            ticking,
+            tick_guard: ticking,
             stop: stop.clone(),
             log,
         };
@@ -232,19 +238,20 @@ impl Sandbox {
         let preempted = state.preempted.clone();
         let mut store = new_store(&shared.engine, state, limits);
 
-        let deadline_ms = ends_at(timeout, recorder.as_deref());
-        let guest = slots.take(
+        let deadline_ms = wall_deadline_ms(timeout, recorder.as_deref());
+        let guest = slots.schedule(
             preempted,
-            call(&mut store, module, &job, limits, deadline_ms),
+            call_entry_point(&mut store, module, &job, limits, deadline_ms),
         );
-        let guest = file_calls::on(file_threads.as_deref(), guest);
-        let ended = until_end(AssertUnwindSafe(guest).catch_unwind(), hard_deadline, &stop).await;
+        let guest = file_calls::with_thread_pool(file_threads.as_deref(), guest);
+        let ended =
+            wait_for_end(AssertUnwindSafe(guest).catch_unwind(), hard_deadline, &stop).await;
 
         let state = store.data_mut();
-        module.has_wanted(state.memory.wanted(), state.usage.files_wanted());
+        module.record_peak_usage(state.memory.requested_peak(), state.usage.files_wanted());
         let report = build_report(ended, state, limits);
 
-        if let Some(open_files) = state.opened.take() {
+        if let Some(open_files) = state.open_files.take() {
             // Close the files on the file-call threads, because closing can block as long as a read.
             let wasi = std::mem::replace(&mut state.wasi, WasiCtxBuilder::new().build_p1());
             let grace_end = Instant::from_std(clock::monotonic() + CANCEL_GRACE);
@@ -260,13 +267,13 @@ impl Sandbox {
 }
 
 /// Decides the outcome of a guest that has ended, and takes its effects if it has completed.
-fn build_report(ended: Ended, state: &mut GuestState, limits: &Limits) -> RunReport {
+fn build_report(ended: GuestCallEnd, state: &mut GuestState, limits: &JobLimits) -> RunReport {
     let memory_bytes_peak = state.memory.peak();
     let delivery = state.capabilities.http.delivery;
 
     let (ended, step) = state.capabilities.end_step(ended);
     let mut end = classify::run_end(ended, state, limits);
-    if let RunEnd::Completed(result) = &mut end
+    if let SandboxOutcome::Completed(result) = &mut end
         && let Some(new_step) = &step
         && let Some(value) = &new_step.step.value
     {
@@ -274,14 +281,16 @@ fn build_report(ended: Ended, state: &mut GuestState, limits: &Limits) -> RunRep
     }
 
     // A cancelled job counts as completed only if `is-cancelled` never returned true to the guest.
-    let is_completed = matches!(end, RunEnd::Completed(_));
+    let is_completed = matches!(end, SandboxOutcome::Completed(_));
     let stop = &state.stop;
-    if stop.is_known_to_the_guest() || (stop.get() == Some(Stop::Cancel) && !is_completed) {
-        end = RunEnd::Cancelled;
+    if stop.has_guest_seen_cancel()
+        || (stop.reason() == Some(AttemptStopReason::Cancel) && !is_completed)
+    {
+        end = SandboxOutcome::Cancelled;
     }
 
     let effects = match end {
-        RunEnd::Completed(_) => state.capabilities.take_effects(),
+        SandboxOutcome::Completed(_) => state.capabilities.take_effects(),
         _ => None,
     };
     RunReport {
@@ -295,27 +304,27 @@ fn build_report(ended: Ended, state: &mut GuestState, limits: &Limits) -> RunRep
 
 /// Gives the log a scrubber. The scrubber learns hidden values from the payload and the steps, and
 /// through a recorder from bodies and state.
-fn begin_scrubbing(module: &Module, job: &GuestJob, access: &mut HostAccess, log: &JobLog) {
-    log.begin(Scrub::new(&[&access.grants]));
+fn begin_scrubbing(module: &HandlerModule, job: &GuestJob, access: &mut HostAccess, log: &JobLog) {
+    log.set_scrubber(SecretScrubber::new(&[&access.grants]));
     // The steps of a trial share their log, and so its first scrubber.
-    let scrubber = log.scrub();
+    let scrubber = log.scrubber();
     let hides_values = !scrubber.pointers().is_empty();
     if !hides_values {
         return;
     }
 
-    scrubber.learn(&job.payload);
+    scrubber.learn_hidden_values(&job.payload);
     for step in job.steps.iter().flat_map(|run| run.done.iter()) {
-        for (_, part) in RecordedStep::of(step).parts {
+        for (_, part) in RecordedStep::from_step(step).parts {
             scrubber.learn_step(&part.bytes());
         }
     }
 
     if access.recorder.is_none() {
-        access.recorder = Recorder::record(module.sha256(), job);
+        access.recorder = JournalRecorder::record(module.sha256(), job);
     }
     if let Some(recorder) = &access.recorder {
-        recorder.share(&scrubber);
+        recorder.share_scrubber(&scrubber);
     }
 }
 
@@ -323,84 +332,88 @@ fn begin_scrubbing(module: &Module, job: &GuestJob, access: &mut HostAccess, log
 ///
 /// # Errors
 /// The end of the run, if either step fails.
-async fn with_dirs(
-    shared: &SharedEngine,
-    module: &Module,
+async fn open_dirs(
+    shared: &SharedSandboxResources,
+    module: &HandlerModule,
     grants: &Arc<Grants>,
     mut wasi: WasiCtxBuilder,
     deadline: Instant,
     stop: &StopSignal,
-) -> Result<(WasiCtxBuilder, Arc<Threads>), RunEnd> {
-    let failed = |reason, message| RunEnd::Failed {
+) -> Result<(WasiCtxBuilder, Arc<FileThreadPool>), SandboxOutcome> {
+    let failed = |reason, message| SandboxOutcome::Failed {
         reason,
         message,
         after_ms: None,
     };
     let unresponsive = |detail| {
         failed(
-            Reason::Timeout,
+            FailureReason::Timeout,
             format!("its directories (allow.dirs) do not respond: {detail}"),
         )
     };
 
     // By manifest: a directory that only a candidate has must not block the threads of the stable version.
-    let manifest = grants.manifest_of(module.name());
-    let threads = shared.file_calls.of(&manifest).map_err(|error| {
-        let message = format!("no thread for calls to files: {error}");
-        failed(Reason::Trap, message)
-    })?;
-    if threads.are_all_kept() {
+    let manifest = grants.manifest_file_for(module.name());
+    let threads = shared
+        .file_thread_pools
+        .for_handler(&manifest)
+        .map_err(|error| {
+            let message = format!("no thread for calls to files: {error}");
+            failed(FailureReason::Trap, message)
+        })?;
+    if threads.is_exhausted() {
         return Err(unresponsive(
             "too many calls of earlier jobs have not returned",
         ));
     }
 
     let grants = Arc::clone(grants);
-    let opening = threads.call(move || dirs::give(&mut wasi, &grants).map(|()| wasi));
+    let opening =
+        threads.run_blocking(move || dirs::preopen_dirs(&mut wasi, &grants).map(|()| wasi));
     tokio::select! {
         biased;
         opened = timeout_at(deadline, opening) => match opened {
             Ok(Some(Ok(wasi))) => Ok((wasi, threads)),
-            Ok(Some(Err(message))) => Err(failed(Reason::Denied, message)),
-            Ok(None) => Err(failed(Reason::Denied, "its directories cannot be opened".to_owned())),
+            Ok(Some(Err(message))) => Err(failed(FailureReason::Denied, message)),
+            Ok(None) => Err(failed(FailureReason::Denied, "its directories cannot be opened".to_owned())),
             Err(_) => Err(unresponsive("they could not be opened in time")),
         },
-        reason = stop.stopped() => Err(classify::stopped(reason)),
+        reason = stop.stopped() => Err(classify::end_from_stop(reason)),
     }
 }
 
 /// Waits for the guest's call to return, for its timeout, or for a stop.
-async fn until_end<F>(guest: F, hard_deadline: Instant, stop: &StopSignal) -> Ended
+async fn wait_for_end<F>(guest: F, hard_deadline: Instant, stop: &StopSignal) -> GuestCallEnd
 where
-    F: Future<Output = std::thread::Result<Called>>,
+    F: Future<Output = std::thread::Result<GuestCallResult>>,
 {
     let mut guest = std::pin::pin!(guest);
     let reason = tokio::select! {
         biased;
         called = timeout_at(hard_deadline, &mut guest) => {
-            return called.map_or(Ended::TimedOut, returned);
+            return called.map_or(GuestCallEnd::TimedOut, end_of_call);
         }
         reason = stop.stopped() => reason,
     };
-    if !stop.may_end_itself() {
-        return Ended::Stopped(reason);
+    if !stop.has_cancel_grace() {
+        return GuestCallEnd::Stopped(reason);
     }
 
-    let grace_end = Instant::from_std(clock::monotonic() + CANCEL_GRACE + GRACE);
+    let grace_end = Instant::from_std(clock::monotonic() + CANCEL_GRACE + CHECKPOINT_GRACE);
     match timeout_at(hard_deadline.min(grace_end), guest).await {
-        Ok(called) => returned(called),
-        Err(_) => Ended::Stopped(reason),
+        Ok(called) => end_of_call(called),
+        Err(_) => GuestCallEnd::Stopped(reason),
     }
 }
 
-fn returned(called: std::thread::Result<Called>) -> Ended {
+fn end_of_call(called: std::thread::Result<GuestCallResult>) -> GuestCallEnd {
     match called {
-        Ok(called) => Ended::Called(called),
-        Err(panic) => Ended::HostPanic(panic_text(panic.as_ref())),
+        Ok(called) => GuestCallEnd::Returned(called),
+        Err(panic) => GuestCallEnd::HostPanic(panic_text(panic.as_ref())),
     }
 }
 
-fn new_store(engine: &Engine, state: GuestState, limits: &Limits) -> Store<GuestState> {
+fn new_store(engine: &Engine, state: GuestState, limits: &JobLimits) -> Store<GuestState> {
     let copy_bytes_max = CALL_BYTES_MIN.max(limits.output_bytes.saturating_add(CALL_BYTES_MARGIN));
 
     let mut store = Store::new(engine, state);
@@ -411,15 +424,15 @@ fn new_store(engine: &Engine, state: GuestState, limits: &Limits) -> Store<Guest
     store
 }
 
-async fn call(
+async fn call_entry_point(
     store: &mut Store<GuestState>,
-    module: &Module,
+    module: &HandlerModule,
     job: &GuestJob,
-    limits: &Limits,
+    limits: &JobLimits,
     deadline_ms: u64,
-) -> Called {
-    let meta = borrowed(&job.meta);
-    let facts = borrowed(&job.facts);
+) -> GuestCallResult {
+    let meta = borrow_pairs(&job.meta);
+    let facts = borrow_pairs(&job.facts);
     let wit_job = Job {
         id: &job.id,
         kind: &job.kind,
@@ -435,34 +448,36 @@ async fn call(
     };
 
     match module.entry() {
-        Entry::Direct(handler) => handler.call(store, wit_job).await,
-        Entry::Handler(handler) => {
+        HandlerEntryPoint::Direct(handler) => handler.call(store, wit_job).await,
+        HandlerEntryPoint::Handler(handler) => {
             let instance = handler.instantiate_async(&mut *store).await?;
             instance
                 .hourhand_job_handler()
                 .call_handle(store, wit_job)
                 .await
         }
-        Entry::Command(command) => {
+        HandlerEntryPoint::Command(command) => {
             let command = command.instantiate_async(&mut *store).await?;
             let status = command.wasi_cli_run().call_run(store).await?;
             // A return counts as an exit code.
             Err(I32Exit(i32::from(status.is_err())).into())
         }
-        Entry::Program(program) => Err(preview1::run(program, store).await),
-        Entry::Script(sql) => script::run(store.data_mut(), sql, job, limits.output_bytes).await,
+        HandlerEntryPoint::Program(program) => Err(preview1::run(program, store).await),
+        HandlerEntryPoint::Script(sql) => {
+            script::run(store.data_mut(), sql, job, limits.output_bytes).await
+        }
         // Boxed, so that the future of other jobs stays small.
-        Entry::Webhook => Box::pin(webhook::run(store.data_mut(), job, limits)).await,
+        HandlerEntryPoint::Webhook => Box::pin(webhook::run(store.data_mut(), job, limits)).await,
     }
 }
 
 /// The time in milliseconds since 1970 at which an attempt that begins now is stopped.
-fn ends_at(timeout: Duration, recorder: Option<&Recorder>) -> u64 {
+fn wall_deadline_ms(timeout: Duration, recorder: Option<&JournalRecorder>) -> u64 {
     let real_ms = clock::wall_ms().saturating_add(timeout.as_millis() as u64);
     recorder.map_or(real_ms, |recorder| recorder.deadline_ms(real_ms))
 }
 
-fn borrowed(pairs: &[(String, String)]) -> Vec<(&str, &str)> {
+fn borrow_pairs(pairs: &[(String, String)]) -> Vec<(&str, &str)> {
     pairs
         .iter()
         .map(|(key, value)| (key.as_str(), value.as_str()))

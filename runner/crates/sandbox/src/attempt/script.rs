@@ -5,48 +5,51 @@ mod binding;
 use std::collections::BTreeSet;
 
 use base64::prelude::{BASE64_STANDARD, Engine as _};
-use hourhand_core::job::facts::Facts;
-use hourhand_sql::{Access, Dialect, Error, Excess, Preparer, Rows, Statement, Value};
+use hourhand_core::job::facts::ReservedMetadata;
+use hourhand_sql::{
+    DatabaseAccess, OversizePolicy, ResultSet, SqlDialect, SqlDriverError, SqlValue, Statement,
+    StatementChecker,
+};
 use serde::ser::{Serialize, Serializer};
 use serde_json::value::RawValue;
 
 use super::bindings::hourhand::job::types::Failure;
-use super::direct::TooMuchAtOnce;
+use super::direct::CopyLimitError;
 use super::guest::GuestState;
-use super::run::Called;
+use super::run::GuestCallResult;
 use crate::capabilities::sql::{self, StatementError};
-use crate::module::script::{self, Script, Step};
-use crate::{Format, GuestJob};
+use crate::module::script::{self, SqlScript, SqlScriptStatement};
+use crate::{GuestJob, HandlerFileFormat};
 
 pub(super) async fn run(
     guest: &mut GuestState,
-    script: &Script,
+    script: &SqlScript,
     job: &GuestJob,
     output_bytes: usize,
-) -> Called {
+) -> GuestCallResult {
     let retry = |message| Ok(Err(Failure::retry(message, None)));
-    let file = |guest: &GuestState| Format::Sql.file_name(guest.module.name());
+    let file = |guest: &GuestState| HandlerFileFormat::Sql.file_name(guest.module.name());
 
     let [grant] = &guest.capabilities.grants().sql[..] else {
         return retry(format!(
             "{} needs exactly one database in {}",
             file(guest),
-            guest.manifest()
+            guest.manifest_file()
         ));
     };
     let grant = grant.clone();
 
-    let known_dialect = sql::dialect(guest, &grant).or_else(|| script::dialect_of(&grant));
-    let (dialect, steps) = match script.steps(known_dialect, grant.access) {
+    let known_dialect = sql::dialect(guest, &grant).or_else(|| script::configured_dialect(&grant));
+    let (dialect, steps) = match script.statements_for(known_dialect, grant.access) {
         Ok(steps) => steps,
         Err(reason) => return retry(format!("{}: {reason}", file(guest))),
     };
-    let parameters = match binding::parameters(steps, dialect, job) {
+    let parameters = match binding::bind_parameters(steps, dialect, job) {
         Ok(parameters) => parameters,
         Err(message) => return Ok(Err(Failure::Decode(format!("{}: {message}", file(guest))))),
     };
 
-    let is_in_utc = Facts::of(&job.meta)
+    let is_in_utc = ReservedMetadata::new(&job.meta)
         .scheduled_for()
         .is_some_and(|time| time.ends_with("+00:00") || time.ends_with('Z'));
     for warning in script::warnings(steps, known_dialect, &grant, !is_in_utc) {
@@ -62,22 +65,22 @@ pub(super) async fn run(
         })
         .collect();
     // Rows that are the purpose of the job, or the only trace of deleted ones, must not get lost.
-    let needs_rows =
-        grant.access == Access::Read || steps.last().is_some_and(|last| last.returns_changes);
+    let needs_rows = grant.access == DatabaseAccess::Read
+        || steps.last().is_some_and(|last| last.returns_changes);
 
     let mut changed = 0_u64;
-    let mut last_rows = Rows::default();
+    let mut last_rows = ResultSet::default();
     for (index, (step, statement)) in steps.iter().zip(&statements).enumerate() {
         // Free the previous rows before the next ones arrive.
         drop(last_rows);
 
         let is_last = index + 1 == statements.len();
         let excess = if !is_last {
-            Excess::Unwanted
+            OversizePolicy::AlwaysDropRows
         } else if needs_rows {
-            Excess::Refused
+            OversizePolicy::Fail
         } else {
-            Excess::Dropped
+            OversizePolicy::DropRows
         };
         let statement = Statement {
             file: &statements,
@@ -86,19 +89,21 @@ pub(super) async fn run(
 
         last_rows = match sql::run(guest, grant.name.as_str(), statement, excess).await {
             Ok(rows) => rows,
-            Err(StatementError::Ends(trap)) => return Err(trap),
+            Err(StatementError::Trap(trap)) => return Err(trap),
             Err(error) => {
-                let message = with_names(&error, step, dialect);
+                let message = message_with_names(&error, step, dialect);
                 return retry(format!("{}:{}: {message}", file(guest), step.line));
             }
         };
         changed = changed.saturating_add(last_rows.changed);
     }
 
-    match result(changed, &last_rows, output_bytes)? {
+    match result_json(changed, &last_rows, output_bytes)? {
         Some(json) => Ok(Ok(json)),
         // With `autocommit` it has committed, and a retry would write again.
-        None if needs_rows && grant.access != Access::Autocommit => Err(TooMuchAtOnce.into()),
+        None if needs_rows && grant.access != DatabaseAccess::Autocommit => {
+            Err(CopyLimitError.into())
+        }
         None => {
             guest.log.warn(
                 "the result has no rows: the last statement returned too many, or several sets of them",
@@ -109,29 +114,35 @@ pub(super) async fn run(
     }
 }
 
-impl Script {
+impl SqlScript {
     /// Prepares the statements that a job would send. Returns their errors, each with the text `LINE: message`.
     ///
     /// # Errors
     /// Why the rest cannot be prepared, as after the loss of the connection.
     pub async fn prepare(
         &self,
-        preparer: &mut Preparer,
-        access: Access,
-    ) -> Result<Vec<(Error, String)>, String> {
-        let (dialect, steps) = self.steps(Some(preparer.dialect), access)?;
-        let statements = Vec::from_iter(steps.iter().map(Step::statement));
+        preparer: &mut StatementChecker,
+        access: DatabaseAccess,
+    ) -> Result<Vec<(SqlDriverError, String)>, String> {
+        let (dialect, steps) = self.statements_for(Some(preparer.dialect), access)?;
+        let statements = Vec::from_iter(steps.iter().map(SqlScriptStatement::statement));
 
         let mut errors = Vec::new();
         for (index, step) in steps.iter().enumerate() {
             let earlier = &statements[..index];
             match preparer.prepare(statements[index], earlier, access).await {
                 Ok(()) => {}
-                Err(error @ (Error::Broken(_) | Error::Unavailable(_))) => {
+                Err(
+                    error @ (SqlDriverError::ConnectionLost(_) | SqlDriverError::Unavailable(_)),
+                ) => {
                     return Err(error.to_string());
                 }
                 Err(error) => {
-                    let text = format!("{}: {}", step.line, with_names(&error, step, dialect));
+                    let text = format!(
+                        "{}: {}",
+                        step.line,
+                        message_with_names(&error, step, dialect)
+                    );
                     errors.push((error, text));
                 }
             }
@@ -141,7 +152,11 @@ impl Script {
 }
 
 /// The message with the file's `:name`s in place of numbers and placeholders, which a file cannot have.
-fn with_names(error: &impl ToString, step: &Step, dialect: Dialect) -> String {
+fn message_with_names(
+    error: &impl ToString,
+    step: &SqlScriptStatement,
+    dialect: SqlDialect,
+) -> String {
     let mut message = error.to_string().replace("$n::", ":name::");
     let is_parameter_in_ddl = message.contains("syntax")
         && !step.names.is_empty()
@@ -169,7 +184,7 @@ fn with_names(error: &impl ToString, step: &Step, dialect: Dialect) -> String {
 }
 
 /// The key of each column in the result. Columns of one name become `id`, `id:2` and so on.
-fn keys(rows: &Rows) -> Vec<String> {
+fn column_keys(rows: &ResultSet) -> Vec<String> {
     let mut taken = BTreeSet::new();
     let unique_key = |(name, _): &(String, String)| {
         let mut key = name.clone();
@@ -184,16 +199,20 @@ fn keys(rows: &Rows) -> Vec<String> {
 }
 
 /// `{"changed":N}`, with `"rows"` if the last statement has columns. `None` if the rows don't fit.
-fn result(changed: u64, rows: &Rows, output_bytes: usize) -> wasmtime::Result<Option<Vec<u8>>> {
+fn result_json(
+    changed: u64,
+    rows: &ResultSet,
+    output_bytes: usize,
+) -> wasmtime::Result<Option<Vec<u8>>> {
     let mut json = format!("{{\"changed\":{changed}").into_bytes();
     if !rows.columns.is_empty() {
-        let keys = keys(rows);
+        let keys = column_keys(rows);
         json.extend(b",\"rows\":[");
         for (index, row) in rows.values.chunks(rows.columns.len()).enumerate() {
             if index > 0 {
                 json.push(b',');
             }
-            let fields = keys.iter().zip(row.iter().map(AsJson));
+            let fields = keys.iter().zip(row.iter().map(SqlValueAsJson));
             serde_json::Serializer::new(&mut json).collect_map(fields)?;
 
             // Each row repeats the names of the columns, so the result can be much larger than the answer.
@@ -208,25 +227,25 @@ fn result(changed: u64, rows: &Rows, output_bytes: usize) -> wasmtime::Result<Op
     Ok((!rows.is_dropped).then_some(json))
 }
 
-struct AsJson<'a>(&'a Value);
+struct SqlValueAsJson<'a>(&'a SqlValue);
 
-impl Serialize for AsJson<'_> {
+impl Serialize for SqlValueAsJson<'_> {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         match self.0 {
-            Value::Null => serializer.serialize_none(),
-            Value::Boolean(value) => value.serialize(serializer),
-            Value::Integer(value) | Value::Milliseconds(value) => value.serialize(serializer),
-            Value::Real(value) if value.is_finite() => value.serialize(serializer),
-            Value::Real(value) => serializer.collect_str(value),
-            Value::Text(text) | Value::Decimal(text) | Value::Time(text) => {
+            SqlValue::Null => serializer.serialize_none(),
+            SqlValue::Boolean(value) => value.serialize(serializer),
+            SqlValue::Integer(value) | SqlValue::Milliseconds(value) => value.serialize(serializer),
+            SqlValue::Real(value) if value.is_finite() => value.serialize(serializer),
+            SqlValue::Real(value) => serializer.collect_str(value),
+            SqlValue::Text(text) | SqlValue::Decimal(text) | SqlValue::Time(text) => {
                 text.serialize(serializer)
             }
-            Value::Bytes(bytes) => BASE64_STANDARD.encode(bytes).serialize(serializer),
-            Value::Json(text) => match serde_json::from_str::<&RawValue>(text) {
+            SqlValue::Bytes(bytes) => BASE64_STANDARD.encode(bytes).serialize(serializer),
+            SqlValue::Json(text) => match serde_json::from_str::<&RawValue>(text) {
                 Ok(json) => json.serialize(serializer),
                 Err(_) => text.serialize(serializer),
             },
-            Value::Texts(texts) => texts.serialize(serializer),
+            SqlValue::Texts(texts) => texts.serialize(serializer),
         }
     }
 }

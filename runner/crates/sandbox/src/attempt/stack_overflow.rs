@@ -16,17 +16,17 @@ use crate::limits::engine::STACK_BYTES;
 const FRAMES_RECURSIVE: usize = 4;
 /// The prefix of wasmtime's message for an out-of-bounds access. The address follows. If an upgrade
 /// rewords the message, a test below fails and prints the new text.
-const FAULT: &str = "memory fault at wasm address 0x";
+const FAULT_PREFIX: &str = "memory fault at wasm address 0x";
 /// Addresses from here on are reached by counting down from 0.
 const BELOW_ZERO: u64 = 0xF000_0000;
 
 /// Where a user sets the size of the module's stack.
-pub(super) const SETTING: &str = "in Rust, raise -zstack-size in .cargo/config.toml";
+pub(super) const STACK_SIZE_HINT: &str = "in Rust, raise -zstack-size in .cargo/config.toml";
 
 /// The context of a trap after which the module's stack pointer lay outside its memory.
 #[derive(Debug, thiserror::Error)]
 #[error("the stack pointer has left the memory")]
-pub(super) struct StackPointerWrapped;
+pub(super) struct StackPointerWrappedError;
 
 /// The message for the job, if this error is a stack overflow.
 pub(super) fn message(error: &wasmtime::Error) -> Option<String> {
@@ -38,10 +38,10 @@ pub(super) fn message(error: &wasmtime::Error) -> Option<String> {
             ))
         }
         Trap::MemoryOutOfBounds
-            if error.is::<StackPointerWrapped>() || recursed_below_zero(error) =>
+            if error.is::<StackPointerWrappedError>() || recursed_below_zero(error) =>
         {
             Some(format!(
-                "stack overflow: look for large local arrays or deep recursion; {SETTING}"
+                "stack overflow: look for large local arrays or deep recursion; {STACK_SIZE_HINT}"
             ))
         }
         _ => None,
@@ -49,7 +49,8 @@ pub(super) fn message(error: &wasmtime::Error) -> Option<String> {
 }
 
 fn recursed_below_zero(error: &wasmtime::Error) -> bool {
-    let address = cause_beginning_with(error, FAULT).and_then(|text| address_in(&text));
+    let address =
+        cause_beginning_with(error, FAULT_PREFIX).and_then(|text| parse_fault_address(&text));
     address.is_some_and(|address| address >= BELOW_ZERO)
         && error.downcast_ref().is_some_and(is_recursive)
 }
@@ -65,8 +66,8 @@ fn is_recursive(trace: &WasmBacktrace) -> bool {
 }
 
 /// wasmtime gives the address only in its text: `memory fault at wasm address 0xfffffff0 in ...`.
-fn address_in(fault: &str) -> Option<u64> {
-    let rest = fault.strip_prefix(FAULT)?;
+fn parse_fault_address(fault: &str) -> Option<u64> {
+    let rest = fault.strip_prefix(FAULT_PREFIX)?;
     let digits = rest.split(|c: char| !c.is_ascii_hexdigit()).next()?;
     u64::from_str_radix(digits, 16).ok()
 }
@@ -113,14 +114,15 @@ mod tests {
         let module = Module::new(&engine, module.finish()).unwrap();
         let error = Instance::new(Store::new(&engine, ()), &module, &[]).unwrap_err();
 
-        let address = cause_beginning_with(&error, FAULT).and_then(|text| address_in(&text));
+        let address =
+            cause_beginning_with(&error, FAULT_PREFIX).and_then(|text| parse_fault_address(&text));
         assert!(address >= Some(BELOW_ZERO), "{error:#}");
     }
 
     #[test]
     fn the_address_is_read_from_wasmtime_s_text() {
         let text = "memory fault at wasm address 0xfffffff0 in linear memory of size 0x110000";
-        assert_eq!(address_in(text), Some(0xffff_fff0));
-        assert_eq!(address_in("out of bounds memory access"), None);
+        assert_eq!(parse_fault_address(text), Some(0xffff_fff0));
+        assert_eq!(parse_fault_address("out of bounds memory access"), None);
     }
 }

@@ -11,25 +11,25 @@ use tokio::sync::Notify;
 
 /// Why a run is stopped.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Stop {
-    /// The job was cancelled: ends as [`RunEnd::Cancelled`](hourhand_core::outcome::RunEnd::Cancelled).
+pub enum AttemptStopReason {
+    /// The job was cancelled: ends as [`SandboxOutcome::Cancelled`](hourhand_core::outcome::SandboxOutcome::Cancelled).
     Cancel,
-    /// The runner shuts down and cannot wait: ends as [`RunEnd::Released`](hourhand_core::outcome::RunEnd::Released).
+    /// The runner shuts down and cannot wait: ends as [`SandboxOutcome::Released`](hourhand_core::outcome::SandboxOutcome::Released).
     Release,
     /// The runner has lost the lease, and others may run the job: ends as
-    /// [`RunEnd::Released`](hourhand_core::outcome::RunEnd::Released), which the store refuses.
+    /// [`SandboxOutcome::Released`](hourhand_core::outcome::SandboxOutcome::Released), which the store refuses.
     Lost,
 }
 
 /// A stop flag that is set once. Cheap to clone.
 #[derive(Debug, Clone, Default)]
-pub struct StopSignal(Arc<Shared>);
+pub struct StopSignal(Arc<StopSignalState>);
 
 #[derive(Debug, Default)]
-struct Shared {
-    state: AtomicU8,
-    /// What `is-cancelled` has returned to the guest: [`ASKS`], [`KNOWS`], or [`UNSET`].
-    guest: AtomicU8,
+struct StopSignalState {
+    reason: AtomicU8,
+    /// What `is-cancelled` has returned to the guest: [`GUEST_HAS_POLLED`], [`GUEST_SAW_CANCEL`], or [`UNSET`].
+    guest_view: AtomicU8,
     changed: Notify,
 }
 
@@ -39,9 +39,9 @@ const RELEASE: u8 = 2;
 const LOST: u8 = 3;
 
 /// The guest has called `is-cancelled`, which returned false.
-const ASKS: u8 = 1;
+const GUEST_HAS_POLLED: u8 = 1;
 /// `is-cancelled` has returned true to the guest.
-const KNOWS: u8 = 2;
+const GUEST_SAW_CANCEL: u8 = 2;
 
 impl StopSignal {
     /// A signal that is not set.
@@ -50,16 +50,16 @@ impl StopSignal {
     }
 
     /// Stops the run. Only the first reason counts.
-    pub fn stop(&self, reason: Stop) {
+    pub fn stop(&self, reason: AttemptStopReason) {
         let code = match reason {
-            Stop::Cancel => CANCEL,
-            Stop::Release => RELEASE,
-            Stop::Lost => LOST,
+            AttemptStopReason::Cancel => CANCEL,
+            AttemptStopReason::Release => RELEASE,
+            AttemptStopReason::Lost => LOST,
         };
 
         let was_unset = self
             .0
-            .state
+            .reason
             .compare_exchange(UNSET, code, Ordering::AcqRel, Ordering::Acquire)
             .is_ok();
         if was_unset {
@@ -68,41 +68,46 @@ impl StopSignal {
     }
 
     /// Why the run is stopped, if it is.
-    pub fn get(&self) -> Option<Stop> {
-        match self.0.state.load(Ordering::Acquire) {
-            CANCEL => Some(Stop::Cancel),
-            RELEASE => Some(Stop::Release),
-            LOST => Some(Stop::Lost),
+    pub fn reason(&self) -> Option<AttemptStopReason> {
+        match self.0.reason.load(Ordering::Acquire) {
+            CANCEL => Some(AttemptStopReason::Cancel),
+            RELEASE => Some(AttemptStopReason::Release),
+            LOST => Some(AttemptStopReason::Lost),
             _ => None,
         }
     }
 
     /// Answers the guest's call of `is-cancelled`, and records the answer.
-    pub(crate) fn is_cancelled_asks_the_guest(&self) -> bool {
-        let cancelled = self.get() == Some(Stop::Cancel);
-        let view = if cancelled { KNOWS } else { ASKS };
-        self.0.guest.fetch_max(view, Ordering::AcqRel);
+    pub(crate) fn answer_is_cancelled(&self) -> bool {
+        let cancelled = self.reason() == Some(AttemptStopReason::Cancel);
+        let view = if cancelled {
+            GUEST_SAW_CANCEL
+        } else {
+            GUEST_HAS_POLLED
+        };
+        self.0.guest_view.fetch_max(view, Ordering::AcqRel);
         cancelled
     }
 
     /// Whether the run is cancelled and the guest has called `is-cancelled`. Such a guest gets a grace period.
-    pub(crate) fn may_end_itself(&self) -> bool {
-        self.get() == Some(Stop::Cancel) && self.0.guest.load(Ordering::Acquire) != UNSET
+    pub(crate) fn has_cancel_grace(&self) -> bool {
+        self.reason() == Some(AttemptStopReason::Cancel)
+            && self.0.guest_view.load(Ordering::Acquire) != UNSET
     }
 
     /// Whether `is-cancelled` has returned true to the guest.
-    pub(crate) fn is_known_to_the_guest(&self) -> bool {
-        self.0.guest.load(Ordering::Acquire) == KNOWS
+    pub(crate) fn has_guest_seen_cancel(&self) -> bool {
+        self.0.guest_view.load(Ordering::Acquire) == GUEST_SAW_CANCEL
     }
 
     /// Resolves when the run is stopped.
-    pub async fn stopped(&self) -> Stop {
+    pub async fn stopped(&self) -> AttemptStopReason {
         loop {
             let changed = self.0.changed.notified();
             tokio::pin!(changed);
             // Registered before the check, so that a stop in between is not missed.
             changed.as_mut().enable();
-            if let Some(reason) = self.get() {
+            if let Some(reason) = self.reason() {
                 return reason;
             }
             changed.await;
@@ -115,40 +120,42 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_a_guest_that_asks_may_end_itself_and_only_when_it_is_cancelled() {
+    fn only_a_cancelled_guest_that_has_polled_gets_a_grace_period() {
         let polling = StopSignal::new();
         let unaware = StopSignal::new();
         let released = StopSignal::new();
-        assert!(!polling.is_cancelled_asks_the_guest() && !released.is_cancelled_asks_the_guest());
-        assert!(!polling.may_end_itself());
+        assert!(!polling.answer_is_cancelled() && !released.answer_is_cancelled());
+        assert!(!polling.has_cancel_grace());
 
-        polling.stop(Stop::Cancel);
-        unaware.stop(Stop::Cancel);
-        released.stop(Stop::Release);
+        polling.stop(AttemptStopReason::Cancel);
+        unaware.stop(AttemptStopReason::Cancel);
+        released.stop(AttemptStopReason::Release);
         assert!(
-            polling.may_end_itself() && !unaware.may_end_itself() && !released.may_end_itself()
+            polling.has_cancel_grace()
+                && !unaware.has_cancel_grace()
+                && !released.has_cancel_grace()
         );
-        assert!(!polling.is_known_to_the_guest());
-        assert!(polling.is_cancelled_asks_the_guest() && polling.is_known_to_the_guest());
-        assert!(!released.is_cancelled_asks_the_guest() && !released.is_known_to_the_guest());
+        assert!(!polling.has_guest_seen_cancel());
+        assert!(polling.answer_is_cancelled() && polling.has_guest_seen_cancel());
+        assert!(!released.answer_is_cancelled() && !released.has_guest_seen_cancel());
     }
 
     #[tokio::test]
     async fn the_first_reason_counts_and_wakes_every_waiter() {
         let signal = StopSignal::new();
-        assert_eq!(signal.get(), None);
+        assert_eq!(signal.reason(), None);
         let waiter = tokio::spawn({
             let signal = signal.clone();
             async move { signal.stopped().await }
         });
         tokio::task::yield_now().await;
 
-        signal.stop(Stop::Release);
-        signal.stop(Stop::Cancel);
-        assert_eq!(waiter.await.unwrap(), Stop::Release);
+        signal.stop(AttemptStopReason::Release);
+        signal.stop(AttemptStopReason::Cancel);
+        assert_eq!(waiter.await.unwrap(), AttemptStopReason::Release);
         assert_eq!(
             signal.stopped().await,
-            Stop::Release,
+            AttemptStopReason::Release,
             "also when it was given before"
         );
     }

@@ -14,30 +14,36 @@ use serde_json::json;
 
 use super::bindings::hourhand::job::types::Failure;
 use super::guest::GuestState;
-use super::run::Called;
-use crate::capabilities::http::webhook::{Delivery, Mark, Post, is_proxy_timeout};
-use crate::{GuestJob, Limits, sha256_of};
+use super::run::GuestCallResult;
+use crate::capabilities::http::webhook::{
+    OutcomeHeader, WebhookDelivery, WebhookRequest, is_proxy_timeout,
+};
+use crate::{GuestJob, JobLimits, sha256_of};
 
 /// How much of a failure's response goes into its message, in bytes.
 const SHOWN_BYTES: usize = 500;
 /// How much longer than the backoff `Retry-After` can make a job wait, in milliseconds. The SDK has the same bound.
 const BEYOND_BACKOFF_MS_MAX: u64 = 2 * 3_600_000;
 /// A maintenance page or a rate limit answers within this time.
-const AT_ONCE: Duration = Duration::from_secs(1);
+const IMMEDIATE_RESPONSE_MAX: Duration = Duration::from_secs(1);
 
-pub(super) async fn run(guest: &mut GuestState, job: &GuestJob, limits: &Limits) -> Called {
+pub(super) async fn run(
+    guest: &mut GuestState,
+    job: &GuestJob,
+    limits: &JobLimits,
+) -> GuestCallResult {
     let retry = |message| Ok(Err(Failure::retry(message, None)));
     let Some(webhook) = guest.capabilities.grants().webhook.clone() else {
-        return retry(format!("{} needs a table [webhook]", guest.manifest()));
+        return retry(format!("{} needs a table [webhook]", guest.manifest_file()));
     };
 
     let id = message_id(job);
     let timeout = Duration::from_millis(limits.timeout_ms.max(1));
-    let post = Post {
-        to: &webhook,
+    let post = WebhookRequest {
+        webhook: &webhook,
         id: &id,
         traceparent: find_fact(job, "traceparent"),
-        body: body(job).into(),
+        body: request_body(job).into(),
         timeout,
     };
     let sent_at = clock::monotonic();
@@ -47,24 +53,24 @@ pub(super) async fn run(guest: &mut GuestState, job: &GuestJob, limits: &Limits)
     };
 
     let status = head.status;
-    let header = Mark::of(status, &head.headers);
+    let header = OutcomeHeader::from_response(status, &head.headers);
     let lacks_required_header = header.is_none() && webhook.requires_outcome;
     let outcome = match header {
         Some(header) => header,
-        None if lacks_required_header => Mark::Retry,
-        None => meaning_of(status),
+        None if lacks_required_header => OutcomeHeader::Retry,
+        None => outcome_from_status(status),
     };
     guest.capabilities.http.delivery =
-        delivery_of(&head, webhook.requires_outcome, sent_at.elapsed());
+        classify_delivery(&head, webhook.requires_outcome, sent_at.elapsed());
 
-    if outcome == Mark::Completed {
-        if header.is_none() && is_page(&head.headers, &received.bytes) {
+    if outcome == OutcomeHeader::Completed {
+        if header.is_none() && is_html_page(&head.headers, &received.bytes) {
             guest.log.warn(
                 "the response is an HTML page, which may report a crash: set webhook.require_outcome to tell them apart",
             );
         }
         // The application has done the work, so a bad body must not repeat the job.
-        let Some(reason) = received.cut else {
+        let Some(reason) = received.truncation_reason else {
             return Ok(Ok(received.bytes));
         };
         guest.log.drop_result(format!(
@@ -74,13 +80,17 @@ pub(super) async fn run(guest: &mut GuestState, job: &GuestJob, limits: &Limits)
     }
 
     let text = String::from_utf8_lossy(&received.bytes).into_owned();
-    let text = guest.log.scrub().message(text, SHOWN_BYTES);
+    let text = guest.log.scrubber().redact_and_truncate(text, SHOWN_BYTES);
     let lacks = if lacks_required_header {
         " without a valid Hourhand-Outcome"
     } else {
         ""
     };
-    let advice = if header.is_none() { advice(status) } else { "" };
+    let advice = if header.is_none() {
+        advice_for_status(status)
+    } else {
+        ""
+    };
     let mut message = format!(
         "POST {}: status {}{lacks}{advice}",
         webhook.url,
@@ -101,10 +111,10 @@ pub(super) async fn run(guest: &mut GuestState, job: &GuestJob, limits: &Limits)
         .unwrap_or(0);
     let requested_ms = retry_after_ms(&head.headers);
     let failure = match outcome {
-        Mark::Permanent => Failure::Permanent(message),
-        Mark::Snooze => Failure::Snooze(requested_ms.unwrap_or(backoff_ms)),
+        OutcomeHeader::Permanent => Failure::Permanent(message),
+        OutcomeHeader::Snooze => Failure::Snooze(requested_ms.unwrap_or(backoff_ms)),
         // The job's own code has chosen the delay, as a module can.
-        _ if header == Some(Mark::Retry) => Failure::retry(message, requested_ms),
+        _ if header == Some(OutcomeHeader::Retry) => Failure::retry(message, requested_ms),
         _ => {
             let max_ms = backoff_ms.saturating_add(BEYOND_BACKOFF_MS_MAX);
             let delay_ms = requested_ms.map(|ms| ms.clamp(backoff_ms, max_ms));
@@ -130,41 +140,50 @@ fn message_id(job: &GuestJob) -> String {
 }
 
 /// What an answer without `Hourhand-Outcome` means, unless the manifest requires that header.
-fn meaning_of(status: StatusCode) -> Mark {
+fn outcome_from_status(status: StatusCode) -> OutcomeHeader {
     if status.is_success() {
-        Mark::Completed
-    } else if is_final(status) {
-        Mark::Permanent
+        OutcomeHeader::Completed
+    } else if is_permanent_rejection(status) {
+        OutcomeHeader::Permanent
     } else {
-        Mark::Retry
+        OutcomeHeader::Retry
     }
 }
 
 /// What a response shows about the state of the application. `None` for a proxy's size limit,
 /// which concerns only this job.
-fn delivery_of(head: &Parts, requires_outcome: bool, took: Duration) -> Option<Delivery> {
+fn classify_delivery(
+    head: &Parts,
+    requires_outcome: bool,
+    took: Duration,
+) -> Option<WebhookDelivery> {
     let status = head.status;
     // Some proxies send 503 in place of 502 or 504: Envoy for a lost connection, and Heroku at its timeout.
     let server = head.headers.get(SERVER);
     let is_envoy = server.is_some_and(|name| name.as_bytes().ends_with(b"envoy"));
-    let may_be_from_upstream = is_envoy || took > AT_ONCE;
+    let may_be_from_upstream = is_envoy || took > IMMEDIATE_RESPONSE_MAX;
 
-    Some(match (Mark::of(status, &head.headers), status.as_u16()) {
-        (Some(Mark::Busy), _) => Delivery::Busy,
-        (Some(Mark::Unavailable), _) => Delivery::TurnedAway,
-        (Some(_), _) => Delivery::Answered,
-        (None, 429 | 502..=504) if !requires_outcome => Delivery::Strained,
-        (None, _) if !requires_outcome => Delivery::Answered,
-        (None, 413) => return None,
-        (None, _) if is_proxy_timeout(status) => Delivery::TimedOut,
-        (None, 300..=499) => Delivery::TurnedAway,
-        (None, 503) if !may_be_from_upstream => Delivery::TurnedAway,
-        (None, _) => Delivery::Unknown,
-    })
+    Some(
+        match (
+            OutcomeHeader::from_response(status, &head.headers),
+            status.as_u16(),
+        ) {
+            (Some(OutcomeHeader::Busy), _) => WebhookDelivery::Busy,
+            (Some(OutcomeHeader::Unavailable), _) => WebhookDelivery::Rejected,
+            (Some(_), _) => WebhookDelivery::Answered,
+            (None, 429 | 502..=504) if !requires_outcome => WebhookDelivery::Overloaded,
+            (None, _) if !requires_outcome => WebhookDelivery::Answered,
+            (None, 413) => return None,
+            (None, _) if is_proxy_timeout(status) => WebhookDelivery::TimedOut,
+            (None, 300..=499) => WebhookDelivery::Rejected,
+            (None, 503) if !may_be_from_upstream => WebhookDelivery::Rejected,
+            (None, _) => WebhookDelivery::Unknown,
+        },
+    )
 }
 
 /// Whether a body is a page for people. Many frameworks also call a plain "ok" HTML.
-fn is_page(headers: &HeaderMap, body: &[u8]) -> bool {
+fn is_html_page(headers: &HeaderMap, body: &[u8]) -> bool {
     let is_html = headers
         .get(CONTENT_TYPE)
         .is_some_and(|value| value.as_bytes().starts_with(b"text/html"));
@@ -175,11 +194,11 @@ fn is_page(headers: &HeaderMap, body: &[u8]) -> bool {
 ///
 /// 401, 403 and 404 are about the deployment: a secret in rotation, or a route that is not there yet. They hit every job
 /// of the kind, and pass once the deployment is done. If they don't, the jobs become dead letters after their attempts.
-fn is_final(status: StatusCode) -> bool {
+fn is_permanent_rejection(status: StatusCode) -> bool {
     status.is_client_error() && !matches!(status.as_u16(), 401 | 403 | 404 | 408 | 425 | 429)
 }
 
-fn advice(status: StatusCode) -> &'static str {
+fn advice_for_status(status: StatusCode) -> &'static str {
     match status.as_u16() {
         300..=399 => " (redirects are not followed: set webhook.url to the final URL)",
         401 | 403 => {
@@ -197,7 +216,7 @@ fn advice(status: StatusCode) -> &'static str {
 }
 
 /// The job as a JSON object. A payload that is JSON is its last value, byte for byte.
-fn body(job: &GuestJob) -> Vec<u8> {
+fn request_body(job: &GuestJob) -> Vec<u8> {
     let meta: BTreeMap<&str, &str> = job
         .meta
         .iter()
@@ -258,7 +277,7 @@ mod tests {
 
     #[test]
     fn an_answer_shows_whether_the_function_can_have_started() {
-        use Delivery::{Answered, Strained, TimedOut, TurnedAway, Unknown};
+        use WebhookDelivery::{Answered, Overloaded, Rejected, TimedOut, Unknown};
         let other = ("server", "nginx");
 
         for (status, header, took_s, required, not_required) in [
@@ -273,18 +292,18 @@ mod tests {
                 401,
                 ("hourhand-outcome", "unavailable"),
                 0,
-                Some(TurnedAway),
-                TurnedAway,
+                Some(Rejected),
+                Rejected,
             ),
             (200, other, 0, Some(Unknown), Answered),
-            (302, other, 0, Some(TurnedAway), Answered),
+            (302, other, 0, Some(Rejected), Answered),
             (413, other, 0, None, Answered),
-            (429, other, 0, Some(TurnedAway), Strained),
-            (502, other, 0, Some(Unknown), Strained),
-            (503, other, 0, Some(TurnedAway), Strained),
-            (503, other, 30, Some(Unknown), Strained),
-            (503, ("server", "istio-envoy"), 0, Some(Unknown), Strained),
-            (504, other, 60, Some(TimedOut), Strained),
+            (429, other, 0, Some(Rejected), Overloaded),
+            (502, other, 0, Some(Unknown), Overloaded),
+            (503, other, 0, Some(Rejected), Overloaded),
+            (503, other, 30, Some(Unknown), Overloaded),
+            (503, ("server", "istio-envoy"), 0, Some(Unknown), Overloaded),
+            (504, other, 60, Some(TimedOut), Overloaded),
         ] {
             let response = http::Response::builder()
                 .status(status)
@@ -292,9 +311,9 @@ mod tests {
             let (head, ()) = response.body(()).unwrap().into_parts();
             let took = Duration::from_secs(took_s);
 
-            assert_eq!(delivery_of(&head, true, took), required, "{head:?}");
+            assert_eq!(classify_delivery(&head, true, took), required, "{head:?}");
             assert_eq!(
-                delivery_of(&head, false, took),
+                classify_delivery(&head, false, took),
                 Some(not_required),
                 "{head:?}"
             );

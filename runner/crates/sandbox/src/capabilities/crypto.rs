@@ -6,7 +6,7 @@ use std::ops::RangeInclusive;
 use ring::rsa::{KeyPair, KeyPairComponents, PublicKeyComponents};
 use ring::{hmac, rand, signature as rsa};
 
-use super::Linkers;
+use super::HostLinkers;
 use crate::attempt::checkpoint;
 use crate::attempt::guest::GuestState;
 
@@ -17,17 +17,17 @@ const MODULUS_BYTES: RangeInclusive<usize> = 256..=1024;
 const EXPONENT_BYTES_MAX: usize = 4;
 
 /// The outer error traps the guest. The inner one is returned to the guest.
-type Answer<T> = wasmtime::Result<Result<T, String>>;
+type CryptoReply<T> = wasmtime::Result<Result<T, String>>;
 type Bytes = Vec<u8>;
 
-pub(super) fn link(linkers: &mut Linkers) -> wasmtime::Result<()> {
+pub(super) fn link(linkers: &mut HostLinkers) -> wasmtime::Result<()> {
     linkers.add("crypto", "rsa-sign", sign)?;
     linkers.add("crypto", "rsa-verify", verify)?;
     linkers.add("crypto", "pbkdf2-block", pbkdf2_block)
 }
 
 /// Checks the input's size, and picks the algorithm for SHA-256, SHA-384, SHA-512 or SHA-1, in this order.
-fn pick<T: Copy>(hash: &str, bytes: usize, algorithms: &[T]) -> Result<T, String> {
+fn select_algorithm<T: Copy>(hash: &str, bytes: usize, algorithms: &[T]) -> Result<T, String> {
     if bytes > INPUT_BYTES_MAX {
         return Err(format!(
             "expected an input of at most {INPUT_BYTES_MAX} bytes, got {bytes}"
@@ -46,7 +46,7 @@ fn pick<T: Copy>(hash: &str, bytes: usize, algorithms: &[T]) -> Result<T, String
 async fn sign(
     _: &mut GuestState,
     (hash, key, message): (String, Vec<Bytes>, Bytes),
-) -> Answer<Bytes> {
+) -> CryptoReply<Bytes> {
     Ok(rsa_sign(&hash, &key, &message))
 }
 
@@ -57,7 +57,7 @@ fn rsa_sign(hash: &str, key: &[Bytes], message: &[u8]) -> Result<Bytes, String> 
         &rsa::RSA_PKCS1_SHA384,
         &rsa::RSA_PKCS1_SHA512,
     ];
-    let padding = pick(hash, message.len(), &paddings)?;
+    let padding = select_algorithm(hash, message.len(), &paddings)?;
 
     let invalid_key =
         |reason: &str| format!("expected a private RSA key of 2048, 3072 or 4096 bits: {reason}");
@@ -85,7 +85,7 @@ fn rsa_sign(hash: &str, key: &[Bytes], message: &[u8]) -> Result<Bytes, String> 
 async fn verify(
     _: &mut GuestState,
     (hash, key, message, signature): (String, Vec<Bytes>, Bytes, Bytes),
-) -> Answer<bool> {
+) -> CryptoReply<bool> {
     Ok(rsa_verify(&hash, &key, &message, &signature))
 }
 
@@ -98,7 +98,7 @@ fn rsa_verify(hash: &str, key: &[Bytes], message: &[u8], signature: &[u8]) -> Re
         &RSA_PKCS1_2048_8192_SHA384,
         &RSA_PKCS1_2048_8192_SHA512,
     ];
-    let padding = pick(hash, message.len(), &paddings)?;
+    let padding = select_algorithm(hash, message.len(), &paddings)?;
 
     match key {
         // `ring` would report any other key as a wrong signature.
@@ -114,12 +114,15 @@ fn rsa_verify(hash: &str, key: &[Bytes], message: &[u8], signature: &[u8]) -> Re
 }
 
 /// Unlike `ring::pbkdf2`, this loop can stop at a deadline, and lets other jobs run.
-async fn pbkdf2_block(guest: &mut GuestState, call: (String, Bytes, Bytes, u32)) -> Answer<Bytes> {
+async fn pbkdf2_block(
+    guest: &mut GuestState,
+    call: (String, Bytes, Bytes, u32),
+) -> CryptoReply<Bytes> {
     use hmac::{HMAC_SHA1_FOR_LEGACY_USE_ONLY as HMAC_SHA1, HMAC_SHA256, HMAC_SHA384, HMAC_SHA512};
 
     let (hash, password, salt, iterations) = call;
     let algorithms = [HMAC_SHA256, HMAC_SHA384, HMAC_SHA512, HMAC_SHA1];
-    let key = match pick(&hash, password.len() + salt.len(), &algorithms) {
+    let key = match select_algorithm(&hash, password.len() + salt.len(), &algorithms) {
         Ok(algorithm) => hmac::Key::new(algorithm, &password),
         Err(reason) => return Ok(Err(reason)),
     };

@@ -15,9 +15,9 @@ pub(crate) mod calls;
 ///
 /// # Errors
 /// A message that explains why a directory cannot be opened.
-pub(crate) fn give(wasi: &mut WasiCtxBuilder, grants: &Grants) -> Result<(), String> {
+pub(crate) fn preopen_dirs(wasi: &mut WasiCtxBuilder, grants: &Grants) -> Result<(), String> {
     for dir in &grants.dirs {
-        give_dir(wasi, dir).map_err(|error| {
+        preopen_dir(wasi, dir).map_err(|error| {
             format!(
                 "cannot open the directory {} of allow.dirs: {error}",
                 dir.host.display()
@@ -30,7 +30,7 @@ pub(crate) fn give(wasi: &mut WasiCtxBuilder, grants: &Grants) -> Result<(), Str
 /// Preopens one directory. WASI confines the guest to it, whatever symlinks it contains. But a symlink may have replaced
 /// the directory itself since the operator allowed it. So it is opened once, and that same handle is both checked and
 /// given to the guest.
-fn give_dir(wasi: &mut WasiCtxBuilder, dir: &DirGrant) -> Result<(), String> {
+fn preopen_dir(wasi: &mut WasiCtxBuilder, dir: &DirGrant) -> Result<(), String> {
     let handle = OpenOptions::new()
         .read(true)
         .custom_flags(libc::O_PATH | libc::O_DIRECTORY | libc::O_CLOEXEC)
@@ -62,7 +62,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_folder_is_given_and_a_link_on_the_way_to_it_is_not() {
+    fn a_directory_is_preopened_unless_its_path_has_a_symlink() {
         let root = tempfile::tempdir().unwrap();
         let root = fs::canonicalize(root.path()).unwrap();
         fs::create_dir_all(root.join("other/x")).unwrap();
@@ -76,7 +76,7 @@ mod tests {
                 guest: "/data".to_owned(),
                 writable,
             };
-            give_dir(&mut WasiCtxBuilder::new(), &dir)
+            preopen_dir(&mut WasiCtxBuilder::new(), &dir)
         };
 
         assert_eq!(preopen("real", false), Ok(()));

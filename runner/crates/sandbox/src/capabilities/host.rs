@@ -3,17 +3,17 @@
 use std::convert::Infallible;
 use std::sync::Arc;
 
-use hourhand_core::effects::{PROGRESS_BYTES_MAX, Progress};
+use hourhand_core::effects::{JobProgress, PROGRESS_BYTES_MAX};
 use hourhand_core::outcome::{MESSAGE_BYTES_MAX, capped};
 use wasmtime::Result;
 
-use super::linkers::{HostFunctionName, Linkers};
-use super::outside::{Call, Live, Replay};
+use super::gateway::{ExternalCall, LiveServices, ReplayServices};
+use super::linkers::{HostFunctionName, HostLinkers};
 use crate::attempt::bindings::hourhand::job::host::{self, Level};
 use crate::attempt::bindings::hourhand::job::types::Refusal;
 use crate::attempt::direct::variant;
 use crate::attempt::guest::{GuestState, PanicReport};
-use crate::journal::Recorder;
+use crate::journal::JournalRecorder;
 
 /// The longest path in a panic report, in bytes.
 const FILE_BYTES_MAX: usize = 512;
@@ -28,13 +28,13 @@ variant!(host::Level {
     Trace
 });
 
-pub(super) fn link(linkers: &mut Linkers) -> Result<()> {
+pub(super) fn link(linkers: &mut HostLinkers) -> Result<()> {
     // Log lines and panic reports are not counted: they never stop a guest.
     linkers.add_sync("host", "log", log)?;
     linkers.add_sync("host", "report-panic", report_panic)?;
     linkers.add_sync("host", "is-cancelled", is_cancelled)?;
-    linkers.add("host", "progress", progress)?;
-    linkers.add("host", "secret", secret)
+    linkers.add("host", "progress", report_progress)?;
+    linkers.add("host", "secret", read_secret)
 }
 
 fn log(guest: &mut GuestState, (level, message): (Level, String)) -> Result<()> {
@@ -45,7 +45,7 @@ fn log(guest: &mut GuestState, (level, message): (Level, String)) -> Result<()> 
         Level::Debug => "DEBUG",
         Level::Trace => "TRACE",
     };
-    guest.log.line(level, &message);
+    guest.log.add_line(level, &message);
     Ok(())
 }
 
@@ -67,27 +67,30 @@ fn is_cancelled(guest: &mut GuestState, (): ()) -> Result<(bool,)> {
         interface: "host",
         function: "is-cancelled",
     })?;
-    Ok((guest.stop.is_cancelled_asks_the_guest(),))
+    Ok((guest.stop.answer_is_cancelled(),))
 }
 
-async fn progress(guest: &mut GuestState, (percent, message): (u8, String)) {
-    let message = guest.log.scrub().message(message, PROGRESS_BYTES_MAX);
+async fn report_progress(guest: &mut GuestState, (percent, message): (u8, String)) {
+    let message = guest
+        .log
+        .scrubber()
+        .redact_and_truncate(message, PROGRESS_BYTES_MAX);
     // The text goes to terminals.
     let message = message
         .chars()
         .map(|c| if c.is_control() { ' ' } else { c })
         .collect();
-    let progress = Progress {
+    let progress = JobProgress {
         percent: percent.min(100),
         message,
     };
 
-    let gateway = &guest.capabilities.outside;
-    let Ok(()) = gateway.call(&mut ReportProgress, progress).await;
+    let gateway = &guest.capabilities.gateway;
+    let Ok(()) = gateway.call(&mut ReportProgressCall, progress).await;
 }
 
-async fn secret(guest: &mut GuestState, (name,): (String,)) -> Result<String, Refusal> {
-    let secrets = &guest.capabilities.outside.grants.secrets;
+async fn read_secret(guest: &mut GuestState, (name,): (String,)) -> Result<String, Refusal> {
+    let secrets = &guest.capabilities.gateway.grants.secrets;
     let granted = secrets
         .iter()
         .find(|secret| secret.name == name && secret.readable);
@@ -97,37 +100,41 @@ async fn secret(guest: &mut GuestState, (name,): (String,)) -> Result<String, Re
         None => Err(Refusal::Denied(format!(
             "reading the secret {0:?} needs {1}: [allow] secrets = [{0:?}]",
             capped(name, NAME_SHOWN_BYTES),
-            guest.manifest()
+            guest.manifest_file()
         ))),
     }
 }
 
 /// Passes progress to the runner. It has no limit of its own and no answer, so journals don't have it.
-struct ReportProgress;
+struct ReportProgressCall;
 
-impl Call for ReportProgress {
-    type Request = Progress;
+impl ExternalCall for ReportProgressCall {
+    type Request = JobProgress;
     type Answer = ();
     type Error = Infallible;
 
-    fn admit(&mut self, _: &Progress) -> Result<(), Infallible> {
+    fn admit(&mut self, _: &JobProgress) -> Result<(), Infallible> {
         Ok(())
     }
 
-    fn record_request(&mut self, _: &Progress, _: &Arc<Recorder>) -> Result<(), Infallible> {
+    fn record_request(
+        &mut self,
+        _: &JobProgress,
+        _: &Arc<JournalRecorder>,
+    ) -> Result<(), Infallible> {
         Ok(())
     }
 
-    async fn live(&mut self, progress: Progress, live: &Live) -> Result<(), Infallible> {
+    async fn live(&mut self, progress: JobProgress, live: &LiveServices) -> Result<(), Infallible> {
         if let Some(services) = &live.services {
             services.progress(progress);
         }
         Ok(())
     }
 
-    fn record_answer(&mut self, (): &(), _: &Recorder) {}
+    fn record_answer(&mut self, (): &(), _: &JournalRecorder) {}
 
-    async fn replay(&mut self, _: Progress, _: &Replay) -> Result<(), Infallible> {
+    async fn replay(&mut self, _: JobProgress, _: &ReplayServices) -> Result<(), Infallible> {
         Ok(())
     }
 }

@@ -38,20 +38,20 @@ use tokio::runtime::Handle;
 use tokio::task::JoinSet;
 use wasmtime_wasi_http::WasiHttpCtx;
 
-use crate::Format;
+use crate::HandlerFileFormat;
 use crate::attempt::log::JobLog;
-use crate::capabilities::Linkers;
-use crate::capabilities::outside::Outside;
-use crate::limits::host_usage::Held;
-use crate::module::load::Module;
+use crate::capabilities::HostLinkers;
+use crate::capabilities::gateway::IoGateway;
+use crate::limits::host_usage::HeldHostResources;
+use crate::module::load::HandlerModule;
 
-pub(crate) use client::Client;
-pub use connect::proxy::{NoProxy, Proxy};
-pub use connect::resolve::Resolver;
-use job_requests::JobRequests;
-pub use network::HttpConnections;
-pub(crate) use network::Network;
-pub use own_client::OwnClient;
+pub(crate) use client::SharedHttpClient;
+pub use connect::proxy::{HttpProxy, ProxyBypassList};
+pub use connect::resolve::DnsResolver;
+use job_requests::JobHttpContext;
+pub use network::HttpConnectionStats;
+pub(crate) use network::HttpTransport;
+pub use own_client::RunnerHttpClient;
 
 /// The maximum memory of one set of header fields, in bytes.
 const FIELDS_BYTES_MAX: usize = 32 << 10;
@@ -63,37 +63,37 @@ const WRITE_BYTES_MAX: usize = 16 << 10;
 /// The memory of a body that a guest writes: one chunk is queued while another is written.
 pub(crate) const BODY_BYTES: usize = 2 * WRITE_BYTES_MAX;
 
-pub(crate) fn link(linkers: &mut Linkers) -> wasmtime::Result<()> {
+pub(crate) fn link(linkers: &mut HostLinkers) -> wasmtime::Result<()> {
     host::link(linkers)?;
     concurrent::link(linkers)?;
     wasi::link(linkers)
 }
 
-pub(crate) struct GuestHttp {
+pub(crate) struct GuestHttpState {
     pub(crate) context: WasiHttpCtx,
-    pub(crate) hooks: Hooks,
+    pub(crate) hooks: HttpHooks,
     /// What became of the request, if the handler is a webhook.
-    pub(crate) delivery: Option<webhook::Delivery>,
-    current: host::Current,
-    concurrent: concurrent::Concurrent,
+    pub(crate) delivery: Option<webhook::WebhookDelivery>,
+    current: host::CurrentRequest,
+    concurrent: concurrent::ConcurrentRequests,
 }
 
 /// Replaces the HTTP client of wasmtime-wasi-http with ours.
-pub(crate) struct Hooks {
-    client: Arc<Client>,
+pub(crate) struct HttpHooks {
+    client: Arc<SharedHttpClient>,
     /// The I/O runtime, for a guest with directories: it runs in the runtime of its file calls, which has no sockets.
-    io: Option<Handle>,
-    outside: Arc<Outside>,
-    module: Module,
+    io_runtime: Option<Handle>,
+    outside: Arc<IoGateway>,
+    module: HandlerModule,
     deadline: Monotonic,
     log: Arc<JobLog>,
     /// Created at the first request: most jobs send none.
-    calls: Option<StartedRequests>,
+    requests: Option<StartedRequests>,
     pub(super) step_gate: StepGate,
 }
 
 struct StartedRequests {
-    job: Arc<JobRequests>,
+    job: Arc<JobHttpContext>,
     /// One task for each request of `wasi:http`. Dropping the set aborts them.
     tasks: JoinSet<()>,
 }
@@ -109,63 +109,65 @@ pub(super) enum StepGate {
     Violated,
 }
 
-impl GuestHttp {
+impl GuestHttpState {
     pub(crate) fn new(
-        client: &Arc<Client>,
-        outside: &Arc<Outside>,
-        module: &Module,
+        client: &Arc<SharedHttpClient>,
+        outside: &Arc<IoGateway>,
+        module: &HandlerModule,
         deadline: Monotonic,
         log: &Arc<JobLog>,
     ) -> Self {
         let mut context = WasiHttpCtx::new();
         context.set_field_size_limit(FIELDS_BYTES_MAX);
 
-        let hooks = Hooks {
+        let hooks = HttpHooks {
             client: Arc::clone(client),
-            io: (!outside.grants.dirs.is_empty()).then(|| client.io()),
+            io_runtime: (!outside.grants.dirs.is_empty()).then(|| client.io_runtime()),
             outside: Arc::clone(outside),
             module: module.clone(),
             deadline,
             log: Arc::clone(log),
-            calls: None,
+            requests: None,
             step_gate: StepGate::Open,
         };
         Self {
             context,
             hooks,
             delivery: None,
-            current: host::Current::default(),
-            concurrent: concurrent::Concurrent::default(),
+            current: host::CurrentRequest::default(),
+            concurrent: concurrent::ConcurrentRequests::default(),
         }
     }
 
     /// Memory and connections that its requests hold.
-    pub(crate) fn held(&self) -> Held {
-        let Some(requests) = &self.hooks.calls else {
-            return Held::default();
+    pub(crate) fn host_resources(&self) -> HeldHostResources {
+        let Some(requests) = &self.hooks.requests else {
+            return HeldHostResources::default();
         };
 
-        let is_webhook = self.hooks.module.format() == Format::Webhook;
-        let has_single_request = is_webhook || self.current.is_under_way();
-        let connections_min = self.concurrent.open().max(has_single_request.into());
-        requests.job.held(connections_min)
+        let is_webhook = self.hooks.module.format() == HandlerFileFormat::Webhook;
+        let has_single_request = is_webhook || self.current.is_in_progress();
+        let connections_min = self.concurrent.open_count().max(has_single_request.into());
+        requests.job.host_resources(connections_min)
     }
 
     /// The message of the last denial, with the missing line of the manifest.
-    pub(crate) fn denied(&self) -> Option<String> {
-        self.hooks.calls.as_ref()?.job.denied()
+    pub(crate) fn last_denial(&self) -> Option<String> {
+        self.hooks.requests.as_ref()?.job.last_denial()
     }
 }
 
-impl Hooks {
-    fn io(&self) -> Handle {
-        self.io.clone().unwrap_or_else(|| self.client.io())
+impl HttpHooks {
+    fn io_runtime(&self) -> Handle {
+        self.io_runtime
+            .clone()
+            .unwrap_or_else(|| self.client.io_runtime())
     }
 
-    fn calls(&mut self) -> &mut StartedRequests {
-        self.calls.get_or_insert_with(|| {
-            let manifest = self.outside.grants.manifest_of(self.module.name());
-            let job = JobRequests::new(
+    fn requests(&mut self) -> &mut StartedRequests {
+        self.requests.get_or_insert_with(|| {
+            let manifest = self.outside.grants.manifest_file_for(self.module.name());
+            let job = JobHttpContext::new(
                 Arc::clone(&self.client),
                 Arc::clone(&self.outside),
                 manifest,

@@ -4,12 +4,12 @@ use wasmtime::component::{self, ComponentNamedList, Lift, Lower};
 use wasmtime::{Caller, Result, StoreContextMut};
 
 use crate::attempt::bindings::hourhand::job::types::Refusal;
-use crate::attempt::direct::{CoreFunction, FromGuest, ToGuest};
+use crate::attempt::direct::{FromGuest, HostFunctionAbi, ToGuest};
 use crate::attempt::guest::GuestState;
 use crate::module::inspect::INTERFACE_VERSION;
 
 /// The imports of components, and those of core modules that run directly.
-pub(crate) struct Linkers {
+pub(crate) struct HostLinkers {
     pub(crate) component: component::Linker<GuestState>,
     pub(crate) direct: wasmtime::Linker<GuestState>,
 }
@@ -21,9 +21,9 @@ pub(super) struct HostFunctionName {
     pub(super) function: &'static str,
 }
 
-impl Linkers {
+impl HostLinkers {
     /// Adds `async fn(&mut GuestState, (arguments,)) -> reply`. Each call counts against the attempt's limit.
-    pub(super) fn add<A: Arguments, R: Reply>(
+    pub(super) fn add<A: HostCallArguments, R: HostCallReply>(
         &mut self,
         interface: &'static str,
         name: &'static str,
@@ -33,25 +33,28 @@ impl Linkers {
             interface,
             function: name,
         };
-        let interface = full_name(interface);
+        let interface = versioned_interface(interface);
 
         self.component.instance(&interface)?.func_wrap_async(
             name,
             move |mut store, arguments| {
-                Box::new(async move { call(store.data_mut(), names, function, arguments).await })
+                Box::new(async move {
+                    call_host_function(store.data_mut(), names, function, arguments).await
+                })
             },
         )?;
 
-        let (core, ty) = CoreFunction::of(self.direct.engine(), &interface, name)?;
+        let (core, ty) = HostFunctionAbi::look_up(self.direct.engine(), &interface, name)?;
         self.direct.func_new_async(
             &interface,
             name,
             ty,
             move |mut caller, arguments, results| {
                 Box::new(async move {
-                    let lifted = core.arguments(&caller, arguments)?;
-                    let reply = call(caller.data_mut(), names, function, lifted).await?;
-                    core.reply(caller, arguments, results, &reply).await
+                    let lifted = core.read_arguments(&caller, arguments)?;
+                    let reply =
+                        call_host_function(caller.data_mut(), names, function, lifted).await?;
+                    core.write_results(caller, arguments, results, &reply).await
                 })
             },
         )?;
@@ -59,13 +62,13 @@ impl Linkers {
     }
 
     /// Adds a function that never waits, and returns `()` or `(number,)`. Its calls are cheaper, and are not counted.
-    pub(super) fn add_sync<A: Arguments, R: Results>(
+    pub(super) fn add_sync<A: HostCallArguments, R: HostCallResults>(
         &mut self,
         interface: &str,
         name: &str,
         function: fn(&mut GuestState, A) -> Result<R>,
     ) -> Result<()> {
-        let interface = full_name(interface);
+        let interface = versioned_interface(interface);
 
         let for_component = move |mut store: StoreContextMut<'_, GuestState>, arguments| {
             function(store.data_mut(), arguments)
@@ -74,25 +77,25 @@ impl Linkers {
             .instance(&interface)?
             .func_wrap(name, for_component)?;
 
-        let (core, ty) = CoreFunction::of(self.direct.engine(), &interface, name)?;
+        let (core, ty) = HostFunctionAbi::look_up(self.direct.engine(), &interface, name)?;
         self.direct.func_new(
             &interface,
             name,
             ty,
             move |mut caller: Caller<'_, _>, arguments, results| {
-                let lifted = core.arguments(&caller, arguments)?;
-                core.reply_flat(results, &function(caller.data_mut(), lifted)?)
+                let lifted = core.read_arguments(&caller, arguments)?;
+                core.write_flat_result(results, &function(caller.data_mut(), lifted)?)
             },
         )?;
         Ok(())
     }
 }
 
-fn full_name(interface: &str) -> String {
+fn versioned_interface(interface: &str) -> String {
     format!("hourhand:job/{interface}@{INTERFACE_VERSION}")
 }
 
-async fn call<A, R: Reply>(
+async fn call_host_function<A, R: HostCallReply>(
     guest: &mut GuestState,
     names: HostFunctionName,
     function: impl for<'a> HostFunction<'a, A, R>,
@@ -118,24 +121,24 @@ where
 }
 
 /// The tuple of a function's arguments.
-pub(super) trait Arguments: ComponentNamedList + Lift + FromGuest + 'static {}
+pub(super) trait HostCallArguments: ComponentNamedList + Lift + FromGuest + 'static {}
 
-impl<T: ComponentNamedList + Lift + FromGuest + 'static> Arguments for T {}
+impl<T: ComponentNamedList + Lift + FromGuest + 'static> HostCallArguments for T {}
 
 /// The tuple of a function's results: empty, or with one value.
-pub(super) trait Results: ComponentNamedList + Lower + ToGuest + 'static {}
+pub(super) trait HostCallResults: ComponentNamedList + Lower + ToGuest + 'static {}
 
-impl<T: ComponentNamedList + Lower + ToGuest + 'static> Results for T {}
+impl<T: ComponentNamedList + Lower + ToGuest + 'static> HostCallResults for T {}
 
 /// What a host function returns.
-pub(super) trait Reply: 'static {
-    type Results: Results;
+pub(super) trait HostCallReply: 'static {
+    type Results: HostCallResults;
 
     /// Keeps what the attempt needs of the reply, and returns the results for the guest.
     fn finish(self, guest: &mut GuestState) -> Result<Self::Results>;
 }
 
-impl Reply for () {
+impl HostCallReply for () {
     type Results = ();
 
     fn finish(self, _: &mut GuestState) -> Result<()> {
@@ -143,17 +146,17 @@ impl Reply for () {
     }
 }
 
-impl<T: Lower + ToGuest + 'static> Reply for Result<T, Refusal> {
+impl<T: Lower + ToGuest + 'static> HostCallReply for Result<T, Refusal> {
     type Results = (Self,);
 
     fn finish(self, guest: &mut GuestState) -> Result<(Self,)> {
         // The host may hold the arguments now.
-        guest.usage.count_soon();
+        guest.usage.request_recount();
 
         // The refusal explains why the attempt fails, if it does.
         match &self {
-            Err(Refusal::Denied(text)) => guest.capabilities.denial = Some(text.clone()),
-            Err(Refusal::Limit(text)) => guest.capabilities.limit = Some(text.clone()),
+            Err(Refusal::Denied(text)) => guest.capabilities.last_denial = Some(text.clone()),
+            Err(Refusal::Limit(text)) => guest.capabilities.last_limit_refusal = Some(text.clone()),
             _ => {}
         }
         Ok((self,))
@@ -161,11 +164,11 @@ impl<T: Lower + ToGuest + 'static> Reply for Result<T, Refusal> {
 }
 
 /// The reply of a function that can end the attempt, and has an error type of its own.
-impl<T: Lower + ToGuest + 'static> Reply for Result<T> {
+impl<T: Lower + ToGuest + 'static> HostCallReply for Result<T> {
     type Results = (T,);
 
     fn finish(self, guest: &mut GuestState) -> Result<(T,)> {
-        guest.usage.count_soon();
+        guest.usage.request_recount();
         Ok((self?,))
     }
 }

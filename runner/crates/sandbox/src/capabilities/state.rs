@@ -7,4 +7,4 @@ mod read;
 mod tests;
 
 pub(crate) use host::{StateBuffer, link};
-pub(crate) use read::RecordedEntry;
+pub(crate) use read::RecordedStateEntry;

@@ -4,29 +4,31 @@
 
 use std::sync::Arc;
 
-use hourhand_core::job::facts::{Facts, META_AFTER_BATCH, META_BATCH, META_EVENT, value};
-use hourhand_core::job::{DELAY_MS_MAX, IdUntil};
-use hourhand_core::outcome::Reason;
+use hourhand_core::job::facts::{
+    META_AFTER_BATCH, META_BATCH, META_EVENT, ReservedMetadata, value,
+};
+use hourhand_core::job::{DELAY_MS_MAX, IdReservation};
+use hourhand_core::outcome::FailureReason;
 use hourhand_core::steps::event::check_event_name;
-use hourhand_core::steps::replay::Replay;
+use hourhand_core::steps::replay::StepReplay;
 use hourhand_core::steps::{
-    CALL_JOBS_MAX, Json, STEPS_MAX, Step, StepKind, VALUE_BYTES_MAX, WAIT_NAMES_MAX, check_count,
-    check_name, check_size,
+    CALL_JOBS_MAX, RawJson, STEPS_MAX, Step, StepKind, VALUE_BYTES_MAX, WAIT_NAMES_MAX,
+    check_count, check_name, check_size,
 };
 use wasmtime::{Error, Result};
 
 use super::http::StepGate;
-use super::{Capabilities, Linkers, jobs};
+use super::{CapabilityState, HostLinkers, jobs};
 use crate::attempt::bindings::HandlerResult;
 use crate::attempt::bindings::hourhand::job::jobs::NewJob;
 use crate::attempt::bindings::hourhand::job::steps as wit;
 use crate::attempt::bindings::hourhand::job::types::{Failure, Refusal};
-use crate::attempt::classify::Ended;
+use crate::attempt::classify::GuestCallEnd;
 use crate::attempt::direct::variant;
 use crate::attempt::guest::GuestState;
 use crate::{GuestJob, sha256_of};
 
-const REQUEST: &str = "an HTTP request";
+const HTTP_REQUEST_EFFECT: &str = "an HTTP request";
 /// The length of a step's idempotency key, in hex digits.
 const STEP_KEY_DIGITS: usize = 32;
 
@@ -62,23 +64,23 @@ pub struct NewStep {
 }
 
 /// How far an attempt has come.
-pub(super) struct Position {
+pub(super) struct StepCursor {
     run: RunSteps,
     queue: String,
     id: String,
-    id_until: Option<IdUntil>,
-    replay: Replay,
+    id_until: Option<IdReservation>,
+    replay: StepReplay,
     /// The index of the stored step that the handler has got last.
     last_found: Option<usize>,
-    new: Option<Box<NewStep>>,
+    new_step: Option<Box<NewStep>>,
     has_handed_over: bool,
 }
 
 /// The trap that ends an attempt.
 #[derive(Debug, thiserror::Error)]
 #[error("the end of a step")]
-enum End {
-    Made,
+enum StepEndTrap {
+    Completed,
     Failed(Failure),
     /// The handler has broken a rule or a limit. No step catches that.
     Refused(String),
@@ -86,35 +88,35 @@ enum End {
 
 variant!(wit::Begun { Run(key), Value(json), Failed(message) });
 
-pub(super) fn link(linkers: &mut Linkers) -> Result<()> {
-    linkers.add("steps", "begin", begin)?;
-    linkers.add_sync("steps", "end", end)?;
+pub(super) fn link(linkers: &mut HostLinkers) -> Result<()> {
+    linkers.add("steps", "begin", begin_step)?;
+    linkers.add_sync("steps", "end", complete_step)?;
     linkers.add_sync("steps", "fail", fail_step)?;
     linkers.add_sync("steps", "sleep", sleep)?;
     linkers.add("steps", "wait", wait)?;
     linkers.add("steps", "wait-any", wait_any)?;
-    linkers.add("steps", "changed", changed)?;
-    linkers.add("steps", "caught", caught)?;
-    linkers.add("steps", "call", call)
+    linkers.add("steps", "changed", is_marker_changed)?;
+    linkers.add("steps", "caught", caught_failure)?;
+    linkers.add("steps", "call", call_children)
 }
 
 /// Returns the stored result of a finished step, or else the key with which the handler runs it.
-async fn begin(guest: &mut GuestState, (name, catches): (String, bool)) -> Result<wit::Begun> {
-    let position = position(guest)?;
-    let step = asked(StepKind::Step, name.clone(), None);
-    if let Some(done) = position.find(step.clone())? {
+async fn begin_step(guest: &mut GuestState, (name, catches): (String, bool)) -> Result<wit::Begun> {
+    let position = step_cursor(guest)?;
+    let step = requested_step(StepKind::Step, name.clone(), None);
+    if let Some(done) = position.find_or_begin(step.clone())? {
         return Ok(match &done.error {
             Some(message) => wit::Begun::Failed(message.clone()),
-            None => wit::Begun::Value(json_of(done)),
+            None => wit::Begun::Value(value_json(done)),
         });
     }
 
-    if let Some(new) = &mut position.new {
+    if let Some(new) = &mut position.new_step {
         new.catches = catches;
     }
 
     // The key doesn't use the step's number: another version may add a step between two attempts.
-    let uses = position.replay.uses_of(&step);
+    let uses = position.replay.count_uses(&step);
     let key = sha256_of(format!("{} {uses} {name}", position.run.key).as_bytes());
 
     guest.capabilities.http.hooks.step_gate = StepGate::Open;
@@ -122,60 +124,62 @@ async fn begin(guest: &mut GuestState, (name, catches): (String, bool)) -> Resul
 }
 
 /// Stores the value of the open step, and ends the attempt.
-fn end(guest: &mut GuestState, (value,): (String,)) -> Result<()> {
-    let position = position(guest)?;
+fn complete_step(guest: &mut GuestState, (value,): (String,)) -> Result<()> {
+    let position = step_cursor(guest)?;
     let new = position
-        .new
+        .new_step
         .as_mut()
-        .ok_or_else(|| refused("no step is open: call begin before end"))?;
+        .ok_or_else(|| refusal_trap("no step is open: call begin before end"))?;
     if value.len() > VALUE_BYTES_MAX {
-        return Err(refused(format!(
+        return Err(refusal_trap(format!(
             "value of {} bytes: expected at most {VALUE_BYTES_MAX}. Return ids instead of data",
             value.len()
         )));
     }
 
     new.step.value = serde_json::from_str(&value)
-        .map_err(|_| refused(format!("the value is not JSON: {value}")))?;
+        .map_err(|_| refusal_trap(format!("the value is not JSON: {value}")))?;
     position.check_size()?;
-    Err(End::Made.into())
+    Err(StepEndTrap::Completed.into())
 }
 
 fn fail_step(_: &mut GuestState, (failure,): (Failure,)) -> Result<()> {
-    Err(End::Failed(failure).into())
+    Err(StepEndTrap::Failed(failure).into())
 }
 
 /// Returns if the run has slept already. Otherwise the sleep is the new step, and ends the attempt.
 fn sleep(guest: &mut GuestState, (name, duration_ms): (String, u64)) -> Result<()> {
-    let step = asked(StepKind::Sleep, name, Some(duration_ms));
-    match position(guest)?.find(step)? {
+    let step = requested_step(StepKind::Sleep, name, Some(duration_ms));
+    match step_cursor(guest)?.find_or_begin(step)? {
         Some(_) => Ok(()),
-        None => Err(End::Made.into()),
+        None => Err(StepEndTrap::Completed.into()),
     }
 }
 
 /// The failure reason of the step that was replayed last, and whether that step was refused.
-async fn caught(guest: &mut GuestState, (): ()) -> Result<(String, bool)> {
-    let position = position(guest)?;
+async fn caught_failure(guest: &mut GuestState, (): ()) -> Result<(String, bool)> {
+    let position = step_cursor(guest)?;
     let step = position.last_found.map(|index| &position.run.done[index]);
 
     // Version 0.4 stores no reason.
-    let reason = step.and_then(|step| step.reason).unwrap_or(Reason::Error);
+    let reason = step
+        .and_then(|step| step.reason)
+        .unwrap_or(FailureReason::Error);
     Ok((reason.to_string(), step.is_some_and(|step| step.refused)))
 }
 
-async fn changed(guest: &mut GuestState, (name,): (String,)) -> Result<bool> {
-    let position = position(guest)?;
-    check_name(&name).map_err(refused)?;
-    if position.new.is_some() {
-        return Err(refused(format!(
+async fn is_marker_changed(guest: &mut GuestState, (name,): (String,)) -> Result<bool> {
+    let position = step_cursor(guest)?;
+    check_name(&name).map_err(refusal_trap)?;
+    if position.new_step.is_some() {
+        return Err(refusal_trap(format!(
             "the marker \"{name}\" is inside another step, whose code is not replayed: ask for it before that step"
         )));
     }
 
-    let is_changed = position.replay.changed(&name);
+    let is_changed = position.replay.evaluate_marker(&name);
     if position.replay.marker_count() > STEPS_MAX {
-        return Err(refused(format!(
+        return Err(refusal_trap(format!(
             "too many markers: expected at most {STEPS_MAX} names. A loop needs only one"
         )));
     }
@@ -194,21 +198,21 @@ async fn wait_any(
     (names, timeout_ms): (Vec<String>, u64),
 ) -> Result<Option<(String, String)>> {
     if !(1..=WAIT_NAMES_MAX).contains(&names.len()) {
-        return Err(refused(format!(
+        return Err(refusal_trap(format!(
             "a wait for {} events: expected 1 to {WAIT_NAMES_MAX} names",
             names.len()
         )));
     }
     for name in &names {
-        check_event_name(name).map_err(refused)?;
+        check_event_name(name).map_err(refusal_trap)?;
     }
 
     let wait = Step {
         other_names: names[1..].to_vec(),
-        ..asked(StepKind::Wait, names[0].clone(), Some(timeout_ms))
+        ..requested_step(StepKind::Wait, names[0].clone(), Some(timeout_ms))
     };
-    let Some(done) = position(guest)?.find(wait)? else {
-        return Err(End::Made.into());
+    let Some(done) = step_cursor(guest)?.find_or_begin(wait)? else {
+        return Err(StepEndTrap::Completed.into());
     };
     if done.error.is_some() {
         return Ok(None);
@@ -219,12 +223,12 @@ async fn wait_any(
         .as_ref()
         .map_or(&done.name, |event| &event.name);
     if !names.contains(name) {
-        return Err(refused(format!(
+        return Err(refusal_trap(format!(
             "the stored {done} has read \"{name}\", which the code no longer waits for: keep that name for open runs, and \
              retry the run"
         )));
     }
-    Ok(Some((name.clone(), json_of(done))))
+    Ok(Some((name.clone(), value_json(done))))
 }
 
 /// Checks an enqueue of a run. Outside a step it may only hand over: the job with its own id is stored with its completion.
@@ -238,40 +242,40 @@ pub(super) fn admit_enqueue(guest: &mut GuestState, job: &NewJob) -> Result<Opti
     let queue = job.queue.as_ref().unwrap_or(&job.kind);
     let has_own_id = *queue == position.queue && job.id.as_ref() == Some(&position.id);
 
-    if position.new.is_some() {
+    if position.new_step.is_some() {
         let reason =
             "the run keeps its own id until it ends: enqueue that id outside a step, and return";
         return Ok(has_own_id.then(|| Refusal::Invalid(reason.to_owned())));
     }
     if !has_own_id || position.has_handed_over {
-        return Err(refused(outside_step("an enqueue or a send")));
+        return Err(refusal_trap(outside_step_message("an enqueue or a send")));
     }
     if position.run.has_expired {
-        return Err(refused("the run has expired"));
+        return Err(refusal_trap("the run has expired"));
     }
-    if position.id_until == Some(IdUntil::Started) {
-        return Err(refused(
+    if position.id_until == Some(IdReservation::Started) {
+        return Err(refusal_trap(
             "a run with id_until \"started\" has freed its id, and can't hand it over: enqueue another id in a step",
         ));
     }
 
-    position.replay.admit_hand_over().map_err(refused)?;
+    position.replay.admit_hand_over().map_err(refusal_trap)?;
     position.has_handed_over = true;
     Ok(None)
 }
 
 /// Returns the results of a finished call. A new call enqueues its children and ends the attempt.
-async fn call(
+async fn call_children(
     guest: &mut GuestState,
     (name, jobs, timeout_ms): (String, Vec<NewJob>, u64),
 ) -> Result<String> {
-    let step = asked(StepKind::Call, name, Some(timeout_ms));
-    if let Some(done) = position(guest)?.find(step)? {
-        return Ok(json_of(done));
+    let step = requested_step(StepKind::Call, name, Some(timeout_ms));
+    if let Some(done) = step_cursor(guest)?.find_or_begin(step)? {
+        return Ok(value_json(done));
     }
 
     if jobs.len() > CALL_JOBS_MAX {
-        return Err(refused(format!(
+        return Err(refusal_trap(format!(
             "{} children: expected at most {CALL_JOBS_MAX}. Use several calls",
             jobs.len()
         )));
@@ -281,74 +285,75 @@ async fn call(
             .iter()
             .any(|key| value(&job.meta, key).is_some());
         if job.id.is_some() || has_reserved_meta {
-            return Err(refused(
+            return Err(refusal_trap(
                 "a call chooses the ids and the batch of its children: leave them out",
             ));
         }
         jobs::enqueue(guest, (job,))
             .await?
-            .map_err(|reason| refused(jobs::refusal_text(reason)))?;
+            .map_err(|reason| refusal_trap(jobs::refusal_text(reason)))?;
     }
 
     if let Some(children) = &guest.capabilities.jobs
-        && children.wait_for_parent()
+        && children.has_job_blocked_by_parent()
     {
-        return Err(refused(
+        return Err(refusal_trap(
             "a child with the run's queue and ordering key would wait for the run: give it another key",
         ));
     }
-    Err(End::Made.into())
+    Err(StepEndTrap::Completed.into())
 }
 
-fn position(guest: &mut GuestState) -> Result<&mut Position> {
+fn step_cursor(guest: &mut GuestState) -> Result<&mut StepCursor> {
     if guest.capabilities.http.hooks.step_gate == StepGate::Violated {
-        return Err(refused(outside_step(REQUEST)));
+        return Err(refusal_trap(outside_step_message(HTTP_REQUEST_EFFECT)));
     }
 
     let position = guest.capabilities.steps.as_deref_mut();
-    position
-        .ok_or_else(|| refused("this handler has no steps: set steps to true in its declaration"))
+    position.ok_or_else(|| {
+        refusal_trap("this handler has no steps: set steps to true in its declaration")
+    })
 }
 
-impl Position {
+impl StepCursor {
     /// `None` for a handler without steps.
-    pub(super) fn at_the_top(job: &GuestJob) -> Option<Box<Self>> {
+    pub(super) fn for_job(job: &GuestJob) -> Option<Box<Self>> {
         let run = job.steps.as_ref()?;
 
         Some(Box::new(Self {
             run: run.clone(),
             queue: job.queue.clone(),
             id: job.id.clone(),
-            id_until: Facts::of(&job.meta).id_until(),
-            replay: Replay::new(Arc::clone(&run.done)),
+            id_until: ReservedMetadata::new(&job.meta).id_until(),
+            replay: StepReplay::new(Arc::clone(&run.done)),
             last_found: None,
-            new: None,
+            new_step: None,
             has_handed_over: false,
         }))
     }
 
     /// The next finished step of this kind and name. If there is none, the step becomes the attempt's new one.
-    fn find(&mut self, mut step: Step) -> Result<Option<&Step>> {
-        check_name(&step.name).map_err(refused)?;
-        if self.new.is_some() {
-            return Err(refused(format!(
+    fn find_or_begin(&mut self, mut step: Step) -> Result<Option<&Step>> {
+        check_name(&step.name).map_err(refusal_trap)?;
+        if self.new_step.is_some() {
+            return Err(refusal_trap(format!(
                 "{step} began inside another step. Steps run one at a time: don't nest them, and use call for parallel work"
             )));
         }
         if self.has_handed_over {
-            return Err(refused(format!(
+            return Err(refusal_trap(format!(
                 "{step} began after the run has handed over: return after the enqueue of its own id"
             )));
         }
 
-        self.last_found = self.replay.ask(&step);
+        self.last_found = self.replay.match_stored_step(&step);
         if let Some(index) = self.last_found {
             return Ok(Some(&self.run.done[index]));
         }
 
         // A refused step is the new one too, so that the dead letter names it.
         let admitted = self.admit_step(&mut step);
-        self.new = Some(Box::new(NewStep {
+        self.new_step = Some(Box::new(NewStep {
             step,
             catches: false,
         }));
@@ -359,77 +364,79 @@ impl Position {
 
     fn admit_step(&self, step: &mut Step) -> Result<()> {
         if self.run.has_expired {
-            return Err(refused("the run has expired"));
+            return Err(refusal_trap("the run has expired"));
         }
         if let Some(ms) = step.wait_ms.filter(|ms| *ms > DELAY_MS_MAX) {
-            return Err(refused(format!(
+            return Err(refusal_trap(format!(
                 "duration of {ms} ms: expected at most 100 years"
             )));
         }
 
-        self.replay.place(step).map_err(refused)?;
-        check_count(self.run.done.len(), self.run.is_retried).map_err(refused)
+        self.replay.admit_new_step(step).map_err(refusal_trap)?;
+        check_count(self.run.done.len(), self.run.is_retried).map_err(refusal_trap)
     }
 
     fn check_size(&self) -> Result<()> {
-        let new_step = self.new.iter().map(|new| &new.step);
-        check_size(self.run.done.iter().chain(new_step)).map_err(refused)
+        let new_step = self.new_step.iter().map(|new| &new.step);
+        check_size(self.run.done.iter().chain(new_step)).map_err(refusal_trap)
     }
 
     /// Whether the handler may call this host function now.
-    pub(super) fn admit(&self, interface: &str, function: &str) -> Result<()> {
+    pub(super) fn admit_host_call(&self, interface: &str, function: &str) -> Result<()> {
         let effect = match (interface, function) {
             ("state", _) => {
-                return Err(refused(
+                return Err(refusal_trap(
                     "a handler with steps has no state: call a child job that has",
                 ));
             }
-            ("http", "send") | ("requests", "start") => REQUEST,
+            ("http", "send") | ("requests", "start") => HTTP_REQUEST_EFFECT,
             ("sql", _) => "a SQL statement",
             _ => return Ok(()),
         };
 
-        if self.new.is_some() {
+        if self.new_step.is_some() {
             Ok(())
         } else {
-            Err(refused(outside_step(effect)))
+            Err(refusal_trap(outside_step_message(effect)))
         }
     }
 }
 
-impl Capabilities {
+impl CapabilityState {
     /// Turns the trap of a step into the handler's return, and takes the attempt's new step.
-    pub(crate) fn end_step(&mut self, ended: Ended) -> (Ended, Option<Box<NewStep>>) {
-        let mut new = self.steps.take().and_then(|position| position.new);
-        let Ended::Called(called) = ended else {
+    pub(crate) fn end_step(&mut self, ended: GuestCallEnd) -> (GuestCallEnd, Option<Box<NewStep>>) {
+        let mut new = self.steps.take().and_then(|position| position.new_step);
+        let GuestCallEnd::Returned(called) = ended else {
             return (ended, new);
         };
 
         let end = if self.http.hooks.step_gate == StepGate::Violated {
-            End::Refused(outside_step(REQUEST))
+            StepEndTrap::Refused(outside_step_message(HTTP_REQUEST_EFFECT))
         } else if new.is_some() && is_success(&called) {
-            End::Refused("the handler ended while this step was open: await each step".to_owned())
+            StepEndTrap::Refused(
+                "the handler ended while this step was open: await each step".to_owned(),
+            )
         } else {
             let Err(trap) = called else {
-                return (Ended::Called(called), new);
+                return (GuestCallEnd::Returned(called), new);
             };
-            match trap.downcast::<End>() {
+            match trap.downcast::<StepEndTrap>() {
                 Ok(end) => end,
-                Err(other_trap) => return (Ended::Called(Err(other_trap)), new),
+                Err(other_trap) => return (GuestCallEnd::Returned(Err(other_trap)), new),
             }
         };
 
         let returned = match end {
-            End::Made => Ok(Vec::new()),
-            End::Failed(failure) => Err(failure),
-            End::Refused(reason) => {
+            StepEndTrap::Completed => Ok(Vec::new()),
+            StepEndTrap::Failed(failure) => Err(failure),
+            StepEndTrap::Refused(reason) => {
                 if let Some(new) = &mut new {
                     new.catches = false;
                 }
                 Err(Failure::Permanent(reason))
             }
         };
-        (Ended::Called(Ok(returned)), new)
+        (GuestCallEnd::Returned(Ok(returned)), new)
     }
 }
 
@@ -441,7 +448,7 @@ fn is_success(called: &Result<HandlerResult>) -> bool {
     }
 }
 
-fn asked(kind: StepKind, name: String, wait_ms: Option<u64>) -> Step {
+fn requested_step(kind: StepKind, name: String, wait_ms: Option<u64>) -> Step {
     Step {
         kind,
         name,
@@ -450,14 +457,17 @@ fn asked(kind: StepKind, name: String, wait_ms: Option<u64>) -> Step {
     }
 }
 
-fn json_of(step: &Step) -> String {
-    step.value.as_ref().map_or("null", Json::as_str).to_owned()
+fn value_json(step: &Step) -> String {
+    step.value
+        .as_ref()
+        .map_or("null", RawJson::as_str)
+        .to_owned()
 }
 
-fn outside_step(effect: &str) -> String {
+fn outside_step_message(effect: &str) -> String {
     format!("{effect} outside a step would repeat with each step: move it into a step")
 }
 
-fn refused(reason: impl ToString) -> Error {
-    End::Refused(reason.to_string()).into()
+fn refusal_trap(reason: impl ToString) -> Error {
+    StepEndTrap::Refused(reason.to_string()).into()
 }

@@ -6,14 +6,14 @@ use std::hash::Hash;
 use hourhand_core::names::Name;
 
 /// Applies the operator's limits to the grants of one handler, and collects notes about each cut.
-pub struct Narrowing<'a> {
+pub struct GrantNarrower<'a> {
     /// The name of the manifest in messages; `None` without a manifest.
     file: Option<&'a str>,
     pub(crate) kind: &'a Name,
     notes: Vec<String>,
 }
 
-impl<'a> Narrowing<'a> {
+impl<'a> GrantNarrower<'a> {
     /// For the handler of `kind`, whose manifest is `file`.
     pub fn new(file: Option<&'a str>, kind: &'a Name) -> Self {
         Self {
@@ -35,7 +35,7 @@ impl<'a> Narrowing<'a> {
     }
 
     /// Notes what the module asks for and the manifest does not grant.
-    pub fn ungranted(&mut self, key: &str, what: &str) {
+    pub fn note_ungranted(&mut self, key: &str, what: &str) {
         let reason = match self.file {
             Some(file) => format!("{file} does not grant it in {key}"),
             None => format!("it has no manifest that grants it in {key}"),
@@ -71,7 +71,13 @@ impl<'a> Narrowing<'a> {
     }
 
     /// Like `limit`, for `u32`.
-    pub fn count(&mut self, key: &str, asked: Option<u32>, default: u32, cap: Option<u32>) -> u32 {
+    pub fn limit_u32(
+        &mut self,
+        key: &str,
+        asked: Option<u32>,
+        default: u32,
+        cap: Option<u32>,
+    ) -> u32 {
         let asked = asked.map(u64::from);
         let cap = cap.map(u64::from);
         self.limit(key, asked, default.into(), cap, |n| n.to_string()) as u32
@@ -79,7 +85,7 @@ impl<'a> Narrowing<'a> {
 
     /// The entries that the manifest grants, the operator allows and the module requests. Adds notes for entries that
     /// the operator excludes or the manifest lacks. `describe` formats a requested entry for its note.
-    pub(crate) fn entries<T: Clone + Eq + Hash + ToString>(
+    pub(crate) fn narrow_list<T: Clone + Eq + Hash + ToString>(
         &mut self,
         key: &str,
         granted: &[T],
@@ -92,25 +98,25 @@ impl<'a> Narrowing<'a> {
 
         if let Some(allowed) = allowed {
             for entry in granted {
-                let remaining = common(std::slice::from_ref(entry), allowed, covers);
+                let remaining = intersect_grants(std::slice::from_ref(entry), allowed, covers);
                 if remaining != [entry.clone()] {
                     let entry = entry.to_string();
-                    let remaining = narrowed_to(&remaining);
+                    let remaining = describe_remaining(&remaining);
                     self.note(&format!(
                         "allow.{key}: {entry} is not allowed by [ceiling.allow] {key}{remaining}"
                     ));
                 }
             }
-            entries = common(&entries, allowed, covers);
+            entries = intersect_grants(&entries, allowed, covers);
         }
 
         if let Some(asked) = asked {
             for entry in asked {
-                if common(granted, std::slice::from_ref(entry), covers).is_empty() {
-                    self.ungranted(&format!("allow.{key}"), &describe(entry));
+                if intersect_grants(granted, std::slice::from_ref(entry), covers).is_empty() {
+                    self.note_ungranted(&format!("allow.{key}"), &describe(entry));
                 }
             }
-            entries = common(&entries, asked, covers);
+            entries = intersect_grants(&entries, asked, covers);
         }
         entries
     }
@@ -118,7 +124,11 @@ impl<'a> Narrowing<'a> {
 
 /// The intersection of two grant lists, without duplicates: each entry of `a` that `b` covers, or else the entries of `b`
 /// below it. `covers` returns whether its first argument grants everything that its second does.
-pub fn common<T: Clone + Eq + Hash>(a: &[T], b: &[T], covers: fn(&T, &T) -> bool) -> Vec<T> {
+pub fn intersect_grants<T: Clone + Eq + Hash>(
+    a: &[T],
+    b: &[T],
+    covers: fn(&T, &T) -> bool,
+) -> Vec<T> {
     let mut shared: Vec<&T> = Vec::new();
     for entry in a {
         if b.iter().any(|other| covers(other, entry)) {
@@ -136,7 +146,7 @@ pub fn common<T: Clone + Eq + Hash>(a: &[T], b: &[T], covers: fn(&T, &T) -> bool
         .collect()
 }
 
-fn narrowed_to<T: ToString>(remaining: &[T]) -> String {
+fn describe_remaining<T: ToString>(remaining: &[T]) -> String {
     let remaining: Vec<String> = remaining.iter().map(ToString::to_string).collect();
     if remaining.is_empty() {
         String::new()

@@ -6,12 +6,12 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 /// The maximum number of characters shown in a message.
-const SHOWN_MAX: usize = 200;
+const PREVIEW_CHARS_MAX: usize = 200;
 
 /// Bytes that are mostly text.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(untagged)]
-pub enum Blob {
+pub enum RecordedBytes {
     /// Text.
     Text(String),
     /// Other bytes.
@@ -21,14 +21,14 @@ pub enum Blob {
     },
 }
 
-impl Default for Blob {
+impl Default for RecordedBytes {
     fn default() -> Self {
         Self::Text(String::new())
     }
 }
 
-impl Blob {
-    pub(crate) fn of(bytes: &[u8]) -> Self {
+impl RecordedBytes {
+    pub(crate) fn from_bytes(bytes: &[u8]) -> Self {
         match std::str::from_utf8(bytes) {
             Ok(text) => Self::Text(text.to_owned()),
             Err(_) => Self::Base64 {
@@ -53,11 +53,11 @@ impl Blob {
     }
 
     /// A shortened form for messages.
-    pub fn shown(&self) -> String {
+    pub fn preview(&self) -> String {
         match self {
             Self::Text(text) if text.is_empty() => "nothing".to_owned(),
-            Self::Text(text) if text.chars().count() > SHOWN_MAX => {
-                let prefix: String = text.chars().take(SHOWN_MAX).collect();
+            Self::Text(text) if text.chars().count() > PREVIEW_CHARS_MAX => {
+                let prefix: String = text.chars().take(PREVIEW_CHARS_MAX).collect();
                 format!("{prefix}... ({} bytes)", text.len())
             }
             Self::Text(text) => text.clone(),

@@ -6,79 +6,79 @@ use std::time::Duration;
 use hourhand_core::clock::{self, Monotonic};
 use wasmtime_wasi::{HostMonotonicClock, HostWallClock};
 
-use super::Recorder;
+use super::JournalRecorder;
 
 /// The maximum number of readings per clock in a journal.
 const READINGS_MAX: usize = 20_000;
 
 /// The readings of one clock, in nanoseconds. They are recorded as deltas and replayed in order.
 #[derive(Debug)]
-pub(super) struct Readings {
-    pub(super) differences: Vec<i64>,
+pub(super) struct ClockReadings {
+    pub(super) deltas_ns: Vec<i64>,
     /// The last reading.
-    last: i64,
+    last_ns: i64,
     /// How many readings were replayed; `None` while recording.
-    given: Option<usize>,
+    replayed_count: Option<usize>,
     /// When the replay ran out of recorded readings. From then on, the clock advances in real time.
-    over: Option<Monotonic>,
+    exhausted_at: Option<Monotonic>,
 }
 
-impl Readings {
+impl ClockReadings {
     pub(super) fn new() -> Self {
         Self {
-            differences: Vec::new(),
-            last: 0,
-            given: None,
-            over: None,
+            deltas_ns: Vec::new(),
+            last_ns: 0,
+            replayed_count: None,
+            exhausted_at: None,
         }
     }
 
     pub(super) fn replay(deltas_ns: Vec<i64>) -> Self {
         Self {
-            differences: deltas_ns,
-            last: 0,
-            given: Some(0),
-            over: None,
+            deltas_ns,
+            last_ns: 0,
+            replayed_count: Some(0),
+            exhausted_at: None,
         }
     }
 
     pub(super) fn is_full(&self) -> bool {
-        self.differences.len() >= READINGS_MAX
+        self.deltas_ns.len() >= READINGS_MAX
     }
 
     /// Records or replays one reading. `now_ns` is the real clock value.
     fn read(&mut self, now_ns: u64) -> u64 {
         let now_ns = i64::try_from(now_ns).unwrap_or(i64::MAX);
-        let Some(replayed_count) = &mut self.given else {
+        let Some(replayed_count) = &mut self.replayed_count else {
             if !self.is_full() {
-                self.differences.push(now_ns - self.last);
+                self.deltas_ns.push(now_ns - self.last_ns);
             }
-            self.last = now_ns;
+            self.last_ns = now_ns;
             return now_ns as u64;
         };
 
-        if let Some(delta_ns) = self.differences.get(*replayed_count) {
+        if let Some(delta_ns) = self.deltas_ns.get(*replayed_count) {
             *replayed_count += 1;
-            self.last += delta_ns;
-            return self.last.max(0) as u64;
+            self.last_ns += delta_ns;
+            return self.last_ns.max(0) as u64;
         }
 
         // The replayed version reads the clock more often than the recorded one did.
-        let exhausted_at = *self.over.get_or_insert_with(clock::monotonic);
+        let exhausted_at = *self.exhausted_at.get_or_insert_with(clock::monotonic);
         let elapsed_ns = clock::monotonic()
             .saturating_duration_since(exhausted_at)
             .as_nanos() as i64;
-        (self.last + elapsed_ns).max(0) as u64
+        (self.last_ns + elapsed_ns).max(0) as u64
     }
 }
 
 /// The wall clock.
-pub(crate) struct RecordedWall(pub(crate) Arc<Recorder>);
+pub(crate) struct RecordedWallClock(pub(crate) Arc<JournalRecorder>);
 
 /// The monotonic clock, and the instant at which it reads zero.
-pub(crate) struct RecordedMonotonic(pub(crate) Arc<Recorder>, pub(crate) Monotonic);
+pub(crate) struct RecordedMonotonicClock(pub(crate) Arc<JournalRecorder>, pub(crate) Monotonic);
 
-impl HostWallClock for RecordedWall {
+impl HostWallClock for RecordedWallClock {
     fn resolution(&self) -> Duration {
         Duration::from_nanos(1)
     }
@@ -89,7 +89,7 @@ impl HostWallClock for RecordedWall {
     }
 }
 
-impl HostMonotonicClock for RecordedMonotonic {
+impl HostMonotonicClock for RecordedMonotonicClock {
     fn resolution(&self) -> u64 {
         1
     }

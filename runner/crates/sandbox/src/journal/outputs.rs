@@ -1,17 +1,17 @@
 //! The outputs of a run, and how those of two runs differ.
 
-use hourhand_core::effects::{Effects, StateChange};
-use hourhand_core::job::{Due, Priority};
-use hourhand_core::outcome::{CUT_MARK, RunEnd};
+use hourhand_core::effects::{HandlerEffects, StateChange};
+use hourhand_core::job::{DueTime, Priority};
+use hourhand_core::outcome::{CUT_MARK, SandboxOutcome};
 use serde::{Deserialize, Serialize};
 
-use super::Blob;
+use super::RecordedBytes;
 use crate::capabilities::http::log::RecordedRequest;
 use crate::capabilities::sql::log::RecordedStatement;
 
 /// The outputs of a run: its outcome, requests, statements, enqueued jobs and state changes.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
-pub struct Outputs {
+pub struct RecordedOutputs {
     /// `completed`, `failed`, `permanent`, `snoozed`, `released` or `cancelled`.
     pub end: String,
     /// Why it failed.
@@ -24,25 +24,25 @@ pub struct Outputs {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub step: Option<String>,
     /// What it returned.
-    pub result: Blob,
+    pub result: RecordedBytes,
     /// Its HTTP requests.
     pub requests: Vec<RecordedRequest>,
     /// Its SQL statements.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub statements: Vec<RecordedStatement>,
     /// The jobs that it enqueued.
-    pub jobs: Vec<JobMade>,
+    pub jobs: Vec<RecordedChildJob>,
     /// The entries of state that it changed, and how.
-    pub state: Vec<(String, Changed)>,
+    pub state: Vec<(String, RecordedStateChange)>,
 }
 
 /// A job that was enqueued.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct JobMade {
+pub struct RecordedChildJob {
     kind: String,
     queue: String,
     pub(super) id: String,
-    pub(super) payload: Blob,
+    pub(super) payload: RecordedBytes,
     /// The due time and other non-default options, as name-value pairs.
     pub(super) how: Vec<(String, String)>,
 }
@@ -50,19 +50,19 @@ pub struct JobMade {
 /// A change of an entry of state.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
-pub enum Changed {
+pub enum RecordedStateChange {
     /// The entry was set to this value.
-    Set(Blob),
+    Set(RecordedBytes),
     /// It was deleted.
     Deleted,
     /// The entry was incremented by this amount.
     Added(i64),
 }
 
-impl Outputs {
-    pub(super) fn of(
-        end: &RunEnd,
-        effects: Option<&Effects>,
+impl RecordedOutputs {
+    pub(super) fn new(
+        end: &SandboxOutcome,
+        effects: Option<&HandlerEffects>,
         requests: Vec<RecordedRequest>,
         statements: Vec<RecordedStatement>,
     ) -> Self {
@@ -73,11 +73,11 @@ impl Outputs {
         };
 
         let (outcome, reason, message) = match end {
-            RunEnd::Completed(result) => {
-                outputs.result = Blob::of(result);
+            SandboxOutcome::Completed(result) => {
+                outputs.result = RecordedBytes::from_bytes(result);
                 ("completed", None, None)
             }
-            RunEnd::Failed {
+            SandboxOutcome::Failed {
                 reason,
                 message,
                 after_ms,
@@ -85,15 +85,17 @@ impl Outputs {
                 outputs.after_ms = *after_ms;
                 ("failed", Some(*reason), Some(message))
             }
-            RunEnd::Permanent { reason, message } => ("permanent", Some(*reason), Some(message)),
-            RunEnd::Snoozed(ms) => {
+            SandboxOutcome::Permanent { reason, message } => {
+                ("permanent", Some(*reason), Some(message))
+            }
+            SandboxOutcome::Snoozed(ms) => {
                 outputs.after_ms = Some(*ms);
                 ("snoozed", None, None)
             }
-            RunEnd::Released(message) | RunEnd::NoRoom(message) => {
+            SandboxOutcome::Released(message) | SandboxOutcome::NoRoom(message) => {
                 ("released", None, Some(message))
             }
-            RunEnd::Cancelled => ("cancelled", None, None),
+            SandboxOutcome::Cancelled => ("cancelled", None, None),
         };
         outputs.end = outcome.to_owned();
         outputs.reason = reason.map(|reason| reason.to_string());
@@ -102,10 +104,14 @@ impl Outputs {
         let Some(effects) = effects else {
             return outputs;
         };
-        outputs.jobs = effects.children.iter().map(JobMade::of).collect();
+        outputs.jobs = effects
+            .children
+            .iter()
+            .map(RecordedChildJob::from_job)
+            .collect();
         let changes = effects.state.iter().flat_map(|state| &state.changes);
         outputs.state = changes
-            .map(|(key, change)| (key.clone(), Changed::of(change)))
+            .map(|(key, change)| (key.clone(), RecordedStateChange::from_change(change)))
             .collect();
         outputs
     }
@@ -114,14 +120,14 @@ impl Outputs {
     pub(super) fn size(&self) -> usize {
         let jobs = self.jobs.iter().map(|job| job.payload.size());
         let state = self.state.iter().map(|(_, changed)| match changed {
-            Changed::Set(value) => value.size(),
-            Changed::Deleted | Changed::Added(_) => 0,
+            RecordedStateChange::Set(value) => value.size(),
+            RecordedStateChange::Deleted | RecordedStateChange::Added(_) => 0,
         });
         self.result.size() + jobs.sum::<usize>() + state.sum::<usize>()
     }
 
     /// The outcome in one line.
-    pub fn line(&self) -> String {
+    pub fn summary(&self) -> String {
         let mut line = self.end.clone();
         for part in self.reason.iter().chain(&self.message) {
             line = format!("{line}: {part}");
@@ -130,7 +136,7 @@ impl Outputs {
     }
 
     /// Whether the run completed or snoozed.
-    pub fn is_good(&self) -> bool {
+    pub fn is_success(&self) -> bool {
         ["completed", "snoozed"].contains(&&*self.end)
     }
 
@@ -151,7 +157,7 @@ impl Outputs {
         if self.step != other.step {
             return Some(self.contrast(other, "step", |outputs| match &outputs.step {
                 Some(step) => step.clone(),
-                None => format!("none ({})", outputs.line()),
+                None => format!("none ({})", outputs.summary()),
             }));
         }
         if let Some(difference) = self.call_difference(other) {
@@ -163,16 +169,16 @@ impl Outputs {
             && self.after_ms == other.after_ms
             && is_same_message(self.message.as_deref(), other.message.as_deref());
         if !has_same_outcome {
-            return Some(self.contrast(other, "outcome", Self::line));
+            return Some(self.contrast(other, "outcome", Self::summary));
         }
         if self.result != other.result {
-            return Some(self.contrast(other, "result", |outputs| outputs.result.shown()));
+            return Some(self.contrast(other, "result", |outputs| outputs.result.preview()));
         }
 
         if let Some(index) = first_mismatch(&self.jobs, &other.jobs) {
             let label = format!("job {} that it enqueued", index + 1);
             let describe_job = |outputs: &Self| match outputs.jobs.get(index) {
-                Some(job) => job.line(),
+                Some(job) => job.summary(),
                 None => "none".to_owned(),
             };
             return Some(self.contrast(other, &label, describe_job));
@@ -180,7 +186,7 @@ impl Outputs {
 
         let index = first_mismatch(&self.state, &other.state)?;
         let describe_change = |outputs: &Self| match outputs.state.get(index) {
-            Some((key, change)) => format!("{key} {}", change.shown()),
+            Some((key, change)) => format!("{key} {}", change.summary()),
             None => "none".to_owned(),
         };
         Some(self.contrast(other, "state", describe_change))
@@ -192,7 +198,7 @@ impl Outputs {
             "request",
             &self.requests,
             &other.requests,
-            RecordedRequest::line,
+            RecordedRequest::summary,
             RecordedRequest::difference,
         );
         if request.is_some() {
@@ -203,7 +209,7 @@ impl Outputs {
             "statement",
             &self.statements,
             &other.statements,
-            RecordedStatement::line,
+            RecordedStatement::summary,
             RecordedStatement::difference,
         )
     }
@@ -264,14 +270,14 @@ fn is_truncation_of(truncated: &str, message: &str) -> bool {
         .starts_with(&kept.as_bytes()[..sure_bytes])
 }
 
-impl JobMade {
-    fn of(job: &hourhand_core::job::NewJob) -> Self {
+impl RecordedChildJob {
+    fn from_job(job: &hourhand_core::job::NewJob) -> Self {
         let mut options = Vec::new();
         let mut add = |name: &str, value: String| options.push((name.to_owned(), value));
         match job.due {
-            Due::In(0) => {}
-            Due::In(ms) => add("delay_ms", ms.to_string()),
-            Due::At(ms) => add("due_ms", ms.to_string()),
+            DueTime::In(0) => {}
+            DueTime::In(ms) => add("delay_ms", ms.to_string()),
+            DueTime::At(ms) => add("due_ms", ms.to_string()),
         }
         if job.priority != Priority::Normal {
             add("priority", job.priority.as_str().to_owned());
@@ -290,13 +296,13 @@ impl JobMade {
             kind: job.kind.to_string(),
             queue: job.queue.to_string(),
             id: job.id.as_ref().map(ToString::to_string).unwrap_or_default(),
-            payload: Blob::of(&job.payload),
+            payload: RecordedBytes::from_bytes(&job.payload),
             how: options,
         }
     }
 
-    fn line(&self) -> String {
-        let mut line = format!("{} {}", self.kind, self.payload.shown());
+    fn summary(&self) -> String {
+        let mut line = format!("{} {}", self.kind, self.payload.preview());
         for (name, value) in &self.how {
             line = format!("{line}, {name} {value}");
         }
@@ -304,18 +310,18 @@ impl JobMade {
     }
 }
 
-impl Changed {
-    fn of(change: &StateChange) -> Self {
+impl RecordedStateChange {
+    fn from_change(change: &StateChange) -> Self {
         match change {
-            StateChange::Set(value) => Self::Set(Blob::of(value)),
+            StateChange::Set(value) => Self::Set(RecordedBytes::from_bytes(value)),
             StateChange::Delete => Self::Deleted,
             StateChange::Add(by) => Self::Added(*by),
         }
     }
 
-    fn shown(&self) -> String {
+    fn summary(&self) -> String {
         match self {
-            Self::Set(value) => format!("= {}", value.shown()),
+            Self::Set(value) => format!("= {}", value.preview()),
             Self::Deleted => "deleted".to_owned(),
             Self::Added(by) => format!("{by:+}"),
         }

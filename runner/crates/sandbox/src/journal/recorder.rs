@@ -8,51 +8,51 @@ use hourhand_core::effects::JOURNAL_BYTES_MAX;
 use hourhand_core::hex;
 use parking_lot::Mutex;
 
-use super::clocks::Readings;
-use super::{FORMAT, Inputs, Journal, Outputs, RecordedJob, SeededRng};
+use super::clocks::ClockReadings;
+use super::{FORMAT_VERSION, Journal, RecordedInputs, RecordedJob, RecordedOutputs, SeededRng};
 use crate::capabilities::http::log::HttpLog;
-use crate::capabilities::http::waits::WaitLog;
+use crate::capabilities::http::waits::HttpWaitLog;
 use crate::capabilities::sql::log::SqlLog;
-use crate::capabilities::state::RecordedEntry;
-use crate::{GuestJob, NewStep, RunReport, Scrub};
+use crate::capabilities::state::RecordedStateEntry;
+use crate::{GuestJob, NewStep, RunReport, SecretScrubber};
 
 /// The recorder or replayer of one run's inputs.
 #[derive(Debug)]
-pub struct Recorder {
+pub struct JournalRecorder {
     module: String,
     job: RecordedJob,
     seed: [u8; 32],
-    pub(super) wall: Mutex<Readings>,
-    pub(super) monotonic: Mutex<Readings>,
+    pub(super) wall: Mutex<ClockReadings>,
+    pub(super) monotonic: Mutex<ClockReadings>,
     /// The run's deadline, in milliseconds since 1970; 0 until first requested.
     deadline_ms: AtomicU64,
     pub(crate) http: Mutex<HttpLog>,
-    pub(crate) waits: Mutex<WaitLog>,
-    pub(crate) state: Mutex<Vec<RecordedEntry>>,
+    pub(crate) waits: Mutex<HttpWaitLog>,
+    pub(crate) state: Mutex<Vec<RecordedStateEntry>>,
     pub(crate) sql: Mutex<SqlLog>,
     /// The total size of the recorded bodies, state values, statements and rows, in bytes.
     bytes: AtomicUsize,
     /// The inputs that the replay needed but the journal lacked.
-    missing: Mutex<Vec<String>>,
+    missing_inputs: Mutex<Vec<String>>,
     /// Whether this is a replay.
     is_replay: bool,
     /// In a replay, the scrubber that has redacted the journal. Otherwise that of the attempt, once it has begun.
-    scrub: OnceLock<Scrub>,
+    scrubber: OnceLock<SecretScrubber>,
 }
 
-impl Recorder {
+impl JournalRecorder {
     /// Starts recording a run of this module; `None` if the system provides no random seed.
     pub fn record(module: &str, job: &GuestJob) -> Option<Arc<Self>> {
         let mut seed = [0; 32];
         getrandom::fill(&mut seed).ok()?;
 
-        let recorder = Self::new(module.to_owned(), RecordedJob::of(job), seed);
+        let recorder = Self::new(module.to_owned(), RecordedJob::from_job(job), seed);
         Some(Arc::new(recorder))
     }
 
     /// Prepares a replay of `journal`. `scrub` has the rules by which its requests were redacted.
-    pub fn replay(journal: &Journal, scrub: Scrub) -> Arc<Self> {
-        let Inputs {
+    pub fn replay(journal: &Journal, scrub: SecretScrubber) -> Arc<Self> {
+        let RecordedInputs {
             seed,
             deadline_ms,
             wall,
@@ -65,16 +65,20 @@ impl Recorder {
         } = journal.inputs.clone();
 
         Arc::new(Self {
-            wall: Mutex::new(Readings::replay(wall)),
-            monotonic: Mutex::new(Readings::replay(monotonic)),
+            wall: Mutex::new(ClockReadings::replay(wall)),
+            monotonic: Mutex::new(ClockReadings::replay(monotonic)),
             deadline_ms: AtomicU64::new(deadline_ms),
             http: Mutex::new(HttpLog::replay(&journal.outputs.requests, answers)),
-            waits: Mutex::new(WaitLog::replay(waits)),
+            waits: Mutex::new(HttpWaitLog::replay(waits)),
             state: Mutex::new(state),
             sql: Mutex::new(SqlLog::replay(&journal.outputs.statements, sql)),
             is_replay: true,
-            scrub: scrub.into(),
-            ..Self::new(journal.module.clone(), journal.job.clone(), bytes_of(&seed))
+            scrubber: scrub.into(),
+            ..Self::new(
+                journal.module.clone(),
+                journal.job.clone(),
+                parse_seed(&seed),
+            )
         })
     }
 
@@ -83,17 +87,17 @@ impl Recorder {
             module,
             job,
             seed,
-            wall: Mutex::new(Readings::new()),
-            monotonic: Mutex::new(Readings::new()),
+            wall: Mutex::new(ClockReadings::new()),
+            monotonic: Mutex::new(ClockReadings::new()),
             deadline_ms: AtomicU64::new(0),
             http: Mutex::default(),
             waits: Mutex::default(),
             state: Mutex::default(),
             sql: Mutex::default(),
             bytes: AtomicUsize::new(0),
-            missing: Mutex::default(),
+            missing_inputs: Mutex::default(),
             is_replay: false,
-            scrub: OnceLock::new(),
+            scrubber: OnceLock::new(),
         }
     }
 
@@ -103,12 +107,12 @@ impl Recorder {
     }
 
     /// Lets the scrubber of the attempt learn from the bodies, rows and state that are recorded. A replay keeps its own.
-    pub(crate) fn share(&self, scrub: &Scrub) {
-        self.scrub.get_or_init(|| scrub.clone());
+    pub(crate) fn share_scrubber(&self, scrub: &SecretScrubber) {
+        self.scrubber.get_or_init(|| scrub.clone());
     }
 
-    pub(crate) fn scrub(&self) -> &Scrub {
-        self.scrub.get_or_init(Scrub::default)
+    pub(crate) fn scrubber(&self) -> &SecretScrubber {
+        self.scrubber.get_or_init(SecretScrubber::default)
     }
 
     /// A seeded random generator. Each `name` gives an independent stream.
@@ -125,11 +129,11 @@ impl Recorder {
     }
 
     /// The inputs that the replay needed but the journal lacked.
-    pub fn missing(&self) -> Vec<String> {
-        self.missing
+    pub fn missing_inputs(&self) -> Vec<String> {
+        self.missing_inputs
             .lock()
             .iter()
-            .map(|input| self.scrub().marked(input))
+            .map(|input| self.scrubber().redacted(input))
             .collect()
     }
 
@@ -155,21 +159,21 @@ impl Recorder {
             left_out.push("readings of the clock after the first ones".to_owned());
         }
 
-        let (requests, answers) = self.http.lock().complete();
+        let (requests, answers) = self.http.lock().with_bodies();
         let sql = self.sql.lock();
-        let inputs = Inputs {
+        let inputs = RecordedInputs {
             seed: hex::encode(self.seed),
             deadline_ms: self.deadline_ms.load(Relaxed),
-            wall: wall.differences.clone(),
-            monotonic: monotonic.differences.clone(),
+            wall: wall.deltas_ns.clone(),
+            monotonic: monotonic.deltas_ns.clone(),
             answers,
             waits: self.waits.lock().ended.clone(),
             state: self.state.lock().clone(),
             sql: sql.answers.clone(),
-            ..Inputs::default()
+            ..RecordedInputs::default()
         };
 
-        let mut outputs = Outputs::of(
+        let mut outputs = RecordedOutputs::new(
             &report.end,
             report.effects.as_deref(),
             requests,
@@ -184,7 +188,7 @@ impl Recorder {
 
         Ok(Journal {
             size: bytes + outputs.size(),
-            format: FORMAT,
+            format: FORMAT_VERSION,
             module: self.module.clone(),
             job: self.job.clone(),
             inputs,
@@ -197,11 +201,11 @@ impl Recorder {
 
     /// Notes an input that the replay needs and the journal lacks.
     pub fn note_missing(&self, input: String) {
-        self.missing.lock().push(input);
+        self.missing_inputs.lock().push(input);
     }
 
     /// Counts recorded bytes. Returns whether the journal still has room for them.
-    pub(crate) fn count(&self, bytes: usize) -> bool {
+    pub(crate) fn count_bytes(&self, bytes: usize) -> bool {
         self.bytes.fetch_add(bytes, Relaxed) + bytes <= JOURNAL_BYTES_MAX
     }
 }
@@ -220,7 +224,7 @@ fn describe_step(new: &NewStep) -> String {
 }
 
 /// Decodes a seed in hex digits. A missing or invalid byte is 0.
-fn bytes_of(hex: &str) -> [u8; 32] {
+fn parse_seed(hex: &str) -> [u8; 32] {
     std::array::from_fn(|i| {
         hex.get(2 * i..2 * i + 2)
             .and_then(|digits| u8::from_str_radix(digits, 16).ok())

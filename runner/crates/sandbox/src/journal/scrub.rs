@@ -5,34 +5,34 @@ use std::collections::BTreeSet;
 use hourhand_core::steps::Step;
 use serde_json::Value;
 
-use super::outputs::Changed;
-use super::{Blob, Inputs, Journal, Outputs, scrub_sql};
+use super::outputs::RecordedStateChange;
+use super::{Journal, RecordedBytes, RecordedInputs, RecordedOutputs, scrub_sql};
 use crate::capabilities::http::log::RecordedRequest;
-use crate::scrub::{HIDDEN, Scrub};
+use crate::scrub::{HIDDEN_MARK, SecretScrubber};
 
 /// Headers that are never written.
-const HEADERS: [&str; 4] = [
+const CREDENTIAL_HEADERS: [&str; 4] = [
     "authorization",
     "cookie",
     "proxy-authorization",
     "set-cookie",
 ];
 
-impl Scrub {
+impl SecretScrubber {
     /// Returns the redacted journals. Removed headers and values are listed in their `left_out`.
     ///
     /// A value that one of them hides is hidden in all, so that they can be compared. A journal may be redacted already.
-    pub fn clean<const N: usize>(&self, mut journals: [Journal; N]) -> [Journal; N] {
+    pub fn redact_journals<const N: usize>(&self, mut journals: [Journal; N]) -> [Journal; N] {
         for journal in &mut journals {
             self.learn_journal(journal);
         }
-        journals.map(|journal| self.clean_one(journal))
+        journals.map(|journal| self.redact_journal(journal))
     }
 
     /// Learns the hidden values in all inputs and outputs of a journal.
     fn learn_journal(&self, journal: &mut Journal) {
-        each_blob(journal, &mut |_, blob| {
-            in_text(blob, &mut |text| self.learn(text.as_bytes()))
+        visit_blobs(journal, &mut |_, blob| {
+            visit_text(blob, &mut |text| self.learn_hidden_values(text.as_bytes()))
         });
 
         for statement in &journal.outputs.statements {
@@ -48,36 +48,36 @@ impl Scrub {
         }
     }
 
-    fn clean_one(&self, mut journal: Journal) -> Journal {
+    fn redact_journal(&self, mut journal: Journal) -> Journal {
         let mut left_out: BTreeSet<String> = journal.left_out.drain(..).collect();
         for request in &mut journal.outputs.requests {
-            self.headers(&mut request.headers, &mut left_out);
+            self.remove_credential_headers(&mut request.headers, &mut left_out);
         }
         for answer in &mut journal.inputs.answers {
-            self.headers(&mut answer.headers, &mut left_out);
+            self.remove_credential_headers(&mut answer.headers, &mut left_out);
         }
 
         // Apply the JSON pointers first, because marks can make the JSON invalid.
-        self.noting_types(&mut journal, |journal| {
-            each_blob(journal, &mut |label, blob| {
-                self.blob(label, blob, &mut left_out)
+        self.record_removed_types(&mut journal, |journal| {
+            visit_blobs(journal, &mut |label, blob| {
+                self.redact_blob(label, blob, &mut left_out)
             });
             for answer in &mut journal.inputs.sql {
-                self.clean_rows(answer, &mut left_out);
+                self.redact_rows(answer, &mut left_out);
             }
         });
 
         if !journal.outputs.statements.is_empty() {
-            self.clean_result(&mut journal.outputs.result, &mut left_out);
+            self.redact_result_rows(&mut journal.outputs.result, &mut left_out);
         }
         for statement in &mut journal.outputs.statements {
-            self.clean_statement(statement, &mut left_out);
+            self.redact_statement(statement, &mut left_out);
         }
 
-        each_input_text(&mut journal, &mut |text| self.mark(text));
-        each_output_text(&mut journal, &mut |text| self.mark(text));
+        visit_input_texts(&mut journal, &mut |text| self.redact(text));
+        visit_output_texts(&mut journal, &mut |text| self.redact(text));
         if let Some(message) = &mut journal.outputs.message {
-            self.mark_message(message);
+            self.redact_message(message);
         }
 
         journal.left_out = left_out.into_iter().collect();
@@ -85,24 +85,30 @@ impl Scrub {
     }
 
     /// Restores the locally known secrets in the journal's inputs. The outputs stay redacted.
-    pub fn restore(&self, mut journal: Journal) -> Journal {
-        each_input_text(&mut journal, &mut |text| self.unmark(text));
+    pub fn restore_secrets(&self, mut journal: Journal) -> Journal {
+        visit_input_texts(&mut journal, &mut |text| self.unredact(text));
         journal
     }
 
     /// Redacts the URL and body of a request, so that it can be compared with recorded ones.
-    pub(crate) fn request(&self, mut request: RecordedRequest) -> RecordedRequest {
-        in_text(&mut request.body, &mut |text| self.learn(text.as_bytes()));
-        self.blob("a request", &mut request.body, &mut BTreeSet::new());
-        self.mark(&mut request.url);
-        in_text(&mut request.body, &mut |text| self.mark(text));
+    pub(crate) fn redact_request(&self, mut request: RecordedRequest) -> RecordedRequest {
+        visit_text(&mut request.body, &mut |text| {
+            self.learn_hidden_values(text.as_bytes())
+        });
+        self.redact_blob("a request", &mut request.body, &mut BTreeSet::new());
+        self.redact(&mut request.url);
+        visit_text(&mut request.body, &mut |text| self.redact(text));
         request
     }
 
-    fn headers(&self, headers: &mut Vec<(String, String)>, left_out: &mut BTreeSet<String>) {
+    fn remove_credential_headers(
+        &self,
+        headers: &mut Vec<(String, String)>,
+        left_out: &mut BTreeSet<String>,
+    ) {
         headers.retain(|(name, _)| {
             let mut injections = self.secrets().iter().flat_map(|secret| &secret.injections);
-            let is_credential = HEADERS.contains(&name.as_str())
+            let is_credential = CREDENTIAL_HEADERS.contains(&name.as_str())
                 || injections.any(|injection| injection.header == *name);
             if is_credential {
                 left_out.insert(format!("header {name}"));
@@ -112,20 +118,25 @@ impl Scrub {
     }
 
     /// Removes what a mark can't replace: values in JSON that `record_without` names, and bytes that are no text.
-    pub(super) fn blob(&self, label: &str, blob: &mut Blob, left_out: &mut BTreeSet<String>) {
-        let Blob::Text(text) = blob else {
+    pub(super) fn redact_blob(
+        &self,
+        label: &str,
+        blob: &mut RecordedBytes,
+        left_out: &mut BTreeSet<String>,
+    ) {
+        let RecordedBytes::Text(text) = blob else {
             if let Some(mark) = self.marks_for(&blob.bytes()).first() {
                 let value = match &**mark {
-                    HIDDEN => "a value of record_without".to_owned(),
+                    HIDDEN_MARK => "a value of record_without".to_owned(),
                     secret => format!("the {}", secret.trim_matches(['(', ')'])),
                 };
                 left_out.insert(format!("{label} with {value}"));
-                *blob = Blob::default();
+                *blob = RecordedBytes::default();
             }
             return;
         };
 
-        let Some(mut value) = self.json(text.as_bytes()) else {
+        let Some(mut value) = self.parse_json(text.as_bytes()) else {
             return;
         };
 
@@ -152,7 +163,7 @@ impl Scrub {
         let is_hidden = |number: String| {
             self.marks_for(number.as_bytes())
                 .iter()
-                .any(|mark| &**mark == HIDDEN)
+                .any(|mark| &**mark == HIDDEN_MARK)
         };
 
         let mut pending = vec![json];
@@ -173,7 +184,7 @@ impl Scrub {
 }
 
 /// Applies `change` to the strings of the run's inputs, including text blobs.
-fn each_input_text(journal: &mut Journal, change: &mut dyn FnMut(&mut String)) {
+fn visit_input_texts(journal: &mut Journal, change: &mut dyn FnMut(&mut String)) {
     let job = &mut journal.job;
     // The backoff is public, so a mark in its place would reveal the hidden value.
     let facts = job
@@ -189,7 +200,7 @@ fn each_input_text(journal: &mut Journal, change: &mut dyn FnMut(&mut String)) {
     }
 
     // Names every field, so that a new input doesn't compile until it is scrubbed here.
-    let Inputs {
+    let RecordedInputs {
         seed: _,
         deadline_ms: _,
         wall: _,
@@ -212,10 +223,10 @@ fn each_input_text(journal: &mut Journal, change: &mut dyn FnMut(&mut String)) {
         change(&mut entry.key);
     }
     for answer in sql {
-        scrub_sql::each_text(answer, change);
+        scrub_sql::visit_texts(answer, change);
     }
 
-    each_input_blob(journal, &mut |_, blob| in_text(blob, change));
+    visit_input_blobs(journal, &mut |_, blob| visit_text(blob, change));
 }
 
 /// Applies `change` to the strings of a step, except for its value.
@@ -241,9 +252,9 @@ fn visit_step_texts(step: &mut Step, change: &mut dyn FnMut(&mut String)) {
 }
 
 /// Applies `change` to the strings of the run's outputs, except for its message and its statements.
-fn each_output_text(journal: &mut Journal, change: &mut dyn FnMut(&mut String)) {
+fn visit_output_texts(journal: &mut Journal, change: &mut dyn FnMut(&mut String)) {
     // Names every field, so that a new output doesn't compile until it is scrubbed here.
-    let Outputs {
+    let RecordedOutputs {
         end: _,
         reason: _,
         message: _,
@@ -275,21 +286,24 @@ fn each_output_text(journal: &mut Journal, change: &mut dyn FnMut(&mut String)) 
         change(key);
     }
 
-    each_output_blob(journal, &mut |_, blob| in_text(blob, change));
+    visit_output_blobs(journal, &mut |_, blob| visit_text(blob, change));
 }
 
-pub(super) fn in_text(blob: &mut Blob, change: &mut dyn FnMut(&mut String)) {
-    if let Blob::Text(text) = blob {
+pub(super) fn visit_text(blob: &mut RecordedBytes, change: &mut dyn FnMut(&mut String)) {
+    if let RecordedBytes::Text(text) = blob {
         change(text);
     }
 }
 
-fn each_blob(journal: &mut Journal, change: &mut dyn FnMut(&str, &mut Blob)) {
-    each_input_blob(journal, change);
-    each_output_blob(journal, change);
+fn visit_blobs(journal: &mut Journal, change: &mut dyn FnMut(&str, &mut RecordedBytes)) {
+    visit_input_blobs(journal, change);
+    visit_output_blobs(journal, change);
 }
 
-pub(super) fn each_input_blob(journal: &mut Journal, change: &mut dyn FnMut(&str, &mut Blob)) {
+pub(super) fn visit_input_blobs(
+    journal: &mut Journal,
+    change: &mut dyn FnMut(&str, &mut RecordedBytes),
+) {
     change("the payload", &mut journal.job.payload);
     for step in &mut journal.job.steps {
         for (_, value) in &mut step.parts {
@@ -306,7 +320,7 @@ pub(super) fn each_input_blob(journal: &mut Journal, change: &mut dyn FnMut(&str
     }
 }
 
-fn each_output_blob(journal: &mut Journal, change: &mut dyn FnMut(&str, &mut Blob)) {
+fn visit_output_blobs(journal: &mut Journal, change: &mut dyn FnMut(&str, &mut RecordedBytes)) {
     change("the result", &mut journal.outputs.result);
     for request in &mut journal.outputs.requests {
         change("a request", &mut request.body);
@@ -315,7 +329,7 @@ fn each_output_blob(journal: &mut Journal, change: &mut dyn FnMut(&str, &mut Blo
         change("an enqueued job", &mut job.payload);
     }
     for (_, changed) in &mut journal.outputs.state {
-        if let Changed::Set(value) = changed {
+        if let RecordedStateChange::Set(value) = changed {
             change("the state", value);
         }
     }
@@ -352,25 +366,29 @@ mod tests {
 
     #[test]
     fn values_are_left_out_although_the_payload_has_a_secret_that_is_a_number() {
-        let scrub = Scrub::of(&[("num", "471147")], &["/card/number"]);
+        let scrub = SecretScrubber::for_test(&[("num", "471147")], &["/card/number"]);
         for begin in ["", "\u{feff}"] {
             let text = format!("{begin}{{\"order\":471147,\"card\":{{\"number\":\"4111\"}}}}");
             let asked = RecordedRequest {
-                body: Blob::Text(text),
+                body: RecordedBytes::Text(text),
                 ..RecordedRequest::default()
             };
-            let cleaned =
-                Blob::Text("{\"card\":{\"number\":null},\"order\":(secret num)}".to_owned());
-            assert_eq!(scrub.request(asked).body, cleaned, "{begin:?}");
+            let cleaned = RecordedBytes::Text(
+                "{\"card\":{\"number\":null},\"order\":(secret num)}".to_owned(),
+            );
+            assert_eq!(scrub.redact_request(asked).body, cleaned, "{begin:?}");
         }
     }
 
     #[test]
     fn a_hidden_value_is_nowhere_in_a_journal_and_its_json_stays_valid() {
         let payload = json!({"card": 41_114_111, "again": [41_114_111, "is 41114111"], "other": 7});
-        let [cleaned] =
-            Scrub::of(&[], &["/card"]).clean([journal(&payload, "no-41114111", "no 41114111")]);
-        let stored = String::from_utf8(cleaned.bytes().to_vec()).unwrap();
+        let [cleaned] = SecretScrubber::for_test(&[], &["/card"]).redact_journals([journal(
+            &payload,
+            "no-41114111",
+            "no 41114111",
+        )]);
+        let stored = String::from_utf8(cleaned.to_bytes().to_vec()).unwrap();
         assert!(!stored.contains("4111"), "{stored}");
         let payload: Value = serde_json::from_slice(&cleaned.job.payload.bytes()).unwrap();
         assert_eq!(
@@ -383,7 +401,8 @@ mod tests {
     fn a_number_of_under_four_bytes_is_left_out_only_at_its_pointer() {
         let payload =
             json!({"pins": [1, 999, 1000], "again": [1, 999, 1000, 21_000], "text": "1 999 1000"});
-        let [cleaned] = Scrub::of(&[], &["/pins"]).clean([journal(&payload, "", "")]);
+        let [cleaned] =
+            SecretScrubber::for_test(&[], &["/pins"]).redact_journals([journal(&payload, "", "")]);
         let payload: Value = serde_json::from_slice(&cleaned.job.payload.bytes()).unwrap();
         assert_eq!(
             payload,
@@ -395,14 +414,14 @@ mod tests {
     #[test]
     fn a_journal_of_an_earlier_version_equals_its_replay() {
         use hourhand_core::outcome::{MESSAGE_BYTES_MAX, capped};
-        let scrub = Scrub::of(&[("k", KEY)], &[]);
+        let scrub = SecretScrubber::for_test(&[("k", KEY)], &[]);
         let long =
             (4_000..4_100).map(|before| format!("{KEY} {}{KEY} and more", "x".repeat(before)));
         for said in long.chain([format!("status 401: {}", &KEY[..30])]) {
             let old = capped(said.clone(), MESSAGE_BYTES_MAX).replace(KEY, "(secret k)");
-            let new = scrub.message(said, MESSAGE_BYTES_MAX);
+            let new = scrub.redact_and_truncate(said, MESSAGE_BYTES_MAX);
             let [old, new] =
-                scrub.clean([old, new].map(|message| journal(&json!({}), KEY, &message)));
+                scrub.redact_journals([old, new].map(|message| journal(&json!({}), KEY, &message)));
             assert_eq!(old.outputs.difference(&new.outputs), None);
         }
     }

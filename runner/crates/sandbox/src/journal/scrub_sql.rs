@@ -5,29 +5,29 @@ use std::collections::BTreeSet;
 
 use serde_json::Value;
 
-use super::Blob;
-use super::scrub::in_text;
-use crate::capabilities::sql::log::{RecordedAnswer, RecordedStatement, RecordedValue};
-use crate::scrub::{HIDDEN, Scrub};
+use super::RecordedBytes;
+use super::scrub::visit_text;
+use crate::capabilities::sql::log::{RecordedSqlResult, RecordedSqlValue, RecordedStatement};
+use crate::scrub::{HIDDEN_MARK, SecretScrubber};
 
 /// The JSON pointer to a whole value.
 const WHOLE_VALUE: &str = "";
 
-impl Scrub {
+impl SecretScrubber {
     /// Learns the hidden values in parameters that are JSON.
     pub(crate) fn learn_parameters(&self, statement: &RecordedStatement) {
         let mut hidden = Vec::new();
         for value in &statement.parameters {
-            if let Some(json) = self.document(value.blob()) {
-                hidden.extend(at(&json, self.pointers()));
+            if let Some(json) = self.parse_document(value.blob()) {
+                hidden.extend(values_at(&json, self.pointers()));
             }
         }
-        self.hide(hidden);
+        self.hide_values(hidden);
     }
 
     /// Learns the hidden values of an answer.
-    pub(crate) fn learn_rows(&self, answer: &RecordedAnswer) {
-        let RecordedAnswer::Rows {
+    pub(crate) fn learn_rows(&self, answer: &RecordedSqlResult) {
+        let RecordedSqlResult::Rows {
             columns, values, ..
         } = answer
         else {
@@ -35,49 +35,53 @@ impl Scrub {
         };
         let pointers: Vec<Vec<&str>> = columns
             .iter()
-            .map(|(name, _)| self.pointers_below(name))
+            .map(|(name, _)| self.column_pointers(name))
             .collect();
 
         let mut hidden = Vec::new();
         for (value, pointers) in values.iter().zip(pointers.iter().cycle()) {
-            if let Some(json) = self.document(value.blob()) {
-                hidden.extend(at(&json, self.pointers()));
-                hidden.extend(at(&json, pointers));
-            } else if let Blob::Text(text) = value.blob()
+            if let Some(json) = self.parse_document(value.blob()) {
+                hidden.extend(values_at(&json, self.pointers()));
+                hidden.extend(values_at(&json, pointers));
+            } else if let RecordedBytes::Text(text) = value.blob()
                 && pointers.contains(&WHOLE_VALUE)
             {
                 hidden.push(Value::from(text.as_str()));
             }
         }
-        self.hide(hidden);
+        self.hide_values(hidden);
     }
 
     /// Redacts a statement, so that it can be compared with recorded ones.
-    pub(crate) fn statement(&self, mut statement: RecordedStatement) -> RecordedStatement {
-        self.clean_statement(&mut statement, &mut BTreeSet::new());
+    pub(crate) fn redacted_statement(&self, mut statement: RecordedStatement) -> RecordedStatement {
+        self.redact_statement(&mut statement, &mut BTreeSet::new());
         statement
     }
 
-    pub(super) fn clean_statement(
+    pub(super) fn redact_statement(
         &self,
         statement: &mut RecordedStatement,
         left_out: &mut BTreeSet<String>,
     ) {
-        self.mark(&mut statement.text);
+        self.redact(&mut statement.text);
         for value in &mut statement.parameters {
-            self.clean_value("a parameter", value.blob_mut(), left_out);
-            in_text(value.blob_mut(), &mut |text| self.mark(text));
+            self.redact_value("a parameter", value.blob_mut(), left_out);
+            visit_text(value.blob_mut(), &mut |text| self.redact(text));
 
             // A replay may get null in place of a hidden value, and pass that on.
-            if matches!(value.blob(), Blob::Text(text) if text == HIDDEN) {
-                *value = RecordedValue::default();
+            if matches!(value.blob(), RecordedBytes::Text(text) if text == HIDDEN_MARK) {
+                *value = RecordedSqlValue::default();
             }
         }
     }
 
     /// Removes the hidden values of an answer that a mark can't replace.
-    pub(super) fn clean_rows(&self, answer: &mut RecordedAnswer, left_out: &mut BTreeSet<String>) {
-        let RecordedAnswer::Rows {
+    pub(super) fn redact_rows(
+        &self,
+        answer: &mut RecordedSqlResult,
+        left_out: &mut BTreeSet<String>,
+    ) {
+        let RecordedSqlResult::Rows {
             columns,
             values,
             last_id,
@@ -94,20 +98,24 @@ impl Scrub {
 
         let pointers: Vec<_> = columns
             .iter()
-            .map(|(name, _)| (name, self.pointers_below(name)))
+            .map(|(name, _)| (name, self.column_pointers(name)))
             .collect();
         for (value, (column, pointers)) in values.iter_mut().zip(pointers.iter().cycle()) {
             if pointers.contains(&WHOLE_VALUE) {
                 value.hide();
-                left_out.insert(format!("/{} of a row", self.marked(column)));
+                left_out.insert(format!("/{} of a row", self.redacted(column)));
             }
-            self.clean_column(column, pointers, value.blob_mut(), left_out);
+            self.redact_column(column, pointers, value.blob_mut(), left_out);
         }
     }
 
     /// Removes hidden values from the `rows` of a result, as a `.sql` handler returns them.
-    pub(super) fn clean_result(&self, result: &mut Blob, left_out: &mut BTreeSet<String>) {
-        let Some(mut json) = self.document(result) else {
+    pub(super) fn redact_result_rows(
+        &self,
+        result: &mut RecordedBytes,
+        left_out: &mut BTreeSet<String>,
+    ) {
+        let Some(mut json) = self.parse_document(result) else {
             return;
         };
         let Some(rows) = json.get_mut("rows").and_then(Value::as_array_mut) else {
@@ -120,53 +128,58 @@ impl Scrub {
                 Some((column, number)) if number.parse::<u16>().is_ok() => column,
                 _ => key.as_str(),
             };
-            let pointers = self.pointers_below(column);
+            let pointers = self.column_pointers(column);
 
             let mut value = match field.as_str() {
-                Some(text) => Blob::Text(text.to_owned()),
-                None => Blob::Text(field.to_string()),
+                Some(text) => RecordedBytes::Text(text.to_owned()),
+                None => RecordedBytes::Text(field.to_string()),
             };
-            self.clean_column(column, &pointers, &mut value, left_out);
+            self.redact_column(column, &pointers, &mut value, left_out);
 
             *field = match value {
                 _ if pointers.contains(&WHOLE_VALUE) => Value::Null,
-                Blob::Text(text) if field.is_string() => text.into(),
-                value => self.json(&value.bytes()).unwrap_or_default(),
+                RecordedBytes::Text(text) if field.is_string() => text.into(),
+                value => self.parse_json(&value.bytes()).unwrap_or_default(),
             };
         }
 
-        *result = Blob::Text(json.to_string());
+        *result = RecordedBytes::Text(json.to_string());
     }
 
     /// Removes the hidden parts of a column's value.
-    fn clean_column(
+    fn redact_column(
         &self,
         column: &str,
         pointers: &[&str],
-        value: &mut Blob,
+        value: &mut RecordedBytes,
         left_out: &mut BTreeSet<String>,
     ) {
         for pointer in pointers {
-            if let Some(mut json) = self.document(value)
+            if let Some(mut json) = self.parse_document(value)
                 && let Some(hidden) = json.pointer_mut(pointer)
             {
                 *hidden = Value::Null;
-                *value = Blob::Text(json.to_string());
-                left_out.insert(format!("/{}{pointer} of a row", self.marked(column)));
+                *value = RecordedBytes::Text(json.to_string());
+                left_out.insert(format!("/{}{pointer} of a row", self.redacted(column)));
             }
         }
-        self.clean_value("a column's value", value, left_out);
+        self.redact_value("a column's value", value, left_out);
     }
 
-    fn clean_value(&self, label: &str, value: &mut Blob, left_out: &mut BTreeSet<String>) {
-        let is_plain_text = matches!(value, Blob::Text(text) if !is_document(text));
+    fn redact_value(
+        &self,
+        label: &str,
+        value: &mut RecordedBytes,
+        left_out: &mut BTreeSet<String>,
+    ) {
+        let is_plain_text = matches!(value, RecordedBytes::Text(text) if !is_document(text));
         if !is_plain_text {
-            self.blob(label, value, left_out);
+            self.redact_blob(label, value, left_out);
         }
     }
 
     /// The pointers that lead into this column, without its name. An empty one means the whole value.
-    fn pointers_below(&self, column: &str) -> Vec<&str> {
+    fn column_pointers(&self, column: &str) -> Vec<&str> {
         let key = format!("/{}", column.replace('~', "~0").replace('/', "~1"));
         let pointers = self.pointers().iter().filter_map(|pointer| {
             let (first, rest) = pointer.split_at_checked(key.len().min(pointer.len()))?;
@@ -178,9 +191,9 @@ impl Scrub {
     }
 
     /// The value as JSON, if it is an object or an array and there are pointers to look up.
-    fn document(&self, value: &Blob) -> Option<Value> {
+    fn parse_document(&self, value: &RecordedBytes) -> Option<Value> {
         match value {
-            Blob::Text(text) if is_document(text) => self.json(text.as_bytes()),
+            RecordedBytes::Text(text) if is_document(text) => self.parse_json(text.as_bytes()),
             _ => None,
         }
     }
@@ -192,7 +205,7 @@ fn is_document(text: &str) -> bool {
         .starts_with(['{', '['])
 }
 
-fn at(json: &Value, pointers: &[impl AsRef<str>]) -> Vec<Value> {
+fn values_at(json: &Value, pointers: &[impl AsRef<str>]) -> Vec<Value> {
     pointers
         .iter()
         .filter_map(|pointer| json.pointer(pointer.as_ref()).cloned())
@@ -200,9 +213,9 @@ fn at(json: &Value, pointers: &[impl AsRef<str>]) -> Vec<Value> {
 }
 
 /// Applies `change` to the strings of an answer.
-pub(super) fn each_text(answer: &mut RecordedAnswer, change: &mut dyn FnMut(&mut String)) {
+pub(super) fn visit_texts(answer: &mut RecordedSqlResult, change: &mut dyn FnMut(&mut String)) {
     match answer {
-        RecordedAnswer::Rows {
+        RecordedSqlResult::Rows {
             columns,
             values,
             changed: _,
@@ -214,10 +227,10 @@ pub(super) fn each_text(answer: &mut RecordedAnswer, change: &mut dyn FnMut(&mut
                 change(name);
             }
             for value in values {
-                in_text(value.blob_mut(), change);
+                visit_text(value.blob_mut(), change);
             }
         }
-        RecordedAnswer::Failed {
+        RecordedSqlResult::Failed {
             message,
             constraint,
             sqlstate: _,
@@ -228,7 +241,7 @@ pub(super) fn each_text(answer: &mut RecordedAnswer, change: &mut dyn FnMut(&mut
             }
             change(message);
         }
-        RecordedAnswer::Limit(reason) | RecordedAnswer::Invalid(reason) => change(reason),
-        RecordedAnswer::Ends | RecordedAnswer::Unfinished => {}
+        RecordedSqlResult::Limit(reason) | RecordedSqlResult::Invalid(reason) => change(reason),
+        RecordedSqlResult::Ends | RecordedSqlResult::Unfinished => {}
     }
 }

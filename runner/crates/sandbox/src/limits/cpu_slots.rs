@@ -18,15 +18,15 @@ use tokio::task::yield_now;
 /// The slots of one runtime.
 #[derive(Clone)]
 pub(crate) struct CpuSlots {
-    slots: Arc<Semaphore>,
+    semaphore: Arc<Semaphore>,
     count: usize,
 }
 
 /// Set by a checkpoint when it preempts the guest.
 #[derive(Clone, Default)]
-pub(crate) struct Preempted(Arc<AtomicBool>);
+pub(crate) struct PreemptionFlag(Arc<AtomicBool>);
 
-impl Preempted {
+impl PreemptionFlag {
     /// Marks the guest as preempted. Its future must return `Pending` next.
     pub(crate) fn mark(&self) {
         self.0.store(true, Relaxed);
@@ -42,54 +42,58 @@ impl CpuSlots {
     pub(crate) fn new(guest_threads: usize) -> Self {
         let count = guest_threads.max(1);
         Self {
-            slots: Arc::new(Semaphore::new(count)),
+            semaphore: Arc::new(Semaphore::new(count)),
             count,
         }
     }
 
     pub(crate) fn is_any_taken(&self) -> bool {
-        self.slots.available_permits() < self.count
+        self.semaphore.available_permits() < self.count
     }
 
     /// Runs `guest`, which waits for a slot each time after it was preempted.
-    pub(crate) fn take<F: Future>(&self, preempted: Preempted, guest: F) -> InSlots<F> {
-        InSlots {
+    pub(crate) fn schedule<F: Future>(
+        &self,
+        preempted: PreemptionFlag,
+        guest: F,
+    ) -> CpuSlotScheduledFuture<F> {
+        CpuSlotScheduledFuture {
             guest: Box::pin(guest),
             preempted,
             slots: self.clone(),
             slot: None,
-            queue: None,
+            slot_wait: None,
         }
     }
 
-    async fn next(self) -> Option<OwnedSemaphorePermit> {
+    async fn wait_for_slot(self) -> Option<OwnedSemaphorePermit> {
         // Go behind all tasks that wait for a thread now. tokio puts a task that gets a permit at the front of a
         // thread's queue (its LIFO slot), so yield once more with it.
         yield_now().await;
-        let slot = self.slots.acquire_owned().await.ok();
+        let slot = self.semaphore.acquire_owned().await.ok();
         yield_now().await;
         slot
     }
 }
 
-/// The future returned by [`CpuSlots::take`].
-pub(crate) struct InSlots<F: Future> {
+/// The future returned by [`CpuSlots::schedule`].
+pub(crate) struct CpuSlotScheduledFuture<F: Future> {
     guest: Pin<Box<F>>,
-    preempted: Preempted,
+    preempted: PreemptionFlag,
     slots: CpuSlots,
     slot: Option<OwnedSemaphorePermit>,
-    queue: Option<BoxFuture<'static, Option<OwnedSemaphorePermit>>>,
+    slot_wait: Option<BoxFuture<'static, Option<OwnedSemaphorePermit>>>,
 }
 
-impl<F: Future> Future for InSlots<F> {
+impl<F: Future> Future for CpuSlotScheduledFuture<F> {
     type Output = F::Output;
 
     fn poll(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<F::Output> {
         let this = self.get_mut();
         loop {
-            if let Some(slot_wait) = &mut this.queue {
+            if let Some(slot_wait) = &mut this.slot_wait {
                 this.slot = ready!(slot_wait.as_mut().poll(cx));
-                this.queue = None;
+                this.slot_wait = None;
             }
 
             let polled = this.guest.as_mut().poll(cx);
@@ -98,23 +102,23 @@ impl<F: Future> Future for InSlots<F> {
                 return polled;
             }
 
-            this.queue = Some(Box::pin(this.slots.clone().next()));
+            this.slot_wait = Some(Box::pin(this.slots.clone().wait_for_slot()));
         }
     }
 }
 
-/// The future that a checkpoint awaits. It returns `Pending` once, and [`InSlots`] polls it again.
-pub(crate) struct Slice {
+/// The future that a checkpoint awaits. It returns `Pending` once, and [`CpuSlotScheduledFuture`] polls it again.
+pub(crate) struct YieldOnce {
     has_yielded: bool,
 }
 
-impl Slice {
-    pub(crate) fn over() -> Self {
+impl YieldOnce {
+    pub(crate) fn new() -> Self {
         Self { has_yielded: false }
     }
 }
 
-impl Future for Slice {
+impl Future for YieldOnce {
     type Output = ();
 
     fn poll(mut self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<()> {
@@ -137,7 +141,7 @@ mod tests {
         let slices = Arc::new(AtomicU32::new(0));
         let mut computing = tokio::task::JoinSet::new();
         for _ in 0..20 {
-            let preempted = Preempted::default();
+            let preempted = PreemptionFlag::default();
             let slices = Arc::clone(&slices);
             let guest = {
                 let preempted = preempted.clone();
@@ -145,11 +149,11 @@ mod tests {
                     for _ in 0..10 {
                         slices.fetch_add(1, Relaxed);
                         preempted.mark();
-                        Slice::over().await;
+                        YieldOnce::new().await;
                     }
                 }
             };
-            computing.spawn(slots.take(preempted, guest));
+            computing.spawn(slots.schedule(preempted, guest));
         }
 
         // Every guest has had one time slice. From now on, only one at a time is in the runtime's queue.
@@ -158,7 +162,10 @@ mod tests {
         }
         let before = slices.load(Relaxed);
         let at_start = Arc::clone(&slices);
-        let fresh = slots.take(Preempted::default(), async move { at_start.load(Relaxed) });
+        let fresh = slots.schedule(
+            PreemptionFlag::default(),
+            async move { at_start.load(Relaxed) },
+        );
         let seen = tokio::spawn(fresh).await.unwrap();
         assert!(
             seen - before <= 2,
@@ -171,31 +178,31 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_guest_that_waits_keeps_no_turn() {
+    async fn a_waiting_guest_holds_no_cpu_slot() {
         let slots = CpuSlots::new(1);
-        let preempted = Preempted::default();
+        let preempted = PreemptionFlag::default();
         let waiting = {
             let preempted = preempted.clone();
             async move {
                 preempted.mark();
-                Slice::over().await;
+                YieldOnce::new().await;
                 std::future::pending::<()>().await;
             }
         };
-        let waiting = tokio::spawn(slots.take(preempted, waiting));
+        let waiting = tokio::spawn(slots.schedule(preempted, waiting));
 
-        let other = Preempted::default();
+        let other = PreemptionFlag::default();
         let computes = {
             let other = other.clone();
             async move {
                 for _ in 0..3 {
                     other.mark();
-                    Slice::over().await;
+                    YieldOnce::new().await;
                 }
                 7
             }
         };
-        assert_eq!(slots.take(other, computes).await, 7);
+        assert_eq!(slots.schedule(other, computes).await, 7);
         waiting.abort();
     }
 }

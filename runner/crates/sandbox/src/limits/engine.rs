@@ -7,7 +7,7 @@ use std::num::NonZeroUsize;
 use std::time::Duration;
 
 use hourhand_core::spelled;
-use hourhand_core::troubles::Trouble;
+use hourhand_core::troubles::RunnerProblemKind;
 use wasmtime::{
     Config, Enabled, Engine, InstanceAllocationStrategy, OptLevel, PoolingAllocationConfig, Store,
     Trap, WasmBacktraceDetails,
@@ -48,7 +48,7 @@ const SMALL_GUARD_BYTES: u64 = 64 << 10;
 /// How far a memory outside a pool can grow before it is moved, in bytes.
 const GROWTH_RESERVATION_BYTES: u64 = 1 << 20;
 /// The check at start must stop an endless loop within this time.
-const SELF_CHECK: Duration = Duration::from_secs(5);
+const SELF_CHECK_TIMEOUT: Duration = Duration::from_secs(5);
 
 spelled! {
     /// Where instances get their memory.
@@ -73,14 +73,14 @@ impl InstanceAllocation {
 
 /// The settings that compiled code depends on, beside this binary.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct CodeSettings {
+pub(crate) struct CodegenSettings {
     pub(crate) allocation: InstanceAllocation,
     /// The largest memory that any handler may have, in bytes.
     pub(crate) memory_bytes_max: u64,
 }
 
 /// Builds the engine with the best allocation that this machine allows.
-pub(crate) fn build(config: &SandboxConfig) -> Result<(Engine, CodeSettings), SandboxError> {
+pub(crate) fn build(config: &SandboxConfig) -> Result<(Engine, CodegenSettings), SandboxError> {
     let mut last_error: Option<String> = None;
     for allocation in [
         InstanceAllocation::Pool,
@@ -90,9 +90,9 @@ pub(crate) fn build(config: &SandboxConfig) -> Result<(Engine, CodeSettings), Sa
         match Engine::new(&engine_config(config, allocation)) {
             Ok(engine) => {
                 if let Some(error) = last_error {
-                    warn_about(allocation, config, &error);
+                    warn_about_fallback(allocation, config, &error);
                 }
-                let settings = CodeSettings {
+                let settings = CodegenSettings {
                     allocation,
                     memory_bytes_max: config.memory_bytes_max,
                 };
@@ -107,22 +107,22 @@ pub(crate) fn build(config: &SandboxConfig) -> Result<(Engine, CodeSettings), Sa
 #[cfg(test)]
 pub(crate) fn build_unpooled(
     config: &SandboxConfig,
-) -> Result<(Engine, CodeSettings), SandboxError> {
+) -> Result<(Engine, CodegenSettings), SandboxError> {
     let memory_bytes_max = config.memory_bytes_max;
-    let settings = CodeSettings {
+    let settings = CodegenSettings {
         allocation: InstanceAllocation::OnDemand,
         memory_bytes_max,
     };
-    Ok((build_for(settings)?, settings))
+    Ok((build_for_compiling(settings)?, settings))
 }
 
 /// An engine that only compiles. It has no pool.
-pub(crate) fn build_for(settings: CodeSettings) -> Result<Engine, SandboxError> {
+pub(crate) fn build_for_compiling(settings: CodegenSettings) -> Result<Engine, SandboxError> {
     Engine::new(&code_config(settings)).map_err(|error| SandboxError::Engine(format!("{error:#}")))
 }
 
-fn warn_about(allocation: InstanceAllocation, config: &SandboxConfig, error: &str) {
-    Trouble::Resources.begin("address space for the sandbox's pool", error);
+fn warn_about_fallback(allocation: InstanceAllocation, config: &SandboxConfig, error: &str) {
+    RunnerProblemKind::Resources.begin("address space for the sandbox's pool", error);
     let concurrency = config.concurrency;
     match allocation {
         InstanceAllocation::TightPool => tracing::warn!(
@@ -141,7 +141,7 @@ fn warn_about(allocation: InstanceAllocation, config: &SandboxConfig, error: &st
 }
 
 fn engine_config(config: &SandboxConfig, allocation: InstanceAllocation) -> Config {
-    let mut engine = code_config(CodeSettings {
+    let mut engine = code_config(CodegenSettings {
         allocation,
         memory_bytes_max: config.memory_bytes_max,
     });
@@ -152,7 +152,7 @@ fn engine_config(config: &SandboxConfig, allocation: InstanceAllocation) -> Conf
 }
 
 /// All engine settings except the pool. WebAssembly proposals that handlers don't need are disabled to reduce the attack surface.
-fn code_config(settings: CodeSettings) -> Config {
+fn code_config(settings: CodegenSettings) -> Config {
     let mut engine = Config::new();
     engine
         .wasm_component_model(true)
@@ -234,7 +234,7 @@ fn memory_kept_bytes(bytes_total: u64, memories: u32, has_scan: bool) -> usize {
 }
 
 /// `(module (func (export "spin") (loop (br 0))))`
-const SPIN: &[u8] = b"\0asm\x01\0\0\0\x01\x04\x01\x60\0\0\x03\x02\x01\0\x07\x08\x01\x04spin\0\0\x0a\x09\x01\x07\0\x03\x40\x0c\0\x0b\x0b";
+const ENDLESS_LOOP_MODULE: &[u8] = b"\0asm\x01\0\0\0\x01\x04\x01\x60\0\0\x03\x02\x01\0\x07\x08\x01\x04spin\0\0\x0a\x09\x01\x07\0\x03\x40\x0c\0\x0b\x0b";
 
 /// Runs an endless loop and checks that it is stopped. Otherwise a runner must not start.
 pub(crate) fn check_interruption(engine: &Engine) -> Result<(), SandboxError> {
@@ -244,11 +244,11 @@ pub(crate) fn check_interruption(engine: &Engine) -> Result<(), SandboxError> {
         .name("epoch-check".to_owned())
         .spawn(move || {
             // The receiver is gone after a timeout.
-            let _ = sender.send(spin(&engine));
+            let _ = sender.send(run_endless_loop(&engine));
         })
         .map_err(|error| SandboxError::Engine(format!("cannot start a thread: {error}")))?;
 
-    match receiver.recv_timeout(SELF_CHECK) {
+    match receiver.recv_timeout(SELF_CHECK_TIMEOUT) {
         Ok(Ok(())) => Ok(()),
         Ok(Err(error)) => Err(SandboxError::Engine(format!(
             "the check of interruption failed: {error:#}"
@@ -257,8 +257,8 @@ pub(crate) fn check_interruption(engine: &Engine) -> Result<(), SandboxError> {
     }
 }
 
-fn spin(engine: &Engine) -> wasmtime::Result<()> {
-    let module = wasmtime::Module::new(engine, SPIN)?;
+fn run_endless_loop(engine: &Engine) -> wasmtime::Result<()> {
+    let module = wasmtime::Module::new(engine, ENDLESS_LOOP_MODULE)?;
     let mut store = Store::new(engine, ());
     store.set_epoch_deadline(1);
     store.epoch_deadline_trap();

@@ -5,8 +5,8 @@
 //! counts against `--memory-total` and, beyond 1 MiB, against the job's own limit. Open files and connections count
 //! against half of the process's limit.
 //!
-//! - The sum is taken after [`CALLS_BETWEEN`] host calls, and after each call that may add much.
-//! - Jobs that can hold next to nothing are not counted ([`may_be_much`]).
+//! - The sum is taken after [`CALLS_PER_RECOUNT`] host calls, and after each call that may add much.
+//! - Jobs that can hold next to nothing are not counted ([`needs_accounting`]).
 //! - Not in the sum: up to 1 MiB between two counts, the arguments of the current call, the stack of a slot, and the
 //!   file names of a very large directory while a component lists it.
 
@@ -29,15 +29,15 @@ use wasmtime_wasi_http::p2::types::{
 };
 use wasmtime_wasi_http::{FieldMap, RequestOptions};
 
-use super::limiter::{HeldTooMuch, Meter, RunnerFilesFull};
+use super::limiter::{HostMemoryLimitError, RunnerFileLimitError, SharedResourceBudget};
 use crate::attempt::guest::GuestState;
-use crate::attempt::preview1::Listing;
-use crate::capabilities::Capabilities;
+use crate::attempt::preview1::DirectoryListing;
+use crate::capabilities::CapabilityState;
 use crate::capabilities::http::BODY_BYTES;
-use crate::module::load::{Entry, Module};
+use crate::module::load::{HandlerEntryPoint, HandlerModule};
 
 /// The number of host calls between two recounts. A call that can add more than 64 KiB triggers a recount at once.
-const CALLS_BETWEEN: u32 = 16;
+const CALLS_PER_RECOUNT: u32 = 16;
 /// The cost of any object: its place in the table, and its handle.
 const OBJECT_BYTES: usize = 256;
 /// The read-ahead or write buffer of a file stream, in bytes. Other streams have no buffer.
@@ -47,36 +47,36 @@ const LISTING_BYTES: usize = 64 << 10;
 /// The overhead of a header field in addition to its name and value, in bytes.
 const FIELD_BYTES: usize = 96;
 /// The largest reply of a host call that is not counted, in bytes.
-const ANSWER_BYTES_FREE: u64 = 64 << 10;
+const UNCOUNTED_REPLY_BYTES: u64 = 64 << 10;
 
-pub(crate) struct HostUsage {
+pub(crate) struct HostResourceUsage {
     is_counted: bool,
-    /// The size of the largest reply so far: see [`reserve_answer`].
-    answer_bytes: u64,
-    calls: u32,
+    /// The size of the largest reply so far: see [`reserve_reply_buffer`].
+    reply_bytes: u64,
+    calls_since_recount: u32,
     connections: usize,
     files: u64,
     files_wanted: u64,
-    files_of_all: Arc<Meter>,
+    file_budget: Arc<SharedResourceBudget>,
 }
 
-impl HostUsage {
-    /// `file_budget` counts the open files of all jobs. `is_counted` comes from [`may_be_much`].
-    pub(crate) fn new(file_budget: Arc<Meter>, is_counted: bool) -> Self {
+impl HostResourceUsage {
+    /// `file_budget` counts the open files of all jobs. `is_counted` comes from [`needs_accounting`].
+    pub(crate) fn new(file_budget: Arc<SharedResourceBudget>, is_counted: bool) -> Self {
         Self {
             is_counted,
-            answer_bytes: 0,
-            calls: 0,
+            reply_bytes: 0,
+            calls_since_recount: 0,
             connections: 0,
             files: 0,
             files_wanted: 0,
-            files_of_all: file_budget,
+            file_budget,
         }
     }
 
     /// Triggers a recount after the current host call, which may allocate a lot.
-    pub(crate) fn count_soon(&mut self) {
-        self.calls = CALLS_BETWEEN;
+    pub(crate) fn request_recount(&mut self) {
+        self.calls_since_recount = CALLS_PER_RECOUNT;
     }
 
     /// The peak number of files that the job had open or tried to open.
@@ -85,9 +85,9 @@ impl HostUsage {
     }
 
     /// Charges the job's open files and connections to the budget of all jobs.
-    fn set_files(&mut self, files: usize) -> wasmtime::Result<()> {
+    fn set_open_files(&mut self, files: usize) -> wasmtime::Result<()> {
         let files = (files + self.connections) as u64;
-        let max = self.files_of_all.cap();
+        let max = self.file_budget.cap();
         if files == self.files {
             return Ok(());
         }
@@ -100,39 +100,41 @@ impl HostUsage {
         }
 
         self.files_wanted = self.files_wanted.max(files);
-        if files > self.files && !self.files_of_all.take(files - self.files) {
-            return Err(RunnerFilesFull.into());
+        if files > self.files && !self.file_budget.try_take(files - self.files) {
+            return Err(RunnerFileLimitError.into());
         }
-        self.files_of_all
-            .give_back(self.files.saturating_sub(files));
+        self.file_budget.release(self.files.saturating_sub(files));
         self.files = files;
         Ok(())
     }
 }
 
-impl Drop for HostUsage {
+impl Drop for HostResourceUsage {
     fn drop(&mut self) {
-        self.files_of_all.give_back(self.files);
+        self.file_budget.release(self.files);
     }
 }
 
 /// Whether a job can use more host memory than its log and a few small objects. Accounting has a small cost per job, and
 /// most jobs don't need it.
-pub(crate) fn may_be_much(module: &Module, capabilities: &Capabilities) -> bool {
-    capabilities.may_hold_much()
+pub(crate) fn needs_accounting(module: &HandlerModule, capabilities: &CapabilityState) -> bool {
+    capabilities.may_use_much_host_memory()
         || module.imports_http()
-        || !matches!(module.entry(), Entry::Handler(_) | Entry::Direct(_))
+        || !matches!(
+            module.entry(),
+            HandlerEntryPoint::Handler(_) | HandlerEntryPoint::Direct(_)
+        )
 }
 
 /// Counts a buffer of `bytes` that the host fills for a reply. The largest one stays counted until
 /// the attempt ends: the host keeps the buffer for as long as the guest's allocator runs, and the
 /// guest decides how long that is.
-pub(crate) fn reserve_answer(state: &mut GuestState, bytes: u64) -> wasmtime::Result<()> {
-    if bytes > state.usage.answer_bytes.max(ANSWER_BYTES_FREE) {
-        let growth = bytes - state.usage.answer_bytes;
-        let host_bytes = state.memory.held().saturating_add(growth);
-        hold(state, host_bytes)?;
-        state.usage.answer_bytes = bytes;
+pub(crate) fn reserve_reply_buffer(state: &mut GuestState, bytes: u64) -> wasmtime::Result<()> {
+    if bytes > state.usage.reply_bytes.max(UNCOUNTED_REPLY_BYTES) {
+        let growth = bytes - state.usage.reply_bytes;
+        let host_bytes = state.memory.host_bytes().saturating_add(growth);
+        set_host_memory(state, host_bytes)?;
+        state.usage.reply_bytes = bytes;
     }
     Ok(())
 }
@@ -143,65 +145,72 @@ pub(crate) fn after_call(state: &mut GuestState) -> wasmtime::Result<()> {
         return Ok(());
     }
 
-    let files = match &mut state.opened {
-        Some(open_files) => open_files.look(state.wasi.ctx().table),
+    let files = match &mut state.open_files {
+        Some(open_files) => open_files.sync_with_table(state.wasi.ctx().table),
         None => 0,
     };
-    state.usage.calls += 1;
-    if state.usage.calls < CALLS_BETWEEN {
-        return state.usage.set_files(files);
+    state.usage.calls_since_recount += 1;
+    if state.usage.calls_since_recount < CALLS_PER_RECOUNT {
+        return state.usage.set_open_files(files);
     }
 
-    state.usage.calls = 0;
+    state.usage.calls_since_recount = 0;
     recount(state, files)
 }
 
 /// Sums up the host's memory and connections for the job, and charges them to its limits.
 fn recount(state: &mut GuestState, files: usize) -> wasmtime::Result<()> {
-    let mut objects = Objects::counted(state.wasi.ctx().table);
-    if state.opened.is_some() {
+    let mut objects = ResourceTableUsage::measure(state.wasi.ctx().table);
+    if state.open_files.is_some() {
         objects.bytes += objects.streams * STREAM_BYTES;
     }
-    let held = state.capabilities.held();
-    let stdout_bytes = state.command.as_ref().map_or(0, |command| command.bytes());
-    let listing_bytes: usize = state.listings.values().map(Listing::bytes).sum();
+    let held = state.capabilities.host_resources();
+    let stdout_bytes = state
+        .command
+        .as_ref()
+        .map_or(0, |command| command.result_bytes());
+    let listing_bytes: usize = state
+        .listings
+        .values()
+        .map(DirectoryListing::host_bytes)
+        .sum();
     let total_bytes = objects.bytes + held.bytes + stdout_bytes + listing_bytes + state.log.bytes();
 
     state.usage.connections = held.connections;
-    state.usage.set_files(files)?;
-    hold(state, total_bytes as u64 + state.usage.answer_bytes)
+    state.usage.set_open_files(files)?;
+    set_host_memory(state, total_bytes as u64 + state.usage.reply_bytes)
 }
 
-fn hold(state: &mut GuestState, bytes: u64) -> wasmtime::Result<()> {
-    if state.memory.hold(bytes)? {
+fn set_host_memory(state: &mut GuestState, bytes: u64) -> wasmtime::Result<()> {
+    if state.memory.try_set_host_bytes(bytes)? {
         Ok(())
     } else {
-        Err(HeldTooMuch.into())
+        Err(HostMemoryLimitError.into())
     }
 }
 
 /// What capabilities hold for a job.
 #[derive(Debug, Clone, Copy, Default)]
-pub(crate) struct Held {
+pub(crate) struct HeldHostResources {
     pub(crate) bytes: usize,
     pub(crate) connections: usize,
 }
 
 #[derive(Default)]
-struct Objects {
+struct ResourceTableUsage {
     bytes: usize,
     streams: usize,
     /// Header maps that are already counted. Several objects may share one.
-    fields: HashSet<*const HeaderMap>,
+    counted_headers: HashSet<*const HeaderMap>,
 }
 
 /// The bytes that an object holds; `None` for an object of another type.
-type Price = fn(&mut Objects, &dyn Any) -> Option<usize>;
+type ResourceSizeFn = fn(&mut ResourceTableUsage, &dyn Any) -> Option<usize>;
 
 /// Every resource that a guest can get. A test compares the list with `wit/`. After an upgrade of
 /// wasmtime, also compare the Rust types with the `with` maps in the bindings of wasmtime-wasi and
 /// wasmtime-wasi-http: an object of an unlisted type counts only as [`OBJECT_BYTES`].
-const PRICES: &[(&str, Price)] = &[
+const RESOURCE_SIZES: &[(&str, ResourceSizeFn)] = &[
     ("wasi:io/poll.pollable", |_, object| {
         object.is::<DynPollable>().then_some(0)
     }),
@@ -226,20 +235,20 @@ const PRICES: &[(&str, Price)] = &[
         |_, object| object.is::<ReaddirIterator>().then_some(LISTING_BYTES),
     ),
     ("wasi:http/types.fields", |objects, object| {
-        Some(objects.fields(object.downcast_ref::<FieldMap>()?))
+        Some(objects.count_headers_once(object.downcast_ref::<FieldMap>()?))
     }),
     ("wasi:http/types.outgoing-request", |objects, object| {
         let request = object.downcast_ref::<HostOutgoingRequest>()?;
         let texts = [&request.authority, &request.path_with_query]
             .into_iter()
             .flatten();
-        Some(objects.fields(&request.headers) + texts.map(String::len).sum::<usize>())
+        Some(objects.count_headers_once(&request.headers) + texts.map(String::len).sum::<usize>())
     }),
     ("wasi:http/types.outgoing-body", |_, object| {
         object.is::<HostOutgoingBody>().then_some(BODY_BYTES)
     }),
     ("wasi:http/types.outgoing-response", |objects, object| {
-        Some(objects.fields(&object.downcast_ref::<HostOutgoingResponse>()?.headers))
+        Some(objects.count_headers_once(&object.downcast_ref::<HostOutgoingResponse>()?.headers))
     }),
     (
         "wasi:http/types.future-incoming-response",
@@ -248,11 +257,11 @@ const PRICES: &[(&str, Price)] = &[
             let HostFutureIncomingResponse::Ready(Ok((response, _))) = response else {
                 return Some(0);
             };
-            Some(objects.fields(response.headers()))
+            Some(objects.count_headers_once(response.headers()))
         },
     ),
     ("wasi:http/types.incoming-response", |objects, object| {
-        Some(objects.fields(&object.downcast_ref::<HostIncomingResponse>()?.headers))
+        Some(objects.count_headers_once(&object.downcast_ref::<HostIncomingResponse>()?.headers))
     }),
     // The received part of the body is counted with its connection.
     ("wasi:http/types.incoming-body", |_, object| {
@@ -263,7 +272,7 @@ const PRICES: &[(&str, Price)] = &[
         let HostFutureTrailers::Done(Ok(Some(trailers))) = trailers else {
             return Some(0);
         };
-        Some(objects.fields(trailers))
+        Some(objects.count_headers_once(trailers))
     }),
     ("wasi:http/types.request-options", |_, object| {
         object.is::<RequestOptions>().then_some(0)
@@ -281,11 +290,11 @@ const PRICES: &[(&str, Price)] = &[
     // Guests never get other sockets or terminals.
 ];
 
-impl Objects {
-    fn counted(table: &mut ResourceTable) -> Self {
+impl ResourceTableUsage {
+    fn measure(table: &mut ResourceTable) -> Self {
         let mut objects = Self::default();
         for object in table.iter_mut() {
-            let content_bytes = PRICES
+            let content_bytes = RESOURCE_SIZES
                 .iter()
                 .find_map(|(_, measure)| measure(&mut objects, object));
             objects.bytes += OBJECT_BYTES + content_bytes.unwrap_or(0);
@@ -294,8 +303,8 @@ impl Objects {
     }
 
     /// The size of header fields, unless another object has counted them already.
-    fn fields(&mut self, fields: &HeaderMap) -> usize {
-        if fields.is_empty() || !self.fields.insert(std::ptr::from_ref(fields)) {
+    fn count_headers_once(&mut self, fields: &HeaderMap) -> usize {
+        if fields.is_empty() || !self.counted_headers.insert(std::ptr::from_ref(fields)) {
             return 0;
         }
         fields_bytes(fields)
@@ -371,7 +380,7 @@ mod tests {
         ),
     ];
     /// Resources that a guest never gets.
-    const NEVER: &[&str] = &[
+    const UNREACHABLE_RESOURCES: &[&str] = &[
         "wasi:cli/terminal-input.terminal-input",
         "wasi:cli/terminal-output.terminal-output",
         "wasi:sockets/ip-name-lookup.resolve-address-stream",
@@ -409,10 +418,10 @@ mod tests {
     }
 
     #[test]
-    fn all_that_modules_may_import_has_its_price() {
+    fn every_importable_resource_and_function_is_accounted_for() {
         let mut resources = BTreeSet::new();
         let mut calls = BTreeSet::new();
-        for resolve in world::all() {
+        for resolve in world::all_importable() {
             let name = |id| {
                 let name = resolve.id_of(id).expect("an interface with a name");
                 name.split('@').next().unwrap_or_default().to_owned()
@@ -442,10 +451,10 @@ mod tests {
             }
         }
 
-        let priced = PRICES
+        let priced = RESOURCE_SIZES
             .iter()
             .map(|(name, _)| *name)
-            .chain(NEVER.iter().copied());
+            .chain(UNREACHABLE_RESOURCES.iter().copied());
         assert_eq!(resources, priced.map(str::to_owned).collect());
         assert_eq!(
             calls,

@@ -13,7 +13,7 @@ pub fn has_pagemap_scan() -> bool {
     unsafe_code,
     reason = "the standard library has no way to ask for limits"
 )]
-pub(crate) fn files_of_all_jobs() -> u64 {
+pub(crate) fn job_files_max() -> u64 {
     let mut limits = libc::rlimit {
         rlim_cur: 0,
         rlim_max: 0,

@@ -13,31 +13,31 @@ use wasmtime::ResourceLimiter;
 use super::engine::{CORE_INSTANCES_MAX, MEMORIES_MAX, TABLES_MAX};
 
 /// The host memory that a job may use without counting against its own limit. Ordinary jobs need no more.
-const HELD_FREE_BYTES: u64 = 1 << 20;
+const UNCOUNTED_HOST_BYTES: u64 = 1 << 20;
 const TABLE_ELEMENT_BYTES: u64 = 8;
 
 /// Tracks the use of one resource (memory, or open files) by all running jobs, against a limit.
 #[derive(Debug)]
-pub(crate) struct Meter {
+pub(crate) struct SharedResourceBudget {
     in_use: AtomicU64,
     cap: u64,
     /// The amount that one job could use if it ran alone.
-    alone: u64,
+    single_job_max: u64,
 }
 
-impl Meter {
+impl SharedResourceBudget {
     pub(crate) fn new(cap: u64) -> Self {
         Self {
             in_use: AtomicU64::new(0),
             cap,
-            alone: cap,
+            single_job_max: cap,
         }
     }
 
     /// A run that exceeds `cap` but not `single_job_max` is released, not failed.
-    pub(crate) fn in_background(cap: u64, single_job_max: u64) -> Self {
+    pub(crate) fn for_background_runs(cap: u64, single_job_max: u64) -> Self {
         Self {
-            alone: single_job_max,
+            single_job_max,
             ..Self::new(cap)
         }
     }
@@ -51,7 +51,7 @@ impl Meter {
     }
 
     /// Takes `amount`, if the limit allows it.
-    pub(crate) fn take(&self, amount: u64) -> bool {
+    pub(crate) fn try_take(&self, amount: u64) -> bool {
         self.in_use
             .try_update(Ordering::Relaxed, Ordering::Relaxed, |in_use| {
                 in_use
@@ -61,7 +61,7 @@ impl Meter {
             .is_ok()
     }
 
-    pub(crate) fn give_back(&self, amount: u64) {
+    pub(crate) fn release(&self, amount: u64) {
         self.in_use.fetch_sub(amount, Ordering::Relaxed);
     }
 }
@@ -69,45 +69,45 @@ impl Meter {
 /// All jobs together have reached their limit. The trap that ends the job carries this.
 #[derive(Debug, thiserror::Error)]
 #[error("the memory that all jobs of a runner may have is used up (--memory-total)")]
-pub(crate) struct RunnerMemoryFull;
+pub(crate) struct RunnerMemoryFullError;
 
 /// All jobs together have reached the limit of open files.
 #[derive(Debug, thiserror::Error)]
 #[error("the files that all jobs of a runner may have open are used up (ulimit -n)")]
-pub(crate) struct RunnerFilesFull;
+pub(crate) struct RunnerFileLimitError;
 
 /// The host holds more for a job than its memory limit allows.
 #[derive(Debug, thiserror::Error)]
 #[error("the host holds more for it than its memory limit allows")]
-pub(crate) struct HeldTooMuch;
+pub(crate) struct HostMemoryLimitError;
 
 /// The memory of one job: its memories and tables, and what the host holds for it.
 #[derive(Debug)]
-pub(crate) struct JobMemory {
-    meter: Arc<Meter>,
+pub(crate) struct JobMemoryLimiter {
+    budget: Arc<SharedResourceBudget>,
     limit: u64,
     in_use: u64,
     /// The part of `in_use` that is host memory.
-    held: u64,
+    host_bytes: u64,
     peak: u64,
     /// The highest use if all growth had been possible.
-    wanted: u64,
+    requested_peak: u64,
     /// The growth in progress. It is undone if it fails after all.
-    pending: u64,
-    denied: bool,
+    pending_growth: u64,
+    was_growth_denied: bool,
 }
 
-impl JobMemory {
-    pub(crate) fn new(budget: Arc<Meter>, limit: u64) -> Self {
+impl JobMemoryLimiter {
+    pub(crate) fn new(budget: Arc<SharedResourceBudget>, limit: u64) -> Self {
         Self {
-            meter: budget,
+            budget,
             limit,
             in_use: 0,
-            held: 0,
+            host_bytes: 0,
             peak: 0,
-            wanted: 0,
-            pending: 0,
-            denied: false,
+            requested_peak: 0,
+            pending_growth: 0,
+            was_growth_denied: false,
         }
     }
 
@@ -116,13 +116,13 @@ impl JobMemory {
     }
 
     /// The host memory that is counted for the job, in bytes.
-    pub(crate) fn held(&self) -> u64 {
-        self.held
+    pub(crate) fn host_bytes(&self) -> u64 {
+        self.host_bytes
     }
 
     /// The peak use that the job requested within its limit, in bytes.
-    pub(crate) fn wanted(&self) -> u64 {
-        self.wanted
+    pub(crate) fn requested_peak(&self) -> u64 {
+        self.requested_peak
     }
 
     /// The job's own limit, in bytes.
@@ -131,8 +131,8 @@ impl JobMemory {
     }
 
     /// Formats the limit that the job can't exceed even when it runs alone: its own, or that of all jobs.
-    pub(crate) fn limit(&self) -> String {
-        let cap = self.meter.alone;
+    pub(crate) fn describe_limit(&self) -> String {
+        let cap = self.budget.single_job_max;
         if cap < self.limit {
             return format!(
                 "{} for all jobs of this runner (--memory-total)",
@@ -143,61 +143,62 @@ impl JobMemory {
     }
 
     /// Whether a growth was denied. Later failures then count as out of memory.
-    pub(crate) fn denied(&self) -> bool {
-        self.denied
+    pub(crate) fn was_growth_denied(&self) -> bool {
+        self.was_growth_denied
     }
 
     /// Charges `bytes` to the job. Returns false if the growth is denied, and fails if all jobs
     /// together have no memory left. `beyond_maximum` refers to a memory's or table's own maximum.
-    fn grow(&mut self, bytes: u64, beyond_maximum: bool) -> wasmtime::Result<bool> {
-        self.pending = 0;
+    fn try_grow(&mut self, bytes: u64, beyond_maximum: bool) -> wasmtime::Result<bool> {
+        self.pending_growth = 0;
         let wanted = self.in_use.saturating_add(bytes);
-        let uncounted = self.held.min(HELD_FREE_BYTES);
+        let uncounted = self.host_bytes.min(UNCOUNTED_HOST_BYTES);
         // A job that wouldn't fit even alone counts as over its own limit. Releasing it would only
         // start it again.
-        if beyond_maximum || wanted - uncounted > self.limit || wanted > self.meter.alone {
-            self.denied = true;
+        if beyond_maximum || wanted - uncounted > self.limit || wanted > self.budget.single_job_max
+        {
+            self.was_growth_denied = true;
             return Ok(false);
         }
 
-        self.wanted = self.wanted.max(wanted);
-        if !self.meter.take(bytes) {
-            return Err(RunnerMemoryFull.into());
+        self.requested_peak = self.requested_peak.max(wanted);
+        if !self.budget.try_take(bytes) {
+            return Err(RunnerMemoryFullError.into());
         }
 
         self.in_use = wanted;
         self.peak = self.peak.max(wanted);
-        self.pending = bytes;
+        self.pending_growth = bytes;
         Ok(true)
     }
 
     /// Updates the host memory used for the job to `bytes`. Returns false if that exceeds the job's limit.
-    pub(crate) fn hold(&mut self, bytes: u64) -> wasmtime::Result<bool> {
-        let before = std::mem::replace(&mut self.held, bytes);
+    pub(crate) fn try_set_host_bytes(&mut self, bytes: u64) -> wasmtime::Result<bool> {
+        let before = std::mem::replace(&mut self.host_bytes, bytes);
         let released = before.saturating_sub(bytes);
         self.in_use -= released;
-        self.meter.give_back(released);
+        self.budget.release(released);
 
         if bytes > before {
-            let grown = self.grow(bytes - before, false);
-            self.pending = 0;
+            let grown = self.try_grow(bytes - before, false);
+            self.pending_growth = 0;
             if !matches!(grown, Ok(true)) {
-                self.held = before;
+                self.host_bytes = before;
                 return grown;
             }
         }
         Ok(true)
     }
 
-    fn growth_failed(&mut self) {
-        self.denied = true;
-        self.in_use -= self.pending;
-        self.meter.give_back(self.pending);
-        self.pending = 0;
+    fn undo_growth(&mut self) {
+        self.was_growth_denied = true;
+        self.in_use -= self.pending_growth;
+        self.budget.release(self.pending_growth);
+        self.pending_growth = 0;
     }
 }
 
-impl ResourceLimiter for JobMemory {
+impl ResourceLimiter for JobMemoryLimiter {
     fn memory_growing(
         &mut self,
         current: usize,
@@ -206,11 +207,11 @@ impl ResourceLimiter for JobMemory {
     ) -> wasmtime::Result<bool> {
         let bytes = desired.saturating_sub(current) as u64;
         let beyond_maximum = maximum.is_some_and(|max| desired > max);
-        self.grow(bytes, beyond_maximum)
+        self.try_grow(bytes, beyond_maximum)
     }
 
     fn memory_grow_failed(&mut self, _error: wasmtime::Error) -> wasmtime::Result<()> {
-        self.growth_failed();
+        self.undo_growth();
         Ok(())
     }
 
@@ -222,11 +223,11 @@ impl ResourceLimiter for JobMemory {
     ) -> wasmtime::Result<bool> {
         let bytes = (desired.saturating_sub(current) as u64).saturating_mul(TABLE_ELEMENT_BYTES);
         let beyond_maximum = maximum.is_some_and(|max| desired > max);
-        self.grow(bytes, beyond_maximum)
+        self.try_grow(bytes, beyond_maximum)
     }
 
     fn table_grow_failed(&mut self, _error: wasmtime::Error) -> wasmtime::Result<()> {
-        self.growth_failed();
+        self.undo_growth();
         Ok(())
     }
 
@@ -243,9 +244,9 @@ impl ResourceLimiter for JobMemory {
     }
 }
 
-impl Drop for JobMemory {
+impl Drop for JobMemoryLimiter {
     fn drop(&mut self) {
-        self.meter.give_back(self.in_use);
+        self.budget.release(self.in_use);
     }
 }
 
@@ -255,8 +256,8 @@ mod tests {
 
     #[test]
     fn memories_and_tables_count_together_and_come_back_at_the_end() {
-        let budget = Arc::new(Meter::new(1_000));
-        let mut job = JobMemory::new(Arc::clone(&budget), 500);
+        let budget = Arc::new(SharedResourceBudget::new(1_000));
+        let mut job = JobMemoryLimiter::new(Arc::clone(&budget), 500);
         assert!(job.memory_growing(0, 300, None).unwrap());
         assert!(job.table_growing(0, 20, None).unwrap());
         assert_eq!((budget.in_use(), job.peak()), (460, 460));
@@ -264,33 +265,33 @@ mod tests {
             !job.memory_growing(300, 341, None).unwrap(),
             "460 + 41 is over 500"
         );
-        assert!(job.denied());
+        assert!(job.was_growth_denied());
         drop(job);
         assert_eq!(budget.in_use(), 0);
     }
 
     #[test]
     fn a_growth_that_fails_after_it_was_allowed_is_given_back_once() {
-        let budget = Arc::new(Meter::new(1_000));
-        let mut job = JobMemory::new(Arc::clone(&budget), 500);
+        let budget = Arc::new(SharedResourceBudget::new(1_000));
+        let mut job = JobMemoryLimiter::new(Arc::clone(&budget), 500);
         assert!(job.memory_growing(0, 100, None).unwrap());
         assert!(job.memory_growing(100, 400, None).unwrap());
         job.memory_grow_failed(wasmtime::Error::msg("no")).unwrap();
         job.memory_grow_failed(wasmtime::Error::msg("no")).unwrap();
         assert_eq!(budget.in_use(), 100);
-        assert!(job.denied());
+        assert!(job.was_growth_denied());
     }
 
     #[test]
     fn the_runner_s_cap_ends_a_job_that_would_fit_alone_and_denies_one_that_never_could() {
-        let budget = Arc::new(Meter::new(1_000));
-        let mut first = JobMemory::new(Arc::clone(&budget), 800);
+        let budget = Arc::new(SharedResourceBudget::new(1_000));
+        let mut first = JobMemoryLimiter::new(Arc::clone(&budget), 800);
         assert!(first.memory_growing(0, 700, None).unwrap());
-        let mut second = JobMemory::new(Arc::clone(&budget), 800);
+        let mut second = JobMemoryLimiter::new(Arc::clone(&budget), 800);
         let error = second.memory_growing(0, 400, None).unwrap_err();
-        assert!(error.is::<RunnerMemoryFull>());
-        let mut huge = JobMemory::new(Arc::clone(&budget), 5_000);
+        assert!(error.is::<RunnerMemoryFullError>());
+        let mut huge = JobMemoryLimiter::new(Arc::clone(&budget), 5_000);
         assert!(!huge.memory_growing(0, 1_001, None).unwrap());
-        assert!(huge.denied());
+        assert!(huge.was_growth_denied());
     }
 }

@@ -19,17 +19,17 @@ const TICK: Duration = Duration::from_millis(10);
 /// How many ticks continue after the last guest ends, so that back-to-back jobs needn't wake the thread.
 const TICKS_IDLE: u32 = 100;
 /// The longest sleep.
-const NAP: Duration = Duration::from_secs(1);
+const IDLE_SLEEP_MAX: Duration = Duration::from_secs(1);
 
 /// The handle that wakes the epoch thread. The thread ends when the engine is dropped.
 #[derive(Clone)]
-pub(crate) struct Ticker {
-    shared: Arc<Shared>,
+pub(crate) struct EpochTicker {
+    shared: Arc<EpochTickerState>,
     thread: Thread,
 }
 
 #[derive(Default)]
-struct Shared {
+struct EpochTickerState {
     /// A copy of the epoch, which wasmtime does not expose.
     ticks: AtomicU64,
     guests: AtomicU64,
@@ -37,13 +37,13 @@ struct Shared {
 }
 
 /// A guard for a running guest. The ticks continue until it is dropped.
-pub(crate) struct Ticking {
-    shared: Arc<Shared>,
+pub(crate) struct EpochTickGuard {
+    shared: Arc<EpochTickerState>,
     /// The tick in which the time slice of the guest began.
-    began: u64,
+    slice_start_tick: u64,
 }
 
-impl Ticker {
+impl EpochTicker {
     /// Starts the thread, which calls `on_tick` at each tick. `on_tick` must not block.
     ///
     /// # Errors
@@ -53,12 +53,12 @@ impl Ticker {
         loops: &LoopMonitor,
         on_tick: impl Fn() + Send + 'static,
     ) -> Result<Self, SandboxError> {
-        let shared = Arc::<Shared>::default();
+        let shared = Arc::<EpochTickerState>::default();
         let thread_state = Arc::clone(&shared);
         let engine = engine.weak();
-        let monitored = loops.enter("epoch");
+        let monitored = loops.register("epoch");
         let run = move || {
-            thread_state.run(&engine, || {
+            thread_state.run_tick_loop(&engine, || {
                 monitored.step();
                 on_tick();
             });
@@ -76,38 +76,38 @@ impl Ticker {
         })
     }
 
-    pub(crate) fn guest(&self) -> Ticking {
+    pub(crate) fn register_guest(&self) -> EpochTickGuard {
         self.shared.guests.fetch_add(1, SeqCst);
         // Check this after incrementing `guests`. The thread sets `asleep` before it reads the count, so no wake-up is lost.
         if self.shared.asleep.load(SeqCst) {
             self.thread.unpark();
         }
-        Ticking {
+        EpochTickGuard {
             shared: Arc::clone(&self.shared),
-            began: 0,
+            slice_start_tick: 0,
         }
     }
 }
 
-impl Ticking {
+impl EpochTickGuard {
     /// Begins a time slice, which lasts until the next tick.
     pub(crate) fn begin_slice(&mut self) {
-        self.began = self.shared.ticks.load(SeqCst);
+        self.slice_start_tick = self.shared.ticks.load(SeqCst);
     }
 
     pub(crate) fn is_slice_over(&self) -> bool {
-        self.shared.ticks.load(SeqCst) != self.began
+        self.shared.ticks.load(SeqCst) != self.slice_start_tick
     }
 }
 
-impl Drop for Ticking {
+impl Drop for EpochTickGuard {
     fn drop(&mut self) {
         self.shared.guests.fetch_sub(1, SeqCst);
     }
 }
 
-impl Shared {
-    fn run(&self, engine: &EngineWeak, on_tick: impl Fn()) {
+impl EpochTickerState {
+    fn run_tick_loop(&self, engine: &EngineWeak, on_tick: impl Fn()) {
         let mut idle_ticks = 0;
         while let Some(engine) = engine.upgrade() {
             // Count first, so that a guest that the epoch interrupts finds its slice over.
@@ -128,7 +128,7 @@ impl Shared {
 
             self.asleep.store(true, SeqCst);
             if self.guests.load(SeqCst) == 0 {
-                std::thread::park_timeout(NAP);
+                std::thread::park_timeout(IDLE_SLEEP_MAX);
             }
             self.asleep.store(false, SeqCst);
         }
@@ -140,18 +140,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn it_sleeps_without_guests_and_ticks_from_the_first_on() {
+    fn the_ticker_sleeps_without_guests_and_wakes_for_the_first() {
         let ticks = Arc::<AtomicU64>::default();
-        let shared = Arc::<Shared>::default();
+        let shared = Arc::<EpochTickerState>::default();
         let engine = Engine::default();
         let thread_state = Arc::clone(&shared);
         let counted = Arc::clone(&ticks);
         let weak = engine.weak();
         let began = hourhand_core::clock::monotonic();
         let handle = std::thread::spawn(move || {
-            thread_state.run(&weak, || _ = counted.fetch_add(1, SeqCst))
+            thread_state.run_tick_loop(&weak, || _ = counted.fetch_add(1, SeqCst))
         });
-        let ticker = Ticker {
+        let ticker = EpochTicker {
             shared,
             thread: handle.thread().clone(),
         };
@@ -166,11 +166,11 @@ mod tests {
 
         wait(&|| now() > u64::from(TICKS_IDLE) && is_asleep());
         assert!(
-            began.elapsed() >= NAP + TICK * (TICKS_IDLE - 1),
+            began.elapsed() >= IDLE_SLEEP_MAX + TICK * (TICKS_IDLE - 1),
             "it ticked on without a guest"
         );
 
-        let guest = ticker.guest();
+        let guest = ticker.register_guest();
         let before = now();
         wait(&|| now() >= before + 5);
         assert!(!is_asleep(), "it sleeps beside a guest");

@@ -10,12 +10,12 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, UNIX_EPOCH};
 
-use hourhand_core::troubles::Trouble;
-use hourhand_util::own_dir;
+use hourhand_core::troubles::RunnerProblemKind;
+use hourhand_util::private_dir;
 use ring::digest::{SHA256, digest};
 use wasmtime::Engine;
 
-use super::code::Code;
+use super::code::CompiledCode;
 use super::world::JOB_WIT;
 use super::wrap::WRAPPER;
 use super::{image, return_checks};
@@ -39,7 +39,7 @@ pub(crate) struct CodeCache {
 
 impl CodeCache {
     pub(crate) fn open(dir: PathBuf, engine: &Engine) -> io::Result<Self> {
-        let dir = own_dir::make(&dir)?;
+        let dir = private_dir::create(&dir)?;
         Ok(Self {
             dir,
             compatibility: engine_compatibility(engine),
@@ -53,19 +53,19 @@ impl CodeCache {
     }
 
     /// Whether there is a file for the module, damaged or not.
-    pub(crate) fn has(&self, sha256: &str) -> bool {
+    pub(crate) fn contains(&self, sha256: &str) -> bool {
         self.path(sha256).is_file()
     }
 
     /// The compiled code of the module with this hash, if it is there and undamaged.
-    pub(crate) fn get(&self, sha256: &str, engine: &Engine) -> Option<Code> {
+    pub(crate) fn get(&self, sha256: &str, engine: &Engine) -> Option<CompiledCode> {
         let path = self.path(sha256);
         let file = fs::read(&path).ok()?;
-        let code = checked(&file)?;
+        let code = verify_and_strip_header(&file)?;
 
         // SAFETY: this user's runner wrote the code into a directory that no other user may write (checked in `open`,
         // or declared by `private_volumes`), its hash is right, and wasmtime checks version and settings again.
-        let code = unsafe { Code::deserialize(engine, code) }.ok()?;
+        let code = unsafe { CompiledCode::deserialize(engine, code) }.ok()?;
         touch(&path);
         Some(code)
     }
@@ -75,15 +75,16 @@ impl CodeCache {
         touch(&self.path(sha256));
     }
 
-    /// Writes the output of [`framed`] to the cache. A failure is logged, and the next start compiles again.
+    /// Writes the output of [`add_header`] to the cache. A failure is logged, and the next start compiles again.
     pub(crate) fn put(&self, sha256: &str, contents: &[u8]) {
         let make_private_and_sync = |file: &File| {
             file.set_permissions(Permissions::from_mode(0o600))
                 .and_then(|()| file.sync_all())
         };
-        let written = own_dir::write_whole(&self.path(sha256), contents, make_private_and_sync);
+        let written =
+            private_dir::write_atomically(&self.path(sha256), contents, make_private_and_sync);
 
-        Trouble::CacheDir.set("compiled code", written.as_ref().err());
+        RunnerProblemKind::CacheDir.set("compiled code", written.as_ref().err());
         match written {
             Ok(()) => self.trim_to(2 * self.bytes_max),
             Err(error) => {
@@ -153,19 +154,25 @@ impl CodeCacheFile {
 pub(crate) fn engine_compatibility(engine: &Engine) -> u64 {
     let mut hasher = DefaultHasher::new();
     engine.precompile_compatibility_hash().hash(&mut hasher);
-    (WRAPPER, JOB_WIT, return_checks::RULE, image::RULE).hash(&mut hasher);
+    (
+        WRAPPER,
+        JOB_WIT,
+        return_checks::RULE_VERSION,
+        image::LINK_VERSION,
+    )
+        .hash(&mut hasher);
     hasher.finish()
 }
 
 /// Puts `code` into the cache file format: a header with magic bytes, length and hash, then the code.
-pub(crate) fn framed(code: &[u8]) -> Vec<u8> {
+pub(crate) fn add_header(code: &[u8]) -> Vec<u8> {
     let length = (code.len() as u64).to_le_bytes();
     let hash = digest(&SHA256, code);
     [MAGIC, &length[..], hash.as_ref(), code].concat()
 }
 
 /// The code in a file, if the file is undamaged.
-pub(crate) fn checked(file: &[u8]) -> Option<&[u8]> {
+pub(crate) fn verify_and_strip_header(file: &[u8]) -> Option<&[u8]> {
     let (header, code) = file.split_at_checked(HEADER_BYTES)?;
     let (magic, header) = header.split_at_checked(MAGIC.len())?;
     let (length, hash) = header.split_at_checked(LENGTH_BYTES)?;
@@ -186,7 +193,7 @@ fn touch(path: &Path) {
 
 #[cfg(test)]
 mod tests {
-    use super::super::code::Source;
+    use super::super::code::CompilerInput;
     use super::*;
 
     /// An empty component.
@@ -196,8 +203,12 @@ mod tests {
         Engine::default()
     }
 
-    fn empty(engine: &Engine) -> Vec<u8> {
-        framed(&Source::Component(EMPTY.to_vec()).compile(engine).unwrap())
+    fn empty_component_file(engine: &Engine) -> Vec<u8> {
+        add_header(
+            &CompilerInput::Component(EMPTY.to_vec())
+                .compile(engine)
+                .unwrap(),
+        )
     }
 
     fn only_file(dir: &Path) -> PathBuf {
@@ -210,13 +221,13 @@ mod tests {
     }
 
     #[test]
-    fn what_was_kept_comes_back_and_whatever_is_damaged_is_a_miss() {
+    fn cached_code_is_returned_unless_its_file_is_damaged() {
         let dir = tempfile::tempdir().unwrap();
         let dir = dir.path().join("code");
         let engine = engine();
         let cache = CodeCache::open(dir.clone(), &engine).unwrap();
         assert!(cache.get("aa", &engine).is_none());
-        cache.put("aa", &empty(&engine));
+        cache.put("aa", &empty_component_file(&engine));
         assert!(cache.get("aa", &engine).is_some());
         assert!(cache.get("bb", &engine).is_none());
 
@@ -236,27 +247,27 @@ mod tests {
             assert!(cache.get("aa", &engine).is_none(), "flipped at {at}");
         }
         // A damaged file is replaced.
-        cache.put("aa", &empty(&engine));
+        cache.put("aa", &empty_component_file(&engine));
         assert!(cache.get("aa", &engine).is_some());
     }
 
     #[test]
-    fn an_engine_with_other_settings_reads_none_of_it() {
+    fn an_engine_with_other_settings_misses_the_cache() {
         let dir = tempfile::tempdir().unwrap();
         let one = engine();
         let cache = CodeCache::open(dir.path().join("code"), &one).unwrap();
-        cache.put("aa", &empty(&one));
+        cache.put("aa", &empty_component_file(&one));
         let other = Engine::new(wasmtime::Config::new().epoch_interruption(true)).unwrap();
         let cache = CodeCache::open(dir.path().join("code"), &other).unwrap();
         assert!(cache.get("aa", &other).is_none());
     }
 
     #[test]
-    fn the_least_recently_used_go_first() {
+    fn the_least_recently_used_files_are_evicted_first() {
         let dir = tempfile::tempdir().unwrap();
         let engine = engine();
         let mut cache = CodeCache::open(dir.path().join("code"), &engine).unwrap();
-        let code = empty(&engine);
+        let code = empty_component_file(&engine);
         for (age_s, hash) in [(30, "aa"), (20, "bb"), (10, "cc")] {
             cache.put(hash, &code);
             let used =
@@ -280,7 +291,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let engine = engine();
         let mut cache = CodeCache::open(dir.path().join("code"), &engine).unwrap();
-        let code = empty(&engine);
+        let code = empty_component_file(&engine);
         cache.bytes_max = 3 * code.len() as u64;
 
         let compiled = (0..5).map(|_| {

@@ -4,8 +4,8 @@
 //! that are not WebAssembly are refused in `file_type`.
 
 use super::inspect::INTERFACE_VERSION;
-use super::module_info::{Form, ModuleInfo, Role};
-use crate::LoadError;
+use super::module_info::{ModuleRole, WasmEncoding, WasmModuleInfo};
+use crate::ModuleLoadError;
 
 pub(crate) const HOW_TO_BUILD: &str =
     "build it with hourhand-sdk, crate-type cdylib: cargo build --release --target wasm32-wasip1";
@@ -23,8 +23,8 @@ const WASI_PREVIEW1: &str = "wasi_snapshot_preview1.";
 /// What the module serves as.
 ///
 /// # Errors
-/// [`LoadError::Refused`] when it cannot serve.
-pub(crate) fn role(info: &ModuleInfo) -> Result<Role, LoadError> {
+/// [`ModuleLoadError::Refused`] when it cannot serve.
+pub(crate) fn determine_role(info: &WasmModuleInfo) -> Result<ModuleRole, ModuleLoadError> {
     const WITHOUT_THREADS: &str =
         "build it for wasm32-wasip1, without threads (no -pthread, no wasm32-wasip1-threads)";
 
@@ -48,26 +48,26 @@ pub(crate) fn role(info: &ModuleInfo) -> Result<Role, LoadError> {
     }
 
     if let Some(version) = handler_version(info) {
-        if !is_served(&version) {
-            return other_version(&version);
+        if !is_supported_version(&version) {
+            return refuse_version(&version);
         }
-        foreign_imports(info)?;
-        return Ok(Role::Handler);
+        refuse_foreign_imports(info)?;
+        return Ok(ModuleRole::Handler);
     }
 
-    foreign_imports(info)?;
+    refuse_foreign_imports(info)?;
     match info.form {
-        Form::Core => core_role(info),
-        Form::Component => component_role(info),
+        WasmEncoding::Core => core_role(info),
+        WasmEncoding::Component => component_role(info),
     }
 }
 
-fn core_role(info: &ModuleInfo) -> Result<Role, LoadError> {
+fn core_role(info: &WasmModuleInfo) -> Result<ModuleRole, ModuleLoadError> {
     let exports = |name: &str| info.exports.iter().any(|export| export == name);
     if exports("_start") {
         return match info.imports.iter().find(|import| !is_wasi(import)) {
-            None if is_plain_program(info, Role::Command) => Ok(Role::Command),
-            None => not_too_old(info).map(|()| Role::Command),
+            None if is_plain_program(info, ModuleRole::Command) => Ok(ModuleRole::Command),
+            None => refuse_old_libc(info).map(|()| ModuleRole::Command),
             Some(import) => refused(
                 &format!(
                     "it is a command (exports _start) that imports {import}, and commands are given WASI only"
@@ -88,9 +88,9 @@ fn core_role(info: &ModuleInfo) -> Result<Role, LoadError> {
 }
 
 /// Whether the module is a plain program: a command that runs unchanged, without an adapter to WASI 0.2.
-pub(crate) fn is_plain_program(info: &ModuleInfo, role: Role) -> bool {
-    role == Role::Command
-        && info.form == Form::Core
+pub(crate) fn is_plain_program(info: &WasmModuleInfo, role: ModuleRole) -> bool {
+    role == ModuleRole::Command
+        && info.form == WasmEncoding::Core
         && info
             .imports
             .iter()
@@ -104,7 +104,7 @@ fn is_wasi(import: &str) -> bool {
 
 /// Refuses commands that import WASI 0.2 and were built with a C library from before 2023. That library's allocator
 /// claims all existing memory at its first use, including the adapter's state. The command would compute wrong results.
-fn not_too_old(info: &ModuleInfo) -> Result<(), LoadError> {
+fn refuse_old_libc(info: &WasmModuleInfo) -> Result<(), ModuleLoadError> {
     const FIRST_FIXED_CLANG: [u32; 3] = [15, 0, 7];
 
     let find_tool = |name: &str| info.producers.iter().find(|tool| tool.contains(name));
@@ -136,13 +136,13 @@ fn clang_version(producer: &str) -> Option<[u32; 3]> {
     Some([major, minor, patch])
 }
 
-fn component_role(info: &ModuleInfo) -> Result<Role, LoadError> {
+fn component_role(info: &WasmModuleInfo) -> Result<ModuleRole, ModuleLoadError> {
     let version = info
         .exports
         .iter()
         .find_map(|export| export.strip_prefix(COMMAND_PREFIX));
     match version {
-        Some(version) if version.starts_with("0.2.") => return Ok(Role::Command),
+        Some(version) if version.starts_with("0.2.") => return Ok(ModuleRole::Command),
         Some(version) => {
             return refused(
                 &format!("it is a command of WASI {version}; this runner runs those of WASI 0.2"),
@@ -171,7 +171,7 @@ fn component_role(info: &ModuleInfo) -> Result<Role, LoadError> {
 }
 
 /// The version of `hourhand:job` whose handler the module exports.
-pub(crate) fn handler_version(info: &ModuleInfo) -> Option<String> {
+pub(crate) fn handler_version(info: &WasmModuleInfo) -> Option<String> {
     info.exports.iter().find_map(|export| {
         let rest = export.strip_prefix(HANDLER_PREFIX)?;
         Some(rest.split('#').next().unwrap_or(rest).to_owned())
@@ -179,7 +179,7 @@ pub(crate) fn handler_version(info: &ModuleInfo) -> Option<String> {
 }
 
 /// Whether the runner supports this interface version. Within 0.1.x, functions may be added, but types don't change.
-fn is_served(version: &str) -> bool {
+fn is_supported_version(version: &str) -> bool {
     let served = INTERFACE_VERSION
         .rsplit_once('.')
         .map_or(INTERFACE_VERSION, |(minor, _)| minor);
@@ -188,7 +188,7 @@ fn is_served(version: &str) -> bool {
         .is_some_and(|rest| rest.starts_with('.'))
 }
 
-fn other_version<T>(version: &str) -> Result<T, LoadError> {
+fn refuse_version<T>(version: &str) -> Result<T, ModuleLoadError> {
     refused(
         &format!("it is built for hourhand:job@{version}; this runner serves {INTERFACE_VERSION}"),
         "update the runner, or build it with the hourhand-sdk of this runner's version",
@@ -196,8 +196,8 @@ fn other_version<T>(version: &str) -> Result<T, LoadError> {
 }
 
 /// Refuses modules of toolchains whose imports the sandbox does not offer.
-fn foreign_imports(info: &ModuleInfo) -> Result<(), LoadError> {
-    if info.form == Form::Component {
+fn refuse_foreign_imports(info: &WasmModuleInfo) -> Result<(), ModuleLoadError> {
+    if info.form == WasmEncoding::Component {
         return Ok(());
     }
     let imports_from = |prefix: &str| info.imports.iter().any(|import| import.starts_with(prefix));
@@ -251,6 +251,6 @@ fn foreign_imports(info: &ModuleInfo) -> Result<(), LoadError> {
     }
 }
 
-fn refused<T>(cause: &str, fix: &str) -> Result<T, LoadError> {
-    Err(LoadError::Refused(format!("{cause}; {fix}")))
+fn refused<T>(cause: &str, fix: &str) -> Result<T, ModuleLoadError> {
+    Err(ModuleLoadError::Refused(format!("{cause}; {fix}")))
 }

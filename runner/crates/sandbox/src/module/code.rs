@@ -3,62 +3,72 @@
 use wasmtime::component::Component;
 use wasmtime::{Engine, Module, Precompiled, ResourcesRequired};
 
-use super::module_info::{Form, ModuleInfo};
+use super::module_info::{WasmEncoding, WasmModuleInfo};
 use super::{check, image, return_checks, sections, stack_pointer, wrap};
 use crate::attempt::direct;
-use crate::{LoadError, Role};
+use crate::{ModuleLoadError, ModuleRole};
 
 /// The input of the compiler.
-pub(crate) enum Source {
+pub(crate) enum CompilerInput {
     /// A component, or a core module wrapped as one.
     Component(Vec<u8>),
     /// A core module that runs as such: a plain WASI program, or a handler that needs no wrapper.
     Core(Vec<u8>),
 }
 
-impl Source {
+impl CompilerInput {
     /// Chooses the form in which a module of this role is compiled.
-    pub(crate) fn of(bytes: &[u8], info: &ModuleInfo, role: Role) -> Result<Self, LoadError> {
+    pub(crate) fn from_module(
+        bytes: &[u8],
+        info: &WasmModuleInfo,
+        role: ModuleRole,
+    ) -> Result<Self, ModuleLoadError> {
         match info.form {
-            Form::Component if image::is_engine(bytes) => Self::engine(bytes),
-            Form::Component => Ok(Self::Component(bytes.to_vec())),
-            Form::Core if check::is_plain_program(info, role) => Ok(Self::Core(bytes.to_vec())),
-            Form::Core if role == Role::Handler && direct::is_possible(info) => {
+            WasmEncoding::Component if image::is_engine(bytes) => Self::from_interpreter(bytes),
+            WasmEncoding::Component => Ok(Self::Component(bytes.to_vec())),
+            WasmEncoding::Core if check::is_plain_program(info, role) => {
+                Ok(Self::Core(bytes.to_vec()))
+            }
+            WasmEncoding::Core
+                if role == ModuleRole::Handler && direct::can_run_unwrapped(info) =>
+            {
                 // The wrapped result is discarded: wrapping only validates the module's world and function types.
                 wrap::core_module(bytes, info, role)?;
-                let exported = stack_pointer::exported(bytes).map_err(sections::invalid)?;
+                let exported =
+                    stack_pointer::add_export(bytes).map_err(sections::invalid_wasm_error)?;
                 Ok(Self::Core(exported))
             }
-            Form::Core => wrap::core_module(bytes, info, role).map(Self::Component),
+            WasmEncoding::Core => wrap::core_module(bytes, info, role).map(Self::Component),
         }
     }
 
     /// Links an interpreter without its data (an *engine*, see `image`), which imports its memory.
-    pub(crate) fn engine(bytes: &[u8]) -> Result<Self, LoadError> {
-        let linked = image::linked(bytes).map(Self::Component);
-        linked.ok_or_else(|| LoadError::Compile("its core modules cannot be linked".to_owned()))
+    pub(crate) fn from_interpreter(bytes: &[u8]) -> Result<Self, ModuleLoadError> {
+        let linked = image::link_interpreter(bytes).map(Self::Component);
+        linked
+            .ok_or_else(|| ModuleLoadError::Compile("its core modules cannot be linked".to_owned()))
     }
 
-    /// Compiles it, in the form that [`Code::deserialize`] reads.
+    /// Compiles it, in the form that [`CompiledCode::deserialize`] reads.
     pub(crate) fn compile(&self, engine: &Engine) -> wasmtime::Result<Vec<u8>> {
         match self {
-            Self::Component(bytes) => return_checks::compiled(bytes, |with_checks| {
+            Self::Component(bytes) => return_checks::compile_with_checks(bytes, |with_checks| {
                 engine.precompile_component(with_checks)
             }),
-            Self::Core(bytes) => {
-                return_checks::compiled(bytes, |with_checks| engine.precompile_module(with_checks))
-            }
+            Self::Core(bytes) => return_checks::compile_with_checks(bytes, |with_checks| {
+                engine.precompile_module(with_checks)
+            }),
         }
     }
 }
 
 /// Compiled code that can be linked.
-pub(crate) enum Code {
+pub(crate) enum CompiledCode {
     Component(Component),
     Core(Module),
 }
 
-impl Code {
+impl CompiledCode {
     /// Reads compiled code.
     ///
     /// # Safety

@@ -12,71 +12,74 @@ use parking_lot::Mutex;
 use wasmtime::{Engine, ResourcesRequired};
 
 use super::cache::CodeCache;
-use super::code::{Code, Source};
-use super::compile::{Bounds, Compiled, Compiler};
-use super::image::Separated;
+use super::code::{CompiledCode, CompilerInput};
+use super::compile::{CompileLimits, CompilerOutput, WasmCompiler};
+use super::image::SplitInterpreterComponent;
 use super::load::sha256_of;
-use super::module_info::ModuleInfo;
-use crate::limits::engine::{CodeSettings, MEMORIES_MAX, TABLE_ELEMENTS_MAX, TABLES_MAX};
-use crate::{Build, LoadError, Role, SandboxConfig};
+use super::module_info::WasmModuleInfo;
+use crate::limits::engine::{CodegenSettings, MEMORIES_MAX, TABLE_ELEMENTS_MAX, TABLES_MAX};
+use crate::{CompilationInfo, ModuleLoadError, ModuleRole, SandboxConfig};
 
 /// Compiled code whose memory is prepared, so that the first job doesn't have to.
-pub(crate) struct Ready {
-    pub(crate) code: Arc<Code>,
+pub(crate) struct LinkableCode {
+    pub(crate) code: Arc<CompiledCode>,
     /// The memory image to link, if the code is an interpreter.
     pub(crate) image: Option<wasmtime::Module>,
-    pub(crate) build: Build,
+    pub(crate) build: CompilationInfo,
 }
 
-pub(crate) struct CodeStore {
+pub(crate) struct CompiledCodeProvider {
     engine: Engine,
     cache: Option<CodeCache>,
     /// The interpreters of loaded modules, by their hash.
-    engines: Mutex<HashMap<String, Weak<Code>>>,
+    interpreters: Mutex<HashMap<String, Weak<CompiledCode>>>,
     /// Compiles one module at a time: each compilation uses all threads, and gigabytes of memory.
-    compiler: Mutex<Compiler>,
+    compiler: Mutex<WasmCompiler>,
     compile_time_max: Duration,
     /// Whether modules must fit the pool.
-    pooled: bool,
+    is_pooled: bool,
 }
 
-impl CodeStore {
+impl CompiledCodeProvider {
     pub(crate) fn new(
         engine: &Engine,
-        settings: CodeSettings,
+        settings: CodegenSettings,
         cache: Option<CodeCache>,
         config: &SandboxConfig,
         pooled: bool,
     ) -> Self {
-        let bounds = Bounds {
+        let bounds = CompileLimits {
             time_max: config.compile_time_max,
             memory_bytes_max: config.compile_memory_bytes_max,
         };
         Self {
             engine: engine.clone(),
             cache,
-            engines: Mutex::default(),
-            compiler: Mutex::new(Compiler::new(engine, settings, bounds)),
+            interpreters: Mutex::default(),
+            compiler: Mutex::new(WasmCompiler::new(engine, settings, bounds)),
             compile_time_max: bounds.time_max,
-            pooled,
+            is_pooled: pooled,
         }
     }
 
     /// Whether the module loads without the compiler.
-    pub(crate) fn has(&self, bytes: &[u8], sha256: &str) -> bool {
+    pub(crate) fn is_compiled(&self, bytes: &[u8], sha256: &str) -> bool {
         if self.is_cached(sha256) {
             return true;
         }
-        let Some(separated) = Separated::of(bytes) else {
+        let Some(separated) = SplitInterpreterComponent::parse(bytes) else {
             return false;
         };
 
-        let interpreter_sha256 = sha256_of(&separated.engine());
-        self.in_memory(&interpreter_sha256).is_some() || self.is_cached(&interpreter_sha256)
+        let interpreter_sha256 = sha256_of(&separated.without_data());
+        self.loaded_interpreter(&interpreter_sha256).is_some()
+            || self.is_cached(&interpreter_sha256)
     }
 
     fn is_cached(&self, sha256: &str) -> bool {
-        self.cache.as_ref().is_some_and(|cache| cache.has(sha256))
+        self.cache
+            .as_ref()
+            .is_some_and(|cache| cache.contains(sha256))
     }
 
     /// Removes old code from the cache.
@@ -87,37 +90,41 @@ impl CodeStore {
     }
 
     /// The code of a module with this hash.
-    pub(crate) fn of(
+    pub(crate) fn for_module(
         &self,
         bytes: &[u8],
-        info: &ModuleInfo,
-        role: Role,
+        info: &WasmModuleInfo,
+        role: ModuleRole,
         sha256: &str,
-    ) -> Result<Ready, LoadError> {
+    ) -> Result<LinkableCode, ModuleLoadError> {
         if !self.is_cached(sha256)
-            && let Some(separated) = Separated::of(bytes)
+            && let Some(separated) = SplitInterpreterComponent::parse(bytes)
         {
             let started_at = clock::monotonic();
-            let result = self.of_separated(&separated);
+            let result = self.for_interpreter(&separated);
 
             // The whole module may compile, or gives an error with the offsets of its file.
-            let should_try_whole = matches!(result, Err(LoadError::Compile(_)))
+            let should_try_whole = matches!(result, Err(ModuleLoadError::Compile(_)))
                 && clock::monotonic().duration_since(started_at) < self.compile_time_max;
             if !should_try_whole {
                 return result;
             }
         }
 
-        let check_fit = |code: &Code| self.build(code.resources_required());
-        let (code, compile_ms) =
-            self.compiled(bytes, sha256, || Source::of(bytes, info, role), check_fit)?;
-        let build = Build {
+        let check_fit = |code: &CompiledCode| self.check_resources(code.resources_required());
+        let (code, compile_ms) = self.get_or_compile(
+            bytes,
+            sha256,
+            || CompilerInput::from_module(bytes, info, role),
+            check_fit,
+        )?;
+        let build = CompilationInfo {
             compile_ms,
             ..check_fit(&code)?
         };
-        code.prepare_memory().map_err(no_memory)?;
+        code.prepare_memory().map_err(memory_error)?;
 
-        Ok(Ready {
+        Ok(LinkableCode {
             code,
             image: None,
             build,
@@ -125,62 +132,68 @@ impl CodeStore {
     }
 
     /// The code of a component's interpreter, with the image of its memory.
-    pub(crate) fn of_separated(&self, separated: &Separated<'_>) -> Result<Ready, LoadError> {
-        let interpreter = separated.engine();
-        let build = self.build(Some(ResourcesRequired {
+    pub(crate) fn for_interpreter(
+        &self,
+        separated: &SplitInterpreterComponent<'_>,
+    ) -> Result<LinkableCode, ModuleLoadError> {
+        let interpreter = separated.without_data();
+        let build = self.check_resources(Some(ResourcesRequired {
             num_memories: 1,
             max_initial_memory_size: None,
-            num_tables: separated.tables.len() as u32,
-            max_initial_table_size: separated.tables.iter().copied().max(),
+            num_tables: separated.table_sizes.len() as u32,
+            max_initial_table_size: separated.table_sizes.iter().copied().max(),
         }))?;
 
         let sha256 = sha256_of(&interpreter);
-        let (code, compile_ms) = match self.in_memory(&sha256) {
+        let (code, compile_ms) = match self.loaded_interpreter(&sha256) {
             Some(code) => {
                 if let Some(cache) = &self.cache {
                     cache.touch(&sha256);
                 }
                 (code, None)
             }
-            None => self.compiled(
+            None => self.get_or_compile(
                 &interpreter,
                 &sha256,
-                || Source::engine(&interpreter),
+                || CompilerInput::from_interpreter(&interpreter),
                 |_| Ok(build.clone()),
             )?,
         };
 
-        let mut interpreters = self.engines.lock();
+        let mut interpreters = self.interpreters.lock();
         interpreters.retain(|_, code| code.strong_count() > 0);
         interpreters.insert(sha256, Arc::downgrade(&code));
         drop(interpreters);
         drop(interpreter);
 
         // This needs no compile process: the only code of an image is our own.
-        let image = wasmtime::Module::new(&self.engine, separated.image()).map_err(no_memory)?;
-        image.initialize_copy_on_write_image().map_err(no_memory)?;
-        Ok(Ready {
+        let image =
+            wasmtime::Module::new(&self.engine, separated.memory_image()).map_err(memory_error)?;
+        image
+            .initialize_copy_on_write_image()
+            .map_err(memory_error)?;
+        Ok(LinkableCode {
             code,
             image: Some(image),
-            build: Build {
+            build: CompilationInfo {
                 compile_ms,
                 ..build
             },
         })
     }
 
-    fn in_memory(&self, interpreter_sha256: &str) -> Option<Arc<Code>> {
-        self.engines.lock().get(interpreter_sha256)?.upgrade()
+    fn loaded_interpreter(&self, interpreter_sha256: &str) -> Option<Arc<CompiledCode>> {
+        self.interpreters.lock().get(interpreter_sha256)?.upgrade()
     }
 
     /// The code from the cache, or compiled now; and the time of the compilation, in milliseconds.
-    fn compiled(
+    fn get_or_compile(
         &self,
         bytes: &[u8],
         sha256: &str,
-        source: impl FnOnce() -> Result<Source, LoadError>,
-        check_fit: impl Fn(&Code) -> Result<Build, LoadError>,
-    ) -> Result<(Arc<Code>, Option<u64>), LoadError> {
+        source: impl FnOnce() -> Result<CompilerInput, ModuleLoadError>,
+        check_fit: impl Fn(&CompiledCode) -> Result<CompilationInfo, ModuleLoadError>,
+    ) -> Result<(Arc<CompiledCode>, Option<u64>), ModuleLoadError> {
         let cached = || {
             self.cache
                 .as_ref()
@@ -198,10 +211,7 @@ impl CodeStore {
         }
 
         let started_at = clock::monotonic();
-        let Compiled {
-            code,
-            kept_form: cache_file,
-        } = compiler.compile(bytes, source)?;
+        let CompilerOutput { code, cache_file } = compiler.compile(bytes, source)?;
         let compile_ms = clock::monotonic().duration_since(started_at).as_millis() as u64;
 
         // Code that does not fit the pool is not worth a place in the cache.
@@ -213,9 +223,12 @@ impl CodeStore {
     }
 
     /// Refuses a module that no job could instantiate.
-    fn build(&self, required: Option<ResourcesRequired>) -> Result<Build, LoadError> {
+    fn check_resources(
+        &self,
+        required: Option<ResourcesRequired>,
+    ) -> Result<CompilationInfo, ModuleLoadError> {
         let Some(required) = required else {
-            return Err(LoadError::Refused(
+            return Err(ModuleLoadError::Refused(
                 "the component imports core modules, which the sandbox does not offer".to_owned(),
             ));
         };
@@ -223,16 +236,16 @@ impl CodeStore {
         let elements = required.max_initial_table_size.unwrap_or(0);
         let is_too_large = required.num_memories > MEMORIES_MAX
             || required.num_tables > TABLES_MAX
-            || (self.pooled && elements > TABLE_ELEMENTS_MAX as u64);
+            || (self.is_pooled && elements > TABLE_ELEMENTS_MAX as u64);
         if is_too_large {
-            return Err(LoadError::Refused(format!(
+            return Err(ModuleLoadError::Refused(format!(
                 "it needs {} memories, {} tables and {elements} table elements; expected at most \
                  {MEMORIES_MAX}, {TABLES_MAX} and {TABLE_ELEMENTS_MAX}",
                 required.num_memories, required.num_tables
             )));
         }
 
-        Ok(Build {
+        Ok(CompilationInfo {
             compile_ms: None,
             memories: required.num_memories,
             tables: required.num_tables,
@@ -241,6 +254,6 @@ impl CodeStore {
     }
 }
 
-fn no_memory(error: wasmtime::Error) -> LoadError {
-    LoadError::Compile(format!("its memory cannot be prepared: {error:#}"))
+fn memory_error(error: wasmtime::Error) -> ModuleLoadError {
+    ModuleLoadError::Compile(format!("its memory cannot be prepared: {error:#}"))
 }

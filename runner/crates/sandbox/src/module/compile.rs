@@ -6,7 +6,7 @@
 //! runner. It is also killed before its container reaches its memory limit, at which Kubernetes would kill the runner too.
 //!
 //! If the compile process can't be started, the module is compiled later. Threads of this process compile only if no
-//! binary is set ([`compile_with`]), as in most tests. A compilation that times out is then left running at low
+//! binary is set ([`set_compiler_binary`]), as in most tests. A compilation that times out is then left running at low
 //! priority.
 
 use std::io::{self, Read, Write};
@@ -26,26 +26,26 @@ use rayon::ThreadPool;
 use wasmtime::Engine;
 
 use super::cache;
-use super::code::{Code, Source};
+use super::code::{CompiledCode, CompilerInput};
 use super::compile_process::{COMMAND, CompileTask};
-use crate::LoadError;
-use crate::limits::engine::CodeSettings;
+use crate::ModuleLoadError;
+use crate::limits::engine::CodegenSettings;
 
 /// The most that a compile process may write, in bytes.
 const CODE_BYTES_MAX: u64 = 256 << 20;
 /// For how long, and at which interval, a failed start of a compile process is retried.
-const START_TRIES: Duration = Duration::from_secs(3);
-const START_EVERY: Duration = Duration::from_millis(100);
+const START_RETRY_WINDOW: Duration = Duration::from_secs(3);
+const START_RETRY_INTERVAL: Duration = Duration::from_millis(100);
 /// A compile process that has written everything must end within this time.
-const LAST_WORDS: Duration = Duration::from_secs(5);
+const EXIT_TIMEOUT: Duration = Duration::from_secs(5);
 /// The maximum number of bytes read from the stderr of a compile process.
-const SAID_BYTES_MAX: u64 = 64 << 10;
+const STDERR_BYTES_MAX: u64 = 64 << 10;
 /// The exit code of a process whose program could not be executed or linked.
-const NOT_STARTED: i32 = 127;
+const EXIT_NOT_STARTED: i32 = 127;
 /// A compile process is killed when its container has less memory free than this, in bytes.
-const LEFT_FREE_BYTES: u64 = 32 << 20;
+const FREE_BYTES_MIN: u64 = 32 << 20;
 /// The fastest that a compile process is taken to fill memory, in bytes a millisecond.
-const FILLS_BYTES_MAX: u64 = 2 << 20;
+const FILL_BYTES_PER_MS_MAX: u64 = 2 << 20;
 /// The shortest interval between two checks of the container's memory, in milliseconds.
 const MEMORY_POLL_MS_MIN: u64 = 5;
 const EXIT_POLL_INTERVAL: Duration = Duration::from_millis(5);
@@ -56,38 +56,38 @@ static PROGRAM: OnceLock<PathBuf> = OnceLock::new();
 
 /// From now on, modules are compiled by processes that run `program`, which must be a `hourhand` of this very build.
 /// Only the first call has an effect.
-pub fn compile_with(program: PathBuf) {
+pub fn set_compiler_binary(program: PathBuf) {
     // A second call names the same binary.
     let _ = PROGRAM.set(program);
 }
 
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Bounds {
+pub(crate) struct CompileLimits {
     pub(crate) time_max: Duration,
     /// Memory of the compile process, in bytes.
     pub(crate) memory_bytes_max: u64,
 }
 
 /// Compiled code, both loaded and in the cache file format.
-pub(crate) struct Compiled {
-    pub(crate) code: Code,
-    pub(crate) kept_form: Vec<u8>,
+pub(crate) struct CompilerOutput {
+    pub(crate) code: CompiledCode,
+    pub(crate) cache_file: Vec<u8>,
 }
 
-pub(crate) struct Compiler {
+pub(crate) struct WasmCompiler {
     engine: Engine,
-    settings: CodeSettings,
-    pub(crate) bounds: Bounds,
+    settings: CodegenSettings,
+    pub(crate) limits: CompileLimits,
     /// The thread pool that compiles when there is no compile process. Separate from rayon's global pool.
     pub(crate) threads: Mutex<Option<Arc<ThreadPool>>>,
 }
 
-impl Compiler {
-    pub(crate) fn new(engine: &Engine, settings: CodeSettings, limits: Bounds) -> Self {
+impl WasmCompiler {
+    pub(crate) fn new(engine: &Engine, settings: CodegenSettings, limits: CompileLimits) -> Self {
         Self {
             engine: engine.clone(),
             settings,
-            bounds: limits,
+            limits,
             threads: Mutex::new(None),
         }
     }
@@ -96,22 +96,22 @@ impl Compiler {
     pub(crate) fn compile(
         &self,
         module: &[u8],
-        source: impl FnOnce() -> Result<Source, LoadError>,
-    ) -> Result<Compiled, LoadError> {
+        source: impl FnOnce() -> Result<CompilerInput, ModuleLoadError>,
+    ) -> Result<CompilerOutput, ModuleLoadError> {
         if let Some(program) = PROGRAM.get() {
             let child = self.start_child(program)?;
-            return self.in_child(child, module);
+            return self.compile_in_child(child, module);
         }
 
-        let code = self.in_threads(source()?)?;
-        Ok(Compiled {
-            code: self.fitted(&code)?,
-            kept_form: cache::framed(&code),
+        let code = self.compile_in_threads(source()?)?;
+        Ok(CompilerOutput {
+            code: self.load_code(&code)?,
+            cache_file: cache::add_header(&code),
         })
     }
 
     /// Starts a compile process, with retries: a missing resource (a process, a file descriptor) may be free again in a moment.
-    fn start_child(&self, program: &Path) -> Result<Child, LoadError> {
+    fn start_child(&self, program: &Path) -> Result<Child, ModuleLoadError> {
         let started_at = clock::monotonic();
         loop {
             let error = match self.try_start_child(program) {
@@ -119,11 +119,11 @@ impl Compiler {
                 Err(error) => error,
             };
 
-            if clock::monotonic().duration_since(started_at) >= START_TRIES {
+            if clock::monotonic().duration_since(started_at) >= START_RETRY_WINDOW {
                 let message = format!("cannot start {} ({error})", program.display());
-                return Err(LoadError::NotNow(message));
+                return Err(ModuleLoadError::Transient(message));
             }
-            std::thread::sleep(START_EVERY);
+            std::thread::sleep(START_RETRY_INTERVAL);
         }
     }
 
@@ -131,9 +131,9 @@ impl Compiler {
         let task = CompileTask {
             settings: self.settings,
             compatibility: cache::engine_compatibility(&self.engine),
-            memory_bytes_max: self.bounds.memory_bytes_max,
-            time_max: self.bounds.time_max,
-            parent: std::process::id(),
+            memory_bytes_max: self.limits.memory_bytes_max,
+            time_max: self.limits.time_max,
+            parent_pid: std::process::id(),
         };
 
         Command::new(program)
@@ -151,27 +151,31 @@ impl Compiler {
     }
 
     /// Sends the module to a compile process, and loads the code that it returns.
-    fn in_child(&self, mut child: Child, module: &[u8]) -> Result<Compiled, LoadError> {
+    fn compile_in_child(
+        &self,
+        mut child: Child,
+        module: &[u8],
+    ) -> Result<CompilerOutput, ModuleLoadError> {
         let (stdout_sender, stdout_receiver) = mpsc::channel();
         let output = std::thread::scope(|scope| {
             let spawned = spawn_pipe_threads(scope, &mut child, module, stdout_sender);
             let stderr_reader = spawned.map_err(|error| {
                 // Killing the process also ends the pipe threads that did start.
-                let _ = ended(&mut child, None);
-                LoadError::NotNow(format!(
+                let _ = wait_or_kill(&mut child, None);
+                ModuleLoadError::Transient(format!(
                     "no thread for the pipes of the compile process ({error})"
                 ))
             })?;
 
             // The process must end before an error is returned, or the scope would wait for it.
-            let stdout = self.answer(&stdout_receiver);
-            let exit_timeout = stdout.is_ok().then_some(LAST_WORDS);
-            let status = ended(&mut child, exit_timeout);
+            let stdout = self.wait_for_stdout(&stdout_receiver);
+            let exit_timeout = stdout.is_ok().then_some(EXIT_TIMEOUT);
+            let status = wait_or_kill(&mut child, exit_timeout);
             let stderr = stderr_reader.join().unwrap_or_default();
 
             let stdout = stdout?;
             let status = status.map_err(|error| {
-                LoadError::NotNow(format!("the compile process is lost: {error}"))
+                ModuleLoadError::Transient(format!("the compile process is lost: {error}"))
             })?;
             Ok(Output {
                 status,
@@ -182,65 +186,69 @@ impl Compiler {
 
         if !output.status.success() {
             let stderr = String::from_utf8_lossy(&output.stderr);
-            return Err(self.failed(output.status, &output.stdout, &stderr));
+            return Err(self.explain_failure(output.status, &output.stdout, &stderr));
         }
-        self.taken(output.stdout)
+        self.load_output(output.stdout)
     }
 
     /// Waits for the output of a compile process, while there is time and its container has memory.
     ///
     /// A lower memory limit for the process would not work: it counts memory that is never touched,
     /// and not the memory of jobs that start meanwhile.
-    fn answer(&self, stdout: &mpsc::Receiver<Vec<u8>>) -> Result<Vec<u8>, LoadError> {
+    fn wait_for_stdout(
+        &self,
+        stdout: &mpsc::Receiver<Vec<u8>>,
+    ) -> Result<Vec<u8>, ModuleLoadError> {
         let started_at = clock::monotonic();
         loop {
-            let ms_until_full = spare_memory_bytes()? / FILLS_BYTES_MAX;
+            let ms_until_full = spare_memory_bytes()? / FILL_BYTES_PER_MS_MAX;
             let poll_interval = Duration::from_millis(ms_until_full.max(MEMORY_POLL_MS_MIN));
             let elapsed = clock::monotonic().duration_since(started_at);
-            let time_left = self.bounds.time_max.saturating_sub(elapsed);
+            let time_left = self.limits.time_max.saturating_sub(elapsed);
 
             match stdout.recv_timeout(poll_interval.min(time_left)) {
                 Ok(bytes) => return Ok(bytes),
                 Err(mpsc::RecvTimeoutError::Timeout) if poll_interval < time_left => {}
-                Err(_) => return Err(self.too_slow()),
+                Err(_) => return Err(self.timeout_error()),
             }
         }
     }
 
-    fn taken(&self, stdout: Vec<u8>) -> Result<Compiled, LoadError> {
+    fn load_output(&self, stdout: Vec<u8>) -> Result<CompilerOutput, ModuleLoadError> {
         if stdout.len() as u64 > CODE_BYTES_MAX {
             let max = exact_size(CODE_BYTES_MAX);
-            return Err(LoadError::Compile(format!(
+            return Err(ModuleLoadError::Compile(format!(
                 "its compiled code is larger than {max}"
             )));
         }
 
-        let damaged = || LoadError::NotNow("its compiled code arrived incomplete".to_owned());
-        let code = cache::checked(&stdout).ok_or_else(damaged)?;
-        Ok(Compiled {
-            code: self.fitted(code)?,
-            kept_form: stdout,
+        let damaged =
+            || ModuleLoadError::Transient("its compiled code arrived incomplete".to_owned());
+        let code = cache::verify_and_strip_header(&stdout).ok_or_else(damaged)?;
+        Ok(CompilerOutput {
+            code: self.load_code(code)?,
+            cache_file: stdout,
         })
     }
 
     /// Loads compiled code into the engine that will run it. This can fail because the compiler doesn't check the pool's limits.
-    fn fitted(&self, code: &[u8]) -> Result<Code, LoadError> {
+    fn load_code(&self, code: &[u8]) -> Result<CompiledCode, ModuleLoadError> {
         // SAFETY: the code comes from our own binary, through threads of this process or a private pipe. Its hash is
         // right, and wasmtime checks version and settings.
-        unsafe { Code::deserialize(&self.engine, code) }.map_err(|error| {
-            LoadError::Refused(format!("it does not fit into the sandbox: {error:#}"))
+        unsafe { CompiledCode::deserialize(&self.engine, code) }.map_err(|error| {
+            ModuleLoadError::Refused(format!("it does not fit into the sandbox: {error:#}"))
         })
     }
 
-    fn too_slow(&self) -> LoadError {
-        let max = self.bounds.time_max.as_secs_f64();
-        LoadError::Compile(format!(
+    fn timeout_error(&self) -> ModuleLoadError {
+        let max = self.limits.time_max.as_secs_f64();
+        ModuleLoadError::Compile(format!(
             "it takes more than {max} s and was stopped: make its functions smaller"
         ))
     }
 
-    fn failed(&self, status: ExitStatus, stdout: &[u8], stderr: &str) -> LoadError {
-        if let Some(error) = super::compile_process::refusal(status, stdout) {
+    fn explain_failure(&self, status: ExitStatus, stdout: &[u8], stderr: &str) -> ModuleLoadError {
+        if let Some(error) = super::compile_process::decode_refusal(status, stdout) {
             return error;
         }
 
@@ -249,33 +257,35 @@ impl Compiler {
             .rfind(|last_line| !last_line.trim().is_empty())
             .unwrap_or("it wrote no message");
         let text = match status.signal() {
-            Some(libc::SIGABRT) if stderr.contains("memory allocation") => self.too_large(),
+            Some(libc::SIGABRT) if stderr.contains("memory allocation") => {
+                self.memory_limit_message()
+            }
             Some(libc::SIGKILL | libc::SIGTERM | libc::SIGINT | libc::SIGHUP) => {
                 let reason = "the compile process was killed, most likely because the machine had no memory left";
-                return LoadError::NotNow(reason.to_owned());
+                return ModuleLoadError::Transient(reason.to_owned());
             }
-            Some(libc::SIGXCPU) => return self.too_slow(),
+            Some(libc::SIGXCPU) => return self.timeout_error(),
             Some(signal) => format!("the compiler crashed (signal {signal}: {last_line})"),
-            None if status.code() == Some(NOT_STARTED) => {
-                return LoadError::NotNow(format!(
+            None if status.code() == Some(EXIT_NOT_STARTED) => {
+                return ModuleLoadError::Transient(format!(
                     "the compile process did not start ({last_line}). Under an emulator, set HOURHAND_LAUNCHER to a script \
                      that starts this binary"
                 ));
             }
             None => format!("the compiler ended with {status}: {last_line}"),
         };
-        LoadError::Compile(text)
+        ModuleLoadError::Compile(text)
     }
 
-    fn too_large(&self) -> String {
-        let max = exact_size(self.bounds.memory_bytes_max);
+    fn memory_limit_message(&self) -> String {
+        let max = exact_size(self.limits.memory_bytes_max);
         format!("compiling it takes more than {max} of memory: make its functions smaller")
     }
 
     /// Compiles in this process, and stops waiting at the timeout. The compiler then goes on at low priority, and other
     /// modules get new threads.
-    fn in_threads(&self, source: Source) -> Result<Vec<u8>, LoadError> {
-        let threads = self.threads()?;
+    fn compile_in_threads(&self, source: CompilerInput) -> Result<Vec<u8>, ModuleLoadError> {
+        let threads = self.thread_pool()?;
         let (sender, receiver) = mpsc::channel();
         let engine = self.engine.clone();
         threads.spawn(move || {
@@ -284,20 +294,22 @@ impl Compiler {
             let _ = sender.send(compiled);
         });
 
-        match receiver.recv_timeout(self.bounds.time_max) {
-            Ok(Ok(compiled)) => compiled.map_err(|error| LoadError::Compile(format!("{error:#}"))),
-            Ok(Err(_)) => Err(LoadError::Compile("the compiler panicked".to_owned())),
+        match receiver.recv_timeout(self.limits.time_max) {
+            Ok(Ok(compiled)) => {
+                compiled.map_err(|error| ModuleLoadError::Compile(format!("{error:#}")))
+            }
+            Ok(Err(_)) => Err(ModuleLoadError::Compile("the compiler panicked".to_owned())),
             Err(_) => {
                 *self.threads.lock() = None;
-                let max = self.bounds.time_max.as_secs_f64();
-                Err(LoadError::Compile(format!(
+                let max = self.limits.time_max.as_secs_f64();
+                Err(ModuleLoadError::Compile(format!(
                     "it takes more than {max} s: make its functions smaller"
                 )))
             }
         }
     }
 
-    fn threads(&self) -> Result<Arc<ThreadPool>, LoadError> {
+    fn thread_pool(&self) -> Result<Arc<ThreadPool>, ModuleLoadError> {
         let mut threads = self.threads.lock();
         if let Some(threads) = &*threads {
             return Ok(Arc::clone(threads));
@@ -306,10 +318,10 @@ impl Compiler {
         let pool = rayon::ThreadPoolBuilder::new()
             .num_threads(thread_count())
             .thread_name(|n| format!("compile-{n}"))
-            .start_handler(|_| give_way())
+            .start_handler(|_| lower_priority())
             .build()
             .map_err(|error| {
-                LoadError::NotNow(format!("cannot start the compile threads: {error}"))
+                ModuleLoadError::Transient(format!("cannot start the compile threads: {error}"))
             })?;
         Ok(Arc::clone(threads.insert(Arc::new(pool))))
     }
@@ -336,22 +348,22 @@ fn spawn_pipe_threads<'scope>(
     })?;
     thread().spawn_scoped(scope, move || {
         // The receiver is gone after a timeout.
-        let _ = stdout_sender.send(read_all(stdout, CODE_BYTES_MAX + 1));
+        let _ = stdout_sender.send(read_at_most(stdout, CODE_BYTES_MAX + 1));
     })?;
-    thread().spawn_scoped(scope, move || read_all(stderr, SAID_BYTES_MAX))
+    thread().spawn_scoped(scope, move || read_at_most(stderr, STDERR_BYTES_MAX))
 }
 
-/// The container's free memory beyond [`LEFT_FREE_BYTES`]. Fails if less than that is free.
-fn spare_memory_bytes() -> Result<u64, LoadError> {
+/// The container's free memory beyond [`FREE_BYTES_MIN`]. Fails if less than that is free.
+fn spare_memory_bytes() -> Result<u64, ModuleLoadError> {
     let Some(limit) = memory::tightest_limit() else {
         return Ok(u64::MAX);
     };
-    if limit.free_bytes >= LEFT_FREE_BYTES {
-        return Ok(limit.free_bytes - LEFT_FREE_BYTES);
+    if limit.free_bytes >= FREE_BYTES_MIN {
+        return Ok(limit.free_bytes - FREE_BYTES_MIN);
     }
 
     let whole_mib = exact_size(limit.bytes >> 20 << 20);
-    Err(LoadError::NotNow(format!(
+    Err(ModuleLoadError::Transient(format!(
         "the compiler was stopped just below the memory limit of {whole_mib}: raise the limit of this container or \
          service"
     )))
@@ -362,7 +374,7 @@ pub(crate) fn thread_count() -> usize {
 }
 
 /// Gives this thread, and those that it starts, a low priority: a large module must not delay jobs.
-pub(crate) fn give_way() {
+pub(crate) fn lower_priority() {
     const NICENESS: libc::c_int = 10;
     // SAFETY: 0 means the calling thread (Linux counts niceness by thread); nothing is read or written. If it fails,
     // the thread keeps its priority.
@@ -370,7 +382,7 @@ pub(crate) fn give_way() {
 }
 
 /// Reads at most `max` bytes. A broken pipe ends the read; the exit status gives the reason.
-fn read_all(pipe: Option<impl Read>, max: u64) -> Vec<u8> {
+fn read_at_most(pipe: Option<impl Read>, max: u64) -> Vec<u8> {
     let mut bytes = Vec::new();
     if let Some(pipe) = pipe {
         let _ = pipe.take(max).read_to_end(&mut bytes);
@@ -379,7 +391,7 @@ fn read_all(pipe: Option<impl Read>, max: u64) -> Vec<u8> {
 }
 
 /// Waits for the process to exit. Kills it after `timeout`, or at once if that is `None`.
-fn ended(child: &mut Child, timeout: Option<Duration>) -> io::Result<ExitStatus> {
+fn wait_or_kill(child: &mut Child, timeout: Option<Duration>) -> io::Result<ExitStatus> {
     let started_at = clock::monotonic();
     while let Some(timeout) = timeout
         && clock::monotonic().duration_since(started_at) < timeout
@@ -403,16 +415,16 @@ mod tests {
     #[test]
     fn a_child_that_cannot_be_started_is_no_fault_of_the_module() {
         let (engine, settings) = engine::build_unpooled(&SandboxConfig::default()).unwrap();
-        let limits = Bounds {
+        let limits = CompileLimits {
             time_max: Duration::from_secs(100),
             memory_bytes_max: 1 << 30,
         };
-        let compiler = Compiler::new(&engine, settings, limits);
+        let compiler = WasmCompiler::new(&engine, settings, limits);
 
         let error = compiler
             .start_child(Path::new("/nowhere/hourhand"))
             .unwrap_err();
-        assert!(matches!(&error, LoadError::NotNow(_)), "{error}");
+        assert!(matches!(&error, ModuleLoadError::Transient(_)), "{error}");
         let message = error.to_string();
         assert!(
             message.starts_with(
@@ -424,31 +436,31 @@ mod tests {
 
     #[test]
     fn a_compilation_that_takes_too_long_is_left_behind_and_the_next_one_is_not_in_its_way() {
-        let empty = || Source::Component(b"\0asm\x0d\0\x01\0".to_vec());
+        let empty = || CompilerInput::Component(b"\0asm\x0d\0\x01\0".to_vec());
         let (engine, settings) = engine::build_unpooled(&SandboxConfig::default()).unwrap();
-        let limits = Bounds {
+        let limits = CompileLimits {
             time_max: Duration::from_secs(100),
             memory_bytes_max: 1 << 30,
         };
-        let mut compiler = Compiler::new(&engine, settings, limits);
+        let mut compiler = WasmCompiler::new(&engine, settings, limits);
 
         // Occupy all threads of the compiler.
         let (release, busy) = mpsc::channel::<()>();
         let busy = Arc::new(Mutex::new(busy));
         for _ in 0..4 {
             let busy = Arc::clone(&busy);
-            compiler.threads().unwrap().spawn(move || {
+            compiler.thread_pool().unwrap().spawn(move || {
                 // Ends when the test drops the sender.
                 let _ = busy.lock().recv();
             });
         }
 
-        compiler.bounds.time_max = Duration::from_millis(50);
-        let error = compiler.in_threads(empty()).map(drop).unwrap_err();
+        compiler.limits.time_max = Duration::from_millis(50);
+        let error = compiler.compile_in_threads(empty()).map(drop).unwrap_err();
         assert!(error.to_string().contains("takes more than"), "{error}");
 
-        compiler.bounds.time_max = Duration::from_secs(100);
-        assert!(compiler.in_threads(empty()).is_ok());
+        compiler.limits.time_max = Duration::from_secs(100);
+        assert!(compiler.compile_in_threads(empty()).is_ok());
         drop(release);
     }
 }

@@ -2,7 +2,7 @@
 //!
 //! It is this binary with [`COMMAND`] as its first argument. It reads the module from stdin and writes the compiled
 //! code to stdout, in the form of the cache. If the module is refused, the reason goes to stdout, and the exit code is
-//! [`REFUSED`].
+//! [`EXIT_REFUSED`].
 
 use std::ffi::OsString;
 use std::io::{self, Read, Write};
@@ -10,33 +10,33 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::process::{ExitCode, ExitStatus};
 use std::time::Duration;
 
-use super::code::Source;
+use super::code::CompilerInput;
 use super::{cache, check, compile, module_info};
-use crate::LoadError;
-use crate::limits::engine::{self, CodeSettings, InstanceAllocation};
+use crate::ModuleLoadError;
+use crate::limits::engine::{self, CodegenSettings, InstanceAllocation};
 
 /// The first argument of a compile process.
 pub const COMMAND: &str = "__compile";
 
 /// Exit code: the module is refused, and the reason is on stdout.
-const REFUSED: u8 = 10;
+const EXIT_REFUSED: u8 = 10;
 /// Exit code: the arguments are not those of a compile process.
-const WRONG_USE: u8 = 2;
+const EXIT_USAGE: u8 = 2;
 /// Address space beyond the memory limit, in bytes: for code, stacks and reservations.
-const ADDRESSES_BEYOND: u64 = 4 << 30;
+const EXTRA_ADDRESS_SPACE_BYTES: u64 = 4 << 30;
 /// The CPU time allowed in addition to the timeout multiplied by the number of threads.
-const CPU_BEYOND: Duration = Duration::from_secs(10);
+const EXTRA_CPU_TIME: Duration = Duration::from_secs(10);
 
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub(crate) struct CompileTask {
     /// The settings that the code depends on.
-    pub(crate) settings: CodeSettings,
+    pub(crate) settings: CodegenSettings,
     /// [`cache::engine_compatibility`] of the engine that is to run the code.
     pub(crate) compatibility: u64,
     pub(crate) memory_bytes_max: u64,
     pub(crate) time_max: Duration,
     /// The process id of the runner.
-    pub(crate) parent: u32,
+    pub(crate) parent_pid: u32,
 }
 
 impl CompileTask {
@@ -47,7 +47,7 @@ impl CompileTask {
             self.compatibility.to_string(),
             self.memory_bytes_max.to_string(),
             self.time_max.as_millis().to_string(),
-            self.parent.to_string(),
+            self.parent_pid.to_string(),
         ]
     }
 
@@ -66,39 +66,39 @@ impl CompileTask {
         };
 
         Some(Self {
-            settings: CodeSettings {
+            settings: CodegenSettings {
                 allocation: InstanceAllocation::from_name(allocation)?,
                 memory_bytes_max: handler_bytes.parse().ok()?,
             },
             compatibility: compatibility.parse().ok()?,
             memory_bytes_max: memory.parse().ok()?,
             time_max: Duration::from_millis(time.parse().ok()?),
-            parent: parent.parse().ok()?,
+            parent_pid: parent.parse().ok()?,
         })
     }
 }
 
 /// Compiles the module on stdin; `args` follow [`COMMAND`].
-pub fn compile_child(args: &[OsString]) -> ExitCode {
+pub fn run_compile_process(args: &[OsString]) -> ExitCode {
     let Some(task) = CompileTask::from_args(args) else {
         // This message is only seen by a user who ran the command by hand.
         let _ = writeln!(
             io::stderr(),
             "{COMMAND} is for hourhand's own use: it compiles a handler for a runner"
         );
-        return ExitCode::from(WRONG_USE);
+        return ExitCode::from(EXIT_USAGE);
     };
 
-    let result = match bounded(&task) {
-        Ok(()) => catch_unwind(AssertUnwindSafe(|| compiled(&task)))
-            .unwrap_or_else(|_| Err(LoadError::Compile("the compiler panicked".to_owned()))),
-        Err(error) => Err(LoadError::NotNow(format!(
+    let result = match limit_this_process(&task) {
+        Ok(()) => catch_unwind(AssertUnwindSafe(|| compile_stdin(&task)))
+            .unwrap_or_else(|_| Err(ModuleLoadError::Compile("the compiler panicked".to_owned()))),
+        Err(error) => Err(ModuleLoadError::Transient(format!(
             "its compilation cannot be limited: {error}"
         ))),
     };
     let (output, exit_code) = match &result {
-        Ok(code) => (cache::framed(code), ExitCode::SUCCESS),
-        Err(error) => (answer_of(error), ExitCode::from(REFUSED)),
+        Ok(code) => (cache::add_header(code), ExitCode::SUCCESS),
+        Err(error) => (encode_refusal(error), ExitCode::from(EXIT_REFUSED)),
     };
 
     let mut stdout = io::stdout().lock();
@@ -109,38 +109,42 @@ pub fn compile_child(args: &[OsString]) -> ExitCode {
     }
 }
 
-fn compiled(task: &CompileTask) -> Result<Vec<u8>, LoadError> {
+fn compile_stdin(task: &CompileTask) -> Result<Vec<u8>, ModuleLoadError> {
     // Build rayon's global pool before the module is parsed.
     rayon::ThreadPoolBuilder::new()
         .num_threads(compile::thread_count())
         .build_global()
-        .map_err(|error| LoadError::NotNow(format!("no threads to compile it ({error})")))?;
+        .map_err(|error| {
+            ModuleLoadError::Transient(format!("no threads to compile it ({error})"))
+        })?;
 
-    let engine =
-        engine::build_for(task.settings).map_err(|error| LoadError::Compile(error.to_string()))?;
+    let engine = engine::build_for_compiling(task.settings)
+        .map_err(|error| ModuleLoadError::Compile(error.to_string()))?;
     if cache::engine_compatibility(&engine) != task.compatibility {
         let reason = "the compile process has another version than this runner: restart the runner";
-        return Err(LoadError::NotNow(reason.to_owned()));
+        return Err(ModuleLoadError::Transient(reason.to_owned()));
     }
 
     let mut module = Vec::new();
     io::stdin()
         .lock()
         .read_to_end(&mut module)
-        .map_err(|error| LoadError::NotNow(format!("the module arrived incomplete: {error}")))?;
+        .map_err(|error| {
+            ModuleLoadError::Transient(format!("the module arrived incomplete: {error}"))
+        })?;
     let info = module_info::read(&module)?;
-    let role = check::role(&info)?;
-    let source = Source::of(&module, &info, role)?;
+    let role = check::determine_role(&info)?;
+    let source = CompilerInput::from_module(&module, &info, role)?;
     drop(module);
 
     source
         .compile(&engine)
-        .map_err(|error| LoadError::Compile(format!("{error:#}")))
+        .map_err(|error| ModuleLoadError::Compile(format!("{error:#}")))
 }
 
 /// Lowers the priority of this process, lets it die with the runner, and limits its resources.
-fn bounded(task: &CompileTask) -> io::Result<()> {
-    compile::give_way();
+fn limit_this_process(task: &CompileTask) -> io::Result<()> {
+    compile::lower_priority();
     for signal in [libc::SIGTERM, libc::SIGINT, libc::SIGHUP] {
         // SAFETY: ignoring a signal installs no handler. A service manager sends signals to all processes of a service:
         // the runner decides when this one ends.
@@ -151,21 +155,23 @@ fn bounded(task: &CompileTask) -> io::Result<()> {
     if unsafe { libc::prctl(libc::PR_SET_PDEATHSIG, libc::SIGKILL) } != 0 {
         return Err(io::Error::last_os_error());
     }
-    if std::os::unix::process::parent_id() != task.parent {
+    if std::os::unix::process::parent_id() != task.parent_pid {
         // The runner was killed before this process set its parent-death signal.
         return Err(io::Error::other("the runner that started it is gone"));
     }
 
-    let cpu_time = task.time_max * compile::thread_count() as u32 + CPU_BEYOND;
-    let address_space_bytes = task.memory_bytes_max.saturating_add(ADDRESSES_BEYOND);
-    limit(libc::RLIMIT_DATA, task.memory_bytes_max)?;
-    limit(libc::RLIMIT_AS, address_space_bytes)?;
-    limit(libc::RLIMIT_CPU, cpu_time.as_secs())?;
-    limit(libc::RLIMIT_CORE, 0)
+    let cpu_time = task.time_max * compile::thread_count() as u32 + EXTRA_CPU_TIME;
+    let address_space_bytes = task
+        .memory_bytes_max
+        .saturating_add(EXTRA_ADDRESS_SPACE_BYTES);
+    lower_rlimit(libc::RLIMIT_DATA, task.memory_bytes_max)?;
+    lower_rlimit(libc::RLIMIT_AS, address_space_bytes)?;
+    lower_rlimit(libc::RLIMIT_CPU, cpu_time.as_secs())?;
+    lower_rlimit(libc::RLIMIT_CORE, 0)
 }
 
 /// Sets a limit, unless a lower one is set already.
-fn limit(resource: libc::__rlimit_resource_t, max: u64) -> io::Result<()> {
+fn lower_rlimit(resource: libc::__rlimit_resource_t, max: u64) -> io::Result<()> {
     let mut limits = libc::rlimit {
         rlim_cur: 0,
         rlim_max: 0,
@@ -188,19 +194,19 @@ fn limit(resource: libc::__rlimit_resource_t, max: u64) -> io::Result<()> {
 }
 
 /// Encodes a refusal for stdout: a letter for the kind of error, then the text.
-fn answer_of(error: &LoadError) -> Vec<u8> {
+fn encode_refusal(error: &ModuleLoadError) -> Vec<u8> {
     let (letter, text) = error.parts();
     [&[letter], text.as_bytes()].concat()
 }
 
 /// The refusal that a compile process wrote, if it wrote one.
-pub(crate) fn refusal(status: ExitStatus, stdout: &[u8]) -> Option<LoadError> {
-    if status.code() != Some(i32::from(REFUSED)) {
+pub(crate) fn decode_refusal(status: ExitStatus, stdout: &[u8]) -> Option<ModuleLoadError> {
+    if status.code() != Some(i32::from(EXIT_REFUSED)) {
         return None;
     }
 
     let (letter, text) = stdout.split_first()?;
-    LoadError::from_parts(*letter, String::from_utf8_lossy(text).into_owned())
+    ModuleLoadError::from_parts(*letter, String::from_utf8_lossy(text).into_owned())
 }
 
 #[cfg(test)]
@@ -217,14 +223,14 @@ mod tests {
             InstanceAllocation::OnDemand,
         ] {
             let task = CompileTask {
-                settings: CodeSettings {
+                settings: CodegenSettings {
                     allocation,
                     memory_bytes_max: 7 << 20,
                 },
                 compatibility: u64::MAX,
                 memory_bytes_max: 5,
                 time_max: Duration::from_millis(1_500),
-                parent: 4_711,
+                parent_pid: 4_711,
             };
             let args: Vec<OsString> = task.to_args().map(OsString::from).into();
             assert_eq!(CompileTask::from_args(&args), Some(task));
@@ -233,17 +239,20 @@ mod tests {
     }
 
     #[test]
-    fn a_refusal_arrives_as_what_it_is() {
-        let refused = ExitStatus::from_raw(i32::from(REFUSED) << 8);
+    fn a_refusal_is_decoded_as_it_was_encoded() {
+        let refused = ExitStatus::from_raw(i32::from(EXIT_REFUSED) << 8);
         for error in [
-            LoadError::Incomplete("a".to_owned()),
-            LoadError::Refused(String::new()),
-            LoadError::Compile("ü\nb".to_owned()),
-            LoadError::NotNow("d".to_owned()),
+            ModuleLoadError::Incomplete("a".to_owned()),
+            ModuleLoadError::Refused(String::new()),
+            ModuleLoadError::Compile("ü\nb".to_owned()),
+            ModuleLoadError::Transient("d".to_owned()),
         ] {
-            assert_eq!(refusal(refused, &answer_of(&error)), Some(error));
+            assert_eq!(
+                decode_refusal(refused, &encode_refusal(&error)),
+                Some(error)
+            );
         }
-        assert_eq!(refusal(ExitStatus::from_raw(0), b"rno"), None);
-        assert_eq!(refusal(refused, b""), None);
+        assert_eq!(decode_refusal(ExitStatus::from_raw(0), b"rno"), None);
+        assert_eq!(decode_refusal(refused, b""), None);
     }
 }

@@ -3,7 +3,7 @@
 use hourhand_core::hex;
 
 use super::check::HOW_TO_BUILD;
-use crate::LoadError;
+use crate::ModuleLoadError;
 
 pub(super) const MAGIC: &[u8] = b"\0asm";
 /// The magic word and the version.
@@ -19,36 +19,36 @@ const ELF_OS_WASMTIME: u8 = 200;
 const TEXT_BYTES: usize = 512;
 
 /// Refuses files that are not WebAssembly.
-pub(crate) fn looks_like_wasm(bytes: &[u8]) -> Result<(), LoadError> {
+pub(crate) fn check_wasm_header(bytes: &[u8]) -> Result<(), ModuleLoadError> {
     if bytes.is_empty() {
-        return Err(LoadError::Incomplete("the file is empty".to_owned()));
+        return Err(ModuleLoadError::Incomplete("the file is empty".to_owned()));
     }
 
     let start = &bytes[..bytes.len().min(MAGIC.len())];
     if bytes.len() < HEADER_BYTES && MAGIC.starts_with(start) {
-        return Err(LoadError::Incomplete(format!(
+        return Err(ModuleLoadError::Incomplete(format!(
             "the file has only {} bytes",
             bytes.len()
         )));
     }
     if bytes.starts_with(MAGIC) {
-        return version(bytes);
+        return check_version(bytes);
     }
 
-    let (description, fix) = told(bytes);
-    Err(LoadError::Refused(format!("{description}; {fix}")))
+    let (description, fix) = identify_file(bytes);
+    Err(ModuleLoadError::Refused(format!("{description}; {fix}")))
 }
 
 /// Checks the four bytes after the magic word.
-fn version(bytes: &[u8]) -> Result<(), LoadError> {
+fn check_version(bytes: &[u8]) -> Result<(), ModuleLoadError> {
     match &bytes[MAGIC.len()..HEADER_BYTES] {
         // A core module, or a component.
         [1, 0, 0, 0] | [0x0d, 0, 1, 0] => Ok(()),
         // A file that was extended first and is still being filled contains zeros.
-        [0, 0, 0, 0] => Err(LoadError::Incomplete(
+        [0, 0, 0, 0] => Err(ModuleLoadError::Incomplete(
             "the file has no contents after its first bytes yet".to_owned(),
         )),
-        other => Err(LoadError::Refused(format!(
+        other => Err(ModuleLoadError::Refused(format!(
             "it is WebAssembly of version {:02x}{:02x}{:02x}{:02x}, which this runner does not support; \
              update the runner, or build it with stable tools",
             other[0], other[1], other[2], other[3]
@@ -57,7 +57,7 @@ fn version(bytes: &[u8]) -> Result<(), LoadError> {
 }
 
 /// Identifies a file that is not WebAssembly. Returns a description and the fix.
-fn told(bytes: &[u8]) -> (String, &'static str) {
+fn identify_file(bytes: &[u8]) -> (String, &'static str) {
     const PORTABLE: &str = "give the runner the .wasm that it was made from: it loads portable modules only, and compiles them \
          itself";
 
@@ -87,7 +87,7 @@ fn told(bytes: &[u8]) -> (String, &'static str) {
         return (
             format!(
                 "an archive or compressed file (it begins with {})",
-                first_bytes(bytes)
+                magic_as_hex(bytes)
             ),
             "unpack it, and give the runner the .wasm in it",
         );
@@ -116,13 +116,13 @@ fn told(bytes: &[u8]) -> (String, &'static str) {
     (
         format!(
             "not WebAssembly: it begins with {}, not 0061736d",
-            first_bytes(bytes)
+            magic_as_hex(bytes)
         ),
         HOW_TO_BUILD,
     )
 }
 
-fn first_bytes(bytes: &[u8]) -> String {
+fn magic_as_hex(bytes: &[u8]) -> String {
     hex::encode(&bytes[..bytes.len().min(MAGIC.len())])
 }
 

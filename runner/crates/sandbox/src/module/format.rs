@@ -2,12 +2,12 @@
 
 use std::path::Path;
 
-use hourhand_util::document::Document;
+use hourhand_util::document::TomlDocument;
 use hourhand_util::text;
 
 /// What a handler's file contains.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Format {
+pub enum HandlerFileFormat {
     /// A WebAssembly module.
     Wasm,
     /// SQL statements, which the runner sends itself.
@@ -16,7 +16,7 @@ pub enum Format {
     Webhook,
 }
 
-impl Format {
+impl HandlerFileFormat {
     /// The extension of its files, without the dot.
     pub fn extension(self) -> &'static str {
         match self {
@@ -33,7 +33,7 @@ impl Format {
 
     /// The format of a file, by its name; `None` for a file that runners ignore. Whether a manifest really is a
     /// webhook depends on its contents.
-    pub fn of_file(path: &Path) -> Option<Self> {
+    pub fn from_path(path: &Path) -> Option<Self> {
         let is_hidden = path.file_name()?.as_encoded_bytes().starts_with(b".");
         if is_hidden {
             return None;
@@ -46,10 +46,10 @@ impl Format {
     }
 
     /// The format of a version that is stored by its hash, without the name of its file.
-    pub fn of_stored(bytes: &[u8]) -> Self {
+    pub fn from_contents(bytes: &[u8]) -> Self {
         if bytes.starts_with(super::file_type::MAGIC) {
             Self::Wasm
-        } else if has_webhook(bytes) {
+        } else if has_webhook_table(bytes) {
             Self::Webhook
         } else {
             Self::Sql
@@ -59,14 +59,15 @@ impl Format {
 
 /// Whether this is a manifest with the table `[webhook]`. In invalid TOML the table's header counts, so that the error is
 /// reported.
-fn has_webhook(bytes: &[u8]) -> bool {
-    let text = text::decoded(bytes).unwrap_or_else(|_| String::from_utf8_lossy(bytes).into_owned());
+fn has_webhook_table(bytes: &[u8]) -> bool {
+    let text =
+        text::decode_text(bytes).unwrap_or_else(|_| String::from_utf8_lossy(bytes).into_owned());
     if !text.contains("webhook") {
         return false;
     }
 
     let is_header = |line: &str| line.split('#').next().unwrap_or(line).trim() == "[webhook]";
-    match Document::table(&text, "") {
+    match TomlDocument::parse_table(&text, "") {
         Ok(table) => table
             .iter()
             .any(|(key, value)| key.get_ref() == "webhook" && value.get_ref().is_table()),

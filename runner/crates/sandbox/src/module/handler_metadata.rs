@@ -10,9 +10,9 @@ use hourhand_core::names::Name;
 use serde::Deserialize;
 
 use crate::capabilities::jobs::grant::kind_pattern;
-use crate::grants::Origin;
+use crate::grants::OriginPattern;
 
-use crate::{LoadError, MEMORY_BYTES};
+use crate::{MEMORY_BYTES, ModuleLoadError};
 
 /// The longest section, in bytes.
 const SECTION_BYTES_MAX: usize = 256 << 10;
@@ -38,14 +38,14 @@ pub struct HandlerMetadata {
     /// The schedule of this kind: a cron expression and its time zone.
     pub cron: Option<(String, Option<String>)>,
     /// The memory and grants that the handler requests.
-    pub asks: Asks,
+    pub requested: RequestedGrants,
     /// The variables that the module read during its build. One handler lists them for all.
-    pub early_env: Vec<EarlyRead>,
+    pub early_env: Vec<BuildTimeEnvRead>,
 }
 
 /// A read of an environment variable by code outside of handlers, which runs before any manifest applies.
 #[derive(Debug, Clone, PartialEq, Deserialize)]
-pub struct EarlyRead {
+pub struct BuildTimeEnvRead {
     /// A name, or `prefix*`.
     pub name: String,
     /// The file and line, or the package.
@@ -66,11 +66,11 @@ pub struct EarlyRead {
 /// The memory and grants that a handler requests. For a field that is `None`, the handler gets what its manifest grants.
 /// Otherwise it gets no more than it requests.
 #[derive(Debug, Clone, Default, PartialEq)]
-pub struct Asks {
+pub struct RequestedGrants {
     /// Memory of a job, in bytes.
     pub memory_bytes: Option<u64>,
     /// Targets of HTTP requests.
-    pub http: Option<Vec<Origin>>,
+    pub http: Option<Vec<OriginPattern>>,
     /// Environment variables.
     pub env: Option<Vec<String>>,
     /// Secrets.
@@ -82,11 +82,11 @@ pub struct Asks {
 }
 
 #[derive(Deserialize)]
-struct Line {
+struct RawHandlerMetadata {
     kind: String,
     timeout_ms: Option<u64>,
     max_attempts: Option<u32>,
-    backoff: Option<BackoffLine>,
+    backoff: Option<RawBackoffSettings>,
     #[serde(default)]
     keep_results: bool,
     #[serde(default)]
@@ -100,11 +100,11 @@ struct Line {
     cron: Option<String>,
     tz: Option<String>,
     #[serde(default)]
-    early_env: Vec<EarlyRead>,
+    early_env: Vec<BuildTimeEnvRead>,
 }
 
 #[derive(Deserialize)]
-struct BackoffLine {
+struct RawBackoffSettings {
     base_ms: Option<u64>,
     max_ms: Option<u64>,
     jitter: Option<f64>,
@@ -114,7 +114,10 @@ struct BackoffLine {
 ///
 /// # Errors
 /// As [`parse`], and when there are too many handlers in all.
-pub(crate) fn extend(declared: &mut Vec<HandlerMetadata>, content: &[u8]) -> Result<(), LoadError> {
+pub(crate) fn append_section(
+    declared: &mut Vec<HandlerMetadata>,
+    content: &[u8],
+) -> Result<(), ModuleLoadError> {
     declared.extend(parse(content)?);
     if declared.len() > HANDLERS_MAX {
         return Err(too_many_handlers());
@@ -122,14 +125,14 @@ pub(crate) fn extend(declared: &mut Vec<HandlerMetadata>, content: &[u8]) -> Res
     Ok(())
 }
 
-fn refused(reason: impl std::fmt::Display) -> LoadError {
-    LoadError::Refused(format!(
+fn invalid_section_error(reason: impl std::fmt::Display) -> ModuleLoadError {
+    ModuleLoadError::Refused(format!(
         "its section hourhand.handlers is not valid: {reason}"
     ))
 }
 
-fn too_many_handlers() -> LoadError {
-    refused(format!(
+fn too_many_handlers() -> ModuleLoadError {
+    invalid_section_error(format!(
         "expected at most {HANDLERS_MAX} handlers in a module, got more"
     ))
 }
@@ -137,16 +140,16 @@ fn too_many_handlers() -> LoadError {
 /// Parses the section.
 ///
 /// # Errors
-/// [`LoadError::Refused`] for invalid JSON, an invalid kind, or a value out of range.
-pub(crate) fn parse(content: &[u8]) -> Result<Vec<HandlerMetadata>, LoadError> {
+/// [`ModuleLoadError::Refused`] for invalid JSON, an invalid kind, or a value out of range.
+pub(crate) fn parse(content: &[u8]) -> Result<Vec<HandlerMetadata>, ModuleLoadError> {
     if content.len() > SECTION_BYTES_MAX {
-        return Err(refused(format!(
+        return Err(invalid_section_error(format!(
             "expected at most {SECTION_BYTES_MAX} bytes, got {}",
             content.len()
         )));
     }
 
-    let text = std::str::from_utf8(content).map_err(|_| refused("not UTF-8"))?;
+    let text = std::str::from_utf8(content).map_err(|_| invalid_section_error("not UTF-8"))?;
     let lines = || text.lines().filter(|line| !line.trim().is_empty());
     if lines().nth(HANDLERS_MAX).is_some() {
         return Err(too_many_handlers());
@@ -154,25 +157,26 @@ pub(crate) fn parse(content: &[u8]) -> Result<Vec<HandlerMetadata>, LoadError> {
 
     lines()
         .map(|line| {
-            let line: Line = serde_json::from_str(line).map_err(refused)?;
-            checked(line).map_err(refused)
+            let line: RawHandlerMetadata =
+                serde_json::from_str(line).map_err(invalid_section_error)?;
+            validate_handler(line).map_err(invalid_section_error)
         })
         .collect()
 }
 
 /// Refuses a module that declares a kind more than once.
-pub(crate) fn no_kind_twice(declared: &[HandlerMetadata]) -> Result<(), LoadError> {
+pub(crate) fn check_unique_kinds(declared: &[HandlerMetadata]) -> Result<(), ModuleLoadError> {
     let mut seen = BTreeSet::new();
     for HandlerMetadata { kind, .. } in declared {
         if !seen.insert(kind) {
             let message = format!("it declares kind {kind} more than once");
-            return Err(LoadError::Refused(message));
+            return Err(ModuleLoadError::Refused(message));
         }
     }
     Ok(())
 }
 
-fn checked(line: Line) -> Result<HandlerMetadata, String> {
+fn validate_handler(line: RawHandlerMetadata) -> Result<HandlerMetadata, String> {
     let kind = Name::new(&line.kind).map_err(|error| error.to_string())?;
     if let Some(ms) = line.timeout_ms
         && !(1..=TIMEOUT_MS_MAX).contains(&ms)
@@ -192,9 +196,9 @@ fn checked(line: Line) -> Result<HandlerMetadata, String> {
     let backoff = line
         .backoff
         .as_ref()
-        .map(|raw| backoff(&kind, raw))
+        .map(|raw| validate_backoff(&kind, raw))
         .transpose()?;
-    let requested = asks(&kind, &line)?;
+    let requested = validate_requests(&kind, &line)?;
 
     Ok(HandlerMetadata {
         cron: line.cron.map(|cron| (cron, line.tz)),
@@ -204,12 +208,12 @@ fn checked(line: Line) -> Result<HandlerMetadata, String> {
         backoff,
         keep_results: line.keep_results,
         steps: line.steps,
-        asks: requested,
+        requested,
         early_env: line.early_env,
     })
 }
 
-fn asks(kind: &Name, line: &Line) -> Result<Asks, String> {
+fn validate_requests(kind: &Name, line: &RawHandlerMetadata) -> Result<RequestedGrants, String> {
     if let Some(bytes) = line.memory_bytes
         && !MEMORY_BYTES.contains(&bytes)
     {
@@ -235,11 +239,11 @@ fn asks(kind: &Name, line: &Line) -> Result<Asks, String> {
         }
     }
 
-    Ok(Asks {
+    Ok(RequestedGrants {
         memory_bytes: line.memory_bytes,
-        http: parse_list(kind, "http", line.http.as_deref(), Origin::parse)?,
-        env: parse_list(kind, "env", line.env.as_deref(), plain_name)?,
-        secrets: parse_list(kind, "secrets", line.secrets.as_deref(), plain_name)?,
+        http: parse_list(kind, "http", line.http.as_deref(), OriginPattern::parse)?,
+        env: parse_list(kind, "env", line.env.as_deref(), validate_name)?,
+        secrets: parse_list(kind, "secrets", line.secrets.as_deref(), validate_name)?,
         state: line.state,
         enqueue: parse_list(kind, "enqueue", line.enqueue.as_deref(), kind_pattern)?,
     })
@@ -263,13 +267,13 @@ fn parse_list<T>(
 }
 
 /// Validates the name of a variable or a secret, which is later compared and printed.
-fn plain_name(text: &str) -> Result<String, String> {
+fn validate_name(text: &str) -> Result<String, String> {
     Name::new(text)
         .map(String::from)
         .map_err(|error| error.to_string())
 }
 
-fn backoff(kind: &Name, line: &BackoffLine) -> Result<Backoff, String> {
+fn validate_backoff(kind: &Name, line: &RawBackoffSettings) -> Result<Backoff, String> {
     let default = Backoff::default();
     let backoff = Backoff {
         base_ms: line.base_ms.unwrap_or(default.base_ms),
@@ -314,30 +318,33 @@ mod tests {
     }
 
     #[test]
-    fn a_module_says_what_it_wants_to_reach_or_nothing() {
+    fn requested_grants_are_parsed_and_optional() {
         let all = br#"{"kind":"a","memory_bytes":1048576,"http":["https://*.example.com"],"env":["TZ"],"secrets":["s"],"state":false,"enqueue":["b_*"]}"#;
-        let expected = Asks {
+        let expected = RequestedGrants {
             memory_bytes: Some(1 << 20),
-            http: Some(vec![Origin::parse("https://*.example.com").unwrap()]),
+            http: Some(vec![OriginPattern::parse("https://*.example.com").unwrap()]),
             env: Some(vec!["TZ".to_owned()]),
             secrets: Some(vec!["s".to_owned()]),
             state: Some(false),
             enqueue: Some(vec!["b_*".to_owned()]),
         };
-        assert_eq!(parse(all).unwrap()[0].asks, expected);
-        assert_eq!(parse(br#"{"kind":"a"}"#).unwrap()[0].asks, Asks::default());
+        assert_eq!(parse(all).unwrap()[0].requested, expected);
+        assert_eq!(
+            parse(br#"{"kind":"a"}"#).unwrap()[0].requested,
+            RequestedGrants::default()
+        );
     }
 
     #[test]
-    fn a_module_cannot_declare_without_end() {
+    fn the_number_of_handlers_is_limited() {
         let lines = |kinds: std::ops::Range<usize>| -> String {
             kinds.map(|n| format!("{{\"kind\":\"k{n}\"}}\n")).collect()
         };
         let mut declared = Vec::new();
-        extend(&mut declared, lines(0..200).as_bytes()).unwrap();
-        extend(&mut declared, lines(200..256).as_bytes()).unwrap();
+        append_section(&mut declared, lines(0..200).as_bytes()).unwrap();
+        append_section(&mut declared, lines(200..256).as_bytes()).unwrap();
         assert_eq!(declared.len(), 256);
-        let more = extend(&mut declared, lines(256..257).as_bytes())
+        let more = append_section(&mut declared, lines(256..257).as_bytes())
             .unwrap_err()
             .to_string();
         assert!(more.contains("at most 256 handlers"), "{more}");
@@ -376,7 +383,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_out_of_range_is_named() {
+    fn an_invalid_value_is_refused_with_its_key() {
         for (line, named) in [
             (r#"{"kind":"a b"}"#, "invalid name"),
             (r#"{"kind":"a","timeout_ms":0}"#, "timeout_ms of a"),

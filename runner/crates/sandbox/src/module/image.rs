@@ -4,12 +4,12 @@
 //! in their data alone. Without the data they are the same component, the *engine*, which is compiled once. Its compiled
 //! code imports a core module, the *image*, which defines the memory with its contents: see `link`.
 //!
-//! Only components of a plain shape are separated: see [`Separated::of`]. All others are compiled whole.
+//! Only components of a plain shape are separated: see [`SplitInterpreterComponent::parse`]. All others are compiled whole.
 //!
 //! That shape is the one that wit-component gives the interpreters. After an upgrade of either,
 //! building a handler fails with "it is no engine" or "cannot be linked" if the shape has changed.
 //! Then find the new section with `wasm-tools objdump`, accept it here and in `link`, and raise
-//! [`RULE`].
+//! [`LINK_VERSION`].
 
 mod binary;
 mod fold;
@@ -22,21 +22,23 @@ use std::borrow::Cow;
 use wasm_encoder::reencode::{Reencode, RoundtripReencoder};
 use wasm_encoder::{self as encoder, RawSection, Section};
 
-use self::binary::{ITEMS_MAX, data_section, id, items, raw, reader, sections};
-use self::graph::Item;
-pub(crate) use self::link::linked;
+use self::binary::{
+    ITEMS_MAX, data_section, id, raw_section, read_items, read_sections, section_reader,
+};
+use self::graph::WasmDefinitionId;
+pub(crate) use self::link::link_interpreter;
 use super::file_type::HEADER_BYTES;
-use super::module_info::{self, Form};
+use super::module_info::{self, WasmEncoding};
 use crate::limits::engine::{CORE_INSTANCES_MAX, TABLES_OF_MODULE_MAX};
 
 /// The engine's import of the image.
-pub(crate) const IMAGE: &str = "hourhand-image";
+pub(crate) const IMAGE_IMPORT: &str = "hourhand-image";
 /// The engine's export that returns its whole memory.
-pub(crate) const READ_MEMORY: &str = "hourhand-read-memory";
+pub(crate) const READ_MEMORY_EXPORT: &str = "hourhand-read-memory";
 /// Part of the cache keys: change it with the way in which engines are linked.
-pub(crate) const RULE: u32 = 3;
+pub(crate) const LINK_VERSION: u32 = 3;
 /// The last section of an engine. It makes the bytes decide how they are compiled, as their hash is the key of the code.
-const MARK: &[u8] = b"\0\x10\x0fhourhand.engine";
+const ENGINE_MARKER: &[u8] = b"\0\x10\x0fhourhand.engine";
 /// A component with less code compiles in a moment, and most likely is no interpreter.
 const CODE_BYTES_MIN: usize = 2 << 20;
 /// An image has no gaps, so that instances can map it. It may be this many times as large as its data, or as large as
@@ -47,7 +49,7 @@ const IMAGE_BYTES_FREE: usize = 16 << 20;
 /// count as data. The hundreds of a library are addresses of its code and constants.
 const VARIABLES_MAX: usize = 4;
 /// The type of a variable's initial value in the image.
-const INITIAL: encoder::GlobalType = encoder::GlobalType {
+const INITIAL_VALUE_TYPE: encoder::GlobalType = encoder::GlobalType {
     val_type: encoder::ValType::I32,
     mutable: false,
     shared: false,
@@ -57,31 +59,33 @@ const PAGE_BYTES: usize = 64 << 10;
 const GAP_BYTES_MIN: usize = 256;
 
 /// A component whose memory can be taken out.
-pub(crate) struct Separated<'a> {
+pub(crate) struct SplitInterpreterComponent<'a> {
     bytes: &'a [u8],
     sections: Vec<RawSection<'a>>,
     /// The sections of each core module.
     modules: Vec<Vec<RawSection<'a>>>,
     /// The index of the module that defines the memory.
-    owner: usize,
+    memory_owner: usize,
     memory: encoder::MemoryType,
     /// The most pages that an import of the memory asks for.
     pages_imported: u64,
     /// The offset and contents of each data segment.
     data: Vec<(usize, &'a [u8])>,
     /// The initial size of each table of an instance.
-    pub(crate) tables: Vec<u64>,
+    pub(crate) table_sizes: Vec<u64>,
 }
 
-impl<'a> Separated<'a> {
+impl<'a> SplitInterpreterComponent<'a> {
     /// `None` unless the component has much code and one memory, whose data is at constant offsets. Each of its core
     /// modules must be at the top level, and be instantiated at most once.
-    pub(crate) fn of(bytes: &'a [u8]) -> Option<Self> {
-        if bytes.len() < CODE_BYTES_MIN || module_info::form_of(bytes)? != Form::Component {
+    pub(crate) fn parse(bytes: &'a [u8]) -> Option<Self> {
+        if bytes.len() < CODE_BYTES_MIN
+            || module_info::encoding_from_header(bytes)? != WasmEncoding::Component
+        {
             return None;
         }
 
-        let sections = sections(bytes)?;
+        let sections = read_sections(bytes)?;
         let modules = core_modules(&sections)?;
         let mut totals = CoreInstanceTotals::default();
         for index in instantiated_modules(&sections)? {
@@ -91,7 +95,7 @@ impl<'a> Separated<'a> {
         let [(owner, memory)] = totals.memories[..] else {
             return None;
         };
-        let data = data_of(&modules[owner])?;
+        let data = data_segments(&modules[owner])?;
         let data_bytes: usize = data.iter().map(|(_, bytes)| bytes.len()).sum();
         let image_bytes = end_of_data(&data)?;
 
@@ -109,24 +113,24 @@ impl<'a> Separated<'a> {
             bytes,
             sections,
             modules,
-            owner,
+            memory_owner: owner,
             memory,
             pages_imported: totals.pages_imported,
             data,
-            tables: totals.table_sizes,
+            table_sizes: totals.table_sizes,
         })
     }
 
     /// The component without its data and its custom sections.
-    pub(crate) fn engine(&self) -> Vec<u8> {
+    pub(crate) fn without_data(&self) -> Vec<u8> {
         // Not the initial size: that differs between versions.
-        let mut engine = self.rebuilt(self.pages_imported, None);
-        engine.extend(MARK);
+        let mut engine = self.rebuild(self.pages_imported, None);
+        engine.extend(ENGINE_MARKER);
         engine
     }
 
     /// The core module with the memory. It has none of the component's code.
-    pub(crate) fn image(&self) -> Vec<u8> {
+    pub(crate) fn memory_image(&self) -> Vec<u8> {
         let mut contents = vec![0; end_of_data(&self.data).unwrap_or(0)];
         for (offset, bytes) in &self.data {
             contents[*offset..][..bytes.len()].copy_from_slice(bytes);
@@ -142,9 +146,9 @@ impl<'a> Separated<'a> {
         let mut globals = encoder::GlobalSection::new();
         for (module_index, module) in self.modules.iter().enumerate() {
             for (position, value) in variables(module) {
-                let name = merge::name(Item::Initial(module_index, position));
+                let name = merge::link_name(WasmDefinitionId::Initial(module_index, position));
                 exports.export(&name, encoder::ExportKind::Global, globals.len());
-                globals.global(INITIAL, &encoder::ConstExpr::i32_const(value));
+                globals.global(INITIAL_VALUE_TYPE, &encoder::ConstExpr::i32_const(value));
             }
         }
 
@@ -163,7 +167,7 @@ impl<'a> Separated<'a> {
     /// The whole component again, with other contents of its memory, and one more custom section.
     pub(crate) fn with_memory(&self, contents: &[u8], name: &str, custom: &[u8]) -> Vec<u8> {
         let pages = (contents.len() / PAGE_BYTES) as u64;
-        let mut component = self.rebuilt(pages, Some(contents));
+        let mut component = self.rebuild(pages, Some(contents));
 
         let section = encoder::CustomSection {
             name: Cow::from(name),
@@ -175,7 +179,7 @@ impl<'a> Separated<'a> {
 
     /// Encodes the component with a memory of `pages` that holds `contents`. Without `contents`, it
     /// has no custom sections either, and its variables are 0.
-    fn rebuilt(&self, pages: u64, contents: Option<&[u8]>) -> Vec<u8> {
+    fn rebuild(&self, pages: u64, contents: Option<&[u8]>) -> Vec<u8> {
         let mut component = self.bytes[..HEADER_BYTES].to_vec();
         let mut module_index = 0;
 
@@ -184,7 +188,7 @@ impl<'a> Separated<'a> {
                 id::CUSTOM if contents.is_none() => {}
                 id::MODULE => {
                     let module = self.rebuild_module(module_index, pages, contents);
-                    raw(id::MODULE, module.as_slice()).append_to(&mut component);
+                    raw_section(id::MODULE, module.as_slice()).append_to(&mut component);
                     module_index += 1;
                 }
                 _ => section.append_to(&mut component),
@@ -193,7 +197,7 @@ impl<'a> Separated<'a> {
         component
     }
 
-    /// Encodes one core module for [`Self::rebuilt`].
+    /// Encodes one core module for [`Self::rebuild`].
     fn rebuild_module(&self, index: usize, pages: u64, contents: Option<&[u8]>) -> encoder::Module {
         let memory = encoder::MemoryType {
             minimum: pages,
@@ -203,12 +207,14 @@ impl<'a> Separated<'a> {
         let mut module = encoder::Module::new();
         for section in &self.modules[index] {
             match (section.id, contents) {
-                (id::GLOBALS, None) if let Some(globals) = without_values(section.data) => {
+                (id::GLOBALS, None) if let Some(globals) = zero_variables(section.data) => {
                     module.section(&globals)
                 }
-                _ if index != self.owner => module.section(section),
+                _ if index != self.memory_owner => module.section(section),
                 (id::MEMORIES, _) => module.section(encoder::MemorySection::new().memory(memory)),
-                (id::DATA, Some(contents)) => module.section(&data_section(segments(contents))),
+                (id::DATA, Some(contents)) => {
+                    module.section(&data_section(non_zero_segments(contents)))
+                }
                 (id::DATA | id::DATA_COUNT, _) => continue,
                 _ => module.section(section),
             };
@@ -225,15 +231,15 @@ fn core_modules<'a>(component: &[RawSection<'a>]) -> Option<Vec<Vec<RawSection<'
     for section in component {
         match section.id {
             id::MODULE if modules.len() < CORE_INSTANCES_MAX as usize => {
-                if module_info::form_of(section.data)? != Form::Core {
+                if module_info::encoding_from_header(section.data)? != WasmEncoding::Core {
                     return None;
                 }
-                modules.push(sections(section.data)?);
+                modules.push(read_sections(section.data)?);
             }
             // Toolchains use nested components to give names to the types of an export.
             id::COMPONENT => {
                 let harmless = [id::CUSTOM, id::TYPES, id::COMPONENT_IMPORTS, id::EXPORTS];
-                let nested = sections(section.data)?;
+                let nested = read_sections(section.data)?;
                 if !nested.iter().all(|section| harmless.contains(&section.id)) {
                     return None;
                 }
@@ -257,7 +263,7 @@ fn instantiated_modules(component: &[RawSection<'_>]) -> Option<Vec<usize>> {
         if section.id != id::CORE_INSTANCES {
             continue;
         }
-        for instance in reader(section.data)? {
+        for instance in section_reader(section.data)? {
             if let wasmparser::Instance::Instantiate { module_index, .. } = instance.ok()? {
                 indexes.push(module_index as usize);
             }
@@ -294,11 +300,13 @@ impl CoreInstanceTotals {
                     self.pages_imported = self.pages_imported.max(pages);
                 }
                 id::TABLES => {
-                    for table in items::<wasmparser::Table<'_>>(section.data)? {
+                    for table in read_items::<wasmparser::Table<'_>>(section.data)? {
                         self.table_sizes.push(table.ty.initial);
                     }
                 }
-                id::MEMORIES => self.memories.push((module_index, memory_of(section.data)?)),
+                id::MEMORIES => self
+                    .memories
+                    .push((module_index, single_memory(section.data)?)),
                 _ => {}
             }
 
@@ -339,7 +347,7 @@ fn read_memory_function() -> encoder::Function {
 
 /// The globals of a section with at most [`VARIABLES_MAX`], each with its initial value if it is a variable.
 fn few_globals(section: &[u8]) -> Option<Vec<(wasmparser::Global<'_>, Option<i32>)>> {
-    let globals = reader::<wasmparser::Global<'_>>(section)?;
+    let globals = section_reader::<wasmparser::Global<'_>>(section)?;
     if globals.count() as usize > VARIABLES_MAX {
         return None;
     }
@@ -348,7 +356,7 @@ fn few_globals(section: &[u8]) -> Option<Vec<(wasmparser::Global<'_>, Option<i32
     for global in globals {
         let global = global.ok()?;
         let value = if global.ty.mutable {
-            number(&global.init_expr)
+            constant_i32(&global.init_expr)
         } else {
             None
         };
@@ -370,7 +378,7 @@ fn variables(module: &[RawSection<'_>]) -> Vec<(u32, i32)> {
 }
 
 /// The section of globals, with 0 as the initial value of each variable.
-fn without_values(section: &[u8]) -> Option<encoder::GlobalSection> {
+fn zero_variables(section: &[u8]) -> Option<encoder::GlobalSection> {
     let mut globals = encoder::GlobalSection::new();
     for (global, value) in few_globals(section)? {
         let original = RoundtripReencoder.const_expr(global.init_expr).ok()?;
@@ -385,7 +393,7 @@ fn without_values(section: &[u8]) -> Option<encoder::GlobalSection> {
 }
 
 /// The value of an expression that is only a number.
-fn number(expression: &wasmparser::ConstExpr<'_>) -> Option<i32> {
+fn constant_i32(expression: &wasmparser::ConstExpr<'_>) -> Option<i32> {
     let mut operators = expression.get_operators_reader();
     let wasmparser::Operator::I32Const { value } = operators.read().ok()? else {
         return None;
@@ -395,19 +403,19 @@ fn number(expression: &wasmparser::ConstExpr<'_>) -> Option<i32> {
 
 /// Whether these bytes are to be compiled as an engine.
 pub(crate) fn is_engine(bytes: &[u8]) -> bool {
-    bytes.ends_with(MARK)
+    bytes.ends_with(ENGINE_MARKER)
 }
 
 /// The memory of a section that defines exactly one.
-fn memory_of(section: &[u8]) -> Option<encoder::MemoryType> {
-    let [memory] = items(section)?[..] else {
+fn single_memory(section: &[u8]) -> Option<encoder::MemoryType> {
+    let [memory] = read_items(section)?[..] else {
         return None;
     };
     RoundtripReencoder.memory_type(memory).ok()
 }
 
 /// The data segments of the module that defines the memory. It must have imports, but none of a memory.
-fn data_of<'a>(owner: &[RawSection<'a>]) -> Option<Vec<(usize, &'a [u8])>> {
+fn data_segments<'a>(owner: &[RawSection<'a>]) -> Option<Vec<(usize, &'a [u8])>> {
     let single_section = |id: u8| {
         let mut found = owner.iter().filter(|section| section.id == id);
         match (found.next(), found.next()) {
@@ -428,9 +436,12 @@ fn data_of<'a>(owner: &[RawSection<'a>]) -> Option<Vec<(usize, &'a [u8])>> {
         else {
             return None;
         };
-        Some((number(&offset_expr)?.cast_unsigned() as usize, segment.data))
+        Some((
+            constant_i32(&offset_expr)?.cast_unsigned() as usize,
+            segment.data,
+        ))
     };
-    items(single_section(id::DATA)?)?
+    read_items(single_section(id::DATA)?)?
         .into_iter()
         .map(with_offset)
         .collect()
@@ -440,7 +451,7 @@ fn data_of<'a>(owner: &[RawSection<'a>]) -> Option<Vec<(usize, &'a [u8])>> {
 /// and `None` if it is invalid.
 fn imported_pages(imports: &[u8]) -> Option<Option<u64>> {
     let mut pages = None;
-    for import in reader::<wasmparser::Imports<'_>>(imports)?.into_imports() {
+    for import in section_reader::<wasmparser::Imports<'_>>(imports)?.into_imports() {
         if let wasmparser::TypeRef::Memory(memory) = import.ok()?.ty {
             pages = pages.max(Some(memory.initial));
         }
@@ -449,7 +460,7 @@ fn imported_pages(imports: &[u8]) -> Option<Option<u64>> {
 }
 
 /// The parts of a memory that are not zero.
-fn segments(contents: &[u8]) -> Vec<(usize, &[u8])> {
+fn non_zero_segments(contents: &[u8]) -> Vec<(usize, &[u8])> {
     // The larger the memory, the larger the gaps: a module has a limited number of segments.
     let gap_bytes = (contents.len() / ITEMS_MAX + 1).max(GAP_BYTES_MIN);
     let zeros = vec![0; gap_bytes];

@@ -3,28 +3,28 @@
 use std::path::Path;
 
 use super::cache::CodeCache;
-use super::image::Separated;
-use super::load::{Build, Loader, Module, sha256_of};
-use super::module_info::{self, Form, Role};
+use super::image::SplitInterpreterComponent;
+use super::load::{CompilationInfo, HandlerModule, ModuleLoader, sha256_of};
+use super::module_info::{self, ModuleRole, WasmEncoding};
 use super::script::check_script;
 use super::{check, file_type, return_checks, sections, size_limits};
 use crate::limits::engine;
-use crate::{Format, HandlerMetadata, LoadError, SandboxConfig};
+use crate::{HandlerFileFormat, HandlerMetadata, ModuleLoadError, SandboxConfig};
 
 /// The version of `hourhand:job` that this runner serves.
 pub const INTERFACE_VERSION: &str = "0.1.0";
 
 /// The description of a module file.
 #[derive(Debug, Clone)]
-pub struct Inspection {
+pub struct ModuleInspection {
     /// The hash of its bytes: 64 hex digits.
     pub sha256: String,
     /// Its size, in bytes.
     pub size_bytes: u64,
     /// Core module or component; `None` if it is not WebAssembly.
-    pub form: Option<Form>,
+    pub form: Option<WasmEncoding>,
     /// What it serves as; `None` if it cannot serve.
-    pub role: Option<Role>,
+    pub role: Option<ModuleRole>,
     /// The version of `hourhand:job` that it was built for.
     pub interface: Option<String>,
     /// The metadata of its handlers; empty if it serves the kind in its file name.
@@ -38,19 +38,19 @@ pub struct Inspection {
     /// The initial size of its largest memory, in bytes; `None` if it is not WebAssembly.
     pub memory_bytes_initial: Option<u64>,
     /// The time to compile it, and what it needs of the pool; `None` if it does not load.
-    pub build: Option<Build>,
+    pub build: Option<CompilationInfo>,
     /// Why a runner does not load it.
-    pub refusal: Option<LoadError>,
+    pub refusal: Option<ModuleLoadError>,
 }
 
 /// The metadata of the handlers in a module, without compiling it.
 ///
 /// # Errors
 /// When it is not a module, or its metadata is invalid.
-pub fn declared_in(bytes: &[u8]) -> Result<Vec<HandlerMetadata>, LoadError> {
-    file_type::looks_like_wasm(bytes)
+pub fn read_handler_metadata(bytes: &[u8]) -> Result<Vec<HandlerMetadata>, ModuleLoadError> {
+    file_type::check_wasm_header(bytes)
         .and_then(|()| module_info::read(bytes)?.declared)
-        .map_err(LoadError::tidied)
+        .map_err(ModuleLoadError::sanitised)
 }
 
 /// Runs the checks that come before the compiler, and rewrites the module. For the fuzzer.
@@ -58,35 +58,36 @@ pub fn declared_in(bytes: &[u8]) -> Result<Vec<HandlerMetadata>, LoadError> {
 /// # Errors
 /// When a runner would refuse it.
 #[doc(hidden)]
-pub fn check_sections(bytes: &[u8]) -> Result<(), LoadError> {
+pub fn check_sections(bytes: &[u8]) -> Result<(), ModuleLoadError> {
     let checked = || {
-        file_type::looks_like_wasm(bytes)?;
+        file_type::check_wasm_header(bytes)?;
         let info = module_info::read(bytes)?;
-        let role = check::role(&info)?;
+        let role = check::determine_role(&info)?;
         size_limits::check(bytes)?;
 
-        if info.form == Form::Core {
-            sections::prepared(bytes, role)?;
+        if info.form == WasmEncoding::Core {
+            sections::prepare_for_wrapping(bytes, role)?;
         }
-        return_checks::inserted(bytes).map_err(|error| LoadError::Compile(error.to_string()))?;
+        return_checks::insert_checks(bytes)
+            .map_err(|error| ModuleLoadError::Compile(error.to_string()))?;
         info.declared.map(drop)
     };
-    checked().map_err(LoadError::tidied)
+    checked().map_err(ModuleLoadError::sanitised)
 }
 
 /// Describes a module for a runner whose handlers may have `memory_bytes_max`; `name` is its file name without the
 /// extension. Compiles it, unless its engine is in `cache_dir`, and runs nothing. Blocking.
 pub fn inspect(
-    format: Format,
+    format: HandlerFileFormat,
     name: &str,
     bytes: &[u8],
     memory_bytes_max: u64,
     cache_dir: Option<&Path>,
-) -> Inspection {
-    let mut inspection = Inspection {
+) -> ModuleInspection {
+    let mut inspection = ModuleInspection {
         sha256: sha256_of(bytes),
         size_bytes: bytes.len() as u64,
-        form: module_info::form_of(bytes),
+        form: module_info::encoding_from_header(bytes),
         role: None,
         interface: None,
         declared: Vec::new(),
@@ -99,24 +100,24 @@ pub fn inspect(
     };
 
     match format {
-        Format::Wasm => {}
-        Format::Sql => {
+        HandlerFileFormat::Wasm => {}
+        HandlerFileFormat::Sql => {
             inspection.refusal = check_script(bytes).err();
             return inspection;
         }
-        Format::Webhook => return inspection,
+        HandlerFileFormat::Webhook => return inspection,
     }
 
-    let info = match file_type::looks_like_wasm(bytes).and_then(|()| module_info::read(bytes)) {
+    let info = match file_type::check_wasm_header(bytes).and_then(|()| module_info::read(bytes)) {
         Ok(info) => info,
         Err(refusal) => {
-            inspection.refusal = Some(refusal.tidied());
+            inspection.refusal = Some(refusal.sanitised());
             return inspection;
         }
     };
 
     inspection.interface = check::handler_version(&info);
-    inspection.role = check::role(&info).ok();
+    inspection.role = check::determine_role(&info).ok();
     // Loading the module, below, reports invalid metadata.
     inspection.declared = info.declared.unwrap_or_default();
     inspection.imports = info.imports;
@@ -136,7 +137,7 @@ fn try_load(
     bytes: &[u8],
     memory_bytes_max: u64,
     cache_dir: Option<&Path>,
-) -> Result<Module, LoadError> {
+) -> Result<HandlerModule, ModuleLoadError> {
     // With the same limits as in a runner: those of a pool, with one slot.
     let config = SandboxConfig {
         concurrency: 1,
@@ -144,15 +145,16 @@ fn try_load(
         ..SandboxConfig::default()
     };
     let (engine, settings) =
-        engine::build(&config).map_err(|error| LoadError::Compile(error.to_string()))?;
+        engine::build(&config).map_err(|error| ModuleLoadError::Compile(error.to_string()))?;
 
     // Only interpreters are cached. Other modules are compiled each time, to show how long a runner
     // needs for a new version.
-    let cache_dir = cache_dir.filter(|dir| dir.is_dir() && Separated::of(bytes).is_some());
+    let cache_dir =
+        cache_dir.filter(|dir| dir.is_dir() && SplitInterpreterComponent::parse(bytes).is_some());
     let cache = cache_dir.and_then(|dir| CodeCache::open(dir.to_owned(), &engine).ok());
 
     let is_pooled = true;
-    let loader =
-        Loader::new(&engine, settings, cache, &config, is_pooled).map_err(LoadError::Compile)?;
+    let loader = ModuleLoader::new(&engine, settings, cache, &config, is_pooled)
+        .map_err(ModuleLoadError::Compile)?;
     loader.load(name, bytes)
 }

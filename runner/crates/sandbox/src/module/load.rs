@@ -12,24 +12,24 @@ use wasmtime::Engine;
 use wasmtime_wasi::p2::bindings::CommandPre;
 
 use super::cache::CodeCache;
-use super::code::Code;
-use super::code_store::{CodeStore, Ready};
-use super::image::IMAGE;
-use super::module_info::{self, ModuleInfo};
-use super::script::Script;
+use super::code::CompiledCode;
+use super::code_store::{CompiledCodeProvider, LinkableCode};
+use super::image::IMAGE_IMPORT;
+use super::module_info::{self, WasmModuleInfo};
+use super::script::SqlScript;
 use super::{check, file_type, size_limits};
 use crate::attempt::bindings::InterpreterPre;
-use crate::attempt::direct::DirectHandler;
+use crate::attempt::direct::CoreModuleHandler;
 use crate::attempt::guest::GuestState;
 use crate::attempt::imports;
-use crate::attempt::preview1::{self, Program};
-use crate::capabilities::Linkers;
-use crate::limits::engine::CodeSettings;
-use crate::{Format, HandlerMetadata, Role, SandboxConfig};
+use crate::attempt::preview1::{self, LinkedWasiProgram};
+use crate::capabilities::HostLinkers;
+use crate::limits::engine::CodegenSettings;
+use crate::{HandlerFileFormat, HandlerMetadata, ModuleRole, SandboxConfig};
 
 /// Why a module is not loaded. The message names the cause and, if there is one, the fix.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum LoadError {
+pub enum ModuleLoadError {
     /// The file ends too early: it may still be being written.
     #[error("{0}")]
     Incomplete(String),
@@ -44,12 +44,12 @@ pub enum LoadError {
     Compile(String),
     /// The machine lacked memory or processes to compile the module. The module may be fine, so a retry is worthwhile.
     #[error("it could not be compiled now, and is retried: {0}")]
-    NotNow(String),
+    Transient(String),
 }
 
 const LOAD_MESSAGE_BYTES_MAX: usize = 1_000;
 
-impl LoadError {
+impl ModuleLoadError {
     /// Splits the error into a letter for its variant, and its text.
     pub(crate) fn parts(&self) -> (u8, &str) {
         match self {
@@ -57,7 +57,7 @@ impl LoadError {
             Self::Refused(text) => (b'r', text),
             Self::TooLarge(text) => (b'l', text),
             Self::Compile(text) => (b'c', text),
-            Self::NotNow(text) => (b'u', text),
+            Self::Transient(text) => (b'u', text),
         }
     }
 
@@ -68,14 +68,14 @@ impl LoadError {
             b'r' => Some(Self::Refused(text)),
             b'l' => Some(Self::TooLarge(text)),
             b'c' => Some(Self::Compile(text)),
-            b'u' => Some(Self::NotNow(text)),
+            b'u' => Some(Self::Transient(text)),
             _ => None,
         }
     }
 
     /// Reduces the message to one printable line of limited length. It may contain names that the module chose, and is
     /// printed to terminals.
-    pub(crate) fn tidied(self) -> Self {
+    pub(crate) fn sanitised(self) -> Self {
         let (letter, text) = self.parts();
         let line = text
             .split_whitespace()
@@ -92,40 +92,40 @@ impl LoadError {
 
 /// A version of a handler, compiled and linked. Cheap to clone.
 #[derive(Clone)]
-pub struct Module(Arc<Loaded>);
+pub struct HandlerModule(Arc<LoadedModuleData>);
 
-struct Loaded {
-    entry: Entry,
+struct LoadedModuleData {
+    entry: HandlerEntryPoint,
     /// Keeps an interpreter's code in memory, for other versions and handlers.
-    _code: Option<Arc<Code>>,
+    _code: Option<Arc<CompiledCode>>,
     name: String,
     declared: Vec<HandlerMetadata>,
     sha256: String,
-    build: Build,
+    build: CompilationInfo,
     memory_needed: AtomicU64,
     files_needed: AtomicU64,
     imports_http: bool,
 }
 
 /// The function that runs a job.
-pub(crate) enum Entry {
+pub(crate) enum HandlerEntryPoint {
     /// The handler of `hourhand:job`.
     Handler(InterpreterPre<GuestState>),
     /// The `hourhand:job` handler of a core module that is not wrapped.
-    Direct(DirectHandler),
+    Direct(CoreModuleHandler),
     /// A command's `wasi:cli/run`.
     Command(CommandPre<GuestState>),
     /// A plain program's `_start`.
-    Program(Program),
+    Program(LinkedWasiProgram),
     /// The statements of a `.sql` file.
-    Script(Script),
+    Script(SqlScript),
     /// A request to the application. The grants have its URL.
     Webhook,
 }
 
 /// How the code was compiled, and what it needs of the pool.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Build {
+pub struct CompilationInfo {
     /// The time of the compilation, in milliseconds; `None` for code from the cache.
     pub compile_ms: Option<u64>,
     /// Memories of one instance.
@@ -136,18 +136,18 @@ pub struct Build {
     pub table_elements: u64,
 }
 
-impl Module {
+impl HandlerModule {
     /// A handler that the runner executes itself, and that needs no compiler.
-    pub(crate) fn native(name: &str, bytes: &[u8], entry: Entry) -> Self {
-        Self(Arc::new(Loaded {
+    pub(crate) fn native(name: &str, bytes: &[u8], entry: HandlerEntryPoint) -> Self {
+        Self(Arc::new(LoadedModuleData {
             entry,
             _code: None,
             name: name.to_owned(),
             declared: Vec::new(),
             sha256: sha256_of(bytes),
-            build: Build {
+            build: CompilationInfo {
                 compile_ms: Some(0),
-                ..Build::default()
+                ..CompilationInfo::default()
             },
             memory_needed: AtomicU64::new(0),
             files_needed: AtomicU64::new(0),
@@ -156,17 +156,17 @@ impl Module {
     }
 
     /// The format of its file.
-    pub fn format(&self) -> Format {
+    pub fn format(&self) -> HandlerFileFormat {
         match self.0.entry {
-            Entry::Script(_) => Format::Sql,
-            Entry::Webhook => Format::Webhook,
-            _ => Format::Wasm,
+            HandlerEntryPoint::Script(_) => HandlerFileFormat::Sql,
+            HandlerEntryPoint::Webhook => HandlerFileFormat::Webhook,
+            _ => HandlerFileFormat::Wasm,
         }
     }
 
     /// Its statements, if it is a `.sql` handler.
-    pub fn script(&self) -> Option<&Script> {
-        if let Entry::Script(script) = &self.0.entry {
+    pub fn script(&self) -> Option<&SqlScript> {
+        if let HandlerEntryPoint::Script(script) = &self.0.entry {
             Some(script)
         } else {
             None
@@ -189,7 +189,7 @@ impl Module {
     }
 
     /// How it was compiled, and what it needs of the pool.
-    pub fn build(&self) -> &Build {
+    pub fn build(&self) -> &CompilationInfo {
         &self.0.build
     }
 
@@ -209,19 +209,19 @@ impl Module {
     }
 
     /// Updates the peaks with the memory and files that one job needed.
-    pub(crate) fn has_wanted(&self, memory_bytes: u64, files: u64) {
+    pub(crate) fn record_peak_usage(&self, memory_bytes: u64, files: u64) {
         self.0.memory_needed.fetch_max(memory_bytes, Relaxed);
         if files > 0 {
             self.0.files_needed.fetch_max(files, Relaxed);
         }
     }
 
-    pub(crate) fn entry(&self) -> &Entry {
+    pub(crate) fn entry(&self) -> &HandlerEntryPoint {
         &self.0.entry
     }
 }
 
-impl std::fmt::Debug for Module {
+impl std::fmt::Debug for HandlerModule {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Module")
             .field("name", &self.0.name)
@@ -231,53 +231,59 @@ impl std::fmt::Debug for Module {
 }
 
 /// Loads modules for one engine.
-pub(crate) struct Loader {
-    linkers: Linkers,
-    programs: wasmtime::Linker<GuestState>,
-    pub(crate) code: CodeStore,
+pub(crate) struct ModuleLoader {
+    linkers: HostLinkers,
+    program_linker: wasmtime::Linker<GuestState>,
+    pub(crate) code: CompiledCodeProvider,
     memory_bytes_max: u64,
     memory_bytes_total: u64,
 }
 
-impl Loader {
+impl ModuleLoader {
     pub(crate) fn new(
         engine: &Engine,
-        settings: CodeSettings,
+        settings: CodegenSettings,
         cache: Option<CodeCache>,
         config: &SandboxConfig,
         pooled: bool,
     ) -> Result<Self, String> {
         let text = |error: wasmtime::Error| format!("{error:#}");
         Ok(Self {
-            linkers: imports::linkers(engine).map_err(text)?,
-            programs: preview1::linker(engine).map_err(text)?,
-            code: CodeStore::new(engine, settings, cache, config, pooled),
+            linkers: imports::build_linkers(engine).map_err(text)?,
+            program_linker: preview1::program_linker(engine).map_err(text)?,
+            code: CompiledCodeProvider::new(engine, settings, cache, config, pooled),
             memory_bytes_max: config.memory_bytes_max,
             memory_bytes_total: config.memory_bytes_total,
         })
     }
 
     /// Loads a module, from the cache if possible. Never panics.
-    pub(crate) fn load(&self, name: &str, bytes: &[u8]) -> Result<Module, LoadError> {
+    pub(crate) fn load(&self, name: &str, bytes: &[u8]) -> Result<HandlerModule, ModuleLoadError> {
         // The compiler may panic on invalid input.
-        catch_unwind(AssertUnwindSafe(|| self.load_checked(name, bytes)))
-            .unwrap_or_else(|_| Err(LoadError::Compile("the compiler panicked".to_owned())))
-            .map_err(LoadError::tidied)
+        catch_unwind(AssertUnwindSafe(|| {
+            self.check_compile_and_link(name, bytes)
+        }))
+        .unwrap_or_else(|_| Err(ModuleLoadError::Compile("the compiler panicked".to_owned())))
+        .map_err(ModuleLoadError::sanitised)
     }
 
-    fn load_checked(&self, name: &str, bytes: &[u8]) -> Result<Module, LoadError> {
-        let (info, role) = self.checked(bytes)?;
+    fn check_compile_and_link(
+        &self,
+        name: &str,
+        bytes: &[u8],
+    ) -> Result<HandlerModule, ModuleLoadError> {
+        let (info, role) = self.read_and_check(bytes)?;
         let declared = info.declared.clone()?;
 
         let sha256 = sha256_of(bytes);
-        let ready = self.code.of(bytes, &info, role, &sha256)?;
+        let ready = self.code.for_module(bytes, &info, role, &sha256)?;
         let entry = self.link(&ready, role)?;
 
         let imports_http = info
             .imports
             .iter()
             .any(|import| import.starts_with("wasi:http/"));
-        Ok(Module(Arc::new(Loaded {
+        Ok(HandlerModule(Arc::new(LoadedModuleData {
             entry,
             _code: Some(ready.code),
             name: name.to_owned(),
@@ -291,28 +297,37 @@ impl Loader {
     }
 
     /// Everything that is checked before a module is compiled.
-    pub(crate) fn checked(&self, bytes: &[u8]) -> Result<(ModuleInfo, Role), LoadError> {
-        file_type::looks_like_wasm(bytes)?;
+    pub(crate) fn read_and_check(
+        &self,
+        bytes: &[u8],
+    ) -> Result<(WasmModuleInfo, ModuleRole), ModuleLoadError> {
+        file_type::check_wasm_header(bytes)?;
         let info = module_info::read(bytes)?;
         if let Err(error) = &info.declared {
             return Err(error.clone());
         }
 
-        let role = check::role(&info)?;
+        let role = check::determine_role(&info)?;
         self.check_memory(&info)?;
         size_limits::check(bytes)?;
         Ok((info, role))
     }
 
     /// Resolves the imports of compiled code, and finds the function that runs a job.
-    fn link(&self, linkable: &Ready, role: Role) -> Result<Entry, LoadError> {
+    fn link(
+        &self,
+        linkable: &LinkableCode,
+        role: ModuleRole,
+    ) -> Result<HandlerEntryPoint, ModuleLoadError> {
         let component = match &*linkable.code {
-            Code::Component(component) => component,
-            Code::Core(module) if role == Role::Handler => {
-                return DirectHandler::link(&self.linkers.direct, module).map(Entry::Direct);
+            CompiledCode::Component(component) => component,
+            CompiledCode::Core(module) if role == ModuleRole::Handler => {
+                return CoreModuleHandler::link(&self.linkers.direct, module)
+                    .map(HandlerEntryPoint::Direct);
             }
-            Code::Core(module) => {
-                return preview1::link(&self.programs, module).map(Entry::Program);
+            CompiledCode::Core(module) => {
+                return preview1::link(&self.program_linker, module)
+                    .map(HandlerEntryPoint::Program);
             }
         };
 
@@ -322,37 +337,37 @@ impl Loader {
                 let mut linker = self.linkers.component.clone();
                 linker
                     .root()
-                    .module(IMAGE, image)
+                    .module(IMAGE_IMPORT, image)
                     .and_then(|()| linker.instantiate_pre(component))
             }
         };
         let linked = linked.map_err(|error| {
-            LoadError::Refused(format!(
+            ModuleLoadError::Refused(format!(
                 "{error:#}; the sandbox offers WASI 0.2 with wasi:http and hourhand:job, nothing else"
             ))
         })?;
 
-        if role == Role::Command {
-            let command = CommandPre::new(linked).map(Entry::Command);
+        if role == ModuleRole::Command {
+            let command = CommandPre::new(linked).map(HandlerEntryPoint::Command);
             return command.map_err(|error| {
-                LoadError::Refused(format!(
+                ModuleLoadError::Refused(format!(
                     "its wasi:cli/run differs from that of WASI 0.2 ({error:#})"
                 ))
             });
         }
 
-        InterpreterPre::new(linked).map(Entry::Handler).map_err(|error| {
-            LoadError::Refused(format!(
+        InterpreterPre::new(linked).map(HandlerEntryPoint::Handler).map_err(|error| {
+            ModuleLoadError::Refused(format!(
                 "its handler has another signature than hourhand:job asks for ({error:#}); build it with the \
                  hourhand-sdk of this runner's version"
             ))
         })
     }
 
-    fn check_memory(&self, info: &ModuleInfo) -> Result<(), LoadError> {
+    fn check_memory(&self, info: &WasmModuleInfo) -> Result<(), ModuleLoadError> {
         let initial_size = exact_size(info.memory_bytes_initial);
         let refused = |limit: String| {
-            Err(LoadError::TooLarge(format!(
+            Err(ModuleLoadError::TooLarge(format!(
                 "it starts with {initial_size} of memory, and {limit}"
             )))
         };

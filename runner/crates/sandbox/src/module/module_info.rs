@@ -4,7 +4,7 @@ use hourhand_util::units::exact_size;
 use wasmparser::{Encoding, KnownCustom, Parser, Payload, TypeRef};
 
 use super::handler_metadata;
-use crate::{HandlerMetadata, LoadError};
+use crate::{HandlerMetadata, ModuleLoadError};
 
 /// The custom section with the metadata of the handlers.
 pub(crate) const HANDLERS_SECTION: &str = "hourhand.handlers";
@@ -21,7 +21,7 @@ const PAGE_SIZE_LOG2: u32 = 16;
 
 /// Core module or component.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Form {
+pub enum WasmEncoding {
     /// A core module, as the target `wasm32-wasip1` makes it. Some are wrapped as components: see `code`.
     Core,
     /// A component. It runs unchanged.
@@ -30,7 +30,7 @@ pub enum Form {
 
 /// What a module serves as.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Role {
+pub enum ModuleRole {
     /// It exports the handler of `hourhand:job`.
     Handler,
     /// It is a plain WASI command, with stdin, stdout and an exit code.
@@ -38,8 +38,8 @@ pub enum Role {
 }
 
 #[derive(Debug, Clone)]
-pub(crate) struct ModuleInfo {
-    pub(crate) form: Form,
+pub(crate) struct WasmModuleInfo {
+    pub(crate) form: WasmEncoding,
     /// `module` or `module.name` for a core module; interface names for a component.
     pub(crate) imports: Vec<String>,
     pub(crate) exports: Vec<String>,
@@ -53,15 +53,15 @@ pub(crate) struct ModuleInfo {
     /// The initial size of its largest memory, in bytes.
     pub(crate) memory_bytes_initial: u64,
     /// The metadata of its handlers, or why that is invalid. Such a file is still a module.
-    pub(crate) declared: Result<Vec<HandlerMetadata>, LoadError>,
+    pub(crate) declared: Result<Vec<HandlerMetadata>, ModuleLoadError>,
     /// Language and tools with their versions, for messages.
     pub(crate) producers: Vec<String>,
 }
 
-impl ModuleInfo {
+impl WasmModuleInfo {
     fn new() -> Self {
         Self {
-            form: Form::Core,
+            form: WasmEncoding::Core,
             imports: Vec::new(),
             exports: Vec::new(),
             name_bytes: 0,
@@ -76,10 +76,10 @@ impl ModuleInfo {
 }
 
 /// The form by the header alone: the rest may be invalid.
-pub(crate) fn form_of(bytes: &[u8]) -> Option<Form> {
+pub(crate) fn encoding_from_header(bytes: &[u8]) -> Option<WasmEncoding> {
     match bytes.get(..8)? {
-        b"\0asm\x01\0\0\0" => Some(Form::Core),
-        b"\0asm\x0d\0\x01\0" => Some(Form::Component),
+        b"\0asm\x01\0\0\0" => Some(WasmEncoding::Core),
+        b"\0asm\x0d\0\x01\0" => Some(WasmEncoding::Component),
         _ => None,
     }
 }
@@ -87,24 +87,24 @@ pub(crate) fn form_of(bytes: &[u8]) -> Option<Form> {
 /// Reads `bytes`, which begin with the magic word of WebAssembly.
 ///
 /// # Errors
-/// [`LoadError::Incomplete`] if the bytes end too early, [`LoadError::Refused`] if they are not valid.
-pub(crate) fn read(bytes: &[u8]) -> Result<ModuleInfo, LoadError> {
-    let mut info = ModuleInfo::new();
+/// [`ModuleLoadError::Incomplete`] if the bytes end too early, [`ModuleLoadError::Refused`] if they are not valid.
+pub(crate) fn read(bytes: &[u8]) -> Result<WasmModuleInfo, ModuleLoadError> {
+    let mut info = WasmModuleInfo::new();
     let mut depth = 0_usize;
 
     for payload in Parser::new(0).parse_all(bytes) {
-        let payload = payload.map_err(|error| malformed(&error, bytes.len()))?;
+        let payload = payload.map_err(|error| parse_error(&error, bytes.len()))?;
         let outermost = depth == 0;
         match payload {
             Payload::Version { encoding, .. } if outermost => {
                 depth += 1;
                 info.form = match encoding {
-                    Encoding::Module => Form::Core,
-                    Encoding::Component => Form::Component,
+                    Encoding::Module => WasmEncoding::Core,
+                    Encoding::Component => WasmEncoding::Component,
                 };
             }
             Payload::Version { .. } if depth == DEPTH_MAX => {
-                return Err(LoadError::Refused(format!(
+                return Err(ModuleLoadError::Refused(format!(
                     "its components are nested more than {DEPTH_MAX} deep"
                 )));
             }
@@ -118,7 +118,7 @@ pub(crate) fn read(bytes: &[u8]) -> Result<ModuleInfo, LoadError> {
     }
 
     if let Ok(declared) = &info.declared
-        && let Err(error) = handler_metadata::no_kind_twice(declared)
+        && let Err(error) = handler_metadata::check_unique_kinds(declared)
     {
         info.declared = Err(error);
     }
@@ -126,22 +126,22 @@ pub(crate) fn read(bytes: &[u8]) -> Result<ModuleInfo, LoadError> {
 }
 
 fn read_section(
-    info: &mut ModuleInfo,
+    info: &mut WasmModuleInfo,
     payload: Payload<'_>,
     is_top_level: bool,
     file_bytes: usize,
-) -> Result<(), LoadError> {
-    let malformed = |error| malformed(&error, file_bytes);
+) -> Result<(), ModuleLoadError> {
+    let malformed = |error| parse_error(&error, file_bytes);
 
     match payload {
         Payload::ImportSection(imports) => {
             for import in imports.into_imports() {
                 let import = import.map_err(malformed)?;
                 if let TypeRef::Memory(memory) = import.ty {
-                    note_memory(info, memory);
+                    record_memory(info, memory);
                 }
                 if is_top_level {
-                    note_name(info, import.module.len() + import.name.len() + 1)?;
+                    count_name(info, import.module.len() + import.name.len() + 1)?;
                     info.imports
                         .push(format!("{}.{}", import.module, import.name));
                 }
@@ -149,27 +149,27 @@ fn read_section(
         }
         Payload::MemorySection(memories) => {
             for memory in memories {
-                note_memory(info, memory.map_err(malformed)?);
+                record_memory(info, memory.map_err(malformed)?);
             }
         }
         Payload::ExportSection(exports) if is_top_level => {
             for export in exports {
                 let name = export.map_err(malformed)?.name;
-                note_name(info, name.len())?;
+                count_name(info, name.len())?;
                 info.exports.push(name.to_owned());
             }
         }
         Payload::ComponentImportSection(imports) if is_top_level => {
             for import in imports {
                 let name = import.map_err(malformed)?.name.name;
-                note_name(info, name.len())?;
+                count_name(info, name.len())?;
                 info.imports.push(name.to_owned());
             }
         }
         Payload::ComponentExportSection(exports) if is_top_level => {
             for export in exports {
                 let name = export.map_err(malformed)?.name.name;
-                note_name(info, name.len())?;
+                count_name(info, name.len())?;
                 info.exports.push(name.to_owned());
             }
         }
@@ -177,12 +177,12 @@ fn read_section(
             info.object_file |= is_top_level && section.name() == "linking";
             if section.name() == HANDLERS_SECTION {
                 if let Ok(declared) = &mut info.declared
-                    && let Err(refusal) = handler_metadata::extend(declared, section.data())
+                    && let Err(refusal) = handler_metadata::append_section(declared, section.data())
                 {
                     info.declared = Err(refusal);
                 }
             } else if let KnownCustom::Producers(producers) = section.as_known() {
-                note_producers(info, producers);
+                record_producers(info, producers);
             }
         }
         _ => {}
@@ -190,7 +190,7 @@ fn read_section(
     Ok(())
 }
 
-fn note_memory(info: &mut ModuleInfo, memory: wasmparser::MemoryType) {
+fn record_memory(info: &mut WasmModuleInfo, memory: wasmparser::MemoryType) {
     info.memory64 |= memory.memory64;
     info.shared_memory |= memory.shared;
 
@@ -201,16 +201,16 @@ fn note_memory(info: &mut ModuleInfo, memory: wasmparser::MemoryType) {
 }
 
 /// Counts an import or export whose name has `bytes` bytes. Enforces the limits, because this parsing runs in the runner's own process.
-fn note_name(info: &mut ModuleInfo, bytes: usize) -> Result<(), LoadError> {
+fn count_name(info: &mut WasmModuleInfo, bytes: usize) -> Result<(), ModuleLoadError> {
     info.name_bytes = info.name_bytes.saturating_add(bytes);
     if info.imports.len() + info.exports.len() >= NAMES_MAX {
-        return Err(LoadError::Refused(format!(
+        return Err(ModuleLoadError::Refused(format!(
             "it has more than {NAMES_MAX} imports and exports: export only what is called from outside"
         )));
     }
     if info.name_bytes > NAME_BYTES_MAX {
         let max = exact_size(NAME_BYTES_MAX as u64);
-        return Err(LoadError::Refused(format!(
+        return Err(ModuleLoadError::Refused(format!(
             "the names of its imports and exports take more than {max}"
         )));
     }
@@ -218,7 +218,7 @@ fn note_name(info: &mut ModuleInfo, bytes: usize) -> Result<(), LoadError> {
 }
 
 /// An invalid section is ignored: it is only for messages.
-fn note_producers(info: &mut ModuleInfo, producers: wasmparser::ProducersSectionReader<'_>) {
+fn record_producers(info: &mut WasmModuleInfo, producers: wasmparser::ProducersSectionReader<'_>) {
     for field in producers.into_iter().flatten() {
         for value in field.values.into_iter().flatten() {
             if info.producers.len() >= PRODUCERS_MAX {
@@ -238,7 +238,7 @@ fn note_producers(info: &mut ModuleInfo, producers: wasmparser::ProducersSection
     }
 }
 
-fn malformed(error: &wasmparser::BinaryReaderError, file_bytes: usize) -> LoadError {
+fn parse_error(error: &wasmparser::BinaryReaderError, file_bytes: usize) -> ModuleLoadError {
     // wasmparser marks a truncated file only in its message. A test below checks the wording.
     let text = error.message();
     let is_truncated = text.contains("unexpected end")
@@ -246,11 +246,11 @@ fn malformed(error: &wasmparser::BinaryReaderError, file_bytes: usize) -> LoadEr
         || error.offset() >= file_bytes;
 
     if is_truncated {
-        LoadError::Incomplete(format!(
+        ModuleLoadError::Incomplete(format!(
             "the file ends too early, at {file_bytes} bytes: is it still being copied?"
         ))
     } else {
-        LoadError::Refused(format!("not valid WebAssembly: {error}"))
+        ModuleLoadError::Refused(format!("not valid WebAssembly: {error}"))
     }
 }
 
@@ -258,7 +258,7 @@ fn malformed(error: &wasmparser::BinaryReaderError, file_bytes: usize) -> LoadEr
 mod tests {
     use super::*;
 
-    fn leb(mut n: usize) -> Vec<u8> {
+    fn leb128(mut n: usize) -> Vec<u8> {
         let mut out = Vec::new();
         loop {
             let byte = (n & 0x7f) as u8;
@@ -272,11 +272,11 @@ mod tests {
     }
 
     fn text(text: &str) -> Vec<u8> {
-        [leb(text.len()), text.as_bytes().to_vec()].concat()
+        [leb128(text.len()), text.as_bytes().to_vec()].concat()
     }
 
     fn section(id: u8, content: &[u8]) -> Vec<u8> {
-        [vec![id], leb(content.len()), content.to_vec()].concat()
+        [vec![id], leb128(content.len()), content.to_vec()].concat()
     }
 
     fn module(sections: &[Vec<u8>]) -> Vec<u8> {
@@ -285,7 +285,7 @@ mod tests {
 
     /// A section that exports the first function under each name.
     fn exports(names: impl ExactSizeIterator<Item = String>) -> Vec<u8> {
-        let mut content = leb(names.len());
+        let mut content = leb128(names.len());
         for name in names {
             content.extend([text(&name), vec![0, 0]].concat());
         }
@@ -295,9 +295,9 @@ mod tests {
     fn producers(values: impl ExactSizeIterator<Item = String>) -> Vec<u8> {
         let mut content = [
             text("producers"),
-            leb(1),
+            leb128(1),
             text("processed-by"),
-            leb(values.len()),
+            leb128(values.len()),
         ]
         .concat();
         for value in values {
@@ -310,11 +310,11 @@ mod tests {
     fn a_file_that_ends_inside_a_section_is_incomplete() {
         let whole = module(&[section(0, &text("a custom section"))]);
         let error = read(&whole[..whole.len() - 1]).unwrap_err();
-        assert!(matches!(error, LoadError::Incomplete(_)), "{error}");
+        assert!(matches!(error, ModuleLoadError::Incomplete(_)), "{error}");
     }
 
     #[test]
-    fn few_of_the_tools_that_made_a_module_are_kept() {
+    fn producers_are_deduplicated_and_limited() {
         let made = |values: Vec<String>| {
             read(&module(&[producers(values.into_iter())]))
                 .unwrap()
@@ -335,7 +335,7 @@ mod tests {
     }
 
     #[test]
-    fn a_module_with_names_without_end_is_refused() {
+    fn too_many_or_too_long_names_are_refused() {
         let exported =
             |number: usize| read(&module(&[exports((0..number).map(|n| format!("f{n}")))]));
         assert_eq!(exported(NAMES_MAX).unwrap().exports.len(), NAMES_MAX);

@@ -11,26 +11,26 @@
 //! hints. The engine refuses exceptions and GC, whose instructions would be further exits.
 //!
 //! After an upgrade of wasmtime, add any newly enabled instruction that calls or leaves a function
-//! to [`exits_to_check`], and raise [`RULE`].
+//! to [`exits_to_check`], and raise [`RULE_VERSION`].
 
 use wasmparser::{FunctionBody, Operator, Parser, Payload};
 
 /// Part of the cache keys: change it with the rule for where checks go.
-pub(crate) const RULE: (u32, usize) = (1, UNCHECKED_BYTES_MAX);
+pub(crate) const RULE_VERSION: (u32, usize) = (1, UNCHECKED_BYTES_MAX);
 /// The largest function that returns without a check. A stack holds at most 65,536 frames, so 32 MiB of code can run
 /// unchecked.
 const UNCHECKED_BYTES_MAX: usize = 512;
 /// `loop end`. It is valid between any two instructions.
-const CHECK: [u8; 3] = [0x03, 0x40, 0x0b];
+const EMPTY_LOOP: [u8; 3] = [0x03, 0x40, 0x0b];
 /// Sizes are written as LEB128 padded to this length, so that they can be updated in place.
 const SIZE_BYTES: usize = 5;
 
 /// Compiles a module or component with its checks.
-pub(crate) fn compiled(
+pub(crate) fn compile_with_checks(
     bytes: &[u8],
     compile: impl Fn(&[u8]) -> wasmtime::Result<Vec<u8>>,
 ) -> wasmtime::Result<Vec<u8>> {
-    let result = match inserted(bytes) {
+    let result = match insert_checks(bytes) {
         Ok(None) => return compile(bytes),
         Ok(Some(with_checks)) => compile(&with_checks),
         Err(error) => Err(error),
@@ -45,7 +45,7 @@ pub(crate) fn compiled(
 }
 
 /// The module or component with its checks; `None` if it needs none.
-pub(crate) fn inserted(bytes: &[u8]) -> wasmtime::Result<Option<Vec<u8>>> {
+pub(crate) fn insert_checks(bytes: &[u8]) -> wasmtime::Result<Option<Vec<u8>>> {
     let mut out = Vec::with_capacity(bytes.len());
     // Where the contents of the open nested modules and components, and of the last code section, begin in `out`.
     let mut nested_starts = Vec::new();
@@ -66,7 +66,7 @@ pub(crate) fn inserted(bytes: &[u8]) -> wasmtime::Result<Option<Vec<u8>>> {
                 }
                 Payload::CodeSectionStart { count, .. } => {
                     code_start = start;
-                    out.extend(padded(count as usize));
+                    out.extend(padded_leb128(count as usize));
                 }
                 _ => out.extend_from_slice(content),
             }
@@ -149,7 +149,7 @@ fn push_body(out: &mut Vec<u8>, body: &[u8], exits: &[usize]) {
     let mut copied = 0;
     for &exit in exits {
         out.extend_from_slice(&body[copied..exit]);
-        out.extend(CHECK);
+        out.extend(EMPTY_LOOP);
         copied = exit;
     }
     out.extend_from_slice(&body[copied..]);
@@ -164,11 +164,11 @@ fn begin_sized(out: &mut Vec<u8>) -> usize {
 
 /// Sets the size in front of `start` to the number of bytes that follow it.
 fn update_size(out: &mut [u8], start: usize) {
-    let size = padded(out.len() - start);
+    let size = padded_leb128(out.len() - start);
     out[start - SIZE_BYTES..start].copy_from_slice(&size);
 }
 
-fn padded(number: usize) -> [u8; SIZE_BYTES] {
+fn padded_leb128(number: usize) -> [u8; SIZE_BYTES] {
     std::array::from_fn(|index| {
         let bits = (number >> (7 * index)) as u8 & 0x7f;
         let is_last = index + 1 == SIZE_BYTES;

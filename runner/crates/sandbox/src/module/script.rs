@@ -7,11 +7,16 @@ mod tests;
 use std::ops::Range;
 use std::sync::OnceLock;
 
-use hourhand_sql::{Access, Dialect, Grant, Isolation, Statement, TimeZone, Token, unlocked_copy};
+use hourhand_sql::{
+    DatabaseAccess, DatabaseGrant, IsolationLevel, SessionTimeZone, SqlDialect, SqlToken,
+    Statement, find_unlocked_copy,
+};
 use hourhand_util::text;
 
-use self::split::{Fault, Splitter, is_name, name_in, refused};
-use crate::LoadError;
+use self::split::{
+    SqlStatementSplitter, SqlSyntaxError, first_parameter_in, is_parameter, refused,
+};
+use crate::ModuleLoadError;
 
 /// The largest `.sql` handler, in bytes.
 pub const SCRIPT_BYTES_MAX: u64 = 256 << 10;
@@ -21,40 +26,44 @@ const NAMES_MAX: usize = 1_000;
 /// The most keys in one name, such as the two of `:order.id`.
 const KEYS_MAX: usize = 8;
 /// The prefix of the names that stand for fields of the job.
-const FACT_PREFIX: &str = "hourhand.";
+const JOB_FIELD_PREFIX: &str = "hourhand.";
 /// The statements of PostgreSQL that take parameters, besides `CREATE TABLE … AS`.
 const WITH_PARAMETERS: &str =
     "( select insert update delete merge with values table call explain declare";
 
 /// A `.sql` handler, as each dialect reads it. Only its manifest shows which one counts.
 #[derive(Debug)]
-pub struct Script([ScriptInDialect; 3]);
+pub struct SqlScript([ScriptInDialect; 3]);
 
 /// The result of parsing a file in one dialect.
 #[derive(Debug)]
 struct ScriptInDialect {
-    dialect: Dialect,
-    parsed: Result<Vec<Step>, ScriptParseError>,
+    dialect: SqlDialect,
+    parsed: Result<Vec<SqlScriptStatement>, ScriptParseError>,
 }
 
 #[derive(Debug)]
 struct ScriptParseError {
     /// How far the dialect has read the file, in bytes.
     offset: usize,
-    error: LoadError,
+    error: ModuleLoadError,
 }
 
 impl ScriptParseError {
-    fn new(fault: Fault, text: &str) -> Self {
-        let message = format!("line {}: {}", line(text, fault.at), fault.message);
-        let error = if fault.is_cut {
-            LoadError::Incomplete(message)
+    fn new(fault: SqlSyntaxError, text: &str) -> Self {
+        let message = format!(
+            "line {}: {}",
+            line_number(text, fault.offset),
+            fault.message
+        );
+        let error = if fault.is_truncated {
+            ModuleLoadError::Incomplete(message)
         } else {
-            LoadError::Refused(message)
+            ModuleLoadError::Refused(message)
         };
         Self {
-            offset: fault.at,
-            error: error.tidied(),
+            offset: fault.offset,
+            error: error.sanitised(),
         }
     }
 
@@ -69,7 +78,7 @@ impl ScriptParseError {
 
 /// One statement.
 #[derive(Debug)]
-pub(crate) struct Step {
+pub(crate) struct SqlScriptStatement {
     /// The line on which it begins, from 1.
     pub(crate) line: usize,
     /// Its text, without the semicolon.
@@ -77,52 +86,52 @@ pub(crate) struct Step {
     /// Where each `:name` is in the text.
     pub(crate) names: Vec<Range<usize>>,
     /// What each name stands for.
-    pub(crate) sources: Vec<Source>,
+    pub(crate) sources: Vec<SqlParameterSource>,
     /// The times in RFC 3339 that it uses without a conversion.
-    raw_times: Vec<Moment>,
+    raw_times: Vec<JobTimestampKind>,
     /// The warning if it changes rows that an earlier statement has copied.
     copy_warning: Option<String>,
     /// Whether it has `RETURNING`.
     pub(crate) returns_changes: bool,
     /// For each access, why the statement cannot run with it. Cached, because each job needs it.
-    refusals: [OnceLock<Option<String>>; Access::ALL.len()],
+    refusals: [OnceLock<Option<String>>; DatabaseAccess::ALL.len()],
 }
 
-impl Step {
+impl SqlScriptStatement {
     pub(crate) fn statement(&self) -> Statement<'_> {
         Statement {
-            names: &self.names,
-            ..Statement::of(&self.text)
+            name_ranges: &self.names,
+            ..Statement::new(&self.text)
         }
     }
 }
 
 /// Where the value of a name comes from.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) enum Source {
+pub(crate) enum SqlParameterSource {
     /// Keys of the payload, joined by dots.
     Payload(String),
-    Fact(Fact),
+    Job(JobFieldParameter),
 }
 
 /// A field of the job that a statement can use as `:hourhand.NAME`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Fact {
+pub(crate) enum JobFieldParameter {
     JobId,
     Attempt,
-    Time(Moment, Form),
+    Time(JobTimestampKind, TimestampFormat),
 }
 
 /// A time of the job.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Moment {
+pub(crate) enum JobTimestampKind {
     Enqueued,
     Scheduled,
 }
 
 /// How a time is sent.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Form {
+pub(crate) enum TimestampFormat {
     Rfc3339,
     Utc,
     Milliseconds,
@@ -130,35 +139,47 @@ pub(crate) enum Form {
     Day,
 }
 
-const FACTS: [(&str, Fact); 9] = [
-    ("job_id", Fact::JobId),
-    ("attempt", Fact::Attempt),
-    ("enqueued_utc", Fact::Time(Moment::Enqueued, Form::Utc)),
+const JOB_FIELDS: [(&str, JobFieldParameter); 9] = [
+    ("job_id", JobFieldParameter::JobId),
+    ("attempt", JobFieldParameter::Attempt),
+    (
+        "enqueued_utc",
+        JobFieldParameter::Time(JobTimestampKind::Enqueued, TimestampFormat::Utc),
+    ),
     (
         "enqueued_ms",
-        Fact::Time(Moment::Enqueued, Form::Milliseconds),
+        JobFieldParameter::Time(JobTimestampKind::Enqueued, TimestampFormat::Milliseconds),
     ),
-    ("scheduled_utc", Fact::Time(Moment::Scheduled, Form::Utc)),
+    (
+        "scheduled_utc",
+        JobFieldParameter::Time(JobTimestampKind::Scheduled, TimestampFormat::Utc),
+    ),
     (
         "scheduled_ms",
-        Fact::Time(Moment::Scheduled, Form::Milliseconds),
+        JobFieldParameter::Time(JobTimestampKind::Scheduled, TimestampFormat::Milliseconds),
     ),
-    ("scheduled_day", Fact::Time(Moment::Scheduled, Form::Day)),
-    ("enqueued_at", Fact::Time(Moment::Enqueued, Form::Rfc3339)),
+    (
+        "scheduled_day",
+        JobFieldParameter::Time(JobTimestampKind::Scheduled, TimestampFormat::Day),
+    ),
+    (
+        "enqueued_at",
+        JobFieldParameter::Time(JobTimestampKind::Enqueued, TimestampFormat::Rfc3339),
+    ),
     (
         "scheduled_for",
-        Fact::Time(Moment::Scheduled, Form::Rfc3339),
+        JobFieldParameter::Time(JobTimestampKind::Scheduled, TimestampFormat::Rfc3339),
     ),
 ];
 
-impl Fact {
+impl JobFieldParameter {
     /// Its `:name`.
     pub(crate) fn name(self) -> String {
-        let name = FACTS
+        let name = JOB_FIELDS
             .iter()
             .find(|(_, fact)| *fact == self)
             .map_or("", |(name, _)| name);
-        format!(":{FACT_PREFIX}{name}")
+        format!(":{JOB_FIELD_PREFIX}{name}")
     }
 }
 
@@ -166,13 +187,13 @@ impl Fact {
 ///
 /// # Errors
 /// When a runner would refuse them.
-pub fn check_script(bytes: &[u8]) -> Result<(), LoadError> {
-    Script::parse(bytes).map(drop)
+pub fn check_script(bytes: &[u8]) -> Result<(), ModuleLoadError> {
+    SqlScript::parse(bytes).map(drop)
 }
 
-impl Script {
+impl SqlScript {
     /// Reads a file. If no dialect accepts it, the error is from the one that reads furthest.
-    pub(crate) fn parse(bytes: &[u8]) -> Result<Self, LoadError> {
+    pub(crate) fn parse(bytes: &[u8]) -> Result<Self, ModuleLoadError> {
         let script = Self::read(bytes)?;
 
         let mut furthest = None;
@@ -193,21 +214,22 @@ impl Script {
     ///
     /// # Errors
     /// When it is no text.
-    pub fn read(bytes: &[u8]) -> Result<Self, LoadError> {
-        let text = text_of(bytes).map_err(LoadError::tidied)?;
+    pub fn read(bytes: &[u8]) -> Result<Self, ModuleLoadError> {
+        let text = decode_text(bytes).map_err(ModuleLoadError::sanitised)?;
         let parse_in = |dialect| ScriptInDialect {
             dialect,
-            parsed: steps(dialect, &text).map_err(|fault| ScriptParseError::new(fault, &text)),
+            parsed: parse_statements(dialect, &text)
+                .map_err(|fault| ScriptParseError::new(fault, &text)),
         };
-        Ok(Self(Dialect::ALL.map(parse_in)))
+        Ok(Self(SqlDialect::ALL.map(parse_in)))
     }
 
     /// Its statements for a database. If the dialect is unknown, the first that can run them counts.
-    pub(crate) fn steps(
+    pub(crate) fn statements_for(
         &self,
-        dialect: Option<Dialect>,
-        access: Access,
-    ) -> Result<(Dialect, &[Step]), String> {
+        dialect: Option<SqlDialect>,
+        access: DatabaseAccess,
+    ) -> Result<(SqlDialect, &[SqlScriptStatement]), String> {
         let mut access_refusal = None;
         let mut parse_error = None;
 
@@ -230,9 +252,9 @@ impl Script {
     }
 
     /// The warning for a deploy, if it can lose rows in the database of this grant. Blocking, like [`Self::review`].
-    pub fn copy_warning(&self, grant: &Grant) -> Option<String> {
-        let dialect = dialect_of(grant);
-        let (_, steps) = self.steps(dialect, grant.access).ok()?;
+    pub fn copy_warning(&self, grant: &DatabaseGrant) -> Option<String> {
+        let dialect = configured_dialect(grant);
+        let (_, steps) = self.statements_for(dialect, grant.access).ok()?;
 
         copy_warning(steps, dialect, grant.access)
     }
@@ -241,9 +263,9 @@ impl Script {
     ///
     /// # Errors
     /// Why its jobs would fail before their first statement.
-    pub fn review(&self, grant: &Grant) -> Result<Vec<String>, String> {
-        let dialect = dialect_of(grant);
-        let (_, steps) = self.steps(dialect, grant.access)?;
+    pub fn review(&self, grant: &DatabaseGrant) -> Result<Vec<String>, String> {
+        let dialect = configured_dialect(grant);
+        let (_, steps) = self.statements_for(dialect, grant.access)?;
 
         // The schedule is unknown here, so it may have an offset from UTC.
         let has_offset = true;
@@ -252,10 +274,16 @@ impl Script {
 }
 
 /// The line and reason of the first statement that cannot run with this access.
-fn first_access_refusal(steps: &[Step], dialect: Dialect, access: Access) -> Option<String> {
+fn first_access_refusal(
+    steps: &[SqlScriptStatement],
+    dialect: SqlDialect,
+    access: DatabaseAccess,
+) -> Option<String> {
     for step in steps {
         let cached = &step.refusals[access as usize];
-        if let Some(reason) = cached.get_or_init(|| check(step, steps, dialect, access).err()) {
+        if let Some(reason) =
+            cached.get_or_init(|| check_access(step, steps, dialect, access).err())
+        {
             return Some(format!("line {}: {reason}", step.line));
         }
     }
@@ -263,28 +291,34 @@ fn first_access_refusal(steps: &[Step], dialect: Dialect, access: Access) -> Opt
 }
 
 /// Checks that a statement of this file can run with this access.
-fn check(step: &Step, file: &[Step], dialect: Dialect, access: Access) -> Result<(), String> {
+fn check_access(
+    step: &SqlScriptStatement,
+    file: &[SqlScriptStatement],
+    dialect: SqlDialect,
+    access: DatabaseAccess,
+) -> Result<(), String> {
     let statement = step.statement();
     statement.check(dialect, access)?;
 
-    let isolation = Isolation::chosen_by(&statements(file), dialect).unwrap_or_default();
+    let isolation =
+        IsolationLevel::chosen_by(&borrow_statements(file), dialect).unwrap_or_default();
     statement.check_isolation(dialect, access, isolation)
 }
 
-fn statements(steps: &[Step]) -> Vec<Statement<'_>> {
-    steps.iter().map(Step::statement).collect()
+fn borrow_statements(steps: &[SqlScriptStatement]) -> Vec<Statement<'_>> {
+    steps.iter().map(SqlScriptStatement::statement).collect()
 }
 
 /// The dialect by the operator's settings, if they have the database.
-pub(crate) fn dialect_of(grant: &Grant) -> Option<Dialect> {
-    Some(grant.settings.as_ref()?.address().ok()?.dialect())
+pub(crate) fn configured_dialect(grant: &DatabaseGrant) -> Option<SqlDialect> {
+    Some(grant.settings.as_ref()?.read_url().ok()?.dialect())
 }
 
 /// The warnings of a file, each with its line. `has_offset` is false if the schedule is in UTC.
 pub(crate) fn warnings(
-    steps: &[Step],
-    dialect: Option<Dialect>,
-    grant: &Grant,
+    steps: &[SqlScriptStatement],
+    dialect: Option<SqlDialect>,
+    grant: &DatabaseGrant,
     has_offset: bool,
 ) -> Vec<String> {
     let mut warnings = time_warnings(steps, dialect, grant, has_offset);
@@ -292,10 +326,14 @@ pub(crate) fn warnings(
     warnings
 }
 
-fn copy_warning(steps: &[Step], dialect: Option<Dialect>, access: Access) -> Option<String> {
-    let may_be_mysql = dialect.is_none_or(|dialect| dialect == Dialect::Mysql);
+fn copy_warning(
+    steps: &[SqlScriptStatement],
+    dialect: Option<SqlDialect>,
+    access: DatabaseAccess,
+) -> Option<String> {
+    let may_be_mysql = dialect.is_none_or(|dialect| dialect == SqlDialect::Mysql);
     // Without a transaction, the client's copy keeps no locks either.
-    if !may_be_mysql || access != Access::Write {
+    if !may_be_mysql || access != DatabaseAccess::Write {
         return None;
     }
 
@@ -307,9 +345,9 @@ fn copy_warning(steps: &[Step], dialect: Option<Dialect>, access: Access) -> Opt
 
 /// A warning for each time in RFC 3339 that may select the wrong rows.
 fn time_warnings(
-    steps: &[Step],
-    dialect: Option<Dialect>,
-    grant: &Grant,
+    steps: &[SqlScriptStatement],
+    dialect: Option<SqlDialect>,
+    grant: &DatabaseGrant,
     has_offset: bool,
 ) -> Vec<String> {
     let zone = grant
@@ -317,23 +355,27 @@ fn time_warnings(
         .as_ref()
         .and_then(|settings| settings.time_zone.as_ref());
 
-    let warning = |(line, moment): (usize, Moment)| {
+    let warning = |(line, moment): (usize, JobTimestampKind)| {
         let pitfall = match dialect {
-            Some(Dialect::Sqlite) => {
+            Some(SqlDialect::Sqlite) => {
                 "in an expression SQLite compares it as text, so that it is later than every time of the same day"
             }
-            Some(Dialect::Postgres) if moment == Moment::Scheduled && has_offset => {
+            Some(SqlDialect::Postgres) if moment == JobTimestampKind::Scheduled && has_offset => {
                 "a timestamp without a zone drops its offset"
             }
-            Some(Dialect::Mysql) if zone.is_some_and(|zone| *zone != TimeZone::utc()) => {
+            Some(SqlDialect::Mysql) if zone.is_some_and(|zone| *zone != SessionTimeZone::utc()) => {
                 "it is converted to the session's zone, while frameworks store UTC"
             }
             None => "it selects the wrong rows in SQLite, and with PostgreSQL's timestamp",
             Some(_) => return None,
         };
 
-        let [raw, utc, ms] = [Form::Rfc3339, Form::Utc, Form::Milliseconds]
-            .map(|form| Fact::Time(moment, form).name());
+        let [raw, utc, ms] = [
+            TimestampFormat::Rfc3339,
+            TimestampFormat::Utc,
+            TimestampFormat::Milliseconds,
+        ]
+        .map(|form| JobFieldParameter::Time(moment, form).name());
         Some(format!(
             "line {line}: {raw} is text in RFC 3339, and {pitfall}: use {utc}, or {ms} for milliseconds"
         ))
@@ -347,8 +389,8 @@ fn time_warnings(
 }
 
 /// The text of the file, with `\n` as the end of each line.
-fn text_of(bytes: &[u8]) -> Result<String, LoadError> {
-    let refused = |message| Err(LoadError::Refused(message));
+fn decode_text(bytes: &[u8]) -> Result<String, ModuleLoadError> {
+    let refused = |message| Err(ModuleLoadError::Refused(message));
     if bytes.len() as u64 > SCRIPT_BYTES_MAX {
         return refused(format!(
             "expected at most {SCRIPT_BYTES_MAX} bytes of SQL, got {}",
@@ -361,26 +403,29 @@ fn text_of(bytes: &[u8]) -> Result<String, LoadError> {
         );
     }
 
-    let text = text::decoded(bytes).map_err(LoadError::Refused)?;
+    let text = text::decode_text(bytes).map_err(ModuleLoadError::Refused)?;
     if text.contains('\0') {
         // A file that was extended first and is still being filled contains zeros.
-        return Err(LoadError::Incomplete(
+        return Err(ModuleLoadError::Incomplete(
             "the file has zero bytes in it: is it still being copied?".into(),
         ));
     }
     Ok(text.replace("\r\n", "\n").replace('\r', "\n"))
 }
 
-fn line(text: &str, offset: usize) -> usize {
+fn line_number(text: &str, offset: usize) -> usize {
     text[..offset].matches('\n').count() + 1
 }
 
-fn steps(dialect: Dialect, text: &str) -> Result<Vec<Step>, Fault> {
-    let mut splitter = Splitter::new(dialect, text);
+fn parse_statements(
+    dialect: SqlDialect,
+    text: &str,
+) -> Result<Vec<SqlScriptStatement>, SqlSyntaxError> {
+    let mut splitter = SqlStatementSplitter::new(dialect, text);
     let mut steps = Vec::new();
     let mut name_count = 0;
 
-    while let Some((sql, tokens)) = splitter.next()? {
+    while let Some((sql, tokens)) = splitter.next_statement()? {
         let first = &tokens[0];
         if steps.len() == STATEMENTS_MAX {
             let remedy = "split it into several handlers";
@@ -390,7 +435,7 @@ fn steps(dialect: Dialect, text: &str) -> Result<Vec<Step>, Fault> {
             );
         }
 
-        name_count += tokens.iter().filter(|token| is_name(token)).count();
+        name_count += tokens.iter().filter(|token| is_parameter(token)).count();
         if name_count > NAMES_MAX {
             let remedy = "pass a list as one JSON array";
             return refused(
@@ -400,73 +445,77 @@ fn steps(dialect: Dialect, text: &str) -> Result<Vec<Step>, Fault> {
         }
 
         check_start(dialect, sql, first)?;
-        if dialect == Dialect::Postgres {
-            check_places_of_names(&tokens)?;
+        if dialect == SqlDialect::Postgres {
+            check_parameter_positions(&tokens)?;
         }
-        steps.push(step(line(text, first.at), sql, &tokens)?);
+        steps.push(parse_statement(
+            line_number(text, first.offset),
+            sql,
+            &tokens,
+        )?);
     }
 
     if steps.is_empty() {
-        return Err(Fault {
-            at: 0,
+        return Err(SqlSyntaxError {
+            offset: 0,
             message: "expected an SQL statement, and the file has none".to_owned(),
-            is_cut: true,
+            is_truncated: true,
         });
     }
 
-    if let Some((index, warning)) = unlocked_copy(&statements(&steps)) {
+    if let Some((index, warning)) = find_unlocked_copy(&borrow_statements(&steps)) {
         steps[index].copy_warning = Some(warning);
     }
     Ok(steps)
 }
 
 /// Refuses transaction control, commands of a database's client, and text that is no statement.
-fn check_start(dialect: Dialect, sql: &str, first: &Token<'_>) -> Result<(), Fault> {
+fn check_start(dialect: SqlDialect, sql: &str, first: &SqlToken<'_>) -> Result<(), SqlSyntaxError> {
     const RULE: &str = "the runner begins and ends transactions. With the grant \"write\" the file is one transaction, \
                         and with \"autocommit\" each statement is one";
 
-    let statement = Statement::of(sql);
-    let is_set = dialect == Dialect::Mysql && statement.starts_with(dialect, "set");
+    let statement = Statement::new(sql);
+    let is_set = dialect == SqlDialect::Mysql && statement.starts_with(dialect, "set");
 
     let message = match first.text {
-        _ if dialect == Dialect::Mysql && first.is("end") => {
+        _ if dialect == SqlDialect::Mysql && first.is_any_of("end") => {
             "END has no block: put DELIMITER // before a statement with semicolons in it, and // after it"
                 .to_owned()
         }
-        word if statement.control(dialect, Access::Write).is_err() => {
+        word if statement.transaction_control(dialect, DatabaseAccess::Write).is_err() => {
             format!("remove {}: {RULE}", word.to_uppercase())
         }
-        _ if is_set && statement.has(dialect, "autocommit @@autocommit") => {
+        _ if is_set && statement.has_word(dialect, "autocommit @@autocommit") => {
             format!("remove SET autocommit: {RULE}")
         }
-        word if first.is("source system exit quit delimiter .") => {
+        word if first.is_any_of("source system exit quit delimiter .") => {
             format!("expected SQL, got a command of a client that begins with {word:?}: remove it")
         }
-        word if word.starts_with(char::is_alphanumeric) || word == "(" || first.is_mark() => return Ok(()),
+        word if word.starts_with(char::is_alphanumeric) || word == "(" || first.is_comment_delimiter() => return Ok(()),
         _ => {
             let start: String = first.text.chars().take(1).collect();
-            format!("expected a statement such as UPDATE, got {start:?}{}", text::pasted(&start))
+            format!("expected a statement such as UPDATE, got {start:?}{}", text::paste_hint(&start))
         }
     };
     refused(first, message)
 }
 
 /// Refuses a `:name` where PostgreSQL takes no parameter.
-fn check_places_of_names(tokens: &[Token<'_>]) -> Result<(), Fault> {
+fn check_parameter_positions(tokens: &[SqlToken<'_>]) -> Result<(), SqlSyntaxError> {
     let first = &tokens[0];
-    let has = |words| tokens.iter().any(|token| token.is(words));
-    let is_plpgsql = first.is("do") && (has("plpgsql") || !has("language"));
-    let is_create_table_as = first.is("create") && has("table") && has("as");
-    let takes_parameters = first.is(WITH_PARAMETERS) || is_create_table_as;
+    let has = |words| tokens.iter().any(|token| token.is_any_of(words));
+    let is_plpgsql = first.is_any_of("do") && (has("plpgsql") || !has("language"));
+    let is_create_table_as = first.is_any_of("create") && has("table") && has("as");
+    let takes_parameters = first.is_any_of(WITH_PARAMETERS) || is_create_table_as;
 
     let mut misplaced = None;
     if is_plpgsql {
         misplaced = tokens
             .iter()
-            .find_map(|token| Some((token, name_in(token.body()?)?)));
+            .find_map(|token| Some((token, first_parameter_in(token.dollar_quoted_body()?)?)));
     }
     if misplaced.is_none() && !takes_parameters {
-        let token = tokens.iter().find(|token| is_name(token));
+        let token = tokens.iter().find(|token| is_parameter(token));
         misplaced = token.map(|token| (token, token.text));
     }
     let Some((token, name)) = misplaced else {
@@ -481,32 +530,37 @@ fn check_places_of_names(tokens: &[Token<'_>]) -> Result<(), Fault> {
     refused(token, message)
 }
 
-fn step(line: usize, text: &str, tokens: &[Token<'_>]) -> Result<Step, Fault> {
-    let mut step = Step {
+fn parse_statement(
+    line: usize,
+    text: &str,
+    tokens: &[SqlToken<'_>],
+) -> Result<SqlScriptStatement, SqlSyntaxError> {
+    let mut step = SqlScriptStatement {
         line,
         text: text.to_owned(),
         names: Vec::new(),
         sources: Vec::new(),
         raw_times: Vec::new(),
         copy_warning: None,
-        returns_changes: tokens.iter().any(|token| token.is("returning")),
+        returns_changes: tokens.iter().any(|token| token.is_any_of("returning")),
         refusals: Default::default(),
     };
 
     for (index, name) in tokens.iter().enumerate() {
-        if !is_name(name) {
+        if !is_parameter(name) {
             continue;
         }
 
-        let source = source(name)?;
-        if let Source::Fact(Fact::Time(moment, Form::Rfc3339)) = source
+        let source = parameter_source(name)?;
+        if let SqlParameterSource::Job(JobFieldParameter::Time(moment, TimestampFormat::Rfc3339)) =
+            source
             && !is_converted_time(tokens, index)
             && !step.raw_times.contains(&moment)
         {
             step.raw_times.push(moment);
         }
 
-        let start = name.at - tokens[0].at;
+        let start = name.offset - tokens[0].offset;
         step.names.push(start..start + name.text.len());
         step.sources.push(source);
     }
@@ -514,8 +568,12 @@ fn step(line: usize, text: &str, tokens: &[Token<'_>]) -> Result<Step, Fault> {
 }
 
 /// Whether the `:name` at `index` has a cast, or is the argument of a date function of SQLite.
-fn is_converted_time(tokens: &[Token<'_>], index: usize) -> bool {
-    let is_at = |index: usize, words| tokens.get(index).is_some_and(|token| token.is(words));
+fn is_converted_time(tokens: &[SqlToken<'_>], index: usize) -> bool {
+    let is_at = |index: usize, words| {
+        tokens
+            .get(index)
+            .is_some_and(|token| token.is_any_of(words))
+    };
 
     let has_cast = is_at(index + 1, "::") && is_at(index + 2, "timestamptz text");
     let is_argument =
@@ -523,7 +581,7 @@ fn is_converted_time(tokens: &[Token<'_>], index: usize) -> bool {
     has_cast || is_argument
 }
 
-fn source(name: &Token<'_>) -> Result<Source, Fault> {
+fn parameter_source(name: &SqlToken<'_>) -> Result<SqlParameterSource, SqlSyntaxError> {
     let keys = &name.text[1..];
     if keys.split('.').count() > KEYS_MAX {
         return refused(
@@ -535,12 +593,12 @@ fn source(name: &Token<'_>) -> Result<Source, Fault> {
         );
     }
 
-    let Some(fact) = keys.strip_prefix(FACT_PREFIX) else {
-        return Ok(Source::Payload(keys.to_owned()));
+    let Some(fact) = keys.strip_prefix(JOB_FIELD_PREFIX) else {
+        return Ok(SqlParameterSource::Payload(keys.to_owned()));
     };
-    let Some((_, fact)) = FACTS.iter().find(|(known, _)| *known == fact) else {
-        let known = FACTS.map(|(_, fact)| fact.name()).join(", ");
+    let Some((_, fact)) = JOB_FIELDS.iter().find(|(known, _)| *known == fact) else {
+        let known = JOB_FIELDS.map(|(_, fact)| fact.name()).join(", ");
         return refused(name, format!("expected one of {known}, got {}", name.text));
     };
-    Ok(Source::Fact(*fact))
+    Ok(SqlParameterSource::Job(*fact))
 }

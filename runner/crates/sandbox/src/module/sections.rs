@@ -12,8 +12,8 @@ use wasmparser::{ImportSectionReader, Parser, Payload};
 
 use super::file_type::HEADER_BYTES;
 use super::world;
-use super::world::Needs;
-use crate::{LoadError, Role};
+use super::world::WasiImportNeeds;
+use crate::{ModuleLoadError, ModuleRole};
 
 // The module and the name of an import, each after its length.
 const PROC_EXIT: &[u8] = b"\x16wasi_snapshot_preview1\x09proc_exit";
@@ -23,13 +23,16 @@ const WASI: &str = "wasi:";
 const WASI_VERSION: &str = "@0.2.";
 
 /// The module for wit-component. The world of a handler is checked first; a command needs none.
-pub(crate) fn prepared(bytes: &[u8], role: Role) -> Result<Vec<u8>, LoadError> {
+pub(crate) fn prepare_for_wrapping(
+    bytes: &[u8],
+    role: ModuleRole,
+) -> Result<Vec<u8>, ModuleLoadError> {
     let mut prepared = bytes[..HEADER_BYTES].to_vec();
     let mut worlds = Vec::new();
-    let mut needs = Needs::default();
+    let mut needs = WasiImportNeeds::default();
 
     for payload in Parser::new(0).parse_all(bytes) {
-        let payload = payload.map_err(invalid)?;
+        let payload = payload.map_err(invalid_wasm_error)?;
         match &payload {
             Payload::CustomSection(custom) if custom.name() == "name" => {}
             Payload::CustomSection(custom) => {
@@ -39,7 +42,7 @@ pub(crate) fn prepared(bytes: &[u8], role: Role) -> Result<Vec<u8>, LoadError> {
                 continue;
             }
             Payload::ImportSection(imports) => {
-                let renamed = renamed(bytes, imports, &mut needs)?;
+                let renamed = rewrite_imports(bytes, imports, &mut needs)?;
                 push_section(&mut prepared, IMPORT_SECTION, &renamed);
                 continue;
             }
@@ -50,7 +53,7 @@ pub(crate) fn prepared(bytes: &[u8], role: Role) -> Result<Vec<u8>, LoadError> {
         }
     }
 
-    if role == Role::Handler {
+    if role == ModuleRole::Handler {
         world::check(&worlds)?;
     }
     world::embed(&mut prepared, role, needs)?;
@@ -58,17 +61,17 @@ pub(crate) fn prepared(bytes: &[u8], role: Role) -> Result<Vec<u8>, LoadError> {
 }
 
 /// The import section with `proc_exit` renamed, and with our version of WASI.
-fn renamed(
+fn rewrite_imports(
     bytes: &[u8],
     imports: &ImportSectionReader<'_>,
-    needs: &mut Needs,
-) -> Result<Vec<u8>, LoadError> {
+    needs: &mut WasiImportNeeds,
+) -> Result<Vec<u8>, ModuleLoadError> {
     let range = imports.range();
     let mut renamed = Vec::with_capacity(range.len());
     let mut copied_until = range.start;
 
     for import in imports.clone().into_imports_with_offsets() {
-        let (offset, import) = import.map_err(invalid)?;
+        let (offset, import) = import.map_err(invalid_wasm_error)?;
         let mut replace = |old: &[u8], new: &[u8]| {
             renamed.extend_from_slice(&bytes[copied_until..offset]);
             renamed.extend_from_slice(new);
@@ -79,11 +82,11 @@ fn renamed(
         if is_exit && bytes[offset..range.end].starts_with(PROC_EXIT) {
             needs.exit = true;
             replace(PROC_EXIT, EXIT_WITH_CODE);
-        } else if let Some(ours) = our_version(import.module) {
+        } else if let Some(ours) = with_our_wasi_version(import.module) {
             needs.wasi = true;
-            let old = name(import.module);
+            let old = encode_name(import.module);
             if bytes[offset..range.end].starts_with(&old) {
-                replace(&old, &name(&ours));
+                replace(&old, &encode_name(&ours));
             }
         }
     }
@@ -93,7 +96,7 @@ fn renamed(
 }
 
 /// Rewrites an import such as `wasi:http/types@0.2.4` to the patch version of our world; `None` outside WASI 0.2.
-fn our_version(module: &str) -> Option<String> {
+fn with_our_wasi_version(module: &str) -> Option<String> {
     let (interface, patch) = module.strip_prefix(WASI)?.split_once(WASI_VERSION)?;
     let ours = world::WASI_PATCH;
     let is_release = patch.bytes().all(|byte| byte.is_ascii_digit());
@@ -101,24 +104,24 @@ fn our_version(module: &str) -> Option<String> {
 }
 
 /// A name in the format of sections: its length, then its bytes.
-fn name(text: &str) -> Vec<u8> {
+fn encode_name(text: &str) -> Vec<u8> {
     let mut name = Vec::with_capacity(text.len() + 2);
-    push_size(&mut name, text.len());
+    push_leb128(&mut name, text.len());
     name.extend_from_slice(text.as_bytes());
     name
 }
 
-pub(super) fn invalid(error: wasmparser::BinaryReaderError) -> LoadError {
-    LoadError::Refused(format!("not valid WebAssembly: {error}"))
+pub(super) fn invalid_wasm_error(error: wasmparser::BinaryReaderError) -> ModuleLoadError {
+    ModuleLoadError::Refused(format!("not valid WebAssembly: {error}"))
 }
 
 fn push_section(module: &mut Vec<u8>, id: u8, content: &[u8]) {
     module.push(id);
-    push_size(module, content.len());
+    push_leb128(module, content.len());
     module.extend_from_slice(content);
 }
 
-fn push_size(bytes: &mut Vec<u8>, mut size: usize) {
+fn push_leb128(bytes: &mut Vec<u8>, mut size: usize) {
     while size >= 0x80 {
         bytes.push((size as u8) | 0x80);
         size >>= 7;
@@ -141,18 +144,18 @@ mod tests {
             ("wasi_snapshot_preview1", None),
             ("hourhand:job/host@0.1.0", None),
         ] {
-            assert_eq!(our_version(module).as_deref(), ours, "{module}");
+            assert_eq!(with_our_wasi_version(module).as_deref(), ours, "{module}");
         }
     }
 
     #[test]
     fn the_exit_import_has_the_version_of_our_world() {
         let interface = format!("wasi:cli/exit@0.2.{}", world::WASI_PATCH);
-        assert!(EXIT_WITH_CODE.starts_with(&name(&interface)));
+        assert!(EXIT_WITH_CODE.starts_with(&encode_name(&interface)));
     }
 
     #[test]
     fn the_length_of_a_long_name_takes_two_bytes() {
-        assert_eq!(name(&"x".repeat(200))[..3], [0xc8, 1, b'x']);
+        assert_eq!(encode_name(&"x".repeat(200))[..3], [0xc8, 1, b'x']);
     }
 }

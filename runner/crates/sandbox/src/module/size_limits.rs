@@ -6,7 +6,7 @@
 use hourhand_util::units::exact_size;
 use wasmparser::{Parser, Payload};
 
-use crate::LoadError;
+use crate::ModuleLoadError;
 
 /// The maximum size of a function body, in bytes. The largest that we have seen, in Python's interpreter, has 420 KiB.
 const FUNCTION_BYTES_MAX: u64 = 2 << 20;
@@ -14,11 +14,15 @@ const FUNCTION_BYTES_MAX: u64 = 2 << 20;
 const FUNCTIONS_MAX: u64 = 250_000;
 
 /// Refuses modules that would keep the compiler busy for too long.
-pub(crate) fn check(bytes: &[u8]) -> Result<(), LoadError> {
+pub(crate) fn check(bytes: &[u8]) -> Result<(), ModuleLoadError> {
     check_with(bytes, FUNCTION_BYTES_MAX, FUNCTIONS_MAX)
 }
 
-fn check_with(bytes: &[u8], function_bytes_max: u64, functions_max: u64) -> Result<(), LoadError> {
+fn check_with(
+    bytes: &[u8],
+    function_bytes_max: u64,
+    functions_max: u64,
+) -> Result<(), ModuleLoadError> {
     let mut function_count = 0;
     let mut longest_bytes = 0;
     for payload in Parser::new(0).parse_all(bytes) {
@@ -34,14 +38,14 @@ fn check_with(bytes: &[u8], function_bytes_max: u64, functions_max: u64) -> Resu
     }
 
     if longest_bytes > function_bytes_max {
-        return Err(LoadError::Refused(format!(
+        return Err(ModuleLoadError::Refused(format!(
             "it has a function of {}, and at most {} are compiled: split it, or generate data in its place",
             exact_size(longest_bytes),
             exact_size(function_bytes_max)
         )));
     }
     if function_count > functions_max {
-        return Err(LoadError::Refused(format!(
+        return Err(ModuleLoadError::Refused(format!(
             "it has {function_count} functions, and at most {functions_max} are compiled: split it into several handlers"
         )));
     }
@@ -76,7 +80,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_at_the_bounds_passes_and_what_is_over_them_is_said() {
+    fn function_size_and_count_are_refused_only_above_their_limits() {
         // The count of locals and the `end` opcode add two bytes to a body.
         assert_eq!(check_with(&module(3, 98), 100, 3), Ok(()));
         let long = check_with(&module(1, 99), 100, 3).unwrap_err().to_string();

@@ -14,13 +14,13 @@ use wasmtime::component::types::ComponentItem;
 use wasmtime::component::{Component, Instance, Linker, Val, WasmList};
 use wasmtime::{Store, StoreLimits, StoreLimitsBuilder, Trap, UpdateDeadline, bail};
 
-use super::code::Code;
-use super::code_store::Ready;
+use super::code::CompiledCode;
+use super::code_store::LinkableCode;
 use super::handler_metadata;
-use super::image::{IMAGE, READ_MEMORY, Separated};
+use super::image::{IMAGE_IMPORT, READ_MEMORY_EXPORT, SplitInterpreterComponent};
 use super::module_info::HANDLERS_SECTION;
 use crate::limits::engine::TABLE_ELEMENTS_MAX;
-use crate::{LoadError, Sandbox};
+use crate::{ModuleLoadError, Sandbox};
 
 /// The most random bytes of one call.
 const RANDOM_BYTES_MAX: u64 = 1 << 20;
@@ -30,17 +30,17 @@ const RANDOM_BYTES_MAX: u64 = 1 << 20;
 pub enum SnapshotError {
     /// The file is no engine that this sandbox can run.
     #[error("{0}")]
-    Engine(#[from] LoadError),
+    Engine(#[from] ModuleLoadError),
     /// The program failed, or declared invalid handlers. The text is the program's, and may have several lines.
     #[error("{0}")]
     Program(String),
 }
 
 /// An engine that has prepared a program.
-pub struct Prepared<'a> {
+pub struct PreparedInterpreter<'a> {
     /// What `prepare` returned.
-    pub answer: Vec<u8>,
-    engine: Separated<'a>,
+    pub output: Vec<u8>,
+    component: SplitInterpreterComponent<'a>,
     store: Store<StoreLimits>,
     instance: Instance,
     memory_bytes_max: u64,
@@ -53,21 +53,21 @@ pub(crate) fn prepare<'a>(
     program: &[u8],
     time_max: Duration,
     log: fn(&str),
-) -> Result<Prepared<'a>, SnapshotError> {
+) -> Result<PreparedInterpreter<'a>, SnapshotError> {
     let no_engine =
-        |reason: String| LoadError::Refused(format!("it is no engine: {reason}")).tidied();
+        |reason: String| ModuleLoadError::Refused(format!("it is no engine: {reason}")).sanitised();
     let wrong_shape =
         || no_engine("expected the component of an interpreter, with one memory".to_owned());
 
-    let (info, _) = sandbox.loader.checked(bytes)?;
+    let (info, _) = sandbox.loader.read_and_check(bytes)?;
     if !info.declared?.is_empty() {
         return Err(no_engine("it has handlers already".to_owned()).into());
     }
 
-    let engine = Separated::of(bytes).ok_or_else(wrong_shape)?;
-    let ready = sandbox.loader.code.of_separated(&engine)?;
+    let engine = SplitInterpreterComponent::parse(bytes).ok_or_else(wrong_shape)?;
+    let ready = sandbox.loader.code.for_interpreter(&engine)?;
     sandbox.trim_cache();
-    let Ready {
+    let LinkableCode {
         code,
         image: Some(image),
         ..
@@ -75,14 +75,14 @@ pub(crate) fn prepare<'a>(
     else {
         return Err(wrong_shape().into());
     };
-    let Code::Component(component) = &*code else {
+    let CompiledCode::Component(component) = &*code else {
         return Err(wrong_shape().into());
     };
 
-    let _ticking = sandbox.shared.ticker.guest();
+    let _ticking = sandbox.shared.ticker.register_guest();
     let memory_bytes_max = sandbox.memory_bytes_max;
     let mut store = limited_store(component.engine(), memory_bytes_max, time_max);
-    let instance = linker(component, &image, log)
+    let instance = build_time_linker(component, &image, log)
         .and_then(|linker| linker.instantiate(&mut store, component))
         .map_err(|error| no_engine(format!("{error:#}")))?;
 
@@ -91,12 +91,12 @@ pub(crate) fn prepare<'a>(
         .map_err(|error| no_engine(format!("prepare: {error:#}")))?;
     let (output,) = prepare
         .call(&mut store, (program,))
-        .map_err(|error| stopped(&error, memory_bytes_max))?;
+        .map_err(|error| explain_trap(&error, memory_bytes_max))?;
     let output = output.map_err(SnapshotError::Program)?;
 
-    Ok(Prepared {
-        answer: output,
-        engine,
+    Ok(PreparedInterpreter {
+        output,
+        component: engine,
         store,
         instance,
         memory_bytes_max,
@@ -130,30 +130,30 @@ fn limited_store(
     store
 }
 
-impl Prepared<'_> {
+impl PreparedInterpreter<'_> {
     /// Takes the snapshot, as a module with the handlers that the output declares.
     ///
     /// # Errors
     /// When the output is not valid as the section `hourhand.handlers`.
     pub fn into_module(mut self) -> Result<Vec<u8>, SnapshotError> {
-        handler_metadata::parse(&self.answer)
-            .and_then(|declared| handler_metadata::no_kind_twice(&declared))
+        handler_metadata::parse(&self.output)
+            .and_then(|declared| handler_metadata::check_unique_kinds(&declared))
             .map_err(|error| SnapshotError::Program(error.to_string()))?;
 
         let (memory,) = self
             .instance
-            .get_typed_func::<(), (WasmList<u8>,)>(&mut self.store, READ_MEMORY)
+            .get_typed_func::<(), (WasmList<u8>,)>(&mut self.store, READ_MEMORY_EXPORT)
             .and_then(|read| read.call(&mut self.store, ()))
-            .map_err(|error| stopped(&error, self.memory_bytes_max))?;
+            .map_err(|error| explain_trap(&error, self.memory_bytes_max))?;
         let contents = memory.as_le_slice(&self.store);
 
         Ok(self
-            .engine
-            .with_memory(contents, HANDLERS_SECTION, &self.answer))
+            .component
+            .with_memory(contents, HANDLERS_SECTION, &self.output))
     }
 }
 
-fn stopped(error: &wasmtime::Error, memory_bytes_max: u64) -> SnapshotError {
+fn explain_trap(error: &wasmtime::Error, memory_bytes_max: u64) -> SnapshotError {
     SnapshotError::Program(match error.downcast_ref::<Trap>() {
         Some(Trap::StackOverflow) => "the code outside of handlers recursed too deeply".to_owned(),
         Some(trap) => format!(
@@ -165,14 +165,14 @@ fn stopped(error: &wasmtime::Error, memory_bytes_max: u64) -> SnapshotError {
 }
 
 /// A linker with the image, which sends every function that the component imports to [`answer`].
-fn linker(
+fn build_time_linker(
     component: &Component,
     image: &wasmtime::Module,
     log: fn(&str),
 ) -> wasmtime::Result<Linker<StoreLimits>> {
     let engine = component.engine();
     let mut linker = Linker::new(engine);
-    linker.root().module(IMAGE, image)?;
+    linker.root().module(IMAGE_IMPORT, image)?;
 
     for (interface, import) in component.component_type().imports(engine) {
         let ComponentItem::ComponentInstance(instance) = import.ty else {
@@ -184,7 +184,7 @@ fn linker(
             if let ComponentItem::ComponentFunc(_) = export.ty {
                 let name = format!("{interface}.{function}");
                 functions.func_new(function, move |_, _, args, results| {
-                    let returned = answer(&name, args, log)?;
+                    let returned = answer_host_call(&name, args, log)?;
                     if let (Some(value), [result]) = (returned, results) {
                         *result = value;
                     }
@@ -201,7 +201,7 @@ fn linker(
 
 /// Implements the imports that work without a job: the log, clocks, random numbers and an empty
 /// environment. Any other fails with its name: add it here if an upgraded interpreter needs it.
-fn answer(function: &str, args: &[Val], log: fn(&str)) -> wasmtime::Result<Option<Val>> {
+fn answer_host_call(function: &str, args: &[Val], log: fn(&str)) -> wasmtime::Result<Option<Val>> {
     let time = |time: Duration| {
         let seconds = ("seconds".to_owned(), Val::U64(time.as_secs()));
         let nanoseconds = ("nanoseconds".to_owned(), Val::U32(time.subsec_nanos()));

@@ -10,7 +10,7 @@ use wasmparser::{Parser, Payload, ValType};
 pub(crate) const EXPORT: &str = "hourhand:stack-pointer";
 
 /// The module, with that export if its first global can be a stack pointer. The module must import no global.
-pub(crate) fn exported(bytes: &[u8]) -> wasmparser::Result<Vec<u8>> {
+pub(crate) fn add_export(bytes: &[u8]) -> wasmparser::Result<Vec<u8>> {
     let mut module = Module::new();
     let mut has_stack_pointer = false;
 

@@ -12,7 +12,7 @@ use wit_component::{StringEncoding, embed_component_metadata};
 use wit_parser::abi::{AbiVariant, WasmSignature};
 use wit_parser::{Function, Interface, Resolve, Type, TypeDefKind, WorldId, WorldItem};
 
-use crate::{LoadError, Role};
+use crate::{ModuleLoadError, ModuleRole};
 
 /// The interface between host and handler.
 pub(crate) const JOB_WIT: &str = include_str!("../../wit/job.wit");
@@ -51,30 +51,32 @@ const HANDLER: &str = "hourhand:job/handler";
 
 /// Imports of a module beside `hourhand:job` and preview 1.
 #[derive(Debug, Clone, Copy, Default)]
-pub(crate) struct Needs {
+pub(crate) struct WasiImportNeeds {
     /// `wasi:cli/exit`, for `proc_exit`.
     pub(crate) exit: bool,
     /// Any other part of WASI 0.2.
     pub(crate) wasi: bool,
 }
 
-struct World {
+struct WitWorld {
     resolve: Resolve,
     id: WorldId,
 }
 
 /// The parsed worlds. A test checks that all of them parse.
-static JOB: LazyLock<Result<World, String>> = LazyLock::new(|| parsed(JOB_WIT, "interpreter"));
-static EXIT: LazyLock<Result<World, String>> = LazyLock::new(|| parsed(EXIT_WIT, "exits"));
+static JOB: LazyLock<Result<WitWorld, String>> =
+    LazyLock::new(|| parse_world(JOB_WIT, "interpreter"));
+static EXIT: LazyLock<Result<WitWorld, String>> = LazyLock::new(|| parse_world(EXIT_WIT, "exits"));
 
-static WASI: LazyLock<Result<World, String>> = LazyLock::new(|| parsed_all(&WASI_WIT, "imports"));
+static WASI: LazyLock<Result<WitWorld, String>> =
+    LazyLock::new(|| parse_world_from_files(&WASI_WIT, "imports"));
 
-fn parsed(wit: &str, world: &str) -> Result<World, String> {
-    parsed_all(&[("job.wit", wit)], world)
+fn parse_world(wit: &str, world: &str) -> Result<WitWorld, String> {
+    parse_world_from_files(&[("job.wit", wit)], world)
 }
 
 /// Parses `files` and selects the world from the last one. Each file may use only those before it.
-fn parsed_all(files: &[(&str, &str)], world: &str) -> Result<World, String> {
+fn parse_world_from_files(files: &[(&str, &str)], world: &str) -> Result<WitWorld, String> {
     let mut resolve = Resolve::default();
     let mut last_package = None;
     for (name, wit) in files {
@@ -87,17 +89,17 @@ fn parsed_all(files: &[(&str, &str)], world: &str) -> Result<World, String> {
     let id = resolve
         .select_world(last_package.as_slice(), Some(world))
         .map_err(|error| format!("{error:#}"))?;
-    Ok(World { resolve, id })
+    Ok(WitWorld { resolve, id })
 }
 
 /// All that modules may import.
 #[cfg(test)]
-pub(crate) fn all() -> [&'static Resolve; 2] {
+pub(crate) fn all_importable() -> [&'static Resolve; 2] {
     [&JOB, &WASI].map(|world| &world.as_ref().expect("it parses").resolve)
 }
 
 /// The interfaces that a world imports, with their full names.
-fn imports(world: &World) -> impl Iterator<Item = (String, &Interface)> {
+fn imported_interfaces(world: &WitWorld) -> impl Iterator<Item = (String, &Interface)> {
     world.resolve.worlds[world.id]
         .imports
         .values()
@@ -112,7 +114,7 @@ fn imports(world: &World) -> impl Iterator<Item = (String, &Interface)> {
 /// How a core module imports this function of `wit/job.wit`; `None` if the file has no such function.
 pub(crate) fn core_signature(interface: &str, name: &str) -> Option<WasmSignature> {
     let job = JOB.as_ref().ok()?;
-    let (_, interface) = imports(job).find(|(full_name, _)| full_name == interface)?;
+    let (_, interface) = imported_interfaces(job).find(|(full_name, _)| full_name == interface)?;
     let function = interface.functions.get(name)?;
     Some(
         job.resolve
@@ -120,37 +122,43 @@ pub(crate) fn core_signature(interface: &str, name: &str) -> Option<WasmSignatur
     )
 }
 
-fn trusted(world: &'static LazyLock<Result<World, String>>) -> Result<&'static World, LoadError> {
+fn built_in(
+    world: &'static LazyLock<Result<WitWorld, String>>,
+) -> Result<&'static WitWorld, ModuleLoadError> {
     world
         .as_ref()
-        .map_err(|error| LoadError::Compile(error.clone()))
+        .map_err(|error| ModuleLoadError::Compile(error.clone()))
 }
 
 /// Adds our world to the core module of a handler, and to any module what it needs of WASI.
-pub(crate) fn embed(module: &mut Vec<u8>, role: Role, needs: Needs) -> Result<(), LoadError> {
-    let job = if role == Role::Handler {
-        Some(trusted(&JOB)?)
+pub(crate) fn embed(
+    module: &mut Vec<u8>,
+    role: ModuleRole,
+    needs: WasiImportNeeds,
+) -> Result<(), ModuleLoadError> {
+    let job = if role == ModuleRole::Handler {
+        Some(built_in(&JOB)?)
     } else {
         None
     };
     let wasi = if needs.wasi {
-        Some(trusted(&WASI)?)
+        Some(built_in(&WASI)?)
     } else if needs.exit {
-        Some(trusted(&EXIT)?)
+        Some(built_in(&EXIT)?)
     } else {
         None
     };
 
     for world in [job, wasi].into_iter().flatten() {
         embed_component_metadata(module, &world.resolve, world.id, StringEncoding::UTF8)
-            .map_err(|error| LoadError::Compile(format!("{error:#}")))?;
+            .map_err(|error| ModuleLoadError::Compile(format!("{error:#}")))?;
     }
     Ok(())
 }
 
 /// Refuses a module whose world differs: one of its sections must export our handler, with our types.
-pub(crate) fn check(sections: &[&[u8]]) -> Result<(), LoadError> {
-    let ours = trusted(&JOB)?;
+pub(crate) fn check(sections: &[&[u8]]) -> Result<(), ModuleLoadError> {
+    let ours = built_in(&JOB)?;
     if sections.is_empty() {
         return refused(
             "it exports a handler but carries no WIT world: was it stripped of all custom sections? \
@@ -160,30 +168,30 @@ pub(crate) fn check(sections: &[&[u8]]) -> Result<(), LoadError> {
 
     for section in sections {
         let theirs = decode_untrusted(section)?;
-        if let Some(handler) = interface(&theirs, HANDLER, Side::Export) {
-            is_utf8(section)?;
-            return same(&theirs, handler, ours);
+        if let Some(handler) = find_interface(&theirs, HANDLER, ImportOrExport::Export) {
+            check_utf8(section)?;
+            return check_signatures(&theirs, handler, ours);
         }
     }
     refused("its WIT world does not export hourhand:job/handler")
 }
 
 /// Decodes the world in a module's section. wit-parser may panic on a damaged one.
-fn decode_untrusted(section: &[u8]) -> Result<World, LoadError> {
+fn decode_untrusted(section: &[u8]) -> Result<WitWorld, ModuleLoadError> {
     if section.len() > SECTION_BYTES_MAX {
         return refused("its WIT world is too large");
     }
 
     let decode = || wit_parser::decoding::decode_world(section);
     match catch_unwind(AssertUnwindSafe(decode)) {
-        Ok(Ok((resolve, id))) => Ok(World { resolve, id }),
+        Ok(Ok((resolve, id))) => Ok(WitWorld { resolve, id }),
         Ok(Err(error)) => refused(&format!("its WIT world does not decode: {error:#}")),
         Err(_) => refused("its WIT world does not decode"),
     }
 }
 
-fn refused<T>(cause: &str) -> Result<T, LoadError> {
-    Err(LoadError::Refused(format!(
+fn refused<T>(cause: &str) -> Result<T, ModuleLoadError> {
+    Err(ModuleLoadError::Refused(format!(
         "{cause}; build it with the hourhand-sdk of this runner's version"
     )))
 }
@@ -192,7 +200,7 @@ fn refused<T>(cause: &str) -> Result<T, LoadError> {
 ///
 /// This reads a private section of wit-component: a version byte, then the encoding. If the tests
 /// below fail after an upgrade, follow its `metadata.rs`.
-fn is_utf8(section: &[u8]) -> Result<(), LoadError> {
+fn check_utf8(section: &[u8]) -> Result<(), ModuleLoadError> {
     const ENCODING_SECTION: &str = "wit-component-encoding";
     const UTF8: u8 = 0;
 
@@ -211,16 +219,20 @@ fn is_utf8(section: &[u8]) -> Result<(), LoadError> {
 }
 
 #[derive(Clone, Copy)]
-enum Side {
+enum ImportOrExport {
     Import,
     Export,
 }
 
 /// The interface with this name, in any version, on this side of the world.
-fn interface<'a>(world: &'a World, name: &str, side: Side) -> Option<&'a Interface> {
+fn find_interface<'a>(
+    world: &'a WitWorld,
+    name: &str,
+    side: ImportOrExport,
+) -> Option<&'a Interface> {
     let items = match side {
-        Side::Import => &world.resolve.worlds[world.id].imports,
-        Side::Export => &world.resolve.worlds[world.id].exports,
+        ImportOrExport::Import => &world.resolve.worlds[world.id].imports,
+        ImportOrExport::Export => &world.resolve.worlds[world.id].exports,
     };
 
     items.values().find_map(|item| {
@@ -240,9 +252,13 @@ fn interface<'a>(world: &'a World, name: &str, side: Side) -> Option<&'a Interfa
 }
 
 /// Compares the signature of the handler, and those of the host functions that it calls.
-fn same(theirs: &World, handler: &Interface, ours: &World) -> Result<(), LoadError> {
-    let Some(our_handler) = interface(ours, HANDLER, Side::Export) else {
-        return Err(LoadError::Compile(
+fn check_signatures(
+    theirs: &WitWorld,
+    handler: &Interface,
+    ours: &WitWorld,
+) -> Result<(), ModuleLoadError> {
+    let Some(our_handler) = find_interface(ours, HANDLER, ImportOrExport::Export) else {
+        return Err(ModuleLoadError::Compile(
             "wit/job.wit exports no handler".to_owned(),
         ));
     };
@@ -258,12 +274,12 @@ fn same(theirs: &World, handler: &Interface, ours: &World) -> Result<(), LoadErr
         }
     }
 
-    for (_, our_side) in imports(ours) {
+    for (_, our_side) in imported_interfaces(ours) {
         let offered = format!(
             "hourhand:job/{}",
             our_side.name.as_deref().unwrap_or_default()
         );
-        let Some(their_side) = interface(theirs, &offered, Side::Import) else {
+        let Some(their_side) = find_interface(theirs, &offered, ImportOrExport::Import) else {
             continue;
         };
         for (name, function) in &their_side.functions {
@@ -368,7 +384,7 @@ mod tests {
 
     /// The section of a WIT world.
     fn section(wit: &str, world: &str, encoding: StringEncoding) -> Vec<u8> {
-        let world = parsed(wit, world).unwrap();
+        let world = parse_world(wit, world).unwrap();
         wit_component::metadata::encode(&world.resolve, world.id, encoding, None).unwrap()
     }
 
@@ -379,7 +395,7 @@ mod tests {
     }
 
     #[test]
-    fn our_own_worlds_are_there() {
+    fn the_built_in_worlds_parse() {
         for world in [&JOB, &EXIT, &WASI] {
             assert_eq!(world.as_ref().err(), None);
         }
@@ -430,7 +446,7 @@ mod tests {
     }
 
     #[test]
-    fn all_that_the_host_offers_is_looked_at() {
+    fn every_imported_interface_is_compared() {
         for (from, to, words) in [
             (
                 "percent: u8",
@@ -458,7 +474,7 @@ mod tests {
     }
 
     #[test]
-    fn strings_are_utf_8_and_a_world_of_something_else_is_none() {
+    fn strings_in_utf16_are_refused() {
         let utf16 = section(JOB_WIT, "job-handler", StringEncoding::UTF16);
         assert!(check(&[&utf16]).unwrap_err().to_string().contains("UTF-8"));
     }

@@ -6,9 +6,9 @@ use wasi_preview1_component_adapter_provider::{
 };
 use wit_component::ComponentEncoder;
 
-use super::module_info::ModuleInfo;
+use super::module_info::WasmModuleInfo;
 use super::sections;
-use crate::{LoadError, Role};
+use crate::{ModuleLoadError, ModuleRole};
 
 /// Part of the cache keys: change it with the versions of wit-component and the adapter in Cargo.toml, and with
 /// the rule for which modules are wrapped, or what the others get.
@@ -17,13 +17,13 @@ pub(crate) const WRAPPER: &str = "wit-component 0.254, adapter 48.0.12, wasi 0.2
 /// Wraps the core module of a handler, or a command that needs WASI 0.2.
 pub(crate) fn core_module(
     bytes: &[u8],
-    info: &ModuleInfo,
-    role: Role,
-) -> Result<Vec<u8>, LoadError> {
-    let prepared = sections::prepared(bytes, role)?;
+    info: &WasmModuleInfo,
+    role: ModuleRole,
+) -> Result<Vec<u8>, ModuleLoadError> {
+    let prepared = sections::prepare_for_wrapping(bytes, role)?;
     let adapter = match role {
-        Role::Handler => WASI_SNAPSHOT_PREVIEW1_REACTOR_ADAPTER,
-        Role::Command => WASI_SNAPSHOT_PREVIEW1_COMMAND_ADAPTER,
+        ModuleRole::Handler => WASI_SNAPSHOT_PREVIEW1_REACTOR_ADAPTER,
+        ModuleRole::Command => WASI_SNAPSHOT_PREVIEW1_COMMAND_ADAPTER,
     };
 
     ComponentEncoder::default()
@@ -31,17 +31,17 @@ pub(crate) fn core_module(
         .module(&prepared)
         .and_then(|encoder| encoder.adapter(WASI_SNAPSHOT_PREVIEW1_ADAPTER_NAME, adapter))
         .and_then(|mut encoder| encoder.encode())
-        .map_err(|error| explained(&format!("{error:#}"), info, role))
+        .map_err(|error| explain_error(&format!("{error:#}"), info, role))
 }
 
 /// Chooses a fix by words in wit-component's message. If those change, the fix is only less exact.
-fn explained(error: &str, info: &ModuleInfo, role: Role) -> LoadError {
+fn explain_error(error: &str, info: &WasmModuleInfo, role: ModuleRole) -> ModuleLoadError {
     let first_line = error.lines().next().unwrap_or_default();
     let is_type_error = error.contains("type mismatch")
         || error.contains("has type")
         || error.contains("expected type");
 
-    let fix = if role == Role::Command {
+    let fix = if role == ModuleRole::Command {
         "rebuild it for wasm32-wasip1 or wasm32-wasip2"
     } else if is_type_error {
         "its handler has another signature than hourhand:job asks for: build it with the hourhand-sdk of this \
@@ -57,7 +57,7 @@ fn explained(error: &str, info: &ModuleInfo, role: Role) -> LoadError {
     } else {
         format!(" (made by {})", info.producers.join(", "))
     };
-    LoadError::Refused(format!("cannot be wrapped: {first_line}{tools}; {fix}"))
+    ModuleLoadError::Refused(format!("cannot be wrapped: {first_line}{tools}; {fix}"))
 }
 
 #[cfg(test)]

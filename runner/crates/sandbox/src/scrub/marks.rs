@@ -3,12 +3,12 @@
 use std::cmp::Reverse;
 use std::sync::Arc;
 
-use super::HIDDEN;
-use super::readings::readings;
+use super::HIDDEN_MARK;
+use super::decodings::decodings;
 use crate::grants::{SecretGrant, SecretText};
 
 /// Shorter values are not looked for: they could be part of any word.
-pub(crate) const BYTES_MIN: usize = 4;
+pub(crate) const VALUE_BYTES_MIN: usize = 4;
 /// A shorter hidden value counts only as a word of its own: a postal code is also part of many a timestamp.
 const INSIDE_WORDS_BYTES_MIN: usize = 8;
 /// The beginning of a cut value is compared in whole blocks of this size, and the mark also covers the rest up to the cut,
@@ -21,36 +21,36 @@ const ESCAPE_BYTES_MAX: usize = 9;
 /// The least number of bytes that a search may compare before it marks every block that matches.
 const COMPARISONS_MIN: usize = 1 << 16;
 
-/// The most that a hidden value counts in [`Marks::value_bytes_max`]. Otherwise one long text would erase a whole log.
+/// The most that a hidden value counts in [`SecretMatcher::value_bytes_max`]. Otherwise one long text would erase a whole log.
 const HIDDEN_MARGIN_MAX: usize = 4 << 10;
 
 /// Which parts of values get a mark.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Parts {
+pub(super) enum SecretMatchMode {
     Whole,
     /// Also the beginning of a value, where a cut follows, and each line of a secret.
-    AlsoCut,
+    AlsoTruncated,
 }
 
 /// The values to look for.
-pub(super) struct Marks {
+pub(super) struct SecretMatcher {
     /// Sorted, so that the values with the same beginning are neighbours.
-    values: Vec<Sought>,
+    values: Vec<SecretPattern>,
     /// Whether any value begins with this byte.
     first_bytes: [bool; 256],
     /// The lines of secrets that have several. Tracebacks and pretty-printers put their own text between them.
-    lines: Option<Box<Marks>>,
+    lines: Option<Box<SecretMatcher>>,
 }
 
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
-struct Sought {
+struct SecretPattern {
     bytes: Vec<u8>,
-    kind: Kind,
+    kind: SecretPatternKind,
     mark: Arc<str>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-enum Kind {
+enum SecretPatternKind {
     /// A mark replaces itself, so that a second pass finds no value inside it.
     Mark,
     Secret,
@@ -58,46 +58,54 @@ enum Kind {
 }
 
 /// A value in a text.
-struct Found<'a> {
+struct SecretMatch<'a> {
     begin: usize,
     end: usize,
-    is_cut: bool,
-    value: &'a Sought,
+    is_partial: bool,
+    value: &'a SecretPattern,
 }
 
 /// How far the text at one position agrees with the values.
 #[derive(Default)]
-struct Agreement<'a> {
+struct PrefixMatch<'a> {
     bytes: usize,
     /// The longest value that is there in full.
-    whole: Option<&'a Sought>,
+    whole: Option<&'a SecretPattern>,
     /// The most whole blocks that agree, in bytes, and a value that begins with them.
-    blocks: Option<(usize, &'a Sought)>,
+    blocks: Option<(usize, &'a SecretPattern)>,
 }
 
-impl Marks {
+impl SecretMatcher {
     pub(super) fn new(secrets: &[SecretGrant], has_hidden_values: bool) -> Self {
         let mut values = Vec::new();
         let mut lines = Vec::new();
         for secret in secrets {
-            let mark: Arc<str> = SecretText::stand_in(&secret.name).0.into();
-            values.push(Sought::new(&mark, Kind::Mark, &mark));
-            values.push(Sought::new(&secret.value.0, Kind::Secret, &mark));
+            let mark: Arc<str> = SecretText::placeholder(&secret.name).0.into();
+            values.push(SecretPattern::new(&mark, SecretPatternKind::Mark, &mark));
+            values.push(SecretPattern::new(
+                &secret.value.0,
+                SecretPatternKind::Secret,
+                &mark,
+            ));
             for line in long_lines(&secret.value.0) {
-                lines.push(Sought::new(line, Kind::Secret, &mark));
+                lines.push(SecretPattern::new(line, SecretPatternKind::Secret, &mark));
             }
         }
         if has_hidden_values {
-            values.push(Sought::new(HIDDEN, Kind::Mark, &HIDDEN.into()));
+            values.push(SecretPattern::new(
+                HIDDEN_MARK,
+                SecretPatternKind::Mark,
+                &HIDDEN_MARK.into(),
+            ));
         }
 
         Self {
-            lines: (!lines.is_empty()).then(|| Box::new(Self::of(lines))),
-            ..Self::of(values)
+            lines: (!lines.is_empty()).then(|| Box::new(Self::from_patterns(lines))),
+            ..Self::from_patterns(values)
         }
     }
 
-    fn of(values: Vec<Sought>) -> Self {
+    fn from_patterns(values: Vec<SecretPattern>) -> Self {
         let mut marks = Self {
             values: Vec::new(),
             first_bytes: [false; 256],
@@ -108,17 +116,17 @@ impl Marks {
     }
 
     /// Adds values that `record_without` names.
-    pub(super) fn hide(&mut self, values: Vec<String>) {
-        let mark = HIDDEN.into();
+    pub(super) fn add_hidden_values(&mut self, values: Vec<String>) {
+        let mark = HIDDEN_MARK.into();
         self.add(
             values
                 .into_iter()
-                .map(|value| Sought::new(&value, Kind::Hidden, &mark)),
+                .map(|value| SecretPattern::new(&value, SecretPatternKind::Hidden, &mark)),
         );
     }
 
-    fn add(&mut self, values: impl Iterator<Item = Sought>) {
-        for value in values.filter(|value| value.bytes.len() >= BYTES_MIN) {
+    fn add(&mut self, values: impl Iterator<Item = SecretPattern>) {
+        for value in values.filter(|value| value.bytes.len() >= VALUE_BYTES_MIN) {
             self.first_bytes[usize::from(value.bytes[0])] = true;
             self.values.push(value);
         }
@@ -136,10 +144,13 @@ impl Marks {
             }
         };
 
-        let values = self.values.iter().filter(|value| value.kind != Kind::Mark);
-        let bytes = |value: &Sought| {
+        let values = self
+            .values
+            .iter()
+            .filter(|value| value.kind != SecretPatternKind::Mark);
+        let bytes = |value: &SecretPattern| {
             let bytes: usize = value.bytes.iter().map(escaped_bytes).sum();
-            if value.kind == Kind::Hidden {
+            if value.kind == SecretPatternKind::Hidden {
                 bytes.min(HIDDEN_MARGIN_MAX)
             } else {
                 bytes
@@ -149,13 +160,13 @@ impl Marks {
     }
 
     /// `text` with a mark in place of each value; `None` if it has no value.
-    pub(super) fn put(&self, text: &[u8], mode: Parts) -> Option<Vec<u8>> {
+    pub(super) fn replace_all(&self, text: &[u8], mode: SecretMatchMode) -> Option<Vec<u8>> {
         let mut found = self.find(text, mode);
-        if mode == Parts::AlsoCut
+        if mode == SecretMatchMode::AlsoTruncated
             && let Some(lines) = &self.lines
         {
-            found.extend(lines.find(text, mode).into_iter().map(|line| Found {
-                is_cut: true,
+            found.extend(lines.find(text, mode).into_iter().map(|line| SecretMatch {
+                is_partial: true,
                 ..line
             }));
         }
@@ -164,13 +175,13 @@ impl Marks {
         }
 
         // A short value may be part of a longer one, so the longest at a position wins.
-        found.sort_by_key(|found| (found.begin, found.is_cut, Reverse(found.end)));
+        found.sort_by_key(|found| (found.begin, found.is_partial, Reverse(found.end)));
 
         let mut marked = Vec::with_capacity(text.len());
         let mut copied = 0;
         for hit in found {
             // A match that overlaps the previous one counts only if it is whole and reaches further.
-            let gets_mark = hit.begin >= copied || (hit.end > copied && !hit.is_cut);
+            let gets_mark = hit.begin >= copied || (hit.end > copied && !hit.is_partial);
             if gets_mark {
                 marked.extend_from_slice(&text[copied..hit.begin.max(copied)]);
                 marked.extend_from_slice(hit.value.mark.as_bytes());
@@ -182,22 +193,22 @@ impl Marks {
     }
 
     /// The marks of the whole values in `text`.
-    pub(super) fn wanted(&self, text: &[u8]) -> Vec<Arc<str>> {
+    pub(super) fn marks_for(&self, text: &[u8]) -> Vec<Arc<str>> {
         let found = self
-            .find(text, Parts::Whole)
+            .find(text, SecretMatchMode::Whole)
             .into_iter()
-            .filter(|found| found.value.kind != Kind::Mark);
+            .filter(|found| found.value.kind != SecretPatternKind::Mark);
         found.map(|found| Arc::clone(&found.value.mark)).collect()
     }
 
     /// The matches in all decodings of `text`, with their offsets in `text` itself.
-    fn find(&self, text: &[u8], mode: Parts) -> Vec<Found<'_>> {
+    fn find(&self, text: &[u8], mode: SecretMatchMode) -> Vec<SecretMatch<'_>> {
         let mut matches = Vec::new();
-        for decoded in readings(text) {
+        for decoded in decodings(text) {
             for hit in self.find_as_written(&decoded.bytes, mode) {
-                matches.push(Found {
-                    begin: decoded.place(hit.begin),
-                    end: decoded.place(hit.end),
+                matches.push(SecretMatch {
+                    begin: decoded.original_offset(hit.begin),
+                    end: decoded.original_offset(hit.end),
                     ..hit
                 });
             }
@@ -205,7 +216,7 @@ impl Marks {
         matches
     }
 
-    fn find_as_written(&self, text: &[u8], mode: Parts) -> Vec<Found<'_>> {
+    fn find_as_written(&self, text: &[u8], mode: SecretMatchMode) -> Vec<SecretMatch<'_>> {
         let mut found = Vec::new();
         let mut begin = 0;
         // A text and a value that both repeat one letter would take quadratic time. Once this many bytes are compared,
@@ -213,19 +224,19 @@ impl Marks {
         let mut comparisons_left = (BLOCK_BYTES * text.len()).max(COMPARISONS_MIN);
 
         while begin < text.len() {
-            if !self.first_bytes[usize::from(folded(text[begin]))] {
+            if !self.first_bytes[usize::from(fold_plus(text[begin]))] {
                 begin += 1;
                 continue;
             }
 
-            let prefix = self.agreement(text, begin);
+            let prefix = self.match_prefix(text, begin);
             comparisons_left = comparisons_left.saturating_sub(prefix.bytes);
 
             let whole_bytes = prefix.whole.map_or(0, |value| value.bytes.len());
             let partial_match_end = |blocks_end: usize| match mode {
                 _ if comparisons_left == 0 => Some(blocks_end),
-                Parts::AlsoCut => cut_after(text, blocks_end),
-                Parts::Whole => None,
+                SecretMatchMode::AlsoTruncated => find_cut(text, blocks_end),
+                SecretMatchMode::Whole => None,
             };
 
             // The beginning of a long value takes precedence over a shorter, whole one.
@@ -233,18 +244,18 @@ impl Marks {
                 && block_bytes > whole_bytes
                 && let Some(end) = partial_match_end(begin + block_bytes)
             {
-                found.push(Found {
+                found.push(SecretMatch {
                     begin,
                     end,
-                    is_cut: true,
+                    is_partial: true,
                     value,
                 });
                 begin += block_bytes;
             } else if let Some(value) = prefix.whole {
-                found.push(Found {
+                found.push(SecretMatch {
                     begin,
                     end: begin + whole_bytes,
-                    is_cut: false,
+                    is_partial: false,
                     value,
                 });
                 begin += whole_bytes;
@@ -256,11 +267,15 @@ impl Marks {
     }
 
     /// Compares the text from `begin` with all values, narrowing the sorted candidates byte by byte.
-    fn agreement(&self, text: &[u8], begin: usize) -> Agreement<'_> {
-        let mut prefix = Agreement::default();
+    fn match_prefix(&self, text: &[u8], begin: usize) -> PrefixMatch<'_> {
+        let mut prefix = PrefixMatch::default();
         let mut values = &self.values[..];
 
-        for (at, byte) in text[begin..].iter().map(|byte| folded(*byte)).enumerate() {
+        for (at, byte) in text[begin..]
+            .iter()
+            .map(|byte| fold_plus(*byte))
+            .enumerate()
+        {
             values = &values[values.partition_point(|value| value.bytes.get(at) < Some(&byte))..];
             values = &values[..values.partition_point(|value| value.bytes[at] == byte)];
             let Some(shortest) = values.first() else {
@@ -276,7 +291,9 @@ impl Marks {
             let is_scheme = prefix.bytes == BLOCK_BYTES && text[begin..].starts_with(b"http");
             if prefix.bytes % BLOCK_BYTES == 0
                 && !is_scheme
-                && let Some(value) = values.iter().find(|value| value.kind != Kind::Mark)
+                && let Some(value) = values
+                    .iter()
+                    .find(|value| value.kind != SecretPatternKind::Mark)
             {
                 prefix.blocks = Some((prefix.bytes, value));
             }
@@ -285,10 +302,10 @@ impl Marks {
     }
 }
 
-impl Sought {
-    fn new(value: &str, kind: Kind, mark: &Arc<str>) -> Self {
+impl SecretPattern {
+    fn new(value: &str, kind: SecretPatternKind, mark: &Arc<str>) -> Self {
         Self {
-            bytes: value.bytes().map(folded).collect(),
+            bytes: value.bytes().map(fold_plus).collect(),
             kind,
             mark: Arc::clone(mark),
         }
@@ -296,7 +313,7 @@ impl Sought {
 
     /// Whether the value, which `text` has at `begin`, gets a mark there.
     fn counts_at(&self, text: &[u8], begin: usize) -> bool {
-        if self.kind != Kind::Hidden {
+        if self.kind != SecretPatternKind::Hidden {
             return true;
         }
 
@@ -349,12 +366,12 @@ fn long_lines(value: &str) -> impl Iterator<Item = &str> {
 }
 
 /// A URL may have `+` for a space, so both count as the same.
-fn folded(byte: u8) -> u8 {
+fn fold_plus(byte: u8) -> u8 {
     if byte == b'+' { b' ' } else { byte }
 }
 
 /// Where `text` was cut, if that is less than a block after `from`.
-fn cut_after(text: &[u8], from: usize) -> Option<usize> {
+fn find_cut(text: &[u8], from: usize) -> Option<usize> {
     let is_cut = |rest: &[u8]| {
         rest.is_empty()
             || AFTER_A_CUT

@@ -4,13 +4,14 @@ use super::*;
 
 const KEY: &str = "sk_live_0123456789abcdefghijklmnopqrstuv";
 
-fn message(scrub: &Scrub, text: &str) -> String {
-    scrub.message(text.to_owned(), 1_000)
+fn message(scrub: &SecretScrubber, text: &str) -> String {
+    scrub.redact_and_truncate(text.to_owned(), 1_000)
 }
 
 #[test]
 fn a_secret_is_found_however_it_is_written() {
-    let redact = |secret: &str, text: &str| Scrub::of(&[("k", secret)], &[]).marked(text);
+    let redact =
+        |secret: &str, text: &str| SecretScrubber::for_test(&[("k", secret)], &[]).redacted(text);
     for text in [
         "q1+Zx/9w==",
         r"q1+Zx\/9w==",
@@ -67,14 +68,14 @@ fn a_secret_is_found_however_it_is_written() {
 #[test]
 fn each_line_of_a_secret_is_found_in_texts_that_people_read() {
     let pem = "-----BEGIN KEY-----\nAAAAfirstline\r\nBBBBsecondline\n-----END KEY-----\n";
-    let scrub = Scrub::of(
+    let scrub = SecretScrubber::for_test(
         &[
             ("pem", pem),
             ("account", r#"{"key": "one\nCCCCinsideJSON\n"}"#),
         ],
         &["/to"],
     );
-    scrub.learn(br#"{"to": "Ada\n12 St James Square"}"#);
+    scrub.learn_hidden_values(br#"{"to": "Ada\n12 St James Square"}"#);
 
     assert_eq!(message(&scrub, &format!("a {pem}")), "a (secret pem)");
     let indented = "| -----BEGIN KEY-----\n| AAAAfirstline\n| BBBBsecondline.";
@@ -90,19 +91,19 @@ fn each_line_of_a_secret_is_found_in_texts_that_people_read() {
     );
 
     // A replay would put the whole secret in place of a line's mark.
-    assert_eq!(scrub.marked(indented), indented);
+    assert_eq!(scrub.redacted(indented), indented);
 
-    let ruled = Scrub::of(
+    let ruled = SecretScrubber::for_test(
         &[("k", &format!("the first line\n{}", "-".repeat(72)))],
         &[],
     );
     let table = format!("{}\n", "-".repeat(78)).repeat(400);
-    assert_eq!(ruled.marked(&table), table);
+    assert_eq!(ruled.redacted(&table), table);
 }
 
 #[test]
-fn the_longest_counts_and_marks_are_left_alone() {
-    let all = Scrub::of(
+fn the_longest_secret_wins_and_marks_are_left_alone() {
+    let all = SecretScrubber::for_test(
         &[
             ("short", "topsecret"),
             ("long", "topsecret-and-more"),
@@ -110,27 +111,27 @@ fn the_longest_counts_and_marks_are_left_alone() {
         ],
         &[],
     );
-    let mut marked = all.marked("topsecret-and-more, topsecret");
+    let mut marked = all.redacted("topsecret-and-more, topsecret");
     assert_eq!(marked, "(secret long), (secret short)");
     assert_eq!(message(&all, &marked), marked);
-    all.unmark(&mut marked);
+    all.unredact(&mut marked);
     assert_eq!(marked, "topsecret-and-more, topsecret");
 }
 
 #[test]
 fn a_secret_with_quotes_is_restored_in_json_and_in_plain_text() {
-    let quoted = Scrub::of(&[("k", "a \"quoted\" one")], &[]);
+    let quoted = SecretScrubber::for_test(&[("k", "a \"quoted\" one")], &[]);
     for text in [r#"{"a":"a \"quoted\" one"}"#, "a \"quoted\" one"] {
-        let mut back = quoted.marked(text);
+        let mut back = quoted.redacted(text);
         assert!(back.contains("(secret k)"), "{back}");
-        quoted.unmark(&mut back);
+        quoted.unredact(&mut back);
         assert_eq!(back, text);
     }
 }
 
 #[test]
 fn a_secret_that_the_handler_has_cut_is_marked() {
-    let scrub = Scrub::of(&[("k", KEY)], &[]);
+    let scrub = SecretScrubber::for_test(&[("k", KEY)], &[]);
     for bytes in 8..=KEY.len() {
         for after in ["", "\nmore", "\" }", "... and more"] {
             let text = format!("status 401: {}{after}", &KEY[..bytes]);
@@ -144,7 +145,7 @@ fn a_secret_that_the_handler_has_cut_is_marked() {
     let other = "sk_live_ begins the keys of that server";
     assert_eq!(message(&scrub, other), other);
     assert_eq!(
-        scrub.marked(&KEY[..20]),
+        scrub.redacted(&KEY[..20]),
         KEY[..20],
         "data keeps what a replay could not restore"
     );
@@ -152,9 +153,9 @@ fn a_secret_that_the_handler_has_cut_is_marked() {
 
 #[test]
 fn the_limit_of_a_message_never_splits_a_secret() {
-    let scrub = Scrub::of(&[("k", KEY)], &[]);
+    let scrub = SecretScrubber::for_test(&[("k", KEY)], &[]);
     for before in 50..110 {
-        let cut = scrub.message(
+        let cut = scrub.redact_and_truncate(
             format!("{}{KEY}{}", "x".repeat(before), "x".repeat(50)),
             100,
         );
@@ -164,7 +165,7 @@ fn the_limit_of_a_message_never_splits_a_secret() {
 
 #[test]
 fn marks_do_not_reveal_whether_a_guessed_byte_is_right() {
-    let scrub = Scrub::of(&[("k", KEY)], &[]);
+    let scrub = SecretScrubber::for_test(&[("k", KEY)], &[]);
     for known in (0..KEY.len()).filter(|known| known % 8 != 7) {
         for after in ["", " and much more"] {
             let shown = |guess: &str| {
@@ -182,25 +183,26 @@ fn marks_do_not_reveal_whether_a_guessed_byte_is_right() {
 
 #[test]
 fn values_at_and_below_a_pointer_are_hidden_wherever_they_appear() {
-    let scrub = Scrub::of(&[], &["/card", "/none"]);
+    let scrub = SecretScrubber::for_test(&[], &["/card", "/none"]);
     let card = json!({"number": "4111 1111 1111 1111", "zip": 10115, "cvc": 123, "to": ["ada@a.test"], "ok": true});
-    scrub.learn(
+    scrub.learn_hidden_values(
         json!({"card": card, "shop": "corner"})
             .to_string()
             .as_bytes(),
     );
-    scrub.learn(b"no JSON");
+    scrub.learn_hidden_values(b"no JSON");
 
     assert_eq!(
-        scrub
-            .marked("x4111+1111+1111+1111, ?to=ada%40a.test, 10115 at 1710115000, 123 true corner"),
+        scrub.redacted(
+            "x4111+1111+1111+1111, ?to=ada%40a.test, 10115 at 1710115000, 123 true corner"
+        ),
         "x(hidden), ?to=(hidden), (hidden) at 1710115000, 123 true corner"
     );
 }
 
 #[test]
 fn a_hidden_value_spares_the_names_and_literals_of_json_and_other_urls() {
-    let scrub = Scrub::of(&[], &["/user"]);
+    let scrub = SecretScrubber::for_test(&[], &["/user"]);
     let user = json!([
         "true",
         "message",
@@ -208,10 +210,10 @@ fn a_hidden_value_spares_the_names_and_literals_of_json_and_other_urls() {
         "https://ann.example/x",
         "a b ".repeat(5_000)
     ]);
-    scrub.learn(json!({"user": user}).to_string().as_bytes());
+    scrub.learn_hidden_values(json!({"user": user}).to_string().as_bytes());
 
     assert_eq!(
-        scrub.marked(r#"{"strict":true,"message_id":"message","ada@a.test":1}"#),
+        scrub.redacted(r#"{"strict":true,"message_id":"message","ada@a.test":1}"#),
         r#"{"strict":true,"message_id":"(hidden)","(hidden)":1}"#
     );
     assert_eq!(
@@ -231,17 +233,17 @@ fn a_hidden_value_spares_the_names_and_literals_of_json_and_other_urls() {
 
 #[test]
 fn many_values_and_repetitive_ones_take_linear_time() {
-    let scrub = Scrub::of(&[], &["/all"]);
+    let scrub = SecretScrubber::for_test(&[], &["/all"]);
     let mut all: Vec<String> = (0..10_000).map(|n| format!("user-{n}@a.test")).collect();
     let text = all.join(" ");
     all.push(format!("{}b", "a".repeat(100_000)));
-    scrub.learn(json!({"all": all}).to_string().as_bytes());
-    assert_eq!(scrub.marked(&text), [HIDDEN; 10_000].join(" "));
+    scrub.learn_hidden_values(json!({"all": all}).to_string().as_bytes());
+    assert_eq!(scrub.redacted(&text), [HIDDEN_MARK; 10_000].join(" "));
     // Comparing at each position would take 10,000,000,000 steps.
-    assert!(scrub.marked(&"a".repeat(200_000)).contains(HIDDEN));
+    assert!(scrub.redacted(&"a".repeat(200_000)).contains(HIDDEN_MARK));
 }
 
 #[test]
 fn a_handler_without_secrets_and_pointers_has_no_scrubber() {
-    assert!(!Scrub::new(&[&Grants::default()]).is_active());
+    assert!(!SecretScrubber::new(&[&Grants::default()]).is_active());
 }

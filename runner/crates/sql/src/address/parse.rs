@@ -7,23 +7,24 @@ use std::time::Duration;
 
 use percent_encoding::percent_decode_str;
 
-use super::spellings::{is_switch_of_tls, translate};
+use super::aliases::{canonical_parameter, is_tls_switch};
 use super::{
-    ChannelBinding, Dialect, Host, Password, PostgresOptions, Server, SslMode, Target, Tls,
+    ChannelBinding, DatabaseServer, Password, PostgresOptions, ServerHost, SqlDialect, SslMode,
+    TargetSessionAttrs, TlsOptions,
 };
 
-const ENCODE: &str =
+const ENCODING_ADVICE: &str =
     "in a name or a password, write @ as %40, / as %2F, ? as %3F, & as %26 and % as %25";
-const FOR_BOTH: &str =
+const COMMON_PARAMETERS: &str =
     "host port socket user password dbname sslmode sslrootcert sslcert sslkey connect_timeout";
-const FOR_POSTGRES: &str = "application_name channel_binding options schema search_path pgbouncer target_session_attrs sslnegotiation";
+const POSTGRES_PARAMETERS: &str = "application_name channel_binding options schema search_path pgbouncer target_session_attrs sslnegotiation";
 
 const POSTGRES_DEFAULT_PORT: u16 = 5432;
 const MYSQL_DEFAULT_PORT: u16 = 3306;
 const CONNECT_TIMEOUT_MAX: Duration = Duration::from_secs(60);
 
 /// The decoded parts of a URL, by the parameter names above.
-type Parts = BTreeMap<&'static str, String>;
+type UrlParameters = BTreeMap<&'static str, String>;
 
 /// How the parameters of a URL are encoded.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -34,7 +35,7 @@ pub(super) enum QueryEncoding {
     WebForm,
 }
 
-pub(super) fn file(text: &str) -> Result<PathBuf, String> {
+pub(super) fn sqlite_path(text: &str) -> Result<PathBuf, String> {
     let (path, query) = text.split_once('?').unwrap_or((text, ""));
     if path.is_empty() || path.starts_with(":memory:") || path.starts_with("file:") {
         return Err("expected the path of a file, as in sqlite:shop.db".into());
@@ -46,7 +47,7 @@ pub(super) fn file(text: &str) -> Result<PathBuf, String> {
         );
     }
 
-    match pairs(query).find(|(name, value)| translate(name, value).is_some()) {
+    match query_pairs(query).find(|(name, value)| canonical_parameter(name, value).is_some()) {
         Some((name, _)) => Err(format!(
             "the URL's parameter {name} is not supported for a file: remove it"
         )),
@@ -55,8 +56,8 @@ pub(super) fn file(text: &str) -> Result<PathBuf, String> {
 }
 
 /// For Prisma, a relative path starts in the project, or before version 7 in its directory `prisma`.
-pub(super) fn file_of_prisma(text: &str) -> Result<PathBuf, String> {
-    let path = file(text)?;
+pub(super) fn prisma_sqlite_path(text: &str) -> Result<PathBuf, String> {
+    let path = sqlite_path(text)?;
     let legacy_path = Path::new("prisma").join(&path);
     if legacy_path == path || !legacy_path.exists() {
         return Ok(path);
@@ -74,40 +75,47 @@ pub(super) fn file_of_prisma(text: &str) -> Result<PathBuf, String> {
 
 /// Parses the part of a server's URL after `://`.
 pub(super) fn server(
-    dialect: Dialect,
+    dialect: SqlDialect,
     text: &str,
     encoding: QueryEncoding,
-) -> Result<Server, String> {
-    let mut parts = split(dialect, text, encoding)?;
+) -> Result<DatabaseServer, String> {
+    let mut parts = split_url(dialect, text, encoding)?;
     parts.retain(|_, value| !value.is_empty());
 
     let host_list = parts.remove("host").unwrap_or_default();
     let port_list = parts.remove("port").unwrap_or_default();
     let hosts: Vec<_> = host_list.split(',').collect();
     let ports: Vec<_> = port_list.split(',').collect();
-    if hosts.len() > 1 && dialect == Dialect::Mysql {
+    if hosts.len() > 1 && dialect == SqlDialect::Mysql {
         return Err("expected one host for MySQL, found a list".into());
     }
     if ports.len() > 1 && ports.len() != hosts.len() {
-        return Err(format!("expected one port, or one for each host: {ENCODE}"));
+        return Err(format!(
+            "expected one port, or one for each host: {ENCODING_ADVICE}"
+        ));
     }
 
     let mut servers = hosts
         .iter()
         .zip(ports.iter().cycle())
-        .map(|(host, port)| one(dialect, parts.clone(), host, port));
+        .map(|(host, port)| single_server(dialect, parts.clone(), host, port));
     let first = servers.next().ok_or("expected a host")??;
-    Ok(Server {
-        others: servers.collect::<Result<_, _>>()?,
+    Ok(DatabaseServer {
+        other_hosts: servers.collect::<Result<_, _>>()?,
         ..first
     })
 }
 
 /// Combines one host and port of the URL's list with the parameters that all hosts share.
-fn one(dialect: Dialect, mut parts: Parts, host: &str, port: &str) -> Result<Server, String> {
+fn single_server(
+    dialect: SqlDialect,
+    mut parts: UrlParameters,
+    host: &str,
+    port: &str,
+) -> Result<DatabaseServer, String> {
     let port = parse_port(dialect, port)?;
     let host = parse_host(dialect, parts.remove("socket"), host, port)?;
-    let tls = tls(&mut parts, &host)?;
+    let tls = tls_options(&mut parts, &host)?;
 
     // The clients of both servers also fall back to `USER`.
     let Some(user) = parts.remove("user").or_else(|| std::env::var("USER").ok()) else {
@@ -117,7 +125,7 @@ fn one(dialect: Dialect, mut parts: Parts, host: &str, port: &str) -> Result<Ser
         ));
     };
 
-    Ok(Server {
+    Ok(DatabaseServer {
         tls,
         host,
         port,
@@ -125,35 +133,35 @@ fn one(dialect: Dialect, mut parts: Parts, host: &str, port: &str) -> Result<Ser
         password: parts.remove("password").map(Password),
         database: parts.remove("dbname"),
         connect_timeout: connect_timeout(&parts)?,
-        others: Vec::new(),
+        other_hosts: Vec::new(),
         postgres: postgres_options(parts)?,
     })
 }
 
-fn parse_port(dialect: Dialect, text: &str) -> Result<u16, String> {
+fn parse_port(dialect: SqlDialect, text: &str) -> Result<u16, String> {
     match text.parse() {
-        _ if text.is_empty() && dialect == Dialect::Postgres => Ok(POSTGRES_DEFAULT_PORT),
+        _ if text.is_empty() && dialect == SqlDialect::Postgres => Ok(POSTGRES_DEFAULT_PORT),
         _ if text.is_empty() => Ok(MYSQL_DEFAULT_PORT),
         Ok(port @ 1..) => Ok(port),
         _ => Err(format!(
-            "expected a host, and a port from 1 to 65535: {ENCODE}"
+            "expected a host, and a port from 1 to 65535: {ENCODING_ADVICE}"
         )),
     }
 }
 
 fn parse_host(
-    dialect: Dialect,
+    dialect: SqlDialect,
     socket: Option<String>,
     host: &str,
     port: u16,
-) -> Result<Host, String> {
-    let is_postgres = dialect == Dialect::Postgres;
+) -> Result<ServerHost, String> {
+    let is_postgres = dialect == SqlDialect::Postgres;
     let socket_path = match (socket.as_deref(), host) {
         (Some(path), _) => path,
         (None, "") if is_postgres => "/var/run/postgresql",
         (None, "") => return Err("expected a host, or the parameter socket".into()),
         (None, path) if path.starts_with('/') => path,
-        (None, host) => return Ok(Host::Tcp(host.to_owned())),
+        (None, host) => return Ok(ServerHost::Tcp(host.to_owned())),
     };
 
     let is_directory = is_postgres && !socket_path.contains(".s.PGSQL.");
@@ -161,10 +169,10 @@ fn parse_host(
     if is_directory {
         socket_file.push(format!(".s.PGSQL.{port}"));
     }
-    Ok(Host::Socket(socket_file))
+    Ok(ServerHost::Socket(socket_file))
 }
 
-fn connect_timeout(parts: &Parts) -> Result<Option<Duration>, String> {
+fn connect_timeout(parts: &UrlParameters) -> Result<Option<Duration>, String> {
     let Some(text) = parts.get("connect_timeout") else {
         return Ok(None);
     };
@@ -179,19 +187,19 @@ fn connect_timeout(parts: &Parts) -> Result<Option<Duration>, String> {
     }
 }
 
-fn postgres_options(mut parts: Parts) -> Result<PostgresOptions, String> {
+fn postgres_options(mut parts: UrlParameters) -> Result<PostgresOptions, String> {
     let bindings = [
         ("disable", ChannelBinding::Disable),
         ("prefer", ChannelBinding::Prefer),
         ("require", ChannelBinding::Require),
     ];
     let targets = [
-        ("any", Target::Any),
-        ("read-write", Target::ReadWrite),
-        ("read-only", Target::ReadOnly),
-        ("primary", Target::Primary),
-        ("standby", Target::Standby),
-        ("prefer-standby", Target::PreferStandby),
+        ("any", TargetSessionAttrs::Any),
+        ("read-write", TargetSessionAttrs::ReadWrite),
+        ("read-only", TargetSessionAttrs::ReadOnly),
+        ("primary", TargetSessionAttrs::Primary),
+        ("standby", TargetSessionAttrs::Standby),
+        ("prefer-standby", TargetSessionAttrs::PreferStandby),
     ];
     let schema = parts
         .remove("schema")
@@ -199,15 +207,15 @@ fn postgres_options(mut parts: Parts) -> Result<PostgresOptions, String> {
 
     Ok(PostgresOptions {
         application_name: parts.remove("application_name"),
-        channel_binding: choice(&parts, "channel_binding", &bindings)?.unwrap_or_default(),
+        channel_binding: parse_choice(&parts, "channel_binding", &bindings)?.unwrap_or_default(),
         options: parts.remove("options"),
         search_path: schema.or(parts.remove("search_path")),
-        target: choice(&parts, "target_session_attrs", &targets)?.unwrap_or_default(),
-        is_pooled: choice(&parts, "pgbouncer", &[("true", true), ("false", false)])?,
+        target: parse_choice(&parts, "target_session_attrs", &targets)?.unwrap_or_default(),
+        is_pooled: parse_choice(&parts, "pgbouncer", &[("true", true), ("false", false)])?,
     })
 }
 
-fn pairs(query: &str) -> impl Iterator<Item = (&str, &str)> {
+fn query_pairs(query: &str) -> impl Iterator<Item = (&str, &str)> {
     query
         .split('&')
         .filter(|pair| !pair.is_empty())
@@ -229,19 +237,25 @@ fn split_host_and_port(text: &str) -> (&str, &str) {
 }
 
 /// Decodes `user:password@hosts/database?query`. The query overrides the other parts.
-fn split(dialect: Dialect, text: &str, encoding: QueryEncoding) -> Result<Parts, String> {
+fn split_url(
+    dialect: SqlDialect,
+    text: &str,
+    encoding: QueryEncoding,
+) -> Result<UrlParameters, String> {
     let (text, query) = text.split_once('?').unwrap_or((text, ""));
     let (authority, database) = text.split_once('/').unwrap_or((text, ""));
     // Otherwise a password with a slash would become a host and a database, which are shown.
     if database.contains('@') || query.contains('@') {
-        return Err(format!("expected @ only before the host: {ENCODE}"));
+        return Err(format!(
+            "expected @ only before the host: {ENCODING_ADVICE}"
+        ));
     }
 
     let (login, host_list) = authority.rsplit_once('@').unwrap_or(("", authority));
     let (user, password) = login.split_once(':').unwrap_or((login, ""));
     let [host, port] = hosts_and_ports(host_list);
 
-    let mut parts = Parts::new();
+    let mut parts = UrlParameters::new();
     for (name, value) in [
         ("user", user),
         ("password", password),
@@ -249,7 +263,7 @@ fn split(dialect: Dialect, text: &str, encoding: QueryEncoding) -> Result<Parts,
         ("port", &port),
         ("dbname", database),
     ] {
-        parts.insert(name, decode(value)?);
+        parts.insert(name, percent_decode(value)?);
     }
 
     add_query_parameters(&mut parts, dialect, query, encoding)?;
@@ -257,30 +271,30 @@ fn split(dialect: Dialect, text: &str, encoding: QueryEncoding) -> Result<Parts,
 }
 
 fn add_query_parameters(
-    parts: &mut Parts,
-    dialect: Dialect,
+    parts: &mut UrlParameters,
+    dialect: SqlDialect,
     query: &str,
     encoding: QueryEncoding,
 ) -> Result<(), String> {
-    let mut supported: Vec<_> = FOR_BOTH.split(' ').collect();
-    if dialect == Dialect::Postgres {
-        supported.extend(FOR_POSTGRES.split(' '));
+    let mut supported: Vec<_> = COMMON_PARAMETERS.split(' ').collect();
+    if dialect == SqlDialect::Postgres {
+        supported.extend(POSTGRES_PARAMETERS.split(' '));
     }
 
     let mut follows_password = false;
     let mut listed_hosts = Vec::new();
     let mut tls_modes = Vec::new();
 
-    for (given, value) in pairs(query) {
+    for (given, value) in query_pairs(query) {
         let value = match encoding {
-            QueryEncoding::WebForm => decode(&value.replace('+', " "))?,
-            QueryEncoding::Percent => decode(value)?,
+            QueryEncoding::WebForm => percent_decode(&value.replace('+', " "))?,
+            QueryEncoding::Percent => percent_decode(value)?,
         };
         // Prisma's template has it for every database.
-        if dialect == Dialect::Mysql && (given, &*value) == ("schema", "public") {
+        if dialect == SqlDialect::Mysql && (given, &*value) == ("schema", "public") {
             continue;
         }
-        let Some((name, value)) = translate(given, &value) else {
+        let Some((name, value)) = canonical_parameter(given, &value) else {
             continue;
         };
         let Some(&name) = supported.iter().find(|known| **known == name) else {
@@ -335,7 +349,7 @@ fn unsupported_parameter(name: &str, follows_password: bool, supported: &[&str])
 /// last one applies. Other clients have other rules, so their switches must not conflict.
 fn check_tls_modes_agree(modes: &[(&str, String)]) -> Result<(), String> {
     for (name, mode) in modes {
-        if is_switch_of_tls(name) && modes.iter().any(|(_, other)| other != mode) {
+        if is_tls_switch(name) && modes.iter().any(|(_, other)| other != mode) {
             return Err(format!(
                 "expected one mode of TLS, got {name} and another one: keep only sslmode"
             ));
@@ -344,7 +358,7 @@ fn check_tls_modes_agree(modes: &[(&str, String)]) -> Result<(), String> {
     Ok(())
 }
 
-fn tls(parts: &mut Parts, host: &Host) -> Result<Tls, String> {
+fn tls_options(parts: &mut UrlParameters, host: &ServerHost) -> Result<TlsOptions, String> {
     if let Some(mode) = parts.get_mut("sslmode") {
         *mode = match mode.to_ascii_lowercase().replace('_', "-").as_str() {
             "disabled" => "disable",
@@ -366,8 +380,8 @@ fn tls(parts: &mut Parts, host: &Host) -> Result<Tls, String> {
     let root = parts.remove(root_parameter);
     let is_system = root.as_deref() == Some("system");
 
-    let mode = match (host, choice(parts, "sslmode", &SslMode::NAMES)?) {
-        (Host::Socket(_), _) => SslMode::Disable,
+    let mode = match (host, parse_choice(parts, "sslmode", &SslMode::NAMES)?) {
+        (ServerHost::Socket(_), _) => SslMode::Disable,
         (_, None) if root.is_none() && is_loopback(host) => SslMode::Prefer,
         (_, None | Some(SslMode::VerifyFull)) => SslMode::VerifyFull,
         // Anybody can get a certificate of a public authority, so only its name proves something.
@@ -394,28 +408,34 @@ fn tls(parts: &mut Parts, host: &Host) -> Result<Tls, String> {
     };
 
     let negotiations = [("postgres", false), ("direct", true)];
-    let is_direct = choice(parts, "sslnegotiation", &negotiations)?.unwrap_or_default();
-    if is_direct && mode < SslMode::Require && matches!(host, Host::Tcp(_)) {
+    let is_direct = parse_choice(parts, "sslnegotiation", &negotiations)?.unwrap_or_default();
+    if is_direct && mode < SslMode::Require && matches!(host, ServerHost::Tcp(_)) {
         return Err("sslnegotiation=direct needs sslmode=require, or a stronger one".into());
     }
 
     let is_default = mode == SslMode::VerifyFull && !parts.contains_key("sslmode");
-    Ok(Tls {
+    Ok(TlsOptions {
         mode,
         authorities: root.filter(|_| !is_system).map(PathBuf::from),
-        identity,
-        is_default,
+        client_identity: identity,
+        is_mode_implicit: is_default,
         is_direct,
     })
 }
 
-fn is_loopback(host: &Host) -> bool {
-    let Host::Tcp(host) = host else { return false };
+fn is_loopback(host: &ServerHost) -> bool {
+    let ServerHost::Tcp(host) = host else {
+        return false;
+    };
     host.eq_ignore_ascii_case("localhost") || host.parse().is_ok_and(|ip: IpAddr| ip.is_loopback())
 }
 
 /// Looks up the value of the parameter `name` in `choices`. `None` if the URL lacks the parameter.
-fn choice<T: Copy>(parts: &Parts, name: &str, choices: &[(&str, T)]) -> Result<Option<T>, String> {
+fn parse_choice<T: Copy>(
+    parts: &UrlParameters,
+    name: &str,
+    choices: &[(&str, T)],
+) -> Result<Option<T>, String> {
     let Some(value) = parts.get(name) else {
         return Ok(None);
     };
@@ -431,7 +451,7 @@ fn choice<T: Copy>(parts: &Parts, name: &str, choices: &[(&str, T)]) -> Result<O
 }
 
 /// Undoes percent-encoding. A plus sign stays, as in libpq.
-fn decode(text: &str) -> Result<String, String> {
+fn percent_decode(text: &str) -> Result<String, String> {
     // The decoder would keep a stray percent sign.
     let has_digits = |rest: &str| rest.bytes().take(2).filter(u8::is_ascii_hexdigit).count() == 2;
     let has_valid_escapes = text.split('%').skip(1).all(has_digits);
@@ -439,7 +459,7 @@ fn decode(text: &str) -> Result<String, String> {
     match percent_decode_str(text).decode_utf8() {
         Ok(decoded) if has_valid_escapes && !decoded.contains('\0') => Ok(decoded.into_owned()),
         _ => Err(format!(
-            "expected two hexadecimal digits after each %, for UTF-8 without zero bytes: {ENCODE}"
+            "expected two hexadecimal digits after each %, for UTF-8 without zero bytes: {ENCODING_ADVICE}"
         )),
     }
 }

@@ -1,9 +1,9 @@
 use super::*;
 
-fn server(url: &str) -> Server {
-    match Address::parse(url).unwrap() {
-        Address::Postgres(server) | Address::Mysql(server) => server,
-        Address::Sqlite(_) => panic!("{url} is a file"),
+fn server(url: &str) -> DatabaseServer {
+    match DatabaseUrl::parse(url).unwrap() {
+        DatabaseUrl::Postgres(server) | DatabaseUrl::Mysql(server) => server,
+        DatabaseUrl::Sqlite(_) => panic!("{url} is a file"),
     }
 }
 
@@ -72,7 +72,7 @@ fn urls_of_providers_and_frameworks_are_read() {
         ("sqlite:shop.db", "sqlite:shop.db"),
         ("sqlite:///var/shop.db", "sqlite:/var/shop.db"),
     ] {
-        let address = Address::parse(url).unwrap();
+        let address = DatabaseUrl::parse(url).unwrap();
         assert_eq!(address.to_string(), shown);
         assert_eq!(address.has_password(), url.contains("secret"), "{url}");
         assert!(!format!("{address:?}").contains("secret"), "{url}");
@@ -85,7 +85,7 @@ fn a_password_is_percent_decoded_and_an_empty_one_is_absent() {
         server("mysql://u:a%2F%c3%a9+:@#b@h").password.unwrap().0,
         "a/é+:@#b"
     );
-    assert!(!Address::parse("mysql://u:@h").unwrap().has_password());
+    assert!(!DatabaseUrl::parse("mysql://u:@h").unwrap().has_password());
 }
 
 #[test]
@@ -156,7 +156,7 @@ fn errors_name_the_remedy_and_never_the_password() {
         ("postgres://u@h?sslkey=a.key", "belongs in sslrootcert"),
         ("sqlite::memory:", "path of a file"),
     ] {
-        let error = Address::parse(url).unwrap_err();
+        let error = DatabaseUrl::parse(url).unwrap_err();
         assert!(
             error.contains(expected) && !error.contains("secret"),
             "{url}: {error}"

@@ -9,59 +9,60 @@ use std::sync::atomic::Ordering::Relaxed;
 use async_trait::async_trait;
 use hourhand_core::clock::monotonic;
 
-use super::{Attempt, State};
+use super::{DatabaseAttempt, DatabaseAttemptState};
 use crate::database::Database;
-use crate::driver::Query;
-use crate::mask::masked;
-use crate::rules::{STATEMENTS_MAX, after_failure, too_many_statements};
-use crate::statement::{Bound, Control};
-use crate::transaction::Transaction;
+use crate::driver::DriverQuery;
+use crate::mask::mask_parameters;
+use crate::rules::{STATEMENTS_MAX, statement_after_failure, too_many_statements};
+use crate::statement::{BoundStatement, TransactionControl};
+use crate::transaction::AttemptTransaction;
 use crate::verdict::StatementError;
 use crate::{
-    Access, Bounds, CallError, DbError, Dialect, Error, Grant, Isolation, Level, Peer, Rows,
-    Statement, Verdict, mysql,
+    DatabaseAccess, DatabaseGrant, DatabaseVerdict, DbError, IsolationLevel, NoticeLevel,
+    ResultSet, SqlCallError, SqlDialect, SqlDriverError, SqlExecutor, Statement, StatementLimits,
+    mysql,
 };
 
 /// How often a statement with a transaction of its own is tried, if it has surely changed nothing.
-const TRIES: usize = 5;
+const TRIES_MAX: usize = 5;
 /// The SQLSTATEs of a statement that needs to commit: in PostgreSQL, and in an XA transaction of MySQL.
 const NEEDS_COMMIT: [&str; 4] = ["25001", "2D000", "55P04", "XAE07"];
-const NO_TRIAL: &str = "a trial cannot run this as the job would, and then roll it back: use `hourhand dev` with a copy of the database";
-const DECIMAL_AS_TEXT: &str = "a decimal such as 2.50 was compared as text, which no computed column of a view equals: \
+const NO_TRIAL_ADVICE: &str = "a trial cannot run this as the job would, and then roll it back: use `hourhand dev` with a copy of the database";
+const DECIMAL_AS_TEXT_WARNING: &str = "a decimal such as 2.50 was compared as text, which no computed column of a view equals: \
     add + 0.0 to the parameter for a column of numbers, or cast it to text for a column of text";
 
 /// A checked statement of a handler, with its database and the query that is sent for it.
 #[derive(Clone, Copy)]
-struct Sent<'a> {
+struct OutgoingStatement<'a> {
     database: &'a Arc<Database>,
-    dialect: Dialect,
-    access: Access,
+    dialect: SqlDialect,
+    access: DatabaseAccess,
     statement: Statement<'a>,
-    query: Query<'a>,
+    query: DriverQuery<'a>,
 }
 
 /// Checks a statement, and writes it for its dialect. The first one decides the isolation level of the attempt.
-fn admit<'a>(
+fn check_and_bind<'a>(
     statement: Statement<'a>,
-    dialect: Dialect,
-    access: Access,
-    state: &mut State,
-) -> Result<(Control, Bound<'a>), String> {
+    dialect: SqlDialect,
+    access: DatabaseAccess,
+    state: &mut DatabaseAttemptState,
+) -> Result<(TransactionControl, BoundStatement<'a>), String> {
     let control = statement.check(dialect, access)?;
 
     // A module may use other databases first.
-    let is_in_transaction = state.transactions.iter().any(Transaction::is_open);
-    if access == Access::Write && !is_in_transaction {
+    let is_in_transaction = state.transactions.iter().any(AttemptTransaction::is_open);
+    if access == DatabaseAccess::Write && !is_in_transaction {
         let known = match statement.file {
             [] => std::slice::from_ref(&statement),
             file => file,
         };
-        state.isolation = Isolation::chosen_by(known, dialect).unwrap_or_default();
+        state.isolation = IsolationLevel::chosen_by(known, dialect).unwrap_or_default();
     }
     statement.check_isolation(dialect, access, state.isolation)?;
 
     let mut bound = statement.bind(dialect)?;
-    if access != Access::Autocommit
+    if access != DatabaseAccess::Autocommit
         && let Some(text) = statement.isolation_for_session(dialect)
     {
         bound.text = text.into();
@@ -72,57 +73,60 @@ fn admit<'a>(
 /// Rejects a statement that a trial would run differently, or could not roll back.
 fn check_fit_for_trial(
     statements: &[Statement<'_>],
-    dialect: Dialect,
-    access: Access,
+    dialect: SqlDialect,
+    access: DatabaseAccess,
 ) -> Result<(), StatementError> {
     let is_unfit = |statement: &&Statement<'_>| {
-        access == Access::Autocommit && !statement.is_same_in_trial(dialect)
-            || dialect == Dialect::Postgres && statement.has(dialect, "setval")
+        access == DatabaseAccess::Autocommit && !statement.is_same_in_trial(dialect)
+            || dialect == SqlDialect::Postgres && statement.has_word(dialect, "setval")
     };
     let Some(unfit) = statements.iter().find(is_unfit) else {
         return Ok(());
     };
 
-    let keyword = if unfit.has(dialect, "setval") {
+    let keyword = if unfit.has_word(dialect, "setval") {
         "SETVAL".to_owned()
     } else {
-        unfit.verb(dialect)
+        unfit.first_keyword(dialect)
     };
-    Err(StatementError::invalid(format!("{keyword}: {NO_TRIAL}")))
+    Err(StatementError::invalid(format!(
+        "{keyword}: {NO_TRIAL_ADVICE}"
+    )))
 }
 
-impl Attempt {
+impl DatabaseAttempt {
     /// Checks a handler's statement, and runs it in the way that its access requires.
-    async fn answer(
+    async fn route_statement(
         &self,
         database: &Arc<Database>,
-        access: Access,
+        access: DatabaseAccess,
         statement: Statement<'_>,
-        limits: Bounds,
-        state: &mut State,
-    ) -> Result<Rows, StatementError> {
+        limits: StatementLimits,
+        state: &mut DatabaseAttemptState,
+    ) -> Result<ResultSet, StatementError> {
         let dialect = database
             .dialect()
-            .map_err(|outage| Verdict::unavailable(database, &outage))?;
+            .map_err(|outage| DatabaseVerdict::report_outage(database, &outage))?;
 
-        state.statements += 1;
-        if state.statements > STATEMENTS_MAX {
-            return Err(StatementError::ForHandler(Error::Limit(
+        state.statement_count += 1;
+        if state.statement_count > STATEMENTS_MAX {
+            return Err(StatementError::ForHandler(SqlDriverError::Limit(
                 too_many_statements(),
             )));
         }
 
         let (control, bound) =
-            admit(statement, dialect, access, state).map_err(StatementError::invalid)?;
+            check_and_bind(statement, dialect, access, state).map_err(StatementError::invalid)?;
         if bound.compares_decimal_as_text {
-            self.listener.log(Level::Warning, DECIMAL_AS_TEXT, &[]);
+            self.notice_log
+                .log(NoticeLevel::Warning, DECIMAL_AS_TEXT_WARNING, &[]);
         }
-        let query = Query {
+        let query = DriverQuery {
             text: &bound.text,
             parameters: &bound.parameters,
-            bounds: limits,
+            limits,
         };
-        let outgoing = Sent {
+        let outgoing = OutgoingStatement {
             database,
             dialect,
             access,
@@ -130,10 +134,10 @@ impl Attempt {
             query,
         };
 
-        let is_first = state.statements == 1;
+        let is_first = state.statement_count == 1;
         let is_file = !statement.file.is_empty();
-        if !is_file && access != Access::Write {
-            self.warn_of_a_session(statement, dialect, state);
+        if !is_file && access != DatabaseAccess::Write {
+            self.warn_if_session_is_needed(statement, dialect, state);
         } else if is_first {
             self.begin_file(outgoing, state).await?;
         }
@@ -150,19 +154,23 @@ impl Attempt {
         }
 
         match access {
-            Access::Write => self.in_transaction(outgoing, control, state).await,
-            Access::Autocommit if is_trial => self.rehearse(outgoing, state).await,
-            Access::Autocommit | Access::Read => self.by_itself(outgoing, state).await,
+            DatabaseAccess::Write => self.run_in_transaction(outgoing, control, state).await,
+            DatabaseAccess::Autocommit if is_trial => {
+                self.rehearse_autocommit(outgoing, state).await
+            }
+            DatabaseAccess::Autocommit | DatabaseAccess::Read => {
+                self.run_with_autocommit(outgoing, state).await
+            }
         }
     }
 
     /// Records which session a `.sql` file needs, and rejects a file that this database cannot run.
     async fn begin_file(
         &self,
-        outgoing: Sent<'_>,
-        state: &mut State,
+        outgoing: OutgoingStatement<'_>,
+        state: &mut DatabaseAttemptState,
     ) -> Result<(), StatementError> {
-        let Sent {
+        let OutgoingStatement {
             database,
             dialect,
             access,
@@ -170,17 +178,18 @@ impl Attempt {
             ..
         } = outgoing;
 
-        state.counts_as_client = dialect == Dialect::Mysql
+        state.counts_as_client = dialect == SqlDialect::Mysql
             && file
                 .iter()
-                .any(|statement| statement.has(dialect, "row_count call execute"));
+                .any(|statement| statement.has_word(dialect, "row_count call execute"));
         state.is_one_statement = file.len() == 1;
 
         let loses_count = |pair: &[Statement<'_>]| {
-            pair[0].parameters.iter().any(mysql::is_in_rfc3339) && pair[1].has(dialect, "row_count")
+            pair[0].parameters.iter().any(mysql::is_rfc3339_text)
+                && pair[1].has_word(dialect, "row_count")
         };
         if state.counts_as_client
-            && access == Access::Autocommit
+            && access == DatabaseAccess::Autocommit
             && file.windows(2).any(loses_count)
         {
             return Err(StatementError::invalid(
@@ -189,20 +198,25 @@ impl Attempt {
             ));
         }
 
-        let keeps_one_session = access == Access::Write
-            || dialect != Dialect::Postgres
+        let keeps_one_session = access == DatabaseAccess::Write
+            || dialect != SqlDialect::Postgres
             || database.is_pooled() == Some(false);
         if keeps_one_session {
             return Ok(());
         }
         if database.is_pooled().is_none() {
             // The first connection detects a pooler.
-            drop(self.connected(database, access, None, state).await?);
+            drop(
+                self.acquire_connection(database, access, None, state)
+                    .await?,
+            );
         }
 
-        let session_keyword = file
-            .windows(2)
-            .find_map(|pair| pair[0].leaves(dialect).or(pair[1].recalls(dialect)));
+        let session_keyword = file.windows(2).find_map(|pair| {
+            pair[0]
+                .session_write_keyword(dialect)
+                .or(pair[1].session_read_function(dialect))
+        });
         if let Some(keyword) = session_keyword
             && database.is_pooled() == Some(true)
         {
@@ -217,39 +231,46 @@ impl Attempt {
     }
 
     /// Warns if a module's statement, or the one before it, seems to expect a shared session.
-    fn warn_of_a_session(&self, statement: Statement<'_>, dialect: Dialect, state: &mut State) {
-        let previous_write = state.left.take();
-        state.left = statement.leaves(dialect).map(str::to_uppercase);
+    fn warn_if_session_is_needed(
+        &self,
+        statement: Statement<'_>,
+        dialect: SqlDialect,
+        state: &mut DatabaseAttemptState,
+    ) {
+        let previous_write = state.session_keyword.take();
+        state.session_keyword = statement
+            .session_write_keyword(dialect)
+            .map(str::to_uppercase);
         let current_read = statement
-            .recalls(dialect)
-            .filter(|_| state.statements > 1)
+            .session_read_function(dialect)
+            .filter(|_| state.statement_count > 1)
             .map(str::to_uppercase);
 
         if let Some(word) = previous_write.or(current_read) {
             let warning = format!(
                 "{word} reaches no other statement, because each has its own session: grant \"write\" for one session"
             );
-            self.listener.log(Level::Warning, &warning, &[]);
+            self.notice_log.log(NoticeLevel::Warning, &warning, &[]);
         }
     }
 
     /// Runs a statement that commits by itself. Retries after a conflict or a lost connection, if the
     /// statement has surely changed nothing.
-    async fn by_itself(
+    async fn run_with_autocommit(
         &self,
-        outgoing: Sent<'_>,
-        state: &mut State,
-    ) -> Result<Rows, StatementError> {
-        let Sent {
+        outgoing: OutgoingStatement<'_>,
+        state: &mut DatabaseAttemptState,
+    ) -> Result<ResultSet, StatementError> {
+        let OutgoingStatement {
             database,
             dialect,
             access,
             statement,
             query,
         } = outgoing;
-        let is_read_only = access == Access::Read;
+        let is_read_only = access == DatabaseAccess::Read;
         let had_committed = self.has_committed();
-        let may_write = !is_read_only && !statement.is_harmless(dialect);
+        let may_write = !is_read_only && !statement.surely_writes_nothing(dialect);
         let is_file = !statement.file.is_empty();
 
         let mut tries = 0;
@@ -259,7 +280,7 @@ impl Attempt {
             let slot = match state.session.take() {
                 Some(slot) => slot,
                 None => {
-                    self.connected(database, access, state.patience(), state)
+                    self.acquire_connection(database, access, state.pool_timeout(), state)
                         .await?
                 }
             };
@@ -270,16 +291,17 @@ impl Attempt {
             self.has_committed
                 .store(had_committed || may_write, Relaxed);
             let answer = if is_file {
-                slot.in_session(query, is_read_only).await
+                slot.run_in_session(query, is_read_only).await
             } else {
-                slot.alone(query, is_read_only).await
+                slot.run_standalone(query, is_read_only).await
             };
 
             let changed_nothing = match &answer {
                 Ok(_) => false,
                 Err(_) if !may_write || !was_usable || !slot.has_sent() => true,
                 Err(error) => {
-                    !matches!(error, Error::Broken(_)) && !statement.may_commit_midway(dialect)
+                    !matches!(error, SqlDriverError::ConnectionLost(_))
+                        && !statement.may_commit_midway(dialect)
                 }
             };
             self.has_committed
@@ -289,22 +311,22 @@ impl Attempt {
             }
 
             tries += 1;
-            let may_retry = changed_nothing && tries < TRIES;
+            let may_retry = changed_nothing && tries < TRIES_MAX;
             match answer {
                 Ok(rows) => return Ok(rows),
-                Err(Error::Conflict(_)) if may_retry => {}
-                Err(Error::Broken(_)) if may_retry && is_new_session => {}
+                Err(SqlDriverError::Conflict(_)) if may_retry => {}
+                Err(SqlDriverError::ConnectionLost(_)) if may_retry && is_new_session => {}
                 Err(error) => return Err(StatementError::classify(database, error)),
             }
         }
     }
 
     /// The attempt's transaction in the statement's database. The first use acquires a connection.
-    async fn transaction<'a>(
+    async fn transaction_for<'a>(
         &self,
-        outgoing: Sent<'_>,
-        state: &'a mut State,
-    ) -> Result<&'a mut Transaction, Verdict> {
+        outgoing: OutgoingStatement<'_>,
+        state: &'a mut DatabaseAttemptState,
+    ) -> Result<&'a mut AttemptTransaction, DatabaseVerdict> {
         let existing_index = state
             .transactions
             .iter()
@@ -312,108 +334,120 @@ impl Attempt {
 
         if existing_index.is_none() {
             let slot = self
-                .connected(outgoing.database, outgoing.access, state.patience(), state)
+                .acquire_connection(
+                    outgoing.database,
+                    outgoing.access,
+                    state.pool_timeout(),
+                    state,
+                )
                 .await?;
             let transaction =
-                Transaction::new(Arc::clone(outgoing.database), slot, self.job.clone());
+                AttemptTransaction::new(Arc::clone(outgoing.database), slot, self.job.clone());
             state.transactions.push(transaction);
-            state.unconnected = None;
+            state.unconnected_database = None;
         }
 
         let index = existing_index.unwrap_or(state.transactions.len() - 1);
-        let caller = &mut state.transactions[index].seat.caller;
-        caller.counts_as_client = state.counts_as_client;
+        let caller = &mut state.transactions[index].slot.options;
+        caller.counts_only_changed_rows = state.counts_as_client;
         caller.isolation = state.isolation;
         Ok(&mut state.transactions[index])
     }
 
-    async fn in_transaction(
+    async fn run_in_transaction(
         &self,
-        outgoing: Sent<'_>,
-        control: Control,
-        state: &mut State,
-    ) -> Result<Rows, StatementError> {
-        let transaction = self.transaction(outgoing, state).await?;
-        let recovers = control == Control::RollbackToSavepoint && transaction.is_open();
-        if let Some(error) = &transaction.spoiled_by
+        outgoing: OutgoingStatement<'_>,
+        control: TransactionControl,
+        state: &mut DatabaseAttemptState,
+    ) -> Result<ResultSet, StatementError> {
+        let transaction = self.transaction_for(outgoing, state).await?;
+        let recovers = control == TransactionControl::RollbackToSavepoint && transaction.is_open();
+        if let Some(error) = &transaction.statement_error
             && !recovers
         {
-            return Err(StatementError::invalid(after_failure(error)));
+            return Err(StatementError::invalid(statement_after_failure(error)));
         }
 
         let rows = transaction.run(outgoing.query).await?;
-        transaction.spoiled_by = None;
+        transaction.statement_error = None;
         Ok(rows)
     }
 
     /// Runs a statement with the grant `autocommit` in a transaction, which is rolled back later.
-    async fn rehearse(
+    async fn rehearse_autocommit(
         &self,
-        outgoing: Sent<'_>,
-        state: &mut State,
-    ) -> Result<Rows, StatementError> {
-        let Sent {
+        outgoing: OutgoingStatement<'_>,
+        state: &mut DatabaseAttemptState,
+    ) -> Result<ResultSet, StatementError> {
+        let OutgoingStatement {
             statement, query, ..
         } = outgoing;
-        let transaction = self.transaction(outgoing, state).await?;
+        let transaction = self.transaction_for(outgoing, state).await?;
 
         // A module may continue after an error, which needs a savepoint.
         let is_module = statement.file.is_empty();
         if is_module {
             transaction
-                .run_ignoring_rejection("savepoint hourhand_trial", query.bounds)
+                .run_ignoring_rejection("savepoint hourhand_trial", query.limits)
                 .await?;
         }
 
         let answer = match transaction.run(query).await {
-            Ok(rows) => transaction.seat.try_commit().await.map(|()| rows),
+            Ok(rows) => transaction.slot.check_commit().await.map(|()| rows),
             Err(StatementError::ForHandler(error)) => Err(error),
             Err(error @ StatementError::EndsAttempt(_)) => return Err(error),
         };
 
         if is_module && answer.is_err() && transaction.is_open() {
             transaction
-                .run_ignoring_rejection("rollback to savepoint hourhand_trial", query.bounds)
+                .run_ignoring_rejection("rollback to savepoint hourhand_trial", query.limits)
                 .await?;
         }
         answer.map_err(StatementError::ForHandler)
     }
 
     /// Converts a driver's error for the handler: masks the parameters, and adds advice.
-    fn handler_error(&self, error: Error, access: Access, statement: Statement<'_>) -> CallError {
+    fn handler_error(
+        &self,
+        error: SqlDriverError,
+        access: DatabaseAccess,
+        statement: Statement<'_>,
+    ) -> SqlCallError {
         let error = match error {
-            Error::Failed(error) => error,
-            Error::Limit(message) => return CallError::Limit(message),
-            other => return CallError::Invalid(other.to_string()),
+            SqlDriverError::Failed(error) => error,
+            SqlDriverError::Limit(message) => return SqlCallError::Limit(message),
+            other => return SqlCallError::Invalid(other.to_string()),
         };
 
         let advice = match access {
             _ if !NEEDS_COMMIT.contains(&&*error.sqlstate) => String::new(),
-            Access::Autocommit if self.job.is_none() => format!(": {NO_TRIAL}"),
-            Access::Autocommit => String::new(),
-            Access::Read | Access::Write => ": grant \"autocommit\" for it".to_owned(),
+            DatabaseAccess::Autocommit if self.job.is_none() => format!(": {NO_TRIAL_ADVICE}"),
+            DatabaseAccess::Autocommit => String::new(),
+            DatabaseAccess::Read | DatabaseAccess::Write => {
+                ": grant \"autocommit\" for it".to_owned()
+            }
         };
-        CallError::Failed(DbError {
-            message: masked(&error.message, statement.parameters) + &advice,
+        SqlCallError::Failed(DbError {
+            message: mask_parameters(&error.message, statement.parameters) + &advice,
             ..error
         })
     }
 }
 
 #[async_trait]
-impl Peer for Attempt {
-    fn dialect(&self, grant: &Grant) -> Option<Dialect> {
+impl SqlExecutor for DatabaseAttempt {
+    fn dialect(&self, grant: &DatabaseGrant) -> Option<SqlDialect> {
         self.databases.get(grant.settings.as_ref()?).dialect().ok()
     }
 
     async fn run(
         &self,
-        grant: &Grant,
+        grant: &DatabaseGrant,
         statement: Statement<'_>,
-        limits: Bounds,
-    ) -> Result<Rows, CallError> {
+        limits: StatementLimits,
+    ) -> Result<ResultSet, SqlCallError> {
         let Some(settings) = &grant.settings else {
-            return Err(CallError::Invalid(format!(
+            return Err(SqlCallError::Invalid(format!(
                 "there is no database {} here",
                 grant.name
             )));
@@ -423,37 +457,37 @@ impl Peer for Attempt {
         let state = &mut *self.state.lock().await;
         state.unanswered = Some((Arc::clone(&database), grant.access));
         let answer = self
-            .answer(&database, grant.access, statement, limits, state)
+            .route_statement(&database, grant.access, statement, limits, state)
             .await;
         state.unanswered = None;
         state.has_answers = true;
 
-        let error =
-            match answer {
-                Ok(rows) => return Ok(rows),
-                // The server has ended the statement at the job's deadline. The job's timeout follows.
-                Err(
-                    StatementError::ForHandler(_) | StatementError::EndsAttempt(Verdict::Again(_)),
-                ) if monotonic() >= limits.deadline => std::future::pending().await,
-                Err(StatementError::ForHandler(error)) => {
-                    self.handler_error(error, grant.access, statement)
-                }
-                Err(StatementError::EndsAttempt(verdict)) => {
-                    state.verdict = Some(verdict);
-                    return Err(CallError::Ends);
-                }
-            };
+        let error = match answer {
+            Ok(rows) => return Ok(rows),
+            // The server has ended the statement at the job's deadline. The job's timeout follows.
+            Err(
+                StatementError::ForHandler(_)
+                | StatementError::EndsAttempt(DatabaseVerdict::Retry(_)),
+            ) if monotonic() >= limits.deadline => std::future::pending().await,
+            Err(StatementError::ForHandler(error)) => {
+                self.handler_error(error, grant.access, statement)
+            }
+            Err(StatementError::EndsAttempt(verdict)) => {
+                state.verdict = Some(verdict);
+                return Err(SqlCallError::AttemptEnded);
+            }
+        };
 
         // Any error blocks the commit: the handler's other writes would be incomplete.
         let transaction = state
             .transactions
             .iter_mut()
             .find(|open| Arc::ptr_eq(&open.database, &database));
-        if grant.access == Access::Write
+        if grant.access == DatabaseAccess::Write
             && let Some(transaction) = transaction
         {
             transaction
-                .spoiled_by
+                .statement_error
                 .get_or_insert_with(|| error.to_string());
         }
         Err(error)

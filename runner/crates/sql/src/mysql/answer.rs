@@ -6,58 +6,65 @@ use mysql_async::consts::StatusFlags;
 use mysql_async::prelude::{Protocol, Queryable};
 use mysql_async::{Column, QueryResult, Row, Statement as PreparedStatement, Value as MysqlValue};
 
-use super::errors::{TABLE_FULL, ended, named_placeholder};
-use super::setup::Commits;
+use super::errors::{TABLE_FULL, named_placeholder, transaction_ended};
+use super::setup::CommitMode;
 use super::state::{ConnectionHealth, RowCountMode, SessionMode};
+use super::statement_kind::{self, MysqlStatementKind, calls_function};
 use super::values;
-use super::warnings::{REPORT, level_of};
-use super::words::{self, Verb, calls};
-use super::{Mysql, PACKET_BYTES_SPARE};
-use crate::driver::Query;
-use crate::{Bounds, DbError, Dialect, Error, Excess, Listener, Rows, Statement, Trouble, Value};
+use super::warnings::{MAINTENANCE_COLUMNS, parse_level};
+use super::{MysqlConnection, PACKET_OVERHEAD_BYTES};
+use crate::driver::DriverQuery;
+use crate::{
+    DatabaseOutage, DbError, OversizePolicy, ResultSet, ServerNoticeLog, SqlDialect,
+    SqlDriverError, SqlValue, Statement, StatementLimits,
+};
 
-pub(super) type Answer = (Rows, Arc<[Column]>);
+pub(super) type RowsWithColumns = (ResultSet, Arc<[Column]>);
 
 /// The code for a statement that the server cannot prepare.
-const UNPREPARED: u32 = 1295;
+const NOT_PREPARABLE: u32 = 1295;
 const PARSE_ERROR: u32 = 1064;
 /// The most bytes that a packet needs for the type and length of one parameter.
 const PARAMETER_OVERHEAD_BYTES: usize = 12;
 
-impl Mysql {
+impl MysqlConnection {
     /// Runs a statement, and checks that it has neither ended nor begun a transaction.
-    pub(super) async fn answer(&mut self, query: Query<'_>) -> Result<Rows, Error> {
-        let kind = words::verb(query.text);
+    pub(super) async fn run_statement(
+        &mut self,
+        query: DriverQuery<'_>,
+    ) -> Result<ResultSet, SqlDriverError> {
+        let kind = statement_kind::classify(query.text);
         self.log_warnings(query.text).await?;
 
-        self.session.survives_reset |= matches!(kind, Verb::Other | Verb::Use);
-        if Statement::of(query.text).has(Dialect::Mysql, "time_zone @@time_zone execute") {
+        self.session.survives_reset |=
+            matches!(kind, MysqlStatementKind::Other | MysqlStatementKind::Use);
+        if Statement::new(query.text).has_word(SqlDialect::Mysql, "time_zone @@time_zone execute") {
             self.session.is_in_utc = false;
         }
 
         self.has_sent = true;
-        let result = match self.prepared(query, kind).await {
-            Err(Error::Unavailable(outage)) => {
-                return Err(self.unless_table_is_full(outage).await);
+        let result = match self.prepare_and_execute(query, kind).await {
+            Err(SqlDriverError::Unavailable(outage)) => {
+                return Err(self.reclassify_full_table(outage).await);
             }
             result => result,
         };
 
         let expects_transaction = self.session.mode == SessionMode::Transaction
             && self.health != ConnectionHealth::MustKill
-            && matches!(result, Ok(_) | Err(Error::Failed(_)));
+            && matches!(result, Ok(_) | Err(SqlDriverError::Failed(_)));
         if expects_transaction {
             // An error packet lacks the transaction status, so a ping fetches it.
             let has_status = result.is_ok() || self.conn()?.ping().await.is_ok();
             if !(has_status && self.server_reports_transaction()?) {
                 self.health.degrade_to(ConnectionHealth::MustClose);
-                return result.and(Err(ended()));
+                return result.and(Err(transaction_ended()));
             }
         }
 
         let (mut rows, columns) = result?;
         if self.session.is_read_only && rows.changed > 0 {
-            return Err(Error::Invalid(
+            return Err(SqlDriverError::Invalid(
                 "cannot write with the grant \"read\"".into(),
             ));
         }
@@ -65,55 +72,59 @@ impl Mysql {
             self.session.mode == SessionMode::Autocommit && !self.session.is_read_only;
         if expects_commit && self.server_reports_transaction()? {
             self.health.degrade_to(ConnectionHealth::MustClose);
-            return Err(Error::Invalid(
+            return Err(SqlDriverError::Invalid(
                 "the statement has left a transaction open, which is rolled back: let it commit"
                     .into(),
             ));
         }
 
-        self.note_warnings(query.parameters);
+        self.remember_warnings(query.parameters);
         if !rows.values.is_empty() {
             self.timestamps_to_utc(&mut rows).await?;
-            self.mark_json(&mut rows, &columns).await?;
+            self.detect_json_columns(&mut rows, &columns).await?;
         }
         Ok(rows)
     }
 
     /// Whether the server's last status shows an open transaction.
-    fn server_reports_transaction(&mut self) -> Result<bool, Error> {
+    fn server_reports_transaction(&mut self) -> Result<bool, SqlDriverError> {
         let status = self.conn()?.last_ok_packet().map(|ok| ok.status_flags());
         Ok(status.is_some_and(|flags| flags.contains(StatusFlags::SERVER_STATUS_IN_TRANS)))
     }
 
     /// Turns "table is full" from an outage into a failure if the table has reached its own limit,
     /// which no wait removes. Only InnoDB's tables are full because the disk is.
-    async fn unless_table_is_full(&mut self, outage: Trouble) -> Error {
+    async fn reclassify_full_table(&mut self, outage: DatabaseOutage) -> SqlDriverError {
         let Some((server_message, _)) = outage.message.split_once(" (code 1114)") else {
-            return Error::Unavailable(outage);
+            return SqlDriverError::Unavailable(outage);
         };
         let quoted_name = server_message.split('\'').nth(1);
         let (Some(table), Ok(conn)) = (quoted_name, self.conn()) else {
-            return Error::Unavailable(outage);
+            return SqlDriverError::Unavailable(outage);
         };
 
         let text = "select 1 from information_schema.tables where table_name = ? and engine in ('MEMORY', 'MyISAM')";
         match conn.exec_first::<Row, _, _>(text, (table,)).await {
-            Ok(Some(_)) => Error::Failed(DbError {
+            Ok(Some(_)) => SqlDriverError::Failed(DbError {
                 sqlstate: "HY000".into(),
                 code: TABLE_FULL.into(),
                 message: server_message.into(),
                 constraint: None,
             }),
-            _ => Error::Unavailable(outage),
+            _ => SqlDriverError::Unavailable(outage),
         }
     }
 
     /// Runs a statement, as a prepared one where possible: that cannot be several statements.
-    async fn prepared(&mut self, query: Query<'_>, kind: Verb) -> Result<Answer, Error> {
+    async fn prepare_and_execute(
+        &mut self,
+        query: DriverQuery<'_>,
+        kind: MysqlStatementKind,
+    ) -> Result<RowsWithColumns, SqlDriverError> {
         if let Some(function) = self.session.clobbered_function.take()
-            && calls(query.text, function)
+            && calls_function(query.text, function)
         {
-            return Err(Error::Invalid(format!(
+            return Err(SqlDriverError::Invalid(format!(
                 "{}() is not known after a statement whose times the runner has converted: use that statement's answer",
                 function.to_uppercase()
             )));
@@ -122,7 +133,7 @@ impl Mysql {
         let parameters = query
             .parameters
             .iter()
-            .map(values::parameter)
+            .map(values::encode)
             .collect::<Result<Vec<_>, _>>()?;
         self.check_packet_size(query.text, &parameters)?;
 
@@ -132,8 +143,15 @@ impl Mysql {
         if parameters.is_empty() && is_sent_as_text(text, kind) {
             return self.execute_text(text, query, kind).await;
         }
-        let statement = match self.conn()?.prep(query.text).await.map_err(Error::from) {
-            Err(Error::Failed(error)) if error.code == UNPREPARED && parameters.is_empty() => {
+        let statement = match self
+            .conn()?
+            .prep(query.text)
+            .await
+            .map_err(SqlDriverError::from)
+        {
+            Err(SqlDriverError::Failed(error))
+                if error.code == NOT_PREPARABLE && parameters.is_empty() =>
+            {
                 return self.execute_text(text, query, kind).await;
             }
             result => result?,
@@ -145,29 +163,35 @@ impl Mysql {
             return Err(if given == 0 && !query.text.contains('?') {
                 named_placeholder()
             } else {
-                Error::Invalid(format!(
+                SqlDriverError::Invalid(format!(
                     "the statement takes {count} parameters, and got {given}"
                 ))
             });
         }
 
-        self.execute_in_utc(&statement, parameters, query, kind)
+        self.execute_with_timestamps(&statement, parameters, query, kind)
             .await
     }
 
     /// After a packet that is too large, the server closes the connection as if it had crashed.
-    fn check_packet_size(&self, text: &str, parameters: &[MysqlValue]) -> Result<(), Error> {
+    fn check_packet_size(
+        &self,
+        text: &str,
+        parameters: &[MysqlValue],
+    ) -> Result<(), SqlDriverError> {
         let parameter_bytes = parameters.iter().map(|value| match value {
             MysqlValue::Bytes(bytes) => bytes.len() + PARAMETER_OVERHEAD_BYTES,
             _ => PARAMETER_OVERHEAD_BYTES,
         });
         let bytes = text.len().max(parameter_bytes.sum());
 
-        if bytes + PACKET_BYTES_SPARE > self.facts.packet_max {
-            return Err(Error::Limit(format!(
+        if bytes + PACKET_OVERHEAD_BYTES > self.server_info.packet_max {
+            return Err(SqlDriverError::Limit(format!(
                 "a statement and its parameters may have at most {} bytes, by the server's max_allowed_packet or the \
                  runner's limit, and this one has {bytes}",
-                self.facts.packet_max.saturating_sub(PACKET_BYTES_SPARE)
+                self.server_info
+                    .packet_max
+                    .saturating_sub(PACKET_OVERHEAD_BYTES)
             )));
         }
         Ok(())
@@ -177,41 +201,49 @@ impl Mysql {
     async fn execute_text(
         &mut self,
         text: &str,
-        query: Query<'_>,
-        kind: Verb,
-    ) -> Result<Answer, Error> {
-        let conn = self.conn.as_mut().ok_or_else(super::closed)?;
+        query: DriverQuery<'_>,
+        kind: MysqlStatementKind,
+    ) -> Result<RowsWithColumns, SqlDriverError> {
+        let conn = self.conn.as_mut().ok_or_else(super::closed_error)?;
         let stream = conn.query_iter(text).await?;
 
-        let result = read(stream, query.bounds, &self.caller.listener).await;
-        self.counted(result, query.text, kind)
+        let result = read_rows(stream, query.limits, &self.options.notice_log).await;
+        self.add_changed_count(result, query.text, kind)
     }
 
-    /// See [`Connection::prepare`](crate::driver::Connection::prepare).
-    pub(super) async fn only_prepare(&mut self, query: Query<'_>) -> Result<(), Error> {
+    /// See [`DriverConnection::prepare`](crate::driver::DriverConnection::prepare).
+    pub(super) async fn prepare_without_running(
+        &mut self,
+        query: DriverQuery<'_>,
+    ) -> Result<(), SqlDriverError> {
         // A job sends this as text, because of its body or its labels.
-        if words::verb(query.text) == Verb::Other
+        if statement_kind::classify(query.text) == MysqlStatementKind::Other
             && query.parameters.is_empty()
             && query.text.contains([';', ':'])
         {
             return Ok(());
         }
 
-        self.set_up(
-            query.bounds.deadline,
-            Commits::Together,
+        self.set_up_session(
+            query.limits.deadline,
+            CommitMode::Explicit,
             "; set lock_wait_timeout = 1",
         )
         .await?;
 
-        match self.conn()?.prep(query.text).await.map_err(Error::from) {
-            Err(Error::Failed(error))
-                if error.code == UNPREPARED && query.parameters.is_empty() =>
+        match self
+            .conn()?
+            .prep(query.text)
+            .await
+            .map_err(SqlDriverError::from)
+        {
+            Err(SqlDriverError::Failed(error))
+                if error.code == NOT_PREPARABLE && query.parameters.is_empty() =>
             {
                 Ok(())
             }
-            Err(Error::Failed(error)) if error.code == PARSE_ERROR => {
-                Err(Error::Invalid(error.to_string()))
+            Err(SqlDriverError::Failed(error)) if error.code == PARSE_ERROR => {
+                Err(SqlDriverError::Invalid(error.to_string()))
             }
             prepared => prepared.map(drop),
         }
@@ -221,25 +253,25 @@ impl Mysql {
         &mut self,
         statement: &PreparedStatement,
         parameters: Vec<MysqlValue>,
-        query: Query<'_>,
-        kind: Verb,
-    ) -> Result<Answer, Error> {
+        query: DriverQuery<'_>,
+        kind: MysqlStatementKind,
+    ) -> Result<RowsWithColumns, SqlDriverError> {
         self.session.clobbered_function = None;
-        let conn = self.conn.as_mut().ok_or_else(super::closed)?;
+        let conn = self.conn.as_mut().ok_or_else(super::closed_error)?;
         let stream = conn.exec_iter(statement, parameters).await?;
 
-        let result = read(stream, query.bounds, &self.caller.listener).await;
-        self.counted(result, query.text, kind)
+        let result = read_rows(stream, query.limits, &self.options.notice_log).await;
+        self.add_changed_count(result, query.text, kind)
     }
 
     /// Adds the number of changed rows, which includes those that keep their values.
-    fn counted(
+    fn add_changed_count(
         &mut self,
-        result: Result<Answer, Error>,
+        result: Result<RowsWithColumns, SqlDriverError>,
         text: &str,
-        kind: Verb,
-    ) -> Result<Answer, Error> {
-        if let Err(Error::Limit(_)) = result {
+        kind: MysqlStatementKind,
+    ) -> Result<RowsWithColumns, SqlDriverError> {
+        if let Err(SqlDriverError::Limit(_)) = result {
             // The rest of the answer is not read.
             self.health.degrade_to(ConnectionHealth::MustKill);
         }
@@ -248,12 +280,13 @@ impl Mysql {
         let omits_unchanged_rows = self.row_count_mode == RowCountMode::Changed;
         let conn = self.conn()?;
         match kind {
-            Verb::Change | Verb::With if columns.is_empty() => {
+            MysqlStatementKind::Change | MysqlStatementKind::With if columns.is_empty() => {
                 answer.changed = conn.affected_rows();
                 answer.last_id = conn.last_insert_id();
 
                 // Takes the first number of "Rows matched: 3  Changed: 2".
-                if omits_unchanged_rows && Statement::of(text).starts_with(Dialect::Mysql, "update")
+                if omits_unchanged_rows
+                    && Statement::new(text).starts_with(SqlDialect::Mysql, "update")
                 {
                     answer.changed = conn
                         .info()
@@ -263,15 +296,19 @@ impl Mysql {
                 }
             }
             // With RETURNING, the server does not count.
-            Verb::Change => {}
+            MysqlStatementKind::Change => {}
             _ => answer.changed = 0,
         }
         Ok((answer, columns))
     }
 
     /// Finds the JSON columns of MariaDB by their constraints: its answers call them text.
-    async fn mark_json(&mut self, answer: &mut Rows, columns: &[Column]) -> Result<(), Error> {
-        if !self.facts.is_mariadb {
+    async fn detect_json_columns(
+        &mut self,
+        answer: &mut ResultSet,
+        columns: &[Column],
+    ) -> Result<(), SqlDriverError> {
+        if !self.server_info.is_mariadb {
             return Ok(());
         }
 
@@ -285,15 +322,15 @@ impl Mysql {
             *type_name = "json".into();
 
             for value in answer.values.iter_mut().skip(index).step_by(columns.len()) {
-                if let Value::Text(text) = value {
-                    *value = Value::Json(std::mem::take(text));
+                if let SqlValue::Text(text) = value {
+                    *value = SqlValue::Json(std::mem::take(text));
                 }
             }
         }
         Ok(())
     }
 
-    async fn has_json_constraint(&mut self, column: &Column) -> Result<bool, Error> {
+    async fn has_json_constraint(&mut self, column: &Column) -> Result<bool, SqlDriverError> {
         self.log_warnings("").await?;
 
         // Unlike a select, this leaves FOUND_ROWS() as it is.
@@ -303,9 +340,14 @@ impl Mysql {
             escape(&column.schema_str()),
             escape(&column.org_table_str())
         );
-        let row: Row = match self.conn()?.exec_first(text, ()).await.map_err(Error::from) {
+        let row: Row = match self
+            .conn()?
+            .exec_first(text, ())
+            .await
+            .map_err(SqlDriverError::from)
+        {
             Ok(Some(row)) => row,
-            Ok(None) | Err(Error::Failed(_)) => return Ok(false),
+            Ok(None) | Err(SqlDriverError::Failed(_)) => return Ok(false),
             Err(error) => return Err(error),
         };
         let Some(Ok(definition)) = row.get_opt::<String, _>(1) else {
@@ -320,69 +362,84 @@ impl Mysql {
 }
 
 /// Whether a statement without parameters is sent without being prepared.
-fn is_sent_as_text(text: &str, kind: Verb) -> bool {
+fn is_sent_as_text(text: &str, kind: MysqlStatementKind) -> bool {
     // Without a semicolon, a text cannot be several statements. The body of a routine has
     // semicolons, and labels that the library would take for placeholders.
-    let statement = Statement::of(text);
-    let is_one_statement =
-        !text.contains(';') || kind == Verb::Other && statement.has(Dialect::Mysql, "begin");
+    let statement = Statement::new(text);
+    let is_one_statement = !text.contains(';')
+        || kind == MysqlStatementKind::Other && statement.has_word(SqlDialect::Mysql, "begin");
 
     match kind {
-        Verb::Savepoint | Verb::Use | Verb::Other => is_one_statement,
+        MysqlStatementKind::Savepoint | MysqlStatementKind::Use | MysqlStatementKind::Other => {
+            is_one_statement
+        }
         // MySQL fails to prepare these, and that error would replace the warnings.
-        Verb::Plain => is_one_statement && reads_warnings(statement),
-        Verb::Change | Verb::With => false,
+        MysqlStatementKind::Plain => is_one_statement && reads_warnings(statement),
+        MysqlStatementKind::Change | MysqlStatementKind::With => false,
     }
 }
 
 fn reads_warnings(statement: Statement<'_>) -> bool {
-    statement.has(Dialect::Mysql, "@@warning_count @@error_count")
-        || statement.starts_with(Dialect::Mysql, "show")
-            && statement.has(Dialect::Mysql, "warnings errors")
+    statement.has_word(SqlDialect::Mysql, "@@warning_count @@error_count")
+        || statement.starts_with(SqlDialect::Mysql, "show")
+            && statement.has_word(SqlDialect::Mysql, "warnings errors")
 }
 
 /// Reads an answer. Its `changed` is the number of its rows.
-async fn read<P: Protocol>(
+async fn read_rows<P: Protocol>(
     mut result: QueryResult<'_, '_, P>,
-    limits: Bounds,
-    listener: &Listener,
-) -> Result<Answer, Error> {
+    limits: StatementLimits,
+    listener: &ServerNoticeLog,
+) -> Result<RowsWithColumns, SqlDriverError> {
     let columns = result.columns().unwrap_or_default();
     let name_and_type =
         |column: &Column| (column.name_str().into(), values::type_name(column).into());
-    let mut answer = Rows {
+    let mut answer = ResultSet {
         columns: columns.iter().map(name_and_type).collect(),
-        ..Rows::default()
+        ..ResultSet::default()
     };
     let mut bytes = 0;
-    let is_report = answer.columns.iter().map(|(name, _)| name).eq(REPORT);
+    let is_report = answer
+        .columns
+        .iter()
+        .map(|(name, _)| name)
+        .eq(MAINTENANCE_COLUMNS);
 
     while let Some(row) = result.next().await? {
         answer.changed += 1;
-        let row: Vec<Value> = row
+        let row: Vec<SqlValue> = row
             .unwrap_raw()
             .into_iter()
             .zip(columns.iter())
-            .map(|(value, column)| values::read(value.unwrap_or(MysqlValue::NULL), column))
+            .map(|(value, column)| values::decode(value.unwrap_or(MysqlValue::NULL), column))
             .collect();
 
         if is_report
-            && let [Value::Text(table), _, Value::Text(level), Value::Text(text)] = &row[..]
+            && let [
+                SqlValue::Text(table),
+                _,
+                SqlValue::Text(level),
+                SqlValue::Text(text),
+            ] = &row[..]
         {
-            listener.log(level_of(level), &format!("{table}: {level}: {text}"), &[]);
+            listener.log(
+                parse_level(level),
+                &format!("{table}: {level}: {text}"),
+                &[],
+            );
         }
 
-        bytes += row.iter().map(Value::bytes).sum::<usize>();
+        bytes += row.iter().map(SqlValue::memory_bytes).sum::<usize>();
         let count = answer.changed as usize;
-        if limits.keeps(&mut answer, count, bytes)? {
+        if limits.enforce(&mut answer, count, bytes)? {
             answer.values.extend(row);
         }
     }
 
     // A procedure has an answer for each of its selects, and a last one without columns.
     if !result.columns_ref().is_empty() {
-        if limits.excess == Excess::Refused {
-            return Err(Error::Limit(
+        if limits.oversize == OversizePolicy::Fail {
+            return Err(SqlDriverError::Limit(
                 "a call may return the rows of one select, and this one has more".into(),
             ));
         }

@@ -2,12 +2,12 @@
 
 use mysql_async::{DriverError, IoError, ServerError};
 
-use crate::{ANSWER_BYTES_MAX, Access, DbError, Error, Trouble, receipts};
+use crate::{ANSWER_BYTES_MAX, DatabaseAccess, DatabaseOutage, DbError, SqlDriverError, receipts};
 
 const NO_DATABASE: u32 = 1046;
-pub(super) const DUPLICATE: u32 = 1062;
+pub(super) const DUPLICATE_ENTRY: u32 = 1062;
 /// No right for a table, or for a column.
-const DENIED: [u32; 2] = [1142, 1143];
+const ACCESS_DENIED: [u32; 2] = [1142, 1143];
 const LOCK_WAIT_TIMEOUT: u32 = 1205;
 const UNKNOWN_ZONE: u32 = 1298;
 pub(super) const NO_SAVEPOINT: u32 = 1305;
@@ -38,7 +38,7 @@ const INTERRUPTED: u32 = 1317;
 const INTERRUPTED_SQLSTATE: &str = "70100";
 
 /// The text of an error, without the library's prefixes.
-pub(super) fn text(error: &mysql_async::Error) -> String {
+pub(super) fn plain_message(error: &mysql_async::Error) -> String {
     match error {
         mysql_async::Error::Server(error) => format!("{} (code {})", error.message, error.code),
         mysql_async::Error::Io(IoError::Io(error)) => error.to_string(),
@@ -48,23 +48,23 @@ pub(super) fn text(error: &mysql_async::Error) -> String {
     }
 }
 
-pub(super) fn named_placeholder() -> Error {
+pub(super) fn named_placeholder() -> SqlDriverError {
     // The library loses track of quotes that follow `-` or `/`.
-    Error::Invalid("expected the placeholder ?, and got one such as :name: if that is inside quotes, pass the quoted text as a \
+    SqlDriverError::Invalid("expected the placeholder ?, and got one such as :name: if that is inside quotes, pass the quoted text as a \
          parameter".into())
 }
 
-pub(super) fn ended() -> Error {
-    Error::Invalid(
+pub(super) fn transaction_ended() -> SqlDriverError {
+    SqlDriverError::Invalid(
         "a statement has ended the attempt's transaction, so a part of its writes may stay: remove COMMIT, ROLLBACK and \
          DDL from the procedure, or grant \"autocommit\""
             .into(),
     )
 }
 
-pub(super) fn past_deadline() -> Error {
+pub(super) fn past_deadline() -> SqlDriverError {
     let message = "the statement ran past the job's timeout".into();
-    Error::Failed(DbError {
+    SqlDriverError::Failed(DbError {
         sqlstate: INTERRUPTED_SQLSTATE.into(),
         code: INTERRUPTED,
         message,
@@ -73,52 +73,60 @@ pub(super) fn past_deadline() -> Error {
 }
 
 /// Turns a failure to set the session up into an outage.
-pub(super) fn of_setup(error: Error) -> Error {
+pub(super) fn classify_setup_error(error: SqlDriverError) -> SqlDriverError {
     match error {
-        Error::Failed(error) if error.code == UNKNOWN_ZONE => {
-            Error::Unavailable(Trouble::down(format!("time_zone: {error}")))
+        SqlDriverError::Failed(error) if error.code == UNKNOWN_ZONE => {
+            SqlDriverError::Unavailable(DatabaseOutage::total(format!("time_zone: {error}")))
         }
-        Error::Failed(error) => Error::Unavailable(Trouble::down(format!(
-            "cannot set the session up: {error}: expected MySQL 8, MariaDB 10.5, or newer"
-        ))),
+        SqlDriverError::Failed(error) => SqlDriverError::Unavailable(DatabaseOutage::total(
+            format!("cannot set the session up: {error}: expected MySQL 8, MariaDB 10.5, or newer"),
+        )),
         other => other,
     }
 }
 
 /// Turns a failure on the receipts table into a conflict or an outage.
-pub(super) fn of_receipts(error: Error) -> Error {
+pub(super) fn classify_receipt_error(error: SqlDriverError) -> SqlDriverError {
     match error {
         // The wait for another attempt has taken too long, or was interrupted.
-        Error::Failed(error)
+        SqlDriverError::Failed(error)
             if error.code == LOCK_WAIT_TIMEOUT || error.sqlstate == INTERRUPTED_SQLSTATE =>
         {
-            Error::Conflict(error)
+            SqlDriverError::Conflict(error)
         }
-        Error::Failed(error) if error.code == UNKNOWN_ZONE => of_setup(Error::Failed(error)),
-        Error::Failed(error) if error.code == NO_DATABASE => Error::Unavailable(Trouble {
-            from: Access::Write,
-            message:
-                "receipts need a database: add it to the URL, as in mysql://USER@HOST/DATABASE"
-                    .into(),
-        }),
-        Error::Failed(error) => Error::Unavailable(receipts::unusable(error.message)),
+        SqlDriverError::Failed(error) if error.code == UNKNOWN_ZONE => {
+            classify_setup_error(SqlDriverError::Failed(error))
+        }
+        SqlDriverError::Failed(error) if error.code == NO_DATABASE => {
+            SqlDriverError::Unavailable(DatabaseOutage {
+                min_access: DatabaseAccess::Write,
+                message:
+                    "receipts need a database: add it to the URL, as in mysql://USER@HOST/DATABASE"
+                        .into(),
+            })
+        }
+        SqlDriverError::Failed(error) => {
+            SqlDriverError::Unavailable(receipts::unusable_table(error.message))
+        }
         other => other,
     }
 }
 
 /// Classifies a failed update of a receipt. The insert has worked, so the handler has caused any
 /// error except a missing right.
-pub(super) fn of_outcome(error: Error) -> Error {
+pub(super) fn classify_outcome_error(error: SqlDriverError) -> SqlDriverError {
     match &error {
-        Error::Failed(failed) if DENIED.contains(&failed.code) => of_receipts(error),
+        SqlDriverError::Failed(failed) if ACCESS_DENIED.contains(&failed.code) => {
+            classify_receipt_error(error)
+        }
         _ => error,
     }
 }
 
-impl From<mysql_async::Error> for Error {
+impl From<mysql_async::Error> for SqlDriverError {
     fn from(error: mysql_async::Error) -> Self {
         match error {
-            mysql_async::Error::Server(error) => of_server(error),
+            mysql_async::Error::Server(error) => classify_server_error(error),
             mysql_async::Error::Driver(DriverError::MixedParams | DriverError::Params(_)) => {
                 named_placeholder()
             }
@@ -127,15 +135,20 @@ impl From<mysql_async::Error> for Error {
             }
             // The library does not export the type of this error. After an upgrade, compare this
             // text with that of `PacketCodecError::PacketTooLarge` in mysql_common.
-            other if text(&other).contains("larger than max_allowed_packet") => Self::Limit(
-                format!("a row may have at most {ANSWER_BYTES_MAX} bytes, and this one has more"),
-            ),
-            other => Self::Broken(format!("the connection was lost: {}", text(&other))),
+            other if plain_message(&other).contains("larger than max_allowed_packet") => {
+                Self::Limit(format!(
+                    "a row may have at most {ANSWER_BYTES_MAX} bytes, and this one has more"
+                ))
+            }
+            other => Self::ConnectionLost(format!(
+                "the connection was lost: {}",
+                plain_message(&other)
+            )),
         }
     }
 }
 
-fn of_server(error: ServerError) -> Error {
+fn classify_server_error(error: ServerError) -> SqlDriverError {
     let ServerError {
         code,
         mut message,
@@ -147,10 +160,15 @@ fn of_server(error: ServerError) -> Error {
     if !is_signal {
         if let Some((from, advice)) = outage_advice(code, &message) {
             let message = format!("{message} (code {code}): {advice}");
-            return Error::Unavailable(Trouble { from, message });
+            return SqlDriverError::Unavailable(DatabaseOutage {
+                min_access: from,
+                message,
+            });
         }
         if is_connection_lost(code) {
-            return Error::Broken(format!("the connection was lost: {message} (code {code})"));
+            return SqlDriverError::ConnectionLost(format!(
+                "the connection was lost: {message} (code {code})"
+            ));
         }
         if u32::from(code) == UNKNOWN_ZONE {
             message += ": load the server's tables of time zones, or name an offset";
@@ -172,31 +190,36 @@ fn of_server(error: ServerError) -> Error {
         constraint,
     };
     if CONFLICTS.contains(&code) {
-        Error::Conflict(error)
+        SqlDriverError::Conflict(error)
     } else {
-        Error::Failed(error)
+        SqlDriverError::Failed(error)
     }
 }
 
 /// For an error that the job has not caused: the lowest access that fails, and what to do.
-fn outage_advice(code: u16, message: &str) -> Option<(Access, &'static str)> {
+fn outage_advice(code: u16, message: &str) -> Option<(DatabaseAccess, &'static str)> {
     let is_disk_full =
         DISK_FULL.contains(&code) || code == STORAGE_ENGINE_ERROR && message.contains("error 28 ");
     let is_at_limit = CONNECTION_LIMITS.contains(&code) || code == TOO_MANY_PREPARED_STATEMENTS;
 
     match code {
-        _ if is_disk_full => Some((Access::Autocommit, "free space on the server")),
+        _ if is_disk_full => Some((DatabaseAccess::Autocommit, "free space on the server")),
         PREVENTED_BY_OPTION if !message.contains("read-only") && !message.contains("read_only") => {
             None
         }
-        _ if READ_ONLY.contains(&code) => {
-            Some((Access::Autocommit, "name a server that takes writes"))
-        }
-        WRONG_BINLOG_FORMAT => Some((Access::Autocommit, "set binlog_format to ROW or MIXED")),
-        _ if is_at_limit => Some((Access::Read, "raise the server's limit")),
-        UNKNOWN_COMMAND | PASSWORD_EXPIRED => {
-            Some((Access::Read, "check the server and the user's password"))
-        }
+        _ if READ_ONLY.contains(&code) => Some((
+            DatabaseAccess::Autocommit,
+            "name a server that takes writes",
+        )),
+        WRONG_BINLOG_FORMAT => Some((
+            DatabaseAccess::Autocommit,
+            "set binlog_format to ROW or MIXED",
+        )),
+        _ if is_at_limit => Some((DatabaseAccess::Read, "raise the server's limit")),
+        UNKNOWN_COMMAND | PASSWORD_EXPIRED => Some((
+            DatabaseAccess::Read,
+            "check the server and the user's password",
+        )),
         _ => None,
     }
 }

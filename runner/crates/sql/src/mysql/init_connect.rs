@@ -5,11 +5,11 @@ use std::collections::BTreeMap;
 use mysql_async::Conn;
 use mysql_async::prelude::Queryable;
 
-use super::strings;
-use crate::Error;
+use super::query_strings;
+use crate::SqlDriverError;
 
 /// These differ after any reset.
-const VOLATILE: [&str; 7] = [
+const VOLATILE_VARIABLES: [&str; 7] = [
     "error_count",
     "pseudo_thread_id",
     "rand_seed1",
@@ -21,31 +21,31 @@ const VOLATILE: [&str; 7] = [
 
 /// The assignments that repeat the effect of `init_connect`, each followed by a comma. `conn` must
 /// have just logged in, and is reset.
-pub(super) async fn assignments(conn: &mut Conn) -> Result<String, Error> {
+pub(super) async fn assignments(conn: &mut Conn) -> Result<String, SqlDriverError> {
     // A compatible server may lack this variable.
-    let init_connect = strings(conn, "select @@init_connect")
+    let init_connect = query_strings(conn, "select @@init_connect")
         .await
         .unwrap_or_default();
     if init_connect.concat().is_empty() {
         return Ok(String::new());
     }
 
-    let after_login = variables(conn).await?;
+    let after_login = session_variables(conn).await?;
     conn.reset().await?;
-    let after_reset = variables(conn).await?;
+    let after_reset = session_variables(conn).await?;
 
     let mut assignments = String::new();
     for (name, value) in &after_login {
-        if after_reset.get(name) == Some(value) || !is_repeated(name, value) {
+        if after_reset.get(name) == Some(value) || !should_restore(name, value) {
             continue;
         }
 
         let assignment = format!("{name} = {}", literal(value));
         let result = conn.query_drop(format!("set {assignment}")).await;
-        match result.map_err(Error::from) {
+        match result.map_err(SqlDriverError::from) {
             Ok(()) => assignments += &format!("{assignment}, "),
             // The variable is read-only.
-            Err(Error::Failed(_)) => {}
+            Err(SqlDriverError::Failed(_)) => {}
             Err(error) => return Err(error),
         }
     }
@@ -54,8 +54,8 @@ pub(super) async fn assignments(conn: &mut Conn) -> Result<String, Error> {
     Ok(assignments)
 }
 
-async fn variables(conn: &mut Conn) -> Result<BTreeMap<String, String>, Error> {
-    let values = strings(conn, "show session variables").await?;
+async fn session_variables(conn: &mut Conn) -> Result<BTreeMap<String, String>, SqlDriverError> {
+    let values = query_strings(conn, "show session variables").await?;
     let (rows, _) = values.as_chunks();
 
     Ok(rows
@@ -65,10 +65,10 @@ async fn variables(conn: &mut Conn) -> Result<BTreeMap<String, String>, Error> {
 }
 
 /// Whether a variable is set again after each reset. Character sets are not: jobs use utf8mb4.
-fn is_repeated(name: &str, value: &str) -> bool {
+fn should_restore(name: &str, value: &str) -> bool {
     match name {
         "collation_connection" => value.starts_with("utf8mb4"),
-        _ => !name.starts_with("character_set_") && !VOLATILE.contains(&name),
+        _ => !name.starts_with("character_set_") && !VOLATILE_VARIABLES.contains(&name),
     }
 }
 

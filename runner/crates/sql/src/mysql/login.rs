@@ -12,8 +12,8 @@ use rustls::RootCertStore;
 
 use super::state::RowCountMode;
 use super::{PACKET_BYTES_MAX, errors};
-use crate::Trouble;
-use crate::address::{Host, Server, SslMode, Tls};
+use crate::DatabaseOutage;
+use crate::address::{DatabaseServer, ServerHost, SslMode, TlsOptions};
 
 /// The idle time before TCP sends keepalive probes.
 const KEEPALIVE: Duration = Duration::from_secs(15);
@@ -21,13 +21,16 @@ const KEEPALIVE: Duration = Duration::from_secs(15);
 /// logs each aborted one.
 const HEAD_START: Duration = Duration::from_secs(1);
 /// The codes for a login that the server rejects, which it may take with TLS.
-const REJECTED: [u16; 2] = [1045, 3159];
+const LOGIN_REJECTED: [u16; 2] = [1045, 3159];
 
-pub(super) async fn login(server: &Server, row_count_mode: RowCountMode) -> Result<Conn, Trouble> {
+pub(super) async fn login(
+    server: &DatabaseServer,
+    row_count_mode: RowCountMode,
+) -> Result<Conn, DatabaseOutage> {
     // The library panics at an authentication plugin that it was built without, such as ed25519.
-    let mut login = pin!(try_modes(server, row_count_mode));
+    let mut login = pin!(log_in_with_tls_fallback(server, row_count_mode));
     let unknown_plugin = |_| {
-        Poll::Ready(Err(Trouble::down(format!(
+        Poll::Ready(Err(DatabaseOutage::total(format!(
             "cannot log in to {server}: expected a user with caching_sha2_password or mysql_native_password"
         ))))
     };
@@ -40,8 +43,11 @@ pub(super) async fn login(server: &Server, row_count_mode: RowCountMode) -> Resu
 }
 
 /// The library opens the socket itself, so whole logins race for the addresses of a name.
-async fn open(server: &Server, options: OptsBuilder) -> mysql_async::Result<Conn> {
-    let Host::Tcp(name) = &server.host else {
+async fn connect_to_first_address(
+    server: &DatabaseServer,
+    options: OptsBuilder,
+) -> mysql_async::Result<Conn> {
+    let ServerHost::Tcp(name) = &server.host else {
         return Conn::new(options).await;
     };
     let addresses = tokio::net::lookup_host((&**name, server.port))
@@ -50,9 +56,9 @@ async fn open(server: &Server, options: OptsBuilder) -> mysql_async::Result<Conn
     let options = &options;
 
     // Only a network error lets the next address win. A rejected login is final.
-    let answer = happy_eyeballs::first(addresses, HEAD_START, |address| async move {
+    let answer = happy_eyeballs::connect_first(addresses, HEAD_START, |address| async move {
         match Conn::new(options.clone().resolved_ips(Some(vec![address.ip()]))).await {
-            Err(error @ mysql_async::Error::Io(_)) if !is_of_tls(&error) => Err(error),
+            Err(error @ mysql_async::Error::Io(_)) if !is_tls_error(&error) => Err(error),
             answer => Ok(answer),
         }
     });
@@ -61,7 +67,7 @@ async fn open(server: &Server, options: OptsBuilder) -> mysql_async::Result<Conn
         .map_err(|last| last.unwrap_or_else(|| std::io::Error::other("no address").into()))?
 }
 
-fn options_without_tls(server: &Server, row_count_mode: RowCountMode) -> OptsBuilder {
+fn options_without_tls(server: &DatabaseServer, row_count_mode: RowCountMode) -> OptsBuilder {
     let options = OptsBuilder::default()
         .user(Some(&server.user))
         .pass(server.password.as_ref().map(|password| &password.0))
@@ -75,27 +81,30 @@ fn options_without_tls(server: &Server, row_count_mode: RowCountMode) -> OptsBui
         .tcp_keepalive(Some(KEEPALIVE));
 
     match &server.host {
-        Host::Tcp(name) => options.ip_or_hostname(name).tcp_port(server.port),
-        Host::Socket(file) => options.socket(Some(file.to_string_lossy())),
+        ServerHost::Tcp(name) => options.ip_or_hostname(name).tcp_port(server.port),
+        ServerHost::Socket(file) => options.socket(Some(file.to_string_lossy())),
     }
 }
 
 /// Logs in with TLS, without it, or with one after the other, as `sslmode` requires.
-async fn try_modes(server: &Server, row_count_mode: RowCountMode) -> Result<Conn, Trouble> {
+async fn log_in_with_tls_fallback(
+    server: &DatabaseServer,
+    row_count_mode: RowCountMode,
+) -> Result<Conn, DatabaseOutage> {
     let plain = options_without_tls(server, row_count_mode);
     let connect_with_tls = || async {
         // Logins with IAM tokens send the password itself, so only a verified server may ask for that.
         let options = plain
             .clone()
-            .ssl_opts(tls(&server.tls).await?)
+            .ssl_opts(ssl_options(&server.tls).await?)
             .enable_cleartext_plugin(server.tls.mode >= SslMode::VerifyCa);
-        Ok::<_, Trouble>(open(server, options).await)
+        Ok::<_, DatabaseOutage>(connect_to_first_address(server, options).await)
     };
 
     let result = match server.tls.mode {
-        SslMode::Disable => open(server, plain).await,
-        SslMode::Allow => match open(server, plain.clone()).await {
-            Err(mysql_async::Error::Server(error)) if REJECTED.contains(&error.code) => {
+        SslMode::Disable => connect_to_first_address(server, plain).await,
+        SslMode::Allow => match connect_to_first_address(server, plain.clone()).await {
+            Err(mysql_async::Error::Server(error)) if LOGIN_REJECTED.contains(&error.code) => {
                 match connect_with_tls().await? {
                     Err(mysql_async::Error::Driver(DriverError::NoClientSslFlagFromServer)) => {
                         Err(error.into())
@@ -106,16 +115,16 @@ async fn try_modes(server: &Server, row_count_mode: RowCountMode) -> Result<Conn
             result => result,
         },
         SslMode::Prefer => match connect_with_tls().await? {
-            Err(error) if is_of_tls(&error) => open(server, plain).await,
+            Err(error) if is_tls_error(&error) => connect_to_first_address(server, plain).await,
             result => result,
         },
         SslMode::Require | SslMode::VerifyCa | SslMode::VerifyFull => connect_with_tls().await?,
     };
 
     result.map_err(|error| {
-        let message = errors::text(&error);
+        let message = errors::plain_message(&error);
         let advice = login_advice(&error);
-        Trouble::down(format!("cannot connect to {server}: {message}: {advice}"))
+        DatabaseOutage::total(format!("cannot connect to {server}: {message}: {advice}"))
     })
 }
 
@@ -127,10 +136,10 @@ fn login_advice(error: &mysql_async::Error) -> &'static str {
         mysql_async::Error::Driver(DriverError::CleartextPluginDisabled) => {
             "the server asks for the password itself, which needs sslmode=verify-full or verify-ca"
         }
-        error if errors::text(error).contains("UnsupportedCertVersion") => {
+        error if errors::plain_message(error).contains("UnsupportedCertVersion") => {
             "a certificate is of X.509 version 1: issue it with an extension, which makes it version 3"
         }
-        error if is_of_tls(error) => {
+        error if is_tls_error(error) => {
             "check sslmode and sslrootcert in the URL, and the server's certificate"
         }
         mysql_async::Error::Server(error) if errors::CONNECTION_LIMITS.contains(&error.code) => {
@@ -141,7 +150,7 @@ fn login_advice(error: &mysql_async::Error) -> &'static str {
     }
 }
 
-fn is_of_tls(error: &mysql_async::Error) -> bool {
+fn is_tls_error(error: &mysql_async::Error) -> bool {
     match error {
         mysql_async::Error::Driver(DriverError::NoClientSslFlagFromServer)
         | mysql_async::Error::Io(mysql_async::IoError::Tls(_)) => true,
@@ -152,9 +161,9 @@ fn is_of_tls(error: &mysql_async::Error) -> bool {
     }
 }
 
-async fn tls(tls: &Tls) -> Result<SslOpts, Trouble> {
+async fn ssl_options(tls: &TlsOptions) -> Result<SslOpts, DatabaseOutage> {
     let identity = tls
-        .identity
+        .client_identity
         .clone()
         .map(|(chain, key)| ClientIdentity::new(chain.into(), key.into()));
     let options = SslOpts::default().with_client_identity(identity);
@@ -166,7 +175,7 @@ async fn tls(tls: &Tls) -> Result<SslOpts, Trouble> {
     let authorities = match &tls.authorities {
         Some(file) => {
             let read_error = |error| {
-                Trouble::down(format!(
+                DatabaseOutage::total(format!(
                     "cannot read sslrootcert {}: {error}",
                     file.display()
                 ))
@@ -176,7 +185,7 @@ async fn tls(tls: &Tls) -> Result<SslOpts, Trouble> {
         None => {
             let listed = hourhand_core::tls::authorities()
                 .await
-                .map_err(Trouble::down)?;
+                .map_err(DatabaseOutage::total)?;
             // The library fails at the first certificate that it cannot use.
             let usable = listed
                 .iter()

@@ -3,32 +3,34 @@
 use hourhand_core::clock::{Monotonic, monotonic};
 use mysql_async::Conn;
 
-use super::errors::{DUPLICATE, of_receipts, of_setup};
+use super::errors::{DUPLICATE_ENTRY, classify_receipt_error, classify_setup_error};
 use super::state::RowCountMode;
-use super::{Mysql, PACKET_BYTES_MAX, init_connect, insert, login, strings};
-use crate::driver::CONNECT_TIME_MAX;
+use super::{
+    MysqlConnection, PACKET_BYTES_MAX, init_connect, insert_receipt_sql, login, query_strings,
+};
+use crate::driver::CONNECT_TIMEOUT;
 use crate::receipts::{self, Receipt};
-use crate::{Access, Error, Settings, TimeZone, Trouble};
+use crate::{DatabaseAccess, DatabaseOutage, DatabaseSettings, SessionTimeZone, SqlDriverError};
 
 /// The longest timeout that both servers take, in seconds.
-const SECONDS_MAX: u64 = 2_000_000;
+const TIMEOUT_SECONDS_MAX: u64 = 2_000_000;
 /// The code for a feature that a compatible server lacks.
 const NOT_SUPPORTED: u32 = 1235;
 /// The last two are the zone's offsets now and in half a year, in seconds.
-const FACTS: &str = "select @@max_allowed_packet, @@version, @@time_zone, @@system_time_zone, \
+const SERVER_INFO_SQL: &str = "select @@max_allowed_packet, @@version, @@time_zone, @@system_time_zone, \
     timestampdiff(second, utc_timestamp(), now()), \
     timestampdiff(second, '1970-01-01', from_unixtime(unix_timestamp() + 15724800)) - unix_timestamp() - 15724800";
 
 /// How the statements of a session commit.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Commits {
+pub(super) enum CommitMode {
     /// With the driver's `commit`.
-    Together,
+    Explicit,
     /// Each by itself. The session may wait for the next one until the job's deadline.
-    Each,
+    Autocommit,
 }
 
-pub(super) struct Facts {
+pub(super) struct MysqlServerInfo {
     pub(super) is_mariadb: bool,
     pub(super) packet_max: usize,
     /// The time zone of a job's session.
@@ -40,9 +42,12 @@ pub(super) struct Facts {
     pub(super) lacks_read_only: bool,
 }
 
-impl Facts {
-    pub(super) async fn read(conn: &mut Conn, settings: &Settings) -> Result<Self, Error> {
-        let mut facts = strings(conn, FACTS).await?.into_iter();
+impl MysqlServerInfo {
+    pub(super) async fn read(
+        conn: &mut Conn,
+        settings: &DatabaseSettings,
+    ) -> Result<Self, SqlDriverError> {
+        let mut facts = query_strings(conn, SERVER_INFO_SQL).await?.into_iter();
         let [
             packet_max,
             version,
@@ -73,8 +78,8 @@ impl Facts {
                 .min(PACKET_BYTES_MAX),
             caveat: (settings.time_zone.is_none() && !is_in_utc).then_some(caveat),
             zone: match &settings.time_zone {
-                Some(TimeZone::Server) if !is_in_utc => zone.replace(['\'', '\\'], ""),
-                Some(TimeZone::Offset(zone) | TimeZone::Named(zone)) => zone.clone(),
+                Some(SessionTimeZone::Server) if !is_in_utc => zone.replace(['\'', '\\'], ""),
+                Some(SessionTimeZone::Offset(zone) | SessionTimeZone::Named(zone)) => zone.clone(),
                 _ => "+00:00".to_owned(),
             },
             initial_settings: init_connect::assignments(conn).await?,
@@ -83,35 +88,35 @@ impl Facts {
     }
 }
 
-impl Mysql {
+impl MysqlConnection {
     /// Sets the session up. `suffix` is appended to that `SET` statement, and may add statements.
     ///
     /// The driver ends a statement at its deadline. The server's own limits come a second later, for a runner that has
     /// died: at its limit, MySQL ends some selects without an error.
-    pub(super) async fn set_up(
+    pub(super) async fn set_up_session(
         &mut self,
         deadline: Monotonic,
-        commits: Commits,
+        commits: CommitMode,
         suffix: &str,
-    ) -> Result<(), Error> {
+    ) -> Result<(), SqlDriverError> {
         self.apply_row_count_mode().await?;
 
-        let seconds_left =
-            (deadline.saturating_duration_since(monotonic()).as_secs() + 2).min(SECONDS_MAX);
+        let seconds_left = (deadline.saturating_duration_since(monotonic()).as_secs() + 2)
+            .min(TIMEOUT_SECONDS_MAX);
         let idle_seconds = u64::try_from(self.idle_timeout.as_millis().div_ceil(1000))
             .unwrap_or(0)
-            .clamp(1, SECONDS_MAX);
-        let wait_seconds = if commits == Commits::Each {
+            .clamp(1, TIMEOUT_SECONDS_MAX);
+        let wait_seconds = if commits == CommitMode::Autocommit {
             seconds_left
         } else {
             idle_seconds
         };
 
         // Where the server has no read-only session, only the missing commit protects the data.
-        let must_not_commit = self.session.is_read_only && self.facts.lacks_read_only;
-        let autocommit = u8::from(commits == Commits::Each && !must_not_commit);
+        let must_not_commit = self.session.is_read_only && self.server_info.lacks_read_only;
+        let autocommit = u8::from(commits == CommitMode::Autocommit && !must_not_commit);
 
-        let is_mariadb = self.facts.is_mariadb;
+        let is_mariadb = self.server_info.is_mariadb;
         let time_limit = if is_mariadb {
             format!("max_statement_time = {seconds_left}")
         } else {
@@ -122,16 +127,16 @@ impl Mysql {
         } else {
             "transaction"
         };
-        let asks_read_only = self.session.is_read_only && !self.facts.lacks_read_only;
+        let asks_read_only = self.session.is_read_only && !self.server_info.lacks_read_only;
         let read_only = if asks_read_only {
             format!(", {prefix}_read_only = 1")
         } else {
             String::new()
         };
 
-        let zone = &self.facts.zone;
+        let zone = &self.server_info.zone;
         self.session.is_in_utc = zone == "+00:00";
-        let initial = &self.facts.initial_settings;
+        let initial = &self.server_info.initial_settings;
         // This is a single statement, because ProxySQL tracks the settings of no further one.
         let text = format!(
             "set names utf8mb4, {initial}autocommit = {autocommit}, time_zone = '{zone}', wait_timeout = {wait_seconds}, \
@@ -140,18 +145,18 @@ impl Mysql {
         );
 
         match self.send(&text).await {
-            Err(Error::Failed(error)) if error.code == NOT_SUPPORTED && asks_read_only => {
-                self.facts.lacks_read_only = true;
-                Box::pin(self.set_up(deadline, commits, suffix)).await
+            Err(SqlDriverError::Failed(error)) if error.code == NOT_SUPPORTED && asks_read_only => {
+                self.server_info.lacks_read_only = true;
+                Box::pin(self.set_up_session(deadline, commits, suffix)).await
             }
-            result if suffix.is_empty() => result.map_err(of_setup),
+            result if suffix.is_empty() => result.map_err(classify_setup_error),
             result => result,
         }
     }
 
     /// Logs in again if the caller needs rows counted differently, which only a login can choose.
-    async fn apply_row_count_mode(&mut self) -> Result<(), Error> {
-        let wanted = if self.caller.counts_as_client {
+    async fn apply_row_count_mode(&mut self) -> Result<(), SqlDriverError> {
+        let wanted = if self.options.counts_only_changed_rows {
             RowCountMode::Changed
         } else {
             RowCountMode::Matched
@@ -163,26 +168,26 @@ impl Mysql {
         self.disconnect().await;
         let mut conn = login::login(&self.server, wanted)
             .await
-            .map_err(Error::Unavailable)?;
+            .map_err(SqlDriverError::Unavailable)?;
         let id = conn.id();
-        self.mark = super::mark(&mut conn, id).await;
+        self.fingerprint = super::session_fingerprint(&mut conn, id).await;
         self.conn = Some(conn);
         self.row_count_mode = wanted;
         Ok(())
     }
 
-    /// See [`Connection::check`](crate::driver::Connection::check).
-    pub(super) async fn probe(&mut self, receipts: bool) -> Result<(), Error> {
-        self.set_up(monotonic() + CONNECT_TIME_MAX, Commits::Together, "")
+    /// See [`DriverConnection::check`](crate::driver::DriverConnection::check).
+    pub(super) async fn check_server(&mut self, receipts: bool) -> Result<(), SqlDriverError> {
+        self.set_up_session(monotonic() + CONNECT_TIMEOUT, CommitMode::Explicit, "")
             .await?;
 
-        let flags = strings(self.conn()?, "select @@read_only, @@innodb_read_only")
+        let flags = query_strings(self.conn()?, "select @@read_only, @@innodb_read_only")
             .await
-            .map_err(of_setup)?;
+            .map_err(classify_setup_error)?;
         if flags.iter().any(|flag| flag != "0" && flag != "OFF") {
             let message = "the server is read-only: name a server that takes writes".into();
-            return Err(Error::Unavailable(Trouble {
-                from: Access::Autocommit,
+            return Err(SqlDriverError::Unavailable(DatabaseOutage {
+                min_access: DatabaseAccess::Autocommit,
                 message,
             }));
         }
@@ -194,34 +199,36 @@ impl Mysql {
     }
 
     /// Checks the user's rights, the table's engine and its primary key. The caller rolls back.
-    async fn check_receipts_table(&mut self) -> Result<(), Error> {
+    async fn check_receipts_table(&mut self) -> Result<(), SqlDriverError> {
         let rights = "select job_key, job, outcome, written_at from hourhand_receipts where false; \
                       update hourhand_receipts set outcome = null where false; delete from hourhand_receipts where false";
-        self.send(rights).await.map_err(of_receipts)?;
+        self.send(rights).await.map_err(classify_receipt_error)?;
 
         let text = "select engine from information_schema.tables \
                     where table_schema = database() and table_name = 'hourhand_receipts'";
-        let engine = strings(self.conn()?, text)
+        let engine = query_strings(self.conn()?, text)
             .await
-            .map_err(of_receipts)?
+            .map_err(classify_receipt_error)?
             .pop()
             .unwrap_or_default();
         if !engine.eq_ignore_ascii_case("InnoDB") {
             let reason =
                 format!("expected the engine InnoDB, which has transactions, and got {engine:?}");
-            return Err(Error::Unavailable(receipts::unusable(reason)));
+            return Err(SqlDriverError::Unavailable(receipts::unusable_table(
+                reason,
+            )));
         }
 
         // A second insert of the same key must fail.
-        let insert = insert(Receipt {
-            key: &receipts::key_of_a_check(),
+        let insert = insert_receipt_sql(Receipt {
+            key: &receipts::random_key(),
             job: "",
         });
-        self.send(&insert).await.map_err(of_receipts)?;
+        self.send(&insert).await.map_err(classify_receipt_error)?;
         match self.send(&insert).await {
-            Err(Error::Failed(error)) if error.code == DUPLICATE => Ok(()),
-            Err(error) => Err(of_receipts(error)),
-            Ok(()) => Err(Error::Unavailable(receipts::unusable(
+            Err(SqlDriverError::Failed(error)) if error.code == DUPLICATE_ENTRY => Ok(()),
+            Err(error) => Err(classify_receipt_error(error)),
+            Ok(()) => Err(SqlDriverError::Unavailable(receipts::unusable_table(
                 "job_key is not its primary key",
             ))),
         }

@@ -1,6 +1,6 @@
 //! What the driver tracks about a connection and its session on the server.
 
-use crate::Value;
+use crate::SqlValue;
 
 /// The state of a session since the login or the last reset.
 #[derive(Default)]
@@ -35,7 +35,7 @@ pub(super) enum SessionMode {
 pub(super) struct UnreadWarnings {
     pub(super) count: u16,
     /// The statement's parameters, which are masked in the log.
-    pub(super) parameters: Vec<Value>,
+    pub(super) parameters: Vec<SqlValue>,
 }
 
 /// Whether a connection can be used after the current call, from best to worst.

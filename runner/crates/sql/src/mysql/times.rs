@@ -4,28 +4,28 @@
 
 use mysql_async::{Column, Statement, Value as MysqlValue};
 
-use super::answer::Answer;
+use super::answer::RowsWithColumns;
 use super::state::{ConnectionHealth, SessionMode};
-use super::words::{Verb, calls};
-use super::{Mysql, strings, values};
-use crate::driver::Query;
-use crate::{Error, Rows, Value};
+use super::statement_kind::{MysqlStatementKind, calls_function};
+use super::{MysqlConnection, query_strings, values};
+use crate::driver::DriverQuery;
+use crate::{ResultSet, SqlDriverError, SqlValue};
 
 /// The most such parameters in a statement that is repeated. It is repeated at most twice for each.
 const TIMES_MAX: usize = 10;
 /// The length of a time without its fraction and offset.
 const SECONDS_END: usize = 19;
 /// The times that one statement converts.
-const CONVERTED_AT_ONCE: usize = 500;
+const CONVERSION_BATCH_SIZE: usize = 500;
 /// The codes of errors and warnings that quote a time.
-const QUOTING: [&str; 3] = ["1292", "1411", "1525"];
+const CODES_QUOTING_VALUE: [&str; 3] = ["1292", "1411", "1525"];
 /// The codes of warnings that a column got another value, which they do not quote.
-const ALTERED: [&str; 2] = ["1264", "1265"];
+const CODES_OF_ALTERED_VALUE: [&str; 2] = ["1264", "1265"];
 /// Functions that answer differently in a repetition.
-const UNREPEATABLE: [&str; 3] = ["row_count", "found_rows", "str_to_date"];
+const UNREPEATABLE_FUNCTIONS: [&str; 3] = ["row_count", "found_rows", "str_to_date"];
 
 /// A parameter that may be used as a time.
-struct Time<'a> {
+struct TimestampParameter<'a> {
     index: usize,
     text: &'a str,
     utc: String,
@@ -38,7 +38,7 @@ enum ZoneConversion {
     ToUtc,
 }
 
-impl Time<'_> {
+impl TimestampParameter<'_> {
     /// The text with a number of trailing spaces that identifies the parameter in a warning.
     fn marked_text(&self, position: usize) -> String {
         self.text.to_owned() + &" ".repeat(position + 1)
@@ -56,41 +56,41 @@ impl Time<'_> {
     }
 }
 
-fn time(index: usize, value: &Value) -> Option<Time<'_>> {
-    let Value::Text(text) = value else {
+fn timestamp_parameter(index: usize, value: &SqlValue) -> Option<TimestampParameter<'_>> {
+    let SqlValue::Text(text) = value else {
         return None;
     };
-    values::in_utc(text).map(|utc| Time { index, text, utc })
+    values::rfc3339_to_utc(text).map(|utc| TimestampParameter { index, text, utc })
 }
 
-pub(crate) fn is_in_rfc3339(value: &Value) -> bool {
-    time(0, value).is_some()
+pub(crate) fn is_rfc3339_text(value: &SqlValue) -> bool {
+    timestamp_parameter(0, value).is_some()
 }
 
-fn refused(reason: &str) -> Error {
-    Error::Invalid(format!(
+fn dropped_offset_error(reason: &str) -> SqlDriverError {
+    SqlDriverError::Invalid(format!(
         "the server may have dropped the offset of a time, and {reason}: pass times in the session's zone, as \"2026-01-02 03:04:05\""
     ))
 }
 
-impl Mysql {
+impl MysqlConnection {
     /// Executes a statement so that parameters in RFC 3339 keep their meaning as timestamps.
-    pub(super) async fn execute_in_utc(
+    pub(super) async fn execute_with_timestamps(
         &mut self,
         statement: &Statement,
         mut parameters: Vec<MysqlValue>,
-        query: Query<'_>,
-        kind: Verb,
-    ) -> Result<Answer, Error> {
+        query: DriverQuery<'_>,
+        kind: MysqlStatementKind,
+    ) -> Result<RowsWithColumns, SqlDriverError> {
         let mut times: Vec<_> = query
             .parameters
             .iter()
             .enumerate()
-            .filter_map(|(index, value)| time(index, value))
+            .filter_map(|(index, value)| timestamp_parameter(index, value))
             .collect();
 
         // MySQL knows which placeholders are times. It takes an offset there, but may drop a `Z` without a warning.
-        let is_time = |time: &mut Time<'_>| {
+        let is_time = |time: &mut TimestampParameter<'_>| {
             let has_time_type = |column: &Column| {
                 matches!(values::type_name(column), "date" | "datetime" | "timestamp")
             };
@@ -108,14 +108,18 @@ impl Mysql {
             return self.execute(statement, parameters, query, kind).await;
         }
         if self.session.mode != SessionMode::Autocommit {
-            return self.repeat(statement, parameters, query, kind, times).await;
+            return self
+                .retry_until_timestamps_fit(statement, parameters, query, kind, times)
+                .await;
         }
 
         // Undoing needs a transaction. Unlike START TRANSACTION, this keeps the locks of LOCK TABLES.
         self.send("set autocommit = 0").await?;
-        let result = self.repeat(statement, parameters, query, kind, times).await;
+        let result = self
+            .retry_until_timestamps_fit(statement, parameters, query, kind, times)
+            .await;
         if result.is_ok() {
-            self.note_warnings(query.parameters);
+            self.remember_warnings(query.parameters);
             self.log_warnings("").await?;
         }
 
@@ -131,11 +135,11 @@ impl Mysql {
     }
 
     /// Converts times such as `2026-01-02 03:04:05` between UTC and the session's zone, which only the server knows.
-    async fn convert(
+    async fn convert_zone(
         &mut self,
         times: &[&str],
         direction: ZoneConversion,
-    ) -> Result<Vec<String>, Error> {
+    ) -> Result<Vec<String>, SqlDriverError> {
         let zones = match direction {
             ZoneConversion::FromUtc => "'+00:00', @@time_zone",
             ZoneConversion::ToUtc => "@@time_zone, '+00:00'",
@@ -153,23 +157,26 @@ impl Mysql {
         };
 
         let mut results = Vec::new();
-        for page in times.chunks(CONVERTED_AT_ONCE) {
+        for page in times.chunks(CONVERSION_BATCH_SIZE) {
             let columns: Vec<String> = page.iter().map(conversion_sql).collect();
             let select = format!("select {}", columns.join(", "));
-            results.extend(strings(self.conn()?, &select).await?);
+            results.extend(query_strings(self.conn()?, &select).await?);
         }
         Ok(results)
     }
 
     /// Converts the values of `TIMESTAMP` columns, which arrive in the session's zone.
-    pub(super) async fn timestamps_to_utc(&mut self, rows: &mut Rows) -> Result<(), Error> {
+    pub(super) async fn timestamps_to_utc(
+        &mut self,
+        rows: &mut ResultSet,
+    ) -> Result<(), SqlDriverError> {
         if self.session.is_in_utc {
             return Ok(());
         }
 
         let mut texts = Vec::new();
         for (value, (_, type_name)) in rows.values.iter_mut().zip(rows.columns.iter().cycle()) {
-            if let Value::Text(text) = value
+            if let SqlValue::Text(text) = value
                 && type_name == "timestamp"
                 && text.len() > SECONDS_END
                 && !text.starts_with("0000")
@@ -183,7 +190,9 @@ impl Mysql {
 
         self.log_warnings("").await?;
         let local_times: Vec<_> = texts.iter().map(|text| &text[..SECONDS_END]).collect();
-        let utc_times = self.convert(&local_times, ZoneConversion::ToUtc).await?;
+        let utc_times = self
+            .convert_zone(&local_times, ZoneConversion::ToUtc)
+            .await?;
         for (text, utc) in texts.into_iter().zip(utc_times) {
             text.replace_range(..SECONDS_END, &utc.replace(' ', "T"));
         }
@@ -194,17 +203,17 @@ impl Mysql {
 
     /// Executes the statement. While the server warns about one of `times`, undoes the statement,
     /// converts that parameter to the session's zone, and executes it again.
-    async fn repeat(
+    async fn retry_until_timestamps_fit(
         &mut self,
         statement: &Statement,
         mut parameters: Vec<MysqlValue>,
-        query: Query<'_>,
-        kind: Verb,
-        mut times: Vec<Time<'_>>,
-    ) -> Result<Answer, Error> {
-        let unrepeatable_function = UNREPEATABLE
+        query: DriverQuery<'_>,
+        kind: MysqlStatementKind,
+        mut times: Vec<TimestampParameter<'_>>,
+    ) -> Result<RowsWithColumns, SqlDriverError> {
+        let unrepeatable_function = UNREPEATABLE_FUNCTIONS
             .into_iter()
-            .find(|name| calls(query.text, name));
+            .find(|name| calls_function(query.text, name));
         // The savepoint would set ROW_COUNT() to 0.
         if unrepeatable_function.is_none() {
             self.send("savepoint hourhand_statement").await?;
@@ -214,19 +223,19 @@ impl Mysql {
             let result = self
                 .execute(statement, parameters.clone(), query, kind)
                 .await;
-            if self.complaints(&result, &times).await?.is_empty() {
+            if self.timestamp_warnings(&result, &times).await?.is_empty() {
                 return result;
             }
 
             // After an error, the caller rolls back.
             if let Some(name) = unrepeatable_function {
-                return Err(refused(&format!(
+                return Err(dropped_offset_error(&format!(
                     "a statement with {name}() cannot be repeated"
                 )));
             }
-            self.undo().await?;
+            self.undo_statement().await?;
             if times.len() > TIMES_MAX {
-                return Err(refused(&format!(
+                return Err(dropped_offset_error(&format!(
                     "the statement has more than {TIMES_MAX} in RFC 3339"
                 )));
             }
@@ -239,13 +248,13 @@ impl Mysql {
             }
             let result = self.execute(statement, marked, query, kind).await;
             if let Err(error) = &result
-                && !matches!(error, Error::Failed(_))
+                && !matches!(error, SqlDriverError::Failed(_))
             {
                 return result;
             }
 
-            let warnings = self.complaints(&result, &times).await?;
-            self.undo().await?;
+            let warnings = self.timestamp_warnings(&result, &times).await?;
+            self.undo_statement().await?;
 
             let (blamed, others): (Vec<_>, Vec<_>) = times
                 .into_iter()
@@ -253,14 +262,16 @@ impl Mysql {
                 .partition(|(position, time)| time.is_blamed_by(&warnings, *position));
             times = others.into_iter().map(|(_, time)| time).collect();
             if blamed.is_empty() {
-                return Err(refused("its warnings do not say of which parameter"));
+                return Err(dropped_offset_error(
+                    "its warnings do not say of which parameter",
+                ));
             }
 
             for (_, time) in blamed {
                 let local = if self.session.is_in_utc {
                     None
                 } else {
-                    self.convert(&[&time.utc], ZoneConversion::FromUtc)
+                    self.convert_zone(&[&time.utc], ZoneConversion::FromUtc)
                         .await?
                         .pop()
                 };
@@ -270,23 +281,25 @@ impl Mysql {
     }
 
     /// The errors and warnings of the last statement that may concern one of these times.
-    async fn complaints(
+    async fn timestamp_warnings(
         &mut self,
-        result: &Result<Answer, Error>,
-        times: &[Time<'_>],
-    ) -> Result<Vec<String>, Error> {
+        result: &Result<RowsWithColumns, SqlDriverError>,
+        times: &[TimestampParameter<'_>],
+    ) -> Result<Vec<String>, SqlDriverError> {
         let count = usize::from(self.conn()?.get_warnings());
-        let has_messages = result.is_ok() && count > 0 || matches!(result, Err(Error::Failed(_)));
+        let has_messages =
+            result.is_ok() && count > 0 || matches!(result, Err(SqlDriverError::Failed(_)));
         if times.is_empty() || !has_messages {
             return Ok(Vec::new());
         }
 
-        let shown = strings(self.conn()?, "show warnings").await?;
+        let shown = query_strings(self.conn()?, "show warnings").await?;
         self.session.clobbered_function = Some("row_count");
         let (shown, _) = shown.as_chunks();
         let may_concern_a_time = |[level, code, message]: &&[String; 3]| {
-            QUOTING.contains(&&**code) && times.iter().any(|time| message.contains(time.text))
-                || ALTERED.contains(&&**code) && level == "Warning"
+            CODES_QUOTING_VALUE.contains(&&**code)
+                && times.iter().any(|time| message.contains(time.text))
+                || CODES_OF_ALTERED_VALUE.contains(&&**code) && level == "Warning"
         };
 
         let mut messages: Vec<_> = shown
@@ -301,11 +314,11 @@ impl Mysql {
         Ok(messages)
     }
 
-    async fn undo(&mut self) -> Result<(), Error> {
+    async fn undo_statement(&mut self) -> Result<(), SqlDriverError> {
         self.send("rollback to hourhand_statement").await?;
         match self.conn()?.get_warnings() {
             0 => Ok(()),
-            _ => Err(refused(
+            _ => Err(dropped_offset_error(
                 "it cannot undo what was written to a table without transactions",
             )),
         }

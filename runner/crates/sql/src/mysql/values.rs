@@ -1,35 +1,38 @@
 //! Converts parameters and column values to and from MySQL's types.
 
-use hourhand_util::units::{date_of, instant_ms};
+use hourhand_util::units::{checked_rfc3339, parse_timestamp_ms};
 use mysql_async::consts::{ColumnFlags, ColumnType};
 use mysql_async::{Column, Value as MysqlValue};
 
-use crate::{Error, Value};
+use crate::{SqlDriverError, SqlValue};
 
 /// The character set of bytes, and of numbers.
-const BINARY: u16 = 63;
+const BINARY_CHARSET: u16 = 63;
 
-pub(super) fn parameter(value: &Value) -> Result<MysqlValue, Error> {
+pub(super) fn encode(value: &SqlValue) -> Result<MysqlValue, SqlDriverError> {
     Ok(match value {
-        Value::Null => MysqlValue::NULL,
-        Value::Boolean(value) => MysqlValue::Int((*value).into()),
-        Value::Integer(value) | Value::Milliseconds(value) => MysqlValue::Int(*value),
-        Value::Real(value) if value.is_finite() => MysqlValue::Double(*value),
-        Value::Real(_) => {
-            return Err(Error::Invalid(
+        SqlValue::Null => MysqlValue::NULL,
+        SqlValue::Boolean(value) => MysqlValue::Int((*value).into()),
+        SqlValue::Integer(value) | SqlValue::Milliseconds(value) => MysqlValue::Int(*value),
+        SqlValue::Real(value) if value.is_finite() => MysqlValue::Double(*value),
+        SqlValue::Real(_) => {
+            return Err(SqlDriverError::Invalid(
                 "expected a finite number: MySQL has no other".into(),
             ));
         }
-        Value::Text(text) | Value::Json(text) | Value::Decimal(text) | Value::Time(text) => {
-            MysqlValue::Bytes(text.clone().into_bytes())
+        SqlValue::Text(text)
+        | SqlValue::Json(text)
+        | SqlValue::Decimal(text)
+        | SqlValue::Time(text) => MysqlValue::Bytes(text.clone().into_bytes()),
+        SqlValue::Bytes(bytes) => MysqlValue::Bytes(bytes.clone()),
+        SqlValue::Texts(texts) => {
+            MysqlValue::Bytes(serde_json::json!(texts).to_string().into_bytes())
         }
-        Value::Bytes(bytes) => MysqlValue::Bytes(bytes.clone()),
-        Value::Texts(texts) => MysqlValue::Bytes(serde_json::json!(texts).to_string().into_bytes()),
     })
 }
 
 /// Converts an RFC 3339 timestamp to UTC, in MySQL's format.
-pub(super) fn in_utc(text: &str) -> Option<String> {
+pub(super) fn rfc3339_to_utc(text: &str) -> Option<String> {
     const TEXT_BYTES_LIMIT: usize = 40;
 
     let (year, rest) = text.split_at_checked("2026".len())?;
@@ -43,7 +46,7 @@ pub(super) fn in_utc(text: &str) -> Option<String> {
     let year: u16 = year.parse().ok()?;
     let shift = if year < 2000 { 2000 } else { 0 };
     let shifted = format!("{}{month_to_second}{offset}", year + shift);
-    let utc = date_of(instant_ms(&shifted).ok()?)?;
+    let utc = checked_rfc3339(parse_timestamp_ms(&shifted).ok()?)?;
 
     let year = utc.get(..4)?.parse::<u16>().ok()?.checked_sub(shift)?;
     let month_and_day = utc.get(4..10)?;
@@ -52,7 +55,7 @@ pub(super) fn in_utc(text: &str) -> Option<String> {
 }
 
 /// Converts a value of the text protocol to the type that it has in the binary protocol.
-fn typed(value: MysqlValue, column: &Column) -> MysqlValue {
+fn parse_text_value(value: MysqlValue, column: &Column) -> MysqlValue {
     let MysqlValue::Bytes(bytes) = &value else {
         return value;
     };
@@ -69,10 +72,10 @@ fn typed(value: MysqlValue, column: &Column) -> MysqlValue {
     typed.unwrap_or(value)
 }
 
-pub(super) fn read(value: MysqlValue, column: &Column) -> Value {
+pub(super) fn decode(value: MysqlValue, column: &Column) -> SqlValue {
     let unsigned = |number: u64| match i64::try_from(number) {
-        Ok(number) => Value::Integer(number),
-        Err(_) => Value::Text(number.to_string()),
+        Ok(number) => SqlValue::Integer(number),
+        Err(_) => SqlValue::Text(number.to_string()),
     };
     let fraction = |micros: u32| {
         format!(".{micros:06}")
@@ -81,19 +84,19 @@ pub(super) fn read(value: MysqlValue, column: &Column) -> Value {
             .to_owned()
     };
 
-    match (typed(value, column), type_name(column)) {
-        (MysqlValue::NULL, _) => Value::Null,
-        (MysqlValue::Int(number), _) => Value::Integer(number),
+    match (parse_text_value(value, column), type_name(column)) {
+        (MysqlValue::NULL, _) => SqlValue::Null,
+        (MysqlValue::Int(number), _) => SqlValue::Integer(number),
         (MysqlValue::UInt(number), _) => unsigned(number),
         // The conversion goes through the digits, so that 0.1 stays 0.1.
         (MysqlValue::Float(number), _) => {
-            Value::Real(number.to_string().parse().unwrap_or(number.into()))
+            SqlValue::Real(number.to_string().parse().unwrap_or(number.into()))
         }
-        (MysqlValue::Double(number), _) => Value::Real(number),
+        (MysqlValue::Double(number), _) => SqlValue::Real(number),
         (MysqlValue::Date(year, month, day, hour, minute, second, micros), name) => {
             let date = format!("{year:04}-{month:02}-{day:02}");
             let time = format!("{hour:02}:{minute:02}:{second:02}{}", fraction(micros));
-            Value::Text(match name {
+            SqlValue::Text(match name {
                 "date" => date,
                 "timestamp" => format!("{date}T{time}Z"),
                 _ => format!("{date} {time}"),
@@ -102,7 +105,7 @@ pub(super) fn read(value: MysqlValue, column: &Column) -> Value {
         (MysqlValue::Time(is_negative, days, hours, minutes, seconds, micros), _) => {
             let sign = if is_negative { "-" } else { "" };
             let hours = u64::from(days) * 24 + u64::from(hours);
-            Value::Text(format!(
+            SqlValue::Text(format!(
                 "{sign}{hours:02}:{minutes:02}:{seconds:02}{}",
                 fraction(micros)
             ))
@@ -113,12 +116,12 @@ pub(super) fn read(value: MysqlValue, column: &Column) -> Value {
                 .fold(0, |all, byte| all << 8 | u64::from(*byte)),
         ),
         (MysqlValue::Bytes(bytes), "binary" | "varbinary" | "blob" | "geometry" | "vector") => {
-            Value::Bytes(bytes)
+            SqlValue::Bytes(bytes)
         }
         (MysqlValue::Bytes(bytes), name) => match String::from_utf8(bytes) {
-            Ok(text) if name == "json" => Value::Json(text),
-            Ok(text) => Value::Text(text),
-            Err(error) => Value::Bytes(error.into_bytes()),
+            Ok(text) if name == "json" => SqlValue::Json(text),
+            Ok(text) => SqlValue::Text(text),
+            Err(error) => SqlValue::Bytes(error.into_bytes()),
         },
     }
 }
@@ -133,7 +136,7 @@ pub(super) fn may_be_json(column: &Column) -> bool {
 
 pub(super) fn type_name(column: &Column) -> &'static str {
     let by_charset = |text, bytes| {
-        if column.character_set() == BINARY {
+        if column.character_set() == BINARY_CHARSET {
             bytes
         } else {
             text
@@ -186,7 +189,7 @@ mod tests {
             ("0000-01-01T00:00:00+01:00", None),
             ("2026-01-01T03:04:0é+08:00", None),
         ] {
-            assert_eq!(in_utc(text).as_deref(), expected, "{text}");
+            assert_eq!(rfc3339_to_utc(text).as_deref(), expected, "{text}");
         }
     }
 }

@@ -1,16 +1,16 @@
 //! Reads the warnings of a handler's statement. Asking for them changes `ROW_COUNT()`, so it waits for the next statement.
 
 use super::state::UnreadWarnings;
-use super::words::calls;
-use super::{Mysql, strings};
-use crate::{Error, Level, Value};
+use super::statement_kind::calls_function;
+use super::{MysqlConnection, query_strings};
+use crate::{NoticeLevel, SqlDriverError, SqlValue};
 
 /// The columns in which statements such as `OPTIMIZE TABLE` report their results and errors.
-pub(super) const REPORT: [&str; 4] = ["Table", "Op", "Msg_type", "Msg_text"];
+pub(super) const MAINTENANCE_COLUMNS: [&str; 4] = ["Table", "Op", "Msg_type", "Msg_text"];
 
-impl Mysql {
+impl MysqlConnection {
     /// Remembers for [`Self::log_warnings`] that a successful statement had warnings.
-    pub(super) fn note_warnings(&mut self, parameters: &[Value]) {
+    pub(super) fn remember_warnings(&mut self, parameters: &[SqlValue]) {
         let count = self.conn.as_ref().map_or(0, |conn| conn.get_warnings());
         self.session.unread_warnings = (count > 0).then(|| UnreadWarnings {
             count,
@@ -19,17 +19,17 @@ impl Mysql {
     }
 
     /// Logs the warnings that were noted. `next` is the handler's next statement, or empty.
-    pub(super) async fn log_warnings(&mut self, next: &str) -> Result<(), Error> {
+    pub(super) async fn log_warnings(&mut self, next: &str) -> Result<(), SqlDriverError> {
         let Some(UnreadWarnings { count, parameters }) = self.session.unread_warnings.take() else {
             return Ok(());
         };
 
         let needs_row_count =
-            calls(next, "row_count") || next.to_ascii_lowercase().contains("diagnostics");
+            calls_function(next, "row_count") || next.to_ascii_lowercase().contains("diagnostics");
         let shown = if needs_row_count {
             Vec::new()
         } else {
-            strings(self.conn()?, "show warnings").await?
+            query_strings(self.conn()?, "show warnings").await?
         };
         let (shown, _) = shown.as_chunks();
 
@@ -39,8 +39,8 @@ impl Mysql {
                 Some((_, key)) if code == "1062" => format!("Duplicate entry for key {key}"),
                 _ => message.clone(),
             };
-            self.caller.listener.log(
-                level_of(level),
+            self.options.notice_log.log(
+                parse_level(level),
                 &format!("{message} (code {code})"),
                 &parameters,
             );
@@ -56,13 +56,13 @@ impl Mysql {
             let may_be_serious = needs_row_count
                 || shown
                     .iter()
-                    .any(|[level, ..]| level_of(level) == Level::Warning);
+                    .any(|[level, ..]| parse_level(level) == NoticeLevel::Warning);
             let level = if may_be_serious {
-                Level::Warning
+                NoticeLevel::Warning
             } else {
-                Level::Notice
+                NoticeLevel::Notice
             };
-            self.caller.listener.log(
+            self.options.notice_log.log(
                 level,
                 &format!("warnings of a statement without their text: {unread}; {reason}"),
                 &[],
@@ -72,11 +72,11 @@ impl Mysql {
     }
 }
 
-/// Parses the column `Level` of a warning, or `Msg_type` of a maintenance statement.
-pub(super) fn level_of(word: &str) -> Level {
+/// Parses the column `NoticeLevel` of a warning, or `Msg_type` of a maintenance statement.
+pub(super) fn parse_level(word: &str) -> NoticeLevel {
     if ["warning", "error"].contains(&&*word.to_ascii_lowercase()) {
-        Level::Warning
+        NoticeLevel::Warning
     } else {
-        Level::Notice
+        NoticeLevel::Notice
     }
 }

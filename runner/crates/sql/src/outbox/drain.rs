@@ -8,51 +8,51 @@ use std::fs::{File, TryLockError};
 use std::path::Path;
 use std::time::Duration;
 
-use hourhand_core::outbox::RowResult;
+use hourhand_core::outbox::OutboxRowResult;
 
-use super::text::{after, in_state, seqs};
-use super::{Row, Session, State, bytes, numbers};
-use crate::{Address, Error, Settings, Trouble, Value};
+use super::statements::{after_seq, in_state, select_seqs};
+use super::{OutboxRow, OutboxRowState, OutboxSession, into_bytes, to_integers};
+use crate::{DatabaseOutage, DatabaseSettings, DatabaseUrl, SqlDriverError, SqlValue};
 
 /// The rows that one statement changes, apart from those of a batch.
-const PAGE: usize = 1_000;
+const PAGE_SIZE: usize = 1_000;
 /// The longest reason of a refusal, in bytes.
 pub(super) const ERROR_BYTES_MAX: usize = 1_000;
 
-/// The outbox table while this runner holds its lock. Changes take effect at [`Self::end`].
-pub struct Drain {
-    session: Session,
-    _file: Option<File>,
+/// The outbox table while this runner holds its lock. Changes take effect at [`Self::commit`].
+pub struct LockedOutbox {
+    session: OutboxSession,
+    _lock_file: Option<File>,
     idle_timeout: Duration,
     /// When the lock was taken, in milliseconds since 1970 on the database's clock.
     pub began_ms: u64,
 }
 
-impl Drain {
+impl LockedOutbox {
     /// Takes the lock. `None` if another runner holds it.
     pub(super) async fn begin(
-        mut session: Session,
-        settings: &Settings,
-    ) -> Result<Option<Self>, Error> {
-        let unavailable = |reason| Error::Unavailable(Trouble::down(reason));
-        let (file, answer) = match settings.address().map_err(unavailable)? {
-            Address::Sqlite(path) => {
-                let Some(file) = lock_beside(&path).map_err(unavailable)? else {
+        mut session: OutboxSession,
+        settings: &DatabaseSettings,
+    ) -> Result<Option<Self>, SqlDriverError> {
+        let unavailable = |reason| SqlDriverError::Unavailable(DatabaseOutage::total(reason));
+        let (file, answer) = match settings.read_url().map_err(unavailable)? {
+            DatabaseUrl::Sqlite(path) => {
+                let Some(file) = try_lock_sibling_file(&path).map_err(unavailable)? else {
                     return Ok(None);
                 };
-                (Some(file), session.read(&session.text.lock()).await?)
+                (Some(file), session.read(&session.sql.select_lock()).await?)
             }
-            _ => (None, session.write(&session.text.lock(), &[]).await?),
+            _ => (None, session.write(&session.sql.select_lock(), &[]).await?),
         };
 
         // The first column is 1 if this session has got the lock.
-        let [1, now_ms] = numbers(&answer)[..] else {
+        let [1, now_ms] = to_integers(&answer)[..] else {
             session.commit().await?;
             return Ok(None);
         };
         Ok(Some(Self {
             session,
-            _file: file,
+            _lock_file: file,
             idle_timeout: settings.idle_timeout,
             began_ms: now_ms.unsigned_abs(),
         }))
@@ -60,8 +60,8 @@ impl Drain {
 
     /// Call it before each write to the store. It fails if the server has ended the transaction for being idle, as after
     /// this runner was frozen: another may have sent later rows by now.
-    pub async fn hold(&mut self) -> Result<(), Error> {
-        if let Some(last_statement_at) = self.session.used
+    pub async fn confirm_lock(&mut self) -> Result<(), SqlDriverError> {
+        if let Some(last_statement_at) = self.session.last_statement_at
             && last_statement_at.elapsed() > self.idle_timeout / 4
         {
             self.session.read("select 1").await?;
@@ -70,47 +70,57 @@ impl Drain {
     }
 
     /// The first waiting rows. A row with a lower number may still be committed later.
-    pub async fn waiting(&mut self, limit: usize) -> Result<Vec<Row>, Error> {
+    pub async fn waiting_rows(&mut self, limit: usize) -> Result<Vec<OutboxRow>, SqlDriverError> {
         self.session
-            .rows(&in_state(State::Waiting, None), limit)
+            .select_rows(&in_state(OutboxRowState::Waiting, None), limit)
             .await
     }
 
     /// A page of the rows after `seq`, in order: the sent cancels and reschedules, and the waiting rows after `waiting_seq`.
-    pub async fn later(&mut self, seq: i64, waiting_seq: i64) -> Result<Vec<Row>, Error> {
+    pub async fn rows_after(
+        &mut self,
+        seq: i64,
+        waiting_seq: i64,
+    ) -> Result<Vec<OutboxRow>, SqlDriverError> {
         let condition = format!(
             "case state when 0 then seq > {waiting_seq} else state <> 2 and action <> 'enqueue' end"
         );
-        self.session.rows(&after(seq, &condition), PAGE).await
+        self.session
+            .select_rows(&after_seq(seq, &condition), PAGE_SIZE)
+            .await
     }
 
     /// The rows with these numbers.
-    pub async fn numbered(&mut self, numbers: &[i64]) -> Result<Vec<Row>, Error> {
+    pub async fn rows_by_seq(&mut self, numbers: &[i64]) -> Result<Vec<OutboxRow>, SqlDriverError> {
         let mut rows = Vec::new();
-        for page in numbers.chunks(PAGE) {
-            let condition = self.session.text.among(page);
-            rows.extend(self.session.rows(&condition, PAGE).await?);
+        for page in numbers.chunks(PAGE_SIZE) {
+            let condition = self.session.sql.seq_in(page);
+            rows.extend(self.session.select_rows(&condition, PAGE_SIZE).await?);
         }
         Ok(rows)
     }
 
     /// The highest number of a row.
-    pub async fn last_row(&mut self) -> Result<i64, Error> {
+    pub async fn last_seq(&mut self) -> Result<i64, SqlDriverError> {
         let select = "select max(seq) from hourhand_outbox";
         let answer = self.session.read(select).await?;
-        Ok(answer.number().unwrap_or(0))
+        Ok(answer.first_integer().unwrap_or(0))
     }
 
     /// Reads all of a row's job, or more than `bytes_max` of it.
-    pub async fn complete(&mut self, row: &mut Row, bytes_max: usize) -> Result<(), Error> {
-        if !row.is_cut {
+    pub async fn read_full_job(
+        &mut self,
+        row: &mut OutboxRow,
+        bytes_max: usize,
+    ) -> Result<(), SqlDriverError> {
+        if !row.is_truncated {
             return Ok(());
         }
 
-        let select = self.session.text.job(row.seq, bytes_max + 1);
+        let select = self.session.sql.select_job(row.seq, bytes_max + 1);
         let mut answer = self.session.read(&select).await?;
-        row.job = answer.values.pop().map(bytes).unwrap_or_default();
-        row.is_cut = row.job.len() > bytes_max;
+        row.job = answer.values.pop().map(into_bytes).unwrap_or_default();
+        row.is_truncated = row.job.len() > bytes_max;
         Ok(())
     }
 
@@ -121,16 +131,19 @@ impl Drain {
         &mut self,
         rows: &[i64],
         at_ms: u64,
-        result: Option<RowResult>,
+        result: Option<OutboxRowResult>,
         needs_result: bool,
-    ) -> Result<(), Error> {
-        let mut set = format!("state = 1, sent_at = {}", self.session.text.time(at_ms));
+    ) -> Result<(), SqlDriverError> {
+        let mut set = format!(
+            "state = 1, sent_at = {}",
+            self.session.sql.timestamp_literal(at_ms)
+        );
         if let Some(result) = result {
             let word = result.as_str();
-            let has_column = self.session.has_result;
+            let has_column = self.session.has_result_column;
             let result_as_error = (needs_result && !has_column).then_some(word);
 
-            match result.why_ignored().or(result_as_error) {
+            match result.ignored_reason().or(result_as_error) {
                 Some(text) => set += &format!(", error = '{text}'"),
                 None => set += ", error = null",
             }
@@ -138,11 +151,11 @@ impl Drain {
                 set += &format!(", result = '{word}'");
             }
         }
-        self.update(&set, rows, &[]).await
+        self.update_rows(&set, rows, &[]).await
     }
 
     /// Marks a row as refused.
-    pub async fn refuse(&mut self, row: i64, reason: &str) -> Result<(), Error> {
+    pub async fn mark_refused(&mut self, row: i64, reason: &str) -> Result<(), SqlDriverError> {
         // Every encoding of a database has ASCII, and PostgreSQL takes no zero byte.
         let escape_to_ascii = |c: char| {
             if matches!(c, ' '..='~') {
@@ -160,54 +173,55 @@ impl Drain {
 
         let set = format!(
             "state = 2, sent_at = null, error = {}",
-            self.session.text.placeholder()
+            self.session.sql.placeholder()
         );
-        self.update(&set, &[row], &[Value::Text(text)]).await
+        self.update_rows(&set, &[row], &[SqlValue::Text(text)])
+            .await
     }
 
     /// Whether a row was sent after this time.
-    pub async fn has_sent_after(&mut self, ms: u64) -> Result<bool, Error> {
+    pub async fn has_sent_after(&mut self, ms: u64) -> Result<bool, SqlDriverError> {
         let condition = format!(
             "sent_at > {} and state + 0 = 1 order by sent_at",
-            self.session.text.time(ms)
+            self.session.sql.timestamp_literal(ms)
         );
-        let answer = self.session.read(&seqs(&condition, 1)).await?;
-        Ok(answer.number().is_some())
+        let answer = self.session.read(&select_seqs(&condition, 1)).await?;
+        Ok(answer.first_integer().is_some())
     }
 
     /// Lets the rows that were sent after this time wait again. They keep `sent_at`. Returns their number.
-    pub async fn rewind(&mut self, after_ms: u64) -> Result<u64, Error> {
+    pub async fn rewind(&mut self, after_ms: u64) -> Result<u64, SqlDriverError> {
         let lost = format!(
             "sent_at > {} and state + 0 = 1",
-            self.session.text.time(after_ms)
+            self.session.sql.timestamp_literal(after_ms)
         );
         // The arithmetic on `state` and `seq` forces the planner to use the index on `sent_at`.
         let first = format!("select min(seq - 1) from hourhand_outbox where {lost}");
-        let Some(mut cursor) = self.session.read(&first).await?.number() else {
+        let Some(mut cursor) = self.session.read(&first).await?.first_integer() else {
             return Ok(0);
         };
 
         let mut count = 0;
         loop {
-            let select = seqs(&after(cursor, &lost), PAGE);
+            let select = select_seqs(&after_seq(cursor, &lost), PAGE_SIZE);
             let rows = self.session.read_integers(&select).await?;
             let Some(last) = rows.last() else {
                 return Ok(count);
             };
 
             cursor = *last;
-            self.update("state = 0", &rows, &[]).await?;
+            self.update_rows("state = 0", &rows, &[]).await?;
             count += rows.len() as u64;
         }
     }
 
     /// Deletes a page of the rows that were sent more than `keep` ago. Returns whether there may be more.
-    pub async fn delete_old(&mut self, keep: Duration) -> Result<bool, Error> {
+    pub async fn delete_old(&mut self, keep: Duration) -> Result<bool, SqlDriverError> {
         let first_unsent = self.first_unsent_seq().await?;
         let cutoff_ms = self.began_ms.saturating_sub(keep.as_millis() as u64);
-        let old = self.session.text.sent_before(cutoff_ms);
+        let old = self.session.sql.sent_before(cutoff_ms);
         let select = format!(
-            "select seq, action <> 'enqueue' from hourhand_outbox where {old} limit {PAGE}"
+            "select seq, action <> 'enqueue' from hourhand_outbox where {old} limit {PAGE_SIZE}"
         );
 
         // A cancel or a reschedule is held while it may apply to an earlier, unsent row.
@@ -223,22 +237,22 @@ impl Drain {
             }
         }
 
-        let no_longer_held = seqs(&format!("state = 3 and seq < {first_unsent}"), PAGE);
+        let no_longer_held = select_seqs(&format!("state = 3 and seq < {first_unsent}"), PAGE_SIZE);
         to_delete.extend(self.session.read_integers(&no_longer_held).await?);
 
-        let set_held = format!("state = {}, sent_at = null", State::Held as u8);
-        self.update(&set_held, &to_hold, &[]).await?;
-        let delete = self.session.text.delete(&to_delete);
-        self.change(&delete, &to_delete, &[]).await?;
+        let set_held = format!("state = {}, sent_at = null", OutboxRowState::Held as u8);
+        self.update_rows(&set_held, &to_hold, &[]).await?;
+        let delete = self.session.sql.delete(&to_delete);
+        self.change_rows(&delete, &to_delete, &[]).await?;
 
-        Ok(to_hold.len() + to_delete.len() >= PAGE)
+        Ok(to_hold.len() + to_delete.len() >= PAGE_SIZE)
     }
 
     /// The lowest number of a refused or waiting row, or `i64::MAX`.
-    async fn first_unsent_seq(&mut self) -> Result<i64, Error> {
+    async fn first_unsent_seq(&mut self) -> Result<i64, SqlDriverError> {
         let mut lowest = i64::MAX;
-        for state in [State::Refused, State::Waiting] {
-            let select = seqs(&in_state(state, None), 1);
+        for state in [OutboxRowState::Refused, OutboxRowState::Waiting] {
+            let select = select_seqs(&in_state(state, None), 1);
             for seq in self.session.read_integers(&select).await? {
                 lowest = lowest.min(seq);
             }
@@ -247,33 +261,38 @@ impl Drain {
     }
 
     /// Commits, and releases the lock.
-    pub async fn end(mut self) -> Result<(), Error> {
+    pub async fn commit(mut self) -> Result<(), SqlDriverError> {
         self.session.commit().await
     }
 
     /// Rolls back and releases the lock, but keeps the connection.
-    pub async fn give_up(mut self) {
+    pub async fn roll_back(mut self) {
         self.session.roll_back().await;
     }
 
-    async fn update(&mut self, set: &str, rows: &[i64], parameters: &[Value]) -> Result<(), Error> {
-        self.change(&self.session.text.update(set, rows), rows, parameters)
+    async fn update_rows(
+        &mut self,
+        set: &str,
+        rows: &[i64],
+        parameters: &[SqlValue],
+    ) -> Result<(), SqlDriverError> {
+        self.change_rows(&self.session.sql.update(set, rows), rows, parameters)
             .await
     }
 
-    async fn change(
+    async fn change_rows(
         &mut self,
         statement: &str,
         rows: &[i64],
-        parameters: &[Value],
-    ) -> Result<(), Error> {
+        parameters: &[SqlValue],
+    ) -> Result<(), SqlDriverError> {
         if rows.is_empty() {
             return Ok(());
         }
 
         // Rows that stay unchanged would be read again forever.
         match self.session.write(statement, parameters).await?.changed {
-            0 => Err(Error::Invalid(
+            0 => Err(SqlDriverError::Invalid(
                 "an update or a delete has changed no row: remove triggers and policies from the table"
                     .into(),
             )),
@@ -283,7 +302,7 @@ impl Drain {
 }
 
 /// Locks a file beside a SQLite database. Closing the database's own file would release all its locks in this process.
-fn lock_beside(database: &Path) -> Result<Option<File>, String> {
+fn try_lock_sibling_file(database: &Path) -> Result<Option<File>, String> {
     let mut path = database
         .canonicalize()
         .unwrap_or_else(|_| database.to_owned())

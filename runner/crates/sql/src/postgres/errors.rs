@@ -1,8 +1,8 @@
 //! Decides whose fault an error of PostgreSQL is.
 
-use super::Postgres;
-use super::flight::{Failure, Role};
-use crate::{Access, DbError, Error, Trouble, receipts};
+use super::PostgresConnection;
+use super::pipeline::{PipelineFailure, PipelineStepRole};
+use crate::{DatabaseAccess, DatabaseOutage, DbError, SqlDriverError, receipts};
 
 const SERIALIZATION_FAILURE: &str = "40001";
 const DEADLOCK: &str = "40P01";
@@ -23,56 +23,65 @@ const PROTOCOL_VIOLATION: &str = "08P01";
 const UNTYPED: [&str; 2] = ["42P18", "42P08"];
 const MISTYPED: [&str; 5] = ["42725", "42883", "42804", "22007", "22008"];
 
-impl Postgres {
+impl PostgresConnection {
     /// Converts a server's error to the driver's, by its SQLSTATE and the step that has failed.
-    pub(super) fn classify(&mut self, failure: Failure) -> Error {
+    pub(super) fn classify(&mut self, failure: PipelineFailure) -> SqlDriverError {
         let mut error = failure.error;
-        let unavailable = |from, message| Error::Unavailable(Trouble { from, message });
+        let unavailable = |from, message| {
+            SqlDriverError::Unavailable(DatabaseOutage {
+                min_access: from,
+                message,
+            })
+        };
 
         match (error.sqlstate.as_str(), failure.role) {
             (SERIALIZATION_FAILURE | DEADLOCK, _)
-            | (QUERY_CANCELED | LOCK_NOT_AVAILABLE, Role::Receipt) => Error::Conflict(error),
+            | (QUERY_CANCELED | LOCK_NOT_AVAILABLE, PipelineStepRole::Receipt) => {
+                SqlDriverError::Conflict(error)
+            }
             // A function has dropped the named statements, and may do so in the next attempt too.
             (UNKNOWN_PREPARED_STATEMENT, _) if failure.may_be_stale => {
                 self.session.prepared.is_allowed = false;
-                self.session.prepared.forget();
-                Error::Conflict(error)
+                self.session.prepared.invalidate();
+                SqlDriverError::Conflict(error)
             }
 
-            (INVALID_PARAMETER_VALUE, Role::Setup) => {
-                unavailable(Access::Read, format!("time_zone: {error}"))
+            (INVALID_PARAMETER_VALUE, PipelineStepRole::Setup) => {
+                unavailable(DatabaseAccess::Read, format!("time_zone: {error}"))
             }
             (DISK_FULL, _) => unavailable(
-                Access::Autocommit,
+                DatabaseAccess::Autocommit,
                 format!("the server's disk is full: {error}"),
             ),
             (TOO_MANY_CONNECTIONS | CANNOT_CONNECT_NOW, _) => {
-                unavailable(Access::Read, error.to_string())
+                unavailable(DatabaseAccess::Read, error.to_string())
             }
             (READ_ONLY_TRANSACTION, _) if self.asks_to_write && self.session.is_read_only => {
-                self.read_only()
+                self.retire_as_read_only()
             }
 
-            (UNIQUE_VIOLATION, Role::Receipt) => Error::HasReceipt,
-            (_, Role::Receipt) => Error::Unavailable(receipts::unusable(error)),
+            (UNIQUE_VIOLATION, PipelineStepRole::Receipt) => SqlDriverError::HasReceipt,
+            (_, PipelineStepRole::Receipt) => {
+                SqlDriverError::Unavailable(receipts::unusable_table(error))
+            }
             // The statement that writes the outcome divides by the number of updated receipts.
-            (DIVISION_BY_ZERO, Role::Outcome) => {
-                Error::Invalid("a statement has deleted the job's receipt".to_owned())
+            (DIVISION_BY_ZERO, PipelineStepRole::Outcome) => {
+                SqlDriverError::Invalid("a statement has deleted the job's receipt".to_owned())
             }
 
             _ => {
                 error.message += parameter_advice(&error, failure.has_parameters);
-                Error::Failed(error)
+                SqlDriverError::Failed(error)
             }
         }
     }
 
-    pub(super) fn read_only(&mut self) -> Error {
+    pub(super) fn retire_as_read_only(&mut self) -> SqlDriverError {
         // After a failover, a new connection reaches the new primary.
         self.is_retired = true;
         let message = "the server or the role is read-only: connect to the primary, with a role that may write";
-        Error::Unavailable(Trouble {
-            from: Access::Autocommit,
+        SqlDriverError::Unavailable(DatabaseOutage {
+            min_access: DatabaseAccess::Autocommit,
             message: message.to_owned(),
         })
     }

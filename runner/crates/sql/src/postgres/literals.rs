@@ -9,16 +9,16 @@ use std::hash::{BuildHasher, Hash, Hasher};
 
 use postgres_protocol::Oid;
 
-use super::Postgres;
-use super::flight::{Failure, Role, Status, Step};
+use super::PostgresConnection;
+use super::pipeline::{PipelineFailure, PipelineStep, PipelineStepRole, TransactionStatus};
 use super::values::{self, BOOL, INFERRED, INT4, INT8, NUMERIC};
-use crate::driver::Query;
-use crate::statement::Outline;
-use crate::{Dialect, Error, Statement, Value};
+use crate::driver::DriverQuery;
+use crate::statement::TokenizedStatement;
+use crate::{SqlDialect, SqlDriverError, SqlValue, Statement};
 
 /// The most parameters or lists whose types are tried one by one. Each try is a round trip, once for each connection.
 const GROUPS_MAX: usize = 64;
-const KNOWN_MAX: usize = 1_024;
+const CACHED_STATEMENTS_MAX: usize = 1_024;
 /// The SQLSTATEs of an unknown or ambiguous function, a mismatch or failed cast, a wrong kind of
 /// object, an ambiguous or indeterminate parameter, and an unsupported feature.
 const TYPE_ERRORS: [&str; 8] = [
@@ -28,10 +28,10 @@ const DATA_EXCEPTION_CLASS: &str = "22";
 
 /// The types for each statement, by a hash of its text and the types of its values.
 #[derive(Default)]
-pub(super) struct KnownTypes(HashMap<u64, Vec<Oid>>);
+pub(super) struct ParameterTypeCache(HashMap<u64, Vec<Oid>>);
 
-impl KnownTypes {
-    fn key(&self, query: Query<'_>) -> u64 {
+impl ParameterTypeCache {
+    fn key(&self, query: DriverQuery<'_>) -> u64 {
         let mut hasher = self.0.hasher().build_hasher();
 
         query.text.hash(&mut hasher);
@@ -42,7 +42,7 @@ impl KnownTypes {
     }
 
     /// The known types, or else those of the literals. If the server rejects them, call [`Self::forget`].
-    pub(super) fn assume(&mut self, query: Query<'_>) -> Vec<Oid> {
+    pub(super) fn get_or_guess(&mut self, query: DriverQuery<'_>) -> Vec<Oid> {
         let key = self.key(query);
         if let Some(known) = self.0.get(&key) {
             return known.clone();
@@ -54,36 +54,38 @@ impl KnownTypes {
     }
 
     /// Returns whether the statement was known.
-    pub(super) fn forget(&mut self, query: Query<'_>) -> bool {
+    pub(super) fn forget(&mut self, query: DriverQuery<'_>) -> bool {
         let key = self.key(query);
         self.0.remove(&key).is_some()
     }
 
     fn insert(&mut self, key: u64, types: Vec<Oid>) {
-        if self.0.len() >= KNOWN_MAX {
+        if self.0.len() >= CACHED_STATEMENTS_MAX {
             self.0.clear();
         }
         self.0.insert(key, types);
     }
 }
 
-fn literal_type(value: &Value) -> Oid {
+fn literal_type(value: &SqlValue) -> Oid {
     match value {
-        Value::Boolean(_) => BOOL,
-        Value::Integer(number) | Value::Milliseconds(number) if i32::try_from(*number).is_ok() => {
+        SqlValue::Boolean(_) => BOOL,
+        SqlValue::Integer(number) | SqlValue::Milliseconds(number)
+            if i32::try_from(*number).is_ok() =>
+        {
             INT4
         }
-        Value::Integer(_) | Value::Milliseconds(_) => INT8,
-        Value::Real(number) if number.is_finite() => NUMERIC,
-        Value::Decimal(_) => NUMERIC,
+        SqlValue::Integer(_) | SqlValue::Milliseconds(_) => INT8,
+        SqlValue::Real(number) if number.is_finite() => NUMERIC,
+        SqlValue::Decimal(_) => NUMERIC,
         other => values::required_type(other),
     }
 }
 
-fn literal_types(query: Query<'_>) -> Vec<Oid> {
+fn literal_types(query: DriverQuery<'_>) -> Vec<Oid> {
     let statement = Statement {
         parameters: query.parameters,
-        ..Statement::of(query.text)
+        ..Statement::new(query.text)
     };
     let required = values::required_types(query.parameters);
     let literal: Vec<Oid> = query.parameters.iter().map(literal_type).collect();
@@ -93,7 +95,7 @@ fn literal_types(query: Query<'_>) -> Vec<Oid> {
 
     // With a type, the server would accept a parameter that the statement doesn't use.
     let mut types = required;
-    for placeholder in statement.placeholders(Dialect::Postgres) {
+    for placeholder in statement.placeholders(SqlDialect::Postgres) {
         if let Some(oid) = literal.get(placeholder.index) {
             types[placeholder.index] = *oid;
         }
@@ -102,11 +104,11 @@ fn literal_types(query: Query<'_>) -> Vec<Oid> {
 }
 
 /// The indexes of the parameters that have the type of a literal. The elements of one `IN` are one group.
-fn typed_groups(query: Query<'_>, literal: &[Oid]) -> Vec<Vec<usize>> {
-    let outline = Outline::new(Dialect::Postgres, query.text);
+fn typed_groups(query: DriverQuery<'_>, literal: &[Oid]) -> Vec<Vec<usize>> {
+    let outline = TokenizedStatement::new(SqlDialect::Postgres, query.text);
     let mut groups: BTreeMap<usize, Vec<usize>> = BTreeMap::new();
 
-    for placeholder in Statement::of(query.text).placeholders(Dialect::Postgres) {
+    for placeholder in Statement::new(query.text).placeholders(SqlDialect::Postgres) {
         if !matches!(
             literal.get(placeholder.index),
             Some(&(BOOL | INT4 | INT8 | NUMERIC))
@@ -114,9 +116,9 @@ fn typed_groups(query: Query<'_>, literal: &[Oid]) -> Vec<Vec<usize>> {
             continue;
         }
 
-        let place = outline.place(&placeholder.range);
-        let list = place.receiver().filter(|word| word.is("in"));
-        let group_start = list.map_or(placeholder.range.start, |word| word.at);
+        let place = outline.surroundings(&placeholder.range);
+        let list = place.enclosing_call().filter(|word| word.is_any_of("in"));
+        let group_start = list.map_or(placeholder.range.start, |word| word.offset);
         groups
             .entry(group_start)
             .or_default()
@@ -135,7 +137,7 @@ fn with_types_of(types: &[Oid], indexes: &[usize], other: &[Oid]) -> Vec<Oid> {
 }
 
 /// Whether the server has failed to parse a statement, and other types of its parameters may help.
-pub(super) fn is_type_error(failure: &Failure) -> bool {
+pub(super) fn is_type_error(failure: &PipelineFailure) -> bool {
     let sqlstate = failure.error.sqlstate.as_str();
     let concerns_types =
         TYPE_ERRORS.contains(&sqlstate) || sqlstate.starts_with(DATA_EXCEPTION_CLASS);
@@ -143,11 +145,14 @@ pub(super) fn is_type_error(failure: &Failure) -> bool {
     failure.has_parameters && !failure.is_parsed && concerns_types
 }
 
-impl Postgres {
+impl PostgresConnection {
     /// The types with which the server parses this statement. Leaves an open transaction as it is.
-    pub(super) async fn parameter_types(&mut self, query: Query<'_>) -> Result<Vec<Oid>, Error> {
-        let key = self.known_types.key(query);
-        if let Some(known) = self.known_types.0.get(&key) {
+    pub(super) async fn parameter_types(
+        &mut self,
+        query: DriverQuery<'_>,
+    ) -> Result<Vec<Oid>, SqlDriverError> {
+        let key = self.parameter_type_cache.key(query);
+        if let Some(known) = self.parameter_type_cache.0.get(&key) {
             return Ok(known.clone());
         }
 
@@ -155,14 +160,14 @@ impl Postgres {
         if literal == values::required_types(query.parameters) {
             return Ok(literal);
         }
-        if self.parses(query, &literal).await? {
-            self.known_types.insert(key, literal.clone());
+        if self.parses_with_types(query, &literal).await? {
+            self.parameter_type_cache.insert(key, literal.clone());
             return Ok(literal);
         }
 
         match self.mixed_types(query, &literal).await? {
             Some(mixed) => {
-                self.known_types.insert(key, mixed.clone());
+                self.parameter_type_cache.insert(key, mixed.clone());
                 Ok(mixed)
             }
             // The statement fails with the error that its literals get.
@@ -173,18 +178,18 @@ impl Postgres {
     /// For a statement that the server rejects with the `literal` types: keeps as many of them as it accepts.
     async fn mixed_types(
         &mut self,
-        query: Query<'_>,
+        query: DriverQuery<'_>,
         literal: &[Oid],
-    ) -> Result<Option<Vec<Oid>>, Error> {
+    ) -> Result<Option<Vec<Oid>>, SqlDriverError> {
         let inferred = values::required_types(query.parameters);
         let mut groups = typed_groups(query, literal);
         groups.truncate(GROUPS_MAX);
 
-        if self.parses(query, &inferred).await? {
+        if self.parses_with_types(query, &inferred).await? {
             let mut accepted = inferred;
             for group in &groups {
                 let tried = with_types_of(&accepted, group, literal);
-                if self.parses(query, &tried).await? {
+                if self.parses_with_types(query, &tried).await? {
                     accepted = tried;
                 }
             }
@@ -194,7 +199,7 @@ impl Postgres {
         // One parameter needs its type, and another one must have none.
         for group in &groups {
             let tried = with_types_of(literal, group, &inferred);
-            if self.parses(query, &tried).await? {
+            if self.parses_with_types(query, &tried).await? {
                 return Ok(Some(tried));
             }
         }
@@ -202,37 +207,45 @@ impl Postgres {
     }
 
     /// For a statement whose values are unknown: whether it parses if one of its parameters is a number, or all are.
-    pub(super) async fn parses_with_numbers(&mut self, query: Query<'_>) -> Result<bool, Error> {
+    pub(super) async fn parses_with_numbers(
+        &mut self,
+        query: DriverQuery<'_>,
+    ) -> Result<bool, SqlDriverError> {
         let count = query.parameters.len();
 
         for index in 0..count.min(GROUPS_MAX) {
             let mut types = vec![INFERRED; count];
             types[index] = INT4;
-            if self.parses(query, &types).await? {
+            if self.parses_with_types(query, &types).await? {
                 return Ok(true);
             }
         }
-        self.parses(query, &vec![INT4; count]).await
+        self.parses_with_types(query, &vec![INT4; count]).await
     }
 
     /// Whether the server parses the statement with these types.
     ///
     /// # Errors
     /// Those that don't depend on the types.
-    async fn parses(&mut self, query: Query<'_>, types: &[Oid]) -> Result<bool, Error> {
-        let internal = |text| Step::unnamed(Role::Own, text, &[]);
+    async fn parses_with_types(
+        &mut self,
+        query: DriverQuery<'_>,
+        types: &[Oid],
+    ) -> Result<bool, SqlDriverError> {
+        let internal = |text| PipelineStep::unnamed(PipelineStepRole::Internal, text, &[]);
         let release = || internal("release savepoint hourhand_types");
         let described =
-            Step::unnamed(Role::Described, query.text, query.parameters).typed(types.to_vec());
+            PipelineStep::unnamed(PipelineStepRole::DescribeOnly, query.text, query.parameters)
+                .with_types(types.to_vec());
 
-        let is_in_transaction = self.session.status == Status::Open;
+        let is_in_transaction = self.session.status == TransactionStatus::Open;
         let steps = if is_in_transaction {
             vec![internal("savepoint hourhand_types"), described, release()]
         } else {
             vec![described]
         };
 
-        match self.session.fly(&steps, None).await?.failure {
+        match self.session.run_pipeline(&steps, None).await?.failure {
             None => return Ok(true),
             Some(failure) if is_type_error(&failure) => {}
             Some(failure) => return Err(self.classify(failure)),
@@ -240,8 +253,8 @@ impl Postgres {
 
         if is_in_transaction {
             let undo = [internal("rollback to savepoint hourhand_types"), release()];
-            let reply = self.session.fly(&undo, None).await?;
-            self.accept(reply)?;
+            let reply = self.session.run_pipeline(&undo, None).await?;
+            self.check_reply(reply)?;
         }
         Ok(false)
     }

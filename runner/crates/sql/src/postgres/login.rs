@@ -16,9 +16,9 @@ use socket2::{SockRef, TcpKeepalive};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpStream, UnixStream, lookup_host};
 
-use super::wire::{Fields, Wire, malformed, tags};
-use crate::address::{ChannelBinding, Host, Server, SslMode};
-use crate::tls::{Connector, end_point};
+use super::wire::{MessageBodyReader, PostgresMessageStream, protocol_error, tags};
+use crate::address::{ChannelBinding, DatabaseServer, ServerHost, SslMode};
+use crate::tls::{PostgresTlsConnector, channel_binding_hash};
 
 /// Finds a dead server within half a minute, and keeps firewalls from dropping an idle connection.
 const KEEPALIVE: TcpKeepalive = TcpKeepalive::new()
@@ -27,34 +27,34 @@ const KEEPALIVE: TcpKeepalive = TcpKeepalive::new()
     .with_retries(3);
 
 /// How to reach the server process of a connection.
-pub(super) struct Backend {
-    route: Route,
+pub(super) struct BackendCancelHandle {
+    route: ServerEndpoint,
     /// A pooler invents its own process ids.
-    pub(super) process: i32,
+    pub(super) process_id: i32,
     secret: i32,
 }
 
-enum Route {
+enum ServerEndpoint {
     Socket(PathBuf),
-    Tcp(SocketAddr, Option<Connector>),
+    Tcp(SocketAddr, Option<PostgresTlsConnector>),
 }
 
 /// An open stream to the server, before the login.
 struct ConnectedTransport {
-    wire: Wire,
-    endpoint: Route,
+    wire: PostgresMessageStream,
+    endpoint: ServerEndpoint,
     /// The hash of the server's certificate, for channel binding.
     certificate_hash: Option<Vec<u8>>,
 }
 
 /// Why a login failed.
-struct Failure {
+struct LoginError {
     message: String,
     /// Whether it might succeed with TLS instead of without, or the other way round.
     may_depend_on_tls: bool,
 }
 
-impl<T: ToString> From<T> for Failure {
+impl<T: ToString> From<T> for LoginError {
     fn from(reason: T) -> Self {
         Self {
             message: reason.to_string(),
@@ -63,7 +63,7 @@ impl<T: ToString> From<T> for Failure {
     }
 }
 
-pub(super) fn application_name(server: &Server) -> &str {
+pub(super) fn application_name(server: &DatabaseServer) -> &str {
     server
         .postgres
         .application_name
@@ -73,7 +73,9 @@ pub(super) fn application_name(server: &Server) -> &str {
 
 /// Returns a connection that is ready for statements. With `sslmode=allow` or `prefer`, a failed
 /// login may be repeated with the opposite use of TLS.
-pub(super) async fn log_in(server: &Server) -> Result<(Wire, Backend), String> {
+pub(super) async fn log_in(
+    server: &DatabaseServer,
+) -> Result<(PostgresMessageStream, BackendCancelHandle), String> {
     let mode = server.tls.mode;
     let first = match log_in_once(server, mode >= SslMode::Prefer).await {
         Err(first)
@@ -93,12 +95,15 @@ pub(super) async fn log_in(server: &Server) -> Result<(Wire, Backend), String> {
         })
 }
 
-async fn log_in_once(server: &Server, wants_tls: bool) -> Result<(Wire, Backend), Failure> {
+async fn log_in_once(
+    server: &DatabaseServer,
+    wants_tls: bool,
+) -> Result<(PostgresMessageStream, BackendCancelHandle), LoginError> {
     let ConnectedTransport {
         mut wire,
         endpoint,
         certificate_hash,
-    } = open(server, wants_tls).await?;
+    } = open_transport(server, wants_tls).await?;
 
     let parameters = [
         ("user", Some(server.user.as_str())),
@@ -113,40 +118,43 @@ async fn log_in_once(server: &Server, wants_tls: bool) -> Result<(Wire, Backend)
     frontend::startup_message(given, &mut wire.output)?;
     authenticate(&mut wire, server, certificate_hash).await?;
 
-    let mut backend = Backend {
+    let mut backend = BackendCancelHandle {
         route: endpoint,
-        process: 0,
+        process_id: 0,
         secret: 0,
     };
     loop {
-        match next(&mut wire).await? {
+        match next_message(&mut wire).await? {
             (tags::BACKEND_KEY, key) => {
-                let mut key = Fields(&key);
-                backend.process = key.u32()?.cast_signed();
-                backend.secret = key.u32()?.cast_signed();
+                let mut key = MessageBodyReader(&key);
+                backend.process_id = key.read_u32()?.cast_signed();
+                backend.secret = key.read_u32()?.cast_signed();
             }
             (tags::READY_FOR_QUERY, _) => return Ok((wire, backend)),
-            _ => return Err(malformed().into()),
+            _ => return Err(protocol_error().into()),
         }
     }
 }
 
 /// Connects to the server's socket or port, and negotiates TLS.
-async fn open(server: &Server, wants_tls: bool) -> Result<ConnectedTransport, Failure> {
+async fn open_transport(
+    server: &DatabaseServer,
+    wants_tls: bool,
+) -> Result<ConnectedTransport, LoginError> {
     let host = match &server.host {
-        Host::Tcp(host) => host.as_str(),
-        Host::Socket(path) => {
+        ServerHost::Tcp(host) => host.as_str(),
+        ServerHost::Socket(path) => {
             let stream = UnixStream::connect(path).await?;
             return Ok(ConnectedTransport {
-                wire: Wire::new(Box::new(stream)),
-                endpoint: Route::Socket(path.clone()),
+                wire: PostgresMessageStream::new(Box::new(stream)),
+                endpoint: ServerEndpoint::Socket(path.clone()),
                 certificate_hash: None,
             });
         }
     };
 
     let addresses = lookup_host((host, server.port)).await?.collect();
-    let stream = happy_eyeballs::first(addresses, HEAD_START, TcpStream::connect).await;
+    let stream = happy_eyeballs::connect_first(addresses, HEAD_START, TcpStream::connect).await;
     let mut stream =
         stream.map_err(|last| last.unwrap_or_else(|| ErrorKind::AddrNotAvailable.into()))?;
     stream.set_nodelay(true)?;
@@ -154,15 +162,18 @@ async fn open(server: &Server, wants_tls: bool) -> Result<ConnectedTransport, Fa
     let peer = stream.peer_addr()?;
 
     if wants_tls && (server.tls.is_direct || ask_for_tls(&mut stream).await?) {
-        let connector = Connector::new(&server.tls, host).await?;
-        let stream = connector.connect(stream).await.map_err(|message| Failure {
-            message,
-            may_depend_on_tls: true,
-        })?;
+        let connector = PostgresTlsConnector::new(&server.tls, host).await?;
+        let stream = connector
+            .connect(stream)
+            .await
+            .map_err(|message| LoginError {
+                message,
+                may_depend_on_tls: true,
+            })?;
         return Ok(ConnectedTransport {
-            certificate_hash: end_point(&stream),
-            wire: Wire::new(Box::new(stream)),
-            endpoint: Route::Tcp(peer, Some(connector)),
+            certificate_hash: channel_binding_hash(&stream),
+            wire: PostgresMessageStream::new(Box::new(stream)),
+            endpoint: ServerEndpoint::Tcp(peer, Some(connector)),
         });
     }
 
@@ -172,64 +183,66 @@ async fn open(server: &Server, wants_tls: bool) -> Result<ConnectedTransport, Fa
         );
     }
     Ok(ConnectedTransport {
-        wire: Wire::new(Box::new(stream)),
-        endpoint: Route::Tcp(peer, None),
+        wire: PostgresMessageStream::new(Box::new(stream)),
+        endpoint: ServerEndpoint::Tcp(peer, None),
         certificate_hash: None,
     })
 }
 
 /// Asks whether the server supports TLS. Reads exactly one byte, so that nothing unencrypted can pass
 /// for a part of the encrypted stream.
-async fn ask_for_tls(stream: &mut TcpStream) -> Result<bool, Failure> {
+async fn ask_for_tls(stream: &mut TcpStream) -> Result<bool, LoginError> {
     let mut request = BytesMut::new();
     frontend::ssl_request(&mut request);
     stream.write_all(&request).await?;
     match stream.read_u8().await {
         Ok(b'S') => Ok(true),
         Ok(b'N') => Ok(false),
-        Ok(_) => Err(malformed().into()),
+        Ok(_) => Err(protocol_error().into()),
         Err(_) => Err("the server closed the connection".into()),
     }
 }
 
 /// The next message, unless it is an error.
-async fn next(wire: &mut Wire) -> Result<(u8, BytesMut), Failure> {
-    let (tag, body) = wire.message().await?;
+async fn next_message(wire: &mut PostgresMessageStream) -> Result<(u8, BytesMut), LoginError> {
+    let (tag, body) = wire.read_message().await?;
     if tag != tags::ERROR {
         return Ok((tag, body));
     }
 
-    let (error, _) = Fields(&body).error();
+    let (error, _) = MessageBodyReader(&body).into_error();
     // 28000 comes from pg_hba.conf, and 08P01 from PgBouncer.
-    Err(Failure {
+    Err(LoginError {
         may_depend_on_tls: matches!(&*error.sqlstate, "28000" | "08P01"),
         message: error.to_string(),
     })
 }
 
 /// Sends the output. Returns the number of the server's next request, and its data.
-async fn request(wire: &mut Wire) -> Result<(u32, BytesMut), Failure> {
+async fn next_auth_request(
+    wire: &mut PostgresMessageStream,
+) -> Result<(u32, BytesMut), LoginError> {
     wire.flush().await?;
-    let (tags::AUTHENTICATION, mut body) = next(wire).await? else {
-        return Err(malformed().into());
+    let (tags::AUTHENTICATION, mut body) = next_message(wire).await? else {
+        return Err(protocol_error().into());
     };
 
-    let code = Fields(&body).u32()?;
+    let code = MessageBodyReader(&body).read_u32()?;
     let data = body.split_off(size_of::<u32>());
     Ok((code, data))
 }
 
 async fn authenticate(
-    wire: &mut Wire,
-    server: &Server,
+    wire: &mut PostgresMessageStream,
+    server: &DatabaseServer,
     binding: Option<Vec<u8>>,
-) -> Result<(), Failure> {
+) -> Result<(), LoginError> {
     const DONE: u32 = 0;
     const CLEARTEXT: u32 = 3;
     const MD5: u32 = 5;
     const SASL: u32 = 10;
 
-    let (method, data) = request(wire).await?;
+    let (method, data) = next_auth_request(wire).await?;
     let offers_binding = method == SASL
         && data[..]
             .split(|byte| *byte == 0)
@@ -262,11 +275,13 @@ async fn authenticate(
         CLEARTEXT => frontend::password_message(password?, &mut wire.output)?,
         MD5 => {
             let password = password?;
-            let salt = Fields(&data).u32()?.to_be_bytes();
+            let salt = MessageBodyReader(&data).read_u32()?.to_be_bytes();
             let hash = md5_hash(server.user.as_bytes(), password, salt);
             frontend::password_message(hash.as_bytes(), &mut wire.output)?;
         }
-        SASL => scram(wire, mechanism, ScramSha256::new(password?, binding)).await?,
+        SASL => {
+            authenticate_with_scram(wire, mechanism, ScramSha256::new(password?, binding)).await?
+        }
         _ => {
             return Err(
                 "the server's login method is not supported: use scram-sha-256, md5, password or cert".into(),
@@ -274,37 +289,41 @@ async fn authenticate(
         }
     }
 
-    match request(wire).await? {
+    match next_auth_request(wire).await? {
         (DONE, _) => Ok(()),
-        _ => Err(malformed().into()),
+        _ => Err(protocol_error().into()),
     }
 }
 
-async fn scram(wire: &mut Wire, mechanism: &str, mut scram: ScramSha256) -> Result<(), Failure> {
+async fn authenticate_with_scram(
+    wire: &mut PostgresMessageStream,
+    mechanism: &str,
+    mut scram: ScramSha256,
+) -> Result<(), LoginError> {
     const CONTINUE: u32 = 11;
     const FINAL: u32 = 12;
     frontend::sasl_initial_response(mechanism, scram.message(), &mut wire.output)?;
-    let (CONTINUE, challenge) = request(wire).await? else {
-        return Err(malformed().into());
+    let (CONTINUE, challenge) = next_auth_request(wire).await? else {
+        return Err(protocol_error().into());
     };
 
     // Hashing the password takes milliseconds.
     let mut scram =
         tokio::task::spawn_blocking(move || scram.update(&challenge).map(|()| scram)).await??;
     frontend::sasl_response(scram.message(), &mut wire.output)?;
-    let (FINAL, proof) = request(wire).await? else {
-        return Err(malformed().into());
+    let (FINAL, proof) = next_auth_request(wire).await? else {
+        return Err(protocol_error().into());
     };
     Ok(scram.finish(&proof)?)
 }
 
-impl Backend {
+impl BackendCancelHandle {
     /// Asks the server to end the running statement. Returns when the server has the request, or cannot get it.
     pub(super) async fn cancel(&self) -> Option<()> {
-        let mut wire = Wire::new(match &self.route {
-            Route::Socket(path) => Box::new(UnixStream::connect(path).await.ok()?),
-            Route::Tcp(peer, None) => Box::new(TcpStream::connect(peer).await.ok()?),
-            Route::Tcp(peer, Some(connector)) => {
+        let mut wire = PostgresMessageStream::new(match &self.route {
+            ServerEndpoint::Socket(path) => Box::new(UnixStream::connect(path).await.ok()?),
+            ServerEndpoint::Tcp(peer, None) => Box::new(TcpStream::connect(peer).await.ok()?),
+            ServerEndpoint::Tcp(peer, Some(connector)) => {
                 let mut stream = TcpStream::connect(peer).await.ok()?;
                 if !connector.is_direct {
                     ask_for_tls(&mut stream).await.ok()?;
@@ -313,9 +332,9 @@ impl Backend {
             }
         });
 
-        frontend::cancel_request(self.process, self.secret, &mut wire.output);
+        frontend::cancel_request(self.process_id, self.secret, &mut wire.output);
         wire.flush().await.ok()?;
         // The server answers by closing. PgBouncer drops a request whose connection ends earlier.
-        wire.header().await.ok().map(drop)
+        wire.read_header().await.ok().map(drop)
     }
 }

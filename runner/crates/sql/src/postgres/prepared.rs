@@ -6,7 +6,7 @@ use hourhand_core::clock::{Monotonic, monotonic};
 use postgres_protocol::Oid;
 
 use super::values::{BOOL, INTEGERS, TEXTS};
-use crate::Value;
+use crate::SqlValue;
 
 /// The server plans a named statement again after `ALTER TABLE`, but keeps the types of its parameters. So all are
 /// dropped after this time, which also makes room for others.
@@ -15,16 +15,16 @@ const STATEMENTS_MAX: usize = 64;
 const TEXT_BYTES_MAX: usize = 8 << 10;
 
 #[derive(Default)]
-pub(super) struct Prepared {
+pub(super) struct PreparedStatementCache {
     pub(super) is_allowed: bool,
     /// When the server's statements were last dropped. `None` if they may differ from `known`, which is then not used.
-    since: Option<Monotonic>,
+    valid_since: Option<Monotonic>,
     /// Most texts differ in length, so a search is faster than a hash of the text.
-    known: Vec<Named>,
-    count: u64,
+    known: Vec<CachedPreparedStatement>,
+    name_counter: u64,
 }
 
-struct Named {
+struct CachedPreparedStatement {
     text: String,
     name: String,
     /// The types of its parameters, as they were sent.
@@ -34,56 +34,59 @@ struct Named {
 }
 
 /// How a statement is sent.
-pub(super) enum Naming {
+pub(super) enum PreparedStatementName {
     Unnamed,
     New(String),
-    Known(String),
+    Cached(String),
 }
 
-impl Prepared {
+impl PreparedStatementCache {
     pub(super) fn is_in_use(&self) -> bool {
-        self.since.is_some()
+        self.valid_since.is_some()
     }
 
     /// Stops using named statements until the next transaction.
-    pub(super) fn forget(&mut self) {
-        self.since = None;
+    pub(super) fn invalidate(&mut self) {
+        self.valid_since = None;
     }
 
     /// Call it when a transaction begins. If it returns true, send `deallocate all`.
-    pub(super) fn renew(&mut self) -> bool {
-        let is_due = self.is_allowed && self.since.is_none_or(|since| since.elapsed() >= LIFETIME);
+    pub(super) fn renew_if_due(&mut self) -> bool {
+        let is_due = self.is_allowed
+            && self
+                .valid_since
+                .is_none_or(|since| since.elapsed() >= LIFETIME);
         if is_due {
             self.known.clear();
-            self.since = Some(monotonic());
+            self.valid_since = Some(monotonic());
         }
         is_due
     }
 
     /// Decides whether a statement reuses a name, gets a new one, or has none. A name is reused only
     /// if outdated types cannot change the handler's values, as `date` would cut a time.
-    pub(super) fn naming(
+    pub(super) fn choose_name(
         &mut self,
         text: &str,
-        handler_values: &[Value],
+        handler_values: &[SqlValue],
         declared: &[Oid],
-    ) -> Naming {
-        let is_plain = |value: &Value| {
+    ) -> PreparedStatementName {
+        let is_plain = |value: &SqlValue| {
             matches!(
                 value,
-                Value::Null | Value::Boolean(_) | Value::Integer(_) | Value::Text(_)
+                SqlValue::Null | SqlValue::Boolean(_) | SqlValue::Integer(_) | SqlValue::Text(_)
             )
         };
-        let is_lossless = |(value, oid): (&Value, &Oid)| match value {
-            Value::Null => true,
-            Value::Boolean(_) => *oid == BOOL,
-            Value::Integer(_) if INTEGERS.contains(oid) => true,
+        let is_lossless = |(value, oid): (&SqlValue, &Oid)| match value {
+            SqlValue::Null => true,
+            SqlValue::Boolean(_) => *oid == BOOL,
+            SqlValue::Integer(_) if INTEGERS.contains(oid) => true,
             _ => TEXTS.contains(oid),
         };
 
         if !self.is_in_use() || text.len() > TEXT_BYTES_MAX || !handler_values.iter().all(is_plain)
         {
-            return Naming::Unnamed;
+            return PreparedStatementName::Unnamed;
         }
 
         match self.known.iter().find(|known| known.text == text) {
@@ -91,19 +94,19 @@ impl Prepared {
                 if known.declared == declared
                     && handler_values.iter().zip(&known.resolved).all(is_lossless) =>
             {
-                Naming::Known(known.name.clone())
+                PreparedStatementName::Cached(known.name.clone())
             }
             None if self.known.len() < STATEMENTS_MAX => {
-                self.count += 1;
-                Naming::New(format!("hourhand {}", self.count))
+                self.name_counter += 1;
+                PreparedStatementName::New(format!("hourhand {}", self.name_counter))
             }
-            _ => Naming::Unnamed,
+            _ => PreparedStatementName::Unnamed,
         }
     }
 
     /// Notes a statement that the server has parsed and described.
     pub(super) fn insert(&mut self, text: &str, name: &str, declared: &[Oid], resolved: &[Oid]) {
-        let named = Named {
+        let named = CachedPreparedStatement {
             text: text.to_owned(),
             name: name.to_owned(),
             declared: declared.to_vec(),

@@ -4,11 +4,11 @@ use std::time::Duration;
 
 use hourhand_core::clock::{Monotonic, monotonic};
 
-use super::Postgres;
-use super::flight::{Role, Step};
-use crate::driver::CONNECT_TIME_MAX;
+use super::PostgresConnection;
+use super::pipeline::{PipelineStep, PipelineStepRole};
+use crate::driver::CONNECT_TIMEOUT;
 use crate::receipts::{self, Receipt};
-use crate::{Dialect, Isolation, Statement, Value, tokens};
+use crate::{IsolationLevel, SqlDialect, SqlValue, Statement, tokens};
 
 /// Selects the values for [`ServerProbeResult`].
 pub(super) const PROBE: &str = "select pg_backend_pid(), current_setting('transaction_isolation'), \
@@ -66,7 +66,7 @@ const RESETS: [&str; 6] = [
     "discard sequences",
 ];
 const UNLOCK: &str = "select pg_advisory_unlock_all()";
-const UNLOCK_AND_LOOK: &str =
+const UNLOCK_AND_FIND_PREPARED: &str =
     "select exists (select from pg_prepared_statement() where from_sql), pg_advisory_unlock_all()";
 
 /// What [`PROBE`] shows about a new connection.
@@ -81,12 +81,12 @@ pub(super) struct ServerProbeResult {
 }
 
 impl ServerProbeResult {
-    pub(super) fn parse(row: &[Value], login_process_id: i32) -> Self {
-        let is_true = |column: usize| row.get(column) == Some(&Value::Boolean(true));
+    pub(super) fn parse(row: &[SqlValue], login_process_id: i32) -> Self {
+        let is_true = |column: usize| row.get(column) == Some(&SqlValue::Boolean(true));
 
         Self {
-            has_login_process_id: row.contains(&Value::Integer(login_process_id.into())),
-            is_read_committed: row.contains(&Value::Text("read committed".to_owned())),
+            has_login_process_id: row.contains(&SqlValue::Integer(login_process_id.into())),
+            is_read_committed: row.contains(&SqlValue::Text("read committed".to_owned())),
             can_watch_client: is_true(2),
             is_standby: is_true(3),
             is_read_only: is_true(4),
@@ -112,176 +112,212 @@ impl TransactionAccessMode {
 
 /// How long the driver's settings last.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Scope {
+pub(super) enum SettingScope {
     Transaction,
     Session,
 }
 
 /// A timeout in milliseconds. It is rounded up, so that the runner's timeout comes before the
 /// server's, and because 0 would mean no timeout.
-fn milliseconds(duration: Duration) -> Value {
+fn timeout_parameter(duration: Duration) -> SqlValue {
     let ms = i32::try_from(duration.as_millis() + 1).unwrap_or(i32::MAX);
-    Value::Integer(ms.into())
+    SqlValue::Integer(ms.into())
 }
 
-fn time_left(deadline: Monotonic) -> Value {
-    milliseconds(deadline.saturating_duration_since(monotonic()))
+fn time_left(deadline: Monotonic) -> SqlValue {
+    timeout_parameter(deadline.saturating_duration_since(monotonic()))
 }
 
-impl Postgres {
-    fn own(&mut self, role: Role, text: &'static str, parameters: Vec<Value>) -> Step<'static> {
-        Step::unnamed(role, text, parameters).named(&mut self.session.prepared)
+impl PostgresConnection {
+    fn cached_step(
+        &mut self,
+        role: PipelineStepRole,
+        text: &'static str,
+        parameters: Vec<SqlValue>,
+    ) -> PipelineStep<'static> {
+        PipelineStep::unnamed(role, text, parameters).named_if_possible(&mut self.session.prepared)
     }
 
-    fn setup(&mut self, scope: Scope, deadline: Monotonic) -> Step<'static> {
-        let is_local = Value::Boolean(scope == Scope::Transaction);
+    fn setup_step(&mut self, scope: SettingScope, deadline: Monotonic) -> PipelineStep<'static> {
+        let is_local = SqlValue::Boolean(scope == SettingScope::Transaction);
         let parameters = vec![
             is_local,
             time_left(deadline),
-            milliseconds(self.idle_timeout),
-            Value::Boolean(self.can_watch_client),
+            timeout_parameter(self.idle_timeout),
+            SqlValue::Boolean(self.can_watch_client),
             self.time_zone.clone(),
         ];
 
-        self.own(Role::Setup, SETUP, parameters)
+        self.cached_step(PipelineStepRole::Setup, SETUP, parameters)
     }
 
     /// The step that sets the role, the search path and the application name.
-    fn identity(&mut self, scope: Scope) -> Step<'static> {
-        let is_local = Value::Boolean(scope == Scope::Transaction);
+    fn identity_step(&mut self, scope: SettingScope) -> PipelineStep<'static> {
+        let is_local = SqlValue::Boolean(scope == SettingScope::Transaction);
         let parameters = vec![
             is_local,
             self.search_path.clone(),
             self.application_name.clone(),
         ];
 
-        self.own(Role::Own, IDENTITY, parameters)
+        self.cached_step(PipelineStepRole::Internal, IDENTITY, parameters)
     }
 
     /// The step that sets the configured search path or time zone again, if a handler's statement
     /// has reset it to the server's default. `command` is the statement's command tag.
-    pub(super) fn restore(&self, command: &str, text: &str) -> Option<Step<'static>> {
+    pub(super) fn restore_defaults_step(
+        &self,
+        command: &str,
+        text: &str,
+    ) -> Option<PipelineStep<'static>> {
         let is_reset = match command {
             "RESET" | "DISCARD ALL" => true,
-            "SET" => tokens(Dialect::Postgres, text)
+            "SET" => tokens(SqlDialect::Postgres, text)
                 .last()
-                .is_some_and(|last| last.is("default local")),
+                .is_some_and(|last| last.is_any_of("default local")),
             _ => false,
         };
         if !is_reset {
             return None;
         }
 
-        let if_mentioned = |value: &Value, words| {
-            if Statement::of(text).has(Dialect::Postgres, words) {
+        let if_mentioned = |value: &SqlValue, words| {
+            if Statement::new(text).has_word(SqlDialect::Postgres, words) {
                 value.clone()
             } else {
-                Value::Null
+                SqlValue::Null
             }
         };
         let search_path = if_mentioned(&self.search_path, "all search_path");
         let time_zone = if_mentioned(&self.time_zone, "all timezone zone");
-        if search_path == Value::Null && time_zone == Value::Null {
+        if search_path == SqlValue::Null && time_zone == SqlValue::Null {
             return None;
         }
 
-        let is_local = Value::Boolean(!self.is_in_session);
+        let is_local = SqlValue::Boolean(!self.is_in_session);
         let parameters = vec![is_local, search_path, time_zone];
-        Some(Step::unnamed(Role::Own, RESTORE, parameters))
+        Some(PipelineStep::unnamed(
+            PipelineStepRole::Internal,
+            RESTORE,
+            parameters,
+        ))
     }
 
     /// Begins a transaction. While that is open, also after an error, a pooler keeps to one server connection.
-    pub(super) fn opening(
+    pub(super) fn begin_steps(
         &mut self,
         mode: TransactionAccessMode,
-        scope: Scope,
+        scope: SettingScope,
         deadline: Monotonic,
-    ) -> Vec<Step<'static>> {
+    ) -> Vec<PipelineStep<'static>> {
         let is_read_only = mode == TransactionAccessMode::ReadOnly;
         let begin = match self.isolation {
             _ if is_read_only => "begin isolation level read committed read only",
-            Isolation::ReadUncommitted => "begin isolation level read uncommitted",
-            Isolation::ReadCommitted => "begin isolation level read committed",
-            Isolation::RepeatableRead => "begin isolation level repeatable read",
-            Isolation::Serializable => "begin isolation level serializable",
+            IsolationLevel::ReadUncommitted => "begin isolation level read uncommitted",
+            IsolationLevel::ReadCommitted => "begin isolation level read committed",
+            IsolationLevel::RepeatableRead => "begin isolation level repeatable read",
+            IsolationLevel::Serializable => "begin isolation level serializable",
         };
         self.needs_reset = true;
         self.asks_to_write = !is_read_only;
 
-        let mut steps = if self.session.prepared.renew() {
+        let mut steps = if self.session.prepared.renew_if_due() {
             vec![
-                Step::unnamed(Role::Own, begin, &[]),
-                Step::unnamed(Role::Own, "deallocate all", &[]),
+                PipelineStep::unnamed(PipelineStepRole::Internal, begin, &[]),
+                PipelineStep::unnamed(PipelineStepRole::Internal, "deallocate all", &[]),
             ]
         } else {
-            vec![self.own(Role::Own, begin, vec![])]
+            vec![self.cached_step(PipelineStepRole::Internal, begin, vec![])]
         };
-        steps.push(self.setup(scope, deadline));
-        if self.is_pooled || self.search_path != Value::Null {
-            steps.push(self.identity(scope));
+        steps.push(self.setup_step(scope, deadline));
+        if self.is_pooled || self.search_path != SqlValue::Null {
+            steps.push(self.identity_step(scope));
         }
         steps
     }
 
-    pub(super) fn receipt(&mut self, receipt: Receipt<'_>, deadline: Monotonic) -> Step<'static> {
-        let key = Value::Bytes(receipt.key.to_vec());
-        let job = Value::Text(receipt.job.replace('\0', ""));
-        self.own(Role::Receipt, RECEIPT, vec![key, job, time_left(deadline)])
+    pub(super) fn insert_receipt_step(
+        &mut self,
+        receipt: Receipt<'_>,
+        deadline: Monotonic,
+    ) -> PipelineStep<'static> {
+        let key = SqlValue::Bytes(receipt.key.to_vec());
+        let job = SqlValue::Text(receipt.job.replace('\0', ""));
+        self.cached_step(
+            PipelineStepRole::Receipt,
+            RECEIPT,
+            vec![key, job, time_left(deadline)],
+        )
     }
 
-    fn outcome(&mut self, receipt: Receipt<'_>, outcome: &[u8]) -> [Step<'static>; 2] {
+    fn write_outcome_steps(
+        &mut self,
+        receipt: Receipt<'_>,
+        outcome: &[u8],
+    ) -> [PipelineStep<'static>; 2] {
         let parameters = vec![
-            Value::Bytes(receipt.key.to_vec()),
-            Value::Bytes(outcome.to_vec()),
+            SqlValue::Bytes(receipt.key.to_vec()),
+            SqlValue::Bytes(outcome.to_vec()),
         ];
         let text = match self.isolation {
-            Isolation::Serializable => OUTCOME_WITHOUT_READ,
+            IsolationLevel::Serializable => OUTCOME_WITHOUT_READ,
             _ => OUTCOME,
         };
 
         [
-            self.identity(Scope::Transaction),
-            self.own(Role::Outcome, text, parameters),
+            self.identity_step(SettingScope::Transaction),
+            self.cached_step(PipelineStepRole::Outcome, text, parameters),
         ]
     }
 
     /// Uses the table of receipts as a job and a sweep do.
-    pub(super) fn receipt_checks(&mut self) -> Vec<Step<'static>> {
-        let key = receipts::key_of_a_check();
+    pub(super) fn receipt_check_steps(&mut self) -> Vec<PipelineStep<'static>> {
+        let key = receipts::random_key();
         let receipt = Receipt { key: &key, job: "" };
 
-        let mut steps = vec![self.receipt(receipt, monotonic() + CONNECT_TIME_MAX)];
-        steps.extend(self.outcome(receipt, &[]));
+        let mut steps = vec![self.insert_receipt_step(receipt, monotonic() + CONNECT_TIMEOUT)];
+        steps.extend(self.write_outcome_steps(receipt, &[]));
         for text in RECEIPT_CHECKS {
-            let parameters = vec![Value::Bytes(key.to_vec())];
-            steps.push(Step::unnamed(Role::Outcome, text, parameters));
+            let parameters = vec![SqlValue::Bytes(key.to_vec())];
+            steps.push(PipelineStep::unnamed(
+                PipelineStepRole::Outcome,
+                text,
+                parameters,
+            ));
         }
         steps
     }
 
     /// Commits, and resets the session.
-    pub(super) fn closing(&mut self, outcome: Option<(Receipt<'_>, &[u8])>) -> Vec<Step<'static>> {
+    pub(super) fn commit_steps(
+        &mut self,
+        outcome: Option<(Receipt<'_>, &[u8])>,
+    ) -> Vec<PipelineStep<'static>> {
         let mut steps = Vec::new();
 
         // A pooler must not see the commit itself fail: it would pass the server connection on before the reset.
         if self.is_pooled {
-            steps.push(self.own(Role::Own, "set constraints all immediate", vec![]));
-            steps.push(self.own(Role::Own, "close all", vec![]));
+            steps.push(self.cached_step(
+                PipelineStepRole::Internal,
+                "set constraints all immediate",
+                vec![],
+            ));
+            steps.push(self.cached_step(PipelineStepRole::Internal, "close all", vec![]));
         }
         if let Some((receipt, outcome)) = outcome {
-            steps.extend(self.outcome(receipt, outcome));
+            steps.extend(self.write_outcome_steps(receipt, outcome));
         }
 
-        steps.push(self.own(Role::Commit, "commit", vec![]));
-        steps.extend(self.reset());
+        steps.push(self.cached_step(PipelineStepRole::Commit, "commit", vec![]));
+        steps.extend(self.reset_steps());
         steps
     }
 
     /// Clears the session, except for named statements. If a handler has added one, the next
     /// transaction begins by dropping them all.
-    pub(super) fn reset(&mut self) -> Vec<Step<'static>> {
+    pub(super) fn reset_steps(&mut self) -> Vec<PipelineStep<'static>> {
         let last: &[_] = if self.session.prepared.is_in_use() {
-            &[UNLOCK_AND_LOOK]
+            &[UNLOCK_AND_FIND_PREPARED]
         } else {
             &[UNLOCK, "deallocate all"]
         };
@@ -289,7 +325,7 @@ impl Postgres {
         RESETS
             .iter()
             .chain(last)
-            .map(|text| self.own(Role::Reset, text, vec![]))
+            .map(|text| self.cached_step(PipelineStepRole::Reset, text, vec![]))
             .collect()
     }
 }

@@ -4,15 +4,17 @@ use std::collections::HashMap;
 
 use postgres_protocol::Oid;
 
-use super::flight::{Reply, Role, Session, Step};
-use super::values::{self, Type};
-use crate::{ANSWER_BYTES_MAX, Bounds, Error, Excess, Rows, Value};
+use super::pipeline::{PipelineReply, PipelineStep, PipelineStepRole, PostgresSession};
+use super::values::{self, PostgresType};
+use crate::{
+    ANSWER_BYTES_MAX, OversizePolicy, ResultSet, SqlDriverError, SqlValue, StatementLimits,
+};
 
 /// The cache is cleared above this size, because each temporary table has a new type.
-const KNOWN_MAX: usize = 4_096;
+const CACHED_TYPES_MAX: usize = 4_096;
 
 /// For each type: its number, its name, its base, and the base of its element if it is an array with commas.
-fn look_up() -> String {
+fn catalog_query() -> String {
     // A domain may be over a domain.
     let base = |oid: &str| {
         format!(
@@ -32,17 +34,17 @@ fn look_up() -> String {
 }
 
 #[derive(Default)]
-pub(super) struct Types(HashMap<Oid, Type>);
+pub(super) struct TypeCatalogCache(HashMap<Oid, PostgresType>);
 
-impl Types {
+impl TypeCatalogCache {
     /// Looks up the types that are not cached. A type that was dropped stays unknown.
-    async fn learn(
+    async fn load_missing(
         &mut self,
-        session: &mut Session,
+        session: &mut PostgresSession,
         oids: &[Oid],
-        limits: Bounds,
-    ) -> Result<(), Error> {
-        if self.0.len() > KNOWN_MAX {
+        limits: StatementLimits,
+    ) -> Result<(), SqlDriverError> {
+        if self.0.len() > CACHED_TYPES_MAX {
             self.0.clear();
         }
         let missing: Vec<_> = oids
@@ -54,28 +56,32 @@ impl Types {
             return Ok(());
         }
 
-        let text = look_up();
-        let step = Step::unnamed(Role::Statement, &text, vec![Value::Texts(missing)]);
-        let limits = Bounds {
+        let text = catalog_query();
+        let step = PipelineStep::unnamed(
+            PipelineStepRole::Statement,
+            &text,
+            vec![SqlValue::Texts(missing)],
+        );
+        let limits = StatementLimits {
             bytes_max: ANSWER_BYTES_MAX,
-            excess: Excess::Refused,
+            oversize: OversizePolicy::Fail,
             ..limits
         };
-        let reply = session.fly(&[step], Some(limits)).await?;
+        let reply = session.run_pipeline(&[step], Some(limits)).await?;
         if let Some(failure) = reply.failure {
-            return Err(Error::Failed(failure.error));
+            return Err(SqlDriverError::Failed(failure.error));
         }
 
-        let to_oid = |value: &Value| match value {
-            Value::Integer(number) => Oid::try_from(*number).ok(),
+        let to_oid = |value: &SqlValue| match value {
+            SqlValue::Integer(number) => Oid::try_from(*number).ok(),
             _ => None,
         };
         for row in reply.rows.values.chunks(4) {
-            if let [oid, Value::Text(name), base, element] = row
+            if let [oid, SqlValue::Text(name), base, element] = row
                 && let Some(oid) = to_oid(oid)
                 && let Some(base) = to_oid(base)
             {
-                let entry = Type {
+                let entry = PostgresType {
                     name: name.clone(),
                     base,
                     element: to_oid(element),
@@ -87,25 +93,25 @@ impl Types {
     }
 
     /// The parameters, with each list in the form that its placeholder needs.
-    pub(super) async fn adapt(
+    pub(super) async fn adapt_lists(
         &mut self,
-        session: &mut Session,
-        parameters: &[Value],
+        session: &mut PostgresSession,
+        parameters: &[SqlValue],
         oids: &[Oid],
-        limits: Bounds,
-    ) -> Result<Vec<Value>, Error> {
+        limits: StatementLimits,
+    ) -> Result<Vec<SqlValue>, SqlDriverError> {
         let list_oids: Vec<_> = parameters
             .iter()
             .zip(oids)
             .filter(|(value, _)| values::is_list(value))
             .map(|(_, oid)| *oid)
             .collect();
-        self.learn(session, &list_oids, limits).await?;
+        self.load_missing(session, &list_oids, limits).await?;
 
         let mut adapted = Vec::with_capacity(parameters.len());
         for (index, value) in parameters.iter().enumerate() {
             let wanted = oids.get(index).and_then(|oid| self.0.get(oid));
-            match wanted.and_then(|wanted| values::adapt(value, wanted)) {
+            match wanted.and_then(|wanted| values::adapt_list(value, wanted)) {
                 Some(converted) => adapted.push(converted?),
                 None => adapted.push(value.clone()),
             }
@@ -114,19 +120,19 @@ impl Types {
     }
 
     /// Names the types of the columns, and converts arrays.
-    pub(super) async fn complete(
+    pub(super) async fn resolve_column_types(
         &mut self,
-        session: &mut Session,
-        reply: Reply,
-        limits: Bounds,
-    ) -> Result<Rows, Error> {
-        let Reply {
+        session: &mut PostgresSession,
+        reply: PipelineReply,
+        limits: StatementLimits,
+    ) -> Result<ResultSet, SqlDriverError> {
+        let PipelineReply {
             mut rows,
             mut bytes,
             column_types,
             ..
         } = reply;
-        self.learn(session, &column_types, limits).await?;
+        self.load_missing(session, &column_types, limits).await?;
 
         for (column, oid) in column_types.iter().enumerate() {
             let Some(known) = self.0.get(oid) else {
@@ -144,17 +150,19 @@ impl Types {
                 .skip(column)
                 .step_by(column_types.len())
             {
-                let Value::Text(text) = &*value else { continue };
+                let SqlValue::Text(text) = &*value else {
+                    continue;
+                };
                 let other_bytes = bytes - text.len();
-                let check_size = |array_bytes| limits.check(0, other_bytes + array_bytes);
+                let check_size = |array_bytes| limits.check_size(0, other_bytes + array_bytes);
 
-                match values::elements(text, element, check_size) {
+                match values::parse_array(text, element, check_size) {
                     Ok(Some(array)) => {
-                        bytes = bytes - value.bytes() + array.bytes();
+                        bytes = bytes - value.memory_bytes() + array.memory_bytes();
                         *value = array;
                     }
                     Ok(None) => {}
-                    Err(_) if limits.excess == Excess::Dropped => {
+                    Err(_) if limits.oversize == OversizePolicy::DropRows => {
                         rows.drop_values();
                         return Ok(rows);
                     }

@@ -8,7 +8,7 @@ use std::borrow::Cow;
 use postgres_protocol::Oid;
 use serde_json::value::RawValue;
 
-use crate::{Error, Value};
+use crate::{SqlDriverError, SqlValue};
 
 /// In place of a type: the server infers it.
 pub(super) const INFERRED: Oid = 0;
@@ -28,7 +28,7 @@ const SECONDS_PER_DAY: i32 = 86_400;
 
 /// A type, from the server's catalog.
 #[derive(Debug, Clone, Default)]
-pub(super) struct Type {
+pub(super) struct PostgresType {
     pub(super) name: String,
     /// The type itself, unless it is a domain.
     pub(super) base: Oid,
@@ -37,34 +37,34 @@ pub(super) struct Type {
 }
 
 /// Bytes are sent in binary, so they need their type. All other values are sent as text.
-pub(super) fn required_type(value: &Value) -> Oid {
-    if matches!(value, Value::Bytes(_)) {
+pub(super) fn required_type(value: &SqlValue) -> Oid {
+    if matches!(value, SqlValue::Bytes(_)) {
         BYTEA
     } else {
         INFERRED
     }
 }
 
-pub(super) fn required_types(values: &[Value]) -> Vec<Oid> {
+pub(super) fn required_types(values: &[SqlValue]) -> Vec<Oid> {
     values.iter().map(required_type).collect()
 }
 
 /// A parameter as it is sent.
-pub(super) fn encode(value: &Value) -> Option<Cow<'_, [u8]>> {
+pub(super) fn encode(value: &SqlValue) -> Option<Cow<'_, [u8]>> {
     let text = match value {
-        Value::Null => return None,
-        Value::Bytes(bytes) => return Some(bytes.into()),
-        Value::Text(text) | Value::Json(text) | Value::Decimal(text) => {
+        SqlValue::Null => return None,
+        SqlValue::Bytes(bytes) => return Some(bytes.into()),
+        SqlValue::Text(text) | SqlValue::Json(text) | SqlValue::Decimal(text) => {
             return Some(text.as_bytes().into());
         }
         // A `timestamp` drops the offset, and so has UTC too.
-        Value::Time(text) => format!("{text}{}", if text.contains(' ') { "+00" } else { "" }),
-        Value::Boolean(boolean) => boolean.to_string(),
-        Value::Integer(number) | Value::Milliseconds(number) => number.to_string(),
+        SqlValue::Time(text) => format!("{text}{}", if text.contains(' ') { "+00" } else { "" }),
+        SqlValue::Boolean(boolean) => boolean.to_string(),
+        SqlValue::Integer(number) | SqlValue::Milliseconds(number) => number.to_string(),
         // Rust prints `inf`, and the server needs `infinity`.
-        Value::Real(number) if number.is_infinite() => number.to_string() + "inity",
-        Value::Real(number) => number.to_string(),
-        Value::Texts(texts) => {
+        SqlValue::Real(number) if number.is_infinite() => number.to_string() + "inity",
+        SqlValue::Real(number) => number.to_string(),
+        SqlValue::Texts(texts) => {
             let quoted =
                 |text: &String| format!("\"{}\"", text.replace('\\', "\\\\").replace('"', "\\\""));
             let elements: Vec<_> = texts
@@ -80,41 +80,47 @@ pub(super) fn encode(value: &Value) -> Option<Cow<'_, [u8]>> {
 pub(super) const MISREAD_STRING: &str = "a string was read as JSON, and became a number, a boolean or null: to keep it a string, cast it to text and pass it to to_jsonb()";
 
 /// Whether text for a placeholder of JSON changes its type.
-pub(super) fn has_misread_string(parameters: &[Value], types: &[Oid]) -> bool {
+pub(super) fn has_misread_string(parameters: &[SqlValue], types: &[Oid]) -> bool {
     let is_scalar =
         |text: &str| text.parse::<f64>().is_ok() || ["true", "false", "null"].contains(&text);
-    let is_misread = |(value, oid): (&Value, _)| {
-        JSONS.contains(oid) && matches!(value, Value::Text(text) if is_scalar(text))
+    let is_misread = |(value, oid): (&SqlValue, _)| {
+        JSONS.contains(oid) && matches!(value, SqlValue::Text(text) if is_scalar(text))
     };
     parameters.iter().zip(types).any(is_misread)
 }
 
-pub(super) fn has_zero_byte(value: &Value) -> bool {
+pub(super) fn has_zero_byte(value: &SqlValue) -> bool {
     match value {
-        Value::Text(text) | Value::Json(text) => text.contains('\0'),
-        Value::Texts(texts) => texts.iter().flatten().any(|text| text.contains('\0')),
+        SqlValue::Text(text) | SqlValue::Json(text) => text.contains('\0'),
+        SqlValue::Texts(texts) => texts.iter().flatten().any(|text| text.contains('\0')),
         _ => false,
     }
 }
 
 /// Whether it is a list, which is written differently for an array and for JSON.
-pub(super) fn is_list(value: &Value) -> bool {
-    matches!(value, Value::Texts(_))
-        || matches!(value, Value::Json(text) if text.trim_start().starts_with('['))
+pub(super) fn is_list(value: &SqlValue) -> bool {
+    matches!(value, SqlValue::Texts(_))
+        || matches!(value, SqlValue::Json(text) if text.trim_start().starts_with('['))
 }
 
 /// A list in the form that a placeholder of this type needs, if it has the other form.
-pub(super) fn adapt(value: &Value, wanted: &Type) -> Option<Result<Value, Error>> {
+pub(super) fn adapt_list(
+    value: &SqlValue,
+    wanted: &PostgresType,
+) -> Option<Result<SqlValue, SqlDriverError>> {
     match (value, wanted.element) {
-        (Value::Texts(texts), None) if JSONS.contains(&wanted.base) => {
-            serde_json::to_string(texts).ok().map(Value::Json).map(Ok)
+        (SqlValue::Texts(texts), None) if JSONS.contains(&wanted.base) => {
+            serde_json::to_string(texts)
+                .ok()
+                .map(SqlValue::Json)
+                .map(Ok)
         }
-        (Value::Json(text), Some(element)) => {
+        (SqlValue::Json(text), Some(element)) => {
             let items: Vec<Option<&RawValue>> = serde_json::from_str(text).ok()?;
             let has_json_elements = JSONS.contains(&element);
             let is_nested = |item: &&RawValue| item.get().starts_with('[');
             if !has_json_elements && items.iter().flatten().any(is_nested) {
-                return Some(Err(Error::Invalid(
+                return Some(Err(SqlDriverError::Invalid(
                     "expected a flat list for an array, and got a list of lists: pass text such as {{1,2},{3,4}}".into(),
                 )));
             }
@@ -125,25 +131,25 @@ pub(super) fn adapt(value: &Value, wanted: &Type) -> Option<Result<Value, Error>
                 _ => item.get().to_owned(),
             };
             let texts = items.into_iter().map(|item| item.map(text)).collect();
-            Some(Ok(Value::Texts(texts)))
+            Some(Ok(SqlValue::Texts(texts)))
         }
         _ => None,
     }
 }
 
 /// The value of a column. An array stays text here.
-pub(super) fn decode(oid: Oid, bytes: &[u8]) -> Value {
+pub(super) fn decode(oid: Oid, bytes: &[u8]) -> SqlValue {
     let text = String::from_utf8_lossy(bytes);
     let value = match oid {
-        BOOL => Some(Value::Boolean(text == "t")),
-        BYTEA => from_hex(bytes).map(Value::Bytes),
-        TIMESTAMPTZ => in_utc(&text).map(Value::Text),
-        _ if INTEGERS.contains(&oid) => text.parse().ok().map(Value::Integer),
-        _ if FLOATS.contains(&oid) => text.parse().ok().map(Value::Real),
-        _ if JSONS.contains(&oid) => return Value::Json(text.into_owned()),
+        BOOL => Some(SqlValue::Boolean(text == "t")),
+        BYTEA => from_hex(bytes).map(SqlValue::Bytes),
+        TIMESTAMPTZ => timestamptz_to_utc(&text).map(SqlValue::Text),
+        _ if INTEGERS.contains(&oid) => text.parse().ok().map(SqlValue::Integer),
+        _ if FLOATS.contains(&oid) => text.parse().ok().map(SqlValue::Real),
+        _ if JSONS.contains(&oid) => return SqlValue::Json(text.into_owned()),
         _ => None,
     };
-    value.unwrap_or_else(|| Value::Text(text.into_owned()))
+    value.unwrap_or_else(|| SqlValue::Text(text.into_owned()))
 }
 
 fn from_hex(text: &[u8]) -> Option<Vec<u8>> {
@@ -161,7 +167,7 @@ fn from_hex(text: &[u8]) -> Option<Vec<u8>> {
 /// Converts `2024-01-01 07:30:00.5+08` to RFC 3339 in UTC. `None` for `infinity`, and for years BC or after 9999.
 ///
 /// The session keeps its time zone, because that decides what `current_date` and times without a zone mean.
-fn in_utc(text: &str) -> Option<String> {
+fn timestamptz_to_utc(text: &str) -> Option<String> {
     let (date, rest) = text.split_once(' ')?;
     let (time, offset) = rest.split_once(['+', '-'])?;
     let (time, fraction) = time.split_at(time.find('.').unwrap_or(time.len()));
@@ -225,11 +231,11 @@ fn days_in_month(year: i32, month: i32) -> i32 {
 }
 
 /// The elements of an array; `None` unless it has one dimension that starts at 1. `check` gets their size so far.
-pub(super) fn elements(
+pub(super) fn parse_array(
     text: &str,
     element: Oid,
-    check: impl Fn(usize) -> Result<(), Error>,
-) -> Result<Option<Value>, Error> {
+    check: impl Fn(usize) -> Result<(), SqlDriverError>,
+) -> Result<Option<SqlValue>, SqlDriverError> {
     let inner = text
         .strip_prefix('{')
         .and_then(|rest| rest.strip_suffix('}'));
@@ -244,7 +250,7 @@ pub(super) fn elements(
         let has_quotes = rest.as_str().starts_with('"');
         let mut item = take_array_element(&mut rest);
         if element == TIMESTAMPTZ {
-            item = in_utc(&item).unwrap_or(item);
+            item = timestamptz_to_utc(&item).unwrap_or(item);
         }
         let item = (has_quotes || item != "NULL").then_some(item);
 
@@ -252,7 +258,7 @@ pub(super) fn elements(
         check(bytes)?;
         elements.push(item);
     }
-    Ok(Some(Value::Texts(elements)))
+    Ok(Some(SqlValue::Texts(elements)))
 }
 
 /// Consumes one element and its comma. Returns the element without quotes and escapes.

@@ -7,7 +7,7 @@ use std::task::{Context, Poll, Waker};
 use bytes::{Buf, BytesMut};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 
-use crate::{DbError, Error, Level};
+use crate::{DbError, NoticeLevel, SqlDriverError};
 
 /// The usual size of each buffer.
 const BUFFER_BYTES: usize = 16 << 10;
@@ -15,7 +15,7 @@ const BUFFER_BYTES: usize = 16 << 10;
 pub(super) const KEPT_BYTES_MAX: usize = 512 << 10;
 
 /// The SQLSTATE of `transaction_timeout`. The server then closes the connection, but the cause is the job's.
-pub(super) const TOO_LONG: &str = "25P04";
+pub(super) const TRANSACTION_TIMEOUT: &str = "25P04";
 
 /// A header has a tag and a length. The length counts its own bytes too.
 const LENGTH_BYTES: usize = 4;
@@ -40,18 +40,18 @@ pub(super) mod tags {
     pub(crate) const ROW_DESCRIPTION: u8 = b'T';
 }
 
-pub(super) trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
-impl<T: AsyncRead + AsyncWrite + Send + Unpin> Stream for T {}
+pub(super) trait AsyncByteStream: AsyncRead + AsyncWrite + Send + Unpin {}
+impl<T: AsyncRead + AsyncWrite + Send + Unpin> AsyncByteStream for T {}
 
-pub(super) struct Wire {
-    stream: Box<dyn Stream>,
+pub(super) struct PostgresMessageStream {
+    stream: Box<dyn AsyncByteStream>,
     input: BytesMut,
     /// What [`Self::flush`] sends.
     pub(super) output: BytesMut,
 }
 
-impl Wire {
-    pub(super) fn new(stream: Box<dyn Stream>) -> Self {
+impl PostgresMessageStream {
+    pub(super) fn new(stream: Box<dyn AsyncByteStream>) -> Self {
         Self {
             stream,
             input: BytesMut::new(),
@@ -59,39 +59,46 @@ impl Wire {
         }
     }
 
-    pub(super) async fn flush(&mut self) -> Result<(), Error> {
-        self.stream.write_all(&self.output).await.map_err(lost)?;
+    pub(super) async fn flush(&mut self) -> Result<(), SqlDriverError> {
+        self.stream
+            .write_all(&self.output)
+            .await
+            .map_err(connection_lost)?;
         self.output.clear();
         if self.output.capacity() > BUFFER_BYTES {
             self.output = BytesMut::new();
         }
-        self.stream.flush().await.map_err(lost)
+        self.stream.flush().await.map_err(connection_lost)
     }
 
     /// The type of the next message, and the length of its body. Skips notifications and changed settings.
-    pub(super) async fn header(&mut self) -> Result<(u8, usize), Error> {
+    pub(super) async fn read_header(&mut self) -> Result<(u8, usize), SqlDriverError> {
         loop {
             while self.input.len() < HEADER_BYTES {
-                self.fill().await?;
+                self.fill_buffer().await?;
             }
             let tag = self.input.get_u8();
             let length = (self.input.get_u32() as usize)
                 .checked_sub(LENGTH_BYTES)
-                .ok_or_else(malformed)?;
+                .ok_or_else(protocol_error)?;
 
             if !matches!(tag, tags::NOTIFICATION | tags::PARAMETER_STATUS) {
                 return Ok((tag, length));
             }
-            self.body(length, 0).await?;
+            self.read_body(length, 0).await?;
         }
     }
 
     /// Reads a body, and returns at most its first `kept` bytes.
-    pub(super) async fn body(&mut self, length: usize, kept: usize) -> Result<BytesMut, Error> {
+    pub(super) async fn read_body(
+        &mut self,
+        length: usize,
+        kept: usize,
+    ) -> Result<BytesMut, SqlDriverError> {
         let kept = kept.min(length);
         self.input.reserve(kept.saturating_sub(self.input.len()));
         while self.input.len() < kept {
-            self.fill().await?;
+            self.fill_buffer().await?;
         }
 
         let body = self.input.split_to(kept);
@@ -104,17 +111,17 @@ impl Wire {
         while to_skip > self.input.len() {
             to_skip -= self.input.len();
             self.input.clear();
-            self.fill().await?;
+            self.fill_buffer().await?;
         }
         self.input.advance(to_skip);
         Ok(body)
     }
 
     /// The next message that is no notice, where no row is expected.
-    pub(super) async fn message(&mut self) -> Result<(u8, BytesMut), Error> {
+    pub(super) async fn read_message(&mut self) -> Result<(u8, BytesMut), SqlDriverError> {
         loop {
-            let (tag, length) = self.header().await?;
-            let body = self.body(length, KEPT_BYTES_MAX).await?;
+            let (tag, length) = self.read_header().await?;
+            let body = self.read_body(length, KEPT_BYTES_MAX).await?;
             if tag != tags::NOTICE {
                 return Ok((tag, body));
             }
@@ -123,55 +130,64 @@ impl Wire {
 
     /// Whether the server has ended an idle connection, with or without a last error. The error of a transaction that
     /// took too long is left for the next pipeline to read.
-    pub(super) fn has_ended(&mut self) -> bool {
-        let polled = pin!(self.fill()).poll(&mut Context::from_waker(Waker::noop()));
+    pub(super) fn is_closed_by_server(&mut self) -> bool {
+        let polled = pin!(self.fill_buffer()).poll(&mut Context::from_waker(Waker::noop()));
         let is_closed = matches!(polled, Poll::Ready(Err(_)));
         let has_error = self.input.first() == Some(&tags::ERROR);
         if !is_closed && !has_error {
             return false;
         }
 
-        let mut windows = self.input.windows(TOO_LONG.len());
-        !windows.any(|code| code == TOO_LONG.as_bytes())
+        let mut windows = self.input.windows(TRANSACTION_TIMEOUT.len());
+        !windows.any(|code| code == TRANSACTION_TIMEOUT.as_bytes())
     }
 
-    async fn fill(&mut self) -> Result<(), Error> {
+    async fn fill_buffer(&mut self) -> Result<(), SqlDriverError> {
         if self.input.capacity() - self.input.len() < BUFFER_BYTES / 8 {
             self.input.reserve(BUFFER_BYTES);
         }
-        match self.stream.read_buf(&mut self.input).await.map_err(lost)? {
-            0 => Err(Error::Broken("the server closed the connection".to_owned())),
+        match self
+            .stream
+            .read_buf(&mut self.input)
+            .await
+            .map_err(connection_lost)?
+        {
+            0 => Err(SqlDriverError::ConnectionLost(
+                "the server closed the connection".to_owned(),
+            )),
             _ => Ok(()),
         }
     }
 }
 
-fn lost(error: io::Error) -> Error {
-    Error::Broken(format!("the connection is lost: {error}"))
+fn connection_lost(error: io::Error) -> SqlDriverError {
+    SqlDriverError::ConnectionLost(format!("the connection is lost: {error}"))
 }
 
-pub(super) fn malformed() -> Error {
-    Error::Broken("the server's answer does not follow the protocol of PostgreSQL".to_owned())
+pub(super) fn protocol_error() -> SqlDriverError {
+    SqlDriverError::ConnectionLost(
+        "the server's answer does not follow the protocol of PostgreSQL".to_owned(),
+    )
 }
 
 /// The unread part of a body.
-pub(super) struct Fields<'a>(pub(super) &'a [u8]);
+pub(super) struct MessageBodyReader<'a>(pub(super) &'a [u8]);
 
-impl<'a> Fields<'a> {
-    pub(super) fn bytes(&mut self, length: usize) -> Result<&'a [u8], Error> {
-        self.0.split_off(..length).ok_or_else(malformed)
+impl<'a> MessageBodyReader<'a> {
+    pub(super) fn read_bytes(&mut self, length: usize) -> Result<&'a [u8], SqlDriverError> {
+        self.0.split_off(..length).ok_or_else(protocol_error)
     }
 
-    pub(super) fn u16(&mut self) -> Result<u16, Error> {
-        self.0.try_get_u16().map_err(|_| malformed())
+    pub(super) fn read_u16(&mut self) -> Result<u16, SqlDriverError> {
+        self.0.try_get_u16().map_err(|_| protocol_error())
     }
 
-    pub(super) fn u32(&mut self) -> Result<u32, Error> {
-        self.0.try_get_u32().map_err(|_| malformed())
+    pub(super) fn read_u32(&mut self) -> Result<u32, SqlDriverError> {
+        self.0.try_get_u32().map_err(|_| protocol_error())
     }
 
     /// Text up to a zero byte, or to the end of a body that was cut.
-    pub(super) fn text(&mut self) -> String {
+    pub(super) fn read_text(&mut self) -> String {
         let end = self
             .0
             .iter()
@@ -183,22 +199,22 @@ impl<'a> Fields<'a> {
     }
 
     /// A value of a row; `None` for `NULL`.
-    pub(super) fn value(&mut self) -> Result<Option<&'a [u8]>, Error> {
-        match self.u32()? {
+    pub(super) fn read_value(&mut self) -> Result<Option<&'a [u8]>, SqlDriverError> {
+        match self.read_u32()? {
             u32::MAX => Ok(None),
-            length => self.bytes(length as usize).map(Some),
+            length => self.read_bytes(length as usize).map(Some),
         }
     }
 
     /// The level of a `NoticeResponse`, and its message with detail and hint.
-    pub(super) fn notice(mut self) -> (Level, String) {
-        let mut level = Level::Notice;
+    pub(super) fn into_notice(mut self) -> (NoticeLevel, String) {
+        let mut level = NoticeLevel::Notice;
         let mut parts = Vec::new();
 
         // Each field begins with its type, and a zero byte ends the list.
-        while let Ok(&[field @ 1..=u8::MAX]) = self.bytes(1) {
-            match (field, self.text()) {
-                (b'S' | b'V', severity) if severity == "WARNING" => level = Level::Warning,
+        while let Ok(&[field @ 1..=u8::MAX]) = self.read_bytes(1) {
+            match (field, self.read_text()) {
+                (b'S' | b'V', severity) if severity == "WARNING" => level = NoticeLevel::Warning,
                 (b'M' | b'D' | b'H', text) => parts.push(text),
                 _ => {}
             }
@@ -207,7 +223,7 @@ impl<'a> Fields<'a> {
     }
 
     /// The error of an `ErrorResponse`, and whether the server closes the connection after it.
-    pub(super) fn error(mut self) -> (DbError, bool) {
+    pub(super) fn into_error(mut self) -> (DbError, bool) {
         let mut error = DbError {
             sqlstate: "XX000".to_owned(),
             code: 0,
@@ -216,8 +232,8 @@ impl<'a> Fields<'a> {
         };
         let mut is_fatal = false;
 
-        while let Ok(&[field @ 1..=u8::MAX]) = self.bytes(1) {
-            match (field, self.text()) {
+        while let Ok(&[field @ 1..=u8::MAX]) = self.read_bytes(1) {
+            match (field, self.read_text()) {
                 (b'S' | b'V', severity) => is_fatal |= severity == "FATAL" || severity == "PANIC",
                 (b'C', sqlstate) if sqlstate.len() == 5 => error.sqlstate = sqlstate,
                 (b'M', message) => error.message = message,

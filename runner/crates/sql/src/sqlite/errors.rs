@@ -5,10 +5,10 @@ use std::path::Path;
 use rusqlite::ffi;
 
 use super::guard::{GROWTH_BYTES_MAX, VALUE_BYTES_MAX};
-use crate::{Access, DbError, Error, Trouble};
+use crate::{DatabaseAccess, DatabaseOutage, DbError, SqlDriverError};
 
 /// Parts of the messages of `SQLITE_ERROR`, which is the code of most wrong statements.
-const STATES: [(&str, &str); 10] = [
+const SQLSTATES_BY_MESSAGE: [(&str, &str); 10] = [
     ("no such table", "42P01"),
     ("no such column", "42703"),
     ("has no column named", "42703"),
@@ -21,8 +21,12 @@ const STATES: [(&str, &str); 10] = [
     ("malformed JSON", "22P02"),
 ];
 
-pub(super) fn failed(sqlstate: &str, code: i32, message: impl Into<String>) -> Error {
-    Error::Failed(DbError {
+pub(super) fn statement_error(
+    sqlstate: &str,
+    code: i32,
+    message: impl Into<String>,
+) -> SqlDriverError {
+    SqlDriverError::Failed(DbError {
         sqlstate: sqlstate.into(),
         code: code.unsigned_abs(),
         message: message.into(),
@@ -30,26 +34,30 @@ pub(super) fn failed(sqlstate: &str, code: i32, message: impl Into<String>) -> E
     })
 }
 
-pub(super) fn over_memory() -> Error {
-    Error::Limit(format!(
+pub(super) fn memory_limit_error() -> SqlDriverError {
+    SqlDriverError::Limit(format!(
         "a statement may use at most {GROWTH_BYTES_MAX} bytes of memory, and this one needs more: work in pages"
     ))
 }
 
 /// Converts SQLite's error to an outage, a limit or a failed statement. `access` is the statement's,
 /// because a lock that blocks a writer need not block readers.
-pub(super) fn convert(error: rusqlite::Error, path: &Path, access: Access) -> Error {
+pub(super) fn classify_error(
+    error: rusqlite::Error,
+    path: &Path,
+    access: DatabaseAccess,
+) -> SqlDriverError {
     let (code, message) = match error {
         rusqlite::Error::SqliteFailure(error, message) => (
             error.extended_code,
             message.unwrap_or_else(|| error.to_string()),
         ),
         rusqlite::Error::SqlInputError { error, msg, .. } => (error.extended_code, msg),
-        other => return Error::Invalid(other.to_string()),
+        other => return SqlDriverError::Invalid(other.to_string()),
     };
     let outage = |from, advice| {
-        Error::Unavailable(Trouble {
-            from,
+        SqlDriverError::Unavailable(DatabaseOutage {
+            min_access: from,
             message: format!("{}: {message}: {advice}", path.display()),
         })
     };
@@ -69,16 +77,16 @@ pub(super) fn convert(error: rusqlite::Error, path: &Path, access: Access) -> Er
         // A statement can cause this in an intact file, as by deleting from a full-text index what is not in it.
         ffi::SQLITE_CORRUPT if code == ffi::SQLITE_CORRUPT_VTAB => "XX002",
         ffi::SQLITE_CORRUPT | ffi::SQLITE_NOTADB => {
-            return outage(Access::Read, "name an intact SQLite file");
+            return outage(DatabaseAccess::Read, "name an intact SQLite file");
         }
-        ffi::SQLITE_NOMEM => return over_memory(),
+        ffi::SQLITE_NOMEM => return memory_limit_error(),
         ffi::SQLITE_TOOBIG => {
-            return Error::Limit(format!(
+            return SqlDriverError::Limit(format!(
                 "a value or a row may have at most {VALUE_BYTES_MAX} bytes, and this one has more"
             ));
         }
         ffi::SQLITE_INTERRUPT => {
-            return failed("57014", code, "the statement ran past the job's timeout");
+            return statement_error("57014", code, "the statement ran past the job's timeout");
         }
         ffi::SQLITE_MISMATCH => "42804",
         ffi::SQLITE_CONSTRAINT => match code {
@@ -91,7 +99,7 @@ pub(super) fn convert(error: rusqlite::Error, path: &Path, access: Access) -> Er
             ffi::SQLITE_CONSTRAINT_DATATYPE => "42804",
             _ => "23000",
         },
-        ffi::SQLITE_ERROR => STATES
+        ffi::SQLITE_ERROR => SQLSTATES_BY_MESSAGE
             .iter()
             .find(|(part, _)| message.contains(part))
             .map_or("42000", |(_, state)| state),
@@ -101,7 +109,7 @@ pub(super) fn convert(error: rusqlite::Error, path: &Path, access: Access) -> Er
     let constraint = message
         .split_once(" constraint failed: ")
         .map(|(_, name)| name.to_owned());
-    Error::Failed(DbError {
+    SqlDriverError::Failed(DbError {
         sqlstate: sqlstate.into(),
         code: code.unsigned_abs(),
         message,

@@ -9,11 +9,11 @@ use rusqlite::Connection;
 use rusqlite::functions::{Context, FunctionFlags};
 use rusqlite::types::{Value, ValueRef};
 
-type Unary = fn(f64) -> f64;
-type Binary = fn(f64, f64) -> f64;
+type UnaryMathFunction = fn(f64) -> f64;
+type BinaryMathFunction = fn(f64, f64) -> f64;
 
 /// These return an integer as it is.
-const ROUNDING: [(&str, Unary); 4] = [
+const ROUNDING: [(&str, UnaryMathFunction); 4] = [
     ("ceil", f64::ceil),
     ("ceiling", f64::ceil),
     ("floor", f64::floor),
@@ -21,7 +21,7 @@ const ROUNDING: [(&str, Unary); 4] = [
 ];
 
 /// SQLite turns a result of NaN into `NULL`.
-const UNARY: [(&str, Unary); 20] = [
+const UNARY: [(&str, UnaryMathFunction); 20] = [
     ("acos", f64::acos),
     ("acosh", f64::acosh),
     ("asin", f64::asin),
@@ -32,10 +32,10 @@ const UNARY: [(&str, Unary); 20] = [
     ("cosh", f64::cosh),
     ("degrees", f64::to_degrees),
     ("exp", f64::exp),
-    ("ln", |x| positive(x).ln()),
-    ("log", |x| positive(x).log10()),
-    ("log10", |x| positive(x).log10()),
-    ("log2", |x| positive(x).log2()),
+    ("ln", |x| positive_or_nan(x).ln()),
+    ("log", |x| positive_or_nan(x).log10()),
+    ("log10", |x| positive_or_nan(x).log10()),
+    ("log2", |x| positive_or_nan(x).log2()),
     ("radians", f64::to_radians),
     ("sin", f64::sin),
     ("sinh", f64::sinh),
@@ -44,9 +44,11 @@ const UNARY: [(&str, Unary); 20] = [
     ("tanh", f64::tanh),
 ];
 
-const BINARY: [(&str, Binary); 5] = [
+const BINARY: [(&str, BinaryMathFunction); 5] = [
     ("atan2", f64::atan2),
-    ("log", |base, x| positive(x).ln() / positive(base.ln())),
+    ("log", |base, x| {
+        positive_or_nan(x).ln() / positive_or_nan(base.ln())
+    }),
     ("mod", |x, y| x % y),
     ("pow", f64::powf),
     ("power", f64::powf),
@@ -60,20 +62,21 @@ pub(super) fn install(connection: &Connection) -> rusqlite::Result<()> {
 
     for (name, function) in ROUNDING {
         connection.create_scalar_function(name, 1, flags, move |call| {
-            Ok(match numeric(call, 0) {
+            Ok(match numeric_argument(call, 0) {
                 Value::Real(x) => Value::Real(function(x)),
                 integer_or_null => integer_or_null,
             })
         })?;
     }
     for (name, function) in UNARY {
-        connection
-            .create_scalar_function(name, 1, flags, move |call| Ok(real(call, 0).map(function)))?;
+        connection.create_scalar_function(name, 1, flags, move |call| {
+            Ok(real_argument(call, 0).map(function))
+        })?;
     }
     for (name, function) in BINARY {
         connection.create_scalar_function(name, 2, flags, move |call| {
-            Ok(real(call, 0)
-                .zip(real(call, 1))
+            Ok(real_argument(call, 0)
+                .zip(real_argument(call, 1))
                 .map(|(x, y)| function(x, y)))
         })?;
     }
@@ -83,12 +86,12 @@ pub(super) fn install(connection: &Connection) -> rusqlite::Result<()> {
     rusqlite::vtab::series::load_module(connection)
 }
 
-fn positive(x: f64) -> f64 {
+fn positive_or_nan(x: f64) -> f64 {
     if x > 0.0 { x } else { f64::NAN }
 }
 
 /// An argument as a number. Text counts if all of it is a number.
-fn numeric(call: &Context<'_>, index: usize) -> Value {
+fn numeric_argument(call: &Context<'_>, index: usize) -> Value {
     let text = match call.get_raw(index) {
         ValueRef::Integer(integer) => return Value::Integer(integer),
         ValueRef::Real(real) => return Value::Real(real),
@@ -107,15 +110,15 @@ fn numeric(call: &Context<'_>, index: usize) -> Value {
     }
 }
 
-fn real(call: &Context<'_>, index: usize) -> Option<f64> {
-    match numeric(call, index) {
+fn real_argument(call: &Context<'_>, index: usize) -> Option<f64> {
+    match numeric_argument(call, index) {
         Value::Integer(integer) => Some(integer as f64),
         Value::Real(real) => Some(real),
         _ => None,
     }
 }
 
-fn text(value: ValueRef<'_>) -> Option<String> {
+fn to_text(value: ValueRef<'_>) -> Option<String> {
     match value {
         ValueRef::Null => None,
         ValueRef::Integer(integer) => Some(integer.to_string()),
@@ -129,9 +132,9 @@ fn text(value: ValueRef<'_>) -> Option<String> {
 /// `subject REGEXP pattern` calls `regexp(pattern, subject)`.
 fn regexp(call: &Context<'_>) -> rusqlite::Result<Option<bool>> {
     let pattern = call.get_or_create_aux(0, |pattern| {
-        text(pattern).as_deref().map(compile).transpose()
+        to_text(pattern).as_deref().map(compile_regex).transpose()
     })?;
-    let subject = text(call.get_raw(1));
+    let subject = to_text(call.get_raw(1));
 
     match (Option::as_ref(&pattern), subject) {
         (Some(pattern), Some(subject)) => Ok(Some(pattern.is_match(&subject))),
@@ -140,7 +143,7 @@ fn regexp(call: &Context<'_>) -> rusqlite::Result<Option<bool>> {
 }
 
 /// In `sqlite3`, classes such as `\w` have only ASCII, and `.` matches a line break.
-fn compile(pattern: &str) -> Result<Regex, &'static str> {
+fn compile_regex(pattern: &str) -> Result<Regex, &'static str> {
     let mut translated = String::new();
     let mut chars = pattern.chars();
 

@@ -10,7 +10,7 @@ use rusqlite::hooks::{Action, AuthAction, AuthContext, Authorization};
 use rusqlite::limits::Limit;
 use rusqlite::{Connection, ffi};
 
-use crate::{Bounds, Dialect, Statement, Token, tokens};
+use crate::{SqlDialect, SqlToken, Statement, StatementLimits, tokens};
 
 /// The longest value or row, in bytes. Above the limit of an answer, so that a statement can work on a value that it
 /// does not return. A statement of the runner with a higher `bytes_max` raises this limit and the next.
@@ -20,26 +20,26 @@ pub(super) const GROWTH_BYTES_MAX: i64 = 256 << 20;
 /// SQLite reports progress only in loops, so this limit of the whole process stops what grows without a loop.
 const HEAP_BYTES_MAX: i64 = 1 << 30;
 /// The instructions between two checks of deadline and memory.
-const INSTRUCTIONS: i32 = 100;
+const INSTRUCTIONS_PER_CHECK: i32 = 100;
 /// The sleep between two tries to get a lock.
-const NAP: Duration = Duration::from_millis(1);
+const LOCK_RETRY_INTERVAL: Duration = Duration::from_millis(1);
 
 /// Pragmas that only read, with or without an argument.
-const REPORTS: &str = "foreign_key_check foreign_key_list index_info index_list index_xinfo integrity_check quick_check \
+const REPORT_PRAGMAS: &str = "foreign_key_check foreign_key_list index_info index_list index_xinfo integrity_check quick_check \
                        table_info table_list table_xinfo";
 /// Pragmas that only read if they have no argument.
-const SETTINGS: &str = "application_id auto_vacuum data_version encoding freelist_count journal_mode page_count page_size \
+const READABLE_PRAGMAS: &str = "application_id auto_vacuum data_version encoding freelist_count journal_mode page_count page_size \
                         schema_version user_version";
 /// Pragmas that tidy the file, or set something that ends with the connection.
-const TIDYING: &str = "analysis_limit busy_timeout cache_size case_sensitive_like defer_foreign_keys foreign_keys \
+const HARMLESS_PRAGMAS: &str = "analysis_limit busy_timeout cache_size case_sensitive_like defer_foreign_keys foreign_keys \
                        incremental_vacuum optimize recursive_triggers secure_delete synchronous temp_store wal_checkpoint";
 const NO_OTHER_FILE: &str =
     "a statement may use only this database's file, and this one has ATTACH, DETACH or VACUUM INTO";
 
 /// The name of a pragma, and its value, which may be empty.
-fn pragma(text: &str) -> Option<(Token<'_>, Token<'_>)> {
-    let mut words = tokens(Dialect::Sqlite, text).filter(|token| !token.is("; = ( )"));
-    if !words.next()?.is("pragma") {
+fn parse_pragma(text: &str) -> Option<(SqlToken<'_>, SqlToken<'_>)> {
+    let mut words = tokens(SqlDialect::Sqlite, text).filter(|token| !token.is_any_of("; = ( )"));
+    if !words.next()?.is_any_of("pragma") {
         return None;
     }
 
@@ -52,10 +52,11 @@ fn pragma(text: &str) -> Option<(Token<'_>, Token<'_>)> {
     })
 }
 
-fn check_pragma(name: Token<'_>, value: Token<'_>) -> Result<(), String> {
-    let enables_wal = name.is("journal_mode") && value.is("wal");
-    let only_reads = name.is(REPORTS) || name.is(SETTINGS) && value.text.is_empty();
-    if only_reads || name.is(TIDYING) || enables_wal {
+fn check_pragma(name: SqlToken<'_>, value: SqlToken<'_>) -> Result<(), String> {
+    let enables_wal = name.is_any_of("journal_mode") && value.is_any_of("wal");
+    let only_reads =
+        name.is_any_of(REPORT_PRAGMAS) || name.is_any_of(READABLE_PRAGMAS) && value.text.is_empty();
+    if only_reads || name.is_any_of(HARMLESS_PRAGMAS) || enables_wal {
         return Ok(());
     }
 
@@ -67,14 +68,14 @@ fn check_pragma(name: Token<'_>, value: Token<'_>) -> Result<(), String> {
 
 /// Rejects a statement by its keywords if the connection's authorizer would reject it.
 pub(crate) fn check_support(text: &str) -> Result<(), String> {
-    let statement = Statement::of(text);
-    let is_copy =
-        statement.starts_with(Dialect::Sqlite, "vacuum") && statement.has(Dialect::Sqlite, "into");
-    if is_copy || statement.starts_with(Dialect::Sqlite, "attach detach") {
+    let statement = Statement::new(text);
+    let is_copy = statement.starts_with(SqlDialect::Sqlite, "vacuum")
+        && statement.has_word(SqlDialect::Sqlite, "into");
+    if is_copy || statement.starts_with(SqlDialect::Sqlite, "attach detach") {
         return Err(NO_OTHER_FILE.to_owned());
     }
 
-    match pragma(text) {
+    match parse_pragma(text) {
         Some((name, value)) => check_pragma(name, value),
         None => Ok(()),
     }
@@ -82,39 +83,41 @@ pub(crate) fn check_support(text: &str) -> Result<(), String> {
 
 /// False for a statement that fails in a transaction, or does nothing there.
 pub(crate) fn fits_in_transaction(text: &str) -> bool {
-    let (name, value) = pragma(text).unwrap_or_default();
-    let is_fixed_in_transaction = name.is("synchronous journal_mode")
-        || name.is("foreign_keys") && !value.is("on 1 true yes");
+    let (name, value) = parse_pragma(text).unwrap_or_default();
+    let is_fixed_in_transaction = name.is_any_of("synchronous journal_mode")
+        || name.is_any_of("foreign_keys") && !value.is_any_of("on 1 true yes");
     if is_fixed_in_transaction && !value.text.is_empty() {
         return false;
     }
 
-    !name.is("wal_checkpoint") && !Statement::of(text).starts_with(Dialect::Sqlite, "vacuum")
+    !name.is_any_of("wal_checkpoint")
+        && !Statement::new(text).starts_with(SqlDialect::Sqlite, "vacuum")
 }
 
 pub(crate) fn sets_pragma(text: &str) -> bool {
-    pragma(text).is_some_and(|(name, value)| name.is(TIDYING) && !value.text.is_empty())
+    parse_pragma(text)
+        .is_some_and(|(name, value)| name.is_any_of(HARMLESS_PRAGMAS) && !value.text.is_empty())
 }
 
 /// What the callbacks share with the connection.
-pub(super) struct Guard {
+pub(super) struct SqliteHookState {
     /// Ends each statement and each wait.
     pub(super) is_closed: bool,
     /// When a wait for a lock ends.
-    pub(super) locks_until: Monotonic,
+    pub(super) lock_deadline: Monotonic,
     /// Whether a statement has used the schema `temp` or set a pragma. Both last as long as the connection.
-    pub(super) has_traces: bool,
+    pub(super) has_session_state: bool,
     /// `None` while the driver runs its own statements.
-    pub(super) statement: Option<Watched>,
+    pub(super) statement: Option<RunningStatement>,
 }
 
 /// A handler's statement that is running.
-pub(super) struct Watched {
+pub(super) struct RunningStatement {
     deadline: Monotonic,
     memory_max: i64,
     is_vacuum: bool,
     /// The table that it inserts into. Triggers may insert into others.
-    pub(super) table: Option<String>,
+    pub(super) insert_table: Option<String>,
     /// The last row that it has inserted there.
     pub(super) last_id: Option<i64>,
     /// Why the authorizer has rejected the statement.
@@ -122,15 +125,15 @@ pub(super) struct Watched {
     pub(super) is_over_memory: bool,
 }
 
-impl Watched {
-    pub(super) fn new(limits: Bounds, is_vacuum: bool) -> Self {
+impl RunningStatement {
+    pub(super) fn new(limits: StatementLimits, is_vacuum: bool) -> Self {
         let memory_max = memory_used() + GROWTH_BYTES_MAX.max(limits.bytes_max as i64);
 
         Self {
             deadline: limits.deadline,
             memory_max,
             is_vacuum,
-            table: None,
+            insert_table: None,
             last_id: None,
             refusal: None,
             is_over_memory: false,
@@ -143,12 +146,12 @@ fn memory_used() -> i64 {
     unsafe { ffi::sqlite3_memory_used() }
 }
 
-impl Guard {
+impl SqliteHookState {
     pub(super) fn new(locks_until: Monotonic) -> Arc<Mutex<Self>> {
         Arc::new(Mutex::new(Self {
             is_closed: false,
-            locks_until,
-            has_traces: false,
+            lock_deadline: locks_until,
+            has_session_state: false,
             statement: None,
         }))
     }
@@ -171,13 +174,16 @@ impl Guard {
         }))?;
 
         let guard = shared.clone();
-        connection.progress_handler(INSTRUCTIONS, Some(move || guard.lock().must_stop()))?;
+        connection.progress_handler(
+            INSTRUCTIONS_PER_CHECK,
+            Some(move || guard.lock().must_stop()),
+        )?;
 
         let guard = shared.clone();
         connection.update_hook(Some(move |action, _: &str, table: &str, id| {
             if action == Action::SQLITE_INSERT
                 && let Some(statement) = &mut guard.lock().statement
-                && statement.table.as_deref() == Some(table)
+                && statement.insert_table.as_deref() == Some(table)
             {
                 statement.last_id = Some(id);
             }
@@ -185,9 +191,9 @@ impl Guard {
 
         let guard = shared.clone();
         connection.busy_handler(Some(move |_| {
-            std::thread::sleep(NAP);
+            std::thread::sleep(LOCK_RETRY_INTERVAL);
             let guard = guard.lock();
-            !guard.is_closed && monotonic() < guard.locks_until
+            !guard.is_closed && monotonic() < guard.lock_deadline
         }))
     }
 
@@ -205,10 +211,10 @@ impl Guard {
         let Some(statement) = &mut self.statement else {
             return Authorization::Allow;
         };
-        self.has_traces |= context.database_name == Some("temp");
-        let word = |text| Token {
+        self.has_session_state |= context.database_name == Some("temp");
+        let word = |text| SqlToken {
             text,
-            ..Token::default()
+            ..SqlToken::default()
         };
 
         let refusal = match context.action {
@@ -227,27 +233,29 @@ impl Guard {
             }
             AuthAction::Function {
                 function_name: name,
-            } if word(name).is("load_extension fts3_tokenizer") => {
+            } if word(name).is_any_of("load_extension fts3_tokenizer") => {
                 format!("a statement may not load code, and this one calls {name}")
             }
             // This pragma would replace the busy handler, whose wait a timeout can end.
             AuthAction::Pragma {
                 pragma_name: name, ..
-            } if word(name).is("busy_timeout") => {
+            } if word(name).is_any_of("busy_timeout") => {
                 return Authorization::Ignore;
             }
             AuthAction::Pragma {
                 pragma_name: name,
                 pragma_value: value,
             } => {
-                self.has_traces |= value.is_some() && !word(name).is(REPORTS);
+                self.has_session_state |= value.is_some() && !word(name).is_any_of(REPORT_PRAGMAS);
                 match check_pragma(word(name), word(value.unwrap_or_default())) {
                     Ok(()) => return Authorization::Allow,
                     Err(reason) => reason,
                 }
             }
             AuthAction::Insert { table_name } if context.accessor.is_none() => {
-                statement.table.get_or_insert_with(|| table_name.into());
+                statement
+                    .insert_table
+                    .get_or_insert_with(|| table_name.into());
                 return Authorization::Allow;
             }
             _ => return Authorization::Allow,

@@ -11,31 +11,34 @@ use rusqlite::fallible_iterator::FallibleIterator;
 use rusqlite::limits::Limit;
 use rusqlite::{Batch, Connection, MAIN_DB, OpenFlags, Params, ffi};
 
-use super::errors::{convert, failed, over_memory};
-use super::guard::{Guard, VALUE_BYTES_MAX, Watched, fits_in_transaction};
+use super::errors::{classify_error, memory_limit_error, statement_error};
+use super::guard::{RunningStatement, SqliteHookState, VALUE_BYTES_MAX, fits_in_transaction};
 use super::{functions, times, values};
-use crate::driver::Query;
+use crate::driver::DriverQuery;
 use crate::error::SYNTAX_ERROR;
-use crate::receipts::{self, Key, Receipt};
-use crate::{Access, Dialect, Error, Excess, Rows, Statement, Trouble};
+use crate::receipts::{self, Receipt, ReceiptKey};
+use crate::{
+    DatabaseAccess, DatabaseOutage, OversizePolicy, ResultSet, SqlDialect, SqlDriverError,
+    Statement,
+};
 
 /// The application ids of Hourhand's store and of its spool.
-const OWN_FILES: [&[u8; 4]; 2] = [b"Hour", b"HoSp"];
+const HOURHAND_APPLICATION_IDS: [&[u8; 4]; 2] = [b"Hour", b"HoSp"];
 /// How long a job waits for a lock of another connection. Then the database counts as unavailable.
 const LOCK_WAIT: Duration = Duration::from_secs(5);
 /// The same for connecting and for a check.
 pub(super) const SHORT_LOCK_WAIT: Duration = Duration::from_secs(2);
 
-pub(super) struct Session {
+pub(super) struct SqliteSession {
     connection: Connection,
-    guard: Arc<Mutex<Guard>>,
+    guard: Arc<Mutex<SqliteHookState>>,
     path: PathBuf,
     /// The file and its write-ahead log, if it has one, as they were opened.
     files: Vec<(PathBuf, Option<FileId>)>,
     /// Whether temporary tables and pragmas may stay until the rollback.
     is_in_session: bool,
     /// Why no call may follow.
-    end: Option<Error>,
+    fatal_error: Option<SqlDriverError>,
 }
 
 #[derive(PartialEq, Eq)]
@@ -45,7 +48,7 @@ struct FileId {
 }
 
 /// This must not open the file: closing it would release the locks of the whole process.
-fn identity(path: &Path) -> Option<FileId> {
+fn file_id(path: &Path) -> Option<FileId> {
     let metadata = path.metadata().ok()?;
     Some(FileId {
         device: metadata.dev(),
@@ -54,7 +57,7 @@ fn identity(path: &Path) -> Option<FileId> {
 }
 
 /// Explains where a path starts, because frameworks differ.
-fn base(path: &Path) -> &'static str {
+fn path_hint(path: &Path) -> &'static str {
     if path.is_absolute() {
         " (sqlite:///a.db is /a.db here, unlike in SQLAlchemy: for a relative path, write sqlite:a.db)"
     } else {
@@ -63,11 +66,14 @@ fn base(path: &Path) -> &'static str {
 }
 
 /// Opens the file with the driver's hooks and functions. Also returns its application id.
-fn open_connection(file: &Path, guard: &Arc<Mutex<Guard>>) -> rusqlite::Result<(Connection, i32)> {
+fn open_connection(
+    file: &Path,
+    guard: &Arc<Mutex<SqliteHookState>>,
+) -> rusqlite::Result<(Connection, i32)> {
     let flags = OpenFlags::SQLITE_OPEN_READ_WRITE | OpenFlags::SQLITE_OPEN_NO_MUTEX;
     let mut connection = Connection::open_with_flags(file, flags)?;
 
-    Guard::install(guard, &mut connection)?;
+    SqliteHookState::install(guard, &mut connection)?;
     functions::install(&connection)?;
     times::install(&connection)?;
 
@@ -86,39 +92,44 @@ fn copy_group(database: &Path, companion: &Path) {
     }
 }
 
-fn statement_access(is_read_only: bool) -> Access {
+fn statement_access(is_read_only: bool) -> DatabaseAccess {
     if is_read_only {
-        Access::Read
+        DatabaseAccess::Read
     } else {
-        Access::Autocommit
+        DatabaseAccess::Autocommit
     }
 }
 
-impl Session {
-    pub(super) fn open(path: &Path, guard: Arc<Mutex<Guard>>) -> Result<Self, Trouble> {
+impl SqliteSession {
+    pub(super) fn open(
+        path: &Path,
+        guard: Arc<Mutex<SqliteHookState>>,
+    ) -> Result<Self, DatabaseOutage> {
         let open_error = |reason: &dyn std::fmt::Display| {
-            Trouble::down(format!("cannot open {}: {reason}", path.display()))
+            DatabaseOutage::total(format!("cannot open {}: {reason}", path.display()))
         };
 
         // SQLite gives some relative names a special meaning.
         let file = path.canonicalize().map_err(|error| {
             open_error(&format!(
                 "{error}: create the database, or correct its URL{}",
-                base(path)
+                path_hint(path)
             ))
         })?;
         if !file.is_file() {
             return Err(open_error(&"it is not a file: correct the URL"));
         }
 
-        let mut files = vec![(path.to_owned(), identity(&file))];
+        let mut files = vec![(path.to_owned(), file_id(&file))];
         let opened = open_connection(&file, &guard);
         let (connection, application_id) =
-            opened.map_err(|error| match convert(error, path, Access::Read) {
-                Error::Unavailable(outage) => outage,
-                other => open_error(&other),
-            })?;
-        if OWN_FILES.contains(&&application_id.to_be_bytes()) {
+            opened.map_err(
+                |error| match classify_error(error, path, DatabaseAccess::Read) {
+                    SqlDriverError::Unavailable(outage) => outage,
+                    other => open_error(&other),
+                },
+            )?;
+        if HOURHAND_APPLICATION_IDS.contains(&&application_id.to_be_bytes()) {
             return Err(open_error(
                 &"it is a store or a spool of Hourhand: name the application's database",
             ));
@@ -128,7 +139,7 @@ impl Session {
         let [wal, shm] = ["wal", "shm"].map(|end| file.with_file_name(format!("{name}-{end}")));
         copy_group(&file, &wal);
         copy_group(&file, &shm);
-        if let Some(wal_id) = identity(&wal) {
+        if let Some(wal_id) = file_id(&wal) {
             files.push((wal, Some(wal_id)));
         }
 
@@ -138,7 +149,7 @@ impl Session {
             path: path.into(),
             files,
             is_in_session: false,
-            end: None,
+            fatal_error: None,
         })
     }
 
@@ -147,59 +158,63 @@ impl Session {
     }
 
     pub(super) fn is_usable(&self) -> bool {
-        self.end.is_none()
-            && (self.is_in_transaction() || self.is_in_session || !self.guard.lock().has_traces)
+        self.fatal_error.is_none()
+            && (self.is_in_transaction()
+                || self.is_in_session
+                || !self.guard.lock().has_session_state)
     }
 
     /// Rolls back, and makes each further call fail with this error.
-    pub(super) fn end_with(&mut self, error: Error) -> Error {
+    pub(super) fn poison(&mut self, error: SqlDriverError) -> SqlDriverError {
         self.rollback();
-        self.end.insert(error).clone()
+        self.fatal_error.insert(error).clone()
     }
 
     pub(super) fn rollback(&mut self) {
         self.is_in_session = false;
         if self.is_in_transaction()
-            && let Err(error) = self.own("rollback", [])
+            && let Err(error) = self.execute_internal("rollback", [])
         {
-            self.end = Some(Error::Broken(format!("cannot roll back: {error}")));
+            self.fatal_error = Some(SqlDriverError::ConnectionLost(format!(
+                "cannot roll back: {error}"
+            )));
         }
     }
 
     /// Runs a statement that commits by itself, and keeps the session for further ones.
-    pub(super) fn in_session(
+    pub(super) fn run_in_session(
         &mut self,
-        query: Query<'_>,
+        query: DriverQuery<'_>,
         is_read_only: bool,
-    ) -> Result<Rows, Error> {
+    ) -> Result<ResultSet, SqlDriverError> {
         if !self.is_in_session {
-            self.start("begin", None)?;
+            self.start_transaction("begin", None)?;
             self.rollback();
             self.is_in_session = true;
         }
-        self.wait_for_locks(Some(query.bounds.deadline));
+        self.set_lock_deadline(Some(query.limits.deadline));
 
         // Without a transaction, a statement that is abandoned after too many rows would commit.
-        let needs_transaction = query.bounds.excess == Excess::Refused
-            && Statement::of(query.text).has(Dialect::Sqlite, "returning");
+        let needs_transaction = query.limits.oversize == OversizePolicy::Fail
+            && Statement::new(query.text).has_word(SqlDialect::Sqlite, "returning");
         if needs_transaction {
-            self.own("begin", [])?;
+            self.execute_internal("begin", [])?;
         }
 
-        let result = self
-            .statement(query, is_read_only)
-            .and_then(|rows| match self.moved() {
+        let result = self.run_guarded(query, is_read_only).and_then(|rows| {
+            match self.detect_replaced_file() {
                 _ if needs_transaction => self.commit_now().map(|()| rows),
-                Some(reason) => Err(Error::Unavailable(Trouble::down(reason))),
+                Some(reason) => Err(SqlDriverError::Unavailable(DatabaseOutage::total(reason))),
                 None => Ok(rows),
-            });
-        let result = self.finish(result);
+            }
+        });
+        let result = self.end_transaction(result);
         self.is_in_session = true;
         result
     }
 
     /// Fails if a deferred foreign key is violated.
-    pub(super) fn try_commit(&self) -> Result<(), Error> {
+    pub(super) fn check_commit(&self) -> Result<(), SqlDriverError> {
         let mut violations = 0;
         let mut high_water_mark = 0;
         // SAFETY: the connection is open, only this thread uses it, and both pointers are valid.
@@ -216,39 +231,47 @@ impl Session {
         if violations == 0 {
             return Ok(());
         }
-        Err(failed(
+        Err(statement_error(
             "23503",
             ffi::SQLITE_CONSTRAINT_FOREIGNKEY,
             "FOREIGN KEY constraint failed",
         ))
     }
 
-    pub(super) fn alone(&mut self, query: Query<'_>, is_read_only: bool) -> Result<Rows, Error> {
+    pub(super) fn run_standalone(
+        &mut self,
+        query: DriverQuery<'_>,
+        is_read_only: bool,
+    ) -> Result<ResultSet, SqlDriverError> {
         if !fits_in_transaction(query.text) {
-            let result = self.in_session(query, is_read_only);
-            return self.finish(result);
+            let result = self.run_in_session(query, is_read_only);
+            return self.end_transaction(result);
         }
 
-        self.start("begin", Some(query.bounds.deadline))?;
-        let result = self.statement(query, is_read_only).and_then(|rows| {
+        self.start_transaction("begin", Some(query.limits.deadline))?;
+        let result = self.run_guarded(query, is_read_only).and_then(|rows| {
             if !is_read_only {
                 self.commit_now()?;
             }
             Ok(rows)
         });
-        self.finish(result)
+        self.end_transaction(result)
     }
 
-    pub(super) fn prepare(&self, query: Query<'_>, is_read_only: bool) -> Result<(), Error> {
+    pub(super) fn prepare(
+        &self,
+        query: DriverQuery<'_>,
+        is_read_only: bool,
+    ) -> Result<(), SqlDriverError> {
         // Many pragmas act while they are prepared, also after EXPLAIN.
-        if Statement::of(query.text).has(Dialect::Sqlite, "pragma") {
+        if Statement::new(query.text).has_word(SqlDialect::Sqlite, "pragma") {
             return Ok(());
         }
 
-        self.wait_for_locks(None);
-        match self.compiled(query, statement_access(is_read_only)) {
-            Err(Error::Failed(error)) if error.sqlstate == SYNTAX_ERROR => {
-                Err(Error::Invalid(error.to_string()))
+        self.set_lock_deadline(None);
+        match self.compile(query, statement_access(is_read_only)) {
+            Err(SqlDriverError::Failed(error)) if error.sqlstate == SYNTAX_ERROR => {
+                Err(SqlDriverError::Invalid(error.to_string()))
             }
             compiled => compiled.map(drop),
         }
@@ -257,149 +280,172 @@ impl Session {
     pub(super) fn begin(
         &mut self,
         receipt: Option<Receipt<'_>>,
-        first: Query<'_>,
-    ) -> Result<Rows, Error> {
-        self.start("begin immediate", Some(first.bounds.deadline))?;
+        first: DriverQuery<'_>,
+    ) -> Result<ResultSet, SqlDriverError> {
+        self.start_transaction("begin immediate", Some(first.limits.deadline))?;
         if let Some(receipt) = receipt
-            && let Err(error) = self.insert(receipt)
+            && let Err(error) = self.insert_receipt(receipt)
         {
-            return self.finish(Err(error));
+            return self.end_transaction(Err(error));
         }
 
         self.forget_last_id();
         self.run(first)
     }
 
-    pub(super) fn run(&mut self, query: Query<'_>) -> Result<Rows, Error> {
+    pub(super) fn run(&mut self, query: DriverQuery<'_>) -> Result<ResultSet, SqlDriverError> {
         self.expect_transaction()?;
-        self.wait_for_locks(Some(query.bounds.deadline));
-        match self.statement(query, false) {
-            Err(error @ Error::Unavailable(_)) => self.finish(Err(error)),
+        self.set_lock_deadline(Some(query.limits.deadline));
+        match self.run_guarded(query, false) {
+            Err(error @ SqlDriverError::Unavailable(_)) => self.end_transaction(Err(error)),
             // ON CONFLICT ROLLBACK, RAISE(ROLLBACK) and an interruption end the transaction.
-            Err(error) if !self.is_in_transaction() => Err(self.end_with(error)),
+            Err(error) if !self.is_in_transaction() => Err(self.poison(error)),
             result => result,
         }
     }
 
-    pub(super) fn commit(&mut self, outcome: Option<(&Key, &[u8])>) -> Result<(), Error> {
+    pub(super) fn commit(
+        &mut self,
+        outcome: Option<(&ReceiptKey, &[u8])>,
+    ) -> Result<(), SqlDriverError> {
         self.expect_transaction()?;
-        self.wait_for_locks(None);
+        self.set_lock_deadline(None);
 
         let written = match outcome {
             Some((key, outcome)) => self.write_outcome(key, outcome),
             None => Ok(()),
         };
         let result = written.and_then(|()| self.commit_now());
-        self.finish(result)
+        self.end_transaction(result)
     }
 
-    pub(super) fn check(&mut self, receipts: bool) -> Result<(), Error> {
-        self.start("begin", Some(monotonic() + SHORT_LOCK_WAIT * 2))?;
-        let result = self.probe(receipts);
-        self.finish(result)
+    pub(super) fn check(&mut self, receipts: bool) -> Result<(), SqlDriverError> {
+        self.start_transaction("begin", Some(monotonic() + SHORT_LOCK_WAIT * 2))?;
+        let result = self.probe_writes(receipts);
+        self.end_transaction(result)
     }
 
     /// Checks that the file can be read and locked, and that a receipt fits. The caller rolls back.
-    fn probe(&self, receipts: bool) -> Result<(), Error> {
+    fn probe_writes(&self, receipts: bool) -> Result<(), SqlDriverError> {
         let read = self
             .connection
             .query_row("select count(*) from sqlite_schema", [], |_| Ok(()));
-        read.map_err(|error| convert(error, &self.path, Access::Read))?;
+        read.map_err(|error| classify_error(error, &self.path, DatabaseAccess::Read))?;
 
         // SQLite does not wait for the lock of a writer while it has that of a reader.
-        self.own("rollback", [])?;
+        self.execute_internal("rollback", [])?;
         if self.connection.is_readonly(MAIN_DB).unwrap_or(true) {
             let error = ffi::Error::new(ffi::SQLITE_READONLY);
             let error = rusqlite::Error::SqliteFailure(error, Some("the file is read-only".into()));
-            return Err(convert(error, &self.path, Access::Autocommit));
+            return Err(classify_error(
+                error,
+                &self.path,
+                DatabaseAccess::Autocommit,
+            ));
         }
 
-        self.own("begin immediate", [])?;
+        self.execute_internal("begin immediate", [])?;
         if receipts {
-            let key = &Key::default();
-            self.on_receipts(
+            let key = &ReceiptKey::default();
+            self.execute_on_receipts(
                 "delete from main.hourhand_receipts where job_key = ? and written_at",
                 [key],
             )?;
-            self.insert(Receipt { key, job: "" })?;
+            self.insert_receipt(Receipt { key, job: "" })?;
             // More than a page, so that it needs new space.
             self.write_outcome(key, &[0; 1 << 16])?;
             self.connection
                 .cache_flush()
-                .map_err(|error| convert(error, &self.path, Access::Autocommit))?;
+                .map_err(|error| classify_error(error, &self.path, DatabaseAccess::Autocommit))?;
         }
         Ok(())
     }
 
     /// Limits the wait for locks to half of the time that is left, so that the wait is not mistaken
     /// for a slow handler.
-    fn wait_for_locks(&self, deadline: Option<Monotonic>) {
+    fn set_lock_deadline(&self, deadline: Option<Monotonic>) {
         let now = monotonic();
         let wait = match deadline {
             Some(deadline) => LOCK_WAIT.min(deadline.saturating_duration_since(now) / 2),
             None => LOCK_WAIT,
         };
-        self.guard.lock().locks_until = now + wait;
+        self.guard.lock().lock_deadline = now + wait;
     }
 
-    fn start(&mut self, begin: &str, deadline: Option<Monotonic>) -> Result<(), Error> {
-        if let Some(error) = &self.end {
+    fn start_transaction(
+        &mut self,
+        begin: &str,
+        deadline: Option<Monotonic>,
+    ) -> Result<(), SqlDriverError> {
+        if let Some(error) = &self.fatal_error {
             return Err(error.clone());
         }
-        if let Some(reason) = self.moved() {
-            return Err(self.end_with(Error::Broken(reason)));
+        if let Some(reason) = self.detect_replaced_file() {
+            return Err(self.poison(SqlDriverError::ConnectionLost(reason)));
         }
 
-        self.wait_for_locks(deadline);
+        self.set_lock_deadline(deadline);
         self.forget_last_id();
-        match self.own(begin, []) {
+        match self.execute_internal(begin, []) {
             Ok(_) => Ok(()),
-            Err(error) => self.finish(Err(error)),
+            Err(error) => self.end_transaction(Err(error)),
         }
     }
 
     /// Rolls back what is not committed, and returns `result`. An outage also ends the connection,
     /// because a file that was opened read-only stays so.
-    fn finish<T>(&mut self, result: Result<T, Error>) -> Result<T, Error> {
+    fn end_transaction<T>(
+        &mut self,
+        result: Result<T, SqlDriverError>,
+    ) -> Result<T, SqlDriverError> {
         self.rollback();
         result.map_err(|error| match error {
-            Error::Unavailable(_) | Error::Broken(_) => self.end_with(error),
+            SqlDriverError::Unavailable(_) | SqlDriverError::ConnectionLost(_) => {
+                self.poison(error)
+            }
             other => other,
         })
     }
 
-    fn expect_transaction(&self) -> Result<(), Error> {
-        match &self.end {
+    fn expect_transaction(&self) -> Result<(), SqlDriverError> {
+        match &self.fatal_error {
             Some(error) => Err(error.clone()),
             None if self.is_in_transaction() => Ok(()),
-            None => Err(Error::Invalid(
+            None => Err(SqlDriverError::Invalid(
                 "expected an open transaction, and it has ended".into(),
             )),
         }
     }
 
-    fn moved(&self) -> Option<String> {
-        let (path, _) = self.files.iter().find(|(path, id)| identity(path) != *id)?;
+    fn detect_replaced_file(&self) -> Option<String> {
+        let (path, _) = self.files.iter().find(|(path, id)| file_id(path) != *id)?;
         Some(format!(
             "{} was replaced or deleted while it was open",
             path.display()
         ))
     }
 
-    fn commit_now(&self) -> Result<(), Error> {
-        if let Some(reason) = self.moved() {
-            return Err(Error::Unavailable(Trouble::down(reason)));
+    fn commit_now(&self) -> Result<(), SqlDriverError> {
+        if let Some(reason) = self.detect_replaced_file() {
+            return Err(SqlDriverError::Unavailable(DatabaseOutage::total(reason)));
         }
 
-        self.wait_for_locks(None);
+        self.set_lock_deadline(None);
         let commit = self.connection.prepare_cached("commit");
         match commit.and_then(|mut commit| commit.execute([])) {
             Ok(_) => Ok(()),
             // The commit may be in the file although the last write or sync has failed.
             Err(error) if error.sqlite_error_code() == Some(ffi::ErrorCode::SystemIoFailure) => {
-                Err(Error::Broken(format!("{}: {error}", self.path.display())))
+                Err(SqlDriverError::ConnectionLost(format!(
+                    "{}: {error}",
+                    self.path.display()
+                )))
             }
-            Err(error) => Err(convert(error, &self.path, Access::Autocommit)),
+            Err(error) => Err(classify_error(
+                error,
+                &self.path,
+                DatabaseAccess::Autocommit,
+            )),
         }
     }
 
@@ -409,53 +455,68 @@ impl Session {
         unsafe { ffi::sqlite3_set_last_insert_rowid(self.connection.handle(), 0) };
     }
 
-    fn own(&self, text: &str, parameters: impl Params) -> Result<usize, Error> {
+    fn execute_internal(
+        &self,
+        text: &str,
+        parameters: impl Params,
+    ) -> Result<usize, SqlDriverError> {
         let changed = self
             .connection
             .prepare_cached(text)
             .and_then(|mut statement| statement.execute(parameters));
-        changed.map_err(|error| convert(error, &self.path, Access::Autocommit))
+        changed.map_err(|error| classify_error(error, &self.path, DatabaseAccess::Autocommit))
     }
 
-    fn on_receipts(&self, text: &str, parameters: impl Params) -> Result<usize, Error> {
-        self.own(text, parameters).map_err(|error| match error {
-            Error::Failed(error) => Error::Unavailable(receipts::unusable(error.message)),
-            other => other,
-        })
+    fn execute_on_receipts(
+        &self,
+        text: &str,
+        parameters: impl Params,
+    ) -> Result<usize, SqlDriverError> {
+        self.execute_internal(text, parameters)
+            .map_err(|error| match error {
+                SqlDriverError::Failed(error) => {
+                    SqlDriverError::Unavailable(receipts::unusable_table(error.message))
+                }
+                other => other,
+            })
     }
 
-    fn insert(&self, receipt: Receipt<'_>) -> Result<(), Error> {
+    fn insert_receipt(&self, receipt: Receipt<'_>) -> Result<(), SqlDriverError> {
         let text = "insert into main.hourhand_receipts (job_key, job) values (?, ?) on conflict (job_key) do nothing";
-        if self.on_receipts(text, (receipt.key, receipt.job))? == 1 {
+        if self.execute_on_receipts(text, (receipt.key, receipt.job))? == 1 {
             Ok(())
         } else {
-            Err(Error::HasReceipt)
+            Err(SqlDriverError::HasReceipt)
         }
     }
 
-    fn write_outcome(&self, key: &Key, outcome: &[u8]) -> Result<(), Error> {
+    fn write_outcome(&self, key: &ReceiptKey, outcome: &[u8]) -> Result<(), SqlDriverError> {
         // Unlike the insert, a failure here is no outage: the handler has caused it.
         let text = "update main.hourhand_receipts set outcome = ? where job_key = ?";
-        match self.own(text, (outcome, key))? {
+        match self.execute_internal(text, (outcome, key))? {
             1 => Ok(()),
-            _ => Err(Error::Invalid(
+            _ => Err(SqlDriverError::Invalid(
                 "the job's receipt is gone: do not change hourhand_receipts".into(),
             )),
         }
     }
 
     /// Runs a handler's statement, under the hooks that limit its time, memory and actions.
-    fn statement(&self, query: Query<'_>, is_read_only: bool) -> Result<Rows, Error> {
+    fn run_guarded(
+        &self,
+        query: DriverQuery<'_>,
+        is_read_only: bool,
+    ) -> Result<ResultSet, SqlDriverError> {
         let set_limit = |limit, value| drop(self.connection.set_limit(limit, value));
 
         // VACUUM attaches a temporary database, and has a transaction of its own.
-        let is_vacuum = Statement::of(query.text).starts_with(Dialect::Sqlite, "vacuum");
+        let is_vacuum = Statement::new(query.text).starts_with(SqlDialect::Sqlite, "vacuum");
         set_limit(Limit::SQLITE_LIMIT_ATTACHED, is_vacuum.into());
-        let value_max = VALUE_BYTES_MAX.max(query.bounds.bytes_max.try_into().unwrap_or(0));
+        let value_max = VALUE_BYTES_MAX.max(query.limits.bytes_max.try_into().unwrap_or(0));
         set_limit(Limit::SQLITE_LIMIT_LENGTH, value_max);
 
-        self.guard.lock().statement = Some(Watched::new(query.bounds, is_vacuum));
-        let result = self.answer(query, is_read_only);
+        self.guard.lock().statement = Some(RunningStatement::new(query.limits, is_vacuum));
+        let result = self.execute_and_read(query, is_read_only);
         set_limit(Limit::SQLITE_LIMIT_ATTACHED, 0);
         let Some(observed) = self.guard.lock().statement.take() else {
             return result;
@@ -472,37 +533,41 @@ impl Session {
     }
 
     /// Replaces SQLite's error with its real cause, if the hooks have recorded one.
-    fn explain_error(&self, error: Error, statement: Watched) -> Error {
+    fn explain_error(&self, error: SqlDriverError, statement: RunningStatement) -> SqlDriverError {
         if let Some(reason) = statement.refusal {
-            return Error::Invalid(reason);
+            return SqlDriverError::Invalid(reason);
         }
 
         // SQLite reports exhausted ids as a full disk.
-        if let Error::Unavailable(_) = error
-            && let Some(table) = &statement.table
-            && self.has_no_ids(table)
+        if let SqlDriverError::Unavailable(_) = error
+            && let Some(table) = &statement.insert_table
+            && self.is_autoincrement_exhausted(table)
         {
             let message = format!("the AUTOINCREMENT of {table} has no ids left");
-            return failed("2200H", ffi::SQLITE_FULL, message);
+            return statement_error("2200H", ffi::SQLITE_FULL, message);
         }
 
         if statement.is_over_memory {
-            over_memory()
+            memory_limit_error()
         } else {
             error
         }
     }
 
-    fn has_no_ids(&self, table: &str) -> bool {
+    fn is_autoincrement_exhausted(&self, table: &str) -> bool {
         let text = "select 1 from sqlite_sequence where name = ? and seq = 9223372036854775807";
         self.connection.query_row(text, [table], |_| Ok(())).is_ok()
     }
 
     /// Prepares exactly one statement, and rejects a write if the access is `read`.
-    fn compiled(&self, query: Query<'_>, access: Access) -> Result<rusqlite::Statement<'_>, Error> {
-        let classify = |error| convert(error, &self.path, access);
+    fn compile(
+        &self,
+        query: DriverQuery<'_>,
+        access: DatabaseAccess,
+    ) -> Result<rusqlite::Statement<'_>, SqlDriverError> {
+        let classify = |error| classify_error(error, &self.path, access);
         let invalid = |what| {
-            Err(Error::Invalid(format!(
+            Err(SqlDriverError::Invalid(format!(
                 "expected one statement, and got {what}"
             )))
         };
@@ -520,26 +585,30 @@ impl Session {
             return invalid("several: send each one alone");
         }
 
-        if !statement.readonly() && access == Access::Read {
+        if !statement.readonly() && access == DatabaseAccess::Read {
             let message = "cannot write in a read-only transaction";
-            return Err(failed("25006", ffi::SQLITE_READONLY, message));
+            return Err(statement_error("25006", ffi::SQLITE_READONLY, message));
         }
         Ok(statement)
     }
 
-    fn answer(&self, query: Query<'_>, is_read_only: bool) -> Result<Rows, Error> {
+    fn execute_and_read(
+        &self,
+        query: DriverQuery<'_>,
+        is_read_only: bool,
+    ) -> Result<ResultSet, SqlDriverError> {
         let access = statement_access(is_read_only);
-        let classify = |error| convert(error, &self.path, access);
+        let classify = |error| classify_error(error, &self.path, access);
 
-        let text = times::comparable(&self.connection, query)?;
-        let rewritten = Query {
+        let text = times::add_time_collations(&self.connection, query)?;
+        let rewritten = DriverQuery {
             text: &text,
             ..query
         };
-        let mut statement = self.compiled(rewritten, access)?;
+        let mut statement = self.compile(rewritten, access)?;
         values::bind(&mut statement, query.parameters, classify)?;
 
-        let mut answer = Rows::default();
+        let mut answer = ResultSet::default();
         let mut count = 0;
         let mut bytes = 0;
         let mut rows = statement.raw_query();
@@ -547,34 +616,34 @@ impl Session {
             // The columns are read after the first step, which prepares the statement again if the
             // schema has changed.
             if count == 0 {
-                answer.columns = columns(row.as_ref());
+                answer.columns = column_names_and_types(row.as_ref());
             }
             count += 1;
 
             for index in 0..answer.columns.len() {
                 let value = row.get_ref(index).map_err(classify)?;
-                let bytes_with_value = bytes + values::length(value);
-                if !query.bounds.keeps(&mut answer, count, bytes_with_value)? {
+                let bytes_with_value = bytes + values::copied_bytes(value);
+                if !query.limits.enforce(&mut answer, count, bytes_with_value)? {
                     break;
                 }
 
                 let (_, declared_type) = &answer.columns[index];
-                let value = values::read(value, declared_type);
-                bytes += value.bytes();
+                let value = values::decode(value, declared_type);
+                bytes += value.memory_bytes();
                 answer.values.push(value);
             }
         }
         drop(rows);
 
-        query.bounds.keeps(&mut answer, count, bytes)?;
+        query.limits.enforce(&mut answer, count, bytes)?;
         if count == 0 {
-            answer.columns = columns(&statement);
+            answer.columns = column_names_and_types(&statement);
         }
 
         // After other statements, `changes` is still that of an earlier one.
         if !statement.readonly()
-            && Statement::of(query.text)
-                .starts_with(Dialect::Sqlite, "insert replace update delete with")
+            && Statement::new(query.text)
+                .starts_with(SqlDialect::Sqlite, "insert replace update delete with")
         {
             answer.changed = self.connection.changes();
         }
@@ -582,7 +651,7 @@ impl Session {
     }
 }
 
-fn columns(statement: &rusqlite::Statement<'_>) -> Vec<(String, String)> {
+fn column_names_and_types(statement: &rusqlite::Statement<'_>) -> Vec<(String, String)> {
     let name_and_type = |column: rusqlite::Column<'_>| {
         let declared_type = column.decl_type().unwrap_or_default();
         (column.name().into(), declared_type.to_ascii_lowercase())

@@ -18,15 +18,15 @@ use std::ops::Range;
 use rusqlite::Connection;
 use rusqlite::types::Value as SqliteValue;
 
-use self::comparison::{Column, OPERATORS, Operator};
-use crate::driver::Query;
-use crate::statement::Outline;
-use crate::time_text::{self, TimeText};
-use crate::{Dialect, Error, Statement, Value};
+use self::comparison::{ColumnOperator, ColumnReference, OPERATORS};
+use crate::driver::DriverQuery;
+use crate::statement::TokenizedStatement;
+use crate::time_text::{self, TimestampText};
+use crate::{SqlDialect, SqlDriverError, SqlValue, Statement};
 
 const COLLATION: &str = "hourhand_time";
 /// The seconds since 1970 of the years 1973 to 2286.
-const SECONDS: Range<f64> = 1e8..1e10;
+const EPOCH_SECONDS: Range<f64> = 1e8..1e10;
 /// The same years as results of `julianday`.
 const JULIAN_DAYS: Range<f64> = 2_441_700.0..2_556_300.0;
 /// A value in the form that SQLite's `datetime` returns.
@@ -34,8 +34,8 @@ const DATETIME_RESULT: &str = "1970-01-01 00:00:00";
 
 /// The form of a parameter.
 #[derive(Debug, Clone, Copy)]
-enum Form<'a> {
-    Time(TimeText<'a>),
+enum TimeParameterFormat<'a> {
+    Time(TimestampText<'a>),
     Date,
     Milliseconds,
     /// Modules of 0.4 send the types of the crate time as lists.
@@ -43,20 +43,20 @@ enum Form<'a> {
 }
 
 #[derive(Debug, PartialEq, Eq)]
-enum Decision {
+enum CollationDecision {
     Keep,
     Collate,
     Refuse(&'static str),
 }
 
 pub(super) fn install(connection: &Connection) -> rusqlite::Result<()> {
-    connection.create_collation(COLLATION, compare)
+    connection.create_collation(COLLATION, compare_as_times)
 }
 
 /// Orders times by their value in UTC, among other texts.
-fn compare(one: &str, other: &str) -> Ordering {
+fn compare_as_times(one: &str, other: &str) -> Ordering {
     fn key(text: &str) -> Cow<'_, str> {
-        match TimeText::parse(text).and_then(|time| time.timestamp()) {
+        match TimestampText::parse(text).and_then(|time| time.timestamp()) {
             Some(timestamp) => timestamp.strftime("%F %T%.f").to_string().into(),
             None => text.into(),
         }
@@ -69,64 +69,70 @@ fn compare(one: &str, other: &str) -> Ordering {
 ///
 /// # Errors
 /// When a time is compared with a column that no collation can help.
-pub(super) fn comparable<'a>(
+pub(super) fn add_time_collations<'a>(
     connection: &Connection,
-    query: Query<'a>,
-) -> Result<Cow<'a, str>, Error> {
-    let is_time = |value| form_of(value).is_some();
+    query: DriverQuery<'a>,
+) -> Result<Cow<'a, str>, SqlDriverError> {
+    let is_time = |value| time_format(value).is_some();
     if !query.parameters.iter().any(is_time) {
         return Ok(query.text.into());
     }
 
     let statement = Statement {
         parameters: query.parameters,
-        ..Statement::of(query.text)
+        ..Statement::new(query.text)
     };
-    let outline = Outline::new(Dialect::Sqlite, query.text);
+    let outline = TokenizedStatement::new(SqlDialect::Sqlite, query.text);
     let mut samples = HashMap::new();
     let mut collated_ends = BTreeSet::new();
 
-    let placeholders = statement.matching_placeholders(Dialect::Sqlite);
+    let placeholders = statement.matching_placeholders(SqlDialect::Sqlite);
     for placeholder in placeholders.unwrap_or_default() {
         let value = &query.parameters[placeholder.index];
-        let Some(form) = form_of(value) else {
+        let Some(form) = time_format(value) else {
             continue;
         };
-        let (form, range) = operand(&outline, form, placeholder.range);
-        let place = outline.place(&range);
+        let (form, range) = widen_operand(&outline, form, placeholder.range);
+        let place = outline.surroundings(&range);
 
         // Arithmetic may turn milliseconds into seconds.
-        let is_scaled = place.after.first().is_some_and(|next| next.is("/ *"));
+        let is_scaled = place
+            .after
+            .first()
+            .is_some_and(|next| next.is_any_of("/ *"));
         if is_scaled {
             continue;
         }
-        let Some((column, operator)) = comparison::find(place) else {
+        let Some((column, operator)) = comparison::compared_column(place) else {
             continue;
         };
         // Any column may store a module's text.
-        let is_time_of_job = matches!(value, Value::Time(_) | Value::Milliseconds(_));
-        if operator == Operator::Assignment && !is_time_of_job {
+        let is_time_of_job = matches!(value, SqlValue::Time(_) | SqlValue::Milliseconds(_));
+        if operator == ColumnOperator::Assignment && !is_time_of_job {
             continue;
         }
 
         let sample = samples
             .entry(column)
-            .or_insert_with(|| sample::of(connection, &outline.tokens, column));
+            .or_insert_with(|| sample::column_values(connection, &outline.tokens, column));
         let decision = match sample {
-            Some(values) => decide(form, values, is_time_of_job),
-            None if matches!(form, Form::Time(_)) => Decision::Collate,
-            None => Decision::Keep,
+            Some(values) => decide_collation(form, values, is_time_of_job),
+            None if matches!(form, TimeParameterFormat::Time(_)) => CollationDecision::Collate,
+            None => CollationDecision::Keep,
         };
 
         match (decision, operator) {
-            (Decision::Refuse(advice), _) => return Err(refusal(column, advice)),
-            (Decision::Collate, Operator::Comparison) => {
+            (CollationDecision::Refuse(advice), _) => {
+                return Err(format_mismatch_error(column, advice));
+            }
+            (CollationDecision::Collate, ColumnOperator::Comparison) => {
                 collated_ends.insert(range.end);
             }
-            (Decision::Collate, Operator::In { column_end }) => {
+            (CollationDecision::Collate, ColumnOperator::In { column_end }) => {
                 collated_ends.insert(column_end);
             }
-            (Decision::Collate, Operator::Assignment) | (Decision::Keep, _) => {}
+            (CollationDecision::Collate, ColumnOperator::Assignment)
+            | (CollationDecision::Keep, _) => {}
         }
     }
 
@@ -138,36 +144,41 @@ pub(super) fn comparable<'a>(
     Ok(text)
 }
 
-fn form_of(value: &Value) -> Option<Form<'_>> {
+fn time_format(value: &SqlValue) -> Option<TimeParameterFormat<'_>> {
     match value {
-        Value::Text(text) | Value::Time(text) if time_text::is_date(text) => Some(Form::Date),
-        Value::Text(text) | Value::Time(text) => TimeText::parse(text).map(Form::Time),
-        Value::Milliseconds(_) => Some(Form::Milliseconds),
-        Value::Texts(_) => Some(Form::List),
+        SqlValue::Text(text) | SqlValue::Time(text) if time_text::is_date(text) => {
+            Some(TimeParameterFormat::Date)
+        }
+        SqlValue::Text(text) | SqlValue::Time(text) => {
+            TimestampText::parse(text).map(TimeParameterFormat::Time)
+        }
+        SqlValue::Milliseconds(_) => Some(TimeParameterFormat::Milliseconds),
+        SqlValue::Texts(_) => Some(TimeParameterFormat::List),
         _ => None,
     }
 }
 
 /// The form and the offsets of what is compared: a placeholder, also in parentheses, `date(…)` or `datetime(…)`.
-fn operand<'a>(
-    outline: &Outline<'_>,
-    form: Form<'a>,
+fn widen_operand<'a>(
+    outline: &TokenizedStatement<'_>,
+    form: TimeParameterFormat<'a>,
     placeholder: Range<usize>,
-) -> (Form<'a>, Range<usize>) {
-    let place = outline.place(&placeholder);
+) -> (TimeParameterFormat<'a>, Range<usize>) {
+    let place = outline.surroundings(&placeholder);
     let [.., word, opening] = place.before else {
         return (form, placeholder);
     };
-    let is_alone = place.after.first().is_some_and(|next| next.is(")"));
+    let is_alone = place.after.first().is_some_and(|next| next.is_any_of(")"));
 
     let wider = match opening.text {
-        "(" if is_alone && (word.is(OPERATORS) || word.is("where and or on when")) => {
-            Some((form, opening.at))
+        "(" if is_alone
+            && (word.is_any_of(OPERATORS) || word.is_any_of("where and or on when")) =>
+        {
+            Some((form, opening.offset))
         }
-        "(" if word.is("date") => Some((Form::Date, word.at)),
-        "(" if word.is("datetime") => {
-            TimeText::parse(DATETIME_RESULT).map(|time| (Form::Time(time), word.at))
-        }
+        "(" if word.is_any_of("date") => Some((TimeParameterFormat::Date, word.offset)),
+        "(" if word.is_any_of("datetime") => TimestampText::parse(DATETIME_RESULT)
+            .map(|time| (TimeParameterFormat::Time(time), word.offset)),
         _ => None,
     };
     let Some((wider_form, start)) = wider else {
@@ -176,7 +187,7 @@ fn operand<'a>(
 
     let mut depth = 1;
     let closing = place.after.iter().find(|token| {
-        depth += i32::from(token.is("(")) - i32::from(token.is(")"));
+        depth += i32::from(token.is_any_of("(")) - i32::from(token.is_any_of(")"));
         depth == 0
     });
     match closing {
@@ -187,47 +198,57 @@ fn operand<'a>(
 
 /// Decides how a parameter of this form is compared with a column. `sample` has values of the column,
 /// without `NULL`.
-fn decide(form: Form<'_>, sample: &[SqliteValue], is_time_of_job: bool) -> Decision {
-    let numbers: Vec<f64> = sample.iter().filter_map(number).collect();
+fn decide_collation(
+    form: TimeParameterFormat<'_>,
+    sample: &[SqliteValue],
+    is_time_of_job: bool,
+) -> CollationDecision {
+    let numbers: Vec<f64> = sample.iter().filter_map(to_number).collect();
     let has_only_numbers = !numbers.is_empty() && numbers.len() == sample.len();
     let has_only_time_text = !sample.is_empty() && sample.iter().all(is_time_text);
 
     // A search may compare any text with an id.
-    let may_be_time = |number: &f64| *number >= SECONDS.start || JULIAN_DAYS.contains(number);
+    let may_be_time = |number: &f64| *number >= EPOCH_SECONDS.start || JULIAN_DAYS.contains(number);
     let has_numeric_times = has_only_numbers && (is_time_of_job || numbers.iter().any(may_be_time));
     let has_seconds = !sample.is_empty() && sample.iter().all(is_in_seconds);
 
     match form {
-        Form::Time(_) | Form::Date if has_numeric_times => Decision::Refuse(
-            "it has numbers, so pass a number in its unit. In a .sql file, use a parameter that ends in _ms",
-        ),
-        Form::Milliseconds if has_only_time_text => {
-            Decision::Refuse("it has text, so use a parameter that ends in _utc")
+        TimeParameterFormat::Time(_) | TimeParameterFormat::Date if has_numeric_times => {
+            CollationDecision::Refuse(
+                "it has numbers, so pass a number in its unit. In a .sql file, use a parameter that ends in _ms",
+            )
         }
-        Form::Milliseconds if has_seconds => {
-            Decision::Refuse("it has seconds, so divide the parameter that ends in _ms by 1000")
+        TimeParameterFormat::Milliseconds if has_only_time_text => {
+            CollationDecision::Refuse("it has text, so use a parameter that ends in _utc")
         }
-        Form::List if has_only_time_text || has_numeric_times => Decision::Refuse(
-            "the parameter is a list. If it is a type of the crate time, rebuild the handler with this version's SDK",
+        TimeParameterFormat::Milliseconds if has_seconds => CollationDecision::Refuse(
+            "it has seconds, so divide the parameter that ends in _ms by 1000",
         ),
+        TimeParameterFormat::List if has_only_time_text || has_numeric_times => {
+            CollationDecision::Refuse(
+                "the parameter is a list. If it is a type of the crate time, rebuild the handler with this version's SDK",
+            )
+        }
         // An index can't serve the collation, so a column that needs none doesn't get it.
-        Form::Time(parameter) if !sample.iter().all(|stored| sorts_with(stored, &parameter)) => {
-            Decision::Collate
+        TimeParameterFormat::Time(parameter)
+            if !sample.iter().all(|stored| sorts_with(stored, &parameter)) =>
+        {
+            CollationDecision::Collate
         }
-        _ => Decision::Keep,
+        _ => CollationDecision::Keep,
     }
 }
 
-fn sorts_with(stored: &SqliteValue, parameter: &TimeText<'_>) -> bool {
+fn sorts_with(stored: &SqliteValue, parameter: &TimestampText<'_>) -> bool {
     match stored {
         SqliteValue::Text(text) => {
-            TimeText::parse(text).is_none_or(|time| time.sorts_with(parameter))
+            TimestampText::parse(text).is_none_or(|time| time.sorts_with(parameter))
         }
         _ => true,
     }
 }
 
-fn number(stored: &SqliteValue) -> Option<f64> {
+fn to_number(stored: &SqliteValue) -> Option<f64> {
     match stored {
         SqliteValue::Integer(integer) => Some(*integer as f64),
         SqliteValue::Real(real) => Some(*real),
@@ -238,17 +259,17 @@ fn number(stored: &SqliteValue) -> Option<f64> {
 fn is_in_seconds(stored: &SqliteValue) -> bool {
     let number = match stored {
         SqliteValue::Text(text) => text.parse().ok(),
-        other => number(other),
+        other => to_number(other),
     };
-    number.is_some_and(|number| SECONDS.contains(&number))
+    number.is_some_and(|number| EPOCH_SECONDS.contains(&number))
 }
 
 fn is_time_text(stored: &SqliteValue) -> bool {
-    matches!(stored, SqliteValue::Text(text) if time_text::is_date(text) || TimeText::parse(text).is_some())
+    matches!(stored, SqliteValue::Text(text) if time_text::is_date(text) || TimestampText::parse(text).is_some())
 }
 
-fn refusal(column: Column<'_>, advice: &str) -> Error {
-    Error::Invalid(format!(
+fn format_mismatch_error(column: ColumnReference<'_>, advice: &str) -> SqlDriverError {
+    SqlDriverError::Invalid(format!(
         "the column {} has its times in another form than the parameter: {advice}",
         column.name
     ))

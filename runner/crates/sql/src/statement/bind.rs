@@ -9,11 +9,11 @@ use std::borrow::Cow;
 use std::cell::LazyCell;
 use std::ops::Range;
 
-use super::lists::{self, ELEMENTS_MAX, Position};
+use super::lists::{self, ELEMENTS_MAX, InListPosition};
 use super::placeholders::Placeholder;
-use super::{Outline, Place, Statement, decimals};
-use crate::time_text::TimeText;
-use crate::{Dialect, Value};
+use super::{Statement, SurroundingTokens, TokenizedStatement, decimals};
+use crate::time_text::TimestampText;
+use crate::{SqlDialect, SqlValue};
 
 /// The most bytes of copied values. A module can use one large parameter in many places.
 const COPIED_BYTES_MAX: usize = 64 << 20;
@@ -29,9 +29,9 @@ const JSON_READERS: &str =
 
 /// A statement as a driver sends it.
 #[derive(Debug, PartialEq)]
-pub(crate) struct Bound<'a> {
+pub(crate) struct BoundStatement<'a> {
     pub(crate) text: Cow<'a, str>,
-    pub(crate) parameters: Cow<'a, [Value]>,
+    pub(crate) parameters: Cow<'a, [SqlValue]>,
     /// Whether SQLite compares a column with the text of a decimal.
     pub(crate) compares_decimal_as_text: bool,
 }
@@ -41,8 +41,8 @@ impl<'a> Statement<'a> {
     ///
     /// # Errors
     /// When one is nested, too long, or not alone there.
-    pub fn check_lists(&self, dialect: Dialect) -> Result<(), String> {
-        if self.parameters.iter().any(Value::is_list_or_object) {
+    pub fn check_lists(&self, dialect: SqlDialect) -> Result<(), String> {
+        if self.parameters.iter().any(SqlValue::is_list_or_object) {
             self.bind(dialect)?;
         }
         Ok(())
@@ -52,20 +52,20 @@ impl<'a> Statement<'a> {
     ///
     /// # Errors
     /// As [`Self::check_lists`].
-    pub(crate) fn bind(&self, dialect: Dialect) -> Result<Bound<'a>, String> {
-        let unchanged = Bound {
+    pub(crate) fn bind(&self, dialect: SqlDialect) -> Result<BoundStatement<'a>, String> {
+        let unchanged = BoundStatement {
             text: self.text.into(),
             parameters: self.parameters.into(),
             compares_decimal_as_text: false,
         };
 
         // The database knows neither `:name` nor, for MySQL, `$1`.
-        let needs_new_placeholders =
-            !self.names.is_empty() || dialect == Dialect::Mysql && self.text.contains("$1");
+        let needs_new_placeholders = !self.name_ranges.is_empty()
+            || dialect == SqlDialect::Mysql && self.text.contains("$1");
         let needs_places = self
             .parameters
             .iter()
-            .any(|value| depends_on_place(dialect, value));
+            .any(|value| depends_on_context(dialect, value));
         if !needs_new_placeholders && !needs_places {
             return Ok(unchanged);
         }
@@ -73,12 +73,16 @@ impl<'a> Statement<'a> {
             return Ok(unchanged);
         };
 
-        let outline = LazyCell::new(|| Outline::new(dialect, self.text));
-        let mut writer = Writer::new(dialect, *self);
+        let outline = LazyCell::new(|| TokenizedStatement::new(dialect, self.text));
+        let mut writer = PlaceholderRewriter::new(dialect, *self);
         for placeholder in &placeholders {
             let value = &self.parameters[placeholder.index];
-            if depends_on_place(dialect, value) {
-                writer.write_by_place(placeholder, value, outline.place(&placeholder.range))?;
+            if depends_on_context(dialect, value) {
+                writer.write_in_context(
+                    placeholder,
+                    value,
+                    outline.surroundings(&placeholder.range),
+                )?;
             } else {
                 writer.write_value(placeholder, value, "?")?;
             }
@@ -86,7 +90,7 @@ impl<'a> Statement<'a> {
 
         // SQLite names a column by its text, so a module's own placeholders stay if they can.
         if !needs_new_placeholders && !writer.has_expressions {
-            return Ok(Bound {
+            return Ok(BoundStatement {
                 compares_decimal_as_text: writer.compares_decimal_as_text,
                 ..unchanged
             });
@@ -96,20 +100,26 @@ impl<'a> Statement<'a> {
 }
 
 /// False if a plain placeholder suits this value in every place.
-fn depends_on_place(dialect: Dialect, value: &Value) -> bool {
+fn depends_on_context(dialect: SqlDialect, value: &SqlValue) -> bool {
     match value {
-        Value::Json(_) | Value::Texts(_) => true,
-        Value::Decimal(_) => dialect != Dialect::Postgres,
-        Value::Boolean(_) | Value::Time(_) => dialect == Dialect::Mysql,
-        Value::Text(text) => dialect == Dialect::Mysql && TimeText::parse(text).is_some(),
+        SqlValue::Json(_) | SqlValue::Texts(_) => true,
+        SqlValue::Decimal(_) => dialect != SqlDialect::Postgres,
+        SqlValue::Boolean(_) | SqlValue::Time(_) => dialect == SqlDialect::Mysql,
+        SqlValue::Text(text) => {
+            dialect == SqlDialect::Mysql && TimestampText::parse(text).is_some()
+        }
         _ => false,
     }
 }
 
 /// The SQL for a value at this place. A `?` in it stands for the value.
-fn expression(dialect: Dialect, value: &Value, place: Place<'_, '_>) -> Cow<'static, str> {
-    use Dialect::{Mysql, Postgres, Sqlite};
-    let is_json = matches!(value, Value::Json(_) | Value::Texts(_));
+fn value_expression(
+    dialect: SqlDialect,
+    value: &SqlValue,
+    place: SurroundingTokens<'_, '_>,
+) -> Cow<'static, str> {
+    use SqlDialect::{Mysql, Postgres, Sqlite};
+    let is_json = matches!(value, SqlValue::Json(_) | SqlValue::Texts(_));
 
     match (dialect, value) {
         (Postgres, _) if is_json && place.is_argument_of(JSON_BUILDERS_OF_POSTGRES) => {
@@ -122,30 +132,36 @@ fn expression(dialect: Dialect, value: &Value, place: Place<'_, '_>) -> Cow<'sta
         (Mysql, _) if is_json && place.is_argument_of(JSON_BUILDERS) => {
             "json_extract(?, '$')".into()
         }
-        (Mysql, Value::Boolean(boolean)) => boolean_keyword(*boolean).into(),
+        (Mysql, SqlValue::Boolean(boolean)) => boolean_keyword(*boolean).into(),
         // MySQL takes a bare placeholder there for a time of day, and drops its date.
-        (Mysql, Value::Time(_) | Value::Text(_)) if place.is_argument_of("addtime subtime") => {
+        (Mysql, SqlValue::Time(_) | SqlValue::Text(_))
+            if place.is_argument_of("addtime subtime") =>
+        {
             "concat(?)".into()
         }
 
-        (Mysql, Value::Decimal(_)) if place.is_argument_of(JSON_READERS) => "?".into(),
-        (_, Value::Decimal(digits)) if place.is_argument_of(JSON_BUILDERS) => {
+        (Mysql, SqlValue::Decimal(_)) if place.is_argument_of(JSON_READERS) => "?".into(),
+        (_, SqlValue::Decimal(digits)) if place.is_argument_of(JSON_BUILDERS) => {
             decimals::as_number(dialect, digits).into()
         }
-        (_, Value::Decimal(digits)) => decimals::placeholder(dialect, place, digits).into(),
+        (_, SqlValue::Decimal(digits)) => decimals::placeholder_sql(dialect, place, digits).into(),
         _ => "?".into(),
     }
 }
 
 /// The SQL for an element of a list. `is_untyped` if the list has only texts, as all lists of 0.4's SDKs do.
-fn element_expression(dialect: Dialect, element: &Value, is_untyped: bool) -> Cow<'static, str> {
+fn element_expression(
+    dialect: SqlDialect,
+    element: &SqlValue,
+    is_untyped: bool,
+) -> Cow<'static, str> {
     match (dialect, element) {
         // A text column has all its digits, and an expression needs the number. The JSON parser has checked the digits.
-        (Dialect::Sqlite, Value::Decimal(digits)) => format!("?, {digits}").into(),
-        (_, Value::Decimal(digits)) => decimals::as_number(dialect, digits).into(),
-        (Dialect::Mysql, Value::Boolean(boolean)) => boolean_keyword(*boolean).into(),
+        (SqlDialect::Sqlite, SqlValue::Decimal(digits)) => format!("?, {digits}").into(),
+        (_, SqlValue::Decimal(digits)) => decimals::as_number(dialect, digits).into(),
+        (SqlDialect::Mysql, SqlValue::Boolean(boolean)) => boolean_keyword(*boolean).into(),
         // It may have been an integer. Beside an expression, SQLite's `NOT IN` would then match every row.
-        (Dialect::Sqlite, Value::Text(text)) if is_untyped => match text.parse::<i64>() {
+        (SqlDialect::Sqlite, SqlValue::Text(text)) if is_untyped => match text.parse::<i64>() {
             Ok(integer) if integer.to_string() == *text => format!("?, {integer}").into(),
             _ => "?".into(),
         },
@@ -159,14 +175,14 @@ fn boolean_keyword(boolean: bool) -> &'static str {
 }
 
 /// Copies a statement from left to right, and replaces its placeholders.
-struct Writer<'a> {
-    dialect: Dialect,
+struct PlaceholderRewriter<'a> {
+    dialect: SqlDialect,
     statement: Statement<'a>,
     text: String,
     /// The offset in the statement up to which `text` is written.
     written_to: usize,
     /// For PostgreSQL, the elements of lists, which follow the statement's own parameters. Otherwise one for each `?`.
-    copied: Vec<Value>,
+    copied: Vec<SqlValue>,
     copied_bytes: usize,
     element_count: usize,
     /// For PostgreSQL: which of the statement's own parameters the new text uses.
@@ -176,8 +192,8 @@ struct Writer<'a> {
     compares_decimal_as_text: bool,
 }
 
-impl<'a> Writer<'a> {
-    fn new(dialect: Dialect, statement: Statement<'a>) -> Self {
+impl<'a> PlaceholderRewriter<'a> {
+    fn new(dialect: SqlDialect, statement: Statement<'a>) -> Self {
         Self {
             dialect,
             statement,
@@ -192,30 +208,30 @@ impl<'a> Writer<'a> {
         }
     }
 
-    fn write_by_place(
+    fn write_in_context(
         &mut self,
         placeholder: &Placeholder,
-        value: &Value,
-        place: Place<'_, '_>,
+        value: &SqlValue,
+        place: SurroundingTokens<'_, '_>,
     ) -> Result<(), String> {
         let name = &self.statement.text[placeholder.range.clone()];
 
         if value.is_list_or_object() {
             match lists::position(place) {
-                Position::WholeList => return self.write_list(placeholder, value, place),
-                Position::Element => {
+                InListPosition::WholeList => return self.write_list(placeholder, value, place),
+                InListPosition::Element => {
                     return Err(format!(
                         "expected one value for {name} in IN (...), got a list or an object: give a list an IN of its \
                          own, as in IN ({name})"
                     ));
                 }
-                Position::Elsewhere => {}
+                InListPosition::Elsewhere => {}
             }
         }
 
-        let expression = expression(self.dialect, value, place);
-        let is_decimal_text = self.dialect == Dialect::Sqlite
-            && matches!(value, Value::Decimal(_))
+        let expression = value_expression(self.dialect, value, place);
+        let is_decimal_text = self.dialect == SqlDialect::Sqlite
+            && matches!(value, SqlValue::Decimal(_))
             && expression == "?";
         self.compares_decimal_as_text |= is_decimal_text && decimals::is_compared(place);
 
@@ -225,16 +241,16 @@ impl<'a> Writer<'a> {
     fn write_value(
         &mut self,
         placeholder: &Placeholder,
-        value: &Value,
+        value: &SqlValue,
         expression: &str,
     ) -> Result<(), String> {
         self.has_expressions |= expression != "?";
 
-        let sql = if self.dialect == Dialect::Postgres {
+        let sql = if self.dialect == SqlDialect::Postgres {
             self.is_used[placeholder.index] = true;
-            numbered(expression, placeholder.index + 1)
+            number_placeholder(expression, placeholder.index + 1)
         } else {
-            self.with_copy(value, expression)?
+            self.append_parameter(value, expression)?
         };
 
         self.replace(&placeholder.range, &sql);
@@ -244,8 +260,8 @@ impl<'a> Writer<'a> {
     fn write_list(
         &mut self,
         placeholder: &Placeholder,
-        list: &Value,
-        place: Place<'_, '_>,
+        list: &SqlValue,
+        place: SurroundingTokens<'_, '_>,
     ) -> Result<(), String> {
         let name = &self.statement.text[placeholder.range.clone()];
         let elements = lists::elements(list, ELEMENTS_MAX - self.element_count)
@@ -258,11 +274,11 @@ impl<'a> Writer<'a> {
             return Ok(());
         }
 
-        let is_untyped = matches!(list, Value::Texts(_));
+        let is_untyped = matches!(list, SqlValue::Texts(_));
         let mut parts = Vec::new();
         for element in &elements {
             let expression = element_expression(self.dialect, element, is_untyped);
-            parts.push(self.with_copy(element, &expression)?);
+            parts.push(self.append_parameter(element, &expression)?);
         }
 
         self.replace(&placeholder.range, &parts.join(", "));
@@ -270,20 +286,22 @@ impl<'a> Writer<'a> {
     }
 
     /// Only SQLite takes `IN ()`. For PostgreSQL, a subquery would need the column's type.
-    fn write_empty_list(&mut self, placeholder: &Placeholder, place: Place<'_, '_>) {
+    fn write_empty_list(&mut self, placeholder: &Placeholder, place: SurroundingTokens<'_, '_>) {
         let end = placeholder.range.end;
 
         // The last word of a `:name` may be `not` or `in`, and is already replaced.
         match (self.dialect, place.before) {
-            (Dialect::Postgres, [.., not, _in, _opening])
-                if not.is("not") && not.at >= self.written_to =>
+            (SqlDialect::Postgres, [.., not, _in, _opening])
+                if not.is_any_of("not") && not.offset >= self.written_to =>
             {
-                self.replace(&(not.at..end), " <> all('{}'");
+                self.replace(&(not.offset..end), " <> all('{}'");
             }
-            (Dialect::Postgres, [.., word_in, _opening]) if word_in.at >= self.written_to => {
-                self.replace(&(word_in.at..end), " = any('{}'");
+            (SqlDialect::Postgres, [.., word_in, _opening])
+                if word_in.offset >= self.written_to =>
+            {
+                self.replace(&(word_in.offset..end), " = any('{}'");
             }
-            (Dialect::Mysql, _) => {
+            (SqlDialect::Mysql, _) => {
                 self.replace(&placeholder.range, "select null from dual where false")
             }
             _ => self.replace(&placeholder.range, ""),
@@ -291,12 +309,12 @@ impl<'a> Writer<'a> {
     }
 
     /// Adds the value as a further parameter, if the expression uses it. Returns the SQL that reads that parameter.
-    fn with_copy(&mut self, value: &Value, expression: &str) -> Result<String, String> {
+    fn append_parameter(&mut self, value: &SqlValue, expression: &str) -> Result<String, String> {
         if !expression.contains('?') {
             return Ok(expression.to_owned());
         }
 
-        self.copied_bytes += value.bytes();
+        self.copied_bytes += value.memory_bytes();
         if self.copied_bytes > COPIED_BYTES_MAX {
             return Err(format!(
                 "the values for all placeholders may have {COPIED_BYTES_MAX} bytes, and these have more"
@@ -305,11 +323,11 @@ impl<'a> Writer<'a> {
         self.copied.push(value.clone());
 
         Ok(match self.dialect {
-            Dialect::Postgres => {
+            SqlDialect::Postgres => {
                 let number = self.statement.parameters.len() + self.copied.len();
-                numbered(expression, number)
+                number_placeholder(expression, number)
             }
-            Dialect::Mysql | Dialect::Sqlite => expression.to_owned(),
+            SqlDialect::Mysql | SqlDialect::Sqlite => expression.to_owned(),
         })
     }
 
@@ -320,27 +338,27 @@ impl<'a> Writer<'a> {
         self.written_to = range.end;
     }
 
-    fn finish(mut self) -> Bound<'a> {
+    fn finish(mut self) -> BoundStatement<'a> {
         self.text.push_str(&self.statement.text[self.written_to..]);
 
         let parameters = match self.dialect {
-            Dialect::Mysql | Dialect::Sqlite => self.copied.into(),
-            Dialect::Postgres if self.is_used.contains(&false) || !self.copied.is_empty() => {
+            SqlDialect::Mysql | SqlDialect::Sqlite => self.copied.into(),
+            SqlDialect::Postgres if self.is_used.contains(&false) || !self.copied.is_empty() => {
                 // Parameters keep their numbers, for the server's errors. An unused one needs a type, which bytes have.
                 let own = self.statement.parameters.iter().zip(self.is_used);
                 let own = own.map(|(value, is_used)| {
                     if is_used {
                         value.clone()
                     } else {
-                        Value::Bytes(Vec::new())
+                        SqlValue::Bytes(Vec::new())
                     }
                 });
                 own.chain(self.copied).collect()
             }
-            Dialect::Postgres => self.statement.parameters.into(),
+            SqlDialect::Postgres => self.statement.parameters.into(),
         };
 
-        Bound {
+        BoundStatement {
             text: self.text.into(),
             parameters,
             compares_decimal_as_text: self.compares_decimal_as_text,
@@ -349,7 +367,7 @@ impl<'a> Writer<'a> {
 }
 
 /// Replaces the `?` in the expression with `$number`.
-fn numbered(expression: &str, number: usize) -> String {
+fn number_placeholder(expression: &str, number: usize) -> String {
     let (before, after) = expression.split_once('?').unwrap_or_default();
     format!("{before}${number}{after}")
 }

@@ -3,8 +3,8 @@
 //!
 //! These rules guess from tokens, and released files depend on their results. Don't extend them.
 
-use super::{Place, Token};
-use crate::Dialect;
+use super::{SqlToken, SurroundingTokens};
+use crate::SqlDialect;
 
 const OPERATORS: &str = "+ - * / % < > = ! between";
 /// The most digits of MySQL's `DECIMAL`, in all and after the point.
@@ -14,11 +14,19 @@ const MYSQL_SCALE_MAX: usize = 30;
 const FLOAT_TEXT_BYTES_MAX: usize = 16;
 
 /// The SQL for a decimal at this place: a plain `?` for its text, or a conversion to a number.
-pub(super) fn placeholder(dialect: Dialect, place: Place<'_, '_>, digits: &str) -> String {
-    let Place { before, after, .. } = place;
+pub(super) fn placeholder_sql(
+    dialect: SqlDialect,
+    place: SurroundingTokens<'_, '_>,
+    digits: &str,
+) -> String {
+    let SurroundingTokens { before, after, .. } = place;
     let parenthesis = place.parenthesis();
     let before_parenthesis = parenthesis.map_or(&[][..], |parenthesis| parenthesis.before);
-    let is_inside = |words| before_parenthesis.last().is_some_and(|word| word.is(words));
+    let is_inside = |words| {
+        before_parenthesis
+            .last()
+            .is_some_and(|word| word.is_any_of(words))
+    };
 
     let left = before
         .iter()
@@ -31,18 +39,18 @@ pub(super) fn placeholder(dialect: Dialect, place: Place<'_, '_>, digits: &str) 
         .find(|token| token.text != ")")
         .copied()
         .unwrap_or_default();
-    let is_operand = left.is(OPERATORS) || right.is(OPERATORS);
+    let is_operand = left.is_any_of(OPERATORS) || right.is_any_of(OPERATORS);
 
     // A result has decimals as strings.
-    let is_result = place.is_in_result_clause() && left.is("select returning ,");
-    if is_result && parenthesis.is_none() && !is_operand && !right.is("into") {
+    let is_result = place.is_in_result_clause() && left.is_any_of("select returning ,");
+    if is_result && parenthesis.is_none() && !is_operand && !right.is_any_of("into") {
         return "?".to_owned();
     }
 
     let is_stored = !is_operand && place.is_in_stored_value();
-    let follows_column_equals = equals_a_column(before.iter().rev()) && !right.is(OPERATORS);
+    let follows_column_equals = equals_a_column(before.iter().rev()) && !right.is_any_of(OPERATORS);
 
-    if dialect == Dialect::Mysql {
+    if dialect == SqlDialect::Mysql {
         let is_text = follows_column_equals
             || is_stored && (before_parenthesis.is_empty() || is_inside("values ,"));
         return if is_text {
@@ -54,7 +62,7 @@ pub(super) fn placeholder(dialect: Dialect, place: Place<'_, '_>, digits: &str) 
 
     let is_text = follows_column_equals
         || is_stored && !is_inside("max min")
-        || equals_a_column(after.iter()) && !left.is(OPERATORS)
+        || equals_a_column(after.iter()) && !left.is_any_of(OPERATORS)
         || !is_operand && (is_inside("cast in") || left.text == "|" || right.text == "|");
     if is_text && !survives_float(digits) {
         "?".into()
@@ -72,21 +80,21 @@ fn survives_float(digits: &str) -> bool {
 }
 
 /// The SQL that turns the text of a decimal into the value of its literal.
-pub(super) fn as_number(dialect: Dialect, digits: &str) -> String {
+pub(super) fn as_number(dialect: SqlDialect, digits: &str) -> String {
     let (whole, fraction) = digits.split_once('.').unwrap_or((digits, ""));
     let fits_mysql = !digits.contains(['e', 'E'])
         && whole.len() + fraction.len() <= MYSQL_PRECISION_MAX
         && fraction.len() <= MYSQL_SCALE_MAX;
 
     match dialect {
-        Dialect::Mysql if fits_mysql => format!("cast(? as decimal(65, {}))", fraction.len()),
-        Dialect::Sqlite => "(? + 0.0)".into(),
-        Dialect::Mysql | Dialect::Postgres => "?".into(),
+        SqlDialect::Mysql if fits_mysql => format!("cast(? as decimal(65, {}))", fraction.len()),
+        SqlDialect::Sqlite => "(? + 0.0)".into(),
+        SqlDialect::Mysql | SqlDialect::Postgres => "?".into(),
     }
 }
 
 /// Whether the value at this place is compared with a column, by `=`, `<>` or `IN`.
-pub(super) fn is_compared(place: Place<'_, '_>) -> bool {
+pub(super) fn is_compared(place: SurroundingTokens<'_, '_>) -> bool {
     let is_beside_column =
         equals_a_column(place.before.iter().rev()) || equals_a_column(place.after.iter());
 
@@ -94,11 +102,11 @@ pub(super) fn is_compared(place: Place<'_, '_>) -> bool {
 }
 
 /// Whether these tokens, beginning with the nearest, are `=`, `!=` or `<>`, and then a column alone.
-fn equals_a_column<'a>(nearest_first: impl Iterator<Item = &'a Token<'a>>) -> bool {
-    let tokens: Vec<&Token<'_>> = nearest_first.take(4).collect();
+fn equals_a_column<'a>(nearest_first: impl Iterator<Item = &'a SqlToken<'a>>) -> bool {
+    let tokens: Vec<&SqlToken<'_>> = nearest_first.take(4).collect();
     let length = tokens
         .iter()
-        .take_while(|token| token.is("= ! < >"))
+        .take_while(|token| token.is_any_of("= ! < >"))
         .count();
     let operator: String = tokens[..length].iter().map(|token| token.text).collect();
 
@@ -106,14 +114,14 @@ fn equals_a_column<'a>(nearest_first: impl Iterator<Item = &'a Token<'a>>) -> bo
     let is_equality = ["=", "==", "!=", "=!", "<>", "><"].contains(&&*operator);
     match tokens[length..] {
         [name] => is_equality && name.is_name(),
-        [name, next, ..] => is_equality && name.is_name() && !next.is("+ - * / % >"),
+        [name, next, ..] => is_equality && name.is_name() && !next.is_any_of("+ - * / % >"),
         [] => false,
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use crate::{Dialect, Statement, Value};
+    use crate::{SqlDialect, SqlValue, Statement};
 
     #[test]
     fn a_decimal_stays_text_only_for_a_column() {
@@ -138,14 +146,14 @@ mod tests {
         ] {
             let at = text.find(':').unwrap();
             let name = at..at + 2;
-            let parameters = [Value::Decimal("12.50".into())];
+            let parameters = [SqlValue::Decimal("12.50".into())];
             let statement = Statement {
-                names: std::slice::from_ref(&name),
+                name_ranges: std::slice::from_ref(&name),
                 parameters: &parameters,
-                ..Statement::of(text)
+                ..Statement::new(text)
             };
 
-            let sent = [Dialect::Mysql, Dialect::Sqlite]
+            let sent = [SqlDialect::Mysql, SqlDialect::Sqlite]
                 .map(|dialect| statement.bind(dialect).unwrap().text);
             assert_eq!(
                 [

@@ -1,7 +1,7 @@
 //! The isolation level that a handler chooses with `SET`. The runner begins the transaction, so it must know the level first.
 
-use super::{Statement, Token, first_words, tokens};
-use crate::{Access, Dialect};
+use super::{SqlToken, Statement, first_words, tokens};
+use crate::{DatabaseAccess, SqlDialect};
 
 /// The settings that hold the level.
 const VARIABLES: &str = "transaction_isolation default_transaction_isolation tx_isolation @@transaction_isolation @@tx_isolation";
@@ -11,7 +11,7 @@ const EXAMPLE: &str = "set transaction isolation level repeatable read;";
 
 /// The isolation level of a transaction.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Isolation {
+pub enum IsolationLevel {
     /// `READ UNCOMMITTED`.
     ReadUncommitted,
     /// `READ COMMITTED`.
@@ -23,7 +23,7 @@ pub enum Isolation {
     Serializable,
 }
 
-impl Isolation {
+impl IsolationLevel {
     const ALL: [Self; 4] = [
         Self::ReadUncommitted,
         Self::ReadCommitted,
@@ -32,15 +32,15 @@ impl Isolation {
     ];
 
     /// The level that one of the leading `SET` statements chooses.
-    pub fn chosen_by(statements: &[Statement<'_>], dialect: Dialect) -> Option<Self> {
+    pub fn chosen_by(statements: &[Statement<'_>], dialect: SqlDialect) -> Option<Self> {
         let mut leading = statements
             .iter()
             .take_while(|statement| statement.starts_with(dialect, "set"));
 
-        leading.find_map(|statement| Self::named(&statement.isolation_words(dialect)?))
+        leading.find_map(|statement| Self::parse_prefix(&statement.isolation_words(dialect)?))
     }
 
-    pub(crate) fn words(self) -> &'static str {
+    pub(crate) fn as_sql(self) -> &'static str {
         match self {
             Self::ReadUncommitted => "read uncommitted",
             Self::ReadCommitted => "read committed",
@@ -49,31 +49,31 @@ impl Isolation {
         }
     }
 
-    fn named(words: &str) -> Option<Self> {
+    fn parse_prefix(words: &str) -> Option<Self> {
         Self::ALL
             .into_iter()
-            .find(|level| words.starts_with(level.words()))
+            .find(|level| words.starts_with(level.as_sql()))
     }
 }
 
 impl Statement<'_> {
     /// The words that name the isolation level that the statement sets, in lower case without quotes.
-    fn isolation_words(&self, dialect: Dialect) -> Option<String> {
-        if dialect == Dialect::Sqlite
+    fn isolation_words(&self, dialect: SqlDialect) -> Option<String> {
+        if dialect == SqlDialect::Sqlite
             || !self.starts_with(dialect, "set")
-            || self.has(dialect, GLOBAL_SCOPES)
+            || self.has_word(dialect, GLOBAL_SCOPES)
         {
             return None;
         }
 
-        let all: Vec<Token<'_>> = tokens(dialect, self.text).collect();
-        let sets_level = |pair: &[Token<'_>]| {
-            pair[0].is("isolation") && pair[1].is("level")
-                || pair[0].is(VARIABLES) && pair[1].is("= : to")
+        let all: Vec<SqlToken<'_>> = tokens(dialect, self.text).collect();
+        let sets_level = |pair: &[SqlToken<'_>]| {
+            pair[0].is_any_of("isolation") && pair[1].is_any_of("level")
+                || pair[0].is_any_of(VARIABLES) && pair[1].is_any_of("= : to")
         };
         let start = all.windows(2).position(sets_level)? + 2;
 
-        let value = all[start..].iter().skip_while(|token| token.is("="));
+        let value = all[start..].iter().skip_while(|token| token.is_any_of("="));
         let words: Vec<&str> = value
             .take(2)
             .map(|token| token.text.trim_matches(['\'', '"']))
@@ -88,13 +88,13 @@ impl Statement<'_> {
     /// Why the choice would be ignored, and what to write instead.
     pub fn check_isolation(
         &self,
-        dialect: Dialect,
-        access: Access,
-        actual: Isolation,
+        dialect: SqlDialect,
+        access: DatabaseAccess,
+        actual: IsolationLevel,
     ) -> Result<(), String> {
-        let is_late_lock = dialect == Dialect::Postgres
-            && access == Access::Write
-            && actual >= Isolation::RepeatableRead
+        let is_late_lock = dialect == SqlDialect::Postgres
+            && access == DatabaseAccess::Write
+            && actual >= IsolationLevel::RepeatableRead
             && self.starts_with(dialect, "lock");
         if is_late_lock {
             return Err(
@@ -107,11 +107,13 @@ impl Statement<'_> {
         let Some(words) = self.isolation_words(dialect) else {
             return Ok(());
         };
-        let chosen = Isolation::named(&words);
+        let chosen = IsolationLevel::parse_prefix(&words);
 
-        if access == Access::Write {
+        if access == DatabaseAccess::Write {
             return match chosen {
-                Some(level) if level != Isolation::ReadCommitted && self.has(dialect, "only") => {
+                Some(level)
+                    if level != IsolationLevel::ReadCommitted && self.has_word(dialect, "only") =>
+                {
                     Err(
                         "the grant \"write\" needs a transaction that can write: remove READ ONLY"
                             .to_owned(),
@@ -127,10 +129,10 @@ impl Statement<'_> {
             };
         }
 
-        let outlasts_statement = dialect == Dialect::Mysql
-            || self.has(dialect, "characteristics default_transaction_isolation")
-                && !self.has(dialect, "local");
-        if outlasts_statement || chosen == Some(Isolation::ReadCommitted) {
+        let outlasts_statement = dialect == SqlDialect::Mysql
+            || self.has_word(dialect, "characteristics default_transaction_isolation")
+                && !self.has_word(dialect, "local");
+        if outlasts_statement || chosen == Some(IsolationLevel::ReadCommitted) {
             return Ok(());
         }
         Err(
@@ -141,37 +143,37 @@ impl Statement<'_> {
     }
 
     /// MySQL rejects `SET TRANSACTION` inside a transaction. Returns the same choice for the session, which it accepts.
-    pub(crate) fn isolation_for_session(&self, dialect: Dialect) -> Option<String> {
-        if dialect != Dialect::Mysql {
+    pub(crate) fn isolation_for_session(&self, dialect: SqlDialect) -> Option<String> {
+        if dialect != SqlDialect::Mysql {
             return None;
         }
         let transaction = first_words(dialect, self.text)
             .nth(1)
-            .filter(|word| word.is("transaction"))?;
+            .filter(|word| word.is_any_of("transaction"))?;
         // `READ ONLY` for the session would not apply to the open transaction.
-        if self.isolation_words(dialect).is_none() || self.has(dialect, "only") {
+        if self.isolation_words(dialect).is_none() || self.has_word(dialect, "only") {
             return None;
         }
 
-        let (start, rest) = self.text.split_at(transaction.at);
+        let (start, rest) = self.text.split_at(transaction.offset);
         Some(format!("{start}session {rest}"))
     }
 }
 
 /// For a file on MySQL that chooses no level: the index of the first statement that changes a table from which an earlier
 /// one has copied rows, and the warning. At the server's default level, the copy would have locked those rows.
-pub fn unlocked_copy(file: &[Statement<'_>]) -> Option<(usize, String)> {
-    let dialect = Dialect::Mysql;
-    if Isolation::chosen_by(file, dialect).is_some() {
+pub fn find_unlocked_copy(file: &[Statement<'_>]) -> Option<(usize, String)> {
+    let dialect = SqlDialect::Mysql;
+    if IsolationLevel::chosen_by(file, dialect).is_some() {
         return None;
     }
 
     let mut sources = Vec::new();
     for (index, statement) in file.iter().enumerate() {
-        let all: Vec<Token<'_>> = tokens(dialect, statement.text).collect();
+        let all: Vec<SqlToken<'_>> = tokens(dialect, statement.text).collect();
 
         if statement.starts_with(dialect, "update delete with") {
-            let before_values = all.iter().take_while(|token| !token.is("set where"));
+            let before_values = all.iter().take_while(|token| !token.is_any_of("set where"));
             let changed = before_values
                 .map(bare_name)
                 .find(|name| sources.contains(name));
@@ -192,16 +194,16 @@ pub fn unlocked_copy(file: &[Statement<'_>]) -> Option<(usize, String)> {
 }
 
 /// The names after `FROM`, `JOIN` and `TABLE`, without their databases.
-fn tables_read(all: &[Token<'_>]) -> Vec<String> {
+fn tables_read(all: &[SqlToken<'_>]) -> Vec<String> {
     let mut tables = Vec::new();
 
     for (index, word) in all.iter().enumerate().skip(1) {
-        let is_source =
-            word.is("from join") || word.is("table") && !all[index - 1].is("create temporary");
+        let is_source = word.is_any_of("from join")
+            || word.is_any_of("table") && !all[index - 1].is_any_of("create temporary");
         let name = match &all[index + 1..] {
             _ if !is_source => continue,
-            [_database, dot, name, ..] if dot.is(".") => name,
-            [name, ..] if !name.is("( :") => name,
+            [_database, dot, name, ..] if dot.is_any_of(".") => name,
+            [name, ..] if !name.is_any_of("( :") => name,
             _ => continue,
         };
         tables.push(bare_name(name));
@@ -209,22 +211,22 @@ fn tables_read(all: &[Token<'_>]) -> Vec<String> {
     tables
 }
 
-fn bare_name(token: &Token<'_>) -> String {
+fn bare_name(token: &SqlToken<'_>) -> String {
     token.text.trim_matches('`').to_lowercase()
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use Dialect::{Mysql, Postgres};
-    use Isolation::{ReadUncommitted, RepeatableRead, Serializable};
+    use IsolationLevel::{ReadUncommitted, RepeatableRead, Serializable};
+    use SqlDialect::{Mysql, Postgres};
 
     fn statements(file: &str) -> Vec<Statement<'_>> {
-        file.split(';').map(Statement::of).collect()
+        file.split(';').map(Statement::new).collect()
     }
 
     #[test]
-    fn each_spelling_of_a_leading_choice_is_found() {
+    fn each_spelling_of_a_leading_isolation_level_is_found() {
         for (dialect, file, expected) in [
             (
                 Mysql,
@@ -264,7 +266,7 @@ mod tests {
             ),
         ] {
             assert_eq!(
-                Isolation::chosen_by(&statements(file), dialect),
+                IsolationLevel::chosen_by(&statements(file), dialect),
                 expected,
                 "{file}"
             );
@@ -272,35 +274,35 @@ mod tests {
     }
 
     #[test]
-    fn a_choice_without_effect_is_refused() {
+    fn an_isolation_level_without_effect_is_refused() {
         for (dialect, access, file, expected) in [
             (
                 Mysql,
-                Access::Write,
+                DatabaseAccess::Write,
                 "select 1; set session transaction isolation level serializable",
                 "first statement",
             ),
             (
                 Mysql,
-                Access::Write,
+                DatabaseAccess::Write,
                 "set tx_isolation = @level",
                 "name of an isolation level",
             ),
             (
                 Postgres,
-                Access::Write,
+                DatabaseAccess::Write,
                 "set transaction isolation level serializable; lock t",
                 "too late",
             ),
             (
                 Postgres,
-                Access::Autocommit,
+                DatabaseAccess::Autocommit,
                 "set transaction isolation level serializable",
                 "its own statement",
             ),
         ] {
             let all = statements(file);
-            let actual = Isolation::chosen_by(&all, dialect).unwrap_or_default();
+            let actual = IsolationLevel::chosen_by(&all, dialect).unwrap_or_default();
             let refusal = all
                 .iter()
                 .find_map(|it| it.check_isolation(dialect, access, actual).err());
@@ -330,7 +332,7 @@ mod tests {
                 None,
             ),
         ] {
-            let warning = unlocked_copy(&statements(&file));
+            let warning = find_unlocked_copy(&statements(&file));
             assert_eq!(warning.map(|(index, _)| index), expected, "{file}");
         }
     }

@@ -2,15 +2,15 @@
 
 use serde_json::value::RawValue;
 
-use super::Place;
-use crate::Value;
+use super::SurroundingTokens;
+use crate::SqlValue;
 
 /// The most elements of all lists in one statement. SQLite takes 32,766 parameters.
 pub(super) const ELEMENTS_MAX: usize = 30_000;
 
 /// The position of a placeholder relative to an `IN (...)` list.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) enum Position {
+pub(super) enum InListPosition {
     /// The placeholder is the only content of `IN (...)`.
     WholeList,
     /// It is one of several elements, or has parentheses of its own.
@@ -18,32 +18,47 @@ pub(super) enum Position {
     Elsewhere,
 }
 
-pub(super) fn position(place: Place<'_, '_>) -> Position {
-    let is_followed_by = |marks| place.after.first().is_some_and(|next| next.is(marks));
+pub(super) fn position(place: SurroundingTokens<'_, '_>) -> InListPosition {
+    let is_followed_by = |marks| {
+        place
+            .after
+            .first()
+            .is_some_and(|next| next.is_any_of(marks))
+    };
 
     match place.before {
-        [.., word, opening] if word.is("in") && opening.is("(") && is_followed_by(")") => {
-            Position::WholeList
+        [.., word, opening]
+            if word.is_any_of("in") && opening.is_any_of("(") && is_followed_by(")") =>
+        {
+            InListPosition::WholeList
         }
-        _ if is_followed_by(", )") && begins_element(place) => Position::Element,
-        _ => Position::Elsewhere,
+        _ if is_followed_by(", )") && begins_element(place) => InListPosition::Element,
+        _ => InListPosition::Elsewhere,
     }
 }
 
 /// Whether an element of `IN (...)`, or of a row in it, begins at this place.
-fn begins_element(mut place: Place<'_, '_>) -> bool {
-    while place.before.last().is_some_and(|last| last.is("( ,")) {
+fn begins_element(mut place: SurroundingTokens<'_, '_>) -> bool {
+    while place
+        .before
+        .last()
+        .is_some_and(|last| last.is_any_of("( ,"))
+    {
         let Some(parenthesis) = place.parenthesis() else {
             return false;
         };
         let is_subquery = parenthesis
             .after
             .first()
-            .is_some_and(|first| first.is("select with"));
+            .is_some_and(|first| first.is_any_of("select with"));
         if is_subquery {
             return false;
         }
-        if parenthesis.before.last().is_some_and(|word| word.is("in")) {
+        if parenthesis
+            .before
+            .last()
+            .is_some_and(|word| word.is_any_of("in"))
+        {
             return true;
         }
         place = parenthesis;
@@ -55,7 +70,7 @@ fn begins_element(mut place: Place<'_, '_>) -> bool {
 ///
 /// # Errors
 /// What came in place of such a list.
-pub(super) fn elements(list: &Value, max_length: usize) -> Result<Vec<Value>, String> {
+pub(super) fn elements(list: &SqlValue, max_length: usize) -> Result<Vec<SqlValue>, String> {
     let check_length = |length: usize| {
         if length <= max_length {
             return Ok(());
@@ -66,24 +81,25 @@ pub(super) fn elements(list: &Value, max_length: usize) -> Result<Vec<Value>, St
     };
 
     match list {
-        Value::Texts(texts) => {
+        SqlValue::Texts(texts) => {
             check_length(texts.len())?;
-            let element = |text: &Option<String>| text.clone().map_or(Value::Null, Value::Text);
+            let element =
+                |text: &Option<String>| text.clone().map_or(SqlValue::Null, SqlValue::Text);
             Ok(texts.iter().map(element).collect())
         }
-        Value::Json(text) => {
+        SqlValue::Json(text) => {
             let items: Vec<&RawValue> = serde_json::from_str(text)
                 .map_err(|_| "got an object or invalid JSON: pass a list")?;
             check_length(items.len())?;
-            items.into_iter().map(element).collect()
+            items.into_iter().map(parse_element).collect()
         }
         _ => Err("got one value".into()),
     }
 }
 
-fn element(item: &RawValue) -> Result<Value, String> {
-    match Value::from_json(item.get()) {
-        Some(Value::Json(_)) => {
+fn parse_element(item: &RawValue) -> Result<SqlValue, String> {
+    match SqlValue::from_json(item.get()) {
+        Some(SqlValue::Json(_)) => {
             Err("got a list with a list or an object in it: pass a flat list".into())
         }
         Some(value) => Ok(value),

@@ -3,18 +3,18 @@
 
 use std::ops::Range;
 
-use super::{Token, tokens};
-use crate::Dialect;
+use super::{SqlToken, tokens};
+use crate::SqlDialect;
 
-pub(crate) struct Outline<'a> {
-    pub(crate) tokens: Vec<Token<'a>>,
+pub(crate) struct TokenizedStatement<'a> {
+    pub(crate) tokens: Vec<SqlToken<'a>>,
     /// The context before each token, and after the last one.
-    contexts: Vec<Context>,
+    contexts: Vec<ClauseContext>,
 }
 
 /// The parenthesis and the clauses that are open at a token.
 #[derive(Clone, Copy, Default)]
-struct Context {
+struct ClauseContext {
     /// The index of the innermost open parenthesis.
     opening: Option<usize>,
     is_in_result_clause: bool,
@@ -25,16 +25,16 @@ struct Context {
 
 /// A placeholder or another part of a statement, by the tokens around it.
 #[derive(Clone, Copy)]
-pub(crate) struct Place<'o, 'a> {
-    outline: &'o Outline<'a>,
-    pub(crate) before: &'o [Token<'a>],
-    pub(crate) after: &'o [Token<'a>],
+pub(crate) struct SurroundingTokens<'o, 'a> {
+    outline: &'o TokenizedStatement<'a>,
+    pub(crate) before: &'o [SqlToken<'a>],
+    pub(crate) after: &'o [SqlToken<'a>],
 }
 
-impl<'a> Outline<'a> {
-    pub(crate) fn new(dialect: Dialect, text: &'a str) -> Self {
-        let tokens: Vec<Token<'a>> = tokens(dialect, text).collect();
-        let mut context = Context::default();
+impl<'a> TokenizedStatement<'a> {
+    pub(crate) fn new(dialect: SqlDialect, text: &'a str) -> Self {
+        let tokens: Vec<SqlToken<'a>> = tokens(dialect, text).collect();
+        let mut context = ClauseContext::default();
         let mut contexts = vec![context];
 
         for (index, token) in tokens.iter().enumerate() {
@@ -45,7 +45,7 @@ impl<'a> Outline<'a> {
                         .opening
                         .and_then(|opening| contexts[opening].opening)
                 }
-                word if word.starts_with(char::is_alphabetic) => context.follow_word(token),
+                word if word.starts_with(char::is_alphabetic) => context.apply_keyword(token),
                 _ => {}
             }
             contexts.push(context);
@@ -54,11 +54,15 @@ impl<'a> Outline<'a> {
     }
 
     /// The tokens before and after this range of the text.
-    pub(crate) fn place(&self, range: &Range<usize>) -> Place<'_, 'a> {
-        let start = self.tokens.partition_point(|token| token.at < range.start);
-        let end = self.tokens.partition_point(|token| token.at < range.end);
+    pub(crate) fn surroundings(&self, range: &Range<usize>) -> SurroundingTokens<'_, 'a> {
+        let start = self
+            .tokens
+            .partition_point(|token| token.offset < range.start);
+        let end = self
+            .tokens
+            .partition_point(|token| token.offset < range.end);
 
-        Place {
+        SurroundingTokens {
             outline: self,
             before: &self.tokens[..start],
             after: &self.tokens[end..],
@@ -66,24 +70,24 @@ impl<'a> Outline<'a> {
     }
 }
 
-impl Context {
-    fn follow_word(&mut self, word: &Token<'_>) {
-        self.is_in_write |= word.is("insert replace update");
+impl ClauseContext {
+    fn apply_keyword(&mut self, word: &SqlToken<'_>) {
+        self.is_in_write |= word.is_any_of("insert replace update");
 
-        if word.is("select returning from where") {
-            self.is_in_result_clause = word.is("select returning");
+        if word.is_any_of("select returning from where") {
+            self.is_in_result_clause = word.is_any_of("select returning");
         }
-        if word.is("set values select where on having from") {
-            self.is_in_value_clause = word.is("set values select");
+        if word.is_any_of("set values select where on having from") {
+            self.is_in_value_clause = word.is_any_of("set values select");
         }
-        if word.is("when then else end") {
-            self.is_in_when_condition = word.is("when");
+        if word.is_any_of("when then else end") {
+            self.is_in_when_condition = word.is_any_of("when");
         }
     }
 }
 
-impl<'o, 'a> Place<'o, 'a> {
-    fn context(&self) -> Context {
+impl<'o, 'a> SurroundingTokens<'o, 'a> {
+    fn context(&self) -> ClauseContext {
         self.outline.contexts[self.before.len()]
     }
 
@@ -99,8 +103,9 @@ impl<'o, 'a> Place<'o, 'a> {
     }
 
     /// The word before its parenthesis, if it is a whole element there: the name of a function, or `IN`.
-    pub(crate) fn receiver(&self) -> Option<Token<'a>> {
-        let is_whole_element = self.before.last()?.is("( ,") && self.after.first()?.is(", )");
+    pub(crate) fn enclosing_call(&self) -> Option<SqlToken<'a>> {
+        let is_whole_element =
+            self.before.last()?.is_any_of("( ,") && self.after.first()?.is_any_of(", )");
         if !is_whole_element {
             return None;
         }
@@ -110,7 +115,8 @@ impl<'o, 'a> Place<'o, 'a> {
 
     /// Whether it is a whole argument of one of these functions, which spaces separate.
     pub(crate) fn is_argument_of(&self, functions: &str) -> bool {
-        self.receiver().is_some_and(|name| name.is(functions))
+        self.enclosing_call()
+            .is_some_and(|name| name.is_any_of(functions))
     }
 
     /// Whether it follows `SELECT` or `RETURNING`, and no `FROM` or `WHERE`.

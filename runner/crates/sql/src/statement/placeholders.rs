@@ -3,7 +3,7 @@
 use std::ops::Range;
 
 use super::{Statement, tokens};
-use crate::Dialect;
+use crate::SqlDialect;
 
 /// A `:name`, `?`, `?1` or `$1` in the text of a statement.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -16,21 +16,25 @@ pub(crate) struct Placeholder {
 
 impl Statement<'_> {
     /// Its placeholders, in the order of the text.
-    pub(crate) fn placeholders(&self, dialect: Dialect) -> Vec<Placeholder> {
-        if self.names.is_empty() {
-            return of_module(dialect, self.text);
+    pub(crate) fn placeholders(&self, dialect: SqlDialect) -> Vec<Placeholder> {
+        if self.name_ranges.is_empty() {
+            return positional_placeholders(dialect, self.text);
         }
 
         let placeholder = |(index, name): (usize, &Range<usize>)| Placeholder {
             range: name.clone(),
             index,
         };
-        self.names.iter().enumerate().map(placeholder).collect()
+        self.name_ranges
+            .iter()
+            .enumerate()
+            .map(placeholder)
+            .collect()
     }
 
     /// The placeholders, if they use exactly the statement's parameters. The database rejects any
     /// other statement.
-    pub(crate) fn matching_placeholders(&self, dialect: Dialect) -> Option<Vec<Placeholder>> {
+    pub(crate) fn matching_placeholders(&self, dialect: SqlDialect) -> Option<Vec<Placeholder>> {
         let placeholders = self.placeholders(dialect);
         let mut is_used = vec![false; self.parameters.len()];
 
@@ -41,17 +45,19 @@ impl Statement<'_> {
     }
 }
 
-fn of_module(dialect: Dialect, text: &str) -> Vec<Placeholder> {
+fn positional_placeholders(dialect: SqlDialect, text: &str) -> Vec<Placeholder> {
     // MySQL itself has only `?`, and `$1` is a valid name there.
     let has_numbers =
-        dialect != Dialect::Mysql || !tokens(dialect, text).any(|token| token.text == "?");
+        dialect != SqlDialect::Mysql || !tokens(dialect, text).any(|token| token.text == "?");
     let mut found = Vec::new();
     let mut highest_number = 0_usize;
 
     for token in tokens(dialect, text) {
         let number = match (token.text.split_at_checked(1), dialect) {
-            (Some(("?", "")), Dialect::Mysql | Dialect::Sqlite) => highest_number.checked_add(1),
-            (Some(("?", digits)), Dialect::Sqlite) => digits.parse().ok(),
+            (Some(("?", "")), SqlDialect::Mysql | SqlDialect::Sqlite) => {
+                highest_number.checked_add(1)
+            }
+            (Some(("?", digits)), SqlDialect::Sqlite) => digits.parse().ok(),
             (Some(("$", digits)), _) if has_numbers => digits.parse().ok(),
             _ => None,
         };
@@ -59,7 +65,7 @@ fn of_module(dialect: Dialect, text: &str) -> Vec<Placeholder> {
         if let Some(number @ 1..) = number {
             highest_number = highest_number.max(number);
             found.push(Placeholder {
-                range: token.at..token.end(),
+                range: token.offset..token.end(),
                 index: number - 1,
             });
         }
@@ -70,8 +76,8 @@ fn of_module(dialect: Dialect, text: &str) -> Vec<Placeholder> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::Value;
-    use Dialect::{Mysql, Postgres, Sqlite};
+    use crate::SqlValue;
+    use SqlDialect::{Mysql, Postgres, Sqlite};
 
     #[test]
     fn each_dialect_numbers_its_placeholders_outside_of_quotes() {
@@ -88,8 +94,8 @@ mod tests {
             (Sqlite, "$0, $18446744073709551615, ?", 1, &[]),
         ] {
             let statement = Statement {
-                parameters: &vec![Value::Null; count],
-                ..Statement::of(text)
+                parameters: &vec![SqlValue::Null; count],
+                ..Statement::new(text)
             };
             let placeholders = statement.matching_placeholders(dialect).unwrap_or_default();
             let indexes: Vec<usize> = placeholders.iter().map(|it| it.index).collect();

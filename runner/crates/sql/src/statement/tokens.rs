@@ -1,29 +1,29 @@
 //! Splits SQL into tokens, by the quotes and comments of one dialect.
 
-use crate::Dialect;
+use crate::SqlDialect;
 
 /// A word, a quoted text, a placeholder, `::`, a mark of a comment that MySQL executes, or any other character.
 #[derive(Debug, Clone, Copy, Default)]
-pub struct Token<'a> {
+pub struct SqlToken<'a> {
     /// Its text, with its quotes.
     pub text: &'a str,
     /// Its offset, in bytes.
-    pub at: usize,
+    pub offset: usize,
     /// True for a quote or a comment without an end. The token is then all the rest.
-    pub is_open: bool,
+    pub is_unterminated: bool,
 }
 
-impl<'a> Token<'a> {
+impl<'a> SqlToken<'a> {
     /// The first token at or after the offset `from`.
-    pub fn next(dialect: Dialect, text: &'a str, from: usize) -> Option<Self> {
+    pub fn next(dialect: SqlDialect, text: &'a str, from: usize) -> Option<Self> {
         let mut rest = &text[from..];
         let after = loop {
             rest = rest.trim_start_matches(|c: char| {
                 c.is_ascii_whitespace() || c == '\u{b}' || c == '\u{feff}'
             });
-            match after_comment(dialect, rest) {
+            match skip_comment(dialect, rest) {
                 Some(after) if after.len() < rest.len() => rest = after,
-                Some(_) => break after_token(dialect, rest.chars().next()?, rest),
+                Some(_) => break skip_token(dialect, rest.chars().next()?, rest),
                 None => break None,
             }
         };
@@ -31,18 +31,18 @@ impl<'a> Token<'a> {
         let length = rest.len() - after.map_or(0, str::len);
         Some(Self {
             text: &rest[..length],
-            at: text.len() - rest.len(),
-            is_open: after.is_none(),
+            offset: text.len() - rest.len(),
+            is_unterminated: after.is_none(),
         })
     }
 
     /// The offset after it.
     pub fn end(&self) -> usize {
-        self.at + self.text.len()
+        self.offset + self.text.len()
     }
 
     /// Whether it is one of these words, which spaces separate, in any case.
-    pub fn is(&self, words: &str) -> bool {
+    pub fn is_any_of(&self, words: &str) -> bool {
         words
             .as_bytes()
             .split(|byte| *byte == b' ')
@@ -56,46 +56,47 @@ impl<'a> Token<'a> {
     }
 
     /// Whether it begins or ends a comment that MySQL executes.
-    pub fn is_mark(&self) -> bool {
-        self.text == "*/" || self.text.starts_with("/*") && !self.is_open
+    pub fn is_comment_delimiter(&self) -> bool {
+        self.text == "*/" || self.text.starts_with("/*") && !self.is_unterminated
     }
 
     /// The text between dollar quotes.
-    pub fn body(&self) -> Option<&'a str> {
+    pub fn dollar_quoted_body(&self) -> Option<&'a str> {
         let delimiter_length = self.text.strip_prefix('$')?.find('$')? + 2;
         self.text[delimiter_length..].strip_suffix(&self.text[..delimiter_length])
     }
 }
 
 /// All tokens of a text.
-pub fn tokens(dialect: Dialect, text: &str) -> impl Iterator<Item = Token<'_>> {
-    std::iter::successors(Token::next(dialect, text, 0), move |last| {
-        Token::next(dialect, text, last.end())
+pub fn tokens(dialect: SqlDialect, text: &str) -> impl Iterator<Item = SqlToken<'_>> {
+    std::iter::successors(SqlToken::next(dialect, text, 0), move |last| {
+        SqlToken::next(dialect, text, last.end())
     })
 }
 
 /// The text after the comment at its start, if it has one. `None` if that doesn't end.
-fn after_comment(dialect: Dialect, text: &str) -> Option<&str> {
-    let is_mysql = dialect == Dialect::Mysql;
+fn skip_comment(dialect: SqlDialect, text: &str) -> Option<&str> {
+    let is_mysql = dialect == SqlDialect::Mysql;
 
     // MySQL reads `a--b` as a subtraction.
     let has_dashes = text
         .strip_prefix("--")
         .is_some_and(|rest| !(is_mysql && rest.starts_with(|c| c > ' ')));
     if has_dashes || is_mysql && text.starts_with('#') {
-        let is_end = |c| c == '\n' || c == '\r' && dialect == Dialect::Postgres;
+        let is_end = |c| c == '\n' || c == '\r' && dialect == SqlDialect::Postgres;
         return Some(text.split_once(is_end).map_or("", |(_, rest)| rest));
     }
 
     let mut rest = match text.strip_prefix("/*") {
-        Some(rest) if after_mark(dialect, text).is_none() => rest,
+        Some(rest) if skip_comment_delimiter(dialect, text).is_none() => rest,
         _ => return Some(text),
     };
 
     // Only PostgreSQL nests comments.
     let mut depth = 1;
     while depth > 0 {
-        let is_mark = |pair: &[u8]| pair == b"*/" || pair == b"/*" && dialect == Dialect::Postgres;
+        let is_mark =
+            |pair: &[u8]| pair == b"*/" || pair == b"/*" && dialect == SqlDialect::Postgres;
         let at = rest.as_bytes().windows(2).position(is_mark)?;
         depth += if rest[at..].starts_with('/') { 1 } else { -1 };
         rest = &rest[at + 2..];
@@ -104,8 +105,8 @@ fn after_comment(dialect: Dialect, text: &str) -> Option<&str> {
 }
 
 /// The text after the start (`/*!50000`) or the end of a comment that MySQL executes.
-fn after_mark(dialect: Dialect, text: &str) -> Option<&str> {
-    if dialect != Dialect::Mysql {
+fn skip_comment_delimiter(dialect: SqlDialect, text: &str) -> Option<&str> {
+    if dialect != SqlDialect::Mysql {
         return None;
     }
 
@@ -119,10 +120,10 @@ fn after_mark(dialect: Dialect, text: &str) -> Option<&str> {
 }
 
 /// The text after the token at its start. `None` if that doesn't end.
-fn after_token(dialect: Dialect, first: char, text: &str) -> Option<&str> {
+fn skip_token(dialect: SqlDialect, first: char, text: &str) -> Option<&str> {
     let is_word = |c: char| c.is_alphanumeric() || matches!(c, '_' | '$');
     let rest = &text[first.len_utf8()..];
-    let is_postgres = dialect == Dialect::Postgres;
+    let is_postgres = dialect == SqlDialect::Postgres;
 
     // A dollar-quoted string, as in `$tag$ text $tag$`.
     if is_postgres
@@ -138,21 +139,21 @@ fn after_token(dialect: Dialect, first: char, text: &str) -> Option<&str> {
     }
 
     match first {
-        '\'' | '"' => after_quote(rest, first, dialect == Dialect::Mysql),
-        '`' if !is_postgres => after_quote(rest, first, false),
-        '[' if dialect == Dialect::Sqlite => Some(rest.split_once(']')?.1),
-        'e' | 'E' if is_postgres && rest.starts_with('\'') => after_quote(&rest[1..], '\'', true),
+        '\'' | '"' => skip_quoted(rest, first, dialect == SqlDialect::Mysql),
+        '`' if !is_postgres => skip_quoted(rest, first, false),
+        '[' if dialect == SqlDialect::Sqlite => Some(rest.split_once(']')?.1),
+        'e' | 'E' if is_postgres && rest.starts_with('\'') => skip_quoted(&rest[1..], '\'', true),
         ':' => Some(rest.strip_prefix(':').unwrap_or(rest)),
         '?' => Some(rest.trim_start_matches(|c: char| c.is_ascii_digit())),
         '@' if !is_postgres => Some(rest.trim_start_matches(|c| is_word(c) || c == '@')),
         _ if is_word(first) => Some(rest.trim_start_matches(is_word)),
-        _ => after_mark(dialect, text).or(Some(rest)),
+        _ => skip_comment_delimiter(dialect, text).or(Some(rest)),
     }
 }
 
 /// The text after the closing quote. A doubled quote does not close, nor does one after a backslash
 /// if the string `has_escapes`.
-fn after_quote(text: &str, quote: char, has_escapes: bool) -> Option<&str> {
+fn skip_quoted(text: &str, quote: char, has_escapes: bool) -> Option<&str> {
     let mut chars = text.chars();
     loop {
         match chars.next()? {

@@ -11,24 +11,24 @@ use hourhand_store::StoreError;
 use rusqlite::Row;
 
 use super::tx::{Tx, is_keyed_lane};
-use crate::tables::rows::part_of_number;
+use crate::tables::rows::lane_part_of_stored;
 
 /// How many jobs one transaction shifts.
-const STEP: u64 = 2_000;
+const JOBS_PER_STEP: u64 = 2_000;
 
 /// An unfinished correction.
-struct Correction {
+struct ClockCorrection {
     /// The anchor whose times are moved. They belong to the next anchor then.
     anchor: i64,
     by_ms: i64,
     /// When the old anchor was set, and when it was replaced, both by the old clock.
     since_ms: i64,
     until_ms: i64,
-    record: i64,
+    last_shifted_record: i64,
 }
 
 /// A waiting job whose due time may need shifting, with the key of its row in `waiting`.
-struct Place {
+struct JobToShift {
     record: i64,
     lane: i64,
     part: u8,
@@ -36,7 +36,7 @@ struct Place {
     place: i64,
 }
 
-impl Place {
+impl JobToShift {
     fn from_row(row: &Row<'_>) -> rusqlite::Result<Self> {
         let priority = row.get(2)?;
         let crashes = row.get(3)?;
@@ -44,7 +44,7 @@ impl Place {
         Ok(Self {
             record: row.get(0)?,
             lane: row.get(1)?,
-            part: part_of_number(priority, crashes),
+            part: lane_part_of_stored(priority, crashes),
             due_ms: row.get(4)?,
             place: row.get(5)?,
         })
@@ -52,28 +52,28 @@ impl Place {
 }
 
 /// Runs the next step of an unfinished clock correction. Returns whether more steps remain.
-pub(crate) fn go_on(tx: &Tx<'_>) -> Result<bool, StoreError> {
-    let Some(correction) = Correction::load(tx)? else {
+pub(crate) fn continue_correction(tx: &Tx<'_>) -> Result<bool, StoreError> {
+    let Some(correction) = ClockCorrection::load(tx)? else {
         return Ok(false);
     };
 
-    let is_first_step = correction.record == 0;
+    let is_first_step = correction.last_shifted_record == 0;
     if is_first_step {
-        correction.move_leases_and_ids(tx)?;
-        correction.move_rates(tx)?;
+        correction.shift_leases_and_ids(tx)?;
+        correction.shift_rate_limits(tx)?;
     }
 
     let (last_record, jobs_in_step): (u64, u64) = tx
         .row(
             "SELECT ifnull(max(record), 0), count(*) FROM (SELECT record FROM jobs WHERE record > ?1 ORDER BY record LIMIT ?2)",
-            (correction.record, STEP),
+            (correction.last_shifted_record, JOBS_PER_STEP),
             |row| Ok((row.get(0)?, row.get(1)?)),
         )?
         .unwrap_or_default();
-    correction.move_waiting(tx, last_record)?;
-    correction.move_finished(tx, last_record)?;
+    correction.shift_waiting_jobs(tx, last_record)?;
+    correction.shift_finished_jobs(tx, last_record)?;
 
-    if jobs_in_step == STEP {
+    if jobs_in_step == JOBS_PER_STEP {
         tx.exec("UPDATE anchors SET record = ?1", [last_record])?;
         return Ok(true);
     }
@@ -87,7 +87,7 @@ pub(crate) fn go_on(tx: &Tx<'_>) -> Result<bool, StoreError> {
     Ok(false)
 }
 
-impl Correction {
+impl ClockCorrection {
     fn load(tx: &Tx<'_>) -> Result<Option<Self>, StoreError> {
         let sql = "SELECT moving, by_ms, since_ms, until_ms, record FROM anchors WHERE moving IS NOT NULL";
         tx.row(sql, [], |row| {
@@ -96,13 +96,13 @@ impl Correction {
                 by_ms: row.get(1)?,
                 since_ms: row.get(2)?,
                 until_ms: row.get(3)?,
-                record: row.get(4)?,
+                last_shifted_record: row.get(4)?,
             })
         })
     }
 
     /// Shifts all leases and remembered ids in one step. The runners' slots and the size limit for ids bound their number.
-    fn move_leases_and_ids(&self, tx: &Tx<'_>) -> Result<(), StoreError> {
+    fn shift_leases_and_ids(&self, tx: &Tx<'_>) -> Result<(), StoreError> {
         tx.exec(
             "UPDATE leases SET claimed_ms = max(claimed_ms + ?2, 1), due_ms = iif(anchor = ?1, max(due_ms + ?2, 1), due_ms), \
              anchor = iif(anchor = ?1, ?1 + 1, anchor)",
@@ -129,7 +129,7 @@ impl Correction {
     }
 
     /// Keeps rates from holding jobs back for as long as the clock was set back.
-    fn move_rates(&self, tx: &Tx<'_>) -> Result<(), StoreError> {
+    fn shift_rate_limits(&self, tx: &Tx<'_>) -> Result<(), StoreError> {
         let was_set_back = self.by_ms < 0;
         if !was_set_back {
             return Ok(());
@@ -140,7 +140,7 @@ impl Correction {
             [self.by_ms],
         )?;
         if shifted_rows > 0 {
-            tx.note_gates();
+            tx.mark_gates_changed();
             tx.exec(
                 "INSERT INTO changed_gates SELECT gate FROM rests WHERE gate LIKE 'l%'",
                 [],
@@ -150,13 +150,13 @@ impl Correction {
     }
 
     /// Shifts the due times of delayed jobs, up to `last_record`.
-    fn move_waiting(&self, tx: &Tx<'_>, last_record: u64) -> Result<(), StoreError> {
+    fn shift_waiting_jobs(&self, tx: &Tx<'_>, last_record: u64) -> Result<(), StoreError> {
         let jobs = tx.rows(
             "SELECT jobs.record, jobs.lane, priority, ifnull(crashes, 0), ifnull(past.due_ms, jobs.due_ms), ifnull(place, jobs.record) \
              FROM jobs LEFT JOIN past ON past.record = jobs.record \
              WHERE jobs.record > ?1 AND jobs.record <= ?2 AND ifnull(state, 'w') = 'w'",
-            (self.record, last_record),
-            Place::from_row,
+            (self.last_shifted_record, last_record),
+            JobToShift::from_row,
         )?;
 
         for job in jobs {
@@ -193,12 +193,12 @@ impl Correction {
     /// Shifts the end and expiry times of finished jobs, up to `last_record`. After the clock was
     /// set back, some timestamps occur twice. Jobs with those are skipped: a job that ended since
     /// the correction already has the new time.
-    fn move_finished(&self, tx: &Tx<'_>, last_record: u64) -> Result<(), StoreError> {
+    fn shift_finished_jobs(&self, tx: &Tx<'_>, last_record: u64) -> Result<(), StoreError> {
         tx.exec(
             "UPDATE past SET ended_ms = max(ended_ms + ?3, 1), expire_ms = max(expire_ms + ?3, 1), forget_ms = max(forget_ms + ?3, 1) \
              WHERE record > ?1 AND record <= ?2 AND lane IS NOT NULL AND ended_ms BETWEEN ?4 AND ?5 \
              AND NOT ended_ms BETWEEN ?5 + ?3 AND ?6",
-            (self.record, last_record, self.by_ms, self.since_ms, self.until_ms, tx.now_ms),
+            (self.last_shifted_record, last_record, self.by_ms, self.since_ms, self.until_ms, tx.now_ms),
         )
         .map(drop)
     }

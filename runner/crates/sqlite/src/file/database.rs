@@ -23,28 +23,28 @@ use rusqlite::config::DbConfig;
 use tokio::sync::oneshot;
 use tokio::time::timeout;
 
-use super::errors::{is_broken, store_error};
-use super::files::{Files, Paths, bytes_of};
+use super::errors::{breaks_connection, store_error};
+use super::files::{DatabaseFileIds, DatabasePaths, file_size};
 use super::open;
-use super::open::wait_for_locks;
-use super::time::{AccessMode, Reading, StoreTime};
-use super::tx::{RowCache, Tx};
-use super::writer::{Call, Ran, Writer};
+use super::open::set_busy_timeout;
+use super::time::{AccessMode, AnchoredClock, StoreClockReading};
+use super::tx::{RowIdCache, Tx};
+use super::writer::{QueuedWriteCall, WriteCallOutcome, WriterThread};
 use crate::SqliteOptions;
 
 /// Most idle connections for reads.
-const READERS_KEPT: usize = 4;
+const IDLE_READERS_MAX: usize = 4;
 /// How long to wait for the connections to a replaced file to close.
-const CLOSING_MAX: Duration = Duration::from_secs(2);
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long one attempt to checkpoint a deleted write-ahead log waits for readers.
-const PARTING_PATIENCE: Duration = Duration::from_millis(20);
+const RESCUE_CHECKPOINT_TIMEOUT: Duration = Duration::from_millis(20);
 /// The pause between two checks whether the old connections are closed.
-const CLOSING_NAP: Duration = Duration::from_millis(1);
+const CLOSE_POLL_INTERVAL: Duration = Duration::from_millis(1);
 
 /// Whether a successful call must survive a power failure. Enqueues, settles, reclaims and operator actions must.
 /// Claims, heartbeats, logs and pruning need not.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Durable {
+pub(crate) enum NeedsFsync {
     /// Yes, if the store's durability is `full`.
     Yes,
     /// No: lost work would be done again.
@@ -52,102 +52,102 @@ pub(crate) enum Durable {
 }
 
 /// The connections to the file, and the settings that writer, readers and subscribers share.
-pub(crate) struct Shared {
+pub(crate) struct ConnectionPool {
     pub(crate) path: PathBuf,
     pub(crate) namespace: Name,
     pub(crate) options: SqliteOptions,
-    pub(crate) time: StoreTime,
+    pub(crate) clock: AnchoredClock,
     /// Shared by readers; the writer holds it exclusively while it truncates the log, which SQLite can do only without readers.
-    pub(crate) reading: RwLock<()>,
+    pub(crate) wal_truncation_lock: RwLock<()>,
     /// Idle connections, for reads and for the next transaction that writes.
-    readers: Mutex<Vec<Opened>>,
-    writer: Mutex<Option<Opened>>,
+    idle_readers: Mutex<Vec<PooledConnection>>,
+    idle_writer: Mutex<Option<PooledConnection>>,
     /// The files that are in use.
-    current: Mutex<Option<Current>>,
+    files_in_use: Mutex<Option<FilesInUse>>,
     /// Channels to the subscribers. A message means that there may be new signals.
     listeners: Mutex<Vec<mpsc::SyncSender<()>>>,
 }
 
 /// The handle through which all reads and writes reach the file.
-pub(crate) struct Database {
-    pub(crate) shared: Arc<Shared>,
-    calls: Mutex<Option<mpsc::Sender<Call>>>,
+pub(crate) struct StoreDatabase {
+    pub(crate) pool: Arc<ConnectionPool>,
+    call_sender: Mutex<Option<mpsc::Sender<QueuedWriteCall>>>,
 }
 
 /// A connection, with the identities of the files that it opened. The paths may point to other files later.
-pub(crate) struct Opened {
+pub(crate) struct PooledConnection {
     pub(crate) connection: Connection,
-    pub(crate) cache: RefCell<RowCache>,
-    pub(crate) paths: Paths,
+    pub(crate) cache: RefCell<RowIdCache>,
+    pub(crate) paths: DatabasePaths,
     /// Whether a commit waits for the disk.
-    pub(crate) full: bool,
-    files: Files,
-    _user: Arc<()>,
+    pub(crate) syncs_commits: bool,
+    files: DatabaseFileIds,
+    _connection_counter: Arc<()>,
 }
 
 /// The files in use, and a counter of the connections to them.
-struct Current {
-    paths: Paths,
-    files: Files,
-    users: Arc<()>,
+struct FilesInUse {
+    paths: DatabasePaths,
+    files: DatabaseFileIds,
+    connection_counter: Arc<()>,
 }
 
-impl Database {
+impl StoreDatabase {
     pub(crate) fn new(path: PathBuf, namespace: Name, options: SqliteOptions) -> Self {
-        let time = StoreTime::new(Arc::clone(&options.clock));
-        let pool = Shared {
+        let time = AnchoredClock::new(Arc::clone(&options.clock));
+        let pool = ConnectionPool {
             path,
             namespace,
             options,
-            time,
-            reading: RwLock::new(()),
-            readers: Mutex::default(),
-            writer: Mutex::default(),
-            current: Mutex::default(),
+            clock: time,
+            wal_truncation_lock: RwLock::new(()),
+            idle_readers: Mutex::default(),
+            idle_writer: Mutex::default(),
+            files_in_use: Mutex::default(),
             listeners: Mutex::default(),
         };
 
         Self {
-            shared: Arc::new(pool),
-            calls: Mutex::new(None),
+            pool: Arc::new(pool),
+            call_sender: Mutex::new(None),
         }
     }
 
     /// Runs a call in a transaction that writes.
     pub(crate) async fn write<T: Send + 'static>(
         &self,
-        durable: Durable,
+        durable: NeedsFsync,
         work: impl FnOnce(&Tx<'_>) -> Result<T, StoreError> + Send + 'static,
     ) -> Result<T, StoreError> {
         let (reply_sender, reply) = oneshot::channel();
         let run = move |tx: Result<&Tx<'_>, StoreError>| {
             if reply_sender.is_closed() {
-                return Ran::Gone;
+                return WriteCallOutcome::Abandoned;
             }
 
             let result = tx.and_then(|tx| {
-                guarded(|| {
+                catch_panic(|| {
                     let value = work(tx)?;
                     tx.end_call()?;
                     Ok(value)
                 })
             });
             match result {
-                Ok(value) => Ran::Done(Box::new(move |committed| {
+                Ok(value) => WriteCallOutcome::Done(Box::new(move |committed| {
                     drop(reply_sender.send(committed.map(|()| value)))
                 })),
-                Err(error) => Ran::Failed(
+                Err(error) => WriteCallOutcome::Failed(
                     error.clone(),
                     Box::new(move |_| drop(reply_sender.send(Err(error)))),
                 ),
             }
         };
 
-        self.send(Call {
+        self.send_to_writer(QueuedWriteCall {
             durable,
             run: Box::new(run),
         })?;
-        self.wait(reply).await
+        self.await_reply(reply).await
     }
 
     /// Runs a call on a snapshot, without writing.
@@ -155,36 +155,36 @@ impl Database {
         &self,
         work: impl FnOnce(&Tx<'_>) -> Result<T, StoreError> + Send + 'static,
     ) -> Result<T, StoreError> {
-        let pool = Arc::clone(&self.shared);
+        let pool = Arc::clone(&self.pool);
         let (reply_sender, reply) = oneshot::channel();
 
         // Boxed, so that Tokio's task is compiled once, and not for each read.
         let read: Box<dyn FnOnce() + Send> =
             Box::new(move || drop(reply_sender.send(pool.read(work))));
         tokio::task::spawn_blocking(read);
-        self.wait(reply).await
+        self.await_reply(reply).await
     }
 
-    async fn wait<T>(
+    async fn await_reply<T>(
         &self,
         reply: oneshot::Receiver<Result<T, StoreError>>,
     ) -> Result<T, StoreError> {
-        let path = self.shared.path.display();
-        match timeout(self.shared.options.call_timeout, reply).await {
+        let path = self.pool.path.display();
+        match timeout(self.pool.options.call_timeout, reply).await {
             Ok(Ok(result)) => result,
             Ok(Err(_)) => Err(StoreError::Unreachable(format!(
                 "{path}: the call was cancelled"
             ))),
             Err(_) => Err(StoreError::Unreachable(format!(
                 "{path}: no answer within {} s; another program may have locked the file",
-                self.shared.options.call_timeout.as_secs_f32()
+                self.pool.options.call_timeout.as_secs_f32()
             ))),
         }
     }
 
     /// Passes a call to the writer. The first call starts it.
-    fn send(&self, call: Call) -> Result<(), StoreError> {
-        let mut call_sender = self.calls.lock();
+    fn send_to_writer(&self, call: QueuedWriteCall) -> Result<(), StoreError> {
+        let mut call_sender = self.call_sender.lock();
         let call = match &*call_sender {
             None => call,
             Some(sender) => match sender.send(call) {
@@ -195,10 +195,10 @@ impl Database {
         };
 
         let (sender, receiver) = mpsc::channel();
-        let pool = Arc::clone(&self.shared);
+        let pool = Arc::clone(&self.pool);
         std::thread::Builder::new()
             .name("sqlite".to_owned())
-            .spawn(move || Writer::new(pool).serve(&receiver))
+            .spawn(move || WriterThread::new(pool).serve(&receiver))
             .map_err(|error| {
                 StoreError::NotReady(format!("cannot start the store's writer: {error}"))
             })?;
@@ -209,19 +209,19 @@ impl Database {
     }
 }
 
-impl Opened {
+impl PooledConnection {
     /// Whether one of its files was replaced or deleted. Other connections may then not see its writes.
-    pub(crate) fn is_left(&self) -> bool {
-        self.paths.look() != self.files
+    pub(crate) fn is_outdated(&self) -> bool {
+        self.paths.current_ids() != self.files
     }
 
     /// Checkpoints a deleted write-ahead log into the file. Returns false while a reader still needs the log.
-    fn bring_in(&mut self) -> rusqlite::Result<bool> {
-        if !self.paths.miss_the_log(&self.files) {
+    fn checkpoint_deleted_wal(&mut self) -> rusqlite::Result<bool> {
+        if !self.paths.was_wal_deleted(&self.files) {
             return Ok(true);
         }
 
-        wait_for_locks(&mut self.connection, PARTING_PATIENCE)?;
+        set_busy_timeout(&mut self.connection, RESCUE_CHECKPOINT_TIMEOUT)?;
         self.connection
             .query_row("PRAGMA wal_checkpoint(TRUNCATE)", [], |row| {
                 Ok(row.get::<_, i64>(0)? == 0)
@@ -229,10 +229,10 @@ impl Opened {
     }
 }
 
-impl Drop for Opened {
+impl Drop for PooledConnection {
     fn drop(&mut self) {
         // Other programs may have written to the log using a new `-shm` index. SQLite would delete those writes on close.
-        if self.is_left() {
+        if self.is_outdated() {
             let kept = self
                 .connection
                 .set_db_config(DbConfig::SQLITE_DBCONFIG_NO_CKPT_ON_CLOSE, true);
@@ -246,7 +246,7 @@ impl Drop for Opened {
 }
 
 /// Runs a call, and turns a panic into an error of that call alone.
-fn guarded<T>(work: impl FnOnce() -> Result<T, StoreError>) -> Result<T, StoreError> {
+fn catch_panic<T>(work: impl FnOnce() -> Result<T, StoreError>) -> Result<T, StoreError> {
     catch_unwind(AssertUnwindSafe(work)).unwrap_or_else(|_| {
         Err(StoreError::Refused(
             "an internal error of the store; please report the message in the log".to_owned(),
@@ -254,15 +254,15 @@ fn guarded<T>(work: impl FnOnce() -> Result<T, StoreError>) -> Result<T, StoreEr
     })
 }
 
-impl Shared {
+impl ConnectionPool {
     /// Subscribes to notifications: a message in the returned channel means that there may be new signals.
-    pub(crate) fn listen(&self) -> (mpsc::SyncSender<()>, mpsc::Receiver<()>) {
+    pub(crate) fn add_listener(&self) -> (mpsc::SyncSender<()>, mpsc::Receiver<()>) {
         let (sender, receiver) = mpsc::sync_channel(1);
         self.listeners.lock().push(sender.clone());
         (sender, receiver)
     }
 
-    pub(crate) fn poke_listeners(&self) {
+    pub(crate) fn notify_listeners(&self) {
         self.listeners.lock().retain(|listener| {
             let sent = listener.try_send(());
             sent != Err(mpsc::TrySendError::Disconnected(()))
@@ -271,54 +271,55 @@ impl Shared {
 
     /// How long a connection waits for other programs' locks. It is shorter than the call timeout, so that the caller
     /// gets an error that guarantees that nothing was done.
-    pub(crate) fn patience(&self) -> Duration {
+    pub(crate) fn busy_timeout(&self) -> Duration {
         self.options.call_timeout * 9 / 10
     }
 
     /// Takes the idle connection of the last write transaction.
-    pub(crate) fn take_writer(&self) -> Option<Opened> {
-        self.writer.lock().take()
+    pub(crate) fn take_writer(&self) -> Option<PooledConnection> {
+        self.idle_writer.lock().take()
     }
 
-    pub(crate) fn keep_writer(&self, opened: Opened) {
-        *self.writer.lock() = Some(opened);
+    pub(crate) fn return_writer(&self, opened: PooledConnection) {
+        *self.idle_writer.lock() = Some(opened);
     }
 
     /// Opens the file. The caller has no other connection to it.
-    pub(crate) fn open(&self) -> Result<Opened, StoreError> {
-        let mut current = self.current.lock();
+    pub(crate) fn open(&self) -> Result<PooledConnection, StoreError> {
+        let mut current = self.files_in_use.lock();
         if let Some(old) = current.as_ref()
-            && old.paths.look() != old.files
+            && old.paths.current_ids() != old.files
         {
-            self.leave(old)?;
+            self.abandon_outdated_files(old)?;
         }
 
         // Whatever made the open fail, the call has not begun. So report `NotReady`: nothing was done.
-        let connection = open::open(&self.path, self.patience()).map_err(|error| match error {
-            StoreError::Unreachable(reason) => StoreError::NotReady(reason),
-            error => error,
-        })?;
+        let connection =
+            open::open(&self.path, self.busy_timeout()).map_err(|error| match error {
+                StoreError::Unreachable(reason) => StoreError::NotReady(reason),
+                error => error,
+            })?;
 
-        let paths = Paths::of(&self.path);
-        let files = paths.look();
+        let paths = DatabasePaths::new(&self.path);
+        let files = paths.current_ids();
         let users = match current.take() {
-            Some(current) if current.files == files => current.users,
+            Some(current) if current.files == files => current.connection_counter,
             _ => Arc::default(),
         };
         let user = Arc::clone(&users);
-        *current = Some(Current {
+        *current = Some(FilesInUse {
             paths: paths.clone(),
             files,
-            users,
+            connection_counter: users,
         });
 
-        Ok(Opened {
+        Ok(PooledConnection {
             connection,
             cache: RefCell::default(),
             paths,
-            full: false,
+            syncs_commits: false,
             files,
-            _user: user,
+            _connection_counter: user,
         })
     }
 
@@ -326,12 +327,13 @@ impl Shared {
     ///
     /// They must be closed before the next one is opened. A process holds its locks by file, not by connection, and
     /// both connections may share a file. So closing the old one would free the locks of the new one.
-    fn leave(&self, old: &Current) -> Result<(), StoreError> {
+    fn abandon_outdated_files(&self, old: &FilesInUse) -> Result<(), StoreError> {
         let path = self.path.display();
-        let on_disk = old.paths.look();
+        let on_disk = old.paths.current_ids();
         let is_replaced = on_disk.file != old.files.file;
-        let has_old_wal = old.files.log.is_some() && on_disk.log == old.files.log;
-        if is_replaced && bytes_of(&self.path) > 0 && has_old_wal && bytes_of(&old.paths.log) > 0 {
+        let has_old_wal = old.files.wal.is_some() && on_disk.wal == old.files.wal;
+        if is_replaced && file_size(&self.path) > 0 && has_old_wal && file_size(&old.paths.wal) > 0
+        {
             return Err(StoreError::Refused(format!(
                 "{path} was replaced, and the log of the old file is still beside it, which would damage the new one: \
                  end all programs that use it, and move {path}-wal and {path}-shm away"
@@ -354,27 +356,27 @@ impl Shared {
 
     /// Closes each connection to `old` as it becomes idle. The last one checkpoints a deleted log,
     /// after the others have closed.
-    fn close_all_connections(&self, old: &Current) -> Result<(), StoreError> {
+    fn close_all_connections(&self, old: &FilesInUse) -> Result<(), StoreError> {
         let path = self.path.display();
-        let deadline = monotonic() + CLOSING_MAX;
-        let mut last_connection: Option<Opened> = None;
+        let deadline = monotonic() + CLOSE_TIMEOUT;
+        let mut last_connection: Option<PooledConnection> = None;
 
         loop {
-            let mut idle = std::mem::take(&mut *self.readers.lock());
-            idle.extend(self.writer.lock().take());
+            let mut idle = std::mem::take(&mut *self.idle_readers.lock());
+            idle.extend(self.idle_writer.lock().take());
             if last_connection.is_none() {
                 last_connection = idle.pop();
             }
             drop(idle);
 
             // `old` itself holds one reference.
-            let open_connections = Arc::strong_count(&old.users) - 1;
+            let open_connections = Arc::strong_count(&old.connection_counter) - 1;
             let others_are_closed = open_connections == usize::from(last_connection.is_some());
             if others_are_closed {
                 let Some(connection) = &mut last_connection else {
                     return Ok(());
                 };
-                match connection.bring_in() {
+                match connection.checkpoint_deleted_wal() {
                     Ok(true) => return Ok(()),
                     // A reader in another program still needs the log.
                     Ok(false) => {}
@@ -389,70 +391,74 @@ impl Shared {
             }
 
             if monotonic() > deadline {
-                *self.writer.lock() = last_connection;
+                *self.idle_writer.lock() = last_connection;
                 return Err(StoreError::NotReady(format!(
                     "{path}, or a file that SQLite keeps beside it, was replaced or deleted, \
                      and something still works on the old one; try again"
                 )));
             }
-            std::thread::sleep(CLOSING_NAP);
+            std::thread::sleep(CLOSE_POLL_INTERVAL);
         }
     }
 
-    /// As [`Database::read`], on this thread.
+    /// As [`StoreDatabase::read`], on this thread.
     pub(crate) fn read<T>(
         &self,
         work: impl FnOnce(&Tx<'_>) -> Result<T, StoreError>,
     ) -> Result<T, StoreError> {
-        let idle = self.readers.lock().pop();
+        let idle = self.idle_readers.lock().pop();
         let opened = match idle {
-            Some(opened) if !opened.is_left() => opened,
+            Some(opened) if !opened.is_outdated() => opened,
             outdated => {
                 // Put the connection back: `open` needs it to checkpoint a deleted log.
-                self.readers.lock().extend(outdated);
+                self.idle_readers.lock().extend(outdated);
                 self.open()?
             }
         };
 
-        let result = self.read_with(&opened, |tx| guarded(|| work(tx)));
+        let result = self.read_snapshot(&opened, |tx| catch_panic(|| work(tx)));
 
         let is_reusable =
-            !result.as_ref().is_err_and(is_broken) && opened.connection.is_autocommit();
+            !result.as_ref().is_err_and(breaks_connection) && opened.connection.is_autocommit();
         if is_reusable {
-            let mut readers = self.readers.lock();
-            if readers.len() < READERS_KEPT {
+            let mut readers = self.idle_readers.lock();
+            if readers.len() < IDLE_READERS_MAX {
                 readers.push(opened);
             }
         }
         result
     }
 
-    fn read_with<T>(
+    fn read_snapshot<T>(
         &self,
-        opened: &Opened,
+        opened: &PooledConnection,
         work: impl FnOnce(&Tx<'_>) -> Result<T, StoreError>,
     ) -> Result<T, StoreError> {
         let fail = |error: rusqlite::Error| store_error(&error, &self.path);
-        let _blocks_truncation = self.reading.read();
+        let _blocks_truncation = self.wal_truncation_lock.read();
         let snapshot = opened.connection.unchecked_transaction().map_err(fail)?;
 
         let reading = self
-            .time
+            .clock
             .read(&opened.connection, AccessMode::Read)
             .map_err(fail)?;
         let mut tx = self.tx(opened, reading);
-        tx.enter(&self.namespace, AccessMode::Read)?;
+        tx.select_namespace(&self.namespace, AccessMode::Read)?;
 
         let value = work(&tx)?;
         snapshot.commit().map_err(fail)?;
         Ok(value)
     }
 
-    pub(crate) fn tx<'a>(&'a self, opened: &'a Opened, reading: Reading) -> Tx<'a> {
+    pub(crate) fn tx<'a>(
+        &'a self,
+        opened: &'a PooledConnection,
+        reading: StoreClockReading,
+    ) -> Tx<'a> {
         Tx::new(
             &opened.connection,
             &self.path,
-            &opened.paths.log,
+            &opened.paths.wal,
             &self.options,
             &opened.cache,
             reading,

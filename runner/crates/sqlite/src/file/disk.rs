@@ -8,7 +8,7 @@ use std::path::Path;
 
 use hourhand_store::StoreError;
 
-use super::files::bytes_of;
+use super::files::file_size;
 use super::tx::Tx;
 
 /// Bytes that enqueues leave free: enough write-ahead log for the settles and releases of all runners.
@@ -16,11 +16,11 @@ const RESERVE_BYTES: u64 = 16 << 20;
 
 /// Rejects new jobs of this many bytes if they would use the reserve. They count twice: for the write-ahead log and for
 /// the file. The log's current content counts too, because it is still to be copied to the file.
-pub(crate) fn check_room(tx: &Tx<'_>, bytes: u64) -> Result<(), StoreError> {
+pub(crate) fn check_free_space(tx: &Tx<'_>, bytes: u64) -> Result<(), StoreError> {
     let path = tx.path();
-    let needed = needed_bytes(tx.log(), bytes);
+    let needed = needed_bytes(tx.wal_path(), bytes);
 
-    if let Some(space) = room(path)
+    if let Some(space) = disk_space(path)
         && space.free_bytes < needed
     {
         return Err(StoreError::Full(format!(
@@ -40,24 +40,24 @@ pub(crate) fn mebibytes(bytes: u64) -> u64 {
 
 /// The free space that new jobs of this many bytes need, given the current size of the write-ahead log.
 pub(crate) fn needed_bytes(log: &Path, bytes: u64) -> u64 {
-    RESERVE_BYTES + 2 * bytes + bytes_of(log)
+    RESERVE_BYTES + 2 * bytes + file_size(log)
 }
 
 /// Space on the disk of a file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Room {
+pub(crate) struct DiskSpace {
     /// What a user may still write, in bytes.
     pub(crate) free_bytes: u64,
     /// The size of the disk, in bytes.
-    pub(crate) all_bytes: u64,
+    pub(crate) total_bytes: u64,
 }
 
 /// The space on the disk of a file; `None` if `statvfs` fails.
-pub(crate) fn room(path: &Path) -> Option<Room> {
+pub(crate) fn disk_space(path: &Path) -> Option<DiskSpace> {
     let stats = statvfs(path)?;
-    Some(Room {
+    Some(DiskSpace {
         free_bytes: stats.f_bavail * stats.f_frsize,
-        all_bytes: stats.f_blocks * stats.f_frsize,
+        total_bytes: stats.f_blocks * stats.f_frsize,
     })
 }
 
@@ -78,19 +78,19 @@ fn statvfs(path: &Path) -> Option<libc::statvfs> {
 
 /// How well SQLite works on a file system.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Trust {
+pub(crate) enum FileSystemKind {
     /// Locks and shared memory work, as on a local disk.
     Local,
     /// It is in memory, and lost at the next boot.
     Memory,
     /// A network file system or a VM's shared directory. Locks and shared memory do not work across machines.
-    Shared,
+    Network,
     /// It depends on the file system behind it, which is unknown.
     Unknown,
 }
 
 /// The file system of a file. An unknown one counts as local. `None` if `statfs` fails.
-pub(crate) fn file_system(path: &Path) -> Option<(String, Trust)> {
+pub(crate) fn file_system(path: &Path) -> Option<(String, FileSystemKind)> {
     let path = CString::new(path.as_os_str().as_bytes()).ok()?;
     // SAFETY: an all-zero statfs is valid, and the call fills it; the path is a NUL-terminated string that we own.
     let mut stats: libc::statfs = unsafe { std::mem::zeroed() };
@@ -100,34 +100,34 @@ pub(crate) fn file_system(path: &Path) -> Option<(String, Trust)> {
     }
 
     // Some systems return the number in 32 bits with a sign.
-    Some(named(i64::from(stats.f_type as u32)))
+    Some(file_system_by_magic(i64::from(stats.f_type as u32)))
 }
 
 /// The name and kind of the file system with this magic number in `statfs`.
-fn named(magic: i64) -> (String, Trust) {
+fn file_system_by_magic(magic: i64) -> (String, FileSystemKind) {
     let (name, kind) = match magic {
-        0xEF53 => ("ext", Trust::Local),
-        0x5846_5342 => ("xfs", Trust::Local),
-        0x9123_683E => ("btrfs", Trust::Local),
-        0x2FC1_2FC1 => ("zfs", Trust::Local),
-        0xF2F5_2010 => ("f2fs", Trust::Local),
-        0xCA45_1A4E => ("bcachefs", Trust::Local),
-        0x794C_7630 => ("overlayfs", Trust::Local),
-        0x0102_1994 => ("tmpfs", Trust::Memory),
-        0x8584_58F6 => ("ramfs", Trust::Memory),
-        0x6969 => ("nfs", Trust::Shared),
-        0xFF53_4D42 => ("cifs", Trust::Shared),
-        0xFE53_4D42 => ("smb2", Trust::Shared),
-        0x517B => ("smb", Trust::Shared),
-        0x0102_1997 => ("9p", Trust::Shared),
-        0x00C3_6400 => ("ceph", Trust::Shared),
-        0x5346_414F => ("afs", Trust::Shared),
-        0x7375_7245 => ("coda", Trust::Shared),
-        0x0BD0_0BD0 => ("lustre", Trust::Shared),
-        0x4750_4653 => ("gpfs", Trust::Shared),
-        0x786F_4256 => ("vboxsf", Trust::Shared),
-        0x6573_5546 => ("fuse", Trust::Unknown),
-        _ => return (format!("unknown ({magic:#x})"), Trust::Local),
+        0xEF53 => ("ext", FileSystemKind::Local),
+        0x5846_5342 => ("xfs", FileSystemKind::Local),
+        0x9123_683E => ("btrfs", FileSystemKind::Local),
+        0x2FC1_2FC1 => ("zfs", FileSystemKind::Local),
+        0xF2F5_2010 => ("f2fs", FileSystemKind::Local),
+        0xCA45_1A4E => ("bcachefs", FileSystemKind::Local),
+        0x794C_7630 => ("overlayfs", FileSystemKind::Local),
+        0x0102_1994 => ("tmpfs", FileSystemKind::Memory),
+        0x8584_58F6 => ("ramfs", FileSystemKind::Memory),
+        0x6969 => ("nfs", FileSystemKind::Network),
+        0xFF53_4D42 => ("cifs", FileSystemKind::Network),
+        0xFE53_4D42 => ("smb2", FileSystemKind::Network),
+        0x517B => ("smb", FileSystemKind::Network),
+        0x0102_1997 => ("9p", FileSystemKind::Network),
+        0x00C3_6400 => ("ceph", FileSystemKind::Network),
+        0x5346_414F => ("afs", FileSystemKind::Network),
+        0x7375_7245 => ("coda", FileSystemKind::Network),
+        0x0BD0_0BD0 => ("lustre", FileSystemKind::Network),
+        0x4750_4653 => ("gpfs", FileSystemKind::Network),
+        0x786F_4256 => ("vboxsf", FileSystemKind::Network),
+        0x6573_5546 => ("fuse", FileSystemKind::Unknown),
+        _ => return (format!("unknown ({magic:#x})"), FileSystemKind::Local),
     };
     (name.to_owned(), kind)
 }
@@ -138,13 +138,25 @@ mod tests {
 
     #[test]
     fn file_systems_are_known_by_their_numbers() {
-        assert_eq!(named(0x6969), ("nfs".to_owned(), Trust::Shared));
-        assert_eq!(named(0xFF53_4D42), ("cifs".to_owned(), Trust::Shared));
-        assert_eq!(named(0x0102_1994), ("tmpfs".to_owned(), Trust::Memory));
-        assert_eq!(named(7), ("unknown (0x7)".to_owned(), Trust::Local));
+        assert_eq!(
+            file_system_by_magic(0x6969),
+            ("nfs".to_owned(), FileSystemKind::Network)
+        );
+        assert_eq!(
+            file_system_by_magic(0xFF53_4D42),
+            ("cifs".to_owned(), FileSystemKind::Network)
+        );
+        assert_eq!(
+            file_system_by_magic(0x0102_1994),
+            ("tmpfs".to_owned(), FileSystemKind::Memory)
+        );
+        assert_eq!(
+            file_system_by_magic(7),
+            ("unknown (0x7)".to_owned(), FileSystemKind::Local)
+        );
         assert_eq!(
             file_system(Path::new("/proc/self")).map(|(_, trust)| trust),
-            Some(Trust::Local)
+            Some(FileSystemKind::Local)
         );
         assert_eq!(file_system(Path::new("/no/such/file")), None);
     }

@@ -8,7 +8,7 @@ use hourhand_store::StoreError;
 use rusqlite::{ErrorCode, ffi};
 
 use super::disk::is_read_only;
-use super::files::{beside, explicit_parent};
+use super::files::{companion_path, explicit_parent};
 
 /// Converts an SQLite error on the file at `path`.
 pub(crate) fn store_error(error: &rusqlite::Error, path: &Path) -> StoreError {
@@ -20,9 +20,9 @@ pub(crate) fn store_error(error: &rusqlite::Error, path: &Path) -> StoreError {
         Some(ErrorCode::DatabaseBusy | ErrorCode::DatabaseLocked) => StoreError::NotReady(format!(
             "{shown_path}: another program has locked the file for too long: end that program, or try again"
         )),
-        Some(ErrorCode::DiskFull) => full(path),
+        Some(ErrorCode::DiskFull) => disk_full_error(path),
         Some(ErrorCode::OutOfMemory) => StoreError::Full(format!("{shown_path}: no memory left")),
-        Some(ErrorCode::CannotOpen) => StoreError::Unreachable(cannot_open(path)),
+        Some(ErrorCode::CannotOpen) => StoreError::Unreachable(cannot_open_message(path)),
         Some(ErrorCode::ReadOnly) if extended == ffi::SQLITE_READONLY_DBMOVED => {
             StoreError::Unreachable(format!(
                 "{shown_path} was moved or deleted while it was open"
@@ -30,14 +30,16 @@ pub(crate) fn store_error(error: &rusqlite::Error, path: &Path) -> StoreError {
         }
         Some(ErrorCode::PermissionDenied | ErrorCode::ReadOnly) => StoreError::Refused(format!(
             "{shown_path} cannot be written: {}",
-            not_permitted(path)
+            permission_advice(path)
         )),
-        Some(ErrorCode::NotADatabase) => not_a_database(path),
+        Some(ErrorCode::NotADatabase) => not_a_database_error(path),
         Some(ErrorCode::DatabaseCorrupt) => StoreError::Refused(format!(
             "{shown_path} is damaged ({error}): keep a copy, and run `hourhand doctor`"
         )),
         // The `-shm` file could not grow, which also means a full disk.
-        Some(ErrorCode::SystemIoFailure) if extended == ffi::SQLITE_IOERR_SHMSIZE => full(path),
+        Some(ErrorCode::SystemIoFailure) if extended == ffi::SQLITE_IOERR_SHMSIZE => {
+            disk_full_error(path)
+        }
         Some(ErrorCode::SystemIoFailure | ErrorCode::FileLockingProtocolFailed) => {
             StoreError::Unreachable(format!(
                 "{shown_path}: its disk fails ({error}): look at the system's log, and at the disk's health and quota"
@@ -48,19 +50,19 @@ pub(crate) fn store_error(error: &rusqlite::Error, path: &Path) -> StoreError {
 }
 
 /// Whether the connection must not be used again.
-pub(crate) fn is_broken(error: &StoreError) -> bool {
+pub(crate) fn breaks_connection(error: &StoreError) -> bool {
     matches!(error, StoreError::Unreachable(_) | StoreError::Refused(_))
 }
 
 /// The error for a file that is not an SQLite database.
-pub(crate) fn not_a_database(path: &Path) -> StoreError {
+pub(crate) fn not_a_database_error(path: &Path) -> StoreError {
     StoreError::Refused(format!(
         "{} is not an SQLite database: name another file, or move it away",
         path.display()
     ))
 }
 
-fn full(path: &Path) -> StoreError {
+fn disk_full_error(path: &Path) -> StoreError {
     StoreError::Full(format!(
         "{}: the disk is full; free some space, and jobs continue",
         path.display()
@@ -71,14 +73,14 @@ fn full(path: &Path) -> StoreError {
 ///
 /// # Errors
 /// What is wrong with the path.
-pub(crate) fn check_place(path: &Path) -> Result<(), StoreError> {
-    match misplaced(path) {
+pub(crate) fn check_path(path: &Path) -> Result<(), StoreError> {
+    match path_problem(path) {
         Some(problem) => Err(StoreError::Invalid(problem)),
         None => Ok(()),
     }
 }
 
-fn misplaced(path: &Path) -> Option<String> {
+fn path_problem(path: &Path) -> Option<String> {
     let shown_path = path.display();
     if path.is_dir() {
         return Some(format!(
@@ -100,14 +102,14 @@ fn misplaced(path: &Path) -> Option<String> {
     })
 }
 
-fn cannot_open(path: &Path) -> String {
+fn cannot_open_message(path: &Path) -> String {
     let shown_path = path.display();
-    misplaced(path)
-        .unwrap_or_else(|| format!("{shown_path} cannot be opened: {}", not_permitted(path)))
+    path_problem(path)
+        .unwrap_or_else(|| format!("{shown_path} cannot be opened: {}", permission_advice(path)))
 }
 
 /// Why this user can't read or write a file, with what `ls -l` shows.
-fn not_permitted(path: &Path) -> String {
+fn permission_advice(path: &Path) -> String {
     let directory = explicit_parent(path).unwrap_or(Path::new("."));
     if is_read_only(directory) {
         return "its file system is mounted read-only: mount it writable, or name another file"
@@ -145,7 +147,11 @@ fn chown_advice(path: &Path) -> Option<String> {
     let file = path.canonicalize().unwrap_or_else(|_| path.to_owned());
     let directory = file.parent().unwrap_or(Path::new("/"));
 
-    let files = [file.clone(), beside(&file, "-wal"), beside(&file, "-shm")];
+    let files = [
+        file.clone(),
+        companion_path(&file, "-wal"),
+        companion_path(&file, "-shm"),
+    ];
     let root_file = files.iter().find(|file| belongs_to_root(file))?;
     if belongs_to_root(directory) {
         return None;

@@ -19,7 +19,7 @@ pub(crate) struct FileId {
 }
 
 /// The identity of the file that a path leads to.
-fn file_of(path: &Path) -> Option<FileId> {
+fn file_id(path: &Path) -> Option<FileId> {
     let metadata = std::fs::metadata(path).ok()?;
     Some(FileId {
         device: metadata.dev(),
@@ -30,57 +30,57 @@ fn file_of(path: &Path) -> Option<FileId> {
 
 /// The paths of the file and its companions.
 #[derive(Debug, Clone)]
-pub(crate) struct Paths {
+pub(crate) struct DatabasePaths {
     file: PathBuf,
     /// The write-ahead log.
-    pub(crate) log: PathBuf,
+    pub(crate) wal: PathBuf,
     /// The index of the log, which all programs on the file share in memory.
-    index: PathBuf,
+    shm: PathBuf,
 }
 
 /// The identities of the file and its companions at one moment. `None` for a missing file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Files {
+pub(crate) struct DatabaseFileIds {
     pub(crate) file: Option<FileId>,
-    pub(crate) log: Option<FileId>,
-    pub(crate) index: Option<FileId>,
+    pub(crate) wal: Option<FileId>,
+    pub(crate) shm: Option<FileId>,
 }
 
-impl Paths {
-    pub(crate) fn of(file: &Path) -> Self {
+impl DatabasePaths {
+    pub(crate) fn new(file: &Path) -> Self {
         Self {
             file: file.to_owned(),
-            log: beside(file, "-wal"),
-            index: beside(file, "-shm"),
+            wal: companion_path(file, "-wal"),
+            shm: companion_path(file, "-shm"),
         }
     }
 
-    pub(crate) fn look(&self) -> Files {
-        Files {
-            file: file_of(&self.file),
-            log: file_of(&self.log),
-            index: file_of(&self.index),
+    pub(crate) fn current_ids(&self) -> DatabaseFileIds {
+        DatabaseFileIds {
+            file: file_id(&self.file),
+            wal: file_id(&self.wal),
+            shm: file_id(&self.shm),
         }
     }
 
     /// Whether all files of a store in use exist.
-    pub(crate) fn are_whole(&self) -> bool {
-        let ids = self.look();
-        ids.file.is_some() && ids.log.is_some() && ids.index.is_some()
+    pub(crate) fn all_exist(&self) -> bool {
+        let ids = self.current_ids();
+        ids.file.is_some() && ids.wal.is_some() && ids.shm.is_some()
     }
 
     /// Whether the write-ahead log of `ours` was deleted while the file remains, and no new log has been written since.
     /// Then jobs that are only in the deleted log would be lost without a checkpoint.
-    pub(crate) fn miss_the_log(&self, ours: &Files) -> bool {
-        let on_disk = self.look();
-        on_disk.file == ours.file && on_disk.log != ours.log && bytes_of(&self.log) == 0
+    pub(crate) fn was_wal_deleted(&self, ours: &DatabaseFileIds) -> bool {
+        let on_disk = self.current_ids();
+        on_disk.file == ours.file && on_disk.wal != ours.wal && file_size(&self.wal) == 0
     }
 }
 
 /// Lets a new, empty file follow the permissions of its directory. If root created the file, the directory's owner
 /// becomes its owner. If the directory is setgid and group-writable (mode 2770), the group may write the file.
-pub(crate) fn share(new: &Path) -> io::Result<()> {
-    const GROUP_SHARES: u32 = 0o2020;
+pub(crate) fn inherit_directory_permissions(new: &Path) -> io::Result<()> {
+    const SETGID_AND_GROUP_WRITE: u32 = 0o2020;
 
     let directory = new.parent().unwrap_or(Path::new("/")).metadata()?;
     // `O_PATH` does not really open the file, so it affects no locks. `O_NOFOLLOW` guards against another user's symlink.
@@ -95,7 +95,7 @@ pub(crate) fn share(new: &Path) -> io::Result<()> {
     }
 
     let path = format!("/proc/self/fd/{}", file.as_raw_fd());
-    if directory.mode() & GROUP_SHARES == GROUP_SHARES {
+    if directory.mode() & SETGID_AND_GROUP_WRITE == SETGID_AND_GROUP_WRITE {
         std::fs::set_permissions(&path, Permissions::from_mode(0o660))?;
     }
     if metadata.uid() == 0 && directory.uid() != 0 {
@@ -106,7 +106,7 @@ pub(crate) fn share(new: &Path) -> io::Result<()> {
 
 /// An error message if `new` must not be created, because its name with trailing white space already exists. Early
 /// versions treated a newline at the end of a setting as part of the name.
-pub(crate) fn has_longer_name(new: &Path) -> Option<String> {
+pub(crate) fn trailing_whitespace_conflict(new: &Path) -> Option<String> {
     let name = new.file_name()?.as_encoded_bytes();
     let directory = explicit_parent(new).unwrap_or(Path::new("."));
 
@@ -132,12 +132,12 @@ pub(crate) fn explicit_parent(path: &Path) -> Option<&Path> {
 }
 
 /// The size of a file in bytes; 0 if it does not exist.
-pub(crate) fn bytes_of(path: &Path) -> u64 {
+pub(crate) fn file_size(path: &Path) -> u64 {
     std::fs::metadata(path).map_or(0, |file| file.len())
 }
 
 /// A companion of the file. SQLite puts it beside the target of a symbolic link.
-pub(crate) fn beside(path: &Path, suffix: &str) -> PathBuf {
+pub(crate) fn companion_path(path: &Path, suffix: &str) -> PathBuf {
     let mut name = std::fs::canonicalize(path)
         .unwrap_or_else(|_| path.to_owned())
         .into_os_string();
@@ -146,7 +146,7 @@ pub(crate) fn beside(path: &Path, suffix: &str) -> PathBuf {
 }
 
 /// A path that is the same from every working directory. The file need not exist.
-pub(crate) fn settled(path: &Path) -> PathBuf {
+pub(crate) fn absolute_path(path: &Path) -> PathBuf {
     let path = std::path::absolute(path).unwrap_or_else(|_| path.to_owned());
     let directory = path
         .parent()

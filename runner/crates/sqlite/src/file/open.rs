@@ -10,8 +10,11 @@ use hourhand_store::StoreError;
 use rusqlite::config::DbConfig;
 use rusqlite::{Connection, ErrorCode, OpenFlags, TransactionBehavior, ffi};
 
-use super::errors::{not_a_database, store_error};
-use super::files::{Paths, beside, bytes_of, has_longer_name, share};
+use super::errors::{not_a_database_error, store_error};
+use super::files::{
+    DatabasePaths, companion_path, file_size, inherit_directory_permissions,
+    trailing_whitespace_conflict,
+};
 
 /// Marks the file as ours, in its header: "Hour".
 const APPLICATION_ID: i32 = 0x486f_7572;
@@ -30,16 +33,16 @@ pub(crate) const MIGRATIONS: [&str; 11] = [
     include_str!("../migrations/schema_11.sql"),
 ];
 /// Prepared statements that a connection keeps.
-const STATEMENTS_KEPT: usize = 160;
+const STATEMENT_CACHE_CAPACITY: usize = 160;
 /// The size of a connection's page cache, in pages.
 const CACHE_PAGES: u32 = 8_000;
 /// The size that the write-ahead log shrinks to after a checkpoint, in bytes, so that it does not stay at its peak size.
-const LOG_BYTES_KEPT: u32 = 16 << 20;
+const WAL_BYTES_KEPT: u32 = 16 << 20;
 /// The sleeps between retries while another program holds a lock: short at first, then long.
-const NAP_SHORT: Duration = Duration::from_micros(300);
-const NAP_LONG: Duration = Duration::from_millis(2);
+const SHORT_RETRY_DELAY: Duration = Duration::from_micros(300);
+const LONG_RETRY_DELAY: Duration = Duration::from_millis(2);
 /// How many short pauses come first.
-const SHORT_NAPS: i32 = 40;
+const SHORT_RETRIES: i32 = 40;
 
 /// Opens the file, creates it if it does not exist, and migrates it to this version. Waits for other programs up to
 /// `timeout`.
@@ -49,11 +52,13 @@ const SHORT_NAPS: i32 = 40;
 pub(crate) fn open(path: &Path, timeout: Duration) -> Result<Connection, StoreError> {
     let deadline = monotonic() + timeout;
     loop {
-        match attempt(path, deadline) {
+        match try_open(path, deadline) {
             // Another program is creating the file. SQLite fails at once where waiting could deadlock, so retry here.
-            Err(StoreError::NotReady(_)) if monotonic() < deadline => std::thread::sleep(NAP_LONG),
+            Err(StoreError::NotReady(_)) if monotonic() < deadline => {
+                std::thread::sleep(LONG_RETRY_DELAY)
+            }
             Ok(mut connection) => {
-                wait_for_locks(&mut connection, timeout)
+                set_busy_timeout(&mut connection, timeout)
                     .map_err(|error| store_error(&error, path))?;
                 return Ok(connection);
             }
@@ -62,34 +67,34 @@ pub(crate) fn open(path: &Path, timeout: Duration) -> Result<Connection, StoreEr
     }
 }
 
-fn attempt(path: &Path, deadline: Monotonic) -> Result<Connection, StoreError> {
-    let fail = |error: rusqlite::Error| cannot_read(&error, path);
+fn try_open(path: &Path, deadline: Monotonic) -> Result<Connection, StoreError> {
+    let fail = |error: rusqlite::Error| read_error(&error, path);
 
     // SQLite treats a one-byte file as empty, and some relative names as special names instead of files.
-    if bytes_of(path) == 1 {
-        return Err(not_a_database(path));
+    if file_size(path) == 1 {
+        return Err(not_a_database_error(path));
     }
     let file = std::path::absolute(path).unwrap_or_else(|_| path.to_owned());
-    if others_use_deleted(path, &file).map_err(fail)? {
-        return Err(deleted(path));
+    if others_use_deleted_wal(path, &file).map_err(fail)? {
+        return Err(deleted_wal_error(path));
     }
 
-    let has_wal = bytes_of(&beside(path, "-wal")) > 0;
+    let has_wal = file_size(&companion_path(path, "-wal")) > 0;
     if !file.exists()
-        && let Some(reason) = has_longer_name(&file)
+        && let Some(reason) = trailing_whitespace_conflict(&file)
     {
         return Err(StoreError::Refused(reason));
     }
 
-    make(&file);
+    create_empty_file(&file);
     let flags = OpenFlags::SQLITE_OPEN_READ_WRITE
         | OpenFlags::SQLITE_OPEN_CREATE
         | OpenFlags::SQLITE_OPEN_NO_MUTEX;
     let mut connection = Connection::open_with_flags(&file, flags).map_err(fail)?;
 
     let time_left = deadline.saturating_duration_since(monotonic());
-    wait_for_locks(&mut connection, time_left).map_err(fail)?;
-    connection.set_prepared_statement_cache_capacity(STATEMENTS_KEPT);
+    set_busy_timeout(&mut connection, time_left).map_err(fail)?;
+    connection.set_prepared_statement_cache_capacity(STATEMENT_CACHE_CAPACITY);
     // Without this, SQLite prepares some statements again on each call, in case other parameter values need another query plan.
     connection
         .set_db_config(DbConfig::SQLITE_DBCONFIG_ENABLE_QPSG, true)
@@ -102,13 +107,13 @@ fn attempt(path: &Path, deadline: Monotonic) -> Result<Connection, StoreError> {
         .map_err(fail)?;
     // In one snapshot, because another program may be creating the tables.
     let snapshot = connection.unchecked_transaction().map_err(fail)?;
-    let version = version_of(&snapshot, path, APPLICATION_ID, MIGRATIONS.len())?;
+    let version = schema_version(&snapshot, path, APPLICATION_ID, MIGRATIONS.len())?;
     drop(snapshot);
     connection
         .set_db_config(skip_checkpoint_on_close, false)
         .map_err(fail)?;
 
-    prepare(&mut connection, path, version)?;
+    configure_and_migrate(&mut connection, path, version)?;
     // Read once, so that SQLite creates `-wal` and `-shm` now, and they are recorded as this connection's files.
     connection
         .pragma_query_value(None, "user_version", |_| Ok(()))
@@ -121,9 +126,9 @@ fn attempt(path: &Path, deadline: Monotonic) -> Result<Connection, StoreError> {
 /// # Errors
 /// As for opening it, and when the copy can't be written.
 pub fn copy_if_older(path: &Path, copy: &Path) -> Result<bool, StoreError> {
-    let fail = |error: rusqlite::Error| cannot_read(&error, path);
+    let fail = |error: rusqlite::Error| read_error(&error, path);
     let file = std::path::absolute(path).unwrap_or_else(|_| path.to_owned());
-    let has_log = bytes_of(&beside(path, "-wal")) > 0;
+    let has_log = file_size(&companion_path(path, "-wal")) > 0;
 
     // A read-only connection would leave its `-wal` and `-shm` behind.
     let flags = OpenFlags::SQLITE_OPEN_READ_WRITE | OpenFlags::SQLITE_OPEN_NO_MUTEX;
@@ -133,7 +138,7 @@ pub fn copy_if_older(path: &Path, copy: &Path) -> Result<bool, StoreError> {
         .map_err(fail)?;
 
     let is_older =
-        version_of(&connection, path, APPLICATION_ID, MIGRATIONS.len())? < MIGRATIONS.len();
+        schema_version(&connection, path, APPLICATION_ID, MIGRATIONS.len())? < MIGRATIONS.len();
     if is_older {
         connection
             .execute("VACUUM INTO ?1", [copy.to_string_lossy()])
@@ -144,14 +149,14 @@ pub fn copy_if_older(path: &Path, copy: &Path) -> Result<bool, StoreError> {
 
 /// Converts the error of a read while the store is opened. SQLite reports a short read only if the write-ahead log was
 /// deleted or truncated. Nothing has been written yet, so the caller may retry.
-fn cannot_read(error: &rusqlite::Error, path: &Path) -> StoreError {
+fn read_error(error: &rusqlite::Error, path: &Path) -> StoreError {
     match error.sqlite_extended_error_code() {
-        Some(ffi::SQLITE_IOERR_SHORT_READ) => deleted(path),
+        Some(ffi::SQLITE_IOERR_SHORT_READ) => deleted_wal_error(path),
         _ => store_error(error, path),
     }
 }
 
-fn deleted(path: &Path) -> StoreError {
+fn deleted_wal_error(path: &Path) -> StoreError {
     let place = path.display();
     StoreError::NotReady(format!(
         "{place}-wal or {place}-shm was deleted while other programs use the store, and only they still have its last jobs. \
@@ -163,8 +168,8 @@ fn deleted(path: &Path) -> StoreError {
 /// program writes to new ones. They checkpoint the deleted log with their next call, and this
 /// program waits until then. If one of the two files is missing, SQLite gets an exclusive lock only
 /// when no other program has the store open.
-fn others_use_deleted(path: &Path, file: &Path) -> rusqlite::Result<bool> {
-    if bytes_of(path) == 0 || Paths::of(path).are_whole() {
+fn others_use_deleted_wal(path: &Path, file: &Path) -> rusqlite::Result<bool> {
+    if file_size(path) == 0 || DatabasePaths::new(path).all_exist() {
         return Ok(false);
     }
 
@@ -181,8 +186,8 @@ fn others_use_deleted(path: &Path, file: &Path) -> rusqlite::Result<bool> {
 
 /// Creates an empty file with mode 0660 if there is none, without opening it (see `files`). SQLite would make it
 /// writable only for the owner, and `-wal` and `-shm` copy its permissions. With 0660 the umask decides whether the
-/// group may share the store, unless the directory grants that (see [`share`]). Other users may not read payloads.
-pub(crate) fn make(path: &Path) {
+/// group may share the store, unless the directory grants that (see [`inherit_directory_permissions`]). Other users may not read payloads.
+pub(crate) fn create_empty_file(path: &Path) {
     let Ok(name) = CString::new(path.as_os_str().as_bytes()) else {
         return;
     };
@@ -191,13 +196,13 @@ pub(crate) fn make(path: &Path) {
     let is_created = unsafe { libc::mknod(name.as_ptr(), libc::S_IFREG | 0o660, 0) } == 0;
     if is_created {
         // If this fails, the file keeps its creator's ownership and mode.
-        let _ = share(path);
+        let _ = inherit_directory_permissions(path);
     }
 }
 
 /// Installs a busy handler that retries for up to `timeout`. Its sleeps are short, so that it
 /// notices a released lock quickly.
-pub(crate) fn wait_for_locks(
+pub(crate) fn set_busy_timeout(
     connection: &mut Connection,
     timeout: Duration,
 ) -> rusqlite::Result<()> {
@@ -207,17 +212,21 @@ pub(crate) fn wait_for_locks(
             deadline = monotonic() + timeout;
         }
 
-        let delay = if retries < SHORT_NAPS {
-            NAP_SHORT
+        let delay = if retries < SHORT_RETRIES {
+            SHORT_RETRY_DELAY
         } else {
-            NAP_LONG
+            LONG_RETRY_DELAY
         };
         std::thread::sleep(delay);
         monotonic() < deadline
     }))
 }
 
-fn prepare(connection: &mut Connection, path: &Path, version: usize) -> Result<(), StoreError> {
+fn configure_and_migrate(
+    connection: &mut Connection,
+    path: &Path,
+    version: usize,
+) -> Result<(), StoreError> {
     let fail = |error: rusqlite::Error| store_error(&error, path);
     if version == 0 {
         // This takes effect only in an empty file, outside a transaction.
@@ -237,7 +246,7 @@ fn prepare(connection: &mut Connection, path: &Path, version: usize) -> Result<(
     }
 
     for (name, value) in [
-        ("journal_size_limit", LOG_BYTES_KEPT),
+        ("journal_size_limit", WAL_BYTES_KEPT),
         ("cache_size", CACHE_PAGES),
         ("foreign_keys", 0),
     ] {
@@ -264,7 +273,7 @@ fn prepare(connection: &mut Connection, path: &Path, version: usize) -> Result<(
 
 /// The schema version of a database with this `application_id`; 0 if it is empty. A version above
 /// `max_version` is an error. Must run in a transaction.
-pub(crate) fn version_of(
+pub(crate) fn schema_version(
     connection: &Connection,
     path: &Path,
     application_id: i32,
@@ -273,7 +282,7 @@ pub(crate) fn version_of(
     let read_pragma = |name: &str| {
         connection
             .pragma_query_value(None, name, |row| row.get::<_, i32>(0))
-            .map_err(|error| cannot_read(&error, path))
+            .map_err(|error| read_error(&error, path))
     };
     let stored_id = read_pragma("application_id")?;
     let version = read_pragma("user_version")?;
@@ -282,7 +291,7 @@ pub(crate) fn version_of(
     if stored_id != application_id {
         let tables: u32 = connection
             .query_row("SELECT count(*) FROM sqlite_schema", [], |row| row.get(0))
-            .map_err(|error| cannot_read(&error, path))?;
+            .map_err(|error| read_error(&error, path))?;
         let is_empty = stored_id == 0 && version == 0 && tables == 0;
         if !is_empty {
             return Err(StoreError::Refused(format!(
@@ -307,7 +316,7 @@ fn migrate(connection: &mut Connection, path: &Path) -> Result<(), StoreError> {
         .map_err(fail)?;
 
     // Another program may have migrated it meanwhile.
-    let version = version_of(&transaction, path, APPLICATION_ID, MIGRATIONS.len())?;
+    let version = schema_version(&transaction, path, APPLICATION_ID, MIGRATIONS.len())?;
     for migration in &MIGRATIONS[version..] {
         transaction.execute_batch(migration).map_err(fail)?;
     }

@@ -13,11 +13,11 @@ use rusqlite::{Connection, OptionalExtension};
 /// The largest difference from the wall clock that is ignored, in microseconds.
 const TOLERANCE_US: u64 = 1_000_000;
 /// How long a larger difference must last before the clock is corrected, in microseconds.
-const BELIEVED_AFTER_US: u64 = 60_000_000;
+const CORRECT_AFTER_US: u64 = 60_000_000;
 /// Readings of the two clocks at most this far apart count as simultaneous, in microseconds.
-const APART_US: u64 = 50;
+const SAMPLE_SPREAD_US_MAX: u64 = 50;
 /// How often the clocks are read at most to get simultaneous readings.
-const READINGS: usize = 8;
+const SAMPLES_MAX: usize = 8;
 
 /// Whether a caller may change the file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -51,7 +51,7 @@ impl HostClockSample {
 }
 
 /// Reads the store's clock.
-pub(crate) struct StoreTime {
+pub(crate) struct AnchoredClock {
     clock: Arc<dyn HostClock>,
     /// Since when the wall clock differs, in microseconds since the boot.
     disagrees_since: Mutex<Option<u64>>,
@@ -61,24 +61,24 @@ pub(crate) struct StoreTime {
 
 /// The store's clock, as it was read.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Reading {
+pub(crate) struct StoreClockReading {
     /// Now, in microseconds since 1970.
     pub(crate) now_us: u64,
     /// The number of the current anchor, which increases whenever the offset is set; 0 before the first write to the store.
     pub(crate) anchor: i64,
     /// Whether a correction is still shifting the times of an earlier anchor.
-    pub(crate) moving: bool,
+    pub(crate) is_correcting: bool,
 }
 
 /// The clock's state in the file.
-struct Known {
-    boot: String,
+struct StoredClockAnchor {
+    boot_id: String,
     offset_us: i64,
     anchor: i64,
-    moving: bool,
+    is_correcting: bool,
 }
 
-impl StoreTime {
+impl AnchoredClock {
     pub(crate) fn new(clock: Arc<dyn HostClock>) -> Self {
         Self {
             clock,
@@ -100,15 +100,15 @@ impl StoreTime {
         &self,
         connection: &Connection,
         access: AccessMode,
-    ) -> rusqlite::Result<Reading> {
-        let sample = self.both();
-        let stored = known(connection)?;
+    ) -> rusqlite::Result<StoreClockReading> {
+        let sample = self.sample_host_clocks();
+        let stored = load_anchor(connection)?;
         let mut anchor = stored.as_ref().map_or(0, |stored| stored.anchor);
-        let was_correcting = stored.as_ref().is_some_and(|stored| stored.moving);
+        let was_correcting = stored.as_ref().is_some_and(|stored| stored.is_correcting);
 
         // An offset from an earlier boot is meaningless.
         let anchored_us = stored
-            .filter(|stored| stored.boot == self.clock.boot_id())
+            .filter(|stored| stored.boot_id == self.clock.boot_id())
             .map(|stored| sample.since_boot_us.saturating_add_signed(stored.offset_us));
 
         // An unfinished correction ends before the next one.
@@ -116,7 +116,7 @@ impl StoreTime {
         let may_correct = may_write && anchor > 0 && !was_correcting;
         let mut wrong_now_us = None;
         let now_us = match anchored_us {
-            Some(anchored_us) if may_correct && self.is_wrong(anchored_us, sample) => {
+            Some(anchored_us) if may_correct && self.needs_correction(anchored_us, sample) => {
                 wrong_now_us = Some(anchored_us);
                 sample.wall_us
             }
@@ -138,19 +138,19 @@ impl StoreTime {
         }
 
         self.offset_us.store(offset_us, Relaxed);
-        Ok(Reading {
+        Ok(StoreClockReading {
             now_us,
             anchor,
-            moving: was_correcting || wrong_now_us.is_some(),
+            is_correcting: was_correcting || wrong_now_us.is_some(),
         })
     }
 
     /// Reads the boot clock and the wall clock as close together as possible. A pause between them would skew the
     /// anchor for good.
-    fn both(&self) -> HostClockSample {
+    fn sample_host_clocks(&self) -> HostClockSample {
         let mut best = HostClockSample::take(&*self.clock);
-        for _ in 1..READINGS {
-            if best.spread_us <= APART_US {
+        for _ in 1..SAMPLES_MAX {
+            if best.spread_us <= SAMPLE_SPREAD_US_MAX {
                 break;
             }
             best = best.min(HostClockSample::take(&*self.clock));
@@ -159,7 +159,7 @@ impl StoreTime {
     }
 
     /// Whether the store's clock has differed from the wall clock for long enough.
-    fn is_wrong(&self, store_now_us: u64, sample: HostClockSample) -> bool {
+    fn needs_correction(&self, store_now_us: u64, sample: HostClockSample) -> bool {
         let mut since = self.disagrees_since.lock();
         if store_now_us.abs_diff(sample.wall_us) <= TOLERANCE_US {
             *since = None;
@@ -168,7 +168,7 @@ impl StoreTime {
 
         let began_us = *since.get_or_insert(sample.since_boot_us);
         let disagreed_for_us = sample.since_boot_us.saturating_sub(began_us);
-        if disagreed_for_us < BELIEVED_AFTER_US {
+        if disagreed_for_us < CORRECT_AFTER_US {
             return false;
         }
 
@@ -177,16 +177,16 @@ impl StoreTime {
     }
 }
 
-fn known(connection: &Connection) -> rusqlite::Result<Option<Known>> {
+fn load_anchor(connection: &Connection) -> rusqlite::Result<Option<StoredClockAnchor>> {
     let sql = "SELECT boot, offset_us, ifnull(anchor, 0), moving IS NOT NULL FROM clock LEFT JOIN anchors USING (one) WHERE one = 1";
     connection
         .prepare_cached(sql)?
         .query_row([], |row| {
-            Ok(Known {
-                boot: row.get(0)?,
+            Ok(StoredClockAnchor {
+                boot_id: row.get(0)?,
                 offset_us: row.get(1)?,
                 anchor: row.get(2)?,
-                moving: row.get(3)?,
+                is_correcting: row.get(3)?,
             })
         })
         .optional()
@@ -224,12 +224,12 @@ mod tests {
 
     /// A fake clock that tests set: wall clock and time since boot, in microseconds.
     #[derive(Default)]
-    struct Hands {
+    struct FakeClock {
         wall_us: AtomicU64,
         boot_us: AtomicU64,
     }
 
-    impl HostClock for Hands {
+    impl HostClock for FakeClock {
         fn wall_us(&self) -> u64 {
             self.wall_us.load(Relaxed)
         }
@@ -241,7 +241,7 @@ mod tests {
         }
     }
 
-    fn tables() -> Connection {
+    fn migrated_database() -> Connection {
         let connection = Connection::open_in_memory().expect("a database");
         for step in super::super::open::MIGRATIONS {
             connection.execute_batch(step).expect("tables");
@@ -250,14 +250,14 @@ mod tests {
     }
 
     #[test]
-    fn a_step_of_the_wall_clock_counts_only_after_a_minute() {
-        let clock = Arc::new(Hands::default());
+    fn wall_clock_jump_is_adopted_only_after_a_minute() {
+        let clock = Arc::new(FakeClock::default());
         let set = |wall: u64, boot: u64| {
             clock.wall_us.store(wall * 1_000_000, Relaxed);
             clock.boot_us.store(boot * 1_000_000, Relaxed);
         };
-        let connection = tables();
-        let time = StoreTime::new(clock.clone());
+        let connection = migrated_database();
+        let time = AnchoredClock::new(clock.clone());
         let now = || {
             let reading = time.read(&connection, AccessMode::Write).expect("a time");
             reading.now_us / 1_000_000
@@ -279,7 +279,7 @@ mod tests {
         set(561, 141);
         assert_eq!(now(), 561, "for over a minute");
 
-        let other = StoreTime::new(clock.clone());
+        let other = AnchoredClock::new(clock.clone());
         set(9_000, 150);
         let reading = other.read(&connection, AccessMode::Read).expect("a time");
         assert_eq!(reading.now_us / 1_000_000, 570, "the anchor is shared");
@@ -292,12 +292,12 @@ mod tests {
 
     /// A machine that pauses for 30 ms after each of the first readings of its wall clock.
     #[derive(Default)]
-    struct Busy {
+    struct StallingClock {
         boot: AtomicU64,
         readings: AtomicU64,
     }
 
-    impl HostClock for Busy {
+    impl HostClock for StallingClock {
         fn wall_us(&self) -> u64 {
             let wall = 7_000_000 + self.boot.load(Relaxed);
             if self.readings.fetch_add(1, Relaxed) < 3 {
@@ -314,9 +314,9 @@ mod tests {
     }
 
     #[test]
-    fn a_machine_that_is_busy_does_not_move_the_anchor() {
-        let connection = tables();
-        StoreTime::new(Arc::new(Busy::default()))
+    fn stall_between_clock_readings_does_not_skew_the_anchor() {
+        let connection = migrated_database();
+        AnchoredClock::new(Arc::new(StallingClock::default()))
             .read(&connection, AccessMode::Write)
             .expect("a time");
         let offset: u64 = connection

@@ -4,14 +4,14 @@ use std::cell::{Cell, RefCell};
 use std::collections::HashMap;
 use std::path::Path;
 
-use hourhand_core::job::Due;
+use hourhand_core::job::DueTime;
 use hourhand_core::names::Name;
 use hourhand_store::checks::random_text;
-use hourhand_store::{IdMemory, Lane, Lease, StoreError};
+use hourhand_store::{IdRetention, Lane, Lease, StoreError};
 use rusqlite::{Connection, OptionalExtension, Params, Row};
 
 use super::errors::store_error;
-use super::time::{AccessMode, Reading};
+use super::time::{AccessMode, StoreClockReading};
 use crate::{SqlEdit, SqliteOptions};
 
 /// The length of the random identity of a store and namespace.
@@ -32,14 +32,14 @@ pub(crate) fn last_of_full_page<T>(rows: &[T], page_size: u64) -> Option<&T> {
 
 /// Cached ids of rows that are never deleted. A connection keeps them until a transaction fails.
 #[derive(Debug, Default)]
-pub(crate) struct RowCache {
+pub(crate) struct RowIdCache {
     namespaces: HashMap<Name, i64>,
-    lanes: HashMap<(i64, Lane), LaneNumbers>,
+    lanes: HashMap<(i64, Lane), LaneRowIds>,
 }
 
 /// The row ids of a lane and its queue.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-pub(crate) struct LaneNumbers {
+pub(crate) struct LaneRowIds {
     pub(crate) lane: i64,
     pub(crate) queue: i64,
 }
@@ -48,11 +48,11 @@ pub(crate) struct LaneNumbers {
 pub(crate) struct Tx<'a> {
     connection: &'a Connection,
     path: &'a Path,
-    log: &'a Path,
-    edits: &'a [SqlEdit],
-    cache: &'a RefCell<RowCache>,
+    wal_path: &'a Path,
+    sql_edits: &'a [SqlEdit],
+    cache: &'a RefCell<RowIdCache>,
     /// How long the ids of jobs that this process ends stay reserved, and the size limit of all remembered ids.
-    pub(crate) id_memory: IdMemory,
+    pub(crate) id_memory: IdRetention,
     /// The namespace's row id; 0, which matches no row, before the first write.
     pub(crate) ns: i64,
     pub(crate) now_us: u64,
@@ -60,58 +60,62 @@ pub(crate) struct Tx<'a> {
     /// The clock's current anchor. It is stored with delays, so that a clock correction can shift them.
     pub(crate) anchor: i64,
     /// Whether a clock correction is still shifting times. Those not yet shifted may seem to have passed.
-    pub(crate) correcting: bool,
+    pub(crate) is_correcting_clock: bool,
     signalled: Cell<bool>,
     /// Whether any job has a key or a batch; cached on first use.
     uses_gates: Cell<Option<bool>>,
     /// The change in each lane's number of waiting jobs since the call began.
-    waiting: RefCell<HashMap<i64, i64>>,
+    waiting_deltas: RefCell<HashMap<i64, i64>>,
 }
 
 impl<'a> Tx<'a> {
-    /// Creates the handle of a transaction. [`Self::enter`] selects the namespace afterwards.
+    /// Creates the handle of a transaction. [`Self::select_namespace`] selects the namespace afterwards.
     pub(crate) fn new(
         connection: &'a Connection,
         path: &'a Path,
         wal_path: &'a Path,
         options: &'a SqliteOptions,
-        cache: &'a RefCell<RowCache>,
-        clock: Reading,
+        cache: &'a RefCell<RowIdCache>,
+        clock: StoreClockReading,
     ) -> Self {
         Self {
             connection,
             path,
-            log: wal_path,
-            edits: &options.sql_edits,
+            wal_path,
+            sql_edits: &options.sql_edits,
             cache,
             id_memory: options.id_memory,
             ns: 0,
             now_us: clock.now_us,
             now_ms: clock.now_us / 1_000,
             anchor: clock.anchor,
-            correcting: clock.moving,
+            is_correcting_clock: clock.is_correcting,
             signalled: Cell::new(false),
             uses_gates: Cell::default(),
-            waiting: RefCell::default(),
+            waiting_deltas: RefCell::default(),
         }
     }
 
     /// Sets the time of the next call, in microseconds since 1970.
-    pub(crate) fn tell_time(&mut self, now_us: u64) {
+    pub(crate) fn set_time(&mut self, now_us: u64) {
         self.now_us = now_us;
         self.now_ms = now_us / 1_000;
     }
 
     /// The anchor to store with a due time: 0 for an absolute time that has not passed, otherwise the clock's anchor.
-    pub(crate) fn anchor_of(&self, due: Due) -> i64 {
+    pub(crate) fn anchor_of(&self, due: DueTime) -> i64 {
         match due {
-            Due::At(ms) if ms >= self.now_ms => 0,
-            Due::At(_) | Due::In(_) => self.anchor,
+            DueTime::At(ms) if ms >= self.now_ms => 0,
+            DueTime::At(_) | DueTime::In(_) => self.anchor,
         }
     }
 
     /// Selects the namespace. With write access, creates it if there is none.
-    pub(crate) fn enter(&mut self, namespace: &Name, access: AccessMode) -> Result<(), StoreError> {
+    pub(crate) fn select_namespace(
+        &mut self,
+        namespace: &Name,
+        access: AccessMode,
+    ) -> Result<(), StoreError> {
         if let Some(ns) = self.cache.borrow().namespaces.get(namespace) {
             self.ns = *ns;
             return Ok(());
@@ -147,11 +151,11 @@ impl<'a> Tx<'a> {
     }
 
     /// The file's write-ahead log.
-    pub(crate) fn log(&self) -> &Path {
-        self.log
+    pub(crate) fn wal_path(&self) -> &Path {
+        self.wal_path
     }
 
-    pub(crate) fn error(&self, error: &rusqlite::Error) -> StoreError {
+    pub(crate) fn convert_error(&self, error: &rusqlite::Error) -> StoreError {
         store_error(error, self.path)
     }
 
@@ -159,7 +163,7 @@ impl<'a> Tx<'a> {
     pub(crate) fn exec(&self, sql: &str, params: impl Params) -> Result<usize, StoreError> {
         self.prepare(sql)
             .and_then(|mut statement| statement.execute(params))
-            .map_err(|error| self.error(&error))
+            .map_err(|error| self.convert_error(&error))
     }
 
     /// The first row, if there is one.
@@ -171,7 +175,7 @@ impl<'a> Tx<'a> {
     ) -> Result<Option<T>, StoreError> {
         self.prepare(sql)
             .and_then(|mut statement| statement.query_row(params, read).optional())
-            .map_err(|error| self.error(&error))
+            .map_err(|error| self.convert_error(&error))
     }
 
     /// Whether the query returns a row.
@@ -202,7 +206,7 @@ impl<'a> Tx<'a> {
     ) -> Result<Vec<T>, StoreError> {
         self.prepare(sql)
             .and_then(|mut statement| statement.query_map(params, read)?.collect())
-            .map_err(|error| self.error(&error))
+            .map_err(|error| self.convert_error(&error))
     }
 
     /// A single number; 0 when there is no row.
@@ -213,7 +217,7 @@ impl<'a> Tx<'a> {
 
     /// Prepares a cached statement, with the first matching fault of a mutation test applied.
     fn prepare(&self, sql: &str) -> rusqlite::Result<rusqlite::CachedStatement<'a>> {
-        let edit = self.edits.iter().find(|edit| sql.contains(&edit.find));
+        let edit = self.sql_edits.iter().find(|edit| sql.contains(&edit.find));
         match edit {
             None => self.connection.prepare_cached(sql),
             Some(edit) => {
@@ -224,7 +228,7 @@ impl<'a> Tx<'a> {
     }
 
     /// The lane's row, if there is one.
-    pub(crate) fn find_lane(&self, lane: &Lane) -> Result<Option<LaneNumbers>, StoreError> {
+    pub(crate) fn find_lane(&self, lane: &Lane) -> Result<Option<LaneRowIds>, StoreError> {
         let key = (self.ns, lane.clone());
         if let Some(row) = self.cache.borrow().lanes.get(&key) {
             return Ok(Some(*row));
@@ -233,7 +237,7 @@ impl<'a> Tx<'a> {
         let found = self.row(
             "SELECT lane, queue FROM queues JOIN lanes USING (queue) WHERE ns = ?1 AND name = ?2 AND kind = ?3",
             (self.ns, lane.queue.as_str(), lane.kind.as_str()),
-            |row| Ok(LaneNumbers { lane: row.get(0)?, queue: row.get(1)? }),
+            |row| Ok(LaneRowIds { lane: row.get(0)?, queue: row.get(1)? }),
         )?;
         if let Some(row) = found {
             self.cache.borrow_mut().lanes.insert(key, row);
@@ -243,10 +247,10 @@ impl<'a> Tx<'a> {
 
     /// The row ids of those lanes that exist, each followed by its lane for keys unless `lanes` names that. Each
     /// comes with its index in `lanes`.
-    pub(crate) fn with_keys<'l>(
+    pub(crate) fn find_lanes_including_keyed<'l>(
         &self,
         lanes: impl Iterator<Item = &'l Lane> + Clone,
-    ) -> Result<Vec<(usize, LaneNumbers)>, StoreError> {
+    ) -> Result<Vec<(usize, LaneRowIds)>, StoreError> {
         let uses_gates = self.uses_gates()?;
         let listed_keyed_lanes: Vec<&Lane> =
             lanes.clone().filter(|lane| lane.is_for_keys()).collect();
@@ -271,12 +275,12 @@ impl<'a> Tx<'a> {
     }
 
     /// The lane's row. Creates it, and its queue's, if there is none.
-    pub(crate) fn lane(&self, lane: &Lane) -> Result<LaneNumbers, StoreError> {
+    pub(crate) fn find_or_create_lane(&self, lane: &Lane) -> Result<LaneRowIds, StoreError> {
         if let Some(found) = self.find_lane(lane)? {
             return Ok(found);
         }
 
-        let queue = self.make_queue(&lane.queue)?;
+        let queue = self.find_or_create_queue(&lane.queue)?;
         // Numbers below 0 are for jobs with keys: see schema_8.sql.
         let row_id_sql = if lane.is_for_keys() {
             "(SELECT min(ifnull(min(lane), 0), 0) - 1 FROM lanes)"
@@ -293,7 +297,7 @@ impl<'a> Tx<'a> {
     }
 
     /// The row of a queue. Creates it if there is none.
-    pub(crate) fn make_queue(&self, queue: &Name) -> Result<i64, StoreError> {
+    pub(crate) fn find_or_create_queue(&self, queue: &Name) -> Result<i64, StoreError> {
         self.exec(
             "INSERT OR IGNORE INTO queues (ns, name) VALUES (?1, ?2)",
             (self.ns, queue.as_str()),
@@ -317,7 +321,7 @@ impl<'a> Tx<'a> {
     }
 
     /// Issues the next number of the sequence, for a record id, a place or a version.
-    pub(crate) fn next_number(&self) -> Result<u64, StoreError> {
+    pub(crate) fn next_sequence_number(&self) -> Result<u64, StoreError> {
         self.number(
             "UPDATE sequence SET last = last + 1 WHERE one = 1 RETURNING last",
             [],
@@ -325,21 +329,21 @@ impl<'a> Tx<'a> {
     }
 
     /// Adds `delta` to a lane's count of waiting jobs.
-    pub(crate) fn count_waiting(&self, lane: i64, delta: i64) {
+    pub(crate) fn adjust_waiting_count(&self, lane: i64, delta: i64) {
         if is_keyed_lane(lane) {
-            self.note_gates();
+            self.mark_gates_changed();
         }
-        *self.waiting.borrow_mut().entry(lane).or_default() += delta;
+        *self.waiting_deltas.borrow_mut().entry(lane).or_default() += delta;
     }
 
     /// Takes this call's changes to the counts of waiting jobs. The writer applies them before the commit, or drops
     /// them if the call failed.
-    pub(crate) fn take_waiting(&self) -> HashMap<i64, i64> {
-        self.waiting.take()
+    pub(crate) fn take_waiting_deltas(&self) -> HashMap<i64, i64> {
+        self.waiting_deltas.take()
     }
 
     /// Records that this call changes a gate. The triggers in schema_8.sql then write signals for the jobs that may start.
-    pub(crate) fn note_gates(&self) {
+    pub(crate) fn mark_gates_changed(&self) {
         self.uses_gates.set(Some(true));
         self.signalled.set(true);
     }
@@ -375,20 +379,20 @@ impl<'a> Tx<'a> {
     }
 
     /// Takes a job that has ended out of its batch.
-    pub(crate) fn end_member(&self, record: u64, state: &str) -> Result<(), StoreError> {
+    pub(crate) fn end_batch_member(&self, record: u64, state: &str) -> Result<(), StoreError> {
         if !self.uses_gates()? {
             return Ok(());
         }
 
         if self.exists("SELECT 1 FROM members WHERE record = ?1", [record])? {
-            self.note_gates();
+            self.mark_gates_changed();
             self.exec("INSERT INTO ended_members VALUES (?1, ?2)", (record, state))?;
         }
         Ok(())
     }
 
     /// Deletes the records from `first` to `last`.
-    pub(crate) fn forget_jobs(&self, first: u64, last: u64) -> Result<(), StoreError> {
+    pub(crate) fn delete_job_records(&self, first: u64, last: u64) -> Result<(), StoreError> {
         self.exec(
             "DELETE FROM jobs WHERE record BETWEEN ?1 AND ?2",
             (first, last),
@@ -400,7 +404,7 @@ impl<'a> Tx<'a> {
         for record in first..=last {
             let has_key_or_batch = "SELECT 1 FROM keyed WHERE record = ?1 UNION ALL SELECT 1 FROM members WHERE record = ?1";
             if self.exists(has_key_or_batch, [record])? {
-                self.note_gates();
+                self.mark_gates_changed();
                 self.exec("INSERT INTO gone_jobs VALUES (?1)", [record])?;
             }
         }

@@ -11,37 +11,38 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use hourhand_core::hex;
 use hourhand_core::names::{JobId, Name};
-use hourhand_store::{Finding, JobRef, RepairStore, SetAside, Severity, StoreError};
+use hourhand_store::{DoctorFinding, JobRef, QuarantinedEntry, RepairStore, Severity, StoreError};
 use rusqlite::types::ValueRef;
 use rusqlite::{Params, Row};
 use serde_json::{Value, json};
 
 use crate::SqliteStore;
-use crate::file::database::Durable;
+use crate::file::database::NeedsFsync;
 use crate::file::tx::Tx;
-use crate::tables::lane_heads::Heads;
+use crate::tables::lane_heads::WaitingJobInserter;
 use crate::tables::rows::QuarantineReason;
 
 mod counters;
 mod file;
 mod jobs;
-mod rest;
+mod other_tables;
 
-const STEP: u64 = 500;
+const ROWS_PER_STEP: u64 = 500;
 
 /// Checks the rows of a table after a cursor, or from the start. Returns the cursor of the last
 /// row that it has read; `None` at the end of the table.
-type TableScanFn<C> = fn(&Tx<'_>, &mut Sight, Option<C>) -> Result<Option<C>, StoreError>;
+type TableScanFn<C> = fn(&Tx<'_>, &mut DoctorStep, Option<C>) -> Result<Option<C>, StoreError>;
 
 #[async_trait]
 impl RepairStore for SqliteStore {
-    async fn doctor(&self, repair: bool) -> Result<Vec<Finding>, StoreError> {
-        let pool = Arc::clone(&self.database.shared);
-        let task =
-            tokio::task::spawn_blocking(move || file::look(&pool.path, &pool.options, repair));
-        let file_report = task.await.map_err(ended)??;
+    async fn doctor(&self, repair: bool) -> Result<Vec<DoctorFinding>, StoreError> {
+        let pool = Arc::clone(&self.database.pool);
+        let task = tokio::task::spawn_blocking(move || {
+            file::check_file(&pool.path, &pool.options, repair)
+        });
+        let file_report = task.await.map_err(cancelled_error)??;
 
-        let mut findings = Findings::default();
+        let mut findings = DoctorFindings::default();
         findings.add(file_report.findings);
         if !file_report.tables_are_usable {
             return Ok(findings.list);
@@ -53,21 +54,23 @@ impl RepairStore for SqliteStore {
             DoctorMode::Check
         };
         self.check_all_rows(mode, &mut findings).await?;
-        self.look_at_counters(mode, &mut findings).await?;
+        self.check_counters(mode, &mut findings).await?;
 
         let has_only_warnings = findings
             .list
             .iter()
             .all(|finding| finding.severity == Severity::Warning);
         if has_only_warnings {
-            self.step(DoctorMode::Check, &mut findings, counters::take_census)
+            self.run_doctor_step(DoctorMode::Check, &mut findings, counters::check_job_count)
                 .await?;
         }
         Ok(findings.list)
     }
 
-    async fn set_aside(&self, limit: usize) -> Result<Vec<SetAside>, StoreError> {
-        self.database.read(move |tx| entries(tx, limit)).await
+    async fn set_aside(&self, limit: usize) -> Result<Vec<QuarantinedEntry>, StoreError> {
+        self.database
+            .read(move |tx| quarantined_entries(tx, limit))
+            .await
     }
 }
 
@@ -83,31 +86,38 @@ impl SqliteStore {
     async fn check_all_rows(
         &self,
         mode: DoctorMode,
-        findings: &mut Findings,
+        findings: &mut DoctorFindings,
     ) -> Result<(), StoreError> {
-        self.step(mode, findings, jobs::look_at_lanes).await?;
-        self.walk(mode, findings, jobs::look_at_entries).await?;
-        self.walk(mode, findings, jobs::look_at_leases).await?;
-        self.walk(mode, findings, jobs::look_at_records).await?;
+        self.run_doctor_step(mode, findings, jobs::check_lanes)
+            .await?;
+        self.scan_table(mode, findings, jobs::check_lane_entries)
+            .await?;
+        self.scan_table(mode, findings, jobs::check_leases).await?;
+        self.scan_table(mode, findings, jobs::check_records).await?;
 
-        self.walk(mode, findings, rest::check_histories).await?;
-        self.walk(mode, findings, rest::look_at_logs).await?;
-        self.walk(mode, findings, rest::check_progress).await?;
-        self.walk(mode, findings, rest::look_at_ids).await?;
-        self.walk(mode, findings, rest::look_at_state).await
+        self.scan_table(mode, findings, other_tables::check_histories)
+            .await?;
+        self.scan_table(mode, findings, other_tables::check_logs)
+            .await?;
+        self.scan_table(mode, findings, other_tables::check_progress)
+            .await?;
+        self.scan_table(mode, findings, other_tables::check_ids)
+            .await?;
+        self.scan_table(mode, findings, other_tables::check_state)
+            .await
     }
 
     /// Runs `check` step by step until it has reached the end of its table.
-    async fn walk<C: Send + 'static>(
+    async fn scan_table<C: Send + 'static>(
         &self,
         mode: DoctorMode,
-        findings: &mut Findings,
+        findings: &mut DoctorFindings,
         check: TableScanFn<C>,
     ) -> Result<(), StoreError> {
         let mut cursor = None;
         loop {
             cursor = self
-                .step(mode, findings, move |tx, step| check(tx, step, cursor))
+                .run_doctor_step(mode, findings, move |tx, step| check(tx, step, cursor))
                 .await?;
             if cursor.is_none() {
                 return Ok(());
@@ -116,43 +126,43 @@ impl SqliteStore {
     }
 
     /// Runs `check` in a transaction of its own, and adds what it reports to `findings`.
-    async fn step<T: Send + 'static>(
+    async fn run_doctor_step<T: Send + 'static>(
         &self,
         mode: DoctorMode,
-        findings: &mut Findings,
-        check: impl FnOnce(&Tx<'_>, &mut Sight) -> Result<T, StoreError> + Send + 'static,
+        findings: &mut DoctorFindings,
+        check: impl FnOnce(&Tx<'_>, &mut DoctorStep) -> Result<T, StoreError> + Send + 'static,
     ) -> Result<T, StoreError> {
-        let mut step = Sight {
+        let mut step = DoctorStep {
             repair: mode == DoctorMode::Repair,
-            found: Vec::new(),
-            heads: Heads::default(),
-            number_max: findings.number_max,
+            findings: Vec::new(),
+            inserter: WaitingJobInserter::default(),
+            max_sequence_number: findings.max_sequence_number,
         };
         let work = move |tx: &Tx<'_>| {
             let value = check(tx, &mut step)?;
-            std::mem::take(&mut step.heads).signal(tx)?;
+            std::mem::take(&mut step.inserter).wake_lanes(tx)?;
             Ok((value, step))
         };
 
         let (value, step) = match mode {
-            DoctorMode::Repair => self.database.write(Durable::Yes, work).await?,
+            DoctorMode::Repair => self.database.write(NeedsFsync::Yes, work).await?,
             DoctorMode::Check => {
                 // Bypass the call timeout: this read may take longer, and blocks no other call.
-                let pool = Arc::clone(&self.database.shared);
+                let pool = Arc::clone(&self.database.pool);
                 tokio::task::spawn_blocking(move || pool.read(work))
                     .await
-                    .map_err(ended)??
+                    .map_err(cancelled_error)??
             }
         };
 
-        findings.add(step.found);
-        findings.number_max = step.number_max;
+        findings.add(step.findings);
+        findings.max_sequence_number = step.max_sequence_number;
         Ok(value)
     }
 }
 
 /// The lane entries in quarantine, the newest first.
-fn entries(tx: &Tx<'_>, limit: usize) -> Result<Vec<SetAside>, StoreError> {
+fn quarantined_entries(tx: &Tx<'_>, limit: usize) -> Result<Vec<QuarantinedEntry>, StoreError> {
     tx.rows(
         "SELECT at_ms, what, ifnull(was.name || ':' || lanes.kind, 'lane ' || aside.lane), aside.due_ms, aside.record, \
          of.name, jobs.id FROM aside \
@@ -164,7 +174,7 @@ fn entries(tx: &Tx<'_>, limit: usize) -> Result<Vec<SetAside>, StoreError> {
     )
 }
 
-fn read_quarantined_entry(row: &Row<'_>) -> rusqlite::Result<SetAside> {
+fn read_quarantined_entry(row: &Row<'_>) -> rusqlite::Result<QuarantinedEntry> {
     let job_ref = |queue: Option<String>, id: Option<String>| {
         Some(JobRef {
             queue: Name::new(&queue?).ok()?,
@@ -175,12 +185,12 @@ fn read_quarantined_entry(row: &Row<'_>) -> rusqlite::Result<SetAside> {
     let record: i64 = row.get(4)?;
     let has_invalid_values = row.get::<_, String>(1)? == QuarantineReason::InvalidValues.as_str();
     let reason = if has_invalid_values {
-        SetAside::DIRT
+        QuarantinedEntry::DIRT
     } else {
-        SetAside::ORPHAN
+        QuarantinedEntry::ORPHAN
     };
 
-    Ok(SetAside {
+    Ok(QuarantinedEntry {
         at_ms: row.get(0)?,
         place: row.get(2)?,
         entry: format!("record {record}, due at {due_ms}"),
@@ -189,23 +199,23 @@ fn read_quarantined_entry(row: &Row<'_>) -> rusqlite::Result<SetAside> {
     })
 }
 
-fn ended(error: tokio::task::JoinError) -> StoreError {
+fn cancelled_error(error: tokio::task::JoinError) -> StoreError {
     StoreError::Unreachable(format!("the check was cancelled: {error}"))
 }
 
 /// The findings, without duplicates.
 #[derive(Default)]
-struct Findings {
-    list: Vec<Finding>,
-    known: HashSet<(&'static str, String)>,
+struct DoctorFindings {
+    list: Vec<DoctorFinding>,
+    reported: HashSet<(&'static str, String)>,
     /// The largest record id or place so far.
-    number_max: u64,
+    max_sequence_number: u64,
 }
 
-impl Findings {
-    fn add(&mut self, found: Vec<Finding>) {
+impl DoctorFindings {
+    fn add(&mut self, found: Vec<DoctorFinding>) {
         for finding in found {
-            if self.known.insert((finding.check, finding.place.clone())) {
+            if self.reported.insert((finding.check, finding.place.clone())) {
                 self.list.push(finding);
             }
         }
@@ -213,17 +223,17 @@ impl Findings {
 }
 
 /// The state of one step.
-struct Sight {
+struct DoctorStep {
     /// Whether the step repairs what it finds.
     repair: bool,
-    found: Vec<Finding>,
-    heads: Heads,
-    number_max: u64,
+    findings: Vec<DoctorFinding>,
+    inserter: WaitingJobInserter,
+    max_sequence_number: u64,
 }
 
-impl Sight {
+impl DoctorStep {
     /// Adds a finding. `repair_text` describes the repair, which the caller performs.
-    fn found(
+    fn report(
         &mut self,
         check: &str,
         place: impl Into<String>,
@@ -231,20 +241,20 @@ impl Sight {
         repair_text: &str,
     ) -> Result<(), StoreError> {
         let repaired = self.repair.then(|| repair_text.to_owned());
-        let finding = Finding::new(check, place.into(), message.into(), repaired)
+        let finding = DoctorFinding::new(check, place.into(), message.into(), repaired)
             .ok_or_else(|| StoreError::Refused(format!("unknown finding {check}")))?;
 
-        self.found.push(finding);
+        self.findings.push(finding);
         Ok(())
     }
 
-    fn saw(&mut self, number: u64) {
-        self.number_max = self.number_max.max(number);
+    fn track_sequence_number(&mut self, number: u64) {
+        self.max_sequence_number = self.max_sequence_number.max(number);
     }
 }
 
 /// Moves rows of a table into quarantine.
-fn set_aside(
+fn quarantine_rows(
     tx: &Tx<'_>,
     table: &str,
     condition: &str,

@@ -6,59 +6,61 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use hourhand_core::clock::{HostClock, monotonic};
 use hourhand_store::maintain::examination::{
-    CALLS_TIMED, ClockSeen, Facts, Measures, Spread, time_claims,
+    CALLS_TIMED, ClockSkew, DiagnosticValues, LatencySummary, StoreMeasurements, time_claims,
 };
-use hourhand_store::{Examination, ExamineStore, Finding, StoreError};
+use hourhand_store::{DoctorFinding, ExamineStore, StoreDiagnostics, StoreError};
 use rusqlite::Connection;
 
-use self::judge::{FileSeen, set_up};
-use crate::file::database::{Durable, Shared};
-use crate::file::disk::{file_system, needed_bytes, room};
-use crate::file::files::{beside, bytes_of};
+use self::findings::{FileAndDiskStats, file_findings};
+use crate::file::database::{ConnectionPool, NeedsFsync};
+use crate::file::disk::{disk_space, file_system, needed_bytes};
+use crate::file::files::{companion_path, file_size};
 use crate::file::tx::Tx;
 use crate::{Durability, SqliteStore};
 
-mod judge;
+mod findings;
 
 /// The latency target for a write transaction that waits for the disk, in milliseconds.
 const FULL_WRITE_MS_MAX: f64 = 50.0;
 /// The same target with durability `normal`.
 const NORMAL_WRITE_MS_MAX: f64 = 10.0;
 /// The advice when the latency target is missed.
-const SLOW_DISK: &str = "put the file on a faster local disk, or choose --durability normal, which survives a crash but not a power cut";
+const SLOW_DISK_ADVICE: &str = "put the file on a faster local disk, or choose --durability normal, which survives a crash but not a power cut";
 
 #[async_trait]
 impl ExamineStore for SqliteStore {
-    async fn quick_findings(&self) -> Result<Vec<Finding>, StoreError> {
-        let (file, _) = self.look_at_file().await?;
-        Ok(set_up(&file))
+    async fn quick_findings(&self) -> Result<Vec<DoctorFinding>, StoreError> {
+        let (file, _) = self.inspect_file().await?;
+        Ok(file_findings(&file))
     }
 
-    async fn examine(&self) -> Result<Examination, StoreError> {
-        let pool = &self.database.shared;
-        let (file, database) = self.look_at_file().await?;
+    async fn examine(&self) -> Result<StoreDiagnostics, StoreError> {
+        let pool = &self.database.pool;
+        let (file, database) = self.inspect_file().await?;
 
-        let mut examination = Examination::default();
+        let mut examination = StoreDiagnostics::default();
         let facts = &mut examination.facts;
-        facts.add("store", file.place.as_str());
+        facts.add("store", file.path.as_str());
         facts.add("namespace", pool.namespace.as_str());
-        database.tell(facts);
+        database.add_facts(facts);
         facts.add("durability", pool.options.durability.as_str());
-        file.tell(facts);
-        examination.findings = set_up(&file);
+        file.add_facts(facts);
+        examination.findings = file_findings(&file);
 
         let write_ms_max = match pool.options.durability {
             Durability::Full => FULL_WRITE_MS_MAX,
             Durability::Normal => NORMAL_WRITE_MS_MAX,
         };
-        match self.measure(database.clock).await {
+        match self.measure_latencies(database.clock_skew).await {
             Ok(measures) => {
                 measures.tell(&mut examination.facts);
-                examination
-                    .findings
-                    .extend(measures.judge(&file.place, write_ms_max, SLOW_DISK));
+                examination.findings.extend(measures.judge(
+                    &file.path,
+                    write_ms_max,
+                    SLOW_DISK_ADVICE,
+                ));
             }
-            Err(error) => examination.explain(error, "writes are refused", &file.place)?,
+            Err(error) => examination.explain(error, "writes are refused", &file.path)?,
         }
         Ok(examination)
     }
@@ -66,27 +68,27 @@ impl ExamineStore for SqliteStore {
 
 impl SqliteStore {
     /// Collects the values that need no write.
-    async fn look_at_file(&self) -> Result<(FileSeen, Inside), StoreError> {
-        let clock = Arc::clone(&self.database.shared.options.clock);
+    async fn inspect_file(&self) -> Result<(FileAndDiskStats, DatabaseStats), StoreError> {
+        let clock = Arc::clone(&self.database.pool.options.clock);
         let read_stats = {
             let clock = Arc::clone(&clock);
-            move |tx: &Tx<'_>| Inside::look(tx, &*clock)
+            move |tx: &Tx<'_>| DatabaseStats::read(tx, &*clock)
         };
         let mut stats = self.database.read(read_stats).await?;
 
-        let ahead_us = stats.now_us as f64 - clock.wall_us() as f64;
+        let ahead_us = stats.store_now_us as f64 - clock.wall_us() as f64;
         // The store's clock was read earlier, up to this long ago.
-        let elapsed_us = clock.boot_us().saturating_sub(stats.boot_us) as f64;
-        stats.clock = ClockSeen {
+        let elapsed_us = clock.boot_us().saturating_sub(stats.since_boot_us) as f64;
+        stats.clock_skew = ClockSkew {
             ahead_ms: (ahead_us + elapsed_us) / 1_000.0,
             uncertainty_ms: elapsed_us / 1_000.0,
         };
 
-        Ok((look(&self.database.shared), stats))
+        Ok((read_file_stats(&self.database.pool), stats))
     }
 
     /// Measures latencies. The round trip is a write transaction that changes no value.
-    async fn measure(&self, clock: ClockSeen) -> Result<Measures, StoreError> {
+    async fn measure_latencies(&self, clock: ClockSkew) -> Result<StoreMeasurements, StoreError> {
         let mut round_trips = Vec::with_capacity(CALLS_TIMED);
         for _ in 0..CALLS_TIMED {
             let started = monotonic();
@@ -94,52 +96,54 @@ impl SqliteStore {
                 tx.exec("UPDATE sequence SET last = last WHERE one = 1", [])
                     .map(drop)
             };
-            self.database.write(Durable::Yes, write).await?;
+            self.database.write(NeedsFsync::Yes, write).await?;
             round_trips.push(monotonic().saturating_duration_since(started));
         }
 
-        Ok(Measures {
+        Ok(StoreMeasurements {
             clock,
-            round_trip: Spread::of(round_trips),
+            round_trip: LatencySummary::of(round_trips),
             claim: time_claims(self).await?,
         })
     }
 }
 
 /// What SQLite reports about the file.
-struct Inside {
-    version: String,
-    schema: u64,
-    journal: String,
+struct DatabaseStats {
+    sqlite_version: String,
+    schema_version: u64,
+    journal_mode: String,
     page_bytes: u64,
     pages: u64,
     free_pages: u64,
-    now_us: u64,
-    boot_us: u64,
-    clock: ClockSeen,
+    store_now_us: u64,
+    since_boot_us: u64,
+    clock_skew: ClockSkew,
 }
 
-impl Inside {
-    fn look(tx: &Tx<'_>, clock: &dyn HostClock) -> Result<Self, StoreError> {
+impl DatabaseStats {
+    fn read(tx: &Tx<'_>, clock: &dyn HostClock) -> Result<Self, StoreError> {
         let connection = tx.connection();
-        let number = |name: &str| pragma::<u64>(connection, name).map_err(|error| tx.error(&error));
+        let number =
+            |name: &str| pragma::<u64>(connection, name).map_err(|error| tx.convert_error(&error));
         Ok(Self {
-            version: rusqlite::version().to_owned(),
-            schema: number("user_version")?,
-            journal: pragma(connection, "journal_mode").map_err(|error| tx.error(&error))?,
+            sqlite_version: rusqlite::version().to_owned(),
+            schema_version: number("user_version")?,
+            journal_mode: pragma(connection, "journal_mode")
+                .map_err(|error| tx.convert_error(&error))?,
             page_bytes: number("page_size")?,
             pages: number("page_count")?,
             free_pages: number("freelist_count")?,
-            now_us: tx.now_us,
-            boot_us: clock.boot_us(),
-            clock: ClockSeen::default(),
+            store_now_us: tx.now_us,
+            since_boot_us: clock.boot_us(),
+            clock_skew: ClockSkew::default(),
         })
     }
 
-    fn tell(&self, facts: &mut Facts) {
-        facts.add("version", format!("SQLite {}", self.version));
-        facts.add("schema", self.schema);
-        facts.add("journal", self.journal.as_str());
+    fn add_facts(&self, facts: &mut DiagnosticValues) {
+        facts.add("version", format!("SQLite {}", self.sqlite_version));
+        facts.add("schema", self.schema_version);
+        facts.add("journal", self.journal_mode.as_str());
 
         let used_pages = self.pages.saturating_sub(self.free_pages);
         facts.add("used_bytes", self.page_bytes * used_pages);
@@ -152,18 +156,18 @@ fn pragma<T: rusqlite::types::FromSql>(connection: &Connection, name: &str) -> r
 }
 
 /// What the file system reports about the file.
-fn look(pool: &Shared) -> FileSeen {
+fn read_file_stats(pool: &ConnectionPool) -> FileAndDiskStats {
     let path = &pool.path;
-    let space = room(path);
-    let wal = beside(path, "-wal");
+    let space = disk_space(path);
+    let wal = companion_path(path, "-wal");
 
-    FileSeen {
-        place: path.display().to_string(),
-        bytes: bytes_of(path),
-        log_bytes: bytes_of(&wal),
+    FileAndDiskStats {
+        path: path.display().to_string(),
+        bytes: file_size(path),
+        wal_bytes: file_size(&wal),
         needed_bytes: needed_bytes(&wal, 0),
         free_bytes: space.map(|space| space.free_bytes),
-        disk_bytes: space.map(|space| space.all_bytes),
+        disk_bytes: space.map(|space| space.total_bytes),
         file_system: file_system(path),
         mode: std::fs::metadata(path)
             .ok()

@@ -3,20 +3,20 @@
 use async_trait::async_trait;
 use hourhand_core::effects::{StateEntry, StateValue};
 use hourhand_core::names::{JobId, Name};
-use hourhand_store::history::{Owner, finished_state};
+use hourhand_store::history::{LeaseOwner, finished_state};
 use hourhand_store::maintain::copy::{
-    CopyNotes, ExportedJob, ExportedState, JobEnd, Origin, RememberedId, marks_of,
+    CopyNotes, CopySourceInfo, ExportedJob, ExportedState, JobEnd, RememberedId, marks_of,
 };
 use hourhand_store::operate::listing::invalid_cursor;
-use hourhand_store::{ExportJobs, Exported, JobRef, Page, StoreError};
+use hourhand_store::{ExportJobs, ExportedItem, JobRef, Page, StoreError};
 
 use crate::SqliteStore;
 use crate::file::tx::Tx;
-use crate::operate::view::{load_own, locate};
-use crate::tables::gates::move_out;
-use crate::tables::rows::{LeaseRow, PastRow};
-use crate::work::heartbeat::runner_of;
-use crate::work::logs::{load_logs, progress};
+use crate::operate::view::{find_record, load_job};
+use crate::tables::gates::export_gate_state;
+use crate::tables::rows::{JobHistoryRow, LeaseRow};
+use crate::work::heartbeat::runner_name;
+use crate::work::logs::{load_logs, load_progress};
 
 /// A page ends at this many jobs, or at about `PAGE_BYTES` bytes.
 const PAGE_JOBS: u64 = 250;
@@ -28,11 +28,11 @@ const PAGE_ENTRIES: u64 = 50;
 
 #[async_trait]
 impl ExportJobs for SqliteStore {
-    async fn export_source(&self) -> Result<Origin, StoreError> {
+    async fn export_source(&self) -> Result<CopySourceInfo, StoreError> {
         let marks = marks_of(&self.copy_note("", "").await?.unwrap_or_default());
         self.database
             .read(|tx| {
-                Ok(Origin {
+                Ok(CopySourceInfo {
                     name: tx.store_identity()?,
                     last: tx.last_sequence_number()?,
                     marks,
@@ -45,8 +45,8 @@ impl ExportJobs for SqliteStore {
         let jobs = jobs.to_vec();
         let read = move |tx: &Tx<'_>| {
             jobs.iter()
-                .map(|job_ref| match locate(tx, job_ref)? {
-                    Some(record) => job(tx, record),
+                .map(|job_ref| match find_record(tx, job_ref)? {
+                    Some(record) => export_job(tx, record),
                     None => Ok(None),
                 })
                 .collect()
@@ -54,7 +54,7 @@ impl ExportJobs for SqliteStore {
         self.database.read(read).await
     }
 
-    async fn export(&self, cursor: Option<String>) -> Result<Page<Exported>, StoreError> {
+    async fn export(&self, cursor: Option<String>) -> Result<Page<ExportedItem>, StoreError> {
         let cursor = cursor.unwrap_or_else(|| "queues:".to_owned());
         let invalid = || invalid_cursor(&cursor);
         let (section, position) = cursor.split_once(':').ok_or_else(invalid)?;
@@ -64,7 +64,7 @@ impl ExportJobs for SqliteStore {
             "queues" => {
                 let queues = self.counts().await?.queues;
                 Ok(Page {
-                    items: queues.into_iter().map(Exported::from).collect(),
+                    items: queues.into_iter().map(ExportedItem::from).collect(),
                     cursor: Some("state::".to_owned()),
                 })
             }
@@ -72,24 +72,28 @@ impl ExportJobs for SqliteStore {
                 let (bucket, key) = position.split_once(':').unwrap_or_default();
                 let bucket = bucket.to_owned();
                 let key = key.to_owned();
-                self.database.read(move |tx| state(tx, &bucket, &key)).await
+                self.database
+                    .read(move |tx| state_page(tx, &bucket, &key))
+                    .await
             }
             "ids" => {
                 let (queue, id) = position.split_once(':').unwrap_or(("0", ""));
                 let queue: i64 = queue.parse().map_err(|_| invalid())?;
                 let id = id.to_owned();
-                self.database.read(move |tx| ids(tx, queue, &id)).await
+                self.database
+                    .read(move |tx| remembered_id_page(tx, queue, &id))
+                    .await
             }
             "jobs" => {
                 let after: u64 = position.parse().map_err(|_| invalid())?;
-                self.database.read(move |tx| jobs(tx, after)).await
+                self.database.read(move |tx| job_page(tx, after)).await
             }
             _ => Err(invalid()),
         }
     }
 }
 
-fn jobs(tx: &Tx<'_>, after: u64) -> Result<Page<Exported>, StoreError> {
+fn job_page(tx: &Tx<'_>, after: u64) -> Result<Page<ExportedItem>, StoreError> {
     let records = tx.rows(
         "SELECT record FROM jobs WHERE record > ?1 AND lane IN (SELECT lane FROM lanes JOIN queues USING (queue) WHERE ns = ?2) \
          ORDER BY record LIMIT ?3",
@@ -102,11 +106,11 @@ fn jobs(tx: &Tx<'_>, after: u64) -> Result<Page<Exported>, StoreError> {
     let mut last_record = None;
     for record in records {
         last_record = Some(record);
-        let Some(job) = job(tx, record)? else {
+        let Some(job) = export_job(tx, record)? else {
             continue;
         };
 
-        let item = Exported::Job(Box::new(job));
+        let item = ExportedItem::Job(Box::new(job));
         bytes += item.bytes();
         items.push(item);
         if bytes > PAGE_BYTES {
@@ -122,8 +126,8 @@ fn jobs(tx: &Tx<'_>, after: u64) -> Result<Page<Exported>, StoreError> {
 
 /// Exports a job; `None` if it is damaged, which the doctor reports. A leased job is exported as if
 /// its runner was lost.
-fn job(tx: &Tx<'_>, record: u64) -> Result<Option<ExportedJob>, StoreError> {
-    let Some(loaded) = load_own(tx, record)? else {
+fn export_job(tx: &Tx<'_>, record: u64) -> Result<Option<ExportedJob>, StoreError> {
+    let Some(loaded) = load_job(tx, record)? else {
         return Ok(None);
     };
     let logs = load_logs(tx, record)?;
@@ -136,35 +140,35 @@ fn job(tx: &Tx<'_>, record: u64) -> Result<Option<ExportedJob>, StoreError> {
     );
 
     let mut owner = None;
-    if let Some(mut past) = PastRow::load(tx, record)? {
+    if let Some(mut past) = JobHistoryRow::load(tx, record)? {
         owner = past
-            .settled
+            .last_settled_lease
             .take()
-            .map(|(session, token)| Owner { session, token });
-        add_past(&mut exported, past);
+            .map(|(session, token)| LeaseOwner { session, token });
+        add_history(&mut exported, past);
     }
     if let Some(lease) = LeaseRow::load(tx, record)? {
-        let runner = runner_of(tx, &lease.session)?;
-        exported.take_back(&lease.lost(&runner), tx.id_memory, tx.now_us);
-        owner = Some(Owner {
+        let runner = runner_name(tx, &lease.session)?;
+        exported.take_back(&lease.to_lost_lease(&runner), tx.id_memory, tx.now_us);
+        owner = Some(LeaseOwner {
             session: lease.session,
             token: lease.token,
         });
     }
 
-    exported.add_progress(progress(tx, record)?, owner.as_ref());
-    move_out(tx, &mut exported)?;
+    exported.add_progress(load_progress(tx, record)?, owner.as_ref());
+    export_gate_state(tx, &mut exported)?;
     Ok(Some(exported))
 }
 
-fn add_past(job: &mut ExportedJob, past: PastRow) {
+fn add_history(job: &mut ExportedJob, past: JobHistoryRow) {
     job.attempt = past.attempt;
     job.max_attempts = past.max_attempts;
     job.crashes = past.crashes;
     job.due_ms = past.due_ms;
     job.place = past.place;
     job.result = past.result.unwrap_or_default().into();
-    job.events = past.events;
+    job.events = past.event_count;
     job.history = past.history.into();
 
     job.end = finished_state(&past.state)
@@ -213,7 +217,11 @@ impl ExportedIdRow {
     }
 }
 
-fn ids(tx: &Tx<'_>, after_queue: i64, after_id: &str) -> Result<Page<Exported>, StoreError> {
+fn remembered_id_page(
+    tx: &Tx<'_>,
+    after_queue: i64,
+    after_id: &str,
+) -> Result<Page<ExportedItem>, StoreError> {
     let rows = tx.rows(
         "SELECT ids.queue, id, name, state, due_ms, forget_ms, record IS NULL FROM ids JOIN queues USING (queue) \
          WHERE (ids.queue, id) > (?1, ?2) AND queues.ns = ?3 ORDER BY ids.queue, id LIMIT ?4",
@@ -228,7 +236,7 @@ fn ids(tx: &Tx<'_>, after_queue: i64, after_id: &str) -> Result<Page<Exported>, 
     let items = rows
         .into_iter()
         .filter_map(|row| row.remembered)
-        .map(Exported::Id)
+        .map(ExportedItem::Id)
         .collect();
     Ok(Page {
         items,
@@ -236,7 +244,11 @@ fn ids(tx: &Tx<'_>, after_queue: i64, after_id: &str) -> Result<Page<Exported>, 
     })
 }
 
-fn state(tx: &Tx<'_>, after_bucket: &str, after_key: &str) -> Result<Page<Exported>, StoreError> {
+fn state_page(
+    tx: &Tx<'_>,
+    after_bucket: &str,
+    after_key: &str,
+) -> Result<Page<ExportedItem>, StoreError> {
     let rows = tx.rows(
         "SELECT bucket, key, value, version FROM state WHERE ns = ?1 AND (bucket, key) > (?2, ?3) ORDER BY bucket, key LIMIT ?4",
         (tx.ns, after_bucket, after_key, PAGE_ENTRIES),
@@ -252,7 +264,7 @@ fn state(tx: &Tx<'_>, after_bucket: &str, after_key: &str) -> Result<Page<Export
         None => "ids:0:".to_owned(),
     };
     let exported = |(bucket, entry): (String, StateEntry)| {
-        Some(Exported::State(ExportedState {
+        Some(ExportedItem::State(ExportedState {
             bucket: Name::new(&bucket).ok()?,
             entry,
         }))

@@ -1,23 +1,28 @@
 //! The writes of a copy from another store, and the notes about copies.
 
 use async_trait::async_trait;
-use hourhand_store::history::{Owner as OwnerOfLease, ReportedProgress, letter_of};
+use hourhand_store::history::{LeaseOwner as OwnerOfLease, ReportedProgress, letter_of};
 use hourhand_store::maintain::copy::{
-    self, CopyNotes, ExportedJob, ExportedQueue, Put, RememberedId,
+    self, CopyNotes, ExportedJob, ExportedQueue, ImportWrite, RememberedId,
 };
-use hourhand_store::{Exported, ImportJobs, Imported, Lane, Source, StoreError};
+use hourhand_store::{CopySource, ExportedItem, ImportJobs, ImportOutcome, Lane, StoreError};
 
 use crate::SqliteStore;
-use crate::file::database::Durable;
-use crate::file::disk::check_room;
-use crate::file::tx::{LaneNumbers, Tx, is_keyed_lane};
-use crate::operate::ids::{Owner, bind_id, note_lookalike, owner};
-use crate::records::state::{Held, state_version};
+use crate::file::database::NeedsFsync;
+use crate::file::disk::check_free_space;
+use crate::file::tx::{LaneRowIds, Tx, is_keyed_lane};
+use crate::operate::ids::{JobIdOwner, bind_id, find_id_owner, flag_lookalike_id};
+use crate::records::state::{StateBucketWriter, state_version};
 use crate::tables::batches;
-use crate::tables::finish::{PAST_COST, count_kept, count_remembered, drop_record, forget};
-use crate::tables::gates::move_in;
-use crate::tables::lane_heads::Heads;
-use crate::tables::rows::{End, JobRow, PastRow, STATE_WAITING, Waiting, insert_record, part_of};
+use crate::tables::finish::{
+    PAST_OVERHEAD_BYTES, adjust_remembered_bytes, adjust_retained_counts, delete_job, forget_id,
+};
+use crate::tables::gates::import_gate_state;
+use crate::tables::lane_heads::WaitingJobInserter;
+use crate::tables::rows::{
+    FinishedJobColumns, JobHistoryRow, JobRow, STATE_WAITING, WaitingJobRow, insert_record,
+    lane_part,
+};
 use crate::work::logs::save_progress;
 
 #[async_trait]
@@ -52,7 +57,7 @@ impl CopyNotes for SqliteStore {
                 (tx.ns, line, what),
             ),
         };
-        self.database.write(Durable::Yes, write).await.map(drop)
+        self.database.write(NeedsFsync::Yes, write).await.map(drop)
     }
 }
 
@@ -65,21 +70,21 @@ impl ImportJobs for SqliteStore {
                 [count],
             )
         };
-        self.database.write(Durable::Yes, reserve).await
+        self.database.write(NeedsFsync::Yes, reserve).await
     }
 
-    async fn put(&self, items: &[Put]) -> Result<Vec<bool>, StoreError> {
+    async fn put(&self, items: &[ImportWrite]) -> Result<Vec<bool>, StoreError> {
         let items = items.to_vec();
         self.database
-            .write(Durable::Yes, move |tx| {
-                check_room(tx, items.iter().map(|item| item.bytes() as u64).sum())?;
+            .write(NeedsFsync::Yes, move |tx| {
+                check_free_space(tx, items.iter().map(|item| item.bytes() as u64).sum())?;
 
-                let mut inserter = Heads::default();
+                let mut inserter = WaitingJobInserter::default();
                 let written = items
                     .iter()
-                    .map(|item| put(tx, item, &mut inserter))
+                    .map(|item| import_item(tx, item, &mut inserter))
                     .collect::<Result<_, _>>()?;
-                inserter.signal(tx)?;
+                inserter.wake_lanes(tx)?;
                 Ok(written)
             })
             .await
@@ -87,32 +92,36 @@ impl ImportJobs for SqliteStore {
 
     async fn import(
         &self,
-        source: &Source,
-        items: &[Exported],
-    ) -> Result<Vec<Imported>, StoreError> {
+        source: &CopySource,
+        items: &[ExportedItem],
+    ) -> Result<Vec<ImportOutcome>, StoreError> {
         copy::import(self, source, items).await
     }
 }
 
 /// Writes one item of a copy. Returns false if the store does not hold what the item expects.
-fn put(tx: &Tx<'_>, item: &Put, inserter: &mut Heads) -> Result<bool, StoreError> {
+fn import_item(
+    tx: &Tx<'_>,
+    item: &ImportWrite,
+    inserter: &mut WaitingJobInserter,
+) -> Result<bool, StoreError> {
     match item {
-        Put::Job { job, over, id_from } => {
-            let lane = tx.lane(&Lane::from(&job.job))?;
-            if !make_way(tx, job, lane, over.as_deref(), *id_from)? {
+        ImportWrite::Job { job, over, id_from } => {
+            let lane = tx.find_or_create_lane(&Lane::from(&job.job))?;
+            if !clear_record_for_import(tx, job, lane, over.as_deref(), *id_from)? {
                 return Ok(false);
             }
-            put_job(tx, job, lane, inserter)?;
+            import_job(tx, job, lane, inserter)?;
         }
-        Put::Id(id) => return put_id(tx, id),
-        Put::Queue(ExportedQueue {
+        ImportWrite::Id(id) => return import_remembered_id(tx, id),
+        ImportWrite::Queue(ExportedQueue {
             queue,
             kinds,
             totals,
             ..
         }) => {
             for kind in kinds {
-                tx.lane(&Lane {
+                tx.find_or_create_lane(&Lane {
                     queue: queue.clone(),
                     kind: kind.clone(),
                 })?;
@@ -122,10 +131,10 @@ fn put(tx: &Tx<'_>, item: &Put, inserter: &mut Heads) -> Result<bool, StoreError
             tx.exec(
                 "UPDATE queues SET enqueued = enqueued + ?2, completed = completed + ?3, failed = failed + ?4, \
                  dropped = dropped + ?5 WHERE queue = ?1",
-                (tx.make_queue(queue)?, enqueued, completed, failed, dropped),
+                (tx.find_or_create_queue(queue)?, enqueued, completed, failed, dropped),
             )?;
         }
-        Put::State {
+        ImportWrite::State {
             bucket,
             key,
             value,
@@ -136,11 +145,13 @@ fn put(tx: &Tx<'_>, item: &Put, inserter: &mut Heads) -> Result<bool, StoreError
                 return Ok(false);
             }
 
-            let mut usage = Held::load(tx, bucket)?;
+            let mut usage = StateBucketWriter::load(tx, bucket)?;
             usage.put(tx, key, value.as_deref(), *version)?;
-            usage.save(tx)?;
+            usage.save_size(tx)?;
         }
-        Put::Batch(name, state, numbers) => batches::set(tx, name, *state, *numbers)?,
+        ImportWrite::Batch(name, state, numbers) => {
+            batches::import_batch(tx, name, *state, *numbers)?
+        }
     }
     Ok(true)
 }
@@ -150,17 +161,17 @@ fn put(tx: &Tx<'_>, item: &Put, inserter: &mut Heads) -> Result<bool, StoreError
 /// With `expected_last_event`, the record must have an unleased job whose history ends with that
 /// event, and that job is deleted. Without, the record must be free. The id may be taken from the
 /// record `id_from`, but from no other unfinished job.
-fn make_way(
+fn clear_record_for_import(
     tx: &Tx<'_>,
     new: &ExportedJob,
-    lane: LaneNumbers,
+    lane: LaneRowIds,
     expected_last_event: Option<&[u8]>,
     id_from: u64,
 ) -> Result<bool, StoreError> {
     if new.has_id
-        && let Some(holder) = owner(tx, lane.queue, &new.job.id)?
-        && let Owner::Job { job, .. } = &holder
-        && holder.until_ms().is_none()
+        && let Some(holder) = find_id_owner(tx, lane.queue, &new.job.id)?
+        && let JobIdOwner::Job { job, .. } = &holder
+        && holder.reserved_until_ms().is_none()
         && ![id_from, new.record].contains(&job.row.record)
     {
         return Ok(false);
@@ -180,9 +191,9 @@ fn make_way(
     if let Some(past) = &old.past
         && let Some(end) = &past.end
     {
-        count_kept(tx, end.lane, &past.state, -1, -(end.bytes as i64))?;
+        adjust_retained_counts(tx, end.lane, &past.state, -1, -(end.bytes as i64))?;
     } else {
-        old.waiting().delete(tx)?;
+        old.waiting_row().delete(tx)?;
     }
 
     // The job stays in its batch under its negated number until its new state is written.
@@ -190,15 +201,15 @@ fn make_way(
         "UPDATE members SET record = -record WHERE record = ?1",
         [old.record],
     )?;
-    drop_record(tx, old.record, old.queue, old.given_id(), None)?;
+    delete_job(tx, old.record, old.queue, old.given_id(), None)?;
     Ok(true)
 }
 
-fn put_job(
+fn import_job(
     tx: &Tx<'_>,
     exported: &ExportedJob,
-    lane: LaneNumbers,
-    inserter: &mut Heads,
+    lane: LaneRowIds,
+    inserter: &mut WaitingJobInserter,
 ) -> Result<(), StoreError> {
     let job = &exported.job;
     let record = exported.record;
@@ -214,9 +225,9 @@ fn put_job(
     )?;
 
     if let Some(batch) = job.batch() {
-        tx.note_gates();
+        tx.mark_gates_changed();
         if exported.is_member {
-            batches::join(tx, record, batch)?;
+            batches::add_member(tx, record, batch)?;
         }
         // End the membership that an overwritten job has left under its negated number.
         let state = exported
@@ -234,18 +245,18 @@ fn put_job(
     import_logs_and_progress(tx, exported)?;
 
     if !exported.is_fresh() {
-        put_past(tx, exported, lane)?;
+        import_history(tx, exported, lane)?;
     }
     if is_keyed_lane(lane.lane) {
-        move_in(tx, exported)?;
+        import_gate_state(tx, exported)?;
     }
     if exported.end.is_some() {
         return Ok(());
     }
 
-    let entry = Waiting {
+    let entry = WaitingJobRow {
         lane: lane.lane,
-        part: part_of(job.priority, exported.crashes),
+        part: lane_part(job.priority, exported.crashes),
         due_ms: exported.due_ms,
         place: exported.place,
         record,
@@ -253,7 +264,7 @@ fn put_job(
         crashes: exported.crashes,
         anchor: 0,
     };
-    inserter.put(tx, &entry)
+    inserter.insert(tx, &entry)
 }
 
 fn import_logs_and_progress(tx: &Tx<'_>, exported: &ExportedJob) -> Result<(), StoreError> {
@@ -280,8 +291,8 @@ fn import_logs_and_progress(tx: &Tx<'_>, exported: &ExportedJob) -> Result<(), S
     Ok(())
 }
 
-fn put_past(tx: &Tx<'_>, exported: &ExportedJob, lane: LaneNumbers) -> Result<(), StoreError> {
-    let mut past = PastRow::fresh(
+fn import_history(tx: &Tx<'_>, exported: &ExportedJob, lane: LaneRowIds) -> Result<(), StoreError> {
+    let mut past = JobHistoryRow::new(
         exported.max_attempts,
         exported.crashes,
         exported.due_ms,
@@ -292,30 +303,30 @@ fn put_past(tx: &Tx<'_>, exported: &ExportedJob, lane: LaneNumbers) -> Result<()
         past.result = Some(exported.result.to_vec());
     }
     past.history = exported.history.to_vec();
-    past.events = past.raw_events().count() as u32;
-    past.mark_by_history();
+    past.event_count = past.raw_events().count() as u32;
+    past.derive_marks_from_history();
 
     if let Some(end) = exported.end {
         let letter = letter_of(end.state);
-        let row = JobRow::load_unleased(tx, exported.record, lane)?;
+        let row = JobRow::load_without_lease(tx, exported.record, lane)?;
         let record_bytes = row.map_or(0, |row| row.bytes);
-        let bytes = (record_bytes + exported.past_bytes() + PAST_COST) as u64;
+        let bytes = (record_bytes + exported.past_bytes() + PAST_OVERHEAD_BYTES) as u64;
 
         past.state = letter.to_owned();
-        past.end = Some(End {
+        past.end = Some(FinishedJobColumns {
             lane: lane.lane,
             ended_ms: end.at_ms,
             bytes,
             expire_ms: end.expires_ms,
             forget_ms: end.forget_ms,
         });
-        count_kept(tx, lane.lane, letter, 1, bytes as i64)?;
+        adjust_retained_counts(tx, lane.lane, letter, 1, bytes as i64)?;
     }
     past.save(tx, exported.record)
 }
 
 /// Reserves the id of a removed job. Returns false if a stored job holds that id.
-fn put_id(tx: &Tx<'_>, remembered: &RememberedId) -> Result<bool, StoreError> {
+fn import_remembered_id(tx: &Tx<'_>, remembered: &RememberedId) -> Result<bool, StoreError> {
     let RememberedId {
         queue,
         id,
@@ -323,19 +334,19 @@ fn put_id(tx: &Tx<'_>, remembered: &RememberedId) -> Result<bool, StoreError> {
         due_ms,
         forget_ms,
     } = remembered;
-    let queue = tx.make_queue(queue)?;
-    if let Some(holder @ Owner::Job { .. }) = owner(tx, queue, id)?
-        && !holder.has_left(tx)
+    let queue = tx.find_or_create_queue(queue)?;
+    if let Some(holder @ JobIdOwner::Job { .. }) = find_id_owner(tx, queue, id)?
+        && !holder.has_freed_id(tx)
     {
         return Ok(false);
     }
 
-    forget(tx, queue, id.as_str())?;
+    forget_id(tx, queue, id.as_str())?;
     tx.exec(
         "INSERT OR REPLACE INTO ids (queue, id, ns, state, due_ms, forget_ms) VALUES (?1, ?2, ?3, ?4, ?5, ?6)",
         (queue, id.as_str(), tx.ns, letter_of(*state), due_ms, forget_ms),
     )?;
-    note_lookalike(tx, id)?;
-    count_remembered(tx, 1, id.as_str())?;
+    flag_lookalike_id(tx, id)?;
+    adjust_remembered_bytes(tx, 1, id.as_str())?;
     Ok(true)
 }

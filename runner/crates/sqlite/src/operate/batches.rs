@@ -2,58 +2,64 @@
 
 use async_trait::async_trait;
 use hourhand_store::{
-    BatchDeleted, BatchQuery, BatchSeen, BatchState, Batches, JobRef, LAST_JOBS_SHOWN, Page,
-    StoreError,
+    BatchQuery, BatchSnapshot, BatchState, BatchStore, DeleteBatchOutcome, JobRef, LAST_JOBS_SHOWN,
+    Page, StoreError,
 };
 
-use super::view::load_own;
+use super::view::load_job;
 use crate::SqliteStore;
-use crate::file::database::Durable;
+use crate::file::database::NeedsFsync;
 use crate::file::tx::Tx;
 use crate::tables::batches::batch_gate;
 
 /// A cursor is this prefix, followed by the last name of its page.
-const CURSOR: &str = "n";
+const CURSOR_PREFIX: &str = "n";
 
 #[async_trait]
-impl Batches for SqliteStore {
-    async fn batches(&self, query: &BatchQuery) -> Result<Page<BatchSeen>, StoreError> {
+impl BatchStore for SqliteStore {
+    async fn batches(&self, query: &BatchQuery) -> Result<Page<BatchSnapshot>, StoreError> {
         query.check()?;
-        let cursor = query.cursor.as_deref().unwrap_or(CURSOR);
-        let Some(after) = cursor.strip_prefix(CURSOR) else {
+        let cursor = query.cursor.as_deref().unwrap_or(CURSOR_PREFIX);
+        let Some(after) = cursor.strip_prefix(CURSOR_PREFIX) else {
             return Err(query.invalid_cursor());
         };
 
         let after = after.to_owned();
         let query = query.clone();
-        self.database.read(move |tx| page(tx, &query, &after)).await
+        self.database
+            .read(move |tx| batch_page(tx, &query, &after))
+            .await
     }
 
-    async fn batch(&self, name: &str) -> Result<Option<BatchSeen>, StoreError> {
+    async fn batch(&self, name: &str) -> Result<Option<BatchSnapshot>, StoreError> {
         let name = name.to_owned();
-        self.database.read(move |tx| seen(tx, &name)).await
+        self.database.read(move |tx| load_batch(tx, &name)).await
     }
 
-    async fn delete_batch(&self, name: &str) -> Result<BatchDeleted, StoreError> {
+    async fn delete_batch(&self, name: &str) -> Result<DeleteBatchOutcome, StoreError> {
         let name = name.to_owned();
-        let delete = move |tx: &Tx<'_>| match seen(tx, &name)? {
-            None => Ok(BatchDeleted::NotFound),
+        let delete = move |tx: &Tx<'_>| match load_batch(tx, &name)? {
+            None => Ok(DeleteBatchOutcome::NotFound),
             Some(batch) if batch.open > 0 || !batch.last_jobs.is_empty() => {
-                Ok(BatchDeleted::InUse(batch))
+                Ok(DeleteBatchOutcome::InUse(batch))
             }
             Some(_) => {
                 tx.exec(
                     "DELETE FROM batches WHERE gate = ?1",
                     [batch_gate(tx, &name)],
                 )?;
-                Ok(BatchDeleted::Done)
+                Ok(DeleteBatchOutcome::Done)
             }
         };
-        self.database.write(Durable::Yes, delete).await
+        self.database.write(NeedsFsync::Yes, delete).await
     }
 }
 
-fn page(tx: &Tx<'_>, query: &BatchQuery, after: &str) -> Result<Page<BatchSeen>, StoreError> {
+fn batch_page(
+    tx: &Tx<'_>,
+    query: &BatchQuery,
+    after: &str,
+) -> Result<Page<BatchSnapshot>, StoreError> {
     let names = tx.rows(
         "SELECT name FROM (SELECT gate, substr(gate, instr(gate, '/') + 1) AS name FROM batches) \
          WHERE gate >= max(?1, ?2) AND gate <> ?2 AND gate < ?1 || X'FF' AND substr(name, -length(?3), length(?3)) = ?3 \
@@ -64,22 +70,22 @@ fn page(tx: &Tx<'_>, query: &BatchQuery, after: &str) -> Result<Page<BatchSeen>,
 
     let cursor = names
         .get(query.limit - 1)
-        .map(|last| format!("{CURSOR}{last}"));
+        .map(|last| format!("{CURSOR_PREFIX}{last}"));
     let items = names
         .iter()
-        .filter_map(|name| seen(tx, name).transpose())
+        .filter_map(|name| load_batch(tx, name).transpose())
         .collect::<Result<_, _>>()?;
     Ok(Page { items, cursor })
 }
 
-fn seen(tx: &Tx<'_>, name: &str) -> Result<Option<BatchSeen>, StoreError> {
+fn load_batch(tx: &Tx<'_>, name: &str) -> Result<Option<BatchSnapshot>, StoreError> {
     let gate = batch_gate(tx, name);
     let batch = tx.row(
         "SELECT state, changed_ms, completed, dead, cancelled, (SELECT count(*) FROM members WHERE gate = ?1) \
          FROM batches WHERE gate = ?1",
         [&gate],
         |row| {
-            Ok(BatchSeen {
+            Ok(BatchSnapshot {
                 name: name.to_owned(),
                 state: BatchState::of_letter(&row.get::<_, String>(0)?),
                 changed_ms: row.get::<_, Option<u64>>(1)?.filter(|ms| *ms > 0),
@@ -97,7 +103,7 @@ fn seen(tx: &Tx<'_>, name: &str) -> Result<Option<BatchSeen>, StoreError> {
 
     let waiting = "SELECT record FROM lines WHERE gate = ?1 ORDER BY later, due_ms, place LIMIT ?2";
     for record in tx.rows(waiting, (&gate, LAST_JOBS_SHOWN), |row| row.get(0))? {
-        if let Some(loaded) = load_own(tx, record)? {
+        if let Some(loaded) = load_job(tx, record)? {
             let job = loaded.into_addressable_job();
             batch.last_jobs.push(JobRef {
                 queue: job.queue,

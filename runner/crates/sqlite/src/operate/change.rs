@@ -3,35 +3,39 @@
 use std::collections::{HashMap, HashSet};
 
 use async_trait::async_trait;
-use hourhand_core::job::{DELAY_MS_MAX, Due, Key, State};
+use hourhand_core::job::{ConcurrencyKey, DELAY_MS_MAX, DueTime, JobState};
 use hourhand_store::history::letter_of;
 use hourhand_store::operate::change::{CANCELLING, message_of};
 use hourhand_store::{
-    Amendment, BATCH_MAX, Change, ChangeJobs, JobRef, RecallAction, Retention, StoreError, Verdict,
+    BATCH_MAX, ChangeJobs, JobAmendment, JobChange, JobChangeOutcome, JobRef, RecallAction,
+    Retention, StoreError,
 };
 
 use super::edit;
-use super::ids::memory_of;
-use super::view::{LoadedJob, load_own, locate};
+use super::ids::id_memory_for;
+use super::view::{LoadedJob, find_record, load_job};
 use crate::SqliteStore;
-use crate::file::database::Durable;
-use crate::file::disk::check_room;
+use crate::file::database::NeedsFsync;
+use crate::file::disk::check_free_space;
 use crate::file::tx::Tx;
 use crate::tables::batches;
-use crate::tables::finish::{Finished, Gone, Old, Policy, count_kept, drop_record};
-use crate::tables::holders::Holder;
-use crate::tables::lane_heads::Heads;
-use crate::tables::rows::{JobRow, LeaseRow, STATE_WAITING, Waiting};
-use crate::work::logs::{drop_progress, open_life};
+use crate::tables::finish::{
+    FinishedJobRemover, JobFinisher, RemovableJob, RetentionPolicy, adjust_retained_counts,
+    delete_job,
+};
+use crate::tables::holders::JobWithoutPayload;
+use crate::tables::lane_heads::WaitingJobInserter;
+use crate::tables::rows::{JobRow, LeaseRow, STATE_WAITING, WaitingJobRow};
+use crate::work::logs::{delete_progress, start_log_series};
 
 #[async_trait]
 impl ChangeJobs for SqliteStore {
     async fn change(
         &self,
         jobs: &[JobRef],
-        change: Change,
+        change: JobChange,
         by: &str,
-    ) -> Result<Vec<Verdict>, StoreError> {
+    ) -> Result<Vec<JobChangeOutcome>, StoreError> {
         let message = message_of(by)?;
 
         let mut verdicts = Vec::with_capacity(jobs.len());
@@ -39,14 +43,20 @@ impl ChangeJobs for SqliteStore {
             let chunk = chunk.to_vec();
             let message = message.clone();
             let work = move |tx: &Tx<'_>| {
-                Acting::new(tx, &message).on_each(&chunk, |changer, job| changer.act(&job, change))
+                JobChanger::new(tx, &message)
+                    .apply_to_each(&chunk, |changer, job| changer.apply_change(&job, change))
             };
-            verdicts.extend(self.database.write(Durable::Yes, work).await?);
+            verdicts.extend(self.database.write(NeedsFsync::Yes, work).await?);
         }
         Ok(verdicts)
     }
 
-    async fn amend(&self, job: &JobRef, edit: &Amendment, by: &str) -> Result<Verdict, StoreError> {
+    async fn amend(
+        &self,
+        job: &JobRef,
+        edit: &JobAmendment,
+        by: &str,
+    ) -> Result<JobChangeOutcome, StoreError> {
         edit.check()?;
         let jobs = [job.clone()];
         let edit = edit.clone();
@@ -54,21 +64,22 @@ impl ChangeJobs for SqliteStore {
 
         let work = move |tx: &Tx<'_>| {
             let payload_bytes = edit.payload.as_ref().map_or(0, |payload| payload.len());
-            check_room(tx, payload_bytes as u64)?;
-            Acting::new(tx, &message).on_each(&jobs, |changer, job| changer.edit(job, &edit))
+            check_free_space(tx, payload_bytes as u64)?;
+            JobChanger::new(tx, &message)
+                .apply_to_each(&jobs, |changer, job| changer.edit(job, &edit))
         };
-        Ok(self.database.write(Durable::Yes, work).await?[0])
+        Ok(self.database.write(NeedsFsync::Yes, work).await?[0])
     }
 
-    async fn release(&self, job: &JobRef) -> Result<Verdict, StoreError> {
+    async fn release(&self, job: &JobRef) -> Result<JobChangeOutcome, StoreError> {
         let jobs = [job.clone()];
         let work = move |tx: &Tx<'_>| {
-            Acting::new(tx, "").on_each(&jobs, |changer, job| match job.lease {
-                Some(lease) => changer.give_back(&lease),
-                None => Ok(Verdict::Done),
+            JobChanger::new(tx, "").apply_to_each(&jobs, |changer, job| match job.lease {
+                Some(lease) => changer.recall_if_prefetched(&lease),
+                None => Ok(JobChangeOutcome::Done),
             })
         };
-        Ok(self.database.write(Durable::No, work).await?[0])
+        Ok(self.database.write(NeedsFsync::No, work).await?[0])
     }
 }
 
@@ -76,116 +87,124 @@ impl ChangeJobs for SqliteStore {
 pub(crate) fn change_one(
     tx: &Tx<'_>,
     job: &JobRef,
-    change: Change,
+    change: JobChange,
     message: &str,
-) -> Result<Verdict, StoreError> {
-    let verdicts = Acting::new(tx, message)
-        .on_each(std::slice::from_ref(job), |changer, job| {
-            changer.act(&job, change)
+) -> Result<JobChangeOutcome, StoreError> {
+    let verdicts = JobChanger::new(tx, message)
+        .apply_to_each(std::slice::from_ref(job), |changer, job| {
+            changer.apply_change(&job, change)
         })?;
     Ok(verdicts[0])
 }
 
 /// Whether a job was a dead letter at `until_ms`, and still is.
-fn has_died(job: &JobRow, until_ms: u64) -> bool {
+fn was_dead_by(job: &JobRow, until_ms: u64) -> bool {
     let Some(past) = &job.past else { return false };
-    let is_dead = job.lease.is_none() && past.state == letter_of(State::Dead);
+    let is_dead = job.lease.is_none() && past.state == letter_of(JobState::Dead);
 
     is_dead && job.end().is_some_and(|end| end.ended_ms <= until_ms)
 }
 
 /// The state of one call that applies a change to jobs.
-struct Acting<'a> {
+struct JobChanger<'a> {
     tx: &'a Tx<'a>,
     /// The message for the history events that the change adds.
     message: &'a str,
-    heads: Heads,
-    finished: Finished,
-    gone: Gone,
-    recalled: HashSet<String>,
+    inserter: WaitingJobInserter,
+    finisher: JobFinisher,
+    remover: FinishedJobRemover,
+    recalled_sessions: HashSet<String>,
 }
 
-impl<'a> Acting<'a> {
+impl<'a> JobChanger<'a> {
     fn new(tx: &'a Tx<'a>, message: &'a str) -> Self {
         Self {
             tx,
             message,
-            heads: Heads::default(),
-            finished: Finished::default(),
-            gone: Gone::default(),
-            recalled: HashSet::new(),
+            inserter: WaitingJobInserter::default(),
+            finisher: JobFinisher::default(),
+            remover: FinishedJobRemover::default(),
+            recalled_sessions: HashSet::new(),
         }
     }
 
     /// Runs `act` once for each distinct job, and then writes the counters and signals. A job that
     /// is listed twice gets its first verdict again.
-    fn on_each(
+    fn apply_to_each(
         mut self,
         jobs: &[JobRef],
-        act: impl Fn(&mut Self, JobRow) -> Result<Verdict, StoreError>,
-    ) -> Result<Vec<Verdict>, StoreError> {
+        act: impl Fn(&mut Self, JobRow) -> Result<JobChangeOutcome, StoreError>,
+    ) -> Result<Vec<JobChangeOutcome>, StoreError> {
         let tx = self.tx;
-        let mut verdict_by_job: HashMap<&JobRef, Verdict> = HashMap::new();
+        let mut verdict_by_job: HashMap<&JobRef, JobChangeOutcome> = HashMap::new();
         let mut verdicts = Vec::with_capacity(jobs.len());
         for job in jobs {
             let verdict = if let Some(verdict) = verdict_by_job.get(job) {
                 *verdict
-            } else if let Some(record) = locate(tx, job)?
+            } else if let Some(record) = find_record(tx, job)?
                 && let Some(row) = JobRow::load(tx, record)?
             {
                 act(&mut self, row)?
             } else {
-                Verdict::NotFound
+                JobChangeOutcome::NotFound
             };
             verdict_by_job.insert(job, verdict);
             verdicts.push(verdict);
         }
 
-        self.finished.retain(tx)?;
-        self.gone.count(tx)?;
-        self.heads.signal(tx)?;
-        for session in self.recalled {
+        self.finisher.apply_retention(tx)?;
+        self.remover.write_counts(tx)?;
+        self.inserter.wake_lanes(tx)?;
+        for session in self.recalled_sessions {
             tx.wake_session(&session)?;
         }
         Ok(verdicts)
     }
 
-    fn act(&mut self, job: &JobRow, change: Change) -> Result<Verdict, StoreError> {
+    fn apply_change(
+        &mut self,
+        job: &JobRow,
+        change: JobChange,
+    ) -> Result<JobChangeOutcome, StoreError> {
         match change {
-            Change::RequeueDead(until_ms) | Change::DeleteDead(until_ms)
-                if !has_died(job, until_ms) =>
+            JobChange::RequeueDead(until_ms) | JobChange::DeleteDead(until_ms)
+                if !was_dead_by(job, until_ms) =>
             {
-                Ok(Verdict::Conflict(job.state(self.tx)))
+                Ok(JobChangeOutcome::Conflict(job.state(self.tx)))
             }
-            Change::Cancel(retention) => {
+            JobChange::Cancel(retention) => {
                 self.cancel_earlier(job, retention)?;
                 self.cancel(job, retention)
             }
-            Change::Reschedule(due) => self.reschedule(job, due),
-            Change::Requeue | Change::RequeueDead(_) => self.requeue(job),
-            Change::Delete | Change::DeleteDead(_) => self.delete(job),
+            JobChange::Reschedule(due) => self.reschedule(job, due),
+            JobChange::Requeue | JobChange::RequeueDead(_) => self.requeue(job),
+            JobChange::Delete | JobChange::DeleteDead(_) => self.delete(job),
         }
     }
 
-    fn recall(&mut self, lease: &LeaseRow, action: RecallAction) -> Result<Verdict, StoreError> {
+    fn recall(
+        &mut self,
+        lease: &LeaseRow,
+        action: RecallAction,
+    ) -> Result<JobChangeOutcome, StoreError> {
         lease.request_recall(self.tx, action)?;
-        self.recalled.insert(lease.session.clone());
-        Ok(Verdict::Asked)
+        self.recalled_sessions.insert(lease.session.clone());
+        Ok(JobChangeOutcome::Asked)
     }
 
     /// Recalls a prefetched job; a running job is a conflict.
-    fn give_back(&mut self, lease: &LeaseRow) -> Result<Verdict, StoreError> {
-        if lease.is_held(self.tx) {
+    fn recall_if_prefetched(&mut self, lease: &LeaseRow) -> Result<JobChangeOutcome, StoreError> {
+        if lease.is_prefetched(self.tx) {
             self.recall(lease, RecallAction::Release)
         } else {
-            Ok(Verdict::Conflict(State::Running))
+            Ok(JobChangeOutcome::Conflict(JobState::Running))
         }
     }
 
     /// Cancels the earlier jobs of the same id and kind, if this job has the id. Those of a batch's last job belong to other batches.
     fn cancel_earlier(&mut self, job: &JobRow, retention: Retention) -> Result<(), StoreError> {
         let tx = self.tx;
-        if matches!(job.state(tx), State::Completed | State::Dead) {
+        if matches!(job.state(tx), JobState::Completed | JobState::Dead) {
             return Ok(());
         }
         let owns_id = "SELECT 1 FROM ids WHERE queue = ?1 AND id = ?2 AND record = ?3";
@@ -193,10 +212,10 @@ impl<'a> Acting<'a> {
             return Ok(());
         }
 
-        let Some(holder) = Holder::load(tx, job.record)? else {
+        let Some(holder) = JobWithoutPayload::load(tx, job.record)? else {
             return Ok(());
         };
-        if matches!(holder.job.key(), Some(Key::AfterBatch(_))) {
+        if matches!(holder.job.key(), Some(ConcurrencyKey::AfterBatch(_))) {
             return Ok(());
         }
 
@@ -208,48 +227,57 @@ impl<'a> Acting<'a> {
         Ok(())
     }
 
-    fn cancel(&mut self, job: &JobRow, retention: Retention) -> Result<Verdict, StoreError> {
+    fn cancel(
+        &mut self,
+        job: &JobRow,
+        retention: Retention,
+    ) -> Result<JobChangeOutcome, StoreError> {
         if let Some(lease) = &job.lease {
-            if !self.message.is_empty() && !lease.wants_cancel() {
-                self.note_request(job, lease)?;
+            if !self.message.is_empty() && !lease.is_cancel_requested() {
+                self.record_cancel_request(job, lease)?;
             }
             return self.recall(lease, RecallAction::Cancel);
         }
         match job.state(self.tx) {
-            State::Cancelled => return Ok(Verdict::Done),
-            state if state.is_finished() => return Ok(Verdict::Conflict(state)),
+            JobState::Cancelled => return Ok(JobChangeOutcome::Done),
+            state if state.is_finished() => return Ok(JobChangeOutcome::Conflict(state)),
             _ => {}
         }
 
-        job.waiting().delete(self.tx)?;
-        let mut past = job.past_or_fresh();
-        past.note(self.tx, "cancelled", self.message);
+        job.waiting_row().delete(self.tx)?;
+        let mut past = job.past_or_new();
+        past.append_event(self.tx, "cancelled", self.message);
 
-        let policy = Policy {
+        let policy = RetentionPolicy {
             retention,
-            memory: memory_of(self.tx, job.record, self.tx.id_memory.untrimmed())?,
+            id_memory: id_memory_for(self.tx, job.record, self.tx.id_memory.untrimmed())?,
         };
-        self.finished
-            .finish(self.tx, job.ending(), &mut past, State::Cancelled, policy)?;
-        Ok(Verdict::Done)
+        self.finisher.finish(
+            self.tx,
+            job.to_finish(),
+            &mut past,
+            JobState::Cancelled,
+            policy,
+        )?;
+        Ok(JobChangeOutcome::Done)
     }
 
     /// Adds the cancel request, with its actor, to the history of a leased job. The event has the running attempt's
     /// number, but the stored attempt count is unchanged.
-    fn note_request(&self, job: &JobRow, lease: &LeaseRow) -> Result<(), StoreError> {
-        let mut past = job.past_or_fresh();
+    fn record_cancel_request(&self, job: &JobRow, lease: &LeaseRow) -> Result<(), StoreError> {
+        let mut past = job.past_or_new();
         let stored_attempt = std::mem::replace(&mut past.attempt, lease.attempt);
-        past.note(self.tx, CANCELLING, self.message);
+        past.append_event(self.tx, CANCELLING, self.message);
         past.attempt = stored_attempt;
         past.save(self.tx, job.record)
     }
 
-    fn reschedule(&mut self, job: &JobRow, due: Due) -> Result<Verdict, StoreError> {
+    fn reschedule(&mut self, job: &JobRow, due: DueTime) -> Result<JobChangeOutcome, StoreError> {
         let tx = self.tx;
         let due_ms = match due {
-            Due::NOW => tx.now_ms.min(job.due_ms()),
-            Due::In(ms) => tx.now_ms.saturating_add(ms),
-            Due::At(ms) => ms.max(1),
+            DueTime::NOW => tx.now_ms.min(job.due_ms()),
+            DueTime::In(ms) => tx.now_ms.saturating_add(ms),
+            DueTime::At(ms) => ms.max(1),
         };
         if due_ms > tx.now_ms + DELAY_MS_MAX {
             return Err(StoreError::Invalid(format!(
@@ -258,43 +286,45 @@ impl<'a> Acting<'a> {
         }
 
         if let Some(lease) = &job.lease {
-            return self.give_back(lease);
+            return self.recall_if_prefetched(lease);
         }
         if !job.is_waiting() {
-            return Ok(Verdict::Conflict(job.state(tx)));
+            return Ok(JobChangeOutcome::Conflict(job.state(tx)));
         }
 
-        let entry = job.waiting();
+        let entry = job.waiting_row();
         entry.delete(tx)?;
-        let mut past = job.past_or_fresh();
+        let mut past = job.past_or_new();
         past.due_ms = due_ms;
-        past.note(tx, "rescheduled", self.message);
+        past.append_event(tx, "rescheduled", self.message);
         past.save(tx, job.record)?;
 
-        let new_entry = Waiting {
+        let new_entry = WaitingJobRow {
             due_ms,
             anchor: tx.anchor_of(due),
             ..entry
         };
-        self.heads.put(tx, &new_entry)?;
-        Ok(Verdict::Done)
+        self.inserter.insert(tx, &new_entry)?;
+        Ok(JobChangeOutcome::Done)
     }
 
     /// Makes a finished or scheduled job due now, with all its attempts, at the end of its lane.
-    fn requeue(&mut self, job: &JobRow) -> Result<Verdict, StoreError> {
+    fn requeue(&mut self, job: &JobRow) -> Result<JobChangeOutcome, StoreError> {
         let tx = self.tx;
         if let Some(lease) = &job.lease {
-            return self.give_back(lease);
+            return self.recall_if_prefetched(lease);
         }
 
-        let mut past = job.past_or_fresh();
+        let mut past = job.past_or_new();
         match past.end.take() {
             Some(end) => {
-                batches::rejoin(tx, job.record, job.state(tx))?;
-                count_kept(tx, end.lane, &past.state, -1, -(end.bytes as i64))?;
+                batches::restore_member(tx, job.record, job.state(tx))?;
+                adjust_retained_counts(tx, end.lane, &past.state, -1, -(end.bytes as i64))?;
             }
-            None if job.due_ms() <= tx.now_ms => return Ok(Verdict::Conflict(State::Ready)),
-            None => job.waiting().delete(tx)?,
+            None if job.due_ms() <= tx.now_ms => {
+                return Ok(JobChangeOutcome::Conflict(JobState::Ready));
+            }
+            None => job.waiting_row().delete(tx)?,
         }
         edit::store_completion(tx, job.record, &past)?;
 
@@ -303,47 +333,48 @@ impl<'a> Acting<'a> {
         past.crashes = 0;
         past.result = None;
         past.due_ms = tx.now_ms;
-        past.place = tx.next_number()?;
-        past.note(tx, "requeued", self.message);
+        past.place = tx.next_sequence_number()?;
+        past.append_event(tx, "requeued", self.message);
 
-        drop_progress(tx, job.record)?;
-        open_life(tx, job.record)?;
+        delete_progress(tx, job.record)?;
+        start_log_series(tx, job.record)?;
         past.save(tx, job.record)?;
-        self.heads.put(tx, &job.waiting_with(&past, tx.anchor))?;
-        Ok(Verdict::Done)
+        self.inserter
+            .insert(tx, &job.waiting_row_with(&past, tx.anchor))?;
+        Ok(JobChangeOutcome::Done)
     }
 
-    fn edit(&mut self, row: JobRow, edit: &Amendment) -> Result<Verdict, StoreError> {
-        let Some(LoadedJob { job, .. }) = load_own(self.tx, row.record)? else {
-            return Ok(Verdict::NotFound);
+    fn edit(&mut self, row: JobRow, edit: &JobAmendment) -> Result<JobChangeOutcome, StoreError> {
+        let Some(LoadedJob { job, .. }) = load_job(self.tx, row.record)? else {
+            return Ok(JobChangeOutcome::NotFound);
         };
         edit::check_editable(&job, edit)?;
         if let Some(lease) = &row.lease {
-            return self.give_back(lease);
+            return self.recall_if_prefetched(lease);
         }
 
-        let row = edit::write(self.tx, row, job, edit, self.message)?;
-        if edit.requeue && row.state(self.tx) != State::Ready {
+        let row = edit::apply_edit(self.tx, row, job, edit, self.message)?;
+        if edit.requeue && row.state(self.tx) != JobState::Ready {
             self.requeue(&row)
         } else {
-            Ok(Verdict::Done)
+            Ok(JobChangeOutcome::Done)
         }
     }
 
     /// A finished job's id is remembered, as after a removal by retention. The id of any other job is free.
-    fn delete(&mut self, job: &JobRow) -> Result<Verdict, StoreError> {
+    fn delete(&mut self, job: &JobRow) -> Result<JobChangeOutcome, StoreError> {
         let tx = self.tx;
         if let Some(lease) = &job.lease {
-            return self.give_back(lease);
+            return self.recall_if_prefetched(lease);
         }
 
-        match Old::of(job) {
-            Some(finished) => self.gone.drop(tx, vec![finished])?,
+        match RemovableJob::from_job(job) {
+            Some(finished) => self.remover.remove(tx, vec![finished])?,
             None => {
-                job.waiting().delete(tx)?;
-                drop_record(tx, job.record, job.queue, job.given_id(), None)?;
+                job.waiting_row().delete(tx)?;
+                delete_job(tx, job.record, job.queue, job.given_id(), None)?;
             }
         }
-        Ok(Verdict::Done)
+        Ok(JobChangeOutcome::Done)
     }
 }

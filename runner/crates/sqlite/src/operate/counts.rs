@@ -6,58 +6,61 @@ use async_trait::async_trait;
 use hourhand_core::names::Name;
 use hourhand_store::operate::counts::{NEW_DEAD_MS, OVERDUE_MS};
 use hourhand_store::{
-    Backlog, Backlogs, CountJobs, Counted, Counts, LaneCounts, Pile, QueueCounts, StoreError,
-    WaitingJobs,
+    BacklogsByLane, CountJobs, JobCountSince, LaneBacklog, LaneCounts, NamespaceCounts,
+    QueueCounts, QueueSelection, StoreError, WaitingJobsByLane,
 };
 use rusqlite::ToSql;
 
 use crate::SqliteStore;
-use crate::file::disk::check_room;
+use crate::file::disk::check_free_space;
 use crate::file::tx::{Tx, is_keyed_lane};
 use crate::tables::lane_heads::earlier_of;
-use crate::tables::lanes::{all_lanes, busy_lanes, has_many_lanes, named, read_lane};
+use crate::tables::lanes::{all_lanes, busy_lanes, has_many_lanes, load_lanes, read_lane};
 use crate::tables::rows::{LANE_PARTS, QuarantineReason};
 
 #[async_trait]
 impl CountJobs for SqliteStore {
-    async fn counts_by_lane(&self, which: Counted<'_>) -> Result<(Counts, Backlogs), StoreError> {
+    async fn counts_by_lane(
+        &self,
+        which: QueueSelection<'_>,
+    ) -> Result<(NamespaceCounts, BacklogsByLane), StoreError> {
         let lanes = self.count_lanes(which).await?;
         Ok((lanes.counts, lanes.backlogs))
     }
 
-    async fn count_lanes(&self, which: Counted<'_>) -> Result<LaneCounts, StoreError> {
+    async fn count_lanes(&self, which: QueueSelection<'_>) -> Result<LaneCounts, StoreError> {
         let selection = match which {
-            Counted::All => Some(Wanted::All),
-            Counted::Busy => Some(Wanted::Busy),
-            Counted::One(queue) => Some(Wanted::One(queue.clone())),
-            Counted::None => None,
+            QueueSelection::All => Some(OwnedQueueSelection::All),
+            QueueSelection::Busy => Some(OwnedQueueSelection::Busy),
+            QueueSelection::One(queue) => Some(OwnedQueueSelection::One(queue.clone())),
+            QueueSelection::None => None,
         };
         self.database
-            .read(move |tx| count(tx, selection.as_ref()))
+            .read(move |tx| count_jobs(tx, selection.as_ref()))
             .await
     }
 
     async fn takes_jobs(&self) -> Result<(), StoreError> {
-        self.database.read(|tx| check_room(tx, 0)).await
+        self.database.read(|tx| check_free_space(tx, 0)).await
     }
 }
 
 /// The queues to count.
-enum Wanted {
+enum OwnedQueueSelection {
     All,
     Busy,
     One(Name),
 }
 
 /// Counts the wanted queues. With `None`, returns only the namespace-wide counts.
-fn count(tx: &Tx<'_>, wanted: Option<&Wanted>) -> Result<LaneCounts, StoreError> {
+fn count_jobs(tx: &Tx<'_>, wanted: Option<&OwnedQueueSelection>) -> Result<LaneCounts, StoreError> {
     let count_quarantined = |reason: QuarantineReason| {
         tx.number(
             "SELECT count(*) FROM aside WHERE ns = ?1 AND what = ?2",
             (tx.ns, reason.as_str()),
         )
     };
-    let mut counts = Counts {
+    let mut counts = NamespaceCounts {
         queues: Vec::new(),
         now_ms: tx.now_ms,
         stale_total: tx.number("SELECT stale FROM namespaces WHERE ns = ?1", [tx.ns])?,
@@ -65,8 +68,8 @@ fn count(tx: &Tx<'_>, wanted: Option<&Wanted>) -> Result<LaneCounts, StoreError>
         quarantined: count_quarantined(QuarantineReason::InvalidValues)?,
         left_out: false,
     };
-    let mut backlogs = Backlogs::default();
-    let mut waiting = WaitingJobs::default();
+    let mut backlogs = BacklogsByLane::default();
+    let mut waiting = WaitingJobsByLane::default();
     let Some(wanted) = wanted else {
         counts.left_out = true;
         return Ok(LaneCounts {
@@ -78,19 +81,19 @@ fn count(tx: &Tx<'_>, wanted: Option<&Wanted>) -> Result<LaneCounts, StoreError>
 
     let mut only_queue = None;
     let lanes = match wanted {
-        Wanted::Busy if has_many_lanes(tx)? => {
+        OwnedQueueSelection::Busy if has_many_lanes(tx)? => {
             counts.left_out = true;
-            named(tx, &busy_lanes(tx)?)?
+            load_lanes(tx, &busy_lanes(tx)?)?
         }
-        Wanted::All | Wanted::Busy => all_lanes(tx)?,
-        Wanted::One(queue) => {
+        OwnedQueueSelection::All | OwnedQueueSelection::Busy => all_lanes(tx)?,
+        OwnedQueueSelection::One(queue) => {
             only_queue = Some(queue);
             let sql = "SELECT lane, name, kind FROM queues JOIN lanes USING (queue) WHERE ns = ?1 AND name = ?2 ORDER BY kind";
             tx.rows(sql, (tx.ns, queue.as_str()), read_lane)?
         }
     };
-    let leases_by_lane = leases(tx)?;
-    let mut queues = queues(tx, only_queue)?;
+    let leases_by_lane = count_leases(tx)?;
+    let mut queues = queue_totals(tx, only_queue)?;
 
     for row in lanes {
         let Some(lane) = row.to_lane() else {
@@ -105,12 +108,12 @@ fn count(tx: &Tx<'_>, wanted: Option<&Wanted>) -> Result<LaneCounts, StoreError>
             "SELECT max(jobs, 0) FROM lanes WHERE lane = ?1",
             [row.row_id],
         )?;
-        let (overdue, blocked) = count_lane(tx, row.row_id, jobs, queue_counts)?;
+        let (overdue, blocked) = count_waiting(tx, row.row_id, jobs, queue_counts)?;
         let new_dead = count_finished(tx, row.row_id, queue_counts)?;
         waiting.add(&lane, jobs);
         backlogs.add(
             &lane,
-            Backlog {
+            LaneBacklog {
                 overdue,
                 blocked,
                 new_dead,
@@ -135,7 +138,7 @@ fn count(tx: &Tx<'_>, wanted: Option<&Wanted>) -> Result<LaneCounts, StoreError>
 }
 
 /// The totals of all queues, or of one.
-fn queues(
+fn queue_totals(
     tx: &Tx<'_>,
     only_queue: Option<&Name>,
 ) -> Result<BTreeMap<Name, QueueCounts>, StoreError> {
@@ -167,12 +170,12 @@ fn queues(
 }
 
 /// Adds the `waiting` jobs of a lane to `counts`. Returns its overdue and its blocked jobs.
-fn count_lane(
+fn count_waiting(
     tx: &Tx<'_>,
     lane: i64,
     waiting: u64,
     counts: &mut QueueCounts,
-) -> Result<(Pile, Pile), StoreError> {
+) -> Result<(JobCountSince, JobCountSince), StoreError> {
     // A job with a key is ready only if it is in `openings`. Other due jobs with keys are blocked.
     let is_keyed = is_keyed_lane(lane);
     let (table, time_column) = if is_keyed {
@@ -182,8 +185,8 @@ fn count_lane(
     };
 
     let mut ready = 0;
-    let mut overdue = Pile::default();
-    let mut blocked = Pile::default();
+    let mut overdue = JobCountSince::default();
+    let mut blocked = JobCountSince::default();
     for part in LANE_PARTS {
         // Only jobs that are due are counted one by one.
         let sql = format!(
@@ -196,17 +199,17 @@ fn count_lane(
 
         let oldest_in = |table, time_column| {
             let from = format!("FROM {table} WHERE lane = ?1 AND part = ?2");
-            due_since(tx, time_column, &from, [&lane, &part])
+            oldest_due_time(tx, time_column, &from, [&lane, &part])
         };
         let oldest_ms = oldest_in(table, time_column)?;
         if is_keyed {
-            blocked.add(Pile {
+            blocked.add(JobCountSince {
                 jobs: 0,
                 since_ms: oldest_in("waiting", "due_ms")?,
             });
         }
         counts.oldest_due_ms = earlier_of(counts.oldest_due_ms, oldest_ms);
-        overdue.add(Pile::new(overdue_in_part, oldest_ms));
+        overdue.add(JobCountSince::new(overdue_in_part, oldest_ms));
     }
 
     // Jobs that were just enqueued with a past due time are not overdue yet.
@@ -214,14 +217,14 @@ fn count_lane(
         .since_ms
         .is_some_and(|ms| ms + OVERDUE_MS > tx.now_ms)
     {
-        overdue = Pile::default();
+        overdue = JobCountSince::default();
     }
     if is_keyed {
         let due = tx.number(
             "SELECT count(*) FROM waiting WHERE lane = ?1 AND due_ms <= ?2",
             (lane, tx.now_ms),
         )?;
-        blocked = Pile::new(due.saturating_sub(ready), blocked.since_ms);
+        blocked = JobCountSince::new(due.saturating_sub(ready), blocked.since_ms);
     }
 
     counts.overdue += overdue.jobs;
@@ -234,7 +237,7 @@ fn count_lane(
 /// The earliest `time_column` of some waiting jobs, where none counts as due before its enqueue.
 /// The clause `from` selects them with `params`. Of many jobs that were enqueued with a past time,
 /// this reads the 1,000 that were stored first.
-pub(super) fn due_since(
+pub(super) fn oldest_due_time(
     tx: &Tx<'_>,
     time_column: &str,
     from: &str,
@@ -266,7 +269,11 @@ pub(super) fn due_since(
 }
 
 /// Adds the kept finished jobs of a lane. Returns its new dead letters.
-fn count_finished(tx: &Tx<'_>, lane: i64, counts: &mut QueueCounts) -> Result<Pile, StoreError> {
+fn count_finished(
+    tx: &Tx<'_>,
+    lane: i64,
+    counts: &mut QueueCounts,
+) -> Result<JobCountSince, StoreError> {
     let dead_before = counts.dead;
     let kept = tx.rows(
         "SELECT state, jobs FROM kept_by_lane WHERE lane = ?1",
@@ -282,11 +289,13 @@ fn count_finished(tx: &Tx<'_>, lane: i64, counts: &mut QueueCounts) -> Result<Pi
     }
 
     if counts.dead == dead_before {
-        return Ok(Pile::default());
+        return Ok(JobCountSince::default());
     }
     let sql = "SELECT count(*), min(ended_ms) FROM past WHERE lane = ?1 AND state = 'd' AND ended_ms >= ?2";
     let params = (lane, tx.now_ms.saturating_sub(NEW_DEAD_MS));
-    let new_dead = tx.row(sql, params, |row| Ok(Pile::new(row.get(0)?, row.get(1)?)))?;
+    let new_dead = tx.row(sql, params, |row| {
+        Ok(JobCountSince::new(row.get(0)?, row.get(1)?))
+    })?;
     Ok(new_dead.unwrap_or_default())
 }
 
@@ -296,7 +305,7 @@ struct LeaseCounts {
 }
 
 /// Counts the leased jobs of each lane.
-fn leases(tx: &Tx<'_>) -> Result<HashMap<i64, LeaseCounts>, StoreError> {
+fn count_leases(tx: &Tx<'_>) -> Result<HashMap<i64, LeaseCounts>, StoreError> {
     let rows = tx.rows(
         "SELECT lane, sum(due_ms > ?2), sum(due_ms <= ?2) FROM leases WHERE ns = ?1 GROUP BY lane",
         (tx.ns, tx.now_ms),

@@ -1,20 +1,20 @@
 //! Rewrites the record of a job, for an edit, a requeue or a step. The job's rows in lanes, lines and gates stay as they are.
 
 use hourhand_core::job::facts::{
-    Facts, META_COMPLETED, META_STEPPED, META_UNSURE, has_life, shown_bytes, value,
+    META_COMPLETED, META_STEPPED, META_UNSURE, ReservedMetadata, has_life, value, visible_bytes,
 };
-use hourhand_core::job::{Job, META_BYTES_MAX, State};
+use hourhand_core::job::{Job, JobState, META_BYTES_MAX};
 use hourhand_store::history::letter_of;
 use hourhand_store::operate::edit::EDITED;
-use hourhand_store::{Amendment, StoreError};
+use hourhand_store::{JobAmendment, StoreError};
 
 use crate::file::tx::Tx;
-use crate::tables::finish::count_again;
-use crate::tables::holders::Holder;
-use crate::tables::rows::{JobRow, PastRow, meta_json};
+use crate::tables::finish::update_retained_size;
+use crate::tables::holders::JobWithoutPayload;
+use crate::tables::rows::{JobHistoryRow, JobRow, meta_json};
 
 /// Refuses a payload for the last job of a batch.
-pub(super) fn check_editable(job: &Job, edit: &Amendment) -> Result<(), StoreError> {
+pub(super) fn check_editable(job: &Job, edit: &JobAmendment) -> Result<(), StoreError> {
     if job.facts().after_batch().is_some() && edit.payload.is_some() {
         return Err(StoreError::Invalid(
             "the last job of a batch cannot be edited: its payload has the numbers of the batch"
@@ -26,14 +26,14 @@ pub(super) fn check_editable(job: &Job, edit: &Amendment) -> Result<(), StoreErr
 
 /// Writes the new payload and the event, unless the edit changes nothing. `row` and `job` are the same job, which has no
 /// lease. Returns its new row.
-pub(super) fn write(
+pub(super) fn apply_edit(
     tx: &Tx<'_>,
     row: JobRow,
     job: Job,
-    edit: &Amendment,
+    edit: &JobAmendment,
     message: &str,
 ) -> Result<JobRow, StoreError> {
-    let meta = new_meta(job.meta, edit)?;
+    let meta = edited_meta_json(job.meta, edit)?;
     let payload = edit.payload.as_ref().unwrap_or(&job.payload);
     if meta.is_none() && job.payload == *payload {
         return Ok(row);
@@ -41,17 +41,17 @@ pub(super) fn write(
 
     let update = "UPDATE jobs SET payload = ?2, meta = ifnull(?3, meta) WHERE record = ?1";
     tx.exec(update, (row.record, &payload[..], meta))?;
-    let mut row = JobRow::load_unleased(tx, row.record, row.numbers())?.unwrap_or(row);
+    let mut row = JobRow::load_without_lease(tx, row.record, row.lane_row_ids())?.unwrap_or(row);
 
-    let mut past = row.past_or_fresh();
-    past.note(tx, EDITED, message);
+    let mut past = row.past_or_new();
+    past.append_event(tx, EDITED, message);
     if past.end.is_none() {
         past.save(tx, row.record)?;
     } else {
         // `save` would end the job again, and so decide again whether it holds its key.
         let update = "UPDATE past SET events = ?2, history = ?3 WHERE record = ?1";
-        tx.exec(update, (row.record, past.events, &past.history))?;
-        count_again(tx, &row, &mut past)?;
+        tx.exec(update, (row.record, past.event_count, &past.history))?;
+        update_retained_size(tx, &row, &mut past)?;
     }
 
     row.past = Some(past);
@@ -59,19 +59,23 @@ pub(super) fn write(
 }
 
 /// Stores the last completion of a job that is being requeued. `past` is still that from before the requeue.
-pub(super) fn store_completion(tx: &Tx<'_>, record: u64, past: &PastRow) -> Result<(), StoreError> {
+pub(super) fn store_completion(
+    tx: &Tx<'_>,
+    record: u64,
+    past: &JobHistoryRow,
+) -> Result<(), StoreError> {
     let text: Option<String> = tx
         .row("SELECT meta FROM jobs WHERE record = ?1", [record], |row| {
             row.get(0)
         })?
         .flatten();
-    let meta: Meta = text
+    let meta: JobMetadata = text
         .and_then(|text| serde_json::from_str(&text).ok())
         .unwrap_or_default();
 
-    let stored_us = Facts::of(&meta).completed_us();
+    let stored_us = ReservedMetadata::new(&meta).completed_us();
     let last = past.last_completion();
-    let is_completed = past.state == letter_of(State::Completed);
+    let is_completed = past.state == letter_of(JobState::Completed);
     let history_lacks_completion = last.may_be_outdated || last.at_us <= stored_us.unwrap_or(0);
 
     let (key, at_us) = if is_completed && history_lacks_completion {
@@ -84,27 +88,28 @@ pub(super) fn store_completion(tx: &Tx<'_>, record: u64, past: &PastRow) -> Resu
     } else {
         return Ok(());
     };
-    store_time(tx, record, meta, key, at_us)
+    save_timestamp_in_meta(tx, record, meta, key, at_us)
 }
 
 /// Stores the time of a run's first step.
 pub(crate) fn mark_stepped(tx: &Tx<'_>, record: u64) -> Result<(), StoreError> {
-    let Some(run) = Holder::load(tx, record)?.filter(|run| !run.job.has_stepped()) else {
+    let Some(run) = JobWithoutPayload::load(tx, record)?.filter(|run| !run.job.has_stepped())
+    else {
         return Ok(());
     };
 
     // The step must count as later than the job's last completion, whatever the clock shows.
     let last_completion_us = run.job.completed_us(&[], 0);
     let at_us = tx.now_us.max(last_completion_us.saturating_add(1));
-    store_time(tx, record, run.job.meta, META_STEPPED, at_us)
+    save_timestamp_in_meta(tx, record, run.job.meta, META_STEPPED, at_us)
 }
 
-type Meta = Vec<(String, String)>;
+type JobMetadata = Vec<(String, String)>;
 
-fn store_time(
+fn save_timestamp_in_meta(
     tx: &Tx<'_>,
     record: u64,
-    mut meta: Meta,
+    mut meta: JobMetadata,
     key: &str,
     at_us: u64,
 ) -> Result<(), StoreError> {
@@ -120,14 +125,17 @@ fn store_time(
 }
 
 /// The stored text of the job's metadata after the edit; `None` if the edit leaves it as it is.
-fn new_meta(mut meta: Meta, edit: &Amendment) -> Result<Option<String>, StoreError> {
+fn edited_meta_json(
+    mut meta: JobMetadata,
+    edit: &JobAmendment,
+) -> Result<Option<String>, StoreError> {
     if edit.meta.iter().all(|pair| meta.contains(pair)) {
         return Ok(None);
     }
 
     meta.retain(|(name, _)| value(&edit.meta, name).is_none());
     meta.extend_from_slice(&edit.meta);
-    let bytes = shown_bytes(&meta);
+    let bytes = visible_bytes(&meta);
     if bytes > META_BYTES_MAX {
         return Err(StoreError::Invalid(format!(
             "meta of {bytes} bytes: expected at most {META_BYTES_MAX}"

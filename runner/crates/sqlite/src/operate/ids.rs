@@ -4,33 +4,37 @@
 //! kept. Expiry is checked when a new job wants the id, so it does not depend on timely pruning.
 
 use async_trait::async_trait;
-use hourhand_core::job::{State, id_until};
+use hourhand_core::job::{JobState, id_until};
 use hourhand_core::names::{JobId, Name};
 use hourhand_store::checks::{generated_record, lasting_name, named_record};
 use hourhand_store::history::finished_state;
-use hourhand_store::{IdMemory, JobIds, JobRef, KeptId, StoreError};
+use hourhand_store::{IdRetention, JobRef, ReservedJobId, ReservedJobIds, StoreError};
 
 use crate::SqliteStore;
-use crate::file::database::Durable;
-use crate::file::tx::{LaneNumbers, Tx};
-use crate::tables::finish::forget;
-use crate::tables::holders::Holder;
+use crate::file::database::NeedsFsync;
+use crate::file::tx::{LaneRowIds, Tx};
+use crate::tables::finish::forget_id;
+use crate::tables::holders::JobWithoutPayload;
 
 #[async_trait]
-impl JobIds for SqliteStore {
-    async fn kept_ids(&self, queue: Option<&Name>, id: &JobId) -> Result<Vec<KeptId>, StoreError> {
+impl ReservedJobIds for SqliteStore {
+    async fn kept_ids(
+        &self,
+        queue: Option<&Name>,
+        id: &JobId,
+    ) -> Result<Vec<ReservedJobId>, StoreError> {
         let queue = queue.cloned();
         let id = id.clone();
 
         self.database
             .read(move |tx| {
                 let mut kept = Vec::new();
-                for queue in super::view::queues(tx, queue.as_ref())? {
+                for queue in super::view::selected_queues(tx, queue.as_ref())? {
                     if let Some(queue_id) = tx.find_queue(&queue)?
-                        && let Some(holder) = owner(tx, queue_id, &id)?
-                        && !holder.has_left(tx)
+                        && let Some(holder) = find_id_owner(tx, queue_id, &id)?
+                        && !holder.has_freed_id(tx)
                     {
-                        kept.extend(holder.kept(tx, queue));
+                        kept.extend(holder.into_kept_id(tx, queue));
                     }
                 }
                 Ok(kept)
@@ -41,7 +45,7 @@ impl JobIds for SqliteStore {
     async fn free_ids(&self, ids: &[JobRef]) -> Result<Vec<bool>, StoreError> {
         let ids = ids.to_vec();
         self.database
-            .write(Durable::Yes, move |tx| {
+            .write(NeedsFsync::Yes, move |tx| {
                 ids.iter().map(|job| free_remembered_id(tx, job)).collect()
             })
             .await
@@ -54,21 +58,21 @@ fn free_remembered_id(tx: &Tx<'_>, job: &JobRef) -> Result<bool, StoreError> {
         return Ok(false);
     };
 
-    let was_reserved = match lead(tx, queue, &job.id)? {
-        Some(Lead::Remembered { until_ms, .. }) => until_ms > tx.now_ms,
+    let was_reserved = match resolve_id(tx, queue, &job.id)? {
+        Some(ResolvedJobId::Remembered { until_ms, .. }) => until_ms > tx.now_ms,
         _ => false,
     };
-    forget(tx, queue, job.id.as_str())?;
+    forget_id(tx, queue, job.id.as_str())?;
     Ok(was_reserved)
 }
 
 /// How long to remember the id of a job that ends without a runner: by the job's `id_until`, or
 /// else `fallback`.
-pub(crate) fn memory_of(
+pub(crate) fn id_memory_for(
     tx: &Tx<'_>,
     record: u64,
-    fallback: IdMemory,
-) -> Result<IdMemory, StoreError> {
+    fallback: IdRetention,
+) -> Result<IdRetention, StoreError> {
     let sql =
         "SELECT meta, enqueued_ms FROM jobs WHERE record = ?1 AND meta LIKE '%hourhand.id_until%'";
     let stored = tx.row(sql, [record], |row| {
@@ -80,26 +84,30 @@ pub(crate) fn memory_of(
 
     let meta: Vec<(String, String)> = serde_json::from_str(&meta).unwrap_or_default();
     let age_ms = id_until(&meta).map(|until| until.stays_ms(enqueued_ms, tx.now_ms));
-    Ok(IdMemory {
+    Ok(IdRetention {
         age_ms: age_ms.unwrap_or(fallback.age_ms),
         ..fallback
     })
 }
 
 /// What an id resolves to.
-pub(crate) enum Lead {
+pub(crate) enum ResolvedJobId {
     /// A stored job. The flag is true if the id is the job's lasting name, `<id>~<record>`.
-    Record { record: u64, lasting: bool },
+    Record { record: u64, by_lasting_name: bool },
     /// A finished job whose record is gone.
     Remembered {
-        state: State,
+        state: JobState,
         due_ms: u64,
         until_ms: u64,
     },
 }
 
 /// Resolves an id in a queue.
-pub(crate) fn lead(tx: &Tx<'_>, queue: i64, id: &JobId) -> Result<Option<Lead>, StoreError> {
+pub(crate) fn resolve_id(
+    tx: &Tx<'_>,
+    queue: i64,
+    id: &JobId,
+) -> Result<Option<ResolvedJobId>, StoreError> {
     let sql = "SELECT record, state, due_ms, forget_ms FROM ids WHERE queue = ?1 AND id = ?2";
     match tx.row(sql, (queue, id.as_str()), read_id_row)? {
         Some(resolved) => Ok(resolved),
@@ -108,7 +116,7 @@ pub(crate) fn lead(tx: &Tx<'_>, queue: i64, id: &JobId) -> Result<Option<Lead>, 
 }
 
 /// Reads a row of `ids`; `None` if it is damaged.
-fn read_id_row(row: &rusqlite::Row<'_>) -> rusqlite::Result<Option<Lead>> {
+fn read_id_row(row: &rusqlite::Row<'_>) -> rusqlite::Result<Option<ResolvedJobId>> {
     let letter: Option<String> = row.get(1)?;
     let state = letter.as_deref().and_then(finished_state);
     let record = row.get(0)?;
@@ -116,11 +124,11 @@ fn read_id_row(row: &rusqlite::Row<'_>) -> rusqlite::Result<Option<Lead>> {
     let until_ms = row.get(3)?;
 
     Ok(match (record, state, due_ms, until_ms) {
-        (Some(record), ..) => Some(Lead::Record {
+        (Some(record), ..) => Some(ResolvedJobId::Record {
             record,
-            lasting: false,
+            by_lasting_name: false,
         }),
-        (None, Some(state), Some(due_ms), Some(until_ms)) => Some(Lead::Remembered {
+        (None, Some(state), Some(due_ms), Some(until_ms)) => Some(ResolvedJobId::Remembered {
             state,
             due_ms,
             until_ms,
@@ -135,7 +143,7 @@ fn resolve_by_record_number(
     tx: &Tx<'_>,
     queue: i64,
     id: &JobId,
-) -> Result<Option<Lead>, StoreError> {
+) -> Result<Option<ResolvedJobId>, StoreError> {
     let Some(record) = named_record(id) else {
         return Ok(None);
     };
@@ -154,37 +162,47 @@ fn resolve_by_record_number(
     if !is_lasting_name && !is_generated_id {
         return Ok(None);
     }
-    Ok(Some(Lead::Record {
+    Ok(Some(ResolvedJobId::Record {
         record,
-        lasting: is_lasting_name,
+        by_lasting_name: is_lasting_name,
     }))
 }
 
 /// The job that has an id, or had it last.
-pub(crate) enum Owner {
+pub(crate) enum JobIdOwner {
     /// A job with a record.
-    Job { job: Box<Holder>, lasting: bool },
+    Job {
+        job: Box<JobWithoutPayload>,
+        by_lasting_name: bool,
+    },
     /// A finished job whose record is gone.
     Remembered {
-        state: State,
+        state: JobState,
         due_ms: u64,
         until_ms: u64,
     },
 }
 
 /// The job that has an id, or had it last.
-pub(crate) fn owner(tx: &Tx<'_>, queue: i64, id: &JobId) -> Result<Option<Owner>, StoreError> {
-    Ok(match lead(tx, queue, id)? {
+pub(crate) fn find_id_owner(
+    tx: &Tx<'_>,
+    queue: i64,
+    id: &JobId,
+) -> Result<Option<JobIdOwner>, StoreError> {
+    Ok(match resolve_id(tx, queue, id)? {
         None => None,
-        Some(Lead::Record { record, lasting }) => Holder::load(tx, record)?.map(|job| Owner::Job {
+        Some(ResolvedJobId::Record {
+            record,
+            by_lasting_name: lasting,
+        }) => JobWithoutPayload::load(tx, record)?.map(|job| JobIdOwner::Job {
             job: Box::new(job),
-            lasting,
+            by_lasting_name: lasting,
         }),
-        Some(Lead::Remembered {
+        Some(ResolvedJobId::Remembered {
             state,
             due_ms,
             until_ms,
-        }) => Some(Owner::Remembered {
+        }) => Some(JobIdOwner::Remembered {
             state,
             due_ms,
             until_ms,
@@ -192,31 +210,34 @@ pub(crate) fn owner(tx: &Tx<'_>, queue: i64, id: &JobId) -> Result<Option<Owner>
     })
 }
 
-impl Owner {
+impl JobIdOwner {
     /// Until when a finished job reserves the id. `None` for an unfinished job, and for a lasting name.
-    pub(crate) fn until_ms(&self) -> Option<u64> {
+    pub(crate) fn reserved_until_ms(&self) -> Option<u64> {
         match self {
-            Self::Job { lasting: true, .. } => None,
+            Self::Job {
+                by_lasting_name: true,
+                ..
+            } => None,
             Self::Job { job, .. } => Some(job.row.end()?.forget_ms),
             Self::Remembered { until_ms, .. } => Some(*until_ms),
         }
     }
 
     /// Whether the id is free now.
-    pub(crate) fn has_left(&self, tx: &Tx<'_>) -> bool {
+    pub(crate) fn has_freed_id(&self, tx: &Tx<'_>) -> bool {
         if let Self::Job {
             job,
-            lasting: false,
+            by_lasting_name: false,
         } = self
-            && job.frees_id(tx)
+            && job.has_freed_id_early(tx)
         {
             return true;
         }
-        self.until_ms()
+        self.reserved_until_ms()
             .is_some_and(|until_ms| until_ms <= tx.now_ms)
     }
 
-    pub(crate) fn state(&self, tx: &Tx<'_>) -> State {
+    pub(crate) fn state(&self, tx: &Tx<'_>) -> JobState {
         match self {
             Self::Job { job, .. } => job.row.state(tx),
             Self::Remembered { state, .. } => *state,
@@ -231,9 +252,9 @@ impl Owner {
     }
 
     /// Describes the reservation of the id; `None` unless a finished job reserves it.
-    fn kept(self, tx: &Tx<'_>, queue: Name) -> Option<KeptId> {
-        let until_ms = self.until_ms()?;
-        Some(KeptId {
+    fn into_kept_id(self, tx: &Tx<'_>, queue: Name) -> Option<ReservedJobId> {
+        let until_ms = self.reserved_until_ms()?;
+        Some(ReservedJobId {
             queue,
             state: self.state(tx),
             due_ms: self.due_ms(),
@@ -246,21 +267,21 @@ impl Owner {
 /// Maps a chosen id to a record. Returns whether the id looks like a generated one.
 pub(crate) fn bind_id(
     tx: &Tx<'_>,
-    lane: LaneNumbers,
+    lane: LaneRowIds,
     id: &JobId,
     record: u64,
 ) -> Result<bool, StoreError> {
-    forget(tx, lane.queue, id.as_str())?;
+    forget_id(tx, lane.queue, id.as_str())?;
     tx.exec(
         "INSERT OR REPLACE INTO ids (queue, id, record, ns) VALUES (?1, ?2, ?3, ?4)",
         (lane.queue, id.as_str(), record, tx.ns),
     )?;
-    note_lookalike(tx, id)
+    flag_lookalike_id(tx, id)
 }
 
 /// Flags the namespace if a chosen id looks like a generated one, so that generated ids are checked
 /// for collisions. Returns whether the id looks so.
-pub(crate) fn note_lookalike(tx: &Tx<'_>, id: &JobId) -> Result<bool, StoreError> {
+pub(crate) fn flag_lookalike_id(tx: &Tx<'_>, id: &JobId) -> Result<bool, StoreError> {
     let looks_generated = generated_record(id).is_some();
     if looks_generated {
         tx.exec(

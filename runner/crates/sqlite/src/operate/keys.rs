@@ -3,21 +3,26 @@
 use async_trait::async_trait;
 use hourhand_core::job::JobView;
 use hourhand_core::names::Name;
-use hourhand_store::operate::keys::{BACKLOG_STEP, BacklogStep, FirstJob, HELD_STEP};
-use hourhand_store::{JobKeys, KeyRef, KeySeen, Lane, Page, StoreError, served_kind};
+use hourhand_store::operate::keys::{BACKLOG_STEP, FirstJobOfKey, HELD_STEP, KeyBacklogPage};
+use hourhand_store::{
+    ConcurrencyKeyRef, ConcurrencyKeyStatus, InspectJobKeys, Lane, Page, StoreError, served_kind,
+};
 
-use super::counts::due_since;
+use super::counts::oldest_due_time;
 use super::view::view_job;
 use crate::SqliteStore;
 use crate::file::tx::Tx;
 use crate::tables::lanes::parse_lane;
 
 /// The due jobs of the gate ?1 at the time ?2, as the end of a query.
-const DUE: &str = "FROM lines WHERE gate = ?1 AND later IN (0, 1) AND due_ms <= ?2";
+const FROM_DUE_JOBS: &str = "FROM lines WHERE gate = ?1 AND later IN (0, 1) AND due_ms <= ?2";
 
 #[async_trait]
-impl JobKeys for SqliteStore {
-    async fn keys(&self, names: &[KeyRef]) -> Result<Vec<KeySeen>, StoreError> {
+impl InspectJobKeys for SqliteStore {
+    async fn keys(
+        &self,
+        names: &[ConcurrencyKeyRef],
+    ) -> Result<Vec<ConcurrencyKeyStatus>, StoreError> {
         if names.is_empty() {
             return Ok(Vec::new());
         }
@@ -27,16 +32,20 @@ impl JobKeys for SqliteStore {
             .read(|tx| {
                 names
                     .into_iter()
-                    .filter_map(|name| seen(tx, name).transpose())
+                    .filter_map(|name| describe_key(tx, name).transpose())
                     .collect()
             })
             .await
     }
 
-    async fn key_jobs(&self, name: &KeyRef, limit: usize) -> Result<Vec<JobView>, StoreError> {
+    async fn key_jobs(
+        &self,
+        name: &ConcurrencyKeyRef,
+        limit: usize,
+    ) -> Result<Vec<JobView>, StoreError> {
         let name = name.clone();
         let read = move |tx: &Tx<'_>| {
-            let Some(gate) = gate_of(tx, &name)? else {
+            let Some(gate) = gate_of_key(tx, &name)? else {
                 return Ok(Vec::new());
             };
             let records = first_records(tx, &gate, limit)?;
@@ -52,11 +61,11 @@ impl JobKeys for SqliteStore {
         &self,
         queue: Option<&Name>,
         cursor: &str,
-    ) -> Result<Page<KeyRef>, StoreError> {
+    ) -> Result<Page<ConcurrencyKeyRef>, StoreError> {
         let queue = queue.cloned();
         let from = format!("o{cursor}");
         self.database
-            .read(move |tx| held(tx, queue.as_ref(), from))
+            .read(move |tx| held_keys_page(tx, queue.as_ref(), from))
             .await
     }
 
@@ -65,20 +74,20 @@ impl JobKeys for SqliteStore {
         queue: Option<&Name>,
         cursor: &str,
         samples: Option<usize>,
-    ) -> Result<BacklogStep, StoreError> {
+    ) -> Result<KeyBacklogPage, StoreError> {
         let queue = queue.cloned();
         let from = cursor.to_owned();
         self.database
-            .read(move |tx| backlog(tx, queue.as_ref(), from, samples))
+            .read(move |tx| sample_backlog(tx, queue.as_ref(), from, samples))
             .await
     }
 }
 
 /// The gate of an ordering key (`o…`) or a limit key (`l…`). `None` if the key's queue or lane does
 /// not exist.
-fn gate_of(
+fn gate_of_key(
     tx: &Tx<'_>,
-    KeyRef { queue, kind, key }: &KeyRef,
+    ConcurrencyKeyRef { queue, kind, key }: &ConcurrencyKeyRef,
 ) -> Result<Option<String>, StoreError> {
     let Some(kind) = kind else {
         return Ok(tx.find_queue(queue)?.map(|queue| format!("o{queue}/{key}")));
@@ -93,7 +102,11 @@ fn gate_of(
 }
 
 /// The key of a gate with a job in this lane. `None` if that is of another namespace.
-fn key_of(tx: &Tx<'_>, gate: &str, lane: i64) -> Result<Option<KeyRef>, StoreError> {
+fn key_of_gate(
+    tx: &Tx<'_>,
+    gate: &str,
+    lane: i64,
+) -> Result<Option<ConcurrencyKeyRef>, StoreError> {
     let sql = "SELECT name, kind FROM lanes JOIN queues USING (queue) WHERE lane = ?1 AND ns = ?2";
     let names = tx.row(sql, (lane, tx.ns), |row| {
         Ok((row.get::<_, String>(0)?, row.get::<_, String>(1)?))
@@ -106,7 +119,7 @@ fn key_of(tx: &Tx<'_>, gate: &str, lane: i64) -> Result<Option<KeyRef>, StoreErr
     };
 
     let is_limit_key = gate.starts_with('l');
-    Ok(Some(KeyRef {
+    Ok(Some(ConcurrencyKeyRef {
         queue: lane.queue,
         kind: is_limit_key.then(|| served_kind(&lane.kind).into_owned()),
         key: key.to_owned(),
@@ -128,8 +141,11 @@ fn first_records(tx: &Tx<'_>, gate: &str, limit: usize) -> Result<Vec<u64>, Stor
 }
 
 /// The counts of a key's jobs, and its first job. `None` if the key has no jobs.
-fn seen(tx: &Tx<'_>, name: KeyRef) -> Result<Option<KeySeen>, StoreError> {
-    let Some(gate) = gate_of(tx, &name)? else {
+fn describe_key(
+    tx: &Tx<'_>,
+    name: ConcurrencyKeyRef,
+) -> Result<Option<ConcurrencyKeyStatus>, StoreError> {
+    let Some(gate) = gate_of_key(tx, &name)? else {
         return Ok(None);
     };
 
@@ -150,17 +166,20 @@ fn seen(tx: &Tx<'_>, name: KeyRef) -> Result<Option<KeySeen>, StoreError> {
 
     let has_run = tx.exists("SELECT 1 FROM jobs_that_ran WHERE record = ?1", [record])?;
     let waiting = tx.number("SELECT count(*) FROM lines WHERE gate = ?1", [&gate])?;
-    let due = tx.number(&format!("SELECT count(*) {DUE}"), (&gate, tx.now_ms))?;
-    let oldest_due_ms = due_since(tx, "due_ms", DUE, [&gate, &tx.now_ms])?;
+    let due = tx.number(
+        &format!("SELECT count(*) {FROM_DUE_JOBS}"),
+        (&gate, tx.now_ms),
+    )?;
+    let oldest_due_ms = oldest_due_time(tx, "due_ms", FROM_DUE_JOBS, [&gate, &tx.now_ms])?;
 
-    let first = FirstJob {
+    let first = FirstJobOfKey {
         id: job.id,
         kind: job.kind,
         state,
         has_run,
         is_over_rate,
     };
-    Ok(Some(KeySeen {
+    Ok(Some(ConcurrencyKeyStatus {
         name,
         waiting,
         due,
@@ -170,7 +189,7 @@ fn seen(tx: &Tx<'_>, name: KeyRef) -> Result<Option<KeySeen>, StoreError> {
 }
 
 /// The sorted prefixes of the gates of one queue, or of all. That of ordering keys comes last.
-fn starts_of(tx: &Tx<'_>, queue: Option<&Name>) -> Result<Vec<String>, StoreError> {
+fn gate_prefixes(tx: &Tx<'_>, queue: Option<&Name>) -> Result<Vec<String>, StoreError> {
     let Some(queue) = queue else {
         return Ok(vec!["l".to_owned(), "o".to_owned()]);
     };
@@ -188,7 +207,7 @@ struct JobWaitingForKey {
 }
 
 /// The waiting job `skip` jobs after the gate `from`, among the gates that begin with `prefix`.
-fn line_at(
+fn nth_job_in_lines(
     tx: &Tx<'_>,
     prefix: &str,
     from: &str,
@@ -206,17 +225,21 @@ fn line_at(
 }
 
 /// A page of the ordering keys whose due jobs wait behind a job that is not running.
-fn held(tx: &Tx<'_>, queue: Option<&Name>, mut from: String) -> Result<Page<KeyRef>, StoreError> {
+fn held_keys_page(
+    tx: &Tx<'_>,
+    queue: Option<&Name>,
+    mut from: String,
+) -> Result<Page<ConcurrencyKeyRef>, StoreError> {
     let mut page = Page {
         items: Vec::new(),
         cursor: None,
     };
-    let Some(prefix) = starts_of(tx, queue)?.pop() else {
+    let Some(prefix) = gate_prefixes(tx, queue)?.pop() else {
         return Ok(page);
     };
     let next_holder = "SELECT gate, record FROM places WHERE gate >= max(?1, ?2) AND gate < ?1 || X'FF' ORDER BY gate LIMIT 1";
     let is_held_sql = format!(
-        "SELECT 1 {DUE} AND NOT EXISTS (SELECT 1 FROM leases WHERE leases.record = ?3) LIMIT 1"
+        "SELECT 1 {FROM_DUE_JOBS} AND NOT EXISTS (SELECT 1 FROM leases WHERE leases.record = ?3) LIMIT 1"
     );
 
     // A merge join of `places` and `lines`: each skips the keys that only the other has.
@@ -227,7 +250,7 @@ fn held(tx: &Tx<'_>, queue: Option<&Name>, mut from: String) -> Result<Page<KeyR
         let Some((gate, record)) = holder else {
             return Ok(page);
         };
-        let Some(waiting) = line_at(tx, &prefix, &gate, 0)? else {
+        let Some(waiting) = nth_job_in_lines(tx, &prefix, &gate, 0)? else {
             return Ok(page);
         };
         if waiting.gate != gate {
@@ -236,9 +259,9 @@ fn held(tx: &Tx<'_>, queue: Option<&Name>, mut from: String) -> Result<Page<KeyR
         }
 
         if tx.exists(&is_held_sql, (&gate, tx.now_ms, record))? {
-            page.items.extend(key_of(tx, &gate, waiting.lane)?);
+            page.items.extend(key_of_gate(tx, &gate, waiting.lane)?);
         }
-        from = after(&gate);
+        from = successor_of(&gate);
     }
 
     page.cursor = from.strip_prefix('o').map(str::to_owned);
@@ -247,12 +270,12 @@ fn held(tx: &Tx<'_>, queue: Option<&Name>, mut from: String) -> Result<Page<KeyR
 
 /// A page of keys with their numbers of due jobs. With `samples`, it visits only the key of every
 /// n-th waiting job, so that about that many keys are read in all.
-fn backlog(
+fn sample_backlog(
     tx: &Tx<'_>,
     queue: Option<&Name>,
     mut from: String,
     samples: Option<usize>,
-) -> Result<BacklogStep, StoreError> {
+) -> Result<KeyBacklogPage, StoreError> {
     let queue_id = match queue {
         Some(queue) => tx.find_queue(queue)?,
         None => None,
@@ -266,29 +289,32 @@ fn backlog(
         cursor: None,
     };
     let mut keys_left = BACKLOG_STEP;
-    for prefix in starts_of(tx, queue)? {
-        while let Some(job) = line_at(tx, &prefix, &from, stride - 1)? {
+    for prefix in gate_prefixes(tx, queue)? {
+        while let Some(job) = nth_job_in_lines(tx, &prefix, &from, stride - 1)? {
             if keys_left == 0 {
                 page.cursor = Some(from);
-                return Ok(BacklogStep { page, stride });
+                return Ok(KeyBacklogPage { page, stride });
             }
 
             // A job without a key may have a gate of its own.
-            if let Some(name) = key_of(tx, &job.gate, job.lane)?
+            if let Some(name) = key_of_gate(tx, &job.gate, job.lane)?
                 && name.key != format!("~{}", job.record)
             {
-                let due = tx.number(&format!("SELECT count(*) {DUE}"), (&job.gate, tx.now_ms))?;
+                let due = tx.number(
+                    &format!("SELECT count(*) {FROM_DUE_JOBS}"),
+                    (&job.gate, tx.now_ms),
+                )?;
                 page.items.push((name, due));
             }
 
-            from = after(&job.gate);
+            from = successor_of(&job.gate);
             keys_left -= 1;
         }
     }
-    Ok(BacklogStep { page, stride })
+    Ok(KeyBacklogPage { page, stride })
 }
 
 /// The first text after a gate: a key has no control characters.
-fn after(gate: &str) -> String {
+fn successor_of(gate: &str) -> String {
     format!("{gate} ")
 }

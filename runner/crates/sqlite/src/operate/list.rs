@@ -4,42 +4,42 @@ use std::cmp::Reverse;
 use std::collections::{BinaryHeap, VecDeque};
 
 use async_trait::async_trait;
-use hourhand_core::job::{JobView, State};
+use hourhand_core::job::{JobState, JobView};
 use hourhand_core::names::{JobId, Name};
 use hourhand_store::history::letter_of;
 use hourhand_store::operate::listing::{
-    PAGE_BYTES, Phase, begin, cursor_behind, entries_of, exact_number, lane_wanted, skips_untried,
-    wanted,
+    ListingPhase, PAGE_BYTES, begin, cursor_behind, entries_of, exact_number, lane_wanted,
+    skips_untried, wanted,
 };
-use hourhand_store::{FindJobs, JobRef, Life, ListQuery, Page, StoreError};
+use hourhand_store::{FindJobs, JobLifecycleFlags, JobRef, ListQuery, Page, StoreError};
 
-use super::view::{locate, queues, view_job};
+use super::view::{find_record, selected_queues, view_job};
 use crate::SqliteStore;
 use crate::file::tx::{SQL_INTEGER_MAX, Tx};
 use crate::tables::lanes::read_lane;
-use crate::tables::rows::{LANE_PARTS, PastRow};
+use crate::tables::rows::{JobHistoryRow, LANE_PARTS};
 
 /// Most entries that are read from one source at a time.
 const CHUNK_MAX: usize = 256;
 
 /// A record with a multiple of this number is a [milestone](skips_untried). It is prime, so that jobs which take turns
 /// between lanes leave milestones in each.
-const MILESTONE: u64 = 1_021;
+const MILESTONE_INTERVAL: u64 = 1_021;
 
 /// A position in a phase: a timestamp, and a number as a tie-breaker.
-type Position = (u64, u64);
+type JobListPosition = (u64, u64);
 
 /// An entry of a listing.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-struct Entry {
-    position: Position,
+struct JobListEntry {
+    position: JobListPosition,
     record: u64,
 }
 
 /// Entries in order, and whether the phase has more.
-struct Step {
-    entries: Vec<Entry>,
-    more: bool,
+struct JobListChunk {
+    entries: Vec<JobListEntry>,
+    has_more: bool,
 }
 
 #[async_trait]
@@ -51,12 +51,12 @@ impl FindJobs for SqliteStore {
         self.database
             .read(move |tx| {
                 let mut found = Vec::new();
-                for queue in queues(tx, queue.as_ref())? {
+                for queue in selected_queues(tx, queue.as_ref())? {
                     let job = JobRef {
                         queue,
                         id: id.clone(),
                     };
-                    if let Some(record) = locate(tx, &job)? {
+                    if let Some(record) = find_record(tx, &job)? {
                         found.extend(view_job(tx, record)?);
                     }
                 }
@@ -75,23 +75,23 @@ impl FindJobs for SqliteStore {
 
         let query = query.clone();
         self.database
-            .read(move |tx| page(tx, &query, phase, after))
+            .read(move |tx| job_page(tx, &query, phase, after))
             .await
     }
 
-    async fn life(&self, job: &JobRef) -> Result<Option<Life>, StoreError> {
+    async fn life(&self, job: &JobRef) -> Result<Option<JobLifecycleFlags>, StoreError> {
         let job = job.clone();
         self.database
             .read(move |tx| {
-                let Some(record) = locate(tx, &job)? else {
+                let Some(record) = find_record(tx, &job)? else {
                     return Ok(None);
                 };
-                let life = match PastRow::load(tx, record)? {
-                    Some(past) => Life {
+                let life = match JobHistoryRow::load(tx, record)? {
+                    Some(past) => JobLifecycleFlags {
                         has_run: past.started,
                         was_requeued: past.requeued,
                     },
-                    None => Life::default(),
+                    None => JobLifecycleFlags::default(),
                 };
                 Ok(Some(life))
             })
@@ -99,16 +99,16 @@ impl FindJobs for SqliteStore {
     }
 }
 
-fn page(
+fn job_page(
     tx: &Tx<'_>,
     query: &ListQuery,
-    phase: Phase,
-    after: Option<Position>,
+    phase: ListingPhase,
+    after: Option<JobListPosition>,
 ) -> Result<Page<JobView>, StoreError> {
     let chunk = match phase {
-        Phase::Waiting => waiting_step(tx, query, after)?,
-        Phase::Running => running_step(tx, query, after)?,
-        Phase::Finished => finished_step(tx, query, after)?,
+        ListingPhase::Waiting => next_waiting_jobs(tx, query, after)?,
+        ListingPhase::Running => next_running_jobs(tx, query, after)?,
+        ListingPhase::Finished => next_finished_jobs(tx, query, after)?,
     };
 
     let mut items = Vec::new();
@@ -129,7 +129,7 @@ fn page(
         }
     }
 
-    let has_more = chunk.more || visited < chunk.entries.len();
+    let has_more = chunk.has_more || visited < chunk.entries.len();
     let resume_after = match chunk.entries[..visited].last() {
         Some(last) if has_more => Some(last.position),
         _ => None,
@@ -139,7 +139,7 @@ fn page(
 }
 
 /// The row ids of the lanes that match the query.
-fn lanes(tx: &Tx<'_>, query: &ListQuery) -> Result<Vec<i64>, StoreError> {
+fn matching_lanes(tx: &Tx<'_>, query: &ListQuery) -> Result<Vec<i64>, StoreError> {
     let rows = tx.rows(
         "SELECT lane, name, kind FROM queues JOIN lanes USING (queue) WHERE ns = ?1",
         [tx.ns],
@@ -157,40 +157,44 @@ fn lanes(tx: &Tx<'_>, query: &ListQuery) -> Result<Vec<i64>, StoreError> {
     Ok(matching)
 }
 
-fn waiting_step(
+fn next_waiting_jobs(
     tx: &Tx<'_>,
     query: &ListQuery,
-    after: Option<Position>,
-) -> Result<Step, StoreError> {
+    after: Option<JobListPosition>,
+) -> Result<JobListChunk, StoreError> {
     let wants = |state| query.states.is_empty() || query.states.contains(&state);
     // Ready and scheduled jobs are parts of one order.
-    let first = if wants(State::Ready) {
+    let first = if wants(JobState::Ready) {
         (0, 0)
     } else {
         (tx.now_ms, SQL_INTEGER_MAX)
     };
-    let until_ms = if wants(State::Scheduled) {
+    let until_ms = if wants(JobState::Scheduled) {
         SQL_INTEGER_MAX
     } else {
         tx.now_ms
     };
     let from = after.unwrap_or(first).max(first);
 
-    let lanes = lanes(tx, query)?;
+    let lanes = matching_lanes(tx, query)?;
     let sources: Vec<(i64, u8)> = lanes
         .iter()
         .flat_map(|lane| LANE_PARTS.map(|part| (*lane, part)))
         .collect();
 
-    let untried_stride = if skips_untried(query) { MILESTONE } else { 1 };
-    let read = |(lane, part): (i64, u8), (due_ms, place): Position, limit: usize| {
+    let untried_stride = if skips_untried(query) {
+        MILESTONE_INTERVAL
+    } else {
+        1
+    };
+    let read = |(lane, part): (i64, u8), (due_ms, place): JobListPosition, limit: usize| {
         tx.rows(
             "SELECT due_ms, place, record FROM waiting \
              WHERE lane = ?1 AND part = ?2 AND (due_ms, place) > (?3, ?4) AND due_ms <= ?5 \
              AND (attempt > 0 OR record % ?7 = 0) ORDER BY due_ms, place LIMIT ?6",
             (lane, part, due_ms, place, until_ms, limit, untried_stride),
             |row| {
-                Ok(Entry {
+                Ok(JobListEntry {
                     position: (row.get(0)?, row.get(1)?),
                     record: row.get::<_, i64>(2)? as u64,
                 })
@@ -198,17 +202,17 @@ fn waiting_step(
         )
     };
 
-    let limit = entries_of(Phase::Waiting, query);
-    merged(&sources, from, limit, Reverse, read)
+    let limit = entries_of(ListingPhase::Waiting, query);
+    merge_sources(&sources, from, limit, Reverse, read)
 }
 
-fn finished_step(
+fn next_finished_jobs(
     tx: &Tx<'_>,
     query: &ListQuery,
-    after: Option<Position>,
-) -> Result<Step, StoreError> {
-    let lanes = lanes(tx, query)?;
-    let states = [State::Completed, State::Cancelled, State::Dead]
+    after: Option<JobListPosition>,
+) -> Result<JobListChunk, StoreError> {
+    let lanes = matching_lanes(tx, query)?;
+    let states = [JobState::Completed, JobState::Cancelled, JobState::Dead]
         .into_iter()
         .filter(|state| query.states.is_empty() || query.states.contains(state));
     let states: Vec<&str> = states.map(letter_of).collect();
@@ -218,14 +222,14 @@ fn finished_step(
         .collect();
 
     let since_ms = query.since_ms.unwrap_or(0).min(SQL_INTEGER_MAX);
-    let read = |(lane, state): (i64, &str), (ended_ms, record): Position, limit: usize| {
+    let read = |(lane, state): (i64, &str), (ended_ms, record): JobListPosition, limit: usize| {
         tx.rows(
             "SELECT ended_ms, record FROM past \
              WHERE lane = ?1 AND state = ?2 AND (ended_ms, record) < (?3, ?4) AND ended_ms >= ?5 \
              ORDER BY ended_ms DESC, record DESC LIMIT ?6",
             (lane, state, ended_ms, record, since_ms, limit),
             |row| {
-                Ok(Entry {
+                Ok(JobListEntry {
                     position: (row.get(0)?, row.get(1)?),
                     record: row.get(1)?,
                 })
@@ -234,18 +238,18 @@ fn finished_step(
     };
 
     let from = after.unwrap_or((SQL_INTEGER_MAX, SQL_INTEGER_MAX));
-    let limit = entries_of(Phase::Finished, query);
-    merged(&sources, from, limit, |entry| entry, read)
+    let limit = entries_of(ListingPhase::Finished, query);
+    merge_sources(&sources, from, limit, |entry| entry, read)
 }
 
 /// Lists leased jobs by record. It can read all leases at once, because the runners' slots bound their number.
-fn running_step(
+fn next_running_jobs(
     tx: &Tx<'_>,
     query: &ListQuery,
-    after: Option<Position>,
-) -> Result<Step, StoreError> {
-    let lanes = lanes(tx, query)?;
-    let limit = entries_of(Phase::Running, query);
+    after: Option<JobListPosition>,
+) -> Result<JobListChunk, StoreError> {
+    let lanes = matching_lanes(tx, query)?;
+    let limit = entries_of(ListingPhase::Running, query);
     let (after_record, _) = after.unwrap_or_default();
     let rows = tx.rows(
         "SELECT record, lane FROM leases WHERE ns = ?1 AND record > ?2 ORDER BY record",
@@ -253,49 +257,46 @@ fn running_step(
         |row| Ok((row.get::<_, u64>(0)?, row.get::<_, i64>(1)?)),
     )?;
 
-    let mut entries: Vec<Entry> = rows
+    let mut entries: Vec<JobListEntry> = rows
         .into_iter()
         .filter(|(_, lane)| lanes.contains(lane))
-        .map(|(record, _)| Entry {
+        .map(|(record, _)| JobListEntry {
             position: (record, record),
             record,
         })
         .collect();
     let has_more = entries.len() > limit;
     entries.truncate(limit);
-    Ok(Step {
-        entries,
-        more: has_more,
-    })
+    Ok(JobListChunk { entries, has_more })
 }
 
 /// A buffered reader of one sorted source of a merge.
-struct Reading<S> {
+struct MergeSourceReader<S> {
     source: S,
-    ahead: VecDeque<Entry>,
-    from: Position,
-    chunk: usize,
+    buffer: VecDeque<JobListEntry>,
+    after: JobListPosition,
+    chunk_size: usize,
     at_end: bool,
 }
 
 /// Merges up to `limit` entries after a position from all sources (a k-way merge). `rank` must map the next entry to
 /// the largest key. To read little more than it returns, it starts with a small chunk of each source, and doubles a
 /// source's chunk on each refill.
-fn merged<S: Copy, K: Ord>(
+fn merge_sources<S: Copy, K: Ord>(
     sources: &[S],
-    from: Position,
+    from: JobListPosition,
     limit: usize,
-    rank: impl Fn(Entry) -> K,
-    mut read: impl FnMut(S, Position, usize) -> Result<Vec<Entry>, StoreError>,
-) -> Result<Step, StoreError> {
+    rank: impl Fn(JobListEntry) -> K,
+    mut read: impl FnMut(S, JobListPosition, usize) -> Result<Vec<JobListEntry>, StoreError>,
+) -> Result<JobListChunk, StoreError> {
     let first_chunk = (limit / sources.len().max(1) + 1).min(CHUNK_MAX);
-    let mut readers: Vec<Reading<S>> = sources
+    let mut readers: Vec<MergeSourceReader<S>> = sources
         .iter()
-        .map(|source| Reading {
+        .map(|source| MergeSourceReader {
             source: *source,
-            ahead: VecDeque::new(),
-            from,
-            chunk: first_chunk,
+            buffer: VecDeque::new(),
+            after: from,
+            chunk_size: first_chunk,
             at_end: false,
         })
         .collect();
@@ -317,27 +318,27 @@ fn merged<S: Copy, K: Ord>(
         }
     }
 
-    Ok(Step {
+    Ok(JobListChunk {
         entries,
-        more: !heap.is_empty(),
+        has_more: !heap.is_empty(),
     })
 }
 
-impl<S: Copy> Reading<S> {
+impl<S: Copy> MergeSourceReader<S> {
     /// The source's next entry. Refills an empty buffer with `read`.
     fn next(
         &mut self,
-        read: &mut impl FnMut(S, Position, usize) -> Result<Vec<Entry>, StoreError>,
-    ) -> Result<Option<Entry>, StoreError> {
-        if self.ahead.is_empty() && !self.at_end {
-            let found = read(self.source, self.from, self.chunk)?;
-            self.at_end = found.len() < self.chunk;
-            self.chunk = (2 * self.chunk).min(CHUNK_MAX);
+        read: &mut impl FnMut(S, JobListPosition, usize) -> Result<Vec<JobListEntry>, StoreError>,
+    ) -> Result<Option<JobListEntry>, StoreError> {
+        if self.buffer.is_empty() && !self.at_end {
+            let found = read(self.source, self.after, self.chunk_size)?;
+            self.at_end = found.len() < self.chunk_size;
+            self.chunk_size = (2 * self.chunk_size).min(CHUNK_MAX);
             if let Some(last) = found.last() {
-                self.from = last.position;
+                self.after = last.position;
             }
-            self.ahead.extend(found);
+            self.buffer.extend(found);
         }
-        Ok(self.ahead.pop_front())
+        Ok(self.buffer.pop_front())
     }
 }

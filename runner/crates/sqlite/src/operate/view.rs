@@ -1,26 +1,26 @@
 //! Looks up jobs by id, and builds their `JobView`.
 
-use hourhand_core::job::{Blocked, Job, JobView, State};
+use hourhand_core::job::{BlockedByKey, Job, JobState, JobView};
 use hourhand_core::names::{JobId, Name};
 use hourhand_store::checks::lasting_name;
 use hourhand_store::history::{
-    History, LeaseFacts, Owner, StoredJob, finished_state, read_event, view,
+    JobHistory, LeaseDetails, LeaseOwner, StoredJob, finished_state, read_event, view,
 };
 use hourhand_store::{JobRef, StoreError};
 
-use super::ids::{Lead, lead};
+use super::ids::{ResolvedJobId, resolve_id};
 use crate::file::tx::Tx;
 use crate::tables::lanes::parse_lane;
-use crate::tables::rows::{JOB_COLUMNS, LeaseRow, PastRow, read_job};
-use crate::work::heartbeat::runner_of;
-use crate::work::logs::progress;
+use crate::tables::rows::{JOB_COLUMNS, JobHistoryRow, LeaseRow, read_job};
+use crate::work::heartbeat::runner_name;
+use crate::work::logs::load_progress;
 
 /// Whether a newer job has taken over the id of a job, in a query of `jobs` and `lanes`.
 const HAS_LOST_ID: &str = "iif(given, (SELECT ids.record FROM ids WHERE ids.queue = lanes.queue AND ids.id = jobs.id) \
      IS NOT jobs.record, EXISTS (SELECT 1 FROM ids WHERE ids.queue = lanes.queue AND ids.id = jobs.id))";
 
 /// This queue, or all queues.
-pub(crate) fn queues(tx: &Tx<'_>, queue: Option<&Name>) -> Result<Vec<Name>, StoreError> {
+pub(crate) fn selected_queues(tx: &Tx<'_>, queue: Option<&Name>) -> Result<Vec<Name>, StoreError> {
     if let Some(queue) = queue {
         return Ok(vec![queue.clone()]);
     }
@@ -37,12 +37,12 @@ pub(crate) fn queues(tx: &Tx<'_>, queue: Option<&Name>) -> Result<Vec<Name>, Sto
 }
 
 /// The record of a job.
-pub(crate) fn locate(tx: &Tx<'_>, job: &JobRef) -> Result<Option<u64>, StoreError> {
+pub(crate) fn find_record(tx: &Tx<'_>, job: &JobRef) -> Result<Option<u64>, StoreError> {
     let Some(queue) = tx.find_queue(&job.queue)? else {
         return Ok(None);
     };
-    Ok(match lead(tx, queue, &job.id)? {
-        Some(Lead::Record { record, .. }) => Some(record),
+    Ok(match resolve_id(tx, queue, &job.id)? {
+        Some(ResolvedJobId::Record { record, .. }) => Some(record),
         _ => None,
     })
 }
@@ -67,7 +67,7 @@ impl LoadedJob {
 }
 
 /// Loads a job. `None` if it does not exist or is damaged.
-pub(crate) fn load_own(tx: &Tx<'_>, record: u64) -> Result<Option<LoadedJob>, StoreError> {
+pub(crate) fn load_job(tx: &Tx<'_>, record: u64) -> Result<Option<LoadedJob>, StoreError> {
     let sql = format!(
         "SELECT {JOB_COLUMNS}, name, kind, {HAS_LOST_ID} \
          FROM jobs JOIN lanes USING (lane) JOIN queues USING (queue) WHERE record = ?1 AND ns = ?2"
@@ -92,13 +92,13 @@ pub(crate) fn load_own(tx: &Tx<'_>, record: u64) -> Result<Option<LoadedJob>, St
 
 /// Everything about a job, if it exists.
 pub(crate) fn view_job(tx: &Tx<'_>, record: u64) -> Result<Option<JobView>, StoreError> {
-    let Some(loaded) = load_own(tx, record)? else {
+    let Some(loaded) = load_job(tx, record)? else {
         return Ok(None);
     };
-    let past = PastRow::load(tx, record)?;
+    let past = JobHistoryRow::load(tx, record)?;
     let lease = LeaseRow::load(tx, record)?;
     let runner = match &lease {
-        Some(lease) => runner_of(tx, &lease.session)?,
+        Some(lease) => runner_name(tx, &lease.session)?,
         None => String::new(),
     };
     let stored = StoredJob {
@@ -107,36 +107,36 @@ pub(crate) fn view_job(tx: &Tx<'_>, record: u64) -> Result<Option<JobView>, Stor
         past: past.map(to_history),
         lease: lease.map(to_lease_facts),
         runner: &runner,
-        reported: progress(tx, record)?,
+        reported: load_progress(tx, record)?,
     };
 
     let mut view = view(stored, tx.now_ms);
-    if view.state == State::Ready && view.job.key().is_some() {
-        view.blocked = blocked(tx, record)?;
+    if view.state == JobState::Ready && view.job.key().is_some() {
+        view.blocked = find_blocker(tx, record)?;
     }
     Ok(Some(view))
 }
 
-fn to_history(past: PastRow) -> History {
+fn to_history(past: JobHistoryRow) -> JobHistory {
     let events = past.raw_events().filter_map(read_event).collect();
 
-    History {
+    JobHistory {
         state: finished_state(&past.state),
         attempt: past.attempt,
         max_attempts: past.max_attempts,
         crashes: past.crashes,
         due_ms: past.due_ms,
         settled: past
-            .settled
-            .map(|(session, token)| Owner { session, token }),
+            .last_settled_lease
+            .map(|(session, token)| LeaseOwner { session, token }),
         result: past.result.unwrap_or_default().into(),
         events,
     }
 }
 
-fn to_lease_facts(lease: LeaseRow) -> LeaseFacts {
-    LeaseFacts {
-        owner: Owner {
+fn to_lease_facts(lease: LeaseRow) -> LeaseDetails {
+    LeaseDetails {
+        owner: LeaseOwner {
             session: lease.session,
             token: lease.token,
         },
@@ -150,7 +150,7 @@ fn to_lease_facts(lease: LeaseRow) -> LeaseFacts {
 }
 
 /// Whether a due job is blocked by its key, and by which job.
-fn blocked(tx: &Tx<'_>, record: u64) -> Result<Option<Blocked>, StoreError> {
+fn find_blocker(tx: &Tx<'_>, record: u64) -> Result<Option<BlockedByKey>, StoreError> {
     let gate = tx.row(
         "SELECT gate FROM keyed WHERE record = ?1",
         [record],
@@ -177,14 +177,14 @@ fn blocked(tx: &Tx<'_>, record: u64) -> Result<Option<Blocked>, StoreError> {
     };
 
     let by = match blocking_record {
-        Some(record) => name_of(tx, record)?,
+        Some(record) => addressable_id(tx, record)?,
         None => None,
     };
-    Ok(Some(Blocked { by }))
+    Ok(Some(BlockedByKey { by }))
 }
 
 /// The id that resolves to a job: its own, or else its lasting name.
-fn name_of(tx: &Tx<'_>, record: u64) -> Result<Option<JobId>, StoreError> {
+fn addressable_id(tx: &Tx<'_>, record: u64) -> Result<Option<JobId>, StoreError> {
     let sql =
         format!("SELECT id, {HAS_LOST_ID} FROM jobs JOIN lanes USING (lane) WHERE record = ?1");
     let stored = tx.row(&sql, [record], |row| {

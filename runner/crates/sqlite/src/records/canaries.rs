@@ -2,28 +2,30 @@
 
 use async_trait::async_trait;
 use hourhand_store::records::canaries::check_canaries;
-use hourhand_store::{Canaries, StoreError, StoredCanaries};
+use hourhand_store::{CanaryStore, StoreError, StoredCanaries};
 
 use crate::SqliteStore;
-use crate::file::database::Durable;
+use crate::file::database::NeedsFsync;
 use crate::file::tx::Tx;
 
 #[async_trait]
-impl Canaries for SqliteStore {
+impl CanaryStore for SqliteStore {
     async fn canaries(&self) -> Result<StoredCanaries, StoreError> {
-        self.database.read(read).await
+        self.database.read(load_canaries).await
     }
 
     async fn change_canaries(&self, version: u64, record: &str) -> Result<Option<u64>, StoreError> {
         check_canaries(record)?;
         let record = record.to_owned();
         self.database
-            .write(Durable::Yes, move |tx| change(tx, version, &record))
+            .write(NeedsFsync::Yes, move |tx| {
+                compare_and_swap(tx, version, &record)
+            })
             .await
     }
 }
 
-fn read(tx: &Tx<'_>) -> Result<StoredCanaries, StoreError> {
+fn load_canaries(tx: &Tx<'_>) -> Result<StoredCanaries, StoreError> {
     let stored = tx.row(
         "SELECT canaries_version, canaries FROM namespaces WHERE ns = ?1",
         [tx.ns],
@@ -39,8 +41,8 @@ fn read(tx: &Tx<'_>) -> Result<StoredCanaries, StoreError> {
 
 /// Replaces the record if it still has `version`, and returns the new version. Repeating a
 /// successful call succeeds again.
-fn change(tx: &Tx<'_>, version: u64, record: &str) -> Result<Option<u64>, StoreError> {
-    let stored = read(tx)?;
+fn compare_and_swap(tx: &Tx<'_>, version: u64, record: &str) -> Result<Option<u64>, StoreError> {
+    let stored = load_canaries(tx)?;
     let is_repeat = stored.version == version + 1 && stored.record == record;
     if is_repeat {
         return Ok(Some(stored.version));

@@ -3,27 +3,33 @@
 use async_trait::async_trait;
 use bytes::Bytes;
 use hourhand_store::records::journals::{JOURNAL_MS_MAX, check_journals};
-use hourhand_store::{JobRef, JournalWrite, Journals, Settled, StoreError, StoredJournal};
+use hourhand_store::{JobRef, JournalStore, JournalWrite, SettleReply, StoreError, StoredJournal};
 
 use crate::SqliteStore;
-use crate::file::database::Durable;
-use crate::file::disk::check_room;
+use crate::file::database::NeedsFsync;
+use crate::file::disk::check_free_space;
 use crate::file::tx::Tx;
-use crate::operate::view::locate;
-use crate::tables::finish::count_again;
+use crate::operate::view::find_record;
+use crate::tables::finish::update_retained_size;
 use crate::tables::rows::JobRow;
 
 /// Old journals that one call removes.
-const STEP: u32 = 500;
+const DELETIONS_MAX: u32 = 500;
 
 #[async_trait]
-impl Journals for SqliteStore {
-    async fn write_journals(&self, journals: &[JournalWrite]) -> Result<Vec<Settled>, StoreError> {
+impl JournalStore for SqliteStore {
+    async fn write_journals(
+        &self,
+        journals: &[JournalWrite],
+    ) -> Result<Vec<SettleReply>, StoreError> {
         check_journals(journals)?;
         let journals = journals.to_vec();
         self.database
-            .write(Durable::No, move |tx| {
-                journals.iter().map(|write| put(tx, write)).collect()
+            .write(NeedsFsync::No, move |tx| {
+                journals
+                    .iter()
+                    .map(|write| write_if_leased(tx, write))
+                    .collect()
             })
             .await
     }
@@ -37,14 +43,14 @@ impl Journals for SqliteStore {
         let journal = journal.clone();
 
         self.database
-            .write(Durable::No, move |tx| {
-                let Some(record) = locate(tx, &job)? else {
+            .write(NeedsFsync::No, move |tx| {
+                let Some(record) = find_record(tx, &job)? else {
                     return Ok(false);
                 };
 
-                insert(tx, record, &journal)?;
+                insert_journal(tx, record, &journal)?;
                 if let Some(job) = JobRow::load(tx, record)? {
-                    count_again(tx, &job, &mut job.past_or_fresh())?;
+                    update_retained_size(tx, &job, &mut job.past_or_new())?;
                 }
                 Ok(true)
             })
@@ -58,7 +64,7 @@ impl Journals for SqliteStore {
     ) -> Result<Option<StoredJournal>, StoreError> {
         let job = job.clone();
         self.database
-            .read(move |tx| match locate(tx, &job)? {
+            .read(move |tx| match find_record(tx, &job)? {
                 Some(record) => load_journal(tx, record, attempt),
                 None => Ok(None),
             })
@@ -86,9 +92,9 @@ fn load_journal(
     })
 }
 
-fn put(tx: &Tx<'_>, write: &JournalWrite) -> Result<Settled, StoreError> {
+fn write_if_leased(tx: &Tx<'_>, write: &JournalWrite) -> Result<SettleReply, StoreError> {
     if !tx.has_lease(&write.lease)? {
-        return Ok(Settled::Stale);
+        return Ok(SettleReply::Stale);
     }
 
     let stored = StoredJournal {
@@ -96,12 +102,12 @@ fn put(tx: &Tx<'_>, write: &JournalWrite) -> Result<Settled, StoreError> {
         at_ms: tx.now_ms,
         journal: write.journal.clone(),
     };
-    insert(tx, write.lease.record, &stored)?;
-    Ok(Settled::Done)
+    insert_journal(tx, write.lease.record, &stored)?;
+    Ok(SettleReply::Done)
 }
 
-fn insert(tx: &Tx<'_>, record: u64, stored: &StoredJournal) -> Result<(), StoreError> {
-    check_room(tx, stored.journal.len() as u64)?;
+fn insert_journal(tx: &Tx<'_>, record: u64, stored: &StoredJournal) -> Result<(), StoreError> {
+    check_free_space(tx, stored.journal.len() as u64)?;
     tx.exec(
         "INSERT OR REPLACE INTO journals VALUES (?1, ?2, ?3, ?4)",
         (record, stored.attempt, stored.at_ms, &stored.journal[..]),
@@ -110,11 +116,11 @@ fn insert(tx: &Tx<'_>, record: u64, stored: &StoredJournal) -> Result<(), StoreE
 }
 
 /// Removes journals that are too old, up to a bound.
-pub(crate) fn drop_old_journals(tx: &Tx<'_>) -> Result<(), StoreError> {
+pub(crate) fn delete_old_journals(tx: &Tx<'_>) -> Result<(), StoreError> {
     tx.exec(
         "DELETE FROM journals WHERE (record, attempt) IN \
          (SELECT record, attempt FROM journals WHERE at_ms <= ?1 ORDER BY at_ms LIMIT ?2)",
-        (tx.now_ms.saturating_sub(JOURNAL_MS_MAX), STEP),
+        (tx.now_ms.saturating_sub(JOURNAL_MS_MAX), DELETIONS_MAX),
     )
     .map(drop)
 }

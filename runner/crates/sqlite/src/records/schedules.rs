@@ -4,26 +4,26 @@ use async_trait::async_trait;
 use hourhand_core::names::{JobId, Name};
 use hourhand_store::records::schedules::{SCHEDULES_MAX, check_changes, too_many_schedules};
 use hourhand_store::{
-    BATCH_MAX, Lane, Page, RecallAction, ScheduleChange, ScheduleChanged, Schedules, StoreError,
-    StoredSchedule,
+    BATCH_MAX, Lane, Page, RecallAction, ScheduleChange, ScheduleChangeOutcome, ScheduleStore,
+    StoreError, StoredSchedule,
 };
 use rusqlite::Row;
 
 use crate::SqliteStore;
-use crate::file::database::Durable;
-use crate::file::disk::check_room;
+use crate::file::database::NeedsFsync;
+use crate::file::disk::check_free_space;
 use crate::file::tx::{Tx, last_of_full_page};
-use crate::operate::ids::{Lead, lead};
-use crate::tables::finish::drop_record;
+use crate::operate::ids::{ResolvedJobId, resolve_id};
+use crate::tables::finish::delete_job;
 use crate::tables::rows::JobRow;
-use crate::work::enqueue::enqueue_slots;
+use crate::work::enqueue::enqueue_scheduled_jobs;
 
 /// Schedules of a page.
-const PAGE: u64 = 1_000;
+const PAGE_SCHEDULES: u64 = 1_000;
 const COLUMNS: &str = "name, version, wake_ms, record";
 
 #[async_trait]
-impl Schedules for SqliteStore {
+impl ScheduleStore for SqliteStore {
     async fn schedules(&self, cursor: Option<String>) -> Result<Page<StoredSchedule>, StoreError> {
         let after = cursor.unwrap_or_default();
         self.database
@@ -38,7 +38,7 @@ impl Schedules for SqliteStore {
                 let sql = format!("SELECT {COLUMNS} FROM schedules WHERE ns = ?1 AND name = ?2");
                 let mut found = Vec::with_capacity(names.len());
                 for name in &names {
-                    let schedule = tx.row(&sql, (tx.ns, name.as_str()), read)?;
+                    let schedule = tx.row(&sql, (tx.ns, name.as_str()), read_schedule)?;
                     found.extend(schedule.flatten());
                 }
                 Ok(found)
@@ -53,11 +53,11 @@ impl Schedules for SqliteStore {
     async fn change_schedules(
         &self,
         changes: &[ScheduleChange],
-    ) -> Result<Vec<ScheduleChanged>, StoreError> {
+    ) -> Result<Vec<ScheduleChangeOutcome>, StoreError> {
         check_changes(changes)?;
         let changes = changes.to_vec();
         self.database
-            .write(Durable::Yes, move |tx| apply_changes(tx, &changes))
+            .write(NeedsFsync::Yes, move |tx| apply_changes(tx, &changes))
             .await
     }
 }
@@ -66,11 +66,11 @@ fn schedule_page(tx: &Tx<'_>, after: &str) -> Result<Page<StoredSchedule>, Store
     let sql = format!(
         "SELECT {COLUMNS} FROM schedules WHERE ns = ?1 AND name > ?2 ORDER BY name LIMIT ?3"
     );
-    let rows = tx.rows(&sql, (tx.ns, after, PAGE), |row| {
-        Ok((row.get::<_, String>(0)?, read(row)?))
+    let rows = tx.rows(&sql, (tx.ns, after, PAGE_SCHEDULES), |row| {
+        Ok((row.get::<_, String>(0)?, read_schedule(row)?))
     })?;
 
-    let cursor = last_of_full_page(&rows, PAGE).map(|(name, _)| name.clone());
+    let cursor = last_of_full_page(&rows, PAGE_SCHEDULES).map(|(name, _)| name.clone());
     let items = rows
         .into_iter()
         .filter_map(|(_, schedule)| schedule)
@@ -82,7 +82,7 @@ fn due_schedules(tx: &Tx<'_>) -> Result<Vec<StoredSchedule>, StoreError> {
     let sql = format!(
         "SELECT {COLUMNS} FROM schedules WHERE ns = ?1 AND wake_ms <= ?2 ORDER BY wake_ms LIMIT ?3"
     );
-    let due = tx.rows(&sql, (tx.ns, tx.now_ms, BATCH_MAX as u64), read)?;
+    let due = tx.rows(&sql, (tx.ns, tx.now_ms, BATCH_MAX as u64), read_schedule)?;
     Ok(due.into_iter().flatten().collect())
 }
 
@@ -90,16 +90,16 @@ fn due_schedules(tx: &Tx<'_>) -> Result<Vec<StoredSchedule>, StoreError> {
 fn apply_changes(
     tx: &Tx<'_>,
     changes: &[ScheduleChange],
-) -> Result<Vec<ScheduleChanged>, StoreError> {
+) -> Result<Vec<ScheduleChangeOutcome>, StoreError> {
     // A full store still accepts changes that enqueue no jobs.
     if changes.iter().any(|change| !change.jobs.is_empty()) {
         let bytes: usize = changes.iter().map(ScheduleChange::bytes).sum();
-        check_room(tx, bytes as u64)?;
+        check_free_space(tx, bytes as u64)?;
     }
 
     let mut replies = Vec::with_capacity(changes.len());
     for change in changes {
-        replies.push(make(tx, change)?);
+        replies.push(apply_change(tx, change)?);
     }
 
     let adds_schedule = changes
@@ -115,7 +115,7 @@ fn apply_changes(
 }
 
 /// Reads a row. `None` if its name is invalid after a manual edit: no command could refer to that schedule.
-fn read(row: &Row<'_>) -> rusqlite::Result<Option<StoredSchedule>> {
+fn read_schedule(row: &Row<'_>) -> rusqlite::Result<Option<StoredSchedule>> {
     let name = Name::new(&row.get::<_, String>(0)?).ok();
     let version = row.get(1)?;
     let wake_ms = row.get(2)?;
@@ -131,7 +131,7 @@ fn read(row: &Row<'_>) -> rusqlite::Result<Option<StoredSchedule>> {
 
 /// Withdraws and enqueues a schedule's jobs, and writes or deletes the schedule. If a job to
 /// withdraw is prefetched, this only recalls it.
-fn make(tx: &Tx<'_>, change: &ScheduleChange) -> Result<ScheduleChanged, StoreError> {
+fn apply_change(tx: &Tx<'_>, change: &ScheduleChange) -> Result<ScheduleChangeOutcome, StoreError> {
     let name = change.name.as_str();
     let version = tx.number(
         "SELECT version FROM schedules WHERE ns = ?1 AND name = ?2",
@@ -139,12 +139,12 @@ fn make(tx: &Tx<'_>, change: &ScheduleChange) -> Result<ScheduleChanged, StoreEr
     )?;
     let is_too_late = change.before_ms.is_some_and(|ms| tx.now_ms >= ms);
     if version != change.version || is_too_late {
-        return Ok(ScheduleChanged::Stale);
+        return Ok(ScheduleChangeOutcome::Stale);
     }
 
     let mut withdrawn = Vec::new();
     for (lane, id) in &change.withdrawn {
-        withdrawn.extend(not_started(tx, lane, id)?);
+        withdrawn.extend(find_unstarted_job(tx, lane, id)?);
     }
 
     let mut has_prefetched_job = false;
@@ -154,34 +154,34 @@ fn make(tx: &Tx<'_>, change: &ScheduleChange) -> Result<ScheduleChanged, StoreEr
         has_prefetched_job = true;
     }
     if has_prefetched_job {
-        return Ok(ScheduleChanged::Held);
+        return Ok(ScheduleChangeOutcome::Held);
     }
 
     for job in withdrawn {
-        job.waiting().delete(tx)?;
-        drop_record(tx, job.record, job.queue, Some(&job.id), None)?;
+        job.waiting_row().delete(tx)?;
+        delete_job(tx, job.record, job.queue, Some(&job.id), None)?;
     }
-    enqueue_slots(tx, &change.jobs)?;
+    enqueue_scheduled_jobs(tx, &change.jobs)?;
 
     match &change.becomes {
         None => tx.exec("DELETE FROM schedules WHERE ns = ?1 AND name = ?2", (tx.ns, name))?,
         Some(text) => tx.exec(
             "INSERT OR REPLACE INTO schedules (ns, name, version, wake_ms, record) VALUES (?1, ?2, ?3, ?4, ?5)",
-            (tx.ns, name, tx.next_number()?, text.wake_ms, &text.record),
+            (tx.ns, name, tx.next_sequence_number()?, text.wake_ms, &text.record),
         )?,
     };
-    Ok(ScheduleChanged::Done)
+    Ok(ScheduleChangeOutcome::Done)
 }
 
 /// The job with this id in this lane or its lane for keys, if it has not started. It may be prefetched.
-fn not_started(tx: &Tx<'_>, lane: &Lane, id: &JobId) -> Result<Option<JobRow>, StoreError> {
+fn find_unstarted_job(tx: &Tx<'_>, lane: &Lane, id: &JobId) -> Result<Option<JobRow>, StoreError> {
     let Some(queue) = tx.find_queue(&lane.queue)? else {
         return Ok(None);
     };
-    let Some(Lead::Record {
+    let Some(ResolvedJobId::Record {
         record,
-        lasting: false,
-    }) = lead(tx, queue, id)?
+        by_lasting_name: false,
+    }) = resolve_id(tx, queue, id)?
     else {
         return Ok(None);
     };
@@ -190,7 +190,7 @@ fn not_started(tx: &Tx<'_>, lane: &Lane, id: &JobId) -> Result<Option<JobRow>, S
     };
 
     let awaits_start = match &job.lease {
-        Some(lease) => lease.is_held(tx),
+        Some(lease) => lease.is_prefetched(tx),
         None => job.is_waiting(),
     };
     if !awaits_start || job.has_started_before() {

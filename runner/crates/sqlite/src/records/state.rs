@@ -1,15 +1,17 @@
 //! State of handlers: the entries of buckets, and the size of each bucket.
 
 use async_trait::async_trait;
-use hourhand_core::effects::{BucketSeen, StateEffects, StateEntry, StateFound, StateValue};
+use hourhand_core::effects::{
+    StateBucketSummary, StateEffects, StateEntry, StateSnapshot, StateValue,
+};
 use hourhand_core::names::Name;
 use hourhand_store::checks::{check_state_entry, check_state_keys};
 use hourhand_store::operate::listing::invalid_cursor;
-use hourhand_store::{HandlerState, Page, StoreError};
+use hourhand_store::{HandlerStateStore, Page, StoreError};
 
 use crate::SqliteStore;
-use crate::file::database::Durable;
-use crate::file::disk::check_room;
+use crate::file::database::NeedsFsync;
+use crate::file::disk::check_free_space;
 use crate::file::tx::{Tx, last_of_full_page};
 use crate::work::commit::commit_state;
 
@@ -18,11 +20,15 @@ const PAGE_BUCKETS: u64 = 500;
 /// Entries of a page. Each may be large.
 const PAGE_ENTRIES: u64 = 50;
 /// Entries that one call deletes.
-const DELETE_STEP: u64 = 500;
+const DELETIONS_MAX: u64 = 500;
 
 #[async_trait]
-impl HandlerState for SqliteStore {
-    async fn read_state(&self, bucket: &Name, keys: &[String]) -> Result<StateFound, StoreError> {
+impl HandlerStateStore for SqliteStore {
+    async fn read_state(
+        &self,
+        bucket: &Name,
+        keys: &[String],
+    ) -> Result<StateSnapshot, StoreError> {
         check_state_keys(keys)?;
         let bucket = bucket.clone();
         let keys = keys.to_vec();
@@ -31,10 +37,10 @@ impl HandlerState for SqliteStore {
             .read(move |tx| {
                 let values = keys
                     .iter()
-                    .map(|key| entry(tx, &bucket, key))
+                    .map(|key| load_state_entry(tx, &bucket, key))
                     .collect::<Result<_, _>>()?;
-                let size = Held::load(tx, &bucket)?.size;
-                Ok(StateFound {
+                let size = StateBucketWriter::load(tx, &bucket)?.size;
+                Ok(StateSnapshot {
                     values,
                     entries: size.entries,
                     bytes: size.bytes,
@@ -43,14 +49,17 @@ impl HandlerState for SqliteStore {
             .await
     }
 
-    async fn buckets(&self, cursor: Option<String>) -> Result<Page<BucketSeen>, StoreError> {
+    async fn buckets(
+        &self,
+        cursor: Option<String>,
+    ) -> Result<Page<StateBucketSummary>, StoreError> {
         let after = match cursor {
             Some(after) => Name::new(&after)
                 .map_err(|_| invalid_cursor(&after))?
                 .to_string(),
             None => String::new(),
         };
-        self.database.read(move |tx| buckets(tx, &after)).await
+        self.database.read(move |tx| bucket_page(tx, &after)).await
     }
 
     async fn state_page(
@@ -62,7 +71,7 @@ impl HandlerState for SqliteStore {
         self.database
             .read(move |tx| {
                 let after = cursor.as_deref().unwrap_or_default();
-                let items = entries(tx, &bucket, after, PAGE_ENTRIES)?;
+                let items = entries_after(tx, &bucket, after, PAGE_ENTRIES)?;
                 let cursor = last_of_full_page(&items, PAGE_ENTRIES).map(|entry| entry.key.clone());
                 Ok(Page { items, cursor })
             })
@@ -76,13 +85,13 @@ impl HandlerState for SqliteStore {
         let value = value.to_vec();
 
         self.database
-            .write(Durable::Yes, move |tx| {
-                check_room(tx, (key.len() + value.len()) as u64)?;
-                let version = tx.next_number()?;
+            .write(NeedsFsync::Yes, move |tx| {
+                check_free_space(tx, (key.len() + value.len()) as u64)?;
+                let version = tx.next_sequence_number()?;
 
-                let mut writer = Held::load(tx, &bucket)?;
+                let mut writer = StateBucketWriter::load(tx, &bucket)?;
                 writer.put(tx, &key, Some(&value), version)?;
-                writer.save(tx)?;
+                writer.save_size(tx)?;
                 Ok(version)
             })
             .await
@@ -92,7 +101,7 @@ impl HandlerState for SqliteStore {
         effects.validate().map_err(StoreError::Invalid)?;
         let effects = effects.clone();
         self.database
-            .write(Durable::Yes, move |tx| commit_state(tx, &effects))
+            .write(NeedsFsync::Yes, move |tx| commit_state(tx, &effects))
             .await
     }
 
@@ -102,10 +111,10 @@ impl HandlerState for SqliteStore {
         let key = key.to_owned();
 
         self.database
-            .write(Durable::Yes, move |tx| {
-                let mut writer = Held::load(tx, &bucket)?;
+            .write(NeedsFsync::Yes, move |tx| {
+                let mut writer = StateBucketWriter::load(tx, &bucket)?;
                 let existed = writer.put(tx, &key, None, 0)?;
-                writer.save(tx)?;
+                writer.save_size(tx)?;
                 Ok(existed)
             })
             .await
@@ -114,18 +123,18 @@ impl HandlerState for SqliteStore {
     async fn empty_bucket(&self, bucket: &Name) -> Result<(u64, bool), StoreError> {
         let bucket = bucket.clone();
         self.database
-            .write(Durable::Yes, move |tx| {
+            .write(NeedsFsync::Yes, move |tx| {
                 let keys = tx.rows(
                     "SELECT key FROM state WHERE ns = ?1 AND bucket = ?2 ORDER BY key LIMIT ?3",
-                    (tx.ns, bucket.as_str(), DELETE_STEP),
+                    (tx.ns, bucket.as_str(), DELETIONS_MAX),
                     |row| row.get::<_, String>(0),
                 )?;
 
-                let mut writer = Held::load(tx, &bucket)?;
+                let mut writer = StateBucketWriter::load(tx, &bucket)?;
                 for key in &keys {
                     writer.put(tx, key, None, 0)?;
                 }
-                writer.save(tx)?;
+                writer.save_size(tx)?;
 
                 let has_more = tx.exists(
                     "SELECT 1 FROM state WHERE ns = ?1 AND bucket = ?2 LIMIT 1",
@@ -138,7 +147,7 @@ impl HandlerState for SqliteStore {
 }
 
 /// An entry, if it exists.
-pub(crate) fn entry(
+pub(crate) fn load_state_entry(
     tx: &Tx<'_>,
     bucket: &Name,
     key: &str,
@@ -157,11 +166,14 @@ pub(crate) fn entry(
 
 /// The version of an entry; 0 if it does not exist.
 pub(crate) fn state_version(tx: &Tx<'_>, bucket: &Name, key: &str) -> Result<u64, StoreError> {
-    Ok(entry(tx, bucket, key)?.map_or(0, |stored| stored.version))
+    Ok(load_state_entry(tx, bucket, key)?.map_or(0, |stored| stored.version))
 }
 
 /// The buckets after a name, in order.
-pub(crate) fn buckets(tx: &Tx<'_>, after: &str) -> Result<Page<BucketSeen>, StoreError> {
+pub(crate) fn bucket_page(
+    tx: &Tx<'_>,
+    after: &str,
+) -> Result<Page<StateBucketSummary>, StoreError> {
     let rows = tx.rows(
         "SELECT bucket, entries, bytes FROM buckets WHERE ns = ?1 AND bucket > ?2 ORDER BY bucket LIMIT ?3",
         (tx.ns, after, PAGE_BUCKETS),
@@ -172,7 +184,7 @@ pub(crate) fn buckets(tx: &Tx<'_>, after: &str) -> Result<Page<BucketSeen>, Stor
     let mut items = Vec::new();
     for (name, entries, bytes) in rows {
         if let Ok(bucket) = Name::new(&name) {
-            items.push(BucketSeen {
+            items.push(StateBucketSummary {
                 bucket,
                 entries,
                 bytes,
@@ -183,7 +195,7 @@ pub(crate) fn buckets(tx: &Tx<'_>, after: &str) -> Result<Page<BucketSeen>, Stor
 }
 
 /// The entries of a bucket after a key.
-pub(crate) fn entries(
+pub(crate) fn entries_after(
     tx: &Tx<'_>,
     bucket: &Name,
     after: &str,
@@ -206,14 +218,14 @@ pub(crate) struct StateBucketSize {
     pub(crate) bytes: u64,
 }
 
-/// Changes the entries of a bucket, and tracks its size until [`Self::save`].
+/// Changes the entries of a bucket, and tracks its size until [`Self::save_size`].
 #[derive(Debug)]
-pub(crate) struct Held {
+pub(crate) struct StateBucketWriter {
     bucket: Name,
     pub(crate) size: StateBucketSize,
 }
 
-impl Held {
+impl StateBucketWriter {
     pub(crate) fn load(tx: &Tx<'_>, bucket: &Name) -> Result<Self, StoreError> {
         let sql = "SELECT entries, bytes FROM buckets WHERE ns = ?1 AND bucket = ?2";
         let size = tx.row(sql, (tx.ns, bucket.as_str()), |row| {
@@ -237,13 +249,13 @@ impl Held {
         value: Option<&[u8]>,
         version: u64,
     ) -> Result<bool, StoreError> {
-        let existed = self.count(tx, key, value)?;
-        self.write(tx, key, value, version)?;
+        let existed = self.adjust_size(tx, key, value)?;
+        self.write_entry(tx, key, value, version)?;
         Ok(existed)
     }
 
     /// Updates the size as if an entry was set or deleted. Returns whether there is one.
-    pub(crate) fn count(
+    pub(crate) fn adjust_size(
         &mut self,
         tx: &Tx<'_>,
         key: &str,
@@ -266,8 +278,8 @@ impl Held {
         Ok(old_bytes.is_some())
     }
 
-    /// Writes or deletes an entry. The caller has already called [`Self::count`].
-    pub(crate) fn write(
+    /// Writes or deletes an entry. The caller has already called [`Self::adjust_size`].
+    pub(crate) fn write_entry(
         &self,
         tx: &Tx<'_>,
         key: &str,
@@ -289,7 +301,11 @@ impl Held {
 
     /// An error message if the bucket has grown from `before` to over its limits. A bucket over its limits may shrink
     /// or stay as it is.
-    pub(crate) fn outgrown(&self, before: StateBucketSize, max: StateBucketSize) -> Option<String> {
+    pub(crate) fn limit_violation(
+        &self,
+        before: StateBucketSize,
+        max: StateBucketSize,
+    ) -> Option<String> {
         let bucket = &self.bucket;
         let violation = |unit: &str, before: u64, now: u64, max: u64| {
             let has_outgrown = now > before && now > max;
@@ -302,7 +318,7 @@ impl Held {
     }
 
     /// Writes the bucket's size. An empty bucket has no row.
-    pub(crate) fn save(self, tx: &Tx<'_>) -> Result<(), StoreError> {
+    pub(crate) fn save_size(self, tx: &Tx<'_>) -> Result<(), StoreError> {
         if self.size.entries == 0 {
             return tx
                 .exec(

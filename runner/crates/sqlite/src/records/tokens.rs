@@ -3,31 +3,31 @@
 use async_trait::async_trait;
 use hourhand_core::names::Name;
 use hourhand_store::records::tokens::{check_token, too_many_tokens};
-use hourhand_store::{ApiTokens, StoreError, StoredToken, TOKENS_MAX};
+use hourhand_store::{ApiTokenStore, StoreError, StoredToken, TOKENS_MAX};
 
 use crate::SqliteStore;
-use crate::file::database::Durable;
-use crate::file::disk::check_room;
+use crate::file::database::NeedsFsync;
+use crate::file::disk::check_free_space;
 use crate::file::tx::Tx;
 
 #[async_trait]
-impl ApiTokens for SqliteStore {
+impl ApiTokenStore for SqliteStore {
     async fn tokens(&self) -> Result<Vec<StoredToken>, StoreError> {
-        self.database.read(all).await
+        self.database.read(load_tokens).await
     }
 
     async fn add_token(&self, token: &StoredToken) -> Result<bool, StoreError> {
         check_token(token)?;
         let token = token.clone();
         self.database
-            .write(Durable::Yes, move |tx| add(tx, &token))
+            .write(NeedsFsync::Yes, move |tx| insert_token(tx, &token))
             .await
     }
 
     async fn revoke_token(&self, name: &Name) -> Result<bool, StoreError> {
         let name = name.clone();
         self.database
-            .write(Durable::Yes, move |tx| {
+            .write(NeedsFsync::Yes, move |tx| {
                 let deleted = tx.exec(
                     "DELETE FROM tokens WHERE ns = ?1 AND name = ?2",
                     (tx.ns, name.as_str()),
@@ -38,7 +38,7 @@ impl ApiTokens for SqliteStore {
     }
 }
 
-fn all(tx: &Tx<'_>) -> Result<Vec<StoredToken>, StoreError> {
+fn load_tokens(tx: &Tx<'_>) -> Result<Vec<StoredToken>, StoreError> {
     let rows = tx.rows(
         "SELECT name, record FROM tokens WHERE ns = ?1 ORDER BY name",
         [tx.ns],
@@ -56,7 +56,7 @@ fn all(tx: &Tx<'_>) -> Result<Vec<StoredToken>, StoreError> {
 }
 
 /// Stores a token. Returns false if another token has its name. Repeating a call succeeds again.
-fn add(tx: &Tx<'_>, token: &StoredToken) -> Result<bool, StoreError> {
+fn insert_token(tx: &Tx<'_>, token: &StoredToken) -> Result<bool, StoreError> {
     let name = token.name.as_str();
     let record = &token.record;
     let stored = tx.row(
@@ -72,7 +72,7 @@ fn add(tx: &Tx<'_>, token: &StoredToken) -> Result<bool, StoreError> {
     if token_count >= TOKENS_MAX as u64 {
         return Err(too_many_tokens());
     }
-    check_room(tx, record.len() as u64)?;
+    check_free_space(tx, record.len() as u64)?;
 
     tx.exec(
         "INSERT INTO tokens (ns, name, record) VALUES (?1, ?2, ?3)",

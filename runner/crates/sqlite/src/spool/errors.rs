@@ -23,12 +23,12 @@ pub enum SpoolError {
 }
 
 /// A function for `map_err` that converts SQLite errors on the file of `spool`.
-pub(super) fn sql(spool: &Spool) -> impl Fn(rusqlite::Error) -> SpoolError + '_ {
-    |error| of(&error, &spool.path())
+pub(super) fn sql_error(spool: &Spool) -> impl Fn(rusqlite::Error) -> SpoolError + '_ {
+    |error| spool_error(&error, &spool.path())
 }
 
 /// Converts an SQLite error on the spool's file.
-pub(super) fn of(error: &rusqlite::Error, path: &Path) -> SpoolError {
+pub(super) fn spool_error(error: &rusqlite::Error, path: &Path) -> SpoolError {
     let shown_path = path.display();
     match error.sqlite_error_code() {
         Some(ErrorCode::NotADatabase) => SpoolError::Unusable(format!(

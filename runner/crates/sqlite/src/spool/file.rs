@@ -7,33 +7,33 @@ use std::time::Duration;
 
 use rusqlite::{Connection, OpenFlags, TransactionBehavior};
 
-use super::errors::{SpoolError, of};
-use crate::file::files::bytes_of;
-use crate::file::open::{make, version_of, wait_for_locks};
+use super::errors::{SpoolError, spool_error};
+use crate::file::files::file_size;
+use crate::file::open::{create_empty_file, schema_version, set_busy_timeout};
 
 /// Marks the file as ours, in its header: "HoSp".
 const APPLICATION_ID: i32 = 0x486f_5370;
 /// The version of the tables.
-const VERSION: usize = 1;
+const SCHEMA_VERSION: usize = 1;
 /// How long to wait for other programs.
-const PATIENCE: Duration = Duration::from_secs(5);
+const BUSY_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Opens the file. Creates it if it is missing or empty.
 pub(super) fn open(path: &Path) -> Result<Connection, SpoolError> {
-    let fail = |error: rusqlite::Error| of(&error, path);
+    let fail = |error: rusqlite::Error| spool_error(&error, path);
     let file = std::path::absolute(path).unwrap_or_else(|_| path.to_owned());
     // SQLite treats a file of one byte as empty.
-    if path.is_dir() || bytes_of(path) == 1 {
+    if path.is_dir() || file_size(path) == 1 {
         return Err(SpoolError::Unusable(format!(
             "{} is not an SQLite database: move it away, or name another directory with --spool-dir",
             path.display()
         )));
     }
 
-    make(&file);
+    create_empty_file(&file);
     let flags = OpenFlags::SQLITE_OPEN_READ_WRITE | OpenFlags::SQLITE_OPEN_NO_MUTEX;
     let mut connection = Connection::open_with_flags(&file, flags).map_err(fail)?;
-    wait_for_locks(&mut connection, PATIENCE).map_err(fail)?;
+    set_busy_timeout(&mut connection, BUSY_TIMEOUT).map_err(fail)?;
     // EXTRA also syncs the deletion of the rollback journal, so acknowledged jobs survive a power failure.
     connection
         .pragma_update(None, "synchronous", "EXTRA")
@@ -41,7 +41,7 @@ pub(super) fn open(path: &Path) -> Result<Connection, SpoolError> {
 
     // In one snapshot, because another program may be creating the tables.
     let snapshot = connection.unchecked_transaction().map_err(fail)?;
-    let version = version_of(&snapshot, path, APPLICATION_ID, VERSION)?;
+    let version = schema_version(&snapshot, path, APPLICATION_ID, SCHEMA_VERSION)?;
     drop(snapshot);
 
     if version == 0 {
@@ -51,7 +51,7 @@ pub(super) fn open(path: &Path) -> Result<Connection, SpoolError> {
 }
 
 fn create_tables(connection: &mut Connection, path: &Path) -> Result<(), SpoolError> {
-    let fail = |error: rusqlite::Error| of(&error, path);
+    let fail = |error: rusqlite::Error| spool_error(&error, path);
 
     // Return free pages to the disk. This setting takes effect only in an empty file.
     connection
@@ -62,11 +62,11 @@ fn create_tables(connection: &mut Connection, path: &Path) -> Result<(), SpoolEr
         .transaction_with_behavior(TransactionBehavior::Immediate)
         .map_err(fail)?;
     // Another program may have created the tables meanwhile.
-    if version_of(&tx, path, APPLICATION_ID, VERSION)? == 0 {
+    if schema_version(&tx, path, APPLICATION_ID, SCHEMA_VERSION)? == 0 {
         tx.execute_batch(include_str!("schema.sql")).map_err(fail)?;
         tx.pragma_update(None, "application_id", APPLICATION_ID)
             .map_err(fail)?;
-        tx.pragma_update(None, "user_version", VERSION as u32)
+        tx.pragma_update(None, "user_version", SCHEMA_VERSION as u32)
             .map_err(fail)?;
     }
     tx.commit().map_err(fail)

@@ -2,7 +2,7 @@
 
 use rusqlite::Transaction;
 
-use super::errors::sql;
+use super::errors::sql_error;
 use super::{IfFileMissing, Spool, SpoolError};
 
 /// A spooled job, as listings show it.
@@ -30,7 +30,7 @@ pub struct SpoolEntry {
 
 /// Counts of spooled jobs: for one store, in quarantine, and for other stores.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct SpoolRest {
+pub struct SpoolCounts {
     /// Jobs that wait for this store.
     pub waiting: u64,
     /// Quarantined jobs, of all stores.
@@ -41,7 +41,7 @@ pub struct SpoolRest {
 
 /// The result of a deletion.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum SpoolDeleted {
+pub enum SpoolDeleteOutcome {
     /// This many jobs are deleted.
     Deleted(u64),
     /// No job has this id.
@@ -65,7 +65,7 @@ impl Spool {
                      coalesce(at_ms, wall_ms - age_ms + delay_ms, 0), length(payload), aside \
                      FROM jobs WHERE place > ?1 ORDER BY place LIMIT ?2",
                 )
-                .map_err(sql(self))?;
+                .map_err(sql_error(self))?;
 
             let rows = statement.query_map((after, limit), |row| {
                 Ok(SpoolEntry {
@@ -80,7 +80,7 @@ impl Spool {
                     aside: row.get(8)?,
                 })
             });
-            rows.and_then(Iterator::collect).map_err(sql(self))
+            rows.and_then(Iterator::collect).map_err(sql_error(self))
         });
         found.map(Option::unwrap_or_default)
     }
@@ -89,8 +89,8 @@ impl Spool {
     ///
     /// # Errors
     /// When the file cannot be read.
-    pub fn rest(&self, store: &str) -> Result<SpoolRest, SpoolError> {
-        let counts = self.read(|tx| count_jobs(tx, store).map_err(sql(self)))?;
+    pub fn rest(&self, store: &str) -> Result<SpoolCounts, SpoolError> {
+        let counts = self.read(|tx| count_jobs(tx, store).map_err(sql_error(self)))?;
         Ok(counts.unwrap_or_default())
     }
 
@@ -103,44 +103,44 @@ impl Spool {
         queue: Option<&str>,
         id: &str,
         waiting: bool,
-    ) -> Result<SpoolDeleted, SpoolError> {
-        const OF: &str = "id = ?1 AND (?2 IS NULL OR queue = ?2)";
+    ) -> Result<SpoolDeleteOutcome, SpoolError> {
+        const MATCHES_ID: &str = "id = ?1 AND (?2 IS NULL OR queue = ?2)";
 
         let outcome = self.write(IfFileMissing::Skip, |tx| {
             let mut statement = tx
                 .prepare(&format!(
-                    "SELECT DISTINCT queue FROM jobs WHERE {OF} ORDER BY queue"
+                    "SELECT DISTINCT queue FROM jobs WHERE {MATCHES_ID} ORDER BY queue"
                 ))
-                .map_err(sql(self))?;
+                .map_err(sql_error(self))?;
             let queues: Vec<String> = statement
                 .query_map((id, queue), |row| row.get(0))
                 .and_then(Iterator::collect)
-                .map_err(sql(self))?;
+                .map_err(sql_error(self))?;
             match queues.len() {
-                0 => return Ok(SpoolDeleted::NotFound),
+                0 => return Ok(SpoolDeleteOutcome::NotFound),
                 1 => {}
-                _ => return Ok(SpoolDeleted::Ambiguous(queues)),
+                _ => return Ok(SpoolDeleteOutcome::Ambiguous(queues)),
             }
 
             let is_deletable = if waiting { "1" } else { "aside IS NOT NULL" };
             let deleted = tx.execute(
-                &format!("DELETE FROM jobs WHERE {OF} AND {is_deletable}"),
+                &format!("DELETE FROM jobs WHERE {MATCHES_ID} AND {is_deletable}"),
                 (id, queue),
             );
-            match deleted.map_err(sql(self))? {
-                0 => Ok(SpoolDeleted::Waiting),
-                deleted => Ok(SpoolDeleted::Deleted(deleted as u64)),
+            match deleted.map_err(sql_error(self))? {
+                0 => Ok(SpoolDeleteOutcome::Waiting),
+                deleted => Ok(SpoolDeleteOutcome::Deleted(deleted as u64)),
             }
         });
-        Ok(outcome?.unwrap_or(SpoolDeleted::NotFound))
+        Ok(outcome?.unwrap_or(SpoolDeleteOutcome::NotFound))
     }
 }
 
-fn count_jobs(tx: &Transaction<'_>, own_store: &str) -> rusqlite::Result<SpoolRest> {
+fn count_jobs(tx: &Transaction<'_>, own_store: &str) -> rusqlite::Result<SpoolCounts> {
     let quarantined = "SELECT count(*) FROM jobs WHERE aside IS NOT NULL";
-    let mut counts = SpoolRest {
+    let mut counts = SpoolCounts {
         aside: tx.query_row(quarantined, [], |row| row.get(0))?,
-        ..SpoolRest::default()
+        ..SpoolCounts::default()
     };
 
     let mut statement = tx.prepare(

@@ -1,18 +1,18 @@
 //! Converts a job to a row of the spool, and back.
 
 use hourhand_core::clock::HostClock;
-use hourhand_core::job::{AGE_MS_MAX, Due, NewJob, OnConflict, facts};
+use hourhand_core::job::{AGE_MS_MAX, DueTime, NewJob, OnConflict, facts};
 use hourhand_core::names::{JobId, Name};
 use hourhand_store::BATCH_MAX;
-use hourhand_store::batch::CallSize;
+use hourhand_store::batch::StoreCallSize;
 use rusqlite::{OptionalExtension, Row, ToSql, Transaction, params_from_iter};
 
 /// The overhead counted for a job in addition to its payload and texts, in bytes.
-const ROW_COST: usize = 256;
+const ROW_OVERHEAD_BYTES: usize = 256;
 
 /// Identifies a row. Its place alone is not enough: the file may be replaced, and another job may have the place there.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
-pub struct RowKey {
+pub struct SpoolRowKey {
     place: u64,
     store: String,
     queue: String,
@@ -23,16 +23,16 @@ pub struct RowKey {
 }
 
 /// The condition for this row alone, with parameters 1 to 5.
-pub(super) const IS_ROW: &str =
+pub(super) const MATCHES_ROW_KEY: &str =
     "place = ?1 AND store = ?2 AND queue = ?3 AND id = ?4 AND source = ?5";
 
-impl RowKey {
+impl SpoolRowKey {
     /// Its place in the order.
     pub fn place(&self) -> u64 {
         self.place
     }
 
-    /// The parameters of [`IS_ROW`].
+    /// The parameters of [`MATCHES_ROW_KEY`].
     pub(super) fn params(&self) -> [&dyn ToSql; 5] {
         [
             &self.place,
@@ -46,9 +46,9 @@ impl RowKey {
 
 /// A job that waits for its store.
 #[derive(Debug, Clone, PartialEq)]
-pub struct Waiting {
+pub struct WaitingSpoolRow {
     /// Its row.
-    pub key: RowKey,
+    pub key: SpoolRowKey,
     /// The job with its id and age, or what is wrong with the row.
     pub job: Result<NewJob, String>,
     /// Whether the store may have it already.
@@ -59,7 +59,7 @@ pub struct Waiting {
 }
 
 /// The size of a job for the limit, in bytes.
-pub(super) fn cost(job: &NewJob) -> u64 {
+pub(super) fn counted_bytes(job: &NewJob) -> u64 {
     let meta_bytes: usize = job
         .meta
         .iter()
@@ -72,7 +72,7 @@ pub(super) fn cost(job: &NewJob) -> u64 {
         + job.source.len()
         + job.traceparent.as_deref().map_or(0, str::len);
 
-    (ROW_COST + job.payload.len() + meta_bytes + text_bytes) as u64
+    (ROW_OVERHEAD_BYTES + job.payload.len() + meta_bytes + text_bytes) as u64
 }
 
 pub(super) fn insert(
@@ -83,8 +83,8 @@ pub(super) fn insert(
     clock: &dyn HostClock,
 ) -> rusqlite::Result<()> {
     let (delay_ms, at_ms) = match job.due {
-        Due::In(ms) => (Some(ms), None),
-        Due::At(ms) => (None, Some(ms)),
+        DueTime::In(ms) => (Some(ms), None),
+        DueTime::At(ms) => (None, Some(ms)),
     };
     let meta = (!job.meta.is_empty()).then(|| serde_json::to_string(&job.meta).unwrap_or_default());
 
@@ -112,7 +112,7 @@ pub(super) fn insert(
         clock.wall_us() / 1_000,
         job.age_ms,
         unsure,
-        cost(job),
+        counted_bytes(job),
         &job.payload[..],
     ])
     .map(drop)
@@ -121,13 +121,13 @@ pub(super) fn insert(
 /// The next jobs for these stores after a position: up to `limit`, and no more than fit into one
 /// store call. No job has waited longer than the job before it, because the store computes due
 /// times from that, and sorts by them.
-pub(super) fn next(
+pub(super) fn next_jobs(
     tx: &Transaction<'_>,
     stores: &[String],
     after: u64,
     limit: usize,
     clock: &dyn HostClock,
-) -> rusqlite::Result<Vec<Waiting>> {
+) -> rusqlite::Result<Vec<WaitingSpoolRow>> {
     // For one store, an index provides the order. For several, `+` disables that index, and SQLite scans the table in order.
     let store_column = if stores.len() == 1 { "store" } else { "+store" };
     let more_placeholders = ", ?".repeat(stores.len().saturating_sub(1));
@@ -138,13 +138,13 @@ pub(super) fn next(
     ))?;
     let mut rows = statement.query(params_from_iter(stores))?;
 
-    let now = Stamp::now(clock);
+    let now = BootAndWallTime::now(clock);
     let mut batch = Vec::new();
-    let mut call_size = CallSize::default();
+    let mut call_size = StoreCallSize::default();
     let mut waited_ms = u64::MAX;
     while let Some(row) = rows.next()? {
-        waited_ms = waited_ms.min(now.ms_since(&Stamp::of(row)?));
-        let key = RowKey {
+        waited_ms = waited_ms.min(now.ms_since(&BootAndWallTime::from_row(row)?));
+        let key = SpoolRowKey {
             place: row.get("place")?,
             store: row.get("store")?,
             queue: row.get("queue")?,
@@ -153,7 +153,7 @@ pub(super) fn next(
             waited_ms,
         };
 
-        let job = match job_of(row, waited_ms) {
+        let job = match read_job(row, waited_ms) {
             Ok(job) => Ok(job),
             Err(SpoolRowError::InvalidJob(problem)) => Err(problem),
             Err(SpoolRowError::Sqlite(error)) => return Err(error),
@@ -165,10 +165,10 @@ pub(super) fn next(
         }
 
         let later = match &job {
-            Ok(job) if job.on_conflict != OnConflict::Keep => later(tx, &key)?,
+            Ok(job) if job.on_conflict != OnConflict::Keep => later_sources(tx, &key)?,
             _ => Vec::new(),
         };
-        batch.push(Waiting {
+        batch.push(WaitingSpoolRow {
             key,
             job,
             unsure: row.get("unsure")?,
@@ -178,8 +178,8 @@ pub(super) fn next(
     Ok(batch)
 }
 
-/// Finds [`Waiting::later`]. One batch of rows is enough, because one call sends no more.
-fn later(tx: &Transaction<'_>, key: &RowKey) -> rusqlite::Result<Vec<String>> {
+/// Finds [`WaitingSpoolRow::later`]. One batch of rows is enough, because one call sends no more.
+fn later_sources(tx: &Transaction<'_>, key: &SpoolRowKey) -> rusqlite::Result<Vec<String>> {
     let mut statement = tx.prepare_cached(
         "SELECT source FROM jobs WHERE id = ?1 AND queue = ?2 AND place > ?3 AND unsure AND aside IS NULL \
          AND on_conflict <> 'keep' ORDER BY place LIMIT ?4",
@@ -211,7 +211,7 @@ impl From<rusqlite::Error> for SpoolRowError {
 }
 
 /// Reads the job of a row, and adds its time in the spool to its age.
-fn job_of(row: &Row<'_>, waited_ms: u64) -> Result<NewJob, SpoolRowError> {
+fn read_job(row: &Row<'_>, waited_ms: u64) -> Result<NewJob, SpoolRowError> {
     let delay_ms: Option<u64> = row.get("delay_ms")?;
     let at_ms: Option<u64> = row.get("at_ms")?;
     let kind: String = row.get("kind")?;
@@ -235,8 +235,8 @@ fn job_of(row: &Row<'_>, waited_ms: u64) -> Result<NewJob, SpoolRowError> {
     job.queue = Name::new(&queue).map_err(SpoolRowError::invalid)?;
     job.priority = priority.parse().map_err(SpoolRowError::invalid)?;
     job.due = match (delay_ms, at_ms) {
-        (Some(ms), None) => Due::In(ms),
-        (None, Some(ms)) => Due::At(ms),
+        (Some(ms), None) => DueTime::In(ms),
+        (None, Some(ms)) => DueTime::At(ms),
         _ => {
             return Err(SpoolRowError::invalid(
                 "expected either a delay or an instant",
@@ -272,17 +272,17 @@ fn shorten_relative_deadline(job: &mut NewJob, by_ms: u64) {
 
 /// Keeps the jobs after `sent` from overtaking it. The store subtracts a job's age from its own clock, so the time that a
 /// call takes makes its jobs younger. The next job loses that time too if it would otherwise be the older one.
-pub(super) fn follow(
+pub(super) fn prevent_overtaking(
     tx: &Transaction<'_>,
     stores: &[String],
-    sent: &RowKey,
+    sent: &SpoolRowKey,
     clock: &dyn HostClock,
 ) -> rusqlite::Result<()> {
-    let now = Stamp::now(clock);
+    let now = BootAndWallTime::now(clock);
     let wall_ms = now.wall_ms.saturating_sub(sent.waited_ms);
     let waited_us = sent.waited_ms.saturating_mul(1_000);
     let (boot_id, boot_us) = match now.boot_us.checked_sub(waited_us) {
-        Some(boot_us) => (&*now.boot, boot_us),
+        Some(boot_us) => (&*now.boot_id, boot_us),
         // A time before this boot is measured with the wall clock.
         None => ("", 0),
     };
@@ -291,7 +291,7 @@ pub(super) fn follow(
                  ORDER BY place LIMIT 1";
     for store in stores {
         let next = tx.query_row(first, (store, sent.place), |row| {
-            Ok((row.get::<_, u64>(0)?, Stamp::of(row)?))
+            Ok((row.get::<_, u64>(0)?, BootAndWallTime::from_row(row)?))
         });
         let Some((place, spooled_at)) = next.optional()? else {
             continue;
@@ -309,25 +309,25 @@ pub(super) fn follow(
 }
 
 /// A moment by both clocks of the machine.
-struct Stamp {
-    boot: String,
+struct BootAndWallTime {
+    boot_id: String,
     boot_us: u64,
     wall_ms: u64,
 }
 
-impl Stamp {
+impl BootAndWallTime {
     fn now(clock: &dyn HostClock) -> Self {
         Self {
-            boot: clock.boot_id().to_owned(),
+            boot_id: clock.boot_id().to_owned(),
             boot_us: clock.boot_us(),
             wall_ms: clock.wall_us() / 1_000,
         }
     }
 
     /// When the job of a row came into the spool.
-    fn of(row: &Row<'_>) -> rusqlite::Result<Self> {
+    fn from_row(row: &Row<'_>) -> rusqlite::Result<Self> {
         Ok(Self {
-            boot: row.get("boot")?,
+            boot_id: row.get("boot")?,
             boot_us: row.get("boot_us")?,
             wall_ms: row.get("wall_ms")?,
         })
@@ -336,7 +336,7 @@ impl Stamp {
     /// Measures with the monotonic boot clock. After a reboot it falls back to the wall clock, which may have been set
     /// back.
     fn ms_since(&self, earlier: &Self) -> u64 {
-        if self.boot == earlier.boot {
+        if self.boot_id == earlier.boot_id {
             self.boot_us.saturating_sub(earlier.boot_us) / 1_000
         } else {
             self.wall_ms.saturating_sub(earlier.wall_ms)

@@ -1,6 +1,6 @@
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
-use hourhand_core::job::{AGE_MS_MAX, Due, OnConflict, Priority};
+use hourhand_core::job::{AGE_MS_MAX, DueTime, OnConflict, Priority};
 use hourhand_core::names::{JobId, Name};
 use hourhand_store::BATCH_MAX;
 use parking_lot::Mutex;
@@ -9,21 +9,21 @@ use rusqlite::Connection;
 use super::*;
 
 /// A fake clock that tests set and reboot: wall clock and time since boot, in milliseconds.
-struct Hands {
-    wall: AtomicU64,
-    boot: AtomicU64,
-    id: Mutex<&'static str>,
+struct FakeClock {
+    wall_ms: AtomicU64,
+    boot_ms: AtomicU64,
+    boot_id: Mutex<&'static str>,
 }
 
-impl HostClock for Hands {
+impl HostClock for FakeClock {
     fn wall_us(&self) -> u64 {
-        self.wall.load(Relaxed) * 1_000
+        self.wall_ms.load(Relaxed) * 1_000
     }
     fn boot_us(&self) -> u64 {
-        self.boot.load(Relaxed) * 1_000
+        self.boot_ms.load(Relaxed) * 1_000
     }
     fn boot_id(&self) -> &str {
-        *self.id.lock()
+        *self.boot_id.lock()
     }
 }
 
@@ -35,7 +35,7 @@ fn job(id: &str, payload: &[u8]) -> NewJob {
     }
 }
 
-fn ids(spool: &Spool, store: &str) -> Vec<String> {
+fn waiting_ids(spool: &Spool, store: &str) -> Vec<String> {
     let drainer = spool.drainer(store).expect("a lock").expect("free");
     let next = spool.next(&drainer, 0, BATCH_MAX).expect("jobs");
     next.into_iter()
@@ -44,13 +44,13 @@ fn ids(spool: &Spool, store: &str) -> Vec<String> {
 }
 
 #[test]
-fn a_job_comes_out_as_it_went_in() {
+fn all_job_fields_survive_the_spool() {
     let dir = tempfile::tempdir().expect("a folder");
     let spool = Spool::new(dir.path(), SpoolOptions::default());
     let full = NewJob {
         queue: Name::new("q").expect("a name"),
         priority: Priority::High,
-        due: Due::At(7_000),
+        due: DueTime::At(7_000),
         max_attempts: Some(3),
         timeout_ms: Some(1_234),
         meta: vec![
@@ -63,7 +63,7 @@ fn a_job_comes_out_as_it_went_in() {
         ..job("Ünï/code 7", b"\xff\0{}")
     };
     let plain = NewJob {
-        due: Due::In(5),
+        due: DueTime::In(5),
         ..job("p", b"")
     };
 
@@ -87,7 +87,7 @@ fn a_job_comes_out_as_it_went_in() {
 }
 
 #[test]
-fn nothing_is_taken_over_the_bounds_and_what_is_settled_makes_room() {
+fn full_spool_rejects_jobs_until_some_are_settled() {
     let dir = tempfile::tempdir().expect("a folder");
     let options = SpoolOptions {
         jobs: 3,
@@ -117,7 +117,7 @@ fn nothing_is_taken_over_the_bounds_and_what_is_settled_makes_room() {
         "counted by store, bounded together"
     );
     assert!(spool.append("s", &[job("4", b"")], false, false).is_err());
-    assert_eq!(ids(&spool, "s"), ["1", "2"]);
+    assert_eq!(waiting_ids(&spool, "s"), ["1", "2"]);
 
     let drainer = spool.drainer("s").expect("a lock").expect("free");
     let first = spool.next(&drainer, 0, BATCH_MAX).expect("jobs")[0]
@@ -130,11 +130,11 @@ fn nothing_is_taken_over_the_bounds_and_what_is_settled_makes_room() {
     let other = Spool::new(dir.path(), SpoolOptions::default());
     assert_eq!(other.append("s", &[job("5", b"")], false, false), Ok(3));
     drop(drainer);
-    assert_eq!(ids(&spool, "s"), ["2", "4", "5"]);
+    assert_eq!(waiting_ids(&spool, "s"), ["2", "4", "5"]);
 }
 
 #[test]
-fn the_file_gives_its_room_back() {
+fn file_shrinks_after_draining() {
     let dir = tempfile::tempdir().expect("a folder");
     let spool = Spool::new(dir.path(), SpoolOptions::default());
     let jobs: Vec<NewJob> = (0..20)
@@ -151,19 +151,19 @@ fn the_file_gives_its_room_back() {
         if batch.is_empty() {
             break;
         }
-        let keys: Vec<RowKey> = batch.into_iter().map(|spooled| spooled.key).collect();
+        let keys: Vec<SpoolRowKey> = batch.into_iter().map(|spooled| spooled.key).collect();
         spool.settle(&drainer, &keys, &[]).expect("settled");
     }
     assert!(size() < 100_000, "{}", size());
 }
 
 #[test]
-fn the_time_of_a_call_makes_no_job_older_than_the_one_sent_before() {
+fn slow_call_does_not_let_later_jobs_overtake() {
     let dir = tempfile::tempdir().expect("a folder");
-    let clock = Arc::new(Hands {
-        wall: 1_000_000.into(),
-        boot: 50_000.into(),
-        id: Mutex::new("first"),
+    let clock = Arc::new(FakeClock {
+        wall_ms: 1_000_000.into(),
+        boot_ms: 50_000.into(),
+        boot_id: Mutex::new("first"),
     });
     let spool = Spool::new(
         dir.path(),
@@ -181,15 +181,15 @@ fn the_time_of_a_call_makes_no_job_older_than_the_one_sent_before() {
             false,
         )
         .expect("room");
-    clock.boot.store(52_000, Relaxed);
+    clock.boot_ms.store(52_000, Relaxed);
     spool
         .append("s", &[job("4", b"")], false, false)
         .expect("room");
 
-    clock.boot.store(53_000, Relaxed);
+    clock.boot_ms.store(53_000, Relaxed);
     let drainer = spool.drainer("s").expect("a lock").expect("free");
     let sent = spool.next(&drainer, 0, 1).expect("jobs").remove(0);
-    clock.boot.store(53_400, Relaxed);
+    clock.boot_ms.store(53_400, Relaxed);
     spool.settle(&drainer, &[sent.key], &[]).expect("settled");
 
     let rest = spool.next(&drainer, 0, BATCH_MAX).expect("jobs");
@@ -201,12 +201,12 @@ fn the_time_of_a_call_makes_no_job_older_than_the_one_sent_before() {
 }
 
 #[test]
-fn ages_count_by_the_boot_and_after_another_by_the_wall_clock_never_below_zero() {
+fn age_uses_the_boot_clock_and_after_a_reboot_the_wall_clock() {
     let dir = tempfile::tempdir().expect("a folder");
-    let clock = std::sync::Arc::new(Hands {
-        wall: 1_000_000.into(),
-        boot: 50_000.into(),
-        id: Mutex::new("first"),
+    let clock = std::sync::Arc::new(FakeClock {
+        wall_ms: 1_000_000.into(),
+        boot_ms: 50_000.into(),
+        boot_id: Mutex::new("first"),
     });
     let spool = Spool::new(
         dir.path(),
@@ -228,9 +228,9 @@ fn ages_count_by_the_boot_and_after_another_by_the_wall_clock_never_below_zero()
             .age_ms
     };
     let set = |wall: u64, boot: u64, id| {
-        clock.wall.store(wall, Relaxed);
-        clock.boot.store(boot, Relaxed);
-        *clock.id.lock() = id;
+        clock.wall_ms.store(wall, Relaxed);
+        clock.boot_ms.store(boot, Relaxed);
+        *clock.boot_id.lock() = id;
     };
 
     set(9_000_000, 53_000, "first");
@@ -260,12 +260,12 @@ fn ages_count_by_the_boot_and_after_another_by_the_wall_clock_never_below_zero()
 }
 
 #[test]
-fn a_reboot_ends_the_rest_of_a_store_that_did_not_answer() {
+fn reboot_closes_the_circuit_breaker() {
     let dir = tempfile::tempdir().expect("a folder");
-    let clock = std::sync::Arc::new(Hands {
-        wall: 0.into(),
-        boot: 50_000.into(),
-        id: Mutex::new("first"),
+    let clock = std::sync::Arc::new(FakeClock {
+        wall_ms: 0.into(),
+        boot_ms: 50_000.into(),
+        boot_id: Mutex::new("first"),
     });
     let spool = Spool::new(
         dir.path(),
@@ -281,9 +281,12 @@ fn a_reboot_ends_the_rest_of_a_store_that_did_not_answer() {
             .expect("room");
     }
     assert!(spool.outlook("s").expect("known").resting);
-    assert_eq!(spool.outlook("other").expect("known"), Outlook::default());
+    assert_eq!(
+        spool.outlook("other").expect("known"),
+        SpoolStoreStatus::default()
+    );
 
-    *clock.id.lock() = "second";
+    *clock.boot_id.lock() = "second";
     assert!(!spool.outlook("s").expect("known").resting);
     spool
         .append("s", &[job("x", b"")], false, true)
@@ -293,15 +296,15 @@ fn a_reboot_ends_the_rest_of_a_store_that_did_not_answer() {
     spool.answered("s").expect("noted");
     assert_eq!(
         spool.outlook("s").expect("known"),
-        Outlook {
+        SpoolStoreStatus {
             waiting: true,
-            ..Outlook::default()
+            ..SpoolStoreStatus::default()
         }
     );
 }
 
 #[test]
-fn a_file_that_is_no_spool_is_left_as_it_is() {
+fn foreign_file_is_rejected_and_unchanged() {
     let dir = tempfile::tempdir().expect("a folder");
     let spool = Spool::new(dir.path(), SpoolOptions::default());
     let path = spool.path();
@@ -360,7 +363,7 @@ fn a_file_that_is_no_spool_is_left_as_it_is() {
 }
 
 #[test]
-fn a_row_that_somebody_has_spoilt_is_told_from_the_others() {
+fn invalid_row_does_not_affect_other_rows() {
     let dir = tempfile::tempdir().expect("a folder");
     let spool = Spool::new(dir.path(), SpoolOptions::default());
     spool
@@ -378,7 +381,7 @@ fn a_row_that_somebody_has_spoilt_is_told_from_the_others() {
 }
 
 #[test]
-fn many_at_once_lose_nothing_and_stay_in_bounds() {
+fn concurrent_appends_lose_no_job_and_respect_the_limit() {
     let dir = tempfile::tempdir().expect("a folder");
     let options = SpoolOptions {
         jobs: 60,
@@ -403,7 +406,7 @@ fn many_at_once_lose_nothing_and_stay_in_bounds() {
 
     assert_eq!(taken.load(Relaxed), 60);
     let spool = Spool::new(dir.path(), options);
-    let all = ids(&spool, "s");
+    let all = waiting_ids(&spool, "s");
     assert_eq!(all.len(), 60);
     for thread in 0..4 {
         let own: Vec<&String> = all
@@ -416,13 +419,13 @@ fn many_at_once_lose_nothing_and_stay_in_bounds() {
 }
 
 #[test]
-fn what_is_settled_in_a_file_that_was_replaced_is_no_other_job() {
+fn row_keys_of_a_replaced_file_match_no_new_job() {
     let dir = tempfile::tempdir().expect("a folder");
     let spool = Spool::new(dir.path(), SpoolOptions::default());
     let sent = [job("1", b""), job("2", b""), job("3", b"")];
     spool.append("s", &sent, false, false).expect("room");
     let drainer = spool.drainer("s").expect("a lock").expect("free");
-    let keys: Vec<RowKey> = spool
+    let keys: Vec<SpoolRowKey> = spool
         .next(&drainer, 0, BATCH_MAX)
         .expect("jobs")
         .into_iter()
@@ -453,7 +456,7 @@ fn what_is_settled_in_a_file_that_was_replaced_is_no_other_job() {
 }
 
 #[test]
-fn who_takes_all_out_keeps_others_from_it_and_leaves_what_came_for_a_new_store() {
+fn drainer_of_all_locks_only_the_stores_known_at_its_start() {
     let dir = tempfile::tempdir().expect("a folder");
     let spool = Spool::new(dir.path(), SpoolOptions::default());
     spool

@@ -1,14 +1,14 @@
 //! The parts of a batch's life that need the store's clock. The triggers in schema_11.sql have the others.
 
-use hourhand_core::job::State;
+use hourhand_core::job::JobState;
 use hourhand_store::{BatchState, StoreError};
 
 use crate::file::tx::Tx;
 
 /// How long a batch without open members and last jobs is kept, in milliseconds. lua/enqueue.lua has the same number.
-const KEPT_MS: u64 = 12 * 3_600_000;
+const IDLE_BATCH_KEPT_MS: u64 = 12 * 3_600_000;
 /// Whether a batch has had no open members and no last jobs since the time `?1`.
-const IS_OVER: &str = "changed_ms BETWEEN 1 AND ?1 AND NOT has_last AND NOT EXISTS (SELECT 1 FROM members WHERE gate = batches.gate)";
+const IS_IDLE_SINCE: &str = "changed_ms BETWEEN 1 AND ?1 AND NOT has_last AND NOT EXISTS (SELECT 1 FROM members WHERE gate = batches.gate)";
 
 /// The name of a batch's gate, which is its key in the tables.
 pub(crate) fn batch_gate(tx: &Tx<'_>, batch: &str) -> String {
@@ -16,12 +16,15 @@ pub(crate) fn batch_gate(tx: &Tx<'_>, batch: &str) -> String {
 }
 
 /// Adds a job to a batch. A batch that has long been idle is replaced by a new one.
-pub(crate) fn join(tx: &Tx<'_>, record: u64, batch: &str) -> Result<(), StoreError> {
-    tx.note_gates();
+pub(crate) fn add_member(tx: &Tx<'_>, record: u64, batch: &str) -> Result<(), StoreError> {
+    tx.mark_gates_changed();
     let gate = batch_gate(tx, batch);
 
-    let delete_idle = format!("DELETE FROM batches WHERE gate = ?2 AND {IS_OVER}");
-    tx.exec(&delete_idle, (tx.now_ms.saturating_sub(KEPT_MS), &gate))?;
+    let delete_idle = format!("DELETE FROM batches WHERE gate = ?2 AND {IS_IDLE_SINCE}");
+    tx.exec(
+        &delete_idle,
+        (tx.now_ms.saturating_sub(IDLE_BATCH_KEPT_MS), &gate),
+    )?;
 
     tx.exec(
         "INSERT OR REPLACE INTO members (record, gate) VALUES (?1, ?2)",
@@ -31,7 +34,7 @@ pub(crate) fn join(tx: &Tx<'_>, record: u64, batch: &str) -> Result<(), StoreErr
 }
 
 /// Takes a job out of its batch without counting it. `rewrite` runs first, and may let it join the same batch again.
-pub(crate) fn moving(
+pub(crate) fn replace_membership(
     tx: &Tx<'_>,
     record: u64,
     rewrite: impl FnOnce() -> Result<(), StoreError>,
@@ -45,15 +48,15 @@ pub(crate) fn moving(
     rewrite()?;
 
     if was_member {
-        tx.note_gates();
+        tx.mark_gates_changed();
         tx.exec("DELETE FROM members WHERE record = -?1", [record])?;
     }
     Ok(())
 }
 
 /// Makes a finished job that is being requeued an open member again, if its batch is still open.
-pub(crate) fn rejoin(tx: &Tx<'_>, record: u64, ended: State) -> Result<(), StoreError> {
-    let holder = super::holders::Holder::load(tx, record)?;
+pub(crate) fn restore_member(tx: &Tx<'_>, record: u64, ended: JobState) -> Result<(), StoreError> {
+    let holder = super::holders::JobWithoutPayload::load(tx, record)?;
     let Some(batch) = holder.as_ref().and_then(|holder| holder.job.batch()) else {
         return Ok(());
     };
@@ -63,20 +66,20 @@ pub(crate) fn rejoin(tx: &Tx<'_>, record: u64, ended: State) -> Result<(), Store
     );
     let was_counted = tx.exec(&uncount, [batch_gate(tx, batch)])? > 0;
     if was_counted {
-        join(tx, record, batch)?;
+        add_member(tx, record, batch)?;
     }
     Ok(())
 }
 
 /// Gives a batch the state and the counts that it has in another store. If it has ended there, its
 /// jobs here begin a new batch.
-pub(crate) fn set(
+pub(crate) fn import_batch(
     tx: &Tx<'_>,
     batch: &str,
     state: BatchState,
     [completed, dead, cancelled]: [u64; 3],
 ) -> Result<(), StoreError> {
-    tx.note_gates();
+    tx.mark_gates_changed();
     let gate = batch_gate(tx, batch);
     let state_letter = &state.as_str()[..1];
     tx.exec(
@@ -93,10 +96,13 @@ pub(crate) fn set(
 }
 
 /// Deletes up to `limit` batches that have long been idle.
-pub(super) fn forget_idle(tx: &Tx<'_>, limit: u64) -> Result<(), StoreError> {
+pub(super) fn delete_idle_batches(tx: &Tx<'_>, limit: u64) -> Result<(), StoreError> {
     let delete_idle = format!(
-        "DELETE FROM batches WHERE gate IN (SELECT gate FROM batches WHERE {IS_OVER} LIMIT ?2)"
+        "DELETE FROM batches WHERE gate IN (SELECT gate FROM batches WHERE {IS_IDLE_SINCE} LIMIT ?2)"
     );
-    tx.exec(&delete_idle, (tx.now_ms.saturating_sub(KEPT_MS), limit))?;
+    tx.exec(
+        &delete_idle,
+        (tx.now_ms.saturating_sub(IDLE_BATCH_KEPT_MS), limit),
+    )?;
     tx.stamp_changed_batches()
 }

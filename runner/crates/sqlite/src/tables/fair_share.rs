@@ -3,18 +3,18 @@
 use hourhand_store::StoreError;
 
 /// Takes up to the given number of jobs from one kind or lane. Returns how many it took.
-type Take<'a, T> = &'a mut dyn FnMut(&mut T, usize) -> Result<usize, StoreError>;
+type TakeJobsFn<'a, T> = &'a mut dyn FnMut(&mut T, usize) -> Result<usize, StoreError>;
 
 /// Takes up to `limit` jobs from `sources` by weighted round robin, and returns the number taken.
 ///
 /// An unused share goes to the other sources, and no source gets a second turn before each has had
 /// its first. `sources` keeps those that may have more, starting with those that had no turn in the
 /// last round.
-pub(crate) fn share_out<T>(
+pub(crate) fn take_round_robin<T>(
     sources: &mut Vec<T>,
     limit: usize,
     weight: fn(&T) -> usize,
-    take: Take<'_, T>,
+    take: TakeJobsFn<'_, T>,
 ) -> Result<usize, StoreError> {
     let mut total = 0;
     while total < limit && !sources.is_empty() {
@@ -45,7 +45,7 @@ pub(crate) fn share_out<T>(
 }
 
 /// Interleaves lists by weighted round robin: each turn takes as many items as the list's weight.
-pub(crate) fn in_turns<T>(lists: Vec<(usize, Vec<T>)>) -> Vec<T> {
+pub(crate) fn interleave<T>(lists: Vec<(usize, Vec<T>)>) -> Vec<T> {
     let mut interleaved = Vec::with_capacity(lists.iter().map(|(_, list)| list.len()).sum());
     let mut lists: Vec<_> = lists
         .into_iter()
@@ -66,10 +66,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_one_does_not_use_goes_to_the_others() {
+    fn unused_share_goes_to_other_sources() {
         let mut sources = vec![("a", 2), ("b", 100), ("c", 100)];
         let mut taken = std::collections::BTreeMap::new();
-        let total = share_out(
+        let total = take_round_robin(
             &mut sources,
             32,
             |_| 1,
@@ -89,19 +89,19 @@ mod tests {
     }
 
     #[test]
-    fn lists_take_turns() {
+    fn lists_are_interleaved_by_weight() {
         assert_eq!(
-            in_turns(vec![(1, vec![1, 4, 6]), (1, vec![2]), (1, vec![3, 5])]),
+            interleave(vec![(1, vec![1, 4, 6]), (1, vec![2]), (1, vec![3, 5])]),
             [1, 2, 3, 4, 5, 6]
         );
         assert_eq!(
-            in_turns(vec![(3, vec![1, 2, 3, 5]), (1, vec![4, 6, 7])]),
+            interleave(vec![(3, vec![1, 2, 3, 5]), (1, vec![4, 6, 7])]),
             [1, 2, 3, 4, 5, 6, 7]
         );
     }
 
     #[test]
-    fn a_turn_is_as_long_as_the_weight_says() {
+    fn shares_are_proportional_to_weights() {
         for (limit, expected) in [
             (1, [1, 0]),
             (3, [3, 0]),
@@ -113,7 +113,7 @@ mod tests {
             let mut sources = vec![(0, 3, 30), (1, 1, 100)];
             let mut taken = [0, 0];
             let weight = |source: &(usize, usize, usize)| source.1;
-            let total = share_out(&mut sources, limit, weight, &mut |source, quota| {
+            let total = take_round_robin(&mut sources, limit, weight, &mut |source, quota| {
                 let count = quota.min(source.2);
                 source.2 -= count;
                 taken[source.0] += count;

@@ -3,36 +3,36 @@
 use std::collections::{BTreeSet, HashMap};
 use std::ops::Range;
 
-use hourhand_core::job::State;
+use hourhand_core::job::JobState;
 use hourhand_core::names::KEYED;
 use hourhand_store::history::letter_of;
-use hourhand_store::{IdMemory, Retention, StoreError};
+use hourhand_store::{IdRetention, Retention, StoreError};
 
-pub(crate) use self::old::{LaneIdRange, Old, expired};
-use self::old::{oldest, will_be_spared};
-use super::rows::{End, JobRow, PastRow};
-use crate::file::tx::{LaneNumbers, SQL_INTEGER_MAX, Tx};
-use crate::work::logs::drop_progress;
+pub(crate) use self::removable::{LaneIdRange, RemovableJob, expired_jobs};
+use self::removable::{oldest_removable_jobs, will_be_spared};
+use super::rows::{FinishedJobColumns, JobHistoryRow, JobRow};
+use crate::file::tx::{LaneRowIds, SQL_INTEGER_MAX, Tx};
+use crate::work::logs::delete_progress;
 
-mod old;
+mod removable;
 
 /// The overhead counted for a remembered id in addition to its text, in bytes.
-pub(crate) const ID_COST: u64 = 200;
+pub(crate) const ID_OVERHEAD_BYTES: u64 = 200;
 /// The overhead counted for a row of `past` in addition to its events and result, in bytes.
-pub(crate) const PAST_COST: usize = 128;
+pub(crate) const PAST_OVERHEAD_BYTES: usize = 128;
 /// Most jobs that are removed beyond twice the number added, to get below a limit in bytes.
-const FOR_BYTES_MAX: u64 = 1_000;
+const EVICTIONS_FOR_BYTES_MAX: u64 = 1_000;
 /// A longer time counts as forever, in milliseconds.
-const FOR_EVER_MS: u64 = 1 << 52;
+const FOREVER_MS: u64 = 1 << 52;
 
 /// How long a finished job's record and id are kept.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Policy {
+pub(crate) struct RetentionPolicy {
     pub(crate) retention: Retention,
-    pub(crate) memory: IdMemory,
+    pub(crate) id_memory: IdRetention,
 }
 
-impl Policy {
+impl RetentionPolicy {
     fn keeps_nothing(&self) -> bool {
         let Retention {
             age_ms,
@@ -45,9 +45,9 @@ impl Policy {
 
 /// A job that ends.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Ending<'a> {
+pub(crate) struct JobToFinish<'a> {
     pub(crate) record: u64,
-    pub(crate) lane: LaneNumbers,
+    pub(crate) lane: LaneRowIds,
     /// The id, if the caller chose it.
     pub(crate) given_id: Option<&'a str>,
     pub(crate) bytes: usize,
@@ -57,10 +57,10 @@ pub(crate) struct Ending<'a> {
 
 impl JobRow {
     /// The data that is needed to finish this job.
-    pub(crate) fn ending(&self) -> Ending<'_> {
-        Ending {
+    pub(crate) fn to_finish(&self) -> JobToFinish<'_> {
+        JobToFinish {
             record: self.record,
-            lane: self.numbers(),
+            lane: self.lane_row_ids(),
             given_id: self.given_id(),
             bytes: self.bytes,
             has_past: self.past.is_some(),
@@ -70,59 +70,62 @@ impl JobRow {
 
 /// The jobs that one call ends, by lane and state. Limits apply to each kind, even in a shared queue.
 #[derive(Debug, Default)]
-pub(crate) struct Finished {
-    batches: HashMap<(LaneNumbers, &'static str), Batch>,
+pub(crate) struct JobFinisher {
+    tallies: HashMap<(LaneRowIds, &'static str), FinishedJobsTally>,
     /// Records that are known to have no log and no journal.
-    bare: Range<u64>,
+    records_without_attachments: Range<u64>,
 }
 
 /// Counts the jobs that one call has ended in one lane and state.
 #[derive(Debug)]
-struct Batch {
+struct FinishedJobsTally {
     added: u64,
     bytes: u64,
-    remembered: u64,
+    remembered_ids: u64,
     /// Dead letters that were not kept because of a limit.
-    dropped: u64,
-    policy: Policy,
+    dropped_dead_letters: u64,
+    policy: RetentionPolicy,
 }
 
-impl Finished {
+impl JobFinisher {
     /// Records a job's end, or deletes the job if the policy keeps nothing.
     pub(crate) fn finish(
         &mut self,
         tx: &Tx<'_>,
-        job: Ending<'_>,
-        past: &mut PastRow,
-        state: State,
-        policy: Policy,
+        job: JobToFinish<'_>,
+        past: &mut JobHistoryRow,
+        state: JobState,
+        policy: RetentionPolicy,
     ) -> Result<(), StoreError> {
         let letter = letter_of(state);
-        let forget_ms = tx.now_ms + policy.memory.age_ms.min(FOR_EVER_MS);
-        let tally = self.batches.entry((job.lane, letter)).or_insert(Batch {
-            added: 0,
-            bytes: 0,
-            remembered: 0,
-            dropped: 0,
-            policy,
-        });
+        let forget_ms = tx.now_ms + policy.id_memory.age_ms.min(FOREVER_MS);
+        let tally = self
+            .tallies
+            .entry((job.lane, letter))
+            .or_insert(FinishedJobsTally {
+                added: 0,
+                bytes: 0,
+                remembered_ids: 0,
+                dropped_dead_letters: 0,
+                policy,
+            });
         tally.policy = policy;
 
-        let is_dead = state == State::Dead;
+        let is_dead = state == JobState::Dead;
         let is_kept =
             !policy.keeps_nothing() || (is_dead && will_be_spared(tx, job.record, job.lane.lane)?);
         if !is_kept {
-            tx.end_member(job.record, letter)?;
+            tx.end_batch_member(job.record, letter)?;
             if is_dead && policy.retention.age_ms != Some(0) {
-                tally.dropped += 1;
+                tally.dropped_dead_letters += 1;
             }
 
-            let tombstone = Memory {
+            let tombstone = IdTombstone {
                 state: letter,
                 due_ms: past.due_ms,
                 forget_ms,
             };
-            tally.remembered += drop_record(
+            tally.remembered_ids += delete_job(
                 tx,
                 job.record,
                 job.lane.queue,
@@ -133,12 +136,13 @@ impl Finished {
         }
 
         // One query covers all following records up to the next one with a log or a journal.
-        if !self.bare.contains(&job.record) {
-            self.bare = job.record..next_attached(tx, job.record)?;
+        if !self.records_without_attachments.contains(&job.record) {
+            self.records_without_attachments =
+                job.record..next_record_with_attachments(tx, job.record)?;
         }
-        let has_attachments = self.bare.is_empty();
+        let has_attachments = self.records_without_attachments.is_empty();
         let attached = if has_attachments {
-            attached_bytes(tx, job.record)?
+            attachment_bytes(tx, job.record)?
         } else {
             0
         };
@@ -146,13 +150,13 @@ impl Finished {
         let mut bytes = own_bytes(job.bytes, past) + attached;
         // A job that is over the limit by itself would push out all others, and then itself.
         if attached > 0 && policy.retention.bytes.is_some_and(|max| bytes > max) {
-            drop_logs(tx, job.record)?;
+            delete_attachments(tx, job.record)?;
             bytes -= attached;
         }
 
-        let max_age_ms = policy.retention.age_ms.filter(|age| *age < FOR_EVER_MS);
+        let max_age_ms = policy.retention.age_ms.filter(|age| *age < FOREVER_MS);
         past.state = letter.to_owned();
-        past.end = Some(End {
+        past.end = Some(FinishedJobColumns {
             lane: job.lane.lane,
             ended_ms: tx.now_ms,
             bytes,
@@ -170,10 +174,10 @@ impl Finished {
     }
 
     /// Counts the ended jobs, and applies the limits of finished jobs and remembered ids.
-    pub(crate) fn retain(self, tx: &Tx<'_>) -> Result<(), StoreError> {
-        for ((lane, letter), tally) in &self.batches {
+    pub(crate) fn apply_retention(self, tx: &Tx<'_>) -> Result<(), StoreError> {
+        for ((lane, letter), tally) in &self.tallies {
             if tally.added > 0 {
-                count_kept(
+                adjust_retained_counts(
                     tx,
                     lane.lane,
                     letter,
@@ -185,30 +189,30 @@ impl Finished {
 
         let mut remembered_ids = 0;
         let mut id_bytes_max = u64::MAX;
-        for ((lane, letter), tally) in self.batches {
-            remembered_ids += tally.remembered;
-            count_dropped(tx, lane.queue, tally.dropped)?;
-            id_bytes_max = id_bytes_max.min(tally.policy.memory.bytes);
+        for ((lane, letter), tally) in self.tallies {
+            remembered_ids += tally.remembered_ids;
+            count_dropped_dead_letters(tx, lane.queue, tally.dropped_dead_letters)?;
+            id_bytes_max = id_bytes_max.min(tally.policy.id_memory.bytes);
             if tally.added > 0 {
-                remembered_ids += trim_kept(tx, lane, letter, &tally)?;
+                remembered_ids += evict_jobs_over_limits(tx, lane, letter, &tally)?;
             }
         }
 
         if remembered_ids > 0 {
-            trim_memory(tx, id_bytes_max, remembered_ids)?;
+            evict_remembered_ids(tx, id_bytes_max, remembered_ids)?;
         }
         Ok(())
     }
 }
 
 /// The size of a finished job for retention, without its logs and journals.
-fn own_bytes(record_bytes: usize, past: &PastRow) -> u64 {
+fn own_bytes(record_bytes: usize, past: &JobHistoryRow) -> u64 {
     let result_bytes = past.result.as_ref().map_or(0, Vec::len);
-    (record_bytes + past.history.len() + result_bytes + PAST_COST) as u64
+    (record_bytes + past.history.len() + result_bytes + PAST_OVERHEAD_BYTES) as u64
 }
 
 /// The first record from this one on that has a log or a journal.
-fn next_attached(tx: &Tx<'_>, record: u64) -> Result<u64, StoreError> {
+fn next_record_with_attachments(tx: &Tx<'_>, record: u64) -> Result<u64, StoreError> {
     let firsts = "SELECT min(record) FROM logs WHERE record >= ?1 \
                   UNION ALL SELECT min(record) FROM journals WHERE record >= ?1";
     let firsts = tx.rows(firsts, [record], |row| row.get::<_, Option<u64>>(0))?;
@@ -216,7 +220,7 @@ fn next_attached(tx: &Tx<'_>, record: u64) -> Result<u64, StoreError> {
 }
 
 /// The bytes of a job's logs and journals.
-fn attached_bytes(tx: &Tx<'_>, record: u64) -> Result<u64, StoreError> {
+fn attachment_bytes(tx: &Tx<'_>, record: u64) -> Result<u64, StoreError> {
     let sizes = "SELECT octet_length(text) FROM logs WHERE record = ?1 \
                  UNION ALL SELECT length(journal) FROM journals WHERE record = ?1";
     let sizes = tx.rows(sizes, [record], |row| row.get::<_, u64>(0))?;
@@ -224,15 +228,19 @@ fn attached_bytes(tx: &Tx<'_>, record: u64) -> Result<u64, StoreError> {
 }
 
 /// Writes the new size of a finished job that has changed. A job that is not finished has none.
-pub(crate) fn count_again(tx: &Tx<'_>, job: &JobRow, past: &mut PastRow) -> Result<(), StoreError> {
+pub(crate) fn update_retained_size(
+    tx: &Tx<'_>,
+    job: &JobRow,
+    past: &mut JobHistoryRow,
+) -> Result<(), StoreError> {
     let own = own_bytes(job.bytes, past);
     let Some(end) = &mut past.end else {
         return Ok(());
     };
 
-    let bytes = own + attached_bytes(tx, job.record)?;
+    let bytes = own + attachment_bytes(tx, job.record)?;
     let growth = bytes as i64 - end.bytes as i64;
-    count_kept(tx, end.lane, &past.state, 0, growth)?;
+    adjust_retained_counts(tx, end.lane, &past.state, 0, growth)?;
 
     end.bytes = bytes;
     tx.exec(
@@ -243,7 +251,7 @@ pub(crate) fn count_again(tx: &Tx<'_>, job: &JobRow, past: &mut PastRow) -> Resu
 }
 
 /// Counts dead letters that a limit in number or bytes has removed before they expired.
-fn count_dropped(tx: &Tx<'_>, queue: i64, dropped: u64) -> Result<(), StoreError> {
+fn count_dropped_dead_letters(tx: &Tx<'_>, queue: i64, dropped: u64) -> Result<(), StoreError> {
     if dropped == 0 {
         return Ok(());
     }
@@ -255,7 +263,7 @@ fn count_dropped(tx: &Tx<'_>, queue: i64, dropped: u64) -> Result<(), StoreError
 }
 
 /// Adds to the number and size of the finished jobs that a lane keeps in one state.
-pub(crate) fn count_kept(
+pub(crate) fn adjust_retained_counts(
     tx: &Tx<'_>,
     lane: i64,
     letter: &str,
@@ -294,7 +302,7 @@ fn eviction_budget(added: u64) -> u64 {
 /// for keys. `lane` is either of them.
 fn usage_by_lane(
     tx: &Tx<'_>,
-    lane: LaneNumbers,
+    lane: LaneRowIds,
     letter: &str,
 ) -> Result<Vec<(i64, RetentionUsage)>, StoreError> {
     tx.rows(
@@ -309,11 +317,11 @@ fn usage_by_lane(
 
 /// Removes the oldest finished jobs of a kind over its limits, which count both of its lanes
 /// together. Returns the number of newly remembered ids.
-fn trim_kept(
+fn evict_jobs_over_limits(
     tx: &Tx<'_>,
-    lane: LaneNumbers,
+    lane: LaneRowIds,
     letter: &str,
-    tally: &Batch,
+    tally: &FinishedJobsTally,
 ) -> Result<u64, StoreError> {
     let retention = tally.policy.retention;
     let lanes = usage_by_lane(tx, lane, letter)?;
@@ -332,14 +340,16 @@ fn trim_kept(
     {
         // As many more jobs of average size as the bytes are over their limit.
         let excess_jobs = (total.bytes - max_bytes).saturating_mul(total.jobs) / total.bytes;
-        budget += excess_jobs.min(FOR_BYTES_MAX);
+        budget += excess_jobs.min(EVICTIONS_FOR_BYTES_MAX);
     } else if let Some(max_jobs) = retention.count {
         budget = budget.min(total.jobs - max_jobs);
     }
 
     let mut candidates = Vec::new();
     for (lane_id, usage) in lanes {
-        candidates.extend(oldest(tx, lane_id, letter, budget, usage.jobs)?);
+        candidates.extend(oldest_removable_jobs(
+            tx, lane_id, letter, budget, usage.jobs,
+        )?);
     }
     candidates.sort_by_key(|job| (job.ended_ms, job.record));
 
@@ -353,32 +363,36 @@ fn trim_kept(
         total.bytes = total.bytes.saturating_sub(job.bytes);
 
         let has_expired = job.expire_ms.is_some_and(|ms| ms <= tx.now_ms);
-        if letter == letter_of(State::Dead) && !has_expired {
+        if letter == letter_of(JobState::Dead) && !has_expired {
             dropped_dead_letters += 1;
         }
         evicted.push(job);
     }
 
-    let mut remover = Gone::default();
-    remover.drop(tx, evicted)?;
-    count_dropped(tx, lane.queue, dropped_dead_letters)?;
-    remover.count(tx)
+    let mut remover = FinishedJobRemover::default();
+    remover.remove(tx, evicted)?;
+    count_dropped_dead_letters(tx, lane.queue, dropped_dead_letters)?;
+    remover.write_counts(tx)
 }
 
 /// The finished jobs that one call removes.
 #[derive(Debug, Default)]
-pub(crate) struct Gone {
+pub(crate) struct FinishedJobRemover {
     /// By lane and state.
-    kept: HashMap<(i64, String), RetentionUsage>,
-    remembered: u64,
+    removed: HashMap<(i64, String), RetentionUsage>,
+    remembered_ids: u64,
 }
 
-impl Gone {
+impl FinishedJobRemover {
     /// Removes jobs with all their dependent rows. Consecutive records are deleted in one statement.
-    pub(crate) fn drop(&mut self, tx: &Tx<'_>, mut jobs: Vec<Old>) -> Result<(), StoreError> {
+    pub(crate) fn remove(
+        &mut self,
+        tx: &Tx<'_>,
+        mut jobs: Vec<RemovableJob>,
+    ) -> Result<(), StoreError> {
         jobs.sort_unstable_by_key(|job| job.record);
         for consecutive in jobs.chunk_by(|job, next| job.record + 1 == next.record) {
-            drop_rows(
+            delete_job_rows(
                 tx,
                 consecutive[0].record,
                 consecutive[consecutive.len() - 1].record,
@@ -386,15 +400,16 @@ impl Gone {
         }
 
         for job in jobs {
-            let tombstone = Memory {
+            let tombstone = IdTombstone {
                 state: &job.state,
                 due_ms: job.due_ms,
                 forget_ms: job.forget_ms,
             };
             let given_id = job.given_id.as_deref();
-            self.remembered += drop_id(tx, job.record, job.lane.queue, given_id, Some(tombstone))?;
+            self.remembered_ids +=
+                remember_or_free_id(tx, job.record, job.lane.queue, given_id, Some(tombstone))?;
 
-            let removed = self.kept.entry((job.lane.lane, job.state)).or_default();
+            let removed = self.removed.entry((job.lane.lane, job.state)).or_default();
             removed.jobs += 1;
             removed.bytes += job.bytes;
         }
@@ -402,37 +417,37 @@ impl Gone {
     }
 
     /// Updates the counts. Returns the number of newly remembered ids.
-    pub(crate) fn count(self, tx: &Tx<'_>) -> Result<u64, StoreError> {
-        for ((lane, letter), RetentionUsage { jobs, bytes }) in self.kept {
-            count_kept(tx, lane, &letter, -(jobs as i64), -(bytes as i64))?;
+    pub(crate) fn write_counts(self, tx: &Tx<'_>) -> Result<u64, StoreError> {
+        for ((lane, letter), RetentionUsage { jobs, bytes }) in self.removed {
+            adjust_retained_counts(tx, lane, &letter, -(jobs as i64), -(bytes as i64))?;
         }
-        Ok(self.remembered)
+        Ok(self.remembered_ids)
     }
 }
 
 /// The data that keeps a finished job's id reserved after its record is deleted.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Memory<'a> {
+pub(crate) struct IdTombstone<'a> {
     state: &'a str,
     due_ms: u64,
     forget_ms: u64,
 }
 
 /// Removes a record with its dependent rows. Its id is remembered or freed. Returns the number of newly remembered ids.
-pub(crate) fn drop_record(
+pub(crate) fn delete_job(
     tx: &Tx<'_>,
     record: u64,
     queue: i64,
     given_id: Option<&str>,
-    tombstone: Option<Memory<'_>>,
+    tombstone: Option<IdTombstone<'_>>,
 ) -> Result<u64, StoreError> {
-    drop_rows(tx, record, record)?;
-    drop_id(tx, record, queue, given_id, tombstone)
+    delete_job_rows(tx, record, record)?;
+    remember_or_free_id(tx, record, queue, given_id, tombstone)
 }
 
 /// Removes the records from `first` to `last` with their pasts, logs and journals.
-fn drop_rows(tx: &Tx<'_>, first: u64, last: u64) -> Result<(), StoreError> {
-    tx.forget_jobs(first, last)?;
+fn delete_job_rows(tx: &Tx<'_>, first: u64, last: u64) -> Result<(), StoreError> {
+    tx.delete_job_records(first, last)?;
     tx.exec(
         "DELETE FROM past WHERE record BETWEEN ?1 AND ?2",
         (first, last),
@@ -443,18 +458,18 @@ fn drop_rows(tx: &Tx<'_>, first: u64, last: u64) -> Result<(), StoreError> {
                      UNION ALL SELECT record FROM progress WHERE record BETWEEN ?1 AND ?2";
     let records = tx.rows(with_logs, (first, last), |row| row.get::<_, u64>(0))?;
     for record in BTreeSet::from_iter(records) {
-        drop_logs(tx, record)?;
+        delete_attachments(tx, record)?;
     }
     Ok(())
 }
 
 /// Remembers or frees the id of a removed record. Returns the number of newly remembered ids.
-fn drop_id(
+fn remember_or_free_id(
     tx: &Tx<'_>,
     record: u64,
     queue: i64,
     given_id: Option<&str>,
-    tombstone: Option<Memory<'_>>,
+    tombstone: Option<IdTombstone<'_>>,
 ) -> Result<u64, StoreError> {
     let Some(id) = given_id else { return Ok(0) };
     let Some(tombstone) = tombstone.filter(|tombstone| tombstone.forget_ms > tx.now_ms) else {
@@ -465,7 +480,7 @@ fn drop_id(
         return Ok(0);
     };
 
-    let Memory {
+    let IdTombstone {
         state,
         due_ms,
         forget_ms,
@@ -475,24 +490,24 @@ fn drop_id(
          WHERE queue = ?1 AND id = ?2 AND record = ?3",
         (queue, id, record, state, due_ms, forget_ms, tx.anchor),
     )?;
-    count_remembered(tx, changed as i64, id)?;
+    adjust_remembered_bytes(tx, changed as i64, id)?;
     Ok(changed as u64)
 }
 
 /// Removes a job's logs, journals and progress.
-pub(crate) fn drop_logs(tx: &Tx<'_>, record: u64) -> Result<(), StoreError> {
+pub(crate) fn delete_attachments(tx: &Tx<'_>, record: u64) -> Result<(), StoreError> {
     tx.exec("DELETE FROM logs WHERE record = ?1", [record])?;
     tx.exec("DELETE FROM journals WHERE record = ?1", [record])?;
-    drop_progress(tx, record)
+    delete_progress(tx, record)
 }
 
 /// The size of a remembered id, in bytes.
 fn id_bytes(id: &str) -> u64 {
-    2 * id.len() as u64 + ID_COST
+    2 * id.len() as u64 + ID_OVERHEAD_BYTES
 }
 
 /// Counts a remembered id (1) or a forgotten one (-1).
-pub(crate) fn count_remembered(tx: &Tx<'_>, sign: i64, id: &str) -> Result<(), StoreError> {
+pub(crate) fn adjust_remembered_bytes(tx: &Tx<'_>, sign: i64, id: &str) -> Result<(), StoreError> {
     if sign == 0 {
         return Ok(());
     }
@@ -505,7 +520,11 @@ pub(crate) fn count_remembered(tx: &Tx<'_>, sign: i64, id: &str) -> Result<(), S
 }
 
 /// Evicts remembered ids over the limit in bytes: first client-generated ids, then chosen ones, the oldest first in both groups.
-pub(crate) fn trim_memory(tx: &Tx<'_>, bytes_max: u64, added: u64) -> Result<(), StoreError> {
+pub(crate) fn evict_remembered_ids(
+    tx: &Tx<'_>,
+    bytes_max: u64,
+    added: u64,
+) -> Result<(), StoreError> {
     let mut bytes = tx.number("SELECT id_bytes FROM namespaces WHERE ns = ?1", [tx.ns])?;
     let budget = eviction_budget(added);
 
@@ -517,14 +536,14 @@ pub(crate) fn trim_memory(tx: &Tx<'_>, bytes_max: u64, added: u64) -> Result<(),
         let ids = if only_generated {
             remembered_generated_ids(tx, budget)?
         } else {
-            remembered(tx, SQL_INTEGER_MAX, budget)?
+            remembered_ids_expiring_by(tx, SQL_INTEGER_MAX, budget)?
         };
         for (queue, id) in ids {
             if bytes <= bytes_max {
                 break;
             }
             bytes = bytes.saturating_sub(id_bytes(&id));
-            forget(tx, queue, &id)?;
+            forget_id(tx, queue, &id)?;
         }
     }
     Ok(())
@@ -541,7 +560,7 @@ fn remembered_generated_ids(tx: &Tx<'_>, limit: u64) -> Result<Vec<(i64, String)
 }
 
 /// Remembered ids that expire by this time, with their queues, the oldest first.
-pub(crate) fn remembered(
+pub(crate) fn remembered_ids_expiring_by(
     tx: &Tx<'_>,
     until_ms: u64,
     limit: u64,
@@ -554,10 +573,10 @@ pub(crate) fn remembered(
 }
 
 /// Forgets a remembered id.
-pub(crate) fn forget(tx: &Tx<'_>, queue: i64, id: &str) -> Result<(), StoreError> {
+pub(crate) fn forget_id(tx: &Tx<'_>, queue: i64, id: &str) -> Result<(), StoreError> {
     let deleted = tx.exec(
         "DELETE FROM ids WHERE queue = ?1 AND id = ?2 AND record IS NULL",
         (queue, id),
     )?;
-    count_remembered(tx, -(deleted as i64), id)
+    adjust_remembered_bytes(tx, -(deleted as i64), id)
 }

@@ -1,31 +1,31 @@
 //! Enforces concurrency and rate limits across all runners. schema_8.sql and schema_11.sql have the tables, and the
 //! triggers that keep each key's line of waiting jobs up to date.
 
-use hourhand_core::job::Key;
+use hourhand_core::job::ConcurrencyKey;
 use hourhand_core::names::Name;
 use hourhand_store::maintain::copy::ExportedJob;
-use hourhand_store::{FleetLimits, GetsKey, StoreError};
+use hourhand_store::{FleetLimits, JobKeyAssignment, StoreError};
 
 use super::batches;
-use super::lane_heads::Heads;
-use super::rates::{draw, give_back, next_start};
-use super::rows::{JobRow, LeaseRow, Waiting, meta_json};
+use super::lane_heads::WaitingJobInserter;
+use super::rates::{charge_rate, earliest_start_us, refund_rates};
+use super::rows::{JobRow, LeaseRow, WaitingJobRow, meta_json};
 use crate::file::tx::Tx;
 
 /// The polling interval for a kind at its concurrency limit, in milliseconds. It can be long, because a freed place
 /// sends a signal.
-const LOOK_MS: u64 = 1_000;
+const POLL_INTERVAL_MS: u64 = 1_000;
 /// A timestamp later than any stored one, with room for arithmetic.
 const FAR_FUTURE_US: u64 = 1 << 62;
 
 /// A kind with limits over all runners, during a claim.
 #[derive(Debug)]
-pub(crate) struct KindGate {
+pub(crate) struct FleetWideKindLimiter {
     pub(crate) limits: FleetLimits,
     gate: String,
 }
 
-impl KindGate {
+impl FleetWideKindLimiter {
     pub(crate) fn new(tx: &Tx<'_>, kind: &Name, limits: FleetLimits) -> Self {
         Self {
             limits,
@@ -34,56 +34,56 @@ impl KindGate {
     }
 
     /// The gate's name, if the kind has a concurrency limit.
-    pub(crate) fn with_places(&self) -> Option<&str> {
+    pub(crate) fn concurrency_gate(&self) -> Option<&str> {
         self.limits.kind.concurrency.map(|_| &*self.gate)
     }
 
-    fn taken(&self, tx: &Tx<'_>) -> Result<u64, StoreError> {
+    fn count_leases(&self, tx: &Tx<'_>) -> Result<u64, StoreError> {
         tx.number("SELECT count(*) FROM leases WHERE gate = ?1", [&self.gate])
     }
 
     /// How many more jobs of the kind may start now.
-    pub(crate) fn room(&self, tx: &Tx<'_>) -> Result<usize, StoreError> {
+    pub(crate) fn available_starts(&self, tx: &Tx<'_>) -> Result<usize, StoreError> {
         let mut available = usize::MAX;
         if let Some(concurrency) = self.limits.kind.concurrency {
-            available = (concurrency as usize).saturating_sub(self.taken(tx)? as usize);
+            available = (concurrency as usize).saturating_sub(self.count_leases(tx)? as usize);
         }
         if let Some(rate) = self.limits.kind.rate {
-            let next_start_us = next_start(tx, &self.gate, rate)?;
+            let next_start_us = earliest_start_us(tx, &self.gate, rate)?;
             available = available.min(rate.starts_by(next_start_us, tx.now_us));
         }
         Ok(available)
     }
 
     /// Counts the start of a job against the rates of its kind and of its limit key. Returns the lease's column `drawn`.
-    pub(crate) fn draw(
+    pub(crate) fn charge_rates(
         &self,
         tx: &Tx<'_>,
         limit_key: Option<&str>,
     ) -> Result<Option<String>, StoreError> {
         let mut drawn = String::new();
         if let Some(rate) = self.limits.kind.rate {
-            drawn += &draw(tx, &self.gate, rate)?;
+            drawn += &charge_rate(tx, &self.gate, rate)?;
         }
         if let Some(key_gate) = limit_key
             && let Some(rate) = self.limits.key.rate
         {
-            drawn += &draw(tx, key_gate, rate)?;
+            drawn += &charge_rate(tx, key_gate, rate)?;
         }
 
         Ok((!drawn.is_empty()).then_some(drawn))
     }
 
     /// When a runner should try a lane of this kind again, in milliseconds since 1970; not in the future if no limit is reached.
-    pub(crate) fn held_back_ms(&self, tx: &Tx<'_>, lane: i64) -> Result<u64, StoreError> {
+    pub(crate) fn hold_back_lane(&self, tx: &Tx<'_>, lane: i64) -> Result<u64, StoreError> {
         let mut until_ms = 0;
         if let Some(concurrency) = self.limits.kind.concurrency
-            && self.taken(tx)? >= concurrency.into()
+            && self.count_leases(tx)? >= concurrency.into()
         {
-            until_ms = tx.now_ms + LOOK_MS;
+            until_ms = tx.now_ms + POLL_INTERVAL_MS;
         }
         if let Some(rate) = self.limits.kind.rate {
-            let next_start_us = next_start(tx, &self.gate, rate)?;
+            let next_start_us = earliest_start_us(tx, &self.gate, rate)?;
             until_ms = until_ms.max(next_start_us.div_ceil(1_000));
         }
 
@@ -100,38 +100,38 @@ impl KindGate {
 
 /// Moves claimed jobs back to waiting, into the lines of their newly assigned keys. Returns how
 /// many jobs it has moved.
-pub(crate) fn give_keys(tx: &Tx<'_>, jobs: &[GetsKey]) -> Result<u64, StoreError> {
-    let mut inserter = Heads::default();
+pub(crate) fn assign_keys(tx: &Tx<'_>, jobs: &[JobKeyAssignment]) -> Result<u64, StoreError> {
+    let mut inserter = WaitingJobInserter::default();
     let mut moved = 0;
-    for GetsKey { job: claimed, .. } in jobs {
+    for JobKeyAssignment { job: claimed, .. } in jobs {
         let Some(lease) = LeaseRow::load_matching(tx, &claimed.lease)? else {
             continue;
         };
-        if lease.wants_cancel() {
+        if lease.is_cancel_requested() {
             continue;
         }
 
-        let target = tx.lane(&claimed.lane.clone().served().for_keys())?;
+        let target = tx.find_or_create_lane(&claimed.lane.clone().served().for_keys())?;
         let meta = meta_json(&claimed.job.meta)?;
         lease.delete(tx)?;
-        give_back(tx, &lease)?;
+        refund_rates(tx, &lease)?;
         change_key(tx, lease.record, target.lane, &meta)?;
 
-        let Some(row) = JobRow::load_unleased(tx, lease.record, target)? else {
+        let Some(row) = JobRow::load_without_lease(tx, lease.record, target)? else {
             continue;
         };
         // The claim is recorded only in the lease, so the attempt does not count.
-        let entry = Waiting {
+        let entry = WaitingJobRow {
             due_ms: lease.due_ms,
             place: lease.place,
             anchor: lease.anchor,
-            ..row.waiting()
+            ..row.waiting_row()
         };
-        inserter.put(tx, &entry)?;
+        inserter.insert(tx, &entry)?;
         moved += 1;
     }
 
-    inserter.signal(tx)?;
+    inserter.wake_lanes(tx)?;
     Ok(moved)
 }
 
@@ -157,8 +157,8 @@ fn change_key(tx: &Tx<'_>, record: u64, lane: i64, meta: &str) -> Result<(), Sto
 
 /// Repairs gates after a version without gates has ended a lease or a job, or the doctor has moved
 /// one. Each heartbeat checks up to `limit` places, batch members and idle batches.
-pub(crate) fn mend(tx: &Tx<'_>, limit: u64) -> Result<(), StoreError> {
-    batches::forget_idle(tx, limit)?;
+pub(crate) fn repair_gates(tx: &Tx<'_>, limit: u64) -> Result<(), StoreError> {
+    batches::delete_idle_batches(tx, limit)?;
     if !tx.uses_gates()? {
         return Ok(());
     }
@@ -184,7 +184,7 @@ fn free_abandoned_places(tx: &Tx<'_>, limit: u64) -> Result<(), StoreError> {
             tx.exec("INSERT INTO leaving_jobs VALUES (?1)", [record])?;
             tx.exec("DELETE FROM places WHERE record = ?1", [record])?;
         }
-        tx.note_gates();
+        tx.mark_gates_changed();
     }
     Ok(())
 }
@@ -200,7 +200,7 @@ fn end_finished_members(tx: &Tx<'_>, limit: u64) -> Result<(), StoreError> {
     )?;
 
     for record in ended {
-        tx.note_gates();
+        tx.mark_gates_changed();
         tx.exec(
             "INSERT INTO ended_members SELECT record, state FROM past WHERE record = ?1",
             [record],
@@ -210,7 +210,7 @@ fn end_finished_members(tx: &Tx<'_>, limit: u64) -> Result<(), StoreError> {
 }
 
 /// Adds to an exported job its membership in a batch, and its hold on a key.
-pub(crate) fn move_out(tx: &Tx<'_>, exported: &mut ExportedJob) -> Result<(), StoreError> {
+pub(crate) fn export_gate_state(tx: &Tx<'_>, exported: &mut ExportedJob) -> Result<(), StoreError> {
     let has_row = |sql: &str| tx.exists(sql, [exported.record]);
     let is_open = exported.end.is_none();
     if exported.job.batch().is_some() && is_open {
@@ -218,14 +218,14 @@ pub(crate) fn move_out(tx: &Tx<'_>, exported: &mut ExportedJob) -> Result<(), St
     }
 
     match exported.job.key() {
-        Some(Key::Ordering(_)) if !is_open => {
+        Some(ConcurrencyKey::Ordering(_)) if !is_open => {
             exported.holds_key = has_row("SELECT 1 FROM places WHERE record = ?1")?
         }
-        Some(Key::Ordering(_)) => {
+        Some(ConcurrencyKey::Ordering(_)) => {
             let first = "SELECT 1 FROM lines WHERE record = ?1 AND later = 0 UNION ALL SELECT 1 FROM places WHERE record = ?1";
             exported.is_first = has_row(first)?;
         }
-        Some(Key::AfterBatch(batch)) => {
+        Some(ConcurrencyKey::AfterBatch(batch)) => {
             exported.is_freed =
                 has_row("SELECT 1 FROM keyed WHERE record = ?1 AND gate LIKE 'l%'")?;
 
@@ -246,7 +246,7 @@ pub(crate) fn move_out(tx: &Tx<'_>, exported: &mut ExportedJob) -> Result<(), St
 }
 
 /// Restores the gate of an imported job, before it is put into its lane. If it has started or is dead, it may have its ordering key.
-pub(crate) fn move_in(tx: &Tx<'_>, job: &ExportedJob) -> Result<(), StoreError> {
+pub(crate) fn import_gate_state(tx: &Tx<'_>, job: &ExportedJob) -> Result<(), StoreError> {
     if job.is_freed {
         tx.exec("UPDATE keyed SET gate = 'l' || (SELECT lane FROM jobs WHERE record = ?1) || '/~' || record WHERE record = ?1", [job.record])?;
     } else if job.is_first || job.holds_key {
@@ -305,7 +305,7 @@ impl KeyLimitsRow {
 }
 
 /// Stores a lane's per-key limits, which the triggers read.
-pub(crate) fn note_limits(
+pub(crate) fn save_key_limits(
     tx: &Tx<'_>,
     lane: i64,
     limits: Option<FleetLimits>,

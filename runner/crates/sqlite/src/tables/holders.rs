@@ -1,6 +1,6 @@
 //! Whether a job still holds its id, and which earlier jobs of that id it waits for. lua/includes/holders.lua has the same rules.
 
-use hourhand_core::job::{IdUntil, Job, State, id_until};
+use hourhand_core::job::{IdReservation, Job, JobState, id_until};
 use hourhand_core::names::Name;
 use hourhand_store::{Lane, StoreError};
 
@@ -8,13 +8,13 @@ use super::rows::{JOB_COLUMNS, JobRow, read_job};
 use crate::file::tx::Tx;
 
 /// A job's rows and metadata, which is enough to decide whether it holds its id.
-pub(crate) struct Holder {
+pub(crate) struct JobWithoutPayload {
     pub(crate) row: JobRow,
     /// Its payload is empty.
     pub(crate) job: Job,
 }
 
-impl Holder {
+impl JobWithoutPayload {
     /// `None` if the record is missing or damaged.
     pub(crate) fn load(tx: &Tx<'_>, record: u64) -> Result<Option<Self>, StoreError> {
         let columns = JOB_COLUMNS.replace("payload", "X''");
@@ -36,7 +36,7 @@ impl Holder {
     }
 
     pub(crate) fn has_started(&self, tx: &Tx<'_>) -> bool {
-        let awaits_start = matches!(self.row.state(tx), State::Scheduled | State::Ready);
+        let awaits_start = matches!(self.row.state(tx), JobState::Scheduled | JobState::Ready);
         !awaits_start || self.row.has_started_before()
     }
 
@@ -45,7 +45,7 @@ impl Holder {
     pub(crate) fn has_expired(&self, tx: &Tx<'_>) -> bool {
         let Self { row, job } = self;
         let start_ms = match &row.lease {
-            Some(lease) if !lease.is_held(tx) => lease.claimed_ms,
+            Some(lease) if !lease.is_prefetched(tx) => lease.claimed_ms,
             _ => tx.now_ms,
         };
         let is_untouched = row
@@ -60,7 +60,7 @@ impl Holder {
     /// Whether the job's expiry or its `id_until` has freed its id before the usual time.
     ///
     /// An expired job that has started may have written, so only the runner that ends it frees its id.
-    pub(crate) fn frees_id(&self, tx: &Tx<'_>) -> bool {
+    pub(crate) fn has_freed_id_early(&self, tx: &Tx<'_>) -> bool {
         let state = self.row.state(tx);
         let may_have_written = self.job.is_run() || self.row.has_started_before();
         if !state.is_finished() && !may_have_written && self.has_expired(tx) {
@@ -69,7 +69,7 @@ impl Holder {
 
         match id_until(&self.job.meta) {
             None => false,
-            Some(IdUntil::Started) => self.has_started(tx),
+            Some(IdReservation::Started) => self.has_started(tx),
             Some(until) => {
                 state.is_finished() && until.stays_ms(self.job.enqueued_ms, tx.now_ms) == 0
             }

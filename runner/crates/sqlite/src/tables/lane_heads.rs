@@ -4,12 +4,12 @@ use std::collections::HashMap;
 
 use hourhand_store::StoreError;
 
-use super::rows::Waiting;
+use super::rows::WaitingJobRow;
 use crate::file::tx::{Tx, is_keyed_lane};
 
 /// Inserts the jobs of one call into their lanes, and tracks which lanes need a wake-up signal.
 #[derive(Debug, Default)]
-pub(crate) struct Heads {
+pub(crate) struct WaitingJobInserter {
     by_lane_and_part: HashMap<(i64, u8), EarliestDueTimes>,
 }
 
@@ -22,16 +22,16 @@ struct EarliestDueTimes {
     added_ms: u64,
 }
 
-impl Heads {
+impl WaitingJobInserter {
     /// Puts a job into its lane.
-    pub(crate) fn put(&mut self, tx: &Tx<'_>, job: &Waiting) -> Result<(), StoreError> {
+    pub(crate) fn insert(&mut self, tx: &Tx<'_>, job: &WaitingJobRow) -> Result<(), StoreError> {
         let due_ms = job.due_ms;
         let key = (job.lane, job.part);
         match self.by_lane_and_part.get_mut(&key) {
             Some(times) => times.added_ms = times.added_ms.min(due_ms),
             None => {
                 let times = EarliestDueTimes {
-                    existing_ms: head(tx, job.lane, job.part)?,
+                    existing_ms: first_start_ms(tx, job.lane, job.part)?,
                     added_ms: due_ms,
                 };
                 self.by_lane_and_part.insert(key, times);
@@ -42,7 +42,7 @@ impl Heads {
             "INSERT INTO waiting (lane, part, due_ms, place, record, attempt, crashes, anchor) VALUES (?1, ?2, ?3, ?4, ?5, ?6, ?7, ?8)",
             (job.lane, job.part, due_ms, job.place, job.record, job.attempt, job.crashes, job.anchor),
         )?;
-        tx.count_waiting(job.lane, 1);
+        tx.adjust_waiting_count(job.lane, 1);
 
         if is_keyed_lane(job.lane) {
             let entry = (job.record, job.lane, job.part, due_ms, job.place);
@@ -55,7 +55,7 @@ impl Heads {
     }
 
     /// Signals lanes whose first job has changed. Runners know when the first job is due, so later ones need no signal.
-    pub(crate) fn signal(self, tx: &Tx<'_>) -> Result<(), StoreError> {
+    pub(crate) fn wake_lanes(self, tx: &Tx<'_>) -> Result<(), StoreError> {
         for ((lane, _), times) in self.by_lane_and_part {
             let has_new_first_job = times.existing_ms.is_none_or(|ms| times.added_ms < ms);
             if has_new_first_job {
@@ -67,7 +67,7 @@ impl Heads {
 }
 
 /// When the first job in a part of a lane may start. Damaged entries count as due.
-pub(crate) fn head(tx: &Tx<'_>, lane: i64, part: u8) -> Result<Option<u64>, StoreError> {
+pub(crate) fn first_start_ms(tx: &Tx<'_>, lane: i64, part: u8) -> Result<Option<u64>, StoreError> {
     if is_keyed_lane(lane) {
         let first =
             "SELECT at_ms FROM openings WHERE lane = ?1 AND part = ?2 ORDER BY at_ms LIMIT 1";

@@ -10,27 +10,27 @@ use crate::file::tx::Tx;
 /// The lanes in which jobs may wait: all of them, unless there are many.
 pub(crate) fn listed_lanes(tx: &Tx<'_>) -> Result<Vec<Lane>, StoreError> {
     let lanes = if has_many_lanes(tx)? {
-        named(tx, &waiting_lanes(tx)?)?
+        load_lanes(tx, &waiting_lanes(tx)?)?
     } else {
         all_lanes(tx)?
     };
 
     let served: BTreeSet<Lane> = lanes
         .iter()
-        .filter_map(NamedLane::to_lane)
+        .filter_map(LaneRow::to_lane)
         .map(Lane::served)
         .collect();
     Ok(served.into_iter().collect())
 }
 
 /// A lane as it is stored. Its names are not validated.
-pub(crate) struct NamedLane {
+pub(crate) struct LaneRow {
     pub(crate) row_id: i64,
     queue: String,
     kind: String,
 }
 
-impl NamedLane {
+impl LaneRow {
     /// `None` if a name is invalid.
     pub(crate) fn to_lane(&self) -> Option<Lane> {
         parse_lane(&self.queue, &self.kind)
@@ -45,15 +45,15 @@ pub(crate) fn parse_lane(queue: &str, kind: &str) -> Option<Lane> {
     })
 }
 
-pub(crate) fn read_lane(row: &rusqlite::Row<'_>) -> rusqlite::Result<NamedLane> {
-    Ok(NamedLane {
+pub(crate) fn read_lane(row: &rusqlite::Row<'_>) -> rusqlite::Result<LaneRow> {
+    Ok(LaneRow {
         row_id: row.get(0)?,
         queue: row.get(1)?,
         kind: row.get(2)?,
     })
 }
 
-pub(crate) fn all_lanes(tx: &Tx<'_>) -> Result<Vec<NamedLane>, StoreError> {
+pub(crate) fn all_lanes(tx: &Tx<'_>) -> Result<Vec<LaneRow>, StoreError> {
     tx.rows(
         "SELECT lane, name, kind FROM queues JOIN lanes USING (queue) WHERE ns = ?1 ORDER BY name, kind",
         [tx.ns],
@@ -96,7 +96,7 @@ pub(crate) fn busy_lanes(tx: &Tx<'_>) -> Result<BTreeSet<i64>, StoreError> {
 }
 
 /// Looks up the names of these lanes, sorted by queue and kind. Omits lanes of other namespaces.
-pub(crate) fn named(tx: &Tx<'_>, lanes: &BTreeSet<i64>) -> Result<Vec<NamedLane>, StoreError> {
+pub(crate) fn load_lanes(tx: &Tx<'_>, lanes: &BTreeSet<i64>) -> Result<Vec<LaneRow>, StoreError> {
     let mut rows = Vec::with_capacity(lanes.len());
     for lane in lanes {
         rows.extend(tx.row(

@@ -1,14 +1,14 @@
 //! Rate limits as token buckets. For each gate, `rests` has the time at which its bucket is full
 //! again (`rested_us`). Each start moves that time ahead by the rate's interval.
 
-use hourhand_store::{Rate, StoreError};
+use hourhand_store::{StartRateLimit, StoreError};
 
 use super::rows::LeaseRow;
 use crate::file::tx::Tx;
 
 /// When a gate's bucket is full again, in microseconds. A stored time that is too far ahead for
 /// `rate` is lowered, so that a new rate applies at once.
-fn rested_us(tx: &Tx<'_>, gate: &str, rate: Rate) -> Result<u64, StoreError> {
+fn load_rested_us(tx: &Tx<'_>, gate: &str, rate: StartRateLimit) -> Result<u64, StoreError> {
     let stored_us = tx.number("SELECT rested_us FROM rests WHERE gate = ?1", [gate])?;
     let rested_us = rate.rested_us(stored_us, tx.now_us);
     if rested_us < stored_us {
@@ -21,13 +21,21 @@ fn rested_us(tx: &Tx<'_>, gate: &str, rate: Rate) -> Result<u64, StoreError> {
 }
 
 /// The earliest time at which a gate's rate allows the next start, in microseconds.
-pub(super) fn next_start(tx: &Tx<'_>, gate: &str, rate: Rate) -> Result<u64, StoreError> {
-    Ok(rate.next_start_us(rested_us(tx, gate, rate)?, tx.now_us))
+pub(super) fn earliest_start_us(
+    tx: &Tx<'_>,
+    gate: &str,
+    rate: StartRateLimit,
+) -> Result<u64, StoreError> {
+    Ok(rate.next_start_us(load_rested_us(tx, gate, rate)?, tx.now_us))
 }
 
 /// Counts a start against a rate. Returns the [`RateLimitCharge`] as a line for the lease.
-pub(crate) fn draw(tx: &Tx<'_>, gate: &str, rate: Rate) -> Result<String, StoreError> {
-    let rested_us = rested_us(tx, gate, rate)? + rate.interval_us;
+pub(crate) fn charge_rate(
+    tx: &Tx<'_>,
+    gate: &str,
+    rate: StartRateLimit,
+) -> Result<String, StoreError> {
+    let rested_us = load_rested_us(tx, gate, rate)? + rate.interval_us;
     tx.exec(
         "INSERT OR REPLACE INTO rests (gate, rested_us) VALUES (?1, ?2)",
         (gate, rested_us),
@@ -41,13 +49,13 @@ pub(crate) fn draw(tx: &Tx<'_>, gate: &str, rate: Rate) -> Result<String, StoreE
 }
 
 /// Refunds the starts of a lease that ends without a run, unless the buckets have refilled since.
-pub(crate) fn give_back(tx: &Tx<'_>, lease: &LeaseRow) -> Result<(), StoreError> {
-    for line in lease.drawn.iter().flat_map(|drawn| drawn.lines()) {
+pub(crate) fn refund_rates(tx: &Tx<'_>, lease: &LeaseRow) -> Result<(), StoreError> {
+    for line in lease.rate_charges.iter().flat_map(|drawn| drawn.lines()) {
         let Some(RateLimitCharge {
             refilled_at_us,
             interval_us,
             gate,
-        }) = read_draw(line)
+        }) = parse_charge(line)
         else {
             continue;
         };
@@ -55,7 +63,7 @@ pub(crate) fn give_back(tx: &Tx<'_>, lease: &LeaseRow) -> Result<(), StoreError>
             continue;
         }
 
-        tx.note_gates();
+        tx.mark_gates_changed();
         tx.exec(
             "UPDATE rests SET rested_us = rested_us - ?2 WHERE gate = ?1",
             (gate, interval_us),
@@ -84,7 +92,7 @@ struct RateLimitCharge<'a> {
     gate: &'a str,
 }
 
-fn read_draw(line: &str) -> Option<RateLimitCharge<'_>> {
+fn parse_charge(line: &str) -> Option<RateLimitCharge<'_>> {
     let mut parts = line.splitn(3, ' ');
     Some(RateLimitCharge {
         refilled_at_us: parts.next()?.parse().ok()?,

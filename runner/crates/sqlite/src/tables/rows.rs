@@ -3,40 +3,40 @@
 use std::ops::RangeInclusive;
 
 use bytes::Bytes;
-use hourhand_core::job::{Job, Priority, State};
+use hourhand_core::job::{Job, JobState, Priority};
 use hourhand_core::names::JobId;
 use hourhand_store::history::finished_state;
 use hourhand_store::{Lane, StoreError};
 use rusqlite::Row;
 
-use crate::file::tx::{LaneNumbers, Tx, is_keyed_lane};
+use crate::file::tx::{LaneRowIds, Tx, is_keyed_lane};
 
 mod lease;
 mod past;
 
 pub(crate) use lease::LeaseRow;
-pub(crate) use past::{End, PastRow, STATE_WAITING};
+pub(crate) use past::{FinishedJobColumns, JobHistoryRow, STATE_WAITING};
 
 /// The overhead counted for a record in addition to its texts and payload, in bytes.
-const RECORD_COST: usize = 64;
+const RECORD_OVERHEAD_BYTES: usize = 64;
 /// The part of a lane for suspects: jobs that may have crashed their runners.
-pub(crate) const SUSPECTS: u8 = 4;
+pub(crate) const SUSPECTS_PART: u8 = 4;
 /// The parts of a lane for the priorities, from high to low.
 pub(crate) const PRIORITY_PARTS: RangeInclusive<u8> = 1..=3;
 /// All parts of a lane.
-pub(crate) const LANE_PARTS: RangeInclusive<u8> = 1..=SUSPECTS;
+pub(crate) const LANE_PARTS: RangeInclusive<u8> = 1..=SUSPECTS_PART;
 /// A job is a suspect after this many crashes.
 const SUSPECT_CRASHES: u32 = 2;
 
 /// The part of its lane in which a job waits: 1 to 3 by priority, or 4 for suspects.
-pub(crate) fn part_of(priority: Priority, crashes: u32) -> u8 {
-    part_of_number(priority_number(priority), crashes)
+pub(crate) fn lane_part(priority: Priority, crashes: u32) -> u8 {
+    lane_part_of_stored(priority_number(priority), crashes)
 }
 
-/// Like [`part_of`], for a priority as it is stored.
-pub(crate) fn part_of_number(priority: u8, crashes: u32) -> u8 {
+/// Like [`lane_part`], for a priority as it is stored.
+pub(crate) fn lane_part_of_stored(priority: u8, crashes: u32) -> u8 {
     if crashes >= SUSPECT_CRASHES {
-        SUSPECTS
+        SUSPECTS_PART
     } else {
         priority
     }
@@ -53,7 +53,7 @@ pub(crate) fn priority_number(priority: Priority) -> u8 {
 
 /// The entry of a waiting job in its lane.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Waiting {
+pub(crate) struct WaitingJobRow {
     pub(crate) lane: i64,
     pub(crate) part: u8,
     pub(crate) due_ms: u64,
@@ -65,7 +65,7 @@ pub(crate) struct Waiting {
     pub(crate) anchor: i64,
 }
 
-impl Waiting {
+impl WaitingJobRow {
     pub(crate) fn position(&self) -> PositionInLane {
         PositionInLane {
             lane: self.lane,
@@ -124,7 +124,7 @@ pub(crate) fn delete_waiting(tx: &Tx<'_>, position: PositionInLane) -> Result<()
     if let Some(record) = keyed_record {
         tx.exec("INSERT INTO leaving_jobs VALUES (?1)", [record])?;
     }
-    tx.count_waiting(lane, -(deleted as i64));
+    tx.adjust_waiting_count(lane, -(deleted as i64));
     Ok(())
 }
 
@@ -232,7 +232,7 @@ pub(crate) fn insert_job(
 ) -> Result<(), StoreError> {
     insert_record(tx, record, lane, job, due_ms, has_given_id)?;
     if let Some(batch) = job.batch() {
-        super::batches::join(tx, record, batch)?;
+        super::batches::add_member(tx, record, batch)?;
     }
     Ok(())
 }
@@ -272,7 +272,7 @@ pub(crate) fn insert_record(
     )?;
 
     if is_keyed_lane(lane) {
-        tx.note_gates();
+        tx.mark_gates_changed();
         tx.exec(
             "INSERT INTO new_keys SELECT record, lane, meta FROM jobs WHERE record = ?1",
             [record],
@@ -289,13 +289,13 @@ pub(crate) struct JobRow {
     pub(crate) queue: i64,
     pub(crate) id: String,
     /// Whether the caller chose the id. Only such an id has a row in `ids`.
-    pub(crate) given: bool,
+    pub(crate) has_given_id: bool,
     pub(crate) priority: u8,
     /// The size of the record for retention.
     pub(crate) bytes: usize,
     pub(crate) max_attempts: Option<u32>,
-    due_ms: u64,
-    pub(crate) past: Option<PastRow>,
+    first_due_ms: u64,
+    pub(crate) past: Option<JobHistoryRow>,
     pub(crate) lease: Option<LeaseRow>,
 }
 
@@ -304,11 +304,11 @@ impl JobRow {
         let lane = tx.row(
             "SELECT lane, queue FROM jobs JOIN lanes USING (lane) JOIN queues USING (queue) WHERE record = ?1 AND ns = ?2",
             (record, tx.ns),
-            |row| Ok(LaneNumbers { lane: row.get(0)?, queue: row.get(1)? }),
+            |row| Ok(LaneRowIds { lane: row.get(0)?, queue: row.get(1)? }),
         )?;
         let Some(lane) = lane else { return Ok(None) };
 
-        let Some(mut job) = Self::load_unleased(tx, record, lane)? else {
+        let Some(mut job) = Self::load_without_lease(tx, record, lane)? else {
             return Ok(None);
         };
         job.lease = LeaseRow::load(tx, record)?;
@@ -316,10 +316,10 @@ impl JobRow {
     }
 
     /// Loads a job whose lane is known, without its lease.
-    pub(crate) fn load_unleased(
+    pub(crate) fn load_without_lease(
         tx: &Tx<'_>,
         record: u64,
-        LaneNumbers { lane, queue }: LaneNumbers,
+        LaneRowIds { lane, queue }: LaneRowIds,
     ) -> Result<Option<Self>, StoreError> {
         let row = tx.row(
             "SELECT id, given, priority, max_attempts, due_ms, \
@@ -332,11 +332,11 @@ impl JobRow {
                     lane,
                     queue,
                     id: row.get(0)?,
-                    given: row.get(1)?,
+                    has_given_id: row.get(1)?,
                     priority: row.get(2)?,
                     max_attempts: row.get(3)?,
-                    due_ms: row.get(4)?,
-                    bytes: row.get::<_, usize>(5)? + RECORD_COST,
+                    first_due_ms: row.get(4)?,
+                    bytes: row.get::<_, usize>(5)? + RECORD_OVERHEAD_BYTES,
                     past: None,
                     lease: None,
                 };
@@ -348,18 +348,18 @@ impl JobRow {
         };
 
         if has_past {
-            job.past = PastRow::load(tx, record)?;
+            job.past = JobHistoryRow::load(tx, record)?;
         }
         Ok(Some(job))
     }
 
     /// The id, if the caller chose it.
     pub(crate) fn given_id(&self) -> Option<&str> {
-        self.given.then_some(&*self.id)
+        self.has_given_id.then_some(&*self.id)
     }
 
     /// The job's end, if it is finished.
-    pub(crate) fn end(&self) -> Option<&End> {
+    pub(crate) fn end(&self) -> Option<&FinishedJobColumns> {
         self.past.as_ref()?.end.as_ref()
     }
 
@@ -373,13 +373,13 @@ impl JobRow {
         match (&self.lease, &self.past) {
             (Some(lease), _) => lease.due_ms,
             (_, Some(past)) => past.due_ms,
-            _ => self.due_ms,
+            _ => self.first_due_ms,
         }
     }
 
     /// The row ids of its lane and queue.
-    pub(crate) fn numbers(&self) -> LaneNumbers {
-        LaneNumbers {
+    pub(crate) fn lane_row_ids(&self) -> LaneRowIds {
+        LaneRowIds {
             lane: self.lane,
             queue: self.queue,
         }
@@ -387,37 +387,37 @@ impl JobRow {
 
     /// Whether it is in its lane.
     pub(crate) fn is_waiting(&self) -> bool {
-        self.lease.is_none() && self.past.as_ref().is_none_or(PastRow::is_unfinished)
+        self.lease.is_none() && self.past.as_ref().is_none_or(JobHistoryRow::is_unfinished)
     }
 
     /// Its state. A prefetched job is scheduled.
-    pub(crate) fn state(&self, tx: &Tx<'_>) -> State {
+    pub(crate) fn state(&self, tx: &Tx<'_>) -> JobState {
         if let Some(lease) = &self.lease {
-            return if lease.is_held(tx) {
-                State::Scheduled
+            return if lease.is_prefetched(tx) {
+                JobState::Scheduled
             } else {
-                State::Running
+                JobState::Running
             };
         }
 
         let past = self.past.as_ref();
         match past.and_then(|past| finished_state(&past.state)) {
             Some(state) => state,
-            None if self.due_ms() <= tx.now_ms => State::Ready,
-            None => State::Scheduled,
+            None if self.due_ms() <= tx.now_ms => JobState::Ready,
+            None => JobState::Scheduled,
         }
     }
 
     /// Its entry in its lane, if it waits. The entry's anchor is not known here.
-    pub(crate) fn waiting(&self) -> Waiting {
+    pub(crate) fn waiting_row(&self) -> WaitingJobRow {
         if let Some(past) = &self.past {
-            return self.waiting_with(past, 0);
+            return self.waiting_row_with(past, 0);
         }
 
-        Waiting {
+        WaitingJobRow {
             lane: self.lane,
-            part: part_of_number(self.priority, 0),
-            due_ms: self.due_ms,
+            part: lane_part_of_stored(self.priority, 0),
+            due_ms: self.first_due_ms,
             place: self.record,
             record: self.record,
             attempt: 0,
@@ -427,10 +427,10 @@ impl JobRow {
     }
 
     /// Its entry in its lane once it has this past.
-    pub(crate) fn waiting_with(&self, past: &PastRow, anchor: i64) -> Waiting {
-        Waiting {
+    pub(crate) fn waiting_row_with(&self, past: &JobHistoryRow, anchor: i64) -> WaitingJobRow {
+        WaitingJobRow {
             lane: self.lane,
-            part: part_of_number(self.priority, past.crashes),
+            part: lane_part_of_stored(self.priority, past.crashes),
             due_ms: past.due_ms,
             place: past.place,
             record: self.record,
@@ -441,17 +441,19 @@ impl JobRow {
     }
 
     /// A copy of the job's row in `past`, or a new row with the values of `lease`.
-    pub(crate) fn past_or_from_lease(&self, lease: &LeaseRow) -> PastRow {
+    pub(crate) fn past_or_from_lease(&self, lease: &LeaseRow) -> JobHistoryRow {
         match &self.past {
             Some(past) => past.clone(),
-            None => PastRow::fresh(lease.max_attempts, lease.crashes, lease.due_ms, lease.place),
+            None => {
+                JobHistoryRow::new(lease.max_attempts, lease.crashes, lease.due_ms, lease.place)
+            }
         }
     }
 
     /// A copy of the job's row in `past`, or a new row.
-    pub(crate) fn past_or_fresh(&self) -> PastRow {
+    pub(crate) fn past_or_new(&self) -> JobHistoryRow {
         self.past.clone().unwrap_or_else(|| {
-            PastRow::fresh(
+            JobHistoryRow::new(
                 self.max_attempts.unwrap_or(0),
                 0,
                 self.due_ms(),

@@ -6,31 +6,31 @@
 use std::collections::HashSet;
 
 use async_trait::async_trait;
-use hourhand_core::job::Key;
+use hourhand_core::job::ConcurrencyKey;
 use hourhand_core::names::Name;
 use hourhand_store::checks::check_claim;
 use hourhand_store::{
-    BATCH_PAYLOAD_BYTES_MAX, ClaimJobs, ClaimRequest, Claimed, ClaimedJob, GetsKey, Lane,
-    LaneClaim, LaneHead, Lease, SessionId, StoreError,
+    BATCH_PAYLOAD_BYTES_MAX, ClaimJobs, ClaimReply, ClaimRequest, ClaimedJob, JobKeyAssignment,
+    Lane, LaneClaim, LaneNextDue, Lease, SessionId, StoreError,
 };
 
-use self::fairness::{DueTimeRange, fair};
+use self::fairness::{DueTimeRange, select_fairly};
 use crate::SqliteStore;
-use crate::file::database::Durable;
+use crate::file::database::NeedsFsync;
 use crate::file::tx::{Tx, is_keyed_lane};
-use crate::tables::gates::{KindGate, give_keys, note_limits};
-use crate::tables::holders::Holder;
-use crate::tables::lane_heads::{Heads, head};
+use crate::tables::gates::{FleetWideKindLimiter, assign_keys, save_key_limits};
+use crate::tables::holders::JobWithoutPayload;
+use crate::tables::lane_heads::{WaitingJobInserter, first_start_ms};
 use crate::tables::lanes::listed_lanes;
 use crate::tables::rows::{
-    JOB_COLUMNS, LANE_PARTS, PRIORITY_PARTS, PositionInLane, QuarantineReason, SUSPECTS,
+    JOB_COLUMNS, LANE_PARTS, PRIORITY_PARTS, PositionInLane, QuarantineReason, SUSPECTS_PART,
     delete_waiting, quarantine_waiting, read_job,
 };
 
 mod fairness;
 
 /// Most damaged entries that are kept in quarantine.
-const SET_ASIDE_MAX: u64 = 10_000;
+const QUARANTINED_ENTRIES_MAX: u64 = 10_000;
 /// A postponed job waits for its age divided by this, within the two bounds below.
 const POSTPONE_AGE_DIVISOR: u64 = 10;
 const POSTPONE_MS_MIN: u64 = 100;
@@ -42,69 +42,69 @@ impl ClaimJobs for SqliteStore {
         self.database.read(listed_lanes).await
     }
 
-    async fn claim(&self, request: &ClaimRequest) -> Result<Claimed, StoreError> {
+    async fn claim(&self, request: &ClaimRequest) -> Result<ClaimReply, StoreError> {
         check_claim(request)?;
         let request = request.clone();
         // No need to wait for the disk: if a power failure loses the lease, the job is still in its lane.
         let claimed = self
             .database
-            .write(Durable::No, move |tx| claim(tx, &request))
+            .write(NeedsFsync::No, move |tx| claim(tx, &request))
             .await?;
-        Ok(Claimed {
-            answered_us: self.database.shared.time.latest_us(),
+        Ok(ClaimReply {
+            answered_us: self.database.pool.clock.latest_us(),
             ..claimed
         })
     }
 
-    async fn give_keys(&self, jobs: &[GetsKey]) -> Result<u64, StoreError> {
+    async fn give_keys(&self, jobs: &[JobKeyAssignment]) -> Result<u64, StoreError> {
         let jobs = jobs.to_vec();
         // As for a claim: a job that loses its key to a power failure gets it again.
         self.database
-            .write(Durable::No, move |tx| give_keys(tx, &jobs))
+            .write(NeedsFsync::No, move |tx| assign_keys(tx, &jobs))
             .await
     }
 }
 
 /// A lane that this claim may take from.
-struct Open {
+struct ClaimableLane {
     /// Its index in the request's lanes.
-    place: usize,
-    lane: i64,
+    request_index: usize,
+    row_id: i64,
     name: Lane,
     max_attempts: u32,
     attempts_cap: Option<u32>,
     /// The index of its kind in `kinds`.
-    kind: usize,
+    kind_index: usize,
     /// The first due time of each part.
     heads: [Option<u64>; 4],
     /// The index in `lanes` of its lane for keys, if the two are claimed as one.
-    with_keys: Option<usize>,
+    keyed_lane_index: Option<usize>,
     /// Whether it is claimed as a part of another lane.
-    is_part: bool,
+    is_merged: bool,
     /// Whether its jobs are claimed only to get their keys.
-    for_keys: bool,
+    only_assigns_keys: bool,
 }
 
 /// The share and the limits of one kind in this claim.
-struct Kind {
+struct KindClaimQuota {
     /// The first lane of the request that has this kind and these limits.
-    first: usize,
+    first_request_index: usize,
     weight: usize,
     /// How many more of its jobs this claim may take.
-    room: usize,
+    remaining: usize,
     /// Its limits over all runners.
-    gate: Option<KindGate>,
+    limiter: Option<FleetWideKindLimiter>,
 }
 
 /// An entry of a lane that the claim has selected. It may be damaged.
 #[derive(Debug, Clone)]
-struct Entry {
+struct ClaimCandidate {
     /// The index of its lane in `lanes`.
-    of: usize,
+    lane_index: usize,
     part: u8,
     due_ms: i64,
     /// When it may start: the due time, or later if a rate limit delays it.
-    at_ms: i64,
+    start_ms: i64,
     place: u64,
     anchor: i64,
     record: u64,
@@ -114,10 +114,10 @@ struct Entry {
     gate: Option<String>,
 }
 
-impl Entry {
-    fn position_in(&self, lane: &Open) -> PositionInLane {
+impl ClaimCandidate {
+    fn position_in(&self, lane: &ClaimableLane) -> PositionInLane {
         PositionInLane {
-            lane: lane.lane,
+            lane: lane.row_id,
             part: self.part.into(),
             due_ms: self.due_ms,
             place: self.place as i64,
@@ -131,55 +131,57 @@ impl Entry {
     fn quarantine(
         &self,
         tx: &Tx<'_>,
-        lane: &Open,
+        lane: &ClaimableLane,
         reason: QuarantineReason,
     ) -> Result<(), StoreError> {
         quarantine_waiting(tx, self.position_in(lane), self.record as i64, reason)
     }
 }
 
-impl Kind {
+impl KindClaimQuota {
     fn new(
         tx: &Tx<'_>,
         wanted: &LaneClaim,
         name: &Name,
         request_index: usize,
     ) -> Result<Self, StoreError> {
-        let limiter = wanted.fleet.map(|limits| KindGate::new(tx, name, limits));
+        let limiter = wanted
+            .fleet
+            .map(|limits| FleetWideKindLimiter::new(tx, name, limits));
         let mut remaining = wanted.kind_max.map_or(usize::MAX, |max| max as usize);
         if let Some(limiter) = &limiter {
-            remaining = remaining.min(limiter.room(tx)?);
+            remaining = remaining.min(limiter.available_starts(tx)?);
         }
 
         Ok(Self {
-            first: request_index,
+            first_request_index: request_index,
             weight: wanted.weight.max(1) as usize,
-            room: remaining,
-            gate: limiter,
+            remaining,
+            limiter,
         })
     }
 }
 
-fn claim(tx: &Tx<'_>, request: &ClaimRequest) -> Result<Claimed, StoreError> {
-    let mut beat = beat_of(tx, &request.session)?;
+fn claim(tx: &Tx<'_>, request: &ClaimRequest) -> Result<ClaimReply, StoreError> {
+    let mut beat = session_beat(tx, &request.session)?;
     let has_lost_writes = beat < request.beat;
-    if has_lost_writes || tx.correcting {
+    if has_lost_writes || tx.is_correcting_clock {
         return Ok(empty_claim(tx, request, beat));
     }
 
-    let (mut lanes, mut kinds) = open_lanes(tx, request)?;
+    let (mut lanes, mut kinds) = claimable_lanes(tx, request)?;
     let candidates = select_candidates(tx, request, &lanes, &mut kinds)?;
-    let (jobs, damaged) = take(tx, request, &lanes, &kinds, &candidates)?;
+    let (jobs, damaged) = lease_candidates(tx, request, &lanes, &kinds, &candidates)?;
 
     let is_registered = beat > 0;
     if is_registered && !jobs.is_empty() {
-        beat = show_life(tx, request)?;
+        beat = increment_beat(tx, request)?;
     }
 
     refresh_heads(tx, &mut lanes, &candidates)?;
     let heads = heads_for_reply(tx, request, &lanes, &kinds)?;
     let next_due_ms = request.next_due_ms(&jobs, &heads);
-    Ok(Claimed {
+    Ok(ClaimReply {
         jobs,
         now_us: tx.now_us,
         answered_us: tx.now_us,
@@ -191,15 +193,15 @@ fn claim(tx: &Tx<'_>, request: &ClaimRequest) -> Result<Claimed, StoreError> {
 }
 
 /// The reply to a claim that may not take jobs.
-fn empty_claim(tx: &Tx<'_>, request: &ClaimRequest, beat: u64) -> Claimed {
+fn empty_claim(tx: &Tx<'_>, request: &ClaimRequest, beat: u64) -> ClaimReply {
     // The runner should claim again at once, because each call continues a clock correction.
-    let next_due_ms = tx.correcting.then_some(tx.now_ms);
-    let lane_head = LaneHead {
+    let next_due_ms = tx.is_correcting_clock.then_some(tx.now_ms);
+    let lane_head = LaneNextDue {
         due_ms: next_due_ms,
         suspect_ms: None,
     };
 
-    Claimed {
+    ClaimReply {
         jobs: Vec::new(),
         now_us: tx.now_us,
         answered_us: tx.now_us,
@@ -215,13 +217,13 @@ fn empty_claim(tx: &Tx<'_>, request: &ClaimRequest, beat: u64) -> Claimed {
 fn select_candidates(
     tx: &Tx<'_>,
     request: &ClaimRequest,
-    lanes: &[Open],
-    kinds: &mut [Kind],
-) -> Result<Vec<Entry>, StoreError> {
+    lanes: &[ClaimableLane],
+    kinds: &mut [KindClaimQuota],
+) -> Result<Vec<ClaimCandidate>, StoreError> {
     let now_ms = tx.now_ms as i64;
     let mut candidates = Vec::new();
     let mut select =
-        |part, range, limit| fair(tx, lanes, kinds, part, range, limit, &mut candidates);
+        |part, range, limit| select_fairly(tx, lanes, kinds, part, range, limit, &mut candidates);
 
     let due = DueTimeRange {
         after_ms: i64::MIN,
@@ -229,7 +231,7 @@ fn select_candidates(
     };
     let mut due_left = request.due_max;
     if request.suspect && due_left > 0 {
-        due_left -= select(SUSPECTS, due, 1)?;
+        due_left -= select(SUSPECTS_PART, due, 1)?;
     }
     for part in PRIORITY_PARTS {
         due_left -= select(part, due, due_left)?;
@@ -249,19 +251,23 @@ fn select_candidates(
 }
 
 /// Reads the first due times again where leasing `candidates` may have changed them.
-fn refresh_heads(tx: &Tx<'_>, lanes: &mut [Open], candidates: &[Entry]) -> Result<(), StoreError> {
+fn refresh_heads(
+    tx: &Tx<'_>,
+    lanes: &mut [ClaimableLane],
+    candidates: &[ClaimCandidate],
+) -> Result<(), StoreError> {
     let touched: HashSet<(usize, u8)> = candidates
         .iter()
-        .map(|entry| (entry.of, entry.part))
+        .map(|entry| (entry.lane_index, entry.part))
         .collect();
     let took_keyed_job = candidates.iter().any(|entry| entry.gate.is_some());
 
     for (index, lane) in lanes.iter_mut().enumerate() {
         // A start in one lane for keys may change which jobs may start in another.
-        let may_share_keys = took_keyed_job && is_keyed_lane(lane.lane);
+        let may_share_keys = took_keyed_job && is_keyed_lane(lane.row_id);
         for part in LANE_PARTS {
             if touched.contains(&(index, part)) || may_share_keys {
-                lane.heads[usize::from(part) - 1] = head(tx, lane.lane, part)?;
+                lane.heads[usize::from(part) - 1] = first_start_ms(tx, lane.row_id, part)?;
             }
         }
     }
@@ -272,31 +278,31 @@ fn refresh_heads(tx: &Tx<'_>, lanes: &mut [Open], candidates: &[Entry]) -> Resul
 fn heads_for_reply(
     tx: &Tx<'_>,
     request: &ClaimRequest,
-    lanes: &[Open],
-    kinds: &[Kind],
-) -> Result<Vec<LaneHead>, StoreError> {
-    let mut heads = vec![LaneHead::default(); request.lanes.len()];
+    lanes: &[ClaimableLane],
+    kinds: &[KindClaimQuota],
+) -> Result<Vec<LaneNextDue>, StoreError> {
+    let mut heads = vec![LaneNextDue::default(); request.lanes.len()];
     for lane in lanes {
         let [by_priority @ .., suspect_ms] = lane.heads;
-        let mut head = LaneHead {
+        let mut head = LaneNextDue {
             due_ms: by_priority.into_iter().flatten().min(),
             suspect_ms,
         };
 
-        let has_jobs = head != LaneHead::default();
-        if has_jobs && let Some(limiter) = &kinds[lane.kind].gate {
-            let allowed_ms = limiter.held_back_ms(tx, lane.lane)?;
+        let has_jobs = head != LaneNextDue::default();
+        if has_jobs && let Some(limiter) = &kinds[lane.kind_index].limiter {
+            let allowed_ms = limiter.hold_back_lane(tx, lane.row_id)?;
             head.due_ms = head.due_ms.map(|due_ms| due_ms.max(allowed_ms));
             head.suspect_ms = head.suspect_ms.map(|due_ms| due_ms.max(allowed_ms));
         }
 
-        heads[lane.place] = heads[lane.place].or_earlier(head);
+        heads[lane.request_index] = heads[lane.request_index].or_earlier(head);
     }
     Ok(heads)
 }
 
 /// The session's beat; 0 when it is not registered.
-pub(crate) fn beat_of(tx: &Tx<'_>, session: &SessionId) -> Result<u64, StoreError> {
+pub(crate) fn session_beat(tx: &Tx<'_>, session: &SessionId) -> Result<u64, StoreError> {
     tx.number(
         "SELECT beat FROM sessions WHERE ns = ?1 AND session = ?2",
         (tx.ns, &*session.0),
@@ -304,7 +310,7 @@ pub(crate) fn beat_of(tx: &Tx<'_>, session: &SessionId) -> Result<u64, StoreErro
 }
 
 /// Increments and returns the session's beat, so that a runner can detect that the store has lost this claim.
-fn show_life(tx: &Tx<'_>, request: &ClaimRequest) -> Result<u64, StoreError> {
+fn increment_beat(tx: &Tx<'_>, request: &ClaimRequest) -> Result<u64, StoreError> {
     tx.number(
         "UPDATE sessions SET beat = beat + 1 WHERE ns = ?1 AND session = ?2 RETURNING beat",
         (tx.ns, &*request.session.0),
@@ -317,16 +323,21 @@ pub(crate) fn is_paused(tx: &Tx<'_>, queue: i64) -> Result<bool, StoreError> {
 }
 
 /// The lanes of the request that exist and are not paused, in its order, and their kinds.
-fn open_lanes(tx: &Tx<'_>, request: &ClaimRequest) -> Result<(Vec<Open>, Vec<Kind>), StoreError> {
-    let mut lanes = Vec::<Open>::with_capacity(request.lanes.len());
-    let mut kinds = Vec::<Kind>::new();
+fn claimable_lanes(
+    tx: &Tx<'_>,
+    request: &ClaimRequest,
+) -> Result<(Vec<ClaimableLane>, Vec<KindClaimQuota>), StoreError> {
+    let mut lanes = Vec::<ClaimableLane>::with_capacity(request.lanes.len());
+    let mut kinds = Vec::<KindClaimQuota>::new();
 
-    for (request_index, row) in tx.with_keys(request.lanes.iter().map(|wanted| &wanted.lane))? {
+    for (request_index, row) in
+        tx.find_lanes_including_keyed(request.lanes.iter().map(|wanted| &wanted.lane))?
+    {
         let wanted = &request.lanes[request_index];
         let is_keyed = is_keyed_lane(row.lane);
         // Limits are saved for a paused queue too. A claim for zero jobs may come without them.
         if is_keyed && request.due_max + request.ahead_max > 0 {
-            note_limits(tx, row.lane, wanted.fleet)?;
+            save_key_limits(tx, row.lane, wanted.fleet)?;
         }
         if is_paused(tx, row.queue)? {
             continue;
@@ -334,7 +345,7 @@ fn open_lanes(tx: &Tx<'_>, request: &ClaimRequest) -> Result<(Vec<Open>, Vec<Kin
 
         let mut heads = [None; 4];
         for (part, first_ms) in LANE_PARTS.zip(&mut heads) {
-            *first_ms = head(tx, row.lane, part)?;
+            *first_ms = first_start_ms(tx, row.lane, part)?;
         }
 
         let kind_name = wanted.lane.served_kind();
@@ -345,22 +356,23 @@ fn open_lanes(tx: &Tx<'_>, request: &ClaimRequest) -> Result<(Vec<Open>, Vec<Kin
         };
         let known_kind = kinds
             .iter()
-            .position(|kind| shares_quota(&request.lanes[kind.first]));
+            .position(|kind| shares_quota(&request.lanes[kind.first_request_index]));
         let kind_index = match known_kind {
             Some(index) => index,
             None => {
-                kinds.push(Kind::new(tx, wanted, &kind_name, request_index)?);
+                kinds.push(KindClaimQuota::new(tx, wanted, &kind_name, request_index)?);
                 kinds.len() - 1
             }
         };
 
         // A lane for keys is claimed together with its ordinary lane if they share a quota.
         let lane_index = lanes.len();
-        let is_sibling =
-            |other: &&mut Open| other.kind == kind_index && other.name.queue == wanted.lane.queue;
+        let is_sibling = |other: &&mut ClaimableLane| {
+            other.kind_index == kind_index && other.name.queue == wanted.lane.queue
+        };
         let mut is_merged = false;
         if is_keyed && let Some(ordinary) = lanes.iter_mut().find(is_sibling) {
-            ordinary.with_keys = Some(lane_index);
+            ordinary.keyed_lane_index = Some(lane_index);
             is_merged = true;
         }
 
@@ -376,17 +388,17 @@ fn open_lanes(tx: &Tx<'_>, request: &ClaimRequest) -> Result<(Vec<Open>, Vec<Kin
         } else {
             wanted.lane.clone()
         };
-        lanes.push(Open {
-            place: request_index,
-            lane: row.lane,
+        lanes.push(ClaimableLane {
+            request_index,
+            row_id: row.lane,
             name,
             max_attempts: wanted.max_attempts,
             attempts_cap: wanted.attempts_cap,
-            kind: kind_index,
+            kind_index,
             heads,
-            with_keys: None,
-            is_part: is_merged,
-            for_keys: only_assigns_keys,
+            keyed_lane_index: None,
+            is_merged,
+            only_assigns_keys,
         });
     }
     Ok((lanes, kinds))
@@ -394,12 +406,12 @@ fn open_lanes(tx: &Tx<'_>, request: &ClaimRequest) -> Result<(Vec<Open>, Vec<Kin
 
 /// Moves jobs from their lanes into leases, up to a limit in bytes. A larger payload gets a claim of its own. Also
 /// returns the number of damaged entries.
-fn take(
+fn lease_candidates(
     tx: &Tx<'_>,
     request: &ClaimRequest,
-    lanes: &[Open],
-    kinds: &[Kind],
-    candidates: &[Entry],
+    lanes: &[ClaimableLane],
+    kinds: &[KindClaimQuota],
+    candidates: &[ClaimCandidate],
 ) -> Result<(Vec<ClaimedJob>, u64), StoreError> {
     let sql = format!("SELECT {JOB_COLUMNS} FROM jobs WHERE record = ?1 AND lane = ?2");
     let mut jobs = Vec::with_capacity(candidates.len());
@@ -407,14 +419,14 @@ fn take(
     let mut damaged = 0;
 
     for entry in candidates {
-        let lane = &lanes[entry.of];
+        let lane = &lanes[entry.lane_index];
         if entry.has_invalid_values() {
             entry.quarantine(tx, lane, QuarantineReason::InvalidValues)?;
             damaged += 1;
             continue;
         }
 
-        let stored = tx.row(&sql, (entry.record, lane.lane), |row| {
+        let stored = tx.row(&sql, (entry.record, lane.row_id), |row| {
             Ok(read_job(row, lane.name.clone()))
         })?;
         let Some((job, _)) = stored.flatten() else {
@@ -429,16 +441,16 @@ fn take(
         }
 
         // A later due time would cost a job its place in an ordering key, and the earlier job may wait behind it.
-        let may_postpone =
-            job.follows().next().is_some() && !matches!(job.key(), Some(Key::Ordering(_)));
-        if may_postpone && postpone(tx, entry.record, request.look_ahead_ms)? {
+        let may_postpone = job.follows().next().is_some()
+            && !matches!(job.key(), Some(ConcurrencyKey::Ordering(_)));
+        if may_postpone && postpone_behind_earlier_jobs(tx, entry.record, request.look_ahead_ms)? {
             continue;
         }
 
         let max_attempts = job.max_attempts.unwrap_or(lane.max_attempts);
-        let is_prefetched = entry.at_ms > tx.now_ms as i64;
+        let is_prefetched = entry.start_ms > tx.now_ms as i64;
         let due_ms = if is_prefetched {
-            entry.at_ms
+            entry.start_ms
         } else {
             entry.due_ms
         };
@@ -456,14 +468,20 @@ fn take(
             lane: lane.name.clone(),
             job,
         };
-        lease(tx, lane, entry, &claimed, kinds[lane.kind].gate.as_ref())?;
+        insert_lease(
+            tx,
+            lane,
+            entry,
+            &claimed,
+            kinds[lane.kind_index].limiter.as_ref(),
+        )?;
         jobs.push(claimed);
     }
 
     if damaged > 0 {
         tx.exec(
             "DELETE FROM aside WHERE ns = ?1 AND aside <= (SELECT max(aside) FROM aside) - ?2",
-            (tx.ns, SET_ASIDE_MAX),
+            (tx.ns, QUARANTINED_ENTRIES_MAX),
         )?;
     }
     Ok((jobs, damaged))
@@ -471,23 +489,27 @@ fn take(
 
 /// Gives a job a later due time if an earlier job of its id may still run, and returns whether it did. The wait grows
 /// with the job's age, so that a long outage costs few claims.
-fn postpone(tx: &Tx<'_>, record: u64, look_ahead_ms: u64) -> Result<bool, StoreError> {
-    let Some(holder) = Holder::load(tx, record)? else {
+fn postpone_behind_earlier_jobs(
+    tx: &Tx<'_>,
+    record: u64,
+    look_ahead_ms: u64,
+) -> Result<bool, StoreError> {
+    let Some(holder) = JobWithoutPayload::load(tx, record)? else {
         return Ok(false);
     };
     if holder.has_started(tx) || holder.has_expired(tx) || holder.earlier_jobs(tx)?.is_empty() {
         return Ok(false);
     }
 
-    let Holder { row, job } = holder;
+    let JobWithoutPayload { row, job } = holder;
     let age_ms = tx.now_ms.saturating_sub(job.enqueued_ms);
     let wait_ms = (age_ms / POSTPONE_AGE_DIVISOR).clamp(POSTPONE_MS_MIN, POSTPONE_MS_MAX);
 
-    row.waiting().delete(tx)?;
-    let mut past = row.past_or_fresh();
+    row.waiting_row().delete(tx)?;
+    let mut past = row.past_or_new();
     past.due_ms = tx.now_ms + look_ahead_ms + wait_ms;
     past.save(tx, record)?;
-    Heads::default().put(tx, &row.waiting_with(&past, tx.anchor))?;
+    WaitingJobInserter::default().insert(tx, &row.waiting_row_with(&past, tx.anchor))?;
     Ok(true)
 }
 
@@ -499,26 +521,29 @@ fn has_expired(tx: &Tx<'_>, claimed: &ClaimedJob) -> Result<bool, StoreError> {
         return Ok(false);
     }
 
-    let stored = Holder::load(tx, claimed.lease.record)?;
+    let stored = JobWithoutPayload::load(tx, claimed.lease.record)?;
     Ok(stored.is_some_and(|stored| stored.has_expired(tx)))
 }
 
 /// Moves a job from its lane into a lease, and counts it against its kind's concurrency and rate
 /// limits. An expired job is not counted: it only holds its key until it is settled.
-fn lease(
+fn insert_lease(
     tx: &Tx<'_>,
-    lane: &Open,
-    entry: &Entry,
+    lane: &ClaimableLane,
+    entry: &ClaimCandidate,
     job: &ClaimedJob,
-    limits: Option<&KindGate>,
+    limits: Option<&FleetWideKindLimiter>,
 ) -> Result<(), StoreError> {
     let (gate, rate_charges) = match limits {
         Some(limits) if !has_expired(tx, job)? => {
             let limit_key = match job.job.key() {
-                Some(Key::Limit(_)) => entry.gate.as_deref(),
+                Some(ConcurrencyKey::Limit(_)) => entry.gate.as_deref(),
                 _ => None,
             };
-            (limits.with_places(), limits.draw(tx, limit_key)?)
+            (
+                limits.concurrency_gate(),
+                limits.charge_rates(tx, limit_key)?,
+            )
         }
         _ => (None, None),
     };
@@ -530,7 +555,7 @@ fn lease(
         rusqlite::params![
             entry.record,
             tx.ns,
-            lane.lane,
+            lane.row_id,
             &*job.lease.session.0,
             job.lease.token,
             job.attempt,
@@ -542,14 +567,14 @@ fn lease(
             entry.anchor,
             gate,
             rate_charges,
-            lane.for_keys,
+            lane.only_assigns_keys,
         ],
     )?;
 
-    if is_keyed_lane(lane.lane) {
+    if is_keyed_lane(lane.row_id) {
         tx.exec("INSERT INTO starting_jobs VALUES (?1)", [entry.record])?;
     }
-    if matches!(job.job.key(), Some(Key::Ordering(_))) {
+    if matches!(job.job.key(), Some(ConcurrencyKey::Ordering(_))) {
         let dead_keeps_key = limits.is_some_and(|gate| gate.limits.dead_keeps_key);
         tx.exec(
             "UPDATE places SET keeps = ?2 WHERE record = ?1",

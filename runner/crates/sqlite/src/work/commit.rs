@@ -1,41 +1,43 @@
 //! Commits the jobs and state that a handler wrote, together with its completion.
 
-use hourhand_core::effects::{Effects, StateChange, StateEffects, whole_number};
+use hourhand_core::effects::{HandlerEffects, StateChange, StateEffects, whole_number};
 use hourhand_core::names::Name;
-use hourhand_store::{Enqueued, Settlement, StoreError};
+use hourhand_store::{EnqueueReply, Settlement, StoreError};
 
 use super::enqueue::enqueue_children;
-use crate::file::disk::check_room;
+use crate::file::disk::check_free_space;
 use crate::file::tx::Tx;
 use crate::operate::edit::mark_stepped;
-use crate::records::state::{Held, StateBucketSize, entry, state_version};
+use crate::records::state::{StateBucketSize, StateBucketWriter, load_state_entry, state_version};
 
 /// The state after a completion, or why it is in conflict.
-enum Judged {
+enum StateChangeCheck {
     /// The new values, in the order of the changes, and the size of the bucket with them.
-    Values(Vec<Option<Vec<u8>>>, Held),
+    Valid(Vec<Option<Vec<u8>>>, StateBucketWriter),
     Conflict(String),
 }
 
 /// The result of writing a handler's jobs and state.
-pub(crate) enum Committed {
+pub(crate) enum EffectsCommitOutcome {
     /// The effects are written, except for the `skipped` jobs, whose ids are taken.
-    Done { skipped: Vec<(Name, Enqueued)> },
+    Done { skipped: Vec<(Name, EnqueueReply)> },
     /// Nothing is written, because of this conflict.
     Conflict(String),
 }
 
 /// Writes the effects of a completion or a step.
-pub(crate) fn commit(
+pub(crate) fn commit_effects(
     tx: &Tx<'_>,
     settlement: &Settlement,
-    effects: &Effects,
-) -> Result<Committed, StoreError> {
+    effects: &HandlerEffects,
+) -> Result<EffectsCommitOutcome, StoreError> {
     let checked_state = match &effects.state {
         None => None,
-        Some(state) => match judge(tx, state)? {
-            Judged::Values(values, usage) => Some((state, values, usage)),
-            Judged::Conflict(reason) => return Ok(Committed::Conflict(reason)),
+        Some(state) => match check_state_changes(tx, state)? {
+            StateChangeCheck::Valid(values, usage) => Some((state, values, usage)),
+            StateChangeCheck::Conflict(reason) => {
+                return Ok(EffectsCommitOutcome::Conflict(reason));
+            }
         },
     };
 
@@ -44,48 +46,48 @@ pub(crate) fn commit(
         mark_stepped(tx, settlement.lease.record)?;
     }
     if let Some((state, values, usage)) = checked_state {
-        write(tx, state, &values, usage)?;
+        write_state(tx, state, &values, usage)?;
     }
-    Ok(Committed::Done { skipped })
+    Ok(EffectsCommitOutcome::Done { skipped })
 }
 
 /// Writes changes of state without a job. False after a conflict.
 pub(crate) fn commit_state(tx: &Tx<'_>, state: &StateEffects) -> Result<bool, StoreError> {
-    let Judged::Values(values, usage) = judge(tx, state)? else {
+    let StateChangeCheck::Valid(values, usage) = check_state_changes(tx, state)? else {
         return Ok(false);
     };
 
     let bytes: usize = values.iter().flatten().map(Vec::len).sum();
-    check_room(tx, bytes as u64)?;
-    write(tx, state, &values, usage)?;
+    check_free_space(tx, bytes as u64)?;
+    write_state(tx, state, &values, usage)?;
     Ok(true)
 }
 
-fn write(
+fn write_state(
     tx: &Tx<'_>,
     state: &StateEffects,
     values: &[Option<Vec<u8>>],
-    usage: Held,
+    usage: StateBucketWriter,
 ) -> Result<(), StoreError> {
     if values.is_empty() {
         return Ok(());
     }
 
-    let version = tx.next_number()?;
+    let version = tx.next_sequence_number()?;
     for ((key, _), value) in state.changes.iter().zip(values) {
-        usage.write(tx, key, value.as_deref(), version)?;
+        usage.write_entry(tx, key, value.as_deref(), version)?;
     }
-    usage.save(tx)
+    usage.save_size(tx)
 }
 
 /// Computes the new values without writing them. It is a conflict if an entry has changed since it
 /// was read, an addition is impossible, or the bucket would outgrow its limits.
-fn judge(tx: &Tx<'_>, state: &StateEffects) -> Result<Judged, StoreError> {
+fn check_state_changes(tx: &Tx<'_>, state: &StateEffects) -> Result<StateChangeCheck, StoreError> {
     let bucket = &state.bucket;
     for (key, version) in &state.reads {
         if state_version(tx, bucket, key)? != *version {
             let reason = format!("state had changed since it was read: {key} of bucket {bucket}");
-            return Ok(Judged::Conflict(reason));
+            return Ok(StateChangeCheck::Conflict(reason));
         }
     }
 
@@ -95,32 +97,32 @@ fn judge(tx: &Tx<'_>, state: &StateEffects) -> Result<Judged, StoreError> {
             StateChange::Set(value) => Some(value.to_vec()),
             StateChange::Delete => None,
             StateChange::Add(increment) => {
-                let found = entry(tx, bucket, key)?;
+                let found = load_state_entry(tx, bucket, key)?;
                 let before = whole_number(found.as_ref().map(|found| &found.value[..]));
                 let Some(sum) = before.and_then(|before| before.checked_add(*increment)) else {
                     let reason = format!(
                         "state had changed and cannot grow by {increment}: {key} of bucket {bucket}"
                     );
-                    return Ok(Judged::Conflict(reason));
+                    return Ok(StateChangeCheck::Conflict(reason));
                 };
                 Some(sum.to_string().into_bytes())
             }
         });
     }
 
-    let mut usage = Held::load(tx, bucket)?;
+    let mut usage = StateBucketWriter::load(tx, bucket)?;
     let size_before = usage.size;
     for ((key, _), value) in state.changes.iter().zip(&values) {
-        usage.count(tx, key, value.as_deref())?;
+        usage.adjust_size(tx, key, value.as_deref())?;
     }
 
     let max_size = StateBucketSize {
         entries: state.entries_max,
         bytes: state.bytes_max,
     };
-    if let Some(excess) = usage.outgrown(size_before, max_size) {
+    if let Some(excess) = usage.limit_violation(size_before, max_size) {
         let reason = format!("state had changed and has no room for this: {excess}");
-        return Ok(Judged::Conflict(reason));
+        return Ok(StateChangeCheck::Conflict(reason));
     }
-    Ok(Judged::Values(values, usage))
+    Ok(StateChangeCheck::Valid(values, usage))
 }

@@ -4,22 +4,22 @@ use std::collections::{HashMap, HashSet};
 
 use async_trait::async_trait;
 use hourhand_core::job::facts::{META_FOLLOWS, set};
-use hourhand_core::job::{DELAY_MS_MAX, Job, Key, NewJob, OnConflict, State};
+use hourhand_core::job::{ConcurrencyKey, DELAY_MS_MAX, Job, JobState, NewJob, OnConflict};
 use hourhand_core::names::{JobId, Name};
 use hourhand_core::steps::event;
 use hourhand_store::checks::{check_batch, is_same_row, random_text};
-use hourhand_store::work::outbox_rows::IdRule;
-use hourhand_store::{Disposition, EnqueueJobs, Enqueued, Lane, Settlement, StoreError};
+use hourhand_store::work::outbox_rows::IdCollisionRule;
+use hourhand_store::{EnqueueDisposition, EnqueueJobs, EnqueueReply, Lane, Settlement, StoreError};
 
 use crate::SqliteStore;
-use crate::file::database::Durable;
-use crate::file::disk::check_room;
-use crate::file::tx::{LaneNumbers, Tx};
-use crate::operate::ids::{Owner, bind_id, owner};
+use crate::file::database::NeedsFsync;
+use crate::file::disk::check_free_space;
+use crate::file::tx::{LaneRowIds, Tx};
+use crate::operate::ids::{JobIdOwner, bind_id, find_id_owner};
 use crate::tables::batches::batch_gate;
-use crate::tables::holders::Holder;
-use crate::tables::lane_heads::Heads;
-use crate::tables::rows::{Waiting, insert_job, part_of};
+use crate::tables::holders::JobWithoutPayload;
+use crate::tables::lane_heads::WaitingJobInserter;
+use crate::tables::rows::{WaitingJobRow, insert_job, lane_part};
 
 mod debounce;
 
@@ -28,7 +28,7 @@ const ID_SUFFIX_LENGTH: usize = 5;
 
 #[async_trait]
 impl EnqueueJobs for SqliteStore {
-    async fn enqueue(&self, jobs: &[NewJob]) -> Result<Vec<Enqueued>, StoreError> {
+    async fn enqueue(&self, jobs: &[NewJob]) -> Result<Vec<EnqueueReply>, StoreError> {
         if jobs.is_empty() {
             return Ok(Vec::new());
         }
@@ -38,13 +38,13 @@ impl EnqueueJobs for SqliteStore {
         let jobs = jobs.to_vec();
         let bytes: usize = jobs.iter().map(|job| job.payload.len()).sum();
         self.database
-            .write(Durable::Yes, move |tx| {
-                check_room(tx, bytes as u64)?;
+            .write(NeedsFsync::Yes, move |tx| {
+                check_free_space(tx, bytes as u64)?;
 
-                let mut batch = Batch::begin(tx, suffix)?;
+                let mut batch = EnqueueBatch::begin(tx, suffix)?;
                 let mut replies = Vec::with_capacity(jobs.len());
                 for (index, job) in jobs.iter().enumerate() {
-                    replies.push(batch.take(index, job)?);
+                    replies.push(batch.enqueue(index, job)?);
                 }
                 batch.end()?;
                 Ok(replies)
@@ -59,20 +59,20 @@ pub(crate) fn enqueue_children(
     tx: &Tx<'_>,
     parent: &Settlement,
     children: &[NewJob],
-) -> Result<Vec<(Name, Enqueued)>, StoreError> {
+) -> Result<Vec<(Name, EnqueueReply)>, StoreError> {
     if children.is_empty() {
         return Ok(Vec::new());
     }
 
     // All of these jobs have ids.
-    let mut batch = Batch::begin(tx, String::new())?;
-    batch.completes = Some(parent.lease.record);
+    let mut batch = EnqueueBatch::begin(tx, String::new())?;
+    batch.parent_record = Some(parent.lease.record);
     batch.is_step = parent.is_step();
 
     let mut skipped = Vec::new();
     for (index, child) in children.iter().enumerate() {
-        let answer = batch.take(index, child)?;
-        if answer.disposition != Disposition::Created {
+        let answer = batch.enqueue(index, child)?;
+        if answer.disposition != EnqueueDisposition::Created {
             skipped.push((child.queue.clone(), answer));
         }
     }
@@ -82,16 +82,16 @@ pub(crate) fn enqueue_children(
 }
 
 /// Enqueues jobs of schedules, which all have ids. Skips a job if an unfinished job has its id.
-pub(crate) fn enqueue_slots(tx: &Tx<'_>, jobs: &[NewJob]) -> Result<(), StoreError> {
+pub(crate) fn enqueue_scheduled_jobs(tx: &Tx<'_>, jobs: &[NewJob]) -> Result<(), StoreError> {
     if jobs.is_empty() {
         return Ok(());
     }
 
-    let mut batch = Batch::begin(tx, String::new())?;
+    let mut batch = EnqueueBatch::begin(tx, String::new())?;
     for (index, job) in jobs.iter().enumerate() {
-        let due_ms = batch.due_ms(index, job)?;
-        let holder = batch.owner(job)?;
-        let is_id_in_use = holder.is_some_and(|holder| holder.until_ms().is_none());
+        let due_ms = batch.checked_due_ms(index, job)?;
+        let holder = batch.id_owner(job)?;
+        let is_id_in_use = holder.is_some_and(|holder| holder.reserved_until_ms().is_none());
         if !is_id_in_use {
             batch.create(job, due_ms)?;
         }
@@ -100,84 +100,87 @@ pub(crate) fn enqueue_slots(tx: &Tx<'_>, jobs: &[NewJob]) -> Result<(), StoreErr
 }
 
 /// A batch that is being enqueued.
-pub(super) struct Batch<'a> {
+pub(super) struct EnqueueBatch<'a> {
     tx: &'a Tx<'a>,
     /// The random part of generated ids.
-    suffix: String,
-    heads: Heads,
+    id_suffix: String,
+    inserter: WaitingJobInserter,
     /// The records of new jobs.
-    made: HashSet<u64>,
+    created_records: HashSet<u64>,
     /// Records that this batch has rescheduled or replaced. A second change adds no history event.
-    told: HashSet<u64>,
+    changed_records: HashSet<u64>,
     /// The number of new jobs in each queue.
-    counts: HashMap<i64, u64>,
-    last: u64,
+    created_by_queue: HashMap<i64, u64>,
+    last_sequence_number: u64,
     /// Whether a chosen id looks like a generated one.
-    lookalikes: bool,
+    has_lookalike_ids: bool,
     /// The record of the job whose completion or step enqueues these.
-    completes: Option<u64>,
+    parent_record: Option<u64>,
     is_step: bool,
 }
 
-impl<'a> Batch<'a> {
+impl<'a> EnqueueBatch<'a> {
     pub(super) fn begin(tx: &'a Tx<'a>, suffix: String) -> Result<Self, StoreError> {
         Ok(Self {
             tx,
-            suffix,
-            heads: Heads::default(),
-            made: HashSet::new(),
-            told: HashSet::new(),
-            counts: HashMap::new(),
-            last: tx.last_sequence_number()?,
-            lookalikes: tx.number("SELECT lookalikes FROM namespaces WHERE ns = ?1", [tx.ns])? > 0,
-            completes: None,
+            id_suffix: suffix,
+            inserter: WaitingJobInserter::default(),
+            created_records: HashSet::new(),
+            changed_records: HashSet::new(),
+            created_by_queue: HashMap::new(),
+            last_sequence_number: tx.last_sequence_number()?,
+            has_lookalike_ids: tx
+                .number("SELECT lookalikes FROM namespaces WHERE ns = ?1", [tx.ns])?
+                > 0,
+            parent_record: None,
             is_step: false,
         })
     }
 
     /// Writes the sequence and the queues' counters, and wakes the lanes.
     pub(super) fn end(self) -> Result<(), StoreError> {
-        self.tx.exec("UPDATE sequence SET last = ?1", [self.last])?;
-        for (queue, jobs) in self.counts {
+        self.tx
+            .exec("UPDATE sequence SET last = ?1", [self.last_sequence_number])?;
+        for (queue, jobs) in self.created_by_queue {
             self.tx.exec(
                 "UPDATE queues SET enqueued = enqueued + ?2 WHERE queue = ?1",
                 (queue, jobs),
             )?;
         }
-        self.heads.signal(self.tx)
+        self.inserter.wake_lanes(self.tx)
     }
 
-    fn next_number(&mut self) -> u64 {
-        self.last += 1;
-        self.last
+    fn next_sequence_number(&mut self) -> u64 {
+        self.last_sequence_number += 1;
+        self.last_sequence_number
     }
 
-    fn take(&mut self, index: usize, job: &NewJob) -> Result<Enqueued, StoreError> {
-        self.take_with_rule(index, job, None)
+    fn enqueue(&mut self, index: usize, job: &NewJob) -> Result<EnqueueReply, StoreError> {
+        self.enqueue_with_rule(index, job, None)
     }
 
     /// Creates a job, or resolves its conflict with the job that has its id. `id_rule` is only set
     /// for the job of an outbox row.
-    pub(super) fn take_with_rule(
+    pub(super) fn enqueue_with_rule(
         &mut self,
         index: usize,
         job: &NewJob,
-        id_rule: Option<IdRule>,
-    ) -> Result<Enqueued, StoreError> {
-        let due_ms = self.due_ms(index, job)?;
-        let (Some(id), Some(owner)) = (&job.id, self.owner(job)?) else {
+        id_rule: Option<IdCollisionRule>,
+    ) -> Result<EnqueueReply, StoreError> {
+        let due_ms = self.checked_due_ms(index, job)?;
+        let (Some(id), Some(owner)) = (&job.id, self.id_owner(job)?) else {
             return self.create(job, due_ms);
         };
 
-        if let Owner::Job { job: old, .. } = &owner
+        if let JobIdOwner::Job { job: old, .. } = &owner
             && is_same_row(&old.job.meta, &job.meta)
         {
             // A row that finds its own job without a recorded result has created that job.
             let disposition = match id_rule {
-                Some(_) => Disposition::Created,
-                None => Disposition::Kept,
+                Some(_) => EnqueueDisposition::Created,
+                None => EnqueueDisposition::Kept,
             };
-            return Ok(Enqueued {
+            return Ok(EnqueueReply {
                 id: id.clone(),
                 disposition,
                 state: old.row.state(self.tx),
@@ -185,23 +188,29 @@ impl<'a> Batch<'a> {
             });
         }
 
-        let has_record = matches!(owner, Owner::Job { lasting: false, .. });
+        let has_record = matches!(
+            owner,
+            JobIdOwner::Job {
+                by_lasting_name: false,
+                ..
+            }
+        );
         let takes_id = match id_rule {
-            Some(IdRule::Merge) => false,
-            Some(IdRule::Take | IdRule::TakeUnordered) if has_record => true,
+            Some(IdCollisionRule::Merge) => false,
+            Some(IdCollisionRule::Take | IdCollisionRule::TakeUnordered) if has_record => true,
             _ => {
-                self.is_next(job, &owner)?
-                    || self.may_have_id(job, id, &owner)?
+                self.is_last_job_of_new_batch(job, &owner)?
+                    || self.may_take_id(job, id, &owner)?
                     || self.event_takes_id(job, &owner)?
             }
         };
 
         if !takes_id {
             self.resolve_conflict(job, id, &owner, due_ms)
-        } else if id_rule == Some(IdRule::TakeUnordered) {
+        } else if id_rule == Some(IdCollisionRule::TakeUnordered) {
             self.create(job, due_ms)
         } else {
-            let successor = self.following(job, &owner)?;
+            let successor = self.with_predecessors(job, &owner)?;
             self.create(&successor, due_ms)
         }
     }
@@ -211,16 +220,16 @@ impl<'a> Batch<'a> {
         &mut self,
         job: &NewJob,
         id: &JobId,
-        owner: &Owner,
+        owner: &JobIdOwner,
         due_ms: u64,
-    ) -> Result<Enqueued, StoreError> {
+    ) -> Result<EnqueueReply, StoreError> {
         let is_same_kind = match owner {
-            Owner::Job { job: old, .. } => old.job.kind == job.kind,
-            Owner::Remembered { .. } => true,
+            JobIdOwner::Job { job: old, .. } => old.job.kind == job.kind,
+            JobIdOwner::Remembered { .. } => true,
         };
-        if let Owner::Job {
+        if let JobIdOwner::Job {
             job: old,
-            lasting: false,
+            by_lasting_name: false,
         } = owner
             && is_same_kind
             && old.row.is_waiting()
@@ -231,11 +240,11 @@ impl<'a> Batch<'a> {
 
         let is_kept = is_same_kind && job.on_conflict == OnConflict::Keep;
         let disposition = if is_kept {
-            Disposition::Kept
+            EnqueueDisposition::Kept
         } else {
-            Disposition::Conflict
+            EnqueueDisposition::Conflict
         };
-        Ok(Enqueued {
+        Ok(EnqueueReply {
             id: id.clone(),
             disposition,
             state: owner.state(self.tx),
@@ -243,28 +252,29 @@ impl<'a> Batch<'a> {
         })
     }
 
-    fn owner(&self, job: &NewJob) -> Result<Option<Owner>, StoreError> {
+    fn id_owner(&self, job: &NewJob) -> Result<Option<JobIdOwner>, StoreError> {
         let Some(id) = &job.id else { return Ok(None) };
         match self.tx.find_queue(&job.queue)? {
-            Some(queue) => owner(self.tx, queue, id),
+            Some(queue) => find_id_owner(self.tx, queue, id),
             None => Ok(None),
         }
     }
 
     /// A copy of a job that takes its id from `owner`. Its metadata lists the earlier jobs of that
     /// id, which it waits for.
-    fn following(&self, job: &NewJob, owner: &Owner) -> Result<NewJob, StoreError> {
+    fn with_predecessors(&self, job: &NewJob, owner: &JobIdOwner) -> Result<NewJob, StoreError> {
         let mut job = job.clone();
-        let Owner::Job { job: holder, .. } = owner else {
+        let JobIdOwner::Job { job: holder, .. } = owner else {
             return Ok(job);
         };
-        if job.facts().event().is_some() && holder.job.event().is_none() {
+        if job.facts().event_name().is_some() && holder.job.event().is_none() {
             return Ok(job);
         }
 
         let earlier = holder.earlier_jobs(self.tx)?;
-        let must_run_first =
-            |other: &&Holder| other.may_run(self.tx) && Some(other.row.record) != self.completes;
+        let must_run_first = |other: &&JobWithoutPayload| {
+            other.may_run(self.tx) && Some(other.row.record) != self.parent_record
+        };
         let records: Vec<String> = earlier
             .iter()
             .chain([&**holder])
@@ -278,13 +288,13 @@ impl<'a> Batch<'a> {
     }
 
     /// See [`event::takes_id_from`]. A remembered id is never that of an event.
-    fn event_takes_id(&self, job: &NewJob, owner: &Owner) -> Result<bool, StoreError> {
-        if job.facts().event().is_none() || job.facts().event_to().is_none() {
+    fn event_takes_id(&self, job: &NewJob, owner: &JobIdOwner) -> Result<bool, StoreError> {
+        if job.facts().event_name().is_none() || job.facts().event_run_id().is_none() {
             return Ok(false);
         }
-        let Owner::Job {
+        let JobIdOwner::Job {
             job: holder,
-            lasting,
+            by_lasting_name: lasting,
         } = owner
         else {
             return Ok(true);
@@ -302,19 +312,26 @@ impl<'a> Batch<'a> {
 
     /// Whether `job` is a batch's follow-up job that may take over the id of `owner`. A new batch may reuse the name of
     /// a finished one, so its follow-up job may reuse the id of the earlier follow-up job.
-    fn is_next(&self, job: &NewJob, owner: &Owner) -> Result<bool, StoreError> {
-        let Some(Key::AfterBatch(batch)) = job.key() else {
+    fn is_last_job_of_new_batch(
+        &self,
+        job: &NewJob,
+        owner: &JobIdOwner,
+    ) -> Result<bool, StoreError> {
+        let Some(ConcurrencyKey::AfterBatch(batch)) = job.key() else {
             return Ok(false);
         };
 
         let owner_is_done = match owner {
-            Owner::Remembered { .. } => true,
-            Owner::Job { lasting: true, .. } => false,
-            Owner::Job { job: old, .. } if old.row.state(self.tx).is_finished() => true,
-            Owner::Job { job: old, .. } => {
+            JobIdOwner::Remembered { .. } => true,
+            JobIdOwner::Job {
+                by_lasting_name: true,
+                ..
+            } => false,
+            JobIdOwner::Job { job: old, .. } if old.row.state(self.tx).is_finished() => true,
+            JobIdOwner::Job { job: old, .. } => {
                 let has_run =
                     old.has_started(self.tx) || old.row.past.as_ref().is_some_and(|past| past.ran);
-                has_run && matches!(old.job.key(), Some(Key::AfterBatch(_)))
+                has_run && matches!(old.job.key(), Some(ConcurrencyKey::AfterBatch(_)))
             }
         };
         if !owner_is_done {
@@ -329,35 +346,40 @@ impl<'a> Batch<'a> {
     /// Whether a new job may take over the id of `owner`. It may once the owner has ended and its reservation has
     /// expired. It need not wait for the expiry if it replaces or reschedules. A child job may also reuse the id of the
     /// job that is completing, or of that job's parent.
-    fn may_have_id(&self, job: &NewJob, id: &JobId, owner: &Owner) -> Result<bool, StoreError> {
-        if let Owner::Job {
+    fn may_take_id(
+        &self,
+        job: &NewJob,
+        id: &JobId,
+        owner: &JobIdOwner,
+    ) -> Result<bool, StoreError> {
+        if let JobIdOwner::Job {
             job: holder,
-            lasting: false,
+            by_lasting_name: false,
         } = owner
-            && Some(holder.row.record) == self.completes
+            && Some(holder.row.record) == self.parent_record
         {
             return Ok(!self.is_step);
         }
-        if owner.has_left(self.tx) {
+        if owner.has_freed_id(self.tx) {
             return Ok(true);
         }
-        let is_in_use = owner.until_ms().is_none();
+        let is_in_use = owner.reserved_until_ms().is_none();
         if is_in_use {
             return Ok(false);
         }
 
-        let Some(parent_record) = self.completes else {
+        let Some(parent_record) = self.parent_record else {
             return Ok(matches!(
                 job.on_conflict,
                 OnConflict::Replace | OnConflict::Reschedule
             ));
         };
         let qualified_id = format!("{}/{id}", job.queue);
-        let parent = Holder::load(self.tx, parent_record)?;
+        let parent = JobWithoutPayload::load(self.tx, parent_record)?;
         Ok(parent.is_some_and(|parent| parent.job.facts().parent() == Some(&qualified_id)))
     }
 
-    fn due_ms(&self, index: usize, job: &NewJob) -> Result<u64, StoreError> {
+    fn checked_due_ms(&self, index: usize, job: &NewJob) -> Result<u64, StoreError> {
         let (accepted_ms, due_ms) = job.times(self.tx.now_ms);
         if due_ms > accepted_ms + DELAY_MS_MAX {
             return Err(StoreError::Invalid(format!(
@@ -368,32 +390,32 @@ impl<'a> Batch<'a> {
     }
 
     /// Stores a new job and puts it into its lane. Generates an id if the job has none.
-    fn create(&mut self, job: &NewJob, due_ms: u64) -> Result<Enqueued, StoreError> {
+    fn create(&mut self, job: &NewJob, due_ms: u64) -> Result<EnqueueReply, StoreError> {
         let tx = self.tx;
-        let lane = tx.lane(&Lane::from(job))?;
-        let mut record = self.next_number();
+        let lane = tx.find_or_create_lane(&Lane::from(job))?;
+        let mut record = self.next_sequence_number();
         let id = match &job.id {
             Some(id) => {
-                self.lookalikes |= bind_id(tx, lane, id, record)?;
+                self.has_lookalike_ids |= bind_id(tx, lane, id, record)?;
                 id.clone()
             }
             None => loop {
-                let id = format!("{record}-{}", self.suffix);
-                if self.is_free(lane, &id)? {
+                let id = format!("{record}-{}", self.id_suffix);
+                if self.is_generated_id_free(lane, &id)? {
                     break JobId::new(&id)
                         .map_err(|error| StoreError::Refused(error.to_string()))?;
                 }
-                record = self.next_number();
+                record = self.next_sequence_number();
             },
         };
 
-        let stored = accepted(job, &id, tx.now_ms);
+        let stored = to_stored_job(job, &id, tx.now_ms);
         let has_given_id = job.id.is_some();
         insert_job(tx, record, lane.lane, &stored, due_ms, has_given_id)?;
 
-        let entry = Waiting {
+        let entry = WaitingJobRow {
             lane: lane.lane,
-            part: part_of(job.priority, 0),
+            part: lane_part(job.priority, 0),
             due_ms,
             place: record,
             record,
@@ -401,16 +423,16 @@ impl<'a> Batch<'a> {
             crashes: 0,
             anchor: tx.anchor_of(job.due),
         };
-        self.heads.put(tx, &entry)?;
+        self.inserter.insert(tx, &entry)?;
 
-        *self.counts.entry(lane.queue).or_default() += 1;
-        self.made.insert(record);
-        Ok(self.answer(id, Disposition::Created, due_ms))
+        *self.created_by_queue.entry(lane.queue).or_default() += 1;
+        self.created_records.insert(record);
+        Ok(self.waiting_reply(id, EnqueueDisposition::Created, due_ms))
     }
 
     /// Whether a generated id is free: no caller has chosen the same id.
-    fn is_free(&self, lane: LaneNumbers, id: &str) -> Result<bool, StoreError> {
-        if !self.lookalikes {
+    fn is_generated_id_free(&self, lane: LaneRowIds, id: &str) -> Result<bool, StoreError> {
+        if !self.has_lookalike_ids {
             return Ok(true);
         }
 
@@ -418,13 +440,18 @@ impl<'a> Batch<'a> {
         Ok(!self.tx.exists(sql, (lane.queue, id))?)
     }
 
-    fn answer(&self, id: JobId, disposition: Disposition, due_ms: u64) -> Enqueued {
+    fn waiting_reply(
+        &self,
+        id: JobId,
+        disposition: EnqueueDisposition,
+        due_ms: u64,
+    ) -> EnqueueReply {
         let state = if due_ms <= self.tx.now_ms {
-            State::Ready
+            JobState::Ready
         } else {
-            State::Scheduled
+            JobState::Scheduled
         };
-        Enqueued {
+        EnqueueReply {
             id,
             disposition,
             state,
@@ -434,7 +461,7 @@ impl<'a> Batch<'a> {
 }
 
 /// A new job as it is stored.
-fn accepted(job: &NewJob, id: &JobId, now_ms: u64) -> Job {
+fn to_stored_job(job: &NewJob, id: &JobId, now_ms: u64) -> Job {
     let (enqueued_ms, _) = job.times(now_ms);
 
     Job {

@@ -7,24 +7,24 @@ use hourhand_store::checks::check_heartbeat;
 use hourhand_store::records::schedules::away_after;
 use hourhand_store::work::session::said;
 use hourhand_store::{
-    Away, LISTED_MAX, Lane, Pulse, Recall, RecallAction, Registered, Reports, RunnerInfo,
-    RunnerSessions, SessionId, SessionSeen, StoreError,
+    FleetDowntime, HeartbeatReply, LISTED_MAX, Lane, LeaseRecall, RecallAction, RegisteredSessions,
+    ReportsBySession, RunnerInfo, RunnerSessions, SessionId, SessionSnapshot, StoreError,
 };
 use serde_json::value::RawValue;
 
 use super::claim::is_paused;
 use crate::SqliteStore;
-use crate::file::database::Durable;
+use crate::file::database::NeedsFsync;
 use crate::file::tx::Tx;
-use crate::tables::gates::mend;
-use crate::tables::lane_heads::{earlier_of, head};
+use crate::tables::gates::repair_gates;
+use crate::tables::lane_heads::{earlier_of, first_start_ms};
 use crate::tables::lanes::has_many_lanes;
 use crate::tables::rows::LANE_PARTS;
 
 /// How many places in gates one heartbeat checks.
-const PLACES_STEP: u64 = 200;
+const GATE_REPAIRS_MAX: u64 = 200;
 /// Most recalls in one heartbeat.
-const RECALLS_STEP: u64 = 5_000;
+const RECALLS_MAX: u64 = 5_000;
 
 #[async_trait]
 impl RunnerSessions for SqliteStore {
@@ -34,10 +34,10 @@ impl RunnerSessions for SqliteStore {
         (info, report): (&RunnerInfo, Option<&RawValue>),
         known_beat: u64,
         lanes: &[Lane],
-    ) -> Result<(Pulse, Reports), StoreError> {
+    ) -> Result<(HeartbeatReply, ReportsBySession), StoreError> {
         check_heartbeat(session, lanes)?;
         let heartbeat = HeartbeatRequest {
-            info_json: said(info, report, self.database.shared.options.lease)?,
+            info_json: said(info, report, self.database.pool.options.lease)?,
             session: session.clone(),
             runner: info.name.replace(char::is_control, "?"),
             known_beat,
@@ -46,18 +46,18 @@ impl RunnerSessions for SqliteStore {
 
         let (mut pulse, reports) = self
             .database
-            .write(Durable::No, move |tx| record_heartbeat(tx, &heartbeat))
+            .write(NeedsFsync::No, move |tx| record_heartbeat(tx, &heartbeat))
             .await?;
 
         // Runners set their clock by this answer, so it is read as late as possible.
-        pulse.now_us = self.database.shared.time.latest_us();
+        pulse.now_us = self.database.pool.clock.latest_us();
         Ok((pulse, reports))
     }
 
     async fn end_session(&self, session: &SessionId) -> Result<(), StoreError> {
         let session = session.clone();
         self.database
-            .write(Durable::No, move |tx| {
+            .write(NeedsFsync::No, move |tx| {
                 tx.exec(
                     "DELETE FROM sessions WHERE ns = ?1 AND session = ?2",
                     (tx.ns, &*session.0),
@@ -67,12 +67,12 @@ impl RunnerSessions for SqliteStore {
             .await
     }
 
-    async fn sessions(&self) -> Result<Vec<SessionSeen>, StoreError> {
+    async fn sessions(&self) -> Result<Vec<SessionSnapshot>, StoreError> {
         Ok(self.registered().await?.sessions)
     }
 
-    async fn registered(&self) -> Result<Registered, StoreError> {
-        self.database.read(registered).await
+    async fn registered(&self) -> Result<RegisteredSessions, StoreError> {
+        self.database.read(registered_sessions).await
     }
 }
 
@@ -90,7 +90,7 @@ struct HeartbeatRequest {
 fn record_heartbeat(
     tx: &Tx<'_>,
     heartbeat: &HeartbeatRequest,
-) -> Result<(Pulse, Reports), StoreError> {
+) -> Result<(HeartbeatReply, ReportsBySession), StoreError> {
     let session = &*heartbeat.session.0;
     let beat_before = tx.row(
         "SELECT beat FROM sessions WHERE ns = ?1 AND session = ?2",
@@ -110,21 +110,21 @@ fn record_heartbeat(
         (tx.ns, session, tx.now_ms, &heartbeat.runner, &heartbeat.info_json, beat),
     )?;
 
-    let away = note_life(tx)?;
-    mend(tx, PLACES_STEP)?;
+    let away = record_runner_presence(tx)?;
+    repair_gates(tx, GATE_REPAIRS_MAX)?;
 
-    let Registered { sessions, reports } = pulse_sessions(tx)?;
-    let pulse = Pulse {
+    let RegisteredSessions { sessions, reports } = registered_or_leasing_sessions(tx)?;
+    let pulse = HeartbeatReply {
         now_us: tx.now_us,
         beat,
         beat_before,
-        mark: tx.next_number()?,
+        mark: tx.next_sequence_number()?,
         identity: tx.store_identity()?.unwrap_or_default(),
         sessions,
-        recalls: recalls(tx, &heartbeat.session)?,
-        next_due_ms: next_due(tx, &heartbeat.lanes)?,
+        recalls: pending_recalls(tx, &heartbeat.session)?,
+        next_due_ms: earliest_due_ms(tx, &heartbeat.lanes)?,
         leased: tx.exists("SELECT 1 FROM leases WHERE ns = ?1 LIMIT 1", [tx.ns])?,
-        lanes: lanes_so_far(tx)?,
+        lanes: lane_list_version(tx)?,
         schedules_ms: next_schedule_wake_ms(tx)?,
         away,
         canaries: tx.number(
@@ -141,12 +141,12 @@ fn next_schedule_wake_ms(tx: &Tx<'_>) -> Result<Option<u64>, StoreError> {
 }
 
 /// Records the time of this heartbeat for the namespace. Returns the latest gap without any runner.
-fn note_life(tx: &Tx<'_>) -> Result<Option<Away>, StoreError> {
+fn record_runner_presence(tx: &Tx<'_>) -> Result<Option<FleetDowntime>, StoreError> {
     let sql = "SELECT lived_ms, away_from_ms, away_to_ms FROM namespaces WHERE ns = ?1";
     let stored = tx.row(sql, [tx.ns], |row| {
         let last_heartbeat_ms: Option<u64> = row.get(0)?;
         let last_gap = match (row.get(1)?, row.get(2)?) {
-            (Some(from_ms), Some(to_ms)) => Some(Away { from_ms, to_ms }),
+            (Some(from_ms), Some(to_ms)) => Some(FleetDowntime { from_ms, to_ms }),
             _ => None,
         };
         Ok((last_heartbeat_ms, last_gap))
@@ -167,7 +167,7 @@ fn note_life(tx: &Tx<'_>) -> Result<Option<Away>, StoreError> {
 }
 
 /// A number that changes with each new lane: the number of lanes, or with many lanes a value based on the range of lane ids.
-fn lanes_so_far(tx: &Tx<'_>) -> Result<u64, StoreError> {
+fn lane_list_version(tx: &Tx<'_>) -> Result<u64, StoreError> {
     if has_many_lanes(tx)? {
         let id_range = tx.number(
             "SELECT max(max(lane), 0) - min(min(lane), 0) FROM lanes",
@@ -182,19 +182,19 @@ fn lanes_so_far(tx: &Tx<'_>) -> Result<u64, StoreError> {
     )
 }
 
-fn registered(tx: &Tx<'_>) -> Result<Registered, StoreError> {
+fn registered_sessions(tx: &Tx<'_>) -> Result<RegisteredSessions, StoreError> {
     let rows = tx.rows(
         "SELECT session, beat, beat_ms, info FROM sessions WHERE ns = ?1",
         [tx.ns],
         |row| {
             let session = SessionId(Arc::from(row.get::<_, String>(0)?));
             let info_json: String = row.get(3)?;
-            let seen = SessionSeen::heard(session, row.get(1)?, row.get(2)?, &info_json);
+            let seen = SessionSnapshot::heard(session, row.get(1)?, row.get(2)?, &info_json);
             Ok((seen, info_json))
         },
     )?;
 
-    let mut all = Registered::default();
+    let mut all = RegisteredSessions::default();
     for (session, info_json) in rows {
         all.add(session, &info_json);
     }
@@ -202,8 +202,8 @@ fn registered(tx: &Tx<'_>) -> Result<Registered, StoreError> {
 }
 
 /// Every session that is registered or has a lease.
-fn pulse_sessions(tx: &Tx<'_>) -> Result<Registered, StoreError> {
-    let mut all = registered(tx)?;
+fn registered_or_leasing_sessions(tx: &Tx<'_>) -> Result<RegisteredSessions, StoreError> {
+    let mut all = registered_sessions(tx)?;
     let holders = tx.rows(
         "SELECT DISTINCT session FROM leases WHERE ns = ?1",
         [tx.ns],
@@ -214,40 +214,40 @@ fn pulse_sessions(tx: &Tx<'_>) -> Result<Registered, StoreError> {
         let is_registered = all.sessions.iter().any(|seen| *seen.session.0 == holder);
         if !is_registered {
             let session = SessionId(Arc::from(holder));
-            all.sessions.push(SessionSeen::heard(session, 0, 0, ""));
+            all.sessions.push(SessionSnapshot::heard(session, 0, 0, ""));
         }
     }
     Ok(all)
 }
 
 /// The earliest due time in lanes of queues that are not paused.
-fn next_due(tx: &Tx<'_>, lanes: &[Lane]) -> Result<Option<u64>, StoreError> {
+fn earliest_due_ms(tx: &Tx<'_>, lanes: &[Lane]) -> Result<Option<u64>, StoreError> {
     let mut earliest_ms = None;
-    for (_, row_ids) in tx.with_keys(lanes.iter())? {
+    for (_, row_ids) in tx.find_lanes_including_keyed(lanes.iter())? {
         if is_paused(tx, row_ids.queue)? {
             continue;
         }
         for part in LANE_PARTS {
-            earliest_ms = earlier_of(earliest_ms, head(tx, row_ids.lane, part)?);
+            earliest_ms = earlier_of(earliest_ms, first_start_ms(tx, row_ids.lane, part)?);
         }
     }
     Ok(earliest_ms)
 }
 
-fn recalls(tx: &Tx<'_>, session: &SessionId) -> Result<Vec<Recall>, StoreError> {
+fn pending_recalls(tx: &Tx<'_>, session: &SessionId) -> Result<Vec<LeaseRecall>, StoreError> {
     tx.rows(
         "SELECT record, token, recall FROM leases WHERE ns = ?1 AND session = ?2 AND recall IS NOT NULL LIMIT ?3",
-        (tx.ns, &*session.0, RECALLS_STEP),
+        (tx.ns, &*session.0, RECALLS_MAX),
         |row| {
             let cancel = row.get::<_, String>(2)? == "c";
             let action = if cancel { RecallAction::Cancel } else { RecallAction::Release };
-            Ok(Recall { record: row.get(0)?, token: row.get(1)?, action })
+            Ok(LeaseRecall { record: row.get(0)?, token: row.get(1)?, action })
         },
     )
 }
 
 /// The name of a session's runner, for people.
-pub(crate) fn runner_of(tx: &Tx<'_>, session: &str) -> Result<String, StoreError> {
+pub(crate) fn runner_name(tx: &Tx<'_>, session: &str) -> Result<String, StoreError> {
     let name = tx.row(
         "SELECT runner FROM sessions WHERE ns = ?1 AND session = ?2",
         (tx.ns, session),

@@ -2,23 +2,23 @@
 //! see `runner/crates/store/src/work/logs.rs`.
 
 use async_trait::async_trait;
-use hourhand_core::effects::ProgressSeen;
+use hourhand_core::effects::StoredProgress;
 use hourhand_store::checks::check_logs;
-use hourhand_store::history::{Owner, ReportedProgress};
+use hourhand_store::history::{LeaseOwner, ReportedProgress};
 use hourhand_store::work::logs::{number_for, opening_after};
-use hourhand_store::{AttemptLog, JobLogs, JobRef, LogWrite, Settled, StoreError};
+use hourhand_store::{AttemptLog, JobLogs, JobRef, LogWrite, SettleReply, StoreError};
 
 use crate::SqliteStore;
-use crate::file::database::Durable;
+use crate::file::database::NeedsFsync;
 use crate::file::tx::Tx;
-use crate::operate::view::locate;
+use crate::operate::view::find_record;
 
 /// The logs of this many last attempts are kept.
 const ATTEMPTS_KEPT: u32 = 20;
 
 #[async_trait]
 impl JobLogs for SqliteStore {
-    async fn write_logs(&self, logs: &[LogWrite]) -> Result<Vec<Settled>, StoreError> {
+    async fn write_logs(&self, logs: &[LogWrite]) -> Result<Vec<SettleReply>, StoreError> {
         if logs.is_empty() {
             return Ok(Vec::new());
         }
@@ -26,8 +26,8 @@ impl JobLogs for SqliteStore {
 
         let logs = logs.to_vec();
         self.database
-            .write(Durable::No, move |tx| {
-                logs.iter().map(|log| write(tx, log)).collect()
+            .write(NeedsFsync::No, move |tx| {
+                logs.iter().map(|log| write_log(tx, log)).collect()
             })
             .await
     }
@@ -35,7 +35,7 @@ impl JobLogs for SqliteStore {
     async fn marked_logs(&self, job: &JobRef) -> Result<Vec<AttemptLog>, StoreError> {
         let job = job.clone();
         self.database
-            .read(move |tx| match locate(tx, &job)? {
+            .read(move |tx| match find_record(tx, &job)? {
                 Some(record) => load_logs(tx, record),
                 None => Ok(Vec::new()),
             })
@@ -53,13 +53,13 @@ pub(crate) fn load_logs(tx: &Tx<'_>, record: u64) -> Result<Vec<AttemptLog>, Sto
 }
 
 /// Writes one log. A write without the lease is rejected, but not counted as stale: the settlement that follows is counted.
-fn write(tx: &Tx<'_>, log: &LogWrite) -> Result<Settled, StoreError> {
+fn write_log(tx: &Tx<'_>, log: &LogWrite) -> Result<SettleReply, StoreError> {
     let lease = &log.lease;
     if !tx.has_lease(lease)? {
-        return Ok(Settled::Stale);
+        return Ok(SettleReply::Stale);
     }
 
-    let latest = latest(tx, lease.record)?;
+    let latest = latest_log_number(tx, lease.record)?;
     let number = number_for(latest, log.attempt);
     let is_first_after_requeue = number > latest && opening_after(latest).is_none();
     if is_first_after_requeue {
@@ -81,29 +81,29 @@ fn write(tx: &Tx<'_>, log: &LogWrite) -> Result<Settled, StoreError> {
     )?;
 
     if let Some(progress) = &log.progress {
-        let seen = ProgressSeen {
+        let seen = StoredProgress {
             percent: progress.percent,
             message: progress.message.clone(),
             attempt: log.attempt,
             at_us: tx.now_us,
         };
-        let by = Owner {
+        let by = LeaseOwner {
             session: lease.session.to_string(),
             token: lease.token,
         };
         save_progress(tx, lease.record, &ReportedProgress { by, seen })?;
     }
-    Ok(Settled::Done)
+    Ok(SettleReply::Done)
 }
 
 /// The number of a job's last log; 0 without any.
-fn latest(tx: &Tx<'_>, record: u64) -> Result<u64, StoreError> {
+fn latest_log_number(tx: &Tx<'_>, record: u64) -> Result<u64, StoreError> {
     tx.number("SELECT max(attempt) FROM logs WHERE record = ?1", [record])
 }
 
 /// Marks a requeue or a new step with an empty row, so that later attempts get higher log numbers.
-pub(crate) fn open_life(tx: &Tx<'_>, record: u64) -> Result<(), StoreError> {
-    let Some(opening) = opening_after(latest(tx, record)?) else {
+pub(crate) fn start_log_series(tx: &Tx<'_>, record: u64) -> Result<(), StoreError> {
+    let Some(opening) = opening_after(latest_log_number(tx, record)?) else {
         return Ok(());
     };
     tx.exec("INSERT INTO logs VALUES (?1, ?2, '')", (record, opening))
@@ -111,16 +111,19 @@ pub(crate) fn open_life(tx: &Tx<'_>, record: u64) -> Result<(), StoreError> {
 }
 
 /// The progress that a job has reported last.
-pub(crate) fn progress(tx: &Tx<'_>, record: u64) -> Result<Option<ReportedProgress>, StoreError> {
+pub(crate) fn load_progress(
+    tx: &Tx<'_>,
+    record: u64,
+) -> Result<Option<ReportedProgress>, StoreError> {
     tx.row(
         "SELECT session, token, percent, message, attempt, at_us FROM progress WHERE record = ?1",
         [record],
         |row| {
-            let by = Owner {
+            let by = LeaseOwner {
                 session: row.get(0)?,
                 token: row.get(1)?,
             };
-            let seen = ProgressSeen {
+            let seen = StoredProgress {
                 percent: row.get(2)?,
                 message: row.get(3)?,
                 attempt: row.get(4)?,
@@ -147,7 +150,7 @@ pub(crate) fn save_progress(
 
 /// Removes the progress of earlier runs when a job is reclaimed. They may have had the same attempt number, and nothing
 /// else distinguishes them after the reclaim.
-pub(crate) fn drop_progress_of_others(
+pub(crate) fn delete_progress_of_other_leases(
     tx: &Tx<'_>,
     record: u64,
     session: &str,
@@ -160,7 +163,7 @@ pub(crate) fn drop_progress_of_others(
     .map(drop)
 }
 
-pub(crate) fn drop_progress(tx: &Tx<'_>, record: u64) -> Result<(), StoreError> {
+pub(crate) fn delete_progress(tx: &Tx<'_>, record: u64) -> Result<(), StoreError> {
     tx.exec("DELETE FROM progress WHERE record = ?1", [record])
         .map(drop)
 }

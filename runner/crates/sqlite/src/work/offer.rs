@@ -3,17 +3,17 @@
 use async_trait::async_trait;
 use hourhand_core::job::Job;
 use hourhand_store::checks::{check_offer, generated_record, is_same_row};
-use hourhand_store::{ClaimedJob, Offered, RestoreJobs, StoreError};
+use hourhand_store::{ClaimedJob, JobRestoreOutcome, RestoreJobs, StoreError};
 
 use crate::SqliteStore;
-use crate::file::database::Durable;
-use crate::file::tx::{LaneNumbers, Tx, is_keyed_lane};
-use crate::operate::ids::{Owner, bind_id, owner};
-use crate::tables::rows::{JobRow, LeaseRow, PastRow, insert_job};
+use crate::file::database::NeedsFsync;
+use crate::file::tx::{LaneRowIds, Tx, is_keyed_lane};
+use crate::operate::ids::{JobIdOwner, bind_id, find_id_owner};
+use crate::tables::rows::{JobHistoryRow, JobRow, LeaseRow, insert_job};
 
 #[async_trait]
 impl RestoreJobs for SqliteStore {
-    async fn offer(&self, jobs: &[ClaimedJob]) -> Result<Vec<Offered>, StoreError> {
+    async fn offer(&self, jobs: &[ClaimedJob]) -> Result<Vec<JobRestoreOutcome>, StoreError> {
         check_offer(jobs)?;
         if jobs.is_empty() {
             return Ok(Vec::new());
@@ -21,7 +21,7 @@ impl RestoreJobs for SqliteStore {
 
         let jobs = jobs.to_vec();
         self.database
-            .write(Durable::Yes, move |tx| {
+            .write(NeedsFsync::Yes, move |tx| {
                 jobs.iter().map(|job| restore_job(tx, job)).collect()
             })
             .await
@@ -29,62 +29,66 @@ impl RestoreJobs for SqliteStore {
 }
 
 /// The result of looking up an offered job.
-enum Found {
-    Job(Box<JobRow>),
+enum OfferedJobLookup {
+    Stored(Box<JobRow>),
     /// Another job has its id, or it has ended and its id is remembered.
-    Other,
-    Nothing,
+    IdTaken,
+    Missing,
 }
 
 /// Makes sure that the store has a runner's job and its lease, unless the job has moved on.
-fn restore_job(tx: &Tx<'_>, claimed: &ClaimedJob) -> Result<Offered, StoreError> {
+fn restore_job(tx: &Tx<'_>, claimed: &ClaimedJob) -> Result<JobRestoreOutcome, StoreError> {
     if LeaseRow::load_matching(tx, &claimed.lease)?.is_some() {
-        return Ok(Offered::Kept {
+        return Ok(JobRestoreOutcome::Kept {
             record: claimed.lease.record,
         });
     }
 
     let lane = tx.find_lane(&claimed.lane)?;
-    let job = match find(tx, lane, claimed)? {
-        Found::Job(job) => job,
-        Found::Other => return Ok(Offered::Taken),
-        Found::Nothing => return recreate_job(tx, tx.lane(&claimed.lane)?, claimed),
+    let job = match find_offered_job(tx, lane, claimed)? {
+        OfferedJobLookup::Stored(job) => job,
+        OfferedJobLookup::IdTaken => return Ok(JobRestoreOutcome::Taken),
+        OfferedJobLookup::Missing => {
+            return recreate_job(tx, tx.find_or_create_lane(&claimed.lane)?, claimed);
+        }
     };
 
     let record = job.record;
     match &job.lease {
-        Some(lease) if lease.matches(&claimed.lease) => return Ok(Offered::Kept { record }),
-        Some(_) => return Ok(Offered::Taken),
+        Some(lease) if lease.matches(&claimed.lease) => {
+            return Ok(JobRestoreOutcome::Kept { record });
+        }
+        Some(_) => return Ok(JobRestoreOutcome::Taken),
         None => {}
     }
     let attempts_made = job.past.as_ref().map_or(0, |past| past.attempt);
     if !job.is_waiting() || attempts_made >= claimed.attempt {
-        return Ok(Offered::Taken);
+        return Ok(JobRestoreOutcome::Taken);
     }
 
-    let entry = job.waiting();
+    let entry = job.waiting_row();
     entry.delete(tx)?;
     // Use the stored due time and place: an operator may have changed them since the claim.
-    put_lease(tx, record, job.lane, entry.due_ms, entry.place, claimed)
+    restore_lease(tx, record, job.lane, entry.due_ms, entry.place, claimed)
 }
 
 /// Recreates a missing job, with its old record number if that is free. The sequence is advanced to that number if needed.
 fn recreate_job(
     tx: &Tx<'_>,
-    lane: LaneNumbers,
+    lane: LaneRowIds,
     claimed: &ClaimedJob,
-) -> Result<Offered, StoreError> {
+) -> Result<JobRestoreOutcome, StoreError> {
     let job = &claimed.job;
     let old_record = claimed.lease.record;
-    let (record, place) = if !is_free(tx, old_record)? {
-        let number = tx.next_number()?;
+    let (record, place) = if !is_record_free(tx, old_record)? {
+        let number = tx.next_sequence_number()?;
         (number, number)
     } else if old_record > tx.last_sequence_number()? {
         tx.exec("UPDATE sequence SET last = max(last, ?1)", [old_record])?;
         (old_record, old_record)
     } else {
         // Places come from the same sequence, so another job may have this one.
-        (old_record, tx.next_number()?)
+        (old_record, tx.next_sequence_number()?)
     };
 
     let has_given_id = generated_record(&job.id) != Some(record);
@@ -93,62 +97,66 @@ fn recreate_job(
         bind_id(tx, lane, &job.id, record)?;
     }
 
-    let mut past = PastRow::fresh(claimed.max_attempts, claimed.crashes, claimed.due_ms, place);
+    let mut past = JobHistoryRow::new(claimed.max_attempts, claimed.crashes, claimed.due_ms, place);
     past.attempt = claimed.attempt.saturating_sub(1);
-    past.note(tx, "restored", "the store had lost it");
+    past.append_event(tx, "restored", "the store had lost it");
     past.save(tx, record)?;
 
     tx.exec(
         "UPDATE queues SET enqueued = enqueued + 1 WHERE queue = ?1",
         [lane.queue],
     )?;
-    put_lease(tx, record, lane.lane, claimed.due_ms, place, claimed)
+    restore_lease(tx, record, lane.lane, claimed.due_ms, place, claimed)
 }
 
 /// Finds the offered job by its queue, kind, id and enqueue time. Its record number is not enough: after a rollback,
 /// the store issues numbers again.
-fn find(tx: &Tx<'_>, lane: Option<LaneNumbers>, claimed: &ClaimedJob) -> Result<Found, StoreError> {
+fn find_offered_job(
+    tx: &Tx<'_>,
+    lane: Option<LaneRowIds>,
+    claimed: &ClaimedJob,
+) -> Result<OfferedJobLookup, StoreError> {
     let job = &claimed.job;
     let is_offered_job = |record| match lane {
-        Some(lane) => is_same(tx, record, lane, job),
+        Some(lane) => is_record_of(tx, record, lane, job),
         None => Ok(false),
     };
     if is_offered_job(claimed.lease.record)? {
         return Ok(match JobRow::load(tx, claimed.lease.record)? {
-            Some(row) => Found::Job(Box::new(row)),
-            None => Found::Nothing,
+            Some(row) => OfferedJobLookup::Stored(Box::new(row)),
+            None => OfferedJobLookup::Missing,
         });
     }
 
     let Some(queue) = tx.find_queue(&job.queue)? else {
-        return Ok(Found::Nothing);
+        return Ok(OfferedJobLookup::Missing);
     };
-    match owner(tx, queue, &job.id)? {
-        Some(Owner::Job { job, .. }) if is_offered_job(job.row.record)? => {
-            Ok(Found::Job(Box::new(job.row)))
+    match find_id_owner(tx, queue, &job.id)? {
+        Some(JobIdOwner::Job { job, .. }) if is_offered_job(job.row.record)? => {
+            Ok(OfferedJobLookup::Stored(Box::new(job.row)))
         }
-        Some(owner) if !came_before(tx, &owner, claimed) => Ok(Found::Other),
-        _ => Ok(Found::Nothing),
+        Some(owner) if !came_before(tx, &owner, claimed) => Ok(OfferedJobLookup::IdTaken),
+        _ => Ok(OfferedJobLookup::Missing),
     }
 }
 
 /// Whether the id's owner is a finished job that is older than `later`, or whose remembered id has expired.
-fn came_before(tx: &Tx<'_>, owner: &Owner, later: &ClaimedJob) -> bool {
+fn came_before(tx: &Tx<'_>, owner: &JobIdOwner, later: &ClaimedJob) -> bool {
     match owner {
-        Owner::Job { job: holder, .. } => {
+        JobIdOwner::Job { job: holder, .. } => {
             let is_same_outbox_row = is_same_row(&holder.job.meta, &later.job.meta);
-            let is_finished = owner.until_ms().is_some();
+            let is_finished = owner.reserved_until_ms().is_some();
             !is_same_outbox_row && is_finished && holder.job.enqueued_ms < later.job.enqueued_ms
         }
-        Owner::Remembered { due_ms, .. } => {
+        JobIdOwner::Remembered { due_ms, .. } => {
             let was_due_earlier = *due_ms < later.job.enqueued_ms && *due_ms != later.due_ms;
-            was_due_earlier || owner.has_left(tx)
+            was_due_earlier || owner.has_freed_id(tx)
         }
     }
 }
 
 /// Whether the record is this job, by lane, id and time of enqueue.
-fn is_same(tx: &Tx<'_>, record: u64, lane: LaneNumbers, job: &Job) -> Result<bool, StoreError> {
+fn is_record_of(tx: &Tx<'_>, record: u64, lane: LaneRowIds, job: &Job) -> Result<bool, StoreError> {
     tx.exists(
         "SELECT 1 FROM jobs WHERE record = ?1 AND lane = ?2 AND id = ?3 AND enqueued_ms = ?4",
         (record, lane.lane, job.id.as_str(), job.enqueued_ms),
@@ -156,7 +164,7 @@ fn is_same(tx: &Tx<'_>, record: u64, lane: LaneNumbers, job: &Job) -> Result<boo
 }
 
 /// Whether no job in any namespace has this record number.
-fn is_free(tx: &Tx<'_>, record: u64) -> Result<bool, StoreError> {
+fn is_record_free(tx: &Tx<'_>, record: u64) -> Result<bool, StoreError> {
     let taken = tx.number(
         "SELECT EXISTS (SELECT 1 FROM jobs WHERE record = ?1) OR EXISTS (SELECT 1 FROM past WHERE record = ?1) \
          OR EXISTS (SELECT 1 FROM leases WHERE record = ?1)",
@@ -165,14 +173,14 @@ fn is_free(tx: &Tx<'_>, record: u64) -> Result<bool, StoreError> {
     Ok(taken == 0)
 }
 
-fn put_lease(
+fn restore_lease(
     tx: &Tx<'_>,
     record: u64,
     lane: i64,
     due_ms: u64,
     place: u64,
     claimed: &ClaimedJob,
-) -> Result<Offered, StoreError> {
+) -> Result<JobRestoreOutcome, StoreError> {
     tx.exec(
         "INSERT INTO leases (ns, record, lane, session, token, attempt, max_attempts, crashes, due_ms, place, claimed_ms) \
          VALUES (?1, ?2, ?3, ?4, ?5, ?6, ?7, ?8, ?9, ?10, ?11)",
@@ -194,5 +202,5 @@ fn put_lease(
     if is_keyed_lane(lane) {
         tx.exec("INSERT INTO starting_jobs VALUES (?1)", [record])?;
     }
-    Ok(Offered::Restored { record })
+    Ok(JobRestoreOutcome::Restored { record })
 }

@@ -4,53 +4,57 @@ use std::collections::hash_map::Entry;
 use std::collections::{HashMap, HashSet};
 
 use async_trait::async_trait;
-use hourhand_core::job::{Due, NewJob, OnConflict, State};
+use hourhand_core::job::{DueTime, JobState, NewJob, OnConflict};
 use hourhand_core::names::{JobId, Name};
-use hourhand_core::outbox::{RowId, RowResult};
-use hourhand_store::records::own::Bucket;
+use hourhand_core::outbox::{OutboxRowId, OutboxRowResult};
+use hourhand_store::records::own::ReservedBucket;
 use hourhand_store::work::outbox_rows::{
-    IdRule, RowAction, RowCall, RowCommand, RowReply, RowTarget, WaitsFor, page_line, read_page,
+    IdCollisionRule, LeaseWaitPolicy, OutboxRowAction, OutboxRowBatch, OutboxRowCommand,
+    OutboxRowReply, OutboxTargetJob, format_result_line, parse_result_page,
 };
-use hourhand_store::{Change, Disposition, JobRef, OutboxRows, RecallAction, StoreError, Verdict};
+use hourhand_store::{
+    ApplyOutboxRows, EnqueueDisposition, JobChange, JobChangeOutcome, JobRef, RecallAction,
+    StoreError,
+};
 
-use super::enqueue::Batch;
+use super::enqueue::EnqueueBatch;
 use crate::SqliteStore;
-use crate::file::database::Durable;
-use crate::file::disk::check_room;
+use crate::file::database::NeedsFsync;
+use crate::file::disk::check_free_space;
 use crate::file::tx::Tx;
 use crate::operate::change::change_one;
-use crate::operate::view::locate;
-use crate::records::state::{Held, entry};
-use crate::tables::holders::Holder;
+use crate::operate::view::find_record;
+use crate::records::state::{StateBucketWriter, load_state_entry};
+use crate::tables::holders::JobWithoutPayload;
 
 #[async_trait]
-impl OutboxRows for SqliteStore {
-    async fn apply_rows(&self, call: &RowCall) -> Result<Vec<RowReply>, StoreError> {
+impl ApplyOutboxRows for SqliteStore {
+    async fn apply_rows(&self, call: &OutboxRowBatch) -> Result<Vec<OutboxRowReply>, StoreError> {
         call.check()?;
         let call = call.clone();
         self.database
-            .write(Durable::Yes, move |tx| apply(tx, &call))
+            .write(NeedsFsync::Yes, move |tx| apply(tx, &call))
             .await
     }
 }
 
-fn apply(tx: &Tx<'_>, call: &RowCall) -> Result<Vec<RowReply>, StoreError> {
+fn apply(tx: &Tx<'_>, call: &OutboxRowBatch) -> Result<Vec<OutboxRowReply>, StoreError> {
     if call.has_enqueues() {
         let bytes: usize = call.jobs().map(|job| job.payload.len()).sum();
-        check_room(tx, bytes as u64)?;
+        check_free_space(tx, bytes as u64)?;
     }
 
-    let mut applier = Applying {
+    let mut applier = OutboxRowApplier {
         tx,
         call,
         enqueues: None,
         pages: HashMap::new(),
-        changed: HashSet::new(),
-        busy: HashSet::new(),
+        changed_jobs: HashSet::new(),
+        busy_jobs: HashSet::new(),
     };
     let mut replies = Vec::with_capacity(call.rows.len());
     for command in &call.rows {
-        replies.push(applier.answer(command)?);
+        replies.push(applier.apply_row(command)?);
     }
 
     applier.end_enqueues()?;
@@ -59,65 +63,69 @@ fn apply(tx: &Tx<'_>, call: &RowCall) -> Result<Vec<RowReply>, StoreError> {
 }
 
 /// The queue and the id of a job.
-type JobPlace<'a> = (&'a Name, Option<&'a JobId>);
+type QueueAndJobId<'a> = (&'a Name, Option<&'a JobId>);
 
 /// The state of one call.
-struct Applying<'a> {
+struct OutboxRowApplier<'a> {
     tx: &'a Tx<'a>,
-    call: &'a RowCall,
+    call: &'a OutboxRowBatch,
     /// The enqueues since the last cancel or reschedule.
-    enqueues: Option<Batch<'a>>,
-    pages: HashMap<String, ResultPage>,
+    enqueues: Option<EnqueueBatch<'a>>,
+    pages: HashMap<String, OutboxResultPage>,
     /// The jobs that rows of this call have made or changed.
-    changed: HashSet<JobPlace<'a>>,
+    changed_jobs: HashSet<QueueAndJobId<'a>>,
     /// The jobs for which a row must wait. Later rows for these jobs wait too, to keep their order.
-    busy: HashSet<JobPlace<'a>>,
+    busy_jobs: HashSet<QueueAndJobId<'a>>,
 }
 
 /// The recorded results of a range of rows, which are stored as one entry of state.
-struct ResultPage {
+struct OutboxResultPage {
     text: Vec<u8>,
-    results: HashMap<RowId, RowResult>,
+    results: HashMap<OutboxRowId, OutboxRowResult>,
     has_changed: bool,
 }
 
-impl<'a> Applying<'a> {
+impl<'a> OutboxRowApplier<'a> {
     /// Applies a row and records its result. A row that was applied before gets its first result,
     /// unless it is a cancel or reschedule of a job that this call has changed.
-    fn answer(&mut self, command: &'a RowCommand) -> Result<RowReply, StoreError> {
-        let job_ref = command.action.place();
+    fn apply_row(&mut self, command: &'a OutboxRowCommand) -> Result<OutboxRowReply, StoreError> {
+        let job_ref = command.action.queue_and_id();
         // A busy row may still add a job to the batch.
         let is_last_job = match &command.action {
-            RowAction::Enqueue(job, _) => job.facts().after_batch().is_some(),
+            OutboxRowAction::Enqueue(job, _) => job.facts().after_batch().is_some(),
             _ => false,
         };
-        if self.busy.contains(&job_ref) || (is_last_job && !self.busy.is_empty()) {
-            self.busy.insert(job_ref);
-            return Ok(RowReply::Busy);
+        if self.busy_jobs.contains(&job_ref) || (is_last_job && !self.busy_jobs.is_empty()) {
+            self.busy_jobs.insert(job_ref);
+            return Ok(OutboxRowReply::Busy);
         }
 
-        let is_enqueue = matches!(command.action, RowAction::Enqueue(..));
-        let recorded = self.page(command.row)?.results.get(&command.row).copied();
+        let is_enqueue = matches!(command.action, OutboxRowAction::Enqueue(..));
+        let recorded = self
+            .result_page(command.row)?
+            .results
+            .get(&command.row)
+            .copied();
         if let Some(result) = recorded
-            && (is_enqueue || !self.changed.contains(&job_ref))
+            && (is_enqueue || !self.changed_jobs.contains(&job_ref))
         {
-            return Ok(RowReply::Result(result));
+            return Ok(OutboxRowReply::Result(result));
         }
 
         let reply = match &command.action {
-            RowAction::Enqueue(job, id_rule) => self.enqueue(command, job, *id_rule)?,
-            RowAction::Cancel(target) | RowAction::Reschedule { target, .. } => {
-                self.change(command, target)?
+            OutboxRowAction::Enqueue(job, id_rule) => self.enqueue(command, job, *id_rule)?,
+            OutboxRowAction::Cancel(target) | OutboxRowAction::Reschedule { target, .. } => {
+                self.cancel_or_reschedule(command, target)?
             }
         };
         match (reply, recorded) {
-            (RowReply::Busy, _) => _ = self.busy.insert(job_ref),
-            (RowReply::Result(result), _) if result.has_effect() => {
-                self.changed.insert(job_ref);
-                self.record(command.row, result)?;
+            (OutboxRowReply::Busy, _) => _ = self.busy_jobs.insert(job_ref),
+            (OutboxRowReply::Result(result), _) if result.has_effect() => {
+                self.changed_jobs.insert(job_ref);
+                self.record_result(command.row, result)?;
             }
-            (_, Some(first)) => return Ok(RowReply::Result(first)),
-            (RowReply::Result(result), None) => self.record(command.row, result)?,
+            (_, Some(first)) => return Ok(OutboxRowReply::Result(first)),
+            (OutboxRowReply::Result(result), None) => self.record_result(command.row, result)?,
             _ => {}
         }
         Ok(reply)
@@ -125,23 +133,23 @@ impl<'a> Applying<'a> {
 
     fn enqueue(
         &mut self,
-        command: &RowCommand,
+        command: &OutboxRowCommand,
         job: &NewJob,
-        id_rule: IdRule,
-    ) -> Result<RowReply, StoreError> {
+        id_rule: IdCollisionRule,
+    ) -> Result<OutboxRowReply, StoreError> {
         let batch = match &mut self.enqueues {
             Some(batch) => batch,
             // All of these jobs have ids.
-            none => none.insert(Batch::begin(self.tx, String::new())?),
+            none => none.insert(EnqueueBatch::begin(self.tx, String::new())?),
         };
-        let enqueued = batch.take_with_rule(0, job, Some(id_rule))?;
+        let enqueued = batch.enqueue_with_rule(0, job, Some(id_rule))?;
 
         let result = match enqueued.disposition {
-            Disposition::Created => RowResult::Created,
-            Disposition::Kept => RowResult::Kept,
-            Disposition::Replaced => RowResult::Replaced,
-            Disposition::Rescheduled => RowResult::Rescheduled,
-            Disposition::Conflict => {
+            EnqueueDisposition::Created => OutboxRowResult::Created,
+            EnqueueDisposition::Kept => OutboxRowResult::Kept,
+            EnqueueDisposition::Replaced => OutboxRowResult::Replaced,
+            EnqueueDisposition::Rescheduled => OutboxRowResult::Rescheduled,
+            EnqueueDisposition::Conflict => {
                 let job_ref = JobRef {
                     queue: job.queue.clone(),
                     id: enqueued.id,
@@ -150,55 +158,64 @@ impl<'a> Applying<'a> {
                     job.on_conflict,
                     OnConflict::Replace | OnConflict::Reschedule
                 );
-                if let Some(holder) = self.holder(&job_ref)?
+                if let Some(holder) = self.load_job(&job_ref)?
                     && moves_holder
                     && holder.job.kind == job.kind
-                    && self.is_busy(command, &holder)?
+                    && self.must_wait_for_runner(command, &holder)?
                 {
-                    return Ok(RowReply::Busy);
+                    return Ok(OutboxRowReply::Busy);
                 }
-                return Ok(RowReply::Conflict(enqueued.state, enqueued.due_ms));
+                return Ok(OutboxRowReply::Conflict(enqueued.state, enqueued.due_ms));
             }
         };
-        Ok(RowReply::Result(result))
+        Ok(OutboxRowReply::Result(result))
     }
 
-    fn change(&mut self, command: &RowCommand, target: &RowTarget) -> Result<RowReply, StoreError> {
-        if target.only_after_change && !self.changed.contains(&command.action.place()) {
-            return Ok(RowReply::Result(RowResult::Superseded));
+    fn cancel_or_reschedule(
+        &mut self,
+        command: &OutboxRowCommand,
+        target: &OutboxTargetJob,
+    ) -> Result<OutboxRowReply, StoreError> {
+        if target.only_after_change && !self.changed_jobs.contains(&command.action.queue_and_id()) {
+            return Ok(OutboxRowReply::Result(OutboxRowResult::Superseded));
         }
 
         self.end_enqueues()?;
-        let holder = self.holder(&target.job)?;
+        let holder = self.load_job(&target.job)?;
         let Some(holder) = holder.filter(|holder| target.kinds.contains(&holder.job.kind)) else {
-            return Ok(RowReply::Result(RowResult::NotFound));
+            return Ok(OutboxRowReply::Result(OutboxRowResult::NotFound));
         };
 
-        if let RowAction::Reschedule {
+        if let OutboxRowAction::Reschedule {
             due, only_sooner, ..
         } = command.action
         {
             return self.reschedule(command, &target.job, &holder, due, only_sooner);
         }
-        let cancel = Change::Cancel(self.call.retention);
-        let verdict = change_one(self.tx, &target.job, cancel, &self.call.message(command)?)?;
-        Ok(RowReply::Result(match verdict {
-            Verdict::Done | Verdict::Asked => RowResult::Cancelled,
-            Verdict::NotFound | Verdict::Conflict(_) => RowResult::TooLate,
+        let cancel = JobChange::Cancel(self.call.retention);
+        let verdict = change_one(
+            self.tx,
+            &target.job,
+            cancel,
+            &self.call.history_message(command)?,
+        )?;
+        Ok(OutboxRowReply::Result(match verdict {
+            JobChangeOutcome::Done | JobChangeOutcome::Asked => OutboxRowResult::Cancelled,
+            JobChangeOutcome::NotFound | JobChangeOutcome::Conflict(_) => OutboxRowResult::TooLate,
         }))
     }
 
     fn reschedule(
         &self,
-        command: &RowCommand,
+        command: &OutboxRowCommand,
         job: &JobRef,
-        holder: &Holder,
-        due: Due,
+        holder: &JobWithoutPayload,
+        due: DueTime,
         only_sooner: bool,
-    ) -> Result<RowReply, StoreError> {
+    ) -> Result<OutboxRowReply, StoreError> {
         let asked_ms = match due {
-            Due::In(ms) => self.tx.now_ms.saturating_add(ms),
-            Due::At(ms) => ms,
+            DueTime::In(ms) => self.tx.now_ms.saturating_add(ms),
+            DueTime::At(ms) => ms,
         };
         let keeps_time = only_sooner && holder.row.due_ms() < asked_ms;
         let due_ms = if keeps_time {
@@ -212,39 +229,47 @@ impl<'a> Applying<'a> {
             && deadline_ms < due_ms
             && !is_finished
         {
-            return Ok(RowReply::PastDeadline(deadline_ms));
+            return Ok(OutboxRowReply::PastDeadline(deadline_ms));
         }
-        if self.is_busy(command, holder)? {
-            return Ok(RowReply::Busy);
+        if self.must_wait_for_runner(command, holder)? {
+            return Ok(OutboxRowReply::Busy);
         }
 
-        let new_due = if keeps_time { Due::At(due_ms) } else { due };
-        let message = self.call.message(command)?;
-        let verdict = change_one(self.tx, job, Change::Reschedule(new_due), &message)?;
+        let new_due = if keeps_time { DueTime::At(due_ms) } else { due };
+        let message = self.call.history_message(command)?;
+        let verdict = change_one(self.tx, job, JobChange::Reschedule(new_due), &message)?;
         Ok(match verdict {
-            Verdict::Done => RowReply::Result(RowResult::Rescheduled),
-            Verdict::Asked => RowReply::Conflict(State::Scheduled, holder.row.due_ms()),
-            Verdict::NotFound | Verdict::Conflict(_) => RowReply::Result(RowResult::TooLate),
+            JobChangeOutcome::Done => OutboxRowReply::Result(OutboxRowResult::Rescheduled),
+            JobChangeOutcome::Asked => {
+                OutboxRowReply::Conflict(JobState::Scheduled, holder.row.due_ms())
+            }
+            JobChangeOutcome::NotFound | JobChangeOutcome::Conflict(_) => {
+                OutboxRowReply::Result(OutboxRowResult::TooLate)
+            }
         })
     }
 
     /// Whether the row waits for a runner that has this job. Recalls a prefetched job.
-    fn is_busy(&self, command: &RowCommand, holder: &Holder) -> Result<bool, StoreError> {
+    fn must_wait_for_runner(
+        &self,
+        command: &OutboxRowCommand,
+        holder: &JobWithoutPayload,
+    ) -> Result<bool, StoreError> {
         let Some(lease) = &holder.row.lease else {
             return Ok(false);
         };
-        if !lease.is_held(self.tx) {
-            return Ok(command.waits_for == WaitsFor::AnyLease);
+        if !lease.is_prefetched(self.tx) {
+            return Ok(command.waits_for == LeaseWaitPolicy::AnyLease);
         }
 
         lease.request_recall(self.tx, RecallAction::Release)?;
         self.tx.wake_session(&lease.session)?;
-        Ok(command.waits_for != WaitsFor::Nothing)
+        Ok(command.waits_for != LeaseWaitPolicy::Nothing)
     }
 
-    fn holder(&self, job: &JobRef) -> Result<Option<Holder>, StoreError> {
-        match locate(self.tx, job)? {
-            Some(record) => Holder::load(self.tx, record),
+    fn load_job(&self, job: &JobRef) -> Result<Option<JobWithoutPayload>, StoreError> {
+        match find_record(self.tx, job)? {
+            Some(record) => JobWithoutPayload::load(self.tx, record),
             None => Ok(None),
         }
     }
@@ -257,27 +282,32 @@ impl<'a> Applying<'a> {
     }
 
     /// The page that has this row's result. It is loaded on first use.
-    fn page(&mut self, row: RowId) -> Result<&mut ResultPage, StoreError> {
+    fn result_page(&mut self, row: OutboxRowId) -> Result<&mut OutboxResultPage, StoreError> {
         let vacant = match self.pages.entry(self.call.page_key(row)) {
             Entry::Occupied(page) => return Ok(page.into_mut()),
             Entry::Vacant(vacant) => vacant,
         };
 
-        let stored = entry(self.tx, &Bucket::OutboxResults.name(), vacant.key())?;
+        let stored =
+            load_state_entry(self.tx, &ReservedBucket::OutboxResults.name(), vacant.key())?;
         let text = stored
             .map(|stored| stored.value.to_vec())
             .unwrap_or_default();
-        Ok(vacant.insert(ResultPage {
-            results: read_page(&text),
+        Ok(vacant.insert(OutboxResultPage {
+            results: parse_result_page(&text),
             text,
             has_changed: false,
         }))
     }
 
-    fn record(&mut self, row: RowId, result: RowResult) -> Result<(), StoreError> {
-        let page = self.page(row)?;
+    fn record_result(
+        &mut self,
+        row: OutboxRowId,
+        result: OutboxRowResult,
+    ) -> Result<(), StoreError> {
+        let page = self.result_page(row)?;
         if page.results.insert(row, result) != Some(result) {
-            page.text.extend(page_line(row, result).bytes());
+            page.text.extend(format_result_line(row, result).bytes());
             page.has_changed = true;
         }
         Ok(())
@@ -288,11 +318,11 @@ impl<'a> Applying<'a> {
             return Ok(());
         }
 
-        let version = self.tx.next_number()?;
-        let mut bucket = Held::load(self.tx, &Bucket::OutboxResults.name())?;
+        let version = self.tx.next_sequence_number()?;
+        let mut bucket = StateBucketWriter::load(self.tx, &ReservedBucket::OutboxResults.name())?;
         for (key, page) in self.pages.iter().filter(|(_, page)| page.has_changed) {
             bucket.put(self.tx, key, Some(&page.text), version)?;
         }
-        bucket.save(self.tx)
+        bucket.save_size(self.tx)
     }
 }

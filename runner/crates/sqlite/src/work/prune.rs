@@ -2,54 +2,57 @@
 
 use async_trait::async_trait;
 use hourhand_core::names::Name;
-use hourhand_store::{PruneJobs, Pruned, StoreError};
+use hourhand_store::{PruneJobs, PruneProgress, StoreError};
 
 use super::subscriber::trim_signals;
 use crate::SqliteStore;
-use crate::file::database::Durable;
+use crate::file::database::NeedsFsync;
 use crate::file::tx::Tx;
-use crate::records::journals::drop_old_journals;
-use crate::tables::finish::{Gone, LaneIdRange, expired, forget, remembered, trim_memory};
+use crate::records::journals::delete_old_journals;
+use crate::tables::finish::{
+    FinishedJobRemover, LaneIdRange, evict_remembered_ids, expired_jobs, forget_id,
+    remembered_ids_expiring_by,
+};
 use crate::tables::lane_heads::earlier_of;
 
 /// Most jobs, and most ids, that one call removes.
-const JOBS: u64 = 500;
+const REMOVALS_MAX: u64 = 500;
 /// Lanes that one call looks at.
-const LANES: u64 = 500;
+const LANES_PER_CALL: u64 = 500;
 /// Pages that one call returns to the disk.
-const PAGES_GIVEN_BACK: u32 = 500;
+const VACUUM_PAGES_MAX: u32 = 500;
 /// Free pages that the file keeps for later use.
-const PAGES_KEPT: u64 = 2_000;
+const FREE_PAGES_KEPT: u64 = 2_000;
 /// Each call evicts remembered ids as if it had added this many more, so that an excess shrinks in
 /// an idle store too.
 const EXTRA_ID_EVICTIONS: u64 = 100;
 
 /// The progress of the current pass over all lanes.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Round {
+pub(crate) struct PrunePassProgress {
     /// The last lane that was looked at.
-    after: i64,
+    last_lane: i64,
     /// The earliest expiry found so far in this pass, in milliseconds since 1970.
-    next_end: Option<u64>,
+    next_expiry_ms: Option<u64>,
 }
 
-impl Default for Round {
+impl Default for PrunePassProgress {
     fn default() -> Self {
         // Lanes for jobs with keys have numbers below 0.
         Self {
-            after: i64::MIN,
-            next_end: None,
+            last_lane: i64::MIN,
+            next_expiry_ms: None,
         }
     }
 }
 
 #[async_trait]
 impl PruneJobs for SqliteStore {
-    async fn prune(&self) -> Result<Pruned, StoreError> {
+    async fn prune(&self) -> Result<PruneProgress, StoreError> {
         let round = *self.prune_round.lock();
         let (pruned, round) = self
             .database
-            .write(Durable::No, move |tx| prune(tx, round))
+            .write(NeedsFsync::No, move |tx| prune(tx, round))
             .await?;
         *self.prune_round.lock() = round;
         Ok(pruned)
@@ -57,7 +60,7 @@ impl PruneJobs for SqliteStore {
 }
 
 /// The dead letters that limits have ever removed, by queue.
-fn dead_dropped(tx: &Tx<'_>, lanes: LaneIdRange) -> Result<Vec<(Name, u64)>, StoreError> {
+fn dropped_dead_letters(tx: &Tx<'_>, lanes: LaneIdRange) -> Result<Vec<(Name, u64)>, StoreError> {
     let rows = tx.rows(
         "SELECT name, dropped FROM lanes CROSS JOIN queues USING (queue) WHERE lane > ?1 AND lane <= ?2 AND ns = ?3",
         (lanes.after, lanes.last, tx.ns),
@@ -71,31 +74,34 @@ fn dead_dropped(tx: &Tx<'_>, lanes: LaneIdRange) -> Result<Vec<(Name, u64)>, Sto
 
 /// Removes expired jobs and ids, and returns free pages to the disk, up to a bound. Returns also where the round
 /// continues.
-fn prune(tx: &Tx<'_>, mut round: Round) -> Result<(Pruned, Round), StoreError> {
-    if tx.correcting {
-        let pruned = Pruned {
+fn prune(
+    tx: &Tx<'_>,
+    mut round: PrunePassProgress,
+) -> Result<(PruneProgress, PrunePassProgress), StoreError> {
+    if tx.is_correcting_clock {
+        let pruned = PruneProgress {
             more: true,
             again_ms: Some(0),
-            ..Pruned::default()
+            ..PruneProgress::default()
         };
         return Ok((pruned, round));
     }
 
     let last_lane = tx.row(
         "SELECT lane FROM lanes WHERE lane > ?1 ORDER BY lane LIMIT 1 OFFSET ?2",
-        (round.after, LANES - 1),
+        (round.last_lane, LANES_PER_CALL - 1),
         |row| row.get::<_, i64>(0),
     )?;
     let lanes = LaneIdRange {
-        after: round.after,
+        after: round.last_lane,
         last: last_lane.unwrap_or(i64::MAX),
     };
     let mut pruned = remove_expired(tx, lanes)?;
     let has_vacuumed = vacuum_if_needed(tx)?;
 
     if !pruned.more {
-        round.next_end = earlier_of(round.next_end, next_end(tx, lanes)?);
-        round.after = lanes.last;
+        round.next_expiry_ms = earlier_of(round.next_expiry_ms, earliest_expiry_ms(tx, lanes)?);
+        round.last_lane = lanes.last;
         pruned.round = last_lane.is_none();
         // Where jobs were removed, there are probably more.
         pruned.more = !pruned.round && pruned.jobs > 0;
@@ -103,42 +109,45 @@ fn prune(tx: &Tx<'_>, mut round: Round) -> Result<(Pruned, Round), StoreError> {
 
     let is_round_complete = pruned.round;
     pruned.again_ms = if is_round_complete && !has_vacuumed {
-        round.next_end.map(|at_ms| at_ms.saturating_sub(tx.now_ms))
+        round
+            .next_expiry_ms
+            .map(|at_ms| at_ms.saturating_sub(tx.now_ms))
     } else {
         Some(0)
     };
     if is_round_complete {
-        round = Round::default();
+        round = PrunePassProgress::default();
     }
     Ok((pruned, round))
 }
 
 /// Removes expired jobs of these lanes, and old ids, signals and journals, each up to a bound.
-fn remove_expired(tx: &Tx<'_>, lanes: LaneIdRange) -> Result<Pruned, StoreError> {
-    let mut pruned = Pruned::default();
+fn remove_expired(tx: &Tx<'_>, lanes: LaneIdRange) -> Result<PruneProgress, StoreError> {
+    let mut pruned = PruneProgress::default();
 
-    let found = expired(tx, lanes, JOBS)?;
+    let found = expired_jobs(tx, lanes, REMOVALS_MAX)?;
     pruned.jobs += found.jobs.len() as u64;
-    let mut remover = Gone::default();
-    remover.drop(tx, found.jobs)?;
-    let newly_remembered = remover.count(tx)?;
+    let mut remover = FinishedJobRemover::default();
+    remover.remove(tx, found.jobs)?;
+    let newly_remembered = remover.write_counts(tx)?;
 
-    for (queue, id) in remembered(tx, tx.now_ms, JOBS)? {
-        forget(tx, queue, &id)?;
+    for (queue, id) in remembered_ids_expiring_by(tx, tx.now_ms, REMOVALS_MAX)? {
+        forget_id(tx, queue, &id)?;
         pruned.ids += 1;
     }
-    trim_memory(
+    evict_remembered_ids(
         tx,
         tx.id_memory.bytes,
         newly_remembered + EXTRA_ID_EVICTIONS,
     )?;
 
     trim_signals(tx)?;
-    drop_old_journals(tx)?;
+    delete_old_journals(tx)?;
 
-    pruned.dead_dropped = dead_dropped(tx, lanes)?;
+    pruned.dead_dropped = dropped_dead_letters(tx, lanes)?;
     let id_bytes = tx.number("SELECT id_bytes FROM namespaces WHERE ns = ?1", [tx.ns])?;
-    pruned.more = found.may_have_more || pruned.ids >= JOBS || id_bytes > tx.id_memory.bytes;
+    pruned.more =
+        found.may_have_more || pruned.ids >= REMOVALS_MAX || id_bytes > tx.id_memory.bytes;
     Ok(pruned)
 }
 
@@ -147,18 +156,18 @@ fn vacuum_if_needed(tx: &Tx<'_>) -> Result<bool, StoreError> {
     let free_pages = tx
         .connection()
         .pragma_query_value(None, "freelist_count", |row| row.get::<_, u64>(0))
-        .map_err(|error| tx.error(&error))?;
-    if free_pages <= PAGES_KEPT {
+        .map_err(|error| tx.convert_error(&error))?;
+    if free_pages <= FREE_PAGES_KEPT {
         return Ok(false);
     }
 
-    let sql = format!("PRAGMA incremental_vacuum({PAGES_GIVEN_BACK})");
+    let sql = format!("PRAGMA incremental_vacuum({VACUUM_PAGES_MAX})");
     tx.rows(&sql, [], |_| Ok(()))?;
     Ok(true)
 }
 
 /// When the next finished job of some lanes expires, or the first remembered id.
-fn next_end(tx: &Tx<'_>, lanes: LaneIdRange) -> Result<Option<u64>, StoreError> {
+fn earliest_expiry_ms(tx: &Tx<'_>, lanes: LaneIdRange) -> Result<Option<u64>, StoreError> {
     let job_expiry_ms = tx.row(
         "SELECT min((SELECT expire_ms FROM past WHERE past.lane = lanes.lane AND expire_ms > ?4 \
          ORDER BY expire_ms LIMIT 1)) FROM lanes CROSS JOIN queues USING (queue) WHERE lane > ?1 AND lane <= ?2 AND ns = ?3",

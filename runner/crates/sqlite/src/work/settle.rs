@@ -5,26 +5,26 @@
 use std::collections::HashMap;
 
 use async_trait::async_trait;
-use hourhand_core::job::{DELAY_MS_MAX, State};
+use hourhand_core::job::{DELAY_MS_MAX, JobState};
 use hourhand_core::outcome::Outcome;
 use hourhand_store::checks::check_settlements;
 use hourhand_store::history::event_text;
 use hourhand_store::work::skipped_children;
-use hourhand_store::{SettleJobs, Settled, Settlement, StoreError};
+use hourhand_store::{SettleJobs, SettleReply, Settlement, StoreError};
 
-use super::commit::{Committed, commit};
-use super::logs::open_life;
+use super::commit::{EffectsCommitOutcome, commit_effects};
+use super::logs::start_log_series;
 use crate::SqliteStore;
-use crate::file::database::Durable;
-use crate::file::tx::{LaneNumbers, Tx};
-use crate::tables::finish::{Finished, Policy};
-use crate::tables::lane_heads::Heads;
-use crate::tables::rates::give_back;
-use crate::tables::rows::{JobRow, LeaseRow, PastRow};
+use crate::file::database::NeedsFsync;
+use crate::file::tx::{LaneRowIds, Tx};
+use crate::tables::finish::{JobFinisher, RetentionPolicy};
+use crate::tables::lane_heads::WaitingJobInserter;
+use crate::tables::rates::refund_rates;
+use crate::tables::rows::{JobHistoryRow, JobRow, LeaseRow};
 
 #[async_trait]
 impl SettleJobs for SqliteStore {
-    async fn settle(&self, settlements: &[Settlement]) -> Result<Vec<Settled>, StoreError> {
+    async fn settle(&self, settlements: &[Settlement]) -> Result<Vec<SettleReply>, StoreError> {
         if settlements.is_empty() {
             return Ok(Vec::new());
         }
@@ -32,54 +32,56 @@ impl SettleJobs for SqliteStore {
 
         let settlements = settlements.to_vec();
         self.database
-            .write(Durable::Yes, move |tx| settle_all(tx, &settlements))
+            .write(NeedsFsync::Yes, move |tx| settle_all(tx, &settlements))
             .await
     }
 }
 
 /// The validity of a settlement, determined before any is written.
-enum Worth {
+enum SettlementValidity {
     /// Its lease is held.
-    Valid(LeaseRow, LaneNumbers),
+    Valid(LeaseRow, LaneRowIds),
     /// An earlier call settled this lease, with this answer.
-    Again(Settled),
+    AlreadySettled(SettleReply),
     /// The settlement with this index in the same call has the same lease.
-    AsBefore(usize),
+    DuplicateOf(usize),
     Stale,
 }
 
 /// The prefix of the stored session, repeated once for each consecutive conflict. No session id begins with it.
-const CONFLICTED: char = '\u{1e}';
+const CONFLICT_MARK: char = '\u{1e}';
 /// The wait doubles for this many conflicts after the first: see [`conflict_wait_ms`].
-const CONFLICTS_COUNTED: usize = 10;
+const CONFLICT_DOUBLINGS_MAX: usize = 10;
 /// Half of the wait after the second conflict in a row, in milliseconds.
 const CONFLICT_BASE_WAIT_MS: u64 = 10;
 /// A prime that spreads consecutive lease tokens over the range of the jitter.
 const JITTER_MULTIPLIER: u64 = 7_919;
 
-fn settle_all(tx: &Tx<'_>, settlements: &[Settlement]) -> Result<Vec<Settled>, StoreError> {
+fn settle_all(tx: &Tx<'_>, settlements: &[Settlement]) -> Result<Vec<SettleReply>, StoreError> {
     let validities = check_all_validities(tx, settlements)?;
 
-    let mut writer = Writing {
+    let mut writer = SettlementWriter {
         tx,
-        heads: Heads::default(),
-        finished: Finished::default(),
-        counts: HashMap::new(),
+        inserter: WaitingJobInserter::default(),
+        finisher: JobFinisher::default(),
+        counts_by_queue: HashMap::new(),
     };
-    let mut answers: Vec<Settled> = Vec::with_capacity(validities.len());
+    let mut answers: Vec<SettleReply> = Vec::with_capacity(validities.len());
     let mut stale = 0;
     for (settlement, validity) in settlements.iter().zip(validities) {
         let answer = match validity {
-            Worth::Valid(lease, lane) => writer.settle(settlement, &lease, lane)?,
-            Worth::Again(answer) => answer,
+            SettlementValidity::Valid(lease, lane) => writer.settle(settlement, &lease, lane)?,
+            SettlementValidity::AlreadySettled(answer) => answer,
             // A conflict is only possible with effects.
-            Worth::AsBefore(first) => match (answers[first], settlement.commits()) {
-                (Settled::Conflict, None) => Settled::Stale,
-                (answer, _) => answer,
-            },
-            Worth::Stale => Settled::Stale,
+            SettlementValidity::DuplicateOf(first) => {
+                match (answers[first], settlement.commits()) {
+                    (SettleReply::Conflict, None) => SettleReply::Stale,
+                    (answer, _) => answer,
+                }
+            }
+            SettlementValidity::Stale => SettleReply::Stale,
         };
-        if answer == Settled::Stale {
+        if answer == SettleReply::Stale {
             stale += 1;
         }
         answers.push(answer);
@@ -96,16 +98,21 @@ fn settle_all(tx: &Tx<'_>, settlements: &[Settlement]) -> Result<Vec<Settled>, S
 }
 
 /// The validity of each settlement, including whether it repeats an earlier one in the list.
-fn check_all_validities(tx: &Tx<'_>, settlements: &[Settlement]) -> Result<Vec<Worth>, StoreError> {
+fn check_all_validities(
+    tx: &Tx<'_>,
+    settlements: &[Settlement],
+) -> Result<Vec<SettlementValidity>, StoreError> {
     let mut valid_index_by_record: HashMap<u64, usize> = HashMap::new();
     let mut validities = Vec::with_capacity(settlements.len());
 
     for (index, settlement) in settlements.iter().enumerate() {
         let validity = match valid_index_by_record.get(&settlement.lease.record) {
-            Some(&first) if settlements[first].lease == settlement.lease => Worth::AsBefore(first),
-            _ => worth(tx, index, settlement)?,
+            Some(&first) if settlements[first].lease == settlement.lease => {
+                SettlementValidity::DuplicateOf(first)
+            }
+            _ => check_validity(tx, index, settlement)?,
         };
-        if matches!(validity, Worth::Valid(..)) {
+        if matches!(validity, SettlementValidity::Valid(..)) {
             valid_index_by_record.insert(settlement.lease.record, index);
         }
         validities.push(validity);
@@ -114,11 +121,15 @@ fn check_all_validities(tx: &Tx<'_>, settlements: &[Settlement]) -> Result<Vec<W
 }
 
 /// Compares a settlement's lease with the job's current lease, and then with its last settled one.
-fn worth(tx: &Tx<'_>, index: usize, settlement: &Settlement) -> Result<Worth, StoreError> {
+fn check_validity(
+    tx: &Tx<'_>,
+    index: usize,
+    settlement: &Settlement,
+) -> Result<SettlementValidity, StoreError> {
     let lease = &settlement.lease;
     if let Some(found) = LeaseRow::load_matching(tx, lease)? {
         return match tx.find_lane(&settlement.lane)? {
-            Some(lane) if lane.lane == found.lane => Ok(Worth::Valid(found, lane)),
+            Some(lane) if lane.lane == found.lane => Ok(SettlementValidity::Valid(found, lane)),
             _ => Err(StoreError::Invalid(format!(
                 "settlement {index} of another lane than its job has"
             ))),
@@ -136,29 +147,29 @@ fn worth(tx: &Tx<'_>, index: usize, settlement: &Settlement) -> Result<Worth, St
         },
     )?;
     let Some((Some(session), Some(token))) = settled else {
-        return Ok(Worth::Stale);
+        return Ok(SettlementValidity::Stale);
     };
     if token != lease.token {
-        return Ok(Worth::Stale);
+        return Ok(SettlementValidity::Stale);
     }
     if session == *lease.session.0 {
-        return Ok(Worth::Again(Settled::Done));
+        return Ok(SettlementValidity::AlreadySettled(SettleReply::Done));
     }
 
-    let was_conflict = session.starts_with(CONFLICTED)
-        && session.trim_start_matches(CONFLICTED) == &*lease.session.0;
+    let was_conflict = session.starts_with(CONFLICT_MARK)
+        && session.trim_start_matches(CONFLICT_MARK) == &*lease.session.0;
     if was_conflict && settlement.commits().is_some() {
-        return Ok(Worth::Again(Settled::Conflict));
+        return Ok(SettlementValidity::AlreadySettled(SettleReply::Conflict));
     }
-    Ok(Worth::Stale)
+    Ok(SettlementValidity::Stale)
 }
 
 /// Writes the valid settlements of one call.
-struct Writing<'a> {
+struct SettlementWriter<'a> {
     tx: &'a Tx<'a>,
-    heads: Heads,
-    finished: Finished,
-    counts: HashMap<i64, AttemptCounts>,
+    inserter: WaitingJobInserter,
+    finisher: JobFinisher,
+    counts_by_queue: HashMap<i64, AttemptCounts>,
 }
 
 #[derive(Default)]
@@ -167,47 +178,49 @@ struct AttemptCounts {
     failed: u64,
 }
 
-impl Writing<'_> {
+impl SettlementWriter<'_> {
     /// Commits a settlement's effects, deletes its lease, and writes its outcome.
     fn settle(
         &mut self,
         settlement: &Settlement,
         lease: &LeaseRow,
-        lane: LaneNumbers,
-    ) -> Result<Settled, StoreError> {
+        lane: LaneRowIds,
+    ) -> Result<SettleReply, StoreError> {
         let tx = self.tx;
 
         // Commit the effects before the job ends, because its record may be removed then.
         let mut conflict = None;
         let mut skipped_note = String::new();
         if let Some(effects) = settlement.commits() {
-            match commit(tx, settlement, effects)? {
-                Committed::Conflict(reason) => conflict = Some(reason),
-                Committed::Done { skipped } => skipped_note = skipped_children::text(&skipped),
+            match commit_effects(tx, settlement, effects)? {
+                EffectsCommitOutcome::Conflict(reason) => conflict = Some(reason),
+                EffectsCommitOutcome::Done { skipped } => {
+                    skipped_note = skipped_children::text(&skipped)
+                }
             }
         }
         if !skipped_note.is_empty() {
             skipped_children::log(settlement, &skipped_note);
         }
         let answer = match conflict {
-            Some(_) => Settled::Conflict,
-            None => Settled::Done,
+            Some(_) => SettleReply::Conflict,
+            None => SettleReply::Done,
         };
 
         lease.delete(tx)?;
         if settlement.run.is_none() {
-            give_back(tx, lease)?;
+            refund_rates(tx, lease)?;
         }
 
         // If the job's record is lost, deleting the lease is all there is to do.
-        if let Some(job) = JobRow::load_unleased(tx, lease.record, lane)? {
+        if let Some(job) = JobRow::load_without_lease(tx, lease.record, lane)? {
             self.write_outcome(settlement, lease, &job, conflict, &skipped_note)?;
         }
         Ok(answer)
     }
 
     fn count_outcome(&mut self, queue: i64, outcome: &Outcome) {
-        let counts = self.counts.entry(queue).or_default();
+        let counts = self.counts_by_queue.entry(queue).or_default();
         match outcome {
             Outcome::Completed { .. } => counts.completed += 1,
             Outcome::Retry { .. } | Outcome::Dead { .. } => counts.failed += 1,
@@ -234,9 +247,9 @@ impl Writing<'_> {
         self.count_outcome(job.queue, outcome);
 
         let mut past = job.past_or_from_lease(lease);
-        let earlier_conflicts = conflicts_of(&past);
+        let earlier_conflicts = consecutive_conflicts(&past);
         let conflict_marks = if is_conflict {
-            earlier_conflicts.min(CONFLICTS_COUNTED) + 1
+            earlier_conflicts.min(CONFLICT_DOUBLINGS_MAX) + 1
         } else {
             0
         };
@@ -251,7 +264,7 @@ impl Writing<'_> {
             past.attempt = attempts_made;
         }
 
-        add_event(tx, &mut past, settlement, outcome, skipped_note);
+        append_settlement_event(tx, &mut past, settlement, outcome, skipped_note);
         past.started |= settlement.is_start();
 
         let state = match outcome {
@@ -260,15 +273,15 @@ impl Writing<'_> {
                     .as_ref()
                     .filter(|result| !result.is_empty())
                     .map(|result| result.to_vec());
-                State::Completed
+                JobState::Completed
             }
-            Outcome::Dead { .. } => State::Dead,
-            Outcome::Cancelled | Outcome::NotStarted { .. } => State::Cancelled,
+            Outcome::Dead { .. } => JobState::Dead,
+            Outcome::Cancelled | Outcome::NotStarted { .. } => JobState::Cancelled,
             // A job that was cancelled while it ran does not come back.
-            _ if lease.wants_cancel() => {
+            _ if lease.is_cancel_requested() => {
                 past.attempt = attempts_made;
-                past.note(tx, "cancelled", "");
-                State::Cancelled
+                past.append_event(tx, "cancelled", "");
+                JobState::Cancelled
             }
             _ => {
                 // Only consecutive crashes count (rule 11). Any run that finished resets them, even one in conflict.
@@ -282,30 +295,30 @@ impl Writing<'_> {
                         .then(|| tx.now_ms + conflict_wait_ms(earlier_conflicts, lease.token))
                 } else if settlement.is_step() {
                     // The next step has its own logs and attempts.
-                    open_life(tx, job.record)?;
+                    start_log_series(tx, job.record)?;
                     past.attempt = 0;
                     settlement.fixed_due_ms().map(|ms| ms.max(tx.now_ms))
                 } else {
                     settlement.fixed_due_ms()
                 };
-                return self.send_back(job, lease, past, outcome, due_ms);
+                return self.return_to_lane(job, lease, past, outcome, due_ms);
             }
         };
 
-        let policy = Policy {
+        let policy = RetentionPolicy {
             retention: settlement.retention,
-            memory: settlement.id_memory,
+            id_memory: settlement.id_memory,
         };
-        self.finished
-            .finish(tx, job.ending(), &mut past, state, policy)
+        self.finisher
+            .finish(tx, job.to_finish(), &mut past, state, policy)
     }
 
     /// Puts a job back into its lane. Without `due_ms`, a released job keeps its due time.
-    fn send_back(
+    fn return_to_lane(
         &mut self,
         job: &JobRow,
         lease: &LeaseRow,
-        mut past: PastRow,
+        mut past: JobHistoryRow,
         outcome: &Outcome,
         due_ms: Option<u64>,
     ) -> Result<(), StoreError> {
@@ -326,13 +339,14 @@ impl Writing<'_> {
         }
 
         past.save(tx, job.record)?;
-        self.heads.put(tx, &job.waiting_with(&past, anchor))
+        self.inserter
+            .insert(tx, &job.waiting_row_with(&past, anchor))
     }
 
     /// Writes the queues' counters, applies retention, and wakes the lanes.
     fn end(self) -> Result<(), StoreError> {
         let tx = self.tx;
-        for (queue, AttemptCounts { completed, failed }) in self.counts {
+        for (queue, AttemptCounts { completed, failed }) in self.counts_by_queue {
             if completed + failed > 0 {
                 tx.exec(
                     "UPDATE queues SET completed = completed + ?2, failed = failed + ?3 WHERE queue = ?1",
@@ -341,15 +355,15 @@ impl Writing<'_> {
             }
         }
 
-        self.finished.retain(tx)?;
-        self.heads.signal(tx)
+        self.finisher.apply_retention(tx)?;
+        self.inserter.wake_lanes(tx)
     }
 }
 
 /// Copies a settled lease into the job's history row, so that a repeated settlement is recognised.
-fn record_settled_lease(past: &mut PastRow, lease: &LeaseRow, conflict_marks: usize) {
-    let marks: String = std::iter::repeat_n(CONFLICTED, conflict_marks).collect();
-    past.settled = Some((marks + &lease.session, lease.token));
+fn record_settled_lease(past: &mut JobHistoryRow, lease: &LeaseRow, conflict_marks: usize) {
+    let marks: String = std::iter::repeat_n(CONFLICT_MARK, conflict_marks).collect();
+    past.last_settled_lease = Some((marks + &lease.session, lease.token));
 
     past.max_attempts = lease.max_attempts;
     past.attempt = lease.attempt;
@@ -358,25 +372,25 @@ fn record_settled_lease(past: &mut PastRow, lease: &LeaseRow, conflict_marks: us
 }
 
 /// The number of conflicts in a row, by the marks before the last settled session.
-fn conflicts_of(past: &PastRow) -> usize {
-    let Some((session, _)) = &past.settled else {
+fn consecutive_conflicts(past: &JobHistoryRow) -> usize {
+    let Some((session, _)) = &past.last_settled_lease else {
         return 0;
     };
-    session.chars().take_while(|c| *c == CONFLICTED).count()
+    session.chars().take_while(|c| *c == CONFLICT_MARK).count()
 }
 
 /// The backoff after a repeated conflict, in milliseconds: 20 ms, doubling up to 10 s. Jitter adds up to 100 %, so that
 /// the jobs don't collide again. Keep in sync with lua/work/commit.lua.
 fn conflict_wait_ms(conflicts: usize, token: u64) -> u64 {
-    let wait_ms = CONFLICT_BASE_WAIT_MS << conflicts.min(CONFLICTS_COUNTED);
+    let wait_ms = CONFLICT_BASE_WAIT_MS << conflicts.min(CONFLICT_DOUBLINGS_MAX);
     let jitter_ms = (token % wait_ms) * JITTER_MULTIPLIER % wait_ms;
     wait_ms + jitter_ms
 }
 
 /// Adds the settlement's event to the history, and appends `note` to its message.
-fn add_event(
+fn append_settlement_event(
     tx: &Tx<'_>,
-    past: &mut PastRow,
+    past: &mut JobHistoryRow,
     settlement: &Settlement,
     outcome: &Outcome,
     note: &str,
@@ -394,8 +408,8 @@ fn add_event(
     };
     let attempt = past.attempt;
     if letter == "R" {
-        past.add(&format!("R{attempt}\u{1f}{fields}"));
+        past.append_raw_event(&format!("R{attempt}\u{1f}{fields}"));
     } else {
-        past.add(&format!("E{attempt}\u{1f}{}\u{1f}{fields}", tx.now_us));
+        past.append_raw_event(&format!("E{attempt}\u{1f}{}\u{1f}{fields}", tx.now_us));
     }
 }

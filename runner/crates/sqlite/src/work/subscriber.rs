@@ -1,7 +1,7 @@
 //! Delivers wake-up signals. A call inserts signals as rows in its own transaction, and a subscriber reads the new rows.
 //!
 //! The subscriber checks when this process has signalled, and when inotify reports a change of the write-ahead log. Not
-//! every file system supports that, so it also polls every [`LOOK_EVERY`], or less often once inotify has reported an
+//! every file system supports that, so it also polls every [`POLL_INTERVAL`], or less often once inotify has reported an
 //! event. A check reads a counter in shared memory, and queries the table only if the counter has changed.
 //!
 //! After committing a signal, a program updates the log's timestamp. Watching writes would not work: inotify reports a
@@ -16,68 +16,62 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{Receiver, RecvTimeoutError, SyncSender};
 use std::time::Duration;
 
-use hourhand_core::troubles::Trouble;
-use hourhand_store::{SessionId, StoreError, Wake, WakeSignals};
+use hourhand_core::troubles::RunnerProblemKind;
+use hourhand_store::{SessionId, StoreError, WakeSignal, WakeSignals};
 use inotify::{EventMask, Inotify, WatchDescriptor, WatchMask, Watches};
 use rusqlite::Connection;
 use tokio::sync::mpsc;
 use tokio::sync::mpsc::error::TrySendError;
 
 use crate::SqliteStore;
-use crate::file::database::Shared;
+use crate::file::database::ConnectionPool;
 use crate::file::errors::store_error;
 use crate::file::tx::Tx;
 use crate::tables::lanes::parse_lane;
 
-/// The capacity of the channel to the receiver. On overflow, the receiver gets `Wake::Missed` and checks all lanes.
-const WAITING_MAX: usize = 1_024;
+/// The capacity of the channel to the receiver. On overflow, the receiver gets `WakeSignal::Missed` and checks all lanes.
+const CHANNEL_CAPACITY: usize = 1_024;
 /// The polling interval for signals of other processes, if the file system reports no changes.
-const LOOK_EVERY: Duration = Duration::from_millis(40);
+const POLL_INTERVAL: Duration = Duration::from_millis(40);
 /// The polling interval if the file system does report changes. Heartbeats check for lost signals equally often.
-const LOOK_EVERY_HEARD: Duration = Duration::from_secs(1);
+const POLL_INTERVAL_WITH_INOTIFY: Duration = Duration::from_secs(1);
 /// Signals that are kept for slow subscribers.
 const SIGNALS_KEPT: u64 = 4_096;
 /// The pause before the next attempt to open the file.
-const PAUSE: Duration = Duration::from_millis(500);
+const REOPEN_DELAY: Duration = Duration::from_millis(500);
 
 impl WakeSignals for SqliteStore {
-    fn wakes(&self) -> mpsc::Receiver<Wake> {
-        let (sender, receiver) = mpsc::channel(WAITING_MAX);
-        let pool = Arc::clone(&self.database.shared);
+    fn wakes(&self) -> mpsc::Receiver<WakeSignal> {
+        let (sender, receiver) = mpsc::channel(CHANNEL_CAPACITY);
+        let pool = Arc::clone(&self.database.pool);
         let spawned = std::thread::Builder::new()
             .name("sqlite-wakes".to_owned())
-            .spawn(move || {
-                Listener {
-                    shared: pool,
-                    sender,
-                }
-                .listen()
-            });
+            .spawn(move || WakeSignalListener { pool, sender }.listen());
 
         if let Err(error) = spawned {
             tracing::warn!(
                 "cannot listen to wake-ups, so jobs may start up to a second late: {error}"
             );
-            Trouble::Resources.begin("the thread for wake-ups", error);
+            RunnerProblemKind::Resources.begin("the thread for wake-ups", error);
         }
         receiver
     }
 }
 
-struct Listener {
-    shared: Arc<Shared>,
-    sender: mpsc::Sender<Wake>,
+struct WakeSignalListener {
+    pool: Arc<ConnectionPool>,
+    sender: mpsc::Sender<WakeSignal>,
 }
 
-impl Listener {
+impl WakeSignalListener {
     /// Runs until the receiver is dropped.
     fn listen(self) {
-        let (notifier, notifications) = self.shared.listen();
+        let (notifier, notifications) = self.pool.add_listener();
         while !self.sender.is_closed() {
             // If the file cannot be opened, the runner's own calls fail too, and report it.
             let _ = self.relay(&notifier, &notifications);
-            if notifications.recv_timeout(PAUSE) == Err(RecvTimeoutError::Disconnected) {
-                std::thread::sleep(PAUSE);
+            if notifications.recv_timeout(REOPEN_DELAY) == Err(RecvTimeoutError::Disconnected) {
+                std::thread::sleep(REOPEN_DELAY);
             }
         }
     }
@@ -88,53 +82,59 @@ impl Listener {
         notifier: &SyncSender<()>,
         notifications: &Receiver<()>,
     ) -> Result<(), StoreError> {
-        let opened = self.shared.open()?;
+        let opened = self.pool.open()?;
         let inotify_works = Arc::new(AtomicBool::new(false));
-        let _watch = Ear::open(
-            &opened.paths.log,
+        let _watch = InotifyWatch::open(
+            &opened.paths.wal,
             notifier.clone(),
             Arc::clone(&inotify_works),
         );
         // Test whether inotify reports a touch on this file system.
-        touch(&opened.paths.log);
+        touch_wal(&opened.paths.wal);
 
         let connection = &opened.connection;
-        let fail = |error: rusqlite::Error| store_error(&error, &self.shared.path);
-        let mut last_id = last_signal(connection).map_err(fail)?;
+        let fail = |error: rusqlite::Error| store_error(&error, &self.pool.path);
+        let mut last_id = last_signal_id(connection).map_err(fail)?;
         let mut seen_version = None;
         // Send `Missed` first, even if that blocks: until the receiver has it, other signals don't matter.
-        if self.sender.blocking_send(Wake::Missed).is_err() {
+        if self.sender.blocking_send(WakeSignal::Missed).is_err() {
             return Ok(());
         }
 
         // Stop when the file is replaced or deleted: the old file gets no more writes.
-        while !self.sender.is_closed() && !opened.is_left() {
+        while !self.sender.is_closed() && !opened.is_outdated() {
             let current_version = data_version(connection).map_err(fail)?;
             if seen_version != Some(current_version) {
                 seen_version = Some(current_version);
-                let missed = self.hand_on(connection, &mut last_id).map_err(fail)?;
-                if missed && self.sender.blocking_send(Wake::Missed).is_err() {
+                let missed = self
+                    .forward_new_signals(connection, &mut last_id)
+                    .map_err(fail)?;
+                if missed && self.sender.blocking_send(WakeSignal::Missed).is_err() {
                     return Ok(());
                 }
             }
 
             let interval = if inotify_works.load(Ordering::Relaxed) {
-                LOOK_EVERY_HEARD
+                POLL_INTERVAL_WITH_INOTIFY
             } else {
-                LOOK_EVERY
+                POLL_INTERVAL
             };
             match notifications.recv_timeout(interval) {
                 Ok(()) | Err(RecvTimeoutError::Timeout) => {}
-                Err(RecvTimeoutError::Disconnected) => std::thread::sleep(LOOK_EVERY),
+                Err(RecvTimeoutError::Disconnected) => std::thread::sleep(POLL_INTERVAL),
             }
         }
         Ok(())
     }
 
     /// Forwards new signals. Returns true if some were missed, because the channel was full or they were already deleted.
-    fn hand_on(&self, connection: &Connection, last_id: &mut i64) -> rusqlite::Result<bool> {
+    fn forward_new_signals(
+        &self,
+        connection: &Connection,
+        last_id: &mut i64,
+    ) -> rusqlite::Result<bool> {
         // Most writes add no signal.
-        if last_signal(connection)? == *last_id {
+        if last_signal_id(connection)? == *last_id {
             return Ok(false);
         }
 
@@ -148,7 +148,7 @@ impl Listener {
         )?;
 
         let mut missed = false;
-        let mut rows = statement.query((*last_id, self.shared.namespace.as_str()))?;
+        let mut rows = statement.query((*last_id, self.pool.namespace.as_str()))?;
         while let Some(row) = rows.next()? {
             *last_id = row.get(0)?;
             let Some(wake) = read_wake(row)? else {
@@ -169,9 +169,9 @@ impl Listener {
     }
 }
 
-fn read_wake(row: &rusqlite::Row<'_>) -> rusqlite::Result<Option<Wake>> {
+fn read_wake(row: &rusqlite::Row<'_>) -> rusqlite::Result<Option<WakeSignal>> {
     if let Some(session) = row.get::<_, Option<String>>(4)? {
-        return Ok(Some(Wake::Recall(SessionId(session.into()))));
+        return Ok(Some(WakeSignal::Recall(SessionId(session.into()))));
     }
 
     let queue: Option<String> = row.get(1)?;
@@ -183,7 +183,7 @@ fn read_wake(row: &rusqlite::Row<'_>) -> rusqlite::Result<Option<Wake>> {
         return Ok(None);
     };
 
-    Ok(Some(Wake::Due {
+    Ok(Some(WakeSignal::Due {
         lane: lane.served(),
         due_ms: row.get(3)?,
     }))
@@ -196,19 +196,19 @@ fn data_version(connection: &Connection) -> rusqlite::Result<i64> {
         .query_row([], |row| row.get(0))
 }
 
-fn last_signal(connection: &Connection) -> rusqlite::Result<i64> {
+fn last_signal_id(connection: &Connection) -> rusqlite::Result<i64> {
     connection
         .prepare_cached("SELECT ifnull(max(wake), 0) FROM wakes")?
         .query_row([], |row| row.get(0))
 }
 
 /// An inotify watch on the timestamp of the write-ahead log. Dropping it ends the watch.
-struct Ear {
+struct InotifyWatch {
     watches: Watches,
-    log: WatchDescriptor,
+    descriptor: WatchDescriptor,
 }
 
-impl Ear {
+impl InotifyWatch {
     /// Starts the watch. Each touch of the log sends to `notifier` and sets `inotify_works`. It
     /// watches only attribute changes, because an event for every write would slow the writer.
     fn open(
@@ -234,19 +234,22 @@ impl Ear {
                     let _ = notifier.try_send(());
                 }
             })?;
-        Ok(Self { watches, log })
+        Ok(Self {
+            watches,
+            descriptor: log,
+        })
     }
 }
 
-impl Drop for Ear {
+impl Drop for InotifyWatch {
     fn drop(&mut self) {
         // If the log is deleted, the watch has ended already.
-        let _ = self.watches.remove(self.log.clone());
+        let _ = self.watches.remove(self.descriptor.clone());
     }
 }
 
 /// Updates the log's timestamp to notify subscribers of a new signal. If that fails, they find it at their next poll.
-pub(crate) fn touch(log: &Path) {
+pub(crate) fn touch_wal(log: &Path) {
     let Ok(path) = CString::new(log.as_os_str().as_bytes()) else {
         return;
     };

@@ -1,37 +1,40 @@
 //! Copies a namespace between any two stores: all its data, except runner sessions.
 //!
-//! A copy is a three-way merge. It reads both stores ([`Survey`]) and the last copy between them
-//! ([`Past`]). [`merge`] decides about each item, a [`Plan`] applies the rules that span several
-//! items, and [`Transfer`] writes the result. The stores only read and write.
+//! A copy is a three-way merge. It reads both stores ([`StoreInventory`]) and the last copy between them
+//! ([`CopyBaseline`]). [`merge`] decides about each item, a [`CopyPlan`] applies the rules that span several
+//! items, and [`CopyWriter`] writes the result. The stores only read and write.
 //!
 //! A copied id always counts as chosen by the caller, even if the source generated it. So the
 //! target keeps it reserved after the job's end, and never generates it again.
 
 use async_trait::async_trait;
 
+pub use self::baseline::CopyBaseline;
 pub use self::items::{
-    Exported, ExportedJob, ExportedQueue, ExportedState, Imported, JobEnd, Put, RememberedId,
+    ExportedItem, ExportedJob, ExportedQueue, ExportedState, ImportOutcome, ImportWrite, JobEnd,
+    RememberedId,
 };
-pub use self::ledger::Ledger;
-pub(crate) use self::line::note_first;
-pub use self::line::{Line, MARK, Stretches, marks_of};
-pub use self::merge::{Merged, Version, digest, merge};
+pub use self::ledger::CopyLedger;
+pub use self::merge::{CopyItemVersion, MergeDecision, digest, merge};
 pub use self::pages::{import, tokens};
-pub use self::past::Past;
-pub use self::plan::{Plan, Step, Terms};
-pub use self::survey::{CANARY, JobSeen, RELEASE, SCHEDULE, Seen, Survey, TOKEN, Thing};
-pub use self::transfer::{CHANGED, Transfer};
+pub use self::plan::{CopyOptions, CopyPlan, CopyPlanStep};
+pub(crate) use self::series::prepend_to_list_note;
+pub use self::series::{CopySeries, MARK, SequenceNumberMap, marks_of};
+pub use self::survey::{
+    CANARY, CopyItem, CopyJobSummary, RELEASE, SCHEDULE, StoreInventory, TOKEN, VersionedCopyItem,
+};
+pub use self::transfer::{CHANGED, CopyWriter};
 use crate::checks::{UNIQUE_TEXT_CHARS, random_text};
-use crate::{Maintain, Store, StoreError};
+use crate::{MaintenanceStore, Store, StoreError};
 
+mod baseline;
 mod items;
 mod ledger;
-mod line;
 mod merge;
 mod pages;
-mod past;
 mod plan;
 mod runs;
+mod series;
 mod stage;
 mod survey;
 mod transfer;
@@ -42,20 +45,20 @@ pub const IMPORT_BYTES_MAX: usize = 1 << 20;
 
 /// The store that a copy is made from.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Source {
-    /// The target's name for the [`Line`] of copies.
+pub struct CopySource {
+    /// The target's name for the [`CopySeries`] of copies.
     pub name: String,
     /// The last number of its sequence.
     pub last: u64,
     /// Whether it is a backup of the target. Then jobs that are due by now may have run since.
     pub backup: bool,
     /// The line of an earlier copy in the other direction, if there was one.
-    pub back: Option<Line>,
+    pub back: Option<CopySeries>,
 }
 
 /// What a store reports about itself as the source of a copy.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Origin {
+pub struct CopySourceInfo {
     /// Its name, if it has one (see [`Store::identity`]).
     pub name: Option<String>,
     /// The last number of its sequence.
@@ -66,7 +69,7 @@ pub struct Origin {
 
 /// Key-value storage for the bookkeeping of copies. A note's key has two parts:
 ///
-/// - `line` is the name of a [`Line`] or a mark, or empty for the store itself.
+/// - `line` is the name of a [`CopySeries`] or a mark, or empty for the store itself.
 /// - `what` is empty, the name of a queue, or begins with a colon.
 #[async_trait]
 pub trait CopyNotes: Send + Sync {
@@ -88,15 +91,15 @@ pub trait CopyNotes: Send + Sync {
 /// # Errors
 /// When a store is unavailable, or the target refuses.
 pub async fn begin(
-    from: &dyn Maintain,
+    from: &dyn MaintenanceStore,
     to: &dyn Store,
-) -> Result<Option<(Source, Line)>, StoreError> {
+) -> Result<Option<(CopySource, CopySeries)>, StoreError> {
     // Contact the target first, so that the source stays unchanged if the target is unavailable.
     let target_identity = to.identity().await?;
     let origin = from.export_source().await?;
     let is_backup = origin.name.as_ref() == Some(&target_identity);
     let last_number = origin.last;
-    let earlier_marks = line::marks_before(origin);
+    let earlier_marks = series::earlier_marks(origin);
 
     let mut mark = random_text(UNIQUE_TEXT_CHARS)?;
     let mark_written = from.export_begin(&mark).await;
@@ -112,7 +115,7 @@ pub async fn begin(
     }
 
     let line = to.import_begin(&mark, &earlier_marks).await?;
-    let source = Source {
+    let source = CopySource {
         name: line.name.clone(),
         last: last_number,
         backup: is_backup,
@@ -120,3 +123,14 @@ pub async fn begin(
     };
     Ok(Some((source, line)))
 }
+
+// The names that released programs use.
+#[doc(hidden)]
+pub use self::{
+    CopyBaseline as Past, CopyItem as Thing, CopyItemVersion as Version, CopyJobSummary as JobSeen,
+    CopyLedger as Ledger, CopyOptions as Terms, CopyPlan as Plan, CopyPlanStep as Step,
+    CopySeries as Line, CopySource as Source, CopySourceInfo as Origin, CopyWriter as Transfer,
+    ExportedItem as Exported, ImportOutcome as Imported, ImportWrite as Put,
+    MergeDecision as Merged, SequenceNumberMap as Stretches, StoreInventory as Survey,
+    VersionedCopyItem as Seen,
+};

@@ -9,10 +9,12 @@ use serde::ser::SerializeMap;
 use serde::{Serialize, Serializer};
 
 use crate::checks::{UNIQUE_TEXT_CHARS, random_text};
-use crate::{ClaimJobs, ClaimRequest, Finding, Lane, LaneClaim, SessionId, Severity, StoreError};
+use crate::{
+    ClaimJobs, ClaimRequest, DoctorFinding, Lane, LaneClaim, SessionId, Severity, StoreError,
+};
 
 /// A larger difference between the store's clock and this machine's is a finding, in milliseconds.
-const CLOCK_DIFFERENCE_MS: f64 = 1_000.0;
+const CLOCK_SKEW_MS_MAX: f64 = 1_000.0;
 /// A claim that takes longer than this beyond the round trip is a finding, in milliseconds
 /// (rule 6).
 const CLAIM_MS_MAX: f64 = 5.0;
@@ -23,21 +25,21 @@ const CLAIMS_TIMED: usize = 10;
 
 /// Measured values, and findings about them.
 #[derive(Debug, Clone, Default, PartialEq)]
-pub struct Examination {
+pub struct StoreDiagnostics {
     /// The values, in the order in which people should read them.
-    pub facts: Facts,
+    pub facts: DiagnosticValues,
     /// Problems and risky settings.
-    pub findings: Vec<Finding>,
+    pub findings: Vec<DoctorFinding>,
 }
 
 /// Measured values by name. A name ends in its unit, `_ms` or `_bytes`, where it has one.
 #[derive(Debug, Clone, Default, PartialEq)]
-pub struct Facts(pub Vec<(&'static str, Value)>);
+pub struct DiagnosticValues(pub Vec<(&'static str, DiagnosticValue)>);
 
 /// A measured value.
 #[derive(Debug, Clone, PartialEq, Serialize)]
 #[serde(untagged)]
-pub enum Value {
+pub enum DiagnosticValue {
     /// A word or a sentence.
     Text(String),
     /// A count or a size.
@@ -46,7 +48,7 @@ pub enum Value {
     Decimal(f64),
 }
 
-impl Examination {
+impl StoreDiagnostics {
     /// Adds a failed operation as a finding, if the store refused it or an earlier finding explains
     /// it. `what` describes the failure.
     ///
@@ -61,7 +63,7 @@ impl Examination {
         let is_explained = match &error {
             StoreError::Unreachable(_) => false,
             StoreError::Refused(_) => true,
-            _ => self.findings.iter().any(Finding::is_open_error),
+            _ => self.findings.iter().any(DoctorFinding::is_open_error),
         };
         if !is_explained {
             return Err(error);
@@ -79,51 +81,51 @@ impl Examination {
 
         let fix = "fix the other findings, and run this again";
         let message = format!("{what}: {text}");
-        let finding = Finding::around("access", Severity::Error, store_name, message, fix);
+        let finding = DoctorFinding::around("access", Severity::Error, store_name, message, fix);
         self.findings.push(finding);
         Ok(())
     }
 }
 
-impl From<&str> for Value {
+impl From<&str> for DiagnosticValue {
     fn from(text: &str) -> Self {
         Self::Text(text.to_owned())
     }
 }
 
-impl From<String> for Value {
+impl From<String> for DiagnosticValue {
     fn from(text: String) -> Self {
         Self::Text(text)
     }
 }
 
-impl From<u64> for Value {
+impl From<u64> for DiagnosticValue {
     fn from(number: u64) -> Self {
         Self::Number(number)
     }
 }
 
-impl From<f64> for Value {
+impl From<f64> for DiagnosticValue {
     fn from(number: f64) -> Self {
         Self::Decimal((number * 1_000.0).round() / 1_000.0)
     }
 }
 
-impl Facts {
+impl DiagnosticValues {
     /// Adds a fact.
-    pub fn add(&mut self, name: &'static str, value: impl Into<Value>) {
+    pub fn add(&mut self, name: &'static str, value: impl Into<DiagnosticValue>) {
         self.0.push((name, value.into()));
     }
 
     /// Adds a fact, if it is known.
-    pub fn add_known(&mut self, name: &'static str, value: Option<impl Into<Value>>) {
+    pub fn add_known(&mut self, name: &'static str, value: Option<impl Into<DiagnosticValue>>) {
         if let Some(value) = value {
             self.add(name, value);
         }
     }
 
     /// A fact by name.
-    pub fn get(&self, name: &str) -> Option<&Value> {
+    pub fn get(&self, name: &str) -> Option<&DiagnosticValue> {
         self.0
             .iter()
             .find(|(known, _)| *known == name)
@@ -131,7 +133,7 @@ impl Facts {
     }
 }
 
-impl Serialize for Facts {
+impl Serialize for DiagnosticValues {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         let mut map = serializer.serialize_map(Some(self.0.len()))?;
         for (name, value) in &self.0 {
@@ -143,12 +145,12 @@ impl Serialize for Facts {
 
 /// How long calls took, in milliseconds.
 #[derive(Debug, Clone, Copy, Default, PartialEq)]
-pub struct Spread {
+pub struct LatencySummary {
     pub(crate) median_ms: f64,
     pub max_ms: f64,
 }
 
-impl Spread {
+impl LatencySummary {
     /// The median and the maximum of these durations; 0 without any.
     pub fn of(mut durations: Vec<Duration>) -> Self {
         durations.sort_unstable();
@@ -163,7 +165,7 @@ impl Spread {
 
 /// The difference between the store's clock and this machine's, in milliseconds.
 #[derive(Debug, Clone, Copy, Default, PartialEq)]
-pub struct ClockSeen {
+pub struct ClockSkew {
     /// How far the store is ahead; negative when it is behind.
     pub ahead_ms: f64,
     /// The largest possible error of `ahead_ms`.
@@ -172,17 +174,17 @@ pub struct ClockSeen {
 
 /// Measurements that are the same for every store.
 #[derive(Debug, Clone, Copy, Default, PartialEq)]
-pub struct Measures {
-    pub clock: ClockSeen,
+pub struct StoreMeasurements {
+    pub clock: ClockSkew,
     /// The fastest call that changes nothing.
-    pub round_trip: Spread,
+    pub round_trip: LatencySummary,
     /// A claim from an empty lane, as a runner makes it.
-    pub claim: Spread,
+    pub claim: LatencySummary,
 }
 
-impl Measures {
+impl StoreMeasurements {
     /// Adds the measurements as facts.
-    pub fn tell(&self, facts: &mut Facts) {
+    pub fn tell(&self, facts: &mut DiagnosticValues) {
         facts.add("clock_difference_ms", self.clock.ahead_ms);
         facts.add("clock_uncertainty_ms", self.clock.uncertainty_ms);
         facts.add("round_trip_median_ms", self.round_trip.median_ms);
@@ -198,14 +200,14 @@ impl Measures {
         store_name: &str,
         round_trip_ms_max: f64,
         round_trip_fix: &str,
-    ) -> Vec<Finding> {
+    ) -> Vec<DoctorFinding> {
         let warning = |check, message: String, fix: &str| {
-            Finding::around(check, Severity::Warning, store_name, message, fix)
+            DoctorFinding::around(check, Severity::Warning, store_name, message, fix)
         };
         let mut findings = Vec::new();
 
         let skew_ms = self.clock.ahead_ms.abs();
-        if skew_ms - self.clock.uncertainty_ms > CLOCK_DIFFERENCE_MS {
+        if skew_ms - self.clock.uncertainty_ms > CLOCK_SKEW_MS_MAX {
             let direction = if self.clock.ahead_ms > 0.0 {
                 "ahead of"
             } else {
@@ -249,7 +251,7 @@ impl Measures {
 
 /// Times real claims, using a lane and a session that do not exist. The claims take no jobs, and
 /// leave no data behind.
-pub async fn time_claims(store: &dyn ClaimJobs) -> Result<Spread, StoreError> {
+pub async fn time_claims(store: &dyn ClaimJobs) -> Result<LatencySummary, StoreError> {
     let suffix = random_text(UNIQUE_TEXT_CHARS)?;
     let name = |text: &str| Name::new(text).map_err(|error| StoreError::Invalid(error.to_string()));
     let lane = Lane {
@@ -276,25 +278,32 @@ pub async fn time_claims(store: &dyn ClaimJobs) -> Result<Spread, StoreError> {
         store.claim(&request).await?;
         durations.push(monotonic().saturating_duration_since(started));
     }
-    Ok(Spread::of(durations))
+    Ok(LatencySummary::of(durations))
 }
+
+// The names that released programs use.
+#[doc(hidden)]
+pub use self::{
+    ClockSkew as ClockSeen, DiagnosticValue as Value, DiagnosticValues as Facts,
+    LatencySummary as Spread, StoreDiagnostics as Examination, StoreMeasurements as Measures,
+};
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn measured(
+    fn failed_checks(
         ahead_ms: f64,
         uncertainty_ms: f64,
         round_trip_ms: f64,
         claim_ms: f64,
     ) -> Vec<&'static str> {
-        let spread = |ms| Spread {
+        let spread = |ms| LatencySummary {
             median_ms: ms,
             max_ms: 10.0 * ms,
         };
-        let measures = Measures {
-            clock: ClockSeen {
+        let measures = StoreMeasurements {
+            clock: ClockSkew {
                 ahead_ms,
                 uncertainty_ms,
             },
@@ -309,44 +318,44 @@ mod tests {
     }
 
     #[test]
-    fn what_was_measured_is_judged_by_the_middle_and_with_its_doubt() {
-        assert_eq!(measured(900.0, 0.0, 1.0, 5.9), [""; 0]);
-        assert_eq!(measured(-1_500.0, 0.2, 9.9, 9.9), ["clock"]);
+    fn findings_use_the_median_and_allow_for_uncertainty() {
+        assert_eq!(failed_checks(900.0, 0.0, 1.0, 5.9), [""; 0]);
+        assert_eq!(failed_checks(-1_500.0, 0.2, 9.9, 9.9), ["clock"]);
         assert_eq!(
-            measured(1_500.0, 600.0, 11.0, 11.0),
+            failed_checks(1_500.0, 600.0, 11.0, 11.0),
             ["round-trip"],
             "the difference may be the way"
         );
-        assert_eq!(measured(0.0, 0.0, 0.5, 5.6), ["claim-latency"]);
+        assert_eq!(failed_checks(0.0, 0.0, 0.5, 5.6), ["claim-latency"]);
         assert_eq!(
-            measured(0.0, 0.0, 20.0, 24.0),
+            failed_checks(0.0, 0.0, 20.0, 24.0),
             ["round-trip"],
             "the way is no part of the claim"
         );
     }
 
     #[test]
-    fn a_spread_has_its_middle_and_its_end() {
+    fn a_latency_summary_has_the_median_and_the_maximum() {
         let ms = Duration::from_millis;
         assert_eq!(
-            Spread::of(vec![ms(9), ms(1), ms(2)]),
-            Spread {
+            LatencySummary::of(vec![ms(9), ms(1), ms(2)]),
+            LatencySummary {
                 median_ms: 2.0,
                 max_ms: 9.0
             }
         );
-        assert_eq!(Spread::of(Vec::new()), Spread::default());
+        assert_eq!(LatencySummary::of(Vec::new()), LatencySummary::default());
     }
 
     #[test]
-    fn facts_are_an_object_in_their_order() {
-        let mut facts = Facts::default();
+    fn values_serialize_as_an_object_in_insertion_order() {
+        let mut facts = DiagnosticValues::default();
         facts.add("version", "7.0");
         facts.add("keys", 3u64);
         facts.add_known("claim_ms", Some(0.123_456));
         facts.add_known("unknown", None::<u64>);
         let text = serde_json::to_string(&facts).expect("JSON");
         assert_eq!(text, r#"{"version":"7.0","keys":3,"claim_ms":0.123}"#);
-        assert_eq!(facts.get("keys"), Some(&Value::Number(3)));
+        assert_eq!(facts.get("keys"), Some(&DiagnosticValue::Number(3)));
     }
 }

@@ -17,7 +17,7 @@ pub enum Severity {
 
 /// One problem inside a store, or of its environment.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
-pub struct Finding {
+pub struct DoctorFinding {
     /// The name of the check: one of [`CHECKS`] or [`SERVER_CHECKS`]. Programs can rely on it.
     pub check: &'static str,
     /// How bad it is.
@@ -92,10 +92,10 @@ pub const REPAIR: &str = "hourhand doctor --repair";
 pub const DAMAGED_FILE: &str = "keep a copy of the damaged file, and restore a backup, or recover what can be read as docs/operate/backup.md explains";
 
 /// The advice for a wrong job count that no other finding explains.
-const COUNT: &str =
+const WRONG_COUNT_FIX: &str =
     "run the doctor again; if this stays, keep a copy of the store and report a fault of Hourhand";
 
-impl Finding {
+impl DoctorFinding {
     /// An error inside the store. `None` when `check` is not one of [`CHECKS`].
     pub fn new(
         check: &str,
@@ -106,7 +106,7 @@ impl Finding {
         let check = CHECKS.into_iter().find(|known| *known == check)?;
         let advice = match check {
             "integrity" => DAMAGED_FILE,
-            "count" => COUNT,
+            "count" => WRONG_COUNT_FIX,
             _ => REPAIR,
         };
         let fix = repaired.is_none().then(|| advice.to_owned());
@@ -173,7 +173,7 @@ impl Finding {
 
 /// An index entry that claims or the doctor have quarantined.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct SetAside {
+pub struct QuarantinedEntry {
     /// When it was quarantined, in milliseconds since 1970.
     pub at_ms: u64,
     /// Its former location: a queue and a kind, or the doctor's name for the index.
@@ -186,9 +186,13 @@ pub struct SetAside {
     pub why: &'static str,
 }
 
-impl SetAside {
+impl QuarantinedEntry {
     /// The entry refers to no job that waits in this index.
     pub const ORPHAN: &'static str = "no job that it could be waits there";
     /// The entry is malformed: Hourhand never writes such an entry.
     pub const DIRT: &'static str = "no job has such a name or due time";
 }
+
+// The names that released programs use.
+#[doc(hidden)]
+pub use self::{DoctorFinding as Finding, QuarantinedEntry as SetAside};

@@ -6,7 +6,7 @@ use hourhand_core::spelled;
 use super::listing::{check_limit, invalid_cursor};
 use crate::{JobRef, StoreError};
 
-/// How many waiting last jobs a [`BatchSeen`] names.
+/// How many waiting last jobs a [`BatchSnapshot`] names.
 pub const LAST_JOBS_SHOWN: usize = 20;
 /// How much of an invalid cursor an error message quotes, in bytes.
 const QUOTED_CURSOR_BYTES_MAX: usize = 60;
@@ -37,7 +37,7 @@ impl BatchState {
 
 /// A batch at one moment.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct BatchSeen {
+pub struct BatchSnapshot {
     /// The stored name. That of a bound token's batch ends with the token's scope.
     pub name: String,
     /// Its stage.
@@ -85,11 +85,11 @@ impl BatchQuery {
 
 /// The result of deleting a batch.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum BatchDeleted {
+pub enum DeleteBatchOutcome {
     /// The batch is deleted. A new batch of this name counts from 0.
     Done,
     /// The batch does not exist.
     NotFound,
     /// The batch has open members or a waiting last job: nothing changed.
-    InUse(BatchSeen),
+    InUse(BatchSnapshot),
 }

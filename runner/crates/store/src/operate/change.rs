@@ -1,6 +1,6 @@
 //! The changes that operators make to jobs, and how the history names the actor.
 
-use hourhand_core::job::{Due, State};
+use hourhand_core::job::{DueTime, JobState};
 use hourhand_core::outcome::HistoryEvent;
 
 use crate::{Retention, StoreError};
@@ -8,7 +8,7 @@ use crate::{Retention, StoreError};
 /// Precedes the actor's name in the message of an event.
 const ACTOR_PREFIX: &str = "by ";
 /// Maximum length of an actor's name, in bytes.
-const BY_BYTES_MAX: usize = 256;
+const ACTOR_BYTES_MAX: usize = 256;
 
 /// The event of a running job whose runner was asked to stop it. The job is cancelled once its
 /// runner has done so.
@@ -16,13 +16,13 @@ pub const CANCELLING: &str = "cancelling";
 
 /// A change to a job.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Change {
+pub enum JobChange {
     /// Cancels a scheduled, ready or running job, and keeps its record for this time. A cancelled
-    /// job is [`Verdict::Done`](crate::Verdict::Done); other finished jobs are in conflict.
+    /// job is [`JobChangeOutcome::Done`](crate::JobChangeOutcome::Done); other finished jobs are in conflict.
     Cancel(Retention),
-    /// Changes the due time of a scheduled or ready job. [`Due::NOW`] postpones no job, so an
+    /// Changes the due time of a scheduled or ready job. [`DueTime::NOW`] postpones no job, so an
     /// overdue one keeps its place.
-    Reschedule(Due),
+    Reschedule(DueTime),
     /// Restarts a finished job: due now, with attempts and crashes at 0, and a new position in the
     /// order. A scheduled retry becomes due now. Running and ready jobs are in conflict.
     ///
@@ -34,7 +34,7 @@ pub enum Change {
     /// requeued since, is left alone, even if it has died again.
     RequeueDead(u64),
     /// Deletes a job that is not running, with its logs and history. A finished job's id stays
-    /// reserved for the usual time ([`free_ids`](crate::JobIds::free_ids) frees it). The id of any
+    /// reserved for the usual time ([`free_ids`](crate::ReservedJobIds::free_ids) frees it). The id of any
     /// other job becomes free.
     Delete,
     /// Like `Delete`, but only for a dead letter, with the same condition as
@@ -42,7 +42,7 @@ pub enum Change {
     DeleteDead(u64),
 }
 
-impl Change {
+impl JobChange {
     /// The change in the past tense.
     pub fn done(self) -> &'static str {
         match self {
@@ -54,11 +54,11 @@ impl Change {
     }
 
     /// The state of a job after the change; `None` if it was deleted.
-    pub fn state_after(self) -> Option<State> {
+    pub fn state_after(self) -> Option<JobState> {
         match self {
-            Self::Cancel(_) => Some(State::Cancelled),
-            Self::Reschedule(_) => Some(State::Scheduled),
-            Self::Requeue | Self::RequeueDead(_) => Some(State::Ready),
+            Self::Cancel(_) => Some(JobState::Cancelled),
+            Self::Reschedule(_) => Some(JobState::Scheduled),
+            Self::Requeue | Self::RequeueDead(_) => Some(JobState::Ready),
             Self::Delete | Self::DeleteDead(_) => None,
         }
     }
@@ -76,9 +76,9 @@ impl Change {
 
 /// The history message that names the actor of a change, such as `by http:shop`. Empty without one.
 pub fn message_of(actor: &str) -> Result<String, StoreError> {
-    if actor.len() > BY_BYTES_MAX || actor.contains(char::is_control) {
+    if actor.len() > ACTOR_BYTES_MAX || actor.contains(char::is_control) {
         return Err(StoreError::Invalid(format!(
-            "invalid name {actor:?} of who changes a job: expected at most {BY_BYTES_MAX} bytes without control characters"
+            "invalid name {actor:?} of who changes a job: expected at most {ACTOR_BYTES_MAX} bytes without control characters"
         )));
     }
 
@@ -92,3 +92,7 @@ pub fn message_of(actor: &str) -> Result<String, StoreError> {
 pub fn actor_of(event: &HistoryEvent) -> Option<&str> {
     event.message.as_deref()?.strip_prefix(ACTOR_PREFIX)
 }
+
+// The names that released programs use.
+#[doc(hidden)]
+pub use self::JobChange as Change;

@@ -18,14 +18,14 @@ pub const NEW_DEAD_MS: u64 = 600_000;
 
 /// A number of jobs, and the earliest of their timestamps.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct Pile {
+pub struct JobCountSince {
     /// The number of jobs.
     pub jobs: u64,
     /// The earliest timestamp, in milliseconds since 1970; `None` without jobs.
     pub since_ms: Option<u64>,
 }
 
-impl Pile {
+impl JobCountSince {
     /// Ignores the time if there are no jobs.
     pub fn new(jobs: u64, since_ms: Option<u64>) -> Self {
         Self {
@@ -43,23 +43,23 @@ impl Pile {
 
 /// The jobs of one queue and kind that may need attention.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct Backlog {
+pub struct LaneBacklog {
     /// As in [`QueueCounts`], with the oldest due time.
-    pub overdue: Pile,
+    pub overdue: JobCountSince,
     /// As in [`QueueCounts`], with the oldest due time of any waiting job that has a key.
-    pub blocked: Pile,
+    pub blocked: JobCountSince,
     /// Dead letters that ended in the last [`NEW_DEAD_MS`], with the first end.
-    pub new_dead: Pile,
+    pub new_dead: JobCountSince,
 }
 
 /// The backlogs that are not empty. Each includes the jobs of its lane for keys.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Backlogs(pub BTreeMap<Lane, Backlog>);
+pub struct BacklogsByLane(pub BTreeMap<Lane, LaneBacklog>);
 
-impl Backlogs {
+impl BacklogsByLane {
     /// Adds the backlog of a lane, or of its part in one shard.
-    pub fn add(&mut self, lane: &Lane, backlog: Backlog) {
-        if backlog == Backlog::default() {
+    pub fn add(&mut self, lane: &Lane, backlog: LaneBacklog) {
+        if backlog == LaneBacklog::default() {
             return;
         }
 
@@ -74,19 +74,19 @@ impl Backlogs {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct LaneCounts {
     /// The counts by queue.
-    pub counts: Counts,
+    pub counts: NamespaceCounts,
     /// The jobs that may need attention.
-    pub backlogs: Backlogs,
+    pub backlogs: BacklogsByLane,
     /// All waiting jobs.
-    pub waiting: WaitingJobs,
+    pub waiting: WaitingJobsByLane,
 }
 
 /// The number of waiting jobs in each lane that has any, whenever they are due. Each includes its
 /// lane for keys.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct WaitingJobs(pub BTreeMap<Lane, u64>);
+pub struct WaitingJobsByLane(pub BTreeMap<Lane, u64>);
 
-impl WaitingJobs {
+impl WaitingJobsByLane {
     /// Adds the jobs of a lane, or of its part in one shard.
     pub fn add(&mut self, lane: &Lane, jobs: u64) {
         if jobs > 0 {
@@ -206,7 +206,7 @@ impl QueueCounts {
 
 /// Which queues to count.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Counted<'a> {
+pub enum QueueSelection<'a> {
     /// All queues.
     All,
     /// With more than [`LISTED_MAX`] lanes, only paused queues and those with waiting, running or
@@ -220,7 +220,7 @@ pub enum Counted<'a> {
 
 /// All counts at one moment.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Counts {
+pub struct NamespaceCounts {
     /// The queues, in order of name.
     pub queues: Vec<QueueCounts>,
     /// The store's clock, in milliseconds since 1970.
@@ -234,3 +234,10 @@ pub struct Counts {
     /// Whether queues may have been omitted.
     pub left_out: bool,
 }
+
+// The names that released programs use.
+#[doc(hidden)]
+pub use self::{
+    BacklogsByLane as Backlogs, JobCountSince as Pile, LaneBacklog as Backlog,
+    NamespaceCounts as Counts, QueueSelection as Counted,
+};

@@ -10,10 +10,10 @@ pub const EDITED: &str = "edited";
 
 /// A new payload for a job.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Edit {
+pub struct PayloadEdit {
     /// The new payload.
     pub payload: Bytes,
-    /// Whether the same step makes the change [`Change::Requeue`](crate::Change::Requeue), unless
+    /// Whether the same step makes the change [`JobChange::Requeue`](crate::JobChange::Requeue), unless
     /// the job is ready.
     pub requeue: bool,
     /// The scope of a bound token that edits the job. The job gets it, so that its handler can
@@ -23,23 +23,23 @@ pub struct Edit {
 
 /// A change to the record of a job.
 #[derive(Debug, Clone, Default)]
-pub struct Amendment {
+pub struct JobAmendment {
     /// `None` keeps the payload.
     pub payload: Option<Bytes>,
     /// Pairs that replace those with their keys. They must not change the job's key, batch or id.
     pub meta: Vec<(String, String)>,
-    /// See [`Edit::requeue`].
+    /// See [`PayloadEdit::requeue`].
     pub requeue: bool,
 }
 
-impl Amendment {
+impl JobAmendment {
     /// Checks the size of the payload.
     pub fn check(&self) -> Result<(), StoreError> {
         check_payload_size(self.payload.as_deref().unwrap_or_default())
     }
 }
 
-impl Edit {
+impl PayloadEdit {
     /// Checks the size of the payload.
     pub fn check(&self) -> Result<(), StoreError> {
         check_payload_size(&self.payload)
@@ -62,3 +62,7 @@ fn check_payload_size(payload: &[u8]) -> Result<(), StoreError> {
     }
     Ok(())
 }
+
+// The names that released programs use.
+#[doc(hidden)]
+pub use self::{JobAmendment as Amendment, PayloadEdit as Edit};

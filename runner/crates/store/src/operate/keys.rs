@@ -1,13 +1,13 @@
 //! Ordering keys and limit keys, as operators see them.
 //!
 //! No store has an index of keys by backlog, or of held keys. So a store only scans its keys in
-//! short steps, and the provided methods of [`JobKeys`] combine a bounded number of steps.
+//! short steps, and the provided methods of [`InspectJobKeys`] combine a bounded number of steps.
 
 use std::cmp::Reverse;
 use std::collections::HashMap;
 
 use async_trait::async_trait;
-use hourhand_core::job::{JobView, State};
+use hourhand_core::job::{JobState, JobView};
 use hourhand_core::names::{JobId, Name};
 
 use crate::{Page, StoreError};
@@ -16,12 +16,12 @@ use crate::{Page, StoreError};
 pub const HELD_KEYS_MAX: usize = 100;
 /// Most held keys of all queues in a list.
 const ALL_HELD_KEYS_MAX: usize = 1_000;
-/// How many holders of ordering keys one call of [`JobKeys::held_step`] reads.
+/// How many holders of ordering keys one call of [`InspectJobKeys::held_step`] reads.
 pub const HELD_STEP: usize = 100;
 /// Most steps of a search for held keys. They reach the end if a job holds fewer than 10,000 keys,
 /// or if fewer than 5,000 keys have waiting jobs.
-const HELD_STEPS: usize = 100;
-/// How many keys one call of [`JobKeys::backlog_step`] reads.
+const HELD_STEPS_MAX: usize = 100;
+/// How many keys one call of [`InspectJobKeys::backlog_step`] reads.
 pub const BACKLOG_STEP: usize = 100;
 /// A list of backlogs reads this many keys one by one, and takes as many samples of the remaining
 /// jobs.
@@ -29,7 +29,7 @@ const BACKLOG_KEYS: usize = 1_000;
 
 /// An ordering key or a limit key.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub struct KeyRef {
+pub struct ConcurrencyKeyRef {
     /// Its queue.
     pub queue: Name,
     /// The kind of a limit key. `None` for an ordering key, which holds for all kinds of its queue.
@@ -40,9 +40,9 @@ pub struct KeyRef {
 
 /// A key at one moment.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct KeySeen {
+pub struct ConcurrencyKeyStatus {
     /// Which key it is.
-    pub name: KeyRef,
+    pub name: ConcurrencyKeyRef,
     /// Its jobs that wait, due or not.
     pub waiting: u64,
     /// The waiting jobs that are due.
@@ -51,18 +51,18 @@ pub struct KeySeen {
     /// before its enqueue.
     pub oldest_due_ms: Option<u64>,
     /// The job that goes first.
-    pub first: FirstJob,
+    pub first: FirstJobOfKey,
 }
 
 /// A job that holds the key, if the key's concurrency is used up. Otherwise the key's next job.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct FirstJob {
+pub struct FirstJobOfKey {
     /// The job's id, or its lasting name if a newer job has the id.
     pub id: JobId,
     /// Its kind.
     pub kind: Name,
     /// Its state.
-    pub state: State,
+    pub state: JobState,
     /// Whether a run of it has ended.
     pub has_run: bool,
     /// Whether the rate of its key allows no start now.
@@ -71,7 +71,7 @@ pub struct FirstJob {
 
 /// What the jobs of a key wait for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum KeyWait {
+pub enum KeyWaitReason {
     /// A dead letter holds the key.
     DeadLetter,
     /// The first job is running.
@@ -88,57 +88,66 @@ pub enum KeyWait {
     Runner,
 }
 
-impl KeySeen {
+impl ConcurrencyKeyStatus {
     /// What its jobs wait for.
-    pub fn wait(&self) -> KeyWait {
+    pub fn wait(&self) -> KeyWaitReason {
         match self.first.state {
-            State::Dead => KeyWait::DeadLetter,
-            State::Running if self.name.kind.is_some() && self.waiting > 0 => KeyWait::Limit,
-            State::Running => KeyWait::Running,
-            State::Scheduled if self.first.has_run => KeyWait::NextAttempt,
-            State::Scheduled => KeyWait::DueTime,
-            _ if self.first.is_over_rate => KeyWait::Rate,
-            _ => KeyWait::Runner,
+            JobState::Dead => KeyWaitReason::DeadLetter,
+            JobState::Running if self.name.kind.is_some() && self.waiting > 0 => {
+                KeyWaitReason::Limit
+            }
+            JobState::Running => KeyWaitReason::Running,
+            JobState::Scheduled if self.first.has_run => KeyWaitReason::NextAttempt,
+            JobState::Scheduled => KeyWaitReason::DueTime,
+            _ if self.first.is_over_rate => KeyWaitReason::Rate,
+            _ => KeyWaitReason::Runner,
         }
     }
 }
 
 /// The keys that a dead letter holds while due jobs wait behind it.
 #[derive(Debug, Default)]
-pub struct HeldKeys {
+pub struct KeysHeldByDeadLetters {
     /// The keys, those with the most due jobs first.
-    pub keys: Vec<KeySeen>,
+    pub keys: Vec<ConcurrencyKeyStatus>,
     /// Whether the list may be incomplete.
     pub is_part: bool,
 }
 
 /// The keys with the most due jobs.
 #[derive(Debug, Default)]
-pub struct LongestKeys {
+pub struct MostBackloggedKeys {
     /// The keys, those with the most due jobs first.
-    pub keys: Vec<KeySeen>,
+    pub keys: Vec<ConcurrencyKeyStatus>,
     /// Keys with fewer waiting jobs than this may have been skipped. 1 if all keys were read.
     pub skipped_below: u64,
 }
 
-/// The result of [`JobKeys::backlog_step`].
+/// The result of [`InspectJobKeys::backlog_step`].
 #[derive(Debug)]
-pub struct BacklogStep {
+pub struct KeyBacklogPage {
     /// Keys, each with about the number of its due jobs.
-    pub page: Page<(KeyRef, u64)>,
+    pub page: Page<(ConcurrencyKeyRef, u64)>,
     /// The sampling interval, in waiting jobs; 1 if no job was skipped.
     pub stride: u64,
 }
 
 /// Reads ordering keys and limit keys.
 #[async_trait]
-pub trait JobKeys: Send + Sync {
+pub trait InspectJobKeys: Send + Sync {
     /// The status of these keys, in the same order. Omits keys without a waiting job or a holder.
-    async fn keys(&self, names: &[KeyRef]) -> Result<Vec<KeySeen>, StoreError>;
+    async fn keys(
+        &self,
+        names: &[ConcurrencyKeyRef],
+    ) -> Result<Vec<ConcurrencyKeyStatus>, StoreError>;
 
     /// The first jobs of a key: those that hold it, then the waiting ones in the order in which
     /// they start.
-    async fn key_jobs(&self, name: &KeyRef, limit: usize) -> Result<Vec<JobView>, StoreError>;
+    async fn key_jobs(
+        &self,
+        name: &ConcurrencyKeyRef,
+        limit: usize,
+    ) -> Result<Vec<JobView>, StoreError>;
 
     /// A page of the ordering keys that have due jobs, and are held by a job without a lease. It
     /// skips the keys that no job holds, and those without waiting jobs.
@@ -148,7 +157,7 @@ pub trait JobKeys: Send + Sync {
         &self,
         queue: Option<&Name>,
         cursor: &str,
-    ) -> Result<Page<KeyRef>, StoreError>;
+    ) -> Result<Page<ConcurrencyKeyRef>, StoreError>;
 
     /// The next keys with waiting jobs; the first cursor is empty. With `samples`, it takes every
     /// n-th job's key, with n chosen so that all steps together return about `samples` keys.
@@ -157,22 +166,25 @@ pub trait JobKeys: Send + Sync {
         queue: Option<&Name>,
         cursor: &str,
         samples: Option<usize>,
-    ) -> Result<BacklogStep, StoreError>;
+    ) -> Result<KeyBacklogPage, StoreError>;
 
     /// The ordering keys that a dead letter holds while due jobs wait behind it: up to
     /// [`HELD_KEYS_MAX`] of each queue.
-    async fn held_keys(&self) -> Result<Vec<KeySeen>, StoreError> {
+    async fn held_keys(&self) -> Result<Vec<ConcurrencyKeyStatus>, StoreError> {
         Ok(self.held_keys_of(None).await?.keys)
     }
 
     /// Like [`held_keys`](Self::held_keys), for one queue or for all.
-    async fn held_keys_of(&self, queue: Option<&Name>) -> Result<HeldKeys, StoreError> {
+    async fn held_keys_of(
+        &self,
+        queue: Option<&Name>,
+    ) -> Result<KeysHeldByDeadLetters, StoreError> {
         let mut names = Vec::new();
         let mut count_by_queue = HashMap::<Name, usize>::new();
         let mut next_cursor = Some(String::new());
         let mut is_partial = false;
 
-        for _ in 0..HELD_STEPS {
+        for _ in 0..HELD_STEPS_MAX {
             if names.len() >= ALL_HELD_KEYS_MAX {
                 break;
             }
@@ -202,8 +214,8 @@ pub trait JobKeys: Send + Sync {
         names.truncate(ALL_HELD_KEYS_MAX);
 
         let mut keys = by_backlog(self.keys(&names).await?);
-        keys.retain(|key| key.wait() == KeyWait::DeadLetter && key.due > 0);
-        Ok(HeldKeys {
+        keys.retain(|key| key.wait() == KeyWaitReason::DeadLetter && key.due > 0);
+        Ok(KeysHeldByDeadLetters {
             keys,
             is_part: is_partial,
         })
@@ -215,7 +227,7 @@ pub trait JobKeys: Send + Sync {
         &self,
         queue: Option<&Name>,
         limit: usize,
-    ) -> Result<LongestKeys, StoreError> {
+    ) -> Result<MostBackloggedKeys, StoreError> {
         let mut due_counts = Vec::new();
         let mut next_cursor = Some(String::new());
         let mut skipped_below = 1;
@@ -223,7 +235,8 @@ pub trait JobKeys: Send + Sync {
 
         while let Some(cursor) = next_cursor {
             let samples = (keys_scanned >= BACKLOG_KEYS).then_some(BACKLOG_KEYS);
-            let BacklogStep { page, stride } = self.backlog_step(queue, &cursor, samples).await?;
+            let KeyBacklogPage { page, stride } =
+                self.backlog_step(queue, &cursor, samples).await?;
 
             due_counts.extend(page.items);
             next_cursor = page.cursor;
@@ -232,12 +245,12 @@ pub trait JobKeys: Send + Sync {
         }
 
         due_counts.sort_by_key(|(_, due)| Reverse(*due));
-        let names: Vec<KeyRef> = due_counts
+        let names: Vec<ConcurrencyKeyRef> = due_counts
             .into_iter()
             .take(limit)
             .map(|(name, _)| name)
             .collect();
-        Ok(LongestKeys {
+        Ok(MostBackloggedKeys {
             keys: by_backlog(self.keys(&names).await?),
             skipped_below,
         })
@@ -257,8 +270,16 @@ fn skip_rest_of_queue(previous: &str, next: String) -> String {
 }
 
 /// Sorts keys: those with the most due jobs first, then those with the most waiting jobs.
-pub fn by_backlog(mut keys: Vec<KeySeen>) -> Vec<KeySeen> {
-    let backlog = |key: &KeySeen| Reverse((key.due, key.waiting));
+pub fn by_backlog(mut keys: Vec<ConcurrencyKeyStatus>) -> Vec<ConcurrencyKeyStatus> {
+    let backlog = |key: &ConcurrencyKeyStatus| Reverse((key.due, key.waiting));
     keys.sort_by(|a, b| (backlog(a), &a.name).cmp(&(backlog(b), &b.name)));
     keys
 }
+
+// The names that released programs use.
+#[doc(hidden)]
+pub use self::{
+    ConcurrencyKeyRef as KeyRef, ConcurrencyKeyStatus as KeySeen, FirstJobOfKey as FirstJob,
+    InspectJobKeys as JobKeys, KeyBacklogPage as BacklogStep, KeyWaitReason as KeyWait,
+    KeysHeldByDeadLetters as HeldKeys, MostBackloggedKeys as LongestKeys,
+};

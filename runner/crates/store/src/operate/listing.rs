@@ -6,7 +6,7 @@
 
 use std::fmt::Display;
 
-use hourhand_core::job::{BLOCKED, JobView, State};
+use hourhand_core::job::{BLOCKED, JobState, JobView};
 use hourhand_core::names::Name;
 use hourhand_core::spelled;
 
@@ -20,7 +20,7 @@ pub struct ListQuery {
     /// Only jobs of this kind.
     pub kind: Option<Name>,
     /// Only jobs in these states; empty for all.
-    pub states: Vec<State>,
+    pub states: Vec<JobState>,
     /// Filters ready jobs: `true` for blocked ones only, `false` for unblocked ones only.
     pub blocked: Option<bool>,
     /// Only jobs whose last failure has this text in its reason or message. The empty text asks for
@@ -51,14 +51,14 @@ impl ListQuery {
         for word in words {
             let is_blocked = word.eq_ignore_ascii_case(BLOCKED);
             let state = if is_blocked {
-                State::Ready
+                JobState::Ready
             } else {
-                word.parse::<State>()
+                word.parse::<JobState>()
                     .map_err(|error| error.replace("ready, running", "ready, blocked, running"))?
             };
 
             wants_blocked |= is_blocked;
-            wants_ready |= state == State::Ready && !is_blocked;
+            wants_ready |= state == JobState::Ready && !is_blocked;
             if !self.states.contains(&state) {
                 self.states.push(state);
             }
@@ -102,10 +102,10 @@ impl<T> Page<T> {
 }
 
 /// How many index entries a page scans when the filter needs each job's record.
-pub(crate) const STEP_ENTRIES: usize = 1_000;
+pub(crate) const FILTERED_SCAN_ENTRIES: usize = 1_000;
 /// How many entries a page scans if untried jobs are [skipped](skips_untried). Each entry stands
 /// for hundreds of skipped ones.
-const STEP_TRIED: usize = 100;
+const TRIED_SCAN_ENTRIES: usize = 100;
 /// Most items of a page.
 const LIMIT_MAX: usize = 1_000;
 /// Bytes of payload after which a page ends.
@@ -114,14 +114,14 @@ pub const PAGE_BYTES: usize = 4 << 20;
 spelled! {
     /// The parts of a listing, in order, each with its letter in a cursor.
     #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-    pub enum Phase {
+    pub enum ListingPhase {
         Waiting = "w",
         Running = "r",
         Finished = "f",
     }
 }
 
-impl Phase {
+impl ListingPhase {
     fn next(self) -> Option<Self> {
         match self {
             Self::Waiting => Some(Self::Running),
@@ -133,7 +133,7 @@ impl Phase {
 
 /// Where a page begins: a phase, and the position of the last entry of the page before, if it was
 /// in this phase.
-type Start<T> = (Phase, Option<(u64, T)>);
+type PageStart<T> = (ListingPhase, Option<(u64, T)>);
 
 /// Where a page begins. `None` if the list ends here.
 ///
@@ -142,17 +142,17 @@ type Start<T> = (Phase, Option<(u64, T)>);
 pub fn begin<T>(
     query: &ListQuery,
     read: impl Fn(&str) -> Option<T>,
-) -> Result<Option<Start<T>>, StoreError> {
+) -> Result<Option<PageStart<T>>, StoreError> {
     check_limit(query.limit)?;
 
     let (phase, after) = match &query.cursor {
         Some(cursor) => parse_cursor(cursor, read).ok_or_else(|| invalid_cursor(cursor))?,
-        None => (Phase::Waiting, None),
+        None => (ListingPhase::Waiting, None),
     };
-    if phase_wanted(phase, query) {
+    if phase_matches(phase, query) {
         return Ok(Some((phase, after)));
     }
-    Ok(next_phase(phase, query).map(|next| (next, None)))
+    Ok(next_matching_phase(phase, query).map(|next| (next, None)))
 }
 
 pub(super) fn check_limit(limit: usize) -> Result<(), StoreError> {
@@ -164,10 +164,10 @@ pub(super) fn check_limit(limit: usize) -> Result<(), StoreError> {
     Ok(())
 }
 
-fn parse_cursor<T>(cursor: &str, parse_rest: impl Fn(&str) -> Option<T>) -> Option<Start<T>> {
+fn parse_cursor<T>(cursor: &str, parse_rest: impl Fn(&str) -> Option<T>) -> Option<PageStart<T>> {
     let (letter, position) = cursor.split_once(':')?;
     let (number, rest) = position.split_once(':')?;
-    let phase = Phase::ALL
+    let phase = ListingPhase::ALL
         .into_iter()
         .find(|phase| phase.as_str() == letter)?;
     if number.is_empty() {
@@ -181,22 +181,22 @@ fn parse_cursor<T>(cursor: &str, parse_rest: impl Fn(&str) -> Option<T>) -> Opti
 /// The cursor of the next page: after `last` in the same phase, or at the next phase. `None` at the
 /// end.
 pub fn cursor_behind<T: Display>(
-    phase: Phase,
+    phase: ListingPhase,
     last: Option<(u64, T)>,
     query: &ListQuery,
 ) -> Option<String> {
     match last {
         Some((number, rest)) => Some(format!("{phase}:{number}:{rest}")),
-        None => next_phase(phase, query).map(|next| format!("{next}::")),
+        None => next_matching_phase(phase, query).map(|next| format!("{next}::")),
     }
 }
 
 /// The phase and the timestamp in a cursor, in milliseconds since 1970. That is the due time of a
 /// waiting job, or the end of a finished one.
-pub fn reached(cursor: &str) -> Option<(Phase, u64)> {
+pub fn reached(cursor: &str) -> Option<(ListingPhase, u64)> {
     let mut parts = cursor.split(':');
     let letter = parts.next()?;
-    let phase = [Phase::Waiting, Phase::Finished]
+    let phase = [ListingPhase::Waiting, ListingPhase::Finished]
         .into_iter()
         .find(|phase| phase.as_str() == letter)?;
     Some((phase, exact_number(parts.next()?)?))
@@ -214,21 +214,21 @@ pub fn invalid_cursor(cursor: &str) -> StoreError {
     ))
 }
 
-fn next_phase(phase: Phase, query: &ListQuery) -> Option<Phase> {
+fn next_matching_phase(phase: ListingPhase, query: &ListQuery) -> Option<ListingPhase> {
     let next = phase.next()?;
-    if phase_wanted(next, query) {
+    if phase_matches(next, query) {
         Some(next)
     } else {
-        next_phase(next, query)
+        next_matching_phase(next, query)
     }
 }
 
-fn phase_wanted(phase: Phase, query: &ListQuery) -> bool {
-    let phase_states: &[State] = match phase {
-        Phase::Waiting => &[State::Scheduled, State::Ready],
+fn phase_matches(phase: ListingPhase, query: &ListQuery) -> bool {
+    let phase_states: &[JobState] = match phase {
+        ListingPhase::Waiting => &[JobState::Scheduled, JobState::Ready],
         // A prefetched job has a lease and is scheduled.
-        Phase::Running => &[State::Running, State::Scheduled],
-        Phase::Finished => &[State::Completed, State::Cancelled, State::Dead],
+        ListingPhase::Running => &[JobState::Running, JobState::Scheduled],
+        ListingPhase::Finished => &[JobState::Completed, JobState::Cancelled, JobState::Dead],
     };
     query.states.is_empty()
         || query
@@ -257,7 +257,7 @@ pub fn wanted(view: &JobView, query: &ListQuery) -> bool {
 
     let state_matches = query.states.is_empty() || query.states.contains(&view.state);
     let blocked_matches = match query.blocked {
-        Some(wanted) if view.state == State::Ready => wanted == view.blocked.is_some(),
+        Some(wanted) if view.state == JobState::Ready => wanted == view.blocked.is_some(),
         _ => true,
     };
 
@@ -286,22 +286,26 @@ pub fn skips_untried(query: &ListQuery) -> bool {
 
 /// How many index entries a page scans: the query's limit, or more if the filter needs each job's
 /// record.
-pub fn entries_of(phase: Phase, query: &ListQuery) -> usize {
-    if phase == Phase::Waiting && skips_untried(query) {
-        return STEP_TRIED;
+pub fn entries_of(phase: ListingPhase, query: &ListQuery) -> usize {
+    if phase == ListingPhase::Waiting && skips_untried(query) {
+        return TRIED_SCAN_ENTRIES;
     }
 
     let index_covers_filter = match phase {
-        Phase::Waiting => query.blocked.is_none(),
-        Phase::Running => query.states.is_empty(),
+        ListingPhase::Waiting => query.blocked.is_none(),
+        ListingPhase::Running => query.states.is_empty(),
         // An index may have jobs of other kinds too.
-        Phase::Finished => query.kind.is_none(),
+        ListingPhase::Finished => query.kind.is_none(),
     };
     let every_entry_matches =
         index_covers_filter && query.error.is_none() && query.since_ms.is_none();
     if every_entry_matches {
         query.limit
     } else {
-        STEP_ENTRIES.max(query.limit)
+        FILTERED_SCAN_ENTRIES.max(query.limit)
     }
 }
+
+// The names that released programs use.
+#[doc(hidden)]
+pub use self::ListingPhase as Phase;

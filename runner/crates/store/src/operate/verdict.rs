@@ -1,6 +1,6 @@
 //! References to jobs, and the results of operator actions on them.
 
-use hourhand_core::job::State;
+use hourhand_core::job::JobState;
 use hourhand_core::names::{JobId, Name};
 
 /// A job by its queue and id.
@@ -14,7 +14,7 @@ pub struct JobRef {
 
 /// The result of an operator action on one job.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Verdict {
+pub enum JobChangeOutcome {
     /// The action was applied.
     Done,
     /// A runner holds the job, and was asked to cancel or release it. The state changes when the
@@ -23,12 +23,12 @@ pub enum Verdict {
     /// The job does not exist.
     NotFound,
     /// The job's state does not allow it: nothing changed.
-    Conflict(State),
+    Conflict(JobState),
 }
 
 /// What one step of a purge did.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Purged {
+pub struct PurgeProgress {
     /// Jobs that it deleted.
     pub jobs: u64,
     /// Whether there may be more jobs: waiting, or prefetched by runners, which were asked to
@@ -40,7 +40,7 @@ pub struct Purged {
 
 /// Whether a job has run or was requeued, apart from its current lease. A `replace` clears both.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct Life {
+pub struct JobLifecycleFlags {
     /// A run that [was a start](crate::Settlement::is_start) has ended, or it was reclaimed from a
     /// lost runner.
     pub has_run: bool,

@@ -1,7 +1,7 @@
 //! Counts of runs by minute, kind and handler: they feed the charts and the verdict.
 //!
 //! Runners report new counts every few seconds, and the store sums them. A store keeps one text for
-//! each minute ([`Minute`]), which is limited in size and expires automatically. No job depends on
+//! each minute ([`StoredMinuteCounts`]), which is limited in size and expires automatically. No job depends on
 //! these counts.
 
 use std::fmt::Write as _;
@@ -9,7 +9,7 @@ use std::fmt::Write as _;
 use hourhand_core::names::Name;
 
 use crate::checks::check_session;
-use crate::{SessionId, Settled, Settlement, StoreError};
+use crate::{SessionId, SettleReply, Settlement, StoreError};
 
 mod causes;
 
@@ -61,9 +61,9 @@ pub const BUCKETS: usize = LIMITS_US.len() + 1;
 pub const FINE_BUCKETS: usize = 48;
 /// The end of the first fine bucket of durations, in microseconds. Shorter runs count as equally
 /// long.
-const FINE_US: u64 = 1_000;
+const FIRST_FINE_BUCKET_US: u64 = 1_000;
 /// The end of the first fine bucket of memory, in bytes.
-const FINE_BYTES: u64 = 4 << 20;
+const FIRST_FINE_BUCKET_BYTES: u64 = 4 << 20;
 
 /// The label for all kinds or queues that are not counted individually. It can't collide, because
 /// no name has parentheses.
@@ -90,7 +90,7 @@ const NO_HANDLER: &str = "-";
 
 /// The counts of one kind and handler version in one minute.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct KindMinute {
+pub struct KindMinuteCounts {
     /// The minute in which the outcomes were written, since 1970 by the store's clock.
     pub minute: u64,
     /// The kind, or [`OTHERS`].
@@ -109,17 +109,17 @@ pub struct KindMinute {
     ///
     /// Other entries reuse this space, which earlier versions don't read. It begins with the counts
     /// of [`STEP_OUTCOMES`], and ends with the causes of failures.
-    pub fine: Option<Box<FineCounts>>,
+    pub fine: Option<Box<FineHistograms>>,
 }
 
 /// Durations and memory, by fine bucket.
-pub type FineCounts = [[u64; FINE_BUCKETS]; 2];
+pub type FineHistograms = [[u64; FINE_BUCKETS]; 2];
 
-const NO_FINE_COUNTS: FineCounts = [[0; FINE_BUCKETS]; 2];
+const NO_FINE_COUNTS: FineHistograms = [[0; FINE_BUCKETS]; 2];
 
 /// What a canary counts of a first attempt, and of its retry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum CanaryCount {
+pub enum CanaryRunEvent {
     /// A run has begun. This is counted at once, so that runs without an end show.
     Begun {
         /// Its start delay.
@@ -151,7 +151,7 @@ pub enum CanaryCount {
     TakenBack,
 }
 
-impl KindMinute {
+impl KindMinuteCounts {
     /// An entry with all counts at 0.
     pub fn new(minute: u64, kind: &str, handler: &str) -> Self {
         Self {
@@ -174,7 +174,7 @@ impl KindMinute {
     }
 
     /// Counts the start or the end of a run for a canary.
-    pub fn of_canary(&mut self, count: CanaryCount) {
+    pub fn of_canary(&mut self, count: CanaryRunEvent) {
         // Canary counts give the outcome counters other meanings.
         let [
             completed,
@@ -188,24 +188,24 @@ impl KindMinute {
         let fine = self.fine.get_or_insert_with(|| Box::new(NO_FINE_COUNTS));
 
         match count {
-            CanaryCount::Begun { delay_us } => self.start_delay[bucket_of(delay_us)] += 1,
-            CanaryCount::Completed {
+            CanaryRunEvent::Begun { delay_us } => self.start_delay[bucket_of(delay_us)] += 1,
+            CanaryRunEvent::Completed {
                 duration_us,
                 memory_bytes,
             } => {
                 *completed += 1;
 
                 let [durations, memory] = &mut **fine;
-                durations[fine_bucket(duration_us, FINE_US)] += 1;
-                memory[fine_bucket(memory_bytes, FINE_BYTES)] += 1;
+                durations[fine_bucket(duration_us, FIRST_FINE_BUCKET_US)] += 1;
+                memory[fine_bucket(memory_bytes, FIRST_FINE_BUCKET_BYTES)] += 1;
             }
-            CanaryCount::CompletedAgain => *completed += 1,
-            CanaryCount::Failed => *failed += 1,
-            CanaryCount::FailedAgain => *failed_again += 1,
-            CanaryCount::Snoozed => *snoozed += 1,
-            CanaryCount::EndedAfterSnooze => *ended_after_snooze += 1,
-            CanaryCount::Released => *released += 1,
-            CanaryCount::TakenBack => *taken_back += 1,
+            CanaryRunEvent::CompletedAgain => *completed += 1,
+            CanaryRunEvent::Failed => *failed += 1,
+            CanaryRunEvent::FailedAgain => *failed_again += 1,
+            CanaryRunEvent::Snoozed => *snoozed += 1,
+            CanaryRunEvent::EndedAfterSnooze => *ended_after_snooze += 1,
+            CanaryRunEvent::Released => *released += 1,
+            CanaryRunEvent::TakenBack => *taken_back += 1,
         }
     }
 
@@ -254,7 +254,7 @@ impl KindMinute {
     }
 
     /// Counts a settlement, if the store has written it.
-    pub fn settled(&mut self, settlement: &Settlement, answer: Settled) {
+    pub fn settled(&mut self, settlement: &Settlement, answer: SettleReply) {
         let Some(index) = outcome_place(settlement, answer) else {
             return;
         };
@@ -272,11 +272,11 @@ impl KindMinute {
         }
     }
 
-    fn ensure_fine_counts(&mut self) -> &mut FineCounts {
+    fn ensure_fine_counts(&mut self) -> &mut FineHistograms {
         self.fine.get_or_insert_with(|| Box::new(NO_FINE_COUNTS))
     }
 
-    fn is_of(&self, kind: &str, handler: &str) -> bool {
+    fn has_labels(&self, kind: &str, handler: &str) -> bool {
         self.kind == kind && self.handler == handler
     }
 
@@ -306,11 +306,11 @@ impl KindMinute {
 
 /// The index of a settlement's outcome in [`OUTCOMES`] and [`STEP_OUTCOMES`]; `None` if the store
 /// has not written it.
-pub fn outcome_place(settlement: &Settlement, answer: Settled) -> Option<usize> {
+pub fn outcome_place(settlement: &Settlement, answer: SettleReply) -> Option<usize> {
     let outcome = match answer {
-        Settled::Done => settlement.word(),
-        Settled::Conflict => CONFLICT,
-        Settled::Stale => return None,
+        SettleReply::Done => settlement.word(),
+        SettleReply::Conflict => CONFLICT,
+        SettleReply::Stale => return None,
     };
     OUTCOMES
         .iter()
@@ -350,7 +350,7 @@ pub fn quantile_us(buckets: &[u64; BUCKETS], quantile: f64) -> Option<u64> {
 }
 
 /// Checks a runner's report of counts: its session, its size, and the labels of each entry.
-pub fn check_counts(session: &SessionId, counts: &[KindMinute]) -> Result<(), StoreError> {
+pub fn check_counts(session: &SessionId, counts: &[KindMinuteCounts]) -> Result<(), StoreError> {
     check_session(session)?;
     if counts.len() > REPORT_MAX {
         let got = counts.len();
@@ -359,7 +359,7 @@ pub fn check_counts(session: &SessionId, counts: &[KindMinute]) -> Result<(), St
         )));
     }
 
-    for KindMinute { kind, handler, .. } in counts {
+    for KindMinuteCounts { kind, handler, .. } in counts {
         if kind != OTHERS {
             Name::new(kind).map_err(|error| StoreError::Invalid(error.to_string()))?;
         }
@@ -383,25 +383,25 @@ pub fn is_kept(minute: u64, current_minute: u64) -> bool {
 
 /// The counts of one minute, as text. The first line has `session number` for the last report of
 /// each session. Then follows a line for each kind and handler: `kind handler index:count …`.
-/// `index` points into [`KindMinute::counts`]; zeros are left out. lua/records/count_runs.lua adds
+/// `index` points into [`KindMinuteCounts::counts`]; zeros are left out. lua/records/count_runs.lua adds
 /// reports to the same text.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub struct Minute {
-    reports: Vec<(String, u64)>,
-    kinds: Vec<KindMinute>,
+pub struct StoredMinuteCounts {
+    last_report_numbers: Vec<(String, u64)>,
+    kinds: Vec<KindMinuteCounts>,
 }
 
-impl Minute {
+impl StoredMinuteCounts {
     /// Parses the text of a minute. Skips malformed parts.
     pub fn read(minute: u64, text: &str) -> Self {
         let (reports, lines) = text.split_once('\n').unwrap_or_default();
         let words: Vec<&str> = reports.split(' ').collect();
         let parse_report = |pair: &[&str]| Some((pair[0].to_owned(), pair.get(1)?.parse().ok()?));
         Self {
-            reports: words.chunks(2).filter_map(parse_report).collect(),
+            last_report_numbers: words.chunks(2).filter_map(parse_report).collect(),
             kinds: lines
                 .lines()
-                .filter_map(|line| read_line(minute, line))
+                .filter_map(|line| parse_line(minute, line))
                 .collect(),
         }
     }
@@ -411,19 +411,20 @@ impl Minute {
     pub fn add<'a>(
         &mut self,
         (session, number): (&SessionId, u64),
-        counts: impl Iterator<Item = &'a KindMinute>,
+        counts: impl Iterator<Item = &'a KindMinuteCounts>,
     ) -> bool {
         let is_repeat = self
-            .reports
+            .last_report_numbers
             .iter()
             .any(|(name, last)| *name == *session.0 && *last >= number);
         if is_repeat {
             return false;
         }
 
-        self.reports.retain(|(name, _)| *name != *session.0);
-        if self.reports.len() < REPORTERS_MAX {
-            self.reports.push((session.to_string(), number));
+        self.last_report_numbers
+            .retain(|(name, _)| *name != *session.0);
+        if self.last_report_numbers.len() < REPORTERS_MAX {
+            self.last_report_numbers.push((session.to_string(), number));
         }
 
         for entry in counts {
@@ -433,18 +434,25 @@ impl Minute {
     }
 
     /// Adds counts to the entry of their kind and handler, or to [`OTHERS`] if the minute is full.
-    fn add_counts(&mut self, counts: &KindMinute) {
+    fn add_counts(&mut self, counts: &KindMinuteCounts) {
         let mut kind = counts.kind.as_str();
         let mut handler = counts.handler.as_str();
-        let has_entry = self.kinds.iter().any(|entry| entry.is_of(kind, handler));
+        let has_entry = self
+            .kinds
+            .iter()
+            .any(|entry| entry.has_labels(kind, handler));
         if !has_entry && self.kinds.len() >= MINUTE_KINDS_MAX {
             kind = OTHERS;
             handler = "";
         }
 
-        match self.kinds.iter_mut().find(|sum| sum.is_of(kind, handler)) {
+        match self
+            .kinds
+            .iter_mut()
+            .find(|sum| sum.has_labels(kind, handler))
+        {
             Some(sum) => sum.add(counts),
-            None => self.kinds.push(KindMinute {
+            None => self.kinds.push(KindMinuteCounts {
                 kind: kind.to_owned(),
                 handler: handler.to_owned(),
                 ..counts.clone()
@@ -455,7 +463,7 @@ impl Minute {
     /// The stored form, which [`read`](Self::read) parses.
     pub fn text(&self) -> String {
         let reports: Vec<String> = self
-            .reports
+            .last_report_numbers
             .iter()
             .map(|(session, number)| format!("{session} {number}"))
             .collect();
@@ -463,13 +471,13 @@ impl Minute {
     }
 
     /// The counts of each kind and handler.
-    pub fn into_kinds(self) -> Vec<KindMinute> {
+    pub fn into_kinds(self) -> Vec<KindMinuteCounts> {
         self.kinds
     }
 }
 
 /// Formats counts for the text of a minute, one line for each kind and handler.
-pub fn lines<'a>(kinds: impl Iterator<Item = &'a KindMinute>) -> String {
+pub fn lines<'a>(kinds: impl Iterator<Item = &'a KindMinuteCounts>) -> String {
     let mut text = String::new();
     for kind in kinds {
         let handler = if kind.handler.is_empty() {
@@ -490,14 +498,14 @@ pub fn lines<'a>(kinds: impl Iterator<Item = &'a KindMinute>) -> String {
     text
 }
 
-fn read_line(minute: u64, line: &str) -> Option<KindMinute> {
+fn parse_line(minute: u64, line: &str) -> Option<KindMinuteCounts> {
     let mut words = line.split(' ');
     let kind = words.next()?;
     let handler = match words.next()? {
         NO_HANDLER => "",
         handler => handler,
     };
-    let mut counts = KindMinute::new(minute, kind, handler);
+    let mut counts = KindMinuteCounts::new(minute, kind, handler);
     counts.fine = Some(Box::new(NO_FINE_COUNTS));
 
     for word in words {
@@ -515,6 +523,13 @@ fn read_line(minute: u64, line: &str) -> Option<KindMinute> {
     }
     Some(counts)
 }
+
+// The names that released programs use.
+#[doc(hidden)]
+pub use self::{
+    CanaryRunEvent as CanaryCount, FineHistograms as FineCounts, KindMinuteCounts as KindMinute,
+    StoredMinuteCounts as Minute,
+};
 
 #[cfg(test)]
 mod tests;

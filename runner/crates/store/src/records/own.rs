@@ -4,7 +4,7 @@
 //! this module names those. Their writers repeat or repair each other's work, so they need no
 //! compare-and-set.
 //!
-//! The list of releases is a field of the record that [`Canaries`](crate::Canaries) replaces by
+//! The list of releases is a field of the record that [`CanaryStore`](crate::CanaryStore) replaces by
 //! compare-and-set. So a promotion and its release are one write, which a full store accepts and
 //! each heartbeat announces. Runners of 0.3 look for it there too.
 
@@ -15,47 +15,47 @@ use serde::Deserialize;
 use serde_json::value::RawValue;
 
 use super::canaries::CANARIES_BYTES_MAX;
-use crate::{HandlerState, StoreError};
+use crate::{HandlerStateStore, StoreError};
 
 /// Longest list of releases, in bytes of JSON.
 pub const RELEASES_BYTES_MAX: usize = 1 << 20;
-/// The size of a [`ReleasePiece`]. Only the last one of a file is smaller.
+/// The size of a [`ReleaseChunkKey`]. Only the last one of a file is smaller.
 pub const PIECE_BYTES: usize = STATE_VALUE_BYTES_MAX;
-/// Minutes of a [`ChartStep`].
+/// Minutes of a [`ChartIntervalKey`].
 pub const STEP_MINUTES: u64 = 10;
 /// The steps that are kept: those of a week.
 pub const STEPS_KEPT: u64 = 7 * 24 * 60 / STEP_MINUTES;
 /// Bytes of the kinds that have their own line in a step. The step's other lines take at most 1,100
 /// more.
 pub const STEP_KINDS_BYTES_MAX: usize = 7_000;
-/// Once [`OpenAlerts`] has this many alerts, it takes no more about dead letters. Alerts of other
+/// Once [`OpenAlertsKey`] has this many alerts, it takes no more about dead letters. Alerts of other
 /// sorts are few, and always fit.
 pub const ALERTS_MAX: usize = 100;
 
 /// A reserved bucket that is in use.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Bucket {
-    /// See [`ReleasePiece`].
+pub enum ReservedBucket {
+    /// See [`ReleaseChunkKey`].
     ReleasePieces,
-    /// See [`ReleaseFile`].
+    /// See [`ReleaseFileKey`].
     ReleaseCatalog,
-    /// See [`ChartStep`].
+    /// See [`ChartIntervalKey`].
     Charts,
-    /// See [`OpenAlerts`].
+    /// See [`OpenAlertsKey`].
     Alerts,
-    /// See [`OutboxMark`] and [`OutboxTerms`].
+    /// See [`OutboxMarkerKey`] and [`OutboxWaitSettingsKey`].
     OutboxMarks,
-    /// See [`OutboxResults`].
+    /// See [`OutboxResultsKey`].
     OutboxResults,
-    /// See [`FleetEvent`].
+    /// See [`FleetEventKey`].
     Events,
-    /// See [`Run`](crate::run::Run).
+    /// See [`StoredRun`](crate::run_key::StoredRun).
     Steps,
-    /// See [`SignInLink`].
+    /// See [`SignInLinkKey`].
     Links,
 }
 
-impl Bucket {
+impl ReservedBucket {
     const ALL: [Self; 9] = [
         Self::ReleasePieces,
         Self::ReleaseCatalog,
@@ -68,7 +68,7 @@ impl Bucket {
         Self::Links,
     ];
 
-    fn row(self) -> (&'static str, &'static str) {
+    fn name_and_purpose(self) -> (&'static str, &'static str) {
         match self {
             Self::ReleasePieces => ("hourhand.releases", "releases"),
             Self::ReleaseCatalog => ("hourhand.releases.catalog", "releases"),
@@ -85,20 +85,20 @@ impl Bucket {
     /// The bucket with this name.
     pub fn named(name: &Name) -> Option<Self> {
         Self::ALL.into_iter().find(|bucket| {
-            let (bucket_name, _) = bucket.row();
+            let (bucket_name, _) = bucket.name_and_purpose();
             bucket_name == name.as_str()
         })
     }
 
     /// Its name in a store.
     pub fn name(self) -> Name {
-        let (name, _) = self.row();
+        let (name, _) = self.name_and_purpose();
         Name::new(name).expect("it is a name")
     }
 
     /// What it holds, for people.
     pub fn purpose(self) -> &'static str {
-        let (_, purpose) = self.row();
+        let (_, purpose) = self.name_and_purpose();
         purpose
     }
 
@@ -112,9 +112,9 @@ impl Bucket {
 }
 
 /// The key of one sort of record.
-pub trait Key {
+pub trait InternalRecordKey {
     /// The bucket of all records of this sort.
-    const BUCKET: Bucket;
+    const BUCKET: ReservedBucket;
     /// The prefix of all keys of this sort.
     const PREFIX: &'static str = "";
 
@@ -124,47 +124,47 @@ pub trait Key {
 
 /// A piece of a file of a release, by the file's hash and the piece's number.
 #[derive(Debug)]
-pub struct ReleasePiece<'a>(pub &'a str, pub usize);
+pub struct ReleaseChunkKey<'a>(pub &'a str, pub usize);
 
 /// The entry of a file in the catalog of releases, by the file's hash.
 #[derive(Debug)]
-pub struct ReleaseFile<'a>(pub &'a str);
+pub struct ReleaseFileKey<'a>(pub &'a str);
 
 /// The run counts of the chart interval (*step*) that contains this minute since 1970. An interval
 /// overwrites the one of a week before.
 #[derive(Debug)]
-pub struct ChartStep(pub u64);
+pub struct ChartIntervalKey(pub u64);
 
 /// The alerts that a receiver has as open, by a hash of the receiver.
 #[derive(Debug)]
-pub struct OpenAlerts<'a>(pub &'a str);
+pub struct OpenAlertsKey<'a>(pub &'a str);
 
-/// The place where version 0.3 keeps [`OpenAlerts`]. Later versions only read and delete it.
+/// The place where version 0.3 keeps [`OpenAlertsKey`]. Later versions only read and delete it.
 #[derive(Debug)]
-pub struct FormerOpenAlerts<'a>(pub &'a str);
+pub struct LegacyOpenAlertsKey<'a>(pub &'a str);
 
 /// One of the two entries, 0 or 1, that mark the last sent row of a database's outbox table.
 #[derive(Debug)]
-pub struct OutboxMark<'a>(pub &'a Name, pub usize);
+pub struct OutboxMarkerKey<'a>(pub &'a Name, pub usize);
 
 /// The kinds that wait for a database's outbox table, and for how long.
 #[derive(Debug)]
-pub struct OutboxTerms<'a>(pub &'a Name);
+pub struct OutboxWaitSettingsKey<'a>(pub &'a Name);
 
 /// A numbered page with the results of rows of a database's outbox table.
 #[derive(Debug)]
-pub struct OutboxResults<'a>(pub &'a Name, pub i64);
+pub struct OutboxResultsKey<'a>(pub &'a Name, pub i64);
 
 /// An entry of the fleet's list of events.
 #[derive(Debug)]
-pub struct FleetEvent<'a>(pub &'a str);
+pub struct FleetEventKey<'a>(pub &'a str);
 
 /// An unused link to the dashboard, by the hash of its code.
 #[derive(Debug)]
-pub struct SignInLink<'a>(pub &'a str);
+pub struct SignInLinkKey<'a>(pub &'a str);
 
-impl Key for ReleasePiece<'_> {
-    const BUCKET: Bucket = Bucket::ReleasePieces;
+impl InternalRecordKey for ReleaseChunkKey<'_> {
+    const BUCKET: ReservedBucket = ReservedBucket::ReleasePieces;
 
     fn text(&self) -> String {
         let Self(file_hash, number) = self;
@@ -172,16 +172,16 @@ impl Key for ReleasePiece<'_> {
     }
 }
 
-impl Key for ReleaseFile<'_> {
-    const BUCKET: Bucket = Bucket::ReleaseCatalog;
+impl InternalRecordKey for ReleaseFileKey<'_> {
+    const BUCKET: ReservedBucket = ReservedBucket::ReleaseCatalog;
 
     fn text(&self) -> String {
         self.0.to_owned()
     }
 }
 
-impl Key for ChartStep {
-    const BUCKET: Bucket = Bucket::Charts;
+impl InternalRecordKey for ChartIntervalKey {
+    const BUCKET: ReservedBucket = ReservedBucket::Charts;
 
     fn text(&self) -> String {
         let Self(minute) = self;
@@ -189,16 +189,16 @@ impl Key for ChartStep {
     }
 }
 
-impl Key for OpenAlerts<'_> {
-    const BUCKET: Bucket = Bucket::Alerts;
+impl InternalRecordKey for OpenAlertsKey<'_> {
+    const BUCKET: ReservedBucket = ReservedBucket::Alerts;
 
     fn text(&self) -> String {
         self.0.to_owned()
     }
 }
 
-impl Key for FormerOpenAlerts<'_> {
-    const BUCKET: Bucket = Bucket::Charts;
+impl InternalRecordKey for LegacyOpenAlertsKey<'_> {
+    const BUCKET: ReservedBucket = ReservedBucket::Charts;
     const PREFIX: &'static str = "alerts/";
 
     fn text(&self) -> String {
@@ -206,8 +206,8 @@ impl Key for FormerOpenAlerts<'_> {
     }
 }
 
-impl Key for OutboxMark<'_> {
-    const BUCKET: Bucket = Bucket::OutboxMarks;
+impl InternalRecordKey for OutboxMarkerKey<'_> {
+    const BUCKET: ReservedBucket = ReservedBucket::OutboxMarks;
 
     fn text(&self) -> String {
         let Self(database, index) = *self;
@@ -215,8 +215,8 @@ impl Key for OutboxMark<'_> {
     }
 }
 
-impl Key for OutboxTerms<'_> {
-    const BUCKET: Bucket = Bucket::OutboxMarks;
+impl InternalRecordKey for OutboxWaitSettingsKey<'_> {
+    const BUCKET: ReservedBucket = ReservedBucket::OutboxMarks;
     const PREFIX: &'static str = "terms:";
 
     fn text(&self) -> String {
@@ -224,8 +224,8 @@ impl Key for OutboxTerms<'_> {
     }
 }
 
-impl Key for OutboxResults<'_> {
-    const BUCKET: Bucket = Bucket::OutboxResults;
+impl InternalRecordKey for OutboxResultsKey<'_> {
+    const BUCKET: ReservedBucket = ReservedBucket::OutboxResults;
 
     fn text(&self) -> String {
         let Self(database, page) = self;
@@ -233,38 +233,38 @@ impl Key for OutboxResults<'_> {
     }
 }
 
-/// The database in the key of some [`OutboxResults`].
-pub fn table_of_results(key: &str) -> Option<&str> {
+/// The database in the key of some [`OutboxResultsKey`].
+pub fn database_in_results_key(key: &str) -> Option<&str> {
     let (database, _page) = key.split_once('/')?;
     Some(database)
 }
 
-impl Key for FleetEvent<'_> {
-    const BUCKET: Bucket = Bucket::Events;
+impl InternalRecordKey for FleetEventKey<'_> {
+    const BUCKET: ReservedBucket = ReservedBucket::Events;
 
     fn text(&self) -> String {
         self.0.to_owned()
     }
 }
 
-impl Key for SignInLink<'_> {
-    const BUCKET: Bucket = Bucket::Links;
+impl InternalRecordKey for SignInLinkKey<'_> {
+    const BUCKET: ReservedBucket = ReservedBucket::Links;
 
     fn text(&self) -> String {
         self.0.to_owned()
     }
 }
 
-fn stored<K: Key>(key: &K) -> String {
+fn full_key<K: InternalRecordKey>(key: &K) -> String {
     K::PREFIX.to_owned() + &key.text()
 }
 
 /// Reads some records at one moment, in the order of their keys.
-pub async fn read<K: Key>(
-    store: &dyn HandlerState,
+pub async fn read<K: InternalRecordKey>(
+    store: &dyn HandlerStateStore,
     keys: &[K],
 ) -> Result<Vec<Option<Bytes>>, StoreError> {
-    let keys: Vec<String> = keys.iter().map(stored).collect();
+    let keys: Vec<String> = keys.iter().map(full_key).collect();
     let snapshot = store.read_state(&K::BUCKET.name(), &keys).await?;
 
     let entries = snapshot.values.into_iter();
@@ -272,8 +272,8 @@ pub async fn read<K: Key>(
 }
 
 /// Reads one record.
-pub async fn read_one<K: Key>(
-    store: &dyn HandlerState,
+pub async fn read_one<K: InternalRecordKey>(
+    store: &dyn HandlerStateStore,
     key: K,
 ) -> Result<Option<Bytes>, StoreError> {
     Ok(read(store, &[key]).await?.pop().flatten())
@@ -281,8 +281,8 @@ pub async fn read_one<K: Key>(
 
 /// Reads all records of a sort, each with the [text](Key::text) of its key. A record may come
 /// twice.
-pub async fn read_all<K: Key>(
-    store: &dyn HandlerState,
+pub async fn read_all<K: InternalRecordKey>(
+    store: &dyn HandlerStateStore,
 ) -> Result<Vec<(String, Bytes)>, StoreError> {
     let mut records = Vec::new();
     let mut cursor = None;
@@ -303,28 +303,34 @@ pub async fn read_all<K: Key>(
 }
 
 /// Writes a record. Safe to repeat.
-pub async fn write<K: Key>(
-    store: &dyn HandlerState,
+pub async fn write<K: InternalRecordKey>(
+    store: &dyn HandlerStateStore,
     key: K,
     value: &[u8],
 ) -> Result<(), StoreError> {
     store
-        .set_state(&K::BUCKET.name(), &stored(&key), value)
+        .set_state(&K::BUCKET.name(), &full_key(&key), value)
         .await
         .map(drop)
 }
 
 /// Deletes a record, if there is one. This also works in a full store.
-pub async fn delete<K: Key>(store: &dyn HandlerState, key: K) -> Result<(), StoreError> {
+pub async fn delete<K: InternalRecordKey>(
+    store: &dyn HandlerStateStore,
+    key: K,
+) -> Result<(), StoreError> {
     store
-        .delete_state(&K::BUCKET.name(), &stored(&key))
+        .delete_state(&K::BUCKET.name(), &full_key(&key))
         .await
         .map(drop)
 }
 
 /// Reads and deletes a record that is written only once. Of several callers, at most one gets it.
-pub async fn take<K: Key>(store: &dyn HandlerState, key: K) -> Result<Option<Bytes>, StoreError> {
-    let state_key = stored(&key);
+pub async fn take<K: InternalRecordKey>(
+    store: &dyn HandlerStateStore,
+    key: K,
+) -> Result<Option<Bytes>, StoreError> {
+    let state_key = full_key(&key);
     let Some(value) = read_one(store, key).await? else {
         return Ok(None);
     };
@@ -359,6 +365,16 @@ pub fn check_canaries(record: &str) -> Result<(), StoreError> {
     Ok(())
 }
 
+// The names that released programs use.
+#[doc(hidden)]
+pub use self::{
+    ChartIntervalKey as ChartStep, FleetEventKey as FleetEvent, InternalRecordKey as Key,
+    LegacyOpenAlertsKey as FormerOpenAlerts, OpenAlertsKey as OpenAlerts,
+    OutboxMarkerKey as OutboxMark, OutboxWaitSettingsKey as OutboxTerms,
+    ReleaseChunkKey as ReleasePiece, ReleaseFileKey as ReleaseFile, ReservedBucket as Bucket,
+    SignInLinkKey as SignInLink,
+};
+
 #[cfg(test)]
 mod tests {
     use hourhand_core::effects::is_reserved;
@@ -367,30 +383,36 @@ mod tests {
 
     #[test]
     fn each_record_has_its_stored_place_in_a_reserved_bucket() {
-        fn place<K: Key>(key: &K) -> String {
+        fn place<K: InternalRecordKey>(key: &K) -> String {
             let name = K::BUCKET.name();
             assert!(
-                is_reserved(&name) && Bucket::named(&name) == Some(K::BUCKET),
+                is_reserved(&name) && ReservedBucket::named(&name) == Some(K::BUCKET),
                 "{name}"
             );
-            format!("{name} {}", stored(key))
+            format!("{name} {}", full_key(key))
         }
 
         let shop = Name::new("shop").expect("a name");
-        assert_eq!(place(&ReleasePiece("ab", 3)), "hourhand.releases ab/3");
-        assert_eq!(place(&ReleaseFile("ab")), "hourhand.releases.catalog ab");
-        assert_eq!(place(&ChartStep(10_080 + 29)), "hourhand.charts 2");
-        assert_eq!(place(&OpenAlerts("ab")), "hourhand.alerts ab");
-        assert_eq!(place(&FormerOpenAlerts("ab")), "hourhand.charts alerts/ab");
-        assert_eq!(place(&OutboxMark(&shop, 0)), "hourhand.outbox shop/a");
-        assert_eq!(place(&OutboxMark(&shop, 1)), "hourhand.outbox shop/b");
-        assert_eq!(place(&OutboxTerms(&shop)), "hourhand.outbox terms:shop");
+        assert_eq!(place(&ReleaseChunkKey("ab", 3)), "hourhand.releases ab/3");
+        assert_eq!(place(&ReleaseFileKey("ab")), "hourhand.releases.catalog ab");
+        assert_eq!(place(&ChartIntervalKey(10_080 + 29)), "hourhand.charts 2");
+        assert_eq!(place(&OpenAlertsKey("ab")), "hourhand.alerts ab");
         assert_eq!(
-            place(&OutboxResults(&shop, 3)),
+            place(&LegacyOpenAlertsKey("ab")),
+            "hourhand.charts alerts/ab"
+        );
+        assert_eq!(place(&OutboxMarkerKey(&shop, 0)), "hourhand.outbox shop/a");
+        assert_eq!(place(&OutboxMarkerKey(&shop, 1)), "hourhand.outbox shop/b");
+        assert_eq!(
+            place(&OutboxWaitSettingsKey(&shop)),
+            "hourhand.outbox terms:shop"
+        );
+        assert_eq!(
+            place(&OutboxResultsKey(&shop, 3)),
             "hourhand.outbox.results shop/3"
         );
-        assert_eq!(place(&FleetEvent("ab")), "hourhand.events ab");
-        assert_eq!(place(&SignInLink("ab")), "hourhand.links ab");
+        assert_eq!(place(&FleetEventKey("ab")), "hourhand.events ab");
+        assert_eq!(place(&SignInLinkKey("ab")), "hourhand.links ab");
     }
 
     #[test]

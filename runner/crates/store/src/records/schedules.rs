@@ -39,10 +39,10 @@ pub struct ScheduleChange {
     /// The version that the change was made from; 0 if there was no such schedule.
     pub version: u64,
     /// The deadline for the change, in milliseconds since 1970. From then on the result is
-    /// [`ScheduleChanged::Stale`].
+    /// [`ScheduleChangeOutcome::Stale`].
     pub before_ms: Option<u64>,
     /// The new content; `None` deletes the schedule.
-    pub becomes: Option<ScheduleText>,
+    pub becomes: Option<ScheduleContent>,
     /// Jobs that are deleted if they have not started yet, also from the lane for keys. All others
     /// stay as they are.
     pub withdrawn: Vec<(Lane, JobId)>,
@@ -53,7 +53,7 @@ pub struct ScheduleChange {
 
 impl ScheduleChange {
     /// A change of this version that leaves the jobs alone.
-    pub fn new(name: Name, version: u64, becomes: Option<ScheduleText>) -> Self {
+    pub fn new(name: Name, version: u64, becomes: Option<ScheduleContent>) -> Self {
         Self {
             name,
             version,
@@ -77,7 +77,7 @@ impl ScheduleChange {
 
 /// The stored content of a schedule.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct ScheduleText {
+pub struct ScheduleContent {
     /// See [`StoredSchedule::wake_ms`].
     pub wake_ms: Option<u64>,
     /// See [`StoredSchedule::record`].
@@ -86,7 +86,7 @@ pub struct ScheduleText {
 
 /// The answer to a [`ScheduleChange`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum ScheduleChanged {
+pub enum ScheduleChangeOutcome {
     /// The whole change is written.
     Done,
     /// The schedule has another version, or it is too late: nothing is written.
@@ -99,7 +99,7 @@ pub enum ScheduleChanged {
 /// The latest gap without any runner, in milliseconds since 1970. `from_ms` is 0 for the time
 /// before the first runner ever.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Away {
+pub struct FleetDowntime {
     /// The last heartbeat before it.
     pub from_ms: u64,
     /// The first heartbeat after it.
@@ -109,17 +109,17 @@ pub struct Away {
 /// The latest gap without a runner, updated for a heartbeat at `now_ms`. `last_heartbeat_ms` is the
 /// time of the previous heartbeat of any runner.
 pub fn away_after(
-    stored_gap: Option<Away>,
+    stored_gap: Option<FleetDowntime>,
     last_heartbeat_ms: Option<u64>,
     now_ms: u64,
-) -> Option<Away> {
+) -> Option<FleetDowntime> {
     let from_ms = match last_heartbeat_ms {
         None if stored_gap.is_none() => 0,
         Some(last_ms) if now_ms.saturating_sub(last_ms) > AWAY_MS => last_ms,
         _ => return stored_gap,
     };
 
-    Some(Away {
+    Some(FleetDowntime {
         from_ms,
         to_ms: now_ms,
     })
@@ -159,13 +159,20 @@ pub fn too_many_schedules() -> StoreError {
     ))
 }
 
+// The names that released programs use.
+#[doc(hidden)]
+pub use self::{
+    FleetDowntime as Away, ScheduleChangeOutcome as ScheduleChanged,
+    ScheduleContent as ScheduleText,
+};
+
 #[cfg(test)]
 mod tests {
     use super::*;
 
     #[test]
     fn runners_were_away_after_five_seconds_without_a_heartbeat() {
-        let away = |from_ms, to_ms| Some(Away { from_ms, to_ms });
+        let away = |from_ms, to_ms| Some(FleetDowntime { from_ms, to_ms });
         assert_eq!(
             away_after(None, None, 9_000),
             away(0, 9_000),

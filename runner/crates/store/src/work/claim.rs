@@ -46,42 +46,42 @@ impl LaneClaim {
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct FleetLimits {
     /// The limits of the kind as a whole.
-    pub kind: Limits,
+    pub kind: ThroughputLimits,
     /// The limits of each key. A job with an ordering key always runs alone.
-    pub key: Limits,
+    pub key: ThroughputLimits,
     /// Whether a dead letter blocks its ordering key until an operator resolves it.
     pub dead_keeps_key: bool,
 }
 
 /// A concurrency limit and a rate limit.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct Limits {
+pub struct ThroughputLimits {
     /// Most jobs at once.
     pub concurrency: Option<u32>,
     /// The rate of starts.
-    pub rate: Option<Rate>,
+    pub rate: Option<StartRateLimit>,
 }
 
 /// A claimed job that returns to waiting, in the lane for keys. Its metadata has the key. A job
 /// without a key waits in that lane too, but no other job blocks it.
 #[derive(Debug, Clone, PartialEq)]
-pub struct GetsKey {
+pub struct JobKeyAssignment {
     /// The job.
     pub job: ClaimedJob,
     /// May be `None`: the store records which rate limits have counted the claim, and refunds them.
-    pub rate: Option<Rate>,
+    pub rate: Option<StartRateLimit>,
 }
 
 /// A rate limit for job starts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Rate {
+pub struct StartRateLimit {
     /// The time between two starts, in microseconds.
     pub interval_us: u64,
     /// How many starts may come at once after a time without any; 1 or more.
     pub burst: u32,
 }
 
-impl Rate {
+impl StartRateLimit {
     /// When the full burst is available again, in microseconds since 1970. `stored_us` is the
     /// stored value of that time. It is clamped: a value too far ahead stems from a different rate,
     /// or from before the clock was set back.
@@ -143,8 +143,8 @@ pub struct ClaimRequest {
 impl ClaimRequest {
     /// The earliest due time among the jobs that remain in the lanes and that the same runner may
     /// still claim.
-    pub fn next_due_ms(&self, jobs: &[ClaimedJob], heads: &[LaneHead]) -> Option<u64> {
-        let mut earliest = LaneHead::default();
+    pub fn next_due_ms(&self, jobs: &[ClaimedJob], heads: &[LaneNextDue]) -> Option<u64> {
+        let mut earliest = LaneNextDue::default();
         for (claim, head) in self.lanes.iter().zip(heads) {
             let of_kind = jobs.iter().filter(|job| job.job.kind == claim.lane.kind);
             let is_kind_full = claim
@@ -166,7 +166,7 @@ impl ClaimRequest {
 
 /// The answer to a claim.
 #[derive(Debug, Clone, PartialEq)]
-pub struct Claimed {
+pub struct ClaimReply {
     /// The jobs, each under a lease of the session. Due jobs come first.
     pub jobs: Vec<ClaimedJob>,
     /// The store's clock during the claim, in microseconds since 1970. The claim compared due times
@@ -182,7 +182,7 @@ pub struct Claimed {
     pub next_due_ms: Option<u64>,
     /// When the next jobs of each lane are due, in the order of the request. Empty for paused
     /// queues.
-    pub heads: Vec<LaneHead>,
+    pub heads: Vec<LaneNextDue>,
     /// Damaged entries that the claim passed over: entries without a record, entries with a due
     /// time of 0 or below, and indexes with foreign data. The entries are in quarantine now.
     pub damaged: u64,
@@ -194,14 +194,14 @@ pub struct Claimed {
 
 /// When the first jobs in a lane are due, in milliseconds since 1970.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct LaneHead {
+pub struct LaneNextDue {
     /// The first job that is no suspect.
     pub due_ms: Option<u64>,
     /// The first suspect: a job that lost its runner twice in a row. Suspects run one at a time.
     pub suspect_ms: Option<u64>,
 }
 
-impl LaneHead {
+impl LaneNextDue {
     /// Merges two heads, taking the earlier time for each field.
     pub fn or_earlier(self, other: Self) -> Self {
         Self {
@@ -269,7 +269,7 @@ mod tests {
 
     #[test]
     fn a_rate_allows_a_burst_after_a_rest_and_outlives_a_clock_that_is_set_back() {
-        let rate = Rate {
+        let rate = StartRateLimit {
             interval_us: 10_000,
             burst: 10,
         };

@@ -9,18 +9,18 @@
 //! store from before this runner's start, whose sequence other clients have since advanced past the
 //! last value seen.
 
-use crate::Pulse;
+use crate::HeartbeatReply;
 
 /// Compares heartbeat replies with earlier ones, to detect that the store has lost data.
 #[derive(Debug, Default)]
 pub struct RollbackDetector {
-    seen: Watermark,
+    watermark: StoreWatermark,
     identity: String,
 }
 
 /// The highest numbers that the store had reported when a call was sent.
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
-pub struct Watermark {
+pub struct StoreWatermark {
     /// The session's beat; 0 before the first heartbeat.
     pub beat: u64,
     sequence: u64,
@@ -28,7 +28,7 @@ pub struct Watermark {
 
 /// Whether a heartbeat's reply shows a loss of data.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Continuity {
+pub enum DataLossVerdict {
     /// Nothing that the store reported is lost.
     Intact,
     /// The session is no longer registered: other runners declared it lost, or its entry was
@@ -40,13 +40,13 @@ pub enum Continuity {
 
 impl RollbackDetector {
     /// The values reported so far, to compare with the reply to a call that is sent now.
-    pub fn watermark(&self) -> Watermark {
-        self.seen
+    pub fn watermark(&self) -> StoreWatermark {
+        self.watermark
     }
 
     /// Records the beat that a claim has returned.
     pub fn claimed(&mut self, beat: u64) {
-        self.seen.beat = self.seen.beat.max(beat);
+        self.watermark.beat = self.watermark.beat.max(beat);
     }
 
     /// Sets the identity that the store is expected to have from now on.
@@ -55,13 +55,13 @@ impl RollbackDetector {
     }
 
     /// Checks the reply to a heartbeat. `before` is the watermark from when the heartbeat was sent.
-    pub fn check(&mut self, before: Watermark, reply: &Pulse) -> Continuity {
-        let continuity = self.judge(before, reply);
-        if continuity == Continuity::Intact {
+    pub fn check(&mut self, before: StoreWatermark, reply: &HeartbeatReply) -> DataLossVerdict {
+        let continuity = self.classify(before, reply);
+        if continuity == DataLossVerdict::Intact {
             self.claimed(reply.beat);
-            self.seen.sequence = self.seen.sequence.max(reply.mark);
+            self.watermark.sequence = self.watermark.sequence.max(reply.mark);
         } else {
-            self.seen = Watermark {
+            self.watermark = StoreWatermark {
                 beat: reply.beat,
                 sequence: reply.mark,
             };
@@ -73,35 +73,39 @@ impl RollbackDetector {
         continuity
     }
 
-    fn judge(&self, before: Watermark, reply: &Pulse) -> Continuity {
-        let is_first_heartbeat = before == Watermark::default();
+    fn classify(&self, before: StoreWatermark, reply: &HeartbeatReply) -> DataLossVerdict {
+        let is_first_heartbeat = before == StoreWatermark::default();
         if is_first_heartbeat {
-            return Continuity::Intact;
+            return DataLossVerdict::Intact;
         }
 
         if !self.identity.is_empty() && reply.identity != self.identity {
-            return Continuity::RolledBack("it is another store");
+            return DataLossVerdict::RolledBack("it is another store");
         }
         if reply.mark <= before.sequence {
-            return Continuity::RolledBack("its sequence is lower than it was");
+            return DataLossVerdict::RolledBack("its sequence is lower than it was");
         }
 
         match reply.beat_before {
             Some(beat) if beat < before.beat => {
-                Continuity::RolledBack("it has lost calls of this runner")
+                DataLossVerdict::RolledBack("it has lost calls of this runner")
             }
-            Some(_) => Continuity::Intact,
-            None => Continuity::Forgotten,
+            Some(_) => DataLossVerdict::Intact,
+            None => DataLossVerdict::Forgotten,
         }
     }
 }
+
+// The names that released programs use.
+#[doc(hidden)]
+pub use self::{DataLossVerdict as Continuity, StoreWatermark as Watermark};
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn pulse(beat_before: Option<u64>, mark: u64, identity: &str) -> Pulse {
-        Pulse {
+    fn pulse(beat_before: Option<u64>, mark: u64, identity: &str) -> HeartbeatReply {
+        HeartbeatReply {
             now_us: 0,
             beat: beat_before.map_or(1_000, |beat| beat + 1),
             beat_before,
@@ -122,8 +126,8 @@ mod tests {
     fn detector() -> RollbackDetector {
         let mut detector = RollbackDetector::default();
         assert_eq!(
-            detector.check(Watermark::default(), &pulse(None, 50, "a")),
-            Continuity::Intact,
+            detector.check(StoreWatermark::default(), &pulse(None, 50, "a")),
+            DataLossVerdict::Intact,
             "the first one"
         );
         detector.claimed(1_001);
@@ -137,7 +141,7 @@ mod tests {
             let seen = detector.watermark();
             assert_eq!(
                 detector.check(seen, &pulse(Some(seen.beat), mark, "a")),
-                Continuity::Intact
+                DataLossVerdict::Intact
             );
         }
 
@@ -147,7 +151,7 @@ mod tests {
         detector.claimed(seen.beat + 1);
         assert_eq!(
             detector.check(seen, &pulse(Some(seen.beat + 3), 5_001, "a")),
-            Continuity::Intact
+            DataLossVerdict::Intact
         );
     }
 
@@ -157,26 +161,26 @@ mod tests {
         let seen = detector.watermark();
         let continuity = detector.check(seen, &pulse(Some(1_000), 51, "a"));
         assert!(
-            matches!(continuity, Continuity::RolledBack(_)),
+            matches!(continuity, DataLossVerdict::RolledBack(_)),
             "{continuity:?}"
         );
 
         let seen = detector.watermark();
         assert_eq!(
             detector.check(seen, &pulse(Some(1_001), 52, "a")),
-            Continuity::Intact,
+            DataLossVerdict::Intact,
             "reported once"
         );
     }
 
     #[test]
-    fn an_emptied_store_and_an_older_one_show_although_others_have_beaten_meanwhile() {
+    fn an_emptied_or_older_store_is_detected_despite_other_heartbeats() {
         for (mark, identity) in [(700, ""), (700, "b"), (50, "a"), (3, "a")] {
             let mut detector = detector();
             let seen = detector.watermark();
             let continuity = detector.check(seen, &pulse(None, mark, identity));
             assert!(
-                matches!(continuity, Continuity::RolledBack(_)),
+                matches!(continuity, DataLossVerdict::RolledBack(_)),
                 "{mark} of {identity:?}: {continuity:?}"
             );
         }
@@ -188,25 +192,25 @@ mod tests {
         let seen = detector.watermark();
         assert_eq!(
             detector.check(seen, &pulse(None, 51, "a")),
-            Continuity::Forgotten
+            DataLossVerdict::Forgotten
         );
 
         let seen = detector.watermark();
         assert_eq!(seen.beat, 1_000, "it starts again");
         assert_eq!(
             detector.check(seen, &pulse(Some(1_000), 52, "a")),
-            Continuity::Intact
+            DataLossVerdict::Intact
         );
     }
 
     #[test]
     fn a_store_that_gets_its_name_later_is_the_same() {
         let mut detector = RollbackDetector::default();
-        detector.check(Watermark::default(), &pulse(None, 1, ""));
+        detector.check(StoreWatermark::default(), &pulse(None, 1, ""));
         let seen = detector.watermark();
         assert_eq!(
             detector.check(seen, &pulse(Some(1_000), 2, "a")),
-            Continuity::Intact
+            DataLossVerdict::Intact
         );
     }
 }

@@ -17,20 +17,20 @@ use serde::{Deserialize, Serialize};
 use serde_json::value::{RawValue, to_raw_value};
 use serde_json::{Map, Value, json};
 
-use crate::{BrokenModule, Reports, RunnerInfo, SessionSeen};
+use crate::{BrokenModule, ReportsBySession, RunnerInfo, SessionSnapshot};
 
-const PREFIX: &str = "database/";
+const DATABASE_ENTRY_PREFIX: &str = "database/";
 
 /// The fields of a report that 0.3 has as entries.
 #[derive(Default, Deserialize)]
 #[serde(default)]
-struct Fields {
-    databases: Vec<Wait>,
-    outboxes: BTreeMap<Name, Outbox>,
+struct DatabaseReportFields {
+    databases: Vec<ReportedDatabaseWait>,
+    outboxes: BTreeMap<Name, ReportedOutboxStatus>,
 }
 
 #[derive(Serialize, Deserialize)]
-struct Wait {
+struct ReportedDatabaseWait {
     database: Name,
     state: String,
     kinds: Vec<Name>,
@@ -38,17 +38,21 @@ struct Wait {
 }
 
 #[derive(Serialize, Deserialize)]
-struct Outbox {
+struct ReportedOutboxStatus {
     is_readable: bool,
     waited_ms: u64,
     refused: Option<u64>,
     obstacle: Option<(String, String)>,
 }
 
-impl Fields {
+impl DatabaseReportFields {
     /// Parses an entry of 0.3 into the fields. `None` for a real module, and for a malformed entry.
-    fn add(&mut self, entry: &BrokenModule) -> Option<()> {
-        let parts: Vec<&str> = entry.kind.strip_prefix(PREFIX)?.split('/').collect();
+    fn add_legacy_entry(&mut self, entry: &BrokenModule) -> Option<()> {
+        let parts: Vec<&str> = entry
+            .kind
+            .strip_prefix(DATABASE_ENTRY_PREFIX)?
+            .split('/')
+            .collect();
         let database = Name::new(parts[0]).ok()?;
 
         match parts[1..] {
@@ -61,7 +65,7 @@ impl Fields {
                     .split(',')
                     .filter_map(|kind| Name::new(kind).ok())
                     .collect();
-                self.databases.push(Wait {
+                self.databases.push(ReportedDatabaseWait {
                     database,
                     state: state.to_owned(),
                     kinds,
@@ -76,29 +80,29 @@ impl Fields {
 
 fn is_of_0_3(report: &RawValue) -> bool {
     #[derive(Deserialize)]
-    struct Numbered {
+    struct ReportFormatField {
         format: Option<u32>,
     }
 
     matches!(
         serde_json::from_str(report.get()),
-        Ok(Numbered { format: None })
+        Ok(ReportFormatField { format: None })
     )
 }
 
 /// Leaves only the real modules in the heartbeat of any version.
-pub(super) fn remove_entries(info: &mut RunnerInfo) {
+pub(super) fn remove_database_entries(info: &mut RunnerInfo) {
     info.broken
-        .retain(|module| !module.kind.starts_with(PREFIX));
+        .retain(|module| !module.kind.starts_with(DATABASE_ENTRY_PREFIX));
 }
 
 /// A report of 0.3 with the entries of its heartbeat as fields. `None` if the report is complete as
 /// it is.
-pub(super) fn completed(report: &RawValue, broken: &[BrokenModule]) -> Option<Box<RawValue>> {
-    let mut fields = Fields::default();
+pub(super) fn upgrade_report(report: &RawValue, broken: &[BrokenModule]) -> Option<Box<RawValue>> {
+    let mut fields = DatabaseReportFields::default();
     let mut has_entries = false;
     for entry in broken {
-        has_entries |= fields.add(entry).is_some();
+        has_entries |= fields.add_legacy_entry(entry).is_some();
     }
     if !has_entries || !is_of_0_3(report) {
         return None;
@@ -113,34 +117,41 @@ pub(super) fn completed(report: &RawValue, broken: &[BrokenModule]) -> Option<Bo
 /// Adapts a runner's heartbeats to the runners of 0.3 in its fleet. It assumes that there are some
 /// until the first reply.
 #[derive(Debug, Default)]
-pub struct OlderPeers {
-    are_absent: AtomicBool,
+pub struct LegacyHeartbeatAdapter {
+    has_no_legacy_peers: AtomicBool,
 }
 
-impl OlderPeers {
+impl LegacyHeartbeatAdapter {
     /// Records whether any live session is of version 0.3. Runners of 0.1 and 0.2 have no report,
     /// and need no entries.
-    pub fn note<'a>(&self, live: impl Iterator<Item = &'a SessionSeen>, reports: &Reports) {
+    pub fn note<'a>(
+        &self,
+        live: impl Iterator<Item = &'a SessionSnapshot>,
+        reports: &ReportsBySession,
+    ) {
         let mut reports = live.filter_map(|seen| reports.get(&seen.session));
         let has_legacy_peer = reports.any(|report| is_of_0_3(report));
-        self.are_absent.store(!has_legacy_peer, SeqCst);
+        self.has_no_legacy_peers.store(!has_legacy_peer, SeqCst);
     }
 
     /// Repeats the databases and outbox tables of `report` as entries of `info`, if a runner of 0.3
     /// may read them.
     pub fn adapt(&self, info: &mut RunnerInfo, report: &RawValue) {
-        if self.are_absent.load(SeqCst) {
+        if self.has_no_legacy_peers.load(SeqCst) {
             return;
         }
 
-        let Fields {
+        let DatabaseReportFields {
             databases,
             outboxes,
         } = serde_json::from_str(report.get()).unwrap_or_default();
         for wait in databases {
             let kinds = Vec::from_iter(wait.kinds.iter().map(Name::as_str)).join(",");
             info.broken.push(BrokenModule {
-                kind: format!("{PREFIX}{}/{}/{kinds}", wait.database, wait.state),
+                kind: format!(
+                    "{DATABASE_ENTRY_PREFIX}{}/{}/{kinds}",
+                    wait.database, wait.state
+                ),
                 error: wait.message,
             });
         }
@@ -148,18 +159,22 @@ impl OlderPeers {
         for (database, outbox) in outboxes {
             let error = serde_json::to_string(&outbox).expect("numbers and texts are JSON");
             info.broken.push(BrokenModule {
-                kind: format!("{PREFIX}{database}/outbox"),
+                kind: format!("{DATABASE_ENTRY_PREFIX}{database}/outbox"),
                 error,
             });
         }
     }
 }
 
+// The names that released programs use.
+#[doc(hidden)]
+pub use self::LegacyHeartbeatAdapter as OlderPeers;
+
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::work::session::said;
-    use crate::{Registered, SessionId};
+    use crate::{RegisteredSessions, SessionId};
 
     /// A real module, and the entries as 0.3 writes them.
     const ENTRIES: [(&str, &str); 5] = [
@@ -213,11 +228,11 @@ mod tests {
     }
 
     /// What a store returns after this heartbeat.
-    fn stored(entries: &[(&str, &str)], report: Option<&Value>) -> Registered {
+    fn stored(entries: &[(&str, &str)], report: Option<&Value>) -> RegisteredSessions {
         let text = said(&info(entries), report.map(raw).as_deref(), None).expect("text");
-        let mut all = Registered::default();
+        let mut all = RegisteredSessions::default();
         all.add(
-            SessionSeen::heard(SessionId("s".into()), 1, 1, &text),
+            SessionSnapshot::heard(SessionId("s".into()), 1, 1, &text),
             &text,
         );
         all
@@ -225,7 +240,7 @@ mod tests {
 
     /// The report that readers get. They must see only the real module.
     fn read(entries: &[(&str, &str)], report: &Value) -> Value {
-        let Registered { sessions, reports } = stored(entries, Some(report));
+        let RegisteredSessions { sessions, reports } = stored(entries, Some(report));
         assert_eq!(sessions[0].info, Some(info(&ENTRIES[..1])));
         serde_json::from_str(reports[&sessions[0].session].get()).expect("JSON")
     }
@@ -257,14 +272,14 @@ mod tests {
 
     #[test]
     fn entries_are_written_at_first_and_while_a_runner_of_0_3_is_live() {
-        let peers = OlderPeers::default();
+        let peers = LegacyHeartbeatAdapter::default();
         let own = report(Some(2));
         let written = || {
             let mut info = info(&ENTRIES[..1]);
             peers.adapt(&mut info, &raw(&own));
             info
         };
-        let beside = |other: Registered, live: usize| {
+        let beside = |other: RegisteredSessions, live: usize| {
             peers.note(other.sessions.iter().take(live), &other.reports);
             written()
         };

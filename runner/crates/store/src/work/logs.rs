@@ -1,11 +1,11 @@
 //! The logs of a job's attempts, and the numbers under which they are kept.
 //!
 //! A requeue resets the attempts of a job, and keeps the earlier logs. So a log's number is its
-//! attempt plus [`LIFE`] for each requeue since the first log, and the latest log has the highest
+//! attempt plus [`REQUEUE_STRIDE`] for each requeue since the first log, and the latest log has the highest
 //! number. An attempt of 0 marks a requeue after which no attempt has logged anything yet.
 //! lua/includes/logs.lua has the same numbers.
 
-use hourhand_core::effects::Progress;
+use hourhand_core::effects::JobProgress;
 
 use crate::Lease;
 
@@ -20,7 +20,7 @@ pub struct LogWrite {
     /// text.
     pub text: String,
     /// The attempt's progress, if it has reported any. `None` keeps the earlier report.
-    pub progress: Option<Progress>,
+    pub progress: Option<JobProgress>,
 }
 
 /// The log of one attempt.
@@ -35,25 +35,25 @@ pub struct AttemptLog {
 }
 
 /// Larger than any attempt number.
-const LIFE: u64 = 1_000_000;
+const REQUEUE_STRIDE: u64 = 1_000_000;
 
 impl AttemptLog {
     /// Builds a log from its stored number and text.
     pub fn kept(number: u64, text: String) -> Self {
         Self {
-            attempt: (number % LIFE) as u32,
+            attempt: (number % REQUEUE_STRIDE) as u32,
             text,
-            life: (number / LIFE) as u32 + 1,
+            life: (number / REQUEUE_STRIDE) as u32 + 1,
         }
     }
 
     /// The number under which it is stored.
     pub fn number(&self) -> u64 {
-        u64::from(self.life.saturating_sub(1)) * LIFE + u64::from(self.attempt)
+        u64::from(self.life.saturating_sub(1)) * REQUEUE_STRIDE + u64::from(self.attempt)
     }
 
     /// Whether it only marks a requeue.
-    pub(crate) fn is_opening(&self) -> bool {
+    pub(crate) fn is_requeue_marker(&self) -> bool {
         self.attempt == 0
     }
 }
@@ -61,20 +61,20 @@ impl AttemptLog {
 /// The number for an attempt's log. `latest` is the highest number of the job's logs, or 0.
 pub fn number_for(latest: u64, attempt: u32) -> u64 {
     let attempt = u64::from(attempt);
-    let last_attempt = latest % LIFE;
+    let last_attempt = latest % REQUEUE_STRIDE;
     let base = latest - last_attempt;
 
     // A lower attempt means that an early version has requeued the job without writing a marker.
     if attempt < last_attempt {
-        return base + LIFE + attempt;
+        return base + REQUEUE_STRIDE + attempt;
     }
     base + attempt
 }
 
 /// The number that marks a requeue. `None` if no attempt has logged anything since the last one.
 pub fn opening_after(latest: u64) -> Option<u64> {
-    let last_attempt = latest % LIFE;
-    (last_attempt > 0).then(|| latest - last_attempt + LIFE)
+    let last_attempt = latest % REQUEUE_STRIDE;
+    (last_attempt > 0).then(|| latest - last_attempt + REQUEUE_STRIDE)
 }
 
 #[cfg(test)]
@@ -98,6 +98,9 @@ mod tests {
 
         let log = AttemptLog::kept(1_000_003, String::new());
         assert_eq!((log.life, log.attempt, log.number()), (2, 3, 1_000_003));
-        assert!(AttemptLog::kept(opening, String::new()).is_opening() && !log.is_opening());
+        assert!(
+            AttemptLog::kept(opening, String::new()).is_requeue_marker()
+                && !log.is_requeue_marker()
+        );
     }
 }

@@ -8,13 +8,13 @@ use std::collections::{BTreeSet, HashMap};
 
 use async_trait::async_trait;
 use hourhand_core::effects::STATE_ENTRIES_MAX;
-use hourhand_core::job::{Due, NewJob, State};
+use hourhand_core::job::{DueTime, JobState, NewJob};
 use hourhand_core::names::{JobId, Name};
-use hourhand_core::outbox::{RowId, RowResult};
+use hourhand_core::outbox::{OutboxRowId, OutboxRowResult};
 
 use crate::operate::change::message_of;
-use crate::records::own::{self, Bucket, Key, OutboxResults};
-use crate::{FindJobs, HandlerState, JobRef, Retention, StoreError};
+use crate::records::own::{self, InternalRecordKey, OutboxResultsKey, ReservedBucket};
+use crate::{FindJobs, HandlerStateStore, JobRef, Retention, StoreError};
 
 /// How many consecutive rows share one state entry (a *page*) for their results.
 const PAGE_ROWS: i64 = 64;
@@ -23,31 +23,33 @@ const SOURCE_PREFIX: &str = "outbox:";
 
 /// Applies the rows of outbox tables.
 #[async_trait]
-pub trait OutboxRows: FindJobs + HandlerState {
+pub trait ApplyOutboxRows: FindJobs + HandlerStateStore {
     /// Applies rows in their order, and answers for each. No job starts between two rows of a call.
     ///
     /// Safe to repeat: a row with a recorded result returns that result, and changes nothing. But a
     /// cancel or a reschedule applies again after a row of the same call has changed its job. An
     /// error may leave the first rows applied.
-    async fn apply_rows(&self, call: &RowCall) -> Result<Vec<RowReply>, StoreError>;
+    async fn apply_rows(&self, call: &OutboxRowBatch) -> Result<Vec<OutboxRowReply>, StoreError>;
 
     /// The recorded results of these rows, and of the other rows on their pages.
     async fn row_results(
         &self,
         database: &Name,
-        rows: &[RowId],
-    ) -> Result<HashMap<RowId, RowResult>, StoreError> {
+        rows: &[OutboxRowId],
+    ) -> Result<HashMap<OutboxRowId, OutboxRowResult>, StoreError> {
         let numbers: BTreeSet<i64> = rows.iter().map(|row| page_number(*row)).collect();
         let keys: Vec<String> = numbers
             .into_iter()
-            .map(|number| OutboxResults(database, number).text())
+            .map(|number| OutboxResultsKey(database, number).text())
             .collect();
 
         let mut results = HashMap::new();
         for keys in keys.chunks(STATE_ENTRIES_MAX) {
-            let found = self.read_state(&Bucket::OutboxResults.name(), keys).await?;
+            let found = self
+                .read_state(&ReservedBucket::OutboxResults.name(), keys)
+                .await?;
             for page in found.values.iter().flatten() {
-                results.extend(read_page(&page.value));
+                results.extend(parse_result_page(&page.value));
             }
         }
         Ok(results)
@@ -57,15 +59,16 @@ pub trait OutboxRows: FindJobs + HandlerState {
     async fn forget_row_results(
         &self,
         database: &Name,
-        first_kept: RowId,
+        first_kept: OutboxRowId,
     ) -> Result<(), StoreError> {
-        let bucket = Bucket::OutboxResults.name();
+        let bucket = ReservedBucket::OutboxResults.name();
         let mut cursor = None;
         loop {
             let entries = self.state_page(&bucket, cursor).await?;
             for entry in entries.items {
-                let is_of_table = own::table_of_results(&entry.key) == Some(database.as_str());
-                let is_old = read_page(&entry.found.value)
+                let is_of_table =
+                    own::database_in_results_key(&entry.key) == Some(database.as_str());
+                let is_old = parse_result_page(&entry.found.value)
                     .keys()
                     .all(|row| row.seq < first_kept.seq && row.created_ms < first_kept.created_ms);
                 if is_of_table && is_old {
@@ -83,39 +86,39 @@ pub trait OutboxRows: FindJobs + HandlerState {
 
 /// Rows of one table that are applied together.
 #[derive(Debug, Clone)]
-pub struct RowCall {
+pub struct OutboxRowBatch {
     /// The name of the table's database.
     pub database: Name,
     /// How long a cancelled job is kept.
     pub retention: Retention,
     /// The rows, in order.
-    pub rows: Vec<RowCommand>,
+    pub rows: Vec<OutboxRowCommand>,
 }
 
 /// What one row asks for.
 #[derive(Debug, Clone)]
-pub struct RowCommand {
+pub struct OutboxRowCommand {
     /// The row.
-    pub row: RowId,
+    pub row: OutboxRowId,
     /// The operation on the row's job.
-    pub action: RowAction,
-    /// The leases on that job that make the reply [`RowReply::Busy`].
-    pub waits_for: WaitsFor,
+    pub action: OutboxRowAction,
+    /// The leases on that job that make the reply [`OutboxRowReply::Busy`].
+    pub waits_for: LeaseWaitPolicy,
 }
 
 /// What a row does.
 #[derive(Debug, Clone)]
-pub enum RowAction {
+pub enum OutboxRowAction {
     /// Enqueues a job, which has an id.
-    Enqueue(Box<NewJob>, IdRule),
+    Enqueue(Box<NewJob>, IdCollisionRule),
     /// Cancels a job.
-    Cancel(RowTarget),
+    Cancel(OutboxTargetJob),
     /// Gives a job a due time.
     Reschedule {
         /// The job.
-        target: RowTarget,
+        target: OutboxTargetJob,
         /// The time.
-        due: Due,
+        due: DueTime,
         /// Whether a job keeps an earlier due time.
         only_sooner: bool,
     },
@@ -123,7 +126,7 @@ pub enum RowAction {
 
 /// What the store does with a new job whose id another job has or had.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum IdRule {
+pub enum IdCollisionRule {
     /// The same as in any enqueue.
     Usual,
     /// It never takes the id, also if that is free.
@@ -136,7 +139,7 @@ pub enum IdRule {
 
 /// The job that a cancel or a reschedule means.
 #[derive(Debug, Clone)]
-pub struct RowTarget {
+pub struct OutboxTargetJob {
     /// Its queue and id.
     pub job: JobRef,
     /// A job of another kind is not found.
@@ -148,7 +151,7 @@ pub struct RowTarget {
 
 /// The leases for which a row waits, if it would replace or reschedule a leased job.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum WaitsFor {
+pub enum LeaseWaitPolicy {
     /// The row never waits.
     Nothing,
     /// The row waits while the job is prefetched.
@@ -159,11 +162,11 @@ pub enum WaitsFor {
 
 /// The answer to one row. Only a result is recorded.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum RowReply {
+pub enum OutboxRowReply {
     /// What the row has done, now or earlier.
-    Result(RowResult),
+    Result(OutboxRowResult),
     /// The existing job doesn't allow the action. The fields are that job's state and due time.
-    Conflict(State, u64),
+    Conflict(JobState, u64),
     /// The job would be due after its deadline, which is at this time.
     PastDeadline(u64),
     /// A runner has the job of this row, or of an earlier row with its queue and id. A prefetched
@@ -171,7 +174,7 @@ pub enum RowReply {
     Busy,
 }
 
-impl RowCall {
+impl OutboxRowBatch {
     /// Whether any row enqueues a job. A full store rejects such a call.
     pub fn has_enqueues(&self) -> bool {
         self.jobs().next().is_some()
@@ -182,24 +185,24 @@ impl RowCall {
         self.rows
             .iter()
             .filter_map(|command| match &command.action {
-                RowAction::Enqueue(job, _) => Some(&**job),
+                OutboxRowAction::Enqueue(job, _) => Some(&**job),
                 _ => None,
             })
     }
 
     /// The key of the entry with a row's result.
-    pub fn page_key(&self, row: RowId) -> String {
-        OutboxResults(&self.database, page_number(row)).text()
+    pub fn page_key(&self, row: OutboxRowId) -> String {
+        OutboxResultsKey(&self.database, page_number(row)).text()
     }
 
     /// The message of the event that a cancel or a reschedule adds to its job.
     ///
     /// # Errors
     /// As [`message_of`].
-    pub fn message(&self, command: &RowCommand) -> Result<String, StoreError> {
-        let source = source_of(&self.database);
+    pub fn history_message(&self, command: &OutboxRowCommand) -> Result<String, StoreError> {
+        let source = outbox_source(&self.database);
         match command.action {
-            RowAction::Reschedule { .. } => {
+            OutboxRowAction::Reschedule { .. } => {
                 message_of(&format!("{source} row {}", command.row.seq))
             }
             _ => message_of(&source),
@@ -223,9 +226,9 @@ impl RowCall {
     }
 }
 
-impl RowAction {
+impl OutboxRowAction {
     /// The queue and the id of its job.
-    pub fn place(&self) -> (&Name, Option<&JobId>) {
+    pub fn queue_and_id(&self) -> (&Name, Option<&JobId>) {
         match self {
             Self::Enqueue(job, _) => (&job.queue, job.id.as_ref()),
             Self::Cancel(target) | Self::Reschedule { target, .. } => {
@@ -236,7 +239,7 @@ impl RowAction {
 }
 
 /// The name of an outbox table in a job's source and history.
-pub fn source_of(database: &Name) -> String {
+pub fn outbox_source(database: &Name) -> String {
     format!("{SOURCE_PREFIX}{database}")
 }
 
@@ -245,20 +248,20 @@ pub fn is_outbox_actor(actor: &str) -> bool {
     actor.starts_with(SOURCE_PREFIX)
 }
 
-fn page_number(row: RowId) -> i64 {
+fn page_number(row: OutboxRowId) -> i64 {
     row.seq.div_euclid(PAGE_ROWS)
 }
 
 /// The line that records a result. lua/includes/row_results.lua has the same format.
-pub fn page_line(row: RowId, result: RowResult) -> String {
+pub fn format_result_line(row: OutboxRowId, result: OutboxRowResult) -> String {
     format!("{row} {}\n", result.as_str())
 }
 
 /// The results in an entry. Of two lines for a row, the later one counts.
-pub fn read_page(page: &[u8]) -> HashMap<RowId, RowResult> {
+pub fn parse_result_page(page: &[u8]) -> HashMap<OutboxRowId, OutboxRowResult> {
     let read_line = |line: &str| {
         let (row, word) = line.split_once(' ')?;
-        Some((RowId::read(row)?, RowResult::named(word)?))
+        Some((OutboxRowId::parse(row)?, OutboxRowResult::parse(word)?))
     };
     String::from_utf8_lossy(page)
         .lines()

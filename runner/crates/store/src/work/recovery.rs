@@ -10,13 +10,13 @@
 //! with a poison pill, only the pill crashes a third time. After one crash, jobs still run
 //! concurrently: otherwise all jobs of a killed runner would recover one after the other.
 
-use hourhand_core::job::{CRASHES_MAX, State};
+use hourhand_core::job::{CRASHES_MAX, JobState};
 
 use crate::{Lane, Lease};
 
 /// A lease as the store lists it.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct LeaseSeen {
+pub struct ListedLease {
     /// The lease.
     pub lease: Lease,
     /// The lane to which its job returns.
@@ -27,7 +27,7 @@ pub struct LeaseSeen {
 
 /// What a reclaim did with its leases.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Reclaimed {
+pub struct ReclaimCounts {
     /// Jobs that are back in their lanes, with a crash on their record.
     pub ready: u64,
     /// Jobs that are dead letters now (`lost`): after three crashes, or without an attempt left.
@@ -40,7 +40,7 @@ pub struct Reclaimed {
 
 /// The store's answer when a runner offers one of its in-flight jobs for restoring.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Offered {
+pub enum JobRestoreOutcome {
     /// The store has the lease: nothing changed.
     Kept {
         /// The job's record.
@@ -75,7 +75,7 @@ pub struct LostLease<'a> {
 
 /// What a reclaim does with the job of a lost runner.
 #[derive(Debug, PartialEq, Eq)]
-pub struct Fate<'a> {
+pub struct ReclaimDecision<'a> {
     /// The job's new attempt count. `None` if the job was prefetched and had not started: then the
     /// count is unchanged.
     pub attempt: Option<u32>,
@@ -85,14 +85,14 @@ pub struct Fate<'a> {
     /// The events for its history: word, runner, reason and message of each.
     pub events: Vec<(&'static str, &'a str, &'static str, String)>,
     /// Its end, cancelled or dead. `None` if it goes back to its lane.
-    pub end: Option<State>,
+    pub end: Option<JobState>,
 }
 
 impl<'a> LostLease<'a> {
     /// Decides what happens to the job. lua/work/reclaim.lua duplicates this rule, because it has
     /// to run inside Redis. Don't change the messages: they are stored, and `dead retry --error`
     /// finds jobs by them.
-    pub fn fate(&self, now_ms: u64) -> Fate<'a> {
+    pub fn fate(&self, now_ms: u64) -> ReclaimDecision<'a> {
         let has_started = self.due_ms <= now_ms && !self.for_key;
         let crashes = self.crashes + u32::from(has_started);
         let is_poison_pill = crashes >= CRASHES_MAX;
@@ -107,7 +107,7 @@ impl<'a> LostLease<'a> {
         let mut end = None;
         if self.cancel {
             events.push(("cancelled", "", "", String::new()));
-            end = Some(State::Cancelled);
+            end = Some(JobState::Cancelled);
         } else if has_started && (is_poison_pill || was_last_attempt) {
             let message = if is_poison_pill {
                 format!("{crashes} runners went away while they had it")
@@ -115,10 +115,10 @@ impl<'a> LostLease<'a> {
                 "its runner went away in its last attempt".to_owned()
             };
             events.push(("dead", "", "lost", message));
-            end = Some(State::Dead);
+            end = Some(JobState::Dead);
         }
 
-        Fate {
+        ReclaimDecision {
             attempt: has_started.then_some(self.attempt),
             crashes,
             events,
@@ -127,12 +127,19 @@ impl<'a> LostLease<'a> {
     }
 }
 
+// The names that released programs use.
+#[doc(hidden)]
+pub use self::{
+    JobRestoreOutcome as Offered, ListedLease as LeaseSeen, ReclaimCounts as Reclaimed,
+    ReclaimDecision as Fate,
+};
+
 #[cfg(test)]
 mod tests {
     use super::*;
 
     #[test]
-    fn a_lost_runner_costs_its_job_a_crash_and_the_last_one_its_life() {
+    fn a_reclaim_counts_a_crash_and_ends_the_job_at_its_limits() {
         let lease = |attempt, crashes, cancel| LostLease {
             attempt,
             max_attempts: 5,
@@ -144,7 +151,7 @@ mod tests {
             for_key: false,
         };
         let fate = |lease: LostLease<'_>, now_ms| {
-            let Fate {
+            let ReclaimDecision {
                 attempt,
                 crashes,
                 events,
@@ -171,22 +178,22 @@ mod tests {
         let dead = vec!["reclaimed", "dead"];
         assert_eq!(
             fate(lease(3, 2, false), 100),
-            (Some(3), 3, dead.clone(), Some(State::Dead))
+            (Some(3), 3, dead.clone(), Some(JobState::Dead))
         );
         assert_eq!(
             fate(lease(5, 0, false), 100),
-            (Some(5), 1, dead, Some(State::Dead)),
+            (Some(5), 1, dead, Some(JobState::Dead)),
             "no attempt is left"
         );
 
         assert_eq!(
             fate(lease(1, 0, true), 99),
-            (None, 0, vec!["cancelled"], Some(State::Cancelled))
+            (None, 0, vec!["cancelled"], Some(JobState::Cancelled))
         );
         let cancelled = vec!["reclaimed", "cancelled"];
         assert_eq!(
             fate(lease(5, 2, true), 100),
-            (Some(5), 3, cancelled, Some(State::Cancelled))
+            (Some(5), 3, cancelled, Some(JobState::Cancelled))
         );
     }
 }

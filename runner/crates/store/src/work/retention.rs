@@ -1,11 +1,11 @@
 //! How long finished jobs and their ids are kept.
 
-use hourhand_core::job::State;
+use hourhand_core::job::JobState;
 use hourhand_core::names::Name;
 
 /// How long a waiting command may take to read its job's outcome, allowing for a store outage, in
 /// milliseconds.
-const AWAITED_MS: u64 = 120_000;
+const AWAITED_RETENTION_MS: u64 = 120_000;
 
 /// How long finished jobs are kept (rule 14). `None` is no limit; an age of 0 keeps nothing.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -39,14 +39,14 @@ impl Retention {
         let keeps_nothing = [self.age_ms, self.count, self.bytes].contains(&Some(0));
         if keeps_nothing {
             return Self {
-                age_ms: Some(AWAITED_MS),
+                age_ms: Some(AWAITED_RETENTION_MS),
                 count: None,
                 bytes: None,
             };
         }
 
         Self {
-            age_ms: self.age_ms.map(|age_ms| age_ms.max(AWAITED_MS)),
+            age_ms: self.age_ms.map(|age_ms| age_ms.max(AWAITED_RETENTION_MS)),
             ..self
         }
     }
@@ -54,7 +54,7 @@ impl Retention {
 
 /// How long a finished job keeps its id (rule 13), so that a repeated enqueue is recognised.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct IdMemory {
+pub struct IdRetention {
     /// Milliseconds after the end of the job, whether or not its record is kept. 0 frees the id at
     /// the end.
     pub age_ms: u64,
@@ -63,7 +63,7 @@ pub struct IdMemory {
     pub bytes: u64,
 }
 
-impl Default for IdMemory {
+impl Default for IdRetention {
     /// 12 hours, 64 MiB: a daily job with a fixed id runs each day.
     fn default() -> Self {
         Self {
@@ -73,7 +73,7 @@ impl Default for IdMemory {
     }
 }
 
-impl IdMemory {
+impl IdRetention {
     /// This setting without the limit in bytes. Operator commands use it, so that only a runner,
     /// which has the deployment's settings, evicts ids.
     pub fn untrimmed(self) -> Self {
@@ -86,11 +86,11 @@ impl IdMemory {
 
 /// An id that is still reserved by a finished job.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct KeptId {
+pub struct ReservedJobId {
     /// The queue of the job.
     pub queue: Name,
     /// How the job ended.
-    pub state: State,
+    pub state: JobState,
     /// When it was due, in milliseconds since 1970.
     pub due_ms: u64,
     /// Until when the id is reserved, in milliseconds since 1970.
@@ -101,7 +101,7 @@ pub struct KeptId {
 
 /// What a prune removed.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Pruned {
+pub struct PruneProgress {
     /// Records of finished jobs.
     pub jobs: u64,
     /// Remembered ids.

@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 
 use super::heartbeats_of_0_3;
-use crate::{Away, StoreError};
+use crate::{FleetDowntime, StoreError};
 
 /// The default lease: how long a runner may miss heartbeats before other runners reclaim its jobs.
 pub const LEASE_DEFAULT: Duration = Duration::from_secs(5);
@@ -21,7 +21,7 @@ pub const LEASE_MIN: Duration = Duration::from_secs(1);
 /// The lease assumed for a runner that sends none, as the first versions did. Most of those use the
 /// default, but some use a longer lease to survive network outages. Too long a lease delays a dead
 /// runner's jobs once, by one minute. Too short a lease would run jobs twice.
-const LEASE_UNSAID: Duration = Duration::from_secs(60);
+const LEASE_FALLBACK: Duration = Duration::from_secs(60);
 
 /// One run of a runner, from start to end. Leases belong to it. Random, never reused.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, PartialOrd, Ord)]
@@ -66,7 +66,7 @@ pub struct RunnerInfo {
     pub broken: Vec<BrokenModule>,
     /// The candidates that it has loaded. Earlier versions do not send them.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub candidates: Vec<CandidateSeen>,
+    pub candidates: Vec<ReportedCandidate>,
     /// Whether it can send alerts about the store to a webhook; `None` if it does not monitor the
     /// store. Earlier versions do not send it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -82,7 +82,7 @@ pub struct RunnerInfo {
 /// A candidate that a runner has loaded. Versions are named by the first 12 hex digits of their
 /// hashes.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct CandidateSeen {
+pub struct ReportedCandidate {
     /// The kind.
     pub kind: Name,
     /// The stable version of the kind on this runner.
@@ -102,7 +102,7 @@ pub struct BrokenModule {
 
 /// A registered session.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct SessionSeen {
+pub struct SessionSnapshot {
     /// The session's id.
     pub session: SessionId,
     /// Counts up with each heartbeat, and with each claim that takes jobs.
@@ -118,20 +118,20 @@ pub struct SessionSeen {
 }
 
 /// The report in each session's heartbeat, opaque to a store. Runners of 0.1 and 0.2 send none.
-pub type Reports = BTreeMap<SessionId, Box<RawValue>>;
+pub type ReportsBySession = BTreeMap<SessionId, Box<RawValue>>;
 
 /// The registered sessions, with the reports of their last heartbeats.
 #[derive(Debug, Clone, Default)]
-pub struct Registered {
+pub struct RegisteredSessions {
     /// Every registered session.
-    pub sessions: Vec<SessionSeen>,
+    pub sessions: Vec<SessionSnapshot>,
     /// Their reports.
-    pub reports: Reports,
+    pub reports: ReportsBySession,
 }
 
 /// The answer to a heartbeat.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Pulse {
+pub struct HeartbeatReply {
     /// The store's clock, in microseconds since 1970.
     pub now_us: u64,
     /// The session's beat after this heartbeat.
@@ -146,9 +146,9 @@ pub struct Pulse {
     pub identity: String,
     /// All sessions that are registered or have a lease. A session that is known by its leases
     /// alone has `info: None` and beat 0.
-    pub sessions: Vec<SessionSeen>,
+    pub sessions: Vec<SessionSnapshot>,
     /// Leases of this session that an operator recalls.
-    pub recalls: Vec<Recall>,
+    pub recalls: Vec<LeaseRecall>,
     /// The earliest due time in the requested lanes, suspects included, in milliseconds since 1970.
     /// It lies in the past when a job is ready. Paused queues do not count.
     pub next_due_ms: Option<u64>,
@@ -160,14 +160,14 @@ pub struct Pulse {
     /// The earliest `wake_ms` of all schedules, in milliseconds since 1970.
     pub schedules_ms: Option<u64>,
     /// The latest gap without any runner, if there was one.
-    pub away: Option<Away>,
+    pub away: Option<FleetDowntime>,
     /// The version of the canaries' record.
     pub canaries: u64,
 }
 
 /// An operator's request about a leased job.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Recall {
+pub struct LeaseRecall {
     /// The job's record.
     pub record: u64,
     /// The lease's token.
@@ -186,7 +186,7 @@ pub enum RecallAction {
 }
 
 #[derive(Serialize)]
-struct Said<'a> {
+struct OutgoingHeartbeat<'a> {
     #[serde(flatten)]
     info: &'a RunnerInfo,
     lease_ms: u64,
@@ -195,7 +195,7 @@ struct Said<'a> {
 }
 
 #[derive(Deserialize)]
-struct Heard {
+struct ParsedHeartbeat {
     #[serde(flatten)]
     info: RunnerInfo,
     #[serde(default)]
@@ -209,7 +209,7 @@ pub fn said(
     lease: Option<Duration>,
 ) -> Result<String, StoreError> {
     let lease_ms = lease.map_or(0, |lease| lease.as_millis() as u64);
-    let heartbeat = Said {
+    let heartbeat = OutgoingHeartbeat {
         info,
         lease_ms,
         report,
@@ -219,32 +219,32 @@ pub fn said(
         .map_err(|error| StoreError::Invalid(format!("invalid runner info: {error}")))
 }
 
-impl Registered {
+impl RegisteredSessions {
     /// Adds a session, with the report from its last heartbeat.
-    pub fn add(&mut self, snapshot: SessionSeen, heartbeat_json: &str) {
+    pub fn add(&mut self, snapshot: SessionSnapshot, heartbeat_json: &str) {
         #[derive(Deserialize)]
-        struct Reported {
+        struct HeartbeatReportFields {
             report: Box<RawValue>,
             #[serde(default)]
             broken: Vec<BrokenModule>,
         }
 
-        if let Ok(Reported { report, broken }) = serde_json::from_str(heartbeat_json) {
-            let report = heartbeats_of_0_3::completed(&report, &broken).unwrap_or(report);
+        if let Ok(HeartbeatReportFields { report, broken }) = serde_json::from_str(heartbeat_json) {
+            let report = heartbeats_of_0_3::upgrade_report(&report, &broken).unwrap_or(report);
             self.reports.insert(snapshot.session.clone(), report);
         }
         self.sessions.push(snapshot);
     }
 }
 
-impl SessionSeen {
+impl SessionSnapshot {
     /// Parses a session from its last heartbeat. `heartbeat_json` is empty for an unregistered
     /// session that only has leases.
     pub fn heard(session: SessionId, beat: u64, beat_ms: u64, heartbeat_json: &str) -> Self {
         let mut info = None;
         let mut lease_ms = 0;
-        if let Ok(mut heartbeat) = serde_json::from_str::<Heard>(heartbeat_json) {
-            heartbeats_of_0_3::remove_entries(&mut heartbeat.info);
+        if let Ok(mut heartbeat) = serde_json::from_str::<ParsedHeartbeat>(heartbeat_json) {
+            heartbeats_of_0_3::remove_database_entries(&mut heartbeat.info);
             info = Some(heartbeat.info);
             lease_ms = heartbeat.lease_ms;
         }
@@ -263,22 +263,30 @@ impl SessionSeen {
     pub fn lease(&self) -> Option<Duration> {
         match self.lease_ms {
             0 if self.beat == 0 => None,
-            0 => Some(LEASE_UNSAID),
+            0 => Some(LEASE_FALLBACK),
             ms => Some(Duration::from_millis(ms).max(LEASE_MIN)),
         }
     }
 }
+
+// The names that released programs use.
+#[doc(hidden)]
+pub use self::{
+    HeartbeatReply as Pulse, LeaseRecall as Recall, RegisteredSessions as Registered,
+    ReportedCandidate as CandidateSeen, ReportsBySession as Reports,
+    SessionSnapshot as SessionSeen,
+};
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
     #[test]
-    fn a_lease_is_told_and_one_that_is_not_told_is_taken_for_long() {
+    fn a_heartbeat_carries_its_lease_and_a_missing_lease_gets_the_fallback() {
         let first_version = r#"{"name": "host:7", "host": "host", "pid": 7, "version": "0.1.0", "started_ms": 1,
             "concurrency": 128, "running": 2, "held": 1, "kinds": ["a"], "stopping": false}"#;
         let info: RunnerInfo = serde_json::from_str(first_version).expect("info");
-        let heard = |text: &str| SessionSeen::heard(SessionId("s".into()), 1, 0, text);
+        let heard = |text: &str| SessionSnapshot::heard(SessionId("s".into()), 1, 0, text);
 
         let seen = heard(&said(&info, None, Some(Duration::from_secs(7))).expect("text"));
         assert_eq!(
@@ -287,14 +295,17 @@ mod tests {
         );
 
         let seen = heard(first_version);
-        assert_eq!((seen.lease(), seen.info), (Some(LEASE_UNSAID), Some(info)));
+        assert_eq!(
+            (seen.lease(), seen.info),
+            (Some(LEASE_FALLBACK), Some(info))
+        );
         assert_eq!(
             heard("{").lease(),
-            Some(LEASE_UNSAID),
+            Some(LEASE_FALLBACK),
             "who beats has a lease"
         );
         assert_eq!(
-            SessionSeen::heard(SessionId("s".into()), 0, 0, "").lease(),
+            SessionSnapshot::heard(SessionId("s".into()), 0, 0, "").lease(),
             None
         );
     }

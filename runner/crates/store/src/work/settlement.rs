@@ -1,13 +1,13 @@
 //! What a runner writes about a claimed job after its run, and the answer.
 
 use bytes::Bytes;
-use hourhand_core::effects::Effects;
+use hourhand_core::effects::HandlerEffects;
 use hourhand_core::job::DELAY_MS_MAX;
 use hourhand_core::job::notes::MAY_HAVE_RUN_NOTE;
 use hourhand_core::outcome::Outcome;
 use hourhand_core::steps::Step;
 
-use crate::{IdMemory, Lane, Lease, Retention};
+use crate::{IdRetention, Lane, Lease, Retention};
 
 /// The outcome of one claimed job.
 #[derive(Debug, Clone, PartialEq)]
@@ -19,14 +19,14 @@ pub struct Settlement {
     /// The outcome.
     pub outcome: Outcome,
     /// The run; `None` if the job was prefetched and never started.
-    pub run: Option<RunFacts>,
+    pub run: Option<AttemptDetails>,
     /// How long its record is kept if this ends the job.
     pub retention: Retention,
     /// How long its id is remembered if this ends the job.
-    pub id_memory: IdMemory,
+    pub id_memory: IdRetention,
     /// Jobs and state that are written together with a completion or a snooze (rule 12). Any other
     /// outcome drops them.
-    pub effects: Option<Box<Effects>>,
+    pub effects: Option<Box<HandlerEffects>>,
     /// The receipt from the claim ([`ClaimedJob::receipt`](crate::ClaimedJob::receipt)); it may be
     /// empty.
     pub receipt: Bytes,
@@ -34,7 +34,7 @@ pub struct Settlement {
 
 impl Settlement {
     /// The effects that are written with it: those of a completion or a step, if there are any.
-    pub fn commits(&self) -> Option<&Effects> {
+    pub fn commits(&self) -> Option<&HandlerEffects> {
         let effects = self.effects.as_deref()?;
         let can_commit = matches!(
             self.outcome,
@@ -70,7 +70,7 @@ impl Settlement {
         Step::named_in(text)
     }
 
-    /// Whether the job counts as started from now on: see [`RunFacts::note`].
+    /// Whether the job counts as started from now on: see [`AttemptDetails::note`].
     pub fn is_start(&self) -> bool {
         let is_postponed = matches!(
             self.outcome,
@@ -106,7 +106,7 @@ impl Settlement {
 
 /// The details of one run. Times are by the store's clock.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct RunFacts {
+pub struct AttemptDetails {
     /// When it started, in microseconds since 1970.
     pub started_us: u64,
     /// How long it took, in microseconds.
@@ -127,7 +127,7 @@ pub struct RunFacts {
     pub note: Option<String>,
 }
 
-impl RunFacts {
+impl AttemptDetails {
     /// When it ended, in milliseconds since 1970.
     pub fn ended_ms(&self) -> u64 {
         self.started_us.saturating_add(self.duration_us) / 1_000
@@ -136,7 +136,7 @@ impl RunFacts {
 
 /// The answer to one settlement.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Settled {
+pub enum SettleReply {
     /// The outcome is written. A retry of a call whose reply was lost also gets this answer.
     Done,
     /// The lease is no longer held: nothing changed.

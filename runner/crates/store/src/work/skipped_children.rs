@@ -3,30 +3,30 @@
 
 use hourhand_core::clock::monotonic;
 use hourhand_core::names::Name;
-use hourhand_core::throttled::Throttled;
+use hourhand_core::throttled::LogThrottle;
 use parking_lot::Mutex;
 
-use crate::{Disposition, Enqueued, Settlement};
+use crate::{EnqueueDisposition, EnqueueReply, Settlement};
 
 /// How many skipped jobs a message names. Keep in sync with lua/work/commit.lua.
-const NAMED: usize = 5;
+const NAMED_JOBS_MAX: usize = 5;
 /// How the message ends if a job was skipped as a conflict. lua/work/commit.lua reports that only
 /// in this way.
-const CONFLICT: &str = ". A job of another kind is no duplicate: choose another id";
+const CONFLICT_SUFFIX: &str = ". A job of another kind is no duplicate: choose another id";
 
 /// Limits the log lines: a handler may enqueue existing ids thousands of times, on purpose.
-static SAID: Mutex<Throttled> = Mutex::new(Throttled::new());
-static WARNED: Mutex<Throttled> = Mutex::new(Throttled::new());
+static INFO_THROTTLE: Mutex<LogThrottle> = Mutex::new(LogThrottle::new());
+static WARN_THROTTLE: Mutex<LogThrottle> = Mutex::new(LogThrottle::new());
 
 /// The message for the history of the completed job; empty if no job was skipped. Keep in sync with
 /// lua/work/commit.lua.
-pub fn text(skipped: &[(Name, Enqueued)]) -> String {
+pub fn text(skipped: &[(Name, EnqueueReply)]) -> String {
     if skipped.is_empty() {
         return String::new();
     }
 
     let mut named = Vec::new();
-    for (queue, Enqueued { id, state, .. }) in skipped.iter().take(NAMED) {
+    for (queue, EnqueueReply { id, state, .. }) in skipped.iter().take(NAMED_JOBS_MAX) {
         let state = if state.is_finished() {
             state.as_str()
         } else {
@@ -34,15 +34,15 @@ pub fn text(skipped: &[(Name, Enqueued)]) -> String {
         };
         named.push(format!("{queue}/{id} ({state})"));
     }
-    let more = match skipped.len().saturating_sub(NAMED) {
+    let more = match skipped.len().saturating_sub(NAMED_JOBS_MAX) {
         0 => String::new(),
         more => format!(" and {more} more"),
     };
 
     let has_conflict = skipped
         .iter()
-        .any(|(_, reply)| reply.disposition == Disposition::Conflict);
-    let conflict = if has_conflict { CONFLICT } else { "" };
+        .any(|(_, reply)| reply.disposition == EnqueueDisposition::Conflict);
+    let conflict = if has_conflict { CONFLICT_SUFFIX } else { "" };
     format!(
         "not enqueued, because another job has the id: {}{more}{conflict}",
         named.join(", ")
@@ -51,11 +51,11 @@ pub fn text(skipped: &[(Name, Enqueued)]) -> String {
 
 /// Logs jobs that were skipped when they came from another shard, each as `queue/id`.
 pub fn log_arrived(skipped: &[&str]) {
-    let Some(suppressed) = SAID.lock().admit(monotonic()) else {
+    let Some(suppressed) = INFO_THROTTLE.lock().admit(monotonic()) else {
         return;
     };
 
-    let named = skipped[..skipped.len().min(NAMED)].join(", ");
+    let named = skipped[..skipped.len().min(NAMED_JOBS_MAX)].join(", ");
     tracing::info!(
         jobs = skipped.len(),
         unsaid = suppressed,
@@ -65,8 +65,12 @@ pub fn log_arrived(skipped: &[&str]) {
 
 /// Logs the message about a settlement's skipped jobs, with a rate limit. A conflict is a warning.
 pub fn log(settlement: &Settlement, text: &str) {
-    let is_conflict = text.ends_with(CONFLICT);
-    let throttle = if is_conflict { &WARNED } else { &SAID };
+    let is_conflict = text.ends_with(CONFLICT_SUFFIX);
+    let throttle = if is_conflict {
+        &WARN_THROTTLE
+    } else {
+        &INFO_THROTTLE
+    };
     let Some(suppressed) = throttle.lock().admit(monotonic()) else {
         return;
     };

@@ -4,7 +4,7 @@ use crate::{Lane, SessionId};
 
 /// A signal that lets a runner work earlier than planned.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Wake {
+pub enum WakeSignal {
     /// A job of this lane is due at this time, and earlier than all others in the lane.
     Due {
         /// The lane.

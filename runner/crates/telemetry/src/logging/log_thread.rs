@@ -16,17 +16,17 @@ use std::time::Duration;
 
 use tracing_subscriber::fmt::MakeWriter;
 
-const QUEUED_MAX: usize = 1_024;
+const QUEUED_LINES_MAX: usize = 1_024;
 const QUEUED_BYTES_MAX: u64 = 8 << 20;
 /// How long a process waits for its last lines to be written.
-const FLUSH_MAX: Duration = Duration::from_secs(1);
+const FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
 /// The pause between two attempts on a non-blocking stderr that is full.
-const RETRY_EVERY: Duration = Duration::from_millis(10);
+const RETRY_INTERVAL: Duration = Duration::from_millis(10);
 
 /// The queue of this process, if it has a log thread.
 static QUEUE: OnceLock<LogQueue> = OnceLock::new();
 
-enum Entry {
+enum LogThreadMessage {
     Line(Vec<u8>),
     /// Asks for a reply once everything before it is written.
     Flush(SyncSender<()>),
@@ -35,12 +35,12 @@ enum Entry {
 /// Lines on their way to the log thread.
 #[derive(Clone)]
 pub(super) struct LogQueue {
-    entries: SyncSender<Entry>,
-    state: Arc<State>,
+    entries: SyncSender<LogThreadMessage>,
+    state: Arc<LogQueueState>,
 }
 
 #[derive(Default)]
-struct State {
+struct LogQueueState {
     queued_bytes: AtomicU64,
     dropped: AtomicU64,
     /// The last flush timed out.
@@ -54,7 +54,7 @@ struct State {
 pub(super) fn start() -> io::Result<LogQueue> {
     // The standard library's handle is locked while it blocks, and would block all others.
     let stderr = File::from(io::stderr().as_fd().try_clone_to_owned()?);
-    let (entries, receiver) = sync_channel(QUEUED_MAX);
+    let (entries, receiver) = sync_channel(QUEUED_LINES_MAX);
     let queue = LogQueue {
         entries,
         state: Arc::default(),
@@ -71,14 +71,18 @@ pub(super) fn start() -> io::Result<LogQueue> {
     Ok(queue)
 }
 
-/// Waits up to [`FLUSH_MAX`] until all lines are written. Does not wait again after a timeout.
+/// Waits up to [`FLUSH_TIMEOUT`] until all lines are written. Does not wait again after a timeout.
 pub fn flush() {
     let Some(queue) = QUEUE.get() else { return };
     let (reply, written) = sync_channel(1);
 
     let was_stuck = queue.state.is_stuck.load(Relaxed);
-    let is_requested = !was_stuck && queue.entries.try_send(Entry::Flush(reply)).is_ok();
-    let is_flushed = is_requested && written.recv_timeout(FLUSH_MAX).is_ok();
+    let is_requested = !was_stuck
+        && queue
+            .entries
+            .try_send(LogThreadMessage::Flush(reply))
+            .is_ok();
+    let is_flushed = is_requested && written.recv_timeout(FLUSH_TIMEOUT).is_ok();
     queue.state.is_stuck.store(!is_flushed, Relaxed);
 }
 
@@ -116,8 +120,8 @@ fn log_panic(panic: &PanicHookInfo<'_>) {
 /// empty again.
 fn write_queued_lines(
     mut stderr: File,
-    receiver: &Receiver<Entry>,
-    state: &State,
+    receiver: &Receiver<LogThreadMessage>,
+    state: &LogQueueState,
     report_dropped: impl Fn(u64),
 ) {
     loop {
@@ -135,11 +139,11 @@ fn write_queued_lines(
         };
 
         match entry {
-            Entry::Line(line) => {
+            LogThreadMessage::Line(line) => {
                 write_line(&mut stderr, &line);
                 state.queued_bytes.fetch_sub(line.len() as u64, Relaxed);
             }
-            Entry::Flush(reply) => _ = reply.try_send(()),
+            LogThreadMessage::Flush(reply) => _ = reply.try_send(()),
         }
     }
 }
@@ -151,7 +155,9 @@ fn write_line(stderr: &mut impl Write, mut line: &[u8]) {
             Ok(0) => return,
             Ok(written) => line = &line[written..],
             Err(error) if error.kind() == ErrorKind::Interrupted => {}
-            Err(error) if error.kind() == ErrorKind::WouldBlock => std::thread::sleep(RETRY_EVERY),
+            Err(error) if error.kind() == ErrorKind::WouldBlock => {
+                std::thread::sleep(RETRY_INTERVAL)
+            }
             Err(_) => return,
         }
     }
@@ -163,7 +169,10 @@ impl Write for LogQueue {
         let bytes = line.len() as u64;
         let queued_bytes = self.state.queued_bytes.fetch_add(bytes, Relaxed) + bytes;
         let is_queued = queued_bytes <= QUEUED_BYTES_MAX
-            && self.entries.try_send(Entry::Line(line.to_vec())).is_ok();
+            && self
+                .entries
+                .try_send(LogThreadMessage::Line(line.to_vec()))
+                .is_ok();
 
         if !is_queued {
             self.state.queued_bytes.fetch_sub(bytes, Relaxed);

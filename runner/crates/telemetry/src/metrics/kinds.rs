@@ -3,47 +3,47 @@
 use std::collections::BTreeMap;
 
 use hourhand_core::names::Name;
-use hourhand_core::outcome::{Outcome, Reason};
+use hourhand_core::outcome::{FailureReason, Outcome};
 use hourhand_store::records::minutes::{OUTCOMES, STEP_OUTCOMES, outcome_place};
-use hourhand_store::{Settled, Settlement};
+use hourhand_store::{SettleReply, Settlement};
 
-use super::histogram::Histogram;
+use super::histogram::DurationHistogram;
 
 /// The maximum number of kinds with series of their own.
 const KINDS_MAX: usize = 100;
 
 /// Counts of each kind that has or had a handler here. They stay when it is removed: counters never go down.
 #[derive(Debug, Clone, Default)]
-pub struct Kinds {
-    own: BTreeMap<Name, KindCounts>,
-    pub others: KindCounts,
+pub struct MetricsByJobKind {
+    tracked: BTreeMap<Name, JobKindMetrics>,
+    pub others: JobKindMetrics,
 }
 
 #[derive(Debug, Clone, Default)]
-pub struct KindCounts {
+pub struct JobKindMetrics {
     /// In the order of [`OUTCOMES`] and [`STEP_OUTCOMES`].
     pub outcomes: [u64; OUTCOMES.len() + STEP_OUTCOMES.len()],
     /// How many of the cancelled jobs had expired.
     pub expired: u64,
     /// Time from when jobs were due to when they started.
-    pub start_delay: Histogram,
+    pub start_delay: DurationHistogram,
     /// Time that runs took.
-    pub run: Histogram,
+    pub run_duration: DurationHistogram,
 }
 
-impl Kinds {
+impl MetricsByJobKind {
     /// Gives these kinds their own series, even before their first job: Prometheus misses the first
     /// increase of a counter that does not begin at 0.
-    pub(super) fn serve(&mut self, kinds: &[Name]) {
+    pub(super) fn track(&mut self, kinds: &[Name]) {
         for kind in kinds {
-            if self.own.len() < KINDS_MAX && !self.own.contains_key(kind) {
-                self.own.insert(kind.clone(), KindCounts::default());
+            if self.tracked.len() < KINDS_MAX && !self.tracked.contains_key(kind) {
+                self.tracked.insert(kind.clone(), JobKindMetrics::default());
             }
         }
     }
 
     /// Counts one outcome, if the store has written it.
-    pub(super) fn settled(&mut self, settlement: &Settlement, reply: Settled) {
+    pub(super) fn record_settlement(&mut self, settlement: &Settlement, reply: SettleReply) {
         let Some(outcome_index) = outcome_place(settlement, reply) else {
             return;
         };
@@ -51,13 +51,13 @@ impl Kinds {
         let kind = settlement.lane.served_kind();
         if settlement.run.is_some() {
             // It has a handler, which may be so new that the runner has not announced it yet.
-            self.serve(std::slice::from_ref(&*kind));
+            self.track(std::slice::from_ref(&*kind));
         }
 
-        let counts = self.own.get_mut(&*kind).unwrap_or(&mut self.others);
+        let counts = self.tracked.get_mut(&*kind).unwrap_or(&mut self.others);
         counts.outcomes[outcome_index] += 1;
         if let Outcome::NotStarted {
-            reason: Reason::Expired,
+            reason: FailureReason::Expired,
             ..
         } = settlement.outcome
         {
@@ -65,14 +65,14 @@ impl Kinds {
         }
         if let Some(run) = &settlement.run {
             counts.start_delay.observe_us(run.lateness_us);
-            counts.run.observe_us(run.duration_us);
+            counts.run_duration.observe_us(run.duration_us);
         }
     }
 
     /// The counts of each kind, then those of all others.
-    pub fn iter(&self) -> impl Iterator<Item = (&str, &KindCounts)> {
+    pub fn iter(&self) -> impl Iterator<Item = (&str, &JobKindMetrics)> {
         let tracked = self
-            .own
+            .tracked
             .iter()
             .map(|(kind, counts)| (kind.as_str(), counts));
         tracked.chain([(super::OTHERS, &self.others)])

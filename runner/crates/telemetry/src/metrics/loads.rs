@@ -3,11 +3,11 @@
 use std::collections::BTreeSet;
 use std::path::PathBuf;
 
-use hourhand_handlers::{HandlerStatus, Status};
+use hourhand_handlers::{HandlerFileStatus, HandlerStatus};
 
 /// Remembers the loads that it has counted, to count each one once.
 #[derive(Default)]
-pub struct Loads {
+pub struct ModuleLoadCounter {
     counted: BTreeSet<ModuleLoadResult>,
 }
 
@@ -18,14 +18,14 @@ struct ModuleLoadResult {
     since_ms: u64,
 }
 
-impl Loads {
+impl ModuleLoadCounter {
     /// How many versions have begun to serve since the last call, and how many problems are new.
-    pub fn count(&mut self, handlers: &[HandlerStatus]) -> (u64, u64) {
+    pub fn count_new(&mut self, handlers: &[HandlerStatus]) -> (u64, u64) {
         let current: BTreeSet<_> = handlers
             .iter()
-            .filter(|handler| handler.status != Status::Draining)
+            .filter(|handler| handler.status != HandlerFileStatus::Draining)
             .map(|handler| ModuleLoadResult {
-                is_active: handler.status == Status::Active,
+                is_active: handler.status == HandlerFileStatus::Active,
                 file: handler.file.clone(),
                 since_ms: handler.since_ms,
             })

@@ -10,59 +10,59 @@ use hourhand_core::clock::{Monotonic, monotonic};
 use hourhand_core::names::Name;
 use hourhand_core::outcome::capped;
 use hourhand_fleet::database_wait::MESSAGE_BYTES_MAX;
-use hourhand_fleet::outbox_report::{Culprit, OutboxReport};
+use hourhand_fleet::outbox_report::{OutboxFailureSource, OutboxReport};
 use parking_lot::Mutex;
 
 /// A poll that found no waiting row proves nothing after this time.
-const LOOK_VALID_FOR: Duration = Duration::from_secs(5);
+const EMPTY_POLL_VALID_FOR: Duration = Duration::from_secs(5);
 
 /// The outbox tables of this runner. The settings file bounds their number.
 #[derive(Default)]
-pub struct Outboxes(Mutex<BTreeMap<Name, Weak<OutboxWatch>>>);
+pub struct OutboxMonitorRegistry(Mutex<BTreeMap<Name, Weak<OutboxTableMonitor>>>);
 
 /// What the drainer of one table reports to. The table disappears from all reports when this is dropped.
-pub struct OutboxWatch(Mutex<Seen>);
+pub struct OutboxTableMonitor(Mutex<OutboxTableState>);
 
-struct Seen {
+struct OutboxTableState {
     /// The last poll that succeeded, or else the drainer's start.
-    looked: Monotonic,
+    polled_at: Monotonic,
     /// The age of the oldest waiting row at that poll.
-    oldest: Option<Duration>,
+    oldest_row_age: Option<Duration>,
     is_readable: bool,
     refused: Option<u64>,
-    obstacle: Option<(Culprit, String)>,
-    rows: RowCounts,
+    obstacle: Option<(OutboxFailureSource, String)>,
+    rows: DrainedRowCounts,
 }
 
 /// Rows that this runner has drained.
 #[derive(Debug, Clone, Copy, Default)]
-pub struct RowCounts {
+pub struct DrainedRowCounts {
     pub sent: u64,
     pub refused: u64,
     /// Sent rows that wait again, because the store has lost data.
     pub resent: u64,
-    /// Sent rows without an effect, for each of [`IGNORED`](hourhand_core::outbox::RowResult::IGNORED).
+    /// Sent rows without an effect, for each of [`IGNORED`](hourhand_core::outbox::OutboxRowResult::IGNORED).
     pub ignored: [u64; 3],
 }
 
-impl Outboxes {
+impl OutboxMonitorRegistry {
     /// Starts to report the outbox table of a database. Its counts go on if an earlier drainer still reports.
-    pub fn watch(&self, database: &Name) -> Arc<OutboxWatch> {
+    pub fn watch(&self, database: &Name) -> Arc<OutboxTableMonitor> {
         let mut monitors = self.0.lock();
         monitors.retain(|_, monitor| monitor.strong_count() > 0);
         if let Some(monitor) = monitors.get(database).and_then(Weak::upgrade) {
             return monitor;
         }
 
-        let state = Seen::new(monotonic());
-        let monitor = Arc::new(OutboxWatch(Mutex::new(state)));
+        let state = OutboxTableState::new(monotonic());
+        let monitor = Arc::new(OutboxTableMonitor(Mutex::new(state)));
         monitors.insert(database.clone(), Arc::downgrade(&monitor));
         monitor
     }
 
     /// Each table as it is now.
-    pub fn samples(&self) -> Vec<(Name, OutboxReport, RowCounts)> {
-        let sample = |(database, monitor): (&Name, &Weak<OutboxWatch>)| {
+    pub fn samples(&self) -> Vec<(Name, OutboxReport, DrainedRowCounts)> {
+        let sample = |(database, monitor): (&Name, &Weak<OutboxTableMonitor>)| {
             let monitor = monitor.upgrade()?;
             let state = monitor.0.lock();
             Some((database.clone(), state.report(monotonic()), state.rows))
@@ -79,41 +79,41 @@ impl Outboxes {
     }
 }
 
-impl OutboxWatch {
+impl OutboxTableMonitor {
     /// Records a successful read of the table. `oldest_row_age` is `None` if no row waits.
-    pub fn looked(&self, oldest_row_age: Option<Duration>) {
+    pub fn record_poll(&self, oldest_row_age: Option<Duration>) {
         let mut state = self.0.lock();
 
         // A younger row shows that another runner has drained the table.
-        let was_drained = oldest_row_age.is_none() || oldest_row_age < state.oldest;
+        let was_drained = oldest_row_age.is_none() || oldest_row_age < state.oldest_row_age;
         if !state.is_readable || was_drained {
             state.obstacle = None;
         }
 
-        state.looked = monotonic();
-        state.oldest = oldest_row_age;
+        state.polled_at = monotonic();
+        state.oldest_row_age = oldest_row_age;
         state.is_readable = true;
     }
 
     /// Records the number of refused rows in the table.
-    pub fn has_refused(&self, rows: u64) {
+    pub fn set_refused_rows(&self, rows: u64) {
         self.0.lock().refused = Some(rows);
     }
 
     /// Marks the table as unreadable, until the next call of [`Self::looked`].
-    pub fn cannot_look(&self, reason: impl ToString) {
-        self.cannot_drain(Culprit::Database, reason);
+    pub fn record_poll_failure(&self, reason: impl ToString) {
+        self.record_drain_failure(OutboxFailureSource::Database, reason);
         self.0.lock().is_readable = false;
     }
 
     /// Records why waiting rows cannot be drained. The next drained rows clear it.
-    pub fn cannot_drain(&self, culprit: Culprit, reason: impl ToString) {
+    pub fn record_drain_failure(&self, culprit: OutboxFailureSource, reason: impl ToString) {
         let message = capped(reason.to_string(), MESSAGE_BYTES_MAX);
         self.0.lock().obstacle = Some((culprit, message));
     }
 
     /// Counts rows that the drainer has marked in the table.
-    pub fn drained(&self, rows: RowCounts) {
+    pub fn record_drained(&self, rows: DrainedRowCounts) {
         let mut state = self.0.lock();
         state.obstacle = None;
 
@@ -126,25 +126,25 @@ impl OutboxWatch {
     }
 }
 
-impl Seen {
+impl OutboxTableState {
     fn new(now: Monotonic) -> Self {
         Self {
-            looked: now,
-            oldest: None,
+            polled_at: now,
+            oldest_row_age: None,
             is_readable: false,
             refused: None,
             obstacle: None,
-            rows: RowCounts::default(),
+            rows: DrainedRowCounts::default(),
         }
     }
 
     /// The table's report at `now`. A row grows older between polls, for example while the drainer
     /// waits for the store.
     fn report(&self, now: Monotonic) -> OutboxReport {
-        let since_poll = now.saturating_duration_since(self.looked);
-        let is_poll_valid = self.oldest.is_some() || since_poll < LOOK_VALID_FOR;
+        let since_poll = now.saturating_duration_since(self.polled_at);
+        let is_poll_valid = self.oldest_row_age.is_some() || since_poll < EMPTY_POLL_VALID_FOR;
         let is_readable = self.is_readable && is_poll_valid;
-        let waited = match self.oldest {
+        let waited = match self.oldest_row_age {
             _ if !is_readable => since_poll,
             Some(age) => age + since_poll,
             None => Duration::ZERO,
@@ -164,13 +164,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_row_ages_between_looks_and_an_empty_table_becomes_unknown() {
-        let outboxes = Outboxes::default();
+    fn a_row_ages_between_polls_and_an_empty_table_becomes_unknown() {
+        let outboxes = OutboxMonitorRegistry::default();
         let shop = Name::new("shop").expect("a name");
         let monitor = outboxes.watch(&shop);
         let after = |seconds| {
             let state = monitor.0.lock();
-            let report = state.report(state.looked + Duration::from_secs(seconds));
+            let report = state.report(state.polled_at + Duration::from_secs(seconds));
             (
                 report.is_readable,
                 report.waited().as_secs(),
@@ -179,17 +179,17 @@ mod tests {
         };
 
         assert_eq!(after(1), (false, 1, None), "before the first look");
-        monitor.looked(None);
+        monitor.record_poll(None);
         assert_eq!([after(4), after(5)], [(true, 0, None), (false, 5, None)]);
 
-        monitor.looked(Some(Duration::from_secs(2)));
-        monitor.cannot_drain(Culprit::Store, "full");
-        monitor.looked(Some(Duration::from_secs(3)));
-        assert_eq!(after(60), (true, 63, Some(Culprit::Store)));
+        monitor.record_poll(Some(Duration::from_secs(2)));
+        monitor.record_drain_failure(OutboxFailureSource::Store, "full");
+        monitor.record_poll(Some(Duration::from_secs(3)));
+        assert_eq!(after(60), (true, 63, Some(OutboxFailureSource::Store)));
 
-        monitor.cannot_look("down");
-        assert_eq!(after(2), (false, 2, Some(Culprit::Database)));
-        monitor.looked(Some(Duration::ZERO));
+        monitor.record_poll_failure("down");
+        assert_eq!(after(2), (false, 2, Some(OutboxFailureSource::Database)));
+        monitor.record_poll(Some(Duration::ZERO));
         assert_eq!(after(1), (true, 1, None));
 
         drop(monitor);

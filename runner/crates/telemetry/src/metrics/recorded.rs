@@ -1,28 +1,28 @@
-//! The numbers behind [`Metrics`](super::Metrics).
+//! The numbers behind [`RunnerMetrics`](super::RunnerMetrics).
 
 use hourhand_core::names::Name;
 use hourhand_core::spelled;
-use hourhand_handlers::canary::What;
-use hourhand_store::Reclaimed;
+use hourhand_handlers::canary::CanaryEventType;
+use hourhand_store::ReclaimCounts;
 use http::StatusCode;
 
-use super::due_together::DueTogether;
-use super::histogram::Histogram;
-use super::kinds::Kinds;
+use super::due_together::SimultaneousDueJobsGauge;
+use super::histogram::DurationHistogram;
+use super::kinds::MetricsByJobKind;
 
 #[derive(Debug, Clone, Default)]
-pub struct Recorded {
+pub struct RecordedMetrics {
     /// Time until the store answered a claim.
-    pub claims: Histogram,
+    pub claim_latency: DurationHistogram,
     /// Time until it answered a heartbeat.
-    pub heartbeats: Histogram,
-    pub due_together: DueTogether,
-    pub kinds: Kinds,
-    pub reclaimed: Reclaimed,
+    pub heartbeat_latency: DurationHistogram,
+    pub due_together: SimultaneousDueJobsGauge,
+    pub kinds: MetricsByJobKind,
+    pub reclaimed: ReclaimCounts,
     pub modules_loaded: u64,
     pub modules_failed: u64,
-    /// Decisions about canaries, in the order of [`What::ALL`].
-    pub canaries: [u64; What::ALL.len()],
+    /// Decisions about canaries, in the order of [`CanaryEventType::ALL`].
+    pub canary_decisions: [u64; CanaryEventType::ALL.len()],
     /// The share of each candidate that runs jobs.
     pub canary_shares: Vec<(Name, f64)>,
     /// In the order of [`EnqueueRejectionReason::ALL`].
@@ -60,8 +60,8 @@ impl EnqueueRejectionReason {
     }
 }
 
-impl Recorded {
-    pub(super) fn reject(&mut self, reason: EnqueueRejectionReason, count: u64) {
+impl RecordedMetrics {
+    pub(super) fn count_rejections(&mut self, reason: EnqueueRejectionReason, count: u64) {
         self.rejected[reason as usize] += count;
     }
 

@@ -8,36 +8,36 @@ use hourhand_store::StoreError;
 use parking_lot::Mutex;
 
 /// A runner with a free slot claims at least this often, also when no job is due.
-const CLAIM_EVERY: Duration = Duration::from_secs(4);
+const CLAIM_INTERVAL_MAX: Duration = Duration::from_secs(4);
 /// A runner whose last good claim is older than this is not ready.
 pub const READY_FOR: Duration = Duration::from_secs(15);
 
 /// When this runner's last claim succeeded, and what has prevented claims since.
 #[derive(Debug)]
-pub struct ClaimHealth(Mutex<State>);
+pub struct ClaimHealth(Mutex<ClaimHealthState>);
 
 #[derive(Debug)]
-struct State {
+struct ClaimHealthState {
     /// The last good claim; before the first one, the start of the runner.
-    good: Monotonic,
+    last_success_at: Monotonic,
     /// How long that claim took, if there was one.
-    took: Option<Duration>,
+    round_trip: Option<Duration>,
     /// When all slots were last seen busy.
-    full: Option<Monotonic>,
-    obstacle: Option<Obstacle>,
-    stopping: bool,
+    slots_full_at: Option<Monotonic>,
+    obstacle: Option<ClaimObstacle>,
+    is_stopping: bool,
 }
 
 #[derive(Debug)]
-enum Obstacle {
+enum ClaimObstacle {
     Failed(StoreError),
     /// All of so many slots are busy.
-    Full(usize),
+    SlotsFull(usize),
 }
 
 /// Why a runner would not start a job that is due now.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum NotReady {
+pub enum NotReadyReason {
     /// It is stopping.
     Stopping,
     /// It has not loaded its handlers yet.
@@ -62,7 +62,7 @@ pub enum NotReady {
     },
 }
 
-impl fmt::Display for NotReady {
+impl fmt::Display for NotReadyReason {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Stopping => f.write_str("the runner is stopping"),
@@ -100,53 +100,53 @@ impl fmt::Display for NotReady {
 
 impl Default for ClaimHealth {
     fn default() -> Self {
-        Self(Mutex::new(State {
-            good: monotonic(),
-            took: None,
-            full: None,
+        Self(Mutex::new(ClaimHealthState {
+            last_success_at: monotonic(),
+            round_trip: None,
+            slots_full_at: None,
             obstacle: None,
-            stopping: false,
+            is_stopping: false,
         }))
     }
 }
 
 impl ClaimHealth {
     /// Records the reply to a claim.
-    pub fn succeeded(&self, sent_at: Monotonic) {
+    pub fn record_success(&self, sent_at: Monotonic) {
         let now = monotonic();
 
         let mut state = self.0.lock();
-        state.good = now;
-        state.took = Some(now.saturating_duration_since(sent_at));
+        state.last_success_at = now;
+        state.round_trip = Some(now.saturating_duration_since(sent_at));
         state.obstacle = None;
     }
 
     /// Records the failure of a claim, or of a call that has to precede it.
-    pub fn failed(&self, error: &StoreError) {
-        self.0.lock().obstacle = Some(Obstacle::Failed(error.clone()));
+    pub fn record_failure(&self, error: &StoreError) {
+        self.0.lock().obstacle = Some(ClaimObstacle::Failed(error.clone()));
     }
 
     /// Records that the runner doesn't claim, because all its slots are busy.
-    pub fn full(&self, slots: usize) {
+    pub fn record_slots_full(&self, slots: usize) {
         let mut state = self.0.lock();
-        state.full = Some(monotonic());
-        state.obstacle = Some(Obstacle::Full(slots));
+        state.slots_full_at = Some(monotonic());
+        state.obstacle = Some(ClaimObstacle::SlotsFull(slots));
     }
 
     /// Records that the runner stops, and won't claim again.
-    pub fn stopping(&self) {
-        self.0.lock().stopping = true;
+    pub fn mark_stopping(&self) {
+        self.0.lock().is_stopping = true;
     }
 
     /// How long ago the last good claim was; without one, the start of the runner.
-    pub fn since_good(&self) -> Duration {
-        monotonic().saturating_duration_since(self.0.lock().good)
+    pub fn time_since_success(&self) -> Duration {
+        monotonic().saturating_duration_since(self.0.lock().last_success_at)
     }
 
     /// The time until a claim is due, whether or not there are jobs: none before the first one.
     pub fn next_claim_in(&self) -> Duration {
         if self.has_claimed() {
-            CLAIM_EVERY.saturating_sub(self.since_good())
+            CLAIM_INTERVAL_MAX.saturating_sub(self.time_since_success())
         } else {
             Duration::ZERO
         }
@@ -154,7 +154,7 @@ impl ClaimHealth {
 
     /// How long the last good claim took; `None` before the first.
     pub fn round_trip(&self) -> Option<Duration> {
-        self.0.lock().took
+        self.0.lock().round_trip
     }
 
     /// Whether the runner has claimed at all.
@@ -165,7 +165,7 @@ impl ClaimHealth {
     /// Why the last claim failed, if it did.
     pub fn error(&self) -> Option<StoreError> {
         match &self.0.lock().obstacle {
-            Some(Obstacle::Failed(error)) => Some(error.clone()),
+            Some(ClaimObstacle::Failed(error)) => Some(error.clone()),
             _ => None,
         }
     }
@@ -177,36 +177,36 @@ impl ClaimHealth {
     ///
     /// # Errors
     /// Why it would not.
-    pub fn ready(&self) -> Result<(), NotReady> {
+    pub fn check_ready(&self) -> Result<(), NotReadyReason> {
         let state = self.0.lock();
         let now = monotonic();
-        let since_success = now.saturating_duration_since(state.good);
+        let since_success = now.saturating_duration_since(state.last_success_at);
 
-        if state.stopping {
-            return Err(NotReady::Stopping);
+        if state.is_stopping {
+            return Err(NotReadyReason::Stopping);
         }
-        let has_claimed = state.took.is_some();
+        let has_claimed = state.round_trip.is_some();
         if has_claimed && since_success < READY_FOR {
             return Ok(());
         }
 
         let error = match &state.obstacle {
-            Some(Obstacle::Full(slots)) => {
-                return Err(NotReady::Full {
+            Some(ClaimObstacle::SlotsFull(slots)) => {
+                return Err(NotReadyReason::Full {
                     slots: *slots,
                     since: since_success,
                 });
             }
-            Some(Obstacle::Failed(error)) => Some(error.clone()),
+            Some(ClaimObstacle::Failed(error)) => Some(error.clone()),
             None => None,
         };
 
         // While all slots were busy, there was no claim to make.
-        let since = match state.full {
+        let since = match state.slots_full_at {
             Some(full_at) => since_success.min(now.saturating_duration_since(full_at)),
             None => since_success,
         };
-        Err(NotReady::NoClaim { since, error })
+        Err(NotReadyReason::NoClaim { since, error })
     }
 }
 
@@ -214,13 +214,13 @@ impl ClaimHealth {
 mod tests {
     use super::*;
 
-    fn aged(health: &ClaimHealth, age: Duration) {
-        health.0.lock().good = monotonic() - age;
+    fn backdate_last_success(health: &ClaimHealth, age: Duration) {
+        health.0.lock().last_success_at = monotonic() - age;
     }
 
     /// The number that stands for `N` in the reason why the runner is not ready.
     fn seconds_in(health: &ClaimHealth, template: &str) -> u64 {
-        let reason = health.ready().expect_err("not ready").to_string();
+        let reason = health.check_ready().expect_err("not ready").to_string();
         let (before, after) = template.split_once('N').expect("a place for the number");
         reason
             .strip_prefix(before)
@@ -232,26 +232,29 @@ mod tests {
     fn a_runner_is_ready_from_its_first_claim_until_it_stops() {
         let health = ClaimHealth::default();
         assert!(matches!(
-            health.ready(),
-            Err(NotReady::NoClaim { error: None, .. })
+            health.check_ready(),
+            Err(NotReadyReason::NoClaim { error: None, .. })
         ));
-        health.succeeded(monotonic());
-        assert_eq!(health.ready(), Ok(()));
-        health.stopping();
-        assert_eq!(health.ready(), Err(NotReady::Stopping));
+        health.record_success(monotonic());
+        assert_eq!(health.check_ready(), Ok(()));
+        health.mark_stopping();
+        assert_eq!(health.check_ready(), Err(NotReadyReason::Stopping));
     }
 
     #[test]
-    fn one_failed_claim_is_no_reason_and_a_while_without_a_good_one_is() {
+    fn a_failed_claim_ends_readiness_only_once_the_last_success_is_old() {
         let health = ClaimHealth::default();
-        health.succeeded(monotonic());
+        health.record_success(monotonic());
         let error = StoreError::Refused("NOPERM".to_owned());
-        health.failed(&error);
-        assert_eq!((health.ready(), health.error()), (Ok(()), Some(error)));
+        health.record_failure(&error);
+        assert_eq!(
+            (health.check_ready(), health.error()),
+            (Ok(()), Some(error))
+        );
 
-        aged(&health, READY_FOR);
-        assert!(health.ready().is_err());
-        aged(&health, Duration::from_secs(3_600));
+        backdate_last_success(&health, READY_FOR);
+        assert!(health.check_ready().is_err());
+        backdate_last_success(&health, Duration::from_secs(3_600));
         assert!(
             seconds_in(
                 &health,
@@ -259,17 +262,17 @@ mod tests {
             ) >= 3_600
         );
 
-        health.full(4);
+        health.record_slots_full(4);
         assert!(seconds_in(&health, "no claim for N s: all 4 slots are busy") >= 3_600);
 
-        health.failed(&StoreError::Refused("NOPERM".to_owned()));
+        health.record_failure(&StoreError::Refused("NOPERM".to_owned()));
         let seconds = seconds_in(
             &health,
             "no claim has succeeded for N s: store refused: NOPERM",
         );
         assert!(seconds < 3_600, "it could not claim before");
 
-        health.succeeded(monotonic());
-        assert_eq!((health.ready(), health.error()), (Ok(()), None));
+        health.record_success(monotonic());
+        assert_eq!((health.check_ready(), health.error()), (Ok(()), None));
     }
 }

@@ -8,11 +8,11 @@ use tokio::sync::watch;
 
 /// The ids of the jobs that requests wait for. A signal only means that a job with this id may have ended.
 #[derive(Default)]
-pub struct Ends(Mutex<HashMap<JobId, watch::Sender<()>>>);
+pub struct JobEndNotifier(Mutex<HashMap<JobId, watch::Sender<()>>>);
 
-impl Ends {
+impl JobEndNotifier {
     /// Returns a receiver that is signalled when a job with this id may have ended.
-    pub fn watch(&self, id: &JobId) -> watch::Receiver<()> {
+    pub fn subscribe(&self, id: &JobId) -> watch::Receiver<()> {
         let mut watched = self.0.lock();
         watched.retain(|_, signal| !signal.is_closed());
 
@@ -23,7 +23,7 @@ impl Ends {
     }
 
     /// Wakes the requests that wait for these jobs.
-    pub fn signal<'a>(&self, ids: impl IntoIterator<Item = &'a JobId>) {
+    pub fn notify<'a>(&self, ids: impl IntoIterator<Item = &'a JobId>) {
         let watched = self.0.lock();
         for id in ids {
             if let Some(signal) = watched.get(id) {

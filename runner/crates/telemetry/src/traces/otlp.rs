@@ -3,18 +3,18 @@
 use std::collections::BTreeMap;
 use std::io::{self, Write};
 
-use hourhand_sandbox::{Attribute, Span, TraceContext};
+use hourhand_sandbox::{SpanAttributeValue, TraceContext, TraceSpan};
 use serde_json::{Value, json};
 
 /// What follows the spans of a request.
-pub(super) const TAIL: &[u8] = b"]}]}]}";
+pub(super) const REQUEST_TAIL: &[u8] = b"]}]}]}";
 const KIND_CLIENT: u8 = 3;
 const KIND_CONSUMER: u8 = 5;
 const STATUS_ERROR: u8 = 2;
 const SPAN_BYTES_ESTIMATE: usize = 1_024;
 
 /// What precedes the spans of a request.
-pub(super) fn head(resource: &BTreeMap<String, String>) -> String {
+pub(super) fn request_head(resource: &BTreeMap<String, String>) -> String {
     let attribute = |(key, value)| json!({"key": key, "value": {"stringValue": value}});
     let resource = json!({"attributes": resource.iter().map(attribute).collect::<Value>()});
     let scope = json!({"name": "hourhand", "version": env!("CARGO_PKG_VERSION")});
@@ -25,18 +25,18 @@ pub(super) fn head(resource: &BTreeMap<String, String>) -> String {
 
 /// The spans of an attempt, with commas between them. The attempt links to its creator, which is also its parent if both are
 /// in one trace.
-pub(super) fn spans(
+pub(super) fn encode_spans(
     trace_id: u128,
     creator: Option<TraceContext>,
-    attempt: &Span,
-    calls: &[Span],
+    attempt: &TraceSpan,
+    calls: &[TraceSpan],
 ) -> Vec<u8> {
     let mut json = Vec::with_capacity(SPAN_BYTES_ESTIMATE * (1 + calls.len()));
     let mut write = || -> io::Result<()> {
         let parent = creator
             .filter(|creator| creator.trace_id == trace_id)
             .map(|creator| creator.span_id);
-        fields(&mut json, trace_id, parent, KIND_CONSUMER, attempt)?;
+        write_unclosed_span(&mut json, trace_id, parent, KIND_CONSUMER, attempt)?;
         if let Some(TraceContext {
             trace_id, span_id, ..
         }) = creator
@@ -49,7 +49,7 @@ pub(super) fn spans(
 
         for call in calls {
             json.extend(b"},");
-            fields(&mut json, trace_id, Some(attempt.id), KIND_CLIENT, call)?;
+            write_unclosed_span(&mut json, trace_id, Some(attempt.id), KIND_CLIENT, call)?;
         }
         json.write_all(b"}")
     };
@@ -60,14 +60,14 @@ pub(super) fn spans(
 }
 
 /// Writes a span without its closing brace.
-fn fields(
+fn write_unclosed_span(
     json: &mut Vec<u8>,
     trace_id: u128,
     parent: Option<u64>,
     kind: u8,
-    span: &Span,
+    span: &TraceSpan,
 ) -> io::Result<()> {
-    let Span {
+    let TraceSpan {
         id,
         name,
         start_ns,
@@ -95,16 +95,16 @@ fn fields(
     json.extend(br#","attributes":["#);
     let error = error
         .as_ref()
-        .map(|error| ("error.type", Attribute::text(error)));
+        .map(|error| ("error.type", SpanAttributeValue::text(error)));
     for (index, (key, value)) in attributes.iter().chain(&error).enumerate() {
         if index > 0 {
             json.push(b',');
         }
         match value {
-            Attribute::Number(number) => {
+            SpanAttributeValue::Number(number) => {
                 write!(json, r#"{{"key":"{key}","value":{{"intValue":"{number}""#)?
             }
-            Attribute::Text(text) => {
+            SpanAttributeValue::Text(text) => {
                 write!(json, r#"{{"key":"{key}","value":{{"stringValue":"#)?;
                 serde_json::to_writer(&mut *json, text)?;
             }
@@ -120,7 +120,7 @@ pub(super) struct RejectedSpans {
     pub(super) reason: String,
 }
 
-pub(super) fn rejected(response: &[u8]) -> RejectedSpans {
+pub(super) fn parse_rejected_spans(response: &[u8]) -> RejectedSpans {
     let response: Value = serde_json::from_slice(response).unwrap_or_default();
     let partial_success = &response["partialSuccess"];
 

@@ -9,7 +9,7 @@ use hourhand_core::clock::{Monotonic, monotonic};
 use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
 
-use super::SpanCounts;
+use super::SpanExportCounts;
 
 /// The size of a batch, in bytes. Only one attempt alone can be larger. By default, nginx accepts twice as much.
 const BATCH_BYTES: usize = 512 << 10;
@@ -19,7 +19,7 @@ const BYTES_MAX: usize = 16 << 20;
 const LINGER: Duration = Duration::from_secs(1);
 
 #[derive(Default)]
-pub(super) struct Batch {
+pub(super) struct SpanBatch {
     /// With commas between the spans.
     pub(super) json: Vec<u8>,
     pub(super) spans: u64,
@@ -27,7 +27,7 @@ pub(super) struct Batch {
 
 #[derive(Default)]
 struct QueuedSpanBatches {
-    batches: VecDeque<Batch>,
+    batches: VecDeque<SpanBatch>,
     /// The size of all batches together.
     bytes: usize,
 }
@@ -37,11 +37,11 @@ pub(super) struct SpanQueue {
     new_batch: Notify,
     /// Once the runner stops: when the last request must have ended.
     deadline: watch::Sender<Option<Monotonic>>,
-    pub(super) counts: Arc<SpanCounts>,
+    pub(super) counts: Arc<SpanExportCounts>,
 }
 
 impl SpanQueue {
-    pub(super) fn new(counts: Arc<SpanCounts>) -> Self {
+    pub(super) fn new(counts: Arc<SpanExportCounts>) -> Self {
         Self {
             waiting: Mutex::default(),
             new_batch: Notify::new(),
@@ -71,7 +71,7 @@ impl SpanQueue {
             last.json.shrink_to_fit();
         }
 
-        batches.push_back(Batch {
+        batches.push_back(SpanBatch {
             json: json.to_vec(),
             spans,
         });
@@ -79,28 +79,28 @@ impl SpanQueue {
     }
 
     /// Waits until a batch is due. `None` once the queue is closed and empty. An idle runner has no timer here.
-    pub(super) async fn next(&self) -> Option<Batch> {
+    pub(super) async fn next_batch(&self) -> Option<SpanBatch> {
         let batch_is_due = async {
-            self.has_batches(1).await;
+            self.wait_for_batches(1).await;
             // A second batch means that the first one is full.
-            let _ = tokio::time::timeout(LINGER, self.has_batches(2)).await;
+            let _ = tokio::time::timeout(LINGER, self.wait_for_batches(2)).await;
         };
 
         tokio::select! {
-            _ = self.closed() => {}
+            _ = self.wait_until_closed() => {}
             () = batch_is_due => {}
         }
         self.pop()
     }
 
-    pub(super) fn pop(&self) -> Option<Batch> {
+    pub(super) fn pop(&self) -> Option<SpanBatch> {
         let mut waiting = self.waiting.lock();
         let batch = waiting.batches.pop_front()?;
         waiting.bytes -= batch.json.len();
         Some(batch)
     }
 
-    async fn has_batches(&self, count: usize) {
+    async fn wait_for_batches(&self, count: usize) {
         while self.waiting.lock().batches.len() < count {
             self.new_batch.notified().await;
         }
@@ -116,7 +116,7 @@ impl SpanQueue {
     }
 
     /// Waits until the queue is closed, and returns the deadline.
-    pub(super) async fn closed(&self) -> Monotonic {
+    pub(super) async fn wait_until_closed(&self) -> Monotonic {
         let mut deadline = self.deadline.subscribe();
         // The sender lives as long as `self`.
         deadline
@@ -142,7 +142,7 @@ mod tests {
                 queue.push(&attempt, 3);
             }
 
-            let batches: Vec<Batch> = std::iter::from_fn(|| queue.pop()).collect();
+            let batches: Vec<SpanBatch> = std::iter::from_fn(|| queue.pop()).collect();
             assert!(batches.iter().all(|batch| batch.json.len() <= BATCH_BYTES));
             assert_eq!(
                 (

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use hourhand_sandbox::grants::{Grants, SecretGrant, SecretText};
-use hourhand_sandbox::{Scrub, TraceContext};
+use hourhand_sandbox::{SecretScrubber, TraceContext};
 use http::{HeaderMap, HeaderName, HeaderValue};
 use percent_encoding::percent_decode_str;
 use url::{Position, Url};
@@ -15,24 +15,24 @@ const TIMEOUT_MS_MAX: u64 = 3_600_000;
 /// The random part of a trace id is below this number.
 const RANDOM_END: u64 = 1 << 56;
 
-pub(super) struct Settings {
+pub(super) struct TraceExportSettings {
     pub(super) url: Url,
     pub(super) headers: HeaderMap,
     /// The timeout of one request.
     pub(super) timeout: Duration,
     pub(super) resource: BTreeMap<String, String>,
-    pub(super) sampler: Sampler,
+    pub(super) sampler: TraceSampler,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq)]
-pub(super) struct Sampler {
+pub(super) struct TraceSampler {
     follows_creator: bool,
     ratio: f64,
 }
 
-impl Sampler {
+impl TraceSampler {
     /// Whether an attempt is sampled. `creator` is the context that may decide it.
-    pub(super) fn samples(self, trace_id: u128, creator: Option<TraceContext>) -> bool {
+    pub(super) fn should_sample(self, trace_id: u128, creator: Option<TraceContext>) -> bool {
         if self.follows_creator
             && let Some(creator) = creator
         {
@@ -76,28 +76,28 @@ impl TraceSamplerChoice {
     }
 }
 
-struct Reader<'a> {
-    variable: &'a dyn Fn(&str) -> Option<String>,
+struct OtelVariableReader<'a> {
+    lookup: &'a dyn Fn(&str) -> Option<String>,
     problems: Vec<String>,
 }
 
-struct Found {
+struct EnvVariable {
     name: String,
     value: String,
 }
 
-impl Settings {
+impl TraceExportSettings {
     /// The settings, or `None` if traces are off, and a message for each unusable variable.
     pub(super) fn read(variable: &dyn Fn(&str) -> Option<String>) -> (Option<Self>, Vec<String>) {
-        let mut reader = Reader {
-            variable,
+        let mut reader = OtelVariableReader {
+            lookup: variable,
             problems: Vec::new(),
         };
-        (reader.settings(), reader.problems)
+        (reader.read_settings(), reader.problems)
     }
 
     /// Hides what may be a key in a collector's answer: each word of the headers' values, and of the URL's path and query.
-    pub(super) fn scrub(&self) -> Scrub {
+    pub(super) fn secret_scrubber(&self) -> SecretScrubber {
         let mut words = self.url[Position::BeforePath..]
             .replace("/v1/traces", "")
             .replace(['/', '?', '&', '='], " ");
@@ -112,17 +112,17 @@ impl Settings {
             readable: false,
             injections: Vec::new(),
         };
-        Scrub::new(&[&Grants {
+        SecretScrubber::new(&[&Grants {
             secrets: words.split_whitespace().map(secret).collect(),
             ..Grants::default()
         }])
     }
 }
 
-impl Reader<'_> {
-    fn settings(&mut self) -> Option<Settings> {
-        let endpoint = self.of_exporter("ENDPOINT")?;
-        if !self.is_on() {
+impl OtelVariableReader<'_> {
+    fn read_settings(&mut self) -> Option<TraceExportSettings> {
+        let endpoint = self.exporter_variable("ENDPOINT")?;
+        if !self.is_enabled() {
             return None;
         }
 
@@ -130,28 +130,28 @@ impl Reader<'_> {
         if !self.is_protocol_usable() {
             return None;
         }
-        let headers = match self.of_exporter("HEADERS") {
-            Some(variable) => self.parsed(
+        let headers = match self.exporter_variable("HEADERS") {
+            Some(variable) => self.parse_or_report(
                 &variable,
                 "name=value pairs with commas between them",
-                headers,
+                parse_headers,
             )?,
             None => HeaderMap::new(),
         };
         self.report_unsupported_certificates();
 
-        Some(Settings {
+        Some(TraceExportSettings {
             url,
             headers,
             timeout: self.read_timeout().unwrap_or(TIMEOUT_DEFAULT),
             resource: self.read_resource(),
-            sampler: self.sampler(),
+            sampler: self.read_sampler(),
         })
     }
 
     /// The URL to post to. An endpoint for all signals gets the path for traces appended.
-    fn parse_endpoint(&mut self, endpoint: &Found) -> Option<Url> {
-        self.parsed(endpoint, "an http or https URL without a user", |text| {
+    fn parse_endpoint(&mut self, endpoint: &EnvVariable) -> Option<Url> {
+        self.parse_or_report(endpoint, "an http or https URL without a user", |text| {
             let mut url = Url::parse(text).ok()?;
             if !endpoint.name.contains("TRACES") {
                 url.set_path(&format!("{}/v1/traces", url.path().trim_end_matches('/')));
@@ -165,7 +165,7 @@ impl Reader<'_> {
 
     /// Reports any protocol other than `http/json`. Only `grpc` turns traces off.
     fn is_protocol_usable(&mut self) -> bool {
-        let Some(Found { name, value }) = self.of_exporter("PROTOCOL") else {
+        let Some(EnvVariable { name, value }) = self.exporter_variable("PROTOCOL") else {
             return true;
         };
         let value = value.to_lowercase();
@@ -188,15 +188,15 @@ impl Reader<'_> {
     fn report_unsupported_certificates(&mut self) {
         let reason = "not supported: the runner has no client certificate, and trusts those in SSL_CERT_FILE";
         for setting in ["CERTIFICATE", "CLIENT_CERTIFICATE"] {
-            if let Some(variable) = self.of_exporter(setting) {
+            if let Some(variable) = self.exporter_variable(setting) {
                 self.problems.push(format!("{}: {reason}", variable.name));
             }
         }
     }
 
     fn read_timeout(&mut self) -> Option<Duration> {
-        let variable = self.of_exporter("TIMEOUT")?;
-        let ms: u64 = self.parsed(&variable, "a number of milliseconds", |text| {
+        let variable = self.exporter_variable("TIMEOUT")?;
+        let ms: u64 = self.parse_or_report(&variable, "a number of milliseconds", |text| {
             text.parse().ok()
         })?;
 
@@ -213,7 +213,7 @@ impl Reader<'_> {
         let attributes = self.read_optional(
             "OTEL_RESOURCE_ATTRIBUTES",
             "key=value pairs with commas between them",
-            pairs,
+            parse_pairs,
         );
 
         let mut resource = BTreeMap::from_iter(attributes.unwrap_or_default());
@@ -223,19 +223,21 @@ impl Reader<'_> {
         resource
     }
 
-    fn is_on(&mut self) -> bool {
+    fn is_enabled(&mut self) -> bool {
         let parse_bool = |text: &str| text.to_lowercase().parse::<bool>().ok();
         if self.read_optional("OTEL_SDK_DISABLED", "true or false", parse_bool) == Some(true) {
             return false;
         }
 
         match self.get("OTEL_TRACES_EXPORTER") {
-            Some(exporters) => self.parsed(&exporters, "otlp or none", selects_otlp) == Some(true),
+            Some(exporters) => {
+                self.parse_or_report(&exporters, "otlp or none", selects_otlp) == Some(true)
+            }
             None => true,
         }
     }
 
-    fn sampler(&mut self) -> Sampler {
+    fn read_sampler(&mut self) -> TraceSampler {
         let expected = "always_on, always_off or traceidratio, each also after parentbased_";
         let choice = self
             .read_optional("OTEL_TRACES_SAMPLER", expected, TraceSamplerChoice::parse)
@@ -248,23 +250,23 @@ impl Reader<'_> {
             )
         });
 
-        Sampler {
+        TraceSampler {
             follows_creator: choice.follows_creator,
             ratio: ratio.unwrap_or(1.0),
         }
     }
 
     /// An empty variable counts as unset.
-    fn get(&self, name: &str) -> Option<Found> {
-        let value = (self.variable)(name)?.trim().to_owned();
-        (!value.is_empty()).then(|| Found {
+    fn get(&self, name: &str) -> Option<EnvVariable> {
+        let value = (self.lookup)(name)?.trim().to_owned();
+        (!value.is_empty()).then(|| EnvVariable {
             name: name.to_owned(),
             value,
         })
     }
 
     /// A variable of the exporter: the one for traces, or else the one for all signals.
-    fn of_exporter(&self, name: &str) -> Option<Found> {
+    fn exporter_variable(&self, name: &str) -> Option<EnvVariable> {
         ["TRACES_", ""]
             .iter()
             .find_map(|signal| self.get(&format!("OTEL_EXPORTER_OTLP_{signal}{name}")))
@@ -278,12 +280,12 @@ impl Reader<'_> {
         parse: impl Fn(&str) -> Option<T>,
     ) -> Option<T> {
         let variable = self.get(name)?;
-        self.parsed(&variable, expected, parse)
+        self.parse_or_report(&variable, expected, parse)
     }
 
-    fn parsed<T>(
+    fn parse_or_report<T>(
         &mut self,
-        Found { name, value }: &Found,
+        EnvVariable { name, value }: &EnvVariable,
         expected: &str,
         parse: impl Fn(&str) -> Option<T>,
     ) -> Option<T> {
@@ -328,7 +330,7 @@ fn parse_ratio(text: &str) -> Option<f64> {
 }
 
 /// Parses `a=1,b=2`, with percent-encoded keys and values.
-fn pairs(text: &str) -> Option<Vec<(String, String)>> {
+fn parse_pairs(text: &str) -> Option<Vec<(String, String)>> {
     let decode = |text: &str| {
         let decoded = percent_decode_str(text.trim()).decode_utf8().ok()?;
         Some(decoded.into_owned())
@@ -345,9 +347,9 @@ fn pairs(text: &str) -> Option<Vec<(String, String)>> {
     Some(entries)
 }
 
-fn headers(text: &str) -> Option<HeaderMap> {
+fn parse_headers(text: &str) -> Option<HeaderMap> {
     let mut headers = HeaderMap::new();
-    for (name, value) in pairs(text)? {
+    for (name, value) in parse_pairs(text)? {
         let name = HeaderName::try_from(name).ok()?;
         let value = HeaderValue::from_bytes(value.as_bytes()).ok()?;
         headers.try_insert(name, value).ok()?;
@@ -360,10 +362,10 @@ mod tests {
     use super::*;
 
     /// The names are without `OTEL_`, and `~` stands for `EXPORTER_OTLP_`.
-    fn read(variables: &str) -> (Option<Settings>, Vec<String>) {
+    fn read(variables: &str) -> (Option<TraceExportSettings>, Vec<String>) {
         let variables =
             format!("{variables} ~ENDPOINT=http://a:4318/b/").replace('~', "EXPORTER_OTLP_");
-        Settings::read(&|name| {
+        TraceExportSettings::read(&|name| {
             let mut all = variables
                 .split(' ')
                 .filter_map(|variable| variable.split_once('='));
@@ -436,7 +438,7 @@ mod tests {
             let ids = [1 << 56, 1 << 54, 1 << 55, u128::MAX];
             let sampled = |creator| {
                 ids.into_iter()
-                    .filter(|id| sampler.samples(*id, creator))
+                    .filter(|id| sampler.should_sample(*id, creator))
                     .count()
             };
             assert_eq!(

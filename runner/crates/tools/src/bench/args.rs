@@ -7,7 +7,7 @@ use hourhand_core::names::Name;
 
 /// What `bench` measures.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, ValueEnum)]
-pub(crate) enum Part {
+pub(crate) enum BenchmarkPart {
     /// Jobs/s: enqueued one at a time, by 16 callers and 250 per call; then claimed, run and settled
     Throughput,
     /// Start delay of jobs: on an idle runner, and at half of its throughput
@@ -28,7 +28,7 @@ pub(crate) enum Part {
     All,
 }
 
-impl Part {
+impl BenchmarkPart {
     /// The name of the part on the command line.
     pub(super) fn name(self) -> &'static str {
         match self {
@@ -59,7 +59,7 @@ impl Part {
 pub struct BenchArgs {
     /// What to measure [default: all]
     #[arg(value_enum, value_name = "PART")]
-    pub(crate) parts: Vec<Part>,
+    pub(crate) parts: Vec<BenchmarkPart>,
     /// Jobs per round, at least 100
     #[arg(long, value_name = "N", default_value_t = 100_000, value_parser = clap::value_parser!(u64).range(100..=100_000_000))]
     pub jobs: u64,

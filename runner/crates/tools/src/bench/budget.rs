@@ -6,12 +6,12 @@
 use hourhand_sqlite::Durability;
 use serde::{Serialize, Serializer};
 
-use super::figures::{Measurement, number, serialize_rounded};
-use crate::bench::args::Part;
+use super::figures::{BenchmarkPartSummary, rounded_json_number, serialize_rounded};
+use crate::bench::args::BenchmarkPart;
 
 /// The type of store to which a line of the budget applies.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum On {
+pub(super) enum BudgetStoreType {
     Any,
     Redis,
     Sqlite(Durability),
@@ -19,18 +19,18 @@ pub(super) enum On {
 
 /// Whether a bound is a lower or an upper limit.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Bound {
+enum BoundDirection {
     AtLeast,
     AtMost,
 }
-use Bound::{AtLeast, AtMost};
+use BoundDirection::{AtLeast, AtMost};
 
 /// The budget for one figure on one type of store.
 struct FigureBudget {
-    part: Part,
+    part: BenchmarkPart,
     figure: &'static str,
-    store: On,
-    direction: Bound,
+    store: BudgetStoreType,
+    direction: BoundDirection,
     /// The worst acceptable value.
     required: f64,
     target: Option<f64>,
@@ -38,131 +38,131 @@ struct FigureBudget {
 
 const MIB: f64 = 1_048_576.0;
 
-const LINES: [FigureBudget; 16] = [
+const BUDGET: [FigureBudget; 16] = [
     FigureBudget {
-        part: Part::Throughput,
+        part: BenchmarkPart::Throughput,
         figure: "jobs_per_second",
-        store: On::Redis,
+        store: BudgetStoreType::Redis,
         direction: AtLeast,
         required: 45_000.0,
         target: Some(60_000.0),
     },
     FigureBudget {
-        part: Part::Throughput,
+        part: BenchmarkPart::Throughput,
         figure: "jobs_per_second",
-        store: On::Sqlite(Durability::Normal),
+        store: BudgetStoreType::Sqlite(Durability::Normal),
         direction: AtLeast,
         required: 20_000.0,
         target: Some(30_000.0),
     },
     FigureBudget {
-        part: Part::Throughput,
+        part: BenchmarkPart::Throughput,
         figure: "jobs_per_second",
-        store: On::Sqlite(Durability::Full),
+        store: BudgetStoreType::Sqlite(Durability::Full),
         direction: AtLeast,
         required: 15_000.0,
         target: Some(25_000.0),
     },
     FigureBudget {
-        part: Part::Throughput,
+        part: BenchmarkPart::Throughput,
         figure: "enqueue_single_per_second",
-        store: On::Redis,
+        store: BudgetStoreType::Redis,
         direction: AtLeast,
         required: 8_000.0,
         target: None,
     },
     FigureBudget {
-        part: Part::Throughput,
+        part: BenchmarkPart::Throughput,
         figure: "enqueue_bulk_per_second",
-        store: On::Redis,
+        store: BudgetStoreType::Redis,
         direction: AtLeast,
         required: 100_000.0,
         target: Some(150_000.0),
     },
     FigureBudget {
-        part: Part::Lateness,
+        part: BenchmarkPart::Lateness,
         figure: "idle_p50_ms",
-        store: On::Any,
+        store: BudgetStoreType::Any,
         direction: AtMost,
         required: 1.0,
         target: None,
     },
     FigureBudget {
-        part: Part::Lateness,
+        part: BenchmarkPart::Lateness,
         figure: "idle_p99_ms",
-        store: On::Any,
+        store: BudgetStoreType::Any,
         direction: AtMost,
         required: 2.5,
         target: Some(1.0),
     },
     FigureBudget {
-        part: Part::Lateness,
+        part: BenchmarkPart::Lateness,
         figure: "loaded_p99_ms",
-        store: On::Any,
+        store: BudgetStoreType::Any,
         direction: AtMost,
         required: 20.0,
         target: Some(5.0),
     },
     FigureBudget {
-        part: Part::Backlog,
+        part: BenchmarkPart::Backlog,
         figure: "ratio",
-        store: On::Any,
+        store: BudgetStoreType::Any,
         direction: AtLeast,
         required: 0.95,
         target: Some(1.0),
     },
     FigureBudget {
-        part: Part::Memory,
+        part: BenchmarkPart::Memory,
         figure: "scheduled_job_bytes",
-        store: On::Redis,
+        store: BudgetStoreType::Redis,
         direction: AtMost,
         required: 400.0,
         target: Some(370.0),
     },
     FigureBudget {
-        part: Part::Memory,
+        part: BenchmarkPart::Memory,
         figure: "runner_idle_bytes",
-        store: On::Any,
+        store: BudgetStoreType::Any,
         direction: AtMost,
         required: 60.0 * MIB,
         target: None,
     },
     FigureBudget {
-        part: Part::Memory,
+        part: BenchmarkPart::Memory,
         figure: "runner_crowded_bytes",
-        store: On::Any,
+        store: BudgetStoreType::Any,
         direction: AtMost,
         required: 400.0 * MIB,
         target: None,
     },
     FigureBudget {
-        part: Part::Duplicates,
+        part: BenchmarkPart::Duplicates,
         figure: "duplicate_jobs",
-        store: On::Any,
+        store: BudgetStoreType::Any,
         direction: AtMost,
         required: 0.0,
         target: None,
     },
     FigureBudget {
-        part: Part::Duplicates,
+        part: BenchmarkPart::Duplicates,
         figure: "duplicate_nonces",
-        store: On::Any,
+        store: BudgetStoreType::Any,
         direction: AtMost,
         required: 0.0,
         target: None,
     },
     FigureBudget {
-        part: Part::Duplicates,
+        part: BenchmarkPart::Duplicates,
         figure: "missing_jobs",
-        store: On::Any,
+        store: BudgetStoreType::Any,
         direction: AtMost,
         required: 0.0,
         target: None,
     },
     FigureBudget {
-        part: Part::Reload,
+        part: BenchmarkPart::Reload,
         figure: "drop_to_first_job_ms",
-        store: On::Any,
+        store: BudgetStoreType::Any,
         direction: AtMost,
         required: 500.0,
         target: Some(250.0),
@@ -171,7 +171,7 @@ const LINES: [FigureBudget; 16] = [
 
 /// A measured figure with its minimum, target and verdict.
 #[derive(Debug, Clone, PartialEq, Serialize)]
-pub(super) struct Judged {
+pub(super) struct BudgetVerdict {
     pub(super) part: &'static str,
     pub(super) figure: &'static str,
     /// The median that was measured.
@@ -196,21 +196,24 @@ fn serialize_rounded_or_null<S: Serializer>(
     value: &Option<f64>,
     serializer: S,
 ) -> Result<S::Ok, S::Error> {
-    value.map(number).serialize(serializer)
+    value.map(rounded_json_number).serialize(serializer)
 }
 
 /// Compares the measured figures with the budget for this type of store.
-pub(super) fn judge(measurements: &[Measurement], store: On) -> Vec<Judged> {
-    LINES
+pub(super) fn compare_with_budget(
+    measurements: &[BenchmarkPartSummary],
+    store: BudgetStoreType,
+) -> Vec<BudgetVerdict> {
+    BUDGET
         .iter()
-        .filter(|budget| budget.store == On::Any || budget.store == store)
+        .filter(|budget| budget.store == BudgetStoreType::Any || budget.store == store)
         .filter_map(|budget| budget.verdict(measurements))
         .collect()
 }
 
 impl FigureBudget {
     /// Compares the figure's median with this budget. `None` if the figure was not measured.
-    fn verdict(&self, measurements: &[Measurement]) -> Option<Judged> {
+    fn verdict(&self, measurements: &[BenchmarkPartSummary]) -> Option<BudgetVerdict> {
         let measurement = measurements
             .iter()
             .find(|measurement| measurement.part == self.part)?;
@@ -230,7 +233,7 @@ impl FigureBudget {
             AtMost => "≤",
         };
 
-        Some(Judged {
+        Some(BudgetVerdict {
             part: self.part.name(),
             figure: self.figure,
             seen: median,
@@ -248,15 +251,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_line_is_judged_on_its_side_and_of_its_store() {
-        let measurement = |part, name, value| Measurement::new(part, &[vec![(name, value)]]);
+    fn verdicts_follow_the_bound_direction_and_the_store_type() {
+        let measurement =
+            |part, name, value| BenchmarkPartSummary::new(part, &[vec![(name, value)]]);
         let measured = [
-            measurement(Part::Throughput, "jobs_per_second", 21_000.0),
-            measurement(Part::Lateness, "idle_p99_ms", 0.9),
-            measurement(Part::Reload, "drop_to_first_job_ms", 501.0),
+            measurement(BenchmarkPart::Throughput, "jobs_per_second", 21_000.0),
+            measurement(BenchmarkPart::Lateness, "idle_p99_ms", 0.9),
+            measurement(BenchmarkPart::Reload, "drop_to_first_job_ms", 501.0),
         ];
         let verdicts = |store| {
-            let judged = judge(&measured, store);
+            let judged = compare_with_budget(&measured, store);
             judged
                 .iter()
                 .map(|line| (line.figure, line.verdict, line.aim_reached))
@@ -268,9 +272,9 @@ mod tests {
             ("drop_to_first_job_ms", "below", Some(false)),
         ];
         for (store, verdict) in [
-            (On::Redis, "below"),
-            (On::Sqlite(Durability::Full), "ok"),
-            (On::Sqlite(Durability::Normal), "ok"),
+            (BudgetStoreType::Redis, "below"),
+            (BudgetStoreType::Sqlite(Durability::Full), "ok"),
+            (BudgetStoreType::Sqlite(Durability::Normal), "ok"),
         ] {
             let expected = [
                 &[("jobs_per_second", verdict, Some(false))],

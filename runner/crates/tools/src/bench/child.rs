@@ -6,28 +6,28 @@ use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
 use hourhand_admin::operate::exit::ActionError;
-use hourhand_config::RunSettings;
+use hourhand_config::RunnerSettings;
 
-use super::Bench;
-use super::plan::Measured;
-use super::site::World;
-use super::tally::until;
+use super::BenchmarkRun;
+use super::completion::poll_until;
+use super::plan::BenchmarkedHandler;
+use super::workspace::ScratchStore;
 
 /// How long the runner may take to start serving.
-const READY_WITHIN: Duration = Duration::from_secs(60);
+const STARTUP_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The child process. Dropping it kills the process.
-pub(super) struct ChildRunner(Child);
+pub(super) struct RunnerChildProcess(Child);
 
-impl ChildRunner {
+impl RunnerChildProcess {
     /// Starts a runner and waits until it serves the handler.
     pub(super) async fn start(
-        bench: &Bench,
-        scratch: &World,
-        handler: &Measured,
+        bench: &BenchmarkRun,
+        scratch: &ScratchStore,
+        handler: &BenchmarkedHandler,
         concurrency: u32,
     ) -> Result<Self, ActionError> {
-        let settings = bench.site.runner_settings(scratch, Some(handler))?;
+        let settings = bench.workspace.runner_settings(scratch, Some(handler))?;
         let start_error =
             |error: std::io::Error| ActionError::failed(format!("cannot start a runner: {error}"));
         let log_path = settings.handlers.with_file_name("runner.log");
@@ -38,7 +38,7 @@ impl ChildRunner {
             .stdin(Stdio::null())
             .stdout(Stdio::null())
             .stderr(log_file);
-        die_with_us(&mut command);
+        kill_on_parent_death(&mut command);
         let mut runner = Self(command.spawn().map_err(start_error)?);
 
         let serves_handler = async || {
@@ -54,9 +54,9 @@ impl ChildRunner {
             let mut runners = sessions.iter().filter_map(|session| session.info.as_ref());
             Ok(runners.any(|info| info.pid == runner.0.id() && info.kinds.contains(&handler.kind)))
         };
-        until(
+        poll_until(
             "a runner in a process of its own does not serve",
-            READY_WITHIN,
+            STARTUP_TIMEOUT,
             serves_handler,
         )
         .await?;
@@ -87,7 +87,7 @@ impl ChildRunner {
     }
 }
 
-impl Drop for ChildRunner {
+impl Drop for RunnerChildProcess {
     fn drop(&mut self) {
         let _ = self.0.kill();
         let _ = self.0.wait();
@@ -96,9 +96,9 @@ impl Drop for ChildRunner {
 
 /// The `hourhand run` command for a runner that serves only `handler`.
 fn runner_command(
-    bench: &Bench,
-    settings: &RunSettings,
-    handler: &Measured,
+    bench: &BenchmarkRun,
+    settings: &RunnerSettings,
+    handler: &BenchmarkedHandler,
     concurrency: u32,
 ) -> Command {
     let mut command = Command::new(hourhand_commands::binary::this_binary());
@@ -111,7 +111,7 @@ fn runner_command(
         "--log-format",
         "text",
     ]);
-    if let Some(config) = bench.config() {
+    if let Some(config) = bench.config_file() {
         command.arg("--config").arg(config);
     }
 
@@ -152,7 +152,7 @@ fn runner_command(
 }
 
 /// Makes the kernel kill the child when this process dies, so that no runner is left behind.
-fn die_with_us(command: &mut Command) {
+fn kill_on_parent_death(command: &mut Command) {
     let parent_pid = std::process::id();
     let set_death_signal = move || {
         // SAFETY: prctl with these arguments reads and writes no memory, and may be called after fork().

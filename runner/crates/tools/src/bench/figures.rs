@@ -3,33 +3,33 @@
 use serde::{Serialize, Serializer};
 use serde_json::{Value, json};
 
-use crate::bench::args::Part;
+use crate::bench::args::BenchmarkPart;
 
 /// The figures of one round of a part. A name ends in its unit (`_per_second`, `_seconds`, `_ms`, `_bytes`), if it has one.
-pub(super) type Figures = Vec<(&'static str, f64)>;
+pub(super) type RoundMeasurements = Vec<(&'static str, f64)>;
 
 /// The figures of a part, summarised over all rounds.
 #[derive(Debug, Clone, PartialEq)]
-pub(crate) struct Measurement {
-    pub(super) part: Part,
+pub(crate) struct BenchmarkPartSummary {
+    pub(super) part: BenchmarkPart,
     /// The number of samples of each figure.
     pub(super) samples: usize,
     /// In the order of the first round.
-    pub(super) rows: Vec<Row>,
+    pub(super) figures: Vec<FigureStatistics>,
 }
 
 /// One figure over all rounds.
 #[derive(Debug, Clone, Copy, PartialEq)]
-pub(super) struct Row {
+pub(super) struct FigureStatistics {
     pub(super) name: &'static str,
     pub(super) median: f64,
     pub(super) min: f64,
     pub(super) max: f64,
 }
 
-impl Row {
+impl FigureStatistics {
     /// Summarises the figure `name`, which at least one round must have.
-    fn from_rounds(name: &'static str, rounds: &[Figures]) -> Self {
+    fn from_rounds(name: &'static str, rounds: &[RoundMeasurements]) -> Self {
         let mut values: Vec<f64> = rounds
             .iter()
             .flatten()
@@ -50,43 +50,43 @@ impl Row {
     }
 }
 
-impl Measurement {
+impl BenchmarkPartSummary {
     /// Summarises the rounds, which must all have the same figure names.
-    pub(super) fn new(part: Part, rounds: &[Figures]) -> Self {
+    pub(super) fn new(part: BenchmarkPart, rounds: &[RoundMeasurements]) -> Self {
         let first_round = rounds.first().into_iter().flatten();
-        let figures = first_round.map(|(name, _)| Row::from_rounds(name, rounds));
+        let figures = first_round.map(|(name, _)| FigureStatistics::from_rounds(name, rounds));
 
         Self {
             part,
             samples: rounds.len(),
-            rows: figures.collect(),
+            figures: figures.collect(),
         }
     }
 
-    fn row(&self, name: &str) -> Option<&Row> {
-        self.rows.iter().find(|figure| figure.name == name)
+    fn figure(&self, name: &str) -> Option<&FigureStatistics> {
+        self.figures.iter().find(|figure| figure.name == name)
     }
 
     /// The median of a figure.
     pub(crate) fn median(&self, name: &str) -> Option<f64> {
-        self.row(name).map(|figure| figure.median)
+        self.figure(name).map(|figure| figure.median)
     }
 
     /// The maximum of a figure.
     pub(super) fn max(&self, name: &str) -> Option<f64> {
-        self.row(name).map(|figure| figure.max)
+        self.figure(name).map(|figure| figure.max)
     }
 }
 
 /// The quantile `share` (0 to 1) of `sorted`, which is in ascending order. 0 if it is empty.
-pub(super) fn at(sorted: &[f64], share: f64) -> f64 {
+pub(super) fn quantile(sorted: &[f64], share: f64) -> f64 {
     let last = sorted.len().saturating_sub(1);
     let index = (last as f64 * share).round() as usize;
     sorted.get(index).copied().unwrap_or(0.0)
 }
 
 /// A JSON number, rounded to three decimals. Whole numbers are written as integers.
-pub(crate) fn number(value: f64) -> Value {
+pub(crate) fn rounded_json_number(value: f64) -> Value {
     let rounded = (value * 1_000.0).round() / 1_000.0;
     if rounded.fract() == 0.0 {
         json!(rounded as i64)
@@ -95,16 +95,16 @@ pub(crate) fn number(value: f64) -> Value {
     }
 }
 
-/// Serialises a value as a [`number`].
+/// Serialises a value as a [`rounded_json_number`].
 pub(crate) fn serialize_rounded<S: Serializer>(
     value: &f64,
     serializer: S,
 ) -> Result<S::Ok, S::Error> {
-    number(*value).serialize(serializer)
+    rounded_json_number(*value).serialize(serializer)
 }
 
 /// Formats a value as an integer with thousands separators.
-pub(crate) fn whole(value: f64) -> String {
+pub(crate) fn format_integer(value: f64) -> String {
     let digits = format!("{value:.0}");
     let mut text = String::new();
     for (index, digit) in digits.chars().enumerate() {
@@ -118,7 +118,7 @@ pub(crate) fn whole(value: f64) -> String {
 }
 
 /// Formats a figure with its unit.
-pub(crate) fn shown(name: &str, value: f64) -> String {
+pub(crate) fn format_figure(name: &str, value: f64) -> String {
     const UNITS: [(&str, f64); 3] = [
         ("TiB", 1_099_511_627_776.0),
         ("GiB", 1_073_741_824.0),
@@ -128,7 +128,7 @@ pub(crate) fn shown(name: &str, value: f64) -> String {
     if name.ends_with("_per_second") && value < 10.0 {
         format!("{value:.2}/s")
     } else if name.ends_with("_per_second") {
-        format!("{}/s", whole(value))
+        format!("{}/s", format_integer(value))
     } else if name.ends_with("_seconds") {
         format!("{value:.2} s")
     } else if name.ends_with("_ms") {
@@ -136,19 +136,19 @@ pub(crate) fn shown(name: &str, value: f64) -> String {
     } else if name.ends_with("_bytes") {
         match UNITS.iter().find(|(_, bytes)| value >= *bytes) {
             Some((unit, bytes)) => format!("{:.1} {unit}", value / bytes),
-            None => format!("{} B", whole(value)),
+            None => format!("{} B", format_integer(value)),
         }
     } else if name.ends_with("_cores") {
         format!("{value:.2}")
     } else if name == "ratio" {
         format!("{value:.3}")
     } else {
-        whole(value)
+        format_integer(value)
     }
 }
 
 /// The label of a figure: its name without the unit, with spaces for underscores.
-pub(crate) fn words(name: &str) -> String {
+pub(crate) fn figure_label(name: &str) -> String {
     let without_unit = ["_per_second", "_seconds", "_ms", "_bytes"]
         .into_iter()
         .find_map(|unit| name.strip_suffix(unit));
@@ -160,17 +160,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_median_counts_and_min_and_max_are_told() {
+    fn rounds_are_summarised_as_median_min_and_max() {
         let rounds = |values: &[f64]| {
             values
                 .iter()
                 .map(|value| vec![("a_ms", *value)])
                 .collect::<Vec<_>>()
         };
-        let row = |values: &[f64]| Measurement::new(Part::Reload, &rounds(values)).rows[0];
+        let row = |values: &[f64]| {
+            BenchmarkPartSummary::new(BenchmarkPart::Reload, &rounds(values)).figures[0]
+        };
         assert_eq!(
             row(&[3.0, 1.0, 2.0]),
-            Row {
+            FigureStatistics {
                 name: "a_ms",
                 median: 2.0,
                 min: 1.0,
@@ -185,7 +187,12 @@ mod tests {
     fn a_quantile_is_the_nearest_value_or_zero_without_values() {
         let all: Vec<f64> = (0..=100).map(f64::from).collect();
         assert_eq!(
-            (at(&all, 0.5), at(&all, 0.99), at(&all, 1.0), at(&[], 0.5)),
+            (
+                quantile(&all, 0.5),
+                quantile(&all, 0.99),
+                quantile(&all, 1.0),
+                quantile(&[], 0.5)
+            ),
             (50.0, 99.0, 100.0, 0.0)
         );
     }
@@ -201,8 +208,8 @@ mod tests {
             ("ratio", 0.9876, "0.988"),
             ("ran_seconds", 60.0, "60.00 s"),
         ] {
-            assert_eq!(shown(name, value), text);
+            assert_eq!(format_figure(name, value), text);
         }
-        assert_eq!(words("enqueue_bulk_per_second"), "enqueue bulk");
+        assert_eq!(figure_label("enqueue_bulk_per_second"), "enqueue bulk");
     }
 }

@@ -5,38 +5,38 @@ use std::time::Duration;
 
 use futures_util::future::try_join_all;
 use hourhand_core::clock::monotonic;
-use hourhand_core::job::{Due, NewJob};
+use hourhand_core::job::{DueTime, NewJob};
 use hourhand_core::names::{JobId, Name};
 use hourhand_store::{BATCH_MAX, BATCH_PAYLOAD_BYTES_MAX, EnqueueJobs, StoreError};
 
-use super::plan::Plan;
+use super::plan::BenchmarkPlan;
 
 /// Callers that enqueue jobs one by one at the same time.
 const CALLERS: usize = 16;
 /// Concurrent callers in a bulk enqueue: one builds its batch while the store writes the other's.
 const BULK_CALLERS: usize = 2;
 /// Far ahead: 10 days, in milliseconds.
-pub(super) const FAR: Due = Due::In(864_000_000);
+pub(super) const DUE_FAR_AHEAD: DueTime = DueTime::In(864_000_000);
 
 /// Enqueues jobs of one kind, with the plan's payloads.
-pub(super) struct Load<'a> {
-    pub(super) plan: &'a Plan,
+pub(super) struct LoadGenerator<'a> {
+    pub(super) plan: &'a BenchmarkPlan,
     pub(super) kind: &'a Name,
     /// Whether the caller chooses the job ids, as most programs do.
-    pub(super) named: bool,
+    pub(super) sets_job_ids: bool,
 }
 
 /// How many jobs were enqueued, and at what rate.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Taken {
+pub(super) struct EnqueueThroughput {
     pub(super) jobs: usize,
     pub(super) per_second: f64,
 }
 
-impl Load<'_> {
-    fn job(&self, number: usize, due: Due) -> NewJob {
+impl LoadGenerator<'_> {
+    fn new_job(&self, number: usize, due: DueTime) -> NewJob {
         let payload = self.plan.payloads[number % self.plan.payloads.len()].clone();
-        let id = if self.named {
+        let id = if self.sets_job_ids {
             // As long as a typical order id.
             JobId::new(&format!("order-{number:014}")).ok()
         } else {
@@ -52,57 +52,58 @@ impl Load<'_> {
     }
 
     /// Enqueues from one caller, one job per call. Stops after `jobs` jobs, or after `time_limit`.
-    pub(super) async fn single(
+    pub(super) async fn enqueue_sequentially(
         &self,
         store: &dyn EnqueueJobs,
         jobs: usize,
         time_limit: Duration,
-    ) -> Result<Taken, StoreError> {
-        self.one_by_one(store, 1, jobs, time_limit).await
+    ) -> Result<EnqueueThroughput, StoreError> {
+        self.enqueue_one_per_call(store, 1, jobs, time_limit).await
     }
 
     /// Enqueues from 16 concurrent callers, one job per call.
-    pub(super) async fn pipelined(
+    pub(super) async fn enqueue_pipelined(
         &self,
         store: &dyn EnqueueJobs,
         jobs: usize,
         time_limit: Duration,
-    ) -> Result<Taken, StoreError> {
-        self.one_by_one(store, CALLERS, jobs, time_limit).await
+    ) -> Result<EnqueueThroughput, StoreError> {
+        self.enqueue_one_per_call(store, CALLERS, jobs, time_limit)
+            .await
     }
 
-    async fn one_by_one(
+    async fn enqueue_one_per_call(
         &self,
         store: &dyn EnqueueJobs,
         callers: usize,
         jobs: usize,
         time_limit: Duration,
-    ) -> Result<Taken, StoreError> {
+    ) -> Result<EnqueueThroughput, StoreError> {
         let started = monotonic();
         let next_number = Cell::new(0);
 
         let caller = || async {
             while next_number.get() < jobs && started.elapsed() < time_limit {
                 let number = next_number.replace(next_number.get() + 1);
-                store.enqueue(&[self.job(number, Due::NOW)]).await?;
+                store.enqueue(&[self.new_job(number, DueTime::NOW)]).await?;
             }
             Ok(())
         };
         try_join_all((0..callers).map(|_| caller())).await?;
 
-        Ok(Taken {
+        Ok(EnqueueThroughput {
             jobs: next_number.get(),
             per_second: next_number.get() as f64 / started.elapsed().as_secs_f64(),
         })
     }
 
     /// Enqueues one job per call at a constant rate, for `seconds`.
-    pub(super) async fn paced(
+    pub(super) async fn enqueue_at_rate(
         &self,
         store: &dyn EnqueueJobs,
         per_second: f64,
         seconds: f64,
-    ) -> Result<Taken, StoreError> {
+    ) -> Result<EnqueueThroughput, StoreError> {
         let started = monotonic();
         let next_number = Cell::new(0);
 
@@ -118,25 +119,25 @@ impl Load<'_> {
 
                 let send_at = started + Duration::from_secs_f64(offset_seconds);
                 tokio::time::sleep_until(send_at.into()).await;
-                store.enqueue(&[self.job(number, Due::NOW)]).await?;
+                store.enqueue(&[self.new_job(number, DueTime::NOW)]).await?;
             }
         };
         try_join_all((0..CALLERS).map(|_| caller())).await?;
 
         let elapsed_seconds = started.elapsed().as_secs_f64().max(seconds);
-        Ok(Taken {
+        Ok(EnqueueThroughput {
             jobs: next_number.get(),
             per_second: next_number.get() as f64 / elapsed_seconds,
         })
     }
 
     /// Enqueues in the largest batches that a call allows.
-    pub(super) async fn bulk(
+    pub(super) async fn enqueue_in_bulk(
         &self,
         store: &dyn EnqueueJobs,
         jobs: usize,
-        due: impl Fn(usize) -> Due,
-    ) -> Result<Taken, StoreError> {
+        due: impl Fn(usize) -> DueTime,
+    ) -> Result<EnqueueThroughput, StoreError> {
         let payloads_per_call = BATCH_PAYLOAD_BYTES_MAX / self.plan.payload_bytes().max(1);
         let batch_size = payloads_per_call.clamp(1, BATCH_MAX);
         let started = monotonic();
@@ -149,7 +150,7 @@ impl Load<'_> {
                 next_number.set(end);
 
                 let batch: Vec<NewJob> = (start..end)
-                    .map(|number| self.job(number, due(number)))
+                    .map(|number| self.new_job(number, due(number)))
                     .collect();
                 store.enqueue(&batch).await?;
             }
@@ -157,7 +158,7 @@ impl Load<'_> {
         };
         try_join_all((0..BULK_CALLERS).map(|_| caller())).await?;
 
-        Ok(Taken {
+        Ok(EnqueueThroughput {
             jobs,
             per_second: jobs as f64 / started.elapsed().as_secs_f64(),
         })

@@ -7,7 +7,7 @@ use serde::Serialize;
 
 /// The machine and the build, as shown in the report.
 #[derive(Debug, Clone, PartialEq, Serialize)]
-pub(super) struct MachineOut {
+pub(super) struct MachineInfoOut {
     cores: usize,
     cpu: Option<String>,
     memory_bytes: Option<u64>,
@@ -21,7 +21,7 @@ pub(super) struct MachineOut {
     pagemap_scan: bool,
 }
 
-impl MachineOut {
+impl MachineInfoOut {
     pub(super) fn read(concurrency: u32) -> Self {
         let config = SandboxConfig {
             concurrency,
@@ -34,7 +34,7 @@ impl MachineOut {
             cpu: read_proc_field("/proc/cpuinfo", "model name"),
             memory_bytes: read_proc_field("/proc/meminfo", "MemTotal")
                 .as_deref()
-                .and_then(kib),
+                .and_then(parse_kib_as_bytes),
             kernel: kernel_release.map(|release| release.trim().to_owned()),
             hourhand: env!("CARGO_PKG_VERSION"),
             build: if cfg!(debug_assertions) {
@@ -42,7 +42,7 @@ impl MachineOut {
             } else {
                 "release"
             },
-            sandbox_pool: Sandbox::new(config).ok().map(|sandbox| sandbox.pooled()),
+            sandbox_pool: Sandbox::new(config).ok().map(|sandbox| sandbox.is_pooled()),
             pagemap_scan: sandbox::has_pagemap_scan(),
         }
     }
@@ -62,7 +62,7 @@ pub(super) fn resident_bytes(pid: u32) -> Option<u64> {
     let resident = status
         .lines()
         .find_map(|line| line.strip_prefix("VmRSS:"))?;
-    kib(resident)
+    parse_kib_as_bytes(resident)
 }
 
 /// The CPU time of a process, in milliseconds.
@@ -82,7 +82,7 @@ pub(super) fn cpu_ms(pid: u32) -> Option<f64> {
 }
 
 /// Converts text such as `1234 kB` to bytes.
-fn kib(text: &str) -> Option<u64> {
+fn parse_kib_as_bytes(text: &str) -> Option<u64> {
     let digits = text.trim().strip_suffix("kB")?.trim();
     digits.parse::<u64>().ok()?.checked_mul(1_024)
 }
@@ -92,8 +92,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_machine_tells_of_itself() {
-        let machine = MachineOut::read(1);
+    fn cores_memory_and_kernel_are_read() {
+        let machine = MachineInfoOut::read(1);
         assert!(
             machine.cores > 0 && machine.memory_bytes > Some(1 << 20),
             "{machine:?}"

@@ -1,9 +1,9 @@
 //! Built-in handlers for the benchmark. They are plain WASI commands, so a measurement needs no build and no handler file.
 
-/// How long a [`nap`] sleeps, in milliseconds.
-pub(super) const NAP_MS: u64 = 3_000;
-/// The approximate size of the [`large`], in bytes.
-const DROPPED_BYTES: usize = 100_000;
+/// How long a [`sleeping_module`] sleeps, in milliseconds.
+pub(super) const SLEEP_MS: u64 = 3_000;
+/// The approximate size of the [`large_module`], in bytes.
+const LARGE_MODULE_BYTES: usize = 100_000;
 
 /// Type codes of WebAssembly: `i32`, a block without a result, and a function.
 const I32: u8 = 0x7f;
@@ -37,7 +37,7 @@ const EXTERN_MEMORY: u8 = 2;
 /// The module name of the imports.
 const WASI: &str = "wasi_snapshot_preview1";
 /// The type of `_start`: no parameters, no result. It is the first type in each module.
-const START: &[u8] = &[FUNC, 0, 0];
+const START_TYPE: &[u8] = &[FUNC, 0, 0];
 
 /// Bytes that are in a module's memory when it starts.
 struct WasmDataSegment<'a> {
@@ -46,46 +46,49 @@ struct WasmDataSegment<'a> {
 }
 
 /// A module that prints 16 random bytes, so that each run has a unique result.
-pub(super) fn nonce() -> Vec<u8> {
+pub(super) fn nonce_module() -> Vec<u8> {
     let types = [
-        START,
+        START_TYPE,
         &[FUNC, 2, I32, I32, 1, I32],
         &[FUNC, 4, I32, I32, I32, I32, 1, I32],
     ];
-    let imports = [import("random_get", 1), import("fd_write", 2)];
+    let imports = [
+        encode_wasi_import("random_get", 1),
+        encode_wasi_import("fd_write", 2),
+    ];
 
     // The random bytes go to address 16. Address 0 holds the iovec that points to them.
     let iovec = WasmDataSegment {
         address: 0,
         bytes: &[16, 0, 0, 0, 16, 0, 0, 0],
     };
-    let get_random_bytes = calls(&[16, 16], 0);
+    let get_random_bytes = encode_checked_call(&[16, 16], 0);
     // The arguments: stdout, that one iovec, and address 8 for the written length.
-    let write_to_stdout = calls(&[1, 0, 1, 8], 1);
+    let write_to_stdout = encode_checked_call(&[1, 0, 1, 8], 1);
 
     let body = [get_random_bytes, write_to_stdout].concat();
-    module(&types, &imports, &[body], Some(iovec))
+    encode_module(&types, &imports, &[body], Some(iovec))
 }
 
-/// A module that sleeps for [`NAP_MS`].
-pub(super) fn nap() -> Vec<u8> {
-    let types = [START, &[FUNC, 4, I32, I32, I32, I32, 1, I32]];
-    let imports = [import("poll_oneoff", 1)];
+/// A module that sleeps for [`SLEEP_MS`].
+pub(super) fn sleeping_module() -> Vec<u8> {
+    let types = [START_TYPE, &[FUNC, 4, I32, I32, I32, I32, 1, I32]];
+    let imports = [encode_wasi_import("poll_oneoff", 1)];
 
     // A clock subscription at address 0: the monotonic clock (id 1), and the timeout in nanoseconds.
     let mut clock = vec![1, 0, 0, 0, 0, 0, 0, 0];
-    clock.extend((NAP_MS * 1_000_000).to_le_bytes());
+    clock.extend((SLEEP_MS * 1_000_000).to_le_bytes());
     let data = WasmDataSegment {
         address: 16,
         bytes: &clock,
     };
 
-    let poll_clock = calls(&[0, 64, 1, 128], 0);
-    module(&types, &imports, &[poll_clock], Some(data))
+    let poll_clock = encode_checked_call(&[0, 64, 1, 128], 0);
+    encode_module(&types, &imports, &[poll_clock], Some(data))
 }
 
 /// A module of 100 kB that does nothing. It has as much code to compile as a real handler.
-pub(super) fn large() -> Vec<u8> {
+pub(super) fn large_module() -> Vec<u8> {
     // Filler in functions that are never called: `x = x * 3 + addend`, repeated.
     let mut filler = Vec::new();
     for addend in 0..12 {
@@ -93,21 +96,21 @@ pub(super) fn large() -> Vec<u8> {
         filler.extend([I32_CONST, addend, I32_ADD, LOCAL_SET, 0]);
     }
 
-    let function_count = DROPPED_BYTES / (filler.len() + 4);
+    let function_count = LARGE_MODULE_BYTES / (filler.len() + 4);
     let mut bodies = vec![Vec::new()];
     bodies.resize(function_count, filler);
-    module(&[START, &[FUNC, 1, I32, 0]], &[], &bodies, None)
+    encode_module(&[START_TYPE, &[FUNC, 1, I32, 0]], &[], &bodies, None)
 }
 
 /// Appends a custom section with `mark`. That changes the module's hash, but not its behaviour.
-pub(super) fn marked(module: &[u8], mark: &str) -> Vec<u8> {
-    let mut custom = name("hourhand.bench");
+pub(super) fn with_custom_section(module: &[u8], mark: &str) -> Vec<u8> {
+    let mut custom = encode_name("hourhand.bench");
     custom.extend(mark.as_bytes());
-    [module, &section(CUSTOM_SECTION, &custom)].concat()
+    [module, &encode_section(CUSTOM_SECTION, &custom)].concat()
 }
 
 /// Encodes a module with one page of memory. Its first function is `_start`; all others have the second type.
-fn module(
+fn encode_module(
     types: &[&[u8]],
     imports: &[Vec<u8>],
     bodies: &[Vec<u8>],
@@ -119,57 +122,60 @@ fn module(
         .collect();
 
     // Imported functions have the first indexes.
-    let start_index = number(imports.len());
+    let start_index = encode_leb128(imports.len());
     let exports = [
-        [name("memory"), vec![EXTERN_MEMORY, 0]].concat(),
-        [name("_start"), vec![EXTERN_FUNCTION], start_index].concat(),
+        [encode_name("memory"), vec![EXTERN_MEMORY, 0]].concat(),
+        [encode_name("_start"), vec![EXTERN_FUNCTION], start_index].concat(),
     ];
 
     let mut code = Vec::new();
     for body in bodies {
         // The 0 is the number of local variables.
         let body = [&[0], &body[..], &[END]].concat();
-        code.push([number(body.len()), body].concat());
+        code.push([encode_leb128(body.len()), body].concat());
     }
 
     let mut module = b"\0asm\x01\0\0\0".to_vec();
-    module.extend(section(TYPE_SECTION, &list(&types)));
-    module.extend(section(IMPORT_SECTION, &list(imports)));
-    module.extend(section(FUNCTION_SECTION, &list(&type_indexes)));
-    module.extend(section(MEMORY_SECTION, &[1, 0, 1]));
-    module.extend(section(EXPORT_SECTION, &list(&exports)));
-    module.extend(section(CODE_SECTION, &list(&code)));
+    module.extend(encode_section(TYPE_SECTION, &encode_vector(&types)));
+    module.extend(encode_section(IMPORT_SECTION, &encode_vector(imports)));
+    module.extend(encode_section(
+        FUNCTION_SECTION,
+        &encode_vector(&type_indexes),
+    ));
+    module.extend(encode_section(MEMORY_SECTION, &[1, 0, 1]));
+    module.extend(encode_section(EXPORT_SECTION, &encode_vector(&exports)));
+    module.extend(encode_section(CODE_SECTION, &encode_vector(&code)));
     if let Some(WasmDataSegment { address, bytes }) = data {
-        let length = number(bytes.len());
+        let length = encode_leb128(bytes.len());
         let segment = [&[0, I32_CONST, address, END], &length[..], bytes].concat();
-        module.extend(section(DATA_SECTION, &list(&[segment])));
+        module.extend(encode_section(DATA_SECTION, &encode_vector(&[segment])));
     }
     module
 }
 
-fn section(id: u8, content: &[u8]) -> Vec<u8> {
-    [&[id], &number(content.len())[..], content].concat()
+fn encode_section(id: u8, content: &[u8]) -> Vec<u8> {
+    [&[id], &encode_leb128(content.len())[..], content].concat()
 }
 
-fn list(items: &[Vec<u8>]) -> Vec<u8> {
-    [number(items.len()), items.concat()].concat()
+fn encode_vector(items: &[Vec<u8>]) -> Vec<u8> {
+    [encode_leb128(items.len()), items.concat()].concat()
 }
 
-fn name(text: &str) -> Vec<u8> {
-    [number(text.len()), text.as_bytes().to_vec()].concat()
+fn encode_name(text: &str) -> Vec<u8> {
+    [encode_leb128(text.len()), text.as_bytes().to_vec()].concat()
 }
 
-fn import(function: &str, type_index: u8) -> Vec<u8> {
+fn encode_wasi_import(function: &str, type_index: u8) -> Vec<u8> {
     [
-        name(WASI),
-        name(function),
+        encode_name(WASI),
+        encode_name(function),
         vec![EXTERN_FUNCTION, type_index],
     ]
     .concat()
 }
 
 /// Code that calls `function` with constant arguments, and traps unless the call returns 0.
-fn calls(arguments: &[u8], function: u8) -> Vec<u8> {
+fn encode_checked_call(arguments: &[u8], function: u8) -> Vec<u8> {
     let mut code = Vec::new();
     for argument in arguments {
         // `i32.const` takes signed LEB128: a number of 64 or more needs two bytes.
@@ -186,7 +192,7 @@ fn calls(arguments: &[u8], function: u8) -> Vec<u8> {
 }
 
 /// Encodes a number as unsigned LEB128.
-fn number(mut value: usize) -> Vec<u8> {
+fn encode_leb128(mut value: usize) -> Vec<u8> {
     let mut bytes = Vec::new();
     loop {
         let low = (value & 0x7f) as u8;
@@ -206,15 +212,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_module_loads_and_a_mark_makes_it_another() {
+    fn each_module_loads_and_a_custom_section_changes_its_hash() {
         let sandbox = Sandbox::new(SandboxConfig {
             concurrency: 1,
             ..SandboxConfig::default()
         })
         .expect("one");
-        let nonce = nonce();
-        let nap = nap();
-        let large = large();
+        let nonce = nonce_module();
+        let nap = sleeping_module();
+        let large = large_module();
         assert!(
             (90_000..110_000).contains(&large.len()),
             "{} bytes",
@@ -226,7 +232,7 @@ mod tests {
                 .load(name, module)
                 .unwrap_or_else(|error| panic!("{name}: {error}"));
             let marked = sandbox
-                .load(name, &marked(module, "1"))
+                .load(name, &with_custom_section(module, "1"))
                 .expect("loads as well");
             assert_ne!(plain.sha256(), marked.sha256());
         }

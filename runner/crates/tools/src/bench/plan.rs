@@ -3,42 +3,42 @@
 use std::path::Path;
 
 use bytes::Bytes;
-use hourhand_admin::operate::exit::{ActionError, flag};
-use hourhand_commands::context::Context;
+use hourhand_admin::operate::exit::{ActionError, flag_error};
+use hourhand_commands::context::CommandContext;
 use hourhand_commands::input::payload;
-use hourhand_commands::local::load::{Artifact, LoadedHandlers, check_module};
-use hourhand_commands::no_op::NO_OP;
+use hourhand_commands::local::load::{HandlerArtifact, LoadedHandlers, check_module};
+use hourhand_commands::no_op::NO_OP_MODULE;
 use hourhand_core::names::Name;
 
-use super::dice::Dice;
+use super::rng::SeededRng;
 use crate::SHORT_HASH_DIGITS;
-use crate::bench::args::{BenchArgs, Part};
+use crate::bench::args::{BenchArgs, BenchmarkPart};
 
 /// The kind of the built-in handlers.
-const KIND: &str = "bench";
+const BUILT_IN_KIND: &str = "bench";
 /// The number of payloads that jobs cycle through. Generating one per job would distort the measurement.
-const PAYLOADS: usize = 1_024;
+const PAYLOADS_MAX: usize = 1_024;
 /// The total size of the generated payloads. Large payloads reduce their number.
 const PAYLOADS_BYTES_MAX: usize = 16 << 20;
 /// The order in which the parts run. Later parts reuse the throughput that the first has measured.
-const ORDER: [Part; 8] = [
-    Part::Throughput,
-    Part::Lateness,
-    Part::Backlog,
-    Part::Memory,
-    Part::Recovery,
-    Part::Duplicates,
-    Part::Reload,
-    Part::Cost,
+const PART_ORDER: [BenchmarkPart; 8] = [
+    BenchmarkPart::Throughput,
+    BenchmarkPart::Lateness,
+    BenchmarkPart::Backlog,
+    BenchmarkPart::Memory,
+    BenchmarkPart::Recovery,
+    BenchmarkPart::Duplicates,
+    BenchmarkPart::Reload,
+    BenchmarkPart::Cost,
 ];
 /// The total payload of the jobs that measure this machine's throughput, in bytes.
-const RATE_BYTES: usize = 64 << 20;
+const THROUGHPUT_PAYLOAD_BYTES: usize = 64 << 20;
 /// The rate at which the CPU time of a job is measured, in jobs/s.
-const PACE: f64 = 1_000.0;
+const DEFAULT_COST_RATE: f64 = 1_000.0;
 
 /// The parts to measure, and their parameters.
-pub(super) struct Plan {
-    pub(super) parts: Vec<Part>,
+pub(super) struct BenchmarkPlan {
+    pub(super) parts: Vec<BenchmarkPart>,
     /// Jobs of a round.
     pub(super) jobs: usize,
     pub(super) backlog: usize,
@@ -46,9 +46,9 @@ pub(super) struct Plan {
     /// The duration of the throughput part, in seconds. With `None` it runs until all jobs have completed.
     pub(super) seconds: Option<u32>,
     /// The rate at which the CPU time of a job is measured, in jobs/s.
-    pub(super) pace: f64,
+    pub(super) cost_rate: f64,
     pub(super) seed: u64,
-    pub(super) handler: Measured,
+    pub(super) handler: BenchmarkedHandler,
     /// The payloads that jobs cycle through.
     pub(super) payloads: Vec<Bytes>,
     /// The sizes of an attempt's log and journal, for the cost of a job.
@@ -58,7 +58,7 @@ pub(super) struct Plan {
 
 /// The bytes of a job's payload, and of the log and the journal of each attempt.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Sizes {
+pub(crate) struct JobDataSizes {
     pub payload: u32,
     pub log: u32,
     pub(crate) journal: u32,
@@ -66,7 +66,7 @@ pub(crate) struct Sizes {
 
 /// The handler that is measured.
 #[derive(Debug, Clone)]
-pub(super) struct Measured {
+pub(super) struct BenchmarkedHandler {
     pub(super) kind: Name,
     /// The file's name, without `.wasm`.
     pub(super) stem: String,
@@ -76,21 +76,26 @@ pub(super) struct Measured {
     /// The first 12 hex digits of the module's hash, as in the records of runs.
     pub(super) hash: String,
     /// Whether it is built into this binary.
-    pub(super) built_in: bool,
+    pub(super) is_built_in: bool,
 }
 
-impl Plan {
+impl BenchmarkPlan {
     /// Validates the arguments and loads the handler.
     ///
     /// # Errors
     /// When an argument is invalid, or the handler does not load.
-    pub(super) async fn new(context: &Context, args: &BenchArgs) -> Result<Self, ActionError> {
-        let is_wanted = |part: &Part| {
-            args.parts.is_empty() || args.parts.contains(part) || args.parts.contains(&Part::All)
+    pub(super) async fn new(
+        context: &CommandContext,
+        args: &BenchArgs,
+    ) -> Result<Self, ActionError> {
+        let is_wanted = |part: &BenchmarkPart| {
+            args.parts.is_empty()
+                || args.parts.contains(part)
+                || args.parts.contains(&BenchmarkPart::All)
         };
-        let parts: Vec<Part> = ORDER.into_iter().filter(is_wanted).collect();
-        if args.seconds.is_some() && !parts.contains(&Part::Throughput) {
-            return Err(flag(
+        let parts: Vec<BenchmarkPart> = PART_ORDER.into_iter().filter(is_wanted).collect();
+        if args.seconds.is_some() && !parts.contains(&BenchmarkPart::Throughput) {
+            return Err(flag_error(
                 "--seconds",
                 "only throughput takes so long as it is told: name it, or no part",
             ));
@@ -98,12 +103,13 @@ impl Plan {
 
         let seed = match args.seed {
             Some(seed) => seed,
-            None => drawn()?,
+            None => random_seed()?,
         };
-        let handler = Measured::load(context, args.handler.as_deref(), args.kind.as_ref()).await?;
+        let handler =
+            BenchmarkedHandler::load(context, args.handler.as_deref(), args.kind.as_ref()).await?;
         let payloads = match &args.payload_file {
             Some(file) => vec![payload::read(None, Some(file))?],
-            None => payloads(&mut Dice::new(seed), args.payload as usize),
+            None => generate_payloads(&mut SeededRng::new(seed), args.payload as usize),
         };
 
         Ok(Self {
@@ -112,7 +118,7 @@ impl Plan {
             backlog: args.backlog as usize,
             rounds: args.rounds,
             seconds: args.seconds,
-            pace: PACE,
+            cost_rate: DEFAULT_COST_RATE,
             seed,
             handler,
             payloads,
@@ -125,25 +131,25 @@ impl Plan {
     ///
     /// # Errors
     /// When the system provides no random bytes.
-    pub(super) fn of_cost(sizes: Sizes, per_second: f64) -> Result<Self, ActionError> {
-        let Sizes {
+    pub(super) fn for_job_cost(sizes: JobDataSizes, per_second: f64) -> Result<Self, ActionError> {
+        let JobDataSizes {
             payload,
             log,
             journal,
         } = sizes;
-        let seed = drawn()?;
+        let seed = random_seed()?;
 
         Ok(Self {
-            parts: vec![Part::Cost],
+            parts: vec![BenchmarkPart::Cost],
             // These jobs measure this machine's throughput.
-            jobs: (RATE_BYTES / payload.max(1) as usize).clamp(500, 50_000),
+            jobs: (THROUGHPUT_PAYLOAD_BYTES / payload.max(1) as usize).clamp(500, 50_000),
             backlog: 0,
             rounds: 1,
             seconds: None,
-            pace: per_second,
+            cost_rate: per_second,
             seed,
-            handler: Measured::built_in(NO_OP.to_vec())?,
-            payloads: payloads(&mut Dice::new(seed), payload as usize),
+            handler: BenchmarkedHandler::built_in(NO_OP_MODULE.to_vec())?,
+            payloads: generate_payloads(&mut SeededRng::new(seed), payload as usize),
             log_bytes: log as usize,
             journal_bytes: journal as usize,
         })
@@ -155,17 +161,17 @@ impl Plan {
     }
 }
 
-impl Measured {
+impl BenchmarkedHandler {
     /// Loads the handler in `file`. Without a file, returns the built-in one that does nothing.
     async fn load(
-        context: &Context,
+        context: &CommandContext,
         file: Option<&Path>,
         kind: Option<&Name>,
     ) -> Result<Self, ActionError> {
         let Some(file) = file else {
-            return Self::built_in(NO_OP.to_vec());
+            return Self::built_in(NO_OP_MODULE.to_vec());
         };
-        if check_module(file)? != hourhand_sandbox::Format::Wasm {
+        if check_module(file)? != hourhand_sandbox::HandlerFileFormat::Wasm {
             let shown = file.display();
             return Err(ActionError::usage(format!(
                 "{shown}: expected a .wasm file: the benchmark has no database and no application"
@@ -173,11 +179,11 @@ impl Measured {
         }
 
         let manifest_dir = file.parent().unwrap_or(Path::new(""));
-        let artifact = Artifact::with_manifest_in(file.to_owned(), manifest_dir);
+        let artifact = HandlerArtifact::with_manifest_in(file.to_owned(), manifest_dir);
         let loaded = LoadedHandlers::load(context, std::slice::from_ref(&artifact)).await?;
         let handler = loaded
             .handler(kind)
-            .map_err(|message| flag("--kind", &message))?;
+            .map_err(|message| flag_error("--kind", &message))?;
 
         let read = |path: &Path| {
             std::fs::read(path).map_err(|error| {
@@ -190,13 +196,14 @@ impl Measured {
             module: read(file)?,
             manifest: artifact.manifest.as_deref().map(read).transpose()?,
             hash: handler.hash.clone(),
-            built_in: false,
+            is_built_in: false,
         })
     }
 
     /// Wraps a built-in module.
     pub(super) fn built_in(module: Vec<u8>) -> Result<Self, ActionError> {
-        let kind = Name::new(KIND).map_err(|error| ActionError::failed(error.to_string()))?;
+        let kind =
+            Name::new(BUILT_IN_KIND).map_err(|error| ActionError::failed(error.to_string()))?;
         let hash = hourhand_handlers::sha256_of(&module)
             .chars()
             .take(SHORT_HASH_DIGITS)
@@ -204,17 +211,17 @@ impl Measured {
 
         Ok(Self {
             kind,
-            stem: KIND.to_owned(),
+            stem: BUILT_IN_KIND.to_owned(),
             module,
             manifest: None,
             hash,
-            built_in: true,
+            is_built_in: true,
         })
     }
 }
 
 /// A random seed. It has only 32 bits, so that it is easy to retype.
-fn drawn() -> Result<u64, ActionError> {
+fn random_seed() -> Result<u64, ActionError> {
     let mut bytes = [0; 4];
     getrandom::fill(&mut bytes)
         .map_err(|error| ActionError::failed(format!("no randomness from the system: {error}")))?;
@@ -222,16 +229,16 @@ fn drawn() -> Result<u64, ActionError> {
 }
 
 /// Generates JSON payloads of exactly `bytes` bytes each.
-fn payloads(rng: &mut Dice, bytes: usize) -> Vec<Bytes> {
+fn generate_payloads(rng: &mut SeededRng, bytes: usize) -> Vec<Bytes> {
     let generate = |n: usize| {
         let mut text = format!(r#"{{"n":{n},"text":""#);
         while text.len() + 2 < bytes {
-            text.push(char::from(b'a' + rng.below(26) as u8));
+            text.push(char::from(b'a' + rng.next_below(26) as u8));
         }
         Bytes::from(text + "\"}")
     };
 
-    let count = (PAYLOADS_BYTES_MAX / bytes.max(1)).clamp(1, PAYLOADS);
+    let count = (PAYLOADS_BYTES_MAX / bytes.max(1)).clamp(1, PAYLOADS_MAX);
     (0..count).map(generate).collect()
 }
 
@@ -242,14 +249,14 @@ mod tests {
     #[test]
     fn payloads_are_json_of_the_size_that_was_asked_for_and_follow_from_the_seed() {
         for bytes in [32, 150, 1 << 20] {
-            let all = payloads(&mut Dice::new(7), bytes);
+            let all = generate_payloads(&mut SeededRng::new(7), bytes);
             for payload in &all {
                 assert_eq!(payload.len(), bytes);
                 let value: serde_json::Value = serde_json::from_slice(payload).expect("JSON");
                 assert!(value["n"].is_u64() && value["text"].is_string());
             }
-            assert_eq!(all, payloads(&mut Dice::new(7), bytes));
-            assert_ne!(all, payloads(&mut Dice::new(8), bytes));
+            assert_eq!(all, generate_payloads(&mut SeededRng::new(7), bytes));
+            assert_ne!(all, generate_payloads(&mut SeededRng::new(8), bytes));
         }
     }
 }

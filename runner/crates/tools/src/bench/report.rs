@@ -1,20 +1,20 @@
 //! Prints the benchmark's report: the figures, and the machine, store and settings that they depend on.
 
-use hourhand_commands::print::output::Out;
-use hourhand_commands::print::table::Table;
+use hourhand_commands::print::output::CommandOutput;
+use hourhand_commands::print::table::TextTable;
 use hourhand_sqlite::Durability;
-use hourhand_store::maintain::examination::{self, Facts};
+use hourhand_store::maintain::examination::{self, DiagnosticValues};
 use serde::ser::SerializeMap;
 use serde::{Serialize, Serializer};
 use serde_json::{Value, json};
 
-use super::budget::{self, Judged, On};
-use super::figures::{self, Measurement, Row, number};
-use super::machine::MachineOut;
-use super::plan::Plan;
+use super::budget::{self, BudgetStoreType, BudgetVerdict};
+use super::figures::{self, BenchmarkPartSummary, FigureStatistics, rounded_json_number};
+use super::machine::MachineInfoOut;
+use super::plan::BenchmarkPlan;
 
 /// The warning under the figures of a debug build.
-pub(crate) const DEBUG_BUILD: &str =
+pub(crate) const DEBUG_BUILD_WARNING: &str =
     "this is a debug build: its figures say nothing of a release build";
 /// The properties of a store that affect the figures.
 const STORE_FACTS: [&str; 10] = [
@@ -32,7 +32,7 @@ const STORE_FACTS: [&str; 10] = [
 
 /// The settings of the run.
 #[derive(Debug, Clone, Serialize)]
-pub(super) struct Settings {
+pub(super) struct BenchmarkSettingsOut {
     seed: u64,
     jobs: usize,
     backlog: usize,
@@ -46,8 +46,8 @@ pub(super) struct Settings {
     module_bytes: usize,
 }
 
-impl Settings {
-    pub(super) fn new(plan: &Plan, concurrency: u32) -> Self {
+impl BenchmarkSettingsOut {
+    pub(super) fn new(plan: &BenchmarkPlan, concurrency: u32) -> Self {
         let handler = &plan.handler;
         Self {
             seed: plan.seed,
@@ -59,7 +59,7 @@ impl Settings {
             concurrency,
             kind: handler.kind.to_string(),
             handler: handler.hash.clone(),
-            handler_file: (!handler.built_in).then(|| format!("{}.wasm", handler.stem)),
+            handler_file: (!handler.is_built_in).then(|| format!("{}.wasm", handler.stem)),
             module_bytes: handler.module.len(),
         }
     }
@@ -67,27 +67,28 @@ impl Settings {
 
 /// Prints the report.
 pub(super) fn print(
-    out: &mut Out,
-    settings: &Settings,
-    facts: &Facts,
-    measurements: &[Measurement],
+    out: &mut CommandOutput,
+    settings: &BenchmarkSettingsOut,
+    facts: &DiagnosticValues,
+    measurements: &[BenchmarkPartSummary],
     with_budget: bool,
 ) {
-    let machine = MachineOut::read(settings.concurrency);
-    let verdicts = with_budget.then(|| budget::judge(measurements, store_of(facts)));
+    let machine = MachineInfoOut::read(settings.concurrency);
+    let verdicts =
+        with_budget.then(|| budget::compare_with_budget(measurements, store_type(facts)));
 
-    if out.json() {
-        out.value(&Answer {
+    if out.is_json() {
+        out.json_line(&BenchmarkReportOut {
             settings,
             machine: &machine,
-            facts,
-            measured: measurements,
-            judged: verdicts.as_deref(),
+            store_facts: facts,
+            measurements,
+            verdicts: verdicts.as_deref(),
         });
         return;
     }
 
-    facts_table(settings, &machine, facts).print(out, "");
+    environment_table(settings, &machine, facts).print(out, "");
     out.line("");
     figures_table(measurements).print(out, "");
 
@@ -97,29 +98,29 @@ pub(super) fn print(
     }
     if machine.build == "debug" {
         out.line("");
-        out.line(DEBUG_BUILD);
+        out.line(DEBUG_BUILD_WARNING);
     }
 }
 
 /// The whole report as JSON, with one object for each part.
-struct Answer<'a> {
-    settings: &'a Settings,
-    machine: &'a MachineOut,
-    facts: &'a Facts,
-    measured: &'a [Measurement],
-    judged: Option<&'a [Judged]>,
+struct BenchmarkReportOut<'a> {
+    settings: &'a BenchmarkSettingsOut,
+    machine: &'a MachineInfoOut,
+    store_facts: &'a DiagnosticValues,
+    measurements: &'a [BenchmarkPartSummary],
+    verdicts: Option<&'a [BudgetVerdict]>,
 }
 
-impl Serialize for Answer<'_> {
+impl Serialize for BenchmarkReportOut<'_> {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         let mut map = serializer.serialize_map(None)?;
         map.serialize_entry("settings", self.settings)?;
         map.serialize_entry("machine", self.machine)?;
-        map.serialize_entry("store", self.facts)?;
-        for measurement in self.measured {
+        map.serialize_entry("store", self.store_facts)?;
+        for measurement in self.measurements {
             map.serialize_entry(measurement.part.name(), measurement)?;
         }
-        if let Some(verdicts) = self.judged {
+        if let Some(verdicts) = self.verdicts {
             map.serialize_entry("budget", verdicts)?;
         }
         map.end()
@@ -127,15 +128,15 @@ impl Serialize for Answer<'_> {
 }
 
 /// Serialises the medians by name, then the minimums, the maximums and the number of samples.
-impl Serialize for Measurement {
+impl Serialize for BenchmarkPartSummary {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         let mut map = serializer.serialize_map(None)?;
-        for figure in &self.rows {
-            map.serialize_entry(figure.name, &number(figure.median))?;
+        for figure in &self.figures {
+            map.serialize_entry(figure.name, &rounded_json_number(figure.median))?;
         }
 
-        let by_name = |select| Named {
-            figures: &self.rows,
+        let by_name = |select| FigureValuesByName {
+            figures: &self.figures,
             select,
         };
         map.serialize_entry("min", &by_name(|figure| figure.min))?;
@@ -146,26 +147,27 @@ impl Serialize for Measurement {
 }
 
 /// Serialises one statistic of each figure, keyed by the figure's name.
-struct Named<'a> {
-    figures: &'a [Row],
-    select: fn(&Row) -> f64,
+struct FigureValuesByName<'a> {
+    figures: &'a [FigureStatistics],
+    select: fn(&FigureStatistics) -> f64,
 }
 
-impl Serialize for Named<'_> {
+impl Serialize for FigureValuesByName<'_> {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        let entry = |figure: &Row| (figure.name, number((self.select)(figure)));
+        let entry =
+            |figure: &FigureStatistics| (figure.name, rounded_json_number((self.select)(figure)));
         serializer.collect_map(self.figures.iter().map(entry))
     }
 }
 
-fn figures_table(measurements: &[Measurement]) -> Table {
-    let mut table = Table::new(&["part", "figure", "median", "min", "max"]);
+fn figures_table(measurements: &[BenchmarkPartSummary]) -> TextTable {
+    let mut table = TextTable::new(&["part", "figure", "median", "min", "max"]);
     for measurement in measurements {
-        for figure in &measurement.rows {
-            let with_unit = |value| figures::shown(figure.name, value);
-            table.row([
+        for figure in &measurement.figures {
+            let with_unit = |value| figures::format_figure(figure.name, value);
+            table.add_row([
                 measurement.part.name().to_owned(),
-                figures::words(figure.name),
+                figures::figure_label(figure.name),
                 with_unit(figure.median),
                 with_unit(figure.min),
                 with_unit(figure.max),
@@ -176,7 +178,11 @@ fn figures_table(measurements: &[Measurement]) -> Table {
 }
 
 /// The table of the machine, store and settings that the figures depend on.
-fn facts_table(settings: &Settings, machine: &MachineOut, facts: &Facts) -> Table {
+fn environment_table(
+    settings: &BenchmarkSettingsOut,
+    machine: &MachineInfoOut,
+    facts: &DiagnosticValues,
+) -> TextTable {
     let object_entries = |value: Value| match value {
         Value::Object(entries) => entries.into_iter().collect::<Vec<_>>(),
         _ => Vec::new(),
@@ -189,7 +195,7 @@ fn facts_table(settings: &Settings, machine: &MachineOut, facts: &Facts) -> Tabl
     }
     entries.extend(object_entries(json!(settings)));
 
-    let mut table = Table::new(&["measured with", ""]);
+    let mut table = TextTable::new(&["measured with", ""]);
     for (name, value) in entries {
         let text = match value {
             Value::Null => continue,
@@ -199,27 +205,34 @@ fn facts_table(settings: &Settings, machine: &MachineOut, facts: &Facts) -> Tabl
             Value::String(text) => text,
             // No thousands separators, so that the seed can be passed to `--seed`.
             Value::Number(number) if name == "seed" => number.to_string(),
-            Value::Number(number) => figures::shown(&name, number.as_f64().unwrap_or_default()),
+            Value::Number(number) => {
+                figures::format_figure(&name, number.as_f64().unwrap_or_default())
+            }
             other => other.to_string(),
         };
-        table.row([figures::words(&name), text]);
+        table.add_row([figures::figure_label(&name), text]);
     }
     table
 }
 
-fn budget_table(verdicts: &[Judged]) -> Table {
-    let mut table = Table::new(&["part", "figure", "seen", "must", "aim", "verdict"]);
+fn budget_table(verdicts: &[BudgetVerdict]) -> TextTable {
+    let mut table = TextTable::new(&["part", "figure", "seen", "must", "aim", "verdict"]);
     for line in verdicts {
-        let format_bound =
-            |value: f64| format!("{} {}", line.sign, figures::shown(line.figure, value));
+        let format_bound = |value: f64| {
+            format!(
+                "{} {}",
+                line.sign,
+                figures::format_figure(line.figure, value)
+            )
+        };
         let verdict = match (line.verdict, line.aim_reached) {
             ("ok", Some(true)) => "ok, as aimed for",
             (verdict, _) => verdict,
         };
-        table.row([
+        table.add_row([
             line.part.to_owned(),
-            figures::words(line.figure),
-            figures::shown(line.figure, line.seen),
+            figures::figure_label(line.figure),
+            figures::format_figure(line.figure, line.seen),
             format_bound(line.must),
             line.aim.map_or_else(String::new, format_bound),
             verdict.to_owned(),
@@ -229,11 +242,11 @@ fn budget_table(verdicts: &[Judged]) -> Table {
 }
 
 /// The type of the store. Only an embedded store reports a durability.
-fn store_of(facts: &Facts) -> On {
+fn store_type(facts: &DiagnosticValues) -> BudgetStoreType {
     match facts.get("durability") {
-        Some(examination::Value::Text(text)) => {
-            On::Sqlite(text.parse::<Durability>().unwrap_or_default())
+        Some(examination::DiagnosticValue::Text(text)) => {
+            BudgetStoreType::Sqlite(text.parse::<Durability>().unwrap_or_default())
         }
-        _ => On::Redis,
+        _ => BudgetStoreType::Redis,
     }
 }

@@ -5,8 +5,8 @@ use std::io::{self, Read, Write};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 
-use hourhand_admin::operate::exit::{ActionError, flag};
-use hourhand_commands::print::output::{Out, note};
+use hourhand_admin::operate::exit::{ActionError, flag_error};
+use hourhand_commands::print::output::{CommandOutput, print_note};
 use hourhand_handlers::release::PrivateKey;
 use serde_json::json;
 
@@ -14,7 +14,7 @@ use serde_json::json;
 const FILE_BYTES_MAX: u64 = 64 << 10;
 
 /// Runs `deploy key`: writes a new private key, and prints the public one.
-pub(super) fn create(out: &mut Out, path: &Path) -> Result<(), ActionError> {
+pub(super) fn create(out: &mut CommandOutput, path: &Path) -> Result<(), ActionError> {
     let pem = PrivateKey::generate().map_err(ActionError::failed)?;
     let private_key = PrivateKey::from_pem(&pem).map_err(ActionError::failed)?;
     let public_key = private_key.public().to_string();
@@ -41,10 +41,10 @@ pub(super) fn create(out: &mut Out, path: &Path) -> Result<(), ActionError> {
         return Err(write_error(error));
     }
 
-    note(&format!(
+    print_note(&format!(
         "{file_name} has the private key, for --sign. Add the public key to deploy_keys of each runner"
     ));
-    out.answer(
+    out.json_or_text(
         &json!({"file": file_name, "public_key": public_key}),
         &public_key,
     );
@@ -56,11 +56,12 @@ pub(super) fn read(path: &Path) -> Result<PrivateKey, ActionError> {
     let mut bytes = Vec::new();
     let read = File::open(path).and_then(|file| file.take(FILE_BYTES_MAX).read_to_end(&mut bytes));
     read.map_err(|error| {
-        flag(
+        flag_error(
             "--sign",
             &format!("expected a file with a key, and cannot read it: {error}"),
         )
     })?;
 
-    PrivateKey::from_pem(&String::from_utf8_lossy(&bytes)).map_err(|reason| flag("--sign", &reason))
+    PrivateKey::from_pem(&String::from_utf8_lossy(&bytes))
+        .map_err(|reason| flag_error("--sign", &reason))
 }

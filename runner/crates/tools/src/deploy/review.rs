@@ -4,14 +4,14 @@ use std::io::{IsTerminal, stderr, stdin};
 
 use clap::Args;
 use hourhand_admin::operate::exit::ActionError;
-use hourhand_commands::context::Context;
-use hourhand_commands::print::confirm::agrees;
+use hourhand_commands::context::CommandContext;
+use hourhand_commands::print::confirm::ask_yes_no;
 use hourhand_config::setup;
-use hourhand_handlers::manifest::Operator;
-use hourhand_handlers::release::{Changes, Upload};
+use hourhand_handlers::manifest::ResolvedOperatorSettings;
+use hourhand_handlers::release::{HandlerSetUpload, ReleaseDiff};
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Args)]
-pub(super) struct Review {
+pub(super) struct DeployReviewArgs {
     /// Print the changes and let the runners check them, but don't switch
     #[arg(long)]
     pub(super) dry_run: bool,
@@ -23,14 +23,14 @@ pub(super) struct Review {
     pub(super) yes: bool,
 }
 
-impl Review {
+impl DeployReviewArgs {
     /// Whether the user must confirm removals on the terminal.
-    pub(super) fn asks(self) -> bool {
+    pub(super) fn needs_confirmation(self) -> bool {
         !self.yes && !self.dry_run && stdin().is_terminal() && stderr().is_terminal()
     }
 
     /// The warnings that follow from the plan alone.
-    pub(super) fn warnings(self, changes: &Changes) -> Vec<String> {
+    pub(super) fn warnings(self, changes: &ReleaseDiff) -> Vec<String> {
         let mut warnings = Vec::new();
         for name in &changes.pinned {
             warnings.push(format!(
@@ -39,7 +39,7 @@ impl Review {
         }
 
         if !self.yes
-            && let Some(removals) = removals(changes)
+            && let Some(removals) = describe_removals(changes)
         {
             warnings.push(format!(
                 "this removes {removals}. Jobs without a handler wait, and removed schedules make no jobs"
@@ -50,7 +50,7 @@ impl Review {
 }
 
 /// Lists the removed handlers and schedules, if any, as in `handler mail, schedule nightly`.
-pub(super) fn removals(changes: &Changes) -> Option<String> {
+pub(super) fn describe_removals(changes: &ReleaseDiff) -> Option<String> {
     let handlers = changes.removed.iter().map(|name| format!("handler {name}"));
     let schedules = changes
         .schedules_removed
@@ -62,11 +62,11 @@ pub(super) fn removals(changes: &Changes) -> Option<String> {
 }
 
 /// Asks whether these removals are intended.
-pub(super) async fn confirm(removals: &str) -> Result<(), ActionError> {
+pub(super) async fn confirm_removals(removals: &str) -> Result<(), ActionError> {
     let question = format!("the directory lacks {removals}. Remove from all runners? [y/N] ");
     let (sender, answer) = tokio::sync::oneshot::channel();
     // A plain thread, because after Ctrl-C the runtime would wait for a blocking task.
-    std::thread::spawn(move || sender.send(agrees(&question)));
+    std::thread::spawn(move || sender.send(ask_yes_no(&question)));
 
     match answer.await {
         Ok(true) => Ok(()),
@@ -77,10 +77,13 @@ pub(super) async fn confirm(removals: &str) -> Result<(), ActionError> {
 }
 
 /// The warnings for a release that no runner has checked.
-pub(super) fn without_runners(context: &Context, upload: Option<&Upload>) -> Vec<String> {
+pub(super) fn warnings_without_runners(
+    context: &CommandContext,
+    upload: Option<&HandlerSetUpload>,
+) -> Vec<String> {
     // The runners may have secrets and databases that this machine lacks.
-    let operator = Operator {
-        stands_in: true,
+    let operator = ResolvedOperatorSettings {
+        uses_placeholders: true,
         ..setup::operator_without_secrets(context.layers.operator())
     };
 

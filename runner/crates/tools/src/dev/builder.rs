@@ -6,74 +6,74 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::mpsc::Sender;
 
-use hourhand_admin::json::job_out::ms_of_us;
-use hourhand_commands::local::load::Artifact;
-use hourhand_commands::local::project::{BuildError, BuildStop, Project};
+use hourhand_admin::json::job_out::micros_to_millis;
+use hourhand_commands::local::load::HandlerArtifact;
+use hourhand_commands::local::project::{BuildCanceller, BuildError, HandlerProject};
 use hourhand_core::clock::{self, Monotonic};
 use parking_lot::Mutex;
 
-use super::install::HandlersFolder;
-use super::screen::News;
-use super::sources::{FILES_MAX, LastBuild, Next, Sources};
-use super::watch::Watch;
+use super::install::DevHandlersDirectory;
+use super::screen::DevSessionEvent;
+use super::sources::{FILES_MAX, FinishedBuild, RebuildDecision, SourceChangeTracker};
+use super::watch::SourceDirectoryWatcher;
 
 /// A project and its files.
-struct Watched {
-    project: Project,
-    sources: Sources,
-    dirty: bool,
+struct WatchedProject {
+    project: HandlerProject,
+    sources: SourceChangeTracker,
+    needs_build: bool,
     /// When to build again for files that change with every build.
-    again_at: Option<Monotonic>,
-    cut_reported: bool,
+    rebuild_at: Option<Monotonic>,
+    has_reported_file_limit: bool,
     /// Files that change with every build and were already reported.
-    named: BTreeSet<PathBuf>,
+    reported_files: BTreeSet<PathBuf>,
 }
 
 /// When `dev` last printed an event. The output may be redirected to a file among the sources.
 #[derive(Debug, Clone, Default)]
-pub(super) struct Said(Arc<Mutex<Option<Monotonic>>>);
+pub(super) struct LastOutputTime(Arc<Mutex<Option<Monotonic>>>);
 
-impl Said {
+impl LastOutputTime {
     /// Records that there was output just now.
-    pub(super) fn now(&self) {
+    pub(super) fn record_now(&self) {
         *self.0.lock() = Some(clock::monotonic());
     }
 }
 
-impl Watched {
-    fn new(project: Project) -> Self {
+impl WatchedProject {
+    fn new(project: HandlerProject) -> Self {
         Self {
-            sources: Sources::new(project.dir.clone()),
+            sources: SourceChangeTracker::new(project.dir.clone()),
             project,
-            dirty: true,
-            again_at: None,
-            cut_reported: false,
-            named: BTreeSet::new(),
+            needs_build: true,
+            rebuild_at: None,
+            has_reported_file_limit: false,
+            reported_files: BTreeSet::new(),
         }
     }
 
     /// Scans the sources, and marks the project for a build if one is due.
-    fn look(&mut self, last_output: &Said, events: &Sender<News>) {
+    fn scan(&mut self, last_output: &LastOutputTime, events: &Sender<DevSessionEvent>) {
         let now = clock::monotonic();
-        let decision = self.sources.look(now, *last_output.0.lock());
-        self.take(decision, events);
-        self.dirty |= self.again_at.is_some_and(|rebuild_at| rebuild_at <= now);
+        let decision = self.sources.scan(now, *last_output.0.lock());
+        self.apply_decision(decision, events);
+        self.needs_build |= self.rebuild_at.is_some_and(|rebuild_at| rebuild_at <= now);
 
-        if self.sources.is_cut() && !self.cut_reported {
-            self.cut_reported = true;
-            let _ = events.send(News::Remark(format!(
+        if self.sources.is_at_file_limit() && !self.has_reported_file_limit {
+            self.has_reported_file_limit = true;
+            let _ = events.send(DevSessionEvent::Note(format!(
                 "{} has more than {FILES_MAX} files: changes in the others are not noticed",
                 self.project.name()
             )));
         }
     }
 
-    fn take(&mut self, decision: Next, events: &Sender<News>) {
+    fn apply_decision(&mut self, decision: RebuildDecision, events: &Sender<DevSessionEvent>) {
         match decision {
-            Next::Rest => {}
-            Next::Build => self.dirty = true,
-            Next::BuildIn(backoff, files) => {
-                self.again_at = Some(clock::monotonic() + backoff);
+            RebuildDecision::NoBuild => {}
+            RebuildDecision::BuildNow => self.needs_build = true,
+            RebuildDecision::BuildAfter(backoff, files) => {
+                self.rebuild_at = Some(clock::monotonic() + backoff);
                 self.report_backoff(&files, events);
             }
         }
@@ -81,16 +81,16 @@ impl Watched {
 
     /// Names the files that change with every build. Each file is reported only once, as the output
     /// may be redirected to that file.
-    fn report_backoff(&mut self, files: &[PathBuf], events: &Sender<News>) {
+    fn report_backoff(&mut self, files: &[PathBuf], events: &Sender<DevSessionEvent>) {
         let mut names = Vec::new();
         for file in files {
-            if self.named.insert(file.clone()) {
+            if self.reported_files.insert(file.clone()) {
                 names.push(file.display().to_string());
             }
         }
 
         if !names.is_empty() {
-            let _ = events.send(News::Remark(format!(
+            let _ = events.send(DevSessionEvent::Note(format!(
                 "{} changes with every build: builds for it alone become less and less frequent",
                 names.join(", ")
             )));
@@ -99,115 +99,121 @@ impl Watched {
 }
 
 /// Builds each project now and whenever its sources change, until `stop` is set.
-pub(super) fn run(
-    projects: Vec<Project>,
-    mut install_dir: HandlersFolder,
-    stop: &BuildStop,
-    last_output: &Said,
-    events: &Sender<News>,
+pub(super) fn run_build_loop(
+    projects: Vec<HandlerProject>,
+    mut install_dir: DevHandlersDirectory,
+    stop: &BuildCanceller,
+    last_output: &LastOutputTime,
+    events: &Sender<DevSessionEvent>,
 ) {
-    let mut projects: Vec<Watched> = projects.into_iter().map(Watched::new).collect();
-    let mut watcher = Watch::new();
+    let mut projects: Vec<WatchedProject> = projects.into_iter().map(WatchedProject::new).collect();
+    let mut watcher = SourceDirectoryWatcher::new();
 
     scan_all(&mut projects, last_output, events);
-    watcher.follow(source_dirs(&projects));
+    watcher.set_directories(source_dirs(&projects));
     // Finds files that were saved before the watch began.
     scan_all(&mut projects, last_output, events);
 
     while !stop.is_stopped() {
         build_changed(&mut projects, &mut install_dir, stop, events);
 
-        watcher.follow(source_dirs(&projects));
-        if let Some(error) = watcher.new_trouble() {
-            let _ = events.send(News::Remark(format!(
+        watcher.set_directories(source_dirs(&projects));
+        if let Some(error) = watcher.take_unreported_error() {
+            let _ = events.send(DevSessionEvent::Note(format!(
                 "no file events for some directories ({error}): scanning them every half second"
             )));
         }
 
-        while !stop.is_stopped() && !projects.iter().any(|project| project.dirty) {
-            if watcher.wait() {
+        while !stop.is_stopped() && !projects.iter().any(|project| project.needs_build) {
+            if watcher.wait_for_change() {
                 scan_all(&mut projects, last_output, events);
-                watcher.follow(source_dirs(&projects));
+                watcher.set_directories(source_dirs(&projects));
             }
         }
     }
 }
 
-fn scan_all(projects: &mut [Watched], last_output: &Said, events: &Sender<News>) {
+fn scan_all(
+    projects: &mut [WatchedProject],
+    last_output: &LastOutputTime,
+    events: &Sender<DevSessionEvent>,
+) {
     for project in projects {
-        project.look(last_output, events);
+        project.scan(last_output, events);
     }
 }
 
-fn source_dirs(projects: &[Watched]) -> impl Iterator<Item = &PathBuf> {
+fn source_dirs(projects: &[WatchedProject]) -> impl Iterator<Item = &PathBuf> {
     projects
         .iter()
-        .flat_map(|project| project.sources.folders())
+        .flat_map(|project| project.sources.directories())
 }
 
 /// Builds each project that needs it, and scans all projects after each build.
 fn build_changed(
-    projects: &mut [Watched],
-    install_dir: &mut HandlersFolder,
-    stop: &BuildStop,
-    events: &Sender<News>,
+    projects: &mut [WatchedProject],
+    install_dir: &mut DevHandlersDirectory,
+    stop: &BuildCanceller,
+    events: &Sender<DevSessionEvent>,
 ) {
     for index in 0..projects.len() {
-        if !projects[index].dirty {
+        if !projects[index].needs_build {
             continue;
         }
-        let Some(finished) = build(index, &mut projects[index], install_dir, stop, events) else {
+        let Some(finished) =
+            build_and_install(index, &mut projects[index], install_dir, stop, events)
+        else {
             continue;
         };
 
         // The build may have written into other projects too.
         for (other_index, project) in projects.iter_mut().enumerate() {
             let is_own_build = other_index == index;
-            let decision = project.sources.look_after_build(finished, is_own_build);
-            project.take(decision, events);
+            let decision = project.sources.scan_after_build(finished, is_own_build);
+            project.apply_decision(decision, events);
         }
     }
 }
 
 /// Builds a project and installs its modules. `None` if the build was stopped.
-fn build(
+fn build_and_install(
     index: usize,
-    watched: &mut Watched,
-    install_dir: &mut HandlersFolder,
-    stop: &BuildStop,
-    events: &Sender<News>,
-) -> Option<LastBuild> {
+    watched: &mut WatchedProject,
+    install_dir: &mut DevHandlersDirectory,
+    stop: &BuildCanceller,
+    events: &Sender<DevSessionEvent>,
+) -> Option<FinishedBuild> {
     let project = watched.project.name();
-    let _ = events.send(News::Building {
+    let _ = events.send(DevSessionEvent::Building {
         project: project.clone(),
         tool: watched.project.tool_name(),
     });
-    watched.dirty = false;
-    watched.again_at = None;
+    watched.needs_build = false;
+    watched.rebuild_at = None;
 
     let started = clock::monotonic();
     let built = watched.project.build(stop);
     let ended_at = clock::monotonic();
-    let build_ms = ms_of_us(ended_at.duration_since(started).as_micros() as u64);
+    let build_ms = micros_to_millis(ended_at.duration_since(started).as_micros() as u64);
 
     let installed = match built {
         Ok(artifacts) => install_if_complete(index, &artifacts, install_dir),
         Err(BuildError::Stopped) => return None,
         Err(error) => Err(error.to_string()),
     };
-    let finished = LastBuild {
+    let finished = FinishedBuild {
         ended_at,
         failed: installed.is_err(),
-        changed: installed.as_ref().is_ok_and(|changed| !changed.is_empty()),
+        modules_changed: installed.as_ref().is_ok_and(|changed| !changed.is_empty()),
     };
 
     let event = match installed {
-        Ok(changed) => News::Built {
+        Ok(changed) => DevSessionEvent::Built {
             project,
             build_ms,
             changed,
         },
-        Err(error) => News::NotBuilt { project, error },
+        Err(error) => DevSessionEvent::BuildFailed { project, error },
     };
     let _ = events.send(event);
     Some(finished)
@@ -216,8 +222,8 @@ fn build(
 /// Installs the artifacts, unless one is still being written. Returns the names of changed files.
 fn install_if_complete(
     project_index: usize,
-    artifacts: &[Artifact],
-    install_dir: &mut HandlersFolder,
+    artifacts: &[HandlerArtifact],
+    install_dir: &mut DevHandlersDirectory,
 ) -> Result<Vec<String>, String> {
     let mut files = artifacts
         .iter()

@@ -7,22 +7,22 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use hourhand_commands::local::load::Artifact;
-use hourhand_sandbox::Format;
+use hourhand_commands::local::load::HandlerArtifact;
+use hourhand_sandbox::HandlerFileFormat;
 
 /// The file that a session locks in its directory.
-const SESSION: &str = ".session";
+const SESSION_LOCK_FILE: &str = ".session";
 /// Most sessions in one working directory.
 const SESSIONS_MAX: u32 = 100;
 /// The runner loads a file of this age at once. It waits a while for further writes to a new one.
-const BACKDATED: Duration = Duration::from_secs(10);
+const BACKDATE_BY: Duration = Duration::from_secs(10);
 
 /// Takes a handlers directory below `parent` for this session, and creates it if necessary. Returns
 /// the lock file too: while it is open, no other session takes the directory.
 ///
 /// # Errors
 /// When no directory can be created or locked.
-pub(super) fn own_folder(parent: &Path) -> io::Result<(PathBuf, File)> {
+pub(super) fn lock_session_dir(parent: &Path) -> io::Result<(PathBuf, File)> {
     for number in 1..=SESSIONS_MAX {
         let name = if number == 1 {
             "handlers".to_owned()
@@ -32,7 +32,7 @@ pub(super) fn own_folder(parent: &Path) -> io::Result<(PathBuf, File)> {
         let dir = parent.join(name);
         fs::create_dir_all(&dir)?;
 
-        let lock = File::create(dir.join(SESSION))?;
+        let lock = File::create(dir.join(SESSION_LOCK_FILE))?;
         match lock.try_lock() {
             Ok(()) => return Ok((dir, lock)),
             Err(TryLockError::WouldBlock) => {}
@@ -47,30 +47,30 @@ pub(super) fn own_folder(parent: &Path) -> io::Result<(PathBuf, File)> {
 
 /// The handlers directory of this session.
 #[derive(Debug)]
-pub(super) struct HandlersFolder {
+pub(super) struct DevHandlersDirectory {
     dir: PathBuf,
     /// The lock, held by this session.
     lock: File,
     /// The installed files, by the index of their project.
-    files: BTreeMap<usize, BTreeSet<PathBuf>>,
-    projects: usize,
+    files_by_project: BTreeMap<usize, BTreeSet<PathBuf>>,
+    project_count: usize,
 }
 
-impl HandlersFolder {
+impl DevHandlersDirectory {
     /// An existing directory for this many projects.
     pub(super) fn new(dir: PathBuf, lock: File, project_count: usize) -> Self {
         Self {
             dir,
             lock,
-            files: BTreeMap::new(),
-            projects: project_count,
+            files_by_project: BTreeMap::new(),
+            project_count,
         }
     }
 
     /// Creates and locks the directory again if it was deleted. Fails if another session has taken it since.
-    fn keep(&mut self) -> io::Result<()> {
+    fn recreate_if_deleted(&mut self) -> io::Result<()> {
         let file_id = |metadata: fs::Metadata| (metadata.dev(), metadata.ino());
-        let path = self.dir.join(SESSION);
+        let path = self.dir.join(SESSION_LOCK_FILE);
         let file_at_path = fs::metadata(&path).map(file_id).ok();
         let locked_file = file_id(self.lock.metadata()?);
         if file_at_path == Some(locked_file) {
@@ -97,21 +97,22 @@ impl HandlersFolder {
     pub(super) fn install(
         &mut self,
         project_index: usize,
-        artifacts: &[Artifact],
+        artifacts: &[HandlerArtifact],
     ) -> io::Result<Vec<String>> {
         let mut files = BTreeSet::new();
         let mut changed = Vec::new();
-        self.keep()?;
+        self.recreate_if_deleted()?;
 
         for artifact in artifacts {
             let stem = artifact.stem();
-            let format = Format::of_file(&artifact.module).unwrap_or(Format::Wasm);
+            let format =
+                HandlerFileFormat::from_path(&artifact.module).unwrap_or(HandlerFileFormat::Wasm);
             let name = format.file_name(&stem);
             let module = self.dir.join(&name);
             let manifest = self.dir.join(format!("{stem}.toml"));
 
             let is_of_other_project = self
-                .files
+                .files_by_project
                 .iter()
                 .any(|(owner, owned)| *owner != project_index && owned.contains(&module));
             if is_of_other_project || files.contains(&module) {
@@ -122,23 +123,26 @@ impl HandlersFolder {
 
             // The manifest first, so that a new module never gets the grants of the old one.
             if let Some(source) = &artifact.manifest {
-                if put(source, &manifest)? {
+                if copy_if_changed(source, &manifest)? {
                     changed.push(format!("{stem}.toml"));
                 }
                 files.insert(manifest);
             }
-            if put(&artifact.module, &module)? {
+            if copy_if_changed(&artifact.module, &module)? {
                 changed.push(name);
             }
             files.insert(module);
         }
 
-        let previous_files = self.files.insert(project_index, files).unwrap_or_default();
-        for obsolete in previous_files.difference(&self.files[&project_index]) {
-            remove(obsolete)?;
+        let previous_files = self
+            .files_by_project
+            .insert(project_index, files)
+            .unwrap_or_default();
+        for obsolete in previous_files.difference(&self.files_by_project[&project_index]) {
+            remove_if_present(obsolete)?;
         }
 
-        let are_all_installed = self.files.len() == self.projects;
+        let are_all_installed = self.files_by_project.len() == self.project_count;
         if are_all_installed {
             self.remove_old_handlers()?;
         }
@@ -149,9 +153,12 @@ impl HandlersFolder {
     fn remove_old_handlers(&self) -> io::Result<()> {
         for entry in fs::read_dir(&self.dir)? {
             let path = entry?.path();
-            let is_built = self.files.values().any(|files| files.contains(&path));
-            if Format::of_file(&path).is_some() && !is_built {
-                remove(&path)?;
+            let is_built = self
+                .files_by_project
+                .values()
+                .any(|files| files.contains(&path));
+            if HandlerFileFormat::from_path(&path).is_some() && !is_built {
+                remove_if_present(&path)?;
             }
         }
         Ok(())
@@ -159,7 +166,7 @@ impl HandlersFolder {
 }
 
 /// Installs a file by a rename. False if the target is already the same.
-fn put(source: &Path, target: &Path) -> io::Result<bool> {
+fn copy_if_changed(source: &Path, target: &Path) -> io::Result<bool> {
     let with_path =
         |error: io::Error| io::Error::new(error.kind(), format!("{}: {error}", source.display()));
     let bytes = fs::read(source).map_err(with_path)?;
@@ -172,12 +179,12 @@ fn put(source: &Path, target: &Path) -> io::Result<bool> {
     fs::write(&staged, &bytes)?;
 
     let file = File::options().write(true).open(&staged)?;
-    file.set_modified(file.metadata()?.modified()? - BACKDATED)?;
+    file.set_modified(file.metadata()?.modified()? - BACKDATE_BY)?;
     fs::rename(&staged, target)?;
     Ok(true)
 }
 
-fn remove(path: &Path) -> io::Result<()> {
+fn remove_if_present(path: &Path) -> io::Result<()> {
     match fs::remove_file(path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
         result => result,
@@ -188,7 +195,7 @@ fn remove(path: &Path) -> io::Result<()> {
 mod tests {
     use super::*;
 
-    fn names(dir: &Path) -> Vec<String> {
+    fn file_names(dir: &Path) -> Vec<String> {
         let entries = fs::read_dir(dir).expect("a folder");
         let mut names: Vec<String> = entries
             .map(|entry| {
@@ -198,27 +205,27 @@ mod tests {
                     .to_string_lossy()
                     .into_owned()
             })
-            .filter(|name| name != SESSION)
+            .filter(|name| name != SESSION_LOCK_FILE)
             .collect();
         names.sort();
         names
     }
 
     #[test]
-    fn each_session_has_a_folder_of_its_own_and_the_next_one_takes_what_is_free() {
+    fn each_session_locks_the_first_free_directory() {
         let dir = tempfile::tempdir().expect("a folder");
-        let (first, lock) = own_folder(dir.path()).expect("a folder");
-        let (second, _other) = own_folder(dir.path()).expect("a folder");
+        let (first, lock) = lock_session_dir(dir.path()).expect("a folder");
+        let (second, _other) = lock_session_dir(dir.path()).expect("a folder");
         assert_eq!(
             (first.as_path(), second),
             (&*dir.path().join("handlers"), dir.path().join("handlers-2"))
         );
         drop(lock);
-        assert_eq!(own_folder(dir.path()).expect("a folder").0, first);
+        assert_eq!(lock_session_dir(dir.path()).expect("a folder").0, first);
     }
 
     #[test]
-    fn the_folder_holds_what_the_projects_have_built_last() {
+    fn the_directory_holds_only_the_latest_build_of_each_project() {
         let dir = tempfile::tempdir().expect("a folder");
         let path_of = |name: &str| dir.path().join(name);
         let handlers = path_of("handlers");
@@ -231,9 +238,9 @@ mod tests {
         ] {
             fs::write(path_of(name), text).expect("a file");
         }
-        let artifact = |name: &str| Artifact::with_manifest_in(path_of(name), dir.path());
-        let lock = File::create(handlers.join(SESSION)).expect("a lock");
-        let mut install_dir = HandlersFolder::new(handlers.clone(), lock, 2);
+        let artifact = |name: &str| HandlerArtifact::with_manifest_in(path_of(name), dir.path());
+        let lock = File::create(handlers.join(SESSION_LOCK_FILE)).expect("a lock");
+        let mut install_dir = DevHandlersDirectory::new(handlers.clone(), lock, 2);
 
         assert_eq!(
             install_dir
@@ -242,7 +249,7 @@ mod tests {
             ["a.toml", "a.wasm"]
         );
         assert_eq!(
-            names(&handlers),
+            file_names(&handlers),
             ["a.toml", "a.wasm", "old.wasm"],
             "the second project may have made it"
         );
@@ -253,7 +260,7 @@ mod tests {
                 .expect("installed"),
             ["b.wasm"]
         );
-        assert_eq!(names(&handlers), ["a.toml", "a.wasm", "b.wasm"]);
+        assert_eq!(file_names(&handlers), ["a.toml", "a.wasm", "b.wasm"]);
 
         assert_eq!(
             install_dir
@@ -270,7 +277,7 @@ mod tests {
                 .expect("installed"),
             ["a.wasm"]
         );
-        assert_eq!(names(&handlers), ["a.wasm", "b.wasm"]);
+        assert_eq!(file_names(&handlers), ["a.wasm", "b.wasm"]);
 
         let error = install_dir
             .install(1, &[artifact("a.wasm")])
@@ -284,6 +291,6 @@ mod tests {
             install_dir.install(1, &[]).expect("installed"),
             [] as [String; 0]
         );
-        assert_eq!(names(&handlers), ["a.wasm"]);
+        assert_eq!(file_names(&handlers), ["a.wasm"]);
     }
 }

@@ -3,10 +3,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use hourhand_admin::json::job_out::ms_of_us;
-use hourhand_commands::local::brief;
-use hourhand_commands::local::report::{outcome_parts, outcome_words};
-use hourhand_commands::print::output::{Out, plain};
+use hourhand_admin::json::job_out::micros_to_millis;
+use hourhand_commands::local::report::{describe_outcome, outcome_parts};
+use hourhand_commands::local::truncate_line;
+use hourhand_commands::print::output::{CommandOutput, escape_line};
 use hourhand_core::clock::{Monotonic, monotonic};
 use hourhand_core::outcome::Outcome;
 use hourhand_sandbox::JobLog;
@@ -14,12 +14,12 @@ use hourhand_store::Settlement;
 use serde_json::{Value, json};
 
 /// Most characters of a result on a line.
-const RESULT_SHOWN_MAX: usize = 300;
+const RESULT_CHARS_MAX: usize = 300;
 
 /// An event of a build, of the runner or of stdin, for the user to see.
-pub(super) enum News {
+pub(super) enum DevSessionEvent {
     /// A note for the user.
-    Remark(String),
+    Note(String),
     /// A build has started.
     Building {
         project: String,
@@ -32,36 +32,36 @@ pub(super) enum News {
         changed: Vec<String>,
     },
     /// A build has failed, or its modules could not be installed.
-    NotBuilt {
+    BuildFailed {
         project: String,
         error: String,
     },
     /// The current handlers.
-    Serving(Vec<Served>),
+    HandlersChanged(Vec<HandlerLoadStatus>),
     /// A job from stdin was enqueued.
     Enqueued {
         id: String,
         kind: String,
         served: bool,
     },
-    Begun(Begun),
-    Ended(Box<Settlement>),
-    Over,
+    AttemptStarted(StartedAttempt),
+    AttemptEnded(Box<Settlement>),
+    RunnerEnded,
 }
 
 /// A handler for a kind.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Served {
+pub(super) struct HandlerLoadStatus {
     pub(super) kind: String,
     /// The first 12 digits of the module's hash.
-    pub(super) handler: String,
+    pub(super) short_hash: String,
     /// Why the handler does not load.
     pub(super) error: Option<String>,
 }
 
-pub(super) struct Begun {
-    pub(super) token: u64,
-    pub(super) id: String,
+pub(super) struct StartedAttempt {
+    pub(super) lease_token: u64,
+    pub(super) job_id: String,
     pub(super) kind: String,
     pub(super) number: u32,
     pub(super) max_attempts: u32,
@@ -69,10 +69,10 @@ pub(super) struct Begun {
 }
 
 /// A running attempt, and how much of its log was printed.
-struct Running {
-    begun: Begun,
-    version: u64,
-    shown: usize,
+struct AttemptLogCursor {
+    attempt: StartedAttempt,
+    printed_version: u64,
+    printed_bytes: usize,
 }
 
 /// Whether an attempt may still append to its log.
@@ -83,72 +83,77 @@ enum LogCompleteness {
 }
 
 /// Prints the events.
-pub(super) struct Screen<'a> {
-    out: &'a mut Out,
+pub(super) struct DevEventPrinter<'a> {
+    out: &'a mut CommandOutput,
     /// The running attempts, by lease token.
-    running: BTreeMap<u64, Running>,
-    serving: Vec<Served>,
+    running: BTreeMap<u64, AttemptLogCursor>,
+    handlers: Vec<HandlerLoadStatus>,
     /// When the last changed module was installed.
-    installed: Option<Monotonic>,
+    last_installed_at: Option<Monotonic>,
 }
 
-impl<'a> Screen<'a> {
-    pub(super) fn new(out: &'a mut Out) -> Self {
+impl<'a> DevEventPrinter<'a> {
+    pub(super) fn new(out: &'a mut CommandOutput) -> Self {
         Self {
             out,
             running: BTreeMap::new(),
-            serving: Vec::new(),
-            installed: None,
+            handlers: Vec::new(),
+            last_installed_at: None,
         }
     }
 
     /// Prints `text`, or with `--json` the `value`.
-    fn say(&mut self, text: &str, value: &Value) {
-        self.out.answer(value, text);
+    fn print_line(&mut self, text: &str, value: &Value) {
+        self.out.json_or_text(value, text);
     }
 
     pub(super) fn flush(&mut self) {
         self.out.flush();
     }
 
-    pub(super) fn show(&mut self, event: News) {
+    pub(super) fn print_event(&mut self, event: DevSessionEvent) {
         match event {
-            News::Remark(text) => {
-                self.say(&plain(&text), &json!({"event": "remark", "message": text}))
-            }
-            News::Building { project, tool } => {
+            DevSessionEvent::Note(text) => self.print_line(
+                &escape_line(&text),
+                &json!({"event": "remark", "message": text}),
+            ),
+            DevSessionEvent::Building { project, tool } => {
                 let value = json!({"event": "building", "project": project, "tool": tool});
-                let text = format!("{}: building with {tool}", plain(&project));
-                self.say(&text, &value);
+                let text = format!("{}: building with {tool}", escape_line(&project));
+                self.print_line(&text, &value);
             }
-            News::Built {
+            DevSessionEvent::Built {
                 project,
                 build_ms,
                 changed,
             } => self.print_built(&project, build_ms, &changed),
-            News::NotBuilt { project, error } => {
+            DevSessionEvent::BuildFailed { project, error } => {
                 let value = json!({"event": "not_built", "project": project, "error": error});
-                let serves = if self.serving.is_empty() {
+                let serves = if self.handlers.is_empty() {
                     ""
                 } else {
                     "; the old modules keep serving"
                 };
-                let text = format!("{}: NOT BUILT: {}{serves}", plain(&project), plain(&error));
-                self.say(&text, &value);
+                let text = format!(
+                    "{}: NOT BUILT: {}{serves}",
+                    escape_line(&project),
+                    escape_line(&error)
+                );
+                self.print_line(&text, &value);
             }
-            News::Serving(handlers) => self.serving(handlers),
-            News::Enqueued { id, kind, served } => {
+            DevSessionEvent::HandlersChanged(handlers) => self.print_handler_changes(handlers),
+            DevSessionEvent::Enqueued { id, kind, served } => {
                 let value = json!({"event": "enqueued", "id": id, "kind": kind, "served": served});
                 let unserved = if served {
                     ""
                 } else {
                     ": it waits, as no handler serves its kind yet"
                 };
-                self.say(&format!("{id} {kind} enqueued{unserved}"), &value);
+                self.print_line(&format!("{id} {kind} enqueued{unserved}"), &value);
             }
-            News::Begun(attempt) => self.print_attempt_start(attempt),
-            News::Ended(settlement) => self.ended(&settlement),
-            News::Over => {}
+            DevSessionEvent::AttemptStarted(attempt) => self.print_attempt_start(attempt),
+            DevSessionEvent::AttemptEnded(settlement) => self.print_attempt_end(&settlement),
+            DevSessionEvent::RunnerEnded => {}
         }
     }
 
@@ -156,54 +161,55 @@ impl<'a> Screen<'a> {
         let files = if changed.is_empty() {
             "nothing new".to_owned()
         } else {
-            self.installed = Some(monotonic());
+            self.last_installed_at = Some(monotonic());
             changed.join(", ")
         };
 
         let seconds = build_ms / 1_000.0;
-        let text = format!("{}: built in {seconds:.2} s: {files}", plain(project));
+        let text = format!("{}: built in {seconds:.2} s: {files}", escape_line(project));
         let value =
             json!({"event": "built", "project": project, "build_ms": build_ms, "changed": changed});
-        self.say(&text, &value);
+        self.print_line(&text, &value);
     }
 
     /// Prints that an attempt has started, and begins to follow its log.
-    fn print_attempt_start(&mut self, attempt: Begun) {
+    fn print_attempt_start(&mut self, attempt: StartedAttempt) {
         let value = json!({
             "event": "began",
-            "id": attempt.id,
+            "id": attempt.job_id,
             "kind": attempt.kind,
             "attempt": attempt.number,
             "max_attempts": attempt.max_attempts,
         });
         let text = format!(
             "{} {} attempt {} of {}",
-            plain(&attempt.id),
+            escape_line(&attempt.job_id),
             attempt.kind,
             attempt.number,
             attempt.max_attempts
         );
-        self.say(&text, &value);
+        self.print_line(&text, &value);
 
-        let cursor = Running {
-            begun: attempt,
-            version: 0,
-            shown: 0,
+        let cursor = AttemptLogCursor {
+            attempt,
+            printed_version: 0,
+            printed_bytes: 0,
         };
-        self.running.insert(cursor.begun.token, cursor);
+        self.running.insert(cursor.attempt.lease_token, cursor);
     }
 
     /// Prints the handlers that are new, changed or gone since the last call.
-    fn serving(&mut self, current: Vec<Served>) {
-        let previous = std::mem::replace(&mut self.serving, current.clone());
-        let since_install_ms = self.installed.map(|installed_at| {
-            ms_of_us(monotonic().duration_since(installed_at).as_micros() as u64)
+    fn print_handler_changes(&mut self, current: Vec<HandlerLoadStatus>) {
+        let previous = std::mem::replace(&mut self.handlers, current.clone());
+        let since_install_ms = self.last_installed_at.map(|installed_at| {
+            micros_to_millis(monotonic().duration_since(installed_at).as_micros() as u64)
         });
 
         for handler in &current {
             // If one of two files with the same kind was broken and is gone, the other is reported
             // again.
-            let is_broken = |other: &Served| other.kind == handler.kind && other.error.is_some();
+            let is_broken =
+                |other: &HandlerLoadStatus| other.kind == handler.kind && other.error.is_some();
             let is_repaired = previous.iter().any(is_broken) && !current.iter().any(is_broken);
             if !previous.contains(handler) || is_repaired {
                 self.print_handler_status(handler, since_install_ms);
@@ -215,77 +221,83 @@ impl<'a> Screen<'a> {
         for kind in previous_kinds {
             if !current.iter().any(|handler| handler.kind == kind) {
                 let value = json!({"event": "gone", "kind": kind});
-                self.say(&format!("{} is no longer served", plain(kind)), &value);
+                self.print_line(
+                    &format!("{} is no longer served", escape_line(kind)),
+                    &value,
+                );
             }
         }
     }
 
-    fn print_handler_status(&mut self, status: &Served, since_install_ms: Option<f64>) {
+    fn print_handler_status(&mut self, status: &HandlerLoadStatus, since_install_ms: Option<f64>) {
         let kind = &status.kind;
         let text = match &status.error {
-            Some(error) => format!("{}: NOT LOADED: {}", plain(kind), plain(error)),
-            None => format!("{kind} is served by {}", status.handler),
+            Some(error) => format!("{}: NOT LOADED: {}", escape_line(kind), escape_line(error)),
+            None => format!("{kind} is served by {}", status.short_hash),
         };
 
         let value = json!({
             "event": if status.error.is_some() { "broken" } else { "serving" },
             "kind": kind,
-            "handler": status.handler,
+            "handler": status.short_hash,
             "error": status.error,
             "after_ms": since_install_ms,
         });
-        self.say(&text, &value);
+        self.print_line(&text, &value);
     }
 
     /// Prints new log lines of running jobs.
-    pub(super) fn show_logs(&mut self) {
+    pub(super) fn print_new_log_lines(&mut self) {
         let mut running = std::mem::take(&mut self.running);
         for cursor in running.values_mut() {
-            self.show_log(cursor, LogCompleteness::Growing);
+            self.print_log(cursor, LogCompleteness::Growing);
         }
         self.running = running;
     }
 
     /// Prints the lines that an attempt has logged since the last call.
-    fn show_log(&mut self, cursor: &mut Running, completeness: LogCompleteness) {
-        let version = cursor.begun.log.version();
-        if version == cursor.version && completeness == LogCompleteness::Growing {
+    fn print_log(&mut self, cursor: &mut AttemptLogCursor, completeness: LogCompleteness) {
+        let version = cursor.attempt.log.version();
+        if version == cursor.printed_version && completeness == LogCompleteness::Growing {
             return;
         }
 
-        let text = cursor.begun.log.text();
+        let text = cursor.attempt.log.text();
         // The log was truncated in the middle, so the offset is invalid: print it again from the start.
-        if !text.is_char_boundary(cursor.shown) || text.len() < cursor.shown {
-            cursor.shown = 0;
+        if !text.is_char_boundary(cursor.printed_bytes) || text.len() < cursor.printed_bytes {
+            cursor.printed_bytes = 0;
         }
-        let unprinted = &text[cursor.shown..];
+        let unprinted = &text[cursor.printed_bytes..];
         let printable_bytes = match completeness {
             LogCompleteness::Complete => unprinted.len(),
             // The last line may be incomplete.
             LogCompleteness::Growing => unprinted.rfind('\n').map_or(0, |newline| newline + 1),
         };
 
-        let id = &cursor.begun.id;
-        let kind = &cursor.begun.kind;
+        let id = &cursor.attempt.job_id;
+        let kind = &cursor.attempt.kind;
         for line in unprinted[..printable_bytes].lines() {
             let value = json!({"event": "log", "id": id, "kind": kind, "line": line});
-            self.say(&format!("{} | {}", plain(id), plain(line)), &value);
+            self.print_line(
+                &format!("{} | {}", escape_line(id), escape_line(line)),
+                &value,
+            );
         }
 
-        cursor.shown += printable_bytes;
-        cursor.version = version;
+        cursor.printed_bytes += printable_bytes;
+        cursor.printed_version = version;
     }
 
-    fn ended(&mut self, settlement: &Settlement) {
+    fn print_attempt_end(&mut self, settlement: &Settlement) {
         let Some(mut cursor) = self.running.remove(&settlement.lease.token) else {
             return;
         };
-        self.show_log(&mut cursor, LogCompleteness::Complete);
+        self.print_log(&mut cursor, LogCompleteness::Complete);
 
-        let attempt = &cursor.begun;
+        let attempt = &cursor.attempt;
         let metadata = settlement.run.as_ref();
-        let duration_ms = metadata.map(|metadata| ms_of_us(metadata.duration_us));
-        let lateness_ms = metadata.map(|metadata| ms_of_us(metadata.lateness_us));
+        let duration_ms = metadata.map(|metadata| micros_to_millis(metadata.duration_us));
+        let lateness_ms = metadata.map(|metadata| micros_to_millis(metadata.lateness_us));
         let (reason, message, delay_ms) = outcome_parts(&settlement.outcome);
         let result = match &settlement.outcome {
             Outcome::Completed { result } => result.as_deref().map(String::from_utf8_lossy),
@@ -293,7 +305,7 @@ impl<'a> Screen<'a> {
         };
         let value = json!({
             "event": "ended",
-            "id": attempt.id,
+            "id": attempt.job_id,
             "kind": attempt.kind,
             "attempt": attempt.number,
             "handler": metadata.map(|metadata| metadata.handler.as_str()),
@@ -309,15 +321,15 @@ impl<'a> Screen<'a> {
 
         let outcome = match settlement.step() {
             Some(step) if settlement.is_step() => step.to_string(),
-            _ => outcome_words(&settlement.outcome),
+            _ => describe_outcome(&settlement.outcome),
         };
-        let mut text = format!("{} {outcome}", plain(&attempt.id));
+        let mut text = format!("{} {outcome}", escape_line(&attempt.job_id));
         if let (Some(duration), Some(lateness)) = (duration_ms, lateness_ms) {
             text.push_str(&format!(" ({duration:.3} ms, {lateness:.3} ms late)"));
         }
         if let Some(result) = result {
-            text.push_str(&format!(": {}", brief(&result, RESULT_SHOWN_MAX)));
+            text.push_str(&format!(": {}", truncate_line(&result, RESULT_CHARS_MAX)));
         }
-        self.say(&text, &value);
+        self.print_line(&text, &value);
     }
 }

@@ -13,10 +13,10 @@ use hourhand_core::clock::Monotonic;
 mod files;
 
 pub(super) use files::FILES_MAX;
-use files::Files;
+use files::SourceFileScanner;
 
 /// A file that changes this soon after a build may have been written by the build, or may be the log of this command.
-const ECHO: Duration = Duration::from_secs(1);
+const SIDE_EFFECT_WINDOW: Duration = Duration::from_secs(1);
 /// How many builds in a row start without backoff for a file that changes with each build.
 const IMMEDIATE_BUILDS_IF_MODULES_SAME: u32 = 1;
 const IMMEDIATE_BUILDS_IF_MODULES_CHANGED: u32 = 8;
@@ -24,153 +24,163 @@ const IMMEDIATE_BUILDS_IF_MODULES_CHANGED: u32 = 8;
 /// changed it back.
 const REWRITES_MAX: u32 = 2;
 /// The first and the longest pause before a build. It doubles each time.
-const PAUSE: Duration = Duration::from_secs(2);
-const PAUSE_MAX: Duration = Duration::from_secs(3_600);
+const BACKOFF_MIN: Duration = Duration::from_secs(2);
+const BACKOFF_MAX: Duration = Duration::from_secs(3_600);
 /// Keeps the backoff's factor from overflowing.
 const DOUBLINGS_MAX: u32 = 20;
 
 /// The files of one project, and which of them changed with builds.
 #[derive(Debug)]
-pub(super) struct Sources {
-    files: Files,
+pub(super) struct SourceChangeTracker {
+    files: SourceFileScanner,
     /// Files that changed during or right after builds, each with the number of such builds in a row.
-    suspects: BTreeMap<PathBuf, u32>,
+    change_streaks: BTreeMap<PathBuf, u32>,
     /// Files that changed right after the last build.
-    echoes: BTreeSet<PathBuf>,
+    changed_after_build: BTreeSet<PathBuf>,
     /// Files that were rewritten with the same contents during builds of this project, and the number of builds in a
     /// row.
-    rewritten: BTreeMap<PathBuf, u32>,
-    last_build: Option<LastBuild>,
+    rewrite_streaks: BTreeMap<PathBuf, u32>,
+    last_build: Option<FinishedBuild>,
     /// Whether the last build of this project failed.
-    failed: bool,
+    own_build_failed: bool,
 }
 
 /// How the last build of any project ended.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct LastBuild {
+pub(super) struct FinishedBuild {
     pub(super) ended_at: Monotonic,
     pub(super) failed: bool,
-    pub(super) changed: bool,
+    pub(super) modules_changed: bool,
 }
 
 /// What to do about the changes.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) enum Next {
-    Rest,
-    Build,
+pub(super) enum RebuildDecision {
+    NoBuild,
+    BuildNow,
     /// Build after this pause, as these files change with every build.
-    BuildIn(Duration, Vec<PathBuf>),
+    BuildAfter(Duration, Vec<PathBuf>),
 }
 
-impl Sources {
+impl SourceChangeTracker {
     /// Starts with no known files: the first scan reports all files as changed.
     pub(super) fn new(root: PathBuf) -> Self {
         Self {
-            files: Files::new(root),
-            suspects: BTreeMap::new(),
-            echoes: BTreeSet::new(),
-            rewritten: BTreeMap::new(),
+            files: SourceFileScanner::new(root),
+            change_streaks: BTreeMap::new(),
+            changed_after_build: BTreeSet::new(),
+            rewrite_streaks: BTreeMap::new(),
             last_build: None,
-            failed: false,
+            own_build_failed: false,
         }
     }
 
     /// Scans for changes while no build runs. The output of `dev` may go to a file among the
     /// sources, so `last_output_at` counts like the end of a build.
-    pub(super) fn look(&mut self, now: Monotonic, last_output_at: Option<Monotonic>) -> Next {
-        let changes = self.files.changes();
+    pub(super) fn scan(
+        &mut self,
+        now: Monotonic,
+        last_output_at: Option<Monotonic>,
+    ) -> RebuildDecision {
+        let changes = self.files.rescan();
         // After a failed build, a file saved without changes asks for another attempt.
-        if self.failed && !changes.rewritten.is_empty() {
-            return Next::Build;
+        if self.own_build_failed && !changes.rewritten.is_empty() {
+            return RebuildDecision::BuildNow;
         }
 
         let build_ended_at = self.last_build.map(|build| build.ended_at);
         let last_activity = build_ended_at.max(last_output_at);
-        let may_be_side_effect =
-            last_activity.is_some_and(|time| now.saturating_duration_since(time) < ECHO);
+        let may_be_side_effect = last_activity
+            .is_some_and(|time| now.saturating_duration_since(time) < SIDE_EFFECT_WINDOW);
         if may_be_side_effect {
-            self.echoes.extend(changes.other.iter().cloned());
-            return self.suspect(changes.other);
+            self.changed_after_build
+                .extend(changes.modified.iter().cloned());
+            return self.decide_with_backoff(changes.modified);
         }
 
-        self.suspects
-            .retain(|path, _| !changes.other.contains(path));
-        if changes.other.is_empty() {
-            Next::Rest
+        self.change_streaks
+            .retain(|path, _| !changes.modified.contains(path));
+        if changes.modified.is_empty() {
+            RebuildDecision::NoBuild
         } else {
-            Next::Build
+            RebuildDecision::BuildNow
         }
     }
 
     /// Scans for changes after a build of any project, as files may have been saved meanwhile.
-    pub(super) fn look_after_build(&mut self, build: LastBuild, is_own_build: bool) -> Next {
+    pub(super) fn scan_after_build(
+        &mut self,
+        build: FinishedBuild,
+        is_own_build: bool,
+    ) -> RebuildDecision {
         // The first build of cargo or npm writes a lock file.
         let is_lock_file = |path: &PathBuf| {
             path.file_name()
                 .is_some_and(|name| name == "Cargo.lock" || name == "package-lock.json")
         };
         let had_lock_file = self.files.paths().any(is_lock_file);
-        let mut changes = self.files.changes();
+        let mut changes = self.files.rescan();
         if !had_lock_file {
-            changes.other.retain(|path| !is_lock_file(path));
+            changes.modified.retain(|path| !is_lock_file(path));
         }
 
         self.last_build = Some(build);
-        let changed_after_build = std::mem::take(&mut self.echoes);
-        self.suspects
-            .retain(|path, _| changes.other.contains(path) || changed_after_build.contains(path));
+        let changed_after_build = std::mem::take(&mut self.changed_after_build);
+        self.change_streaks.retain(|path, _| {
+            changes.modified.contains(path) || changed_after_build.contains(path)
+        });
 
         let mut may_be_reverted_edit = false;
         if is_own_build {
-            self.failed = build.failed;
-            let previous_streaks = std::mem::take(&mut self.rewritten);
+            self.own_build_failed = build.failed;
+            let previous_streaks = std::mem::take(&mut self.rewrite_streaks);
             for path in changes.rewritten {
                 let streak = previous_streaks.get(&path).map_or(1, |streak| streak + 1);
                 may_be_reverted_edit |= streak <= REWRITES_MAX;
-                self.rewritten.insert(path, streak);
+                self.rewrite_streaks.insert(path, streak);
             }
         }
 
-        match self.suspect(changes.other) {
-            Next::Rest if may_be_reverted_edit => Next::Build,
+        match self.decide_with_backoff(changes.modified) {
+            RebuildDecision::NoBuild if may_be_reverted_edit => RebuildDecision::BuildNow,
             decision => decision,
         }
     }
 
     /// Counts one more build for each changed file, and decides whether to build now or after a backoff.
-    fn suspect(&mut self, changed: Vec<PathBuf>) -> Next {
+    fn decide_with_backoff(&mut self, changed: Vec<PathBuf>) -> RebuildDecision {
         if changed.is_empty() {
-            return Next::Rest;
+            return RebuildDecision::NoBuild;
         }
 
         let mut shortest_streak = u32::MAX;
         for path in &changed {
-            let streak = self.suspects.entry(path.clone()).or_insert(0);
+            let streak = self.change_streaks.entry(path.clone()).or_insert(0);
             *streak += 1;
             shortest_streak = shortest_streak.min(*streak);
         }
 
         let immediate_builds = match self.last_build {
-            Some(build) if build.changed => IMMEDIATE_BUILDS_IF_MODULES_CHANGED,
+            Some(build) if build.modules_changed => IMMEDIATE_BUILDS_IF_MODULES_CHANGED,
             _ => IMMEDIATE_BUILDS_IF_MODULES_SAME,
         };
         if shortest_streak <= immediate_builds {
-            return Next::Build;
+            return RebuildDecision::BuildNow;
         }
 
         let doublings = (shortest_streak - immediate_builds - 1).min(DOUBLINGS_MAX);
-        let backoff = PAUSE.saturating_mul(1 << doublings);
-        Next::BuildIn(backoff.min(PAUSE_MAX), changed)
+        let backoff = BACKOFF_MIN.saturating_mul(1 << doublings);
+        RebuildDecision::BuildAfter(backoff.min(BACKOFF_MAX), changed)
     }
 
     /// The directories with sources, including that of the project.
-    pub(super) fn folders(&self) -> &BTreeSet<PathBuf> {
-        &self.files.folders
+    pub(super) fn directories(&self) -> &BTreeSet<PathBuf> {
+        &self.files.directories
     }
 
     /// Whether there are more than [`FILES_MAX`] files.
-    pub(super) fn is_cut(&self) -> bool {
-        self.files.is_cut()
+    pub(super) fn is_at_file_limit(&self) -> bool {
+        self.files.is_at_file_limit()
     }
 }
 
@@ -183,16 +193,16 @@ mod tests {
 
     use super::*;
 
-    struct Project {
+    struct TestProject {
         dir: tempfile::TempDir,
-        sources: Sources,
+        sources: SourceChangeTracker,
         now: Monotonic,
     }
 
-    impl Project {
+    impl TestProject {
         fn new() -> Self {
             let dir = tempfile::tempdir().expect("a folder");
-            let sources = Sources::new(dir.path().to_owned());
+            let sources = SourceChangeTracker::new(dir.path().to_owned());
             Self {
                 dir,
                 sources,
@@ -207,28 +217,28 @@ mod tests {
         }
 
         /// Scans for changes long after the last build.
-        fn look(&mut self) -> Next {
+        fn scan(&mut self) -> RebuildDecision {
             self.now += Duration::from_secs(60);
-            self.sources.look(self.now, None)
+            self.sources.scan(self.now, None)
         }
 
-        fn built(&mut self, failed: bool, changed: bool) -> Next {
-            self.sources.look_after_build(
-                LastBuild {
+        fn finish_build(&mut self, failed: bool, changed: bool) -> RebuildDecision {
+            self.sources.scan_after_build(
+                FinishedBuild {
                     ended_at: self.now,
                     failed,
-                    changed,
+                    modules_changed: changed,
                 },
                 true,
             )
         }
 
         /// The seconds until the next build.
-        fn pause(&mut self, changed: bool) -> u64 {
-            match self.built(false, changed) {
-                Next::Rest => panic!("a save would be missed"),
-                Next::Build => 0,
-                Next::BuildIn(pause, files) => {
+        fn backoff_seconds(&mut self, changed: bool) -> u64 {
+            match self.finish_build(false, changed) {
+                RebuildDecision::NoBuild => panic!("a save would be missed"),
+                RebuildDecision::BuildNow => 0,
+                RebuildDecision::BuildAfter(pause, files) => {
                     assert_eq!(files, [self.dir.path().join("stamp.txt")]);
                     pause.as_secs()
                 }
@@ -237,8 +247,8 @@ mod tests {
     }
 
     #[test]
-    fn a_change_is_one_of_contents_among_sources() {
-        let mut project = Project::new();
+    fn only_changed_contents_of_source_files_trigger_a_build() {
+        let mut project = TestProject::new();
         let generated = [
             "target/release/lib.rs",
             "crates/one/target/release/lib.rs",
@@ -262,65 +272,65 @@ mod tests {
             for name in generated {
                 project.write(name, &n.to_string());
             }
-            assert_eq!(project.look(), Next::Rest, "{n}");
+            assert_eq!(project.scan(), RebuildDecision::NoBuild, "{n}");
 
             for name in sources {
                 project.write(name, "1");
                 assert_eq!(
-                    (project.look(), project.look()),
-                    (Next::Build, Next::Rest),
+                    (project.scan(), project.scan()),
+                    (RebuildDecision::BuildNow, RebuildDecision::NoBuild),
                     "{name}"
                 );
                 project.write(name, "1");
-                assert_eq!(project.look(), Next::Rest, "it was touched");
+                assert_eq!(project.scan(), RebuildDecision::NoBuild, "it was touched");
                 project.write(name, "2");
-                assert_eq!(project.look(), Next::Build, "{name}");
+                assert_eq!(project.scan(), RebuildDecision::BuildNow, "{name}");
             }
         }
 
         fs::remove_file(project.dir.path().join("src/lib.rs")).expect("removed");
-        assert_eq!(project.look(), Next::Build);
+        assert_eq!(project.scan(), RebuildDecision::BuildNow);
         assert!(
             project
                 .sources
-                .folders()
+                .directories()
                 .contains(&project.dir.path().join("src"))
         );
         assert!(
             !project
                 .sources
-                .folders()
+                .directories()
                 .contains(&project.dir.path().join("target"))
         );
     }
 
     #[test]
-    fn folders_behind_links_are_looked_at_once() {
-        let mut project = Project::new();
+    fn symlinked_directories_are_scanned_only_once() {
+        let mut project = TestProject::new();
         let shared = tempfile::tempdir().expect("a folder");
         fs::write(shared.path().join("common.rs"), "1").expect("a file");
         symlink(shared.path(), project.dir.path().join("common")).expect("a link");
         symlink(project.dir.path(), project.dir.path().join("up")).expect("a link");
-        assert_eq!(project.look(), Next::Build);
+        assert_eq!(project.scan(), RebuildDecision::BuildNow);
         assert_eq!(project.sources.files.paths().count(), 1);
         fs::write(shared.path().join("common.rs"), "2").expect("a file");
-        assert_eq!(project.look(), Next::Build);
+        assert_eq!(project.scan(), RebuildDecision::BuildNow);
     }
 
     #[test]
-    fn no_save_during_a_build_is_missed_and_what_each_build_writes_sets_off_ever_fewer() {
+    fn a_file_that_changes_during_each_build_rebuilds_with_backoff() {
         for (changed, expected) in [
             (false, [0, 2, 4, 8, 16, 32, 64, 128, 256, 512]),
             (true, [0, 0, 0, 0, 0, 0, 0, 0, 2, 4]),
         ] {
-            let mut project = Project::new();
+            let mut project = TestProject::new();
             project.write("src/lib.rs", "0");
-            project.look();
+            project.scan();
 
             let pauses: Vec<u64> = (0..10)
                 .map(|n| {
                     project.write("stamp.txt", &n.to_string());
-                    project.pause(changed)
+                    project.backoff_seconds(changed)
                 })
                 .collect();
             assert_eq!(pauses, expected);
@@ -328,104 +338,125 @@ mod tests {
             // A change in another file is the user's edit.
             project.write("stamp.txt", "more");
             project.write("src/lib.rs", "1");
-            assert_eq!(project.built(false, changed), Next::Build);
+            assert_eq!(
+                project.finish_build(false, changed),
+                RebuildDecision::BuildNow
+            );
 
             // So is a change while no build runs.
             project.write("stamp.txt", "by hand");
-            assert_eq!(project.look(), Next::Build);
+            assert_eq!(project.scan(), RebuildDecision::BuildNow);
             project.write("stamp.txt", "once more");
             assert_eq!(
-                (project.pause(changed), project.built(false, changed)),
-                (0, Next::Rest)
+                (
+                    project.backoff_seconds(changed),
+                    project.finish_build(false, changed)
+                ),
+                (0, RebuildDecision::NoBuild)
             );
         }
     }
 
     #[test]
-    fn what_is_written_in_answer_to_a_build_counts_as_its_doing() {
-        let mut project = Project::new();
+    fn a_file_that_changes_right_after_each_build_rebuilds_with_backoff() {
+        let mut project = TestProject::new();
         project.write("src/lib.rs", "0");
-        project.look();
+        project.scan();
 
         let decisions = (0..4).map(|n| {
-            assert_eq!(project.built(false, false), Next::Rest);
+            assert_eq!(project.finish_build(false, false), RebuildDecision::NoBuild);
             project.write("stamp.txt", &n.to_string());
-            project.sources.look(project.now, None)
+            project.sources.scan(project.now, None)
         });
-        let decisions: Vec<Next> = decisions.collect();
+        let decisions: Vec<RebuildDecision> = decisions.collect();
         let stamp = || vec![project.dir.path().join("stamp.txt")];
-        let later = |seconds| Next::BuildIn(Duration::from_secs(seconds), stamp());
-        assert_eq!(decisions, [Next::Build, later(2), later(4), later(8)]);
+        let later = |seconds| RebuildDecision::BuildAfter(Duration::from_secs(seconds), stamp());
+        assert_eq!(
+            decisions,
+            [RebuildDecision::BuildNow, later(2), later(4), later(8)]
+        );
     }
 
     #[test]
     fn a_file_that_was_changed_and_changed_back_during_a_build_is_built_again() {
-        let mut project = Project::new();
+        let mut project = TestProject::new();
         project.write("src/lib.rs", "0");
-        project.look();
+        project.scan();
         project.write("src/lib.rs", "0");
-        assert_eq!(project.built(false, true), Next::Build);
+        assert_eq!(project.finish_build(false, true), RebuildDecision::BuildNow);
         project.write("src/lib.rs", "0");
-        assert_eq!(project.built(false, true), Next::Build, "twice");
+        assert_eq!(
+            project.finish_build(false, true),
+            RebuildDecision::BuildNow,
+            "twice"
+        );
 
         // A tool that rewrites the file unchanged in every build causes no endless rebuilds, even if other projects are built
         // in between.
-        let other = LastBuild {
+        let other = FinishedBuild {
             ended_at: project.now,
             failed: false,
-            changed: true,
+            modules_changed: true,
         };
         for _ in 0..3 {
-            assert_eq!(project.sources.look_after_build(other, false), Next::Rest);
+            assert_eq!(
+                project.sources.scan_after_build(other, false),
+                RebuildDecision::NoBuild
+            );
             project.write("src/lib.rs", "0");
-            assert_eq!(project.built(false, false), Next::Rest);
+            assert_eq!(project.finish_build(false, false), RebuildDecision::NoBuild);
         }
     }
 
     #[test]
     fn after_a_failure_a_file_that_is_saved_as_it_was_is_built() {
-        let mut project = Project::new();
+        let mut project = TestProject::new();
         project.write("src/lib.rs", "0");
-        project.look();
-        assert_eq!(project.built(true, false), Next::Rest);
-        assert_eq!(project.look(), Next::Rest);
+        project.scan();
+        assert_eq!(project.finish_build(true, false), RebuildDecision::NoBuild);
+        assert_eq!(project.scan(), RebuildDecision::NoBuild);
         project.write("src/lib.rs", "0");
-        let other = LastBuild {
+        let other = FinishedBuild {
             ended_at: project.now,
             failed: false,
-            changed: true,
+            modules_changed: true,
         };
-        assert_eq!(project.sources.look_after_build(other, false), Next::Rest);
+        assert_eq!(
+            project.sources.scan_after_build(other, false),
+            RebuildDecision::NoBuild
+        );
         project.write("src/lib.rs", "0");
-        assert_eq!(project.look(), Next::Build);
+        assert_eq!(project.scan(), RebuildDecision::BuildNow);
     }
 
     #[test]
-    fn what_changes_as_soon_as_something_is_said_may_be_where_that_goes() {
-        let mut project = Project::new();
+    fn a_file_that_changes_with_each_output_triggers_only_one_immediate_build() {
+        let mut project = TestProject::new();
         project.write("src/lib.rs", "0");
-        project.look();
+        project.scan();
 
         let decisions = (0..4).map(|n| {
             project.now += Duration::from_secs(60);
             project.write("said.txt", &n.to_string());
-            project.sources.look(project.now, Some(project.now))
+            project.sources.scan(project.now, Some(project.now))
         });
-        let builds = decisions.filter(|next| *next == Next::Build).count();
+        let builds = decisions
+            .filter(|next| *next == RebuildDecision::BuildNow)
+            .count();
         assert_eq!(builds, 1);
     }
 
     #[test]
-    fn a_lock_file_that_the_first_build_makes_sets_off_no_other() {
-        let mut project = Project::new();
+    fn a_lock_file_from_the_first_build_triggers_no_rebuild() {
+        let mut project = TestProject::new();
         project.write("src/lib.rs", "0");
-        project.look();
+        project.scan();
         project.write("Cargo.lock", "1");
-        assert_eq!(project.built(false, true), Next::Rest);
+        assert_eq!(project.finish_build(false, true), RebuildDecision::NoBuild);
         project.write("Cargo.lock", "2");
         assert_eq!(
-            project.built(false, true),
-            Next::Build,
+            project.finish_build(false, true),
+            RebuildDecision::BuildNow,
             "somebody has changed it"
         );
     }

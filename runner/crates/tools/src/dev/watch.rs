@@ -9,27 +9,27 @@ use hourhand_handlers::files::watch::may_be_change;
 use notify::{Event, RecommendedWatcher, RecursiveMode, Watcher};
 
 /// Debounce time after an event, as editors write a file in several steps.
-const QUIET: Duration = Duration::from_millis(40);
+const DEBOUNCE: Duration = Duration::from_millis(40);
 /// The longest debounce.
-const QUIET_MAX: Duration = Duration::from_millis(500);
+const DEBOUNCE_MAX: Duration = Duration::from_millis(500);
 /// The polling interval: for scans of files without events, and for checks for a stop.
-const POLL: Duration = Duration::from_millis(500);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// After this many intervals without events, all files are scanned: a replaced directory sends no events.
-const POLLS_MAX: u32 = 4;
+const IDLE_POLLS_MAX: u32 = 4;
 
 /// Watches the directories with sources.
-pub(super) struct Watch {
+pub(super) struct SourceDirectoryWatcher {
     events: Receiver<()>,
     watcher: Option<RecommendedWatcher>,
     watched: BTreeSet<PathBuf>,
     /// Why a directory could not be watched.
-    trouble: Option<String>,
+    watch_error: Option<String>,
     has_reported_error: bool,
     /// Polling intervals in a row without events.
-    quiet: u32,
+    idle_polls: u32,
 }
 
-impl Watch {
+impl SourceDirectoryWatcher {
     /// Watches nothing yet.
     pub(super) fn new() -> Self {
         let (sender, events) = mpsc::sync_channel(1);
@@ -48,14 +48,14 @@ impl Watch {
             events,
             watcher,
             watched: BTreeSet::new(),
-            trouble: watch_error,
+            watch_error,
             has_reported_error: false,
-            quiet: 0,
+            idle_polls: 0,
         }
     }
 
     /// Watches exactly these directories from now on.
-    pub(super) fn follow<'a>(&mut self, dirs: impl Iterator<Item = &'a PathBuf>) {
+    pub(super) fn set_directories<'a>(&mut self, dirs: impl Iterator<Item = &'a PathBuf>) {
         let wanted: BTreeSet<PathBuf> = dirs.cloned().collect();
         let Some(watcher) = &mut self.watcher else {
             return;
@@ -69,40 +69,40 @@ impl Watch {
             if let Err(error) = watcher.watch(Path::new(added), RecursiveMode::NonRecursive)
                 && added.is_dir()
             {
-                self.trouble = Some(error.to_string());
+                self.watch_error = Some(error.to_string());
             }
         }
         self.watched = wanted;
     }
 
     /// Why directories are scanned instead of watched. Returned once.
-    pub(super) fn new_trouble(&mut self) -> Option<&str> {
+    pub(super) fn take_unreported_error(&mut self) -> Option<&str> {
         if self.has_reported_error {
             return None;
         }
 
-        self.has_reported_error = self.trouble.is_some();
-        self.trouble.as_deref()
+        self.has_reported_error = self.watch_error.is_some();
+        self.watch_error.as_deref()
     }
 
     /// Waits until files may have changed. Returns false after a pause, so that the caller can check for a stop.
-    pub(super) fn wait(&mut self) -> bool {
-        match self.events.recv_timeout(POLL) {
-            Ok(()) => self.quiet = 0,
+    pub(super) fn wait_for_change(&mut self) -> bool {
+        match self.events.recv_timeout(POLL_INTERVAL) {
+            Ok(()) => self.idle_polls = 0,
             Err(RecvTimeoutError::Timeout) => {
-                self.quiet = (self.quiet + 1) % POLLS_MAX;
-                return self.trouble.is_some() || self.quiet == 0;
+                self.idle_polls = (self.idle_polls + 1) % IDLE_POLLS_MAX;
+                return self.watch_error.is_some() || self.idle_polls == 0;
             }
             // There is no watcher.
             Err(RecvTimeoutError::Disconnected) => {
-                std::thread::sleep(POLL);
+                std::thread::sleep(POLL_INTERVAL);
                 return true;
             }
         }
 
         let mut waited = Duration::ZERO;
-        while waited < QUIET_MAX && self.events.recv_timeout(QUIET).is_ok() {
-            waited += QUIET;
+        while waited < DEBOUNCE_MAX && self.events.recv_timeout(DEBOUNCE).is_ok() {
+            waited += DEBOUNCE;
         }
         true
     }

@@ -3,19 +3,19 @@
 use std::time::Duration;
 
 use clap::{Args, ValueEnum};
-use hourhand_admin::operate::canaries::{self, CanaryOut, Decided, Decision};
+use hourhand_admin::operate::canaries::{self, CanaryDecision, CanaryOut, StoredCanaryDecision};
 use hourhand_admin::operate::exit::{ActionError, ExitCode};
-use hourhand_commands::context::Context;
-use hourhand_commands::print::output::{Out, note, plain};
-use hourhand_commands::print::table::Table;
+use hourhand_commands::context::CommandContext;
+use hourhand_commands::print::output::{CommandOutput, escape_line, print_note};
+use hourhand_commands::print::table::TextTable;
 use hourhand_core::clock::monotonic;
 use hourhand_core::names::Name;
 use hourhand_fleet::runners;
 use hourhand_store::Store;
 
 /// How long to wait until a runner has loaded the candidate.
-const LOADED_WITHIN: Duration = Duration::from_secs(15);
-const LOOK_EVERY: Duration = Duration::from_millis(300);
+const CANDIDATE_LOAD_TIMEOUT: Duration = Duration::from_secs(15);
+const POLL_INTERVAL: Duration = Duration::from_millis(300);
 
 /// Arguments of `handler canary`.
 #[derive(Debug, Args)]
@@ -30,7 +30,7 @@ pub struct CanaryArgs {
     kind: Name,
     /// What to do with the candidate
     #[arg(conflicts_with_all = ["percent", "shadow"])]
-    action: Option<Action>,
+    action: Option<CanaryAction>,
     /// Percentage of the jobs that the candidate runs, 1 to 100
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u8).range(1..=100))]
     percent: Option<u8>,
@@ -40,7 +40,7 @@ pub struct CanaryArgs {
 }
 
 #[derive(Debug, Clone, Copy, ValueEnum)]
-enum Action {
+enum CanaryAction {
     /// Make the candidate the stable version
     Promote,
     /// Give the candidate no more jobs
@@ -50,42 +50,45 @@ enum Action {
 }
 
 /// Runs `handler canary`.
-pub(super) async fn run(context: &mut Context, args: &CanaryArgs) -> Result<ExitCode, ActionError> {
-    let store = context.store()?;
+pub(super) async fn run(
+    context: &mut CommandContext,
+    args: &CanaryArgs,
+) -> Result<ExitCode, ActionError> {
+    let store = context.open_store()?;
     let decision = match (args.action, args.percent) {
-        (Some(Action::Promote), _) => Some(Decision::Promote),
-        (Some(Action::Abort), _) => Some(Decision::Abort),
-        (Some(Action::Restart), _) => Some(Decision::Restart),
-        (None, Some(percent)) => Some(Decision::Share(percent)),
-        (None, None) => args.shadow.then_some(Decision::Shadow),
+        (Some(CanaryAction::Promote), _) => Some(CanaryDecision::Promote),
+        (Some(CanaryAction::Abort), _) => Some(CanaryDecision::Abort),
+        (Some(CanaryAction::Restart), _) => Some(CanaryDecision::Restart),
+        (None, Some(percent)) => Some(CanaryDecision::Share(percent)),
+        (None, None) => args.shadow.then_some(CanaryDecision::Shadow),
     };
 
     if let Some(decision) = &decision
         && let Some(decided) =
-            decide(&*store, &args.kind, decision, &context.machine.source()).await?
+            store_decision(&*store, &args.kind, decision, &context.machine.job_source()).await?
     {
-        for line in canaries::followed(&*store, &decided).await? {
-            note(&plain(&line));
+        for line in canaries::wait_until_runners_follow(&*store, &decided).await? {
+            print_note(&escape_line(&line));
         }
     }
 
-    if decision == Some(Decision::Restart) {
+    if decision == Some(CanaryDecision::Restart) {
         print_restart_note(&*store, &args.kind).await?;
         return Ok(ExitCode::Done);
     }
 
-    let canary = canaries::show(&*store, &args.kind).await?;
-    if context.out.json() {
-        context.out.value(&canary);
+    let canary = canaries::find_canary(&*store, &args.kind).await?;
+    if context.out.is_json() {
+        context.out.json_line(&canary);
     } else {
-        print(&mut context.out, &canary);
+        print_canary(&mut context.out, &canary);
     }
     Ok(ExitCode::Done)
 }
 
 /// Confirms a restart. Mentions the ramp only if a live runner still has a candidate for `kind`.
 async fn print_restart_note(store: &dyn Store, kind: &Name) -> Result<(), ActionError> {
-    let live = runners::live(store).await?;
+    let live = runners::read_live(store).await?;
     let has_candidate = live
         .iter()
         .flat_map(|runner| &runner.report)
@@ -93,47 +96,51 @@ async fn print_restart_note(store: &dyn Store, kind: &Name) -> Result<(), Action
         .any(|trial| trial.kinds.contains(kind) || trial.module == kind.as_str());
 
     if has_candidate {
-        note("the canary is forgotten: if the manifest has a ramp, that begins again");
+        print_note("the canary is forgotten: if the manifest has a ramp, that begins again");
     } else {
-        note("the canary is forgotten");
+        print_note("the canary is forgotten");
     }
     Ok(())
 }
 
 /// Stores the decision. Retries for a while if no runner has the candidate yet: its file may have just been copied.
-async fn decide(
+async fn store_decision(
     store: &dyn Store,
     kind: &Name,
-    decision: &Decision,
+    decision: &CanaryDecision,
     by: &str,
-) -> Result<Option<Decided>, ActionError> {
-    let deadline = monotonic() + LOADED_WITHIN;
+) -> Result<Option<StoredCanaryDecision>, ActionError> {
+    let deadline = monotonic() + CANDIDATE_LOAD_TIMEOUT;
     let mut has_announced_wait = false;
 
     loop {
         let may_wait = monotonic() < deadline;
-        match canaries::decide(store, kind, decision, (by, may_wait), None).await {
+        match canaries::apply_decision(store, kind, decision, (by, may_wait), None).await {
             Err(error) if error.code == ExitCode::NotFound && may_wait => {
                 if !has_announced_wait {
                     has_announced_wait = true;
-                    note(&format!(
+                    print_note(&format!(
                         "no runner has a candidate for {kind} yet: waiting {} s",
-                        LOADED_WITHIN.as_secs()
+                        CANDIDATE_LOAD_TIMEOUT.as_secs()
                     ));
                 }
-                tokio::time::sleep(LOOK_EVERY).await;
+                tokio::time::sleep(POLL_INTERVAL).await;
             }
             result => return result,
         }
     }
 }
 
-fn print(out: &mut Out, canary: &CanaryOut) {
-    for line in canary.lines().into_iter().chain(canary.examples()) {
-        out.line(&plain(&line));
+fn print_canary(out: &mut CommandOutput, canary: &CanaryOut) {
+    for line in canary
+        .status_lines()
+        .into_iter()
+        .chain(canary.shadow_difference_lines())
+    {
+        out.line(&escape_line(&line));
     }
 
-    let mut table = Table::new(&[
+    let mut table = TextTable::new(&[
         "version",
         "hash",
         "runs",
@@ -158,12 +165,12 @@ fn print(out: &mut Out, canary: &CanaryOut) {
             runs.unfinished,
         ]
         .map(|count| count.to_string());
-        table.row(labels.into_iter().chain(counts));
+        table.add_row(labels.into_iter().chain(counts));
     }
     table.print(out, "no runs");
 
     for event in canary.events.iter().rev() {
-        out.line(&plain(&format!(
+        out.line(&escape_line(&format!(
             "{}  {} at {} %: {}",
             event.at, event.event, event.percent, event.why
         )));

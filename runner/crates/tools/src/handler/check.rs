@@ -3,17 +3,19 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
-use hourhand_admin::json::grants_out::{GrantsOut, LimitsOut, in_short};
+use hourhand_admin::json::grants_out::{HandlerGrantsOut, HandlerLimitsOut, summarize_grants};
 use hourhand_admin::operate::exit::{ActionError, ExitCode};
-use hourhand_commands::context::Context;
-use hourhand_commands::print::output::{Out, note, plain};
+use hourhand_commands::context::CommandContext;
+use hourhand_commands::print::output::{CommandOutput, escape_line, print_note};
 use hourhand_core::names::Name;
-use hourhand_handlers::manifest::{Effective, Operator};
-use hourhand_handlers::survey::Survey;
-use hourhand_handlers::which_serves::Source;
-use hourhand_handlers::{RegistryConfig, Versions, check_file};
+use hourhand_handlers::manifest::{EffectiveHandlerSettings, ResolvedOperatorSettings};
+use hourhand_handlers::survey::HandlersDirSurvey;
+use hourhand_handlers::which_serves::ServingVersionSource;
+use hourhand_handlers::{HandlerRegistryConfig, HandlerVersionCache, check_file};
 use hourhand_sandbox::grants::SecretText;
-use hourhand_sandbox::{Asks, Build, Form, Format, HandlerMetadata, Role};
+use hourhand_sandbox::{
+    CompilationInfo, HandlerFileFormat, HandlerMetadata, ModuleRole, RequestedGrants, WasmEncoding,
+};
 use serde::Serialize;
 
 /// The width of the report's first column.
@@ -21,7 +23,7 @@ const LABEL_WIDTH: usize = 11;
 
 /// The report of `handler check`.
 #[derive(Debug, Serialize)]
-struct CheckOut<'a> {
+struct ModuleCheckOut<'a> {
     file: String,
     ok: bool,
     error: Option<String>,
@@ -33,12 +35,12 @@ struct CheckOut<'a> {
     role: Option<&'static str>,
     interface: Option<&'a str>,
     kinds: Vec<String>,
-    handlers: Vec<DeclaredOut<'a>>,
+    handlers: Vec<HandlerDeclarationOut<'a>>,
     /// Limits and grants of each kind, from module, manifest and operator limits.
-    gets: Vec<GetsOut<'a>>,
+    gets: Vec<KindLimitsAndGrantsOut<'a>>,
     memory_bytes_initial: Option<u64>,
     /// `null` if it does not load.
-    needs: Option<NeedsOut>,
+    needs: Option<ModuleResourceNeedsOut>,
     imports: &'a [String],
     exports: &'a [String],
     producers: &'a [String],
@@ -50,36 +52,36 @@ struct CheckOut<'a> {
 
 /// Limits and grants of a kind.
 #[derive(Debug, Serialize)]
-struct GetsOut<'a> {
+struct KindLimitsAndGrantsOut<'a> {
     kind: &'a str,
-    limits: LimitsOut,
+    limits: HandlerLimitsOut,
     max_attempts: u32,
-    grants: GrantsOut<'a>,
+    grants: HandlerGrantsOut<'a>,
     notes: &'a [String],
     /// The schedule of the kind, if it has one.
-    schedule: Option<FiresOut<'a>>,
+    schedule: Option<KindScheduleOut<'a>>,
     #[serde(skip)]
-    grants_in_short: String,
+    grants_summary: String,
 }
 
 /// The schedule that a module has for a kind.
 #[derive(Debug, Serialize)]
-struct FiresOut<'a> {
+struct KindScheduleOut<'a> {
     cron: &'a str,
     tz: &'a str,
     words: String,
     warnings: Vec<String>,
 }
 
-impl<'a> From<&'a (Name, Effective)> for GetsOut<'a> {
-    fn from(entry: &'a (Name, Effective)) -> Self {
+impl<'a> From<&'a (Name, EffectiveHandlerSettings)> for KindLimitsAndGrantsOut<'a> {
+    fn from(entry: &'a (Name, EffectiveHandlerSettings)) -> Self {
         let (kind, effective) = entry;
         let schedule = effective.schedule.as_ref().map(|schedule| {
-            let description = schedule.times().map(|times| times.in_words());
+            let description = schedule.times().map(|times| times.describe());
             let warnings = schedule
                 .times()
-                .map(|times| times.surprises(hourhand_core::clock::wall_ms(), None));
-            FiresOut {
+                .map(|times| times.warnings(hourhand_core::clock::wall_ms(), None));
+            KindScheduleOut {
                 cron: &schedule.cron,
                 tz: &schedule.tz,
                 words: description.unwrap_or_default(),
@@ -89,32 +91,32 @@ impl<'a> From<&'a (Name, Effective)> for GetsOut<'a> {
 
         Self {
             kind: kind.as_str(),
-            limits: LimitsOut::new(
+            limits: HandlerLimitsOut::new(
                 &effective.limits,
                 effective.concurrency,
                 effective.weight,
                 &effective.fleet,
             ),
             max_attempts: effective.max_attempts,
-            grants: GrantsOut::from(&effective.grants),
+            grants: HandlerGrantsOut::from(&effective.grants),
             notes: &effective.notes,
             schedule,
-            grants_in_short: in_short(&effective.grants),
+            grants_summary: summarize_grants(&effective.grants),
         }
     }
 }
 
 /// The time to compile the module, and what each job needs from the pool of a runner.
 #[derive(Debug, Serialize)]
-struct NeedsOut {
+struct ModuleResourceNeedsOut {
     compile_ms: u64,
     memories: u32,
     tables: u32,
     table_elements: u64,
 }
 
-impl From<&Build> for NeedsOut {
-    fn from(build: &Build) -> Self {
+impl From<&CompilationInfo> for ModuleResourceNeedsOut {
+    fn from(build: &CompilationInfo) -> Self {
         Self {
             // A module from the cache has no compile time. Only an engine comes from there.
             compile_ms: build.compile_ms.unwrap_or_default(),
@@ -127,7 +129,7 @@ impl From<&Build> for NeedsOut {
 
 /// What a module declares for a handler; `null` for the default.
 #[derive(Debug, Serialize)]
-struct DeclaredOut<'a> {
+struct HandlerDeclarationOut<'a> {
     kind: &'a str,
     timeout_ms: Option<u64>,
     max_attempts: Option<u32>,
@@ -135,12 +137,12 @@ struct DeclaredOut<'a> {
     backoff_max_ms: Option<u64>,
     keep_results: bool,
     steps: bool,
-    asks: AsksOut<'a>,
+    asks: RequestedGrantsOut<'a>,
 }
 
 /// The memory and grants that a module asks for; `null` for each that it does not declare.
 #[derive(Debug, Serialize)]
-struct AsksOut<'a> {
+struct RequestedGrantsOut<'a> {
     memory_bytes: Option<u64>,
     http: Option<Vec<String>>,
     env: Option<&'a [String]>,
@@ -149,8 +151,8 @@ struct AsksOut<'a> {
     enqueue: Option<&'a [String]>,
 }
 
-impl<'a> From<&'a Asks> for AsksOut<'a> {
-    fn from(asks: &'a Asks) -> Self {
+impl<'a> From<&'a RequestedGrants> for RequestedGrantsOut<'a> {
+    fn from(asks: &'a RequestedGrants) -> Self {
         Self {
             memory_bytes: asks.memory_bytes,
             http: asks
@@ -165,9 +167,9 @@ impl<'a> From<&'a Asks> for AsksOut<'a> {
     }
 }
 
-impl AsksOut<'_> {
+impl RequestedGrantsOut<'_> {
     /// The requested memory and grants in one line. Empty if the module asks for nothing.
-    fn in_short(&self) -> String {
+    fn summary(&self) -> String {
         let list = |key: &str, items: &[String]| format!("{key} {}", items.join(", "));
         let parts = [
             self.memory_bytes
@@ -183,7 +185,7 @@ impl AsksOut<'_> {
     }
 }
 
-impl<'a> From<&'a HandlerMetadata> for DeclaredOut<'a> {
+impl<'a> From<&'a HandlerMetadata> for HandlerDeclarationOut<'a> {
     fn from(declared: &'a HandlerMetadata) -> Self {
         Self {
             kind: declared.kind.as_str(),
@@ -193,24 +195,24 @@ impl<'a> From<&'a HandlerMetadata> for DeclaredOut<'a> {
             backoff_max_ms: declared.backoff.map(|backoff| backoff.max_ms),
             keep_results: declared.keep_results,
             steps: declared.steps,
-            asks: AsksOut::from(&declared.asks),
+            asks: RequestedGrantsOut::from(&declared.requested),
         }
     }
 }
 
 /// Checks a module. If a runner would refuse it, the exit code is that of invalid input.
-pub(super) fn run(context: &mut Context, file: &Path) -> Result<ExitCode, ActionError> {
-    let bytes = read(file)?;
+pub(super) fn run(context: &mut CommandContext, file: &Path) -> Result<ExitCode, ActionError> {
+    let bytes = read_module(file)?;
     let settings = context.layers.operator();
     // Settings without any database are most likely not those of a runner.
-    let mut operator = Operator {
+    let mut operator = ResolvedOperatorSettings {
         is_offline: settings.databases.is_empty(),
-        is_of_releases: hourhand_config::DeploySettings::resolve(&context.layers)?.is_from_store(),
+        is_for_releases: hourhand_config::DeploySettings::resolve(&context.layers)?.is_from_store(),
         ..hourhand_config::setup::operator_without_secrets(settings)
     };
 
-    let is_webhook =
-        Format::of_file(file) == Some(Format::Webhook) && hourhand_handlers::is_webhook(file);
+    let is_webhook = HandlerFileFormat::from_path(file) == Some(HandlerFileFormat::Webhook)
+        && hourhand_handlers::is_webhook(file);
     // Most faults of a webhook are in its secret. An unreadable secret is only a note, because the
     // runner's environment may have it.
     let mut unreadable_secrets = BTreeMap::new();
@@ -231,7 +233,7 @@ pub(super) fn run(context: &mut Context, file: &Path) -> Result<ExitCode, Action
         }
     }
 
-    let cache_dir = hourhand_config::handlers(&context.layers, &context.machine)
+    let cache_dir = hourhand_config::resolve_handler_dirs(&context.layers, &context.machine)
         .ok()
         .and_then(|(_, dir)| dir);
     let memory_bytes_max = hourhand_config::setup::memory_bytes_max(settings);
@@ -243,7 +245,7 @@ pub(super) fn run(context: &mut Context, file: &Path) -> Result<ExitCode, Action
         cache_dir.as_deref(),
     );
 
-    let mut notes = in_its_way(context, file, &check.kinds);
+    let mut notes = serving_obstacles(context, file, &check.kinds);
     for (_, effective) in &check.effective {
         for secret in &effective.grants.secrets {
             notes.extend(unreadable_secrets.remove(&secret.name));
@@ -251,29 +253,37 @@ pub(super) fn run(context: &mut Context, file: &Path) -> Result<ExitCode, Action
     }
 
     let inspection = &check.inspection;
-    let report = CheckOut {
+    let report = ModuleCheckOut {
         file: file.display().to_string(),
         ok: check.refusal.is_none(),
         error: check.refusal,
         sha256: &inspection.sha256,
         size_bytes: inspection.size_bytes,
         form: match inspection.form {
-            _ if Format::of_file(file) == Some(Format::Sql) => Some("sql"),
+            _ if HandlerFileFormat::from_path(file) == Some(HandlerFileFormat::Sql) => Some("sql"),
             _ if is_webhook => Some("webhook"),
-            Some(Form::Core) => Some("core"),
-            Some(Form::Component) => Some("component"),
+            Some(WasmEncoding::Core) => Some("core"),
+            Some(WasmEncoding::Component) => Some("component"),
             None => None,
         },
         role: inspection.role.map(|role| match role {
-            Role::Handler => "handler",
-            Role::Command => "command",
+            ModuleRole::Handler => "handler",
+            ModuleRole::Command => "command",
         }),
         interface: inspection.interface.as_deref(),
         kinds: check.kinds.iter().map(ToString::to_string).collect(),
-        handlers: inspection.declared.iter().map(DeclaredOut::from).collect(),
-        gets: check.effective.iter().map(GetsOut::from).collect(),
+        handlers: inspection
+            .declared
+            .iter()
+            .map(HandlerDeclarationOut::from)
+            .collect(),
+        gets: check
+            .effective
+            .iter()
+            .map(KindLimitsAndGrantsOut::from)
+            .collect(),
         memory_bytes_initial: inspection.memory_bytes_initial,
-        needs: inspection.build.as_ref().map(NeedsOut::from),
+        needs: inspection.build.as_ref().map(ModuleResourceNeedsOut::from),
         imports: &inspection.imports,
         exports: &inspection.exports,
         producers: &inspection.producers,
@@ -281,24 +291,30 @@ pub(super) fn run(context: &mut Context, file: &Path) -> Result<ExitCode, Action
         warnings: check.warnings,
     };
 
-    if context.out.json() {
-        context.out.value(&report);
+    if context.out.is_json() {
+        context.out.json_line(&report);
     } else {
-        show(&mut context.out, &report);
+        print_report(&mut context.out, &report);
     }
 
     match &report.error {
         None => Ok(ExitCode::Done),
         Some(error) => {
-            note(&format!("error: {}: {}", plain(&report.file), plain(error)));
+            print_note(&format!(
+                "error: {}: {}",
+                escape_line(&report.file),
+                escape_line(error)
+            ));
             Ok(ExitCode::Usage)
         }
     }
 }
 
 /// Finds what keeps a module in the handlers directory from serving its kinds: a pin, or another module.
-fn in_its_way(context: &Context, file: &Path, kinds: &[Name]) -> Vec<String> {
-    let Ok((dir, cache_dir)) = hourhand_config::handlers(&context.layers, &context.machine) else {
+fn serving_obstacles(context: &CommandContext, file: &Path, kinds: &[Name]) -> Vec<String> {
+    let Ok((dir, cache_dir)) =
+        hourhand_config::resolve_handler_dirs(&context.layers, &context.machine)
+    else {
         return Vec::new();
     };
     if !is_directly_in(file, &dir) {
@@ -307,32 +323,32 @@ fn in_its_way(context: &Context, file: &Path, kinds: &[Name]) -> Vec<String> {
 
     let versions = cache_dir
         .as_deref()
-        .map(|cache| Versions::of_folder(cache, &dir).read_only());
-    let Ok(survey) = Survey::of(&dir, versions, None) else {
+        .map(|cache| HandlerVersionCache::for_directory(cache, &dir).read_only());
+    let Ok(survey) = HandlersDirSurvey::read(&dir, versions, None) else {
         return Vec::new();
     };
     let stem = file.file_stem().unwrap_or_default().to_string_lossy();
-    let Some(index) = survey.names.iter().position(|name| name.stem == stem) else {
+    let Some(index) = survey.modules.iter().position(|name| name.stem == stem) else {
         return Vec::new();
     };
 
     let decision = survey.decide();
     let mut notes = Vec::new();
-    if survey.names[index].pin.is_some() {
+    if survey.modules[index].pin.is_some() {
         notes.push(match decision.sources[index] {
-            Some(Source::Pin) => {
+            Some(ServingVersionSource::Pin) => {
                 "it is pinned: the pinned version serves, not the one in the directory".to_owned()
             }
             _ => "the pinned version cannot serve: the last version keeps serving, if there is one"
                 .to_owned(),
         });
     }
-    if survey.names[index].rolled_back_in_folder().is_some() {
+    if survey.modules[index].rolled_back_in_directory().is_some() {
         notes.push(
             "it was rolled back: it does not serve until `hourhand handler unpin`".to_owned(),
         );
     }
-    if decision.sources[index] == Some(Source::Promoted) {
+    if decision.sources[index] == Some(ServingVersionSource::Promoted) {
         notes.push(
             "a promoted candidate serves in its place, until the directory gets another module"
                 .to_owned(),
@@ -340,10 +356,10 @@ fn in_its_way(context: &Context, file: &Path, kinds: &[Name]) -> Vec<String> {
     }
 
     for kind in kinds {
-        if let Some(serving_index) = decision.server(kind)
+        if let Some(serving_index) = decision.serving_module_index(kind)
             && serving_index != index
         {
-            let server = survey.file(&survey.names[serving_index].stem);
+            let server = survey.module_file(&survey.modules[serving_index].stem);
             notes.push(format!(
                 "kind {kind} is already served by {}",
                 server.display()
@@ -368,7 +384,7 @@ fn is_directly_in(file: &Path, dir: &Path) -> bool {
     parent.is_some() && parent == canonical(dir)
 }
 
-fn read(file: &Path) -> Result<Vec<u8>, ActionError> {
+fn read_module(file: &Path) -> Result<Vec<u8>, ActionError> {
     let path = file.display();
     let read_error =
         |error: std::io::Error| ActionError::usage(format!("cannot read {path}: {error}"));
@@ -380,7 +396,7 @@ fn read(file: &Path) -> Result<Vec<u8>, ActionError> {
         )));
     }
 
-    let bytes_max = RegistryConfig::new(Default::default()).module_bytes_max;
+    let bytes_max = HandlerRegistryConfig::new(Default::default()).module_bytes_max;
     if metadata.len() > bytes_max {
         let mib = bytes_max >> 20;
         let message = format!(
@@ -393,7 +409,7 @@ fn read(file: &Path) -> Result<Vec<u8>, ActionError> {
     std::fs::read(file).map_err(read_error)
 }
 
-fn runs_as(report: &CheckOut<'_>) -> String {
+fn describe_execution(report: &ModuleCheckOut<'_>) -> String {
     match (report.role, report.interface) {
         _ if report.form == Some("sql") => "statements, with :names from the payload".to_owned(),
         _ if report.form == Some("webhook") => "a signed POST to the application".to_owned(),
@@ -408,20 +424,20 @@ fn runs_as(report: &CheckOut<'_>) -> String {
 /// A line of the report: its label and its text.
 type LabelledText = (&'static str, String);
 
-fn show(out: &mut Out, report: &CheckOut<'_>) {
+fn print_report(out: &mut CommandOutput, report: &ModuleCheckOut<'_>) {
     let mut fields = vec![
         ("file", report.file.clone()),
         ("loads", if report.ok { "yes" } else { "no" }.to_owned()),
         ("kinds", report.kinds.join(", ")),
         ("form", report.form.unwrap_or("not WebAssembly").to_owned()),
-        ("runs as", runs_as(report)),
+        ("runs as", describe_execution(report)),
         ("size", format!("{} bytes", report.size_bytes)),
         ("sha256", report.sha256.to_owned()),
     ];
     if let Some(bytes) = report.memory_bytes_initial {
         fields.push(("memory", format!("{} KiB at the start", bytes >> 10)));
     }
-    if let Some(NeedsOut {
+    if let Some(ModuleResourceNeedsOut {
         compile_ms,
         memories,
         tables,
@@ -453,12 +469,14 @@ fn show(out: &mut Out, report: &CheckOut<'_>) {
         }
     }
 
-    let fields = fields.into_iter().map(|(name, text)| (name, plain(&text)));
+    let fields = fields
+        .into_iter()
+        .map(|(name, text)| (name, escape_line(&text)));
     out.fields(LABEL_WIDTH, fields);
 }
 
 /// The lines for what a module declares about one handler.
-fn declaration_fields(handler: &DeclaredOut<'_>) -> Vec<LabelledText> {
+fn declaration_fields(handler: &HandlerDeclarationOut<'_>) -> Vec<LabelledText> {
     let or_default = |value: Option<String>| value.unwrap_or_else(|| "default".to_owned());
     let kind = handler.kind;
     let steps = if handler.steps {
@@ -472,7 +490,7 @@ fn declaration_fields(handler: &DeclaredOut<'_>) -> Vec<LabelledText> {
     let summary = format!("{kind}: {steps}timeout {timeout}, attempts {attempts}");
     let mut fields = vec![("handler", summary)];
 
-    let requested = handler.asks.in_short();
+    let requested = handler.asks.summary();
     if !requested.is_empty() {
         fields.push(("asks for", requested));
     }
@@ -480,12 +498,12 @@ fn declaration_fields(handler: &DeclaredOut<'_>) -> Vec<LabelledText> {
 }
 
 /// The lines for the limits, grants and schedule that a kind gets.
-fn limit_and_grant_fields(effective: &GetsOut<'_>) -> Vec<LabelledText> {
+fn limit_and_grant_fields(effective: &KindLimitsAndGrantsOut<'_>) -> Vec<LabelledText> {
     let kind = effective.kind;
-    let grants = if effective.grants_in_short.is_empty() {
+    let grants = if effective.grants_summary.is_empty() {
         "nothing"
     } else {
-        &effective.grants_in_short
+        &effective.grants_summary
     };
     let summary = format!(
         "{kind}: timeout {} ms, memory {} MiB, attempts {}; reaches {grants}",
@@ -498,7 +516,7 @@ fn limit_and_grant_fields(effective: &GetsOut<'_>) -> Vec<LabelledText> {
     if let Some(fleet) = &effective.limits.fleet {
         fields.push(("all runners", format!("{kind}: {fleet}")));
     }
-    if let Some(FiresOut {
+    if let Some(KindScheduleOut {
         cron,
         tz,
         words,

@@ -7,29 +7,35 @@ use std::time::Duration;
 
 use hourhand_admin::operate::exit::{ActionError, ExitCode};
 use hourhand_admin::operate::releases::list;
-use hourhand_commands::context::Context;
+use hourhand_commands::context::CommandContext;
 use hourhand_commands::local::{load, released};
-use hourhand_commands::print::output::note;
+use hourhand_commands::print::output::print_note;
 use hourhand_config::{DeploySettings, setup};
 use hourhand_core::names::Name;
-use hourhand_handlers::manifest::Operator;
-use hourhand_handlers::release::{Change, Module, Place, Release, Releases, Sets};
+use hourhand_handlers::manifest::ResolvedOperatorSettings;
+use hourhand_handlers::release::{
+    HandlerSetsById, ModuleIndexEntry, ModuleVersionLocation, Release, ReleaseChangeRequest,
+    ReleaseHistory,
+};
 use hourhand_handlers::versions::version::VersionKey;
-use hourhand_handlers::{PinStatus, Registry, RegistryConfig, Snapshot, Status, Versions};
+use hourhand_handlers::{
+    HandlerFileStatus, HandlerRegistry, HandlerRegistryConfig, HandlerVersionCache,
+    HandlersSnapshot, VersionPinStatus,
+};
 use hourhand_util::units::rfc3339;
 
 use super::HandlerCommand;
-use super::fleet::{ANSWER_WITHIN, Fleet};
-use super::pin::PinnedOut;
-use super::versions::{self, AmbiguousVersionPolicy, VersionOut};
+use super::fleet::{FleetLookup, STORE_TIMEOUT};
+use super::pin::HandlerPinOut;
+use super::versions::{self, AmbiguousVersionPolicy, HandlerVersionOut};
 use crate::{deploy, print_warnings};
 
 /// The word in tables for where new versions arrive, in place of "directory".
-const PLACE: &str = "deploy";
+const ORIGIN_LABEL: &str = "deploy";
 
 /// Runs a command on versions if the handlers come from the store. `None` for other commands, and for a directory.
-pub(super) async fn run(
-    context: &mut Context,
+pub(super) async fn run_on_releases(
+    context: &mut CommandContext,
     command: &HandlerCommand,
 ) -> Result<Option<ExitCode>, ActionError> {
     use HandlerCommand::{List, Pin, Rollback, Unpin, Versions};
@@ -41,38 +47,47 @@ pub(super) async fn run(
 
     let settings = DeploySettings::resolve(&context.layers)?;
     let only_reads = matches!(command, List | Versions { .. });
-    if !settings.is_from_store() && !means_releases(context, only_reads).await? {
+    if !settings.is_from_store() && !should_use_releases(context, only_reads).await? {
         return Ok(None);
     }
     let Some(kind) = kind else {
-        return handlers(context, &settings).await.map(Some);
+        return list_handlers(context, &settings).await.map(Some);
     };
 
-    let history = Subject::find(context, kind).await?;
-    let module = history.name.clone();
-    let current = history.current();
+    let history = ModuleReleaseHistory::find(context, kind).await?;
+    let module = history.module_name.clone();
+    let current = history.current_release();
     let change = match command {
-        Rollback { to: Some(name), .. } => Change::Pin {
+        Rollback { to: Some(name), .. } => ReleaseChangeRequest::Pin {
             module,
-            release: history.named(name, AmbiguousVersionPolicy::Reject)?,
+            release: history.release_serving_version(name, AmbiguousVersionPolicy::Reject)?,
         },
         Pin {
             hash: Some(name), ..
-        } => Change::Pin {
+        } => ReleaseChangeRequest::Pin {
             module,
-            release: history.named(name, AmbiguousVersionPolicy::PreferServing)?,
+            release: history
+                .release_serving_version(name, AmbiguousVersionPolicy::PreferServing)?,
         },
-        Rollback { .. } => Change::ModuleRollback { module },
-        Pin { .. } => Change::Pin {
+        Rollback { .. } => ReleaseChangeRequest::ModuleRollback { module },
+        Pin { .. } => ReleaseChangeRequest::Pin {
             module,
             release: current.number,
         },
-        Unpin { .. } if current.pins.contains_key(&module) => Change::Unpin { module },
-        Unpin { .. } => {
-            note(&format!("{kind} was not pinned"));
-            return Ok(Some(history.answer(context, &history).await));
+        Unpin { .. } if current.pins.contains_key(&module) => {
+            ReleaseChangeRequest::Unpin { module }
         }
-        _ => return Ok(Some(versions::show(context, history.all(), PLACE))),
+        Unpin { .. } => {
+            print_note(&format!("{kind} was not pinned"));
+            return Ok(Some(history.print_pin_change(context, &history).await));
+        }
+        _ => {
+            return Ok(Some(versions::print_versions(
+                context,
+                history.version_rows(),
+                ORIGIN_LABEL,
+            )));
+        }
     };
 
     deploy_pin_change(context, &history, change).await.map(Some)
@@ -80,21 +95,21 @@ pub(super) async fn run(
 
 /// Makes a new release that pins, unpins or rolls back a module, and prints the resulting pin.
 async fn deploy_pin_change(
-    context: &mut Context,
-    before: &Subject<'_>,
-    change: Change,
+    context: &mut CommandContext,
+    before: &ModuleReleaseHistory<'_>,
+    change: ReleaseChangeRequest,
 ) -> Result<ExitCode, ActionError> {
-    before.check_serves(&change)?;
+    before.check_serves_kind(&change)?;
 
-    let outcome = deploy::on_store(context, change).await?;
-    note(&outcome.summary());
+    let outcome = deploy::apply_on_store(context, change).await?;
+    print_note(&outcome.summary());
     print_warnings(&outcome.warnings);
 
-    let (canaries, sets) = list::read(&*context.store()?).await?;
-    let reread = Subject {
+    let (canaries, sets) = list::read_record_and_sets(&*context.open_store()?).await?;
+    let reread = ModuleReleaseHistory {
         releases: canaries.releases,
         sets,
-        name: before.name.clone(),
+        module_name: before.module_name.clone(),
         kind: before.kind,
     };
     // A history needs a release, and the store may have lost all of them meanwhile.
@@ -103,10 +118,10 @@ async fn deploy_pin_change(
     } else {
         &reread
     };
-    Ok(before.answer(context, after).await)
+    Ok(before.print_pin_change(context, after).await)
 }
 
-fn has_flag(context: &Context, key: &'static str) -> bool {
+fn is_set_by_flag(context: &CommandContext, key: &'static str) -> bool {
     context
         .layers
         .find(key)
@@ -117,23 +132,32 @@ fn has_flag(context: &Context, key: &'static str) -> bool {
 ///
 /// # Errors
 /// When a change may be meant for either.
-async fn means_releases(context: &Context, only_reads: bool) -> Result<bool, ActionError> {
-    if has_flag(context, "handlers_from") {
+async fn should_use_releases(
+    context: &CommandContext,
+    only_reads: bool,
+) -> Result<bool, ActionError> {
+    if is_set_by_flag(context, "handlers_from") {
         return Ok(false);
     }
 
-    let (dir, cache_dir) = hourhand_config::handlers(&context.layers, &context.machine)?;
-    let may_have_served =
-        cache_dir.is_none_or(|cache| Versions::of_folder(&cache, &dir).dir().exists());
+    let (dir, cache_dir) =
+        hourhand_config::resolve_handler_dirs(&context.layers, &context.machine)?;
+    let may_have_served = cache_dir.is_none_or(|cache| {
+        HandlerVersionCache::for_directory(&cache, &dir)
+            .dir()
+            .exists()
+    });
     // A runner's directory may need a quick rollback. Elsewhere the timeout is longer, so that a
     // slow store is not mistaken for one without releases.
     let timeout = if may_have_served {
-        ANSWER_WITHIN
+        STORE_TIMEOUT
     } else {
-        5 * ANSWER_WITHIN
+        5 * STORE_TIMEOUT
     };
-    let fleet = Fleet::try_ask(context, timeout).await.unwrap_or_default();
-    let runners = fleet.runners(timeout).await;
+    let fleet = FleetLookup::connect(context, timeout)
+        .await
+        .unwrap_or_default();
+    let runners = fleet.live_runners(timeout).await;
 
     let has_release = fleet
         .canaries
@@ -146,7 +170,7 @@ async fn means_releases(context: &Context, only_reads: bool) -> Result<bool, Act
         0 if runners.is_empty() && has_release => "the store has releases, and no runner is live",
         0 => return Ok(false),
         count if count < runners.len() => "some runners serve releases, and others a directory",
-        _ if has_flag(context, "handlers") => {
+        _ if is_set_by_flag(context, "handlers") => {
             "the runners serve releases, and --handlers names a directory"
         }
         _ => return Ok(true),
@@ -162,62 +186,67 @@ async fn means_releases(context: &Context, only_reads: bool) -> Result<bool, Act
         )));
     }
 
-    note(&format!(
+    print_note(&format!(
         "warning: this uses the directory, but {ambiguity}: {advice}"
     ));
     Ok(false)
 }
 
 /// Loads the current release and lists its handlers.
-async fn handlers(
-    context: &mut Context,
+async fn list_handlers(
+    context: &mut CommandContext,
     settings: &DeploySettings,
 ) -> Result<ExitCode, ActionError> {
-    let store = context.store()?;
-    let (canaries, sets) = list::read(&*store).await?;
-    let (dir, cache_dir) = hourhand_config::handlers(&context.layers, &context.machine)?;
+    let store = context.open_store()?;
+    let (canaries, sets) = list::read_record_and_sets(&*store).await?;
+    let (dir, cache_dir) =
+        hourhand_config::resolve_handler_dirs(&context.layers, &context.machine)?;
     let operator = context.layers.operator();
 
     // A machine without a runner's settings lacks the runners' secrets and databases.
-    let uses_stand_ins = !settings.is_from_store() || has_flag(context, "handlers_from");
+    let uses_stand_ins = !settings.is_from_store() || is_set_by_flag(context, "handlers_from");
     if uses_stand_ins {
-        note(
+        print_note(
             "note: these are the handlers of the current release, under the operator limits of this machine",
         );
     }
 
-    let config = RegistryConfig {
-        operator: Arc::new(Operator {
-            stands_in: uses_stand_ins,
+    let config = HandlerRegistryConfig {
+        operator: Arc::new(ResolvedOperatorSettings {
+            uses_placeholders: uses_stand_ins,
             ..setup::operator_with_known_secrets(operator)
         }),
-        ..RegistryConfig::new(dir)
+        ..HandlerRegistryConfig::new(dir)
     };
-    let sandbox = load::sandbox(cache_dir, operator, None)?;
-    let registry = Registry::of_releases(config, sandbox);
-    released::serve(&registry, &*store, settings, canaries.releases.current()).await?;
+    let sandbox = load::single_job_sandbox(cache_dir, operator, None)?;
+    let registry = HandlerRegistry::for_releases(config, sandbox);
+    released::serve_release(&registry, &*store, settings, canaries.releases.current()).await?;
 
     let loaded = registry.snapshot();
     let mut files = loaded.files.clone();
     for file in files
         .iter_mut()
-        .filter(|file| file.status != Status::Candidate)
+        .filter(|file| file.status != HandlerFileStatus::Candidate)
     {
         let name = file.file.file_stem().unwrap_or_default().to_string_lossy();
         file.pin = pin_status(&canaries.releases, &sets, &name);
     }
-    let snapshot = Snapshot {
+    let snapshot = HandlersSnapshot {
         kinds: loaded.kinds.clone(),
         files,
-        ..Snapshot::default()
+        ..HandlersSnapshot::default()
     };
 
-    let fleet = Fleet::ask(context).await;
-    Ok(super::list::show(context, &fleet, &snapshot, PLACE).await)
+    let fleet = FleetLookup::connect_or_offline(context).await;
+    Ok(super::list::print_handlers(context, &fleet, &snapshot, ORIGIN_LABEL).await)
 }
 
 /// The pin of the module `name` in the current release, if it has one.
-fn pin_status(releases: &Releases, sets: &Sets, name: &str) -> Option<PinStatus> {
+fn pin_status(
+    releases: &ReleaseHistory,
+    sets: &HandlerSetsById,
+    name: &str,
+) -> Option<VersionPinStatus> {
     let current = releases.current()?;
     let pin = current.pins.get(name)?;
     let first_with_pin = releases
@@ -227,50 +256,50 @@ fn pin_status(releases: &Releases, sets: &Sets, name: &str) -> Option<PinStatus>
         .take_while(|release| release.pins.get(name) == Some(pin))
         .last()?;
 
-    Some(PinStatus {
-        wanted: pin.module(name, sets)?.file.hash.to_string(),
+    Some(VersionPinStatus {
+        hash_or_error: pin.module(name, sets)?.file.hash.to_string(),
         since_ms: first_with_pin.at_ms,
-        folder_sha256: unpinned(current, name)
+        directory_sha256: unpinned_location(current, name)
             .module(name, sets)
             .map(|module| module.file.hash.to_string()),
     })
 }
 
 /// The set of the last full deploy.
-fn deployed(release: &Release) -> Place {
-    Place {
+fn deployed_location(release: &Release) -> ModuleVersionLocation {
+    ModuleVersionLocation {
         set: release.set.clone(),
         manifest_set: None,
     }
 }
 
 /// Where the version is that serves without a pin.
-fn unpinned(release: &Release, name: &str) -> Place {
+fn unpinned_location(release: &Release, name: &str) -> ModuleVersionLocation {
     release
         .promoted
         .get(name)
         .cloned()
-        .unwrap_or_else(|| deployed(release))
+        .unwrap_or_else(|| deployed_location(release))
 }
 
 /// The module of a kind, with all releases. There is at least one release.
-struct Subject<'a> {
+struct ModuleReleaseHistory<'a> {
     kind: &'a Name,
-    name: String,
-    releases: Releases,
-    sets: Sets,
+    module_name: String,
+    releases: ReleaseHistory,
+    sets: HandlerSetsById,
 }
 
-struct Known<'a> {
-    module: Module,
+struct ReleasedModuleVersion<'a> {
+    module: ModuleIndexEntry,
     /// The release with which this version last began to serve; `None` if it has never served.
-    since: Option<&'a Release>,
+    serving_since: Option<&'a Release>,
 }
 
-impl<'a> Subject<'a> {
+impl<'a> ModuleReleaseHistory<'a> {
     /// Finds the module that serves a kind, or else the one that served it last.
-    async fn find(context: &Context, kind: &'a Name) -> Result<Self, ActionError> {
-        let (canaries, sets) = list::read(&*context.store()?).await?;
+    async fn find(context: &CommandContext, kind: &'a Name) -> Result<Self, ActionError> {
+        let (canaries, sets) = list::read_record_and_sets(&*context.open_store()?).await?;
         let releases = canaries.releases;
 
         let modules = |release: &Release| release.modules(&sets).unwrap_or_default();
@@ -287,7 +316,7 @@ impl<'a> Subject<'a> {
         if let Some(name) = module_name {
             return Ok(Self {
                 kind,
-                name,
+                module_name: name,
                 releases,
                 sets,
             });
@@ -309,34 +338,36 @@ impl<'a> Subject<'a> {
         )))
     }
 
-    fn current(&self) -> &Release {
+    fn current_release(&self) -> &Release {
         self.releases.current().expect("a subject has a release")
     }
 
-    fn served_in(&self, release: &Release) -> Option<Module> {
-        release.place(&self.name).module(&self.name, &self.sets)
+    fn served_in(&self, release: &Release) -> Option<ModuleIndexEntry> {
+        release
+            .module_location(&self.module_name)
+            .module(&self.module_name, &self.sets)
     }
 
-    fn at(&self, location: Option<&Place>) -> Option<VersionKey> {
-        Some(location?.module(&self.name, &self.sets)?.version())
+    fn version_at(&self, location: Option<&ModuleVersionLocation>) -> Option<VersionKey> {
+        Some(location?.module(&self.module_name, &self.sets)?.version())
     }
 
-    fn pinned(&self) -> Option<VersionKey> {
-        self.at(self.current().pins.get(&self.name))
+    fn pinned_version(&self) -> Option<VersionKey> {
+        self.version_at(self.current_release().pins.get(&self.module_name))
     }
 
-    fn deployed(&self) -> Option<VersionKey> {
-        self.at(Some(&deployed(self.current())))
+    fn deployed_version(&self) -> Option<VersionKey> {
+        self.version_at(Some(&deployed_location(self.current_release())))
     }
 
-    fn serving(&self) -> Option<VersionKey> {
-        self.served_in(self.current())
+    fn serving_version(&self) -> Option<VersionKey> {
+        self.served_in(self.current_release())
             .map(|module| module.version())
     }
 
     /// The versions of all releases, the last served first. A deployed one that a pin has kept from serving comes before them.
-    fn known(&self) -> Vec<Known<'_>> {
-        let mut versions: Vec<Known<'_>> = Vec::new();
+    fn known_versions(&self) -> Vec<ReleasedModuleVersion<'_>> {
+        let mut versions: Vec<ReleasedModuleVersion<'_>> = Vec::new();
         let mut previously_served = None;
         for release in &self.releases.list {
             let served = self.served_in(release);
@@ -344,23 +375,25 @@ impl<'a> Subject<'a> {
                 && let Some(module) = served.clone()
             {
                 versions.retain(|known| known.module.version() != module.version());
-                let newest = Known {
+                let newest = ReleasedModuleVersion {
                     module,
-                    since: Some(release),
+                    serving_since: Some(release),
                 };
                 versions.insert(0, newest);
             }
             previously_served = served;
         }
 
-        if let Some(module) = deployed(self.current()).module(&self.name, &self.sets) {
+        if let Some(module) =
+            deployed_location(self.current_release()).module(&self.module_name, &self.sets)
+        {
             let has_served = versions
                 .iter()
                 .any(|known| known.module.version() == module.version());
             if !has_served {
-                let held_back = Known {
+                let held_back = ReleasedModuleVersion {
                     module,
-                    since: None,
+                    serving_since: None,
                 };
                 versions.insert(0, held_back);
             }
@@ -369,51 +402,66 @@ impl<'a> Subject<'a> {
     }
 
     /// The rows that `handler versions` prints.
-    fn all(&self) -> Vec<VersionOut> {
-        let rollback_release = self.releases.module_rollback_target(&self.name, &self.sets);
+    fn version_rows(&self) -> Vec<HandlerVersionOut> {
+        let rollback_release = self
+            .releases
+            .module_rollback_target(&self.module_name, &self.sets);
         let rollback_target = rollback_release
             .and_then(|release| self.served_in(release))
             .map(|module| module.version());
 
-        let to_row = |Known { module, since }| {
+        let to_row = |ReleasedModuleVersion {
+                          module,
+                          serving_since: since,
+                      }| {
             let version = module.version();
             let is_this = |other: Option<VersionKey>| other.as_ref() == Some(&version);
-            VersionOut {
+            HandlerVersionOut {
                 sha256: version.sha256.clone(),
                 manifest_sha256: version.manifest.hash().map(str::to_owned),
                 loaded_at: since.map(|release| rfc3339(release.at_ms)),
                 size_bytes: module.file.bytes,
-                in_folder: is_this(self.deployed()),
-                pinned: is_this(self.pinned()),
-                promoted: is_this(self.at(self.current().promoted.get(&self.name))),
-                serves: is_this(self.serving()),
+                in_folder: is_this(self.deployed_version()),
+                pinned: is_this(self.pinned_version()),
+                promoted: is_this(
+                    self.version_at(self.current_release().promoted.get(&self.module_name)),
+                ),
+                serves: is_this(self.serving_version()),
                 kept: true,
                 served: since.is_some(),
                 before: is_this(rollback_target.clone()),
                 rolled_back: false,
             }
         };
-        self.known().into_iter().map(to_row).collect()
+        self.known_versions().into_iter().map(to_row).collect()
     }
 
-    /// The number of a release in which the version with this name served. See [`versions::matching`].
-    fn named(&self, name: &str, if_ambiguous: AmbiguousVersionPolicy) -> Result<u64, ActionError> {
-        let known = self.known();
+    /// The number of a release in which the version with this name served. See [`versions::match_version_name`].
+    fn release_serving_version(
+        &self,
+        name: &str,
+        if_ambiguous: AmbiguousVersionPolicy,
+    ) -> Result<u64, ActionError> {
+        let known = self.known_versions();
         let keys: Vec<_> = known.iter().map(|known| known.module.version()).collect();
-        let matching =
-            versions::matching(name, keys.clone(), self.serving().as_ref(), if_ambiguous)?;
+        let matching = versions::match_version_name(
+            name,
+            keys.clone(),
+            self.serving_version().as_ref(),
+            if_ambiguous,
+        )?;
         if matching.is_empty() {
             let names: Vec<_> = keys.iter().map(VersionKey::full_name).collect();
             return Err(ActionError::not_found(format!(
                 "no release has a version {name} of {}; there are: {}",
-                self.name,
+                self.module_name,
                 names.join(", ")
             )));
         }
 
         for version in &known {
             if matching.contains(&version.module.version())
-                && let Some(release) = version.since
+                && let Some(release) = version.serving_since
             {
                 return Ok(release.number);
             }
@@ -426,16 +474,16 @@ impl<'a> Subject<'a> {
     }
 
     /// Refuses to pin a version without the kind.
-    fn check_serves(&self, change: &Change) -> Result<(), ActionError> {
+    fn check_serves_kind(&self, change: &ReleaseChangeRequest) -> Result<(), ActionError> {
         let target_release = match change {
-            Change::Pin { release, .. } => self
+            ReleaseChangeRequest::Pin { release, .. } => self
                 .releases
                 .list
                 .iter()
                 .find(|listed| listed.number == *release),
-            Change::ModuleRollback { .. } => {
-                self.releases.module_rollback_target(&self.name, &self.sets)
-            }
+            ReleaseChangeRequest::ModuleRollback { .. } => self
+                .releases
+                .module_rollback_target(&self.module_name, &self.sets),
             _ => None,
         };
         let Some(module) = target_release.and_then(|release| self.served_in(release)) else {
@@ -455,30 +503,33 @@ impl<'a> Subject<'a> {
     }
 
     /// Prints the pin as it is `after` the change, and names the runners with a directory that serve another version.
-    async fn answer(&self, context: &mut Context, after: &Self) -> ExitCode {
-        let pin = after.pinned();
-        let previous_pin = self.pinned();
-        let unpinned = after.at(Some(&unpinned(after.current(), &after.name)));
+    async fn print_pin_change(&self, context: &mut CommandContext, after: &Self) -> ExitCode {
+        let pin = after.pinned_version();
+        let previous_pin = self.pinned_version();
+        let unpinned = after.version_at(Some(&unpinned_location(
+            after.current_release(),
+            &after.module_name,
+        )));
 
         let mut serving = BTreeMap::new();
-        if let Some(version) = after.serving() {
+        if let Some(version) = after.serving_version() {
             serving.insert(self.kind.clone(), version.full_name());
         }
-        let not_reached = Fleet::ask(context)
+        let not_reached = FleetLookup::connect_or_offline(context)
             .await
-            .differing(&serving, Duration::ZERO)
+            .describe_differing_runners(&serving, Duration::ZERO)
             .await;
         print_warnings(&not_reached);
 
-        if context.out.json() {
+        if context.out.is_json() {
             let module = after
-                .served_in(after.current())
-                .or_else(|| self.served_in(self.current()));
+                .served_in(after.current_release())
+                .or_else(|| self.served_in(self.current_release()));
             let file = match module {
-                Some(module) => module.format.file_name(&self.name),
-                None => self.name.clone(),
+                Some(module) => module.format.file_name(&self.module_name),
+                None => self.module_name.clone(),
             };
-            context.out.value(&PinnedOut {
+            context.out.json_line(&HandlerPinOut {
                 kind: self.kind.as_str(),
                 file,
                 pin: pin.as_ref().map(|pin| pin.sha256.as_str()),

@@ -4,71 +4,78 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use hourhand_admin::json::grants_out::in_short;
+use hourhand_admin::json::grants_out::summarize_grants;
 use hourhand_admin::json::handler_out::HandlerOut;
 use hourhand_admin::operate::exit::{ActionError, ExitCode};
-use hourhand_commands::context::Context;
+use hourhand_commands::context::CommandContext;
 use hourhand_commands::jobs::listing;
 use hourhand_commands::local::load::load;
-use hourhand_commands::print::output::{note, plain};
-use hourhand_commands::print::table::Table;
-use hourhand_handlers::which_serves::Source;
-use hourhand_handlers::{IgnoredFile, PinStatus, RegistryConfig, Snapshot, Versions};
+use hourhand_commands::print::output::{escape_line, print_note};
+use hourhand_commands::print::table::TextTable;
+use hourhand_handlers::which_serves::ServingVersionSource;
+use hourhand_handlers::{
+    HandlerRegistryConfig, HandlerVersionCache, HandlersSnapshot, IgnoredFile, VersionPinStatus,
+};
 use hourhand_util::units::rfc3339;
 
-use super::fleet::Fleet;
+use super::fleet::FleetLookup;
 use crate::{SHORT_HASH_DIGITS, print_warnings};
 
 /// Loads the handlers directory and lists its handlers.
-pub(super) async fn run(context: &mut Context) -> Result<ExitCode, ActionError> {
-    let (dir, cache_dir) = hourhand_config::handlers(&context.layers, &context.machine)?;
+pub(super) async fn run(context: &mut CommandContext) -> Result<ExitCode, ActionError> {
+    let (dir, cache_dir) =
+        hourhand_config::resolve_handler_dirs(&context.layers, &context.machine)?;
     hourhand_config::setup::check_handlers_dir(&dir)
         .map_err(|error| ActionError::usage(format!("{error:#}")))?;
 
     let versions = cache_dir
         .as_deref()
-        .map(|cache| Versions::of_folder(cache, &dir).read_only());
+        .map(|cache| HandlerVersionCache::for_directory(cache, &dir).read_only());
     let settings = context.layers.operator();
     let operator = Arc::new(hourhand_config::setup::operator_with_known_secrets(
         settings,
     ));
-    let config = RegistryConfig {
+    let config = HandlerRegistryConfig {
         operator,
         versions,
-        ..RegistryConfig::new(dir)
+        ..HandlerRegistryConfig::new(dir)
     };
     let (registry, _sandbox) = load(config, cache_dir, settings, None).await?;
 
-    let fleet = Fleet::ask(context).await;
+    let fleet = FleetLookup::connect_or_offline(context).await;
     if let Some(canaries) = &fleet.canaries {
-        registry.follow(Arc::clone(canaries));
-        registry.settled().await;
+        registry.apply_promotions(Arc::clone(canaries));
+        registry.wait_for_startup().await;
     }
 
-    Ok(show(context, &fleet, &registry.snapshot(), "directory").await)
+    Ok(print_handlers(context, &fleet, &registry.snapshot(), "directory").await)
 }
 
 /// Prints handlers, and names the runners that serve other versions. `origin_label` is the word for
 /// where new versions arrive.
-pub(super) async fn show(
-    context: &mut Context,
-    fleet: &Fleet,
-    snapshot: &Snapshot,
+pub(super) async fn print_handlers(
+    context: &mut CommandContext,
+    fleet: &FleetLookup,
+    snapshot: &HandlersSnapshot,
     origin_label: &str,
 ) -> ExitCode {
     let versions = snapshot
         .handlers()
         .map(|(kind, handler)| (kind.clone(), handler.version.full_name()));
-    let differing = fleet.differing(&versions.collect(), Duration::ZERO).await;
+    let differing = fleet
+        .describe_differing_runners(&versions.collect(), Duration::ZERO)
+        .await;
     print_warnings(&differing);
     for IgnoredFile { file, reason } in &snapshot.ignored {
         let file = file.display();
-        note(&plain(&format!("warning: {file} has no effect: {reason}")));
+        print_note(&escape_line(&format!(
+            "warning: {file} has no effect: {reason}"
+        )));
     }
 
-    if context.out.json() {
+    if context.out.is_json() {
         let handlers = snapshot.files.iter().map(HandlerOut::from).collect();
-        listing::whole(context, handlers);
+        listing::print_json_list(context, handlers);
         return ExitCode::Done;
     }
 
@@ -79,22 +86,22 @@ pub(super) async fn show(
         .flat_map(|handler| &handler.notes)
         .collect();
     for text in notes {
-        note(&format!("note: {}", plain(text)));
+        print_note(&format!("note: {}", escape_line(text)));
     }
     ExitCode::Done
 }
 
-fn handlers_table(snapshot: &Snapshot, origin_label: &str) -> Table {
-    let mut table = Table::new(&[
+fn handlers_table(snapshot: &HandlersSnapshot, origin_label: &str) -> TextTable {
+    let mut table = TextTable::new(&[
         "kind", "status", "file", "sha256", "timeout", "memory", "grants", "compiled", "pinned",
         "error",
     ]);
 
     for handler in &snapshot.files {
-        let steps = if handler.steps { ", steps" } else { "" };
+        let steps = if handler.has_steps { ", steps" } else { "" };
         let file_name = handler.file.file_name().unwrap_or_default().display();
         let file = match handler.source {
-            Some(Source::Promoted) => format!("promoted over {file_name}"),
+            Some(ServingVersionSource::Promoted) => format!("promoted over {file_name}"),
             _ => file_name.to_string(),
         };
         let sha256 = handler.sha256.as_deref().unwrap_or_default();
@@ -105,16 +112,19 @@ fn handlers_table(snapshot: &Snapshot, origin_label: &str) -> Table {
             },
             None => String::new(),
         };
-        let pin = handler.pin.as_ref().map(|pin| pinned(pin, origin_label));
+        let pin = handler
+            .pin
+            .as_ref()
+            .map(|pin| describe_pin(pin, origin_label));
 
-        table.row([
+        table.add_row([
             handler.kind.clone(),
             format!("{}{steps}", handler.status),
             file,
             sha256.chars().take(SHORT_HASH_DIGITS).collect(),
             format!("{} ms", handler.limits.timeout_ms),
             format!("{} MiB", handler.limits.memory_bytes >> 20),
-            in_short(&handler.grants),
+            summarize_grants(&handler.grants),
             compiled,
             pin.unwrap_or_default(),
             handler.error.clone().unwrap_or_default(),
@@ -124,10 +134,10 @@ fn handlers_table(snapshot: &Snapshot, origin_label: &str) -> Table {
 }
 
 /// A text such as `since 2026-12-01T09:00:00Z, directory has 0123456789ab`.
-fn pinned(pin: &PinStatus, origin_label: &str) -> String {
-    let unpinned = match pin.folder_sha256.as_deref() {
+fn describe_pin(pin: &VersionPinStatus, origin_label: &str) -> String {
+    let unpinned = match pin.directory_sha256.as_deref() {
         None => format!("no module in the {origin_label}"),
-        Some(sha256) if sha256.starts_with(&pin.wanted) => {
+        Some(sha256) if sha256.starts_with(&pin.hash_or_error) => {
             format!("same module in the {origin_label}")
         }
         Some(sha256) => format!("{origin_label} has {}", &sha256[..SHORT_HASH_DIGITS]),

@@ -11,25 +11,25 @@ use std::{fs, io};
 
 use clap::Args;
 use hourhand_admin::operate::exit::{ActionError, ExitCode};
-use hourhand_commands::context::Context;
-use hourhand_commands::print::output::note;
+use hourhand_commands::context::CommandContext;
+use hourhand_commands::print::output::print_note;
 use hourhand_core::names::Name;
-use language::Lang;
-use names::Names;
-use sdk::Sdk;
+use language::HandlerLanguage;
+use names::NewHandlerNames;
+use sdk::RustSdkDependency;
 use serde_json::json;
-use template::{Values, files};
+use template::{TemplateVariables, project_files};
 
-use crate::new_files::NewFiles;
+use crate::new_files::CreatedFilesGuard;
 
 /// Flags of `handler new`.
 #[derive(Debug, Args)]
-pub struct NewArgs {
+pub struct NewHandlerArgs {
     /// Kind that the handler serves, and name of the project
     name: Name,
     /// Language of the project
     #[arg(long, value_enum, default_value_t)]
-    lang: Lang,
+    lang: HandlerLanguage,
     /// Directory of the project [default: the name, in the working directory]
     #[arg(long, value_name = "DIR")]
     dir: Option<PathBuf>,
@@ -39,8 +39,11 @@ pub struct NewArgs {
 }
 
 /// Runs `handler new`.
-pub(super) fn run(context: &mut Context, args: &NewArgs) -> Result<ExitCode, ActionError> {
-    let names = Names::of(&args.name).map_err(ActionError::usage)?;
+pub(super) fn run(
+    context: &mut CommandContext,
+    args: &NewHandlerArgs,
+) -> Result<ExitCode, ActionError> {
+    let names = NewHandlerNames::for_kind(&args.name).map_err(ActionError::usage)?;
     if ["hourhand", "Cargo"].contains(&args.name.as_str()) {
         let file = format!("{}.toml", args.name);
         return Err(ActionError::usage(format!(
@@ -55,8 +58,8 @@ pub(super) fn run(context: &mut Context, args: &NewArgs) -> Result<ExitCode, Act
     check_missing_or_empty(&dir)?;
 
     let sdk = match (args.lang, &args.sdk) {
-        (Lang::Rust, None) => Some(Sdk::copied()),
-        (Lang::Rust, Some(path)) => Some(Sdk::at(path)?),
+        (HandlerLanguage::Rust, None) => Some(RustSdkDependency::vendored()),
+        (HandlerLanguage::Rust, Some(path)) => Some(RustSdkDependency::from_dir(path)?),
         (_, None) => None,
         (_, Some(_)) => {
             return Err(ActionError::usage(
@@ -65,17 +68,17 @@ pub(super) fn run(context: &mut Context, args: &NewArgs) -> Result<ExitCode, Act
         }
     };
 
-    let values = Values {
+    let values = TemplateVariables {
         names: &names,
         sdk: sdk.as_ref().map(|sdk| sdk.dependency.as_str()),
     };
-    let mut files = files(args.lang, &values);
+    let mut files = project_files(args.lang, &values);
     files.extend(sdk.iter().flat_map(|sdk| sdk.files.iter().cloned()));
-    NewFiles::write(&dir, &files)?.keep();
+    CreatedFilesGuard::write(&dir, &files)?.keep();
 
-    if context.out.json() {
+    if context.out.is_json() {
         let paths: Vec<&str> = files.iter().map(|(path, _)| path.as_str()).collect();
-        context.out.value(&json!({
+        context.out.json_line(&json!({
             "kind": args.name.as_str(),
             "dir": dir.display().to_string(),
             "files": paths,
@@ -86,15 +89,15 @@ pub(super) fn run(context: &mut Context, args: &NewArgs) -> Result<ExitCode, Act
 
     context.out.line(&dir.display().to_string());
     context.out.flush();
-    if matches!(args.lang, Lang::Rust | Lang::Plain)
-        && let Some(root) = workspace_above(&dir)
+    if matches!(args.lang, HandlerLanguage::Rust | HandlerLanguage::Plain)
+        && let Some(root) = enclosing_workspace(&dir)
     {
-        note(&format!(
+        print_note(&format!(
             "{} is a workspace: add this project to `exclude` in its Cargo.toml, or cargo refuses both",
             root.display()
         ));
     }
-    say_next(args.lang, &dir);
+    print_next_steps(args.lang, &dir);
     Ok(ExitCode::Done)
 }
 
@@ -113,7 +116,7 @@ fn check_missing_or_empty(dir: &Path) -> Result<(), ActionError> {
 }
 
 /// The cargo workspace in whose directory this project lies.
-fn workspace_above(project: &Path) -> Option<PathBuf> {
+fn enclosing_workspace(project: &Path) -> Option<PathBuf> {
     let project = std::path::absolute(project).ok()?;
     let is_workspace = |dir: &&Path| {
         let manifest = fs::read_to_string(dir.join("Cargo.toml")).unwrap_or_default();
@@ -126,23 +129,27 @@ fn workspace_above(project: &Path) -> Option<PathBuf> {
         .map(Path::to_owned)
 }
 
-fn say_next(lang: Lang, dir: &Path) {
+fn print_next_steps(lang: HandlerLanguage, dir: &Path) {
     let setup_command = match lang {
-        Lang::Rust | Lang::Plain => "rustup target add wasm32-wasip1   # once",
-        Lang::Ts | Lang::Js => "npm ci                            # once",
+        HandlerLanguage::Rust | HandlerLanguage::Plain => {
+            "rustup target add wasm32-wasip1   # once"
+        }
+        HandlerLanguage::Ts | HandlerLanguage::Js => "npm ci                            # once",
         // The Python project's build script installs its dependencies.
-        Lang::Python => "",
-        Lang::Sql => {
+        HandlerLanguage::Python => "",
+        HandlerLanguage::Sql => {
             "# before `hourhand dev`: name your database in hourhand.toml, as README.md shows"
         }
-        Lang::Webhook => "export HOURHAND_WEBHOOK_SECRET=whsec_$(openssl rand -base64 32)",
+        HandlerLanguage::Webhook => {
+            "export HOURHAND_WEBHOOK_SECRET=whsec_$(openssl rand -base64 32)"
+        }
     };
 
-    note("next:");
-    note(&format!("  cd {}", dir.display()));
+    print_note("next:");
+    print_note(&format!("  cd {}", dir.display()));
     if !setup_command.is_empty() {
-        note(&format!("  {setup_command}"));
+        print_note(&format!("  {setup_command}"));
     }
-    note("  hourhand handler test             # builds it, and runs the cases in fixtures/");
-    note("  hourhand dev                      # builds and runs it whenever a file changes");
+    print_note("  hourhand handler test             # builds it, and runs the cases in fixtures/");
+    print_note("  hourhand dev                      # builds and runs it whenever a file changes");
 }

@@ -8,24 +8,24 @@ use std::path::{Path, PathBuf};
 
 use hourhand_admin::operate::exit::{ActionError, ExitCode};
 use hourhand_admin::operate::{actions, open_runs};
-use hourhand_commands::context::Context;
-use hourhand_commands::print::output::note;
+use hourhand_commands::context::CommandContext;
+use hourhand_commands::print::output::print_note;
 use hourhand_core::names::Name;
-use hourhand_handlers::survey::FoundVersion;
-use hourhand_handlers::versions::pins::{self, StoredVersion};
-use hourhand_handlers::versions::rolled_back::RolledBack;
+use hourhand_handlers::survey::InspectedHandlerVersion;
+use hourhand_handlers::versions::pins::{self, StoredHandlerVersion};
+use hourhand_handlers::versions::rolled_back::RolledBackVersions;
 use hourhand_handlers::versions::version::VersionKey;
-use hourhand_handlers::which_serves::{Decision, Source};
+use hourhand_handlers::which_serves::{ServingDecision, ServingVersionSource};
 use hourhand_sandbox::inspect;
 use serde::Serialize;
 
-use super::fleet::FOLLOW_WITHIN;
+use super::fleet::FOLLOW_TIMEOUT;
 use super::versions::{AmbiguousVersionPolicy, ModuleVersions};
 use crate::print_warnings;
 
 /// The JSON output of `rollback`, `pin` and `unpin`.
 #[derive(Debug, Serialize)]
-pub(super) struct PinnedOut<'a> {
+pub(super) struct HandlerPinOut<'a> {
     pub(super) kind: &'a str,
     pub(super) file: String,
     /// The hash of the pinned module.
@@ -41,48 +41,48 @@ pub(super) struct PinnedOut<'a> {
 
 /// Pins the previous version, or the one that is named, and lists the versions after it as rolled back.
 pub(super) async fn rollback(
-    context: &mut Context,
+    context: &mut CommandContext,
     kind: &Name,
     to: Option<&str>,
 ) -> Result<ExitCode, ActionError> {
     let module = ModuleVersions::find(context, kind).await?;
     let (version, on_takeover) = match to {
         Some(name) => {
-            let version = module.named(name, AmbiguousVersionPolicy::Reject)?;
-            (version, OnTakeover::Allow)
+            let version = module.read_named_version(name, AmbiguousVersionPolicy::Reject)?;
+            (version, KindTakeoverPolicy::Allow)
         }
         None => {
             module.check_promoted_is_known().await?;
-            (module.version_before()?, OnTakeover::Refuse)
+            (module.read_rollback_target()?, KindTakeoverPolicy::Refuse)
         }
     };
     let target = module.pin_to(context, &version, on_takeover).await?;
 
-    let mut rolled_back = module.name().rolled_back.clone();
-    let abandoned = module.left_by_rollback_to(&target.version);
-    rolled_back.add(&abandoned, &target.version);
+    let mut rolled_back = module.surveyed().rolled_back.clone();
+    let abandoned = module.abandoned_by_rollback_to(&target.version);
+    rolled_back.record_rollback(&abandoned, &target.version);
     if let Err(reason) = module.set_rolled_back(&rolled_back) {
-        note(&format!(
+        print_note(&format!(
             "warning: {reason}: a deploy that deletes the pin ends this rollback"
         ));
     }
 
     if let Some(earlier) = module.with_earlier_manifest(&target.version) {
-        note(&format!(
+        print_note(&format!(
             "the manifest is unchanged. This module has also served with an earlier one: `--to {}` goes back to that",
             earlier.full_name()
         ));
     }
-    module.report(format!(
+    module.report_event(format!(
         "handler {kind} rolled back to {}",
         target.version.full_name()
     ));
-    Ok(module.answer_with_pin(context, &target).await)
+    Ok(module.await_runners_and_print(context, &target).await)
 }
 
 /// Pins a version, or the stable one.
 pub(super) async fn pin(
-    context: &mut Context,
+    context: &mut CommandContext,
     kind: &Name,
     name: Option<&str>,
 ) -> Result<ExitCode, ActionError> {
@@ -91,49 +91,60 @@ pub(super) async fn pin(
         module.check_promoted_is_known().await?;
     }
 
-    let is_rolled_back = module.name().rolled_back_in_folder().is_some();
-    let version = match (name, module.name().promoted()) {
-        (Some(name), _) => module.named(name, AmbiguousVersionPolicy::PreferServing)?,
+    let is_rolled_back = module.surveyed().rolled_back_in_directory().is_some();
+    let version = match (name, module.surveyed().promoted()) {
+        (Some(name), _) => {
+            module.read_named_version(name, AmbiguousVersionPolicy::PreferServing)?
+        }
         (None, Some((_, promoted))) => promoted.clone(),
-        (None, None) if is_rolled_back && module.name().pin.is_none() => {
+        (None, None) if is_rolled_back && module.surveyed().pin.is_none() => {
             return Err(ActionError::conflict(format!(
                 "nothing was changed: the version in the directory was rolled back; name one of `hourhand handler versions {kind}`"
             )));
         }
-        (None, None) => module.survey.in_folder(module.stem()).map_err(|error| {
-            let file = module.file();
-            ActionError::not_found(format!(
-                "cannot read {}: {error}; name a version",
-                file.display()
-            ))
-        })?,
+        (None, None) => module
+            .survey
+            .read_from_directory(module.stem())
+            .map_err(|error| {
+                let file = module.file();
+                ActionError::not_found(format!(
+                    "cannot read {}: {error}; name a version",
+                    file.display()
+                ))
+            })?,
     };
 
-    let target = module.pin_to(context, &version, OnTakeover::Allow).await?;
-    if module.name().rolled_back.has(&target.version) {
-        note("warning: this version was rolled back, and now serves again");
+    let target = module
+        .pin_to(context, &version, KindTakeoverPolicy::Allow)
+        .await?;
+    if module.surveyed().rolled_back.contains(&target.version) {
+        print_note("warning: this version was rolled back, and now serves again");
     }
 
-    module.report(format!(
+    module.report_event(format!(
         "handler {kind} pinned to {}",
         target.version.full_name()
     ));
-    Ok(module.answer_with_pin(context, &target).await)
+    Ok(module.await_runners_and_print(context, &target).await)
 }
 
 /// Removes the pin, and lets rolled-back versions serve again.
-pub(super) async fn unpin(context: &mut Context, kind: &Name) -> Result<ExitCode, ActionError> {
+pub(super) async fn unpin(
+    context: &mut CommandContext,
+    kind: &Name,
+) -> Result<ExitCode, ActionError> {
     let module = ModuleVersions::find_without_versions(context, kind).await?;
-    let after = module.survey.decide_with(module.place, None);
-    let next_serving = after.sources[module.place].and_then(|source| module.name().of(source));
-    module.check_steps(next_serving).await?;
+    let after = module.survey.decide_with_pin(module.index, None);
+    let next_serving =
+        after.sources[module.index].and_then(|source| module.surveyed().version_from(source));
+    module.check_open_runs(next_serving).await?;
 
     // The rollback list is cleared before the pin. Otherwise a runner would reject the directory's
     // version in between.
-    let was_rolled_back = !module.name().rolled_back.is_empty();
+    let was_rolled_back = !module.surveyed().rolled_back.is_empty();
     if was_rolled_back {
         module
-            .set_rolled_back(&RolledBack::default())
+            .set_rolled_back(&RolledBackVersions::default())
             .map_err(ActionError::failed)?;
     }
 
@@ -149,27 +160,27 @@ pub(super) async fn unpin(context: &mut Context, kind: &Name) -> Result<ExitCode
     })?;
 
     if removed || was_rolled_back {
-        module.report(format!("handler {kind} unpinned"));
+        module.report_event(format!("handler {kind} unpinned"));
     } else {
-        note(&format!(
+        print_note(&format!(
             "{kind} was not pinned. If a deploy has deleted a rollback's pin, run this as the runner's user, with its cache_dir"
         ));
     }
-    for change in module.changes(&after) {
-        note(&change.to_string());
+    for change in module.reassignments(&after) {
+        print_note(&change.to_string());
     }
-    if after.sources[module.place] == Some(Source::Last) {
-        note("the version in the directory cannot serve: the last version keeps serving");
+    if after.sources[module.index] == Some(ServingVersionSource::Last) {
+        print_note("the version in the directory cannot serve: the last version keeps serving");
     }
 
-    let not_reached = module.not_reached(next_serving, &after).await;
-    module.answer(context, None, &not_reached);
+    let not_reached = module.warn_of_lagging_runners(next_serving, &after).await;
+    module.print_pin_state(context, None, &not_reached);
     Ok(ExitCode::Done)
 }
 
 /// What to do if a pin takes a kind from another module.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum OnTakeover {
+enum KindTakeoverPolicy {
     /// Pin, and print a note.
     Allow,
     /// Refuse, as the user has not named the version.
@@ -177,7 +188,7 @@ enum OnTakeover {
 }
 
 /// A kind that another module will serve.
-struct KindChange {
+struct KindReassignment {
     kind: Name,
     /// The file that serves it now.
     from: Option<PathBuf>,
@@ -185,7 +196,7 @@ struct KindChange {
     to: Option<PathBuf>,
 }
 
-impl fmt::Display for KindChange {
+impl fmt::Display for KindReassignment {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let name = |file: &Path| {
             file.file_name()
@@ -212,9 +223,9 @@ impl fmt::Display for KindChange {
 
 impl ModuleVersions<'_> {
     /// The kinds whose module changes with the decision `after`. This kind is included only if this module does not serve it then.
-    fn changes(&self, after: &Decision) -> Vec<KindChange> {
+    fn reassignments(&self, after: &ServingDecision) -> Vec<KindReassignment> {
         let before = self.survey.decide();
-        let file_of = |index: usize| self.survey.file(&self.survey.names[index].stem);
+        let file_of = |index: usize| self.survey.module_file(&self.survey.modules[index].stem);
         let new_kinds = after
             .by_kind
             .keys()
@@ -222,11 +233,11 @@ impl ModuleVersions<'_> {
 
         let mut reassignments = Vec::new();
         for kind in before.by_kind.keys().chain(new_kinds) {
-            let from = before.server(kind);
-            let to = after.server(kind);
-            let is_requested = kind == self.kind && to == Some(self.place);
+            let from = before.serving_module_index(kind);
+            let to = after.serving_module_index(kind);
+            let is_requested = kind == self.kind && to == Some(self.index);
             if from != to && !is_requested {
-                reassignments.push(KindChange {
+                reassignments.push(KindReassignment {
                     kind: kind.clone(),
                     from: from.map(file_of),
                     to: to.map(file_of),
@@ -238,8 +249,12 @@ impl ModuleVersions<'_> {
 
     /// Gives the live runners time to switch to `version`, then prints and returns lines that name
     /// those that haven't.
-    async fn not_reached(&self, version: Option<&FoundVersion>, after: &Decision) -> Vec<String> {
-        let Some(FoundVersion {
+    async fn warn_of_lagging_runners(
+        &self,
+        version: Option<&InspectedHandlerVersion>,
+        after: &ServingDecision,
+    ) -> Vec<String> {
+        let Some(InspectedHandlerVersion {
             version,
             kinds: Ok(kinds),
             ..
@@ -250,14 +265,17 @@ impl ModuleVersions<'_> {
 
         let versions = kinds
             .iter()
-            .filter(|kind| after.server(kind) == Some(self.place))
+            .filter(|kind| after.serving_module_index(kind) == Some(self.index))
             .map(|kind| (kind.clone(), version.full_name()))
             .collect();
-        let lines = self.fleet.differing(&versions, FOLLOW_WITHIN).await;
+        let lines = self
+            .fleet
+            .describe_differing_runners(&versions, FOLLOW_TIMEOUT)
+            .await;
         print_warnings(&lines);
 
         if !lines.is_empty() {
-            note(&format!(
+            print_note(&format!(
                 "a pin holds only for the runners of {}, once they have compiled the version: repeat the command on each \
                  machine with a directory of its own",
                 self.survey.dir().display()
@@ -267,13 +285,13 @@ impl ModuleVersions<'_> {
     }
 
     /// Reports an event, if the store has answered. These commands work without it, and create none.
-    fn report(&self, text: String) {
+    fn report_event(&self, text: String) {
         if self.fleet.store.is_some() {
             actions::report(text);
         }
     }
 
-    fn set_rolled_back(&self, rolled_back: &RolledBack) -> Result<(), String> {
+    fn set_rolled_back(&self, rolled_back: &RolledBackVersions) -> Result<(), String> {
         let versions = self.survey.versions().ok_or("cache_dir is off")?;
         let written = versions.set_rolled_back(self.stem(), rolled_back);
         written.map_err(|error| format!("cannot write into {}: {error}", versions.dir().display()))
@@ -282,23 +300,24 @@ impl ModuleVersions<'_> {
     /// Checks a version, and writes its pin.
     async fn pin_to(
         &self,
-        context: &Context,
-        version: &StoredVersion,
-        on_takeover: OnTakeover,
-    ) -> Result<FoundVersion, ActionError> {
-        let found: FoundVersion = self.survey.found(self.stem(), version);
-        let name = self.call(&found.version);
+        context: &CommandContext,
+        version: &StoredHandlerVersion,
+        on_takeover: KindTakeoverPolicy,
+    ) -> Result<InspectedHandlerVersion, ActionError> {
+        let found: InspectedHandlerVersion = self.survey.inspect_version(self.stem(), version);
+        let name = self.display_name(&found.version);
         self.check_loads(context, version, &found)?;
         self.check_serves_kind(&found, &name)?;
 
-        let after = self.survey.decide_with(self.place, Some(&found));
-        let changes = self.changes(&after);
-        if on_takeover == OnTakeover::Refuse {
+        let after = self.survey.decide_with_pin(self.index, Some(&found));
+        let changes = self.reassignments(&after);
+        if on_takeover == KindTakeoverPolicy::Refuse {
             self.check_no_takeover(&changes, &name)?;
         }
-        self.check_steps(Some(&found)).await?;
+        self.check_open_runs(Some(&found)).await?;
 
-        let serves_already = self.survey.decide().sources[self.place] == Some(Source::Last);
+        let serves_already =
+            self.survey.decide().sources[self.index] == Some(ServingVersionSource::Last);
         pins::write(self.survey.dir(), self.stem(), version).map_err(|error| {
             ActionError::failed(format!(
                 "cannot write into {}: {error}; a pin is a file beside the module: write {} into {} as a user who may write there",
@@ -309,10 +328,13 @@ impl ModuleVersions<'_> {
         })?;
 
         for change in changes {
-            note(&format!("{change}, until {} is unpinned", self.kind));
+            print_note(&format!("{change}, until {} is unpinned", self.kind));
         }
-        if on_takeover == OnTakeover::Refuse && serves_already && self.name().pin.is_none() {
-            note(&format!(
+        if on_takeover == KindTakeoverPolicy::Refuse
+            && serves_already
+            && self.surveyed().pin.is_none()
+        {
+            print_note(&format!(
                 "{name} was serving already, in place of the version in the directory: run `rollback` again for an older one"
             ));
         }
@@ -320,7 +342,11 @@ impl ModuleVersions<'_> {
     }
 
     /// Fails unless the version, which messages call `name`, serves this kind.
-    fn check_serves_kind(&self, version: &FoundVersion, name: &str) -> Result<(), ActionError> {
+    fn check_serves_kind(
+        &self,
+        version: &InspectedHandlerVersion,
+        name: &str,
+    ) -> Result<(), ActionError> {
         let kinds = version.kinds.as_ref().map_err(|reason| {
             ActionError::usage(format!("version {name} cannot serve: {reason}"))
         })?;
@@ -337,7 +363,11 @@ impl ModuleVersions<'_> {
     }
 
     /// Fails if pinning the version `name` would move a kind from another module to this one.
-    fn check_no_takeover(&self, changes: &[KindChange], name: &str) -> Result<(), ActionError> {
+    fn check_no_takeover(
+        &self,
+        changes: &[KindReassignment],
+        name: &str,
+    ) -> Result<(), ActionError> {
         let this_file = self.file();
         for change in changes {
             if let Some(from) = &change.from
@@ -355,31 +385,43 @@ impl ModuleVersions<'_> {
     }
 
     /// Waits for the runners to follow a new pin, and prints the pin.
-    async fn answer_with_pin(&self, context: &mut Context, pinned: &FoundVersion) -> ExitCode {
-        let after = self.survey.decide_with(self.place, Some(pinned));
-        let not_reached = self.not_reached(Some(pinned), &after).await;
-        self.answer(context, Some(&pinned.version), &not_reached);
+    async fn await_runners_and_print(
+        &self,
+        context: &mut CommandContext,
+        pinned: &InspectedHandlerVersion,
+    ) -> ExitCode {
+        let after = self.survey.decide_with_pin(self.index, Some(pinned));
+        let not_reached = self.warn_of_lagging_runners(Some(pinned), &after).await;
+        self.print_pin_state(context, Some(&pinned.version), &not_reached);
         ExitCode::Done
     }
 
     /// Fails if a kind has open runs, and the version `next` has no steps for it. Skipped while the
     /// store is unavailable.
-    async fn check_steps(&self, next: Option<&FoundVersion>) -> Result<(), ActionError> {
-        let source = self.survey.decide().sources[self.place];
-        let serving = source.and_then(|source| self.name().of(source));
+    async fn check_open_runs(
+        &self,
+        next: Option<&InspectedHandlerVersion>,
+    ) -> Result<(), ActionError> {
+        let source = self.survey.decide().sources[self.index];
+        let serving = source.and_then(|source| self.surveyed().version_from(source));
         let (Some(store), Some(serving)) = (self.fleet.store.as_deref(), serving) else {
             return Ok(());
         };
 
-        open_runs::check(store, &serving.steps, next.map_or(&[], |next| &next.steps)).await
+        open_runs::ensure_not_stranded(
+            store,
+            &serving.kinds_with_steps,
+            next.map_or(&[], |next| &next.kinds_with_steps),
+        )
+        .await
     }
 
     /// Checks that a version loads. Kept versions have loaded before.
     fn check_loads(
         &self,
-        context: &Context,
-        version: &StoredVersion,
-        found: &FoundVersion,
+        context: &CommandContext,
+        version: &StoredHandlerVersion,
+        found: &InspectedHandlerVersion,
     ) -> Result<(), ActionError> {
         let sha256 = &found.version.sha256;
         if self.kept.iter().any(|kept| kept.sha256 == *sha256) {
@@ -387,7 +429,8 @@ impl ModuleVersions<'_> {
         }
 
         let memory_bytes_max = hourhand_config::setup::memory_bytes_max(context.layers.operator());
-        let (_, cache_dir) = hourhand_config::handlers(&context.layers, &context.machine)?;
+        let (_, cache_dir) =
+            hourhand_config::resolve_handler_dirs(&context.layers, &context.machine)?;
         let inspection = inspect(
             found.format,
             self.stem(),
@@ -399,7 +442,7 @@ impl ModuleVersions<'_> {
         match inspection.refusal {
             None => Ok(()),
             Some(refusal) => {
-                let name = self.call(&found.version);
+                let name = self.display_name(&found.version);
                 Err(ActionError::usage(format!(
                     "version {name} does not load: {refusal}"
                 )))
@@ -407,15 +450,20 @@ impl ModuleVersions<'_> {
         }
     }
 
-    fn answer(&self, context: &mut Context, pin: Option<&VersionKey>, not_reached: &[String]) {
-        let directory_version = self.in_folder();
-        if context.out.json() {
-            context.out.value(&PinnedOut {
+    fn print_pin_state(
+        &self,
+        context: &mut CommandContext,
+        pin: Option<&VersionKey>,
+        not_reached: &[String],
+    ) {
+        let directory_version = self.directory_version();
+        if context.out.is_json() {
+            context.out.json_line(&HandlerPinOut {
                 kind: self.kind.as_str(),
                 file: self.file().display().to_string(),
                 pin: pin.map(|pin| pin.sha256.as_str()),
                 manifest_sha256: pin.and_then(|pin| pin.manifest.hash()),
-                was: self.pinned().map(|was| was.sha256.as_str()),
+                was: self.pinned_version().map(|was| was.sha256.as_str()),
                 folder_sha256: directory_version.map(|version| version.sha256.as_str()),
                 not_reached,
             });
@@ -423,18 +471,21 @@ impl ModuleVersions<'_> {
         }
 
         let mut in_directory = match directory_version {
-            Some(version) => self.call(version),
+            Some(version) => self.display_name(version),
             None => "no module".to_owned(),
         };
-        if let Some((promoted, _)) = self.name().promoted() {
-            in_directory += &format!(", over which {} was promoted", self.call(&promoted.version));
+        if let Some((promoted, _)) = self.surveyed().promoted() {
+            in_directory += &format!(
+                ", over which {} was promoted",
+                self.display_name(&promoted.version)
+            );
         }
 
         let kind = self.kind;
         let line = match pin {
             Some(pin) => format!(
                 "{kind} is pinned to {}; the directory has {in_directory}",
-                self.call(pin)
+                self.display_name(pin)
             ),
             None => format!("{kind} is not pinned; the directory has {in_directory}"),
         };

@@ -5,17 +5,17 @@ use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 
 use clap::Args;
-use hourhand_admin::operate::exit::{ActionError, ExitCode, flag};
-use hourhand_commands::context::Context;
-use hourhand_commands::input::args::meta;
+use hourhand_admin::operate::exit::{ActionError, ExitCode, flag_error};
+use hourhand_commands::context::CommandContext;
+use hourhand_commands::input::args::parse_meta;
 use hourhand_commands::input::payload;
-use hourhand_commands::local::databases::DatabaseArgs;
-use hourhand_commands::local::load::{Artifact, LoadedHandlers, check_module};
-use hourhand_commands::local::state::{self, Entries};
-use hourhand_commands::local::steps::Given;
+use hourhand_commands::local::databases::TrialDatabaseArgs;
+use hourhand_commands::local::load::{HandlerArtifact, LoadedHandlers, check_module};
+use hourhand_commands::local::state::{self, StateEntries};
+use hourhand_commands::local::steps::MockStepInputs;
 use hourhand_commands::local::trial::{self, TrialJob};
 use hourhand_commands::local::{http_answers, report};
-use hourhand_commands::print::output::note;
+use hourhand_commands::print::output::print_note;
 use hourhand_core::names::{JobId, Name};
 use hourhand_core::outcome::Outcome;
 use hourhand_util::{text, units};
@@ -27,7 +27,7 @@ use serde_json::Value;
 #[command(
     after_help = "Exit codes: 0 the job completed, 1 it did not, 2 wrong use, or the module does not load."
 )]
-pub struct TryArgs {
+pub struct RunHandlerArgs {
     /// File of the module. The manifest beside it is used
     file: PathBuf,
     /// Payload: text, @FILE for the bytes of a file, or - for stdin [default: empty]
@@ -58,7 +58,7 @@ pub struct TryArgs {
     #[arg(long, value_name = "TIME", allow_hyphen_values = true)]
     due: Option<String>,
     /// Metadata for the handler; may be given several times
-    #[arg(long, value_name = "KEY=VALUE", value_parser = meta)]
+    #[arg(long, value_name = "KEY=VALUE", value_parser = parse_meta)]
     meta: Vec<(String, String)>,
     /// File of the manifest [default: FILE with .toml in place of .wasm or .sql, if it exists]
     #[arg(long, value_name = "FILE")]
@@ -70,24 +70,27 @@ pub struct TryArgs {
     #[arg(long, value_name = "FILE")]
     state: Option<PathBuf>,
     /// Event for a wait; give several in the order of their arrival [default: waits time out]
-    #[arg(long, value_name = "NAME=JSON", value_parser = meta)]
+    #[arg(long, value_name = "NAME=JSON", value_parser = parse_meta)]
     event: Vec<(String, String)>,
     /// Answers for the children of this call, such as labels=[{"result":7},{"error":"no"}]; may be given several times
-    #[arg(long, value_name = "NAME=JSON", value_parser = meta)]
+    #[arg(long, value_name = "NAME=JSON", value_parser = parse_meta)]
     call: Vec<(String, String)>,
     #[command(flatten)]
-    databases: DatabaseArgs,
+    databases: TrialDatabaseArgs,
 }
 
 /// Runs `handler run`.
-pub(super) async fn run(context: &mut Context, args: &TryArgs) -> Result<ExitCode, ActionError> {
+pub(super) async fn run(
+    context: &mut CommandContext,
+    args: &RunHandlerArgs,
+) -> Result<ExitCode, ActionError> {
     let databases = args.databases.read(context, &args.file)?;
-    let mut job = job(args)?;
+    let mut job = job_from_args(args)?;
 
-    let loaded = LoadedHandlers::load(context, &[artifact(args)?]).await?;
+    let loaded = LoadedHandlers::load(context, &[find_artifact(args)?]).await?;
     let handler = &loaded
         .handler(args.kind.as_ref())
-        .map_err(|message| flag("--kind", &message))?;
+        .map_err(|message| flag_error("--kind", &message))?;
     job.validate(&handler.kind).map_err(ActionError::usage)?;
     databases.check(&loaded).await?;
 
@@ -97,10 +100,10 @@ pub(super) async fn run(context: &mut Context, args: &TryArgs) -> Result<ExitCod
         .await
         .map_err(ActionError::usage)?;
 
-    if context.out.json() {
-        context.out.value(&report::value(&trial));
+    if context.out.is_json() {
+        context.out.json_line(&report::trial_to_json(&trial));
     } else {
-        report::show(&mut context.out, &trial);
+        report::print_trial(&mut context.out, &trial);
     }
 
     match trial.outcome {
@@ -110,14 +113,14 @@ pub(super) async fn run(context: &mut Context, args: &TryArgs) -> Result<ExitCod
 }
 
 /// The module with its manifest: that of `--manifest`, or else the one beside the module.
-fn artifact(args: &TryArgs) -> Result<Artifact, ActionError> {
+fn find_artifact(args: &RunHandlerArgs) -> Result<HandlerArtifact, ActionError> {
     check_module(&args.file)?;
     let module_dir = args.file.parent().unwrap_or(Path::new(""));
-    let mut artifact = Artifact::with_manifest_in(args.file.clone(), module_dir);
+    let mut artifact = HandlerArtifact::with_manifest_in(args.file.clone(), module_dir);
 
     if let Some(manifest) = &args.manifest {
         if !manifest.is_file() {
-            return Err(flag(
+            return Err(flag_error(
                 "--manifest",
                 &format!("no such file: {}", manifest.display()),
             ));
@@ -126,21 +129,29 @@ fn artifact(args: &TryArgs) -> Result<Artifact, ActionError> {
     }
 
     if let Some(manifest) = &artifact.manifest {
-        note(&format!("using the manifest {}", manifest.display()));
+        print_note(&format!("using the manifest {}", manifest.display()));
     }
     Ok(artifact)
 }
 
 /// The job that the flags describe, without its payload.
-fn job(args: &TryArgs) -> Result<TrialJob, ActionError> {
-    let timeout_ms = args.timeout.as_deref().map(units::duration_ms).transpose();
-    let timeout_ms = timeout_ms.map_err(|error| flag("--timeout", &error))?;
-    let due_ms = args.due.as_deref().map(units::instant_ms).transpose();
-    let due_ms = due_ms.map_err(|error| flag("--due", &error))?;
+fn job_from_args(args: &RunHandlerArgs) -> Result<TrialJob, ActionError> {
+    let timeout_ms = args
+        .timeout
+        .as_deref()
+        .map(units::parse_duration_ms)
+        .transpose();
+    let timeout_ms = timeout_ms.map_err(|error| flag_error("--timeout", &error))?;
+    let due_ms = args
+        .due
+        .as_deref()
+        .map(units::parse_timestamp_ms)
+        .transpose();
+    let due_ms = due_ms.map_err(|error| flag_error("--due", &error))?;
 
     let state = args.state.as_deref().map(read_state).transpose()?;
     let http = args.http.as_deref().map(http_answers::read).transpose();
-    let http = http.map_err(|error| flag("--http", &error))?;
+    let http = http.map_err(|error| flag_error("--http", &error))?;
 
     Ok(TrialJob {
         id: args.id.clone(),
@@ -154,34 +165,34 @@ fn job(args: &TryArgs) -> Result<TrialJob, ActionError> {
         state: state.unwrap_or_default(),
         http,
         sql: None,
-        given: Given {
-            events: parsed("--event", &args.event)?,
-            calls: by_name("--call", &args.call)?,
+        step_inputs: MockStepInputs {
+            events: parse_json_values("--event", &args.event)?,
+            calls: parse_unique_json_values("--call", &args.call)?,
         },
     })
 }
 
 /// Parses the values of a repeated `NAME=JSON` flag.
-fn parsed<T: DeserializeOwned>(
+fn parse_json_values<T: DeserializeOwned>(
     flag_name: &str,
     pairs: &[(String, String)],
 ) -> Result<Vec<(String, T)>, ActionError> {
     let parse = |(name, json): &(String, String)| match serde_json::from_str(json) {
         Ok(value) => Ok((name.clone(), value)),
-        Err(error) => Err(flag(flag_name, &format!("JSON of {name:?}: {error}"))),
+        Err(error) => Err(flag_error(flag_name, &format!("JSON of {name:?}: {error}"))),
     };
     pairs.iter().map(parse).collect()
 }
 
 /// Parses the values of a repeated `NAME=JSON` flag, and rejects a repeated name.
-fn by_name<T: DeserializeOwned>(
+fn parse_unique_json_values<T: DeserializeOwned>(
     flag_name: &str,
     pairs: &[(String, String)],
 ) -> Result<BTreeMap<String, T>, ActionError> {
     let mut values = BTreeMap::new();
-    for (name, value) in parsed(flag_name, pairs)? {
+    for (name, value) in parse_json_values(flag_name, pairs)? {
         if values.insert(name.clone(), value).is_some() {
-            return Err(flag(
+            return Err(flag_error(
                 flag_name,
                 &format!("expected each name once, got {name:?} twice"),
             ));
@@ -193,8 +204,9 @@ fn by_name<T: DeserializeOwned>(
 /// Largest file of state, in bytes.
 const STATE_FILE_BYTES_MAX: u64 = 64 << 20;
 
-fn read_state(path: &Path) -> Result<Entries, ActionError> {
-    let invalid = |message: String| flag("--state", &format!("{}: {message}", path.display()));
+fn read_state(path: &Path) -> Result<StateEntries, ActionError> {
+    let invalid =
+        |message: String| flag_error("--state", &format!("{}: {message}", path.display()));
 
     let metadata = std::fs::metadata(path).map_err(|error| invalid(error.to_string()))?;
     if !metadata.is_file() || metadata.len() > STATE_FILE_BYTES_MAX {
@@ -204,7 +216,7 @@ fn read_state(path: &Path) -> Result<Entries, ActionError> {
     }
 
     let bytes = std::fs::read(path).map_err(|error| invalid(error.to_string()))?;
-    let text = text::decoded(&bytes).map_err(invalid)?;
+    let text = text::decode_text(&bytes).map_err(invalid)?;
     let value: Value =
         serde_json::from_str(&text).map_err(|error| invalid(format!("expected JSON: {error}")))?;
     let Value::Object(values) = value else {
@@ -212,5 +224,5 @@ fn read_state(path: &Path) -> Result<Entries, ActionError> {
             "expected a JSON object with the entries of the state".to_owned(),
         ));
     };
-    state::entries(&values).map_err(invalid)
+    state::entries_from_json(&values).map_err(invalid)
 }

@@ -7,24 +7,24 @@ use std::time::Duration;
 
 use clap::Args;
 use hourhand_admin::operate::exit::{ActionError, ExitCode};
-use hourhand_commands::context::Context;
+use hourhand_commands::context::CommandContext;
 use hourhand_commands::local::load;
-use hourhand_commands::print::output::note;
-use hourhand_handlers::RegistryConfig;
+use hourhand_commands::print::output::print_note;
+use hourhand_handlers::HandlerRegistryConfig;
 use hourhand_sandbox::{SnapshotError, sha256_of};
-use hourhand_util::own_dir;
+use hourhand_util::private_dir;
 
 /// How long an engine may take to load a program.
-const LOADING_MAX: Duration = Duration::from_secs(120);
+const LOAD_TIMEOUT: Duration = Duration::from_secs(120);
 /// How long it may take without `--output`: Python compiles all packages of a project that way.
-const COMPILING_MAX: Duration = Duration::from_secs(900);
+const COMPILE_TIMEOUT: Duration = Duration::from_secs(900);
 
 /// Flags of `handler snapshot`.
 #[derive(Debug, Args)]
 #[command(
     after_help = "Exit codes: 0 done, 1 the program failed, 2 wrong use, or the engine does not load."
 )]
-pub struct SnapshotArgs {
+pub struct HandlerSnapshotArgs {
     /// File of the engine: a handler that also exports `prepare`
     engine: PathBuf,
     /// File of the module [default: write no module, and print the bytes that `prepare` returned]
@@ -33,64 +33,67 @@ pub struct SnapshotArgs {
 }
 
 /// Runs `handler snapshot`.
-pub(super) fn run(context: &mut Context, args: &SnapshotArgs) -> Result<ExitCode, ActionError> {
+pub(super) fn run(
+    context: &mut CommandContext,
+    args: &HandlerSnapshotArgs,
+) -> Result<ExitCode, ActionError> {
     let engine_path = args.engine.display();
     let engine = fs::read(&args.engine)
         .map_err(|error| ActionError::usage(format!("cannot read {engine_path}: {error}")))?;
-    let (_, cache_dir) = hourhand_config::handlers(&context.layers, &context.machine)?;
-    let sandbox = load::sandbox(cache_dir.clone(), context.layers.operator(), None)?;
-    let program = program(sandbox.memory_bytes_max())?;
+    let (_, cache_dir) = hourhand_config::resolve_handler_dirs(&context.layers, &context.machine)?;
+    let sandbox = load::single_job_sandbox(cache_dir.clone(), context.layers.operator(), None)?;
+    let program = read_program(sandbox.memory_bytes_max())?;
 
     let to_action_error = |error| match error {
         SnapshotError::Engine(error) => ActionError::usage(format!("{engine_path}: {error}")),
         SnapshotError::Program(text) => ActionError::failed(text),
     };
-    if !sandbox.has_code(&engine, &sha256_of(&engine)) {
-        note(&format!(
+    if !sandbox.has_cached_code(&engine, &sha256_of(&engine)) {
+        print_note(&format!(
             "compiling the engine, which takes up to a minute: {}",
-            how_often(cache_dir.as_deref())
+            describe_compile_frequency(cache_dir.as_deref())
         ));
     }
 
     let timeout = if args.output.is_some() {
-        LOADING_MAX
+        LOAD_TIMEOUT
     } else {
-        COMPILING_MAX
+        COMPILE_TIMEOUT
     };
     let prepared = sandbox
-        .prepare(&engine, &program, timeout, note)
+        .prepare_snapshot(&engine, &program, timeout, print_note)
         .map_err(to_action_error)?;
     let Some(output) = &args.output else {
-        context.out.bytes(&prepared.answer);
+        context.out.bytes(&prepared.output);
         return Ok(ExitCode::Done);
     };
 
     let module = prepared.into_module().map_err(to_action_error)?;
     let bytes = module.len() as u64;
-    let bytes_max = RegistryConfig::new(PathBuf::new()).module_bytes_max;
+    let bytes_max = HandlerRegistryConfig::new(PathBuf::new()).module_bytes_max;
     if bytes > bytes_max {
         return Err(ActionError::failed(format!(
             "the module would have {bytes} bytes, and runners load at most {bytes_max}: use fewer packages or files"
         )));
     }
 
-    own_dir::write_whole(output, &module, |_| Ok(())).map_err(|error| {
+    private_dir::write_atomically(output, &module, |_| Ok(())).map_err(|error| {
         ActionError::failed(format!("cannot write {}: {error}", output.display()))
     })?;
-    if context.out.json() {
+    if context.out.is_json() {
         context
             .out
-            .value(&serde_json::json!({"file": output.display().to_string(), "bytes": bytes}));
+            .json_line(&serde_json::json!({"file": output.display().to_string(), "bytes": bytes}));
     }
     Ok(ExitCode::Done)
 }
 
-fn how_often(cache_dir: Option<&Path>) -> String {
+fn describe_compile_frequency(cache_dir: Option<&Path>) -> String {
     let Some(dir) = cache_dir else {
         return "this happens at each build, as there is no cache_dir".to_owned();
     };
 
-    match own_dir::check(dir) {
+    match private_dir::check(dir) {
         Ok(_) => "this happens once on a machine".to_owned(),
         Err(error) => format!(
             "this happens at each build, as the cache {} can't be used ({error})",
@@ -100,7 +103,7 @@ fn how_often(cache_dir: Option<&Path>) -> String {
 }
 
 /// Reads the program, which must fit into the engine's memory.
-fn program(bytes_max: u64) -> Result<Vec<u8>, ActionError> {
+fn read_program(bytes_max: u64) -> Result<Vec<u8>, ActionError> {
     let mut program = Vec::new();
     let read = io::stdin()
         .lock()

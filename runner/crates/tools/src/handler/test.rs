@@ -6,18 +6,20 @@ mod compare;
 
 use std::path::{Path, PathBuf};
 
-use case::Case;
+use case::HandlerTestCase;
 use clap::Args;
-use compare::{Difference, differences};
+use compare::{ExpectationMismatch, find_mismatches};
 use hourhand_admin::operate::exit::{ActionError, ExitCode};
-use hourhand_commands::context::Context;
-use hourhand_commands::local::databases::{DatabaseArgs, RealDatabases};
-use hourhand_commands::local::load::{Artifact, LoadedHandlers};
-use hourhand_commands::local::project::{BuildError, BuildStop, Project, WHAT_IS_ONE};
+use hourhand_commands::context::CommandContext;
+use hourhand_commands::local::databases::{RealDatabases, TrialDatabaseArgs};
+use hourhand_commands::local::load::{HandlerArtifact, LoadedHandlers};
+use hourhand_commands::local::project::{
+    BuildCanceller, BuildError, HandlerProject, PROJECT_DESCRIPTION,
+};
 use hourhand_commands::local::report;
-use hourhand_commands::local::trial::{self, Trial};
-use hourhand_commands::print::output::{Out, note, plain};
-use hourhand_commands::print::table::Table;
+use hourhand_commands::local::trial::{self, TrialRunResult};
+use hourhand_commands::print::output::{CommandOutput, escape_line, print_note};
+use hourhand_commands::print::table::TextTable;
 use serde_json::{Value, json};
 
 /// Flags of `handler test`.
@@ -25,7 +27,7 @@ use serde_json::{Value, json};
 #[command(
     after_help = "Exit codes: 0 all cases passed, 1 a case or the build failed, 2 wrong use, or a case cannot be read."
 )]
-pub struct TestArgs {
+pub struct TestHandlerArgs {
     /// Directory of a project, which is built first, or a module [default: the working directory]
     path: Option<PathBuf>,
     /// Directory of the cases [default: fixtures in the project, or beside the module]
@@ -38,29 +40,32 @@ pub struct TestArgs {
     #[arg(long)]
     bless: bool,
     #[command(flatten)]
-    databases: DatabaseArgs,
+    databases: TrialDatabaseArgs,
 }
 
 /// The default directory of the cases.
-const FIXTURES: &str = "fixtures";
+const DEFAULT_FIXTURES_DIR: &str = "fixtures";
 
 /// A finished case.
-struct Ran {
-    case: Case,
-    trial: Trial,
-    differences: Vec<Difference>,
+struct TestCaseResult {
+    case: HandlerTestCase,
+    trial: TrialRunResult,
+    differences: Vec<ExpectationMismatch>,
     /// Whether `--bless` has rewritten the case's expectations.
     blessed: bool,
 }
 
 /// Runs `handler test`.
-pub(super) async fn run(context: &mut Context, args: &TestArgs) -> Result<ExitCode, ActionError> {
+pub(super) async fn run(
+    context: &mut CommandContext,
+    args: &TestHandlerArgs,
+) -> Result<ExitCode, ActionError> {
     let path = args.path.clone().unwrap_or_else(|| PathBuf::from("."));
     let databases = args.databases.read(context, &path)?;
 
     // Reads the cases first, as a build may take minutes.
-    let cases = read_cases(&fixtures(&path, args), args.only.as_deref())?;
-    let artifacts = artifacts(&path)?;
+    let cases = read_cases(&fixtures_dir(&path, args), args.only.as_deref())?;
+    let artifacts = build_artifacts(&path)?;
     let loaded = LoadedHandlers::load(context, &artifacts).await?;
     databases.check(&loaded).await?;
 
@@ -69,13 +74,13 @@ pub(super) async fn run(context: &mut Context, args: &TestArgs) -> Result<ExitCo
         results.push(run_case(&loaded, &databases, case, args.bless).await?);
     }
 
-    if context.out.json() {
-        context.out.value(&answer(&results));
+    if context.out.is_json() {
+        context.out.json_line(&results_json(&results));
     } else {
-        show(&mut context.out, &results);
+        print_results(&mut context.out, &results);
     }
 
-    if results.iter().all(Ran::passed) {
+    if results.iter().all(TestCaseResult::passed) {
         Ok(ExitCode::Done)
     } else {
         Ok(ExitCode::Failed)
@@ -84,7 +89,7 @@ pub(super) async fn run(context: &mut Context, args: &TestArgs) -> Result<ExitCo
 
 /// The directory of the cases: that of `--fixtures`, or the default in the project or beside the
 /// module.
-fn fixtures(path: &Path, args: &TestArgs) -> PathBuf {
+fn fixtures_dir(path: &Path, args: &TestHandlerArgs) -> PathBuf {
     if let Some(dir) = &args.fixtures {
         return dir.clone();
     }
@@ -96,14 +101,14 @@ fn fixtures(path: &Path, args: &TestArgs) -> PathBuf {
     };
     // Keeps a leading `./` out of messages.
     if parent == Path::new(".") {
-        PathBuf::from(FIXTURES)
+        PathBuf::from(DEFAULT_FIXTURES_DIR)
     } else {
-        parent.join(FIXTURES)
+        parent.join(DEFAULT_FIXTURES_DIR)
     }
 }
 
 /// Reads all cases in the directory, by name, and reports all their problems together.
-fn read_cases(dir: &Path, only: Option<&str>) -> Result<Vec<Case>, ActionError> {
+fn read_cases(dir: &Path, only: Option<&str>) -> Result<Vec<HandlerTestCase>, ActionError> {
     let dir_name = dir.display();
     let entries = std::fs::read_dir(dir).map_err(|error| {
         ActionError::usage(format!(
@@ -128,7 +133,7 @@ fn read_cases(dir: &Path, only: Option<&str>) -> Result<Vec<Case>, ActionError> 
     let mut cases = Vec::new();
     let mut problems = Vec::new();
     for file in &files {
-        match Case::read(file) {
+        match HandlerTestCase::read(file) {
             Ok(case) => cases.push(case),
             Err(problem) => problems.push(problem),
         }
@@ -156,20 +161,23 @@ fn is_selected_case(file: &Path, only: Option<&str>) -> bool {
 }
 
 /// The modules to test: the file itself, or the modules of a project after its build.
-fn artifacts(path: &Path) -> Result<Vec<Artifact>, ActionError> {
+fn build_artifacts(path: &Path) -> Result<Vec<HandlerArtifact>, ActionError> {
     if path.is_file() {
         let dir = path.parent().unwrap_or(Path::new(""));
-        return Ok(vec![Artifact::with_manifest_in(path.to_owned(), dir)]);
+        return Ok(vec![HandlerArtifact::with_manifest_in(
+            path.to_owned(),
+            dir,
+        )]);
     }
 
-    let Some(project) = Project::find(path) else {
+    let Some(project) = HandlerProject::find(path) else {
         return Err(ActionError::usage(format!(
-            "{}: expected a module, or {WHAT_IS_ONE}",
+            "{}: expected a module, or {PROJECT_DESCRIPTION}",
             path.display()
         )));
     };
     project
-        .build(&BuildStop::default())
+        .build(&BuildCanceller::default())
         .map_err(|error| match error {
             BuildError::NoTool { .. } | BuildError::NoModule(_) => {
                 ActionError::usage(error.to_string())
@@ -184,9 +192,9 @@ fn artifacts(path: &Path) -> Result<Vec<Artifact>, ActionError> {
 async fn run_case(
     loaded: &LoadedHandlers,
     databases: &RealDatabases,
-    case: Case,
+    case: HandlerTestCase,
     bless: bool,
-) -> Result<Ran, ActionError> {
+) -> Result<TestCaseResult, ActionError> {
     let case_error =
         |message: String| ActionError::usage(format!("{}: {message}", case.file.display()));
     let handler = &loaded
@@ -199,28 +207,28 @@ async fn run_case(
         .map_err(case_error)?;
     for line in trial.log.lines() {
         if let Some(warning) = line.strip_prefix("WARN mock: ") {
-            note(&plain(&format!("warning: {}: {warning}", case.name)));
+            print_note(&escape_line(&format!("warning: {}: {warning}", case.name)));
         }
     }
 
     let mut differences = match &case.expect {
-        Some(expect) => differences(expect, &trial),
-        None => vec![Difference {
+        Some(expect) => find_mismatches(expect, &trial),
+        None => vec![ExpectationMismatch {
             what: "expect",
             expected: "a table [expect] in the case: write one, or use --bless".to_owned(),
-            got: report::outcome_words(&trial.outcome),
+            got: report::describe_outcome(&trial.outcome),
         }],
     };
 
     let blessed = bless && !differences.is_empty();
     if blessed {
-        let text = bless::blessed(&case, &trial).map_err(case_error)?;
+        let text = bless::blessed_text(&case, &trial).map_err(case_error)?;
         std::fs::write(&case.file, text)
             .map_err(|error| case_error(format!("cannot be written: {error}")))?;
         differences.clear();
     }
 
-    Ok(Ran {
+    Ok(TestCaseResult {
         case,
         trial,
         differences,
@@ -228,12 +236,12 @@ async fn run_case(
     })
 }
 
-impl Ran {
+impl TestCaseResult {
     fn passed(&self) -> bool {
         self.differences.is_empty()
     }
 
-    fn word(&self) -> &'static str {
+    fn verdict(&self) -> &'static str {
         match (self.blessed, self.passed()) {
             (true, _) => "blessed",
             (false, true) => "passed",
@@ -242,13 +250,13 @@ impl Ran {
     }
 }
 
-fn show(out: &mut Out, results: &[Ran]) {
-    let mut table = Table::new(&["case", "", "outcome", "time", "memory"]);
+fn print_results(out: &mut CommandOutput, results: &[TestCaseResult]) {
+    let mut table = TextTable::new(&["case", "", "outcome", "time", "memory"]);
     for result in results {
-        let (time, memory) = report::cost(&result.trial);
-        table.row([
+        let (time, memory) = report::format_time_and_memory(&result.trial);
+        table.add_row([
             result.case.name.as_str(),
-            result.word(),
+            result.verdict(),
             result.trial.outcome.as_str(),
             &time,
             &memory,
@@ -271,26 +279,34 @@ fn show(out: &mut Out, results: &[Ran]) {
     } else {
         String::new()
     };
-    note(&format!("{passed} passed, {failed} failed{blessed}"));
+    print_note(&format!("{passed} passed, {failed} failed{blessed}"));
 }
 
 /// Prints the differences and the log of a failed case.
-fn print_failure(out: &mut Out, result: &Ran) {
+fn print_failure(out: &mut CommandOutput, result: &TestCaseResult) {
     let file = result.case.file.display().to_string();
-    out.line(&format!("{} ({})", plain(&result.case.name), plain(&file)));
+    out.line(&format!(
+        "{} ({})",
+        escape_line(&result.case.name),
+        escape_line(&file)
+    ));
 
     for difference in &result.differences {
-        let expected = plain(&difference.expected);
+        let expected = escape_line(&difference.expected);
         out.line(&format!("  {:10} expected {expected}", difference.what));
-        out.line(&format!("  {:10} got      {}", "", plain(&difference.got)));
+        out.line(&format!(
+            "  {:10} got      {}",
+            "",
+            escape_line(&difference.got)
+        ));
     }
 
     for line in result.trial.log.lines() {
-        out.line(&format!("  {:10} {}", "log", plain(line)));
+        out.line(&format!("  {:10} {}", "log", escape_line(line)));
     }
 }
 
-fn answer(results: &[Ran]) -> Value {
+fn results_json(results: &[TestCaseResult]) -> Value {
     let cases: Vec<Value> = results
         .iter()
         .map(|result| {
@@ -300,7 +316,7 @@ fn answer(results: &[Ran]) -> Value {
                 "passed": result.passed(),
                 "blessed": result.blessed,
                 "differences": result.differences,
-                "run": report::value(&result.trial),
+                "run": report::trial_to_json(&result.trial),
             })
         })
         .collect();

@@ -6,32 +6,32 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use hourhand_admin::operate::exit::{ActionError, ExitCode};
-use hourhand_commands::context::Context;
+use hourhand_commands::context::CommandContext;
 use hourhand_commands::jobs::listing;
-use hourhand_commands::print::table::Table;
+use hourhand_commands::print::table::TextTable;
 use hourhand_core::names::Name;
-use hourhand_handlers::survey::{Survey, SurveyedName};
-use hourhand_handlers::versions::history::History;
-use hourhand_handlers::versions::pins::{self, StoredVersion};
+use hourhand_handlers::survey::{HandlersDirSurvey, SurveyedModuleVersions};
+use hourhand_handlers::versions::history::DeploymentHistory;
+use hourhand_handlers::versions::pins::{self, StoredHandlerVersion};
 use hourhand_handlers::versions::version::{ManifestKey, NO_MANIFEST, VersionKey};
-use hourhand_handlers::which_serves::Decision;
-use hourhand_handlers::{Version, Versions};
+use hourhand_handlers::which_serves::ServingDecision;
+use hourhand_handlers::{CachedModuleVersion, HandlerVersionCache};
 use hourhand_util::units::rfc3339;
 use serde::Serialize;
 
-use super::fleet::Fleet;
+use super::fleet::FleetLookup;
 use crate::{SHORT_HASH_DIGITS, print_warnings};
 
 /// The module that serves a kind, with its versions.
 pub(super) struct ModuleVersions<'a> {
     pub(super) kind: &'a Name,
-    pub(super) survey: Survey,
-    pub(super) fleet: Fleet,
+    pub(super) survey: HandlersDirSurvey,
+    pub(super) fleet: FleetLookup,
     /// The module's index in `survey.names`.
-    pub(super) place: usize,
+    pub(super) index: usize,
     /// Kept versions, the newest first.
-    pub(super) kept: Vec<Version>,
-    history: History,
+    pub(super) kept: Vec<CachedModuleVersion>,
+    history: DeploymentHistory,
 }
 
 /// What to do if a name matches several versions of one module, one of which serves now.
@@ -45,7 +45,7 @@ pub(super) enum AmbiguousVersionPolicy {
 
 /// A row of `handler versions`.
 #[derive(Debug, Serialize)]
-pub(super) struct VersionOut {
+pub(super) struct HandlerVersionOut {
     pub(super) sha256: String,
     /// Hash of its manifest; `null` without a manifest, or if it is unknown.
     pub(super) manifest_sha256: Option<String>,
@@ -68,30 +68,38 @@ pub(super) struct VersionOut {
 }
 
 /// Runs `handler versions`.
-pub(super) async fn run(context: &mut Context, kind: &Name) -> Result<ExitCode, ActionError> {
+pub(super) async fn run(
+    context: &mut CommandContext,
+    kind: &Name,
+) -> Result<ExitCode, ActionError> {
     let module = ModuleVersions::find(context, kind).await?;
 
     let mut serving = BTreeMap::new();
-    if let Some(version) = module.serving() {
+    if let Some(version) = module.serving_version() {
         serving.insert(kind.clone(), version.full_name());
     }
-    print_warnings(&module.fleet.differing(&serving, Duration::ZERO).await);
+    print_warnings(
+        &module
+            .fleet
+            .describe_differing_runners(&serving, Duration::ZERO)
+            .await,
+    );
 
-    Ok(show(context, module.all(), "directory"))
+    Ok(print_versions(context, module.version_rows(), "directory"))
 }
 
 /// Prints versions. `origin_label` is the word for where new versions arrive.
-pub(super) fn show(
-    context: &mut Context,
-    versions: Vec<VersionOut>,
+pub(super) fn print_versions(
+    context: &mut CommandContext,
+    versions: Vec<HandlerVersionOut>,
     origin_label: &str,
 ) -> ExitCode {
-    if context.out.json() {
-        listing::whole(context, versions);
+    if context.out.is_json() {
+        listing::print_json_list(context, versions);
         return ExitCode::Done;
     }
 
-    let mut table = Table::new(&["sha256", "manifest", "loaded", "size", "where"]);
+    let mut table = TextTable::new(&["sha256", "manifest", "loaded", "size", "where"]);
     for version in versions {
         let flags = [
             (version.serves, "serves"),
@@ -107,10 +115,10 @@ pub(super) fn show(
             .into_iter()
             .filter_map(|(is_set, label)| is_set.then_some(label))
             .collect();
-        let manifest = version.manifest_sha256.as_deref().map_or("-", short);
+        let manifest = version.manifest_sha256.as_deref().map_or("-", short_hash);
 
-        table.row([
-            short(&version.sha256).to_owned(),
+        table.add_row([
+            short_hash(&version.sha256).to_owned(),
             manifest.to_owned(),
             version.loaded_at.unwrap_or_default(),
             format!("{} bytes", version.size_bytes),
@@ -123,82 +131,92 @@ pub(super) fn show(
 
 impl<'a> ModuleVersions<'a> {
     /// Finds the module of a kind, and reads its kept versions and its history.
-    pub(super) async fn find(context: &Context, kind: &'a Name) -> Result<Self, ActionError> {
+    pub(super) async fn find(
+        context: &CommandContext,
+        kind: &'a Name,
+    ) -> Result<Self, ActionError> {
         let mut module = Self::find_without_versions(context, kind).await?;
-        let kept = module.survey.kept(module.name());
-        (module.kept, module.history) = kept.map_err(|error| module.unreadable(&error))?;
+        let kept = module.survey.kept_versions_and_history(module.surveyed());
+        (module.kept, module.history) =
+            kept.map_err(|error| module.unreadable_cache_error(&error))?;
         Ok(module)
     }
 
     /// Finds the module that serves a kind, or could serve it, or has served it. Does not read the kept versions:
     /// removing a pin needs no right to read them.
     pub(super) async fn find_without_versions(
-        context: &Context,
+        context: &CommandContext,
         kind: &'a Name,
     ) -> Result<Self, ActionError> {
-        let (dir, cache_dir) = hourhand_config::handlers(&context.layers, &context.machine)?;
+        let (dir, cache_dir) =
+            hourhand_config::resolve_handler_dirs(&context.layers, &context.machine)?;
         hourhand_config::setup::check_handlers_dir(&dir)
             .map_err(|error| ActionError::usage(format!("{error:#}")))?;
 
-        let versions = cache_dir.map(|cache| Versions::of_folder(&cache, &dir).read_only());
-        let fleet = Fleet::ask(context).await;
-        let survey = Survey::of(&dir, versions, fleet.canaries.as_deref()).map_err(|error| {
-            ActionError::usage(format!("cannot read {}: {error}", dir.display()))
-        })?;
+        let versions =
+            cache_dir.map(|cache| HandlerVersionCache::for_directory(&cache, &dir).read_only());
+        let fleet = FleetLookup::connect_or_offline(context).await;
+        let survey = HandlersDirSurvey::read(&dir, versions, fleet.canaries.as_deref()).map_err(
+            |error| ActionError::usage(format!("cannot read {}: {error}", dir.display())),
+        )?;
 
         let decision = survey.decide();
         let index = find_module_index(&survey, &decision, kind)
-            .ok_or_else(|| unknown(kind, &dir, &decision))?;
+            .ok_or_else(|| unknown_kind_error(kind, &dir, &decision))?;
 
         Ok(Self {
             kind,
             survey,
             fleet,
-            place: index,
+            index,
             kept: Vec::new(),
-            history: History::default(),
+            history: DeploymentHistory::default(),
         })
     }
 
     /// What the survey of the handlers directory has found for this module.
-    pub(super) fn name(&self) -> &SurveyedName {
-        &self.survey.names[self.place]
+    pub(super) fn surveyed(&self) -> &SurveyedModuleVersions {
+        &self.survey.modules[self.index]
     }
 
     pub(super) fn stem(&self) -> &str {
-        &self.name().stem
+        &self.surveyed().stem
     }
 
     pub(super) fn file(&self) -> PathBuf {
-        self.survey.file(self.stem())
+        self.survey.module_file(self.stem())
     }
 
-    pub(super) fn in_folder(&self) -> Option<&VersionKey> {
-        self.name().in_folder().map(|found| &found.version)
+    pub(super) fn directory_version(&self) -> Option<&VersionKey> {
+        self.surveyed().in_directory().map(|found| &found.version)
     }
 
-    fn promoted(&self) -> Option<&VersionKey> {
-        self.name().promoted().map(|(found, _)| &found.version)
+    fn promoted_version(&self) -> Option<&VersionKey> {
+        self.surveyed().promoted().map(|(found, _)| &found.version)
     }
 
     /// The version of this module that serves now.
-    fn serving(&self) -> Option<&VersionKey> {
-        let source = self.survey.decide().sources[self.place]?;
-        let found = self.name().of(source)?;
+    fn serving_version(&self) -> Option<&VersionKey> {
+        let source = self.survey.decide().sources[self.index]?;
+        let found = self.surveyed().version_from(source)?;
         Some(&found.version)
     }
 
     /// The pinned version, if it can serve.
-    pub(super) fn pinned(&self) -> Option<&VersionKey> {
-        let pinned = self.name().pinned.as_ref()?;
+    pub(super) fn pinned_version(&self) -> Option<&VersionKey> {
+        let pinned = self.surveyed().pinned.as_ref()?;
         pinned.kinds.is_ok().then_some(&pinned.version)
     }
 
     /// The promoted version, the one in the directory and the pinned one, as far as they exist.
     fn present_versions(&self) -> impl Iterator<Item = &VersionKey> {
-        [self.promoted(), self.in_folder(), self.pinned()]
-            .into_iter()
-            .flatten()
+        [
+            self.promoted_version(),
+            self.directory_version(),
+            self.pinned_version(),
+        ]
+        .into_iter()
+        .flatten()
     }
 
     fn has_served(&self, version: &VersionKey) -> bool {
@@ -209,40 +227,42 @@ impl<'a> ModuleVersions<'a> {
     }
 
     /// The version that served before the current one, or before a stable version that has never served.
-    fn before(&self) -> Option<&VersionKey> {
-        let served = match (self.pinned(), &self.name().pin) {
-            (Some(pinned), _) => self.history.before(pinned),
+    fn rollback_target(&self) -> Option<&VersionKey> {
+        let served = match (self.pinned_version(), &self.surveyed().pin) {
+            (Some(pinned), _) => self.history.rollback_target(pinned),
             // The pinned version cannot serve, so the last one keeps serving.
-            (None, Some(_)) => self.history.before(&self.history.newest()?.version),
+            (None, Some(_)) => self
+                .history
+                .rollback_target(&self.history.newest()?.version),
             (None, None) => {
-                let stable = self.promoted().or(self.in_folder());
-                self.history.before_folder(stable)
+                let stable = self.promoted_version().or(self.directory_version());
+                self.history.rollback_target_for_directory(stable)
             }
         };
         served.map(|served| &served.version)
     }
 
     /// The versions that a rollback to `target` marks as rolled back.
-    pub(super) fn left_by_rollback_to(&self, target: &VersionKey) -> Vec<VersionKey> {
+    pub(super) fn abandoned_by_rollback_to(&self, target: &VersionKey) -> Vec<VersionKey> {
         let mut about_to_serve = Vec::new();
         // Behind a pin, the directory may have a fix already.
-        if self.name().pin.is_none() {
-            about_to_serve.extend(self.promoted());
-            about_to_serve.extend(self.in_folder());
+        if self.surveyed().pin.is_none() {
+            about_to_serve.extend(self.promoted_version());
+            about_to_serve.extend(self.directory_version());
         }
-        self.history.left_by_rollback(target, &about_to_serve)
+        self.history.versions_to_roll_back(target, &about_to_serve)
     }
 
     /// The version before `target`, if it has the same module, and `target` has the manifest that serves now. After a slow
     /// copy, `target` is then a mixture of two deploys.
     pub(super) fn with_earlier_manifest(&self, target: &VersionKey) -> Option<&VersionKey> {
-        let earlier = &self.history.before(target)?.version;
-        let keeps_manifest = self.serving()?.manifest == target.manifest;
+        let earlier = &self.history.rollback_target(target)?.version;
+        let keeps_manifest = self.serving_version()?.manifest == target.manifest;
         (keeps_manifest && earlier.sha256 == target.sha256).then_some(earlier)
     }
 
     /// Hashes of all known modules. Modules that are not kept in the cache come first.
-    fn hashes(&self) -> Vec<&str> {
+    fn module_hashes(&self) -> Vec<&str> {
         let is_kept = |sha256: &str| self.kept.iter().any(|version| version.sha256 == sha256);
 
         let mut hashes: Vec<&str> = Vec::new();
@@ -257,9 +277,9 @@ impl<'a> ModuleVersions<'a> {
     }
 
     /// All known pairs of module and manifest, with the last served first.
-    fn versions(&self) -> Vec<VersionKey> {
+    fn known_versions(&self) -> Vec<VersionKey> {
         let mut versions: Vec<VersionKey> = Vec::new();
-        for sha256 in self.hashes() {
+        for sha256 in self.module_hashes() {
             let count_before = versions.len();
             let newest_first = self.history.served().iter().rev();
             let served = newest_first.map(|served| &served.version);
@@ -281,38 +301,42 @@ impl<'a> ModuleVersions<'a> {
     }
 
     /// The rows that `handler versions` prints.
-    fn all(&self) -> Vec<VersionOut> {
-        self.versions()
+    fn version_rows(&self) -> Vec<HandlerVersionOut> {
+        self.known_versions()
             .into_iter()
             .map(|version| self.version_row(version))
             .collect()
     }
 
-    fn version_row(&self, version: VersionKey) -> VersionOut {
-        let module = self.name();
+    fn version_row(&self, version: VersionKey) -> HandlerVersionOut {
+        let module = self.surveyed();
         let kept = self.kept.iter().find(|kept| kept.sha256 == version.sha256);
-        let surveyed = [module.stable(), module.in_folder(), module.pinned.as_ref()]
-            .into_iter()
-            .flatten()
-            .find(|found| found.version.sha256 == version.sha256);
+        let surveyed = [
+            module.stable(),
+            module.in_directory(),
+            module.pinned.as_ref(),
+        ]
+        .into_iter()
+        .flatten()
+        .find(|found| found.version.sha256 == version.sha256);
         let size_bytes = match (kept, surveyed) {
             (Some(kept), _) => kept.size_bytes,
             (None, Some(found)) => found.size_bytes,
             (None, None) => 0,
         };
 
-        VersionOut {
+        HandlerVersionOut {
             manifest_sha256: version.manifest.hash().map(str::to_owned),
             loaded_at: kept.map(|kept| rfc3339(kept.since_ms)),
             size_bytes,
-            in_folder: self.in_folder() == Some(&version),
-            pinned: self.pinned() == Some(&version),
-            promoted: self.promoted() == Some(&version),
-            serves: self.serving() == Some(&version),
+            in_folder: self.directory_version() == Some(&version),
+            pinned: self.pinned_version() == Some(&version),
+            promoted: self.promoted_version() == Some(&version),
+            serves: self.serving_version() == Some(&version),
             kept: kept.is_some(),
             served: self.has_served(&version),
-            before: self.before() == Some(&version),
-            rolled_back: module.rolled_back.has(&version),
+            before: self.rollback_target() == Some(&version),
+            rolled_back: module.rolled_back.contains(&version),
             sha256: version.sha256,
         }
     }
@@ -320,8 +344,12 @@ impl<'a> ModuleVersions<'a> {
     /// Refuses to choose a version while a runner serves a promoted one that this machine has no trace of. The choice would be
     /// one version too early.
     pub(super) async fn check_promoted_is_known(&self) -> Result<(), ActionError> {
-        let known: Vec<String> = self.versions().iter().map(VersionKey::full_name).collect();
-        let promoted = self.fleet.promoted(self.kind).await;
+        let known: Vec<String> = self
+            .known_versions()
+            .iter()
+            .map(VersionKey::full_name)
+            .collect();
+        let promoted = self.fleet.promoted_versions(self.kind).await;
         let Some((version, runner)) = promoted
             .iter()
             .find(|(version, _)| !known.contains(version))
@@ -332,17 +360,17 @@ impl<'a> ModuleVersions<'a> {
         Err(ActionError::conflict(format!(
             "nothing was changed: runner {runner} serves the promoted version {version}, which is neither in the directory nor \
              in this cache_dir. Use the runner's cache_dir, or name a version; {}",
-            self.existing()
+            self.describe_known_versions()
         )))
     }
 
-    pub(super) fn version_before(&self) -> Result<StoredVersion, ActionError> {
-        let Some(target) = self.before() else {
+    pub(super) fn read_rollback_target(&self) -> Result<StoredHandlerVersion, ActionError> {
+        let Some(target) = self.rollback_target() else {
             let location = match self.survey.versions() {
                 None => "no versions are kept, as cache_dir is off".to_owned(),
                 Some(versions) => format!("kept in {}", versions.dir().display()),
             };
-            let hint = if self.hashes().len() > 1 {
+            let hint = if self.module_hashes().len() > 1 {
                 ": --to HASH pins any of them"
             } else {
                 ""
@@ -351,30 +379,34 @@ impl<'a> ModuleVersions<'a> {
                 "no earlier version of {} has served from {}; {} ({location}){hint}",
                 self.kind,
                 self.file().display(),
-                self.existing()
+                self.describe_known_versions()
             )));
         };
 
-        self.stored(target)?.ok_or_else(|| {
-            let name = self.call(target);
+        self.read_version(target)?.ok_or_else(|| {
+            let name = self.display_name(target);
             ActionError::not_found(format!(
                 "version {name} served before, but is no longer kept; {}",
-                self.existing()
+                self.describe_known_versions()
             ))
         })
     }
 
-    /// Finds a version by its name: see [`matching`].
-    pub(super) fn named(
+    /// Finds a version by its name: see [`match_version_name`].
+    pub(super) fn read_named_version(
         &self,
         name: &str,
         if_ambiguous: AmbiguousVersionPolicy,
-    ) -> Result<StoredVersion, ActionError> {
+    ) -> Result<StoredHandlerVersion, ActionError> {
         let serving = self
-            .pinned()
-            .or(self.promoted())
-            .or_else(|| self.history.last().map(|last| &last.version));
-        let candidates = matching(name, self.versions(), serving, if_ambiguous)?;
+            .pinned_version()
+            .or(self.promoted_version())
+            .or_else(|| {
+                self.history
+                    .newest_unless_removed()
+                    .map(|last| &last.version)
+            });
+        let candidates = match_version_name(name, self.known_versions(), serving, if_ambiguous)?;
 
         let served = candidates.iter().find(|version| self.has_served(version));
         let Some(version) = served.or(candidates.first()) else {
@@ -382,66 +414,75 @@ impl<'a> ModuleVersions<'a> {
             return Err(ActionError::not_found(format!(
                 "{} has no version {name}; {}",
                 file.display(),
-                self.existing()
+                self.describe_known_versions()
             )));
         };
 
         let damaged_error = || {
             ActionError::failed(format!(
                 "version {} is damaged or gone; {}",
-                self.call(version),
-                self.existing()
+                self.display_name(version),
+                self.describe_known_versions()
             ))
         };
-        self.stored(version)?.ok_or_else(damaged_error)
+        self.read_version(version)?.ok_or_else(damaged_error)
     }
 
     /// Reads a version from the directory, the cache or the pin.
-    fn stored(&self, version: &VersionKey) -> Result<Option<StoredVersion>, ActionError> {
-        if let Some((promoted, stored)) = self.name().promoted()
+    fn read_version(
+        &self,
+        version: &VersionKey,
+    ) -> Result<Option<StoredHandlerVersion>, ActionError> {
+        if let Some((promoted, stored)) = self.surveyed().promoted()
             && promoted.version == *version
         {
             return Ok(Some(stored.clone()));
         }
 
-        if self.in_folder() == Some(version)
-            && let Ok(stored) = self.survey.in_folder(self.stem())
+        if self.directory_version() == Some(version)
+            && let Ok(stored) = self.survey.read_from_directory(self.stem())
         {
             return Ok(Some(stored));
         }
 
         if let Some(cache) = self.survey.versions() {
-            let read = cache.stored(self.stem(), version).or_else(gone);
-            if let Some(stored) = read.map_err(|error| self.unreadable(&error))? {
+            let read = cache
+                .read_version(self.stem(), version)
+                .or_else(none_if_not_found);
+            if let Some(stored) = read.map_err(|error| self.unreadable_cache_error(&error))? {
                 return Ok(Some(stored));
             }
         }
 
         // Some versions exist only as the copy beside the pin file.
-        if self.pinned() == Some(version) {
-            return Ok(pins::copy(self.survey.dir(), self.stem(), &version.sha256));
+        if self.pinned_version() == Some(version) {
+            return Ok(pins::read_pinned_copy(
+                self.survey.dir(),
+                self.stem(),
+                &version.sha256,
+            ));
         }
         Ok(None)
     }
 
     /// The short name of a version: the module's hash, with that of the manifest if the module has several.
-    pub(super) fn call(&self, version: &VersionKey) -> String {
-        let others = self.versions();
+    pub(super) fn display_name(&self, version: &VersionKey) -> String {
+        let others = self.known_versions();
         let has_several_manifests = others
             .iter()
             .any(|other| other.sha256 == version.sha256 && other != version);
         if has_several_manifests {
             version.full_name()
         } else {
-            short(&version.sha256).to_owned()
+            short_hash(&version.sha256).to_owned()
         }
     }
 
-    fn existing(&self) -> String {
+    fn describe_known_versions(&self) -> String {
         let names: Vec<String> = self
-            .versions()
+            .known_versions()
             .iter()
-            .map(|version| self.call(version))
+            .map(|version| self.display_name(version))
             .collect();
         if names.is_empty() {
             "there are no versions".to_owned()
@@ -450,7 +491,7 @@ impl<'a> ModuleVersions<'a> {
         }
     }
 
-    fn unreadable(&self, error: &io::Error) -> ActionError {
+    fn unreadable_cache_error(&self, error: &io::Error) -> ActionError {
         let dir = self
             .survey
             .versions()
@@ -464,18 +505,22 @@ impl<'a> ModuleVersions<'a> {
 
 /// The index in `survey.names` of the module that serves `kind`, or else could serve it, or else
 /// has served it.
-fn find_module_index(survey: &Survey, decision: &Decision, kind: &Name) -> Option<usize> {
-    if let Some(index) = decision.server(kind) {
+fn find_module_index(
+    survey: &HandlersDirSurvey,
+    decision: &ServingDecision,
+    kind: &Name,
+) -> Option<usize> {
+    if let Some(index) = decision.serving_module_index(kind) {
         return Some(index);
     }
 
     // A module with the name of the kind comes first.
-    let mut modules: Vec<_> = survey.names.iter().enumerate().collect();
+    let mut modules: Vec<_> = survey.modules.iter().enumerate().collect();
     modules.sort_by_key(|(_, module)| module.stem != kind.as_str());
 
     for (index, module) in &modules {
         let is_pinned_namesake = module.stem == kind.as_str() && module.pin.is_some();
-        if module.knows(kind) || is_pinned_namesake {
+        if module.any_version_has_kind(kind) || is_pinned_namesake {
             return Some(*index);
         }
     }
@@ -488,7 +533,7 @@ fn find_module_index(survey: &Survey, decision: &Decision, kind: &Name) -> Optio
 
 /// The candidates that `name` may mean. A name is the first digits of a module's hash. If the module
 /// has had several manifests, `+` and the first digits of a manifest's hash select one.
-pub(super) fn matching(
+pub(super) fn match_version_name(
     name: &str,
     mut candidates: Vec<VersionKey>,
     serving: Option<&VersionKey>,
@@ -499,7 +544,7 @@ pub(super) fn matching(
         None => (name, None),
     };
 
-    let hash_prefix = pins::wanted(module).map_err(ActionError::usage)?;
+    let hash_prefix = pins::parse_hash_prefix(module).map_err(ActionError::usage)?;
     candidates.retain(|version| version.sha256.starts_with(&hash_prefix));
     if let Some(first) = candidates.first()
         && let Some(other) = candidates
@@ -515,7 +560,7 @@ pub(super) fn matching(
     match manifest {
         Some(NO_MANIFEST) => candidates.retain(|version| version.manifest.hash().is_none()),
         Some(manifest) => {
-            let manifest = pins::wanted(manifest).map_err(ActionError::usage)?;
+            let manifest = pins::parse_hash_prefix(manifest).map_err(ActionError::usage)?;
             candidates.retain(|version| {
                 version
                     .manifest
@@ -542,7 +587,7 @@ pub(super) fn matching(
     }
 }
 
-fn gone<T>(error: io::Error) -> io::Result<Option<T>> {
+fn none_if_not_found<T>(error: io::Error) -> io::Result<Option<T>> {
     if error.kind() == io::ErrorKind::NotFound {
         Ok(None)
     } else {
@@ -550,11 +595,11 @@ fn gone<T>(error: io::Error) -> io::Result<Option<T>> {
     }
 }
 
-fn short(sha256: &str) -> &str {
+fn short_hash(sha256: &str) -> &str {
     sha256.get(..SHORT_HASH_DIGITS).unwrap_or(sha256)
 }
 
-fn unknown(kind: &Name, dir: &Path, decision: &Decision) -> ActionError {
+fn unknown_kind_error(kind: &Name, dir: &Path, decision: &ServingDecision) -> ActionError {
     let kinds: Vec<&str> = decision.by_kind.keys().map(Name::as_str).collect();
     let served = if kinds.is_empty() {
         "none".to_owned()

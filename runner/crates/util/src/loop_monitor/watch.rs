@@ -4,76 +4,76 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use hourhand_core::clock::Monotonic;
-use hourhand_core::troubles::Trouble;
+use hourhand_core::troubles::RunnerProblemKind;
 
-use super::Sign;
+use super::LoopProgress;
 
 /// A loop without progress for this long is logged. It is longer than any store call may take.
-const STILL_MAX: Duration = Duration::from_secs(15);
+const NO_PROGRESS_MAX: Duration = Duration::from_secs(15);
 /// The same for one that is blocked on the machine.
 const BLOCKED_MAX: Duration = Duration::from_secs(60);
 /// Minimum time between log lines for one loop.
-const AGAIN_AFTER: Duration = Duration::from_secs(60);
+const LOG_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Remembers each loop's progress between checks.
 #[derive(Debug, Default)]
-pub struct Watch {
-    /// Each loop's step count when [`Self::all_went_on`] last returned true. `None` for a loop that
+pub struct LoopStallDetector {
+    /// Each loop's step count when [`Self::all_made_progress`] last returned true. `None` for a loop that
     /// was idle or blocked.
-    signed: BTreeMap<&'static str, Option<u64>>,
-    still: BTreeMap<&'static str, Still>,
+    confirmed_steps: BTreeMap<&'static str, Option<u64>>,
+    last_progress: BTreeMap<&'static str, LastLoopProgress>,
 }
 
 #[derive(Debug)]
-struct Still {
-    sign: Sign,
+struct LastLoopProgress {
+    progress: LoopProgress,
     since: Monotonic,
-    logged: Option<Monotonic>,
+    logged_at: Option<Monotonic>,
 }
 
-impl Still {
-    fn new(progress: Sign, now: Monotonic) -> Self {
+impl LastLoopProgress {
+    fn new(progress: LoopProgress, now: Monotonic) -> Self {
         Self {
-            sign: progress,
+            progress,
             since: now,
-            logged: None,
+            logged_at: None,
         }
     }
 }
 
 /// A stalled loop to log.
 #[derive(Debug, PartialEq, Eq)]
-struct Stuck {
+struct StalledLoop {
     name: &'static str,
-    since: Duration,
+    stalled_for: Duration,
     /// It waits for the machine: a file system, the compiler.
-    blocked: bool,
+    is_blocked: bool,
 }
 
-impl Watch {
+impl LoopStallDetector {
     /// Whether every loop is idle or blocked, or has made progress since this last returned true. The watchdog is pinged only
     /// then, and restarts a runner that stops pinging.
-    pub fn all_went_on(&mut self, loops: &[(&'static str, Sign)]) -> bool {
-        let steps_if_running = |progress: &Sign| match progress {
-            Sign::Steps(steps) => Some(*steps),
-            Sign::Idle | Sign::Blocked(_) => None,
+    pub fn all_made_progress(&mut self, loops: &[(&'static str, LoopProgress)]) -> bool {
+        let steps_if_running = |progress: &LoopProgress| match progress {
+            LoopProgress::Steps(steps) => Some(*steps),
+            LoopProgress::Idle | LoopProgress::Blocked(_) => None,
         };
         let is_any_stalled = loops.iter().any(|(name, progress)| {
             let steps = steps_if_running(progress);
-            steps.is_some() && self.signed.get(name) == Some(&steps)
+            steps.is_some() && self.confirmed_steps.get(name) == Some(&steps)
         });
 
         if is_any_stalled {
             // The old step count of a loop that is idle or blocked now no longer applies.
             for (name, progress) in loops {
                 if steps_if_running(progress).is_none() {
-                    self.signed.insert(name, None);
+                    self.confirmed_steps.insert(name, None);
                 }
             }
             return false;
         }
 
-        self.signed = loops
+        self.confirmed_steps = loops
             .iter()
             .map(|(name, progress)| (*name, steps_if_running(progress)))
             .collect();
@@ -81,13 +81,13 @@ impl Watch {
     }
 
     /// Logs the stalled loops.
-    pub fn log_stalled(&mut self, loops: &[(&'static str, Sign)], now: Monotonic) {
-        for stalled in self.stuck(loops, now) {
+    pub fn log_stalled(&mut self, loops: &[(&'static str, LoopProgress)], now: Monotonic) {
+        for stalled in self.stalls_to_log(loops, now) {
             let name = stalled.name;
-            let seconds = stalled.since.as_secs();
-            Trouble::Stalled.recur(name, format_args!("no progress for {seconds} s"));
+            let seconds = stalled.stalled_for.as_secs();
+            RunnerProblemKind::Stalled.recur(name, format_args!("no progress for {seconds} s"));
 
-            if stalled.blocked {
+            if stalled.is_blocked {
                 tracing::warn!(
                     name,
                     seconds,
@@ -100,36 +100,43 @@ impl Watch {
     }
 
     /// The stalled loops that are due to be logged now.
-    fn stuck(&mut self, loops: &[(&'static str, Sign)], now: Monotonic) -> Vec<Stuck> {
-        self.still
+    fn stalls_to_log(
+        &mut self,
+        loops: &[(&'static str, LoopProgress)],
+        now: Monotonic,
+    ) -> Vec<StalledLoop> {
+        self.last_progress
             .retain(|name, _| loops.iter().any(|(current, _)| current == name));
 
         let mut stalled = Vec::new();
         for &(name, progress) in loops {
-            let last = self.still.entry(name).or_insert(Still::new(progress, now));
-            if last.sign != progress {
-                *last = Still::new(progress, now);
+            let last = self
+                .last_progress
+                .entry(name)
+                .or_insert(LastLoopProgress::new(progress, now));
+            if last.progress != progress {
+                *last = LastLoopProgress::new(progress, now);
             }
 
             let stalled_for = now.duration_since(last.since);
             let limit = match progress {
-                Sign::Idle => continue,
-                Sign::Steps(_) => STILL_MAX,
-                Sign::Blocked(_) => BLOCKED_MAX,
+                LoopProgress::Idle => continue,
+                LoopProgress::Steps(_) => NO_PROGRESS_MAX,
+                LoopProgress::Blocked(_) => BLOCKED_MAX,
             };
             if stalled_for < limit {
                 continue;
             }
 
             let is_log_due = last
-                .logged
-                .is_none_or(|logged_at| now.duration_since(logged_at) >= AGAIN_AFTER);
+                .logged_at
+                .is_none_or(|logged_at| now.duration_since(logged_at) >= LOG_INTERVAL);
             if is_log_due {
-                last.logged = Some(now);
-                stalled.push(Stuck {
+                last.logged_at = Some(now);
+                stalled.push(StalledLoop {
                     name,
-                    since: stalled_for,
-                    blocked: matches!(progress, Sign::Blocked(_)),
+                    stalled_for,
+                    is_blocked: matches!(progress, LoopProgress::Blocked(_)),
                 });
             }
         }
@@ -140,67 +147,70 @@ impl Watch {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use Sign::{Blocked, Idle, Steps};
+    use LoopProgress::{Blocked, Idle, Steps};
     use hourhand_core::clock::monotonic;
 
-    fn three(progress: [Sign; 3]) -> [(&'static str, Sign); 3] {
+    fn three_loops(progress: [LoopProgress; 3]) -> [(&'static str, LoopProgress); 3] {
         [("a", progress[0]), ("b", progress[1]), ("c", progress[2])]
     }
 
     #[test]
-    fn one_loop_that_stands_still_is_enough_to_give_no_sign() {
+    fn one_stalled_loop_fails_the_progress_check() {
         for stuck in 0..3 {
-            let mut detector = Watch::default();
-            assert!(detector.all_went_on(&three([Steps(0); 3])));
+            let mut detector = LoopStallDetector::default();
+            assert!(detector.all_made_progress(&three_loops([Steps(0); 3])));
             for steps in 1..100 {
                 let mut progress = [Steps(steps); 3];
                 progress[stuck] = Steps(0);
-                assert!(!detector.all_went_on(&three(progress)), "loop {stuck}");
+                assert!(
+                    !detector.all_made_progress(&three_loops(progress)),
+                    "loop {stuck}"
+                );
             }
             assert!(
-                detector.all_went_on(&three([Steps(100); 3])),
+                detector.all_made_progress(&three_loops([Steps(100); 3])),
                 "it was only slow"
             );
         }
     }
 
     #[test]
-    fn a_loop_at_rest_is_not_stuck_and_begins_anew() {
-        let mut detector = Watch::default();
-        assert!(detector.all_went_on(&three([Steps(1), Steps(1), Steps(5)])));
-        assert!(detector.all_went_on(&three([Steps(2), Steps(2), Idle])));
+    fn an_idle_loop_is_not_stalled_and_its_step_count_is_forgotten() {
+        let mut detector = LoopStallDetector::default();
+        assert!(detector.all_made_progress(&three_loops([Steps(1), Steps(1), Steps(5)])));
+        assert!(detector.all_made_progress(&three_loops([Steps(2), Steps(2), Idle])));
         assert!(
-            detector.all_went_on(&three([Steps(3), Steps(3), Steps(5)])),
+            detector.all_made_progress(&three_loops([Steps(3), Steps(3), Steps(5)])),
             "new work, a moment ago"
         );
-        assert!(!detector.all_went_on(&three([Steps(4), Steps(4), Steps(5)])));
+        assert!(!detector.all_made_progress(&three_loops([Steps(4), Steps(4), Steps(5)])));
         assert!(
-            !detector.all_went_on(&three([Steps(3), Steps(9), Idle])),
+            !detector.all_made_progress(&three_loops([Steps(3), Steps(9), Idle])),
             "another one is stuck"
         );
-        assert!(detector.all_went_on(&three([Idle, Blocked(9), Steps(5)])));
+        assert!(detector.all_made_progress(&three_loops([Idle, Blocked(9), Steps(5)])));
         assert!(
-            detector.all_went_on(&[("d", Steps(0))]),
+            detector.all_made_progress(&[("d", Steps(0))]),
             "others came in their place"
         );
-        assert!(!detector.all_went_on(&[("d", Steps(0))]));
+        assert!(!detector.all_made_progress(&[("d", Steps(0))]));
     }
 
     #[test]
-    fn one_that_stands_still_is_told_of_after_a_while_and_now_and_then() {
-        let mut detector = Watch::default();
+    fn a_stall_is_logged_after_its_limit_and_then_once_a_minute() {
+        let mut detector = LoopStallDetector::default();
         let start = monotonic();
 
         let mut logged = Vec::new();
         for second in 0..=200u64 {
-            let progress = three([
+            let progress = three_loops([
                 Steps(second),
                 if second < 100 { Steps(7) } else { Idle },
                 Blocked(3),
             ]);
             let now = start + Duration::from_secs(second);
-            for stalled in detector.stuck(&progress, now) {
-                logged.push((second, stalled.name, stalled.blocked));
+            for stalled in detector.stalls_to_log(&progress, now) {
+                logged.push((second, stalled.name, stalled.is_blocked));
             }
         }
 

@@ -3,18 +3,18 @@
 use std::borrow::Cow;
 
 use super::split_number;
-use crate::problems::cut_short;
+use crate::problems::truncate_middle;
 
-const MS: u128 = 1_000_000;
+const NS_PER_MS: u128 = 1_000_000;
 /// The units, the largest first, in nanoseconds.
 const UNITS: [(&str, u128); 11] = [
-    ("y", 31_557_600_000 * MS),
-    ("w", 604_800_000 * MS),
-    ("d", 86_400_000 * MS),
-    ("h", 3_600_000 * MS),
-    ("m", 60_000 * MS),
-    ("s", 1_000 * MS),
-    ("ms", MS),
+    ("y", 31_557_600_000 * NS_PER_MS),
+    ("w", 604_800_000 * NS_PER_MS),
+    ("d", 86_400_000 * NS_PER_MS),
+    ("h", 3_600_000 * NS_PER_MS),
+    ("m", 60_000 * NS_PER_MS),
+    ("s", 1_000 * NS_PER_MS),
+    ("ms", NS_PER_MS),
     ("us", 1_000),
     // The micro sign, and the Greek letter.
     ("\u{b5}s", 1_000),
@@ -28,10 +28,10 @@ const BYTES_MAX: usize = 256;
 ///
 /// # Errors
 /// When the text is not a duration, or is finer than a millisecond.
-pub fn duration_ms(text: &str) -> Result<u64, String> {
-    in_ms(text, |ns| {
-        if ns % MS == 0 {
-            Ok(ns / MS)
+pub fn parse_duration_ms(text: &str) -> Result<u64, String> {
+    parse_ms_with(text, |ns| {
+        if ns % NS_PER_MS == 0 {
+            Ok(ns / NS_PER_MS)
         } else {
             Err(": it is finer than a millisecond")
         }
@@ -42,24 +42,27 @@ pub fn duration_ms(text: &str) -> Result<u64, String> {
 ///
 /// # Errors
 /// When the text is not a duration.
-pub fn rounded_ms(text: &str) -> Result<u64, String> {
-    in_ms(text, |ns| Ok(ns.div_ceil(MS)))
+pub fn parse_duration_ms_rounded(text: &str) -> Result<u64, String> {
+    parse_ms_with(text, |ns| Ok(ns.div_ceil(NS_PER_MS)))
 }
 
-fn in_ms(text: &str, ns_to_ms: fn(u128) -> Result<u128, &'static str>) -> Result<u64, String> {
+fn parse_ms_with(
+    text: &str,
+    ns_to_ms: fn(u128) -> Result<u128, &'static str>,
+) -> Result<u64, String> {
     let message_with = |hint: &str| {
-        cut_short(format!(
+        truncate_middle(format!(
             "expected a duration such as 500ms, 3s or 1h30m, got {text:?}{hint}"
         ))
     };
 
-    let ns = nanoseconds(text).map_err(|hint| message_with(&hint))?;
+    let ns = parse_ns(text).map_err(|hint| message_with(&hint))?;
     let ms = ns_to_ms(ns).map_err(message_with)?;
     u64::try_from(ms).map_err(|_| message_with(": it is too long"))
 }
 
 /// Parses a duration in any form. The error is a hint to append to the message, and may be empty.
-fn nanoseconds(text: &str) -> Result<u128, Cow<'static, str>> {
+fn parse_ns(text: &str) -> Result<u128, Cow<'static, str>> {
     if text.is_empty() || text.len() > BYTES_MAX {
         return Err("".into());
     }
@@ -73,16 +76,16 @@ fn nanoseconds(text: &str) -> Result<u128, Cow<'static, str>> {
     }
 
     let normalized = match text.strip_prefix('P') {
-        Some(period) => of_iso(period)?,
+        Some(period) => normalize_iso_8601(period)?,
         None if text.contains(':') => {
-            of_clock(text).ok_or(": with colons it is hours:minutes:seconds")?
+            normalize_clock_format(text).ok_or(": with colons it is hours:minutes:seconds")?
         }
         None => text.to_owned(),
     };
     sum_terms_ns(&normalized).map_err(Cow::from)
 }
 
-/// Adds up the terms of a duration such as `1h30m`. The error is as in [`nanoseconds`].
+/// Adds up the terms of a duration such as `1h30m`. The error is as in [`parse_ns`].
 fn sum_terms_ns(text: &str) -> Result<u128, &'static str> {
     let mut rest = text;
     let mut allowed_units = UNITS.as_slice();
@@ -112,7 +115,7 @@ fn sum_terms_ns(text: &str) -> Result<u128, &'static str> {
 
 /// Rewrites ISO 8601 after its `P`, as Java, Ruby and .NET write it, in the form `1d2h`. A day has
 /// 24 hours.
-fn of_iso(period: &str) -> Result<String, &'static str> {
+fn normalize_iso_8601(period: &str) -> Result<String, &'static str> {
     let (date, time) = period.split_once('T').unwrap_or((period, ""));
     // PHP writes the parts that are 0 too.
     let date = date.strip_prefix("0Y").unwrap_or(date);
@@ -140,7 +143,7 @@ fn of_iso(period: &str) -> Result<String, &'static str> {
 }
 
 /// Rewrites Python's `1 day, 2:30:00` or .NET's `1.02:30:00` in the form `1d2h30m00s`.
-fn of_clock(text: &str) -> Option<String> {
+fn normalize_clock_format(text: &str) -> Option<String> {
     let [days_and_hours, minutes, seconds] = text.split(':').collect::<Vec<_>>()[..] else {
         return None;
     };
@@ -161,7 +164,7 @@ fn of_clock(text: &str) -> Option<String> {
 }
 
 /// The approximate milliseconds of a duration that is too large for exact numbers, or has an exponent.
-pub(super) fn rough_ms(text: &str) -> Option<f64> {
+pub(super) fn approximate_ms(text: &str) -> Option<f64> {
     let number = text.trim_end_matches(|c: char| c.is_ascii_alphabetic());
     let unit = &text[number.len()..];
     let (_, unit_ns) = UNITS.iter().find(|(name, _)| *name == unit)?;
@@ -172,7 +175,7 @@ pub(super) fn rough_ms(text: &str) -> Option<f64> {
         return None;
     }
 
-    let unit_ms = *unit_ns as f64 / MS as f64;
+    let unit_ms = *unit_ns as f64 / NS_PER_MS as f64;
     Some(number.parse::<f64>().ok()? * unit_ms)
 }
 
@@ -198,12 +201,12 @@ mod tests {
             ("10y", 315_576_000_000),
             ("1d2h3m4s5ms", 93_784_005),
         ] {
-            assert_eq!(duration_ms(text), Ok(ms), "{text}");
+            assert_eq!(parse_duration_ms(text), Ok(ms), "{text}");
         }
     }
 
     #[test]
-    fn what_is_no_duration_is_refused_with_the_reason() {
+    fn an_invalid_duration_is_rejected_with_the_reason() {
         for (text, hint) in [
             ("", "expected a duration"),
             ("5", "it needs a unit, as in 5s"),
@@ -228,7 +231,7 @@ mod tests {
             ("١s", "expected"),
             ("3s\n", "expected"),
         ] {
-            let message = duration_ms(text).expect_err(text);
+            let message = parse_duration_ms(text).expect_err(text);
             assert!(message.contains(hint), "{text:?}: {message}");
         }
     }

@@ -5,21 +5,21 @@ use std::time::Duration;
 
 use axum::body::Body;
 use bytes::Bytes;
-use hourhand_util::text::not_utf8;
+use hourhand_util::text::not_utf8_message;
 use http::header::{CONTENT_ENCODING, CONTENT_LENGTH, CONTENT_TYPE};
 use http::{HeaderMap, StatusCode};
 use http_body_util::BodyExt;
 use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::timeout;
 
-use super::{Api, Problem};
+use super::{ApiError, ApiState};
 
 /// Largest body, in bytes: a payload of 1 MiB fits in base64, with all other keys.
 const BODY_BYTES_MAX: usize = 4 << 20;
-const BODY_WITHIN: Duration = Duration::from_secs(10);
+const BODY_TIMEOUT: Duration = Duration::from_secs(10);
 /// How many bytes of a refused request are still read, and for how long.
-const DISCARDED_MAX: usize = 32 << 20;
-const DISCARD_FOR: Duration = Duration::from_secs(1);
+const DISCARD_BYTES_MAX: usize = 32 << 20;
+const DISCARD_TIMEOUT: Duration = Duration::from_secs(1);
 /// Other values of `Content-Encoding` are ignored: some clients put their charset or the content
 /// type there.
 const COMPRESSIONS: [&str; 7] = [
@@ -36,13 +36,13 @@ const COMPRESSIONS: [&str; 7] = [
 /// plain ASCII, so the bytes decide.
 ///
 /// # Errors
-/// As for [`read`], and when the bytes show another encoding that the request names.
+/// As for [`read_body`], and when the bytes show another encoding that the request names.
 pub(super) async fn read_json(
-    api: &Api,
+    api: &ApiState,
     headers: &HeaderMap,
     body: &mut Body,
-) -> Result<(Bytes, OwnedSemaphorePermit), Problem> {
-    let (bytes, memory) = read(api, headers, body, "application/json").await?;
+) -> Result<(Bytes, OwnedSemaphorePermit), ApiError> {
+    let (bytes, memory) = read_body(api, headers, body, "application/json").await?;
     let charset = content_type(headers)
         .to_ascii_lowercase()
         .split_once("charset=")
@@ -52,7 +52,7 @@ pub(super) async fn read_json(
         // The byte order mark of UTF-8.
         ([0xef, 0xbb, 0xbf, ..], _) => return Ok((bytes.slice(3..), memory)),
         // The magic number of gzip.
-        ([0x1f, 0x8b, ..], _) => not_utf8(&bytes),
+        ([0x1f, 0x8b, ..], _) => not_utf8_message(&bytes),
         ([0xff, 0xfe, ..] | [0xfe, 0xff, ..] | [b'{' | b'[', 0, ..] | [0, b'{' | b'[', ..], _) => {
             "expected UTF-8, got UTF-16: send the body in UTF-8".to_owned()
         }
@@ -61,7 +61,7 @@ pub(super) async fn read_json(
         }
         _ => return Ok((bytes, memory)),
     };
-    Err(Problem::new(StatusCode::UNSUPPORTED_MEDIA_TYPE, detail))
+    Err(ApiError::new(StatusCode::UNSUPPORTED_MEDIA_TYPE, detail))
 }
 
 /// Reads a body of this content type. Returns it with the permit for its memory.
@@ -69,19 +69,19 @@ pub(super) async fn read_json(
 /// # Errors
 /// When the type is another one, the body is compressed, the body is too large or too slow, or
 /// other bodies have all memory.
-pub(crate) async fn read(
-    api: &Api,
+pub(crate) async fn read_body(
+    api: &ApiState,
     headers: &HeaderMap,
     body: &mut Body,
     expected_type: &str,
-) -> Result<(Bytes, OwnedSemaphorePermit), Problem> {
+) -> Result<(Bytes, OwnedSemaphorePermit), ApiError> {
     check_content_type(headers, expected_type)?;
     check_uncompressed(headers)?;
 
     let reserve_kib = |kib: usize| {
-        Arc::clone(&api.bodies)
+        Arc::clone(&api.request_memory)
             .try_acquire_many_owned(kib as u32)
-            .map_err(|_| Problem::unavailable("too many large requests are being worked on"))
+            .map_err(|_| ApiError::unavailable("too many large requests are being worked on"))
     };
     let mut memory = reserve_kib(0)?;
     let grow_to = |bytes: usize| {
@@ -90,7 +90,7 @@ pub(crate) async fn read(
         Ok(())
     };
 
-    let bytes = collect(headers, body, BODY_BYTES_MAX, grow_to).await?;
+    let bytes = collect_body(headers, body, BODY_BYTES_MAX, grow_to).await?;
     Ok((bytes, memory))
 }
 
@@ -101,7 +101,7 @@ fn content_type(headers: &HeaderMap) -> &str {
         .unwrap_or_default()
 }
 
-fn check_content_type(headers: &HeaderMap, expected: &str) -> Result<(), Problem> {
+fn check_content_type(headers: &HeaderMap, expected: &str) -> Result<(), ApiError> {
     let without_parameters = content_type(headers).split(';').next();
     let actual = without_parameters.unwrap_or_default().trim();
     if actual.eq_ignore_ascii_case(expected) {
@@ -109,10 +109,10 @@ fn check_content_type(headers: &HeaderMap, expected: &str) -> Result<(), Problem
     }
 
     let detail = format!("expected the header `Content-Type: {expected}`, got {actual:?}");
-    Err(Problem::new(StatusCode::UNSUPPORTED_MEDIA_TYPE, detail))
+    Err(ApiError::new(StatusCode::UNSUPPORTED_MEDIA_TYPE, detail))
 }
 
-fn check_uncompressed(headers: &HeaderMap) -> Result<(), Problem> {
+fn check_uncompressed(headers: &HeaderMap) -> Result<(), ApiError> {
     let mut encodings = headers
         .get_all(CONTENT_ENCODING)
         .iter()
@@ -128,7 +128,7 @@ fn check_uncompressed(headers: &HeaderMap) -> Result<(), Problem> {
     if let Some(name) = encodings.find(is_compression) {
         let detail =
             format!("expected a body without Content-Encoding, got {name:?}: send it uncompressed");
-        return Err(Problem::new(StatusCode::UNSUPPORTED_MEDIA_TYPE, detail));
+        return Err(ApiError::new(StatusCode::UNSUPPORTED_MEDIA_TYPE, detail));
     }
     Ok(())
 }
@@ -138,18 +138,18 @@ fn check_uncompressed(headers: &HeaderMap) -> Result<(), Problem> {
 ///
 /// # Errors
 /// When the body is too large or too slow, or `grow` fails.
-pub(crate) async fn collect(
+pub(crate) async fn collect_body(
     headers: &HeaderMap,
     body: &mut Body,
     max: usize,
-    mut grow: impl FnMut(usize) -> Result<(), Problem>,
-) -> Result<Bytes, Problem> {
+    mut grow: impl FnMut(usize) -> Result<(), ApiError>,
+) -> Result<Bytes, ApiError> {
     let mut reserve = |bytes: &mut Vec<u8>, needed: usize| {
         if needed > max {
             let detail = format!(
                 "expected a body of at most {max} bytes: send the jobs in several requests"
             );
-            return Err(Problem::new(StatusCode::PAYLOAD_TOO_LARGE, detail));
+            return Err(ApiError::new(StatusCode::PAYLOAD_TOO_LARGE, detail));
         }
         if needed > bytes.capacity() {
             let size = needed.max(bytes.capacity() * 2).min(max);
@@ -167,8 +167,9 @@ pub(crate) async fn collect(
 
     let read_all = async {
         while let Some(frame) = body.frame().await {
-            let frame = frame
-                .map_err(|error| Problem::wrong(format!("the body cannot be read: {error}")))?;
+            let frame = frame.map_err(|error| {
+                ApiError::bad_request(format!("the body cannot be read: {error}"))
+            })?;
             // Copied at once: even a frame of one byte keeps a whole buffer of the connection in
             // memory.
             if let Some(data) = frame.data_ref() {
@@ -180,21 +181,21 @@ pub(crate) async fn collect(
         Ok(bytes.into())
     };
 
-    let too_slow = || Problem::new(StatusCode::REQUEST_TIMEOUT, "the body comes too slowly");
-    timeout(BODY_WITHIN, read_all)
+    let too_slow = || ApiError::new(StatusCode::REQUEST_TIMEOUT, "the body comes too slowly");
+    timeout(BODY_TIMEOUT, read_all)
         .await
         .unwrap_or_else(|_| Err(too_slow()))
 }
 
 /// Reads what a refused request still sends. Its client would not see the answer otherwise.
-pub(crate) async fn discard(mut body: Body) {
+pub(crate) async fn discard_body(mut body: Body) {
     let drain = async {
-        let mut bytes_left = DISCARDED_MAX;
+        let mut bytes_left = DISCARD_BYTES_MAX;
         while let Some(Ok(frame)) = body.frame().await
             && bytes_left > 0
         {
             bytes_left = bytes_left.saturating_sub(frame.data_ref().map_or(0, Bytes::len));
         }
     };
-    let _ = timeout(DISCARD_FOR, drain).await;
+    let _ = timeout(DISCARD_TIMEOUT, drain).await;
 }

@@ -6,82 +6,84 @@ use std::sync::atomic::Ordering::SeqCst;
 use std::time::Duration;
 
 use hourhand_admin::operate::actions;
-use hourhand_admin::operate::bulk::{Action, Counts, change_all, was_retrying, was_there};
+use hourhand_admin::operate::bulk::{
+    BulkAction, BulkChangeCounts, change_all, is_unchanged_since, was_retrying,
+};
 use hourhand_core::clock::wall_ms;
-use hourhand_core::job::{JobView, State};
-use hourhand_store::{Change, ListQuery, Operate};
+use hourhand_core::job::{JobState, JobView};
+use hourhand_store::{JobChange, ListQuery, OperatorStore};
 use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::time::sleep;
 
-use super::access::tokens::{Caller, Role};
-use super::query::Query;
-use super::routes::filter::Filter;
-use super::routes::page::{check_filter, hide};
-use super::{Api, OpenedStore, Problem};
+use super::access::tokens::{ApiCaller, TokenRole};
+use super::query::QueryParams;
+use super::routes::filter::JobFilter;
+use super::routes::page::{check_filter, redact_job};
+use super::{ApiError, ApiState, OpenedStore};
 
 /// How often the token that started a change is checked.
-const CHECK_EVERY: Duration = Duration::from_secs(1);
+const TOKEN_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Limits concurrent operations.
 const RUNNING_MAX: usize = 4;
 /// Limits the listed operations, including those that have ended.
 const SHOWN_MAX: usize = 10;
 
 /// A change, and the jobs to apply it to.
-pub(crate) struct Order {
-    pub(crate) change: Change,
+pub(crate) struct BulkRequest {
+    pub(crate) change: JobChange,
     /// The change and the filter, in words.
-    pub(crate) which: String,
-    pub(crate) filter: Filter,
+    pub(crate) description: String,
+    pub(crate) filter: JobFilter,
     /// The store's time at which the jobs were shown or asked for.
     pub(crate) until_ms: u64,
     /// The number of jobs that the operator has confirmed, or 0.
-    pub(crate) confirmed: u64,
+    pub(crate) confirmed_jobs: u64,
     /// False for a job of the filter that came later.
-    pub(crate) was_there: Box<dyn Fn(&JobView) -> bool + Send + Sync>,
+    pub(crate) matched_at_cutoff: Box<dyn Fn(&JobView) -> bool + Send + Sync>,
 }
 
-impl Order {
+impl BulkRequest {
     /// Selects the jobs that matched at `until_ms`. `params` are those of the filter.
     ///
     /// # Errors
     /// When the caller may not list these jobs and change each of them, the action applies to none
     /// of their states, or the filter tells ready jobs from blocked ones.
     pub(crate) fn new(
-        api: &Api,
-        caller: &Caller,
-        action: Action,
-        mut filter: Filter,
-        params: &Query,
+        api: &ApiState,
+        caller: &ApiCaller,
+        action: BulkAction,
+        mut filter: JobFilter,
+        params: &QueryParams,
         until_ms: u64,
-    ) -> Result<Self, Problem> {
+    ) -> Result<Self, ApiError> {
         let role = match action {
-            Action::Retry | Action::Delete => Role::Admin,
-            Action::RunNow | Action::Cancel => Role::Cancel,
+            BulkAction::Retry | BulkAction::Delete => TokenRole::Admin,
+            BulkAction::RunNow | BulkAction::Cancel => TokenRole::Cancel,
         };
         caller.check_role(role)?;
-        caller.check_role(Role::Read)?;
-        check_filter(caller, &filter.query, &filter.wanted)?;
+        caller.check_role(TokenRole::Read)?;
+        check_filter(caller, &filter.query, &filter.search)?;
 
-        let states = action.states(&filter.query.states);
+        let states = action.applicable_states(&filter.query.states);
         if states.is_empty() {
-            return Err(Problem::wrong(format!(
+            return Err(ApiError::bad_request(format!(
                 "{} applies to none of these states: retry is for finished jobs, run-now for scheduled ones, cancel for \
                  unfinished ones, and delete for those that don't run",
                 action.as_str()
             )));
         }
         // A job moves between the two without an event, also through this very change.
-        if filter.query.blocked.is_some() && states.contains(&State::Ready) {
-            return Err(Problem::wrong(
+        if filter.query.blocked.is_some() && states.contains(&JobState::Ready) {
+            return Err(ApiError::bad_request(
                 "state: expected both ready and blocked, got one of them: when a job goes, the next one of its key or \
                  batch becomes ready. Name both, or change the jobs by their ids",
             ));
         }
 
         let change = match (action, &states[..]) {
-            (Action::Retry, [State::Dead]) => Change::RequeueDead(until_ms),
-            (Action::Delete, [State::Dead]) => Change::DeleteDead(until_ms),
+            (BulkAction::Retry, [JobState::Dead]) => JobChange::RequeueDead(until_ms),
+            (BulkAction::Delete, [JobState::Dead]) => JobChange::DeleteDead(until_ms),
             _ => action.change(api.retention.finished),
         };
         filter.query = ListQuery {
@@ -89,69 +91,73 @@ impl Order {
             cursor: None,
             ..filter.query
         };
-        let description = format!("{} ({})", action.of("all"), filter.words(params));
+        let description = format!(
+            "{} ({})",
+            action.imperative_text("all"),
+            filter.describe(params)
+        );
 
         // Another failure moves a job only into a filter by error, by runner, or by one waiting
         // state.
         let covers_waiting_states =
-            states.contains(&State::Scheduled) && states.contains(&State::Ready);
+            states.contains(&JobState::Scheduled) && states.contains(&JobState::Ready);
         let filters_by_failure = filter.query.error.is_some()
-            || filter.wanted.group.is_some()
-            || filter.wanted.names_a_runner();
+            || filter.search.error_group.is_some()
+            || filter.search.names_a_runner();
         let follows_retries =
-            action == Action::Cancel && covers_waiting_states && !filters_by_failure;
+            action == BulkAction::Cancel && covers_waiting_states && !filters_by_failure;
         let was_there = Box::new(move |view: &JobView| {
-            was_there(view, &states, until_ms)
+            is_unchanged_since(view, &states, until_ms)
                 || follows_retries && was_retrying(view, &states, until_ms)
         });
 
         Ok(Self {
             change,
-            which: description,
+            description,
             filter,
             until_ms,
-            confirmed: 0,
-            was_there,
+            confirmed_jobs: 0,
+            matched_at_cutoff: was_there,
         })
     }
 }
 
 /// A bulk operation that is running or has ended.
-pub(crate) struct Bulk {
+pub(crate) struct BulkOperation {
     /// Random: behind a load balancer, another process may get a request about it.
     pub(crate) id: u64,
-    pub(crate) change: Change,
-    pub(crate) which: String,
+    pub(crate) change: JobChange,
+    pub(crate) description: String,
     until_ms: u64,
-    pub(crate) confirmed: u64,
+    pub(crate) confirmed_jobs: u64,
     /// This caller's bounds also restrict the operation.
-    by: Caller,
+    started_by: ApiCaller,
     pub(crate) began_ms: u64,
-    counts: Mutex<Counts>,
+    counts: Mutex<BulkChangeCounts>,
     stopped: AtomicBool,
     /// `None` while the operation runs.
-    ended: watch::Sender<Option<Result<(), Problem>>>,
+    outcome: watch::Sender<Option<Result<(), ApiError>>>,
 }
 
 /// The running and recent bulk operations of this process.
 #[derive(Default)]
-pub(crate) struct Bulks(Mutex<Vec<Arc<Bulk>>>);
+pub(crate) struct BulkOperations(Mutex<Vec<Arc<BulkOperation>>>);
 
-impl Bulk {
-    pub(crate) fn counts(&self) -> Counts {
+impl BulkOperation {
+    pub(crate) fn counts(&self) -> BulkChangeCounts {
         *self.counts.lock()
     }
 
-    pub(crate) fn ended(&self) -> Option<Result<(), Problem>> {
-        self.ended.borrow().clone()
+    pub(crate) fn outcome(&self) -> Option<Result<(), ApiError>> {
+        self.outcome.borrow().clone()
     }
 
     pub(crate) fn is_running(&self) -> bool {
-        self.ended().is_none()
+        self.outcome().is_none()
     }
 
-    pub(crate) async fn end(&self) {
-        _ = self.ended.subscribe().wait_for(Option::is_some).await;
+    pub(crate) async fn wait_for_end(&self) {
+        _ = self.outcome.subscribe().wait_for(Option::is_some).await;
     }
 
     /// Stops the operation after its current step.
@@ -164,69 +170,77 @@ impl Bulk {
     }
 
     /// Runs the operation until it ends or its token is revoked, and publishes the outcome.
-    async fn supervise(&self, api: &Api, opened: &OpenedStore, order: Order) {
+    async fn supervise(&self, api: &ApiState, opened: &OpenedStore, order: BulkRequest) {
         let revoked = async {
-            while api.still_counts(&self.by).await {
-                sleep(CHECK_EVERY).await;
+            while api.is_token_still_valid(&self.started_by).await {
+                sleep(TOKEN_CHECK_INTERVAL).await;
             }
         };
         let changes = async {
             tokio::select! {
                 outcome = self.run(&*opened.store, order) => outcome,
-                () = revoked => Err(Problem::forbidden("its token was revoked")),
+                () = revoked => Err(ApiError::forbidden("its token was revoked")),
             }
         };
         // This task outlives its request, so it records the fleet's event itself.
-        let outcome = actions::recorded(&*opened.store, &self.by.operator(), changes).await;
+        let outcome =
+            actions::run_and_record(&*opened.store, &self.started_by.operator_name(), changes)
+                .await;
 
-        let Counts { done, .. } = self.counts();
+        let BulkChangeCounts { done, .. } = self.counts();
         tracing::info!(
-            token = %self.by.name,
+            token = %self.started_by.name,
             done,
             change = self.change.done(),
             "jobs were changed over HTTP"
         );
         opened.view.forget().await;
-        self.ended.send_replace(Some(outcome));
+        self.outcome.send_replace(Some(outcome));
     }
 
     /// Changes all selected jobs. For a bound caller, it goes through one queue after the other.
-    async fn run(&self, store: &dyn Operate, order: Order) -> Result<(), Problem> {
-        let Order {
-            filter: Filter { query, mut wanted },
-            was_there,
+    async fn run(&self, store: &dyn OperatorStore, order: BulkRequest) -> Result<(), ApiError> {
+        let BulkRequest {
+            filter:
+                JobFilter {
+                    query,
+                    search: mut wanted,
+                },
+            matched_at_cutoff: was_there,
             ..
         } = order;
-        wanted.without_payloads = !self.by.payloads;
+        wanted.without_payloads = !self.started_by.may_read_payloads;
         let is_selected = |view: &mut JobView| {
-            hide(view, &self.by);
-            self.by.reaches(&view.job.queue, &view.job.kind) && was_there(view)
+            redact_job(view, &self.started_by);
+            self.started_by.may_access(&view.job.queue, &view.job.kind) && was_there(view)
         };
 
-        let mut total = Counts::default();
-        for queue in self.by.queues_for(query.queue.as_ref()) {
+        let mut total = BulkChangeCounts::default();
+        for queue in self.started_by.queues_to_list(query.queue.as_ref()) {
             let queue_query = ListQuery {
                 queue,
                 ..query.clone()
             };
             let filter = (queue_query, &wanted);
-            let on_progress = |counts: Counts| {
-                *self.counts.lock() = total.and(counts);
+            let on_progress = |counts: BulkChangeCounts| {
+                *self.counts.lock() = total.plus(counts);
                 !self.was_stopped()
             };
             let (counts, outcome) = change_all(
                 store,
                 self.change,
-                &self.by.source(),
+                &self.started_by.source(),
                 filter,
                 is_selected,
                 on_progress,
             )
             .await;
 
-            total = total.and(counts);
+            total = total.plus(counts);
             *self.counts.lock() = total;
-            outcome.map_err(|error| Problem::from(error).told(self.by.is_bound()))?;
+            outcome.map_err(|error| {
+                ApiError::from(error).redacted_if_bound(self.started_by.is_bound())
+            })?;
             if self.was_stopped() {
                 break;
             }
@@ -235,24 +249,24 @@ impl Bulk {
     }
 }
 
-impl Bulks {
+impl BulkOperations {
     /// Starts an operation. A repeat by the same token returns the first one, unless that failed.
     ///
     /// # Errors
     /// When too many run, or the runner has no store yet.
     pub(crate) fn start(
         &self,
-        api: &Arc<Api>,
-        caller: Caller,
-        order: Order,
-    ) -> Result<Arc<Bulk>, Problem> {
+        api: &Arc<ApiState>,
+        caller: ApiCaller,
+        order: BulkRequest,
+    ) -> Result<Arc<BulkOperation>, ApiError> {
         let opened = api.store()?;
         let mut operations = self.0.lock();
 
-        let is_repeated = |earlier: &&Arc<Bulk>| {
-            let has_failed = matches!(earlier.ended(), Some(Err(_)));
-            earlier.by.is_same(&caller)
-                && earlier.which == order.which
+        let is_repeated = |earlier: &&Arc<BulkOperation>| {
+            let has_failed = matches!(earlier.outcome(), Some(Err(_)));
+            earlier.started_by.is_same_token(&caller)
+                && earlier.description == order.description
                 && earlier.until_ms == order.until_ms
                 && !has_failed
         };
@@ -262,23 +276,23 @@ impl Bulks {
 
         let running = operations.iter().filter(|bulk| bulk.is_running()).count();
         if running >= RUNNING_MAX {
-            return Err(Problem::unavailable(
+            return Err(ApiError::unavailable(
                 "others are under way: wait for them, or stop one",
             ));
         }
 
-        let bulk = Arc::new(Bulk {
+        let bulk = Arc::new(BulkOperation {
             id: getrandom::u64()
-                .map_err(|error| Problem::unavailable(format!("no random numbers: {error}")))?,
+                .map_err(|error| ApiError::unavailable(format!("no random numbers: {error}")))?,
             change: order.change,
-            which: order.which.clone(),
+            description: order.description.clone(),
             until_ms: order.until_ms,
-            confirmed: order.confirmed,
-            by: caller,
+            confirmed_jobs: order.confirmed_jobs,
+            started_by: caller,
             began_ms: wall_ms(),
             counts: Mutex::default(),
             stopped: AtomicBool::new(false),
-            ended: watch::Sender::new(None),
+            outcome: watch::Sender::new(None),
         });
         if operations.len() >= SHOWN_MAX
             && let Some(oldest_ended) = operations.iter().position(|bulk| !bulk.is_running())
@@ -294,13 +308,13 @@ impl Bulks {
     }
 
     /// The operations that the caller may see, newest first. Filters may quote errors and payloads.
-    pub(crate) fn seen_by(&self, caller: &Caller) -> Vec<Arc<Bulk>> {
-        let sees_all = !caller.is_bound() && caller.payloads;
+    pub(crate) fn visible_to(&self, caller: &ApiCaller) -> Vec<Arc<BulkOperation>> {
+        let sees_all = !caller.is_bound() && caller.may_read_payloads;
         self.0
             .lock()
             .iter()
             .rev()
-            .filter(|bulk| sees_all || caller.is_same(&bulk.by))
+            .filter(|bulk| sees_all || caller.is_same_token(&bulk.started_by))
             .cloned()
             .collect()
     }

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use axum::body::Body;
 use bytes::Bytes;
-use hourhand_admin::json::job_out::List;
+use hourhand_admin::json::job_out::ListPageOut;
 use hourhand_admin::operate::actions;
 use hourhand_core::clock::{Monotonic, monotonic};
 use http::header::CONTENT_TYPE;
@@ -15,50 +15,50 @@ use serde::Serialize;
 use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::timeout;
 
-use super::access::tokens::{Caller, Role};
-use super::body::{discard, read_json};
-use super::patient::Open;
-use super::query::Query;
-use super::routes::{Needs, Route};
-use super::{Api, BODIES_KIB_MAX, OpenedStore, Problem, REQUEST_TIMEOUT};
+use super::access::tokens::{ApiCaller, TokenRole};
+use super::body::{discard_body, read_json};
+use super::client_stream::ClientDisconnectSignal;
+use super::query::QueryParams;
+use super::routes::{AccessRequirement, ApiRoute};
+use super::{ApiError, ApiState, BODIES_KIB_MAX, OpenedStore, REQUEST_TIMEOUT};
 
 /// How long a probe waits to learn whether its token is valid.
-const PROBE_WITHIN: Duration = Duration::from_millis(500);
+const PROBE_AUTH_TIMEOUT: Duration = Duration::from_millis(500);
 /// Items of a page: by default, and at most.
 const LIMIT_DEFAULT: usize = 100;
 const LIMIT_MAX: usize = 1_000;
 
 /// A request that has passed all checks, as its route receives it.
-pub(crate) struct Call {
-    pub(super) api: Arc<Api>,
+pub(crate) struct ApiCall {
+    pub(super) api: Arc<ApiState>,
     /// `None` for routes that need no token.
-    caller: Option<Caller>,
+    caller: Option<ApiCaller>,
     pub(super) headers: HeaderMap,
     /// The value of the path's parameter, such as a job id.
-    pub(super) name: Option<String>,
-    pub(super) query: Query,
+    pub(super) path_param: Option<String>,
+    pub(super) query: QueryParams,
     pub(super) body: Bytes,
-    room: Option<OwnedSemaphorePermit>,
+    body_memory: Option<OwnedSemaphorePermit>,
     /// Counts towards the concurrent requests or long polls, until the response is sent.
-    place: Arc<Mutex<Option<OwnedSemaphorePermit>>>,
+    request_permit: Arc<Mutex<Option<OwnedSemaphorePermit>>>,
     /// Counts this request among the long polls of its token.
     waiter: Option<Arc<()>>,
-    pub(super) open: Option<Open>,
-    pub(super) began: Monotonic,
+    pub(super) disconnect: Option<ClientDisconnectSignal>,
+    pub(super) started_at: Monotonic,
 }
 
 /// The response of a route or page, with its whole body in memory.
-pub(crate) struct Answer {
+pub(crate) struct HttpAnswer {
     pub(crate) status: StatusCode,
     pub(crate) content_type: &'static str,
     pub(crate) headers: Vec<(HeaderName, HeaderValue)>,
     pub(crate) body: Vec<u8>,
 }
 
-impl Answer {
-    pub(super) fn json(status: StatusCode, value: &impl Serialize) -> Result<Self, Problem> {
+impl HttpAnswer {
+    pub(super) fn json(status: StatusCode, value: &impl Serialize) -> Result<Self, ApiError> {
         let body = serde_json::to_vec(value)
-            .map_err(|error| Problem::new(StatusCode::INTERNAL_SERVER_ERROR, error.to_string()))?;
+            .map_err(|error| ApiError::new(StatusCode::INTERNAL_SERVER_ERROR, error.to_string()))?;
         Ok(Self {
             status,
             content_type: "application/json",
@@ -68,8 +68,8 @@ impl Answer {
     }
 
     /// A list in JSON that has no further pages.
-    pub(super) fn complete_list<T: Serialize>(items: Vec<T>) -> Result<Self, Problem> {
-        let list = List {
+    pub(super) fn complete_list<T: Serialize>(items: Vec<T>) -> Result<Self, ApiError> {
+        let list = ListPageOut {
             items,
             cursor: None,
         };
@@ -86,19 +86,19 @@ impl Answer {
     }
 
     /// Reserves memory for the body. The response holds that memory and `permit` until it is sent.
-    pub(crate) fn response(
+    pub(crate) fn into_response(
         self,
-        api: &Api,
+        api: &ApiState,
         permit: Option<OwnedSemaphorePermit>,
-    ) -> Result<Response<Body>, Problem> {
+    ) -> Result<Response<Body>, ApiError> {
         let kib = (self.body.len() >> 10).min(BODIES_KIB_MAX) as u32;
-        let memory = Arc::clone(&api.answers)
+        let memory = Arc::clone(&api.response_memory)
             .try_acquire_many_owned(kib)
-            .map_err(|_| Problem::unavailable("too many large answers are being sent"))?;
-        let body = Bytes::from_owner(Sending {
+            .map_err(|_| ApiError::unavailable("too many large answers are being sent"))?;
+        let body = Bytes::from_owner(UnsentResponseBody {
             body: self.body,
-            _room: memory,
-            _place: permit,
+            _memory: memory,
+            _request_permit: permit,
         });
 
         let mut response = Response::new(Body::from(body));
@@ -112,70 +112,70 @@ impl Answer {
 }
 
 /// A response body that holds its permits until it is sent, or its client disconnects.
-struct Sending {
+struct UnsentResponseBody {
     body: Vec<u8>,
-    _room: OwnedSemaphorePermit,
-    _place: Option<OwnedSemaphorePermit>,
+    _memory: OwnedSemaphorePermit,
+    _request_permit: Option<OwnedSemaphorePermit>,
 }
 
-impl AsRef<[u8]> for Sending {
+impl AsRef<[u8]> for UnsentResponseBody {
     fn as_ref(&self) -> &[u8] {
         &self.body
     }
 }
 
-impl Call {
+impl ApiCall {
     /// The authenticated caller.
     ///
     /// # Errors
     /// Without a token.
-    pub(super) fn caller(&self) -> Result<&Caller, Problem> {
+    pub(super) fn caller(&self) -> Result<&ApiCaller, ApiError> {
         self.caller
             .as_ref()
-            .ok_or_else(|| Problem::new(StatusCode::UNAUTHORIZED, "expected a token"))
+            .ok_or_else(|| ApiError::new(StatusCode::UNAUTHORIZED, "expected a token"))
     }
 
     /// Whether a request that needs no token has a valid one.
-    pub(super) async fn has_token(&self) -> bool {
-        let caller = timeout(PROBE_WITHIN, caller_of(&self.api, &self.headers)).await;
+    pub(super) async fn has_valid_token(&self) -> bool {
+        let caller = timeout(PROBE_AUTH_TIMEOUT, authenticate(&self.api, &self.headers)).await;
         matches!(caller, Ok(Ok(_)))
     }
 
     /// # Errors
     /// When the token was revoked while the request waited.
-    pub(super) async fn check_token_again(&self) -> Result<(), Problem> {
-        caller_of(&self.api, &self.headers).await.map(drop)
+    pub(super) async fn check_token_again(&self) -> Result<(), ApiError> {
+        authenticate(&self.api, &self.headers).await.map(drop)
     }
 
     /// Frees the body, and swaps the request's permit for that of a long poll. Returns false if
     /// there is none for its token, which may not hold more permits than stay free for others.
-    pub(super) fn begin_waiting(&mut self) -> bool {
+    pub(super) fn try_begin_waiting(&mut self) -> bool {
         self.body = Bytes::new();
-        self.room = None;
+        self.body_memory = None;
 
         let name = self
             .caller
             .as_ref()
             .map(|caller| Arc::clone(&caller.name))
             .unwrap_or_default();
-        let waiter = self
-            .waiter
-            .insert(Arc::clone(self.api.waiters.lock().entry(name).or_default()));
+        let waiter = self.waiter.insert(Arc::clone(
+            self.api.waiters_by_token.lock().entry(name).or_default(),
+        ));
         // The map has one reference.
         let polls_of_token = Arc::strong_count(waiter) - 1;
-        if polls_of_token > self.api.waiting.available_permits() {
+        if polls_of_token > self.api.waiting_permits.available_permits() {
             self.waiter = None;
             return false;
         }
 
-        let Ok(permit) = Arc::clone(&self.api.waiting).try_acquire_owned() else {
+        let Ok(permit) = Arc::clone(&self.api.waiting_permits).try_acquire_owned() else {
             return false;
         };
-        *self.place.lock() = Some(permit);
+        *self.request_permit.lock() = Some(permit);
         true
     }
 
-    pub(super) fn store(&self) -> Result<Arc<OpenedStore>, Problem> {
+    pub(super) fn store(&self) -> Result<Arc<OpenedStore>, ApiError> {
         self.api.store()
     }
 
@@ -183,12 +183,12 @@ impl Call {
     ///
     /// # Errors
     /// When it is out of bounds.
-    pub(super) fn limit(&self) -> Result<usize, Problem> {
+    pub(super) fn page_limit(&self) -> Result<usize, ApiError> {
         let limit = self.query.parsed("limit")?.unwrap_or(LIMIT_DEFAULT);
         if (1..=LIMIT_MAX).contains(&limit) {
             return Ok(limit);
         }
-        Err(Problem::wrong(format!(
+        Err(ApiError::bad_request(format!(
             "limit: expected 1 to {LIMIT_MAX}, got {limit}"
         )))
     }
@@ -197,32 +197,36 @@ impl Call {
     ///
     /// # Errors
     /// When it is not valid.
-    pub(super) fn named<T: std::str::FromStr<Err: std::fmt::Display>>(&self) -> Result<T, Problem> {
-        let name = self.name.as_deref().unwrap_or_default();
+    pub(super) fn parse_path_param<T: std::str::FromStr<Err: std::fmt::Display>>(
+        &self,
+    ) -> Result<T, ApiError> {
+        let name = self.path_param.as_deref().unwrap_or_default();
         name.parse()
-            .map_err(|error: T::Err| Problem::wrong(error.to_string()))
+            .map_err(|error: T::Err| ApiError::bad_request(error.to_string()))
     }
 }
 
 /// Answers a request within the timeout, logs it, and counts it if it is a rejected enqueue.
-pub(super) async fn answer(
-    api: Arc<Api>,
-    route: &'static Route,
+pub(super) async fn handle_request(
+    api: Arc<ApiState>,
+    route: &'static ApiRoute,
     name: Option<String>,
     request: Request<Body>,
 ) -> Response<Body> {
     let began = monotonic();
-    let answering = answer_in_time(Arc::clone(&api), route, name, request);
+    let answering = check_and_run_route(Arc::clone(&api), route, name, request);
     let result = match timeout(REQUEST_TIMEOUT, answering).await {
         Ok(result) => result,
-        Err(_) => Err(Problem::timed_out()),
+        Err(_) => Err(ApiError::timed_out()),
     };
-    let response = result.unwrap_or_else(|problem| problem.response());
+    let response = result.unwrap_or_else(|problem| problem.to_response());
 
     let is_accepted = response.status().is_success() || response.status() == StatusCode::GONE;
-    if route.needs == Needs::Role(Role::Enqueue) && !is_accepted {
-        api.status.metrics.enqueue_rejected(response.status());
-        super::refusals::count(&api, response.status());
+    if route.needs == AccessRequirement::Role(TokenRole::Enqueue) && !is_accepted {
+        api.status
+            .metrics
+            .record_rejected_enqueue(response.status());
+        super::refusals::count_refusal(&api, response.status());
     }
 
     let status = response.status().as_u16();
@@ -237,18 +241,18 @@ pub(super) async fn answer(
     response
 }
 
-async fn answer_in_time(
-    api: Arc<Api>,
-    route: &'static Route,
+async fn check_and_run_route(
+    api: Arc<ApiState>,
+    route: &'static ApiRoute,
     name: Option<String>,
     request: Request<Body>,
-) -> Result<Response<Body>, Problem> {
+) -> Result<Response<Body>, ApiError> {
     let began = monotonic();
     let (parts, mut body) = request.into_parts();
 
     let read = async {
         let (caller, permit) = admit(&api, route, &parts.headers).await?;
-        let query = Query::read(parts.uri.query().unwrap_or_default(), route.query)?;
+        let query = QueryParams::parse(parts.uri.query().unwrap_or_default(), route.query)?;
         let (body, memory) = if route.body.is_some() {
             let (bytes, memory) = read_json(&api, &parts.headers, &mut body).await?;
             (bytes, Some(memory))
@@ -256,34 +260,34 @@ async fn answer_in_time(
             (Bytes::new(), None)
         };
 
-        Ok::<_, Problem>(Call {
+        Ok::<_, ApiError>(ApiCall {
             api: Arc::clone(&api),
             caller,
             headers: parts.headers,
-            name,
+            path_param: name,
             query,
             body,
-            room: memory,
-            place: Arc::new(Mutex::new(permit)),
+            body_memory: memory,
+            request_permit: Arc::new(Mutex::new(permit)),
             waiter: None,
-            open: parts.extensions.get().cloned(),
-            began,
+            disconnect: parts.extensions.get().cloned(),
+            started_at: began,
         })
     };
     let call = read.await;
     // Also the `{}` that some clients send to a route without a body.
-    discard(body).await;
+    discard_body(body).await;
     let call = call?;
 
-    let is_bound = call.caller.as_ref().is_some_and(Caller::is_bound);
-    let permit = Arc::clone(&call.place);
+    let is_bound = call.caller.as_ref().is_some_and(ApiCaller::is_bound);
+    let permit = Arc::clone(&call.request_permit);
     match run_recorded(route, call).await {
         Ok(answer) => {
             let permit = permit.lock().take();
-            answer.response(&api, permit)
+            answer.into_response(&api, permit)
         }
         Err(problem) => {
-            let mut response = problem.told(is_bound).response();
+            let mut response = problem.redacted_if_bound(is_bound).to_response();
             // An error holds its permit until it is sent too, or the API could stop before that.
             response.extensions_mut().insert(permit);
             Ok(response)
@@ -292,8 +296,11 @@ async fn answer_in_time(
 }
 
 /// Runs a route, and records its changes as events. Enqueues and cancels are too frequent for that.
-async fn run_recorded(route: &Route, call: Call) -> Result<Answer, Problem> {
-    let is_frequent = matches!(route.needs, Needs::Role(Role::Enqueue | Role::Cancel));
+async fn run_recorded(route: &ApiRoute, call: ApiCall) -> Result<HttpAnswer, ApiError> {
+    let is_frequent = matches!(
+        route.needs,
+        AccessRequirement::Role(TokenRole::Enqueue | TokenRole::Cancel)
+    );
     if route.method.is_safe() || is_frequent {
         return (route.run)(call).await;
     }
@@ -301,8 +308,8 @@ async fn run_recorded(route: &Route, call: Call) -> Result<Answer, Problem> {
         return (route.run)(call).await;
     };
 
-    let operator = call.caller()?.operator();
-    Box::pin(actions::recorded(
+    let operator = call.caller()?.operator_name();
+    Box::pin(actions::run_and_record(
         &*opened.store,
         &operator,
         (route.run)(call),
@@ -312,53 +319,53 @@ async fn run_recorded(route: &Route, call: Call) -> Result<Answer, Problem> {
 
 /// Checks a request's origin and token, and takes a request permit. Probes need none of these.
 async fn admit(
-    api: &Arc<Api>,
-    route: &Route,
+    api: &Arc<ApiState>,
+    route: &ApiRoute,
     headers: &HeaderMap,
-) -> Result<(Option<Caller>, Option<OwnedSemaphorePermit>), Problem> {
-    if route.needs == Needs::Nothing {
+) -> Result<(Option<ApiCaller>, Option<OwnedSemaphorePermit>), ApiError> {
+    if route.needs == AccessRequirement::Nothing {
         // Probes are answered however busy API and store are.
         return Ok((None, None));
     }
 
     api.origin.check(headers)?;
-    let (caller, permit) = allowed(api, route.needs, caller_of(api, headers).await)?;
+    let (caller, permit) = authorize(api, route.needs, authenticate(api, headers).await)?;
     Ok((Some(caller), Some(permit)))
 }
 
-async fn caller_of(api: &Api, headers: &HeaderMap) -> Result<Caller, Problem> {
+async fn authenticate(api: &ApiState, headers: &HeaderMap) -> Result<ApiCaller, ApiError> {
     let opened = api.store().ok();
     api.tokens
-        .caller(headers, opened.map(|opened| opened.store.clone() as _))
+        .authenticate(headers, opened.map(|opened| opened.store.clone() as _))
         .await
 }
 
 /// Checks the caller's rate limit, role and bounds, and takes a request permit.
-pub(crate) fn allowed(
-    api: &Api,
-    needs: Needs,
-    caller: Result<Caller, Problem>,
-) -> Result<(Caller, OwnedSemaphorePermit), Problem> {
+pub(crate) fn authorize(
+    api: &ApiState,
+    needs: AccessRequirement,
+    caller: Result<ApiCaller, ApiError>,
+) -> Result<(ApiCaller, OwnedSemaphorePermit), ApiError> {
     // All invalid tokens share one rate limit, which slows down guessing.
     let name = caller.as_ref().map_or("", |caller| &caller.name);
-    if !api.rate.admits(name) {
+    if !api.rate_limiter.try_admit(name) {
         let detail = "more requests a second than http_rate allows: wait, or send several jobs in one request";
-        return Err(Problem::new(StatusCode::TOO_MANY_REQUESTS, detail));
+        return Err(ApiError::new(StatusCode::TOO_MANY_REQUESTS, detail));
     }
 
     let caller = caller?;
-    let is_allowed_as_deployer = needs.accepts_deploy_role() && caller.may(Role::Deploy);
+    let is_allowed_as_deployer = needs.accepts_deploy_role() && caller.has_role(TokenRole::Deploy);
     if !is_allowed_as_deployer {
         caller.check_role(needs.role())?;
     }
     if needs.requires_all_queues() && caller.is_bound() {
-        return Err(Problem::forbidden(
+        return Err(ApiError::forbidden(
             "this answer is about all queues, and the token is bound to some",
         ));
     }
 
-    let permit = Arc::clone(&api.requests)
+    let permit = Arc::clone(&api.request_permits)
         .try_acquire_owned()
-        .map_err(|_| Problem::unavailable("too many requests are being worked on"))?;
+        .map_err(|_| ApiError::unavailable("too many requests are being worked on"))?;
     Ok((caller, permit))
 }

@@ -11,7 +11,7 @@ use std::time::Duration;
 use axum::Router;
 use axum::body::Body;
 use hourhand_config::http::HttpAddress;
-use hourhand_core::troubles::Trouble;
+use hourhand_core::troubles::RunnerProblemKind;
 use http::Request;
 use http_body_util::BodyExt;
 use hyper::body::Incoming;
@@ -23,42 +23,42 @@ use tokio::net::{TcpListener, UnixListener, UnixStream};
 use tokio::runtime::Handle;
 use tokio::time::{sleep, timeout};
 
-use super::dispatch::Dispatch;
-use super::patient::Patient;
-use super::places::{Place, Places};
-use super::{Api, Certificate, REQUESTS_MAX, WAITING_MAX};
+use super::client_stream::WriteTimeoutStream;
+use super::connection_slots::{ConnectionSlot, ConnectionSlots};
+use super::dispatch::RequestDispatcher;
+use super::{ApiState, REQUESTS_MAX, ServerCertificate, WAITING_MAX};
 
 /// Largest head of a request, and largest read buffer of a connection, in bytes.
 const HEAD_BYTES_MAX: usize = 64 << 10;
 /// How long a client may take for the handshake of TLS.
-const HANDSHAKE_WITHIN: Duration = Duration::from_secs(10);
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 /// The pause before another try to listen: an older runner may still have the port.
-const LISTEN_AGAIN: Duration = Duration::from_secs(2);
+const LISTEN_RETRY_DELAY: Duration = Duration::from_secs(2);
 const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
 /// How long requests may take to end after a stop.
-const STOP_WITHIN: Duration = Duration::from_secs(2);
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(2);
 
-enum Listener {
+enum SocketListener {
     Tcp(TcpListener),
     Unix(UnixListener),
 }
 
-trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
-impl<T: AsyncRead + AsyncWrite + Send + Unpin> Stream for T {}
+trait AsyncByteStream: AsyncRead + AsyncWrite + Send + Unpin {}
+impl<T: AsyncRead + AsyncWrite + Send + Unpin> AsyncByteStream for T {}
 
 /// Serves these routes until `stop` resolves, and then lets requests end. `on_listening` gets the
 /// URL, or `None` for a Unix socket. The routes run on `requests`, which must be the runtime of
 /// another thread.
 pub async fn serve(
-    (api, router, requests): (Arc<Api>, Router, Handle),
+    (api, router, requests): (Arc<ApiState>, Router, Handle),
     address: HttpAddress,
-    certificate: Option<Certificate>,
+    certificate: Option<ServerCertificate>,
     on_listening: impl FnOnce(Option<String>),
     stop: impl Future<Output = ()>,
 ) {
     let mut stop = std::pin::pin!(stop);
     let listener = tokio::select! {
-        listener = listen(&address) => listener,
+        listener = listen_with_retries(&address) => listener,
         () = &mut stop => return,
     };
 
@@ -68,11 +68,15 @@ pub async fn serve(
         "http"
     };
     tracing::info!(address = %listener.address(&address), scheme, "the HTTP API is open");
-    on_listening(listener.reached_at().map(|at| format!("{scheme}://{at}")));
+    on_listening(
+        listener
+            .browser_address()
+            .map(|at| format!("{scheme}://{at}")),
+    );
 
     let certificate = certificate.map(Arc::new);
-    let dispatch = Dispatch::new(router, requests);
-    let mut slots = Places::new();
+    let dispatch = RequestDispatcher::new(router, requests);
+    let mut slots = ConnectionSlots::new();
     loop {
         let accepted = tokio::select! {
             accepted = listener.accept() => accepted,
@@ -83,13 +87,13 @@ pub async fn serve(
             Err(error) => {
                 // Too many open files, most likely.
                 tracing::warn!(%error, "the HTTP API cannot accept a connection");
-                Trouble::Resources.recur("connections of the HTTP API", error);
+                RunnerProblemKind::Resources.recur("connections of the HTTP API", error);
                 sleep(ACCEPT_RETRY_DELAY).await;
                 continue;
             }
         };
 
-        let Some((slot, expired)) = slots.take() else {
+        let Some((slot, expired)) = slots.acquire() else {
             continue;
         };
         let served = serve_connection(stream, certificate.clone(), slot, dispatch.clone());
@@ -105,37 +109,37 @@ pub async fn serve(
 }
 
 /// Ends long polls, and waits a limited time for all requests to end.
-async fn drain_requests(api: &Api) {
+async fn drain_requests(api: &ApiState) {
     api.stopping.send_replace(true);
 
     let all_permits = async {
         // In this order, because a request that begins to wait swaps its permit.
-        let requests = api.requests.acquire_many(REQUESTS_MAX as u32).await;
-        let long_polls = api.waiting.acquire_many(WAITING_MAX as u32).await;
+        let requests = api.request_permits.acquire_many(REQUESTS_MAX as u32).await;
+        let long_polls = api.waiting_permits.acquire_many(WAITING_MAX as u32).await;
         (requests, long_polls)
     };
-    let _ = timeout(STOP_WITHIN, all_permits).await;
+    let _ = timeout(SHUTDOWN_TIMEOUT, all_permits).await;
 }
 
 async fn serve_connection(
-    stream: Box<dyn Stream>,
-    certificate: Option<Arc<Certificate>>,
-    slot: Place,
-    dispatch: Dispatch,
+    stream: Box<dyn AsyncByteStream>,
+    certificate: Option<Arc<ServerCertificate>>,
+    slot: ConnectionSlot,
+    dispatch: RequestDispatcher,
 ) {
-    let stream: Box<dyn Stream> = match certificate {
+    let stream: Box<dyn AsyncByteStream> = match certificate {
         None => stream,
         Some(certificate) => {
-            let handshake = timeout(HANDSHAKE_WITHIN, certificate.acceptor().accept(stream)).await;
+            let handshake = timeout(HANDSHAKE_TIMEOUT, certificate.acceptor().accept(stream)).await;
             let Ok(Ok(stream)) = handshake else { return };
             Box::new(stream)
         }
     };
 
-    let (stream, disconnect) = Patient::new(stream, slot.clone());
+    let (stream, disconnect) = WriteTimeoutStream::new(stream, slot.clone());
     let service = service_fn(move |mut request: Request<Incoming>| {
         request.extensions_mut().insert(disconnect.clone());
-        let busy = slot.busy();
+        let busy = slot.mark_busy();
         let answer = dispatch.clone().answer(request.map(Body::new));
 
         // The body owns the guard, so that a streamed answer keeps its connection busy.
@@ -155,7 +159,7 @@ async fn serve_connection(
     let _ = http.serve_connection(TokioIo::new(stream), service).await;
 }
 
-impl Listener {
+impl SocketListener {
     /// The bound address, with the port that the system has chosen for port 0.
     fn address(&self, wanted: &HttpAddress) -> String {
         match self {
@@ -167,14 +171,14 @@ impl Listener {
     }
 
     /// The address at which a browser on this machine reaches it.
-    fn reached_at(&self) -> Option<SocketAddr> {
+    fn browser_address(&self) -> Option<SocketAddr> {
         match self {
-            Self::Tcp(listener) => listener.local_addr().ok().map(reached_here),
+            Self::Tcp(listener) => listener.local_addr().ok().map(loopback_if_unspecified),
             Self::Unix(_) => None,
         }
     }
 
-    async fn accept(&self) -> io::Result<Box<dyn Stream>> {
+    async fn accept(&self) -> io::Result<Box<dyn AsyncByteStream>> {
         Ok(match self {
             Self::Tcp(listener) => {
                 let (stream, _) = listener.accept().await?;
@@ -188,7 +192,7 @@ impl Listener {
 }
 
 /// The address on this machine of a server that listens on all addresses.
-pub fn reached_here(mut address: SocketAddr) -> SocketAddr {
+pub fn loopback_if_unspecified(mut address: SocketAddr) -> SocketAddr {
     match address.ip() {
         IpAddr::V4(ip) if ip.is_unspecified() => address.set_ip(Ipv4Addr::LOCALHOST.into()),
         IpAddr::V6(ip) if ip.is_unspecified() => address.set_ip(Ipv6Addr::LOCALHOST.into()),
@@ -198,7 +202,7 @@ pub fn reached_here(mut address: SocketAddr) -> SocketAddr {
 }
 
 /// Retries until the address is bound. Jobs run meanwhile.
-async fn listen(address: &HttpAddress) -> Listener {
+async fn listen_with_retries(address: &HttpAddress) -> SocketListener {
     let mut warned = false;
     loop {
         let listened = try_listen(address).await;
@@ -207,7 +211,7 @@ async fn listen(address: &HttpAddress) -> Listener {
             .as_ref()
             .err()
             .filter(|error| error.kind() != ErrorKind::AddrInUse);
-        Trouble::Api.set("address", trouble);
+        RunnerProblemKind::Api.set("address", trouble);
         let error = match listened {
             Ok(listener) => return listener,
             Err(error) => error,
@@ -223,22 +227,22 @@ async fn listen(address: &HttpAddress) -> Listener {
             };
             tracing::warn!(%address, %error, hint, "the HTTP API is closed; jobs run as usual");
         }
-        sleep(LISTEN_AGAIN).await;
+        sleep(LISTEN_RETRY_DELAY).await;
     }
 }
 
-async fn try_listen(address: &HttpAddress) -> io::Result<Listener> {
+async fn try_listen(address: &HttpAddress) -> io::Result<SocketListener> {
     match address {
-        HttpAddress::Tcp(address) => TcpListener::bind(address).await.map(Listener::Tcp),
+        HttpAddress::Tcp(address) => TcpListener::bind(address).await.map(SocketListener::Tcp),
         HttpAddress::Unix(path) => {
-            remove_unused(path).await?;
-            UnixListener::bind(path).map(Listener::Unix)
+            remove_stale_socket(path).await?;
+            UnixListener::bind(path).map(SocketListener::Unix)
         }
     }
 }
 
 /// Removes a socket that an ended process has left.
-async fn remove_unused(path: &Path) -> io::Result<()> {
+async fn remove_stale_socket(path: &Path) -> io::Result<()> {
     let is_socket =
         std::fs::symlink_metadata(path).is_ok_and(|metadata| metadata.file_type().is_socket());
     if !is_socket {

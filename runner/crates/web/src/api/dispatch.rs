@@ -12,29 +12,29 @@ use hyper_util::service::TowerToHyperService;
 use tokio::runtime::Handle;
 use tokio::sync::Semaphore;
 
-use super::Problem;
-use super::places::CONNECTIONS_MAX;
-use super::routes::{Needs, ROUTES};
+use super::ApiError;
+use super::connection_slots::CONNECTIONS_MAX;
+use super::routes::{AccessRequirement, ROUTES};
 
 /// Limits the requests that run or wait on the routes' thread. The remaining connections are for
 /// probes and live pages.
-const HANDED_OVER_MAX: usize = CONNECTIONS_MAX * 3 / 4;
+const QUEUED_REQUESTS_MAX: usize = CONNECTIONS_MAX * 3 / 4;
 
 /// The routes, and the thread on which they run.
 #[derive(Clone)]
-pub(super) struct Dispatch {
+pub(super) struct RequestDispatcher {
     routes: TowerToHyperService<Router>,
-    requests: Handle,
-    handed_over: Arc<Semaphore>,
+    route_runtime: Handle,
+    queue_permits: Arc<Semaphore>,
 }
 
-impl Dispatch {
+impl RequestDispatcher {
     pub(super) fn new(router: Router, requests: Handle) -> Self {
-        let handed_over = Arc::new(Semaphore::new(HANDED_OVER_MAX));
+        let handed_over = Arc::new(Semaphore::new(QUEUED_REQUESTS_MAX));
         Self {
             routes: TowerToHyperService::new(router),
-            requests,
-            handed_over,
+            route_runtime: requests,
+            queue_permits: handed_over,
         }
     }
 
@@ -42,7 +42,7 @@ impl Dispatch {
         let path = request.uri().path();
         let is_probe = ROUTES
             .iter()
-            .any(|route| route.needs == Needs::Nothing && route.path == path);
+            .any(|route| route.needs == AccessRequirement::Nothing && route.path == path);
         let answer = async move {
             let Ok(response) = self.routes.call(request).await;
             response
@@ -51,17 +51,18 @@ impl Dispatch {
             return answer.await;
         }
 
-        let Ok(permit) = self.handed_over.try_acquire_owned() else {
-            return Problem::unavailable("too many requests are being worked on").response();
+        let Ok(permit) = self.queue_permits.try_acquire_owned() else {
+            return ApiError::unavailable("too many requests are being worked on").to_response();
         };
-        let task = self.requests.spawn(async move {
+        let task = self.route_runtime.spawn(async move {
             let _permit = permit;
             answer.await
         });
 
         let failed = "the request failed: it may or may not have been done";
-        task.await
-            .unwrap_or_else(|_| Problem::new(StatusCode::INTERNAL_SERVER_ERROR, failed).response())
+        task.await.unwrap_or_else(|_| {
+            ApiError::new(StatusCode::INTERNAL_SERVER_ERROR, failed).to_response()
+        })
     }
 }
 
@@ -87,7 +88,7 @@ mod tests {
         let router = Router::new()
             .route("/blocks", get(blocks))
             .route("/healthz", get(async || ()));
-        let dispatch = Dispatch::new(router, requests.handle().clone());
+        let dispatch = RequestDispatcher::new(router, requests.handle().clone());
         let ask = |path| {
             dispatch
                 .clone()
@@ -98,7 +99,7 @@ mod tests {
         assert!(blocked.as_mut().now_or_never().is_none());
         barrier.wait();
 
-        for _ in 1..HANDED_OVER_MAX {
+        for _ in 1..QUEUED_REQUESTS_MAX {
             assert!(ask("/waits").now_or_never().is_none());
         }
         assert_eq!(

@@ -7,12 +7,12 @@
 use std::collections::{BTreeMap, HashMap};
 use std::time::Duration;
 
-use hourhand_client::{ANSWER_WITHIN, Accepted};
+use hourhand_client::{ANSWER_WITHIN, AcceptedJob};
 use hourhand_core::clock::{Monotonic, monotonic};
 use hourhand_core::hex;
-use hourhand_core::job::{Due, NewJob, facts};
+use hourhand_core::job::{DueTime, NewJob, facts};
 use hourhand_core::names::JobId;
-use hourhand_store::{Disposition, FindJobs, StoreError};
+use hourhand_store::{EnqueueDisposition, FindJobs, StoreError};
 use http::header::WARNING;
 use http::{HeaderMap, HeaderValue, StatusCode};
 use parking_lot::Mutex;
@@ -20,15 +20,15 @@ use serde_json::json;
 use sha2::{Digest, Sha256};
 use tokio::time::timeout;
 
-use super::Problem;
-use super::access::tokens::Caller;
-use super::call::Answer;
+use super::ApiError;
+use super::access::tokens::ApiCaller;
+use super::call::HttpAnswer;
 
 pub(super) const HEADER: &str = "Idempotency-Key";
 const KEY_BYTES_MAX: usize = 255;
 /// A runner remembers between so many keys and twice as many, for this time.
-const RECENT_KEYS: usize = 10_000;
-const RECENT_FOR: Duration = Duration::from_secs(3_600);
+const KEYS_PER_GENERATION: usize = 10_000;
+const RECENT_KEY_TTL: Duration = Duration::from_secs(3_600);
 /// Lengths of hashes. Stored jobs have these hashes, so the lengths must not change.
 const KEY_HASH_BYTES: usize = 10;
 const JOBS_HASH_BYTES: usize = 6;
@@ -45,35 +45,38 @@ enum IdempotencyMatch {
 }
 
 /// An enqueue with an idempotency key.
-pub(super) struct Keyed {
+pub(super) struct IdempotentRequest {
     /// The hash of the token's name and the key.
-    key: String,
+    key_hash: String,
     /// The hash of the jobs.
-    jobs: String,
+    jobs_hash: String,
     /// The job whose hashes are compared: the first one that has its id from the key, if there is
     /// one.
-    witness: usize,
+    witness_index: usize,
 }
 
 /// The last keys that this runner has accepted. The store can't show a job of the same key
 /// that is in another queue or in the spool, has another id, or has no record.
 #[derive(Default)]
-pub(super) struct RecentKeys(Mutex<[HashMap<String, Recent>; 2]>);
+pub(super) struct RecentIdempotencyKeys(Mutex<[HashMap<String, IdempotencyKeyRecord>; 2]>);
 
 #[derive(Clone)]
-struct Recent {
-    jobs: String,
+struct IdempotencyKeyRecord {
+    jobs_hash: String,
     /// For each job, whether its id is known to belong to this request.
-    is_own: Vec<bool>,
-    at: Monotonic,
+    owns_id: Vec<bool>,
+    accepted_at: Monotonic,
 }
 
 /// Adds a warning to the answer if the request has the header, although its repeat can't be
 /// recognized. A refusal would break programs that send the header with every request.
-pub(super) fn warned(headers: &HeaderMap, mut answer: Answer) -> Answer {
+pub(super) fn warn_if_key_is_ineffective(
+    headers: &HeaderMap,
+    mut answer: HttpAnswer,
+) -> HttpAnswer {
     const TEXT: &str = "299 hourhand \"Idempotency-Key cannot make this request safe to repeat: look at the jobs first\"";
 
-    let has_header = !matches!(key_of(headers), Ok(None));
+    let has_header = !matches!(parse_key(headers), Ok(None));
     if has_header {
         answer
             .headers
@@ -82,16 +85,16 @@ pub(super) fn warned(headers: &HeaderMap, mut answer: Answer) -> Answer {
     answer
 }
 
-fn reused(consequence: &str) -> Problem {
+fn key_reused_error(consequence: &str) -> ApiError {
     let detail = format!(
         "this {HEADER} was used for other jobs: choose a new key for each new request; {consequence}"
     );
-    Problem::new(StatusCode::UNPROCESSABLE_ENTITY, detail)
+    ApiError::new(StatusCode::UNPROCESSABLE_ENTITY, detail)
 }
 
 /// The key of a request, without the quotes of a structured header (RFC 8941). An empty one is
 /// none.
-fn key_of(headers: &HeaderMap) -> Result<Option<String>, Problem> {
+fn parse_key(headers: &HeaderMap) -> Result<Option<String>, ApiError> {
     let mut values = headers
         .get_all(HEADER)
         .iter()
@@ -115,27 +118,27 @@ fn key_of(headers: &HeaderMap) -> Result<Option<String>, Problem> {
     }
 
     let expected = format!("one header with 1 to {KEY_BYTES_MAX} ASCII characters, such as a UUID");
-    Err(Problem::wrong(format!(
+    Err(ApiError::bad_request(format!(
         "{HEADER}: expected {expected}, in quotes or not"
     )))
 }
 
 /// The first bytes of a hash, in hex. Stored jobs have these hashes: they must stay as they are.
-fn hashed(bytes: usize, text: impl AsRef<[u8]>) -> String {
+fn hash_prefix(bytes: usize, text: impl AsRef<[u8]>) -> String {
     hex::encode(&Sha256::digest(text)[..bytes])
 }
 
 /// The hash of a payload: of its value if it is JSON.
 fn payload_hash(payload: &[u8]) -> String {
     let Ok(mut value) = serde_json::from_slice::<serde_json::Value>(payload) else {
-        return hashed(PAYLOAD_HASH_BYTES, payload);
+        return hash_prefix(PAYLOAD_HASH_BYTES, payload);
     };
     value.sort_all_objects();
-    hashed(PAYLOAD_HASH_BYTES, value.to_string())
+    hash_prefix(PAYLOAD_HASH_BYTES, value.to_string())
 }
 
 /// The parts of a job that a repeat must match. Whitespace, key order and `traceparent` may differ.
-fn content(job: &NewJob) -> serde_json::Value {
+fn canonical_job(job: &NewJob) -> serde_json::Value {
     let NewJob {
         id,
         kind,
@@ -147,8 +150,8 @@ fn content(job: &NewJob) -> serde_json::Value {
         ..
     } = job;
     let due = match job.due {
-        Due::In(ms) => ("in", ms),
-        Due::At(ms) => ("at", ms),
+        DueTime::In(ms) => ("in", ms),
+        DueTime::At(ms) => ("at", ms),
     };
     let meta: BTreeMap<_, _> = job.meta.iter().map(|(key, value)| (key, value)).collect();
 
@@ -166,29 +169,32 @@ fn content(job: &NewJob) -> serde_json::Value {
     ])
 }
 
-impl Keyed {
+impl IdempotentRequest {
     /// Derives the missing job ids from the request's key. Returns `None` without a key.
-    pub(super) fn give_ids(
+    pub(super) fn assign_ids(
         headers: &HeaderMap,
-        caller: &Caller,
+        caller: &ApiCaller,
         jobs: &mut [NewJob],
-    ) -> Result<Option<Self>, Problem> {
-        let Some(key) = key_of(headers)? else {
+    ) -> Result<Option<Self>, ApiError> {
+        let Some(key) = parse_key(headers)? else {
             return Ok(None);
         };
 
         // Not the token's secret: a token that replaces another one must recognize its requests.
         let key = format!("{}\n{key}", caller.name);
-        let contents: serde_json::Value = jobs.iter().map(content).collect();
+        let contents: serde_json::Value = jobs.iter().map(canonical_job).collect();
         let keyed = Self {
-            key: hashed(KEY_HASH_BYTES, &key),
-            jobs: hashed(JOBS_HASH_BYTES, contents.to_string()),
-            witness: jobs.iter().position(|job| job.id.is_none()).unwrap_or(0),
+            key_hash: hash_prefix(KEY_HASH_BYTES, &key),
+            jobs_hash: hash_prefix(JOBS_HASH_BYTES, contents.to_string()),
+            witness_index: jobs.iter().position(|job| job.id.is_none()).unwrap_or(0),
         };
 
         for (index, job) in jobs.iter_mut().enumerate() {
             if job.id.is_none() {
-                let id = format!("key-{}", hashed(ID_HASH_BYTES, format!("{key}\n{index}")));
+                let id = format!(
+                    "key-{}",
+                    hash_prefix(ID_HASH_BYTES, format!("{key}\n{index}"))
+                );
                 job.id = Some(JobId::new(&id).expect("it is short and plain"));
             }
         }
@@ -196,23 +202,23 @@ impl Keyed {
     }
 
     /// Stores the request's hashes in one of its jobs.
-    pub(super) fn mark(&self, job: &mut NewJob) {
-        facts::set_request(job, &format!("{}.{}", self.key, self.jobs));
+    pub(super) fn attach_hashes(&self, job: &mut NewJob) {
+        facts::set_request(job, &format!("{}.{}", self.key_hash, self.jobs_hash));
     }
 
     /// Refuses a key that is known with other jobs, before anything is enqueued.
-    pub(super) async fn check(
+    pub(super) async fn check_key_not_reused(
         &self,
-        recent: &RecentKeys,
+        recent: &RecentIdempotencyKeys,
         store: &dyn FindJobs,
         jobs: &[NewJob],
-    ) -> Result<(), Problem> {
-        let comparison = match recent.get(&self.key) {
-            Some(earlier) => self.compare_jobs(&earlier.jobs),
+    ) -> Result<(), ApiError> {
+        let comparison = match recent.get(&self.key_hash) {
+            Some(earlier) => self.compare_jobs(&earlier.jobs_hash),
             // The store keeps the job that it has, and `confirm` finds it.
             None if jobs.len() == 1 => IdempotencyMatch::Unknown,
             None => {
-                let lookup = self.is_stored(store, &jobs[self.witness]);
+                let lookup = self.compare_with_stored(store, &jobs[self.witness_index]);
                 match timeout(ANSWER_WITHIN, lookup).await {
                     Ok(Ok(comparison)) => comparison,
                     // While the store is unavailable, the jobs go to the spool.
@@ -222,7 +228,7 @@ impl Keyed {
         };
 
         if comparison == IdempotencyMatch::OtherJobs {
-            return Err(reused("nothing was enqueued"));
+            return Err(key_reused_error("nothing was enqueued"));
         }
         Ok(())
     }
@@ -232,25 +238,25 @@ impl Keyed {
     /// job.
     pub(super) async fn confirm(
         self,
-        recent: &RecentKeys,
+        recent: &RecentIdempotencyKeys,
         store: &dyn FindJobs,
         jobs: &[NewJob],
-        answers: &mut [Accepted],
-    ) -> Result<(), Problem> {
+        answers: &mut [AcceptedJob],
+    ) -> Result<(), ApiError> {
         let created = answers.iter().filter(|answer| is_created(answer)).count();
         let earlier = recent
-            .get(&self.key)
-            .filter(|earlier| earlier.jobs == self.jobs);
+            .get(&self.key_hash)
+            .filter(|earlier| earlier.jobs_hash == self.jobs_hash);
 
         let mut is_accepted = created > 0;
         let mut owns_id = vec![false; jobs.len()];
         for (index, (job, answer)) in jobs.iter().zip(answers).enumerate() {
-            let is_witness = index == self.witness;
+            let is_witness = index == self.witness_index;
             owns_id[index] = is_created(answer);
 
-            if let Accepted::Stored(answer) = answer
-                && (answer.disposition == Disposition::Conflict
-                    || (answer.disposition == Disposition::Kept && is_witness))
+            if let AcceptedJob::Stored(answer) = answer
+                && (answer.disposition == EnqueueDisposition::Conflict
+                    || (answer.disposition == EnqueueDisposition::Kept && is_witness))
             {
                 let is_duplicate_in_request = jobs[..index]
                     .iter()
@@ -261,22 +267,22 @@ impl Keyed {
 
                 let is_remembered = earlier
                     .as_ref()
-                    .is_some_and(|earlier| earlier.is_own.get(index) == Some(&true));
+                    .is_some_and(|earlier| earlier.owns_id.get(index) == Some(&true));
                 let comparison = if is_remembered {
                     IdempotencyMatch::SameJobs
                 } else {
-                    self.is_stored(store, job).await?
+                    self.compare_with_stored(store, job).await?
                 };
                 match comparison {
                     IdempotencyMatch::SameJobs => {
-                        answer.disposition = Disposition::Kept;
+                        answer.disposition = EnqueueDisposition::Kept;
                         owns_id[index] = true;
                     }
                     IdempotencyMatch::OtherJobs if created == 0 => {
-                        return Err(reused("nothing was enqueued"));
+                        return Err(key_reused_error("nothing was enqueued"));
                     }
                     IdempotencyMatch::OtherJobs => {
-                        return Err(reused(&format!(
+                        return Err(key_reused_error(&format!(
                             "{created} of these jobs were enqueued all the same"
                         )));
                     }
@@ -287,18 +293,18 @@ impl Keyed {
         }
 
         if is_accepted && earlier.is_none() {
-            let record = Recent {
-                jobs: self.jobs,
-                is_own: owns_id,
-                at: monotonic(),
+            let record = IdempotencyKeyRecord {
+                jobs_hash: self.jobs_hash,
+                owns_id,
+                accepted_at: monotonic(),
             };
-            recent.add(self.key, record);
+            recent.add(self.key_hash, record);
         }
         Ok(())
     }
 
     /// Compares the request with the hashes in the stored job that has this job's id.
-    async fn is_stored(
+    async fn compare_with_stored(
         &self,
         store: &dyn FindJobs,
         job: &NewJob,
@@ -311,13 +317,15 @@ impl Keyed {
         };
 
         match view.job.request().and_then(|hashes| hashes.split_once('.')) {
-            Some((key_hash, jobs_hash)) if key_hash == self.key => Ok(self.compare_jobs(jobs_hash)),
+            Some((key_hash, jobs_hash)) if key_hash == self.key_hash => {
+                Ok(self.compare_jobs(jobs_hash))
+            }
             _ => Ok(IdempotencyMatch::Unknown),
         }
     }
 
     fn compare_jobs(&self, earlier_hash: &str) -> IdempotencyMatch {
-        if earlier_hash == self.jobs {
+        if earlier_hash == self.jobs_hash {
             IdempotencyMatch::SameJobs
         } else {
             IdempotencyMatch::OtherJobs
@@ -325,19 +333,19 @@ impl Keyed {
     }
 }
 
-fn is_created(answer: &Accepted) -> bool {
-    matches!(answer, Accepted::Stored(stored) if stored.disposition == Disposition::Created)
+fn is_created(answer: &AcceptedJob) -> bool {
+    matches!(answer, AcceptedJob::Stored(stored) if stored.disposition == EnqueueDisposition::Created)
 }
 
-impl RecentKeys {
-    fn get(&self, key: &str) -> Option<Recent> {
+impl RecentIdempotencyKeys {
+    fn get(&self, key: &str) -> Option<IdempotencyKeyRecord> {
         let recent = self.0.lock().iter().find_map(|keys| keys.get(key).cloned());
-        recent.filter(|recent| monotonic() < recent.at + RECENT_FOR)
+        recent.filter(|recent| monotonic() < recent.accepted_at + RECENT_KEY_TTL)
     }
 
-    fn add(&self, key: String, recent: Recent) {
+    fn add(&self, key: String, recent: IdempotencyKeyRecord) {
         let [newer, older] = &mut *self.0.lock();
-        if newer.len() >= RECENT_KEYS {
+        if newer.len() >= KEYS_PER_GENERATION {
             *older = std::mem::take(newer);
         }
         newer.insert(key, recent);

@@ -3,34 +3,34 @@
 use http::StatusCode;
 use serde_json::{Map, Value, json};
 
-use self::schemas::{Schemas, of, reference};
-use super::access::tokens::Role;
-use super::call::{Answer, Call};
-use super::problem::ProblemOut;
-use super::routes::{Needs, ROUTES, Route};
-use super::{Problem, idempotency};
+use self::schemas::{OpenApiSchemaCollector, schema_of, schema_ref};
+use super::access::tokens::TokenRole;
+use super::call::{ApiCall, HttpAnswer};
+use super::problem::ApiErrorOut;
+use super::routes::{AccessRequirement, ApiRoute, ROUTES};
+use super::{ApiError, idempotency};
 
 pub(super) mod choices;
 pub(super) mod schemas;
 
 /// The descriptions of routes and their statuses, and the parameters. After a change, `make
 /// reference` writes docs/reference/routes.md.
-const PARTS: &str = include_str!("openapi.json");
+const DESCRIPTIONS_JSON: &str = include_str!("openapi.json");
 
-pub(super) async fn show(_: Call) -> Result<Answer, Problem> {
-    Answer::json(StatusCode::OK, &document())
+pub(super) async fn show(_: ApiCall) -> Result<HttpAnswer, ApiError> {
+    HttpAnswer::json(StatusCode::OK, &document())
 }
 
 fn document() -> Value {
-    let mut parts: Value =
-        serde_json::from_str(PARTS).expect("it is part of this program, and a test reads it");
+    let mut parts: Value = serde_json::from_str(DESCRIPTIONS_JSON)
+        .expect("it is part of this program, and a test reads it");
     join_descriptions(&mut parts["routes"]);
 
-    let mut schemas = Schemas::new();
+    let mut schemas = OpenApiSchemaCollector::new();
     let mut paths: Map<String, Value> = Map::new();
     for route in ROUTES {
         let path = paths.entry(route.path).or_insert_with(|| json!({}));
-        path[route.method.as_str().to_lowercase()] = operation(
+        path[route.method.as_str().to_lowercase()] = operation_object(
             route,
             &parts["routes"][route.id],
             &parts["parameters"],
@@ -47,7 +47,7 @@ fn document() -> Value {
         },
         "paths": paths,
         "components": {
-            "schemas": schemas.named(),
+            "schemas": schemas.into_definitions(),
             "securitySchemes": {"token": {"type": "http", "scheme": "bearer"}},
         },
     })
@@ -64,7 +64,7 @@ fn join_descriptions(routes: &mut Value) {
 }
 
 /// The parameters of a route in its path, query and headers. `parameters` defines them by name.
-fn parameter_objects(route: &Route, parameters: &Value) -> Vec<Value> {
+fn parameter_objects(route: &ApiRoute, parameters: &Value) -> Vec<Value> {
     let in_path = route.path.split(['{', '}']).nth(1).map(|name| {
         let schema = match name {
             "id" => "JobId",
@@ -72,7 +72,7 @@ fn parameter_objects(route: &Route, parameters: &Value) -> Vec<Value> {
             "deploy" => "DeployId",
             _ => "Name",
         };
-        json!({"name": name, "in": "path", "required": true, "schema": reference(schema)})
+        json!({"name": name, "in": "path", "required": true, "schema": schema_ref(schema)})
     });
 
     let describe = |name: &str, location: &str| {
@@ -84,7 +84,7 @@ fn parameter_objects(route: &Route, parameters: &Value) -> Vec<Value> {
         Value::Object(parameter)
     };
     let in_query = route.query.iter().map(|name| describe(name, "query"));
-    let in_header = (route.needs == Needs::Role(Role::Enqueue))
+    let in_header = (route.needs == AccessRequirement::Role(TokenRole::Enqueue))
         .then(|| describe(idempotency::HEADER, "header"));
 
     in_path
@@ -94,11 +94,16 @@ fn parameter_objects(route: &Route, parameters: &Value) -> Vec<Value> {
         .collect()
 }
 
-fn operation(route: &Route, texts: &Value, parameters: &Value, schemas: &mut Schemas) -> Value {
-    let error_response = answer(
+fn operation_object(
+    route: &ApiRoute,
+    texts: &Value,
+    parameters: &Value,
+    schemas: &mut OpenApiSchemaCollector,
+) -> Value {
+    let error_response = response_object(
         "An error. After a 503, the change may still have been made",
         "application/problem+json",
-        schemas.answer(of::<ProblemOut>),
+        schemas.response_schema(schema_of::<ApiErrorOut>),
     );
     let mut operation = json!({
         "operationId": route.id,
@@ -112,47 +117,47 @@ fn operation(route: &Route, texts: &Value, parameters: &Value, schemas: &mut Sch
 
     for (status, schema) in route.answers {
         let meaning = texts[status.to_string()].as_str().unwrap_or("Success");
-        let schema = schemas.answer(*schema);
+        let schema = schemas.response_schema(*schema);
         let content_type = if schema["type"] == "string" {
             "text/plain"
         } else {
             "application/json"
         };
-        operation["responses"][status.to_string()] = answer(meaning, content_type, schema);
+        operation["responses"][status.to_string()] = response_object(meaning, content_type, schema);
     }
     // `/healthz` and `/readyz`.
     let is_probe = route.path.ends_with('z');
     if is_probe {
-        operation["responses"]["503"] = answer(
+        operation["responses"]["503"] = response_object(
             "The check fails",
             "application/json",
-            reference("Health").into(),
+            schema_ref("Health").into(),
         );
     }
 
     if let Some(schema) = route.body {
-        let content = json!({"application/json": {"schema": schemas.request(schema)}});
+        let content = json!({"application/json": {"schema": schemas.request_schema(schema)}});
         operation["requestBody"] = json!({"required": true, "content": content});
     }
-    if route.needs != Needs::Nothing {
+    if route.needs != AccessRequirement::Nothing {
         add_security(&mut operation, route.needs);
     }
     operation
 }
 
 /// Documents which tokens may call an operation.
-fn add_security(operation: &mut Value, needs: Needs) {
+fn add_security(operation: &mut Value, needs: AccessRequirement) {
     if needs.requires_all_queues() {
         operation["x-all-queues"] = json!(true);
     }
     operation["x-role"] = json!(needs.role().to_string());
     if needs.accepts_deploy_role() {
-        operation["x-other-role"] = json!(Role::Deploy);
+        operation["x-other-role"] = json!(TokenRole::Deploy);
     }
     operation["security"] = json!([{"token": []}]);
 }
 
-fn answer(description: &str, content_type: &str, schema: Value) -> Value {
+fn response_object(description: &str, content_type: &str, schema: Value) -> Value {
     json!({"description": description, "content": {content_type: {"schema": schema}}})
 }
 
@@ -161,7 +166,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_reference_of_the_document_leads_somewhere() {
+    fn every_schema_reference_resolves() {
         let document = document();
         let text = document.to_string();
         let mut references = 0;
@@ -211,7 +216,7 @@ mod tests {
 
     #[test]
     fn every_description_belongs_to_a_route_and_one_of_its_statuses() {
-        let parts: Value = serde_json::from_str(PARTS).expect("JSON");
+        let parts: Value = serde_json::from_str(DESCRIPTIONS_JSON).expect("JSON");
         for (id, texts) in parts["routes"].as_object().expect("routes") {
             let route = ROUTES.iter().find(|route| route.id == id).expect(id);
             for key in texts

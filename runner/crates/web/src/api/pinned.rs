@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use hourhand_config::http::TlsFiles;
-use hourhand_core::tls::Policy;
+use hourhand_core::tls::CertificatePolicy;
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
 use tokio_rustls::TlsConnector;
@@ -15,6 +15,8 @@ use tokio_rustls::TlsConnector;
 pub fn connector(files: &TlsFiles) -> Result<TlsConnector, String> {
     let certificate = CertificateDer::from_pem_file(&files.certificate)
         .map_err(|error| format!("{}: {error}", files.certificate.display()))?;
-    let config = Policy::Pinned(certificate).client()?.with_no_client_auth();
+    let config = CertificatePolicy::Pinned(certificate)
+        .client()?
+        .with_no_client_auth();
     Ok(TlsConnector::from(Arc::new(config)))
 }

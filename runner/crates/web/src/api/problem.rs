@@ -1,7 +1,7 @@
 //! Errors of the API: `application/problem+json` (RFC 9457).
 
 use axum::body::Body;
-use hourhand_admin::operate::exit::{ActionError, ExitCode, Refusal};
+use hourhand_admin::operate::exit::{ActionError, ExitCode, JobChangeError};
 use hourhand_client::EnqueueError;
 use hourhand_store::StoreError;
 use hourhand_util::schema;
@@ -12,16 +12,16 @@ use serde::Serialize;
 
 /// Bytes that stay of the start, and of the end, of a long detail. Errors quote their input, which
 /// may have megabytes.
-const DETAIL_ENDS: usize = 500;
+const DETAIL_BYTES_PER_END: usize = 500;
 
 /// A failed request: its HTTP status, and the message for the caller.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Problem {
+pub struct ApiError {
     pub(crate) status: StatusCode,
     /// What was expected, what came, and what to do.
     pub(crate) detail: String,
     /// Whether the store has failed. The detail can then have its address.
-    is_of_store: bool,
+    is_store_failure: bool,
     /// The cause as a word for programs, and the state of the job.
     result: Option<&'static str>,
     state: Option<&'static str>,
@@ -30,7 +30,7 @@ pub struct Problem {
 /// An error, with the content type `application/problem+json`.
 #[derive(Serialize, JsonSchema)]
 #[schemars(rename = "Problem")]
-pub(super) struct ProblemOut<'a> {
+pub(super) struct ApiErrorOut<'a> {
     r#type: &'static str,
     title: &'static str,
     status: u16,
@@ -44,28 +44,28 @@ pub(super) struct ProblemOut<'a> {
     result: Option<&'static str>,
     /// Only in some errors about a job: its state. With `not_found`, it means that the job has ended and its record is gone.
     #[serde(skip_serializing_if = "Option::is_none")]
-    #[schemars(with = "schema::State")]
+    #[schemars(with = "schema::JobStateSchema")]
     state: Option<&'static str>,
 }
 
-impl Problem {
+impl ApiError {
     pub(crate) fn new(status: StatusCode, detail: impl Into<String>) -> Self {
         let mut detail: String = detail.into();
-        if detail.len() > 2 * DETAIL_ENDS {
+        if detail.len() > 2 * DETAIL_BYTES_PER_END {
             detail = elide_middle(&detail);
         }
 
         Self {
             status,
             detail,
-            is_of_store: false,
+            is_store_failure: false,
             result: None,
             state: None,
         }
     }
 
     /// Adds a machine-readable cause, and the job's state.
-    pub(crate) fn because(self, result: &'static str, state: Option<&'static str>) -> Self {
+    pub(crate) fn with_cause(self, result: &'static str, state: Option<&'static str>) -> Self {
         Self {
             result: Some(result),
             state,
@@ -73,7 +73,7 @@ impl Problem {
         }
     }
 
-    pub(crate) fn wrong(detail: impl Into<String>) -> Self {
+    pub(crate) fn bad_request(detail: impl Into<String>) -> Self {
         Self::new(StatusCode::BAD_REQUEST, detail)
     }
 
@@ -92,8 +92,8 @@ impl Problem {
     }
 
     /// Hides the details of a store failure from a bound caller, and logs them instead.
-    pub(crate) fn told(self, is_bound: bool) -> Self {
-        if !(self.is_of_store && is_bound) {
+    pub(crate) fn redacted_if_bound(self, is_bound: bool) -> Self {
+        if !(self.is_store_failure && is_bound) {
             return self;
         }
 
@@ -107,8 +107,8 @@ impl Problem {
         )
     }
 
-    pub(crate) fn response(&self) -> Response<Body> {
-        let out = ProblemOut {
+    pub(crate) fn to_response(&self) -> Response<Body> {
+        let out = ApiErrorOut {
             r#type: "about:blank",
             title: self.status.canonical_reason().unwrap_or("Error"),
             status: self.status.as_u16(),
@@ -139,8 +139,10 @@ impl Problem {
 
 /// Keeps only the start and the end of a long detail, cut between characters.
 fn elide_middle(detail: &str) -> String {
-    let start = (0..=DETAIL_ENDS).rev().find_map(|end| detail.get(..end));
-    let end = (detail.len() - DETAIL_ENDS..).find_map(|start| detail.get(start..));
+    let start = (0..=DETAIL_BYTES_PER_END)
+        .rev()
+        .find_map(|end| detail.get(..end));
+    let end = (detail.len() - DETAIL_BYTES_PER_END..).find_map(|start| detail.get(start..));
     format!(
         "{} … {}",
         start.unwrap_or_default(),
@@ -148,7 +150,7 @@ fn elide_middle(detail: &str) -> String {
     )
 }
 
-impl From<ActionError> for Problem {
+impl From<ActionError> for ApiError {
     fn from(error: ActionError) -> Self {
         let status = match error.code {
             ExitCode::Usage => StatusCode::BAD_REQUEST,
@@ -159,30 +161,30 @@ impl From<ActionError> for Problem {
         };
         let result = (status == StatusCode::NOT_FOUND).then_some("not_found");
         Self {
-            is_of_store: status.is_server_error(),
+            is_store_failure: status.is_server_error(),
             result,
             ..Self::new(status, error.message)
         }
     }
 }
 
-impl From<Refusal> for Problem {
-    fn from(Refusal { error, state }: Refusal) -> Self {
+impl From<JobChangeError> for ApiError {
+    fn from(JobChangeError { error, state }: JobChangeError) -> Self {
         let problem = Self::from(error);
         match state {
-            Some(state) => problem.because("conflict", Some(state.as_str())),
+            Some(state) => problem.with_cause("conflict", Some(state.as_str())),
             None => problem,
         }
     }
 }
 
-impl From<StoreError> for Problem {
+impl From<StoreError> for ApiError {
     fn from(error: StoreError) -> Self {
         ActionError::from(error).into()
     }
 }
 
-impl From<EnqueueError> for Problem {
+impl From<EnqueueError> for ApiError {
     fn from(error: EnqueueError) -> Self {
         ActionError::from(error).into()
     }

@@ -4,17 +4,17 @@ use std::str::FromStr;
 
 use url::form_urlencoded;
 
-use super::Problem;
+use super::ApiError;
 
 /// The parameters of a URL's query string. Each name occurs once.
-pub(crate) struct Query(Vec<(String, String)>);
+pub(crate) struct QueryParams(Vec<(String, String)>);
 
-impl Query {
+impl QueryParams {
     /// Parses a query string that may have the `known` parameters.
     ///
     /// # Errors
     /// When a parameter is unknown or repeated.
-    pub(crate) fn read(text: &str, known: &[&str]) -> Result<Self, Problem> {
+    pub(crate) fn parse(text: &str, known: &[&str]) -> Result<Self, ApiError> {
         let mut params: Vec<(String, String)> = Vec::new();
         for (name, value) in form_urlencoded::parse(text.as_bytes()) {
             if !known.contains(&&*name) {
@@ -22,12 +22,12 @@ impl Query {
                     [] => "none".to_owned(),
                     names => format!("one of {}", names.join(", ")),
                 };
-                return Err(Problem::wrong(format!(
+                return Err(ApiError::bad_request(format!(
                     "unknown parameter {name:?}: expected {expected}"
                 )));
             }
             if params.iter().any(|(other, _)| *other == name) {
-                return Err(Problem::wrong(format!(
+                return Err(ApiError::bad_request(format!(
                     "{name}: expected once, got it twice"
                 )));
             }
@@ -71,18 +71,18 @@ impl Query {
     pub(crate) fn parsed<T: FromStr<Err: std::fmt::Display>>(
         &self,
         name: &str,
-    ) -> Result<Option<T>, Problem> {
+    ) -> Result<Option<T>, ApiError> {
         let Some(text) = self.text(name) else {
             return Ok(None);
         };
         if text.trim().is_empty() {
-            return Err(Problem::wrong(format!(
+            return Err(ApiError::bad_request(format!(
                 "{name}: empty: leave it out for all"
             )));
         }
 
         text.parse()
             .map(Some)
-            .map_err(|error| Problem::wrong(format!("{name}: {error}")))
+            .map_err(|error| ApiError::bad_request(format!("{name}: {error}")))
     }
 }

@@ -7,7 +7,7 @@ use std::time::{Duration, SystemTime};
 
 use hourhand_config::http::TlsFiles;
 use hourhand_core::clock::{Monotonic, monotonic};
-use hourhand_core::troubles::Trouble;
+use hourhand_core::troubles::RunnerProblemKind;
 use parking_lot::Mutex;
 use rustls::ServerConfig;
 use rustls::pki_types::pem::PemObject;
@@ -15,28 +15,28 @@ use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use tokio_rustls::TlsAcceptor;
 
 /// How often the files are checked for a renewed certificate.
-const LOOK_EVERY: Duration = Duration::from_secs(60);
+const RELOAD_CHECK_INTERVAL: Duration = Duration::from_secs(60);
 
 /// A certificate with its key, from files.
-pub struct Certificate {
+pub struct ServerCertificate {
     files: TlsFiles,
-    loaded: Mutex<Loaded>,
+    loaded: Mutex<LoadedTlsConfig>,
 }
 
-struct Loaded {
+struct LoadedTlsConfig {
     config: Arc<ServerConfig>,
-    changed: Option<SystemTime>,
-    looked: Monotonic,
+    modified_at: Option<SystemTime>,
+    checked_at: Monotonic,
 }
 
-impl Certificate {
+impl ServerCertificate {
     /// # Errors
     /// When the files cannot be read, or do not belong together.
     pub fn load(files: &TlsFiles) -> Result<Self, String> {
-        let loaded = Loaded {
-            config: read(files)?,
-            changed: changed(files),
-            looked: monotonic(),
+        let loaded = LoadedTlsConfig {
+            config: load_server_config(files)?,
+            modified_at: last_modified(files),
+            checked_at: monotonic(),
         };
         Ok(Self {
             files: files.clone(),
@@ -46,26 +46,26 @@ impl Certificate {
 
     pub(super) fn acceptor(&self) -> TlsAcceptor {
         let mut loaded = self.loaded.lock();
-        if monotonic().saturating_duration_since(loaded.looked) >= LOOK_EVERY {
-            loaded.looked = monotonic();
+        if monotonic().saturating_duration_since(loaded.checked_at) >= RELOAD_CHECK_INTERVAL {
+            loaded.checked_at = monotonic();
             self.reload_if_modified(&mut loaded);
         }
         TlsAcceptor::from(Arc::clone(&loaded.config))
     }
 
-    fn reload_if_modified(&self, loaded: &mut Loaded) {
-        let modified_at = changed(&self.files);
-        if modified_at == loaded.changed {
-            Trouble::Api.end("certificate");
+    fn reload_if_modified(&self, loaded: &mut LoadedTlsConfig) {
+        let modified_at = last_modified(&self.files);
+        if modified_at == loaded.modified_at {
+            RunnerProblemKind::Api.end("certificate");
             return;
         }
 
-        let config = read(&self.files);
-        Trouble::Api.set("certificate", config.as_ref().err());
+        let config = load_server_config(&self.files);
+        RunnerProblemKind::Api.set("certificate", config.as_ref().err());
         match config {
             Ok(config) => {
                 loaded.config = config;
-                loaded.changed = modified_at;
+                loaded.modified_at = modified_at;
             }
             Err(error) => tracing::warn!(
                 error,
@@ -75,7 +75,7 @@ impl Certificate {
     }
 }
 
-fn changed(files: &TlsFiles) -> Option<SystemTime> {
+fn last_modified(files: &TlsFiles) -> Option<SystemTime> {
     let modified_at = |path: &Path| {
         std::fs::metadata(path)
             .and_then(|metadata| metadata.modified())
@@ -84,7 +84,7 @@ fn changed(files: &TlsFiles) -> Option<SystemTime> {
     modified_at(&files.certificate).max(modified_at(&files.key))
 }
 
-fn read(files: &TlsFiles) -> Result<Arc<ServerConfig>, String> {
+fn load_server_config(files: &TlsFiles) -> Result<Arc<ServerConfig>, String> {
     let TlsFiles { certificate, key } = files;
     let file_error = |path: &Path, error: &dyn Display| format!("{}: {error}", path.display());
 

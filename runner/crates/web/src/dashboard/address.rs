@@ -6,10 +6,10 @@ use maud::Markup;
 use url::form_urlencoded;
 
 use super::parts::text::link;
-use crate::api::call::Answer;
+use crate::api::call::HttpAnswer;
 
 /// The parameter that counts how often a request was sent back to the load balancer.
-pub(super) const HOP: &str = "hop";
+pub(super) const HOP_PARAM: &str = "hop";
 /// Browsers follow 16 to 20 redirects.
 const HOPS_MAX: u8 = 14;
 
@@ -23,8 +23,8 @@ pub(super) fn parameter(uri: &Uri, name: &str) -> Option<String> {
 
 /// Makes the browser repeat its request, so that a load balancer picks a runner again. `None` after
 /// too many tries.
-pub(super) fn at_another_runner(uri: &Uri) -> Option<Answer> {
-    let hops: u8 = match parameter(uri, HOP) {
+pub(super) fn redirect_to_another_runner(uri: &Uri) -> Option<HttpAnswer> {
+    let hops: u8 = match parameter(uri, HOP_PARAM) {
         Some(text) => text.parse().ok()?,
         None => 0,
     };
@@ -37,12 +37,12 @@ pub(super) fn at_another_runner(uri: &Uri) -> Option<Answer> {
     let mut params: Vec<(&str, &str)> = decoded
         .iter()
         .map(|(name, value)| (&**name, &**value))
-        .filter(|(name, _)| *name != HOP)
+        .filter(|(name, _)| *name != HOP_PARAM)
         .collect();
     let next_hop = (hops + 1).to_string();
-    params.push((HOP, &next_hop));
+    params.push((HOP_PARAM, &next_hop));
 
-    let mut answer = lead_to(&link(uri.path(), &params));
+    let mut answer = redirect_to(&link(uri.path(), &params));
     answer.status = StatusCode::TEMPORARY_REDIRECT;
     // Some load balancers pick a runner for each connection.
     answer
@@ -52,8 +52,8 @@ pub(super) fn at_another_runner(uri: &Uri) -> Option<Answer> {
 }
 
 /// A 303 redirect to a path, or to a URL from [`link`].
-pub(super) fn lead_to(path: &str) -> Answer {
-    let mut answer = Answer::text("text/plain", String::new());
+pub(super) fn redirect_to(path: &str) -> HttpAnswer {
+    let mut answer = HttpAnswer::text("text/plain", String::new());
     answer.status = StatusCode::SEE_OTHER;
     if let Ok(location) = HeaderValue::from_str(&link(path, &[])) {
         answer.headers.push((LOCATION, location));
@@ -62,7 +62,7 @@ pub(super) fn lead_to(path: &str) -> Answer {
 }
 
 /// The relative URL of the overview, from the page at this path.
-pub(super) fn root_from(path: &str) -> String {
+pub(super) fn relative_root(path: &str) -> String {
     match path.matches('/').count() {
         0 | 1 => "./".to_owned(),
         depth => "../".repeat(depth - 1),
@@ -70,7 +70,8 @@ pub(super) fn root_from(path: &str) -> String {
 }
 
 /// Adjusts the relative links of a page to this path. [`link`] assumes a path of one segment.
-pub(super) fn moved_to(path: &str, page: &Markup) -> String {
+pub(super) fn rebase_links(path: &str, page: &Markup) -> String {
     // Text has its quotes escaped, so this finds only attributes.
-    page.0.replace("=\"./", &format!("=\"{}", root_from(path)))
+    page.0
+        .replace("=\"./", &format!("=\"{}", relative_root(path)))
 }

@@ -9,7 +9,7 @@ use http::header::{CACHE_CONTROL, CONTENT_TYPE};
 use http::{HeaderValue, Response, StatusCode};
 use sha2::{Digest, Sha256};
 
-use super::visit::guarded;
+use super::visit::with_security_headers;
 
 struct StaticAsset {
     name: &'static str,
@@ -17,7 +17,7 @@ struct StaticAsset {
     content: &'static str,
 }
 
-const FILES: [StaticAsset; 3] = [
+const ASSETS: [StaticAsset; 3] = [
     StaticAsset {
         name: "style.css",
         content_type: "text/css; charset=utf-8",
@@ -37,19 +37,19 @@ const FILES: [StaticAsset; 3] = [
 
 /// A hash of all assets. It is in their URLs, so that browsers cache them until they change.
 static VERSION: LazyLock<String> = LazyLock::new(|| {
-    let all: Vec<&str> = FILES.iter().map(|asset| asset.content).collect();
+    let all: Vec<&str> = ASSETS.iter().map(|asset| asset.content).collect();
     hex::encode(&Sha256::digest(all.concat())[..4])
 });
 
-pub(super) fn address(name: &str) -> String {
+pub(super) fn asset_url(name: &str) -> String {
     format!("./assets/{name}?v={}", *VERSION)
 }
 
 pub(super) async fn serve(Path(name): Path<String>, RawQuery(query): RawQuery) -> Response<Body> {
-    let Some(asset) = FILES.iter().find(|asset| asset.name == name) else {
+    let Some(asset) = ASSETS.iter().find(|asset| asset.name == name) else {
         let mut response = Response::new(Body::empty());
         *response.status_mut() = StatusCode::NOT_FOUND;
-        return guarded(response);
+        return with_security_headers(response);
     };
 
     let mut response = Response::new(Body::from(asset.content));
@@ -62,5 +62,5 @@ pub(super) async fn serve(Path(name): Path<String>, RawQuery(query): RawQuery) -
         let cache_forever = HeaderValue::from_static("public, max-age=31536000, immutable");
         headers.insert(CACHE_CONTROL, cache_forever);
     }
-    guarded(response)
+    with_security_headers(response)
 }

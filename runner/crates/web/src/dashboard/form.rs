@@ -6,7 +6,7 @@ use hourhand_core::job::JobView;
 use maud::{Markup, html};
 use url::form_urlencoded;
 
-use crate::api::Problem;
+use crate::api::ApiError;
 
 /// Limits the fields of a form. A list of jobs has two for each row.
 const FIELDS_MAX: usize = 2_000;
@@ -15,16 +15,16 @@ const FIELD_BYTES_MAX: usize = 4 << 10;
 
 /// The fields that a browser has sent.
 #[derive(Default)]
-pub(super) struct Form(Vec<(String, String)>);
+pub(super) struct SubmittedForm(Vec<(String, String)>);
 
-impl Form {
+impl SubmittedForm {
     /// # Errors
     /// When there are too many fields, or one is too long.
-    pub(super) fn read(body: &[u8]) -> Result<Self, Problem> {
+    pub(super) fn parse(body: &[u8]) -> Result<Self, ApiError> {
         let mut fields = Vec::new();
         for (name, value) in form_urlencoded::parse(body) {
             if fields.len() == FIELDS_MAX {
-                return Err(Problem::wrong(format!(
+                return Err(ApiError::bad_request(format!(
                     "expected a form with at most {FIELDS_MAX} fields, got more"
                 )));
             }
@@ -34,7 +34,7 @@ impl Form {
                 let detail = format!(
                     "expected fields of at most {FIELD_BYTES_MAX} bytes, got one of {bytes}"
                 );
-                return Err(Problem::wrong(detail));
+                return Err(ApiError::bad_request(detail));
             }
 
             fields.push((name.into_owned(), value.into_owned()));
@@ -43,7 +43,7 @@ impl Form {
     }
 
     /// The values of all fields with this name.
-    pub(super) fn all(&self, name: &'static str) -> impl Iterator<Item = &str> {
+    pub(super) fn values(&self, name: &'static str) -> impl Iterator<Item = &str> {
         self.0
             .iter()
             .filter(move |(given, _)| given == name)
@@ -51,32 +51,32 @@ impl Form {
     }
 
     /// Whether this form's page showed the job or schedule as it is now.
-    pub(super) fn has_seen(&self, fingerprint: &Mark) -> bool {
-        self.all("seen").any(|seen| seen == fingerprint.0)
+    pub(super) fn has_fingerprint(&self, fingerprint: &ShownItemFingerprint) -> bool {
+        self.values("seen").any(|seen| seen == fingerprint.0)
     }
 }
 
 /// A hash of a job or schedule. A button acts only if its form has the current one. Unlike a time,
 /// it also tells apart two changes in one millisecond, and two jobs that had the same id.
-pub(super) struct Mark(String);
+pub(super) struct ShownItemFingerprint(String);
 
-impl Mark {
+impl ShownItemFingerprint {
     /// Another build may hash differently: a page from before an upgrade must then be loaded again.
-    pub(super) fn of(shown: &impl Hash) -> Self {
+    pub(super) fn new(shown: &impl Hash) -> Self {
         let mut hasher = std::hash::DefaultHasher::new();
         shown.hash(&mut hasher);
         Self(format!("{:x}", hasher.finish()))
     }
 
     /// A job in a list, which has only the start of its payload. Becoming due is no change.
-    pub(super) fn of_row(view: &JobView) -> Self {
+    pub(super) fn for_list_row(view: &JobView) -> Self {
         let job = &view.job;
         let events: Vec<_> = view
             .history
             .iter()
             .map(|event| (event.at_us, &event.event))
             .collect();
-        Self::of(&(
+        Self::new(&(
             &job.queue,
             &job.id,
             &job.kind,
@@ -87,11 +87,11 @@ impl Mark {
     }
 
     /// A job on its own page.
-    pub(super) fn of_job(view: &JobView) -> Self {
-        Self::of(&(Self::of_row(view).0, &view.job.payload))
+    pub(super) fn for_job_page(view: &JobView) -> Self {
+        Self::new(&(Self::for_list_row(view).0, &view.job.payload))
     }
 
-    pub(super) fn field(&self) -> Markup {
+    pub(super) fn hidden_input(&self) -> Markup {
         html! { input type="hidden" name="seen" value=(self.0); }
     }
 }

@@ -20,88 +20,88 @@ use maud::{Markup, html};
 use tokio::time::timeout;
 use url::form_urlencoded;
 
-use super::address::{HOP, at_another_runner};
-use super::form::{Form, Mark};
+use super::address::{HOP_PARAM, redirect_to_another_runner};
+use super::form::{ShownItemFingerprint, SubmittedForm};
 use super::pages::{
     batches, charts, dead, events, handlers, job, jobs, keys, live, new_job, new_schedule,
     overview, runner, schedule, schedules, sign_in,
 };
-use super::parts::frame::{self, Badges};
-use super::{Dashboard, assets};
-use crate::api::access::sign_in::SignedIn;
-use crate::api::access::tokens::{Caller, Role};
-use crate::api::body::{discard, read};
-use crate::api::call::{Answer, allowed};
-use crate::api::query::Query;
-use crate::api::routes::Needs;
-use crate::api::{OpenedStore, Problem, REQUEST_TIMEOUT};
+use super::parts::frame::{self, NavigationBadges};
+use super::{DashboardState, assets};
+use crate::api::access::sign_in::BrowserSession;
+use crate::api::access::tokens::{ApiCaller, TokenRole};
+use crate::api::body::{discard_body, read_body};
+use crate::api::call::{HttpAnswer, authorize};
+use crate::api::query::QueryParams;
+use crate::api::routes::AccessRequirement;
+use crate::api::{ApiError, OpenedStore, REQUEST_TIMEOUT};
 
 /// The content security policy: no resources from other origins, and no inline scripts or styles.
-const POLICY: &str = "default-src 'none'; style-src 'self'; script-src 'self'; img-src 'self'; connect-src 'self'; \
+const CSP: &str = "default-src 'none'; style-src 'self'; script-src 'self'; img-src 'self'; connect-src 'self'; \
                       form-action 'self'; frame-ancestors 'none'; base-uri 'none'";
 
 /// A request from a browser that is signed in.
-pub(super) struct Visit {
-    pub(super) dashboard: Arc<Dashboard>,
-    pub(super) viewer: SignedIn,
-    pub(super) query: Query,
+pub(super) struct DashboardRequest {
+    pub(super) dashboard: Arc<DashboardState>,
+    pub(super) viewer: BrowserSession,
+    pub(super) query: QueryParams,
     uri: Uri,
-    form: Form,
-    pub(super) badges: Badges,
+    form: SubmittedForm,
+    pub(super) badges: NavigationBadges,
 }
 
-type Running = Pin<Box<dyn Future<Output = Result<Answer, Problem>> + Send>>;
+type PageFuture = Pin<Box<dyn Future<Output = Result<HttpAnswer, ApiError>> + Send>>;
 
 /// A page's path and parameters, with its functions for GET and POST.
-struct Page {
+struct DashboardRoute {
     path: &'static str,
     query: &'static [&'static str],
-    show: fn(Visit) -> Running,
-    act: Option<fn(Visit) -> Running>,
+    show: fn(DashboardRequest) -> PageFuture,
+    submit: Option<fn(DashboardRequest) -> PageFuture>,
 }
 
 macro_rules! pages {
     (@act) => { None };
     (@act $act:path) => { Some(|visit| Box::pin($act(visit))) };
     ($($path:literal $query:expr, $show:path $(, $act:path)?;)*) => {
-        static PAGES: &[Page] = &[$(Page {
+        static PAGES: &[DashboardRoute] = &[$(DashboardRoute {
             path: $path,
             query: $query,
             show: |visit| Box::pin($show(visit)),
-            act: pages!(@act $($act)?),
+            submit: pages!(@act $($act)?),
         }),*];
     };
 }
 
 // tests/e2e/web/dashboard.rs reads the paths from this table, so each must begin a line.
 pages! {
-    "/" &[], overview::show, overview::act;
+    "/" &[], overview::show, overview::pause_or_resume;
     "/jobs" jobs::QUERY, jobs::show, jobs::act;
-    "/retries" jobs::RETRIES, jobs::show_retries, jobs::act_on_retries;
+    "/retries" jobs::RETRIES_PARAMS, jobs::show_retries, jobs::act_on_retries;
     "/job" job::QUERY, job::show, job::act;
-    "/job/payload" job::BYTES, job::payload;
-    "/job/result" job::BYTES, job::result;
+    "/job/payload" job::DOWNLOAD_PARAMS, job::download_payload;
+    "/job/result" job::DOWNLOAD_PARAMS, job::download_result;
     "/dead" dead::QUERY, dead::show, dead::act;
-    "/keys" keys::LIST, keys::list;
-    "/key" keys::ONE, keys::one;
-    "/batches" batches::LIST, batches::list;
-    "/batch" batches::ONE, batches::one;
+    "/keys" keys::LIST_PARAMS, keys::show_list;
+    "/key" keys::DETAIL_PARAMS, keys::show_key;
+    "/batches" batches::LIST_PARAMS, batches::show_list;
+    "/batch" batches::DETAIL_PARAMS, batches::show_batch;
     "/schedules" schedules::QUERY, schedules::show, schedules::act;
     "/schedule" schedules::QUERY, schedule::show, schedules::act;
     "/new-schedule" &[], new_schedule::show, new_schedule::act;
     "/new-job" new_job::QUERY, new_job::show, new_job::act;
     "/charts" charts::QUERY, charts::show;
     "/handlers" handlers::QUERY, handlers::show, handlers::act;
-    "/events" &["sort"], events::show, events::act;
+    "/events" &["sort"], events::show, events::acknowledge;
     "/runner" &["name"], runner::show;
 }
 
 /// The routes of the API, with those of the pages.
-pub(super) fn router(dashboard: &Arc<Dashboard>, mut router: Router) -> Router {
+pub(super) fn router(dashboard: &Arc<DashboardState>, mut router: Router) -> Router {
     for page in PAGES {
         let dashboard = Arc::clone(dashboard);
-        let run = move |request: Request<Body>| answer(dashboard, page, request);
-        let method = if page.act.is_some() {
+        let run = move |request: Request<Body>| handle_request(dashboard, page, request);
+        let method = if page.submit.is_some() {
             get(run.clone()).post(run)
         } else {
             get(run)
@@ -110,13 +110,13 @@ pub(super) fn router(dashboard: &Arc<Dashboard>, mut router: Router) -> Router {
     }
 
     let state = || Arc::clone(dashboard);
-    let sign_in_methods = get(sign_in::show).post(sign_in::with_token);
+    let sign_in_methods = get(sign_in::show).post(sign_in::submit_token);
     let live_updates = get(live::stream)
         .with_state(state())
-        .layer(map_response(unbuffered));
+        .layer(map_response(disable_proxy_buffering));
     router
         .route("/sign-in", sign_in_methods.with_state(state()))
-        .route("/sign-out", post(sign_in::out).with_state(state()))
+        .route("/sign-out", post(sign_in::sign_out).with_state(state()))
         .route("/live", live_updates)
         .route("/assets/{name}", get(assets::serve))
         .fallback(not_found)
@@ -126,17 +126,17 @@ pub(super) fn router(dashboard: &Arc<Dashboard>, mut router: Router) -> Router {
 async fn not_found(request: Request<Body>) -> Response<Body> {
     let detail =
         "there is no such page, and no such route: GET /openapi.json lists those of the API";
-    let problem = Problem::new(StatusCode::NOT_FOUND, detail);
+    let problem = ApiError::new(StatusCode::NOT_FOUND, detail);
 
     if wants_html(request.headers()) {
-        guarded(frame::message(request.uri().path(), None, &problem))
+        with_security_headers(frame::error_page(request.uri().path(), None, &problem))
     } else {
-        problem.response()
+        problem.to_response()
     }
 }
 
 /// Makes nginx pass on each message at once.
-async fn unbuffered(mut response: Response<Body>) -> Response<Body> {
+async fn disable_proxy_buffering(mut response: Response<Body>) -> Response<Body> {
     response
         .headers_mut()
         .insert("x-accel-buffering", HeaderValue::from_static("no"));
@@ -155,9 +155,9 @@ fn wants_html(headers: &HeaderMap) -> bool {
 }
 
 /// Adds the security headers, and forbids caching unless the response allows it.
-pub(super) fn guarded(mut response: Response<Body>) -> Response<Body> {
+pub(super) fn with_security_headers(mut response: Response<Body>) -> Response<Body> {
     let headers = response.headers_mut();
-    headers.insert(CONTENT_SECURITY_POLICY, HeaderValue::from_static(POLICY));
+    headers.insert(CONTENT_SECURITY_POLICY, HeaderValue::from_static(CSP));
     headers.insert(REFERRER_POLICY, HeaderValue::from_static("no-referrer"));
     headers.insert(X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
     headers
@@ -166,29 +166,29 @@ pub(super) fn guarded(mut response: Response<Body>) -> Response<Body> {
     response
 }
 
-async fn answer(
-    dashboard: Arc<Dashboard>,
-    page: &'static Page,
+async fn handle_request(
+    dashboard: Arc<DashboardState>,
+    page: &'static DashboardRoute,
     request: Request<Body>,
 ) -> Response<Body> {
     let (parts, mut body) = request.into_parts();
-    let answering = answer_in_time(dashboard, page, parts, &mut body);
+    let answering = check_and_run_page(dashboard, page, parts, &mut body);
     let result = match timeout(REQUEST_TIMEOUT, answering).await {
         Ok(result) => result,
-        Err(_) => Err(Problem::timed_out()),
+        Err(_) => Err(ApiError::timed_out()),
     };
-    discard(body).await;
+    discard_body(body).await;
 
-    let response = result.unwrap_or_else(|problem| frame::message(page.path, None, &problem));
-    guarded(response)
+    let response = result.unwrap_or_else(|problem| frame::error_page(page.path, None, &problem));
+    with_security_headers(response)
 }
 
-async fn answer_in_time(
-    dashboard: Arc<Dashboard>,
-    page: &'static Page,
+async fn check_and_run_page(
+    dashboard: Arc<DashboardState>,
+    page: &'static DashboardRoute,
     parts: Parts,
     body: &mut Body,
-) -> Result<Response<Body>, Problem> {
+) -> Result<Response<Body>, ApiError> {
     let api = Arc::clone(&dashboard.api);
     let is_post = parts.method == Method::POST;
     if is_post {
@@ -197,33 +197,37 @@ async fn answer_in_time(
         api.origin.check_host(&parts.headers)?;
     }
 
-    let viewer = match api.signed_in(&parts.headers).await {
+    let viewer = match api.authenticate_browser(&parts.headers).await {
         Ok(viewer) => viewer,
         Err(problem) if problem.status == StatusCode::UNAUTHORIZED => {
-            return Ok(sign_in::instead(&parts.headers, &parts.uri, &problem));
+            return Ok(sign_in::unauthenticated_response(
+                &parts.headers,
+                &parts.uri,
+                &problem,
+            ));
         }
         Err(problem) => return Err(problem),
     };
     let needs = if is_post {
         page.access_to_submit()
     } else {
-        Needs::Role(Role::Read)
+        AccessRequirement::Role(TokenRole::Read)
     };
-    let (caller, permit) = allowed(&api, needs, Ok(viewer.caller.clone()))?;
+    let (caller, permit) = authorize(&api, needs, Ok(viewer.caller.clone()))?;
 
     let (form, _memory) = if is_post {
         let content_type = "application/x-www-form-urlencoded";
-        let (bytes, memory) = read(&api, &parts.headers, body, content_type).await?;
-        (Form::read(&bytes)?, Some(memory))
+        let (bytes, memory) = read_body(&api, &parts.headers, body, content_type).await?;
+        (SubmittedForm::parse(&bytes)?, Some(memory))
     } else {
-        (Form::default(), None)
+        (SubmittedForm::default(), None)
     };
     let query = page.parse_query(&parts.uri)?;
     let badges = match api.store() {
-        Ok(opened) => Badges::new(&*opened.verdicts.look().await, &caller),
-        Err(_) => Badges::default(),
+        Ok(opened) => NavigationBadges::new(&*opened.verdicts.latest().await, &caller),
+        Err(_) => NavigationBadges::default(),
     };
-    let visit = Visit {
+    let visit = DashboardRequest {
         dashboard,
         viewer: viewer.clone(),
         query,
@@ -232,57 +236,60 @@ async fn answer_in_time(
         badges,
     };
 
-    let answered = match page.act {
-        Some(act) if is_post => match viewer.check_form(visit.field("form")) {
-            Ok(()) => actions::recorded(&*api.store()?.store, &caller.operator(), act(visit)).await,
+    let answered = match page.submit {
+        Some(act) if is_post => match viewer.check_csrf_token(visit.field("form")) {
+            Ok(()) => {
+                actions::run_and_record(&*api.store()?.store, &caller.operator_name(), act(visit))
+                    .await
+            }
             Err(problem) => Err(problem),
         },
         _ => (page.show)(visit).await,
     };
     match answered {
-        Ok(answer) => answer.response(&api, Some(permit)),
+        Ok(answer) => answer.into_response(&api, Some(permit)),
         Err(problem) => {
-            let problem = problem.told(caller.is_bound());
-            Ok(frame::message(page.path, Some(&caller), &problem))
+            let problem = problem.redacted_if_bound(caller.is_bound());
+            Ok(frame::error_page(page.path, Some(&caller), &problem))
         }
     }
 }
 
-impl Page {
-    fn access_to_submit(&self) -> Needs {
+impl DashboardRoute {
+    fn access_to_submit(&self) -> AccessRequirement {
         match self.path {
             // The role deploy decides which versions serve. Each button there has its own check.
-            "/handlers" => Needs::AdminOrDeploy,
-            "/new-job" => Needs::Role(Role::Enqueue),
-            _ => Needs::Role(Role::Admin),
+            "/handlers" => AccessRequirement::AdminOrDeploy,
+            "/new-job" => AccessRequirement::Role(TokenRole::Enqueue),
+            _ => AccessRequirement::Role(TokenRole::Admin),
         }
     }
 
     /// Parses the URL's parameters. Drops empty ones, because an empty filter field means all.
-    fn parse_query(&self, uri: &Uri) -> Result<Query, Problem> {
+    fn parse_query(&self, uri: &Uri) -> Result<QueryParams, ApiError> {
         let params = form_urlencoded::parse(uri.query().unwrap_or_default().as_bytes())
-            .filter(|(name, value)| !value.is_empty() && name != HOP);
+            .filter(|(name, value)| !value.is_empty() && name != HOP_PARAM);
         let text = form_urlencoded::Serializer::new(String::new())
             .extend_pairs(params)
             .finish();
-        Query::read(&text, self.query)
+        QueryParams::parse(&text, self.query)
     }
 }
 
-impl Visit {
+impl DashboardRequest {
     /// The hidden input with the CSRF token, for every form that changes something.
-    pub(super) fn form_key(&self) -> Markup {
-        html! { input type="hidden" name="form" value=(self.viewer.form_key); }
+    pub(super) fn csrf_input(&self) -> Markup {
+        html! { input type="hidden" name="form" value=(self.viewer.csrf_token); }
     }
 
-    pub(super) fn caller(&self) -> &Caller {
+    pub(super) fn caller(&self) -> &ApiCaller {
         &self.viewer.caller
     }
 
     /// Rejects a bound token, for a page about the whole fleet.
-    pub(super) fn check_unbound(&self) -> Result<(), Problem> {
+    pub(super) fn check_unbound(&self) -> Result<(), ApiError> {
         if self.caller().is_bound() {
-            return Err(Problem::forbidden(
+            return Err(ApiError::forbidden(
                 "this page is about all queues, and the token is bound to some",
             ));
         }
@@ -291,16 +298,16 @@ impl Visit {
 
     /// Whether the buttons that change something are shown.
     pub(super) fn may_change(&self) -> bool {
-        self.caller().may(Role::Admin)
+        self.caller().has_role(TokenRole::Admin)
     }
 
     /// For a request about something that another runner has in its memory. `None` when the load
     /// balancer, if there is one, has had enough tries to pick that runner.
-    pub(super) fn at_another_runner(&self) -> Option<Answer> {
-        at_another_runner(&self.uri)
+    pub(super) fn redirect_to_another_runner(&self) -> Option<HttpAnswer> {
+        redirect_to_another_runner(&self.uri)
     }
 
-    pub(super) fn store(&self) -> Result<Arc<OpenedStore>, Problem> {
+    pub(super) fn store(&self) -> Result<Arc<OpenedStore>, ApiError> {
         self.dashboard.api.store()
     }
 
@@ -310,15 +317,15 @@ impl Visit {
     }
 
     pub(super) fn fields(&self, name: &'static str) -> impl Iterator<Item = &str> {
-        self.form.all(name)
+        self.form.values(name)
     }
 
     /// # Errors
     /// When it is not valid, or the caller may not use it.
-    pub(super) fn queue(&self, text: &str) -> Result<Name, Problem> {
+    pub(super) fn parse_allowed_queue(&self, text: &str) -> Result<Name, ApiError> {
         let queue: Name = text
             .parse()
-            .map_err(|error| Problem::wrong(format!("{error}")))?;
+            .map_err(|error| ApiError::bad_request(format!("{error}")))?;
         self.caller().check_queue(&queue)?;
         Ok(queue)
     }
@@ -327,22 +334,22 @@ impl Visit {
     ///
     /// # Errors
     /// When it names none, or the caller may not use its queue.
-    pub(super) fn job(&self) -> Result<JobRef, Problem> {
+    pub(super) fn requested_job(&self) -> Result<JobRef, ApiError> {
         let text = |name| self.query.text(name).unwrap_or_default();
-        self.job_of(text("queue"), text("id"))
+        self.parse_allowed_job(text("queue"), text("id"))
     }
 
     /// Whether the page of the form showed this job or schedule as it is now.
-    pub(super) fn has_seen(&self, fingerprint: &Mark) -> bool {
-        self.form.has_seen(fingerprint)
+    pub(super) fn has_fingerprint(&self, fingerprint: &ShownItemFingerprint) -> bool {
+        self.form.has_fingerprint(fingerprint)
     }
 
     /// # Errors
     /// When it is not valid, or the caller may not use the queue.
-    pub(super) fn job_of(&self, queue: &str, id: &str) -> Result<JobRef, Problem> {
-        let id = JobId::new(id).map_err(|error| Problem::wrong(error.to_string()))?;
+    pub(super) fn parse_allowed_job(&self, queue: &str, id: &str) -> Result<JobRef, ApiError> {
+        let id = JobId::new(id).map_err(|error| ApiError::bad_request(error.to_string()))?;
         Ok(JobRef {
-            queue: self.queue(queue)?,
+            queue: self.parse_allowed_queue(queue)?,
             id,
         })
     }

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use hourhand::queue::records::own::{self, FormerOpenAlerts, OpenAlerts};
+use hourhand::queue::records::own::{self, LegacyOpenAlertsKey, OpenAlertsKey};
 use redis::Commands;
 use serde_json::Value;
 use sha2::{Digest, Sha256};
@@ -146,10 +146,10 @@ fn charts_show_the_stored_runs_and_an_open_alert_resolves(on: StoreKind) {
         PATIENCE,
         || {
             let former = io
-                .block_on(own::read_all::<FormerOpenAlerts<'_>>(&*store))
+                .block_on(own::read_all::<LegacyOpenAlertsKey<'_>>(&*store))
                 .expect("records");
             let (_, open) = io
-                .block_on(own::read_all::<OpenAlerts<'_>>(&*store))
+                .block_on(own::read_all::<OpenAlertsKey<'_>>(&*store))
                 .expect("records")
                 .pop()?;
             (former.is_empty() && String::from_utf8_lossy(&open).contains("mistyped")).then_some(())

@@ -1,8 +1,8 @@
 //! A claim postpones a job while an earlier job of its id is open.
 
 use anyhow::{Result, ensure};
-use hourhand_core::job::Key as JobKey;
-use hourhand_store::{ClaimRequest, Claimed};
+use hourhand_core::job::ConcurrencyKey as JobKey;
+use hourhand_store::{ClaimReply, ClaimRequest};
 
 use crate::model::hits::Rule;
 use crate::model::job::ModelJob;
@@ -11,7 +11,7 @@ use crate::model::window::Window;
 
 impl Model {
     /// The jobs that a claim has postponed. Checks that they must wait, and that the claimed ones need not.
-    pub(super) fn postponed(&self, claimed: &Claimed, seen: &Seen) -> Result<Vec<Key>> {
+    pub(super) fn postponed(&self, claimed: &ClaimReply, seen: &Seen) -> Result<Vec<Key>> {
         let now_ms = claimed.now_us / 1_000;
         let leased: Vec<Key> = claimed.jobs.iter().map(|got| self.key_of(got)).collect();
         let must_wait = |job: &ModelJob, leased: &[Key]| {

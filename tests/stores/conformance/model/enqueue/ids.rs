@@ -1,7 +1,7 @@
 //! Several jobs of one id: when the id is free, whom its next job follows, and the names of the earlier ones.
 
 use anyhow::{Context, Result};
-use hourhand_core::job::{IdUntil, Key as JobKey, NewJob, id_until};
+use hourhand_core::job::{ConcurrencyKey as JobKey, IdReservation, NewJob, id_until};
 
 use crate::model::hits::Rule;
 use crate::model::job::ModelJob;
@@ -38,9 +38,9 @@ impl Model {
         }
         let is_free = match id_until(&old.job.meta) {
             None => false,
-            Some(IdUntil::Started) => has_started,
-            Some(IdUntil::Ended) => has_ended,
-            Some(IdUntil::For(ms)) => has_ended && old.enqueued.hi + ms <= now.lo,
+            Some(IdReservation::Started) => has_started,
+            Some(IdReservation::Ended) => has_ended,
+            Some(IdReservation::For(ms)) => has_ended && old.enqueued.hi + ms <= now.lo,
         };
         self.hits.add_if(
             is_free,

@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 
 use anyhow::{Context, Result, ensure};
 use hourhand_core::job::facts::{META_BATCH, set};
-use hourhand_core::job::{Key as JobKey, State};
-use hourhand_store::{BatchDeleted, BatchSeen, BatchState};
+use hourhand_core::job::{ConcurrencyKey as JobKey, JobState};
+use hourhand_store::{BatchSnapshot, BatchState, DeleteBatchOutcome};
 
 use crate::model::hits::Rule;
 use crate::model::job::ModelJob;
@@ -15,7 +15,7 @@ use crate::model::window::Window;
 /// How long a batch without open members and last jobs is kept, in milliseconds.
 pub(crate) const KEPT_MS: u64 = 12 * 3_600_000;
 /// The states that a batch counts.
-const ENDS: [State; 3] = [State::Completed, State::Dead, State::Cancelled];
+const ENDS: [JobState; 3] = [JobState::Completed, JobState::Dead, JobState::Cancelled];
 
 #[derive(Debug, Clone)]
 pub(crate) struct Batch {
@@ -163,7 +163,7 @@ impl Model {
 
     /// Call this after a job has left the list or has ended. `job` is the job before that. `end` is `None` if another
     /// job has replaced it.
-    pub(crate) fn leave_batches(&mut self, job: &ModelJob, end: Option<State>, now: Window) {
+    pub(crate) fn leave_batches(&mut self, job: &ModelJob, end: Option<JobState>, now: Window) {
         let of_member = job.job.batch().filter(|_| job.is_member);
         if let Some(batch) = of_member.and_then(|name| self.batches.get_mut(name)) {
             for (number, state) in batch.ended.iter_mut().zip(ENDS) {
@@ -219,14 +219,14 @@ impl Model {
     pub(crate) fn delete_batch(
         &mut self,
         name: &str,
-        answer: &BatchDeleted,
+        answer: &DeleteBatchOutcome,
         now: Window,
     ) -> Result<()> {
         let (exists, is_in_use) = (self.batches.contains_key(name), self.is_in_use(name));
         match answer {
-            BatchDeleted::InUse(seen) if is_in_use => self.check_batch(seen)?,
-            BatchDeleted::Done if exists && !is_in_use => drop(self.batches.remove(name)),
-            BatchDeleted::NotFound if !exists || self.is_old(name, now) => return Ok(()),
+            DeleteBatchOutcome::InUse(seen) if is_in_use => self.check_batch(seen)?,
+            DeleteBatchOutcome::Done if exists && !is_in_use => drop(self.batches.remove(name)),
+            DeleteBatchOutcome::NotFound if !exists || self.is_old(name, now) => return Ok(()),
             _ => anyhow::bail!(
                 "{answer:?}, and the batch is {:?}, in use: {is_in_use}",
                 self.batches.get(name)
@@ -241,7 +241,7 @@ impl Model {
     }
 
     /// Compares all batches.
-    pub(crate) fn check_batches(&mut self, seen: &[BatchSeen], now: Window) -> Result<()> {
+    pub(crate) fn check_batches(&mut self, seen: &[BatchSnapshot], now: Window) -> Result<()> {
         for name in self.batches.keys().cloned().collect::<Vec<_>>() {
             if seen.iter().all(|seen| seen.name != name) {
                 ensure!(
@@ -255,7 +255,7 @@ impl Model {
         seen.iter().try_for_each(|seen| self.check_batch(seen))
     }
 
-    fn check_batch(&self, seen: &BatchSeen) -> Result<()> {
+    fn check_batch(&self, seen: &BatchSnapshot) -> Result<()> {
         let batch = self
             .batches
             .get(&seen.name)

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use hourhand_store::{Lane, Rate};
+use hourhand_store::{Lane, StartRateLimit};
 
 use super::Gate;
 use crate::model::window::Window;
@@ -29,18 +29,18 @@ impl Rates {
     }
 
     /// How many jobs may start now.
-    pub(crate) fn room(&self, gate: &Gate, rate: Rate, now_us: u64) -> usize {
+    pub(crate) fn room(&self, gate: &Gate, rate: StartRateLimit, now_us: u64) -> usize {
         u64::from(rate.burst).saturating_sub(self.debt_us(gate, now_us).div_ceil(rate.interval_us))
             as usize
     }
 
     /// From when on one job may start, in milliseconds since 1970.
-    pub(crate) fn next_start_ms(&self, gate: &Gate, rate: Rate) -> u64 {
+    pub(crate) fn next_start_ms(&self, gate: &Gate, rate: StartRateLimit) -> u64 {
         self.debt_us(gate, u64::from(rate.burst - 1) * rate.interval_us)
             .div_ceil(1_000)
     }
 
-    pub(crate) fn start(&mut self, gate: Gate, rate: Rate, now_us: u64) -> Start {
+    pub(crate) fn start(&mut self, gate: Gate, rate: StartRateLimit, now_us: u64) -> Start {
         let paid_us = now_us + self.debt_us(&gate, now_us) + rate.interval_us;
         self.0.insert(gate.clone(), paid_us);
         Start {
@@ -67,7 +67,7 @@ impl Rates {
     }
 
     /// Cuts a debt from another rate down to one burst of this rate. Returns whether there was such a debt.
-    pub(crate) fn cut(&mut self, gate: &Gate, rate: Rate, now_us: u64) -> bool {
+    pub(crate) fn cut(&mut self, gate: &Gate, rate: StartRateLimit, now_us: u64) -> bool {
         let most_us = u64::from(rate.burst) * rate.interval_us;
         let is_more = self.debt_us(gate, now_us) > most_us;
         if is_more {

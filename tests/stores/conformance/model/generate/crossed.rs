@@ -2,10 +2,12 @@
 
 use bytes::Bytes;
 use hourhand_core::job::facts::{META_DEADLINE, META_EXPIRES};
-use hourhand_core::job::{Due, IdUntil, Key as JobKey, NewJob, OnConflict, Priority, id_until};
+use hourhand_core::job::{
+    ConcurrencyKey as JobKey, DueTime, IdReservation, NewJob, OnConflict, Priority, id_until,
+};
 use hourhand_store::{
-    ClaimRequest, Edit, FleetLimits, GetsKey, JobRef, Lane, LaneClaim, Limits, Rate, Retention,
-    ScheduleChange, ScheduleText, Settlement,
+    ClaimRequest, FleetLimits, JobKeyAssignment, JobRef, Lane, LaneClaim, PayloadEdit, Retention,
+    ScheduleChange, ScheduleContent, Settlement, StartRateLimit, ThroughputLimits,
 };
 
 use super::{FAR_MS, KINDS, claim, due, job, jobs, retention};
@@ -216,12 +218,12 @@ pub(super) fn one_of(
 
 fn manifest(random: &mut Random) -> Manifest {
     let mut limits = |most: &[u32], intervals: &[u64], rarity: usize| {
-        let rate = Rate {
+        let rate = StartRateLimit {
             interval_us: random.pick(intervals),
             burst: random.pick(&[1, 2, 5]),
         };
         let concurrency = random.once_in(rarity).then(|| random.pick(most));
-        Limits {
+        ThroughputLimits {
             concurrency,
             rate: random.once_in(rarity).then_some(rate),
         }
@@ -328,16 +330,16 @@ pub(super) fn is_without_batch(job: &NewJob) -> bool {
 pub(super) fn with_id_rules(random: &mut Random, mut job: NewJob) -> NewJob {
     if random.once_in(2) {
         let ends = [
-            IdUntil::Started,
-            IdUntil::Started,
-            IdUntil::Ended,
-            IdUntil::For(30),
-            IdUntil::For(FAR_MS),
+            IdReservation::Started,
+            IdReservation::Started,
+            IdReservation::Ended,
+            IdReservation::For(30),
+            IdReservation::For(FAR_MS),
         ];
         job = job.id_until(random.pick(&ends));
     }
     // The rules do not say whether a time of day that `at_latest` has moved follows a correction of the clock.
-    if random.once_in(4) || matches!(job.due, Due::At(_)) {
+    if random.once_in(4) || matches!(job.due, DueTime::At(_)) {
         job
     } else {
         job.at_latest(random.pick(&[0, 10, FAR_MS / 2]))
@@ -407,7 +409,7 @@ fn again(random: &mut Random, model: &Model, now_ms: u64) -> Option<NewJob> {
         OnConflict::Keep,
     ]);
     let due = if random.once_in(3) {
-        Due::In(FAR_MS)
+        DueTime::In(FAR_MS)
     } else {
         due(random, now_ms)
     };
@@ -423,7 +425,7 @@ fn again(random: &mut Random, model: &Model, now_ms: u64) -> Option<NewJob> {
 }
 
 /// Claimed jobs with a limit key or none, rarely under a lease that has ended. Most get a key.
-fn gets_keys(random: &mut Random, model: &Model, actors: &Actors) -> Option<Vec<GetsKey>> {
+fn gets_keys(random: &mut Random, model: &Model, actors: &Actors) -> Option<Vec<JobKeyAssignment>> {
     let mut all = Vec::new();
     for claimed in &actors.claimed {
         if !matches!(claimed.job.key(), None | Some(JobKey::Limit(_))) {
@@ -438,7 +440,7 @@ fn gets_keys(random: &mut Random, model: &Model, actors: &Actors) -> Option<Vec<
             if !random.once_in(3) {
                 JobKey::Limit(random.pick(&KEYS)).put(&mut job.job.meta);
             }
-            all.push(GetsKey { job, rate: None });
+            all.push(JobKeyAssignment { job, rate: None });
         }
     }
     (!all.is_empty()).then_some(all)
@@ -451,10 +453,10 @@ fn edit(random: &mut Random, model: &Model, actors: &mut Actors) -> Op {
     let payload = Bytes::from(random.pick(&["", "mended", "mended again"]));
     let op = Op::Edit(
         job,
-        Edit {
+        PayloadEdit {
             payload,
             requeue: random.once_in(2),
-            ..Edit::default()
+            ..PayloadEdit::default()
         },
     );
     // The payload of a last job has the numbers of its batch.
@@ -480,7 +482,7 @@ fn change(random: &mut Random, model: &Model, kind: &str, now_ms: u64) -> Schedu
         .get(&name(kind))
         .map_or(0, |schedule| schedule.version);
     let wake_ms = random.pick(&[None, Some(now_ms), Some(now_ms + FAR_MS)]);
-    let text = ScheduleText {
+    let text = ScheduleContent {
         wake_ms,
         record: format!(r#"{{"changed":{now_ms}}}"#),
     };
@@ -507,7 +509,7 @@ fn change(random: &mut Random, model: &Model, kind: &str, now_ms: u64) -> Schedu
             ));
         }
         if random.once_in(3) {
-            let due = Due::At(now_ms + random.pick(&[0, 20, FAR_MS, FAR_MS]));
+            let due = DueTime::At(now_ms + random.pick(&[0, 20, FAR_MS, FAR_MS]));
             change.jobs.push(with_gates(
                 random,
                 NewJob {

@@ -1,8 +1,8 @@
 //! Random effects, and an operator's changes of state.
 
 use bytes::Bytes;
-use hourhand_core::effects::{Effects, StateChange, StateEffects};
-use hourhand_core::job::{Due, NewJob, OnConflict};
+use hourhand_core::effects::{HandlerEffects, StateChange, StateEffects};
+use hourhand_core::job::{DueTime, NewJob, OnConflict};
 use hourhand_core::names::Name;
 
 use super::{KINDS, crossed, due, queue};
@@ -37,7 +37,7 @@ pub(super) fn effects(
     model: &Model,
     actors: &Actors,
     now_ms: u64,
-) -> Option<Box<Effects>> {
+) -> Option<Box<HandlerEffects>> {
     if random.once_in(3) {
         return None;
     }
@@ -45,7 +45,7 @@ pub(super) fn effects(
         .filter_map(|_| child(random, model, actors, now_ms))
         .collect();
     let state = random.once_in(2).then(|| state(random, model));
-    Some(Box::new(Effects {
+    Some(Box::new(HandlerEffects {
         children: crossed::unambiguous(children, model),
         state,
     }))
@@ -74,7 +74,7 @@ fn child(random: &mut Random, model: &Model, actors: &Actors, now_ms: u64) -> Op
         queue,
         // Each settlement may have its own moment, so no time of day passes during the call.
         due: match due(random, now_ms) {
-            Due::At(ms) => Due::At(ms - 1_000),
+            DueTime::At(ms) => DueTime::At(ms - 1_000),
             delay => delay,
         },
         payload,

@@ -1,10 +1,12 @@
 //! Random steps that bring several jobs of one id together, and change jobs that have a place to lose.
 
-use hourhand_core::effects::Effects;
+use hourhand_core::effects::HandlerEffects;
 use hourhand_core::job::facts::META_EXPIRES;
-use hourhand_core::job::{Due, IdUntil, Key as JobKey, NewJob, OnConflict, Priority, id_until};
+use hourhand_core::job::{
+    ConcurrencyKey as JobKey, DueTime, IdReservation, NewJob, OnConflict, Priority, id_until,
+};
 use hourhand_core::outcome::Outcome;
-use hourhand_store::{RunFacts, Settlement};
+use hourhand_store::{AttemptDetails, Settlement};
 
 use super::crossed::{BATCHES, one_of, with_deadline};
 use super::{FAR_MS, KINDS, chosen_id, due, retention};
@@ -29,7 +31,7 @@ fn fitting(random: &mut Random, model: &Model, actors: &Actors, now_ms: u64) -> 
     let now = Window::exact(now_ms);
     let frees_id = |job: &ModelJob| {
         job.has_expired(now_ms) && !job.life.has_steps
-            || job.has_started(now) && id_until(&job.job.meta) == Some(IdUntil::Started)
+            || job.has_started(now) && id_until(&job.job.meta) == Some(IdReservation::Started)
     };
     let job = match random.below(18) {
         0 | 1 => first_job(random, now_ms),
@@ -58,7 +60,7 @@ fn fitting(random: &mut Random, model: &Model, actors: &Actors, now_ms: u64) -> 
                 OnConflict::Reschedule,
             );
             let job = NewJob {
-                due: Due::In(random.pick(&[0, 0, FAR_MS])),
+                due: DueTime::In(random.pick(&[0, 0, FAR_MS])),
                 ..job
             };
             with_deadline(random, job, now_ms).in_batch(random.pick(&BATCHES))
@@ -80,7 +82,7 @@ fn fitting(random: &mut Random, model: &Model, actors: &Actors, now_ms: u64) -> 
         14 => {
             let old = holder(random, model, |job| job.waits() && job.has_run)?;
             NewJob {
-                due: Due::In(FAR_MS),
+                due: DueTime::In(FAR_MS),
                 ..event(old, OnConflict::Reschedule)
             }
             .at_latest(10)
@@ -96,7 +98,7 @@ fn fitting(random: &mut Random, model: &Model, actors: &Actors, now_ms: u64) -> 
                 completed(b""),
                 now_ms,
             )?;
-            let effects = Some(Box::new(Effects {
+            let effects = Some(Box::new(HandlerEffects {
                 children: vec![child],
                 state: None,
             }));
@@ -130,7 +132,7 @@ fn first_job(random: &mut Random, now_ms: u64) -> NewJob {
     match random.below(7) {
         0..=2 => job.with_key(JobKey::Ordering(random.pick(&["u", "v", "w"]))),
         3 | 4 => with_deadline(random, job, now_ms),
-        _ => job.id_until(IdUntil::Started),
+        _ => job.id_until(IdReservation::Started),
     }
 }
 
@@ -166,7 +168,7 @@ fn event(old: &ModelJob, on_conflict: OnConflict) -> NewJob {
         meta: far_expiry(),
         ..NewJob::new(old.job.kind.clone())
     }
-    .id_until(IdUntil::Started)
+    .id_until(IdReservation::Started)
 }
 
 /// The end of a job's run.
@@ -183,7 +185,7 @@ pub(super) fn ended(
         .into_iter()
         .find(|seen| job.is_under(&seen.lease))?;
     let any = super::jobs::settlement(random, model, actors, seen, now_ms);
-    let run = Some(RunFacts {
+    let run = Some(AttemptDetails {
         note: None,
         ..any.run?
     });

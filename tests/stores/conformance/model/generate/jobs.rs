@@ -5,8 +5,8 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 use hourhand_core::job::{AGE_MS_MAX, NewJob, OnConflict, Priority};
 use hourhand_core::names::{JobId, Name};
-use hourhand_core::outcome::{Outcome, Reason};
-use hourhand_store::{IdMemory, Lane, LeaseSeen, RunFacts, Settlement};
+use hourhand_core::outcome::{FailureReason, Outcome};
+use hourhand_store::{AttemptDetails, IdRetention, Lane, ListedLease, Settlement};
 
 use super::{FAR_MS, KINDS, chosen_id, crossed, due, lease, queue, retention};
 use crate::fixture::{KEEP, dead, name};
@@ -196,7 +196,7 @@ pub(super) fn settlement(
     random: &mut Random,
     model: &Model,
     actors: &Actors,
-    seen: LeaseSeen,
+    seen: ListedLease,
     now_ms: u64,
 ) -> Settlement {
     let job = model
@@ -209,7 +209,11 @@ pub(super) fn settlement(
             result: random.pick(&[None, Some(Bytes::from("result"))]),
         },
         (true, 4..=7) => Outcome::Retry {
-            reason: random.pick(&[Reason::Error, Reason::Panic, Reason::Timeout]),
+            reason: random.pick(&[
+                FailureReason::Error,
+                FailureReason::Panic,
+                FailureReason::Timeout,
+            ]),
             message: random.pick(&["", "not yet"]).to_owned(),
             delay_ms: delay(random),
         },
@@ -233,9 +237,9 @@ pub(super) fn settlement(
     let age_ms = job
         .and_then(|job| job.job.id_stays_ms(now_ms))
         .unwrap_or(random.pick(&[0, 30, FAR_MS]));
-    let id_memory = IdMemory {
+    let id_memory = IdRetention {
         age_ms,
-        ..IdMemory::default()
+        ..IdRetention::default()
     };
     let claimed = actors
         .claimed
@@ -265,9 +269,9 @@ fn run_facts(
     random: &mut Random,
     actors: &Actors,
     job: Option<&ModelJob>,
-    seen: &LeaseSeen,
+    seen: &ListedLease,
     now_ms: u64,
-) -> Option<RunFacts> {
+) -> Option<AttemptDetails> {
     let due_ms = job.map_or(seen.claimed_ms, ModelJob::due);
     if due_ms > now_ms
         || job.is_some_and(ModelJob::is_leased_for_key)
@@ -276,7 +280,7 @@ fn run_facts(
         return None;
     }
     let started_us = (due_ms.max(seen.claimed_ms) * 1_000).min(now_ms * 1_000);
-    Some(RunFacts {
+    Some(AttemptDetails {
         started_us,
         duration_us: now_ms * 1_000 - started_us,
         lateness_us: random.below(100_000) as u64,

@@ -1,39 +1,39 @@
 //! Refuses a change after which a job could only expire.
 
-use hourhand_core::job::{Due, State};
-use hourhand_store::{Change, Counted, JobRef, Operate};
+use hourhand_core::job::{DueTime, JobState};
+use hourhand_store::{JobChange, JobRef, OperatorStore, QueueSelection};
 use hourhand_util::units::rfc3339;
 
 use crate::operate::exit::ActionError;
 
 /// Checks that the job can start by its deadline after a reschedule, a requeue or an edit. `deadline` is a new one.
 /// Returns the deadline, in milliseconds since 1970.
-pub(super) async fn check(
-    store: &dyn Operate,
+pub(super) async fn ensure_can_start(
+    store: &dyn OperatorStore,
     JobRef { queue, id }: &JobRef,
-    change: Option<Change>,
-    deadline: Option<Due>,
+    change: Option<JobChange>,
+    deadline: Option<DueTime>,
 ) -> Result<Option<u64>, ActionError> {
     let Some(view) = store.find(Some(queue), id).await?.pop() else {
         return Ok(None);
     };
 
-    let is_waiting = matches!(view.state, State::Scheduled | State::Ready);
+    let is_waiting = matches!(view.state, JobState::Scheduled | JobState::Ready);
     let due = match change {
-        Some(Change::Reschedule(due)) => is_waiting.then_some(due),
-        None if is_waiting => Some(Due::At(view.due_ms)),
+        Some(JobChange::Reschedule(due)) => is_waiting.then_some(due),
+        None if is_waiting => Some(DueTime::At(view.due_ms)),
         None if deadline.is_none() => None,
-        _ => Some(Due::NOW),
+        _ => Some(DueTime::NOW),
     };
-    let deadline = deadline.or(view.job.deadline_ms().map(Due::At));
+    let deadline = deadline.or(view.job.deadline_ms().map(DueTime::At));
     let (Some(due), Some(deadline)) = (due, deadline) else {
         return Ok(None);
     };
 
-    let now_ms = store.counts_of(Counted::None).await?.now_ms;
+    let now_ms = store.counts_of(QueueSelection::None).await?.now_ms;
     let timestamp_ms = |time| match time {
-        Due::In(delay_ms) => now_ms.saturating_add(delay_ms),
-        Due::At(at_ms) => at_ms,
+        DueTime::In(delay_ms) => now_ms.saturating_add(delay_ms),
+        DueTime::At(at_ms) => at_ms,
     };
     let earliest_start_ms = timestamp_ms(due).max(now_ms);
     let deadline_ms = timestamp_ms(deadline);

@@ -1,13 +1,13 @@
 //! Ends the sleep, wait or call of a parked run.
 
-use hourhand_core::job::{Due, JobView};
+use hourhand_core::job::{DueTime, JobView};
 use hourhand_core::steps::Step;
-use hourhand_store::{Change, Counted, JobRef, Store};
+use hourhand_store::{JobChange, JobRef, QueueSelection, Store};
 
-use super::change_released;
+use super::change_job_once_released;
 use crate::operate::actions;
 use crate::operate::exit::ActionError;
-use crate::operate::steps::run_of;
+use crate::operate::steps::read_run;
 
 /// Lets the sleep of a run end now, or its wait or call time out. Returns that step. A dead or cancelled run also needs a retry.
 ///
@@ -25,8 +25,8 @@ pub async fn wake(store: &dyn Store, view: &JobView, by: &str) -> Result<Step, A
         ))
     };
 
-    let now_ms = store.counts_of(Counted::None).await?.now_ms;
-    let mut run = run_of(store, &view.job).await?.ok_or_else(not_parked)?;
+    let now_ms = store.counts_of(QueueSelection::None).await?.now_ms;
+    let mut run = read_run(store, &view.job).await?.ok_or_else(not_parked)?;
     run.catch_up(store, now_ms).await?;
 
     let step = run.open_mut().ok_or_else(not_parked)?;
@@ -40,9 +40,11 @@ pub async fn wake(store: &dyn Store, view: &JobView, by: &str) -> Result<Step, A
     }
 
     // If an attempt is running, its write conflicts with the one above, and it rereads the step.
-    change_released(store, &job, Change::Reschedule(Due::NOW), by)
+    change_job_once_released(store, &job, JobChange::Reschedule(DueTime::NOW), by)
         .await
-        .map_err(|error| ActionError::from(error).and("`hourhand job retry` makes the run due"))?;
+        .map_err(|error| {
+            ActionError::from(error).with_line("`hourhand job retry` makes the run due")
+        })?;
     actions::report_job(&job, "woken");
     Ok(step)
 }

@@ -3,13 +3,15 @@
 use std::collections::HashMap;
 use std::time::Duration;
 
-use hourhand_core::job::{JobView, State};
+use hourhand_core::job::{JobState, JobView};
 use hourhand_store::checks::lasting_record;
-use hourhand_store::{BATCH_MAX, Change, Counted, JobRef, Operate, StoreError, Verdict};
+use hourhand_store::{
+    BATCH_MAX, JobChange, JobChangeOutcome, JobRef, OperatorStore, QueueSelection, StoreError,
+};
 
 use crate::json::job_out::finished_us;
-use crate::operate::act::{change_released_all, requeues};
-use crate::operate::removal::{self, Ties, removes};
+use crate::operate::act::{change_jobs_once_released, requeues};
+use crate::operate::removal::{self, JobDependencies, cancels_or_deletes};
 
 /// A job's position in a bulk change.
 #[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -22,9 +24,9 @@ pub struct BulkChangeSortKey {
 }
 
 /// A listed job, with everything that decides its position in a bulk change.
-pub struct Listed {
+pub struct BulkChangeTarget {
     pub job: JobRef,
-    pub(super) ties: Ties,
+    pub(super) dependencies: JobDependencies,
     /// Jobs are changed in ascending order of this key.
     pub turn: BulkChangeSortKey,
     /// Whether the job was cancelled while it held its ordering key. Such a job is sorted by its start,
@@ -32,13 +34,14 @@ pub struct Listed {
     pub(super) held_key: bool,
     deadline_ms: Option<u64>,
     /// Whether it has ended, and a newer job has taken its id.
-    is_outdated: bool,
+    is_superseded: bool,
 }
 
-impl From<&JobView> for Listed {
+impl From<&JobView> for BulkChangeTarget {
     fn from(view: &JobView) -> Self {
-        let dependencies = Ties::of(view);
-        let is_cancelled_with_key = dependencies.line.is_some() && view.state == State::Cancelled;
+        let dependencies = JobDependencies::from_view(view);
+        let is_cancelled_with_key =
+            dependencies.ordering_key.is_some() && view.state == JobState::Cancelled;
         let last_requeue = view.history.iter().rfind(|event| event.event == "requeued");
         let held_key_since_us = view.started_us.filter(|&started_us| {
             is_cancelled_with_key && last_requeue.is_none_or(|requeue| requeue.at_us <= started_us)
@@ -57,44 +60,47 @@ impl From<&JobView> for Listed {
         };
         Self {
             job,
-            ties: dependencies,
+            dependencies,
             turn: BulkChangeSortKey { at_us, due_ms },
             held_key: held_key_since_us.is_some(),
             deadline_ms: view.job.deadline_ms(),
-            is_outdated: view.state.is_finished() && lasting_record(&view.job.id).is_some(),
+            is_superseded: view.state.is_finished() && lasting_record(&view.job.id).is_some(),
         }
     }
 }
 
 /// How many of these sorted jobs can be retried before the next page is read. Stores list the jobs that were cancelled in one
 /// millisecond by their order of enqueue, so that page may have some that go before the last ones here.
-pub(super) fn sure(jobs: &[Listed]) -> usize {
+pub(super) fn count_safe_to_retry(jobs: &[BulkChangeTarget]) -> usize {
     let last_ms = jobs.last().map_or(0, |job| job.turn.at_us / 1_000);
     let may_have_unread_predecessor =
-        |job: &Listed| job.turn.at_us / 1_000 == last_ms && job.turn.due_ms > 0;
+        |job: &BulkChangeTarget| job.turn.at_us / 1_000 == last_ms && job.turn.due_ms > 0;
 
     jobs.iter()
         .position(may_have_unread_predecessor)
         .unwrap_or(jobs.len())
 }
 
-/// Splits sorted jobs into calls of [`change_step`]. Jobs that are rescheduled to the same time run
+/// Splits sorted jobs into calls of [`change_in_one_call`]. Jobs that are rescheduled to the same time run
 /// in their order of enqueue, so each old due time of an ordering key needs a call of its own.
-pub fn steps(jobs: &[Listed], change: Change) -> Vec<Vec<&Listed>> {
-    if removes(change) {
-        let dependencies = Vec::from_iter(jobs.iter().map(|job| &job.ties));
-        return removal::steps(&dependencies, change)
+pub fn split_into_store_calls(
+    jobs: &[BulkChangeTarget],
+    change: JobChange,
+) -> Vec<Vec<&BulkChangeTarget>> {
+    if cancels_or_deletes(change) {
+        let dependencies = Vec::from_iter(jobs.iter().map(|job| &job.dependencies));
+        return removal::plan_store_calls(&dependencies, change)
             .iter()
             .map(|indexes| indexes.iter().map(|&index| &jobs[index]).collect())
             .collect();
     }
 
-    let is_reschedule = matches!(change, Change::Reschedule(_));
-    let mut rounds: Vec<Vec<&Listed>> = Vec::new();
+    let is_reschedule = matches!(change, JobChange::Reschedule(_));
+    let mut rounds: Vec<Vec<&BulkChangeTarget>> = Vec::new();
     let mut latest_by_key = HashMap::new();
     for job in jobs {
         let mut round = 0;
-        if is_reschedule && let Some(key) = &job.ties.line {
+        if is_reschedule && let Some(key) = &job.dependencies.ordering_key {
             let (key_round, key_turn) = latest_by_key.entry(key).or_insert((0, job.turn));
             if *key_turn != job.turn {
                 *key_round += 1;
@@ -116,9 +122,9 @@ pub fn steps(jobs: &[Listed], change: Change) -> Vec<Vec<&Listed>> {
 
 /// Removes the jobs that this change would run after their deadline, and counts them.
 pub async fn drop_expired(
-    store: &dyn Operate,
-    jobs: &mut Vec<&Listed>,
-    change: Change,
+    store: &dyn OperatorStore,
+    jobs: &mut Vec<&BulkChangeTarget>,
+    change: JobChange,
 ) -> Result<u64, StoreError> {
     let count_before = jobs.len();
     let will_run = change
@@ -126,33 +132,33 @@ pub async fn drop_expired(
         .is_some_and(|state| !state.is_finished());
 
     if will_run && jobs.iter().any(|job| job.deadline_ms.is_some()) {
-        let now_ms = store.counts_of(Counted::None).await?.now_ms;
+        let now_ms = store.counts_of(QueueSelection::None).await?.now_ms;
         jobs.retain(|job| job.deadline_ms.is_none_or(|ms| now_ms < ms));
     }
     Ok((count_before - jobs.len()) as u64)
 }
 
 /// Removes the jobs whose retry would apply an old payload after that of a newer job with their id, and counts them.
-pub(super) fn drop_outdated(jobs: &mut Vec<&Listed>, change: Change) -> u64 {
+pub(super) fn drop_superseded(jobs: &mut Vec<&BulkChangeTarget>, change: JobChange) -> u64 {
     let count_before = jobs.len();
     if requeues(change) {
-        jobs.retain(|job| !job.is_outdated);
+        jobs.retain(|job| !job.is_superseded);
     }
     (count_before - jobs.len()) as u64
 }
 
-/// Changes one group of jobs from [`steps`].
-pub async fn change_step(
-    store: &dyn Operate,
-    jobs: &[&Listed],
-    change: Change,
+/// Changes one group of jobs from [`split_into_store_calls`].
+pub async fn change_in_one_call(
+    store: &dyn OperatorStore,
+    jobs: &[&BulkChangeTarget],
+    change: JobChange,
     by: &str,
-) -> Result<Vec<Verdict>, StoreError> {
-    if matches!(change, Change::Reschedule(_)) {
+) -> Result<Vec<JobChangeOutcome>, StoreError> {
+    if matches!(change, JobChange::Reschedule(_)) {
         // These jobs must get a later due time than those of the previous call.
         tokio::time::sleep(Duration::from_millis(1)).await;
     }
 
     let jobs: Vec<JobRef> = jobs.iter().map(|job| job.job.clone()).collect();
-    change_released_all(store, &jobs, change, by).await
+    change_jobs_once_released(store, &jobs, change, by).await
 }

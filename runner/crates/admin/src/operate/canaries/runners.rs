@@ -3,18 +3,18 @@
 use std::time::Duration;
 
 use hourhand_core::clock::monotonic;
-use hourhand_fleet::differences::some;
+use hourhand_fleet::differences::list_first_few;
 use hourhand_fleet::report::LiveRunner;
 use hourhand_fleet::runners;
-use hourhand_handlers::canary::State;
+use hourhand_handlers::canary::CanaryState;
 use hourhand_store::{Store, StoreError};
 
-use super::Decided;
+use super::StoredCanaryDecision;
 
 /// How long to wait until the runners follow a decision. A killed runner counts as live for 10 s.
-const FOLLOWED_WITHIN: Duration = Duration::from_secs(15);
-const LOOK_EVERY: Duration = Duration::from_millis(100);
-const SHADOW_OF_SQL: &str = "a shadow sends no statement to the database, so every job with a changed statement will count \
+const FOLLOW_TIMEOUT: Duration = Duration::from_secs(15);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+const SQL_SHADOW_WARNING: &str = "a shadow sends no statement to the database, so every job with a changed statement will count \
                              as different: try a .sql handler with --percent";
 
 /// Waits until the live runners follow a decision. Returns warnings about runners that lag behind,
@@ -22,12 +22,15 @@ const SHADOW_OF_SQL: &str = "a shadow sends no statement to the database, so eve
 ///
 /// # Errors
 /// When the store is unavailable.
-pub async fn followed(store: &dyn Store, decided: &Decided) -> Result<Vec<String>, StoreError> {
-    let deadline = monotonic() + FOLLOWED_WITHIN;
-    let mut live = runners::live(store).await?;
+pub async fn wait_until_runners_follow(
+    store: &dyn Store,
+    decided: &StoredCanaryDecision,
+) -> Result<Vec<String>, StoreError> {
+    let deadline = monotonic() + FOLLOW_TIMEOUT;
+    let mut live = runners::read_live(store).await?;
     while live.iter().any(|runner| is_lagging(runner, decided)) && monotonic() < deadline {
-        tokio::time::sleep(LOOK_EVERY).await;
-        live = runners::live(store).await?;
+        tokio::time::sleep(POLL_INTERVAL).await;
+        live = runners::read_live(store).await?;
     }
 
     let mut lagging = Vec::new();
@@ -42,61 +45,66 @@ pub async fn followed(store: &dyn Store, decided: &Decided) -> Result<Vec<String
 
     let mut warnings = Vec::new();
     if !lagging.is_empty() {
-        let seconds = FOLLOWED_WITHIN.as_secs();
-        let names = some(&lagging);
+        let seconds = FOLLOW_TIMEOUT.as_secs();
+        let names = list_first_few(&lagging);
         warnings.push(format!(
             "these runners don't follow after {seconds} s, see their logs: {names}"
         ));
     }
     if !unaffected.is_empty() {
-        warnings.push(unaffected_runners_warning(decided, &some(&unaffected)));
+        warnings.push(unaffected_runners_warning(
+            decided,
+            &list_first_few(&unaffected),
+        ));
     }
 
     let changes_sql = live
         .iter()
         .filter_map(|runner| runner.trial(&decided.kinds))
         .any(|trial| trial.changes_sql);
-    if decided.state == Some(State::Shadow) && changes_sql {
-        warnings.push(SHADOW_OF_SQL.to_owned());
+    if decided.state == Some(CanaryState::Shadow) && changes_sql {
+        warnings.push(SQL_SHADOW_WARNING.to_owned());
     }
     Ok(warnings)
 }
 
 /// Whether the runner serves the module, and has not applied the decision yet.
-fn is_lagging(runner: &LiveRunner, decided: &Decided) -> bool {
-    if runner.serving(&decided.kinds).is_none() {
+fn is_lagging(runner: &LiveRunner, decided: &StoredCanaryDecision) -> bool {
+    if runner.stable_version(&decided.kinds).is_none() {
         return false;
     }
 
     let has_older_record = runner
         .report
         .as_ref()
-        .is_some_and(|report| report.follows < decided.record);
-    let is_promoted = decided.state == Some(State::Promoted);
+        .is_some_and(|report| report.follows < decided.record_version);
+    let is_promoted = decided.state == Some(CanaryState::Promoted);
     has_older_record || is_promoted && runner.has_trial(&decided.kinds, &decided.versions)
 }
 
 /// Whether the runner serves the module, but with versions on which the decision has no effect.
-fn is_unaffected(runner: &LiveRunner, decided: &Decided) -> bool {
-    let Some(serving) = runner.serving(&decided.kinds) else {
+fn is_unaffected(runner: &LiveRunner, decided: &StoredCanaryDecision) -> bool {
+    let Some(serving) = runner.stable_version(&decided.kinds) else {
         return false;
     };
 
     let versions = &decided.versions;
     match decided.state {
-        Some(State::Promoted) => !versions.is_candidate(&serving.version),
-        Some(State::Running | State::Shadow) => !runner.has_trial(&decided.kinds, versions),
-        Some(State::Aborted) | None => versions.is_candidate(&serving.version),
+        Some(CanaryState::Promoted) => !versions.is_candidate(&serving.version),
+        Some(CanaryState::Running | CanaryState::Shadow) => {
+            !runner.has_trial(&decided.kinds, versions)
+        }
+        Some(CanaryState::Aborted) | None => versions.is_candidate(&serving.version),
     }
 }
 
-fn unaffected_runners_warning(decided: &Decided, names: &str) -> String {
+fn unaffected_runners_warning(decided: &StoredCanaryDecision, names: &str) -> String {
     let candidate = decided.versions.candidate_name();
     let stable = decided.versions.stable_name();
     let kind = &decided.kind;
 
     match decided.state {
-        Some(State::Aborted) | None => format!(
+        Some(CanaryState::Aborted) | None => format!(
             "{candidate} goes on serving as the stable version on {names}. To go back, run: hourhand handler rollback {kind}"
         ),
         Some(_) => {

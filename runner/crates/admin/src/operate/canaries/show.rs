@@ -3,15 +3,17 @@
 use hourhand_core::names::Name;
 use hourhand_fleet::report::LiveRunner;
 use hourhand_fleet::runners;
-use hourhand_handlers::Trial;
-use hourhand_handlers::canary::{Canaries, Canary, Ground, Shadow, State, Versions};
-use hourhand_store::{Counted, KindMinute, Store, StoreError};
+use hourhand_handlers::CanaryTrial;
+use hourhand_handlers::canary::{
+    CanariesRecord, Canary, CanaryCriterion, CanaryState, CanaryVersions, ShadowRunStats,
+};
+use hourhand_store::{KindMinuteCounts, QueueSelection, Store, StoreError};
 use hourhand_util::schema;
 use hourhand_util::units::rfc3339;
 use schemars::JsonSchema;
 use serde::Serialize;
 
-use super::{can_withdraw, known, mark_of};
+use super::{can_undo_promotion, latest_canary, state_mark};
 use crate::operate::exit::ActionError;
 
 /// The indexes of both versions in a canary's pairs of counts.
@@ -22,12 +24,12 @@ const CANDIDATE: usize = 1;
 #[derive(Debug, Serialize, JsonSchema)]
 #[schemars(rename = "Canary")]
 pub struct CanaryOut {
-    #[schemars(with = "schema::Name")]
+    #[schemars(with = "schema::NameSchema")]
     pub kind: Name,
     /// `null` for a canary that version 0.2 started.
     module: Option<String>,
     /// The kinds that both versions have.
-    #[schemars(with = "Vec<schema::Name>")]
+    #[schemars(with = "Vec<schema::NameSchema>")]
     kinds: Vec<Name>,
     /// The first 12 digits of this module's SHA-256.
     pub candidate: String,
@@ -39,9 +41,9 @@ pub struct CanaryOut {
     /// The short hash of the stable version's manifest, if both versions have the same module.
     stable_manifest: Option<String>,
     #[serde(skip)]
-    pub versions: Versions,
-    #[schemars(with = "String", extend("enum" = State::ALL))]
-    pub state: State,
+    pub versions: CanaryVersions,
+    #[schemars(with = "String", extend("enum" = CanaryState::ALL))]
+    pub state: CanaryState,
     /// Identifies the state, its start and both versions. Send it with a decision.
     pub mark: String,
     /// The share of the jobs that the candidate runs.
@@ -51,12 +53,12 @@ pub struct CanaryOut {
     /// The number of steps in the ramp.
     pub steps: usize,
     /// The start of this state or step.
-    #[schemars(with = "schema::Time")]
+    #[schemars(with = "schema::TimestampSchema")]
     since: String,
     #[serde(skip)]
     pub since_ms: u64,
     /// The counts of both versions in this step, the candidate first.
-    pub runs: Vec<RunsOut>,
+    pub runs: Vec<CanaryVersionCountsOut>,
     /// Live runners that have both versions, or serve the promoted one.
     pub runners_with_it: usize,
     /// Live runners that serve the module.
@@ -65,15 +67,15 @@ pub struct CanaryOut {
     #[serde(skip)]
     pub can_withdraw: bool,
     /// How the candidate compares as a shadow; `null` before the first comparison.
-    shadow: Option<Shadow>,
+    shadow: Option<ShadowRunStats>,
     /// The latest decisions.
-    pub events: Vec<EventOut>,
+    pub events: Vec<CanaryEventOut>,
 }
 
 /// The counts of one version.
 #[derive(Debug, Serialize, JsonSchema)]
 #[schemars(inline)]
-pub struct RunsOut {
+pub struct CanaryVersionCountsOut {
     pub version: String,
     pub is_candidate: bool,
     /// First attempts that completed or failed.
@@ -91,8 +93,8 @@ pub struct RunsOut {
 /// A decision about a canary.
 #[derive(Debug, Serialize, JsonSchema)]
 #[schemars(inline)]
-pub struct EventOut {
-    #[schemars(with = "schema::Time")]
+pub struct CanaryEventOut {
+    #[schemars(with = "schema::TimestampSchema")]
     pub at: String,
     #[serde(skip)]
     pub at_ms: u64,
@@ -109,13 +111,13 @@ pub struct EventOut {
 ///
 /// # Errors
 /// When the store is unavailable.
-pub async fn all(store: &dyn Store) -> Result<Vec<CanaryOut>, StoreError> {
-    let canaries = Canaries::read(&store.canaries().await?.record)?;
+pub async fn list_canaries(store: &dyn Store) -> Result<Vec<CanaryOut>, StoreError> {
+    let canaries = CanariesRecord::parse(&store.canaries().await?.record)?;
     let Some(since) = canaries.kinds.values().map(Canary::counts_since).min() else {
         return Ok(Vec::new());
     };
     let minutes = store.runs_since(since).await?;
-    let live = runners::live(store).await?;
+    let live = runners::read_live(store).await?;
 
     let mut listed = Vec::new();
     for (kind, canary) in &canaries.kinds {
@@ -139,15 +141,15 @@ pub async fn all(store: &dyn Store) -> Result<Vec<CanaryOut>, StoreError> {
 ///
 /// # Errors
 /// When there is none, or the store is unavailable.
-pub async fn show(store: &dyn Store, name: &Name) -> Result<CanaryOut, ActionError> {
-    let canaries = Canaries::read(&store.canaries().await?.record)?;
-    let Some((stored_kind, canary)) = known(&canaries, name) else {
+pub async fn find_canary(store: &dyn Store, name: &Name) -> Result<CanaryOut, ActionError> {
+    let canaries = CanariesRecord::parse(&store.canaries().await?.record)?;
+    let Some((stored_kind, canary)) = latest_canary(&canaries, name) else {
         let message = format!("{name} has had no canary: `--percent 10` begins one");
         return Err(ActionError::not_found(message));
     };
 
     let minutes = store.runs_since(canary.counts_since()).await?;
-    let live = runners::live(store).await?;
+    let live = runners::read_live(store).await?;
     let kind = if canary.kinds.contains(name) {
         name
     } else {
@@ -157,7 +159,7 @@ pub async fn show(store: &dyn Store, name: &Name) -> Result<CanaryOut, ActionErr
 
     if let Some(shadow) = &mut canary.shadow {
         // Runners remove expired examples from the store only some seconds later.
-        let now_ms = store.counts_of(Counted::None).await?.now_ms;
+        let now_ms = store.counts_of(QueueSelection::None).await?.now_ms;
         for example in std::mem::take(&mut shadow.examples) {
             if !example.has_expired(store, now_ms).await? {
                 shadow.examples.push(example);
@@ -181,13 +183,13 @@ impl CanaryOut {
     }
 
     /// Whether its candidate is that of this trial.
-    pub fn is_about(&self, trial: &Trial) -> bool {
+    pub fn has_candidate_of(&self, trial: &CanaryTrial) -> bool {
         self.kinds.iter().any(|kind| trial.kinds.contains(kind))
-            && self.versions.has_candidate_of(&trial.versions)
+            && self.versions.has_same_candidate(&trial.versions)
     }
 
     /// The state in lines for people, without job data.
-    pub fn lines(&self) -> Vec<String> {
+    pub fn status_lines(&self) -> Vec<String> {
         let Self {
             versions,
             percent,
@@ -202,7 +204,7 @@ impl CanaryOut {
         let state = self.state.as_str();
 
         let is_unserved = *runners > 0 && *runners_with_it == 0;
-        let share = if self.state == State::Promoted && is_unserved {
+        let share = if self.state == CanaryState::Promoted && is_unserved {
             "but no runner serves it now".to_owned()
         } else if self.steps <= 1 {
             format!("{percent} % of the jobs")
@@ -225,7 +227,7 @@ impl CanaryOut {
 
     /// How the candidate compares as a shadow, once it was compared.
     pub fn shadow_line(&self) -> Option<String> {
-        let Shadow {
+        let ShadowRunStats {
             compared,
             different,
             left_out,
@@ -247,32 +249,37 @@ impl CanaryOut {
     }
 
     /// Jobs that a shadow did differently, a line each.
-    pub fn examples(&self) -> Vec<String> {
+    pub fn shadow_difference_lines(&self) -> Vec<String> {
         let examples = self.shadow.iter().flat_map(|shadow| &shadow.examples);
         examples
             .map(|example| format!("  {}: {}", example.job, example.difference))
             .collect()
     }
 
-    fn new(kind: &Name, canary: &Canary, minutes: &[KindMinute], live: &[LiveRunner]) -> Self {
+    fn new(
+        kind: &Name,
+        canary: &Canary,
+        minutes: &[KindMinuteCounts],
+        live: &[LiveRunner],
+    ) -> Self {
         let Canary {
             kinds, versions, ..
         } = canary;
-        let Versions {
+        let CanaryVersions {
             stable,
             candidate,
             stable_manifest,
             ..
         } = versions.clone();
 
-        let sides = canary.sides(minutes);
+        let sides = canary.step_totals(minutes);
         let version_counts = |side: usize, version: &String| {
-            let (failed, runs) = sides.against(Ground::Failed)[side];
-            let (snoozed, _) = sides.against(Ground::Snoozed)[side];
-            let (unfinished, _) = sides.against(Ground::Unfinished)[side];
-            let (slow, _) = sides.against(Ground::Slow)[side];
-            let (fat, _) = sides.against(Ground::Fat)[side];
-            RunsOut {
+            let (failed, runs) = sides.bad_and_total_runs(CanaryCriterion::Failed)[side];
+            let (snoozed, _) = sides.bad_and_total_runs(CanaryCriterion::Snoozed)[side];
+            let (unfinished, _) = sides.bad_and_total_runs(CanaryCriterion::Unfinished)[side];
+            let (slow, _) = sides.bad_and_total_runs(CanaryCriterion::Slow)[side];
+            let (fat, _) = sides.bad_and_total_runs(CanaryCriterion::HighMemory)[side];
+            CanaryVersionCountsOut {
                 version: version.clone(),
                 is_candidate: side == CANDIDATE,
                 runs,
@@ -286,20 +293,20 @@ impl CanaryOut {
 
         let module_runners = || {
             live.iter()
-                .filter(|runner| canary.is_of(&runner.info.kinds))
+                .filter(|runner| canary.has_any_kind(&runner.info.kinds))
         };
         let has_candidate = |runner: &&LiveRunner| {
             let serves_candidate = runner
-                .serving(kinds)
+                .stable_version(kinds)
                 .is_some_and(|serving| versions.is_candidate(&serving.version));
             match canary.state {
                 // A runner of 0.2 serves a promoted version as its candidate.
-                State::Promoted if runner.report.is_some() => serves_candidate,
+                CanaryState::Promoted if runner.report.is_some() => serves_candidate,
                 _ => runner.has_trial(kinds, versions),
             }
         };
 
-        let event = |event: &hourhand_handlers::canary::Event| EventOut {
+        let event = |event: &hourhand_handlers::canary::CanaryEvent| CanaryEventOut {
             at: rfc3339(event.at_ms),
             at_ms: event.at_ms,
             event: event.what.as_str(),
@@ -317,7 +324,7 @@ impl CanaryOut {
             runners_with_it: module_runners().filter(has_candidate).count(),
             runners: module_runners().count(),
             events: canary.events.iter().map(event).collect(),
-            shadow: (canary.shadow != Shadow::default()).then(|| canary.shadow.clone()),
+            shadow: (canary.shadow != ShadowRunStats::default()).then(|| canary.shadow.clone()),
             kind: kind.clone(),
             module: canary.module.clone(),
             kinds: kinds.clone(),
@@ -325,8 +332,8 @@ impl CanaryOut {
             candidate_manifest: versions.own_manifest().map(str::to_owned),
             stable_manifest,
             state: canary.state,
-            mark: mark_of(canary),
-            can_withdraw: can_withdraw(live, kinds, canary),
+            mark: state_mark(canary),
+            can_withdraw: can_undo_promotion(live, kinds, canary),
             since_ms: canary.since_ms,
             percent: canary.percent(),
             step: canary.step + 1,

@@ -2,42 +2,44 @@
 
 use std::collections::BTreeMap;
 
-use hourhand_fleet::liveness::FRESH_MS;
-use hourhand_fleet::release_event::note_switch;
+use hourhand_fleet::liveness::LIVENESS_TIMEOUT_MS;
+use hourhand_fleet::release_event::record_release_switch;
 use hourhand_fleet::report::{self, ReleaseReport};
-use hourhand_handlers::canary::{Canary, Ramp};
-use hourhand_handlers::release::{FileHash, Release, Sets, What, files};
-use hourhand_store::{Counted, Store};
+use hourhand_handlers::canary::{Canary, CanaryRamp};
+use hourhand_handlers::release::{FileHash, HandlerSetsById, Release, ReleaseAction, files};
+use hourhand_store::{QueueSelection, Store};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::{Record, renew, slot, update, verify, warnings};
-use crate::json::deploy_bodies::Advance;
+use super::{
+    VersionedReleasesRecord, own_pending_change, renew_lease, update_record, verify, warnings,
+};
+use crate::json::deploy_bodies::AdvanceDeployRequest;
 use crate::operate::exit::ActionError;
 
-const UNCHECKED: &str =
+const UNCHECKED_WARNING: &str =
     "this version of Hourhand checks no statements or grants before a switch: upgrade it";
 
 /// How far a deploy has come.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[schemars(rename = "DeployProgress")]
-pub struct Progress {
+pub struct DeployProgress {
     /// At `uploading`, upload the missing files. At `no_runner`, advance with `checked`. At `failed`, end the deploy.
     /// At `ready`, advance without `hold`, or end the deploy. Otherwise, advance again until `done`.
-    pub stage: Stage,
+    pub stage: DeployStage,
     /// The number of the release, once it has become current.
     pub release: Option<u64>,
     /// The files to upload.
-    pub missing: Vec<MissingFile>,
+    pub missing: Vec<MissingDeployFile>,
     /// The live runners that take their handlers from the store.
-    pub runners: Vec<RunnerProgress>,
+    pub runners: Vec<RunnerDeployProgress>,
     /// What may not work as intended, beside the `notes` of the runners. Only at `ready`, and from the step that switches.
     #[serde(default)]
     pub warnings: Vec<String>,
 }
 
-impl Progress {
-    fn new(stage: Stage, runners: Vec<RunnerProgress>) -> Self {
+impl DeployProgress {
+    fn new(stage: DeployStage, runners: Vec<RunnerDeployProgress>) -> Self {
         Self {
             stage,
             release: None,
@@ -52,7 +54,7 @@ impl Progress {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 #[schemars(inline)]
-pub enum Stage {
+pub enum DeployStage {
     /// Files are being removed or checked. Advance again at once.
     Verifying,
     /// Put the missing files, and advance again. A file that arrives damaged is missing again.
@@ -74,7 +76,7 @@ pub enum Stage {
 /// A file that the store lacks.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[schemars(inline)]
-pub struct MissingFile {
+pub struct MissingDeployFile {
     /// Its name, for people.
     pub name: String,
     pub hash: FileHash,
@@ -84,9 +86,9 @@ pub struct MissingFile {
 /// How far one runner is.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[schemars(inline)]
-pub struct RunnerProgress {
+pub struct RunnerDeployProgress {
     pub name: String,
-    pub state: RunnerState,
+    pub state: RunnerDeployState,
     /// Whether it serves all of the release. After a rollback, a runner that is `serving` may not.
     pub whole: bool,
     /// Why it has failed.
@@ -99,7 +101,7 @@ pub struct RunnerProgress {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 #[schemars(inline)]
-pub enum RunnerState {
+pub enum RunnerDeployState {
     Loading,
     Ready,
     Failed,
@@ -113,8 +115,8 @@ pub enum RunnerState {
 pub async fn advance(
     store: &dyn Store,
     id: u64,
-    request: &Advance,
-) -> Result<Progress, ActionError> {
+    request: &AdvanceDeployRequest,
+) -> Result<DeployProgress, ActionError> {
     let mut percents = request.canaries.values();
     if let Some(percent) = percents.find(|percent| !(1..=100).contains(*percent)) {
         return Err(ActionError::usage(format!(
@@ -122,55 +124,59 @@ pub async fn advance(
         )));
     }
 
-    let releases = Record::read(store).await?.canaries.releases;
+    let releases = VersionedReleasesRecord::read(store)
+        .await?
+        .canaries
+        .releases;
     if let Some(own) = releases.list.iter().find(|release| release.id == id)
         && let Some(current) = releases.current()
     {
-        return after_switch(store, own, current).await;
+        return progress_after_switch(store, own, current).await;
     }
 
-    let mut releases = renew(store, id, |_| ()).await?;
-    let pending = slot(&mut releases, id)?.clone();
-    let mut reports = reports(store, Some(pending.since_ms)).await?;
+    let mut releases = renew_lease(store, id, |_| ()).await?;
+    let pending = own_pending_change(&mut releases, id)?.clone();
+    let mut reports = read_release_reports(store, Some(pending.since_ms)).await?;
     let progress_of =
-        |reported: &RunnerReleaseStatus| runner(reported, &pending.release.what, id, None);
+        |reported: &RunnerReleaseStatus| runner_progress(reported, &pending.release.what, id, None);
 
     // Each unpin may be one of several that a runner needs before it can load any release.
-    if matches!(pending.release.what, What::Unpin(_)) {
+    if matches!(pending.release.what, ReleaseAction::Unpin(_)) {
         let current = releases.current().map(|current| current.number);
         reports.retain(|reported| {
-            reported.report.serves == current || progress_of(reported).state != RunnerState::Failed
+            reported.report.serves == current
+                || progress_of(reported).state != RunnerDeployState::Failed
         });
     }
     let runners = Vec::from_iter(reports.iter().map(progress_of));
 
     if !pending.loading {
-        let missing = verify::step(store, &releases, &pending).await?;
+        let missing = verify::check_next_files(store, &releases, &pending).await?;
         let stage = if missing.is_empty() {
-            Stage::Verifying
+            DeployStage::Verifying
         } else {
-            Stage::Uploading
+            DeployStage::Uploading
         };
-        return Ok(Progress {
+        return Ok(DeployProgress {
             missing,
-            ..Progress::new(stage, runners)
+            ..DeployProgress::new(stage, runners)
         });
     }
 
-    let stage = match stage_of(&runners, RunnerState::Ready, Stage::Loading) {
-        Stage::Done if runners.is_empty() && !request.checked => Stage::NoRunner,
+    let stage = match overall_stage(&runners, RunnerDeployState::Ready, DeployStage::Loading) {
+        DeployStage::Done if runners.is_empty() && !request.checked => DeployStage::NoRunner,
         stage => stage,
     };
-    if stage != Stage::Done {
-        return Ok(Progress::new(stage, runners));
+    if stage != DeployStage::Done {
+        return Ok(DeployProgress::new(stage, runners));
     }
 
     let sets = files::read_sets(store, &Vec::from_iter(releases.all())).await?;
-    let warnings = warnings::of(store, &releases, &pending.release, &sets).await?;
+    let warnings = warnings::for_deploy(store, &releases, &pending.release, &sets).await?;
     if request.hold || pending.dry_run {
-        return Ok(Progress {
+        return Ok(DeployProgress {
             warnings,
-            ..Progress::new(Stage::Ready, runners)
+            ..DeployProgress::new(DeployStage::Ready, runners)
         });
     }
 
@@ -189,11 +195,11 @@ pub async fn advance(
     )
     .await?;
 
-    let stage = stage_of(&runners, RunnerState::Serving, Stage::Switched);
-    Ok(Progress {
+    let stage = overall_stage(&runners, RunnerDeployState::Serving, DeployStage::Switched);
+    Ok(DeployProgress {
         release: Some(number),
         warnings,
-        ..Progress::new(stage, runners)
+        ..DeployProgress::new(stage, runners)
     })
 }
 
@@ -202,11 +208,11 @@ pub async fn advance(
 async fn make_current(
     store: &dyn Store,
     pending: &Release,
-    sets: &Sets,
+    sets: &HandlerSetsById,
     highest_served_number: u64,
-    request: &Advance,
+    request: &AdvanceDeployRequest,
 ) -> Result<u64, ActionError> {
-    let (previous, current) = update(store, |record| {
+    let (previous, current) = update_record(store, |record| {
         let previous = record.canaries.releases.current().cloned();
 
         // A repeat of this step may have switched already.
@@ -214,10 +220,10 @@ async fn make_current(
             .as_ref()
             .is_none_or(|previous| previous.id != pending.id)
         {
-            slot(&mut record.canaries.releases, pending.id)?;
+            own_pending_change(&mut record.canaries.releases, pending.id)?;
             record
                 .canaries
-                .switch(sets, record.now_ms, highest_served_number)?;
+                .switch_to_pending(sets, record.now_ms, highest_served_number)?;
             start_canaries(record, pending, &request.canaries);
         }
 
@@ -226,13 +232,17 @@ async fn make_current(
     })
     .await?;
 
-    note_switch(store, previous.as_ref(), Some(&current), Some(&current.by)).await;
+    record_release_switch(store, previous.as_ref(), Some(&current), Some(&current.by)).await;
     Ok(current.number)
 }
 
-fn start_canaries(record: &mut Record, release: &Release, percents: &BTreeMap<String, u8>) {
+fn start_canaries(
+    record: &mut VersionedReleasesRecord,
+    release: &Release,
+    percents: &BTreeMap<String, u8>,
+) {
     for (name, candidate) in &release.candidates {
-        let Some(ramp) = percents.get(name).copied().map(Ramp::fixed) else {
+        let Some(ramp) = percents.get(name).copied().map(CanaryRamp::fixed) else {
             continue;
         };
 
@@ -244,27 +254,27 @@ fn start_canaries(record: &mut Record, release: &Release, percents: &BTreeMap<St
         );
         record.canaries.begin(
             &candidate.kinds,
-            canary.of_module(Some(name.clone())),
+            canary.with_module(Some(name.clone())),
             &release.by,
         );
     }
 }
 
-async fn after_switch(
+async fn progress_after_switch(
     store: &dyn Store,
     own: &Release,
     current: &Release,
-) -> Result<Progress, ActionError> {
-    let runners: Vec<_> = reports(store, None)
+) -> Result<DeployProgress, ActionError> {
+    let runners: Vec<_> = read_release_reports(store, None)
         .await?
         .iter()
-        .map(|reported| runner(reported, &own.what, current.id, Some(current.number)))
+        .map(|reported| runner_progress(reported, &own.what, current.id, Some(current.number)))
         .collect();
 
-    let stage = stage_of(&runners, RunnerState::Serving, Stage::Switched);
-    Ok(Progress {
+    let stage = overall_stage(&runners, RunnerDeployState::Serving, DeployStage::Switched);
+    Ok(DeployProgress {
         release: Some(own.number),
-        ..Progress::new(stage, runners)
+        ..DeployProgress::new(stage, runners)
     })
 }
 
@@ -277,21 +287,22 @@ struct RunnerReleaseStatus {
 
 /// The reports of the live runners that take their handlers from the store. Silence before `since_ms` doesn't count
 /// against a runner, because the store may have been unavailable.
-async fn reports(
+async fn read_release_reports(
     store: &dyn Store,
     since_ms: Option<u64>,
 ) -> Result<Vec<RunnerReleaseStatus>, ActionError> {
-    let now_ms = store.counts_of(Counted::None).await?.now_ms;
+    let now_ms = store.counts_of(QueueSelection::None).await?.now_ms;
     let mut registered = store.registered().await?;
 
-    let is_in_grace_period = since_ms.is_some_and(|since_ms| now_ms.abs_diff(since_ms) < FRESH_MS);
+    let is_in_grace_period =
+        since_ms.is_some_and(|since_ms| now_ms.abs_diff(since_ms) < LIVENESS_TIMEOUT_MS);
     if is_in_grace_period {
         for session in &mut registered.sessions {
             session.beat_ms = now_ms;
         }
     }
 
-    let live = report::live(&registered.sessions, &registered.reports, now_ms);
+    let live = report::live_runners(&registered.sessions, &registered.reports, now_ms);
     let statuses = live.into_iter().filter_map(|runner| {
         let report = runner.report?;
         Some(RunnerReleaseStatus {
@@ -305,12 +316,12 @@ async fn reports(
 
 /// How far a runner is with the release that has this `id`, and this `number` once it is current.
 /// A runner's existing failure stops a deploy, but not a return to an earlier version.
-fn runner(
+fn runner_progress(
     status: &RunnerReleaseStatus,
-    change: &What,
+    change: &ReleaseAction,
     id: u64,
     number: Option<u64>,
-) -> RunnerProgress {
+) -> RunnerDeployProgress {
     let report = &status.report;
     let next = report
         .next
@@ -324,11 +335,15 @@ fn runner(
 
     let mut notes = status.notes.clone();
     let (state, reason) = match next.map(|(_, progress)| progress) {
-        Some(report::Progress::Part(_)) if goes_back => (RunnerState::Ready, None),
-        Some(report::Progress::Failed(_)) if goes_back && serves_none && !has_switched => {
-            (RunnerState::Ready, None)
+        Some(report::ReleaseLoadProgress::Part(_)) if goes_back => (RunnerDeployState::Ready, None),
+        Some(report::ReleaseLoadProgress::Failed(_))
+            if goes_back && serves_none && !has_switched =>
+        {
+            (RunnerDeployState::Ready, None)
         }
-        Some(report::Progress::Failed(error)) if goes_back && (serves_none || serves_part) => {
+        Some(report::ReleaseLoadProgress::Failed(error))
+            if goes_back && (serves_none || serves_part) =>
+        {
             let how_much = if serves_none {
                 "nothing"
             } else {
@@ -336,26 +351,26 @@ fn runner(
             };
             notes.push(format!("it serves {how_much} of the release: {error}"));
             notes.push("schedules may stay as they were until a runner serves the whole release: see `hourhand cron list`".into());
-            (RunnerState::Serving, None)
+            (RunnerDeployState::Serving, None)
         }
-        Some(report::Progress::Failed(error) | report::Progress::Part(error)) => {
-            (RunnerState::Failed, Some(error.clone()))
-        }
-        _ if serves_all => (RunnerState::Serving, None),
-        Some(report::Progress::Ready) => (RunnerState::Ready, None),
-        Some(report::Progress::Loading) | None => (RunnerState::Loading, None),
+        Some(
+            report::ReleaseLoadProgress::Failed(error) | report::ReleaseLoadProgress::Part(error),
+        ) => (RunnerDeployState::Failed, Some(error.clone())),
+        _ if serves_all => (RunnerDeployState::Serving, None),
+        Some(report::ReleaseLoadProgress::Ready) => (RunnerDeployState::Ready, None),
+        Some(report::ReleaseLoadProgress::Loading) | None => (RunnerDeployState::Loading, None),
     };
 
     let notes = match state {
-        RunnerState::Serving => notes,
-        RunnerState::Ready if !goes_back && !has_switched => report
+        RunnerDeployState::Serving => notes,
+        RunnerDeployState::Ready if !goes_back && !has_switched => report
             .warnings
             .clone()
-            .unwrap_or_else(|| vec![UNCHECKED.to_owned()]),
+            .unwrap_or_else(|| vec![UNCHECKED_WARNING.to_owned()]),
         _ => Vec::new(),
     };
 
-    RunnerProgress {
+    RunnerDeployProgress {
         name: status.name.clone(),
         state,
         whole: serves_all,
@@ -364,12 +379,19 @@ fn runner(
     }
 }
 
-fn stage_of(runners: &[RunnerProgress], goal: RunnerState, meanwhile: Stage) -> Stage {
+fn overall_stage(
+    runners: &[RunnerDeployProgress],
+    goal: RunnerDeployState,
+    meanwhile: DeployStage,
+) -> DeployStage {
     let mut states = runners.iter().map(|runner| runner.state);
-    if states.clone().any(|state| state == RunnerState::Failed) {
-        Stage::Failed
+    if states
+        .clone()
+        .any(|state| state == RunnerDeployState::Failed)
+    {
+        DeployStage::Failed
     } else if states.all(|state| state == goal) {
-        Stage::Done
+        DeployStage::Done
     } else {
         meanwhile
     }

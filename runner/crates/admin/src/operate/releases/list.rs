@@ -2,9 +2,10 @@
 
 use hourhand_core::names::Name;
 use hourhand_fleet::runners;
-use hourhand_handlers::canary::Canaries;
+use hourhand_handlers::canary::CanariesRecord;
 use hourhand_handlers::release::{
-    Change, Changes, Module, PublicKey, Release, Sets, What, bytes_of, check_signature, files,
+    HandlerSetsById, ModuleIndexEntry, PublicKey, Release, ReleaseAction, ReleaseChangeRequest,
+    ReleaseDiff, check_signature, files, total_bytes,
 };
 use hourhand_store::Store;
 use hourhand_util::schema;
@@ -12,19 +13,19 @@ use hourhand_util::units::rfc3339;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::{Holder, Record};
+use super::{DeployInProgress, VersionedReleasesRecord};
 use crate::operate::exit::ActionError;
 
 /// All releases, the current one first.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[schemars(rename = "Releases")]
-pub struct Listing {
+pub struct ReleaseListOut {
     #[serde(rename = "items")]
     pub releases: Vec<ReleaseOut>,
     /// Always `null`, because the list is complete.
     pub cursor: Option<String>,
     /// The deploy or rollback in progress.
-    pub pending: Option<Holder>,
+    pub pending: Option<DeployInProgress>,
     /// The number of the release that a rollback goes to; `null` if there is none, or it is `refused`.
     pub rollback_to: Option<u64>,
     /// The size of the files of all releases, each counted once.
@@ -37,7 +38,7 @@ pub struct Listing {
 pub struct ReleaseOut {
     pub number: u64,
     /// The time of the switch to this release.
-    #[schemars(with = "schema::Time")]
+    #[schemars(with = "schema::TimestampSchema")]
     pub at: String,
     /// `cli:USER@HOST`, `http:TOKEN`, or `canary` for the promotion of a single canary.
     pub by: String,
@@ -55,16 +56,16 @@ pub struct ReleaseOut {
     /// Whether a rollback has left or skipped this release.
     pub left: bool,
     /// Relative to the previous release in the list. Empty if all earlier releases were dropped.
-    pub changes: Changes,
-    pub modules: Vec<ModuleOut>,
+    pub changes: ReleaseDiff,
+    pub modules: Vec<ReleaseModuleOut>,
 }
 
 /// A module of a release.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[schemars(inline)]
-pub struct ModuleOut {
+pub struct ReleaseModuleOut {
     pub name: String,
-    #[schemars(with = "Vec<schema::Name>")]
+    #[schemars(with = "Vec<schema::NameSchema>")]
     pub kinds: Vec<Name>,
     /// `MODULE+MANIFEST` in short hashes.
     pub version: String,
@@ -79,8 +80,10 @@ pub struct ModuleOut {
 ///
 /// # Errors
 /// When the store is unavailable, or this version can't read them.
-pub async fn read(store: &dyn Store) -> Result<(Canaries, Sets), ActionError> {
-    let canaries = Canaries::read(&store.canaries().await?.record)?;
+pub async fn read_record_and_sets(
+    store: &dyn Store,
+) -> Result<(CanariesRecord, HandlerSetsById), ActionError> {
+    let canaries = CanariesRecord::parse(&store.canaries().await?.record)?;
     let sets = files::read_sets(store, &Vec::from_iter(canaries.releases.all())).await?;
     Ok((canaries, sets))
 }
@@ -88,18 +91,18 @@ pub async fn read(store: &dyn Store) -> Result<(Canaries, Sets), ActionError> {
 /// All releases as they are now.
 ///
 /// # Errors
-/// As [`read`].
-pub async fn all(store: &dyn Store) -> Result<Listing, ActionError> {
-    let Record {
+/// As [`read_record_and_sets`].
+pub async fn list_releases(store: &dyn Store) -> Result<ReleaseListOut, ActionError> {
+    let VersionedReleasesRecord {
         mut canaries,
         now_ms,
         ..
-    } = Record::read(store).await?;
+    } = VersionedReleasesRecord::read(store).await?;
     let pending = canaries
         .releases
         .pending
         .take()
-        .and_then(|pending| Holder::of(&pending, now_ms));
+        .and_then(|pending| DeployInProgress::from_pending(&pending, now_ms));
 
     let releases = &canaries.releases;
     let list = &releases.list;
@@ -111,9 +114,10 @@ pub async fn all(store: &dyn Store) -> Result<Listing, ActionError> {
         ReleaseOut::new(release, previous, &sets, &canaries, &keys)
     });
 
-    let planned_rollback = releases.plan(&Change::Rollback { to: None }, 0, "", &sets);
+    let planned_rollback =
+        releases.plan_release(&ReleaseChangeRequest::Rollback { to: None }, 0, "", &sets);
     let rollback_to = if let Ok(planned) = planned_rollback
-        && let What::Rollback(number) = planned.what
+        && let ReleaseAction::Rollback(number) = planned.what
         && !is_refused(&planned, &keys)
     {
         Some(number)
@@ -121,18 +125,18 @@ pub async fn all(store: &dyn Store) -> Result<Listing, ActionError> {
         None
     };
 
-    Ok(Listing {
+    Ok(ReleaseListOut {
         releases: newest_first.collect(),
         cursor: None,
         pending,
         rollback_to,
-        bytes: bytes_of(&releases.files(&sets)),
+        bytes: total_bytes(&releases.files(&sets)),
     })
 }
 
 /// The `deploy_keys` of each live runner that takes its handlers from the store.
 async fn read_deploy_keys(store: &dyn Store) -> Result<Vec<Vec<PublicKey>>, ActionError> {
-    let live = runners::live(store).await?;
+    let live = runners::read_live(store).await?;
     let mut keys: Vec<Vec<PublicKey>> = live
         .into_iter()
         .filter_map(|runner| runner.report?.release)
@@ -156,18 +160,18 @@ impl ReleaseOut {
     fn new(
         release: &Release,
         previous: Option<&Release>,
-        sets: &Sets,
-        canaries: &Canaries,
+        sets: &HandlerSetsById,
+        canaries: &CanariesRecord,
         keys: &[Vec<PublicKey>],
     ) -> Self {
-        let module_out = |(name, module): (String, Module)| {
+        let module_out = |(name, module): (String, ModuleIndexEntry)| {
             let candidate = release.candidates.get(&name);
-            let canary =
-                candidate.and_then(|candidate| canaries.of(&candidate.kinds, &candidate.versions));
+            let canary = candidate
+                .and_then(|candidate| canaries.find(&candidate.kinds, &candidate.versions));
             let candidate_module =
                 candidate.and_then(|candidate| candidate.place.module(&name, sets));
 
-            ModuleOut {
+            ReleaseModuleOut {
                 version: module.version().full_name(),
                 kinds: module.kinds,
                 pinned: release.pins.contains_key(&name),
@@ -180,9 +184,9 @@ impl ReleaseOut {
 
         let was_previous_dropped = previous.is_none() && release.number != 1;
         let changes = if was_previous_dropped {
-            Changes::default()
+            ReleaseDiff::default()
         } else {
-            Changes::between(previous, release, sets)
+            ReleaseDiff::between(previous, release, sets)
         };
 
         Self {

@@ -4,18 +4,19 @@ use std::time::Duration;
 
 use hourhand_config::DeploySettings;
 use hourhand_core::clock::monotonic;
-use hourhand_handlers::release::Change;
+use hourhand_handlers::release::ReleaseChangeRequest;
 use hourhand_store::Store;
 
 use super::{
-    Begin, Begun, Holder, Record, RunnerProgress, RunnerState, Stage, advance, begin, give_up,
+    BeginDeployRequest, BeginDeployResponse, DeployInProgress, DeployStage, RunnerDeployProgress,
+    RunnerDeployState, VersionedReleasesRecord, abandon, advance, begin,
 };
-use crate::json::deploy_bodies::Advance;
+use crate::json::deploy_bodies::AdvanceDeployRequest;
 use crate::operate::exit::ActionError;
 
 /// Shorter than the timeout of an HTTP request.
-const WITHIN: Duration = Duration::from_secs(20);
-const PAUSE: Duration = Duration::from_millis(100);
+const SWITCH_TIMEOUT: Duration = Duration::from_secs(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Does what `deploy rollback` does, if the release `from` is still the current one. Returns a line about each runner
 /// that doesn't serve the result yet, or not fully.
@@ -29,24 +30,29 @@ pub async fn roll_back(
     settings: &DeploySettings,
 ) -> Result<Vec<String>, ActionError> {
     // A request from an outdated page must not end a deploy.
-    check_current(store, from).await?;
+    ensure_still_current(store, from).await?;
 
-    let request = Begin::new(Change::Rollback { to: None })?;
-    if let Begun::Busy(Holder { what, by, .. }) = begin(store, &request, by, settings).await? {
+    let request = BeginDeployRequest::new(ReleaseChangeRequest::Rollback { to: None })?;
+    if let BeginDeployResponse::Busy(DeployInProgress { what, by, .. }) =
+        begin(store, &request, by, settings).await?
+    {
         return Err(ActionError::conflict(format!(
             "the {what} by {by} is under way: nothing was done"
         )));
     }
 
-    let switched = switch(store, request.id, from).await;
+    let switched = advance_until_switched(store, request.id, from).await;
     if switched.is_err() {
-        give_up(store, request.id).await?;
+        abandon(store, request.id).await?;
     }
     switched
 }
 
-async fn check_current(store: &dyn Store, from: u64) -> Result<(), ActionError> {
-    let releases = Record::read(store).await?.canaries.releases;
+async fn ensure_still_current(store: &dyn Store, from: u64) -> Result<(), ActionError> {
+    let releases = VersionedReleasesRecord::read(store)
+        .await?
+        .canaries
+        .releases;
     let current_number = releases.current().map(|current| current.number);
     if current_number != Some(from) {
         return Err(ActionError::conflict(format!(
@@ -56,21 +62,25 @@ async fn check_current(store: &dyn Store, from: u64) -> Result<(), ActionError> 
     Ok(())
 }
 
-async fn switch(store: &dyn Store, id: u64, from: u64) -> Result<Vec<String>, ActionError> {
+async fn advance_until_switched(
+    store: &dyn Store,
+    id: u64,
+    from: u64,
+) -> Result<Vec<String>, ActionError> {
     // A release that comes after this check makes the switch fail.
-    check_current(store, from).await?;
+    ensure_still_current(store, from).await?;
 
-    let deadline = monotonic() + WITHIN;
+    let deadline = monotonic() + SWITCH_TIMEOUT;
     let progress = loop {
-        let progress = advance(store, id, &Advance::default()).await?;
+        let progress = advance(store, id, &AdvanceDeployRequest::default()).await?;
         let cannot_advance = matches!(
             progress.stage,
-            Stage::Done | Stage::Failed | Stage::Uploading
+            DeployStage::Done | DeployStage::Failed | DeployStage::Uploading
         );
         if cannot_advance || monotonic() >= deadline {
             break progress;
         }
-        tokio::time::sleep(PAUSE).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     };
 
     let mut lines = describe_runner_problems(&progress.runners);
@@ -87,14 +97,14 @@ async fn switch(store: &dyn Store, id: u64, from: u64) -> Result<Vec<String>, Ac
     )))
 }
 
-fn describe_runner_problems(runners: &[RunnerProgress]) -> Vec<String> {
+fn describe_runner_problems(runners: &[RunnerDeployProgress]) -> Vec<String> {
     let mut lines = Vec::new();
     for runner in runners {
         let mut add_line = |text: &str| lines.push(format!("{}: {text}", runner.name));
 
         if let Some(reason) = &runner.reason {
             add_line(reason);
-        } else if runner.state == RunnerState::Loading {
+        } else if runner.state == RunnerDeployState::Loading {
             add_line("it is still loading");
         }
         for note in &runner.notes {

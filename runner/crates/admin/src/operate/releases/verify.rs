@@ -5,32 +5,34 @@ use std::time::Duration;
 
 use hourhand_core::clock::monotonic;
 use hourhand_fleet::runners;
-use hourhand_handlers::release::{Change, File, Pending, Releases, Sets, files};
+use hourhand_handlers::release::{
+    FileHashAndSize, HandlerSetsById, PendingRelease, ReleaseChangeRequest, ReleaseHistory, files,
+};
 use hourhand_store::Store;
 
-use super::{MissingFile, Record, renew, slot};
+use super::{MissingDeployFile, VersionedReleasesRecord, own_pending_change, renew_lease};
 use crate::operate::exit::ActionError;
 
 /// A step begins no further file after this time.
-const STEP: Duration = Duration::from_secs(1);
+const STEP_TIME_BUDGET: Duration = Duration::from_secs(1);
 const RESTORE_POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// How long live runners get to restore a file from their copies.
-pub const RESTORED_WITHIN: Duration = Duration::from_secs(8);
+pub const RESTORE_TIMEOUT: Duration = Duration::from_secs(8);
 
 /// Lets the live runners restore the indexes that a change may need and `sets` lacks. Returns whether it has waited for them.
-pub(super) async fn ask_for_sets(
+pub(super) async fn restore_lost_sets(
     store: &dyn Store,
-    releases: &Releases,
-    change: &Change,
-    sets: &Sets,
+    releases: &ReleaseHistory,
+    change: &ReleaseChangeRequest,
+    sets: &HandlerSetsById,
 ) -> Result<bool, ActionError> {
     let needed_release_count = match change {
-        Change::Unpin { .. } => 0,
-        Change::Deploy { .. }
-        | Change::Candidate { .. }
-        | Change::Promote {}
-        | Change::Abort {} => 1,
+        ReleaseChangeRequest::Unpin { .. } => 0,
+        ReleaseChangeRequest::Deploy { .. }
+        | ReleaseChangeRequest::Candidate { .. }
+        | ReleaseChangeRequest::Promote {}
+        | ReleaseChangeRequest::Abort {} => 1,
         _ => releases.list.len(),
     };
     let needed_releases = releases.list.iter().rev().take(needed_release_count);
@@ -42,24 +44,27 @@ pub(super) async fn ask_for_sets(
         return Ok(false);
     }
 
-    let live = runners::live(store).await?;
+    let live = runners::read_live(store).await?;
     if !live.iter().any(|runner| runner.has_releases()) {
         return Ok(false);
     }
 
     // After each write of the record, runners restore the files that are not listed as whole.
-    for (hash, listed) in files::catalog(store).await? {
+    for (hash, listed) in files::read_catalog(store).await? {
         if lost_sets.contains(&&hash) {
-            let file = File {
+            let file = FileHashAndSize {
                 hash,
                 bytes: listed.bytes,
             };
-            files::list(store, &[&file], false).await?;
+            files::write_catalog_entries(store, &[&file], false).await?;
         }
     }
-    Record::read(store).await?.write(store).await?;
+    VersionedReleasesRecord::read(store)
+        .await?
+        .write(store)
+        .await?;
 
-    let deadline = monotonic() + RESTORED_WITHIN;
+    let deadline = monotonic() + RESTORE_TIMEOUT;
     for set in lost_sets {
         while monotonic() < deadline && files::read_index(store, set).await?.is_none() {
             tokio::time::sleep(RESTORE_POLL_INTERVAL).await;
@@ -68,13 +73,13 @@ pub(super) async fn ask_for_sets(
     Ok(true)
 }
 
-/// Removes unused files and verifies the needed ones for about [`STEP`], and saves its progress in
+/// Removes unused files and verifies the needed ones for about [`STEP_TIME_BUDGET`], and saves its progress in
 /// the pending change. Returns the files to upload.
-pub(super) async fn step(
+pub(super) async fn check_next_files(
     store: &dyn Store,
-    releases: &Releases,
-    pending: &Pending,
-) -> Result<Vec<MissingFile>, ActionError> {
+    releases: &ReleaseHistory,
+    pending: &PendingRelease,
+) -> Result<Vec<MissingDeployFile>, ActionError> {
     let id = pending.release.id;
     let sets = files::read_sets(store, &Vec::from_iter(releases.all())).await?;
     let needed_sets = pending.release.sets();
@@ -86,8 +91,8 @@ pub(super) async fn step(
     }
 
     let used = releases.files(&sets);
-    let mut catalog = files::catalog(store).await?;
-    let deadline = monotonic() + STEP;
+    let mut catalog = files::read_catalog(store).await?;
+    let deadline = monotonic() + STEP_TIME_BUDGET;
 
     // Remove unused files, and partial uploads of the wrong size.
     for (hash, listed) in catalog.clone() {
@@ -104,8 +109,8 @@ pub(super) async fn step(
         };
 
         // A later holder of the slot may need this file.
-        renew(store, id, |_| ()).await?;
-        let file = File {
+        renew_lease(store, id, |_| ()).await?;
+        let file = FileHashAndSize {
             hash,
             bytes: listed.bytes,
         };
@@ -116,7 +121,7 @@ pub(super) async fn step(
     }
 
     let needed = Vec::from_iter(pending.release.files(&sets).into_values());
-    let is_whole = |file: &File| {
+    let is_whole = |file: &FileHashAndSize| {
         catalog
             .get(&file.hash)
             .is_some_and(|listed| listed.is_whole)
@@ -134,7 +139,7 @@ pub(super) async fn step(
             if files::read(store, file).await?.is_none() {
                 missing.push(named_file);
             } else if !is_whole(file) {
-                files::list(store, &[file], true).await?;
+                files::write_catalog_entries(store, &[file], true).await?;
             }
 
             if missing.is_empty() {
@@ -146,16 +151,16 @@ pub(super) async fn step(
         }
     }
 
-    renew(store, id, |pending| {
+    renew_lease(store, id, |pending| {
         pending.verified = verified_count;
         pending.loading = verified_count >= needed.len();
     })
     .await?;
 
     let missing_files = Vec::from_iter(missing.iter().map(|(_, file)| file));
-    files::list(store, &missing_files, false).await?;
+    files::write_catalog_entries(store, &missing_files, false).await?;
 
-    let to_upload = missing.into_iter().map(|(name, file)| MissingFile {
+    let to_upload = missing.into_iter().map(|(name, file)| MissingDeployFile {
         name: name.clone(),
         hash: file.hash.clone(),
         bytes: file.bytes,
@@ -165,11 +170,14 @@ pub(super) async fn step(
 
 /// Removes the uploaded files that no release uses. It needs no room in the store.
 pub(super) async fn remove_upload(store: &dyn Store, id: u64) -> Result<(), ActionError> {
-    let mut uploaded = files::catalog(store).await?;
-    let mut releases = Record::read(store).await?.canaries.releases;
+    let mut uploaded = files::read_catalog(store).await?;
+    let mut releases = VersionedReleasesRecord::read(store)
+        .await?
+        .canaries
+        .releases;
 
     // A step that is still on its way may switch to verified files.
-    if !slot(&mut releases, id)?.dry_run {
+    if !own_pending_change(&mut releases, id)?.dry_run {
         uploaded.retain(|_, listed| !listed.is_whole);
     }
 
@@ -180,10 +188,10 @@ pub(super) async fn remove_upload(store: &dyn Store, id: u64) -> Result<(), Acti
 
     for (hash, listed) in uploaded {
         // A later holder of the slot may need this file.
-        let mut record = Record::read(store).await?;
-        slot(&mut record.canaries.releases, id)?;
+        let mut record = VersionedReleasesRecord::read(store).await?;
+        own_pending_change(&mut record.canaries.releases, id)?;
 
-        let file = File {
+        let file = FileHashAndSize {
             hash,
             bytes: listed.bytes,
         };

@@ -3,46 +3,51 @@
 use hourhand_fleet::report::LiveRunner;
 use hourhand_fleet::runners;
 use hourhand_handlers::patterns::covers;
-use hourhand_handlers::release::{Changes, Release, Releases, Sets, What, files};
-use hourhand_handlers::schedule::{Origin, Record};
+use hourhand_handlers::release::{
+    HandlerSetsById, Release, ReleaseAction, ReleaseDiff, ReleaseHistory, files,
+};
+use hourhand_handlers::schedule::{ScheduleOrigin, ScheduleRecord};
 use hourhand_handlers::schedules_file;
 use hourhand_store::{Page, Store, StoreError};
 
 /// The warnings about a switch to `next`.
-pub(super) async fn of(
+pub(super) async fn for_deploy(
     store: &dyn Store,
-    releases: &Releases,
+    releases: &ReleaseHistory,
     next: &Release,
-    sets: &Sets,
+    sets: &HandlerSetsById,
 ) -> Result<Vec<String>, StoreError> {
-    if next.what != What::Deploy {
+    if next.what != ReleaseAction::Deploy {
         return Ok(Vec::new());
     }
 
-    let changes = Changes::between(releases.current(), next, sets);
-    let mut directory_runners = runners::live(store).await?;
+    let changes = ReleaseDiff::between(releases.current(), next, sets);
+    let mut directory_runners = runners::read_live(store).await?;
     directory_runners.retain(|runner| !runner.has_releases());
 
-    let mut warnings = unserved_schedules(store, next, sets, &directory_runners).await?;
-    warnings.extend(kept_schedules(store, &changes.schedules_removed, &directory_runners).await?);
+    let mut warnings = unserved_schedule_warnings(store, next, sets, &directory_runners).await?;
+    warnings.extend(
+        kept_schedule_warnings(store, &changes.schedules_removed, &directory_runners).await?,
+    );
     for module in &changes.changed {
-        warnings.extend(undone_promotion(module, releases, next, sets));
+        warnings.extend(undone_promotion_warning(module, releases, next, sets));
     }
     Ok(warnings)
 }
 
 /// A warning if the directory has a version of this module from before its promotion.
-fn undone_promotion(
+fn undone_promotion_warning(
     name: &str,
-    releases: &Releases,
+    releases: &ReleaseHistory,
     next: &Release,
-    sets: &Sets,
+    sets: &HandlerSetsById,
 ) -> Option<String> {
     if !releases.current()?.promoted.contains_key(name) {
         return None;
     }
 
-    let version = |release: &Release| Some(release.place(name).module(name, sets)?.version());
+    let version =
+        |release: &Release| Some(release.module_location(name).module(name, sets)?.version());
     let number = releases
         .list
         .iter()
@@ -54,10 +59,10 @@ fn undone_promotion(
 }
 
 /// Warns of schedules whose kind has no handler, neither in the release nor in a runner's directory.
-async fn unserved_schedules(
+async fn unserved_schedule_warnings(
     store: &dyn Store,
     next: &Release,
-    sets: &Sets,
+    sets: &HandlerSetsById,
     directory_runners: &[LiveRunner],
 ) -> Result<Vec<String>, StoreError> {
     let Some(file) = sets.get(&next.set).and_then(|set| set.schedules.as_ref()) else {
@@ -89,7 +94,7 @@ async fn unserved_schedules(
 }
 
 /// Warns of `removed` schedules that a runner's handlers directory still declares.
-async fn kept_schedules(
+async fn kept_schedule_warnings(
     store: &dyn Store,
     removed: &[String],
     directory_runners: &[LiveRunner],
@@ -107,8 +112,8 @@ async fn kept_schedules(
     let mut warnings = Vec::new();
     for stored in Page::all(|cursor| store.schedules(cursor)).await? {
         if removed.contains(&stored.name.to_string())
-            && let Ok(record) = Record::read(&stored)
-            && let Origin::Declared(declared) = record.origin
+            && let Ok(record) = ScheduleRecord::from_stored(&stored)
+            && let ScheduleOrigin::Declared(declared) = record.origin
             && let Some(declarer) = declared.upheld.iter().find(|by| has_directory(&by.runner))
         {
             warnings.push(format!(

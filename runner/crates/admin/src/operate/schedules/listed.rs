@@ -5,39 +5,39 @@ use std::collections::HashMap;
 use hourhand_core::names::Name;
 use hourhand_fleet::report::RejectedSchedule;
 use hourhand_fleet::runners;
-use hourhand_fleet::schedules::slot_jobs::follow;
-use hourhand_fleet::schedules::why;
-use hourhand_handlers::schedule::{Origin, Record, SCHEDULES_FILE};
-use hourhand_store::{Counted, Store, StoreError};
+use hourhand_fleet::schedules::error_reason;
+use hourhand_fleet::schedules::slot_jobs::refresh_record;
+use hourhand_handlers::schedule::{SCHEDULES_FILE, ScheduleOrigin, ScheduleRecord};
+use hourhand_store::{QueueSelection, Store, StoreError};
 
-use super::{Unreadable, unknown};
+use super::{UnreadableSchedules, no_such_schedule};
 use crate::json::schedule_out::BrokenSchedule;
 use crate::operate::exit::ActionError;
 
 /// Schedules in order of name, and the store's clock.
-pub struct Listed {
-    pub schedules: Vec<(Name, Record)>,
+pub struct ScheduleListing {
+    pub schedules: Vec<(Name, ScheduleRecord)>,
     pub broken: Vec<BrokenSchedule>,
     pub now_ms: u64,
 }
 
-impl Listed {
-    pub async fn all(store: &dyn Store) -> Result<Self, StoreError> {
-        let (schedules, unreadable, now_ms) = super::all(store).await?;
-        Self::of(store, schedules, unreadable, now_ms).await
+impl ScheduleListing {
+    pub async fn read_all(store: &dyn Store) -> Result<Self, StoreError> {
+        let (schedules, unreadable, now_ms) = super::read_all(store).await?;
+        Self::with_broken_schedules(store, schedules, unreadable, now_ms).await
     }
 
     /// Reads the schedule with this name, and the errors that concern it.
-    pub async fn named(store: &dyn Store, name: &Name) -> Result<Self, StoreError> {
-        let now_ms = store.counts_of(Counted::None).await?.now_ms;
+    pub async fn read_named(store: &dyn Store, name: &Name) -> Result<Self, StoreError> {
+        let now_ms = store.counts_of(QueueSelection::None).await?.now_ms;
         let mut schedules = Vec::new();
         let mut unreadable = Vec::new();
 
         for stored in store.schedules_named(std::slice::from_ref(name)).await? {
-            match Record::read(&stored) {
+            match ScheduleRecord::from_stored(&stored) {
                 Ok(record) if record.is_removed() => {}
                 Ok(record) => {
-                    let record = follow(store, name, record, now_ms).await?;
+                    let record = refresh_record(store, name, record, now_ms).await?;
                     schedules.push((stored.name, record));
                 }
                 Err(error) => unreadable.push((stored.name, error)),
@@ -45,24 +45,26 @@ impl Listed {
         }
 
         // A schedule without a record may be in a rejected file.
-        let may_be_in_file =
-            schedules.iter().all(|(_, record)| is_in_file(record)) && unreadable.is_empty();
-        let mut listed = Self::of(store, schedules, unreadable, now_ms).await?;
+        let may_be_in_file = schedules
+            .iter()
+            .all(|(_, record)| is_in_schedules_file(record))
+            && unreadable.is_empty();
+        let mut listed = Self::with_broken_schedules(store, schedules, unreadable, now_ms).await?;
         listed.broken.retain(|broken| {
             broken.name == name.as_str() || broken.name == SCHEDULES_FILE && may_be_in_file
         });
         Ok(listed)
     }
 
-    async fn of(
+    async fn with_broken_schedules(
         store: &dyn Store,
-        schedules: Vec<(Name, Record)>,
-        unreadable: Unreadable,
+        schedules: Vec<(Name, ScheduleRecord)>,
+        unreadable: UnreadableSchedules,
         now_ms: u64,
     ) -> Result<Self, StoreError> {
         let mut broken = broken_in_store(&schedules, unreadable);
 
-        let runners = match runners::live(store).await {
+        let runners = match runners::read_live(store).await {
             // This user may have the permission for schedules only.
             Err(StoreError::Refused(_)) => Vec::new(),
             runners => runners?,
@@ -87,7 +89,7 @@ impl Listed {
                 let fires = !is_stored
                     && schedules.iter().any(|(stored_name, record)| {
                         let is_affected = stored_name.as_str() == name
-                            || name == SCHEDULES_FILE && is_in_file(record);
+                            || name == SCHEDULES_FILE && is_in_schedules_file(record);
                         is_affected && record.fires_after(now_ms)
                     });
                 let runners = vec![runner.info.name.clone()];
@@ -110,24 +112,27 @@ impl Listed {
         })
     }
 
-    /// The record of [`named`](Self::named).
+    /// The record of [`read_named`](Self::read_named).
     ///
     /// # Errors
     /// When there is none, or it can't be read. The message has the reason if one is known.
-    pub fn record(&self, name: &Name) -> Result<&Record, ActionError> {
+    pub fn record(&self, name: &Name) -> Result<&ScheduleRecord, ActionError> {
         match (self.schedules.first(), self.broken.first()) {
             (Some((_, record)), _) => Ok(record),
             (None, Some(broken)) if broken.runner.is_none() => {
                 Err(ActionError::failed(broken.error.clone()))
             }
-            (None, Some(broken)) => Err(unknown(name).and(&broken.to_string())),
-            (None, None) => Err(unknown(name)),
+            (None, Some(broken)) => Err(no_such_schedule(name).with_line(&broken.to_string())),
+            (None, None) => Err(no_such_schedule(name)),
         }
     }
 }
 
 /// The stored schedules whose record, cron expression or time zone this version can't read.
-fn broken_in_store(schedules: &[(Name, Record)], unreadable: Unreadable) -> Vec<BrokenSchedule> {
+fn broken_in_store(
+    schedules: &[(Name, ScheduleRecord)],
+    unreadable: UnreadableSchedules,
+) -> Vec<BrokenSchedule> {
     let broken_schedule = |name: Name, error| BrokenSchedule {
         name: name.into(),
         error,
@@ -138,12 +143,12 @@ fn broken_in_store(schedules: &[(Name, Record)], unreadable: Unreadable) -> Vec<
 
     let mut broken = Vec::new();
     for (name, error) in unreadable {
-        broken.push(broken_schedule(name, why(error)));
+        broken.push(broken_schedule(name, error_reason(error)));
     }
 
     // Parsing is the slowest part of a long list, and many schedules share their times.
     let mut parse_errors = HashMap::new();
-    for (name, Record { schedule, .. }) in schedules {
+    for (name, ScheduleRecord { schedule, .. }) in schedules {
         let parse_error = parse_errors
             .entry((&schedule.cron, &schedule.tz))
             .or_insert_with(|| schedule.times().err());
@@ -154,6 +159,6 @@ fn broken_in_store(schedules: &[(Name, Record)], unreadable: Unreadable) -> Vec<
     broken
 }
 
-fn is_in_file(record: &Record) -> bool {
-    matches!(&record.origin, Origin::Declared(declared) if declared.file == SCHEDULES_FILE)
+fn is_in_schedules_file(record: &ScheduleRecord) -> bool {
+    matches!(&record.origin, ScheduleOrigin::Declared(declared) if declared.file == SCHEDULES_FILE)
 }

@@ -6,24 +6,24 @@ use hourhand_admin::operate::exit::{ActionError, ExitCode};
 use hourhand_core::clock;
 use hourhand_core::names::Name;
 use hourhand_handlers::schedule::{SCHEDULES_FILE, Schedule};
-use hourhand_handlers::schedules_file::FileSchedules;
+use hourhand_handlers::schedules_file::ParsedSchedulesFile;
 use serde::Serialize;
 
-use crate::context::Context;
-use crate::print::output::{Out, note, plain};
-use crate::print::table::Table;
+use crate::context::CommandContext;
+use crate::print::output::{CommandOutput, escape_line, print_note};
+use crate::print::table::TextTable;
 
 #[derive(Serialize)]
-struct CheckOut<'a> {
+struct CronCheckOut<'a> {
     file: String,
     ok: bool,
     errors: Vec<String>,
     /// The schedules without an error.
-    items: Vec<Checked<'a>>,
+    items: Vec<CheckedScheduleOut<'a>>,
 }
 
 #[derive(Serialize)]
-struct Checked<'a> {
+struct CheckedScheduleOut<'a> {
     name: &'a Name,
     kind: &'a Name,
     cron: &'a str,
@@ -33,15 +33,15 @@ struct Checked<'a> {
     warnings: Vec<String>,
 }
 
-impl<'a> Checked<'a> {
+impl<'a> CheckedScheduleOut<'a> {
     fn new(name: &'a Name, schedule: &'a Schedule, now_ms: u64) -> Result<Self, ActionError> {
         let Schedule { kind, cron, tz, .. } = schedule;
-        let times = super::times_of(schedule)?;
-        let first_ms = schedule.first_ms(&times, now_ms);
+        let times = super::schedule_times(schedule)?;
+        let first_ms = schedule.first_slot_ms(&times, now_ms);
 
         let mut warnings = schedule.warnings(now_ms);
         let next_local = match first_ms {
-            Ok(ms) => Some(times.local(ms)),
+            Ok(ms) => Some(times.format_local(ms)),
             Err(reason) => {
                 warnings.push(reason.to_owned());
                 None
@@ -53,7 +53,7 @@ impl<'a> Checked<'a> {
             kind,
             cron,
             tz,
-            words: times.in_words(),
+            words: times.describe(),
             next_local,
             warnings,
         })
@@ -61,22 +61,26 @@ impl<'a> Checked<'a> {
 }
 
 /// Checks the file. If a runner would reject a part of it, the exit code is that of invalid input.
-pub(super) fn run(context: &mut Context, file: Option<PathBuf>) -> Result<ExitCode, ActionError> {
+pub(super) fn run(
+    context: &mut CommandContext,
+    file: Option<PathBuf>,
+) -> Result<ExitCode, ActionError> {
     let path = match file {
         Some(file) => file,
         None => {
-            let (handlers_dir, _) = hourhand_config::handlers(&context.layers, &context.machine)?;
+            let (handlers_dir, _) =
+                hourhand_config::resolve_handler_dirs(&context.layers, &context.machine)?;
             handlers_dir.join(SCHEDULES_FILE)
         }
     };
-    let parsed = FileSchedules::read(&path);
+    let parsed = ParsedSchedulesFile::read(&path);
     let file = path.display().to_string();
     let now_ms = clock::wall_ms();
 
     let mut items = Vec::new();
     for (name, schedule) in &parsed.schedules {
         if let Some(schedule) = schedule {
-            items.push(Checked::new(name, schedule, now_ms)?);
+            items.push(CheckedScheduleOut::new(name, schedule, now_ms)?);
         }
     }
     let errors: Vec<_> = parsed
@@ -84,27 +88,27 @@ pub(super) fn run(context: &mut Context, file: Option<PathBuf>) -> Result<ExitCo
         .iter()
         .map(|(_, error)| error.replacen(SCHEDULES_FILE, &file, 1))
         .collect();
-    let answer = CheckOut {
+    let answer = CronCheckOut {
         file,
         ok: errors.is_empty(),
         errors,
         items,
     };
 
-    if context.out.json() {
-        context.out.value(&answer);
+    if context.out.is_json() {
+        context.out.json_line(&answer);
     } else {
         print_table(&mut context.out, &answer.items);
     }
     context.out.flush();
 
-    for Checked { name, warnings, .. } in &answer.items {
+    for CheckedScheduleOut { name, warnings, .. } in &answer.items {
         for warning in warnings {
-            note(&format!("warning: {name}: {warning}"));
+            print_note(&format!("warning: {name}: {warning}"));
         }
     }
     for error in &answer.errors {
-        note(&format!("error: {}", plain(error)));
+        print_note(&format!("error: {}", escape_line(error)));
     }
 
     Ok(if answer.ok {
@@ -114,10 +118,10 @@ pub(super) fn run(context: &mut Context, file: Option<PathBuf>) -> Result<ExitCo
     })
 }
 
-fn print_table(out: &mut Out, schedules: &[Checked<'_>]) {
-    let mut table = Table::new(&["name", "kind", "cron", "zone", "in words", "next"]);
+fn print_table(out: &mut CommandOutput, schedules: &[CheckedScheduleOut<'_>]) {
+    let mut table = TextTable::new(&["name", "kind", "cron", "zone", "in words", "next"]);
     for schedule in schedules {
-        table.row([
+        table.add_row([
             schedule.name.as_str(),
             schedule.kind.as_str(),
             schedule.cron,

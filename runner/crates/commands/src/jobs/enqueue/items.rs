@@ -5,18 +5,18 @@
 use std::io::{self, BufRead, BufReader, Read};
 use std::ops::RangeInclusive;
 
-use hourhand_input::fields::cause;
-use hourhand_util::text::TextReader;
+use hourhand_input::fields::syntax_hint;
+use hourhand_util::text::Utf8TranscodingReader;
 use serde::de::IgnoredAny;
 
 /// Longest job, in bytes. A payload of 1 MiB fits in base64, with all other keys.
-const ITEM_BYTES_MAX: usize = 4 << 20;
+const JOB_TEXT_BYTES_MAX: usize = 4 << 20;
 /// The default size of a pipe.
 const BUFFER_BYTES: usize = 64 << 10;
 
 /// How the jobs are written.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Layout {
+enum JobFileLayout {
     /// Each job begins a line.
     Lines,
     /// The jobs are the elements of an array.
@@ -24,10 +24,10 @@ enum Layout {
 }
 
 /// Reads the text of one job after the other.
-pub(super) struct Items<R> {
-    input: BufReader<TextReader<R>>,
+pub(super) struct JobTextSplitter<R> {
+    input: BufReader<Utf8TranscodingReader<R>>,
     /// Decided by the first character.
-    layout: Option<Layout>,
+    layout: Option<JobFileLayout>,
     text: Vec<u8>,
     /// The line at which the current job begins, counted from 1.
     first_line: u64,
@@ -37,10 +37,10 @@ pub(super) struct Items<R> {
     elements: u64,
 }
 
-impl<R: Read> Items<R> {
+impl<R: Read> JobTextSplitter<R> {
     pub(super) fn new(input: R) -> Self {
         Self {
-            input: BufReader::with_capacity(BUFFER_BYTES, TextReader::new(input)),
+            input: BufReader::with_capacity(BUFFER_BYTES, Utf8TranscodingReader::new(input)),
             layout: None,
             text: Vec::new(),
             first_line: 1,
@@ -51,15 +51,15 @@ impl<R: Read> Items<R> {
 
     /// Whether reading the next job may block, because the buffer holds no complete job.
     pub(super) fn may_block(&self) -> bool {
-        let end = if self.layout == Some(Layout::Array) {
+        let end = if self.layout == Some(JobFileLayout::Array) {
             b'}'
         } else {
             b'\n'
         };
 
-        let mut nesting = Nesting::default();
+        let mut nesting = JsonNestingTracker::default();
         for part in self.input.buffer().split_inclusive(|byte| *byte == end) {
-            nesting.add(part);
+            nesting.scan(part);
             if part.ends_with(&[end]) && nesting.is_closed(end) {
                 return false;
             }
@@ -71,23 +71,23 @@ impl<R: Read> Items<R> {
     ///
     /// # Errors
     /// When the input cannot be read, a job is too long, or the array is malformed.
-    pub(super) fn next(&mut self, from_line: u64) -> Result<bool, String> {
+    pub(super) fn advance(&mut self, from_line: u64) -> Result<bool, String> {
         self.text.clear();
         let layout = match self.layout {
             Some(layout) => layout,
-            None => self.begin()?,
+            None => self.detect_layout()?,
         };
-        if layout == Layout::Array {
-            return self.next_element();
+        if layout == JobFileLayout::Array {
+            return self.read_array_element();
         }
 
         while self.line_ends + 1 < from_line {
-            if self.input.skip_until(b'\n').map_err(unreadable)? == 0 {
+            if self.input.skip_until(b'\n').map_err(read_error_text)? == 0 {
                 return Ok(false);
             }
             self.line_ends += 1;
         }
-        self.next_lines()
+        self.read_object_lines()
     }
 
     /// The text of the job.
@@ -96,8 +96,8 @@ impl<R: Read> Items<R> {
     }
 
     /// The line numbers of the current job. Each element of an array counts as a line.
-    pub(super) fn numbers(&self) -> RangeInclusive<u64> {
-        if self.layout == Some(Layout::Array) {
+    pub(super) fn line_range(&self) -> RangeInclusive<u64> {
+        if self.layout == Some(JobFileLayout::Array) {
             return self.elements..=self.elements;
         }
 
@@ -105,9 +105,9 @@ impl<R: Read> Items<R> {
         self.first_line..=self.line_ends + u64::from(ends_mid_line)
     }
 
-    /// The unit of [`Self::numbers`]: `line`, or `job` in an array.
+    /// The unit of [`Self::line_range`]: `line`, or `job` in an array.
     pub(super) fn unit(&self) -> &'static str {
-        if self.layout == Some(Layout::Array) {
+        if self.layout == Some(JobFileLayout::Array) {
             "job"
         } else {
             "line"
@@ -115,18 +115,18 @@ impl<R: Read> Items<R> {
     }
 
     /// The position in the input, for messages. `line` counts from 1 within the current job.
-    pub(super) fn place(&self, line: u64) -> String {
+    pub(super) fn describe_position(&self, line: u64) -> String {
         let line = self.first_line + line - 1;
         match self.layout {
-            Some(Layout::Array) if self.elements > 0 => {
+            Some(JobFileLayout::Array) if self.elements > 0 => {
                 format!("job {} in line {line}", self.elements)
             }
             _ => format!("line {line}"),
         }
     }
 
-    fn begin(&mut self) -> Result<Layout, String> {
-        let bytes = self.input.fill_buf().map_err(unreadable)?;
+    fn detect_layout(&mut self) -> Result<JobFileLayout, String> {
+        let bytes = self.input.fill_buf().map_err(read_error_text)?;
         let blank = bytes.len() - bytes.trim_ascii_start().len();
         // Lines of a log may begin with a bracket too.
         let is_array = match bytes[blank..].split_first() {
@@ -136,12 +136,12 @@ impl<R: Read> Items<R> {
             _ => false,
         };
         let layout = if is_array {
-            Layout::Array
+            JobFileLayout::Array
         } else {
-            Layout::Lines
+            JobFileLayout::Lines
         };
 
-        if layout == Layout::Array {
+        if layout == JobFileLayout::Array {
             self.line_ends = line_ends(&bytes[..blank]);
             self.input.consume(blank + 1);
         }
@@ -150,14 +150,14 @@ impl<R: Read> Items<R> {
     }
 
     /// Reads a line, and more of them while an object is not finished.
-    fn next_lines(&mut self) -> Result<bool, String> {
+    fn read_object_lines(&mut self) -> Result<bool, String> {
         self.first_line = self.line_ends + 1;
-        let mut nesting = Nesting::default();
+        let mut nesting = JsonNestingTracker::default();
         let mut last_char = None;
 
         loop {
             let previous_len = self.text.len();
-            if self.read_to(b'\n')? == 0 {
+            if self.append_until(b'\n')? == 0 {
                 return Ok(previous_len > 0);
             }
 
@@ -171,14 +171,14 @@ impl<R: Read> Items<R> {
 
             last_char = line.trim_ascii_end().last().copied().or(last_char);
             self.line_ends += line_ends(line);
-            nesting.add(line);
+            nesting.scan(line);
             if nesting.is_closed(b'\n') {
                 return Ok(true);
             }
         }
     }
 
-    fn next_element(&mut self) -> Result<bool, String> {
+    fn read_array_element(&mut self) -> Result<bool, String> {
         let found = self.skip_to_element();
         self.first_line = self.line_ends + 1;
         if !found? {
@@ -186,15 +186,15 @@ impl<R: Read> Items<R> {
         }
 
         self.elements += 1;
-        let mut nesting = Nesting::default();
+        let mut nesting = JsonNestingTracker::default();
         loop {
             let previous_len = self.text.len();
-            if self.read_to(b'}')? == 0 {
+            if self.append_until(b'}')? == 0 {
                 return Ok(true);
             }
             let part = &self.text[previous_len..];
             self.line_ends += line_ends(part);
-            nesting.add(part);
+            nesting.scan(part);
             if nesting.is_closed(b'}') {
                 return Ok(true);
             }
@@ -205,7 +205,7 @@ impl<R: Read> Items<R> {
     fn skip_to_element(&mut self) -> Result<bool, String> {
         let mut has_comma = self.elements == 0;
         loop {
-            match self.skip_blank()? {
+            match self.skip_whitespace()? {
                 Some(b']') => break,
                 Some(b',') if !has_comma => has_comma = true,
                 Some(_) if has_comma => return Ok(true),
@@ -220,16 +220,16 @@ impl<R: Read> Items<R> {
         }
 
         self.input.consume(1);
-        match self.skip_blank()? {
+        match self.skip_whitespace()? {
             None => Ok(false),
             Some(_) => Err("expected one array, got more after its ]".to_owned()),
         }
     }
 
     /// Skips white space. Returns the next character, which is not read yet.
-    fn skip_blank(&mut self) -> Result<Option<u8>, String> {
+    fn skip_whitespace(&mut self) -> Result<Option<u8>, String> {
         loop {
-            let bytes = self.input.fill_buf().map_err(unreadable)?;
+            let bytes = self.input.fill_buf().map_err(read_error_text)?;
             let rest = bytes.trim_ascii_start();
             let next = rest.first().copied();
             let blank = bytes.len() - rest.len();
@@ -243,14 +243,14 @@ impl<R: Read> Items<R> {
     }
 
     /// Appends the input to the text, up to and including `end`. Returns the number of bytes.
-    fn read_to(&mut self, end: u8) -> Result<usize, String> {
-        let room = ITEM_BYTES_MAX - self.text.len();
+    fn append_until(&mut self, end: u8) -> Result<usize, String> {
+        let room = JOB_TEXT_BYTES_MAX - self.text.len();
         let read = self
             .input
             .by_ref()
             .take(room as u64)
             .read_until(end, &mut self.text);
-        let read = read.map_err(unreadable)?;
+        let read = read.map_err(read_error_text)?;
 
         let is_too_long = read == room && (room == 0 || self.text.last() != Some(&end));
         if is_too_long {
@@ -263,17 +263,20 @@ impl<R: Read> Items<R> {
     fn too_long_message(&self) -> String {
         match serde_json::from_slice::<IgnoredAny>(&self.text) {
             Err(error) if !error.is_eof() => {
-                format!("expected one JSON object: {error}{}", cause(&self.text))
+                format!(
+                    "expected one JSON object: {error}{}",
+                    syntax_hint(&self.text)
+                )
             }
             _ => format!(
-                "expected at most {ITEM_BYTES_MAX} bytes, got a longer {}",
+                "expected at most {JOB_TEXT_BYTES_MAX} bytes, got a longer {}",
                 self.unit()
             ),
         }
     }
 }
 
-fn unreadable(error: io::Error) -> String {
+fn read_error_text(error: io::Error) -> String {
     format!("cannot be read: {error}")
 }
 
@@ -283,13 +286,13 @@ fn line_ends(bytes: &[u8]) -> u64 {
 
 /// Tracks the depth of brackets, and whether the position is inside a string.
 #[derive(Debug, Default)]
-struct Nesting {
+struct JsonNestingTracker {
     depth: usize,
     in_string: bool,
     is_escaped: bool,
 }
 
-impl Nesting {
+impl JsonNestingTracker {
     /// Whether a job that ends with `end` may end here. A string never continues on the next line.
     fn is_closed(&self, end: u8) -> bool {
         if end == b'\n' {
@@ -299,7 +302,7 @@ impl Nesting {
         }
     }
 
-    fn add(&mut self, mut text: &[u8]) {
+    fn scan(&mut self, mut text: &[u8]) {
         loop {
             if self.in_string && !self.is_escaped {
                 let quote_or_escape = memchr::memchr2(b'"', b'\\', text);

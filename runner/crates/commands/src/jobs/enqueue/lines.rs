@@ -8,15 +8,15 @@ use std::ops::RangeInclusive;
 use hourhand_admin::operate::exit::ActionError;
 use hourhand_core::job::NewJob;
 use hourhand_input::job_in;
-use hourhand_store::batch::CallSize;
-use hourhand_util::text::{not_utf8, pasted};
+use hourhand_store::batch::StoreCallSize;
+use hourhand_util::text::{not_utf8_message, paste_hint};
 use serde::de::IgnoredAny;
 
-use super::items::Items;
+use super::items::JobTextSplitter;
 
 /// Consecutive jobs of one source.
 #[derive(Debug, Default)]
-pub(super) struct Batch {
+pub(super) struct ParsedJobBatch {
     /// The jobs, in the order of their lines.
     pub(super) jobs: Vec<NewJob>,
     /// The line of the first job, counted from 1.
@@ -25,10 +25,10 @@ pub(super) struct Batch {
     pub(super) last_line: u64,
     /// What these numbers count: each job of an array counts as a line.
     pub(super) unit: &'static str,
-    size: CallSize,
+    size: StoreCallSize,
 }
 
-impl Batch {
+impl ParsedJobBatch {
     fn push(&mut self, job: NewJob, lines: RangeInclusive<u64>, unit: &'static str) {
         if self.jobs.is_empty() {
             self.first_line = *lines.start();
@@ -41,9 +41,9 @@ impl Batch {
 
 /// Parses the input of `enqueue --ndjson` into batches of jobs.
 #[derive(Debug, Clone)]
-pub(super) struct Reading {
+pub(super) struct NdjsonJobParser {
     /// Name of the source in messages.
-    pub(super) shown: String,
+    pub(super) input_name: String,
     /// The first line to read, counted from 1.
     pub(super) from_line: u64,
     /// For [`job_in::parse`], in milliseconds since 1970.
@@ -54,19 +54,19 @@ pub(super) struct Reading {
     pub(super) eager: bool,
 }
 
-impl Reading {
+impl NdjsonJobParser {
     /// Reads `input` to its end, and calls `on_batch` with each batch until it returns false.
     ///
     /// # Errors
     /// When the input cannot be read, or a line is not a job. The message names the line.
     /// `on_batch` gets the jobs before that line.
-    pub(super) fn batches(
+    pub(super) fn for_each_batch(
         &self,
         input: impl Read,
-        mut on_batch: impl FnMut(Batch) -> bool,
+        mut on_batch: impl FnMut(ParsedJobBatch) -> bool,
     ) -> Result<(), ActionError> {
-        let mut items = Items::new(input);
-        let mut batch = Batch::default();
+        let mut items = JobTextSplitter::new(input);
+        let mut batch = ParsedJobBatch::default();
 
         let result = loop {
             let flushes_early = self.eager && !batch.jobs.is_empty() && items.may_block();
@@ -74,11 +74,11 @@ impl Reading {
                 return Ok(());
             }
 
-            let job = match items.next(self.from_line) {
+            let job = match items.advance(self.from_line) {
                 Ok(true) if self.is_skipped(&items) => continue,
-                Ok(true) => self.job(&items),
+                Ok(true) => self.parse_job(&items),
                 Ok(false) => break Ok(()),
-                Err(message) => Err(self.wrong(&items, 1, &message)),
+                Err(message) => Err(self.invalid_job_error(&items, 1, &message)),
             };
             let job = match job {
                 Ok(job) => job,
@@ -92,7 +92,7 @@ impl Reading {
                 }
                 batch.size.add(1, job.payload.len());
             }
-            batch.push(job, items.numbers(), items.unit());
+            batch.push(job, items.line_range(), items.unit());
         };
 
         if !batch.jobs.is_empty() {
@@ -101,31 +101,40 @@ impl Reading {
         result
     }
 
-    fn is_skipped<R: Read>(&self, items: &Items<R>) -> bool {
-        *items.numbers().start() < self.from_line || items.text().trim_ascii().is_empty()
+    fn is_skipped<R: Read>(&self, items: &JobTextSplitter<R>) -> bool {
+        *items.line_range().start() < self.from_line || items.text().trim_ascii().is_empty()
     }
 
-    fn job<R: Read>(&self, items: &Items<R>) -> Result<NewJob, ActionError> {
+    fn parse_job<R: Read>(&self, items: &JobTextSplitter<R>) -> Result<NewJob, ActionError> {
         let text = items.text();
         job_in::parse(text, self.now_ms, &self.source).map_err(|message| {
             let Ok(text) = std::str::from_utf8(text) else {
-                return self.wrong(items, 1, &not_utf8(text));
+                return self.invalid_job_error(items, 1, &not_utf8_message(text));
             };
             // The message has the column of a syntax error, but not its line: parse again to find the line.
             match serde_json::from_str::<IgnoredAny>(text) {
-                Ok(_) => self.wrong(items, 1, &message),
-                Err(error) => self.wrong(
+                Ok(_) => self.invalid_job_error(items, 1, &message),
+                Err(error) => self.invalid_job_error(
                     items,
                     error.line() as u64,
-                    &format!("{message}{}", pasted(text)),
+                    &format!("{message}{}", paste_hint(text)),
                 ),
             }
         })
     }
 
     /// The error for an invalid job. `line` counts from 1 within the job's text.
-    fn wrong<R: Read>(&self, items: &Items<R>, line: u64, message: &str) -> ActionError {
-        ActionError::usage(format!("{}, {}: {message}", self.shown, items.place(line)))
+    fn invalid_job_error<R: Read>(
+        &self,
+        items: &JobTextSplitter<R>,
+        line: u64,
+        message: &str,
+    ) -> ActionError {
+        ActionError::usage(format!(
+            "{}, {}: {message}",
+            self.input_name,
+            items.describe_position(line)
+        ))
     }
 }
 
@@ -134,8 +143,8 @@ impl Reading {
 /// # Errors
 /// The message about the first invalid job.
 pub fn count_jobs(text: &[u8], now_ms: u64) -> Result<usize, String> {
-    let parser = Reading {
-        shown: "stdin".to_owned(),
+    let parser = NdjsonJobParser {
+        input_name: "stdin".to_owned(),
         from_line: 1,
         now_ms,
         source: String::new(),
@@ -143,7 +152,7 @@ pub fn count_jobs(text: &[u8], now_ms: u64) -> Result<usize, String> {
     };
 
     let mut jobs = 0;
-    let result = parser.batches(text, |batch| {
+    let result = parser.for_each_batch(text, |batch| {
         jobs += batch.jobs.len();
         true
     });
@@ -158,9 +167,9 @@ mod tests {
 
     use super::*;
 
-    fn reading(eager: bool) -> Reading {
-        Reading {
-            shown: "f".to_owned(),
+    fn test_parser(eager: bool) -> NdjsonJobParser {
+        NdjsonJobParser {
+            input_name: "f".to_owned(),
             from_line: 1,
             now_ms: 0,
             source: String::new(),
@@ -169,9 +178,12 @@ mod tests {
     }
 
     /// Returns the job ids of each batch, and the result of reading.
-    fn read(reading: &Reading, input: impl Read) -> (Vec<Vec<String>>, Result<(), ActionError>) {
+    fn read(
+        reading: &NdjsonJobParser,
+        input: impl Read,
+    ) -> (Vec<Vec<String>>, Result<(), ActionError>) {
         let mut batches = Vec::new();
-        let ended = reading.batches(input, |batch| {
+        let ended = reading.for_each_batch(input, |batch| {
             let ids = batch
                 .jobs
                 .iter()
@@ -189,18 +201,18 @@ mod tests {
     }
 
     #[test]
-    fn marks_blank_lines_and_either_line_end_are_fine() {
+    fn a_bom_blank_lines_and_crlf_are_accepted() {
         let input = "\u{feff}{\"kind\":\"k\",\"id\":\"1\"}\r\n\r\n  \n{\"kind\":\"k\",\"id\":\"2\"}\n\n{\"kind\":\"k\",\"id\":\"3\"}";
-        let (batches, ended) = read(&reading(false), input.as_bytes());
+        let (batches, ended) = read(&test_parser(false), input.as_bytes());
         assert_eq!(ended, Ok(()));
         assert_eq!(batches, [["1", "2", "3"]]);
-        assert_eq!(read(&reading(false), &b""[..]), (Vec::new(), Ok(())));
+        assert_eq!(read(&test_parser(false), &b""[..]), (Vec::new(), Ok(())));
     }
 
     #[test]
     fn batches_keep_the_bounds_and_the_order() {
         let input: String = (0..1_203).map(|id| line(id, 2)).collect();
-        let (batches, ended) = read(&reading(false), input.as_bytes());
+        let (batches, ended) = read(&test_parser(false), input.as_bytes());
         assert_eq!(ended, Ok(()));
         assert_eq!(
             batches.iter().map(Vec::len).collect::<Vec<_>>(),
@@ -221,7 +233,7 @@ mod tests {
             .enumerate()
             .map(|(id, bytes)| line(id, *bytes))
             .collect();
-        let (batches, _) = read(&reading(false), input.as_bytes());
+        let (batches, _) = read(&test_parser(false), input.as_bytes());
         assert_eq!(
             batches,
             [
@@ -236,11 +248,11 @@ mod tests {
     }
 
     #[test]
-    fn a_malformed_line_is_named_and_what_came_before_is_handed_on() {
+    fn a_malformed_line_is_named_and_earlier_jobs_are_delivered() {
         let mut input: String = (1..517).map(|id| line(id, 2)).collect();
         input += "{\"kind\":\"k\",}\n";
         input += &line(518, 2);
-        let (batches, ended) = read(&reading(false), input.as_bytes());
+        let (batches, ended) = read(&test_parser(false), input.as_bytes());
         let error = ended.expect_err("line 517");
         assert!(
             error
@@ -277,7 +289,7 @@ mod tests {
                 .collect();
             for input in [text.as_bytes(), &utf16] {
                 for eager in [false, true] {
-                    let (batches, ended) = read(&reading(eager), input);
+                    let (batches, ended) = read(&test_parser(eager), input);
                     assert_eq!(
                         (batches.concat(), ended),
                         (vec!["1".to_owned(), "2".to_owned(), "3".to_owned()], Ok(())),
@@ -286,14 +298,14 @@ mod tests {
                 }
             }
         }
-        assert_eq!(read(&reading(false), &b"[ ]"[..]), (Vec::new(), Ok(())));
+        assert_eq!(read(&test_parser(false), &b"[ ]"[..]), (Vec::new(), Ok(())));
         let last = |text: &str, from_line| {
             let mut last = (0, "");
-            let reading = Reading {
+            let reading = NdjsonJobParser {
                 from_line,
-                ..reading(false)
+                ..test_parser(false)
             };
-            let ended = reading.batches(text.as_bytes(), |batch| {
+            let ended = reading.for_each_batch(text.as_bytes(), |batch| {
                 last = (batch.last_line, batch.unit);
                 true
             });
@@ -351,11 +363,15 @@ mod tests {
                 "f, job 1 in line 1: expected one JSON object: ",
             ),
         ] {
-            let error = read(&reading(false), text.as_bytes()).1.expect_err(&text);
+            let error = read(&test_parser(false), text.as_bytes())
+                .1
+                .expect_err(&text);
             assert!(error.message.contains(expected), "{text}: {error}");
         }
         let latin = b"{\"kind\":\"k\"}\n{\"kind\":\"k\",\"payload\":\"Zo\xeb\"}\n";
-        let error = read(&reading(false), &latin[..]).1.expect_err("Latin-1");
+        let error = read(&test_parser(false), &latin[..])
+            .1
+            .expect_err("Latin-1");
         assert!(
             error
                 .message
@@ -365,13 +381,13 @@ mod tests {
     }
 
     #[test]
-    fn reading_starts_where_it_is_told_to_whatever_is_before() {
+    fn lines_before_from_line_are_skipped_unparsed() {
         let input = format!("rubbish\n\n{}{}", line(3, 2), line(4, 2));
         let from = |from_line| {
             read(
-                &Reading {
+                &NdjsonJobParser {
                     from_line,
-                    ..reading(false)
+                    ..test_parser(false)
                 },
                 input.as_bytes(),
             )
@@ -385,9 +401,9 @@ mod tests {
         let log = format!("[info] two jobs\n{}", line(2, 2));
         assert_eq!(
             read(
-                &Reading {
+                &NdjsonJobParser {
                     from_line: 2,
-                    ..reading(false)
+                    ..test_parser(false)
                 },
                 log.as_bytes()
             )
@@ -400,7 +416,7 @@ mod tests {
     #[test]
     fn a_line_without_end_is_not_kept_in_memory() {
         let endless = io::repeat(b' ').take(64 << 20);
-        let error = read(&reading(false), endless).1.expect_err("too long");
+        let error = read(&test_parser(false), endless).1.expect_err("too long");
         assert!(
             error
                 .message
@@ -410,10 +426,10 @@ mod tests {
     }
 
     #[test]
-    fn an_eager_reader_hands_on_what_is_there_before_it_waits() {
+    fn an_eager_parser_flushes_its_batch_before_it_blocks() {
         /// Returns one piece per read, like a pipe with a slow writer.
-        struct Pieces(Vec<Vec<u8>>);
-        impl Read for Pieces {
+        struct ChunkedReader(Vec<Vec<u8>>);
+        impl Read for ChunkedReader {
             fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
                 let Some(piece) = (!self.0.is_empty()).then(|| self.0.remove(0)) else {
                     return Ok(0);
@@ -424,19 +440,19 @@ mod tests {
         }
         let all = line(1, 2) + &line(2, 2) + &line(3, 2);
         let (start, end) = all.as_bytes().split_at(all.len() - 10);
-        let pieces = || Pieces(vec![start.to_vec(), end.to_vec()]);
+        let pieces = || ChunkedReader(vec![start.to_vec(), end.to_vec()]);
         assert_eq!(
-            read(&reading(true), pieces()).0,
+            read(&test_parser(true), pieces()).0,
             [vec!["1", "2"], vec!["3"]]
         );
-        assert_eq!(read(&reading(false), pieces()).0, [["1", "2", "3"]]);
+        assert_eq!(read(&test_parser(false), pieces()).0, [["1", "2", "3"]]);
     }
 
     #[test]
-    fn reading_ends_when_nobody_takes_any_more() {
+    fn parsing_stops_when_the_callback_returns_false() {
         let input = line(1, 2).repeat(2_000);
         let mut taken = 0;
-        let ended = reading(false).batches(input.as_bytes(), |_| {
+        let ended = test_parser(false).for_each_batch(input.as_bytes(), |_| {
             taken += 1;
             false
         });

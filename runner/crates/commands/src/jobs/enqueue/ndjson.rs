@@ -11,31 +11,31 @@ use std::path::Path;
 
 use hourhand_admin::json::job_out::EnqueuedOut;
 use hourhand_admin::operate;
-use hourhand_admin::operate::enqueue::conflict;
+use hourhand_admin::operate::enqueue::id_conflict_error;
 use hourhand_admin::operate::exit::{ActionError, ExitCode};
-use hourhand_client::{Accepted, Client, EnqueueError};
+use hourhand_client::{AcceptedJob, Client, EnqueueError};
 use hourhand_core::clock;
 use hourhand_core::job::NewJob;
 use hourhand_core::names::Name;
-use hourhand_store::{Disposition, Enqueued, FindJobs};
+use hourhand_store::{EnqueueDisposition, EnqueueReply, FindJobs};
 use indicatif::{ProgressBar, ProgressStyle};
 use serde::Serialize;
 use tokio::sync::mpsc;
 
-use super::lines::{Batch, Reading};
-use super::remarks::{last_job_text, other_batch, warn_unserved};
-use super::{InBatch, WithLast};
-use crate::context::{Context, client};
-use crate::print::output::{note, plain};
+use super::lines::{NdjsonJobParser, ParsedJobBatch};
+use super::remarks::{last_job_text, other_batch_warning, warn_unserved};
+use super::{AnswerWithLastJobOut, BatchOptions};
+use crate::context::{CommandContext, client_with_spool};
+use crate::print::output::{escape_line, print_note};
 
 /// Maximum number of conflicts that are printed. The others are only counted.
-const CONFLICTS_NAMED: u64 = 10;
+const CONFLICTS_SHOWN_MAX: u64 = 10;
 /// Maximum number of kinds that are checked for live runners.
 const KINDS_MAX: usize = 100;
 
 /// The answer: counts of all lines.
 #[derive(Debug, Default, Serialize)]
-struct Tally {
+struct BulkEnqueueCounts {
     created: u64,
     kept: u64,
     replaced: u64,
@@ -55,11 +55,11 @@ struct Tally {
     unit: &'static str,
     /// Whether the lines after `last_line` may have been enqueued too.
     #[serde(skip)]
-    unsure: bool,
+    is_uncertain: bool,
 }
 
 /// The source of the lines.
-enum Source {
+enum NdjsonInput {
     /// A file, with the number of bytes that were checked.
     File { file: File, bytes: u64, jobs: u64 },
     /// A pipe or a device, which can be read only once.
@@ -68,10 +68,10 @@ enum Source {
 
 /// Enqueues the jobs in a file, or from stdin for `-`.
 pub(super) async fn run(
-    context: &mut Context,
+    context: &mut CommandContext,
     path: &Path,
     from_line: u64,
-    batch_options: InBatch<'_>,
+    batch_options: BatchOptions<'_>,
 ) -> Result<ExitCode, ActionError> {
     if let Some(name) = batch_options.name {
         // A wrong name is reported before anything is read.
@@ -82,16 +82,16 @@ pub(super) async fn run(
             .map_err(ActionError::usage)?;
     }
 
-    let (input_name, opened) = open(path)?;
-    let mut reading = Reading {
-        shown: input_name,
+    let (input_name, opened) = open_input(path)?;
+    let mut reading = NdjsonJobParser {
+        input_name,
         from_line,
         now_ms: clock::wall_ms(),
-        source: context.machine.source(),
+        source: context.machine.job_source(),
         eager: false,
     };
     let source = match opened {
-        Source::File { file, .. } => checked(&reading, file)?,
+        NdjsonInput::File { file, .. } => validate_file(&reading, file)?,
         stream => {
             reading.eager = true;
             stream
@@ -99,12 +99,12 @@ pub(super) async fn run(
     };
 
     // The store is opened after the check, so that a file with mistakes creates no store.
-    let store = context.store_or_new()?;
-    let client = client(context, &store)?;
+    let store = context.open_or_create_store()?;
+    let client = client_with_spool(context, &store)?;
 
-    let bar = progress(&source);
-    let mut tally = Tally::default();
-    let mut result = enqueue(
+    let bar = progress_bar(&source);
+    let mut tally = BulkEnqueueCounts::default();
+    let mut result = enqueue_batches(
         &*store,
         &client,
         reading,
@@ -117,7 +117,7 @@ pub(super) async fn run(
 
     let mut then = None;
     if result.is_ok()
-        && let Some(last) = batch_options.follower(&context.machine.source())
+        && let Some(last) = batch_options.last_job(&context.machine.job_source())
     {
         // The last job is enqueued at the end, so that it can't start before the file's jobs exist.
         match client.enqueue(std::slice::from_ref(&last)).await {
@@ -125,12 +125,12 @@ pub(super) async fn run(
                 result = super::check_conflicts(&*store, &[last], &answers).await;
                 then = answers.pop();
             }
-            Err(error) => result = Err(operate::enqueue::unsure(error, &last)),
+            Err(error) => result = Err(operate::enqueue::explain_error(error, &last)),
         }
     }
 
     bar.finish_and_clear();
-    report(context, &tally, then.as_ref());
+    print_counts(context, &tally, then.as_ref());
     // If jobs were spooled, the store has just failed: do not ask it for runners.
     if tally.spooled == 0 {
         warn_unserved(&*store, tally.kinds.iter().map(|kind| (kind, None))).await;
@@ -143,9 +143,12 @@ pub(super) async fn run(
     }
 }
 
-fn open(path: &Path) -> Result<(String, Source), ActionError> {
+fn open_input(path: &Path) -> Result<(String, NdjsonInput), ActionError> {
     if path == Path::new("-") {
-        return Ok(("stdin".to_owned(), Source::Stream(Box::new(io::stdin()))));
+        return Ok((
+            "stdin".to_owned(),
+            NdjsonInput::Stream(Box::new(io::stdin())),
+        ));
     }
 
     let input_name = path.display().to_string();
@@ -158,14 +161,14 @@ fn open(path: &Path) -> Result<(String, Source), ActionError> {
     }
 
     if !metadata.is_file() {
-        note(&format!(
+        print_note(&format!(
             "{input_name} can be read only once: its lines are not checked first"
         ));
-        return Ok((input_name, Source::Stream(Box::new(file))));
+        return Ok((input_name, NdjsonInput::Stream(Box::new(file))));
     }
     Ok((
         input_name,
-        Source::File {
+        NdjsonInput::File {
             file,
             bytes: metadata.len(),
             jobs: 0,
@@ -174,14 +177,15 @@ fn open(path: &Path) -> Result<(String, Source), ActionError> {
 }
 
 /// Checks every line of a file. Lines that are appended meanwhile are ignored.
-fn checked(reading: &Reading, file: File) -> Result<Source, ActionError> {
-    let unreadable =
-        |error: io::Error| ActionError::usage(format!("cannot read {}: {error}", reading.shown));
+fn validate_file(reading: &NdjsonJobParser, file: File) -> Result<NdjsonInput, ActionError> {
+    let unreadable = |error: io::Error| {
+        ActionError::usage(format!("cannot read {}: {error}", reading.input_name))
+    };
     let bytes = file.metadata().map_err(unreadable)?.len();
 
     let mut jobs = 0;
     reading
-        .batches((&file).take(bytes), |batch| {
+        .for_each_batch((&file).take(bytes), |batch| {
             jobs += batch.jobs.len() as u64;
             true
         })
@@ -191,17 +195,17 @@ fn checked(reading: &Reading, file: File) -> Result<Source, ActionError> {
         })?;
 
     io::Seek::rewind(&mut &file).map_err(unreadable)?;
-    Ok(Source::File { file, bytes, jobs })
+    Ok(NdjsonInput::File { file, bytes, jobs })
 }
 
 /// A progress bar, which is visible on a terminal only.
-fn progress(source: &Source) -> ProgressBar {
+fn progress_bar(source: &NdjsonInput) -> ProgressBar {
     let (bar, template) = match source {
-        Source::File { jobs, .. } => (
+        NdjsonInput::File { jobs, .. } => (
             ProgressBar::new(*jobs),
             "{bar:30} {human_pos}/{human_len} jobs, {eta} to go",
         ),
-        Source::Stream(_) => (ProgressBar::no_length(), "{spinner} {human_pos} jobs"),
+        NdjsonInput::Stream(_) => (ProgressBar::no_length(), "{spinner} {human_pos} jobs"),
     };
     match ProgressStyle::with_template(template) {
         Ok(style) => bar.with_style(style.progress_chars("=> ")),
@@ -210,21 +214,21 @@ fn progress(source: &Source) -> ProgressBar {
 }
 
 /// Parses in another thread, and enqueues batch after batch.
-async fn enqueue(
+async fn enqueue_batches(
     store: &dyn FindJobs,
     client: &Client,
-    reading: Reading,
-    batch_options: InBatch<'_>,
-    source: Source,
+    reading: NdjsonJobParser,
+    batch_options: BatchOptions<'_>,
+    source: NdjsonInput,
     bar: &ProgressBar,
-    tally: &mut Tally,
+    tally: &mut BulkEnqueueCounts,
 ) -> Result<(), ActionError> {
-    let (sender, mut batches) = mpsc::channel::<Batch>(1);
+    let (sender, mut batches) = mpsc::channel::<ParsedJobBatch>(1);
     let parser = std::thread::spawn(move || {
         let take = |batch| sender.blocking_send(batch).is_ok();
         match source {
-            Source::File { file, bytes, .. } => reading.batches(file.take(bytes), take),
-            Source::Stream(input) => reading.batches(input, take),
+            NdjsonInput::File { file, bytes, .. } => reading.for_each_batch(file.take(bytes), take),
+            NdjsonInput::Stream(input) => reading.for_each_batch(input, take),
         }
     });
 
@@ -247,9 +251,12 @@ async fn enqueue(
 
         if let Some(name) = batch_options.name {
             if !has_warned
-                && let Some(warning) = batch.jobs.iter().find_map(|job| other_batch(job, name))
+                && let Some(warning) = batch
+                    .jobs
+                    .iter()
+                    .find_map(|job| other_batch_warning(job, name))
             {
-                note(&warning);
+                print_note(&warning);
                 has_warned = true;
             }
             batch.jobs = batch
@@ -260,24 +267,24 @@ async fn enqueue(
         }
 
         let answers = client.enqueue(&batch.jobs).await.map_err(|error| {
-            tally.unsure = error.is_unsure();
+            tally.is_uncertain = error.is_unsure();
             tally.unit = batch.unit;
             failed_batch_error(error, &batch)
         })?;
 
         if tally.spooled == 0
-            && let Some(Accepted::Spooled(first)) = answers.first()
+            && let Some(AcceptedJob::Spooled(first)) = answers.first()
         {
-            note(&format!(
+            print_note(&format!(
                 "spooled: {}; from {} {} on, jobs wait on this machine",
-                plain(&first.why),
+                escape_line(&first.why),
                 batch.unit,
                 batch.first_line
             ));
         }
-        for (job, answer) in tally.count(&batch, &answers) {
-            let error = conflict(store, job, answer).await;
-            note(&format!("conflict: {}", error.message));
+        for (job, answer) in tally.record_answers(&batch, &answers) {
+            let error = id_conflict_error(store, job, answer).await;
+            print_note(&format!("conflict: {}", error.message));
         }
         bar.inc(batch.jobs.len() as u64);
     }
@@ -289,13 +296,13 @@ async fn enqueue(
     })
 }
 
-impl Tally {
+impl BulkEnqueueCounts {
     /// Counts the answers to a batch. Returns the conflicts to print.
-    fn count<'a>(
+    fn record_answers<'a>(
         &mut self,
-        batch: &'a Batch,
-        answers: &'a [Accepted],
-    ) -> Vec<(&'a NewJob, &'a Enqueued)> {
+        batch: &'a ParsedJobBatch,
+        answers: &'a [AcceptedJob],
+    ) -> Vec<(&'a NewJob, &'a EnqueueReply)> {
         let mut conflicts_to_print = Vec::new();
         for (job, answer) in batch.jobs.iter().zip(answers) {
             if self.kinds.len() < KINDS_MAX {
@@ -303,26 +310,28 @@ impl Tally {
             }
 
             let answer = match answer {
-                Accepted::Stored(answer) => answer,
-                Accepted::Spooled(_) => {
+                AcceptedJob::Stored(answer) => answer,
+                AcceptedJob::Spooled(_) => {
                     self.spooled += 1;
                     continue;
                 }
             };
 
             let counter = match answer.disposition {
-                Disposition::Created => &mut self.created,
-                Disposition::Kept => &mut self.kept,
-                Disposition::Replaced => &mut self.replaced,
-                Disposition::Rescheduled => &mut self.rescheduled,
-                Disposition::Conflict => &mut self.conflicts,
+                EnqueueDisposition::Created => &mut self.created,
+                EnqueueDisposition::Kept => &mut self.kept,
+                EnqueueDisposition::Replaced => &mut self.replaced,
+                EnqueueDisposition::Rescheduled => &mut self.rescheduled,
+                EnqueueDisposition::Conflict => &mut self.conflicts,
             };
             *counter += 1;
 
-            if answer.disposition == Disposition::Kept && answer.state.is_finished() {
+            if answer.disposition == EnqueueDisposition::Kept && answer.state.is_finished() {
                 self.kept_ended += 1;
             }
-            if answer.disposition == Disposition::Conflict && self.conflicts <= CONFLICTS_NAMED {
+            if answer.disposition == EnqueueDisposition::Conflict
+                && self.conflicts <= CONFLICTS_SHOWN_MAX
+            {
                 conflicts_to_print.push((job, answer));
             }
         }
@@ -334,25 +343,27 @@ impl Tally {
 }
 
 /// The error of a failed enqueue, extended by whether the batch's lines may have been enqueued.
-fn failed_batch_error(error: EnqueueError, batch: &Batch) -> ActionError {
+fn failed_batch_error(error: EnqueueError, batch: &ParsedJobBatch) -> ActionError {
     let unit = batch.unit;
     let lines = format!("{unit}s {} to {}", batch.first_line, batch.last_line);
     if error.is_unsure() {
-        operate::enqueue::unsure_of_all(error, &lines, &batch.jobs)
+        operate::enqueue::explain_error_for_jobs(error, &lines, &batch.jobs)
     } else {
-        ActionError::from(error).and(&format!("{lines} were not enqueued"))
+        ActionError::from(error).with_line(&format!("{lines} were not enqueued"))
     }
 }
 
-fn with_last_line(error: ActionError, tally: &Tally) -> ActionError {
+fn with_last_line(error: ActionError, tally: &BulkEnqueueCounts) -> ActionError {
     let unit = if tally.unit.is_empty() {
         "line"
     } else {
         tally.unit
     };
     let last = match tally.last_line {
-        Some(line) if tally.unsure => format!("{unit} {line} is the last one that is certain"),
-        None if tally.unsure => format!("no {unit} is certain"),
+        Some(line) if tally.is_uncertain => {
+            format!("{unit} {line} is the last one that is certain")
+        }
+        None if tally.is_uncertain => format!("no {unit} is certain"),
         Some(line) => {
             format!(
                 "{unit} {line} was the last one enqueued: continue with --from-line {}",
@@ -361,22 +372,26 @@ fn with_last_line(error: ActionError, tally: &Tally) -> ActionError {
         }
         None => format!("no {unit} was enqueued"),
     };
-    error.and(&last)
+    error.with_line(&last)
 }
 
-fn report(context: &mut Context, tally: &Tally, then: Option<&Accepted>) {
+fn print_counts(
+    context: &mut CommandContext,
+    tally: &BulkEnqueueCounts,
+    then: Option<&AcceptedJob>,
+) {
     if let Some(last_job) = then {
-        note(&last_job_text(last_job));
+        print_note(&last_job_text(last_job));
     }
     if tally.kept_ended > 0 {
-        note(&format!(
+        print_note(&format!(
             "{} not enqueued, because finished jobs still have their ids: \"on_conflict\": \"replace\" runs them again",
             tally.kept_ended
         ));
     }
 
-    if context.out.json() {
-        context.out.value(&WithLast {
+    if context.out.is_json() {
+        context.out.json_line(&AnswerWithLastJobOut {
             answer: tally,
             then: then.map(EnqueuedOut::from),
         });

@@ -1,19 +1,25 @@
 //! Notes on stderr about enqueued jobs.
 
 use hourhand_admin::json::job_out::EnqueuedOut;
-use hourhand_client::Accepted;
-use hourhand_core::job::{NewJob, State};
+use hourhand_client::AcceptedJob;
+use hourhand_core::job::{JobState, NewJob};
 use hourhand_core::names::Name;
 use hourhand_fleet::liveness;
 use hourhand_store::checks::lasting_record;
-use hourhand_store::{Counted, Counts, Disposition, Enqueued, JobIds, Store};
+use hourhand_store::{
+    EnqueueDisposition, EnqueueReply, NamespaceCounts, QueueSelection, ReservedJobIds, Store,
+};
 use hourhand_util::units::rfc3339;
 
-use crate::print::output::{note, plain};
+use crate::print::output::{escape_line, print_note};
 
 /// Explains why a finished job with the same id kept a job from being enqueued, and how to run it again.
-pub(super) async fn kept_text(store: &dyn JobIds, queue: &Name, answer: &Enqueued) -> String {
-    let Enqueued { id, state, .. } = answer;
+pub(super) async fn id_taken_text(
+    store: &dyn ReservedJobIds,
+    queue: &Name,
+    answer: &EnqueueReply,
+) -> String {
+    let EnqueueReply { id, state, .. } = answer;
     // An error here only makes the note shorter.
     let reservations = store.kept_ids(Some(queue), id).await.unwrap_or_default();
     let kept = reservations.into_iter().next();
@@ -23,7 +29,7 @@ pub(super) async fn kept_text(store: &dyn JobIds, queue: &Name, answer: &Enqueue
         .map(|kept| format!(" until {}", rfc3339(kept.until_ms)))
         .unwrap_or_default();
     let retry_hint = match kept {
-        Some(kept) if kept.has_record && *state == State::Dead => {
+        Some(kept) if kept.has_record && *state == JobState::Dead => {
             format!(
                 "; hourhand job retry {id} runs it again, and job edit --retry with another payload"
             )
@@ -43,11 +49,11 @@ pub(super) async fn kept_text(store: &dyn JobIds, queue: &Name, answer: &Enqueue
 }
 
 /// Describes the result of enqueuing the batch's last job (`--then`).
-pub(super) fn last_job_text(last: &Accepted) -> String {
+pub(super) fn last_job_text(last: &AcceptedJob) -> String {
     let EnqueuedOut { id, result, .. } = last.into();
     match last {
-        Accepted::Stored(kept)
-            if kept.disposition == Disposition::Kept && kept.state.is_finished() =>
+        AcceptedJob::Stored(kept)
+            if kept.disposition == EnqueueDisposition::Kept && kept.state.is_finished() =>
         {
             format!(
                 "last job {:?}: kept. It is {} already, and does not run again",
@@ -59,7 +65,7 @@ pub(super) fn last_job_text(last: &Accepted) -> String {
 }
 
 /// The warning for a job that names another batch than `--batch`.
-pub(super) fn other_batch(job: &NewJob, name: &str) -> Option<String> {
+pub(super) fn other_batch_warning(job: &NewJob, name: &str) -> Option<String> {
     let own = job.batch().filter(|own| *own != name)?;
     Some(format!(
         "warning: a job names the batch {own:?}, but --batch puts every job into {name:?}"
@@ -76,26 +82,26 @@ pub(crate) async fn warn_unserved(
     };
     if sessions.is_empty() {
         // Often the runner works in another directory, and so on another store.
-        note(&format!(
+        print_note(&format!(
             "warning: no runner uses the store {}: jobs wait until one does. If your runner uses another store, name that \
              one with --store",
-            plain(&store.address())
+            escape_line(&store.address())
         ));
         return;
     }
 
-    let Ok(Counts { now_ms, .. }) = store.counts_of(Counted::None).await else {
+    let Ok(NamespaceCounts { now_ms, .. }) = store.counts_of(QueueSelection::None).await else {
         return;
     };
     for (kind, queue) in lanes {
         if !liveness::is_served(kind, &sessions, now_ms) {
-            note(&format!(
+            print_note(&format!(
                 "warning: no live runner serves kind {kind}: its jobs wait until one does"
             ));
         } else if let Some(queue) = queue
             && !liveness::is_lane_served(kind, queue, &sessions, now_ms)
         {
-            note(&format!(
+            print_note(&format!(
                 "warning: no live runner takes jobs of queue {queue}: they wait until one does"
             ));
         }

@@ -3,36 +3,36 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use hourhand_admin::json::job_out::LogOut;
-use hourhand_admin::json::step_out::{StepOut, of_log};
+use hourhand_admin::json::job_out::AttemptLogOut;
+use hourhand_admin::json::step_out::{RunStepOut, split_step_log};
 use hourhand_admin::operate::exit::{ActionError, ExitCode};
-use hourhand_admin::operate::find::find;
-use hourhand_admin::operate::follow::find_same;
-use hourhand_admin::operate::steps::steps_of;
+use hourhand_admin::operate::find::find_job;
+use hourhand_admin::operate::follow::reread_job;
+use hourhand_admin::operate::steps::read_steps;
 use hourhand_core::job::JobView;
 use hourhand_core::names::{JobId, Name};
 use hourhand_store::{AttemptLog, JobRef, Store, StoreError};
 use hourhand_util::terminal::escaped;
 
-use crate::context::Context;
+use crate::context::CommandContext;
 use crate::jobs::listing;
-use crate::jobs::outage::Outage;
-use crate::print::output::Out;
+use crate::jobs::outage::StoreOutageTracker;
+use crate::print::output::CommandOutput;
 
 /// The pause between two reads.
-const LOOK_EVERY: Duration = Duration::from_millis(200);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// How many of the last printed bytes are searched for in a log that has since been truncated in the middle.
 const ANCHOR_BYTES: usize = 256;
 
 /// Prints the logs of a job. With `follow`, goes on until the job has finished.
 pub(super) async fn run(
-    context: &mut Context,
+    context: &mut CommandContext,
     queue: Option<&Name>,
     id: &JobId,
     follow: bool,
 ) -> Result<ExitCode, ActionError> {
-    let store = context.store()?;
-    let view = find(&*store, queue, id).await?;
+    let store = context.open_store()?;
+    let view = find_job(&*store, queue, id).await?;
     let job_ref = JobRef {
         queue: view.job.queue.clone(),
         id: id.clone(),
@@ -42,20 +42,20 @@ pub(super) async fn run(
     }
 
     let logs = store.logs(&job_ref).await?;
-    let steps = steps_of(&*store, &view).await?;
-    if context.out.json() {
-        let items: Vec<LogOut<'_>> = logs
+    let steps = read_steps(&*store, &view).await?;
+    if context.out.is_json() {
+        let items: Vec<AttemptLogOut<'_>> = logs
             .iter()
-            .map(|log| LogOut::new(log, &log.text, &steps))
+            .map(|log| AttemptLogOut::new(log, &log.text, &steps))
             .collect();
-        listing::whole(context, items);
+        listing::print_json_list(context, items);
         return Ok(ExitCode::Done);
     }
 
     let with_headings = logs.len() > 1 || !steps.is_empty();
-    let mut printer = Printer {
+    let mut printer = JobLogPrinter {
         steps,
-        ..Printer::default()
+        ..JobLogPrinter::default()
     };
     for log in &logs {
         printer.print(&mut context.out, log, with_headings);
@@ -65,12 +65,12 @@ pub(super) async fn run(
 
 /// Polls and prints the logs until the job has finished, or stdout is closed.
 async fn follow_logs(
-    context: &mut Context,
+    context: &mut CommandContext,
     store: &dyn Store,
     job_ref: &JobRef,
 ) -> Result<ExitCode, ActionError> {
-    let mut printer = Printer::default();
-    let mut outage = Outage::default();
+    let mut printer = JobLogPrinter::default();
+    let mut outage = StoreOutageTracker::default();
     let mut seen = store
         .find(Some(&job_ref.queue), &job_ref.id)
         .await?
@@ -78,22 +78,26 @@ async fn follow_logs(
         .next();
 
     loop {
-        if let Some((view, logs)) = outage.bridge(look(store, job_ref, seen.as_ref()).await)? {
+        if let Some((view, logs)) =
+            outage.tolerate(read_job_and_logs(store, job_ref, seen.as_ref()).await)?
+        {
             // Steps can be large, so only a new log is a reason to read them.
             let has_new_log = logs
                 .iter()
-                .any(|log| !printer.seen.contains_key(&(log.life, log.attempt)));
+                .any(|log| !printer.printed.contains_key(&(log.life, log.attempt)));
             if has_new_log
                 && let Some(view) = &view
-                && let Ok(Some(current)) = find_same(store, view).await
+                && let Ok(Some(current)) = reread_job(store, view).await
             {
-                printer.steps = steps_of(store, &current).await.unwrap_or_default();
+                printer.steps = read_steps(store, &current).await.unwrap_or_default();
             }
 
             for log in &logs {
-                if context.out.json() {
-                    if let Some(new) = printer.news(log) {
-                        context.out.value(&LogOut::new(log, &new, &printer.steps));
+                if context.out.is_json() {
+                    if let Some(new) = printer.take_unprinted(log) {
+                        context
+                            .out
+                            .json_line(&AttemptLogOut::new(log, &new, &printer.steps));
                     }
                 } else {
                     printer.print(&mut context.out, log, true);
@@ -110,18 +114,18 @@ async fn follow_logs(
         if context.out.is_closed() {
             return Ok(ExitCode::Done);
         }
-        tokio::time::sleep(LOOK_EVERY).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
 /// Reads the `seen` job again, and then its logs. In this order, the logs of a finished job include its last lines.
-async fn look(
+async fn read_job_and_logs(
     store: &dyn Store,
     job_ref: &JobRef,
     seen: Option<&JobView>,
 ) -> Result<(Option<JobView>, Vec<AttemptLog>), StoreError> {
     let view = match seen {
-        Some(seen) => find_same(store, seen).await?,
+        Some(seen) => reread_job(store, seen).await?,
         None => None,
     };
 
@@ -137,22 +141,24 @@ async fn look(
 
 /// Prints logs, and remembers the printed text of each life and attempt. Each `job retry` starts a new life.
 #[derive(Debug, Default)]
-struct Printer {
-    steps: Vec<StepOut>,
-    seen: BTreeMap<(u32, u32), String>,
-    last: Option<(u32, u32)>,
+struct JobLogPrinter {
+    steps: Vec<RunStepOut>,
+    printed: BTreeMap<(u32, u32), String>,
+    last_attempt: Option<(u32, u32)>,
     /// Whether the printed text does not end with a line end.
-    in_line: bool,
+    is_mid_line: bool,
 }
 
-impl Printer {
+impl JobLogPrinter {
     /// Prints the new part of a log, with a heading when the attempt changes.
-    fn print(&mut self, out: &mut Out, log: &AttemptLog, headings: bool) {
-        let Some(new) = self.news(log) else { return };
-        let step_log = of_log(&self.steps, &log.text);
+    fn print(&mut self, out: &mut CommandOutput, log: &AttemptLog, headings: bool) {
+        let Some(new) = self.take_unprinted(log) else {
+            return;
+        };
+        let step_log = split_step_log(&self.steps, &log.text);
 
-        if self.last != Some((log.life, log.attempt)) {
-            if self.in_line {
+        if self.last_attempt != Some((log.life, log.attempt)) {
+            if self.is_mid_line {
                 out.line("");
             }
             if let Some((number, step, _)) = step_log {
@@ -169,7 +175,7 @@ impl Printer {
                 };
                 out.line(&format!("== attempt {}{retried} ==", log.attempt));
             }
-            self.last = Some((log.life, log.attempt));
+            self.last_attempt = Some((log.life, log.attempt));
         }
 
         let new = match step_log {
@@ -177,12 +183,12 @@ impl Printer {
             _ => &new,
         };
         out.bytes(escaped(new).as_bytes());
-        self.in_line = !new.ends_with('\n');
+        self.is_mid_line = !new.ends_with('\n');
     }
 
     /// Returns the new part of a log, if any, and records the log as printed.
-    fn news(&mut self, log: &AttemptLog) -> Option<String> {
-        let printed = self.seen.entry((log.life, log.attempt)).or_default();
+    fn take_unprinted(&mut self, log: &AttemptLog) -> Option<String> {
+        let printed = self.printed.entry((log.life, log.attempt)).or_default();
         let new = unseen_text(printed, &log.text);
         if new.is_empty() {
             return None;
@@ -251,7 +257,7 @@ mod tests {
             life: 1,
         };
 
-        Printer::default().print(&mut out, &log, false);
+        JobLogPrinter::default().print(&mut out, &log, false);
         out.flush();
         assert_eq!(captured.text(), "a\\u{202e}b");
     }
@@ -259,7 +265,7 @@ mod tests {
     #[test]
     fn attempts_get_headings_and_start_on_their_own_line() {
         let (mut out, captured) = captured(false, None);
-        let mut printer = Printer::default();
+        let mut printer = JobLogPrinter::default();
         let log = |life, attempt, text: &str| AttemptLog {
             attempt,
             text: text.to_owned(),

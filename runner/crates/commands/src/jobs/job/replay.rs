@@ -8,29 +8,30 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 use clap::Args;
-use hourhand_admin::operate::exit::{ActionError, ExitCode, flag};
-use hourhand_admin::operate::find::find;
+use hourhand_admin::operate::exit::{ActionError, ExitCode, flag_error};
+use hourhand_admin::operate::find::find_job;
 use hourhand_config::DeploySettings;
 use hourhand_core::clock::monotonic;
-use hourhand_core::effects::{Progress, StateFound};
+use hourhand_core::effects::{JobProgress, StateSnapshot};
 use hourhand_core::names::Name;
 use hourhand_handlers::survey::find_module;
-use hourhand_handlers::{Handler, Versions};
+use hourhand_handlers::{Handler, HandlerVersionCache};
 use hourhand_sandbox::grants::{Grants, SecretText};
 use hourhand_sandbox::{
-    Format, HostAccess, HostServices, JobLog, Journal, Outputs, Recorder, Scrub, StopSignal,
+    HandlerFileFormat, HostAccess, HostServices, JobLog, Journal, JournalRecorder, RecordedOutputs,
+    SecretScrubber, StopSignal,
 };
 use hourhand_store::operate::edit::EDITED;
 use hourhand_store::{JobRef, Store, StoredJournal};
 use hourhand_util::units::rfc3339;
 use serde::Serialize;
 
-use super::OneJob;
-use crate::context::Context;
-use crate::local::load::{Artifact, LoadedHandlers, check_module};
-use crate::local::project::Project;
+use super::SingleJobArgs;
+use crate::context::CommandContext;
+use crate::local::load::{HandlerArtifact, LoadedHandlers, check_module};
+use crate::local::project::HandlerProject;
 use crate::local::released;
-use crate::print::output::{Out, note, plain};
+use crate::print::output::{CommandOutput, escape_line, print_note};
 
 /// Arguments of `job replay`.
 #[derive(Debug, Args)]
@@ -38,9 +39,9 @@ use crate::print::output::{Out, note, plain};
     after_help = "Attempts are recorded if the manifest has `record = \"failures\"` or `record = \
                   \"all\"`.\nExit codes: 0 if the outcome is the same, or with --handler a good one; otherwise 1."
 )]
-pub struct ReplayArgs {
+pub struct JobReplayArgs {
     #[command(flatten)]
-    job: OneJob,
+    job: SingleJobArgs,
     /// Number of the attempt; in a run, of the last step that recorded such an attempt [default: the last one with a journal]
     #[arg(long, value_name = "N")]
     attempt: Option<u32>,
@@ -65,8 +66,8 @@ struct ReplayOut<'a> {
     same: bool,
     /// The first difference.
     difference: Option<String>,
-    recorded: OutputsOut<'a>,
-    replayed: OutputsOut<'a>,
+    recorded: AttemptOutputsOut<'a>,
+    replayed: AttemptOutputsOut<'a>,
     /// Data that was deliberately left out of the journal.
     left_out: &'a [String],
     /// Inputs that the replay asked for and the journal does not have.
@@ -75,7 +76,7 @@ struct ReplayOut<'a> {
 }
 
 #[derive(Debug, Serialize)]
-struct OutputsOut<'a> {
+struct AttemptOutputsOut<'a> {
     outcome: &'a str,
     step: Option<&'a str>,
     reason: Option<&'a str>,
@@ -86,9 +87,12 @@ struct OutputsOut<'a> {
 }
 
 /// Runs `job replay`.
-pub(super) async fn run(context: &mut Context, args: &ReplayArgs) -> Result<ExitCode, ActionError> {
-    let store = context.store()?;
-    let view = find(&*store, args.job.queue.as_ref(), &args.job.id).await?;
+pub(super) async fn run(
+    context: &mut CommandContext,
+    args: &JobReplayArgs,
+) -> Result<ExitCode, ActionError> {
+    let store = context.open_store()?;
+    let view = find_job(&*store, args.job.queue.as_ref(), &args.job.id).await?;
     let job_ref = JobRef {
         queue: view.job.queue.clone(),
         id: args.job.id.clone(),
@@ -106,30 +110,30 @@ pub(super) async fn run(context: &mut Context, args: &ReplayArgs) -> Result<Exit
     };
 
     let journal = Journal::read(&stored.journal).map_err(ActionError::failed)?;
-    let loaded = load(context, args, &journal, stored.at_ms).await?;
+    let loaded = load_module(context, args, &journal, stored.at_ms).await?;
     let kind =
         Name::new(&journal.job.kind).map_err(|error| ActionError::failed(error.to_string()))?;
     let handler = &loaded
         .handler(Some(&kind))
-        .map_err(|message| flag("--handler", &message))?;
+        .map_err(|message| flag_error("--handler", &message))?;
 
     let grants = grants_for_replay(handler, &journal);
-    let scrub = Scrub::new(&[&grants]);
+    let scrub = SecretScrubber::new(&[&grants]);
 
     // After an edit, the job's hidden values may not be those of the attempt.
     let is_edited = view
         .history
         .iter()
         .any(|entry| entry.event == EDITED && entry.at_us / 1_000 >= stored.at_ms);
-    let mut inputs = scrub.fill_in(&journal, &view.job.payload);
+    let mut inputs = scrub.prepare_replay(&journal, &view.job.payload);
     if is_edited {
         // The handler doesn't get the hidden values. The call above has still registered them with
         // `scrub`, because an old journal may have copies.
-        inputs = scrub.fill_in(&journal, &[]);
+        inputs = scrub.prepare_replay(&journal, &[]);
     }
-    inputs.replay_with_steps(handler.steps);
+    inputs.replay_with_steps(handler.has_steps);
 
-    let recorder = Recorder::replay(&inputs, scrub.clone());
+    let recorder = JournalRecorder::replay(&inputs, scrub.clone());
     let log = Arc::new(JobLog::new(handler.limits.log_bytes));
     let hides_payload_values = journal
         .left_out
@@ -144,8 +148,8 @@ pub(super) async fn run(context: &mut Context, args: &ReplayArgs) -> Result<Exit
 
     let access = HostAccess {
         grants: Arc::new(grants),
-        services: Some(Arc::new(ReadOnly(store))),
-        http_answers: None,
+        services: Some(Arc::new(ReadOnlyStateServices(store))),
+        http_mock: None,
         sql: None,
         recorder: Some(Arc::clone(&recorder)),
     };
@@ -171,24 +175,24 @@ pub(super) async fn run(context: &mut Context, args: &ReplayArgs) -> Result<Exit
         .journal(&report, duration)
         .map_err(ActionError::failed)?;
     // The recorded run is scrubbed again: an earlier version or manifest may have marked less.
-    let [journal, replayed] = scrub.clean([journal, replayed]);
+    let [journal, replayed] = scrub.redact_journals([journal, replayed]);
 
-    let replay = Replay {
-        journal: &journal,
+    let replay = ReplayComparison {
+        recorded: &journal,
         stored: &stored,
-        again: &replayed,
+        replayed: &replayed,
         handler,
         recorder: &recorder,
         log: &log,
     };
-    if context.out.json() {
-        context.out.value(&replay.out());
+    if context.out.is_json() {
+        context.out.json_line(&replay.to_json());
     } else {
         replay.print(&mut context.out);
     }
 
     let is_good = if args.handler.is_some() {
-        replayed.outputs.is_good()
+        replayed.outputs.is_success()
     } else {
         replay.difference().is_none()
     };
@@ -203,17 +207,17 @@ pub(super) async fn run(context: &mut Context, args: &ReplayArgs) -> Result<Exit
 /// `record_without`.
 fn grants_for_replay(handler: &Handler, journal: &Journal) -> Grants {
     let mut hidden: BTreeSet<&str> = journal.hidden_pointers().collect();
-    hidden.extend(handler.grants.hidden.iter().map(String::as_str));
+    hidden.extend(handler.grants.hidden_pointers.iter().map(String::as_str));
 
     let mut grants = Grants::clone(&handler.grants);
-    grants.hidden = hidden.into_iter().map(str::to_owned).collect();
+    grants.hidden_pointers = hidden.into_iter().map(str::to_owned).collect();
     grants
 }
 
 /// Loads the module of `--handler`, or else the module that ran the attempt.
-async fn load(
-    context: &Context,
-    args: &ReplayArgs,
+async fn load_module(
+    context: &CommandContext,
+    args: &JobReplayArgs,
     journal: &Journal,
     at_ms: u64,
 ) -> Result<LoadedHandlers, ActionError> {
@@ -228,16 +232,16 @@ async fn load(
 
     let (module, manifest) = if let Some(file) = &args.handler {
         check_module(file)?;
-        if let Some(artifact) = with_its_manifest(context, file)? {
+        if let Some(artifact) = find_manifest(context, file)? {
             if let Some(manifest) = &artifact.manifest {
-                note(&format!("using the manifest {}", manifest.display()));
+                print_note(&format!("using the manifest {}", manifest.display()));
             }
             return LoadedHandlers::load_for_replay(context, &artifact).await;
         }
 
         let recorded = recorded_version(context, journal, at_ms).await?;
         let manifest = recorded.and_then(|version| version.manifest);
-        note(match manifest {
+        print_note(match manifest {
             Some(_) => "using the manifest of the version that ran the attempt",
             None => "no manifest found, so nothing is granted: put one beside the module",
         });
@@ -256,24 +260,27 @@ async fn load(
             )));
         };
 
-        let file_name = Format::of_stored(&version.bytes).file_name(&version.name);
+        let file_name = HandlerFileFormat::from_contents(&version.bytes).file_name(&version.name);
         (write(&file_name, &version.bytes)?, version.manifest)
     };
 
     let manifest = manifest
         .map(|text| write(".manifest", text.as_bytes()))
         .transpose()?;
-    LoadedHandlers::load_for_replay(context, &Artifact { module, manifest }).await
+    LoadedHandlers::load_for_replay(context, &HandlerArtifact { module, manifest }).await
 }
 
 /// The module with the first manifest of its name: beside it, in a project around it, or in the handlers directory.
-fn with_its_manifest(context: &Context, module: &Path) -> Result<Option<Artifact>, ActionError> {
-    let (handlers, _) = hourhand_config::handlers(&context.layers, &context.machine)?;
+fn find_manifest(
+    context: &CommandContext,
+    module: &Path,
+) -> Result<Option<HandlerArtifact>, ActionError> {
+    let (handlers, _) = hourhand_config::resolve_handler_dirs(&context.layers, &context.machine)?;
     let absolute = std::path::absolute(module).unwrap_or_else(|_| module.to_owned());
     let projects = absolute
         .ancestors()
         .skip(2)
-        .filter(|dir| Project::find(dir).is_some());
+        .filter(|dir| HandlerProject::find(dir).is_some());
     let dirs = module
         .parent()
         .into_iter()
@@ -281,7 +288,7 @@ fn with_its_manifest(context: &Context, module: &Path) -> Result<Option<Artifact
         .chain([handlers.as_path()]);
 
     Ok(dirs
-        .map(|dir| Artifact::with_manifest_in(module.to_owned(), dir))
+        .map(|dir| HandlerArtifact::with_manifest_in(module.to_owned(), dir))
         .find(|artifact| artifact.manifest.is_some()))
 }
 
@@ -294,7 +301,7 @@ struct RecordedHandlerVersion {
 
 /// Finds the version that ran the attempt, in the store's releases or on this machine.
 async fn recorded_version(
-    context: &Context,
+    context: &CommandContext,
     journal: &Journal,
     at_ms: u64,
 ) -> Result<Option<RecordedHandlerVersion>, ActionError> {
@@ -303,7 +310,8 @@ async fn recorded_version(
     let sha256 = &*journal.module;
 
     if deploy.is_from_store() {
-        let found = released::version_at(&*context.store()?, &deploy, kind, sha256, at_ms).await?;
+        let found =
+            released::version_at(&*context.open_store()?, &deploy, kind, sha256, at_ms).await?;
         return Ok(found.map(|files| RecordedHandlerVersion {
             name: files.name,
             bytes: files.bytes.into(),
@@ -311,10 +319,11 @@ async fn recorded_version(
         }));
     }
 
-    let (handlers, cache_dir) = hourhand_config::handlers(&context.layers, &context.machine)?;
+    let (handlers, cache_dir) =
+        hourhand_config::resolve_handler_dirs(&context.layers, &context.machine)?;
     let versions = cache_dir
         .as_deref()
-        .map(|cache| Versions::of_folder(cache, &handlers).read_only());
+        .map(|cache| HandlerVersionCache::for_directory(cache, &handlers).read_only());
     let found = find_module(&handlers, versions.as_ref(), (kind, sha256));
     Ok(found.map(|(name, bytes, manifest)| RecordedHandlerVersion {
         name,
@@ -324,91 +333,92 @@ async fn recorded_version(
 }
 
 /// Read-only access to the store's state, for a version that reads entries which the recorded run did not read.
-struct ReadOnly(Arc<dyn Store>);
+struct ReadOnlyStateServices(Arc<dyn Store>);
 
 #[async_trait]
-impl HostServices for ReadOnly {
-    async fn read_state(&self, bucket: &Name, keys: &[String]) -> Result<StateFound, String> {
+impl HostServices for ReadOnlyStateServices {
+    async fn read_state(&self, bucket: &Name, keys: &[String]) -> Result<StateSnapshot, String> {
         self.0
             .read_state(bucket, keys)
             .await
             .map_err(|error| error.to_string())
     }
 
-    fn progress(&self, _: Progress) {}
+    fn progress(&self, _: JobProgress) {}
 }
 
 /// The recorded run and its replay.
-struct Replay<'a> {
-    journal: &'a Journal,
+struct ReplayComparison<'a> {
+    recorded: &'a Journal,
     stored: &'a StoredJournal,
-    again: &'a Journal,
+    replayed: &'a Journal,
     handler: &'a Handler,
-    recorder: &'a Recorder,
+    recorder: &'a JournalRecorder,
     log: &'a JobLog,
 }
 
-impl Replay<'_> {
+impl ReplayComparison<'_> {
     fn difference(&self) -> Option<String> {
-        self.journal.outputs.difference(&self.again.outputs)
+        self.recorded.outputs.difference(&self.replayed.outputs)
     }
 
     /// The secrets and journal entries that the replay lacked.
-    fn missing(&self) -> Vec<String> {
+    fn missing_inputs(&self) -> Vec<String> {
         let secrets = self.handler.grants.secrets.iter();
-        let unknown = secrets.filter(|secret| secret.value == SecretText::stand_in(&secret.name));
+        let unknown =
+            secrets.filter(|secret| secret.value == SecretText::placeholder(&secret.name));
         let named = unknown.map(|secret| {
             format!(
                 "the secret {}, which this machine does not have",
                 secret.name
             )
         });
-        named.chain(self.recorder.missing()).collect()
+        named.chain(self.recorder.missing_inputs()).collect()
     }
 
-    fn out(&self) -> ReplayOut<'_> {
+    fn to_json(&self) -> ReplayOut<'_> {
         ReplayOut {
-            id: &self.journal.job.id,
-            queue: &self.journal.job.queue,
-            kind: &self.journal.job.kind,
+            id: &self.recorded.job.id,
+            queue: &self.recorded.job.queue,
+            kind: &self.recorded.job.kind,
             attempt: self.stored.attempt,
-            step: self.journal.step_number(),
+            step: self.recorded.step_number(),
             recorded_at: rfc3339(self.stored.at_ms),
-            recorded_on: &self.journal.module,
+            recorded_on: &self.recorded.module,
             replayed_on: &self.handler.sha256,
             same: self.difference().is_none(),
             difference: self.difference(),
-            recorded: OutputsOut::from(&self.journal.outputs),
-            replayed: OutputsOut::from(&self.again.outputs),
-            left_out: &self.journal.left_out,
-            missing: self.missing(),
+            recorded: AttemptOutputsOut::from(&self.recorded.outputs),
+            replayed: AttemptOutputsOut::from(&self.replayed.outputs),
+            left_out: &self.recorded.left_out,
+            missing: self.missing_inputs(),
             log: self.log.text(),
         }
     }
 
-    fn print(&self, out: &mut Out) {
-        let Journal { job, module, .. } = self.journal;
+    fn print(&self, out: &mut CommandOutput) {
+        let Journal { job, module, .. } = self.recorded;
         out.line(&format!(
             "attempt {} of {}, recorded {} on {} {}",
             self.stored.attempt,
-            plain(&job.id),
+            escape_line(&job.id),
             rfc3339(self.stored.at_ms),
             job.kind,
-            self.journal.version()
+            self.recorded.version()
         ));
-        if let Some(number) = self.journal.step_number() {
+        if let Some(number) = self.recorded.step_number() {
             let step = self
-                .journal
+                .recorded
                 .outputs
                 .step
                 .as_deref()
                 .unwrap_or("outside a step");
-            out.line(&format!("step {number:<4} {}", plain(step)));
+            out.line(&format!("step {number:<4} {}", escape_line(step)));
         }
 
         out.line(&format!(
             "recorded  {}",
-            plain(&self.journal.outputs.line())
+            escape_line(&self.recorded.outputs.summary())
         ));
         let other_version = if self.handler.sha256 == *module {
             ""
@@ -417,31 +427,33 @@ impl Replay<'_> {
         };
         out.line(&format!(
             "replayed  {}{other_version}",
-            plain(&self.again.outputs.line())
+            escape_line(&self.replayed.outputs.summary())
         ));
         match self.difference() {
             None => out.line("both did the same"),
-            Some(difference) => out.line(&format!("first difference: {}", plain(&difference))),
+            Some(difference) => {
+                out.line(&format!("first difference: {}", escape_line(&difference)))
+            }
         }
 
         for line in self.log.text().lines() {
-            out.line(&format!("  log: {}", plain(line)));
+            out.line(&format!("  log: {}", escape_line(line)));
         }
 
-        if !self.journal.left_out.is_empty() {
-            note(&format!(
+        if !self.recorded.left_out.is_empty() {
+            print_note(&format!(
                 "the journal leaves out: {}",
-                plain(&self.journal.left_out.join("; "))
+                escape_line(&self.recorded.left_out.join("; "))
             ));
         }
-        for missing in self.missing() {
-            note(&format!("not in the journal: {}", plain(&missing)));
+        for missing in self.missing_inputs() {
+            print_note(&format!("not in the journal: {}", escape_line(&missing)));
         }
     }
 }
 
-impl<'a> From<&'a Outputs> for OutputsOut<'a> {
-    fn from(outputs: &'a Outputs) -> Self {
+impl<'a> From<&'a RecordedOutputs> for AttemptOutputsOut<'a> {
+    fn from(outputs: &'a RecordedOutputs) -> Self {
         Self {
             outcome: &outputs.end,
             step: outputs.step.as_deref(),

@@ -12,29 +12,31 @@ const BUILD_GRACE: Duration = Duration::from_secs(3);
 
 /// Stops the running build, and prevents new ones.
 #[derive(Debug, Clone, Default)]
-pub struct BuildStop(Arc<Mutex<Stopping>>);
+pub struct BuildCanceller(Arc<Mutex<BuildCancelState>>);
 
 #[derive(Debug, Default)]
-struct Stopping {
+struct BuildCancelState {
     stopped: bool,
     /// The process group of the running build.
-    group: Option<i32>,
+    process_group: Option<i32>,
 }
 
-impl BuildStop {
+impl BuildCanceller {
     /// Stops the running build with all its processes, and prevents new builds. Kills it after [`BUILD_GRACE`].
     pub fn stop(&self) {
         let mut state = self.0.lock();
         state.stopped = true;
-        let Some(group) = state.group else { return };
-        signal(group, libc::SIGTERM);
+        let Some(group) = state.process_group else {
+            return;
+        };
+        signal_group(group, libc::SIGTERM);
         drop(state);
 
         let builds = self.clone();
         let kill = move || {
             std::thread::sleep(BUILD_GRACE);
-            if builds.0.lock().group == Some(group) {
-                signal(group, libc::SIGKILL);
+            if builds.0.lock().process_group == Some(group) {
+                signal_group(group, libc::SIGKILL);
             }
         };
         // If the thread cannot start, the build gets only SIGTERM.
@@ -56,18 +58,18 @@ impl BuildStop {
         }
 
         let child = command.process_group(0).spawn()?;
-        state.group = i32::try_from(child.id()).ok();
+        state.process_group = i32::try_from(child.id()).ok();
         Ok(Some(child))
     }
 
     /// Forgets the group of a build that has ended. Must be called before the process is reaped, as its id may be
     /// reused after that.
-    fn ended(&self) {
-        self.0.lock().group = None;
+    fn forget_process_group(&self) {
+        self.0.lock().process_group = None;
     }
 }
 
-fn signal(group: i32, signal: i32) {
+fn signal_group(group: i32, signal: i32) {
     // SAFETY: kill() has no memory effects. The group is that of our own child, which is not reaped yet.
     #[allow(unsafe_code, reason = "the standard library signals no groups")]
     unsafe {
@@ -78,7 +80,7 @@ fn signal(group: i32, signal: i32) {
 /// Waits until the process has ended, forgets its group, and only then reaps it.
 pub(super) fn wait_and_reap(
     child: &mut Child,
-    stop: &BuildStop,
+    stop: &BuildCanceller,
 ) -> std::io::Result<std::process::ExitStatus> {
     let mut info = std::mem::MaybeUninit::<libc::siginfo_t>::uninit();
     loop {
@@ -107,8 +109,8 @@ pub(super) fn wait_and_reap(
         && let Ok(group) = i32::try_from(child.id())
     {
         // Kills processes that the build has left behind.
-        signal(group, libc::SIGKILL);
+        signal_group(group, libc::SIGKILL);
     }
-    stop.ended();
+    stop.forget_process_group();
     child.wait()
 }

@@ -6,15 +6,15 @@ const UID_COLUMN: usize = 7;
 const STATE_LISTEN: &str = "0A";
 
 /// The uid of the process that listens on `port`; `None` if it is unknown.
-pub(super) fn user_of(port: u16) -> Option<u32> {
+pub(super) fn uid_listening_on(port: u16) -> Option<u32> {
     let read = |path| std::fs::read_to_string(path).unwrap_or_default();
     ["/proc/net/tcp", "/proc/net/tcp6"]
         .into_iter()
-        .find_map(|path| find(&read(path), port))
+        .find_map(|path| find_listener_uid(&read(path), port))
 }
 
 /// Finds the uid in a socket table of the kernel: `sl local_address rem_address st … uid`.
-fn find(table: &str, port: u16) -> Option<u32> {
+fn find_listener_uid(table: &str, port: u16) -> Option<u32> {
     table.lines().skip(1).find_map(|line| {
         let fields: Vec<&str> = line.split_whitespace().collect();
         let (_, port_hex) = fields.get(LOCAL_ADDRESS_COLUMN)?.rsplit_once(':')?;
@@ -37,6 +37,12 @@ mod tests {
         let table = "  sl  local_address rem_address   st tx_queue rx_queue tr tm->when retrnsmt   uid  timeout inode\n\
                      0: 0100007F:1DFC 0100007F:9C40 01 00000000:00000000 00:00000000 00000000  1000        0 1 1\n\
                      1: 0100007F:1DFC 00000000:0000 0A 00000000:00000000 00:00000000 00000000   998        0 2 1\n";
-        assert_eq!((find(table, 7676), find(table, 7677)), (Some(998), None));
+        assert_eq!(
+            (
+                find_listener_uid(table, 7676),
+                find_listener_uid(table, 7677)
+            ),
+            (Some(998), None)
+        );
     }
 }

@@ -2,14 +2,16 @@
 //! inventory leaves them out.
 
 use hourhand_core::names::Name;
-use hourhand_handlers::canary::Canaries;
-use hourhand_handlers::release::{File, Release, Releases, files};
+use hourhand_handlers::canary::CanariesRecord;
+use hourhand_handlers::release::{FileHashAndSize, Release, ReleaseHistory, files};
 use hourhand_store::maintain::copy::{
-    CHANGED, Ledger, Plan, RELEASE, Seen, Survey, Thing, Version, digest,
+    CHANGED, CopyItem, CopyItemVersion, CopyLedger, CopyPlan, RELEASE, StoreInventory,
+    VersionedCopyItem, digest,
 };
-use hourhand_store::{Counted, Store, StoreError};
+use hourhand_store::{QueueSelection, Store, StoreError};
 
-const LOST: &str = "the source lacks files of its current release: `hourhand doctor` names them";
+const FILES_MISSING_REASON: &str =
+    "the source lacks files of its current release: `hourhand doctor` names them";
 
 enum ReleaseListWriteOutcome {
     /// The list is written, or needed no change.
@@ -20,23 +22,23 @@ enum ReleaseListWriteOutcome {
 }
 
 /// Adds the releases of a store to its survey.
-pub(super) fn add(releases: &Releases, survey: &mut Survey) {
+pub(super) fn add_to_inventory(releases: &ReleaseHistory, survey: &mut StoreInventory) {
     let (Some(current), Ok(name)) = (releases.current(), Name::new("list")) else {
         return;
     };
 
     let decided = digest(&[current.definition().to_string().as_bytes()]);
     let text = serde_json::to_string(&releases.list).unwrap_or_default();
-    let version = Version {
+    let version = CopyItemVersion {
         decided,
         progress: current.at_ms,
-        ..Version::default()
+        ..CopyItemVersion::default()
     };
-    survey.add(Thing::Record(RELEASE, name, text), version);
+    survey.add(CopyItem::Record(RELEASE, name, text), version);
 }
 
-fn list_of(item: &Option<Seen>) -> Vec<Release> {
-    super::records::text_of(item)
+fn parse_release_list(item: &Option<VersionedCopyItem>) -> Vec<Release> {
+    super::records::record_text(item)
         .and_then(|text| serde_json::from_str(text).ok())
         .unwrap_or_default()
 }
@@ -45,24 +47,26 @@ fn list_of(item: &Option<Seen>) -> Vec<Release> {
 pub(super) async fn write(
     from: &dyn Store,
     to: &dyn Store,
-    plan: &mut Plan,
-    ledger: &mut Option<Ledger<'_>>,
+    plan: &mut CopyPlan,
+    ledger: &mut Option<CopyLedger<'_>>,
 ) -> Result<(), StoreError> {
     let Some(step) = plan
         .steps
         .values_mut()
-        .find(|step| matches!(step.thing(), Thing::Record(RELEASE, ..)))
+        .find(|step| matches!(step.thing(), CopyItem::Record(RELEASE, ..)))
     else {
         return Ok(());
     };
-    let source_list = list_of(&step.source);
-    let target_list = list_of(&step.target);
+    let source_list = parse_release_list(&step.source);
+    let target_list = parse_release_list(&step.target);
     let new_list = step.takes.then_some(&source_list);
 
     let written = async {
         let is_complete = write_files(from, to, new_list.unwrap_or(&target_list)).await?;
         if new_list.is_some() && !is_complete {
-            return Ok(ReleaseListWriteOutcome::LeftOut { reason: LOST });
+            return Ok(ReleaseListWriteOutcome::LeftOut {
+                reason: FILES_MISSING_REASON,
+            });
         }
         write_list(to, &target_list, new_list).await
     };
@@ -91,13 +95,13 @@ async fn write_files(
     let all = Vec::from_iter(list);
     let mut sets = files::read_sets(from, &all).await?;
     sets.extend(files::read_sets(to, &all).await?);
-    let releases = Releases {
+    let releases = ReleaseHistory {
         list: list.to_vec(),
         pending: None,
     };
 
-    let catalog = files::catalog(to).await?;
-    let mut lost = Vec::<File>::new();
+    let catalog = files::read_catalog(to).await?;
+    let mut lost = Vec::<FileHashAndSize>::new();
     for (hash, (_, file)) in releases.files(&sets) {
         let is_listed = catalog.get(&hash).is_some_and(|entry| entry.is_whole);
         if is_listed && files::read(to, &file).await?.is_some() {
@@ -124,17 +128,19 @@ async fn write_list(
     new: Option<&Vec<Release>>,
 ) -> Result<ReleaseListWriteOutcome, StoreError> {
     let stored = to.canaries().await?;
-    let now_ms = to.counts_of(Counted::None).await?.now_ms;
-    let mut all = Canaries::read(&stored.record)?;
+    let now_ms = to.counts_of(QueueSelection::None).await?.now_ms;
+    let mut all = CanariesRecord::parse(&stored.record)?;
 
     if let Some(new) = new {
         // A deploy may have removed the new files as unused.
         let pending = all.releases.pending.as_ref();
-        if all.releases.list != surveyed || pending.is_some_and(|deploy| deploy.is_held(now_ms)) {
+        if all.releases.list != surveyed
+            || pending.is_some_and(|deploy| deploy.is_lease_valid(now_ms))
+        {
             return Ok(ReleaseListWriteOutcome::LeftOut { reason: CHANGED });
         }
 
-        all.releases = Releases {
+        all.releases = ReleaseHistory {
             list: new.clone(),
             pending: None,
         };
@@ -150,7 +156,7 @@ async fn write_list(
         return Ok(ReleaseListWriteOutcome::Done);
     }
 
-    match to.change_canaries(stored.version, &all.record()).await? {
+    match to.change_canaries(stored.version, &all.to_json()).await? {
         Some(_) => Ok(ReleaseListWriteOutcome::Done),
         None => Ok(ReleaseListWriteOutcome::LeftOut { reason: CHANGED }),
     }

@@ -1,17 +1,17 @@
 //! The report of a copy or a dry run: its counts, and the items that are left out or would change.
 
-use hourhand_store::Imported;
-use hourhand_store::maintain::copy::{Plan, RELEASE, SCHEDULE, Step, TOKEN, Thing};
+use hourhand_store::ImportOutcome;
+use hourhand_store::maintain::copy::{CopyItem, CopyPlan, CopyPlanStep, RELEASE, SCHEDULE, TOKEN};
 use serde::Serialize;
 
-use crate::print::output::{Out, note, plain};
+use crate::print::output::{CommandOutput, escape_line, print_note};
 
 /// How many of the jobs that an outbox has purged are named.
 const SPARED_SHOWN: usize = 10;
 
 /// The answer of `store copy`. docs/reference/json-output.md has the meaning of each key.
 #[derive(Debug, Default, Serialize)]
-pub(super) struct Report {
+pub(super) struct StoreCopyReport {
     pub(super) copied: u64,
     already_there: u64,
     copied_before: u64,
@@ -26,36 +26,36 @@ pub(super) struct Report {
     schedules: u64,
     releases: bool,
     pub(super) journals: u64,
-    pub(super) left_out: Vec<Named>,
+    pub(super) left_out: Vec<CopyReportItem>,
     /// What a dry run would do, apart from adding jobs, ids and state.
     #[serde(skip_serializing_if = "Option::is_none")]
-    changes: Option<Vec<Named>>,
+    changes: Option<Vec<CopyReportItem>>,
     #[serde(skip)]
     spared: Vec<String>,
 }
 
 /// An item, and why it is left out or changed.
 #[derive(Debug, Serialize, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct Named {
+pub(super) struct CopyReportItem {
     what: &'static str,
     name: String,
     why: &'static str,
 }
 
-impl Named {
-    fn new(step: &Step, why: &'static str) -> Self {
+impl CopyReportItem {
+    fn new(step: &CopyPlanStep, why: &'static str) -> Self {
         let (what, name) = step.thing().name();
         Self { what, name, why }
     }
 
     pub(super) fn line(&self) -> String {
-        format!("{} {}: {}", self.what, plain(&self.name), self.why)
+        format!("{} {}: {}", self.what, escape_line(&self.name), self.why)
     }
 }
 
-impl Report {
+impl StoreCopyReport {
     /// `unread` has the item types of the source that the plan may lack.
-    pub(super) fn of(plan: &Plan, unread: &[&'static str], is_dry_run: bool) -> Self {
+    pub(super) fn from_plan(plan: &CopyPlan, unread: &[&'static str], is_dry_run: bool) -> Self {
         let mut report = Self {
             queues: plan.queues.len() as u64,
             ..Self::default()
@@ -64,19 +64,21 @@ impl Report {
         for step in plan.steps.values() {
             report.count_step(step);
             if let Some(reason) = step.left_out {
-                report.left_out.push(Named::new(step, reason));
+                report.left_out.push(CopyReportItem::new(step, reason));
             }
             if is_dry_run && let Some(change) = describe_change(step) {
-                changes.push(Named::new(step, change));
+                changes.push(CopyReportItem::new(step, change));
             }
         }
 
         let why = "the source has some that can't be read: `hourhand doctor` shows why";
-        report.left_out.extend(unread.iter().map(|what| Named {
-            what,
-            name: "*".to_owned(),
-            why,
-        }));
+        report
+            .left_out
+            .extend(unread.iter().map(|what| CopyReportItem {
+                what,
+                name: "*".to_owned(),
+                why,
+            }));
 
         report.left_out.sort_unstable();
         changes.sort_unstable();
@@ -87,28 +89,28 @@ impl Report {
         }
     }
 
-    fn count_step(&mut self, step: &Step) {
+    fn count_step(&mut self, step: &CopyPlanStep) {
         self.gone += u64::from(step.is_gone());
 
         let copied = u64::from(step.takes && step.source.is_some());
         let is_left_out = !step.takes && step.left_out.is_some();
         match step.thing() {
-            Thing::Job(_) if step.source.is_none() || is_left_out => {}
-            Thing::Job(job) => match step.answer() {
-                Imported::Copied => {
+            CopyItem::Job(_) if step.source.is_none() || is_left_out => {}
+            CopyItem::Job(job) => match step.answer() {
+                ImportOutcome::Copied => {
                     self.copied += 1;
                     self.taken_back += u64::from(job.taken_back);
                 }
-                Imported::There => self.already_there += 1,
-                Imported::Before => self.copied_before += 1,
-                Imported::Renewed => self.renewed += 1,
-                Imported::Doubtful => self.doubtful += 1,
+                ImportOutcome::There => self.already_there += 1,
+                ImportOutcome::Before => self.copied_before += 1,
+                ImportOutcome::Renewed => self.renewed += 1,
+                ImportOutcome::Doubtful => self.doubtful += 1,
             },
-            Thing::Id(_) => self.remembered_ids += copied,
-            Thing::State(_) => self.state += copied,
-            Thing::Record(TOKEN, ..) => self.tokens += copied,
-            Thing::Record(SCHEDULE, ..) => self.schedules += copied,
-            Thing::Record(RELEASE, ..) => self.releases = step.takes,
+            CopyItem::Id(_) => self.remembered_ids += copied,
+            CopyItem::State(_) => self.state += copied,
+            CopyItem::Record(TOKEN, ..) => self.tokens += copied,
+            CopyItem::Record(SCHEDULE, ..) => self.schedules += copied,
+            CopyItem::Record(RELEASE, ..) => self.releases = step.takes,
             _ => {}
         }
     }
@@ -117,7 +119,7 @@ impl Report {
         self.changes.is_some()
     }
 
-    pub(super) fn print(&self, out: &mut Out) {
+    pub(super) fn print(&self, out: &mut CommandOutput) {
         self.print_notes();
 
         let changes: String = self
@@ -135,7 +137,7 @@ impl Report {
             "{changes}{} jobs {copied}, {} already there",
             self.copied, self.already_there
         );
-        out.answer(self, &text);
+        out.json_or_text(self, &text);
     }
 
     /// Explains on stderr each special count that is not zero.
@@ -150,10 +152,10 @@ impl Report {
         } else {
             "were"
         };
-        let spared = plain(&self.spared[..self.spared.len().min(SPARED_SHOWN)].join(", "));
+        let spared = escape_line(&self.spared[..self.spared.len().min(SPARED_SHOWN)].join(", "));
         let note_count = |count: u64, text: &str| {
             if count > 0 {
-                note(&format!("{count} {text}"));
+                print_note(&format!("{count} {text}"));
             }
         };
 
@@ -190,24 +192,24 @@ impl Report {
         note_count(self.journals, "journals of attempts copied");
 
         if self.releases && !self.is_dry_run() {
-            note("the target now has the releases of the source");
+            print_note("the target now has the releases of the source");
         }
     }
 }
 
 /// How a dry run describes a step. `None` for ids, for new jobs and state, and if nothing changes.
-fn describe_change(step: &Step) -> Option<&'static str> {
+fn describe_change(step: &CopyPlanStep) -> Option<&'static str> {
     if !step.takes {
         return None;
     }
 
     match (step.thing(), step.answer()) {
-        (Thing::Id(_), _) => None,
-        (Thing::Job(_), _) if step.source.is_none() && !step.is_gone() => None,
+        (CopyItem::Id(_), _) => None,
+        (CopyItem::Job(_), _) if step.source.is_none() && !step.is_gone() => None,
         _ if step.source.is_none() => Some("would be removed: the source no longer has it"),
-        (_, Imported::Renewed) => Some("would become as in the source"),
-        (_, Imported::Doubtful) => Some("would be added as a dead letter"),
-        (Thing::Job(_) | Thing::State(_), _) => None,
+        (_, ImportOutcome::Renewed) => Some("would become as in the source"),
+        (_, ImportOutcome::Doubtful) => Some("would be added as a dead letter"),
+        (CopyItem::Job(_) | CopyItem::State(_), _) => None,
         _ => Some("would be added"),
     }
 }

@@ -6,29 +6,30 @@ use std::time::Duration;
 use hourhand_admin::operate::exit::ActionError;
 use hourhand_core::clock::monotonic;
 use hourhand_store::{
-    LEASE_DEFAULT, LeaseSeen, Page, ReclaimJobs, RunnerSessions, SessionId, SessionSeen, Work,
+    JobLifecycleStore, LEASE_DEFAULT, ListedLease, Page, ReclaimJobs, RunnerSessions, SessionId,
+    SessionSnapshot,
 };
 
-use crate::print::output::note;
+use crate::print::output::print_note;
 
 /// How long the source is watched for heartbeats. There is one per second.
-const WATCH: Duration = Duration::from_millis(2_500);
+const WATCH_DURATION: Duration = Duration::from_millis(2_500);
 /// If runners hold jobs, the source is watched for their lease plus this time.
-const BEYOND_LEASE: Duration = Duration::from_secs(1);
+const LEASE_MARGIN: Duration = Duration::from_secs(1);
 /// The pause between two reads while watching.
-const LOOK_EVERY: Duration = Duration::from_millis(200);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Watches a store for live runners. A runner is live if its heartbeat changes.
-pub(super) struct RunnerWatch {
-    beats: HashMap<SessionId, u64>,
+pub(super) struct LiveRunnerDetector {
+    initial_heartbeats: HashMap<SessionId, u64>,
     /// How long to watch.
-    time: Duration,
+    watch_duration: Duration,
 }
 
-impl RunnerWatch {
-    pub(super) async fn start(store: &dyn Work) -> Result<Self, ActionError> {
+impl LiveRunnerDetector {
+    pub(super) async fn start(store: &dyn JobLifecycleStore) -> Result<Self, ActionError> {
         let sessions = store.sessions().await?;
-        let holders: HashSet<SessionId> = leases(store)
+        let holders: HashSet<SessionId> = all_leases(store)
             .await?
             .into_iter()
             .map(|listed| listed.lease.session)
@@ -42,7 +43,7 @@ impl RunnerWatch {
             .iter()
             .filter(|runner| !are_all_registered || holders.contains(&runner.session));
         let longest_lease = relevant
-            .filter_map(SessionSeen::lease)
+            .filter_map(SessionSnapshot::lease)
             .fold(LEASE_DEFAULT, Duration::max);
 
         let beats: HashMap<SessionId, u64> = sessions
@@ -50,28 +51,34 @@ impl RunnerWatch {
             .map(|runner| (runner.session, runner.beat))
             .collect();
         let time = if !holders.is_empty() {
-            longest_lease + BEYOND_LEASE
+            longest_lease + LEASE_MARGIN
         } else if !beats.is_empty() {
-            WATCH
+            WATCH_DURATION
         } else {
             Duration::ZERO
         };
-        Ok(Self { beats, time })
+        Ok(Self {
+            initial_heartbeats: beats,
+            watch_duration: time,
+        })
     }
 
     /// Watches until it is certain that no runner is live.
-    pub(super) async fn wait(self, store: &dyn RunnerSessions) -> Result<Self, ActionError> {
-        if !self.time.is_zero() {
-            let seconds = self.time.as_secs_f64().ceil();
-            note(&format!(
+    pub(super) async fn confirm_none_live(
+        self,
+        store: &dyn RunnerSessions,
+    ) -> Result<Self, ActionError> {
+        if !self.watch_duration.is_zero() {
+            let seconds = self.watch_duration.as_secs_f64().ceil();
+            print_note(&format!(
                 "checking for {seconds} s that no runner works on the source"
             ));
         }
 
         let started = monotonic();
-        while started.elapsed() < self.time {
-            tokio::time::sleep(LOOK_EVERY).await;
-            if let Some(runner) = self.live(store).await? {
+        while started.elapsed() < self.watch_duration {
+            tokio::time::sleep(POLL_INTERVAL).await;
+            if let Some(runner) = self.find_live_runner(store).await? {
                 return Err(ActionError::conflict(format!(
                     "{runner} works on the source: stop it (SIGTERM), wait until it has ended, and copy again"
                 )));
@@ -82,7 +89,7 @@ impl RunnerWatch {
 
     /// Checks once more that no runner has started meanwhile.
     pub(super) async fn check_again(&self, store: &dyn RunnerSessions) -> Result<(), ActionError> {
-        match self.live(store).await? {
+        match self.find_live_runner(store).await? {
             None => Ok(()),
             Some(runner) => Err(ActionError::conflict(format!(
                 "{runner} has started on the source during the copy, and its jobs may run in both stores: stop it, and copy again"
@@ -91,25 +98,28 @@ impl RunnerWatch {
     }
 
     /// A runner whose heartbeat has changed since the start.
-    async fn live(&self, store: &dyn RunnerSessions) -> Result<Option<String>, ActionError> {
+    async fn find_live_runner(
+        &self,
+        store: &dyn RunnerSessions,
+    ) -> Result<Option<String>, ActionError> {
         let sessions = store.sessions().await?;
         let live = sessions
             .iter()
-            .find(|runner| self.beats.get(&runner.session) != Some(&runner.beat));
+            .find(|runner| self.initial_heartbeats.get(&runner.session) != Some(&runner.beat));
         Ok(live.map(runner_name))
     }
 }
 
 /// Whether a runner works on the store.
-pub(super) async fn has_live_runner(store: &dyn Work) -> Result<bool, ActionError> {
-    let watch = RunnerWatch::start(store).await?;
-    if !watch.beats.is_empty() {
-        tokio::time::sleep(WATCH).await;
+pub(super) async fn has_live_runner(store: &dyn JobLifecycleStore) -> Result<bool, ActionError> {
+    let watch = LiveRunnerDetector::start(store).await?;
+    if !watch.initial_heartbeats.is_empty() {
+        tokio::time::sleep(WATCH_DURATION).await;
     }
-    Ok(watch.live(store).await?.is_some())
+    Ok(watch.find_live_runner(store).await?.is_some())
 }
 
-fn runner_name(runner: &SessionSeen) -> String {
+fn runner_name(runner: &SessionSnapshot) -> String {
     match &runner.info {
         Some(info) => format!("runner {}", info.name),
         None => format!("a runner (session {})", runner.session),
@@ -117,6 +127,6 @@ fn runner_name(runner: &SessionSeen) -> String {
 }
 
 /// The leases of all jobs.
-pub(super) async fn leases(store: &dyn ReclaimJobs) -> Result<Vec<LeaseSeen>, ActionError> {
+pub(super) async fn all_leases(store: &dyn ReclaimJobs) -> Result<Vec<ListedLease>, ActionError> {
     Ok(Page::all(|cursor| store.leases(cursor)).await?)
 }

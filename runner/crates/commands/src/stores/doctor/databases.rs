@@ -6,47 +6,49 @@ use std::sync::Arc;
 
 use hourhand_config::{DeploySettings, setup};
 use hourhand_core::names::Name;
-use hourhand_handlers::manifest::{self, MANIFEST_BYTES_MAX, Operator};
-use hourhand_sql::{Access, Address, Databases, Settings, UrlSource};
-use hourhand_store::{Finding, Severity};
-use hourhand_util::phrases::listed;
+use hourhand_handlers::manifest::{self, MANIFEST_BYTES_MAX, ResolvedOperatorSettings};
+use hourhand_sql::{DatabaseAccess, DatabaseRegistry, DatabaseSettings, DatabaseUrl, UrlSource};
+use hourhand_store::{DoctorFinding, Severity};
+use hourhand_util::phrases::abbreviated_list;
 use hourhand_util::{file, text};
 use serde::Serialize;
 
 use super::outboxes;
-use crate::context::Context;
+use crate::context::CommandContext;
 use crate::local::released;
 
 /// The names of these checks.
 const CHECKS: [&str; 2] = ["database", "database-time-zone"];
-const CONNECTS: &str = CHECKS[0];
-const TIME_ZONE: &str = CHECKS[1];
+const CONNECTION_CHECK: &str = CHECKS[0];
+const TIME_ZONE_CHECK: &str = CHECKS[1];
 
 /// A database of the settings.
 #[derive(Debug, Serialize)]
-pub(super) struct DatabaseOut {
+pub(super) struct DatabaseCheckOut {
     pub(super) database: Name,
     /// Without password and options; `null` if it cannot be read.
     pub(super) url: Option<String>,
     /// The URL's `sslmode`; `null` for a file.
     pub(super) tls: Option<&'static str>,
     /// The highest access that works; `null` if none does.
-    pub(super) access: Option<Access>,
+    pub(super) access: Option<DatabaseAccess>,
 }
 
 /// Connects to all databases of the settings at once.
-pub(super) async fn connect(context: &Context) -> (Vec<DatabaseOut>, Vec<Finding>) {
+pub(super) async fn check_all(
+    context: &CommandContext,
+) -> (Vec<DatabaseCheckOut>, Vec<DoctorFinding>) {
     let all = &context.layers.operator().databases;
     let (granted, mut findings) = if all.is_empty() {
         Default::default()
     } else {
-        granted(context, manifests(context).await)
+        granted_access(context, read_manifests(context).await)
     };
 
     let mut tasks = Vec::new();
     for (name, settings) in all {
         let access = granted.get(name).copied();
-        tasks.push(tokio::spawn(check(Arc::clone(settings), access)));
+        tasks.push(tokio::spawn(check_database(Arc::clone(settings), access)));
     }
 
     let mut databases = Vec::new();
@@ -58,19 +60,22 @@ pub(super) async fn connect(context: &Context) -> (Vec<DatabaseOut>, Vec<Finding
     (databases, findings)
 }
 
-async fn check(settings: Arc<Settings>, granted: Option<Access>) -> (DatabaseOut, Vec<Finding>) {
-    let databases = Databases::default();
+async fn check_database(
+    settings: Arc<DatabaseSettings>,
+    granted: Option<DatabaseAccess>,
+) -> (DatabaseCheckOut, Vec<DoctorFinding>) {
+    let databases = DatabaseRegistry::default();
     let (out, access_finding) = check_access(&databases, &settings, granted).await;
     let mut findings = Vec::from_iter(access_finding);
-    findings.extend(check_sharing(&settings));
+    findings.extend(check_sqlite_file_sharing(&settings));
 
     // The outbox table doesn't depend on the zone.
     let is_used_by_handlers = granted.is_some() || settings.outbox.is_none();
     if let Some(caveat) = databases.get(&settings).caveat()
         && is_used_by_handlers
     {
-        findings.push(finding(
-            TIME_ZONE,
+        findings.push(database_finding(
+            TIME_ZONE_CHECK,
             Severity::Warning,
             &settings.name,
             caveat,
@@ -79,7 +84,7 @@ async fn check(settings: Arc<Settings>, granted: Option<Access>) -> (DatabaseOut
     }
 
     // Closes the session cleanly, so that the server logs no error.
-    databases.tidy();
+    databases.close_unused();
     if settings.outbox.is_some() && out.access.is_some() {
         findings.extend(outboxes::check(settings).await);
     }
@@ -88,8 +93,8 @@ async fn check(settings: Arc<Settings>, granted: Option<Access>) -> (DatabaseOut
 
 /// Warns if users who share a SQLite file can lock each other out. SQLite gives `-wal` and `-shm`
 /// the mode of the database, but the group of the user who opens it first.
-fn check_sharing(settings: &Settings) -> Option<Finding> {
-    let Address::Sqlite(path) = settings.address().ok()? else {
+fn check_sqlite_file_sharing(settings: &DatabaseSettings) -> Option<DoctorFinding> {
+    let DatabaseUrl::Sqlite(path) = settings.read_url().ok()? else {
         return None;
     };
     let path = path.canonicalize().ok()?;
@@ -111,8 +116,8 @@ fn check_sharing(settings: &Settings) -> Option<Finding> {
         path.display()
     );
     let fix = "give the database's files and their directory one group, with chmod g+w for the files and g+ws for the directory";
-    Some(finding(
-        CONNECTS,
+    Some(database_finding(
+        CONNECTION_CHECK,
         Severity::Warning,
         &settings.name,
         message,
@@ -124,67 +129,94 @@ fn check_sharing(settings: &Settings) -> Option<Finding> {
 /// manifest has. Without any, it is unknown whether writes matter, unless the database is there for
 /// its outbox.
 async fn check_access(
-    databases: &Databases,
-    settings: &Arc<Settings>,
-    granted: Option<Access>,
-) -> (DatabaseOut, Option<Finding>) {
+    databases: &DatabaseRegistry,
+    settings: &Arc<DatabaseSettings>,
+    granted: Option<DatabaseAccess>,
+) -> (DatabaseCheckOut, Option<DoctorFinding>) {
     let name = &settings.name;
-    let mut out = DatabaseOut {
+    let mut out = DatabaseCheckOut {
         database: name.clone(),
         url: None,
         tls: None,
         access: None,
     };
 
-    let address = match settings.address() {
+    let address = match settings.read_url() {
         Ok(address) => address,
         Err(reason) if matches!(&settings.url, UrlSource::Secret(source) if source.read().is_ok()) =>
         {
             let fix = "correct the URL; a runner does not start with this one";
-            let error = finding(CONNECTS, Severity::Error, name, reason, Some(fix));
+            let error =
+                database_finding(CONNECTION_CHECK, Severity::Error, name, reason, Some(fix));
             return (out, Some(error));
         }
         Err(reason) => {
             let fix = "run the doctor with the runner's variables and user; a runner does not start without the URL";
             let message = format!("not checked: {reason}");
-            let warning = finding(CONNECTS, Severity::Warning, name, message, Some(fix));
+            let warning = database_finding(
+                CONNECTION_CHECK,
+                Severity::Warning,
+                name,
+                message,
+                Some(fix),
+            );
             return (out, Some(warning));
         }
     };
     out.url = Some(address.to_string());
     out.tls = address.ssl_mode();
 
-    let trouble = databases.get(settings).check(Access::Write).await.err();
-    let works = |access: &Access| trouble.as_ref().is_none_or(|outage| *access < outage.from);
-    out.access = Access::ALL.into_iter().rfind(works);
+    let trouble = databases
+        .get(settings)
+        .check(DatabaseAccess::Write)
+        .await
+        .err();
+    let works = |access: &DatabaseAccess| {
+        trouble
+            .as_ref()
+            .is_none_or(|outage| *access < outage.min_access)
+    };
+    out.access = DatabaseAccess::ALL.into_iter().rfind(works);
 
     let found = trouble.and_then(|trouble| {
         let (severity, message) = match granted {
-            _ if trouble.from == Access::Read => (Severity::Error, trouble.message),
-            Some(access) if access < trouble.from => return None,
+            _ if trouble.min_access == DatabaseAccess::Read => (Severity::Error, trouble.message),
+            Some(access) if access < trouble.min_access => return None,
             Some(_) => (Severity::Error, trouble.message),
             None if settings.outbox.is_some() => return None,
             None => (
                 Severity::Warning,
-                format!("handlers with \"{}\" would wait: {trouble}", trouble.from),
+                format!(
+                    "handlers with \"{}\" would wait: {trouble}",
+                    trouble.min_access
+                ),
             ),
         };
-        Some(finding(CONNECTS, severity, name, message, None))
+        Some(database_finding(
+            CONNECTION_CHECK,
+            severity,
+            name,
+            message,
+            None,
+        ))
     });
     (out, found)
 }
 
 /// The TOML files of the handlers directory or of the current release, each with its name. Other checks report a store that
 /// is unavailable.
-async fn manifests(context: &Context) -> Vec<(String, Vec<u8>)> {
+async fn read_manifests(context: &CommandContext) -> Vec<(String, Vec<u8>)> {
     if DeploySettings::resolve(&context.layers).is_ok_and(|deploy| deploy.is_from_store()) {
-        let Ok(store) = context.store() else {
+        let Ok(store) = context.open_store() else {
             return Vec::new();
         };
-        return released::manifests(&*store).await.unwrap_or_default();
+        return released::current_manifests(&*store)
+            .await
+            .unwrap_or_default();
     }
 
-    let Ok((dir, _)) = hourhand_config::handlers(&context.layers, &context.machine) else {
+    let Ok((dir, _)) = hourhand_config::resolve_handler_dirs(&context.layers, &context.machine)
+    else {
         return Vec::new();
     };
     let Ok(entries) = dir.read_dir() else {
@@ -209,25 +241,25 @@ async fn manifests(context: &Context) -> Vec<(String, Vec<u8>)> {
 
 /// The highest access to each database that these manifests get, and a finding for each name that
 /// the settings lack. Files that are not manifests are skipped.
-fn granted(
-    context: &Context,
+fn granted_access(
+    context: &CommandContext,
     manifests: Vec<(String, Vec<u8>)>,
-) -> (BTreeMap<Name, Access>, Vec<Finding>) {
-    let operator = Operator {
-        stands_in: true,
+) -> (BTreeMap<Name, DatabaseAccess>, Vec<DoctorFinding>) {
+    let operator = ResolvedOperatorSettings {
+        uses_placeholders: true,
         ..setup::operator_without_secrets(context.layers.operator())
     };
 
     let mut unknown = Vec::new();
     let grants_of = |(file, bytes): (String, Vec<u8>)| {
-        let manifest = manifest::parse("", &text::decoded(&bytes).ok()?).ok()?;
+        let manifest = manifest::parse("", &text::decode_text(&bytes).ok()?).ok()?;
         let named = manifest.allow.sql.databases.iter().flat_map(BTreeMap::keys);
         for name in named.filter(|name| !operator.databases.contains_key(*name)) {
-            let known = listed(operator.databases.keys());
+            let known = abbreviated_list(operator.databases.keys());
             let message = format!("{file} names this database, and the settings have only {known}");
             let fix = format!("correct the name, or add [databases.{name}] to hourhand.toml");
-            unknown.push(finding(
-                CONNECTS,
+            unknown.push(database_finding(
+                CONNECTION_CHECK,
                 Severity::Error,
                 name,
                 message,
@@ -236,7 +268,8 @@ fn granted(
         }
 
         let any_kind = Name::new("any").ok()?;
-        let effective = manifest::effective(&any_kind, None, Some(&manifest), &operator).ok()?;
+        let effective =
+            manifest::effective_settings(&any_kind, None, Some(&manifest), &operator).ok()?;
         Some(effective.grants.sql)
     };
 
@@ -249,15 +282,15 @@ fn granted(
 }
 
 /// A finding about a database. Leave out `fix` if the message itself has the remedy.
-pub(super) fn finding(
+pub(super) fn database_finding(
     check: &'static str,
     severity: Severity,
     database: impl ToString,
     message: String,
     fix: Option<&str>,
-) -> Finding {
+) -> DoctorFinding {
     let fix = fix.unwrap_or("remove this cause; waiting jobs then start, and have used no attempt");
-    Finding {
+    DoctorFinding {
         check,
         severity,
         place: database.to_string(),

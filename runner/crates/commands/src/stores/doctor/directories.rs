@@ -3,38 +3,43 @@
 use std::io::ErrorKind;
 use std::path::Path;
 
-use hourhand_store::{Finding, Severity};
-use hourhand_util::own_dir;
-use hourhand_web::api::LocalToken;
+use hourhand_store::{DoctorFinding, Severity};
+use hourhand_util::private_dir;
+use hourhand_web::api::LocalTokenFile;
 
-use crate::context::Context;
+use crate::context::CommandContext;
 
 pub(super) const CHECKS: [&str; 2] = ["cache-dir", "state-dir"];
 const CACHE: &str = CHECKS[0];
 const STATE: &str = CHECKS[1];
 
 /// Returns a warning for each unusable directory. A wrong setting gives none: the runner reports it.
-pub(super) fn look(context: &Context) -> Vec<Finding> {
+pub(super) fn check_all(context: &CommandContext) -> Vec<DoctorFinding> {
     let mut findings = Vec::new();
-    if let Ok((_, Some(cache_dir))) = hourhand_config::handlers(&context.layers, &context.machine) {
-        findings.extend(of_cache(&cache_dir));
+    if let Ok((_, Some(cache_dir))) =
+        hourhand_config::resolve_handler_dirs(&context.layers, &context.machine)
+    {
+        findings.extend(check_cache_dir(&cache_dir));
     }
     if let Ok((_, state_dir)) = hourhand_config::http(&context.layers, &context.machine) {
-        findings.extend(of_state(&state_dir));
+        findings.extend(check_state_dir(&state_dir));
     }
     findings
 }
 
-fn of_cache(dir: &Path) -> Option<Finding> {
-    let error = own_dir::foresee(dir).err()?;
+fn check_cache_dir(dir: &Path) -> Option<DoctorFinding> {
+    let error = private_dir::check_creatable(dir).err()?;
     let message = format!(
         "a runner compiles all handlers at each start, and keeps no earlier versions: {error}"
     );
-    Some(finding(CACHE, dir, message, "cache_dir"))
+    Some(directory_warning(CACHE, dir, message, "cache_dir"))
 }
 
-fn of_state(dir: &Path) -> Option<Finding> {
-    let message = match (own_dir::writable_part(dir), LocalToken::new(dir).read()) {
+fn check_state_dir(dir: &Path) -> Option<DoctorFinding> {
+    let message = match (
+        private_dir::nearest_writable_dir(dir),
+        LocalTokenFile::new(dir).read(),
+    ) {
         (Err(error), _) => {
             format!("a runner has no token for `hourhand api`, no locks and no spool: {error}")
         }
@@ -46,16 +51,21 @@ fn of_state(dir: &Path) -> Option<Finding> {
         }
         _ => return None,
     };
-    Some(finding(STATE, dir, message, "state_dir"))
+    Some(directory_warning(STATE, dir, message, "state_dir"))
 }
 
-fn finding(check: &'static str, dir: &Path, message: String, setting: &str) -> Finding {
+fn directory_warning(
+    check: &'static str,
+    dir: &Path,
+    message: String,
+    setting: &str,
+) -> DoctorFinding {
     let fix = format!(
         "set {setting} to a directory that only the runner's user may write; in a pod, mount a volume there and set \
          private_volumes to on"
     );
     let place = dir.display().to_string();
-    Finding {
+    DoctorFinding {
         check,
         severity: Severity::Warning,
         place,

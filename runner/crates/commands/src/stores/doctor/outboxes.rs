@@ -3,13 +3,13 @@
 use std::sync::Arc;
 
 use hourhand_fleet::outbox_report::{STUCK_AFTER, refused_rows};
-use hourhand_monitor::verdict::{self, Problem};
-use hourhand_sql::outbox::{State, Table};
-use hourhand_sql::{Error, Settings};
-use hourhand_store::{Finding, Severity};
-use hourhand_util::phrases::span;
+use hourhand_monitor::verdict::{self, FleetProblem};
+use hourhand_sql::outbox::{OutboxRowState, OutboxTable};
+use hourhand_sql::{DatabaseSettings, SqlDriverError};
+use hourhand_store::{DoctorFinding, Severity};
+use hourhand_util::phrases::human_duration;
 
-use super::databases::finding;
+use super::databases::database_finding;
 
 /// The names of these checks.
 const CHECKS: [&str; 4] = ["outbox", "outbox-wait", "outbox-refused", "outbox-slow"];
@@ -19,32 +19,32 @@ const USABLE: &str = CHECKS[0];
 pub(super) const WAITING: &str = CHECKS[1];
 pub(super) const REFUSED: &str = CHECKS[2];
 
-const GOES_ON: &str = "remove this cause; no row is lost meanwhile";
+const UNUSABLE_FIX: &str = "remove this cause; no row is lost meanwhile";
 
 /// Reads the table of a database that this machine can connect to.
-pub(super) async fn check(settings: Arc<Settings>) -> Vec<Finding> {
-    let table = Table::new(settings);
-    let unusable = |error: Error| {
-        vec![finding(
+pub(super) async fn check(settings: Arc<DatabaseSettings>) -> Vec<DoctorFinding> {
+    let table = OutboxTable::new(settings);
+    let unusable = |error: SqlDriverError| {
+        vec![database_finding(
             USABLE,
             Severity::Error,
             &table.settings().name,
             error.to_string(),
-            Some(GOES_ON),
+            Some(UNUSABLE_FIX),
         )]
     };
-    let findings = look(&table).await.unwrap_or_else(unusable);
+    let findings = examine_table(&table).await.unwrap_or_else(unusable);
     table.close().await;
     findings
 }
 
-async fn look(table: &Table) -> Result<Vec<Finding>, Error> {
+async fn examine_table(table: &OutboxTable) -> Result<Vec<DoctorFinding>, SqlDriverError> {
     table.check().await?;
 
     let name = &table.settings().name;
     let mut findings = Vec::new();
-    for slowdown in table.brakes().await? {
-        findings.push(finding(
+    for slowdown in table.performance_warnings().await? {
+        findings.push(database_finding(
             SLOW,
             Severity::Warning,
             name,
@@ -53,10 +53,14 @@ async fn look(table: &Table) -> Result<Vec<Finding>, Error> {
         ));
     }
 
-    if let Some(age) = table.oldest().await?.filter(|age| *age >= STUCK_AFTER) {
-        let message = format!("its oldest row has waited for {}", span(age));
+    if let Some(age) = table
+        .oldest_waiting_age()
+        .await?
+        .filter(|age| *age >= STUCK_AFTER)
+    {
+        let message = format!("its oldest row has waited for {}", human_duration(age));
         let fix = "check that a runner with this `outbox` setting runs, and reaches its store";
-        findings.push(finding(
+        findings.push(database_finding(
             WAITING,
             Severity::Warning,
             name,
@@ -65,10 +69,10 @@ async fn look(table: &Table) -> Result<Vec<Finding>, Error> {
         ));
     }
 
-    let refused = table.count(State::Refused).await?;
+    let refused = table.count(OutboxRowState::Refused).await?;
     if refused > 0 {
         let fix = format!("`hourhand outbox list {name}` shows why; then retry or delete them");
-        findings.push(finding(
+        findings.push(database_finding(
             REFUSED,
             Severity::Warning,
             name,
@@ -80,10 +84,10 @@ async fn look(table: &Table) -> Result<Vec<Finding>, Error> {
 }
 
 /// Whether a finding about the rows of a table is also this problem.
-pub(super) fn repeats(own_finding: &Finding, problem: &Problem) -> bool {
+pub(super) fn duplicates_problem(own_finding: &DoctorFinding, problem: &FleetProblem) -> bool {
     let check = match problem.state {
-        verdict::State::Late => WAITING,
-        verdict::State::Held => REFUSED,
+        verdict::HealthState::Late => WAITING,
+        verdict::HealthState::Held => REFUSED,
         _ => return false,
     };
     own_finding.check == check && problem.name.as_ref() == Some(&own_finding.place)

@@ -2,17 +2,20 @@
 
 use std::collections::BTreeSet;
 
-use hourhand_fleet::differences::some;
-use hourhand_handlers::canary::Canaries;
+use hourhand_fleet::differences::list_first_few;
+use hourhand_handlers::canary::CanariesRecord;
 use hourhand_handlers::release::{Release, files};
-use hourhand_store::maintain::examination::Facts;
-use hourhand_store::{Finding, Severity, Store, StoreError};
+use hourhand_store::maintain::examination::DiagnosticValues;
+use hourhand_store::{DoctorFinding, Severity, Store, StoreError};
 
 /// The names of these checks.
 const CHECKS: [&str; 1] = ["release"];
 
 /// Reads every file of every release, and adds their size to the facts.
-pub(super) async fn look(store: &dyn Store, facts: &mut Facts) -> Result<Vec<Finding>, StoreError> {
+pub(super) async fn check_all(
+    store: &dyn Store,
+    facts: &mut DiagnosticValues,
+) -> Result<Vec<DoctorFinding>, StoreError> {
     let (record, bytes) = match tokio::try_join!(store.canaries(), files::bytes_used(store)) {
         Ok((stored, bytes)) => (stored.record, bytes),
         // The checks of permissions and of damage have the cause.
@@ -21,11 +24,11 @@ pub(super) async fn look(store: &dyn Store, facts: &mut Facts) -> Result<Vec<Fin
     };
     facts.add_known("releases_bytes", (bytes > 0).then_some(bytes));
 
-    match damaged(store, &record).await {
+    match find_damaged_releases(store, &record).await {
         Err(error @ StoreError::Refused(_)) => {
             let message = format!("they cannot be checked: {error}");
             let fix = "use the newest version of Hourhand that has written to this store";
-            Ok(vec![finding(
+            Ok(vec![release_finding(
                 Severity::Warning,
                 "releases".to_owned(),
                 message,
@@ -36,8 +39,11 @@ pub(super) async fn look(store: &dyn Store, facts: &mut Facts) -> Result<Vec<Fin
     }
 }
 
-async fn damaged(store: &dyn Store, record: &str) -> Result<Vec<Finding>, StoreError> {
-    let mut releases = Canaries::read(record)?.releases;
+async fn find_damaged_releases(
+    store: &dyn Store,
+    record: &str,
+) -> Result<Vec<DoctorFinding>, StoreError> {
+    let mut releases = CanariesRecord::parse(record)?.releases;
     let pending_deploy = releases.pending.take();
 
     // An interrupted deploy is still pending, or has left only one complete file: its index.
@@ -47,7 +53,7 @@ async fn damaged(store: &dyn Store, record: &str) -> Result<Vec<Finding>, StoreE
     {
         let message = "the store has files of a deploy, but no release: the list of releases is lost, or the first deploy has failed";
         let fix = "start a runner that has served the last release and still has its cache directory, or deploy again";
-        return Ok(vec![finding(
+        return Ok(vec![release_finding(
             Severity::Warning,
             "releases".to_owned(),
             message.to_owned(),
@@ -64,7 +70,7 @@ async fn damaged(store: &dyn Store, record: &str) -> Result<Vec<Finding>, StoreE
     }
 
     // A deploy may have dropped releases and removed their files meanwhile.
-    let latest = Canaries::read(&store.canaries().await?.record)?.releases;
+    let latest = CanariesRecord::parse(&store.canaries().await?.record)?.releases;
     let mut findings = Vec::new();
     for release in latest.list.iter().rev() {
         if !releases.list.contains(release) {
@@ -92,23 +98,23 @@ async fn damaged(store: &dyn Store, record: &str) -> Result<Vec<Finding>, StoreE
 }
 
 async fn count_complete_files(store: &dyn Store) -> Result<usize, StoreError> {
-    let catalog = files::catalog(store).await?;
+    let catalog = files::read_catalog(store).await?;
     Ok(catalog.values().filter(|entry| entry.is_whole).count())
 }
 
 /// An error for the current release, and a warning for an earlier one.
-fn lost_files_finding(release: &Release, is_current: bool, names: &[String]) -> Finding {
+fn lost_files_finding(release: &Release, is_current: bool, names: &[String]) -> DoctorFinding {
     let place = format!("release {}", release.number);
     let explain = |effect: &str| {
         format!(
             "{effect}, because files are missing or damaged: {}",
-            some(names)
+            list_first_few(names)
         )
     };
 
     if is_current {
         let message = explain("new runners cannot load it");
-        finding(
+        release_finding(
             Severity::Error,
             place,
             message,
@@ -116,7 +122,7 @@ fn lost_files_finding(release: &Release, is_current: bool, names: &[String]) -> 
         )
     } else {
         let message = explain("a rollback to it fails");
-        finding(
+        release_finding(
             Severity::Warning,
             place,
             message,
@@ -125,8 +131,8 @@ fn lost_files_finding(release: &Release, is_current: bool, names: &[String]) -> 
     }
 }
 
-fn finding(severity: Severity, place: String, message: String, fix: &str) -> Finding {
-    Finding {
+fn release_finding(severity: Severity, place: String, message: String, fix: &str) -> DoctorFinding {
+    DoctorFinding {
         check: CHECKS[0],
         severity,
         place,

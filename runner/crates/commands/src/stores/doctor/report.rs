@@ -1,19 +1,19 @@
 //! The doctor's answer as text.
 
-use hourhand_fleet::delay::Delay;
-use hourhand_monitor::verdict::State;
-use hourhand_store::maintain::examination::Value;
+use hourhand_fleet::delay::DelayCause;
+use hourhand_monitor::verdict::HealthState;
+use hourhand_store::maintain::examination::DiagnosticValue;
 use hourhand_store::maintain::finding::REPAIR;
-use hourhand_store::{Finding, Severity};
+use hourhand_store::{DoctorFinding, Severity};
 use hourhand_util::units::rounded_size;
 
-use super::DoctorOut;
-use super::smoke::SmokeOut;
-use crate::print::output::{Out, plain};
-use crate::print::table::Table;
+use super::DoctorReportOut;
+use super::smoke::SmokeTestOut;
+use crate::print::output::{CommandOutput, escape_line};
+use crate::print::table::TextTable;
 
-pub(super) fn print(out: &mut Out, report: &DoctorOut) {
-    print_found(out, report);
+pub(super) fn print(out: &mut CommandOutput, report: &DoctorReportOut) {
+    print_facts_and_findings(out, report);
     report.problems.print(out);
     if let Some(retrying) = report.problems.retrying.text() {
         out.line(&retrying);
@@ -24,9 +24,9 @@ pub(super) fn print(out: &mut Out, report: &DoctorOut) {
 }
 
 /// The last line, which counts problems and warnings. `None` if there are errors.
-fn summary_line(report: &DoctorOut) -> Option<String> {
+fn summary_line(report: &DoctorReportOut) -> Option<String> {
     let count_findings = |severity| {
-        findings(report)
+        distinct_findings(report)
             .filter(|finding| finding.severity == severity)
             .count()
     };
@@ -37,12 +37,12 @@ fn summary_line(report: &DoctorOut) -> Option<String> {
     let problems = &report.problems.problems;
     let problem_count = problems
         .iter()
-        .filter(|problem| problem.state != State::Waiting)
+        .filter(|problem| problem.state != HealthState::Waiting)
         .count();
     let warning_count = count_findings(Severity::Warning);
     let has_lost_data = problems
         .iter()
-        .any(|problem| problem.cause == Delay::DataLost);
+        .any(|problem| problem.cause == DelayCause::DataLost);
 
     let mut counts = Vec::new();
     for (count, noun) in [(problem_count, "problem"), (warning_count, "warning")] {
@@ -65,7 +65,7 @@ fn summary_line(report: &DoctorOut) -> Option<String> {
 }
 
 /// The findings that the list of problems doesn't have too.
-fn findings(report: &DoctorOut) -> impl Iterator<Item = &Finding> {
+fn distinct_findings(report: &DoctorReportOut) -> impl Iterator<Item = &DoctorFinding> {
     report
         .items
         .iter()
@@ -73,26 +73,26 @@ fn findings(report: &DoctorOut) -> impl Iterator<Item = &Finding> {
 }
 
 /// Prints all but the problems and the last line, which need a store that was checked.
-pub(super) fn print_found(out: &mut Out, report: &DoctorOut) {
+pub(super) fn print_facts_and_findings(out: &mut CommandOutput, report: &DoctorReportOut) {
     if !report.server.0.is_empty() {
-        let mut table = Table::new(&["fact", "value"]);
+        let mut table = TextTable::new(&["fact", "value"]);
         for (name, value) in &report.server.0 {
-            let (name, value) = shown(name, value);
-            table.row([name, value]);
+            let (name, value) = format_fact(name, value);
+            table.add_row([name, value]);
         }
         table.print(out, "");
         out.line("");
     }
 
     if !report.databases.is_empty() {
-        let mut table = Table::new(&["database", "url", "tls", "works up to"]);
+        let mut table = TextTable::new(&["database", "url", "tls", "works up to"]);
         for checked in &report.databases {
             let access = match checked.access {
                 Some(access) => access.as_str(),
                 None if checked.url.is_some() => "nothing",
                 None => "",
             };
-            table.row([
+            table.add_row([
                 checked.database.as_str(),
                 checked.url.as_deref().unwrap_or_default(),
                 checked.tls.unwrap_or_default(),
@@ -106,13 +106,13 @@ pub(super) fn print_found(out: &mut Out, report: &DoctorOut) {
     if let Some(smoke) = &report.smoke {
         out.line(&smoke_line(smoke));
     }
-    for finding in findings(report) {
+    for finding in distinct_findings(report) {
         print_finding(out, finding);
     }
 }
 
-fn print_finding(out: &mut Out, finding: &Finding) {
-    let Finding {
+fn print_finding(out: &mut CommandOutput, finding: &DoctorFinding) {
+    let DoctorFinding {
         check,
         severity,
         place,
@@ -127,12 +127,12 @@ fn print_finding(out: &mut Out, finding: &Finding) {
     };
     let repair = repaired
         .as_ref()
-        .map(|repair| format!(" ({})", plain(repair)))
+        .map(|repair| format!(" ({})", escape_line(repair)))
         .unwrap_or_default();
     out.line(&format!(
         "{prefix}{check}: {}: {}{repair}",
-        plain(place),
-        plain(message)
+        escape_line(place),
+        escape_line(message)
     ));
 
     // Skips the fix if it is the common repair hint, which is printed once, or if the message already contains it.
@@ -140,35 +140,35 @@ fn print_finding(out: &mut Out, finding: &Finding) {
         && fix != REPAIR
         && !message.contains(fix.as_str())
     {
-        out.line(&format!("  fix: {}", plain(fix)));
+        out.line(&format!("  fix: {}", escape_line(fix)));
     }
 }
 
 /// Formats a fact as label and value. The unit moves from the name to the value.
-fn shown(name: &str, value: &Value) -> (String, String) {
+fn format_fact(name: &str, value: &DiagnosticValue) -> (String, String) {
     let unit = ["_bytes", "_ms", "_s"]
         .into_iter()
         .find(|unit| name.ends_with(unit));
     let text = match (value, unit) {
-        (Value::Text(text), _) if text.is_empty() => "none".to_owned(),
-        (Value::Text(text), _) => text.clone(),
-        (Value::Number(bytes), Some("_bytes")) => rounded_size(*bytes),
-        (Value::Number(number), Some("_s")) => format!("{number} s"),
-        (Value::Number(number), _) => number.to_string(),
-        (Value::Decimal(number), Some("_ms")) => format!("{number:.3} ms"),
-        (Value::Decimal(number), _) => format!("{number:.1}"),
+        (DiagnosticValue::Text(text), _) if text.is_empty() => "none".to_owned(),
+        (DiagnosticValue::Text(text), _) => text.clone(),
+        (DiagnosticValue::Number(bytes), Some("_bytes")) => rounded_size(*bytes),
+        (DiagnosticValue::Number(number), Some("_s")) => format!("{number} s"),
+        (DiagnosticValue::Number(number), _) => number.to_string(),
+        (DiagnosticValue::Decimal(number), Some("_ms")) => format!("{number:.3} ms"),
+        (DiagnosticValue::Decimal(number), _) => format!("{number:.1}"),
     };
 
     let name = name.strip_suffix(unit.unwrap_or_default()).unwrap_or(name);
     (name.replace('_', " "), text)
 }
 
-fn smoke_line(smoke: &SmokeOut) -> String {
+fn smoke_line(smoke: &SmokeTestOut) -> String {
     let ms = |ms: Option<f64>| ms.map_or_else(|| "?".to_owned(), |ms| format!("{ms:.1}"));
     let on_runner = smoke
         .runner
         .as_ref()
-        .map(|runner| format!(" on {}", plain(runner)))
+        .map(|runner| format!(" on {}", escape_line(runner)))
         .unwrap_or_default();
     format!(
         "smoke: a job of kind {} {}{on_runner}: {} ms late, ran for {} ms, settled {} ms after its due time; {} ms in all",
@@ -183,16 +183,16 @@ fn smoke_line(smoke: &SmokeOut) -> String {
 
 #[cfg(test)]
 mod tests {
-    use hourhand_store::maintain::examination::Facts;
+    use hourhand_store::maintain::examination::DiagnosticValues;
 
     use super::*;
     use crate::print::output::tests::captured;
 
-    fn said(items: Vec<Finding>, server: Facts) -> String {
+    fn rendered(items: Vec<DoctorFinding>, server: DiagnosticValues) -> String {
         let (mut out, captured) = captured(false, None);
         print(
             &mut out,
-            &DoctorOut {
+            &DoctorReportOut {
                 problems: Default::default(),
                 items,
                 cursor: None,
@@ -206,10 +206,10 @@ mod tests {
     }
 
     #[test]
-    fn a_finding_is_a_line_whatever_it_holds_and_its_fix_another() {
+    fn a_finding_and_its_fix_take_one_line_each() {
         let finding = |place: &str, repaired: Option<&str>| {
             let repaired = repaired.map(str::to_owned);
-            Finding::new(
+            DoctorFinding::new(
                 "lost-job",
                 place.to_owned(),
                 "it is in no index".to_owned(),
@@ -217,19 +217,23 @@ mod tests {
             )
             .expect("a check")
         };
-        let warning = Finding::around("clock", Severity::Warning, "there", "it is late", "wind it");
+        let warning =
+            DoctorFinding::around("clock", Severity::Warning, "there", "it is late", "wind it");
         let items = vec![
             finding("job a\nb of queue q", None),
             finding("job c", Some("put back")),
             warning.clone(),
         ];
         assert_eq!(
-            said(items, Facts::default()),
+            rendered(items, DiagnosticValues::default()),
             "lost-job: job a\\nb of queue q: it is in no index\nlost-job: job c: it is in no index (put back)\n\
              warning: clock: there: it is late\n  fix: wind it\n"
         );
-        assert_eq!(said(Vec::new(), Facts::default()), "nothing is wrong\n");
-        let text = said(vec![warning], Facts::default());
+        assert_eq!(
+            rendered(Vec::new(), DiagnosticValues::default()),
+            "nothing is wrong\n"
+        );
+        let text = rendered(vec![warning], DiagnosticValues::default());
         assert!(
             text.ends_with("\nnothing is wrong with the data; 1 warning\n"),
             "{text}"
@@ -239,15 +243,15 @@ mod tests {
     #[test]
     fn facts_have_their_units() {
         let facts = vec![
-            ("version", Value::Text("7.0".to_owned())),
-            ("snapshots", Value::Text(String::new())),
-            ("keys", Value::Number(7)),
-            ("file_bytes", Value::Number(3 << 19)),
-            ("log_bytes", Value::Number(0)),
-            ("up_s", Value::Number(9)),
-            ("claim_max_ms", Value::Decimal(0.25)),
+            ("version", DiagnosticValue::Text("7.0".to_owned())),
+            ("snapshots", DiagnosticValue::Text(String::new())),
+            ("keys", DiagnosticValue::Number(7)),
+            ("file_bytes", DiagnosticValue::Number(3 << 19)),
+            ("log_bytes", DiagnosticValue::Number(0)),
+            ("up_s", DiagnosticValue::Number(9)),
+            ("claim_max_ms", DiagnosticValue::Decimal(0.25)),
         ];
-        let text = said(Vec::new(), Facts(facts));
+        let text = rendered(Vec::new(), DiagnosticValues(facts));
         let lines: Vec<Vec<&str>> = text
             .lines()
             .map(|l| {

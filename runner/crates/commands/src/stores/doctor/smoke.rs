@@ -11,19 +11,19 @@ use hourhand_admin::json::job_out::duration_us;
 use hourhand_admin::operate::exit::ActionError;
 use hourhand_admin::operate::find::removed_job;
 use hourhand_core::clock::{Monotonic, monotonic};
-use hourhand_core::job::{Due, JobView, NewJob, State, facts};
+use hourhand_core::job::{DueTime, JobState, JobView, NewJob, facts};
 use hourhand_core::names::Name;
 use hourhand_fleet::liveness::is_lane_served;
 use hourhand_store::checks::unique_id;
 use hourhand_store::{
-    ChangeJobs, Counted, FindJobs, Finding, JobIds, JobRef, ListQuery, Operate, Retention,
-    Severity, Store, StoreError, Verdict,
+    ChangeJobs, DoctorFinding, FindJobs, JobChangeOutcome, JobRef, ListQuery, OperatorStore,
+    QueueSelection, ReservedJobIds, Retention, Severity, Store, StoreError,
 };
 use serde::Serialize;
 
-use self::own::SmokeRunner;
-use crate::context::Context;
-use crate::stop::Stop;
+use self::own::SmokeTestRunner;
+use crate::context::CommandContext;
+use crate::stop::ShutdownSignals;
 
 mod own;
 
@@ -34,21 +34,21 @@ const DUE_IN: Duration = Duration::from_secs(1);
 /// A start delay above this causes a warning, in milliseconds.
 const LATE_MS: f64 = 1_000.0;
 /// How often the job is polled.
-const LOOK_EVERY: Duration = Duration::from_millis(5);
+const POLL_INTERVAL: Duration = Duration::from_millis(5);
 /// How long the removal of the job is retried: its runner may still be stopping it, or the store may be unavailable.
-const TAKE_BACK_MAX: Duration = Duration::from_secs(5);
+const REMOVAL_TIMEOUT: Duration = Duration::from_secs(5);
 /// Smoke jobs older than this were left behind by an earlier doctor, in milliseconds.
-const LEFT_BEHIND_MS: u64 = 120_000;
+const ABANDONED_AFTER_MS: u64 = 120_000;
 /// Maximum number of old smoke jobs that one doctor deletes.
 const CLEANUP_JOBS_MAX: usize = 250;
 
 /// The result of the smoke job.
 #[derive(Debug, Clone, PartialEq, Serialize)]
-pub(super) struct SmokeOut {
+pub(super) struct SmokeTestOut {
     pub(super) kind: Name,
     pub(super) id: String,
     /// Its final state; `null` if it did not end in time.
-    pub(super) state: Option<State>,
+    pub(super) state: Option<JobState>,
     pub(super) runner: Option<String>,
     pub(super) handler: Option<String>,
     /// From its due time to its start, by the store's clock.
@@ -63,45 +63,45 @@ pub(super) struct SmokeOut {
 
 /// Runs a smoke job of `kind`, or on the doctor's own runner without a kind. Returns its result and the findings.
 pub(super) async fn run(
-    context: &Context,
+    context: &CommandContext,
     store: &Arc<dyn Store>,
     kind: Option<&Name>,
     timeout: Duration,
-) -> Result<(Option<SmokeOut>, Vec<Finding>), ActionError> {
-    let mut stop = Stop::new()?;
+) -> Result<(Option<SmokeTestOut>, Vec<DoctorFinding>), ActionError> {
+    let mut stop = ShutdownSignals::new()?;
     let Some(kind) = kind else {
         return run_on_own_runner(context, &**store, timeout, &mut stop).await;
     };
 
-    if let Some(obstacle) = obstacle(&**store, kind).await? {
+    if let Some(obstacle) = find_obstacle(&**store, kind).await? {
         return Ok((None, vec![obstacle]));
     }
-    smoke(context, &**store, kind, timeout, &mut stop).await
+    run_smoke_job(context, &**store, kind, timeout, &mut stop).await
 }
 
 /// Starts a runner in this process, runs the smoke job on it, and stops it again.
 async fn run_on_own_runner(
-    context: &Context,
+    context: &CommandContext,
     store: &dyn Store,
     timeout: Duration,
-    stop: &mut Stop,
-) -> Result<(Option<SmokeOut>, Vec<Finding>), ActionError> {
+    stop: &mut ShutdownSignals,
+) -> Result<(Option<SmokeTestOut>, Vec<DoctorFinding>), ActionError> {
     let kind = Name::new(OWN_KIND).map_err(|error| ActionError::failed(error.to_string()))?;
-    let mut runner = SmokeRunner::start(context, &kind)?;
+    let mut runner = SmokeTestRunner::start(context, &kind)?;
     let ready = tokio::select! {
-        ready = runner.ready() => Some(ready),
+        ready = runner.wait_until_ready() => Some(ready),
         () = stop.requested() => None,
     };
 
     let was_ready = matches!(ready, Some(Ok(())));
     let smoke_result = match ready {
-        Some(Ok(())) => smoke(context, store, &kind, timeout, stop).await,
+        Some(Ok(())) => run_smoke_job(context, store, &kind, timeout, stop).await,
         Some(Err(error)) => Err(error),
-        None => Ok((None, vec![interrupted(&kind)])),
+        None => Ok((None, vec![interrupted_finding(&kind)])),
     };
 
-    let runner_result = runner.end().await;
-    forget_left_behind(store, &kind).await;
+    let runner_result = runner.shut_down().await;
+    delete_abandoned_jobs(store, &kind).await;
 
     match (smoke_result, runner_result) {
         (Ok(result), Ok(())) => Ok(result),
@@ -111,7 +111,8 @@ async fn run_on_own_runner(
         (Err(smoke_error), _) => Err(smoke_error),
         (Ok((_, findings)), Err(mut runner_error)) => {
             for finding in &findings {
-                runner_error.message = format!("{}\n{}", runner_error.message, in_words(finding));
+                runner_error.message =
+                    format!("{}\n{}", runner_error.message, describe_finding(finding));
             }
             Err(runner_error)
         }
@@ -119,12 +120,15 @@ async fn run_on_own_runner(
 }
 
 /// A finding if no job of this kind would run now: no live runner serves it, or its queue is paused.
-async fn obstacle(store: &dyn Operate, kind: &Name) -> Result<Option<Finding>, StoreError> {
+async fn find_obstacle(
+    store: &dyn OperatorStore,
+    kind: &Name,
+) -> Result<Option<DoctorFinding>, StoreError> {
     let sessions = store.sessions().await?;
-    let counts = store.counts_of(Counted::One(kind)).await?;
+    let counts = store.counts_of(QueueSelection::One(kind)).await?;
 
     if !is_lane_served(kind, kind, &sessions, counts.now_ms) {
-        return Ok(Some(failed(
+        return Ok(Some(error_finding(
             kind,
             format!("no live runner serves kind {kind}: nothing was enqueued"),
             "start a runner with a handler for it (`hourhand runner list` shows who serves what)",
@@ -137,7 +141,7 @@ async fn obstacle(store: &dyn Operate, kind: &Name) -> Result<Option<Finding>, S
         .any(|queue| queue.queue == *kind && queue.paused);
     Ok(paused.then(|| {
         let fix = format!("hourhand queue resume {kind}");
-        failed(
+        error_finding(
             kind,
             format!("queue {kind} is paused: nothing was enqueued"),
             &fix,
@@ -146,13 +150,13 @@ async fn obstacle(store: &dyn Operate, kind: &Name) -> Result<Option<Finding>, S
 }
 
 /// Enqueues the smoke job, waits for its end, measures its times, and removes it.
-async fn smoke(
-    context: &Context,
+async fn run_smoke_job(
+    context: &CommandContext,
     store: &dyn Store,
     kind: &Name,
     timeout: Duration,
-    stop: &mut Stop,
-) -> Result<(Option<SmokeOut>, Vec<Finding>), ActionError> {
+    stop: &mut ShutdownSignals,
+) -> Result<(Option<SmokeTestOut>, Vec<DoctorFinding>), ActionError> {
     // The id is chosen before the enqueue, so that the job can be removed even if the reply is lost.
     let id = unique_id("smoke-")?;
     let job_ref = JobRef {
@@ -161,22 +165,22 @@ async fn smoke(
     };
     let mut job = NewJob {
         id: Some(job_ref.id.clone()),
-        due: Due::In(DUE_IN.as_millis() as u64),
+        due: DueTime::In(DUE_IN.as_millis() as u64),
         payload: Bytes::from_static(b"null"),
         max_attempts: Some(1),
-        source: format!("{} doctor --smoke", context.machine.source()),
+        source: format!("{} doctor --smoke", context.machine.job_source()),
         ..NewJob::new(kind.clone())
     };
     facts::set_awaited(&mut job);
 
     let started = monotonic();
     if let Err(error) = store.enqueue(std::slice::from_ref(&job)).await {
-        return Err(not_enqueued(store, &job_ref, error, TAKE_BACK_MAX).await);
+        return Err(clean_up_failed_enqueue(store, &job_ref, error, REMOVAL_TIMEOUT).await);
     }
 
     let due = monotonic() + DUE_IN;
     let (view, was_interrupted) = tokio::select! {
-        view = ended(store, &job_ref, due + timeout) => (view, false),
+        view = poll_until_ended(store, &job_ref, due + timeout) => (view, false),
         () = stop.requested() => (None, true),
     };
     let observed_at = monotonic();
@@ -189,12 +193,12 @@ async fn smoke(
     let ms_since =
         |from: Monotonic| observed_at.saturating_duration_since(from).as_secs_f64() * 1_000.0;
     let removed_state = if view.is_none() {
-        how_it_ended(store, &job_ref).await
+        state_of_removed_job(store, &job_ref).await
     } else {
         None
     };
 
-    let out = SmokeOut {
+    let out = SmokeTestOut {
         kind: kind.clone(),
         id: job_ref.id.to_string(),
         state: view.as_ref().map(|view| view.state).or(removed_state),
@@ -202,22 +206,24 @@ async fn smoke(
         handler: view.as_ref().and_then(|view| view.handler.clone()),
         lateness_ms: view.as_ref().and_then(|view| view.lateness_us).map(ms_of),
         duration_ms: view.as_ref().and_then(duration_us).map(ms_of),
-        settled_ms: view.as_ref().map(|_| rounded(ms_since(due).max(ran_ms))),
-        total_ms: rounded(ms_since(started)),
+        settled_ms: view
+            .as_ref()
+            .map(|_| round_to_microseconds(ms_since(due).max(ran_ms))),
+        total_ms: round_to_microseconds(ms_since(started)),
     };
 
-    let mut findings: Vec<Finding> = match &view {
-        Some(view) => judge(kind, view).into_iter().collect(),
-        None if was_interrupted => vec![interrupted(kind)],
-        None if removed_state == Some(State::Completed) => Vec::new(),
-        None => vec![not_in_time(store, kind, &job_ref, timeout).await],
+    let mut findings: Vec<DoctorFinding> = match &view {
+        Some(view) => check_ended_job(kind, view).into_iter().collect(),
+        None if was_interrupted => vec![interrupted_finding(kind)],
+        None if removed_state == Some(JobState::Completed) => Vec::new(),
+        None => vec![timeout_finding(store, kind, &job_ref, timeout).await],
     };
-    findings.extend(take_back(store, &job_ref, TAKE_BACK_MAX).await);
+    findings.extend(cancel_and_delete(store, &job_ref, REMOVAL_TIMEOUT).await);
     Ok((Some(out), findings))
 }
 
 /// The error for a failed enqueue. If the job may be stored anyway, removes it. If that fails too, the error reports it.
-async fn not_enqueued(
+async fn clean_up_failed_enqueue(
     store: &dyn ChangeJobs,
     job_ref: &JobRef,
     error: StoreError,
@@ -228,30 +234,34 @@ async fn not_enqueued(
         StoreError::Invalid(_) | StoreError::NotReady(_) | StoreError::Full(_)
     );
     let mut action_error = ActionError::from(error);
-    if !is_surely_not_stored && let Some(left) = take_back(store, job_ref, timeout).await {
+    if !is_surely_not_stored && let Some(left) = cancel_and_delete(store, job_ref, timeout).await {
         action_error.message = format!(
             "{}\nthe smoke job may be there all the same: {}",
             action_error.message,
-            in_words(&left)
+            describe_finding(&left)
         );
     }
     action_error
 }
 
-fn rounded(ms: f64) -> f64 {
+fn round_to_microseconds(ms: f64) -> f64 {
     (ms * 1_000.0).round() / 1_000.0
 }
 
 /// Polls until the job has ended, and returns it. `None` if the deadline passes, or the job's
 /// record is already gone.
-async fn ended(store: &dyn Operate, job_ref: &JobRef, deadline: Monotonic) -> Option<JobView> {
+async fn poll_until_ended(
+    store: &dyn OperatorStore,
+    job_ref: &JobRef,
+    deadline: Monotonic,
+) -> Option<JobView> {
     loop {
         // Ignores errors: an unavailable store may come back before the deadline.
         let views = store
             .find(Some(&job_ref.queue), &job_ref.id)
             .await
             .unwrap_or_default();
-        let is_gone = views.is_empty() && how_it_ended(store, job_ref).await.is_some();
+        let is_gone = views.is_empty() && state_of_removed_job(store, job_ref).await.is_some();
         let view = views
             .into_iter()
             .next()
@@ -259,12 +269,12 @@ async fn ended(store: &dyn Operate, job_ref: &JobRef, deadline: Monotonic) -> Op
         if view.is_some() || is_gone || monotonic() >= deadline {
             return view;
         }
-        tokio::time::sleep(LOOK_EVERY).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
 /// The final state of a job whose record was removed by retention.
-async fn how_it_ended(store: &dyn JobIds, job_ref: &JobRef) -> Option<State> {
+async fn state_of_removed_job(store: &dyn ReservedJobIds, job_ref: &JobRef) -> Option<JobState> {
     let reserved_id = removed_job(store, &job_ref.queue, &job_ref.id)
         .await
         .ok()??;
@@ -272,8 +282,8 @@ async fn how_it_ended(store: &dyn JobIds, job_ref: &JobRef) -> Option<State> {
 }
 
 /// A finding if the ended job did not complete, or started late.
-fn judge(kind: &Name, view: &JobView) -> Option<Finding> {
-    if view.state != State::Completed {
+fn check_ended_job(kind: &Name, view: &JobView) -> Option<DoctorFinding> {
+    if view.state != JobState::Completed {
         let cause = match &view.error {
             Some(error) => {
                 let first_line = error.message.lines().next().unwrap_or_default();
@@ -282,7 +292,7 @@ fn judge(kind: &Name, view: &JobView) -> Option<Finding> {
             None => String::new(),
         };
         let message = format!("the job ended {}{cause}", view.state);
-        return Some(failed(
+        return Some(error_finding(
             kind,
             message,
             "a handler that serves smoke jobs has to take the payload null",
@@ -291,7 +301,7 @@ fn judge(kind: &Name, view: &JobView) -> Option<Finding> {
 
     let late_ms = view.lateness_us? as f64 / 1_000.0;
     (late_ms > LATE_MS).then(|| {
-        Finding::around(
+        DoctorFinding::around(
             "lateness",
             Severity::Warning,
             format!("kind {kind}"),
@@ -302,18 +312,18 @@ fn judge(kind: &Name, view: &JobView) -> Option<Finding> {
 }
 
 /// The finding for a job that did not end in time, with the likely cause.
-async fn not_in_time(
+async fn timeout_finding(
     store: &dyn FindJobs,
     kind: &Name,
     job_ref: &JobRef,
     timeout: Duration,
-) -> Finding {
+) -> DoctorFinding {
     let views = store
         .find(Some(&job_ref.queue), &job_ref.id)
         .await
         .unwrap_or_default();
     let (state, fix) = match views.first().map(|view| view.state) {
-        Some(State::Running) => ("it still ran", "a handler that takes longer needs --within"),
+        Some(JobState::Running) => ("it still ran", "a handler that takes longer needs --within"),
         Some(_) => (
             "no runner took it",
             "look whether runners have free slots, and take jobs of this queue (--queues)",
@@ -323,11 +333,11 @@ async fn not_in_time(
 
     let seconds = timeout.as_secs_f32();
     let message = format!("the job did not end within {seconds} s: {state}");
-    failed(kind, message, fix)
+    error_finding(kind, message, fix)
 }
 
-fn failed(kind: &Name, message: String, fix: &str) -> Finding {
-    Finding::around(
+fn error_finding(kind: &Name, message: String, fix: &str) -> DoctorFinding {
+    DoctorFinding::around(
         "smoke",
         Severity::Error,
         format!("kind {kind}"),
@@ -336,8 +346,8 @@ fn failed(kind: &Name, message: String, fix: &str) -> Finding {
     )
 }
 
-fn interrupted(kind: &Name) -> Finding {
-    failed(
+fn interrupted_finding(kind: &Name) -> DoctorFinding {
+    error_finding(
         kind,
         "it was interrupted before the job had ended".to_owned(),
         "run it again",
@@ -345,7 +355,11 @@ fn interrupted(kind: &Name) -> Finding {
 }
 
 /// Cancels and deletes the job, so that it cannot run later. Returns a finding if that does not succeed in time.
-async fn take_back(store: &dyn ChangeJobs, job_ref: &JobRef, timeout: Duration) -> Option<Finding> {
+async fn cancel_and_delete(
+    store: &dyn ChangeJobs,
+    job_ref: &JobRef,
+    timeout: Duration,
+) -> Option<DoctorFinding> {
     let jobs = std::slice::from_ref(job_ref);
     let deadline = monotonic() + timeout;
     loop {
@@ -355,13 +369,13 @@ async fn take_back(store: &dyn ChangeJobs, job_ref: &JobRef, timeout: Duration) 
             Ok::<_, StoreError>(store.delete(jobs).await?.first().copied())
         };
         let reason = match done.await {
-            Ok(Some(Verdict::Done | Verdict::NotFound)) => return None,
+            Ok(Some(JobChangeOutcome::Done | JobChangeOutcome::NotFound)) => return None,
             Ok(_) => "its runner was told to stop it, and has not answered yet".to_owned(),
             Err(error) => error.to_string(),
         };
 
         if monotonic() >= deadline {
-            return Some(Finding::around(
+            return Some(DoctorFinding::around(
                 "smoke",
                 Severity::Error,
                 format!("job {} of queue {}", job_ref.id, job_ref.queue),
@@ -372,12 +386,12 @@ async fn take_back(store: &dyn ChangeJobs, job_ref: &JobRef, timeout: Duration) 
                 ),
             ));
         }
-        tokio::time::sleep(LOOK_EVERY * 4).await;
+        tokio::time::sleep(POLL_INTERVAL * 4).await;
     }
 }
 
 /// Formats a finding for an error message, when no report is printed.
-fn in_words(finding: &Finding) -> String {
+fn describe_finding(finding: &DoctorFinding) -> String {
     let fix = finding
         .fix
         .as_ref()
@@ -387,7 +401,7 @@ fn in_words(finding: &Finding) -> String {
 }
 
 /// Deletes old smoke jobs of killed doctors, but not the job of a running doctor. After an error, the next doctor retries.
-async fn forget_left_behind(store: &dyn Operate, kind: &Name) {
+async fn delete_abandoned_jobs(store: &dyn OperatorStore, kind: &Name) {
     let query = ListQuery {
         queue: Some(kind.clone()),
         kind: Some(kind.clone()),
@@ -395,7 +409,7 @@ async fn forget_left_behind(store: &dyn Operate, kind: &Name) {
         ..ListQuery::default()
     };
     let page = store.list(&query).await;
-    let counts = store.counts_of(Counted::None).await;
+    let counts = store.counts_of(QueueSelection::None).await;
     let (Ok(page), Ok(counts)) = (page, counts) else {
         return;
     };
@@ -403,7 +417,7 @@ async fn forget_left_behind(store: &dyn Operate, kind: &Name) {
     let old: Vec<JobRef> = page
         .items
         .into_iter()
-        .filter(|view| view.job.enqueued_ms + LEFT_BEHIND_MS < counts.now_ms)
+        .filter(|view| view.job.enqueued_ms + ABANDONED_AFTER_MS < counts.now_ms)
         .map(|view| JobRef {
             queue: view.job.queue,
             id: view.job.id,
@@ -423,12 +437,12 @@ mod tests {
 
     use super::*;
 
-    fn lost() -> StoreError {
+    fn lost_reply_error() -> StoreError {
         StoreError::Unreachable("no answer in time".to_owned())
     }
 
     #[tokio::test]
-    async fn a_job_whose_answer_is_lost_is_taken_back_or_told() {
+    async fn a_job_whose_enqueue_reply_is_lost_is_removed_or_reported() {
         let name = Name::new("k").expect("a name");
         let timeout = Duration::from_secs(60);
         let job_ref = JobRef {
@@ -443,17 +457,18 @@ mod tests {
             ..NewJob::new(name.clone())
         };
         store.enqueue(&[job]).await.expect("taken");
-        let action_error = not_enqueued(&store, &job_ref, lost(), timeout).await;
+        let action_error =
+            clean_up_failed_enqueue(&store, &job_ref, lost_reply_error(), timeout).await;
         assert_eq!(
             action_error,
-            ActionError::from(lost()),
+            ActionError::from(lost_reply_error()),
             "nothing is left to tell of"
         );
         assert_eq!(store.find(None, &job_ref.id).await.expect("an answer"), []);
         // The job does not exist, which counts as removed.
         assert_eq!(
-            not_enqueued(&store, &job_ref, lost(), timeout).await,
-            ActionError::from(lost())
+            clean_up_failed_enqueue(&store, &job_ref, lost_reply_error(), timeout).await,
+            ActionError::from(lost_reply_error())
         );
 
         // A port without a listener.
@@ -463,7 +478,13 @@ mod tests {
             .port();
         let url = format!("redis://127.0.0.1:{port}");
         let away = RedisStore::connect(&url, &name, RedisOptions::default()).expect("a store");
-        let action_error = not_enqueued(&away, &job_ref, lost(), Duration::from_millis(50)).await;
+        let action_error = clean_up_failed_enqueue(
+            &away,
+            &job_ref,
+            lost_reply_error(),
+            Duration::from_millis(50),
+        )
+        .await;
         assert_eq!(action_error.code, ExitCode::Unavailable);
         let command =
             "hourhand job cancel smoke-x --queue k && hourhand job delete smoke-x --queue k";

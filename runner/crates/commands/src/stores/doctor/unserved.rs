@@ -3,45 +3,49 @@
 
 use std::collections::BTreeSet;
 
-use hourhand_fleet::delay::Delay;
-use hourhand_monitor::verdict::Problem;
-use hourhand_store::{Finding, Severity};
-use hourhand_util::phrases::{jobs, listed};
+use hourhand_fleet::delay::DelayCause;
+use hourhand_monitor::verdict::FleetProblem;
+use hourhand_store::{DoctorFinding, Severity};
+use hourhand_util::phrases::{abbreviated_list, job_count};
 
 /// The check's name. `--strict` ignores its warnings: they are not about the store itself, and `doctor --strict` is also run
 /// before the first runner starts.
 pub(super) const CHECK: &str = "unserved";
 
-pub(super) fn findings(problems: &[Problem]) -> Vec<Finding> {
-    [Delay::NoRunner, Delay::PausedQueue, Delay::NoHandler]
-        .into_iter()
-        .filter_map(|cause| finding_for_cause(problems, cause))
-        .collect()
+pub(super) fn findings(problems: &[FleetProblem]) -> Vec<DoctorFinding> {
+    [
+        DelayCause::NoRunner,
+        DelayCause::PausedQueue,
+        DelayCause::NoHandler,
+    ]
+    .into_iter()
+    .filter_map(|cause| finding_for_cause(problems, cause))
+    .collect()
 }
 
 /// One warning that sums up all problems of overdue jobs with this cause.
-fn finding_for_cause(problems: &[Problem], cause: Delay) -> Option<Finding> {
-    let matching: Vec<&Problem> = problems
+fn finding_for_cause(problems: &[FleetProblem], cause: DelayCause) -> Option<DoctorFinding> {
+    let matching: Vec<&FleetProblem> = problems
         .iter()
         .filter(|problem| problem.cause == cause && problem.is_overdue())
         .collect();
     let first = matching.first()?;
 
-    let job_count = matching.iter().map(|problem| problem.size).sum();
-    let verb = if job_count == 1 { "is" } else { "are" };
-    let due = format!("{} {verb} due", jobs(job_count));
+    let total_jobs = matching.iter().map(|problem| problem.size).sum();
+    let verb = if total_jobs == 1 { "is" } else { "are" };
+    let due = format!("{} {verb} due", job_count(total_jobs));
     let warning = |place: &str, message: String, fix: &str| {
-        Finding::around(CHECK, Severity::Warning, place, message, fix)
+        DoctorFinding::around(CHECK, Severity::Warning, place, message, fix)
     };
 
     Some(match cause {
-        Delay::NoRunner => warning(
+        DelayCause::NoRunner => warning(
             "runners",
             format!("none is live, and {due}"),
             "hourhand run",
         ),
-        Delay::PausedQueue => {
-            let names = listed(matching.iter().flat_map(|problem| &problem.queue));
+        DelayCause::PausedQueue => {
+            let names = abbreviated_list(matching.iter().flat_map(|problem| &problem.queue));
             let message = format!("{due} in paused queues: {names}");
             warning("queues", message, &first.next_step)
         }
@@ -50,7 +54,11 @@ fn finding_for_cause(problems: &[Problem], cause: Delay) -> Option<Finding> {
             let summary =
                 "jobs are due, and no live runner has a handler for them, or takes their queue";
             let fix = "`hourhand handler list` shows why a module is not loaded";
-            warning("kinds", format!("{summary}: {}", listed(kinds)), fix)
+            warning(
+                "kinds",
+                format!("{summary}: {}", abbreviated_list(kinds)),
+                fix,
+            )
         }
     })
 }

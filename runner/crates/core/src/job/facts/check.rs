@@ -1,15 +1,15 @@
 //! Checks the facts in the metadata of a new job.
 
 use super::{
-    Access, FACTS, HIDDEN_BYTES_MAX, META_AT_LATEST, META_DEADLINE, META_ID_UNTIL, PREFIX, Type,
-    fact_of, is_hidden, shown_bytes,
+    FACTS, HIDDEN_BYTES_MAX, META_AT_LATEST, META_DEADLINE, META_ID_UNTIL, MetaKeyAccess,
+    MetaValueType, PREFIX, find_reserved_key, is_hidden, visible_bytes,
 };
 use crate::job::{DELAY_MS_MAX, META_BYTES_MAX, deadline, id_until, key};
-use crate::names::{JobId, shortened};
-use crate::outbox::RowId;
+use crate::names::{JobId, quote_truncated};
+use crate::outbox::OutboxRowId;
 use crate::steps::event::{check_event_id, check_event_name};
 
-impl Type {
+impl MetaValueType {
     /// Checks a value of this type.
     ///
     /// # Errors
@@ -21,30 +21,32 @@ impl Type {
             Self::Batch => key::check_batch(text),
             Self::Delay => {
                 let is_valid = number.is_some_and(|ms| ms <= DELAY_MS_MAX);
-                expect(is_valid, "milliseconds, at most 100 years", text)
+                ensure_valid(is_valid, "milliseconds, at most 100 years", text)
             }
             Self::Deadline => deadline::check(text),
             Self::IdUntil => id_until::check(text),
-            Self::Milliseconds => expect(number.is_some(), "milliseconds", text),
-            Self::Microseconds => expect(number.is_some(), "microseconds", text),
-            Self::Count => expect(text.parse::<u32>().is_ok(), "a whole number", text),
+            Self::Milliseconds => ensure_valid(number.is_some(), "milliseconds", text),
+            Self::Microseconds => ensure_valid(number.is_some(), "microseconds", text),
+            Self::Count => ensure_valid(text.parse::<u32>().is_ok(), "a whole number", text),
             Self::Instant => {
                 let is_valid = text.parse::<jiff::Timestamp>().is_ok();
-                expect(is_valid, "an instant such as 2026-12-01T09:00:00Z", text)
+                ensure_valid(is_valid, "an instant such as 2026-12-01T09:00:00Z", text)
             }
             Self::JobId => JobId::new(text)
                 .map(drop)
                 .map_err(|error| error.to_string()),
             Self::EventName => check_event_name(text),
             Self::EventId => check_event_id(text),
-            Self::OutboxRow => expect(RowId::read(text).is_some(), "SEQ/CREATED", text),
+            Self::OutboxRow => {
+                ensure_valid(OutboxRowId::parse(text).is_some(), "SEQ/CREATED", text)
+            }
             Self::Records => {
                 let is_valid = text.split(' ').all(|record| record.parse::<u64>().is_ok());
-                expect(is_valid, "numbers", text)
+                ensure_valid(is_valid, "numbers", text)
             }
             Self::Json => {
                 let is_valid = serde_json::from_str::<serde::de::IgnoredAny>(text).is_ok();
-                expect(is_valid, "JSON", text)
+                ensure_valid(is_valid, "JSON", text)
             }
             Self::Text => Ok(()),
         }
@@ -69,16 +71,16 @@ pub fn check_given(
             continue;
         }
 
-        let fact = fact_of(name).ok_or_else(|| unknown(name))?;
+        let fact = find_reserved_key(name).ok_or_else(|| unknown_key_error(name))?;
         match fact.access {
-            Access::Anyone => fact
-                .value
+            MetaKeyAccess::Anyone => fact
+                .value_type
                 .check(value)
                 .map_err(|error| format!("{name}: {error}"))?,
-            Access::Hourhand => {
+            MetaKeyAccess::Hourhand => {
                 return Err(format!("{name}: only Hourhand sets this key: leave it out"));
             }
-            Access::Hidden => {}
+            MetaKeyAccess::Hidden => {}
         }
     }
     Ok(())
@@ -98,7 +100,7 @@ pub fn accept_given(
 }
 
 /// Checks the values of the time limits that the stores themselves parse.
-pub(crate) fn check_stored(meta: &[(String, String)]) -> Result<(), String> {
+pub(crate) fn check_time_keys(meta: &[(String, String)]) -> Result<(), String> {
     for pair @ (name, _) in meta {
         if [META_ID_UNTIL, META_AT_LATEST, META_DEADLINE].contains(&name.as_str()) {
             check_given(std::slice::from_ref(pair), &[])?;
@@ -117,7 +119,7 @@ pub(crate) fn check_size(meta: &[(String, String)]) -> Result<(), String> {
         return Ok(());
     }
 
-    let counted = shown_bytes(meta).max(bytes - HIDDEN_BYTES_MAX);
+    let counted = visible_bytes(meta).max(bytes - HIDDEN_BYTES_MAX);
     if counted > META_BYTES_MAX {
         return Err(format!(
             "meta of {counted} bytes: expected at most {META_BYTES_MAX}"
@@ -126,25 +128,28 @@ pub(crate) fn check_size(meta: &[(String, String)]) -> Result<(), String> {
     Ok(())
 }
 
-fn unknown(name: &str) -> String {
+fn unknown_key_error(name: &str) -> String {
     let allowed_keys: Vec<&str> = FACTS
         .iter()
-        .filter(|fact| fact.access == Access::Anyone)
+        .filter(|fact| fact.access == MetaKeyAccess::Anyone)
         .map(|fact| fact.key)
         .collect();
 
     format!(
         "{}: keys that begin with {PREFIX:?} are reserved: choose another key, or one of {}",
-        shortened(name),
+        quote_truncated(name),
         allowed_keys.join(", ")
     )
 }
 
-pub(crate) fn expect(is_valid: bool, expected: &str, text: &str) -> Result<(), String> {
+pub(crate) fn ensure_valid(is_valid: bool, expected: &str, text: &str) -> Result<(), String> {
     if is_valid {
         Ok(())
     } else {
-        Err(format!("expected {expected}, got {}", shortened(text)))
+        Err(format!(
+            "expected {expected}, got {}",
+            quote_truncated(text)
+        ))
     }
 }
 
@@ -153,7 +158,7 @@ mod tests {
     use super::*;
     use crate::job::facts::*;
 
-    fn one(name: &str, value: &str) -> Vec<(String, String)> {
+    fn meta_with(name: &str, value: &str) -> Vec<(String, String)> {
         vec![(name.to_owned(), value.to_owned())]
     }
 
@@ -171,8 +176,8 @@ mod tests {
             (META_DEPTH, "3", "deep"),
             (META_SCHEDULED_FOR, "2026-12-25T02:00:00+01:00", "yesterday"),
         ] {
-            assert_eq!(check_given(&one(name, good), &[]), Ok(()));
-            let refused = check_given(&one(name, bad), &[]).expect_err(name);
+            assert_eq!(check_given(&meta_with(name, good), &[]), Ok(()));
+            let refused = check_given(&meta_with(name, bad), &[]).expect_err(name);
             assert!(
                 refused.starts_with(name) && refused.contains("expected"),
                 "{refused}"
@@ -189,12 +194,12 @@ mod tests {
             META_EDITED_FROM,
             "hourhand.orderin_key",
         ] {
-            let meta = one(name, "x");
+            let meta = meta_with(name, "x");
             assert!(check_given(&meta, &[]).expect_err(name).contains(name));
-            assert!(check_given(&meta, &one(name, "y")).is_err());
+            assert!(check_given(&meta, &meta_with(name, "y")).is_err());
             assert_eq!(check_given(&meta, &meta), Ok(()));
         }
-        assert_eq!(check_given(&one("hourhand", "x"), &[]), Ok(()));
+        assert_eq!(check_given(&meta_with("hourhand", "x"), &[]), Ok(()));
     }
 
     #[test]
@@ -205,12 +210,15 @@ mod tests {
         ));
         let page = page.expect("the page");
 
-        for fact in FACTS.iter().filter(|fact| fact.access != Access::Hidden) {
+        for fact in FACTS
+            .iter()
+            .filter(|fact| fact.access != MetaKeyAccess::Hidden)
+        {
             let name = fact.key;
             let row = page
                 .lines()
                 .find(|line| line.starts_with('|') && line.contains(&format!("`{name}`")));
-            let last_cell = if fact.access == Access::Hourhand {
+            let last_cell = if fact.access == MetaKeyAccess::Hourhand {
                 "| Hourhand |"
             } else {
                 "| anyone |"

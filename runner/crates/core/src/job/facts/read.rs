@@ -6,36 +6,36 @@ use serde::de::DeserializeOwned;
 
 use super::keys::*;
 use super::value;
-use crate::job::{Due, IdUntil, Job, NewJob, deadline};
+use crate::job::{DueTime, IdReservation, Job, NewJob, deadline};
 use crate::names::Name;
-use crate::outbox::RowId;
+use crate::outbox::OutboxRowId;
 use crate::steps::Step;
 
 /// A view of a job's metadata that parses the reserved keys.
 #[derive(Debug, Clone, Copy)]
-pub struct Facts<'a>(&'a [(String, String)]);
+pub struct ReservedMetadata<'a>(&'a [(String, String)]);
 
 impl Job {
     /// The job's reserved metadata.
-    pub fn facts(&self) -> Facts<'_> {
-        Facts(&self.meta)
+    pub fn facts(&self) -> ReservedMetadata<'_> {
+        ReservedMetadata(&self.meta)
     }
 }
 
 impl NewJob {
     /// The job's reserved metadata.
-    pub fn facts(&self) -> Facts<'_> {
-        Facts(&self.meta)
+    pub fn facts(&self) -> ReservedMetadata<'_> {
+        ReservedMetadata(&self.meta)
     }
 }
 
-impl<'a> Facts<'a> {
+impl<'a> ReservedMetadata<'a> {
     /// Wraps the metadata of a job.
-    pub fn of(meta: &'a [(String, String)]) -> Self {
+    pub fn new(meta: &'a [(String, String)]) -> Self {
         Self(meta)
     }
 
-    fn parsed<T: FromStr>(self, key: &str) -> Option<T> {
+    fn parse_first<T: FromStr>(self, key: &str) -> Option<T> {
         value(self.0, key)?.parse().ok()
     }
 
@@ -70,12 +70,12 @@ impl<'a> Facts<'a> {
     }
 
     /// Of an event: the id of its run.
-    pub fn event_to(self) -> Option<&'a str> {
+    pub fn event_run_id(self) -> Option<&'a str> {
         value(self.0, META_TO)
     }
 
     /// Of an event: its name.
-    pub fn event(self) -> Option<&'a str> {
+    pub fn event_name(self) -> Option<&'a str> {
         value(self.0, META_EVENT)
     }
 
@@ -85,74 +85,74 @@ impl<'a> Facts<'a> {
     }
 
     /// The key of the inbox that the run has inherited: [`META_INBOX`].
-    pub fn inbox(self) -> Option<&'a str> {
+    pub fn inbox_key(self) -> Option<&'a str> {
         value(self.0, META_INBOX)
     }
 
     /// The hashes of the idempotent request that enqueued the job: [`META_REQUEST`].
-    pub fn request(self) -> Option<&'a str> {
+    pub fn request_hashes(self) -> Option<&'a str> {
         value(self.0, META_REQUEST)
     }
 
     /// The prefix of the ids that the job's parent generated: [`META_MADE_ID`].
-    pub fn made_id_prefix(self) -> Option<&'a str> {
+    pub fn generated_id_prefix(self) -> Option<&'a str> {
         value(self.0, META_MADE_ID)
     }
 
     /// How long after its enqueue the job may still start: [`META_EXPIRES`].
     pub fn expires_in_ms(self) -> Option<u64> {
-        self.parsed(META_EXPIRES)
+        self.parse_first(META_EXPIRES)
     }
 
     /// The longest debounce: [`META_AT_LATEST`].
     pub fn at_latest_ms(self) -> Option<u64> {
-        self.parsed(META_AT_LATEST)
+        self.parse_first(META_AT_LATEST)
     }
 
     /// When the job last completed before a requeue: [`META_COMPLETED`].
     pub fn completed_us(self) -> Option<u64> {
-        self.parsed(META_COMPLETED)
+        self.parse_first(META_COMPLETED)
     }
 
     /// The latest time of a completion that the history may have dropped: [`META_UNSURE`].
-    pub fn unsure_us(self) -> Option<u64> {
-        self.parsed(META_UNSURE)
+    pub fn maybe_completed_us(self) -> Option<u64> {
+        self.parse_first(META_UNSURE)
     }
 
     /// When the run stored its first step: [`META_STEPPED`].
-    pub fn stepped_us(self) -> Option<u64> {
-        self.parsed(META_STEPPED)
+    pub fn first_step_us(self) -> Option<u64> {
+        self.parse_first(META_STEPPED)
     }
 
     /// The number of warnings in the log of the completed attempt: [`META_WARNINGS`].
-    pub fn warnings(self) -> Option<u64> {
-        self.parsed(META_WARNINGS)
+    pub fn warning_count(self) -> Option<u64> {
+        self.parse_first(META_WARNINGS)
     }
 
     /// Its deadline. A delay counts from the enqueue.
-    pub fn deadline(self) -> Option<Due> {
-        deadline::read(value(self.0, META_DEADLINE)?)
+    pub fn deadline(self) -> Option<DueTime> {
+        deadline::parse(value(self.0, META_DEADLINE)?)
     }
 
     /// How long its id stays taken.
-    pub fn id_until(self) -> Option<IdUntil> {
-        IdUntil::read(value(self.0, META_ID_UNTIL)?)
+    pub fn id_until(self) -> Option<IdReservation> {
+        IdReservation::parse(value(self.0, META_ID_UNTIL)?)
     }
 
     /// Its depth in a chain of jobs. Of several, the highest counts, so that no handler can lower
     /// it.
     pub fn depth(self) -> Option<u32> {
-        self.all(META_DEPTH).max()
+        self.parse_all(META_DEPTH).max()
     }
 
     /// The schedule that made it.
     pub fn schedule(self) -> Option<Name> {
-        self.parsed(META_SCHEDULE)
+        self.parse_first(META_SCHEDULE)
     }
 
     /// The row of an outbox table that made it.
-    pub fn outbox_row(self) -> Option<RowId> {
-        RowId::read(value(self.0, META_OUTBOX_ROW)?)
+    pub fn outbox_row(self) -> Option<OutboxRowId> {
+        OutboxRowId::parse(value(self.0, META_OUTBOX_ROW)?)
     }
 
     /// Whether a command waits for its end.
@@ -167,8 +167,9 @@ impl<'a> Facts<'a> {
     }
 
     /// Whether the result of the completion at this time was not kept.
-    pub fn is_unkept(self, completed_us: u64) -> bool {
-        self.all(META_UNKEPT).any(|us: u64| us == completed_us)
+    pub fn is_result_dropped(self, completed_us: u64) -> bool {
+        self.parse_all(META_UNKEPT)
+            .any(|us: u64| us == completed_us)
     }
 
     /// The run that has called this job: [`META_CALLER`]. The runner defines `T`.
@@ -186,7 +187,7 @@ impl<'a> Facts<'a> {
         serde_json::from_str(value(self.0, META_SUMMARY)?).ok()
     }
 
-    fn all<T: FromStr>(self, key: &'static str) -> impl Iterator<Item = T> {
+    fn parse_all<T: FromStr>(self, key: &'static str) -> impl Iterator<Item = T> {
         let pairs = self.0.iter().filter(move |(name, _)| name == key);
         pairs.filter_map(|(_, value)| value.parse().ok())
     }

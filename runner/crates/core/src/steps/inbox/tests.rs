@@ -1,28 +1,28 @@
 use super::*;
 use crate::steps::{StepKind, TIMED_OUT};
-use Delivery::{Delivered, Late, Repeat, TooLate};
+use EventDeliveryResult::{Delivered, Late, Repeat, TooLate};
 
 /// A run, with the payloads that a store would have.
 #[derive(Default)]
-struct Run {
-    inbox: Inbox,
+struct SimulatedRun {
+    inbox: EventInbox,
     steps: Vec<Step>,
-    stored: Vec<(EventRef, Json)>,
+    stored: Vec<(EventRef, RawJson)>,
     has_ended: bool,
 }
 
-impl Run {
+impl SimulatedRun {
     /// Sends `NAME` or `NAME@ID`.
-    fn try_send(&mut self, event: &str, json: &str) -> Result<Delivery, InboxFull> {
+    fn try_send(&mut self, event: &str, json: &str) -> Result<EventDeliveryResult, InboxFullError> {
         let mut parts = event.split('@').map(str::to_owned);
         let event = EventRef {
             name: parts.next().unwrap(),
             id: parts.next(),
         };
-        let value = Json::of_event(json.as_bytes());
+        let value = RawJson::of_event(json.as_bytes());
         let stored = self.stored.iter().find(|(other, _)| *other == event);
 
-        let delivery = self.inbox.receive(&Arrival {
+        let delivery = self.inbox.receive(&IncomingEvent {
             event: &event,
             value: &value,
             stored_value: stored.map(|(_, value)| value),
@@ -35,7 +35,7 @@ impl Run {
         Ok(delivery)
     }
 
-    fn send(&mut self, event: &str, json: &str) -> Delivery {
+    fn send(&mut self, event: &str, json: &str) -> EventDeliveryResult {
         self.try_send(event, json).unwrap()
     }
 
@@ -63,14 +63,14 @@ impl Run {
             wait.ended_ms = Some(1);
             return TIMED_OUT.to_owned();
         };
-        wait.end_with(event, value.clone(), 1);
+        wait.end_with_event(event, value.clone(), 1);
         value.as_str().to_owned()
     }
 }
 
 #[test]
 fn events_with_ids_are_read_once_in_order() {
-    let mut run = Run::default();
+    let mut run = SimulatedRun::default();
     assert_eq!(run.send("status@b", "1"), Delivered);
     assert_eq!(run.send("status@a", "2"), Delivered);
     assert_eq!(run.send("status@b", "3"), Repeat);
@@ -84,7 +84,7 @@ fn events_with_ids_are_read_once_in_order() {
 
 #[test]
 fn only_a_repeat_with_another_value_is_a_warning() {
-    let mut run = Run::default();
+    let mut run = SimulatedRun::default();
     run.send("status", r#"{"a":1,"b":2}"#);
     assert_eq!(run.send("status", r#"{"b": 2, "a": 1}"#), Repeat);
     assert_eq!(run.inbox.warnings().count(), 0);
@@ -97,7 +97,7 @@ fn only_a_repeat_with_another_value_is_a_warning() {
 
 #[test]
 fn a_wait_for_several_names_takes_the_oldest_event() {
-    let mut run = Run::default();
+    let mut run = SimulatedRun::default();
     run.send("other", "0");
     run.send("cancelled", "1");
     run.send("paid@a", "2");
@@ -112,7 +112,7 @@ fn a_wait_for_several_names_takes_the_oldest_event() {
 
 #[test]
 fn an_event_after_a_timeout_is_late_and_stays_readable() {
-    let mut run = Run::default();
+    let mut run = SimulatedRun::default();
     run.read("paid");
     assert_eq!(run.send("paid", "1"), Late);
     assert_eq!(run.read("paid"), "1");
@@ -120,7 +120,7 @@ fn an_event_after_a_timeout_is_late_and_stays_readable() {
 
 #[test]
 fn the_second_of_two_awaited_names_is_late() {
-    let mut run = Run::default();
+    let mut run = SimulatedRun::default();
     run.park("paid cancelled");
     assert_eq!(run.send("cancelled", "1"), Delivered);
     assert_eq!(run.send("paid", "2"), Late);
@@ -128,7 +128,7 @@ fn the_second_of_two_awaited_names_is_late() {
 
 #[test]
 fn an_ended_run_still_recognizes_a_repeat() {
-    let mut run = Run::default();
+    let mut run = SimulatedRun::default();
     run.send("paid@a", "1");
     run.read("paid");
 
@@ -139,16 +139,16 @@ fn an_ended_run_still_recognizes_a_repeat() {
 
 #[test]
 fn an_event_that_version_0_4_has_stored_is_read() {
-    let mut run = Run::default();
+    let mut run = SimulatedRun::default();
     run.stored
-        .push((EventRef::without_id("paid"), Json::of(&1)));
+        .push((EventRef::without_id("paid"), RawJson::of(&1)));
     assert_eq!(run.send("paid", "1"), Repeat);
     assert_eq!(run.read("cancelled paid"), "1");
 }
 
 #[test]
 fn a_hand_over_keeps_unread_events_and_read_ids() {
-    let mut run = Run::default();
+    let mut run = SimulatedRun::default();
     run.send("price@a", "1");
     run.send("price@b", "2");
     run.read("price");
@@ -161,7 +161,7 @@ fn a_hand_over_keeps_unread_events_and_read_ids() {
 
 #[test]
 fn a_full_inbox_has_room_again_after_reads() {
-    let mut run = Run::default();
+    let mut run = SimulatedRun::default();
     let event = |number: usize| format!("{}@{number:0100}", "n".repeat(100));
     let count = (0..1_000).position(|number| run.try_send(&event(number), "1").is_err());
     assert_eq!(count, Some(279));

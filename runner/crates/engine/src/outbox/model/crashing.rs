@@ -4,22 +4,23 @@ use std::collections::HashMap;
 use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
 
 use async_trait::async_trait;
-use hourhand_core::effects::{BucketSeen, StateEffects, StateEntry, StateFound};
+use hourhand_core::effects::{StateBucketSummary, StateEffects, StateEntry, StateSnapshot};
 use hourhand_core::job::JobView;
 use hourhand_core::names::{JobId, Name};
-use hourhand_core::outbox::{RowId, RowResult};
-use hourhand_store::work::outbox_rows::{RowCall, RowReply};
+use hourhand_core::outbox::{OutboxRowId, OutboxRowResult};
+use hourhand_store::work::outbox_rows::{OutboxRowBatch, OutboxRowReply};
 use hourhand_store::{
-    FindJobs, HandlerState, JobRef, Life, ListQuery, OutboxRows, Page, Store, StoreError,
+    ApplyOutboxRows, FindJobs, HandlerStateStore, JobLifecycleFlags, JobRef, ListQuery, Page,
+    Store, StoreError,
 };
 use tokio::sync::Mutex;
 
-use super::worker::Worker;
+use super::worker::SimulatedRunner;
 
 pub(super) struct CrashingStore<'a> {
     pub(super) store: &'a dyn Store,
     /// `None` while no job may start.
-    pub(super) worker: Option<&'a Mutex<Worker>>,
+    pub(super) worker: Option<&'a Mutex<SimulatedRunner>>,
     /// The last of these calls is made, but the drainer doesn't get its answer.
     pub(super) calls_left: AtomicU64,
     /// The numbers of the rows that the store has refused.
@@ -27,7 +28,7 @@ pub(super) struct CrashingStore<'a> {
 }
 
 impl CrashingStore<'_> {
-    async fn call<T>(
+    async fn call_or_crash<T>(
         &self,
         call: impl Future<Output = Result<T, StoreError>>,
     ) -> Result<T, StoreError> {
@@ -45,25 +46,25 @@ impl CrashingStore<'_> {
         }
     }
 
-    async fn call_and_work<T>(
+    async fn call_then_run_jobs<T>(
         &self,
         call: impl Future<Output = Result<T, StoreError>>,
     ) -> Result<T, StoreError> {
-        let answer = self.call(call).await;
+        let answer = self.call_or_crash(call).await;
         if let Some(worker) = self.worker {
-            worker.lock().await.work(self.store).await;
+            worker.lock().await.run_due_jobs(self.store).await;
         }
         answer
     }
 }
 
 #[async_trait]
-impl OutboxRows for CrashingStore<'_> {
-    async fn apply_rows(&self, call: &RowCall) -> Result<Vec<RowReply>, StoreError> {
-        self.call_and_work(async {
+impl ApplyOutboxRows for CrashingStore<'_> {
+    async fn apply_rows(&self, call: &OutboxRowBatch) -> Result<Vec<OutboxRowReply>, StoreError> {
+        self.call_then_run_jobs(async {
             let replies = self.store.apply_rows(call).await?;
             for (command, reply) in call.rows.iter().zip(&replies) {
-                if matches!(reply, RowReply::Conflict(..)) {
+                if matches!(reply, OutboxRowReply::Conflict(..)) {
                     self.refused.lock().await.push(command.row.seq);
                 }
             }
@@ -75,9 +76,9 @@ impl OutboxRows for CrashingStore<'_> {
     async fn row_results(
         &self,
         database: &Name,
-        rows: &[RowId],
-    ) -> Result<HashMap<RowId, RowResult>, StoreError> {
-        self.call_and_work(self.store.row_results(database, rows))
+        rows: &[OutboxRowId],
+    ) -> Result<HashMap<OutboxRowId, OutboxRowResult>, StoreError> {
+        self.call_then_run_jobs(self.store.row_results(database, rows))
             .await
     }
 }
@@ -85,26 +86,34 @@ impl OutboxRows for CrashingStore<'_> {
 #[async_trait]
 impl FindJobs for CrashingStore<'_> {
     async fn find(&self, queue: Option<&Name>, id: &JobId) -> Result<Vec<JobView>, StoreError> {
-        self.call(self.store.find(queue, id)).await
+        self.call_or_crash(self.store.find(queue, id)).await
     }
 
     async fn list(&self, query: &ListQuery) -> Result<Page<JobView>, StoreError> {
-        self.call(self.store.list(query)).await
+        self.call_or_crash(self.store.list(query)).await
     }
 
-    async fn life(&self, job: &JobRef) -> Result<Option<Life>, StoreError> {
-        self.call(self.store.life(job)).await
+    async fn life(&self, job: &JobRef) -> Result<Option<JobLifecycleFlags>, StoreError> {
+        self.call_or_crash(self.store.life(job)).await
     }
 }
 
 #[async_trait]
-impl HandlerState for CrashingStore<'_> {
-    async fn read_state(&self, bucket: &Name, keys: &[String]) -> Result<StateFound, StoreError> {
-        self.call(self.store.read_state(bucket, keys)).await
+impl HandlerStateStore for CrashingStore<'_> {
+    async fn read_state(
+        &self,
+        bucket: &Name,
+        keys: &[String],
+    ) -> Result<StateSnapshot, StoreError> {
+        self.call_or_crash(self.store.read_state(bucket, keys))
+            .await
     }
 
-    async fn buckets(&self, cursor: Option<String>) -> Result<Page<BucketSeen>, StoreError> {
-        self.call(self.store.buckets(cursor)).await
+    async fn buckets(
+        &self,
+        cursor: Option<String>,
+    ) -> Result<Page<StateBucketSummary>, StoreError> {
+        self.call_or_crash(self.store.buckets(cursor)).await
     }
 
     async fn state_page(
@@ -112,22 +121,25 @@ impl HandlerState for CrashingStore<'_> {
         bucket: &Name,
         cursor: Option<String>,
     ) -> Result<Page<StateEntry>, StoreError> {
-        self.call(self.store.state_page(bucket, cursor)).await
+        self.call_or_crash(self.store.state_page(bucket, cursor))
+            .await
     }
 
     async fn set_state(&self, bucket: &Name, key: &str, value: &[u8]) -> Result<u64, StoreError> {
-        self.call(self.store.set_state(bucket, key, value)).await
+        self.call_or_crash(self.store.set_state(bucket, key, value))
+            .await
     }
 
     async fn change_state(&self, effects: &StateEffects) -> Result<bool, StoreError> {
-        self.call(self.store.change_state(effects)).await
+        self.call_or_crash(self.store.change_state(effects)).await
     }
 
     async fn delete_state(&self, bucket: &Name, key: &str) -> Result<bool, StoreError> {
-        self.call(self.store.delete_state(bucket, key)).await
+        self.call_or_crash(self.store.delete_state(bucket, key))
+            .await
     }
 
     async fn empty_bucket(&self, bucket: &Name) -> Result<(u64, bool), StoreError> {
-        self.call(self.store.empty_bucket(bucket)).await
+        self.call_or_crash(self.store.empty_bucket(bucket)).await
     }
 }

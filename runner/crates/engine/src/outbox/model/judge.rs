@@ -3,22 +3,22 @@
 use std::collections::HashSet;
 
 use hourhand_core::job::OnConflict;
-use hourhand_core::outbox::RowResult;
+use hourhand_core::outbox::OutboxRowResult;
 
-use super::rows::{ModelRow, Verb};
-use super::worker::Worker;
+use super::rows::{SimulatedOutboxRow, SimulatedRowAction};
+use super::worker::SimulatedRunner;
 
 /// What the table has reported.
 #[derive(Debug, Clone, Copy, PartialEq)]
-pub(super) enum Report {
-    Sent(RowResult),
+pub(super) enum ReportedRowStatus {
+    Sent(OutboxRowResult),
     Refused,
 }
 
 #[derive(Debug)]
-pub(super) struct JudgedRow {
-    pub(super) row: ModelRow,
-    pub(super) report: Option<Report>,
+pub(super) struct CheckedOutboxRow {
+    pub(super) row: SimulatedOutboxRow,
+    pub(super) report: Option<ReportedRowStatus>,
     /// Why its payload must not be written from now on.
     forbidden: Option<&'static str>,
     /// The number of writes before its commit. `None` if it may join work that has begun.
@@ -32,17 +32,21 @@ pub(super) struct JudgedRow {
 }
 
 #[derive(Default)]
-pub(super) struct Judge {
-    pub(super) rows: Vec<JudgedRow>,
+pub(super) struct OutboxInvariantChecker {
+    pub(super) rows: Vec<CheckedOutboxRow>,
     /// The number of rows at the last loss of data.
     rows_before_loss: usize,
 }
 
-impl Judge {
-    pub(super) fn committed(&mut self, transaction: Vec<ModelRow>, worker: &Worker) {
+impl OutboxInvariantChecker {
+    pub(super) fn record_commit(
+        &mut self,
+        transaction: Vec<SimulatedOutboxRow>,
+        worker: &SimulatedRunner,
+    ) {
         let first = self.rows.len();
         for row in transaction {
-            if row.verb == Verb::Cancel {
+            if row.action == SimulatedRowAction::Cancel {
                 for earlier in self.rows[first..]
                     .iter_mut()
                     .filter(|earlier| earlier.row.id == row.id)
@@ -55,7 +59,7 @@ impl Judge {
                 self.rows[*written].row.id == row.id && !worker.completed.contains(written)
             };
             let has_begun = worker.writes.iter().any(is_unfinished);
-            self.rows.push(JudgedRow {
+            self.rows.push(CheckedOutboxRow {
                 row,
                 report: None,
                 forbidden: None,
@@ -67,7 +71,7 @@ impl Judge {
         }
     }
 
-    pub(super) fn data_lost(&mut self) {
+    pub(super) fn record_data_loss(&mut self) {
         self.rows_before_loss = self.rows.len();
         for row in self.rows.iter_mut().filter(|row| row.report.is_none()) {
             row.was_in_doubt = true;
@@ -75,7 +79,7 @@ impl Judge {
     }
 
     /// `seqs` are numbers of the table, which begin at 1.
-    pub(super) fn refused_without_mark(&mut self, seqs: &[i64]) {
+    pub(super) fn record_unmarked_refusals(&mut self, seqs: &[i64]) {
         for seq in seqs {
             let row = &mut self.rows[*seq as usize - 1];
             row.is_out_of_order |= row.report.is_none();
@@ -83,10 +87,10 @@ impl Judge {
     }
 
     /// Fails if a row's report has changed. The report of a waiting row is `None`.
-    pub(super) fn marked(
+    pub(super) fn record_reports(
         &mut self,
-        reports: &[Option<Report>],
-        worker: &Worker,
+        reports: &[Option<ReportedRowStatus>],
+        worker: &SimulatedRunner,
     ) -> Result<(), String> {
         for (index, report) in reports.iter().enumerate() {
             let Some(report) = *report else { continue };
@@ -100,7 +104,7 @@ impl Judge {
 
             let has_removed_job = matches!(
                 report,
-                Report::Sent(RowResult::Replaced | RowResult::Cancelled)
+                ReportedRowStatus::Sent(OutboxRowResult::Replaced | OutboxRowResult::Cancelled)
             );
             if has_removed_job
                 && let Some(holder) = self.holder_before(index)
@@ -109,8 +113,8 @@ impl Judge {
                 self.rows[holder].forbidden = Some("it was replaced or cancelled before it ran");
             }
 
-            if self.rows[index].row.verb == Verb::Reschedule
-                && report == Report::Sent(RowResult::Rescheduled)
+            if self.rows[index].row.action == SimulatedRowAction::Reschedule
+                && report == ReportedRowStatus::Sent(OutboxRowResult::Rescheduled)
                 && let Some(holder) = self.holder_before(index)
             {
                 self.rows[holder].is_moved_after_write |= worker.writes.contains(&holder);
@@ -120,7 +124,7 @@ impl Judge {
     }
 
     /// Call it once all rows are marked, and all jobs have ended.
-    pub(super) fn verdict(&self, writes: &[usize]) -> Result<(), String> {
+    pub(super) fn check_writes(&self, writes: &[usize]) -> Result<(), String> {
         let mut written = HashSet::new();
         for index in writes {
             let row = &self.rows[*index];
@@ -137,7 +141,7 @@ impl Judge {
         }
 
         for (index, row) in self.rows.iter().enumerate() {
-            let cancelled = Some(Report::Sent(RowResult::Cancelled));
+            let cancelled = Some(ReportedRowStatus::Sent(OutboxRowResult::Cancelled));
             let is_cancelled_later = self
                 .later_rows(index)
                 .any(|later| self.rows[later].report == cancelled);
@@ -158,7 +162,7 @@ impl Judge {
             if let Some(before) = row.writes_before
                 && !self.may_join_written_job(index)
                 && row.row.is_debounce()
-                && row.report != Some(Report::Refused)
+                && row.report != Some(ReportedRowStatus::Refused)
                 && !writes[before..]
                     .iter()
                     .any(|written| self.rows[*written].row.id == row.row.id)
@@ -178,7 +182,9 @@ impl Judge {
     fn has_made_job(&self, index: usize) -> bool {
         matches!(
             self.rows[index].report,
-            Some(Report::Sent(RowResult::Created | RowResult::Replaced))
+            Some(ReportedRowStatus::Sent(
+                OutboxRowResult::Created | OutboxRowResult::Replaced
+            ))
         )
     }
 
@@ -194,8 +200,8 @@ impl Judge {
     fn may_have_replaced(&self, index: usize) -> bool {
         let row = &self.rows[index];
         let may_be_resent = index < self.rows_before_loss;
-        row.report == Some(Report::Sent(RowResult::Replaced))
-            || may_be_resent && row.row.verb == Verb::Enqueue(OnConflict::Replace)
+        row.report == Some(ReportedRowStatus::Sent(OutboxRowResult::Replaced))
+            || may_be_resent && row.row.action == SimulatedRowAction::Enqueue(OnConflict::Replace)
     }
 
     /// The later rows of this row's id, as far as their order is known.

@@ -9,8 +9,8 @@ use hourhand_harness::servers::cluster::Cluster;
 use hourhand_harness::servers::database::{Database, DatabaseKind};
 use hourhand_harness::servers::redis_server::RedisServer;
 use hourhand_redis::{ClusterStore, RedisOptions, RedisStore};
-use hourhand_sql::outbox::{Table, schema};
-use hourhand_sql::{Address, Dialect, Settings, UrlSource};
+use hourhand_sql::outbox::{OutboxTable, schema};
+use hourhand_sql::{DatabaseSettings, DatabaseUrl, SqlDialect, UrlSource};
 use hourhand_sqlite::{Durability, SqliteOptions, SqliteStore};
 use hourhand_store::Store;
 use rusqlite::Connection;
@@ -23,13 +23,13 @@ pub(super) fn name(text: &str) -> Name {
 }
 
 /// In memory if possible, because each step of a story commits.
-fn directory() -> TempDir {
+fn temp_dir() -> TempDir {
     tempfile::tempdir_in("/dev/shm")
         .or_else(|_| tempfile::tempdir())
         .expect("a directory")
 }
 
-enum Backend {
+enum TestStoreBackend {
     /// With the number of the file in use. A restore makes a new one.
     File(TempDir, u64),
     Redis(RedisServer),
@@ -38,23 +38,23 @@ enum Backend {
 
 /// All data of a store: the bytes of its file, or the keys and dumps of each server.
 #[derive(Clone, Default)]
-pub(super) struct Backup {
+pub(super) struct StoreBackup {
     file: Vec<u8>,
     servers: Vec<Vec<(Vec<u8>, Vec<u8>)>>,
 }
 
-pub(super) struct StoreSite {
-    backend: Backend,
-    pub(super) empty: Backup,
+pub(super) struct RestorableTestStore {
+    backend: TestStoreBackend,
+    pub(super) empty: StoreBackup,
 }
 
-impl StoreSite {
+impl RestorableTestStore {
     pub(super) async fn embedded() -> Self {
-        Self::of(Backend::File(directory(), 0)).await
+        Self::with_backend(TestStoreBackend::File(temp_dir(), 0)).await
     }
 
     pub(super) async fn redis() -> Self {
-        Self::of(Backend::Redis(RedisServer::start())).await
+        Self::with_backend(TestStoreBackend::Redis(RedisServer::start())).await
     }
 
     pub(super) async fn shards() -> Self {
@@ -64,13 +64,13 @@ impl StoreSite {
                 .expect("a URL");
         store.set_shards(3).await.expect("shards");
         store.set_buckets(&name(KIND), 3).await.expect("buckets");
-        Self::of(Backend::Shards(cluster)).await
+        Self::with_backend(TestStoreBackend::Shards(cluster)).await
     }
 
-    async fn of(backend: Backend) -> Self {
+    async fn with_backend(backend: TestStoreBackend) -> Self {
         let mut site = Self {
             backend,
-            empty: Backup::default(),
+            empty: StoreBackup::default(),
         };
         let store = site.open();
         store.identity().await.expect("a new store");
@@ -81,19 +81,19 @@ impl StoreSite {
     fn open(&self) -> Arc<dyn Store> {
         let namespace = name("hourhand");
         match &self.backend {
-            Backend::File(dir, number) => {
+            TestStoreBackend::File(dir, number) => {
                 let options = SqliteOptions {
                     durability: Durability::Normal,
                     ..SqliteOptions::default()
                 };
-                let path = file_of(dir, *number);
+                let path = store_path(dir, *number);
                 Arc::new(SqliteStore::open(&path, &namespace, options).expect("a path"))
             }
-            Backend::Redis(server) => Arc::new(
+            TestStoreBackend::Redis(server) => Arc::new(
                 RedisStore::connect(&server.url(), &namespace, RedisOptions::default())
                     .expect("a URL"),
             ),
-            Backend::Shards(cluster) => Arc::new(
+            TestStoreBackend::Shards(cluster) => Arc::new(
                 ClusterStore::connect(&cluster.url(), &namespace, RedisOptions::default())
                     .expect("a URL"),
             ),
@@ -102,17 +102,17 @@ impl StoreSite {
 
     fn primaries(&self) -> &[RedisServer] {
         match &self.backend {
-            Backend::File(..) => &[],
-            Backend::Redis(server) => std::slice::from_ref(server),
-            Backend::Shards(cluster) => &cluster.nodes[..3],
+            TestStoreBackend::File(..) => &[],
+            TestStoreBackend::Redis(server) => std::slice::from_ref(server),
+            TestStoreBackend::Shards(cluster) => &cluster.nodes[..3],
         }
     }
 
-    pub(super) fn back_up(&self) -> Backup {
-        let mut backup = Backup::default();
-        if let Backend::File(dir, number) = &self.backend {
+    pub(super) fn back_up(&self) -> StoreBackup {
+        let mut backup = StoreBackup::default();
+        if let TestStoreBackend::File(dir, number) = &self.backend {
             let copy = dir.path().join("backup.db");
-            let connection = Connection::open(file_of(dir, *number)).expect("the store");
+            let connection = Connection::open(store_path(dir, *number)).expect("the store");
             connection
                 .execute("VACUUM INTO ?1", [copy.to_str()])
                 .expect("a backup");
@@ -140,14 +140,14 @@ impl StoreSite {
     }
 
     /// Loses everything since the backup, and opens the store again.
-    pub(super) fn restore(&mut self, backup: &Backup) -> Arc<dyn Store> {
-        if let Backend::File(dir, number) = &mut self.backend {
+    pub(super) fn restore(&mut self, backup: &StoreBackup) -> Arc<dyn Store> {
+        if let TestStoreBackend::File(dir, number) = &mut self.backend {
             for entry in fs::read_dir(dir.path()).expect("the directory").flatten() {
                 // The last store may be closing its files.
                 let _ = fs::remove_file(entry.path());
             }
             *number += 1;
-            fs::write(file_of(dir, *number), &backup.file).expect("a file");
+            fs::write(store_path(dir, *number), &backup.file).expect("a file");
         }
 
         for (server, dumps) in self.primaries().iter().zip(&backup.servers) {
@@ -168,19 +168,19 @@ impl StoreSite {
     }
 }
 
-fn file_of(dir: &TempDir, number: u64) -> PathBuf {
+fn store_path(dir: &TempDir, number: u64) -> PathBuf {
     dir.path().join(format!("store-{number}.db"))
 }
 
 /// The application's database.
-pub(super) enum TableSite {
+pub(super) enum TestOutboxDatabase {
     File(TempDir, Connection),
     Server(Box<Database>),
 }
 
-impl TableSite {
+impl TestOutboxDatabase {
     pub(super) fn embedded() -> Self {
-        let dir = directory();
+        let dir = temp_dir();
         let connection = Connection::open(dir.path().join("shop.db")).expect("a database");
         connection
             .pragma_update(None, "journal_mode", "wal")
@@ -188,36 +188,36 @@ impl TableSite {
         Self::File(dir, connection)
     }
 
-    pub(super) fn of(kind: DatabaseKind) -> Self {
+    pub(super) fn start_server(kind: DatabaseKind) -> Self {
         Self::Server(Box::new(kind.start()))
     }
 
     /// A new, empty table. One of version 0.3 has no column `result`.
-    pub(super) async fn create(&self, has_result: bool) -> Table {
+    pub(super) async fn create_table(&self, has_result: bool) -> OutboxTable {
         let (dialect, url) = match self {
             Self::File(dir, _) => (
-                Dialect::Sqlite,
+                SqlDialect::Sqlite,
                 format!("sqlite://{}/shop.db", dir.path().display()),
             ),
             Self::Server(database) => (database.kind.dialect(), database.url()),
         };
 
-        self.run(&format!(
+        self.execute(&format!(
             "drop table if exists hourhand_outbox; {}",
             schema(dialect)
         ));
         if !has_result {
-            self.run("alter table hourhand_outbox drop column result");
+            self.execute("alter table hourhand_outbox drop column result");
         }
 
-        let address = Address::parse(&url).expect("a URL");
-        let settings = Settings::new(name("shop"), UrlSource::Given(Box::new(address)));
-        let table = Table::new(Arc::new(settings));
+        let address = DatabaseUrl::parse(&url).expect("a URL");
+        let settings = DatabaseSettings::new(name("shop"), UrlSource::Literal(Box::new(address)));
+        let table = OutboxTable::new(Arc::new(settings));
         assert_eq!(table.check().await.expect("a table"), has_result);
         table
     }
 
-    pub(super) fn run(&self, statements: &str) {
+    pub(super) fn execute(&self, statements: &str) {
         match self {
             Self::File(_, connection) => connection.execute_batch(statements).expect("valid SQL"),
             Self::Server(database) => _ = database.sql(statements),
@@ -225,7 +225,7 @@ impl TableSite {
     }
 
     /// The values of a query with one column of text.
-    pub(super) fn texts(&self, query: &str) -> Vec<String> {
+    pub(super) fn query_strings(&self, query: &str) -> Vec<String> {
         match self {
             Self::File(_, connection) => {
                 let mut statement = connection.prepare(query).expect("valid SQL");

@@ -2,16 +2,16 @@
 
 use std::collections::HashSet;
 
-use hourhand_core::outcome::{Outcome, Reason};
+use hourhand_core::outcome::{FailureReason, Outcome};
 use hourhand_harness::scenario::dice::Dice;
-use hourhand_sql::receipts::Key;
+use hourhand_sql::receipts::ReceiptKey;
 use hourhand_store::{
-    ClaimRequest, ClaimedJob, IdMemory, LaneClaim, Retention, RunFacts, SessionId, Settlement,
-    Store,
+    AttemptDetails, ClaimRequest, ClaimedJob, IdRetention, LaneClaim, Retention, SessionId,
+    Settlement, Store,
 };
 
 use super::site::name;
-use crate::run::receipt::key_of;
+use crate::run::receipt::job_receipt_key;
 
 const RETRY_MS: u64 = 36_000_000;
 
@@ -23,11 +23,11 @@ enum SimulatedJobOutcome {
     Completes,
 }
 
-pub(super) struct Worker {
+pub(super) struct SimulatedRunner {
     dice: Dice,
     /// Whether some jobs fail, or go on running.
-    pub(super) is_moody: bool,
-    receipts: HashSet<Key>,
+    pub(super) injects_faults: bool,
+    receipts: HashSet<ReceiptKey>,
     /// The rows whose payloads were written, in order.
     pub(super) writes: Vec<usize>,
     /// The written rows whose jobs have completed.
@@ -36,11 +36,11 @@ pub(super) struct Worker {
     next_token: u64,
 }
 
-impl Worker {
+impl SimulatedRunner {
     pub(super) fn new(dice: Dice) -> Self {
         Self {
             dice,
-            is_moody: true,
+            injects_faults: true,
             receipts: HashSet::new(),
             writes: Vec::new(),
             completed: HashSet::new(),
@@ -50,17 +50,21 @@ impl Worker {
     }
 
     /// Starts the due jobs. Returns whether there were any.
-    pub(super) async fn work(&mut self, store: &dyn Store) -> bool {
+    pub(super) async fn run_due_jobs(&mut self, store: &dyn Store) -> bool {
         self.complete_running(store).await;
 
         let mut jobs = self.claim(store).await;
-        jobs.sort_by_key(row_of);
+        jobs.sort_by_key(row_index);
         let has_jobs = !jobs.is_empty();
         for job in jobs {
             let outcome = self.draw_outcome();
             let reaches_write = outcome != SimulatedJobOutcome::FailsBeforeWrite;
-            if reaches_write && self.receipts.insert(key_of(&name("hourhand"), &job.job)) {
-                self.writes.push(row_of(&job));
+            if reaches_write
+                && self
+                    .receipts
+                    .insert(job_receipt_key(&name("hourhand"), &job.job))
+            {
+                self.writes.push(row_index(&job));
             }
 
             match outcome {
@@ -75,7 +79,7 @@ impl Worker {
     }
 
     fn draw_outcome(&mut self) -> SimulatedJobOutcome {
-        if !self.is_moody {
+        if !self.injects_faults {
             return SimulatedJobOutcome::Completes;
         }
 
@@ -100,7 +104,7 @@ impl Worker {
 
     async fn complete(&mut self, store: &dyn Store, job: &ClaimedJob) {
         settle(store, job, Outcome::Completed { result: None }).await;
-        self.completed.insert(row_of(job));
+        self.completed.insert(row_index(job));
     }
 
     async fn claim(&mut self, store: &dyn Store) -> Vec<ClaimedJob> {
@@ -130,20 +134,20 @@ impl Worker {
     }
 }
 
-fn row_of(job: &ClaimedJob) -> usize {
+fn row_index(job: &ClaimedJob) -> usize {
     serde_json::from_slice(&job.job.payload).expect("the index of a row")
 }
 
 fn retry() -> Outcome {
     Outcome::Retry {
-        reason: Reason::Error,
+        reason: FailureReason::Error,
         message: "not now".to_owned(),
         delay_ms: RETRY_MS,
     }
 }
 
 async fn settle(store: &dyn Store, job: &ClaimedJob, outcome: Outcome) {
-    let run = RunFacts {
+    let run = AttemptDetails {
         started_us: job.due_ms * 1_000,
         duration_us: 1,
         lateness_us: 0,
@@ -157,7 +161,7 @@ async fn settle(store: &dyn Store, job: &ClaimedJob, outcome: Outcome) {
         outcome,
         run: Some(run),
         retention: Retention::FINISHED,
-        id_memory: IdMemory::default(),
+        id_memory: IdRetention::default(),
         effects: None,
         receipt: job.receipt.clone(),
     };

@@ -5,47 +5,47 @@ use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 
 use hourhand_core::clock::wall_ms;
-use hourhand_core::job::{Due, JobView, Key, State};
-use hourhand_core::outbox::RowResult;
+use hourhand_core::job::{ConcurrencyKey, DueTime, JobState, JobView};
+use hourhand_core::outbox::OutboxRowResult;
 use hourhand_harness::scenario::dice::Dice;
-use hourhand_sql::outbox::{Drain, Outbox, Table};
-use hourhand_store::{Change, JobRef, ListQuery, Retention, Store};
+use hourhand_sql::outbox::{LockedOutbox, OutboxSettings, OutboxTable};
+use hourhand_store::{JobChange, JobRef, ListQuery, Retention, Store};
 use tokio::sync::Mutex;
 
 use super::crashing::CrashingStore;
-use super::judge::{Judge, Report};
-use super::rows::{KIND, ModelRow, Verb};
-use super::site::{Backup, StoreSite, TableSite, name};
-use super::worker::Worker;
-use crate::outbox::batch::Batches;
+use super::judge::{OutboxInvariantChecker, ReportedRowStatus};
+use super::rows::{KIND, SimulatedOutboxRow, SimulatedRowAction};
+use super::site::{RestorableTestStore, StoreBackup, TestOutboxDatabase, name};
+use super::worker::SimulatedRunner;
+use crate::outbox::batch::OutboxBatchReader;
 use crate::outbox::clocks::StoreTimestamp;
-use crate::outbox::mark::Suspicion;
-use crate::outbox::turn::Turns;
+use crate::outbox::mark::SuspectedDataLoss;
+use crate::outbox::turn::OutboxBatchProcessor;
 
-pub(super) struct World<'a> {
-    stores: &'a mut StoreSite,
+pub(super) struct OutboxSimulation<'a> {
+    stores: &'a mut RestorableTestStore,
     store: Arc<dyn Store>,
-    backups: Vec<Backup>,
-    app: &'a TableSite,
-    table: Table,
+    backups: Vec<StoreBackup>,
+    database: &'a TestOutboxDatabase,
+    table: OutboxTable,
     has_result: bool,
     batch_rows: usize,
-    turns: Turns,
-    suspicion: Suspicion,
-    worker: Mutex<Worker>,
+    processor: OutboxBatchProcessor,
+    suspicion: SuspectedDataLoss,
+    worker: Mutex<SimulatedRunner>,
     pub(super) works_between_calls: bool,
     /// After a loss of data, runners start no job until the table is drained.
     is_held: bool,
-    judge: Judge,
+    checker: OutboxInvariantChecker,
     dice: Dice,
     /// What has happened, for the message of a failure.
-    story: Vec<String>,
+    step_log: Vec<String>,
 }
 
-impl<'a> World<'a> {
+impl<'a> OutboxSimulation<'a> {
     pub(super) async fn begin(
-        stores: &'a mut StoreSite,
-        database: &'a TableSite,
+        stores: &'a mut RestorableTestStore,
+        database: &'a TestOutboxDatabase,
         mut dice: Dice,
     ) -> Self {
         let empty = stores.empty.clone();
@@ -55,59 +55,60 @@ impl<'a> World<'a> {
             store: stores.restore(&empty),
             stores,
             backups: vec![empty],
-            app: database,
-            table: database.create(has_result).await,
+            database,
+            table: database.create_table(has_result).await,
             has_result,
             batch_rows,
-            turns: new_drainer(batch_rows),
-            suspicion: Suspicion::default(),
-            worker: Mutex::new(Worker::new(dice.apart())),
+            processor: new_drainer(batch_rows),
+            suspicion: SuspectedDataLoss::default(),
+            worker: Mutex::new(SimulatedRunner::new(dice.apart())),
             works_between_calls: true,
             is_held: false,
-            judge: Judge::default(),
+            checker: OutboxInvariantChecker::default(),
             dice,
-            story: vec![format!(
+            step_log: vec![format!(
                 "batches of {batch_rows}, column result: {has_result}"
             )],
         }
     }
 
-    pub(super) fn say(&mut self, step: String) {
+    pub(super) fn log_step(&mut self, step: String) {
         let writes = &self.worker.get_mut().writes;
-        self.story
+        self.step_log
             .push(format!("{step}    (writes so far: {writes:?})"));
     }
 
-    pub(super) fn never_fails(&mut self) {
-        self.worker.get_mut().is_moody = false;
+    pub(super) fn disable_faults(&mut self) {
+        self.worker.get_mut().injects_faults = false;
     }
 
-    pub(super) fn commit(&mut self, transaction: Vec<ModelRow>) {
+    pub(super) fn commit(&mut self, transaction: Vec<SimulatedOutboxRow>) {
         let mut values = Vec::new();
-        for (index, row) in (self.judge.rows.len()..).zip(&transaction) {
+        for (index, row) in (self.checker.rows.len()..).zip(&transaction) {
             let (action, job) = row.columns(index);
-            self.say(format!("row {index}: {action} {job}"));
+            self.log_step(format!("row {index}: {action} {job}"));
             values.push(format!("('{action}', '{job}')"));
         }
 
-        self.app.run(&format!(
+        self.database.execute(&format!(
             "insert into hourhand_outbox (action, job) values {}",
             values.join(", ")
         ));
-        self.judge.committed(transaction, self.worker.get_mut());
+        self.checker
+            .record_commit(transaction, self.worker.get_mut());
     }
 
     pub(super) async fn drain(&mut self) {
         while self.take_turn(u64::MAX).await {}
         self.is_held = false;
-        self.say("drained".to_owned());
+        self.log_step("drained".to_owned());
     }
 
     /// A crash after more calls than the turn makes is one before the commit of its marks.
     pub(super) async fn take_turn_with_crash(&mut self, calls: u64) {
         self.take_turn(calls).await;
-        self.turns = new_drainer(self.batch_rows);
-        self.say(format!("crashed after {calls} calls"));
+        self.processor = new_drainer(self.batch_rows);
+        self.log_step(format!("crashed after {calls} calls"));
     }
 
     /// Returns whether more rows wait.
@@ -120,34 +121,35 @@ impl<'a> World<'a> {
             refused: Mutex::default(),
         };
 
-        let mut drain = self.next_turn().await;
+        let mut drain = self.lock_table().await;
         let result = self
-            .turns
+            .processor
             .send_batch(&store, &store_now, &mut drain, self.suspicion)
             .await;
         if result
             .as_ref()
             .is_ok_and(|summary| summary.counts.resent > 0)
         {
-            drain.end().await.expect("a commit");
+            drain.commit().await.expect("a commit");
             return Box::pin(self.take_turn(calls)).await;
         } else if calls < u64::MAX {
-            drain.give_up().await;
-            self.judge.refused_without_mark(&store.refused.into_inner());
+            drain.roll_back().await;
+            self.checker
+                .record_unmarked_refusals(&store.refused.into_inner());
             return true;
         }
-        drain.end().await.expect("a commit");
+        drain.commit().await.expect("a commit");
 
         let reports = self.results();
-        let judged = self.judge.marked(&reports, self.worker.get_mut());
-        self.check(judged);
+        let judged = self.checker.record_reports(&reports, self.worker.get_mut());
+        self.assert_ok(judged);
         result.expect("a turn").has_more
     }
 
     /// While another test starts a program, its child has a copy of this table's file lock.
-    async fn next_turn(&self) -> Drain {
+    async fn lock_table(&self) -> LockedOutbox {
         for _ in 0..120_000 {
-            if let Some(drain) = self.table.drain().await.expect("the table") {
+            if let Some(drain) = self.table.try_begin_drain().await.expect("the table") {
                 return drain;
             }
             tokio::time::sleep(Duration::from_millis(1)).await;
@@ -155,17 +157,17 @@ impl<'a> World<'a> {
         panic!("the table stays locked");
     }
 
-    pub(super) async fn work(&mut self) {
+    pub(super) async fn run_due_jobs(&mut self) {
         if !self.is_held {
-            self.worker.get_mut().work(&*self.store).await;
-            self.say("worked".to_owned());
+            self.worker.get_mut().run_due_jobs(&*self.store).await;
+            self.log_step("worked".to_owned());
         }
     }
 
     pub(super) async fn back_up(&mut self) {
         self.worker.get_mut().complete_running(&*self.store).await;
         self.backups.push(self.stores.back_up());
-        self.say(format!("backup {}", self.backups.len() - 1));
+        self.log_step(format!("backup {}", self.backups.len() - 1));
     }
 
     pub(super) async fn lose_data(&mut self) {
@@ -175,30 +177,30 @@ impl<'a> World<'a> {
             .stores
             .restore(self.backups.last().expect("the empty store"));
         self.worker.get_mut().forget_running();
-        self.judge.data_lost();
+        self.checker.record_data_loss();
         self.is_held = true;
 
         // A heartbeat reports it, and that takes a moment.
         tokio::time::sleep(Duration::from_millis(5)).await;
         self.suspicion.lost_at = store_now();
-        self.say(format!("back to backup {}", self.backups.len() - 1));
+        self.log_step(format!("back to backup {}", self.backups.len() - 1));
     }
 
     /// What the manual advises after a loss that the runners may have missed.
     pub(super) fn resend_all(&mut self) {
-        self.app
-            .run("update hourhand_outbox set state = 0 where state = 1");
-        self.say("all rows wait again".to_owned());
+        self.database
+            .execute("update hourhand_outbox set state = 0 where state = 1");
+        self.log_step("all rows wait again".to_owned());
     }
 
     /// Drains the table, runs all jobs whenever they are due, and judges.
-    pub(super) async fn end(mut self) {
+    pub(super) async fn finish_and_check(mut self) {
         self.drain().await;
-        self.never_fails();
+        self.disable_faults();
 
-        for _ in 0..=self.judge.rows.len() {
-            self.worker.get_mut().work(&*self.store).await;
-            let waiting = self.list(vec![State::Scheduled, State::Ready]).await;
+        for _ in 0..=self.checker.rows.len() {
+            self.worker.get_mut().run_due_jobs(&*self.store).await;
+            let waiting = self.list(vec![JobState::Scheduled, JobState::Ready]).await;
             if waiting.is_empty() {
                 break;
             }
@@ -209,25 +211,25 @@ impl<'a> World<'a> {
             };
             let jobs: Vec<JobRef> = waiting.into_iter().map(to_job_ref).collect();
             self.store
-                .change(&jobs, Change::Reschedule(Due::NOW), "")
+                .change(&jobs, JobChange::Reschedule(DueTime::NOW), "")
                 .await
                 .expect("verdicts");
         }
 
-        self.say("all jobs have run".to_owned());
-        let judged = self.judge.verdict(&self.worker.get_mut().writes);
-        self.check(judged);
+        self.log_step("all jobs have run".to_owned());
+        let judged = self.checker.check_writes(&self.worker.get_mut().writes);
+        self.assert_ok(judged);
         assert_eq!(self.store.doctor(false).await, Ok(Vec::new()));
     }
 
     /// Runs the jobs that are due. Returns the writes of those with an ordering key.
-    pub(super) async fn run_keys(&mut self) -> Vec<usize> {
-        self.never_fails();
+    pub(super) async fn run_and_list_ordered_writes(&mut self) -> Vec<usize> {
+        self.disable_faults();
         self.let_rows_fall_due().await;
-        while self.worker.get_mut().work(&*self.store).await {}
+        while self.worker.get_mut().run_due_jobs(&*self.store).await {}
 
         let is_ordered = |index: &usize| {
-            let (_, job) = self.judge.rows[*index].row.columns(0);
+            let (_, job) = self.checker.rows[*index].row.columns(0);
             job["ordering_key"].is_string()
         };
         self.worker
@@ -242,10 +244,10 @@ impl<'a> World<'a> {
     /// The payload and the state of each job, and whether it has an ordering key.
     pub(super) async fn jobs(&self) -> Vec<(Vec<u8>, &'static str, bool)> {
         let outline = |view: JobView| {
-            let is_ordered = matches!(view.job.key(), Some(Key::Ordering(_)));
+            let is_ordered = matches!(view.job.key(), Some(ConcurrencyKey::Ordering(_)));
             // The clocks of table and store may differ by some milliseconds.
-            let is_due = view.state == State::Scheduled && view.due_ms < wall_ms() + 60_000;
-            let state = if is_due { State::Ready } else { view.state };
+            let is_due = view.state == JobState::Scheduled && view.due_ms < wall_ms() + 60_000;
+            let state = if is_due { JobState::Ready } else { view.state };
             (view.job.payload.to_vec(), state.as_str(), is_ordered)
         };
 
@@ -259,7 +261,7 @@ impl<'a> World<'a> {
         jobs
     }
 
-    pub(super) fn results(&self) -> Vec<Option<Report>> {
+    pub(super) fn results(&self) -> Vec<Option<ReportedRowStatus>> {
         let word = if self.has_result {
             "result"
         } else {
@@ -269,11 +271,11 @@ impl<'a> World<'a> {
             "select case state when 0 then 'waits' when 2 then 'refused' else {word} end from hourhand_outbox order by seq"
         );
 
-        self.app
-            .texts(&query)
+        self.database
+            .query_strings(&query)
             .into_iter()
-            .zip(&self.judge.rows)
-            .map(|(text, checked)| parse_report(&text, checked.row.verb))
+            .zip(&self.checker.rows)
+            .map(|(text, checked)| parse_report(&text, checked.row.action))
             .collect()
     }
 
@@ -283,7 +285,7 @@ impl<'a> World<'a> {
             view.job.follows().next().is_none() && view.due_ms < wall_ms() + 60_000
         };
         while self
-            .list(vec![State::Scheduled])
+            .list(vec![JobState::Scheduled])
             .await
             .iter()
             .any(is_due_soon)
@@ -292,7 +294,7 @@ impl<'a> World<'a> {
         }
     }
 
-    async fn list(&self, states: Vec<State>) -> Vec<JobView> {
+    async fn list(&self, states: Vec<JobState>) -> Vec<JobView> {
         let query = ListQuery {
             states,
             limit: 1_000,
@@ -301,16 +303,16 @@ impl<'a> World<'a> {
         self.store.list(&query).await.expect("a list").items
     }
 
-    fn check(&self, result: Result<(), String>) {
+    fn assert_ok(&self, result: Result<(), String>) {
         if let Err(reason) = result {
             let reports: Vec<_> = self
-                .judge
+                .checker
                 .rows
                 .iter()
                 .map(|row| row.report)
                 .enumerate()
                 .collect();
-            panic!("{reason}\n{}\n{reports:?}", self.story.join("\n"));
+            panic!("{reason}\n{}\n{reports:?}", self.step_log.join("\n"));
         }
     }
 }
@@ -321,25 +323,31 @@ fn store_now() -> StoreTimestamp {
 }
 
 /// `None` for a waiting row.
-fn parse_report(text: &str, action: Verb) -> Option<Report> {
+fn parse_report(text: &str, action: SimulatedRowAction) -> Option<ReportedRowStatus> {
     let word = text.split(':').next()?;
     match (word, action) {
-        ("refused", _) => Some(Report::Refused),
-        ("usual", Verb::Enqueue(_)) => Some(Report::Sent(RowResult::Created)),
-        ("usual", Verb::Cancel) => Some(Report::Sent(RowResult::Cancelled)),
-        ("usual", Verb::Reschedule) => Some(Report::Sent(RowResult::Rescheduled)),
-        _ => RowResult::named(word).map(Report::Sent),
+        ("refused", _) => Some(ReportedRowStatus::Refused),
+        ("usual", SimulatedRowAction::Enqueue(_)) => {
+            Some(ReportedRowStatus::Sent(OutboxRowResult::Created))
+        }
+        ("usual", SimulatedRowAction::Cancel) => {
+            Some(ReportedRowStatus::Sent(OutboxRowResult::Cancelled))
+        }
+        ("usual", SimulatedRowAction::Reschedule) => {
+            Some(ReportedRowStatus::Sent(OutboxRowResult::Rescheduled))
+        }
+        _ => OutboxRowResult::parse(word).map(ReportedRowStatus::Sent),
     }
 }
 
-fn new_drainer(batch_rows: usize) -> Turns {
-    let rules = Outbox {
+fn new_drainer(batch_rows: usize) -> OutboxBatchProcessor {
+    let rules = OutboxSettings {
         kinds: vec![KIND.to_owned()],
         queues: vec![KIND.to_owned()],
         keep: Duration::from_secs(3_600),
         hold_ms: 0,
     };
-    let mut turns = Turns::new(name("shop"), rules, Retention::FINISHED, false);
-    turns.batches = Batches::of_size(batch_rows);
+    let mut turns = OutboxBatchProcessor::new(name("shop"), rules, Retention::FINISHED, false);
+    turns.reader = OutboxBatchReader::with_batch_size(batch_rows);
     turns
 }

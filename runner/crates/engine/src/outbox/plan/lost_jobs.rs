@@ -5,58 +5,63 @@
 
 use std::collections::{HashMap, HashSet};
 
-use hourhand_core::job::{Due, IdUntil, JobView, NewJob, OnConflict, State};
+use hourhand_core::job::{DueTime, IdReservation, JobState, JobView, NewJob, OnConflict};
 use hourhand_core::names::Name;
-use hourhand_core::outbox::{RowId, RowResult};
-use hourhand_store::work::outbox_rows::IdRule;
+use hourhand_core::outbox::{OutboxRowId, OutboxRowResult};
+use hourhand_store::work::outbox_rows::IdCollisionRule;
 
-use super::Known;
+use super::OutboxPlanContext;
 use super::newer::is_after_insert;
-use crate::outbox::request::{Request, SendState};
+use crate::outbox::request::{OutboxRequest, OutboxRowSendState};
 
 /// How far ahead a claim can postpone a job that waits for an earlier one of its id, with some room.
 const POSTPONED_MS_MAX: u64 = 60_000;
 
 /// Whether this row shows that the store has lost data. An operator can also resend rows that the store has.
-pub(in crate::outbox) fn is_lost(request: &Request, results: &HashMap<RowId, RowResult>) -> bool {
+pub(in crate::outbox) fn is_lost_by_store(
+    request: &OutboxRequest,
+    results: &HashMap<OutboxRowId, OutboxRowResult>,
+) -> bool {
     match request.send_state {
-        SendState::New | SendState::Sent(_) => false,
+        OutboxRowSendState::New | OutboxRowSendState::Sent(_) => false,
         // The plan gives these results without the store.
-        SendState::Resent(Some(RowResult::NotFound | RowResult::Superseded)) => false,
-        SendState::Resent(_) => !results.contains_key(&request.row),
+        OutboxRowSendState::Resent(Some(
+            OutboxRowResult::NotFound | OutboxRowResult::Superseded,
+        )) => false,
+        OutboxRowSendState::Resent(_) => !results.contains_key(&request.row),
     }
 }
 
-pub(super) struct LostJobs<'a> {
-    by_queue: HashMap<Name, LostJob>,
+pub(super) struct PossiblyRunJobs<'a> {
+    by_queue: HashMap<Name, PossiblyRunJob>,
     /// The queues in which a new row has made a job beside a lost one. Later rows merge into that job. Otherwise each row that
     /// came during an outage would make a job.
     renewed_queues: HashSet<Name>,
     /// The batches to which new rows add jobs.
     joined_batches: &'a HashSet<&'a str>,
-    /// See [`Known::lost_at`].
+    /// See [`OutboxPlanContext::lost_at`].
     lost_ms: u64,
 }
 
 #[derive(Clone, Copy)]
-struct LostJob {
+struct PossiblyRunJob {
     enqueued_ms: u64,
     due_ms: u64,
-    id_until: Option<IdUntil>,
+    id_until: Option<IdReservation>,
 }
 
-impl<'a> LostJobs<'a> {
+impl<'a> PossiblyRunJobs<'a> {
     pub(super) fn new(
         holders: &[JobView],
-        context: &Known<'_>,
+        context: &OutboxPlanContext<'_>,
         joined_batches: &'a HashSet<&str>,
     ) -> Self {
         let lost_ms = context.lost_at.as_ms();
         let mut by_queue = HashMap::new();
         for view in holders {
-            let is_waiting = matches!(view.state, State::Scheduled | State::Ready);
+            let is_waiting = matches!(view.state, JobState::Scheduled | JobState::Ready);
             if is_waiting && view.job.enqueued_ms <= lost_ms {
-                let job = LostJob::stored(view, context.now.as_ms());
+                let job = PossiblyRunJob::from_stored(view, context.now.as_ms());
                 by_queue.insert(view.job.queue.clone(), job);
             }
         }
@@ -70,12 +75,16 @@ impl<'a> LostJobs<'a> {
     }
 
     /// The rule for a row without a first result. In doubt, the row gets a job of its own, so that no work is lost.
-    pub(super) fn rule_for_new_row(&self, request: &Request, job: &NewJob) -> IdRule {
+    pub(super) fn rule_for_new_row(
+        &self,
+        request: &OutboxRequest,
+        job: &NewJob,
+    ) -> IdCollisionRule {
         let Some(lost) = self.due_job(request, &job.queue) else {
-            return IdRule::Usual;
+            return IdCollisionRule::Usual;
         };
 
-        let inserted_ms = request.due_ms(Due::NOW);
+        let inserted_ms = request.due_ms(DueTime::NOW);
         let had_freed_id = lost
             .id_until
             .is_some_and(|until| until.stays_ms(lost.enqueued_ms, inserted_ms) == 0);
@@ -84,82 +93,100 @@ impl<'a> LostJobs<'a> {
 
         match job.on_conflict {
             // The new job has a receipt of its own.
-            OnConflict::Replace => IdRule::Usual,
-            OnConflict::Reschedule => IdRule::Take,
-            OnConflict::Keep | OnConflict::Reject if had_freed_id || ends_new_batch => IdRule::Take,
-            OnConflict::Keep | OnConflict::Reject => IdRule::Usual,
+            OnConflict::Replace => IdCollisionRule::Usual,
+            OnConflict::Reschedule => IdCollisionRule::Take,
+            OnConflict::Keep | OnConflict::Reject if had_freed_id || ends_new_batch => {
+                IdCollisionRule::Take
+            }
+            OnConflict::Keep | OnConflict::Reject => IdCollisionRule::Usual,
         }
     }
 
     /// Whether a reschedule would postpone a debounced job that may have run. Later rows would then merge into that job.
-    pub(super) fn must_stay_due(&self, request: &Request, queue: &Name, due: Due) -> bool {
-        let was_debounced_and_due = |lost: &LostJob| {
-            lost.id_until == Some(IdUntil::Started) && lost.due_ms <= request.due_ms(Due::NOW)
+    pub(super) fn must_stay_due(
+        &self,
+        request: &OutboxRequest,
+        queue: &Name,
+        due: DueTime,
+    ) -> bool {
+        let was_debounced_and_due = |lost: &PossiblyRunJob| {
+            lost.id_until == Some(IdReservation::Started)
+                && lost.due_ms <= request.due_ms(DueTime::NOW)
         };
 
         request.is_new()
-            && due != Due::NOW
+            && due != DueTime::NOW
             && self
                 .due_job(request, queue)
                 .is_some_and(was_debounced_and_due)
     }
 
     /// The lost job in this queue, if it was due before the loss and before this row.
-    fn due_job(&self, request: &Request, queue: &Name) -> Option<&LostJob> {
+    fn due_job(&self, request: &OutboxRequest, queue: &Name) -> Option<&PossiblyRunJob> {
         let lost = self.by_queue.get(queue)?;
         let was_due = lost.due_ms <= self.lost_ms && !is_after_insert(lost.due_ms, request);
         was_due.then_some(lost)
     }
 
     /// The rule for a lost row that had made a job. The job that now waits with its id had freed the id by then.
-    pub(super) fn rule_for_resend(&self, request: &Request, job: &NewJob) -> IdRule {
-        let is_earlier = |lost: &&LostJob| lost.enqueued_ms <= request.due_ms(Due::NOW);
+    pub(super) fn rule_for_resend(&self, request: &OutboxRequest, job: &NewJob) -> IdCollisionRule {
+        let is_earlier = |lost: &&PossiblyRunJob| lost.enqueued_ms <= request.due_ms(DueTime::NOW);
         match self.by_queue.get(&job.queue).filter(is_earlier) {
-            Some(_) if job.on_conflict == OnConflict::Replace => IdRule::Usual,
+            Some(_) if job.on_conflict == OnConflict::Replace => IdCollisionRule::Usual,
             // An operator had cancelled or hurried that job. The store has lost that too, so it may wait for weeks.
-            Some(lost) if is_after_insert(lost.due_ms, request) => IdRule::TakeUnordered,
-            _ => IdRule::Take,
+            Some(lost) if is_after_insert(lost.due_ms, request) => IdCollisionRule::TakeUnordered,
+            _ => IdCollisionRule::Take,
         }
     }
 
-    pub(super) fn note_enqueue(&mut self, request: &Request, job: &NewJob, id_rule: IdRule) {
+    pub(super) fn record_enqueue(
+        &mut self,
+        request: &OutboxRequest,
+        job: &NewJob,
+        id_rule: IdCollisionRule,
+    ) {
         let previous = self.by_queue.remove(&job.queue);
         let holder = match id_rule {
-            IdRule::Usual | IdRule::Merge => previous,
+            IdCollisionRule::Usual | IdCollisionRule::Merge => previous,
             _ => None,
         };
 
-        if request.is_new() && id_rule == IdRule::Take {
+        if request.is_new() && id_rule == IdCollisionRule::Take {
             self.renewed_queues.insert(job.queue.clone());
         }
 
         // A drainer may have applied a new row just before the loss.
-        let is_before_loss = request.due_ms(Due::NOW) <= self.lost_ms;
+        let is_before_loss = request.due_ms(DueTime::NOW) <= self.lost_ms;
         let may_have_been_applied =
             !request.is_new() || (is_before_loss && !self.renewed_queues.contains(&job.queue));
         let keeps_holder = matches!(job.on_conflict, OnConflict::Keep | OnConflict::Reject);
 
         let lost = match holder {
             Some(holder) if keeps_holder => holder,
-            _ if may_have_been_applied => LostJob::of_row(request, job, holder),
+            _ if may_have_been_applied => PossiblyRunJob::from_row(request, job, holder),
             _ => return,
         };
         self.by_queue.insert(job.queue.clone(), lost);
     }
 
-    pub(super) fn note_reschedule(&mut self, request: &Request, queue: &Name, due: Due) {
+    pub(super) fn record_reschedule(
+        &mut self,
+        request: &OutboxRequest,
+        queue: &Name,
+        due: DueTime,
+    ) {
         let Some(lost) = self.by_queue.get_mut(queue) else {
             return;
         };
         lost.due_ms = match due {
-            Due::NOW => lost.due_ms.min(request.due_ms(due)),
+            DueTime::NOW => lost.due_ms.min(request.due_ms(due)),
             _ => request.due_ms(due),
         };
     }
 }
 
-impl LostJob {
-    fn stored(view: &JobView, now_ms: u64) -> Self {
+impl PossiblyRunJob {
+    fn from_stored(view: &JobView, now_ms: u64) -> Self {
         // An attempt overwrites the due time, and so does a wait for an earlier job.
         let may_be_postponed =
             view.job.follows().next().is_some() && view.due_ms <= now_ms + POSTPONED_MS_MAX;
@@ -178,10 +205,10 @@ impl LostJob {
     }
 
     /// The job that a row makes, or into which it turns `holder`.
-    fn of_row(request: &Request, job: &NewJob, holder: Option<Self>) -> Self {
+    fn from_row(request: &OutboxRequest, job: &NewJob, holder: Option<Self>) -> Self {
         let enqueued_ms = match holder {
             Some(holder) => holder.enqueued_ms,
-            None => request.due_ms(Due::NOW),
+            None => request.due_ms(DueTime::NOW),
         };
         let latest_ms = match job.put_off_ms() {
             Some(max_delay_ms) => enqueued_ms.saturating_add(max_delay_ms),

@@ -1,13 +1,13 @@
 //! Whether a job in the store is newer than a row. However late the row is sent, it doesn't undo what came after it.
 
-use hourhand_core::job::{Due, JobView, NewJob, OnConflict};
-use hourhand_core::outbox::{RowId, RowResult};
+use hourhand_core::job::{DueTime, JobView, NewJob, OnConflict};
+use hourhand_core::outbox::{OutboxRowId, OutboxRowResult};
 use hourhand_core::outcome::HistoryEvent;
 use hourhand_store::operate::change::actor_of;
 use hourhand_store::work::outbox_rows::is_outbox_actor;
 
-use super::Known;
-use crate::outbox::request::{Action, Request};
+use super::OutboxPlanContext;
+use crate::outbox::request::{OutboxRequest, RequestedOutboxAction};
 
 /// How much newer than a row an event of a job must seem to count as newer, in milliseconds. A table may have the start of
 /// the transaction in `created_at`, or whole seconds.
@@ -16,10 +16,10 @@ const NEWER_BY_MS: u64 = 2_000;
 /// Whether the holder of the id overrides a row that enqueues `job`. `rows` are those of the id in this batch.
 pub(super) fn overrides_enqueue(
     holder: &JobView,
-    request: &Request,
+    request: &OutboxRequest,
     job: &NewJob,
-    rows: &[&Request],
-    context: &Known<'_>,
+    rows: &[&OutboxRequest],
+    context: &OutboxPlanContext<'_>,
 ) -> bool {
     let Some(creating_row) = holder.job.facts().outbox_row() else {
         // The holder was enqueued without the table.
@@ -39,10 +39,10 @@ pub(super) fn overrides_enqueue(
 ///
 /// Version 0.4 records no results, and runners restore the jobs that they run. A new row before a sent one has committed late.
 fn was_applied_with(
-    creating_row: RowId,
-    request: &Request,
-    rows: &[&Request],
-    context: &Known<'_>,
+    creating_row: OutboxRowId,
+    request: &OutboxRequest,
+    rows: &[&OutboxRequest],
+    context: &OutboxPlanContext<'_>,
 ) -> bool {
     if context.results.contains_key(&creating_row) {
         return false;
@@ -54,12 +54,17 @@ fn was_applied_with(
 }
 
 /// Whether a row would replace or reschedule a job that is still to start.
-fn would_change_unstarted(holder: &JobView, request: &Request, job: &NewJob, now_ms: u64) -> bool {
+fn would_change_unstarted(
+    holder: &JobView,
+    request: &OutboxRequest,
+    job: &NewJob,
+    now_ms: u64,
+) -> bool {
     let changes_holder = matches!(
         job.on_conflict,
         OnConflict::Replace | OnConflict::Reschedule
     );
-    let had_own_job = request.send_state.first_result() == Some(RowResult::Created);
+    let had_own_job = request.send_state.first_result() == Some(OutboxRowResult::Created);
     let start_by_ms = holder.job.start_by_ms(holder.due_ms, true);
     let is_to_start = holder.started_us.is_none()
         && !holder.state.is_finished()
@@ -70,10 +75,10 @@ fn would_change_unstarted(holder: &JobView, request: &Request, job: &NewJob, now
 
 /// Whether the job was enqueued, or retried by an operator, after this cancel or reschedule was inserted. Nor does a
 /// reschedule undo a later `job reschedule`, or one over HTTP.
-pub(super) fn overrides_change(view: &JobView, request: &Request) -> bool {
+pub(super) fn overrides_change(view: &JobView, request: &OutboxRequest) -> bool {
     let overrules = |event: &&HistoryEvent| match (&*event.event, &request.action) {
         ("requeued", _) => true,
-        ("rescheduled", Action::Reschedule(..)) => {
+        ("rescheduled", RequestedOutboxAction::Reschedule(..)) => {
             actor_of(event).is_some_and(|actor| !is_outbox_actor(actor))
         }
         _ => false,
@@ -88,6 +93,6 @@ pub(super) fn overrides_change(view: &JobView, request: &Request) -> bool {
 }
 
 /// Whether a time of the store is surely after the row's insert.
-pub(super) fn is_after_insert(store_ms: u64, request: &Request) -> bool {
-    store_ms > request.due_ms(Due::In(NEWER_BY_MS))
+pub(super) fn is_after_insert(store_ms: u64, request: &OutboxRequest) -> bool {
+    store_ms > request.due_ms(DueTime::In(NEWER_BY_MS))
 }

@@ -4,32 +4,32 @@ use std::collections::{BTreeSet, HashSet};
 
 use hourhand_core::job::{JobView, NewJob};
 use hourhand_core::names::Name;
-use hourhand_input::job_in::Target;
-use hourhand_sql::outbox::Outbox;
+use hourhand_input::job_in::CancelOrRescheduleTarget;
+use hourhand_sql::outbox::OutboxSettings;
 use hourhand_store::JobRef;
-use hourhand_store::work::outbox_rows::RowTarget;
+use hourhand_store::work::outbox_rows::OutboxTargetJob;
 
 use super::newer::overrides_change;
-use crate::outbox::request::{Request, check_listed};
+use crate::outbox::request::{OutboxRequest, check_listed};
 
-pub(super) enum Found {
-    Job(RowTarget),
+pub(super) enum TargetJobLookupResult {
+    Job(OutboxTargetJob),
     NoJob,
     Refused(String),
 }
 
 /// The jobs of one id.
-pub(super) struct Targets<'a> {
+pub(super) struct TargetJobFinder<'a> {
     holders: &'a [JobView],
-    rules: &'a Outbox,
+    rules: &'a OutboxSettings,
     /// One job of the earlier rows for each of their queues and kinds.
     new_jobs: Vec<&'a NewJob>,
     /// The queues whose last row is a cancel.
     cancelled_queues: HashSet<Name>,
 }
 
-impl<'a> Targets<'a> {
-    pub(super) fn new(holders: &'a [JobView], rules: &'a Outbox) -> Self {
+impl<'a> TargetJobFinder<'a> {
+    pub(super) fn new(holders: &'a [JobView], rules: &'a OutboxSettings) -> Self {
         Self {
             holders,
             rules,
@@ -38,7 +38,7 @@ impl<'a> Targets<'a> {
         }
     }
 
-    pub(super) fn note_enqueue(&mut self, job: &'a NewJob) {
+    pub(super) fn record_enqueue(&mut self, job: &'a NewJob) {
         self.cancelled_queues.remove(&job.queue);
 
         let is_alike = |other: &&NewJob| other.queue == job.queue && other.kind == job.kind;
@@ -47,21 +47,25 @@ impl<'a> Targets<'a> {
         }
     }
 
-    pub(super) fn note_cancel(&mut self, queue: &Name) {
+    pub(super) fn record_cancel(&mut self, queue: &Name) {
         self.cancelled_queues.insert(queue.clone());
     }
 
     /// Finds the job that a cancel or a reschedule targets. Refuses an id that is in several queues,
     /// unless the row names one of them as its queue or kind.
-    pub(super) fn find(&self, request: &Request, target: &Target) -> Found {
-        let is_match = |view: &&JobView| means(target, &view.job.kind, &view.job.queue);
+    pub(super) fn find(
+        &self,
+        request: &OutboxRequest,
+        target: &CancelOrRescheduleTarget,
+    ) -> TargetJobLookupResult {
+        let is_match = |view: &&JobView| matches_target(target, &view.job.kind, &view.job.queue);
         let (listed, unlisted): (Vec<_>, Vec<_>) = self
             .holders
             .iter()
             .filter(is_match)
             .partition(|view| check_job_listed(self.rules, view).is_ok());
         let mut new_jobs = self.new_jobs.clone();
-        new_jobs.retain(|job| means(target, &job.kind, &job.queue));
+        new_jobs.retain(|job| matches_target(target, &job.kind, &job.queue));
 
         let changeable = listed
             .iter()
@@ -78,7 +82,7 @@ impl<'a> Targets<'a> {
             (Some(queue), _) | (None, &[queue]) => queue,
             (None, [one, two, ..]) => {
                 let id = &request.id;
-                return Found::Refused(format!(
+                return TargetJobLookupResult::Refused(format!(
                     "queue: expected the queue of the job, got none, and {id} is in both {one} and {two}"
                 ));
             }
@@ -86,7 +90,7 @@ impl<'a> Targets<'a> {
             (None, []) => match (new_jobs.last(), listed.first()) {
                 (Some(job), _) => &job.queue,
                 (None, Some(view)) => &view.job.queue,
-                (None, None) => return self.without_listed_job(request, &unlisted),
+                (None, None) => return self.refuse_if_foreign(request, &unlisted),
             },
         };
 
@@ -95,7 +99,7 @@ impl<'a> Targets<'a> {
         new_jobs.retain(|job| job.queue == *queue);
         let new_kinds = new_jobs.iter().map(|job| job.kind.clone());
 
-        Found::Job(RowTarget {
+        TargetJobLookupResult::Job(OutboxTargetJob {
             job: JobRef {
                 queue: queue.clone(),
                 id: request.id.clone(),
@@ -106,33 +110,37 @@ impl<'a> Targets<'a> {
     }
 
     /// Refuses a new row whose id belongs to an unfinished job of another application.
-    fn without_listed_job(&self, request: &Request, unlisted: &[&JobView]) -> Found {
+    fn refuse_if_foreign(
+        &self,
+        request: &OutboxRequest,
+        unlisted: &[&JobView],
+    ) -> TargetJobLookupResult {
         let unfinished = unlisted.iter().find(|view| !view.state.is_finished());
         match unfinished.map(|view| check_job_listed(self.rules, view)) {
-            Some(Err(reason)) if request.is_new() => Found::Refused(reason),
-            _ => Found::NoJob,
+            Some(Err(reason)) if request.is_new() => TargetJobLookupResult::Refused(reason),
+            _ => TargetJobLookupResult::NoJob,
         }
     }
 }
 
 /// Whether a cancel or a reschedule means this job, and can change it.
 pub(in crate::outbox) fn can_change(
-    request: &Request,
-    target: &Target,
+    request: &OutboxRequest,
+    target: &CancelOrRescheduleTarget,
     view: &JobView,
-    rules: &Outbox,
+    rules: &OutboxSettings,
 ) -> bool {
-    means(target, &view.job.kind, &view.job.queue)
+    matches_target(target, &view.job.kind, &view.job.queue)
         && check_job_listed(rules, view).is_ok()
         && !view.state.is_finished()
         && !overrides_change(view, request)
 }
 
-fn means(target: &Target, kind: &Name, queue: &Name) -> bool {
+fn matches_target(target: &CancelOrRescheduleTarget, kind: &Name, queue: &Name) -> bool {
     target.kind.as_ref().is_none_or(|wanted| wanted == kind)
         && target.queue.as_ref().is_none_or(|wanted| wanted == queue)
 }
 
-fn check_job_listed(rules: &Outbox, view: &JobView) -> Result<(), String> {
+fn check_job_listed(rules: &OutboxSettings, view: &JobView) -> Result<(), String> {
     check_listed(rules, Some(&view.job.kind), Some(&view.job.queue))
 }

@@ -6,16 +6,16 @@ use hourhand_core::clock::wall_ms;
 use hourhand_core::names::Name;
 use hourhand_handlers::schedule::Schedule;
 
-use super::{Compared, Entry};
+use super::{ScheduleFromFile, ScheduleSyncDiff};
 
 const SETTINGS_WARNINGS_MAX: usize = 10;
 const TIME_WARNINGS_MAX: usize = 100;
 const LOGGED_NAMES_MAX: usize = 10;
 
 /// Warns of the new and changed schedules whose settings work against each other, or whose times may surprise.
-pub(super) fn log_surprises(
-    entries: &BTreeMap<Name, Option<Entry>>,
-    before: &BTreeMap<Name, Option<Entry>>,
+pub(super) fn log_schedule_warnings(
+    entries: &BTreeMap<Name, Option<ScheduleFromFile>>,
+    before: &BTreeMap<Name, Option<ScheduleFromFile>>,
 ) {
     let changed = entries
         .iter()
@@ -24,7 +24,7 @@ pub(super) fn log_surprises(
 
     let conflicting = changed
         .clone()
-        .filter_map(|(name, schedule)| Some((name, schedule.surprise()?)));
+        .filter_map(|(name, schedule)| Some((name, schedule.settings_warning()?)));
     for (name, why) in conflicting.take(SETTINGS_WARNINGS_MAX) {
         tracing::warn!(schedule = %name, why, "the settings of a schedule work against each other");
     }
@@ -38,12 +38,12 @@ pub(super) fn log_surprises(
 /// All warnings about the times at which a schedule fires, in one line.
 fn time_warnings(schedule: &Schedule) -> Option<String> {
     let times = schedule.times().ok()?;
-    let warnings = times.surprises(wall_ms(), schedule.until_ms);
+    let warnings = times.warnings(wall_ms(), schedule.until_ms);
 
     (!warnings.is_empty()).then(|| warnings.join("; "))
 }
 
-pub(super) fn log_changes(diff: &Compared) {
+pub(super) fn log_changes(diff: &ScheduleSyncDiff) {
     let names = diff.added.iter().chain(&diff.changed).chain(&diff.removed);
     let first_names: Vec<&str> = names.take(LOGGED_NAMES_MAX).map(Name::as_str).collect();
     if first_names.is_empty() {

@@ -1,13 +1,13 @@
 use bytes::Bytes;
-use hourhand_core::clock::{ClockTracker, monotonic};
+use hourhand_core::clock::{StoreClockEstimator, monotonic};
 use hourhand_core::job::{Job, Priority};
 use hourhand_core::names::JobId;
 use hourhand_core::outcome::Outcome;
 use hourhand_sqlite::{SqliteOptions, SqliteStore};
-use hourhand_store::{IdMemory, Lane, Lease, Retention, SessionId, Store};
+use hourhand_store::{IdRetention, Lane, Lease, Retention, SessionId, Store};
 
 use super::*;
-use crate::shared::active_job::StateReader;
+use crate::shared::active_job::HandlerStateReader;
 
 const MEBIBYTE: usize = 1 << 20;
 
@@ -52,19 +52,19 @@ fn job(token: u64, payload_bytes: usize, crashes: u32) -> Arc<ActiveJob> {
         receipt: Bytes::new(),
     };
 
-    let clock = ClockTracker::default().observe(1_000_000, monotonic(), monotonic());
-    let state = StateReader {
+    let clock = StoreClockEstimator::default().observe(1_000_000, monotonic(), monotonic());
+    let state = HandlerStateReader {
         store: unused_store(),
         io: tokio::runtime::Handle::current(),
     };
     Arc::new(ActiveJob::new(claimed, clock, 0, 10, state))
 }
 
-fn counts(jobs: &InFlight) -> (usize, usize, usize) {
+fn counts(jobs: &InFlightJobs) -> (usize, usize, usize) {
     let InFlightCounts {
         prefetched,
         running,
-        ending,
+        unsettled: ending,
     } = jobs.counts();
     (prefetched, running, ending)
 }
@@ -80,7 +80,7 @@ fn settlement(job: &ActiveJob) -> Settlement {
         outcome: Outcome::Completed { result: None },
         run: None,
         retention: Retention::FINISHED,
-        id_memory: IdMemory::default(),
+        id_memory: IdRetention::default(),
         effects: None,
         receipt: job.receipt.clone(),
     }
@@ -88,38 +88,48 @@ fn settlement(job: &ActiveJob) -> Settlement {
 
 #[tokio::test]
 async fn a_job_is_in_flight_until_the_store_has_its_outcome() {
-    let in_flight = InFlight::new(2);
+    let in_flight = InFlightJobs::new(2);
     let jobs = [job(1, 0, 0), job(2, 0, 0), job(3, 0, 0), job(4, 0, 0)];
     in_flight.prefetch(&jobs[0]);
-    assert!(in_flight.start(&jobs[1]) && in_flight.start(&jobs[2]));
-    assert!(!in_flight.start(&jobs[3]), "no slot");
+    assert!(in_flight.try_start(&jobs[1]) && in_flight.try_start(&jobs[2]));
+    assert!(!in_flight.try_start(&jobs[3]), "no slot");
 
-    in_flight.returned(2, 0);
+    in_flight.free_slot(2, 0);
     assert_eq!(counts(&in_flight), (1, 1, 2));
-    let all: Vec<u64> = in_flight.all().iter().map(|job| job.lease.token).collect();
+    let all: Vec<u64> = in_flight
+        .all_jobs()
+        .iter()
+        .map(|job| job.lease.token)
+        .collect();
     assert_eq!(all, [4, 3, 2, 1], "in the order of the records");
-    assert_eq!(in_flight.working(), HashSet::from([1, 3]));
+    assert_eq!(in_flight.active_tokens(), HashSet::from([1, 3]));
 
-    in_flight.settled([2, 4]);
-    assert_eq!(in_flight.all().len(), 2);
+    in_flight.remove_settled([2, 4]);
+    assert_eq!(in_flight.all_jobs().len(), 2);
     assert_eq!(
-        (counts(&in_flight), in_flight.busy(&jobs[0].job.kind)),
+        (
+            counts(&in_flight),
+            in_flight.active_count(&jobs[0].job.kind)
+        ),
         ((1, 1, 0), 2)
     );
 
-    in_flight.settled([1, 3]);
+    in_flight.remove_settled([1, 3]);
     assert_eq!(
-        (in_flight.is_empty(), in_flight.busy(&jobs[0].job.kind)),
+        (
+            in_flight.is_empty(),
+            in_flight.active_count(&jobs[0].job.kind)
+        ),
         (true, 0)
     );
 }
 
 #[tokio::test]
-async fn a_new_record_reaches_outcomes_and_logs() {
-    let in_flight = InFlight::new(2);
+async fn renumbering_updates_the_leases_of_outcomes_and_logs() {
+    let in_flight = InFlightJobs::new(2);
     let one = job(1, 0, 0);
     let two = job(2, 0, 0);
-    in_flight.start(&one);
+    in_flight.try_start(&one);
     in_flight.prefetch(&two);
 
     let mut outcomes = [settlement(&one), settlement(&two)];
@@ -133,7 +143,7 @@ async fn a_new_record_reaches_outcomes_and_logs() {
     in_flight.renumber(77, 1);
     assert_eq!(one.log_write().lease.record, 700);
 
-    in_flight.returned(1, 0);
+    in_flight.free_slot(1, 0);
     in_flight.update_records(&mut outcomes);
     assert_eq!(
         outcomes.each_ref().map(|outcome| outcome.lease.record),
@@ -141,7 +151,7 @@ async fn a_new_record_reaches_outcomes_and_logs() {
     );
     assert_eq!(
         in_flight
-            .all()
+            .all_jobs()
             .iter()
             .map(|job| job.lease.record)
             .collect::<Vec<_>>(),
@@ -150,14 +160,14 @@ async fn a_new_record_reaches_outcomes_and_logs() {
 }
 
 #[tokio::test]
-async fn jobs_that_others_have_are_given_up() {
-    let in_flight = InFlight::new(3);
+async fn give_up_removes_a_prefetched_job_and_stops_a_running_one() {
+    let in_flight = InFlightJobs::new(3);
     let jobs = [job(1, 0, 2), job(2, 0, 0), job(3, 0, 0)];
     in_flight.prefetch(&jobs[0]);
-    in_flight.start(&jobs[1]);
-    in_flight.start(&jobs[2]);
-    in_flight.returned(3, 0);
-    assert!(!in_flight.room().suspect);
+    in_flight.try_start(&jobs[1]);
+    in_flight.try_start(&jobs[2]);
+    in_flight.free_slot(3, 0);
+    assert!(!in_flight.claim_capacity().allows_suspect);
 
     for token in 1..=4 {
         in_flight.give_up(token);
@@ -167,27 +177,27 @@ async fn jobs_that_others_have_are_given_up() {
         (0, 1, 1),
         "a prefetched one leaves, a running one ends by itself"
     );
-    assert!(in_flight.room().suspect);
+    assert!(in_flight.claim_capacity().allows_suspect);
     assert_eq!(
-        (jobs[1].stop.get(), jobs[2].stop.get()),
-        (Some(Stop::Lost), None)
+        (jobs[1].stop.reason(), jobs[2].stop.reason()),
+        (Some(AttemptStopReason::Lost), None)
     );
     assert!(
-        matches!(in_flight.take_due(1), Due::Gone),
+        matches!(in_flight.take_due(1), DueJobAction::AlreadyReleased),
         "it must not start"
     );
 }
 
 #[tokio::test]
 async fn a_prefetched_job_gets_a_slot_when_it_is_due_if_one_is_free() {
-    let in_flight = InFlight::new(1);
+    let in_flight = InFlightJobs::new(1);
     let jobs = [job(1, 0, 0), job(2, 0, 0), job(3, 0, 0)];
     for job in &jobs {
         in_flight.prefetch(job);
     }
 
-    assert!(matches!(in_flight.take_due(1), Due::Start(_)));
-    assert!(matches!(in_flight.take_due(2), Due::NoSlot(_)));
+    assert!(matches!(in_flight.take_due(1), DueJobAction::Start(_)));
+    assert!(matches!(in_flight.take_due(2), DueJobAction::Release(_)));
 
     let released = in_flight.take_prefetched(|_| true);
     assert_eq!(
@@ -200,35 +210,41 @@ async fn a_prefetched_job_gets_a_slot_when_it_is_due_if_one_is_free() {
 
 #[tokio::test]
 async fn payloads_that_wait_for_the_store_are_bounded() {
-    let in_flight = InFlight::new(1_000);
+    let in_flight = InFlightJobs::new(1_000);
     for token in 1..=64 {
-        assert!(in_flight.room().due > 0, "{token}");
-        in_flight.start(&job(token, MEBIBYTE, 0));
+        assert!(in_flight.claim_capacity().due > 0, "{token}");
+        in_flight.try_start(&job(token, MEBIBYTE, 0));
     }
-    assert!(in_flight.room().due > 0, "those that run have slots");
+    assert!(
+        in_flight.claim_capacity().due > 0,
+        "those that run have slots"
+    );
 
     for token in 1..=64 {
-        in_flight.returned(token, 0);
+        in_flight.free_slot(token, 0);
     }
-    assert_eq!(in_flight.room().due, 0);
+    assert_eq!(in_flight.claim_capacity().due, 0);
 
-    in_flight.settled([7]);
-    assert_eq!(in_flight.room().due, 1_000);
+    in_flight.remove_settled([7]);
+    assert_eq!(in_flight.claim_capacity().due, 1_000);
 }
 
 #[tokio::test]
 async fn outcomes_that_wait_for_the_store_are_bounded_too() {
-    let in_flight = InFlight::new(1_000);
+    let in_flight = InFlightJobs::new(1_000);
     for token in 1..=32 {
-        assert!(in_flight.room().due > 0, "{token}");
-        in_flight.start(&job(token, MEBIBYTE, 0));
-        in_flight.returned(token, MEBIBYTE);
+        assert!(in_flight.claim_capacity().due > 0, "{token}");
+        in_flight.try_start(&job(token, MEBIBYTE, 0));
+        in_flight.free_slot(token, MEBIBYTE);
     }
-    assert_eq!(in_flight.room().due, 0);
+    assert_eq!(in_flight.claim_capacity().due, 0);
 
-    in_flight.settled(1..=32);
+    in_flight.remove_settled(1..=32);
     assert_eq!(
-        (in_flight.room().due, in_flight.inner.lock().ending_bytes),
+        (
+            in_flight.claim_capacity().due,
+            in_flight.table.lock().unsettled_bytes
+        ),
         (1_000, 0)
     );
 }
@@ -236,14 +252,14 @@ async fn outcomes_that_wait_for_the_store_are_bounded_too() {
 #[tokio::test]
 async fn a_full_runner_waits_for_a_quarter_of_its_slots_but_not_forever() {
     use futures_util::FutureExt;
-    let in_flight = InFlight::new(8);
+    let in_flight = InFlightJobs::new(8);
     let jobs: Vec<_> = (1..=8).map(|token| job(token, 0, 0)).collect();
-    assert!(jobs.iter().all(|job| in_flight.start(job)));
+    assert!(jobs.iter().all(|job| in_flight.try_start(job)));
 
-    let mut some_free = std::pin::pin!(in_flight.some_free(Duration::from_secs(600)));
+    let mut some_free = std::pin::pin!(in_flight.wait_for_free_slots(Duration::from_secs(600)));
     assert_eq!(some_free.as_mut().now_or_never(), None);
 
-    in_flight.returned(1, 0);
+    in_flight.free_slot(1, 0);
     assert_eq!(
         some_free.as_mut().now_or_never(),
         None,
@@ -255,19 +271,19 @@ async fn a_full_runner_waits_for_a_quarter_of_its_slots_but_not_forever() {
         "and wakes no loop"
     );
 
-    in_flight.returned(2, 0);
+    in_flight.free_slot(2, 0);
     assert_eq!(some_free.as_mut().now_or_never(), Some(()));
 
-    in_flight.returned(3, 0);
+    in_flight.free_slot(3, 0);
     assert_eq!(
         in_flight.changed.notified().now_or_never(),
         Some(()),
         "from now on each counts again"
     );
 
-    let full = InFlight::new(8);
+    let full = InFlightJobs::new(8);
     for job in &jobs {
-        full.start(job);
+        full.try_start(job);
     }
-    full.some_free(Duration::from_millis(1)).await;
+    full.wait_for_free_slots(Duration::from_millis(1)).await;
 }

@@ -6,38 +6,38 @@ use std::collections::{BTreeMap, BTreeSet};
 use hourhand_core::names::Name;
 use hourhand_store::{ClaimedJob, Lane, LaneClaim};
 
-use super::{Kind, Known, Lanes};
+use super::{KindLanes, LaneScheduler, LaneState};
 
 /// Lanes for one claim.
-pub(crate) struct Window {
+pub(crate) struct LaneSelection {
     pub(crate) lanes: Vec<LaneClaim>,
     /// Some kinds were skipped because they may start no more jobs now.
-    pub(crate) held_back: bool,
+    pub(crate) has_skipped_kinds: bool,
     /// Some of the skipped kinds have due jobs.
-    pub(crate) late: bool,
+    pub(crate) has_skipped_due_jobs: bool,
 }
 
-impl Lanes {
+impl LaneScheduler {
     /// Picks up to `max_lanes` lanes for a claim, round-robin by kind, so that a kind with a
     /// thousand queues can't crowd out a kind with one. `max_jobs` returns how many jobs of a kind
     /// may start now, or `None` if there is no limit.
-    pub(crate) fn window(
+    pub(crate) fn select_lanes(
         &mut self,
         max_lanes: usize,
         max_jobs: impl Fn(&Name) -> Option<u32>,
-    ) -> Window {
-        let mut selection = Window {
+    ) -> LaneSelection {
+        let mut selection = LaneSelection {
             lanes: Vec::new(),
-            held_back: false,
-            late: false,
+            has_skipped_kinds: false,
+            has_skipped_due_jobs: false,
         };
 
         let mut candidates = Vec::new();
-        for name in self.open_kinds() {
+        for name in self.claimable_kinds() {
             let kind_max = max_jobs(name);
             if kind_max == Some(0) {
-                selection.held_back = true;
-                selection.late |= !self.kinds[name].due.is_empty();
+                selection.has_skipped_kinds = true;
+                selection.has_skipped_due_jobs |= !self.kinds[name].due.is_empty();
             } else {
                 candidates.push((name.clone(), kind_max));
             }
@@ -51,11 +51,14 @@ impl Lanes {
         } else {
             1
         };
-        self.turn = (self.turn + step) % candidates.len();
-        candidates.rotate_left(self.turn);
-        if self.weighted() {
-            candidates
-                .sort_by(|(a, _), (b, _)| self.kinds[a].served.total_cmp(&self.kinds[b].served));
+        self.rotation = (self.rotation + step) % candidates.len();
+        candidates.rotate_left(self.rotation);
+        if self.has_weights() {
+            candidates.sort_by(|(a, _), (b, _)| {
+                self.kinds[a]
+                    .weighted_claims
+                    .total_cmp(&self.kinds[b].weighted_claims)
+            });
         }
 
         // Each round takes one lane of each kind, and drops the kinds that have none left.
@@ -77,32 +80,32 @@ impl Lanes {
     /// Builds the claim for the kind's next due or unchecked lane, and marks it as being claimed.
     fn take_next_lane(&mut self, name: &Name, kind_max: Option<u32>) -> Option<LaneClaim> {
         let kind = self.kinds.get_mut(name)?;
-        let queue = kind.next()?;
+        let queue = kind.take_next_queue()?;
 
         Some(LaneClaim {
             lane: Lane {
                 queue,
                 kind: name.clone(),
             },
-            max_attempts: kind.terms.max_attempts,
-            weight: kind.terms.weight,
+            max_attempts: kind.settings.max_attempts,
+            weight: kind.settings.weight,
             kind_max,
-            attempts_cap: kind.terms.attempts_cap,
-            fleet: kind.terms.fleet,
+            attempts_cap: kind.settings.attempts_cap,
+            fleet: kind.settings.fleet,
         })
     }
 
     /// The kinds that have due jobs or unchecked lanes.
-    pub(crate) fn open_kinds(&self) -> impl Iterator<Item = &Name> {
+    pub(crate) fn claimable_kinds(&self) -> impl Iterator<Item = &Name> {
         self.kinds
             .iter()
-            .filter(|(_, kind)| !kind.due.is_empty() || !kind.unseen.is_empty())
+            .filter(|(_, kind)| !kind.due.is_empty() || !kind.unchecked.is_empty())
             .map(|(name, _)| name)
     }
 
     /// Counts the claimed jobs against their kinds, so that weights also hold across many small claims.
-    pub(crate) fn served(&mut self, claims: &[LaneClaim], jobs: &[ClaimedJob]) {
-        if jobs.is_empty() || !self.weighted() {
+    pub(crate) fn count_claimed_jobs(&mut self, claims: &[LaneClaim], jobs: &[ClaimedJob]) {
+        if jobs.is_empty() || !self.has_weights() {
             return;
         }
 
@@ -112,7 +115,7 @@ impl Lanes {
         }
         for (name, count) in &jobs_by_kind {
             if let Some(kind) = self.kinds.get_mut(*name) {
-                kind.served += f64::from(*count) / f64::from(kind.terms.weight);
+                kind.weighted_claims += f64::from(*count) / f64::from(kind.settings.weight);
             }
         }
 
@@ -126,7 +129,7 @@ impl Lanes {
         let min_claims = jobs_by_kind
             .keys()
             .filter_map(|name| self.kinds.get(*name))
-            .map(|kind| kind.served)
+            .map(|kind| kind.weighted_claims)
             .min_by(f64::total_cmp)
             .unwrap_or(0.0);
 
@@ -146,34 +149,34 @@ impl Lanes {
             let is_idle =
                 passed.contains(name) || (kind.due.is_empty() && !unreached.contains(name));
             if is_idle {
-                kind.served = kind.served.max(min_claims);
+                kind.weighted_claims = kind.weighted_claims.max(min_claims);
             }
         }
     }
 
-    fn weighted(&self) -> bool {
-        self.kinds.values().any(|kind| kind.terms.weight > 1)
+    fn has_weights(&self) -> bool {
+        self.kinds.values().any(|kind| kind.settings.weight > 1)
     }
 }
 
-impl Kind {
+impl KindLanes {
     /// Returns the queue whose turn it is, and marks its lane as being claimed.
-    fn next(&mut self) -> Option<Name> {
+    fn take_next_queue(&mut self) -> Option<Name> {
         let mut indexes = [
-            (&mut self.due, Known::Due),
-            (&mut self.unseen, Known::Unseen),
+            (&mut self.due, LaneState::Due),
+            (&mut self.unchecked, LaneState::Unchecked),
         ];
-        if self.unseen_next {
+        if self.prefers_unchecked {
             indexes.reverse();
         }
-        self.unseen_next = !self.unseen_next;
+        self.prefers_unchecked = !self.prefers_unchecked;
 
         for (queues, valid_state) in indexes {
             while let Some(queue) = queues.pop_front() {
                 if let Some(state) = self.lanes.get_mut(&queue)
                     && *state == valid_state
                 {
-                    *state = Known::Claiming(None);
+                    *state = LaneState::Claiming(None);
                     return Some(queue);
                 }
             }

@@ -8,20 +8,20 @@
 use std::time::Duration;
 
 /// The initial and lowest limit. With two, one job that hangs doesn't block the others.
-pub(super) const LEAST: u32 = 2;
+pub(super) const MIN_LIMIT: u32 = 2;
 /// Queueing at the server for this long harms none of its other requests.
-const HARMLESS: Duration = Duration::from_millis(20);
+const HARMLESS_QUEUE_TIME: Duration = Duration::from_millis(20);
 
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Limit(f64);
+pub(super) struct AdaptiveConcurrencyLimit(f64);
 
-impl Default for Limit {
+impl Default for AdaptiveConcurrencyLimit {
     fn default() -> Self {
-        Self(LEAST.into())
+        Self(MIN_LIMIT.into())
     }
 }
 
-impl Limit {
+impl AdaptiveConcurrencyLimit {
     pub(super) fn get(self) -> u32 {
         self.0 as u32
     }
@@ -34,32 +34,37 @@ impl Limit {
     }
 
     pub(super) fn lower(&mut self) {
-        self.0 = (self.0 - 0.5).max(LEAST.into());
+        self.0 = (self.0 - 0.5).max(MIN_LIMIT.into());
     }
 
     /// Records that one of `open` parallel requests got no response.
     pub(super) fn halve(&mut self, open: u32) {
-        self.0 = self.0.min(f64::from(open) / 2.0).max(LEAST.into());
+        self.0 = self.0.min(f64::from(open) / 2.0).max(MIN_LIMIT.into());
     }
 }
 
 /// How long the jobs of a kind take.
 #[derive(Debug, Default)]
-pub(super) struct Pace {
+pub(super) struct ResponseTimeTracker {
     /// The moving average of the requests that had no queue before them.
     usual: Option<Duration>,
     /// The longest recent time. It fades with each answer.
     peak: Duration,
 }
 
-impl Pace {
+impl ResponseTimeTracker {
     /// Records the response time of one of `open` parallel requests to the origin. Returns whether
     /// the response was quick.
-    pub(super) fn is_quick(&mut self, elapsed: Duration, open: u32, timeout: Duration) -> bool {
+    pub(super) fn record_and_check_quick(
+        &mut self,
+        elapsed: Duration,
+        open: u32,
+        timeout: Duration,
+    ) -> bool {
         self.peak = elapsed.max(self.peak * 15 / 16);
 
         let old_usual = self.usual.unwrap_or(elapsed);
-        let usual = if open <= LEAST {
+        let usual = if open <= MIN_LIMIT {
             (old_usual * 3 + elapsed) / 4
         } else {
             old_usual
@@ -69,6 +74,6 @@ impl Pace {
         self.usual = Some(usual);
 
         // One more request can double the time, and must still end within the timeout.
-        elapsed <= (usual * 2 + HARMLESS).min(timeout * 2 / 5)
+        elapsed <= (usual * 2 + HARMLESS_QUEUE_TIME).min(timeout * 2 / 5)
     }
 }

@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use hourhand_core::clock::Monotonic;
-use hourhand_sandbox::Probe;
+use hourhand_sandbox::ProbeResult;
 
 /// The runner reports an outage after this number of consecutive failed requests.
 const FAILURES_MIN: u32 = 2;
@@ -14,32 +14,32 @@ const PAUSE_MAX: Duration = Duration::from_secs(2);
 /// If the checking job is still running after this time, the next job may check too.
 const CHECK_WAIT_MAX: Duration = Duration::from_secs(5);
 /// How often a job is sent although a proxy rejects the probes. A user's own receiver may crash on each probe.
-const FALLBACK_EVERY: Duration = Duration::from_secs(60);
+const FALLBACK_INTERVAL: Duration = Duration::from_secs(60);
 
-pub(super) struct Outage {
-    began: Monotonic,
+pub(super) struct ReceiverOutage {
+    began_at: Monotonic,
     failures: u32,
-    why: String,
+    cause: String,
     /// Set once a request may have started its function. From then on, each check begins with a probe.
     pub(super) needs_probe: bool,
-    pub(super) check_at: Monotonic,
+    pub(super) next_check_at: Monotonic,
     fallback_at: Monotonic,
 }
 
-impl Outage {
+impl ReceiverOutage {
     pub(super) fn new(now: Monotonic) -> Self {
         Self {
-            began: now,
+            began_at: now,
             failures: 0,
-            why: String::new(),
+            cause: String::new(),
             needs_probe: false,
-            check_at: now,
-            fallback_at: now + FALLBACK_EVERY,
+            next_check_at: now,
+            fallback_at: now + FALLBACK_INTERVAL,
         }
     }
 
     pub(super) fn reported_cause(&self) -> Option<&str> {
-        (self.failures >= FAILURES_MIN).then_some(&self.why)
+        (self.failures >= FAILURES_MIN).then_some(&self.cause)
     }
 
     pub(super) fn holds_jobs(&self) -> bool {
@@ -49,24 +49,24 @@ impl Outage {
     /// Whether a response to a request from `sent_at` ends the outage. A process that is stopping
     /// still answers its earlier requests, while its proxy rejects the new ones.
     pub(super) fn is_ended_by_answer(&self, sent_at: Monotonic) -> bool {
-        !self.needs_probe || sent_at > self.began
+        !self.needs_probe || sent_at > self.began_at
     }
 
-    pub(super) fn check_began(&mut self, now: Monotonic) {
-        self.check_at = now + CHECK_WAIT_MAX;
+    pub(super) fn begin_check(&mut self, now: Monotonic) {
+        self.next_check_at = now + CHECK_WAIT_MAX;
     }
 
-    pub(super) fn failed(&mut self, cause: String, now: Monotonic) {
-        self.check_at = now + (PAUSE_STEP * self.failures).min(PAUSE_MAX);
+    pub(super) fn record_failure(&mut self, cause: String, now: Monotonic) {
+        self.next_check_at = now + (PAUSE_STEP * self.failures).min(PAUSE_MAX);
         self.failures = self.failures.saturating_add(1);
-        self.why = cause;
+        self.cause = cause;
     }
 
-    /// Whether to send the job although its probe has failed. That happens once in [`FALLBACK_EVERY`].
-    pub(super) fn take_fallback(&mut self, probe: &Probe, now: Monotonic) -> bool {
-        let is_due = matches!(probe, Probe::Rejected(_)) && self.fallback_at <= now;
+    /// Whether to send the job although its probe has failed. That happens once in [`FALLBACK_INTERVAL`].
+    pub(super) fn take_fallback(&mut self, probe: &ProbeResult, now: Monotonic) -> bool {
+        let is_due = matches!(probe, ProbeResult::Rejected(_)) && self.fallback_at <= now;
         if is_due {
-            self.fallback_at = now + FALLBACK_EVERY;
+            self.fallback_at = now + FALLBACK_INTERVAL;
         }
         is_due
     }

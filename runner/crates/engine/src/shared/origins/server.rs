@@ -6,11 +6,11 @@ use std::time::Duration;
 
 use hourhand_core::clock::Monotonic;
 use hourhand_core::names::{JobId, Name};
-use hourhand_sandbox::{Delivery, Probe};
+use hourhand_sandbox::{ProbeResult, WebhookDelivery};
 
-use super::limit::{Limit, Pace};
-use super::outage::Outage;
-use super::turns::Turns;
+use super::isolation::CrashIsolationLocks;
+use super::limit::{AdaptiveConcurrencyLimit, ResponseTimeTracker};
+use super::outage::ReceiverOutage;
 
 /// For this time after a `busy` response, a receiver without open requests gets no new one.
 const BUSY_PAUSE: Duration = Duration::from_millis(200);
@@ -22,21 +22,21 @@ const SPARE_AFTER: Duration = Duration::from_secs(1);
 const FORGET_AFTER: Duration = Duration::from_secs(120);
 /// A job that keeps failing is reported for a little longer than it snoozes.
 const STUCK_FOR: Duration = Duration::from_secs(70);
-/// A job snoozes at the 8th, 16th, 32nd and so on of [`Server::lone_refusals`]. More snoozes would
+/// A job snoozes at the 8th, 16th, 32nd and so on of [`WebhookServerState::lone_refusals`]. More snoozes would
 /// hide its start delay.
 const LONE_REFUSALS_MIN: u32 = 8;
 
 #[derive(Default)]
-pub(super) struct Server {
-    limit: Limit,
-    full: Option<BusyResponse>,
+pub(super) struct WebhookServerState {
+    limit: AdaptiveConcurrencyLimit,
+    last_busy: Option<BusyResponse>,
     /// How often in a row the receiver was busy although it had no request of this runner.
     lone_refusals: u32,
-    pub(super) kinds: BTreeMap<Name, Kind>,
+    pub(super) kinds: BTreeMap<Name, WebhookKindState>,
     /// By the name of a manifest. Manifests differ in their paths and secrets, so one may get
     /// through and another not.
-    outages: BTreeMap<String, Outage>,
-    pub(super) turns: Turns,
+    outages: BTreeMap<String, ReceiverOutage>,
+    pub(super) isolation_locks: CrashIsolationLocks,
 }
 
 /// A receiver's response that it has no free slot.
@@ -48,22 +48,22 @@ struct BusyResponse {
 }
 
 #[derive(Default)]
-pub(super) struct Kind {
+pub(super) struct WebhookKindState {
     /// Keeps slow jobs from filling a limit that quick jobs have raised.
-    limit: Limit,
-    pace: Pace,
+    limit: AdaptiveConcurrencyLimit,
+    response_times: ResponseTimeTracker,
     manifest: String,
-    open: u32,
+    open_requests: u32,
     /// When one of its requests last began or ended.
-    used: Option<Monotonic>,
+    last_used_at: Option<Monotonic>,
     /// When the server last had no capacity for a claim of this kind.
-    pub(super) refused: Option<Monotonic>,
+    pub(super) held_back_at: Option<Monotonic>,
     /// For a job that keeps failing without using attempts: the time of its last failure, and the
     /// text for `stats`.
     stuck: Option<(Monotonic, String)>,
 }
 
-impl Kind {
+impl WebhookKindState {
     pub(super) fn stuck_job(&self, now: Monotonic) -> Option<&str> {
         let (failed_at, text) = self.stuck.as_ref()?;
         (now < *failed_at + STUCK_FOR).then_some(text)
@@ -71,29 +71,29 @@ impl Kind {
 }
 
 /// A kind that may have due jobs.
-pub(super) struct Want<'a> {
+pub(super) struct WebhookKindDemand<'a> {
     pub(super) kind: &'a Name,
     pub(super) manifest: &'a str,
     pub(super) weight: u32,
-    pub(super) busy: u32,
+    pub(super) claimed: u32,
     /// How many more jobs may start.
-    pub(super) most: u32,
+    pub(super) max_jobs: u32,
 }
 
-pub(crate) struct Request {
+pub(crate) struct OpenWebhookRequest {
     kind: Name,
     pub(super) manifest: String,
     pub(crate) needs_probe: bool,
-    sent: Monotonic,
+    sent_at: Monotonic,
     /// The open requests at that time, with this one.
     open_at_origin: u32,
     open_of_kind: u32,
 }
 
-pub(crate) struct End {
-    pub(crate) delivery: Delivery,
+pub(crate) struct WebhookRequestResult {
+    pub(crate) delivery: WebhookDelivery,
     /// The error, unless the job has completed.
-    pub(crate) why: Option<String>,
+    pub(crate) error: Option<String>,
     pub(crate) timeout: Duration,
     pub(crate) requires_outcome: bool,
     pub(crate) is_retry: bool,
@@ -103,9 +103,9 @@ pub(crate) struct End {
     pub(crate) often_failed_job: Option<JobId>,
 }
 
-impl Server {
-    pub(super) fn open(&self) -> u32 {
-        self.kinds.values().map(|kind| kind.open).sum()
+impl WebhookServerState {
+    pub(super) fn open_requests(&self) -> u32 {
+        self.kinds.values().map(|kind| kind.open_requests).sum()
     }
 
     /// Why the application of a manifest counts as unavailable, if it does.
@@ -119,18 +119,18 @@ impl Server {
     }
 
     /// The next time at which a pause ends.
-    pub(super) fn opens_at(&self, now: Monotonic) -> Option<Monotonic> {
-        let checks = self.outages.values().map(|outage| outage.check_at);
-        let busy_pause_end = self.full.map(|busy| busy.at + BUSY_PAUSE);
+    pub(super) fn pause_ends_at(&self, now: Monotonic) -> Option<Monotonic> {
+        let checks = self.outages.values().map(|outage| outage.next_check_at);
+        let busy_pause_end = self.last_busy.map(|busy| busy.at + BUSY_PAUSE);
         checks.chain(busy_pause_end).filter(|at| *at > now).min()
     }
 
     /// Lowers each demand to what its kind may start, and sorts the demands by precedence. Returns
     /// how many jobs may start in all. `claimed` counts the claimed jobs of all kinds, and
     /// `fixed_limit` comes from a manifest.
-    pub(super) fn share(
+    pub(super) fn allocate_capacity(
         &mut self,
-        demands: &mut [Want<'_>],
+        demands: &mut [WebhookKindDemand<'_>],
         claimed: u32,
         fixed_limit: Option<u32>,
         now: Monotonic,
@@ -142,38 +142,42 @@ impl Server {
 
         // If long jobs fill the adaptive limit, one job of another kind may exceed it.
         let is_adaptive = fixed_limit.is_none() && busy_limit.is_none();
-        let are_all_sent = claimed <= self.open();
-        let is_quiet =
-            |kind: &Kind| kind.open == 0 || kind.used.is_some_and(|at| at + SPARE_AFTER <= now);
+        let are_all_sent = claimed <= self.open_requests();
+        let is_quiet = |kind: &WebhookKindState| {
+            kind.open_requests == 0 || kind.last_used_at.is_some_and(|at| at + SPARE_AFTER <= now)
+        };
         let allows_extra_job =
             is_adaptive && claimed == limit && are_all_sent && self.kinds.values().all(is_quiet);
         let capacity = limit.saturating_sub(claimed) + u32::from(allows_extra_job);
 
         // The kind with the fewest jobs for its weight comes first, then the least recently used.
         demands.sort_by_key(|demand| {
-            let last_used_at = self.kinds.get(demand.kind).and_then(|kind| kind.used);
-            (demand.busy * 1_000 / demand.weight, last_used_at)
+            let last_used_at = self
+                .kinds
+                .get(demand.kind)
+                .and_then(|kind| kind.last_used_at);
+            (demand.claimed * 1_000 / demand.weight, last_used_at)
         });
 
         // Only one job of a claim may check whether an outage is over.
         let mut may_check = are_all_sent;
         for demand in demands {
             let kind = self.kinds.entry(demand.kind.clone()).or_default();
-            let kind_capacity = if allows_extra_job && demand.busy > 0 {
+            let kind_capacity = if allows_extra_job && demand.claimed > 0 {
                 0
             } else if let Some(outage) = self.outages.get(demand.manifest)
                 && outage.holds_jobs()
             {
-                let checks_now = outage.check_at <= now && std::mem::take(&mut may_check);
+                let checks_now = outage.next_check_at <= now && std::mem::take(&mut may_check);
                 u32::from(checks_now)
             } else {
                 let kind_limit = fixed_limit.unwrap_or(kind.limit.get());
-                kind_limit.saturating_sub(demand.busy)
+                kind_limit.saturating_sub(demand.claimed)
             };
 
-            demand.most = demand.most.min(kind_capacity).min(capacity);
-            if demand.most == 0 {
-                kind.refused = Some(now);
+            demand.max_jobs = demand.max_jobs.min(kind_capacity).min(capacity);
+            if demand.max_jobs == 0 {
+                kind.held_back_at = Some(now);
             }
         }
         capacity
@@ -181,7 +185,7 @@ impl Server {
 
     /// The limit of parallel requests that a recent `busy` response imposes, if any.
     fn limit_after_busy_response(&self, now: Monotonic) -> Option<u32> {
-        let busy = self.full?;
+        let busy = self.last_busy?;
 
         if now < busy.at + BUSY_PAUSE {
             Some(busy.open_requests)
@@ -192,44 +196,49 @@ impl Server {
         }
     }
 
-    pub(super) fn begin(&mut self, name: &Name, manifest: &str, now: Monotonic) -> Request {
+    pub(super) fn begin_request(
+        &mut self,
+        name: &Name,
+        manifest: &str,
+        now: Monotonic,
+    ) -> OpenWebhookRequest {
         let mut needs_probe = false;
         if let Some(outage) = self.outages.get_mut(manifest) {
-            outage.check_began(now);
+            outage.begin_check(now);
             needs_probe = outage.needs_probe;
         }
 
-        let open_at_origin = self.open() + 1;
+        let open_at_origin = self.open_requests() + 1;
         let kind = self.kinds.entry(name.clone()).or_default();
-        kind.open += 1;
-        kind.used = Some(now);
+        kind.open_requests += 1;
+        kind.last_used_at = Some(now);
         manifest.clone_into(&mut kind.manifest);
 
-        Request {
+        OpenWebhookRequest {
             kind: name.clone(),
             manifest: manifest.to_owned(),
             needs_probe,
-            sent: now,
+            sent_at: now,
             open_at_origin,
-            open_of_kind: kind.open,
+            open_of_kind: kind.open_requests,
         }
     }
 
     /// Records the result of a probe. Returns the reason if the probe's job must not be sent.
-    pub(super) fn probed(
+    pub(super) fn record_probe(
         &mut self,
         manifest: &str,
-        probe: Probe,
+        probe: ProbeResult,
         now: Monotonic,
     ) -> Option<String> {
-        if probe == Probe::Good {
+        if probe == ProbeResult::Up {
             self.outages.remove(manifest);
         }
-        let (Probe::Rejected(reason) | Probe::Unanswered(reason)) = &probe else {
+        let (ProbeResult::Rejected(reason) | ProbeResult::Unanswered(reason)) = &probe else {
             return None;
         };
 
-        let outage = self.outage(manifest, now);
+        let outage = self.get_or_begin_outage(manifest, now);
         outage.needs_probe = true;
         if outage.take_fallback(&probe, now) {
             return None;
@@ -239,17 +248,22 @@ impl Server {
 
     /// Closes a request, and adapts the limits and outages to its `result`, if it has one. Returns
     /// whether the request's job was refused so often that it may block other jobs.
-    pub(super) fn end(&mut self, request: &Request, result: Option<End>, now: Monotonic) -> bool {
-        let other_requests = self.open() - 1;
+    pub(super) fn end_request(
+        &mut self,
+        request: &OpenWebhookRequest,
+        result: Option<WebhookRequestResult>,
+        now: Monotonic,
+    ) -> bool {
+        let other_requests = self.open_requests() - 1;
         let kind = self.kinds.entry(request.kind.clone()).or_default();
-        kind.open -= 1;
-        kind.used = Some(now);
+        kind.open_requests -= 1;
+        kind.last_used_at = Some(now);
         let Some(result) = result else {
             return false;
         };
 
         if let Some(id) = &result.often_failed_job {
-            kind.stuck = match &result.why {
+            kind.stuck = match &result.error {
                 Some(error) if result.is_free_failure => {
                     Some((now, format!("job {id} keeps failing: {error}")))
                 }
@@ -257,13 +271,15 @@ impl Server {
             };
         }
 
-        let elapsed = now.saturating_duration_since(request.sent);
-        let has_completed = result.why.is_none();
+        let elapsed = now.saturating_duration_since(request.sent_at);
+        let has_completed = result.error.is_none();
         // An error may be quick because no work was done.
         let is_quick = has_completed
-            && kind
-                .pace
-                .is_quick(elapsed, request.open_at_origin, result.timeout);
+            && kind.response_times.record_and_check_quick(
+                elapsed,
+                request.open_at_origin,
+                result.timeout,
+            );
 
         let limits = [
             (&mut self.limit, request.open_at_origin),
@@ -271,16 +287,18 @@ impl Server {
         ];
         for (limit, open) in limits {
             match result.delivery {
-                Delivery::Answered if is_quick => limit.raise(open),
-                Delivery::Answered if !has_completed && elapsed <= result.timeout / 2 => {}
-                Delivery::Answered | Delivery::Strained | Delivery::Busy => limit.lower(),
+                WebhookDelivery::Answered if is_quick => limit.raise(open),
+                WebhookDelivery::Answered if !has_completed && elapsed <= result.timeout / 2 => {}
+                WebhookDelivery::Answered | WebhookDelivery::Overloaded | WebhookDelivery::Busy => {
+                    limit.lower()
+                }
                 _ => limit.halve(open),
             }
         }
 
-        let is_busy = result.delivery == Delivery::Busy;
+        let is_busy = result.delivery == WebhookDelivery::Busy;
         if is_busy {
-            self.full = Some(BusyResponse {
+            self.last_busy = Some(BusyResponse {
                 at: now,
                 open_requests: other_requests,
             });
@@ -297,39 +315,44 @@ impl Server {
 
     /// Ends the outage of the request's manifest if the receiver has responded. Otherwise counts
     /// the failure towards an outage.
-    fn update_outage(&mut self, request: &Request, result: End, now: Monotonic) {
+    fn update_outage(
+        &mut self,
+        request: &OpenWebhookRequest,
+        result: WebhookRequestResult,
+        now: Monotonic,
+    ) {
         let manifest = &request.manifest;
         let outage = self.outages.get(manifest);
         let needs_probe = match result.delivery {
-            Delivery::Answered | Delivery::Strained | Delivery::Busy => {
-                if outage.is_some_and(|outage| outage.is_ended_by_answer(request.sent)) {
+            WebhookDelivery::Answered | WebhookDelivery::Overloaded | WebhookDelivery::Busy => {
+                if outage.is_some_and(|outage| outage.is_ended_by_answer(request.sent_at)) {
                     self.outages.remove(manifest);
                 }
                 return;
             }
             // The next job risks nothing, and a probe can't detect causes such as a wrong secret.
-            Delivery::Unsent | Delivery::TurnedAway => false,
+            WebhookDelivery::Unsent | WebhookDelivery::Rejected => false,
             _ if result.requires_outcome => true,
             // Repeated failures of one job are no evidence of an outage.
             _ if result.is_retry => return,
             _ => false,
         };
 
-        let outage = self.outage(manifest, now);
+        let outage = self.get_or_begin_outage(manifest, now);
         outage.needs_probe |= needs_probe;
-        outage.failed(result.why.unwrap_or_default(), now);
+        outage.record_failure(result.error.unwrap_or_default(), now);
     }
 
-    fn outage(&mut self, manifest: &str, now: Monotonic) -> &mut Outage {
+    fn get_or_begin_outage(&mut self, manifest: &str, now: Monotonic) -> &mut ReceiverOutage {
         let entry = self.outages.entry(manifest.to_owned());
-        entry.or_insert_with(|| Outage::new(now))
+        entry.or_insert_with(|| ReceiverOutage::new(now))
     }
 
     /// Forgets the kinds that have been idle. False if none is left.
-    pub(super) fn tidy(&mut self, now: Monotonic) -> bool {
+    pub(super) fn forget_idle_kinds(&mut self, now: Monotonic) -> bool {
         self.kinds.retain(|_, kind| {
-            let last = kind.used.max(kind.refused);
-            kind.open > 0 || last.is_some_and(|at| now < at + FORGET_AFTER)
+            let last = kind.last_used_at.max(kind.held_back_at);
+            kind.open_requests > 0 || last.is_some_and(|at| now < at + FORGET_AFTER)
         });
         self.outages
             .retain(|manifest, _| self.kinds.values().any(|kind| kind.manifest == *manifest));

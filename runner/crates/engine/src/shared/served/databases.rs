@@ -4,23 +4,23 @@ use std::sync::Arc;
 
 use hourhand_core::names::Name;
 use hourhand_handlers::Handler;
-use hourhand_sql::{Access, Database, Grant, Trouble, Usage};
+use hourhand_sql::{Database, DatabaseAccess, DatabaseGrant, DatabaseOutage, PoolUsage};
 
-use super::Served;
-use crate::shared::in_flight::InFlight;
+use super::ServedHandlers;
+use crate::shared::in_flight::InFlightJobs;
 
 /// A served kind whose jobs can't start because a database is unavailable.
 pub(crate) struct KindAwaitingDatabase {
     pub(crate) kind: Name,
     pub(crate) database: Name,
-    pub(crate) trouble: Trouble,
+    pub(crate) trouble: DatabaseOutage,
 }
 
-impl Served {
-    fn databases_of<'a>(
+impl ServedHandlers {
+    fn granted_databases<'a>(
         &'a self,
         handler: &'a Handler,
-    ) -> impl Iterator<Item = (Arc<Database>, Access)> + 'a {
+    ) -> impl Iterator<Item = (Arc<Database>, DatabaseAccess)> + 'a {
         handler.grants.sql.iter().filter_map(|grant| {
             let database = self.databases.get(grant.settings.as_ref()?);
             Some((database, grant.access))
@@ -28,14 +28,15 @@ impl Served {
     }
 
     /// The databases of all served kinds and their candidates, each with the highest access granted.
-    pub(crate) fn databases_in_use(&self) -> Vec<(Arc<Database>, Access)> {
+    pub(crate) fn databases_in_use(&self) -> Vec<(Arc<Database>, DatabaseAccess)> {
         let snapshot = self.registry.snapshot();
         let handlers = snapshot
             .handlers_and_candidates()
-            .filter(|(kind, _)| self.wants(kind));
+            .filter(|(kind, _)| self.allows_kind(kind));
 
-        let mut in_use: Vec<(Arc<Database>, Access)> = Vec::new();
-        for (database, access) in handlers.flat_map(|(_, handler)| self.databases_of(handler)) {
+        let mut in_use: Vec<(Arc<Database>, DatabaseAccess)> = Vec::new();
+        for (database, access) in handlers.flat_map(|(_, handler)| self.granted_databases(handler))
+        {
             let existing = in_use
                 .iter_mut()
                 .find(|(other, _)| Arc::ptr_eq(other, &database));
@@ -52,9 +53,12 @@ impl Served {
         let snapshot = self.registry.snapshot();
         let mut waiting = Vec::new();
 
-        for (kind, handler) in snapshot.handlers().filter(|(kind, _)| self.wants(kind)) {
-            for (database, access) in self.databases_of(handler) {
-                if let Some(trouble) = database.trouble(access) {
+        for (kind, handler) in snapshot
+            .handlers()
+            .filter(|(kind, _)| self.allows_kind(kind))
+        {
+            for (database, access) in self.granted_databases(handler) {
+                if let Some(trouble) = database.outage(access) {
                     waiting.push(KindAwaitingDatabase {
                         kind: kind.clone(),
                         database: database.name().clone(),
@@ -68,34 +72,43 @@ impl Served {
     }
 
     /// How many more jobs the databases of a handler let start; `None` if it has none.
-    pub(crate) fn room_in_databases(&self, handler: &Handler, in_flight: &InFlight) -> Option<u32> {
-        let capacities = self.databases_of(handler).map(|(database, access)| {
+    pub(crate) fn database_capacity(
+        &self,
+        handler: &Handler,
+        in_flight: &InFlightJobs,
+    ) -> Option<u32> {
+        let capacities = self.granted_databases(handler).map(|(database, access)| {
             let usage = database.usage();
-            if database.trouble(access).is_some() {
+            if database.outage(access).is_some() {
                 return 0;
             }
 
             let reserved = match access {
-                Access::Write if !handler.steps => self.count_writing_jobs(&database, in_flight),
-                Access::Read | Access::Autocommit | Access::Write => usage.waiting,
+                DatabaseAccess::Write if !handler.has_steps => {
+                    self.count_writing_jobs(&database, in_flight)
+                }
+                DatabaseAccess::Read | DatabaseAccess::Autocommit | DatabaseAccess::Write => {
+                    usage.waiting
+                }
             };
-            room(usage, reserved, in_flight.slots()) as u32
+            pool_capacity(usage, reserved, in_flight.slots()) as u32
         });
         capacities.min()
     }
 
     /// Counts the claimed jobs that hold a connection to `database` from their start to their end.
-    fn count_writing_jobs(&self, database: &Database, in_flight: &InFlight) -> usize {
-        let writes_to_database =
-            |grant: &Grant| grant.access == Access::Write && grant.name == *database.name();
+    fn count_writing_jobs(&self, database: &Database, in_flight: &InFlightJobs) -> usize {
+        let writes_to_database = |grant: &DatabaseGrant| {
+            grant.access == DatabaseAccess::Write && grant.name == *database.name()
+        };
         let snapshot = self.registry.snapshot();
 
         snapshot
             .handlers()
             .filter(|(_, handler)| {
-                !handler.steps && handler.grants.sql.iter().any(writes_to_database)
+                !handler.has_steps && handler.grants.sql.iter().any(writes_to_database)
             })
-            .map(|(kind, _)| in_flight.busy(kind) as usize)
+            .map(|(kind, _)| in_flight.active_count(kind) as usize)
             .sum()
     }
 }
@@ -104,10 +117,10 @@ impl Served {
 ///
 /// While transactions are short, the runner claims more jobs than there are connections, in
 /// batches. So no connection waits for a claim, and the store gets fewer calls.
-fn room(usage: Usage, reserved: usize, slots: usize) -> usize {
-    let are_transactions_short = usage.pace > usage.max;
+fn pool_capacity(usage: PoolUsage, reserved: usize, slots: usize) -> usize {
+    let are_transactions_short = usage.recent_returns > usage.max;
     let extra_jobs = if are_transactions_short {
-        usage.pace.min(slots / 2)
+        usage.recent_returns.min(slots / 2)
     } else {
         0
     };
@@ -124,12 +137,12 @@ mod tests {
     #[test]
     fn more_jobs_than_connections_are_claimed_only_while_those_come_back_quickly() {
         let at = |pace, reserved| {
-            let usage = Usage {
+            let usage = PoolUsage {
                 max: 10,
-                pace,
-                ..Usage::default()
+                recent_returns: pace,
+                ..PoolUsage::default()
             };
-            room(usage, reserved, 128)
+            pool_capacity(usage, reserved, 128)
         };
 
         assert_eq!([at(0, 0), at(10, 9), at(10, 10), at(0, 50)], [10, 1, 0, 0]);

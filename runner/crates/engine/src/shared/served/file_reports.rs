@@ -4,10 +4,10 @@ use std::path::Path;
 
 use hourhand_core::names::Name;
 use hourhand_core::outcome::capped;
-use hourhand_fleet::report::{Ignored, Refused};
+use hourhand_fleet::report::{IgnoredHandlerFile, RejectedHandlerFile};
 use hourhand_handlers::versions::candidate::stable_stem;
-use hourhand_handlers::which_serves::Source;
-use hourhand_handlers::{HandlerStatus, Snapshot, Status};
+use hourhand_handlers::which_serves::ServingVersionSource;
+use hourhand_handlers::{HandlerFileStatus, HandlerStatus, HandlersSnapshot};
 use hourhand_store::BrokenModule;
 
 /// The maximum length of each list: all runners read the lists once a second.
@@ -16,28 +16,31 @@ pub(super) const FILES_MAX: usize = 10;
 const ERROR_BYTES_MAX: usize = 200;
 
 #[derive(Default)]
-pub(super) struct FileReports {
+pub(super) struct HandlerFileProblems {
     /// Modules that don't load, and whose kinds nothing else serves.
     pub(super) broken: Vec<BrokenModule>,
     /// Files that don't load, while an earlier version of their module serves in their place.
-    pub(super) refused: Vec<Refused>,
+    pub(super) refused: Vec<RejectedHandlerFile>,
     /// All other files without effect.
-    pub(super) ignored: Vec<Ignored>,
+    pub(super) ignored: Vec<IgnoredHandlerFile>,
 }
 
-impl FileReports {
+impl HandlerFileProblems {
     /// `is_wanted` returns whether the runner's settings let it serve a kind.
-    pub(super) fn of(snapshot: &Snapshot, is_wanted: impl Fn(&Name) -> bool) -> Self {
+    pub(super) fn from_snapshot(
+        snapshot: &HandlersSnapshot,
+        is_wanted: impl Fn(&Name) -> bool,
+    ) -> Self {
         let mut reports = Self::default();
 
         for file in &snapshot.files {
-            if file.status == Status::Broken {
+            if file.status == HandlerFileStatus::Broken {
                 reports.add_broken(file, snapshot, &is_wanted);
             }
         }
         for ignored in &snapshot.ignored {
-            reports.ignored.push(Ignored {
-                file: name_of(&ignored.file),
+            reports.ignored.push(IgnoredHandlerFile {
+                file: file_name(&ignored.file),
                 reason: capped(ignored.reason.clone(), ERROR_BYTES_MAX),
             });
         }
@@ -52,7 +55,7 @@ impl FileReports {
     fn add_broken(
         &mut self,
         status: &HandlerStatus,
-        snapshot: &Snapshot,
+        snapshot: &HandlersSnapshot,
         is_wanted: impl Fn(&Name) -> bool,
     ) {
         // Another module may take one of its kinds by design.
@@ -63,7 +66,7 @@ impl FileReports {
             return;
         }
 
-        let file = name_of(&status.file);
+        let file = file_name(&status.file);
         let error = capped(status.error.clone().unwrap_or_default(), ERROR_BYTES_MAX);
 
         let kinds = snapshot.kinds.iter();
@@ -82,21 +85,24 @@ impl FileReports {
         // Behind a pin, the file wouldn't serve even if it loaded.
         let kinds: Vec<Name> = module_kinds
             .into_iter()
-            .filter(|(kind, versions)| is_wanted(kind) && versions.source != Source::Pin)
+            .filter(|(kind, versions)| {
+                is_wanted(kind) && versions.source != ServingVersionSource::Pin
+            })
             .map(|(kind, _)| kind.clone())
             .collect();
         if kinds.is_empty() || status.has_lost_kind || is_candidate(&status.file) {
-            self.ignored.push(Ignored {
+            self.ignored.push(IgnoredHandlerFile {
                 file,
                 reason: error,
             });
         } else {
-            self.refused.push(Refused { file, kinds, error });
+            self.refused
+                .push(RejectedHandlerFile { file, kinds, error });
         }
     }
 }
 
-pub(crate) fn name_of(file: &Path) -> String {
+pub(crate) fn file_name(file: &Path) -> String {
     let name = file.file_name().unwrap_or_default();
     name.to_string_lossy().into_owned()
 }

@@ -7,47 +7,47 @@ use std::time::Duration;
 use hourhand_core::clock::Monotonic;
 use hourhand_core::names::Name;
 use hourhand_core::outcome::capped;
-use hourhand_fleet::report::{LimitUse, Obstacles};
-use hourhand_store::{Claimed, LaneClaim, Limits, StoreError};
+use hourhand_fleet::report::{JobStartObstacles, ReportedLimitUsage};
+use hourhand_store::{ClaimReply, LaneClaim, StoreError, ThroughputLimits};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use crate::shared::earliest;
 
 /// How long a limit is reported after it was last hit. A waiting claimer polls once a second.
-const LASTS: Duration = Duration::from_secs(3);
+const OBSTACLE_TTL: Duration = Duration::from_secs(3);
 /// The shortest time over which the use of a rate is averaged.
-const PACE_OVER: Duration = Duration::from_secs(10);
+const RATE_WINDOW_MIN: Duration = Duration::from_secs(10);
 /// Longest error in a heartbeat, in bytes.
 const ERROR_BYTES_MAX: usize = 200;
 
 #[derive(Default)]
-pub(crate) struct MetObstacles {
-    met: Mutex<Met>,
+pub(crate) struct ClaimObstacleTracker {
+    state: Mutex<ClaimObstacleState>,
     /// Notified when a kind hits a limit: the next regular heartbeat may come only after its jobs
     /// look late.
     pub(crate) new_limit: Notify,
 }
 
 #[derive(Default)]
-struct Met {
-    error: Option<String>,
-    fleet: BTreeMap<Name, FleetLimit>,
+struct ClaimObstacleState {
+    claim_error: Option<String>,
+    fleet: BTreeMap<Name, FleetLimitUsage>,
     /// When each kind was last at a limit of this runner.
-    no_room: BTreeMap<Name, Monotonic>,
+    no_room_at: BTreeMap<Name, Monotonic>,
     /// When all slots were last busy.
-    full: Option<Monotonic>,
+    full_at: Option<Monotonic>,
 }
 
 /// How much this runner uses of a kind's limits in `[fleet]`.
-struct FleetLimit {
-    limits: Limits,
-    met: Option<FleetLimitHit>,
+struct FleetLimitUsage {
+    limits: ThroughputLimits,
+    last_hit: Option<FleetLimitHit>,
     running: u32,
     /// The number of jobs claimed after `since`, with exponential decay up to the last claim.
     starts: f64,
     since: Monotonic,
-    last: Monotonic,
+    last_claim_at: Monotonic,
     /// The last claim left no job that waits for the rate.
     is_idle: bool,
 }
@@ -61,15 +61,15 @@ struct FleetLimitHit {
     until: Monotonic,
 }
 
-impl FleetLimit {
-    fn new(limits: Limits, now: Monotonic) -> Self {
+impl FleetLimitUsage {
+    fn new(limits: ThroughputLimits, now: Monotonic) -> Self {
         Self {
             limits,
-            met: None,
+            last_hit: None,
             running: 0,
             starts: 0.0,
             since: now,
-            last: now,
+            last_claim_at: now,
             is_idle: false,
         }
     }
@@ -82,11 +82,11 @@ impl FleetLimit {
     /// The time over which starts are averaged.
     fn window(&self) -> Duration {
         let ten_intervals_us = self.interval_us().unwrap_or(0).saturating_mul(10);
-        PACE_OVER.max(Duration::from_micros(ten_intervals_us))
+        RATE_WINDOW_MIN.max(Duration::from_micros(ten_intervals_us))
     }
 
     /// The weight that a start at `then` still has, from 1 down to 0.
-    fn weight(&self, then: Monotonic, now: Monotonic) -> f64 {
+    fn decay(&self, then: Monotonic, now: Monotonic) -> f64 {
         let age = now.saturating_duration_since(then);
         (-age.div_duration_f64(self.window())).exp()
     }
@@ -99,8 +99,8 @@ impl FleetLimit {
             self.since = now;
         }
 
-        self.starts = self.starts * self.weight(self.last, now) + jobs as f64;
-        self.last = now;
+        self.starts = self.starts * self.decay(self.last_claim_at, now) + jobs as f64;
+        self.last_claim_at = now;
     }
 
     /// Records when the kind's next job may start, on the store's clock. Returns whether the kind
@@ -120,7 +120,7 @@ impl FleetLimit {
         self.is_idle = next_start_ms.is_none() || wait_us > max_limit_wait_us;
 
         if wait_us == 0 {
-            if let Some(hit) = &mut self.met {
+            if let Some(hit) = &mut self.last_hit {
                 hit.until = hit.until.min(now);
             }
             return false;
@@ -132,7 +132,7 @@ impl FleetLimit {
         }
 
         let is_new_hit = self.recent_hit(now).is_none();
-        self.met = Some(FleetLimitHit {
+        self.last_hit = Some(FleetLimitHit {
             store_ms: store_now_us / 1_000,
             until: now + Duration::from_micros(wait_us.min(interval_us)),
         });
@@ -140,7 +140,7 @@ impl FleetLimit {
     }
 
     fn recent_hit(&self, now: Monotonic) -> Option<FleetLimitHit> {
-        self.met.filter(|hit| now < hit.until + LASTS)
+        self.last_hit.filter(|hit| now < hit.until + OBSTACLE_TTL)
     }
 
     /// How much of the rate limit this runner has recently used.
@@ -151,16 +151,16 @@ impl FleetLimit {
             return 100;
         }
 
-        let used_us = self.starts * self.weight(self.last, now) * interval_us as f64;
+        let used_us = self.starts * self.decay(self.last_claim_at, now) * interval_us as f64;
         // A fading allowance, so that a slow first job doesn't look like a low rate.
-        let allowance_us = LASTS.as_micros() as f64 / 2.0 * self.weight(self.since, now);
-        let elapsed_us = self.window().as_micros() as f64 * (1.0 - self.weight(self.since, now));
+        let allowance_us = OBSTACLE_TTL.as_micros() as f64 / 2.0 * self.decay(self.since, now);
+        let elapsed_us = self.window().as_micros() as f64 * (1.0 - self.decay(self.since, now));
 
         (100.0 * (used_us + allowance_us) / elapsed_us.max(1.0)).min(100.0) as u32
     }
 
-    fn use_at(&self, now: Monotonic) -> LimitUse {
-        LimitUse {
+    fn report(&self, now: Monotonic) -> ReportedLimitUsage {
+        ReportedLimitUsage {
             places: self.limits.concurrency,
             running: self.running,
             interval_us: self.interval_us(),
@@ -170,24 +170,24 @@ impl FleetLimit {
     }
 }
 
-impl MetObstacles {
+impl ClaimObstacleTracker {
     /// Updates the usage of fleet limits from a claim's reply. Reads the clock only for kinds that
     /// have such a limit.
-    pub(crate) fn claimed(
+    pub(crate) fn on_claim_reply(
         &self,
         lanes: &[LaneClaim],
-        claimed: &Claimed,
+        claimed: &ClaimReply,
         clock: impl Fn() -> Monotonic,
     ) {
-        let mut state = self.met.lock();
-        state.error = None;
+        let mut state = self.state.lock();
+        state.claim_error = None;
 
         // The earliest job of each kind decides: its other lanes may have only later jobs.
-        let mut limited_kinds: BTreeMap<&Name, (Limits, Option<u64>)> = BTreeMap::new();
+        let mut limited_kinds: BTreeMap<&Name, (ThroughputLimits, Option<u64>)> = BTreeMap::new();
         for (claim, head) in lanes.iter().zip(&claimed.heads) {
             let kind = &claim.lane.kind;
             let limits = claim.fleet.map(|fleet| fleet.kind).unwrap_or_default();
-            if limits == Limits::default() {
+            if limits == ThroughputLimits::default() {
                 state.fleet.remove(kind);
                 continue;
             }
@@ -202,7 +202,7 @@ impl MetObstacles {
             let usage = state
                 .fleet
                 .entry(kind.clone())
-                .or_insert(FleetLimit::new(limits, now));
+                .or_insert(FleetLimitUsage::new(limits, now));
 
             let jobs = claimed.jobs.iter().filter(|job| job.job.kind == *kind);
             usage.count_starts(jobs.count(), now);
@@ -217,51 +217,58 @@ impl MetObstacles {
 
     /// Updates how many jobs of each kind run here. Updates their limits too, because a full runner
     /// makes no claims.
-    pub(crate) fn count(
+    pub(crate) fn update_running_and_limits(
         &self,
         running: impl Fn(&Name) -> u32,
-        limits: impl Fn(&Name) -> Option<Limits>,
+        limits: impl Fn(&Name) -> Option<ThroughputLimits>,
     ) {
-        self.met.lock().fleet.retain(|kind, usage| {
+        self.state.lock().fleet.retain(|kind, usage| {
             usage.running = running(kind);
             usage.limits = limits(kind).unwrap_or_default();
-            usage.limits != Limits::default()
+            usage.limits != ThroughputLimits::default()
         });
     }
 
-    pub(crate) fn claim_failed(&self, error: &StoreError) {
-        self.met.lock().error = Some(capped(error.to_string(), ERROR_BYTES_MAX));
+    pub(crate) fn on_claim_failed(&self, error: &StoreError) {
+        self.state.lock().claim_error = Some(capped(error.to_string(), ERROR_BYTES_MAX));
     }
 
     /// Records that a limit of this runner lets no job of a kind start.
-    pub(crate) fn no_room_for(&self, kind: &Name, now: Monotonic) {
-        if self.met.lock().no_room.insert(kind.clone(), now).is_none() {
+    pub(crate) fn record_kind_at_limit(&self, kind: &Name, now: Monotonic) {
+        if self
+            .state
+            .lock()
+            .no_room_at
+            .insert(kind.clone(), now)
+            .is_none()
+        {
             self.new_limit.notify_one();
         }
     }
 
-    pub(crate) fn full(&self, now: Monotonic) {
-        self.met.lock().full = Some(now);
+    pub(crate) fn record_slots_full(&self, now: Monotonic) {
+        self.state.lock().full_at = Some(now);
     }
 
     /// The current obstacles, for a heartbeat. Forgets the old ones.
-    pub(crate) fn at(&self, now: Monotonic) -> Obstacles {
-        let Met {
-            error,
+    pub(crate) fn report(&self, now: Monotonic) -> JobStartObstacles {
+        let ClaimObstacleState {
+            claim_error: error,
             fleet,
-            no_room,
-            full,
-        } = &mut *self.met.lock();
+            no_room_at: no_room,
+            full_at: full,
+        } = &mut *self.state.lock();
 
-        let is_recent = |at: Monotonic| now < at + LASTS;
+        let is_recent = |at: Monotonic| now < at + OBSTACLE_TTL;
         no_room.retain(|_, at| is_recent(*at));
-        fleet.retain(|_, usage| usage.running > 0 || now < usage.last + usage.window() * 2);
+        fleet
+            .retain(|_, usage| usage.running > 0 || now < usage.last_claim_at + usage.window() * 2);
 
-        Obstacles {
+        JobStartObstacles {
             claims: error.clone(),
             fleet: fleet
                 .iter()
-                .map(|(kind, usage)| (kind.clone(), usage.use_at(now)))
+                .map(|(kind, usage)| (kind.clone(), usage.report(now)))
                 .collect(),
             was_full: full.is_some_and(is_recent),
             no_room: no_room.keys().cloned().collect(),
@@ -273,7 +280,7 @@ impl MetObstacles {
 mod tests {
     use hourhand_core::clock::monotonic;
     use hourhand_fleet::samples::{NOW, name};
-    use hourhand_store::{FleetLimits, Lane, LaneHead, Rate};
+    use hourhand_store::{FleetLimits, Lane, LaneNextDue, StartRateLimit};
 
     use super::*;
 
@@ -282,9 +289,9 @@ mod tests {
 
     /// A lane of the kind `k`, which may start one job in each interval.
     fn rate_limited_lane(interval_us: u64) -> LaneClaim {
-        let kind = Limits {
+        let kind = ThroughputLimits {
             concurrency: None,
-            rate: Some(Rate {
+            rate: Some(StartRateLimit {
                 interval_us,
                 burst: 1,
             }),
@@ -304,13 +311,13 @@ mod tests {
     }
 
     /// A reply without jobs, for one lane whose next job may start at `due_ms`.
-    fn empty_reply(now_us: u64, due_ms: Option<u64>) -> Claimed {
-        Claimed {
+    fn empty_reply(now_us: u64, due_ms: Option<u64>) -> ClaimReply {
+        ClaimReply {
             jobs: Vec::new(),
             now_us,
             answered_us: now_us,
             next_due_ms: None,
-            heads: vec![LaneHead {
+            heads: vec![LaneNextDue {
                 due_ms,
                 suspect_ms: None,
             }],
@@ -323,20 +330,20 @@ mod tests {
     fn a_rate_is_met_until_just_after_the_next_start_and_its_use_fades() {
         let seen = |interval_ms: u64, wait_ms: u64, after_s: u64| {
             let lanes = [rate_limited_lane(interval_ms * 1_000)];
-            let tracker = MetObstacles::default();
+            let tracker = ClaimObstacleTracker::default();
             let start = monotonic();
             let report_at = start + Duration::from_secs(after_s);
 
             let claimed = empty_reply(NOW * 1_000, Some(NOW + wait_ms));
-            tracker.claimed(&lanes, &claimed, || start);
+            tracker.on_claim_reply(&lanes, &claimed, || start);
             if wait_ms == AFTER_A_PAUSE {
-                tracker.claimed(&lanes, &claimed, || report_at);
+                tracker.on_claim_reply(&lanes, &claimed, || report_at);
             }
-            for usage in tracker.met.lock().fleet.values_mut() {
+            for usage in tracker.state.lock().fleet.values_mut() {
                 usage.starts = 1.0;
             }
 
-            let usage = tracker.at(report_at).fleet.into_values().next();
+            let usage = tracker.report(report_at).fleet.into_values().next();
             usage.map(|usage| (usage.met_ms.is_some(), usage.percent))
         };
 
@@ -359,21 +366,21 @@ mod tests {
     #[test]
     fn a_slow_rate_is_in_full_use_while_jobs_wait_for_a_start_before_an_idle_time() {
         let lanes = [rate_limited_lane(3_600_000_000)];
-        let tracker = MetObstacles::default();
+        let tracker = ClaimObstacleTracker::default();
         let start = monotonic();
 
         let claim = |at_s: u64, next_s: Option<u64>| {
             let now_us = (NOW + at_s * 1_000) * 1_000;
             let claimed = empty_reply(now_us, next_s.map(|s| NOW + s * 1_000));
-            tracker.claimed(&lanes, &claimed, || start + Duration::from_secs(at_s));
+            tracker.on_claim_reply(&lanes, &claimed, || start + Duration::from_secs(at_s));
         };
         let count_start = || {
-            for usage in tracker.met.lock().fleet.values_mut() {
+            for usage in tracker.state.lock().fleet.values_mut() {
                 usage.starts += 1.0;
             }
         };
         let percent =
-            |at_s: u64| tracker.at(start + Duration::from_secs(at_s)).fleet[&name("k")].percent;
+            |at_s: u64| tracker.report(start + Duration::from_secs(at_s)).fleet[&name("k")].percent;
 
         claim(0, None);
         count_start();

@@ -5,15 +5,17 @@ use std::sync::Arc;
 
 use hourhand_core::names::{NAME_BYTES_MAX, Name};
 use hourhand_core::outcome::capped;
-use hourhand_fleet::report::{Progress, RejectedSchedule, ReleaseReport, Report, Serving};
-use hourhand_handlers::{HandlerStatus, Snapshot};
-use hourhand_store::{BrokenModule, CandidateSeen};
-use hourhand_telemetry::status::NotReady;
+use hourhand_fleet::report::{
+    RejectedSchedule, ReleaseLoadProgress, ReleaseReport, ReportedKindVersion, RunnerReport,
+};
+use hourhand_handlers::{HandlerStatus, HandlersSnapshot};
+use hourhand_store::{BrokenModule, ReportedCandidate};
+use hourhand_telemetry::status::NotReadyReason;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
-use super::Served;
-use super::file_reports::{FILES_MAX, FileReports};
+use super::ServedHandlers;
+use super::file_reports::{FILES_MAX, HandlerFileProblems};
 
 /// Most candidates in a heartbeat.
 const CANDIDATES_MAX: usize = 50;
@@ -27,26 +29,26 @@ pub(crate) const NOTE_BYTES_MAX: usize = 300;
 const RELEASE_ERROR_BYTES_MAX: usize = 1_000;
 
 /// The parts of a heartbeat that come from one snapshot.
-pub(crate) struct Said {
+pub(crate) struct CachedHandlerReport {
     snapshot_generation: u64,
     /// The version of the canaries' record.
     canaries_version: u64,
     /// The first modules that do not load, and whose kinds nothing else serves.
     pub(crate) broken: Vec<BrokenModule>,
     /// Without obstacles, databases and outbox tables, which change from one heartbeat to the next.
-    pub(crate) report: Report,
+    pub(crate) report: RunnerReport,
 }
 
-pub(super) struct Reporting {
-    state: Mutex<State>,
+pub(super) struct HandlerReportCache {
+    state: Mutex<HandlerReportState>,
     release_changed: Notify,
 }
 
-struct State {
+struct HandlerReportState {
     release: Option<ReleaseReport>,
     rejected_file_schedules: Vec<RejectedSchedule>,
     rejected_stored_schedules: Vec<RejectedSchedule>,
-    said: Option<Arc<Said>>,
+    cached: Option<Arc<CachedHandlerReport>>,
 }
 
 /// Where a schedule was read from.
@@ -56,14 +58,14 @@ pub(crate) enum ScheduleLocation {
     Store,
 }
 
-impl Reporting {
+impl HandlerReportCache {
     pub(super) fn new(is_from_store: bool) -> Self {
         let release = is_from_store.then(ReleaseReport::default);
-        let state = State {
+        let state = HandlerReportState {
             release,
             rejected_file_schedules: Vec::new(),
             rejected_stored_schedules: Vec::new(),
-            said: None,
+            cached: None,
         };
 
         Self {
@@ -73,23 +75,25 @@ impl Reporting {
     }
 }
 
-impl Served {
+impl ServedHandlers {
     /// Sets what the heartbeats report about releases, and requests a heartbeat if that changed.
     pub(crate) fn report_release(&self, mut release: ReleaseReport) {
-        if let Some((_, Progress::Failed(error) | Progress::Part(error))) = &mut release.next {
+        if let Some((_, ReleaseLoadProgress::Failed(error) | ReleaseLoadProgress::Part(error))) =
+            &mut release.next
+        {
             *error = capped(std::mem::take(error), RELEASE_ERROR_BYTES_MAX);
         }
 
         let mut state = self.reporting.state.lock();
         if state.release.as_ref() != Some(&release) {
             state.release = Some(release);
-            state.said = None;
+            state.cached = None;
             self.reporting.release_changed.notify_one();
         }
     }
 
     /// Sets the errors that the heartbeats report for the schedules in one location, by name.
-    pub(crate) fn report_schedules(
+    pub(crate) fn report_schedule_errors(
         &self,
         location: ScheduleLocation,
         errors: BTreeMap<String, String>,
@@ -111,23 +115,23 @@ impl Served {
         };
         if *reported != rejected {
             *reported = rejected;
-            state.said = None;
+            state.cached = None;
         }
     }
 
     /// Checks that the handlers let the runner start a due job. A broken file doesn't count while
     /// other handlers serve.
-    pub(crate) fn ready(&self) -> Result<(), NotReady> {
+    pub(crate) fn check_ready(&self) -> Result<(), NotReadyReason> {
         let release = self.reporting.state.lock().release.clone();
         let release = release.unwrap_or_default();
         if release.current.is_some() && !release.has_stable {
-            return Err(NotReady::NoRelease);
+            return Err(NotReadyReason::NoRelease);
         }
 
-        let handlers = self.said();
+        let handlers = self.handler_report();
         let serves_nothing = handlers.report.versions.is_empty();
         match handlers.broken.first() {
-            Some(module) if serves_nothing => Err(NotReady::Broken(module.kind.clone())),
+            Some(module) if serves_nothing => Err(NotReadyReason::Broken(module.kind.clone())),
             _ => Ok(()),
         }
     }
@@ -138,30 +142,30 @@ impl Served {
     }
 
     /// What the next heartbeat reports about the handlers. Rebuilds it only after a change.
-    pub(crate) fn said(&self) -> Arc<Said> {
+    pub(crate) fn handler_report(&self) -> Arc<CachedHandlerReport> {
         let mut state = self.reporting.state.lock();
         // The snapshot is read last, so it is at least as new as the release and the canaries'
         // record that are reported with it.
         let canaries_version = self.canaries.get().version;
         let snapshot = self.registry.snapshot();
 
-        if let Some(cached) = &state.said
+        if let Some(cached) = &state.cached
             && cached.snapshot_generation == snapshot.generation
             && cached.canaries_version == canaries_version
         {
             return Arc::clone(cached);
         }
 
-        let report = Arc::new(self.say(&snapshot, &state, canaries_version));
-        state.said = Some(Arc::clone(&report));
+        let report = Arc::new(self.build_handler_report(&snapshot, &state, canaries_version));
+        state.cached = Some(Arc::clone(&report));
         report
     }
 
     /// The permissions that handlers ask for and don't get, for the first few kinds.
-    fn not_granted(&self, snapshot: &Snapshot) -> BTreeMap<String, String> {
+    fn missing_grants(&self, snapshot: &HandlersSnapshot) -> BTreeMap<String, String> {
         snapshot
             .handlers()
-            .filter(|(kind, handler)| !handler.not_granted.is_empty() && self.wants(kind))
+            .filter(|(kind, handler)| !handler.not_granted.is_empty() && self.allows_kind(kind))
             .take(NOTES_MAX)
             .map(|(kind, handler)| {
                 let note = capped(handler.not_granted.join("; "), NOTE_BYTES_MAX);
@@ -171,9 +175,9 @@ impl Served {
     }
 
     /// The first few distinct notes from loading the handler files, and how many more there are.
-    fn load_notes(&self, snapshot: &Snapshot) -> Vec<String> {
+    fn load_notes(&self, snapshot: &HandlersSnapshot) -> Vec<String> {
         let is_allowed =
-            |file: &&HandlerStatus| Name::new(&file.kind).is_ok_and(|kind| self.wants(&kind));
+            |file: &&HandlerStatus| Name::new(&file.kind).is_ok_and(|kind| self.allows_kind(&kind));
         let files = snapshot.files.iter().filter(is_allowed);
         let distinct: BTreeSet<_> = files.flat_map(|file| &file.notes).collect();
 
@@ -189,18 +193,27 @@ impl Served {
         notes
     }
 
-    fn say(&self, snapshot: &Snapshot, state: &State, canaries_version: u64) -> Said {
+    fn build_handler_report(
+        &self,
+        snapshot: &HandlersSnapshot,
+        state: &HandlerReportState,
+        canaries_version: u64,
+    ) -> CachedHandlerReport {
         let mut schedules = state.rejected_file_schedules.clone();
         schedules.extend_from_slice(&state.rejected_stored_schedules);
-        let mut report = Report {
+        let mut report = RunnerReport {
             release: state.release.clone(),
             schedules,
             follows: canaries_version,
-            ..Report::default()
+            ..RunnerReport::default()
         };
 
-        for (kind, versions) in snapshot.kinds.iter().filter(|(kind, _)| self.wants(kind)) {
-            let serving = Serving {
+        for (kind, versions) in snapshot
+            .kinds
+            .iter()
+            .filter(|(kind, _)| self.allows_kind(kind))
+        {
+            let serving = ReportedKindVersion {
                 version: versions.stable.version.full_name(),
                 source: versions.source,
             };
@@ -209,7 +222,7 @@ impl Served {
 
         let trials_by_module: BTreeMap<_, _> = snapshot
             .candidates()
-            .filter(|(kind, _)| self.wants(kind))
+            .filter(|(kind, _)| self.allows_kind(kind))
             .map(|(_, candidate)| (&candidate.trial.module, &*candidate.trial))
             .collect();
         report.trials = trials_by_module.into_values().cloned().collect();
@@ -220,22 +233,22 @@ impl Served {
 
         let kinds_with_steps = snapshot
             .handlers_and_candidates()
-            .filter(|(kind, handler)| handler.steps && self.wants(kind))
+            .filter(|(kind, handler)| handler.has_steps && self.allows_kind(kind))
             .map(|(kind, _)| kind.clone());
         report.steps = Some(kinds_with_steps.collect());
-        report.not_granted = self.not_granted(snapshot);
+        report.not_granted = self.missing_grants(snapshot);
 
         // Once all stable versions of a release have loaded, only candidates and modules outside
         // this runner's `kinds` can be broken.
         let release = state.release.as_ref();
-        let mut files = FileReports::default();
+        let mut files = HandlerFileProblems::default();
         if !release.is_some_and(|release| release.has_stable) {
-            files = FileReports::of(snapshot, |kind| self.wants(kind));
+            files = HandlerFileProblems::from_snapshot(snapshot, |kind| self.allows_kind(kind));
         }
         report.refused = files.refused;
         report.ignored = files.ignored;
 
-        Said {
+        CachedHandlerReport {
             snapshot_generation: snapshot.generation,
             canaries_version,
             broken: files.broken,
@@ -244,11 +257,11 @@ impl Served {
     }
 
     /// The candidates of this runner, for its heartbeats.
-    pub(crate) fn candidates(&self) -> Vec<CandidateSeen> {
+    pub(crate) fn candidates(&self) -> Vec<ReportedCandidate> {
         let snapshot = self.registry.snapshot();
         let candidates = snapshot
             .candidates()
-            .map(|(kind, candidate)| CandidateSeen {
+            .map(|(kind, candidate)| ReportedCandidate {
                 kind: kind.clone(),
                 stable: candidate.trial.versions.stable.clone(),
                 candidate: candidate.trial.versions.candidate.clone(),

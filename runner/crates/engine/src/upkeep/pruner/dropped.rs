@@ -5,24 +5,24 @@ use std::time::Duration;
 
 use hourhand_core::clock::Monotonic;
 use hourhand_core::names::Name;
-use hourhand_store::Pruned;
+use hourhand_store::PruneProgress;
 
 /// Minimum time between log lines.
-const LINE_EVERY: Duration = Duration::from_secs(60);
+const LOG_INTERVAL: Duration = Duration::from_secs(60);
 
 /// The store's totals, and what is still to be logged.
 #[derive(Default)]
-pub(super) struct Dropped {
+pub(super) struct DroppedDeadLetterTracker {
     totals: HashMap<Name, u64>,
     /// The totals of all queues have been seen, so a new queue's total began at 0.
-    complete: bool,
+    has_seen_all_queues: bool,
     unlogged: HashMap<Name, u64>,
-    logged: Option<Monotonic>,
+    logged_at: Option<Monotonic>,
 }
 
 /// A line that may be logged now.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) struct Line {
+pub(super) struct DroppedDeadLettersLogLine {
     /// Dead letters dropped since the last line.
     pub(super) dropped: u64,
     /// The queue of which the most were dropped.
@@ -33,24 +33,28 @@ pub(super) struct Line {
     pub(super) total: u64,
 }
 
-impl Dropped {
+impl DroppedDeadLetterTracker {
     /// Records the totals of a prune, and returns the line to log now, if any.
-    pub(super) fn take_in(&mut self, pruned: &Pruned, now: Monotonic) -> Option<Line> {
+    pub(super) fn record_totals(
+        &mut self,
+        pruned: &PruneProgress,
+        now: Monotonic,
+    ) -> Option<DroppedDeadLettersLogLine> {
         for (queue, total) in &pruned.dead_dropped {
             let before = match self.totals.insert(queue.clone(), *total) {
                 Some(before) => before,
-                None if self.complete => 0,
+                None if self.has_seen_all_queues => 0,
                 None => *total,
             };
             if *total > before {
                 *self.unlogged.entry(queue.clone()).or_default() += total - before;
             }
         }
-        self.complete |= pruned.round;
+        self.has_seen_all_queues |= pruned.round;
 
         let is_throttled = self
-            .logged
-            .is_some_and(|logged_at| now.duration_since(logged_at) < LINE_EVERY);
+            .logged_at
+            .is_some_and(|logged_at| now.duration_since(logged_at) < LOG_INTERVAL);
         if is_throttled {
             return None;
         }
@@ -59,7 +63,7 @@ impl Dropped {
             .unlogged
             .iter()
             .max_by_key(|(queue, dropped)| (**dropped, *queue))?;
-        let line = Line {
+        let line = DroppedDeadLettersLogLine {
             dropped: self.unlogged.values().sum(),
             queue: queue.clone(),
             queues: self.unlogged.len(),
@@ -67,7 +71,7 @@ impl Dropped {
         };
 
         self.unlogged.clear();
-        self.logged = Some(now);
+        self.logged_at = Some(now);
         Some(line)
     }
 }
@@ -78,37 +82,37 @@ mod tests {
 
     use super::*;
 
-    fn pruned(totals: &[(&str, u64)], round: bool) -> Pruned {
+    fn pruned(totals: &[(&str, u64)], round: bool) -> PruneProgress {
         let dead_dropped = totals
             .iter()
             .map(|(queue, n)| (queue.parse().expect("a name"), *n))
             .collect();
-        Pruned {
+        PruneProgress {
             dead_dropped,
             round,
-            ..Pruned::default()
+            ..PruneProgress::default()
         }
     }
 
     #[test]
-    fn only_what_is_new_is_logged_and_once_a_minute() {
-        let mut dropped = Dropped::default();
+    fn newly_dropped_dead_letters_are_logged_once_a_minute() {
+        let mut dropped = DroppedDeadLetterTracker::default();
         let start = monotonic();
         let at = |seconds| start + Duration::from_secs(seconds);
 
         assert_eq!(
-            dropped.take_in(&pruned(&[("a", 7)], false), at(0)),
+            dropped.record_totals(&pruned(&[("a", 7)], false), at(0)),
             None,
             "what was before"
         );
         assert_eq!(
-            dropped.take_in(&pruned(&[("a", 7), ("b", 3)], true), at(1)),
+            dropped.record_totals(&pruned(&[("a", 7), ("b", 3)], true), at(1)),
             None,
             "b is as old as a"
         );
 
         let line = dropped
-            .take_in(&pruned(&[("a", 9), ("b", 3), ("c", 5)], true), at(2))
+            .record_totals(&pruned(&[("a", 9), ("b", 3), ("c", 5)], true), at(2))
             .expect("a line");
         assert_eq!(
             (line.dropped, line.queue.as_str(), line.queues, line.total),
@@ -116,20 +120,23 @@ mod tests {
         );
 
         assert_eq!(
-            dropped.take_in(&pruned(&[("a", 10)], true), at(30)),
+            dropped.record_totals(&pruned(&[("a", 10)], true), at(30)),
             None,
             "not yet"
         );
-        assert_eq!(dropped.take_in(&pruned(&[("a", 11)], true), at(50)), None);
+        assert_eq!(
+            dropped.record_totals(&pruned(&[("a", 11)], true), at(50)),
+            None
+        );
         let line = dropped
-            .take_in(&pruned(&[("a", 11)], true), at(62))
+            .record_totals(&pruned(&[("a", 11)], true), at(62))
             .expect("a line");
         assert_eq!(
             (line.dropped, line.queue.as_str(), line.queues, line.total),
             (2, "a", 1, 11)
         );
         assert_eq!(
-            dropped.take_in(&pruned(&[("a", 11)], true), at(200)),
+            dropped.record_totals(&pruned(&[("a", 11)], true), at(200)),
             None,
             "nothing new"
         );
@@ -137,14 +144,20 @@ mod tests {
 
     #[test]
     fn totals_of_a_store_that_went_back_in_time_are_taken_as_they_are() {
-        let mut dropped = Dropped::default();
+        let mut dropped = DroppedDeadLetterTracker::default();
         let start = monotonic();
 
-        assert_eq!(dropped.take_in(&pruned(&[("a", 7)], true), start), None);
-        assert_eq!(dropped.take_in(&pruned(&[("a", 2)], true), start), None);
+        assert_eq!(
+            dropped.record_totals(&pruned(&[("a", 7)], true), start),
+            None
+        );
+        assert_eq!(
+            dropped.record_totals(&pruned(&[("a", 2)], true), start),
+            None
+        );
         assert_eq!(
             dropped
-                .take_in(&pruned(&[("a", 3)], true), start)
+                .record_totals(&pruned(&[("a", 3)], true), start)
                 .map(|line| line.dropped),
             Some(1)
         );

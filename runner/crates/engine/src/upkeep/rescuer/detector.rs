@@ -8,10 +8,10 @@ use std::collections::{HashMap, VecDeque};
 use std::time::Duration;
 
 use hourhand_core::clock::BootTime;
-use hourhand_store::{LEASE_DEFAULT, SessionId, SessionSeen};
+use hourhand_store::{LEASE_DEFAULT, SessionId, SessionSnapshot};
 
 /// This many slow checks in a row mean a slow link to the store, not a stall of this process.
-const SLOW_LOOKS: usize = 8;
+const GAP_SAMPLES: usize = 8;
 /// A gap of more than this many intervals between two checks restarts a watch.
 const GAP_INTERVALS_MAX: u32 = 3;
 
@@ -27,16 +27,16 @@ pub(super) struct LostSessionDetector {
     /// This runner's own lease.
     lease: Duration,
     /// The shortest of all leases, its own among them.
-    shortest: Duration,
+    shortest_lease: Duration,
     /// The planned interval until the next check.
-    every: Duration,
-    looked: Option<BootTime>,
+    interval: Duration,
+    checked_at: Option<BootTime>,
     /// The intervals between the latest checks.
     gaps: VecDeque<Duration>,
-    watched: HashMap<SessionId, Watch>,
+    watched: HashMap<SessionId, LastHeartbeatChange>,
 }
 
-struct Watch {
+struct LastHeartbeatChange {
     /// `None` while the session is known by its leases alone.
     beat: Option<u64>,
     since: BootTime,
@@ -50,13 +50,13 @@ struct SessionBeatAndLease {
 
 /// The heartbeat interval: a little over a sixth of the lease, and a second at most. So for an observer with the same lease,
 /// six intervals cover a whole lease, and a crash is noticed within a lease and a sixth.
-fn beat_every(lease: Duration) -> Duration {
+fn heartbeat_interval(lease: Duration) -> Duration {
     (lease / 6 + Duration::from_millis(1)).min(Duration::from_secs(1))
 }
 
 /// The same while no session has a lease: there is nothing to reclaim.
-fn beat_idle_every(lease: Duration) -> Duration {
-    (lease / 5).clamp(beat_every(lease), Duration::from_secs(1))
+fn idle_heartbeat_interval(lease: Duration) -> Duration {
+    (lease / 5).clamp(heartbeat_interval(lease), Duration::from_secs(1))
 }
 
 impl LostSessionDetector {
@@ -64,29 +64,29 @@ impl LostSessionDetector {
     pub(super) fn new(lease: Duration) -> Self {
         Self {
             lease,
-            shortest: lease,
-            every: beat_every(lease),
-            looked: None,
+            shortest_lease: lease,
+            interval: heartbeat_interval(lease),
+            checked_at: None,
             gaps: VecDeque::new(),
             watched: HashMap::new(),
         }
     }
 
     /// The store did not answer: every watch restarts.
-    pub(super) fn missed(&mut self) {
-        self.looked = None;
+    pub(super) fn restart_watches(&mut self) {
+        self.checked_at = None;
         self.gaps.clear();
     }
 
     /// Returns how long a check takes over the link to the store: the shortest recent gap, or zero
     /// while there are too few samples.
-    fn pace(&mut self, gap: Option<Duration>) -> Duration {
+    fn record_gap(&mut self, gap: Option<Duration>) -> Duration {
         self.gaps.extend(gap);
-        if self.gaps.len() > SLOW_LOOKS {
+        if self.gaps.len() > GAP_SAMPLES {
             self.gaps.pop_front();
         }
 
-        if self.gaps.len() < SLOW_LOOKS {
+        if self.gaps.len() < GAP_SAMPLES {
             return Duration::ZERO;
         }
         self.gaps.iter().min().copied().unwrap_or_default()
@@ -94,12 +94,12 @@ impl LostSessionDetector {
 
     /// The time until the next heartbeat and check. The shortest lease of all sessions decides, or
     /// a runner with a long lease would never detect the loss of a session with a short one.
-    pub(super) fn next_look(&mut self, activity: FleetActivity) -> Duration {
-        self.every = match activity {
-            FleetActivity::HasLeases => beat_every(self.shortest),
-            FleetActivity::Idle => beat_idle_every(self.lease),
+    pub(super) fn plan_next_check(&mut self, activity: FleetActivity) -> Duration {
+        self.interval = match activity {
+            FleetActivity::HasLeases => heartbeat_interval(self.shortest_lease),
+            FleetActivity::Idle => idle_heartbeat_interval(self.lease),
         };
-        self.every
+        self.interval
     }
 
     /// Records the current heartbeat counters, and returns the lost sessions. `holders` are the sessions that hold leases,
@@ -108,13 +108,13 @@ impl LostSessionDetector {
         &mut self,
         now: BootTime,
         own: &SessionId,
-        sessions: &[SessionSeen],
+        sessions: &[SessionSnapshot],
         holders: impl Iterator<Item = SessionId>,
     ) -> Vec<SessionId> {
-        let gap = self.looked.replace(now).map(|before| now.since(before));
-        let pace = self.pace(gap).max(self.every);
-        let leases = sessions.iter().filter_map(SessionSeen::lease);
-        self.shortest = leases.fold(self.lease, Duration::min);
+        let gap = self.checked_at.replace(now).map(|before| now.since(before));
+        let pace = self.record_gap(gap).max(self.interval);
+        let leases = sessions.iter().filter_map(SessionSnapshot::lease);
+        self.shortest_lease = leases.fold(self.lease, Duration::min);
 
         let mut others = self.beats_and_leases(sessions, holders);
         others.remove(own);
@@ -126,12 +126,12 @@ impl LostSessionDetector {
             let watch = self
                 .watched
                 .entry(session.clone())
-                .or_insert(Watch { beat, since: now });
-            let max_gap = GAP_INTERVALS_MAX * beat_every(lease).max(pace);
+                .or_insert(LastHeartbeatChange { beat, since: now });
+            let max_gap = GAP_INTERVALS_MAX * heartbeat_interval(lease).max(pace);
             let is_continuous = gap.is_some_and(|gap| gap <= max_gap);
 
             if !is_continuous || watch.beat != beat {
-                *watch = Watch { beat, since: now };
+                *watch = LastHeartbeatChange { beat, since: now };
             } else if now.since(watch.since) >= lease {
                 lost.push(session);
             }
@@ -142,12 +142,12 @@ impl LostSessionDetector {
     /// The heartbeat counter and the lease of each session that is registered or holds a job.
     fn beats_and_leases(
         &self,
-        sessions: &[SessionSeen],
+        sessions: &[SessionSnapshot],
         holders: impl Iterator<Item = SessionId>,
     ) -> HashMap<SessionId, SessionBeatAndLease> {
         // Each heartbeat registers its runner. So a holder that is not registered has no contact,
         // and its entry was deleted. Its lease is presumed to be the longest of all runners.
-        let leases = sessions.iter().filter_map(SessionSeen::lease);
+        let leases = sessions.iter().filter_map(SessionSnapshot::lease);
         let longest = leases.fold(self.lease.max(LEASE_DEFAULT), Duration::max);
 
         let mut by_session = HashMap::new();
@@ -192,14 +192,14 @@ mod tests {
     }
 
     /// A session with its beat and lease, in milliseconds; 0 for a lease that is not reported.
-    type Shown<'a> = (&'a str, u64, u64);
+    type SessionNameBeatAndLease<'a> = (&'a str, u64, u64);
 
-    struct Scene {
+    struct LostSessionSimulation {
         detector: LostSessionDetector,
         start: BootTime,
     }
 
-    impl Scene {
+    impl LostSessionSimulation {
         fn new(lease_ms: u64) -> Self {
             Self {
                 detector: LostSessionDetector::new(Duration::from_millis(lease_ms)),
@@ -207,15 +207,22 @@ mod tests {
             }
         }
 
-        fn look(&mut self, at_ms: u64, sessions: &[Shown<'_>], holders: &[&str]) -> Vec<SessionId> {
+        fn check_at(
+            &mut self,
+            at_ms: u64,
+            sessions: &[SessionNameBeatAndLease<'_>],
+            holders: &[&str],
+        ) -> Vec<SessionId> {
             let now = self.start + Duration::from_millis(at_ms);
-            let snapshots = sessions.iter().map(|(name, beat, lease_ms)| SessionSeen {
-                session: id(name),
-                beat: *beat,
-                lease_ms: *lease_ms,
-                ..session(&[], 0)
-            });
-            let snapshots: Vec<SessionSeen> = snapshots.collect();
+            let snapshots = sessions
+                .iter()
+                .map(|(name, beat, lease_ms)| SessionSnapshot {
+                    session: id(name),
+                    beat: *beat,
+                    lease_ms: *lease_ms,
+                    ..session(&[], 0)
+                });
+            let snapshots: Vec<SessionSnapshot> = snapshots.collect();
             self.detector
                 .observe(now, &id("me"), &snapshots, holders.iter().map(|s| id(s)))
         }
@@ -223,19 +230,19 @@ mod tests {
         /// Checks at the detector's own pace until sessions are lost. Returns the time and the sessions.
         fn until_lost(
             &mut self,
-            sessions: &[Shown<'_>],
+            sessions: &[SessionNameBeatAndLease<'_>],
             holders: &[&str],
         ) -> (u64, Vec<SessionId>) {
             let mut at_ms = 0;
             loop {
-                let lost = self.look(at_ms, sessions, holders);
+                let lost = self.check_at(at_ms, sessions, holders);
                 if !lost.is_empty() {
                     return (at_ms, lost);
                 }
                 assert!(at_ms < 10_000_000, "no session is ever lost");
                 at_ms += self
                     .detector
-                    .next_look(FleetActivity::HasLeases)
+                    .plan_next_check(FleetActivity::HasLeases)
                     .as_millis() as u64;
             }
         }
@@ -245,8 +252,8 @@ mod tests {
     fn a_session_is_lost_after_the_whole_of_its_own_lease_without_a_beat() {
         for observer_ms in [1_000, 5_000, 60_000, 3_600_000] {
             for lease_ms in [1_000, 5_000, 60_000, 3_600_000] {
-                let (at_ms, lost) =
-                    Scene::new(observer_ms).until_lost(&[("a", 7, lease_ms)], &["a"]);
+                let (at_ms, lost) = LostSessionSimulation::new(observer_ms)
+                    .until_lost(&[("a", 7, lease_ms)], &["a"]);
                 assert_eq!(lost, [id("a")]);
                 let latest = lease_ms + lease_ms / 6 + 10;
                 assert!(
@@ -259,39 +266,41 @@ mod tests {
 
     #[test]
     fn a_session_that_does_not_report_its_lease_has_the_longer_one() {
-        let (at_ms, _) = Scene::new(1_000).until_lost(&[("of an old version", 7, 0)], &[]);
+        let (at_ms, _) =
+            LostSessionSimulation::new(1_000).until_lost(&[("of an old version", 7, 0)], &[]);
         assert!(at_ms >= 60_000, "{at_ms}");
-        let (at_ms, _) = Scene::new(600_000).until_lost(&[("of an old version", 7, 0)], &[]);
+        let (at_ms, _) =
+            LostSessionSimulation::new(600_000).until_lost(&[("of an old version", 7, 0)], &[]);
         assert!(at_ms >= 600_000, "as long as this one's: {at_ms}");
     }
 
     #[test]
     fn an_unregistered_holder_gets_the_longest_lease_of_the_fleet() {
-        let (at_ms, lost) = Scene::new(1_000).until_lost(&[], &["unregistered"]);
+        let (at_ms, lost) = LostSessionSimulation::new(1_000).until_lost(&[], &["unregistered"]);
         assert!(
             (5_000..6_000).contains(&at_ms) && lost == [id("unregistered")],
             "{at_ms}"
         );
 
-        let mut scene = Scene::new(1_000);
+        let mut scene = LostSessionSimulation::new(1_000);
         for at_ms in (0..30_000).step_by(160) {
-            let lost = scene.look(at_ms, &[("a", at_ms, 30_000)], &["unregistered"]);
+            let lost = scene.check_at(at_ms, &[("a", at_ms, 30_000)], &["unregistered"]);
             assert_eq!(lost, [], "the others have 30 s");
         }
     }
 
     #[test]
-    fn a_beat_keeps_it_alive_and_so_does_one_that_went_back() {
-        let mut scene = Scene::new(LEASE_MS);
+    fn a_session_stays_alive_while_its_counter_changes_in_either_direction() {
+        let mut scene = LostSessionSimulation::new(LEASE_MS);
         for step in 0..40u64 {
             let beat = if step % 5 == 0 { step } else { step / 5 * 5 };
             assert_eq!(
-                scene.look(step * 800, &[("a", beat + 1, LEASE_MS)], &["a"]),
+                scene.check_at(step * 800, &[("a", beat + 1, LEASE_MS)], &["a"]),
                 []
             );
         }
         assert_eq!(
-            scene.look(32_800, &[("a", 1, LEASE_MS)], &[]),
+            scene.check_at(32_800, &[("a", 1, LEASE_MS)], &[]),
             [],
             "a store that lost data is no proof"
         );
@@ -299,57 +308,57 @@ mod tests {
 
     #[test]
     fn an_outage_and_a_gap_restart_the_watch() {
-        let mut scene = Scene::new(LEASE_MS);
+        let mut scene = LostSessionSimulation::new(LEASE_MS);
         let a = [("a", 7, LEASE_MS)];
         for at_ms in (0..=4_800).step_by(800) {
-            scene.look(at_ms, &a, &[]);
+            scene.check_at(at_ms, &a, &[]);
         }
 
-        scene.detector.missed();
-        assert_eq!(scene.look(5_600, &a, &[]), [], "the store was away");
+        scene.detector.restart_watches();
+        assert_eq!(scene.check_at(5_600, &a, &[]), [], "the store was away");
         assert_eq!(
-            scene.look(13_600, &a, &[]),
+            scene.check_at(13_600, &a, &[]),
             [],
             "this process was stopped, or its machine slept, for 8 s"
         );
 
         for at_ms in (14_400..18_600).step_by(800) {
-            assert_eq!(scene.look(at_ms, &a, &[]), []);
+            assert_eq!(scene.check_at(at_ms, &a, &[]), []);
         }
-        assert_eq!(scene.look(19_200, &a, &[]), [id("a")]);
+        assert_eq!(scene.check_at(19_200, &a, &[]), [id("a")]);
     }
 
     #[test]
     fn over_a_slow_link_a_short_lease_ends_too_and_an_outage_restarts_the_watch() {
-        let mut scene = Scene::new(LEASE_MS);
+        let mut scene = LostSessionSimulation::new(LEASE_MS);
         let a = [("a", 7, 1_000)];
         let lost_at = (0..20)
             .map(|look| look * 700)
-            .find(|at_ms| !scene.look(*at_ms, &a, &["a"]).is_empty());
+            .find(|at_ms| !scene.check_at(*at_ms, &a, &["a"]).is_empty());
         assert!(lost_at.is_some_and(|at_ms| at_ms <= 8_000), "{lost_at:?}");
         assert_eq!(
-            scene.look(20_000, &a, &["a"]),
+            scene.check_at(20_000, &a, &["a"]),
             [],
             "no heartbeat could arrive for long"
         );
     }
 
     #[test]
-    fn an_idle_observer_looks_as_often_as_its_own_lease_wants() {
-        let mut scene = Scene::new(LEASE_MS);
-        scene.look(0, &[("a", 7, 1_000)], &[]);
+    fn an_idle_observer_checks_at_the_interval_of_its_own_lease() {
+        let mut scene = LostSessionSimulation::new(LEASE_MS);
+        scene.check_at(0, &[("a", 7, 1_000)], &[]);
         assert_eq!(
-            scene.detector.next_look(FleetActivity::Idle),
+            scene.detector.plan_next_check(FleetActivity::Idle),
             Duration::from_secs(1)
         );
         assert_eq!(
-            scene.detector.next_look(FleetActivity::HasLeases),
-            beat_every(Duration::from_secs(1))
+            scene.detector.plan_next_check(FleetActivity::HasLeases),
+            heartbeat_interval(Duration::from_secs(1))
         );
 
-        scene.detector.next_look(FleetActivity::Idle);
+        scene.detector.plan_next_check(FleetActivity::Idle);
         assert_eq!(
-            scene.look(1_000, &[("a", 7, 1_000)], &[]),
+            scene.check_at(1_000, &[("a", 7, 1_000)], &[]),
             [id("a")],
             "and still sees who is gone"
         );
@@ -357,9 +366,9 @@ mod tests {
 
     #[test]
     fn a_runner_never_takes_itself_for_lost() {
-        let mut scene = Scene::new(LEASE_MS);
+        let mut scene = LostSessionSimulation::new(LEASE_MS);
         for at_ms in (0..20_000).step_by(800) {
-            assert_eq!(scene.look(at_ms, &[("me", 1, LEASE_MS)], &["me"]), []);
+            assert_eq!(scene.check_at(at_ms, &[("me", 1, LEASE_MS)], &["me"]), []);
         }
     }
 }

@@ -1,23 +1,23 @@
 //! Whole ramps are simulated in tests/e2e/handlers/canary_rule.rs.
 
-use hourhand_store::records::minutes::CanaryCount;
+use hourhand_store::records::minutes::CanaryRunEvent;
 
 use super::*;
-use crate::canary::{Canaries, Ramp, Versions};
+use crate::canary::{CanariesRecord, CanaryRamp, CanaryVersions};
 
 const MINUTE: u64 = 60_000;
 const START: u64 = 30_000_000 * MINUTE;
-const USUAL: CanaryCount = CanaryCount::Completed {
+const USUAL: CanaryRunEvent = CanaryRunEvent::Completed {
     duration_us: 5_000,
     memory_bytes: 1 << 20,
 };
-const FAILED: CanaryCount = CanaryCount::Failed;
+const FAILED: CanaryRunEvent = CanaryRunEvent::Failed;
 
 fn canary(steps: &[u8], dwell_ms: Option<u64>) -> Canary {
-    let versions = Versions::of_modules("0".repeat(12), "1".repeat(12));
+    let versions = CanaryVersions::from_modules("0".repeat(12), "1".repeat(12));
     let mut canary = Canary::new(
         versions,
-        Ramp {
+        CanaryRamp {
             steps: steps.to_vec(),
             dwell_ms,
         },
@@ -29,12 +29,12 @@ fn canary(steps: &[u8], dwell_ms: Option<u64>) -> Canary {
 }
 
 /// Builds the store's counts from numbers of runs: the stable version's, then the candidate's.
-fn minutes(canary: &Canary, sides: [&[(u64, CanaryCount)]; 2]) -> Vec<KindMinute> {
+fn minutes(canary: &Canary, sides: [&[(u64, CanaryRunEvent)]; 2]) -> Vec<KindMinuteCounts> {
     let side_counts = |by_candidate: bool| {
-        let mut counts = KindMinute::new(
+        let mut counts = KindMinuteCounts::new(
             canary.counts_since(),
             "mail",
-            &canary.counted_as(by_candidate),
+            &canary.counter_name(by_candidate),
         );
         for (times, count) in sides[usize::from(by_candidate)] {
             for _ in 0..*times {
@@ -57,17 +57,29 @@ fn a_ramp_goes_on_after_its_time_with_enough_jobs_and_ends_in_a_promotion() {
         ],
     );
 
-    assert_eq!(canary.judge(&even, START + MINUTE - 1, 3), Judged::Same);
-    assert_eq!(canary.judge(&even, START + MINUTE, 3), Judged::Decided);
     assert_eq!(
-        (canary.percent(), canary.counted_as(true)),
+        canary.judge(&even, START + MINUTE - 1, 3),
+        CanaryJudgement::Unchanged
+    );
+    assert_eq!(
+        canary.judge(&even, START + MINUTE, 3),
+        CanaryJudgement::Decided
+    );
+    assert_eq!(
+        (canary.percent(), canary.counter_name(true)),
         (100, "c3".to_owned()),
         "counts begin again"
     );
 
     let alone = minutes(&canary, [&[], &[(200, USUAL)]]);
-    assert_eq!(canary.judge(&alone, START + 2 * MINUTE, 4), Judged::Decided);
-    assert_eq!((canary.state, canary.percent()), (State::Promoted, 100));
+    assert_eq!(
+        canary.judge(&alone, START + 2 * MINUTE, 4),
+        CanaryJudgement::Decided
+    );
+    assert_eq!(
+        (canary.state, canary.percent()),
+        (CanaryState::Promoted, 100)
+    );
 
     let events: Vec<_> = canary
         .events
@@ -76,16 +88,25 @@ fn a_ramp_goes_on_after_its_time_with_enough_jobs_and_ends_in_a_promotion() {
         .collect();
     let raised = "no worse at 10 %: 2 of 202 on the candidate, 18 of 1800 on the stable version";
     let promoted = "no worse at 100 %: 0 of 200 on the candidate, 18 of 1800 on the stable version";
-    assert_eq!(events, [(What::Raised, raised), (What::Promoted, promoted)]);
+    assert_eq!(
+        events,
+        [
+            (CanaryEventType::Raised, raised),
+            (CanaryEventType::Promoted, promoted)
+        ]
+    );
 }
 
 #[test]
-fn too_few_jobs_are_an_answer_and_a_single_failure_is_no_reason() {
+fn ramp_waits_with_too_few_jobs_and_records_each_reason_once() {
     let mut canary = canary(&[10, 100], Some(MINUTE));
     let few = minutes(&canary, [&[(2, USUAL)], &[(1, FAILED)]]);
-    assert_eq!(canary.judge(&few, START + 3 * MINUTE, 2), Judged::Decided);
+    assert_eq!(
+        canary.judge(&few, START + 3 * MINUTE, 2),
+        CanaryJudgement::Decided
+    );
     let last = canary.events.last().unwrap();
-    assert_eq!(last.what, What::Waiting);
+    assert_eq!(last.what, CanaryEventType::Waiting);
     assert_eq!(
         last.why,
         "too few jobs to say: 0 of 1 runs on the candidate have completed, 200 are needed"
@@ -93,33 +114,33 @@ fn too_few_jobs_are_an_answer_and_a_single_failure_is_no_reason() {
 
     assert_eq!(
         canary.judge(&few, START + 4 * MINUTE, 3),
-        Judged::Same,
+        CanaryJudgement::Unchanged,
         "it is said once"
     );
 
     let others = minutes(&canary, [&[(99, USUAL)], &[(200, USUAL)]]);
     assert_eq!(
         canary.judge(&others, START + 5 * MINUTE, 3),
-        Judged::Decided,
+        CanaryJudgement::Decided,
         "another reason is said too"
     );
-    assert_eq!((canary.state, canary.percent()), (State::Running, 10));
+    assert_eq!((canary.state, canary.percent()), (CanaryState::Running, 10));
 }
 
 #[test]
 fn failures_snoozes_slow_jobs_and_memory_each_abort() {
     for (count, criterion) in [
         (FAILED, "jobs failed"),
-        (CanaryCount::Snoozed, "jobs snoozed"),
+        (CanaryRunEvent::Snoozed, "jobs snoozed"),
         (
-            CanaryCount::Completed {
+            CanaryRunEvent::Completed {
                 duration_us: 15_000,
                 memory_bytes: 1,
             },
             "jobs took much longer than usual",
         ),
         (
-            CanaryCount::Completed {
+            CanaryRunEvent::Completed {
                 duration_us: 1,
                 memory_bytes: 64 << 20,
             },
@@ -131,10 +152,10 @@ fn failures_snoozes_slow_jobs_and_memory_each_abort() {
 
         assert_eq!(
             canary.judge(&minutes, START + 2, 3),
-            Judged::Decided,
+            CanaryJudgement::Decided,
             "{criterion}"
         );
-        assert_eq!((canary.state, canary.percent()), (State::Aborted, 0));
+        assert_eq!((canary.state, canary.percent()), (CanaryState::Aborted, 0));
         let reason =
             format!("{criterion}: 20 of 20 on the candidate, 0 of 180 on the stable version");
         assert_eq!(canary.events.last().unwrap().why, reason);
@@ -147,12 +168,12 @@ fn counts_older_than_the_store_keeps_stay_in_the_record() {
     let mut minutes = minutes(&canary, [&[(1, FAILED)], &[(1, USUAL)]]);
     let first = START / MINUTE;
     minutes[1].minute = first + 40;
-    minutes.push(KindMinute {
+    minutes.push(KindMinuteCounts {
         kind: "other".to_owned(),
         ..minutes[1].clone()
     });
 
-    let seen = canary.sides(&minutes);
+    let seen = canary.step_totals(&minutes);
     assert_eq!(
         (seen.stable.runs, seen.stable.failed, seen.candidate.runs),
         (1, 1, 1)
@@ -160,32 +181,37 @@ fn counts_older_than_the_store_keeps_stay_in_the_record() {
 
     assert_eq!(
         canary.judge(&minutes, START + 40 * MINUTE, 2),
-        Judged::Counted
+        CanaryJudgement::CountsUpdated
     );
     assert_eq!(canary.counts_since(), first + 37);
     assert_eq!(
-        canary.sides(&minutes),
+        canary.step_totals(&minutes),
         seen,
         "nothing counts twice, and nothing is lost"
     );
 }
 
 #[test]
-fn counts_of_the_second_release_still_count_and_its_keys_are_still_written() {
+fn counts_of_version_0_2_are_read_and_its_keys_are_written() {
     let sides = r#"{"stable":{"runs":9,"failed":2},"candidate":{"runs":1,"failed":0}}"#;
     let record = format!(
         r#"{{"kinds":{{"mail":{{"stable":"0","candidate":"1","state":"running","ramp":{{"steps":[10],"dwell_ms":null}},"step":0,
         "since_ms":1,"count":{{"number":2,"minute":1,"sides":{sides},"usual":[7,2],"before":{sides}}},"events":[]}}}}}}"#
     );
-    let mut canary = Canaries::read(&record)
+    let mut canary = CanariesRecord::parse(&record)
         .unwrap()
         .kinds
         .into_values()
         .next()
         .unwrap();
 
-    assert_eq!(canary.judge(&[], START, 3), Judged::Counted);
-    assert_eq!(canary.sides(&[]).against(Ground::Failed), [(4, 18), (0, 2)]);
+    assert_eq!(canary.judge(&[], START, 3), CanaryJudgement::CountsUpdated);
+    assert_eq!(
+        canary
+            .step_totals(&[])
+            .bad_and_total_runs(CanaryCriterion::Failed),
+        [(4, 18), (0, 2)]
+    );
     let count = serde_json::to_value(&canary.count).unwrap();
     assert_eq!(
         [

@@ -2,15 +2,15 @@
 
 use std::time::Duration;
 
-use hourhand_sql::{Address, Settings, UrlSource};
+use hourhand_sql::{DatabaseSettings, DatabaseUrl, UrlSource};
 use hourhand_util::secret_source::SecretSource;
 
 use super::*;
 
-const TWO: &str =
+const TWO_DATABASES: &str =
     "[databases.shop]\nurl = { env = 'SHOP_URL' }\n[databases.reports]\nurl = 'sqlite:data/r.db'\n";
 
-fn granted(effective: &Effective) -> String {
+fn describe_sql_grants(effective: &EffectiveHandlerSettings) -> String {
     let grants = effective
         .grants
         .sql
@@ -23,30 +23,30 @@ fn granted(effective: &Effective) -> String {
 fn databases_have_their_settings_and_defaults() {
     let all = "[databases.all]\nurl = { file = '/run/url' }\nconnections = 3\nreceipts = false\n\
                keep_receipts = '1h'\nidle_timeout = '2s'\ntime_zone = 'server'\n[databases.server]\nurl = 'postgres://shop@db/shop'\n";
-    let databases = operator(&format!("{TWO}{all}")).databases;
+    let databases = operator(&format!("{TWO_DATABASES}{all}")).databases;
 
-    let shop = Settings::new(
+    let shop = DatabaseSettings::new(
         name("shop"),
         UrlSource::Secret(SecretSource::Variable("SHOP_URL".into())),
     );
     assert_eq!(*databases[&name("shop")], shop);
     assert_eq!(
-        databases[&name("reports")].address(),
-        Ok(Address::Sqlite("/etc/h/data/r.db".into()))
+        databases[&name("reports")].read_url(),
+        Ok(DatabaseUrl::Sqlite("/etc/h/data/r.db".into()))
     );
     assert_eq!(
-        databases[&name("server")].address(),
-        Address::parse("postgres://shop@db/shop")
+        databases[&name("server")].read_url(),
+        DatabaseUrl::parse("postgres://shop@db/shop")
     );
 
-    let all = Settings {
+    let all = DatabaseSettings {
         name: name("all"),
         url: UrlSource::Secret(SecretSource::File("/run/url".into())),
         connections: Some(3),
         receipts: false,
         keep_receipts: Duration::from_secs(3_600),
         idle_timeout: Duration::from_secs(2),
-        time_zone: Some(hourhand_sql::TimeZone::Server),
+        time_zone: Some(hourhand_sql::SessionTimeZone::Server),
         outbox: None,
     };
     assert_eq!(*databases[&name("all")], all);
@@ -102,7 +102,7 @@ fn wrong_databases_are_explained_without_their_password() {
 }
 
 #[test]
-fn wrong_grants_say_why() {
+fn invalid_sql_grants_are_rejected_with_a_reason() {
     for (keys, expected) in [
         (
             "sql = ['shop']",
@@ -126,19 +126,19 @@ fn wrong_grants_say_why() {
             "expected \"write\" or allow.state, got both: a conflict",
         ),
     ] {
-        let problems = wrong(&format!("[allow]\n{keys}"));
+        let problems = parse_errors(&format!("[allow]\n{keys}"));
         assert!(
             problems.len() == 1 && problems[0].contains(expected),
             "{keys}: {problems:?}"
         );
     }
 
-    read("[allow]\nsql = { a = 'autocommit', b = 'read' }\nstate = true");
-    read("[allow]\nsql = { a = 'write', b = 'autocommit' }\nstate = false");
+    parse_valid("[allow]\nsql = { a = 'autocommit', b = 'read' }\nstate = true");
+    parse_valid("[allow]\nsql = { a = 'write', b = 'autocommit' }\nstate = false");
 }
 
 #[test]
-fn a_ceiling_leaves_the_access_or_read_or_nothing() {
+fn operator_limits_keep_downgrade_or_remove_sql_access() {
     for (asked, ceiling, expected) in [
         ("write", "", "shop=write"),
         ("write", "sql = { shop = 'write' }", "shop=write"),
@@ -150,9 +150,13 @@ fn a_ceiling_leaves_the_access_or_read_or_nothing() {
         ("read", "sql = { reports = 'write' }", ""),
         ("read", "sql = {}", ""),
     ] {
-        let operator = operator(&format!("{TWO}[ceiling.allow]\n{ceiling}"));
-        let effective = of(&format!("allow.sql.shop = '{asked}'"), &operator);
-        assert_eq!(granted(&effective), expected, "{asked} under {ceiling}");
+        let operator = operator(&format!("{TWO_DATABASES}[ceiling.allow]\n{ceiling}"));
+        let effective = effective_for(&format!("allow.sql.shop = '{asked}'"), &operator);
+        assert_eq!(
+            describe_sql_grants(&effective),
+            expected,
+            "{asked} under {ceiling}"
+        );
         assert_eq!(
             effective.notes.len(),
             usize::from(!expected.ends_with(asked)),
@@ -164,10 +168,10 @@ fn a_ceiling_leaves_the_access_or_read_or_nothing() {
 
 #[test]
 fn only_a_runner_needs_the_database_and_gets_its_settings() {
-    let operator = operator(TWO);
+    let operator = operator(TWO_DATABASES);
     let manifest = "allow.sql = { shop = 'write', reports = 'read' }";
-    let runner = of(manifest, &operator);
-    assert_eq!(granted(&runner), "reports=read shop=write");
+    let runner = effective_for(manifest, &operator);
+    assert_eq!(describe_sql_grants(&runner), "reports=read shop=write");
     assert!(
         runner
             .grants
@@ -177,7 +181,7 @@ fn only_a_runner_needs_the_database_and_gets_its_settings() {
     );
 
     let manifest = "allow.sql = { shop = 'write', typo = 'read' }";
-    let problem = effective(&name("k"), None, Some(&read(manifest)), &operator)
+    let problem = effective_settings(&name("k"), None, Some(&parse_valid(manifest)), &operator)
         .unwrap_err()
         .to_string();
     assert!(
@@ -186,16 +190,16 @@ fn only_a_runner_needs_the_database_and_gets_its_settings() {
         "{problem}"
     );
 
-    let replay = of(
+    let replay = effective_for(
         manifest,
-        &Operator {
-            stands_in: true,
+        &ResolvedOperatorSettings {
+            uses_placeholders: true,
             ..operator.clone()
         },
     );
-    let test = of(
+    let test = effective_for(
         manifest,
-        &Operator {
+        &ResolvedOperatorSettings {
             is_offline: true,
             ..operator
         },
@@ -206,7 +210,7 @@ fn only_a_runner_needs_the_database_and_gets_its_settings() {
         ["m.toml: allow.sql: a runner needs [databases.typo] in hourhand.toml"]
     );
     for effective in [replay, test] {
-        assert_eq!(granted(&effective), "shop=write typo=read");
+        assert_eq!(describe_sql_grants(&effective), "shop=write typo=read");
         assert!(
             effective
                 .grants

@@ -2,31 +2,31 @@
 
 use super::*;
 
-const ANY: &str = "https://*";
-const ONE: &str = "https://a.b.c";
-const BELOW: &str = "https://*.b.c";
+const ANY_HOST: &str = "https://*";
+const ONE_HOST: &str = "https://a.b.c";
+const SUBDOMAINS: &str = "https://*.b.c";
 
 /// The targets that a handler gets: those that may be private, and the others.
-fn granted(
+fn granted_targets(
     manifest: &[&str],
     ceiling: Option<&[&str]>,
     asked: Option<&[&str]>,
 ) -> [Vec<String>; 2] {
     let http = asked.map(|list| {
         list.iter()
-            .map(|text| Origin::parse(text).unwrap())
+            .map(|text| OriginPattern::parse(text).unwrap())
             .collect()
     });
     let ceiling = ceiling
         .map(|list| format!("[ceiling.allow]\nhttp = {list:?}"))
         .unwrap_or_default();
-    let module = module(Asks {
+    let module = module_metadata(RequestedGrants {
         http,
-        ..Asks::default()
+        ..RequestedGrants::default()
     });
-    let manifest = read(&format!("allow.http = {manifest:?}"));
+    let manifest = parse_valid(&format!("allow.http = {manifest:?}"));
 
-    let http = effective(
+    let http = effective_settings(
         &name("k"),
         Some(&module),
         Some(&manifest),
@@ -40,31 +40,49 @@ fn granted(
         http.allow
             .iter()
             .filter(|entry| http.reaches_private(entry) == private)
-            .map(Origin::to_string)
+            .map(OriginPattern::to_string)
             .collect()
     })
 }
 
 #[test]
 fn a_target_reaches_private_networks_only_if_every_list_names_it() {
-    assert_eq!(granted(&[ANY, ONE], None, None), [[ONE], [ANY]]);
-    assert_eq!(granted(&[ANY], None, Some(&[ONE])), [vec![], vec![ONE]]);
-    assert_eq!(granted(&[ANY], Some(&[BELOW]), None), [vec![], vec![BELOW]]);
-    assert_eq!(granted(&[ONE], Some(&[ANY]), None), [vec![], vec![ONE]]);
     assert_eq!(
-        granted(&[ONE], None, Some(&["https://*:*"])),
-        [vec![], vec![ONE]]
-    );
-    assert_eq!(granted(&[BELOW], Some(&[ANY, ONE]), None), [[ONE], [BELOW]]);
-    assert_eq!(
-        granted(&[ANY, BELOW], None, Some(&[ANY, ONE])),
-        [vec![ONE], vec![ANY, BELOW]]
+        granted_targets(&[ANY_HOST, ONE_HOST], None, None),
+        [[ONE_HOST], [ANY_HOST]]
     );
     assert_eq!(
-        granted(&["https://*:*"], Some(&[ANY]), None),
-        [vec![], vec![ANY]]
+        granted_targets(&[ANY_HOST], None, Some(&[ONE_HOST])),
+        [vec![], vec![ONE_HOST]]
     );
-    assert_eq!(granted(&[ANY], Some(&["http://*"]), None), [[""; 0]; 2]);
+    assert_eq!(
+        granted_targets(&[ANY_HOST], Some(&[SUBDOMAINS]), None),
+        [vec![], vec![SUBDOMAINS]]
+    );
+    assert_eq!(
+        granted_targets(&[ONE_HOST], Some(&[ANY_HOST]), None),
+        [vec![], vec![ONE_HOST]]
+    );
+    assert_eq!(
+        granted_targets(&[ONE_HOST], None, Some(&["https://*:*"])),
+        [vec![], vec![ONE_HOST]]
+    );
+    assert_eq!(
+        granted_targets(&[SUBDOMAINS], Some(&[ANY_HOST, ONE_HOST]), None),
+        [[ONE_HOST], [SUBDOMAINS]]
+    );
+    assert_eq!(
+        granted_targets(&[ANY_HOST, SUBDOMAINS], None, Some(&[ANY_HOST, ONE_HOST])),
+        [vec![ONE_HOST], vec![ANY_HOST, SUBDOMAINS]]
+    );
+    assert_eq!(
+        granted_targets(&["https://*:*"], Some(&[ANY_HOST]), None),
+        [vec![], vec![ANY_HOST]]
+    );
+    assert_eq!(
+        granted_targets(&[ANY_HOST], Some(&["http://*"]), None),
+        [[""; 0]; 2]
+    );
 }
 
 #[test]
@@ -92,7 +110,7 @@ fn a_secret_needs_a_named_target_and_a_certificate_needs_https() {
             "expected one certificate for https://a.b",
         ),
     ] {
-        let problems = wrong(&format!(
+        let problems = parse_errors(&format!(
             "[allow]\nhttp = ['https://*:*', 'http://*']\n[allow.secrets]\n{secrets}"
         ));
         assert!(
@@ -106,11 +124,11 @@ fn a_secret_needs_a_named_target_and_a_certificate_needs_https() {
 fn a_replay_needs_no_certificate_and_the_handler_gets_none_to_read() {
     let manifest =
         "[allow]\nhttp = ['https://*']\nsecrets.a = { to = 'https://a.b', certificate = true }";
-    let grants = of(
+    let grants = effective_for(
         manifest,
-        &Operator {
-            stands_in: true,
-            ..Operator::default()
+        &ResolvedOperatorSettings {
+            uses_placeholders: true,
+            ..ResolvedOperatorSettings::default()
         },
     )
     .grants;
@@ -120,5 +138,5 @@ fn a_replay_needs_no_certificate_and_the_handler_gets_none_to_read() {
     );
 
     let forbidden = operator("[secrets]\na = { env = 'SECRET_A' }\n[ceiling.allow]\nsecrets = []");
-    assert_eq!(of(manifest, &forbidden).grants.certificates, []);
+    assert_eq!(effective_for(manifest, &forbidden).grants.certificates, []);
 }

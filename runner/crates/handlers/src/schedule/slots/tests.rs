@@ -6,11 +6,13 @@ use hourhand_core::names::Name;
 use hourhand_store::{ScheduleChange, StoredSchedule};
 
 use super::*;
-use crate::schedule::{Missed, Origin, Overlap, Slot, SlotJob};
+use crate::schedule::{
+    MissedSlotPolicy, OverlapPolicy, ScheduleOrigin, ScheduleSlot, SlotJobState,
+};
 
 const START: u64 = 1_790_000_000_000;
 
-fn schedule(cron: &str, missed: Missed) -> Schedule {
+fn schedule(cron: &str, missed: MissedSlotPolicy) -> Schedule {
     let kind = Name::new("report").expect("a name");
     Schedule {
         cron: cron.to_owned(),
@@ -19,27 +21,28 @@ fn schedule(cron: &str, missed: Missed) -> Schedule {
         kind,
         payload: String::new(),
         missed,
-        overlap: Overlap::Allow,
+        overlap: OverlapPolicy::Allow,
         jitter_ms: 0,
         until_ms: None,
         scope: None,
-        job: crate::schedule::JobSettings::default(),
+        job: crate::schedule::ScheduledJobSettings::default(),
     }
 }
 
 /// One schedule in a store, and the jobs of its slots.
-struct Store {
+struct FakeScheduleStore {
     stored: StoredSchedule,
     waiting: BTreeSet<u64>,
     ran: Vec<u64>,
-    away: Option<Away>,
+    away: Option<FleetDowntime>,
 }
 
-impl Store {
+impl FakeScheduleStore {
     fn new(schedule: Schedule) -> Self {
         let name = Name::new("nightly").expect("a name");
-        let record = Record::new(schedule, Origin::Added { by: String::new() }, START);
-        let change = record.look_after(&name, 0, START, None).expect("known");
+        let record =
+            ScheduleRecord::new(schedule, ScheduleOrigin::Added { by: String::new() }, START);
+        let change = record.advance(&name, 0, START, None).expect("known");
 
         let stored = StoredSchedule {
             name,
@@ -53,25 +56,26 @@ impl Store {
             ran: Vec::new(),
             away: None,
         };
-        store.take(change);
+        store.apply(change);
         store
     }
 
-    fn record(&self) -> Record {
-        Record::read(&self.stored).expect("readable")
+    fn record(&self) -> ScheduleRecord {
+        ScheduleRecord::from_stored(&self.stored).expect("readable")
     }
 
-    fn take(&mut self, change: ScheduleChange) {
+    fn apply(&mut self, change: ScheduleChange) {
         let slot_of = |id: &hourhand_core::names::JobId| {
             let (_, time) = id.as_str().split_once('@').expect("a slot");
-            hourhand_util::units::instant_ms(time).expect("a time")
+            hourhand_util::units::parse_timestamp_ms(time).expect("a time")
         };
 
         for (_, id) in &change.withdrawn {
             self.waiting.remove(&slot_of(id));
         }
         for job in &change.jobs {
-            let slot = Slot::of(job.id.as_ref().expect("an id"), &job.meta).expect("a slot");
+            let slot =
+                ScheduleSlot::from_job(job.id.as_ref().expect("an id"), &job.meta).expect("a slot");
             assert!(
                 self.waiting.insert(slot.slot_ms),
                 "a second job of one slot"
@@ -86,7 +90,7 @@ impl Store {
     }
 
     /// Simulates a runner at this time: updates the schedule and runs due jobs, in either order.
-    fn live(&mut self, now: u64, updates_first: bool) {
+    fn tick(&mut self, now: u64, updates_first: bool) {
         if updates_first {
             self.update_schedule_if_due(now);
             self.run_due_jobs(now);
@@ -98,10 +102,8 @@ impl Store {
 
     fn update_schedule_if_due(&mut self, now: u64) {
         if self.stored.wake_ms.is_some_and(|wake| wake <= now) {
-            let change = self
-                .record()
-                .look_after(&self.stored.name, 1, now, self.away);
-            self.take(change.expect("known"));
+            let change = self.record().advance(&self.stored.name, 1, now, self.away);
+            self.apply(change.expect("known"));
         }
     }
 
@@ -112,14 +114,14 @@ impl Store {
 
             let is_missed = self
                 .away
-                .is_some_and(|away| !record.missed(&self.stored, &[*slot], away).is_empty());
+                .is_some_and(|away| !record.missed_slots(&self.stored, &[*slot], away).is_empty());
             if !is_missed {
                 self.ran.push(*slot);
             }
         }
     }
 
-    fn seconds(&self) -> Vec<u64> {
+    fn run_seconds(&self) -> Vec<u64> {
         let mut ran: Vec<u64> = self.ran.iter().map(|slot| (slot - START) / 1_000).collect();
         ran.sort_unstable();
         ran
@@ -137,23 +139,27 @@ fn each_slot_runs_once_and_missed_ones_as_the_schedule_says() {
         ("@every 7m", 420, 660),
     ] {
         let alive: u64 = if is_full { 3_600 } else { alive };
-        for missed in [Missed::Skip, Missed::Once, Missed::All] {
+        for missed in [
+            MissedSlotPolicy::Skip,
+            MissedSlotPolicy::Once,
+            MissedSlotPolicy::All,
+        ] {
             for updates_first in [true, false] {
-                let mut store = Store::new(schedule(cron, missed));
+                let mut store = FakeScheduleStore::new(schedule(cron, missed));
                 let outage_start = alive;
                 let outage_end = outage_start + 14 * 86_400;
                 let end = outage_end + alive;
                 let tick_ms = |second: u64| START + second * 1_000 + 20;
 
                 for second in 0..=outage_start {
-                    store.live(tick_ms(second), updates_first);
+                    store.tick(tick_ms(second), updates_first);
                 }
-                store.away = Some(Away {
+                store.away = Some(FleetDowntime {
                     from_ms: tick_ms(outage_start),
                     to_ms: tick_ms(outage_end),
                 });
                 for second in outage_end..=end {
-                    store.live(tick_ms(second), updates_first);
+                    store.tick(tick_ms(second), updates_first);
                 }
 
                 let first = START / 1_000 % interval;
@@ -162,7 +168,7 @@ fn each_slot_runs_once_and_missed_ones_as_the_schedule_says() {
                 let newest_first: Vec<u64> = (outage_start + 1..=outage_end)
                     .rev()
                     .filter(is_slot)
-                    .take(missed.most())
+                    .take(missed.catch_up_max())
                     .collect();
                 let expected: Vec<u64> = (1..=outage_start)
                     .filter(is_slot)
@@ -170,7 +176,7 @@ fn each_slot_runs_once_and_missed_ones_as_the_schedule_says() {
                     .chain((outage_end + 1..=end).filter(is_slot))
                     .collect();
                 assert_eq!(
-                    store.seconds(),
+                    store.run_seconds(),
                     expected,
                     "{cron} {missed:?} {updates_first}"
                 );
@@ -180,18 +186,18 @@ fn each_slot_runs_once_and_missed_ones_as_the_schedule_says() {
 }
 
 #[test]
-fn a_change_after_a_time_without_runners_loses_nothing_that_is_made_up() {
+fn change_after_an_outage_still_catches_up_missed_slots() {
     for (missed, expected) in [
-        (Missed::Skip, vec![5]),
-        (Missed::Once, vec![5, 30]),
-        (Missed::All, vec![5, 10, 15, 20, 25, 30]),
+        (MissedSlotPolicy::Skip, vec![5]),
+        (MissedSlotPolicy::Once, vec![5, 30]),
+        (MissedSlotPolicy::All, vec![5, 10, 15, 20, 25, 30]),
     ] {
         for away_is_known in [true, false] {
-            let mut store = Store::new(schedule("@every 5s", missed));
-            (0..=8).for_each(|second| store.live(START + second * 1_000, true));
+            let mut store = FakeScheduleStore::new(schedule("@every 5s", missed));
+            (0..=8).for_each(|second| store.tick(START + second * 1_000, true));
 
             let now = START + 33_000;
-            let away = Away {
+            let away = FleetDowntime {
                 from_ms: START + 8_000,
                 to_ms: now,
             };
@@ -200,29 +206,29 @@ fn a_change_after_a_time_without_runners_loses_nothing_that_is_made_up() {
                 payload: "2".to_owned(),
                 ..record.schedule.clone()
             };
-            let new = Record {
+            let new = ScheduleRecord {
                 schedule: other,
                 ..record.clone()
             };
             let known = away_is_known.then_some(away);
-            store.take(
+            store.apply(
                 record
                     .change_to(new, &store.stored, now, known)
                     .expect("known"),
             );
 
             store.away = Some(away);
-            store.live(now, true);
-            assert_eq!(store.seconds(), expected, "{missed:?} {away_is_known}");
+            store.tick(now, true);
+            assert_eq!(store.run_seconds(), expected, "{missed:?} {away_is_known}");
         }
     }
 }
 
 #[test]
 fn a_schedule_of_minutes_has_one_job_that_waits() {
-    let mut store = Store::new(schedule("* * * * *", Missed::Once));
+    let mut store = FakeScheduleStore::new(schedule("* * * * *", MissedSlotPolicy::Once));
     for second in 0..3_600 {
-        store.live(START + second * 1_000 + 500, true);
+        store.tick(START + second * 1_000 + 500, true);
         assert_eq!(store.waiting.len(), 1, "{second}");
     }
     assert_eq!(store.ran.len(), 60);
@@ -232,35 +238,35 @@ fn a_schedule_of_minutes_has_one_job_that_waits() {
 fn no_slot_runs_after_until() {
     let ends = Schedule {
         until_ms: Some(START + 3_000),
-        ..schedule("* * * * * *", Missed::Once)
+        ..schedule("* * * * * *", MissedSlotPolicy::Once)
     };
-    let mut store = Store::new(ends);
-    (0..100).for_each(|second| store.live(START + second * 1_000, true));
+    let mut store = FakeScheduleStore::new(ends);
+    (0..100).for_each(|second| store.tick(START + second * 1_000, true));
     assert_eq!(
-        (store.seconds(), store.stored.wake_ms),
+        (store.run_seconds(), store.stored.wake_ms),
         (vec![1, 2, 3], None)
     );
 }
 
 #[test]
 fn a_single_time_runs_once() {
-    let mut store = Store::new(schedule("2026-12-31 18:00", Missed::Once));
+    let mut store = FakeScheduleStore::new(schedule("2026-12-31 18:00", MissedSlotPolicy::Once));
     let slot = store.waiting.first().copied().expect("a slot");
-    store.live(slot + 5, true);
-    store.live(slot + 5_000_000, true);
+    store.tick(slot + 5, true);
+    store.tick(slot + 5_000_000, true);
     assert_eq!((store.ran.len(), store.stored.wake_ms), (1, None));
 }
 
 #[test]
-fn a_change_moves_what_waits() {
-    let mut store = Store::new(schedule("@every 60s", Missed::Once));
+fn change_pause_resume_and_removal_update_the_waiting_jobs() {
+    let mut store = FakeScheduleStore::new(schedule("@every 60s", MissedSlotPolicy::Once));
     let record = store.record();
     let now = START + 1_000;
-    let new = Record {
-        schedule: schedule("@every 7m", Missed::Once),
+    let new = ScheduleRecord {
+        schedule: schedule("@every 7m", MissedSlotPolicy::Once),
         ..record.clone()
     };
-    store.take(
+    store.apply(
         record
             .change_to(new, &store.stored, now, None)
             .expect("known"),
@@ -268,11 +274,11 @@ fn a_change_moves_what_waits() {
     assert!(store.waiting.iter().all(|slot| slot % 420_000 == 0) && store.waiting.len() == 1);
 
     let record = store.record();
-    let paused = Record {
+    let paused = ScheduleRecord {
         paused: true,
         ..record.clone()
     };
-    store.take(
+    store.apply(
         record
             .change_to(paused, &store.stored, now, None)
             .expect("known"),
@@ -280,12 +286,12 @@ fn a_change_moves_what_waits() {
     assert_eq!((store.waiting.len(), store.stored.wake_ms), (0, None));
 
     let record = store.record();
-    let resumed = Record {
+    let resumed = ScheduleRecord {
         paused: false,
         ..record.clone()
     };
     let later = now + 86_400_000;
-    store.take(
+    store.apply(
         record
             .change_to(resumed, &store.stored, later, None)
             .expect("known"),
@@ -295,8 +301,8 @@ fn a_change_moves_what_waits() {
         "nothing is made up"
     );
 
-    store.take(ScheduleChange {
-        becomes: store.record().noted(&store.stored).becomes,
+    store.apply(ScheduleChange {
+        becomes: store.record().record_only_change(&store.stored).becomes,
         ..store.record().remove(&store.stored, later)
     });
     assert_eq!(store.waiting.len(), 0);
@@ -305,12 +311,12 @@ fn a_change_moves_what_waits() {
 #[test]
 fn a_clock_that_is_set_back_runs_no_slot_again_unless_by_more_than_a_day() {
     for (back_s, first_s) in [(30, 360), (200, 360), (2 * 86_400, 0)] {
-        let mut store = Store::new(schedule("@every 10s", Missed::Once));
-        (0..=355).for_each(|second| store.live(START + second * 1_000, true));
+        let mut store = FakeScheduleStore::new(schedule("@every 10s", MissedSlotPolicy::Once));
+        (0..=355).for_each(|second| store.tick(START + second * 1_000, true));
 
         let now = START + 355_000 - back_s * 1_000;
         let record = store.record();
-        store.take(
+        store.apply(
             record
                 .change_to(record.clone(), &store.stored, now, None)
                 .expect("known"),
@@ -328,9 +334,9 @@ fn a_clock_that_is_set_back_runs_no_slot_again_unless_by_more_than_a_day() {
 #[test]
 fn few_jobs_wait_however_long_none_can_start_if_they_must_not_overlap() {
     for (cron, max_waiting) in [("@every 1s", 18), ("@every 1m", 4)] {
-        let mut store = Store::new(Schedule {
-            overlap: Overlap::Skip,
-            ..schedule(cron, Missed::Skip)
+        let mut store = FakeScheduleStore::new(Schedule {
+            overlap: OverlapPolicy::Skip,
+            ..schedule(cron, MissedSlotPolicy::Skip)
         });
         let name = store.stored.name.clone();
         let oldest = store.waiting.first().copied();
@@ -340,7 +346,7 @@ fn few_jobs_wait_however_long_none_can_start_if_they_must_not_overlap() {
                 let waits = |slot: &u64| {
                     (
                         *slot,
-                        SlotJob::Waits {
+                        SlotJobState::Waiting {
                             enqueued_ms: START,
                             due_ms: *slot,
                             deadline_ms: None,
@@ -348,14 +354,17 @@ fn few_jobs_wait_however_long_none_can_start_if_they_must_not_overlap() {
                     )
                 };
                 let jobs: Vec<_> = store.waiting.iter().map(waits).collect();
-                let record = store.record().following(&name, &jobs, now);
-                let surplus = record.surplus(&store.stored, now, None);
+                let record = store.record().with_job_states(&name, &jobs, now);
+                let surplus = record.surplus_slots(&store.stored, now, None);
                 store.waiting.retain(|slot| !surplus.contains(slot));
-                let cancelled: Vec<_> = surplus.iter().map(|slot| (*slot, SlotJob::Gone)).collect();
-                store.take(
+                let cancelled: Vec<_> = surplus
+                    .iter()
+                    .map(|slot| (*slot, SlotJobState::Gone))
+                    .collect();
+                store.apply(
                     record
-                        .following(&name, &cancelled, now)
-                        .look_after(&name, 1, now, None)
+                        .with_job_states(&name, &cancelled, now)
+                        .advance(&name, 1, now, None)
                         .expect("known"),
                 );
             }
@@ -375,7 +384,7 @@ fn jitter_moves_no_job_beyond_until() {
     let name = Name::new("nightly").expect("a name");
     let endless = Schedule {
         jitter_ms: 30_000,
-        ..schedule("@every 1s", Missed::All)
+        ..schedule("@every 1s", MissedSlotPolicy::All)
     };
     let ending = Schedule {
         until_ms: Some(START + 1),
@@ -390,36 +399,39 @@ fn jitter_moves_no_job_beyond_until() {
 fn with_jitter_a_slot_is_missed_by_its_due_time() {
     let jittery = Schedule {
         jitter_ms: 30_000,
-        ..schedule("@every 2s", Missed::Skip)
+        ..schedule("@every 2s", MissedSlotPolicy::Skip)
     };
-    let mut store = Store::new(jittery.clone());
-    let away = Away {
+    let mut store = FakeScheduleStore::new(jittery.clone());
+    let away = FleetDowntime {
         from_ms: START + 1_000,
         to_ms: START + 60_000,
     };
     let name = store.stored.name.clone();
 
-    store.take(
+    store.apply(
         store
             .record()
-            .look_after(&name, 1, away.to_ms, Some(away))
+            .advance(&name, 1, away.to_ms, Some(away))
             .expect("known"),
     );
-    let missed = store
-        .record()
-        .missed(&store.stored, &Vec::from_iter(store.waiting.clone()), away);
+    let missed =
+        store
+            .record()
+            .missed_slots(&store.stored, &Vec::from_iter(store.waiting.clone()), away);
     for slot in (1..=30).map(|step| START + step * 2_000) {
         let runs = store.waiting.contains(&slot) && !missed.contains(&slot);
         assert_eq!(runs, jittery.due_ms(&name, slot) > away.to_ms, "{slot}");
     }
 
     let due_ms = jittery.due_ms(&name, START);
-    let at_due_time = Away {
+    let at_due_time = FleetDowntime {
         from_ms: due_ms - 1,
         to_ms: due_ms,
     };
     assert_eq!(
-        store.record().missed(&store.stored, &[START], at_due_time),
+        store
+            .record()
+            .missed_slots(&store.stored, &[START], at_due_time),
         [START]
     );
 }

@@ -3,10 +3,10 @@
 //! Plain cron, with or without seconds, is stored as it is. Other forms become plain cron, which earlier versions read too.
 //! Only a year and `L-3` have no such form. Translating a stored form changes nothing.
 
-use super::pattern::Pattern;
+use super::pattern::CronPattern;
 use super::zones;
 
-pub(super) const EXPECTED: &str =
+pub(super) const EXPECTED_EXPRESSION: &str =
     "expected an expression such as \"0 2 * * *\", \"@daily\", \"@every 30s\" or a time";
 
 const MONTHS: [&str; 12] = [
@@ -35,65 +35,65 @@ const WEEKDAYS: [&str; 7] = [
 const SATURDAY: usize = 6;
 
 /// A field of an expression.
-struct Field {
+struct CronFieldSpec {
     name: &'static str,
     first: usize,
     last: usize,
     /// The names of its values, from 1 on.
     names: &'static [&'static str],
     /// What it may have beside numbers, for messages.
-    others: &'static str,
+    other_forms: &'static str,
 }
 
-const FIELDS: [Field; 7] = [
-    Field {
+const FIELDS: [CronFieldSpec; 7] = [
+    CronFieldSpec {
         name: "second",
         first: 0,
         last: 59,
         names: &[],
-        others: "",
+        other_forms: "",
     },
-    Field {
+    CronFieldSpec {
         name: "minute",
         first: 0,
         last: 59,
         names: &[],
-        others: "",
+        other_forms: "",
     },
-    Field {
+    CronFieldSpec {
         name: "hour",
         first: 0,
         last: 23,
         names: &[],
-        others: "",
+        other_forms: "",
     },
-    Field {
+    CronFieldSpec {
         name: "day of the month",
         first: 1,
         last: 31,
         names: &[],
-        others: "L, L-3 alone, a W after a day, ",
+        other_forms: "L, L-3 alone, a W after a day, ",
     },
-    Field {
+    CronFieldSpec {
         name: "month",
         first: 1,
         last: 12,
         names: &MONTHS,
-        others: "JAN to DEC, ",
+        other_forms: "JAN to DEC, ",
     },
-    Field {
+    CronFieldSpec {
         name: "weekday",
         first: 1,
         last: 7,
         names: &WEEKDAYS,
-        others: "0 for Sunday, SUN to SAT, # or L after a day, ",
+        other_forms: "0 for Sunday, SUN to SAT, # or L after a day, ",
     },
-    Field {
+    CronFieldSpec {
         name: "year",
         first: 1970,
         last: 2199,
         names: &[],
-        others: "",
+        other_forms: "",
     },
 ];
 
@@ -115,7 +115,7 @@ enum CronDialect {
 }
 
 /// Splits off the zone that an expression names, as `CRON_TZ=ZONE` or `TZ=ZONE` in front, or as its last word.
-pub(super) fn without_zone(text: &str) -> (&str, Option<&str>) {
+pub(super) fn split_off_zone(text: &str) -> (&str, Option<&str>) {
     if let Some(rest) = text
         .strip_prefix("CRON_TZ=")
         .or_else(|| text.strip_prefix("TZ="))
@@ -131,26 +131,26 @@ pub(super) fn without_zone(text: &str) -> (&str, Option<&str>) {
 }
 
 /// Whether the text is meant as a single time. No cron expression begins with four digits.
-pub(super) fn is_time(text: &str) -> bool {
+pub(super) fn is_single_time(text: &str) -> bool {
     text.bytes().take_while(u8::is_ascii_digit).count() >= 4 && text.split_whitespace().count() < 5
 }
 
 /// The stored form of an expression without a zone. Durations and single times are not checked here.
 pub(super) fn translate(text: &str) -> Result<String, String> {
     if let Some(rate) = call_argument(text, "rate") {
-        return interval(rate).ok_or_else(|| {
+        return translate_interval(rate).ok_or_else(|| {
             format!("expected minutes, hours or days, as in \"rate(5 minutes)\", got {text:?}")
         });
     }
-    if let Some(every) = interval(text) {
+    if let Some(every) = translate_interval(text) {
         return Ok(every);
     }
     if let Some(time) = call_argument(text, "at")
-        && is_time(time)
+        && is_single_time(time)
     {
         return Ok(time.to_owned());
     }
-    if text.starts_with("@every") || is_time(text) {
+    if text.starts_with("@every") || is_single_time(text) {
         return Ok(text.to_owned());
     }
 
@@ -167,7 +167,7 @@ pub(super) fn translate(text: &str) -> Result<String, String> {
     if is_crontab_line(&words) {
         // The command is not quoted, because it may have a password.
         return Err(format!(
-            "{EXPECTED}, got more words after one. Leave out the user and the command of a crontab line, and check the \
+            "{EXPECTED_EXPRESSION}, got more words after one. Leave out the user and the command of a crontab line, and check the \
              name of a time zone"
         ));
     }
@@ -188,7 +188,7 @@ fn call_argument<'a>(text: &'a str, function: &str) -> Option<&'a str> {
 
 /// Validates a name such as `@daily`.
 fn check_nickname(text: &str) -> Result<(), String> {
-    if Pattern::parse(text).is_some() {
+    if CronPattern::parse(text).is_some() {
         return Ok(());
     }
 
@@ -217,7 +217,7 @@ fn detect_layout(text: &str, words: &[&str]) -> Result<(usize, CronDialect), Str
             "cron(…): expected the 6 fields of AWS (minute, hour, day, month, weekday, year), got {count}"
         )),
         5 => Ok((MINUTE, CronDialect::Unix)),
-        6 if is_time(words[5]) => Err(format!(
+        6 if is_single_time(words[5]) => Err(format!(
             "expected a weekday as the last of 6 fields, got {:?}. For a year, write AWS's 6 fields in cron(…), or \
              Quartz's 7",
             words[5]
@@ -230,7 +230,7 @@ fn detect_layout(text: &str, words: &[&str]) -> Result<(usize, CronDialect), Str
                 ""
             };
             Err(format!(
-                "{EXPECTED}: that is 5 fields (minute, hour, day, month, weekday), or 6 with seconds first, got {count}{hint}"
+                "{EXPECTED_EXPRESSION}: that is 5 fields (minute, hour, day, month, weekday), or 6 with seconds first, got {count}{hint}"
             ))
         }
     }
@@ -251,7 +251,7 @@ fn translate_fields(text: &str, words: &[&str]) -> Result<String, String> {
             (DAY, "$") => "L".to_owned(),
             // The last day of Quartz's week. Spring rejects it.
             (WEEKDAY, "L") if words.len() > 5 => "SAT".to_owned(),
-            _ => field(index, word, dialect)
+            _ => translate_field(index, word, dialect)
                 .map_err(|error| format!("{}: {error}{order_hint}", FIELDS[index].name))?,
         };
     }
@@ -292,7 +292,7 @@ fn translate_fields(text: &str, words: &[&str]) -> Result<String, String> {
 }
 
 /// The stored form of `5 seconds`, also after `every` or `@every`.
-fn interval(text: &str) -> Option<String> {
+fn translate_interval(text: &str) -> Option<String> {
     let words: Vec<&str> = text.split_whitespace().take(4).collect();
     let (["every" | "@every", count, unit] | [count, unit]) = words[..] else {
         return None;
@@ -322,7 +322,7 @@ fn is_crontab_line(words: &[&str]) -> bool {
 }
 
 /// The stored form of the field at `index` of [`FIELDS`].
-fn field(index: usize, word: &str, dialect: CronDialect) -> Result<String, String> {
+fn translate_field(index: usize, word: &str, dialect: CronDialect) -> Result<String, String> {
     let is_quartz_weekday = dialect == CronDialect::Quartz && index == WEEKDAY;
     let always_translates = is_quartz_weekday || index == YEAR;
     if word == "*" || (!always_translates && is_valid_field(index, word)) {
@@ -342,7 +342,7 @@ fn field(index: usize, word: &str, dialect: CronDialect) -> Result<String, Strin
         let translated = if is_quartz_weekday {
             translate_quartz_weekdays(entry, word)?
         } else {
-            part(index, entry, dialect)?
+            translate_list_entry(index, entry, dialect)?
         };
         entries.push(translated);
     }
@@ -352,10 +352,10 @@ fn field(index: usize, word: &str, dialect: CronDialect) -> Result<String, Strin
         return Ok(stored);
     }
 
-    let Field {
+    let CronFieldSpec {
         first,
         last,
-        others,
+        other_forms: others,
         ..
     } = FIELDS[index];
     let hint = invalid_field_hint(index, &text);
@@ -367,7 +367,7 @@ fn field(index: usize, word: &str, dialect: CronDialect) -> Result<String, Strin
 fn is_valid_field(index: usize, text: &str) -> bool {
     let mut fields = ["*"; 7];
     fields[index] = text;
-    Pattern::parse(&fields.join(" ")).is_some()
+    CronPattern::parse(&fields.join(" ")).is_some()
 }
 
 /// Rejects entries such as `MON/2`, and suggests a list instead.
@@ -384,8 +384,8 @@ fn reject_step_after_name(index: usize, text: &str) -> Result<(), String> {
 
     let (from, step) = entry.split_at(3);
     let lists = match index {
-        WEEKDAY => to_the_end(from, step),
-        _ => listed(index, &format!("{from}-DEC{step}")),
+        WEEKDAY => weekday_step_readings(from, step),
+        _ => expand_steps_to_names(index, &format!("{from}-DEC{step}")),
     };
     Err(format!(
         "expected a list, because Quartz ignores a step after a name: write {lists}"
@@ -399,13 +399,13 @@ fn translate_quartz_weekdays(entry: &str, whole_field: &str) -> Result<String, S
             "expected 1 (Sunday) to 7 (Saturday) as in Quartz and AWS, or SUN to SAT, got {whole_field:?}"
         ));
     };
-    let stored = part(WEEKDAY, &named, CronDialect::Quartz)?;
+    let stored = translate_list_entry(WEEKDAY, &named, CronDialect::Quartz)?;
 
     // Quartz counts the steps of numbers, but would ignore them after their names.
     if entry.starts_with(char::is_alphabetic) {
         Ok(stored)
     } else {
-        Ok(listed(WEEKDAY, &stored))
+        Ok(expand_steps_to_names(WEEKDAY, &stored))
     }
 }
 
@@ -450,8 +450,8 @@ fn parse_step(step: &str) -> Option<usize> {
 }
 
 /// Rewrites a step from a value (`5/10`) and a range that wraps (`22-2`). Other list entries stay.
-fn part(index: usize, text: &str, dialect: CronDialect) -> Result<String, String> {
-    let Field {
+fn translate_list_entry(index: usize, text: &str, dialect: CronDialect) -> Result<String, String> {
+    let CronFieldSpec {
         first, last, names, ..
     } = FIELDS[index];
     let is_quartz = dialect == CronDialect::Quartz;
@@ -493,7 +493,7 @@ fn part(index: usize, text: &str, dialect: CronDialect) -> Result<String, String
             WEEKDAY if start > 0 && (last - start) % step_size == 0 => Err(format!(
                 "expected a list for {text:?}, because Spring counts up to Sunday and Kubernetes up to \
                  Saturday: write {}",
-                to_the_end(from, step)
+                weekday_step_readings(from, step)
             )),
             WEEKDAY => Ok(format!("{from}-{}{step}", format_value(SATURDAY))),
             _ if start == first && index != YEAR => Ok(format!("*{step}")),
@@ -530,7 +530,7 @@ fn part(index: usize, text: &str, dialect: CronDialect) -> Result<String, String
 
 /// Replaces the steps in a field of months or weekdays with lists of names, which mean the same to
 /// all schedulers.
-pub(super) fn listed(index: usize, field: &str) -> String {
+pub(super) fn expand_steps_to_names(index: usize, field: &str) -> String {
     let entries: Vec<String> = field
         .split(',')
         .map(|entry| expand_step(index, entry).unwrap_or_else(|| entry.to_owned()))
@@ -546,7 +546,7 @@ fn expand_step(index: usize, entry: &str) -> Option<String> {
 
     let mut fields = ["*"; 6];
     fields[index] = entry;
-    let parsed = Pattern::parse(&fields.join(" "))?.cron.pattern;
+    let parsed = CronPattern::parse(&fields.join(" "))?.cron.pattern;
     let matched = if index == WEEKDAY {
         parsed.days_of_week
     } else {
@@ -561,10 +561,10 @@ fn expand_step(index: usize, entry: &str) -> Option<String> {
 }
 
 /// The lists that a step from a weekday can mean: up to Sunday, or up to Saturday.
-fn to_the_end(from: &str, step: &str) -> String {
+fn weekday_step_readings(from: &str, step: &str) -> String {
     let from = if from == "7" { "SUN" } else { from };
     let mut lists = ["SUN", "SAT"]
-        .map(|to| listed(WEEKDAY, &format!("{from}-{to}{step}")))
+        .map(|to| expand_steps_to_names(WEEKDAY, &format!("{from}-{to}{step}")))
         .to_vec();
     lists.dedup();
     lists.join(" or ")

@@ -11,33 +11,33 @@ use jiff::{SignedDuration, Timestamp, ZonedDateTime};
 
 /// The number of days after which a search for `L-3` stops: 40 years, in which every date meets
 /// every weekday.
-const DAYS_MAX: usize = 40 * 366;
+const SEARCH_DAYS_MAX: usize = 40 * 366;
 
 /// The direction of a search.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Seek {
+pub(super) enum SearchDirection {
     /// The first time after the start.
     After,
     /// The last time at or before the start.
-    Until,
+    AtOrBefore,
 }
 
 /// A parsed expression of five, six or seven fields, or a name such as `@daily`.
 #[derive(Debug, Clone)]
-pub(super) struct Pattern {
+pub(super) struct CronPattern {
     pub(super) cron: Cron,
     /// The parser has no `L-3`. With it, `cron` has `*` as its day, and its times are filtered.
-    before_last: Option<BeforeLast>,
+    before_month_end: Option<DaysBeforeMonthEnd>,
 }
 
 /// `L-3` or `L-3W`.
 #[derive(Debug, Clone, Copy)]
-struct BeforeLast {
+struct DaysBeforeMonthEnd {
     days: i8,
     nearest_weekday: bool,
 }
 
-impl BeforeLast {
+impl DaysBeforeMonthEnd {
     fn parse(field: &str) -> Option<Self> {
         let rest = field.strip_prefix("L-")?;
         let digits = rest.strip_suffix('W').unwrap_or(rest);
@@ -68,7 +68,7 @@ impl BeforeLast {
     }
 }
 
-impl Pattern {
+impl CronPattern {
     pub(super) fn parse(text: &str) -> Option<Self> {
         let mut fields: Vec<&str> = text.split_whitespace().collect();
 
@@ -83,7 +83,7 @@ impl Pattern {
         }
 
         let day_index = if fields.len() == 5 { 2 } else { 3 };
-        let before_last = BeforeLast::parse(fields.get(day_index).unwrap_or(&""));
+        let before_last = DaysBeforeMonthEnd::parse(fields.get(day_index).unwrap_or(&""));
         if before_last.is_some() {
             fields[day_index] = "*";
         }
@@ -95,17 +95,25 @@ impl Pattern {
             .build();
         let cron = parser.parse(&fields.join(" ")).ok()?;
 
-        Some(Self { cron, before_last })
+        Some(Self {
+            cron,
+            before_month_end: before_last,
+        })
     }
 
     /// Whether it names times of the day, without `*` or a step.
-    pub(super) fn is_fixed(&self) -> bool {
+    pub(super) fn is_fixed_time(&self) -> bool {
         self.cron.determine_job_type() == JobType::FixedTime
     }
 
     /// Finds the next or the previous matching time in a zone.
-    pub(super) fn find(&self, from: Timestamp, zone: &TimeZone, seek: Seek) -> Option<Timestamp> {
-        if !self.is_fixed() {
+    pub(super) fn find_in_zone(
+        &self,
+        from: Timestamp,
+        zone: &TimeZone,
+        seek: SearchDirection,
+    ) -> Option<Timestamp> {
+        if !self.is_fixed_time() {
             let found = self.search(from.to_zoned_datetime(zone.clone()), seek)?;
             return Some(found.timestamp());
         }
@@ -113,7 +121,7 @@ impl Pattern {
         // Search in civil time: croner's search in a zone loses a time whose gap ends on the next
         // day.
         let mut civil = zone.to_datetime(from);
-        if seek == Seek::Until
+        if seek == SearchDirection::AtOrBefore
             && let AmbiguousOffset::Fold { before, .. } =
                 zone.to_ambiguous_timestamp(civil).offset()
         {
@@ -122,7 +130,7 @@ impl Pattern {
         }
 
         loop {
-            civil = self.on_clock(civil, seek)?;
+            civil = self.find_civil_time(civil, seek)?;
             let ambiguous = zone.to_ambiguous_timestamp(civil);
             let found = match ambiguous.offset() {
                 AmbiguousOffset::Gap { .. } => zone
@@ -133,28 +141,39 @@ impl Pattern {
             };
 
             match seek {
-                Seek::After if found > from => return Some(found),
-                Seek::Until if found <= from => return Some(found),
-                Seek::After => {}
-                Seek::Until => civil = civil.checked_sub(SignedDuration::from_secs(1)).ok()?,
+                SearchDirection::After if found > from => return Some(found),
+                SearchDirection::AtOrBefore if found <= from => return Some(found),
+                SearchDirection::After => {}
+                SearchDirection::AtOrBefore => {
+                    civil = civil.checked_sub(SignedDuration::from_secs(1)).ok()?
+                }
             }
         }
     }
 
     /// Finds the next or the previous matching time on a clock without summer time.
-    pub(super) fn on_clock(&self, from: DateTime, seek: Seek) -> Option<DateTime> {
+    pub(super) fn find_civil_time(
+        &self,
+        from: DateTime,
+        seek: SearchDirection,
+    ) -> Option<DateTime> {
         let from = TimeZone::UTC.to_zoned_datetime(from).ok()?;
         Some(self.search(from, seek)?.datetime())
     }
 
     /// Searches with croner, and skips the days that don't match an `L-3`.
-    fn search(&self, mut from: ZonedDateTime, seek: Seek) -> Option<ZonedDateTime> {
-        for _ in 0..DAYS_MAX {
+    fn search(&self, mut from: ZonedDateTime, seek: SearchDirection) -> Option<ZonedDateTime> {
+        for _ in 0..SEARCH_DAYS_MAX {
             let found = match seek {
-                Seek::After => self.cron.find_next_occurrence(&from, false).ok()?,
-                Seek::Until => self.cron.find_previous_occurrence(&from, true).ok()?,
+                SearchDirection::After => self.cron.find_next_occurrence(&from, false).ok()?,
+                SearchDirection::AtOrBefore => {
+                    self.cron.find_previous_occurrence(&from, true).ok()?
+                }
             };
-            if self.before_last.is_none_or(|day| day.matches(found.date())) {
+            if self
+                .before_month_end
+                .is_none_or(|day| day.matches(found.date()))
+            {
                 return Some(found);
             }
 
@@ -164,15 +183,15 @@ impl Pattern {
             };
             from = match seek {
                 // Where clocks went back over midnight, a day ends twice.
-                Seek::After => second_before(found.date().tomorrow().ok()?)?.max(found),
-                Seek::Until => second_before(found.date())?,
+                SearchDirection::After => second_before(found.date().tomorrow().ok()?)?.max(found),
+                SearchDirection::AtOrBefore => second_before(found.date())?,
             };
         }
         None
     }
 
     /// Describes the pattern in words: `at 02:00, on Monday`.
-    pub(super) fn in_words(&self) -> String {
+    pub(super) fn describe(&self) -> String {
         let described = self
             .cron
             .describe()
@@ -183,10 +202,10 @@ impl Pattern {
             first_letter.make_ascii_lowercase();
         }
 
-        let Some(BeforeLast {
+        let Some(DaysBeforeMonthEnd {
             days,
             nearest_weekday,
-        }) = self.before_last
+        }) = self.before_month_end
         else {
             return words;
         };

@@ -3,11 +3,12 @@
 use super::*;
 
 fn ms(time: &str) -> u64 {
-    units::instant_ms(time).expect(time)
+    units::parse_timestamp_ms(time).expect(time)
 }
 
-fn times(cron: &str, tz: &str) -> Times {
-    Times::parse(cron, tz).unwrap_or_else(|(key, error)| panic!("{cron} {tz}: {key}: {error}"))
+fn times(cron: &str, tz: &str) -> ScheduleTimes {
+    ScheduleTimes::parse(cron, tz)
+        .unwrap_or_else(|(key, error)| panic!("{cron} {tz}: {key}: {error}"))
 }
 
 /// The first slots after a time, as they are in UTC.
@@ -15,7 +16,7 @@ fn slots(cron: &str, tz: &str, from: &str, count: usize) -> Vec<String> {
     let times = times(cron, tz);
     let mut at = ms(from);
     let next = || {
-        at = times.after(at)?;
+        at = times.slot_after(at)?;
         Some(
             units::rfc3339(at)
                 .replace(":00.000Z", "Z")
@@ -26,7 +27,7 @@ fn slots(cron: &str, tz: &str, from: &str, count: usize) -> Vec<String> {
 }
 
 #[test]
-fn slots_are_those_of_the_table() {
+fn expressions_yield_the_expected_slots() {
     let new_york = "America/New_York";
     for (cron, tz, from, expected) in [
         // Clocks go forward: a fixed time in the gap counts right after it, and others go on in real time.
@@ -255,7 +256,7 @@ fn slots_are_those_of_the_table() {
 }
 
 #[test]
-fn what_is_wrong_is_named() {
+fn invalid_expression_or_zone_names_the_key() {
     let long = ",".repeat(64 << 10);
     for (cron, tz, part) in [
         ("", "UTC", "cron: expected an expression"),
@@ -303,14 +304,14 @@ fn what_is_wrong_is_named() {
         ("@daily", "+02:00", "tz: expected a time zone"),
         ("@daily", &long, "tz: expected a time zone"),
     ] {
-        let (key, error) = Times::parse(cron, tz).expect_err(cron);
+        let (key, error) = ScheduleTimes::parse(cron, tz).expect_err(cron);
         let error = format!("{key}: {error}");
         assert!(error.contains(part) && error.len() < 500, "{cron}: {error}");
     }
 }
 
 #[test]
-fn the_slot_before_is_the_one_that_came() {
+fn forward_and_backward_searches_find_the_same_slots() {
     // xorshift64 with a fixed seed.
     let mut state: u64 = 0x2545_F491_4F6C_DD1D;
     let mut random = |below: u64| {
@@ -354,19 +355,23 @@ fn the_slot_before_is_the_one_that_came() {
             _ => ms("2026-09-01T00:00:00Z") + random(70 * 86_400_000),
         };
 
-        let slot = times.after(from).expect("a slot");
+        let slot = times.slot_after(from).expect("a slot");
         assert!(slot > from, "{cron} {zone} {from}");
-        assert_eq!(times.until(slot), Some(slot), "{cron} {zone} {from}");
-        let before = times.until(slot - 1).expect("a slot before");
+        assert_eq!(
+            times.slot_at_or_before(slot),
+            Some(slot),
+            "{cron} {zone} {from}"
+        );
+        let before = times.slot_at_or_before(slot - 1).expect("a slot before");
         assert!(
-            before <= from && times.after(before) == Some(slot),
+            before <= from && times.slot_after(before) == Some(slot),
             "{cron} {zone} {from}: {before} {slot}"
         );
     }
 }
 
 #[test]
-fn expressions_are_told_in_words_with_what_may_surprise() {
+fn expressions_have_descriptions_and_warnings() {
     let now = ms("2026-12-24T12:00:00Z");
     for (cron, tz, description, expected_warning) in [
         ("0 2 * * *", "UTC", "at 02:00", ""),
@@ -402,12 +407,12 @@ fn expressions_are_told_in_words_with_what_may_surprise() {
     ] {
         let times = times(cron, tz);
         assert!(
-            times.in_words().contains(description),
+            times.describe().contains(description),
             "{cron}: {}",
-            times.in_words()
+            times.describe()
         );
 
-        let warnings = times.surprises(now, None).join("\n");
+        let warnings = times.warnings(now, None).join("\n");
         assert!(
             if expected_warning.is_empty() {
                 warnings.is_empty()
@@ -419,7 +424,7 @@ fn expressions_are_told_in_words_with_what_may_surprise() {
     }
 
     assert_eq!(
-        times("@daily", "europe/berlin").local(now),
+        times("@daily", "europe/berlin").format_local(now),
         "Thu 2026-12-24 13:00:00 +01:00"
     );
 }
@@ -434,7 +439,7 @@ fn every_name_of_windows_has_a_zone() {
 
 #[test]
 fn a_long_zone_and_a_long_stored_expression_are_refused_by_their_size() {
-    let (key, message) = Times::parse("@daily", &*"x".repeat(3_000_000)).unwrap_err();
+    let (key, message) = ScheduleTimes::parse("@daily", &*"x".repeat(3_000_000)).unwrap_err();
     assert_eq!(
         (key, &*message),
         (
@@ -443,7 +448,8 @@ fn a_long_zone_and_a_long_stored_expression_are_refused_by_their_size() {
         )
     );
 
-    let refused = Times::accepted(&format!("{}1 * * * *", "1,".repeat(200)), "UTC").unwrap_err();
+    let refused =
+        ScheduleTimes::parse_stored(&format!("{}1 * * * *", "1,".repeat(200)), "UTC").unwrap_err();
     assert!(
         refused.ends_with("of at most 256 bytes, got 409 bytes"),
         "{refused}"

@@ -4,10 +4,10 @@ use hourhand_core::outcome::capped;
 use hourhand_util::terminal::is_control_or_bidi;
 use serde_json::{Value, json};
 
-use crate::alerts::message::{Message, Status};
+use crate::alerts::message::{AlertMessage, AlertStatus};
 
 /// Characters that begin mentions, tags and entities. Most chat programs have no escape for them, so they get look-alikes.
-const MARKUP: [(&str, &str); 5] = [
+const MARKUP_REPLACEMENTS: [(&str, &str); 5] = [
     ("<", "\u{2039}"),
     (">", "\u{203a}"),
     ("@", "\u{ff20}"),
@@ -15,39 +15,45 @@ const MARKUP: [(&str, &str); 5] = [
     ("](", "] ("),
 ];
 /// The addresses that chat programs turn into links. Those of stores and databases stay as they are.
-const LINKS: [&str; 3] = ["http://", "https://", "ftp://"];
+const LINK_SCHEMES: [&str; 3] = ["http://", "https://", "ftp://"];
 
 const TEXT_BYTES_MAX: usize = 1_200;
 const NEXT_STEP_BYTES_MAX: usize = 500;
 const RUNNER_BYTES_MAX: usize = 200;
 
 /// The lines of a message. Together they have under 2,000 bytes, which fits the smallest limit: WeCom's 2,048.
-fn lines(message: &Message) -> Vec<String> {
+fn message_lines(message: &AlertMessage) -> Vec<String> {
     let prefix = match message.status {
-        Status::Firing if message.urgent => "Hourhand, urgent",
-        Status::Firing | Status::Info => "Hourhand",
-        Status::Resolved => "Hourhand, over",
+        AlertStatus::Firing if message.urgent => "Hourhand, urgent",
+        AlertStatus::Firing | AlertStatus::Info => "Hourhand",
+        AlertStatus::Resolved => "Hourhand, over",
     };
-    let text = inert(&message.text, TEXT_BYTES_MAX);
+    let text = defuse_markup(&message.text, TEXT_BYTES_MAX);
     let mut lines = vec![format!("{prefix}: {text}")];
 
-    if message.status == Status::Firing
+    if message.status == AlertStatus::Firing
         && let Some(step) = &message.next_step
     {
-        lines.push(format!("Next step: {}", inert(step, NEXT_STEP_BYTES_MAX)));
+        lines.push(format!(
+            "Next step: {}",
+            defuse_markup(step, NEXT_STEP_BYTES_MAX)
+        ));
     }
 
-    let runner = inert(&message.context.runner, RUNNER_BYTES_MAX);
+    let runner = defuse_markup(&message.context.runner, RUNNER_BYTES_MAX);
     lines.push(format!("Reported by {runner}"));
     lines
 }
 
 /// One line of at most `bytes_max` bytes, without a mention or a link.
-pub(super) fn inert(text: &str, bytes_max: usize) -> String {
+pub(super) fn defuse_markup(text: &str, bytes_max: usize) -> String {
     let mut line = String::new();
     for part in text.split_inclusive("://") {
         let lowercase = part.to_ascii_lowercase();
-        if LINKS.iter().any(|scheme| lowercase.ends_with(scheme)) {
+        if LINK_SCHEMES
+            .iter()
+            .any(|scheme| lowercase.ends_with(scheme))
+        {
             line += &part.replace("://", "[:]//");
         } else {
             line += part;
@@ -55,37 +61,40 @@ pub(super) fn inert(text: &str, bytes_max: usize) -> String {
     }
 
     line = line.replace(is_control_or_bidi, " ");
-    for (markup, look_alike) in MARKUP {
+    for (markup, look_alike) in MARKUP_REPLACEMENTS {
         line = line.replace(markup, look_alike);
     }
     capped(line, bytes_max)
 }
 
-pub(super) fn text(message: &Message) -> String {
-    lines(message).join("\n")
+pub(super) fn plain_text(message: &AlertMessage) -> String {
+    message_lines(message).join("\n")
 }
 
 /// Slack shows the block, and has `text` for notifications.
-pub(super) fn slack(message: &Message) -> Value {
-    let text = text(message);
+pub(super) fn slack_body(message: &AlertMessage) -> Value {
+    let text = plain_text(message);
     let block =
         json!({"type": "section", "text": {"type": "plain_text", "text": text, "emoji": false}});
     json!({"text": text, "blocks": [block]})
 }
 
 /// An Adaptive Card. Unlike a `TextBlock`, a `TextRun` has no Markdown.
-pub(super) fn teams(message: &Message) -> Value {
+pub(super) fn teams_body(message: &AlertMessage) -> Value {
     let color = match message.status {
-        Status::Firing if message.urgent => "attention",
-        Status::Firing => "warning",
-        Status::Resolved => "good",
-        Status::Info => "default",
+        AlertStatus::Firing if message.urgent => "attention",
+        AlertStatus::Firing => "warning",
+        AlertStatus::Resolved => "good",
+        AlertStatus::Info => "default",
     };
-    let blocks = lines(message).into_iter().enumerate().map(|(index, line)| {
-        let color = if index == 0 { color } else { "default" };
-        let run = json!({"type": "TextRun", "text": line, "color": color});
-        json!({"type": "RichTextBlock", "inlines": [run]})
-    });
+    let blocks = message_lines(message)
+        .into_iter()
+        .enumerate()
+        .map(|(index, line)| {
+            let color = if index == 0 { color } else { "default" };
+            let run = json!({"type": "TextRun", "text": line, "color": color});
+            json!({"type": "RichTextBlock", "inlines": [run]})
+        });
 
     let card = json!({
         "$schema": "http://adaptivecards.io/schemas/adaptive-card.json",
@@ -103,20 +112,20 @@ pub(super) fn teams(message: &Message) -> Value {
 
 #[cfg(test)]
 mod tests {
-    use hourhand_fleet::open_alert::Subject;
+    use hourhand_fleet::open_alert::AlertSubject;
 
     use super::*;
-    use crate::alerts::message::Context;
+    use crate::alerts::message::AlertReporterContext;
 
     #[test]
     fn no_character_reverses_the_text_after_it() {
-        assert_eq!(inert("a\u{202e}b", 100), "a b");
+        assert_eq!(defuse_markup("a\u{202e}b", 100), "a b");
     }
 
     #[test]
     fn only_links_are_defused() {
         assert_eq!(
-            inert("HTTPS://a, redis://b, http://c", 100),
+            defuse_markup("HTTPS://a, redis://b, http://c", 100),
             "HTTPS[:]//a, redis://b, http[:]//c"
         );
     }
@@ -124,12 +133,13 @@ mod tests {
     #[test]
     fn the_longest_message_fits_every_receiver() {
         let long = "<\n".repeat(5_000);
-        let context = Context {
+        let context = AlertReporterContext {
             runner: long.clone(),
-            ..Context::default()
+            ..AlertReporterContext::default()
         };
-        let message = Message::new(Subject::Overdue, String::new(), long.clone(), &context);
-        let text = text(&Message {
+        let message =
+            AlertMessage::new(AlertSubject::Overdue, String::new(), long.clone(), &context);
+        let text = plain_text(&AlertMessage {
             urgent: true,
             next_step: Some(long),
             ..message

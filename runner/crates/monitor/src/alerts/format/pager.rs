@@ -1,30 +1,30 @@
 //! Events for pagers. They identify an alert by its key and its severity, which are the same from every process.
 
 use hourhand_core::outcome::capped;
-use hourhand_fleet::open_alert::Subject;
+use hourhand_fleet::open_alert::AlertSubject;
 use hourhand_sandbox::sha256_of;
 use hourhand_util::terminal::escaped;
 use hourhand_util::units::rfc3339;
 use serde_json::{Map, Value, json};
 
-use crate::alerts::message::{Message, Status};
+use crate::alerts::message::{AlertMessage, AlertStatus};
 
 /// How long Alertmanager keeps a test, in milliseconds. It notifies only of alerts that outlast its `group_wait` of 30 s.
-const TEST_MS: u64 = 120_000;
+const TEST_ALERT_LIFETIME_MS: u64 = 120_000;
 /// Limits of PagerDuty.
 const DEDUP_KEY_BYTES_MAX: usize = 255;
 const SUMMARY_BYTES_MAX: usize = 1_024;
 
-fn severity(message: &Message) -> &'static str {
+fn severity(message: &AlertMessage) -> &'static str {
     match message.alert {
-        Subject::Test => "info",
+        AlertSubject::Test => "info",
         _ if message.urgent => "critical",
         _ => "warning",
     }
 }
 
 /// The keys of Hourhand's own format that have a value, without the text.
-fn details(message: &Message) -> Map<String, Value> {
+fn non_empty_fields(message: &AlertMessage) -> Map<String, Value> {
     let Ok(Value::Object(mut details)) = serde_json::to_value(message) else {
         return Map::new();
     };
@@ -33,13 +33,13 @@ fn details(message: &Message) -> Map<String, Value> {
 }
 
 /// An event of PagerDuty's Events API v2.
-pub(super) fn pagerduty(message: &Message, routing_key: &str) -> Value {
+pub(super) fn pagerduty_body(message: &AlertMessage, routing_key: &str) -> Value {
     let mut key = format!("{}/{}", message.key, severity(message));
     if key.len() > DEDUP_KEY_BYTES_MAX {
         key = sha256_of(key.as_bytes());
     }
 
-    if message.status == Status::Resolved {
+    if message.status == AlertStatus::Resolved {
         return json!({"routing_key": routing_key, "dedup_key": key, "event_action": "resolve"});
     }
 
@@ -49,7 +49,7 @@ pub(super) fn pagerduty(message: &Message, routing_key: &str) -> Value {
         "severity": severity(message),
         "timestamp": message.at,
         "class": message.alert,
-        "custom_details": details(message),
+        "custom_details": non_empty_fields(message),
     });
     json!({
         "routing_key": routing_key,
@@ -63,12 +63,12 @@ pub(super) fn pagerduty(message: &Message, routing_key: &str) -> Value {
 /// A list with one alert, for Alertmanager's API v2.
 ///
 /// An open alert has no `endsAt`, so it lasts for `resolve_timeout` by Alertmanager's own clock.
-pub(super) fn alertmanager(message: &Message, now_ms: u64) -> Value {
+pub(super) fn alertmanager_body(message: &AlertMessage, now_ms: u64) -> Value {
     let name = format!("hourhand_{}", message.alert.as_str());
     // Other labels make another alert, so all that can change is an annotation.
     let labels = json!({"alertname": name, "key": message.key, "severity": severity(message)});
 
-    let mut annotations = details(message);
+    let mut annotations = non_empty_fields(message);
     for value in annotations.values_mut() {
         if !value.is_string() {
             *value = value.to_string().into();
@@ -82,11 +82,11 @@ pub(super) fn alertmanager(message: &Message, now_ms: u64) -> Value {
 
     let mut alert = json!({"labels": labels, "annotations": annotations});
     match message.status {
-        Status::Firing => {}
-        Status::Resolved => alert["endsAt"] = message.at.clone().into(),
-        Status::Info => {
+        AlertStatus::Firing => {}
+        AlertStatus::Resolved => alert["endsAt"] = message.at.clone().into(),
+        AlertStatus::Info => {
             alert["startsAt"] = rfc3339(now_ms).into();
-            alert["endsAt"] = rfc3339(now_ms + TEST_MS).into();
+            alert["endsAt"] = rfc3339(now_ms + TEST_ALERT_LIFETIME_MS).into();
         }
     }
     json!([alert])

@@ -3,57 +3,60 @@
 use hourhand_core::names::Name;
 use hourhand_store::Lane;
 
-use super::{DONE_STATES, DUE_PARTS, GATES, GLOBALS, Keys, MINUTES, OF_SHARDS, QUARANTINE};
+use super::{
+    DUE_INDEX_LETTERS, FINISHED_INDEX_LETTERS, GATES, GLOBALS, MINUTES, QUARANTINE, RedisKeyNames,
+    SHARDING_KEYS,
+};
 
 /// The meaning of a key, by its name.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum KeyName {
+pub(crate) enum RedisKeyKind {
     /// A key that every shard has, the quarantine, the tokens or schedules; with its type.
     Global(&'static str),
     /// A due index of a lane, with its position among the lane's keys, from 1.
-    Due(Lane, usize),
+    DueIndex(Lane, usize),
     /// A finished index of a lane, with its position among the lane's keys, from 5.
-    Done(Lane, usize),
+    FinishedIndex(Lane, usize),
     /// The entries of a bucket of state.
     State(Name),
     /// The reply to a call, stored for a retry.
-    Once,
+    StoredReply,
     /// The counts of runs of a minute.
     Minute,
     /// A whole key in quarantine.
-    Aside,
+    Quarantined,
     /// An unknown key.
     Unknown,
 }
 
-impl KeyName {
+impl RedisKeyKind {
     /// The Redis type that the key must have; `None` for a quarantined or unknown key.
     pub(crate) fn expected_type(&self) -> Option<&'static str> {
         match self {
             Self::Global(redis_type) => Some(redis_type),
-            Self::Due(..) | Self::Done(..) => Some("zset"),
+            Self::DueIndex(..) | Self::FinishedIndex(..) => Some("zset"),
             Self::State(_) => Some("hash"),
-            Self::Once | Self::Minute => Some("string"),
-            Self::Aside | Self::Unknown => None,
+            Self::StoredReply | Self::Minute => Some("string"),
+            Self::Quarantined | Self::Unknown => None,
         }
     }
 }
 
-impl Keys {
+impl RedisKeyNames {
     /// The meaning of a key.
-    pub(crate) fn read(&self, key: &[u8]) -> KeyName {
+    pub(crate) fn classify(&self, key: &[u8]) -> RedisKeyKind {
         if key == self.tokens().as_bytes() {
-            return KeyName::Global("hash");
+            return RedisKeyKind::Global("hash");
         }
 
         let index_in = |keys: &[String]| keys.iter().position(|known| key == known.as_bytes());
         // Schedules and journals each have a hash and an index.
         if let Some(index) = index_in(&self.schedules()).or_else(|| index_in(&self.journals())) {
-            return KeyName::Global(["hash", "zset"][index]);
+            return RedisKeyKind::Global(["hash", "zset"][index]);
         }
-        if let Some(index) = index_in(self.of_gates()) {
+        if let Some(index) = index_in(self.gate_keys()) {
             let (_, redis_type) = GATES[index];
-            return KeyName::Global(redis_type);
+            return RedisKeyKind::Global(redis_type);
         }
 
         let minutes_prefix = format!("{}:{MINUTES}:{}:", self.namespace, self.tag);
@@ -61,18 +64,18 @@ impl Keys {
             && !minute.is_empty()
             && minute.iter().all(u8::is_ascii_digit)
         {
-            return KeyName::Minute;
+            return RedisKeyKind::Minute;
         }
 
-        self.rest(key)
+        self.strip_shard_prefix(key)
             .and_then(|rest| std::str::from_utf8(rest).ok())
-            .and_then(read_rest)
-            .unwrap_or(KeyName::Unknown)
+            .and_then(classify_unprefixed)
+            .unwrap_or(RedisKeyKind::Unknown)
     }
 }
 
 /// Parses `queue:kind`, as in the set `lanes` and in wake-up signals.
-pub(crate) fn listed_lane(member: &[u8]) -> Option<Lane> {
+pub(crate) fn parse_lane(member: &[u8]) -> Option<Lane> {
     let (queue, kind) = std::str::from_utf8(member).ok()?.split_once(':')?;
     valid_lane(queue, kind)
 }
@@ -85,16 +88,16 @@ fn valid_lane(queue: &str, kind: &str) -> Option<Lane> {
 }
 
 /// The lane of a counter in `sizes`; `None` for other counters.
-pub(crate) fn finished_lane(counter: &str) -> Option<Lane> {
-    match read_rest(&format!("done:{counter}"))? {
-        KeyName::Done(lane, _) => Some(lane),
+pub(crate) fn lane_of_size_counter(counter: &str) -> Option<Lane> {
+    match classify_unprefixed(&format!("done:{counter}"))? {
+        RedisKeyKind::FinishedIndex(lane, _) => Some(lane),
         _ => None,
     }
 }
 
-fn read_rest(rest: &str) -> Option<KeyName> {
+fn classify_unprefixed(rest: &str) -> Option<RedisKeyKind> {
     if let Some((_, redis_type)) = GLOBALS.iter().find(|(known, _)| *known == rest) {
-        return Some(KeyName::Global(redis_type));
+        return Some(RedisKeyKind::Global(redis_type));
     }
 
     // Positions count from 1, as in Lua.
@@ -105,20 +108,24 @@ fn read_rest(rest: &str) -> Option<KeyName> {
         Some(index + 1)
     };
     let finished_index = |queue: &str, kind: &str, letter: &str| {
-        let position = DUE_PARTS.len() + position_of(letter, &DONE_STATES)?;
-        Some(KeyName::Done(valid_lane(queue, kind)?, position))
+        let position = DUE_INDEX_LETTERS.len() + position_of(letter, &FINISHED_INDEX_LETTERS)?;
+        Some(RedisKeyKind::FinishedIndex(
+            valid_lane(queue, kind)?,
+            position,
+        ))
     };
 
     let parts: Vec<&str> = rest.split(':').collect();
     Some(match parts[..] {
-        [name] if OF_SHARDS.contains(&name) => KeyName::Global("zset"),
-        [QUARANTINE] => KeyName::Global("hash"),
-        [QUARANTINE, ..] => KeyName::Aside,
-        ["once", _] => KeyName::Once,
-        ["state", bucket] => KeyName::State(Name::new(bucket).ok()?),
-        ["due", queue, kind, letter] => {
-            KeyName::Due(valid_lane(queue, kind)?, position_of(letter, &DUE_PARTS)?)
-        }
+        [name] if SHARDING_KEYS.contains(&name) => RedisKeyKind::Global("zset"),
+        [QUARANTINE] => RedisKeyKind::Global("hash"),
+        [QUARANTINE, ..] => RedisKeyKind::Quarantined,
+        ["once", _] => RedisKeyKind::StoredReply,
+        ["state", bucket] => RedisKeyKind::State(Name::new(bucket).ok()?),
+        ["due", queue, kind, letter] => RedisKeyKind::DueIndex(
+            valid_lane(queue, kind)?,
+            position_of(letter, &DUE_INDEX_LETTERS)?,
+        ),
         ["done", queue, letter] => finished_index(queue, queue, letter)?,
         ["done", queue, kind, letter] if kind != queue => finished_index(queue, kind, letter)?,
         _ => return None,
@@ -131,50 +138,62 @@ mod tests {
     use crate::format::keys::ServerMode;
 
     #[test]
-    fn a_name_reads_back_as_what_it_is() {
+    fn each_built_key_is_classified_as_its_kind() {
         let name = |text: &str| Name::new(text).expect("a name");
         let lane = Lane {
             queue: name("q.1"),
             kind: name("k-2"),
         };
-        let keys = Keys::new(&name("a"), ServerMode::Standalone, None);
+        let keys = RedisKeyNames::new(&name("a"), ServerMode::Standalone, None);
 
         for (key, kind) in keys.globals().iter().zip(GLOBALS.into_iter().chain(GATES)) {
-            assert_eq!(keys.read(key.as_bytes()), KeyName::Global(kind.1));
+            assert_eq!(keys.classify(key.as_bytes()), RedisKeyKind::Global(kind.1));
         }
-        for (i, key) in keys.due(&lane).iter().enumerate() {
-            assert_eq!(keys.read(key.as_bytes()), KeyName::Due(lane.clone(), i + 1));
-        }
-        for (i, key) in keys.done(&lane).iter().enumerate() {
+        for (i, key) in keys.due_indexes(&lane).iter().enumerate() {
             assert_eq!(
-                keys.read(key.as_bytes()),
-                KeyName::Done(lane.clone(), i + 5)
+                keys.classify(key.as_bytes()),
+                RedisKeyKind::DueIndex(lane.clone(), i + 1)
+            );
+        }
+        for (i, key) in keys.finished_indexes(&lane).iter().enumerate() {
+            assert_eq!(
+                keys.classify(key.as_bytes()),
+                RedisKeyKind::FinishedIndex(lane.clone(), i + 5)
             );
         }
 
-        assert_eq!(keys.read(keys.once("t0").as_bytes()), KeyName::Once);
         assert_eq!(
-            keys.read(keys.state(&lane.queue).as_bytes()),
-            KeyName::State(lane.queue.clone())
+            keys.classify(keys.reply_key("t0").as_bytes()),
+            RedisKeyKind::StoredReply
         );
         assert_eq!(
-            keys.read(keys.quarantine().as_bytes()),
-            KeyName::Global("hash")
-        );
-        assert_eq!(keys.read(keys.tokens().as_bytes()), KeyName::Global("hash"));
-        assert_eq!(
-            keys.schedules().map(|key| keys.read(key.as_bytes())),
-            ["hash", "zset"].map(KeyName::Global)
+            keys.classify(keys.state(&lane.queue).as_bytes()),
+            RedisKeyKind::State(lane.queue.clone())
         );
         assert_eq!(
-            keys.journals().map(|key| keys.read(key.as_bytes())),
-            ["hash", "zset"].map(KeyName::Global)
+            keys.classify(keys.quarantine().as_bytes()),
+            RedisKeyKind::Global("hash")
         );
         assert_eq!(
-            keys.read(keys.minute(29_000_000).as_bytes()),
-            KeyName::Minute
+            keys.classify(keys.tokens().as_bytes()),
+            RedisKeyKind::Global("hash")
         );
-        assert_eq!(keys.read(&keys.aside(b"a:{0}:odd", 2)), KeyName::Aside);
+        assert_eq!(
+            keys.schedules().map(|key| keys.classify(key.as_bytes())),
+            ["hash", "zset"].map(RedisKeyKind::Global)
+        );
+        assert_eq!(
+            keys.journals().map(|key| keys.classify(key.as_bytes())),
+            ["hash", "zset"].map(RedisKeyKind::Global)
+        );
+        assert_eq!(
+            keys.classify(keys.minute(29_000_000).as_bytes()),
+            RedisKeyKind::Minute
+        );
+        assert_eq!(
+            keys.classify(&keys.quarantined_name(b"a:{0}:odd", 2)),
+            RedisKeyKind::Quarantined
+        );
 
         for odd in [
             "a:{0}:",
@@ -188,7 +207,11 @@ mod tests {
             "a:minutes:{0}:",
             "a:minutes:{0}:now",
         ] {
-            assert_eq!(keys.read(odd.as_bytes()), KeyName::Unknown, "{odd}");
+            assert_eq!(
+                keys.classify(odd.as_bytes()),
+                RedisKeyKind::Unknown,
+                "{odd}"
+            );
         }
     }
 }

@@ -6,31 +6,31 @@ use std::collections::BTreeMap;
 use hourhand_core::names::Name;
 use hourhand_store::StoreError;
 
-use super::Doctor;
-use crate::connection::Repeat;
+use super::DoctorRun;
+use crate::connection::ResendPolicy;
 use crate::format::scan::{SCAN_START, scan_command};
-use crate::records::schedules::read;
+use crate::records::schedules::parse_schedule;
 
 /// Schedules in one step.
-const STEP: usize = 1_000;
+const SCHEDULES_PER_STEP: usize = 1_000;
 
-impl Doctor<'_> {
-    pub(super) async fn look_at_schedules(&mut self) -> Result<(), StoreError> {
-        match self.compare_schedules().await {
+impl DoctorRun<'_> {
+    pub(super) async fn check_schedules(&mut self) -> Result<(), StoreError> {
+        match self.report_schedule_faults().await {
             // This user may lack the permission for schedules, which other jobs don't need.
             Err(StoreError::Refused(_)) => Ok(()),
             result => result,
         }
     }
 
-    async fn compare_schedules(&mut self) -> Result<(), StoreError> {
+    async fn report_schedule_faults(&mut self) -> Result<(), StoreError> {
         // Schedules may change during the scan, so report only the faults that a second scan finds
         // too.
-        let first_scan = self.wrong_times().await?;
+        let first_scan = self.find_schedule_faults().await?;
         if first_scan.is_empty() {
             return Ok(());
         }
-        let second_scan = self.wrong_times().await?;
+        let second_scan = self.find_schedule_faults().await?;
 
         let [hash_key, index_key] = self.store.keys.schedules();
         for (name, fault) in first_scan {
@@ -39,16 +39,18 @@ impl Doctor<'_> {
             }
 
             match fault {
-                Wrong::Unreadable => {
+                ScheduleFault::Unreadable => {
                     let message = "it cannot be read, and never fires";
-                    self.add("bad-schedule", format!("{hash_key} {name}"), message, None)?;
+                    self.report("bad-schedule", format!("{hash_key} {name}"), message, None)?;
                 }
-                Wrong::Time(wake_ms) => self.report_index_time(&index_key, &name, wake_ms).await?,
+                ScheduleFault::WrongIndexTime(wake_ms) => {
+                    self.report_index_time(&index_key, &name, wake_ms).await?
+                }
             }
         }
 
         if self.repair {
-            self.store.change_schedules_meta().await?;
+            self.store.recompute_next_schedule_wake().await?;
         }
         Ok(())
     }
@@ -67,41 +69,47 @@ impl Doctor<'_> {
                 Some(ms) => redis::cmd("ZADD").arg(index_key).arg(ms).arg(name).clone(),
                 None => redis::cmd("ZREM").arg(index_key).arg(name).clone(),
             };
-            self.store.connection.command(&cmd, Repeat::Once).await?;
+            self.store
+                .connection
+                .run_command(&cmd, ResendPolicy::Once)
+                .await?;
             repaired = Some("corrected its time in the index".to_owned());
         }
 
         let place = format!("{index_key} {name}");
         let message = "its time in the index is not its own: it may never fire";
-        self.add("bad-schedule", place, message, repaired)
+        self.report("bad-schedule", place, message, repaired)
     }
 
     /// The faults of schedules and of their index entries, by schedule name.
-    async fn wrong_times(&self) -> Result<BTreeMap<String, Wrong>, StoreError> {
+    async fn find_schedule_faults(&self) -> Result<BTreeMap<String, ScheduleFault>, StoreError> {
         let [hash_key, index_key] = self.store.keys.schedules();
         let mut cmd = redis::cmd("ZRANGE");
         cmd.arg(&index_key).arg(0).arg(-1).arg("WITHSCORES");
         let mut items = self.store.query_items(&cmd).await?;
         let mut index_times = BTreeMap::new();
         while !items.is_empty() {
-            let name = items.text()?;
+            let name = items.next_text()?;
             index_times.insert(name, items.next_score()?);
         }
 
         let mut faults = BTreeMap::new();
         let mut cursor = Some(SCAN_START.to_owned());
         while let Some(from) = cursor {
-            let cmd = scan_command("HSCAN", &hash_key, &from, STEP);
+            let cmd = scan_command("HSCAN", &hash_key, &from, SCHEDULES_PER_STEP);
             let (next, mut items) = self.store.scan_step(&cmd).await?;
             while !items.is_empty() {
-                let name = items.text()?;
-                let text = items.text()?;
+                let name = items.next_text()?;
+                let text = items.next_text()?;
                 let index_ms = index_times.remove(&name).flatten();
 
-                let fault = match Name::new(&name).ok().and_then(|name| read(name, &text)) {
-                    None => Wrong::Unreadable,
+                let fault = match Name::new(&name)
+                    .ok()
+                    .and_then(|name| parse_schedule(name, &text))
+                {
+                    None => ScheduleFault::Unreadable,
                     Some(schedule) if schedule.wake_ms == index_ms => continue,
-                    Some(schedule) => Wrong::Time(schedule.wake_ms),
+                    Some(schedule) => ScheduleFault::WrongIndexTime(schedule.wake_ms),
                 };
                 faults.insert(name, fault);
             }
@@ -110,7 +118,7 @@ impl Doctor<'_> {
 
         // The remaining index entries have no schedule.
         for name in index_times.into_keys() {
-            faults.insert(name, Wrong::Time(None));
+            faults.insert(name, ScheduleFault::WrongIndexTime(None));
         }
         Ok(faults)
     }
@@ -118,9 +126,9 @@ impl Doctor<'_> {
 
 /// A fault of a schedule.
 #[derive(Debug, PartialEq, Eq)]
-enum Wrong {
+enum ScheduleFault {
     Unreadable,
     /// The index has a wrong time. This is the right one; `None` if the schedule must not be in the
     /// index.
-    Time(Option<u64>),
+    WrongIndexTime(Option<u64>),
 }

@@ -2,47 +2,47 @@
 
 use std::collections::BTreeMap;
 
-use hourhand_store::maintain::examination::Facts;
+use hourhand_store::maintain::examination::DiagnosticValues;
 
 /// The reply to a command that the user may lack permission for, or that the server may not
 /// support.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) enum Looked<T> {
+pub(super) enum RestrictedCommandReply<T> {
     /// The answer.
-    There(T),
+    Available(T),
     /// The user lacks permission.
     Denied,
     /// The server does not support the command.
-    Unknown,
+    Unsupported,
 }
 
-impl<T> Looked<T> {
-    fn map<U>(self, convert: impl FnOnce(T) -> U) -> Looked<U> {
+impl<T> RestrictedCommandReply<T> {
+    fn map<U>(self, convert: impl FnOnce(T) -> U) -> RestrictedCommandReply<U> {
         match self {
-            Self::There(reply) => Looked::There(convert(reply)),
-            Self::Denied => Looked::Denied,
-            Self::Unknown => Looked::Unknown,
+            Self::Available(reply) => RestrictedCommandReply::Available(convert(reply)),
+            Self::Denied => RestrictedCommandReply::Denied,
+            Self::Unsupported => RestrictedCommandReply::Unsupported,
         }
     }
 
-    fn as_ref(&self) -> Option<&T> {
+    fn available(&self) -> Option<&T> {
         match self {
-            Self::There(reply) => Some(reply),
-            Self::Denied | Self::Unknown => None,
+            Self::Available(reply) => Some(reply),
+            Self::Denied | Self::Unsupported => None,
         }
     }
 }
 
 /// A server's INFO fields and CONFIG settings.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Server {
-    info: Looked<BTreeMap<String, String>>,
-    settings: Looked<BTreeMap<String, String>>,
+pub(super) struct RedisServerInfo {
+    info: RestrictedCommandReply<BTreeMap<String, String>>,
+    settings: RestrictedCommandReply<BTreeMap<String, String>>,
 }
 
 /// How data survives a restart.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Persistence {
+pub(super) enum PersistenceMode {
     /// Not at all.
     None,
     /// Snapshots from time to time.
@@ -50,12 +50,15 @@ pub(super) enum Persistence {
     /// A log of every change.
     AppendOnly,
     /// No append-only file, and the server doesn't report whether it takes snapshots.
-    NoLog,
+    NoAppendOnlyFile,
 }
 
-impl Server {
+impl RedisServerInfo {
     /// `info` is the reply of INFO, `settings` that of CONFIG GET.
-    pub(super) fn read(info: Looked<String>, settings: Looked<Vec<(String, String)>>) -> Self {
+    pub(super) fn from_replies(
+        info: RestrictedCommandReply<String>,
+        settings: RestrictedCommandReply<Vec<(String, String)>>,
+    ) -> Self {
         let info = info.map(|text| {
             text.lines()
                 .filter_map(|line| line.trim().split_once(':'))
@@ -69,10 +72,12 @@ impl Server {
 
     /// The ACL rules that this user lacks for INFO and CONFIG GET, quoted for a shell. CONFIG GET
     /// alone doesn't count: some services deny it to every user, and most checks need only INFO.
-    pub(super) fn denied(&self) -> Option<&'static str> {
+    pub(super) fn missing_acl_rules(&self) -> Option<&'static str> {
         match (&self.info, &self.settings) {
-            (Looked::Denied, Looked::Denied) => Some("+info '+config|get'"),
-            (Looked::Denied, _) => Some("+info"),
+            (RestrictedCommandReply::Denied, RestrictedCommandReply::Denied) => {
+                Some("+info '+config|get'")
+            }
+            (RestrictedCommandReply::Denied, _) => Some("+info"),
             _ => None,
         }
     }
@@ -85,13 +90,13 @@ impl Server {
 
     /// Whether the server hides its settings from every user, as managed services do. With a denied
     /// CONFIG that is not known.
-    pub(super) fn is_service(&self) -> bool {
-        self.hides_settings() && self.settings != Looked::Denied
+    pub(super) fn is_managed_service(&self) -> bool {
+        self.hides_settings() && self.settings != RestrictedCommandReply::Denied
     }
 
     /// The advice on how to give the user these ACL rules.
-    pub(super) fn grant(&self, rules: &str) -> String {
-        if self.is_service() {
+    pub(super) fn advice_to_grant(&self, rules: &str) -> String {
+        if self.is_managed_service() {
             format!("add {rules} to the user's access rules in the settings of the service")
         } else {
             format!("redis-cli ACL SETUSER <user> {rules} # then CONFIG REWRITE or ACL SAVE")
@@ -99,8 +104,8 @@ impl Server {
     }
 
     /// The advice on how to change a setting.
-    pub(super) fn set(&self, name: &str, value: &str) -> String {
-        if self.is_service() {
+    pub(super) fn advice_to_set(&self, name: &str, value: &str) -> String {
+        if self.is_managed_service() {
             format!("set {name} to {value} in the settings of the service")
         } else if self.hides_settings() {
             format!("set {name} to {value} in redis.conf, or in the settings of the service")
@@ -110,38 +115,38 @@ impl Server {
     }
 
     /// The advice on how to raise a limit, which a service derives from the size that is rented.
-    pub(super) fn raise(&self, name: &str) -> String {
+    pub(super) fn advice_to_raise(&self, name: &str) -> String {
         if self.hides_settings() {
             format!("raise {name}, which at a service takes a larger size or plan")
         } else {
-            self.set(name, "<more>")
+            self.advice_to_set(name, "<more>")
         }
     }
 
     /// Whether a service keeps the data in other ways than in an append-only file: on replicas, or
     /// in the transaction log of MemoryDB.
-    pub(super) fn is_kept_by_service(&self) -> bool {
+    pub(super) fn is_persisted_by_service(&self) -> bool {
         let has_replicas = self
-            .number("connected_slaves")
+            .info_number("connected_slaves")
             .is_some_and(|replicas| replicas > 0);
         let is_memory_db = self.info("os").is_some_and(|os| os.contains("MemoryDB"));
 
-        self.is_service() && (has_replicas || is_memory_db)
+        self.is_managed_service() && (has_replicas || is_memory_db)
     }
 
     /// A field of INFO.
     pub(super) fn info(&self, name: &str) -> Option<&str> {
-        self.info.as_ref()?.get(name).map(String::as_str)
+        self.info.available()?.get(name).map(String::as_str)
     }
 
     /// A field of INFO that is a number.
-    pub(super) fn number(&self, name: &str) -> Option<u64> {
+    pub(super) fn info_number(&self, name: &str) -> Option<u64> {
         self.info(name)?.parse().ok()
     }
 
     /// A setting.
     pub(super) fn setting(&self, name: &str) -> Option<&str> {
-        self.settings.as_ref()?.get(name).map(String::as_str)
+        self.settings.available()?.get(name).map(String::as_str)
     }
 
     /// A setting that is a number.
@@ -149,25 +154,25 @@ impl Server {
         self.setting(name)?.parse().ok()
     }
 
-    pub(super) fn persistence(&self) -> Option<Persistence> {
+    pub(super) fn persistence(&self) -> Option<PersistenceMode> {
         Some(match (self.info("aof_enabled")?, self.setting("save")) {
-            ("1", _) => Persistence::AppendOnly,
-            (_, None) => Persistence::NoLog,
-            (_, Some("")) => Persistence::None,
-            (_, Some(_)) => Persistence::Snapshots,
+            ("1", _) => PersistenceMode::AppendOnly,
+            (_, None) => PersistenceMode::NoAppendOnlyFile,
+            (_, Some("")) => PersistenceMode::None,
+            (_, Some(_)) => PersistenceMode::Snapshots,
         })
     }
 
     /// Rewrites of the append-only file per hour, since the server's start.
-    pub(super) fn rewrites_an_hour(&self) -> Option<f64> {
-        let rewrites = self.number("aof_rewrites")?;
-        let uptime_s = self.number("uptime_in_seconds")?;
+    pub(super) fn rewrites_per_hour(&self) -> Option<f64> {
+        let rewrites = self.info_number("aof_rewrites")?;
+        let uptime_s = self.info_number("uptime_in_seconds")?;
 
         Some(rewrites as f64 * 3_600.0 / uptime_s.max(1) as f64)
     }
 
     pub(super) fn has_memory_limit(&self) -> bool {
-        self.number("maxmemory").is_some_and(|limit| limit > 0)
+        self.info_number("maxmemory").is_some_and(|limit| limit > 0)
     }
 
     pub(super) fn eviction_policy(&self) -> &str {
@@ -176,19 +181,22 @@ impl Server {
 
     /// The memory limit, and how much of it is free, in bytes. `None` if the server doesn't report
     /// them.
-    pub(super) fn headroom(&self) -> Option<(u64, u64)> {
-        let used = self.number("used_memory")?;
+    pub(super) fn total_and_free_memory(&self) -> Option<(u64, u64)> {
+        let used = self.info_number("used_memory")?;
 
-        match self.number("maxmemory")? {
+        match self.info_number("maxmemory")? {
             0 => {
                 let total = self
-                    .number("total_system_memory")
+                    .info_number("total_system_memory")
                     .filter(|total| *total > 0)?;
-                let resident = self.number("used_memory_rss").unwrap_or(used).max(used);
+                let resident = self
+                    .info_number("used_memory_rss")
+                    .unwrap_or(used)
+                    .max(used);
                 Some((total, total.saturating_sub(resident)))
             }
             limit => {
-                let exempt = self.number("mem_not_counted_for_evict").unwrap_or(0);
+                let exempt = self.info_number("mem_not_counted_for_evict").unwrap_or(0);
                 let counted = used.saturating_sub(exempt);
                 Some((limit, limit.saturating_sub(counted)))
             }
@@ -197,7 +205,7 @@ impl Server {
 
     /// How long the slowest replica has been silent, in seconds.
     pub(super) fn replica_lag_s(&self) -> Option<u64> {
-        let replicas = self.info.as_ref()?.iter().filter(|(name, _)| {
+        let replicas = self.info.available()?.iter().filter(|(name, _)| {
             name.strip_prefix("slave")
                 .is_some_and(|rest| rest.parse::<u32>().is_ok())
         });
@@ -212,17 +220,17 @@ impl Server {
     }
 
     /// Adds the useful values to the doctor's report.
-    pub(super) fn tell(&self, facts: &mut Facts) {
+    pub(super) fn add_facts(&self, facts: &mut DiagnosticValues) {
         let text = |name| self.info(name).map(str::to_owned);
         facts.add_known("version", text("redis_version"));
         facts.add_known("valkey_version", text("valkey_version"));
-        facts.add_known("up_s", self.number("uptime_in_seconds"));
+        facts.add_known("up_s", self.info_number("uptime_in_seconds"));
 
         let persistence = self.persistence().map(|mode| match mode {
-            Persistence::None => "none",
-            Persistence::Snapshots => "snapshots",
-            Persistence::AppendOnly => "append-only file",
-            Persistence::NoLog => "no append-only file",
+            PersistenceMode::None => "none",
+            PersistenceMode::Snapshots => "snapshots",
+            PersistenceMode::AppendOnly => "append-only file",
+            PersistenceMode::NoAppendOnlyFile => "no append-only file",
         });
         facts.add_known("persistence", persistence);
         facts.add_known("settings", self.hides_settings().then_some("hidden"));
@@ -230,8 +238,8 @@ impl Server {
         facts.add_known("snapshots", self.setting("save"));
 
         if self.info("aof_enabled") == Some("1") {
-            facts.add_known("aof_bytes", self.number("aof_current_size"));
-            facts.add_known("aof_base_bytes", self.number("aof_base_size"));
+            facts.add_known("aof_bytes", self.info_number("aof_current_size"));
+            facts.add_known("aof_base_bytes", self.info_number("aof_base_size"));
             facts.add_known(
                 "aof_rewrite_percentage",
                 self.setting_number("auto-aof-rewrite-percentage"),
@@ -240,29 +248,32 @@ impl Server {
                 "aof_rewrite_min_bytes",
                 self.setting_number("auto-aof-rewrite-min-size"),
             );
-            facts.add_known("aof_rewrites", self.number("aof_rewrites"));
-            facts.add_known("aof_rewrites_an_hour", self.rewrites_an_hour());
+            facts.add_known("aof_rewrites", self.info_number("aof_rewrites"));
+            facts.add_known("aof_rewrites_an_hour", self.rewrites_per_hour());
         }
 
-        facts.add_known("maxmemory_bytes", self.number("maxmemory"));
+        facts.add_known("maxmemory_bytes", self.info_number("maxmemory"));
         facts.add_known("maxmemory_policy", text("maxmemory_policy"));
-        facts.add_known("used_memory_bytes", self.number("used_memory"));
-        facts.add_known("free_memory_bytes", self.headroom().map(|(_, free)| free));
+        facts.add_known("used_memory_bytes", self.info_number("used_memory"));
+        facts.add_known(
+            "free_memory_bytes",
+            self.total_and_free_memory().map(|(_, free)| free),
+        );
 
         facts.add_known("role", text("role"));
-        facts.add_known("replicas", self.number("connected_slaves"));
+        facts.add_known("replicas", self.info_number("connected_slaves"));
         facts.add_known("replica_lag_s", self.replica_lag_s());
         facts.add_known(
             "min_replicas_to_write",
             self.setting_number("min-replicas-to-write"),
         );
 
-        facts.add_known("clients", self.number("connected_clients"));
+        facts.add_known("clients", self.info_number("connected_clients"));
         facts.add_known("clients_max", self.clients_max());
     }
 
     pub(super) fn clients_max(&self) -> Option<u64> {
-        self.number("maxclients")
+        self.info_number("maxclients")
             .or_else(|| self.setting_number("maxclients"))
     }
 }

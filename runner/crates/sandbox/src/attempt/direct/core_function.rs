@@ -5,7 +5,7 @@ use std::sync::Arc;
 use wasmtime::{AsContext, Caller, Engine, Error, FuncType, Result, Val, ValType};
 use wit_parser::abi::{WasmSignature, WasmType};
 
-use super::Heap;
+use super::GuestHeap;
 use super::types::{FromGuest, ToGuest};
 use super::values::GuestValueWriter;
 use crate::attempt::guest::GuestState;
@@ -13,16 +13,20 @@ use crate::module::world;
 
 /// How a core module calls one host function.
 #[derive(Clone, Copy)]
-pub(crate) struct CoreFunction {
+pub(crate) struct HostFunctionAbi {
     /// The arguments are too many for core arguments: the first one is their address.
     arguments_in_memory: bool,
     /// The type of the core result. Without one, the results are at the address in the last argument, if there are any.
     result: Option<WasmType>,
 }
 
-impl CoreFunction {
+impl HostFunctionAbi {
     /// The function with this name in the WIT file, and its core type.
-    pub(crate) fn of(engine: &Engine, interface: &str, name: &str) -> Result<(Self, FuncType)> {
+    pub(crate) fn look_up(
+        engine: &Engine,
+        interface: &str,
+        name: &str,
+    ) -> Result<(Self, FuncType)> {
         let WasmSignature {
             params,
             results,
@@ -38,27 +42,27 @@ impl CoreFunction {
         };
         let ty = FuncType::new(
             engine,
-            params.into_iter().map(core),
-            results.into_iter().map(core),
+            params.into_iter().map(to_val_type),
+            results.into_iter().map(to_val_type),
         );
         Ok((function, ty))
     }
 
-    pub(crate) fn arguments<A: FromGuest>(
+    pub(crate) fn read_arguments<A: FromGuest>(
         self,
         caller: &Caller<'_, GuestState>,
         core_arguments: &[Val],
     ) -> Result<A> {
-        let reader = heap(caller)?.reader(caller.as_context());
+        let reader = caller_heap(caller)?.reader(caller.as_context());
         if self.arguments_in_memory {
-            reader.read_at(address(core_arguments.first())?)
+            reader.read_at(as_address(core_arguments.first())?)
         } else {
             reader.read_from_arguments(core_arguments)
         }
     }
 
     /// Passes results of any size to the guest.
-    pub(crate) async fn reply<R: ToGuest + Sync>(
+    pub(crate) async fn write_results<R: ToGuest + Sync>(
         self,
         mut caller: Caller<'_, GuestState>,
         arguments: &[Val],
@@ -66,20 +70,20 @@ impl CoreFunction {
         results: &R,
     ) -> Result<()> {
         if R::LAYOUT.flat <= 1 {
-            return self.reply_flat(core_results, results);
+            return self.write_flat_result(core_results, results);
         }
 
-        let heap = Arc::clone(heap(&caller)?);
+        let heap = Arc::clone(caller_heap(&caller)?);
         // The allocator runs on a second stack. If it could call the host, each level would take another one.
         caller.data_mut().heap = None;
-        heap.put(&mut caller, address(arguments.last())?, results)
+        heap.write_value(&mut caller, as_address(arguments.last())?, results)
             .await?;
         caller.data_mut().heap = Some(heap);
         Ok(())
     }
 
     /// Passes results to the guest that need no memory: nothing, or one number.
-    pub(crate) fn reply_flat<R: ToGuest>(
+    pub(crate) fn write_flat_result<R: ToGuest>(
         self,
         core_results: &mut [Val],
         results: &R,
@@ -98,7 +102,7 @@ impl CoreFunction {
             .iter()
             .rev()
             .fold(0, |bits, byte| bits << 8 | u64::from(*byte));
-        *result = match core(ty) {
+        *result = match to_val_type(ty) {
             ValType::I64 => Val::I64(bits.cast_signed()),
             ValType::F64 => Val::F64(bits),
             _ => Val::I32(bits as i32),
@@ -107,7 +111,7 @@ impl CoreFunction {
     }
 }
 
-fn core(ty: WasmType) -> ValType {
+fn to_val_type(ty: WasmType) -> ValType {
     match ty {
         WasmType::I32 | WasmType::Pointer | WasmType::Length => ValType::I32,
         WasmType::I64 | WasmType::PointerOrI64 => ValType::I64,
@@ -116,7 +120,7 @@ fn core(ty: WasmType) -> ValType {
     }
 }
 
-fn address(argument: Option<&Val>) -> Result<u32> {
+fn as_address(argument: Option<&Val>) -> Result<u32> {
     argument
         .and_then(Val::i32)
         .map(i32::cast_unsigned)
@@ -124,7 +128,7 @@ fn address(argument: Option<&Val>) -> Result<u32> {
 }
 
 /// The heap of the caller, if it may call the host now.
-fn heap<'a>(caller: &'a Caller<'_, GuestState>) -> Result<&'a Arc<Heap>> {
+fn caller_heap<'a>(caller: &'a Caller<'_, GuestState>) -> Result<&'a Arc<GuestHeap>> {
     let heap = caller.data().heap.as_ref();
     heap.ok_or_else(|| {
         Error::msg("the module called the host from its allocator, or outside of its handler")

@@ -4,13 +4,13 @@ use wasmtime::Val;
 use wit_parser::{Resolve, SizeAlign, Type, TypeDefKind};
 
 use super::types::{FromGuest, ToGuest};
-use super::values::{GuestValueReader, GuestValueWriter, TooMuchAtOnce};
+use super::values::{CopyLimitError, GuestValueReader, GuestValueWriter};
 use crate::module::world;
 
 /// Panics unless the type of `wit/job.wit` with this name has these fields or cases, in this order.
 pub(crate) fn assert_order(name: &str, parts: &[&str]) {
     let normalise = |name: &str| name.replace(['-', '_'], "").to_lowercase();
-    let [job, _] = world::all();
+    let [job, _] = world::all_importable();
     let types = job
         .types
         .iter()
@@ -37,8 +37,12 @@ pub(crate) fn assert_order(name: &str, parts: &[&str]) {
     );
 }
 
-type Cell = Result<Option<f64>, Vec<Option<String>>>;
-type Table = (bool, Vec<(u8, Vec<Cell>, i64)>, Option<Vec<u8>>);
+type NestedVariantSample = Result<Option<f64>, Vec<Option<String>>>;
+type NestedListSample = (
+    bool,
+    Vec<(u8, Vec<NestedVariantSample>, i64)>,
+    Option<Vec<u8>>,
+);
 
 /// A memory with the value at address 0, and its lists behind it.
 fn memory_with(value: &impl ToGuest) -> Vec<u8> {
@@ -81,7 +85,7 @@ fn layouts_are_those_of_the_canonical_abi() {
         );
         assert_eq!((T::LAYOUT.size, T::LAYOUT.align), expected, "{wit}");
     }
-    check::<Cell>("result<option<f64>, list<option<string>>>");
+    check::<NestedVariantSample>("result<option<f64>, list<option<string>>>");
     check::<(u8, u64, bool)>("tuple<u8, u64, bool>");
     check::<Result<(u8, u8, u8), ()>>("result<tuple<u8, u8, u8>>");
     check::<Result<(u32, u32, u32), i64>>("result<tuple<u32, u32, u32>, s64>");
@@ -95,7 +99,7 @@ fn nested_lists_and_variants_are_read_as_they_were_written() {
         Ok(None),
         Err(Vec::new()),
     ];
-    let table: Table = (
+    let table: NestedListSample = (
         true,
         vec![(7, cells, -1), (8, Vec::new(), i64::MAX)],
         Some(vec![0, 255]),
@@ -104,19 +108,19 @@ fn nested_lists_and_variants_are_read_as_they_were_written() {
 
     assert_eq!(
         GuestValueReader::new(&memory, 1_000)
-            .read_at::<Table>(0)
+            .read_at::<NestedListSample>(0)
             .unwrap(),
         table
     );
     assert!(
         GuestValueReader::new(&memory, 100)
-            .read_at::<Table>(0)
+            .read_at::<NestedListSample>(0)
             .unwrap_err()
-            .is::<TooMuchAtOnce>()
+            .is::<CopyLimitError>()
     );
     assert!(
         GuestValueReader::new(&memory[..memory.len() - 1], 1_000)
-            .read_at::<Table>(0)
+            .read_at::<NestedListSample>(0)
             .is_err()
     );
 }

@@ -15,7 +15,7 @@ const POINTER_BYTES: usize = 4;
 /// A call or a result has more bytes than the host copies at once.
 #[derive(Debug, thiserror::Error)]
 #[error("too much data at once")]
-pub(crate) struct TooMuchAtOnce;
+pub(crate) struct CopyLimitError;
 
 /// The space that a value of a type takes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -52,7 +52,7 @@ impl AbiLayout {
         };
         while let [field, rest @ ..] = fields {
             record.size = record.size.next_multiple_of(field.align) + field.size;
-            record.align = larger(record.align, field.align);
+            record.align = const_max(record.align, field.align);
             record.flat += field.flat;
             fields = rest;
         }
@@ -67,9 +67,9 @@ impl AbiLayout {
     pub(crate) const fn variant(mut payloads: &[Self]) -> Self {
         let mut union = Self::record(&[]);
         while let [payload, rest @ ..] = payloads {
-            union.size = larger(union.size, payload.size);
-            union.align = larger(union.align, payload.align);
-            union.flat = larger(union.flat, payload.flat);
+            union.size = const_max(union.size, payload.size);
+            union.align = const_max(union.align, payload.align);
+            union.flat = const_max(union.flat, payload.flat);
             payloads = rest;
         }
         Self::record(&[Self::number(1), union])
@@ -86,12 +86,12 @@ impl AbiLayout {
     }
 }
 
-const fn larger(a: usize, b: usize) -> usize {
+const fn const_max(a: usize, b: usize) -> usize {
     if a > b { a } else { b }
 }
 
 /// The range of a value in `memory`. Fails if it is misaligned or out of bounds.
-fn place(memory: &[u8], address: u32, align: usize, bytes: usize) -> Result<Range<usize>> {
+fn checked_range(memory: &[u8], address: u32, align: usize, bytes: usize) -> Result<Range<usize>> {
     let address = address as usize;
     if !address.is_multiple_of(align) {
         return Err(Error::msg(format!(
@@ -119,7 +119,7 @@ pub(crate) struct GuestValueReader<'a> {
 }
 
 /// Reads one case of a variant.
-type ReadCase<T> = fn(&mut GuestValueReader<'_>) -> Result<T>;
+type VariantCaseReader<T> = fn(&mut GuestValueReader<'_>) -> Result<T>;
 
 impl<'a> GuestValueReader<'a> {
     pub(super) fn new(memory: &'a [u8], bytes_max: usize) -> Self {
@@ -141,7 +141,7 @@ impl<'a> GuestValueReader<'a> {
 
     /// Reads the value at an address.
     pub(super) fn read_at<T: FromGuest>(self, address: u32) -> Result<T> {
-        let next = place(self.memory, address, T::LAYOUT.align, T::LAYOUT.size)?.start;
+        let next = checked_range(self.memory, address, T::LAYOUT.align, T::LAYOUT.size)?.start;
         T::read(&mut Self { next, ..self })
     }
 
@@ -190,7 +190,7 @@ impl<'a> GuestValueReader<'a> {
     pub(crate) fn read_variant<T>(
         &mut self,
         layout: AbiLayout,
-        cases: &[ReadCase<T>],
+        cases: &[VariantCaseReader<T>],
     ) -> Result<T> {
         self.read_record(layout, |reader| {
             let case = reader.read_number(1)? as u32;
@@ -229,13 +229,13 @@ impl<'a> GuestValueReader<'a> {
         let address = u32::read(self)?;
         let length = u32::read(self)? as usize;
         let guest_bytes = length.saturating_mul(T::LAYOUT.size);
-        let range = place(self.memory, address, T::LAYOUT.align, guest_bytes)?;
+        let range = checked_range(self.memory, address, T::LAYOUT.align, guest_bytes)?;
 
         let host_bytes = length.saturating_mul(size_of::<T>());
         self.bytes_left = self
             .bytes_left
             .checked_sub(host_bytes)
-            .ok_or(TooMuchAtOnce)?;
+            .ok_or(CopyLimitError)?;
         Ok((range, length))
     }
 
@@ -249,7 +249,7 @@ impl<'a> GuestValueReader<'a> {
 }
 
 /// Bytes that need one allocation in the guest: a value, or the elements of a list in it.
-pub(super) struct Block<'a> {
+pub(super) struct GuestMemoryBlock<'a> {
     pub(super) bytes: Cow<'a, [u8]>,
     pub(super) align: usize,
     /// The number of the earlier block that points to this one. The value itself is block 0.
@@ -258,9 +258,9 @@ pub(super) struct Block<'a> {
     pub(super) pointer_offset: usize,
 }
 
-impl Block<'_> {
+impl GuestMemoryBlock<'_> {
     pub(super) fn write(&self, memory: &mut [u8], address: u32) -> Result<()> {
-        let range = place(memory, address, self.align, self.bytes.len())?;
+        let range = checked_range(memory, address, self.align, self.bytes.len())?;
         memory[range].copy_from_slice(&self.bytes);
         Ok(())
     }
@@ -273,19 +273,21 @@ pub(crate) struct GuestValueWriter<'a> {
     bytes: Vec<u8>,
     current: usize,
     /// The blocks from 1 on.
-    lists: Vec<Block<'a>>,
+    lists: Vec<GuestMemoryBlock<'a>>,
 }
 
 impl<'a> GuestValueWriter<'a> {
     /// The block of the value itself, and those of its lists.
-    pub(super) fn lay_out<T: ToGuest>(value: &'a T) -> (Block<'a>, Vec<Block<'a>>) {
+    pub(super) fn lay_out<T: ToGuest>(
+        value: &'a T,
+    ) -> (GuestMemoryBlock<'a>, Vec<GuestMemoryBlock<'a>>) {
         let mut writer = Self {
             bytes: Vec::with_capacity(T::LAYOUT.size),
             ..Self::default()
         };
 
         value.write(&mut writer);
-        let root = Block {
+        let root = GuestMemoryBlock {
             bytes: writer.bytes.into(),
             align: T::LAYOUT.align,
             parent_block: 0,
@@ -345,7 +347,7 @@ impl<'a> GuestValueWriter<'a> {
         self.write_number(POINTER_BYTES, 0);
         self.write_number(POINTER_BYTES, length as u64);
 
-        self.lists.push(Block {
+        self.lists.push(GuestMemoryBlock {
             bytes,
             align,
             parent_block: self.current,

@@ -21,23 +21,23 @@ use wasmtime_wasi::filesystem::Descriptor;
 use wasmtime_wasi::p1::{WasiP1Ctx, wasi_snapshot_preview1 as wasi};
 use wiggle::GuestMemory;
 
-use super::{AlignedScratchMemory, SUCCESS, guest_slice, memory_of, read_u32, write_u32};
+use super::{AlignedScratchMemory, SUCCESS, exported_memory, guest_slice, read_u32, write_u32};
 use crate::attempt::guest::GuestState;
 
 // Error codes of preview 1.
-const BAD_DESCRIPTOR: i32 = 8;
-const IO: i32 = 29;
+const ERRNO_BADF: i32 = 8;
+const ERRNO_IO: i32 = 29;
 
 /// The entries of a directory, in the format of preview 1.
 #[derive(Debug, Default)]
-pub(crate) struct Listing {
+pub(crate) struct DirectoryListing {
     bytes: Vec<u8>,
     /// Where each entry begins.
     starts: Vec<usize>,
 }
 
-impl Listing {
-    fn of(dir: &File) -> io::Result<Self> {
+impl DirectoryListing {
+    fn read_from(dir: &File) -> io::Result<Self> {
         let stat = dir.metadata()?;
         let mut listing = Self::default();
         listing.push(stat.dev(), stat.ino(), Some(stat.file_type()), b".");
@@ -68,12 +68,12 @@ impl Listing {
         self.bytes.extend(next_cookie.to_le_bytes());
         self.bytes.extend(guest_inode.to_le_bytes());
         self.bytes.extend((name.len() as u32).to_le_bytes());
-        self.bytes.extend([kind.map_or(0, code_of), 0, 0, 0]);
+        self.bytes.extend([kind.map_or(0, file_type_code), 0, 0, 0]);
         self.bytes.extend(name);
     }
 
     /// The entries after the first `count`.
-    fn after(&self, count: u64) -> &[u8] {
+    fn entries_after(&self, count: u64) -> &[u8] {
         let start = usize::try_from(count)
             .ok()
             .and_then(|count| self.starts.get(count));
@@ -81,12 +81,12 @@ impl Listing {
     }
 
     /// The memory of the host that it uses, in bytes.
-    pub(crate) fn bytes(&self) -> usize {
+    pub(crate) fn host_bytes(&self) -> usize {
         self.bytes.capacity() + self.starts.capacity() * size_of::<usize>()
     }
 }
 
-fn code_of(kind: FileType) -> u8 {
+fn file_type_code(kind: FileType) -> u8 {
     match kind {
         kind if kind.is_block_device() => 1,
         kind if kind.is_char_device() => 2,
@@ -99,7 +99,7 @@ fn code_of(kind: FileType) -> u8 {
 
 /// Fills the guest's buffer with the entries after the first `cookie`, and writes the number of
 /// bytes to `used_address`. Returns an error code.
-pub(super) async fn read(
+pub(super) async fn fd_readdir(
     mut caller: Caller<'_, GuestState>,
     fd: i32,
     buffer_address: u32,
@@ -107,29 +107,32 @@ pub(super) async fn read(
     cookie: u64,
     used_address: u32,
 ) -> wasmtime::Result<i32> {
-    let memory = memory_of(&mut caller)?;
+    let memory = exported_memory(&mut caller)?;
     let (bytes, state) = memory.data_and_store_mut(&mut caller);
 
     if cookie == 0 || !state.listings.contains_key(&fd) {
-        let Some(open_files) = &state.opened else {
-            return Ok(BAD_DESCRIPTOR);
+        let Some(open_files) = &state.open_files else {
+            return Ok(ERRNO_BADF);
         };
         let threads = Arc::clone(open_files.threads());
-        let dir = match dir_of(&mut state.wasi, fd).await? {
+        let dir = match find_directory(&mut state.wasi, fd).await? {
             DirectoryLookup::Found(dir) => dir,
             DirectoryLookup::Failed { errno } => return Ok(errno),
         };
-        let Some(Ok(listing)) = threads.call(move || Listing::of(&dir)).await else {
-            return Ok(IO);
+        let Some(Ok(listing)) = threads
+            .run_blocking(move || DirectoryListing::read_from(&dir))
+            .await
+        else {
+            return Ok(ERRNO_IO);
         };
         state.listings.insert(fd, listing);
-        state.usage.count_soon();
+        state.usage.request_recount();
     }
 
     let rest = state
         .listings
         .get(&fd)
-        .map(|listing| listing.after(cookie))
+        .map(|listing| listing.entries_after(cookie))
         .unwrap_or_default();
     let used = rest.len().min(length as usize);
     guest_slice(bytes, buffer_address as usize, used)?.copy_from_slice(&rest[..used]);
@@ -149,17 +152,19 @@ enum DirectoryLookup {
 
 /// The directory behind a descriptor, or an error code. wasmtime-wasi doesn't expose it, so this opens `.` in the
 /// directory and finds the new handle in the resource table.
-async fn dir_of(context: &mut WasiP1Ctx, fd: i32) -> wasmtime::Result<DirectoryLookup> {
+async fn find_directory(context: &mut WasiP1Ctx, fd: i32) -> wasmtime::Result<DirectoryLookup> {
     const MUST_BE_A_DIRECTORY: i32 = 2;
     const RIGHTS_READ_AND_READDIR: i64 = 1 << 1 | 1 << 14;
     const PATH_ADDRESS: i32 = 0;
     const PATH_LENGTH: i32 = 1;
     const NEW_FD_ADDRESS: u32 = 4;
 
-    let open_before: Vec<usize> = dirs(context).map(|dir| Arc::as_ptr(&dir).addr()).collect();
+    let open_before: Vec<usize> = open_directories(context)
+        .map(|dir| Arc::as_ptr(&dir).addr())
+        .collect();
 
     let AlignedScratchMemory(scratch) = &mut AlignedScratchMemory(*b".\0\0\0\0\0\0\0");
-    super::allow_copies(context);
+    super::refill_hostcall_fuel(context);
     let errno = wasi::path_open(
         context,
         &mut GuestMemory::Unshared(scratch),
@@ -178,19 +183,18 @@ async fn dir_of(context: &mut WasiP1Ctx, fd: i32) -> wasmtime::Result<DirectoryL
         return Ok(DirectoryLookup::Failed { errno });
     }
 
-    let new_dir = dirs(context).find(|dir| !open_before.contains(&Arc::as_ptr(dir).addr()));
+    let new_dir =
+        open_directories(context).find(|dir| !open_before.contains(&Arc::as_ptr(dir).addr()));
     let new_fd = read_u32(scratch, NEW_FD_ADDRESS)?.cast_signed();
     wasi::fd_close(context, &mut GuestMemory::Unshared(scratch), new_fd).await?;
 
     Ok(match new_dir {
         Some(dir) => DirectoryLookup::Found(dir),
-        None => DirectoryLookup::Failed {
-            errno: BAD_DESCRIPTOR,
-        },
+        None => DirectoryLookup::Failed { errno: ERRNO_BADF },
     })
 }
 
-fn dirs(context: &mut WasiP1Ctx) -> impl Iterator<Item = Arc<File>> {
+fn open_directories(context: &mut WasiP1Ctx) -> impl Iterator<Item = Arc<File>> {
     context.ctx().table.iter_mut().filter_map(|object| {
         match object.downcast_ref::<Descriptor>()? {
             Descriptor::Dir(dir) => Some(Arc::clone(&dir.dir)),
@@ -218,15 +222,16 @@ mod tests {
             .unwrap();
         let mut context = builder.build_p1();
 
-        let DirectoryLookup::Found(dir) = dir_of(&mut context, PREOPENED_FD).await.unwrap() else {
+        let DirectoryLookup::Found(dir) = find_directory(&mut context, PREOPENED_FD).await.unwrap()
+        else {
             panic!("the directory is not in the resource table");
         };
-        let listing = Listing::of(&dir).unwrap();
+        let listing = DirectoryListing::read_from(&dir).unwrap();
 
         let AlignedScratchMemory(stat) = &mut AlignedScratchMemory([0; 64]);
         let mut memory = GuestMemory::Unshared(stat);
         let errno = wasi::fd_filestat_get(&mut context, &mut memory, PREOPENED_FD, 0).await;
         assert_eq!(errno.unwrap(), SUCCESS);
-        assert_eq!(listing.after(0)[INODE], stat[INODE]);
+        assert_eq!(listing.entries_after(0)[INODE], stat[INODE]);
     }
 }

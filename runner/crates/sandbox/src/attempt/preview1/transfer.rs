@@ -10,7 +10,7 @@ use wasmtime::{Caller, Trap};
 use wasmtime_wasi::p1::wasi_snapshot_preview1 as wasi;
 use wiggle::GuestMemory;
 
-use super::{COPY_BYTES_MAX, SUCCESS, memory_of, read_u32, write_u32};
+use super::{COPY_BYTES_MAX, SUCCESS, exported_memory, read_u32, write_u32};
 use crate::attempt::guest::GuestState;
 
 /// The most that one call of wasmtime-wasi copies, in bytes.
@@ -21,7 +21,7 @@ const IOVEC_LENGTH_OFFSET: u32 = 4;
 
 /// `fd_read`, `fd_pread`, `fd_write` or `fd_pwrite`, with the file offset if it takes one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Transfer {
+pub(super) enum FileIoOperation {
     Read,
     ReadAt(u64),
     Write,
@@ -31,7 +31,7 @@ pub(super) enum Transfer {
 /// The arguments of a transfer, except the file offset: the descriptor, the iovec list and its length, and the address
 /// that receives the byte count.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Buffers {
+pub(super) struct FileIoArguments {
     pub(super) fd: i32,
     pub(super) iovecs: i32,
     pub(super) count: i32,
@@ -54,21 +54,21 @@ impl GuestIovec {
     }
 }
 
-impl Transfer {
+impl FileIoOperation {
     /// Reads or writes in pieces of at most [`PIECE_BYTES`]. Returns an error code.
     pub(super) async fn run(
         self,
         mut caller: Caller<'_, GuestState>,
-        args: Buffers,
+        args: FileIoArguments,
     ) -> wasmtime::Result<i32> {
-        let memory = memory_of(&mut caller)?;
+        let memory = exported_memory(&mut caller)?;
         let (bytes, state) = memory.data_and_store_mut(&mut caller);
         let iovec = match first_buffer(bytes, args)? {
             Some(iovec) if iovec.length > PIECE_BYTES => iovec,
-            _ => return self.call(bytes, state, args).await,
+            _ => return self.call_wasmtime_wasi(bytes, state, args).await,
         };
 
-        let piece_args = Buffers {
+        let piece_args = FileIoArguments {
             iovecs: iovec.address as i32,
             count: 1,
             ..args
@@ -78,7 +78,10 @@ impl Transfer {
         while errno == SUCCESS && done < iovec.length {
             let piece = PIECE_BYTES.min(iovec.length - done);
             iovec.point_at(bytes, done, piece)?;
-            errno = self.further(done).call(bytes, state, piece_args).await?;
+            errno = self
+                .advanced_by(done)
+                .call_wasmtime_wasi(bytes, state, piece_args)
+                .await?;
             let moved = if errno == SUCCESS {
                 read_u32(bytes, args.result_address as u32)?
             } else {
@@ -104,7 +107,7 @@ impl Transfer {
     }
 
     /// The same transfer with its file offset advanced by `done` bytes.
-    fn further(self, done: u32) -> Self {
+    fn advanced_by(self, done: u32) -> Self {
         match self {
             Self::ReadAt(offset) => Self::ReadAt(offset.saturating_add(done.into())),
             Self::WriteAt(offset) => Self::WriteAt(offset.saturating_add(done.into())),
@@ -112,13 +115,13 @@ impl Transfer {
         }
     }
 
-    async fn call(
+    async fn call_wasmtime_wasi(
         self,
         bytes: &mut [u8],
         state: &mut GuestState,
-        args: Buffers,
+        args: FileIoArguments,
     ) -> wasmtime::Result<i32> {
-        let Buffers {
+        let FileIoArguments {
             fd,
             iovecs,
             count,
@@ -127,7 +130,7 @@ impl Transfer {
         let memory = &mut GuestMemory::Unshared(bytes);
         let ctx = &mut state.wasi;
 
-        super::allow_copies(ctx);
+        super::refill_hostcall_fuel(ctx);
         match self {
             Self::Read => wasi::fd_read(ctx, memory, fd, iovecs, count, result_address).await,
             Self::ReadAt(offset) => {
@@ -144,7 +147,7 @@ impl Transfer {
 }
 
 /// The first non-empty buffer, the only one that wasmtime-wasi uses.
-fn first_buffer(memory: &[u8], args: Buffers) -> wasmtime::Result<Option<GuestIovec>> {
+fn first_buffer(memory: &[u8], args: FileIoArguments) -> wasmtime::Result<Option<GuestIovec>> {
     let add =
         |address: u32, offset: u32| address.checked_add(offset).ok_or(Trap::MemoryOutOfBounds);
     // wasmtime-wasi refuses a longer list, and the search must not hold the thread.
@@ -169,7 +172,7 @@ fn first_buffer(memory: &[u8], args: Buffers) -> wasmtime::Result<Option<GuestIo
 mod tests {
     use wasmtime_wasi::WasiCtxBuilder;
 
-    use super::super::{AlignedScratchMemory, allow_copies};
+    use super::super::{AlignedScratchMemory, refill_hostcall_fuel};
     use super::*;
 
     #[tokio::test]
@@ -183,7 +186,7 @@ mod tests {
         }
 
         let mut ctx = WasiCtxBuilder::new().build_p1();
-        allow_copies(&mut ctx);
+        refill_hostcall_fuel(&mut ctx);
         let mut memory = GuestMemory::Unshared(bytes);
         let errno = wasi::fd_write(&mut ctx, &mut memory, STDOUT, 0, 3, RESULT_ADDRESS).await;
 

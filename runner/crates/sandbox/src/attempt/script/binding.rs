@@ -3,50 +3,52 @@
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 
-use hourhand_core::job::facts::{Facts, META_SCHEDULED_FOR};
+use hourhand_core::job::facts::{META_SCHEDULED_FOR, ReservedMetadata};
 use hourhand_core::outcome::capped;
-use hourhand_sql::{Dialect, Statement, Value};
+use hourhand_sql::{SqlDialect, SqlValue, Statement};
 use hourhand_util::units::rfc3339;
 use jiff::Timestamp;
 use jiff::fmt::temporal::Pieces;
 use serde_json::value::RawValue;
 
 use crate::GuestJob;
-use crate::module::script::{Fact, Form, Moment, Source, Step};
+use crate::module::script::{
+    JobFieldParameter, JobTimestampKind, SqlParameterSource, SqlScriptStatement, TimestampFormat,
+};
 
 /// The size of all parameters together, in bytes. A file can name one large value many times.
-const BYTES_MAX: usize = 16 << 20;
+const PARAMETER_BYTES_MAX: usize = 16 << 20;
 /// How many keys of the payload a message lists, and how many bytes of each.
 const KEYS_SHOWN: usize = 20;
 const KEY_BYTES_SHOWN: usize = 64;
 
-type Object<'a> = BTreeMap<String, &'a RawValue>;
+type RawJsonObject<'a> = BTreeMap<String, &'a RawValue>;
 
 /// The parameters of each statement.
 ///
 /// # Errors
 /// What the payload lacks, or where it has a list that `IN` cannot take.
-pub(super) fn parameters(
-    steps: &[Step],
-    dialect: Dialect,
+pub(super) fn bind_parameters(
+    steps: &[SqlScriptStatement],
+    dialect: SqlDialect,
     job: &GuestJob,
-) -> Result<Vec<Vec<Value>>, String> {
-    let mut payload = Payload {
+) -> Result<Vec<Vec<SqlValue>>, String> {
+    let mut payload = LazyJsonPayload {
         bytes: &job.payload,
         objects: BTreeMap::new(),
     };
     let mut total_bytes = 0;
     let mut value_of = |source| {
         let value = match source {
-            &Source::Fact(fact) => of_job(fact, job)?,
-            Source::Payload(keys) => payload
-                .value(keys)
+            &SqlParameterSource::Job(fact) => job_field_value(fact, job)?,
+            SqlParameterSource::Payload(keys) => payload
+                .value_at(keys)
                 .map_err(|reason| format!("for :{keys}, {reason}"))?,
         };
-        total_bytes += value.bytes();
-        if total_bytes > BYTES_MAX {
+        total_bytes += value.memory_bytes();
+        if total_bytes > PARAMETER_BYTES_MAX {
             return Err(format!(
-                "the values of all :names may have {BYTES_MAX} bytes, and these have more"
+                "the values of all :names may have {PARAMETER_BYTES_MAX} bytes, and these have more"
             ));
         }
         Ok(value)
@@ -69,18 +71,22 @@ pub(super) fn parameters(
     Ok(per_statement)
 }
 
-fn of_job(fact: Fact, job: &GuestJob) -> Result<Value, String> {
+fn job_field_value(fact: JobFieldParameter, job: &GuestJob) -> Result<SqlValue, String> {
     let (text, form) = match fact {
-        Fact::JobId => return Ok(Value::Text(job.id.clone())),
-        Fact::Attempt => return Ok(Value::Integer(job.attempt.into())),
-        Fact::Time(Moment::Enqueued, form) => (Some(rfc3339(job.enqueued_ms)), form),
-        Fact::Time(Moment::Scheduled, form) => {
-            let scheduled_for = Facts::of(&job.meta).scheduled_for().map(str::to_owned);
+        JobFieldParameter::JobId => return Ok(SqlValue::Text(job.id.clone())),
+        JobFieldParameter::Attempt => return Ok(SqlValue::Integer(job.attempt.into())),
+        JobFieldParameter::Time(JobTimestampKind::Enqueued, form) => {
+            (Some(rfc3339(job.enqueued_ms)), form)
+        }
+        JobFieldParameter::Time(JobTimestampKind::Scheduled, form) => {
+            let scheduled_for = ReservedMetadata::new(&job.meta)
+                .scheduled_for()
+                .map(str::to_owned);
             (scheduled_for, form)
         }
     };
-    if form == Form::Rfc3339 {
-        return Ok(text.map_or(Value::Null, Value::Text));
+    if form == TimestampFormat::Rfc3339 {
+        return Ok(text.map_or(SqlValue::Null, SqlValue::Text));
     }
 
     // With NULL, the statement would match no row, and the job would complete.
@@ -97,31 +103,31 @@ fn of_job(fact: Fact, job: &GuestJob) -> Result<Value, String> {
     };
 
     Ok(match form {
-        Form::Milliseconds => Value::Milliseconds(time.as_millisecond()),
-        Form::Day => Value::Time(day.to_string()),
+        TimestampFormat::Milliseconds => SqlValue::Milliseconds(time.as_millisecond()),
+        TimestampFormat::Day => SqlValue::Time(day.to_string()),
         // As Django and Rails write it, so that equal times are equal texts in SQLite.
-        Form::Utc | Form::Rfc3339 => {
+        TimestampFormat::Utc | TimestampFormat::Rfc3339 => {
             let text = time.strftime("%F %T%.6f").to_string();
-            Value::Time(text.trim_end_matches(".000000").to_owned())
+            SqlValue::Time(text.trim_end_matches(".000000").to_owned())
         }
     })
 }
 
-struct Payload<'a> {
+struct LazyJsonPayload<'a> {
     bytes: &'a [u8],
     /// The objects that are parsed so far, by their dotted paths. That of the payload is empty.
-    objects: BTreeMap<&'a str, Object<'a>>,
+    objects: BTreeMap<&'a str, RawJsonObject<'a>>,
 }
 
-impl<'a> Payload<'a> {
-    fn value(&mut self, path: &'a str) -> Result<Value, String> {
-        let json = self.json(path)?;
-        Value::from_json(json)
+impl<'a> LazyJsonPayload<'a> {
+    fn value_at(&mut self, path: &'a str) -> Result<SqlValue, String> {
+        let json = self.json_at(path)?;
+        SqlValue::from_json(json)
             .ok_or_else(|| "expected text, got half of a surrogate pair".to_owned())
     }
 
     /// The JSON text at a dotted path such as `order.id`.
-    fn json(&mut self, path: &'a str) -> Result<&'a str, String> {
+    fn json_at(&mut self, path: &'a str) -> Result<&'a str, String> {
         let (parent_path, key) = path.rsplit_once('.').unwrap_or(("", path));
         let parent_name = || {
             if parent_path.is_empty() {
@@ -134,7 +140,7 @@ impl<'a> Payload<'a> {
         let bytes = if parent_path.is_empty() {
             self.bytes
         } else {
-            self.json(parent_path)?.as_bytes()
+            self.json_at(parent_path)?.as_bytes()
         };
         let object = match self.objects.entry(parent_path) {
             Entry::Occupied(parsed) => parsed.into_mut(),
@@ -142,7 +148,7 @@ impl<'a> Payload<'a> {
                 format!(
                     "expected {} to be a JSON object with the key {key:?}, got {}",
                     parent_name(),
-                    what(bytes)
+                    json_type_name(bytes)
                 )
             })?),
         };
@@ -152,14 +158,14 @@ impl<'a> Payload<'a> {
             None => Err(format!(
                 "expected the key {key:?} in {}, got {}",
                 parent_name(),
-                keys_of(object)
+                describe_keys(object)
             )),
         }
     }
 }
 
 /// Names the type of a value that is no object.
-fn what(bytes: &[u8]) -> &'static str {
+fn json_type_name(bytes: &[u8]) -> &'static str {
     if bytes.is_empty() {
         return "nothing";
     }
@@ -174,7 +180,7 @@ fn what(bytes: &[u8]) -> &'static str {
     }
 }
 
-fn keys_of(object: &Object<'_>) -> String {
+fn describe_keys(object: &RawJsonObject<'_>) -> String {
     let quote = |key: &String| format!("{:?}", capped(key.clone(), KEY_BYTES_SHOWN));
     let keys = object
         .keys()
@@ -193,43 +199,45 @@ fn keys_of(object: &Object<'_>) -> String {
 mod tests {
     use super::*;
 
-    fn bound(text: &str, payload: &str) -> Result<Vec<Value>, String> {
+    fn bind_payload(text: &str, payload: &str) -> Result<Vec<SqlValue>, String> {
         let job = GuestJob {
             id: "j".into(),
             payload: payload.to_owned().into(),
             ..GuestJob::default()
         };
-        bound_in(text, &job)
+        bind_job(text, &job)
     }
 
-    fn bound_in(text: &str, job: &GuestJob) -> Result<Vec<Value>, String> {
-        let script = crate::Script::parse(text.as_bytes()).unwrap();
-        let (dialect, steps) = script.steps(None, hourhand_sql::Access::Write).unwrap();
-        parameters(steps, dialect, job).map(|all| all.concat())
+    fn bind_job(text: &str, job: &GuestJob) -> Result<Vec<SqlValue>, String> {
+        let script = crate::SqlScript::parse(text.as_bytes()).unwrap();
+        let (dialect, steps) = script
+            .statements_for(None, hourhand_sql::DatabaseAccess::Write)
+            .unwrap();
+        bind_parameters(steps, dialect, job).map(|all| all.concat())
     }
 
     #[test]
     fn values_keep_their_digits_and_their_text() {
-        let text = |text: &str| Value::Text(text.to_owned());
+        let text = |text: &str| SqlValue::Text(text.to_owned());
         for (json, expected) in [
-            ("-9223372036854775808", Value::Integer(i64::MIN)),
+            ("-9223372036854775808", SqlValue::Integer(i64::MIN)),
             (
                 "9223372036854775808",
-                Value::Decimal("9223372036854775808".to_owned()),
+                SqlValue::Decimal("9223372036854775808".to_owned()),
             ),
             (
                 "0.10000000000000000000000000000000010",
-                Value::Decimal("0.10000000000000000000000000000000010".to_owned()),
+                SqlValue::Decimal("0.10000000000000000000000000000000010".to_owned()),
             ),
-            ("1e999", Value::Decimal("1e999".to_owned())),
+            ("1e999", SqlValue::Decimal("1e999".to_owned())),
             (r#""'; \u00e9""#, text("'; é")),
-            ("false", Value::Boolean(false)),
-            ("null", Value::Null),
-            ("[1.10, {}]", Value::Json("[1.10, {}]".to_owned())),
+            ("false", SqlValue::Boolean(false)),
+            ("null", SqlValue::Null),
+            ("[1.10, {}]", SqlValue::Json("[1.10, {}]".to_owned())),
         ] {
             let payload = format!(r#" {{"a": {json} , "b": {{"c": {json}}}}}"#);
             assert_eq!(
-                bound("select :a; select :b.c", &payload),
+                bind_payload("select :a; select :b.c", &payload),
                 Ok(vec![expected; 2])
             );
         }
@@ -237,11 +245,14 @@ mod tests {
 
     #[test]
     fn job_fields_need_no_json_payload() {
-        let facts = bound(
+        let facts = bind_payload(
             "select :hourhand.job_id, :hourhand.scheduled_for",
             "no JSON",
         );
-        assert_eq!(facts, Ok(vec![Value::Text("j".to_owned()), Value::Null]));
+        assert_eq!(
+            facts,
+            Ok(vec![SqlValue::Text("j".to_owned()), SqlValue::Null])
+        );
     }
 
     #[test]
@@ -257,14 +268,14 @@ mod tests {
         };
         let text = "select :hourhand.scheduled_utc, :hourhand.scheduled_ms, :hourhand.scheduled_day, :hourhand.enqueued_utc";
         let expected = vec![
-            Value::Time("2025-12-31 18:00:00".into()),
-            Value::Milliseconds(1_767_204_000_000),
-            Value::Time("2026-01-01".into()),
-            Value::Time("1970-01-01 00:00:01.250000".into()),
+            SqlValue::Time("2025-12-31 18:00:00".into()),
+            SqlValue::Milliseconds(1_767_204_000_000),
+            SqlValue::Time("2026-01-01".into()),
+            SqlValue::Time("1970-01-01 00:00:01.250000".into()),
         ];
-        assert_eq!(bound_in(text, &job), Ok(expected));
+        assert_eq!(bind_job(text, &job), Ok(expected));
         assert!(
-            bound(text, "")
+            bind_payload(text, "")
                 .unwrap_err()
                 .starts_with(":hourhand.scheduled_utc needs a job of a schedule")
         );
@@ -296,7 +307,7 @@ mod tests {
                 "half of a surrogate pair",
             ),
         ] {
-            let message = bound("select :a.b", payload).unwrap_err();
+            let message = bind_payload("select :a.b", payload).unwrap_err();
             assert!(
                 message.contains(expected) && !message.contains("secret"),
                 "{message}"
@@ -308,7 +319,7 @@ mod tests {
     fn the_total_size_of_parameters_is_limited() {
         let large = format!(r#"{{"a": "{}"}}"#, "x".repeat(1 << 20));
         assert!(
-            bound(&"select :a;".repeat(16), &large)
+            bind_payload(&"select :a;".repeat(16), &large)
                 .unwrap_err()
                 .contains("may have 16777216 bytes")
         );

@@ -2,7 +2,7 @@
 //!
 //! A call to a directory that does not respond (a lost network mount, a named pipe without a writer) cannot be ended.
 //! The job ends at its timeout, and the call keeps its thread. Once all threads of a handler are blocked for
-//! [`PATIENCE`], its next jobs fail at once. Other handlers are not affected.
+//! [`EXHAUSTED_AFTER`], its next jobs fail at once. Other handlers are not affected.
 
 use std::collections::HashMap;
 use std::fs::File;
@@ -24,25 +24,25 @@ use wasmtime_wasi::p1::WasiP1Ctx;
 /// The maximum number of threads per handler.
 const THREADS_MAX: usize = 32;
 /// A handler's pool counts as exhausted when a probe task has waited this long for a thread.
-const PATIENCE: Duration = Duration::from_secs(5);
+const EXHAUSTED_AFTER: Duration = Duration::from_secs(5);
 
 /// The threads of all handlers that have directories.
 #[derive(Default)]
-pub(crate) struct FileCalls(Mutex<HashMap<String, Arc<Threads>>>);
+pub(crate) struct FileThreadPools(Mutex<HashMap<String, Arc<FileThreadPool>>>);
 
-pub(crate) struct Threads {
+pub(crate) struct FileThreadPool {
     handle: Handle,
     runtime: Option<Runtime>,
     /// When the pending probe task was submitted; `None` once it has run.
-    asked: Mutex<Option<Monotonic>>,
+    probe_submitted_at: Mutex<Option<Monotonic>>,
 }
 
-impl FileCalls {
+impl FileThreadPools {
     /// The threads of this handler. They are started with its first job.
     ///
     /// # Errors
     /// Why they cannot be started.
-    pub(crate) fn of(&self, handler: &str) -> std::io::Result<Arc<Threads>> {
+    pub(crate) fn for_handler(&self, handler: &str) -> std::io::Result<Arc<FileThreadPool>> {
         let mut pools = self.0.lock();
         if let Some(threads) = pools.get(handler) {
             return Ok(Arc::clone(threads));
@@ -54,10 +54,10 @@ impl FileCalls {
             .thread_name("file-calls")
             .enable_time()
             .build()?;
-        let threads = Arc::new(Threads {
+        let threads = Arc::new(FileThreadPool {
             handle: runtime.handle().clone(),
             runtime: Some(runtime),
-            asked: Mutex::default(),
+            probe_submitted_at: Mutex::default(),
         });
 
         pools.insert(handler.to_owned(), Arc::clone(&threads));
@@ -65,19 +65,19 @@ impl FileCalls {
     }
 }
 
-impl Threads {
+impl FileThreadPool {
     /// Whether calls of earlier jobs have blocked all threads for a while.
-    pub(crate) fn are_all_kept(self: &Arc<Self>) -> bool {
-        let mut probe_submitted_at = self.asked.lock();
+    pub(crate) fn is_exhausted(self: &Arc<Self>) -> bool {
+        let mut probe_submitted_at = self.probe_submitted_at.lock();
         let now = monotonic();
         if let Some(submitted_at) = *probe_submitted_at {
-            return now.duration_since(submitted_at) > PATIENCE;
+            return now.duration_since(submitted_at) > EXHAUSTED_AFTER;
         }
 
         *probe_submitted_at = Some(now);
         let threads = Arc::clone(self);
         self.handle
-            .spawn_blocking(move || *threads.asked.lock() = None);
+            .spawn_blocking(move || *threads.probe_submitted_at.lock() = None);
         false
     }
 
@@ -87,7 +87,7 @@ impl Threads {
     }
 
     /// Runs a file call for as long as the caller waits. `None` if it panicked.
-    pub(crate) async fn call<T: Send + 'static>(
+    pub(crate) async fn run_blocking<T: Send + 'static>(
         &self,
         call: impl FnOnce() -> T + Send + 'static,
     ) -> Option<T> {
@@ -96,7 +96,10 @@ impl Threads {
 }
 
 /// Runs `guest` here, and its blocking calls on these threads.
-pub(crate) async fn on<F: Future>(threads: Option<&Threads>, guest: F) -> F::Output {
+pub(crate) async fn with_thread_pool<F: Future>(
+    threads: Option<&FileThreadPool>,
+    guest: F,
+) -> F::Output {
     let mut guest = pin!(guest);
     poll_fn(|cx| {
         let _entered = threads.map(|threads| threads.handle.enter());
@@ -107,15 +110,15 @@ pub(crate) async fn on<F: Future>(threads: Option<&Threads>, guest: F) -> F::Out
 
 /// The open files of one running job. They are closed on the threads of its handler, because that may take as long as
 /// any call.
-pub(crate) struct Opened {
-    threads: Arc<Threads>,
+pub(crate) struct OpenFiles {
+    threads: Arc<FileThreadPool>,
     /// The files, keyed by their address in memory.
     files: HashMap<usize, Arc<File>>,
     closing: Vec<JoinHandle<()>>,
 }
 
-impl Opened {
-    pub(crate) fn new(threads: Arc<Threads>) -> Self {
+impl OpenFiles {
+    pub(crate) fn new(threads: Arc<FileThreadPool>) -> Self {
         Self {
             threads,
             files: HashMap::new(),
@@ -123,13 +126,13 @@ impl Opened {
         }
     }
 
-    pub(crate) fn threads(&self) -> &Arc<Threads> {
+    pub(crate) fn threads(&self) -> &Arc<FileThreadPool> {
         &self.threads
     }
 
     /// Syncs with the resource table: tracks newly opened files and closes those that the guest has dropped. Returns the
     /// number of open files.
-    pub(crate) fn look(&mut self, table: &mut ResourceTable) -> usize {
+    pub(crate) fn sync_with_table(&mut self, table: &mut ResourceTable) -> usize {
         for object in table.iter_mut() {
             let file = match object.downcast_ref::<Descriptor>() {
                 Some(Descriptor::File(file)) => &file.file,
@@ -164,7 +167,7 @@ impl Opened {
     }
 }
 
-impl Drop for Threads {
+impl Drop for FileThreadPool {
     fn drop(&mut self) {
         // Does not wait for calls that may never return.
         if let Some(runtime) = self.runtime.take() {

@@ -9,7 +9,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use ipnet::IpNet;
 
 /// Special ranges of IPv4: network, prefix length and purpose.
-const V4: &[(Ipv4Addr, u32, &str)] = &[
+const SPECIAL_V4_RANGES: &[(Ipv4Addr, u32, &str)] = &[
     (Ipv4Addr::new(0, 0, 0, 0), 8, "this machine"),
     (Ipv4Addr::new(10, 0, 0, 0), 8, "a private network"),
     (
@@ -69,7 +69,7 @@ const V4: &[(Ipv4Addr, u32, &str)] = &[
 ];
 
 /// Special ranges of IPv6. The first match counts. All other addresses outside 2000::/3 are reserved.
-const V6: &[(Ipv6Addr, u32, &str)] = &[
+const SPECIAL_V6_RANGES: &[(Ipv6Addr, u32, &str)] = &[
     (Ipv6Addr::UNSPECIFIED, 128, "this machine"),
     (Ipv6Addr::LOCALHOST, 128, "loopback"),
     (
@@ -107,7 +107,7 @@ const V6: &[(Ipv6Addr, u32, &str)] = &[
 ];
 
 /// Where clouds serve metadata within `100.64.0.0/10` and `fc00::/7`. A list with these two networks doesn't allow them.
-const METADATA: [&str; 8] = [
+const METADATA_NETWORKS: [&str; 8] = [
     "100.96.0.96/32",         // Volcengine
     "100.100.100.200/32",     // Alibaba Cloud
     "fd00:42::42/128",        // Scaleway
@@ -119,7 +119,7 @@ const METADATA: [&str; 8] = [
 ];
 
 /// Whether a network that the operator has listed allows this address.
-fn allows(listed: &IpNet, address: &IpAddr) -> bool {
+fn network_allows(listed: &IpNet, address: &IpAddr) -> bool {
     // The prefix lengths of `100.64.0.0/10` and `fc00::/7`.
     let whole_range_prefix_len = if address.is_ipv4() { 10 } else { 7 };
     let is_whole_range = listed.prefix_len() == whole_range_prefix_len;
@@ -128,46 +128,46 @@ fn allows(listed: &IpNet, address: &IpAddr) -> bool {
 }
 
 fn serves_metadata(address: &IpAddr) -> bool {
-    METADATA
+    METADATA_NETWORKS
         .iter()
         .flat_map(|net| net.parse::<IpNet>())
         .any(|net| net.contains(address))
 }
 
 /// Why a handler may not reach this address; `None` if it may.
-pub(super) fn refused(address: IpAddr, private: &[IpNet]) -> Option<&'static str> {
-    let purpose = special(address)?;
+pub(super) fn denial_reason(address: IpAddr, private: &[IpNet]) -> Option<&'static str> {
+    let purpose = special_purpose(address)?;
 
-    let is_listed = |address: &IpAddr| private.iter().any(|net| allows(net, address));
-    let embedded = inner(address).map(|(v4, _)| IpAddr::V4(v4));
+    let is_listed = |address: &IpAddr| private.iter().any(|net| network_allows(net, address));
+    let embedded = embedded_ipv4(address).map(|(v4, _)| IpAddr::V4(v4));
     let is_allowed = is_listed(&address) || embedded.as_ref().is_some_and(is_listed);
 
     (!is_allowed).then_some(purpose)
 }
 
 /// Converts an IPv4-mapped IPv6 address (`::ffff:10.0.0.1`) to IPv4.
-pub(super) fn plain(address: IpAddr) -> IpAddr {
+pub(super) fn canonical(address: IpAddr) -> IpAddr {
     address.to_canonical()
 }
 
 /// The purpose of a special address; `None` for a public one.
-fn special(address: IpAddr) -> Option<&'static str> {
+fn special_purpose(address: IpAddr) -> Option<&'static str> {
     let v6 = match address {
-        IpAddr::V4(v4) => return special_v4(v4),
+        IpAddr::V4(v4) => return special_purpose_v4(v4),
         IpAddr::V6(v6) => v6,
     };
 
     // First, because `::` and `::1` would count as containing an IPv4 address.
-    for &(net, prefix_len, purpose) in V6 {
-        if within(v6.to_bits(), net.to_bits(), prefix_len, Ipv6Addr::BITS) {
+    for &(net, prefix_len, purpose) in SPECIAL_V6_RANGES {
+        if has_same_prefix(v6.to_bits(), net.to_bits(), prefix_len, Ipv6Addr::BITS) {
             return Some(purpose);
         }
     }
 
-    if let Some((v4, embedding)) = inner(address) {
-        return special_v4(v4).or(match embedding {
-            Carried::Mapped | Carried::Translated => None,
-            Carried::Obsolete => Some("an obsolete notation of IPv4"),
+    if let Some((v4, embedding)) = embedded_ipv4(address) {
+        return special_purpose_v4(v4).or(match embedding {
+            Ipv4Embedding::Mapped | Ipv4Embedding::Translated => None,
+            Ipv4Embedding::Obsolete => Some("an obsolete notation of IPv4"),
         });
     }
 
@@ -176,10 +176,10 @@ fn special(address: IpAddr) -> Option<&'static str> {
     (!is_global).then_some("reserved")
 }
 
-fn special_v4(address: Ipv4Addr) -> Option<&'static str> {
+fn special_purpose_v4(address: Ipv4Addr) -> Option<&'static str> {
     let address = u128::from(address.to_bits());
-    for &(net, prefix_len, purpose) in V4 {
-        if within(address, net.to_bits().into(), prefix_len, Ipv4Addr::BITS) {
+    for &(net, prefix_len, purpose) in SPECIAL_V4_RANGES {
+        if has_same_prefix(address, net.to_bits().into(), prefix_len, Ipv4Addr::BITS) {
             return Some(purpose);
         }
     }
@@ -187,14 +187,14 @@ fn special_v4(address: Ipv4Addr) -> Option<&'static str> {
 }
 
 /// Whether the first `bits` of two addresses of `width` bits are the same.
-fn within(address: u128, net: u128, bits: u32, width: u32) -> bool {
+fn has_same_prefix(address: u128, net: u128, bits: u32, width: u32) -> bool {
     let host_bits = width - bits;
     address.checked_shr(host_bits) == net.checked_shr(host_bits)
 }
 
 /// How an IPv6 address contains an IPv4 address.
 #[derive(Clone, Copy)]
-enum Carried {
+enum Ipv4Embedding {
     /// IPv4-mapped: both notations are the same address.
     Mapped,
     /// A gateway translates it (NAT64, 6to4). Networks without IPv4 need that to reach public servers.
@@ -203,20 +203,20 @@ enum Carried {
     Obsolete,
 }
 
-fn inner(address: IpAddr) -> Option<(Ipv4Addr, Carried)> {
+fn embedded_ipv4(address: IpAddr) -> Option<(Ipv4Addr, Ipv4Embedding)> {
     let IpAddr::V6(v6) = address else { return None };
     let segments = v6.segments();
     let last_32_bits = Ipv4Addr::from_bits(v6.to_bits() as u32);
 
     match segments {
-        [0, 0, 0, 0, 0, 0xffff, ..] => Some((last_32_bits, Carried::Mapped)),
-        [0x64, 0xff9b, 0, 0, 0, 0, ..] => Some((last_32_bits, Carried::Translated)),
+        [0, 0, 0, 0, 0, 0xffff, ..] => Some((last_32_bits, Ipv4Embedding::Mapped)),
+        [0x64, 0xff9b, 0, 0, 0, 0, ..] => Some((last_32_bits, Ipv4Embedding::Translated)),
         [0, 0, 0, 0, 0xffff, 0, ..] | [0, 0, 0, 0, 0, 0, ..] => {
-            Some((last_32_bits, Carried::Obsolete))
+            Some((last_32_bits, Ipv4Embedding::Obsolete))
         }
         [0x2002, high, low, ..] => {
             let bits = u32::from(high) << 16 | u32::from(low);
-            Some((Ipv4Addr::from_bits(bits), Carried::Translated))
+            Some((Ipv4Addr::from_bits(bits), Ipv4Embedding::Translated))
         }
         _ => None,
     }
@@ -226,8 +226,8 @@ fn inner(address: IpAddr) -> Option<(Ipv4Addr, Carried)> {
 mod tests {
     use super::*;
 
-    fn class(address: &str) -> Option<&'static str> {
-        refused(address.parse().unwrap(), &[])
+    fn default_denial_reason(address: &str) -> Option<&'static str> {
+        denial_reason(address.parse().unwrap(), &[])
     }
 
     /// One test for each address that must not be reached.
@@ -235,7 +235,7 @@ mod tests {
         ($($name:ident: $address:literal => $what:literal,)+) => {
             $(#[test]
             fn $name() {
-                assert_eq!(class($address), Some($what), $address);
+                assert_eq!(default_denial_reason($address), Some($what), $address);
             })+
         };
     }
@@ -331,7 +331,7 @@ mod tests {
             "64:ff9b::1.1.1.1",
             "2002:101:101::1",
         ] {
-            assert_eq!(class(address), None, "{address}");
+            assert_eq!(default_denial_reason(address), None, "{address}");
         }
     }
 
@@ -344,7 +344,11 @@ mod tests {
             "fd7a:115c:a1e0::1",
             "fdaa::3",
         ] {
-            assert_eq!(refused(address.parse().unwrap(), &wide), None, "{address}");
+            assert_eq!(
+                denial_reason(address.parse().unwrap(), &wide),
+                None,
+                "{address}"
+            );
         }
 
         let further = [
@@ -353,13 +357,13 @@ mod tests {
             "::ffff:100.100.100.200",
             "64:ff9b::100.100.100.200",
         ];
-        let listed = METADATA.map(|net| net.parse::<IpNet>().unwrap().addr());
+        let listed = METADATA_NETWORKS.map(|net| net.parse::<IpNet>().unwrap().addr());
         for address in listed
             .into_iter()
             .chain(further.map(|address| address.parse().unwrap()))
         {
-            assert!(refused(address, &wide).is_some(), "{address}");
-            assert_eq!(refused(address, &[address.into()]), None, "{address}");
+            assert!(denial_reason(address, &wide).is_some(), "{address}");
+            assert_eq!(denial_reason(address, &[address.into()]), None, "{address}");
         }
     }
 
@@ -368,7 +372,7 @@ mod tests {
         let nets: Vec<IpNet> = ["10.1.2.0/24", "::1/128", "fd00:1::/32"]
             .map(|n| n.parse().unwrap())
             .to_vec();
-        let allowed = |address: &str| refused(address.parse().unwrap(), &nets).is_none();
+        let allowed = |address: &str| denial_reason(address.parse().unwrap(), &nets).is_none();
 
         for address in [
             "10.1.2.3",

@@ -12,24 +12,24 @@ use tokio::runtime::Handle;
 use tokio::sync::{OwnedSemaphorePermit, mpsc};
 use wasmtime_wasi_http::{Error, WasiBody};
 
-use super::job_requests::JobRequests;
-use super::request_error::RequestError;
+use super::job_requests::JobHttpContext;
+use super::request_error::HttpRequestError;
 
 /// How many chunks of a body are buffered for its reader.
-const PIECES: usize = 2;
+const BUFFERED_CHUNKS_MAX: usize = 2;
 
 /// The body of a guest's request. If it is dropped before its end, the rest is still read: a guest that is writing
 /// while its request is denied or answered must see the denial or the answer, not a closed stream.
-pub(super) struct Outgoing {
+pub(super) struct GuestRequestBody {
     body: Option<WasiBody>,
     /// The first chunk, if it was read before the request's head was sent.
-    first: Option<Result<Frame<Bytes>, Error>>,
+    first_frame: Option<Result<Frame<Bytes>, Error>>,
     io: Handle,
 }
 
 /// What a guest does first with its body.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Begins {
+pub(super) enum BodyStart {
     /// The guest writes a chunk.
     Written,
     /// The guest ends the body, so there is nothing to send.
@@ -38,11 +38,11 @@ pub(super) enum Begins {
     Dropped,
 }
 
-impl Outgoing {
+impl GuestRequestBody {
     pub(super) fn new(body: WasiBody, io: Handle) -> Self {
         Self {
             body: Some(body),
-            first: None,
+            first_frame: None,
             io,
         }
     }
@@ -54,29 +54,29 @@ impl Outgoing {
     }
 
     /// Waits for what the guest does first with its body. Cancel-safe.
-    pub(super) async fn begins(&mut self) -> Begins {
-        if let (None, Some(body)) = (&self.first, &mut self.body) {
-            self.first = body.frame().await;
-            if !matches!(self.first, Some(Ok(_))) {
+    pub(super) async fn wait_for_start(&mut self) -> BodyStart {
+        if let (None, Some(body)) = (&self.first_frame, &mut self.body) {
+            self.first_frame = body.frame().await;
+            if !matches!(self.first_frame, Some(Ok(_))) {
                 self.body = None;
             }
         }
 
-        match self.first {
-            Some(Ok(_)) => Begins::Written,
-            Some(Err(_)) => Begins::Dropped,
-            None => Begins::Ended,
+        match self.first_frame {
+            Some(Ok(_)) => BodyStart::Written,
+            Some(Err(_)) => BodyStart::Dropped,
+            None => BodyStart::Ended,
         }
     }
 
     /// The first chunk, if it has been written and not taken.
-    pub(super) fn first(&self) -> Option<&Bytes> {
-        self.first.as_ref()?.as_ref().ok()?.data_ref()
+    pub(super) fn first_chunk(&self) -> Option<&Bytes> {
+        self.first_frame.as_ref()?.as_ref().ok()?.data_ref()
     }
 
     /// Discards the body instead of sending it. Calls `on_late_data` if the guest still writes data.
-    pub(super) fn leave(&mut self, on_late_data: impl FnOnce() + Send + 'static) {
-        self.first = None;
+    pub(super) fn discard(&mut self, on_late_data: impl FnOnce() + Send + 'static) {
+        self.first_frame = None;
         let Some(mut body) = self.body.take() else {
             return;
         };
@@ -94,7 +94,7 @@ impl Outgoing {
     }
 }
 
-impl Body for Outgoing {
+impl Body for GuestRequestBody {
     type Data = Bytes;
     type Error = Error;
 
@@ -102,7 +102,7 @@ impl Body for Outgoing {
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, Error>>> {
-        if let Some(first) = self.first.take() {
+        if let Some(first) = self.first_frame.take() {
             return Poll::Ready(Some(first));
         }
         let Some(body) = &mut self.body else {
@@ -117,11 +117,11 @@ impl Body for Outgoing {
     }
 
     fn is_end_stream(&self) -> bool {
-        self.first.is_none() && self.body.as_ref().is_none_or(Body::is_end_stream)
+        self.first_frame.is_none() && self.body.as_ref().is_none_or(Body::is_end_stream)
     }
 
     fn size_hint(&self) -> SizeHint {
-        if self.first.is_some() {
+        if self.first_frame.is_some() {
             // The hint of the body covers only the rest.
             return SizeHint::default();
         }
@@ -132,7 +132,7 @@ impl Body for Outgoing {
     }
 }
 
-impl Drop for Outgoing {
+impl Drop for GuestRequestBody {
     fn drop(&mut self) {
         if let Some(mut body) = self.body.take().filter(|body| !body.is_end_stream()) {
             // Ends when the guest has written everything or is gone.
@@ -143,17 +143,18 @@ impl Drop for Outgoing {
 }
 
 /// Reads the whole body of a request that is answered without the network.
-pub(super) async fn collected(
-    mut body: Outgoing,
-    job: &JobRequests,
-) -> Result<Bytes, RequestError> {
+pub(super) async fn read_whole_body(
+    mut body: GuestRequestBody,
+    job: &JobHttpContext,
+) -> Result<Bytes, HttpRequestError> {
     let mut bytes = BytesMut::new();
     while let Some(frame) = body.frame().await {
-        let frame = frame
-            .map_err(|error| RequestError::new(error, "the guest did not finish its request"))?;
+        let frame = frame.map_err(|error| {
+            HttpRequestError::new(error, "the guest did not finish its request")
+        })?;
         if let Some(data) = frame.data_ref() {
             if !job.count_sent(data.len()) {
-                return Err(job.sent_too_much());
+                return Err(job.send_limit_error());
             }
             bytes.extend_from_slice(data);
         }
@@ -162,44 +163,44 @@ pub(super) async fn collected(
 }
 
 /// A chunk of a body; `None` marks the end. Without that marker, a body whose sender was dropped would look complete.
-pub(super) type Piece = Option<Result<Frame<Bytes>, Error>>;
+pub(super) type BodyChunk = Option<Result<Frame<Bytes>, Error>>;
 
 /// The writing end of a body.
-pub(super) struct Pieces {
-    pieces: mpsc::Sender<Piece>,
+pub(super) struct BodySender {
+    chunks: mpsc::Sender<BodyChunk>,
     /// Whether the reader is waiting for the next chunk.
-    awaited: Arc<AtomicBool>,
+    is_reader_waiting: Arc<AtomicBool>,
 }
 
 /// The reading end of a body.
-struct Received {
-    pieces: mpsc::Receiver<Piece>,
-    awaited: Arc<AtomicBool>,
-    ended: bool,
+struct BodyReceiver {
+    chunks: mpsc::Receiver<BodyChunk>,
+    is_reader_waiting: Arc<AtomicBool>,
+    has_ended: bool,
     /// The permit for one of the job's connections, held until the body ends.
-    turn: Option<Arc<OwnedSemaphorePermit>>,
+    permit: Option<Arc<OwnedSemaphorePermit>>,
 }
 
 /// Creates a body whose chunks arrive later. It holds `permit` until it is fully read or dropped.
-pub(super) fn in_pieces(permit: Option<Arc<OwnedSemaphorePermit>>) -> (Pieces, WasiBody) {
-    let (sender, receiver) = mpsc::channel(PIECES);
+pub(super) fn channel(permit: Option<Arc<OwnedSemaphorePermit>>) -> (BodySender, WasiBody) {
+    let (sender, receiver) = mpsc::channel(BUFFERED_CHUNKS_MAX);
     let is_reader_waiting = Arc::new(AtomicBool::new(false));
-    let body = Received {
-        pieces: receiver,
-        awaited: Arc::clone(&is_reader_waiting),
-        ended: false,
-        turn: permit,
+    let body = BodyReceiver {
+        chunks: receiver,
+        is_reader_waiting: Arc::clone(&is_reader_waiting),
+        has_ended: false,
+        permit,
     };
     (
-        Pieces {
-            pieces: sender,
-            awaited: is_reader_waiting,
+        BodySender {
+            chunks: sender,
+            is_reader_waiting,
         },
         body.boxed_unsync(),
     )
 }
 
-impl Body for Received {
+impl Body for BodyReceiver {
     type Data = Bytes;
     type Error = Error;
 
@@ -207,34 +208,34 @@ impl Body for Received {
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, Error>>> {
-        if self.ended {
+        if self.has_ended {
             return Poll::Ready(None);
         }
 
-        let polled = self.pieces.poll_recv(cx);
-        self.awaited.store(polled.is_pending(), Relaxed);
+        let polled = self.chunks.poll_recv(cx);
+        self.is_reader_waiting.store(polled.is_pending(), Relaxed);
         let Poll::Ready(chunk) = polled else {
             return Poll::Pending;
         };
 
         let chunk = chunk.unwrap_or(Some(Err(Error::HttpResponseIncomplete)));
-        self.ended = !matches!(chunk, Some(Ok(_)));
-        if self.ended {
-            self.turn = None;
+        self.has_ended = !matches!(chunk, Some(Ok(_)));
+        if self.has_ended {
+            self.permit = None;
         }
         Poll::Ready(chunk)
     }
 }
 
-impl Pieces {
+impl BodySender {
     /// Adds a chunk, a failure or the end, when there is room. Returns false if the body was dropped.
-    pub(super) async fn send(&self, chunk: Piece) -> bool {
-        self.pieces.send(chunk).await.is_ok()
+    pub(super) async fn send(&self, chunk: BodyChunk) -> bool {
+        self.chunks.send(chunk).await.is_ok()
     }
 
     /// Resolves when the body is dropped. Returns whether its reader was waiting for the next chunk.
-    pub(super) async fn dropped(&self) -> bool {
-        self.pieces.closed().await;
-        self.awaited.load(Relaxed)
+    pub(super) async fn wait_until_dropped(&self) -> bool {
+        self.chunks.closed().await;
+        self.is_reader_waiting.load(Relaxed)
     }
 }

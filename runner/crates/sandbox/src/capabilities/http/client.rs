@@ -8,55 +8,52 @@ use hourhand_core::clock::{BootTime, boot_time};
 use tokio::runtime::Handle;
 use tokio::sync::watch;
 
-use super::request_error::RequestError;
+use super::request_error::HttpRequestError;
 
-pub(crate) struct Client {
+pub(crate) struct SharedHttpClient {
     io: Option<Handle>,
-    allowed: watch::Sender<Allowed>,
+    permission: watch::Sender<RequestPermission>,
 }
 
 /// Whether requests are allowed, and until when.
 #[derive(Debug, Clone, Copy)]
-struct Allowed {
-    open: bool,
+struct RequestPermission {
+    is_allowed: bool,
     until: BootTime,
 }
 
-impl Client {
+impl SharedHttpClient {
     pub(crate) fn new(io: Option<Handle>) -> Self {
         Self {
             io,
-            allowed: watch::Sender::new(Allowed {
-                open: true,
+            permission: watch::Sender::new(RequestPermission {
+                is_allowed: true,
                 until: BootTime::NEVER,
             }),
         }
     }
 
     /// The runtime for requests of `wasi:http`. It is separate from the guests' runtime, where guests would delay them.
-    pub(super) fn io(&self) -> Handle {
+    pub(super) fn io_runtime(&self) -> Handle {
         self.io.clone().unwrap_or_else(Handle::current)
     }
 
     /// Allows requests until `until`, which may be in the past.
     pub(crate) fn allow_until(&self, until: BootTime) {
         let is_allowed = boot_time() < until;
-        self.allowed.send_if_modified(|permission| {
-            let was_allowed = permission.open;
-            *permission = Allowed {
-                open: is_allowed,
-                until,
-            };
+        self.permission.send_if_modified(|permission| {
+            let was_allowed = permission.is_allowed;
+            *permission = RequestPermission { is_allowed, until };
             was_allowed != is_allowed
         });
     }
 
     /// Stops all requests if the deadline set by `allow_until` has passed.
-    pub(crate) fn check_time(&self) {
-        self.allowed.send_if_modified(|permission| {
-            let has_just_expired = permission.open && permission.until <= boot_time();
+    pub(crate) fn stop_if_expired(&self) {
+        self.permission.send_if_modified(|permission| {
+            let has_just_expired = permission.is_allowed && permission.until <= boot_time();
             if has_just_expired {
-                permission.open = false;
+                permission.is_allowed = false;
             }
             has_just_expired
         });
@@ -66,25 +63,25 @@ impl Client {
     pub(super) async fn unless_stopped<F: Future>(
         &self,
         mut step: Pin<&mut F>,
-    ) -> Result<F::Output, RequestError> {
+    ) -> Result<F::Output, HttpRequestError> {
         let mut stopped = pin!(async {
             // The sender lives as long as `self`, so that there is always a result.
             let _ = self
-                .allowed
+                .permission
                 .subscribe()
-                .wait_for(|permission| !permission.open)
+                .wait_for(|permission| !permission.is_allowed)
                 .await;
         });
 
         poll_fn(|cx| {
             // Reads the clock, because the machine may just have resumed from suspend.
-            if boot_time() < self.allowed.borrow().until {
+            if boot_time() < self.permission.borrow().until {
                 if let Poll::Ready(output) = step.as_mut().poll(cx) {
                     return Poll::Ready(Ok(output));
                 }
                 ready!(stopped.as_mut().poll(cx));
             }
-            Poll::Ready(Err(RequestError::out_of_touch()))
+            Poll::Ready(Err(HttpRequestError::store_unreachable()))
         })
         .await
     }

@@ -7,55 +7,66 @@ use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 
-use super::steps::{Encoding, Sending, Step, Timeout, in_time, timeout_of, with_sockets};
-use super::waits::Turn;
+use super::steps::{
+    HeaderEncoding, RequestDeadline, RequestPhase, RequestWriter, request_deadline, with_deadline,
+    with_io_runtime,
+};
+use super::waits::ExpectedWaitEnd;
 use crate::attempt::bindings::hourhand::job::http::{Fault, Request};
 use crate::attempt::bindings::hourhand::job::requests::{self as wit, Event};
 use crate::attempt::direct::variant;
 use crate::attempt::guest::GuestState;
-use crate::capabilities::Linkers;
+use crate::capabilities::HostLinkers;
 
 variant!(wit::Event { Writable, Response(response), Piece(piece), Failed(fault) });
 
-pub(super) fn link(linkers: &mut Linkers) -> wasmtime::Result<()> {
-    linkers.add_sync("requests", "open-max", |guest, ()| Ok((open_max(guest),)))?;
-    linkers.add("requests", "start", start)?;
-    linkers.add("requests", "write", write)?;
-    linkers.add("requests", "wait", wait)?;
-    linkers.add("requests", "abort", abort)
+pub(super) fn link(linkers: &mut HostLinkers) -> wasmtime::Result<()> {
+    linkers.add_sync("requests", "open-max", |guest, ()| {
+        Ok((open_requests_max(guest),))
+    })?;
+    linkers.add("requests", "start", start_request)?;
+    linkers.add("requests", "write", write_body)?;
+    linkers.add("requests", "wait", wait_for_event)?;
+    linkers.add("requests", "abort", abort_request)
 }
 
 /// The open requests of a guest. The one whose last event is oldest comes first, so none starves.
 #[derive(Default)]
-pub(super) struct Concurrent {
-    running: Vec<Open<Running>>,
+pub(super) struct ConcurrentRequests {
+    running: Vec<OpenRequest<RequestEventFuture>>,
     /// The requests that wait for the next piece of their body.
-    writable: Vec<Open<Sending>>,
+    writable: Vec<OpenRequest<RequestWriter>>,
     last_number: u32,
 }
 
-struct Open<T> {
+struct OpenRequest<T> {
     number: u32,
-    timeout: Option<Timeout>,
+    timeout: Option<RequestDeadline>,
     state: T,
 }
 
 /// Resolves to the next event of a request, and the phase that follows it.
-type Running = BoxFuture<'static, (Event, Option<Step>)>;
+type RequestEventFuture = BoxFuture<'static, (Event, Option<RequestPhase>)>;
 
-impl Concurrent {
-    pub(super) fn open(&self) -> usize {
+impl ConcurrentRequests {
+    pub(super) fn open_count(&self) -> usize {
         self.running.len() + self.writable.len()
     }
 
-    fn run(&mut self, number: u32, timeout: Option<Timeout>, step: Step, piece: Vec<u8>) {
+    fn start_phase(
+        &mut self,
+        number: u32,
+        timeout: Option<RequestDeadline>,
+        step: RequestPhase,
+        piece: Vec<u8>,
+    ) {
         let state = Box::pin(async move {
             let mut next = None;
-            let event = in_time(timeout, pin!(take_step(step, piece, &mut next))).await;
+            let event = with_deadline(timeout, pin!(advance_request(step, piece, &mut next))).await;
             (event.unwrap_or_else(Event::Failed), next)
         });
 
-        self.running.push(Open {
+        self.running.push(OpenRequest {
             number,
             timeout,
             state,
@@ -68,7 +79,11 @@ impl Concurrent {
 
     /// Polls for the next event, and returns it with its request's number. An event of a request that
     /// `admits` rejects is kept for a later poll, so that a replay sees the recorded order.
-    fn poll(&mut self, admits: impl Fn(u32) -> bool, cx: &mut Context<'_>) -> Poll<(u32, Event)> {
+    fn poll_next_event(
+        &mut self,
+        admits: impl Fn(u32) -> bool,
+        cx: &mut Context<'_>,
+    ) -> Poll<(u32, Event)> {
         let mut deferred = None;
         for index in 0..self.running.len() {
             let request = &mut self.running[index];
@@ -82,16 +97,16 @@ impl Concurrent {
                 continue;
             }
 
-            let Open {
+            let OpenRequest {
                 number, timeout, ..
             } = self.running.remove(index);
             match next {
-                Some(Step::Sending(state)) => self.writable.push(Open {
+                Some(RequestPhase::Sending(state)) => self.writable.push(OpenRequest {
                     number,
                     timeout,
                     state,
                 }),
-                Some(receiving) => self.run(number, timeout, receiving, Vec::new()),
+                Some(receiving) => self.start_phase(number, timeout, receiving, Vec::new()),
                 None => {}
             }
             return Poll::Ready((number, event));
@@ -105,50 +120,57 @@ impl Concurrent {
     }
 }
 
-async fn take_step(step: Step, piece: Vec<u8>, next: &mut Option<Step>) -> Result<Event, Fault> {
+async fn advance_request(
+    step: RequestPhase,
+    piece: Vec<u8>,
+    next: &mut Option<RequestPhase>,
+) -> Result<Event, Fault> {
     match step {
-        Step::Sending(sending) => match sending.advance(piece, Encoding::Latin1, next).await? {
-            Some(response) => Ok(Event::Response(response)),
-            None => Ok(Event::Writable),
-        },
-        Step::Receiving(mut body) => {
-            let (piece, has_more) = body.piece().await?;
-            *next = has_more.then_some(Step::Receiving(body));
+        RequestPhase::Sending(sending) => {
+            match sending.advance(piece, HeaderEncoding::Latin1, next).await? {
+                Some(response) => Ok(Event::Response(response)),
+                None => Ok(Event::Writable),
+            }
+        }
+        RequestPhase::Receiving(mut body) => {
+            let (piece, has_more) = body.next_piece().await?;
+            *next = has_more.then_some(RequestPhase::Receiving(body));
             Ok(Event::Piece((piece, has_more)))
         }
     }
 }
 
-fn open_max(guest: &GuestState) -> u32 {
+fn open_requests_max(guest: &GuestState) -> u32 {
     guest.capabilities.grants().http.connections_max.max(1)
 }
 
-async fn start(
+async fn start_request(
     guest: &mut GuestState,
     (request,): (Request,),
 ) -> wasmtime::Result<Result<u32, Fault>> {
-    let max = open_max(guest);
-    let timeout = timeout_of(&request);
+    let max = open_requests_max(guest);
+    let timeout = request_deadline(&request);
     let http = &mut guest.capabilities.http;
-    if http.concurrent.open() >= max as usize {
+    if http.concurrent.open_count() >= max as usize {
         return Ok(Err(Fault::Limit(format!(
             "an attempt may have at most {max} open requests"
         ))));
     }
 
-    let (sending, first_piece) = match Sending::begin(&mut http.hooks, request, Encoding::Latin1) {
-        Ok(begun) => begun,
-        Err(fault) => return Ok(Err(fault)),
-    };
+    let (sending, first_piece) =
+        match RequestWriter::begin(&mut http.hooks, request, HeaderEncoding::Latin1) {
+            Ok(begun) => begun,
+            Err(fault) => return Ok(Err(fault)),
+        };
 
     let requests = &mut http.concurrent;
     requests.last_number += 1;
     let number = requests.last_number;
-    requests.run(number, timeout, Step::Sending(sending), first_piece);
+    requests.start_phase(number, timeout, RequestPhase::Sending(sending), first_piece);
     Ok(Ok(number))
 }
 
-async fn write(
+async fn write_body(
     guest: &mut GuestState,
     (number, piece): (u32, Vec<u8>),
 ) -> wasmtime::Result<Result<(), Fault>> {
@@ -163,7 +185,7 @@ async fn write(
         ))));
     };
 
-    let Open {
+    let OpenRequest {
         timeout,
         state: sending,
         ..
@@ -172,11 +194,11 @@ async fn write(
         return Ok(Err(fault));
     }
 
-    requests.run(number, timeout, Step::Sending(sending), piece);
+    requests.start_phase(number, timeout, RequestPhase::Sending(sending), piece);
     Ok(Ok(()))
 }
 
-async fn wait(
+async fn wait_for_event(
     guest: &mut GuestState,
     (timeout_ns,): (Option<u64>,),
 ) -> wasmtime::Result<Option<(u32, Event)>> {
@@ -187,15 +209,15 @@ async fn wait(
     }
 
     // A replay ends each wait with the request that ended the recorded wait.
-    let log = match guest.capabilities.outside.recorder() {
+    let log = match guest.capabilities.gateway.recorder() {
         Some(recorder) if has_requests => Some(&recorder.waits),
         _ => None,
     };
     let timeout_ms = timeout_ns.map(|ns| ns.div_ceil(1_000_000));
     let is_running = |number| http.concurrent.is_running(number);
     let expected_end = match log {
-        Some(log) => log.lock().next_turn(timeout_ms, is_running),
-        None => Turn::Any,
+        Some(log) => log.lock().next_expected_end(timeout_ms, is_running),
+        None => ExpectedWaitEnd::Any,
     };
     let admits = |number| log.is_none_or(|log| log.lock().admits(expected_end, number));
 
@@ -210,11 +232,11 @@ async fn wait(
     let event = pin!(async {
         tokio::select! {
             biased;
-            event = poll_fn(|cx| http.concurrent.poll(admits, cx)) => Some(event),
+            event = poll_fn(|cx| http.concurrent.poll_next_event(admits, cx)) => Some(event),
             () = timeout => None,
         }
     });
-    let event = with_sockets(http.hooks.io.as_ref(), event).await;
+    let event = with_io_runtime(http.hooks.io_runtime.as_ref(), event).await;
 
     if let Some(log) = log {
         let ended_by = event.as_ref().map(|(number, _)| *number);
@@ -223,9 +245,9 @@ async fn wait(
     Ok(event)
 }
 
-async fn abort(guest: &mut GuestState, (number,): (u32,)) {
+async fn abort_request(guest: &mut GuestState, (number,): (u32,)) {
     let requests = &mut guest.capabilities.http.concurrent;
     requests.running.retain(|request| request.number != number);
     requests.writable.retain(|request| request.number != number);
-    guest.usage.count_soon();
+    guest.usage.request_recount();
 }

@@ -22,83 +22,92 @@ use tokio::sync::Semaphore;
 use wasmtime_wasi_http::Error;
 
 use self::certificate::ClientCertificate;
-use self::proxy::Proxy;
-use self::resolve::{Resolver, SystemResolver};
+use self::proxy::HttpProxy;
+use self::resolve::{DnsResolver, SystemResolver};
 use super::address;
-use super::job_requests::JobRequests;
-use super::network::stream::{Socket, Stream};
+use super::job_requests::JobHttpContext;
+use super::network::stream::{CountingSocket, MaybeTlsStream};
 use super::origin::Scheme;
-use super::request_error::RequestError;
-use super::target::{Host, Target};
+use super::request_error::HttpRequestError;
+use super::target::{RequestTarget, TargetHost};
 
 /// The maximum number of concurrent DNS lookups per handler. The global limit is far higher, so a handler whose names
 /// never resolve delays only its own jobs.
 pub(super) const LOOKUPS_OF_HANDLER_MAX: usize = 8;
 /// How long the runner waits for its own lookup of a name that the proxy resolves.
-const SIDE_LOOKUP: Duration = Duration::from_secs(1);
+const LOCAL_LOOKUP_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// All that a connection depends on. Only requests with equal routes share one, so a changed manifest applies at once.
 #[derive(Clone, PartialEq, Eq)]
-pub(super) struct Route {
-    pub(super) target: Target,
+pub(super) struct ConnectionRoute {
+    pub(super) target: RequestTarget,
     handler: String,
     /// The private networks that it may lead to; `None` if the target is allowed only as a public host.
-    private: Option<Vec<IpNet>>,
+    private_networks: Option<Vec<IpNet>>,
     certificate: Option<ClientCertificate>,
     /// How long after its opening it may take requests.
     pub(super) keep_alive: Duration,
 }
 
-impl Route {
+impl ConnectionRoute {
     /// The route of a job's request to an allowed target.
     ///
     /// # Errors
     /// A denial for an address that the job may not reach. It comes before any wait.
-    pub(super) fn of(job: &JobRequests, target: &Target) -> Result<Self, RequestError> {
+    pub(super) fn for_request(
+        job: &JobHttpContext,
+        target: &RequestTarget,
+    ) -> Result<Self, HttpRequestError> {
         let grant = job.grant();
-        let certificates = &job.outside.grants.certificates;
+        let certificates = &job.gateway.grants.certificates;
         let is_named = grant
             .allow
             .iter()
-            .any(|entry| grant.reaches_private(entry) && target.is(entry));
+            .any(|entry| grant.reaches_private(entry) && target.matches(entry));
         let granted = certificates
             .iter()
-            .find(|granted| granted.to.iter().any(|to| target.is(to)));
+            .find(|granted| granted.to.iter().any(|to| target.matches(to)));
 
         let route = Self {
             target: target.clone(),
             handler: job.manifest.clone(),
-            private: is_named.then(|| grant.private.clone()),
+            private_networks: is_named.then(|| grant.private.clone()),
             certificate: granted.and_then(|granted| granted.certificate.clone()),
             keep_alive: Duration::from_millis(grant.keep_alive_ms),
         };
 
-        if let Host::Address(address) = target.host {
-            reachable(&route, &[address])?;
+        if let TargetHost::Address(address) = target.host {
+            allowed_addresses(&route, &[address])?;
         }
         Ok(route)
     }
 
     /// The denial that a mocked request would get if it were real, as far as that needs no lookup.
-    pub(super) fn check_mocked(job: &JobRequests, target: &Target) -> Result<(), RequestError> {
-        let route = Self::of(job, target)?;
+    pub(super) fn check_mocked(
+        job: &JobHttpContext,
+        target: &RequestTarget,
+    ) -> Result<(), HttpRequestError> {
+        let route = Self::for_request(job, target)?;
 
         let is_localhost = match &target.host {
-            Host::Name(name) => name.rsplit('.').next() == Some("localhost"),
-            Host::Address(_) => false,
+            TargetHost::Name(name) => name.rsplit('.').next() == Some("localhost"),
+            TargetHost::Address(_) => false,
         };
         if is_localhost {
             let loopback = [Ipv4Addr::LOCALHOST.into(), Ipv6Addr::LOCALHOST.into()];
-            reachable(&route, &loopback)?;
+            allowed_addresses(&route, &loopback)?;
         }
         Ok(())
     }
 
     /// The denial for an address that it may not lead to.
-    fn refused(&self, address: IpAddr) -> Option<RequestError> {
-        let purpose = address::refused(address, self.private.as_deref().unwrap_or_default())?;
+    fn denial_for(&self, address: IpAddr) -> Option<HttpRequestError> {
+        let purpose = address::denial_reason(
+            address,
+            self.private_networks.as_deref().unwrap_or_default(),
+        )?;
         let network = format!("[ceiling] private = [\"{}\"]", IpNet::from(address));
-        let remedy = match self.private {
+        let remedy = match self.private_networks {
             Some(_) => format!("an operator can allow it in hourhand.toml: {network}"),
             None => format!(
                 "a grant with {}://* allows only public addresses. A private one needs \"{}\" in each list of \
@@ -108,31 +117,31 @@ impl Route {
             ),
         };
 
-        Some(RequestError::denied(format!(
+        Some(HttpRequestError::denied(format!(
             "its address {address} is not public ({purpose}); {remedy}"
         )))
     }
 }
 
 /// What all jobs share to open connections.
-pub(super) struct Connector {
-    resolver: Arc<dyn Resolver>,
+pub(super) struct HttpConnector {
+    resolver: Arc<dyn DnsResolver>,
     /// The lookup semaphore of each handler that has lookups in progress.
     lookups: Mutex<HashMap<String, Weak<Semaphore>>>,
-    tls: tls::Configs,
-    proxy: Option<Proxy>,
+    tls: tls::TlsConfigCache,
+    proxy: Option<HttpProxy>,
     /// Resolves the name of the proxy, which must not wait behind the lookups of handlers.
     proxy_resolver: SystemResolver,
 }
 
-impl Connector {
+impl HttpConnector {
     /// `None` uses the resolver of this machine.
-    pub(super) fn new(resolver: Option<Arc<dyn Resolver>>, proxy: Option<Proxy>) -> Self {
+    pub(super) fn new(resolver: Option<Arc<dyn DnsResolver>>, proxy: Option<HttpProxy>) -> Self {
         let resolver = resolver.unwrap_or_else(|| Arc::new(SystemResolver::new()));
         Self {
             resolver,
             lookups: Mutex::default(),
-            tls: tls::Configs::default(),
+            tls: tls::TlsConfigCache::default(),
             proxy,
             proxy_resolver: SystemResolver::new(),
         }
@@ -141,49 +150,51 @@ impl Connector {
     /// Opens a connection. The lookup, the connect and the TLS handshake share `timeout`.
     pub(super) async fn open(
         &self,
-        route: &Route,
+        route: &ConnectionRoute,
         timeout: Duration,
-    ) -> Result<Stream, RequestError> {
+    ) -> Result<MaybeTlsStream, HttpRequestError> {
         let deadline = clock::monotonic() + timeout;
         let opened = async {
             let config = match route.target.scheme {
-                Scheme::Https => Some(self.tls.of(route).await?),
+                Scheme::Https => Some(self.tls.for_route(route).await?),
                 Scheme::Http => None,
             };
-            let socket = Socket::new(self.connect(route, deadline, timeout).await?);
+            let socket = CountingSocket::new(self.connect(route, deadline, timeout).await?);
             Ok(match config {
-                Some(config) => Stream::Tls(tls::handshake(config, &route.target, socket).await?),
-                None => Stream::Plain(socket),
+                Some(config) => {
+                    MaybeTlsStream::Tls(tls::handshake(config, &route.target, socket).await?)
+                }
+                None => MaybeTlsStream::Plain(socket),
             })
         };
 
         tokio::time::timeout_at(deadline.into(), opened)
             .await
-            .unwrap_or_else(|_| Err(no_connection(timeout)))
+            .unwrap_or_else(|_| Err(connect_timeout_error(timeout)))
     }
 
     /// Connects to a checked address, or through a proxy that resolves the name.
     async fn connect(
         &self,
-        route: &Route,
+        route: &ConnectionRoute,
         deadline: Monotonic,
         timeout: Duration,
-    ) -> Result<TcpStream, RequestError> {
+    ) -> Result<TcpStream, HttpRequestError> {
         let mut proxy = self.proxy.as_ref();
         let addresses = match &route.target.host {
-            Host::Address(address) => vec![*address],
-            Host::Name(name) => {
-                proxy = proxy.filter(|proxy| !proxy.except.has_name(name));
-                match proxy.filter(|proxy| proxy.resolves) {
+            TargetHost::Address(address) => vec![*address],
+            TargetHost::Name(name) => {
+                proxy = proxy.filter(|proxy| !proxy.bypass.has_name(name));
+                match proxy.filter(|proxy| proxy.resolves_names) {
                     None => self
                         .resolve(&route.handler, name)
                         .await
-                        .map_err(|error| unresolved(&error, proxy))?,
+                        .map_err(|error| dns_error(&error, proxy))?,
                     Some(proxy) => {
-                        let addresses = self.side_lookup(route, name, timeout).await?;
+                        let addresses = self.check_name_locally(route, name, timeout).await?;
                         let bypasses_proxy = addresses
                             .iter()
-                            .any(|address| proxy.except.has_address(*address));
+                            .any(|address| proxy.bypass.has_address(*address));
                         if !bypasses_proxy {
                             let destination = format!("{name}:{}", route.target.port);
                             return self.tunnel(proxy, &destination, deadline).await;
@@ -194,11 +205,11 @@ impl Connector {
             }
         };
 
-        let allowed = reachable(route, &addresses)?;
+        let allowed = allowed_addresses(route, &addresses)?;
         first_that_connects(allowed, |address| async move {
-            match proxy.filter(|proxy| !proxy.except.has_address(address.ip())) {
+            match proxy.filter(|proxy| !proxy.bypass.has_address(address.ip())) {
                 Some(proxy) => self.tunnel(proxy, &address.to_string(), deadline).await,
-                None => direct(address, deadline, timeout).await,
+                None => connect_directly(address, deadline, timeout).await,
             }
         })
         .await
@@ -209,20 +220,23 @@ impl Connector {
     ///
     /// # Errors
     /// A denial if any of them is refused, because the proxy may choose any.
-    async fn side_lookup(
+    async fn check_name_locally(
         &self,
-        route: &Route,
+        route: &ConnectionRoute,
         name: &str,
         timeout: Duration,
-    ) -> Result<Vec<IpAddr>, RequestError> {
-        let lookup_timeout = SIDE_LOOKUP.min(timeout / 2);
+    ) -> Result<Vec<IpAddr>, HttpRequestError> {
+        let lookup_timeout = LOCAL_LOOKUP_TIMEOUT.min(timeout / 2);
         let lookup = self.resolve(&route.handler, name);
         let Ok(Ok(addresses)) = tokio::time::timeout(lookup_timeout, lookup).await else {
             return Ok(Vec::new());
         };
 
-        let addresses: Vec<IpAddr> = addresses.into_iter().map(address::plain).collect();
-        match addresses.iter().find_map(|address| route.refused(*address)) {
+        let addresses: Vec<IpAddr> = addresses.into_iter().map(address::canonical).collect();
+        match addresses
+            .iter()
+            .find_map(|address| route.denial_for(*address))
+        {
             Some(denial) => Err(denial),
             None => Ok(addresses),
         }
@@ -231,16 +245,16 @@ impl Connector {
     /// Connects through the proxy. The operator has chosen the proxy's own address, so that needs no grant.
     async fn tunnel(
         &self,
-        proxy: &Proxy,
+        proxy: &HttpProxy,
         destination: &str,
         deadline: Monotonic,
-    ) -> Result<TcpStream, RequestError> {
+    ) -> Result<TcpStream, HttpRequestError> {
         let timeout = deadline.saturating_duration_since(clock::monotonic());
-        let unreachable = |reason: &str| proxy.failed(&format!("is not reachable: {reason}"));
+        let unreachable = |reason: &str| proxy.error(&format!("is not reachable: {reason}"));
         let opened = async {
             let addresses = match &proxy.host {
-                Host::Address(address) => vec![*address],
-                Host::Name(name) => self
+                TargetHost::Address(address) => vec![*address],
+                TargetHost::Name(name) => self
                     .proxy_resolver
                     .resolve(name)
                     .await
@@ -252,10 +266,11 @@ impl Connector {
                 .map(|ip| SocketAddr::new(ip, proxy.port))
                 .collect();
 
-            let stream =
-                first_that_connects(addresses, |address| direct(address, deadline, timeout));
-            let mut stream = stream.await.map_err(|error| unreachable(&error.why))?;
-            proxy.tunnel(&mut stream, destination).await?;
+            let stream = first_that_connects(addresses, |address| {
+                connect_directly(address, deadline, timeout)
+            });
+            let mut stream = stream.await.map_err(|error| unreachable(&error.reason))?;
+            proxy.open_tunnel(&mut stream, destination).await?;
             Ok(stream)
         };
 
@@ -264,7 +279,7 @@ impl Connector {
             .unwrap_or_else(|_| {
                 let reason =
                     format!("the proxy {proxy} made no connection to {destination} in time");
-                Err(RequestError::new(Error::ConnectionTimeout, &reason))
+                Err(HttpRequestError::new(Error::ConnectionTimeout, &reason))
             })
     }
 
@@ -274,7 +289,7 @@ impl Connector {
     /// Why it has no addresses.
     async fn resolve(&self, handler: &str, name: &str) -> io::Result<Vec<IpAddr>> {
         let permit = self
-            .lookups_of(handler)
+            .lookup_semaphore(handler)
             .acquire_owned()
             .await
             .map_err(io::Error::other)?;
@@ -290,7 +305,7 @@ impl Connector {
         lookup.await.map_err(io::Error::other)?
     }
 
-    fn lookups_of(&self, handler: &str) -> Arc<Semaphore> {
+    fn lookup_semaphore(&self, handler: &str) -> Arc<Semaphore> {
         let mut semaphores = self.lookups.lock();
         if let Some(semaphore) = semaphores.get(handler).and_then(Weak::upgrade) {
             return semaphore;
@@ -303,37 +318,41 @@ impl Connector {
     }
 }
 
-async fn first_that_connects<F: Future<Output = Result<TcpStream, RequestError>>>(
+async fn first_that_connects<F: Future<Output = Result<TcpStream, HttpRequestError>>>(
     addresses: Vec<SocketAddr>,
     connect: impl Fn(SocketAddr) -> F,
-) -> Result<TcpStream, RequestError> {
-    let no_address = || RequestError::new(Error::DestinationNotFound, "the name has no address");
-    happy_eyeballs::first(addresses, HEAD_START, connect)
+) -> Result<TcpStream, HttpRequestError> {
+    let no_address =
+        || HttpRequestError::new(Error::DestinationNotFound, "the name has no address");
+    happy_eyeballs::connect_first(addresses, HEAD_START, connect)
         .await
         .map_err(|last_error| last_error.unwrap_or_else(no_address))
 }
 
 /// Connects without a proxy. `timeout` only appears in the error message.
-async fn direct(
+async fn connect_directly(
     address: SocketAddr,
     deadline: Monotonic,
     timeout: Duration,
-) -> Result<TcpStream, RequestError> {
+) -> Result<TcpStream, HttpRequestError> {
     let connected = tokio::time::timeout_at(deadline.into(), TcpStream::connect(address)).await;
     connected
-        .map_err(|_| no_connection(timeout))?
-        .map_err(|error| RequestError::connect(&error))
+        .map_err(|_| connect_timeout_error(timeout))?
+        .map_err(|error| HttpRequestError::from_connect_error(&error))
 }
 
 /// The addresses that the route may lead to.
 ///
 /// # Errors
 /// A denial if all are refused.
-fn reachable(route: &Route, addresses: &[IpAddr]) -> Result<Vec<SocketAddr>, RequestError> {
+fn allowed_addresses(
+    route: &ConnectionRoute,
+    addresses: &[IpAddr],
+) -> Result<Vec<SocketAddr>, HttpRequestError> {
     let mut first_denial = None;
     let mut allowed = Vec::new();
-    for address in addresses.iter().copied().map(address::plain) {
-        match route.refused(address) {
+    for address in addresses.iter().copied().map(address::canonical) {
+        match route.denial_for(address) {
             None => allowed.push(SocketAddr::new(address, route.target.port)),
             denial => first_denial = first_denial.or(denial),
         }
@@ -345,7 +364,7 @@ fn reachable(route: &Route, addresses: &[IpAddr]) -> Result<Vec<SocketAddr>, Req
     }
 }
 
-fn unresolved(error: &io::Error, proxy: Option<&Proxy>) -> RequestError {
+fn dns_error(error: &io::Error, proxy: Option<&HttpProxy>) -> HttpRequestError {
     let code = Error::DnsError {
         rcode: Some("name not resolved".to_owned()),
         info_code: None,
@@ -354,11 +373,11 @@ fn unresolved(error: &io::Error, proxy: Option<&Proxy>) -> RequestError {
         Some(_) => "; if only the proxy can resolve it, set proxy_resolves = \"on\"",
         None => "",
     };
-    RequestError::new(code, &format!("the name does not resolve: {error}{remedy}"))
+    HttpRequestError::new(code, &format!("the name does not resolve: {error}{remedy}"))
 }
 
-fn no_connection(timeout: Duration) -> RequestError {
-    RequestError::new(
+fn connect_timeout_error(timeout: Duration) -> HttpRequestError {
+    HttpRequestError::new(
         Error::ConnectionTimeout,
         &format!("no connection within {} ms", timeout.as_millis()),
     )

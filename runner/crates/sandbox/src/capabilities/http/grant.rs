@@ -1,13 +1,13 @@
 //! The keys `http` and `http_limits` in `[allow]` and `[ceiling.allow]`, the operator's private networks, and the grant
 //! that follows from them.
 
-use hourhand_util::document::{Item, Keys, units_of_bytes, units_of_ms};
+use hourhand_util::document::{TomlTableReader, TomlValue, format_duration_ms, format_size_bytes};
 use ipnet::IpNet;
 use schemars::JsonSchema;
 use serde::{Serialize, Serializer};
 
-use super::origin::Origin;
-use crate::grants::{Narrowing, common};
+use super::origin::OriginPattern;
+use crate::grants::{GrantNarrower, intersect_grants};
 
 /// The largest values that a manifest or the operator may set.
 const REQUESTS_MAX: u32 = 100_000;
@@ -22,12 +22,12 @@ pub struct HttpGrant {
     /// Allowed targets.
     #[serde(serialize_with = "as_texts")]
     #[schemars(with = "Vec<String>")]
-    pub allow: Vec<Origin>,
+    pub allow: Vec<OriginPattern>,
     /// The entries of `allow` that reach no private network: `https://*`, and targets that the manifest, the operator or
     /// the module allows only through such an entry.
     #[serde(serialize_with = "as_texts")]
     #[schemars(with = "Vec<String>")]
-    pub public_only: Vec<Origin>,
+    pub public_only: Vec<OriginPattern>,
     /// Private networks that may be reached. Only the operator can list them.
     #[serde(serialize_with = "as_texts")]
     #[schemars(with = "Vec<String>")]
@@ -65,7 +65,7 @@ impl Default for HttpGrant {
 
 impl HttpGrant {
     /// Whether requests that this entry of `allow` matches may reach the networks in `private`.
-    pub fn reaches_private(&self, entry: &Origin) -> bool {
+    pub fn reaches_private(&self, entry: &OriginPattern) -> bool {
         !entry.is_any_host() && !self.public_only.contains(entry)
     }
 }
@@ -78,7 +78,7 @@ fn as_texts<S: Serializer>(list: &[impl ToString], serializer: S) -> Result<S::O
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct HttpRule {
     /// Targets of requests.
-    pub targets: Option<Vec<Origin>>,
+    pub targets: Option<Vec<OriginPattern>>,
     /// Requests of one attempt.
     pub requests: Option<u32>,
     /// Open connections of one attempt.
@@ -95,14 +95,14 @@ pub struct HttpRule {
 
 impl HttpRule {
     /// Reads it from `[allow]` or `[ceiling.allow]`.
-    pub fn read(allow: &Keys<'_>) -> Self {
+    pub fn read(allow: &TomlTableReader<'_>) -> Self {
         let targets = allow.take("http", |item| {
             item.list(
                 "a list of targets such as [\"https://api.example.com\"]",
                 |entry| {
                     entry.parsed(
                         "a target such as \"https://api.example.com\"",
-                        Origin::parse,
+                        OriginPattern::parse,
                     )
                 },
             )
@@ -115,9 +115,10 @@ impl HttpRule {
         }
     }
 
-    fn read_limits(item: Item<'_>) -> Option<Self> {
-        let keys = item
-            .keys("a table with requests, connections, sent, received, timeout and keep_alive")?;
+    fn read_limits(item: TomlValue<'_>) -> Option<Self> {
+        let keys = item.table_reader(
+            "a table with requests, connections, sent, received, timeout and keep_alive",
+        )?;
         let limits = Self {
             targets: None,
             requests: keys.take("requests", |item| item.whole_u32(1..=REQUESTS_MAX)),
@@ -127,12 +128,12 @@ impl HttpRule {
             timeout_ms: keys.take("timeout", |item| item.duration_ms(1..=WAIT_MS_MAX)),
             keep_alive_ms: keys.take("keep_alive", |item| item.duration_ms(0..=WAIT_MS_MAX)),
         };
-        keys.end();
+        keys.report_unknown_keys();
         Some(limits)
     }
 
     /// The targets; none if the key is missing.
-    pub fn targets(&self) -> &[Origin] {
+    pub fn targets(&self) -> &[OriginPattern] {
         self.targets.as_deref().unwrap_or_default()
     }
 
@@ -142,23 +143,24 @@ impl HttpRule {
         &self,
         ceiling: &Self,
         private: &[IpNet],
-        asked: Option<&[Origin]>,
-        narrowing: &mut Narrowing<'_>,
+        asked: Option<&[OriginPattern]>,
+        narrowing: &mut GrantNarrower<'_>,
     ) -> HttpGrant {
         let allowed = ceiling.targets.as_deref();
-        let mut allow = narrowing.entries(
+        let mut allow = narrowing.narrow_list(
             "http",
             self.targets(),
             allowed,
             asked,
-            Origin::covers,
-            Origin::to_string,
+            OriginPattern::covers,
+            OriginPattern::to_string,
         );
 
         let named = named_by_all(self.targets(), [allowed, asked]);
-        let is_covered =
-            |list: &[Origin], entry: &Origin| list.iter().any(|other| other.covers(entry));
-        let public_only: Vec<Origin> = allow
+        let is_covered = |list: &[OriginPattern], entry: &OriginPattern| {
+            list.iter().any(|other| other.covers(entry))
+        };
+        let public_only: Vec<OriginPattern> = allow
             .iter()
             .filter(|entry| !is_covered(&named, entry))
             .cloned()
@@ -180,13 +182,13 @@ impl HttpRule {
             allow,
             public_only,
             private: private.to_vec(),
-            requests_max: narrowing.count(
+            requests_max: narrowing.limit_u32(
                 &key("requests"),
                 self.requests,
                 default.requests_max,
                 ceiling.requests,
             ),
-            connections_max: narrowing.count(
+            connections_max: narrowing.limit_u32(
                 &key("connections"),
                 self.connections,
                 default.connections_max,
@@ -197,28 +199,28 @@ impl HttpRule {
                 self.sent_bytes,
                 default.sent_bytes_max,
                 ceiling.sent_bytes,
-                units_of_bytes,
+                format_size_bytes,
             ),
             received_bytes_max: narrowing.limit(
                 &key("received"),
                 self.received_bytes,
                 default.received_bytes_max,
                 ceiling.received_bytes,
-                units_of_bytes,
+                format_size_bytes,
             ),
             timeout_ms: narrowing.limit(
                 &key("timeout"),
                 self.timeout_ms,
                 default.timeout_ms,
                 ceiling.timeout_ms,
-                units_of_ms,
+                format_duration_ms,
             ),
             keep_alive_ms: narrowing.limit(
                 &key("keep_alive"),
                 self.keep_alive_ms,
                 default.keep_alive_ms,
                 ceiling.keep_alive_ms,
-                units_of_ms,
+                format_duration_ms,
             ),
         }
     }
@@ -226,8 +228,11 @@ impl HttpRule {
 
 /// The targets that all lists allow without the help of `https://*`. Otherwise a module could turn its manifest's
 /// `https://*` into a grant for a private server, by asking for that server.
-fn named_by_all(granted: &[Origin], limits: [Option<&[Origin]>; 2]) -> Vec<Origin> {
-    let named = |list: &[Origin]| {
+fn named_by_all(
+    granted: &[OriginPattern],
+    limits: [Option<&[OriginPattern]>; 2],
+) -> Vec<OriginPattern> {
+    let named = |list: &[OriginPattern]| {
         list.iter()
             .filter(|entry| !entry.is_any_host())
             .cloned()
@@ -236,13 +241,13 @@ fn named_by_all(granted: &[Origin], limits: [Option<&[Origin]>; 2]) -> Vec<Origi
 
     let mut targets = named(granted);
     for limit in limits.into_iter().flatten() {
-        targets = common(&targets, &named(limit), Origin::covers);
+        targets = intersect_grants(&targets, &named(limit), OriginPattern::covers);
     }
     targets
 }
 
 /// Reads `[ceiling] private`.
-pub fn private_networks(item: Item<'_>) -> Option<Vec<IpNet>> {
+pub fn private_networks(item: TomlValue<'_>) -> Option<Vec<IpNet>> {
     item.list("a list of networks such as [\"10.1.0.0/16\"]", |entry| {
         entry.parsed("a network in quotes", |text| {
             let address = || text.parse::<std::net::IpAddr>().ok().map(IpNet::from);

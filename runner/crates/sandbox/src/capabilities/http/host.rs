@@ -2,11 +2,14 @@
 
 use std::pin::pin;
 
-use super::steps::{Encoding, Sending, Step, Timeout, in_time, timeout_of, with_sockets};
+use super::steps::{
+    HeaderEncoding, RequestDeadline, RequestPhase, RequestWriter, request_deadline, with_deadline,
+    with_io_runtime,
+};
 use crate::attempt::bindings::hourhand::job::http::{self as wit, Fault};
 use crate::attempt::direct::{record, variant};
 use crate::attempt::guest::GuestState;
-use crate::capabilities::Linkers;
+use crate::capabilities::HostLinkers;
 use crate::limits::host_usage;
 
 record!(wit::Request {
@@ -35,76 +38,89 @@ variant!(wit::Fault {
     Response(reason)
 });
 
-pub(super) fn link(linkers: &mut Linkers) -> wasmtime::Result<()> {
-    linkers.add("http", "send", send)?;
-    linkers.add("http", "write", write)?;
-    linkers.add("http", "read", read)
+pub(super) fn link(linkers: &mut HostLinkers) -> wasmtime::Result<()> {
+    linkers.add("http", "send", send_request)?;
+    linkers.add("http", "write", write_body)?;
+    linkers.add("http", "read", read_body)
 }
 
 /// The request that a guest has in progress.
 #[derive(Default)]
-pub(super) struct Current {
-    step: Option<Step>,
-    timeout: Option<Timeout>,
+pub(super) struct CurrentRequest {
+    phase: Option<RequestPhase>,
+    timeout: Option<RequestDeadline>,
 }
 
-impl Current {
-    pub(super) fn is_under_way(&self) -> bool {
-        self.step.is_some()
+impl CurrentRequest {
+    pub(super) fn is_in_progress(&self) -> bool {
+        self.phase.is_some()
     }
 }
 
 /// The response; `None` if the request needs the next piece of its body.
-type Answer = Result<Option<wit::Response>, Fault>;
+type HttpSendResult = Result<Option<wit::Response>, Fault>;
 
-async fn send(guest: &mut GuestState, (request,): (wit::Request,)) -> wasmtime::Result<Answer> {
+async fn send_request(
+    guest: &mut GuestState,
+    (request,): (wit::Request,),
+) -> wasmtime::Result<HttpSendResult> {
     let http = &mut guest.capabilities.http;
-    http.current.step = None;
+    http.current.phase = None;
     if !request.is_redirect {
-        http.current.timeout = timeout_of(&request);
+        http.current.timeout = request_deadline(&request);
     }
 
-    let (sending, first_piece) = match Sending::begin(&mut http.hooks, request, Encoding::Utf8) {
-        Ok(begun) => begun,
-        Err(fault) => return Ok(Err(fault)),
-    };
-    http.current.step = Some(Step::Sending(sending));
+    let (sending, first_piece) =
+        match RequestWriter::begin(&mut http.hooks, request, HeaderEncoding::Utf8) {
+            Ok(begun) => begun,
+            Err(fault) => return Ok(Err(fault)),
+        };
+    http.current.phase = Some(RequestPhase::Sending(sending));
 
     // Counts the connection now, because the call may take long.
-    guest.usage.count_soon();
+    guest.usage.request_recount();
     host_usage::after_call(guest)?;
-    write(guest, (first_piece,)).await
+    write_body(guest, (first_piece,)).await
 }
 
-async fn write(guest: &mut GuestState, (piece,): (Vec<u8>,)) -> wasmtime::Result<Answer> {
+async fn write_body(
+    guest: &mut GuestState,
+    (piece,): (Vec<u8>,),
+) -> wasmtime::Result<HttpSendResult> {
     let http = &mut guest.capabilities.http;
-    let Current { step, timeout } = &mut http.current;
-    let Some(Step::Sending(sending)) = step.take() else {
+    let CurrentRequest {
+        phase: step,
+        timeout,
+    } = &mut http.current;
+    let Some(RequestPhase::Sending(sending)) = step.take() else {
         return Ok(Err(Fault::Invalid(
             "no request waits for its body".to_owned(),
         )));
     };
 
-    let answer = pin!(sending.advance(piece, Encoding::Utf8, step));
-    let timed = pin!(in_time(*timeout, answer));
-    Ok(with_sockets(http.hooks.io.as_ref(), timed).await)
+    let answer = pin!(sending.advance(piece, HeaderEncoding::Utf8, step));
+    let timed = pin!(with_deadline(*timeout, answer));
+    Ok(with_io_runtime(http.hooks.io_runtime.as_ref(), timed).await)
 }
 
-async fn read(guest: &mut GuestState, (): ()) -> wasmtime::Result<Result<(Vec<u8>, bool), Fault>> {
+async fn read_body(
+    guest: &mut GuestState,
+    (): (),
+) -> wasmtime::Result<Result<(Vec<u8>, bool), Fault>> {
     let http = &mut guest.capabilities.http;
-    let Some(Step::Receiving(mut body)) = http.current.step.take() else {
+    let Some(RequestPhase::Receiving(mut body)) = http.current.phase.take() else {
         return Ok(Err(Fault::Invalid(
             "no response has more to read".to_owned(),
         )));
     };
 
     let piece = {
-        let piece = pin!(body.piece());
-        let timed = pin!(in_time(http.current.timeout, piece));
-        with_sockets(http.hooks.io.as_ref(), timed).await
+        let piece = pin!(body.next_piece());
+        let timed = pin!(with_deadline(http.current.timeout, piece));
+        with_io_runtime(http.hooks.io_runtime.as_ref(), timed).await
     };
 
     let has_more = matches!(piece, Ok((_, true)));
-    http.current.step = has_more.then(|| Step::Receiving(body));
+    http.current.phase = has_more.then(|| RequestPhase::Receiving(body));
     Ok(piece)
 }

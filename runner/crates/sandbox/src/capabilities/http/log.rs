@@ -7,7 +7,7 @@ use hourhand_core::effects::JOURNAL_BYTES_MAX;
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Response, StatusCode};
 use serde::{Deserialize, Serialize};
 
-use crate::journal::{Blob, Recorder};
+use crate::journal::{JournalRecorder, RecordedBytes};
 
 /// The maximum number of HTTP requests in a journal.
 const REQUESTS_MAX: usize = 1_000;
@@ -20,16 +20,16 @@ pub struct RecordedRequest {
     /// Its URL.
     pub url: String,
     pub(crate) headers: Vec<(String, String)>,
-    pub(crate) body: Blob,
+    pub(crate) body: RecordedBytes,
 }
 
 impl RecordedRequest {
-    pub(crate) fn line(&self) -> String {
+    pub(crate) fn summary(&self) -> String {
         format!("{} {}", self.method, self.url)
     }
 
     /// Whether only the first part of its body was sent.
-    fn is_in_part(&self) -> bool {
+    fn is_truncated(&self) -> bool {
         let length = self
             .header("content-length")
             .and_then(|length| length.parse::<usize>().ok());
@@ -54,21 +54,21 @@ impl RecordedRequest {
 
     /// Describes the first difference from `other`; `None` if the requests match.
     pub(crate) fn difference(&self, other: &Self) -> Option<String> {
-        if self.line() != other.line() {
-            return Some(format!("{}, then {}", self.line(), other.line()));
+        if self.summary() != other.summary() {
+            return Some(format!("{}, then {}", self.summary(), other.summary()));
         }
 
         // A server may respond or fail before it has read the whole body, so a truncated body matches as a prefix.
         let body = self.body.bytes();
         let other_body = other.body.bytes();
-        let matches_as_prefix = self.is_in_part() && other_body.starts_with(&body)
-            || other.is_in_part() && body.starts_with(&other_body);
+        let matches_as_prefix = self.is_truncated() && other_body.starts_with(&body)
+            || other.is_truncated() && body.starts_with(&other_body);
         if body != other_body && !matches_as_prefix {
             return Some(format!(
                 "{}: {}, then {}",
-                self.line(),
-                self.body.shown(),
-                other.body.shown()
+                self.summary(),
+                self.body.preview(),
+                other.body.preview()
             ));
         }
 
@@ -77,7 +77,10 @@ impl RecordedRequest {
             .or_else(|| other.first_header_not_in(self))?;
         let old = self.header(name).unwrap_or("none");
         let new = other.header(name).unwrap_or("none");
-        Some(format!("{}: header {name}: {old}, then {new}", self.line()))
+        Some(format!(
+            "{}: header {name}: {old}, then {new}",
+            self.summary()
+        ))
     }
 }
 
@@ -90,7 +93,7 @@ pub(crate) struct RecordedResponse {
     /// The status; 0 if there was no response.
     status: u16,
     pub(crate) headers: Vec<(String, String)>,
-    pub(crate) body: Blob,
+    pub(crate) body: RecordedBytes,
     /// Why the response is missing or its body is incomplete.
     pub(crate) failure: Option<RecordedFailure>,
     /// The run ended before the response did.
@@ -98,18 +101,18 @@ pub(crate) struct RecordedResponse {
 }
 
 impl RecordedResponse {
-    fn into_replayed(self) -> Played {
+    fn into_replayed(self) -> ReplayedResponse {
         if self.status == 0 {
             return match self.failure {
-                Some(failure) => Played::Failure(failure),
-                None => Played::Never,
+                Some(failure) => ReplayedResponse::Failure(failure),
+                None => ReplayedResponse::Stalled,
             };
         }
 
         let end = match self.failure {
             Some(failure) => BodyEnd::Failed(failure),
-            None if self.unfinished => BodyEnd::Never,
-            None => BodyEnd::Whole,
+            None if self.unfinished => BodyEnd::Stalled,
+            None => BodyEnd::Complete,
         };
 
         let mut response = Response::new(self.body.bytes());
@@ -121,7 +124,7 @@ impl RecordedResponse {
                 response.headers_mut().append(name, value);
             }
         }
-        Played::Response(response, end)
+        ReplayedResponse::Response(response, end)
     }
 }
 
@@ -135,39 +138,39 @@ struct ExchangeBodies {
 /// The HTTP requests of a run, and their responses.
 #[derive(Debug, Default)]
 pub(crate) struct HttpLog {
-    asked: Vec<RecordedRequest>,
-    answers: Vec<RecordedResponse>,
+    requests: Vec<RecordedRequest>,
+    responses: Vec<RecordedResponse>,
     bodies: Vec<ExchangeBodies>,
     /// The journal's requests and responses. Each is taken out when it is replayed.
-    known: Vec<Option<(RecordedRequest, RecordedResponse)>>,
+    recorded: Vec<Option<(RecordedRequest, RecordedResponse)>>,
 }
 
 impl HttpLog {
     /// The log of a replay, which answers requests with these responses.
     pub(crate) fn replay(requests: &[RecordedRequest], responses: Vec<RecordedResponse>) -> Self {
         Self {
-            known: requests.iter().cloned().zip(responses).map(Some).collect(),
+            recorded: requests.iter().cloned().zip(responses).map(Some).collect(),
             ..Self::default()
         }
     }
 
     /// All requests and responses, with their bodies.
-    pub(crate) fn complete(&self) -> (Vec<RecordedRequest>, Vec<RecordedResponse>) {
-        let mut requests = self.asked.clone();
-        let mut responses = self.answers.clone();
+    pub(crate) fn with_bodies(&self) -> (Vec<RecordedRequest>, Vec<RecordedResponse>) {
+        let mut requests = self.requests.clone();
+        let mut responses = self.responses.clone();
 
         for ((request, response), bodies) in
             requests.iter_mut().zip(&mut responses).zip(&self.bodies)
         {
-            request.body = Blob::of(&bodies.sent);
-            response.body = Blob::of(&bodies.received);
+            request.body = RecordedBytes::from_bytes(&bodies.sent);
+            response.body = RecordedBytes::from_bytes(&bodies.received);
         }
         (requests, responses)
     }
 
     /// The index of the first recorded request that matches and has not been replayed.
     fn find_unused(&self, matches: impl Fn(&RecordedRequest) -> bool) -> Option<usize> {
-        self.known.iter().position(|exchange| {
+        self.recorded.iter().position(|exchange| {
             exchange
                 .as_ref()
                 .is_some_and(|(request, _)| matches(request))
@@ -178,50 +181,50 @@ impl HttpLog {
 /// How the body of a response ends.
 pub(super) enum BodyEnd<Failure> {
     /// It is complete.
-    Whole,
+    Complete,
     /// The body fails partway.
     Failed(Failure),
     /// The body stalls forever.
-    Never,
+    Stalled,
 }
 
 /// A response replayed from a journal.
-pub(super) enum Played {
+pub(super) enum ReplayedResponse {
     Response(Response<Bytes>, BodyEnd<RecordedFailure>),
     Failure(RecordedFailure),
     /// The recorded run ended before a response arrived.
-    Never,
+    Stalled,
 }
 
 /// One HTTP request in the log.
 #[derive(Clone)]
-pub(super) struct Exchange {
-    recorder: Arc<Recorder>,
-    place: usize,
+pub(super) struct HttpExchangeRecorder {
+    recorder: Arc<JournalRecorder>,
+    index: usize,
 }
 
-impl Exchange {
+impl HttpExchangeRecorder {
     /// Records the start of a request; `None` after [`REQUESTS_MAX`].
     pub(super) fn begin(
-        recorder: &Arc<Recorder>,
+        recorder: &Arc<JournalRecorder>,
         method: &Method,
         url: String,
         headers: &HeaderMap,
     ) -> Option<Self> {
         let mut http = recorder.http.lock();
-        if http.asked.len() >= REQUESTS_MAX {
+        if http.requests.len() >= REQUESTS_MAX {
             // Marks the journal as too large.
-            recorder.count(JOURNAL_BYTES_MAX);
+            recorder.count_bytes(JOURNAL_BYTES_MAX);
             return None;
         }
 
-        http.asked.push(RecordedRequest {
+        http.requests.push(RecordedRequest {
             method: method.to_string(),
             url,
-            headers: texts(headers),
-            body: Blob::default(),
+            headers: header_pairs(headers),
+            body: RecordedBytes::default(),
         });
-        http.answers.push(RecordedResponse {
+        http.responses.push(RecordedResponse {
             unfinished: true,
             ..RecordedResponse::default()
         });
@@ -229,53 +232,53 @@ impl Exchange {
 
         Some(Self {
             recorder: Arc::clone(recorder),
-            place: http.asked.len() - 1,
+            index: http.requests.len() - 1,
         })
     }
 
-    pub(super) fn sent(&self, bytes: &[u8]) {
-        if self.recorder.count(bytes.len()) {
+    pub(super) fn record_sent(&self, bytes: &[u8]) {
+        if self.recorder.count_bytes(bytes.len()) {
             let mut http = self.recorder.http.lock();
-            http.bodies[self.place].sent.extend_from_slice(bytes);
+            http.bodies[self.index].sent.extend_from_slice(bytes);
         }
     }
 
-    pub(super) fn responded(&self, status: StatusCode, headers: &HeaderMap) {
+    pub(super) fn record_response_head(&self, status: StatusCode, headers: &HeaderMap) {
         let mut http = self.recorder.http.lock();
-        let response = &mut http.answers[self.place];
+        let response = &mut http.responses[self.index];
         response.status = status.as_u16();
-        response.headers = texts(headers);
+        response.headers = header_pairs(headers);
     }
 
-    pub(super) fn received(&self, bytes: &[u8]) {
-        if self.recorder.count(bytes.len()) {
+    pub(super) fn record_received(&self, bytes: &[u8]) {
+        if self.recorder.count_bytes(bytes.len()) {
             let mut http = self.recorder.http.lock();
-            http.bodies[self.place].received.extend_from_slice(bytes);
+            http.bodies[self.index].received.extend_from_slice(bytes);
         }
     }
 
     /// Records the end of the exchange, with an error code and a message if it failed.
-    pub(super) fn ended(&self, failure: Option<RecordedFailure>) {
+    pub(super) fn record_end(&self, failure: Option<RecordedFailure>) {
         let mut http = self.recorder.http.lock();
-        let response = &mut http.answers[self.place];
+        let response = &mut http.responses[self.index];
         response.failure = failure;
         response.unfinished = false;
         drop(http);
 
-        self.learn();
+        self.learn_hidden_values();
     }
 
     /// Shows the scrubber the bodies as they are now, so that it hides their values.
-    pub(super) fn learn(&self) {
-        let ExchangeBodies { sent, received } = &self.recorder.http.lock().bodies[self.place];
-        self.recorder.scrub().learn(sent);
-        self.recorder.scrub().learn(received);
+    pub(super) fn learn_hidden_values(&self) {
+        let ExchangeBodies { sent, received } = &self.recorder.http.lock().bodies[self.index];
+        self.recorder.scrubber().learn_hidden_values(sent);
+        self.recorder.scrubber().learn_hidden_values(received);
     }
 
     /// Records that the guest dropped the response before its end, without waiting for more.
-    pub(super) fn left(&self) {
+    pub(super) fn record_abandoned(&self) {
         let reason = "the recorded attempt did not read the rest of this response";
-        self.ended(Some((
+        self.record_end(Some((
             "HttpResponseIncomplete".to_owned(),
             reason.to_owned(),
         )));
@@ -284,42 +287,42 @@ impl Exchange {
     /// The recorded response to this request, whose body must be complete. Another version may send other requests, or
     /// in another order. So this takes the first unused response with the same method, URL and body, or else with the
     /// same method and URL.
-    pub(super) fn answer(&self) -> Played {
+    pub(super) fn replay_response(&self) -> ReplayedResponse {
         let mut http = self.recorder.http.lock();
-        let sent = Blob::of(&http.bodies[self.place].sent);
-        let scrub = self.recorder.scrub();
-        let request = scrub.request(RecordedRequest {
+        let sent = RecordedBytes::from_bytes(&http.bodies[self.index].sent);
+        let scrub = self.recorder.scrubber();
+        let request = scrub.redact_request(RecordedRequest {
             body: sent,
-            ..http.asked[self.place].clone()
+            ..http.requests[self.index].clone()
         });
 
         // The recorded URL may lack marks: an earlier version wrote it, or the manifest hides more.
         let has_same_target = |recorded: &RecordedRequest| {
-            recorded.method == request.method && scrub.marked(&recorded.url) == request.url
+            recorded.method == request.method && scrub.redacted(&recorded.url) == request.url
         };
         let index = http
             .find_unused(|recorded| has_same_target(recorded) && recorded.body == request.body)
             .or_else(|| http.find_unused(has_same_target));
-        if index != Some(self.place) {
-            self.recorder.waits.lock().leave_order();
+        if index != Some(self.index) {
+            self.recorder.waits.lock().abandon_recorded_order();
         }
 
-        let Some((_, response)) = index.and_then(|index| http.known[index].take()) else {
+        let Some((_, response)) = index.and_then(|index| http.recorded[index].take()) else {
             let reason = format!(
                 "the recorded attempt got no answer to {} {}",
                 request.method, request.url
             );
             self.recorder.note_missing(reason.clone());
-            return Played::Failure(("DestinationNotFound".to_owned(), reason));
+            return ReplayedResponse::Failure(("DestinationNotFound".to_owned(), reason));
         };
 
-        http.bodies[self.place].received = response.body.bytes().to_vec();
-        http.answers[self.place] = response.clone();
+        http.bodies[self.index].received = response.body.bytes().to_vec();
+        http.responses[self.index] = response.clone();
         response.into_replayed()
     }
 }
 
-fn texts(headers: &HeaderMap) -> Vec<(String, String)> {
+fn header_pairs(headers: &HeaderMap) -> Vec<(String, String)> {
     let text = |value: &HeaderValue| String::from_utf8_lossy(value.as_bytes()).into_owned();
     headers
         .iter()

@@ -22,33 +22,33 @@ use http::{Request, Response, StatusCode};
 use hyper::body::{Body as _, Incoming};
 use wasmtime_wasi_http::Error;
 
-use self::connection::Connection;
-pub(super) use self::download::Download;
-use self::gzip::Unpacker;
-pub(super) use self::head::length;
-use self::pool::Pool;
-use self::reuse::Asked;
-use self::upload::{KEPT_BYTES_MAX, Upload};
-use super::body::Outgoing;
-use super::connect::proxy::Proxy;
-use super::connect::resolve::Resolver;
-use super::connect::{Connector, Route};
-use super::job_requests::{JobRequests, Times};
-use super::log::Exchange;
-use super::request_error::RequestError;
-use super::target::Target;
-use super::webhook::Signature;
+use self::connection::HttpConnection;
+pub(super) use self::download::NetworkResponseBody;
+use self::gzip::GzipDecoder;
+pub(super) use self::head::content_length;
+use self::pool::HttpConnectionPool;
+use self::reuse::ConnectionReuseCheck;
+use self::upload::{NetworkRequestBody, RESEND_BYTES_MAX};
+use super::body::GuestRequestBody;
+use super::connect::proxy::HttpProxy;
+use super::connect::resolve::DnsResolver;
+use super::connect::{ConnectionRoute, HttpConnector};
+use super::job_requests::{JobHttpContext, RequestTimeouts};
+use super::log::HttpExchangeRecorder;
+use super::request_error::HttpRequestError;
+use super::target::RequestTarget;
+use super::webhook::WebhookSignature;
 use crate::limits::kernel;
 
 /// The maximum number of idle connections. They also take at most an eighth of the files that the process may open.
-const IDLE_MAX: u64 = 512;
+const IDLE_CONNECTIONS_MAX: u64 = 512;
 /// A request with a longer body gets a new connection, because it could not be kept to be sent again.
-const REUSING_BYTES_MAX: u64 = KEPT_BYTES_MAX as u64 / 2;
+const REUSING_BYTES_MAX: u64 = RESEND_BYTES_MAX as u64 / 2;
 
 /// The handle of the network, which all jobs share. A request needs it to connect.
-pub(crate) struct Network {
-    connector: Connector,
-    pool: Arc<Pool>,
+pub(crate) struct HttpTransport {
+    connector: HttpConnector,
+    pool: Arc<HttpConnectionPool>,
     opened: AtomicU64,
     reused: AtomicU64,
     resumed: AtomicU64,
@@ -56,7 +56,7 @@ pub(crate) struct Network {
 
 /// The connections of handlers' HTTP requests.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct HttpConnections {
+pub struct HttpConnectionStats {
     /// Connections that were opened since the start.
     pub opened: u64,
     /// Requests that took an idle connection.
@@ -68,22 +68,27 @@ pub struct HttpConnections {
 }
 
 /// A response whose body is still arriving on this connection.
-type Answer = (Response<Incoming>, Box<Connection>);
+type ResponseWithConnection = (Response<Incoming>, Box<HttpConnection>);
 
-impl Network {
+impl HttpTransport {
     /// `None` uses the resolver of this machine.
-    pub(crate) fn new(resolver: Option<Arc<dyn Resolver>>, proxy: Option<Proxy>) -> Arc<Self> {
+    pub(crate) fn new(
+        resolver: Option<Arc<dyn DnsResolver>>,
+        proxy: Option<HttpProxy>,
+    ) -> Arc<Self> {
         Arc::new(Self {
-            connector: Connector::new(resolver, proxy),
-            pool: Pool::new(IDLE_MAX.min(kernel::files_of_all_jobs() / 4) as usize),
+            connector: HttpConnector::new(resolver, proxy),
+            pool: HttpConnectionPool::new(
+                IDLE_CONNECTIONS_MAX.min(kernel::job_files_max() / 4) as usize
+            ),
             opened: AtomicU64::new(0),
             reused: AtomicU64::new(0),
             resumed: AtomicU64::new(0),
         })
     }
 
-    pub(crate) fn connections(&self) -> HttpConnections {
-        HttpConnections {
+    pub(crate) fn connection_stats(&self) -> HttpConnectionStats {
+        HttpConnectionStats {
             opened: self.opened.load(Relaxed),
             reused: self.reused.load(Relaxed),
             resumed: self.resumed.load(Relaxed),
@@ -94,26 +99,26 @@ impl Network {
     /// Sends a request, and waits for the head of its response.
     pub(super) async fn send(
         &self,
-        job: &Arc<JobRequests>,
-        target: &Target,
-        request: Request<Outgoing>,
-        timeouts: Times,
-        exchange: Option<Exchange>,
-    ) -> Result<Response<Download>, RequestError> {
-        let route = Route::of(job, target)?;
-        let permit = job.connection().await?;
+        job: &Arc<JobHttpContext>,
+        target: &RequestTarget,
+        request: Request<GuestRequestBody>,
+        timeouts: RequestTimeouts,
+        exchange: Option<HttpExchangeRecorder>,
+    ) -> Result<Response<NetworkResponseBody>, HttpRequestError> {
+        let route = ConnectionRoute::for_request(job, target)?;
+        let permit = job.acquire_connection().await?;
 
         let (mut head, mut body) = request.into_parts();
         head::prepare(job, target, &mut head)?;
         let accepts_gzip = head::accept_gzip(&mut head);
-        head::frame_body(job, &mut head, &mut body).await;
-        let length = length(&head.headers);
+        head::add_framing_headers(job, &mut head, &mut body).await;
+        let length = content_length(&head.headers);
         let has_body = match length {
             Some(bytes) => bytes > 0,
             None => !body.is_end_stream(),
         };
-        let traits = Asked::of(&head, has_body);
-        let upload = Upload::new(body, job, exchange);
+        let traits = ConnectionReuseCheck::for_request(&head, has_body);
+        let upload = NetworkRequestBody::new(body, job, exchange);
 
         let idle = match length {
             Some(bytes) if bytes > REUSING_BYTES_MAX => None,
@@ -134,14 +139,14 @@ impl Network {
         };
 
         if !job.count_fields(response.headers()) {
-            return Err(job.received_too_much());
+            return Err(job.receive_limit_error());
         }
 
         connection.had_body = traits.has_body;
         let idle_max = traits.idle_max(&response);
         let is_empty = response.body().is_end_stream();
         let gzip = if accepts_gzip && !is_empty {
-            Unpacker::of(response.headers_mut())
+            GzipDecoder::from_headers(response.headers_mut())
         } else {
             None
         };
@@ -150,21 +155,21 @@ impl Network {
         let is_duplex = length.is_none() && response.body().size_hint().exact().is_none();
         let must_send_rest = response.status().is_success() && !is_duplex;
         if must_send_rest && !connection.send_rest(job, &upload).await {
-            job.note_cut_body(target);
+            job.log_partly_sent_body(target);
         }
 
-        let mut response = response.map(|incoming| Download {
+        let mut response = response.map(|incoming| NetworkResponseBody {
             incoming,
             connection: Some(connection),
             pool: Arc::clone(&self.pool),
             idle_max,
-            between: timeouts.between_bytes,
+            chunk_timeout: timeouts.between_bytes,
             gzip,
-            counted: 0,
-            turn: (!is_empty).then(|| Arc::new(permit)),
+            counted_gzip_bytes: 0,
+            permit: (!is_empty).then(|| Arc::new(permit)),
         });
         if is_empty {
-            response.body_mut().release();
+            response.body_mut().release_connection();
         }
         Ok(response)
     }
@@ -172,15 +177,15 @@ impl Network {
     /// `None` if the request has to be sent again on a new connection.
     async fn send_on_idle(
         &self,
-        job: &JobRequests,
-        mut connection: Box<Connection>,
+        job: &JobHttpContext,
+        mut connection: Box<HttpConnection>,
         head: &Parts,
-        upload: &Upload,
-        timeouts: Times,
-    ) -> Result<Option<Answer>, RequestError> {
+        upload: &NetworkRequestBody,
+        timeouts: RequestTimeouts,
+    ) -> Result<Option<ResponseWithConnection>, HttpRequestError> {
         self.reused.fetch_add(1, Relaxed);
-        upload.keep();
-        let sent = exchange(job, &mut connection, head.clone(), upload, timeouts).await;
+        upload.start_buffering();
+        let sent = send_on_connection(job, &mut connection, head.clone(), upload, timeouts).await;
 
         let may_resend = match &sent {
             // Some servers send a 408 before they close an idle connection.
@@ -190,7 +195,7 @@ impl Network {
             Ok(response) => {
                 connection.had_body && reuse::refuses_request_line(response, &head.method)
             }
-            Err(RequestError {
+            Err(HttpRequestError {
                 code: Error::ConnectionTerminated,
                 ..
             }) => {
@@ -203,61 +208,62 @@ impl Network {
         if may_resend && upload.rewind() {
             return Ok(None);
         }
-        upload.forget();
+        upload.stop_buffering();
         Ok(Some((sent?, connection)))
     }
 
     async fn send_on_new(
         &self,
-        job: &JobRequests,
-        route: Route,
+        job: &JobHttpContext,
+        route: ConnectionRoute,
         head: Parts,
-        upload: &Upload,
-        timeouts: Times,
-    ) -> Result<Answer, RequestError> {
-        let connect_timeout = timeouts.connect.min(job.remaining());
+        upload: &NetworkRequestBody,
+        timeouts: RequestTimeouts,
+    ) -> Result<ResponseWithConnection, HttpRequestError> {
+        let connect_timeout = timeouts.connect.min(job.time_left());
         let stream = self.connector.open(&route, connect_timeout).await;
-        let stream = stream.map_err(|error| RequestError {
+        let stream = stream.map_err(|error| HttpRequestError {
             is_unsent: true,
             ..error
         })?;
 
         self.opened.fetch_add(1, Relaxed);
         self.resumed.fetch_add(stream.is_resumed().into(), Relaxed);
-        let connection = Connection::new(route, stream).await;
-        let mut connection = connection.map_err(|error| RequestError::exchange(&error))?;
-        let response = exchange(job, &mut connection, head, upload, timeouts).await?;
+        let connection = HttpConnection::new(route, stream).await;
+        let mut connection =
+            connection.map_err(|error| HttpRequestError::from_head_error(&error))?;
+        let response = send_on_connection(job, &mut connection, head, upload, timeouts).await?;
         Ok((response, connection))
     }
 }
 
 /// Sends the request and waits for the head of the response.
-async fn exchange(
-    job: &JobRequests,
-    connection: &mut Connection,
+async fn send_on_connection(
+    job: &JobHttpContext,
+    connection: &mut HttpConnection,
     mut head: Parts,
-    upload: &Upload,
-    timeouts: Times,
-) -> Result<Response<Incoming>, RequestError> {
-    let timeout = timeouts.first_byte.min(job.remaining());
-    if let Some(signature) = head.extensions.remove::<Signature>() {
+    upload: &NetworkRequestBody,
+    timeouts: RequestTimeouts,
+) -> Result<Response<Incoming>, HttpRequestError> {
+    let timeout = timeouts.first_byte.min(job.time_left());
+    if let Some(signature) = head.extensions.remove::<WebhookSignature>() {
         signature.add_to(&mut head.headers, timeout);
     }
 
     let response = tokio::select! {
         biased;
         response = connection.send(Request::from_parts(head, upload.clone())) => response,
-        () = upload.stalled(timeout) => {
+        () = upload.wait_until_stalled(timeout) => {
             let reason = format!("no response within {} ms", timeout.as_millis());
-            return Err(RequestError::new(Error::ConnectionReadTimeout, &reason));
+            return Err(HttpRequestError::new(Error::ConnectionReadTimeout, &reason));
         }
     };
 
     response.map_err(|error| {
-        if upload.is_too_much() {
-            job.sent_too_much()
+        if upload.is_over_limit() {
+            job.send_limit_error()
         } else {
-            RequestError::exchange(&error)
+            HttpRequestError::from_head_error(&error)
         }
     })
 }

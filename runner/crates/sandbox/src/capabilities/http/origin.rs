@@ -5,7 +5,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use hourhand_core::spelled;
 
-const EXPECTED: &str = "expected scheme, host and port, as in \"https://api.example.com\", \"http://127.0.0.1:8080\" or \
+const EXPECTED_FORM: &str = "expected scheme, host and port, as in \"https://api.example.com\", \"http://127.0.0.1:8080\" or \
                         \"https://*.example.com\"";
 /// The host that stands for every public host.
 const ANY_HOST: &str = "*";
@@ -30,7 +30,7 @@ spelled! {
 
 impl Scheme {
     /// The default port.
-    pub fn port(self) -> u16 {
+    pub fn default_port(self) -> u16 {
         match self {
             Self::Http => 80,
             Self::Https => 443,
@@ -40,7 +40,7 @@ impl Scheme {
 
 /// An allowed target: scheme, host and port.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
-pub struct Origin {
+pub struct OriginPattern {
     /// The scheme.
     pub scheme: Scheme,
     /// A host name or address in lower case, without brackets. `*.example.com` stands for every name below
@@ -50,14 +50,15 @@ pub struct Origin {
     pub port: u16,
 }
 
-impl Origin {
+impl OriginPattern {
     /// Parses a target. Refuses a path, a query or a user, and every notation of a host that another program might read
     /// differently.
     ///
     /// # Errors
     /// A message with the expected form, the input, and the fix.
     pub fn parse(text: &str) -> Result<Self, String> {
-        let invalid = |reason: &str| format!("{EXPECTED}, got {}: {reason}", shown(text));
+        let invalid =
+            |reason: &str| format!("{EXPECTED_FORM}, got {}: {reason}", quote_masked(text));
 
         let (scheme, rest) = text
             .split_once("://")
@@ -94,11 +95,11 @@ impl Origin {
 
         let (host, port) =
             split_port(rest).ok_or_else(|| invalid("the port is a number from 1 to 65535"))?;
-        let host = host_of(host).map_err(|reason| invalid(&reason))?;
+        let host = parse_host(host).map_err(|reason| invalid(&reason))?;
         Ok(Self {
             scheme,
             host,
-            port: port.unwrap_or(scheme.port()),
+            port: port.unwrap_or(scheme.default_port()),
         })
     }
 
@@ -141,7 +142,7 @@ impl Origin {
     }
 }
 
-impl fmt::Display for Origin {
+impl fmt::Display for OriginPattern {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let scheme = self.scheme.as_str();
         let host = &self.host;
@@ -153,14 +154,14 @@ impl fmt::Display for Origin {
 
         match self.port {
             ANY_PORT => f.write_str(":*"),
-            port if port == self.scheme.port() => Ok(()),
+            port if port == self.scheme.default_port() => Ok(()),
             port => write!(f, ":{port}"),
         }
     }
 }
 
 /// Quotes `text` for an error message: truncated, with user name and password masked.
-fn shown(text: &str) -> String {
+fn quote_masked(text: &str) -> String {
     let text = match text.rfind('@') {
         Some(at) => {
             let user = text[..at].find("://").map_or(0, |scheme| scheme + 3);
@@ -194,7 +195,7 @@ fn split_port(text: &str) -> Option<(&str, Option<u16>)> {
     (port > 0).then_some((&text[..colon], Some(port)))
 }
 
-fn host_of(text: &str) -> Result<String, String> {
+fn parse_host(text: &str) -> Result<String, String> {
     if text.is_empty() {
         return Err("it has no host".to_owned());
     }
@@ -256,7 +257,7 @@ fn is_number(label: &str) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::grants::common;
+    use crate::grants::intersect_grants;
 
     #[test]
     fn a_target_is_scheme_host_and_port() {
@@ -278,7 +279,7 @@ mod tests {
             ("https://*:*", "https://*:*"),
         ] {
             assert_eq!(
-                Origin::parse(text).map(|origin| origin.to_string()),
+                OriginPattern::parse(text).map(|origin| origin.to_string()),
                 Ok(expected.to_owned()),
                 "{text}"
             );
@@ -326,7 +327,7 @@ mod tests {
             ("http://127.1", "four decimal numbers"),
             ("http://*.0.0.1", "four decimal numbers"),
         ] {
-            let message = Origin::parse(text).unwrap_err();
+            let message = OriginPattern::parse(text).unwrap_err();
             assert!(message.contains(reason), "{text}: {message}");
             assert!(!message.contains("hunter2"), "{message}");
         }
@@ -334,11 +335,11 @@ mod tests {
 
     #[test]
     fn the_narrower_of_two_is_what_they_have_in_common() {
-        let read = |text: &str| Origin::parse(text).unwrap();
+        let read = |text: &str| OriginPattern::parse(text).unwrap();
         let narrow = |a: &str, b: &str| {
-            common(&[read(a)], &[read(b)], Origin::covers)
+            intersect_grants(&[read(a)], &[read(b)], OriginPattern::covers)
                 .first()
-                .map(Origin::to_string)
+                .map(OriginPattern::to_string)
         };
         for (a, b, both) in [
             ("https://a.b", "https://a.b", Some("https://a.b")),

@@ -10,11 +10,11 @@ use http::{Request, Response};
 use ipnet::{IpNet, Ipv4Net, Ipv6Net};
 use tokio::runtime::Handle;
 
-use super::body::Outgoing;
-use super::job_requests::JobRequests;
-use super::target::Target;
-use super::{Client, Network, Proxy, send};
-use crate::capabilities::outside::Outside;
+use super::body::GuestRequestBody;
+use super::job_requests::JobHttpContext;
+use super::target::RequestTarget;
+use super::{HttpProxy, HttpTransport, SharedHttpClient, send};
+use crate::capabilities::gateway::IoGateway;
 use crate::grants::{Grants, HttpGrant};
 use crate::{HostAccess, JobLog};
 
@@ -22,29 +22,29 @@ use crate::{HostAccess, JobLog};
 const BODY_BYTES_MAX: usize = 64 << 10;
 
 /// Sends requests to addresses that the operator has chosen, which may be private.
-pub struct OwnClient {
-    client: Arc<Client>,
-    network: Arc<Network>,
+pub struct RunnerHttpClient {
+    client: Arc<SharedHttpClient>,
+    network: Arc<HttpTransport>,
     body_bytes_max: usize,
 }
 
-impl OwnClient {
+impl RunnerHttpClient {
     /// A client with connections of its own. The proxy gets the names of the targets, because no address is refused.
-    pub fn new(mut proxy: Option<Proxy>) -> Self {
+    pub fn new(mut proxy: Option<HttpProxy>) -> Self {
         if let Some(proxy) = &mut proxy {
-            proxy.resolves = true;
+            proxy.resolves_names = true;
         }
 
         Self {
-            client: Arc::new(Client::new(None)),
-            network: Network::new(None, proxy),
+            client: Arc::new(SharedHttpClient::new(None)),
+            network: HttpTransport::new(None, proxy),
             body_bytes_max: BODY_BYTES_MAX,
         }
     }
 
     /// Sets how many bytes of a response's body the client reads at most.
     #[must_use]
-    pub fn reading(self, body_bytes_max: usize) -> Self {
+    pub fn with_body_limit(self, body_bytes_max: usize) -> Self {
         Self {
             body_bytes_max,
             ..self
@@ -62,21 +62,21 @@ impl OwnClient {
         timeout: Duration,
     ) -> Result<Response<Bytes>, String> {
         let deadline = clock::monotonic() + timeout;
-        let target = Target::of(request.uri())?;
+        let target = RequestTarget::from_uri(request.uri())?;
         let job = self.context_allowing(&target, deadline);
 
         let length = request.body().len();
         request.headers_mut().insert(CONTENT_LENGTH, length.into());
-        let request = request.map(|body| Outgoing::from_bytes(body, Handle::current()));
+        let request = request.map(|body| GuestRequestBody::from_bytes(body, Handle::current()));
 
         let sent = tokio::time::timeout_at(deadline.into(), send::send(job, request, None)).await;
         let response =
             sent.map_err(|_| format!("no response within {} ms", timeout.as_millis()))?;
-        let (head, mut body) = response.map_err(|error| error.why)?.into_parts();
+        let (head, mut body) = response.map_err(|error| error.reason)?.into_parts();
 
         let mut bytes = Vec::new();
         while bytes.len() < self.body_bytes_max
-            && let Ok(Some(frame)) = body.frame().await
+            && let Ok(Some(frame)) = body.next_frame().await
         {
             if let Some(data) = frame.data_ref() {
                 bytes.extend_from_slice(data);
@@ -87,7 +87,7 @@ impl OwnClient {
     }
 
     /// The context of a request that may reach `target` at any address.
-    fn context_allowing(&self, target: &Target, deadline: Monotonic) -> Arc<JobRequests> {
+    fn context_allowing(&self, target: &RequestTarget, deadline: Monotonic) -> Arc<JobHttpContext> {
         let http = HttpGrant {
             allow: vec![target.origin()],
             private: vec![IpNet::V4(Ipv4Net::default()), IpNet::V6(Ipv6Net::default())],
@@ -101,9 +101,9 @@ impl OwnClient {
             ..HostAccess::default()
         };
 
-        Arc::new(JobRequests::new(
+        Arc::new(JobHttpContext::new(
             Arc::clone(&self.client),
-            Outside::new(access, &self.network),
+            IoGateway::new(access, &self.network),
             String::new(),
             deadline,
             Arc::new(JobLog::new(0)),

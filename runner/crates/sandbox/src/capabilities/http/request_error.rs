@@ -10,21 +10,21 @@ use super::log::RecordedFailure;
 pub(super) const NEEDS_HTTP_1: &str = "expected HTTP/1.1: if the server speaks only HTTP/2, turn on HTTP/1.1 there, or put a proxy in front of it";
 
 /// The failure of a request or a response.
-pub(crate) struct RequestError {
+pub(crate) struct HttpRequestError {
     pub(super) code: Error,
-    pub(super) why: String,
+    pub(super) reason: String,
     /// The request is not allowed.
-    pub(super) denied: bool,
+    pub(super) is_denied: bool,
     /// No connection came about, so the server has seen nothing of the request.
     pub(super) is_unsent: bool,
 }
 
-impl RequestError {
+impl HttpRequestError {
     pub(super) fn new(code: Error, reason: &str) -> Self {
         Self {
             code,
-            why: reason.to_owned(),
-            denied: false,
+            reason: reason.to_owned(),
+            is_denied: false,
             is_unsent: false,
         }
     }
@@ -32,8 +32,8 @@ impl RequestError {
     pub(super) fn denied(reason: String) -> Self {
         Self {
             code: Error::HttpRequestDenied,
-            why: reason,
-            denied: true,
+            reason,
+            is_denied: true,
             is_unsent: false,
         }
     }
@@ -42,19 +42,19 @@ impl RequestError {
     pub(super) fn limit(reason: String) -> Self {
         Self {
             code: Error::InternalError(Some(reason.clone())),
-            why: reason,
-            denied: false,
+            reason,
+            is_denied: false,
             is_unsent: false,
         }
     }
 
     /// The runner has lost contact with its store, so another runner may have reclaimed the job.
-    pub(super) fn out_of_touch() -> Self {
+    pub(super) fn store_unreachable() -> Self {
         let reason = "the runner is out of touch with its store: requests of its jobs are stopped";
         Self::new(Error::DestinationUnavailable, reason)
     }
 
-    pub(super) fn connect(error: &io::Error) -> Self {
+    pub(super) fn from_connect_error(error: &io::Error) -> Self {
         let code = match error.kind() {
             io::ErrorKind::ConnectionRefused => Error::ConnectionRefused,
             io::ErrorKind::TimedOut => Error::ConnectionTimeout,
@@ -67,26 +67,26 @@ impl RequestError {
     }
 
     /// Rebuilds a failure recorded in a journal.
-    pub(super) fn played(failure: &RecordedFailure) -> Self {
+    pub(super) fn from_recorded(failure: &RecordedFailure) -> Self {
         let (code, reason) = failure;
         Self {
-            denied: code == "HttpRequestDenied",
-            ..Self::new(code_of(code, reason), reason)
+            is_denied: code == "HttpRequestDenied",
+            ..Self::new(parse_error_code(code, reason), reason)
         }
     }
 
     /// The failure as a journal records it: the name of the code, and the message.
-    pub(super) fn noted(&self) -> RecordedFailure {
+    pub(super) fn to_recorded(&self) -> RecordedFailure {
         let code = format!("{:?}", self.code);
         let name = code
             .split(|c: char| !c.is_ascii_alphanumeric())
             .next()
             .unwrap_or_default();
-        (name.to_owned(), self.why.clone())
+        (name.to_owned(), self.reason.clone())
     }
 
     /// A failure before the response's head was complete.
-    pub(super) fn exchange(error: &hyper::Error) -> Self {
+    pub(super) fn from_head_error(error: &hyper::Error) -> Self {
         let code = if error.is_parse_too_large() {
             Error::HttpResponseHeaderSectionSize(None)
         } else if error.is_parse() && error.to_string().contains("HTTP version") {
@@ -100,20 +100,21 @@ impl RequestError {
             Error::ConnectionTerminated
         };
 
-        super::connect::tls::explained(error).unwrap_or_else(|| Self::new(code, &text(error)))
+        super::connect::tls::explain_error(error)
+            .unwrap_or_else(|| Self::new(code, &message_with_cause(error)))
     }
 
     /// A failure within the response's body.
-    pub(super) fn body(error: &hyper::Error) -> Self {
+    pub(super) fn from_body_error(error: &hyper::Error) -> Self {
         Self::new(
             Error::HttpResponseIncomplete,
-            &format!("the response is incomplete: {}", text(error)),
+            &format!("the response is incomplete: {}", message_with_cause(error)),
         )
     }
 }
 
 /// Parses the name of an error code. Covers only the codes that our requests fail with.
-fn code_of(name: &str, reason: &str) -> Error {
+fn parse_error_code(name: &str, reason: &str) -> Error {
     match name {
         "DnsError" => Error::DnsError {
             rcode: Some("name not resolved".to_owned()),
@@ -146,7 +147,7 @@ fn code_of(name: &str, reason: &str) -> Error {
 }
 
 /// The texts of an error and of its cause.
-fn text(error: &hyper::Error) -> String {
+fn message_with_cause(error: &hyper::Error) -> String {
     match error.source() {
         Some(cause) => format!("{error}: {cause}"),
         None => error.to_string(),

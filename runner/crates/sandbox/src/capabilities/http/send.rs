@@ -10,24 +10,24 @@ use hyper::body::Frame;
 use tokio::sync::OwnedSemaphorePermit;
 use wasmtime_wasi_http::{Error, RequestOptions};
 
-use super::body::Outgoing;
-use super::job_requests::JobRequests;
-use super::log::{BodyEnd, Exchange};
-use super::network::Download;
-use super::request_error::RequestError;
-use super::target::Target;
+use super::body::GuestRequestBody;
+use super::job_requests::JobHttpContext;
+use super::log::{BodyEnd, HttpExchangeRecorder};
+use super::network::NetworkResponseBody;
+use super::request_error::HttpRequestError;
+use super::target::RequestTarget;
 use super::{answers, span};
-use crate::OpenSpan;
-use crate::capabilities::outside::{Call, HttpPeer, Live, Replay};
-use crate::journal::Recorder;
+use crate::OpenSpanGuard;
+use crate::capabilities::gateway::{ExternalCall, HttpBackend, LiveServices, ReplayServices};
+use crate::journal::JournalRecorder;
 
 /// Sends a request, and waits for the head of its response. A failure is logged and recorded.
 pub(super) async fn send(
-    job: Arc<JobRequests>,
-    request: Request<Outgoing>,
+    job: Arc<JobHttpContext>,
+    request: Request<GuestRequestBody>,
     options: Option<RequestOptions>,
-) -> Result<Response<ResponseBody>, RequestError> {
-    let mut reporter = Notes {
+) -> Result<Response<ResponseBody>, HttpRequestError> {
+    let mut reporter = RequestReporter {
         job,
         method: request.method().clone(),
         target: None,
@@ -35,7 +35,7 @@ pub(super) async fn send(
         span: None,
     };
 
-    let Notes {
+    let RequestReporter {
         job,
         target,
         exchange,
@@ -44,207 +44,208 @@ pub(super) async fn send(
     } = &mut reporter;
     let answer = job
         .client
-        .unless_stopped(pin!(answer(job, request, options, target, exchange, span)))
+        .unless_stopped(pin!(dispatch_request(
+            job, request, options, target, exchange, span
+        )))
         .await
         .flatten();
-    let response = answer.inspect_err(|error| reporter.failed(error))?;
+    let response = answer.inspect_err(|error| reporter.report_failure(error))?;
 
     if let Some(span) = &reporter.span {
-        span::responded(span, response.status());
+        span::record_status(span, response.status());
     }
     // Only a response from the network is recorded as it arrives.
-    if matches!(response.body(), Source::Memory(..)) {
+    if matches!(response.body(), ResponseBodySource::Memory(..)) {
         reporter.exchange = None;
     }
-    Ok(response.map(|source| ResponseBody {
-        source,
-        notes: reporter,
-    }))
+    Ok(response.map(|source| ResponseBody { source, reporter }))
 }
 
 /// Reports the end of a request to the job's log, its journal and its trace.
-struct Notes {
-    job: Arc<JobRequests>,
+struct RequestReporter {
+    job: Arc<JobHttpContext>,
     method: Method,
-    target: Option<Target>,
-    exchange: Option<Exchange>,
-    span: Option<OpenSpan>,
+    target: Option<RequestTarget>,
+    exchange: Option<HttpExchangeRecorder>,
+    span: Option<OpenSpanGuard>,
 }
 
-impl Notes {
-    fn failed(&mut self, error: &RequestError) {
+impl RequestReporter {
+    fn report_failure(&mut self, error: &HttpRequestError) {
         // If the job timed out while it waited, the journal records the response as unfinished.
-        if let Some(exchange) = self.exchange.take_if(|_| !self.job.remaining().is_zero()) {
-            exchange.ended(Some(error.noted()));
+        if let Some(exchange) = self.exchange.take_if(|_| !self.job.time_left().is_zero()) {
+            exchange.record_end(Some(error.to_recorded()));
         }
         if let Some(span) = self.span.take() {
-            let (code_name, _) = error.noted();
-            span.answered(None, Some(code_name));
+            let (code_name, _) = error.to_recorded();
+            span.record_response(None, Some(code_name));
         }
-        self.job.note(&self.method, self.target.as_ref(), error);
+        self.job
+            .log_failure(&self.method, self.target.as_ref(), error);
     }
 }
 
-impl Drop for Notes {
+impl Drop for RequestReporter {
     /// Hides the values of a request that has not ended, for example after its timeout.
     fn drop(&mut self) {
         if let Some(exchange) = &self.exchange {
-            exchange.learn();
+            exchange.learn_hidden_values();
         }
     }
 }
 
 /// The body of a response. Dropping it before its end closes the connection.
 pub(super) struct ResponseBody {
-    source: Source,
-    notes: Notes,
+    source: ResponseBodySource,
+    reporter: RequestReporter,
 }
 
-enum Source {
-    Network(Download),
+enum ResponseBodySource {
+    Network(NetworkResponseBody),
     /// A body that is there already, and how it ends.
-    Memory(Bytes, BodyEnd<RequestError>),
+    Memory(Bytes, BodyEnd<HttpRequestError>),
 }
 
 impl ResponseBody {
     /// The next chunk, which may be empty, or the trailers; `None` at the end. A failure is logged and recorded. After a
     /// cancelled call, the body is of no use.
-    pub(super) async fn frame(&mut self) -> Result<Option<Frame<Bytes>>, RequestError> {
+    pub(super) async fn next_frame(&mut self) -> Result<Option<Frame<Bytes>>, HttpRequestError> {
         let download = match &mut self.source {
-            Source::Network(download) => download,
-            Source::Memory(bytes, _) if !bytes.is_empty() => {
+            ResponseBodySource::Network(download) => download,
+            ResponseBodySource::Memory(bytes, _) if !bytes.is_empty() => {
                 return Ok(Some(Frame::data(std::mem::take(bytes))));
             }
-            Source::Memory(_, end) => {
-                return match std::mem::replace(end, BodyEnd::Whole) {
-                    BodyEnd::Whole => Ok(None),
+            ResponseBodySource::Memory(_, end) => {
+                return match std::mem::replace(end, BodyEnd::Complete) {
+                    BodyEnd::Complete => Ok(None),
                     BodyEnd::Failed(failure) => Err(failure),
-                    BodyEnd::Never => std::future::pending().await,
+                    BodyEnd::Stalled => std::future::pending().await,
                 };
             }
         };
 
-        let job = &self.notes.job;
+        let job = &self.reporter.job;
         let frame = job
             .client
-            .unless_stopped(pin!(download.frame(job)))
+            .unless_stopped(pin!(download.next_frame(job)))
             .await
             .flatten();
-        let frame = frame.inspect_err(|error| self.notes.failed(error))?;
+        let frame = frame.inspect_err(|error| self.reporter.report_failure(error))?;
 
         let Some(frame) = frame else {
             // Dropping the span ends it.
-            self.notes.span = None;
-            if let Some(exchange) = self.notes.exchange.take() {
-                exchange.ended(None);
+            self.reporter.span = None;
+            if let Some(exchange) = self.reporter.exchange.take() {
+                exchange.record_end(None);
             }
             return Ok(None);
         };
 
-        if let Some(exchange) = &self.notes.exchange
+        if let Some(exchange) = &self.reporter.exchange
             && let Some(data) = frame.data_ref()
         {
-            exchange.received(data);
+            exchange.record_received(data);
         }
         Ok(Some(frame))
     }
 
     /// Waits for `future`, while the connection goes on with the request. Fails if requests are stopped meanwhile.
-    pub(super) async fn meanwhile<F: Future>(
+    pub(super) async fn drive<F: Future>(
         &mut self,
         future: F,
-    ) -> Result<F::Output, RequestError> {
-        let Source::Network(download) = &mut self.source else {
+    ) -> Result<F::Output, HttpRequestError> {
+        let ResponseBodySource::Network(download) = &mut self.source else {
             return Ok(future.await);
         };
 
-        let client = &self.notes.job.client;
+        let client = &self.reporter.job.client;
         let waited = client.unless_stopped(pin!(download.drive(future))).await;
-        waited.inspect_err(|error| self.notes.failed(error))
+        waited.inspect_err(|error| self.reporter.report_failure(error))
     }
 
     /// The permit for one of the job's connections, which an unread body must hold.
-    pub(super) fn turn(&self) -> Option<Arc<OwnedSemaphorePermit>> {
+    pub(super) fn connection_permit(&self) -> Option<Arc<OwnedSemaphorePermit>> {
         match &self.source {
-            Source::Network(download) => download.turn.clone(),
-            Source::Memory(..) => None,
+            ResponseBodySource::Network(download) => download.permit.clone(),
+            ResponseBodySource::Memory(..) => None,
         }
     }
 
     /// Records that the guest does not want the rest.
-    pub(super) fn leave(mut self) {
-        if let Some(exchange) = self.notes.exchange.take() {
-            exchange.left();
+    pub(super) fn abandon(mut self) {
+        if let Some(exchange) = self.reporter.exchange.take() {
+            exchange.record_abandoned();
         }
     }
 }
 
 /// Gets the response from the network, a mock or the journal. Fills in the last three parameters
 /// on the way, so that the caller can report a request that fails or is stopped.
-async fn answer(
-    job: &Arc<JobRequests>,
-    request: Request<Outgoing>,
+async fn dispatch_request(
+    job: &Arc<JobHttpContext>,
+    request: Request<GuestRequestBody>,
     options: Option<RequestOptions>,
-    parsed_target: &mut Option<Target>,
-    exchange: &mut Option<Exchange>,
-    span: &mut Option<OpenSpan>,
-) -> Result<Response<Source>, RequestError> {
-    let target = match Target::of(request.uri()) {
+    parsed_target: &mut Option<RequestTarget>,
+    exchange: &mut Option<HttpExchangeRecorder>,
+    span: &mut Option<OpenSpanGuard>,
+) -> Result<Response<ResponseBodySource>, HttpRequestError> {
+    let target = match RequestTarget::from_uri(request.uri()) {
         Ok(target) => parsed_target.insert(target),
         Err(reason) => {
             job.count_request()?;
-            return Err(RequestError::new(Error::HttpRequestUriInvalid, &reason));
+            return Err(HttpRequestError::new(Error::HttpRequestUriInvalid, &reason));
         }
     };
 
-    let mut call = SendRequest {
+    let mut call = HttpRequestCall {
         job,
         target,
         options,
         exchange,
         span,
     };
-    job.outside.call(&mut call, request).await
+    job.gateway.call(&mut call, request).await
 }
 
-struct SendRequest<'a> {
-    job: &'a Arc<JobRequests>,
-    target: &'a Target,
+struct HttpRequestCall<'a> {
+    job: &'a Arc<JobHttpContext>,
+    target: &'a RequestTarget,
     options: Option<RequestOptions>,
     /// The request's place in the journal. Its bodies and its end are recorded there while they stream.
-    exchange: &'a mut Option<Exchange>,
-    span: &'a mut Option<OpenSpan>,
+    exchange: &'a mut Option<HttpExchangeRecorder>,
+    span: &'a mut Option<OpenSpanGuard>,
 }
 
-impl Call for SendRequest<'_> {
-    type Request = Request<Outgoing>;
-    type Answer = Response<Source>;
-    type Error = RequestError;
+impl ExternalCall for HttpRequestCall<'_> {
+    type Request = Request<GuestRequestBody>;
+    type Answer = Response<ResponseBodySource>;
+    type Error = HttpRequestError;
 
-    fn admit(&mut self, request: &Self::Request) -> Result<(), RequestError> {
+    fn admit(&mut self, request: &Self::Request) -> Result<(), HttpRequestError> {
         self.job.count_request()?;
         if !self.target.is_allowed(self.job.grant()) {
-            return Err(self.job.not_allowed(self.target));
+            return Err(self.job.not_allowed_error(self.target));
         }
-        self.job.times(self.options)?;
+        self.job.timeouts(self.options)?;
         check_framing(request)
     }
 
     fn record_request(
         &mut self,
         request: &Self::Request,
-        recorder: &Arc<Recorder>,
-    ) -> Result<(), RequestError> {
-        let url = answers::absolute(request.uri(), self.target)?.to_string();
-        *self.exchange = Exchange::begin(recorder, request.method(), url, request.headers());
+        recorder: &Arc<JournalRecorder>,
+    ) -> Result<(), HttpRequestError> {
+        let url = answers::absolute_uri(request.uri(), self.target)?.to_string();
+        *self.exchange =
+            HttpExchangeRecorder::begin(recorder, request.method(), url, request.headers());
         Ok(())
     }
 
     async fn live(
         &mut self,
         mut request: Self::Request,
-        live: &Live,
-    ) -> Result<Self::Answer, RequestError> {
+        live: &LiveServices,
+    ) -> Result<Self::Answer, HttpRequestError> {
         let Self {
             job,
             target,
@@ -256,62 +257,70 @@ impl Call for SendRequest<'_> {
         }
 
         match &live.http {
-            HttpPeer::Answers(answers) => {
-                let response = Box::pin(answers::answer(&**answers, job, target, request)).await?;
-                Ok(response.map(|body| Source::Memory(body, BodyEnd::Whole)))
+            HttpBackend::Mock(answers) => {
+                let response =
+                    Box::pin(answers::mock_response(&**answers, job, target, request)).await?;
+                Ok(response.map(|body| ResponseBodySource::Memory(body, BodyEnd::Complete)))
             }
-            HttpPeer::Network(network) => {
-                let timeouts = job.times(options)?;
+            HttpBackend::Network(network) => {
+                let timeouts = job.timeouts(options)?;
                 let exchange = self.exchange.clone();
                 let response = network
                     .send(job, target, request, timeouts, exchange)
                     .await?;
-                Ok(response.map(Source::Network))
+                Ok(response.map(ResponseBodySource::Network))
             }
         }
     }
 
-    fn record_answer(&mut self, response: &Self::Answer, recorder: &Recorder) {
+    fn record_answer(&mut self, response: &Self::Answer, recorder: &JournalRecorder) {
         match response.body() {
-            Source::Network(_) => {
+            ResponseBodySource::Network(_) => {
                 if let Some(exchange) = &self.exchange {
-                    exchange.responded(response.status(), response.headers());
+                    exchange.record_response_head(response.status(), response.headers());
                 }
             }
-            Source::Memory(body, _) => recorder.scrub().learn(body),
+            ResponseBodySource::Memory(body, _) => recorder.scrubber().learn_hidden_values(body),
         }
     }
 
     async fn replay(
         &mut self,
         request: Self::Request,
-        _: &Replay,
-    ) -> Result<Self::Answer, RequestError> {
+        _: &ReplayServices,
+    ) -> Result<Self::Answer, HttpRequestError> {
         let exchange = self
             .exchange
             .as_ref()
-            .ok_or_else(|| RequestError::limit("too many requests".to_owned()))?;
-        let (response, end) = Box::pin(answers::play(exchange, self.job, request)).await?;
-        Ok(response.map(|body| Source::Memory(body, end)))
+            .ok_or_else(|| HttpRequestError::limit("too many requests".to_owned()))?;
+        let (response, end) =
+            Box::pin(answers::replay_response(exchange, self.job, request)).await?;
+        Ok(response.map(|body| ResponseBodySource::Memory(body, end)))
     }
 }
 
 /// Refuses requests that two servers could read differently, and methods that handlers may not use.
-fn check_framing(request: &Request<Outgoing>) -> Result<(), RequestError> {
+fn check_framing(request: &Request<GuestRequestBody>) -> Result<(), HttpRequestError> {
     if request.method() == Method::TRACE {
         let reason = "TRACE is not allowed: the response would show secrets that the runner adds to requests";
-        return Err(RequestError::new(Error::HttpRequestMethodInvalid, reason));
+        return Err(HttpRequestError::new(
+            Error::HttpRequestMethodInvalid,
+            reason,
+        ));
     }
     if request.method() == Method::CONNECT {
         let reason = "CONNECT is not allowed: handlers get no tunnels";
-        return Err(RequestError::new(Error::HttpRequestMethodInvalid, reason));
+        return Err(HttpRequestError::new(
+            Error::HttpRequestMethodInvalid,
+            reason,
+        ));
     }
 
     let headers = request.headers();
     let repeats_length = headers.get_all(CONTENT_LENGTH).iter().count() > 1;
     if repeats_length || headers.contains_key(TRANSFER_ENCODING) {
         let reason = "it names its length twice, or in two ways";
-        return Err(RequestError::new(Error::HttpProtocolError, reason));
+        return Err(HttpRequestError::new(Error::HttpProtocolError, reason));
     }
     Ok(())
 }

@@ -17,22 +17,22 @@ use hyper::body::Frame;
 use tokio::runtime::Handle;
 use wasmtime_wasi_http::{DEFAULT_FORBIDDEN_HEADERS, Error};
 
-use super::body::{self, Outgoing, Pieces};
-use super::job_requests::HeldBytes;
-use super::network::length;
-use super::request_error::RequestError;
+use super::body::{self, BodySender, GuestRequestBody};
+use super::job_requests::MemoryReservation;
+use super::network::content_length;
+use super::request_error::HttpRequestError;
 use super::send::{self, ResponseBody};
 use super::target::AUTHORITY_BYTES_MAX;
-use super::{FIELDS_BYTES_MAX, Hooks, METHOD_BYTES_MAX, PATH_BYTES_MAX};
+use super::{FIELDS_BYTES_MAX, HttpHooks, METHOD_BYTES_MAX, PATH_BYTES_MAX};
 use crate::attempt::bindings::hourhand::job::http::{self as wit, Fault};
 
 /// The longest piece of a body, in bytes.
 const PIECE_BYTES: usize = 64 << 10;
 /// What a header field counts in addition to its name and value, in bytes. The SDK checks with the same number.
-const FIELD_BYTES: usize = 72;
+const FIELD_OVERHEAD_BYTES: usize = 72;
 
 #[derive(Clone, Copy)]
-pub(super) struct Timeout {
+pub(super) struct RequestDeadline {
     at: Monotonic,
     /// The timeout that the guest has set, for the error message.
     duration: Duration,
@@ -40,56 +40,56 @@ pub(super) struct Timeout {
 
 /// How the bytes of a header's value pass as text.
 #[derive(Clone, Copy)]
-pub(super) enum Encoding {
+pub(super) enum HeaderEncoding {
     Utf8,
     Latin1,
 }
 
-pub(super) enum Step {
-    Sending(Sending),
-    Receiving(Box<Receiving>),
+pub(super) enum RequestPhase {
+    Sending(RequestWriter),
+    Receiving(Box<ResponseReader>),
 }
 
-pub(super) struct Receiving {
+pub(super) struct ResponseReader {
     body: ResponseBody,
     /// What the last piece has left of a chunk.
     rest: Bytes,
 }
 
-pub(super) struct Sending {
-    response: BoxFuture<'static, Result<Response<ResponseBody>, RequestError>>,
+pub(super) struct RequestWriter {
+    response: BoxFuture<'static, Result<Response<ResponseBody>, HttpRequestError>>,
     /// `None` if the request has its whole body.
     rest: Option<UnwrittenBody>,
-    _held: HeldBytes,
+    _reservation: MemoryReservation,
 }
 
 /// The part of a request's body that the guest has yet to write.
 struct UnwrittenBody {
-    sender: Pieces,
+    sender: BodySender,
     bytes_left: u64,
 }
 
-pub(super) fn timeout_of(request: &wit::Request) -> Option<Timeout> {
+pub(super) fn request_deadline(request: &wit::Request) -> Option<RequestDeadline> {
     let duration = Duration::from_nanos(request.timeout_ns?);
-    Some(Timeout {
+    Some(RequestDeadline {
         at: clock::monotonic() + duration,
         duration,
     })
 }
 
-impl Sending {
+impl RequestWriter {
     /// Checks a request. Also returns the piece of its body that is still to be written.
     pub(super) fn begin(
-        hooks: &mut Hooks,
+        hooks: &mut HttpHooks,
         mut request: wit::Request,
-        encoding: Encoding,
+        encoding: HeaderEncoding,
     ) -> Result<(Self, Vec<u8>), Fault> {
-        let head = head(&request, encoding)?;
+        let head = parse_head(&request, encoding)?;
         let mut first_piece = std::mem::take(&mut request.body);
 
-        let job = Arc::clone(&hooks.calls().job);
-        if let Some(code) = job.refused_unseen(head.method(), 0) {
-            return Err(fault(&RequestError::new(code, "")));
+        let job = Arc::clone(&hooks.requests().job);
+        if let Some(code) = job.refuse_early(head.method(), 0) {
+            return Err(guest_fault(&HttpRequestError::new(code, "")));
         }
 
         let bytes_left = request.body_length.unwrap_or(0);
@@ -97,19 +97,22 @@ impl Sending {
         let is_whole_body = first_piece.len() as u64 == bytes_left;
         let (rest, body) = if is_whole_body {
             let bytes = Bytes::from(std::mem::take(&mut first_piece));
-            (None, Outgoing::from_bytes(bytes, hooks.io()))
+            (
+                None,
+                GuestRequestBody::from_bytes(bytes, hooks.io_runtime()),
+            )
         } else {
-            let (sender, body) = body::in_pieces(None);
+            let (sender, body) = body::channel(None);
             let rest = UnwrittenBody { sender, bytes_left };
-            (Some(rest), Outgoing::new(body, hooks.io()))
+            (Some(rest), GuestRequestBody::new(body, hooks.io_runtime()))
         };
 
-        let reservation = job.hold(&head);
+        let reservation = job.reserve_for_request(&head);
         let request = head.map(|()| body);
         let writer = Self {
             response: Box::pin(send::send(job, request, None)),
             rest,
-            _held: reservation,
+            _reservation: reservation,
         };
         Ok((writer, first_piece))
     }
@@ -119,25 +122,25 @@ impl Sending {
     pub(super) async fn advance(
         mut self,
         piece: Vec<u8>,
-        encoding: Encoding,
-        next: &mut Option<Step>,
+        encoding: HeaderEncoding,
+        next: &mut Option<RequestPhase>,
     ) -> Result<Option<wit::Response>, Fault> {
         let Some(response) = self.write(piece).await? else {
-            *next = Some(Step::Sending(self));
+            *next = Some(RequestPhase::Sending(self));
             return Ok(None);
         };
 
         let (head, body) = response.into_parts();
-        let mut body = Receiving {
+        let mut body = ResponseReader {
             body,
             rest: Bytes::new(),
         };
-        let (piece, has_more) = body.piece().await?;
-        *next = has_more.then(|| Step::Receiving(Box::new(body)));
+        let (piece, has_more) = body.next_piece().await?;
+        *next = has_more.then(|| RequestPhase::Receiving(Box::new(body)));
 
         Ok(Some(wit::Response {
             status: head.status.as_u16(),
-            headers: lines(&head.headers, encoding),
+            headers: header_lines(&head.headers, encoding),
             body: piece,
             has_more,
         }))
@@ -155,7 +158,7 @@ impl Sending {
             return (&mut self.response)
                 .await
                 .map(Some)
-                .map_err(|error| fault(&error));
+                .map_err(|error| guest_fault(&error));
         };
 
         check_piece(&piece, *bytes_left)?;
@@ -174,7 +177,7 @@ impl Sending {
 
         tokio::select! {
             biased;
-            response = &mut self.response => response.map(Some).map_err(|error| fault(&error)),
+            response = &mut self.response => response.map(Some).map_err(|error| guest_fault(&error)),
             () = written => Ok(None),
         }
     }
@@ -191,9 +194,9 @@ fn check_piece(piece: &[u8], bytes_left: u64) -> Result<(), Fault> {
     )))
 }
 
-impl Receiving {
+impl ResponseReader {
     /// The next piece, and whether more may follow. All but the last are full, so that a replay gets the same ones.
-    pub(super) async fn piece(&mut self) -> Result<(Vec<u8>, bool), Fault> {
+    pub(super) async fn next_piece(&mut self) -> Result<(Vec<u8>, bool), Fault> {
         let mut piece = Vec::new();
         loop {
             let room = PIECE_BYTES - piece.len();
@@ -203,7 +206,12 @@ impl Receiving {
                 return Ok((piece, true));
             }
 
-            let Some(frame) = self.body.frame().await.map_err(|error| fault(&error))? else {
+            let Some(frame) = self
+                .body
+                .next_frame()
+                .await
+                .map_err(|error| guest_fault(&error))?
+            else {
                 return Ok((piece, false));
             };
             self.rest = frame.into_data().unwrap_or_default();
@@ -212,11 +220,11 @@ impl Receiving {
 }
 
 /// Waits for a step until the request's timeout.
-pub(super) async fn in_time<T>(
-    deadline: Option<Timeout>,
+pub(super) async fn with_deadline<T>(
+    deadline: Option<RequestDeadline>,
     step: Pin<&mut impl Future<Output = Result<T, Fault>>>,
 ) -> Result<T, Fault> {
-    let Some(Timeout { at, duration }) = deadline else {
+    let Some(RequestDeadline { at, duration }) = deadline else {
         return step.await;
     };
 
@@ -227,7 +235,7 @@ pub(super) async fn in_time<T>(
 }
 
 /// Polls `future` inside the runtime `io`, for a guest whose own runtime has no sockets.
-pub(super) async fn with_sockets<F: Future>(
+pub(super) async fn with_io_runtime<F: Future>(
     io: Option<&Handle>,
     mut future: Pin<&mut F>,
 ) -> F::Output {
@@ -239,7 +247,7 @@ pub(super) async fn with_sockets<F: Future>(
 }
 
 /// Checks the head of a request by the rules of `wasi:http`.
-fn head(request: &wit::Request, encoding: Encoding) -> Result<Request<()>, Fault> {
+fn parse_head(request: &wit::Request, encoding: HeaderEncoding) -> Result<Request<()>, Fault> {
     fn parse<'a, T: TryFrom<&'a str>>(
         text: &'a str,
         bytes_max: usize,
@@ -254,10 +262,10 @@ fn head(request: &wit::Request, encoding: Encoding) -> Result<Request<()>, Fault
     }
 
     let mut head = Request::new(());
-    *head.headers_mut() = fields(&request.headers, encoding)?;
+    *head.headers_mut() = parse_headers(&request.headers, encoding)?;
     match request.body_length {
         Some(bytes) => drop(head.headers_mut().insert(CONTENT_LENGTH, bytes.into())),
-        None if length(head.headers()).is_none_or(|bytes| bytes == 0) => {}
+        None if content_length(head.headers()).is_none_or(|bytes| bytes == 0) => {}
         None => {
             return Err(Fault::Invalid(
                 "there is no body of the Content-Length that it says".to_owned(),
@@ -282,10 +290,13 @@ fn head(request: &wit::Request, encoding: Encoding) -> Result<Request<()>, Fault
     Ok(head)
 }
 
-fn fields(headers: &[(String, String)], encoding: Encoding) -> Result<HeaderMap, Fault> {
+fn parse_headers(
+    headers: &[(String, String)],
+    encoding: HeaderEncoding,
+) -> Result<HeaderMap, Fault> {
     let bytes: usize = headers
         .iter()
-        .map(|(name, value)| name.len() + value.len() + FIELD_BYTES)
+        .map(|(name, value)| name.len() + value.len() + FIELD_OVERHEAD_BYTES)
         .sum();
     if bytes > FIELDS_BYTES_MAX {
         let reason =
@@ -297,7 +308,7 @@ fn fields(headers: &[(String, String)], encoding: Encoding) -> Result<HeaderMap,
     let mut fields = HeaderMap::with_capacity(headers.len() + 4);
     for (name, value) in headers {
         let invalid = || Fault::Invalid(format!("{name:?} and its value are no header field"));
-        let (Ok(field), Some(value)) = (HeaderName::try_from(name), encoding.value(value)) else {
+        let (Ok(field), Some(value)) = (HeaderName::try_from(name), encoding.encode(value)) else {
             return Err(invalid());
         };
         if DEFAULT_FORBIDDEN_HEADERS.contains(&field) {
@@ -308,7 +319,7 @@ fn fields(headers: &[(String, String)], encoding: Encoding) -> Result<HeaderMap,
 
         let is_length = field == CONTENT_LENGTH;
         let is_repeated = fields.append(field, value);
-        if is_length && (is_repeated || length(&fields).is_none()) {
+        if is_length && (is_repeated || content_length(&fields).is_none()) {
             return Err(invalid());
         }
     }
@@ -316,18 +327,18 @@ fn fields(headers: &[(String, String)], encoding: Encoding) -> Result<HeaderMap,
 }
 
 /// The fields of a response, without those that are about the connection.
-fn lines(headers: &HeaderMap, encoding: Encoding) -> String {
+fn header_lines(headers: &HeaderMap, encoding: HeaderEncoding) -> String {
     let mut lines = String::with_capacity(256);
     for (name, value) in headers {
         if !DEFAULT_FORBIDDEN_HEADERS.contains(name) {
-            lines.extend([name.as_str(), ":", &encoding.text(value.as_bytes()), "\n"]);
+            lines.extend([name.as_str(), ":", &encoding.decode(value.as_bytes()), "\n"]);
         }
     }
     lines
 }
 
-impl Encoding {
-    fn value(self, text: &str) -> Option<HeaderValue> {
+impl HeaderEncoding {
+    fn encode(self, text: &str) -> Option<HeaderValue> {
         match self {
             Self::Latin1 if !text.is_ascii() => {
                 let bytes: Option<Vec<u8>> =
@@ -338,7 +349,7 @@ impl Encoding {
         }
     }
 
-    fn text(self, bytes: &[u8]) -> Cow<'_, str> {
+    fn decode(self, bytes: &[u8]) -> Cow<'_, str> {
         match self {
             Self::Latin1 if !bytes.is_ascii() => bytes.iter().copied().map(char::from).collect(),
             _ => String::from_utf8_lossy(bytes),
@@ -347,7 +358,7 @@ impl Encoding {
 }
 
 /// A failure in the words that the guest gets. The job's log has the details.
-fn fault(error: &RequestError) -> Fault {
+fn guest_fault(error: &HttpRequestError) -> Fault {
     let (kind, message): (fn(String) -> Fault, &str) = match &error.code {
         Error::HttpRequestDenied => (
             Fault::Denied,
@@ -382,7 +393,7 @@ fn fault(error: &RequestError) -> Fault {
             (Fault::Response, "the response's header fields are too many")
         }
         Error::HttpProtocolError => (Fault::Response, "what came is no HTTP"),
-        _ => (Fault::Connection, &error.why),
+        _ => (Fault::Connection, &error.reason),
     };
     kind(message.to_owned())
 }

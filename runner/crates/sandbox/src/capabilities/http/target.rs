@@ -9,7 +9,7 @@ use std::net::IpAddr;
 
 use http::Uri;
 
-use crate::grants::{HttpGrant, Origin, Scheme};
+use crate::grants::{HttpGrant, OriginPattern, Scheme};
 
 use super::address;
 use super::origin::{LABEL_BYTES_MAX, NAME_BYTES_MAX};
@@ -19,23 +19,23 @@ pub(super) const AUTHORITY_BYTES_MAX: usize = 512;
 
 /// Scheme, host and port of a request.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Target {
+pub(super) struct RequestTarget {
     pub(super) scheme: Scheme,
-    pub(super) host: Host,
+    pub(super) host: TargetHost,
     pub(super) port: u16,
     /// The host as grants name it.
     host_text: String,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) enum Host {
+pub(super) enum TargetHost {
     /// In lower case and ASCII, without a final dot.
     Name(String),
     Address(IpAddr),
 }
 
 /// As in a URL: an IPv6 address has brackets.
-impl fmt::Display for Host {
+impl fmt::Display for TargetHost {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Name(name) => f.write_str(name),
@@ -45,12 +45,12 @@ impl fmt::Display for Host {
     }
 }
 
-impl Target {
+impl RequestTarget {
     /// Parses the target of an absolute URI.
     ///
     /// # Errors
     /// What is wrong with it.
-    pub(super) fn of(uri: &Uri) -> Result<Self, String> {
+    pub(super) fn from_uri(uri: &Uri) -> Result<Self, String> {
         let authority = uri.authority().map_or("", http::uri::Authority::as_str);
         if authority.len() > AUTHORITY_BYTES_MAX {
             let length = authority.len();
@@ -70,29 +70,29 @@ impl Target {
             );
         }
 
-        let (host, port) = split(authority)?;
+        let (host, port) = split_authority(authority)?;
         let host = match url::Host::parse(host) {
-            Ok(url::Host::Domain(name)) => Host::Name(checked_name(name)?),
-            Ok(url::Host::Ipv4(address)) => Host::Address(address.into()),
-            Ok(url::Host::Ipv6(address)) => Host::Address(address::plain(address.into())),
+            Ok(url::Host::Domain(name)) => TargetHost::Name(checked_name(name)?),
+            Ok(url::Host::Ipv4(address)) => TargetHost::Address(address.into()),
+            Ok(url::Host::Ipv6(address)) => TargetHost::Address(address::canonical(address.into())),
             Err(error) => return Err(format!("its host is not valid: {error}")),
         };
         let host_text = match &host {
-            Host::Name(name) => name.clone(),
-            Host::Address(address) => address.to_string(),
+            TargetHost::Name(name) => name.clone(),
+            TargetHost::Address(address) => address.to_string(),
         };
 
         Ok(Self {
             scheme,
             host,
-            port: port.unwrap_or(scheme.port()),
+            port: port.unwrap_or(scheme.default_port()),
             host_text,
         })
     }
 
     /// The target in the form of the grants.
-    pub(super) fn origin(&self) -> Origin {
-        Origin {
+    pub(super) fn origin(&self) -> OriginPattern {
+        OriginPattern {
             scheme: self.scheme,
             host: self.host_text.clone(),
             port: self.port,
@@ -100,18 +100,18 @@ impl Target {
     }
 
     pub(super) fn is_allowed(&self, grant: &HttpGrant) -> bool {
-        grant.allow.iter().any(|origin| self.is(origin))
+        grant.allow.iter().any(|origin| self.matches(origin))
     }
 
     /// Whether `origin` allows it.
-    pub(super) fn is(&self, origin: &Origin) -> bool {
+    pub(super) fn matches(&self, origin: &OriginPattern) -> bool {
         origin.allows(self.scheme, &self.host_text, self.port)
     }
 
     /// The value of the Host header.
     pub(super) fn host_header(&self) -> String {
         let host = self.host.to_string();
-        if self.port == self.scheme.port() {
+        if self.port == self.scheme.default_port() {
             host
         } else {
             format!("{host}:{}", self.port)
@@ -120,12 +120,12 @@ impl Target {
 }
 
 /// The error for an invalid port. It doesn't quote the input, which might be a password.
-fn no_port() -> String {
+fn invalid_port_error() -> String {
     "its port is not valid: expected 1 to 65535".to_owned()
 }
 
 /// The host (with its brackets) and port of an authority without user information.
-fn split(authority: &str) -> Result<(&str, Option<u16>), String> {
+fn split_authority(authority: &str) -> Result<(&str, Option<u16>), String> {
     let host_end = if authority.starts_with('[') {
         authority
             .find(']')
@@ -140,10 +140,10 @@ fn split(authority: &str) -> Result<(&str, Option<u16>), String> {
         None if rest.is_empty() => None,
         Some("") => None,
         Some(digits) if digits.bytes().all(|b| b.is_ascii_digit()) => match digits.parse() {
-            Ok(0) | Err(_) => return Err(no_port()),
+            Ok(0) | Err(_) => return Err(invalid_port_error()),
             Ok(port) => Some(port),
         },
-        _ => return Err(no_port()),
+        _ => return Err(invalid_port_error()),
     };
     Ok((host, port))
 }
@@ -167,12 +167,12 @@ fn checked_name(mut name: String) -> Result<String, String> {
 mod tests {
     use super::*;
 
-    fn target(uri: &str) -> Result<Target, String> {
-        Target::of(&uri.parse().map_err(|e| format!("no URI: {e}"))?)
+    fn target(uri: &str) -> Result<RequestTarget, String> {
+        RequestTarget::from_uri(&uri.parse().map_err(|e| format!("no URI: {e}"))?)
     }
 
     fn grant(allow: &[(Scheme, &str, u16)]) -> HttpGrant {
-        let origin = |&(scheme, host, port): &(Scheme, &str, u16)| Origin {
+        let origin = |&(scheme, host, port): &(Scheme, &str, u16)| OriginPattern {
             scheme,
             host: host.to_owned(),
             port,
@@ -191,7 +191,7 @@ mod tests {
 
     /// Each of these is the allowed target in another notation.
     #[test]
-    fn one_host_in_many_notations() {
+    fn an_allowed_host_matches_in_every_notation() {
         let grant = grant(&[API]);
         for uri in [
             "https://api.example.com/",
@@ -241,7 +241,7 @@ mod tests {
     }
 
     #[test]
-    fn an_address_is_what_it_is_in_every_notation() {
+    fn every_notation_of_an_address_is_normalised() {
         let grant = grant(&[(Scheme::Http, "127.0.0.1", 80)]);
         for uri in [
             "http://127.0.0.1/",
@@ -259,7 +259,7 @@ mod tests {
             let target = target(uri).unwrap();
             assert_eq!(
                 target.host,
-                Host::Address("127.0.0.1".parse().unwrap()),
+                TargetHost::Address("127.0.0.1".parse().unwrap()),
                 "{uri}"
             );
             assert!(target.is_allowed(&grant), "{uri}");
@@ -326,7 +326,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_wrong_is_said() {
+    fn invalid_target_names_the_reason_but_no_password() {
         let error_for = |uri: &str| target(uri).unwrap_err();
         assert!(error_for("ftp://example.com/").contains("http or https"));
         assert!(error_for("https://a:b@example.com/").contains("put credentials into a header"));

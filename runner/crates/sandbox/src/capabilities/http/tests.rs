@@ -17,16 +17,16 @@ use wasmtime_wasi::p2::StreamError;
 use wasmtime_wasi_http::p2::body::{HostOutgoingBody, StreamContext};
 use wasmtime_wasi_http::{Error, RequestOptions, WasiBody};
 
-use super::body::Outgoing;
-use super::client::Client;
-use super::job_requests::{JobRequests, Times};
-use super::network::Network;
-use super::wasi::pass_on;
-use crate::capabilities::outside::Outside;
-use crate::grants::{Grants, HttpGrant, Origin, Scheme};
+use super::body::GuestRequestBody;
+use super::client::SharedHttpClient;
+use super::job_requests::{JobHttpContext, RequestTimeouts};
+use super::network::HttpTransport;
+use super::wasi::relay_request;
+use crate::capabilities::gateway::IoGateway;
+use crate::grants::{Grants, HttpGrant, OriginPattern, Scheme};
 use crate::{HostAccess, JobLog};
 
-type Answer = Result<http::Response<WasiBody>, Error>;
+type WasiResponseResult = Result<http::Response<WasiBody>, Error>;
 
 async fn listener() -> (TcpListener, u16) {
     let listener = TcpListener::bind(("127.0.0.1", 0)).await.unwrap();
@@ -34,18 +34,18 @@ async fn listener() -> (TcpListener, u16) {
     (listener, port)
 }
 
-pub(super) fn calls(port: u16, change: impl FnOnce(&mut HttpGrant)) -> Arc<JobRequests> {
-    calls_of("test", &Network::new(None, None), port, change)
+pub(super) fn job_context(port: u16, change: impl FnOnce(&mut HttpGrant)) -> Arc<JobHttpContext> {
+    handler_context("test", &HttpTransport::new(None, None), port, change)
 }
 
 /// The request state of a job of `handler` that is allowed to send to `port`.
-fn calls_of(
+fn handler_context(
     handler: &str,
-    network: &Arc<Network>,
+    network: &Arc<HttpTransport>,
     port: u16,
     change: impl FnOnce(&mut HttpGrant),
-) -> Arc<JobRequests> {
-    let origin = Origin {
+) -> Arc<JobHttpContext> {
+    let origin = OriginPattern {
         scheme: Scheme::Http,
         host: "127.0.0.1".to_owned(),
         port,
@@ -65,44 +65,48 @@ fn calls_of(
         ..HostAccess::default()
     };
     let deadline = clock::monotonic() + Duration::from_secs(60);
-    let client = Arc::new(Client::new(None));
+    let client = Arc::new(SharedHttpClient::new(None));
     let log = Arc::new(JobLog::new(64 << 10));
-    Arc::new(JobRequests::new(
+    Arc::new(JobHttpContext::new(
         client,
-        Outside::new(access, network),
+        IoGateway::new(access, network),
         format!("{handler}.toml"),
         deadline,
         log,
     ))
 }
 
-fn ask(calls: &Arc<JobRequests>, port: u16, body: WasiBody) -> oneshot::Receiver<Answer> {
-    ask_at(calls, "POST", &format!("http://127.0.0.1:{port}/"), body)
+fn start_post(
+    calls: &Arc<JobHttpContext>,
+    port: u16,
+    body: WasiBody,
+) -> oneshot::Receiver<WasiResponseResult> {
+    start_request(calls, "POST", &format!("http://127.0.0.1:{port}/"), body)
 }
 
-fn ask_at(
-    calls: &Arc<JobRequests>,
+fn start_request(
+    calls: &Arc<JobHttpContext>,
     method: &str,
     url: &str,
     body: WasiBody,
-) -> oneshot::Receiver<Answer> {
+) -> oneshot::Receiver<WasiResponseResult> {
     let request = Request::builder().method(method).uri(url);
     let request = request
-        .body(Outgoing::new(body, Handle::current()))
+        .body(GuestRequestBody::new(body, Handle::current()))
         .unwrap();
     let (answered, answer) = oneshot::channel();
-    tokio::spawn(pass_on(Arc::clone(calls), request, None, answered));
+    tokio::spawn(relay_request(Arc::clone(calls), request, None, answered));
     answer
 }
 
-fn nothing() -> WasiBody {
+fn empty_body() -> WasiBody {
     Empty::<Bytes>::new()
         .map_err(|never| match never {})
         .boxed_unsync()
 }
 
 /// Reads a request's head, and returns it in lower case.
-async fn head(stream: &mut TcpStream) -> String {
+async fn read_head(stream: &mut TcpStream) -> String {
     let mut read = Vec::new();
     while !read.ends_with(b"\r\n\r\n") {
         read.push(stream.read_u8().await.unwrap());
@@ -113,11 +117,11 @@ async fn head(stream: &mut TcpStream) -> String {
 #[tokio::test]
 async fn a_connection_beyond_the_limit_waits_until_another_is_closed() {
     let (listener, port) = listener().await;
-    let calls = calls(port, |grant| grant.connections_max = 1);
-    let first = ask(&calls, port, nothing());
+    let calls = job_context(port, |grant| grant.connections_max = 1);
+    let first = start_post(&calls, port, empty_body());
     let (mut one, _) = listener.accept().await.unwrap();
-    let second = ask(&calls, port, nothing());
-    head(&mut one).await;
+    let second = start_post(&calls, port, empty_body());
+    read_head(&mut one).await;
     one.write_all(b"HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\na")
         .await
         .unwrap();
@@ -135,7 +139,7 @@ async fn a_connection_beyond_the_limit_waits_until_another_is_closed() {
 
     drop(first);
     let (mut two, _) = listener.accept().await.unwrap();
-    head(&mut two).await;
+    read_head(&mut two).await;
     two.write_all(b"HTTP/1.1 204 No Content\r\n\r\n")
         .await
         .unwrap();
@@ -143,22 +147,22 @@ async fn a_connection_beyond_the_limit_waits_until_another_is_closed() {
 }
 
 #[tokio::test]
-async fn a_turn_that_never_comes_is_said_when_the_job_s_time_is_up() {
+async fn waiting_for_a_connection_fails_at_the_job_timeout() {
     let (listener, port) = listener().await;
     let deadline = clock::monotonic() + Duration::from_millis(100);
-    let base = calls(port, |grant| grant.connections_max = 1);
+    let base = job_context(port, |grant| grant.connections_max = 1);
     let client = Arc::clone(&base.client);
     let log = Arc::new(JobLog::new(1_000));
-    let calls = Arc::new(JobRequests::new(
+    let calls = Arc::new(JobHttpContext::new(
         client,
-        Arc::clone(&base.outside),
+        Arc::clone(&base.gateway),
         String::new(),
         deadline,
         Arc::clone(&log),
     ));
 
-    let permit = calls.connection().await.ok().expect("free");
-    let answer = ask(&calls, port, nothing()).await.unwrap();
+    let permit = calls.acquire_connection().await.ok().expect("free");
+    let answer = start_post(&calls, port, empty_body()).await.unwrap();
     assert!(
         matches!(answer, Err(Error::ConnectionLimitReached)),
         "{answer:?}"
@@ -168,7 +172,7 @@ async fn a_turn_that_never_comes_is_said_when_the_job_s_time_is_up() {
 }
 
 /// A body as a guest writes it.
-fn written() -> (HostOutgoingBody, WasiBody) {
+fn guest_body() -> (HostOutgoingBody, WasiBody) {
     let (host, body) = HostOutgoingBody::new(StreamContext::Request, None, 1, 1_024);
     (host, body.boxed_unsync())
 }
@@ -190,11 +194,11 @@ async fn write_all(body: &mut HostOutgoingBody, pieces: usize) {
 }
 
 #[tokio::test]
-async fn a_body_that_nobody_wants_is_taken_all_the_same() {
+async fn the_body_of_a_failed_request_is_still_consumed() {
     let (listener, port) = listener().await;
     // Denied.
-    let (mut host, body) = written();
-    let denied = ask(&calls(port, |grant| grant.allow.clear()), port, body)
+    let (mut host, body) = guest_body();
+    let denied = start_post(&job_context(port, |grant| grant.allow.clear()), port, body)
         .await
         .unwrap();
     assert!(matches!(denied, Err(Error::HttpRequestDenied)));
@@ -202,20 +206,22 @@ async fn a_body_that_nobody_wants_is_taken_all_the_same() {
 
     // Nothing listens on the port.
     drop(listener);
-    let (mut host, body) = written();
-    let refused = ask(&calls(port, |_| {}), port, body).await.unwrap();
+    let (mut host, body) = guest_body();
+    let refused = start_post(&job_context(port, |_| {}), port, body)
+        .await
+        .unwrap();
     assert!(matches!(refused, Err(Error::ConnectionRefused)));
     write_all(&mut host, 100).await;
 }
 
 #[tokio::test]
-async fn an_answer_before_the_end_of_the_request_is_one() {
+async fn a_response_before_the_end_of_the_request_is_delivered() {
     let (listener, port) = listener().await;
-    let (mut host, body) = written();
-    let answer = ask(&calls(port, |_| {}), port, body);
+    let (mut host, body) = guest_body();
+    let answer = start_post(&job_context(port, |_| {}), port, body);
 
     let (mut stream, _) = listener.accept().await.unwrap();
-    head(&mut stream).await;
+    read_head(&mut stream).await;
     stream
         .write_all(b"HTTP/1.1 413 Too Large\r\nContent-Length: 2\r\n\r\nno")
         .await
@@ -231,24 +237,24 @@ async fn an_answer_before_the_end_of_the_request_is_one() {
 }
 
 /// The framing headers of a request head.
-fn framing(head: &str) -> Vec<&str> {
+fn framing_headers(head: &str) -> Vec<&str> {
     let frames =
         |line: &&str| line.starts_with("content-length") || line.starts_with("transfer-encoding");
     head.lines().filter(frames).collect()
 }
 
 /// The head of a request with this method and body, as the server gets it; the answer is 204.
-async fn head_of(method: &str, body: WasiBody) -> String {
+async fn sent_head(method: &str, body: WasiBody) -> String {
     let (listener, port) = listener().await;
-    let answer = ask_at(
-        &calls(port, |_| {}),
+    let answer = start_request(
+        &job_context(port, |_| {}),
         method,
         &format!("http://127.0.0.1:{port}/"),
         body,
     );
 
     let (mut stream, _) = listener.accept().await.unwrap();
-    let head = head(&mut stream).await;
+    let head = read_head(&mut stream).await;
     stream
         .write_all(b"HTTP/1.1 204 No Content\r\n\r\n")
         .await
@@ -258,17 +264,17 @@ async fn head_of(method: &str, body: WasiBody) -> String {
 }
 
 #[tokio::test]
-async fn methods_that_mostly_have_a_body_say_when_they_have_none() {
+async fn only_post_put_and_patch_send_content_length_zero() {
     for method in ["POST", "PUT", "PATCH"] {
         assert_eq!(
-            framing(&head_of(method, nothing()).await),
+            framing_headers(&sent_head(method, empty_body()).await),
             ["content-length: 0"],
             "{method}"
         );
-        let (host, body) = written();
+        let (host, body) = guest_body();
         host.finish(None).unwrap();
         assert_eq!(
-            framing(&head_of(method, body).await),
+            framing_headers(&sent_head(method, body).await),
             ["content-length: 0"],
             "{method}, opened and ended"
         );
@@ -276,7 +282,7 @@ async fn methods_that_mostly_have_a_body_say_when_they_have_none() {
 
     for method in ["GET", "HEAD", "DELETE", "OPTIONS"] {
         assert_eq!(
-            framing(&head_of(method, nothing()).await),
+            framing_headers(&sent_head(method, empty_body()).await),
             [""; 0],
             "{method}"
         );
@@ -287,9 +293,9 @@ async fn methods_that_mostly_have_a_body_say_when_they_have_none() {
 async fn a_body_of_unknown_length_arrives_whatever_the_method() {
     for method in ["GET", "HEAD", "DELETE", "POST"] {
         let (listener, port) = listener().await;
-        let (mut host, body) = written();
-        let answer = ask_at(
-            &calls(port, |_| {}),
+        let (mut host, body) = guest_body();
+        let answer = start_request(
+            &job_context(port, |_| {}),
             method,
             &format!("http://127.0.0.1:{port}/"),
             body,
@@ -299,7 +305,7 @@ async fn a_body_of_unknown_length_arrives_whatever_the_method() {
 
         let (mut stream, _) = listener.accept().await.unwrap();
         assert_eq!(
-            framing(&head(&mut stream).await),
+            framing_headers(&read_head(&mut stream).await),
             ["transfer-encoding: chunked"],
             "{method}"
         );
@@ -322,28 +328,28 @@ async fn a_body_of_unknown_length_arrives_whatever_the_method() {
 }
 
 #[tokio::test]
-async fn a_get_whose_body_stays_empty_is_an_ordinary_one() {
-    let (host, body) = written();
+async fn a_get_with_an_empty_body_has_no_framing_headers() {
+    let (host, body) = guest_body();
     host.finish(None).unwrap();
-    assert_eq!(framing(&head_of("GET", body).await), [""; 0]);
-    let (host, body) = written();
+    assert_eq!(framing_headers(&sent_head("GET", body).await), [""; 0]);
+    let (host, body) = guest_body();
     host.abort();
     assert_eq!(
-        framing(&head_of("GET", body).await),
+        framing_headers(&sent_head("GET", body).await),
         [""; 0],
         "dropped without a word"
     );
 }
 
 #[tokio::test]
-async fn a_get_is_an_ordinary_one_while_the_guest_keeps_its_body_open_and_a_late_body_is_told_of() {
+async fn a_late_body_of_a_get_is_logged_and_not_sent() {
     let (listener, port) = listener().await;
-    let calls = calls(port, |_| {});
-    let (mut host, body) = written();
-    let answer = ask_at(&calls, "GET", &format!("http://127.0.0.1:{port}/"), body);
+    let calls = job_context(port, |_| {});
+    let (mut host, body) = guest_body();
+    let answer = start_request(&calls, "GET", &format!("http://127.0.0.1:{port}/"), body);
 
     let (mut stream, _) = listener.accept().await.unwrap();
-    assert_eq!(framing(&head(&mut stream).await), [""; 0]);
+    assert_eq!(framing_headers(&read_head(&mut stream).await), [""; 0]);
     stream
         .write_all(b"HTTP/1.1 204 No Content\r\n\r\n")
         .await
@@ -364,10 +370,10 @@ async fn a_get_is_an_ordinary_one_while_the_guest_keeps_its_body_open_and_a_late
 #[tokio::test]
 async fn a_post_whose_body_is_dropped_unfinished_is_never_a_whole_one() {
     let (listener, port) = listener().await;
-    let (host, body) = written();
+    let (host, body) = guest_body();
     host.abort();
-    let answer = ask_at(
-        &calls(port, |_| {}),
+    let answer = start_request(
+        &job_context(port, |_| {}),
         "POST",
         &format!("http://127.0.0.1:{port}/"),
         body,
@@ -385,19 +391,19 @@ async fn a_post_whose_body_is_dropped_unfinished_is_never_a_whole_one() {
 }
 
 #[tokio::test]
-async fn a_guest_that_loses_interest_closes_the_connection() {
+async fn dropping_a_request_closes_its_connection() {
     let (listener, port) = listener().await;
-    let answer = ask(&calls(port, |_| {}), port, nothing());
+    let answer = start_post(&job_context(port, |_| {}), port, empty_body());
     let (mut stream, _) = listener.accept().await.unwrap();
-    head(&mut stream).await;
+    read_head(&mut stream).await;
     drop(answer);
     assert_eq!(stream.read(&mut [0; 10]).await.unwrap(), 0);
 }
 
 #[tokio::test]
-async fn what_is_written_in_two_ways_is_refused() {
+async fn ambiguous_framing_is_refused() {
     let (listener, port) = listener().await;
-    let calls = calls(port, |_| {});
+    let calls = job_context(port, |_| {});
     for headers in [
         &[("content-length", "1"), ("content-length", "2")][..],
         &[("transfer-encoding", "chunked")],
@@ -407,11 +413,11 @@ async fn what_is_written_in_two_ways_is_refused() {
             request = request.header(*name, *value);
         }
         let request = request
-            .body(Outgoing::new(nothing(), Handle::current()))
+            .body(GuestRequestBody::new(empty_body(), Handle::current()))
             .unwrap();
 
         let (answered, answer) = oneshot::channel();
-        pass_on(Arc::clone(&calls), request, None, answered).await;
+        relay_request(Arc::clone(&calls), request, None, answered).await;
         assert!(matches!(
             answer.await.unwrap(),
             Err(Error::HttpProtocolError)
@@ -421,8 +427,8 @@ async fn what_is_written_in_two_ways_is_refused() {
 }
 
 #[test]
-fn the_smallest_time_out_counts_and_none_is_nothing() {
-    let calls = calls(1, |grant| grant.timeout_ms = 5_000);
+fn the_smallest_timeout_applies_and_zero_is_refused() {
+    let calls = job_context(1, |grant| grant.timeout_ms = 5_000);
     let timeouts_for = |ms: Option<u64>| {
         let timeout = ms.map(Duration::from_millis);
         let options = RequestOptions {
@@ -430,14 +436,14 @@ fn the_smallest_time_out_counts_and_none_is_nothing() {
             first_byte_timeout: timeout,
             between_bytes_timeout: None,
         };
-        calls.times(Some(options)).map_err(|error| error.why)
+        calls.timeouts(Some(options)).map_err(|error| error.reason)
     };
 
     let five = Duration::from_secs(5);
     let small = Duration::from_secs(1);
     assert_eq!(
         timeouts_for(Some(1_000)),
-        Ok(Times {
+        Ok(RequestTimeouts {
             connect: small,
             first_byte: small,
             between_bytes: five
@@ -445,7 +451,7 @@ fn the_smallest_time_out_counts_and_none_is_nothing() {
     );
     assert_eq!(
         timeouts_for(Some(600_000)),
-        Ok(Times {
+        Ok(RequestTimeouts {
             connect: five,
             first_byte: five,
             between_bytes: five
@@ -453,7 +459,7 @@ fn the_smallest_time_out_counts_and_none_is_nothing() {
     );
     assert_eq!(
         timeouts_for(None),
-        Ok(Times {
+        Ok(RequestTimeouts {
             connect: five,
             first_byte: five,
             between_bytes: five

@@ -11,51 +11,51 @@ pub(crate) struct RecordedWait(Option<u64>, Option<u32>);
 
 /// What may end a wait, besides its timeout.
 #[derive(Debug, Clone, Copy, PartialEq)]
-pub(super) enum Turn {
+pub(super) enum ExpectedWaitEnd {
     Any,
     Request(u32),
-    Nothing,
+    Timeout,
 }
 
 #[derive(Debug, Default)]
-pub(crate) struct WaitLog {
+pub(crate) struct HttpWaitLog {
     pub(crate) ended: Vec<RecordedWait>,
     /// `None` outside a replay, and once it has left the recorded order.
-    known: Option<std::vec::IntoIter<RecordedWait>>,
+    recorded: Option<std::vec::IntoIter<RecordedWait>>,
 }
 
-impl WaitLog {
+impl HttpWaitLog {
     pub(crate) fn replay(recorded: Vec<RecordedWait>) -> Self {
         Self {
             ended: Vec::new(),
-            known: Some(recorded.into_iter()),
+            recorded: Some(recorded.into_iter()),
         }
     }
 
     /// Follows the journal until the first wait that doesn't fit it: another version may wait for other things.
-    pub(super) fn next_turn(
+    pub(super) fn next_expected_end(
         &mut self,
         timeout_ms: Option<u64>,
         is_running: impl Fn(u32) -> bool,
-    ) -> Turn {
-        match self.known.as_mut().and_then(Iterator::next) {
+    ) -> ExpectedWaitEnd {
+        match self.recorded.as_mut().and_then(Iterator::next) {
             Some(RecordedWait(ms, number)) if ms == timeout_ms && number.is_none_or(is_running) => {
-                number.map_or(Turn::Nothing, Turn::Request)
+                number.map_or(ExpectedWaitEnd::Timeout, ExpectedWaitEnd::Request)
             }
             _ => {
-                self.leave_order();
-                Turn::Any
+                self.abandon_recorded_order();
+                ExpectedWaitEnd::Any
             }
         }
     }
 
-    pub(super) fn leave_order(&mut self) {
-        self.known = None;
+    pub(super) fn abandon_recorded_order(&mut self) {
+        self.recorded = None;
     }
 
     /// Whether this request may end the wait. The replay can leave the order during the wait.
-    pub(super) fn admits(&self, expected_end: Turn, number: u32) -> bool {
-        self.known.is_none() || expected_end == Turn::Request(number)
+    pub(super) fn admits(&self, expected_end: ExpectedWaitEnd, number: u32) -> bool {
+        self.recorded.is_none() || expected_end == ExpectedWaitEnd::Request(number)
     }
 
     pub(super) fn record(&mut self, timeout_ms: Option<u64>, number: Option<u32>) {
@@ -73,17 +73,25 @@ mod tests {
     fn a_replay_follows_the_stored_order_until_it_waits_differently() {
         let turns = |timeouts: [Option<u64>; 3], running: u32| {
             let mut log =
-                WaitLog::replay(serde_json::from_str("[[5,null],[null,2],[null,2]]").unwrap());
-            timeouts.map(|ms| log.next_turn(ms, |number| number == running))
+                HttpWaitLog::replay(serde_json::from_str("[[5,null],[null,2],[null,2]]").unwrap());
+            timeouts.map(|ms| log.next_expected_end(ms, |number| number == running))
         };
         assert_eq!(
             turns([Some(5), None, None], 2),
-            [Turn::Nothing, Turn::Request(2), Turn::Request(2)]
+            [
+                ExpectedWaitEnd::Timeout,
+                ExpectedWaitEnd::Request(2),
+                ExpectedWaitEnd::Request(2)
+            ]
         );
         assert_eq!(
             turns([Some(5), None, None], 1),
-            [Turn::Nothing, Turn::Any, Turn::Any]
+            [
+                ExpectedWaitEnd::Timeout,
+                ExpectedWaitEnd::Any,
+                ExpectedWaitEnd::Any
+            ]
         );
-        assert_eq!(turns([Some(900), None, None], 2), [Turn::Any; 3]);
+        assert_eq!(turns([Some(900), None, None], 2), [ExpectedWaitEnd::Any; 3]);
     }
 }

@@ -15,14 +15,16 @@ use wasmtime_wasi_http::{
 };
 
 use crate::attempt::guest::GuestState;
-use crate::capabilities::Linkers;
+use crate::capabilities::HostLinkers;
 
-use super::body::{self, Outgoing};
-use super::job_requests::JobRequests;
-use super::request_error::RequestError;
+use super::body::{self, GuestRequestBody};
+use super::job_requests::JobHttpContext;
+use super::request_error::HttpRequestError;
 use super::send::send;
 use super::target::AUTHORITY_BYTES_MAX;
-use super::{Hooks, METHOD_BYTES_MAX, PATH_BYTES_MAX, StartedRequests, StepGate, WRITE_BYTES_MAX};
+use super::{
+    HttpHooks, METHOD_BYTES_MAX, PATH_BYTES_MAX, StartedRequests, StepGate, WRITE_BYTES_MAX,
+};
 
 // The interfaces whose functions are overridden. After an upgrade of wasmtime, set the version to
 // that in the `wit` directory of wasmtime-wasi-http, and compare each override with its original.
@@ -31,20 +33,21 @@ const STREAMS: &str = "wasi:io/streams@0.2.12";
 const POLL: &str = "wasi:io/poll@0.2.12";
 
 /// Adds `wasi:http`, which only components can import.
-pub(super) fn link(linkers: &mut Linkers) -> wasmtime::Result<()> {
+pub(super) fn link(linkers: &mut HostLinkers) -> wasmtime::Result<()> {
     let linker = &mut linkers.component;
     wasmtime_wasi_http::p2::add_only_http_to_linker_async(linker)?;
     linker.allow_shadowing(true);
-    let shadowed = shadow(linker);
+    let shadowed = override_wasi_functions(linker);
     linker.allow_shadowing(false);
     shadowed
 }
 
 /// The result for the guest: the response, and a future that the library needs and that does nothing here.
-type Sent = dyn Future<Output = Result<(Response<WasiBody>, Box<Beside>), Error>> + Send;
-type Beside = dyn Future<Output = Result<(), Error>> + Send;
+type ResponseFuture =
+    dyn Future<Output = Result<(Response<WasiBody>, Box<BackgroundIoFuture>), Error>> + Send;
+type BackgroundIoFuture = dyn Future<Output = Result<(), Error>> + Send;
 
-impl WasiHttpHooks for Hooks {
+impl WasiHttpHooks for HttpHooks {
     /// The client sets the Host header itself.
     fn set_host_header(&mut self) -> bool {
         false
@@ -58,25 +61,25 @@ impl WasiHttpHooks for Hooks {
         &mut self,
         request: http::Request<WasiBody>,
         options: Option<RequestOptions>,
-        _processed: Box<Beside>,
-    ) -> Box<Sent> {
+        _processed: Box<BackgroundIoFuture>,
+    ) -> Box<ResponseFuture> {
         if self.step_gate != StepGate::Open {
             self.step_gate = StepGate::Violated;
             return Box::new(async { Err(Error::HttpRequestDenied) });
         }
 
-        let io = self.io();
+        let io = self.io_runtime();
         let (reply, receiver) = oneshot::channel();
-        let StartedRequests { job, tasks } = self.calls();
+        let StartedRequests { job, tasks } = self.requests();
         // Removes requests that have ended.
         while tasks.try_join_next().is_some() {}
-        if let Some(code) = job.refused_unseen(request.method(), tasks.len()) {
+        if let Some(code) = job.refuse_early(request.method(), tasks.len()) {
             return Box::new(async { Err(code) });
         }
 
-        let reservation = job.hold(&request);
-        let request = request.map(|body| Outgoing::new(body, io.clone()));
-        let sent = pass_on(Arc::clone(job), request, options, reply);
+        let reservation = job.reserve_for_request(&request);
+        let request = request.map(|body| GuestRequestBody::new(body, io.clone()));
+        let sent = relay_request(Arc::clone(job), request, options, reply);
         let task = async move {
             sent.await;
             drop(reservation);
@@ -85,7 +88,7 @@ impl WasiHttpHooks for Hooks {
 
         Box::new(async move {
             let response = receiver.await.unwrap_or(Err(Error::ConnectionTerminated))?;
-            let nothing: Box<Beside> = Box::new(async { Ok(()) });
+            let nothing: Box<BackgroundIoFuture> = Box::new(async { Ok(()) });
             Ok((response, nothing))
         })
     }
@@ -93,9 +96,9 @@ impl WasiHttpHooks for Hooks {
 
 /// Sends `request` and passes the response to the guest. The request ends when the guest drops the
 /// receiver of `reply`, or the body.
-pub(super) async fn pass_on(
-    job: Arc<JobRequests>,
-    request: http::Request<Outgoing>,
+pub(super) async fn relay_request(
+    job: Arc<JobHttpContext>,
+    request: http::Request<GuestRequestBody>,
     options: Option<RequestOptions>,
     mut reply: oneshot::Sender<Result<Response<WasiBody>, Error>>,
 ) {
@@ -110,27 +113,27 @@ pub(super) async fn pass_on(
         Err(error) => return drop(reply.send(Err(error.code))),
     };
 
-    let (sender, body) = body::in_pieces(source.turn());
+    let (sender, body) = body::channel(source.connection_permit());
     if reply.send(Ok(Response::from_parts(head, body))).is_err() {
         return;
     }
 
     let relayed = async {
-        while let Some(frame) = source.frame().await? {
+        while let Some(frame) = source.next_frame().await? {
             if frame.data_ref().is_none_or(|data| !data.is_empty()) {
-                source.meanwhile(sender.send(Some(Ok(frame)))).await?;
+                source.drive(sender.send(Some(Ok(frame)))).await?;
             }
         }
-        Ok::<_, RequestError>(())
+        Ok::<_, HttpRequestError>(())
     };
     let relayed = tokio::select! {
         biased;
-        was_guest_waiting = sender.dropped() => {
+        was_guest_waiting = sender.wait_until_dropped() => {
             // If the guest was waiting, the journal records the response as unfinished.
             if was_guest_waiting {
                 drop(source);
             } else {
-                source.leave();
+                source.abandon();
             }
             return;
         }
@@ -146,7 +149,7 @@ pub(super) async fn pass_on(
 }
 
 /// Replaces some functions of wasmtime-wasi-http, and those by which a guest waits for a body.
-fn shadow(linker: &mut Linker<GuestState>) -> wasmtime::Result<()> {
+fn override_wasi_functions(linker: &mut Linker<GuestState>) -> wasmtime::Result<()> {
     linker
         .instance(STREAMS)?
         .func_wrap("[method]input-stream.subscribe", |mut store, (stream,)| {
@@ -167,9 +170,9 @@ fn shadow(linker: &mut Linker<GuestState>) -> wasmtime::Result<()> {
     // a request needs no grant until it is sent. Schemes have at most 64 bytes in any case.
     types.func_wrap("[method]outgoing-request.set-method", set_method)?;
 
-    let mut limit_setter = |name: &str, bytes_max: usize, set: Setter| {
+    let mut limit_setter = |name: &str, bytes_max: usize, set: RequestFieldSetter| {
         let set = move |mut store: StoreContextMut<'_, GuestState>,
-                        (request, text): (Request, Option<String>)| {
+                        (request, text): (RequestResource, Option<String>)| {
             if text.as_ref().is_some_and(|text| text.len() > bytes_max) {
                 return Ok((Err(()),));
             }
@@ -189,14 +192,17 @@ fn shadow(linker: &mut Linker<GuestState>) -> wasmtime::Result<()> {
     )
 }
 
-type Request = Resource<types::OutgoingRequest>;
+type RequestResource = Resource<types::OutgoingRequest>;
 /// Sets a string field of a request. Returns whether the value was accepted.
-type Setter =
-    fn(&mut WasiHttpCtxView<'_>, Request, Option<String>) -> wasmtime::Result<Result<(), ()>>;
+type RequestFieldSetter = fn(
+    &mut WasiHttpCtxView<'_>,
+    RequestResource,
+    Option<String>,
+) -> wasmtime::Result<Result<(), ()>>;
 
 fn set_method(
     mut store: StoreContextMut<'_, GuestState>,
-    (request, method): (Request, Method),
+    (request, method): (RequestResource, Method),
 ) -> wasmtime::Result<(Result<(), ()>,)> {
     if matches!(&method, Method::Other(name) if name.len() > METHOD_BYTES_MAX) {
         return Ok((Err(()),));
@@ -212,11 +218,11 @@ fn error_code(
     let view = store.data_mut().http();
     let error = view.table.get(&error)?;
     let code = error.downcast_ref::<ErrorCode>().cloned();
-    Ok((code.or_else(|| error.downcast_ref::<Error>().and_then(named)),))
+    Ok((code.or_else(|| error.downcast_ref::<Error>().and_then(body_error_code)),))
 }
 
 /// The code for a failure of a body; `None` for failures that only requests have.
-fn named(error: &Error) -> Option<ErrorCode> {
+fn body_error_code(error: &Error) -> Option<ErrorCode> {
     match error {
         Error::ConnectionReadTimeout => Some(ErrorCode::ConnectionReadTimeout),
         Error::DestinationUnavailable => Some(ErrorCode::DestinationUnavailable),

@@ -12,13 +12,13 @@ use http::{HeaderMap, HeaderValue, Request, Response, StatusCode, Uri};
 use ring::hmac;
 use wasmtime_wasi_http::{Error, RequestOptions};
 
-use super::body::Outgoing;
-use super::request_error::RequestError;
+use super::body::GuestRequestBody;
+use super::request_error::HttpRequestError;
 use super::send::{self, ResponseBody};
-use super::target::Target;
+use super::target::RequestTarget;
 use super::{PATH_BYTES_MAX, address};
 use crate::attempt::guest::GuestState;
-use crate::grants::{HttpGrant, Origin, SecretGrant, SecretText};
+use crate::grants::{HttpGrant, OriginPattern, SecretGrant, SecretText};
 use crate::limits::host_usage;
 
 /// The shortest signing key, in bytes.
@@ -26,21 +26,21 @@ const KEY_BYTES_MIN: usize = 16;
 /// The shortest value in a query that counts as a secret, in bytes.
 const TOKEN_BYTES_MIN: usize = 16;
 /// How long a webhook may take to connect. Its timeout begins after that.
-pub(crate) const CONNECT_WITHIN: Duration = Duration::from_secs(10);
+pub(crate) const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// What became of a webhook's request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Delivery {
+pub enum WebhookDelivery {
     /// The application has answered, and its answer decides about the job.
     Answered,
     /// The same, with a status that servers and proxies send under too much load.
-    Strained,
+    Overloaded,
     /// The receiver had no free slot, and has run nothing.
     Busy,
     /// No connection came about.
     Unsent,
     /// The receiver takes no jobs now, or something in front of it has rejected the request.
-    TurnedAway,
+    Rejected,
     /// The `Hourhand-Outcome` that the manifest requires has not come, and the function may have started.
     Unknown,
     /// The connection ended without an answer, and the manifest requires no `Hourhand-Outcome`.
@@ -49,10 +49,10 @@ pub enum Delivery {
     TimedOut,
 }
 
-impl Delivery {
+impl WebhookDelivery {
     /// What became of a request without a response; `None` if the error is not about the receiver.
-    fn from_error(error: &RequestError, webhook: &WebhookGrant) -> Option<Self> {
-        if error.denied {
+    fn from_error(error: &HttpRequestError, webhook: &WebhookGrant) -> Option<Self> {
+        if error.is_denied {
             return None;
         }
         if error.is_unsent {
@@ -78,7 +78,7 @@ impl Delivery {
 
 /// What an answer means: a value of the header `Hourhand-Outcome`.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Mark {
+pub(crate) enum OutcomeHeader {
     Completed,
     Retry,
     Permanent,
@@ -87,8 +87,8 @@ pub(crate) enum Mark {
     Unavailable,
 }
 
-impl Mark {
-    pub(crate) fn of(status: StatusCode, headers: &HeaderMap) -> Option<Self> {
+impl OutcomeHeader {
+    pub(crate) fn from_response(status: StatusCode, headers: &HeaderMap) -> Option<Self> {
         Some(match headers.get("hourhand-outcome")?.as_bytes() {
             b"completed" if status.is_success() => Self::Completed,
             // A framework can fail after the header is set, for example at its commit.
@@ -112,7 +112,7 @@ pub(crate) fn is_proxy_timeout(status: StatusCode) -> bool {
 pub struct WebhookUrl {
     uri: Uri,
     /// Its scheme, host and port.
-    pub origin: Origin,
+    pub origin: OriginPattern,
 }
 
 impl WebhookUrl {
@@ -132,7 +132,7 @@ impl WebhookUrl {
         }
 
         let uri: Uri = text.parse().map_err(|error| invalid(&format!("{error}")))?;
-        let origin = Target::of(&uri)
+        let origin = RequestTarget::from_uri(&uri)
             .map_err(|reason| invalid(&reason))?
             .origin();
         if origin.host.contains('*') {
@@ -142,7 +142,7 @@ impl WebhookUrl {
     }
 
     /// Whether its host is an address that this grant doesn't reach. A name is checked only at each request.
-    pub fn is_ruled_out(&self, http: &HttpGrant) -> bool {
+    pub fn is_denied_by(&self, http: &HttpGrant) -> bool {
         let private = if http.reaches_private(&self.origin) {
             &http.private[..]
         } else {
@@ -151,7 +151,7 @@ impl WebhookUrl {
         self.origin
             .host
             .parse()
-            .is_ok_and(|host| address::refused(host, private).is_some())
+            .is_ok_and(|host| address::denial_reason(host, private).is_some())
     }
 
     /// The long values of its query as secrets for the scrubber, because they may be tokens. Short ones may be ordinary words.
@@ -206,7 +206,7 @@ impl WebhookGrant {
     ///
     /// # Errors
     /// What the secret is instead, without its value.
-    pub fn key(secret: &SecretText) -> Result<Vec<u8>, String> {
+    pub fn signing_key(secret: &SecretText) -> Result<Vec<u8>, String> {
         let invalid = |got: &str| {
             format!(
                 "expected whsec_ and at least {KEY_BYTES_MIN} bytes in base64, got {got}: make one with \
@@ -230,7 +230,7 @@ impl WebhookGrant {
     }
 
     /// What the requests of jobs and probes have in common.
-    pub(super) fn head(&self, body_bytes: usize) -> Builder {
+    pub(super) fn request_head(&self, body_bytes: usize) -> Builder {
         let mut head = Request::post(&self.url.uri)
             .header(CONTENT_TYPE, "application/json")
             .header(CONTENT_LENGTH, body_bytes);
@@ -240,7 +240,7 @@ impl WebhookGrant {
         head
     }
 
-    fn signature(&self, id: &str, body: &[u8]) -> Signature {
+    fn signature(&self, id: &str, body: &[u8]) -> WebhookSignature {
         let seconds = clock::wall_ms() / 1_000;
         let sign = |key: Vec<u8>| {
             let mut mac = hmac::Context::with_key(&hmac::Key::new(hmac::HMAC_SHA256, &key));
@@ -249,9 +249,14 @@ impl WebhookGrant {
             format!("v1,{}", BASE64_STANDARD.encode(mac.sign()))
         };
 
-        let signatures: Vec<String> = self.secrets.iter().flat_map(Self::key).map(sign).collect();
-        Signature {
-            seconds,
+        let signatures: Vec<String> = self
+            .secrets
+            .iter()
+            .flat_map(Self::signing_key)
+            .map(sign)
+            .collect();
+        WebhookSignature {
+            unix_seconds: seconds,
             list: signatures.join(" "),
         }
     }
@@ -259,17 +264,17 @@ impl WebhookGrant {
 
 /// An extension of a request. Only the network turns it into headers, so no journal has a valid signature.
 #[derive(Clone)]
-pub(super) struct Signature {
-    seconds: u64,
+pub(super) struct WebhookSignature {
+    unix_seconds: u64,
     list: String,
 }
 
-impl Signature {
+impl WebhookSignature {
     /// Also adds the deadline of a request that is sent now.
     pub(super) fn add_to(self, headers: &mut HeaderMap, timeout: Duration) {
         let deadline_ms = clock::wall_ms() + timeout.as_millis() as u64;
         headers.insert("hourhand-deadline", deadline_ms.into());
-        headers.insert("webhook-timestamp", self.seconds.into());
+        headers.insert("webhook-timestamp", self.unix_seconds.into());
         if let Ok(list) = HeaderValue::try_from(self.list) {
             headers.insert("webhook-signature", list);
         }
@@ -277,8 +282,8 @@ impl Signature {
 }
 
 /// The POST that delivers one job.
-pub(crate) struct Post<'a> {
-    pub(crate) to: &'a WebhookGrant,
+pub(crate) struct WebhookRequest<'a> {
+    pub(crate) webhook: &'a WebhookGrant,
     pub(crate) id: &'a str,
     pub(crate) traceparent: Option<&'a str>,
     pub(crate) body: Bytes,
@@ -286,76 +291,82 @@ pub(crate) struct Post<'a> {
 }
 
 /// The body of a response, as far as it was read.
-pub(crate) struct Received {
+pub(crate) struct WebhookResponseBody {
     pub(crate) bytes: Vec<u8>,
     /// Why the rest is missing.
-    pub(crate) cut: Option<String>,
+    pub(crate) truncation_reason: Option<String>,
 }
 
-impl Post<'_> {
+impl WebhookRequest<'_> {
     /// Sends the request, and reads at most `bytes_max` of the response's body. Once the status has come, no failure
     /// hides it. The inner error is why no response came, and the outer one a limit of the runner or the timeout.
     pub(crate) async fn send(
         self,
         guest: &mut GuestState,
         bytes_max: usize,
-    ) -> wasmtime::Result<Result<Response<Received>, String>> {
+    ) -> wasmtime::Result<Result<Response<WebhookResponseBody>, String>> {
         let hooks = &mut guest.capabilities.http.hooks;
-        let job = Arc::clone(&hooks.calls().job);
-        let io = hooks.io();
-        let _reservation = job.hold_bytes(self.body.len());
-        guest.usage.count_soon();
+        let job = Arc::clone(&hooks.requests().job);
+        let io = hooks.io_runtime();
+        let _reservation = job.reserve_bytes(self.body.len());
+        guest.usage.request_recount();
         host_usage::after_call(guest)?;
 
         let mut request = self
-            .to
-            .head(self.body.len())
+            .webhook
+            .request_head(self.body.len())
             .header("webhook-id", self.id)
-            .extension(self.to.signature(self.id, &self.body));
+            .extension(self.webhook.signature(self.id, &self.body));
         if let Some(traceparent) = self.traceparent {
             request = request.header("traceparent", traceparent.as_bytes());
         }
-        let request = request.body(Outgoing::from_bytes(self.body, io))?;
+        let request = request.body(GuestRequestBody::from_bytes(self.body, io))?;
 
         let options = RequestOptions {
-            connect_timeout: Some(CONNECT_WITHIN),
+            connect_timeout: Some(CONNECT_TIMEOUT),
             first_byte_timeout: Some(self.timeout),
             between_bytes_timeout: None,
         };
         let (head, mut body) = match send::send(Arc::clone(&job), request, Some(options)).await {
             Ok(response) => response.into_parts(),
             Err(error) => {
-                let delivery = Delivery::from_error(&error, self.to);
+                let delivery = WebhookDelivery::from_error(&error, self.webhook);
                 guest.capabilities.http.delivery = delivery;
 
                 // The job's timeout has the same reason as that of a module. `http_limits` may have a shorter one.
                 let is_job_timeout = self.timeout <= Duration::from_millis(job.grant().timeout_ms);
-                if delivery == Some(Delivery::TimedOut) && is_job_timeout {
+                if delivery == Some(WebhookDelivery::TimedOut) && is_job_timeout {
                     return Err(wasmtime::Trap::Interrupt.into());
                 }
-                return Ok(Err(error.why));
+                return Ok(Err(error.reason));
             }
         };
 
         let mut bytes = Vec::new();
-        let timeout = job.remaining().min(self.timeout);
-        let reading = read(&mut body, &mut bytes, bytes_max);
+        let timeout = job.time_left().min(self.timeout);
+        let reading = read_body(&mut body, &mut bytes, bytes_max);
         let cut = match tokio::time::timeout(timeout, reading).await {
             Ok(result) => result.err(),
             Err(_) => Some("it did not end within the job's timeout".to_owned()),
         };
-        body.leave();
+        body.abandon();
 
-        Ok(Ok(Response::from_parts(head, Received { bytes, cut })))
+        Ok(Ok(Response::from_parts(
+            head,
+            WebhookResponseBody {
+                bytes,
+                truncation_reason: cut,
+            },
+        )))
     }
 }
 
-async fn read(
+async fn read_body(
     body: &mut ResponseBody,
     bytes: &mut Vec<u8>,
     bytes_max: usize,
 ) -> Result<(), String> {
-    while let Some(frame) = body.frame().await.map_err(|error| error.why)? {
+    while let Some(frame) = body.next_frame().await.map_err(|error| error.reason)? {
         bytes.extend_from_slice(&frame.into_data().unwrap_or_default());
         if bytes.len() > bytes_max {
             bytes.truncate(bytes_max);

@@ -2,11 +2,11 @@
 
 use hourhand_core::effects::CHILDREN_MAX;
 use hourhand_core::names::Name;
-use hourhand_util::document::{Item, Keys};
+use hourhand_util::document::{TomlTableReader, TomlValue};
 use schemars::JsonSchema;
 use serde::Serialize;
 
-use crate::grants::Narrowing;
+use crate::grants::GrantNarrower;
 
 /// The jobs of one attempt, and the longest chain of jobs, unless the manifest sets others.
 const JOBS_DEFAULT: u32 = 1_000;
@@ -47,13 +47,13 @@ pub struct EnqueueRule {
 
 impl EnqueueRule {
     /// Reads it from `[allow]`.
-    pub fn of_manifest(allow: &Keys<'_>) -> Self {
+    pub fn from_manifest(allow: &TomlTableReader<'_>) -> Self {
         allow.take("enqueue", Self::read).unwrap_or_default()
     }
 
     /// Reads it from `[ceiling.allow]`, where an empty list allows no jobs at all.
-    pub fn of_ceiling(allow: &Keys<'_>) -> Self {
-        let read = |item: Item<'_>| {
+    pub fn from_ceiling(allow: &TomlTableReader<'_>) -> Self {
+        let read = |item: TomlValue<'_>| {
             if item.is_empty_list() {
                 return Some(Self {
                     kinds: Some(Vec::new()),
@@ -66,7 +66,7 @@ impl EnqueueRule {
     }
 
     /// A list of kinds, or a table with kinds, jobs and depth.
-    fn read(item: Item<'_>) -> Option<Self> {
+    fn read(item: TomlValue<'_>) -> Option<Self> {
         if !item.is_table() {
             return Some(Self {
                 kinds: kind_patterns(item),
@@ -74,17 +74,17 @@ impl EnqueueRule {
             });
         }
 
-        let keys = item.keys("a table")?;
+        let keys = item.table_reader("a table")?;
         let rule = Self {
             kinds: keys.take("kinds", kind_patterns),
             jobs: keys.take("jobs", |item| item.whole_u32(1..=CHILDREN_MAX as u32)),
             depth: keys.take("depth", |item| item.whole_u32(1..=DEPTH_MAX)),
         };
         let has_kinds = keys.item("kinds").is_some();
-        keys.end();
+        keys.report_unknown_keys();
 
         if !has_kinds {
-            return item.wrong(
+            return item.report_error(
                 "expected kinds, a list such as [\"order_notify\", \"report_*\"], got none",
             );
         }
@@ -96,23 +96,23 @@ impl EnqueueRule {
         &self,
         ceiling: &Self,
         asked: Option<&[String]>,
-        narrowing: &mut Narrowing<'_>,
+        narrowing: &mut GrantNarrower<'_>,
     ) -> Option<EnqueueGrant> {
         let granted = self.kinds.as_deref().unwrap_or_default();
         let allowed = ceiling.kinds.as_deref();
         let covers = |a: &String, b: &String| kind_covers(a, b);
-        let kinds = narrowing.entries("enqueue", granted, allowed, asked, covers, |kind| {
+        let kinds = narrowing.narrow_list("enqueue", granted, allowed, asked, covers, |kind| {
             format!("enqueuing {kind}")
         });
         if kinds.is_empty() {
             return None;
         }
 
-        let jobs = narrowing.count("allow.enqueue.jobs", self.jobs, JOBS_DEFAULT, ceiling.jobs);
+        let jobs = narrowing.limit_u32("allow.enqueue.jobs", self.jobs, JOBS_DEFAULT, ceiling.jobs);
         Some(EnqueueGrant {
             kinds,
             jobs_max: jobs.min(CHILDREN_MAX as u32),
-            depth_max: narrowing.count(
+            depth_max: narrowing.limit_u32(
                 "allow.enqueue.depth",
                 self.depth,
                 DEPTH_DEFAULT,
@@ -123,13 +123,13 @@ impl EnqueueRule {
 }
 
 /// Reads a list of kinds, each a name or `prefix*`.
-pub fn kind_patterns(item: Item<'_>) -> Option<Vec<String>> {
+pub fn kind_patterns(item: TomlValue<'_>) -> Option<Vec<String>> {
     let kinds = item.list(
         "a list of kinds such as [\"order_notify\", \"report_*\"]",
         |entry| entry.parsed("a kind in quotes, or a beginning and a star", kind_pattern),
     )?;
     if kinds.is_empty() {
-        return item.wrong("expected one kind or more, got an empty list");
+        return item.report_error("expected one kind or more, got an empty list");
     }
     Some(kinds)
 }

@@ -7,9 +7,11 @@ use hourhand_core::clock;
 use hourhand_core::effects::{
     CHILDREN_BYTES_MAX, CHILDREN_LANES_MAX, CHILDREN_MAX, META_DEPTH, META_PARENT,
 };
-use hourhand_core::job::facts::Facts;
-use hourhand_core::job::{DELAY_MS_MAX, Due, Key, NewJob, OnConflict, Priority, facts};
-use hourhand_core::names::{InvalidName, JobId, Name};
+use hourhand_core::job::facts::ReservedMetadata;
+use hourhand_core::job::{
+    ConcurrencyKey, DELAY_MS_MAX, DueTime, NewJob, OnConflict, Priority, facts,
+};
+use hourhand_core::names::{InvalidNameError, JobId, Name};
 use hourhand_core::outcome::capped;
 use hourhand_core::steps::event;
 
@@ -20,8 +22,8 @@ use crate::attempt::bindings::hourhand::job::jobs;
 use crate::attempt::bindings::hourhand::job::types::Refusal;
 use crate::attempt::direct::{record, variant};
 use crate::attempt::guest::GuestState;
-use crate::capabilities::linkers::Reply;
-use crate::capabilities::{Linkers, steps};
+use crate::capabilities::linkers::HostCallReply;
+use crate::capabilities::{HostLinkers, steps};
 use crate::grants::Grants;
 
 /// The maximum length of a job's `source` field, in bytes: see [`NewJob::validate`].
@@ -41,7 +43,7 @@ record!(jobs::NewJob {
 variant!(jobs::Priority { High, Normal, Low });
 variant!(jobs::Due { In(ms), At(ms) });
 
-pub(crate) fn link(linkers: &mut Linkers) -> wasmtime::Result<()> {
+pub(crate) fn link(linkers: &mut HostLinkers) -> wasmtime::Result<()> {
     linkers.add("jobs", "enqueue", enqueue)
 }
 
@@ -51,7 +53,7 @@ pub(crate) async fn enqueue(
 ) -> wasmtime::Result<Result<String, Refusal>> {
     let answer = match steps::admit_enqueue(guest, &job)? {
         Some(refusal) => Err(refusal),
-        None => buffer(guest, job),
+        None => buffer_job(guest, job),
     };
 
     // This keeps a denial, which gives a dead letter its reason.
@@ -59,16 +61,16 @@ pub(crate) async fn enqueue(
     Ok(answer)
 }
 
-fn buffer(guest: &mut GuestState, job: jobs::NewJob) -> Result<String, Refusal> {
-    let manifest = guest.manifest();
+fn buffer_job(guest: &mut GuestState, job: jobs::NewJob) -> Result<String, Refusal> {
+    let manifest = guest.manifest_file();
     match (
         &mut guest.capabilities.jobs,
-        &guest.capabilities.outside.grants.enqueue,
+        &guest.capabilities.gateway.grants.enqueue,
     ) {
         (Some(jobs), Some(grant)) => jobs.add(job, grant, &manifest),
         _ => {
             let kind = Name::new(&job.kind).map_err(invalid_name)?;
-            Err(not_granted(&kind, None, &manifest))
+            Err(kind_denial(&kind, None, &manifest))
         }
     }
 }
@@ -77,18 +79,18 @@ fn buffer(guest: &mut GuestState, job: jobs::NewJob) -> Result<String, Refusal> 
 ///
 /// # Errors
 /// The refusal of the first one that is not allowed.
-pub fn enqueued_again(
+pub fn recheck_enqueued_jobs(
     parent: &GuestJob,
     grants: &Grants,
     children: Vec<NewJob>,
 ) -> Result<Vec<NewJob>, String> {
-    let mut jobs = EnqueuedJobs::of(parent);
-    let manifest = grants.manifest_of(&parent.kind);
+    let mut jobs = EnqueuedJobs::for_parent(parent);
+    let manifest = grants.manifest_file_for(&parent.kind);
 
     for child in children {
         let added = match &grants.enqueue {
-            Some(grant) => jobs.add(as_asked(child), grant, &manifest),
-            None => Err(not_granted(&child.kind, None, &manifest)),
+            Some(grant) => jobs.add(to_guest_request(child), grant, &manifest),
+            None => Err(kind_denial(&child.kind, None, &manifest)),
         };
         added.map_err(refusal_text)?;
     }
@@ -103,11 +105,11 @@ pub(crate) fn refusal_text(refusal: Refusal) -> String {
     reason
 }
 
-fn invalid_name(error: InvalidName) -> Refusal {
+fn invalid_name(error: InvalidNameError) -> Refusal {
     Refusal::Invalid(error.to_string())
 }
 
-fn as_asked(job: NewJob) -> jobs::NewJob {
+fn to_guest_request(job: NewJob) -> jobs::NewJob {
     jobs::NewJob {
         kind: job.kind.to_string(),
         queue: Some(job.queue.to_string()),
@@ -118,8 +120,8 @@ fn as_asked(job: NewJob) -> jobs::NewJob {
             Priority::Low => jobs::Priority::Low,
         },
         due: match job.due {
-            Due::In(ms) => jobs::Due::In(ms),
-            Due::At(ms) => jobs::Due::At(ms),
+            DueTime::In(ms) => jobs::Due::In(ms),
+            DueTime::At(ms) => jobs::Due::At(ms),
         },
         max_attempts: job.max_attempts,
         timeout_ms: job.timeout_ms,
@@ -137,40 +139,40 @@ pub(crate) struct EnqueuedJobs {
     /// Their memory beside the payloads, in bytes.
     other_bytes: usize,
     id_prefix: Option<String>,
-    parent: Parent,
+    parent: ParentJob,
 }
 
 /// What the enqueued jobs inherit.
-struct Parent {
+struct ParentJob {
     run_id: RunId,
     /// The `queue/id` of the running job.
-    place: String,
+    job_ref: String,
     /// `queue/id` of the job that enqueued this one.
     enqueued_by: Option<String>,
     /// The reserved metadata of the running job, which its handler may pass on.
-    reserved: Vec<(String, String)>,
+    reserved_meta: Vec<(String, String)>,
     source: String,
     traceparent: Option<String>,
     depth: u32,
 }
 
 impl EnqueuedJobs {
-    pub(crate) fn of(job: &GuestJob) -> Self {
+    pub(crate) fn for_parent(job: &GuestJob) -> Self {
         let reserved = job
             .meta
             .iter()
             .filter(|(key, _)| key.starts_with(facts::PREFIX));
         let traceparent = job.facts.iter().rfind(|(name, _)| name == "traceparent");
 
-        let parent = Parent {
+        let parent = ParentJob {
             run_id: job.run_id.clone(),
-            place: format!("{}/{}", job.queue, job.id),
-            enqueued_by: Facts::of(&job.meta).parent().map(str::to_owned),
-            reserved: reserved.cloned().collect(),
+            job_ref: format!("{}/{}", job.queue, job.id),
+            enqueued_by: ReservedMetadata::new(&job.meta).parent().map(str::to_owned),
+            reserved_meta: reserved.cloned().collect(),
             source: capped(format!("job:{}/{}", job.kind, job.id), SOURCE_BYTES_MAX),
             traceparent: traceparent.map(|(_, value)| value.clone()),
             // Programs that enqueue jobs may have put any value into this metadata.
-            depth: Facts::of(&job.meta).depth().unwrap_or(0),
+            depth: ReservedMetadata::new(&job.meta).depth().unwrap_or(0),
         };
 
         Self {
@@ -192,20 +194,20 @@ impl EnqueuedJobs {
     ) -> Result<String, Refusal> {
         let kind = Name::new(&job.kind).map_err(invalid_name)?;
         if !grant.allows(kind.as_str()) {
-            return Err(not_granted(&kind, Some(grant), manifest));
+            return Err(kind_denial(&kind, Some(grant), manifest));
         }
 
         // An event gets its id from its run and its name.
-        let has_id = job.id.is_some() || Facts::of(&job.meta).event().is_none();
+        let has_id = job.id.is_some() || ReservedMetadata::new(&job.meta).event_name().is_none();
         let id = match job.id {
             Some(id) => id,
-            None => self.made_id().map_err(invalid_name)?.to_string(),
+            None => self.generate_id().map_err(invalid_name)?.to_string(),
         };
         let queue = job.queue.unwrap_or_else(|| kind.to_string());
 
         // Check first whether the job is allowed, then whether it is valid.
         let depth = self.depth_of(&format!("{queue}/{id}"));
-        self.check_room(grant, depth, job.payload.len(), manifest)?;
+        self.check_limits(grant, depth, job.payload.len(), manifest)?;
         let id = JobId::new(&id).map_err(invalid_name)?;
         let queue = Name::new(&queue).map_err(invalid_name)?;
 
@@ -219,16 +221,14 @@ impl EnqueuedJobs {
                 jobs::Priority::Low => Priority::Low,
             },
             due: match job.due {
-                jobs::Due::In(ms) => Due::In(ms),
-                jobs::Due::At(ms) => Due::At(ms),
+                jobs::Due::In(ms) => DueTime::In(ms),
+                jobs::Due::At(ms) => DueTime::At(ms),
             },
             age_ms: 0,
             payload: Bytes::from(job.payload),
             max_attempts: job.max_attempts,
             timeout_ms: job.timeout_ms,
-            meta: self
-                .meta_of_child(job.meta, depth)
-                .map_err(Refusal::Invalid)?,
+            meta: self.child_meta(job.meta, depth).map_err(Refusal::Invalid)?,
             traceparent: self.parent.traceparent.clone(),
             source: self.parent.source.clone(),
             on_conflict: OnConflict::Keep,
@@ -263,15 +263,15 @@ impl EnqueuedJobs {
     }
 
     /// Whether one of the jobs has the queue and the ordering key of the running job.
-    pub(crate) fn wait_for_parent(&self) -> bool {
-        let Some(key) = facts::value(&self.parent.reserved, facts::META_ORDERING_KEY) else {
+    pub(crate) fn has_job_blocked_by_parent(&self) -> bool {
+        let Some(key) = facts::value(&self.parent.reserved_meta, facts::META_ORDERING_KEY) else {
             return false;
         };
 
-        let queue = self.parent.place.split('/').next();
-        self.jobs
-            .iter()
-            .any(|job| job.key() == Some(Key::Ordering(key)) && queue == Some(job.queue.as_str()))
+        let queue = self.parent.job_ref.split('/').next();
+        self.jobs.iter().any(|job| {
+            job.key() == Some(ConcurrencyKey::Ordering(key)) && queue == Some(job.queue.as_str())
+        })
     }
 
     /// The host memory that the buffered jobs use, in bytes.
@@ -287,7 +287,7 @@ impl EnqueuedJobs {
     /// replaces that job, so the depth stays the same.
     fn depth_of(&self, job_ref: &str) -> u32 {
         let parent = &self.parent;
-        let reuses_id = parent.place == job_ref || parent.enqueued_by.as_deref() == Some(job_ref);
+        let reuses_id = parent.job_ref == job_ref || parent.enqueued_by.as_deref() == Some(job_ref);
 
         if reuses_id {
             parent.depth
@@ -296,7 +296,7 @@ impl EnqueuedJobs {
         }
     }
 
-    fn check_room(
+    fn check_limits(
         &self,
         grant: &EnqueueGrant,
         depth: u32,
@@ -329,7 +329,7 @@ impl EnqueuedJobs {
     }
 
     /// Generates the id of the next job.
-    fn made_id(&mut self) -> Result<JobId, InvalidName> {
+    fn generate_id(&mut self) -> Result<JobId, InvalidNameError> {
         let run_id = &self.parent.run_id;
         let prefix = self.id_prefix.get_or_insert_with(|| run_id.id_prefix());
         JobId::new(&format!("{prefix}-{}", self.jobs.len()))
@@ -338,16 +338,18 @@ impl EnqueuedJobs {
     /// The metadata that the guest supplied, plus depth and parent. The guest can't set those two, or
     /// it could build an endless chain. Nor does it pass on its own receipt or outbox row, with which
     /// the next job of a chain would count as written.
-    fn meta_of_child(
+    fn child_meta(
         &self,
         given: Vec<(String, String)>,
         depth: u32,
     ) -> Result<Vec<(String, String)>, String> {
         let mut meta = given;
-        meta.retain(|(key, _)| facts::fact_of(key).is_none_or(|fact| fact.survives.inheritance));
-        facts::accept_given(&mut meta, &self.parent.reserved)?;
+        meta.retain(|(key, _)| {
+            facts::find_reserved_key(key).is_none_or(|fact| fact.survives.inheritance)
+        });
+        facts::accept_given(&mut meta, &self.parent.reserved_meta)?;
         meta.push((META_DEPTH.to_owned(), depth.to_string()));
-        meta.push((META_PARENT.to_owned(), self.parent.place.clone()));
+        meta.push((META_PARENT.to_owned(), self.parent.job_ref.clone()));
         Ok(meta)
     }
 }
@@ -356,21 +358,21 @@ fn validate_child(child: &NewJob) -> Result<(), String> {
     child.validate()?;
 
     // Only two durations are compared: a replay or a receipt must get the same answer later.
-    if let (Some(Due::In(ms)), Due::In(_)) = (child.facts().deadline(), child.due) {
+    if let (Some(DueTime::In(ms)), DueTime::In(_)) = (child.facts().deadline(), child.due) {
         child
             .clone()
-            .with_deadline(Due::In(ms), 0)
+            .with_deadline(DueTime::In(ms), 0)
             .map_err(|error| format!("deadline: {error}"))?;
     }
-    not_too_far(child.due, clock::wall_ms())
+    check_due_time(child.due, clock::wall_ms())
 }
 
 /// Rejects a due time that the store would reject when the run completes. The store uses its own clock, so this check
 /// allows for a day of clock skew.
-fn not_too_far(due: Due, now_ms: u64) -> Result<(), String> {
+fn check_due_time(due: DueTime, now_ms: u64) -> Result<(), String> {
     const DAY_MS: u64 = 86_400_000;
     match due {
-        Due::At(ms) if ms > now_ms + DELAY_MS_MAX - DAY_MS => Err(format!(
+        DueTime::At(ms) if ms > now_ms + DELAY_MS_MAX - DAY_MS => Err(format!(
             "due time {ms} ms: expected at most 100 years ahead"
         )),
         _ => Ok(()),
@@ -378,7 +380,7 @@ fn not_too_far(due: Due, now_ms: u64) -> Result<(), String> {
 }
 
 /// The denial for an ungranted kind. It names the manifest line that would grant the kind.
-fn not_granted(kind: &Name, grant: Option<&EnqueueGrant>, manifest: &str) -> Refusal {
+fn kind_denial(kind: &Name, grant: Option<&EnqueueGrant>, manifest: &str) -> Refusal {
     const SHOWN: usize = 10;
     let granted = grant
         .map(|grant| grant.kinds.as_slice())

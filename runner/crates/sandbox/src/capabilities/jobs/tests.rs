@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use hourhand_core::clock;
 use hourhand_core::effects::{CHILDREN_LANES_MAX, META_DEPTH, META_PARENT};
-use hourhand_core::job::{DELAY_MS_MAX, Due, NewJob};
+use hourhand_core::job::{DELAY_MS_MAX, DueTime, NewJob};
 
 use super::{EnqueuedJobs, RunId};
 use crate::GuestJob;
@@ -61,8 +61,9 @@ fn text(refusal: &Refusal) -> &str {
 }
 
 #[test]
-fn a_child_inherits_where_it_comes_from_and_a_guest_cannot_say_otherwise() {
-    let mut children = EnqueuedJobs::of(&parent(&[(META_DEPTH, "nonsense"), (META_DEPTH, "1")]));
+fn a_guest_cannot_override_the_parent_and_depth_of_a_child() {
+    let mut children =
+        EnqueuedJobs::for_parent(&parent(&[(META_DEPTH, "nonsense"), (META_DEPTH, "1")]));
     let lying = jobs::NewJob {
         meta: vec![
             ("a".to_owned(), "b".to_owned()),
@@ -88,15 +89,18 @@ fn a_child_inherits_where_it_comes_from_and_a_guest_cannot_say_otherwise() {
     );
     assert_eq!(jobs[0].traceparent.as_deref(), Some("00-1-2-01"));
     assert_eq!(jobs[0].source, "job:report/7");
-    assert_eq!((jobs[0].queue.as_str(), jobs[0].due), ("part", Due::In(5)));
+    assert_eq!(
+        (jobs[0].queue.as_str(), jobs[0].due),
+        ("part", DueTime::In(5))
+    );
 }
 
 #[test]
-fn made_ids_are_the_same_for_the_same_run_and_others_for_another() {
+fn generated_ids_depend_only_on_the_run() {
     let ids = |token: u64| {
         let mut job = parent(&[]);
         job.run_id.token = token;
-        let mut children = EnqueuedJobs::of(&job);
+        let mut children = EnqueuedJobs::for_parent(&job);
         let mut add = || children.add(child("part"), &grant(&["part"]), "m").unwrap();
         [add(), add()]
     };
@@ -111,8 +115,8 @@ fn made_ids_are_the_same_for_the_same_run_and_others_for_another() {
 }
 
 #[test]
-fn what_is_not_granted_names_the_line_and_what_is_too_much_its_bound() {
-    let mut children = EnqueuedJobs::of(&parent(&[]));
+fn refused_jobs_get_their_reason_and_are_not_buffered() {
+    let mut children = EnqueuedJobs::for_parent(&parent(&[]));
     let grant = grant(&["part", "mail.*"]);
     let mut add = |job| children.add(job, &grant, "report.toml");
 
@@ -160,8 +164,8 @@ fn what_is_not_granted_names_the_line_and_what_is_too_much_its_bound() {
 }
 
 #[test]
-fn a_chain_of_jobs_comes_to_an_end() {
-    let mut children = EnqueuedJobs::of(&parent(&[(META_DEPTH, "2")]));
+fn a_job_beyond_the_depth_limit_is_refused() {
+    let mut children = EnqueuedJobs::for_parent(&parent(&[(META_DEPTH, "2")]));
     let refusal = children
         .add(child("part"), &grant(&["part"]), "report.toml")
         .unwrap_err();
@@ -169,8 +173,9 @@ fn a_chain_of_jobs_comes_to_an_end() {
 }
 
 #[test]
-fn a_chain_that_goes_on_under_its_ids_has_no_end() {
-    let mut children = EnqueuedJobs::of(&parent(&[(META_DEPTH, "2"), (META_PARENT, "part/p")]));
+fn reusing_the_own_or_the_parent_id_keeps_the_depth() {
+    let mut children =
+        EnqueuedJobs::for_parent(&parent(&[(META_DEPTH, "2"), (META_PARENT, "part/p")]));
     let mut add = |queue: &str, id: &str| {
         let job = jobs::NewJob {
             queue: Some(queue.to_owned()),
@@ -201,7 +206,7 @@ fn a_chain_that_goes_on_under_its_ids_has_no_end() {
 
 #[test]
 fn queues_are_bounded() {
-    let mut children = EnqueuedJobs::of(&parent(&[]));
+    let mut children = EnqueuedJobs::for_parent(&parent(&[]));
     let grant = EnqueueGrant {
         jobs_max: 1_000,
         ..grant(&["*"])
@@ -226,7 +231,7 @@ fn queues_are_bounded() {
 
 #[test]
 fn payloads_together_are_bounded() {
-    let mut children = EnqueuedJobs::of(&parent(&[]));
+    let mut children = EnqueuedJobs::for_parent(&parent(&[]));
     let grant = EnqueueGrant {
         jobs_max: 100,
         ..grant(&["*"])

@@ -3,40 +3,40 @@
 use std::collections::BTreeMap;
 
 use hourhand_core::names::Name;
-use hourhand_sql::Access;
-use hourhand_util::document::{Item, Keys};
+use hourhand_sql::DatabaseAccess;
+use hourhand_util::document::{TomlTableReader, TomlValue};
 
-use crate::grants::{Narrowing, StateRule};
+use crate::grants::{GrantNarrower, StateRule};
 
 /// The key `sql`, as a manifest or the operator wrote it.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct SqlRule {
     /// The access to each database; `None` if the key is missing.
-    pub databases: Option<BTreeMap<Name, Access>>,
+    pub databases: Option<BTreeMap<Name, DatabaseAccess>>,
     /// The location of the key (file and line), for messages. Only manifests have it.
     pub origin: String,
 }
 
 impl SqlRule {
     /// Reads the rule from `[allow]`. `state` is the same manifest's rule for state.
-    pub fn of_manifest(allow: &Keys<'_>, state: &StateRule) -> Self {
-        let read = |item: Item<'_>| {
-            let databases = databases(item)?;
+    pub fn from_manifest(allow: &TomlTableReader<'_>, state: &StateRule) -> Self {
+        let read = |item: TomlValue<'_>| {
+            let databases = read_databases(item)?;
             let writable: Vec<&str> = databases
                 .iter()
-                .filter(|(_, access)| **access == Access::Write)
+                .filter(|(_, access)| **access == DatabaseAccess::Write)
                 .map(|(name, _)| name.as_str())
                 .collect();
 
             if writable.len() > 1 {
-                return item.wrong(&format!(
+                return item.report_error(&format!(
                     "expected \"write\" for at most one database, got it for {}: an attempt is one transaction; \
                      write to the others in a follow-up job, or with \"autocommit\"",
                     writable.join(" and ")
                 ));
             }
             if !writable.is_empty() && state.allowed == Some(true) {
-                return item.wrong(
+                return item.report_error(
                     "expected \"write\" or allow.state, got both: a conflict of state reruns the job after the \
                      database has committed; keep the state in the database",
                 );
@@ -51,9 +51,9 @@ impl SqlRule {
     }
 
     /// Reads it from `[ceiling.allow]`.
-    pub fn of_ceiling(allow: &Keys<'_>) -> Self {
+    pub fn from_ceiling(allow: &TomlTableReader<'_>) -> Self {
         Self {
-            databases: allow.take("sql", databases),
+            databases: allow.take("sql", read_databases),
             origin: String::new(),
         }
     }
@@ -62,12 +62,16 @@ impl SqlRule {
     ///
     /// Access above the ceiling becomes `read`. It never becomes `autocommit`: a handler that was written for one
     /// transaction would then leave half of its writes, and repeat them.
-    pub fn grant(&self, ceiling: &Self, narrowing: &mut Narrowing<'_>) -> Vec<(&Name, Access)> {
+    pub fn grant(
+        &self,
+        ceiling: &Self,
+        narrowing: &mut GrantNarrower<'_>,
+    ) -> Vec<(&Name, DatabaseAccess)> {
         let mut granted = Vec::new();
         for (name, &access) in self.databases.iter().flatten() {
             let access_max = match &ceiling.databases {
                 Some(allowed) => allowed.get(name).copied(),
-                None => Some(Access::Write),
+                None => Some(DatabaseAccess::Write),
             };
 
             match access_max {
@@ -78,7 +82,7 @@ impl SqlRule {
                     narrowing.note(&format!(
                         "allow.sql: \"{access}\" for {name} is not allowed by [ceiling.allow] sql, which leaves \"read\""
                     ));
-                    granted.push((name, Access::Read));
+                    granted.push((name, DatabaseAccess::Read));
                 }
                 Some(_) => granted.push((name, access)),
             }
@@ -88,26 +92,26 @@ impl SqlRule {
 }
 
 /// Validates the name of a database. An invalid name is not quoted in the error, because it may be a URL.
-pub fn database_name(item: &Item<'_>, text: &str) -> Option<Name> {
+pub fn database_name(item: &TomlValue<'_>, text: &str) -> Option<Name> {
     Name::new(text).ok().or_else(|| {
-        item.wrong(
+        item.report_error(
             "expected the name of a database: 1 to 128 characters of A-Z a-z 0-9 _ . -, the first a letter, a digit or _",
         )
     })
 }
 
-fn databases(item: Item<'_>) -> Option<BTreeMap<Name, Access>> {
+fn read_databases(item: TomlValue<'_>) -> Option<BTreeMap<Name, DatabaseAccess>> {
     const WHAT: &str = "\"read\", \"write\" or \"autocommit\"";
-    let keys = item.keys("a table such as { shop = \"write\", reports = \"read\" }")?;
-    let databases = keys.each(|key, entry| {
+    let keys = item.table_reader("a table such as { shop = \"write\", reports = \"read\" }")?;
+    let databases = keys.read_entries(|key, entry| {
         let name = database_name(&entry, key)?;
         let text = entry.text(WHAT)?;
-        let access = Access::ALL
+        let access = DatabaseAccess::ALL
             .into_iter()
             .find(|access| access.as_str() == text);
         match access {
             Some(access) => Some((name, access)),
-            None => entry.wrong(&format!("expected {WHAT}, got another text")),
+            None => entry.report_error(&format!("expected {WHAT}, got another text")),
         }
     });
     Some(databases.into_iter().collect())

@@ -4,19 +4,20 @@ use std::sync::Arc;
 
 use hourhand_core::outcome::capped;
 use hourhand_sql::{
-    ANSWER_BYTES_MAX, Bounds, CallError, DbError, Dialect, Excess, Grant, Rows, Statement, Value,
+    ANSWER_BYTES_MAX, DatabaseGrant, DbError, OversizePolicy, ResultSet, SqlCallError, SqlDialect,
+    SqlValue, Statement, StatementLimits,
 };
 
-use super::log::{self, Answer};
+use super::log::{self, StatementResult};
 use crate::attempt::bindings::hourhand::job::sql as wit;
 use crate::attempt::bindings::hourhand::job::types::Refusal;
 use crate::attempt::direct::{record, variant};
 use crate::attempt::guest::GuestState;
-use crate::capabilities::Linkers;
+use crate::capabilities::HostLinkers;
+use crate::capabilities::gateway::{ExternalCall, LiveServices, ReplayServices};
 use crate::capabilities::host::NAME_SHOWN_BYTES;
-use crate::capabilities::outside::{Call, Live, Replay};
-use crate::journal::Recorder;
-use crate::limits::host_usage::reserve_answer;
+use crate::journal::JournalRecorder;
+use crate::limits::host_usage::reserve_reply_buffer;
 
 variant!(wit::Value {
     Null,
@@ -59,21 +60,21 @@ pub(crate) enum StatementError {
     Failed(DbError),
     /// The handler must not go on. This is its trap.
     #[error("{0}")]
-    Ends(wasmtime::Error),
+    Trap(wasmtime::Error),
 }
 
-impl From<CallError> for StatementError {
-    fn from(error: CallError) -> Self {
+impl From<SqlCallError> for StatementError {
+    fn from(error: SqlCallError) -> Self {
         match error {
-            CallError::Failed(error) => Self::Failed(error),
-            CallError::Limit(reason) => Self::Limit(reason),
-            CallError::Invalid(reason) => Self::Invalid(reason),
-            CallError::Ends => Self::Ends(error.into()),
+            SqlCallError::Failed(error) => Self::Failed(error),
+            SqlCallError::Limit(reason) => Self::Limit(reason),
+            SqlCallError::Invalid(reason) => Self::Invalid(reason),
+            SqlCallError::AttemptEnded => Self::Trap(error.into()),
         }
     }
 }
 
-pub(crate) fn link(linkers: &mut Linkers) -> wasmtime::Result<()> {
+pub(crate) fn link(linkers: &mut HostLinkers) -> wasmtime::Result<()> {
     linkers.add("sql", "run", run_for_guest)
 }
 
@@ -81,19 +82,19 @@ async fn run_for_guest(
     guest: &mut GuestState,
     (database, text, parameters): (String, String, Vec<wit::Value>),
 ) -> wasmtime::Result<Result<wit::Rows, wit::Error>> {
-    let parameters: Vec<Value> = parameters.into_iter().map(Value::from).collect();
+    let parameters: Vec<SqlValue> = parameters.into_iter().map(SqlValue::from).collect();
     let statement = Statement {
         parameters: &parameters,
-        ..Statement::of(&text)
+        ..Statement::new(&text)
     };
 
-    let error = match run(guest, &database, statement, Excess::Refused).await {
+    let error = match run(guest, &database, statement, OversizePolicy::Fail).await {
         Ok(rows) => return Ok(Ok(guest_rows(rows))),
         Err(error) => error,
     };
 
     let guest_error = match error {
-        StatementError::Ends(trap) => return Err(trap),
+        StatementError::Trap(trap) => return Err(trap),
         StatementError::Denied(reason) => wit::Error::Refused(Refusal::Denied(reason)),
         StatementError::Limit(reason) => wit::Error::Refused(Refusal::Limit(reason)),
         StatementError::Invalid(reason) => wit::Error::Refused(Refusal::Invalid(reason)),
@@ -108,7 +109,7 @@ async fn run_for_guest(
     Ok(Err(guest_error))
 }
 
-fn guest_rows(rows: Rows) -> wit::Rows {
+fn guest_rows(rows: ResultSet) -> wit::Rows {
     wit::Rows {
         columns: rows.columns,
         values: rows.values.into_iter().map(wit::Value::from).collect(),
@@ -118,8 +119,8 @@ fn guest_rows(rows: Rows) -> wit::Rows {
 }
 
 /// The kind of a database, if this run can reach it.
-pub(crate) fn dialect(guest: &GuestState, grant: &Grant) -> Option<Dialect> {
-    guest.capabilities.outside.sql_dialect(grant)
+pub(crate) fn dialect(guest: &GuestState, grant: &DatabaseGrant) -> Option<SqlDialect> {
+    guest.capabilities.gateway.sql_dialect(grant)
 }
 
 /// Runs a statement within the attempt's grants and limits.
@@ -127,51 +128,59 @@ pub(crate) async fn run(
     guest: &mut GuestState,
     database: &str,
     statement: Statement<'_>,
-    excess: Excess,
-) -> Result<Rows, StatementError> {
-    let answer = send(guest, database, statement, excess).await;
+    excess: OversizePolicy,
+) -> Result<ResultSet, StatementError> {
+    let answer = send_statement(guest, database, statement, excess).await;
 
     // A refusal explains why the attempt fails, if it does.
     match &answer {
-        Err(StatementError::Denied(reason)) => guest.capabilities.denial = Some(reason.clone()),
-        Err(StatementError::Limit(reason)) => guest.capabilities.limit = Some(reason.clone()),
+        Err(StatementError::Denied(reason)) => {
+            guest.capabilities.last_denial = Some(reason.clone())
+        }
+        Err(StatementError::Limit(reason)) => {
+            guest.capabilities.last_limit_refusal = Some(reason.clone())
+        }
         _ => {}
     }
     answer
 }
 
-async fn send(
+async fn send_statement(
     guest: &mut GuestState,
     database: &str,
     statement: Statement<'_>,
-    excess: Excess,
-) -> Result<Rows, StatementError> {
-    let outside = Arc::clone(&guest.capabilities.outside);
+    excess: OversizePolicy,
+) -> Result<ResultSet, StatementError> {
+    let outside = Arc::clone(&guest.capabilities.gateway);
     let grants = &outside.grants.sql;
     let Some(grant) = grants.iter().find(|grant| grant.name.as_str() == database) else {
-        return Err(StatementError::Denied(denial(database, &guest.manifest())));
+        return Err(StatementError::Denied(denial_message(
+            database,
+            &guest.manifest_file(),
+        )));
     };
 
     // The host holds the statement for as long as the database takes.
-    reserve_answer(guest, log::statement_bytes(statement) as u64).map_err(StatementError::Ends)?;
+    reserve_reply_buffer(guest, log::statement_bytes(statement) as u64)
+        .map_err(StatementError::Trap)?;
 
     let bytes_max = guest.memory.limit_bytes().min(ANSWER_BYTES_MAX as u64) as usize;
-    let mut call = Run {
+    let mut call = SqlStatementCall {
         grant,
-        bounds: Bounds {
+        bounds: StatementLimits {
             deadline: guest.deadline,
             bytes_max,
-            excess,
+            oversize: excess,
         },
-        place: None,
+        journal_index: None,
     };
     let rows = outside.call(&mut call, statement).await??;
 
-    reserve_answer(guest, log::rows_bytes(&rows) as u64).map_err(StatementError::Ends)?;
+    reserve_reply_buffer(guest, log::rows_bytes(&rows) as u64).map_err(StatementError::Trap)?;
     Ok(rows)
 }
 
-fn denial(database: &str, manifest: &str) -> String {
+fn denial_message(database: &str, manifest: &str) -> String {
     let name = capped(database.to_owned(), NAME_SHOWN_BYTES);
     let is_bare_key = name
         .bytes()
@@ -188,16 +197,16 @@ fn denial(database: &str, manifest: &str) -> String {
 }
 
 /// One statement. An error of the database is an answer, so journals have it.
-struct Run<'a> {
-    grant: &'a Grant,
-    bounds: Bounds,
+struct SqlStatementCall<'a> {
+    grant: &'a DatabaseGrant,
+    bounds: StatementLimits,
     /// `None` if the journal is full.
-    place: Option<usize>,
+    journal_index: Option<usize>,
 }
 
-impl<'a> Call for Run<'a> {
+impl<'a> ExternalCall for SqlStatementCall<'a> {
     type Request = Statement<'a>;
-    type Answer = Answer;
+    type Answer = StatementResult;
     type Error = StatementError;
 
     /// The peer counts statements.
@@ -208,17 +217,17 @@ impl<'a> Call for Run<'a> {
     fn record_request(
         &mut self,
         statement: &Statement<'a>,
-        recorder: &Arc<Recorder>,
+        recorder: &Arc<JournalRecorder>,
     ) -> Result<(), StatementError> {
-        self.place = log::record_statement(recorder, self.grant.name.as_str(), *statement);
+        self.journal_index = log::record_statement(recorder, self.grant.name.as_str(), *statement);
         Ok(())
     }
 
     async fn live(
         &mut self,
         statement: Statement<'a>,
-        live: &Live,
-    ) -> Result<Answer, StatementError> {
+        live: &LiveServices,
+    ) -> Result<StatementResult, StatementError> {
         let Some(peer) = &live.sql else {
             let reason = format!("the database {} is not available here", self.grant.name);
             return Err(StatementError::Unavailable(reason));
@@ -226,8 +235,8 @@ impl<'a> Call for Run<'a> {
         Ok(peer.run(self.grant, statement, self.bounds).await)
     }
 
-    fn record_answer(&mut self, answer: &Answer, recorder: &Recorder) {
-        if let Some(index) = self.place {
+    fn record_answer(&mut self, answer: &StatementResult, recorder: &JournalRecorder) {
+        if let Some(index) = self.journal_index {
             log::record_answer(recorder, index, answer);
         }
     }
@@ -235,16 +244,18 @@ impl<'a> Call for Run<'a> {
     async fn replay(
         &mut self,
         _: Statement<'a>,
-        replay: &Replay,
-    ) -> Result<Answer, StatementError> {
-        match log::replay(&replay.recorder, self.place).map_err(StatementError::Unavailable)? {
+        replay: &ReplayServices,
+    ) -> Result<StatementResult, StatementError> {
+        match log::replay(&replay.recorder, self.journal_index)
+            .map_err(StatementError::Unavailable)?
+        {
             Some(answer) => Ok(answer),
             None => std::future::pending().await,
         }
     }
 }
 
-impl From<wit::Value> for Value {
+impl From<wit::Value> for SqlValue {
     fn from(parameter: wit::Value) -> Self {
         match parameter {
             wit::Value::Null => Self::Null,
@@ -253,23 +264,25 @@ impl From<wit::Value> for Value {
             wit::Value::Real(value) => Self::Real(value),
             wit::Value::Text(value) => Self::Text(value),
             wit::Value::Bytes(value) => Self::Bytes(value),
-            wit::Value::Json(value) => Self::from_json_of_module(value),
+            wit::Value::Json(value) => Self::from_module_json(value),
             wit::Value::Texts(value) => Self::Texts(value),
         }
     }
 }
 
-impl From<Value> for wit::Value {
-    fn from(cell: Value) -> Self {
+impl From<SqlValue> for wit::Value {
+    fn from(cell: SqlValue) -> Self {
         match cell {
-            Value::Null => Self::Null,
-            Value::Boolean(value) => Self::Boolean(value),
-            Value::Integer(value) | Value::Milliseconds(value) => Self::Integer(value),
-            Value::Real(value) => Self::Real(value),
-            Value::Text(value) | Value::Decimal(value) | Value::Time(value) => Self::Text(value),
-            Value::Bytes(value) => Self::Bytes(value),
-            Value::Json(value) => Self::Json(value),
-            Value::Texts(value) => Self::Texts(value),
+            SqlValue::Null => Self::Null,
+            SqlValue::Boolean(value) => Self::Boolean(value),
+            SqlValue::Integer(value) | SqlValue::Milliseconds(value) => Self::Integer(value),
+            SqlValue::Real(value) => Self::Real(value),
+            SqlValue::Text(value) | SqlValue::Decimal(value) | SqlValue::Time(value) => {
+                Self::Text(value)
+            }
+            SqlValue::Bytes(value) => Self::Bytes(value),
+            SqlValue::Json(value) => Self::Json(value),
+            SqlValue::Texts(value) => Self::Texts(value),
         }
     }
 }

@@ -1,16 +1,16 @@
 //! The statements and answers in a journal: records them, and finds the answer for a replayed statement.
 
-use hourhand_sql::{CallError, DbError, Rows, Statement, Value};
+use hourhand_sql::{DbError, ResultSet, SqlCallError, SqlValue, Statement};
 use serde::{Deserialize, Serialize};
 
-use crate::journal::{Blob, Recorder, first_mismatch};
-use crate::scrub::HIDDEN;
+use crate::journal::{JournalRecorder, RecordedBytes, first_mismatch};
+use crate::scrub::HIDDEN_MARK;
 
 /// What a statement counts in a journal in addition to its text and parameters, in bytes.
-const STATEMENT_BYTES: usize = 256;
+const STATEMENT_OVERHEAD_BYTES: usize = 256;
 
 /// What a database answers.
-pub(super) type Answer = Result<Rows, CallError>;
+pub(super) type StatementResult = Result<ResultSet, SqlCallError>;
 
 /// A statement. Its parameters are never printed.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -19,21 +19,25 @@ pub struct RecordedStatement {
     pub database: String,
     /// Its text.
     pub text: String,
-    pub(crate) parameters: Vec<RecordedValue>,
+    pub(crate) parameters: Vec<RecordedSqlValue>,
 }
 
 impl RecordedStatement {
     /// Its database and the beginning of its text, in one line.
-    pub fn line(&self) -> String {
+    pub fn summary(&self) -> String {
         let words: Vec<&str> = self.text.split_whitespace().collect();
-        format!("{}: {}", self.database, Blob::Text(words.join(" ")).shown())
+        format!(
+            "{}: {}",
+            self.database,
+            RecordedBytes::Text(words.join(" ")).preview()
+        )
     }
 
     /// Describes the first difference from `other`; `None` if the statements match.
     pub(crate) fn difference(&self, other: &Self) -> Option<String> {
         if self.database != other.database || self.text != other.text {
-            let old = self.line();
-            let new = other.line();
+            let old = self.summary();
+            let new = other.summary();
             if old == new {
                 return Some(format!(
                     "{old}: the text differs in its spaces, or further on"
@@ -43,17 +47,21 @@ impl RecordedStatement {
         }
 
         let index = first_mismatch(&self.parameters, &other.parameters)?;
-        Some(format!("{}: parameter {} differs", self.line(), index + 1))
+        Some(format!(
+            "{}: parameter {} differs",
+            self.summary(),
+            index + 1
+        ))
     }
 }
 
 /// A parameter, or the value of a column. Numbers are text too, so that a mark can replace them.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct RecordedValue(Type, Blob);
+pub(crate) struct RecordedSqlValue(SqlValueType, RecordedBytes);
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
-enum Type {
+enum SqlValueType {
     #[default]
     Null,
     Boolean,
@@ -65,84 +73,99 @@ enum Type {
     Texts,
 }
 
-impl RecordedValue {
-    fn of(value: &Value) -> Self {
+impl RecordedSqlValue {
+    fn from_value(value: &SqlValue) -> Self {
         let (ty, text) = match value {
-            Value::Null => return Self::default(),
-            Value::Bytes(bytes) => return Self(Type::Bytes, Blob::of(bytes)),
-            Value::Boolean(value) => (Type::Boolean, value.to_string()),
-            Value::Integer(number) => (Type::Integer, number.to_string()),
-            Value::Milliseconds(number) => (Type::Text, number.to_string()),
-            Value::Real(number) => (Type::Real, format!("{number:?}")),
-            Value::Text(text) | Value::Decimal(text) | Value::Time(text) => {
-                (Type::Text, text.clone())
+            SqlValue::Null => return Self::default(),
+            SqlValue::Bytes(bytes) => {
+                return Self(SqlValueType::Bytes, RecordedBytes::from_bytes(bytes));
             }
-            Value::Json(text) => (Type::Json, text.clone()),
-            Value::Texts(texts) => (
-                Type::Texts,
+            SqlValue::Boolean(value) => (SqlValueType::Boolean, value.to_string()),
+            SqlValue::Integer(number) => (SqlValueType::Integer, number.to_string()),
+            SqlValue::Milliseconds(number) => (SqlValueType::Text, number.to_string()),
+            SqlValue::Real(number) => (SqlValueType::Real, format!("{number:?}")),
+            SqlValue::Text(text) | SqlValue::Decimal(text) | SqlValue::Time(text) => {
+                (SqlValueType::Text, text.clone())
+            }
+            SqlValue::Json(text) => (SqlValueType::Json, text.clone()),
+            SqlValue::Texts(texts) => (
+                SqlValueType::Texts,
                 serde_json::to_string(texts).unwrap_or_default(),
             ),
         };
-        Self(ty, Blob::Text(text))
+        Self(ty, RecordedBytes::Text(text))
     }
 
-    pub(crate) fn blob(&self) -> &Blob {
+    pub(crate) fn blob(&self) -> &RecordedBytes {
         &self.1
     }
 
-    pub(crate) fn blob_mut(&mut self) -> &mut Blob {
+    pub(crate) fn blob_mut(&mut self) -> &mut RecordedBytes {
         &mut self.1
     }
 
     /// Forgets the value. A text, number or boolean becomes the mark, and keeps its type for a replay. The rest becomes null.
     pub(crate) fn hide(&mut self) {
         *self = match self.0 {
-            Type::Text | Type::Integer | Type::Real | Type::Boolean => {
-                Self(self.0, Blob::Text(HIDDEN.to_owned()))
-            }
+            SqlValueType::Text
+            | SqlValueType::Integer
+            | SqlValueType::Real
+            | SqlValueType::Boolean => Self(self.0, RecordedBytes::Text(HIDDEN_MARK.to_owned())),
             _ => Self::default(),
         };
     }
 
     /// Makes a hidden number `number`, and a hidden boolean false. Returns whether it was such a number.
-    pub(crate) fn fill_in(&mut self, number: u16) -> bool {
-        let Self(ty, Blob::Text(text)) = self else {
+    pub(crate) fn fill_in_placeholder(&mut self, number: u16) -> bool {
+        let Self(ty, RecordedBytes::Text(text)) = self else {
             return false;
         };
 
         match ty {
-            Type::Integer | Type::Real if text.contains(HIDDEN) => *text = number.to_string(),
-            Type::Boolean if text == HIDDEN => *text = false.to_string(),
+            SqlValueType::Integer | SqlValueType::Real if text.contains(HIDDEN_MARK) => {
+                *text = number.to_string()
+            }
+            SqlValueType::Boolean if text == HIDDEN_MARK => *text = false.to_string(),
             _ => return false,
         }
-        *ty != Type::Boolean
+        *ty != SqlValueType::Boolean
     }
 
     /// The value. A number with a mark in it is null.
-    fn value(&self) -> Value {
+    fn to_value(&self) -> SqlValue {
         let value = match self {
-            Self(Type::Bytes, blob) => Some(Value::Bytes(blob.bytes().into())),
-            Self(Type::Null, _) | Self(_, Blob::Base64 { .. }) => None,
-            Self(Type::Boolean, Blob::Text(text)) => text.parse().ok().map(Value::Boolean),
-            Self(Type::Integer, Blob::Text(text)) => text.parse().ok().map(Value::Integer),
-            Self(Type::Real, Blob::Text(text)) => text.parse().ok().map(Value::Real),
-            Self(Type::Text, Blob::Text(text)) => Some(Value::Text(text.clone())),
-            Self(Type::Json, Blob::Text(text)) => Some(Value::Json(text.clone())),
-            Self(Type::Texts, Blob::Text(text)) => {
-                serde_json::from_str(text).ok().map(Value::Texts)
+            Self(SqlValueType::Bytes, blob) => Some(SqlValue::Bytes(blob.bytes().into())),
+            Self(SqlValueType::Null, _) | Self(_, RecordedBytes::Base64 { .. }) => None,
+            Self(SqlValueType::Boolean, RecordedBytes::Text(text)) => {
+                text.parse().ok().map(SqlValue::Boolean)
+            }
+            Self(SqlValueType::Integer, RecordedBytes::Text(text)) => {
+                text.parse().ok().map(SqlValue::Integer)
+            }
+            Self(SqlValueType::Real, RecordedBytes::Text(text)) => {
+                text.parse().ok().map(SqlValue::Real)
+            }
+            Self(SqlValueType::Text, RecordedBytes::Text(text)) => {
+                Some(SqlValue::Text(text.clone()))
+            }
+            Self(SqlValueType::Json, RecordedBytes::Text(text)) => {
+                Some(SqlValue::Json(text.clone()))
+            }
+            Self(SqlValueType::Texts, RecordedBytes::Text(text)) => {
+                serde_json::from_str(text).ok().map(SqlValue::Texts)
             }
         };
-        value.unwrap_or(Value::Null)
+        value.unwrap_or(SqlValue::Null)
     }
 }
 
 /// The recorded answer to a statement.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
-pub(crate) enum RecordedAnswer {
+pub(crate) enum RecordedSqlResult {
     Rows {
         columns: Vec<(String, String)>,
-        values: Vec<RecordedValue>,
+        values: Vec<RecordedSqlValue>,
         changed: u64,
         last_id: Option<u64>,
         #[serde(default, skip_serializing_if = "std::ops::Not::not")]
@@ -162,10 +185,10 @@ pub(crate) enum RecordedAnswer {
     Unfinished,
 }
 
-impl RecordedAnswer {
-    fn of(answer: &Answer) -> Self {
-        match answer.as_ref().map_err(CallError::clone) {
-            Ok(Rows {
+impl RecordedSqlResult {
+    fn from_result(answer: &StatementResult) -> Self {
+        match answer.as_ref().map_err(SqlCallError::clone) {
+            Ok(ResultSet {
                 columns,
                 values,
                 changed,
@@ -173,12 +196,12 @@ impl RecordedAnswer {
                 is_dropped,
             }) => Self::Rows {
                 columns: columns.clone(),
-                values: values.iter().map(RecordedValue::of).collect(),
+                values: values.iter().map(RecordedSqlValue::from_value).collect(),
                 changed: *changed,
                 last_id: *last_id,
                 is_dropped: *is_dropped,
             },
-            Err(CallError::Failed(DbError {
+            Err(SqlCallError::Failed(DbError {
                 sqlstate,
                 code,
                 message,
@@ -189,13 +212,13 @@ impl RecordedAnswer {
                 message,
                 constraint,
             },
-            Err(CallError::Limit(reason)) => Self::Limit(reason),
-            Err(CallError::Invalid(reason)) => Self::Invalid(reason),
-            Err(CallError::Ends) => Self::Ends,
+            Err(SqlCallError::Limit(reason)) => Self::Limit(reason),
+            Err(SqlCallError::Invalid(reason)) => Self::Invalid(reason),
+            Err(SqlCallError::AttemptEnded) => Self::Ends,
         }
     }
 
-    fn into_answer(self) -> Option<Answer> {
+    fn into_result(self) -> Option<StatementResult> {
         Some(match self {
             Self::Rows {
                 columns,
@@ -203,9 +226,9 @@ impl RecordedAnswer {
                 changed,
                 last_id,
                 is_dropped,
-            } => Ok(Rows {
+            } => Ok(ResultSet {
                 columns,
-                values: values.iter().map(RecordedValue::value).collect(),
+                values: values.iter().map(RecordedSqlValue::to_value).collect(),
                 changed,
                 last_id,
                 is_dropped,
@@ -215,15 +238,15 @@ impl RecordedAnswer {
                 code,
                 message,
                 constraint,
-            } => Err(CallError::Failed(DbError {
+            } => Err(SqlCallError::Failed(DbError {
                 sqlstate,
                 code,
                 message,
                 constraint,
             })),
-            Self::Limit(reason) => Err(CallError::Limit(reason)),
-            Self::Invalid(reason) => Err(CallError::Invalid(reason)),
-            Self::Ends => Err(CallError::Ends),
+            Self::Limit(reason) => Err(SqlCallError::Limit(reason)),
+            Self::Invalid(reason) => Err(SqlCallError::Invalid(reason)),
+            Self::Ends => Err(SqlCallError::AttemptEnded),
             Self::Unfinished => return None,
         })
     }
@@ -233,16 +256,19 @@ impl RecordedAnswer {
 #[derive(Debug, Default)]
 pub(crate) struct SqlLog {
     pub(crate) statements: Vec<RecordedStatement>,
-    pub(crate) answers: Vec<RecordedAnswer>,
+    pub(crate) answers: Vec<RecordedSqlResult>,
     /// The journal's statements and answers. Each is taken out when it is replayed.
-    known: Vec<(RecordedStatement, RecordedAnswer)>,
+    recorded: Vec<(RecordedStatement, RecordedSqlResult)>,
 }
 
 impl SqlLog {
     /// The log of a replay, which answers these statements.
-    pub(crate) fn replay(statements: &[RecordedStatement], answers: Vec<RecordedAnswer>) -> Self {
+    pub(crate) fn replay(
+        statements: &[RecordedStatement],
+        answers: Vec<RecordedSqlResult>,
+    ) -> Self {
         Self {
-            known: statements.iter().cloned().zip(answers).collect(),
+            recorded: statements.iter().cloned().zip(answers).collect(),
             ..Self::default()
         }
     }
@@ -250,52 +276,63 @@ impl SqlLog {
 
 /// The memory that a statement uses, in bytes.
 pub(super) fn statement_bytes(statement: Statement<'_>) -> usize {
-    statement.text.len() + statement.parameters.iter().map(Value::bytes).sum::<usize>()
+    statement.text.len()
+        + statement
+            .parameters
+            .iter()
+            .map(SqlValue::memory_bytes)
+            .sum::<usize>()
 }
 
 /// The memory that an answer uses, in bytes.
-pub(super) fn rows_bytes(rows: &Rows) -> usize {
+pub(super) fn rows_bytes(rows: &ResultSet) -> usize {
     let columns = rows
         .columns
         .iter()
         .map(|column @ (name, ty)| size_of_val(column) + name.len() + ty.len());
-    columns.chain(rows.values.iter().map(Value::bytes)).sum()
+    columns
+        .chain(rows.values.iter().map(SqlValue::memory_bytes))
+        .sum()
 }
 
 /// Records a statement, and returns its index; `None` if the journal is full.
 pub(super) fn record_statement(
-    recorder: &Recorder,
+    recorder: &JournalRecorder,
     database: &str,
     statement: Statement<'_>,
 ) -> Option<usize> {
-    if !recorder.count(STATEMENT_BYTES + statement_bytes(statement)) {
+    if !recorder.count_bytes(STATEMENT_OVERHEAD_BYTES + statement_bytes(statement)) {
         return None;
     }
 
-    let parameters = statement.parameters.iter().map(RecordedValue::of).collect();
+    let parameters = statement
+        .parameters
+        .iter()
+        .map(RecordedSqlValue::from_value)
+        .collect();
     let statement = RecordedStatement {
         database: database.to_owned(),
         text: statement.text.to_owned(),
         parameters,
     };
-    recorder.scrub().learn_parameters(&statement);
+    recorder.scrubber().learn_parameters(&statement);
 
     let mut log = recorder.sql.lock();
     log.statements.push(statement);
-    log.answers.push(RecordedAnswer::Unfinished);
+    log.answers.push(RecordedSqlResult::Unfinished);
     Some(log.answers.len() - 1)
 }
 
 /// Records the answer to the statement at `index`, if the journal has room for it.
-pub(super) fn record_answer(recorder: &Recorder, index: usize, answer: &Answer) {
+pub(super) fn record_answer(recorder: &JournalRecorder, index: usize, answer: &StatementResult) {
     let bytes = match answer {
         Ok(rows) => rows_bytes(rows),
         Err(error) => error.to_string().len(),
     };
 
-    if recorder.count(bytes) {
-        let answer = RecordedAnswer::of(answer);
-        recorder.scrub().learn_rows(&answer);
+    if recorder.count_bytes(bytes) {
+        let answer = RecordedSqlResult::from_result(answer);
+        recorder.scrubber().learn_rows(&answer);
         recorder.sql.lock().answers[index] = answer;
     }
 }
@@ -304,29 +341,32 @@ pub(super) fn record_answer(recorder: &Recorder, index: usize, answer: &Answer) 
 ///
 /// Another version may send its statements in another order. So this takes the first unused answer with the same
 /// database, text and parameters, or else with the same database and text.
-pub(super) fn replay(recorder: &Recorder, index: Option<usize>) -> Result<Option<Answer>, String> {
+pub(super) fn replay(
+    recorder: &JournalRecorder,
+    index: Option<usize>,
+) -> Result<Option<StatementResult>, String> {
     let index = index.ok_or("this run has sent more than a journal can have")?;
     let mut log = recorder.sql.lock();
-    let scrub = recorder.scrub();
-    let statement = scrub.statement(log.statements[index].clone());
+    let scrub = recorder.scrubber();
+    let statement = scrub.redacted_statement(log.statements[index].clone());
 
     // The recorded text may lack marks, if the manifest hides more by now.
     let has_same_text = |(recorded, _): &(RecordedStatement, _)| {
-        recorded.database == statement.database && scrub.marked(&recorded.text) == statement.text
+        recorded.database == statement.database && scrub.redacted(&recorded.text) == statement.text
     };
-    let exact_match = log.known.iter().position(|entry @ (recorded, _)| {
+    let exact_match = log.recorded.iter().position(|entry @ (recorded, _)| {
         recorded.parameters == statement.parameters && has_same_text(entry)
     });
-    let Some(found) = exact_match.or_else(|| log.known.iter().position(has_same_text)) else {
+    let Some(found) = exact_match.or_else(|| log.recorded.iter().position(has_same_text)) else {
         let reason = format!(
             "the recorded attempt got no answer to the statement {}",
-            statement.line()
+            statement.summary()
         );
         recorder.note_missing(reason.clone());
         return Err(reason);
     };
 
-    let (_, answer) = log.known.remove(found);
+    let (_, answer) = log.recorded.remove(found);
     log.answers[index] = answer.clone();
-    Ok(answer.into_answer())
+    Ok(answer.into_result())
 }

@@ -2,11 +2,11 @@
 
 use hourhand_core::effects::{RESERVED_PREFIX, is_reserved};
 use hourhand_core::names::Name;
-use hourhand_util::document::{Item, Keys, units_of_bytes};
+use hourhand_util::document::{TomlTableReader, TomlValue, format_size_bytes};
 use schemars::JsonSchema;
 use serde::Serialize;
 
-use crate::grants::Narrowing;
+use crate::grants::GrantNarrower;
 
 /// The entries and bytes of a bucket, unless the manifest sets others.
 const ENTRIES_DEFAULT: u64 = 10_000;
@@ -43,30 +43,34 @@ pub struct StateRule {
 
 impl StateRule {
     /// Reads it from `[allow]`.
-    pub fn of_manifest(allow: &Keys<'_>) -> Self {
+    pub fn from_manifest(allow: &TomlTableReader<'_>) -> Self {
         const WHAT: &str = "true, the name of a bucket, or a table with bucket, entries and bytes";
-        let read = |item: Item<'_>| {
+        let read = |item: TomlValue<'_>| {
             if item.is_text() {
                 return Some(Self {
                     allowed: Some(true),
-                    bucket: Some(bucket(item)?),
+                    bucket: Some(read_bucket_name(item)?),
                     ..Self::default()
                 });
             }
-            Self::read(item, WHAT, |keys| keys.take("bucket", bucket))
+            Self::read(item, WHAT, |keys| keys.take("bucket", read_bucket_name))
         };
         allow.take("state", read).unwrap_or_default()
     }
 
     /// Reads it from `[ceiling.allow]`.
-    pub fn of_ceiling(allow: &Keys<'_>) -> Self {
+    pub fn from_ceiling(allow: &TomlTableReader<'_>) -> Self {
         const WHAT: &str = "true, false, or a table with entries and bytes";
         allow
             .take("state", |item| Self::read(item, WHAT, |_| None))
             .unwrap_or_default()
     }
 
-    fn read(item: Item<'_>, expected: &str, bucket: fn(&Keys<'_>) -> Option<Name>) -> Option<Self> {
+    fn read(
+        item: TomlValue<'_>,
+        expected: &str,
+        bucket: fn(&TomlTableReader<'_>) -> Option<Name>,
+    ) -> Option<Self> {
         if !item.is_table() {
             return Some(Self {
                 allowed: Some(item.boolean_or(expected)?),
@@ -74,14 +78,14 @@ impl StateRule {
             });
         }
 
-        let keys = item.keys(expected)?;
+        let keys = item.table_reader(expected)?;
         let rule = Self {
             allowed: Some(true),
             bucket: bucket(&keys),
-            entries: keys.take("entries", |item| item.whole(1..=ENTRIES_MAX)),
+            entries: keys.take("entries", |item| item.whole_number(1..=ENTRIES_MAX)),
             bytes: keys.take("bytes", |item| item.size_bytes(1..=BYTES_MAX)),
         };
-        keys.end();
+        keys.report_unknown_keys();
         Some(rule)
     }
 
@@ -90,11 +94,11 @@ impl StateRule {
         &self,
         ceiling: &Self,
         asked: Option<bool>,
-        narrowing: &mut Narrowing<'_>,
+        narrowing: &mut GrantNarrower<'_>,
     ) -> Option<StateGrant> {
         if self.allowed != Some(true) {
             if asked == Some(true) {
-                narrowing.ungranted("allow.state", "state");
+                narrowing.note_ungranted("allow.state", "state");
             }
             return None;
         }
@@ -132,13 +136,13 @@ impl StateRule {
                 self.bytes,
                 BYTES_DEFAULT,
                 ceiling.bytes,
-                units_of_bytes,
+                format_size_bytes,
             ),
         })
     }
 }
 
-fn bucket(item: Item<'_>) -> Option<Name> {
+fn read_bucket_name(item: TomlValue<'_>) -> Option<Name> {
     item.parsed("the name of a bucket", |text| {
         Name::new(text).map_err(|error| error.to_string())
     })

@@ -8,21 +8,21 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use hourhand_core::effects::{
     STATE_BYTES_MAX, STATE_ENTRIES_MAX, STATE_KEY_BYTES_MAX, STATE_VALUE_BYTES_MAX, StateChange,
-    StateEffects, StateFound, StateValue, whole_number,
+    StateEffects, StateSnapshot, StateValue, whole_number,
 };
 
 use super::grant::StateGrant;
-use super::read::ReadEntry;
+use super::read::ReadStateCall;
 use crate::attempt::bindings::hourhand::job::types::Refusal;
 use crate::attempt::guest::GuestState;
-use crate::capabilities::Linkers;
-use crate::capabilities::outside::Outside;
+use crate::capabilities::HostLinkers;
+use crate::capabilities::gateway::IoGateway;
 
 /// How much of an invalid key or value an error message quotes.
 const KEY_CHARS_SHOWN: usize = 60;
 const VALUE_BYTES_SHOWN: usize = 40;
 
-pub(crate) fn link(linkers: &mut Linkers) -> wasmtime::Result<()> {
+pub(crate) fn link(linkers: &mut HostLinkers) -> wasmtime::Result<()> {
     linkers.add("state", "get", get)?;
     linkers.add("state", "set", set)?;
     linkers.add("state", "delete", delete)?;
@@ -30,31 +30,31 @@ pub(crate) fn link(linkers: &mut Linkers) -> wasmtime::Result<()> {
 }
 
 async fn get(guest: &mut GuestState, (key,): (String,)) -> Result<Option<Vec<u8>>, Refusal> {
-    let (buffer, outside) = granted(guest)?;
+    let (buffer, outside) = granted_buffer(guest)?;
     buffer.get(&key, outside).await
 }
 
 async fn set(guest: &mut GuestState, (key, value): (String, Vec<u8>)) -> Result<(), Refusal> {
-    let (buffer, outside) = granted(guest)?;
+    let (buffer, outside) = granted_buffer(guest)?;
     buffer.set(&key, value, outside).await
 }
 
 async fn delete(guest: &mut GuestState, (key,): (String,)) -> Result<(), Refusal> {
-    let (buffer, outside) = granted(guest)?;
+    let (buffer, outside) = granted_buffer(guest)?;
     buffer.delete(&key, outside).await
 }
 
 async fn increment(guest: &mut GuestState, (key, amount): (String, i64)) -> Result<i64, Refusal> {
-    let (buffer, outside) = granted(guest)?;
+    let (buffer, outside) = granted_buffer(guest)?;
     buffer.increment(&key, amount, outside).await
 }
 
 /// The attempt's buffer, if its manifest grants state.
-fn granted(guest: &mut GuestState) -> Result<(&mut StateBuffer, &Outside), Refusal> {
-    let Some(grant) = &guest.capabilities.outside.grants.state else {
+fn granted_buffer(guest: &mut GuestState) -> Result<(&mut StateBuffer, &IoGateway), Refusal> {
+    let Some(grant) = &guest.capabilities.gateway.grants.state else {
         return Err(Refusal::Denied(format!(
             "state needs {}: [allow] state = true",
-            guest.manifest()
+            guest.manifest_file()
         )));
     };
 
@@ -62,15 +62,15 @@ fn granted(guest: &mut GuestState) -> Result<(&mut StateBuffer, &Outside), Refus
         .capabilities
         .state
         .get_or_insert_with(|| Box::new(StateBuffer::new(grant.clone())));
-    Ok((buffer, &guest.capabilities.outside))
+    Ok((buffer, &guest.capabilities.gateway))
 }
 
 /// The entries that an attempt has read or changed.
 pub(crate) struct StateBuffer {
     pub(super) grant: StateGrant,
-    entries: BTreeMap<String, Entry>,
+    entries: BTreeMap<String, BufferedStateEntry>,
     /// The size of the whole bucket at the last read.
-    totals: BucketSize,
+    bucket_size: BucketSize,
     /// The size of all values that are kept here.
     bytes: usize,
     /// Reads from the store so far.
@@ -84,23 +84,23 @@ struct BucketSize {
 }
 
 /// An entry that the run has read or changed.
-struct Entry {
-    found: Option<StateValue>,
+struct BufferedStateEntry {
+    stored: Option<StateValue>,
     /// The run has seen the value: it must be unchanged when the run commits.
-    read: bool,
+    was_read: bool,
     change: Option<StateChange>,
 }
 
-impl Entry {
+impl BufferedStateEntry {
     /// The size of the value after the run, in bytes; `None` for no entry.
-    fn left(&self) -> Option<usize> {
+    fn final_value_bytes(&self) -> Option<usize> {
         match &self.change {
-            None => self.found.as_ref().map(|stored| stored.value.len()),
+            None => self.stored.as_ref().map(|stored| stored.value.len()),
             Some(StateChange::Set(value)) => Some(value.len()),
             Some(StateChange::Delete) => None,
             Some(StateChange::Add(amount)) => {
                 let number = self
-                    .found
+                    .stored
                     .as_ref()
                     .and_then(|stored| whole_number(Some(&stored.value)))
                     .unwrap_or(0);
@@ -110,12 +110,12 @@ impl Entry {
     }
 
     /// The size of the values that are kept here.
-    fn kept(&self) -> usize {
+    fn buffered_bytes(&self) -> usize {
         let change = match &self.change {
             Some(StateChange::Set(value)) => value.len(),
             _ => 0,
         };
-        change + self.found.as_ref().map_or(0, |stored| stored.value.len())
+        change + self.stored.as_ref().map_or(0, |stored| stored.value.len())
     }
 }
 
@@ -124,7 +124,7 @@ impl StateBuffer {
         Self {
             grant,
             entries: BTreeMap::new(),
-            totals: BucketSize::default(),
+            bucket_size: BucketSize::default(),
             bytes: 0,
             reads: 0,
         }
@@ -134,21 +134,21 @@ impl StateBuffer {
     pub(super) async fn get(
         &mut self,
         key: &str,
-        outside: &Outside,
+        outside: &IoGateway,
     ) -> Result<Option<Vec<u8>>, Refusal> {
-        let entry = self.entry(key, outside).await?;
+        let entry = self.load_entry(key, outside).await?;
         let value = match &entry.change {
             // These don't depend on the stored value, so they don't count as a read.
             Some(StateChange::Set(value)) => return Ok(Some(value.to_vec())),
             Some(StateChange::Delete) => return Ok(None),
             Some(StateChange::Add(amount)) => {
-                let number = sum(key, entry.found.as_ref(), *amount)?;
+                let number = add_to_stored(key, entry.stored.as_ref(), *amount)?;
                 Some(number.to_string().into_bytes())
             }
-            None => entry.found.as_ref().map(|stored| stored.value.to_vec()),
+            None => entry.stored.as_ref().map(|stored| stored.value.to_vec()),
         };
 
-        entry.read = true;
+        entry.was_read = true;
         Ok(value)
     }
 
@@ -156,7 +156,7 @@ impl StateBuffer {
         &mut self,
         key: &str,
         value: Vec<u8>,
-        outside: &Outside,
+        outside: &IoGateway,
     ) -> Result<(), Refusal> {
         if value.len() > STATE_VALUE_BYTES_MAX {
             // The key is not checked yet, and may have megabytes.
@@ -167,13 +167,13 @@ impl StateBuffer {
             )));
         }
 
-        self.entry(key, outside).await?;
-        self.change(key, StateChange::Set(Bytes::from(value)))
+        self.load_entry(key, outside).await?;
+        self.apply_change(key, StateChange::Set(Bytes::from(value)))
     }
 
-    pub(super) async fn delete(&mut self, key: &str, outside: &Outside) -> Result<(), Refusal> {
-        self.entry(key, outside).await?;
-        self.change(key, StateChange::Delete)
+    pub(super) async fn delete(&mut self, key: &str, outside: &IoGateway) -> Result<(), Refusal> {
+        self.load_entry(key, outside).await?;
+        self.apply_change(key, StateChange::Delete)
     }
 
     /// Adds to an entry, and returns the sum.
@@ -181,29 +181,31 @@ impl StateBuffer {
         &mut self,
         key: &str,
         amount: i64,
-        outside: &Outside,
+        outside: &IoGateway,
     ) -> Result<i64, Refusal> {
-        let entry = self.entry(key, outside).await?;
+        let entry = self.load_entry(key, outside).await?;
         let set = |number: i64| StateChange::Set(Bytes::from(number.to_string()));
         let (number, change) = match &entry.change {
             // The guest gets the sum, but the entry isn't marked as read, so concurrent increments don't conflict.
             None => (
-                sum(key, entry.found.as_ref(), amount)?,
+                add_to_stored(key, entry.stored.as_ref(), amount)?,
                 StateChange::Add(amount),
             ),
             Some(StateChange::Add(before)) => {
-                let total_amount = before.checked_add(amount).ok_or_else(|| too_large(key))?;
-                let number = sum(key, entry.found.as_ref(), total_amount)?;
+                let total_amount = before
+                    .checked_add(amount)
+                    .ok_or_else(|| overflow_refusal(key))?;
+                let number = add_to_stored(key, entry.stored.as_ref(), total_amount)?;
                 (number, StateChange::Add(total_amount))
             }
             Some(StateChange::Delete) => (amount, set(amount)),
             Some(StateChange::Set(value)) => {
-                let number = added(key, value, amount)?;
+                let number = add_to_value(key, value, amount)?;
                 (number, set(number))
             }
         };
 
-        self.change(key, change)?;
+        self.apply_change(key, change)?;
         Ok(number)
     }
 
@@ -217,8 +219,8 @@ impl StateBuffer {
         let mut reads = Vec::new();
         let mut changes = Vec::new();
         for (key, entry) in self.entries {
-            if entry.read {
-                let version = entry.found.map_or(0, |stored| stored.version);
+            if entry.was_read {
+                let version = entry.stored.map_or(0, |stored| stored.version);
                 reads.push((key.clone(), version));
             }
             if let Some(change) = entry.change {
@@ -236,20 +238,24 @@ impl StateBuffer {
     }
 
     /// An entry. It is read from the store at the first access.
-    async fn entry(&mut self, key: &str, outside: &Outside) -> Result<&mut Entry, Refusal> {
+    async fn load_entry(
+        &mut self,
+        key: &str,
+        outside: &IoGateway,
+    ) -> Result<&mut BufferedStateEntry, Refusal> {
         if !self.entries.contains_key(key) {
             self.check_key(key)?;
             let stored = self.fetch(key, outside).await?;
-            let entry = Entry {
-                found: stored,
-                read: false,
+            let entry = BufferedStateEntry {
+                stored,
+                was_read: false,
                 change: None,
             };
 
-            if self.bytes + entry.kept() > STATE_BYTES_MAX {
-                return Err(too_much());
+            if self.bytes + entry.buffered_bytes() > STATE_BYTES_MAX {
+                return Err(buffer_full_refusal());
             }
-            self.bytes += entry.kept();
+            self.bytes += entry.buffered_bytes();
             self.entries.insert(key.to_owned(), entry);
         }
 
@@ -277,32 +283,36 @@ impl StateBuffer {
         Ok(())
     }
 
-    async fn fetch(&mut self, key: &str, outside: &Outside) -> Result<Option<StateValue>, Refusal> {
-        let mut read = ReadEntry {
+    async fn fetch(
+        &mut self,
+        key: &str,
+        outside: &IoGateway,
+    ) -> Result<Option<StateValue>, Refusal> {
+        let mut read = ReadStateCall {
             bucket: &self.grant.bucket,
             key: [key.to_owned()],
             reads: &mut self.reads,
         };
-        let StateFound {
+        let StateSnapshot {
             mut values,
             entries,
             bytes,
         } = outside.call(&mut read, ()).await?;
 
-        self.totals = BucketSize { entries, bytes };
+        self.bucket_size = BucketSize { entries, bytes };
         Ok(values.pop().flatten())
     }
 
     /// Keeps a change, unless the buffer or the bucket would exceed its limit.
-    fn change(&mut self, key: &str, change: StateChange) -> Result<(), Refusal> {
-        let size_before = self.left();
+    fn apply_change(&mut self, key: &str, change: StateChange) -> Result<(), Refusal> {
+        let size_before = self.final_bucket_size();
         let bytes_before = self.bytes;
         let previous = self.replace_change(key, Some(change));
 
         let checked = if self.bytes > STATE_BYTES_MAX {
-            Err(too_much())
+            Err(buffer_full_refusal())
         } else {
-            self.grown(size_before)
+            self.check_growth(size_before)
         };
 
         if checked.is_err() {
@@ -315,15 +325,15 @@ impl StateBuffer {
     /// Replaces the change of a loaded entry, and returns its previous change.
     fn replace_change(&mut self, key: &str, change: Option<StateChange>) -> Option<StateChange> {
         let entry = self.entries.get_mut(key)?;
-        let bytes_before = entry.kept();
+        let bytes_before = entry.buffered_bytes();
         let previous = std::mem::replace(&mut entry.change, change);
-        self.bytes = self.bytes - bytes_before + entry.kept();
+        self.bytes = self.bytes - bytes_before + entry.buffered_bytes();
         previous
     }
 
     /// Refuses a bucket that has grown from `before` and exceeds a limit. A bucket over its limit may
     /// still shrink.
-    fn grown(&self, before: BucketSize) -> Result<(), Refusal> {
+    fn check_growth(&self, before: BucketSize) -> Result<(), Refusal> {
         let bucket = &self.grant.bucket;
         let check = |unit: &str, before: u64, after: u64, max: u64| {
             if after > before && after > max {
@@ -334,7 +344,7 @@ impl StateBuffer {
             Ok(())
         };
 
-        let after = self.left();
+        let after = self.final_bucket_size();
         check(
             "entries",
             before.entries,
@@ -345,9 +355,9 @@ impl StateBuffer {
     }
 
     /// The size of the whole bucket after this run, as far as that is known.
-    fn left(&self) -> BucketSize {
-        let mut entries = self.totals.entries as i64;
-        let mut bytes = self.totals.bytes as i64;
+    fn final_bucket_size(&self) -> BucketSize {
+        let mut entries = self.bucket_size.entries as i64;
+        let mut bytes = self.bucket_size.bytes as i64;
 
         for (key, entry) in &self.entries {
             if entry.change.is_none() {
@@ -356,8 +366,8 @@ impl StateBuffer {
 
             let with_key =
                 |value: Option<usize>| value.map_or(0, |value| (key.len() + value) as i64);
-            let old_bytes = entry.found.as_ref().map(|stored| stored.value.len());
-            let new_bytes = entry.left();
+            let old_bytes = entry.stored.as_ref().map(|stored| stored.value.len());
+            let new_bytes = entry.final_value_bytes();
             entries += i64::from(new_bytes.is_some()) - i64::from(old_bytes.is_some());
             bytes += with_key(new_bytes) - with_key(old_bytes);
         }
@@ -369,28 +379,30 @@ impl StateBuffer {
     }
 }
 
-fn sum(key: &str, found: Option<&StateValue>, amount: i64) -> Result<i64, Refusal> {
+fn add_to_stored(key: &str, found: Option<&StateValue>, amount: i64) -> Result<i64, Refusal> {
     match found {
-        Some(found) => added(key, &found.value, amount),
+        Some(found) => add_to_value(key, &found.value, amount),
         None => Ok(amount),
     }
 }
 
-fn added(key: &str, value: &[u8], amount: i64) -> Result<i64, Refusal> {
+fn add_to_value(key: &str, value: &[u8], amount: i64) -> Result<i64, Refusal> {
     let Some(number) = whole_number(Some(value)) else {
         let head = String::from_utf8_lossy(&value[..value.len().min(VALUE_BYTES_SHOWN)]);
         return Err(Refusal::Invalid(format!(
             "state entry {key:?} is {head:?}: expected a whole number of 64 bits in decimal digits"
         )));
     };
-    number.checked_add(amount).ok_or_else(|| too_large(key))
+    number
+        .checked_add(amount)
+        .ok_or_else(|| overflow_refusal(key))
 }
 
-fn too_large(key: &str) -> Refusal {
+fn overflow_refusal(key: &str) -> Refusal {
     Refusal::Invalid(format!("state entry {key:?} would not fit into 64 bits"))
 }
 
-fn too_much() -> Refusal {
+fn buffer_full_refusal() -> Refusal {
     Refusal::Limit(format!(
         "an attempt may read and change at most {STATE_BYTES_MAX} bytes of state"
     ))

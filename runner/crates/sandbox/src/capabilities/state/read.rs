@@ -2,37 +2,37 @@
 
 use std::sync::Arc;
 
-use hourhand_core::effects::{STATE_ENTRIES_MAX, StateFound, StateValue};
+use hourhand_core::effects::{STATE_ENTRIES_MAX, StateSnapshot, StateValue};
 use hourhand_core::names::Name;
 use serde::{Deserialize, Serialize};
 
 use crate::attempt::bindings::hourhand::job::types::Refusal;
-use crate::capabilities::outside::{Call, Live, Replay};
-use crate::journal::{Blob, Recorder};
+use crate::capabilities::gateway::{ExternalCall, LiveServices, ReplayServices};
+use crate::journal::{JournalRecorder, RecordedBytes};
 
 /// Reads from the store in one attempt: one for each entry, and some more while the store is unavailable.
 pub(super) const READS_MAX: usize = 2 * STATE_ENTRIES_MAX;
 
 /// An entry in a journal, and the size of its bucket when it was read.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub(crate) struct RecordedEntry {
+pub(crate) struct RecordedStateEntry {
     pub(crate) key: String,
-    pub(crate) value: Option<Blob>,
+    pub(crate) value: Option<RecordedBytes>,
     version: u64,
     entries: u64,
     bytes: u64,
 }
 
-pub(super) struct ReadEntry<'a> {
+pub(super) struct ReadStateCall<'a> {
     pub(super) bucket: &'a Name,
     pub(super) key: [String; 1],
     /// The reads of the attempt so far.
     pub(super) reads: &'a mut usize,
 }
 
-impl Call for ReadEntry<'_> {
+impl ExternalCall for ReadStateCall<'_> {
     type Request = ();
-    type Answer = StateFound;
+    type Answer = StateSnapshot;
     type Error = Refusal;
 
     fn admit(&mut self, (): &()) -> Result<(), Refusal> {
@@ -46,40 +46,40 @@ impl Call for ReadEntry<'_> {
     }
 
     /// Records nothing: two runs may read different entries and still have the same outputs.
-    fn record_request(&mut self, (): &(), _: &Arc<Recorder>) -> Result<(), Refusal> {
+    fn record_request(&mut self, (): &(), _: &Arc<JournalRecorder>) -> Result<(), Refusal> {
         Ok(())
     }
 
-    async fn live(&mut self, (): (), live: &Live) -> Result<StateFound, Refusal> {
-        let services = live.services.as_ref().ok_or_else(no_store)?;
+    async fn live(&mut self, (): (), live: &LiveServices) -> Result<StateSnapshot, Refusal> {
+        let services = live.services.as_ref().ok_or_else(no_store_refusal)?;
         services
             .read_state(self.bucket, &self.key)
             .await
             .map_err(Refusal::Unavailable)
     }
 
-    fn record_answer(&mut self, found: &StateFound, recorder: &Recorder) {
+    fn record_answer(&mut self, found: &StateSnapshot, recorder: &JournalRecorder) {
         let value = found.values.first().and_then(Option::as_ref);
-        recorder.count(value.map_or(0, |value| value.value.len()));
+        recorder.count_bytes(value.map_or(0, |value| value.value.len()));
         if let Some(value) = value {
-            recorder.scrub().learn(&value.value);
+            recorder.scrubber().learn_hidden_values(&value.value);
         }
 
-        recorder.state.lock().push(RecordedEntry {
+        recorder.state.lock().push(RecordedStateEntry {
             key: self.key[0].clone(),
-            value: value.map(|value| Blob::of(&value.value)),
+            value: value.map(|value| RecordedBytes::from_bytes(&value.value)),
             version: value.map_or(0, |value| value.version),
             entries: found.entries,
             bytes: found.bytes,
         });
     }
 
-    async fn replay(&mut self, (): (), replay: &Replay) -> Result<StateFound, Refusal> {
-        let Some(recorded) = take(&replay.recorder, &self.key[0]) else {
+    async fn replay(&mut self, (): (), replay: &ReplayServices) -> Result<StateSnapshot, Refusal> {
+        let Some(recorded) = take_recorded_entry(&replay.recorder, &self.key[0]) else {
             let found = replay
                 .read_state(self.bucket, &self.key)
                 .await
-                .ok_or_else(no_store)?;
+                .ok_or_else(no_store_refusal)?;
             return found.map_err(Refusal::Unavailable);
         };
 
@@ -87,7 +87,7 @@ impl Call for ReadEntry<'_> {
             value: value.bytes(),
             version: recorded.version,
         });
-        Ok(StateFound {
+        Ok(StateSnapshot {
             values: vec![value],
             entries: recorded.entries,
             bytes: recorded.bytes,
@@ -96,20 +96,20 @@ impl Call for ReadEntry<'_> {
 }
 
 /// Takes an entry out of the journal. Keys that differ only in hidden values have the same marks, so their order decides.
-fn take(recorder: &Recorder, key: &str) -> Option<RecordedEntry> {
+fn take_recorded_entry(recorder: &JournalRecorder, key: &str) -> Option<RecordedStateEntry> {
     let mut entries = recorder.state.lock();
-    let scrub = recorder.scrub();
-    let marked = scrub.marked(key);
+    let scrub = recorder.scrubber();
+    let marked = scrub.redacted(key);
 
     let exact_match = entries.iter().position(|entry| entry.key == key);
     let index = exact_match.or_else(|| {
         entries
             .iter()
-            .position(|entry| scrub.marked(&entry.key) == marked)
+            .position(|entry| scrub.redacted(&entry.key) == marked)
     })?;
     Some(entries.remove(index))
 }
 
-fn no_store() -> Refusal {
+fn no_store_refusal() -> Refusal {
     Refusal::Unavailable("there is no store here to keep state".to_owned())
 }

@@ -6,8 +6,8 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use bytes::Bytes;
 use hourhand_core::effects::{
-    Progress, STATE_BYTES_MAX, STATE_ENTRIES_MAX, STATE_KEY_BYTES_MAX, STATE_VALUE_BYTES_MAX,
-    StateChange, StateFound, StateValue,
+    JobProgress, STATE_BYTES_MAX, STATE_ENTRIES_MAX, STATE_KEY_BYTES_MAX, STATE_VALUE_BYTES_MAX,
+    StateChange, StateSnapshot, StateValue,
 };
 use hourhand_core::names::Name;
 use parking_lot::Mutex;
@@ -15,24 +15,24 @@ use parking_lot::Mutex;
 use super::host::StateBuffer;
 use super::read::READS_MAX;
 use crate::attempt::bindings::hourhand::job::types::Refusal;
-use crate::capabilities::http::Network;
-use crate::capabilities::outside::Outside;
+use crate::capabilities::gateway::IoGateway;
+use crate::capabilities::http::HttpTransport;
 use crate::grants::StateGrant;
 use crate::{HostAccess, HostServices};
 
 /// An in-memory bucket that records which keys are read.
 #[derive(Default)]
-struct Bucket {
+struct MockBucket {
     entries: HashMap<String, (Vec<u8>, u64)>,
-    asked: Mutex<Vec<String>>,
-    away: bool,
+    keys_read: Mutex<Vec<String>>,
+    is_unavailable: bool,
 }
 
 #[async_trait]
-impl HostServices for Bucket {
-    async fn read_state(&self, _bucket: &Name, keys: &[String]) -> Result<StateFound, String> {
-        self.asked.lock().extend(keys.iter().cloned());
-        if self.away {
+impl HostServices for MockBucket {
+    async fn read_state(&self, _bucket: &Name, keys: &[String]) -> Result<StateSnapshot, String> {
+        self.keys_read.lock().extend(keys.iter().cloned());
+        if self.is_unavailable {
             return Err("away".to_owned());
         }
 
@@ -43,7 +43,7 @@ impl HostServices for Bucket {
                 version,
             })
         };
-        Ok(StateFound {
+        Ok(StateSnapshot {
             values: keys.iter().map(value).collect(),
             entries: self.entries.len() as u64,
             bytes: self
@@ -54,33 +54,33 @@ impl HostServices for Bucket {
         })
     }
 
-    fn progress(&self, _progress: Progress) {}
+    fn progress(&self, _progress: JobProgress) {}
 }
 
-struct Fixture {
-    outside: Arc<Outside>,
-    bucket: Arc<Bucket>,
-    seen: StateBuffer,
+struct StateFixture {
+    gateway: Arc<IoGateway>,
+    bucket: Arc<MockBucket>,
+    buffer: StateBuffer,
 }
 
-fn outside(bucket: Arc<Bucket>) -> Arc<Outside> {
-    Outside::new(
+fn gateway_to(bucket: Arc<MockBucket>) -> Arc<IoGateway> {
+    IoGateway::new(
         HostAccess {
             services: Some(bucket),
             ..HostAccess::default()
         },
-        &Network::new(None, None),
+        &HttpTransport::new(None, None),
     )
 }
 
-fn fixture(entries: &[(&str, &str)]) -> Fixture {
+fn fixture(entries: &[(&str, &str)]) -> StateFixture {
     let entries = entries
         .iter()
         .enumerate()
         .map(|(n, (key, value))| ((*key).to_owned(), (value.as_bytes().to_vec(), n as u64 + 1)));
-    let bucket = Arc::new(Bucket {
+    let bucket = Arc::new(MockBucket {
         entries: entries.collect(),
-        ..Bucket::default()
+        ..MockBucket::default()
     });
     let grant = StateGrant {
         bucket: Name::new("b").unwrap(),
@@ -88,31 +88,31 @@ fn fixture(entries: &[(&str, &str)]) -> Fixture {
         bytes_max: 100,
     };
 
-    Fixture {
-        outside: outside(Arc::clone(&bucket)),
+    StateFixture {
+        gateway: gateway_to(Arc::clone(&bucket)),
         bucket,
-        seen: StateBuffer::new(grant),
+        buffer: StateBuffer::new(grant),
     }
 }
 
-impl Fixture {
+impl StateFixture {
     async fn get(&mut self, key: &str) -> Result<Option<String>, Refusal> {
-        let value = self.seen.get(key, &self.outside).await?;
+        let value = self.buffer.get(key, &self.gateway).await?;
         Ok(value.map(|bytes| String::from_utf8(bytes).unwrap()))
     }
 
     async fn set(&mut self, key: &str, value: &str) -> Result<(), Refusal> {
-        self.seen
-            .set(key, value.as_bytes().to_vec(), &self.outside)
+        self.buffer
+            .set(key, value.as_bytes().to_vec(), &self.gateway)
             .await
     }
 
     async fn add(&mut self, key: &str, by: i64) -> Result<i64, Refusal> {
-        self.seen.increment(key, by, &self.outside).await
+        self.buffer.increment(key, by, &self.gateway).await
     }
 
     async fn delete(&mut self, key: &str) -> Result<(), Refusal> {
-        self.seen.delete(key, &self.outside).await
+        self.buffer.delete(key, &self.gateway).await
     }
 }
 
@@ -125,7 +125,7 @@ fn is_limit<T>(answer: &Result<T, Refusal>) -> bool {
 }
 
 #[tokio::test]
-async fn what_is_read_is_asked_once_and_what_was_changed_is_seen() {
+async fn entries_are_fetched_once_and_reads_see_own_changes() {
     let mut fixture = fixture(&[("a", "1"), ("b", "2")]);
     assert_eq!(fixture.get("a").await.unwrap().as_deref(), Some("1"));
     assert_eq!(fixture.get("a").await.unwrap().as_deref(), Some("1"));
@@ -134,18 +134,18 @@ async fn what_is_read_is_asked_once_and_what_was_changed_is_seen() {
     fixture.delete("b").await.unwrap();
     assert_eq!(fixture.get("b").await.unwrap(), None);
     assert_eq!(fixture.get("none").await.unwrap(), None);
-    assert_eq!(*fixture.bucket.asked.lock(), ["a", "b", "none"]);
+    assert_eq!(*fixture.bucket.keys_read.lock(), ["a", "b", "none"]);
 
-    let effects = fixture.seen.into_effects();
+    let effects = fixture.buffer.into_effects();
     // An entry that was written before it was read is not in the read set.
     assert_eq!(effects.reads, [("a".to_owned(), 1), ("none".to_owned(), 0)]);
     assert_eq!(effects.changes, [("b".to_owned(), StateChange::Delete)]);
 }
 
 #[tokio::test]
-async fn an_increment_is_blind_until_somebody_looks() {
+async fn an_increment_does_not_count_as_a_read() {
     let mut fixture = fixture(&[("n", "40"), ("text", "4 0"), ("padded", "007")]);
-    fixture.seen.grant.entries_max = 10;
+    fixture.buffer.grant.entries_max = 10;
     assert_eq!(
         (
             fixture.add("n", 1).await.unwrap(),
@@ -169,7 +169,7 @@ async fn an_increment_is_blind_until_somebody_looks() {
     assert_eq!(fixture.add("padded", 5).await.unwrap(), 5);
     assert_eq!(fixture.get("new").await.unwrap().as_deref(), Some("-1"));
 
-    let effects = fixture.seen.into_effects();
+    let effects = fixture.buffer.into_effects();
     assert_eq!(effects.reads, [("new".to_owned(), 0)]);
     let wanted = [
         ("n", StateChange::Add(2)),
@@ -197,7 +197,7 @@ async fn a_bucket_keeps_its_bounds_and_one_that_is_full_may_shrink() {
     );
     fixture.delete("a").await.unwrap();
     fixture.set("d", "4").await.unwrap();
-    assert_eq!(fixture.seen.into_effects().changes.len(), 3);
+    assert_eq!(fixture.buffer.into_effects().changes.len(), 3);
 }
 
 #[tokio::test]
@@ -228,12 +228,12 @@ async fn keys_values_and_their_number_are_bounded() {
 }
 
 #[tokio::test]
-async fn what_a_run_has_in_its_hands_is_bounded() {
+async fn buffered_bytes_are_bounded() {
     let mut fixture = fixture(&[]);
-    fixture.seen.grant = StateGrant {
+    fixture.buffer.grant = StateGrant {
         bytes_max: u64::MAX,
         entries_max: u64::MAX,
-        ..fixture.seen.grant
+        ..fixture.buffer.grant
     };
     let large = "x".repeat(STATE_VALUE_BYTES_MAX);
     let fit = STATE_BYTES_MAX / STATE_VALUE_BYTES_MAX;
@@ -247,11 +247,11 @@ async fn what_a_run_has_in_its_hands_is_bounded() {
 }
 
 #[tokio::test]
-async fn a_store_that_is_away_is_asked_again_and_not_for_ever() {
+async fn reads_of_an_unavailable_store_are_bounded() {
     let mut fixture = fixture(&[]);
-    fixture.outside = outside(Arc::new(Bucket {
-        away: true,
-        ..Bucket::default()
+    fixture.gateway = gateway_to(Arc::new(MockBucket {
+        is_unavailable: true,
+        ..MockBucket::default()
     }));
     for _ in 0..READS_MAX {
         assert!(
@@ -259,5 +259,5 @@ async fn a_store_that_is_away_is_asked_again_and_not_for_ever() {
         );
     }
     assert!(is_limit(&fixture.get("a").await));
-    assert!(fixture.seen.into_effects().is_empty());
+    assert!(fixture.buffer.into_effects().is_empty());
 }

@@ -36,7 +36,9 @@ pub(super) mod id {
     pub(crate) const EXPORTS: u8 = 11;
 }
 
-pub(super) fn data_section<'a>(segments: impl IntoIterator<Item = (usize, &'a [u8])>) -> RawData {
+pub(super) fn data_section<'a>(
+    segments: impl IntoIterator<Item = (usize, &'a [u8])>,
+) -> EncodedDataSection {
     let segments: Vec<_> = segments.into_iter().collect();
     let mut section = Vec::new();
     segments.len().encode(&mut section);
@@ -46,30 +48,30 @@ pub(super) fn data_section<'a>(segments: impl IntoIterator<Item = (usize, &'a [u
         encoder::ConstExpr::i32_const((offset as u32).cast_signed()).encode(&mut section);
         bytes.encode(&mut section);
     }
-    RawData(section)
+    EncodedDataSection(section)
 }
 
 /// A data section. The encoder's own takes its contents byte by byte, which is slow in a build without optimisation.
-pub(super) struct RawData(Vec<u8>);
+pub(super) struct EncodedDataSection(Vec<u8>);
 
-impl Encode for RawData {
+impl Encode for EncodedDataSection {
     fn encode(&self, sink: &mut Vec<u8>) {
         self.0[..].encode(sink);
     }
 }
 
-impl Section for RawData {
+impl Section for EncodedDataSection {
     fn id(&self) -> u8 {
         id::DATA
     }
 }
 
-pub(super) fn raw(id: u8, data: &[u8]) -> RawSection<'_> {
+pub(super) fn raw_section(id: u8, data: &[u8]) -> RawSection<'_> {
     RawSection { id, data }
 }
 
 /// The sections of a module or a component.
-pub(super) fn sections(bytes: &[u8]) -> Option<Vec<RawSection<'_>>> {
+pub(super) fn read_sections(bytes: &[u8]) -> Option<Vec<RawSection<'_>>> {
     let mut reader = BinaryReader::new(bytes.get(HEADER_BYTES..)?, 0);
     let mut sections = Vec::new();
 
@@ -77,17 +79,20 @@ pub(super) fn sections(bytes: &[u8]) -> Option<Vec<RawSection<'_>>> {
         let id = reader.read_u8().ok()?;
         let length = reader.read_var_u32().ok()?;
         let data = reader.read_bytes(length as usize).ok()?;
-        sections.push(raw(id, data));
+        sections.push(raw_section(id, data));
     }
     reader.eof().then_some(sections)
 }
 
 /// A reader for the items of a section. `None` if the section is invalid or has too many.
-pub(super) fn reader<T>(section: &[u8]) -> Option<SectionLimited<'_, T>> {
+pub(super) fn section_reader<T>(section: &[u8]) -> Option<SectionLimited<'_, T>> {
     let reader = SectionLimited::new(BinaryReader::new(section, 0)).ok()?;
     (reader.count() as usize <= ITEMS_MAX).then_some(reader)
 }
 
-pub(super) fn items<'a, T: FromReader<'a>>(section: &'a [u8]) -> Option<Vec<T>> {
-    reader(section)?.into_iter().collect::<Result<_, _>>().ok()
+pub(super) fn read_items<'a, T: FromReader<'a>>(section: &'a [u8]) -> Option<Vec<T>> {
+    section_reader(section)?
+        .into_iter()
+        .collect::<Result<_, _>>()
+        .ok()
 }

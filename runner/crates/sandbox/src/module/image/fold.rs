@@ -13,17 +13,17 @@ use wasmparser::{
     Payload, TypeRef,
 };
 
-use super::number;
+use super::constant_i32;
 
 /// The most entries of all jump tables together. The engine of JavaScript needs a quarter of it.
 const JUMPS_MAX: usize = 1 << 20;
 
 /// What a module defines, and what its reachable code uses.
 #[derive(Default)]
-struct Usage<'a> {
+struct WasmConstantFolder<'a> {
     types: Vec<FuncType>,
     /// The type of each function, including the imported ones.
-    functions: Vec<u32>,
+    function_types: Vec<u32>,
     imported_functions: u32,
     imported_globals: u32,
     bodies: Vec<parser::FunctionBody<'a>>,
@@ -38,13 +38,13 @@ struct Usage<'a> {
 
 /// Rewrites the module with constants and jump tables. `None` if it does more with tables or
 /// references than indirect calls.
-pub(super) fn folded(module: &[u8]) -> Option<encoder::Module> {
-    let mut folder = Usage::default();
+pub(super) fn fold_constants(module: &[u8]) -> Option<encoder::Module> {
+    let mut folder = WasmConstantFolder::default();
     let mut roots = Vec::new();
     for payload in Parser::new(0).parse_all(module) {
-        folder.read(payload.ok()?, &mut roots)?;
+        folder.read_section(payload.ok()?, &mut roots)?;
     }
-    folder.follow(roots)?;
+    folder.mark_reachable(roots)?;
 
     let mut value_types = folder
         .types
@@ -66,9 +66,9 @@ pub(super) fn folded(module: &[u8]) -> Option<encoder::Module> {
     Some(out)
 }
 
-impl<'a> Usage<'a> {
+impl<'a> WasmConstantFolder<'a> {
     /// Notes a section. `roots` gets the functions that can run without a direct call.
-    fn read(&mut self, payload: Payload<'a>, roots: &mut Vec<u32>) -> Option<()> {
+    fn read_section(&mut self, payload: Payload<'a>, roots: &mut Vec<u32>) -> Option<()> {
         match payload {
             Payload::TypeSection(types) => {
                 self.types = types
@@ -79,15 +79,17 @@ impl<'a> Usage<'a> {
             Payload::ImportSection(imports) => {
                 for import in imports.into_imports() {
                     match import.ok()?.ty {
-                        TypeRef::Func(ty) => self.functions.push(ty),
+                        TypeRef::Func(ty) => self.function_types.push(ty),
                         TypeRef::Global(_) => self.imported_globals += 1,
                         TypeRef::Memory(_) => {}
                         _ => return None,
                     }
                 }
-                self.imported_functions = self.functions.len() as u32;
+                self.imported_functions = self.function_types.len() as u32;
             }
-            Payload::FunctionSection(types) => self.functions.extend(types.into_iter().flatten()),
+            Payload::FunctionSection(types) => {
+                self.function_types.extend(types.into_iter().flatten())
+            }
             Payload::TableSection(tables) => {
                 for (index, parser::Table { ty, init }) in (0..).zip(tables.into_iter().flatten()) {
                     let is_plain = !ty.table64 && matches!(init, parser::TableInit::RefNull);
@@ -144,7 +146,7 @@ impl<'a> Usage<'a> {
 
         let functions = Vec::from_iter(functions.into_iter().map(Result::ok));
         if let Some(table) = self.tables.get_mut(&table_index.unwrap_or(0)) {
-            let start = number(&offset_expr)?.cast_unsigned() as usize;
+            let start = constant_i32(&offset_expr)?.cast_unsigned() as usize;
             let elements = table.get_mut(start..start + functions.len())?;
             elements.copy_from_slice(&functions);
         }
@@ -154,7 +156,7 @@ impl<'a> Usage<'a> {
 
     /// Visits these functions and all that they call, and records the globals that they set and
     /// their indirect calls. `None` if one uses a table in another way.
-    fn follow(&mut self, mut pending: Vec<u32>) -> Option<()> {
+    fn mark_reachable(&mut self, mut pending: Vec<u32>) -> Option<()> {
         while let Some(function) = pending.pop() {
             if function < self.imported_functions || !self.reachable.insert(function) {
                 continue;
@@ -171,7 +173,7 @@ impl<'a> Usage<'a> {
                         table_index: table,
                         type_index: ty,
                     } if self.tables.contains_key(&table)
-                        && self.dispatcher_of(table, ty).is_none() =>
+                        && self.find_dispatcher(table, ty).is_none() =>
                     {
                         self.dispatchers.push((table, ty));
                     }
@@ -197,21 +199,21 @@ impl<'a> Usage<'a> {
     }
 
     /// The index of the function that replaces indirect calls of this type through this table.
-    fn dispatcher_of(&self, table: u32, ty: u32) -> Option<u32> {
+    fn find_dispatcher(&self, table: u32, ty: u32) -> Option<u32> {
         let position = self
             .dispatchers
             .iter()
             .position(|&(own_table, own_ty)| own_table == table && self.is_same_type(own_ty, ty))?;
-        Some((self.functions.len() + position) as u32)
+        Some((self.function_types.len() + position) as u32)
     }
 
     /// A function that takes the operands of an indirect call. Its tail call leaves no frame on the stack.
-    fn dispatcher(&self, table: u32, ty: u32) -> encoder::Function {
+    fn build_dispatcher(&self, table: u32, ty: u32) -> encoder::Function {
         let mut callees = Vec::new();
         let mut jumps = Vec::new();
         for element in &self.tables[&table] {
             match *element {
-                Some(callee) if self.is_same_type(self.functions[callee as usize], ty) => {
+                Some(callee) if self.is_same_type(self.function_types[callee as usize], ty) => {
                     jumps.push(Some(callees.len() as u32));
                     callees.push(callee);
                 }
@@ -251,16 +253,16 @@ impl<'a> Usage<'a> {
     }
 }
 
-type Written<T = ()> = Result<T, reencode::Error>;
+type ReencodeResult<T = ()> = Result<T, reencode::Error>;
 
-impl Reencode for Usage<'_> {
+impl Reencode for WasmConstantFolder<'_> {
     type Error = Infallible;
 
     fn parse_type_section(
         &mut self,
         out: &mut encoder::TypeSection,
         types: parser::TypeSectionReader<'_>,
-    ) -> Written {
+    ) -> ReencodeResult {
         utils::parse_type_section(self, out, types)?;
         for (_, ty) in self.dispatchers.clone() {
             let ty = self.func_type(self.types[ty as usize].clone())?;
@@ -276,7 +278,7 @@ impl Reencode for Usage<'_> {
         &mut self,
         out: &mut encoder::FunctionSection,
         types: parser::FunctionSectionReader<'_>,
-    ) -> Written {
+    ) -> ReencodeResult {
         utils::parse_function_section(self, out, types)?;
         for position in 0..self.dispatchers.len() {
             out.function((self.types.len() + position) as u32);
@@ -288,7 +290,7 @@ impl Reencode for Usage<'_> {
         &mut self,
         out: &mut encoder::GlobalSection,
         mut global: parser::Global<'_>,
-    ) -> Written {
+    ) -> ReencodeResult {
         let index = self.imported_globals + out.len();
         global.ty.mutable &= self.variables.contains(&index);
         utils::parse_global(self, out, global)
@@ -298,7 +300,7 @@ impl Reencode for Usage<'_> {
         &mut self,
         out: &mut encoder::ElementSection,
         segment: parser::Element<'_>,
-    ) -> Written {
+    ) -> ReencodeResult {
         if let ElementKind::Active { table_index, .. } = segment.kind
             && self.tables.contains_key(&table_index.unwrap_or(0))
         {
@@ -312,7 +314,7 @@ impl Reencode for Usage<'_> {
         &mut self,
         out: &mut encoder::CodeSection,
         bodies: parser::CodeSectionReader<'_>,
-    ) -> Written {
+    ) -> ReencodeResult {
         let mut unused = encoder::Function::new([]);
         unused.instructions().unreachable().end();
 
@@ -325,17 +327,17 @@ impl Reencode for Usage<'_> {
         }
 
         for (table, ty) in &self.dispatchers {
-            out.function(&self.dispatcher(*table, *ty));
+            out.function(&self.build_dispatcher(*table, *ty));
         }
         Ok(())
     }
 
-    fn instruction<'a>(&mut self, operator: Op<'a>) -> Written<Instruction<'a>> {
+    fn instruction<'a>(&mut self, operator: Op<'a>) -> ReencodeResult<Instruction<'a>> {
         if let Op::CallIndirect {
             table_index,
             type_index,
         } = operator
-            && let Some(dispatcher) = self.dispatcher_of(table_index, type_index)
+            && let Some(dispatcher) = self.find_dispatcher(table_index, type_index)
         {
             return Ok(Instruction::Call(dispatcher));
         }

@@ -6,12 +6,12 @@ use wasm_encoder::RawSection;
 use wasm_encoder::reencode::{self, Reencode, ReencodeComponent};
 use wasmparser::{CanonicalFunction, ComponentAlias, ExternalKind, TypeRef};
 
-use super::binary::{id, items, reader, sections};
+use super::binary::{id, read_items, read_sections, section_reader};
 use super::variables;
 
 /// The index spaces of a core module, except that of its one memory.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Space {
+pub(super) enum WasmIndexSpace {
     Functions,
     Tables,
     Globals,
@@ -20,47 +20,47 @@ pub(super) enum Space {
 /// A definition, whichever imports and exports lead to it.
 ///
 /// Its `Debug` text is the name of an import in cached code. After a change to the variants here or
-/// in [`Space`], raise [`super::RULE`].
+/// in [`WasmIndexSpace`], raise [`super::RULE`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Item {
+pub(super) enum WasmDefinitionId {
     Memory,
     /// The core function that this canonical definition makes, counted from 0.
     Canonical(usize),
     /// With the number of its instance, and its index there.
-    Defined(usize, Space, u32),
+    Defined(usize, WasmIndexSpace, u32),
     /// The initial value of a variable, which the image has: the index of its module, and its position there.
     Initial(usize, u32),
 }
 
 /// An instantiated core module.
-pub(super) struct Instance<'a> {
+pub(super) struct CoreModuleInstance<'a> {
     pub(super) sections: Vec<RawSection<'a>>,
     /// The initial values that it needs from the image.
-    pub(super) initials: Vec<Item>,
+    pub(super) initial_values: Vec<WasmDefinitionId>,
     /// By index space.
-    pub(super) imports: [Vec<(Item, TypeRef)>; 3],
+    pub(super) imports: [Vec<(WasmDefinitionId, TypeRef)>; 3],
     /// The number of the section that instantiates it.
-    pub(super) place: usize,
+    pub(super) section_index: usize,
     /// Whether it can be part of the main module, which needs nothing from other instances.
     pub(super) is_main: bool,
 }
 
 #[derive(Default)]
-pub(super) struct Graph<'a> {
-    pub(super) instances: Vec<Instance<'a>>,
+pub(super) struct ComponentLinkGraph<'a> {
+    pub(super) instances: Vec<CoreModuleInstance<'a>>,
     /// The component's index spaces of core items.
-    pub(super) spaces: [Vec<Item>; 3],
+    pub(super) spaces: [Vec<WasmDefinitionId>; 3],
     /// What canonical definitions refer to, such as an allocator.
-    pub(super) operands: Vec<Item>,
+    pub(super) operands: Vec<WasmDefinitionId>,
     /// For each canonical function, whether it refers to a function of an instance.
     needs_instance: Vec<bool>,
     /// The exports of each core instance, also of those that only list items.
-    exports: Vec<HashMap<&'a str, Item>>,
+    exports: Vec<HashMap<&'a str, WasmDefinitionId>>,
 }
 
-impl<'a> Graph<'a> {
+impl<'a> ComponentLinkGraph<'a> {
     /// Reads the sections of a valid component. `None` if it uses a feature that is not linked.
-    pub(super) fn of(component: &[RawSection<'a>]) -> Option<Self> {
+    pub(super) fn from_sections(component: &[RawSection<'a>]) -> Option<Self> {
         let mut graph = Self::default();
         let mut modules = Vec::new();
 
@@ -68,12 +68,12 @@ impl<'a> Graph<'a> {
             match section.id {
                 id::MODULE => modules.push(section.data),
                 id::CORE_INSTANCES => {
-                    for instance in items(section.data)? {
+                    for instance in read_items(section.data)? {
                         let exports = match instance {
                             wasmparser::Instance::Instantiate { module_index, args } => {
                                 let module = module_index as usize;
-                                let sections = sections(modules.get(module)?)?;
-                                graph.instantiate(module, sections, &args, section_index)?
+                                let sections = read_sections(modules.get(module)?)?;
+                                graph.add_instance(module, sections, &args, section_index)?
                             }
                             wasmparser::Instance::FromExports(exports) => {
                                 graph.resolve_listed_exports(&exports)?
@@ -83,13 +83,13 @@ impl<'a> Graph<'a> {
                     }
                 }
                 id::ALIASES => {
-                    for alias in items(section.data)? {
+                    for alias in read_items(section.data)? {
                         if let ComponentAlias::CoreInstanceExport {
                             kind,
                             instance_index,
                             name,
                         } = alias
-                            && let Some(space) = space(kind)?
+                            && let Some(space) = index_space(kind)?
                         {
                             let item = graph.exports[instance_index as usize][name];
                             graph.spaces[space as usize].push(item);
@@ -97,8 +97,8 @@ impl<'a> Graph<'a> {
                     }
                 }
                 id::FUNCTIONS => {
-                    for function in items(section.data)? {
-                        graph.define(function)?;
+                    for function in read_items(section.data)? {
+                        graph.add_canonical_function(function)?;
                     }
                 }
                 _ => {}
@@ -111,12 +111,12 @@ impl<'a> Graph<'a> {
     fn resolve_listed_exports(
         &self,
         exports: &[wasmparser::Export<'a>],
-    ) -> Option<HashMap<&'a str, Item>> {
+    ) -> Option<HashMap<&'a str, WasmDefinitionId>> {
         let mut resolved = HashMap::new();
         for export in exports {
-            let item = match space(export.kind)? {
+            let item = match index_space(export.kind)? {
                 Some(space) => self.spaces[space as usize][export.index as usize],
-                None => Item::Memory,
+                None => WasmDefinitionId::Memory,
             };
             resolved.insert(export.name, item);
         }
@@ -124,32 +124,32 @@ impl<'a> Graph<'a> {
     }
 
     /// Returns the exports of the new instance.
-    fn instantiate(
+    fn add_instance(
         &mut self,
         module: usize,
         sections: Vec<RawSection<'a>>,
         args: &[wasmparser::InstantiationArg<'_>],
         section_index: usize,
-    ) -> Option<HashMap<&'a str, Item>> {
+    ) -> Option<HashMap<&'a str, WasmDefinitionId>> {
         let initials = variables(&sections)
             .iter()
-            .map(|(position, _)| Item::Initial(module, *position))
+            .map(|(position, _)| WasmDefinitionId::Initial(module, *position))
             .collect();
-        let mut instance = Instance {
+        let mut instance = CoreModuleInstance {
             sections,
-            initials,
+            initial_values: initials,
             imports: Default::default(),
-            place: section_index,
+            section_index,
             is_main: false,
         };
 
         if let Some(imports) = instance.section(id::IMPORTS) {
-            for import in reader::<wasmparser::Imports<'_>>(imports)?.into_imports() {
+            for import in section_reader::<wasmparser::Imports<'_>>(imports)?.into_imports() {
                 let import = import.ok()?;
                 let space = match import.ty {
-                    TypeRef::Func(_) => Space::Functions,
-                    TypeRef::Table(_) => Space::Tables,
-                    TypeRef::Global(_) => Space::Globals,
+                    TypeRef::Func(_) => WasmIndexSpace::Functions,
+                    TypeRef::Table(_) => WasmIndexSpace::Tables,
+                    TypeRef::Global(_) => WasmIndexSpace::Globals,
                     TypeRef::Memory(_) => continue,
                     _ => return None,
                 };
@@ -166,9 +166,9 @@ impl<'a> Graph<'a> {
     }
 
     /// Whether the next instance can be merged into the main module.
-    fn can_join_main(&self, instance: &Instance<'_>) -> bool {
+    fn can_join_main(&self, instance: &CoreModuleInstance<'_>) -> bool {
         // A start function keeps its place in the order, and so must all that follows it.
-        let has_start = |instance: &Instance<'_>| instance.section(id::START).is_some();
+        let has_start = |instance: &CoreModuleInstance<'_>| instance.section(id::START).is_some();
         if has_start(instance) || self.instances.iter().any(has_start) {
             return false;
         }
@@ -181,20 +181,20 @@ impl<'a> Graph<'a> {
 
         let mut imports = instance.imports.iter().flatten();
         imports.all(|(item, _)| match *item {
-            Item::Memory | Item::Initial(..) => true,
-            Item::Canonical(number) => !self.needs_instance[number],
-            Item::Defined(number, ..) => self.instances[number].is_main,
+            WasmDefinitionId::Memory | WasmDefinitionId::Initial(..) => true,
+            WasmDefinitionId::Canonical(number) => !self.needs_instance[number],
+            WasmDefinitionId::Defined(number, ..) => self.instances[number].is_main,
         })
     }
 
     /// Records the core functions that a canonical definition refers to, and the one that it makes.
-    fn define(&mut self, function: CanonicalFunction) -> Option<()> {
+    fn add_canonical_function(&mut self, function: CanonicalFunction) -> Option<()> {
         let makes_core_function = !matches!(function, CanonicalFunction::Lift { .. });
         let operands_before = self.operands.len();
-        let functions = &mut self.spaces[Space::Functions as usize];
+        let functions = &mut self.spaces[WasmIndexSpace::Functions as usize];
 
         // The encoder only serves to visit the operands. Its output is discarded.
-        let mut visitor = Operands(|index| {
+        let mut visitor = FunctionIndexMapper(|index| {
             self.operands.push(functions[index as usize]);
             Some(index)
         });
@@ -203,7 +203,7 @@ impl<'a> Graph<'a> {
             .ok()?;
 
         if makes_core_function {
-            functions.push(Item::Canonical(self.needs_instance.len()));
+            functions.push(WasmDefinitionId::Canonical(self.needs_instance.len()));
             let has_operands = self.operands.len() > operands_before;
             self.needs_instance.push(has_operands);
         }
@@ -211,36 +211,36 @@ impl<'a> Graph<'a> {
     }
 }
 
-impl<'a> Instance<'a> {
+impl<'a> CoreModuleInstance<'a> {
     /// The definition behind each export of this instance, which has the number `own_number`.
-    fn resolve_exports(&self, own_number: usize) -> Option<HashMap<&'a str, Item>> {
+    fn resolve_exports(&self, own_number: usize) -> Option<HashMap<&'a str, WasmDefinitionId>> {
         let mut resolved = HashMap::new();
         let Some(section) = self.section(id::CORE_EXPORTS) else {
             return Some(resolved);
         };
 
-        for export in items::<wasmparser::Export<'a>>(section)? {
-            let item = match space(export.kind)? {
+        for export in read_items::<wasmparser::Export<'a>>(section)? {
+            let item = match index_space(export.kind)? {
                 Some(space) => match self.imports[space as usize].get(export.index as usize) {
                     Some((imported, _)) => *imported,
-                    None => Item::Defined(own_number, space, export.index),
+                    None => WasmDefinitionId::Defined(own_number, space, export.index),
                 },
-                None => Item::Memory,
+                None => WasmDefinitionId::Memory,
             };
             resolved.insert(export.name, item);
         }
         Some(resolved)
     }
 
-    fn fills_same_table_as(&self, other: &Instance<'_>) -> bool {
+    fn fills_same_table_as(&self, other: &CoreModuleInstance<'_>) -> bool {
         self.filled_tables()
             .any(|own| other.filled_tables().any(|table| table == own))
     }
 
     /// The imported tables that its elements may go into.
-    fn filled_tables(&self) -> impl Iterator<Item = Item> {
+    fn filled_tables(&self) -> impl Iterator<Item = WasmDefinitionId> {
         let tables = match self.section(id::ELEMENTS) {
-            Some(_) => self.imports[Space::Tables as usize].as_slice(),
+            Some(_) => self.imports[WasmIndexSpace::Tables as usize].as_slice(),
             None => &[],
         };
         tables.iter().map(|(table, _)| *table)
@@ -255,9 +255,9 @@ impl<'a> Instance<'a> {
 }
 
 /// Encodes a canonical definition, with a new index for each core function that it refers to.
-pub(super) struct Operands<F>(pub(super) F);
+pub(super) struct FunctionIndexMapper<F>(pub(super) F);
 
-impl<F: FnMut(u32) -> Option<u32>> Reencode for Operands<F> {
+impl<F: FnMut(u32) -> Option<u32>> Reencode for FunctionIndexMapper<F> {
     type Error = ();
 
     fn function_index(&mut self, index: u32) -> Result<u32, reencode::Error<()>> {
@@ -273,14 +273,14 @@ impl<F: FnMut(u32) -> Option<u32>> Reencode for Operands<F> {
     }
 }
 
-impl<F: FnMut(u32) -> Option<u32>> ReencodeComponent for Operands<F> {}
+impl<F: FnMut(u32) -> Option<u32>> ReencodeComponent for FunctionIndexMapper<F> {}
 
 /// The index space of an export: `Some(None)` for the memory, `None` for a kind that is not linked.
-fn space(kind: ExternalKind) -> Option<Option<Space>> {
+fn index_space(kind: ExternalKind) -> Option<Option<WasmIndexSpace>> {
     match kind {
-        ExternalKind::Func => Some(Some(Space::Functions)),
-        ExternalKind::Table => Some(Some(Space::Tables)),
-        ExternalKind::Global => Some(Some(Space::Globals)),
+        ExternalKind::Func => Some(Some(WasmIndexSpace::Functions)),
+        ExternalKind::Table => Some(Some(WasmIndexSpace::Tables)),
+        ExternalKind::Global => Some(Some(WasmIndexSpace::Globals)),
         ExternalKind::Memory => Some(None),
         _ => None,
     }

@@ -12,29 +12,29 @@ use wasmparser::{
     CanonicalFunction, ComponentAlias, ComponentExternalKind, Validator, WasmFeatures,
 };
 
-use super::binary::{id, items, sections};
-use super::fold::folded;
-use super::graph::{Graph, Item, Operands, Space};
-use super::merge::{kind, merged, name};
-use super::{IMAGE, INITIAL, READ_MEMORY, memory_of};
+use super::binary::{id, read_items, read_sections};
+use super::fold::fold_constants;
+use super::graph::{ComponentLinkGraph, FunctionIndexMapper, WasmDefinitionId, WasmIndexSpace};
+use super::merge::{export_kind, link_name, merge_instances};
+use super::{IMAGE_IMPORT, INITIAL_VALUE_TYPE, READ_MEMORY_EXPORT, single_memory};
 
 /// The engine as the compiler gets it. `None` if it is invalid, or uses a feature that is not linked.
-pub(crate) fn linked(engine: &[u8]) -> Option<Vec<u8>> {
+pub(crate) fn link_interpreter(engine: &[u8]) -> Option<Vec<u8>> {
     let types = Validator::new_with_features(WasmFeatures::default() - WasmFeatures::GC)
         .validate_all(engine)
         .ok()?;
-    let sections = sections(engine)?;
-    let graph = Graph::of(&sections)?;
+    let sections = read_sections(engine)?;
+    let graph = ComponentLinkGraph::from_sections(&sections)?;
     let memory = graph
         .instances
         .iter()
-        .find_map(|instance| memory_of(instance.section(id::MEMORIES)?))?;
+        .find_map(|instance| single_memory(instance.section(id::MEMORIES)?))?;
 
-    let mut linker = Linker::new(&graph, memory);
+    let mut linker = InterpreterStaticLinker::new(&graph, memory);
     for (section_index, section) in sections.iter().enumerate() {
-        linker.add(section_index, section)?;
+        linker.add_section(section_index, section)?;
     }
-    linker.main()?;
+    linker.instantiate_main_once()?;
 
     linker.export_memory(
         types.as_ref().component_type_count(),
@@ -43,11 +43,11 @@ pub(crate) fn linked(engine: &[u8]) -> Option<Vec<u8>> {
     Some(linker.component.finish())
 }
 
-struct Linker<'a> {
-    graph: &'a Graph<'a>,
+struct InterpreterStaticLinker<'a> {
+    graph: &'a ComponentLinkGraph<'a>,
     memory: encoder::MemoryType,
     /// The items that are used outside of the module that will define them.
-    wanted: BTreeSet<Item>,
+    exported_items: BTreeSet<WasmDefinitionId>,
     component: encoder::Component,
     /// The sizes of the new component's index spaces.
     modules: u32,
@@ -57,12 +57,12 @@ struct Linker<'a> {
     /// The new core instance of each old one.
     instances: BTreeMap<usize, u32>,
     /// The new index of each item that has one so far.
-    indexes: BTreeMap<Item, u32>,
+    indexes: BTreeMap<WasmDefinitionId, u32>,
 }
 
-impl<'a> Linker<'a> {
+impl<'a> InterpreterStaticLinker<'a> {
     /// Begins with the image as core module 0 and core instance 0.
-    fn new(graph: &'a Graph<'a>, memory: encoder::MemoryType) -> Self {
+    fn new(graph: &'a ComponentLinkGraph<'a>, memory: encoder::MemoryType) -> Self {
         let separate = graph.instances.iter().filter(|instance| !instance.is_main);
         let imports = separate
             .flat_map(|instance| instance.imports.iter().flatten())
@@ -77,10 +77,10 @@ impl<'a> Linker<'a> {
             graph
                 .instances
                 .iter()
-                .flat_map(|instance| &instance.initials)
+                .flat_map(|instance| &instance.initial_values)
         };
         for item in initials() {
-            image.export(&name(*item), INITIAL.into());
+            image.export(&link_name(*item), INITIAL_VALUE_TYPE.into());
         }
         let mut types = encoder::CoreTypeSection::new();
         types.ty().module(&image);
@@ -90,51 +90,51 @@ impl<'a> Linker<'a> {
             .section(&types)
             .section(
                 encoder::ComponentImportSection::new()
-                    .import(IMAGE, encoder::ComponentTypeRef::Module(0)),
+                    .import(IMAGE_IMPORT, encoder::ComponentTypeRef::Module(0)),
             )
             .section(
                 encoder::InstanceSection::new()
                     .instantiate(0, Vec::<(&str, encoder::ModuleArg)>::new()),
             )
-            .section(&alias(0, ExportKind::Memory, "memory"));
+            .section(&alias_section(0, ExportKind::Memory, "memory"));
 
         let mut linker = Self {
             graph,
             memory,
-            wanted: imports.chain(&graph.operands).copied().collect(),
+            exported_items: imports.chain(&graph.operands).copied().collect(),
             component,
             modules: 1,
             core_instances: 1,
             core_items: [0; 3],
             canonicals: 0,
             instances: BTreeMap::new(),
-            indexes: BTreeMap::from([(Item::Memory, 0)]),
+            indexes: BTreeMap::from([(WasmDefinitionId::Memory, 0)]),
         };
 
         for item in initials() {
-            let section = alias(0, ExportKind::Global, &name(*item));
+            let section = alias_section(0, ExportKind::Global, &link_name(*item));
             linker.component.section(&section);
-            linker.note(*item, Space::Globals);
+            linker.assign_index(*item, WasmIndexSpace::Globals);
         }
         linker
     }
 
     /// Translates a section of the old component. Indexes of items other than core items stay.
-    fn add(&mut self, section_index: usize, section: &RawSection<'_>) -> Option<()> {
+    fn add_section(&mut self, section_index: usize, section: &RawSection<'_>) -> Option<()> {
         let graph = self.graph;
         match section.id {
             id::CUSTOM | id::MODULE => {}
             id::CORE_INSTANCES => {
                 for (number, instance) in graph.instances.iter().enumerate() {
-                    if instance.place == section_index && !instance.is_main {
-                        self.main()?;
-                        self.instantiate(&[number])?;
+                    if instance.section_index == section_index && !instance.is_main {
+                        self.instantiate_main_once()?;
+                        self.instantiate_merged(&[number])?;
                     }
                 }
             }
             id::ALIASES => {
                 let mut aliases = encoder::ComponentAliasSection::new();
-                for alias in items(section.data)? {
+                for alias in read_items(section.data)? {
                     match alias {
                         // Core items get new aliases at their first use.
                         ComponentAlias::CoreInstanceExport { .. } => {}
@@ -149,12 +149,12 @@ impl<'a> Linker<'a> {
                 self.component.section(&aliases);
             }
             id::FUNCTIONS => {
-                for function in items(section.data)? {
-                    self.define(function)?;
+                for function in read_items(section.data)? {
+                    self.add_canonical_function(function)?;
                 }
             }
             _ => {
-                if !has_no_core_index(section)? {
+                if !is_copyable(section)? {
                     return None;
                 }
                 self.component.section(section);
@@ -164,48 +164,52 @@ impl<'a> Linker<'a> {
     }
 
     /// Copies a canonical definition, with the new indexes of the core functions that it refers to.
-    fn define(&mut self, function: CanonicalFunction) -> Option<()> {
+    fn add_canonical_function(&mut self, function: CanonicalFunction) -> Option<()> {
         let makes_core_function = !matches!(function, CanonicalFunction::Lift { .. });
-        let functions = &self.graph.spaces[Space::Functions as usize];
+        let functions = &self.graph.spaces[WasmIndexSpace::Functions as usize];
         let mut section = encoder::CanonicalFunctionSection::new();
-        Operands(|index| self.index(functions[index as usize]))
+        FunctionIndexMapper(|index| self.resolve_index(functions[index as usize]))
             .parse_component_canonical(&mut section, function)
             .ok()?;
         self.component.section(&section);
 
         if makes_core_function {
-            self.note(Item::Canonical(self.canonicals), Space::Functions);
+            self.assign_index(
+                WasmDefinitionId::Canonical(self.canonicals),
+                WasmIndexSpace::Functions,
+            );
             self.canonicals += 1;
         }
         Some(())
     }
 
     /// Instantiates the main module, as late as possible: its imports must be defined by then.
-    fn main(&mut self) -> Option<()> {
+    fn instantiate_main_once(&mut self) -> Option<()> {
         let instances = &self.graph.instances;
         let members: Vec<usize> = (0..instances.len())
             .filter(|number| instances[*number].is_main)
             .collect();
         match members.first() {
-            Some(first) if !self.instances.contains_key(first) => self.instantiate(&members),
+            Some(first) if !self.instances.contains_key(first) => self.instantiate_merged(&members),
             _ => Some(()),
         }
     }
 
     /// Merges the old instances with these numbers into one core module, and instantiates it.
-    fn instantiate(&mut self, members: &[usize]) -> Option<()> {
-        let (module, imports) = merged(self.graph, members, &self.wanted, self.memory)?;
-        let module = folded(module.as_slice()).unwrap_or(module);
+    fn instantiate_merged(&mut self, members: &[usize]) -> Option<()> {
+        let (module, imports) =
+            merge_instances(self.graph, members, &self.exported_items, self.memory)?;
+        let module = fold_constants(module.as_slice()).unwrap_or(module);
 
         let mut arguments = Vec::new();
         for item in imports {
             let kind = match item {
-                Item::Memory => ExportKind::Memory,
-                Item::Canonical(_) => ExportKind::Func,
-                Item::Initial(..) => ExportKind::Global,
-                Item::Defined(_, space, _) => kind(space),
+                WasmDefinitionId::Memory => ExportKind::Memory,
+                WasmDefinitionId::Canonical(_) => ExportKind::Func,
+                WasmDefinitionId::Initial(..) => ExportKind::Global,
+                WasmDefinitionId::Defined(_, space, _) => export_kind(space),
             };
-            arguments.push((name(item), kind, self.index(item)?));
+            arguments.push((link_name(item), kind, self.resolve_index(item)?));
         }
 
         // One instance lists the arguments, and the next one is that of the module.
@@ -228,25 +232,25 @@ impl<'a> Linker<'a> {
     }
 
     /// The index of an item in the new component. `None` if it can't have one yet.
-    fn index(&mut self, item: Item) -> Option<u32> {
-        if let Item::Defined(number, space, _) = item
+    fn resolve_index(&mut self, item: WasmDefinitionId) -> Option<u32> {
+        if let WasmDefinitionId::Defined(number, space, _) = item
             && !self.indexes.contains_key(&item)
         {
-            self.main()?;
+            self.instantiate_main_once()?;
             let instance = *self.instances.get(&number)?;
-            let section = alias(instance, kind(space), &name(item));
+            let section = alias_section(instance, export_kind(space), &link_name(item));
             self.component.section(&section);
-            self.note(item, space);
+            self.assign_index(item, space);
         }
         self.indexes.get(&item).copied()
     }
 
-    fn note(&mut self, item: Item, space: Space) {
+    fn assign_index(&mut self, item: WasmDefinitionId, space: WasmIndexSpace) {
         self.indexes.insert(item, self.core_items[space as usize]);
         self.core_items[space as usize] += 1;
     }
 
-    /// Adds the export [`READ_MEMORY`]. The counts are the sizes of the component's index spaces.
+    /// Adds the export [`READ_MEMORY_EXPORT`]. The counts are the sizes of the component's index spaces.
     fn export_memory(&mut self, type_count: u32, function_count: u32) {
         let list_type = encoder::ComponentValType::Type(type_count);
         let function_type = type_count + 1;
@@ -259,27 +263,27 @@ impl<'a> Linker<'a> {
 
         let mut lift = encoder::CanonicalFunctionSection::new();
         lift.lift(
-            self.core_items[Space::Functions as usize],
+            self.core_items[WasmIndexSpace::Functions as usize],
             function_type,
             [encoder::CanonicalOption::Memory(0)],
         );
         let mut export = encoder::ComponentExportSection::new();
         export.export(
-            READ_MEMORY,
+            READ_MEMORY_EXPORT,
             encoder::ComponentExportKind::Func,
             function_count,
             None,
         );
 
         self.component
-            .section(&alias(0, ExportKind::Func, "read"))
+            .section(&alias_section(0, ExportKind::Func, "read"))
             .section(&types)
             .section(&lift)
             .section(&export);
     }
 }
 
-fn alias(instance: u32, kind: ExportKind, name: &str) -> encoder::ComponentAliasSection {
+fn alias_section(instance: u32, kind: ExportKind, name: &str) -> encoder::ComponentAliasSection {
     let mut section = encoder::ComponentAliasSection::new();
     section.alias(encoder::Alias::CoreInstanceExport {
         instance,
@@ -290,23 +294,25 @@ fn alias(instance: u32, kind: ExportKind, name: &str) -> encoder::ComponentAlias
 }
 
 /// Whether a section can be copied: it refers to no core module, and to no destructor of a resource.
-fn has_no_core_index(section: &RawSection<'_>) -> Option<bool> {
+fn is_copyable(section: &RawSection<'_>) -> Option<bool> {
     let is_module = |kind| kind == ComponentExternalKind::Module;
     Some(match section.id {
-        id::TYPES => !items(section.data)?
+        id::TYPES => !read_items(section.data)?
             .iter()
             .any(|ty| matches!(ty, wasmparser::ComponentType::Resource { .. })),
-        id::EXPORTS => !items::<wasmparser::ComponentExport<'_>>(section.data)?
+        id::EXPORTS => !read_items::<wasmparser::ComponentExport<'_>>(section.data)?
             .iter()
             .any(|export| is_module(export.kind)),
-        id::INSTANCES => !items(section.data)?.iter().any(|instance| match instance {
-            wasmparser::ComponentInstance::Instantiate { args, .. } => {
-                args.iter().any(|arg| is_module(arg.kind))
-            }
-            wasmparser::ComponentInstance::FromExports(exports) => {
-                exports.iter().any(|export| is_module(export.kind))
-            }
-        }),
+        id::INSTANCES => !read_items(section.data)?
+            .iter()
+            .any(|instance| match instance {
+                wasmparser::ComponentInstance::Instantiate { args, .. } => {
+                    args.iter().any(|arg| is_module(arg.kind))
+                }
+                wasmparser::ComponentInstance::FromExports(exports) => {
+                    exports.iter().any(|export| is_module(export.kind))
+                }
+            }),
         id::COMPONENT | id::COMPONENT_IMPORTS => true,
         _ => false,
     })

@@ -7,36 +7,40 @@ use wasm_encoder::reencode::{self, Reencode};
 use wasm_encoder::{self as encoder, ConstExpr, Encode, Instruction};
 use wasmparser::{BinaryReader, CustomSectionReader, KnownCustom, Name};
 
-use super::INITIAL;
-use super::binary::{id, items, reader};
-use super::graph::{Graph, Instance, Item, Space};
+use super::INITIAL_VALUE_TYPE;
+use super::binary::{id, read_items, section_reader};
+use super::graph::{ComponentLinkGraph, CoreModuleInstance, WasmDefinitionId, WasmIndexSpace};
 
-const SPACES: [Space; 3] = [Space::Functions, Space::Tables, Space::Globals];
+const SPACES: [WasmIndexSpace; 3] = [
+    WasmIndexSpace::Functions,
+    WasmIndexSpace::Tables,
+    WasmIndexSpace::Globals,
+];
 
 /// The name under which merged modules import and export an item.
-pub(super) fn name(item: Item) -> String {
+pub(super) fn link_name(item: WasmDefinitionId) -> String {
     format!("{item:?}")
 }
 
 /// A core module in place of these instances, and its imports. It exports those of `wanted` that it defines.
-pub(super) fn merged(
-    graph: &Graph<'_>,
+pub(super) fn merge_instances(
+    graph: &ComponentLinkGraph<'_>,
     members: &[usize],
-    wanted: &BTreeSet<Item>,
+    wanted: &BTreeSet<WasmDefinitionId>,
     memory: encoder::MemoryType,
-) -> Option<(encoder::Module, Vec<Item>)> {
-    let mut out = Sections::default();
+) -> Option<(encoder::Module, Vec<WasmDefinitionId>)> {
+    let mut out = MergedModuleSections::default();
     let mut indexes = MergedIndexAllocator::default();
 
     // Imports come first in each index space.
-    out.import(Item::Memory, memory.into());
+    out.import(WasmDefinitionId::Memory, memory.into());
     let mut renumberings = Vec::new();
     let mut next_type = 0;
     for &number in members {
         let instance = &graph.instances[number];
-        let mut renumbering = Renumbering {
+        let mut renumbering = WasmIndexRenumberer {
             first_type: next_type,
-            ..Renumbering::default()
+            ..WasmIndexRenumberer::default()
         };
         next_type += type_count(instance)?;
         out.add_imports(instance, members, &mut renumbering, &mut indexes)?;
@@ -55,40 +59,43 @@ pub(super) fn merged(
     for (&number, mut renumbering) in members.iter().zip(renumberings) {
         renumbering.first_element = out.elements.len();
         renumbering.constants = constants;
-        out.add(&graph.instances[number], &mut renumbering, &indexes.by_item)?;
+        out.add_instance(&graph.instances[number], &mut renumbering, &indexes.by_item)?;
         constants = renumbering.constants;
     }
 
     for item in wanted {
-        if let Item::Defined(number, space, _) = item
+        if let WasmDefinitionId::Defined(number, space, _) = item
             && members.contains(number)
         {
-            out.exports
-                .export(&name(*item), kind(*space), indexes.by_item[item]);
+            out.exports.export(
+                &link_name(*item),
+                export_kind(*space),
+                indexes.by_item[item],
+            );
         }
     }
     Some((out.finish(), out.imported_items))
 }
 
-fn type_count(instance: &Instance<'_>) -> Option<u32> {
+fn type_count(instance: &CoreModuleInstance<'_>) -> Option<u32> {
     let Some(section) = instance.section(id::CORE_TYPES) else {
         return Some(0);
     };
-    let groups = items::<wasmparser::RecGroup>(section)?;
+    let groups = read_items::<wasmparser::RecGroup>(section)?;
     Some(groups.iter().map(|group| group.types().len() as u32).sum())
 }
 
 /// Gives each function, table and global its index in the merged module.
 #[derive(Default)]
 struct MergedIndexAllocator {
-    by_item: BTreeMap<Item, u32>,
+    by_item: BTreeMap<WasmDefinitionId, u32>,
     /// The next free index of each space.
     next: [u32; 3],
 }
 
 impl MergedIndexAllocator {
     /// Gives the item the next index, unless it has one. Returns whether the item is new.
-    fn insert(&mut self, item: Item, space: Space) -> bool {
+    fn insert(&mut self, item: WasmDefinitionId, space: WasmIndexSpace) -> bool {
         let is_new = !self.by_item.contains_key(&item);
         if is_new {
             self.by_item.insert(item, self.next[space as usize]);
@@ -101,14 +108,14 @@ impl MergedIndexAllocator {
     /// each of its old ones, including those of its imports.
     fn add_definitions(
         &mut self,
-        instance: &Instance<'_>,
+        instance: &CoreModuleInstance<'_>,
         instance_number: usize,
-        space: Space,
+        space: WasmIndexSpace,
     ) -> Option<Vec<u32>> {
         let section_id = match space {
-            Space::Functions => id::CORE_FUNCTIONS,
-            Space::Tables => id::TABLES,
-            Space::Globals => id::GLOBALS,
+            WasmIndexSpace::Functions => id::CORE_FUNCTIONS,
+            WasmIndexSpace::Tables => id::TABLES,
+            WasmIndexSpace::Globals => id::GLOBALS,
         };
         let defined_count: u32 = match instance.section(section_id) {
             Some(section) => BinaryReader::new(section, 0).read().ok()?,
@@ -120,7 +127,7 @@ impl MergedIndexAllocator {
 
         let first_defined = imports.len() as u32;
         for old_index in first_defined..first_defined + defined_count {
-            let item = Item::Defined(instance_number, space, old_index);
+            let item = WasmDefinitionId::Defined(instance_number, space, old_index);
             self.insert(item, space);
             new_indexes.push(self.by_item[&item]);
         }
@@ -128,20 +135,20 @@ impl MergedIndexAllocator {
     }
 }
 
-pub(super) fn kind(space: Space) -> encoder::ExportKind {
+pub(super) fn export_kind(space: WasmIndexSpace) -> encoder::ExportKind {
     match space {
-        Space::Functions => encoder::ExportKind::Func,
-        Space::Tables => encoder::ExportKind::Table,
-        Space::Globals => encoder::ExportKind::Global,
+        WasmIndexSpace::Functions => encoder::ExportKind::Func,
+        WasmIndexSpace::Tables => encoder::ExportKind::Table,
+        WasmIndexSpace::Globals => encoder::ExportKind::Global,
     }
 }
 
 #[derive(Default)]
-struct Sections {
+struct MergedModuleSections {
     types: encoder::TypeSection,
     imports: encoder::ImportSection,
     /// The item behind each of `imports`.
-    imported_items: Vec<Item>,
+    imported_items: Vec<WasmDefinitionId>,
     functions: encoder::FunctionSection,
     tables: encoder::TableSection,
     globals: encoder::GlobalSection,
@@ -154,55 +161,54 @@ struct Sections {
     function_names: BTreeMap<u32, String>,
 }
 
-impl Sections {
-    fn import(&mut self, item: Item, ty: encoder::EntityType) {
-        self.imports.import("", &name(item), ty);
+impl MergedModuleSections {
+    fn import(&mut self, item: WasmDefinitionId, ty: encoder::EntityType) {
+        self.imports.import("", &link_name(item), ty);
         self.imported_items.push(item);
     }
 
     /// Imports each item that the instance needs and none of `members` defines, once.
     fn add_imports(
         &mut self,
-        instance: &Instance<'_>,
+        instance: &CoreModuleInstance<'_>,
         members: &[usize],
-        renumbering: &mut Renumbering,
+        renumbering: &mut WasmIndexRenumberer,
         indexes: &mut MergedIndexAllocator,
     ) -> Option<()> {
         for space in SPACES {
             for &(item, ty) in &instance.imports[space as usize] {
-                let is_internal =
-                    matches!(item, Item::Defined(number, ..) if members.contains(&number));
+                let is_internal = matches!(item, WasmDefinitionId::Defined(number, ..) if members.contains(&number));
                 if !is_internal && indexes.insert(item, space) {
                     self.import(item, renumbering.entity_type(ty).ok()?);
                 }
             }
         }
 
-        for &item in &instance.initials {
-            indexes.insert(item, Space::Globals);
-            self.import(item, INITIAL.into());
+        for &item in &instance.initial_values {
+            indexes.insert(item, WasmIndexSpace::Globals);
+            self.import(item, INITIAL_VALUE_TYPE.into());
         }
         Some(())
     }
 
     /// Appends the definitions of an instance. `None` if it has a section that cannot be merged.
-    fn add(
+    fn add_instance(
         &mut self,
-        instance: &Instance<'_>,
-        renumbering: &mut Renumbering,
-        indexes: &BTreeMap<Item, u32>,
+        instance: &CoreModuleInstance<'_>,
+        renumbering: &mut WasmIndexRenumberer,
+        indexes: &BTreeMap<WasmDefinitionId, u32>,
     ) -> Option<()> {
         for section in &instance.sections {
             let data = section.data;
             match section.id {
                 id::CORE_TYPES => renumbering
-                    .parse_type_section(&mut self.types, reader(data)?)
+                    .parse_type_section(&mut self.types, section_reader(data)?)
                     .ok()?,
                 id::CORE_FUNCTIONS => renumbering
-                    .parse_function_section(&mut self.functions, reader(data)?)
+                    .parse_function_section(&mut self.functions, section_reader(data)?)
                     .ok()?,
                 id::TABLES => renumbering
-                    .parse_table_section(&mut self.tables, reader(data)?)
+                    .parse_table_section(&mut self.tables, section_reader(data)?)
                     .ok()?,
                 id::GLOBALS => self.add_globals(data, instance, renumbering, indexes)?,
                 id::START => {
@@ -211,12 +217,15 @@ impl Sections {
                     self.start = Some(encoder::StartSection { function_index });
                 }
                 id::ELEMENTS => renumbering
-                    .parse_element_section(&mut self.elements, reader(data)?)
+                    .parse_element_section(&mut self.elements, section_reader(data)?)
                     .ok()?,
                 id::CODE => renumbering
-                    .parse_code_section(&mut self.code, reader(data)?)
+                    .parse_code_section(&mut self.code, section_reader(data)?)
                     .ok()?,
-                id::CUSTOM => self.add_names(data, &renumbering.indexes[Space::Functions as usize]),
+                id::CUSTOM => self.add_names(
+                    data,
+                    &renumbering.indexes[WasmIndexSpace::Functions as usize],
+                ),
                 id::IMPORTS | id::MEMORIES | id::CORE_EXPORTS => {}
                 _ => return None,
             }
@@ -228,17 +237,16 @@ impl Sections {
     fn add_globals(
         &mut self,
         section: &[u8],
-        instance: &Instance<'_>,
-        renumbering: &mut Renumbering,
-        indexes: &BTreeMap<Item, u32>,
+        instance: &CoreModuleInstance<'_>,
+        renumbering: &mut WasmIndexRenumberer,
+        indexes: &BTreeMap<WasmDefinitionId, u32>,
     ) -> Option<()> {
-        let first_defined = instance.imports[Space::Globals as usize].len() as u32;
+        let first_defined = instance.imports[WasmIndexSpace::Globals as usize].len() as u32;
 
-        for (position, global) in (0..).zip(items::<wasmparser::Global<'_>>(section)?) {
-            let mut value = renumbering.constant(&global.init_expr).ok()?;
-            let is_own =
-                |item: &&Item| matches!(item, Item::Initial(_, other) if *other == position);
-            if let Some(initial) = instance.initials.iter().find(is_own) {
+        for (position, global) in (0..).zip(read_items::<wasmparser::Global<'_>>(section)?) {
+            let mut value = renumbering.inline_globals(&global.init_expr).ok()?;
+            let is_own = |item: &&WasmDefinitionId| matches!(item, WasmDefinitionId::Initial(_, other) if *other == position);
+            if let Some(initial) = instance.initial_values.iter().find(is_own) {
                 value.clear();
                 Instruction::GlobalGet(indexes[initial]).encode(&mut value);
             }
@@ -305,7 +313,7 @@ impl Sections {
 
 /// Turns the indexes of an instance into those of the merged module.
 #[derive(Default)]
-struct Renumbering {
+struct WasmIndexRenumberer {
     first_type: u32,
     first_element: u32,
     /// By index space.
@@ -314,44 +322,47 @@ struct Renumbering {
     constants: BTreeMap<u32, Vec<u8>>,
 }
 
-type Renumbered<T = u32> = Result<T, reencode::Error>;
+type ReencodeResult<T = u32> = Result<T, reencode::Error>;
 
-impl Reencode for Renumbering {
+impl Reencode for WasmIndexRenumberer {
     type Error = Infallible;
 
-    fn type_index(&mut self, index: u32) -> Renumbered {
+    fn type_index(&mut self, index: u32) -> ReencodeResult {
         Ok(self.first_type + index)
     }
 
-    fn element_index(&mut self, index: u32) -> Renumbered {
+    fn element_index(&mut self, index: u32) -> ReencodeResult {
         Ok(self.first_element + index)
     }
 
-    fn function_index(&mut self, index: u32) -> Renumbered {
-        Ok(self.indexes[Space::Functions as usize][index as usize])
+    fn function_index(&mut self, index: u32) -> ReencodeResult {
+        Ok(self.indexes[WasmIndexSpace::Functions as usize][index as usize])
     }
 
-    fn table_index(&mut self, index: u32) -> Renumbered {
-        Ok(self.indexes[Space::Tables as usize][index as usize])
+    fn table_index(&mut self, index: u32) -> ReencodeResult {
+        Ok(self.indexes[WasmIndexSpace::Tables as usize][index as usize])
     }
 
-    fn global_index(&mut self, index: u32) -> Renumbered {
-        Ok(self.indexes[Space::Globals as usize][index as usize])
+    fn global_index(&mut self, index: u32) -> ReencodeResult {
+        Ok(self.indexes[WasmIndexSpace::Globals as usize][index as usize])
     }
 
     /// A module may import the memory more than once.
-    fn memory_index(&mut self, _: u32) -> Renumbered {
+    fn memory_index(&mut self, _: u32) -> ReencodeResult {
         Ok(0)
     }
 
-    fn const_expr(&mut self, expression: wasmparser::ConstExpr<'_>) -> Renumbered<ConstExpr> {
-        self.constant(&expression).map(ConstExpr::raw)
+    fn const_expr(&mut self, expression: wasmparser::ConstExpr<'_>) -> ReencodeResult<ConstExpr> {
+        self.inline_globals(&expression).map(ConstExpr::raw)
     }
 }
 
-impl Renumbering {
+impl WasmIndexRenumberer {
     /// The instructions of an expression, with the values of globals put in, such as a library's offset in the table.
-    fn constant(&mut self, expression: &wasmparser::ConstExpr<'_>) -> Renumbered<Vec<u8>> {
+    fn inline_globals(
+        &mut self,
+        expression: &wasmparser::ConstExpr<'_>,
+    ) -> ReencodeResult<Vec<u8>> {
         let mut operators = expression.get_operators_reader();
         let mut bytes = Vec::new();
 

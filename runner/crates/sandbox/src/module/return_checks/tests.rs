@@ -57,7 +57,7 @@ fn module(padding: usize, code: &[I<'_>]) -> Vec<u8> {
 }
 
 /// A large function with `code`: without its checks, and with them.
-fn without_and_with(code: &[I<'static>]) -> [Vec<u8>; 2] {
+fn without_and_with_checks(code: &[I<'static>]) -> [Vec<u8>; 2] {
     [&[][..], &[I::Loop(BlockType::Empty), I::End]].map(|check| {
         let code = code.iter().flat_map(|instruction| {
             if matches!(instruction, I::Nop) {
@@ -166,9 +166,9 @@ fn each_exit_after_a_call_gets_a_check_and_no_other_branch_does() {
         // The bytes of the constant are those of `return`.
         vec![CALL, I::V128Const(0x0f0f_0f0f), I::Drop, HERE],
     ] {
-        let [without, with] = without_and_with(&code);
+        let [without, with] = without_and_with_checks(&code);
         assert_eq!(
-            contents(&inserted(&without).unwrap().unwrap()),
+            contents(&insert_checks(&without).unwrap().unwrap()),
             contents(&with),
             "{code:?}"
         );
@@ -180,9 +180,16 @@ fn small_functions_and_functions_without_calls_reach_the_compiler_unchanged() {
     // The locals, the call and `end` take six bytes.
     let largest = UNCHECKED_BYTES_MAX - 6;
     for bytes in [module(largest, &[CALL]), module(100_000, &[I::Return])] {
-        assert_eq!(compiled(&bytes, |given| Ok(given.to_vec())).unwrap(), bytes);
+        assert_eq!(
+            compile_with_checks(&bytes, |given| Ok(given.to_vec())).unwrap(),
+            bytes
+        );
     }
-    assert!(inserted(&module(largest + 1, &[CALL])).unwrap().is_some());
+    assert!(
+        insert_checks(&module(largest + 1, &[CALL]))
+            .unwrap()
+            .is_some()
+    );
 }
 
 /// A component with these sections: 1 is a core module, and 4 a component.
@@ -196,7 +203,7 @@ fn component(sections: &[(u8, &[u8])]) -> Vec<u8> {
 
 #[test]
 fn modules_in_nested_components_get_their_checks() {
-    let [without, with] = without_and_with(&[CALL, HERE]).map(|large| {
+    let [without, with] = without_and_with_checks(&[CALL, HERE]).map(|large| {
         let inner = component(&[
             (1, &module(0, &[CALL])),
             (4, &component(&[(1, &large)])),
@@ -205,7 +212,7 @@ fn modules_in_nested_components_get_their_checks() {
         component(&[(1, &large), (4, &inner), (0, b"\x04last")])
     });
     assert_eq!(
-        contents(&inserted(&without).unwrap().unwrap()),
+        contents(&insert_checks(&without).unwrap().unwrap()),
         contents(&with)
     );
 }
@@ -228,7 +235,7 @@ fn an_invalid_module_has_the_error_of_its_own_bytes() {
         ]),
     ] {
         let [ours, original] =
-            [compiled(&invalid, compile), compile(&invalid)].map(Result::unwrap_err);
+            [compile_with_checks(&invalid, compile), compile(&invalid)].map(Result::unwrap_err);
         assert_eq!(format!("{ours:#}"), format!("{original:#}"));
     }
 }
@@ -237,7 +244,7 @@ fn an_invalid_module_has_the_error_of_its_own_bytes() {
 fn a_truncated_component_is_not_repaired() {
     let whole = component(&[(1, &module(UNCHECKED_BYTES_MAX, &[CALL]))]);
     for length in 9..whole.len() {
-        assert!(inserted(&whole[..length]).is_err(), "{length}");
+        assert!(insert_checks(&whole[..length]).is_err(), "{length}");
     }
 }
 
@@ -252,7 +259,9 @@ fn a_module_that_compiles_only_without_its_checks_is_refused() {
         }
     };
     assert_eq!(
-        compiled(&bytes, compile).unwrap_err().to_string(),
+        compile_with_checks(&bytes, compile)
+            .unwrap_err()
+            .to_string(),
         "too large"
     );
 }

@@ -1,6 +1,6 @@
 //! Splits a file into statements where the database's own client does, and finds the `:name`s in them.
 
-use hourhand_sql::{Dialect, Token, tokens};
+use hourhand_sql::{SqlDialect, SqlToken, tokens};
 use hourhand_util::text;
 
 /// No statement ends with one of these.
@@ -8,31 +8,34 @@ const UNFINISHED: &str = "where and or not set from into in = < > ,";
 
 /// Why a file is no handler in one dialect.
 #[derive(Debug, Clone)]
-pub(super) struct Fault {
+pub(super) struct SqlSyntaxError {
     /// The offset of its cause.
-    pub(super) at: usize,
+    pub(super) offset: usize,
     pub(super) message: String,
     /// Whether more text could remove it.
-    pub(super) is_cut: bool,
+    pub(super) is_truncated: bool,
 }
 
-pub(super) fn refused<T>(token: &Token<'_>, message: impl Into<String>) -> Result<T, Fault> {
-    Err(Fault {
-        at: token.at,
+pub(super) fn refused<T>(
+    token: &SqlToken<'_>,
+    message: impl Into<String>,
+) -> Result<T, SqlSyntaxError> {
+    Err(SqlSyntaxError {
+        offset: token.offset,
         message: message.into(),
-        is_cut: false,
+        is_truncated: false,
     })
 }
 
-fn cut<T>(token: &Token<'_>, symptom: &str) -> Result<T, Fault> {
-    Err(Fault {
-        at: token.at,
+fn truncated<T>(token: &SqlToken<'_>, symptom: &str) -> Result<T, SqlSyntaxError> {
+    Err(SqlSyntaxError {
+        offset: token.offset,
         message: format!("the file ends too early: {symptom}"),
-        is_cut: true,
+        is_truncated: true,
     })
 }
 
-pub(super) fn is_name(token: &Token<'_>) -> bool {
+pub(super) fn is_parameter(token: &SqlToken<'_>) -> bool {
     token
         .text
         .strip_prefix(':')
@@ -40,30 +43,32 @@ pub(super) fn is_name(token: &Token<'_>) -> bool {
 }
 
 /// Reads the statements of a file.
-pub(super) struct Splitter<'a> {
-    dialect: Dialect,
+pub(super) struct SqlStatementSplitter<'a> {
+    dialect: SqlDialect,
     text: &'a str,
-    at: usize,
+    offset: usize,
     delimiter: &'a str,
 }
 
-impl<'a> Splitter<'a> {
-    pub(super) fn new(dialect: Dialect, text: &'a str) -> Self {
+impl<'a> SqlStatementSplitter<'a> {
+    pub(super) fn new(dialect: SqlDialect, text: &'a str) -> Self {
         Self {
             dialect,
             text,
-            at: 0,
+            offset: 0,
             delimiter: ";",
         }
     }
 
     /// The text and the tokens of the next statement. A `:name` is one token.
-    pub(super) fn next(&mut self) -> Result<Option<(&'a str, Vec<Token<'a>>)>, Fault> {
-        let mut statement: Vec<Token<'a>> = Vec::new();
-        let mut nesting = Nesting::default();
+    pub(super) fn next_statement(
+        &mut self,
+    ) -> Result<Option<(&'a str, Vec<SqlToken<'a>>)>, SqlSyntaxError> {
+        let mut statement: Vec<SqlToken<'a>> = Vec::new();
+        let mut nesting = SqlNestingDepth::default();
 
-        while let Some(mut token) = Token::next(self.dialect, self.text, self.at) {
-            if statement.is_empty() && self.takes_line_of_client(&token)? {
+        while let Some(mut token) = SqlToken::next(self.dialect, self.text, self.offset) {
+            if statement.is_empty() && self.consume_client_line(&token)? {
                 continue;
             }
 
@@ -72,24 +77,27 @@ impl<'a> Splitter<'a> {
             } else {
                 self.delimiter_in(&token)
             };
-            if delimiter_offset == Some(token.at) {
+            if delimiter_offset == Some(token.offset) {
                 // Skip repeated delimiters at once, because each `$$` of a long row would be the
                 // start of one long word.
-                let rest = self.text[token.at..].trim_start_matches(self.delimiter);
-                self.at = self.text.len() - rest.len();
+                let rest = self.text[token.offset..].trim_start_matches(self.delimiter);
+                self.offset = self.text.len() - rest.len();
                 let Some(first) = statement.first() else {
                     continue;
                 };
-                return Ok(Some((self.text[first.at..token.at].trim_end(), statement)));
+                return Ok(Some((
+                    self.text[first.offset..token.offset].trim_end(),
+                    statement,
+                )));
             }
 
             // A delimiter shortens the token, and a colon grows to its whole `:name`.
-            token.text = &self.text[token.at..delimiter_offset.unwrap_or(token.end())];
-            let length = self.length(&token, statement.last())?;
-            token.text = &self.text[token.at..][..length];
+            token.text = &self.text[token.offset..delimiter_offset.unwrap_or(token.end())];
+            let length = self.checked_token_length(&token, statement.last())?;
+            token.text = &self.text[token.offset..][..length];
 
-            self.at = token.end();
-            nesting.take(&token, &statement);
+            self.offset = token.end();
+            nesting.update(&token, &statement);
             statement.push(token);
         }
 
@@ -97,27 +105,29 @@ impl<'a> Splitter<'a> {
             return Ok(None);
         };
         if nesting.parentheses > 0 {
-            return cut(last, "a ( is not closed");
+            return truncated(last, "a ( is not closed");
         }
         if nesting.is_open(self.dialect, &statement) {
-            return cut(last, "a BEGIN has no END");
+            return truncated(last, "a BEGIN has no END");
         }
-        if last.is(UNFINISHED) {
-            return cut(last, &format!("it ends with {:?}", last.text));
+        if last.is_any_of(UNFINISHED) {
+            return truncated(last, &format!("it ends with {:?}", last.text));
         }
-        Ok(Some((self.text[first.at..].trim_end(), statement)))
+        Ok(Some((self.text[first.offset..].trim_end(), statement)))
     }
 
     /// Skips a line that MySQL's client handles itself between statements: `DELIMITER`, or a
     /// comment without a space after its dashes. Returns whether `token` began such a line.
-    fn takes_line_of_client(&mut self, token: &Token<'a>) -> Result<bool, Fault> {
-        let rest = &self.text[token.at..];
-        if self.dialect != Dialect::Mysql || !(token.is("delimiter") || rest.starts_with("--")) {
+    fn consume_client_line(&mut self, token: &SqlToken<'a>) -> Result<bool, SqlSyntaxError> {
+        let rest = &self.text[token.offset..];
+        if self.dialect != SqlDialect::Mysql
+            || !(token.is_any_of("delimiter") || rest.starts_with("--"))
+        {
             return Ok(false);
         }
 
         let line = rest.lines().next().unwrap_or_default();
-        if token.is("delimiter") {
+        if token.is_any_of("delimiter") {
             let delimiter = line[token.text.len()..]
                 .split_whitespace()
                 .next()
@@ -127,40 +137,44 @@ impl<'a> Splitter<'a> {
             };
             self.delimiter = delimiter;
         }
-        self.at = token.at + line.len();
+        self.offset = token.offset + line.len();
         Ok(true)
     }
 
     /// The offset of a delimiter that begins in the token, as in `END$$`.
-    fn delimiter_in(&self, token: &Token<'_>) -> Option<usize> {
-        let is_mysql_word = self.dialect == Dialect::Mysql
+    fn delimiter_in(&self, token: &SqlToken<'_>) -> Option<usize> {
+        let is_mysql_word = self.dialect == SqlDialect::Mysql
             && token
                 .text
-                .starts_with(|c| is_in_word(c) || c == '$' || c == '@');
+                .starts_with(|c| is_word_char(c) || c == '$' || c == '@');
         let chars_searched = if is_mysql_word { usize::MAX } else { 1 };
 
         token
             .text
             .char_indices()
             .take(chars_searched)
-            .map(|(index, _)| token.at + index)
+            .map(|(index, _)| token.offset + index)
             .find(|&offset| self.text[offset..].starts_with(self.delimiter))
     }
 
     /// The length of a token, or of the whole `:name` that it begins. Fails if the token cannot be
     /// in a statement.
-    fn length(&self, token: &Token<'_>, previous: Option<&Token<'_>>) -> Result<usize, Fault> {
-        if token.is_open {
-            return cut(
+    fn checked_token_length(
+        &self,
+        token: &SqlToken<'_>,
+        previous: Option<&SqlToken<'_>>,
+    ) -> Result<usize, SqlSyntaxError> {
+        if token.is_unterminated {
+            return truncated(
                 token,
                 &format!("a {} is not closed", opening_mark(token.text)),
             );
         }
 
-        if token.text == ":" && begins_name(self.text, token) {
+        if token.text == ":" && can_begin_parameter(self.text, token) {
             let after = &self.text[token.end()..];
             if after.starts_with(begins_key) {
-                return Ok(name(&self.text[token.at..]));
+                return Ok(parameter_length(&self.text[token.offset..]));
             }
 
             // As in `a[1 :'2']` and `json_object('a' :'b')`.
@@ -182,12 +196,12 @@ impl<'a> Splitter<'a> {
     /// Refuses placeholders, the syntax of clients and other dialects, and pasted characters.
     fn refuse_foreign_syntax(
         &self,
-        token: &Token<'_>,
-        previous: Option<&Token<'_>>,
-    ) -> Result<(), Fault> {
-        let is_postgres = self.dialect == Dialect::Postgres;
+        token: &SqlToken<'_>,
+        previous: Option<&SqlToken<'_>>,
+    ) -> Result<(), SqlSyntaxError> {
+        let is_postgres = self.dialect == SqlDialect::Postgres;
         let after_dollar = token.text.strip_prefix('$');
-        let expects_value = || previous.is_some_and(|previous| previous.is("= < > ( ,"));
+        let expects_value = || previous.is_some_and(|previous| previous.is_any_of("= < > ( ,"));
         let placeholder = |got| {
             refused(
                 token,
@@ -217,7 +231,7 @@ impl<'a> Splitter<'a> {
             _ if !is_postgres && after_dollar.is_some_and(|tag| tag.contains('$')) => {
                 refused(token, "only PostgreSQL has dollar quotes")
             }
-            text if self.dialect == Dialect::Sqlite && text.starts_with(['@', '$']) => {
+            text if self.dialect == SqlDialect::Sqlite && text.starts_with(['@', '$']) => {
                 placeholder(text)
             }
             _ => refuse_pasted_character(token),
@@ -226,12 +240,12 @@ impl<'a> Splitter<'a> {
 }
 
 /// Refuses a single character that comes from a word processor or a web page.
-fn refuse_pasted_character(token: &Token<'_>) -> Result<(), Fault> {
+fn refuse_pasted_character(token: &SqlToken<'_>) -> Result<(), SqlSyntaxError> {
     let Ok(character) = token.text.parse::<char>() else {
         return Ok(());
     };
-    let hint = text::pasted(token.text);
-    if hint.is_empty() || is_in_word(character) {
+    let hint = text::paste_hint(token.text);
+    if hint.is_empty() || is_word_char(character) {
         return Ok(());
     }
 
@@ -252,36 +266,38 @@ fn opening_mark(text: &str) -> &str {
 
 /// The parentheses and blocks that are open in a statement.
 #[derive(Default)]
-struct Nesting {
+struct SqlNestingDepth {
     parentheses: usize,
     /// Those of `BEGIN ATOMIC` in PostgreSQL.
     blocks: usize,
 }
 
-impl Nesting {
-    fn take(&mut self, token: &Token<'_>, before: &[Token<'_>]) {
+impl SqlNestingDepth {
+    fn update(&mut self, token: &SqlToken<'_>, before: &[SqlToken<'_>]) {
         match token.text {
             "(" => self.parentheses += 1,
             ")" => self.parentheses = self.parentheses.saturating_sub(1),
-            _ if token.is("atomic")
-                && before.last().is_some_and(|previous| previous.is("begin")) =>
+            _ if token.is_any_of("atomic")
+                && before
+                    .last()
+                    .is_some_and(|previous| previous.is_any_of("begin")) =>
             {
                 self.blocks += 1
             }
-            _ if self.blocks > 0 && token.is("case") => self.blocks += 1,
-            _ if token.is("end") => self.blocks = self.blocks.saturating_sub(1),
+            _ if self.blocks > 0 && token.is_any_of("case") => self.blocks += 1,
+            _ if token.is_any_of("end") => self.blocks = self.blocks.saturating_sub(1),
             _ => {}
         }
     }
 
     /// Whether a semicolon after these tokens belongs to their statement.
-    fn is_open(&self, dialect: Dialect, statement: &[Token<'_>]) -> bool {
+    fn is_open(&self, dialect: SqlDialect, statement: &[SqlToken<'_>]) -> bool {
         match (dialect, statement) {
-            (Dialect::Postgres, _) => self.parentheses + self.blocks > 0,
-            (Dialect::Sqlite, [first, second, third, ..]) if first.is("create") => {
-                let has_ended = matches!(statement, [.., semicolon, end] if semicolon.text == ";" && end.is("end"));
-                let is_trigger =
-                    second.is("trigger") || (second.is("temp temporary") && third.is("trigger"));
+            (SqlDialect::Postgres, _) => self.parentheses + self.blocks > 0,
+            (SqlDialect::Sqlite, [first, second, third, ..]) if first.is_any_of("create") => {
+                let has_ended = matches!(statement, [.., semicolon, end] if semicolon.text == ";" && end.is_any_of("end"));
+                let is_trigger = second.is_any_of("trigger")
+                    || (second.is_any_of("temp temporary") && third.is_any_of("trigger"));
                 is_trigger && !has_ended
             }
             _ => false,
@@ -290,23 +306,23 @@ impl Nesting {
 }
 
 /// The first `:name` in a block of PL/pgSQL, where it would be a syntax error.
-pub(super) fn name_in(block: &str) -> Option<&str> {
-    let is_name = |token: &Token<'_>| {
-        let is_slice = block[..token.at].ends_with('[') || !begins_name(block, token);
+pub(super) fn first_parameter_in(block: &str) -> Option<&str> {
+    let is_name = |token: &SqlToken<'_>| {
+        let is_slice = block[..token.offset].ends_with('[') || !can_begin_parameter(block, token);
         token.text == ":" && block[token.end()..].starts_with(begins_key) && !is_slice
     };
 
-    let colon = tokens(Dialect::Postgres, block).find(is_name)?;
-    let rest = &block[colon.at..];
-    Some(&rest[..name(rest)])
+    let colon = tokens(SqlDialect::Postgres, block).find(is_name)?;
+    let rest = &block[colon.offset..];
+    Some(&rest[..parameter_length(rest)])
 }
 
 /// False if the colon directly follows a value, as in `a[1:n]` and `json_object('a':b)`.
-fn begins_name(text: &str, colon: &Token<'_>) -> bool {
-    !text[..colon.at].ends_with(|c| is_in_word(c) || ")]'\"".contains(c))
+fn can_begin_parameter(text: &str, colon: &SqlToken<'_>) -> bool {
+    !text[..colon.offset].ends_with(|c| is_word_char(c) || ")]'\"".contains(c))
 }
 
-fn is_in_word(c: char) -> bool {
+fn is_word_char(c: char) -> bool {
     c.is_alphanumeric() || c == '_'
 }
 
@@ -315,12 +331,12 @@ fn begins_key(c: char) -> bool {
 }
 
 /// The length of the name at the start of `text`, with its colon.
-fn name(text: &str) -> usize {
-    let mut rest = text[1..].trim_start_matches(is_in_word);
+fn parameter_length(text: &str) -> usize {
+    let mut rest = text[1..].trim_start_matches(is_word_char);
     while let Some(key) = rest.strip_prefix('.')
         && key.starts_with(begins_key)
     {
-        rest = key.trim_start_matches(is_in_word);
+        rest = key.trim_start_matches(is_word_char);
     }
     text.len() - rest.len()
 }

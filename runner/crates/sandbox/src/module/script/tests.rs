@@ -1,17 +1,17 @@
 use super::*;
 
-use Dialect::{Mysql, Postgres, Sqlite};
+use SqlDialect::{Mysql, Postgres, Sqlite};
 
-fn parsed_as(dialect: Dialect, bytes: &[u8]) -> Vec<Step> {
-    let Script(candidates) =
-        Script::parse(bytes).unwrap_or_else(|error| panic!("{}: {error}", bytes.escape_ascii()));
+fn parsed_as(dialect: SqlDialect, bytes: &[u8]) -> Vec<SqlScriptStatement> {
+    let SqlScript(candidates) =
+        SqlScript::parse(bytes).unwrap_or_else(|error| panic!("{}: {error}", bytes.escape_ascii()));
     let candidate = candidates
         .into_iter()
         .find(|candidate| candidate.dialect == dialect);
     candidate.unwrap().parsed.unwrap()
 }
 
-fn parsed(text: &str) -> Vec<Step> {
+fn parsed(text: &str) -> Vec<SqlScriptStatement> {
     parsed_as(Postgres, text.as_bytes())
 }
 
@@ -115,8 +115,8 @@ fn names_are_found_only_outside_quotes_comments_casts_and_slices() {
 #[test]
 fn only_names_with_the_prefix_are_fields_of_the_job() {
     let sources = [
-        Source::Payload("job.id".to_owned()),
-        Source::Fact(Fact::JobId),
+        SqlParameterSource::Payload("job.id".to_owned()),
+        SqlParameterSource::Job(JobFieldParameter::JobId),
     ];
     assert_eq!(
         parsed("select :job.id, :hourhand.job_id")[0].sources,
@@ -192,7 +192,7 @@ fn a_refusal_has_the_line_and_the_remedy() {
     ] {
         let error = check_script(text.as_bytes());
         assert!(
-            matches!(&error, Err(LoadError::Refused(message)) if message.contains(expected)),
+            matches!(&error, Err(ModuleLoadError::Refused(message)) if message.contains(expected)),
             "{error:?}"
         );
     }
@@ -222,7 +222,7 @@ fn a_file_that_is_visibly_cut_off_is_incomplete() {
     ]) {
         let error = check_script(text.as_bytes());
         assert!(
-            matches!(error, Err(LoadError::Incomplete(_))),
+            matches!(error, Err(ModuleLoadError::Incomplete(_))),
             "{text:?}: {error:?}"
         );
     }

@@ -1,7 +1,7 @@
 use super::*;
 
-fn texts(items: &[Option<&str>]) -> Value {
-    Value::Texts(items.iter().map(|item| item.map(str::to_owned)).collect())
+fn texts(items: &[Option<&str>]) -> SqlValue {
+    SqlValue::Texts(items.iter().map(|item| item.map(str::to_owned)).collect())
 }
 
 #[test]
@@ -18,7 +18,7 @@ fn times_with_a_zone_become_utc_across_days_months_and_years() {
     ] {
         assert_eq!(
             decode(TIMESTAMPTZ, text.as_bytes()),
-            Value::Text(expected.to_owned())
+            SqlValue::Text(expected.to_owned())
         );
     }
 }
@@ -34,14 +34,14 @@ fn a_timestamp_that_rfc3339_cannot_express_keeps_its_text() {
     ] {
         assert_eq!(
             decode(TIMESTAMPTZ, text.as_bytes()),
-            Value::Text(text.to_owned())
+            SqlValue::Text(text.to_owned())
         );
     }
 }
 
 #[test]
 fn an_array_is_read_as_it_is_written() {
-    let read = |text: &str| elements(text, 25, |_| Ok(())).unwrap();
+    let read = |text: &str| parse_array(text, 25, |_| Ok(())).unwrap();
     for array in [
         texts(&[]),
         texts(&[Some("")]),
@@ -65,16 +65,17 @@ fn an_array_is_read_as_it_is_written() {
 
 #[test]
 fn a_list_takes_the_form_of_its_placeholder() {
-    let adapt = |value: &Value, wanted: &Type| adapt(value, wanted).map(Result::unwrap);
-    let array = |element| Type {
+    let adapt =
+        |value: &SqlValue, wanted: &PostgresType| adapt_list(value, wanted).map(Result::unwrap);
+    let array = |element| PostgresType {
         element: Some(element),
-        ..Type::default()
+        ..PostgresType::default()
     };
-    let jsonb = Type {
+    let jsonb = PostgresType {
         base: 3802,
-        ..Type::default()
+        ..PostgresType::default()
     };
-    let list = Value::Json(r#"[0.10000000000000000000001, null, "a\"b"]"#.to_owned());
+    let list = SqlValue::Json(r#"[0.10000000000000000000001, null, "a\"b"]"#.to_owned());
     let long = Some("0.10000000000000000000001");
 
     assert_eq!(
@@ -88,6 +89,6 @@ fn a_list_takes_the_form_of_its_placeholder() {
     assert_eq!(adapt(&list, &jsonb), None);
     assert_eq!(
         adapt(&texts(&[Some("a"), None]), &jsonb),
-        Some(Value::Json(r#"["a",null]"#.to_owned()))
+        Some(SqlValue::Json(r#"["a",null]"#.to_owned()))
     );
 }

@@ -1,20 +1,20 @@
 //! Finds the column with which a placeholder is directly compared. Expressions don't count.
 
-use crate::Token;
-use crate::statement::Place;
+use crate::SqlToken;
+use crate::statement::SurroundingTokens;
 
 pub(super) const OPERATORS: &str = "< > = ! not is between";
 
 /// A column, as a statement names it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-pub(super) struct Column<'a> {
+pub(super) struct ColumnReference<'a> {
     /// Its table, or an alias.
     pub(super) qualifier: Option<&'a str>,
     pub(super) name: &'a str,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Operator {
+pub(super) enum ColumnOperator {
     /// `<`, `=`, `BETWEEN` and the like.
     Comparison,
     /// `IN` takes its collation from the column, whose name ends at this offset.
@@ -24,26 +24,30 @@ pub(super) enum Operator {
 }
 
 /// The column that the operand at this place is compared with or assigned to, and the operator.
-pub(super) fn find<'a>(place: Place<'_, 'a>) -> Option<(Column<'a>, Operator)> {
+pub(super) fn compared_column<'a>(
+    place: SurroundingTokens<'_, 'a>,
+) -> Option<(ColumnReference<'a>, ColumnOperator)> {
     let before = without_lower_bound(place.before);
     let after = place.after;
     let left = without_operators(before);
 
     if left.len() < before.len() {
-        let is_assignment =
-            matches!(before, [.., start, _column, equals] if start.is("set ,") && equals.is("="));
+        let is_assignment = matches!(before, [.., start, _column, equals] if start.is_any_of("set ,") && equals.is_any_of("="));
         let operator = if is_assignment {
-            Operator::Assignment
+            ColumnOperator::Assignment
         } else {
-            Operator::Comparison
+            ColumnOperator::Comparison
         };
         return Some((last_column(left)?, operator));
     }
 
-    let operator_count = after.iter().take_while(|token| token.is(OPERATORS)).count();
+    let operator_count = after
+        .iter()
+        .take_while(|token| token.is_any_of(OPERATORS))
+        .count();
     if operator_count > 0 {
         let right = &after[operator_count..];
-        return Some((first_column(right)?, Operator::Comparison));
+        return Some((first_column(right)?, ColumnOperator::Comparison));
     }
 
     if !place.is_argument_of("in") {
@@ -52,53 +56,56 @@ pub(super) fn find<'a>(place: Place<'_, 'a>) -> Option<(Column<'a>, Operator)> {
     let (_in, left) = place.parenthesis()?.before.split_last()?;
     let left = without_operators(left);
     let column_end = left.last()?.end();
-    Some((last_column(left)?, Operator::In { column_end }))
+    Some((last_column(left)?, ColumnOperator::In { column_end }))
 }
 
 /// Cuts `low AND` from `column BETWEEN low AND`.
-fn without_lower_bound<'t, 'a>(before: &'t [Token<'a>]) -> &'t [Token<'a>] {
+fn without_lower_bound<'t, 'a>(before: &'t [SqlToken<'a>]) -> &'t [SqlToken<'a>] {
     let rest = match before {
-        [rest @ .., last] if last.is("and") => rest,
+        [rest @ .., last] if last.is_any_of("and") => rest,
         _ => return before,
     };
 
     match rest
         .iter()
-        .rposition(|token| token.is("between and or where"))
+        .rposition(|token| token.is_any_of("between and or where"))
     {
-        Some(index) if rest[index].is("between") => &rest[..=index],
+        Some(index) if rest[index].is_any_of("between") => &rest[..=index],
         _ => before,
     }
 }
 
-fn without_operators<'t, 'a>(mut before: &'t [Token<'a>]) -> &'t [Token<'a>] {
+fn without_operators<'t, 'a>(mut before: &'t [SqlToken<'a>]) -> &'t [SqlToken<'a>] {
     while let [rest @ .., last] = before
-        && last.is(OPERATORS)
+        && last.is_any_of(OPERATORS)
     {
         before = rest;
     }
     before
 }
 
-fn last_column<'a>(tokens: &[Token<'a>]) -> Option<Column<'a>> {
+fn last_column<'a>(tokens: &[SqlToken<'a>]) -> Option<ColumnReference<'a>> {
     match tokens {
-        [.., qualifier, dot, name] if dot.is(".") => column(Some(qualifier), name),
-        [.., name] => column(None, name),
+        [.., qualifier, dot, name] if dot.is_any_of(".") => column_reference(Some(qualifier), name),
+        [.., name] => column_reference(None, name),
         [] => None,
     }
 }
 
-fn first_column<'a>(tokens: &[Token<'a>]) -> Option<Column<'a>> {
+fn first_column<'a>(tokens: &[SqlToken<'a>]) -> Option<ColumnReference<'a>> {
     match tokens {
-        [qualifier, dot, name, ..] if dot.is(".") => column(Some(qualifier), name),
-        [_function, opening, ..] if opening.is("(") => None,
-        [name, ..] => column(None, name),
+        [qualifier, dot, name, ..] if dot.is_any_of(".") => column_reference(Some(qualifier), name),
+        [_function, opening, ..] if opening.is_any_of("(") => None,
+        [name, ..] => column_reference(None, name),
         [] => None,
     }
 }
 
-fn column<'a>(qualifier: Option<&Token<'a>>, name: &Token<'a>) -> Option<Column<'a>> {
-    name.is_name().then(|| Column {
+fn column_reference<'a>(
+    qualifier: Option<&SqlToken<'a>>,
+    name: &SqlToken<'a>,
+) -> Option<ColumnReference<'a>> {
+    name.is_name().then(|| ColumnReference {
         qualifier: qualifier.map(|token| token.text),
         name: name.text,
     })

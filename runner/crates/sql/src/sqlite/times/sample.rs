@@ -5,8 +5,8 @@ use std::collections::BTreeSet;
 use rusqlite::Connection;
 use rusqlite::types::Value as SqliteValue;
 
-use super::comparison::Column;
-use crate::Token;
+use super::comparison::ColumnReference;
+use crate::SqlToken;
 
 /// The rows at each end of a table that are searched, and the most values that are taken from them.
 const SEARCHED_ROWS: usize = 1_000;
@@ -16,16 +16,16 @@ const BEFORE_TABLE: &str = "from update join into , . abort fail ignore replace 
 
 /// Values of this column, from each table of the statement that has it. Empty if it has only `NULL`, and `None` if
 /// that is unknown.
-pub(super) fn of(
+pub(super) fn column_values(
     connection: &Connection,
-    tokens: &[Token<'_>],
-    column: Column<'_>,
+    tokens: &[SqlToken<'_>],
+    column: ColumnReference<'_>,
 ) -> Option<Vec<SqliteValue>> {
     let in_tables = |qualifier| {
         let tables = possible_tables(tokens, qualifier);
         let samples = tables
             .into_iter()
-            .filter_map(|table| in_table(connection, table, column.name));
+            .filter_map(|table| sample_table(connection, table, column.name));
 
         samples.reduce(|one, other| [one, other].concat())
     };
@@ -35,14 +35,14 @@ pub(super) fn of(
 }
 
 /// Samples a column at both ends of a table. If those rows have only `NULL`, uses an index.
-fn in_table(connection: &Connection, table: &str, name: &str) -> Option<Vec<SqliteValue>> {
+fn sample_table(connection: &Connection, table: &str, name: &str) -> Option<Vec<SqliteValue>> {
     let rows = format!("select {table}.{name} as at from {table}");
 
     // Most words name no table with this column.
-    let mut values = select(connection, &format!("{rows} limit {SEARCHED_ROWS}"))?;
+    let mut values = select_values(connection, &format!("{rows} limit {SEARCHED_ROWS}"))?;
     // A view has no rowid.
     let last_rows = format!("{rows} order by {table}._rowid_ desc limit {SEARCHED_ROWS}");
-    values.extend(select(connection, &last_rows).unwrap_or_default());
+    values.extend(select_values(connection, &last_rows).unwrap_or_default());
     if !values.is_empty() {
         return Some(values);
     }
@@ -53,14 +53,14 @@ fn in_table(connection: &Connection, table: &str, name: &str) -> Option<Vec<Sqli
     });
     let has_index = plan.is_ok_and(|step| step.starts_with("SEARCH"));
     if has_index {
-        select(connection, &filled_rows)
+        select_values(connection, &filled_rows)
     } else {
         None
     }
 }
 
 /// The first values of these rows, without `NULL` and without long texts.
-fn select(connection: &Connection, rows: &str) -> Option<Vec<SqliteValue>> {
+fn select_values(connection: &Connection, rows: &str) -> Option<Vec<SqliteValue>> {
     let text = format!(
         "select iif(length(at) > 100, '', at) from ({rows}) where at is not null limit {VALUES_MAX}"
     );
@@ -71,20 +71,21 @@ fn select(connection: &Connection, rows: &str) -> Option<Vec<SqliteValue>> {
 }
 
 /// The names that stand where a table can, and that fit the qualifier.
-fn possible_tables<'a>(tokens: &[Token<'a>], qualifier: Option<&str>) -> BTreeSet<&'a str> {
+fn possible_tables<'a>(tokens: &[SqlToken<'a>], qualifier: Option<&str>) -> BTreeSet<&'a str> {
     let at = |index: usize| tokens.get(index).copied().unwrap_or_default();
     let mut tables = BTreeSet::new();
 
     for index in 1..tokens.len() {
         let word = at(index);
-        let alias = if at(index + 1).is("as") {
+        let alias = if at(index + 1).is_any_of("as") {
             at(index + 2)
         } else {
             at(index + 1)
         };
-        let fits_qualifier = qualifier.is_none_or(|name| word.is(name) || alias.is(name));
+        let fits_qualifier =
+            qualifier.is_none_or(|name| word.is_any_of(name) || alias.is_any_of(name));
 
-        if word.is_name() && at(index - 1).is(BEFORE_TABLE) && fits_qualifier {
+        if word.is_name() && at(index - 1).is_any_of(BEFORE_TABLE) && fits_qualifier {
             tables.insert(word.text);
         }
     }

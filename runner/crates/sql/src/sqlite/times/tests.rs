@@ -1,5 +1,5 @@
 use super::*;
-use crate::database::own_bounds;
+use crate::database::internal_limits;
 use crate::sqlite::values;
 
 /// Each column has one second before noon, noon, and one second after it.
@@ -21,16 +21,24 @@ fn database() -> Connection {
     connection
 }
 
-fn sent_text(connection: &Connection, text: &str, value: &Value) -> Result<String, Error> {
-    let query = Query {
+fn sent_text(
+    connection: &Connection,
+    text: &str,
+    value: &SqlValue,
+) -> Result<String, SqlDriverError> {
+    let query = DriverQuery {
         text,
         parameters: std::slice::from_ref(value),
-        bounds: own_bounds(),
+        limits: internal_limits(),
     };
-    comparable(connection, query).map(Cow::into_owned)
+    add_time_collations(connection, query).map(Cow::into_owned)
 }
 
-fn count(connection: &Connection, condition: &str, value: &Value) -> Result<i64, Error> {
+fn count(
+    connection: &Connection,
+    condition: &str,
+    value: &SqlValue,
+) -> Result<i64, SqlDriverError> {
     let text = sent_text(
         connection,
         &format!("select count(*) from t where {condition}"),
@@ -69,7 +77,7 @@ fn each_form_of_a_time_selects_the_right_rows_of_each_form_of_column() {
                 ("C < datetime($1, '+' || (1) || ' second')", 2),
             ] {
                 let condition = condition.replace('C', column);
-                let count = count(&connection, &condition, &Value::Text(noon.into()));
+                let count = count(&connection, &condition, &SqlValue::Text(noon.into()));
 
                 assert_eq!(count, Ok(expected), "{condition} with {noon}");
             }
@@ -92,7 +100,7 @@ fn a_statement_that_needs_no_collation_keeps_its_text_and_its_index() {
         ),
         ("update t set plain = $1, ms = $1", "2026-03-01T12:00:00Z"),
     ] {
-        let sent = sent_text(&connection, text, &Value::Text(value.into()));
+        let sent = sent_text(&connection, text, &SqlValue::Text(value.into()));
         assert_eq!(sent.as_deref(), Ok(text));
     }
 }
@@ -112,7 +120,7 @@ fn a_column_that_is_mostly_null_is_sampled_at_its_end_or_by_its_index() {
 
     let is_collated = |column: &str, time: &str| {
         let text = format!("update or ignore \"long\" set id = id where long.{column} < (?)");
-        let sent = sent_text(&connection, &text, &Value::Text(time.into()));
+        let sent = sent_text(&connection, &text, &SqlValue::Text(time.into()));
         sent.map(|text| text.contains(COLLATION)).ok()
     };
 
@@ -134,7 +142,7 @@ fn a_text_column_with_digits_takes_a_time_of_the_job() {
     let sent = sent_text(
         &connection,
         text,
-        &Value::Time("2026-03-01 12:00:00".into()),
+        &SqlValue::Time("2026-03-01 12:00:00".into()),
     );
     assert_eq!(sent.as_deref(), Ok(text));
 }
@@ -142,16 +150,20 @@ fn a_text_column_with_digits_takes_a_time_of_the_job() {
 #[test]
 fn a_form_that_no_collation_helps_is_refused() {
     let connection = database();
-    let list = Value::Texts(vec![Some("2026".into()), Some("60".into())]);
+    let list = SqlValue::Texts(vec![Some("2026".into()), Some("60".into())]);
 
     for (condition, value, expected) in [
         (
             "ms < ?",
-            Value::Text("2026-03-01T12:00:00Z".into()),
+            SqlValue::Text("2026-03-01T12:00:00Z".into()),
             "it has numbers",
         ),
-        ("? > ms", Value::Text("2026-03-01".into()), "it has numbers"),
-        ("iso < ?", Value::Milliseconds(1), "it has text"),
+        (
+            "? > ms",
+            SqlValue::Text("2026-03-01".into()),
+            "it has numbers",
+        ),
+        ("iso < ?", SqlValue::Milliseconds(1), "it has text"),
         ("plain < ?", list, "is a list"),
     ] {
         let refusal = count(&connection, condition, &value)

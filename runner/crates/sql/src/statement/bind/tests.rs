@@ -1,18 +1,18 @@
 use super::*;
-use Dialect::{Mysql, Postgres, Sqlite};
+use SqlDialect::{Mysql, Postgres, Sqlite};
 
-fn json(text: &str) -> Value {
-    Value::Json(text.to_owned())
+fn json(text: &str) -> SqlValue {
+    SqlValue::Json(text.to_owned())
 }
 
 fn bound(
-    dialect: Dialect,
+    dialect: SqlDialect,
     text: &str,
-    parameters: &[Value],
-) -> Result<(String, Vec<Value>), String> {
+    parameters: &[SqlValue],
+) -> Result<(String, Vec<SqlValue>), String> {
     let statement = Statement {
         parameters,
-        ..Statement::of(text)
+        ..Statement::new(text)
     };
     let bound = statement.bind(dialect)?;
 
@@ -22,8 +22,12 @@ fn bound(
 #[test]
 fn each_element_of_a_list_becomes_a_parameter_with_its_type() {
     let text = "a NOT IN/**/( $1 ) and b = $2";
-    let parameters = [json(r#"[1, "x", null]"#), Value::Integer(7)];
-    let elements = [Value::Integer(1), Value::Text("x".into()), Value::Null];
+    let parameters = [json(r#"[1, "x", null]"#), SqlValue::Integer(7)];
+    let elements = [
+        SqlValue::Integer(1),
+        SqlValue::Text("x".into()),
+        SqlValue::Null,
+    ];
 
     for dialect in [Mysql, Sqlite] {
         let (text, sent) = bound(dialect, text, &parameters).unwrap();
@@ -46,7 +50,7 @@ fn an_empty_list_has_a_form_in_each_dialect() {
         ),
         (Sqlite, "a in () or b not in ()"),
     ] {
-        for list in [json("[]"), Value::Texts(Vec::new())] {
+        for list in [json("[]"), SqlValue::Texts(Vec::new())] {
             let (text, _) = bound(dialect, "a in ($1) or b not in ($1)", &[list]).unwrap();
             assert_eq!(text, expected);
         }
@@ -71,7 +75,7 @@ fn a_list_outside_of_in_stays_one_parameter() {
 
 #[test]
 fn a_list_that_cannot_be_expanded_is_refused() {
-    let too_long = Value::Texts(vec![None; ELEMENTS_MAX / 2 + 1]);
+    let too_long = SqlValue::Texts(vec![None; ELEMENTS_MAX / 2 + 1]);
 
     for (text, list, expected) in [
         ("a in (0, $1)", json("[1]"), "an IN of its own"),
@@ -80,7 +84,7 @@ fn a_list_that_cannot_be_expanded_is_refused() {
         ("a in ($1)", json(r#"{"a": 1}"#), "got an object"),
         ("a in ($1) or b in ($1)", too_long, "split the list"),
     ] {
-        for dialect in Dialect::ALL {
+        for dialect in SqlDialect::ALL {
             let refusal = bound(dialect, text, std::slice::from_ref(&list)).unwrap_err();
             assert!(refusal.contains(expected), "{text}: {refusal}");
         }
@@ -90,10 +94,10 @@ fn a_list_that_cannot_be_expanded_is_refused() {
 #[test]
 fn a_value_gets_the_type_of_its_literal() {
     let object = json(r#"{"a": 1}"#);
-    let time = Value::Text("2026-01-02 03:04:05".into());
+    let time = SqlValue::Text("2026-01-02 03:04:05".into());
 
     for (dialect, text, value, expected) in [
-        (Mysql, "f(?)", &Value::Boolean(false), "f( false )"),
+        (Mysql, "f(?)", &SqlValue::Boolean(false), "f( false )"),
         (
             Mysql,
             "subtime(?, '1:00')",
@@ -109,14 +113,14 @@ fn a_value_gets_the_type_of_its_literal() {
         (
             Sqlite,
             "update t set a = json_array(?)",
-            &Value::Decimal("12.50".into()),
+            &SqlValue::Decimal("12.50".into()),
             "update t set a = json_array((? + 0.0))",
         ),
         (Sqlite, "a + 0 in (?)", &json("[1.0]"), "a + 0 in (?, 1.0)"),
         (
             Sqlite,
             "a + 0 in (?)",
-            &Value::Texts(vec![Some("7".into()), Some("07".into())]),
+            &SqlValue::Texts(vec![Some("7".into()), Some("07".into())]),
             "a + 0 in (?, 7, ?)",
         ),
         (Sqlite, "json_array(?)", &object, "json_array(json(?))"),
@@ -135,7 +139,7 @@ fn a_value_gets_the_type_of_its_literal() {
 
 #[test]
 fn copies_of_a_large_parameter_are_bounded() {
-    let large = Value::Text("x".repeat(1 << 20));
+    let large = SqlValue::Text("x".repeat(1 << 20));
     let refusal = bound(Mysql, &"$1, ".repeat(100), &[large]).unwrap_err();
 
     assert!(refusal.contains("may have 67108864 bytes"), "{refusal}");
@@ -155,8 +159,8 @@ fn a_decimal_that_sqlite_compares_as_text_is_reported() {
         ("update t set total = ?", "2.50", false),
     ] {
         let statement = Statement {
-            parameters: &[Value::Decimal(digits.into())],
-            ..Statement::of(text)
+            parameters: &[SqlValue::Decimal(digits.into())],
+            ..Statement::new(text)
         };
         let bound = statement.bind(Sqlite).unwrap();
 

@@ -2,50 +2,60 @@
 
 use hourhand_store::StoreError;
 
-use super::{DoctorMode, Findings, Sight};
+use super::{DoctorFindings, DoctorMode, DoctorStep};
 use crate::SqliteStore;
 use crate::file::tx::Tx;
-use crate::tables::finish::ID_COST;
+use crate::tables::finish::ID_OVERHEAD_BYTES;
 
 impl SqliteStore {
-    pub(super) async fn look_at_counters(
+    pub(super) async fn check_counters(
         &self,
         mode: DoctorMode,
-        findings: &mut Findings,
+        findings: &mut DoctorFindings,
     ) -> Result<(), StoreError> {
         // Entries that were found wrong make the number of waiting jobs wrong too.
         let has_other_findings = !findings.list.is_empty();
-        let check = move |tx: &Tx<'_>, step: &mut Sight| look(tx, step, has_other_findings);
+        let check = move |tx: &Tx<'_>, step: &mut DoctorStep| {
+            check_each_counter(tx, step, has_other_findings)
+        };
 
         // Check on a snapshot first. A recount blocks other calls, so it runs only if needed.
-        let mut on_snapshot = Findings {
-            number_max: findings.number_max,
-            ..Findings::default()
+        let mut on_snapshot = DoctorFindings {
+            max_sequence_number: findings.max_sequence_number,
+            ..DoctorFindings::default()
         };
-        self.step(DoctorMode::Check, &mut on_snapshot, check)
+        self.run_doctor_step(DoctorMode::Check, &mut on_snapshot, check)
             .await?;
 
         let needs_recount = has_other_findings || !on_snapshot.list.is_empty();
         if mode == DoctorMode::Repair && needs_recount {
-            return self.step(mode, findings, check).await;
+            return self.run_doctor_step(mode, findings, check).await;
         }
         findings.add(on_snapshot.list);
         Ok(())
     }
 }
 
-fn look(tx: &Tx<'_>, step: &mut Sight, has_other_findings: bool) -> Result<(), StoreError> {
-    waiting(tx, step, has_other_findings)?;
-    kept(tx, step)?;
-    buckets(tx, step)?;
-    remembered(tx, step)?;
-    totals(tx, step)?;
-    sequence(tx, step)
+fn check_each_counter(
+    tx: &Tx<'_>,
+    step: &mut DoctorStep,
+    has_other_findings: bool,
+) -> Result<(), StoreError> {
+    check_waiting_counts(tx, step, has_other_findings)?;
+    check_retained_counts(tx, step)?;
+    check_bucket_sizes(tx, step)?;
+    check_remembered_bytes(tx, step)?;
+    check_totals(tx, step)?;
+    check_sequence(tx, step)
 }
 
 /// Checks the number of waiting jobs in each lane. A mismatch is not reported if other findings
 /// explain it.
-fn waiting(tx: &Tx<'_>, step: &mut Sight, has_other_findings: bool) -> Result<(), StoreError> {
+fn check_waiting_counts(
+    tx: &Tx<'_>,
+    step: &mut DoctorStep,
+    has_other_findings: bool,
+) -> Result<(), StoreError> {
     let mismatches = tx.rows(
         "SELECT lane, jobs, (SELECT count(*) FROM waiting WHERE waiting.lane = lanes.lane) AS there \
          FROM lanes JOIN queues USING (queue) WHERE ns = ?1 AND jobs <> there",
@@ -56,7 +66,7 @@ fn waiting(tx: &Tx<'_>, step: &mut Sight, has_other_findings: bool) -> Result<()
     for (lane, jobs, actual) in mismatches {
         let message = format!("{jobs} waiting jobs: there are {actual}");
         if !has_other_findings {
-            step.found(
+            step.report(
                 "counter",
                 format!("jobs of lane {lane}"),
                 message,
@@ -71,7 +81,7 @@ fn waiting(tx: &Tx<'_>, step: &mut Sight, has_other_findings: bool) -> Result<()
 }
 
 /// Checks the number and size of the finished jobs that each lane keeps.
-fn kept(tx: &Tx<'_>, step: &mut Sight) -> Result<(), StoreError> {
+fn check_retained_counts(tx: &Tx<'_>, step: &mut DoctorStep) -> Result<(), StoreError> {
     let mismatches = tx.rows(
         "WITH there AS (SELECT lane, state, count(*) AS jobs, sum(bytes) AS bytes FROM past WHERE lane IS NOT NULL GROUP BY lane, state), \
          both AS (SELECT lane, state FROM there UNION SELECT lane, state FROM kept_by_lane) \
@@ -89,7 +99,7 @@ fn kept(tx: &Tx<'_>, step: &mut Sight) -> Result<(), StoreError> {
     for (lane, state, [jobs, bytes, actual_jobs, actual_bytes]) in mismatches {
         let message =
             format!("{jobs} jobs of {bytes} bytes: there are {actual_jobs} of {actual_bytes}");
-        step.found(
+        step.report(
             "counter",
             format!("kept of lane {lane}, state {state}"),
             message,
@@ -106,7 +116,7 @@ fn kept(tx: &Tx<'_>, step: &mut Sight) -> Result<(), StoreError> {
 }
 
 /// Checks the size of each bucket of state.
-fn buckets(tx: &Tx<'_>, step: &mut Sight) -> Result<(), StoreError> {
+fn check_bucket_sizes(tx: &Tx<'_>, step: &mut DoctorStep) -> Result<(), StoreError> {
     let mismatches = tx.rows(
         "WITH there AS (SELECT bucket, count(*) AS entries, sum(length(CAST(key AS BLOB)) + length(value)) AS bytes \
          FROM state WHERE ns = ?1 GROUP BY bucket), told AS (SELECT bucket, entries, bytes FROM buckets WHERE ns = ?1), \
@@ -128,7 +138,7 @@ fn buckets(tx: &Tx<'_>, step: &mut Sight) -> Result<(), StoreError> {
             _ => "nothing".to_owned(),
         };
         let message = format!("{stored}: there are {entries} of {bytes}");
-        step.found(
+        step.report(
             "counter",
             format!("bucket {bucket}"),
             message,
@@ -152,7 +162,7 @@ fn buckets(tx: &Tx<'_>, step: &mut Sight) -> Result<(), StoreError> {
 }
 
 /// Checks the size of the remembered ids.
-fn remembered(tx: &Tx<'_>, step: &mut Sight) -> Result<(), StoreError> {
+fn check_remembered_bytes(tx: &Tx<'_>, step: &mut DoctorStep) -> Result<(), StoreError> {
     let counted = tx.row(
         "SELECT id_bytes FROM namespaces WHERE ns = ?1",
         [tx.ns],
@@ -160,7 +170,7 @@ fn remembered(tx: &Tx<'_>, step: &mut Sight) -> Result<(), StoreError> {
     )?;
     let actual = tx.row(
         "SELECT ifnull(sum(2 * length(CAST(id AS BLOB)) + ?2), 0) FROM ids WHERE ns = ?1 AND record IS NULL",
-        (tx.ns, ID_COST),
+        (tx.ns, ID_OVERHEAD_BYTES),
         |row| row.get::<_, i64>(0),
     )?;
 
@@ -168,7 +178,7 @@ fn remembered(tx: &Tx<'_>, step: &mut Sight) -> Result<(), StoreError> {
         && counted != actual
     {
         let message = format!("{counted}: the correct value is {actual}");
-        step.found("counter", "namespace id_bytes", message, "counted again")?;
+        step.report("counter", "namespace id_bytes", message, "counted again")?;
         if step.repair {
             tx.exec(
                 "UPDATE namespaces SET id_bytes = ?2 WHERE ns = ?1",
@@ -180,7 +190,7 @@ fn remembered(tx: &Tx<'_>, step: &mut Sight) -> Result<(), StoreError> {
 }
 
 /// Totals cannot be recomputed, so this only checks that they are not negative.
-fn totals(tx: &Tx<'_>, step: &mut Sight) -> Result<(), StoreError> {
+fn check_totals(tx: &Tx<'_>, step: &mut DoctorStep) -> Result<(), StoreError> {
     let mismatches = tx.rows(
         "SELECT name FROM queues WHERE ns = ?1 AND (enqueued < 0 OR completed < 0 OR failed < 0 OR dropped < 0) \
          UNION ALL SELECT '' FROM namespaces WHERE ns = ?1 AND stale < 0",
@@ -189,7 +199,7 @@ fn totals(tx: &Tx<'_>, step: &mut Sight) -> Result<(), StoreError> {
     )?;
 
     for queue in mismatches {
-        step.found(
+        step.report(
             "counter",
             format!("totals of {queue}"),
             "some is below 0",
@@ -211,13 +221,13 @@ fn totals(tx: &Tx<'_>, step: &mut Sight) -> Result<(), StoreError> {
 }
 
 /// Checks that the sequence is not behind the record ids and places in use. Otherwise it would issue some twice.
-fn sequence(tx: &Tx<'_>, step: &mut Sight) -> Result<(), StoreError> {
+fn check_sequence(tx: &Tx<'_>, step: &mut DoctorStep) -> Result<(), StoreError> {
     let last = tx.row("SELECT last FROM sequence", [], |row| row.get::<_, i64>(0))?;
-    let largest = step.number_max as i64;
+    let largest = step.max_sequence_number as i64;
 
     if last.unwrap_or(0) < largest {
         let message = format!("{last:?} is behind the last number in use, {largest}");
-        step.found("sequence", "sequence", message, "raised to it")?;
+        step.report("sequence", "sequence", message, "raised to it")?;
         if step.repair {
             tx.exec("INSERT OR REPLACE INTO sequence VALUES (1, ?1)", [largest])?;
         }
@@ -226,7 +236,7 @@ fn sequence(tx: &Tx<'_>, step: &mut Sight) -> Result<(), StoreError> {
 }
 
 /// Checks that there are as many waiting, leased and finished jobs as records. Runs only if no other error was found.
-pub(super) fn take_census(tx: &Tx<'_>, step: &mut Sight) -> Result<(), StoreError> {
+pub(super) fn check_job_count(tx: &Tx<'_>, step: &mut DoctorStep) -> Result<(), StoreError> {
     let in_namespace = "IN (SELECT lane FROM lanes JOIN queues USING (queue) WHERE ns = ?1)";
     let count = |sql: &str| tx.number(sql, [tx.ns]);
 
@@ -246,7 +256,7 @@ pub(super) fn take_census(tx: &Tx<'_>, step: &mut Sight) -> Result<(), StoreErro
         let message = format!(
             "{records} jobs have {places} places in lanes, leases and lists of finished jobs"
         );
-        step.found("count", "jobs", message, "")?;
+        step.report("count", "jobs", message, "")?;
     }
     Ok(())
 }

@@ -6,7 +6,7 @@ use std::sync::mpsc::{self, RecvTimeoutError};
 use std::time::Duration;
 
 use hourhand_store::maintain::finding::DAMAGED_FILE;
-use hourhand_store::{Finding, Severity, StoreError};
+use hourhand_store::{DoctorFinding, Severity, StoreError};
 use rusqlite::{Connection, ErrorCode, OpenFlags, TransactionBehavior, ffi};
 
 use crate::SqliteOptions;
@@ -14,25 +14,25 @@ use crate::file::errors::store_error;
 use crate::file::open::MIGRATIONS;
 
 /// The oldest safe SQLite version. Older ones have a bug with a write-ahead log that several processes share.
-const SQLITE_MIN: u32 = 3_051_003;
+const SQLITE_VERSION_MIN: u32 = 3_051_003;
 /// The header offset of the version of SQLite that wrote the file, a 4-byte number.
-const WRITTEN_BY_AT: i64 = 96;
+const WRITER_VERSION_OFFSET: i64 = 96;
 /// The timeout of SQLite's integrity check, which reads the whole file.
-const LOOK_MAX: Duration = Duration::from_secs(120);
+const INTEGRITY_CHECK_TIMEOUT: Duration = Duration::from_secs(120);
 /// Most faults of a file that are reported.
 const FAULTS_MAX: u32 = 100;
 /// The prefix of quarantined tables.
-const ASIDE: &str = "quarantine_";
+const QUARANTINE_PREFIX: &str = "quarantine_";
 
 /// The result of the checks of the file as a whole.
 pub(super) struct FileCheckReport {
-    pub(super) findings: Vec<Finding>,
+    pub(super) findings: Vec<DoctorFinding>,
     /// Whether the doctor can go on to check the rows.
     pub(super) tables_are_usable: bool,
 }
 
 /// Checks the file. Damage is a finding, not an error.
-pub(super) fn look(
+pub(super) fn check_file(
     path: &Path,
     options: &SqliteOptions,
     repair: bool,
@@ -45,11 +45,12 @@ pub(super) fn look(
         });
     }
 
-    let tables_are_usable = match examine(path, options.call_timeout, repair, &mut findings) {
+    let tables_are_usable = match run_file_checks(path, options.call_timeout, repair, &mut findings)
+    {
         Ok(are_usable) => are_usable,
         Err(error) if is_damage(&error) => {
             let message = format!("{error}: {DAMAGED_FILE}");
-            findings.extend(finding("integrity", path, message, None));
+            findings.extend(file_finding("integrity", path, message, None));
             false
         }
         Err(error) => return Err(store_error(&error, path)),
@@ -67,53 +68,58 @@ fn is_damage(error: &rusqlite::Error) -> bool {
     )
 }
 
-fn finding(check: &str, path: &Path, message: String, repaired: Option<String>) -> Option<Finding> {
-    Finding::new(check, format!("file {}", path.display()), message, repaired)
+fn file_finding(
+    check: &str,
+    path: &Path,
+    message: String,
+    repaired: Option<String>,
+) -> Option<DoctorFinding> {
+    DoctorFinding::new(check, format!("file {}", path.display()), message, repaired)
 }
 
 /// Checks integrity, SQLite version and schema. Returns whether the tables are usable.
-fn examine(
+fn run_file_checks(
     path: &Path,
     busy_timeout: Duration,
     repair: bool,
-    findings: &mut Vec<Finding>,
+    findings: &mut Vec<DoctorFinding>,
 ) -> rusqlite::Result<bool> {
     let flags = OpenFlags::SQLITE_OPEN_READ_WRITE | OpenFlags::SQLITE_OPEN_NO_MUTEX;
     let mut connection = Connection::open_with_flags(path, flags)?;
     connection.busy_timeout(busy_timeout)?;
 
     // Read this first: a write by this SQLite would overwrite the version.
-    let writer_version = written_by(&connection);
+    let writer_version = last_writer_version(&connection);
     if !check_integrity(&connection, path, findings)? {
         return Ok(false);
     }
 
     if let Some(version) = writer_version
-        && version < SQLITE_MIN
+        && version < SQLITE_VERSION_MIN
     {
         let message = format!(
             "SQLite {} wrote it: before {} several processes on one file may damage it; update the program that uses it",
-            shown(version),
-            shown(SQLITE_MIN)
+            format_version(version),
+            format_version(SQLITE_VERSION_MIN)
         );
         let repaired = if repair {
-            write_anew(&connection)?
+            rewrite_header(&connection)?
         } else {
             None
         };
-        findings.extend(finding("old-sqlite", path, message, repaired));
+        findings.extend(file_finding("old-sqlite", path, message, repaired));
     }
 
-    look_at_tables(&mut connection, repair, findings)
+    check_schema(&mut connection, repair, findings)
 }
 
 /// Runs SQLite's integrity check. Returns false if it has found faults.
 fn check_integrity(
     connection: &Connection,
     path: &Path,
-    findings: &mut Vec<Finding>,
+    findings: &mut Vec<DoctorFinding>,
 ) -> rusqlite::Result<bool> {
-    let faults = within(LOOK_MAX, connection, |connection| {
+    let faults = with_timeout(INTEGRITY_CHECK_TIMEOUT, connection, |connection| {
         connection
             .prepare(&format!("PRAGMA integrity_check({FAULTS_MAX})"))?
             .query_map([], |row| row.get(0))?
@@ -121,13 +127,13 @@ fn check_integrity(
     })?;
 
     let Some(faults) = faults else {
-        findings.push(Finding::around(
+        findings.push(DoctorFinding::around(
             "not-looked-at",
             Severity::Warning,
             format!("file {}", path.display()),
             format!(
                 "SQLite could not check the whole file within {} s",
-                LOOK_MAX.as_secs()
+                INTEGRITY_CHECK_TIMEOUT.as_secs()
             ),
             "let `PRAGMA integrity_check` look at a copy of it (docs/operate/backup.md)",
         ));
@@ -139,7 +145,7 @@ fn check_integrity(
 
     for fault in faults {
         let place = format!("file {}: {fault}", path.display());
-        findings.extend(Finding::new(
+        findings.extend(DoctorFinding::new(
             "integrity",
             place,
             DAMAGED_FILE.to_owned(),
@@ -150,7 +156,7 @@ fn check_integrity(
 }
 
 /// The result of `work`; `None` if it was interrupted after `timeout`.
-fn within<T>(
+fn with_timeout<T>(
     timeout: Duration,
     connection: &Connection,
     work: impl FnOnce(&Connection) -> rusqlite::Result<T>,
@@ -183,7 +189,7 @@ fn within<T>(
 ///
 /// The offset is from "The Database Header" in SQLite's file format. If an upgrade breaks this
 /// read, the test `header_has_the_version_of_this_sqlite` fails.
-fn written_by(connection: &Connection) -> Option<u32> {
+fn last_writer_version(connection: &Connection) -> Option<u32> {
     let mut file: *mut ffi::sqlite3_file = std::ptr::null_mut();
     let mut bytes = [0u8; 4];
     // SAFETY: the handle is that of an open connection, which outlives the call; SQLite writes a pointer to its own
@@ -201,7 +207,7 @@ fn written_by(connection: &Connection) -> Option<u32> {
             return None;
         }
         let xread = (*(*file).pMethods).xRead?;
-        xread(file, bytes.as_mut_ptr().cast(), 4, WRITTEN_BY_AT)
+        xread(file, bytes.as_mut_ptr().cast(), 4, WRITER_VERSION_OFFSET)
     };
 
     let version = u32::from_be_bytes(bytes);
@@ -209,16 +215,17 @@ fn written_by(connection: &Connection) -> Option<u32> {
 }
 
 /// Rewrites the header with this SQLite's version. Returns a description of the repair, if the change reached the file.
-fn write_anew(connection: &Connection) -> rusqlite::Result<Option<String>> {
+fn rewrite_header(connection: &Connection) -> rusqlite::Result<Option<String>> {
     let version: i32 = connection.pragma_query_value(None, "user_version", |row| row.get(0))?;
     connection.pragma_update(None, "user_version", version)?;
     connection.query_row("PRAGMA wal_checkpoint(FULL)", [], |_| Ok(()))?;
 
-    let safe_version = written_by(connection).filter(|version| *version >= SQLITE_MIN);
-    Ok(safe_version.map(|version| format!("written by SQLite {} now", shown(version))))
+    let safe_version =
+        last_writer_version(connection).filter(|version| *version >= SQLITE_VERSION_MIN);
+    Ok(safe_version.map(|version| format!("written by SQLite {} now", format_version(version))))
 }
 
-fn shown(version: u32) -> String {
+fn format_version(version: u32) -> String {
     format!(
         "{}.{}.{}",
         version / 1_000_000,
@@ -241,9 +248,9 @@ impl SchemaObject {
 }
 
 /// The SQL that creates each object. In reverse order, tables come before indexes.
-type Objects = BTreeMap<SchemaObject, String>;
+type SchemaDefinitions = BTreeMap<SchemaObject, String>;
 
-fn objects(connection: &Connection) -> rusqlite::Result<Objects> {
+fn load_schema(connection: &Connection) -> rusqlite::Result<SchemaDefinitions> {
     let sql = "SELECT type, name, sql FROM sqlite_schema WHERE sql IS NOT NULL AND name NOT LIKE 'sqlite\\_%' ESCAPE '\\'";
     connection
         .prepare(sql)?
@@ -258,16 +265,16 @@ fn objects(connection: &Connection) -> rusqlite::Result<Objects> {
 }
 
 /// The schema that this version's migrations create.
-fn expected_schema() -> rusqlite::Result<Objects> {
+fn expected_schema() -> rusqlite::Result<SchemaDefinitions> {
     let connection = Connection::open_in_memory()?;
     for migration in MIGRATIONS {
         connection.execute_batch(migration)?;
     }
-    objects(&connection)
+    load_schema(&connection)
 }
 
 /// Whether a table, index or view has this name. A trigger does not block the name of a table.
-fn is_name_taken(schema: &Objects, name: &str) -> bool {
+fn is_name_taken(schema: &SchemaDefinitions, name: &str) -> bool {
     schema
         .keys()
         .any(|object| object.name == name && !object.is_trigger())
@@ -275,10 +282,10 @@ fn is_name_taken(schema: &Objects, name: &str) -> bool {
 
 /// Checks that every table and index of ours is as this version creates it. Those of other programs are left alone.
 /// Returns false if one is wrong and was not repaired.
-fn look_at_tables(
+fn check_schema(
     connection: &mut Connection,
     repair: bool,
-    findings: &mut Vec<Finding>,
+    findings: &mut Vec<DoctorFinding>,
 ) -> rusqlite::Result<bool> {
     let version: usize = connection.pragma_query_value(None, "user_version", |row| row.get(0))?;
     if version != MIGRATIONS.len() {
@@ -293,13 +300,13 @@ fn look_at_tables(
         TransactionBehavior::Deferred
     };
     let transaction = connection.transaction_with_behavior(behavior)?;
-    let actual = objects(&transaction)?;
+    let actual = load_schema(&transaction)?;
 
     let mut is_usable = true;
     let mut report = |object: &SchemaObject, message: &str, repaired: Option<String>| {
         is_usable &= repaired.is_some();
         let place = format!("{} {}", object.kind, object.name);
-        findings.extend(Finding::new(
+        findings.extend(DoctorFinding::new(
             "wrong-type",
             place,
             message.to_owned(),
@@ -312,7 +319,12 @@ fn look_at_tables(
         let has_our_name = !object.is_trigger() && is_name_taken(&expected, &object.name);
         if has_our_name && expected.get(object) != Some(sql) {
             let repaired = if repair {
-                Some(aside(&transaction, object, sql, &expected)?)
+                Some(quarantine_schema_object(
+                    &transaction,
+                    object,
+                    sql,
+                    &expected,
+                )?)
             } else {
                 None
             };
@@ -321,7 +333,7 @@ fn look_at_tables(
     }
 
     // Indexes and triggers need their tables, so they are created later.
-    let remaining = objects(&transaction)?;
+    let remaining = load_schema(&transaction)?;
     let non_triggers = expected.keys().rev().filter(|object| !object.is_trigger());
     let triggers = expected.keys().filter(|object| object.is_trigger());
     for object in non_triggers.chain(triggers) {
@@ -338,22 +350,22 @@ fn look_at_tables(
     }
 
     if repair {
-        transaction.execute_batch(SINGLES)?;
+        transaction.execute_batch(INSERT_REQUIRED_ROWS)?;
     }
     transaction.commit()?;
     Ok(is_usable)
 }
 
 /// The rows that a new table must have.
-const SINGLES: &str = "INSERT OR IGNORE INTO sequence VALUES (1, 0);";
+const INSERT_REQUIRED_ROWS: &str = "INSERT OR IGNORE INTO sequence VALUES (1, 0);";
 
 /// Moves a table into quarantine. An index or a view has no data, and is deleted. Returns a
 /// description of the repair.
-fn aside(
+fn quarantine_schema_object(
     connection: &Connection,
     object: &SchemaObject,
     sql: &str,
-    expected: &Objects,
+    expected: &SchemaDefinitions,
 ) -> rusqlite::Result<String> {
     let SchemaObject { kind, name } = object;
     let quoted = format!("\"{}\"", name.replace('"', "\"\""));
@@ -394,11 +406,11 @@ fn free_quarantine_name(connection: &Connection, table: &str) -> rusqlite::Resul
         connection.query_row(sql, [name], |row| row.get::<_, bool>(0))
     };
 
-    let mut name = format!("{ASIDE}{table}");
+    let mut name = format!("{QUARANTINE_PREFIX}{table}");
     let mut number = 0;
     while is_taken(&name)? {
         number += 1;
-        name = format!("{ASIDE}{table}_{number}");
+        name = format!("{QUARANTINE_PREFIX}{table}_{number}");
     }
     Ok(name)
 }
@@ -415,23 +427,23 @@ mod tests {
             .execute_batch("CREATE TABLE jobs (x)")
             .expect("a table");
 
-        let version = written_by(&connection).map(shown);
+        let version = last_writer_version(&connection).map(format_version);
         assert_eq!(version.as_deref(), Some(rusqlite::version()));
     }
 
     #[test]
-    fn a_look_that_takes_too_long_is_stopped() {
+    fn query_is_interrupted_at_its_timeout() {
         let connection = Connection::open_in_memory().expect("a database");
         let endless = "WITH RECURSIVE n(x) AS (SELECT 1 UNION ALL SELECT x + 1 FROM n) SELECT count(*) FROM n";
         let query = |sql: &'static str| {
             move |connection: &Connection| connection.query_row(sql, [], |row| row.get::<_, u64>(0))
         };
         assert_eq!(
-            within(Duration::from_millis(20), &connection, query(endless)),
+            with_timeout(Duration::from_millis(20), &connection, query(endless)),
             Ok(None)
         );
         assert_eq!(
-            within(Duration::from_secs(60), &connection, query("SELECT 7")),
+            with_timeout(Duration::from_secs(60), &connection, query("SELECT 7")),
             Ok(Some(7))
         );
     }

@@ -5,15 +5,15 @@ use hourhand_core::names::{JobId, Name};
 use hourhand_store::StoreError;
 use hourhand_store::history::{finished_state, netstring, read_event};
 
-use super::{STEP, Sight, set_aside};
+use super::{DoctorStep, ROWS_PER_STEP, quarantine_rows};
 use crate::file::tx::Tx;
 use crate::tables::rows::{
-    End, JobRow, PRIORITY_PARTS, PastRow, PositionInLane, QuarantineReason, STATE_WAITING, Waiting,
-    quarantine_waiting,
+    FinishedJobColumns, JobHistoryRow, JobRow, PRIORITY_PARTS, PositionInLane, QuarantineReason,
+    STATE_WAITING, WaitingJobRow, quarantine_waiting,
 };
 
 /// Checks that every lane has a queue and a namespace, with valid names.
-pub(super) fn look_at_lanes(tx: &Tx<'_>, step: &mut Sight) -> Result<(), StoreError> {
+pub(super) fn check_lanes(tx: &Tx<'_>, step: &mut DoctorStep) -> Result<(), StoreError> {
     let lanes = tx.rows(
         "SELECT lane, kind, queues.name, namespaces.ns FROM lanes LEFT JOIN queues USING (queue) LEFT JOIN namespaces USING (ns)",
         [],
@@ -32,9 +32,9 @@ pub(super) fn look_at_lanes(tx: &Tx<'_>, step: &mut Sight) -> Result<(), StoreEr
             && queue.as_ref().is_some_and(|queue| Name::new(queue).is_ok());
         if !has_valid_names || ns.is_none() {
             let message = format!("it is of queue {queue:?} and kind {kind:?}");
-            step.found("bad-lane", format!("lane {lane}"), message, "quarantined")?;
+            step.report("bad-lane", format!("lane {lane}"), message, "quarantined")?;
             if step.repair {
-                set_aside(tx, "lanes", "lane = ?1", [lane])?;
+                quarantine_rows(tx, "lanes", "lane = ?1", [lane])?;
             }
         }
     }
@@ -42,7 +42,7 @@ pub(super) fn look_at_lanes(tx: &Tx<'_>, step: &mut Sight) -> Result<(), StoreEr
 }
 
 /// Loads a job; `None` if it is damaged.
-fn load(tx: &Tx<'_>, record: i64) -> Result<Option<JobRow>, StoreError> {
+fn load_undamaged_job(tx: &Tx<'_>, record: i64) -> Result<Option<JobRow>, StoreError> {
     let Ok(record) = u64::try_from(record) else {
         return Ok(None);
     };
@@ -54,7 +54,7 @@ fn load(tx: &Tx<'_>, record: i64) -> Result<Option<JobRow>, StoreError> {
 }
 
 /// A job's name for people.
-fn label(tx: &Tx<'_>, job: &JobRow) -> Result<String, StoreError> {
+fn job_label(tx: &Tx<'_>, job: &JobRow) -> Result<String, StoreError> {
     let queue: Option<String> = tx.row(
         "SELECT name FROM queues WHERE queue = ?1",
         [job.queue],
@@ -68,25 +68,25 @@ fn label(tx: &Tx<'_>, job: &JobRow) -> Result<String, StoreError> {
 }
 
 /// A row of `waiting` that may be damaged.
-struct Entry {
-    at: PositionInLane,
+struct UncheckedWaitingRow {
+    position: PositionInLane,
     record: i64,
     attempt: i64,
     crashes: i64,
 }
 
-impl Entry {
+impl UncheckedWaitingRow {
     fn from_row(row: &rusqlite::Row<'_>) -> rusqlite::Result<Self> {
         Ok(Self {
-            at: PositionInLane::from_row(row)?,
+            position: PositionInLane::from_row(row)?,
             record: row.get(4)?,
             attempt: row.get(5)?,
             crashes: row.get(6)?,
         })
     }
 
-    fn is(&self, expected: &Waiting) -> bool {
-        self.at == expected.position()
+    fn matches(&self, expected: &WaitingJobRow) -> bool {
+        self.position == expected.position()
             && self.record == expected.record as i64
             && self.attempt == i64::from(expected.attempt)
             && self.crashes == i64::from(expected.crashes)
@@ -94,9 +94,9 @@ impl Entry {
 }
 
 /// Checks the next rows of `waiting`, and returns the position of the last one.
-pub(super) fn look_at_entries(
+pub(super) fn check_lane_entries(
     tx: &Tx<'_>,
-    step: &mut Sight,
+    step: &mut DoctorStep,
     after: Option<PositionInLane>,
 ) -> Result<Option<PositionInLane>, StoreError> {
     let zero = PositionInLane::default();
@@ -110,24 +110,28 @@ pub(super) fn look_at_entries(
     let entries = tx.rows(
         "SELECT lane, part, due_ms, place, record, attempt, crashes FROM waiting \
          WHERE (lane, part, due_ms, place) > (?1, ?2, ?3, ?4) ORDER BY lane, part, due_ms, place LIMIT ?5",
-        (after.lane, after.part, after.due_ms, after.place, STEP),
-        Entry::from_row,
+        (after.lane, after.part, after.due_ms, after.place, ROWS_PER_STEP),
+        UncheckedWaitingRow::from_row,
     )?;
 
     for entry in &entries {
-        look_at_entry(tx, step, entry)?;
+        check_lane_entry(tx, step, entry)?;
     }
-    Ok(entries.last().map(|entry| entry.at))
+    Ok(entries.last().map(|entry| entry.position))
 }
 
 /// Checks that an entry of a lane is the one that its job should have.
-fn look_at_entry(tx: &Tx<'_>, step: &mut Sight, entry: &Entry) -> Result<(), StoreError> {
+fn check_lane_entry(
+    tx: &Tx<'_>,
+    step: &mut DoctorStep,
+    entry: &UncheckedWaitingRow,
+) -> Result<(), StoreError> {
     let PositionInLane {
         lane,
         part,
         due_ms,
         place,
-    } = entry.at;
+    } = entry.position;
     let ns = tx.row(
         "SELECT ns FROM lanes JOIN queues USING (queue) WHERE lane = ?1",
         [lane],
@@ -141,36 +145,36 @@ fn look_at_entry(tx: &Tx<'_>, step: &mut Sight, entry: &Entry) -> Result<(), Sto
         "entry of record {} in lane {lane}, part {part}, {due_ms}, {place}",
         entry.record
     );
-    let Some(job) = load(tx, entry.record)? else {
+    let Some(job) = load_undamaged_job(tx, entry.record)? else {
         let message = "its job has no record that can be read";
-        step.found("orphan-entry", entry_label, message, "moved to the orphans")?;
+        step.report("orphan-entry", entry_label, message, "moved to the orphans")?;
         if step.repair {
-            quarantine_waiting(tx, entry.at, entry.record, QuarantineReason::Orphan)?;
+            quarantine_waiting(tx, entry.position, entry.record, QuarantineReason::Orphan)?;
         }
         return Ok(());
     };
 
-    let expected = job.waiting();
-    if job.is_waiting() && entry.is(&expected) {
-        step.saw(expected.place);
+    let expected = job.waiting_row();
+    if job.is_waiting() && entry.matches(&expected) {
+        step.track_sequence_number(expected.place);
         return Ok(());
     }
 
     let message = match &job.lease {
-        Some(_) => format!("{} has a lease", label(tx, &job)?),
-        None => format!("it is not the place of {}", label(tx, &job)?),
+        Some(_) => format!("{} has a lease", job_label(tx, &job)?),
+        None => format!("it is not the place of {}", job_label(tx, &job)?),
     };
-    step.found("wrong-entry", entry_label, message, "moved to the orphans")?;
+    step.report("wrong-entry", entry_label, message, "moved to the orphans")?;
     if step.repair {
-        quarantine_waiting(tx, entry.at, entry.record, QuarantineReason::Orphan)?;
+        quarantine_waiting(tx, entry.position, entry.record, QuarantineReason::Orphan)?;
         if job.is_waiting() {
-            put_back(tx, step, &expected)?;
+            put_into_lane(tx, step, &expected)?;
         }
     }
     Ok(())
 }
 
-fn is_there(tx: &Tx<'_>, job: &Waiting) -> Result<bool, StoreError> {
+fn is_in_lane(tx: &Tx<'_>, job: &WaitingJobRow) -> Result<bool, StoreError> {
     let found = tx.row(
         "SELECT record FROM waiting WHERE lane = ?1 AND part = ?2 AND due_ms = ?3 AND place = ?4",
         (job.lane, job.part, job.due_ms, job.place),
@@ -180,8 +184,12 @@ fn is_there(tx: &Tx<'_>, job: &Waiting) -> Result<bool, StoreError> {
 }
 
 /// Puts a job into its lane. If another job has its position, which should never happen, the job gets a new position.
-fn put_back(tx: &Tx<'_>, step: &mut Sight, job: &Waiting) -> Result<(), StoreError> {
-    if is_there(tx, job)? {
+fn put_into_lane(
+    tx: &Tx<'_>,
+    step: &mut DoctorStep,
+    job: &WaitingJobRow,
+) -> Result<(), StoreError> {
+    if is_in_lane(tx, job)? {
         return Ok(());
     }
 
@@ -191,24 +199,24 @@ fn put_back(tx: &Tx<'_>, step: &mut Sight, job: &Waiting) -> Result<(), StoreErr
     )?;
     let mut job = job.clone();
     if is_position_taken {
-        job.place = tx.next_number()?;
-        let mut past = PastRow::load(tx, job.record)?
-            .unwrap_or_else(|| PastRow::fresh(0, job.crashes, job.due_ms, job.place));
+        job.place = tx.next_sequence_number()?;
+        let mut past = JobHistoryRow::load(tx, job.record)?
+            .unwrap_or_else(|| JobHistoryRow::new(0, job.crashes, job.due_ms, job.place));
         past.place = job.place;
         past.save(tx, job.record)?;
     }
-    step.heads.put(tx, &job)
+    step.inserter.insert(tx, &job)
 }
 
 /// Checks that the next leases each have a job in their lane. Returns the last record.
-pub(super) fn look_at_leases(
+pub(super) fn check_leases(
     tx: &Tx<'_>,
-    step: &mut Sight,
+    step: &mut DoctorStep,
     after: Option<i64>,
 ) -> Result<Option<i64>, StoreError> {
     let leases = tx.rows(
         "SELECT record, lane FROM leases WHERE ns = ?1 AND record > ?2 ORDER BY record LIMIT ?3",
-        (tx.ns, after.unwrap_or(i64::MIN), STEP),
+        (tx.ns, after.unwrap_or(i64::MIN), ROWS_PER_STEP),
         |row| Ok((row.get::<_, i64>(0)?, row.get::<_, i64>(1)?)),
     )?;
 
@@ -218,34 +226,37 @@ pub(super) fn look_at_leases(
             [*record],
             |row| row.get::<_, i64>(0),
         )?;
-        let (check, message) = match (lane_of_job, load(tx, *record)?) {
+        let (check, message) = match (lane_of_job, load_undamaged_job(tx, *record)?) {
             (None, _) => ("orphan-lease", "its job has no record".to_owned()),
             (_, None) => ("bad-lease", "it, or its job, cannot be read".to_owned()),
             (Some(job_lane), Some(job)) if job_lane != *lane => (
                 "bad-lease",
-                format!("it is of another queue or kind than {}", label(tx, &job)?),
+                format!(
+                    "it is of another queue or kind than {}",
+                    job_label(tx, &job)?
+                ),
             ),
             _ => continue,
         };
 
-        step.found(check, format!("lease of {record}"), message, "quarantined")?;
+        step.report(check, format!("lease of {record}"), message, "quarantined")?;
         if step.repair {
-            set_aside(tx, "leases", "record = ?1", [*record])?;
+            quarantine_rows(tx, "leases", "record = ?1", [*record])?;
         }
     }
     Ok(leases.last().map(|(record, _)| *record))
 }
 
 /// Checks the next rows of `jobs`. Returns the last record.
-pub(super) fn look_at_records(
+pub(super) fn check_records(
     tx: &Tx<'_>,
-    step: &mut Sight,
+    step: &mut DoctorStep,
     after: Option<i64>,
 ) -> Result<Option<i64>, StoreError> {
     let records = tx.rows(
         "SELECT record, CAST(jobs.id AS BLOB), queues.ns FROM jobs LEFT JOIN lanes USING (lane) LEFT JOIN queues USING (queue) \
          WHERE record > ?1 ORDER BY record LIMIT ?2",
-        (after.unwrap_or(i64::MIN), STEP),
+        (after.unwrap_or(i64::MIN), ROWS_PER_STEP),
         |row| {
             let id = String::from_utf8_lossy(&row.get::<_, Vec<u8>>(1)?).into_owned();
             Ok((row.get::<_, i64>(0)?, id, row.get::<_, Option<i64>>(2)?))
@@ -253,27 +264,27 @@ pub(super) fn look_at_records(
     )?;
 
     for (record, id, ns) in &records {
-        step.saw(u64::try_from(*record).unwrap_or(0));
+        step.track_sequence_number(u64::try_from(*record).unwrap_or(0));
         if ns.is_some_and(|ns| ns != tx.ns) {
             continue;
         }
 
         let job = match ns {
-            Some(_) if JobId::new(id).is_ok() => load(tx, *record)?,
+            Some(_) if JobId::new(id).is_ok() => load_undamaged_job(tx, *record)?,
             _ => None,
         };
         match job {
-            Some(job) => look_at_job(tx, step, &job)?,
+            Some(job) => check_job(tx, step, &job)?,
             None => {
-                step.found(
+                step.report(
                     "bad-record",
                     format!("record {record}"),
                     "it cannot be read",
                     "quarantined",
                 )?;
                 if step.repair {
-                    set_aside(tx, "jobs", "record = ?1", [*record])?;
-                    set_aside(tx, "past", "record = ?1", [*record])?;
+                    quarantine_rows(tx, "jobs", "record = ?1", [*record])?;
+                    quarantine_rows(tx, "past", "record = ?1", [*record])?;
                 }
             }
         }
@@ -282,14 +293,17 @@ pub(super) fn look_at_records(
 }
 
 /// Checks a job's history and id, and that it is either leased, waiting or finished.
-fn look_at_job(tx: &Tx<'_>, step: &mut Sight, job: &JobRow) -> Result<(), StoreError> {
-    let has_bad_history = job.past.as_ref().is_some_and(|past| !is_sound(past));
+fn check_job(tx: &Tx<'_>, step: &mut DoctorStep, job: &JobRow) -> Result<(), StoreError> {
+    let has_bad_history = job
+        .past
+        .as_ref()
+        .is_some_and(|past| !is_history_valid(past));
     if has_bad_history && job.lease.is_none() {
-        return job_aside(tx, step, job, "bad-past", "its history cannot be read");
+        return quarantine_job(tx, step, job, "bad-past", "its history cannot be read");
     }
 
-    let must_own_id = job.given && !may_have_lost_id(job) && !may_free_id_early(tx, job)?;
-    if must_own_id && look_at_id(tx, step, job)? == IdUniqueness::Duplicate {
+    let must_own_id = job.has_given_id && !may_have_lost_id(job) && !may_free_id_early(tx, job)?;
+    if must_own_id && check_id_mapping(tx, step, job)? == IdUniqueness::Duplicate {
         return Ok(());
     }
 
@@ -303,31 +317,36 @@ fn look_at_job(tx: &Tx<'_>, step: &mut Sight, job: &JobRow) -> Result<(), StoreE
 }
 
 /// Checks that a leased job is not also finished.
-fn check_leased_job(tx: &Tx<'_>, step: &mut Sight, job: &JobRow) -> Result<(), StoreError> {
+fn check_leased_job(tx: &Tx<'_>, step: &mut DoctorStep, job: &JobRow) -> Result<(), StoreError> {
     if let Some(past) = &job.past
         && (!past.is_unfinished() || past.end.is_some())
     {
-        not_finished(tx, step, job, past, "a runner has it")?;
+        report_wrongly_finished(tx, step, job, past, "a runner has it")?;
     }
     Ok(())
 }
 
 /// Checks that a waiting job is in its lane, and is not listed as finished.
-fn check_waiting_job(tx: &Tx<'_>, step: &mut Sight, job: &JobRow) -> Result<(), StoreError> {
-    let entry = job.waiting();
-    step.saw(entry.place);
+fn check_waiting_job(tx: &Tx<'_>, step: &mut DoctorStep, job: &JobRow) -> Result<(), StoreError> {
+    let entry = job.waiting_row();
+    step.track_sequence_number(entry.place);
 
     if let Some(past) = &job.past
         && past.end.is_some()
     {
-        not_finished(tx, step, job, past, "it waits")?;
+        report_wrongly_finished(tx, step, job, past, "it waits")?;
     }
 
-    if !is_there(tx, &entry)? {
+    if !is_in_lane(tx, &entry)? {
         let message = "it waits, but is in no lane";
-        step.found("lost-job", label(tx, job)?, message, "put into its place")?;
+        step.report(
+            "lost-job",
+            job_label(tx, job)?,
+            message,
+            "put into its place",
+        )?;
         if step.repair {
-            put_back(tx, step, &entry)?;
+            put_into_lane(tx, step, &entry)?;
         }
     }
     Ok(())
@@ -336,9 +355,9 @@ fn check_waiting_job(tx: &Tx<'_>, step: &mut Sight, job: &JobRow) -> Result<(), 
 /// Checks that a finished job is listed among the finished jobs of its lane.
 fn check_finished_job(
     tx: &Tx<'_>,
-    step: &mut Sight,
+    step: &mut DoctorStep,
     job: &JobRow,
-    past: &PastRow,
+    past: &JobHistoryRow,
 ) -> Result<(), StoreError> {
     let is_listed = past.end.as_ref().is_some_and(|end| end.lane == job.lane);
     if is_listed {
@@ -349,7 +368,12 @@ fn check_finished_job(
         "it has ended ({}), but is not listed as finished",
         past.state
     );
-    step.found("lost-job", label(tx, job)?, message, "put into its place")?;
+    step.report(
+        "lost-job",
+        job_label(tx, job)?,
+        message,
+        "put into its place",
+    )?;
     if !step.repair {
         return Ok(());
     }
@@ -358,7 +382,7 @@ fn check_finished_job(
     match &mut repaired.end {
         Some(end) => end.lane = job.lane,
         None => {
-            repaired.end = Some(End {
+            repaired.end = Some(FinishedJobColumns {
                 lane: job.lane,
                 ended_ms: tx.now_ms,
                 bytes: job.bytes as u64,
@@ -371,21 +395,21 @@ fn check_finished_job(
 }
 
 /// Reports a job that is wrongly listed as finished, and repairs that if asked to.
-fn not_finished(
+fn report_wrongly_finished(
     tx: &Tx<'_>,
-    step: &mut Sight,
+    step: &mut DoctorStep,
     job: &JobRow,
-    past: &PastRow,
+    past: &JobHistoryRow,
     reason: &str,
 ) -> Result<(), StoreError> {
-    step.found(
+    step.report(
         "wrong-entry",
-        label(tx, job)?,
+        job_label(tx, job)?,
         format!("it is listed as finished, but {reason}"),
         "taken off the list",
     )?;
     if step.repair {
-        let repaired = PastRow {
+        let repaired = JobHistoryRow {
             state: STATE_WAITING.to_owned(),
             end: None,
             ..past.clone()
@@ -396,7 +420,7 @@ fn not_finished(
 }
 
 /// Whether a row of `past` is valid, including every event of its history.
-fn is_sound(past: &PastRow) -> bool {
+fn is_history_valid(past: &JobHistoryRow) -> bool {
     let mut unread = &past.history[..];
     let mut events = 0;
     while let Some(event) = netstring(&mut unread) {
@@ -407,29 +431,29 @@ fn is_sound(past: &PastRow) -> bool {
     }
 
     let has_valid_state = past.is_unfinished() || finished_state(&past.state).is_some();
-    unread.is_empty() && events == past.events && has_valid_state
+    unread.is_empty() && events == past.event_count && has_valid_state
 }
 
 /// Quarantines a job of unknown state. It will not run.
-fn job_aside(
+fn quarantine_job(
     tx: &Tx<'_>,
-    step: &mut Sight,
+    step: &mut DoctorStep,
     job: &JobRow,
     check: &str,
     message: &str,
 ) -> Result<(), StoreError> {
-    let place = format!("{}, record {}", label(tx, job)?, job.record);
-    step.found(check, place, message, "quarantined")?;
+    let place = format!("{}, record {}", job_label(tx, job)?, job.record);
+    step.report(check, place, message, "quarantined")?;
 
     if step.repair {
-        set_aside(
+        quarantine_rows(
             tx,
             "waiting",
             "lane = ?1 AND record = ?2",
             (job.lane, job.record),
         )?;
-        set_aside(tx, "jobs", "record = ?1", [job.record])?;
-        set_aside(tx, "past", "record = ?1", [job.record])?;
+        quarantine_rows(tx, "jobs", "record = ?1", [job.record])?;
+        quarantine_rows(tx, "past", "record = ?1", [job.record])?;
     }
     Ok(())
 }
@@ -459,7 +483,11 @@ enum IdUniqueness {
 }
 
 /// Checks that the chosen id of an unfinished job resolves to that job.
-fn look_at_id(tx: &Tx<'_>, step: &mut Sight, job: &JobRow) -> Result<IdUniqueness, StoreError> {
+fn check_id_mapping(
+    tx: &Tx<'_>,
+    step: &mut DoctorStep,
+    job: &JobRow,
+) -> Result<IdUniqueness, StoreError> {
     let found = tx.row(
         "SELECT record, EXISTS (SELECT 1 FROM jobs JOIN lanes USING (lane) WHERE jobs.record = ids.record AND jobs.id = ids.id \
          AND lanes.queue = ids.queue) FROM ids WHERE queue = ?1 AND id = ?2",
@@ -477,7 +505,12 @@ fn look_at_id(tx: &Tx<'_>, step: &mut Sight, job: &JobRow) -> Result<IdUniquenes
     }
 
     let message = "its id does not lead to it";
-    step.found("lost-id", label(tx, job)?, message, "its id leads to it")?;
+    step.report(
+        "lost-id",
+        job_label(tx, job)?,
+        message,
+        "its id leads to it",
+    )?;
     if step.repair {
         tx.exec(
             "INSERT OR REPLACE INTO ids (queue, id, record, ns) VALUES (?1, ?2, ?3, ?4)",
@@ -488,17 +521,17 @@ fn look_at_id(tx: &Tx<'_>, step: &mut Sight, job: &JobRow) -> Result<IdUniquenes
 }
 
 /// Reports a job whose id belongs to another job. A repair quarantines it, unless it is leased.
-fn report_duplicate_id(tx: &Tx<'_>, step: &mut Sight, job: &JobRow) -> Result<(), StoreError> {
+fn report_duplicate_id(tx: &Tx<'_>, step: &mut DoctorStep, job: &JobRow) -> Result<(), StoreError> {
     if job.lease.is_none() {
-        return job_aside(tx, step, job, "double-id", "another job has the same id");
+        return quarantine_job(tx, step, job, "double-id", "another job has the same id");
     }
 
-    let place = format!("{}, record {}", label(tx, job)?, job.record);
+    let place = format!("{}, record {}", job_label(tx, job)?, job.record);
     let message = "another job has the same id, and a runner has this one";
 
     // The finding must not claim a repair.
     let repair = std::mem::replace(&mut step.repair, false);
-    step.found("double-id", place, message, "")?;
+    step.report("double-id", place, message, "")?;
     step.repair = repair;
     Ok(())
 }

@@ -25,7 +25,7 @@ pub(crate) struct LeaseRow {
     /// The gate of its kind, if that has a limit over all runners.
     pub(crate) gate: Option<String>,
     /// The starts that rates have counted for it.
-    pub(crate) drawn: Option<String>,
+    pub(crate) rate_charges: Option<String>,
     /// Whether the job is claimed only to get its key.
     pub(crate) for_key: bool,
 }
@@ -51,7 +51,7 @@ impl LeaseRow {
                     claimed_ms: row.get(10)?,
                     recall: row.get(11)?,
                     gate: row.get(12)?,
-                    drawn: row.get(13)?,
+                    rate_charges: row.get(13)?,
                     for_key: row.get(14)?,
                 })
             },
@@ -90,23 +90,23 @@ impl LeaseRow {
     pub(crate) fn delete(&self, tx: &Tx<'_>) -> Result<(), StoreError> {
         tx.exec("DELETE FROM leases WHERE record = ?1", [self.record])?;
         if let Some(gate) = &self.gate {
-            tx.note_gates();
+            tx.mark_gates_changed();
             tx.exec("INSERT INTO free_places VALUES (?1, ?2)", (tx.ns, gate))?;
         }
         Ok(())
     }
 
     /// Whether the job has not started: it is prefetched, or only gets its key.
-    pub(crate) fn is_held(&self, tx: &Tx<'_>) -> bool {
+    pub(crate) fn is_prefetched(&self, tx: &Tx<'_>) -> bool {
         self.due_ms > tx.now_ms || self.for_key
     }
 
-    pub(crate) fn wants_cancel(&self) -> bool {
+    pub(crate) fn is_cancel_requested(&self) -> bool {
         self.recall.as_deref() == Some("c")
     }
 
     /// Converts the lease for a reclaim. `runner` is the name of the lost runner.
-    pub(crate) fn lost<'a>(&self, runner: &'a str) -> LostLease<'a> {
+    pub(crate) fn to_lost_lease<'a>(&self, runner: &'a str) -> LostLease<'a> {
         LostLease {
             attempt: self.attempt,
             max_attempts: self.max_attempts,
@@ -114,7 +114,7 @@ impl LeaseRow {
             due_ms: self.due_ms,
             place: self.place,
             runner,
-            cancel: self.wants_cancel(),
+            cancel: self.is_cancel_requested(),
             for_key: self.for_key,
         }
     }

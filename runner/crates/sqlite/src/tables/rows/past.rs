@@ -2,7 +2,7 @@
 
 use hourhand_core::outcome::{HISTORY_FIRST, HISTORY_LAST};
 use hourhand_store::StoreError;
-use hourhand_store::history::{Event, add_event, netstring, read_event};
+use hourhand_store::history::{StoredHistoryEvent, add_event, netstring, read_event};
 
 use crate::file::tx::{Tx, is_keyed_lane};
 
@@ -16,7 +16,7 @@ const NO_START: u8 = 4;
 
 /// The history of a job, its state, and its last settled lease.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct PastRow {
+pub(crate) struct JobHistoryRow {
     pub(crate) state: String,
     pub(crate) attempt: u32,
     pub(crate) max_attempts: u32,
@@ -24,10 +24,10 @@ pub(crate) struct PastRow {
     pub(crate) due_ms: u64,
     pub(crate) place: u64,
     /// The session and token of the last settled lease. The session is prefixed with one marker per conflict: see settle.rs.
-    pub(crate) settled: Option<(String, u64)>,
-    pub(crate) end: Option<End>,
+    pub(crate) last_settled_lease: Option<(String, u64)>,
+    pub(crate) end: Option<FinishedJobColumns>,
     pub(crate) result: Option<Vec<u8>>,
-    pub(crate) events: u32,
+    pub(crate) event_count: u32,
     pub(crate) history: Vec<u8>,
     /// Whether a run of the job has ended, or was lost with its runner. Keys and batches use this.
     pub(crate) ran: bool,
@@ -39,7 +39,7 @@ pub(crate) struct PastRow {
 
 /// The columns of `past` that only a finished job has.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct End {
+pub(crate) struct FinishedJobColumns {
     pub(crate) lane: i64,
     pub(crate) ended_ms: u64,
     /// The job's size for retention.
@@ -58,9 +58,9 @@ pub(crate) struct LastCompletion {
     pub(crate) may_be_outdated: bool,
 }
 
-impl PastRow {
+impl JobHistoryRow {
     /// The past of a job without a history.
-    pub(crate) fn fresh(max_attempts: u32, crashes: u32, due_ms: u64, place: u64) -> Self {
+    pub(crate) fn new(max_attempts: u32, crashes: u32, due_ms: u64, place: u64) -> Self {
         Self {
             state: STATE_WAITING.to_owned(),
             attempt: 0,
@@ -68,10 +68,10 @@ impl PastRow {
             crashes,
             due_ms,
             place,
-            settled: None,
+            last_settled_lease: None,
             end: None,
             result: None,
-            events: 0,
+            event_count: 0,
             history: Vec::new(),
             ran: false,
             started: false,
@@ -93,7 +93,7 @@ impl PastRow {
         let token: Option<u64> = row.get(7)?;
         let end = match row.get::<_, Option<i64>>(8)? {
             None => None,
-            Some(lane) => Some(End {
+            Some(lane) => Some(FinishedJobColumns {
                 lane,
                 ended_ms: row.get(9)?,
                 bytes: row.get(10)?,
@@ -111,17 +111,17 @@ impl PastRow {
             crashes: row.get(3)?,
             due_ms: row.get(4)?,
             place: row.get(5)?,
-            settled: session.zip(token),
+            last_settled_lease: session.zip(token),
             end,
             result: row.get(13)?,
-            events: row.get(14)?,
+            event_count: row.get(14)?,
             history: row.get(15)?,
             ran: has_mark(RAN),
             started: has_mark(RAN) && !has_mark(NO_START),
             requeued: has_mark(REQUEUED),
         };
         if marks.is_none() {
-            past.mark_by_history();
+            past.derive_marks_from_history();
         }
         Ok(past)
     }
@@ -146,7 +146,7 @@ impl PastRow {
 
     /// Whether the history is at its limit, and so may have dropped events from its middle.
     pub(crate) fn is_history_full(&self) -> bool {
-        self.events as usize >= HISTORY_FIRST + HISTORY_LAST
+        self.event_count as usize >= HISTORY_FIRST + HISTORY_LAST
     }
 
     /// The encoded events of the history, the oldest first.
@@ -163,8 +163,8 @@ impl PastRow {
 
     /// Writes a job's first row in `past`. A plain insert is cheaper: SQLite copies pages for a statement that replaces rows.
     pub(crate) fn insert(&self, tx: &Tx<'_>, record: u64) -> Result<(), StoreError> {
-        let session = self.settled.as_ref().map(|(session, _)| session);
-        let token = self.settled.as_ref().map(|(_, token)| token);
+        let session = self.last_settled_lease.as_ref().map(|(session, _)| session);
+        let token = self.last_settled_lease.as_ref().map(|(_, token)| token);
         let end = self.end.as_ref();
         let marks = self.marks();
 
@@ -188,7 +188,7 @@ impl PastRow {
                 end.and_then(|end| end.expire_ms),
                 end.map(|end| end.forget_ms),
                 self.result,
-                self.events,
+                self.event_count,
                 self.history,
                 marks,
             ],
@@ -196,23 +196,23 @@ impl PastRow {
 
         let Some(end) = end else { return Ok(()) };
         if is_keyed_lane(end.lane) {
-            tx.note_gates();
+            tx.mark_gates_changed();
             tx.exec(
                 "INSERT INTO ended_jobs VALUES (?1, ?2, ?3)",
                 (record, &self.state, end.lane),
             )?;
         }
-        tx.end_member(record, &self.state)
+        tx.end_batch_member(record, &self.state)
     }
 
     /// Sets the marks of a past that came without them: from an earlier version, or from another store.
-    pub(crate) fn mark_by_history(&mut self) {
+    pub(crate) fn derive_marks_from_history(&mut self) {
         let history = std::mem::take(&mut self.history);
         let mut rest = &history[..];
         while let Some(event) = netstring(&mut rest) {
             match read_event(event) {
-                Some(Event::Run { .. }) => self.started = true,
-                Some(Event::Other { event, .. }) => self.mark(&event),
+                Some(StoredHistoryEvent::Run { .. }) => self.started = true,
+                Some(StoredHistoryEvent::Other { event, .. }) => self.update_marks(&event),
                 None => {}
             }
         }
@@ -228,7 +228,7 @@ impl PastRow {
         };
 
         for (index, event) in self.raw_events().map(read_event).enumerate() {
-            if let Some(Event::Run {
+            if let Some(StoredHistoryEvent::Run {
                 outcome,
                 started_us,
                 duration_us,
@@ -244,20 +244,20 @@ impl PastRow {
         last
     }
 
-    fn mark(&mut self, event_name: &str) {
+    fn update_marks(&mut self, event_name: &str) {
         self.started |= event_name == "reclaimed";
         self.requeued |= event_name == "requeued";
     }
 
     /// Adds an event in the form of runner/crates/store/src/history.rs.
-    pub(crate) fn add(&mut self, event: &str) {
+    pub(crate) fn append_raw_event(&mut self, event: &str) {
         let is_run = event.starts_with('R');
         self.ran |= self.started || is_run;
-        add_event(&mut self.history, &mut self.events, event);
+        add_event(&mut self.history, &mut self.event_count, event);
     }
 
     /// Adds an event that has neither a runner nor a failure reason, such as an operator's action.
-    pub(crate) fn note(&mut self, tx: &Tx<'_>, event_name: &str, message: &str) {
+    pub(crate) fn append_event(&mut self, tx: &Tx<'_>, event_name: &str, message: &str) {
         self.append_runner_event(tx, event_name, "", "", message);
     }
 
@@ -270,11 +270,11 @@ impl PastRow {
         reason: &str,
         message: &str,
     ) {
-        self.mark(event_name);
+        self.update_marks(event_name);
 
         let attempt = self.attempt;
         let now_us = tx.now_us;
-        self.add(&format!(
+        self.append_raw_event(&format!(
             "E{attempt}\u{1f}{now_us}\u{1f}{event_name}\u{1f}{runner}\u{1f}{reason}\u{1f}{message}"
         ));
     }

@@ -4,10 +4,10 @@ use std::collections::HashMap;
 
 use hourhand_store::StoreError;
 
-use super::{Entry, Kind, Open};
+use super::{ClaimCandidate, ClaimableLane, KindClaimQuota};
 use crate::file::tx::{Tx, is_keyed_lane};
-use crate::tables::fair_share::{in_turns, share_out};
-use crate::tables::gates::KindGate;
+use crate::tables::fair_share::{interleave, take_round_robin};
+use crate::tables::gates::FleetWideKindLimiter;
 
 /// The due times later than `after_ms`, up to and including `until_ms`.
 #[derive(Clone, Copy)]
@@ -25,18 +25,18 @@ impl DueTimeRange {
 
 /// Adds up to `limit` entries from one part of all lanes to `candidates`, shared fairly. Returns
 /// their number.
-pub(super) fn fair(
+pub(super) fn select_fairly(
     tx: &Tx<'_>,
-    lanes: &[Open],
-    kinds: &mut [Kind],
+    lanes: &[ClaimableLane],
+    kinds: &mut [KindClaimQuota],
     part: u8,
     range: DueTimeRange,
     limit: usize,
-    candidates: &mut Vec<Entry>,
+    candidates: &mut Vec<ClaimCandidate>,
 ) -> Result<usize, StoreError> {
     let is_eligible = lanes
         .iter()
-        .map(|lane| may_have_candidates(lane, &kinds[lane.kind], part, range))
+        .map(|lane| may_have_candidates(lane, &kinds[lane.kind_index], part, range))
         .collect();
     let reader = ClaimCandidateReader {
         tx,
@@ -47,19 +47,19 @@ pub(super) fn fair(
     };
     let due_kinds = reader.group_lanes_by_kind(kinds);
 
-    let mut taken_by_lane: HashMap<usize, Vec<Entry>> = HashMap::new();
+    let mut taken_by_lane: HashMap<usize, Vec<ClaimCandidate>> = HashMap::new();
     let mut take_from_lane = |lane_index: &mut usize, quota: usize| {
         let taken = taken_by_lane.entry(*lane_index).or_default();
         reader.take_next(*lane_index, quota, taken)
     };
-    let mut take_from_kind = |kind: &mut Busy, quota: usize| {
-        let remaining = &mut kinds[kind.kind].room;
+    let mut take_from_kind = |kind: &mut KindWithDueLanes, quota: usize| {
+        let remaining = &mut kinds[kind.kind_index].remaining;
         let quota = quota.min(*remaining);
-        let taken = share_out(&mut kind.lanes, quota, |_| 1, &mut take_from_lane)?;
+        let taken = take_round_robin(&mut kind.lane_indexes, quota, |_| 1, &mut take_from_lane)?;
         *remaining -= taken;
         Ok(taken)
     };
-    let total = share_out(
+    let total = take_round_robin(
         &mut due_kinds.clone(),
         limit,
         |kind| kind.weight,
@@ -69,42 +69,47 @@ pub(super) fn fair(
     // Interleave the lanes of each kind equally, and then the kinds by weight.
     let taken_by_kind = due_kinds.into_iter().map(|kind| {
         let lists = kind
-            .lanes
+            .lane_indexes
             .iter()
             .filter_map(|lane_index| taken_by_lane.remove(lane_index))
             .map(|taken| (1, taken));
-        (kind.weight, in_turns(lists.collect()))
+        (kind.weight, interleave(lists.collect()))
     });
-    candidates.extend(in_turns(taken_by_kind.collect()));
+    candidates.extend(interleave(taken_by_kind.collect()));
     Ok(total)
 }
 
 /// Whether a part of a lane may have entries in `range` that the claim may take.
-fn may_have_candidates(lane: &Open, kind: &Kind, part: u8, range: DueTimeRange) -> bool {
+fn may_have_candidates(
+    lane: &ClaimableLane,
+    kind: &KindClaimQuota,
+    part: u8,
+    range: DueTimeRange,
+) -> bool {
     // Rate-limited jobs are not prefetched: the claim counts as their start.
-    let has_rate = |KindGate { limits, .. }: &KindGate| {
-        limits.kind.rate.is_some() || (is_keyed_lane(lane.lane) && limits.key.rate.is_some())
+    let has_rate = |FleetWideKindLimiter { limits, .. }: &FleetWideKindLimiter| {
+        limits.kind.rate.is_some() || (is_keyed_lane(lane.row_id) && limits.key.rate.is_some())
     };
-    if range.is_prefetch() && kind.gate.as_ref().is_some_and(has_rate) {
+    if range.is_prefetch() && kind.limiter.as_ref().is_some_and(has_rate) {
         return false;
     }
 
     let first_ms = lane.heads[usize::from(part) - 1];
-    kind.room > 0 && first_ms.is_some_and(|ms| ms as i64 <= range.until_ms)
+    kind.remaining > 0 && first_ms.is_some_and(|ms| ms as i64 <= range.until_ms)
 }
 
 /// A kind with its lanes that may have entries in the wanted time range.
 #[derive(Clone)]
-struct Busy {
-    kind: usize,
+struct KindWithDueLanes {
+    kind_index: usize,
     weight: usize,
-    lanes: Vec<usize>,
+    lane_indexes: Vec<usize>,
 }
 
 /// Reads the entries in one part and time range of a claim's lanes.
 struct ClaimCandidateReader<'a> {
     tx: &'a Tx<'a>,
-    lanes: &'a [Open],
+    lanes: &'a [ClaimableLane],
     part: u8,
     range: DueTimeRange,
     /// For each lane, whether it may have such entries.
@@ -115,24 +120,27 @@ impl ClaimCandidateReader<'_> {
     /// The indexes of a lane and of its merged lane for keys, as far as they may have entries.
     fn eligible_sources(&self, lane_index: usize) -> impl Iterator<Item = usize> {
         std::iter::once(lane_index)
-            .chain(self.lanes[lane_index].with_keys)
+            .chain(self.lanes[lane_index].keyed_lane_index)
             .filter(|index| self.is_eligible[*index])
     }
 
     /// The kinds in the order of the request, each with its lanes that may have entries.
-    fn group_lanes_by_kind(&self, kinds: &[Kind]) -> Vec<Busy> {
-        let mut groups: Vec<Busy> = Vec::new();
+    fn group_lanes_by_kind(&self, kinds: &[KindClaimQuota]) -> Vec<KindWithDueLanes> {
+        let mut groups: Vec<KindWithDueLanes> = Vec::new();
         for (lane_index, lane) in self.lanes.iter().enumerate() {
-            if lane.is_part || self.eligible_sources(lane_index).next().is_none() {
+            if lane.is_merged || self.eligible_sources(lane_index).next().is_none() {
                 continue;
             }
 
-            match groups.iter_mut().find(|group| group.kind == lane.kind) {
-                Some(group) => group.lanes.push(lane_index),
-                None => groups.push(Busy {
-                    kind: lane.kind,
-                    weight: kinds[lane.kind].weight,
-                    lanes: vec![lane_index],
+            match groups
+                .iter_mut()
+                .find(|group| group.kind_index == lane.kind_index)
+            {
+                Some(group) => group.lane_indexes.push(lane_index),
+                None => groups.push(KindWithDueLanes {
+                    kind_index: lane.kind_index,
+                    weight: kinds[lane.kind_index].weight,
+                    lane_indexes: vec![lane_index],
                 }),
             }
         }
@@ -145,13 +153,13 @@ impl ClaimCandidateReader<'_> {
         &self,
         lane_index: usize,
         limit: usize,
-        taken: &mut Vec<Entry>,
+        taken: &mut Vec<ClaimCandidate>,
     ) -> Result<usize, StoreError> {
         let mut found = Vec::new();
         for source in self.eligible_sources(lane_index) {
             found.extend(self.read_after(source, taken.last(), limit)?);
         }
-        found.sort_by_key(|entry| (entry.at_ms, entry.place));
+        found.sort_by_key(|entry| (entry.start_ms, entry.place));
         found.truncate(limit);
 
         let count = found.len();
@@ -163,13 +171,13 @@ impl ClaimCandidateReader<'_> {
     fn read_after(
         &self,
         lane_index: usize,
-        last: Option<&Entry>,
+        last: Option<&ClaimCandidate>,
         limit: usize,
-    ) -> Result<Vec<Entry>, StoreError> {
+    ) -> Result<Vec<ClaimCandidate>, StoreError> {
         let Self { part, range, .. } = *self;
-        let lane = self.lanes[lane_index].lane;
+        let lane = self.lanes[lane_index].row_id;
         let (after_ms, after_place) = match last {
-            Some(last) => (last.at_ms, last.place as i64),
+            Some(last) => (last.start_ms, last.place as i64),
             // After every entry with that due time.
             None => (range.after_ms, i64::MAX),
         };
@@ -189,8 +197,8 @@ impl ClaimCandidateReader<'_> {
 
         let params = (lane, part, after_ms, after_place, range.until_ms, limit);
         self.tx.rows(sql, params, |row| {
-            Ok(Entry {
-                of: lane_index,
+            Ok(ClaimCandidate {
+                lane_index,
                 part,
                 due_ms: row.get(0)?,
                 place: row.get(1)?,
@@ -198,7 +206,7 @@ impl ClaimCandidateReader<'_> {
                 record: row.get::<_, i64>(3)? as u64,
                 attempt: row.get(4)?,
                 crashes: row.get(5)?,
-                at_ms: row.get(6)?,
+                start_ms: row.get(6)?,
                 gate: row.get(7)?,
             })
         })

@@ -4,22 +4,22 @@ use hourhand_core::job::facts::{
     META_BATCH, META_DEADLINE, META_EXPIRES, META_FOLLOWS, META_INBOX, set, value,
 };
 use hourhand_core::job::{Job, NewJob, OnConflict};
-use hourhand_store::{Disposition, Enqueued, Lane, StoreError};
+use hourhand_store::{EnqueueDisposition, EnqueueReply, Lane, StoreError};
 
-use super::{Batch, accepted};
+use super::{EnqueueBatch, to_stored_job};
 use crate::tables::batches;
-use crate::tables::finish::drop_logs;
-use crate::tables::holders::Holder;
-use crate::tables::rows::{PastRow, Waiting, insert_job, meta_json, part_of};
+use crate::tables::finish::delete_attachments;
+use crate::tables::holders::JobWithoutPayload;
+use crate::tables::rows::{JobHistoryRow, WaitingJobRow, insert_job, lane_part, meta_json};
 
-impl Batch<'_> {
+impl EnqueueBatch<'_> {
     /// Replaces or reschedules the waiting job `old`, as `job` asks. `None` if `old` is unchanged.
     pub(super) fn debounce(
         &mut self,
         job: &NewJob,
-        old: &Holder,
+        old: &JobWithoutPayload,
         mut due_ms: u64,
-    ) -> Result<Option<Enqueued>, StoreError> {
+    ) -> Result<Option<EnqueueReply>, StoreError> {
         if let Some(max_wait_ms) = self.max_wait_ms(job, old) {
             due_ms = due_ms.min(old.job.enqueued_ms.saturating_add(max_wait_ms));
         }
@@ -41,20 +41,20 @@ impl Batch<'_> {
 
     /// How long after its first enqueue `old` is due at the latest, if the debounce has a bound.
     /// The bound does not apply to a job that has started.
-    fn max_wait_ms(&self, job: &NewJob, old: &Holder) -> Option<u64> {
+    fn max_wait_ms(&self, job: &NewJob, old: &JobWithoutPayload) -> Option<u64> {
         let max_wait_ms = job.put_off_ms()?;
         (!old.has_started(self.tx)).then_some(max_wait_ms)
     }
 
     /// The job to store in place of `old`: `job`, with the batch, times and metadata it inherits.
-    fn replacement(&self, job: &NewJob, old: &Holder) -> Result<Job, StoreError> {
+    fn replacement(&self, job: &NewJob, old: &JobWithoutPayload) -> Result<Job, StoreError> {
         let tx = self.tx;
-        let requested = accepted(job, &old.job.id, tx.now_ms);
+        let requested = to_stored_job(job, &old.job.id, tx.now_ms);
         let mut new = requested.clone();
 
         if let Some(batch) = old.job.batch()
             && job.batch().is_none()
-            && !comes_after(&new, batch)
+            && !is_last_job_of(&new, batch)
             && tx.exists("SELECT 1 FROM members WHERE record = ?1", [old.row.record])?
         {
             set(&mut new.meta, META_BATCH, batch.to_owned());
@@ -67,7 +67,7 @@ impl Batch<'_> {
         }
         if self.max_wait_ms(job, old).is_some() {
             new.enqueued_ms = old.job.enqueued_ms;
-            expire_like(&mut new, &requested);
+            copy_expiry(&mut new, &requested);
         }
 
         for key in [META_FOLLOWS, META_INBOX] {
@@ -80,20 +80,25 @@ impl Batch<'_> {
 
     /// Overwrites `old` with `job`, and deletes its history. The job stays in its batch, and keeps
     /// its place among the jobs of its id and of its key.
-    fn replace(&mut self, job: &NewJob, old: &Holder, due_ms: u64) -> Result<Enqueued, StoreError> {
+    fn replace(
+        &mut self,
+        job: &NewJob,
+        old: &JobWithoutPayload,
+        due_ms: u64,
+    ) -> Result<EnqueueReply, StoreError> {
         let tx = self.tx;
         let record = old.row.record;
-        let lane = tx.lane(&Lane::from(job))?.lane;
+        let lane = tx.find_or_create_lane(&Lane::from(job))?.lane;
         let new = self.replacement(job, old)?;
 
         let is_first_in_line = "SELECT 1 FROM lines WHERE record = ?1 AND later = 0";
         let holds_key = job.key() == old.job.key() && tx.exists(is_first_in_line, [record])?;
 
-        let entry = old.row.waiting();
+        let entry = old.row.waiting_row();
         entry.delete(tx)?;
-        batches::moving(tx, record, || {
-            tx.forget_jobs(record, record)?;
-            insert_job(tx, record, lane, &new, due_ms, old.row.given)
+        batches::replace_membership(tx, record, || {
+            tx.delete_job_records(record, record)?;
+            insert_job(tx, record, lane, &new, due_ms, old.row.has_given_id)
         })?;
         if holds_key {
             tx.exec(
@@ -102,34 +107,34 @@ impl Batch<'_> {
             )?;
         }
 
-        if !self.made.contains(&record) {
-            self.told.insert(record);
-            let mut past = PastRow::fresh(0, 0, due_ms, entry.place);
+        if !self.created_records.contains(&record) {
+            self.changed_records.insert(record);
+            let mut past = JobHistoryRow::new(0, 0, due_ms, entry.place);
             past.ran = holds_key;
             past.save(tx, record)?;
-            drop_logs(tx, record)?;
+            delete_attachments(tx, record)?;
         }
 
-        let new_entry = Waiting {
+        let new_entry = WaitingJobRow {
             lane,
-            part: part_of(job.priority, 0),
+            part: lane_part(job.priority, 0),
             due_ms,
             attempt: 0,
             crashes: 0,
             anchor: tx.anchor_of(job.due),
             ..entry
         };
-        self.heads.put(tx, &new_entry)?;
-        Ok(self.answer(new.id, Disposition::Replaced, due_ms))
+        self.inserter.insert(tx, &new_entry)?;
+        Ok(self.waiting_reply(new.id, EnqueueDisposition::Replaced, due_ms))
     }
 
     /// Sets the due time, and the batch and expiry that `job` has. `None` if the job could not run then.
     fn reschedule(
         &mut self,
         job: &NewJob,
-        old: &Holder,
+        old: &JobWithoutPayload,
         due_ms: u64,
-    ) -> Result<Option<Enqueued>, StoreError> {
+    ) -> Result<Option<EnqueueReply>, StoreError> {
         let tx = self.tx;
         let record = old.row.record;
 
@@ -137,10 +142,10 @@ impl Batch<'_> {
         if let Some(batch) = job.batch() {
             set(&mut new.meta, META_BATCH, batch.to_owned());
         }
-        expire_like(&mut new, &accepted(job, &old.job.id, tx.now_ms));
+        copy_expiry(&mut new, &to_stored_job(job, &old.job.id, tx.now_ms));
 
         let misses_deadline = new.deadline_ms().is_some_and(|ms| ms < due_ms);
-        let waits_for_itself = job.batch().is_some_and(|batch| comes_after(&new, batch));
+        let waits_for_itself = job.batch().is_some_and(|batch| is_last_job_of(&new, batch));
         if misses_deadline || waits_for_itself {
             return Ok(None);
         }
@@ -153,12 +158,12 @@ impl Batch<'_> {
             )?;
         }
         if let Some(batch) = job.batch() {
-            batches::moving(tx, record, || batches::join(tx, record, batch))?;
+            batches::replace_membership(tx, record, || batches::add_member(tx, record, batch))?;
         }
 
-        let entry = old.row.waiting();
+        let entry = old.row.waiting_row();
         entry.delete(tx)?;
-        if self.made.contains(&record) {
+        if self.created_records.contains(&record) {
             tx.exec(
                 "UPDATE jobs SET due_ms = ?2 WHERE record = ?1",
                 (record, due_ms),
@@ -166,32 +171,36 @@ impl Batch<'_> {
         } else {
             let mut past = match &old.row.past {
                 Some(past) => past.clone(),
-                None => PastRow::fresh(0, 0, due_ms, record),
+                None => JobHistoryRow::new(0, 0, due_ms, record),
             };
             past.due_ms = due_ms;
-            let is_first_change = self.told.insert(record);
+            let is_first_change = self.changed_records.insert(record);
             if is_first_change {
-                past.note(tx, "rescheduled", "");
+                past.append_event(tx, "rescheduled", "");
             }
             past.save(tx, record)?;
         }
 
-        let new_entry = Waiting {
+        let new_entry = WaitingJobRow {
             due_ms,
             anchor: tx.anchor_of(job.due),
             ..entry
         };
-        self.heads.put(tx, &new_entry)?;
-        Ok(Some(self.answer(new.id, Disposition::Rescheduled, due_ms)))
+        self.inserter.insert(tx, &new_entry)?;
+        Ok(Some(self.waiting_reply(
+            new.id,
+            EnqueueDisposition::Rescheduled,
+            due_ms,
+        )))
     }
 }
 
-fn comes_after(job: &Job, batch: &str) -> bool {
+fn is_last_job_of(job: &Job, batch: &str) -> bool {
     job.facts().after_batch() == Some(batch)
 }
 
 /// Makes a job that was enqueued earlier expire when `requested` would.
-fn expire_like(job: &mut Job, requested: &Job) {
+fn copy_expiry(job: &mut Job, requested: &Job) {
     if job.expires_ms().is_some()
         && let Some(expires_at_ms) = requested.expires_ms()
     {

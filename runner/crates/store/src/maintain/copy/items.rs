@@ -1,17 +1,17 @@
 //! The items that `store copy` moves: jobs, remembered ids, queues and entries of state.
 
 use bytes::Bytes;
-use hourhand_core::effects::{ProgressSeen, StateEntry};
-use hourhand_core::job::{Job, State};
+use hourhand_core::effects::{StateEntry, StoredProgress};
+use hourhand_core::job::{Job, JobState};
 use hourhand_core::names::{JobId, Name};
 
 use crate::checks::lasting_name;
-use crate::history::{Owner, ReportedProgress, add_event, netstring};
+use crate::history::{LeaseOwner, ReportedProgress, add_event, netstring};
 use crate::work::recovery::LostLease;
-use crate::{AttemptLog, BatchState, IdMemory, JobRef, QueueCounts, Retention};
+use crate::{AttemptLog, BatchState, IdRetention, JobRef, QueueCounts, Retention};
 
 /// The message of the event by which a copy cancels a job.
-pub(super) const BY_COPY: &str = "by store copy";
+pub(super) const CANCELLED_BY_COPY: &str = "by store copy";
 
 /// The estimated size of a job without its payload, history and logs.
 const JOB_BASE_BYTES: usize = 1_000;
@@ -24,7 +24,7 @@ const ID_AGE_MS_MAX: u64 = 1 << 52;
 
 /// One item of a copy.
 #[derive(Debug, Clone, PartialEq)]
-pub enum Exported {
+pub enum ExportedItem {
     /// A job.
     Job(Box<ExportedJob>),
     /// The id of a finished job whose record is gone.
@@ -72,7 +72,7 @@ pub struct ExportedJob {
     /// Its logs.
     pub logs: Vec<AttemptLog>,
     /// The progress of its last attempt, if that reported any.
-    pub progress: Option<ProgressSeen>,
+    pub progress: Option<StoredProgress>,
     /// Whether the job was leased, and was reclaimed for the export.
     pub taken_back: bool,
     /// Whether the job still owns its id; false if a newer job has taken it over.
@@ -144,7 +144,7 @@ impl ExportedJob {
 
     /// Adds the progress that a view of the job would show. `owner` is the job's lease in the
     /// source, or its last settled lease.
-    pub fn add_progress(&mut self, reported: Option<ReportedProgress>, owner: Option<&Owner>) {
+    pub fn add_progress(&mut self, reported: Option<ReportedProgress>, owner: Option<&LeaseOwner>) {
         self.progress = reported.and_then(|reported| reported.shown(self.attempt, owner, None));
     }
 }
@@ -153,7 +153,7 @@ impl ExportedJob {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct JobEnd {
     /// Completed, cancelled or dead.
-    pub state: State,
+    pub state: JobState,
     /// When it ended, in milliseconds since 1970.
     pub at_ms: u64,
     /// When its record expires, in milliseconds since 1970; `None` is never.
@@ -170,7 +170,7 @@ pub struct RememberedId {
     /// The id.
     pub id: JobId,
     /// The state in which the job ended.
-    pub state: State,
+    pub state: JobState,
     /// When the job was due, in milliseconds since 1970.
     pub due_ms: u64,
     /// When the id becomes free, in milliseconds since 1970.
@@ -191,7 +191,7 @@ pub struct ExportedQueue {
     pub totals: [u64; 4],
 }
 
-impl From<QueueCounts> for Exported {
+impl From<QueueCounts> for ExportedItem {
     fn from(counts: QueueCounts) -> Self {
         let totals = counts.totals();
         Self::Queue(ExportedQueue {
@@ -206,7 +206,7 @@ impl From<QueueCounts> for Exported {
 /// A write to the target of a copy, with the target's own sequence numbers. It is conditional
 /// (compare-and-set), because runners may be working on the target.
 #[derive(Debug, Clone, PartialEq)]
-pub enum Put {
+pub enum ImportWrite {
     /// Writes a job under its record.
     Job {
         job: Box<ExportedJob>,
@@ -233,11 +233,11 @@ pub enum Put {
     Batch(String, BatchState, [u64; 3]),
 }
 
-impl Put {
+impl ImportWrite {
     /// The approximate size, in bytes.
     pub fn bytes(&self) -> usize {
         match self {
-            Self::Job { job, .. } => job.bytes(),
+            Self::Job { job, .. } => job.estimated_bytes(),
             Self::State { key, value, .. } => {
                 ITEM_BASE_BYTES + key.len() + value.as_ref().map_or(0, Bytes::len)
             }
@@ -249,7 +249,7 @@ impl Put {
 
 /// The target's answer for an item.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-pub enum Imported {
+pub enum ImportOutcome {
     /// The item is new in the target.
     Copied,
     /// The target has an item of that queue and id: nothing changed.
@@ -264,11 +264,11 @@ pub enum Imported {
     Doubtful,
 }
 
-impl Exported {
+impl ExportedItem {
     /// The approximate size, in bytes.
     pub fn bytes(&self) -> usize {
         match self {
-            Self::Job(job) => job.bytes(),
+            Self::Job(job) => job.estimated_bytes(),
             Self::Id(_) => ITEM_BASE_BYTES,
             Self::Queue(queue) => ITEM_BASE_BYTES + KIND_BYTES * queue.kinds.len(),
             Self::State(state) => {
@@ -279,7 +279,7 @@ impl Exported {
 }
 
 impl ExportedJob {
-    fn bytes(&self) -> usize {
+    fn estimated_bytes(&self) -> usize {
         JOB_BASE_BYTES + self.job.payload.len() + self.past_bytes()
     }
 
@@ -300,7 +300,7 @@ impl ExportedJob {
     }
 
     /// Reclaims the job as if its runner were lost. `id_memory` applies if this ends the job.
-    pub fn take_back(&mut self, lease: &LostLease<'_>, id_memory: IdMemory, now_us: u64) {
+    pub fn take_back(&mut self, lease: &LostLease<'_>, id_memory: IdRetention, now_us: u64) {
         self.taken_back = true;
         self.max_attempts = lease.max_attempts;
         self.due_ms = lease.due_ms;
@@ -310,11 +310,11 @@ impl ExportedJob {
         self.attempt = decision.attempt.unwrap_or(self.attempt);
         self.crashes = decision.crashes;
         for (word, runner, reason, message) in decision.events {
-            self.note(now_us, word, runner, reason, &message);
+            self.append_event(now_us, word, runner, reason, &message);
         }
 
         if let Some(state) = decision.end {
-            let retention = if state == State::Dead {
+            let retention = if state == JobState::Dead {
                 Retention::DEAD
             } else {
                 Retention::FINISHED
@@ -340,37 +340,47 @@ impl ExportedJob {
     /// Makes the job a dead letter, because it may have run since the backup was made.
     pub fn doubt(&mut self, now_us: u64) {
         let message = "it may have run since the backup was made: `hourhand dead retry` runs it";
-        self.note(now_us, "dead", "", "lost", message);
-        self.finish(State::Dead, Retention::DEAD, IdMemory::default(), now_us);
+        self.append_event(now_us, "dead", "", "lost", message);
+        self.finish(
+            JobState::Dead,
+            Retention::DEAD,
+            IdRetention::default(),
+            now_us,
+        );
     }
 
     /// Cancels a job that the other store no longer has. Its id is free.
     pub(super) fn cancel(&mut self, now_us: u64) {
-        self.note(now_us, "cancelled", "", "", BY_COPY);
+        self.append_event(now_us, "cancelled", "", "", CANCELLED_BY_COPY);
 
-        let free_at_once = IdMemory {
+        let free_at_once = IdRetention {
             age_ms: 0,
-            ..IdMemory::default()
+            ..IdRetention::default()
         };
-        self.finish(State::Cancelled, Retention::FINISHED, free_at_once, now_us);
+        self.finish(
+            JobState::Cancelled,
+            Retention::FINISHED,
+            free_at_once,
+            now_us,
+        );
     }
 
     /// The last event of its history, as a netstring; empty without any.
     pub fn last_event(&self) -> Vec<u8> {
-        match self.own_events().last() {
-            Some(event) => as_netstring(event),
+        match self.stored_events().last() {
+            Some(event) => to_netstring(event),
             None => Vec::new(),
         }
     }
 
     /// The events that are stored in the source, without those that the copy has added.
-    pub(super) fn own_events(&self) -> Vec<&[u8]> {
-        let mut events = events(&self.history);
+    pub(super) fn stored_events(&self) -> Vec<&[u8]> {
+        let mut events = split_events(&self.history);
         events.truncate(events.len().saturating_sub(self.noted));
         events
     }
 
-    fn note(&mut self, now_us: u64, word: &str, runner: &str, reason: &str, message: &str) {
+    fn append_event(&mut self, now_us: u64, word: &str, runner: &str, reason: &str, message: &str) {
         let attempt = self.attempt;
         let event = format!(
             "E{attempt}\u{1f}{now_us}\u{1f}{word}\u{1f}{runner}\u{1f}{reason}\u{1f}{message}"
@@ -382,7 +392,13 @@ impl ExportedJob {
         self.history = history.into();
     }
 
-    fn finish(&mut self, state: State, retention: Retention, id_memory: IdMemory, now_us: u64) {
+    fn finish(
+        &mut self,
+        state: JobState,
+        retention: Retention,
+        id_memory: IdRetention,
+        now_us: u64,
+    ) {
         self.is_first = false;
         self.is_member = false;
 
@@ -396,10 +412,10 @@ impl ExportedJob {
     }
 }
 
-fn as_netstring(event: &[u8]) -> Vec<u8> {
+fn to_netstring(event: &[u8]) -> Vec<u8> {
     [event.len().to_string().as_bytes(), b":", event, b","].concat()
 }
 
-fn events(mut history: &[u8]) -> Vec<&[u8]> {
+fn split_events(mut history: &[u8]) -> Vec<&[u8]> {
     std::iter::from_fn(|| netstring(&mut history)).collect()
 }

@@ -9,19 +9,19 @@ use std::collections::HashMap;
 use base64::prelude::{BASE64_STANDARD, Engine};
 
 use super::CopyNotes;
-use super::line::note_first;
+use super::series::prepend_to_list_note;
 use crate::StoreError;
 use crate::checks::random_text;
 
 /// Under a line, this note has the ledger's generation and tag. Under the store itself, it lists
 /// the lines that have a ledger.
-const HEAD: &str = ":ledger";
+const HEADER_NOTE: &str = ":ledger";
 /// Most entries of a page.
-const PAGE: usize = 12_000;
+const PAGE_ENTRIES_MAX: usize = 12_000;
 const TAG_CHARS: usize = 8;
 
 /// Reads or appends to the pages of a ledger in a store.
-pub struct Ledger<'a> {
+pub struct CopyLedger<'a> {
     store: &'a dyn CopyNotes,
     line: String,
     /// How many copies between the two stores have begun a ledger.
@@ -29,16 +29,19 @@ pub struct Ledger<'a> {
     /// Random text in the page names, so that a new ledger doesn't overwrite the one it replaces.
     tag: String,
     /// The pages that were read or written so far.
-    pages: usize,
+    page_count: usize,
 }
 
-impl<'a> Ledger<'a> {
+impl<'a> CopyLedger<'a> {
     /// Reads the header of a line's ledger. `None` if the line has no ledger.
     pub(super) async fn open(
         store: &'a dyn CopyNotes,
         line: &str,
     ) -> Result<Option<Self>, StoreError> {
-        let head = store.copy_note(line, HEAD).await?.unwrap_or_default();
+        let head = store
+            .copy_note(line, HEADER_NOTE)
+            .await?
+            .unwrap_or_default();
         let Some((generation, tag)) = head.split_once(' ') else {
             return Ok(None);
         };
@@ -49,7 +52,7 @@ impl<'a> Ledger<'a> {
             line: line.to_owned(),
             generation,
             tag: tag.to_owned(),
-            pages: 0,
+            page_count: 0,
         }))
     }
 
@@ -67,15 +70,19 @@ impl<'a> Ledger<'a> {
             line: line.to_owned(),
             generation,
             tag: random_text(TAG_CHARS)?,
-            pages: 0,
+            page_count: 0,
         };
         ledger.add(entries).await?;
         let header = format!("{generation} {}", ledger.tag);
-        store.set_copy_note(line, HEAD, Some(&header)).await?;
+        store
+            .set_copy_note(line, HEADER_NOTE, Some(&header))
+            .await?;
 
-        for evicted_line in note_first(store, HEAD, line, '\n').await? {
+        for evicted_line in prepend_to_list_note(store, HEADER_NOTE, line, '\n').await? {
             obsolete.extend(Self::open(store, &evicted_line).await?);
-            store.set_copy_note(&evicted_line, HEAD, None).await?;
+            store
+                .set_copy_note(&evicted_line, HEADER_NOTE, None)
+                .await?;
         }
         for old_ledger in obsolete {
             old_ledger.delete_pages().await?;
@@ -85,7 +92,7 @@ impl<'a> Ledger<'a> {
 
     async fn delete_pages(mut self) -> Result<(), StoreError> {
         loop {
-            let page = self.next_page();
+            let page = self.next_page_name();
             if self.store.copy_note(&self.line, &page).await?.is_none() {
                 return Ok(());
             }
@@ -93,21 +100,21 @@ impl<'a> Ledger<'a> {
         }
     }
 
-    fn next_page(&mut self) -> String {
-        self.pages += 1;
-        format!("{HEAD} {} {}", self.tag, self.pages)
+    fn next_page_name(&mut self) -> String {
+        self.page_count += 1;
+        format!("{HEADER_NOTE} {} {}", self.tag, self.page_count)
     }
 
     /// Adds entries, which replace earlier ones of their keys.
     pub async fn add(&mut self, entries: &[(u64, u64)]) -> Result<(), StoreError> {
-        for page_entries in entries.chunks(PAGE) {
+        for page_entries in entries.chunks(PAGE_ENTRIES_MAX) {
             let mut bytes = Vec::new();
             for (key, value) in page_entries {
                 bytes.extend(key.to_be_bytes());
                 bytes.extend(value.to_be_bytes());
             }
 
-            let page = self.next_page();
+            let page = self.next_page_name();
             self.store
                 .set_copy_note(&self.line, &page, Some(&BASE64_STANDARD.encode(bytes)))
                 .await?;
@@ -115,7 +122,7 @@ impl<'a> Ledger<'a> {
         Ok(())
     }
 
-    pub(super) async fn entries(mut self) -> Result<HashMap<u64, u64>, StoreError> {
+    pub(super) async fn read_entries(mut self) -> Result<HashMap<u64, u64>, StoreError> {
         let damaged = |_| {
             StoreError::Refused(
                 "the record of the last copy is damaged: copy into an empty store".to_owned(),
@@ -123,7 +130,7 @@ impl<'a> Ledger<'a> {
         };
 
         let mut entries = HashMap::new();
-        while let page = self.next_page()
+        while let page = self.next_page_name()
             && let Some(text) = self.store.copy_note(&self.line, &page).await?
         {
             let bytes = BASE64_STANDARD.decode(text).map_err(damaged)?;

@@ -9,7 +9,7 @@ pub(super) const ABSENT: u64 = 0;
 /// What a copy compares of a job, an entry of state, a schedule, a token, a canary, a batch or a
 /// pause.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Version {
+pub struct CopyItemVersion {
     /// The *content digest*: a [`digest`] of all that must not get lost, such as a payload, an
     /// edit, an end, or an expression.
     pub decided: u64,
@@ -21,9 +21,9 @@ pub struct Version {
     pub history: Vec<u64>,
 }
 
-impl Version {
+impl CopyItemVersion {
     /// Whether this version's history contains the other's latest event.
-    fn follows(&self, other: &Self) -> bool {
+    fn descends_from(&self, other: &Self) -> bool {
         other
             .history
             .last()
@@ -33,7 +33,7 @@ impl Version {
 
 /// The result of [`merge`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Merged {
+pub enum MergeDecision {
     /// The target stays as it is.
     Keep,
     /// The target gets the source's version, or loses the item if the source has none.
@@ -44,10 +44,14 @@ pub enum Merged {
 
 /// Decides which store's version of an item wins. `base` is the item's content digest in the source
 /// of the last copy, in either direction; `None` if that is unknown.
-pub fn merge(source: Option<&Version>, target: Option<&Version>, base: Option<u64>) -> Merged {
-    let absent = Version {
+pub fn merge(
+    source: Option<&CopyItemVersion>,
+    target: Option<&CopyItemVersion>,
+    base: Option<u64>,
+) -> MergeDecision {
+    let absent = CopyItemVersion {
         is_over: true,
-        ..Version::default()
+        ..CopyItemVersion::default()
     };
     let source = source.unwrap_or(&absent);
     let target = target.unwrap_or(&absent);
@@ -55,34 +59,34 @@ pub fn merge(source: Option<&Version>, target: Option<&Version>, base: Option<u6
     // If only one side has changed since the last copy, that side wins.
     let contents_differ = source.decided != target.decided;
     if contents_differ && base == Some(source.decided) {
-        return Merged::Keep;
+        return MergeDecision::Keep;
     }
     if contents_differ && base == Some(target.decided) {
-        return Merged::Take;
+        return MergeDecision::Take;
     }
 
     // If one side continues the other's history, that side wins.
-    match (source.follows(target), target.follows(source)) {
-        (true, false) => return Merged::Take,
-        (false, true) => return Merged::Keep,
-        (true, true) if contents_differ => return Merged::Keep,
+    match (source.descends_from(target), target.descends_from(source)) {
+        (true, false) => return MergeDecision::Take,
+        (false, true) => return MergeDecision::Keep,
+        (true, true) if contents_differ => return MergeDecision::Keep,
         _ => {}
     }
 
     if contents_differ {
         let are_both_over = source.is_over && target.is_over;
         if !are_both_over {
-            return Merged::Conflict;
+            return MergeDecision::Conflict;
         }
         if target.decided == ABSENT {
-            return Merged::Keep;
+            return MergeDecision::Keep;
         }
     }
 
     if source.progress > target.progress {
-        Merged::Take
+        MergeDecision::Take
     } else {
-        Merged::Keep
+        MergeDecision::Keep
     }
 }
 
@@ -103,13 +107,13 @@ pub fn digest(parts: &[&[u8]]) -> u64 {
 
 #[cfg(test)]
 mod tests {
-    use super::Merged::{Conflict, Keep, Take};
+    use super::MergeDecision::{Conflict, Keep, Take};
     use super::*;
 
-    fn version(decided: u64) -> Option<Version> {
-        (decided != ABSENT).then(|| Version {
+    fn version(decided: u64) -> Option<CopyItemVersion> {
+        (decided != ABSENT).then(|| CopyItemVersion {
             decided,
-            ..Version::default()
+            ..CopyItemVersion::default()
         })
     }
 
@@ -137,7 +141,7 @@ mod tests {
     #[test]
     fn history_and_progress_decide_what_is_no_conflict() {
         let job = |decided, progress, is_over, history: &[u64]| {
-            Some(Version {
+            Some(CopyItemVersion {
                 decided,
                 progress,
                 is_over,

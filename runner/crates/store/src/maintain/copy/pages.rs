@@ -3,46 +3,46 @@
 //! each conflict.
 
 use hourhand_core::effects::StateEntry;
-use hourhand_core::job::Key;
+use hourhand_core::job::ConcurrencyKey;
 use hourhand_core::names::{JobId, Name};
 
-use super::plan::{Plan, Terms};
-use super::survey::{Survey, Thing};
+use super::plan::{CopyOptions, CopyPlan};
+use super::survey::{CopyItem, StoreInventory};
 use super::{
-    Exported, ExportedQueue, ExportedState, IMPORT_BYTES_MAX, Imported, Line, Past, Put,
-    RememberedId, Source, Transfer,
+    CopyBaseline, CopySeries, CopySource, CopyWriter, ExportedItem, ExportedQueue, ExportedState,
+    IMPORT_BYTES_MAX, ImportOutcome, ImportWrite, RememberedId,
 };
 use crate::checks::{lasting_name, too_many};
-use crate::{ApiTokens, BATCH_MAX, BatchState, Counted, JobRef, Store, StoreError};
+use crate::{ApiTokenStore, BATCH_MAX, BatchState, JobRef, QueueSelection, Store, StoreError};
 
 /// Merges one page of exported items into the target, and returns the outcome of each. Every store
 /// implements [`ImportJobs::import`](crate::ImportJobs::import) with it.
 pub async fn import(
     to: &dyn Store,
-    source: &Source,
-    items: &[Exported],
-) -> Result<Vec<Imported>, StoreError> {
+    source: &CopySource,
+    items: &[ExportedItem],
+) -> Result<Vec<ImportOutcome>, StoreError> {
     check_page_size(items)?;
     let (page, keys) = survey_page(items);
 
-    let mut line = Line::read(to, source.name.clone()).await?;
+    let mut line = CopySeries::read(to, source.name.clone()).await?;
     line.reach(to, source.last.max(page.last_number)).await?;
 
-    let mut target = Survey::default();
+    let mut target = StoreInventory::default();
     for item in items {
-        for counterpart in namesakes(to, item, &line).await? {
+        for counterpart in read_counterparts(to, item, &line).await? {
             target.add_item(&counterpart, 0);
         }
     }
-    let mut baseline = Past::of_line(line.clone(), source.back.clone());
-    baseline.read_queues(to, &source.name, &page).await?;
+    let mut baseline = CopyBaseline::from_line(line.clone(), source.back.clone());
+    baseline.read_queue_notes(to, &source.name, &page).await?;
 
-    let options = Terms {
+    let options = CopyOptions {
         backup: source.backup,
-        now_ms: to.counts_of(Counted::None).await?.now_ms,
-        ..Terms::default()
+        now_ms: to.counts_of(QueueSelection::None).await?.now_ms,
+        ..CopyOptions::default()
     };
-    let mut plan = Plan::new(page, target, &baseline, options);
+    let mut plan = CopyPlan::new(page, target, &baseline, options);
     for step in plan.steps.values_mut() {
         // A page removes nothing, and the caller makes dead letters of doubtful jobs.
         if step.is_gone() || step.is_doubtful {
@@ -53,43 +53,43 @@ pub async fn import(
     let mut batch_writes = Vec::new();
     for (item, key) in items.iter().zip(&keys) {
         if plan.steps.get(key).is_some_and(|step| step.takes) {
-            batch_writes.extend(batch_of(item));
+            batch_writes.extend(batch_write_for(item));
         }
     }
-    let transfer = Transfer {
+    let transfer = CopyWriter {
         parts: &[],
         lines: &[line],
         to,
     };
-    transfer.put(batch_writes).await?;
+    transfer.put_in_chunks(batch_writes).await?;
     transfer.write(&mut plan, &mut None, &mut |_| {}).await?;
 
     let mut outcomes = Vec::new();
     for (item, key) in items.iter().zip(keys) {
-        if let Exported::Queue(queue) = item {
+        if let ExportedItem::Queue(queue) = item {
             let note = queue_note(queue, &baseline);
             to.set_copy_note(&source.name, queue.queue.as_str(), Some(&note))
                 .await?;
         }
 
         let outcome = match (item, plan.steps.remove(&key)) {
-            (Exported::Queue(_), _) if baseline.knows(key) => Imported::There,
-            (Exported::Queue(_), _) => Imported::Copied,
-            (_, Some(step)) if step.is_doubtful => Imported::Doubtful,
+            (ExportedItem::Queue(_), _) if baseline.has_entry(key) => ImportOutcome::There,
+            (ExportedItem::Queue(_), _) => ImportOutcome::Copied,
+            (_, Some(step)) if step.is_doubtful => ImportOutcome::Doubtful,
             (_, Some(step)) => step.answer(),
-            (_, None) => Imported::There,
+            (_, None) => ImportOutcome::There,
         };
         outcomes.push(outcome);
     }
     Ok(outcomes)
 }
 
-fn check_page_size(items: &[Exported]) -> Result<(), StoreError> {
+fn check_page_size(items: &[ExportedItem]) -> Result<(), StoreError> {
     if items.len() > BATCH_MAX {
         return Err(too_many(items.len()));
     }
 
-    let bytes: usize = items.iter().map(Exported::bytes).sum();
+    let bytes: usize = items.iter().map(ExportedItem::bytes).sum();
     if items.len() > 1 && bytes > IMPORT_BYTES_MAX {
         let expected = format!("expected at most {IMPORT_BYTES_MAX}, or a single item");
         return Err(StoreError::Invalid(format!(
@@ -101,28 +101,28 @@ fn check_page_size(items: &[Exported]) -> Result<(), StoreError> {
 
 /// Returns a survey of the page, and the key of each item. The survey keeps the whole jobs, because
 /// the source can't be read again.
-fn survey_page(items: &[Exported]) -> (Survey, Vec<u64>) {
-    let mut survey = Survey::default();
+fn survey_page(items: &[ExportedItem]) -> (StoreInventory, Vec<u64>) {
+    let mut survey = StoreInventory::default();
     let mut keys = Vec::new();
 
     for item in items {
         let key = survey.add_item(item, 0);
         keys.push(key);
 
-        if let Exported::Job(job) = item
-            && let Some(surveyed) = survey.things.get_mut(&key)
-            && let Thing::Job(summary) = &mut surveyed.thing
+        if let ExportedItem::Job(job) = item
+            && let Some(surveyed) = survey.items.get_mut(&key)
+            && let CopyItem::Job(summary) = &mut surveyed.thing
         {
-            summary.whole = Some(job.clone());
+            summary.full_job = Some(job.clone());
         }
     }
     (survey, keys)
 }
 
-/// The note with a queue's imported totals and its pause, which [`Past::read_queues`] parses.
-fn queue_note(queue: &ExportedQueue, baseline: &Past) -> String {
+/// The note with a queue's imported totals and its pause, which [`CopyBaseline::read_queue_notes`] parses.
+fn queue_note(queue: &ExportedQueue, baseline: &CopyBaseline) -> String {
     let mut totals = Vec::new();
-    for (current, imported) in queue.totals.iter().zip(baseline.totals(&queue.queue)) {
+    for (current, imported) in queue.totals.iter().zip(baseline.queue_totals(&queue.queue)) {
         totals.push(imported.max(*current).to_string());
     }
 
@@ -131,22 +131,22 @@ fn queue_note(queue: &ExportedQueue, baseline: &Past) -> String {
 }
 
 /// Reads the target's items that have the name of an item of the source.
-async fn namesakes(
+async fn read_counterparts(
     to: &dyn Store,
-    item: &Exported,
-    line: &Line,
-) -> Result<Vec<Exported>, StoreError> {
+    item: &ExportedItem,
+    line: &CopySeries,
+) -> Result<Vec<ExportedItem>, StoreError> {
     match item {
-        Exported::Job(job) => {
+        ExportedItem::Job(job) => {
             let records = [line.stretches.place(job.record), job.record];
             read_id_holders(to, &job.job.queue, &job.job.id, &records).await
         }
-        Exported::Id(id) => read_id_holders(to, &id.queue, &id.id, &[]).await,
-        Exported::Queue(queue) => {
-            let counts = to.counts_of(Counted::One(&queue.queue)).await?;
-            Ok(counts.queues.into_iter().map(Exported::from).collect())
+        ExportedItem::Id(id) => read_id_holders(to, &id.queue, &id.id, &[]).await,
+        ExportedItem::Queue(queue) => {
+            let counts = to.counts_of(QueueSelection::One(&queue.queue)).await?;
+            Ok(counts.queues.into_iter().map(ExportedItem::from).collect())
         }
-        Exported::State(state) => read_state_entry(to, &state.bucket, &state.entry.key).await,
+        ExportedItem::State(state) => read_state_entry(to, &state.bucket, &state.entry.key).await,
     }
 }
 
@@ -154,7 +154,7 @@ async fn read_state_entry(
     to: &dyn Store,
     bucket: &Name,
     key: &str,
-) -> Result<Vec<Exported>, StoreError> {
+) -> Result<Vec<ExportedItem>, StoreError> {
     let snapshot = to.read_state(bucket, &[key.to_owned()]).await?;
 
     let mut items = Vec::new();
@@ -163,7 +163,7 @@ async fn read_state_entry(
             key: key.to_owned(),
             found,
         };
-        items.push(Exported::State(ExportedState {
+        items.push(ExportedItem::State(ExportedState {
             bucket: bucket.clone(),
             entry,
         }));
@@ -177,7 +177,7 @@ async fn read_id_holders(
     queue: &Name,
     id: &JobId,
     records: &[u64],
-) -> Result<Vec<Exported>, StoreError> {
+) -> Result<Vec<ExportedItem>, StoreError> {
     let in_queue = |id| JobRef {
         queue: queue.clone(),
         id,
@@ -192,11 +192,11 @@ async fn read_id_holders(
 
     let mut holders = Vec::new();
     for job in jobs.into_iter().flatten() {
-        holders.push(Exported::Job(Box::new(job)));
+        holders.push(ExportedItem::Job(Box::new(job)));
     }
     for reservation in reservations {
         if !reservation.has_record {
-            holders.push(Exported::Id(RememberedId {
+            holders.push(ExportedItem::Id(RememberedId {
                 queue: reservation.queue,
                 id: id.clone(),
                 state: reservation.state,
@@ -210,11 +210,11 @@ async fn read_id_holders(
 
 /// The write that restores a batch's counts, if the item is its waiting last job. An export carries
 /// the counts in that job's payload.
-fn batch_of(item: &Exported) -> Option<Put> {
-    let Exported::Job(job) = item else {
+fn batch_write_for(item: &ExportedItem) -> Option<ImportWrite> {
+    let ExportedItem::Job(job) = item else {
         return None;
     };
-    let Some(Key::AfterBatch(batch)) = job.job.key() else {
+    let Some(ConcurrencyKey::AfterBatch(batch)) = job.job.key() else {
         return None;
     };
     if job.end.is_some() || job.is_freed {
@@ -223,7 +223,11 @@ fn batch_of(item: &Exported) -> Option<Put> {
 
     let payload: serde_json::Value = serde_json::from_slice(&job.job.payload).ok()?;
     let counts = ["completed", "dead", "cancelled"].map(|key| payload[key].as_u64().unwrap_or(0));
-    Some(Put::Batch(batch.to_owned(), BatchState::Open, counts))
+    Some(ImportWrite::Batch(
+        batch.to_owned(),
+        BatchState::Open,
+        counts,
+    ))
 }
 
 /// Copies the tokens of the HTTP API. Returns the number copied, and the names of the skipped
@@ -235,13 +239,14 @@ fn batch_of(item: &Exported) -> Option<Put> {
 /// # Errors
 /// When a store is unavailable, or refuses.
 pub async fn tokens(
-    from: &dyn ApiTokens,
-    to: &dyn ApiTokens,
-    source: &Source,
-    line: &Line,
+    from: &dyn ApiTokenStore,
+    to: &dyn ApiTokenStore,
+    source: &CopySource,
+    line: &CopySeries,
 ) -> Result<(u64, Vec<Name>), StoreError> {
-    let was_copied =
-        source.backup || line.has_brought() || source.back.as_ref().is_some_and(Line::has_brought);
+    let was_copied = source.backup
+        || line.has_brought()
+        || source.back.as_ref().is_some_and(CopySeries::has_brought);
     let target_tokens = to.tokens().await?;
 
     let mut copied = 0;

@@ -5,24 +5,26 @@ mod ids;
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 
-use hourhand_core::job::State;
+use hourhand_core::job::JobState;
 use hourhand_core::names::Name;
 
-use super::merge::{ABSENT, Merged, merge};
-use super::survey::{JobSeen, RELEASE, SCHEDULE, Seen, Survey, TOKEN, Thing};
-use super::{ExportedQueue, Imported, Past, RememberedId};
+use super::merge::{ABSENT, MergeDecision, merge};
+use super::survey::{
+    CopyItem, CopyJobSummary, RELEASE, SCHEDULE, StoreInventory, TOKEN, VersionedCopyItem,
+};
+use super::{CopyBaseline, ExportedQueue, ImportOutcome, RememberedId};
 use crate::JobRef;
 
 /// The index of completed jobs in the totals of a queue.
-const COMPLETED: usize = 1;
+const COMPLETED_INDEX: usize = 1;
 
 /// The conflict about an open batch under active runners. `--prefer` can't resolve it.
-const UNDER_RUNNERS: &str =
+const BATCH_IN_USE: &str =
     "it could end before all its jobs have arrived: stop the runners of the target";
 
 /// What a plan depends on, beside the two stores.
 #[derive(Debug, Clone, Copy, Default)]
-pub struct Terms {
+pub struct CopyOptions {
     /// Whether the source is a backup of the target.
     pub backup: bool,
     /// Whether that backup has got further than the target. Then it is a clone that was in use.
@@ -37,22 +39,22 @@ pub struct Terms {
 
 /// The decision about each item of a copy.
 #[derive(Debug)]
-pub struct Plan {
+pub struct CopyPlan {
     /// The decisions, by item key.
-    pub steps: HashMap<u64, Step>,
+    pub steps: HashMap<u64, CopyPlanStep>,
     /// The queues of the source, each with the part of its totals that the target lacks.
     pub queues: BTreeMap<Name, (ExportedQueue, [u64; 4])>,
     /// Jobs that are gone from the source, and stay for the runners of the target.
     pub spared: Vec<String>,
-    pub(super) terms: Terms,
+    pub(super) options: CopyOptions,
 }
 
 /// One item's versions in both stores, and what the copy does with it.
 #[derive(Debug, Default)]
-pub struct Step {
+pub struct CopyPlanStep {
     pub(super) key: u64,
-    pub source: Option<Seen>,
-    pub target: Option<Seen>,
+    pub source: Option<VersionedCopyItem>,
+    pub target: Option<VersionedCopyItem>,
     /// Whether the target gets the source's version, or loses the item if the source has none.
     pub takes: bool,
     /// Why one store's version is left out.
@@ -62,7 +64,7 @@ pub struct Step {
     /// Whether the write to the target has succeeded.
     pub is_done: bool,
     /// Whether the target may have had the item at the last copy.
-    pub(super) was_there: bool,
+    pub(super) was_in_target: bool,
     /// Whether the source may be an outbox that was purged after it had handed this job to the
     /// target's runners. Nothing shows that the job has run in the source.
     may_be_purged: bool,
@@ -76,27 +78,27 @@ pub struct Step {
     pub(super) id_from: Option<u64>,
     /// Whether it is an entry of a completed run. The target needs it until the job has completed
     /// there too.
-    pub(super) is_after_job: bool,
+    pub(super) is_of_completed_run: bool,
     /// The name under which the job is written.
-    pub(super) written: Option<JobRef>,
+    pub(super) written_as: Option<JobRef>,
 }
 
-impl Step {
+impl CopyPlanStep {
     /// The item in the source, or else in the target.
-    pub fn thing(&self) -> &Thing {
+    pub fn thing(&self) -> &CopyItem {
         let item = self.source.as_ref().or(self.target.as_ref());
         &item.expect("a step has a thing").thing
     }
 
-    pub(super) fn target_item(&self) -> Option<&Thing> {
+    pub(super) fn target_item(&self) -> Option<&CopyItem> {
         Some(&self.target.as_ref()?.thing)
     }
 
-    pub fn source_job(&self) -> Option<&JobSeen> {
+    pub fn source_job(&self) -> Option<&CopyJobSummary> {
         self.source.as_ref()?.job()
     }
 
-    pub fn target_job(&self) -> Option<&JobSeen> {
+    pub fn target_job(&self) -> Option<&CopyJobSummary> {
         self.target.as_ref()?.job()
     }
 
@@ -109,27 +111,27 @@ impl Step {
         content_digest(self.source.as_ref())
     }
 
-    pub(super) fn differs(&self) -> bool {
+    pub(super) fn contents_differ(&self) -> bool {
         self.source_digest() != content_digest(self.target.as_ref())
     }
 
     /// The outcome to report for an item that the source has.
-    pub fn answer(&self) -> Imported {
+    pub fn answer(&self) -> ImportOutcome {
         if !self.takes {
-            let was_removed = self.was_there && self.target.is_none();
+            let was_removed = self.was_in_target && self.target.is_none();
             return if was_removed {
-                Imported::Before
+                ImportOutcome::Before
             } else {
-                Imported::There
+                ImportOutcome::There
             };
         }
 
         if self.is_doubtful {
-            Imported::Doubtful
+            ImportOutcome::Doubtful
         } else if self.target.is_some() || self.replaces {
-            Imported::Renewed
+            ImportOutcome::Renewed
         } else {
-            Imported::Copied
+            ImportOutcome::Copied
         }
     }
 
@@ -146,27 +148,27 @@ impl Step {
     }
 
     /// Overrides the merge's decision, and clears any conflict.
-    pub(super) fn settle(&mut self, takes_source: bool) {
+    pub(super) fn resolve(&mut self, takes_source: bool) {
         self.takes = takes_source;
         self.left_out = None;
         self.is_conflict = false;
     }
 
     fn keep_target(&mut self) {
-        self.settle(false);
+        self.resolve(false);
     }
 
     fn take_source(&mut self) {
-        self.settle(true);
+        self.resolve(true);
     }
 
-    fn conflict(&mut self, reason: &'static str, options: Terms) {
+    fn mark_conflict(&mut self, reason: &'static str, options: CopyOptions) {
         self.takes = options.source_wins;
         self.left_out = Some(reason);
         self.is_conflict = true;
     }
 
-    /// Whether the item is of one of these sorts, as [`Thing::name`] has them.
+    /// Whether the item is of one of these sorts, as [`CopyItem::name`] has them.
     fn is_of_sort(&self, sorts: &[&str]) -> bool {
         if sorts.is_empty() {
             return false;
@@ -184,20 +186,25 @@ struct ScheduleMergeResult {
     is_removed: bool,
 }
 
-impl Plan {
+impl CopyPlan {
     /// Plans the copy of `source` into `target`.
-    pub fn new(source: Survey, target: Survey, baseline: &Past, options: Terms) -> Self {
+    pub fn new(
+        source: StoreInventory,
+        target: StoreInventory,
+        baseline: &CopyBaseline,
+        options: CopyOptions,
+    ) -> Self {
         let mut plan = Self {
-            steps: pair_items(source.things, target.things),
+            steps: pair_items(source.items, target.items),
             queues: BTreeMap::new(),
             spared: Vec::new(),
-            terms: options,
+            options,
         };
         for (name, queue) in source.queues {
             let imported = if options.backup && target.queues.contains_key(&name) {
                 queue.totals
             } else {
-                baseline.totals(&name)
+                baseline.queue_totals(&name)
             };
             let missing = std::array::from_fn(|i| queue.totals[i].saturating_sub(imported[i]));
             plan.queues.insert(name, (queue, missing));
@@ -206,23 +213,23 @@ impl Plan {
         plan.drop_unproven_removals(&source.unread);
         mark_replacements(&mut plan.steps, baseline);
         plan.decide_each_item(baseline, &target.unread);
-        plan.slots_follow_schedules();
+        plan.align_jobs_with_schedules();
 
         let completed_in_target = |name: &Name| {
             let queue = target.queues.get(name);
-            let completed = queue.map_or(0, |queue| queue.totals[COMPLETED]);
-            completed.saturating_sub(baseline.totals(name)[COMPLETED])
+            let completed = queue.map_or(0, |queue| queue.totals[COMPLETED_INDEX]);
+            completed.saturating_sub(baseline.queue_totals(name)[COMPLETED_INDEX])
         };
         let id_holders = plan.id_holders_in_target();
         plan.report_deleted_jobs(&id_holders, completed_in_target);
         plan.assign_ids(&id_holders);
 
         for step in plan.steps.values_mut() {
-            if let Some(spared_job) = last_word(step, source.has_quarantine, options) {
+            if let Some(spared_job) = apply_exceptions(step, source.has_quarantine, options) {
                 plan.spared.push(spared_job);
             }
         }
-        plan.runs_follow_jobs();
+        plan.align_runs_with_jobs();
         plan
     }
 
@@ -230,7 +237,7 @@ impl Plan {
     /// store that wins conflicts.
     pub fn is_refused(&self, has_preference: bool) -> bool {
         let mut conflicts = self.steps.values().filter(|step| step.is_conflict);
-        conflicts.any(|step| !has_preference || step.left_out == Some(UNDER_RUNNERS))
+        conflicts.any(|step| !has_preference || step.left_out == Some(BATCH_IN_USE))
     }
 
     /// Drops the steps of items whose absence from the source doesn't prove that they were removed.
@@ -242,18 +249,18 @@ impl Plan {
 
             // No command removes all releases, so a source without any has lost them or never had
             // them.
-            let is_release_list = matches!(step.thing(), Thing::Record(RELEASE, ..));
+            let is_release_list = matches!(step.thing(), CopyItem::Record(RELEASE, ..));
             !is_release_list && !step.is_of_sort(unreadable_in_source)
         });
     }
 
     /// Makes the first decision about each item, regardless of the other items.
-    fn decide_each_item(&mut self, baseline: &Past, unreadable_in_target: &[&str]) {
-        let options = self.terms;
+    fn decide_each_item(&mut self, baseline: &CopyBaseline, unreadable_in_target: &[&str]) {
+        let options = self.options;
         let has_new_completions = |queue: &Name| {
             self.queues
                 .get(queue)
-                .is_some_and(|(_, missing)| missing[COMPLETED] > 0)
+                .is_some_and(|(_, missing)| missing[COMPLETED_INDEX] > 0)
         };
 
         for step in self.steps.values_mut() {
@@ -267,20 +274,25 @@ impl Plan {
             } else if options.backup {
                 step.takes = step.source_job().is_some() && step.target.is_none();
             } else {
-                decide(step, baseline.decided(step), options);
+                merge_item(step, baseline.base_digest(step), options);
             }
         }
     }
 
     /// Where a schedule differs, the target gets the upcoming jobs of the version that wins. A
     /// scheduled job that has ended in one store doesn't run in the other.
-    fn slots_follow_schedules(&mut self) {
+    fn align_jobs_with_schedules(&mut self) {
         let schedules = self.merged_schedules();
         let ended_in_source = ended_slots(self.steps.values().flat_map(|step| &step.source));
         let ended_in_target = ended_slots(self.steps.values().flat_map(|step| &step.target));
 
-        for step in self.steps.values_mut().filter(|step| step.differs()) {
-            let is_untouched_in_source = step.source_job().is_some_and(JobSeen::is_untouched);
+        for step in self
+            .steps
+            .values_mut()
+            .filter(|step| step.contents_differ())
+        {
+            let is_untouched_in_source =
+                step.source_job().is_some_and(CopyJobSummary::is_untouched);
             let (job, counterpart) = match (step.source_job(), step.target_job()) {
                 (Some(job), counterpart) if is_untouched_in_source => (job, counterpart),
                 (counterpart, Some(job)) if job.is_untouched() => (job, counterpart),
@@ -296,7 +308,7 @@ impl Plan {
                 None => ended_in_source.contains(&job.name),
             };
             if has_ended_in_other_store {
-                step.settle(!is_untouched_in_source);
+                step.resolve(!is_untouched_in_source);
                 continue;
             }
 
@@ -305,10 +317,10 @@ impl Plan {
             };
             let follows_schedule = match counterpart {
                 Some(counterpart) => counterpart.is_untouched(),
-                None => merged.is_removed || job.due_ms > self.terms.now_ms,
+                None => merged.is_removed || job.due_ms > self.options.now_ms,
             };
             if follows_schedule {
-                step.settle(merged.source_wins);
+                step.resolve(merged.source_wins);
             }
         }
     }
@@ -316,8 +328,8 @@ impl Plan {
     /// The result for each schedule that differs between the stores, by name.
     fn merged_schedules(&self) -> HashMap<Name, ScheduleMergeResult> {
         let mut schedules = HashMap::new();
-        for step in self.steps.values().filter(|step| step.differs()) {
-            let Thing::Record(SCHEDULE, name, _) = step.thing() else {
+        for step in self.steps.values().filter(|step| step.contents_differ()) {
+            let CopyItem::Record(SCHEDULE, name, _) = step.thing() else {
                 continue;
             };
 
@@ -336,13 +348,16 @@ impl Plan {
     }
 }
 
-fn content_digest(item: Option<&Seen>) -> u64 {
+fn content_digest(item: Option<&VersionedCopyItem>) -> u64 {
     item.map_or(ABSENT, |item| item.version.decided)
 }
 
 /// Joins the items of both stores by their keys, into steps without a decision.
-fn pair_items(source: HashMap<u64, Seen>, target: HashMap<u64, Seen>) -> HashMap<u64, Step> {
-    let mut steps = HashMap::<u64, Step>::new();
+fn pair_items(
+    source: HashMap<u64, VersionedCopyItem>,
+    target: HashMap<u64, VersionedCopyItem>,
+) -> HashMap<u64, CopyPlanStep> {
+    let mut steps = HashMap::<u64, CopyPlanStep>::new();
     for (key, item) in source {
         steps.entry(key).or_default().source = Some(item);
     }
@@ -357,10 +372,10 @@ fn pair_items(source: HashMap<u64, Seen>, target: HashMap<u64, Seen>) -> HashMap
 }
 
 /// The remembered ids of finished jobs that may be those of schedules: `name@time`.
-fn ended_slots<'a>(items: impl Iterator<Item = &'a Seen>) -> HashSet<JobRef> {
+fn ended_slots<'a>(items: impl Iterator<Item = &'a VersionedCopyItem>) -> HashSet<JobRef> {
     let mut names = HashSet::new();
     for item in items {
-        if let Thing::Id(id) = &item.thing
+        if let CopyItem::Id(id) = &item.thing
             && id.id.as_str().contains('@')
         {
             names.insert(to_job_ref(id));
@@ -373,7 +388,7 @@ fn ended_slots<'a>(items: impl Iterator<Item = &'a Seen>) -> HashSet<JobRef> {
 ///
 /// A job that replaces another keeps its record, but has another item key. So does a job that a
 /// reschedule puts into a batch.
-fn mark_replacements(steps: &mut HashMap<u64, Step>, baseline: &Past) {
+fn mark_replacements(steps: &mut HashMap<u64, CopyPlanStep>, baseline: &CopyBaseline) {
     let mut only_in_source = Vec::new();
     let mut only_in_target = HashMap::new();
     for step in steps.values_mut() {
@@ -386,7 +401,7 @@ fn mark_replacements(steps: &mut HashMap<u64, Step>, baseline: &Past) {
         }
     }
 
-    let recency = |item: &Seen| {
+    let recency = |item: &VersionedCopyItem| {
         let enqueued_ms = item.job().map(|job| job.enqueued_ms);
         (enqueued_ms, item.version.history.len())
     };
@@ -403,19 +418,19 @@ fn mark_replacements(steps: &mut HashMap<u64, Step>, baseline: &Past) {
 }
 
 /// Records the three-way merge of one item in its step. `base` is as for [`merge`].
-fn decide(step: &mut Step, base: Option<u64>, options: Terms) {
-    step.was_there = base != Some(ABSENT);
+fn merge_item(step: &mut CopyPlanStep, base: Option<u64>, options: CopyOptions) {
+    step.was_in_target = base != Some(ABSENT);
 
     let source = step.source.as_ref().map(|item| &item.version);
     let target = step.target.as_ref().map(|item| &item.version);
     let decision = merge(source, target, base);
-    if decision != Merged::Conflict {
-        step.takes = decision == Merged::Take;
+    if decision != MergeDecision::Conflict {
+        step.takes = decision == MergeDecision::Take;
         return;
     }
 
     // Users don't see the record of a removed schedule, so a new schedule of its name wins.
-    let is_schedule = matches!(step.thing(), Thing::Record(SCHEDULE, ..));
+    let is_schedule = matches!(step.thing(), CopyItem::Record(SCHEDULE, ..));
     let is_removed_in_source = source.is_some_and(|version| version.is_over);
     let is_removed_in_target = target.is_some_and(|version| version.is_over);
     if is_schedule && base == Some(ABSENT) && (is_removed_in_source || is_removed_in_target) {
@@ -428,32 +443,36 @@ fn decide(step: &mut Step, base: Option<u64>, options: Terms) {
         Some(ABSENT) => "the stores have different versions of it",
         Some(_) => "both stores have changed it",
     };
-    step.conflict(reason, options);
+    step.mark_conflict(reason, options);
 }
 
 /// Overrides a decision for backups, for removals, and for a target that is in use. The first
 /// exception that matches applies. Returns the job's name if it is spared from removal.
-fn last_word(step: &mut Step, has_quarantine: bool, options: Terms) -> Option<String> {
+fn apply_exceptions(
+    step: &mut CopyPlanStep,
+    has_quarantine: bool,
+    options: CopyOptions,
+) -> Option<String> {
     let may_write = step.takes || step.is_conflict;
     let is_removal = may_write && step.source.is_none() && !step.replaces;
 
     match (step.thing(), step.target_item()) {
-        (Thing::Job(job), _) if options.backup && step.takes => {
+        (CopyItem::Job(job), _) if options.backup && step.takes => {
             step.is_doubtful = job.is_waiting() && job.due_ms <= options.now_ms;
         }
 
         // An id expires by itself, and the target's own retention removes finished jobs.
-        (Thing::Id(_), _) => step.takes &= !is_removal,
-        (Thing::Job(job), _)
-            if is_removal && job.end.is_some_and(|end| end.state != State::Dead) =>
+        (CopyItem::Id(_), _) => step.takes &= !is_removal,
+        (CopyItem::Job(job), _)
+            if is_removal && job.end.is_some_and(|end| end.state != JobState::Dead) =>
         {
             step.keep_target();
         }
 
-        (Thing::Record(TOKEN | SCHEDULE, ..), None) if options.backup => {
+        (CopyItem::Record(TOKEN | SCHEDULE, ..), None) if options.backup => {
             step.leave_out("it was removed since the backup was made");
         }
-        _ if options.is_ahead && step.source.is_some() && step.differs() => {
+        _ if options.is_ahead && step.source.is_some() && step.contents_differ() => {
             step.leave_out(
                 "the source is a clone of the target, and a copy from a clone only adds jobs",
             );
@@ -464,21 +483,21 @@ fn last_word(step: &mut Step, has_quarantine: bool, options: Terms) -> Option<St
             let (_, name) = step.thing().name();
             return Some(name);
         }
-        (Thing::Job(job), _)
+        (CopyItem::Job(job), _)
             if is_removal && has_quarantine && job.is_waiting() && job.schedule.is_none() =>
         {
             let reason = "the source no longer has it, or has it in quarantine";
-            step.conflict(reason, options);
+            step.mark_conflict(reason, options);
         }
 
-        (Thing::Batch(new), Some(Thing::Batch(old)))
-            if options.in_use && may_write && old.open > 0 && step.differs() =>
+        (CopyItem::Batch(new), Some(CopyItem::Batch(old)))
+            if options.in_use && may_write && old.open > 0 && step.contents_differ() =>
         {
             let uncancelled_jobs = new.open + new.completed + new.dead;
             if uncancelled_jobs == 0 {
                 step.keep_target();
             } else {
-                step.conflict(UNDER_RUNNERS, options);
+                step.mark_conflict(BATCH_IN_USE, options);
             }
         }
         _ => {}

@@ -4,7 +4,7 @@ use std::collections::HashMap;
 
 use hourhand_core::steps::stored::BUCKET;
 
-use super::{Plan, Step, Thing};
+use super::{CopyItem, CopyPlan, CopyPlanStep};
 
 /// Whether the target gets the job of a run from the source, and in which state.
 #[derive(Clone, Copy, Default, PartialEq)]
@@ -15,12 +15,12 @@ enum JobCopyStatus {
     CopiedAsCompleted,
 }
 
-impl Step {
+impl CopyPlanStep {
     /// The run's key, if this is a job or an entry of a run.
-    pub(super) fn run(&self) -> Option<&str> {
+    pub(super) fn run_key(&self) -> Option<&str> {
         match self.thing() {
-            Thing::Job(job) => Some(&job.run.0),
-            Thing::State(state) if state.bucket.as_str() == BUCKET => {
+            CopyItem::Job(job) => Some(&job.run_key.0),
+            CopyItem::State(state) if state.bucket.as_str() == BUCKET => {
                 state.entry.key.split(['/', '@']).next()
             }
             _ => None,
@@ -28,17 +28,17 @@ impl Step {
     }
 }
 
-impl Plan {
+impl CopyPlan {
     /// Takes the pages of a run from the same store as its job. An event that only one store has
     /// received is kept.
-    pub(super) fn runs_follow_jobs(&mut self) {
+    pub(super) fn align_runs_with_jobs(&mut self) {
         let mut status_by_run: HashMap<String, JobCopyStatus> = HashMap::new();
         for step in self.steps.values() {
-            let Thing::Job(job) = step.thing() else {
+            let CopyItem::Job(job) = step.thing() else {
                 continue;
             };
 
-            let status = status_by_run.entry(job.run.0.clone()).or_default();
+            let status = status_by_run.entry(job.run_key.0.clone()).or_default();
             if step.takes && step.source.is_some() {
                 *status = if job.has_completed() {
                     JobCopyStatus::CopiedAsCompleted
@@ -49,19 +49,19 @@ impl Plan {
         }
 
         for step in self.steps.values_mut() {
-            let Thing::State(state) = step.thing() else {
+            let CopyItem::State(state) = step.thing() else {
                 continue;
             };
-            let Some(&status) = step.run().and_then(|run| status_by_run.get(run)) else {
+            let Some(&status) = step.run_key().and_then(|run| status_by_run.get(run)) else {
                 continue;
             };
 
             let is_job_copied = status != JobCopyStatus::NotCopied;
             let is_page = !state.entry.key.contains('@');
             if is_page || step.source.is_some() == is_job_copied {
-                step.settle(is_job_copied && step.differs());
+                step.resolve(is_job_copied && step.contents_differ());
             }
-            step.is_after_job = status == JobCopyStatus::CopiedAsCompleted;
+            step.is_of_completed_run = status == JobCopyStatus::CopiedAsCompleted;
         }
     }
 }

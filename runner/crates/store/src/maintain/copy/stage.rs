@@ -1,6 +1,6 @@
 //! The order in which a copy writes its items.
 
-use hourhand_core::job::Key;
+use hourhand_core::job::ConcurrencyKey;
 
 use super::ExportedJob;
 
@@ -34,7 +34,7 @@ impl WriteStage {
             Self::EndedCalls
         } else if job.end.is_some() || job.is_freed {
             Self::Finished
-        } else if matches!(job.job.key(), Some(Key::AfterBatch(_))) {
+        } else if matches!(job.job.key(), Some(ConcurrencyKey::AfterBatch(_))) {
             Self::LastJobs
         } else if job.is_first {
             Self::Started

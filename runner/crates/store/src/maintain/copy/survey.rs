@@ -3,30 +3,33 @@
 
 use std::collections::{BTreeMap, HashMap};
 
-use hourhand_core::job::facts::Facts;
-use hourhand_core::job::{Key, State};
+use hourhand_core::job::facts::ReservedMetadata;
+use hourhand_core::job::{ConcurrencyKey, JobState};
 use hourhand_core::names::{JobId, Name};
 use hourhand_core::steps::stored::RunKey;
 
-use super::items::BY_COPY;
-use super::merge::{ABSENT, Version, digest};
+use super::items::CANCELLED_BY_COPY;
+use super::merge::{ABSENT, CopyItemVersion, digest};
 use super::stage::WriteStage;
-use super::{Exported, ExportedJob, ExportedQueue, ExportedState, JobEnd, RememberedId};
-use crate::history::{Event, letter_of, read_event};
-use crate::records::own::Bucket;
-use crate::{BATCH_MAX, BatchQuery, BatchSeen, BatchState, Batches, JobRef, Maintain, StoreError};
+use super::{ExportedItem, ExportedJob, ExportedQueue, ExportedState, JobEnd, RememberedId};
+use crate::history::{StoredHistoryEvent, letter_of, read_event};
+use crate::records::own::ReservedBucket;
+use crate::{
+    BATCH_MAX, BatchQuery, BatchSnapshot, BatchState, BatchStore, JobRef, MaintenanceStore,
+    StoreError,
+};
 
 /// The items of one store.
 #[derive(Debug, Default)]
-pub struct Survey {
+pub struct StoreInventory {
     /// By item key: a digest that identifies an item across stores.
-    pub(super) things: HashMap<u64, Seen>,
+    pub(super) items: HashMap<u64, VersionedCopyItem>,
     pub(super) queues: BTreeMap<Name, ExportedQueue>,
     /// How many jobs were read.
     pub jobs: u64,
     /// The highest sequence number that was read.
     pub last_number: u64,
-    /// The sorts of items, as in [`Thing::name`], of which some could not be read.
+    /// The sorts of items, as in [`CopyItem::name`], of which some could not be read.
     pub unread: Vec<&'static str>,
     /// Whether the doctor has quarantined jobs.
     pub has_quarantine: bool,
@@ -34,18 +37,18 @@ pub struct Survey {
 
 /// An item with its version in one store.
 #[derive(Debug, Clone)]
-pub struct Seen {
-    pub thing: Thing,
-    pub version: Version,
+pub struct VersionedCopyItem {
+    pub thing: CopyItem,
+    pub version: CopyItemVersion,
 }
 
 /// The unit that a copy merges.
 #[derive(Debug, Clone)]
-pub enum Thing {
-    Job(Box<JobSeen>),
+pub enum CopyItem {
+    Job(Box<CopyJobSummary>),
     Id(RememberedId),
     State(ExportedState),
-    Batch(Box<BatchSeen>),
+    Batch(Box<BatchSnapshot>),
     Pause(Name),
     /// A [`TOKEN`], [`SCHEDULE`], [`CANARY`] or the list of each [`RELEASE`], with its stored text.
     /// The command reads and writes these.
@@ -57,7 +60,7 @@ pub const SCHEDULE: &str = "schedule";
 pub const CANARY: &str = "canary";
 pub const RELEASE: &str = "release";
 
-impl Thing {
+impl CopyItem {
     /// Its sort and its name, for people.
     pub fn name(&self) -> (&'static str, String) {
         match self {
@@ -73,17 +76,17 @@ impl Thing {
 
 /// What a plan needs of a job. The other fields are as in [`ExportedJob`].
 #[derive(Debug, Clone)]
-pub struct JobSeen {
+pub struct CopyJobSummary {
     /// Its name in its store.
     pub name: JobRef,
     pub(super) has_id: bool,
-    pub(super) run: RunKey,
+    pub(super) run_key: RunKey,
     /// The index of the job's shard in the source.
-    pub(super) part: usize,
+    pub(super) shard: usize,
     pub record: u64,
-    pub(super) place: u64,
+    pub(super) position: u64,
     /// A digest of the enqueue or requeue that has given the job its position.
-    pub(super) placed_by: u64,
+    pub(super) position_digest: u64,
     pub(super) enqueued_ms: u64,
     pub(super) due_ms: u64,
     /// The job's highest attempt. A requeue counts from 1 again.
@@ -95,16 +98,16 @@ pub struct JobSeen {
     pub(super) stage: WriteStage,
     pub(super) last_event: Vec<u8>,
     /// The complete job, if the source can't be read again.
-    pub(super) whole: Option<Box<ExportedJob>>,
+    pub(super) full_job: Option<Box<ExportedJob>>,
 }
 
-impl JobSeen {
+impl CopyJobSummary {
     pub(super) fn is_waiting(&self) -> bool {
         self.end.is_none()
     }
 
     pub(super) fn has_completed(&self) -> bool {
-        self.end.is_some_and(|end| end.state == State::Completed)
+        self.end.is_some_and(|end| end.state == JobState::Completed)
     }
 
     /// Whether the job has no history event since its enqueue.
@@ -113,12 +116,12 @@ impl JobSeen {
     }
 }
 
-impl Survey {
+impl StoreInventory {
     /// Adds all items that a store or a shard exports. Skips remembered ids that have expired by
     /// `now_ms`, and the reserved buckets that stay with their store.
     pub async fn read(
         &mut self,
-        store: &dyn Maintain,
+        store: &dyn MaintenanceStore,
         part: usize,
         now_ms: u64,
     ) -> Result<(), StoreError> {
@@ -127,11 +130,11 @@ impl Survey {
             let page = store.export(cursor).await?;
             for item in &page.items {
                 let is_copied = match item {
-                    Exported::Id(id) => id.forget_ms > now_ms,
-                    Exported::State(state) => {
-                        Bucket::named(&state.bucket).is_none_or(Bucket::is_copied)
+                    ExportedItem::Id(id) => id.forget_ms > now_ms,
+                    ExportedItem::State(state) => {
+                        ReservedBucket::named(&state.bucket).is_none_or(ReservedBucket::is_copied)
                     }
-                    Exported::Job(_) | Exported::Queue(_) => true,
+                    ExportedItem::Job(_) | ExportedItem::Queue(_) => true,
                 };
                 if is_copied {
                     self.add_item(item, part);
@@ -146,7 +149,7 @@ impl Survey {
     }
 
     /// Adds the batches, or marks them as unreadable: a Redis user may lack access to gates.
-    pub async fn read_batches(&mut self, store: &dyn Batches) -> Result<(), StoreError> {
+    pub async fn read_batches(&mut self, store: &dyn BatchStore) -> Result<(), StoreError> {
         let mut query = BatchQuery {
             limit: BATCH_MAX,
             ..BatchQuery::default()
@@ -171,7 +174,7 @@ impl Survey {
         }
     }
 
-    pub(super) fn add_batch(&mut self, batch: BatchSeen) {
+    pub(super) fn add_batch(&mut self, batch: BatchSnapshot) {
         let is_over = batch.state == BatchState::Ended;
         // A batch without an ended member needs no write: copying its jobs recreates it.
         let decided = match [batch.completed, batch.dead, batch.cancelled] {
@@ -179,46 +182,46 @@ impl Survey {
             numbers => digest(&[format!("{numbers:?} {is_over}").as_bytes()]),
         };
 
-        let version = Version {
+        let version = CopyItemVersion {
             decided,
             progress: batch.changed_ms.unwrap_or(0),
             is_over,
             history: Vec::new(),
         };
-        self.add(Thing::Batch(Box::new(batch)), version);
+        self.add(CopyItem::Batch(Box::new(batch)), version);
     }
 
     /// Adds an item that its name identifies. Returns its key.
-    pub fn add(&mut self, thing: Thing, version: Version) -> u64 {
-        let key = key_of(&thing);
-        self.things.insert(key, Seen { thing, version });
+    pub fn add(&mut self, thing: CopyItem, version: CopyItemVersion) -> u64 {
+        let key = item_key(&thing);
+        self.items.insert(key, VersionedCopyItem { thing, version });
         key
     }
 
     /// Adds an item, and returns its key.
-    pub(super) fn add_item(&mut self, item: &Exported, part: usize) -> u64 {
+    pub(super) fn add_item(&mut self, item: &ExportedItem, part: usize) -> u64 {
         let sequence_number = match item {
-            Exported::Job(job) => job.record.max(job.place),
-            Exported::State(state) => state.entry.found.version,
+            ExportedItem::Job(job) => job.record.max(job.place),
+            ExportedItem::State(state) => state.entry.found.version,
             _ => 0,
         };
         self.last_number = self.last_number.max(sequence_number);
 
         match item {
-            Exported::Job(job) => self.add_job(job, part),
-            Exported::Id(id) => {
-                let version = Version {
+            ExportedItem::Job(job) => self.add_job(job, part),
+            ExportedItem::Id(id) => {
+                let version = CopyItemVersion {
                     progress: id.forget_ms,
                     is_over: true,
                     ..content_version(&[&id.forget_ms.to_be_bytes()])
                 };
-                self.add(Thing::Id(id.clone()), version)
+                self.add(CopyItem::Id(id.clone()), version)
             }
-            Exported::State(state) => {
+            ExportedItem::State(state) => {
                 let version = content_version(&[&state.entry.found.value]);
-                self.add(Thing::State(state.clone()), version)
+                self.add(CopyItem::State(state.clone()), version)
             }
-            Exported::Queue(queue) => self.add_queue(queue),
+            ExportedItem::Queue(queue) => self.add_queue(queue),
         }
     }
 
@@ -233,24 +236,26 @@ impl Survey {
         sum.kinds.extend_from_slice(&queue.kinds);
         sum.totals = std::array::from_fn(|i| sum.totals[i] + queue.totals[i]);
 
-        let pause = Thing::Pause(queue.queue.clone());
+        let pause = CopyItem::Pause(queue.queue.clone());
         if queue.paused {
             self.add(pause, content_version(&[]))
         } else {
-            key_of(&pause)
+            item_key(&pause)
         }
     }
 
     /// Adds a job, unless an earlier page of the export had it. Returns the last key that it
     /// probed.
     fn add_job(&mut self, exported: &ExportedJob, shard: usize) -> u64 {
-        let (mut key, mut item) = job_seen(exported, shard);
-        let is_same_job = |job: &JobSeen| job.part == shard && job.record == exported.record;
-        let recency = |item: &Seen| item.job().map(|job| (job.has_id, job.part, job.record));
+        let (mut key, mut item) = summarize_job(exported, shard);
+        let is_same_job =
+            |job: &CopyJobSummary| job.shard == shard && job.record == exported.record;
+        let recency =
+            |item: &VersionedCopyItem| item.job().map(|job| (job.has_id, job.shard, job.record));
 
         // Two jobs of one millisecond or one slot may have had the same id. The newer one keeps the
         // key, and the older one moves to the next.
-        while let Some(occupant) = self.things.get_mut(&key) {
+        while let Some(occupant) = self.items.get_mut(&key) {
             if occupant.job().is_some_and(is_same_job) {
                 return key;
             }
@@ -261,42 +266,42 @@ impl Survey {
         }
 
         self.jobs += 1;
-        self.things.insert(key, item);
+        self.items.insert(key, item);
         key
     }
 }
 
-impl Seen {
-    pub fn job(&self) -> Option<&JobSeen> {
+impl VersionedCopyItem {
+    pub fn job(&self) -> Option<&CopyJobSummary> {
         match &self.thing {
-            Thing::Job(job) => Some(job),
+            CopyItem::Job(job) => Some(job),
             _ => None,
         }
     }
 }
 
-pub(super) fn key_of(thing: &Thing) -> u64 {
+pub(super) fn item_key(thing: &CopyItem) -> u64 {
     let (sort, name) = thing.name();
     digest(&[sort.as_bytes(), name.as_bytes()])
 }
 
 /// A version that consists of a content digest alone.
-fn content_version(content: &[&[u8]]) -> Version {
-    Version {
+fn content_version(content: &[&[u8]]) -> CopyItemVersion {
+    CopyItemVersion {
         decided: digest(content),
-        ..Version::default()
+        ..CopyItemVersion::default()
     }
 }
 
 /// The schedule that has enqueued a job. Such a job has the id `name@time`.
 fn schedule_of(id: &JobId, meta: &[(String, String)]) -> Option<Name> {
-    let name = Facts::of(meta).schedule()?;
+    let name = ReservedMetadata::new(meta).schedule()?;
     let is_slot = id.as_str().strip_prefix(name.as_str())?.starts_with('@');
     is_slot.then_some(name)
 }
 
 /// Reduces an exported job to the parts that a plan needs, and returns them with its item key.
-pub(super) fn job_seen(exported: &ExportedJob, shard: usize) -> (u64, Seen) {
+pub(super) fn summarize_job(exported: &ExportedJob, shard: usize) -> (u64, VersionedCopyItem) {
     let job = &exported.job;
     let schedule = schedule_of(&job.id, &job.meta);
 
@@ -318,14 +323,14 @@ pub(super) fn job_seen(exported: &ExportedJob, shard: usize) -> (u64, Seen) {
 
     let history = JobHistorySummary::new(exported);
     let version = job_version(exported, &first_due, &history);
-    let summary = JobSeen {
+    let summary = CopyJobSummary {
         name: exported.reference(),
         has_id: exported.has_id,
-        run: RunKey::of(job),
-        part: shard,
+        run_key: RunKey::of(job),
+        shard,
         record: exported.record,
-        place: exported.place,
-        placed_by: digest(&[&first_due, history.last_requeue]),
+        position: exported.place,
+        position_digest: digest(&[&first_due, history.last_requeue]),
         enqueued_ms: job.enqueued_ms,
         due_ms: exported.due_ms,
         attempts: history.highest_attempt,
@@ -334,11 +339,11 @@ pub(super) fn job_seen(exported: &ExportedJob, shard: usize) -> (u64, Seen) {
         schedule,
         stage: WriteStage::for_job(exported),
         last_event: exported.last_event(),
-        whole: None,
+        full_job: None,
     };
 
-    let thing = Thing::Job(Box::new(summary));
-    (key, Seen { thing, version })
+    let thing = CopyItem::Job(Box::new(summary));
+    (key, VersionedCopyItem { thing, version })
 }
 
 /// Computes the version of a job that the merge compares.
@@ -346,31 +351,31 @@ fn job_version(
     exported: &ExportedJob,
     first_due: &[u8],
     history: &JobHistorySummary<'_>,
-) -> Version {
+) -> CopyItemVersion {
     // Such a cancel only mirrors a removal in the other store, so the job counts as absent here
     // too.
     if history.is_cancelled_by_copy {
-        return Version {
+        return CopyItemVersion {
             is_over: true,
-            ..Version::default()
+            ..CopyItemVersion::default()
         };
     }
 
     // A debounce replaces a job without an event or a new time of enqueue, so the payload counts.
     // The exception is a batch's last job, whose payload the stores write.
     let job = &exported.job;
-    let is_last_job = matches!(job.key(), Some(Key::AfterBatch(_)));
+    let is_last_job = matches!(job.key(), Some(ConcurrencyKey::AfterBatch(_)));
     let payload: &[u8] = if is_last_job { &[] } else { &job.payload };
     let enqueue_digest = digest(&[payload, first_due, job.priority.as_str().as_bytes()]);
 
     // A completion outranks any other end, and then the later event wins. The lowest bit shows that
     // a last job's batch has ended, which leaves no event.
     let state = exported.end.map_or("w", |end| letter_of(end.state));
-    let is_completed = state == letter_of(State::Completed);
+    let is_completed = state == letter_of(JobState::Completed);
     let progress =
         (u64::from(is_completed) << 63) | (history.latest_us << 1) | u64::from(exported.is_freed);
 
-    Version {
+    CopyItemVersion {
         decided: digest(&[
             &enqueue_digest.to_be_bytes(),
             history.last_change,
@@ -402,7 +407,7 @@ impl<'a> JobHistorySummary<'a> {
             highest_attempt: job.attempt,
             ..Self::default()
         };
-        for text in job.own_events() {
+        for text in job.stored_events() {
             summary.add_event(text);
         }
         summary
@@ -412,7 +417,7 @@ impl<'a> JobHistorySummary<'a> {
         self.event_digests.push(digest(&[text]));
 
         match read_event(text) {
-            Some(Event::Run {
+            Some(StoredHistoryEvent::Run {
                 started_us,
                 attempt,
                 is_step,
@@ -424,14 +429,14 @@ impl<'a> JobHistorySummary<'a> {
                     self.last_change = text;
                 }
             }
-            Some(Event::Other {
+            Some(StoredHistoryEvent::Other {
                 at_us,
                 event,
                 message,
                 ..
             }) => {
                 self.latest_us = at_us;
-                self.is_cancelled_by_copy = message.as_deref() == Some(BY_COPY);
+                self.is_cancelled_by_copy = message.as_deref() == Some(CANCELLED_BY_COPY);
                 if event == "requeued" {
                     self.last_requeue = text;
                 }

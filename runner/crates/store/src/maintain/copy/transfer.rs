@@ -4,20 +4,23 @@ use std::collections::{HashMap, HashSet};
 
 use hourhand_core::job::facts::{self, META_FOLLOWS};
 
-use super::past::total_entries;
-use super::plan::{Plan, Step, Terms};
+use super::baseline::total_entries;
+use super::plan::{CopyOptions, CopyPlan, CopyPlanStep};
 use super::stage::WriteStage;
-use super::survey::{Thing, job_seen};
-use super::{ExportedJob, ExportedQueue, ExportedState, IMPORT_BYTES_MAX, Ledger, Line, Put};
-use crate::{BatchState, Store, StoreError, Verdict};
+use super::survey::{CopyItem, summarize_job};
+use super::{
+    CopyLedger, CopySeries, ExportedJob, ExportedQueue, ExportedState, IMPORT_BYTES_MAX,
+    ImportWrite,
+};
+use crate::{BatchState, JobChangeOutcome, Store, StoreError};
 
 /// Most items of one call. A job may name three lanes, and a call to Redis only some hundred.
-const STEP: usize = 150;
+const CALL_ITEMS_MAX: usize = 150;
 /// The reason for leaving out an item that has changed since it was planned.
 pub const CHANGED: &str = "it changed during the copy: copy again";
 
 /// Maps a shard and record of the source to the target's record. It overrides the line's mapping.
-type Records = HashMap<(usize, u64), u64>;
+type RecordNumberMap = HashMap<(usize, u64), u64>;
 
 /// The sort key of a write.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
@@ -28,37 +31,37 @@ struct WriteSortKey {
 }
 
 /// When a step is written. `None` for the records that the command writes itself.
-fn order(step: &Step) -> Option<WriteSortKey> {
+fn write_order(step: &CopyPlanStep) -> Option<WriteSortKey> {
     let is_in_source = step.source.is_some();
     let stage = match step.thing() {
-        Thing::Record(..) => return None,
-        Thing::Pause(_) if is_in_source => WriteStage::Pauses,
-        Thing::Pause(_) => WriteStage::Resumes,
-        _ if step.is_after_job => WriteStage::CompletedRuns,
-        Thing::State(_) => WriteStage::State,
-        Thing::Batch(batch) if is_in_source && batch.state != BatchState::Open => {
+        CopyItem::Record(..) => return None,
+        CopyItem::Pause(_) if is_in_source => WriteStage::Pauses,
+        CopyItem::Pause(_) => WriteStage::Resumes,
+        _ if step.is_of_completed_run => WriteStage::CompletedRuns,
+        CopyItem::State(_) => WriteStage::State,
+        CopyItem::Batch(batch) if is_in_source && batch.state != BatchState::Open => {
             WriteStage::ClosedBatches
         }
-        Thing::Batch(_) => WriteStage::Batches,
-        Thing::Id(_) => WriteStage::Ids,
-        Thing::Job(job) if is_in_source => job.stage,
-        Thing::Job(_) => WriteStage::Removals,
+        CopyItem::Batch(_) => WriteStage::Batches,
+        CopyItem::Id(_) => WriteStage::Ids,
+        CopyItem::Job(job) if is_in_source => job.stage,
+        CopyItem::Job(_) => WriteStage::Removals,
     };
 
     let job = step.source_job();
     Some(WriteSortKey {
         stage,
         due_ms: job.map_or(0, |job| job.due_ms),
-        position: job.map_or(0, |job| job.place),
+        position: job.map_or(0, |job| job.position),
     })
 }
 
 /// The steps that change the target, in the order of their writes. A run's entries stay together.
-fn sorted_writes(plan: &mut Plan) -> Vec<(WriteSortKey, &mut Step)> {
+fn sorted_writes(plan: &mut CopyPlan) -> Vec<(WriteSortKey, &mut CopyPlanStep)> {
     let mut writes = Vec::new();
     for step in plan.steps.values_mut() {
         if step.takes
-            && let Some(key) = order(step)
+            && let Some(key) = write_order(step)
         {
             writes.push((key, step));
         }
@@ -66,39 +69,39 @@ fn sorted_writes(plan: &mut Plan) -> Vec<(WriteSortKey, &mut Step)> {
 
     writes.sort_unstable_by(|(key, step), (other_key, other)| {
         key.cmp(other_key)
-            .then_with(|| step.run().cmp(&other.run()))
+            .then_with(|| step.run_key().cmp(&other.run_key()))
     });
     writes
 }
 
 /// The write that registers a queue in the target, and adds `totals` to its totals there.
-fn queue_write(queue: &ExportedQueue, totals: [u64; 4]) -> Put {
-    Put::Queue(ExportedQueue {
+fn queue_write(queue: &ExportedQueue, totals: [u64; 4]) -> ImportWrite {
+    ImportWrite::Queue(ExportedQueue {
         totals,
         ..queue.clone()
     })
 }
 
 /// Writes a plan to the target of a copy.
-pub struct Transfer<'a> {
+pub struct CopyWriter<'a> {
     /// The source, or its shards. Each has its own sequence numbers, and so its own line.
     pub parts: &'a [&'a dyn Store],
-    pub lines: &'a [Line],
+    pub lines: &'a [CopySeries],
     pub to: &'a dyn Store,
 }
 
-impl Transfer<'_> {
+impl CopyWriter<'_> {
     /// Writes all items but tokens, schedules, canaries and releases. `on_progress` gets the number
     /// of items that are written so far.
     pub async fn write(
         &self,
-        plan: &mut Plan,
-        ledger: &mut Option<Ledger<'_>>,
+        plan: &mut CopyPlan,
+        ledger: &mut Option<CopyLedger<'_>>,
         on_progress: &mut (dyn FnMut(usize) + Send),
     ) -> Result<(), StoreError> {
         let queues = plan.queues.values();
         let without_totals = Vec::from_iter(queues.map(|(queue, _)| queue_write(queue, [0; 4])));
-        self.put(without_totals).await?;
+        self.put_in_chunks(without_totals).await?;
 
         self.write_stages(plan, ledger, on_progress).await?;
 
@@ -108,7 +111,7 @@ impl Transfer<'_> {
             total_writes.push(queue_write(queue, *missing_totals));
             entries.extend(total_entries(name, queue.totals));
         }
-        self.put(total_writes).await?;
+        self.put_in_chunks(total_writes).await?;
         if let Some(ledger) = ledger {
             ledger.add(&entries).await?;
         }
@@ -119,16 +122,16 @@ impl Transfer<'_> {
     /// a run has changed during the copy, later chunks skip the rest of that run.
     async fn write_stages(
         &self,
-        plan: &mut Plan,
-        ledger: &mut Option<Ledger<'_>>,
+        plan: &mut CopyPlan,
+        ledger: &mut Option<CopyLedger<'_>>,
         on_progress: &mut (dyn FnMut(usize) + Send),
     ) -> Result<(), StoreError> {
-        let options = plan.terms;
-        let records = self.records(plan).await?;
+        let options = plan.options;
+        let records = self.assign_records(plan).await?;
         let mut writes = sorted_writes(plan);
         let mut chunks = Vec::new();
         for stage_writes in writes.chunk_by_mut(|(a, _), (b, _)| a.stage == b.stage) {
-            chunks.extend(stage_writes.chunks_mut(STEP));
+            chunks.extend(stage_writes.chunks_mut(CALL_ITEMS_MAX));
         }
 
         let mut written = 0;
@@ -137,7 +140,7 @@ impl Transfer<'_> {
             let (WriteSortKey { stage, .. }, _) = chunk[0];
             let mut steps = Vec::new();
             for (_, step) in chunk {
-                if step.run().is_some_and(|run| changed_runs.contains(run)) {
+                if step.run_key().is_some_and(|run| changed_runs.contains(run)) {
                     step.leave_out(CHANGED);
                 } else {
                     steps.push(&mut **step);
@@ -145,8 +148,8 @@ impl Transfer<'_> {
             }
 
             let done = match stage {
-                WriteStage::Removals => self.remove(&steps, options).await?,
-                _ => self.bring(&mut steps, &records, options).await?,
+                WriteStage::Removals => self.remove_jobs(&steps, options).await?,
+                _ => self.write_items(&mut steps, &records, options).await?,
             };
 
             let mut entries = Vec::new();
@@ -159,7 +162,7 @@ impl Transfer<'_> {
                     WriteStage::Ids => {}
                     _ => {
                         step.leave_out(CHANGED);
-                        changed_runs.extend(step.run().map(str::to_owned));
+                        changed_runs.extend(step.run_key().map(str::to_owned));
                     }
                 }
             }
@@ -175,7 +178,11 @@ impl Transfer<'_> {
 
     /// Cancels waiting jobs in the target, so that an operator can still retry them, and deletes
     /// the others. Returns for each step whether it succeeded.
-    async fn remove(&self, steps: &[&mut Step], options: Terms) -> Result<Vec<bool>, StoreError> {
+    async fn remove_jobs(
+        &self,
+        steps: &[&mut CopyPlanStep],
+        options: CopyOptions,
+    ) -> Result<Vec<bool>, StoreError> {
         let mut to_cancel = Vec::new();
         let mut to_delete = Vec::new();
         for (index, step) in steps.iter().enumerate() {
@@ -193,7 +200,7 @@ impl Transfer<'_> {
         let names = Vec::from_iter(to_delete.iter().map(|(_, job)| job.name.clone()));
         let verdicts = self.to.delete(&names).await?;
         for ((index, _), verdict) in to_delete.into_iter().zip(verdicts) {
-            done[index] = matches!(verdict, Verdict::Done | Verdict::NotFound);
+            done[index] = matches!(verdict, JobChangeOutcome::Done | JobChangeOutcome::NotFound);
         }
 
         let names = Vec::from_iter(to_cancel.iter().map(|(_, job)| job.name.clone()));
@@ -204,7 +211,7 @@ impl Transfer<'_> {
                 && job.record == planned.record
             {
                 job.cancel(options.now_ms * 1_000);
-                let write = Put::Job {
+                let write = ImportWrite::Job {
                     job: Box::new(job),
                     over: Some(planned.last_event.clone()),
                     id_from: 0,
@@ -221,24 +228,24 @@ impl Transfer<'_> {
     ///
     /// A job that the target has already keeps its record. A job that has replaced another has that
     /// job's record in the source, so it needs a new one if the other job stays in the target.
-    async fn records(&self, plan: &Plan) -> Result<Records, StoreError> {
+    async fn assign_records(&self, plan: &CopyPlan) -> Result<RecordNumberMap, StoreError> {
         let staying = plan.steps.values().filter(|step| !step.replaces);
         let occupied: HashSet<u64> = staying
-            .filter_map(Step::target_job)
+            .filter_map(CopyPlanStep::target_job)
             .map(|job| job.record)
             .collect();
 
-        let mut records = Records::new();
+        let mut records = RecordNumberMap::new();
         for step in plan.steps.values() {
             let Some(job) = step.source_job() else {
                 continue;
             };
 
-            let source_record = (job.part, job.record);
+            let source_record = (job.shard, job.record);
             if let Some(existing) = step.target_job() {
                 records.insert(source_record, existing.record);
             } else if step.takes {
-                let mapped = self.lines[job.part].stretches.place(job.record);
+                let mapped = self.lines[job.shard].stretches.place(job.record);
                 if occupied.contains(&mapped) {
                     records.insert(source_record, self.to.reserve_numbers(1).await?);
                 }
@@ -248,30 +255,30 @@ impl Transfer<'_> {
     }
 
     /// Gives the target the source's version of each item. Returns for each whether that succeeded.
-    async fn bring(
+    async fn write_items(
         &self,
-        steps: &mut [&mut Step],
-        records: &Records,
-        options: Terms,
+        steps: &mut [&mut CopyPlanStep],
+        records: &RecordNumberMap,
+        options: CopyOptions,
     ) -> Result<Vec<bool>, StoreError> {
-        let jobs = self.read_again(steps).await?;
+        let jobs = self.reread_jobs(steps).await?;
 
         let mut done = vec![true; steps.len()];
         let mut writes = Vec::new();
         for (index, (step, job)) in steps.iter_mut().zip(jobs).enumerate() {
             let is_in_source = step.source.is_some();
             let write = match (step.thing(), job) {
-                (_, Some(job)) => self.placed(job, step, records, options),
-                (Thing::Id(id), _) => Put::Id(id.clone()),
-                (Thing::State(state), _) => self.prepare_state_write(state, step),
-                (Thing::Batch(batch), _) if is_in_source => {
+                (_, Some(job)) => self.prepare_job_write(job, step, records, options),
+                (CopyItem::Id(id), _) => ImportWrite::Id(id.clone()),
+                (CopyItem::State(state), _) => self.prepare_state_write(state, step),
+                (CopyItem::Batch(batch), _) if is_in_source => {
                     let counts = [batch.completed, batch.dead, batch.cancelled];
-                    Put::Batch(batch.name.clone(), batch.state, counts)
+                    ImportWrite::Batch(batch.name.clone(), batch.state, counts)
                 }
-                (Thing::Batch(batch), _) => {
-                    Put::Batch(batch.name.clone(), BatchState::Open, [0; 3])
+                (CopyItem::Batch(batch), _) => {
+                    ImportWrite::Batch(batch.name.clone(), BatchState::Open, [0; 3])
                 }
-                (Thing::Pause(queue), _) => {
+                (CopyItem::Pause(queue), _) => {
                     if is_in_source {
                         self.to.pause(queue).await?;
                     } else {
@@ -279,7 +286,7 @@ impl Transfer<'_> {
                     }
                     continue;
                 }
-                (Thing::Job(_) | Thing::Record(..), None) => {
+                (CopyItem::Job(_) | CopyItem::Record(..), None) => {
                     done[index] = false;
                     continue;
                 }
@@ -289,7 +296,7 @@ impl Transfer<'_> {
         self.put_indexed(writes, &mut done).await?;
 
         for step in steps {
-            if let Thing::Batch(batch) = step.thing()
+            if let CopyItem::Batch(batch) = step.thing()
                 && step.source.is_none()
             {
                 self.to.delete_batch(&batch.name).await?;
@@ -300,11 +307,11 @@ impl Transfer<'_> {
 
     /// Reads the complete job of each step from the source. `None` for a job that has changed since
     /// it was planned, and for other items.
-    async fn read_again(
+    async fn reread_jobs(
         &self,
-        steps: &[&mut Step],
+        steps: &[&mut CopyPlanStep],
     ) -> Result<Vec<Option<ExportedJob>>, StoreError> {
-        let kept_job = |step: &Step| step.source_job()?.whole.as_deref().cloned();
+        let kept_job = |step: &CopyPlanStep| step.source_job()?.full_job.as_deref().cloned();
         let mut jobs = Vec::from_iter(steps.iter().map(|step| kept_job(step)));
 
         for shard in 0..self.parts.len() {
@@ -312,7 +319,7 @@ impl Transfer<'_> {
             let mut names = Vec::new();
             for (index, step) in steps.iter().enumerate() {
                 if let Some(job) = step.source_job()
-                    && job.part == shard
+                    && job.shard == shard
                 {
                     indexes.push(index);
                     names.push(job.name.clone());
@@ -322,7 +329,7 @@ impl Transfer<'_> {
             let exported = self.parts[shard].export_jobs(&names).await?;
             for (index, job) in indexes.into_iter().zip(exported) {
                 let is_unchanged = |job: &ExportedJob| {
-                    let (_, current) = job_seen(job, shard);
+                    let (_, current) = summarize_job(job, shard);
                     current.version.decided == steps[index].source_digest()
                 };
                 jobs[index] = job.filter(is_unchanged);
@@ -332,14 +339,14 @@ impl Transfer<'_> {
     }
 
     /// The write that sets a state entry in the target, or deletes it if the source has none.
-    fn prepare_state_write(&self, state: &ExportedState, step: &Step) -> Put {
+    fn prepare_state_write(&self, state: &ExportedState, step: &CopyPlanStep) -> ImportWrite {
         let stored = &state.entry.found;
         let expected_version = match step.target_item() {
-            Some(Thing::State(existing)) => existing.entry.found.version,
+            Some(CopyItem::State(existing)) => existing.entry.found.version,
             _ => 0,
         };
 
-        Put::State {
+        ImportWrite::State {
             bucket: state.bucket.clone(),
             key: state.entry.key.clone(),
             value: step.source.is_some().then(|| stored.value.clone()),
@@ -349,14 +356,14 @@ impl Transfer<'_> {
     }
 
     /// Translates a job to the target's sequence numbers, and records its name there in `step`.
-    fn placed(
+    fn prepare_job_write(
         &self,
         mut job: ExportedJob,
-        step: &mut Step,
-        records: &Records,
-        options: Terms,
-    ) -> Put {
-        let shard = step.source_job().map_or(0, |job| job.part);
+        step: &mut CopyPlanStep,
+        records: &RecordNumberMap,
+        options: CopyOptions,
+    ) -> ImportWrite {
+        let shard = step.source_job().map_or(0, |job| job.shard);
         let number_map = &self.lines[shard].stretches;
         let target_record = |record| match records.get(&(shard, record)) {
             Some(assigned) => *assigned,
@@ -365,7 +372,7 @@ impl Transfer<'_> {
 
         job.record = target_record(job.record);
         job.place = match (step.source_job(), step.target_job()) {
-            (Some(new), Some(old)) if new.placed_by == old.placed_by => old.place,
+            (Some(new), Some(old)) if new.position_digest == old.position_digest => old.position,
             _ => number_map.place(job.place),
         };
         let predecessors: Vec<String> = job
@@ -386,8 +393,8 @@ impl Transfer<'_> {
             job.holds_key = false;
         }
 
-        step.written = Some(job.reference());
-        Put::Job {
+        step.written_as = Some(job.reference());
+        ImportWrite::Job {
             job: Box::new(job),
             over: step.target_job().map(|old| old.last_event.clone()),
             id_from: step.id_from.unwrap_or(0),
@@ -397,11 +404,11 @@ impl Transfer<'_> {
     /// Sends writes to the target, and stores each result in `done` at the write's index.
     async fn put_indexed(
         &self,
-        writes: Vec<(usize, Put)>,
+        writes: Vec<(usize, ImportWrite)>,
         done: &mut [bool],
     ) -> Result<(), StoreError> {
         let (indexes, writes): (Vec<_>, Vec<_>) = writes.into_iter().unzip();
-        let results = self.put(writes).await?;
+        let results = self.put_in_chunks(writes).await?;
 
         for (index, is_done) in indexes.into_iter().zip(results) {
             done[index] = is_done;
@@ -410,13 +417,16 @@ impl Transfer<'_> {
     }
 
     /// Sends writes to the target in calls of limited size. Returns for each whether it applied.
-    pub(super) async fn put(&self, writes: Vec<Put>) -> Result<Vec<bool>, StoreError> {
+    pub(super) async fn put_in_chunks(
+        &self,
+        writes: Vec<ImportWrite>,
+    ) -> Result<Vec<bool>, StoreError> {
         let mut done = Vec::new();
         let mut unsent = writes.as_slice();
 
         while !unsent.is_empty() {
             let mut bytes = 0;
-            let fitting = unsent.iter().take(STEP).take_while(|write| {
+            let fitting = unsent.iter().take(CALL_ITEMS_MAX).take_while(|write| {
                 bytes += write.bytes();
                 bytes <= IMPORT_BYTES_MAX
             });
@@ -430,7 +440,7 @@ impl Transfer<'_> {
     }
 
     /// Copies the journals of the jobs that are now the same in both stores. Returns how many.
-    pub async fn write_journals(&self, plan: &Plan) -> Result<u64, StoreError> {
+    pub async fn write_journals(&self, plan: &CopyPlan) -> Result<u64, StoreError> {
         let mut written = 0;
         for step in plan.steps.values() {
             let Some(job) = step.source_job() else {
@@ -441,14 +451,14 @@ impl Transfer<'_> {
                 (Some(source), Some(target)) => source.version == target.version,
                 _ => false,
             };
-            let target_name = match (&step.written, step.target_job()) {
+            let target_name = match (&step.written_as, step.target_job()) {
                 (Some(name), _) if step.is_done => name,
                 (_, Some(existing)) if was_same => &existing.name,
                 _ => continue,
             };
 
             for attempt in 1..=job.attempts {
-                let shard = self.parts[job.part];
+                let shard = self.parts[job.shard];
                 if let Some(journal) = shard.journal(&job.name, Some(attempt)).await?
                     && self.to.copy_journal(target_name, &journal).await?
                 {

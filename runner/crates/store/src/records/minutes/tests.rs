@@ -11,7 +11,7 @@ fn buckets(counts: &[(usize, u64)]) -> [u64; BUCKETS] {
 
 #[test]
 fn steps_and_events_are_read_summed_and_written() {
-    let mut counts = Minute::read(7, "\nmail - 0:1 43:4 44:2\n")
+    let mut counts = StoredMinuteCounts::read(7, "\nmail - 0:1 43:4 44:2\n")
         .into_kinds()
         .remove(0);
     counts.add(&counts.clone());
@@ -50,11 +50,11 @@ fn a_quantile_is_at_most_the_limit_of_its_bucket() {
 }
 
 #[test]
-fn runs_and_failures_are_told_from_other_outcomes() {
-    let kind = KindMinute {
+fn runs_and_failures_are_counted_apart_from_other_outcomes() {
+    let kind = KindMinuteCounts {
         outcomes: [1, 2, 3, 4, 5, 6, 7],
         run: buckets(&[(0, 20), (17, 3)]),
-        ..KindMinute::new(7, "mail", "0123456789ab")
+        ..KindMinuteCounts::new(7, "mail", "0123456789ab")
     };
     assert_eq!((kind.runs(), kind.failed()), (23, 5));
 
@@ -64,16 +64,16 @@ fn runs_and_failures_are_told_from_other_outcomes() {
 }
 
 #[test]
-fn a_minute_reads_back_and_skips_what_is_foreign() {
+fn a_minute_round_trips_and_ignores_a_repeated_report() {
     let session = SessionId("s1".into());
-    let mut minute = Minute::default();
-    let mail = KindMinute {
+    let mut minute = StoredMinuteCounts::default();
+    let mail = KindMinuteCounts {
         outcomes: [3, 0, 0, 0, 0, 0, 1],
-        ..KindMinute::new(7, "mail", "0123456789ab")
+        ..KindMinuteCounts::new(7, "mail", "0123456789ab")
     };
-    let others = KindMinute {
+    let others = KindMinuteCounts {
         run: buckets(&[(17, u64::MAX)]),
-        ..KindMinute::new(7, OTHERS, "")
+        ..KindMinuteCounts::new(7, OTHERS, "")
     };
 
     assert!(minute.add((&session, 1), [&mail, &others].into_iter()));
@@ -85,19 +85,22 @@ fn a_minute_reads_back_and_skips_what_is_foreign() {
         ),
         "lua/records/count_runs.lua knows this form"
     );
-    assert_eq!(Minute::read(7, &minute.text()), minute);
+    assert_eq!(StoredMinuteCounts::read(7, &minute.text()), minute);
     assert!(!minute.add((&session, 1), [&mail].into_iter()), "a repeat");
 }
 
 #[test]
 fn malformed_parts_of_a_minute_are_skipped() {
-    assert_eq!(Minute::read(7, "foreign"), Minute::default());
-    let odd = Minute::read(7, "s\nmail\nmail - 0:x 99:1 1 2:5\n").into_kinds();
+    assert_eq!(
+        StoredMinuteCounts::read(7, "foreign"),
+        StoredMinuteCounts::default()
+    );
+    let odd = StoredMinuteCounts::read(7, "s\nmail\nmail - 0:x 99:1 1 2:5\n").into_kinds();
     assert_eq!(
         odd,
-        [KindMinute {
+        [KindMinuteCounts {
             outcomes: [0, 0, 5, 0, 0, 0, 0],
-            ..KindMinute::new(7, "mail", "")
+            ..KindMinuteCounts::new(7, "mail", "")
         }]
     );
 }

@@ -5,65 +5,73 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use hourhand_admin::operate::exit::ActionError;
-use hourhand_core::job::Due;
+use hourhand_core::job::DueTime;
 
-use crate::bench::dice::Dice;
-use crate::bench::figures::Figures;
-use crate::bench::load::Load;
-use crate::bench::plan::Measured;
-use crate::bench::tally::{Run, Tally, completed};
-use crate::bench::{Bench, modules};
+use crate::bench::completion::{AttemptRecorder, MeasuredAttempt, wait_until_completed};
+use crate::bench::figures::RoundMeasurements;
+use crate::bench::load::LoadGenerator;
+use crate::bench::plan::BenchmarkedHandler;
+use crate::bench::rng::SeededRng;
+use crate::bench::{BenchmarkRun, modules};
 
 /// Due times are spread at random over this many milliseconds, from the seed.
 const SPREAD_MS: u64 = 2_000;
 /// Extra wait after the last completion, as a duplicate run may come a moment later.
-const AFTERWARDS: Duration = Duration::from_millis(200);
+const LATE_DUPLICATE_WAIT: Duration = Duration::from_millis(200);
 
-pub(crate) async fn run(bench: &Bench) -> Result<Vec<Figures>, ActionError> {
-    let handler = Measured::built_in(modules::nonce())?;
+pub(crate) async fn measure(bench: &BenchmarkRun) -> Result<Vec<RoundMeasurements>, ActionError> {
+    let handler = BenchmarkedHandler::built_in(modules::nonce_module())?;
     let mut rounds = Vec::new();
     for round in 0..bench.plan.rounds {
-        bench.say("duplicates", round, "two runners");
-        rounds.push(one(bench, &handler, round).await?);
-        bench.round_over();
+        bench.show_step("duplicates", round, "two runners");
+        rounds.push(measure_round(bench, &handler, round).await?);
+        bench.finish_round();
     }
     Ok(rounds)
 }
 
-async fn one(bench: &Bench, handler: &Measured, round: u32) -> Result<Figures, ActionError> {
+async fn measure_round(
+    bench: &BenchmarkRun,
+    handler: &BenchmarkedHandler,
+    round: u32,
+) -> Result<RoundMeasurements, ActionError> {
     let jobs = bench.plan.jobs;
-    bench.site.check_room(jobs, bench.plan.payload_bytes())?;
+    bench
+        .workspace
+        .check_free_space(jobs, bench.plan.payload_bytes())?;
 
-    let scratch = bench.site.world()?;
-    let recorder = Arc::new(Tally::default());
+    let scratch = bench.workspace.create_store()?;
+    let recorder = Arc::new(AttemptRecorder::default());
     let first_runner = bench
-        .site
-        .runner(&scratch, handler, Some(recorder.clone()))
+        .workspace
+        .start_runner(&scratch, handler, Some(recorder.clone()))
         .await?;
     let second_runner = bench
-        .site
-        .runner(&scratch, handler, Some(recorder.clone()))
+        .workspace
+        .start_runner(&scratch, handler, Some(recorder.clone()))
         .await?;
 
-    let mut rng = Dice::new(bench.plan.seed.wrapping_add(u64::from(round)));
-    let delays: Vec<Due> = (0..jobs).map(|_| Due::In(rng.below(SPREAD_MS))).collect();
-    let load = Load {
+    let mut rng = SeededRng::new(bench.plan.seed.wrapping_add(u64::from(round)));
+    let delays: Vec<DueTime> = (0..jobs)
+        .map(|_| DueTime::In(rng.next_below(SPREAD_MS)))
+        .collect();
+    let load = LoadGenerator {
         kind: &handler.kind,
-        ..bench.load()
+        ..bench.load_generator()
     };
-    load.bulk(&*scratch.store, jobs, |number| delays[number])
+    load.enqueue_in_bulk(&*scratch.store, jobs, |number| delays[number])
         .await?;
 
-    completed(&*scratch.store, &handler.kind, jobs, None).await?;
-    tokio::time::sleep(AFTERWARDS).await;
+    wait_until_completed(&*scratch.store, &handler.kind, jobs, None).await?;
+    tokio::time::sleep(LATE_DUPLICATE_WAIT).await;
 
-    first_runner.end().await?;
-    second_runner.end().await?;
-    bench.site.end(scratch).await?;
-    Ok(judge(&recorder.runs(), jobs))
+    first_runner.shut_down().await?;
+    second_runner.shut_down().await?;
+    bench.workspace.delete_store(scratch).await?;
+    Ok(count_duplicates(&recorder.finished_attempts(), jobs))
 }
 
-fn judge(runs: &[Run], jobs: usize) -> Figures {
+fn count_duplicates(runs: &[MeasuredAttempt], jobs: usize) -> RoundMeasurements {
     let mut completions = 0;
     let mut completed_jobs = HashSet::new();
     let mut nonces = HashSet::new();
@@ -97,15 +105,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_job_or_a_nonce_that_is_there_twice_counts_and_so_does_a_job_that_is_not_there() {
-        let run = |record: u64, nonce: Option<&'static str>| Run {
+    fn duplicate_jobs_duplicate_nonces_and_missing_jobs_are_counted() {
+        let run = |record: u64, nonce: Option<&'static str>| MeasuredAttempt {
             record,
-            at: monotonic(),
-            lateness_us: 0,
+            ended_at: monotonic(),
+            start_delay_us: 0,
             result: nonce.map(bytes::Bytes::from),
         };
-        let counts = |runs: &[Run], jobs| {
-            judge(runs, jobs)
+        let counts = |runs: &[MeasuredAttempt], jobs| {
+            count_duplicates(runs, jobs)
                 .iter()
                 .map(|(_, n)| *n as u64)
                 .collect::<Vec<_>>()

@@ -11,13 +11,13 @@ use std::path::{Path, PathBuf};
 use sha2::{Digest, Sha256};
 
 /// Directories with generated files, at any depth.
-const TOOLS_FOLDERS: [&str; 2] = ["node_modules", "__pycache__"];
+const TOOL_DIRS: [&str; 2] = ["node_modules", "__pycache__"];
 /// Directories with generated files, only at the top of the project.
-const OUTPUT_FOLDERS: [&str; 7] = ["target", "dist", "build", "venv", "env", "fixtures", "pkg"];
+const OUTPUT_DIRS: [&str; 7] = ["target", "dist", "build", "venv", "env", "fixtures", "pkg"];
 /// Files that mark a directory with generated files.
-const TOOLS_MARKS: [&str; 2] = ["CACHEDIR.TAG", "pyvenv.cfg"];
+const TOOL_DIR_MARKERS: [&str; 2] = ["CACHEDIR.TAG", "pyvenv.cfg"];
 /// Endings of files that are no sources: modules, logs, databases, and temporary files of editors.
-const NO_SOURCES: [&str; 14] = [
+const IGNORED_SUFFIXES: [&str; 14] = [
     ".wasm",
     ".log",
     ".db",
@@ -53,93 +53,93 @@ struct FileMetadataStamp {
 
 /// The state of a file at the last scan.
 #[derive(Debug, Clone, PartialEq, Eq)]
-struct Seen {
+struct FileFingerprint {
     /// The contents are read only if the metadata changes.
     metadata: FileMetadataStamp,
-    contents: [u8; 32],
+    content_hash: [u8; 32],
 }
 
 /// The files of a project at the last scan.
 #[derive(Debug)]
-pub(super) struct Files {
+pub(super) struct SourceFileScanner {
     root: PathBuf,
-    seen: BTreeMap<PathBuf, Seen>,
+    fingerprints: BTreeMap<PathBuf, FileFingerprint>,
     /// The directories with sources, including that of the project.
-    pub(super) folders: BTreeSet<PathBuf>,
+    pub(super) directories: BTreeSet<PathBuf>,
     /// Visited directories by device and inode, as links may form a cycle.
-    entered: BTreeSet<(u64, u64)>,
+    visited: BTreeSet<(u64, u64)>,
 }
 
 /// The changes since the last scan.
-pub(super) struct Changes {
+pub(super) struct SourceFileChanges {
     /// Files that are new, deleted, or have other contents.
-    pub(super) other: Vec<PathBuf>,
+    pub(super) modified: Vec<PathBuf>,
     /// Files that were written again with the same contents.
     pub(super) rewritten: BTreeSet<PathBuf>,
 }
 
-impl Files {
+impl SourceFileScanner {
     /// Starts with no known files: the first scan reports all files as changed.
     pub(super) fn new(root: PathBuf) -> Self {
         Self {
             root,
-            seen: BTreeMap::new(),
-            folders: BTreeSet::new(),
-            entered: BTreeSet::new(),
+            fingerprints: BTreeMap::new(),
+            directories: BTreeSet::new(),
+            visited: BTreeSet::new(),
         }
     }
 
     pub(super) fn paths(&self) -> impl Iterator<Item = &PathBuf> {
-        self.seen.keys()
+        self.fingerprints.keys()
     }
 
     /// Whether there are more than [`FILES_MAX`] files.
-    pub(super) fn is_cut(&self) -> bool {
-        self.seen.len() >= FILES_MAX
+    pub(super) fn is_at_file_limit(&self) -> bool {
+        self.fingerprints.len() >= FILES_MAX
     }
 
     /// Scans the project again, and returns the changes.
-    pub(super) fn changes(&mut self) -> Changes {
-        let previous = std::mem::take(&mut self.seen);
-        self.folders.clear();
-        self.entered.clear();
+    pub(super) fn rescan(&mut self) -> SourceFileChanges {
+        let previous = std::mem::take(&mut self.fingerprints);
+        self.directories.clear();
+        self.visited.clear();
         let root = self.root.clone();
-        self.walk(&root, &previous);
+        self.scan_dir(&root, &previous);
 
-        let mut changes = Changes {
-            other: Vec::new(),
+        let mut changes = SourceFileChanges {
+            modified: Vec::new(),
             rewritten: BTreeSet::new(),
         };
-        for (path, fingerprint) in &self.seen {
+        for (path, fingerprint) in &self.fingerprints {
             match previous.get(path) {
                 Some(old) if old == fingerprint => {}
-                Some(old) if old.contents == fingerprint.contents => {
+                Some(old) if old.content_hash == fingerprint.content_hash => {
                     changes.rewritten.insert(path.clone());
                 }
-                _ => changes.other.push(path.clone()),
+                _ => changes.modified.push(path.clone()),
             }
         }
 
         let deleted = previous
             .into_keys()
-            .filter(|path| !self.seen.contains_key(path));
-        changes.other.extend(deleted);
+            .filter(|path| !self.fingerprints.contains_key(path));
+        changes.modified.extend(deleted);
         changes
     }
 
     /// Records the fingerprints of all source files in and below `dir`.
-    fn walk(&mut self, dir: &Path, previous: &BTreeMap<PathBuf, Seen>) {
+    fn scan_dir(&mut self, dir: &Path, previous: &BTreeMap<PathBuf, FileFingerprint>) {
         let (Ok(entries), Ok(metadata)) = (fs::read_dir(dir), fs::metadata(dir)) else {
             return;
         };
-        let is_first_visit = self.entered.insert((metadata.dev(), metadata.ino()));
+        let is_first_visit = self.visited.insert((metadata.dev(), metadata.ino()));
         if !is_first_visit {
             return;
         }
-        self.folders.insert(dir.to_owned());
+        self.directories.insert(dir.to_owned());
 
         for entry in entries.filter_map(Result::ok) {
-            if self.is_cut() {
+            if self.is_at_file_limit() {
                 return;
             }
 
@@ -151,29 +151,31 @@ impl Files {
             };
 
             if metadata.is_dir() {
-                if !is_ignored_folder(&path, &name, dir == self.root) {
-                    self.walk(&path, previous);
+                if !is_ignored_dir(&path, &name, dir == self.root) {
+                    self.scan_dir(&path, previous);
                 }
             } else if !is_ignored_file(&name)
                 && metadata.is_file()
                 && !is_own_output(&metadata)
-                && let Some(fingerprint) = see(&path, &metadata, previous.get(&path))
+                && let Some(fingerprint) = fingerprint_file(&path, &metadata, previous.get(&path))
             {
-                self.seen.insert(path, fingerprint);
+                self.fingerprints.insert(path, fingerprint);
             }
         }
     }
 }
 
-fn is_ignored_folder(path: &Path, name: &str, in_root: bool) -> bool {
+fn is_ignored_dir(path: &Path, name: &str, in_root: bool) -> bool {
     // `.cargo` has settings for the build. `.git`, `.venv`, `.hourhand` and others have no sources.
     let is_hidden = name.starts_with('.') && name != ".cargo";
-    let is_build_output = in_root && OUTPUT_FOLDERS.contains(&name);
+    let is_build_output = in_root && OUTPUT_DIRS.contains(&name);
 
-    TOOLS_FOLDERS.contains(&name)
+    TOOL_DIRS.contains(&name)
         || is_build_output
         || is_hidden
-        || TOOLS_MARKS.iter().any(|mark| path.join(mark).is_file())
+        || TOOL_DIR_MARKERS
+            .iter()
+            .any(|mark| path.join(mark).is_file())
 }
 
 fn is_ignored_file(name: &str) -> bool {
@@ -181,7 +183,7 @@ fn is_ignored_file(name: &str) -> bool {
         .rsplit_once(".sw")
         .is_some_and(|(_, rest)| rest.len() == 1);
     let is_emacs_temporary = name.starts_with(".#") || name.starts_with('#');
-    let has_ignored_suffix = NO_SOURCES.iter().any(|suffix| name.ends_with(suffix));
+    let has_ignored_suffix = IGNORED_SUFFIXES.iter().any(|suffix| name.ends_with(suffix));
 
     has_ignored_suffix || is_emacs_temporary || is_vim_swap || name == VIM_PROBE_FILE
 }
@@ -198,7 +200,11 @@ fn is_own_output(metadata: &Metadata) -> bool {
 }
 
 /// The file's current fingerprint. `None` if the file can't be read.
-fn see(path: &Path, metadata: &Metadata, previous: Option<&Seen>) -> Option<Seen> {
+fn fingerprint_file(
+    path: &Path,
+    metadata: &Metadata,
+    previous: Option<&FileFingerprint>,
+) -> Option<FileFingerprint> {
     let stamp = FileMetadataStamp {
         len: metadata.len(),
         inode: metadata.ino(),
@@ -225,8 +231,8 @@ fn see(path: &Path, metadata: &Metadata, previous: Option<&Seen>) -> Option<Seen
     } else {
         Sha256::digest(format!("{stamp:?}")).into()
     };
-    Some(Seen {
+    Some(FileFingerprint {
         metadata: stamp,
-        contents: content_hash,
+        content_hash,
     })
 }

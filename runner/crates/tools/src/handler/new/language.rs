@@ -4,7 +4,7 @@ use clap::ValueEnum;
 
 /// The language of a new handler.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, ValueEnum)]
-pub(crate) enum Lang {
+pub(crate) enum HandlerLanguage {
     /// Rust, with hourhand-sdk
     #[default]
     Rust,

@@ -4,7 +4,7 @@ use hourhand_core::names::Name;
 
 /// The names of a new handler.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Names {
+pub(super) struct NewHandlerNames {
     pub(super) kind: String,
     /// The kind as an identifier, for the crate, the function and the module.
     pub(super) identifier: String,
@@ -14,7 +14,7 @@ pub(super) struct Names {
 const IDENTIFIER_BYTES_MAX: usize = 100;
 
 /// Names that no function or crate may have, or that would hide something in the project.
-const TAKEN: [&str; 84] = [
+const RESERVED_IDENTIFIERS: [&str; 84] = [
     "abstract",
     "alloc",
     "as",
@@ -101,12 +101,12 @@ const TAKEN: [&str; 84] = [
     "yield",
 ];
 
-impl Names {
+impl NewHandlerNames {
     /// The names for a kind.
     ///
     /// # Errors
     /// When the name is reserved in a handlers directory, or too long.
-    pub(super) fn of(kind: &Name) -> Result<Self, String> {
+    pub(super) fn for_kind(kind: &Name) -> Result<Self, String> {
         let kind = kind.as_str();
         if kind.ends_with(".next") || kind == "schedules" {
             return Err(format!(
@@ -126,7 +126,7 @@ impl Names {
             .collect();
 
         let starts_with_digit = identifier.starts_with(|c: char| c.is_ascii_digit());
-        let is_reserved = TAKEN.contains(&identifier.as_str());
+        let is_reserved = RESERVED_IDENTIFIERS.contains(&identifier.as_str());
         let is_only_underscores = identifier.bytes().all(|byte| byte == b'_');
         if starts_with_digit || is_reserved || is_only_underscores {
             identifier.insert_str(0, "on_");
@@ -144,7 +144,7 @@ impl Names {
         })
     }
 
-    pub(super) fn are_one(&self) -> bool {
+    pub(super) fn identifier_is_kind(&self) -> bool {
         self.kind == self.identifier
     }
 }
@@ -164,26 +164,27 @@ mod tests {
             ("tests", "on_tests"),
             ("_", "on__"),
         ] {
-            let names = Names::of(&Name::new(kind).expect("a name")).expect("names");
+            let names =
+                NewHandlerNames::for_kind(&Name::new(kind).expect("a name")).expect("names");
             assert_eq!(
-                (names.identifier.as_str(), names.are_one()),
+                (names.identifier.as_str(), names.identifier_is_kind()),
                 (identifier, kind == identifier)
             );
         }
     }
 
     #[test]
-    fn what_no_handlers_folder_takes_is_refused() {
+    fn reserved_and_overlong_kinds_are_rejected() {
         for kind in ["schedules", "a.next", &"x".repeat(101)] {
             assert!(
-                Names::of(&Name::new(kind).expect("a name")).is_err(),
+                NewHandlerNames::for_kind(&Name::new(kind).expect("a name")).is_err(),
                 "{kind}"
             );
         }
     }
 
     #[test]
-    fn the_list_of_taken_names_is_in_order() {
-        assert!(TAKEN.is_sorted());
+    fn reserved_identifiers_are_sorted() {
+        assert!(RESERVED_IDENTIFIERS.is_sorted());
     }
 }

@@ -1,32 +1,36 @@
 //! The package `hourhand` for JavaScript and for Python. A new project gets a copy of the source that this binary was
 //! built with: it needs no registry, and always matches the runner's version.
 
-use super::language::Lang;
+use super::language::HandlerLanguage;
 
 /// A path in the project, and the file's text.
-pub(super) type File = (&'static str, &'static str);
+pub(super) type EmbeddedTemplateFile = (&'static str, &'static str);
 
 /// Where the copy lies in the project.
-pub(crate) const DIRECTORY: &str = "vendor/hourhand";
+pub(crate) const VENDOR_DIR: &str = "vendor/hourhand";
 
 /// Part of each copy of an SDK.
-pub(super) const LICENSE: File = ("LICENSE", include_str!("../../../templates/LICENSE"));
+pub(super) const LICENSE: EmbeddedTemplateFile =
+    ("LICENSE", include_str!("../../../templates/LICENSE"));
 
 /// Many projects ignore every directory `build`, and both packages have one.
-const GITIGNORE: File = (".gitignore", "!build/\n");
+const GITIGNORE: EmbeddedTemplateFile = (".gitignore", "!build/\n");
 
 // The files of each package, by their paths in its directory. `build.rs` lists them.
-const JS: &[File] = &include!(concat!(env!("OUT_DIR"), "/js.rs"));
-const PYTHON: &[File] = &include!(concat!(env!("OUT_DIR"), "/python.rs"));
+const JS: &[EmbeddedTemplateFile] = &include!(concat!(env!("OUT_DIR"), "/js.rs"));
+const PYTHON: &[EmbeddedTemplateFile] = &include!(concat!(env!("OUT_DIR"), "/python.rs"));
 
 /// The files of the language's package, if it has one: paths in the project, and texts.
-pub(crate) fn vendored(lang: Lang) -> impl Iterator<Item = (String, String)> {
+pub(crate) fn vendored_files(lang: HandlerLanguage) -> impl Iterator<Item = (String, String)> {
     let files = match lang {
-        Lang::Ts | Lang::Js => JS,
-        Lang::Python => PYTHON,
-        Lang::Rust | Lang::Plain | Lang::Sql | Lang::Webhook => &[],
+        HandlerLanguage::Ts | HandlerLanguage::Js => JS,
+        HandlerLanguage::Python => PYTHON,
+        HandlerLanguage::Rust
+        | HandlerLanguage::Plain
+        | HandlerLanguage::Sql
+        | HandlerLanguage::Webhook => &[],
     };
-    let common: &[File] = if files.is_empty() {
+    let common: &[EmbeddedTemplateFile] = if files.is_empty() {
         &[]
     } else {
         &[LICENSE, GITIGNORE]
@@ -35,7 +39,7 @@ pub(crate) fn vendored(lang: Lang) -> impl Iterator<Item = (String, String)> {
     files
         .iter()
         .chain(common)
-        .map(|&(path, text)| (format!("{DIRECTORY}/{path}"), text.to_owned()))
+        .map(|&(path, text)| (format!("{VENDOR_DIR}/{path}"), text.to_owned()))
 }
 
 #[cfg(test)]

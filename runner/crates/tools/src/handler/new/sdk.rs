@@ -8,8 +8,8 @@ use hourhand_admin::operate::exit::ActionError;
 use super::packages::LICENSE;
 
 /// Where the copy lies in the project.
-const DIRECTORY: &str = "hourhand-sdk";
-const LINTS: &str = "[lints]\nworkspace = true\n\n";
+const VENDOR_DIR: &str = "hourhand-sdk";
+const WORKSPACE_LINTS: &str = "[lints]\nworkspace = true\n\n";
 
 const MANIFESTS: [(&str, &str); 2] = [
     (
@@ -27,18 +27,18 @@ const SOURCES: &[(&str, &str)] = &include!(concat!(env!("OUT_DIR"), "/rust.rs"))
 
 /// The dependency of a new crate.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Sdk {
+pub(super) struct RustSdkDependency {
     /// The value after `hourhand-sdk = ` in Cargo.toml.
     pub(super) dependency: String,
     /// The SDK's files to write into the project: paths and contents.
     pub(super) files: Vec<(String, String)>,
 }
 
-impl Sdk {
+impl RustSdkDependency {
     /// A copy within the project.
-    pub(super) fn copied() -> Self {
+    pub(super) fn vendored() -> Self {
         // Removes `[lints]`, which refers to Hourhand's workspace.
-        let manifests = MANIFESTS.map(|(path, text)| (path, text.replace(LINTS, "")));
+        let manifests = MANIFESTS.map(|(path, text)| (path, text.replace(WORKSPACE_LINTS, "")));
 
         // Removes the doctests, which include documentation pages that aren't copied.
         let without_doctests = |text: &str| {
@@ -54,9 +54,9 @@ impl Sdk {
 
         let files = manifests.into_iter().chain(sources);
         Self {
-            dependency: dependency_on(DIRECTORY),
+            dependency: dependency_on(VENDOR_DIR),
             files: files
-                .map(|(path, text)| (format!("{DIRECTORY}/{path}"), text))
+                .map(|(path, text)| (format!("{VENDOR_DIR}/{path}"), text))
                 .collect(),
         }
     }
@@ -65,8 +65,8 @@ impl Sdk {
     ///
     /// # Errors
     /// When the directory does not hold the hourhand-sdk package.
-    pub(super) fn at(dir: &Path) -> Result<Self, ActionError> {
-        if !is_sdk(dir) {
+    pub(super) fn from_dir(dir: &Path) -> Result<Self, ActionError> {
+        if !is_sdk_dir(dir) {
             return Err(ActionError::usage(format!(
                 "--sdk: expected the directory of hourhand-sdk, got {}: it has no such package",
                 dir.display()
@@ -87,7 +87,7 @@ fn dependency_on(dir: &str) -> String {
     format!(r#"{{ path = {path}, features = ["log"] }}"#)
 }
 
-fn is_sdk(dir: &Path) -> bool {
+fn is_sdk_dir(dir: &Path) -> bool {
     let text = std::fs::read_to_string(dir.join("Cargo.toml")).unwrap_or_default();
     text.lines()
         .any(|line| line.split_whitespace().collect::<String>() == "name=\"hourhand-sdk\"")
@@ -99,7 +99,7 @@ mod tests {
 
     use super::*;
 
-    fn source() -> PathBuf {
+    fn sdk_source_dir() -> PathBuf {
         Path::new(env!("CARGO_MANIFEST_DIR"))
             .join("../../../sdk")
             .canonicalize()
@@ -107,24 +107,27 @@ mod tests {
     }
 
     #[test]
-    fn a_folder_that_is_not_the_sdk_is_refused() {
+    fn only_the_directory_of_the_sdk_is_accepted() {
         let dir = tempfile::tempdir().expect("a folder");
-        let error = Sdk::at(dir.path()).expect_err("no SDK");
+        let error = RustSdkDependency::from_dir(dir.path()).expect_err("no SDK");
         assert!(error.message.contains("--sdk"), "{error}");
 
-        let found = Sdk::at(&source()).expect("the SDK");
+        let found = RustSdkDependency::from_dir(&sdk_source_dir()).expect("the SDK");
         assert_eq!(
             found.dependency,
             format!(
                 r#"{{ path = "{}", features = ["log"] }}"#,
-                source().display()
+                sdk_source_dir().display()
             )
         );
     }
 
     #[test]
     fn the_copy_has_every_file_of_the_sdk_and_nothing_of_its_workspace() {
-        let mut pending_dirs = vec![source().join("src"), source().join("macros/src")];
+        let mut pending_dirs = vec![
+            sdk_source_dir().join("src"),
+            sdk_source_dir().join("macros/src"),
+        ];
         let mut sources = Vec::new();
         while let Some(dir) = pending_dirs.pop() {
             for entry in std::fs::read_dir(dir).expect("a folder") {
@@ -137,12 +140,12 @@ mod tests {
             }
         }
         sources.extend([
-            source().join("Cargo.toml"),
-            source().join("macros/Cargo.toml"),
+            sdk_source_dir().join("Cargo.toml"),
+            sdk_source_dir().join("macros/Cargo.toml"),
         ]);
 
         let relative = |path: &PathBuf| {
-            path.strip_prefix(source())
+            path.strip_prefix(sdk_source_dir())
                 .expect("below")
                 .display()
                 .to_string()
@@ -151,7 +154,7 @@ mod tests {
         expected.push("LICENSE".to_owned());
         expected.sort();
 
-        let files = Sdk::copied().files;
+        let files = RustSdkDependency::vendored().files;
         let mut copied: Vec<String> = files
             .iter()
             .map(|(path, _)| path.trim_start_matches("hourhand-sdk/").to_owned())

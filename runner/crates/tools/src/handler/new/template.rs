@@ -1,8 +1,8 @@
 //! The files of a new project, by language.
 
-use super::language::Lang;
-use super::names::Names;
-use super::packages::{File, vendored};
+use super::language::HandlerLanguage;
+use super::names::NewHandlerNames;
+use super::packages::{EmbeddedTemplateFile, vendored_files};
 
 /// A file in the templates directory.
 macro_rules! template {
@@ -13,9 +13,9 @@ macro_rules! template {
 
 /// The values for the templates.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Values<'a> {
+pub(super) struct TemplateVariables<'a> {
     /// The handler's names.
-    pub(super) names: &'a Names,
+    pub(super) names: &'a NewHandlerNames,
     /// The value after `hourhand-sdk = ` in Cargo.toml.
     pub(super) sdk: Option<&'a str>,
 }
@@ -30,7 +30,7 @@ macro_rules! shared {
 /// The module in the build script of the Python example.
 const EXAMPLE_MODULE: &str = "order_charge.wasm";
 
-const RUST: [File; 7] = [
+const RUST: [EmbeddedTemplateFile; 7] = [
     ("Cargo.toml", template!("rust/Cargo.toml")),
     (".cargo/config.toml", template!("rust/config.toml")),
     ("src/lib.rs", template!("rust/lib.rs")),
@@ -43,7 +43,7 @@ const RUST: [File; 7] = [
     ),
 ];
 
-const PLAIN: [File; 6] = [
+const PLAIN: [EmbeddedTemplateFile; 6] = [
     ("Cargo.toml", template!("plain/Cargo.toml")),
     (".cargo/config.toml", template!("rust/config.toml")),
     ("src/main.rs", template!("plain/main.rs")),
@@ -52,9 +52,9 @@ const PLAIN: [File; 6] = [
     ("fixtures/no_name.toml", template!("plain/no_name.toml")),
 ];
 
-const TS_HANDLER: File = ("handler.ts", template!("js/handler.ts"));
-const JS_HANDLER: File = ("handler.js", template!("js/handler.js"));
-const NPM: [File; 7] = [
+const TS_HANDLER: EmbeddedTemplateFile = ("handler.ts", template!("js/handler.ts"));
+const JS_HANDLER: EmbeddedTemplateFile = ("handler.js", template!("js/handler.js"));
+const NPM: [EmbeddedTemplateFile; 7] = [
     ("handler.test.{{ending}}", template!("js/handler.test")),
     ("package.json", template!("js/package.json")),
     ("package-lock.json", shared!("js/package-lock.json")),
@@ -64,7 +64,7 @@ const NPM: [File; 7] = [
     ("fixtures/no_name.toml", template!("common/no_name.toml")),
 ];
 
-const PYTHON: [File; 8] = [
+const PYTHON: [EmbeddedTemplateFile; 8] = [
     ("handlers.py", template!("python/handlers.py")),
     ("test_handlers.py", template!("python/test_handlers.py")),
     ("requirements.txt", template!("python/requirements")),
@@ -75,39 +75,46 @@ const PYTHON: [File; 8] = [
     ("fixtures/no_name.toml", template!("common/no_name.toml")),
 ];
 
-const SQL: [File; 3] = [
+const SQL: [EmbeddedTemplateFile; 3] = [
     ("{{kind}}.sql", template!("sql/handler.sql")),
     ("README.md", template!("sql/README.md")),
     ("fixtures/unpaid.toml", template!("sql/unpaid.toml")),
 ];
 
-const WEBHOOK: [File; 3] = [
+const WEBHOOK: [EmbeddedTemplateFile; 3] = [
     ("hourhand.toml", template!("webhook/hourhand.toml")),
     ("README.md", template!("webhook/README.md")),
     ("fixtures/done.toml", template!("webhook/done.toml")),
 ];
 
 /// The files of a new project: paths and texts.
-pub(super) fn files(lang: Lang, values: &Values<'_>) -> Vec<(String, String)> {
-    let files: &[&[File]] = match lang {
-        Lang::Rust => &[&RUST],
-        Lang::Plain => &[&PLAIN],
-        Lang::Ts => &[&[TS_HANDLER], &NPM],
-        Lang::Js => &[&[JS_HANDLER], &NPM],
-        Lang::Python => &[&PYTHON],
-        Lang::Sql => &[&SQL],
-        Lang::Webhook => &[&WEBHOOK],
+pub(super) fn project_files(
+    lang: HandlerLanguage,
+    values: &TemplateVariables<'_>,
+) -> Vec<(String, String)> {
+    let files: &[&[EmbeddedTemplateFile]] = match lang {
+        HandlerLanguage::Rust => &[&RUST],
+        HandlerLanguage::Plain => &[&PLAIN],
+        HandlerLanguage::Ts => &[&[TS_HANDLER], &NPM],
+        HandlerLanguage::Js => &[&[JS_HANDLER], &NPM],
+        HandlerLanguage::Python => &[&PYTHON],
+        HandlerLanguage::Sql => &[&SQL],
+        HandlerLanguage::Webhook => &[&WEBHOOK],
     };
 
     // The manifest has the name of the module.
     let module = match lang {
-        Lang::Rust | Lang::Plain => &values.names.identifier,
-        Lang::Ts | Lang::Js | Lang::Python | Lang::Sql | Lang::Webhook => &values.names.kind,
+        HandlerLanguage::Rust | HandlerLanguage::Plain => &values.names.identifier,
+        HandlerLanguage::Ts
+        | HandlerLanguage::Js
+        | HandlerLanguage::Python
+        | HandlerLanguage::Sql
+        | HandlerLanguage::Webhook => &values.names.kind,
     };
     let manifest_path = format!("{module}.toml");
     let manifest_text = match lang {
-        Lang::Sql => template!("sql/manifest.toml"),
-        Lang::Webhook => template!("webhook/manifest.toml"),
+        HandlerLanguage::Sql => template!("sql/manifest.toml"),
+        HandlerLanguage::Webhook => template!("webhook/manifest.toml"),
         _ => template!("common/manifest.toml"),
     };
     let common = [
@@ -117,28 +124,37 @@ pub(super) fn files(lang: Lang, values: &Values<'_>) -> Vec<(String, String)> {
 
     let templates = files.concat().into_iter().chain(common);
     templates
-        .map(|(path, text)| (filled(path, lang, values), filled(text, lang, values)))
-        .chain(vendored(lang))
+        .map(|(path, text)| {
+            (
+                fill_template(path, lang, values),
+                fill_template(text, lang, values),
+            )
+        })
+        .chain(vendored_files(lang))
         .collect()
 }
 
 /// Replaces the `{{placeholders}}` in a template's path or text.
-fn filled(text: &str, lang: Lang, values: &Values<'_>) -> String {
+fn fill_template(text: &str, lang: HandlerLanguage, values: &TemplateVariables<'_>) -> String {
     let names = values.names;
-    let kind_setting = if names.are_one() {
+    let kind_setting = if names.identifier_is_kind() {
         String::new()
     } else {
         format!("(kind = \"{}\")", names.kind)
     };
 
     // A module that uses the SDK declares its kind. Any other module serves the kind in its file name.
-    let needs_kinds_line = lang == Lang::Plain && !names.are_one();
+    let needs_kinds_line = lang == HandlerLanguage::Plain && !names.identifier_is_kind();
     let kinds_line = if needs_kinds_line {
         format!("kinds = [\"{}\"]\n", names.kind)
     } else {
         String::new()
     };
-    let extension = if lang == Lang::Ts { "ts" } else { "js" };
+    let extension = if lang == HandlerLanguage::Ts {
+        "ts"
+    } else {
+        "js"
+    };
 
     text.replace("{{kinds_line}}\n", &kinds_line)
         .replace(EXAMPLE_MODULE, "{{kind}}.wasm")
@@ -159,27 +175,28 @@ mod tests {
 
     #[test]
     fn a_project_builds_its_own_handler() {
-        let names = Names::of(&Name::new("order.close").expect("a name")).expect("names");
+        let names =
+            NewHandlerNames::for_kind(&Name::new("order.close").expect("a name")).expect("names");
         for (lang, file, command) in [
             (
-                Lang::Ts,
+                HandlerLanguage::Ts,
                 "package.json",
                 "\"hourhand-build handler.ts order.close.wasm\"",
             ),
             (
-                Lang::Js,
+                HandlerLanguage::Js,
                 "package.json",
                 "\"hourhand-build handler.js order.close.wasm\"",
             ),
             (
-                Lang::Python,
+                HandlerLanguage::Python,
                 "build.sh",
                 "hourhand.build handlers order.close.wasm ",
             ),
         ] {
-            let files = files(
+            let files = project_files(
                 lang,
-                &Values {
+                &TemplateVariables {
                     names: &names,
                     sdk: None,
                 },
@@ -190,15 +207,16 @@ mod tests {
     }
 
     #[test]
-    fn nothing_is_left_to_fill_in_and_every_toml_is_one() {
+    fn all_placeholders_are_filled_and_all_toml_files_parse() {
         for kind in ["greet", "order.close"] {
-            let names = Names::of(&Name::new(kind).expect("a name")).expect("names");
-            let values = Values {
+            let names =
+                NewHandlerNames::for_kind(&Name::new(kind).expect("a name")).expect("names");
+            let values = TemplateVariables {
                 names: &names,
                 sdk: Some("\"0.1\""),
             };
-            for lang in Lang::value_variants() {
-                let own = files(*lang, &values)
+            for lang in HandlerLanguage::value_variants() {
+                let own = project_files(*lang, &values)
                     .into_iter()
                     .filter(|(path, _)| !path.starts_with("vendor/"));
                 for (path, text) in own {

@@ -2,32 +2,36 @@
 
 use std::fmt::Write;
 
-use hourhand_commands::local::report::{child_value, outcome_parts};
-use hourhand_commands::local::trial::Trial;
-use hourhand_commands::local::{content, span, state};
+use hourhand_commands::local::report::{child_to_json, outcome_parts};
+use hourhand_commands::local::trial::TrialRunResult;
+use hourhand_commands::local::{content, format_exact_duration, state};
 use hourhand_core::job::NewJob;
 use serde_json::Value;
 
-use super::case::Case;
-use super::compare::{differences, lists};
+use super::case::HandlerTestCase;
+use super::compare::{find_mismatches, line_expectations};
 
 /// The text of the case with a new table `[expect]`. The rest is unchanged.
 ///
 /// # Errors
 /// When the text cannot be changed safely.
-pub(super) fn blessed(case: &Case, trial: &Trial) -> Result<String, String> {
+pub(super) fn blessed_text(
+    case: &HandlerTestCase,
+    trial: &TrialRunResult,
+) -> Result<String, String> {
     const UNSAFE_EDIT: &str =
         "the case cannot be changed safely: move [expect] to its end, or change it by hand";
 
-    let text = with_expect(&case.text, &expect_table(case, trial));
+    let text = replace_expect_table(&case.text, &render_expect_table(case, trial));
 
     // The edit is by lines, so a reparse verifies that only the expectations have changed.
-    let reparsed = Case::parse(&case.file, text.clone()).map_err(|_| UNSAFE_EDIT.to_owned())?;
+    let reparsed =
+        HandlerTestCase::parse(&case.file, text.clone()).map_err(|_| UNSAFE_EDIT.to_owned())?;
     let same_job =
         format!("{:?}", reparsed.job) == format!("{:?}", case.job) && reparsed.kind == case.kind;
     let passes = reparsed
         .expect
-        .is_some_and(|expect| differences(&expect, trial).is_empty());
+        .is_some_and(|expect| find_mismatches(&expect, trial).is_empty());
 
     if same_job && passes {
         Ok(text)
@@ -37,7 +41,7 @@ pub(super) fn blessed(case: &Case, trial: &Trial) -> Result<String, String> {
 }
 
 /// `text` with the table `[expect]` and its subtables replaced, or added at the end.
-fn with_expect(text: &str, table: &str) -> String {
+fn replace_expect_table(text: &str, table: &str) -> String {
     let mut output = String::new();
     let mut is_in_expect = false;
     let mut is_written = false;
@@ -70,7 +74,7 @@ fn with_expect(text: &str, table: &str) -> String {
 
 /// The `[expect]` table that `trial` satisfies. An empty list or an unchanged state is included
 /// only if the case had that key before.
-fn expect_table(case: &Case, trial: &Trial) -> String {
+fn render_expect_table(case: &HandlerTestCase, trial: &TrialRunResult) -> String {
     let mut table = String::from("[expect]\n");
     let mut add_entry = |key: &str, value: String| {
         let _ = writeln!(table, "{key} = {value}");
@@ -78,9 +82,9 @@ fn expect_table(case: &Case, trial: &Trial) -> String {
     let previous = case.expect.clone().unwrap_or_default();
 
     let (reason, message, delay_ms) = outcome_parts(&trial.outcome);
-    add_entry("outcome", string(trial.outcome.as_str()));
+    add_entry("outcome", toml_string(trial.outcome.as_str()));
     if let Some(reason) = reason {
-        add_entry("reason", string(reason));
+        add_entry("reason", toml_string(reason));
     }
     if let Some(message) = message {
         // Keeps a shorter text that still matches.
@@ -88,13 +92,13 @@ fn expect_table(case: &Case, trial: &Trial) -> String {
             .message
             .clone()
             .filter(|part| message.contains(part));
-        add_entry("message", string(kept.as_deref().unwrap_or(message)));
+        add_entry("message", toml_string(kept.as_deref().unwrap_or(message)));
     }
     if let Some(delay_ms) = delay_ms {
-        add_entry("delay", string(&span(delay_ms)));
+        add_entry("delay", toml_string(&format_exact_duration(delay_ms)));
     }
     if let Some(result) = &trial.result {
-        let (key, value) = result_line(result);
+        let (key, value) = result_entry(result);
         add_entry(key, value);
     }
 
@@ -106,11 +110,11 @@ fn expect_table(case: &Case, trial: &Trial) -> String {
         let requests: Vec<String> = trial
             .requests
             .iter()
-            .map(|request| string(request))
+            .map(|request| toml_string(request))
             .collect();
         add_entry("requests", format!("[{}]", requests.join(", ")));
     }
-    for list in lists(&previous, trial) {
+    for list in line_expectations(&previous, trial) {
         if list.expected.is_some() || !list.actual.is_empty() {
             add_entry(list.key, multiline_toml_array(&list.actual));
         }
@@ -120,15 +124,15 @@ fn expect_table(case: &Case, trial: &Trial) -> String {
         .logs
         .iter()
         .filter(|part| trial.log.contains(*part))
-        .map(|part| string(part))
+        .map(|part| toml_string(part))
         .collect();
     if !logs.is_empty() {
         add_entry("logs", format!("[{}]", logs.join(", ")));
     }
 
-    let state = state::values(&trial.state_after);
+    let state = state::entries_to_json(&trial.state_after);
     if (previous.state.is_some() || trial.state_after != trial.state_before)
-        && let Some(state) = inline(&Value::Object(state))
+        && let Some(state) = inline_toml(&Value::Object(state))
     {
         add_entry("state", state);
     }
@@ -138,12 +142,12 @@ fn expect_table(case: &Case, trial: &Trial) -> String {
 /// An item of `enqueued`: the job's kind with its payload, or the kind alone if TOML can't express
 /// the payload.
 fn enqueued_job_toml(job: &NewJob) -> String {
-    match inline(&content::value_of(&job.payload)) {
+    match inline_toml(&content::bytes_to_value(&job.payload)) {
         Some(payload) => format!(
             "{{ kind = {}, payload = {payload} }}",
-            string(job.kind.as_str())
+            toml_string(job.kind.as_str())
         ),
-        None => string(child_value(job)["kind"].as_str().unwrap_or_default()),
+        None => toml_string(child_to_json(job)["kind"].as_str().unwrap_or_default()),
     }
 }
 
@@ -154,30 +158,30 @@ fn multiline_toml_array(items: &[String]) -> String {
 
     let lines: String = items
         .iter()
-        .map(|item| format!("\n    {},", string(item)))
+        .map(|item| format!("\n    {},", toml_string(item)))
         .collect();
     format!("[{lines}\n]")
 }
 
 /// The key and TOML value for a result: as JSON if possible, else as text, else in base64.
-fn result_line(result: &[u8]) -> (&'static str, String) {
+fn result_entry(result: &[u8]) -> (&'static str, String) {
     let json = serde_json::from_slice::<Value>(result).ok();
-    if let Some(value) = json.as_ref().and_then(inline) {
+    if let Some(value) = json.as_ref().and_then(inline_toml) {
         return ("result", value);
     }
 
     match std::str::from_utf8(result) {
-        Ok(text) => ("result_text", string(text)),
+        Ok(text) => ("result_text", toml_string(text)),
         Err(_) => {
-            let encoded = content::value_of(result);
+            let encoded = content::bytes_to_value(result);
             let base64 = encoded["$base64"].as_str().unwrap_or_default();
-            ("result_base64", string(base64))
+            ("result_base64", toml_string(base64))
         }
     }
 }
 
 /// A value on one line of TOML. `None` for `null` and for numbers that TOML does not have.
-fn inline(value: &Value) -> Option<String> {
+fn inline_toml(value: &Value) -> Option<String> {
     Some(match value {
         Value::Null => return None,
         Value::Bool(value) => value.to_string(),
@@ -191,15 +195,15 @@ fn inline(value: &Value) -> Option<String> {
             }
         }
         Value::Number(_) => return None,
-        Value::String(text) => string(text),
+        Value::String(text) => toml_string(text),
         Value::Array(values) => {
-            let values: Option<Vec<String>> = values.iter().map(inline).collect();
+            let values: Option<Vec<String>> = values.iter().map(inline_toml).collect();
             format!("[{}]", values?.join(", "))
         }
         Value::Object(object) if object.is_empty() => "{}".to_owned(),
         Value::Object(object) => {
             let entry = |(key, value): (&String, &Value)| {
-                Some(format!("{} = {}", key_of(key), inline(value)?))
+                Some(format!("{} = {}", toml_key(key), inline_toml(value)?))
             };
             let entries: Option<Vec<String>> = object.iter().map(entry).collect();
             format!("{{ {} }}", entries?.join(", "))
@@ -207,7 +211,7 @@ fn inline(value: &Value) -> Option<String> {
     })
 }
 
-fn key_of(key: &str) -> String {
+fn toml_key(key: &str) -> String {
     let may_be_bare = !key.is_empty()
         && key
             .bytes()
@@ -215,12 +219,12 @@ fn key_of(key: &str) -> String {
     if may_be_bare {
         key.to_owned()
     } else {
-        string(key)
+        toml_string(key)
     }
 }
 
 /// A TOML string on one line.
-fn string(text: &str) -> String {
+fn toml_string(text: &str) -> String {
     let would_need_escapes = text.contains(['"', '\\']);
     let fits_literal_string = !text.contains('\'') && !text.chars().any(char::is_control);
     if would_need_escapes && fits_literal_string {
@@ -259,17 +263,17 @@ mod tests {
             json!({"a b": {"c": "x"}, "": "empty", "π": 3.0}),
             json!(i64::MIN),
         ] {
-            let text = format!("value = {}", inline(&value).expect("TOML"));
+            let text = format!("value = {}", inline_toml(&value).expect("TOML"));
             let read: Value =
                 toml::from_str(&text).unwrap_or_else(|error| panic!("{text}: {error}"));
             assert_eq!(read["value"], value, "{text}");
         }
-        assert_eq!(inline(&json!({"a": [null]})), None);
-        assert_eq!(inline(&json!(u64::MAX)), None);
+        assert_eq!(inline_toml(&json!({"a": [null]})), None);
+        assert_eq!(inline_toml(&json!(u64::MAX)), None);
     }
 
     #[test]
-    fn only_the_table_changes() {
+    fn only_the_expect_table_is_replaced() {
         let new = "[expect]\noutcome = \"dead\"\n";
         for (before, after) in [
             ("", "[expect]\noutcome = \"dead\"\n"),
@@ -286,7 +290,7 @@ mod tests {
                 "[expect]\noutcome = \"dead\"\n[state]\nb = 1\n",
             ),
         ] {
-            assert_eq!(with_expect(before, new), after, "{before:?}");
+            assert_eq!(replace_expect_table(before, new), after, "{before:?}");
         }
     }
 }

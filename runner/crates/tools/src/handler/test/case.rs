@@ -5,22 +5,22 @@ use std::path::{Path, PathBuf};
 use std::str::FromStr;
 
 use bytes::Bytes;
-use hourhand_commands::local::http_answers::{self, AnswerTable, Answers};
-use hourhand_commands::local::steps::{ChildAnswer, Given};
+use hourhand_commands::local::http_answers::{self, HttpMockSpec, MockHttpResponder};
+use hourhand_commands::local::steps::{MockChildOutcome, MockStepInputs};
 use hourhand_commands::local::trial::TrialJob;
 use hourhand_commands::local::{content, sql_answers, state};
 use hourhand_core::job::PAYLOAD_BYTES_MAX;
 use hourhand_core::names::{JobId, Name};
-use hourhand_core::outcome::Reason;
+use hourhand_core::outcome::FailureReason;
 use hourhand_core::words;
-use hourhand_util::text::pasted_at;
+use hourhand_util::text::paste_hint_at;
 use hourhand_util::units;
 use serde::Deserialize;
 use serde_json::{Map, Value};
 
 /// A test case.
 #[derive(Debug, Clone)]
-pub(super) struct Case {
+pub(super) struct HandlerTestCase {
     /// The file's name without `.toml`.
     pub(super) name: String,
     pub(super) file: PathBuf,
@@ -28,13 +28,13 @@ pub(super) struct Case {
     /// Kind of the job; the only one that is served if `None`.
     pub(super) kind: Option<Name>,
     pub(super) job: TrialJob,
-    pub(super) expect: Option<Expect>,
+    pub(super) expect: Option<TestExpectations>,
 }
 
 /// The keys of the file.
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
-struct CaseFile {
+struct TestCaseFile {
     kind: Option<Name>,
     id: Option<JobId>,
     queue: Option<Name>,
@@ -53,15 +53,15 @@ struct CaseFile {
     http: Option<Value>,
     #[serde(default)]
     sql: Vec<Value>,
-    events: Option<Events>,
-    calls: Option<BTreeMap<String, VecDeque<ChildAnswer>>>,
-    expect: Option<Expect>,
+    events: Option<TestCaseEvents>,
+    calls: Option<BTreeMap<String, VecDeque<MockChildOutcome>>>,
+    expect: Option<TestExpectations>,
 }
 
 /// Expected results. Missing keys are not compared.
 #[derive(Debug, Clone, Default, Deserialize)]
 #[serde(deny_unknown_fields, expecting = "struct Expect")]
-pub(super) struct Expect {
+pub(super) struct TestExpectations {
     /// The outcome of the job.
     pub(super) outcome: Option<String>,
     /// The result as JSON.
@@ -94,7 +94,7 @@ pub(super) struct Expect {
 /// The outcomes that a run can have.
 const OUTCOMES: [&str; 5] = ["completed", "retry", "dead", "snoozed", "released"];
 
-impl Case {
+impl HandlerTestCase {
     /// Reads a case.
     ///
     /// # Errors
@@ -111,12 +111,14 @@ impl Case {
     /// # Errors
     /// When the text is not a valid case.
     pub(super) fn parse(file: &Path, text: String) -> Result<Self, String> {
-        let mut fields: CaseFile = toml::from_str(&text).map_err(|error| {
-            let paste_hint = error.span().map_or("", |span| pasted_at(&text, span.start));
+        let mut fields: TestCaseFile = toml::from_str(&text).map_err(|error| {
+            let paste_hint = error
+                .span()
+                .map_or("", |span| paste_hint_at(&text, span.start));
             format!("{}{paste_hint}", error.to_string().trim_end())
         })?;
         if let Some(expect) = &mut fields.expect {
-            expect.check()?;
+            expect.validate_and_normalise()?;
         }
 
         let name = file
@@ -127,9 +129,13 @@ impl Case {
         let timeout_ms = fields
             .timeout
             .as_deref()
-            .map(units::duration_ms)
+            .map(units::parse_duration_ms)
             .transpose();
-        let due_ms = fields.due.as_deref().map(units::instant_ms).transpose();
+        let due_ms = fields
+            .due
+            .as_deref()
+            .map(units::parse_timestamp_ms)
+            .transpose();
         let dir = file.parent().unwrap_or(Path::new(""));
         let id = match &fields.id {
             Some(id) => id.clone(),
@@ -143,13 +149,16 @@ impl Case {
             max_attempts: fields.max_attempts,
             timeout_ms: timeout_ms.map_err(|error| format!("timeout: {error}"))?,
             due_ms: due_ms.map_err(|error| format!("due: {error}"))?,
-            meta: fields.meta()?,
+            meta: fields.metadata_pairs()?,
             payload: fields.payload(dir)?,
-            state: state::entries(&fields.state)?,
-            http: Some(fields.answers(dir)?),
+            state: state::entries_from_json(&fields.state)?,
+            http: Some(fields.http_mocks(dir)?),
             sql: Some(sql_answers::read(&fields.sql)?),
-            given: Given {
-                events: fields.events.map(Events::in_order).unwrap_or_default(),
+            step_inputs: MockStepInputs {
+                events: fields
+                    .events
+                    .map(TestCaseEvents::in_order)
+                    .unwrap_or_default(),
                 calls: fields.calls.unwrap_or_default(),
             },
         };
@@ -171,12 +180,12 @@ impl Case {
     untagged,
     expecting = "expected a table with the value of each event, or a list of such tables"
 )]
-enum Events {
+enum TestCaseEvents {
     Table(BTreeMap<String, Value>),
     Tables(Vec<BTreeMap<String, Value>>),
 }
 
-impl Events {
+impl TestCaseEvents {
     fn in_order(self) -> Vec<(String, Value)> {
         match self {
             Self::Table(table) => table.into_iter().collect(),
@@ -185,8 +194,8 @@ impl Events {
     }
 }
 
-impl CaseFile {
-    fn meta(&self) -> Result<Vec<(String, String)>, String> {
+impl TestCaseFile {
+    fn metadata_pairs(&self) -> Result<Vec<(String, String)>, String> {
         let text = |(key, value): (&String, &Value)| match value {
             Value::String(text) => Ok((key.clone(), text.clone())),
             other => Err(format!("meta: expected a text for {key:?}, got {other}")),
@@ -195,18 +204,18 @@ impl CaseFile {
     }
 
     /// The answers to HTTP requests. A case never uses the network: other requests fail.
-    fn answers(&self, dir: &Path) -> Result<Vec<AnswerTable>, String> {
+    fn http_mocks(&self, dir: &Path) -> Result<Vec<HttpMockSpec>, String> {
         match &self.http {
             None => Ok(Vec::new()),
             Some(Value::String(file)) => http_answers::read(&dir.join(file)),
             Some(Value::Array(tables)) => {
                 let read = |table: &Value| {
-                    AnswerTable::deserialize(table).map_err(|error| format!("http: {error}"))
+                    HttpMockSpec::deserialize(table).map_err(|error| format!("http: {error}"))
                 };
                 let mocks = tables.iter().map(read).collect::<Result<Vec<_>, _>>()?;
 
                 // Only for its validation.
-                Answers::new(&mocks)?;
+                MockHttpResponder::new(&mocks)?;
                 Ok(mocks)
             }
             Some(other) => Err(format!(
@@ -244,9 +253,9 @@ fn read_payload(file: &Path) -> Result<Bytes, String> {
         .map_err(|error| format!("payload_file: {}: {error}", file.display()))
 }
 
-impl Expect {
+impl TestExpectations {
     /// Rejects values that no run can produce, as they are mistakes in the case. Normalises the spelling of outcome and reason.
-    fn check(&mut self) -> Result<(), String> {
+    fn validate_and_normalise(&mut self) -> Result<(), String> {
         let Some(outcome) = &mut self.outcome else {
             return Err(format!(
                 "expect: outcome is missing: expected one of {}",
@@ -262,8 +271,11 @@ impl Expect {
         })?;
 
         if let Some(reason) = &mut self.reason {
-            let known = Reason::from_str(reason).map_err(|_| {
-                let all: Vec<&str> = Reason::ALL.iter().map(|reason| reason.as_str()).collect();
+            let known = FailureReason::from_str(reason).map_err(|_| {
+                let all: Vec<&str> = FailureReason::ALL
+                    .iter()
+                    .map(|reason| reason.as_str())
+                    .collect();
                 format!(
                     "expect.reason: expected one of {}, got {reason:?}",
                     all.join(", ")
@@ -273,13 +285,13 @@ impl Expect {
         }
 
         if let Some(delay) = &self.delay {
-            units::duration_ms(delay).map_err(|error| format!("expect.delay: {error}"))?;
+            units::parse_duration_ms(delay).map_err(|error| format!("expect.delay: {error}"))?;
         }
         if let Some(text) = &self.result_base64 {
             content::from_base64(text).map_err(|error| format!("expect.result_base64: {error}"))?;
         }
         if let Some(state) = &self.state {
-            state::entries(state).map_err(|error| format!("expect.state: {error}"))?;
+            state::entries_from_json(state).map_err(|error| format!("expect.state: {error}"))?;
         }
 
         let results = [
@@ -309,13 +321,13 @@ impl Expect {
 mod tests {
     use super::*;
 
-    fn parsed(text: &str) -> Result<Case, String> {
-        Case::parse(Path::new("fixtures/hello.toml"), text.to_owned())
+    fn parse_case(text: &str) -> Result<HandlerTestCase, String> {
+        HandlerTestCase::parse(Path::new("fixtures/hello.toml"), text.to_owned())
     }
 
     #[test]
-    fn a_case_is_read() {
-        let case = parsed(
+    fn the_job_and_the_expectations_are_parsed() {
+        let case = parse_case(
             "payload = { name = \"Ada\" }\nattempt = 2\ntimeout = \"1s\"\n[meta]\na = \"b\"\n[state]\nvisits = 3\n\
              [expect]\noutcome = \"retry\"\nreason = \"error\"\ndelay = \"15s\"\n",
         )
@@ -338,22 +350,25 @@ mod tests {
     #[test]
     fn a_payload_may_be_text_base64_or_absent() {
         assert_eq!(
-            &parsed("payload_text = ' x'").expect("a case").job.payload[..],
+            &parse_case("payload_text = ' x'")
+                .expect("a case")
+                .job
+                .payload[..],
             b" x"
         );
         assert_eq!(
-            &parsed("payload_base64 = '/w=='")
+            &parse_case("payload_base64 = '/w=='")
                 .expect("a case")
                 .job
                 .payload[..],
             b"\xff"
         );
-        assert!(parsed("").expect("a case").job.payload.is_empty());
+        assert!(parse_case("").expect("a case").job.payload.is_empty());
     }
 
     #[test]
     fn the_spelling_of_outcome_and_reason_is_normalised() {
-        let expect = parsed("[expect]\noutcome = 'Retry'\nreason = ' ERROR'")
+        let expect = parse_case("[expect]\noutcome = 'Retry'\nreason = ' ERROR'")
             .expect("a case")
             .expect
             .expect("both");
@@ -434,7 +449,7 @@ mod tests {
                 "expected kinds or tables",
             ),
         ] {
-            let message = parsed(text).expect_err(text);
+            let message = parse_case(text).expect_err(text);
             assert!(message.contains(part), "{text}: {message}");
         }
     }

@@ -1,19 +1,19 @@
 //! Compares the results of a case with the expected ones.
 
-use hourhand_commands::local::report::{child_value, outcome_parts, outcome_words};
-use hourhand_commands::local::sql_answers::{fits, one_line};
-use hourhand_commands::local::trial::Trial;
-use hourhand_commands::local::{content, span, state};
-use hourhand_core::job::Due;
+use hourhand_commands::local::report::{child_to_json, describe_outcome, outcome_parts};
+use hourhand_commands::local::sql_answers::{collapse_whitespace, statement_matches};
+use hourhand_commands::local::trial::TrialRunResult;
+use hourhand_commands::local::{content, format_exact_duration, state};
+use hourhand_core::job::DueTime;
 use hourhand_util::units;
 use serde::Serialize;
 use serde_json::Value;
 
-use super::case::Expect;
+use super::case::TestExpectations;
 
 /// A result that is not as expected.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
-pub(super) struct Difference {
+pub(super) struct ExpectationMismatch {
     /// The key of `[expect]`.
     pub(super) what: &'static str,
     /// The expected value.
@@ -23,7 +23,10 @@ pub(super) struct Difference {
 }
 
 /// All results that are not as expected.
-pub(super) fn differences(expect: &Expect, trial: &Trial) -> Vec<Difference> {
+pub(super) fn find_mismatches(
+    expect: &TestExpectations,
+    trial: &TrialRunResult,
+) -> Vec<ExpectationMismatch> {
     let mut checker = ExpectationChecker {
         expect,
         trial,
@@ -43,14 +46,14 @@ pub(super) fn differences(expect: &Expect, trial: &Trial) -> Vec<Difference> {
 
 /// Compares a trial with each key of `[expect]`, and collects the mismatches.
 struct ExpectationChecker<'a> {
-    expect: &'a Expect,
-    trial: &'a Trial,
-    mismatches: Vec<Difference>,
+    expect: &'a TestExpectations,
+    trial: &'a TrialRunResult,
+    mismatches: Vec<ExpectationMismatch>,
 }
 
 impl ExpectationChecker<'_> {
     fn add_mismatch(&mut self, key: &'static str, expected: String, got: String) {
-        self.mismatches.push(Difference {
+        self.mismatches.push(ExpectationMismatch {
             what: key,
             expected,
             got,
@@ -60,7 +63,7 @@ impl ExpectationChecker<'_> {
     /// Replaces secrets and hidden values in an expected text with their marks, as in the trial's
     /// output.
     fn redact(&self, text: &str) -> String {
-        self.trial.scrub.marked(text)
+        self.trial.scrub.redacted(text)
     }
 
     /// Checks the keys `outcome`, `reason`, `message` and `delay`.
@@ -69,7 +72,7 @@ impl ExpectationChecker<'_> {
         if let Some(expected) = &self.expect.outcome
             && expected != outcome.as_str()
         {
-            self.add_mismatch("outcome", expected.clone(), outcome_words(outcome));
+            self.add_mismatch("outcome", expected.clone(), describe_outcome(outcome));
         }
 
         let (reason, message, delay_ms) = outcome_parts(outcome);
@@ -89,17 +92,17 @@ impl ExpectationChecker<'_> {
         }
 
         if let Some(expected) = &self.expect.delay
-            && units::duration_ms(expected).ok() != delay_ms
+            && units::parse_duration_ms(expected).ok() != delay_ms
         {
-            let got = delay_ms.map_or("none".to_owned(), span);
+            let got = delay_ms.map_or("none".to_owned(), format_exact_duration);
             self.add_mismatch("delay", expected.clone(), got);
         }
     }
 
     fn check_result(&mut self) {
         let result = self.trial.result.as_deref();
-        if let Some((key, expected)) = other_result(self.expect, result) {
-            let got = result.map_or("none".to_owned(), shown);
+        if let Some((key, expected)) = mismatched_result(self.expect, result) {
+            let got = result.map_or("none".to_owned(), display_bytes);
             self.add_mismatch(key, expected, got);
         }
     }
@@ -117,13 +120,13 @@ impl ExpectationChecker<'_> {
     }
 
     fn check_steps_and_statements(&mut self) {
-        for list in lists(self.expect, self.trial) {
+        for list in line_expectations(self.expect, self.trial) {
             let Some(expected) = list.expected else {
                 continue;
             };
             let patterns: Vec<_> = expected
                 .iter()
-                .map(|text| one_line(&self.redact(text)))
+                .map(|text| collapse_whitespace(&self.redact(text)))
                 .collect();
             let got = list.actual;
 
@@ -131,7 +134,7 @@ impl ExpectationChecker<'_> {
                 && patterns
                     .iter()
                     .zip(&got)
-                    .all(|(pattern, line)| fits(pattern, line));
+                    .all(|(pattern, line)| statement_matches(pattern, line));
             if !all_match {
                 self.add_mismatch(list.key, format!("{patterns:?}"), format!("{got:?}"));
             }
@@ -156,14 +159,14 @@ impl ExpectationChecker<'_> {
             .trial
             .children
             .iter()
-            .map(|child| comparable(child_value(child), child.due))
+            .map(|child| comparable_job(child_to_json(child), child.due))
             .collect();
 
         let all_match = expected.len() == got.len()
             && expected
                 .iter()
                 .zip(&got)
-                .all(|(pattern, job)| is_such(pattern, job));
+                .all(|(pattern, job)| job_matches(pattern, job));
         if !all_match {
             let expected = Value::from(expected.clone()).to_string();
             self.add_mismatch("enqueued", expected, Value::from(got).to_string());
@@ -176,8 +179,8 @@ impl ExpectationChecker<'_> {
         };
 
         let expected = Value::from(expected.clone());
-        let got = Value::from(state::values(&self.trial.state_after));
-        if !content::same(&expected, &got) {
+        let got = Value::from(state::entries_to_json(&self.trial.state_after));
+        if !content::json_equals(&expected, &got) {
             self.add_mismatch("state", expected.to_string(), got.to_string());
         }
     }
@@ -191,12 +194,19 @@ pub(super) struct ExpectedAndActualLines {
 }
 
 /// The expected and the actual lines for `steps` and `statements`.
-pub(super) fn lists(expect: &Expect, trial: &Trial) -> [ExpectedAndActualLines; 2] {
+pub(super) fn line_expectations(
+    expect: &TestExpectations,
+    trial: &TrialRunResult,
+) -> [ExpectedAndActualLines; 2] {
     [
         ExpectedAndActualLines {
             key: "steps",
             expected: expect.steps.clone(),
-            actual: trial.steps.iter().map(|step| one_line(&step.0)).collect(),
+            actual: trial
+                .steps
+                .iter()
+                .map(|step| collapse_whitespace(&step.0))
+                .collect(),
         },
         ExpectedAndActualLines {
             key: "statements",
@@ -206,29 +216,32 @@ pub(super) fn lists(expect: &Expect, trial: &Trial) -> [ExpectedAndActualLines; 
     ]
 }
 
-fn shown(bytes: &[u8]) -> String {
+fn display_bytes(bytes: &[u8]) -> String {
     match std::str::from_utf8(bytes) {
         Ok(text) => text.to_owned(),
-        Err(_) => content::value_of(bytes).to_string(),
+        Err(_) => content::bytes_to_value(bytes).to_string(),
     }
 }
 
 /// The key and value of an expected result that differs.
-fn other_result(expect: &Expect, got: Option<&[u8]>) -> Option<(&'static str, String)> {
+fn mismatched_result(
+    expect: &TestExpectations,
+    got: Option<&[u8]>,
+) -> Option<(&'static str, String)> {
     let parse_json = |bytes: &[u8]| serde_json::from_slice::<Value>(bytes).ok();
 
     if let Some(expected) = &expect.result {
         // A handler that returns nothing has no result.
         let same = got
             .and_then(parse_json)
-            .is_some_and(|got| content::same(expected, &got));
+            .is_some_and(|got| content::json_equals(expected, &got));
         return (!same).then(|| ("result", expected.to_string()));
     }
 
     if let Some(expected) = &expect.result_text {
         let got = got.unwrap_or_default();
         let same_as_json = || {
-            Some(content::same(
+            Some(content::json_equals(
                 &parse_json(expected.as_bytes())?,
                 &parse_json(got)?,
             ))
@@ -243,14 +256,17 @@ fn other_result(expect: &Expect, got: Option<&[u8]>) -> Option<(&'static str, St
 }
 
 /// An enqueued job with its payload as JSON and its delay in units.
-fn comparable(mut child: Value, due: Due) -> Value {
+fn comparable_job(mut child: Value, due: DueTime) -> Value {
     if let Value::Object(object) = &mut child {
         object.remove("delay_ms");
-        if let Due::In(ms) = due {
-            object.insert("delay".to_owned(), span(ms).into());
+        if let DueTime::In(ms) = due {
+            object.insert("delay".to_owned(), format_exact_duration(ms).into());
         }
         if let Some(Value::String(text)) = object.remove("payload") {
-            object.insert("payload".to_owned(), content::value_of(text.as_bytes()));
+            object.insert(
+                "payload".to_owned(),
+                content::bytes_to_value(text.as_bytes()),
+            );
         }
         object.retain(|_, value| !value.is_null());
     }
@@ -258,12 +274,12 @@ fn comparable(mut child: Value, due: Due) -> Value {
 }
 
 /// Whether a job has the expected kind, or all expected keys.
-fn is_such(expected: &Value, got: &Value) -> bool {
+fn job_matches(expected: &Value, got: &Value) -> bool {
     match expected {
         Value::String(kind) => got["kind"] == kind.as_str(),
         Value::Object(expected) => expected.iter().all(|(key, value)| {
             let got = &got[key.as_str()];
-            content::same(value, got) || (key == "delay" && is_same_duration(value, got))
+            content::json_equals(value, got) || (key == "delay" && is_same_duration(value, got))
         }),
         _ => false,
     }
@@ -271,7 +287,7 @@ fn is_such(expected: &Value, got: &Value) -> bool {
 
 /// Whether both values are texts for the same duration, such as `300s` and `5m`.
 fn is_same_duration(left: &Value, right: &Value) -> bool {
-    let parse_ms = |value: &Value| units::duration_ms(value.as_str()?).ok();
+    let parse_ms = |value: &Value| units::parse_duration_ms(value.as_str()?).ok();
 
     let left_ms = parse_ms(left);
     left_ms.is_some() && left_ms == parse_ms(right)
@@ -285,12 +301,12 @@ mod tests {
 
     #[test]
     fn results_are_compared_as_values_or_as_text() {
-        let expect = |key: &str, value: Value| -> Expect {
+        let expect = |key: &str, value: Value| -> TestExpectations {
             serde_json::from_value(json!({ "outcome": "completed", key: value }))
                 .expect("expectations")
         };
         let same = |key: &str, value: Value, got: Option<&[u8]>| {
-            other_result(&expect(key, value), got).is_none()
+            mismatched_result(&expect(key, value), got).is_none()
         };
 
         assert!(same(
@@ -317,15 +333,15 @@ mod tests {
     }
 
     #[test]
-    fn an_enqueued_job_is_what_is_said_of_it() {
+    fn an_enqueued_job_matches_by_kind_or_by_the_given_keys() {
         let child = hourhand_core::job::NewJob {
-            due: Due::In(300_000),
+            due: DueTime::In(300_000),
             payload: bytes::Bytes::from_static(b"{\"order\":7}"),
             ..hourhand_core::job::NewJob::new(
                 hourhand_core::names::Name::new("notify").expect("a name"),
             )
         };
-        let got = comparable(child_value(&child), child.due);
+        let got = comparable_job(child_to_json(&child), child.due);
 
         for expected in [
             json!("notify"),
@@ -333,7 +349,7 @@ mod tests {
             json!({"delay": "300s"}),
             json!({"queue": "notify"}),
         ] {
-            assert!(is_such(&expected, &got), "{expected} {got}");
+            assert!(job_matches(&expected, &got), "{expected} {got}");
         }
         for expected in [
             json!("other"),
@@ -341,7 +357,7 @@ mod tests {
             json!({"delay": "6m"}),
             json!({"x": 1}),
         ] {
-            assert!(!is_such(&expected, &got), "{expected} {got}");
+            assert!(!job_matches(&expected, &got), "{expected} {got}");
         }
     }
 }

@@ -6,17 +6,17 @@ use hourhand_core::clock::{Monotonic, monotonic};
 use parking_lot::Mutex;
 
 /// A token bucket for each name, which allows a burst of one second's requests.
-pub(crate) struct RateLimit {
+pub(crate) struct RequestRateLimiter {
     rate: f64,
-    buckets: Mutex<HashMap<String, Bucket>>,
+    buckets: Mutex<HashMap<String, TokenBucket>>,
 }
 
-struct Bucket {
-    left: f64,
-    filled: Monotonic,
+struct TokenBucket {
+    available: f64,
+    refilled_at: Monotonic,
 }
 
-impl RateLimit {
+impl RequestRateLimiter {
     pub(crate) fn new(rate: u32) -> Self {
         Self {
             rate: f64::from(rate),
@@ -25,16 +25,16 @@ impl RateLimit {
     }
 
     /// Counts a request, if it is within the limit. Names are those of tokens, so there are few.
-    pub(crate) fn admits(&self, name: &str) -> bool {
-        self.admits_at(name, monotonic())
+    pub(crate) fn try_admit(&self, name: &str) -> bool {
+        self.try_admit_at(name, monotonic())
     }
 
-    fn admits_at(&self, name: &str, now: Monotonic) -> bool {
+    fn try_admit_at(&self, name: &str, now: Monotonic) -> bool {
         let mut buckets = self.buckets.lock();
         if !buckets.contains_key(name) {
-            let full = Bucket {
-                left: self.rate,
-                filled: now,
+            let full = TokenBucket {
+                available: self.rate,
+                refilled_at: now,
             };
             buckets.insert(name.to_owned(), full);
         }
@@ -42,14 +42,14 @@ impl RateLimit {
             return true;
         };
 
-        let elapsed = now.saturating_duration_since(bucket.filled);
+        let elapsed = now.saturating_duration_since(bucket.refilled_at);
         let refill = elapsed.as_secs_f64() * self.rate;
-        bucket.left = (bucket.left + refill).min(self.rate);
-        bucket.filled = now;
+        bucket.available = (bucket.available + refill).min(self.rate);
+        bucket.refilled_at = now;
 
-        let admitted = bucket.left >= 1.0;
+        let admitted = bucket.available >= 1.0;
         if admitted {
-            bucket.left -= 1.0;
+            bucket.available -= 1.0;
         }
         admitted
     }
@@ -62,12 +62,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_name_has_its_own_requests_a_second() {
-        let limit = RateLimit::new(10);
+    fn each_name_has_its_own_rate_limit() {
+        let limit = RequestRateLimiter::new(10);
         let start = monotonic();
         let admitted = |name: &str, ms: u64| {
             (0..50)
-                .filter(|_| limit.admits_at(name, start + Duration::from_millis(ms)))
+                .filter(|_| limit.try_admit_at(name, start + Duration::from_millis(ms)))
                 .count()
         };
 

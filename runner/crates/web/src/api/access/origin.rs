@@ -6,55 +6,55 @@ use std::net::IpAddr;
 use http::header::{HOST, ORIGIN};
 use http::{HeaderMap, StatusCode};
 
-use crate::api::Problem;
+use crate::api::ApiError;
 
 /// Checks the headers `Host`, `Origin` and `Sec-Fetch-Site`.
-pub struct OriginCheck {
-    names: BTreeSet<String>,
+pub struct RequestOriginCheck {
+    allowed_hosts: BTreeSet<String>,
 }
 
-impl OriginCheck {
+impl RequestOriginCheck {
     pub(crate) fn new(host: &str, others: &BTreeSet<String>) -> Self {
         let own = ["localhost".to_owned(), host.to_lowercase()];
         Self {
-            names: own.into_iter().chain(others.iter().cloned()).collect(),
+            allowed_hosts: own.into_iter().chain(others.iter().cloned()).collect(),
         }
     }
 
     /// # Errors
     /// When the host name is not allowed, or the request comes from another site.
-    pub(crate) fn check(&self, headers: &HeaderMap) -> Result<(), Problem> {
+    pub(crate) fn check(&self, headers: &HeaderMap) -> Result<(), ApiError> {
         self.check_host(headers)?;
         if is_same_site(headers) && is_same_origin(headers) {
             Ok(())
         } else {
-            Err(foreign())
+            Err(cross_site_error())
         }
     }
 
     /// Like [`Self::check`], for a form of the dashboard. Its referrer policy makes browsers send
     /// `Origin: null`, so the form needs a CSRF token too.
-    pub(crate) fn check_form(&self, headers: &HeaderMap) -> Result<(), Problem> {
+    pub(crate) fn check_form(&self, headers: &HeaderMap) -> Result<(), ApiError> {
         self.check_host(headers)?;
 
-        let is_null_origin = text(headers, ORIGIN.as_str()) == Some("null");
+        let is_null_origin = header_text(headers, ORIGIN.as_str()) == Some("null");
         if is_same_site(headers) && (is_null_origin || is_same_origin(headers)) {
             Ok(())
         } else {
-            Err(foreign())
+            Err(cross_site_error())
         }
     }
 
     /// # Errors
     /// When the host name is not allowed.
-    pub(crate) fn check_host(&self, headers: &HeaderMap) -> Result<(), Problem> {
-        let host = text(headers, HOST.as_str()).unwrap_or_default();
+    pub(crate) fn check_host(&self, headers: &HeaderMap) -> Result<(), ApiError> {
+        let host = header_text(headers, HOST.as_str()).unwrap_or_default();
         let name = without_port(host).to_lowercase();
 
         // DNS rebinding needs a name, so any IP address is safe.
         let is_address = name.trim_matches(['[', ']']).parse::<IpAddr>().is_ok();
-        if !is_address && !self.names.contains(&name) {
-            return Err(Problem::new(
+        if !is_address && !self.allowed_hosts.contains(&name) {
+            return Err(ApiError::new(
                 StatusCode::MISDIRECTED_REQUEST,
                 format!("{name:?} is no name of this API: list it in http_hosts if it should be"),
             ));
@@ -67,7 +67,7 @@ impl OriginCheck {
 /// the first proxy. A client that forges it only makes its own cookie stricter.
 pub(crate) fn is_forwarded_https(headers: &HeaderMap) -> bool {
     let first_entry = |name| {
-        text(headers, name)
+        header_text(headers, name)
             .and_then(|list| list.split(',').next())
             .unwrap_or_default()
     };
@@ -88,17 +88,17 @@ pub(crate) fn is_forwarded_https(headers: &HeaderMap) -> bool {
     })
 }
 
-fn foreign() -> Problem {
-    Problem::forbidden("the request comes from a page of another site, which may not use this API")
+fn cross_site_error() -> ApiError {
+    ApiError::forbidden("the request comes from a page of another site, which may not use this API")
 }
 
 fn is_same_site(headers: &HeaderMap) -> bool {
-    text(headers, "sec-fetch-site").is_none_or(|site| matches!(site, "same-origin" | "none"))
+    header_text(headers, "sec-fetch-site").is_none_or(|site| matches!(site, "same-origin" | "none"))
 }
 
 fn is_same_origin(headers: &HeaderMap) -> bool {
-    let host = text(headers, HOST.as_str()).unwrap_or_default();
-    match text(headers, ORIGIN.as_str()) {
+    let host = header_text(headers, HOST.as_str()).unwrap_or_default();
+    match header_text(headers, ORIGIN.as_str()) {
         Some(origin) => origin
             .split_once("://")
             .is_some_and(|(_, from)| from.eq_ignore_ascii_case(host)),
@@ -106,7 +106,7 @@ fn is_same_origin(headers: &HeaderMap) -> bool {
     }
 }
 
-fn text<'a>(headers: &'a HeaderMap, name: &str) -> Option<&'a str> {
+fn header_text<'a>(headers: &'a HeaderMap, name: &str) -> Option<&'a str> {
     headers.get(name).and_then(|value| value.to_str().ok())
 }
 
@@ -126,8 +126,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_own_names_and_own_pages_are_let_in() {
-        let check = OriginCheck::new("Web-1", &BTreeSet::from(["jobs.example.com".to_owned()]));
+    fn unknown_hosts_and_cross_site_requests_are_rejected() {
+        let check =
+            RequestOriginCheck::new("Web-1", &BTreeSet::from(["jobs.example.com".to_owned()]));
         let status = |headers: &[(&'static str, &'static str)]| {
             let mut map = HeaderMap::new();
             for (name, value) in headers {

@@ -23,47 +23,50 @@ use schemars::JsonSchema;
 use serde::Serialize;
 use sha2::{Digest, Sha256};
 
-use super::tokens::{Caller, LOCAL, Role, bearer, is_same, key, secret};
-use crate::api::call::{Answer, Call};
-use crate::api::{Api, Problem};
+use super::tokens::{
+    ApiCaller, LOCAL_TOKEN_NAME, TokenRole, constant_time_eq, key, parse_bearer_token,
+    random_secret,
+};
+use crate::api::call::{ApiCall, HttpAnswer};
+use crate::api::{ApiError, ApiState};
 
 mod stored;
 
-const LINK_FOR: Duration = Duration::from_secs(5 * 60);
+const LINK_LIFETIME: Duration = Duration::from_secs(5 * 60);
 /// The error for a cookie whose signature this runner can't verify.
-const ENDED: &str = "the sign-in of this browser has ended, or holds for another runner. Behind a load balancer, use a \
+const UNVERIFIABLE_COOKIE: &str = "the sign-in of this browser has ended, or holds for another runner. Behind a load balancer, use a \
                      new token from `hourhand token add`";
 /// Limits the unused links of one token. A further one evicts the oldest.
 const LINKS_MAX: usize = 20;
 /// How long a browser stays signed in.
-pub(crate) const SIGNED_IN_FOR: Duration = Duration::from_secs(7 * 24 * 3_600);
+pub(crate) const SESSION_LIFETIME: Duration = Duration::from_secs(7 * 24 * 3_600);
 
 /// The unused sign-in links in this process's memory.
-pub(crate) struct Links {
+pub(crate) struct LocalSignInLinks {
     /// Begins each code, to distinguish the links of this process from those of other runners.
-    own: String,
-    waiting: Mutex<HashMap<String, Link>>,
+    process_prefix: String,
+    by_code: Mutex<HashMap<String, LocalSignInLink>>,
 }
 
-struct Link {
-    until: Monotonic,
-    caller: Caller,
+struct LocalSignInLink {
+    expires_at: Monotonic,
+    caller: ApiCaller,
     /// Made while the request had the token's secret.
     cookie: Option<String>,
 }
 
 /// A browser that is signed in to the dashboard.
 #[derive(Debug, Clone)]
-pub(crate) struct SignedIn {
-    pub(crate) caller: Caller,
+pub(crate) struct BrowserSession {
+    pub(crate) caller: ApiCaller,
     /// Every form of this browser must send this value back.
-    pub(crate) form_key: String,
+    pub(crate) csrf_token: String,
 }
 
 /// A link to the dashboard.
 #[derive(Serialize, JsonSchema)]
 #[schemars(rename = "SignInLink")]
-pub(crate) struct LinkOut {
+pub(crate) struct SignInLinkOut {
     /// The link's path. Append it to the API's URL, including a proxy's prefix. The link works once.
     path: String,
     valid_seconds: u64,
@@ -72,41 +75,41 @@ pub(crate) struct LinkOut {
 }
 
 /// A hash of the store's address, equal in all processes of this machine. A copy has another one.
-pub fn mark_of(store: &dyn Store) -> String {
+pub fn store_fingerprint(store: &dyn Store) -> String {
     hex::encode(Sha256::digest(store.address()))
 }
 
-impl Default for Links {
+impl Default for LocalSignInLinks {
     fn default() -> Self {
         Self {
-            own: format!("{:08x}", getrandom::u32().unwrap_or_default()),
-            waiting: Mutex::default(),
+            process_prefix: format!("{:08x}", getrandom::u32().unwrap_or_default()),
+            by_code: Mutex::default(),
         }
     }
 }
 
-impl Links {
+impl LocalSignInLinks {
     /// Adds a link, and returns its code.
-    fn add(&self, caller: Caller, cookie: Option<String>) -> std::io::Result<String> {
-        let code = format!("{}-{}", self.own, secret()?);
+    fn add(&self, caller: ApiCaller, cookie: Option<String>) -> std::io::Result<String> {
+        let code = format!("{}-{}", self.process_prefix, random_secret()?);
         let now = monotonic();
-        let mut links = self.waiting.lock();
-        links.retain(|_, link| link.until > now);
+        let mut links = self.by_code.lock();
+        links.retain(|_, link| link.expires_at > now);
 
         let callers_links = || {
             links
                 .iter()
-                .filter(|(_, link)| link.caller.is_same(&caller))
+                .filter(|(_, link)| link.caller.is_same_token(&caller))
         };
         if callers_links().count() >= LINKS_MAX
-            && let Some((oldest_code, _)) = callers_links().min_by_key(|(_, link)| link.until)
+            && let Some((oldest_code, _)) = callers_links().min_by_key(|(_, link)| link.expires_at)
         {
             let oldest_code = oldest_code.clone();
             links.remove(&oldest_code);
         }
 
-        let link = Link {
-            until: now + LINK_FOR,
+        let link = LocalSignInLink {
+            expires_at: now + LINK_LIFETIME,
             caller,
             cookie,
         };
@@ -114,65 +117,67 @@ impl Links {
         Ok(code)
     }
 
-    fn take(&self, code: &str) -> Option<Link> {
-        self.waiting
+    fn take(&self, code: &str) -> Option<LocalSignInLink> {
+        self.by_code
             .lock()
             .remove(code)
-            .filter(|link| link.until > monotonic())
+            .filter(|link| link.expires_at > monotonic())
     }
 }
 
 /// `POST /v1/sign-in`.
-pub(crate) async fn link(call: Call) -> Result<Answer, Problem> {
+pub(crate) async fn create_link(call: ApiCall) -> Result<HttpAnswer, ApiError> {
     let opened = call.store()?;
     let caller = call.caller()?;
 
-    let cookie = cookie_of_token(caller, &call.headers);
+    let cookie = token_signed_cookie(caller, &call.headers);
     let code = if let Some(cookie) = &cookie
         && let Some(code) = stored::add(&*opened.store, &caller.name, cookie).await
     {
         code
     } else {
-        let code = call.api.links.add(caller.clone(), cookie);
-        code.map_err(|e| Problem::new(StatusCode::INTERNAL_SERVER_ERROR, e.to_string()))?
+        let code = call.api.sign_in_links.add(caller.clone(), cookie);
+        code.map_err(|e| ApiError::new(StatusCode::INTERNAL_SERVER_ERROR, e.to_string()))?
     };
 
-    let out = LinkOut {
-        path: path_of(&code),
-        valid_seconds: LINK_FOR.as_secs(),
-        store: mark_of(&*opened.store),
+    let out = SignInLinkOut {
+        path: sign_in_path(&code),
+        valid_seconds: LINK_LIFETIME.as_secs(),
+        store: store_fingerprint(&*opened.store),
     };
-    Answer::json(StatusCode::OK, &out)
+    HttpAnswer::json(StatusCode::OK, &out)
 }
 
-fn path_of(code: &str) -> String {
+fn sign_in_path(code: &str) -> String {
     format!("/sign-in?code={code}")
 }
 
-impl Api {
+impl ApiState {
     /// The path of a link with all rights, for the user who has started this process. `None` if
     /// that user has no token.
     pub fn own_sign_in_path(&self) -> Option<String> {
-        let caller = self.tokens.local()?;
-        let code = self.links.add(caller, None).ok()?;
-        Some(path_of(&code))
+        let caller = self.tokens.local_caller()?;
+        let code = self.sign_in_links.add(caller, None).ok()?;
+        Some(sign_in_path(&code))
     }
 
     /// Uses up a link's code, and returns the cookie. `None` if the code is used or expired.
     ///
     /// # Errors
     /// When the link can't be checked now.
-    pub(crate) async fn exchange(&self, code: &str) -> Result<Option<String>, Problem> {
+    pub(crate) async fn exchange_code(&self, code: &str) -> Result<Option<String>, ApiError> {
         if code.starts_with(stored::PREFIX) {
             // No token can have this name, so a client with a wrong token doesn't block links.
-            self.admit_try("all links")?;
+            self.check_sign_in_rate("all links")?;
             return stored::take(&*self.store()?.store, code).await;
         }
 
-        let Some(link) = self.links.take(code) else {
+        let Some(link) = self.sign_in_links.take(code) else {
             return Ok(None);
         };
-        Ok(link.cookie.or_else(|| self.cookie_of_machine(&link.caller)))
+        Ok(link
+            .cookie
+            .or_else(|| self.machine_signed_cookie(&link.caller)))
     }
 
     /// Whether this link is in the memory of another process, which alone can check it.
@@ -180,55 +185,60 @@ impl Api {
         !code.starts_with(stored::PREFIX)
             && code
                 .split_once('-')
-                .is_some_and(|(prefix, _)| prefix != self.links.own)
+                .is_some_and(|(prefix, _)| prefix != self.sign_in_links.process_prefix)
     }
 
     /// Counts a try to sign in against the rate limit of this name.
-    fn admit_try(&self, name: &str) -> Result<(), Problem> {
-        if self.rate.admits(name) {
+    fn check_sign_in_rate(&self, name: &str) -> Result<(), ApiError> {
+        if self.rate_limiter.try_admit(name) {
             return Ok(());
         }
-        Err(Problem::new(
+        Err(ApiError::new(
             StatusCode::TOO_MANY_REQUESTS,
             "too many tries: wait a second",
         ))
     }
 
     /// The value of the cookie for a token that was typed.
-    pub(crate) async fn exchange_token(&self, headers: &HeaderMap) -> Result<String, Problem> {
+    pub(crate) async fn exchange_token(&self, headers: &HeaderMap) -> Result<String, ApiError> {
         let opened = self.store()?;
         let caller = self
             .tokens
-            .caller(headers, Some(opened.store.clone()))
+            .authenticate(headers, Some(opened.store.clone()))
             .await;
-        self.admit_try(caller.as_ref().map_or("", |caller| &caller.name))?;
+        self.check_sign_in_rate(caller.as_ref().map_or("", |caller| &caller.name))?;
 
         let caller = caller?;
-        if !caller.may(Role::Read) {
-            return Err(Problem::forbidden(
+        if !caller.has_role(TokenRole::Read) {
+            return Err(ApiError::forbidden(
                 "this token may not look at jobs: it needs the role read",
             ));
         }
 
-        let cookie = cookie_of_token(&caller, headers).or_else(|| self.cookie_of_machine(&caller));
+        let cookie =
+            token_signed_cookie(&caller, headers).or_else(|| self.machine_signed_cookie(&caller));
         cookie.ok_or_else(|| {
-            Problem::unavailable(
+            ApiError::unavailable(
                 "no browser can sign in: this process can't read its file api-token",
             )
         })
     }
 
-    fn cookie_of_machine(&self, caller: &Caller) -> Option<String> {
-        cookie_of(caller, |text| self.sign(text))
+    fn machine_signed_cookie(&self, caller: &ApiCaller) -> Option<String> {
+        signed_cookie(caller, |text| self.sign_with_local_token(text))
     }
 
     /// Verifies the request's cookie, which has the form `NAME:EXPIRY:SECRET_HASH:SIGNATURE`.
     ///
     /// # Errors
     /// When this browser is not signed in, or the store is unavailable.
-    pub(crate) async fn signed_in(&self, headers: &HeaderMap) -> Result<SignedIn, Problem> {
-        let refused = |detail: &str| Problem::new(StatusCode::UNAUTHORIZED, detail);
-        let cookie = cookie(headers).ok_or_else(|| refused("this browser is not signed in"))?;
+    pub(crate) async fn authenticate_browser(
+        &self,
+        headers: &HeaderMap,
+    ) -> Result<BrowserSession, ApiError> {
+        let refused = |detail: &str| ApiError::new(StatusCode::UNAUTHORIZED, detail);
+        let cookie =
+            session_cookie(headers).ok_or_else(|| refused("this browser is not signed in"))?;
         // Without a store there are no signatures.
         let opened = self.store()?;
 
@@ -238,49 +248,52 @@ impl Api {
         };
 
         let is_signed_by_machine = self
-            .sign(text)
-            .is_some_and(|expected| is_same(signature, &expected));
-        if name == LOCAL && !is_signed_by_machine {
-            return Err(refused(ENDED));
+            .sign_with_local_token(text)
+            .is_some_and(|expected| constant_time_eq(signature, &expected));
+        if name == LOCAL_TOKEN_NAME && !is_signed_by_machine {
+            return Err(refused(UNVERIFIABLE_COOKIE));
         }
 
         let caller = self
             .tokens
-            .marked(name, secret_hash.to_owned(), Some(opened.store.clone()))
+            .authenticate_by_hash(name, secret_hash.to_owned(), Some(opened.store.clone()))
             .await?;
         let is_signed_by_token = || match &caller.public_key {
-            Some(public_key) => key::has_signed(public_key, text, signature),
+            Some(public_key) => key::is_valid_signature(public_key, text, signature),
             None => false,
         };
         if !is_signed_by_machine && !is_signed_by_token() {
-            return Err(refused(ENDED));
+            return Err(refused(UNVERIFIABLE_COOKIE));
         }
 
         // Only this browser has the cookie, and no page can read it.
         let form_key = hex::encode(Sha256::digest(format!("form:{cookie}")));
-        Ok(SignedIn { caller, form_key })
+        Ok(BrowserSession {
+            caller,
+            csrf_token: form_key,
+        })
     }
 
     /// This machine's signature of a cookie; `None` without a token of this machine's user.
-    fn sign(&self, text: &str) -> Option<String> {
+    fn sign_with_local_token(&self, text: &str) -> Option<String> {
         // Another store may be served at this address later.
-        let store = mark_of(&*self.store().ok()?.store);
-        let key = hmac::Key::new(hmac::HMAC_SHA256, self.tokens.own_secret()?.as_bytes());
+        let store = store_fingerprint(&*self.store().ok()?.store);
+        let key = hmac::Key::new(hmac::HMAC_SHA256, self.tokens.local_token()?.as_bytes());
 
         let signature = hmac::sign(&key, format!("cookie:{store}:{text}").as_bytes());
         Some(hex::encode(signature.as_ref()))
     }
 
     /// Whether the token of this caller is still valid. While the store is unavailable, it is.
-    pub(crate) async fn still_counts(&self, caller: &Caller) -> bool {
+    pub(crate) async fn is_token_still_valid(&self, caller: &ApiCaller) -> bool {
         let Ok(opened) = self.store() else {
             return true;
         };
 
-        let secret_hash = caller.mark.clone();
-        let lookup = self
-            .tokens
-            .marked(&caller.name, secret_hash, Some(opened.store.clone()));
+        let secret_hash = caller.secret_hash.clone();
+        let lookup =
+            self.tokens
+                .authenticate_by_hash(&caller.name, secret_hash, Some(opened.store.clone()));
         match lookup.await {
             Ok(_) => true,
             Err(problem) => problem.status != StatusCode::UNAUTHORIZED,
@@ -288,14 +301,14 @@ impl Api {
     }
 }
 
-impl SignedIn {
+impl BrowserSession {
     /// # Errors
     /// When a form does not come from a page that this browser got from here.
-    pub(crate) fn check_form(&self, sent: Option<&str>) -> Result<(), Problem> {
-        if sent.is_some_and(|sent| is_same(sent, &self.form_key)) {
+    pub(crate) fn check_csrf_token(&self, sent: Option<&str>) -> Result<(), ApiError> {
+        if sent.is_some_and(|sent| constant_time_eq(sent, &self.csrf_token)) {
             return Ok(());
         }
-        Err(Problem::forbidden(
+        Err(ApiError::forbidden(
             "this page is too old, or comes from another site: load it again",
         ))
     }
@@ -311,17 +324,17 @@ fn parse_unexpired_cookie(text: &str) -> Option<(&str, &str)> {
 }
 
 /// A cookie with the signature that `sign` makes.
-fn cookie_of(caller: &Caller, sign: impl Fn(&str) -> Option<String>) -> Option<String> {
-    let until_s = wall_ms() / 1_000 + SIGNED_IN_FOR.as_secs();
-    let text = format!("{}:{until_s}:{}", caller.name, caller.mark);
+fn signed_cookie(caller: &ApiCaller, sign: impl Fn(&str) -> Option<String>) -> Option<String> {
+    let until_s = wall_ms() / 1_000 + SESSION_LIFETIME.as_secs();
+    let text = format!("{}:{until_s}:{}", caller.name, caller.secret_hash);
     Some(format!("{text}:{}", sign(&text)?))
 }
 
 /// A cookie for all runners, if the token in these headers has a key.
-fn cookie_of_token(caller: &Caller, headers: &HeaderMap) -> Option<String> {
-    let (_, secret) = bearer(headers).ok()?;
+fn token_signed_cookie(caller: &ApiCaller, headers: &HeaderMap) -> Option<String> {
+    let (_, secret) = parse_bearer_token(headers).ok()?;
     if caller.public_key.is_some() {
-        cookie_of(caller, |text| key::sign(secret, text))
+        signed_cookie(caller, |text| key::sign(secret, text))
     } else {
         None
     }
@@ -341,7 +354,7 @@ pub(crate) fn cookie_name(headers: &HeaderMap) -> String {
     }
 }
 
-fn cookie(headers: &HeaderMap) -> Option<&str> {
+fn session_cookie(headers: &HeaderMap) -> Option<&str> {
     let name = cookie_name(headers);
     let cookie_headers = headers
         .get_all(COOKIE)

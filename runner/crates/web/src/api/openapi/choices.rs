@@ -10,7 +10,8 @@ use schemars::JsonSchema;
 /// One job, or several.
 #[derive(JsonSchema)]
 #[schemars(untagged)]
-pub(crate) enum NewJobs {
+#[schemars(rename = "NewJobs")]
+pub(crate) enum EnqueueRequestSchema {
     One(Box<NewJob>),
     Several(#[schemars(length(min = 1, max = BATCH_MAX))] Vec<NewJob>),
 }
@@ -18,7 +19,8 @@ pub(crate) enum NewJobs {
 /// The outcome of the enqueue. With `wait`, it is the job that has ended. For an array of jobs, it is an object with `items`.
 #[derive(JsonSchema)]
 #[schemars(untagged)]
-pub(crate) enum EnqueueAnswer<'a> {
+#[schemars(rename = "EnqueueAnswer")]
+pub(crate) enum EnqueueResponseSchema<'a> {
     Enqueued(EnqueuedOut<'a>),
     Job(Box<JobOut<'a>>),
     Several {
@@ -30,7 +32,8 @@ pub(crate) enum EnqueueAnswer<'a> {
 /// With `wait`, the job. Without `wait`, or if the store is unavailable, the outcome of the enqueue.
 #[derive(JsonSchema)]
 #[schemars(untagged)]
-pub(crate) enum Unfinished<'a> {
+#[schemars(rename = "Unfinished")]
+pub(crate) enum UnfinishedJobSchema<'a> {
     Enqueued(EnqueuedOut<'a>),
     Job(Box<JobOut<'a>>),
 }
@@ -38,4 +41,5 @@ pub(crate) enum Unfinished<'a> {
 /// An OpenAPI 3.1 document.
 #[derive(JsonSchema)]
 #[schemars(extend("required" = ["openapi", "paths"], "additionalProperties" = true))]
-pub(crate) struct Document {}
+#[schemars(rename = "Document")]
+pub(crate) struct OpenApiDocumentSchema {}

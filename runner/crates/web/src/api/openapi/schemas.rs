@@ -1,70 +1,70 @@
 //! Derives the schemas of bodies and answers from their types, in forms that generators of clients
 //! turn into plain types.
 
-use hourhand_admin::json::job_out::List;
+use hourhand_admin::json::job_out::ListPageOut;
 use schemars::generate::SchemaSettings;
 use schemars::transform::{RecursiveTransform, transform_subschemas};
 use schemars::{JsonSchema, Schema, SchemaGenerator};
 use serde_json::{Map, Value, json};
 
-type Object = Map<String, Value>;
+type JsonObject = Map<String, Value>;
 
 /// Returns a schema, and adds those that it names to the generator.
-pub(crate) type SchemaOf = fn(&mut SchemaGenerator) -> Schema;
+pub(crate) type JsonSchemaFn = fn(&mut SchemaGenerator) -> Schema;
 
-pub(crate) fn of<T: JsonSchema>(generator: &mut SchemaGenerator) -> Schema {
+pub(crate) fn schema_of<T: JsonSchema>(generator: &mut SchemaGenerator) -> Schema {
     generator.subschema_for::<T>()
 }
 
-/// The schema of a [`List`], which is named like its items in the plural.
+/// The schema of a [`ListPageOut`], which is named like its items in the plural.
 pub(crate) fn page_of<T: JsonSchema>(generator: &mut SchemaGenerator) -> Schema {
     let name = match &*T::schema_name() {
         "Batch" => "Batches".to_owned(),
         "Canary" => "Canaries".to_owned(),
         item => format!("{item}s"),
     };
-    let page = List::<T>::json_schema(generator);
+    let page = ListPageOut::<T>::json_schema(generator);
     generator
         .definitions_mut()
         .insert(name.clone(), page.into());
-    reference(&name)
+    schema_ref(&name)
 }
 
-pub(super) fn reference(name: &str) -> Schema {
+pub(super) fn schema_ref(name: &str) -> Schema {
     Schema::new_ref(format!("#/components/schemas/{name}"))
 }
 
 /// Collects the named schemas. An `Option` is a key that a request may lack, but that an answer has
 /// with `null`.
-pub(super) struct Schemas {
+pub(super) struct OpenApiSchemaCollector {
     requests: SchemaGenerator,
     answers: SchemaGenerator,
 }
 
-impl Schemas {
+impl OpenApiSchemaCollector {
     pub(super) fn new() -> Self {
         let mut settings = SchemaSettings::draft2020_12();
         settings.definitions_path = "/components/schemas".into();
         let answers = settings
             .clone()
             .for_serialize()
-            .with_transform(RecursiveTransform(loosen));
+            .with_transform(RecursiveTransform(remove_constraints));
         Self {
             requests: settings.with_transform(simplify).into(),
             answers: answers.with_transform(simplify).into(),
         }
     }
 
-    pub(super) fn request(&mut self, generate: SchemaOf) -> Value {
+    pub(super) fn request_schema(&mut self, generate: JsonSchemaFn) -> Value {
         generate(&mut self.requests).into()
     }
 
-    pub(super) fn answer(&mut self, generate: SchemaOf) -> Value {
+    pub(super) fn response_schema(&mut self, generate: JsonSchemaFn) -> Value {
         generate(&mut self.answers).into()
     }
 
     /// All named schemas. One that requests and responses share keeps the bounds of requests.
-    pub(super) fn named(mut self) -> Object {
+    pub(super) fn into_definitions(mut self) -> JsonObject {
         let mut named = self.answers.take_definitions(true);
         named.extend(self.requests.take_definitions(true));
         named
@@ -72,7 +72,7 @@ impl Schemas {
 }
 
 /// Answers may get new keys, and promise no bounds that come only from the types of their numbers.
-fn loosen(schema: &mut Schema) {
+fn remove_constraints(schema: &mut Schema) {
     let Some(schema) = schema.as_object_mut() else {
         return;
     };
@@ -127,7 +127,7 @@ fn simplify_any_of(choices: &[Value]) -> Value {
     let text_or_null = ["string", "null"];
     match choices {
         [.., last] if last["type"] != "null" => json!({"oneOf": choices}),
-        [inner, _] if *inner == reference("Time") => {
+        [inner, _] if *inner == schema_ref("Time") => {
             json!({"type": text_or_null, "format": "date-time"})
         }
         [inner, _] if inner["enum"].is_array() => {
@@ -138,7 +138,7 @@ fn simplify_any_of(choices: &[Value]) -> Value {
 }
 
 /// Turns the variants of an enum into one list of words, or into one object with the keys of all.
-fn join_variants(schema: &mut Object, variants: &[Value]) {
+fn join_variants(schema: &mut JsonObject, variants: &[Value]) {
     let is_required_by_all = |key: &Value| {
         variants.iter().all(|variant| {
             variant["required"]
@@ -166,7 +166,7 @@ fn join_variants(schema: &mut Object, variants: &[Value]) {
 }
 
 /// Adds the rules, keys and allowed values that `schema` lacks.
-fn merge(schema: &mut Object, other: &Value) {
+fn merge(schema: &mut JsonObject, other: &Value) {
     for (keyword, rule) in other.as_object().into_iter().flatten() {
         match (schema.get_mut(keyword), rule) {
             (None, _) => drop(schema.insert(keyword.clone(), rule.clone())),

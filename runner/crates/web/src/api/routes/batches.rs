@@ -1,58 +1,58 @@
 //! Routes of batches. A bound token reaches only its own.
 
-use hourhand_admin::json::batch_out::{BatchOut, DeletedOut};
-use hourhand_admin::json::job_out::List;
-use hourhand_admin::operate::batches::{Reach, sort};
-use hourhand_store::{BatchSeen, Page};
+use hourhand_admin::json::batch_out::{BatchDeletedOut, BatchOut};
+use hourhand_admin::json::job_out::ListPageOut;
+use hourhand_admin::operate::batches::{ScopedBatchStore, sort_and_dedup};
+use hourhand_store::{BatchSnapshot, Page};
 use http::StatusCode;
 
-use crate::api::Problem;
-use crate::api::access::tokens::Caller;
-use crate::api::call::{Answer, Call};
+use crate::api::ApiError;
+use crate::api::access::tokens::ApiCaller;
+use crate::api::call::{ApiCall, HttpAnswer};
 
-pub(crate) async fn list(call: Call) -> Result<Answer, Problem> {
+pub(crate) async fn list(call: ApiCall) -> Result<HttpAnswer, ApiError> {
     let caller = call.caller()?;
     let opened = call.store()?;
 
-    let batches = Reach::new(&*opened.store, caller.batches().as_ref());
+    let batches = ScopedBatchStore::new(&*opened.store, caller.batch_scope().as_ref());
     let Page { mut items, cursor } = batches
-        .page(call.limit()?, call.query.parsed("cursor")?)
+        .page(call.page_limit()?, call.query.parsed("cursor")?)
         .await?;
-    sort(&mut items);
+    sort_and_dedup(&mut items);
     for batch in &mut items {
-        hide(batch, caller);
+        redact_batch(batch, caller);
     }
 
     let items = items.iter().map(BatchOut::from).collect();
-    Answer::json(StatusCode::OK, &List { items, cursor })
+    HttpAnswer::json(StatusCode::OK, &ListPageOut { items, cursor })
 }
 
-pub(crate) async fn show(call: Call) -> Result<Answer, Problem> {
+pub(crate) async fn show(call: ApiCall) -> Result<HttpAnswer, ApiError> {
     let caller = call.caller()?;
     let opened = call.store()?;
-    let name: String = call.named()?;
+    let name: String = call.parse_path_param()?;
 
-    let mut batch = Reach::new(&*opened.store, caller.batches().as_ref())
+    let mut batch = ScopedBatchStore::new(&*opened.store, caller.batch_scope().as_ref())
         .find(&name)
         .await?;
-    hide(&mut batch, caller);
-    Answer::json(StatusCode::OK, &BatchOut::from(&batch))
+    redact_batch(&mut batch, caller);
+    HttpAnswer::json(StatusCode::OK, &BatchOut::from(&batch))
 }
 
-pub(crate) async fn delete(call: Call) -> Result<Answer, Problem> {
+pub(crate) async fn delete(call: ApiCall) -> Result<HttpAnswer, ApiError> {
     let caller = call.caller()?;
     let opened = call.store()?;
-    let name: String = call.named()?;
+    let name: String = call.parse_path_param()?;
 
-    Reach::new(&*opened.store, caller.batches().as_ref())
+    ScopedBatchStore::new(&*opened.store, caller.batch_scope().as_ref())
         .delete(&name)
         .await?;
-    Answer::json(StatusCode::OK, &DeletedOut::new(&name))
+    HttpAnswer::json(StatusCode::OK, &BatchDeletedOut::new(&name))
 }
 
 /// Removes the last jobs in queues that the caller may not see. Handlers and operators can put them
 /// there.
-pub(crate) fn hide(batch: &mut BatchSeen, caller: &Caller) {
+pub(crate) fn redact_batch(batch: &mut BatchSnapshot, caller: &ApiCaller) {
     batch
         .last_jobs
         .retain(|job| caller.may_use_queue(&job.queue));

@@ -5,26 +5,26 @@ use std::time::Duration;
 use hourhand_admin::operate::bulk::cutoff_ms;
 use hourhand_store::Store;
 use hourhand_util::schema;
-use hourhand_util::units::{instant_ms, rfc3339};
+use hourhand_util::units::{parse_timestamp_ms, rfc3339};
 use http::StatusCode;
 use schemars::JsonSchema;
 use serde::Serialize;
 use tokio::time::sleep_until;
 
-use super::filter::Filter;
+use super::filter::JobFilter;
 use super::result;
-use crate::api::Problem;
-use crate::api::bulks::{Bulk, Order};
-use crate::api::call::{Answer, Call};
-use crate::api::query::Query;
+use crate::api::ApiError;
+use crate::api::bulks::{BulkOperation, BulkRequest};
+use crate::api::call::{ApiCall, HttpAnswer};
+use crate::api::query::QueryParams;
 
 /// How long a request waits for the end, unless it has `wait`.
-const WAIT: Duration = Duration::from_secs(20);
+const DEFAULT_WAIT: Duration = Duration::from_secs(20);
 
 /// The progress of a change to many jobs.
 #[derive(Serialize, JsonSchema)]
 #[schemars(rename = "Bulk")]
-pub(crate) struct BulkOut {
+pub(crate) struct BulkProgressOut {
     /// `stopped` means that an operator has stopped the change in the dashboard.
     #[schemars(extend("enum" = ["running", "done", "stopped"]))]
     state: &'static str,
@@ -35,7 +35,7 @@ pub(crate) struct BulkOut {
     /// Jobs that changed just before their turn.
     skipped: u64,
     /// Jobs that were enqueued or changed after this time stay as they are.
-    #[schemars(with = "schema::Time")]
+    #[schemars(with = "schema::TimestampSchema")]
     until: String,
     /// Only if jobs were left out, because newer jobs have taken their ids or they are past their deadline.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -43,28 +43,28 @@ pub(crate) struct BulkOut {
     warning: Option<String>,
 }
 
-pub(crate) async fn change(mut call: Call) -> Result<Answer, Problem> {
+pub(crate) async fn change_jobs(mut call: ApiCall) -> Result<HttpAnswer, ApiError> {
     let opened = call.store()?;
     let caller = call.caller()?.clone();
     let params = &call.query;
 
     let action = params.text("action").unwrap_or_default().parse();
-    let action = action.map_err(|error| Problem::wrong(format!("action: {error}")))?;
-    let filter = Filter::read(params, &*opened.store).await?;
+    let action = action.map_err(|error| ApiError::bad_request(format!("action: {error}")))?;
+    let filter = JobFilter::from_params(params, &*opened.store).await?;
     if filter.query.states.is_empty() {
-        return Err(Problem::wrong(
+        return Err(ApiError::bad_request(
             "expected state or retrying=true: nothing selects the jobs",
         ));
     }
-    let wait_until = result::until(&call)?.unwrap_or(call.began + WAIT);
+    let wait_until = result::wait_deadline(&call)?.unwrap_or(call.started_at + DEFAULT_WAIT);
     let until_ms = parse_cutoff_ms(params, &*opened.store).await?;
 
-    let order = Order::new(&call.api, &caller, action, filter, params, until_ms)?;
-    let bulk = call.api.bulks.start(&call.api, caller, order)?;
-    if wait_until > call.began && call.begin_waiting() {
+    let order = BulkRequest::new(&call.api, &caller, action, filter, params, until_ms)?;
+    let bulk = call.api.bulk_operations.start(&call.api, caller, order)?;
+    if wait_until > call.started_at && call.try_begin_waiting() {
         let mut stopping = call.api.stopping.subscribe();
         tokio::select! {
-            () = bulk.end() => {}
+            () = bulk.wait_for_end() => {}
             () = sleep_until(wait_until.into()) => {}
             _ = stopping.wait_for(|stopping| *stopping) => {}
         }
@@ -74,9 +74,9 @@ pub(crate) async fn change(mut call: Call) -> Result<Answer, Problem> {
 }
 
 /// The parameter `until`, by the store's clock. It defaults to now, and may not be in the future.
-async fn parse_cutoff_ms(params: &Query, store: &dyn Store) -> Result<u64, Problem> {
-    let until = params.text("until").map(instant_ms).transpose();
-    let until = until.map_err(|error| Problem::wrong(format!("until: {error}")))?;
+async fn parse_cutoff_ms(params: &QueryParams, store: &dyn Store) -> Result<u64, ApiError> {
+    let until = params.text("until").map(parse_timestamp_ms).transpose();
+    let until = until.map_err(|error| ApiError::bad_request(format!("until: {error}")))?;
 
     let now_ms = cutoff_ms(store).await?;
     let until_ms = until.unwrap_or(now_ms);
@@ -84,15 +84,15 @@ async fn parse_cutoff_ms(params: &Query, store: &dyn Store) -> Result<u64, Probl
         // A retry would never end, and a repeated request would change later jobs.
         let now = rfc3339(now_ms);
         let until = rfc3339(until_ms);
-        return Err(Problem::wrong(format!(
+        return Err(ApiError::bad_request(format!(
             "until: expected {now} or earlier, got {until}"
         )));
     }
     Ok(until_ms)
 }
 
-fn answer_with_progress(bulk: &Bulk, until_ms: u64) -> Result<Answer, Problem> {
-    let outcome = bulk.ended();
+fn answer_with_progress(bulk: &BulkOperation, until_ms: u64) -> Result<HttpAnswer, ApiError> {
+    let outcome = bulk.outcome();
     let counts = bulk.counts();
     let until = rfc3339(until_ms);
 
@@ -107,17 +107,17 @@ fn answer_with_progress(bulk: &Bulk, until_ms: u64) -> Result<Answer, Problem> {
                 "{}: {done} {verb} so far. Repeat it with until={until}",
                 error.detail
             );
-            return Err(Problem::new(error.status, detail));
+            return Err(ApiError::new(error.status, detail));
         }
     };
 
-    let out = BulkOut {
+    let out = BulkProgressOut {
         state,
         done: counts.done,
-        asked: counts.asked,
+        asked: counts.stop_requested,
         skipped: counts.skipped(),
         until,
         warning: counts.warning(),
     };
-    Answer::json(status, &out)
+    HttpAnswer::json(status, &out)
 }

@@ -1,7 +1,7 @@
 //! Routes of canaries, and the roles that each decision needs.
 
-use hourhand_admin::json::job_out::List;
-use hourhand_admin::operate::canaries::{self, Decision};
+use hourhand_admin::json::job_out::ListPageOut;
+use hourhand_admin::operate::canaries::{self, CanaryDecision};
 use hourhand_core::names::Name;
 use hourhand_store::Store;
 use hourhand_util::schema;
@@ -10,16 +10,16 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
-use super::releases::body;
-use crate::api::Problem;
-use crate::api::access::tokens::{Caller, Role};
-use crate::api::call::{Answer, Call};
+use super::releases::parse_json_body;
+use crate::api::ApiError;
+use crate::api::access::tokens::{ApiCaller, TokenRole};
+use crate::api::call::{ApiCall, HttpAnswer};
 
 /// Identifies the canary that a decision is about.
 #[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 #[schemars(rename = "CanarySeen")]
-pub(crate) struct Seen {
+pub(crate) struct CanaryDecisionIn {
     /// The canary's `mark` from the list. If the mark has changed since, the answer is 409.
     mark: String,
 }
@@ -27,52 +27,52 @@ pub(crate) struct Seen {
 /// The outcome of a decision about a canary.
 #[derive(Serialize, JsonSchema)]
 #[schemars(rename = "CanaryDecided")]
-pub(crate) struct Decided {
-    #[schemars(with = "schema::Name")]
+pub(crate) struct CanaryDecisionOut {
+    #[schemars(with = "schema::NameSchema")]
     kind: Name,
     /// Runners that don't follow the decision after 15 s, or that it can't reach.
     notes: Vec<String>,
 }
 
-pub(crate) async fn list(call: Call) -> Result<Answer, Problem> {
-    let items = canaries::all(&*call.store()?.store).await?;
-    let list = List {
+pub(crate) async fn list(call: ApiCall) -> Result<HttpAnswer, ApiError> {
+    let items = canaries::list_canaries(&*call.store()?.store).await?;
+    let list = ListPageOut {
         items,
         cursor: None,
     };
 
     // `json!` sorts the keys, which is the released order of this answer.
-    Answer::json(StatusCode::OK, &json!(list))
+    HttpAnswer::json(StatusCode::OK, &json!(list))
 }
 
-pub(crate) async fn promote(call: Call) -> Result<Answer, Problem> {
-    answer(call, Decision::Promote).await
+pub(crate) async fn promote(call: ApiCall) -> Result<HttpAnswer, ApiError> {
+    handle_decision(call, CanaryDecision::Promote).await
 }
 
-pub(crate) async fn abort(call: Call) -> Result<Answer, Problem> {
-    answer(call, Decision::Abort).await
+pub(crate) async fn abort(call: ApiCall) -> Result<HttpAnswer, ApiError> {
+    handle_decision(call, CanaryDecision::Abort).await
 }
 
-pub(crate) async fn restart(call: Call) -> Result<Answer, Problem> {
-    answer(call, Decision::Restart).await
+pub(crate) async fn restart(call: ApiCall) -> Result<HttpAnswer, ApiError> {
+    handle_decision(call, CanaryDecision::Restart).await
 }
 
-async fn answer(call: Call, decision: Decision) -> Result<Answer, Problem> {
-    let kind: Name = call.named()?;
-    let Seen { mark } = body(&call)?;
+async fn handle_decision(call: ApiCall, decision: CanaryDecision) -> Result<HttpAnswer, ApiError> {
+    let kind: Name = call.parse_path_param()?;
+    let CanaryDecisionIn { mark } = parse_json_body(&call)?;
     let opened = call.store()?;
 
-    let notes = decide(&*opened.store, call.caller()?, &kind, &decision, &mark).await?;
-    Answer::json(StatusCode::OK, &Decided { kind, notes })
+    let notes = decide_canary(&*opened.store, call.caller()?, &kind, &decision, &mark).await?;
+    HttpAnswer::json(StatusCode::OK, &CanaryDecisionOut { kind, notes })
 }
 
 /// Whether a caller may make a decision about the canary with this mark. Choosing the code that
 /// serves is deploying. An administrator may only stop a trial, as that leaves the stable version
 /// as it is.
-pub(crate) fn may_decide(caller: &Caller, decision: &Decision, mark: &str) -> bool {
-    let stops_trial = *decision == Decision::Abort && !canaries::is_promoted(mark);
-    let is_fleet_admin = caller.may(Role::Admin) && !caller.is_bound();
-    caller.may(Role::Deploy) || (stops_trial && is_fleet_admin)
+pub(crate) fn may_decide(caller: &ApiCaller, decision: &CanaryDecision, mark: &str) -> bool {
+    let stops_trial = *decision == CanaryDecision::Abort && !canaries::is_promoted(mark);
+    let is_fleet_admin = caller.has_role(TokenRole::Admin) && !caller.is_bound();
+    caller.has_role(TokenRole::Deploy) || (stops_trial && is_fleet_admin)
 }
 
 /// Makes a decision if the canary still has this mark, and waits for the runners. Returns lines
@@ -80,23 +80,24 @@ pub(crate) fn may_decide(caller: &Caller, decision: &Decision, mark: &str) -> bo
 ///
 /// # Errors
 /// When the caller may not make it, the canary has changed, or the store is unavailable.
-pub(crate) async fn decide(
+pub(crate) async fn decide_canary(
     store: &dyn Store,
-    caller: &Caller,
+    caller: &ApiCaller,
     kind: &Name,
-    decision: &Decision,
+    decision: &CanaryDecision,
     mark: &str,
-) -> Result<Vec<String>, Problem> {
+) -> Result<Vec<String>, ApiError> {
     if !may_decide(caller, decision, mark) {
-        caller.check_role(Role::Deploy)?;
+        caller.check_role(TokenRole::Deploy)?;
     }
 
     let decided =
-        canaries::decide(store, kind, decision, (&caller.source(), false), Some(mark)).await?;
+        canaries::apply_decision(store, kind, decision, (&caller.source(), false), Some(mark))
+            .await?;
     let Some(decided) = decided else {
         return Ok(Vec::new());
     };
 
     tracing::info!(token = %caller.name, %kind, ?decision, "a canary was changed over HTTP");
-    Ok(canaries::followed(store, &decided).await?)
+    Ok(canaries::wait_until_runners_follow(store, &decided).await?)
 }

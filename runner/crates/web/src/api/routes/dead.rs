@@ -1,9 +1,9 @@
 //! Routes of dead letters.
 
-use super::page::of_jobs;
-use crate::api::Problem;
-use crate::api::call::{Answer, Call};
+use super::page::answer_with_job_page;
+use crate::api::ApiError;
+use crate::api::call::{ApiCall, HttpAnswer};
 
-pub(crate) async fn list(call: Call) -> Result<Answer, Problem> {
-    of_jobs(&call, &call.query.with(&[("state", "dead")])).await
+pub(crate) async fn list(call: ApiCall) -> Result<HttpAnswer, ApiError> {
+    answer_with_job_page(&call, &call.query.with(&[("state", "dead")])).await
 }

@@ -1,25 +1,27 @@
 //! `POST /v1/jobs`.
 
 use hourhand_admin::json::job_out::EnqueuedOut;
-use hourhand_admin::operate::enqueue::{conflict, frees_its_id, unsure, unsure_of_all};
+use hourhand_admin::operate::enqueue::{
+    explain_error, explain_error_for_jobs, frees_id_early, id_conflict_error,
+};
 use hourhand_admin::operate::exit::ActionError;
-use hourhand_admin::operate::follow::{Followed, make_awaited};
-use hourhand_client::Accepted;
+use hourhand_admin::operate::follow::{JobPoller, make_awaited};
+use hourhand_client::AcceptedJob;
 use hourhand_core::clock::{self, Monotonic};
 use hourhand_core::job::NewJob;
-use hourhand_input::fields::cause;
+use hourhand_input::fields::syntax_hint;
 use hourhand_input::job_in;
-use hourhand_store::{BATCH_MAX, Disposition, Enqueued, FindJobs};
+use hourhand_store::{BATCH_MAX, EnqueueDisposition, EnqueueReply, FindJobs};
 use hourhand_telemetry::traces::TraceContext;
 use http::{HeaderMap, StatusCode};
 use serde::de::IgnoredAny;
 use serde_json::value::RawValue;
 
 use super::result;
-use crate::api::access::tokens::{Caller, Role};
-use crate::api::call::{Answer, Call};
-use crate::api::idempotency::{self, Keyed};
-use crate::api::{Api, Problem};
+use crate::api::access::tokens::{ApiCaller, TokenRole};
+use crate::api::call::{ApiCall, HttpAnswer};
+use crate::api::idempotency::{self, IdempotentRequest};
+use crate::api::{ApiError, ApiState};
 
 /// The jobs in the body of an enqueue.
 struct EnqueueBody {
@@ -28,65 +30,69 @@ struct EnqueueBody {
     is_array: bool,
 }
 
-pub(crate) async fn enqueue(mut call: Call) -> Result<Answer, Problem> {
-    let until = result::until(&call)?;
-    let body = read(&call.body, &call.caller()?.source())?;
+pub(crate) async fn enqueue(mut call: ApiCall) -> Result<HttpAnswer, ApiError> {
+    let until = result::wait_deadline(&call)?;
+    let body = parse_body(&call.body, &call.caller()?.source())?;
     if until.is_some() {
-        call.caller()?.check_role(Role::Result)?;
+        call.caller()?.check_role(TokenRole::Result)?;
         if body.is_array {
-            return Err(Problem::wrong(
+            return Err(ApiError::bad_request(
                 "wait: expected one job, got an array: enqueue it without wait, and ask for each result",
             ));
         }
     }
 
-    let is_unsafe_to_repeat = body.jobs.iter().any(frees_its_id);
-    let answer = answer(&mut call, body, until).await?;
+    let is_unsafe_to_repeat = body.jobs.iter().any(frees_id_early);
+    let answer = enqueue_and_answer(&mut call, body, until).await?;
     if is_unsafe_to_repeat {
-        return Ok(idempotency::warned(&call.headers, answer));
+        return Ok(idempotency::warn_if_key_is_ineffective(
+            &call.headers,
+            answer,
+        ));
     }
     Ok(answer)
 }
 
 /// Enqueues the jobs. With `until`, also waits for the single job to end.
-async fn answer(
-    call: &mut Call,
+async fn enqueue_and_answer(
+    call: &mut ApiCall,
     body: EnqueueBody,
     until: Option<Monotonic>,
-) -> Result<Answer, Problem> {
+) -> Result<HttpAnswer, ApiError> {
     let caller = call.caller()?;
     let is_awaited = until.is_some();
-    let (jobs, answers) = store(&call.api, caller, &call.headers, body.jobs, is_awaited).await?;
+    let (jobs, answers) =
+        enqueue_as_caller(&call.api, caller, &call.headers, body.jobs, is_awaited).await?;
     if body.is_array {
-        return Answer::complete_list(answers.iter().map(EnqueuedOut::from).collect());
+        return HttpAnswer::complete_list(answers.iter().map(EnqueuedOut::from).collect());
     }
 
     let (Some(answer), Some(job)) = (answers.first(), jobs.first()) else {
-        return Err(Problem::new(
+        return Err(ApiError::new(
             StatusCode::INTERNAL_SERVER_ERROR,
             "the store returned no answer for the job",
         ));
     };
     let status = match answer {
-        Accepted::Spooled(_) => StatusCode::ACCEPTED,
-        Accepted::Stored(stored) => match stored.disposition {
-            Disposition::Conflict => {
-                let error = taken(&*call.store()?.store, caller, job, stored).await;
+        AcceptedJob::Spooled(_) => StatusCode::ACCEPTED,
+        AcceptedJob::Stored(stored) => match stored.disposition {
+            EnqueueDisposition::Conflict => {
+                let error = id_taken_error(&*call.store()?.store, caller, job, stored).await;
                 return Err(error.into());
             }
-            Disposition::Created => StatusCode::CREATED,
+            EnqueueDisposition::Created => StatusCode::CREATED,
             _ => StatusCode::OK,
         },
     };
     let Some(until) = until else {
-        return Answer::json(status, &EnqueuedOut::from(answer));
+        return HttpAnswer::json(status, &EnqueuedOut::from(answer));
     };
 
-    if let Accepted::Stored(stored) = answer {
-        let job = Followed::enqueued(job, stored);
+    if let AcceptedJob::Stored(stored) = answer {
+        let job = JobPoller::after_enqueue(job, stored);
         let is_repeat = job.is_repeat;
         drop(jobs);
-        match result::wait(call, job, until).await {
+        match result::wait_for_end(call, job, until).await {
             // The job is enqueued, and the caller needs its id.
             Err(problem) if problem.status.is_server_error() => {}
             // Without `kept`, the sender would take the result of the earlier event for its own.
@@ -94,15 +100,15 @@ async fn answer(
             ended => return ended,
         }
     }
-    Answer::json(StatusCode::ACCEPTED, &EnqueuedOut::from(answer)).map(result::early)
+    HttpAnswer::json(StatusCode::ACCEPTED, &EnqueuedOut::from(answer)).map(result::with_retry_after)
 }
 
 /// The error for an id conflict. It describes the existing job only to a caller that may see it.
-pub(crate) async fn taken(
+pub(crate) async fn id_taken_error(
     store: &dyn FindJobs,
-    caller: &Caller,
+    caller: &ApiCaller,
     job: &NewJob,
-    answer: &Enqueued,
+    answer: &EnqueueReply,
 ) -> ActionError {
     let queue = &job.queue;
     let id = &answer.id;
@@ -111,7 +117,7 @@ pub(crate) async fn taken(
         let found = store.find(Some(queue), id).await.unwrap_or_default();
         let is_visible = found
             .iter()
-            .any(|view| caller.reaches(queue, &view.job.kind));
+            .any(|view| caller.may_access(queue, &view.job.kind));
         if !is_visible {
             return ActionError::conflict(format!(
                 "the id {id} is taken in queue {queue}: nothing was enqueued. Choose another id"
@@ -119,20 +125,20 @@ pub(crate) async fn taken(
         }
     }
 
-    conflict(store, job, answer).await
+    id_conflict_error(store, job, answer).await
 }
 
 /// Enqueues the jobs as the caller's. Returns them as they were sent to the store, and an answer
 /// for each.
-pub(crate) async fn store(
-    api: &Api,
-    caller: &Caller,
+pub(crate) async fn enqueue_as_caller(
+    api: &ApiState,
+    caller: &ApiCaller,
     headers: &HeaderMap,
     mut jobs: Vec<NewJob>,
     is_awaited: bool,
-) -> Result<(Vec<NewJob>, Vec<Accepted>), Problem> {
-    let idempotent = Keyed::give_ids(headers, caller, &mut jobs)?;
-    let scope = caller.batches();
+) -> Result<(Vec<NewJob>, Vec<AcceptedJob>), ApiError> {
+    let idempotent = IdempotentRequest::assign_ids(headers, caller, &mut jobs)?;
+    let scope = caller.batch_scope();
     let trace = headers
         .get(TraceContext::NAME)
         .and_then(|value| TraceContext::parse(value.to_str().ok()?));
@@ -143,12 +149,12 @@ pub(crate) async fn store(
         {
             job.traceparent = Some(trace.to_string());
         }
-        caller.check(&job.queue, &job.kind)?;
+        caller.check_bounds(&job.queue, &job.kind)?;
         if let Some(scope) = &scope {
-            scope.add_to(job).map_err(Problem::wrong)?;
+            scope.add_to(job).map_err(ApiError::bad_request)?;
         }
         if let Some(idempotent) = &idempotent {
-            idempotent.mark(job);
+            idempotent.attach_hashes(job);
         }
         if is_awaited {
             make_awaited(job)?;
@@ -157,17 +163,19 @@ pub(crate) async fn store(
 
     let opened = api.store()?;
     if let Some(idempotent) = &idempotent {
-        idempotent.check(&api.keys, &*opened.store, &jobs).await?;
+        idempotent
+            .check_key_not_reused(&api.idempotency_keys, &*opened.store, &jobs)
+            .await?;
     }
     let mut answers = match (opened.client.enqueue_checked(&jobs).await, &jobs[..]) {
         (Ok(answers), _) => answers,
-        (Err(error), [job]) => return Err(unsure(error, job).into()),
-        (Err(error), _) => return Err(unsure_of_all(error, "the jobs", &jobs).into()),
+        (Err(error), [job]) => return Err(explain_error(error, job).into()),
+        (Err(error), _) => return Err(explain_error_for_jobs(error, "the jobs", &jobs).into()),
     };
 
     if let Some(idempotent) = idempotent {
         idempotent
-            .confirm(&api.keys, &*opened.store, &jobs, &mut answers)
+            .confirm(&api.idempotency_keys, &*opened.store, &jobs, &mut answers)
             .await?;
     }
     Ok((jobs, answers))
@@ -181,19 +189,19 @@ fn has_valid_trace(job: &NewJob) -> bool {
 }
 
 /// Parses one job, or an array of jobs.
-fn read(body: &[u8], source: &str) -> Result<EnqueueBody, Problem> {
+fn parse_body(body: &[u8], source: &str) -> Result<EnqueueBody, ApiError> {
     let now_ms = clock::wall_ms();
     let parse = |text: &[u8]| job_in::parse(text, now_ms, source);
     let is_array = body.trim_ascii_start().first() == Some(&b'[');
     if !is_array {
-        let jobs = vec![parse(body).map_err(Problem::wrong)?];
+        let jobs = vec![parse(body).map_err(ApiError::bad_request)?];
         return Ok(EnqueueBody { jobs, is_array });
     }
 
     let invalid_json = |error| {
-        Problem::wrong(format!(
+        ApiError::bad_request(format!(
             "expected a job, or an array of jobs: {error}{}",
-            cause(body)
+            syntax_hint(body)
         ))
     };
     // Counting takes no memory. A list of millions of tiny items would take eight times that of the
@@ -202,12 +210,12 @@ fn read(body: &[u8], source: &str) -> Result<EnqueueBody, Problem> {
         .map_err(invalid_json)?
         .len();
     if job_count == 0 {
-        return Err(Problem::wrong(
+        return Err(ApiError::bad_request(
             "expected at least one job, got an empty array",
         ));
     }
     if job_count > BATCH_MAX {
-        return Err(Problem::wrong(format!(
+        return Err(ApiError::bad_request(format!(
             "expected at most {BATCH_MAX} jobs, got {job_count}: send them in several requests"
         )));
     }
@@ -216,7 +224,9 @@ fn read(body: &[u8], source: &str) -> Result<EnqueueBody, Problem> {
     let mut jobs = Vec::with_capacity(items.len());
     for (index, item) in items.iter().enumerate() {
         let job = parse(item.get().as_bytes());
-        jobs.push(job.map_err(|error| Problem::wrong(format!("job {}: {error}", index + 1)))?);
+        jobs.push(
+            job.map_err(|error| ApiError::bad_request(format!("job {}: {error}", index + 1)))?,
+        );
     }
     Ok(EnqueueBody { jobs, is_array })
 }

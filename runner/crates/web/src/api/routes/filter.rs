@@ -1,62 +1,65 @@
 //! The jobs that the parameters of a request select, for lists and for changes of many jobs alike.
 
-use hourhand_admin::operate::search::{WAITING, Wanted};
-use hourhand_admin::operate::since::Since;
-use hourhand_core::job::{BLOCKED, State};
+use hourhand_admin::operate::search::{JobSearchFilter, WAITING_STATES};
+use hourhand_admin::operate::since::ListStartTime;
+use hourhand_core::job::{BLOCKED, JobState};
 use hourhand_store::{CountJobs, ListQuery};
 
-use crate::api::Problem;
-use crate::api::query::Query;
+use crate::api::ApiError;
+use crate::api::query::QueryParams;
 
 /// Selects jobs: the store applies the query, and this process applies the other conditions.
 #[derive(Clone)]
-pub(crate) struct Filter {
+pub(crate) struct JobFilter {
     pub(crate) query: ListQuery,
-    pub(crate) wanted: Wanted,
+    pub(crate) search: JobSearchFilter,
 }
 
-impl Filter {
+impl JobFilter {
     /// # Errors
     /// When a parameter is wrong, or the store fails.
-    pub(crate) async fn read(params: &Query, store: &dyn CountJobs) -> Result<Self, Problem> {
+    pub(crate) async fn from_params(
+        params: &QueryParams,
+        store: &dyn CountJobs,
+    ) -> Result<Self, ApiError> {
         let state_names = params.parsed::<String>("state")?.unwrap_or_default();
         let states =
             ListQuery::default().in_states(state_names.split(',').filter(|word| !word.is_empty()));
-        let since = Since::read(params.text("since"))
-            .map_err(|error| Problem::wrong(format!("since: {error}")))?;
+        let since = ListStartTime::parse(params.text("since"))
+            .map_err(|error| ApiError::bad_request(format!("since: {error}")))?;
         let mut query = ListQuery {
             queue: params.parsed("queue")?,
             kind: params.parsed("kind")?,
             error: params.parsed("error")?,
-            since_ms: since.ms(store).await?,
+            since_ms: since.resolve_ms(store).await?,
             cursor: params.parsed("cursor")?,
-            ..states.map_err(|error| Problem::wrong(format!("state: {error}")))?
+            ..states.map_err(|error| ApiError::bad_request(format!("state: {error}")))?
         };
 
         let group = params.parsed("group")?;
         let retrying = params.parsed("retrying")?.unwrap_or_default();
         if retrying && query.states.is_empty() {
-            query.states = WAITING.to_vec();
+            query.states = WAITING_STATES.to_vec();
         }
 
-        let wanted = Wanted {
-            group,
+        let wanted = JobSearchFilter {
+            error_group: group,
             retrying,
             runner: params.parsed("runner")?,
             failed_on: params.parsed("failed_on")?,
-            ..Wanted::default()
+            ..JobSearchFilter::default()
         };
         Ok(Self {
             query,
-            wanted: wanted.with_text(params.text("q")),
+            search: wanted.with_text(params.text("q")),
         })
     }
 
     /// The filter in words, such as "scheduled jobs, kind mail". It was parsed from `params`.
-    pub(crate) fn words(&self, params: &Query) -> String {
-        let state_names = |state: &State| match (state, self.query.blocked) {
-            (State::Ready, None) => vec![state.as_str(), BLOCKED],
-            (State::Ready, Some(true)) => vec![BLOCKED],
+    pub(crate) fn describe(&self, params: &QueryParams) -> String {
+        let state_names = |state: &JobState| match (state, self.query.blocked) {
+            (JobState::Ready, None) => vec![state.as_str(), BLOCKED],
+            (JobState::Ready, Some(true)) => vec![BLOCKED],
             _ => vec![state.as_str()],
         };
         let states: Vec<&str> = self.query.states.iter().flat_map(state_names).collect();
@@ -67,7 +70,7 @@ impl Filter {
             }
             _ => format!("{} jobs", states.concat()),
         };
-        if self.wanted.retrying {
+        if self.search.retrying {
             text += " that wait for a retry";
         }
 

@@ -7,11 +7,11 @@ use schemars::JsonSchema;
 use serde::Serialize;
 use tokio::time::timeout;
 
-use crate::api::Problem;
-use crate::api::call::{Answer, Call};
+use crate::api::ApiError;
+use crate::api::call::{ApiCall, HttpAnswer};
 
 /// How long a thread of the runner may take to start a new task.
-const TURN_WITHIN: Duration = Duration::from_secs(5);
+const TASK_START_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The outcome of a health check.
 #[derive(Serialize, JsonSchema)]
@@ -24,35 +24,37 @@ pub(crate) struct HealthOut<'a> {
     reason: Option<&'a str>,
 }
 
-async fn answer(call: &Call, problem: Option<&str>) -> Result<Answer, Problem> {
+async fn answer_probe(call: &ApiCall, problem: Option<&str>) -> Result<HttpAnswer, ApiError> {
     let status = if problem.is_some() {
         StatusCode::SERVICE_UNAVAILABLE
     } else {
         StatusCode::OK
     };
-    let reason = if problem.is_some() && call.has_token().await {
+    let reason = if problem.is_some() && call.has_valid_token().await {
         problem
     } else {
         None
     };
 
     let ok = problem.is_none();
-    Answer::json(status, &HealthOut { ok, reason })
+    HttpAnswer::json(status, &HealthOut { ok, reason })
 }
 
 /// Answers once a thread of the runner has taken a task.
-pub(crate) async fn live(call: Call) -> Result<Answer, Problem> {
-    let is_stuck = match call.api.status.io() {
-        Some(io) => timeout(TURN_WITHIN, io.spawn(async {})).await.is_err(),
+pub(crate) async fn liveness(call: ApiCall) -> Result<HttpAnswer, ApiError> {
+    let is_stuck = match call.api.status.io_runtime() {
+        Some(io) => timeout(TASK_START_TIMEOUT, io.spawn(async {}))
+            .await
+            .is_err(),
         None => false,
     };
-    answer(&call, is_stuck.then_some("the runner's threads are stuck")).await
+    answer_probe(&call, is_stuck.then_some("the runner's threads are stuck")).await
 }
 
-pub(crate) async fn ready(call: Call) -> Result<Answer, Problem> {
+pub(crate) async fn readiness(call: ApiCall) -> Result<HttpAnswer, ApiError> {
     if !call.api.status.runs_jobs {
-        return answer(&call, Some("this process runs no jobs")).await;
+        return answer_probe(&call, Some("this process runs no jobs")).await;
     }
-    let problem = call.api.status.ready().err();
-    answer(&call, problem.map(|problem| problem.to_string()).as_deref()).await
+    let problem = call.api.status.check_ready().err();
+    answer_probe(&call, problem.map(|problem| problem.to_string()).as_deref()).await
 }

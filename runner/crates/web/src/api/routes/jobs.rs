@@ -1,114 +1,125 @@
 //! Routes of jobs.
 
-use hourhand_admin::json::job_out::LogOut;
+use hourhand_admin::json::job_out::AttemptLogOut;
 use hourhand_admin::operate::act;
 use hourhand_admin::operate::exit::{ActionError, ExitCode};
-use hourhand_admin::operate::find::{self, ambiguous, removed_jobs, what_waits};
-use hourhand_admin::operate::spooled::check_sent;
+use hourhand_admin::operate::find::{self, ambiguous_id_error, read_wait_reasons, removed_jobs};
+use hourhand_admin::operate::spooled::check_not_spooled;
 use hourhand_client::SpoolEntry;
 use hourhand_core::clock;
-use hourhand_core::job::{Due, JobView};
+use hourhand_core::job::{DueTime, JobView};
 use hourhand_core::names::{JobId, Name};
 use hourhand_input::job_in;
-use hourhand_store::{Amendment, Change, FindJobs, JobRef, Operate, Store};
+use hourhand_store::{FindJobs, JobAmendment, JobChange, JobRef, OperatorStore, Store};
 use hourhand_util::units;
 use http::StatusCode;
 
-use super::page::{check_job, hide, hide_runners, of_jobs, shown, steps_for};
-use crate::api::access::tokens::Caller;
-use crate::api::call::{Answer, Call};
-use crate::api::{Problem, idempotency};
+use super::page::{
+    answer_with_job_page, check_job_visible, job_json, redact_job, redact_waits, redacted_steps,
+};
+use crate::api::access::tokens::ApiCaller;
+use crate::api::call::{ApiCall, HttpAnswer};
+use crate::api::{ApiError, idempotency};
 
-pub(crate) async fn list(call: Call) -> Result<Answer, Problem> {
-    of_jobs(&call, &call.query).await
+pub(crate) async fn list(call: ApiCall) -> Result<HttpAnswer, ApiError> {
+    answer_with_job_page(&call, &call.query).await
 }
 
-pub(crate) async fn show(call: Call) -> Result<Answer, Problem> {
+pub(crate) async fn show(call: ApiCall) -> Result<HttpAnswer, ApiError> {
     let opened = call.store()?;
-    let view = found(&call, &*opened.store).await?;
-    answer_with(&call, &*opened.store, view).await
+    let view = find_requested_job(&call, &*opened.store).await?;
+    answer_with_job(&call, &*opened.store, view).await
 }
 
-async fn answer_with(call: &Call, store: &dyn Store, mut view: JobView) -> Result<Answer, Problem> {
+async fn answer_with_job(
+    call: &ApiCall,
+    store: &dyn Store,
+    mut view: JobView,
+) -> Result<HttpAnswer, ApiError> {
     let caller = call.caller()?;
-    let steps = steps_for(store, &view, caller).await?;
-    hide(&mut view, caller);
+    let steps = redacted_steps(store, &view, caller).await?;
+    redact_job(&mut view, caller);
 
-    let (mut waits, _) = what_waits(store, &view).await?;
-    hide_runners(&mut waits, caller);
+    let (mut waits, _) = read_wait_reasons(store, &view).await?;
+    redact_waits(&mut waits, caller);
 
-    let out = shown(&view, caller).waiting_for(&waits).with_steps(&steps);
-    Answer::json(StatusCode::OK, &out)
+    let out = job_json(&view, caller)
+        .with_wait_reasons(&waits)
+        .with_steps(&steps);
+    HttpAnswer::json(StatusCode::OK, &out)
 }
 
-pub(crate) async fn logs(call: Call) -> Result<Answer, Problem> {
-    if !call.caller()?.payloads {
-        return Err(Problem::forbidden("this token may not read logs"));
+pub(crate) async fn logs(call: ApiCall) -> Result<HttpAnswer, ApiError> {
+    if !call.caller()?.may_read_payloads {
+        return Err(ApiError::forbidden("this token may not read logs"));
     }
 
     let opened = call.store()?;
-    let view = found(&call, &*opened.store).await?;
-    let steps = steps_for(&*opened.store, &view, call.caller()?).await?;
+    let view = find_requested_job(&call, &*opened.store).await?;
+    let steps = redacted_steps(&*opened.store, &view, call.caller()?).await?;
     let job = JobRef {
         queue: view.job.queue,
         id: view.job.id,
     };
     let logs = opened.store.logs(&job).await?;
 
-    let items = logs.iter().map(|log| LogOut::new(log, &log.text, &steps));
-    Answer::complete_list(items.collect())
+    let items = logs
+        .iter()
+        .map(|log| AttemptLogOut::new(log, &log.text, &steps));
+    HttpAnswer::complete_list(items.collect())
 }
 
-pub(crate) async fn cancel(call: Call) -> Result<Answer, Problem> {
+pub(crate) async fn cancel(call: ApiCall) -> Result<HttpAnswer, ApiError> {
     let retention = call.api.retention.finished;
-    apply(call, Change::Cancel(retention)).await
+    apply_change(call, JobChange::Cancel(retention)).await
 }
 
-pub(crate) async fn retry(call: Call) -> Result<Answer, Problem> {
+pub(crate) async fn retry(call: ApiCall) -> Result<HttpAnswer, ApiError> {
     let headers = call.headers.clone();
-    let answer = apply(call, Change::Requeue).await?;
-    Ok(idempotency::warned(&headers, answer))
+    let answer = apply_change(call, JobChange::Requeue).await?;
+    Ok(idempotency::warn_if_key_is_ineffective(&headers, answer))
 }
 
-pub(crate) async fn delete(call: Call) -> Result<Answer, Problem> {
-    apply(call, Change::Delete).await
+pub(crate) async fn delete(call: ApiCall) -> Result<HttpAnswer, ApiError> {
+    apply_change(call, JobChange::Delete).await
 }
 
-async fn apply(call: Call, change: Change) -> Result<Answer, Problem> {
+async fn apply_change(call: ApiCall, change: JobChange) -> Result<HttpAnswer, ApiError> {
     let opened = call.store()?;
-    let resolved = place_to_change(&call).await;
-    let (queue, id) = or_ended(&call, resolved).await?;
+    let resolved = resolve_unspooled_job(&call).await;
+    let (queue, id) = add_state_to_not_found(&call, resolved).await?;
 
-    let answer = change_as(call.caller()?, &*opened.store, change, &id, queue.as_ref()).await?;
-    call.api.status.ends.signal(std::slice::from_ref(&id));
-    Answer::json(StatusCode::OK, &answer)
+    let answer = change_job_as(call.caller()?, &*opened.store, change, &id, queue.as_ref()).await?;
+    call.api.status.job_ends.notify(std::slice::from_ref(&id));
+    HttpAnswer::json(StatusCode::OK, &answer)
 }
 
 /// Changes one job for this caller. A change that wasn't made is an error.
-pub(crate) async fn change_as<'a>(
-    caller: &Caller,
+pub(crate) async fn change_job_as<'a>(
+    caller: &ApiCaller,
     store: &dyn Store,
-    change: Change,
+    change: JobChange,
     id: &'a JobId,
     queue: Option<&Name>,
-) -> Result<act::Answer<'a>, Problem> {
+) -> Result<act::JobChangeOut<'a>, ApiError> {
     let ids = std::slice::from_ref(id);
-    let (mut answers, outcome) = act::act(store, change, &caller.source(), ids, queue).await;
+    let (mut answers, outcome) =
+        act::change_jobs_by_id(store, change, &caller.source(), ids, queue).await;
     let answer = answers.pop();
     if let Err(error) = outcome {
         let error = match answer {
             // The message warns that the change may have been made.
-            Some(answer) => error.and(&answer.message),
+            Some(answer) => error.with_line(&answer.message),
             None => error,
         };
         return Err(error.into());
     }
 
-    let answer = answer.ok_or_else(|| Problem::unavailable("the store returned no answer"))?;
+    let answer = answer.ok_or_else(|| ApiError::unavailable("the store returned no answer"))?;
     if answer.code != ExitCode::Done {
         let result = answer.result();
         let state = answer.state;
-        return Err(Problem::from(answer.into_error()).because(result, state));
+        return Err(ApiError::from(answer.into_error()).with_cause(result, state));
     }
 
     tracing::info!(
@@ -121,80 +132,83 @@ pub(crate) async fn change_as<'a>(
 }
 
 /// The due time in the parameter `delay` or `at`.
-fn parse_due(call: &Call) -> Result<Due, Problem> {
+fn parse_due(call: &ApiCall) -> Result<DueTime, ApiError> {
     let now_ms = clock::wall_ms();
-    let invalid = |name: &str, error: String| Problem::wrong(format!("{name}: {error}"));
+    let invalid = |name: &str, error: String| ApiError::bad_request(format!("{name}: {error}"));
 
     match (call.query.text("delay"), call.query.text("at")) {
-        (Some(text), None) => units::delay_ms(text, now_ms)
-            .map(Due::In)
+        (Some(text), None) => units::parse_delay_ms(text, now_ms)
+            .map(DueTime::In)
             .map_err(|error| invalid("delay", error)),
-        (None, Some(text)) => units::due_instant_ms(text, now_ms)
-            .map(Due::At)
+        (None, Some(text)) => units::parse_due_time_ms(text, now_ms)
+            .map(DueTime::At)
             .map_err(|error| invalid("at", error)),
-        _ => Err(Problem::wrong(
+        _ => Err(ApiError::bad_request(
             "expected either delay or at in the URL, as in ?delay=1h",
         )),
     }
 }
 
-pub(crate) async fn reschedule(call: Call) -> Result<Answer, Problem> {
+pub(crate) async fn reschedule(call: ApiCall) -> Result<HttpAnswer, ApiError> {
     let due = parse_due(&call)?;
     let opened = call.store()?;
 
     let rescheduled = async {
-        let (queue, id) = place_to_change(&call).await?;
-        let job = find::locate(&*opened.store, queue.as_ref(), &id).await?;
+        let (queue, id) = resolve_unspooled_job(&call).await?;
+        let job = find::locate_job(&*opened.store, queue.as_ref(), &id).await?;
         let view = act::reschedule(&*opened.store, &job, due, &call.caller()?.source()).await?;
         Ok((view, id))
     };
-    let (view, id) = or_ended(&call, rescheduled.await).await?;
+    let (view, id) = add_state_to_not_found(&call, rescheduled.await).await?;
 
     match view {
-        Some(view) => answer_with(&call, &*opened.store, view).await,
+        Some(view) => answer_with_job(&call, &*opened.store, view).await,
         None => {
-            let ended = Problem::new(
+            let ended = ApiError::new(
                 StatusCode::NOT_FOUND,
                 format!("{id} was rescheduled, and has ended since"),
             );
-            Err(ended.because("rescheduled", None))
+            Err(ended.with_cause("rescheduled", None))
         }
     }
 }
 
-pub(crate) async fn edit(call: Call) -> Result<Answer, Problem> {
+pub(crate) async fn edit(call: ApiCall) -> Result<HttpAnswer, ApiError> {
     let (edit, deadline) =
-        job_in::parse_edit(&call.body, clock::wall_ms()).map_err(Problem::wrong)?;
+        job_in::parse_edit(&call.body, clock::wall_ms()).map_err(ApiError::bad_request)?;
     let requeues = edit.requeue;
 
     let opened = call.store()?;
-    let (queue, id) = place_to_change(&call).await?;
-    let job = find::locate(&*opened.store, queue.as_ref(), &id).await?;
-    let edited = edit_as(call.caller()?, &*opened.store, &job, edit, deadline).await?;
+    let (queue, id) = resolve_unspooled_job(&call).await?;
+    let job = find::locate_job(&*opened.store, queue.as_ref(), &id).await?;
+    let edited = edit_job_as(call.caller()?, &*opened.store, &job, edit, deadline).await?;
 
-    let answer = Answer::json(StatusCode::OK, &edited)?;
+    let answer = HttpAnswer::json(StatusCode::OK, &edited)?;
     if requeues {
-        return Ok(idempotency::warned(&call.headers, answer));
+        return Ok(idempotency::warn_if_key_is_ineffective(
+            &call.headers,
+            answer,
+        ));
     }
     Ok(answer)
 }
 
 /// Edits a job that is within the caller's bounds.
-pub(crate) async fn edit_as<'a>(
-    caller: &Caller,
+pub(crate) async fn edit_job_as<'a>(
+    caller: &ApiCaller,
     store: &dyn Store,
     job: &'a JobRef,
-    mut edit: Amendment,
-    deadline: Option<Due>,
-) -> Result<act::Answer<'a>, Problem> {
+    mut edit: JobAmendment,
+    deadline: Option<DueTime>,
+) -> Result<act::JobChangeOut<'a>, ApiError> {
     // If a bound token chooses the payload, the handler opens that token's batches.
-    if let Some(scope) = caller.batches()
+    if let Some(scope) = caller.batch_scope()
         && edit.payload.is_some()
     {
         scope.put(&mut edit.meta);
     }
 
-    let answer = act::edit(store, job, edit, deadline, &caller.source()).await?;
+    let answer = act::edit_job(store, job, edit, deadline, &caller.source()).await?;
     tracing::info!(
         token = %caller.name,
         id = %job.id,
@@ -204,26 +218,32 @@ pub(crate) async fn edit_as<'a>(
     Ok(answer)
 }
 
-pub(super) async fn found(call: &Call, store: &dyn Operate) -> Result<JobView, Problem> {
-    let (queue, id) = place(call, store).await?;
-    let view = find::find(store, queue.as_ref(), &id).await?;
-    check_job(&view, call.caller()?)?;
+pub(super) async fn find_requested_job(
+    call: &ApiCall,
+    store: &dyn OperatorStore,
+) -> Result<JobView, ApiError> {
+    let (queue, id) = resolve_queue_and_id(call, store).await?;
+    let view = find::find_job(store, queue.as_ref(), &id).await?;
+    check_job_visible(&view, call.caller()?)?;
     Ok(view)
 }
 
 /// The id in the path, or in the parameter `job`: many clients drop `.` and `..` from a path.
-pub(super) fn job_id(call: &Call) -> Result<JobId, Problem> {
+pub(super) fn job_id(call: &ApiCall) -> Result<JobId, ApiError> {
     match call.query.parsed("job")? {
-        None => call.named(),
-        Some(id) if call.name.as_deref() == Some("-") => Ok(id),
-        Some(_) => Err(Problem::wrong(
+        None => call.parse_path_param(),
+        Some(id) if call.path_param.as_deref() == Some("-") => Ok(id),
+        Some(_) => Err(ApiError::bad_request(
             "job: expected - in the path beside it, got another id",
         )),
     }
 }
 
 /// Adds the job's state to a 404, if the job has ended and its record is gone.
-async fn or_ended<T>(call: &Call, result: Result<T, Problem>) -> Result<T, Problem> {
+async fn add_state_to_not_found<T>(
+    call: &ApiCall,
+    result: Result<T, ApiError>,
+) -> Result<T, ApiError> {
     let not_found = match result {
         Err(not_found) if not_found.status == StatusCode::NOT_FOUND => not_found,
         other => return other,
@@ -235,34 +255,37 @@ async fn or_ended<T>(call: &Call, result: Result<T, Problem>) -> Result<T, Probl
     let visible = removed
         .iter()
         .find(|kept| caller.may_use_queue(&kept.queue));
-    Err(not_found.because("not_found", visible.map(|kept| kept.state.as_str())))
+    Err(not_found.with_cause("not_found", visible.map(|kept| kept.state.as_str())))
 }
 
-/// As [`place`], but 503 while the job waits in this runner's spool.
-async fn place_to_change(call: &Call) -> Result<(Option<Name>, JobId), Problem> {
+/// As [`resolve_queue_and_id`], but 503 while the job waits in this runner's spool.
+async fn resolve_unspooled_job(call: &ApiCall) -> Result<(Option<Name>, JobId), ApiError> {
     let opened = call.store()?;
     let caller = call.caller()?;
     let ids = [job_id(call)?];
     let queue = call.query.parsed::<Name>("queue")?;
     let is_visible = |job: &SpoolEntry| match (job.queue.parse(), job.kind.parse()) {
-        (Ok(queue), Ok(kind)) => caller.reaches(&queue, &kind),
+        (Ok(queue), Ok(kind)) => caller.may_access(&queue, &kind),
         _ => false,
     };
 
-    let sent = check_sent(
+    let sent = check_not_spooled(
         &*opened.store,
         opened.client.spool(),
         (&ids, queue.as_ref()),
         is_visible,
     )
     .await?;
-    sent.map_err(Problem::unavailable)?;
-    place(call, &*opened.store).await
+    sent.map_err(ApiError::unavailable)?;
+    resolve_queue_and_id(call, &*opened.store).await
 }
 
 /// The job's id, and the queue in which to look: `None` for all, which only callers without bounds
 /// get.
-async fn place(call: &Call, store: &dyn FindJobs) -> Result<(Option<Name>, JobId), Problem> {
+async fn resolve_queue_and_id(
+    call: &ApiCall,
+    store: &dyn FindJobs,
+) -> Result<(Option<Name>, JobId), ApiError> {
     let caller = call.caller()?;
     let id = job_id(call)?;
     let queue: Option<Name> = call.query.parsed("queue")?;
@@ -282,19 +305,19 @@ async fn place(call: &Call, store: &dyn FindJobs) -> Result<(Option<Name>, JobId
     if let Some(queue) = only_queue {
         // Without a record there is no kind, and the id belongs to the queue.
         for view in &found {
-            check_job(view, caller)?;
+            check_job_visible(view, caller)?;
         }
         return Ok((Some(queue), id));
     }
 
     let visible_queues: Vec<Name> = found
         .into_iter()
-        .filter(|view| check_job(view, caller).is_ok())
+        .filter(|view| check_job_visible(view, caller).is_ok())
         .map(|view| view.job.queue)
         .collect();
     match &visible_queues[..] {
         [queue] => Ok((Some(queue.clone()), id)),
         [] => Err(ActionError::not_found(format!("there is no job {id}")).into()),
-        several => Err(ambiguous(&id, several.iter()).into()),
+        several => Err(ambiguous_id_error(&id, several.iter()).into()),
     }
 }

@@ -2,72 +2,80 @@
 
 use std::collections::BTreeSet;
 
-use hourhand_admin::json::job_out::{JobOut, List};
-use hourhand_admin::json::step_out::StepOut;
-use hourhand_admin::json::waits_out::WaitOut;
-use hourhand_admin::operate::find::no_job;
-use hourhand_admin::operate::search::{FoundJobs, Wanted, search, search_each};
-use hourhand_admin::operate::steps::steps_of;
+use hourhand_admin::json::job_out::{JobOut, ListPageOut};
+use hourhand_admin::json::step_out::RunStepOut;
+use hourhand_admin::json::waits_out::WaitReasonOut;
+use hourhand_admin::operate::find::no_such_job;
+use hourhand_admin::operate::search::{JobSearchFilter, JobSearchPage, search_jobs, search_queues};
+use hourhand_admin::operate::steps::read_steps;
 use hourhand_core::effects::META_PARENT;
-use hourhand_core::job::{BatchScope, Job, JobView, Key, notes};
+use hourhand_core::job::{BatchScope, ConcurrencyKey, Job, JobView, notes};
 use hourhand_core::names::Name;
 use hourhand_core::steps::Step;
 use hourhand_core::steps::history::event_word;
 use hourhand_store::{ListQuery, Store};
 use http::StatusCode;
 
-use super::filter::Filter;
-use crate::api::access::tokens::Caller;
-use crate::api::call::{Answer, Call};
-use crate::api::query::Query;
-use crate::api::{Api, Problem};
+use super::filter::JobFilter;
+use crate::api::access::tokens::ApiCaller;
+use crate::api::call::{ApiCall, HttpAnswer};
+use crate::api::query::QueryParams;
+use crate::api::{ApiError, ApiState};
 
 /// What a bound caller sees in place of the name of a runner.
-pub(crate) const A_RUNNER: &str = "a runner";
+pub(crate) const REDACTED_RUNNER: &str = "a runner";
 
 /// Answers with a page of the jobs that these parameters select.
-pub(crate) async fn of_jobs(call: &Call, params: &Query) -> Result<Answer, Problem> {
+pub(crate) async fn answer_with_job_page(
+    call: &ApiCall,
+    params: &QueryParams,
+) -> Result<HttpAnswer, ApiError> {
     let caller = call.caller()?;
-    let limit = call.limit()?;
-    let Filter { query, wanted } = Filter::read(params, &*call.store()?.store).await?;
+    let limit = call.page_limit()?;
+    let JobFilter {
+        query,
+        search: wanted,
+    } = JobFilter::from_params(params, &*call.store()?.store).await?;
     let query = ListQuery { limit, ..query };
 
-    let FoundJobs { items, cursor, .. } = found(&call.api, caller, query, &wanted).await?;
-    let items = items.iter().map(|view| shown(view, caller)).collect();
-    Answer::json(StatusCode::OK, &List { items, cursor })
+    let JobSearchPage { items, cursor, .. } =
+        search_visible_jobs(&call.api, caller, query, &wanted).await?;
+    let items = items.iter().map(|view| job_json(view, caller)).collect();
+    HttpAnswer::json(StatusCode::OK, &ListPageOut { items, cursor })
 }
 
 /// Searches the jobs that the caller may see, and redacts them.
 ///
 /// # Errors
 /// When the filter is invalid or not allowed for the caller, or the store fails.
-pub(crate) async fn found(
-    api: &Api,
-    caller: &Caller,
+pub(crate) async fn search_visible_jobs(
+    api: &ApiState,
+    caller: &ApiCaller,
     query: ListQuery,
-    wanted: &Wanted,
-) -> Result<FoundJobs, Problem> {
+    wanted: &JobSearchFilter,
+) -> Result<JobSearchPage, ApiError> {
     check_filter(caller, &query, wanted)?;
-    let wanted = &Wanted {
-        without_payloads: !caller.payloads,
+    let wanted = &JobSearchFilter {
+        without_payloads: !caller.may_read_payloads,
         ..wanted.clone()
     };
 
     let opened = api.store()?;
-    let _permit = api.pages.acquire().await;
+    let _permit = api.list_permits.acquire().await;
     let redact_and_keep = |view: &mut JobView| {
-        hide(view, caller);
-        caller.reaches(&view.job.queue, &view.job.kind)
+        redact_job(view, caller);
+        caller.may_access(&view.job.queue, &view.job.kind)
     };
 
     match (&caller.queues, &query.queue) {
         (Some(queues), None) => {
-            let found = search_each(&*opened.store, queues, query, wanted, redact_and_keep).await?;
+            let found =
+                search_queues(&*opened.store, queues, query, wanted, redact_and_keep).await?;
             found.ok_or_else(|| {
-                Problem::wrong("invalid cursor: expected the one of the previous page")
+                ApiError::bad_request("invalid cursor: expected the one of the previous page")
             })
         }
-        _ => Ok(search(&*opened.store, query, wanted, redact_and_keep).await?),
+        _ => Ok(search_jobs(&*opened.store, query, wanted, redact_and_keep).await?),
     }
 }
 
@@ -75,17 +83,17 @@ pub(crate) async fn found(
 /// When the filter names a queue or a kind outside the caller's bounds, or an error that it may not
 /// read.
 pub(crate) fn check_filter(
-    caller: &Caller,
+    caller: &ApiCaller,
     query: &ListQuery,
-    wanted: &Wanted,
-) -> Result<(), Problem> {
-    if !caller.payloads && (query.error.is_some() || wanted.group.is_some()) {
-        return Err(Problem::forbidden(
+    wanted: &JobSearchFilter,
+) -> Result<(), ApiError> {
+    if !caller.may_read_payloads && (query.error.is_some() || wanted.error_group.is_some()) {
+        return Err(ApiError::forbidden(
             "texts of errors may quote payloads, and this token may not read those",
         ));
     }
     if caller.is_bound() && wanted.names_a_runner() {
-        return Err(Problem::forbidden(
+        return Err(ApiError::forbidden(
             "a token that is bound to queues may not filter by runner",
         ));
     }
@@ -101,29 +109,29 @@ pub(crate) fn check_filter(
 
 /// # Errors
 /// When the job is outside the caller's bounds. The answer is the same as if it did not exist.
-pub(crate) fn check_job(view: &JobView, caller: &Caller) -> Result<(), Problem> {
+pub(crate) fn check_job_visible(view: &JobView, caller: &ApiCaller) -> Result<(), ApiError> {
     let Job {
         id, queue, kind, ..
     } = &view.job;
-    if caller.reaches(queue, kind) {
+    if caller.may_access(queue, kind) {
         Ok(())
     } else {
-        Err(no_job(id, queue).into())
+        Err(no_such_job(id, queue).into())
     }
 }
 
 /// Removes the names of runners and of queues that the caller may not see, and texts of handlers if
 /// it may not read payloads.
-pub(crate) fn hide(view: &mut JobView, caller: &Caller) {
+pub(crate) fn redact_job(view: &mut JobView, caller: &ApiCaller) {
     if let Some(queues) = &caller.queues {
         redact_other_queues(view, queues);
         redact_infrastructure(view);
         redact_batch_details(view);
     }
-    if !caller.payloads || caller.is_bound() {
+    if !caller.may_read_payloads || caller.is_bound() {
         redact_step_notes(view);
     }
-    if !caller.payloads {
+    if !caller.may_read_payloads {
         redact_handler_messages(view);
     }
 }
@@ -165,18 +173,20 @@ fn redact_infrastructure(view: &mut JobView) {
             message.truncate(colon);
         }
         if let Some(runner) = &mut event.runner {
-            A_RUNNER.clone_into(runner);
+            REDACTED_RUNNER.clone_into(runner);
         }
     }
 
     if let Some(runner) = &mut view.runner {
-        A_RUNNER.clone_into(runner);
+        REDACTED_RUNNER.clone_into(runner);
     }
 }
 
 /// Removes the batch member that blocks the job, and the scope in the names of its batches.
 fn redact_batch_details(view: &mut JobView) {
-    if let (Some(blocked), Some(Key::AfterBatch(_))) = (&mut view.blocked, view.job.key()) {
+    if let (Some(blocked), Some(ConcurrencyKey::AfterBatch(_))) =
+        (&mut view.blocked, view.job.key())
+    {
         // The jobs of a batch can be in any queue.
         blocked.by = None;
     }
@@ -210,17 +220,17 @@ fn redact_handler_messages(view: &mut JobView) {
     }
 }
 
-/// The steps of a job, as far as the caller may see them. Call it before [`hide`].
-pub(crate) async fn steps_for(
+/// The steps of a job, as far as the caller may see them. Call it before [`redact_job`].
+pub(crate) async fn redacted_steps(
     store: &dyn Store,
     view: &JobView,
-    caller: &Caller,
-) -> Result<Vec<StepOut>, Problem> {
-    let mut steps = steps_of(store, view).await?;
+    caller: &ApiCaller,
+) -> Result<Vec<RunStepOut>, ApiError> {
+    let mut steps = read_steps(store, view).await?;
     for step in &mut steps {
         step.children
             .retain(|(queue, _)| caller.may_use_queue(queue));
-        if !caller.payloads {
+        if !caller.may_read_payloads {
             step.value = None;
             step.error = None;
         }
@@ -229,7 +239,7 @@ pub(crate) async fn steps_for(
 }
 
 /// For a bound caller, removes the names of modules and runners from a job's reasons to wait.
-pub(crate) fn hide_runners(waits: &mut [WaitOut], caller: &Caller) {
+pub(crate) fn redact_waits(waits: &mut [WaitReasonOut], caller: &ApiCaller) {
     if !caller.is_bound() {
         return;
     }
@@ -242,9 +252,9 @@ pub(crate) fn hide_runners(waits: &mut [WaitOut], caller: &Caller) {
 }
 
 /// The JSON of a job, as far as the caller may see it.
-pub(crate) fn shown<'a>(view: &'a JobView, caller: &Caller) -> JobOut<'a> {
+pub(crate) fn job_json<'a>(view: &'a JobView, caller: &ApiCaller) -> JobOut<'a> {
     let out = JobOut::from(view);
-    if caller.payloads {
+    if caller.may_read_payloads {
         out
     } else {
         out.without_payload()

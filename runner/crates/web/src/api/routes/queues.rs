@@ -1,18 +1,20 @@
 //! Routes of queues.
 
-use hourhand_admin::json::job_out::List;
-use hourhand_admin::operate::queues::{self, PausedOut, details, look, unknown};
+use hourhand_admin::json::job_out::ListPageOut;
+use hourhand_admin::operate::queues::{
+    self, QueuePausedOut, details, no_such_queue, read_counts_and_runners,
+};
 use hourhand_core::names::Name;
-use hourhand_store::Counted;
+use hourhand_store::QueueSelection;
 use http::StatusCode;
 
-use crate::api::Problem;
-use crate::api::call::{Answer, Call};
+use crate::api::ApiError;
+use crate::api::call::{ApiCall, HttpAnswer};
 
 /// Queues in order of name. They are read at most once a second for all callers.
-pub(crate) async fn list(call: Call) -> Result<Answer, Problem> {
+pub(crate) async fn list(call: ApiCall) -> Result<HttpAnswer, ApiError> {
     let caller = call.caller()?;
-    let limit = call.limit()?;
+    let limit = call.page_limit()?;
     let after = call.query.parsed::<Name>("cursor")?;
     let snapshot = call.store()?.view.look().await?;
 
@@ -34,43 +36,44 @@ pub(crate) async fn list(call: Call) -> Result<Answer, Problem> {
         .into_iter()
         .map(|counts| details(counts, &snapshot.sessions, snapshot.counts.now_ms))
         .collect();
-    Answer::json(StatusCode::OK, &List { items, cursor })
+    HttpAnswer::json(StatusCode::OK, &ListPageOut { items, cursor })
 }
 
-pub(crate) async fn show(call: Call) -> Result<Answer, Problem> {
+pub(crate) async fn show(call: ApiCall) -> Result<HttpAnswer, ApiError> {
     let opened = call.store()?;
-    let queue = queue(&call)?;
+    let queue = requested_queue(&call)?;
 
-    let (counts, runners) = look(&*opened.store, Counted::One(&queue)).await?;
-    let found = counts.queues.first().ok_or_else(|| unknown(&queue))?;
+    let (counts, runners) =
+        read_counts_and_runners(&*opened.store, QueueSelection::One(&queue)).await?;
+    let found = counts.queues.first().ok_or_else(|| no_such_queue(&queue))?;
     let out = details(found, &runners.sessions, counts.now_ms);
-    Answer::json(StatusCode::OK, &out)
+    HttpAnswer::json(StatusCode::OK, &out)
 }
 
-pub(crate) async fn pause(call: Call) -> Result<Answer, Problem> {
+pub(crate) async fn pause(call: ApiCall) -> Result<HttpAnswer, ApiError> {
     let opened = call.store()?;
-    let queue = queue(&call)?;
+    let queue = requested_queue(&call)?;
     queues::pause(&*opened.store, &queue).await?;
-    changed(&call, &queue, true)
+    log_and_answer(&call, &queue, true)
 }
 
-pub(crate) async fn resume(call: Call) -> Result<Answer, Problem> {
+pub(crate) async fn resume(call: ApiCall) -> Result<HttpAnswer, ApiError> {
     let opened = call.store()?;
-    let queue = queue(&call)?;
+    let queue = requested_queue(&call)?;
     queues::resume(&*opened.store, &queue).await?;
-    changed(&call, &queue, false)
+    log_and_answer(&call, &queue, false)
 }
 
-fn changed(call: &Call, queue: &Name, paused: bool) -> Result<Answer, Problem> {
+fn log_and_answer(call: &ApiCall, queue: &Name, paused: bool) -> Result<HttpAnswer, ApiError> {
     tracing::info!(token = %call.caller()?.name, %queue, paused, "a queue was changed over HTTP");
 
     let queue = queue.as_str();
-    Answer::json(StatusCode::OK, &PausedOut { queue, paused })
+    HttpAnswer::json(StatusCode::OK, &QueuePausedOut { queue, paused })
 }
 
 /// The queue in the path, if the caller may use it.
-fn queue(call: &Call) -> Result<Name, Problem> {
-    let queue = call.named()?;
+fn requested_queue(call: &ApiCall) -> Result<Name, ApiError> {
+    let queue = call.parse_path_param()?;
     call.caller()?.check_queue(&queue)?;
     Ok(queue)
 }

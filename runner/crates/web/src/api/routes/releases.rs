@@ -2,65 +2,75 @@
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
-use hourhand_admin::json::deploy_bodies::{Advance, GivenUp, Part, PartWritten};
-use hourhand_admin::operate::releases::{self, Begin, Begun};
+use hourhand_admin::json::deploy_bodies::{
+    AbandonDeployResponse, AdvanceDeployRequest, UploadPartRequest, UploadPartResponse,
+};
+use hourhand_admin::operate::releases::{self, BeginDeployRequest, BeginDeployResponse};
 use http::StatusCode;
 use serde::de::DeserializeOwned;
 
-use crate::api::Problem;
-use crate::api::call::{Answer, Call};
+use crate::api::ApiError;
+use crate::api::call::{ApiCall, HttpAnswer};
 
-pub(crate) async fn list(call: Call) -> Result<Answer, Problem> {
-    let listing = releases::list::all(&*call.store()?.store).await?;
-    Answer::json(StatusCode::OK, &listing)
+pub(crate) async fn list(call: ApiCall) -> Result<HttpAnswer, ApiError> {
+    let listing = releases::list::list_releases(&*call.store()?.store).await?;
+    HttpAnswer::json(StatusCode::OK, &listing)
 }
 
-pub(crate) async fn begin(call: Call) -> Result<Answer, Problem> {
-    let request: Begin = body(&call)?;
+pub(crate) async fn begin(call: ApiCall) -> Result<HttpAnswer, ApiError> {
+    let request: BeginDeployRequest = parse_json_body(&call)?;
     let caller = call.caller()?;
     let opened = call.store()?;
 
     let begun =
         releases::begin(&*opened.store, &request, &caller.source(), &call.api.deploy).await?;
-    if matches!(begun, Begun::Taken(_)) {
+    if matches!(begun, BeginDeployResponse::Taken(_)) {
         tracing::info!(token = %caller.name, "a deploy or a rollback has begun over HTTP");
     }
-    Answer::json(StatusCode::OK, &begun)
+    HttpAnswer::json(StatusCode::OK, &begun)
 }
 
-pub(crate) async fn put(call: Call) -> Result<Answer, Problem> {
-    let Part {
+pub(crate) async fn upload_part(call: ApiCall) -> Result<HttpAnswer, ApiError> {
+    let UploadPartRequest {
         hash,
         offset,
         data_base64,
-    } = body(&call)?;
+    } = parse_json_body(&call)?;
     let part = BASE64
         .decode(data_base64)
-        .map_err(|error| Problem::wrong(format!("data_base64: expected base64: {error}")))?;
+        .map_err(|error| ApiError::bad_request(format!("data_base64: expected base64: {error}")))?;
 
-    releases::put(&*call.store()?.store, id(&call)?, &hash, offset, &part).await?;
-    Answer::json(StatusCode::OK, &PartWritten { bytes: part.len() })
+    releases::upload_part(
+        &*call.store()?.store,
+        deploy_id(&call)?,
+        &hash,
+        offset,
+        &part,
+    )
+    .await?;
+    HttpAnswer::json(StatusCode::OK, &UploadPartResponse { bytes: part.len() })
 }
 
-pub(crate) async fn advance(call: Call) -> Result<Answer, Problem> {
-    let terms: Advance = body(&call)?;
-    let progress = releases::advance(&*call.store()?.store, id(&call)?, &terms).await?;
-    Answer::json(StatusCode::OK, &progress)
+pub(crate) async fn advance(call: ApiCall) -> Result<HttpAnswer, ApiError> {
+    let terms: AdvanceDeployRequest = parse_json_body(&call)?;
+    let progress = releases::advance(&*call.store()?.store, deploy_id(&call)?, &terms).await?;
+    HttpAnswer::json(StatusCode::OK, &progress)
 }
 
-pub(crate) async fn give_up(call: Call) -> Result<Answer, Problem> {
-    let release = releases::give_up(&*call.store()?.store, id(&call)?).await?;
-    Answer::json(StatusCode::OK, &GivenUp { release })
+pub(crate) async fn give_up(call: ApiCall) -> Result<HttpAnswer, ApiError> {
+    let release = releases::abandon(&*call.store()?.store, deploy_id(&call)?).await?;
+    HttpAnswer::json(StatusCode::OK, &AbandonDeployResponse { release })
 }
 
-fn id(call: &Call) -> Result<u64, Problem> {
-    call.named()
-        .map_err(|_| Problem::wrong("expected the id of the deploy in the path, a whole number"))
+fn deploy_id(call: &ApiCall) -> Result<u64, ApiError> {
+    call.parse_path_param().map_err(|_| {
+        ApiError::bad_request("expected the id of the deploy in the path, a whole number")
+    })
 }
 
-pub(super) fn body<T: DeserializeOwned>(call: &Call) -> Result<T, Problem> {
+pub(super) fn parse_json_body<T: DeserializeOwned>(call: &ApiCall) -> Result<T, ApiError> {
     serde_json::from_slice(&call.body).map_err(|error| {
-        Problem::wrong(format!(
+        ApiError::bad_request(format!(
             "expected a body as /openapi.json describes it: {error}"
         ))
     })

@@ -1,31 +1,34 @@
 //! Routes of schedules.
 
 use hourhand_admin::json::job_out::EnqueuedOut;
-use hourhand_admin::json::schedule_out::{self, ScheduleDetails, ScheduleOut, SchedulesOut};
+use hourhand_admin::json::schedule_out::{self, ScheduleDetailsOut, ScheduleOut, SchedulesOut};
 use hourhand_admin::operate::exit::{ActionError, ExitCode};
-use hourhand_admin::operate::schedules::listed::Listed;
-use hourhand_admin::operate::schedules::{self, ScheduleAnswer};
+use hourhand_admin::operate::schedules::listed::ScheduleListing;
+use hourhand_admin::operate::schedules::{self, ScheduleChangeOut};
 use hourhand_core::clock;
 use hourhand_core::names::Name;
-use hourhand_fleet::schedules::slot_jobs::follow_next;
-use hourhand_handlers::schedule::{Origin, Record, Schedule};
+use hourhand_fleet::schedules::slot_jobs::refresh_next_times;
+use hourhand_handlers::schedule::{Schedule, ScheduleOrigin, ScheduleRecord};
 use http::StatusCode;
 
-use super::page::A_RUNNER;
-use crate::api::access::tokens::Caller;
-use crate::api::call::{Answer, Call};
-use crate::api::{Problem, idempotency};
+use super::page::REDACTED_RUNNER;
+use crate::api::access::tokens::ApiCaller;
+use crate::api::call::{ApiCall, HttpAnswer};
+use crate::api::{ApiError, idempotency};
 
 /// Schedules in order of name.
-pub(crate) async fn list(call: Call) -> Result<Answer, Problem> {
+pub(crate) async fn list(call: ApiCall) -> Result<HttpAnswer, ApiError> {
     let caller = call.caller()?;
-    let limit = call.limit()?;
+    let limit = call.page_limit()?;
     let after = call.query.parsed::<Name>("cursor")?;
-    let Listed {
+    let ScheduleListing {
         schedules,
         broken,
         now_ms,
-    } = within(caller, Listed::all(&*call.store()?.store).await?);
+    } = visible_schedules(
+        caller,
+        ScheduleListing::read_all(&*call.store()?.store).await?,
+    );
 
     let mut remaining = schedules
         .iter()
@@ -36,11 +39,11 @@ pub(crate) async fn list(call: Call) -> Result<Answer, Problem> {
         _ => None,
     };
     let page = page.into_iter().cloned().collect();
-    let page = follow_next(&*call.store()?.store, page, now_ms).await?;
+    let page = refresh_next_times(&*call.store()?.store, page, now_ms).await?;
 
-    let to_json = |(name, record): &(Name, Record)| {
-        let mut out = ScheduleOut::new(name, &hidden(record, caller), now_ms);
-        if !caller.payloads {
+    let to_json = |(name, record): &(Name, ScheduleRecord)| {
+        let mut out = ScheduleOut::new(name, &redacted_record(record, caller), now_ms);
+        if !caller.may_read_payloads {
             out.payload = None;
         }
         out
@@ -50,67 +53,73 @@ pub(crate) async fn list(call: Call) -> Result<Answer, Problem> {
         cursor,
         broken,
     };
-    Answer::json(StatusCode::OK, &out)
+    HttpAnswer::json(StatusCode::OK, &out)
 }
 
-pub(crate) async fn show(call: Call) -> Result<Answer, Problem> {
-    let name: Name = call.named()?;
+pub(crate) async fn show(call: ApiCall) -> Result<HttpAnswer, ApiError> {
+    let name: Name = call.parse_path_param()?;
     let caller = call.caller()?;
-    let listed = Listed::named(&*call.store()?.store, &name).await?;
-    let listed = within(caller, listed);
-    let record = hidden(listed.record(&name)?, caller);
+    let listed = ScheduleListing::read_named(&*call.store()?.store, &name).await?;
+    let listed = visible_schedules(caller, listed);
+    let record = redacted_record(listed.record(&name)?, caller);
 
-    let mut details = ScheduleDetails::new(&name, &record, listed.now_ms);
+    let mut details = ScheduleDetailsOut::new(&name, &record, listed.now_ms);
     details.broken = listed.broken;
-    if !caller.payloads {
+    if !caller.may_read_payloads {
         details = details.without_payload();
     }
-    Answer::json(StatusCode::OK, &details)
+    HttpAnswer::json(StatusCode::OK, &details)
 }
 
-pub(crate) async fn add(call: Call) -> Result<Answer, Problem> {
-    let (name, mut input) = schedule_out::parse(&call.body).map_err(Problem::wrong)?;
+pub(crate) async fn add(call: ApiCall) -> Result<HttpAnswer, ApiError> {
+    let (name, mut input) =
+        schedule_out::parse_schedule_request(&call.body).map_err(ApiError::bad_request)?;
     let payload = input.parts.entry("payload").or_default();
-    let payload_warning = keep_shown_payload(&call, &name, payload).await?;
+    let payload_warning = unquote_unchanged_payload(&call, &name, payload).await?;
     let schedule = input
-        .read(&name)
-        .map_err(|error| Problem::wrong(error.to_string()))?;
+        .parse(&name)
+        .map_err(|error| ApiError::bad_request(error.to_string()))?;
 
     let caller = call.caller()?;
     let opened = call.store()?;
-    let schedule = of_caller(caller, schedule)?;
-    let guard = |existing: &Record| own(caller, &name)(existing).map_err(|_| taken(&name));
+    let schedule = scope_to_caller(caller, schedule)?;
+    let guard = |existing: &ScheduleRecord| {
+        bounds_guard(caller, &name)(existing).map_err(|_| name_taken_error(&name))
+    };
     let added = schedules::add(&*opened.store, &name, &schedule, &caller.source(), &guard).await?;
 
     let mut warnings = schedule.warnings(clock::wall_ms());
-    warnings.extend(added.yielded);
+    warnings.extend(added.takeover_warning);
     warnings.extend(payload_warning.map(str::to_owned));
-    answer(&call, &name, added.result, warnings)
+    log_and_answer_with_warnings(&call, &name, added.result, warnings)
 }
 
 /// Gives a schedule the caller's batch scope.
 ///
 /// # Errors
 /// When it is outside the caller's bounds.
-pub(crate) fn of_caller(caller: &Caller, schedule: Schedule) -> Result<Schedule, Problem> {
-    caller.check(&schedule.queue, &schedule.kind)?;
+pub(crate) fn scope_to_caller(
+    caller: &ApiCaller,
+    schedule: Schedule,
+) -> Result<Schedule, ApiError> {
+    caller.check_bounds(&schedule.queue, &schedule.kind)?;
     Ok(Schedule {
-        scope: caller.batches(),
+        scope: caller.batch_scope(),
         ..schedule
     })
 }
 
-pub(crate) fn taken(name: &Name) -> ActionError {
+pub(crate) fn name_taken_error(name: &Name) -> ActionError {
     ActionError::conflict(format!("the name {name} is taken: choose another one"))
 }
 
 /// Keeps a schedule's payload when a client sends back what it has read: responses have the payload
 /// as a string, but requests as JSON. Returns a warning for any other string that contains JSON.
-async fn keep_shown_payload(
-    call: &Call,
+async fn unquote_unchanged_payload(
+    call: &ApiCall,
     name: &Name,
     payload: &mut String,
-) -> Result<Option<&'static str>, Problem> {
+) -> Result<Option<&'static str>, ApiError> {
     let Ok(text) = serde_json::from_str::<Option<String>>(payload) else {
         return Ok(None);
     };
@@ -118,7 +127,7 @@ async fn keep_shown_payload(
 
     match schedules::find(&*call.store()?.store, name).await {
         Ok((existing, _))
-            if reaches(call.caller()?, &existing) && existing.schedule.payload == text =>
+            if may_access(call.caller()?, &existing) && existing.schedule.payload == text =>
         {
             *payload = text
         }
@@ -133,36 +142,36 @@ async fn keep_shown_payload(
     Ok(None)
 }
 
-pub(crate) async fn remove(call: Call) -> Result<Answer, Problem> {
-    let name = found(&call).await?;
+pub(crate) async fn remove(call: ApiCall) -> Result<HttpAnswer, ApiError> {
+    let name = requested_schedule(&call).await?;
     let source = call.caller()?.source();
     let retention = call.api.retention.finished;
-    let guard = own(call.caller()?, &name);
+    let guard = bounds_guard(call.caller()?, &name);
 
     schedules::remove(&*call.store()?.store, &name, &source, retention, &guard).await?;
-    changed(&call, &name, "removed")
+    log_and_answer(&call, &name, "removed")
 }
 
-pub(crate) async fn pause(call: Call) -> Result<Answer, Problem> {
-    let name = found(&call).await?;
-    let guard = own(call.caller()?, &name);
-    schedules::pause(&*call.store()?.store, &name, true, &guard).await?;
-    changed(&call, &name, "paused")
+pub(crate) async fn pause(call: ApiCall) -> Result<HttpAnswer, ApiError> {
+    let name = requested_schedule(&call).await?;
+    let guard = bounds_guard(call.caller()?, &name);
+    schedules::set_paused(&*call.store()?.store, &name, true, &guard).await?;
+    log_and_answer(&call, &name, "paused")
 }
 
-pub(crate) async fn resume(call: Call) -> Result<Answer, Problem> {
-    let name = found(&call).await?;
-    let guard = own(call.caller()?, &name);
-    schedules::pause(&*call.store()?.store, &name, false, &guard).await?;
-    changed(&call, &name, "resumed")
+pub(crate) async fn resume(call: ApiCall) -> Result<HttpAnswer, ApiError> {
+    let name = requested_schedule(&call).await?;
+    let guard = bounds_guard(call.caller()?, &name);
+    schedules::set_paused(&*call.store()?.store, &name, false, &guard).await?;
+    log_and_answer(&call, &name, "resumed")
 }
 
-pub(crate) async fn trigger(call: Call) -> Result<Answer, Problem> {
-    let name = found(&call).await?;
+pub(crate) async fn trigger(call: ApiCall) -> Result<HttpAnswer, ApiError> {
+    let name = requested_schedule(&call).await?;
     let caller = call.caller()?;
     let force = call.query.parsed("force")?.unwrap_or(false);
     let opened = call.store()?;
-    let guard = own(caller, &name);
+    let guard = bounds_guard(caller, &name);
 
     let enqueued =
         schedules::trigger(&*opened.store, &name, force, &caller.source(), &guard).await?;
@@ -173,20 +182,27 @@ pub(crate) async fn trigger(call: Call) -> Result<Answer, Problem> {
         "a schedule was triggered over HTTP"
     );
 
-    let answer = Answer::json(StatusCode::OK, &EnqueuedOut::from(&enqueued))?;
-    Ok(idempotency::warned(&call.headers, answer))
+    let answer = HttpAnswer::json(StatusCode::OK, &EnqueuedOut::from(&enqueued))?;
+    Ok(idempotency::warn_if_key_is_ineffective(
+        &call.headers,
+        answer,
+    ))
 }
 
-fn changed(call: &Call, name: &Name, result: &'static str) -> Result<Answer, Problem> {
-    answer(call, name, result, Vec::new())
+fn log_and_answer(
+    call: &ApiCall,
+    name: &Name,
+    result: &'static str,
+) -> Result<HttpAnswer, ApiError> {
+    log_and_answer_with_warnings(call, name, result, Vec::new())
 }
 
-fn answer(
-    call: &Call,
+fn log_and_answer_with_warnings(
+    call: &ApiCall,
     name: &Name,
     result: &'static str,
     warnings: Vec<String>,
-) -> Result<Answer, Problem> {
+) -> Result<HttpAnswer, ApiError> {
     tracing::info!(
         token = %call.caller()?.name,
         schedule = %name,
@@ -194,29 +210,32 @@ fn answer(
         "a schedule was changed over HTTP"
     );
 
-    let out = ScheduleAnswer {
+    let out = ScheduleChangeOut {
         name: name.as_str(),
         result,
         warnings,
     };
-    Answer::json(StatusCode::OK, &out)
+    HttpAnswer::json(StatusCode::OK, &out)
 }
 
 /// The name in the path, if the caller may see its schedule.
-async fn found(call: &Call) -> Result<Name, Problem> {
-    let name: Name = call.named()?;
+async fn requested_schedule(call: &ApiCall) -> Result<Name, ApiError> {
+    let name: Name = call.parse_path_param()?;
     let (record, _) = schedules::find(&*call.store()?.store, &name).await?;
-    own(call.caller()?, &name)(&record)?;
+    bounds_guard(call.caller()?, &name)(&record)?;
     Ok(name)
 }
 
 /// Keeps the schedules that the caller may see. A bound caller sees no errors of runners' files.
-pub(crate) fn within(caller: &Caller, mut listed: Listed) -> Listed {
+pub(crate) fn visible_schedules(
+    caller: &ApiCaller,
+    mut listed: ScheduleListing,
+) -> ScheduleListing {
     if caller.is_bound() {
-        let Listed {
+        let ScheduleListing {
             schedules, broken, ..
         } = &mut listed;
-        schedules.retain(|(_, record)| reaches(caller, record));
+        schedules.retain(|(_, record)| may_access(caller, record));
         broken.retain(|entry| {
             entry.runner.is_none()
                 && schedules
@@ -227,31 +246,31 @@ pub(crate) fn within(caller: &Caller, mut listed: Listed) -> Listed {
     listed
 }
 
-fn reaches(caller: &Caller, record: &Record) -> bool {
-    caller.reaches(&record.schedule.queue, &record.schedule.kind)
+fn may_access(caller: &ApiCaller, record: &ScheduleRecord) -> bool {
+    caller.may_access(&record.schedule.queue, &record.schedule.kind)
 }
 
 /// The guard for a caller. A schedule outside its bounds looks as if it did not exist.
-pub(crate) fn own(
-    caller: &Caller,
+pub(crate) fn bounds_guard(
+    caller: &ApiCaller,
     name: &Name,
-) -> impl Fn(&Record) -> Result<(), ActionError> + Sync {
+) -> impl Fn(&ScheduleRecord) -> Result<(), ActionError> + Sync {
     move |record| {
-        if reaches(caller, record) {
+        if may_access(caller, record) {
             Ok(())
         } else {
-            Err(schedules::unknown(name))
+            Err(schedules::no_such_schedule(name))
         }
     }
 }
 
 /// The record without the name of a runner, if the caller is bound.
-fn hidden(record: &Record, caller: &Caller) -> Record {
+fn redacted_record(record: &ScheduleRecord, caller: &ApiCaller) -> ScheduleRecord {
     let mut record = record.clone();
     if caller.is_bound()
-        && let Origin::Declared(declared) = &mut record.origin
+        && let ScheduleOrigin::Declared(declared) = &mut record.origin
     {
-        A_RUNNER.clone_into(&mut declared.runner);
+        REDACTED_RUNNER.clone_into(&mut declared.runner);
     }
     record
 }

@@ -2,31 +2,33 @@
 
 use std::time::Duration;
 
-use hourhand_admin::operate::batches::{Reach, sort};
-use hourhand_admin::operate::search::{FoundJobs, SEARCH_FOR, Wanted};
-use hourhand_store::{BatchSeen, BatchState, LAST_JOBS_SHOWN, ListQuery, Page};
+use hourhand_admin::operate::batches::{ScopedBatchStore, sort_and_dedup};
+use hourhand_admin::operate::search::{JobSearchFilter, JobSearchPage, SEARCH_TIME_BUDGET};
+use hourhand_store::{BatchSnapshot, BatchState, LAST_JOBS_SHOWN, ListQuery, Page};
 use maud::{Markup, html};
 
-use super::jobs::searched;
-use super::jobs::table::plain;
-use crate::api::Problem;
-use crate::api::call::Answer;
-use crate::api::routes::batches::hide;
-use crate::api::routes::page::found;
-use crate::dashboard::parts::frame::Frame;
+use super::jobs::search_progress_note;
+use super::jobs::table::plain_job_table;
+use crate::api::ApiError;
+use crate::api::call::HttpAnswer;
+use crate::api::routes::batches::redact_batch;
+use crate::api::routes::page::search_visible_jobs;
+use crate::dashboard::parts::frame::PageLayout;
 use crate::dashboard::parts::related::linked_job;
-use crate::dashboard::parts::text::{RETENTION, from_now, jobs, link, live_timestamp, number};
-use crate::dashboard::visit::Visit;
+use crate::dashboard::parts::text::{
+    RETENTION_NOTE, format_count, format_jobs, from_now, link, live_timestamp,
+};
+use crate::dashboard::visit::DashboardRequest;
 
-pub(crate) const LIST: &[&str] = &["prefix", "cursor"];
-pub(crate) const ONE: &[&str] = &["name", "jobs", "cursor"];
+pub(crate) const LIST_PARAMS: &[&str] = &["prefix", "cursor"];
+pub(crate) const DETAIL_PARAMS: &[&str] = &["name", "jobs", "cursor"];
 
 /// About how many batches or jobs a page has.
-const PAGE: usize = 50;
+const PAGE_SIZE: usize = 50;
 /// Last jobs in a row of the list.
 const LAST_JOBS_LISTED: usize = 3;
 /// How long a page that loads itself again searches for jobs.
-const LIVE_SEARCH_FOR: Duration = Duration::from_millis(100);
+const LIVE_SEARCH_TIMEOUT: Duration = Duration::from_millis(100);
 
 /// A tab that lists the jobs of a batch in some states.
 struct BatchJobsTab {
@@ -59,20 +61,22 @@ const TABS: [BatchJobsTab; 4] = [
     },
 ];
 
-pub(crate) async fn list(visit: Visit) -> Result<Answer, Problem> {
+pub(crate) async fn show_list(visit: DashboardRequest) -> Result<HttpAnswer, ApiError> {
     let opened = visit.store()?;
     let caller = visit.caller();
     let prefix = visit.query.text("prefix").unwrap_or_default();
     let start_cursor: Option<String> = visit.query.parsed("cursor")?;
     let now_ms = opened.view.look().await?.counts.now_ms;
 
-    let _permit = visit.dashboard.api.pages.acquire().await;
-    let reach = Reach::new(&*opened.store, caller.batches().as_ref());
-    let Page { mut items, cursor } = reach.search(prefix, PAGE, start_cursor.clone()).await?;
-    sort(&mut items);
+    let _permit = visit.dashboard.api.list_permits.acquire().await;
+    let reach = ScopedBatchStore::new(&*opened.store, caller.batch_scope().as_ref());
+    let Page { mut items, cursor } = reach
+        .search(prefix, PAGE_SIZE, start_cursor.clone())
+        .await?;
+    sort_and_dedup(&mut items);
     items.sort_by_key(|batch| batch.state != BatchState::Open);
     for batch in &mut items {
-        hide(batch, caller);
+        redact_batch(batch, caller);
     }
 
     let content = html! {
@@ -97,7 +101,7 @@ pub(crate) async fn list(visit: Visit) -> Result<Answer, Problem> {
                         th scope="col" { "Changed" } th scope="col" { "Last jobs" }
                     }
                 }
-                tbody { @for batch in &items { (row(batch, now_ms)) } }
+                tbody { @for batch in &items { (batch_row(batch, now_ms)) } }
             }
         } @else if cursor.is_none() {
             section {
@@ -115,27 +119,27 @@ pub(crate) async fn list(visit: Visit) -> Result<Answer, Problem> {
         }
         @if let Some(cursor) = &cursor {
             nav.row.more aria-label="More batches" {
-                @if items.len() < PAGE { span { "The search has stopped before the end." } " " }
+                @if items.len() < PAGE_SIZE { span { "The search has stopped before the end." } " " }
                 a.button href=(link("/batches", &[("prefix", prefix), ("cursor", cursor)])) {
-                    @if items.len() < PAGE { "Search further" } @else { "Show more" }
+                    @if items.len() < PAGE_SIZE { "Search further" } @else { "Show more" }
                 }
             }
         }
     };
 
-    Ok(Frame::new("Batches", "/batches").around(&visit, &content))
+    Ok(PageLayout::new("Batches", "/batches").render(&visit, &content))
 }
 
-fn row(batch: &BatchSeen, now_ms: u64) -> Markup {
+fn batch_row(batch: &BatchSnapshot, now_ms: u64) -> Markup {
     let name = &batch.name;
     html! {
         tr {
             th.long scope="row" { a href=(link("/batch", &[("name", name)])) { (name) } }
-            td { (state(batch)) }
-            td.when { span.slots { (bar(batch)) } (percent(batch)) " %" }
-            @for (tab, count) in TABS.into_iter().zip(numbers(batch)) {
+            td { (state_badge(batch)) }
+            td.when { span.slots { (progress_bar(batch)) } (percent_ended(batch)) " %" }
+            @for (tab, count) in TABS.into_iter().zip(member_counts(batch)) {
                 td.n.zero[count == 0].bad[count > 0 && tab.name == "dead"] data-label=(tab.label) {
-                    (number(count))
+                    (format_count(count))
                 }
             }
             td.when.dim {
@@ -143,7 +147,7 @@ fn row(batch: &BatchSeen, now_ms: u64) -> Markup {
             }
             td data-label="then" {
                 @if !batch.last_jobs.is_empty() {
-                    span.cut { (last_jobs(batch, LAST_JOBS_LISTED)) }
+                    span.cut { (last_job_links(batch, LAST_JOBS_LISTED)) }
                 }
             }
         }
@@ -151,26 +155,26 @@ fn row(batch: &BatchSeen, now_ms: u64) -> Markup {
 }
 
 /// The numbers of members, in the order of [`TABS`].
-fn numbers(batch: &BatchSeen) -> [u64; 4] {
+fn member_counts(batch: &BatchSnapshot) -> [u64; 4] {
     [batch.open, batch.completed, batch.dead, batch.cancelled]
 }
 
-fn members(batch: &BatchSeen) -> u64 {
-    numbers(batch).iter().sum()
+fn total_members(batch: &BatchSnapshot) -> u64 {
+    member_counts(batch).iter().sum()
 }
 
 /// The share of members that have ended. It is 100 only if none is open.
-fn percent(batch: &BatchSeen) -> u64 {
-    let total = members(batch);
+fn percent_ended(batch: &BatchSnapshot) -> u64 {
+    let total = total_members(batch);
     let ended = total - batch.open;
     (ended * 100).checked_div(total).unwrap_or(100)
 }
 
-fn bar(batch: &BatchSeen) -> Markup {
-    html! { progress value=(percent(batch)) max="100" aria-label="Members that have ended" {} }
+fn progress_bar(batch: &BatchSnapshot) -> Markup {
+    html! { progress value=(percent_ended(batch)) max="100" aria-label="Members that have ended" {} }
 }
 
-fn state(batch: &BatchSeen) -> Markup {
+fn state_badge(batch: &BatchSnapshot) -> Markup {
     match batch.state {
         BatchState::Open => html! { span.state.ready { "open" } },
         BatchState::GivenUp => html! { span.state.cancelled { "given up" } },
@@ -178,7 +182,7 @@ fn state(batch: &BatchSeen) -> Markup {
     }
 }
 
-fn last_jobs(batch: &BatchSeen, max: usize) -> Markup {
+fn last_job_links(batch: &BatchSnapshot, max: usize) -> Markup {
     html! {
         @for (index, job) in batch.last_jobs.iter().take(max).enumerate() {
             @if index > 0 { ", " }
@@ -188,24 +192,24 @@ fn last_jobs(batch: &BatchSeen, max: usize) -> Markup {
     }
 }
 
-pub(crate) async fn one(visit: Visit) -> Result<Answer, Problem> {
+pub(crate) async fn show_batch(visit: DashboardRequest) -> Result<HttpAnswer, ApiError> {
     let opened = visit.store()?;
     let caller = visit.caller();
     let name = visit
         .query
         .text("name")
-        .ok_or_else(|| Problem::wrong("name: expected that of a batch, got none"))?;
+        .ok_or_else(|| ApiError::bad_request("name: expected that of a batch, got none"))?;
     let now_ms = opened.view.look().await?.counts.now_ms;
 
     // The jobs of a forgotten batch link here too, and may still be found.
-    let mut batch = Reach::new(&*opened.store, caller.batches().as_ref())
-        .look(name)
+    let mut batch = ScopedBatchStore::new(&*opened.store, caller.batch_scope().as_ref())
+        .get(name)
         .await?;
     let has_last_job = batch
         .as_ref()
         .is_some_and(|batch| !batch.last_jobs.is_empty());
     if let Some(batch) = &mut batch {
-        hide(batch, caller);
+        redact_batch(batch, caller);
     }
 
     let reloads = batch
@@ -217,8 +221,12 @@ pub(crate) async fn one(visit: Visit) -> Result<Answer, Problem> {
         _ => "completed",
     };
     let chosen = visit.query.text("jobs").unwrap_or(default_tab);
-    let timeout = if reloads { LIVE_SEARCH_FOR } else { SEARCH_FOR };
-    let found = jobs_of(&visit, name, chosen, timeout).await?;
+    let timeout = if reloads {
+        LIVE_SEARCH_TIMEOUT
+    } else {
+        SEARCH_TIME_BUDGET
+    };
+    let found = search_batch_jobs(&visit, name, chosen, timeout).await?;
 
     let content = html! {
         div.job {
@@ -226,7 +234,7 @@ pub(crate) async fn one(visit: Visit) -> Result<Answer, Problem> {
                 @if reloads { (live_timestamp(now_ms)) }
                 h1 { span.dim { "Batch" } " " code { (name) } }
                 @match &batch {
-                    Some(batch) => (progress(batch, has_last_job)),
+                    Some(batch) => (progress_summary(batch, has_last_job)),
                     None => p {
                         "There is no such batch now. A batch without waiting or running jobs is forgotten after 12 hours."
                     },
@@ -240,39 +248,39 @@ pub(crate) async fn one(visit: Visit) -> Result<Answer, Problem> {
                     a href=(link("/batch", &[("name", name), ("jobs", tab.name)]))
                         aria-current=[(tab.name == chosen).then_some("true")] {
                         (tab.label)
-                        @if let Some(batch) = &batch { " " (number(numbers(batch)[index])) }
+                        @if let Some(batch) = &batch { " " (format_count(member_counts(batch)[index])) }
                     }
                 }
             }
-            @if !found.items.is_empty() { (plain(caller, &found.items, now_ms)) }
+            @if !found.items.is_empty() { (plain_job_table(caller, &found.items, now_ms)) }
             @if let Some(cursor) = &found.cursor {
                 nav.row.more aria-label="More jobs" {
-                    @if found.is_cut_short { (searched(&found, now_ms)) " " }
+                    @if found.is_cut_short { (search_progress_note(&found, now_ms)) " " }
                     a.button
                         href=(link("/batch", &[("name", name), ("jobs", chosen), ("cursor", cursor)])) {
                         @if found.is_cut_short { "Search further" } @else { "Show more" }
                     }
                 }
             } @else if found.items.is_empty() {
-                p.dim { "None found." @if chosen != "open" { " " (RETENTION) } }
+                p.dim { "None found." @if chosen != "open" { " " (RETENTION_NOTE) } }
             }
         }
     };
 
     let title = format!("Batch {name}");
-    let frame = Frame {
+    let frame = PageLayout {
         title: &title,
-        place: "/batches",
+        nav_path: "/batches",
         reloads,
-        ..Frame::default()
+        ..PageLayout::default()
     };
-    Ok(frame.around(&visit, &content))
+    Ok(frame.render(&visit, &content))
 }
 
-fn progress(batch: &BatchSeen, has_last_job: bool) -> Markup {
+fn progress_summary(batch: &BatchSnapshot, has_last_job: bool) -> Markup {
     html! {
         p #state {
-            (state(batch)) ": "
+            (state_badge(batch)) ": "
             @match batch.state {
                 BatchState::Ended => "its last job has started, and the numbers are final.",
                 BatchState::GivenUp => "its last job was cancelled or deleted. A new last job opens it again.",
@@ -284,46 +292,52 @@ fn progress(batch: &BatchSeen, has_last_job: bool) -> Markup {
         @if !batch.last_jobs.is_empty() {
             p #last-jobs {
                 @if batch.last_jobs.len() == 1 { "Last job: " } @else { "Last jobs: " }
-                (last_jobs(batch, LAST_JOBS_SHOWN))
+                (last_job_links(batch, LAST_JOBS_SHOWN))
             }
         }
         section.progress #progress {
-            (bar(batch))
+            (progress_bar(batch))
             p {
-                b { (percent(batch)) " %" }
-                " ended: " (number(members(batch) - batch.open)) " of " (jobs(members(batch)))
-                @if batch.dead > 0 { ", " span.bad { (number(batch.dead)) " dead" } }
+                b { (percent_ended(batch)) " %" }
+                " ended: " (format_count(total_members(batch) - batch.open)) " of " (format_jobs(total_members(batch)))
+                @if batch.dead > 0 { ", " span.bad { (format_count(batch.dead)) " dead" } }
             }
         }
     }
 }
 
 /// The members and last jobs of batches with this name, as far as a search finds them.
-async fn jobs_of(
-    visit: &Visit,
+async fn search_batch_jobs(
+    visit: &DashboardRequest,
     name: &str,
     tab: &str,
     timeout: Duration,
-) -> Result<FoundJobs, Problem> {
+) -> Result<JobSearchPage, ApiError> {
     let Some(BatchJobsTab { states, .. }) = TABS.into_iter().find(|known| known.name == tab) else {
-        return Err(Problem::wrong(format!(
+        return Err(ApiError::bad_request(format!(
             "jobs: expected open, completed, dead or cancelled, got {tab:?}"
         )));
     };
 
     let query = ListQuery {
-        limit: PAGE,
+        limit: PAGE_SIZE,
         cursor: visit.query.parsed("cursor")?,
         ..ListQuery::default()
     };
-    let query = query.in_states(states.split(',')).map_err(Problem::wrong)?;
+    let query = query
+        .in_states(states.split(','))
+        .map_err(ApiError::bad_request)?;
 
-    let batch = Reach::new(&*visit.store()?.store, visit.caller().batches().as_ref()).stored(name);
-    let wanted = Wanted {
+    let batch = ScopedBatchStore::new(
+        &*visit.store()?.store,
+        visit.caller().batch_scope().as_ref(),
+    )
+    .stored_name(name);
+    let wanted = JobSearchFilter {
         batch: Some(batch),
         keeps_payloads: false,
-        within: timeout,
-        ..Wanted::default()
+        time_budget: timeout,
+        ..JobSearchFilter::default()
     };
-    found(&visit.dashboard.api, visit.caller(), query, &wanted).await
+    search_visible_jobs(&visit.dashboard.api, visit.caller(), query, &wanted).await
 }

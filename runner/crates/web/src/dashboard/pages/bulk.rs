@@ -6,86 +6,103 @@ use hourhand_core::clock::wall_ms;
 use http::StatusCode;
 use maud::{Markup, html};
 
-use crate::api::Problem;
-use crate::api::bulks::{Bulk, Order};
-use crate::api::call::Answer;
-use crate::api::query::Query;
-use crate::dashboard::address::lead_to;
-use crate::dashboard::parts::text::{from_now, jobs, link, number};
-use crate::dashboard::visit::Visit;
+use crate::api::ApiError;
+use crate::api::bulks::{BulkOperation, BulkRequest};
+use crate::api::call::HttpAnswer;
+use crate::api::query::QueryParams;
+use crate::dashboard::address::redirect_to;
+use crate::dashboard::parts::text::{format_count, format_jobs, from_now, link};
+use crate::dashboard::visit::DashboardRequest;
 
 /// Starts an operation, and redirects to its progress on the page with this path and query.
 pub(super) fn start(
-    visit: &Visit,
-    order: Order,
+    visit: &DashboardRequest,
+    order: BulkRequest,
     path: &str,
-    query: &Query,
-) -> Result<Answer, Problem> {
+    query: &QueryParams,
+) -> Result<HttpAnswer, ApiError> {
     let api = &visit.dashboard.api;
     let confirmed = visit
         .field("count")
         .and_then(|count| count.parse().ok())
         .unwrap_or_default();
-    let order = Order { confirmed, ..order };
+    let order = BulkRequest {
+        confirmed_jobs: confirmed,
+        ..order
+    };
 
-    let bulk = api.bulks.start(api, visit.caller().clone(), order)?;
-    Ok(lead_to(&address(&bulk, path, query)))
+    let bulk = api
+        .bulk_operations
+        .start(api, visit.caller().clone(), order)?;
+    Ok(redirect_to(&progress_url(&bulk, path, query)))
 }
 
 /// Stops the operation that the form names.
-pub(super) fn stop(visit: &Visit, path: &str, query: &Query) -> Result<Answer, Problem> {
-    let Some(bulk) = named(visit, visit.field("bulk")) else {
+pub(super) fn stop(
+    visit: &DashboardRequest,
+    path: &str,
+    query: &QueryParams,
+) -> Result<HttpAnswer, ApiError> {
+    let Some(bulk) = find_operation(visit, visit.field("bulk")) else {
         let detail =
             "this change runs on a runner that this page can’t reach, or has ended: try again";
         return visit
-            .at_another_runner()
-            .ok_or_else(|| Problem::new(StatusCode::CONFLICT, detail));
+            .redirect_to_another_runner()
+            .ok_or_else(|| ApiError::new(StatusCode::CONFLICT, detail));
     };
 
     bulk.stop();
-    Ok(lead_to(&address(&bulk, path, query)))
+    Ok(redirect_to(&progress_url(&bulk, path, query)))
 }
 
 /// Sends the browser to another runner, if the address names a change that this process lacks.
-pub(super) fn elsewhere(visit: &Visit) -> Option<Answer> {
-    if is_missing(visit) {
-        visit.at_another_runner()
+pub(super) fn redirect_if_on_another_runner(visit: &DashboardRequest) -> Option<HttpAnswer> {
+    if is_on_another_runner(visit) {
+        visit.redirect_to_another_runner()
     } else {
         None
     }
 }
 
-fn is_missing(visit: &Visit) -> bool {
+fn is_on_another_runner(visit: &DashboardRequest) -> bool {
     visit
         .query
         .text("bulk")
-        .is_some_and(|id| named(visit, Some(id)).is_none())
+        .is_some_and(|id| find_operation(visit, Some(id)).is_none())
 }
 
-fn named(visit: &Visit, id: Option<&str>) -> Option<Arc<Bulk>> {
+fn find_operation(visit: &DashboardRequest, id: Option<&str>) -> Option<Arc<BulkOperation>> {
     let id: u64 = id?.parse().ok()?;
-    let visible = visit.dashboard.api.bulks.seen_by(visit.caller());
+    let visible = visit
+        .dashboard
+        .api
+        .bulk_operations
+        .visible_to(visit.caller());
     visible.into_iter().find(|bulk| bulk.id == id)
 }
 
-fn address(bulk: &Bulk, path: &str, query: &Query) -> String {
+fn progress_url(bulk: &BulkOperation, path: &str, query: &QueryParams) -> String {
     link(path, &query.with(&[("bulk", &bulk.id.to_string())]).pairs())
 }
 
 /// The progress of these operations. `action` is the URL to which their stop buttons post.
-pub(super) fn progress(visit: &Visit, bulks: &[Arc<Bulk>], action: &str) -> Markup {
+pub(super) fn progress_sections(
+    visit: &DashboardRequest,
+    bulks: &[Arc<BulkOperation>],
+    action: &str,
+) -> Markup {
     html! {
         div #bulks {
-            @for bulk in bulks { (one(visit, bulk, action)) }
-            @if is_missing(visit) {
+            @for bulk in bulks { (progress_section(visit, bulk, action)) }
+            @if is_on_another_runner(visit) {
                 p.dim { "The progress of this change is on a runner that this page can’t reach." }
             }
         }
     }
 }
 
-fn one(visit: &Visit, bulk: &Bulk, action: &str) -> Markup {
-    let outcome = bulk.ended();
+fn progress_section(visit: &DashboardRequest, bulk: &BulkOperation, action: &str) -> Markup {
+    let outcome = bulk.outcome();
     let counts = bulk.counts();
     let verb = bulk.change.done();
     let state = match &outcome {
@@ -97,7 +114,8 @@ fn one(visit: &Visit, bulk: &Bulk, action: &str) -> Markup {
 
     let is_done = matches!(outcome, Some(Ok(()))) && !bulk.was_stopped();
     let left_out = if is_done {
-        bulk.confirmed.saturating_sub(counts.done + counts.asked)
+        bulk.confirmed_jobs
+            .saturating_sub(counts.done + counts.stop_requested)
     } else {
         0
     };
@@ -105,10 +123,10 @@ fn one(visit: &Visit, bulk: &Bulk, action: &str) -> Markup {
     html! {
         section.bulk id=(format!("bulk-{}", bulk.id)) {
             div.head {
-                h2 { (bulk.which) ": " (state) } " "
+                h2 { (bulk.description) ": " (state) } " "
                 @if outcome.is_none() && visit.may_change() {
                     form method="post" action=(action) {
-                        (visit.form_key())
+                        (visit.csrf_input())
                         input type="hidden" name="bulk" value=(bulk.id);
                         button.small name="action" value="stop" { "Stop" }
                     }
@@ -116,16 +134,16 @@ fn one(visit: &Visit, bulk: &Bulk, action: &str) -> Markup {
             }
             @if outcome.is_none() { progress aria-label=(format!("{} {verb}", counts.done)) {} }
             p.dim {
-                (number(counts.done)) " " (verb)
-                @if counts.asked > 0 { ", " (number(counts.asked)) " asked to stop" }
+                (format_count(counts.done)) " " (verb)
+                @if counts.stop_requested > 0 { ", " (format_count(counts.stop_requested)) " asked to stop" }
                 @if counts.skipped() > 0 {
-                    ", " (number(counts.skipped())) " skipped because they changed meanwhile"
+                    ", " (format_count(counts.skipped())) " skipped because they changed meanwhile"
                 }
                 ". Started " (from_now(bulk.began_ms, wall_ms().max(bulk.began_ms))) "."
             }
             @if left_out > 0 {
                 p.late {
-                    "Not " (verb) ": " (number(left_out)) " of the " (jobs(bulk.confirmed))
+                    "Not " (verb) ": " (format_count(left_out)) " of the " (format_jobs(bulk.confirmed_jobs))
                     " that you confirmed. "
                     "They had started, ended or changed in the meantime. If they are still listed, repeat the action."
                 }

@@ -8,37 +8,37 @@ use std::time::Duration;
 
 use hourhand_core::clock::{Monotonic, monotonic};
 use hourhand_core::names::Name;
-use hourhand_fleet::run_history::RunHistory;
+use hourhand_fleet::run_history::RunCountHistory;
 use hourhand_store::records::minutes::OTHERS;
-use hourhand_store::store_view::Seen;
-use hourhand_store::{Counted, Store, quantile_us};
-use hourhand_util::units::{instant_ms, rfc3339};
+use hourhand_store::store_view::StoreSnapshot;
+use hourhand_store::{QueueSelection, Store, quantile_us};
+use hourhand_util::units::{parse_timestamp_ms, rfc3339};
 use maud::{Markup, html};
 use tokio::sync::Mutex;
 
-use self::sums::{AMONG_OTHERS, NO_DATA, Sums, Window};
-use crate::api::Problem;
-use crate::api::call::Answer;
-use crate::dashboard::parts::charts::{of_range, within};
-use crate::dashboard::parts::frame::Frame;
-use crate::dashboard::parts::marks::Marks;
-use crate::dashboard::parts::text::{full_time, link, number};
-use crate::dashboard::visit::Visit;
+use self::sums::{AMONG_OTHERS, ChartTimeWindow, NO_DATA, RunCountTotals};
+use crate::api::ApiError;
+use crate::api::call::HttpAnswer;
+use crate::dashboard::parts::charts::{format_quantile, range_charts};
+use crate::dashboard::parts::frame::PageLayout;
+use crate::dashboard::parts::marks::ChartEventMarkers;
+use crate::dashboard::parts::text::{format_count, full_time, link};
+use crate::dashboard::visit::DashboardRequest;
 
 mod sums;
 
 pub(crate) const QUERY: &[&str] = &["kind", "queue", "range", "until"];
 
 /// How long the history is cached. The last hour comes from the store's minutes, and is fresh.
-const READ_EVERY: Duration = Duration::from_secs(60);
+const HISTORY_CACHE_TTL: Duration = Duration::from_secs(60);
 /// Queues in the filter, and in the note about kinds in several queues.
 const QUEUES_MAX: usize = 1_000;
 const QUEUES_NAMED: usize = 5;
 
 /// A length of time that the page shows.
-struct Range {
+struct ChartRangePreset {
     name: &'static str,
-    words: &'static str,
+    label: &'static str,
     minutes: u64,
     bar_minutes: u64,
     /// The duration of a bar, in words.
@@ -47,103 +47,105 @@ struct Range {
     ticks: usize,
 }
 
-const HOUR: Range = Range {
+const HOUR: ChartRangePreset = ChartRangePreset {
     name: "1h",
-    words: "Last hour",
+    label: "Last hour",
     minutes: 60,
     bar_minutes: 1,
     bar_label: "minute",
     ticks: 6,
 };
-const CLOSE: Range = Range {
+const SIX_HOURS: ChartRangePreset = ChartRangePreset {
     name: "6h",
-    words: "6 hours",
+    label: "6 hours",
     minutes: 360,
     bar_minutes: 10,
     bar_label: "10 minutes",
     ticks: 6,
 };
-const DAY: Range = Range {
+const DAY: ChartRangePreset = ChartRangePreset {
     name: "24h",
-    words: "24 hours",
+    label: "24 hours",
     minutes: 1_440,
     bar_minutes: 30,
     bar_label: "half hour",
     ticks: 6,
 };
-const WEEK: Range = Range {
+const WEEK: ChartRangePreset = ChartRangePreset {
     name: "7d",
-    words: "7 days",
+    label: "7 days",
     minutes: 10_080,
     bar_minutes: 120,
     bar_label: "2 hours",
     ticks: 7,
 };
-const RANGES: [&Range; 4] = [&HOUR, &CLOSE, &DAY, &WEEK];
+const RANGES: [&ChartRangePreset; 4] = [&HOUR, &SIX_HOURS, &DAY, &WEEK];
 
 /// The history for all viewers. Its lock also lets only one page at a time sum the history.
 #[derive(Default)]
-pub(crate) struct Reading(Arc<Mutex<CachedRunHistory>>);
+pub(crate) struct RunHistoryCache(Arc<Mutex<CachedRunHistory>>);
 
 #[derive(Default)]
 struct CachedRunHistory {
     /// `None` before the first read.
     expires_at: Option<Monotonic>,
-    history: RunHistory,
+    history: RunCountHistory,
 }
 
 /// The parsed parameters of the page.
-struct Asked<'a> {
+struct ChartsRequest<'a> {
     kind: &'a str,
     queue: &'a str,
-    range: &'static Range,
-    window: Window,
+    range: &'static ChartRangePreset,
+    window: ChartTimeWindow,
     /// The store's current minute.
-    now: u64,
+    now_minute: u64,
 }
 
-pub(crate) async fn show(visit: Visit) -> Result<Answer, Problem> {
+pub(crate) async fn show(visit: DashboardRequest) -> Result<HttpAnswer, ApiError> {
     visit.check_unbound()?;
     let opened = visit.store()?;
     let (verdict, snapshot) = opened.verdicts.read().await?;
     let hour = opened.view.last_hour().await?;
-    let request = Asked::new(&visit, hour.minute)?;
+    let request = ChartsRequest::new(&visit, hour.minute)?;
     let kinds = selected_kinds(&visit, &*opened.store).await?;
 
-    let mut cache = Arc::clone(&visit.dashboard.history.0).lock_owned().await;
+    let mut cache = Arc::clone(&visit.dashboard.history_cache.0)
+        .lock_owned()
+        .await;
     let needs_history = request.range.name != HOUR.name;
     if needs_history && cache.expires_at.is_none_or(|at| at <= monotonic()) {
         *cache = CachedRunHistory {
-            expires_at: Some(monotonic() + READ_EVERY),
-            history: RunHistory::read(&*opened.store).await?,
+            expires_at: Some(monotonic() + HISTORY_CACHE_TTL),
+            history: RunCountHistory::read(&*opened.store).await?,
         };
     }
 
     let window = request.window;
     // A full week takes long enough to delay other requests of this thread.
     let summing = tokio::task::spawn_blocking(move || {
-        Sums::new(window, &hour, &cache.history, kinds.as_ref())
+        RunCountTotals::new(window, &hour, &cache.history, kinds.as_ref())
     });
     let sums = summing
         .await
-        .map_err(|_| Problem::unavailable("cannot sum the counts of runs"))?;
+        .map_err(|_| ApiError::unavailable("cannot sum the counts of runs"))?;
 
-    let marks = Marks::new(&verdict.events, window.from..window.until);
-    let content = request.page(sums, &snapshot, &marks);
-    Ok(Frame::new("Charts", "/charts").around(&visit, &content))
+    let marks = ChartEventMarkers::new(&verdict.events, window.from..window.until);
+    let content = request.render(sums, &snapshot, &marks);
+    Ok(PageLayout::new("Charts", "/charts").render(&visit, &content))
 }
 
 /// The kinds that match the parameters `kind` and `queue`; `None` for all.
 async fn selected_kinds(
-    visit: &Visit,
+    visit: &DashboardRequest,
     store: &dyn Store,
-) -> Result<Option<BTreeSet<String>>, Problem> {
+) -> Result<Option<BTreeSet<String>>, ApiError> {
     let named_kind = visit.query.parsed::<Name>("kind")?;
     let Some(queue) = visit.query.parsed::<Name>("queue")? else {
         return Ok(named_kind.map(|kind| BTreeSet::from([kind.to_string()])));
     };
 
-    let queues = store.counts_of(Counted::One(&queue)).await?.queues;
+    let queues = store.counts_of(QueueSelection::One(&queue)).await?.queues;
     let kinds = queues
         .iter()
         .flat_map(|queue| &queue.kinds)
@@ -153,33 +155,33 @@ async fn selected_kinds(
     Ok(Some(kinds))
 }
 
-impl<'a> Asked<'a> {
-    fn new(visit: &'a Visit, now: u64) -> Result<Self, Problem> {
+impl<'a> ChartsRequest<'a> {
+    fn new(visit: &'a DashboardRequest, now: u64) -> Result<Self, ApiError> {
         let name = visit.query.text("range").unwrap_or(DAY.name);
         let range = RANGES.into_iter().find(|range| range.name == name);
         let range = range.ok_or_else(|| {
-            Problem::wrong(format!("range: expected 1h, 6h, 24h or 7d, got {name:?}"))
+            ApiError::bad_request(format!("range: expected 1h, 6h, 24h or 7d, got {name:?}"))
         })?;
 
         let until = match visit.query.text("until") {
             None => u64::MAX,
             Some(_) if range.name == HOUR.name => {
-                return Err(Problem::wrong(
+                return Err(ApiError::bad_request(
                     "until: only the last hour has counts by minute: use range=6h",
                 ));
             }
-            Some(text) => instant_ms(text)
-                .map_err(|error| Problem::wrong(format!("until: {error}")))?
+            Some(text) => parse_timestamp_ms(text)
+                .map_err(|error| ApiError::bad_request(format!("until: {error}")))?
                 .div_ceil(60_000),
         };
         let until = until
             .min(now + 1)
             .max(range.minutes)
             .next_multiple_of(range.bar_minutes);
-        let window = Window {
+        let window = ChartTimeWindow {
             from: until - range.minutes,
             until,
-            bar: range.bar_minutes,
+            bar_minutes: range.bar_minutes,
         };
 
         let text = |name| visit.query.text(name).unwrap_or_default();
@@ -188,22 +190,22 @@ impl<'a> Asked<'a> {
             queue: text("queue"),
             range,
             window,
-            now,
+            now_minute: now,
         })
     }
 
     /// The end of a window in an address. It is empty for a window that ends now, and so moves on
     /// with the time.
-    fn until(&self, minute: u64) -> String {
-        if minute > self.now {
+    fn until_param(&self, minute: u64) -> String {
+        if minute > self.now_minute {
             String::new()
         } else {
             rfc3339(minute * 60_000).replace(".000", "")
         }
     }
 
-    fn link(&self, kind: &str, range: &Range, until: u64) -> String {
-        let until = self.until(until);
+    fn url(&self, kind: &str, range: &ChartRangePreset, until: u64) -> String {
+        let until = self.until_param(until);
         link(
             "/charts",
             &[
@@ -215,51 +217,58 @@ impl<'a> Asked<'a> {
         )
     }
 
-    fn page(&self, mut sums: Sums, snapshot: &Seen, marks: &Marks<'_>) -> Markup {
-        let Window { from, until, .. } = self.window;
+    fn render(
+        &self,
+        mut sums: RunCountTotals,
+        snapshot: &StoreSnapshot,
+        marks: &ChartEventMarkers<'_>,
+    ) -> Markup {
+        let ChartTimeWindow { from, until, .. } = self.window;
         let range = self.range;
 
-        let can_zoom_in = range.bar_minutes > CLOSE.bar_minutes;
+        let can_zoom_in = range.bar_minutes > SIX_HOURS.bar_minutes;
         if can_zoom_in {
             for bar in &mut sums.bars {
                 let middle = bar.counts.minute + range.bar_minutes / 2;
-                let until = (middle + CLOSE.minutes / 2).next_multiple_of(60);
-                bar.link = Some(self.link(self.kind, &CLOSE, until));
+                let until = (middle + SIX_HOURS.minutes / 2).next_multiple_of(60);
+                bar.link = Some(self.url(self.kind, &SIX_HOURS, until));
             }
         }
 
         let has_gap = |gap| sums.bars.iter().any(|bar| bar.gap == Some(gap));
         let has_no_data = has_gap(NO_DATA);
         let is_among_others = has_gap(AMONG_OTHERS);
-        let oldest_minute = self.now.saturating_sub(WEEK.minutes - WEEK.bar_minutes);
+        let oldest_minute = self
+            .now_minute
+            .saturating_sub(WEEK.minutes - WEEK.bar_minutes);
         let has_earlier = range.name != HOUR.name && from > oldest_minute;
 
         html! {
             h1 { "Charts" }
-            (self.filter(&sums.kinds, snapshot))
+            (self.filter_form(&sums.kinds, snapshot))
             div.head {
                 nav.tabs aria-label="Range" {
                     @for other in RANGES {
-                        a href=(self.link(self.kind, other, u64::MAX))
+                        a href=(self.url(self.kind, other, u64::MAX))
                             aria-current=[(other.name == range.name).then_some("true")] {
-                                (other.words)
+                                (other.label)
                             }
                     }
                 }
                 p.row {
                     span.dim {
                         (full_time(from * 60_000)) " to "
-                        @if until > self.now { "now" } @else { (full_time(until * 60_000)) }
+                        @if until > self.now_minute { "now" } @else { (full_time(until * 60_000)) }
                     }
-                    @if has_earlier { a href=(self.link(self.kind, range, from)) { "Earlier" } }
-                    @if until <= self.now {
-                        a href=(self.link(self.kind, range, until + range.minutes)) { "Later" }
+                    @if has_earlier { a href=(self.url(self.kind, range, from)) { "Earlier" } }
+                    @if until <= self.now_minute {
+                        a href=(self.url(self.kind, range, until + range.minutes)) { "Later" }
                     }
                 }
             }
-            @if !self.queue.is_empty() { (self.about_queue(&sums, snapshot)) }
-            section.charts.pairs aria-label=(range.words) {
-                (of_range(std::mem::take(&mut sums.bars), range.ticks, range.bar_label, marks))
+            @if !self.queue.is_empty() { (self.shared_kinds_note(&sums, snapshot)) }
+            section.charts.pairs aria-label=(range.label) {
+                (range_charts(std::mem::take(&mut sums.bars), range.ticks, range.bar_label, marks))
             }
             (marks.legend(snapshot.counts.now_ms))
             p.dim.more {
@@ -269,11 +278,11 @@ impl<'a> Asked<'a> {
                     "Shaded: too many kinds ran to keep each one, so these counts may be too low."
                 }
             }
-            (self.table(&sums))
+            (self.kinds_table(&sums))
         }
     }
 
-    fn filter(&self, kinds: &BTreeSet<String>, snapshot: &Seen) -> Markup {
+    fn filter_form(&self, kinds: &BTreeSet<String>, snapshot: &StoreSnapshot) -> Markup {
         let choice = |name: &str, label: &str, chosen: &str, mut names: BTreeSet<String>| {
             names.extend([chosen.to_owned(), String::new()]);
             html! {
@@ -301,13 +310,13 @@ impl<'a> Asked<'a> {
                 (choice("kind", "Kind", self.kind, kinds.clone()))
                 (choice("queue", "Kinds of the queue", self.queue, queues.collect()))
                 input type="hidden" name="range" value=(self.range.name);
-                input type="hidden" name="until" value=(self.until(self.window.until));
+                input type="hidden" name="until" value=(self.until_param(self.window.until));
                 button { "Show" }
             }
         }
     }
 
-    fn about_queue(&self, sums: &Sums, snapshot: &Seen) -> Markup {
+    fn shared_kinds_note(&self, sums: &RunCountTotals, snapshot: &StoreSnapshot) -> Markup {
         let others = snapshot
             .counts
             .queues
@@ -335,7 +344,7 @@ impl<'a> Asked<'a> {
         }
     }
 
-    fn table(&self, sums: &Sums) -> Markup {
+    fn kinds_table(&self, sums: &RunCountTotals) -> Markup {
         const TIMES: [&str; 4] = [
             "Median duration",
             "p99 duration",
@@ -370,22 +379,22 @@ impl<'a> Asked<'a> {
                                         @if kind == OTHERS {
                                             "Not counted by kind"
                                         } @else {
-                                            a href=(self.link(kind, self.range, self.window.until)) {
+                                            a href=(self.url(kind, self.range, self.window.until)) {
                                                 (kind)
                                             }
                                         }
                                     }
                                     td.n data-label=(if runs == 1 { "run" } else { "runs" }) {
-                                        (number(runs))
+                                        (format_count(runs))
                                     }
                                     td.n.zero[failed == 0].bad[failed * 2 > runs]
                                         data-label="failed" {
-                                        (number(failed))
-                                        @if failed > 0 { " (" (share(failed, runs)) ")" }
+                                        (format_count(failed))
+                                        @if failed > 0 { " (" (failure_percentage(failed, runs)) ")" }
                                     }
                                     @for (head, (buckets, quantile)) in TIMES.iter().zip(times.into_iter().flatten()) {
                                         td.n data-label=(head.to_lowercase()) {
-                                            (within(quantile_us(buckets, quantile)))
+                                            (format_quantile(quantile_us(buckets, quantile)))
                                         }
                                     }
                                 }
@@ -402,7 +411,7 @@ impl<'a> Asked<'a> {
 }
 
 /// The share of failed attempts. A job can also fail without a run.
-fn share(failed: u64, runs: u64) -> String {
+fn failure_percentage(failed: u64, runs: u64) -> String {
     match failed.saturating_mul(1_000) / runs.max(failed) {
         0 => "< 0.1 %".to_owned(),
         tenths @ 1..100 => format!("{}.{} %", tenths / 10, tenths % 10),

@@ -4,94 +4,100 @@ use std::cmp::Reverse;
 use std::collections::HashMap;
 use std::time::Duration;
 
-use hourhand_admin::operate::bulk::{Action, cutoff_ms};
-use hourhand_admin::operate::dead::{Group, OTHER, error_group, headline};
-use hourhand_admin::operate::search::Wanted;
+use hourhand_admin::operate::bulk::{BulkAction, cutoff_ms};
+use hourhand_admin::operate::dead::{DeadLetterGroup, NO_ERROR_GROUP, error_group, headline};
+use hourhand_admin::operate::search::JobSearchFilter;
 use hourhand_core::clock::monotonic;
-use hourhand_core::job::{JobView, State};
+use hourhand_core::job::{JobState, JobView};
 use hourhand_core::names::Name;
-use hourhand_store::{Change, JobRef, KeySeen, ListQuery};
+use hourhand_store::{ConcurrencyKeyStatus, JobChange, JobRef, ListQuery};
 use http::StatusCode;
 use maud::{Markup, html};
 
 use super::bulk;
-use super::jobs::names::{Names, trimmed};
-use crate::api::bulks::Order;
-use crate::api::call::Answer;
-use crate::api::routes::filter::Filter;
-use crate::api::{OpenedStore, Problem};
-use crate::dashboard::address::lead_to;
-use crate::dashboard::parts::frame::{Frame, dead_letters};
-use crate::dashboard::parts::question::question;
+use super::jobs::names::{KindAndQueueSuggestions, trim_params};
+use crate::api::bulks::BulkRequest;
+use crate::api::call::HttpAnswer;
+use crate::api::routes::filter::JobFilter;
+use crate::api::{ApiError, OpenedStore};
+use crate::dashboard::address::redirect_to;
+use crate::dashboard::parts::frame::{PageLayout, count_dead_letters};
+use crate::dashboard::parts::question::confirmation_dialog;
 use crate::dashboard::parts::related;
-use crate::dashboard::parts::text::{counted, cut_link, failure, job_link, link, number, time};
-use crate::dashboard::visit::Visit;
+use crate::dashboard::parts::text::{
+    counted, format_count, format_failure, job_url, link, time, truncated_link,
+};
+use crate::dashboard::visit::DashboardRequest;
 
 pub(crate) const QUERY: &[&str] = &["queue", "kind", "bulk"];
 
 /// How long one page scans dead letters.
-const LOOK_FOR: Duration = Duration::from_millis(300);
+const SCAN_TIMEOUT: Duration = Duration::from_millis(300);
 /// Groups on the page: the largest.
 const GROUPS_SHOWN: usize = 100;
 /// Groups that are counted, each by itself. Others are left out.
 const GROUPS_MAX: usize = 5_000;
 /// Dead letters that one call of the store returns.
-const STEP: usize = 500;
+const SCAN_PAGE_SIZE: usize = 500;
 /// Characters of an error on the page.
 const ERROR_SHOWN: usize = 300;
 
 /// The newest dead letter of a group.
-struct Example {
+struct DeadLetterExample {
     job: JobRef,
     /// The headline of its error.
     message: String,
     /// The keys that the dead letters of the whole group hold.
-    held: Vec<KeySeen>,
+    held_keys: Vec<ConcurrencyKeyStatus>,
 }
 
 /// The dead letters of one kind that have a similar error.
-struct DeadLetterGroup {
-    stats: Group,
-    example: Example,
+struct DeadLetterGroupRow {
+    stats: DeadLetterGroup,
+    example: DeadLetterExample,
 }
 
 /// The groups of the newest dead letters.
 #[derive(Default)]
-struct Groups {
+struct DeadLetterGroups {
     /// By kind and error.
-    groups: HashMap<(Name, String), DeadLetterGroup>,
-    seen: u64,
+    groups: HashMap<(Name, String), DeadLetterGroupRow>,
+    scanned: u64,
     /// The store's clock before the first one was read. The buttons spare jobs that die later.
     until_ms: u64,
     /// When the oldest scanned dead letter ended, if the scan timed out.
-    reached_ms: Option<u64>,
+    stopped_at_ms: Option<u64>,
 }
 
-pub(crate) async fn show(mut visit: Visit) -> Result<Answer, Problem> {
-    if !visit.caller().payloads {
+pub(crate) async fn show(mut visit: DashboardRequest) -> Result<HttpAnswer, ApiError> {
+    if !visit.caller().may_read_payloads {
         // Texts of errors may quote payloads.
         let params = visit.query.with(&[("state", "dead"), ("bulk", "")]);
-        return Ok(lead_to(&link("/jobs", &params.pairs())));
+        return Ok(redirect_to(&link("/jobs", &params.pairs())));
     }
-    if let Some(redirect) = bulk::elsewhere(&visit) {
+    if let Some(redirect) = bulk::redirect_if_on_another_runner(&visit) {
         return Ok(redirect);
     }
 
-    visit.query = trimmed(&visit.query);
-    let mut bulks = visit.dashboard.api.bulks.seen_by(visit.caller());
+    visit.query = trim_params(&visit.query);
+    let mut bulks = visit
+        .dashboard
+        .api
+        .bulk_operations
+        .visible_to(visit.caller());
     bulks.retain(|bulk| bulk.change.only_if_dead());
     // Before all reads: the page stops to reload only with numbers from after the end.
     let is_under_way = bulks.iter().any(|bulk| bulk.is_running());
 
     let opened = visit.store()?;
     let snapshot = opened.view.look().await?;
-    visit.badges.dead = dead_letters(&snapshot.counts, visit.caller());
-    let names = Names::new(visit.caller(), &snapshot.counts, &visit.query);
+    visit.badges.dead = count_dead_letters(&snapshot.counts, visit.caller());
+    let names = KindAndQueueSuggestions::new(visit.caller(), &snapshot.counts, &visit.query);
     let now_ms = snapshot.counts.now_ms;
     let groups = if names.can_list() {
-        look(&visit, &opened).await?
+        scan_dead_letters(&visit, &opened).await?
     } else {
-        Groups::default()
+        DeadLetterGroups::default()
     };
 
     let mut sorted: Vec<_> = groups.groups.iter().collect();
@@ -107,7 +113,7 @@ pub(crate) async fn show(mut visit: Visit) -> Result<Answer, Problem> {
                 (None, dead) => (counted(dead, "dead letter")),
             }
         }
-        @if sorted.is_empty() && groups.reached_ms.is_none() {
+        @if sorted.is_empty() && groups.stopped_at_ms.is_none() {
             p.dim { @if filter.is_some() { "None." } @else { "None: no job has failed for good." } }
         } @else {
             p.dim {
@@ -115,11 +121,11 @@ pub(crate) async fn show(mut visit: Visit) -> Result<Answer, Problem> {
             }
         }
         @if filter.is_some() { p { a href=(link("/dead", &[])) { "Show all" } } }
-        (names.offers("/dead"))
-        (bulk::progress(&visit, &bulks, &here(&visit)))
-        @if let Some(reached_ms) = groups.reached_ms {
+        (names.did_you_mean_links("/dead"))
+        (bulk::progress_sections(&visit, &bulks, &page_url(&visit)))
+        @if let Some(reached_ms) = groups.stopped_at_ms {
             p {
-                "These are the newest " (number(groups.seen)) ", back to "
+                "These are the newest " (format_count(groups.scanned)) ", back to "
                 (time(reached_ms, now_ms)) "."
             }
         }
@@ -140,7 +146,7 @@ pub(crate) async fn show(mut visit: Visit) -> Result<Answer, Problem> {
                     }
                     tbody {
                         @for (index, ((kind, error), group)) in sorted.into_iter().take(GROUPS_SHOWN).enumerate() {
-                            (row(&visit, index, kind, error, group, &groups, now_ms))
+                            (group_row(&visit, index, kind, error, group, &groups, now_ms))
                         }
                     }
                 }
@@ -149,55 +155,61 @@ pub(crate) async fn show(mut visit: Visit) -> Result<Answer, Problem> {
         }
     };
 
-    let frame = Frame {
+    let frame = PageLayout {
         title: "Dead letters",
-        place: "/dead",
+        nav_path: "/dead",
         reloads: is_under_way,
-        ..Frame::default()
+        ..PageLayout::default()
     };
-    Ok(frame.around(&visit, &content))
+    Ok(frame.render(&visit, &content))
 }
 
 /// The address of the page with its filter.
-fn here(visit: &Visit) -> String {
+fn page_url(visit: &DashboardRequest) -> String {
     link("/dead", &visit.query.with(&[("bulk", "")]).pairs())
 }
 
 /// Groups the newest dead letters, for a bounded time.
-async fn look(visit: &Visit, opened: &OpenedStore) -> Result<Groups, Problem> {
-    let filter = query(visit, |name| visit.query.text(name))?;
-    let _permit = visit.dashboard.api.pages.acquire().await;
-    let mut groups = Groups {
+async fn scan_dead_letters(
+    visit: &DashboardRequest,
+    opened: &OpenedStore,
+) -> Result<DeadLetterGroups, ApiError> {
+    let filter = dead_letter_query(visit, |name| visit.query.text(name))?;
+    let _permit = visit.dashboard.api.list_permits.acquire().await;
+    let mut groups = DeadLetterGroups {
         until_ms: cutoff_ms(&*opened.store).await?,
-        ..Groups::default()
+        ..DeadLetterGroups::default()
     };
 
     let began = monotonic();
-    for queue in visit.caller().queues_for(filter.queue.as_ref()) {
+    for queue in visit.caller().queues_to_list(filter.queue.as_ref()) {
         let mut query = ListQuery {
             queue,
-            limit: STEP,
+            limit: SCAN_PAGE_SIZE,
             ..filter.clone()
         };
         loop {
             let page = opened.store.list(&query).await?;
-            let held = related::held_by(&*opened.store, &page.items).await;
+            let held = related::keys_held_by(&*opened.store, &page.items).await;
             let mut reached_ms = None;
             for view in page.items {
                 reached_ms = Some(ended_ms(&view));
-                if !visit.caller().reaches(&view.job.queue, &view.job.kind) {
+                if !visit.caller().may_access(&view.job.queue, &view.job.kind) {
                     continue;
                 }
-                groups.seen += 1;
-                groups.add(&view, held.iter().find(|key| related::holds(&view, key)));
+                groups.scanned += 1;
+                groups.add(
+                    &view,
+                    held.iter().find(|key| related::holds_key(&view, key)),
+                );
             }
 
             query.cursor = page.cursor;
             if query.cursor.is_none() {
                 break;
             }
-            if monotonic().saturating_duration_since(began) >= LOOK_FOR {
-                groups.reached_ms = reached_ms.or(groups.reached_ms).or(Some(0));
+            if monotonic().saturating_duration_since(began) >= SCAN_TIMEOUT {
+                groups.stopped_at_ms = reached_ms.or(groups.stopped_at_ms).or(Some(0));
                 return Ok(groups);
             }
         }
@@ -210,48 +222,51 @@ fn ended_ms(view: &JobView) -> u64 {
     view.ended_us.unwrap_or_default() / 1_000
 }
 
-impl Groups {
-    fn add(&mut self, view: &JobView, held: Option<&KeySeen>) {
+impl DeadLetterGroups {
+    fn add(&mut self, view: &JobView, held: Option<&ConcurrencyKeyStatus>) {
         let key = (view.job.kind.clone(), error_group(view));
         let at_ms = ended_ms(view);
         let example = || {
             let message = match &view.error {
                 Some(error) => headline(&error.message),
-                None => OTHER.to_owned(),
+                None => NO_ERROR_GROUP.to_owned(),
             };
             let job = JobRef {
                 queue: view.job.queue.clone(),
                 id: view.job.id.clone(),
             };
-            Example {
+            DeadLetterExample {
                 job,
                 message: message.chars().take(ERROR_SHOWN).collect(),
-                held: Vec::new(),
+                held_keys: Vec::new(),
             }
         };
 
         if self.groups.len() < GROUPS_MAX || self.groups.contains_key(&key) {
-            let group = self.groups.entry(key).or_insert_with(|| DeadLetterGroup {
-                stats: Group::from(at_ms),
-                example: example(),
-            });
+            let group = self
+                .groups
+                .entry(key)
+                .or_insert_with(|| DeadLetterGroupRow {
+                    stats: DeadLetterGroup::starting_at(at_ms),
+                    example: example(),
+                });
             group.stats.add(at_ms);
-            group.example.held.extend(held.cloned());
+            group.example.held_keys.extend(held.cloned());
         }
     }
 }
 
 /// The dead letters that the parameters or the fields of a form select.
-fn query<'a>(
-    visit: &Visit,
+fn dead_letter_query<'a>(
+    visit: &DashboardRequest,
     value_of: impl Fn(&'static str) -> Option<&'a str>,
-) -> Result<ListQuery, Problem> {
+) -> Result<ListQuery, ApiError> {
     let parse = |name: &'static str| match value_of(name) {
         None | Some("") => Ok(None),
         Some(text) => text
             .parse::<Name>()
             .map(Some)
-            .map_err(|error| Problem::wrong(format!("{name}: {error}"))),
+            .map_err(|error| ApiError::bad_request(format!("{name}: {error}"))),
     };
     let queue = parse("queue")?;
     let kind = parse("kind")?;
@@ -262,27 +277,27 @@ fn query<'a>(
     Ok(ListQuery {
         queue,
         kind,
-        states: vec![State::Dead],
-        limit: STEP,
+        states: vec![JobState::Dead],
+        limit: SCAN_PAGE_SIZE,
         ..ListQuery::default()
     })
 }
 
-fn row(
-    visit: &Visit,
+fn group_row(
+    visit: &DashboardRequest,
     index: usize,
     kind: &Name,
     error: &str,
-    group: &DeadLetterGroup,
-    all: &Groups,
+    group: &DeadLetterGroupRow,
+    all: &DeadLetterGroups,
     now_ms: u64,
 ) -> Markup {
-    let DeadLetterGroup { stats, example } = group;
+    let DeadLetterGroupRow { stats, example } = group;
     let queue = visit.query.text("queue").unwrap_or_default();
-    let count = number(stats.count);
+    let count = format_count(stats.count);
     let id = format!("ask-{index}");
 
-    let is_count_exact = all.reached_ms.is_none();
+    let is_count_exact = all.stopped_at_ms.is_none();
     let how_many = match (stats.count, is_count_exact) {
         (1, true) => "it".to_owned(),
         (_, true) => format!("all {count}"),
@@ -298,7 +313,7 @@ fn row(
         ],
     );
     let (reason, pattern) = error.split_once(": ").unwrap_or(("", error));
-    let holds = if example.held.len() == 1 {
+    let holds = if example.held_keys.len() == 1 {
         "A dead letter holds "
     } else {
         "Dead letters hold "
@@ -312,22 +327,22 @@ fn row(
                 @if reason.is_empty() {
                     (example.message)
                 } @else {
-                    (failure(reason, &example.message))
+                    (format_failure(reason, &example.message))
                 }
                 @if stats.count > 1 && pattern.contains('#') {
                     " " span.dim title=(pattern) { "and similar" }
                 }
-                @if !example.held.is_empty() { p.bad { (holds) (related::held(&example.held)) } }
+                @if !example.held_keys.is_empty() { p.bad { (holds) (related::describe_held_keys(&example.held_keys)) } }
             }
             td data-label="first" { (time(stats.first_ms, now_ms)) }
             td data-label="last" { (time(stats.last_ms, now_ms)) }
             td data-label="example" {
-                (cut_link(&job_link("/job", &example.job), example.job.id.as_str()))
+                (truncated_link(&job_url("/job", &example.job), example.job.id.as_str()))
             }
             td.act {
                 @if visit.may_change() {
-                    form method="post" action=(here(visit)) {
-                        (visit.form_key())
+                    form method="post" action=(page_url(visit)) {
+                        (visit.csrf_input())
                         input type="hidden" name="kind" value=(kind);
                         input type="hidden" name="queue" value=(queue);
                         input type="hidden" name="group" value=(error);
@@ -344,9 +359,9 @@ fn row(
                                 b { (kind) }
                                 " with this error are deleted. This can’t be undone."
                             }
-                            @if !example.held.is_empty() {
+                            @if !example.held_keys.is_empty() {
                                 p.bad {
-                                    (holds) (related::held(&example.held))
+                                    (holds) (related::describe_held_keys(&example.held_keys))
                                     " After the delete, waiting jobs start."
                                 }
                             }
@@ -355,7 +370,7 @@ fn row(
                         @let action = html! {
                             button.bad name="action" value="delete" { "Delete " (how_many) }
                         };
-                        (question(&id, &format!("Delete {how_many}?"), text, action, "Keep"))
+                        (confirmation_dialog(&id, &format!("Delete {how_many}?"), text, action, "Keep"))
                     }
                 }
             }
@@ -364,18 +379,18 @@ fn row(
 }
 
 /// Starts to retry or delete a group of dead letters, or stops such an operation.
-pub(crate) async fn act(visit: Visit) -> Result<Answer, Problem> {
-    let (action, change_until): (_, fn(u64) -> Change) =
+pub(crate) async fn act(visit: DashboardRequest) -> Result<HttpAnswer, ApiError> {
+    let (action, change_until): (_, fn(u64) -> JobChange) =
         match visit.field("action").unwrap_or_default() {
-            "retry" => (Action::Retry, Change::RequeueDead),
-            "delete" => (Action::Delete, Change::DeleteDead),
+            "retry" => (BulkAction::Retry, JobChange::RequeueDead),
+            "delete" => (BulkAction::Delete, JobChange::DeleteDead),
             "stop" => return bulk::stop(&visit, "/dead", &visit.query),
-            other => return Err(Problem::wrong(format!("unknown action {other:?}"))),
+            other => return Err(ApiError::bad_request(format!("unknown action {other:?}"))),
         };
-    let query = query(&visit, |name| visit.field(name))?;
+    let query = dead_letter_query(&visit, |name| visit.field(name))?;
     let group = visit.field("group").filter(|group| !group.is_empty());
     let group = group
-        .ok_or_else(|| Problem::wrong("expected the error of the dead letters"))?
+        .ok_or_else(|| ApiError::bad_request("expected the error of the dead letters"))?
         .to_owned();
 
     let kind = query.kind.as_ref().map_or("all kinds", Name::as_str);
@@ -385,14 +400,15 @@ pub(crate) async fn act(visit: Visit) -> Result<Answer, Problem> {
         .map(|queue| format!(" in {queue}"))
         .unwrap_or_default();
     let error = match group.split_once(": ") {
-        Some((reason, message)) => failure(reason, message),
+        Some((reason, message)) => format_failure(reason, message),
         None => group.clone(),
     };
-    let description = action.of(&format!("dead letters of {kind}{queue} with “{error}”"));
+    let description =
+        action.imperative_text(&format!("dead letters of {kind}{queue} with “{error}”"));
 
     let parse_ms = |name| visit.field(name).and_then(|text| text.parse::<u64>().ok());
     let (Some(until_ms), Some(last_ms)) = (parse_ms("until"), parse_ms("last")) else {
-        return Err(Problem::new(
+        return Err(ApiError::new(
             StatusCode::CONFLICT,
             "this page is too old: load it again",
         ));
@@ -401,21 +417,21 @@ pub(crate) async fn act(visit: Visit) -> Result<Answer, Problem> {
     // missed although the store has an earlier time for it: its write was under way, or the clock
     // of its shard is behind.
     let was_there = Box::new(move |view: &JobView| ended_ms(view) <= last_ms);
-    let filter = Filter {
+    let filter = JobFilter {
         query,
-        wanted: Wanted {
-            group: Some(group),
-            ..Wanted::default()
+        search: JobSearchFilter {
+            error_group: Some(group),
+            ..JobSearchFilter::default()
         },
     };
 
-    let order = Order {
+    let order = BulkRequest {
         change: change_until(until_ms),
-        which: description,
+        description,
         filter,
         until_ms,
-        confirmed: 0,
-        was_there,
+        confirmed_jobs: 0,
+        matched_at_cutoff: was_there,
     };
     bulk::start(&visit, order, "/dead", &visit.query)
 }

@@ -1,24 +1,24 @@
 //! Events: the open alerts, and the list of what has happened in the fleet.
 
 use hourhand_admin::operate::actions;
-use hourhand_core::troubles::Trouble;
-use hourhand_fleet::events::{self, Event, Sort};
-use hourhand_fleet::liveness::serving;
+use hourhand_core::troubles::RunnerProblemKind;
+use hourhand_fleet::events::{self, FleetEventRecord, FleetEventType};
+use hourhand_fleet::liveness::serving_runners;
 use hourhand_monitor::alerts::open_alerts;
-use hourhand_monitor::verdict::Verdict;
-use hourhand_store::store_view::Seen;
+use hourhand_monitor::verdict::FleetHealthVerdict;
+use hourhand_store::store_view::StoreSnapshot;
 use maud::{Markup, html};
 
-use crate::api::Problem;
-use crate::api::call::Answer;
-use crate::dashboard::address::lead_to;
-use crate::dashboard::parts::frame::Frame;
+use crate::api::ApiError;
+use crate::api::call::HttpAnswer;
+use crate::dashboard::address::redirect_to;
+use crate::dashboard::parts::frame::PageLayout;
 use crate::dashboard::parts::text::{counted, link, time};
-use crate::dashboard::visit::Visit;
+use crate::dashboard::visit::DashboardRequest;
 
-pub(crate) async fn show(visit: Visit) -> Result<Answer, Problem> {
+pub(crate) async fn show(visit: DashboardRequest) -> Result<HttpAnswer, ApiError> {
     visit.check_unbound()?;
-    let chosen: Option<Sort> = visit.query.parsed("sort")?;
+    let chosen: Option<FleetEventType> = visit.query.parsed("sort")?;
     let opened = visit.store()?;
     let (verdict, snapshot) = opened.verdicts.read().await?;
 
@@ -29,14 +29,14 @@ pub(crate) async fn show(visit: Visit) -> Result<Answer, Problem> {
     let content = html! {
         h1 { "Events" }
         nav.tabs.more aria-label="Sort of event" {
-            @for sort in [None].into_iter().chain(Sort::ALL.map(Some)) {
-                a href=(link("/events", &[("sort", sort.map_or("", Sort::as_str))]))
+            @for sort in [None].into_iter().chain(FleetEventType::ALL.map(Some)) {
+                a href=(link("/events", &[("sort", sort.map_or("", FleetEventType::as_str))]))
                     aria-current=[(sort == chosen).then_some("true")] {
-                        (sort.map_or("all".to_owned(), words))
+                        (sort.map_or("all".to_owned(), sort_label))
                     }
             }
         }
-        @if chosen.is_none_or(|sort| sort == Sort::Alert) { (alerts(&verdict, &snapshot)) }
+        @if chosen.is_none_or(|sort| sort == FleetEventType::Alert) { (alerts_section(&verdict, &snapshot)) }
         section #events {
             h2 { "History" }
             @if events.is_empty() {
@@ -50,37 +50,41 @@ pub(crate) async fn show(visit: Visit) -> Result<Answer, Problem> {
                             }
                         }
                     }
-                    tbody { @for event in &events { (row(&visit, event, snapshot.counts.now_ms)) } }
+                    tbody { @for event in &events { (event_row(&visit, event, snapshot.counts.now_ms)) } }
                 }
             }
         }
     };
 
-    Ok(Frame::new("Events", "/events").around(&visit, &content))
+    Ok(PageLayout::new("Events", "/events").render(&visit, &content))
 }
 
-pub(crate) async fn act(visit: Visit) -> Result<Answer, Problem> {
+pub(crate) async fn acknowledge(visit: DashboardRequest) -> Result<HttpAnswer, ApiError> {
     visit.check_unbound()?;
     let opened = visit.store()?;
     let id = visit
         .field("event")
-        .ok_or_else(|| Problem::wrong("expected the id of an event"))?;
+        .ok_or_else(|| ApiError::bad_request("expected the id of an event"))?;
 
-    let event = actions::acknowledge(&*opened.store, id, &visit.caller().operator()).await?;
+    let event =
+        actions::acknowledge_event(&*opened.store, id, &visit.caller().operator_name()).await?;
     opened.view.forget().await;
-    Ok(lead_to(&link("/events", &[("sort", event.sort.as_str())])))
+    Ok(redirect_to(&link(
+        "/events",
+        &[("sort", event.sort.as_str())],
+    )))
 }
 
-fn words(sort: Sort) -> String {
+fn sort_label(sort: FleetEventType) -> String {
     sort.as_str().replace('_', " ")
 }
 
-fn alerts(verdict: &Verdict, snapshot: &Seen) -> Markup {
+fn alerts_section(verdict: &FleetHealthVerdict, snapshot: &StoreSnapshot) -> Markup {
     let now_ms = snapshot.counts.now_ms;
     let webhook_problem = verdict
         .problems
         .iter()
-        .find(|problem| problem.is_trouble(Trouble::AlertWebhook));
+        .find(|problem| problem.is_trouble(RunnerProblemKind::AlertWebhook));
     let open = open_alerts(verdict);
 
     html! {
@@ -100,7 +104,7 @@ fn alerts(verdict: &Verdict, snapshot: &Seen) -> Markup {
             }
             @if let Some(error) = webhook_problem.map(|problem| &problem.detail) {
                 p.bad { b { "The webhook fails: " } (error) }
-            } @else if serving(&snapshot.sessions, now_ms).any(|info| info.reports == Some(true)) {
+            } @else if serving_runners(&snapshot.sessions, now_ms).any(|info| info.reports == Some(true)) {
                 p.dim { "Alerts go to a webhook. No runner reports a failed call." }
             } @else {
                 p.dim {
@@ -112,13 +116,16 @@ fn alerts(verdict: &Verdict, snapshot: &Seen) -> Markup {
     }
 }
 
-fn row(visit: &Visit, event: &Event, now_ms: u64) -> Markup {
-    let can_be_acknowledged = matches!(event.sort, Sort::DataLost | Sort::RunnerLost);
+fn event_row(visit: &DashboardRequest, event: &FleetEventRecord, now_ms: u64) -> Markup {
+    let can_be_acknowledged = matches!(
+        event.sort,
+        FleetEventType::DataLost | FleetEventType::RunnerLost
+    );
 
     html! {
         tr {
             td.when { (time(event.last_ms, now_ms)) }
-            td.when.bad[event.needs_acknowledgement()] { b { (words(event.sort)) } }
+            td.when.bad[event.needs_acknowledgement()] { b { (sort_label(event.sort)) } }
             td.long {
                 (event.text)
                 @if event.count > 1 {
@@ -132,7 +139,7 @@ fn row(visit: &Visit, event: &Event, now_ms: u64) -> Markup {
                     p.dim { "Acknowledged by " (by) "." }
                 } @else if visit.may_change() && can_be_acknowledged {
                     form method="post" action=(link("/events", &[])) {
-                        (visit.form_key())
+                        (visit.csrf_input())
                         input type="hidden" name="event" value=(event.id);
                         button.small.main[event.needs_acknowledgement()] { "Acknowledge" }
                     }

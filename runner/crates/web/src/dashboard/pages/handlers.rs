@@ -3,25 +3,25 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use hourhand_admin::json::grants_out::in_short;
+use hourhand_admin::json::grants_out::summarize_grants;
 use hourhand_admin::operate::canaries::{self, CanaryOut};
 use hourhand_admin::operate::releases::list::{self, ReleaseOut};
 use hourhand_core::names::Name;
-use hourhand_fleet::differences::{Sides, by_kind, some};
-use hourhand_fleet::report::{LiveRunner, live};
-use hourhand_handlers::canary::State;
-use hourhand_handlers::which_serves::Source;
-use hourhand_handlers::{HandlerStatus, Snapshot, Status, Trial};
-use hourhand_store::store_view::{LastHour, Seen};
-use hourhand_util::phrases::span;
+use hourhand_fleet::differences::{RunnerNamesByVersion, list_first_few, runners_by_kind};
+use hourhand_fleet::report::{LiveRunner, live_runners};
+use hourhand_handlers::canary::CanaryState;
+use hourhand_handlers::which_serves::ServingVersionSource;
+use hourhand_handlers::{CanaryTrial, HandlerFileStatus, HandlerStatus, HandlersSnapshot};
+use hourhand_store::store_view::{LastHourCounts, StoreSnapshot};
+use hourhand_util::phrases::human_duration;
 use maud::{Markup, html};
 
-use crate::api::Problem;
-use crate::api::call::Answer;
-use crate::dashboard::outlook::broken_modules;
-use crate::dashboard::parts::frame::Frame;
-use crate::dashboard::parts::text::{counted, from_now, link, number, size};
-use crate::dashboard::visit::Visit;
+use crate::api::ApiError;
+use crate::api::call::HttpAnswer;
+use crate::dashboard::overview_snapshot::broken_modules;
+use crate::dashboard::parts::frame::PageLayout;
+use crate::dashboard::parts::text::{counted, format_count, format_size, from_now, link};
+use crate::dashboard::visit::DashboardRequest;
 
 mod releases;
 mod versions;
@@ -34,7 +34,7 @@ pub(crate) const QUERY: &[&str] = &["decided"];
 const KINDS_MAX: usize = 500;
 
 /// The runs of one kind, by version.
-type Runs<'a> = BTreeMap<&'a str, RunAndFailureCounts>;
+type RunCountsByVersion<'a> = BTreeMap<&'a str, RunAndFailureCounts>;
 
 #[derive(Default)]
 struct RunAndFailureCounts {
@@ -42,31 +42,31 @@ struct RunAndFailureCounts {
     failed: u64,
 }
 
-pub(crate) async fn show(visit: Visit) -> Result<Answer, Problem> {
+pub(crate) async fn show(visit: DashboardRequest) -> Result<HttpAnswer, ApiError> {
     visit.check_unbound()?;
     let (verdict, snapshot) = visit.store()?.verdicts.read().await?;
     let now_ms = snapshot.counts.now_ms;
     let local = visit.dashboard.api.status.handlers();
-    let live = live(&snapshot.sessions, &snapshot.reports, now_ms);
+    let live = live_runners(&snapshot.sessions, &snapshot.reports, now_ms);
 
     let store = &*visit.store()?.store;
-    let canaries = canaries::all(store).await?;
+    let canaries = canaries::list_canaries(store).await?;
     let is_open = |canary: &&CanaryOut| match canary.state {
-        State::Running | State::Shadow => true,
-        State::Aborted => canary.runners_with_it > 0,
-        State::Promoted => false,
+        CanaryState::Running | CanaryState::Shadow => true,
+        CanaryState::Aborted => canary.runners_with_it > 0,
+        CanaryState::Promoted => false,
     };
     let (open, decided): (Vec<_>, Vec<_>) = canaries.iter().partition(is_open);
-    let idle = idle(&live, &canaries);
+    let idle = idle_candidates(&live, &canaries);
 
-    let served = by_release(&live);
+    let served = runners_by_release(&live);
     // Without a readable list, the rest of the page is still of use.
-    let listing = list::all(store).await.ok();
+    let listing = list::list_releases(store).await.ok();
     let releases: &[ReleaseOut] = match &listing {
         Some(listing) => &listing.releases,
         None => &[],
     };
-    let notes: Vec<&HandlerStatus> = files(local.as_deref())
+    let notes: Vec<&HandlerStatus> = local_handlers(local.as_deref())
         .filter(|file| !file.notes.is_empty())
         .collect();
     let just_decided = canaries
@@ -76,13 +76,13 @@ pub(crate) async fn show(visit: Visit) -> Result<Answer, Problem> {
     let content = html! {
         h1 { "Handlers" }
         @if let Some(canary) = just_decided {
-            p.said role="status" { (versions::decided(canary)) }
+            p.said role="status" { (versions::decision_notice(canary)) }
         }
         @for (release, runners) in &served {
-            p { "Release " b { (release) } " serves on " (some_or_all(runners, live.len())) "." }
+            p { "Release " b { (release) } " serves on " (describe_runners(runners, live.len())) "." }
         }
         @if let Some(listing) = listing.as_ref().filter(|_| !served.is_empty()) {
-            (versions::release(&visit, listing, now_ms))
+            (versions::current_release_summary(&visit, listing, now_ms))
         }
         @if !verdict.differences.is_empty() {
             section #differences {
@@ -92,12 +92,12 @@ pub(crate) async fn show(visit: Visit) -> Result<Answer, Problem> {
                 }
             }
         }
-        (not_loaded(&snapshot, &live, local.as_deref()))
+        (broken_modules_section(&snapshot, &live, local.as_deref()))
         @if !open.is_empty() || !idle.is_empty() {
             section #canaries {
                 h2 { "Canaries" }
                 ul.canaries {
-                    @for canary in open { (versions::canary(&visit, canary, releases, now_ms)) }
+                    @for canary in open { (versions::canary_item(&visit, canary, releases, now_ms)) }
                     @for (module, candidate) in &idle {
                         li {
                             h3 { (module) ": not started" }
@@ -110,13 +110,13 @@ pub(crate) async fn show(visit: Visit) -> Result<Answer, Problem> {
                 }
             }
         }
-        (serving(&live, local.as_deref(), &verdict.hour, releases, now_ms))
+        (served_kinds_section(&live, local.as_deref(), &verdict.last_hour, releases, now_ms))
         @if !releases.is_empty() { (releases::table(releases, now_ms)) }
         @if !decided.is_empty() {
             section #earlier {
                 h2 { "Earlier canaries" }
                 ul.canaries {
-                    @for canary in decided { (versions::canary(&visit, canary, releases, now_ms)) }
+                    @for canary in decided { (versions::canary_item(&visit, canary, releases, now_ms)) }
                 }
             }
         }
@@ -132,10 +132,14 @@ pub(crate) async fn show(visit: Visit) -> Result<Answer, Problem> {
         }
     };
 
-    Ok(Frame::new("Handlers", "/handlers").around(&visit, &content))
+    Ok(PageLayout::new("Handlers", "/handlers").render(&visit, &content))
 }
 
-fn not_loaded(snapshot: &Seen, live: &[LiveRunner], local: Option<&Snapshot>) -> Markup {
+fn broken_modules_section(
+    snapshot: &StoreSnapshot,
+    live: &[LiveRunner],
+    local: Option<&HandlersSnapshot>,
+) -> Markup {
     let broken = broken_modules(snapshot);
     let serves = |runner: &str, kind: &str| {
         live.iter().any(|other| {
@@ -170,18 +174,19 @@ fn not_loaded(snapshot: &Seen, live: &[LiveRunner], local: Option<&Snapshot>) ->
     }
 }
 
-fn serving(
+fn served_kinds_section(
     live: &[LiveRunner],
-    local: Option<&Snapshot>,
-    hour: &LastHour,
+    local: Option<&HandlersSnapshot>,
+    hour: &LastHourCounts,
     releases: &[ReleaseOut],
     now_ms: u64,
 ) -> Markup {
-    let kinds = by_kind(live);
-    let runs = runs(hour);
+    let kinds = runners_by_kind(live);
+    let runs = run_counts_by_kind(hour);
     let more = kinds.len().saturating_sub(KINDS_MAX);
     let active_file = |kind: &Name| {
-        files(local).find(|file| file.kind == kind.as_str() && file.status == Status::Active)
+        local_handlers(local)
+            .find(|file| file.kind == kind.as_str() && file.status == HandlerFileStatus::Active)
     };
 
     html! {
@@ -203,7 +208,7 @@ fn serving(
                     tbody {
                         @for (kind, sides) in kinds.iter().take(KINDS_MAX) {
                             @let file = active_file(kind);
-                            (row(
+                            (kind_row(
                                 kind,
                                 file,
                                 runs.get(kind.as_str()),
@@ -229,32 +234,33 @@ fn serving(
 }
 
 /// The candidates of live runners that no canary is about, by module.
-fn idle(live: &[LiveRunner], canaries: &[CanaryOut]) -> BTreeSet<(String, String)> {
+fn idle_candidates(live: &[LiveRunner], canaries: &[CanaryOut]) -> BTreeSet<(String, String)> {
     let trials = live
         .iter()
         .flat_map(|runner| &runner.report)
         .flat_map(|report| &report.trials);
-    let is_idle = |trial: &&Trial| !canaries.iter().any(|canary| canary.is_about(trial));
+    let is_idle =
+        |trial: &&CanaryTrial| !canaries.iter().any(|canary| canary.has_candidate_of(trial));
     trials
         .filter(is_idle)
         .map(|trial| (trial.module.clone(), trial.versions.candidate_name()))
         .collect()
 }
 
-fn files(local: Option<&Snapshot>) -> impl Iterator<Item = &HandlerStatus> {
+fn local_handlers(local: Option<&HandlersSnapshot>) -> impl Iterator<Item = &HandlerStatus> {
     local.into_iter().flat_map(|snapshot| snapshot.files.iter())
 }
 
 /// The whole error of a module of this runner: heartbeats have its first line.
-fn full_error<'a>(local: Option<&'a Snapshot>, kind: &str) -> Option<&'a String> {
-    files(local)
+fn full_error<'a>(local: Option<&'a HandlersSnapshot>, kind: &str) -> Option<&'a String> {
+    local_handlers(local)
         .find(|file| file.kind == kind && file.error.is_some())?
         .error
         .as_ref()
 }
 
-fn runs(hour: &LastHour) -> BTreeMap<&str, Runs<'_>> {
-    let mut runs: BTreeMap<&str, Runs<'_>> = BTreeMap::new();
+fn run_counts_by_kind(hour: &LastHourCounts) -> BTreeMap<&str, RunCountsByVersion<'_>> {
+    let mut runs: BTreeMap<&str, RunCountsByVersion<'_>> = BTreeMap::new();
     for counts in hour.counts.iter().filter(|counts| counts.runs() > 0) {
         let by_version = runs.entry(&counts.kind).or_default();
         let sum = by_version.entry(&counts.handler).or_default();
@@ -265,7 +271,7 @@ fn runs(hour: &LastHour) -> BTreeMap<&str, Runs<'_>> {
 }
 
 /// The runners that serve each release.
-fn by_release(live: &[LiveRunner]) -> BTreeMap<u64, Vec<&String>> {
+fn runners_by_release(live: &[LiveRunner]) -> BTreeMap<u64, Vec<&String>> {
     let mut releases: BTreeMap<u64, Vec<&String>> = BTreeMap::new();
     for LiveRunner { info, report, .. } in live {
         if let Some(number) = report
@@ -278,19 +284,19 @@ fn by_release(live: &[LiveRunner]) -> BTreeMap<u64, Vec<&String>> {
     releases
 }
 
-fn some_or_all(runners: &[&String], live_count: usize) -> String {
+fn describe_runners(runners: &[&String], live_count: usize) -> String {
     if live_count > 1 && runners.len() == live_count {
         format!("all {live_count} runners")
     } else {
-        some(runners)
+        list_first_few(runners)
     }
 }
 
-fn row(
+fn kind_row(
     kind: &Name,
     file: Option<&HandlerStatus>,
-    runs: Option<&Runs<'_>>,
-    runners_by_version: &Sides,
+    runs: Option<&RunCountsByVersion<'_>>,
+    runners_by_version: &RunnerNamesByVersion,
     live: &[LiveRunner],
     releases: &[ReleaseOut],
     now_ms: u64,
@@ -302,7 +308,9 @@ fn row(
         let mut versions = live
             .iter()
             .filter_map(|runner| runner.report.as_ref()?.versions.get(kind));
-        versions.any(|serving| serving.version == version && serving.source == Source::Pin)
+        versions.any(|serving| {
+            serving.version == version && serving.source == ServingVersionSource::Pin
+        })
     };
 
     html! {
@@ -311,12 +319,12 @@ fn row(
             td {
                 @for (version, runners) in runners_by_version {
                     div {
-                        (releases::version(releases, kind, version))
+                        (releases::version_label(releases, kind, version))
                         @if let Some((_, since_ms)) = local.as_ref().filter(|(local, _)| local == version) {
                             " " span.dim { "loaded " (from_now(now_ms.min(*since_ms), now_ms)) }
                         }
                         @if is_pinned(version) { " " span.late { "pinned" } }
-                        @if runners_by_version.len() > 1 { " on " (some(runners)) }
+                        @if runners_by_version.len() > 1 { " on " (list_first_few(runners)) }
                     }
                 }
             }
@@ -327,11 +335,11 @@ fn row(
                             li {
                                 (counted(*total, "run")) ", "
                                 span.(if *failed > 0 { "bad" } else { "dim" }) {
-                                    (number(*failed)) " failed"
+                                    (format_count(*failed)) " failed"
                                 } " "
                                 @if runs.len() > 1 || !runners_by_version.keys().any(|serving| serving.starts_with(version)) {
                                     span.dim {
-                                        "with " (releases::version(releases, kind, version))
+                                        "with " (releases::version_label(releases, kind, version))
                                     }
                                 }
                             }
@@ -341,21 +349,21 @@ fn row(
                     span.dim { "none" }
                 }
             }
-            td data-label="limits" { @if let Some(file) = file { (limits(file)) } }
+            td data-label="limits" { @if let Some(file) = file { (describe_limits(file)) } }
             td.long data-label="may reach" {
                 @if let Some(file) = file {
-                    @let grants = in_short(&file.grants);
+                    @let grants = summarize_grants(&file.grants);
                     @if grants.is_empty() { "nothing" } @else { (grants) }
                 }
             }
-            td data-label="on" { (some_or_all(&runners, live.len())) }
+            td data-label="on" { (describe_runners(&runners, live.len())) }
         }
     }
 }
 
-fn limits(file: &HandlerStatus) -> String {
-    let timeout = span(Duration::from_millis(file.limits.timeout_ms));
-    let mut limits = vec![timeout, size(file.limits.memory_bytes)];
+fn describe_limits(file: &HandlerStatus) -> String {
+    let timeout = human_duration(Duration::from_millis(file.limits.timeout_ms));
+    let mut limits = vec![timeout, format_size(file.limits.memory_bytes)];
     limits.extend(file.concurrency.map(|max| format!("{max} at once")));
     limits.join(", ")
 }

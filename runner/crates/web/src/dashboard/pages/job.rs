@@ -3,69 +3,72 @@
 use bytes::Bytes;
 use hourhand_admin::json::job_out::{duration_us as ran_for, finished_us};
 use hourhand_admin::operate::act;
-use hourhand_admin::operate::find::{self, what_waits};
-use hourhand_admin::operate::steps::{advice, steps_of};
+use hourhand_admin::operate::find::{self, read_wait_reasons};
+use hourhand_admin::operate::steps::{read_steps, retry_or_reschedule_advice};
 use hourhand_core::job::facts::MAY_HAVE_WORKED;
-use hourhand_core::job::{Due, JobView, Key, State};
-use hourhand_fleet::delay::Delay;
+use hourhand_core::job::{ConcurrencyKey, DueTime, JobState, JobView};
+use hourhand_fleet::delay::DelayCause;
 use hourhand_fleet::liveness::is_live;
-use hourhand_store::store_view::Seen;
-use hourhand_store::{Amendment, Change, JobRef};
+use hourhand_store::store_view::StoreSnapshot;
+use hourhand_store::{JobAmendment, JobChange, JobRef};
 use http::HeaderValue;
 use http::header::CONTENT_DISPOSITION;
 use maud::{Markup, html};
 
-use super::jobs::state_of;
-use crate::api::call::Answer;
-use crate::api::routes::jobs::{change_as, edit_as};
-use crate::api::routes::page::{check_job, hide, hide_runners, steps_for};
-use crate::api::{OpenedStore, Problem};
-use crate::dashboard::address::lead_to;
-use crate::dashboard::form::Mark;
+use super::jobs::job_state_badge;
+use crate::api::call::HttpAnswer;
+use crate::api::routes::jobs::{change_job_as, edit_job_as};
+use crate::api::routes::page::{check_job_visible, redact_job, redact_waits, redacted_steps};
+use crate::api::{ApiError, OpenedStore};
+use crate::dashboard::address::redirect_to;
+use crate::dashboard::form::ShownItemFingerprint;
 use crate::dashboard::parts::content::{self, plain_text};
-use crate::dashboard::parts::fields::{self, Autofocus, Fields, Wrong};
-use crate::dashboard::parts::frame::{Frame, note};
-use crate::dashboard::parts::question::question;
+use crate::dashboard::parts::fields::{self, Autofocus, FormError, FormFieldRenderer};
+use crate::dashboard::parts::frame::{PageLayout, notice_page};
+use crate::dashboard::parts::question::confirmation_dialog;
 use crate::dashboard::parts::text::{
-    duration_us, from_now, full_time, job_link, link, live_timestamp,
+    format_micros, from_now, full_time, job_url, link, live_timestamp,
 };
 use crate::dashboard::parts::{attempts, related, steps, timeline};
-use crate::dashboard::visit::Visit;
+use crate::dashboard::visit::DashboardRequest;
 
 pub(crate) const QUERY: &[&str] = &["queue", "id", "payload", "result"];
-pub(crate) const BYTES: &[&str] = &["queue", "id", "view"];
+pub(crate) const DOWNLOAD_PARAMS: &[&str] = &["queue", "id", "view"];
 
 /// The longest payload that the page offers to edit, in bytes.
-const EDITED_MAX: usize = 256 << 10;
+const EDITABLE_BYTES_MAX: usize = 256 << 10;
 
-pub(crate) async fn show(visit: Visit) -> Result<Answer, Problem> {
-    page(&visit, None, None).await
+pub(crate) async fn show(visit: DashboardRequest) -> Result<HttpAnswer, ApiError> {
+    render_job_page(&visit, None, None).await
 }
 
 /// The job that the query names, as it is stored.
-async fn look(visit: &Visit, opened: &OpenedStore) -> Result<(JobRef, JobView), Problem> {
-    let job_ref = visit.job()?;
-    let view = find::find(&*opened.store, Some(&job_ref.queue), &job_ref.id).await?;
-    check_job(&view, visit.caller())?;
+async fn load_job(
+    visit: &DashboardRequest,
+    opened: &OpenedStore,
+) -> Result<(JobRef, JobView), ApiError> {
+    let job_ref = visit.requested_job()?;
+    let view = find::find_job(&*opened.store, Some(&job_ref.queue), &job_ref.id).await?;
+    check_job_visible(&view, visit.caller())?;
     Ok((job_ref, view))
 }
 
 /// `notice` reports a finished action. `form_error` is that of a submitted due time.
-async fn page(
-    visit: &Visit,
+async fn render_job_page(
+    visit: &DashboardRequest,
     notice: Option<&str>,
-    form_error: Option<Wrong>,
-) -> Result<Answer, Problem> {
+    form_error: Option<FormError>,
+) -> Result<HttpAnswer, ApiError> {
     let opened = visit.store()?;
-    let (job_ref, mut view) = look(visit, &opened).await?;
+    let (job_ref, mut view) = load_job(visit, &opened).await?;
 
     // Before the name is redacted.
     let runner = view.runner.clone();
-    let steps = steps_for(&*opened.store, &view, visit.caller()).await?;
-    hide(&mut view, visit.caller());
-    let (mut waits, now_ms) = what_waits(&*opened.store, &view).await?;
-    hide_runners(&mut waits, visit.caller());
-    let logs = if visit.caller().payloads {
+    let steps = redacted_steps(&*opened.store, &view, visit.caller()).await?;
+    redact_job(&mut view, visit.caller());
+    let (mut waits, now_ms) = read_wait_reasons(&*opened.store, &view).await?;
+    redact_waits(&mut waits, visit.caller());
+    let logs = if visit.caller().may_read_payloads {
         opened.store.marked_logs(&job_ref).await?
     } else {
         Vec::new()
@@ -73,24 +76,24 @@ async fn page(
 
     let is_finished = view.state.is_finished();
     let snapshot = opened.view.look().await?;
-    let is_lost = view.state == State::Running && !is_runner_live(&snapshot, runner.as_ref());
-    let is_waiting = matches!(view.state, State::Scheduled | State::Ready);
-    let superseded = find::superseded(&*opened.store, &job_ref).await;
-    let held = related::held_by(&*opened.store, std::slice::from_ref(&view)).await;
+    let is_lost = view.state == JobState::Running && !is_runner_live(&snapshot, runner.as_ref());
+    let is_waiting = matches!(view.state, JobState::Scheduled | JobState::Ready);
+    let superseded = find::superseded_warning(&*opened.store, &job_ref).await;
+    let held = related::keys_held_by(&*opened.store, std::slice::from_ref(&view)).await;
     // The line above has the due time, in the zone of the viewer.
-    waits.retain(|wait| wait.reason != Delay::DueTime);
-    let fields = Fields::new(visit, form_error);
+    waits.retain(|wait| wait.reason != DelayCause::DueTime);
+    let fields = FormFieldRenderer::new(visit, form_error);
 
     let content = html! {
         div.job {
             div {
                 @if !is_finished { (live_timestamp(now_ms)) }
                 h1 { span.dim { (view.job.kind) } " " code #job-id { (job_ref.id) } }
-                p #state { (state_of(&view)) @if is_waiting { "," } " " (standing(&view, now_ms)) }
+                p #state { (job_state_badge(&view)) @if is_waiting { "," } " " (state_details(&view, now_ms)) }
                 @for wait in &waits { p.dim { "Waits for " (related::linked_wait(&view, wait)) } }
                 @if !held.is_empty() {
                     p.bad {
-                        "It holds " (related::held(&held)) " Retry or delete it to free the key."
+                        "It holds " (related::describe_held_keys(&held)) " Retry or delete it to free the key."
                     }
                 }
                 @if let Some(warning) = &superseded { p.late { "Warning: " (warning) "." } }
@@ -102,7 +105,7 @@ async fn page(
                     }
                 }
             }
-            @if visit.may_change() { (buttons(visit, &job_ref, &view)) }
+            @if visit.may_change() { (action_buttons(visit, &job_ref, &view)) }
         }
         @if visit.may_change() && is_waiting { (due_form(visit, &job_ref, &view, &fields)) }
         @if let Some(notice) = notice { p.said role="status" { (notice) } }
@@ -116,23 +119,23 @@ async fn page(
             }
         }
         @if steps.is_empty() {
-            (timeline::show(&view, now_ms))
+            (timeline::render(&view, now_ms))
         } @else {
-            (steps::show(&steps, &logs, now_ms))
+            (steps::render(&steps, &logs, now_ms))
         }
         div.pair {
             div {
                 @if steps.is_empty() {
-                    (attempts::show(&view, &logs, visit.caller().payloads))
+                    (attempts::render(&view, &logs, visit.caller().may_read_payloads))
                 } @else {
-                    (attempts::show(&view, &[], false))
+                    (attempts::render(&view, &[], false))
                 }
             }
             div {
-                @if visit.caller().payloads {
-                    (content::show(visit, &job_ref, "payload", &view.job.payload))
+                @if visit.caller().may_read_payloads {
+                    (content::render(visit, &job_ref, "payload", &view.job.payload))
                     @if let Some(result) = &view.result {
-                        (content::show(visit, &job_ref, "result", result))
+                        (content::render(visit, &job_ref, "result", result))
                     }
                 } @else {
                     section {
@@ -142,21 +145,21 @@ async fn page(
                         }
                     }
                 }
-                (facts(&view, now_ms))
+                (facts_section(&view, now_ms))
             }
         }
     };
 
     let title = format!("{} {}", view.job.kind, job_ref.id);
-    let reloads = !is_finished && !fields.is_wrong();
-    let frame = Frame {
+    let reloads = !is_finished && !fields.has_error();
+    let frame = PageLayout {
         reloads,
-        ..Frame::new(&title, "/jobs")
+        ..PageLayout::new(&title, "/jobs")
     };
-    Ok(fields.answer(frame.around(visit, &content)))
+    Ok(fields.with_error_status(frame.render(visit, &content)))
 }
 
-fn is_runner_live(snapshot: &Seen, name: Option<&String>) -> bool {
+fn is_runner_live(snapshot: &StoreSnapshot, name: Option<&String>) -> bool {
     snapshot.sessions.iter().any(|session| {
         let has_name = session
             .info
@@ -167,7 +170,7 @@ fn is_runner_live(snapshot: &Seen, name: Option<&String>) -> bool {
 }
 
 /// The timing and the attempts of a job, as a phrase that follows its state.
-fn standing(view: &JobView, now_ms: u64) -> Markup {
+fn state_details(view: &JobView, now_ms: u64) -> Markup {
     if let Some(ended_us) = finished_us(view) {
         let attempts = if view.attempt == 1 {
             "1 attempt".to_owned()
@@ -175,9 +178,9 @@ fn standing(view: &JobView, now_ms: u64) -> Markup {
             format!("{} attempts", view.attempt)
         };
         return html! {
-            @if view.state == State::Completed {
-                @if let Some(us) = ran_for(view) { "in " (duration_us(us)) ", " }
-                @if let Some(us) = view.lateness_us { "started " (duration_us(us)) " late, " }
+            @if view.state == JobState::Completed {
+                @if let Some(us) = ran_for(view) { "in " (format_micros(us)) ", " }
+                @if let Some(us) = view.lateness_us { "started " (format_micros(us)) " late, " }
             } @else {
                 "after " (attempts) ", "
             }
@@ -186,8 +189,8 @@ fn standing(view: &JobView, now_ms: u64) -> Markup {
     }
 
     html! {
-        @if let (State::Running, Some(started_us)) = (view.state, view.started_us) {
-            "for " (duration_us((now_ms * 1_000).saturating_sub(started_us))) ", attempt "
+        @if let (JobState::Running, Some(started_us)) = (view.state, view.started_us) {
+            "for " (format_micros((now_ms * 1_000).saturating_sub(started_us))) ", attempt "
             (view.attempt) " of " (view.max_attempts)
         } @else {
             "due " (from_now(view.due_ms, now_ms))
@@ -196,26 +199,26 @@ fn standing(view: &JobView, now_ms: u64) -> Markup {
     }
 }
 
-fn buttons(visit: &Visit, job_ref: &JobRef, view: &JobView) -> Markup {
+fn action_buttons(visit: &DashboardRequest, job_ref: &JobRef, view: &JobView) -> Markup {
     let (retry_label, edit) = match view.state {
-        State::Dead => ("Retry", "Edit and retry…"),
-        State::Completed | State::Cancelled => ("Run again", "Edit and run again…"),
+        JobState::Dead => ("Retry", "Edit and retry…"),
+        JobState::Completed | JobState::Cancelled => ("Run again", "Edit and run again…"),
         _ => ("", "Edit…"),
     };
-    let is_waiting = matches!(view.state, State::Scheduled | State::Ready);
+    let is_waiting = matches!(view.state, JobState::Scheduled | JobState::Ready);
     // The payload of a batch's last job is the numbers of the batch.
-    let is_read_only =
-        view.state == State::Running || matches!(view.job.key(), Some(Key::AfterBatch(_)));
+    let is_read_only = view.state == JobState::Running
+        || matches!(view.job.key(), Some(ConcurrencyKey::AfterBatch(_)));
     let payload = plain_text(&view.job.payload).filter(|text| !is_read_only && can_be_edited(text));
 
     html! {
-        form.row method="post" action=(job_link("/job", job_ref)) {
-            (visit.form_key())
-            (Mark::of_job(view).field())
+        form.row method="post" action=(job_url("/job", job_ref)) {
+            (visit.csrf_input())
+            (ShownItemFingerprint::for_job_page(view).hidden_input())
             @if view.state.is_finished() {
-                button.main[view.state == State::Dead] name="action" value="retry" { (retry_label) }
+                button.main[view.state == JobState::Dead] name="action" value="retry" { (retry_label) }
             }
-            @if view.state == State::Scheduled {
+            @if view.state == JobState::Scheduled {
                 button name="action" value="run-now" { "Run now" }
             }
             @if is_waiting { button type="button" popovertarget="ask-due" { "Change due time…" } }
@@ -251,12 +254,12 @@ fn buttons(visit: &Visit, job_ref: &JobRef, view: &JobView) -> Markup {
                 }
             }
             @if !view.state.is_finished() { button name="action" value="cancel" { "Cancel" } }
-            @if view.state != State::Running {
+            @if view.state != JobState::Running {
                 button.bad type="button" popovertarget="ask-delete" { "Delete…" }
                 @let text = html! {
                     p { "Its payload, result and logs are deleted too. This can’t be undone." }
                 };
-                (question(
+                (confirmation_dialog(
                     "ask-delete",
                     "Delete this job?",
                     text,
@@ -270,16 +273,21 @@ fn buttons(visit: &Visit, job_ref: &JobRef, view: &JobView) -> Markup {
 
 /// The form for another due time. It opens over the page, and after a wrong input it is a part of
 /// the page.
-fn due_form(visit: &Visit, job_ref: &JobRef, view: &JobView, fields: &Fields<'_>) -> Markup {
-    let is_open = fields.is_wrong();
+fn due_form(
+    visit: &DashboardRequest,
+    job_ref: &JobRef,
+    view: &JobView,
+    fields: &FormFieldRenderer<'_>,
+) -> Markup {
+    let is_open = fields.has_error();
     html! {
-        form method="post" action=(job_link("/job", job_ref)) {
-            (visit.form_key())
-            (Mark::of_job(view).field())
+        form method="post" action=(job_url("/job", job_ref)) {
+            (visit.csrf_input())
+            (ShownItemFingerprint::for_job_page(view).hidden_input())
             div.fields #ask-due popover[!is_open] role=(if is_open { "group" } else { "dialog" })
                 aria-labelledby="ask-due-title" {
                 h2.whole #ask-due-title { "Change the due time" }
-                (fields.due(
+                (fields.due_input(
                     "A past time puts the job before those that are due later.",
                     Autofocus::Always,
                 ))
@@ -296,7 +304,7 @@ fn due_form(visit: &Visit, job_ref: &JobRef, view: &JobView, fields: &Fields<'_>
     }
 }
 
-fn facts(view: &JobView, now_ms: u64) -> Markup {
+fn facts_section(view: &JobView, now_ms: u64) -> Markup {
     let job = &view.job;
     let manual_events = view.history.iter().filter(|event| {
         matches!(
@@ -316,11 +324,11 @@ fn facts(view: &JobView, now_ms: u64) -> Markup {
                     dd { a href=(link("/schedule", &[("name", name)])) { (name) } }
                 }
                 dt { "Priority" } dd { (job.priority) }
-                @if let Some(Key::Ordering(key)) = job.key() {
+                @if let Some(ConcurrencyKey::Ordering(key)) = job.key() {
                     dt { "Order" }
                     dd {
                         "by key "
-                        a href=(related::key_link(&job.queue, None, key)) { code { (key) } }
+                        a href=(related::key_url(&job.queue, None, key)) { code { (key) } }
                         ", one job at a time"
                     }
                 }
@@ -338,7 +346,7 @@ fn facts(view: &JobView, now_ms: u64) -> Markup {
                             @for (key, value) in job.shown_meta() {
                                 li {
                                     (key) ": "
-                                    a href=(related::meta_link(job, key, value)) { (value) }
+                                    a href=(related::metadata_url(job, key, value)) { (value) }
                                 }
                             }
                         }
@@ -358,45 +366,45 @@ fn facts(view: &JobView, now_ms: u64) -> Markup {
 }
 
 /// Applies the form's action to the job, unless the job has changed since the page was loaded.
-pub(crate) async fn act(visit: Visit) -> Result<Answer, Problem> {
+pub(crate) async fn act(visit: DashboardRequest) -> Result<HttpAnswer, ApiError> {
     let opened = visit.store()?;
-    let job_ref = visit.job()?;
-    let (_, view) = look(&visit, &opened).await?;
+    let job_ref = visit.requested_job()?;
+    let (_, view) = load_job(&visit, &opened).await?;
 
     let mut shown = view.clone();
-    hide(&mut shown, visit.caller());
-    if !visit.has_seen(&Mark::of_job(&shown)) {
+    redact_job(&mut shown, visit.caller());
+    if !visit.has_fingerprint(&ShownItemFingerprint::for_job_page(&shown)) {
         let id = &job_ref.id;
         let state = view.state_word();
         let detail = format!(
             "{id} has changed since this page was loaded, and is {state} now: nothing was done"
         );
-        return Err(Problem::new(http::StatusCode::CONFLICT, detail));
+        return Err(ApiError::new(http::StatusCode::CONFLICT, detail));
     }
 
     let change = match visit.field("action").unwrap_or_default() {
-        "retry" => Change::Requeue,
-        "cancel" => Change::Cancel(visit.dashboard.api.retention.finished),
-        "delete" => Change::Delete,
+        "retry" => JobChange::Requeue,
+        "cancel" => JobChange::Cancel(visit.dashboard.api.retention.finished),
+        "delete" => JobChange::Delete,
         "run-now" => return run_now(&visit, &opened, &job_ref, &view).await,
         "reschedule" => return reschedule_from_form(&visit, &job_ref).await,
         action @ ("save" | "edit") => {
             let text = visit
                 .field("payload")
-                .ok_or_else(|| Problem::wrong("expected a payload, got none"))?;
-            let payload = Some(typed(text, &view.job.payload).into());
-            let edit = Amendment {
+                .ok_or_else(|| ApiError::bad_request("expected a payload, got none"))?;
+            let payload = Some(restore_line_ends(text, &view.job.payload).into());
+            let edit = JobAmendment {
                 payload,
                 meta: Vec::new(),
                 requeue: action == "edit",
             };
-            edit_as(visit.caller(), &*opened.store, &job_ref, edit, None).await?;
-            return Ok(lead_to(&job_link("/job", &job_ref)));
+            edit_job_as(visit.caller(), &*opened.store, &job_ref, edit, None).await?;
+            return Ok(redirect_to(&job_url("/job", &job_ref)));
         }
-        other => return Err(Problem::wrong(format!("unknown action {other:?}"))),
+        other => return Err(ApiError::bad_request(format!("unknown action {other:?}"))),
     };
 
-    let answer = change_as(
+    let answer = change_job_as(
         visit.caller(),
         &*opened.store,
         change,
@@ -404,42 +412,49 @@ pub(crate) async fn act(visit: Visit) -> Result<Answer, Problem> {
         Some(&job_ref.queue),
     )
     .await?;
-    if change == Change::Delete {
-        return Ok(note(&visit, "The job is deleted", &answer.message));
+    if change == JobChange::Delete {
+        return Ok(notice_page(&visit, "The job is deleted", &answer.message));
     }
-    page(&visit, Some(&answer.message), None).await
+    render_job_page(&visit, Some(&answer.message), None).await
 }
 
 async fn run_now(
-    visit: &Visit,
+    visit: &DashboardRequest,
     opened: &OpenedStore,
     job_ref: &JobRef,
     view: &JobView,
-) -> Result<Answer, Problem> {
+) -> Result<HttpAnswer, ApiError> {
     // A new due time would put a job that has become due behind the others.
-    if view.state != State::Ready {
-        reschedule(visit, job_ref, Due::NOW).await?;
+    if view.state != JobState::Ready {
+        reschedule(visit, job_ref, DueTime::NOW).await?;
     }
 
-    let steps = steps_of(&*opened.store, view).await?;
-    let caveat = advice(&steps).map(|text| format!(", but {text}"));
+    let steps = read_steps(&*opened.store, view).await?;
+    let caveat = retry_or_reschedule_advice(&steps).map(|text| format!(", but {text}"));
     let notice = format!("The job is due now{}.", caveat.unwrap_or_default());
-    page(visit, Some(&notice), None).await
+    render_job_page(visit, Some(&notice), None).await
 }
 
 /// Sets the submitted due time, or shows the page again with the error in that field.
-async fn reschedule_from_form(visit: &Visit, job_ref: &JobRef) -> Result<Answer, Problem> {
-    let missing = || Wrong::input("due", "expected a delay or a time, got none");
-    let due = match fields::due(visit).and_then(|due| due.ok_or_else(missing)) {
+async fn reschedule_from_form(
+    visit: &DashboardRequest,
+    job_ref: &JobRef,
+) -> Result<HttpAnswer, ApiError> {
+    let missing = || FormError::invalid_input("due", "expected a delay or a time, got none");
+    let due = match fields::parse_due(visit).and_then(|due| due.ok_or_else(missing)) {
         Ok(due) => due,
-        Err(error) => return page(visit, None, Some(error)).await,
+        Err(error) => return render_job_page(visit, None, Some(error)).await,
     };
 
     reschedule(visit, job_ref, due).await?;
-    Ok(lead_to(&job_link("/job", job_ref)))
+    Ok(redirect_to(&job_url("/job", job_ref)))
 }
 
-async fn reschedule(visit: &Visit, job_ref: &JobRef, due: Due) -> Result<(), Problem> {
+async fn reschedule(
+    visit: &DashboardRequest,
+    job_ref: &JobRef,
+    due: DueTime,
+) -> Result<(), ApiError> {
     act::reschedule(
         &*visit.store()?.store,
         job_ref,
@@ -464,12 +479,12 @@ fn can_be_edited(text: &str) -> bool {
     let crlf = text.matches("\r\n").count();
 
     let has_uniform_line_ends = cr == 0 || (cr == crlf && lf == crlf);
-    text.len() <= EDITED_MAX && has_uniform_line_ends
+    text.len() <= EDITABLE_BYTES_MAX && has_uniform_line_ends
 }
 
 /// The payload that was typed. Browsers send each line end as CR LF: that is undone if the stored
 /// payload has none.
-fn typed(text: &str, stored: &[u8]) -> String {
+fn restore_line_ends(text: &str, stored: &[u8]) -> String {
     let stored_has_crlf = stored.windows(2).any(|pair| pair == b"\r\n");
     if stored_has_crlf {
         text.to_owned()
@@ -478,34 +493,34 @@ fn typed(text: &str, stored: &[u8]) -> String {
     }
 }
 
-pub(crate) async fn payload(visit: Visit) -> Result<Answer, Problem> {
-    bytes(&visit, "payload", |view| Some(view.job.payload.clone())).await
+pub(crate) async fn download_payload(visit: DashboardRequest) -> Result<HttpAnswer, ApiError> {
+    download(&visit, "payload", |view| Some(view.job.payload.clone())).await
 }
 
-pub(crate) async fn result(visit: Visit) -> Result<Answer, Problem> {
-    bytes(&visit, "result", |view| view.result.clone()).await
+pub(crate) async fn download_result(visit: DashboardRequest) -> Result<HttpAnswer, ApiError> {
+    download(&visit, "result", |view| view.result.clone()).await
 }
 
 /// The bytes as a download, or as a picture if they are one.
-async fn bytes(
-    visit: &Visit,
+async fn download(
+    visit: &DashboardRequest,
     part_name: &str,
     select: impl Fn(&JobView) -> Option<Bytes>,
-) -> Result<Answer, Problem> {
-    if !visit.caller().payloads {
-        return Err(Problem::forbidden(
+) -> Result<HttpAnswer, ApiError> {
+    if !visit.caller().may_read_payloads {
+        return Err(ApiError::forbidden(
             "this token may not see payloads, results and logs",
         ));
     }
 
-    let (_, mut view) = look(visit, &*visit.store()?).await?;
-    hide(&mut view, visit.caller());
+    let (_, mut view) = load_job(visit, &*visit.store()?).await?;
+    redact_job(&mut view, visit.caller());
     let bytes = select(&view)
-        .ok_or_else(|| Problem::new(http::StatusCode::NOT_FOUND, "the job has no result"))?;
+        .ok_or_else(|| ApiError::new(http::StatusCode::NOT_FOUND, "the job has no result"))?;
 
     let image_type =
-        content::picture(&bytes).filter(|_| visit.query.text("view") == Some("picture"));
-    let mut answer = Answer::text(
+        content::safe_image_type(&bytes).filter(|_| visit.query.text("view") == Some("picture"));
+    let mut answer = HttpAnswer::text(
         image_type.unwrap_or("application/octet-stream"),
         String::new(),
     );
@@ -526,8 +541,8 @@ mod tests {
 
     #[test]
     fn line_ends_of_a_typed_payload_are_those_of_the_stored_one() {
-        assert_eq!(typed("a\r\nb", b"a\nb\n"), "a\nb");
-        assert_eq!(typed("a\r\nb", b"a\r\n"), "a\r\nb");
+        assert_eq!(restore_line_ends("a\r\nb", b"a\nb\n"), "a\nb");
+        assert_eq!(restore_line_ends("a\r\nb", b"a\r\n"), "a\r\nb");
     }
 
     #[test]

@@ -4,22 +4,22 @@
 use std::collections::HashSet;
 use std::time::Duration;
 
-use hourhand_admin::operate::search::{FoundJobs, SEARCH_FOR};
+use hourhand_admin::operate::search::{JobSearchPage, SEARCH_TIME_BUDGET};
 use hourhand_core::job::JobView;
 use hourhand_core::names::{JobId, Name};
-use hourhand_store::Counted;
-use hourhand_store::operate::listing::Phase;
+use hourhand_store::QueueSelection;
+use hourhand_store::operate::listing::ListingPhase;
 use maud::{Markup, html};
 
 use super::bulk;
-use crate::api::Problem;
-use crate::api::call::Answer;
-use crate::api::query::Query;
-use crate::api::routes::filter::Filter;
-use crate::api::routes::page::{found, hide};
-use crate::dashboard::parts::frame::Frame;
-use crate::dashboard::parts::text::{RETENTION, clock_time, link, time};
-use crate::dashboard::visit::Visit;
+use crate::api::ApiError;
+use crate::api::call::HttpAnswer;
+use crate::api::query::QueryParams;
+use crate::api::routes::filter::JobFilter;
+use crate::api::routes::page::{redact_job, search_visible_jobs};
+use crate::dashboard::parts::frame::PageLayout;
+use crate::dashboard::parts::text::{RETENTION_NOTE, clock_time, link, time};
+use crate::dashboard::visit::DashboardRequest;
 
 mod all;
 mod filters;
@@ -41,7 +41,7 @@ pub(crate) const QUERY: &[&str] = &[
     "all",
     "bulk",
 ];
-pub(crate) const RETRIES: &[&str] = &[
+pub(crate) const RETRIES_PARAMS: &[&str] = &[
     "kind",
     "queue",
     "since",
@@ -55,8 +55,8 @@ pub(crate) const RETRIES: &[&str] = &[
 ];
 
 /// Jobs on a page.
-const PAGE: usize = 100;
-pub(super) const FINISHED: &str = "completed,cancelled,dead";
+const PAGE_SIZE: usize = 100;
+pub(super) const FINISHED_STATES: &str = "completed,cancelled,dead";
 
 /// Defines a section of the list.
 #[derive(PartialEq)]
@@ -69,7 +69,7 @@ struct JobListSectionSpec {
 
 /// The first page of all jobs. The sections are read in the order in which a job moves through
 /// them, so that no job is missed.
-const OF_ALL: &[JobListSectionSpec] = &[
+const ALL_JOBS_SECTIONS: &[JobListSectionSpec] = &[
     JobListSectionSpec {
         title: "Scheduled, ready or blocked",
         states: "scheduled,ready,blocked",
@@ -82,7 +82,7 @@ const OF_ALL: &[JobListSectionSpec] = &[
     },
     JobListSectionSpec {
         title: "Finished",
-        states: FINISHED,
+        states: FINISHED_STATES,
         limit: 40,
     },
 ];
@@ -92,17 +92,17 @@ const TEXT_SEARCH_SECTIONS: &[JobListSectionSpec] = &[
     JobListSectionSpec {
         title: "Unfinished",
         states: "scheduled,ready,blocked,running",
-        limit: PAGE,
+        limit: PAGE_SIZE,
     },
     JobListSectionSpec {
         title: "Finished",
-        states: FINISHED,
-        limit: PAGE,
+        states: FINISHED_STATES,
+        limit: PAGE_SIZE,
     },
 ];
 
 /// The state of a job, in its colour.
-pub(crate) fn state_of(view: &JobView) -> Markup {
+pub(crate) fn job_state_badge(view: &JobView) -> Markup {
     if view.blocked.is_some() {
         return html! { span.state.ready { (view.state_word()) } };
     }
@@ -110,14 +110,14 @@ pub(crate) fn state_of(view: &JobView) -> Markup {
 }
 
 /// How far a search came.
-pub(crate) fn searched(found: &FoundJobs, now_ms: u64) -> Markup {
+pub(crate) fn search_progress_note(found: &JobSearchPage, now_ms: u64) -> Markup {
     html! {
         span {
             @match found.reached {
-                Some((Phase::Waiting, ms)) => {
+                Some((ListingPhase::Waiting, ms)) => {
                     "Searched the jobs that are due up to " (time(ms, now_ms)) "."
                 }
-                Some((Phase::Finished, ms)) => {
+                Some((ListingPhase::Finished, ms)) => {
                     "Searched the jobs that ended since " (time(ms, now_ms)) "."
                 }
                 _ => "Searched a part of the jobs.",
@@ -127,22 +127,22 @@ pub(crate) fn searched(found: &FoundJobs, now_ms: u64) -> Markup {
 }
 
 /// A request for the list of jobs or of retries.
-struct List {
-    visit: Visit,
+struct JobListPage {
+    visit: DashboardRequest,
     path: &'static str,
     /// The parameters of the filter, which links keep.
-    given: Query,
+    params: QueryParams,
 }
 
 /// A part of the list.
-struct Section {
+struct JobListSection {
     title: &'static str,
     /// The states in it, as the filter names them. Empty for those of the page.
     states: &'static str,
-    found: FoundJobs,
+    found: JobSearchPage,
 }
 
-impl Section {
+impl JobListSection {
     /// Whether the search has reached its end without a match.
     fn is_exhausted_and_empty(&self) -> bool {
         self.found.items.is_empty() && self.found.cursor.is_none()
@@ -150,19 +150,19 @@ impl Section {
 
     /// The section for the jobs whose id equals the search text.
     fn from_id_matches(mut items: Vec<JobView>) -> Self {
-        let title = if items.len() > PAGE {
+        let title = if items.len() > PAGE_SIZE {
             "With this id, in some queues: choose a queue for the others"
         } else {
             "With this id"
         };
-        items.truncate(PAGE);
+        items.truncate(PAGE_SIZE);
 
         Self {
             title,
             states: "",
-            found: FoundJobs {
+            found: JobSearchPage {
                 items,
-                ..FoundJobs::default()
+                ..JobSearchPage::default()
             },
         }
     }
@@ -177,87 +177,88 @@ fn section_params<'a>(cursor: &'a str, states: &'a str) -> Vec<(&'static str, &'
     params
 }
 
-pub(crate) async fn show(visit: Visit) -> Result<Answer, Problem> {
-    List::new(visit, "/jobs").show().await
+pub(crate) async fn show(visit: DashboardRequest) -> Result<HttpAnswer, ApiError> {
+    JobListPage::new(visit, "/jobs").show().await
 }
 
-pub(crate) async fn act(visit: Visit) -> Result<Answer, Problem> {
-    List::new(visit, "/jobs").act().await
+pub(crate) async fn act(visit: DashboardRequest) -> Result<HttpAnswer, ApiError> {
+    JobListPage::new(visit, "/jobs").act().await
 }
 
-pub(crate) async fn show_retries(visit: Visit) -> Result<Answer, Problem> {
-    List::new(visit, "/retries").show().await
+pub(crate) async fn show_retries(visit: DashboardRequest) -> Result<HttpAnswer, ApiError> {
+    JobListPage::new(visit, "/retries").show().await
 }
 
-pub(crate) async fn act_on_retries(visit: Visit) -> Result<Answer, Problem> {
-    List::new(visit, "/retries").act().await
+pub(crate) async fn act_on_retries(visit: DashboardRequest) -> Result<HttpAnswer, ApiError> {
+    JobListPage::new(visit, "/retries").act().await
 }
 
-impl List {
-    fn new(visit: Visit, path: &'static str) -> Self {
+impl JobListPage {
+    fn new(visit: DashboardRequest, path: &'static str) -> Self {
         let params =
-            names::trimmed(&visit.query).with(&[("cursor", ""), ("all", ""), ("bulk", "")]);
+            names::trim_params(&visit.query).with(&[("cursor", ""), ("all", ""), ("bulk", "")]);
         Self {
             visit,
             path,
-            given: params,
+            params,
         }
     }
 
-    fn is_of_retries(&self) -> bool {
+    fn is_retries_page(&self) -> bool {
         self.path == "/retries"
     }
 
-    fn value(&self, name: &str) -> &str {
-        self.given.text(name).unwrap_or_default()
+    fn param(&self, name: &str) -> &str {
+        self.params.text(name).unwrap_or_default()
     }
 
     /// The address of this list with some parameters changed.
-    fn link(&self, changed: &[(&str, &str)]) -> String {
-        link(self.path, &self.given.with(changed).pairs())
+    fn url_with(&self, changed: &[(&str, &str)]) -> String {
+        link(self.path, &self.params.with(changed).pairs())
     }
 
-    async fn filter(&self, changed: &[(&str, &str)]) -> Result<Filter, Problem> {
-        let retrying = if self.is_of_retries() { "true" } else { "" };
-        let params = self.given.with(changed).with(&[("retrying", retrying)]);
-        Filter::read(&params, &*self.visit.store()?.store).await
+    async fn filter(&self, changed: &[(&str, &str)]) -> Result<JobFilter, ApiError> {
+        let retrying = if self.is_retries_page() { "true" } else { "" };
+        let params = self.params.with(changed).with(&[("retrying", retrying)]);
+        JobFilter::from_params(&params, &*self.visit.store()?.store).await
     }
 
-    async fn show(self) -> Result<Answer, Problem> {
+    async fn show(self) -> Result<HttpAnswer, ApiError> {
         if let Some(action) = self.visit.query.parsed("all")? {
-            return all::ask(&self, action).await;
+            return all::show_confirmation(&self, action).await;
         }
-        if let Some(redirect) = bulk::elsewhere(&self.visit) {
+        if let Some(redirect) = bulk::redirect_if_on_another_runner(&self.visit) {
             return Ok(redirect);
         }
-        self.page("").await
+        self.render("").await
     }
 
     /// Applies the form's action to all jobs of the filter, or to the selected ones.
-    async fn act(self) -> Result<Answer, Problem> {
+    async fn act(self) -> Result<HttpAnswer, ApiError> {
         if let Some(action) = self.visit.query.parsed("all")? {
             return all::start(&self, action).await;
         }
 
         let action = match self.visit.field("action").unwrap_or("none") {
             // The first button of the form: Enter in a check box presses it.
-            "none" => return self.page("").await,
-            "stop" => return bulk::stop(&self.visit, self.path, &self.given),
+            "none" => return self.render("").await,
+            "stop" => return bulk::stop(&self.visit, self.path, &self.params),
             action => action
                 .parse()
-                .map_err(|error| Problem::wrong(format!("action: {error}")))?,
+                .map_err(|error| ApiError::bad_request(format!("action: {error}")))?,
         };
 
-        let notice = selected::change(&self.visit, action).await?;
+        let notice = selected::change_selected_jobs(&self.visit, action).await?;
         self.visit.store()?.view.forget().await;
-        self.page(&notice).await
+        self.render(&notice).await
     }
 
-    async fn page(&self, notice: &str) -> Result<Answer, Problem> {
+    async fn render(&self, notice: &str) -> Result<HttpAnswer, ApiError> {
         let visit = &self.visit;
         let opened = visit.store()?;
         let snapshot = opened.view.look().await?;
-        let names = names::Names::new(visit.caller(), &snapshot.counts, &self.given);
+        let names =
+            names::KindAndQueueSuggestions::new(visit.caller(), &snapshot.counts, &self.params);
 
         let filter = if names.can_list() {
             Some(self.filter(&[]).await?)
@@ -265,14 +266,18 @@ impl List {
             None
         };
         let sections = if filter.is_some() {
-            self.sections().await?
+            self.load_sections().await?
         } else {
             Vec::new()
         };
-        let now_ms = opened.store.counts_of(Counted::None).await?.now_ms;
-        let is_empty = sections.iter().all(Section::is_exhausted_and_empty);
+        let now_ms = opened.store.counts_of(QueueSelection::None).await?.now_ms;
+        let is_empty = sections.iter().all(JobListSection::is_exhausted_and_empty);
 
-        let mut bulks = visit.dashboard.api.bulks.seen_by(visit.caller());
+        let mut bulks = visit
+            .dashboard
+            .api
+            .bulk_operations
+            .visible_to(visit.caller());
         bulks.retain(|bulk| {
             bulk.is_running() || visit.query.text("bulk") == Some(&bulk.id.to_string())
         });
@@ -280,15 +285,15 @@ impl List {
         // under way.
         let is_search = ["q", "runner", "failed_on"]
             .iter()
-            .any(|name| !self.value(name).is_empty());
+            .any(|name| !self.param(name).is_empty());
         let reloads = !is_search || bulks.iter().any(|bulk| bulk.is_running());
 
-        let title = if self.is_of_retries() {
+        let title = if self.is_retries_page() {
             "Retries"
         } else {
             "Jobs"
         };
-        let page_url = self.link(&[("cursor", visit.query.text("cursor").unwrap_or_default())]);
+        let page_url = self.url_with(&[("cursor", visit.query.text("cursor").unwrap_or_default())]);
         let content = html! {
             div.head.of-list {
                 h1 { (title) }
@@ -296,52 +301,52 @@ impl List {
                     span { span #live-word { "As of" } " " (clock_time(now_ms)) }
                     @if reloads { button #live-pause type="button" hidden { "Pause updates" } }
                 }
-                @if visit.may_change() && !self.is_of_retries() {
+                @if visit.may_change() && !self.is_retries_page() {
                     a.button
-                        href=(link("/new-job", &[("kind", self.value("kind")), ("queue", self.value("queue"))])) {
+                        href=(link("/new-job", &[("kind", self.param("kind")), ("queue", self.param("queue"))])) {
                         "New job…"
                     }
                 }
             }
-            @if self.is_of_retries() {
+            @if self.is_retries_page() {
                 p.dim { "These jobs have failed, and wait for another attempt." }
             }
             (filters::form(self))
-            (names.suggestions())
-            @if !self.is_of_retries() { (filters::tabs(self, filter.as_ref(), &snapshot.counts)) }
-            (bulk::progress(visit, &bulks, &page_url))
+            (names.datalists())
+            @if !self.is_retries_page() { (filters::state_tabs(self, filter.as_ref(), &snapshot.counts)) }
+            (bulk::progress_sections(visit, &bulks, &page_url))
             p.said role="status" data-keep { (notice) }
-            div #offers { (names.offers(self.path)) }
+            div #offers { (names.did_you_mean_links(self.path)) }
             div #list {
                 @if let Some(filter) = filter.as_ref().filter(|_| !is_empty) {
                     form method="post" action=(page_url) data-pick {
-                        (visit.form_key())
+                        (visit.csrf_input())
                         @if visit.may_change() {
-                            (selected::buttons(self, &all::links(self, filter)))
+                            (selected::buttons(self, &all::action_links(self, filter)))
                         }
-                        (table::table(self, &sections, now_ms))
+                        (table::sectioned_table(self, &sections, now_ms))
                     }
                 } @else {
-                    (self.none())
+                    (self.empty_notice())
                 }
             }
         };
 
-        let frame = Frame {
+        let frame = PageLayout {
             title,
-            place: self.path,
+            nav_path: self.path,
             reloads,
-            ..Frame::default()
+            ..PageLayout::default()
         };
-        Ok(frame.around(visit, &content))
+        Ok(frame.render(visit, &content))
     }
 
-    fn none(&self) -> Markup {
+    fn empty_notice(&self) -> Markup {
         html! {
             section.none {
-                @if self.is_of_retries() {
+                @if self.is_retries_page() {
                     h2 {
-                        @if self.given.pairs().is_empty() {
+                        @if self.params.pairs().is_empty() {
                             "No job waits for a retry"
                         } @else {
                             "No retry matches"
@@ -349,21 +354,21 @@ impl List {
                     }
                 } @else {
                     h2 { "No job matches" }
-                    @if !self.value("state").is_empty() && !self.value("q").is_empty() {
-                        p { a href=(self.link(&[("state", "")])) { "Search in all states" } }
+                    @if !self.param("state").is_empty() && !self.param("q").is_empty() {
+                        p { a href=(self.url_with(&[("state", "")])) { "Search in all states" } }
                     }
-                    p.dim { (RETENTION) }
+                    p.dim { (RETENTION_NOTE) }
                 }
             }
         }
     }
 
-    async fn sections(&self) -> Result<Vec<Section>, Problem> {
-        let text = self.value("q");
+    async fn load_sections(&self) -> Result<Vec<JobListSection>, ApiError> {
+        let text = self.param("q");
         let cursor = self.visit.query.text("cursor").unwrap_or_default();
-        let is_first_jobs_page = cursor.is_empty() && !self.is_of_retries();
+        let is_first_jobs_page = cursor.is_empty() && !self.is_retries_page();
         let id_matches = if is_first_jobs_page {
-            self.with_id(text).await?
+            self.find_by_id(text).await?
         } else {
             Vec::new()
         };
@@ -375,22 +380,22 @@ impl List {
                 "With this text"
             },
             states: "",
-            limit: PAGE,
+            limit: PAGE_SIZE,
         }];
-        let splits_by_state = is_first_jobs_page && self.value("state").is_empty();
+        let splits_by_state = is_first_jobs_page && self.param("state").is_empty();
         let specs = if !splits_by_state {
             &single_section[..]
         } else if text.is_empty() {
-            OF_ALL
+            ALL_JOBS_SECTIONS
         } else {
             TEXT_SEARCH_SECTIONS
         };
 
         let mut sections = Vec::new();
         if !id_matches.is_empty() {
-            sections.push(Section::from_id_matches(id_matches));
+            sections.push(JobListSection::from_id_matches(id_matches));
         }
-        let timeout = SEARCH_FOR / specs.len() as u32;
+        let timeout = SEARCH_TIME_BUDGET / specs.len() as u32;
         for spec in specs {
             sections.push(self.load_section(spec, cursor, timeout).await?);
         }
@@ -403,7 +408,7 @@ impl List {
                 .items
                 .retain(|view| shown.insert((view.job.queue.clone(), view.job.id.clone())));
         }
-        if specs == OF_ALL {
+        if specs == ALL_JOBS_SECTIONS {
             sections.retain(|section| !section.is_exhausted_and_empty());
         }
         Ok(sections)
@@ -414,52 +419,52 @@ impl List {
         spec: &JobListSectionSpec,
         cursor: &str,
         timeout: Duration,
-    ) -> Result<Section, Problem> {
+    ) -> Result<JobListSection, ApiError> {
         let params = section_params(cursor, spec.states);
-        let Filter {
+        let JobFilter {
             mut query,
-            mut wanted,
+            search: mut wanted,
         } = self.filter(&params).await?;
         query.limit = spec.limit;
         wanted.keeps_payloads = false;
-        wanted.within = timeout;
+        wanted.time_budget = timeout;
 
         let api = &self.visit.dashboard.api;
-        Ok(Section {
+        Ok(JobListSection {
             title: spec.title,
             states: spec.states,
-            found: found(api, self.visit.caller(), query, &wanted).await?,
+            found: search_visible_jobs(api, self.visit.caller(), query, &wanted).await?,
         })
     }
 
     /// The jobs that have exactly this id: they are found however many others there are.
-    async fn with_id(&self, text: &str) -> Result<Vec<JobView>, Problem> {
-        let queue: Option<Name> = self.given.parsed("queue")?;
+    async fn find_by_id(&self, text: &str) -> Result<Vec<JobView>, ApiError> {
+        let queue: Option<Name> = self.params.parsed("queue")?;
         let Ok(id) = JobId::new(text) else {
             return Ok(Vec::new());
         };
 
         let caller = self.visit.caller();
         let mut items = self.visit.store()?.store.find(queue.as_ref(), &id).await?;
-        items.retain(|view| caller.reaches(&view.job.queue, &view.job.kind));
+        items.retain(|view| caller.may_access(&view.job.queue, &view.job.kind));
         for view in &mut items {
-            hide(view, caller);
+            redact_job(view, caller);
         }
         Ok(items)
     }
 
     /// The link to a section's next page, with how far its search came.
-    fn more(&self, section: &Section, now_ms: u64) -> Option<Markup> {
+    fn section_footer(&self, section: &JobListSection, now_ms: u64) -> Option<Markup> {
         let found = &section.found;
         let Some(cursor) = &found.cursor else {
             return found.items.is_empty().then(|| html! { p.dim { "None." } });
         };
-        let next = self.link(&section_params(cursor, section.states));
+        let next = self.url_with(&section_params(cursor, section.states));
 
         Some(html! {
             p.row {
                 @if found.is_cut_short {
-                    (searched(found, now_ms))
+                    (search_progress_note(found, now_ms))
                     " " a.button href=(next) { "Search further" }
                 } @else {
                     a.button href=(next) { "Show more" }

@@ -5,47 +5,49 @@ use std::time::Duration;
 use hourhand_core::job::KEY_BYTES_MAX;
 use hourhand_core::names::{JobId, Name};
 use hourhand_store::operate::keys::by_backlog;
-use hourhand_store::{Counts, HELD_KEYS_MAX, KeyRef, KeySeen, KeyWait};
-use hourhand_util::phrases::span;
+use hourhand_store::{
+    ConcurrencyKeyRef, ConcurrencyKeyStatus, HELD_KEYS_MAX, KeyWaitReason, NamespaceCounts,
+};
+use hourhand_util::phrases::human_duration;
 use maud::{Markup, html};
 
-use super::jobs::names::{Names, trimmed};
-use super::jobs::table::plain;
-use crate::api::access::tokens::Caller;
-use crate::api::call::Answer;
-use crate::api::routes::page::hide;
-use crate::api::{OpenedStore, Problem};
-use crate::dashboard::parts::frame::Frame;
-use crate::dashboard::parts::related::{key_link, linked_job};
-use crate::dashboard::parts::text::{cut_link, jobs, link, number};
-use crate::dashboard::visit::Visit;
+use super::jobs::names::{KindAndQueueSuggestions, trim_params};
+use super::jobs::table::plain_job_table;
+use crate::api::access::tokens::ApiCaller;
+use crate::api::call::HttpAnswer;
+use crate::api::routes::page::redact_job;
+use crate::api::{ApiError, OpenedStore};
+use crate::dashboard::parts::frame::PageLayout;
+use crate::dashboard::parts::related::{key_url, linked_job};
+use crate::dashboard::parts::text::{format_count, format_jobs, link, truncated_link};
+use crate::dashboard::visit::DashboardRequest;
 
-pub(crate) const LIST: &[&str] = &["queue", "key"];
-pub(crate) const ONE: &[&str] = &["queue", "kind", "key"];
+pub(crate) const LIST_PARAMS: &[&str] = &["queue", "key"];
+pub(crate) const DETAIL_PARAMS: &[&str] = &["queue", "kind", "key"];
 
 /// Most keys in the list of backlogs, and most jobs of one key.
-const SHOWN: usize = 50;
+const ROWS_MAX: usize = 50;
 /// Most queues of a bound token whose keys one page lists.
 const QUEUES_MAX: usize = 20;
 /// Most queues and kinds in which a key is looked up.
-const PLACES_MAX: usize = 2_000;
+const LOOKUPS_MAX: usize = 2_000;
 
-pub(crate) async fn list(visit: Visit) -> Result<Answer, Problem> {
+pub(crate) async fn show_list(visit: DashboardRequest) -> Result<HttpAnswer, ApiError> {
     let opened = visit.store()?;
-    let params = trimmed(&visit.query);
-    let key = key_of(&visit)?;
+    let params = trim_params(&visit.query);
+    let key = key_param(&visit)?;
     let snapshot = opened.view.look().await?;
-    let names = Names::new(visit.caller(), &snapshot.counts, &params);
+    let names = KindAndQueueSuggestions::new(visit.caller(), &snapshot.counts, &params);
     let queue = match params.text("queue") {
-        Some(text) if names.can_list() => Some(visit.queue(text)?),
+        Some(text) if names.can_list() => Some(visit.parse_allowed_queue(text)?),
         _ => None,
     };
 
-    let _permit = visit.dashboard.api.pages.acquire().await;
+    let _permit = visit.dashboard.api.list_permits.acquire().await;
     let results = match key {
         _ if !names.can_list() => html! { p.dim { "No queue has this name." } },
         Some(key) => {
-            with_name(
+            search_results(
                 visit.caller(),
                 &opened,
                 &snapshot.counts,
@@ -55,7 +57,7 @@ pub(crate) async fn list(visit: Visit) -> Result<Answer, Problem> {
             .await?
         }
         None => {
-            waiting(
+            backlog_sections(
                 visit.caller(),
                 &opened,
                 queue.as_ref(),
@@ -78,18 +80,18 @@ pub(crate) async fn list(visit: Visit) -> Result<Answer, Problem> {
             }
             button.main { "Filter" } " " a.button href=(link("/keys", &[])) { "Reset" }
         }
-        (names.suggestions())
-        (names.offers("/keys"))
+        (names.datalists())
+        (names.did_you_mean_links("/keys"))
         (results)
     };
 
-    Ok(Frame::new("Keys", "/keys").around(&visit, &content))
+    Ok(PageLayout::new("Keys", "/keys").render(&visit, &content))
 }
 
-fn key_of(visit: &Visit) -> Result<Option<&str>, Problem> {
+fn key_param(visit: &DashboardRequest) -> Result<Option<&str>, ApiError> {
     match visit.query.text("key") {
         Some(key) if key.len() > KEY_BYTES_MAX || key.contains(char::is_control) => {
-            Err(Problem::wrong(format!(
+            Err(ApiError::bad_request(format!(
                 "key: expected 1 to {KEY_BYTES_MAX} bytes without control characters"
             )))
         }
@@ -98,7 +100,7 @@ fn key_of(visit: &Visit) -> Result<Option<&str>, Problem> {
 }
 
 /// All tokens of a queue share its ordering keys. A limit key belongs to a kind.
-fn may_see(caller: &Caller, name: &KeyRef) -> bool {
+fn may_see(caller: &ApiCaller, name: &ConcurrencyKeyRef) -> bool {
     caller.may_use_queue(&name.queue)
         && name
             .kind
@@ -107,13 +109,13 @@ fn may_see(caller: &Caller, name: &KeyRef) -> bool {
 }
 
 /// A table of the ordering keys and limit keys with this name.
-async fn with_name(
-    caller: &Caller,
+async fn search_results(
+    caller: &ApiCaller,
     opened: &OpenedStore,
-    counts: &Counts,
+    counts: &NamespaceCounts,
     queue: Option<&Name>,
     key: &str,
-) -> Result<Markup, Problem> {
+) -> Result<Markup, ApiError> {
     let queues = counts
         .queues
         .iter()
@@ -122,29 +124,29 @@ async fn with_name(
         let kinds = [None]
             .into_iter()
             .chain(counts.kinds.iter().cloned().map(Some));
-        kinds.map(|kind| KeyRef {
+        kinds.map(|kind| ConcurrencyKeyRef {
             queue: counts.queue.clone(),
             kind,
             key: key.to_owned(),
         })
     });
-    let names: Vec<KeyRef> = names
+    let names: Vec<ConcurrencyKeyRef> = names
         .filter(|name| may_see(caller, name))
-        .take(PLACES_MAX)
+        .take(LOOKUPS_MAX)
         .collect();
 
     let keys = by_backlog(opened.store.keys(&names).await?);
     Ok(html! {
-        @if keys.is_empty() { (unused(queue, key)) } @else { (table(caller, &keys, counts.now_ms)) }
-        @if names.len() == PLACES_MAX { p.more.dim { "Only some queues were searched: name one." } }
+        @if keys.is_empty() { (unused_key_notice(queue, key)) } @else { (keys_table(caller, &keys, counts.now_ms)) }
+        @if names.len() == LOOKUPS_MAX { p.more.dim { "Only some queues were searched: name one." } }
     })
 }
 
 /// The keys that keep jobs waiting, each list with the longest backlog first.
 struct KeyBacklogs {
     /// The keys that a dead letter holds.
-    held: Vec<KeySeen>,
-    others: Vec<KeySeen>,
+    held: Vec<ConcurrencyKeyStatus>,
+    others: Vec<ConcurrencyKeyStatus>,
     /// Whether `held` is incomplete.
     more_held: bool,
     /// Keys with fewer waiting jobs than this may be missing from `others`.
@@ -153,10 +155,10 @@ struct KeyBacklogs {
 
 /// Reads the keys that the caller may see in the first of these queues. `None` stands for all.
 async fn read_backlogs(
-    caller: &Caller,
+    caller: &ApiCaller,
     opened: &OpenedStore,
     queues: &[Option<&Name>],
-) -> Result<KeyBacklogs, Problem> {
+) -> Result<KeyBacklogs, ApiError> {
     let mut held = Vec::new();
     let mut others = Vec::new();
     let mut more_held = false;
@@ -167,12 +169,14 @@ async fn read_backlogs(
         // The held keys may have the longest backlogs too.
         let longest = opened
             .store
-            .longest_keys(queue, SHOWN + 1 + found.keys.len())
+            .longest_keys(queue, ROWS_MAX + 1 + found.keys.len())
             .await?;
 
-        let is_other = |key: &KeySeen| found.keys.iter().all(|held| held.name != key.name);
+        let is_other =
+            |key: &ConcurrencyKeyStatus| found.keys.iter().all(|held| held.name != key.name);
         // The name of a key is data of its jobs.
-        let is_visible = |key: &KeySeen| caller.reaches(&key.name.queue, &key.first.kind);
+        let is_visible =
+            |key: &ConcurrencyKeyStatus| caller.may_access(&key.name.queue, &key.first.kind);
         others.extend(
             longest
                 .keys
@@ -196,12 +200,12 @@ async fn read_backlogs(
 }
 
 /// Tables of the keys that a dead letter holds, and of the longest backlogs.
-async fn waiting(
-    caller: &Caller,
+async fn backlog_sections(
+    caller: &ApiCaller,
     opened: &OpenedStore,
     queue: Option<&Name>,
     now_ms: u64,
-) -> Result<Markup, Problem> {
+) -> Result<Markup, ApiError> {
     let queues: Vec<Option<&Name>> = match (&caller.queues, queue) {
         (Some(own), None) => own.iter().map(Some).collect(),
         _ => vec![queue],
@@ -229,7 +233,7 @@ async fn waiting(
             section #held {
                 h2 { "Held by a dead letter" }
                 p.dim { "These jobs wait until you retry or delete the dead letter." }
-                @if !held.is_empty() { (table(caller, &held, now_ms)) }
+                @if !held.is_empty() { (keys_table(caller, &held, now_ms)) }
                 @if more_held {
                     p.more.dim { "This list is a part: dead letters may hold more keys." }
                 }
@@ -250,16 +254,16 @@ async fn waiting(
                 }
             } @else {
                 h2 { "Longest backlogs" }
-                (table(caller, &others[..others.len().min(SHOWN)], now_ms))
+                (keys_table(caller, &others[..others.len().min(ROWS_MAX)], now_ms))
                 @if skipped_below > 1 {
                     p.more.dim {
                         "There are too many keys to read all: keys with fewer than "
-                        (jobs(skipped_below))
+                        (format_jobs(skipped_below))
                         " waiting may be missing. Find any key by its name."
                     }
-                } @else if others.len() > SHOWN {
+                } @else if others.len() > ROWS_MAX {
                     p.more.dim {
-                        "These are the " (SHOWN)
+                        "These are the " (ROWS_MAX)
                         " keys with the most due jobs. Find any other key by its name."
                     }
                 }
@@ -268,7 +272,7 @@ async fn waiting(
     })
 }
 
-fn table(caller: &Caller, keys: &[KeySeen], now_ms: u64) -> Markup {
+fn keys_table(caller: &ApiCaller, keys: &[ConcurrencyKeyStatus], now_ms: u64) -> Markup {
     html! {
         table.cards.jobs {
             thead {
@@ -282,10 +286,10 @@ fn table(caller: &Caller, keys: &[KeySeen], now_ms: u64) -> Markup {
             }
             tbody {
                 @for status in keys {
-                    @let KeyRef { queue, kind, key } = &status.name;
+                    @let ConcurrencyKeyRef { queue, kind, key } = &status.name;
                     @let not_due = status.waiting.saturating_sub(status.due);
                     tr {
-                        th scope="row" { (cut_link(&key_link(queue, kind.as_ref(), key), key)) }
+                        th scope="row" { (truncated_link(&key_url(queue, kind.as_ref(), key), key)) }
                         td {
                             span.name {
                                 @if let Some(kind) = kind {
@@ -296,13 +300,13 @@ fn table(caller: &Caller, keys: &[KeySeen], now_ms: u64) -> Markup {
                             }
                         }
                         td.dim data-label="queue" { span.name title=(queue) { (queue) } }
-                        td.n.zero[status.due == 0] data-label="due" { (number(status.due)) }
-                        td.n.zero[not_due == 0] data-label="not due yet" { (number(not_due)) }
+                        td.n.zero[status.due == 0] data-label="due" { (format_count(status.due)) }
+                        td.n.zero[not_due == 0] data-label="not due yet" { (format_count(not_due)) }
                         td.n data-label="for the oldest" {
-                            @if let Some(age) = oldest(status, now_ms) { (age) }
+                            @if let Some(age) = oldest_due_age(status, now_ms) { (age) }
                         }
-                        td.when.bad[status.wait() == KeyWait::DeadLetter] data-label="waits for" {
-                            (waits_for(status.wait()))
+                        td.when.bad[status.wait() == KeyWaitReason::DeadLetter] data-label="waits for" {
+                            (wait_label(status.wait()))
                         }
                         td data-label="first" { (first_job(caller, status, truncated_job_link)) }
                     }
@@ -313,50 +317,54 @@ fn table(caller: &Caller, keys: &[KeySeen], now_ms: u64) -> Markup {
 }
 
 /// For how long the oldest due job has been due.
-fn oldest(key: &KeySeen, now_ms: u64) -> Option<String> {
+fn oldest_due_age(key: &ConcurrencyKeyStatus, now_ms: u64) -> Option<String> {
     key.oldest_due_ms
-        .map(|due_ms| span(Duration::from_millis(now_ms.saturating_sub(due_ms))))
+        .map(|due_ms| human_duration(Duration::from_millis(now_ms.saturating_sub(due_ms))))
 }
 
-fn waits_for(wait: KeyWait) -> &'static str {
+fn wait_label(wait: KeyWaitReason) -> &'static str {
     match wait {
-        KeyWait::DeadLetter => "a dead letter",
-        KeyWait::Running => "a running job",
-        KeyWait::Limit => "its limit",
-        KeyWait::Rate => "its rate",
-        KeyWait::NextAttempt => "a next attempt",
-        KeyWait::DueTime => "a due time",
-        KeyWait::Runner => "its turn to start",
+        KeyWaitReason::DeadLetter => "a dead letter",
+        KeyWaitReason::Running => "a running job",
+        KeyWaitReason::Limit => "its limit",
+        KeyWaitReason::Rate => "its rate",
+        KeyWaitReason::NextAttempt => "a next attempt",
+        KeyWaitReason::DueTime => "a due time",
+        KeyWaitReason::Runner => "its turn to start",
     }
 }
 
 /// What follows the name of the first job: its state, and what helps.
-fn advice(wait: KeyWait) -> &'static str {
+fn advice(wait: KeyWaitReason) -> &'static str {
     match wait {
-        KeyWait::DeadLetter => {
+        KeyWaitReason::DeadLetter => {
             "is a dead letter, and holds the key. No other job of the key runs until you retry it, edit and retry it, or delete it."
         }
-        KeyWait::Running => {
+        KeyWaitReason::Running => {
             "is running. The next job starts when it has ended. If it hangs, cancel it."
         }
-        KeyWait::Limit => {
+        KeyWaitReason::Limit => {
             "is running, and the key has reached its limit. To run more jobs at once, raise “concurrency” in [fleet.key] of the manifest."
         }
-        KeyWait::Rate => {
+        KeyWaitReason::Rate => {
             "starts when the key’s rate allows. To start more jobs, raise “rate” in [fleet.key] of the manifest."
         }
-        KeyWait::NextAttempt => {
+        KeyWaitReason::NextAttempt => {
             "goes first, and waits for its next attempt. To go on sooner, run it now or cancel it."
         }
-        KeyWait::DueTime => "goes first, and is not due yet.",
-        KeyWait::Runner => {
+        KeyWaitReason::DueTime => "goes first, and is not due yet.",
+        KeyWaitReason::Runner => {
             "goes first, and the key lets it start. If it doesn’t start, its page shows why."
         }
     }
 }
 
 /// A link to the first job of a key, if the caller may see that job.
-fn first_job(caller: &Caller, key: &KeySeen, render: fn(&Name, &JobId) -> Markup) -> Markup {
+fn first_job(
+    caller: &ApiCaller,
+    key: &ConcurrencyKeyStatus,
+    render: fn(&Name, &JobId) -> Markup,
+) -> Markup {
     if caller.check_kind(&key.first.kind).is_err() {
         return html! { "A job of another kind" };
     }
@@ -365,10 +373,10 @@ fn first_job(caller: &Caller, key: &KeySeen, render: fn(&Name, &JobId) -> Markup
 
 fn truncated_job_link(queue: &Name, id: &JobId) -> Markup {
     let url = link("/job", &[("queue", queue.as_str()), ("id", id.as_str())]);
-    cut_link(&url, id.as_str())
+    truncated_link(&url, id.as_str())
 }
 
-fn unused(queue: Option<&Name>, key: &str) -> Markup {
+fn unused_key_notice(queue: Option<&Name>, key: &str) -> Markup {
     html! {
         section {
             h2 { "No job waits or runs with this key" }
@@ -381,12 +389,13 @@ fn unused(queue: Option<&Name>, key: &str) -> Markup {
     }
 }
 
-pub(crate) async fn one(visit: Visit) -> Result<Answer, Problem> {
+pub(crate) async fn show_key(visit: DashboardRequest) -> Result<HttpAnswer, ApiError> {
     let opened = visit.store()?;
     let caller = visit.caller();
-    let queue = visit.queue(visit.query.text("queue").unwrap_or_default())?;
-    let key = key_of(&visit)?.ok_or_else(|| Problem::wrong("key: expected its name, got none"))?;
-    let name = KeyRef {
+    let queue = visit.parse_allowed_queue(visit.query.text("queue").unwrap_or_default())?;
+    let key = key_param(&visit)?
+        .ok_or_else(|| ApiError::bad_request("key: expected its name, got none"))?;
+    let name = ConcurrencyKeyRef {
         queue,
         kind: visit.query.parsed("kind")?,
         key: key.to_owned(),
@@ -396,14 +405,14 @@ pub(crate) async fn one(visit: Visit) -> Result<Answer, Problem> {
     }
 
     let now_ms = opened.view.look().await?.counts.now_ms;
-    let _permit = visit.dashboard.api.pages.acquire().await;
+    let _permit = visit.dashboard.api.list_permits.acquire().await;
     let status = opened.store.keys(std::slice::from_ref(&name)).await?.pop();
-    let mut views = opened.store.key_jobs(&name, SHOWN + 1).await?;
-    let has_more = views.len() > SHOWN;
-    views.truncate(SHOWN);
-    views.retain(|view| caller.reaches(&view.job.queue, &view.job.kind));
+    let mut views = opened.store.key_jobs(&name, ROWS_MAX + 1).await?;
+    let has_more = views.len() > ROWS_MAX;
+    views.truncate(ROWS_MAX);
+    views.retain(|view| caller.may_access(&view.job.queue, &view.job.kind));
     for view in &mut views {
-        hide(view, caller);
+        redact_job(view, caller);
     }
 
     let key_type = if name.kind.is_some() {
@@ -425,31 +434,31 @@ pub(crate) async fn one(visit: Visit) -> Result<Answer, Problem> {
                 }
                 @if let Some(status) = &status {
                     p #backlog {
-                        "Waiting: " b { (jobs(status.waiting)) }
-                        @if status.due < status.waiting { ", " (number(status.due)) " of them due" }
+                        "Waiting: " b { (format_jobs(status.waiting)) }
+                        @if status.due < status.waiting { ", " (format_count(status.due)) " of them due" }
                         "."
-                        @if let Some(age) = oldest(status, now_ms) {
+                        @if let Some(age) = oldest_due_age(status, now_ms) {
                             " The oldest has been due for " (age) "."
                         }
                     }
-                    p #advice .bad[status.wait() == KeyWait::DeadLetter] {
+                    p #advice .bad[status.wait() == KeyWaitReason::DeadLetter] {
                         b { (first_job(caller, status, linked_job)) } " " (advice(status.wait()))
                     }
                 }
             }
         }
-        @if status.is_none() { (unused(Some(&name.queue), key)) }
+        @if status.is_none() { (unused_key_notice(Some(&name.queue), key)) }
         @if !views.is_empty() {
             section {
                 h2 { "Its jobs, in order" }
-                (plain(caller, &views, now_ms))
+                (plain_job_table(caller, &views, now_ms))
                 @if has_more {
-                    p.more.dim { "The list ends after the first " (SHOWN) " jobs of the key." }
+                    p.more.dim { "The list ends after the first " (ROWS_MAX) " jobs of the key." }
                 }
             }
         }
     };
 
     let title = format!("{key_type} {key}");
-    Ok(Frame::new(&title, "/keys").around(&visit, &content))
+    Ok(PageLayout::new(&title, "/keys").render(&visit, &content))
 }

@@ -14,52 +14,52 @@ use tokio::runtime::Handle;
 use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::sleep;
 
-use super::overview::parts;
-use crate::api::Problem;
-use crate::api::access::sign_in::SignedIn;
-use crate::api::access::tokens::Role;
-use crate::dashboard::Dashboard;
-use crate::dashboard::visit::guarded;
+use super::overview::live_fragments;
+use crate::api::ApiError;
+use crate::api::access::sign_in::BrowserSession;
+use crate::api::access::tokens::TokenRole;
+use crate::dashboard::DashboardState;
+use crate::dashboard::visit::with_security_headers;
 
-const EVERY: Duration = Duration::from_secs(1);
+const UPDATE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The state of one event stream.
-struct Viewer {
-    dashboard: Arc<Dashboard>,
+struct LivePageViewer {
+    dashboard: Arc<DashboardState>,
     /// Checked again for each update, because the session may end while the page is open.
     headers: HeaderMap,
-    signed_in: SignedIn,
-    is_first: bool,
-    _place: OwnedSemaphorePermit,
+    session: BrowserSession,
+    is_first_message: bool,
+    _permit: OwnedSemaphorePermit,
 }
 
 /// `GET /live`.
 pub(crate) async fn stream(
-    State(dashboard): State<Arc<Dashboard>>,
+    State(dashboard): State<Arc<DashboardState>>,
     request: Request<Body>,
 ) -> Response<Body> {
     let (head, _) = request.into_parts();
-    let signed_in = match signed_in(&dashboard, &head.headers).await {
+    let signed_in = match authorize_viewer(&dashboard, &head.headers).await {
         Ok(signed_in) => signed_in,
-        Err(problem) => return guarded(problem.response()),
+        Err(problem) => return with_security_headers(problem.to_response()),
     };
-    let Ok(permit) = Arc::clone(&dashboard.viewers).try_acquire_owned() else {
+    let Ok(permit) = Arc::clone(&dashboard.viewer_permits).try_acquire_owned() else {
         let detail = "too many pages are live: this one stays as it is until it is loaded again";
-        return guarded(Problem::unavailable(detail).response());
+        return with_security_headers(ApiError::unavailable(detail).to_response());
     };
 
-    let viewer = Viewer {
+    let viewer = LivePageViewer {
         dashboard,
         headers: head.headers,
-        signed_in,
-        is_first: true,
-        _place: permit,
+        session: signed_in,
+        is_first_message: true,
+        _permit: permit,
     };
     // The thread of the connections polls the body, and must not render pages.
     let route_runtime = Handle::current();
     let messages = stream::unfold(viewer, move |viewer| {
         route_runtime
-            .spawn(next(viewer))
+            .spawn(next_chunk(viewer))
             .map(|next| next.ok().flatten())
     });
 
@@ -67,50 +67,55 @@ pub(crate) async fn stream(
     response
         .headers_mut()
         .insert(CONTENT_TYPE, HeaderValue::from_static("text/event-stream"));
-    guarded(response)
+    with_security_headers(response)
 }
 
 /// Waits for the next part of the stream.
-async fn next(mut viewer: Viewer) -> Option<(Result<Bytes, Infallible>, Viewer)> {
-    if !std::mem::take(&mut viewer.is_first) {
-        sleep(EVERY).await;
+async fn next_chunk(
+    mut viewer: LivePageViewer,
+) -> Option<(Result<Bytes, Infallible>, LivePageViewer)> {
+    if !std::mem::take(&mut viewer.is_first_message) {
+        sleep(UPDATE_INTERVAL).await;
     }
 
-    let update = message(&mut viewer).await?;
+    let update = render_update(&mut viewer).await?;
     Some((Ok(update.into()), viewer))
 }
 
-async fn signed_in(dashboard: &Dashboard, headers: &HeaderMap) -> Result<SignedIn, Problem> {
+async fn authorize_viewer(
+    dashboard: &DashboardState,
+    headers: &HeaderMap,
+) -> Result<BrowserSession, ApiError> {
     dashboard.api.origin.check(headers)?;
-    let viewer = dashboard.api.signed_in(headers).await?;
-    if viewer.caller.may(Role::Read) {
+    let viewer = dashboard.api.authenticate_browser(headers).await?;
+    if viewer.caller.has_role(TokenRole::Read) {
         return Ok(viewer);
     }
-    Err(Problem::forbidden("this token may not look at jobs"))
+    Err(ApiError::forbidden("this token may not look at jobs"))
 }
 
 /// The next message; `None` once the sign-in has ended.
-async fn message(viewer: &mut Viewer) -> Option<String> {
+async fn render_update(viewer: &mut LivePageViewer) -> Option<String> {
     let opened = viewer.dashboard.api.store().ok()?;
-    let verdict = opened.verdicts.look().await;
+    let verdict = opened.verdicts.latest().await;
 
     // Without the store, the token can't be checked. The update then only reports the outage.
-    if verdict.seen.is_some() {
-        match signed_in(&viewer.dashboard, &viewer.headers).await {
-            Ok(signed_in) => viewer.signed_in = signed_in,
+    if verdict.reading.is_some() {
+        match authorize_viewer(&viewer.dashboard, &viewer.headers).await {
+            Ok(signed_in) => viewer.session = signed_in,
             Err(problem) if problem.status.is_client_error() => return None,
             // An empty comment keeps the stream open.
             Err(_) => return Some(":\n\n".to_owned()),
         }
     }
 
-    let outlook = viewer.dashboard.outlooks.of(&verdict);
-    let html = parts(&verdict, outlook.as_deref(), &viewer.signed_in);
-    Some(event(&html.into_string()))
+    let outlook = viewer.dashboard.overview_cache.get_or_build(&verdict);
+    let html = live_fragments(&verdict, outlook.as_deref(), &viewer.session);
+    Some(server_sent_event(&html.into_string()))
 }
 
 /// HTML as one event. A line end would end its field.
-fn event(html: &str) -> String {
+fn server_sent_event(html: &str) -> String {
     let data = html.replace('\r', "&#13;").replace('\n', "\ndata: ");
     format!("data: {data}\n\n")
 }
@@ -122,7 +127,7 @@ mod tests {
     #[test]
     fn text_cannot_end_an_event() {
         assert_eq!(
-            event("<p>a\n\nevent: x\r</p>"),
+            server_sent_event("<p>a\n\nevent: x\r</p>"),
             "data: <p>a\ndata: \ndata: event: x&#13;</p>\n\n"
         );
     }

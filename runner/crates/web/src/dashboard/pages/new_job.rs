@@ -3,59 +3,65 @@
 use std::fmt::Display;
 use std::str::FromStr;
 
-use hourhand_client::Accepted;
+use hourhand_client::AcceptedJob;
 use hourhand_core::hex;
-use hourhand_core::job::{Due, NewJob, OnConflict};
+use hourhand_core::job::{DueTime, NewJob, OnConflict};
 use hourhand_store::checks::random_text;
-use hourhand_store::{Disposition, JobRef};
+use hourhand_store::{EnqueueDisposition, JobRef};
 use http::{HeaderMap, HeaderValue};
 use maud::html;
 use sha2::{Digest, Sha256};
 
-use super::schedule::obstacles;
-use crate::api::Problem;
-use crate::api::access::tokens::Role;
-use crate::api::call::Answer;
+use super::schedule::reasons_jobs_would_wait;
+use crate::api::ApiError;
+use crate::api::access::tokens::TokenRole;
+use crate::api::call::HttpAnswer;
 use crate::api::routes::enqueue;
-use crate::dashboard::address::lead_to;
-use crate::dashboard::parts::fields::{self, Autofocus, Fields, Wrong, typed};
-use crate::dashboard::parts::frame::{Frame, note};
-use crate::dashboard::parts::text::{job_link, link};
-use crate::dashboard::visit::Visit;
+use crate::dashboard::address::redirect_to;
+use crate::dashboard::parts::fields::{
+    self, Autofocus, FormError, FormFieldRenderer, trimmed_field,
+};
+use crate::dashboard::parts::frame::{PageLayout, notice_page};
+use crate::dashboard::parts::text::{job_url, link};
+use crate::dashboard::visit::DashboardRequest;
 
 pub(crate) const QUERY: &[&str] = &["kind", "queue"];
 
 /// The length of the random value that distinguishes one loaded form from another.
 const NONCE_LEN: usize = 20;
 
-pub(crate) async fn show(visit: Visit) -> Result<Answer, Problem> {
-    visit.caller().check_role(Role::Enqueue)?;
-    page(&visit, None, "").await
+pub(crate) async fn show(visit: DashboardRequest) -> Result<HttpAnswer, ApiError> {
+    visit.caller().check_role(TokenRole::Enqueue)?;
+    render_form(&visit, None, "").await
 }
 
 /// `warning` says why the job of the form would not start.
-async fn page(visit: &Visit, form_error: Option<Wrong>, warning: &str) -> Result<Answer, Problem> {
-    let fields = Fields::new(visit, form_error);
+async fn render_form(
+    visit: &DashboardRequest,
+    form_error: Option<FormError>,
+    warning: &str,
+) -> Result<HttpAnswer, ApiError> {
+    let fields = FormFieldRenderer::new(visit, form_error);
     // The nonce stays after an error, because the job may have been enqueued all the same.
-    let nonce = match typed(visit, "once") {
+    let nonce = match trimmed_field(visit, "once") {
         Some(nonce) => nonce.to_owned(),
         None => random_text(NONCE_LEN)?,
     };
-    let kind = fields.kind("Which handler runs it.").await;
+    let kind = fields.kind_input("Which handler runs it.").await;
 
     let content = html! {
         h1 { "New job" }
         form.fields method="post" action=(link("/new-job", &[])) {
-            (visit.form_key())
+            (visit.csrf_input())
             input type="hidden" name="once" value=(nonce);
-            (fields.error())
+            (fields.form_error())
             @if !warning.is_empty() {
                 p.late.whole role="alert" { "Not enqueued yet: " (warning) "." }
             }
             (kind)
             (fields.input("queue", "Queue", "Empty: the name of the kind."))
-            (fields.payload())
-            (fields.due("Empty: now.", Autofocus::OnError))
+            (fields.payload_input())
+            (fields.due_input("Empty: now.", Autofocus::OnError))
             (fields.input("id", "Id", "Empty: a new one."))
             (fields.select(
                 "priority",
@@ -71,83 +77,96 @@ async fn page(visit: &Visit, form_error: Option<Wrong>, warning: &str) -> Result
         }
     };
 
-    let page = Frame::new("New job", "/jobs").around(visit, &content);
-    Ok(fields.answer(page))
+    let page = PageLayout::new("New job", "/jobs").render(visit, &content);
+    Ok(fields.with_error_status(page))
 }
 
 /// Enqueues the form's job. If the job would not start, first asks the user to confirm a warning.
-pub(crate) async fn act(visit: Visit) -> Result<Answer, Problem> {
-    if let Ok(job) = read(&visit) {
-        let warning = obstacles(&visit, &job.kind, &job.queue)
+pub(crate) async fn act(visit: DashboardRequest) -> Result<HttpAnswer, ApiError> {
+    if let Ok(job) = job_from_form(&visit) {
+        let warning = reasons_jobs_would_wait(&visit, &job.kind, &job.queue)
             .await
             .join(", and ");
         let is_confirmed = visit.field("despite") == Some(&warning);
         if !warning.is_empty() && !is_confirmed {
-            return page(&visit, None, &warning).await;
+            return render_form(&visit, None, &warning).await;
         }
     }
 
     match enqueue(&visit).await {
         Ok(answer) => Ok(answer),
-        Err(form_error) => page(&visit, Some(form_error), "").await,
+        Err(form_error) => render_form(&visit, Some(form_error), "").await,
     }
 }
 
-async fn enqueue(visit: &Visit) -> Result<Answer, Wrong> {
-    let job = read(visit)?;
+async fn enqueue(visit: &DashboardRequest) -> Result<HttpAnswer, FormError> {
+    let job = job_from_form(visit)?;
     let api = &visit.dashboard.api;
     let caller = visit.caller();
     let is_awaited = false;
-    let (jobs, mut answers) =
-        enqueue::store(api, caller, &key(visit), vec![job], is_awaited).await?;
+    let (jobs, mut answers) = enqueue::enqueue_as_caller(
+        api,
+        caller,
+        &idempotency_header(visit),
+        vec![job],
+        is_awaited,
+    )
+    .await?;
 
-    let (Some(job), Some(Accepted::Stored(stored))) = (jobs.first(), answers.pop()) else {
+    let (Some(job), Some(AcceptedJob::Stored(stored))) = (jobs.first(), answers.pop()) else {
         let text = "The store doesn’t answer. The runner has kept the job, and enqueues it when the store is back.";
-        return Ok(note(visit, "The job waits in the spool", text));
+        return Ok(notice_page(visit, "The job waits in the spool", text));
     };
-    if stored.disposition == Disposition::Conflict {
-        let error = enqueue::taken(&*visit.store()?.store, caller, job, &stored).await;
-        return Err(Wrong::of("id", error));
+    if stored.disposition == EnqueueDisposition::Conflict {
+        let error = enqueue::id_taken_error(&*visit.store()?.store, caller, job, &stored).await;
+        return Err(FormError::in_field("id", error));
     }
 
     let job_ref = JobRef {
         queue: job.queue.clone(),
         id: stored.id,
     };
-    Ok(lead_to(&job_link("/job", &job_ref)))
+    Ok(redirect_to(&job_url("/job", &job_ref)))
 }
 
-fn read(visit: &Visit) -> Result<NewJob, Wrong> {
-    let kind = parsed(visit, "kind")?
-        .ok_or_else(|| Wrong::input("kind", "expected the kind of the job, got none"))?;
+fn job_from_form(visit: &DashboardRequest) -> Result<NewJob, FormError> {
+    let kind = parse_field(visit, "kind")?.ok_or_else(|| {
+        FormError::invalid_input("kind", "expected the kind of the job, got none")
+    })?;
     let mut job = NewJob {
         source: visit.caller().source(),
         ..NewJob::new(kind)
     };
-    job.queue = parsed(visit, "queue")?.unwrap_or(job.queue);
+    job.queue = parse_field(visit, "queue")?.unwrap_or(job.queue);
     fields::check_bounds(visit, &job.queue, &job.kind)?;
 
-    job.payload = fields::payload(visit).into();
+    job.payload = fields::read_payload(visit).into();
     job.validate()
-        .map_err(|error| Wrong::input("payload", error))?;
+        .map_err(|error| FormError::invalid_input("payload", error))?;
 
-    job.due = fields::due(visit)?.unwrap_or(Due::NOW);
-    job.id = parsed(visit, "id")?;
-    job.priority = parsed(visit, "priority")?.unwrap_or_default();
+    job.due = fields::parse_due(visit)?.unwrap_or(DueTime::NOW);
+    job.id = parse_field(visit, "id")?;
+    job.priority = parse_field(visit, "priority")?.unwrap_or_default();
     if job.id.is_some() {
         job.on_conflict = OnConflict::Reject;
     }
     Ok(job)
 }
 
-fn parsed<T: FromStr<Err: Display>>(visit: &Visit, name: &'static str) -> Result<Option<T>, Wrong> {
-    typed(visit, name)
-        .map(|text| text.parse().map_err(|error| Wrong::input(name, error)))
+fn parse_field<T: FromStr<Err: Display>>(
+    visit: &DashboardRequest,
+    name: &'static str,
+) -> Result<Option<T>, FormError> {
+    trimmed_field(visit, name)
+        .map(|text| {
+            text.parse()
+                .map_err(|error| FormError::invalid_input(name, error))
+        })
         .transpose()
 }
 
 /// The idempotency key. A form that is sent twice makes one job, unless it was changed in between.
-fn key(visit: &Visit) -> HeaderMap {
+fn idempotency_header(visit: &DashboardRequest) -> HeaderMap {
     let sent =
         ["once", "kind", "queue", "payload", "due", "id", "priority"].map(|name| visit.field(name));
     let hash = hex::encode(Sha256::digest(format!("{sent:?}")));

@@ -1,43 +1,49 @@
 //! The form that adds a schedule. It shows when the schedule would fire before it adds it, and
 //! never replaces one.
 
-use hourhand_admin::json::schedule_out::slots;
+use hourhand_admin::json::schedule_out::upcoming_slots;
 use hourhand_admin::operate::exit::ExitCode;
 use hourhand_admin::operate::schedules;
 use hourhand_core::clock;
 use hourhand_core::names::Name;
-use hourhand_handlers::schedule::{Origin, Record, Schedule, Spent, Wanted};
+use hourhand_handlers::schedule::{
+    Schedule, ScheduleOrigin, ScheduleRecord, SpentSlotPeriods, UnparsedSchedule,
+};
 use hourhand_store::Store;
 use maud::{Markup, html};
 
-use super::schedule::{next_times, warnings};
-use super::schedules::{in_words, mark};
-use crate::api::Problem;
-use crate::api::access::tokens::Role;
-use crate::api::call::Answer;
-use crate::api::routes::schedules::{of_caller, taken};
-use crate::dashboard::address::lead_to;
-use crate::dashboard::parts::fields::{self, Fields, Wrong, typed};
-use crate::dashboard::parts::frame::Frame;
+use super::schedule::{next_times_list, render_warnings};
+use super::schedules::{describe_times, schedule_fingerprint};
+use crate::api::ApiError;
+use crate::api::access::tokens::TokenRole;
+use crate::api::call::HttpAnswer;
+use crate::api::routes::schedules::{name_taken_error, scope_to_caller};
+use crate::dashboard::address::redirect_to;
+use crate::dashboard::parts::fields::{self, FormError, FormFieldRenderer, trimmed_field};
+use crate::dashboard::parts::frame::PageLayout;
 use crate::dashboard::parts::text::link;
-use crate::dashboard::visit::Visit;
+use crate::dashboard::visit::DashboardRequest;
 
-const NEXT: usize = 5;
+const PREVIEWED_TIMES: usize = 5;
 
-pub(crate) async fn show(visit: Visit) -> Result<Answer, Problem> {
-    visit.caller().check_role(Role::Admin)?;
-    Ok(page(&visit, None, None).await)
+pub(crate) async fn show(visit: DashboardRequest) -> Result<HttpAnswer, ApiError> {
+    visit.caller().check_role(TokenRole::Admin)?;
+    Ok(render_form(&visit, None, None).await)
 }
 
-async fn page(visit: &Visit, form_error: Option<Wrong>, preview: Option<Markup>) -> Answer {
-    let fields = Fields::new(visit, form_error);
-    let kind = fields.kind("Empty: the name of the schedule.").await;
+async fn render_form(
+    visit: &DashboardRequest,
+    form_error: Option<FormError>,
+    preview: Option<Markup>,
+) -> HttpAnswer {
+    let fields = FormFieldRenderer::new(visit, form_error);
+    let kind = fields.kind_input("Empty: the name of the schedule.").await;
 
     let content = html! {
         h1 { "New schedule" }
         form.fields method="post" action=(link("/new-schedule", &[])) {
-            (visit.form_key())
-            (fields.error())
+            (visit.csrf_input())
+            (fields.form_error())
             // Enter presses the first button of a form.
             button.sr tabindex="-1" aria-hidden="true" {}
             @if let Some(preview) = &preview { (preview) }
@@ -54,7 +60,7 @@ async fn page(visit: &Visit, form_error: Option<Wrong>, preview: Option<Markup>)
             ))
             (kind)
             (fields.input("queue", "Queue", "Empty: the name of the kind."))
-            (fields.payload())
+            (fields.payload_input())
             (fields.select(
                 "missed",
                 "Missed times",
@@ -96,40 +102,40 @@ async fn page(visit: &Visit, form_error: Option<Wrong>, preview: Option<Markup>)
         }
     };
 
-    let page = Frame::new("New schedule", "/schedules").around(visit, &content);
-    fields.answer(page)
+    let page = PageLayout::new("New schedule", "/schedules").render(visit, &content);
+    fields.with_error_status(page)
 }
 
-pub(crate) async fn act(visit: Visit) -> Result<Answer, Problem> {
+pub(crate) async fn act(visit: DashboardRequest) -> Result<HttpAnswer, ApiError> {
     match preview_or_add(&visit).await {
         Ok(answer) => Ok(answer),
-        Err(form_error) => Ok(page(&visit, Some(form_error), None).await),
+        Err(form_error) => Ok(render_form(&visit, Some(form_error), None).await),
     }
 }
 
 /// Adds the schedule if the user has confirmed exactly this one. Otherwise shows its preview.
-async fn preview_or_add(visit: &Visit) -> Result<Answer, Wrong> {
-    let (name, schedule) = read(visit)?;
+async fn preview_or_add(visit: &DashboardRequest) -> Result<HttpAnswer, FormError> {
+    let (name, schedule) = schedule_from_form(visit)?;
     let opened = visit.store()?;
     let now_ms = clock::wall_ms();
 
     let times = schedule
         .times()
-        .map_err(|error| Wrong::input("cron", error))?;
-    let field_at_fault = if schedule.until_ms.is_some() && times.after(now_ms).is_some() {
+        .map_err(|error| FormError::invalid_input("cron", error))?;
+    let field_at_fault = if schedule.until_ms.is_some() && times.slot_after(now_ms).is_some() {
         "until"
     } else {
         "cron"
     };
     schedule
-        .first_ms(&times, now_ms)
-        .map_err(|error| Wrong::input(field_at_fault, error))?;
+        .first_slot_ms(&times, now_ms)
+        .map_err(|error| FormError::invalid_input(field_at_fault, error))?;
 
-    let fingerprint = mark(&name, &schedule);
+    let fingerprint = schedule_fingerprint(&name, &schedule);
     let is_add = visit.field("action") == Some("add");
-    if is_add && visit.has_seen(&fingerprint) {
+    if is_add && visit.has_fingerprint(&fingerprint) {
         add_without_replacing(visit, &*opened.store, &name, &schedule).await?;
-        return Ok(lead_to(&link("/schedule", &[("name", name.as_str())])));
+        return Ok(redirect_to(&link("/schedule", &[("name", name.as_str())])));
     }
 
     let stored = opened
@@ -138,12 +144,12 @@ async fn preview_or_add(visit: &Visit) -> Result<Answer, Wrong> {
         .await?;
     let is_name_free = stored
         .iter()
-        .all(|stored| Record::read(stored).is_ok_and(|record| record.is_removed()));
+        .all(|stored| ScheduleRecord::from_stored(stored).is_ok_and(|record| record.is_removed()));
     if !is_name_free {
-        return Err(Wrong::of("name", taken(&name)));
+        return Err(FormError::in_field("name", name_taken_error(&name)));
     }
 
-    let warnings = warnings(visit, &schedule, now_ms).await;
+    let warnings = render_warnings(visit, &schedule, now_ms).await;
     let preview = html! {
         section.preview.whole #preview {
             @if is_add {
@@ -151,38 +157,44 @@ async fn preview_or_add(visit: &Visit) -> Result<Answer, Wrong> {
                     "The form has changed since the preview, so nothing was added yet."
                 }
             }
-            h2 { (name) " would fire " (in_words(&times)) " (" (times.zone()) ")" }
+            h2 { (name) " would fire " (describe_times(&times)) " (" (times.zone()) ")" }
             p {
                 "Each time it enqueues a job of the kind "
                 b { (schedule.kind) }
                 " in the queue "
                 b { (schedule.queue) } "."
             }
-            (next_times(&slots(&times, now_ms, NEXT, schedule.until_ms, &Spent::default())))
+            (next_times_list(&upcoming_slots(&times, now_ms, PREVIEWED_TIMES, schedule.until_ms, &SpentSlotPeriods::default())))
             (warnings)
-            (fingerprint.field())
+            (fingerprint.hidden_input())
             p { button.main name="action" value="add" { "Add this schedule" } }
         }
     };
-    Ok(page(visit, None, Some(preview)).await)
+    Ok(render_form(visit, None, Some(preview)).await)
 }
 
 async fn add_without_replacing(
-    visit: &Visit,
+    visit: &DashboardRequest,
     store: &dyn Store,
     name: &Name,
     schedule: &Schedule,
-) -> Result<(), Wrong> {
-    let guard = |existing: &Record| {
+) -> Result<(), FormError> {
+    let guard = |existing: &ScheduleRecord| {
         // A form that is sent twice finds its own schedule.
-        let is_repeat =
-            existing.schedule == *schedule && matches!(existing.origin, Origin::Added { .. });
-        if is_repeat { Ok(()) } else { Err(taken(name)) }
+        let is_repeat = existing.schedule == *schedule
+            && matches!(existing.origin, ScheduleOrigin::Added { .. });
+        if is_repeat {
+            Ok(())
+        } else {
+            Err(name_taken_error(name))
+        }
     };
 
     let added = schedules::add(store, name, schedule, &visit.caller().source(), &guard).await;
     let result = match added {
-        Err(error) if error.code == ExitCode::Conflict => return Err(Wrong::of("name", error)),
+        Err(error) if error.code == ExitCode::Conflict => {
+            return Err(FormError::in_field("name", error));
+        }
         added => added?.result,
     };
     tracing::info!(
@@ -194,16 +206,18 @@ async fn add_without_replacing(
     Ok(())
 }
 
-fn read(visit: &Visit) -> Result<(Name, Schedule), Wrong> {
-    let name = Name::new(typed(visit, "name").unwrap_or_default())
-        .map_err(|error| Wrong::input("name", error))?;
+fn schedule_from_form(visit: &DashboardRequest) -> Result<(Name, Schedule), FormError> {
+    let name = Name::new(trimmed_field(visit, "name").unwrap_or_default())
+        .map_err(|error| FormError::invalid_input("name", error))?;
 
-    let mut input = Wanted::of(Wanted::KEYS.map(|key| (key, typed(visit, key).map(str::to_owned))));
-    input.parts.insert("payload", fields::payload(visit));
+    let mut input = UnparsedSchedule::from_parts(
+        UnparsedSchedule::KEYS.map(|key| (key, trimmed_field(visit, key).map(str::to_owned))),
+    );
+    input.parts.insert("payload", fields::read_payload(visit));
     let schedule = input
-        .read(&name)
-        .map_err(|error| Wrong::input(error.key, error.message))?;
+        .parse(&name)
+        .map_err(|error| FormError::invalid_input(error.key, error.message))?;
 
     fields::check_bounds(visit, &schedule.queue, &schedule.kind)?;
-    Ok((name, of_caller(visit.caller(), schedule)?))
+    Ok((name, scope_to_caller(visit.caller(), schedule)?))
 }

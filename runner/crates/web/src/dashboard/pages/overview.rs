@@ -4,32 +4,34 @@
 use hourhand_admin::operate::queues;
 use hourhand_core::clock::wall_ms;
 use hourhand_core::names::Name;
-use hourhand_fleet::delay::Delay;
+use hourhand_fleet::delay::DelayCause;
 use hourhand_fleet::liveness::is_live;
-use hourhand_fleet::report::Report;
-use hourhand_fleet::work::{LATELY, Runs};
-use hourhand_monitor::verdict::{State, Verdict};
-use hourhand_store::{QueueCounts, Reports, SessionSeen};
-use hourhand_util::phrases::span;
+use hourhand_fleet::report::RunnerReport;
+use hourhand_fleet::work::{AttemptCounts, RECENT_MINUTES};
+use hourhand_monitor::verdict::{FleetHealthVerdict, HealthState};
+use hourhand_store::{QueueCounts, ReportsBySession, SessionSnapshot};
+use hourhand_util::phrases::human_duration;
 use http::StatusCode;
 use maud::{Markup, html};
 
-use crate::api::Problem;
-use crate::api::access::sign_in::SignedIn;
-use crate::api::access::tokens::{Caller, Role};
-use crate::api::call::Answer;
-use crate::api::routes::page::A_RUNNER;
-use crate::dashboard::address::lead_to;
-use crate::dashboard::outlook::Outlook;
+use crate::api::ApiError;
+use crate::api::access::sign_in::BrowserSession;
+use crate::api::access::tokens::{ApiCaller, TokenRole};
+use crate::api::call::HttpAnswer;
+use crate::api::routes::page::REDACTED_RUNNER;
+use crate::dashboard::address::redirect_to;
+use crate::dashboard::overview_snapshot::OverviewSnapshot;
 use crate::dashboard::parts::charts;
-use crate::dashboard::parts::frame::{Badges, Frame, title};
-use crate::dashboard::parts::marks::Marks;
-use crate::dashboard::parts::text::{clock_time, from_now, link, number, retries, runner_link};
-use crate::dashboard::visit::Visit;
+use crate::dashboard::parts::frame::{NavigationBadges, PageLayout, title_element};
+use crate::dashboard::parts::marks::ChartEventMarkers;
+use crate::dashboard::parts::text::{
+    clock_time, format_count, format_retrying, from_now, link, runner_link,
+};
+use crate::dashboard::visit::DashboardRequest;
 
 mod problems;
 
-use problems::Problems;
+use problems::VisibleFleetProblems;
 
 /// Queues in the table: those that need attention most.
 const QUEUES_MAX: usize = 50;
@@ -38,45 +40,45 @@ const RUNNERS_MAX: usize = 200;
 /// Kinds in one cell.
 const KINDS_SHOWN: usize = 12;
 
-pub(crate) async fn show(visit: Visit) -> Result<Answer, Problem> {
-    let verdict = visit.store()?.verdicts.look().await;
-    let problems = Problems::new(&verdict, visit.caller());
-    let outlook = visit.dashboard.outlooks.of(&verdict);
+pub(crate) async fn show(visit: DashboardRequest) -> Result<HttpAnswer, ApiError> {
+    let verdict = visit.store()?.verdicts.latest().await;
+    let problems = VisibleFleetProblems::new(&verdict, visit.caller());
+    let outlook = visit.dashboard.overview_cache.get_or_build(&verdict);
 
     let has_no_queues = outlook
         .as_ref()
-        .is_some_and(|outlook| outlook.seen.counts.queues.is_empty());
+        .is_some_and(|outlook| outlook.snapshot.counts.queues.is_empty());
     if has_no_queues && verdict.problems.is_empty() && !visit.caller().is_bound() {
-        let frame = Frame {
+        let frame = PageLayout {
             title: "No jobs yet",
-            place: "/",
+            nav_path: "/",
             reloads: true,
-            ..Frame::default()
+            ..PageLayout::default()
         };
-        return Ok(frame.around(&visit, &first_steps(&visit.dashboard.store_flags)));
+        return Ok(frame.render(&visit, &first_steps(&visit.dashboard.store_flags)));
     }
 
-    let view = outlook.as_deref().map(|outlook| View {
-        outlook,
+    let view = outlook.as_deref().map(|outlook| OverviewTables {
+        overview: outlook,
         problems: &problems,
         viewer: &visit.viewer,
     });
     let content = html! {
         p.as-of {
-            span { span #live-word { "As of" } " " (as_of(&verdict)) }
+            span { span #live-word { "As of" } " " (snapshot_time(&verdict)) }
             button #live-pause type="button" hidden { "Pause updates" }
         }
-        (problems.markup())
-        (last_hour(&verdict, visit.caller()))
+        (problems.render())
+        (last_hour_charts(&verdict, visit.caller()))
         div.beside { (tables(view.as_ref())) }
     };
 
     let page_title = problems.title();
-    let frame = Frame {
+    let frame = PageLayout {
         is_live: true,
-        ..Frame::new(&page_title, "/")
+        ..PageLayout::new(&page_title, "/")
     };
-    let mut answer = frame.around(&visit, &content);
+    let mut answer = frame.render(&visit, &content);
     if outlook.is_none() {
         answer.status = StatusCode::SERVICE_UNAVAILABLE;
     }
@@ -84,29 +86,33 @@ pub(crate) async fn show(visit: Visit) -> Result<Answer, Problem> {
 }
 
 /// The elements of the overview that a live update replaces.
-pub(crate) fn parts(verdict: &Verdict, outlook: Option<&Outlook>, viewer: &SignedIn) -> Markup {
+pub(crate) fn live_fragments(
+    verdict: &FleetHealthVerdict,
+    outlook: Option<&OverviewSnapshot>,
+    viewer: &BrowserSession,
+) -> Markup {
     let caller = &viewer.caller;
-    let problems = Problems::new(verdict, caller);
-    let view = outlook.map(|outlook| View {
-        outlook,
+    let problems = VisibleFleetProblems::new(verdict, caller);
+    let view = outlook.map(|outlook| OverviewTables {
+        overview: outlook,
         problems: &problems,
         viewer,
     });
-    let badges = Badges::new(verdict, caller);
+    let badges = NavigationBadges::new(verdict, caller);
 
     html! {
-        (title(&problems.title()))
+        (title_element(&problems.title()))
         (badges.retries())
         (badges.dead())
-        (as_of(verdict))
-        (problems.markup())
-        (last_hour(verdict, caller))
+        (snapshot_time(verdict))
+        (problems.render())
+        (last_hour_charts(verdict, caller))
         (tables(view.as_ref()))
     }
 }
 
-fn as_of(verdict: &Verdict) -> Markup {
-    let now_ms = match &verdict.seen {
+fn snapshot_time(verdict: &FleetHealthVerdict) -> Markup {
+    let now_ms = match &verdict.reading {
         Some(snapshot) => snapshot.counts.now_ms,
         None => wall_ms(),
     };
@@ -115,11 +121,11 @@ fn as_of(verdict: &Verdict) -> Markup {
 
 /// Without the store, the charts and the tables are empty: old numbers would mislead, and so would
 /// zeros.
-fn last_hour(verdict: &Verdict, caller: &Caller) -> Markup {
+fn last_hour_charts(verdict: &FleetHealthVerdict, caller: &ApiCaller) -> Markup {
     let at_limits = verdict
-        .shown()
+        .worst_problems()
         .iter()
-        .filter(|problem| [Delay::Rate, Delay::FleetLimit].contains(&problem.cause));
+        .filter(|problem| [DelayCause::Rate, DelayCause::FleetLimit].contains(&problem.cause));
     let throttled_kinds: Vec<&str> = at_limits
         .flat_map(|problem| &problem.kinds)
         .map(Name::as_str)
@@ -128,9 +134,9 @@ fn last_hour(verdict: &Verdict, caller: &Caller) -> Markup {
     let is_known = verdict
         .problems
         .first()
-        .is_none_or(|problem| problem.state != State::Unknown);
-    let until_minute = verdict.hour.minute + 1;
-    let marks = Marks::new(
+        .is_none_or(|problem| problem.state != HealthState::Unknown);
+    let until_minute = verdict.last_hour.minute + 1;
+    let marks = ChartEventMarkers::new(
         &verdict.events,
         until_minute.saturating_sub(charts::MINUTES)..until_minute,
     );
@@ -138,7 +144,7 @@ fn last_hour(verdict: &Verdict, caller: &Caller) -> Markup {
     html! {
         @if !caller.is_bound() {
             section.charts #charts aria-label="The last 60 minutes" {
-                @if is_known { (charts::all(&verdict.hour, &throttled_kinds, &marks)) }
+                @if is_known { (charts::overview_charts(&verdict.last_hour, &throttled_kinds, &marks)) }
             }
             (marks.legend(until_minute * 60_000))
         }
@@ -146,21 +152,21 @@ fn last_hour(verdict: &Verdict, caller: &Caller) -> Markup {
 }
 
 /// The tables of queues and runners, or placeholders while the store is unavailable.
-fn tables(view: Option<&View<'_>>) -> Markup {
+fn tables(view: Option<&OverviewTables<'_>>) -> Markup {
     match view {
-        Some(view) => html! { (view.queues()) (view.runners()) },
+        Some(view) => html! { (view.queues_table()) (view.runners_table()) },
         None => html! { section #queues {} section #runners {} },
     }
 }
 
 /// Pauses or resumes a queue.
-pub(crate) async fn act(visit: Visit) -> Result<Answer, Problem> {
+pub(crate) async fn pause_or_resume(visit: DashboardRequest) -> Result<HttpAnswer, ApiError> {
     let opened = visit.store()?;
-    let queue = visit.queue(visit.field("queue").unwrap_or_default())?;
+    let queue = visit.parse_allowed_queue(visit.field("queue").unwrap_or_default())?;
     let pauses = match visit.field("action") {
         Some("pause") => true,
         Some("resume") => false,
-        _ => return Err(Problem::wrong("expected the action pause or resume")),
+        _ => return Err(ApiError::bad_request("expected the action pause or resume")),
     };
 
     if pauses {
@@ -176,37 +182,37 @@ pub(crate) async fn act(visit: Visit) -> Result<Answer, Problem> {
         "a queue was changed over HTTP"
     );
     opened.view.forget().await;
-    Ok(lead_to(&format!("/#queue-{queue}")))
+    Ok(redirect_to(&format!("/#queue-{queue}")))
 }
 
 /// Renders the tables of queues and runners for one viewer.
-struct View<'a> {
-    outlook: &'a Outlook,
-    problems: &'a Problems<'a>,
-    viewer: &'a SignedIn,
+struct OverviewTables<'a> {
+    overview: &'a OverviewSnapshot,
+    problems: &'a VisibleFleetProblems<'a>,
+    viewer: &'a BrowserSession,
 }
 
-impl View<'_> {
-    fn caller(&self) -> &Caller {
+impl OverviewTables<'_> {
+    fn caller(&self) -> &ApiCaller {
         &self.viewer.caller
     }
 
     fn now_ms(&self) -> u64 {
-        self.outlook.seen.counts.now_ms
+        self.overview.snapshot.counts.now_ms
     }
 
     /// The dead letters of a queue: grouped by error, if the token may read errors.
-    fn dead_link(&self, queue: &str) -> String {
-        if self.caller().payloads {
+    fn dead_letters_url(&self, queue: &str) -> String {
+        if self.caller().may_read_payloads {
             link("/dead", &[("queue", queue)])
         } else {
             link("/jobs", &[("state", "dead"), ("queue", queue)])
         }
     }
 
-    fn queues(&self) -> Markup {
-        let counts = &self.outlook.seen.counts;
-        let mut indexes = self.outlook.order.clone();
+    fn queues_table(&self) -> Markup {
+        let counts = &self.overview.snapshot.counts;
+        let mut indexes = self.overview.queue_order.clone();
         indexes.retain(|index| self.caller().may_use_queue(&counts.queues[*index].queue));
         let more = indexes.len().saturating_sub(QUEUES_MAX);
         indexes.truncate(QUEUES_MAX);
@@ -232,12 +238,12 @@ impl View<'_> {
                             th scope="col" { span.sr { "Actions" } }
                         }
                     }
-                    tbody { @for index in indexes { (self.queue(index)) } }
+                    tbody { @for index in indexes { (self.queue_row(index)) } }
                 }
                 @if more > 0 || counts.left_out {
                     p.dim {
                         @if more > 0 {
-                            "And " (number(more as u64)) " more, which need less attention. "
+                            "And " (format_count(more as u64)) " more, which need less attention. "
                         }
                         code { "hourhand queue list" } " lists all."
                     }
@@ -246,20 +252,23 @@ impl View<'_> {
         }
     }
 
-    fn queue(&self, index: usize) -> Markup {
-        let counts = &self.outlook.seen.counts.queues[index];
+    fn queue_row(&self, index: usize) -> Markup {
+        let counts = &self.overview.snapshot.counts.queues[index];
         let queue = &counts.queue;
         let name = queue.as_str();
-        let problem = self.problems.of_queue(counts);
+        let problem = self.problems.worst_for_queue(counts);
         let retrying = self.problems.retries.count(|other| other == queue);
 
         let (class, state) = match problem {
             _ if counts.paused => ("late", "paused".to_owned()),
-            Some(problem) if problem.state == State::Late => {
-                let age = span(problem.age.unwrap_or_default());
+            Some(problem) if problem.state == HealthState::Late => {
+                let age = human_duration(problem.age.unwrap_or_default());
                 ("late", format!("late by {age}"))
             }
-            Some(problem) => (problems::class(problem), problem.state.as_str().to_owned()),
+            Some(problem) => (
+                problems::css_class(problem),
+                problem.state.as_str().to_owned(),
+            ),
             None if retrying.jobs > 0 => ("late", "retrying".to_owned()),
             None => ("dim", "on time".to_owned()),
         };
@@ -273,8 +282,8 @@ impl View<'_> {
             format!("{prefix} {}", from_now(due_ms, self.now_ms()))
         });
         let per_minute =
-            |label, total: fn(&QueueCounts) -> u64| match self.outlook.per_minute(index, total) {
-                Some(per_minute) => count(label, per_minute),
+            |label, total: fn(&QueueCounts) -> u64| match self.overview.per_minute(index, total) {
+                Some(per_minute) => count_cell(label, per_minute),
                 None => html! { td.n.zero { "–" } },
             };
         let (action, label) = if counts.paused {
@@ -287,31 +296,31 @@ impl View<'_> {
             tr id=(format!("queue-{queue}")) {
                 th scope="row" { a.name href=(link("/jobs", &[("queue", name)])) { (queue) } }
                 td.when.(class) { (state) }
-                (count("scheduled", counts.scheduled))
-                (count("ready", counts.ready))
-                (count("blocked", counts.blocked))
-                (count("running", counts.running))
+                (count_cell("scheduled", counts.scheduled))
+                (count_cell("ready", counts.ready))
+                (count_cell("blocked", counts.blocked))
+                (count_cell("running", counts.running))
                 @if retrying.jobs > 0 || retrying.is_partial {
                     td.n data-label="retrying" {
-                        a href=(link("/retries", &[("queue", name)])) { (retries(retrying)) }
+                        a href=(link("/retries", &[("queue", name)])) { (format_retrying(retrying)) }
                     }
                 } @else {
-                    (count("retrying", 0))
+                    (count_cell("retrying", 0))
                 }
                 @if counts.dead > 0 {
                     td.n.bad data-label="dead" {
-                        a href=(self.dead_link(name)) { (number(counts.dead)) }
+                        a href=(self.dead_letters_url(name)) { (format_count(counts.dead)) }
                     }
                 } @else {
-                    (count("dead", 0))
+                    (count_cell("dead", 0))
                 }
                 (per_minute("completed/min", |counts| counts.completed_total))
                 (per_minute("failed/min", |counts| counts.failed_total))
                 td.when { (due.unwrap_or_default()) }
                 td.act.corner {
-                    @if self.caller().may(Role::Admin) {
+                    @if self.caller().has_role(TokenRole::Admin) {
                         form method="post" action=(link("/", &[])) {
-                            input type="hidden" name="form" value=(self.viewer.form_key);
+                            input type="hidden" name="form" value=(self.viewer.csrf_token);
                             input type="hidden" name="queue" value=(name);
                             button.small name="action" value=(action)
                                 aria-label=(format!("{label} {queue}")) {
@@ -324,17 +333,17 @@ impl View<'_> {
         }
     }
 
-    fn runners(&self) -> Markup {
-        let snapshot = &self.outlook.seen;
+    fn runners_table(&self) -> Markup {
+        let snapshot = &self.overview.snapshot;
         let now_ms = self.now_ms();
 
-        let serves_caller = |session: &&SessionSeen| {
+        let serves_caller = |session: &&SessionSnapshot| {
             let (Some(own), Some(info)) = (&self.caller().queues, &session.info) else {
                 return true;
             };
             info.queues.is_empty() || info.queues.iter().any(|queue| own.contains(queue))
         };
-        let mut sessions: Vec<&SessionSeen> =
+        let mut sessions: Vec<&SessionSnapshot> =
             snapshot.sessions.iter().filter(serves_caller).collect();
         sessions.sort_by_key(|session| {
             (
@@ -357,7 +366,7 @@ impl View<'_> {
                                 th scope="col" { "Runner" } th scope="col" { "Heartbeat" }
                                 th scope="col" { "Slots in use" }
                                 @if !is_bound {
-                                    th scope="col" { "Failed in " (LATELY) " min" }
+                                    th scope="col" { "Failed in " (RECENT_MINUTES) " min" }
                                     th scope="col" { "Kinds" }
                                 }
                                 th scope="col" { "Version" }
@@ -365,7 +374,7 @@ impl View<'_> {
                         }
                         tbody {
                             @for session in sessions.iter().take(RUNNERS_MAX) {
-                                (runner(session, &snapshot.reports, now_ms, is_bound))
+                                (runner_row(session, &snapshot.reports, now_ms, is_bound))
                             }
                         }
                     }
@@ -376,13 +385,13 @@ impl View<'_> {
     }
 }
 
-fn count(label: &str, count: u64) -> Markup {
+fn count_cell(label: &str, count: u64) -> Markup {
     let class = if count == 0 { "n zero" } else { "n" };
-    html! { td class=(class) data-label=(label) { (number(count)) } }
+    html! { td class=(class) data-label=(label) { (format_count(count)) } }
 }
 
 /// The colour and the words for the last heartbeat of a runner.
-pub(super) fn heartbeat(session: &SessionSeen, now_ms: u64) -> (&'static str, String) {
+pub(super) fn heartbeat_status(session: &SessionSnapshot, now_ms: u64) -> (&'static str, String) {
     let beat = from_now(session.beat_ms.min(now_ms), now_ms);
     let is_stopping = session.info.as_ref().is_some_and(|info| info.stopping);
 
@@ -395,15 +404,20 @@ pub(super) fn heartbeat(session: &SessionSeen, now_ms: u64) -> (&'static str, St
     }
 }
 
-pub(super) fn failed_runs(runs: Runs) -> Markup {
-    html! { span.bad[runs.failed > 0] { (number(runs.failed)) " of " (number(runs.all)) } }
+pub(super) fn failed_runs(runs: AttemptCounts) -> Markup {
+    html! { span.bad[runs.failed > 0] { (format_count(runs.failed)) " of " (format_count(runs.all)) } }
 }
 
-fn runner(session: &SessionSeen, reports: &Reports, now_ms: u64, is_bound: bool) -> Markup {
+fn runner_row(
+    session: &SessionSnapshot,
+    reports: &ReportsBySession,
+    now_ms: u64,
+    is_bound: bool,
+) -> Markup {
     let Some(info) = &session.info else {
         return html! {};
     };
-    let (class, beat) = heartbeat(session, now_ms);
+    let (class, beat) = heartbeat_status(session, now_ms);
     let kinds: Vec<&str> = info
         .kinds
         .iter()
@@ -412,7 +426,11 @@ fn runner(session: &SessionSeen, reports: &Reports, now_ms: u64, is_bound: bool)
         .collect();
     let more = info.kinds.len().saturating_sub(KINDS_SHOWN);
     // Names of runners are for those who may see all queues.
-    let name = if is_bound { A_RUNNER } else { &info.name };
+    let name = if is_bound {
+        REDACTED_RUNNER
+    } else {
+        &info.name
+    };
     let slots = format!("Slots of {name} in use");
 
     html! {
@@ -426,7 +444,7 @@ fn runner(session: &SessionSeen, reports: &Reports, now_ms: u64, is_bound: bool)
                 (info.running) " of " (info.concurrency)
             }
             @if !is_bound {
-                @let work = Report::read(session, reports).and_then(|report| report.work);
+                @let work = RunnerReport::from_heartbeat(session, reports).and_then(|report| report.work);
                 td.when data-label="failed" {
                     @if let Some(work) = work { (failed_runs(work.runs)) }
                 }

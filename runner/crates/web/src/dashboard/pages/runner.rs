@@ -3,36 +3,36 @@
 use std::time::Duration;
 
 use hourhand_core::names::Name;
-use hourhand_fleet::report::Report;
-use hourhand_fleet::work::LATELY;
-use hourhand_store::SessionSeen;
-use hourhand_store::store_view::Seen;
-use hourhand_util::phrases::span;
+use hourhand_fleet::report::RunnerReport;
+use hourhand_fleet::work::RECENT_MINUTES;
+use hourhand_store::SessionSnapshot;
+use hourhand_store::store_view::StoreSnapshot;
+use hourhand_util::phrases::human_duration;
 use maud::{Markup, html};
 
-use super::jobs::{FINISHED, searched, table};
-use super::overview::{failed_runs, heartbeat};
-use crate::api::Problem;
-use crate::api::call::Answer;
-use crate::api::routes::filter::Filter;
-use crate::api::routes::page::found;
-use crate::dashboard::parts::frame::Frame;
+use super::jobs::{FINISHED_STATES, search_progress_note, table};
+use super::overview::{failed_runs, heartbeat_status};
+use crate::api::ApiError;
+use crate::api::call::HttpAnswer;
+use crate::api::routes::filter::JobFilter;
+use crate::api::routes::page::search_visible_jobs;
+use crate::dashboard::parts::frame::PageLayout;
 use crate::dashboard::parts::text::{link, time};
-use crate::dashboard::visit::Visit;
+use crate::dashboard::visit::DashboardRequest;
 
 /// Jobs in each list.
-const SHOWN: usize = 20;
+const JOBS_SHOWN: usize = 20;
 
-pub(crate) async fn show(visit: Visit) -> Result<Answer, Problem> {
+pub(crate) async fn show(visit: DashboardRequest) -> Result<HttpAnswer, ApiError> {
     visit.check_unbound()?;
     let name = visit
         .query
         .text("name")
-        .ok_or_else(|| Problem::wrong("name: expected that of a runner"))?;
+        .ok_or_else(|| ApiError::bad_request("name: expected that of a runner"))?;
 
     let snapshot = visit.store()?.view.look().await?;
     let has_name =
-        |session: &&SessionSeen| session.info.as_ref().is_some_and(|info| info.name == name);
+        |session: &&SessionSnapshot| session.info.as_ref().is_some_and(|info| info.name == name);
     let sessions: Vec<_> = snapshot.sessions.iter().filter(has_name).collect();
     let now_ms = snapshot.counts.now_ms;
 
@@ -46,7 +46,7 @@ pub(crate) async fn show(visit: Visit) -> Result<Answer, Problem> {
         (
             "Failed here, and finished",
             "/jobs",
-            [("failed_on", name), ("state", FINISHED)],
+            [("failed_on", name), ("state", FINISHED_STATES)],
         ),
     ];
     let content = html! {
@@ -55,25 +55,25 @@ pub(crate) async fn show(visit: Visit) -> Result<Answer, Problem> {
             a.button href=(link("/jobs", &[("runner", name)])) { "Show its jobs" }
         }
         @if sessions.is_empty() { p.late { "No runner with this name is registered now." } }
-        @for session in sessions { (facts(session, &snapshot)) }
+        @for session in sessions { (session_facts(session, &snapshot)) }
         @for (title, path, filter) in lists {
-            section { h2 { (title) } (first_jobs(&visit, path, &filter, now_ms).await?) }
+            section { h2 { (title) } (job_list_preview(&visit, path, &filter, now_ms).await?) }
         }
     };
 
-    let frame = Frame {
+    let frame = PageLayout {
         title: &format!("Runner {name}"),
-        ..Frame::default()
+        ..PageLayout::default()
     };
-    Ok(frame.around(&visit, &content))
+    Ok(frame.render(&visit, &content))
 }
 
-fn facts(session: &SessionSeen, snapshot: &Seen) -> Markup {
+fn session_facts(session: &SessionSnapshot, snapshot: &StoreSnapshot) -> Markup {
     let Some(info) = &session.info else {
         return html! {};
     };
-    let report = Report::read(session, &snapshot.reports).unwrap_or_default();
-    let (class, beat) = heartbeat(session, snapshot.counts.now_ms);
+    let report = RunnerReport::from_heartbeat(session, &snapshot.reports).unwrap_or_default();
+    let (class, beat) = heartbeat_status(session, snapshot.counts.now_ms);
     let join_names = |names: &[Name]| Vec::from_iter(names.iter().map(Name::as_str)).join(", ");
 
     html! {
@@ -95,12 +95,12 @@ fn facts(session: &SessionSeen, snapshot: &Seen) -> Markup {
                     p {
                         b { (kind) }
                         ": " (used.jobs) ", the oldest for "
-                        (span(Duration::from_secs(used.oldest_seconds)))
+                        (human_duration(Duration::from_secs(used.oldest_seconds)))
                     }
                 }
             }
             @if let Some(work) = &report.work {
-                dt { "Failed in " (LATELY) " min" }
+                dt { "Failed in " (RECENT_MINUTES) " min" }
                 dd {
                     (failed_runs(work.runs)) " attempts"
                     @for (kind, runs) in &work.failing {
@@ -116,32 +116,32 @@ fn facts(session: &SessionSeen, snapshot: &Seen) -> Markup {
 }
 
 /// The start of the list at this path, with a link to the rest.
-async fn first_jobs(
-    visit: &Visit,
+async fn job_list_preview(
+    visit: &DashboardRequest,
     path: &str,
     filter: &[(&str, &str)],
     now_ms: u64,
-) -> Result<Markup, Problem> {
+) -> Result<Markup, ApiError> {
     let retrying = if path == "/retries" { "true" } else { "" };
     let params = visit.query.with(filter).with(&[("retrying", retrying)]);
-    let Filter {
+    let JobFilter {
         mut query,
-        mut wanted,
-    } = Filter::read(&params, &*visit.store()?.store).await?;
-    query.limit = SHOWN;
+        search: mut wanted,
+    } = JobFilter::from_params(&params, &*visit.store()?.store).await?;
+    query.limit = JOBS_SHOWN;
     wanted.keeps_payloads = false;
 
-    let found = found(&visit.dashboard.api, visit.caller(), query, &wanted).await?;
-    let (shown, rest) = found.items.split_at(found.items.len().min(SHOWN));
+    let found = search_visible_jobs(&visit.dashboard.api, visit.caller(), query, &wanted).await?;
+    let (shown, rest) = found.items.split_at(found.items.len().min(JOBS_SHOWN));
     Ok(html! {
         @if shown.is_empty() {
             p.dim { "None found." }
         } @else {
-            (table::plain(visit.caller(), shown, now_ms))
+            (table::plain_job_table(visit.caller(), shown, now_ms))
         }
         @if found.cursor.is_some() || !rest.is_empty() {
             p.row.more {
-                @if found.is_cut_short { (searched(&found, now_ms)) }
+                @if found.is_cut_short { (search_progress_note(&found, now_ms)) }
                 a.button href=(link(path, filter)) { "Show more" }
             }
         }

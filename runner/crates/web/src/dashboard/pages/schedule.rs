@@ -4,37 +4,41 @@ use std::collections::BTreeSet;
 
 use futures_util::future::try_join_all;
 use hourhand_admin::json::job_out::duration_us as ran_for;
-use hourhand_admin::json::schedule_out::{ScheduleDetails, SlotOut};
-use hourhand_admin::operate::schedules::listed::Listed;
+use hourhand_admin::json::schedule_out::{ScheduleDetailsOut, ScheduleSlotOut};
+use hourhand_admin::operate::schedules::listed::ScheduleListing;
 use hourhand_core::job::JobView;
 use hourhand_core::names::Name;
 use hourhand_fleet::liveness::is_lane_served;
-use hourhand_handlers::schedule::{Missed, Overlap, Record, Schedule, Times, slot_id};
+use hourhand_handlers::schedule::{
+    MissedSlotPolicy, OverlapPolicy, Schedule, ScheduleRecord, ScheduleTimes, slot_id,
+};
 use hourhand_store::JobRef;
-use hourhand_util::document::units_of_ms;
+use hourhand_util::document::format_duration_ms;
 use maud::{Markup, html};
 
-use super::jobs::state_of;
-use super::schedules::{self, actions, broken_list, in_words, last, next, source};
-use crate::api::Problem;
-use crate::api::call::Answer;
-use crate::api::routes::page::{check_job, hide};
-use crate::api::routes::schedules::within;
-use crate::dashboard::parts::content::exact;
-use crate::dashboard::parts::frame::Frame;
-use crate::dashboard::parts::text::{duration_us, job_link, last_error, link};
-use crate::dashboard::visit::Visit;
+use super::jobs::job_state_badge;
+use super::schedules::{
+    self, action_form, broken_list, describe_times, last_run_label, next_run_label, origin_label,
+};
+use crate::api::ApiError;
+use crate::api::call::HttpAnswer;
+use crate::api::routes::page::{check_job_visible, redact_job};
+use crate::api::routes::schedules::visible_schedules;
+use crate::dashboard::parts::content::escape_keeping_cr;
+use crate::dashboard::parts::frame::PageLayout;
+use crate::dashboard::parts::text::{format_micros, job_url, last_error, link};
+use crate::dashboard::visit::DashboardRequest;
 
 /// How many past times the page looks up.
-const RUNS: usize = 10;
+const PAST_RUNS_SHOWN: usize = 10;
 
-pub(crate) async fn show(visit: Visit) -> Result<Answer, Problem> {
+pub(crate) async fn show(visit: DashboardRequest) -> Result<HttpAnswer, ApiError> {
     let Some(name) = visit.query.parsed::<Name>("name")? else {
         return schedules::show(visit).await;
     };
-    let listed = Listed::named(&*visit.store()?.store, &name).await?;
-    let listed = within(visit.caller(), listed);
-    let frame = Frame::new(name.as_str(), "/schedules");
+    let listed = ScheduleListing::read_named(&*visit.store()?.store, &name).await?;
+    let listed = visible_schedules(visit.caller(), listed);
+    let frame = PageLayout::new(name.as_str(), "/schedules");
 
     let is_broken = listed
         .broken
@@ -42,7 +46,7 @@ pub(crate) async fn show(visit: Visit) -> Result<Answer, Problem> {
         .any(|broken| broken.name == name.as_str());
     if listed.schedules.is_empty() && is_broken {
         let content = html! { h1 { (name) } (broken_list(&listed.broken)) };
-        return Ok(frame.around(&visit, &content));
+        return Ok(frame.render(&visit, &content));
     }
 
     let record = listed.record(&name)?;
@@ -50,23 +54,23 @@ pub(crate) async fn show(visit: Visit) -> Result<Answer, Problem> {
     let schedule = &record.schedule;
     let times = schedule.times().ok();
     let runs = match &times {
-        Some(times) => runs(&visit, &name, record, times, now_ms).await?,
+        Some(times) => last_runs_section(&visit, &name, record, times, now_ms).await?,
         None => Markup::default(),
     };
-    let warnings = warnings(&visit, schedule, now_ms).await;
-    let coming = ScheduleDetails::new(&name, record, now_ms).next;
+    let warnings = render_warnings(&visit, schedule, now_ms).await;
+    let coming = ScheduleDetailsOut::new(&name, record, now_ms).next;
 
     let content = html! {
         div.job {
             div {
                 h1 { span.dim { "Schedule" } " " (name) }
                 @if let Some(times) = &times {
-                    p { "Fires " (in_words(times)) " (" (schedule.tz) ")." }
+                    p { "Fires " (describe_times(times)) " (" (schedule.tz) ")." }
                 }
                 (warnings)
             }
             @if visit.may_change() {
-                (actions(&visit, &link("/schedule", &[("name", name.as_str())]), &name, record))
+                (action_form(&visit, &link("/schedule", &[("name", name.as_str())]), &name, record))
             }
         }
         (broken_list(&listed.broken))
@@ -76,40 +80,48 @@ pub(crate) async fn show(visit: Visit) -> Result<Answer, Problem> {
                 section #next {
                     h2 { "Next times" }
                     @if coming.is_empty() {
-                        p { (next(record, times.as_ref(), now_ms)) }
+                        p { (next_run_label(record, times.as_ref(), now_ms)) }
                     } @else {
-                        (next_times(&coming))
+                        (next_times_list(&coming))
                     }
                 }
-                (settings(record, times.as_ref()))
-                @if visit.caller().payloads && !schedule.payload.is_empty() {
+                (settings_section(record, times.as_ref()))
+                @if visit.caller().may_read_payloads && !schedule.payload.is_empty() {
                     section {
                         h2 { "Payload" }
                         pre.box tabindex="0" role="region" aria-label="Payload" {
-                            "\n" (exact(&schedule.payload))
+                            "\n" (escape_keeping_cr(&schedule.payload))
                         }
                     }
                 }
             }
         }
     };
-    Ok(frame.around(&visit, &content))
+    Ok(frame.render(&visit, &content))
 }
 
 /// Times as clocks show them in the zone of their schedule.
-pub(super) fn next_times(slots: &[SlotOut]) -> Markup {
+pub(super) fn next_times_list(slots: &[ScheduleSlotOut]) -> Markup {
     html! { ol { @for slot in slots { li { (slot.local) } } } }
 }
 
 /// The warnings of `cron add`.
-pub(super) async fn warnings(visit: &Visit, schedule: &Schedule, now_ms: u64) -> Markup {
+pub(super) async fn render_warnings(
+    visit: &DashboardRequest,
+    schedule: &Schedule,
+    now_ms: u64,
+) -> Markup {
     let mut warnings = schedule.warnings(now_ms);
-    warnings.extend(obstacles(visit, &schedule.kind, &schedule.queue).await);
+    warnings.extend(reasons_jobs_would_wait(visit, &schedule.kind, &schedule.queue).await);
     html! { @for warning in warnings { p.late { "Warning: " (warning) "." } } }
 }
 
 /// Why jobs of this kind and queue would not start.
-pub(super) async fn obstacles(visit: &Visit, kind: &Name, queue: &Name) -> Vec<String> {
+pub(super) async fn reasons_jobs_would_wait(
+    visit: &DashboardRequest,
+    kind: &Name,
+    queue: &Name,
+) -> Vec<String> {
     let Ok(opened) = visit.store() else {
         return Vec::new();
     };
@@ -136,16 +148,16 @@ pub(super) async fn obstacles(visit: &Visit, kind: &Name, queue: &Name) -> Vec<S
     warnings
 }
 
-fn settings(record: &Record, times: Option<&Times>) -> Markup {
+fn settings_section(record: &ScheduleRecord, times: Option<&ScheduleTimes>) -> Markup {
     let schedule = &record.schedule;
     let missed = match schedule.missed {
-        Missed::Skip => "none of them runs",
-        Missed::Once => "the last one runs",
-        Missed::All => "all run",
+        MissedSlotPolicy::Skip => "none of them runs",
+        MissedSlotPolicy::Once => "the last one runs",
+        MissedSlotPolicy::All => "all run",
     };
     let overlap = match schedule.overlap {
-        Overlap::Allow => "jobs may run at the same time",
-        Overlap::Skip => "a time is left out while the job before has not ended",
+        OverlapPolicy::Allow => "jobs may run at the same time",
+        OverlapPolicy::Skip => "a time is left out while the job before has not ended",
     };
 
     html! {
@@ -166,42 +178,42 @@ fn settings(record: &Record, times: Option<&Times>) -> Markup {
                 dt { "Missed times" } dd { (schedule.missed.as_str()) ": " span.dim { (missed) } }
                 dt { "Overlap" } dd { (schedule.overlap.as_str()) ": " span.dim { (overlap) } }
                 @if schedule.jitter_ms > 0 {
-                    dt { "Jitter" } dd { (units_of_ms(schedule.jitter_ms)) }
+                    dt { "Jitter" } dd { (format_duration_ms(schedule.jitter_ms)) }
                 }
                 @if let Some((ms, times)) = schedule.until_ms.zip(times) {
-                    dt { "Until" } dd { (times.local(ms)) }
+                    dt { "Until" } dd { (times.format_local(ms)) }
                 }
-                @if let Some(job) = schedule.job.in_words() { dt { "Jobs" } dd { (job) } }
-                dt { "From" } dd { (source(record)) }
+                @if let Some(job) = schedule.job.describe() { dt { "Jobs" } dd { (job) } }
+                dt { "From" } dd { (origin_label(record)) }
             }
         }
     }
 }
 
 /// The latest times of a schedule that may have a job, in milliseconds since 1970.
-fn past_slots(record: &Record, times: &Times, now_ms: u64) -> BTreeSet<u64> {
+fn past_slots(record: &ScheduleRecord, times: &ScheduleTimes, now_ms: u64) -> BTreeSet<u64> {
     // The store has no job for a time that passed during a pause, or after the end.
     let until_ms = record.schedule.until_ms.unwrap_or(u64::MAX);
     let end_ms = now_ms.min(record.settled_ms).min(until_ms);
-    let newest_first = std::iter::successors(times.until(end_ms), |slot| {
-        times.until(slot.checked_sub(1)?)
+    let newest_first = std::iter::successors(times.slot_at_or_before(end_ms), |slot| {
+        times.slot_at_or_before(slot.checked_sub(1)?)
     });
 
-    let mut slots: BTreeSet<u64> = newest_first.take(RUNS).collect();
+    let mut slots: BTreeSet<u64> = newest_first.take(PAST_RUNS_SHOWN).collect();
     slots.extend(record.last.as_ref().map(|last| last.slot_ms));
-    slots.extend(record.unfinished_ms());
+    slots.extend(record.unfinished_slot_ms());
     slots
 }
 
 /// The jobs of the last times, newest first. Their ids follow from the times, so no list is
 /// searched.
-async fn runs(
-    visit: &Visit,
+async fn last_runs_section(
+    visit: &DashboardRequest,
     name: &Name,
-    record: &Record,
-    times: &Times,
+    record: &ScheduleRecord,
+    times: &ScheduleTimes,
     now_ms: u64,
-) -> Result<Markup, Problem> {
+) -> Result<Markup, ApiError> {
     let opened = visit.store()?;
     let Schedule { queue, kind, .. } = &record.schedule;
     let ids: Vec<_> = past_slots(record, times, now_ms)
@@ -214,10 +226,10 @@ async fn runs(
     let mut rows = Vec::new();
     for ((slot, _), mut views) in ids.iter().zip(found) {
         if let Some(mut view) = views.pop()
-            && check_job(&view, visit.caller()).is_ok()
+            && check_job_visible(&view, visit.caller()).is_ok()
         {
-            hide(&mut view, visit.caller());
-            rows.push(run(visit, &times.local(*slot), &view));
+            redact_job(&mut view, visit.caller());
+            rows.push(run_row(visit, &times.format_local(*slot), &view));
         }
     }
 
@@ -228,8 +240,8 @@ async fn runs(
     Ok(html! {
         section #runs {
             h2 { "Last runs" }
-            @if rows.is_empty() || record.count_left_out(name, times, now_ms) > 0 {
-                p { (last(name, record, Some(times), now_ms)) }
+            @if rows.is_empty() || record.count_skipped_slots(name, times, now_ms) > 0 {
+                p { (last_run_label(name, record, Some(times), now_ms)) }
             }
             @if !rows.is_empty() {
                 table.cards {
@@ -252,16 +264,16 @@ async fn runs(
     })
 }
 
-fn run(visit: &Visit, time: &str, view: &JobView) -> Markup {
+fn run_row(visit: &DashboardRequest, time: &str, view: &JobView) -> Markup {
     let job_ref = JobRef {
         queue: view.job.queue.clone(),
         id: view.job.id.clone(),
     };
     html! {
         tr {
-            td.when { a href=(job_link("/job", &job_ref)) { (time) } }
-            td { (state_of(view)) }
-            td.n { @if let Some(us) = ran_for(view) { (duration_us(us)) } }
+            td.when { a href=(job_url("/job", &job_ref)) { (time) } }
+            td { (job_state_badge(view)) }
+            td.n { @if let Some(us) = ran_for(view) { (format_micros(us)) } }
             td.long { @if let Some(error) = last_error(view, visit.caller()) { (error) } }
         }
     }

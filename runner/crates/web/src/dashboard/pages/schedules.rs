@@ -1,42 +1,47 @@
 //! The page of schedules: when each fires in plain words, how it ended last, and buttons to run,
 //! pause or remove it.
 
-use hourhand_admin::json::schedule_out::{BrokenSchedule, left_out_words};
+use hourhand_admin::json::schedule_out::{BrokenSchedule, describe_skipped_slots};
 use hourhand_admin::operate::exit::ActionError;
 use hourhand_admin::operate::schedules;
-use hourhand_admin::operate::schedules::listed::Listed;
+use hourhand_admin::operate::schedules::listed::ScheduleListing;
 use hourhand_core::names::Name;
-use hourhand_fleet::schedules::slot_jobs::follow_next;
-use hourhand_handlers::schedule::{Origin, Record, Schedule, Times, slot_id};
+use hourhand_fleet::schedules::slot_jobs::refresh_next_times;
+use hourhand_handlers::schedule::{
+    Schedule, ScheduleOrigin, ScheduleRecord, ScheduleTimes, slot_id,
+};
 use hourhand_store::JobRef;
 use maud::{Markup, html};
 
-use crate::api::Problem;
-use crate::api::call::Answer;
-use crate::api::routes::schedules::{own, within};
-use crate::dashboard::address::lead_to;
-use crate::dashboard::form::Mark;
-use crate::dashboard::parts::frame::Frame;
-use crate::dashboard::parts::question::question;
-use crate::dashboard::parts::text::{full_time, job_link, link, number};
-use crate::dashboard::visit::Visit;
+use crate::api::ApiError;
+use crate::api::call::HttpAnswer;
+use crate::api::routes::schedules::{bounds_guard, visible_schedules};
+use crate::dashboard::address::redirect_to;
+use crate::dashboard::form::ShownItemFingerprint;
+use crate::dashboard::parts::frame::PageLayout;
+use crate::dashboard::parts::question::confirmation_dialog;
+use crate::dashboard::parts::text::{format_count, full_time, job_url, link};
+use crate::dashboard::visit::DashboardRequest;
 
 pub(crate) const QUERY: &[&str] = &["name"];
 /// Schedules on the page. A search finds the others.
-const SHOWN: usize = 500;
+const SCHEDULES_SHOWN: usize = 500;
 /// Broken schedules on a page.
 const BROKEN_SHOWN: usize = 20;
 
-pub(crate) async fn show(visit: Visit) -> Result<Answer, Problem> {
+pub(crate) async fn show(visit: DashboardRequest) -> Result<HttpAnswer, ApiError> {
     let search_text = visit.query.text("name").unwrap_or_default().to_lowercase();
-    let listed = within(visit.caller(), Listed::all(&*visit.store()?.store).await?);
-    let Listed {
+    let listed = visible_schedules(
+        visit.caller(),
+        ScheduleListing::read_all(&*visit.store()?.store).await?,
+    );
+    let ScheduleListing {
         schedules: all,
         broken,
         now_ms,
     } = listed;
 
-    let found: Vec<&(Name, Record)> = all
+    let found: Vec<&(Name, ScheduleRecord)> = all
         .iter()
         .filter(|(name, record)| {
             let texts = [name.as_str(), record.schedule.kind.as_str()];
@@ -45,12 +50,17 @@ pub(crate) async fn show(visit: Visit) -> Result<Answer, Problem> {
                 .any(|text| text.to_lowercase().contains(&search_text))
         })
         .collect();
-    let shown = found.iter().take(SHOWN).copied().cloned().collect();
-    let shown = follow_next(&*visit.store()?.store, shown, now_ms).await?;
+    let shown = found
+        .iter()
+        .take(SCHEDULES_SHOWN)
+        .copied()
+        .cloned()
+        .collect();
+    let shown = refresh_next_times(&*visit.store()?.store, shown, now_ms).await?;
 
     let content = html! {
         div.head {
-            h1 { "Schedules" @if found.len() > 1 { " (" (number(found.len() as u64)) ")" } }
+            h1 { "Schedules" @if found.len() > 1 { " (" (format_count(found.len() as u64)) ")" } }
             @if visit.may_change() {
                 a.button href=(link("/new-schedule", &[])) { "New schedule…" }
             }
@@ -80,15 +90,15 @@ pub(crate) async fn show(visit: Visit) -> Result<Answer, Problem> {
                         th scope="col" { span.sr { "Actions" } }
                     }
                 }
-                tbody { @for (name, record) in &shown { (row(&visit, name, record, now_ms)) } }
+                tbody { @for (name, record) in &shown { (schedule_row(&visit, name, record, now_ms)) } }
             }
-            @if found.len() > SHOWN {
-                p.dim { "And " (number((found.len() - SHOWN) as u64)) " more: filter them." }
+            @if found.len() > SCHEDULES_SHOWN {
+                p.dim { "And " (format_count((found.len() - SCHEDULES_SHOWN) as u64)) " more: filter them." }
             }
         }
     };
 
-    Ok(Frame::new("Schedules", "/schedules").around(&visit, &content))
+    Ok(PageLayout::new("Schedules", "/schedules").render(&visit, &content))
 }
 
 /// The broken schedules, each with its error.
@@ -110,7 +120,12 @@ pub(super) fn broken_list(broken: &[BrokenSchedule]) -> Markup {
     }
 }
 
-fn row(visit: &Visit, name: &Name, record: &Record, now_ms: u64) -> Markup {
+fn schedule_row(
+    visit: &DashboardRequest,
+    name: &Name,
+    record: &ScheduleRecord,
+    now_ms: u64,
+) -> Markup {
     let schedule = &record.schedule;
     let times = schedule.times().ok();
     html! {
@@ -118,33 +133,33 @@ fn row(visit: &Visit, name: &Name, record: &Record, now_ms: u64) -> Markup {
             th scope="row" {
                 a.name href=(link("/schedule", &[("name", name.as_str())])) { (name) }
                 small.name.dim.about {
-                    "kind " (schedule.kind) ", " span.whole-words { "from " (source(record)) }
+                    "kind " (schedule.kind) ", " span.whole-words { "from " (origin_label(record)) }
                 }
             }
             td.long data-label="fires" {
-                @if let Some(times) = &times { (in_words(times)) " " }
+                @if let Some(times) = &times { (describe_times(times)) " " }
                 div { small.dim { code { (schedule.cron) } " " (schedule.tz) } }
             }
-            td.when data-label="next" { (next(record, times.as_ref(), now_ms)) }
-            td data-label="last run" { (last(name, record, times.as_ref(), now_ms)) }
+            td.when data-label="next" { (next_run_label(record, times.as_ref(), now_ms)) }
+            td data-label="last run" { (last_run_label(name, record, times.as_ref(), now_ms)) }
             td.act {
-                @if visit.may_change() { (actions(visit, &link("/schedules", &[]), name, record)) }
+                @if visit.may_change() { (action_form(visit, &link("/schedules", &[]), name, record)) }
             }
         }
     }
 }
 
 /// Who has added a schedule, or its file.
-pub(super) fn source(record: &Record) -> &str {
+pub(super) fn origin_label(record: &ScheduleRecord) -> &str {
     match &record.origin {
-        Origin::Added { by } => by,
-        Origin::Declared(declared) => &declared.file,
+        ScheduleOrigin::Added { by } => by,
+        ScheduleOrigin::Declared(declared) => &declared.file,
     }
 }
 
 /// When a schedule fires. Times of the day alone get "every day".
-pub(super) fn in_words(times: &Times) -> String {
-    let words = times.in_words();
+pub(super) fn describe_times(times: &ScheduleTimes) -> String {
+    let words = times.describe();
     let is_clock = |word: &str| word == "and" || word.contains(':');
     let is_daily = words
         .strip_prefix("at ")
@@ -157,18 +172,22 @@ pub(super) fn in_words(times: &Times) -> String {
 }
 
 /// A time in the zone of a schedule, if that is known.
-fn local(times: Option<&Times>, at_ms: u64) -> Markup {
+fn local_time(times: Option<&ScheduleTimes>, at_ms: u64) -> Markup {
     match times {
-        Some(times) => html! { span.whole-words { (times.local(at_ms)) } },
+        Some(times) => html! { span.whole-words { (times.format_local(at_ms)) } },
         None => full_time(at_ms),
     }
 }
 
 /// When a schedule fires next.
-pub(super) fn next(record: &Record, times: Option<&Times>, now_ms: u64) -> Markup {
+pub(super) fn next_run_label(
+    record: &ScheduleRecord,
+    times: Option<&ScheduleTimes>,
+    now_ms: u64,
+) -> Markup {
     html! {
-        @match times.and_then(|times| record.next_ms(times, now_ms)) {
-            Some(next) => { (local(times, next)) }
+        @match times.and_then(|times| record.next_run_ms(times, now_ms)) {
+            Some(next) => { (local_time(times, next)) }
             None if record.paused => { b { "paused" } }
             None => { span.dim { "never" } }
         }
@@ -177,49 +196,59 @@ pub(super) fn next(record: &Record, times: Option<&Times>, now_ms: u64) -> Marku
 
 /// How the last job of a schedule ended, and how many times are left out since the last one
 /// started.
-pub(super) fn last(name: &Name, record: &Record, times: Option<&Times>, now_ms: u64) -> Markup {
-    let left_out =
-        times.and_then(|times| left_out_words(record.count_left_out(name, times, now_ms)));
+pub(super) fn last_run_label(
+    name: &Name,
+    record: &ScheduleRecord,
+    times: Option<&ScheduleTimes>,
+    now_ms: u64,
+) -> Markup {
+    let left_out = times
+        .and_then(|times| describe_skipped_slots(record.count_skipped_slots(name, times, now_ms)));
     let job = |slot_ms, word: &str| {
         let job = slot_id(name, slot_ms).map(|id| JobRef {
             queue: record.schedule.queue.clone(),
             id,
         });
         html! {
-            a.whole-words.bad[word == "dead"] href=[job.map(|job| job_link("/job", &job))] {
+            a.whole-words.bad[word == "dead"] href=[job.map(|job| job_url("/job", &job))] {
                 (word)
             }
         }
     };
 
     html! {
-        @match (record.unfinished_ms(), &record.last) {
-            (Some(slot_ms), _) => { (job(slot_ms, "started")) " " (local(times, slot_ms)) }
+        @match (record.unfinished_slot_ms(), &record.last) {
+            (Some(slot_ms), _) => { (job(slot_ms, "started")) " " (local_time(times, slot_ms)) }
             (None, Some(last))
-            => { (job(last.slot_ms, &last.state)) " " (local(times, last.ended_ms)) }
+            => { (job(last.slot_ms, &last.state)) " " (local_time(times, last.ended_ms)) }
             (None, None) => { @if left_out.is_none() { span.dim.whole-words { "none yet" } } }
         }
         @if let Some(left_out) = &left_out {
-            @if record.unfinished_ms().is_some() || record.last.is_some() { ", since then " }
+            @if record.unfinished_slot_ms().is_some() || record.last.is_some() { ", since then " }
             span.late.whole-words { (left_out) }
         }
     }
 }
 
 /// A hash of a schedule's definition. Its runs don't change the hash.
-pub(super) fn mark(name: &Name, schedule: &Schedule) -> Mark {
-    Mark::of(&(name, serde_json::to_string(schedule).unwrap_or_default()))
+pub(super) fn schedule_fingerprint(name: &Name, schedule: &Schedule) -> ShownItemFingerprint {
+    ShownItemFingerprint::new(&(name, serde_json::to_string(schedule).unwrap_or_default()))
 }
 
 /// The buttons of a schedule on the page at this address.
-pub(super) fn actions(visit: &Visit, address: &str, name: &Name, record: &Record) -> Markup {
+pub(super) fn action_form(
+    visit: &DashboardRequest,
+    address: &str,
+    name: &Name,
+    record: &ScheduleRecord,
+) -> Markup {
     let id = format!("remove-{name}");
-    let is_added = matches!(record.origin, Origin::Added { .. });
+    let is_added = matches!(record.origin, ScheduleOrigin::Added { .. });
 
     html! {
         form method="post" action=(address) {
-            (visit.form_key())
-            (mark(name, &record.schedule).field())
+            (visit.csrf_input())
+            (schedule_fingerprint(name, &record.schedule).hidden_input())
             input type="hidden" name="schedule" value=(name);
             // Without its times, a schedule can only be removed.
             @if record.schedule.times().is_ok() {
@@ -235,7 +264,7 @@ pub(super) fn actions(visit: &Visit, address: &str, name: &Name, record: &Record
                 @let text = html! {
                     p { "Its due and rescheduled jobs are cancelled. This can’t be undone." }
                 };
-                (question(
+                (confirmation_dialog(
                     &id,
                     &format!("Remove {name}?"),
                     text,
@@ -248,16 +277,16 @@ pub(super) fn actions(visit: &Visit, address: &str, name: &Name, record: &Record
 }
 
 /// Triggers, pauses, resumes or removes a schedule, unless it changed since the page was loaded.
-pub(crate) async fn act(visit: Visit) -> Result<Answer, Problem> {
+pub(crate) async fn act(visit: DashboardRequest) -> Result<HttpAnswer, ApiError> {
     let opened = visit.store()?;
     let store = &*opened.store;
     let name = visit.field("schedule").unwrap_or_default().parse::<Name>();
-    let name = name.map_err(|error| Problem::wrong(error.to_string()))?;
+    let name = name.map_err(|error| ApiError::bad_request(error.to_string()))?;
 
     let (record, _) = schedules::find(store, &name).await?;
-    let guard = |record: &Record| {
-        own(visit.caller(), &name)(record)?;
-        if visit.has_seen(&mark(&name, &record.schedule)) {
+    let guard = |record: &ScheduleRecord| {
+        bounds_guard(visit.caller(), &name)(record)?;
+        if visit.has_fingerprint(&schedule_fingerprint(&name, &record.schedule)) {
             return Ok(());
         }
         Err(ActionError::conflict(format!(
@@ -276,14 +305,16 @@ pub(crate) async fn act(visit: Visit) -> Result<Answer, Problem> {
                 queue: record.schedule.queue,
                 id: enqueued.id,
             };
-            return Ok(lead_to(&job_link("/job", &job)));
+            return Ok(redirect_to(&job_url("/job", &job)));
         }
-        "pause" | "resume" => schedules::pause(store, &name, action == "pause", &guard).await?,
+        "pause" | "resume" => {
+            schedules::set_paused(store, &name, action == "pause", &guard).await?
+        }
         "remove" => {
             let retention = visit.dashboard.api.retention.finished;
             schedules::remove(store, &name, &visit.caller().source(), retention, &guard).await?;
         }
-        other => return Err(Problem::wrong(format!("unknown action {other:?}"))),
+        other => return Err(ApiError::bad_request(format!("unknown action {other:?}"))),
     }
     tracing::info!(
         token = %visit.caller().name,
@@ -294,7 +325,7 @@ pub(crate) async fn act(visit: Visit) -> Result<Answer, Problem> {
 
     // Only the buttons of a schedule's own page have a name in their address.
     match visit.query.text("name") {
-        Some(name) if action != "remove" => Ok(lead_to(&link("/schedule", &[("name", name)]))),
-        _ => Ok(lead_to("/schedules")),
+        Some(name) if action != "remove" => Ok(redirect_to(&link("/schedule", &[("name", name)]))),
+        _ => Ok(redirect_to("/schedules")),
     }
 }

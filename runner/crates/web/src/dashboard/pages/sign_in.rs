@@ -11,53 +11,59 @@ use http::{HeaderMap, HeaderValue, Method, Response, StatusCode, Uri};
 use maud::{DOCTYPE, html};
 use url::form_urlencoded;
 
-use crate::api::Problem;
+use crate::api::ApiError;
 use crate::api::access::origin::is_forwarded_https;
-use crate::api::access::sign_in::{SIGNED_IN_FOR, cookie_name};
-use crate::api::body::{collect, discard};
-use crate::dashboard::Dashboard;
-use crate::dashboard::address::{at_another_runner, moved_to, parameter, root_from};
-use crate::dashboard::assets::address;
+use crate::api::access::sign_in::{SESSION_LIFETIME, cookie_name};
+use crate::api::body::{collect_body, discard_body};
+use crate::dashboard::DashboardState;
+use crate::dashboard::address::{
+    parameter, rebase_links, redirect_to_another_runner, relative_root,
+};
+use crate::dashboard::assets::asset_url;
 use crate::dashboard::parts::frame;
-use crate::dashboard::visit::{guarded, is_page};
+use crate::dashboard::visit::{is_page, with_security_headers};
 
 const PATH: &str = "/sign-in";
 /// Longest address that is kept over a sign-in, in bytes. Escaped, it must fit the limits of
 /// proxies.
-const TO_BYTES_MAX: usize = 2_000;
+const RETURN_PATH_BYTES_MAX: usize = 2_000;
 /// Largest form with a token, in bytes.
 const FORM_BYTES_MAX: usize = 4 << 10;
 
 /// `GET /sign-in`: takes the code of a link, or shows the form for a token.
 pub(crate) async fn show(
-    State(dashboard): State<Arc<Dashboard>>,
+    State(dashboard): State<Arc<DashboardState>>,
     request: Parts,
 ) -> Response<Body> {
     let headers = &request.headers;
     if let Err(problem) = dashboard.api.origin.check_host(headers) {
-        return guarded(frame::message(PATH, None, &problem));
+        return with_security_headers(frame::error_page(PATH, None, &problem));
     }
 
     let api = &dashboard.api;
     let uri = &request.uri;
-    let to = wanted(uri);
-    let form = |status, error| guarded(frame::signed_out(headers, PATH, &to, status, error));
+    let to = return_path(uri);
+    let form = |status, error| {
+        with_security_headers(frame::sign_in_page(headers, PATH, &to, status, error))
+    };
 
     // Link previews send HEAD, which must not use up the link.
     let code = match parameter(uri, "code") {
         Some(code) if request.method == Method::GET => code,
         _ => return form(StatusCode::OK, None),
     };
-    match api.exchange(&code).await {
-        Ok(Some(cookie)) => return guarded(signed_in(&dashboard, headers, &cookie, &to)),
+    match api.exchange_code(&code).await {
+        Ok(Some(cookie)) => {
+            return with_security_headers(start_session(&dashboard, headers, &cookie, &to));
+        }
         Ok(None) => {}
         Err(problem) => return form(problem.status, Some(&problem.detail)),
     }
 
     let reason = if api.is_foreign_link(&code) {
-        if let Some(redirect) = at_another_runner(uri) {
-            let response = redirect.response(api, None);
-            return guarded(response.unwrap_or_else(|problem| problem.response()));
+        if let Some(redirect) = redirect_to_another_runner(uri) {
+            let response = redirect.into_response(api, None);
+            return with_security_headers(response.unwrap_or_else(|problem| problem.to_response()));
         }
         "The runner that made this link has restarted, or was not reached: open the link again, or make a new one."
     } else {
@@ -67,13 +73,14 @@ pub(crate) async fn show(
 }
 
 /// The page that was asked for before the sign-in; empty for the overview.
-fn wanted(uri: &Uri) -> String {
-    own_page(&parameter(uri, "to").unwrap_or_default()).to_owned()
+fn return_path(uri: &Uri) -> String {
+    safe_return_path(&parameter(uri, "to").unwrap_or_default()).to_owned()
 }
 
 /// A path with its query, if that is a page of this dashboard; empty otherwise.
-fn own_page(to: &str) -> &str {
-    let is_plain = to.len() <= TO_BYTES_MAX && to.bytes().all(|byte| byte.is_ascii_graphic());
+fn safe_return_path(to: &str) -> &str {
+    let is_plain =
+        to.len() <= RETURN_PATH_BYTES_MAX && to.bytes().all(|byte| byte.is_ascii_graphic());
     if is_plain && to != "/" && to.split('?').next().is_some_and(is_page) {
         to
     } else {
@@ -82,18 +89,18 @@ fn own_page(to: &str) -> &str {
 }
 
 /// `POST /sign-in`: takes a token.
-pub(crate) async fn with_token(
-    State(dashboard): State<Arc<Dashboard>>,
+pub(crate) async fn submit_token(
+    State(dashboard): State<Arc<DashboardState>>,
     request: Request<Body>,
 ) -> Response<Body> {
     let (parts, mut body) = request.into_parts();
-    let exchanged = exchange(&dashboard, &parts.headers, &mut body).await;
-    discard(body).await;
+    let exchanged = exchange_form_for_cookie(&dashboard, &parts.headers, &mut body).await;
+    discard_body(body).await;
 
-    let to = wanted(&parts.uri);
-    guarded(match exchanged {
-        Ok(cookie) => signed_in(&dashboard, &parts.headers, &cookie, &to),
-        Err(problem) => frame::signed_out(
+    let to = return_path(&parts.uri);
+    with_security_headers(match exchanged {
+        Ok(cookie) => start_session(&dashboard, &parts.headers, &cookie, &to),
+        Err(problem) => frame::sign_in_page(
             &parts.headers,
             PATH,
             &to,
@@ -103,36 +110,36 @@ pub(crate) async fn with_token(
     })
 }
 
-async fn exchange(
-    dashboard: &Dashboard,
+async fn exchange_form_for_cookie(
+    dashboard: &DashboardState,
     headers: &HeaderMap,
     body: &mut Body,
-) -> Result<String, Problem> {
+) -> Result<String, ApiError> {
     let api = &dashboard.api;
     api.origin.check_form(headers)?;
 
     // The caller is still unknown, so this body takes none of the memory of the API's requests.
-    let bytes = collect(headers, body, FORM_BYTES_MAX, |_| Ok(())).await;
-    let bytes = bytes.map_err(|_| Problem::wrong("expected a form with a token"))?;
+    let bytes = collect_body(headers, body, FORM_BYTES_MAX, |_| Ok(())).await;
+    let bytes = bytes.map_err(|_| ApiError::bad_request("expected a form with a token"))?;
     let token = form_urlencoded::parse(&bytes)
         .find(|(name, _)| name == "token")
         .map(|(_, token)| token);
 
     let bearer = format!("Bearer {}", token.unwrap_or_default().trim());
-    let bearer =
-        HeaderValue::from_str(&bearer).map_err(|_| Problem::wrong("expected a token, as hh_…"))?;
+    let bearer = HeaderValue::from_str(&bearer)
+        .map_err(|_| ApiError::bad_request("expected a token, as hh_…"))?;
     api.exchange_token(&HeaderMap::from_iter([(AUTHORIZATION, bearer)]))
         .await
 }
 
 /// `POST /sign-out`.
-pub(crate) async fn out(
-    State(dashboard): State<Arc<Dashboard>>,
+pub(crate) async fn sign_out(
+    State(dashboard): State<Arc<DashboardState>>,
     request: Request<Body>,
 ) -> Response<Body> {
     let headers = request.headers();
     if let Err(problem) = dashboard.api.origin.check_form(headers) {
-        return guarded(frame::message(PATH, None, &problem));
+        return with_security_headers(frame::error_page(PATH, None, &problem));
     }
 
     let mut response = Response::new(Body::empty());
@@ -141,20 +148,25 @@ pub(crate) async fn out(
         .headers_mut()
         .insert(LOCATION, HeaderValue::from_static("./sign-in"));
     set_cookie(&mut response, &dashboard, headers, "", Duration::ZERO);
-    guarded(response)
+    with_security_headers(response)
 }
 
 /// Sets the cookie, and forwards to the page `to`, or else to the overview. An HTTP redirect won't
 /// do: after a link from another site, the browser would not send a `SameSite=Strict` cookie.
-fn signed_in(dashboard: &Dashboard, headers: &HeaderMap, cookie: &str, to: &str) -> Response<Body> {
-    let mut response = lead_on(PATH, to);
-    set_cookie(&mut response, dashboard, headers, cookie, SIGNED_IN_FOR);
+fn start_session(
+    dashboard: &DashboardState,
+    headers: &HeaderMap,
+    cookie: &str,
+    to: &str,
+) -> Response<Body> {
+    let mut response = meta_refresh_page(PATH, to);
+    set_cookie(&mut response, dashboard, headers, cookie, SESSION_LIFETIME);
     response
 }
 
 fn set_cookie(
     response: &mut Response<Body>,
-    dashboard: &Dashboard,
+    dashboard: &DashboardState,
     headers: &HeaderMap,
     value: &str,
     max_age: Duration,
@@ -177,7 +189,11 @@ fn set_cookie(
 
 /// The sign-in form, in place of a page. After a link from another site, the browser withholds its
 /// cookie, so the page first reloads itself.
-pub(crate) fn instead(headers: &HeaderMap, uri: &Uri, problem: &Problem) -> Response<Body> {
+pub(crate) fn unauthenticated_response(
+    headers: &HeaderMap,
+    uri: &Uri,
+    problem: &ApiError,
+) -> Response<Body> {
     let path = uri.path();
     let target = uri.path_and_query().map_or("/", |target| target.as_str());
     let header = |name: &str| headers.get(name).and_then(|value| value.to_str().ok());
@@ -185,38 +201,38 @@ pub(crate) fn instead(headers: &HeaderMap, uri: &Uri, problem: &Problem) -> Resp
     let is_cross_site_link = header("sec-fetch-site") == Some("cross-site")
         && header("sec-fetch-mode") == Some("navigate");
     if is_cross_site_link {
-        return lead_on(path, target);
+        return meta_refresh_page(path, target);
     }
 
     let has_cookie = header("cookie").is_some_and(|all| all.contains(&cookie_name(headers)));
     let reason = has_cookie.then_some(problem.detail.as_str());
-    frame::signed_out(
+    frame::sign_in_page(
         headers,
         path,
-        own_page(target),
+        safe_return_path(target),
         StatusCode::UNAUTHORIZED,
         reason,
     )
 }
 
 /// A page at the path `from` that leads to the page `to`.
-fn lead_on(from: &str, to: &str) -> Response<Body> {
+fn meta_refresh_page(from: &str, to: &str) -> Response<Body> {
     let to = to.trim_start_matches('/');
     let page = html! {
         (DOCTYPE)
         html lang="en" {
             head {
                 meta charset="utf-8";
-                meta http-equiv="refresh" content=(format!("0; url={}{to}", root_from(from)));
+                meta http-equiv="refresh" content=(format!("0; url={}{to}", relative_root(from)));
                 title { "Hourhand" }
                 // Browsers ask for /favicon.ico otherwise.
-                link rel="icon" href=(address("icon.svg")) type="image/svg+xml";
+                link rel="icon" href=(asset_url("icon.svg")) type="image/svg+xml";
             }
             body { p { a href=(format!("./{to}")) { "Go on" } } }
         }
     };
 
-    let mut response = Response::new(Body::from(moved_to(from, &page)));
+    let mut response = Response::new(Body::from(rebase_links(from, &page)));
     response.headers_mut().insert(
         CONTENT_TYPE,
         HeaderValue::from_static("text/html; charset=utf-8"),

@@ -2,22 +2,22 @@
 
 use std::collections::BTreeSet;
 
-use hourhand_core::job::{JobView, State};
-use hourhand_core::outcome::Reason;
+use hourhand_core::job::{JobState, JobView};
+use hourhand_core::outcome::FailureReason;
 use hourhand_core::steps::history::event_word;
 use hourhand_store::AttemptLog;
 use maud::{Markup, html};
 
-use super::content::exact;
-use super::text::{duration_us, exact_time, failure, runner_link};
+use super::content::escape_keeping_cr;
+use super::text::{exact_time, format_failure, format_micros, runner_link};
 
 /// Bytes of an error that the page shows in full. A longer one scrolls.
 const ERROR_MAX: usize = 600;
 /// Bytes of a log that the page shows: the last ones.
-const LOG_SHOWN: usize = 64 << 10;
+const LOG_BYTES_SHOWN: usize = 64 << 10;
 
 /// An attempt, as reconstructed from a job's history.
-pub(crate) struct Attempt<'a> {
+pub(crate) struct JobAttempt<'a> {
     pub(crate) number: u32,
     /// `None` if its runner was lost: then the store knows only the end.
     pub(crate) started_us: Option<u64>,
@@ -25,7 +25,7 @@ pub(crate) struct Attempt<'a> {
     pub(crate) ended_us: Option<u64>,
     /// The word of its outcome, or `running`.
     pub(crate) outcome: &'a str,
-    reason: Option<Reason>,
+    reason: Option<FailureReason>,
     message: Option<&'a str>,
     runner: Option<&'a str>,
     handler: Option<&'a str>,
@@ -33,9 +33,9 @@ pub(crate) struct Attempt<'a> {
     pub(crate) is_current: bool,
 }
 
-impl Attempt<'_> {
+impl JobAttempt<'_> {
     /// The class of its colour, and the word for its outcome.
-    pub(crate) fn shown(&self) -> (&'static str, &str) {
+    pub(crate) fn class_and_label(&self) -> (&'static str, &str) {
         match self.outcome {
             "running" => ("running", "running"),
             "completed" => ("completed", "completed"),
@@ -48,8 +48,8 @@ impl Attempt<'_> {
 }
 
 /// A job's attempts, oldest first. Long histories have a gap.
-pub(crate) fn of(view: &JobView) -> Vec<Attempt<'_>> {
-    let mut attempts: Vec<Attempt<'_>> = Vec::new();
+pub(crate) fn from_history(view: &JobView) -> Vec<JobAttempt<'_>> {
+    let mut attempts: Vec<JobAttempt<'_>> = Vec::new();
     let mut started = None;
     for event in &view.history {
         match event_word(event) {
@@ -68,7 +68,7 @@ pub(crate) fn of(view: &JobView) -> Vec<Attempt<'_>> {
                 if start.is_none() && outcome != "reclaimed" {
                     continue;
                 }
-                attempts.push(Attempt {
+                attempts.push(JobAttempt {
                     number: event.attempt,
                     started_us: start.map(|start| start.at_us),
                     ended_us: Some(event.at_us),
@@ -84,8 +84,8 @@ pub(crate) fn of(view: &JobView) -> Vec<Attempt<'_>> {
     }
 
     // The history records an attempt only when it ends.
-    if view.state == State::Running {
-        attempts.push(Attempt {
+    if view.state == JobState::Running {
+        attempts.push(JobAttempt {
             number: view.attempt,
             started_us: view.started_us,
             ended_us: None,
@@ -102,8 +102,8 @@ pub(crate) fn of(view: &JobView) -> Vec<Attempt<'_>> {
 
 /// The list, newest first. `logs` are those of
 /// [`marked_logs`](hourhand_store::JobLogs::marked_logs).
-pub(crate) fn show(view: &JobView, logs: &[AttemptLog], sees_logs: bool) -> Markup {
-    let attempts = of(view);
+pub(crate) fn render(view: &JobView, logs: &[AttemptLog], sees_logs: bool) -> Markup {
+    let attempts = from_history(view);
     let current_life = logs.iter().map(|log| log.life).max().unwrap_or(1);
 
     let mut shown_logs: BTreeSet<u32> = BTreeSet::new();
@@ -118,8 +118,8 @@ pub(crate) fn show(view: &JobView, logs: &[AttemptLog], sees_logs: bool) -> Mark
         let key = attempt.ended_us.or(attempt.started_us).unwrap_or_default();
         rows.push(html! {
             li id=(format!("attempt-{}-{key}", attempt.number)) {
-                (one(attempt, view.lateness_us.filter(|_| is_last)))
-                (log(own_log, attempt.number, is_last, sees_logs))
+                (attempt_summary(attempt, view.lateness_us.filter(|_| is_last)))
+                (log_details(own_log, attempt.number, is_last, sees_logs))
             }
         });
 
@@ -154,7 +154,7 @@ pub(crate) fn show(view: &JobView, logs: &[AttemptLog], sees_logs: bool) -> Mark
                         @if log.life < current_life { ", before the job was retried by hand" }
                     }
                     pre.box tabindex="0" role="region" aria-label="Another log" {
-                        (tail(&log.text))
+                        (log_tail(&log.text))
                     }
                 }
             }
@@ -162,15 +162,15 @@ pub(crate) fn show(view: &JobView, logs: &[AttemptLog], sees_logs: bool) -> Mark
     }
 }
 
-fn one(attempt: &Attempt<'_>, start_delay_us: Option<u64>) -> Markup {
-    let (class, word) = attempt.shown();
+fn attempt_summary(attempt: &JobAttempt<'_>, start_delay_us: Option<u64>) -> Markup {
+    let (class, word) = attempt.class_and_label();
     let ran_us = attempt
         .ended_us
         .zip(attempt.started_us)
         .map(|(end, start)| end.saturating_sub(start));
     let facts = [
-        start_delay_us.map(|us| format!("started {} late", duration_us(us))),
-        ran_us.map(|us| format!("ran {}", duration_us(us))),
+        start_delay_us.map(|us| format!("started {} late", format_micros(us))),
+        ran_us.map(|us| format!("ran {}", format_micros(us))),
         attempt.handler.map(|handler| format!("handler {handler}")),
     ];
 
@@ -185,10 +185,10 @@ fn one(attempt: &Attempt<'_>, start_delay_us: Option<u64>) -> Markup {
                     p.bad { (reason) ":" }
                     pre.box.bad tabindex="0" role="region"
                         aria-label=(format!("Error of attempt {}", attempt.number)) {
-                        "\n" (exact(message))
+                        "\n" (escape_keeping_cr(message))
                     }
                 }
-                Some(message) => p.bad { (failure(reason, message)) },
+                Some(message) => p.bad { (format_failure(reason, message)) },
                 None => p.bad { (reason) },
             }
         } @else if let Some(message) = attempt.message {
@@ -201,7 +201,7 @@ fn one(attempt: &Attempt<'_>, start_delay_us: Option<u64>) -> Markup {
     }
 }
 
-fn log(log: Option<&AttemptLog>, number: u32, open: bool, sees_logs: bool) -> Markup {
+fn log_details(log: Option<&AttemptLog>, number: u32, open: bool, sees_logs: bool) -> Markup {
     let Some(log) = log.filter(|log| !log.text.is_empty()) else {
         return html! { @if sees_logs && open { p.dim { "No log." } } };
     };
@@ -210,28 +210,28 @@ fn log(log: Option<&AttemptLog>, number: u32, open: bool, sees_logs: bool) -> Ma
         details open[open] {
             summary { "Log " span.dim { (lines) @if lines == 1 { " line" } @else { " lines" } } }
             pre.box tabindex="0" role="region" aria-label=(format!("Log of attempt {number}")) {
-                (tail(&log.text))
+                (log_tail(&log.text))
             }
         }
     }
 }
 
 /// The end of a log.
-pub(super) fn tail(text: &str) -> Markup {
-    let mut from = text.len().saturating_sub(LOG_SHOWN);
+pub(super) fn log_tail(text: &str) -> Markup {
+    let mut from = text.len().saturating_sub(LOG_BYTES_SHOWN);
     while !text.is_char_boundary(from) {
         from += 1;
     }
     html! {
         @if from > 0 { "… the beginning is left out: hourhand job logs has all\n" }
-        (exact(&text[from..]))
+        (escape_keeping_cr(&text[from..]))
     }
 }
 
 #[cfg(test)]
 mod tests {
     use hourhand_core::outcome::HistoryEvent;
-    use hourhand_fleet::samples::sample;
+    use hourhand_fleet::samples::dead_job;
 
     use super::*;
 
@@ -259,11 +259,11 @@ mod tests {
             event(6, "dead", 2),
         ];
         let view = JobView {
-            state: State::Dead,
+            state: JobState::Dead,
             history,
-            ..sample()
+            ..dead_job()
         };
-        let attempts: Vec<_> = of(&view)
+        let attempts: Vec<_> = from_history(&view)
             .iter()
             .map(|a| (a.number, a.started_us, a.is_current))
             .collect();
@@ -277,10 +277,10 @@ mod tests {
     fn a_cancelled_job_that_never_ran_has_no_attempt() {
         let history = vec![event(1, "enqueued", 0), event(2, "cancelled", 0)];
         let view = JobView {
-            state: State::Cancelled,
+            state: JobState::Cancelled,
             history,
-            ..sample()
+            ..dead_job()
         };
-        assert!(of(&view).is_empty());
+        assert!(from_history(&view).is_empty());
     }
 }

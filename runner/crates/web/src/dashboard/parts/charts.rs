@@ -1,18 +1,18 @@
 //! Charts of runs, drawn as SVG: bars and lines without a script.
 
 use hourhand_store::records::minutes::BUCKETS;
-use hourhand_store::store_view::LastHour;
-use hourhand_store::{KindMinute, quantile_us};
+use hourhand_store::store_view::LastHourCounts;
+use hourhand_store::{KindMinuteCounts, quantile_us};
 use hourhand_util::units::rfc3339;
 use maud::{Markup, html};
 
-use super::marks::Marks;
-use super::text::{duration_us, number};
+use super::marks::ChartEventMarkers;
+use super::text::{format_count, format_micros};
 
 /// Minutes of a chart of the overview, with the current one.
 pub(crate) const MINUTES: u64 = 60;
 /// Width of a bar, in the units of a chart.
-const WIDTH: usize = 10;
+const BAR_WIDTH: usize = 10;
 /// The lowest maximum of a bar chart's axis, so that a single failure doesn't fill the chart.
 const TOP_MIN: u64 = 10;
 /// A duration at the bottom of a chart with lines, in microseconds.
@@ -20,21 +20,21 @@ const BOTTOM_US: f64 = 100.0;
 /// Above this start delay, the overview highlights the 99th percentile.
 const LATE_US: u64 = 1_000_000;
 /// Labels, with their durations in microseconds.
-const MARKS: [(&str, f64); 4] = [
+const DURATION_GRID_LINES: [(&str, f64); 4] = [
     ("1 ms", 1e3),
     ("100 ms", 1e5),
     ("10 s", 1e7),
     ("15 min", 9e8),
 ];
 /// The times that captions are about.
-const LAST: &str = "Last full minute: ";
-const TOTAL: &str = "Whole range: ";
+const LAST_MINUTE_CAPTION: &str = "Last full minute: ";
+const TOTAL_CAPTION: &str = "Whole range: ";
 
 /// What ran in the time of one bar.
 #[derive(Default)]
-pub(crate) struct Bar {
+pub(crate) struct ChartBar {
     /// Its `minute` is the first of the bar.
-    pub(crate) counts: KindMinute,
+    pub(crate) counts: KindMinuteCounts,
     /// Why the counts may be too low.
     pub(crate) gap: Option<&'static str>,
     /// The URL that zooms in on this bar.
@@ -42,43 +42,43 @@ pub(crate) struct Bar {
 }
 
 /// The bars of which all charts of a page are drawn.
-pub(crate) struct Plot {
-    bars: Vec<Bar>,
+pub(crate) struct ChartData {
+    bars: Vec<ChartBar>,
     /// The parts of its time axis. Without any, it is the overview's last hour, and times are
     /// relative.
     ticks: usize,
     /// The powers of ten on the logarithmic axis of a line chart.
     decades: f64,
     /// The marks of events.
-    events: Markup,
+    event_markers: Markup,
 }
 
 /// One layer of a stacked bar chart.
-struct Layer {
+struct StackedBarLayer {
     class: &'static str,
     label: &'static str,
-    count: fn(&KindMinute) -> u64,
+    count: fn(&KindMinuteCounts) -> u64,
 }
 
-const COMPLETED: Layer = Layer {
+const COMPLETED: StackedBarLayer = StackedBarLayer {
     class: "done",
     label: "completed",
     count: |counts| counts.outcomes[0],
 };
-const STEPS: Layer = Layer {
+const STEPS: StackedBarLayer = StackedBarLayer {
     class: "steps",
     label: "steps",
     count: |counts| counts.steps_and_events()[0],
 };
-const EVENTS: Layer = Layer {
+const EVENTS: StackedBarLayer = StackedBarLayer {
     class: "events",
     label: "events",
     count: |counts| counts.steps_and_events()[1],
 };
-const FAILED: Layer = Layer {
+const FAILED: StackedBarLayer = StackedBarLayer {
     class: "fail",
     label: "failed",
-    count: KindMinute::failed,
+    count: KindMinuteCounts::failed,
 };
 
 /// The texts that identify and summarize a chart.
@@ -90,15 +90,19 @@ struct ChartLabels<'a> {
     description: &'a str,
 }
 
-type Histogram = fn(&KindMinute) -> &[u64; BUCKETS];
-const DELAY: Histogram = |counts| &counts.start_delay;
-const DURATION: Histogram = |counts| &counts.run;
+type HistogramAccessor = fn(&KindMinuteCounts) -> &[u64; BUCKETS];
+const DELAY: HistogramAccessor = |counts| &counts.start_delay;
+const DURATION: HistogramAccessor = |counts| &counts.run;
 
 /// The charts of the overview. The start delay leaves out the kinds that wait on purpose: they
 /// would hide all others.
-pub(crate) fn all(hour: &LastHour, throttled_kinds: &[&str], marks: &Marks<'_>) -> Markup {
-    let plot = Plot::of_hour(hour, &[], marks);
-    let unthrottled = Plot::of_hour(hour, throttled_kinds, marks);
+pub(crate) fn overview_charts(
+    hour: &LastHourCounts,
+    throttled_kinds: &[&str],
+    marks: &ChartEventMarkers<'_>,
+) -> Markup {
+    let plot = ChartData::for_last_hour(hour, &[], marks);
+    let unthrottled = ChartData::for_last_hour(hour, throttled_kinds, marks);
 
     // The captions prefer the last full minute, because the current one has only begun.
     let last_full = plot.bars.len() - 2;
@@ -116,58 +120,66 @@ pub(crate) fn all(hour: &LastHour, throttled_kinds: &[&str], marks: &Marks<'_>) 
     } else {
         "Start delay, without kinds at a limit"
     };
-    let failures = html! { (LAST) b { (number(last.failed())) } };
+    let failures = html! { (LAST_MINUTE_CAPTION) b { (format_count(last.failed())) } };
     html! {
-        (plot.bars(
+        (plot.bar_chart(
             "chart-jobs",
             "Attempts per minute",
-            &ended(LAST, last),
+            &outcomes_caption(LAST_MINUTE_CAPTION, last),
             &[COMPLETED, STEPS, EVENTS, FAILED],
         ))
-        (unthrottled.lines("chart-delay", delay_title, DELAY, delay, LATE_US))
-        (plot.bars("chart-failed", "Failed attempts per minute", &failures, &[FAILED]))
+        (unthrottled.quantile_chart("chart-delay", delay_title, DELAY, delay, LATE_US))
+        (plot.bar_chart("chart-failed", "Failed attempts per minute", &failures, &[FAILED]))
     }
 }
 
 /// The charts of a longer time, with its sums in the captions. `per` is the time of a bar in words.
-pub(crate) fn of_range(bars: Vec<Bar>, ticks: usize, per: &str, marks: &Marks<'_>) -> Markup {
-    let mut sum = KindMinute::default();
+pub(crate) fn range_charts(
+    bars: Vec<ChartBar>,
+    ticks: usize,
+    per: &str,
+    marks: &ChartEventMarkers<'_>,
+) -> Markup {
+    let mut sum = KindMinuteCounts::default();
     for bar in &bars {
         sum.add(&bar.counts);
     }
-    let plot = Plot {
+    let plot = ChartData {
         bars,
         ticks,
         decades: 7.5,
-        events: marks.drawn(),
+        event_markers: marks.to_svg(),
     };
 
-    let failures = html! { (TOTAL) b { (number(sum.failed())) } };
+    let failures = html! { (TOTAL_CAPTION) b { (format_count(sum.failed())) } };
     html! {
-        (plot.bars(
+        (plot.bar_chart(
             "chart-jobs",
             &format!("Attempts per {per}"),
-            &ended(TOTAL, &sum),
+            &outcomes_caption(TOTAL_CAPTION, &sum),
             &[COMPLETED, STEPS, EVENTS, FAILED],
         ))
-        (plot.bars("chart-failed", &format!("Failed attempts per {per}"), &failures, &[FAILED]))
-        (plot.lines("chart-delay", "Start delay", DELAY, &sum, u64::MAX))
-        (plot.lines("chart-duration", "Duration", DURATION, &sum, u64::MAX))
+        (plot.bar_chart("chart-failed", &format!("Failed attempts per {per}"), &failures, &[FAILED]))
+        (plot.quantile_chart("chart-delay", "Start delay", DELAY, &sum, u64::MAX))
+        (plot.quantile_chart("chart-duration", "Duration", DURATION, &sum, u64::MAX))
     }
 }
 
-fn ended(when: &str, counts: &KindMinute) -> Markup {
-    let layers = named(&[COMPLETED, STEPS, EVENTS], counts);
+fn outcomes_caption(when: &str, counts: &KindMinuteCounts) -> Markup {
+    let layers = labelled_counts(&[COMPLETED, STEPS, EVENTS], counts);
     html! {
         (when)
-        @for (word, count) in layers { b { (number(count)) } " " (word) ", " }
-        b { (number(counts.failed())) }
+        @for (word, count) in layers { b { (format_count(count)) } " " (word) ", " }
+        b { (format_count(counts.failed())) }
         " failed"
     }
 }
 
 /// The words and numbers of layers. Steps and events are named only if there are any.
-fn named(layers: &[Layer], counts: &KindMinute) -> impl Iterator<Item = (&'static str, u64)> {
+fn labelled_counts(
+    layers: &[StackedBarLayer],
+    counts: &KindMinuteCounts,
+) -> impl Iterator<Item = (&'static str, u64)> {
     layers
         .iter()
         .map(|layer| (layer.label, (layer.count)(counts)))
@@ -175,18 +187,22 @@ fn named(layers: &[Layer], counts: &KindMinute) -> impl Iterator<Item = (&'stati
 }
 
 /// The upper limit of a quantile.
-pub(crate) fn within(us: Option<u64>) -> String {
+pub(crate) fn format_quantile(us: Option<u64>) -> String {
     match us {
         None => "–".to_owned(),
         Some(u64::MAX) => "more than 30 min".to_owned(),
         Some(us @ ..10_000) => format!("{} ms", us as f64 / 1e3),
-        Some(us) => duration_us(us),
+        Some(us) => format_micros(us),
     }
 }
 
-impl Plot {
-    fn of_hour(hour: &LastHour, excluded_kinds: &[&str], markers: &Marks<'_>) -> Self {
-        let mut bars: Vec<Bar> = (0..MINUTES).map(|_| Bar::default()).collect();
+impl ChartData {
+    fn for_last_hour(
+        hour: &LastHourCounts,
+        excluded_kinds: &[&str],
+        markers: &ChartEventMarkers<'_>,
+    ) -> Self {
+        let mut bars: Vec<ChartBar> = (0..MINUTES).map(|_| ChartBar::default()).collect();
         for counts in &hour.counts {
             if excluded_kinds.contains(&counts.kind.as_str()) {
                 continue;
@@ -201,26 +217,32 @@ impl Plot {
             bars,
             ticks: 0,
             decades: 6.0,
-            events: markers.drawn(),
+            event_markers: markers.to_svg(),
         }
     }
 
-    fn bars(&self, id: &str, title: &str, caption: &Markup, layers: &[Layer]) -> Markup {
-        let sum = |bar: &Bar| {
+    fn bar_chart(
+        &self,
+        id: &str,
+        title: &str,
+        caption: &Markup,
+        layers: &[StackedBarLayer],
+    ) -> Markup {
+        let sum = |bar: &ChartBar| {
             layers
                 .iter()
                 .map(|layer| (layer.count)(&bar.counts))
                 .sum::<u64>()
         };
         let highest = self.bars.iter().map(sum).max().unwrap_or_default();
-        let top = top_of(highest.max(TOP_MIN));
+        let top = round_axis_max(highest.max(TOP_MIN));
         let description = match self.bars.iter().position(|bar| sum(bar) == highest) {
             Some(busiest) if highest > 0 => {
-                let total = number(self.bars.iter().map(sum).sum());
+                let total = format_count(self.bars.iter().map(sum).sum());
                 format!(
                     "{total} in all, most with {} {}",
-                    number(highest),
-                    self.when(busiest)
+                    format_count(highest),
+                    self.bar_time_label(busiest)
                 )
             }
             _ => "none".to_owned(),
@@ -229,23 +251,23 @@ impl Plot {
         let shapes = html! {
             @for (index, bar) in self.bars.iter().enumerate() {
                 @let mut y = 100.0;
-                @for Layer { class, count, .. } in layers.iter().filter(|layer| (layer.count)(&bar.counts) > 0) {
+                @for StackedBarLayer { class, count, .. } in layers.iter().filter(|layer| (layer.count)(&bar.counts) > 0) {
                     // The smallest bar still shows, but a few failures put no red cap on a large
                     // one.
                     @let height = (count(&bar.counts) as f64 * 100.0 / top as f64).max(y - 99.0);
                     @let () = y -= height;
-                    rect class=(class) x=(index * WIDTH + 1) y=(format!("{y:.1}")) width=(WIDTH - 2)
+                    rect class=(class) x=(index * BAR_WIDTH + 1) y=(format!("{y:.1}")) width=(BAR_WIDTH - 2)
                         height=(format!("{height:.1}")) {}
                 }
             }
         };
 
-        let tooltip = |counts: &KindMinute| {
-            let layers =
-                named(layers, counts).map(|(word, count)| format!("{} {word}", number(count)));
+        let tooltip = |counts: &KindMinuteCounts| {
+            let layers = labelled_counts(layers, counts)
+                .map(|(word, count)| format!("{} {word}", format_count(count)));
             layers.collect::<Vec<_>>().join(", ")
         };
-        let grid = [(number(top), 0.0), (String::new(), 50.0)];
+        let grid = [(format_count(top), 0.0), (String::new(), 50.0)];
         let labels = ChartLabels {
             id,
             title,
@@ -257,16 +279,17 @@ impl Plot {
 
     /// Lines for the median and the 99th percentile. The caption has those of `summary`, and
     /// highlights a 99th percentile above `late_us`.
-    fn lines(
+    fn quantile_chart(
         &self,
         id: &str,
         title: &str,
-        histogram: Histogram,
-        summary: &KindMinute,
+        histogram: HistogramAccessor,
+        summary: &KindMinuteCounts,
         late_us: u64,
     ) -> Markup {
-        let quantiles =
-            |counts: &KindMinute| [0.5, 0.99].map(|share| quantile_us(histogram(counts), share));
+        let quantiles = |counts: &KindMinuteCounts| {
+            [0.5, 0.99].map(|share| quantile_us(histogram(counts), share))
+        };
         let [median, p99] = quantiles(summary);
         let worst_p99 = self
             .bars
@@ -277,8 +300,8 @@ impl Plot {
             None => "no job ran".to_owned(),
             worst => format!(
                 "99 % within {}, and within {} at the worst time",
-                within(p99),
-                within(worst)
+                format_quantile(p99),
+                format_quantile(worst)
             ),
         };
 
@@ -296,26 +319,26 @@ impl Plot {
         };
         let caption = html! {
             @if p99.is_some() {
-                span.p50 { "half " (preposition(median)) b { (within(median)) } "," } " "
-                span.p99 { "99 % " (preposition(p99)) b.(class) { (within(p99)) } }
+                span.p50 { "half " (preposition(median)) b { (format_quantile(median)) } "," } " "
+                span.p99 { "99 % " (preposition(p99)) b.(class) { (format_quantile(p99)) } }
             } @else {
                 "no job ran"
             }
         };
 
         let shapes = html! {
-            path.p50 d=(self.path(|counts| quantiles(counts)[0])) {}
-            path.p99 d=(self.path(|counts| quantiles(counts)[1])) {}
+            path.p50 d=(self.svg_path(|counts| quantiles(counts)[0])) {}
+            path.p99 d=(self.svg_path(|counts| quantiles(counts)[1])) {}
         };
-        let tooltip = |counts: &KindMinute| match quantiles(counts) {
+        let tooltip = |counts: &KindMinuteCounts| match quantiles(counts) {
             [None, _] => "no job ran".to_owned(),
             [median, p99] => format!(
                 "half within {}, 99 % within {}",
-                within(median),
-                within(p99)
+                format_quantile(median),
+                format_quantile(p99)
             ),
         };
-        let grid = MARKS.map(|(mark, us)| (mark.to_owned(), self.depth(us)));
+        let grid = DURATION_GRID_LINES.map(|(mark, us)| (mark.to_owned(), self.y_percent(us)));
         let grid: Vec<_> = grid.into_iter().filter(|(_, depth)| *depth > 0.0).collect();
         let labels = ChartLabels {
             id,
@@ -333,7 +356,7 @@ impl Plot {
         labels: ChartLabels<'_>,
         grid: &[(String, f64)],
         shapes: &Markup,
-        tooltip: impl Fn(&KindMinute) -> String,
+        tooltip: impl Fn(&KindMinuteCounts) -> String,
     ) -> Markup {
         let ChartLabels {
             id,
@@ -341,12 +364,12 @@ impl Plot {
             caption,
             description,
         } = labels;
-        let hover_area = |index: usize, bar: &Bar| {
+        let hover_area = |index: usize, bar: &ChartBar| {
             html! {
-                rect.spot.gap[bar.gap.is_some()] x=(index * WIDTH) y="0" width=(WIDTH) height="100" {
+                rect.spot.gap[bar.gap.is_some()] x=(index * BAR_WIDTH) y="0" width=(BAR_WIDTH) height="100" {
                     title {
                         @if self.ticks == 0 {
-                            (self.when(index))
+                            (self.bar_time_label(index))
                         } @else {
                             "From " (short_time(bar.counts.minute))
                         }
@@ -375,8 +398,8 @@ impl Plot {
                         @let y = format!("{depth:.1}%");
                         line.grid x1="0" x2="100%" y1=(y) y2=(y) {}
                     }
-                    (self.events)
-                    svg viewBox=(format!("0 0 {} 100", self.bars.len() * WIDTH))
+                    (self.event_markers)
+                    svg viewBox=(format!("0 0 {} 100", self.bars.len() * BAR_WIDTH))
                         preserveAspectRatio="none"
                         width="100%" height="100%" aria-hidden="true" {
                         (shapes)
@@ -410,7 +433,7 @@ impl Plot {
     }
 
     /// The time of a bar in words.
-    fn when(&self, index: usize) -> String {
+    fn bar_time_label(&self, index: usize) -> String {
         match (self.ticks, self.bars.len() - 1 - index) {
             (0, 0) => "this minute".to_owned(),
             (0, ago) => format!("{ago} min ago"),
@@ -419,35 +442,35 @@ impl Plot {
     }
 
     /// How far down a duration is, in percent.
-    fn depth(&self, us: f64) -> f64 {
+    fn y_percent(&self, us: f64) -> f64 {
         100.0 - ((us / BOTTOM_US).log10() / self.decades * 100.0).clamp(0.0, 100.0)
     }
 
     /// A line through the bars that have a value. A single one gets the width of its bar.
-    fn path(&self, value: impl Fn(&KindMinute) -> Option<u64>) -> String {
+    fn svg_path(&self, value: impl Fn(&KindMinuteCounts) -> Option<u64>) -> String {
         let mut path = String::new();
         let mut is_drawing = false;
         for (index, bar) in self.bars.iter().enumerate() {
-            let x = index * WIDTH + WIDTH / 2;
-            let y = value(&bar.counts).map(|us| format!("{:.1}", self.depth(us as f64)));
+            let x = index * BAR_WIDTH + BAR_WIDTH / 2;
+            let y = value(&bar.counts).map(|us| format!("{:.1}", self.y_percent(us as f64)));
             match &y {
                 Some(y) if is_drawing => path += &format!("L{x} {y}"),
-                Some(y) => path += &format!("M{} {y}H{x}", x - WIDTH / 2),
-                None if is_drawing => path += &format!("H{}", index * WIDTH),
+                Some(y) => path += &format!("M{} {y}H{x}", x - BAR_WIDTH / 2),
+                None if is_drawing => path += &format!("H{}", index * BAR_WIDTH),
                 None => {}
             }
             is_drawing = y.is_some();
         }
 
         if is_drawing {
-            path += &format!("H{}", self.bars.len() * WIDTH);
+            path += &format!("H{}", self.bars.len() * BAR_WIDTH);
         }
         path
     }
 }
 
 /// The next number above the highest bar that is easy to read.
-fn top_of(highest: u64) -> u64 {
+fn round_axis_max(highest: u64) -> u64 {
     let mut unit = 1;
     loop {
         for step in [1, 2, 4, 5, 8] {
@@ -480,33 +503,33 @@ mod tests {
 
     #[test]
     fn a_chart_ends_at_a_round_number() {
-        let tops = [0, 1, 3, 6, 9, 11, 412, 1_390, 100_000].map(top_of);
+        let tops = [0, 1, 3, 6, 9, 11, 412, 1_390, 100_000].map(round_axis_max);
         assert_eq!(tops, [1, 1, 4, 8, 10, 20, 500, 2_000, 100_000]);
-        assert_eq!(top_of(u64::MAX), u64::MAX);
+        assert_eq!(round_axis_max(u64::MAX), u64::MAX);
     }
 
     #[test]
-    fn minutes_have_their_place_and_gaps_stay_gaps() {
-        let mut counts = KindMinute::new(1_000, "mail", "0123456789ab");
+    fn each_minute_has_its_bar_and_lines_skip_empty_minutes() {
+        let mut counts = KindMinuteCounts::new(1_000, "mail", "0123456789ab");
         counts.outcomes[0] = 7;
         counts.start_delay[1] = 7;
-        let older = KindMinute {
+        let older = KindMinuteCounts {
             minute: 941,
             ..counts.clone()
         };
-        let hour = LastHour {
+        let hour = LastHourCounts {
             minute: 1_000,
             counts: vec![older, counts],
         };
-        let plot = Plot::of_hour(&hour, &[], &Marks::new(&[], 0..1));
+        let plot = ChartData::for_last_hour(&hour, &[], &ChartEventMarkers::new(&[], 0..1));
 
         assert_eq!(
             [0, 1, 59].map(|place| plot.bars[place].counts.outcomes[0]),
             [7, 0, 7]
         );
-        let path = plot.path(|counts| quantile_us(DELAY(counts), 0.99));
+        let path = plot.svg_path(|counts| quantile_us(DELAY(counts), 0.99));
         assert_eq!(path, "M0 76.7H5H10M590 76.7H595H600");
-        let page = all(&hour, &[], &Marks::new(&[], 0..1)).0;
+        let page = overview_charts(&hour, &[], &ChartEventMarkers::new(&[], 0..1)).0;
         assert!(page.contains("14 in all, most with 7 59 min ago"), "{page}");
     }
 

@@ -5,8 +5,8 @@ use hourhand_store::JobRef;
 use maud::{Markup, PreEscaped, html};
 
 use super::json_tree;
-use super::text::{job_link, size};
-use crate::dashboard::visit::Visit;
+use super::text::{format_size, job_url};
+use crate::dashboard::visit::DashboardRequest;
 
 /// Bytes of a text that a page shows. The rest is in the download.
 const TEXT_SHOWN: usize = 64 << 10;
@@ -14,10 +14,10 @@ const TEXT_SHOWN: usize = 64 << 10;
 const COPIED_MAX: usize = 256 << 10;
 /// Bytes that are shown as hex.
 const HEX_SHOWN: usize = 2 << 10;
-const HEX_LINE: usize = 16;
+const HEX_BYTES_PER_LINE: usize = 16;
 
 /// The type of a picture that browsers show and that cannot hold a script, by its first bytes.
-pub(crate) fn picture(bytes: &[u8]) -> Option<&'static str> {
+pub(crate) fn safe_image_type(bytes: &[u8]) -> Option<&'static str> {
     match bytes {
         [0x89, b'P', b'N', b'G', b'\r', b'\n', 0x1a, b'\n', ..] => Some("image/png"),
         [0xff, 0xd8, 0xff, ..] => Some("image/jpeg"),
@@ -47,20 +47,20 @@ spelled! {
 }
 
 /// Shows the payload or the result of a job. `part` is `payload` or `result`.
-pub(crate) fn show(visit: &Visit, job: &JobRef, part: &str, bytes: &[u8]) -> Markup {
+pub(crate) fn render(visit: &DashboardRequest, job: &JobRef, part: &str, bytes: &[u8]) -> Markup {
     let title = if part == "payload" {
         "Payload"
     } else {
         "Result"
     };
-    let download_url = job_link(&format!("/job/{part}"), job);
-    let page_url = job_link("/job", job);
+    let download_url = job_url(&format!("/job/{part}"), job);
+    let page_url = job_url("/job", job);
     let copyable = plain_text(bytes).filter(|text| text.len() <= COPIED_MAX);
 
     html! {
         section id=(part) {
             div.head {
-                h2 { (title) " " small.dim { (size(bytes.len() as u64)) } }
+                h2 { (title) " " small.dim { (format_size(bytes.len() as u64)) } }
                 @if !bytes.is_empty() {
                     span.row {
                         @if copyable.is_some() {
@@ -74,18 +74,18 @@ pub(crate) fn show(visit: &Visit, job: &JobRef, part: &str, bytes: &[u8]) -> Mar
             @if bytes.is_empty() {
                 p.dim { "Empty" }
             } @else {
-                (forms(bytes, part, &page_url, &download_url, visit.query.text(part)))
+                (format_tabs(bytes, part, &page_url, &download_url, visit.query.text(part)))
             }
             // The browser drops the first line end.
             @if let Some(text) = copyable {
-                pre id=(format!("{part}-text")) hidden { "\n" (exact(text)) }
+                pre id=(format!("{part}-text")) hidden { "\n" (escape_keeping_cr(text)) }
             }
         }
     }
 }
 
 /// The bytes in the chosen format, or else in the first that applies, with tabs for the others.
-fn forms(
+fn format_tabs(
     bytes: &[u8],
     part: &str,
     page_url: &str,
@@ -93,13 +93,16 @@ fn forms(
     chosen: Option<&str>,
 ) -> Markup {
     let text = plain_text(bytes);
-    let shown = text.map(cut);
+    let shown = text.map(truncate_text);
     let tree = shown
         .filter(|shown| shown.len() == bytes.len())
-        .and_then(json_tree::show);
+        .and_then(json_tree::render);
 
     let applies = [
-        (PayloadDisplayFormat::Picture, picture(bytes).is_some()),
+        (
+            PayloadDisplayFormat::Picture,
+            safe_image_type(bytes).is_some(),
+        ),
         (PayloadDisplayFormat::Json, tree.is_some()),
         (PayloadDisplayFormat::Text, text.is_some()),
         (PayloadDisplayFormat::Hex, true),
@@ -132,33 +135,33 @@ fn forms(
             },
             PayloadDisplayFormat::Text => {
                 pre.box tabindex="0" role="region" aria-label=(label) {
-                    "\n" (exact(shown.unwrap_or_default()))
+                    "\n" (escape_keeping_cr(shown.unwrap_or_default()))
                 }
-                (rest(shown.unwrap_or_default().len(), bytes))
+                (truncation_note(shown.unwrap_or_default().len(), bytes))
             }
             PayloadDisplayFormat::Hex => {
                 pre.box.wide tabindex="0" role="region" aria-label=(label) { (hex_dump(bytes)) }
-                (rest(HEX_SHOWN.min(bytes.len()), bytes))
+                (truncation_note(HEX_SHOWN.min(bytes.len()), bytes))
             }
         }
     }
 }
 
-fn rest(shown: usize, bytes: &[u8]) -> Markup {
+fn truncation_note(shown: usize, bytes: &[u8]) -> Markup {
     html! {
         @if shown < bytes.len() {
-            p.dim { "These are the first " (size(shown as u64)) ". The download has all." }
+            p.dim { "These are the first " (format_size(shown as u64)) ". The download has all." }
         }
     }
 }
 
 /// Escapes a text for HTML, including CR, which a browser would turn into LF.
-pub(crate) fn exact(text: &str) -> PreEscaped<String> {
+pub(crate) fn escape_keeping_cr(text: &str) -> PreEscaped<String> {
     PreEscaped(html! { (text) }.into_string().replace('\r', "&#13;"))
 }
 
 /// The beginning of a text that a page shows.
-fn cut(text: &str) -> &str {
+fn truncate_text(text: &str) -> &str {
     let mut end = text.len().min(TEXT_SHOWN);
     while !text.is_char_boundary(end) {
         end -= 1;
@@ -170,7 +173,7 @@ fn hex_dump(bytes: &[u8]) -> String {
     let shown = &bytes[..bytes.len().min(HEX_SHOWN)];
 
     let mut dump = String::new();
-    for (line, part) in shown.chunks(HEX_LINE).enumerate() {
+    for (line, part) in shown.chunks(HEX_BYTES_PER_LINE).enumerate() {
         let digits: String = part.iter().map(|byte| format!("{byte:02x} ")).collect();
         let letter = |byte: &u8| {
             if (0x20..0x7f).contains(byte) {
@@ -180,7 +183,10 @@ fn hex_dump(bytes: &[u8]) -> String {
             }
         };
         let letters: String = part.iter().map(letter).collect();
-        dump += &format!("{:08x}  {digits:<48} {letters}\n", line * HEX_LINE);
+        dump += &format!(
+            "{:08x}  {digits:<48} {letters}\n",
+            line * HEX_BYTES_PER_LINE
+        );
     }
     dump
 }
@@ -191,10 +197,13 @@ mod tests {
 
     #[test]
     fn only_pictures_without_scripts_are_pictures() {
-        assert_eq!(picture(b"\x89PNG\r\n\x1a\n..."), Some("image/png"));
-        assert_eq!(picture(b"GIF89a"), Some("image/gif"));
-        assert_eq!(picture(b"RIFF1234WEBPVP8 "), Some("image/webp"));
-        assert_eq!(picture(&[0xff, 0xd8, 0xff, 0xe0]), Some("image/jpeg"));
+        assert_eq!(safe_image_type(b"\x89PNG\r\n\x1a\n..."), Some("image/png"));
+        assert_eq!(safe_image_type(b"GIF89a"), Some("image/gif"));
+        assert_eq!(safe_image_type(b"RIFF1234WEBPVP8 "), Some("image/webp"));
+        assert_eq!(
+            safe_image_type(&[0xff, 0xd8, 0xff, 0xe0]),
+            Some("image/jpeg")
+        );
         for other in [
             &b"<svg xmlns='http://www.w3.org/2000/svg'/>"[..],
             b"%PDF-1.7",
@@ -202,17 +211,17 @@ mod tests {
             b"BM",
             b"",
         ] {
-            assert_eq!(picture(other), None);
+            assert_eq!(safe_image_type(other), None);
         }
     }
 
     #[test]
-    fn hostile_text_stays_text() {
+    fn html_in_a_payload_is_escaped() {
         for text in [
             "<script>alert(1)</script>",
             r#"{"<i>":"</pre><img src=x onerror=alert(1)>"}"#,
         ] {
-            let page = forms(
+            let page = format_tabs(
                 text.as_bytes(),
                 "payload",
                 "/job?id=1",
@@ -229,9 +238,9 @@ mod tests {
 
     #[test]
     fn a_long_text_is_cut_between_characters() {
-        assert_eq!(cut(&"é".repeat(TEXT_SHOWN)).len(), TEXT_SHOWN);
+        assert_eq!(truncate_text(&"é".repeat(TEXT_SHOWN)).len(), TEXT_SHOWN);
         assert_eq!(
-            cut(&format!("a{}", "é".repeat(TEXT_SHOWN))).len(),
+            truncate_text(&format!("a{}", "é".repeat(TEXT_SHOWN))).len(),
             TEXT_SHOWN - 1
         );
     }

@@ -3,18 +3,18 @@
 use std::collections::BTreeSet;
 
 use hourhand_core::clock;
-use hourhand_core::job::Due;
+use hourhand_core::job::DueTime;
 use hourhand_core::names::Name;
-use hourhand_fleet::liveness::serving;
-use hourhand_input::job_in::when;
+use hourhand_fleet::liveness::serving_runners;
+use hourhand_input::job_in::parse_time_or_delay;
 use hourhand_util::units;
 use maud::{Markup, html};
 
-use crate::api::Problem;
-use crate::api::call::Answer;
-use crate::dashboard::visit::Visit;
+use crate::api::ApiError;
+use crate::api::call::HttpAnswer;
+use crate::dashboard::visit::DashboardRequest;
 
-const SUGGESTED: usize = 500;
+const SUGGESTED_KINDS_MAX: usize = 500;
 const DAY_MS: u64 = 86_400_000;
 
 /// When an input gets the focus as its page or dialog opens.
@@ -25,26 +25,26 @@ pub(crate) enum Autofocus {
 }
 
 /// Why a form was not accepted.
-pub(crate) struct Wrong {
+pub(crate) struct FormError {
     /// The field at fault. The error of the whole form has none.
     field: Option<&'static str>,
-    problem: Problem,
+    problem: ApiError,
 }
 
-impl Wrong {
-    pub(crate) fn of(field: &'static str, problem: impl Into<Problem>) -> Self {
+impl FormError {
+    pub(crate) fn in_field(field: &'static str, problem: impl Into<ApiError>) -> Self {
         Self {
             field: Some(field),
             problem: problem.into(),
         }
     }
 
-    pub(crate) fn input(field: &'static str, error: impl ToString) -> Self {
-        Self::of(field, Problem::wrong(error.to_string()))
+    pub(crate) fn invalid_input(field: &'static str, error: impl ToString) -> Self {
+        Self::in_field(field, ApiError::bad_request(error.to_string()))
     }
 }
 
-impl<T: Into<Problem>> From<T> for Wrong {
+impl<T: Into<ApiError>> From<T> for FormError {
     fn from(problem: T) -> Self {
         Self {
             field: None,
@@ -54,46 +54,46 @@ impl<T: Into<Problem>> From<T> for Wrong {
 }
 
 /// Renders fields with the values of the submitted form, or else with those of the URL.
-pub(crate) struct Fields<'a> {
-    visit: &'a Visit,
-    wrong: Option<Wrong>,
+pub(crate) struct FormFieldRenderer<'a> {
+    visit: &'a DashboardRequest,
+    error: Option<FormError>,
 }
 
-impl<'a> Fields<'a> {
-    pub(crate) fn new(visit: &'a Visit, error: Option<Wrong>) -> Self {
+impl<'a> FormFieldRenderer<'a> {
+    pub(crate) fn new(visit: &'a DashboardRequest, error: Option<FormError>) -> Self {
         let is_bound = visit.caller().is_bound();
         Self {
             visit,
-            wrong: error.map(|error| Wrong {
-                problem: error.problem.told(is_bound),
+            error: error.map(|error| FormError {
+                problem: error.problem.redacted_if_bound(is_bound),
                 ..error
             }),
         }
     }
 
     /// The page, with the status of the error.
-    pub(crate) fn answer(&self, mut page: Answer) -> Answer {
-        if let Some(error) = &self.wrong {
+    pub(crate) fn with_error_status(&self, mut page: HttpAnswer) -> HttpAnswer {
+        if let Some(error) = &self.error {
             page.status = error.problem.status;
         }
         page
     }
 
-    pub(crate) fn is_wrong(&self) -> bool {
-        self.wrong.is_some()
+    pub(crate) fn has_error(&self) -> bool {
+        self.error.is_some()
     }
 
     /// The error of the whole form.
-    pub(crate) fn error(&self) -> Markup {
-        html! { @if let Some(error) = self.error_of(None) { p.bad.whole role="alert" { (error) } } }
+    pub(crate) fn form_error(&self) -> Markup {
+        html! { @if let Some(error) = self.error_for(None) { p.bad.whole role="alert" { (error) } } }
     }
 
     pub(crate) fn input(&self, name: &'static str, label: &str, hint: &str) -> Markup {
-        self.line(name, label, hint, Autofocus::OnError)
+        self.text_input(name, label, hint, Autofocus::OnError)
     }
 
-    fn line(&self, name: &'static str, label: &str, hint: &str, focus: Autofocus) -> Markup {
-        let is_invalid = self.error_of(Some(name)).is_some();
+    fn text_input(&self, name: &'static str, label: &str, hint: &str, focus: Autofocus) -> Markup {
+        let is_invalid = self.error_for(Some(name)).is_some();
         let has_focus = is_invalid || focus == Autofocus::Always;
 
         let input = html! {
@@ -104,7 +104,7 @@ impl<'a> Fields<'a> {
                 aria-invalid=[is_invalid.then_some("true")]
                 aria-describedby=(format!("{name}-hint"));
         };
-        self.field(name, label, &input, hint)
+        self.labelled(name, label, &input, hint)
     }
 
     /// A choice. The first option is the default.
@@ -120,19 +120,19 @@ impl<'a> Fields<'a> {
                 @for option in options { option selected[self.value(name) == *option] { (option) } }
             }
         };
-        self.field(name, label, &select, hint)
+        self.labelled(name, label, &select, hint)
     }
 
     /// The field `kind`. It suggests the kinds that runners serve, as far as the viewer may use
     /// them.
-    pub(crate) async fn kind(&self, hint: &str) -> Markup {
+    pub(crate) async fn kind_input(&self, hint: &str) -> Markup {
         let caller = self.visit.caller();
         let mut kinds = BTreeSet::<Name>::new();
         if let Ok(opened) = self.visit.store()
             && let Ok(snapshot) = opened.view.look().await
         {
             if !caller.is_bound() {
-                let runners = serving(&snapshot.sessions, snapshot.counts.now_ms);
+                let runners = serving_runners(&snapshot.sessions, snapshot.counts.now_ms);
                 kinds.extend(runners.flat_map(|info| &info.kinds).cloned());
             } else {
                 let queues = snapshot
@@ -147,7 +147,7 @@ impl<'a> Fields<'a> {
         html! {
             (self.input("kind", "Kind", hint))
             datalist #kinds {
-                @for kind in caller.kinds.as_ref().unwrap_or(&kinds).iter().take(SUGGESTED) {
+                @for kind in caller.kinds.as_ref().unwrap_or(&kinds).iter().take(SUGGESTED_KINDS_MAX) {
                     option value=(kind) {}
                 }
             }
@@ -155,8 +155,8 @@ impl<'a> Fields<'a> {
     }
 
     /// The text area for the field `payload`.
-    pub(crate) fn payload(&self) -> Markup {
-        let is_invalid = self.error_of(Some("payload")).is_some();
+    pub(crate) fn payload_input(&self) -> Markup {
+        let is_invalid = self.error_for(Some("payload")).is_some();
         let area = html! {
             // The browser drops the first line end.
             textarea #payload name="payload" rows="5" spellcheck="false" autofocus[is_invalid]
@@ -166,7 +166,7 @@ impl<'a> Fields<'a> {
         };
         html! {
             div.whole {
-                (self.field(
+                (self.labelled(
                     "payload",
                     "Payload",
                     &area,
@@ -177,22 +177,22 @@ impl<'a> Fields<'a> {
     }
 
     /// The input for the field `due`, with tomorrow's date as an example.
-    pub(crate) fn due(&self, hint_suffix: &str, focus: Autofocus) -> Markup {
+    pub(crate) fn due_input(&self, hint_suffix: &str, focus: Autofocus) -> Markup {
         let tomorrow = units::rfc3339(clock::wall_ms() + DAY_MS);
         let day = tomorrow.get(..10).unwrap_or_default();
         let hint = format!(
             "A delay such as 10m, or a time with its zone: {day} 09:00 UTC, or {day} 09:00 +01:00. {hint_suffix}"
         );
-        html! { div.whole { (self.line("due", "Due", &hint, focus)) } }
+        html! { div.whole { (self.text_input("due", "Due", &hint, focus)) } }
     }
 
-    fn field(&self, name: &'static str, label: &str, control: &Markup, hint: &str) -> Markup {
+    fn labelled(&self, name: &'static str, label: &str, control: &Markup, hint: &str) -> Markup {
         html! {
             div {
                 label for=(name) { (label) }
                 (control)
                 div id=(format!("{name}-hint")) {
-                    @if let Some(error) = self.error_of(Some(name)) {
+                    @if let Some(error) = self.error_for(Some(name)) {
                         p.bad role="alert" { (error) }
                     }
                     small.dim { (hint) }
@@ -208,14 +208,17 @@ impl<'a> Fields<'a> {
             .unwrap_or_default()
     }
 
-    fn error_of(&self, field: Option<&str>) -> Option<&str> {
-        let error = self.wrong.as_ref()?;
+    fn error_for(&self, field: Option<&str>) -> Option<&str> {
+        let error = self.error.as_ref()?;
         (error.field == field).then_some(error.problem.detail.as_str())
     }
 }
 
 /// What was typed into a field, without spaces around it; `None` if it is empty.
-pub(crate) fn typed<'a>(visit: &'a Visit, name: &'static str) -> Option<&'a str> {
+pub(crate) fn trimmed_field<'a>(
+    visit: &'a DashboardRequest,
+    name: &'static str,
+) -> Option<&'a str> {
     visit
         .field(name)
         .map(str::trim)
@@ -223,7 +226,7 @@ pub(crate) fn typed<'a>(visit: &'a Visit, name: &'static str) -> Option<&'a str>
 }
 
 /// Browsers send each line end as CR LF.
-pub(crate) fn payload(visit: &Visit) -> String {
+pub(crate) fn read_payload(visit: &DashboardRequest) -> String {
     visit
         .field("payload")
         .unwrap_or_default()
@@ -232,8 +235,8 @@ pub(crate) fn payload(visit: &Visit) -> String {
 
 /// A delay, or a time with its offset. A page shows times in the browser's zone or in UTC, so a
 /// time without one is wrong.
-pub(crate) fn due(visit: &Visit) -> Result<Option<Due>, Wrong> {
-    let Some(text) = typed(visit, "due") else {
+pub(crate) fn parse_due(visit: &DashboardRequest) -> Result<Option<DueTime>, FormError> {
+    let Some(text) = trimmed_field(visit, "due") else {
         return Ok(None);
     };
 
@@ -243,18 +246,22 @@ pub(crate) fn due(visit: &Visit) -> Result<Option<Due>, Wrong> {
             .replacen("2026-12-01T09:00:00Z", "2026-12-01 09:00 UTC", 1)
             .replace("Z for UTC", "UTC")
     };
-    when(text, clock::wall_ms())
+    parse_time_or_delay(text, clock::wall_ms())
         .map(Some)
-        .map_err(|error| Wrong::input("due", as_hinted(error)))
+        .map_err(|error| FormError::invalid_input("due", as_hinted(error)))
 }
 
 /// Checks the fields `queue` and `kind` against the viewer's bounds.
-pub(crate) fn check_bounds(visit: &Visit, queue: &Name, kind: &Name) -> Result<(), Wrong> {
+pub(crate) fn check_bounds(
+    visit: &DashboardRequest,
+    queue: &Name,
+    kind: &Name,
+) -> Result<(), FormError> {
     let caller = visit.caller();
     caller
         .check_kind(kind)
-        .map_err(|problem| Wrong::of("kind", problem))?;
+        .map_err(|problem| FormError::in_field("kind", problem))?;
     caller
         .check_queue(queue)
-        .map_err(|problem| Wrong::of("queue", problem))
+        .map_err(|problem| FormError::in_field("queue", problem))
 }

@@ -4,29 +4,29 @@ use std::collections::BTreeSet;
 
 use axum::body::Body;
 use hourhand_core::names::Name;
-use hourhand_monitor::snapshot::retries::Retrying;
-use hourhand_monitor::verdict::Verdict;
-use hourhand_store::Counts;
+use hourhand_monitor::snapshot::retries::RetryingJobCount;
+use hourhand_monitor::verdict::FleetHealthVerdict;
+use hourhand_store::NamespaceCounts;
 use http::header::CONTENT_TYPE;
 use http::{HeaderMap, HeaderValue, Response, StatusCode};
 use maud::{DOCTYPE, Markup, html};
 
-use super::text::{link, number, retries};
-use crate::api::Problem;
-use crate::api::access::tokens::{Caller, Role};
-use crate::api::call::Answer;
-use crate::dashboard::address::moved_to;
-use crate::dashboard::assets::address;
-use crate::dashboard::visit::Visit;
+use super::text::{format_count, format_retrying, link};
+use crate::api::ApiError;
+use crate::api::access::tokens::{ApiCaller, TokenRole};
+use crate::api::call::HttpAnswer;
+use crate::dashboard::address::rebase_links;
+use crate::dashboard::assets::asset_url;
+use crate::dashboard::visit::DashboardRequest;
 
 const HTML: &str = "text/html; charset=utf-8";
 
 /// The title, navigation entry and update mode of a page.
 #[derive(Default)]
-pub(crate) struct Frame<'a> {
+pub(crate) struct PageLayout<'a> {
     pub(crate) title: &'a str,
     /// The path of the page in the navigation.
-    pub(crate) place: &'a str,
+    pub(crate) nav_path: &'a str,
     /// Whether the overview's parts are sent again as they change.
     pub(crate) is_live: bool,
     /// Whether the script loads the page again every two seconds.
@@ -34,58 +34,62 @@ pub(crate) struct Frame<'a> {
 }
 
 /// The viewer and the other values that the header and the footer show.
-struct Around<'a> {
-    caller: Option<&'a Caller>,
-    badges: Badges,
+struct HeaderAndFooterData<'a> {
+    caller: Option<&'a ApiCaller>,
+    badges: NavigationBadges,
     search: &'a str,
     store: Option<String>,
 }
 
-impl<'a> Frame<'a> {
+impl<'a> PageLayout<'a> {
     /// The layout of a page without updates.
     pub(crate) fn new(title: &'a str, nav_path: &'a str) -> Self {
         Self {
             title,
-            place: nav_path,
+            nav_path,
             ..Self::default()
         }
     }
 
     /// The whole page with this content.
-    pub(crate) fn around(self, visit: &Visit, content: &Markup) -> Answer {
+    pub(crate) fn render(self, visit: &DashboardRequest, content: &Markup) -> HttpAnswer {
         let store = match visit.store() {
             Ok(opened) if !visit.caller().is_bound() => Some(opened.store.describe()),
             _ => None,
         };
-        let context = Around {
+        let context = HeaderAndFooterData {
             caller: Some(visit.caller()),
             badges: visit.badges,
             search: visit.query.text("q").unwrap_or_default(),
             store,
         };
 
-        Answer::text(HTML, page(&self, &context, content).into_string())
+        HttpAnswer::text(HTML, html_document(&self, &context, content).into_string())
     }
 }
 
-fn page(frame: &Frame<'_>, context: &Around<'_>, content: &Markup) -> Markup {
+fn html_document(
+    frame: &PageLayout<'_>,
+    context: &HeaderAndFooterData<'_>,
+    content: &Markup,
+) -> Markup {
     html! {
         (DOCTYPE)
         html lang="en" {
             head {
                 meta charset="utf-8";
                 meta name="viewport" content="width=device-width, initial-scale=1";
-                (title(frame.title))
-                link rel="icon" href=(address("icon.svg")) type="image/svg+xml";
-                link rel="stylesheet" href=(address("style.css"));
-                script src=(address("script.js")) defer {}
+                (title_element(frame.title))
+                link rel="icon" href=(asset_url("icon.svg")) type="image/svg+xml";
+                link rel="stylesheet" href=(asset_url("style.css"));
+                script src=(asset_url("script.js")) defer {}
             }
             body data-live=[frame.is_live.then(|| link("/live", &[]))]
                 data-reload=[frame.reloads.then_some("2")] {
                 a.skip href="#main" { "Skip to the content" }
                 header.top {
                     a.brand href=(link("/", &[])) {
-                        img src=(address("icon.svg")) alt="" width="24" height="24";
+                        img src=(asset_url("icon.svg")) alt="" width="24" height="24";
                         span { "Hourhand" }
                     }
                     @if let Some(caller) = context.caller { (navigation(frame, context, caller)) }
@@ -100,26 +104,30 @@ fn page(frame: &Frame<'_>, context: &Around<'_>, content: &Markup) -> Markup {
     }
 }
 
-fn navigation(frame: &Frame<'_>, context: &Around<'_>, caller: &Caller) -> Markup {
-    let role = if caller.may(Role::Admin) {
+fn navigation(
+    frame: &PageLayout<'_>,
+    context: &HeaderAndFooterData<'_>,
+    caller: &ApiCaller,
+) -> Markup {
+    let role = if caller.has_role(TokenRole::Admin) {
         "admin"
     } else {
         "read"
     };
-    let role = if caller.may(Role::Deploy) {
+    let role = if caller.has_role(TokenRole::Deploy) {
         format!("{role}, deploy")
     } else {
         role.to_owned()
     };
     let nav_link = |path: &str, content: Markup| {
         html! {
-            a href=(link(path, &[])) aria-current=[(frame.place == path).then_some("page")] {
+            a href=(link(path, &[])) aria-current=[(frame.nav_path == path).then_some("page")] {
                 (content)
             }
         }
     };
     // Only a token that may read errors gets the page that groups by error.
-    let dead_path = if caller.payloads {
+    let dead_path = if caller.may_read_payloads {
         "/dead"
     } else {
         "/jobs?state=dead"
@@ -162,40 +170,40 @@ fn navigation(frame: &Frame<'_>, context: &Around<'_>, caller: &Caller) -> Marku
     }
 }
 
-pub(crate) fn title(text: &str) -> Markup {
+pub(crate) fn title_element(text: &str) -> Markup {
     html! { title #title { (text) " · Hourhand" } }
 }
 
 /// The numbers in the navigation, of the viewer's queues.
 #[derive(Clone, Copy, Default)]
-pub(crate) struct Badges {
-    retrying: Retrying,
+pub(crate) struct NavigationBadges {
+    retrying: RetryingJobCount,
     pub(crate) dead: u64,
 }
 
-impl Badges {
-    pub(crate) fn new(verdict: &Verdict, caller: &Caller) -> Self {
+impl NavigationBadges {
+    pub(crate) fn new(verdict: &FleetHealthVerdict, caller: &ApiCaller) -> Self {
         let dead = verdict
-            .seen
+            .reading
             .as_ref()
-            .map_or(0, |seen| dead_letters(&seen.counts, caller));
+            .map_or(0, |seen| count_dead_letters(&seen.counts, caller));
         let retrying = verdict.retries.count(|queue| caller.may_use_queue(queue));
         Self { retrying, dead }
     }
 
     pub(crate) fn retries(self) -> Markup {
         html! {
-            span.badge.late #retry-count { @if self.retrying.jobs > 0 { (retries(self.retrying)) } }
+            span.badge.late #retry-count { @if self.retrying.jobs > 0 { (format_retrying(self.retrying)) } }
         }
     }
 
     pub(crate) fn dead(self) -> Markup {
-        html! { span.badge.bad #dead-count { @if self.dead > 0 { (number(self.dead)) } } }
+        html! { span.badge.bad #dead-count { @if self.dead > 0 { (format_count(self.dead)) } } }
     }
 }
 
 /// The number of dead letters in the viewer's queues.
-pub(crate) fn dead_letters(counts: &Counts, caller: &Caller) -> u64 {
+pub(crate) fn count_dead_letters(counts: &NamespaceCounts, caller: &ApiCaller) -> u64 {
     let visible_queues = counts
         .queues
         .iter()
@@ -204,15 +212,15 @@ pub(crate) fn dead_letters(counts: &Counts, caller: &Caller) -> u64 {
 }
 
 /// A page that reports the result of an action.
-pub(crate) fn note(visit: &Visit, title: &str, text: &str) -> Answer {
-    let frame = Frame {
+pub(crate) fn notice_page(visit: &DashboardRequest, title: &str, text: &str) -> HttpAnswer {
+    let frame = PageLayout {
         title,
-        ..Frame::default()
+        ..PageLayout::default()
     };
-    frame.around(visit, &plain(title, text))
+    frame.render(visit, &message_section(title, text))
 }
 
-fn plain(title: &str, text: &str) -> Markup {
+fn message_section(title: &str, text: &str) -> Markup {
     html! {
         section.plain {
             h1 { (title) }
@@ -226,7 +234,11 @@ fn plain(title: &str, text: &str) -> Markup {
 }
 
 /// The page for a failed request to this path.
-pub(crate) fn message(path: &str, caller: Option<&Caller>, problem: &Problem) -> Response<Body> {
+pub(crate) fn error_page(
+    path: &str,
+    caller: Option<&ApiCaller>,
+    problem: &ApiError,
+) -> Response<Body> {
     let title = match problem.status {
         StatusCode::NOT_FOUND => "Not found",
         StatusCode::FORBIDDEN => "Your token may not do this",
@@ -235,13 +247,13 @@ pub(crate) fn message(path: &str, caller: Option<&Caller>, problem: &Problem) ->
         _ => "This request is wrong",
     };
 
-    let content = plain(title, &problem.detail);
-    alone(path, problem.status, title, caller, &content)
+    let content = message_section(title, &problem.detail);
+    standalone_page(path, problem.status, title, caller, &content)
 }
 
 /// The page for a browser that is not signed in, at this path. After the sign-in, it goes on to the
 /// page `to`.
-pub(crate) fn signed_out(
+pub(crate) fn sign_in_page(
     headers: &HeaderMap,
     path: &str,
     to: &str,
@@ -282,30 +294,30 @@ pub(crate) fn signed_out(
             }
         }
     };
-    alone(path, status, "Sign in", None, &content)
+    standalone_page(path, status, "Sign in", None, &content)
 }
 
 /// A page that needs neither a session nor the store.
-fn alone(
+fn standalone_page(
     path: &str,
     status: StatusCode,
     title: &str,
-    caller: Option<&Caller>,
+    caller: Option<&ApiCaller>,
     content: &Markup,
 ) -> Response<Body> {
-    let context = Around {
+    let context = HeaderAndFooterData {
         caller,
-        badges: Badges::default(),
+        badges: NavigationBadges::default(),
         search: "",
         store: None,
     };
-    let frame = Frame {
+    let frame = PageLayout {
         title,
-        ..Frame::default()
+        ..PageLayout::default()
     };
-    let page = page(&frame, &context, content);
+    let page = html_document(&frame, &context, content);
 
-    let mut response = Response::new(Body::from(moved_to(path, &page)));
+    let mut response = Response::new(Body::from(rebase_links(path, &page)));
     *response.status_mut() = status;
     response
         .headers_mut()

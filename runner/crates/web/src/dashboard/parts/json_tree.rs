@@ -11,19 +11,19 @@ const DEPTH_MAX: usize = 16;
 /// Entries of a tree. A larger one is shown as text.
 const ENTRIES_MAX: usize = 2_000;
 /// Parts with more entries than this are folded.
-const OPEN_MAX: usize = 30;
+const EXPANDED_ENTRIES_MAX: usize = 30;
 
-enum Entries<'a> {
+enum RawJsonContainer<'a> {
     /// Keys may come twice.
     Object(Vec<(String, &'a RawValue)>),
     Array(Vec<&'a RawValue>),
 }
 
-impl<'de> Deserialize<'de> for Entries<'de> {
+impl<'de> Deserialize<'de> for RawJsonContainer<'de> {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        struct Reader;
-        impl<'de> Visitor<'de> for Reader {
-            type Value = Entries<'de>;
+        struct JsonContainerVisitor;
+        impl<'de> Visitor<'de> for JsonContainerVisitor {
+            type Value = RawJsonContainer<'de>;
 
             fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
                 f.write_str("an object or an array")
@@ -34,7 +34,7 @@ impl<'de> Deserialize<'de> for Entries<'de> {
                 while let Some(entry) = map.next_entry()? {
                     entries.push(entry);
                 }
-                Ok(Entries::Object(entries))
+                Ok(RawJsonContainer::Object(entries))
             }
 
             fn visit_seq<A: SeqAccess<'de>>(self, mut list: A) -> Result<Self::Value, A::Error> {
@@ -42,38 +42,42 @@ impl<'de> Deserialize<'de> for Entries<'de> {
                 while let Some(entry) = list.next_element()? {
                     entries.push(entry);
                 }
-                Ok(Entries::Array(entries))
+                Ok(RawJsonContainer::Array(entries))
             }
         }
 
-        deserializer.deserialize_any(Reader)
+        deserializer.deserialize_any(JsonContainerVisitor)
     }
 }
 
 /// The tree of an object or an array; `None` for other texts, and for large ones.
-pub(crate) fn show(text: &str) -> Option<Markup> {
-    let entries = serde_json::from_str::<Entries<'_>>(text).ok()?;
+pub(crate) fn render(text: &str) -> Option<Markup> {
+    let entries = serde_json::from_str::<RawJsonContainer<'_>>(text).ok()?;
     let mut entries_left = ENTRIES_MAX;
-    let rows = rows(&entries, DEPTH_MAX, &mut entries_left)?;
+    let rows = render_entries(&entries, DEPTH_MAX, &mut entries_left)?;
     Some(html! { ul.json { (rows) } })
 }
 
 /// The list items for an object or an array; `None` once `entries_left` is used up.
-fn rows(entries: &Entries<'_>, depth_left: usize, entries_left: &mut usize) -> Option<Markup> {
+fn render_entries(
+    entries: &RawJsonContainer<'_>,
+    depth_left: usize,
+    entries_left: &mut usize,
+) -> Option<Markup> {
     let mut rows = Vec::new();
     let mut add = |key: &str, value: &RawValue| {
         *entries_left = entries_left.checked_sub(1)?;
-        rows.push(row(key, value, depth_left, entries_left)?);
+        rows.push(render_entry(key, value, depth_left, entries_left)?);
         Some(())
     };
 
     match entries {
-        Entries::Object(entries) => {
+        RawJsonContainer::Object(entries) => {
             for (key, value) in entries {
                 add(key, value)?;
             }
         }
-        Entries::Array(entries) => {
+        RawJsonContainer::Array(entries) => {
             for (index, value) in entries.iter().enumerate() {
                 add(&index.to_string(), value)?;
             }
@@ -82,26 +86,31 @@ fn rows(entries: &Entries<'_>, depth_left: usize, entries_left: &mut usize) -> O
     Some(html! { @for row in &rows { (row) } })
 }
 
-fn row(key: &str, value: &RawValue, depth_left: usize, entries_left: &mut usize) -> Option<Markup> {
+fn render_entry(
+    key: &str,
+    value: &RawValue,
+    depth_left: usize,
+    entries_left: &mut usize,
+) -> Option<Markup> {
     let text = value.get();
     let inner = if depth_left > 0 {
-        serde_json::from_str::<Entries<'_>>(text).ok()
+        serde_json::from_str::<RawJsonContainer<'_>>(text).ok()
     } else {
         None
     };
     let (count, noun) = match &inner {
-        Some(Entries::Object(entries)) => (entries.len(), "keys"),
-        Some(Entries::Array(entries)) => (entries.len(), "items"),
+        Some(RawJsonContainer::Object(entries)) => (entries.len(), "keys"),
+        Some(RawJsonContainer::Array(entries)) => (entries.len(), "items"),
         None => (0, ""),
     };
     let Some(inner) = inner.filter(|_| count > 0) else {
         return Some(html! { li { b { (key) } " " (text) } });
     };
 
-    let inner = rows(&inner, depth_left - 1, entries_left)?;
+    let inner = render_entries(&inner, depth_left - 1, entries_left)?;
     Some(html! {
         li {
-            details open[count <= OPEN_MAX] {
+            details open[count <= EXPANDED_ENTRIES_MAX] {
                 summary { b { (key) } " " span.dim { (count) " " (noun) } }
                 ul { (inner) }
             }
@@ -116,7 +125,7 @@ mod tests {
     #[test]
     fn numbers_keys_and_their_order_stay_as_they_were_written() {
         let text = r#"{"z":12345678901234567890123,"a":1.10,"z":[1e400,{"x":"A\u00e9"}],"e":{}}"#;
-        let page = show(text).expect("a tree").0;
+        let page = render(text).expect("a tree").0;
         let offsets: Vec<usize> = ["12345678901234567890123", "1.10", "1e400", r"A\u00e9", "{}"]
             .iter()
             .map(|part| page.find(part).unwrap_or_else(|| panic!("{part}: {page}")))
@@ -125,7 +134,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_tree_or_too_large_is_left_to_the_text() {
+    fn scalars_invalid_json_and_large_arrays_get_no_tree() {
         for text in [
             "1",
             "\"a\"",
@@ -133,13 +142,13 @@ mod tests {
             "[1] [2]",
             &format!("[{}1]", "1,".repeat(ENTRIES_MAX)),
         ] {
-            assert!(show(text).is_none());
+            assert!(render(text).is_none());
         }
     }
 
     #[test]
     fn deeply_nested_json_is_shown_as_written() {
         let deep = format!("{}{}", "[".repeat(100), "]".repeat(100));
-        assert!(show(&deep).is_some_and(|tree| tree.0.contains("[[[")));
+        assert!(render(&deep).is_some_and(|tree| tree.0.contains("[[[")));
     }
 }

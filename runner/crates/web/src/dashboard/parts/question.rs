@@ -3,7 +3,7 @@
 use maud::{Markup, html};
 
 /// The dialog that a button with `popovertarget=(id)` opens. `action` is its confirming button.
-pub(crate) fn question(
+pub(crate) fn confirmation_dialog(
     id: &str,
     title: &str,
     text: Markup,
@@ -33,7 +33,8 @@ mod tests {
 
     #[test]
     fn no_heading_takes_the_id_of_another_dialog() {
-        let dialog = |id| question(id, "Remove?", html! {}, html! {}, "Keep").into_string();
+        let dialog =
+            |id| confirmation_dialog(id, "Remove?", html! {}, html! {}, "Keep").into_string();
         let page = dialog("remove-nightly") + &dialog("remove-nightly-title");
         assert_eq!(
             page.matches(r#" id="remove-nightly-title""#).count(),

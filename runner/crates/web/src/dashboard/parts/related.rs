@@ -3,21 +3,21 @@
 
 use std::collections::BTreeSet;
 
-use hourhand_admin::json::waits_out::WaitOut;
+use hourhand_admin::json::waits_out::WaitReasonOut;
 use hourhand_core::effects::META_PARENT;
 use hourhand_core::job::facts::{
     META_AFTER_BATCH, META_BATCH, META_LIMIT_KEY, META_ORDERING_KEY, META_TO,
 };
-use hourhand_core::job::{Job, JobView, Key, State};
+use hourhand_core::job::{ConcurrencyKey, Job, JobState, JobView};
 use hourhand_core::names::{JobId, Name};
-use hourhand_fleet::delay::Delay;
-use hourhand_store::{KeyRef, KeySeen, Operate};
+use hourhand_fleet::delay::DelayCause;
+use hourhand_store::{ConcurrencyKeyRef, ConcurrencyKeyStatus, OperatorStore};
 use maud::{Markup, html};
 
-use super::text::{counted, jobs, link};
+use super::text::{counted, format_jobs, link};
 
 /// The address of a key's page. Only a limit key has a kind.
-pub(crate) fn key_link(queue: &Name, kind: Option<&Name>, key: &str) -> String {
+pub(crate) fn key_url(queue: &Name, kind: Option<&Name>, key: &str) -> String {
     link(
         "/key",
         &[
@@ -29,9 +29,12 @@ pub(crate) fn key_link(queue: &Name, kind: Option<&Name>, key: &str) -> String {
 }
 
 /// The ordering keys that these dead letters hold.
-pub(crate) async fn held_by(store: &dyn Operate, views: &[JobView]) -> Vec<KeySeen> {
+pub(crate) async fn keys_held_by(
+    store: &dyn OperatorStore,
+    views: &[JobView],
+) -> Vec<ConcurrencyKeyStatus> {
     let key_of_dead_letter = |view: &JobView| match (view.state, view.job.key()?) {
-        (State::Dead, Key::Ordering(key)) => Some(KeyRef {
+        (JobState::Dead, ConcurrencyKey::Ordering(key)) => Some(ConcurrencyKeyRef {
             queue: view.job.queue.clone(),
             kind: None,
             key: key.to_owned(),
@@ -47,24 +50,24 @@ pub(crate) async fn held_by(store: &dyn Operate, views: &[JobView]) -> Vec<KeySe
 
     // The store's user may lack the permission for keys.
     let mut keys = store.keys(&names).await.unwrap_or_default();
-    keys.retain(|key| views.iter().any(|view| holds(view, key)));
+    keys.retain(|key| views.iter().any(|view| holds_key(view, key)));
     keys
 }
 
-pub(crate) fn holds(view: &JobView, key: &KeySeen) -> bool {
-    key.first.state == State::Dead
+pub(crate) fn holds_key(view: &JobView, key: &ConcurrencyKeyStatus) -> bool {
+    key.first.state == JobState::Dead
         && key.first.id == view.job.id
         && key.name.queue == view.job.queue
 }
 
 /// What follows the word "holds": the first of these keys, and how many jobs wait for all of them.
-pub(crate) fn held(keys: &[KeySeen]) -> Markup {
+pub(crate) fn describe_held_keys(keys: &[ConcurrencyKeyStatus]) -> Markup {
     let waiting = keys.iter().map(|key| key.waiting).sum();
     html! {
-        @if let [KeySeen { name, .. }, others @ ..] = keys {
-            "the key " a href=(key_link(&name.queue, None, &name.key)) { (name.key) }
+        @if let [ConcurrencyKeyStatus { name, .. }, others @ ..] = keys {
+            "the key " a href=(key_url(&name.queue, None, &name.key)) { (name.key) }
             @if !others.is_empty() { " and " (counted(others.len() as u64, "other")) }
-            ": " (jobs(waiting)) @if waiting == 1 { " waits." } @else { " wait." }
+            ": " (format_jobs(waiting)) @if waiting == 1 { " waits." } @else { " wait." }
         }
     }
 }
@@ -76,10 +79,10 @@ pub(crate) fn linked_job(queue: &Name, id: &JobId) -> Markup {
 
 /// Where a value of a job's metadata leads: to the page of the thing that it names, or else to a
 /// search for it.
-pub(crate) fn meta_link(job: &Job, name: &str, value: &str) -> String {
+pub(crate) fn metadata_url(job: &Job, name: &str, value: &str) -> String {
     match (name, value.split_once('/')) {
-        (META_ORDERING_KEY, _) => key_link(&job.queue, None, value),
-        (META_LIMIT_KEY, _) => key_link(&job.queue, Some(&job.kind), value),
+        (META_ORDERING_KEY, _) => key_url(&job.queue, None, value),
+        (META_LIMIT_KEY, _) => key_url(&job.queue, Some(&job.kind), value),
         (META_BATCH | META_AFTER_BATCH, _) => link("/batch", &[("name", value)]),
         (META_TO, _) => link("/job", &[("queue", job.queue.as_str()), ("id", value)]),
         (META_PARENT, Some((queue, id))) => link("/job", &[("queue", queue), ("id", id)]),
@@ -88,18 +91,18 @@ pub(crate) fn meta_link(job: &Job, name: &str, value: &str) -> String {
 }
 
 /// What a job waits for, with links to the key or batch, and to the job that it names.
-pub(crate) fn linked_wait(view: &JobView, wait: &WaitOut) -> Markup {
+pub(crate) fn linked_wait(view: &JobView, wait: &WaitReasonOut) -> Markup {
     let job = &view.job;
     let text = wait.message.as_str();
-    let Some(key) = job.key().filter(|_| wait.reason == Delay::Key) else {
+    let Some(key) = job.key().filter(|_| wait.reason == DelayCause::Key) else {
         return html! { (text) };
     };
 
     let name = key.as_str();
     let (prefix, url) = match key {
-        Key::Ordering(_) => ("key ", key_link(&job.queue, None, name)),
-        Key::Limit(_) => ("key ", key_link(&job.queue, Some(&job.kind), name)),
-        Key::AfterBatch(_) => ("batch ", link("/batch", &[("name", name)])),
+        ConcurrencyKey::Ordering(_) => ("key ", key_url(&job.queue, None, name)),
+        ConcurrencyKey::Limit(_) => ("key ", key_url(&job.queue, Some(&job.kind), name)),
+        ConcurrencyKey::AfterBatch(_) => ("batch ", link("/batch", &[("name", name)])),
     };
     let mut links = vec![InlineLink {
         prefix,
@@ -113,7 +116,7 @@ pub(crate) fn linked_wait(view: &JobView, wait: &WaitOut) -> Markup {
         let id = blocker.as_str();
         let (prefix, url) = match key {
             // The members of a batch can be in any queue.
-            Key::AfterBatch(_) => ("such as ", link("/jobs", &[("q", id)])),
+            ConcurrencyKey::AfterBatch(_) => ("such as ", link("/jobs", &[("q", id)])),
             _ => (
                 ": ",
                 link("/job", &[("queue", job.queue.as_str()), ("id", id)]),
@@ -127,7 +130,7 @@ pub(crate) fn linked_wait(view: &JobView, wait: &WaitOut) -> Markup {
     }
 
     // The message about a limit key names the job before the key.
-    if matches!(key, Key::Limit(_)) {
+    if matches!(key, ConcurrencyKey::Limit(_)) {
         links.reverse();
     }
     with_links(text, &links)

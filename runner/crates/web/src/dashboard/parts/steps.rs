@@ -1,23 +1,23 @@
 //! The table of a run's steps, with their logs.
 
-use hourhand_admin::json::step_out::{StepOut, of_log};
-use hourhand_admin::operate::steps::advice;
+use hourhand_admin::json::step_out::{RunStepOut, split_step_log};
+use hourhand_admin::operate::steps::retry_or_reschedule_advice;
 use hourhand_core::outcome::capped;
 use hourhand_store::AttemptLog;
 use maud::{Markup, html};
 
-use super::attempts::tail;
+use super::attempts::log_tail;
 use super::related::linked_job;
-use super::text::{counted, duration_us, time};
+use super::text::{counted, format_micros, time};
 
 /// Bytes of a value or an error that a row shows.
 const TEXT_SHOWN: usize = 400;
 
-pub(crate) fn show(steps: &[StepOut], logs: &[AttemptLog], now_ms: u64) -> Markup {
+pub(crate) fn render(steps: &[RunStepOut], logs: &[AttemptLog], now_ms: u64) -> Markup {
     html! {
         section #steps {
             h2 { "Steps" }
-            @if let Some(advice) = advice(steps) { p.dim { "Note: " (advice) "." } }
+            @if let Some(advice) = retry_or_reschedule_advice(steps) { p.dim { "Note: " (advice) "." } }
             table.cards {
                 thead {
                     tr {
@@ -33,7 +33,7 @@ pub(crate) fn show(steps: &[StepOut], logs: &[AttemptLog], now_ms: u64) -> Marku
     }
 }
 
-fn step_row(step: &StepOut, steps: &[StepOut], logs: &[AttemptLog], now_ms: u64) -> Markup {
+fn step_row(step: &RunStepOut, steps: &[RunStepOut], logs: &[AttemptLog], now_ms: u64) -> Markup {
     html! {
         tr {
             th scope="row" { span.name { span.dim { (step.number) } " " (step.title()) } }
@@ -41,7 +41,7 @@ fn step_row(step: &StepOut, steps: &[StepOut], logs: &[AttemptLog], now_ms: u64)
             td { @if let Some(ms) = step.started_ms { (time(ms, now_ms)) } }
             td.when {
                 @if let Some(ms) = step.duration_ms() {
-                    @if ms == 0 { "< 1 ms" } @else { (duration_us(ms * 1_000)) }
+                    @if ms == 0 { "< 1 ms" } @else { (format_micros(ms * 1_000)) }
                 } @else if let Some(ms) = step.until_ms {
                     "until " (time(ms, now_ms))
                 }
@@ -66,16 +66,16 @@ fn step_row(step: &StepOut, steps: &[StepOut], logs: &[AttemptLog], now_ms: u64)
 }
 
 /// The logs of the step with this number. `None` selects those of the code after the last step.
-fn step_logs(steps: &[StepOut], logs: &[AttemptLog], number: Option<usize>) -> Markup {
+fn step_logs(steps: &[RunStepOut], logs: &[AttemptLog], number: Option<usize>) -> Markup {
     html! {
         @for log in logs.iter().filter(|log| !log.text.is_empty()) {
-            @let (_, step, text) = of_log(steps, &log.text).unwrap_or((0, None, &log.text));
+            @let (_, step, text) = split_step_log(steps, &log.text).unwrap_or((0, None, &log.text));
             @if step.map(|step| step.number) == number {
-                @let title = step.map_or("the code after these steps".into(), StepOut::title);
+                @let title = step.map_or("the code after these steps".into(), RunStepOut::title);
                 @let label = format!("Log of {title}, attempt {}", log.attempt);
                 details {
                     summary { (label) }
-                    pre.box tabindex="0" role="region" aria-label=(label) { (tail(text)) }
+                    pre.box tabindex="0" role="region" aria-label=(label) { (log_tail(text)) }
                 }
             }
         }

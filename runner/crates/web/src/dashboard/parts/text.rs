@@ -6,15 +6,15 @@ use std::time::Duration;
 
 use hourhand_admin::operate::dead::headline;
 use hourhand_core::job::JobView;
-use hourhand_monitor::snapshot::retries::Retrying;
+use hourhand_monitor::snapshot::retries::RetryingJobCount;
 use hourhand_store::JobRef;
-use hourhand_util::phrases::span;
+use hourhand_util::phrases::human_duration;
 use hourhand_util::units::rfc3339;
 use maud::{Markup, html};
 use url::form_urlencoded;
 
-use crate::api::access::tokens::Caller;
-use crate::api::routes::page::A_RUNNER;
+use crate::api::access::tokens::ApiCaller;
+use crate::api::routes::page::REDACTED_RUNNER;
 
 /// The parts of an RFC 3339 timestamp.
 const DATE: Range<usize> = 0..10;
@@ -22,17 +22,17 @@ const CLOCK: Range<usize> = 11..19;
 const CLOCK_WITH_MS: Range<usize> = 11..23;
 
 /// A time that is further from now is shown with its date.
-const CLOCK_ALONE_MS: u64 = 12 * 3_600_000;
+const DATELESS_WITHIN_MS: u64 = 12 * 3_600_000;
 /// Characters at the end of a long id that are never cut.
 const END_KEPT: usize = 8;
 /// Characters of an error in a list.
 const ERROR_SHOWN: usize = 200;
 
 /// Why a list may lack finished jobs.
-pub(crate) const RETENTION: &str = "Old finished jobs are deleted. The settings completed_age, completed_count and dead_age decide when.";
+pub(crate) const RETENTION_NOTE: &str = "Old finished jobs are deleted. The settings completed_age, completed_count and dead_age decide when.";
 
 /// A number with thin spaces between thousands.
-pub(crate) fn number(number: u64) -> String {
+pub(crate) fn format_count(number: u64) -> String {
     let digits = number.to_string();
     let mut text = String::new();
     for (index, digit) in digits.char_indices() {
@@ -47,22 +47,22 @@ pub(crate) fn number(number: u64) -> String {
 /// A number with its noun, such as "1 run" or "2 runs".
 pub(crate) fn counted(count: u64, noun: &str) -> String {
     let plural = if count == 1 { "" } else { "s" };
-    format!("{} {noun}{plural}", number(count))
+    format!("{} {noun}{plural}", format_count(count))
 }
 
 /// A number of jobs, with the word for them.
-pub(crate) fn jobs(count: u64) -> String {
+pub(crate) fn format_jobs(count: u64) -> String {
     counted(count, "job")
 }
 
 /// A number of retrying jobs, with a plus if there may be more.
-pub(crate) fn retries(retrying: Retrying) -> String {
-    number(retrying.jobs) + if retrying.is_partial { "+" } else { "" }
+pub(crate) fn format_retrying(retrying: RetryingJobCount) -> String {
+    format_count(retrying.jobs) + if retrying.is_partial { "+" } else { "" }
 }
 
 /// An id or a key as a link on one line. A long one is cut before its end, where similar ones
 /// differ.
-pub(crate) fn cut_link(address: &str, name: &str) -> Markup {
+pub(crate) fn truncated_link(address: &str, name: &str) -> Markup {
     let end = name
         .char_indices()
         .nth_back(END_KEPT - 1)
@@ -78,7 +78,7 @@ pub(crate) fn cut_link(address: &str, name: &str) -> Markup {
 }
 
 /// An error after its reason, unless it begins with that word, as "exit code 7" does.
-pub(crate) fn failure(reason: impl Display, message: &str) -> String {
+pub(crate) fn format_failure(reason: impl Display, message: &str) -> String {
     let reason = reason.to_string();
     if message.is_empty() {
         reason
@@ -90,9 +90,9 @@ pub(crate) fn failure(reason: impl Display, message: &str) -> String {
 }
 
 /// The error of a job on one line.
-pub(crate) fn last_error(view: &JobView, caller: &Caller) -> Option<String> {
+pub(crate) fn last_error(view: &JobView, caller: &ApiCaller) -> Option<String> {
     let error = view.error.as_ref()?;
-    if !caller.payloads {
+    if !caller.may_read_payloads {
         return Some(format!(
             "{} (the text is hidden from this token)",
             error.reason
@@ -100,7 +100,7 @@ pub(crate) fn last_error(view: &JobView, caller: &Caller) -> Option<String> {
     }
 
     let message = cause_first(headline(&error.message));
-    let line = failure(error.reason, &message);
+    let line = format_failure(error.reason, &message);
     Some(line.chars().take(ERROR_SHOWN).collect())
 }
 
@@ -119,37 +119,43 @@ fn cause_first(line: String) -> String {
 }
 
 /// A size for people.
-pub(crate) fn size(bytes: u64) -> String {
+pub(crate) fn format_size(bytes: u64) -> String {
     match bytes {
         0..10_240 => counted(bytes, "byte"),
-        10_240..10_485_760 => format!("{} KiB", number(bytes >> 10)),
-        _ => format!("{} MiB", number(bytes >> 20)),
+        10_240..10_485_760 => format!("{} KiB", format_count(bytes >> 10)),
+        _ => format!("{} MiB", format_count(bytes >> 20)),
     }
 }
 
 /// A measured duration, with two or three digits.
-pub(crate) fn duration_us(us: u64) -> String {
+pub(crate) fn format_micros(us: u64) -> String {
     match us {
         0..10_000 => format!("{:.2} ms", us as f64 / 1e3),
         10_000..1_000_000 => format!("{} ms", us / 1_000),
         1_000_000..10_000_000 => format!("{:.1} s", us as f64 / 1e6),
-        _ => span(Duration::from_micros(us)),
+        _ => human_duration(Duration::from_micros(us)),
     }
 }
 
 /// How far a time is from now.
 pub(crate) fn from_now(at_ms: u64, now_ms: u64) -> String {
     if at_ms > now_ms {
-        format!("in {}", span(Duration::from_millis(at_ms - now_ms)))
+        format!(
+            "in {}",
+            human_duration(Duration::from_millis(at_ms - now_ms))
+        )
     } else {
-        format!("{} ago", span(Duration::from_millis(now_ms - at_ms)))
+        format!(
+            "{} ago",
+            human_duration(Duration::from_millis(now_ms - at_ms))
+        )
     }
 }
 
 /// A time of today by the clock, any other with its date. The script shows it in the viewer's zone.
 pub(crate) fn time(at_ms: u64, now_ms: u64) -> Markup {
     let at = rfc3339(at_ms);
-    if at_ms.abs_diff(now_ms) > CLOCK_ALONE_MS {
+    if at_ms.abs_diff(now_ms) > DATELESS_WITHIN_MS {
         return html! { time datetime=(at) { (date_and_clock(&at)) } };
     }
     html! { time datetime=(at) { (at.get(CLOCK).unwrap_or(&at)) " UTC" } }
@@ -213,7 +219,7 @@ pub(crate) fn link(path: &str, parameters: &[(&str, &str)]) -> String {
 /// The name of a runner as a link to its page, unless the name is hidden.
 pub(crate) fn runner_link(name: &str) -> Markup {
     html! {
-        @if name == A_RUNNER {
+        @if name == REDACTED_RUNNER {
             (name)
         } @else {
             a href=(link("/runner", &[("name", name)])) { (name) }
@@ -222,7 +228,7 @@ pub(crate) fn runner_link(name: &str) -> Markup {
 }
 
 /// The path of a page about a job.
-pub(crate) fn job_link(path: &str, job: &JobRef) -> String {
+pub(crate) fn job_url(path: &str, job: &JobRef) -> String {
     link(
         path,
         &[("queue", job.queue.as_str()), ("id", job.id.as_str())],
@@ -238,7 +244,7 @@ mod tests {
     #[test]
     fn numbers_have_thin_spaces() {
         assert_eq!(
-            [0, 999, 1_000, 1_234_567].map(number).join(" "),
+            [0, 999, 1_000, 1_234_567].map(format_count).join(" "),
             "0 999 1\u{202f}000 1\u{202f}234\u{202f}567"
         );
     }
@@ -254,7 +260,7 @@ mod tests {
             41_000_000,
             240_000_000,
         ]
-        .map(duration_us);
+        .map(format_micros);
         assert_eq!(
             texts,
             [
@@ -294,7 +300,7 @@ mod tests {
             id: JobId::new("../a b&c=ü").expect("an id"),
         };
         assert_eq!(
-            job_link("/job", &job),
+            job_url("/job", &job),
             "./job?queue=q&id=..%2Fa+b%26c%3D%C3%BC"
         );
         assert_eq!(link("/jobs", &[("q", "")]), "./jobs");

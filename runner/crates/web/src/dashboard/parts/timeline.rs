@@ -3,18 +3,18 @@
 use hourhand_core::job::JobView;
 use maud::{Markup, html};
 
-use super::attempts::{self, Attempt};
-use super::text::duration_us;
+use super::attempts::{self, JobAttempt};
+use super::text::format_micros;
 
 /// Where a wait for the due time ends, in percent. It is not to scale: most are much longer than
 /// the rest.
-const WAIT: f64 = 20.0;
+const WAIT_WIDTH: f64 = 20.0;
 /// A shorter wait is not drawn.
 const WAITED_MIN_US: u64 = 50_000;
 /// The narrowest bar, in percent.
-const BAR_MIN: f64 = 0.4;
+const BAR_WIDTH_MIN: f64 = 0.4;
 /// The shortest distance of two labels, in percent.
-const LABELS_APART: f64 = 18.0;
+const LABEL_GAP_MIN: f64 = 18.0;
 /// The shortest distance of two attempt numbers, in percent.
 const NUMBER_GAP_MIN: f64 = 2.5;
 /// Beyond this percentage, an attempt's number is aligned with the right edge.
@@ -24,7 +24,7 @@ const TICKS_MAX: u64 = 4;
 const SPOKEN_ATTEMPTS_MAX: usize = 10;
 
 /// A bar: an attempt from its start to its end, in microseconds since 1970.
-struct Bar {
+struct TimelineAttemptBar {
     attempt: u32,
     from_us: u64,
     to_us: u64,
@@ -34,8 +34,8 @@ struct Bar {
 }
 
 /// The timeline as an SVG. It is empty for a job without attempts.
-pub(crate) fn show(view: &JobView, now_ms: u64) -> Markup {
-    let bars = bars(view, now_ms * 1_000);
+pub(crate) fn render(view: &JobView, now_ms: u64) -> Markup {
+    let bars = attempt_bars(view, now_ms * 1_000);
     let enqueued_us = view.job.enqueued_ms * 1_000;
     let Some(first) = bars.first() else {
         return html! {};
@@ -58,17 +58,17 @@ pub(crate) fn show(view: &JobView, now_ms: u64) -> Markup {
     let waited_us = due_us - enqueued_us;
     let has_waited = waited_us >= WAITED_MIN_US;
 
-    let due_x = if has_waited { WAIT } else { 0.0 };
+    let due_x = if has_waited { WAIT_WIDTH } else { 0.0 };
     let last_bar_us = bars.iter().map(|bar| bar.to_us).max().unwrap_or(last_us);
     let end_us = last_bar_us.max(last_us).max(due_us + 1);
     let scale = (100.0 - due_x) / (end_us - due_us) as f64;
     let x = |at_us: u64| due_x + at_us.saturating_sub(due_us) as f64 * scale;
     let percent = |x: f64| format!("{x:.1}%");
 
-    let ticks: Vec<(f64, String)> = marks(end_us - due_us)
+    let ticks: Vec<(f64, String)> = tick_offsets_us(end_us - due_us)
         .into_iter()
-        .map(|us| (x(due_us + us), format!("+{}", round(us))))
-        .filter(|(x, _)| *x > due_x + LABELS_APART && *x < 100.0 - LABELS_APART)
+        .map(|us| (x(due_us + us), format!("+{}", format_tick(us))))
+        .filter(|(x, _)| *x > due_x + LABEL_GAP_MIN && *x < 100.0 - LABEL_GAP_MIN)
         .collect();
     let end_label = if view.state.is_finished() {
         "ended"
@@ -85,12 +85,12 @@ pub(crate) fn show(view: &JobView, now_ms: u64) -> Markup {
         section #life {
             h2 { "Timeline" }
             div.life {
-                svg role="img" aria-label=(spoken(waited_us, &bars)) width="100%" height="64" {
+                svg role="img" aria-label=(screen_reader_text(waited_us, &bars)) width="100%" height="64" {
                     line.grid x1="0%" x2="0%" y1="18" y2="48" {}
                     text x="0%" y="60" { (start_label) }
                     @if has_waited {
-                        line.grid x1=(percent(WAIT)) x2=(percent(WAIT)) y1="18" y2="48" {}
-                        text x=(percent(WAIT)) y="60" { (label) }
+                        line.grid x1=(percent(WAIT_WIDTH)) x2=(percent(WAIT_WIDTH)) y1="18" y2="48" {}
+                        text x=(percent(WAIT_WIDTH)) y="60" { (label) }
                     }
                     @for (x, label) in &ticks {
                         line.grid x1=(percent(*x)) x2=(percent(*x)) y1="18" y2="48" {}
@@ -100,19 +100,19 @@ pub(crate) fn show(view: &JobView, now_ms: u64) -> Markup {
                     text x="100%" y="60" text-anchor="end" { (end_label) }
                     line.wait x1="0%" x2="100%" y1="32" y2="32" {}
                     @if has_waited {
-                        text x=(percent(WAIT / 2.0)) y="26" text-anchor="middle" {
-                            (duration_us(waited_us))
+                        text x=(percent(WAIT_WIDTH / 2.0)) y="26" text-anchor="middle" {
+                            (format_micros(waited_us))
                         }
                     }
                     @for bar in &bars {
-                        @let from = x(bar.from_us).min(100.0 - BAR_MIN);
-                        @let width = (x(bar.to_us) - from).max(BAR_MIN);
+                        @let from = x(bar.from_us).min(100.0 - BAR_WIDTH_MIN);
+                        @let width = (x(bar.to_us) - from).max(BAR_WIDTH_MIN);
                         rect.attempt.(bar.class) x=(percent(from)) y="22" width=(percent(width))
                             height="20" {
                             title { "Attempt " (bar.attempt) ": " (bar.text) }
                         }
                     }
-                    @for (bar, x) in numbers(&bars, x) {
+                    @for (bar, x) in number_positions(&bars, x) {
                         text.number x=(percent(x)) y="14"
                             text-anchor=[(x > RIGHT_EDGE).then_some("end")] {
                             (bar.attempt)
@@ -126,26 +126,26 @@ pub(crate) fn show(view: &JobView, now_ms: u64) -> Markup {
 
 /// The attempts since the job was last retried by hand. Of one whose runner was lost, only the end
 /// is known.
-fn bars(view: &JobView, now_us: u64) -> Vec<Bar> {
-    let current = attempts::of(view)
+fn attempt_bars(view: &JobView, now_us: u64) -> Vec<TimelineAttemptBar> {
+    let current = attempts::from_history(view)
         .into_iter()
         .filter(|attempt| attempt.is_current);
-    let bar = |attempt: Attempt<'_>| {
+    let bar = |attempt: JobAttempt<'_>| {
         let to_us = attempt.ended_us.unwrap_or(now_us);
         let from_us = attempt.started_us.unwrap_or(to_us).min(to_us);
 
-        let (state_class, word) = attempt.shown();
+        let (state_class, word) = attempt.class_and_label();
         let class = match state_class {
             "completed" => "done",
             "dead" => "fail",
             _ => "run",
         };
         let text = match attempt.started_us {
-            Some(_) => format!("{word} after {}", duration_us(to_us - from_us)),
+            Some(_) => format!("{word} after {}", format_micros(to_us - from_us)),
             None => "lost with its runner".to_owned(),
         };
 
-        Bar {
+        TimelineAttemptBar {
             attempt: attempt.number,
             from_us,
             to_us,
@@ -157,8 +157,11 @@ fn bars(view: &JobView, now_us: u64) -> Vec<Bar> {
 }
 
 /// The bars that have room for their attempt's number, each with the number's position.
-fn numbers(bars: &[Bar], x: impl Fn(u64) -> f64) -> Vec<(&Bar, f64)> {
-    let mut numbers: Vec<(&Bar, f64)> = Vec::new();
+fn number_positions(
+    bars: &[TimelineAttemptBar],
+    x: impl Fn(u64) -> f64,
+) -> Vec<(&TimelineAttemptBar, f64)> {
+    let mut numbers: Vec<(&TimelineAttemptBar, f64)> = Vec::new();
     for bar in bars {
         let start = x(bar.from_us);
         let at = if start > RIGHT_EDGE { 100.0 } else { start };
@@ -173,12 +176,12 @@ fn numbers(bars: &[Bar], x: impl Fn(u64) -> f64) -> Vec<(&Bar, f64)> {
 }
 
 /// A duration without decimals that are zero.
-fn round(us: u64) -> String {
-    duration_us(us).replace(".00 ", " ").replace(".0 ", " ")
+fn format_tick(us: u64) -> String {
+    format_micros(us).replace(".00 ", " ").replace(".0 ", " ")
 }
 
 /// Evenly spaced round durations within `total_us`.
-fn marks(total_us: u64) -> Vec<u64> {
+fn tick_offsets_us(total_us: u64) -> Vec<u64> {
     let mut unit = 1;
     loop {
         for step in [1, 2, 5].map(|step| step * unit) {
@@ -190,11 +193,11 @@ fn marks(total_us: u64) -> Vec<u64> {
     }
 }
 
-fn spoken(waited_us: u64, bars: &[Bar]) -> String {
+fn screen_reader_text(waited_us: u64, bars: &[TimelineAttemptBar]) -> String {
     let waited = if waited_us < WAITED_MIN_US {
         "due at once".to_owned()
     } else {
-        format!("due after {}", duration_us(waited_us))
+        format!("due after {}", format_micros(waited_us))
     };
     let attempts = bars
         .iter()
@@ -211,14 +214,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn marks_are_round_and_few() {
+    fn ticks_are_round_and_at_most_four() {
         for total_us in [1, 9, 1_147, 52_000_000, 3_600_000_000, 86_400_000_000 * 365] {
-            let marks = marks(total_us);
+            let marks = tick_offsets_us(total_us);
             assert!(
                 marks.len() <= 4 && marks.iter().all(|mark| *mark <= total_us),
                 "{total_us}: {marks:?}"
             );
         }
-        assert_eq!(marks(52_000_000), [20_000_000, 40_000_000]);
+        assert_eq!(tick_offsets_us(52_000_000), [20_000_000, 40_000_000]);
     }
 }

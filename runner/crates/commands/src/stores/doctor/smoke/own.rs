@@ -7,27 +7,27 @@ use std::path::Path;
 use std::time::Duration;
 
 use hourhand_admin::operate::exit::ActionError;
-use hourhand_config::RunSettings;
+use hourhand_config::RunnerSettings;
 use hourhand_core::names::Name;
 use hourhand_handlers::manifest::OperatorSettings;
 use tempfile::TempDir;
 
-use crate::context::Context;
-use crate::no_op::NO_OP;
-use crate::own_runner::OwnRunner;
+use crate::context::CommandContext;
+use crate::no_op::NO_OP_MODULE;
+use crate::own_runner::InProcessRunner;
 
 /// How long jobs may take to end once the runner stops.
 const GRACE: Duration = Duration::from_secs(1);
 
 /// The runner, and the temporary directory with its handler and its session lock.
-pub(super) struct SmokeRunner {
-    runner: OwnRunner,
-    _folder: TempDir,
+pub(super) struct SmokeTestRunner {
+    runner: InProcessRunner,
+    _temp_dir: TempDir,
 }
 
-impl SmokeRunner {
+impl SmokeTestRunner {
     /// Starts a runner whose only handler is the no-op module, as `kind`.
-    pub(super) fn start(context: &Context, kind: &Name) -> Result<Self, ActionError> {
+    pub(super) fn start(context: &CommandContext, kind: &Name) -> Result<Self, ActionError> {
         let failed = |error: std::io::Error| {
             ActionError::failed(format!("cannot make a runner for the smoke job: {error}"))
         };
@@ -36,31 +36,35 @@ impl SmokeRunner {
             .tempdir()
             .map_err(failed)?;
 
-        let settings = settings(context, kind, dir.path())?;
+        let settings = restricted_settings(context, kind, dir.path())?;
         fs::create_dir(&settings.handlers).map_err(failed)?;
-        fs::write(settings.handlers.join(format!("{kind}.wasm")), NO_OP).map_err(failed)?;
+        fs::write(settings.handlers.join(format!("{kind}.wasm")), NO_OP_MODULE).map_err(failed)?;
 
-        let runner = OwnRunner::start("the smoke job", settings, Some(kind), None)?;
+        let runner = InProcessRunner::start("the smoke job", settings, Some(kind), None)?;
         Ok(Self {
             runner,
-            _folder: dir,
+            _temp_dir: dir,
         })
     }
 
     /// Waits until the runner serves its kind.
-    pub(super) async fn ready(&mut self) -> Result<(), ActionError> {
-        self.runner.ready().await.map(drop)
+    pub(super) async fn wait_until_ready(&mut self) -> Result<(), ActionError> {
+        self.runner.wait_until_ready().await.map(drop)
     }
 
     /// Stops the runner as SIGTERM would, and waits until it has ended.
-    pub(super) async fn end(self) -> Result<(), ActionError> {
-        self.runner.end().await
+    pub(super) async fn shut_down(self) -> Result<(), ActionError> {
+        self.runner.shut_down().await
     }
 }
 
 /// The settings of `run`, restricted so that the runner touches only its own job.
-fn settings(context: &Context, kind: &Name, dir: &Path) -> Result<RunSettings, ActionError> {
-    let mut settings = RunSettings::resolve(&context.layers, &context.machine, false)?;
+fn restricted_settings(
+    context: &CommandContext,
+    kind: &Name,
+    dir: &Path,
+) -> Result<RunnerSettings, ActionError> {
+    let mut settings = RunnerSettings::resolve(&context.layers, &context.machine, false)?;
     settings.name = format!("{} (doctor)", context.machine.runner_name());
     settings.use_directory(dir.join("handlers"));
     settings.state_dir = dir.join("state");
@@ -72,7 +76,7 @@ fn settings(context: &Context, kind: &Name, dir: &Path) -> Result<RunSettings, A
     settings.grace = GRACE;
     settings.operator = OperatorSettings::default();
     // Only `spool drain` and runners that are configured for it may drain the operator's spool.
-    settings.spool.drained = false;
+    settings.spool.should_drain = false;
     Ok(settings)
 }
 
@@ -81,11 +85,11 @@ mod tests {
     use std::collections::BTreeMap;
     use std::ffi::OsString;
 
-    use hourhand_config::Layers;
-    use hourhand_config::machine::Machine;
+    use hourhand_config::SettingLayers;
+    use hourhand_config::machine::MachineInfo;
 
     use super::*;
-    use crate::print::output::Out;
+    use crate::print::output::CommandOutput;
 
     #[test]
     fn the_operators_spool_is_not_drained() {
@@ -94,21 +98,21 @@ mod tests {
             ("HOURHAND_SPOOL_DIR", "/srv/spool"),
         ];
         let variables = variables.map(|(key, value)| (OsString::from(key), OsString::from(value)));
-        let layers = Layers::new(BTreeMap::new(), variables).expect("valid");
-        let context = Context {
+        let layers = SettingLayers::new(BTreeMap::new(), variables).expect("valid");
+        let context = CommandContext {
             layers,
-            out: Out::stdout(false),
-            machine: Machine::read(),
+            out: CommandOutput::stdout(false),
+            machine: MachineInfo::read(),
         };
-        let run = RunSettings::resolve(&context.layers, &context.machine, false).expect("valid");
-        assert!(run.spool.drained, "`run` drains it");
-        let own = settings(
+        let run = RunnerSettings::resolve(&context.layers, &context.machine, false).expect("valid");
+        assert!(run.spool.should_drain, "`run` drains it");
+        let own = restricted_settings(
             &context,
             &Name::new("k").expect("a name"),
             Path::new("/own"),
         )
         .expect("valid");
-        assert!(!own.spool.drained);
+        assert!(!own.spool.should_drain);
         assert!(own.state_dir.starts_with("/own") && own.handlers.starts_with("/own"));
     }
 }

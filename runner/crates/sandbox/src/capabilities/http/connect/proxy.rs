@@ -12,9 +12,9 @@ use tokio::net::TcpStream;
 use url::Url;
 use wasmtime_wasi_http::Error;
 
-use crate::capabilities::http::origin::Origin;
-use crate::capabilities::http::request_error::RequestError;
-use crate::capabilities::http::target::Host;
+use crate::capabilities::http::origin::OriginPattern;
+use crate::capabilities::http::request_error::HttpRequestError;
+use crate::capabilities::http::target::TargetHost;
 use crate::grants::SecretText;
 
 /// The maximum size of the head of a proxy's answer, in bytes.
@@ -24,26 +24,26 @@ const STATUS_PREFIX_BYTES: usize = 12;
 
 /// An HTTP proxy for outgoing requests. It is printed without its user and password.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Proxy {
-    pub(super) host: Host,
+pub struct HttpProxy {
+    pub(super) host: TargetHost,
     pub(super) port: u16,
     /// The value of `Proxy-Authorization`.
     authorization: Option<SecretText>,
     /// The targets that are reached without it.
-    pub except: NoProxy,
+    pub bypass: ProxyBypassList,
     /// Whether it gets the name of a target. Otherwise it gets the address that the runner has checked.
-    pub resolves: bool,
+    pub resolves_names: bool,
 }
 
 /// Names and networks that are reached without the proxy.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct NoProxy {
+pub struct ProxyBypassList {
     /// Each stands for itself and for the names below it.
     names: Vec<String>,
     networks: Vec<IpNet>,
 }
 
-impl Proxy {
+impl HttpProxy {
     /// Parses `http://[USER:PASSWORD@]HOST[:PORT]`.
     ///
     /// # Errors
@@ -69,9 +69,9 @@ impl Proxy {
         }
 
         let host = match url.host().ok_or_else(|| invalid("no host"))? {
-            url::Host::Domain(name) => Host::Name(name.to_owned()),
-            url::Host::Ipv4(address) => Host::Address(address.into()),
-            url::Host::Ipv6(address) => Host::Address(address.into()),
+            url::Host::Domain(name) => TargetHost::Name(name.to_owned()),
+            url::Host::Ipv4(address) => TargetHost::Address(address.into()),
+            url::Host::Ipv6(address) => TargetHost::Address(address.into()),
         };
         let port = url
             .port_or_known_default()
@@ -88,17 +88,17 @@ impl Proxy {
             host,
             port,
             authorization,
-            except: NoProxy::default(),
-            resolves: false,
+            bypass: ProxyBypassList::default(),
+            resolves_names: false,
         })
     }
 
     /// Asks the proxy on `stream` for a tunnel to this host and port.
-    pub(super) async fn tunnel(
+    pub(super) async fn open_tunnel(
         &self,
         stream: &mut TcpStream,
         destination: &str,
-    ) -> Result<(), RequestError> {
+    ) -> Result<(), HttpRequestError> {
         let mut request = format!("CONNECT {destination} HTTP/1.1\r\nHost: {destination}\r\n");
         if let Some(SecretText(authorization)) = &self.authorization {
             request.push_str(&format!("Proxy-Authorization: {authorization}\r\n"));
@@ -108,11 +108,11 @@ impl Proxy {
         stream
             .write_all(request.as_bytes())
             .await
-            .map_err(|error| self.failed(&format!("failed: {error}")))?;
+            .map_err(|error| self.error(&format!("failed: {error}")))?;
 
         let reason = match read_status(stream)
             .await
-            .map_err(|reason| self.failed(&reason))?
+            .map_err(|reason| self.error(&reason))?
         {
             200..=299 => return Ok(()),
             // Some proxies answer 401.
@@ -122,31 +122,31 @@ impl Proxy {
                 )
             }
             407 => "requires a login (407): add USER:PASSWORD@ to the setting proxy".to_owned(),
-            403 if !self.resolves => format!(
+            403 if !self.resolves_names => format!(
                 "forbids {destination} (403): allow it there, or set proxy_resolves = \"on\" if the proxy allows only names"
             ),
             403 => format!("forbids {destination} (403): allow it there"),
             status => format!("answered {status} when asked for a connection to {destination}"),
         };
-        Err(self.failed(&reason))
+        Err(self.error(&reason))
     }
 
     /// A failure that names the proxy.
-    pub(super) fn failed(&self, reason: &str) -> RequestError {
-        RequestError::new(
+    pub(super) fn error(&self, reason: &str) -> HttpRequestError {
+        HttpRequestError::new(
             Error::DestinationUnavailable,
             &format!("the proxy {self} {reason}"),
         )
     }
 }
 
-impl fmt::Display for Proxy {
+impl fmt::Display for HttpProxy {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "http://{}:{}", self.host, self.port)
     }
 }
 
-impl NoProxy {
+impl ProxyBypassList {
     /// Parses names, addresses and networks with commas between them.
     ///
     /// # Errors
@@ -167,7 +167,7 @@ impl NoProxy {
                 .strip_prefix("*.")
                 .or_else(|| entry.strip_prefix('.'))
                 .unwrap_or(entry);
-            match Origin::parse(&format!("http://{name}")) {
+            match OriginPattern::parse(&format!("http://{name}")) {
                 Ok(origin) if !name.contains([':', '*']) => list.names.push(origin.host),
                 _ => {
                     return Err(format!(
@@ -246,7 +246,8 @@ mod tests {
 
     #[test]
     fn no_proxy_has_names_with_those_below_them_and_networks() {
-        let except = NoProxy::parse("A.test, .b.test,*.c.test,192.0.2.0/25,2001:db8::1").unwrap();
+        let except =
+            ProxyBypassList::parse("A.test, .b.test,*.c.test,192.0.2.0/25,2001:db8::1").unwrap();
         assert!(
             ["a.test", "x.y.a.test", "b.test", "x.c.test"]
                 .iter()
@@ -267,20 +268,20 @@ mod tests {
         assert!(
             ["*", "a.test:80", "192.0.2.0/33", "a b"]
                 .iter()
-                .all(|text| NoProxy::parse(text).is_err())
+                .all(|text| ProxyBypassList::parse(text).is_err())
         );
     }
 
     #[test]
     fn a_proxy_is_printed_without_its_login() {
-        let proxy = Proxy::parse("http://me:hunter2@[::1]").unwrap();
+        let proxy = HttpProxy::parse("http://me:hunter2@[::1]").unwrap();
         assert_eq!(proxy.to_string(), "http://[::1]:80");
         assert!(format!("{proxy:?}").contains("authorization: Some(***)"));
     }
 
     #[test]
     fn a_login_is_decoded_and_keeps_a_stray_percent_sign() {
-        let sent = Proxy::parse("http://me:a%2fb%+1%zz%@[::1]")
+        let sent = HttpProxy::parse("http://me:a%2fb%+1%zz%@[::1]")
             .unwrap()
             .authorization
             .unwrap();

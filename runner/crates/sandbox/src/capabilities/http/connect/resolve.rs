@@ -14,7 +14,7 @@ const LOOKUPS_MAX: usize = 64;
 
 /// Resolves names.
 #[async_trait]
-pub trait Resolver: Send + Sync + fmt::Debug {
+pub trait DnsResolver: Send + Sync + fmt::Debug {
     /// The addresses of a name, in the order in which they are tried.
     ///
     /// # Errors
@@ -37,7 +37,7 @@ impl SystemResolver {
 }
 
 #[async_trait]
-impl Resolver for SystemResolver {
+impl DnsResolver for SystemResolver {
     async fn resolve(&self, host: &str) -> io::Result<Vec<IpAddr>> {
         let permit = Arc::clone(&self.lookups)
             .acquire_owned()

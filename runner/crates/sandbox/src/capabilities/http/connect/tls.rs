@@ -13,23 +13,23 @@ use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 use wasmtime_wasi_http::Error as HttpError;
 
-use super::Route;
+use super::ConnectionRoute;
 use super::certificate::ClientCertificate;
-use crate::capabilities::http::network::stream::Socket;
-use crate::capabilities::http::request_error::{NEEDS_HTTP_1, RequestError};
-use crate::capabilities::http::target::{Host, Target};
+use crate::capabilities::http::network::stream::CountingSocket;
+use crate::capabilities::http::request_error::{HttpRequestError, NEEDS_HTTP_1};
+use crate::capabilities::http::target::{RequestTarget, TargetHost};
 
 /// The maximum number of session stores. The one that was unused for longest is dropped.
-const STORES_MAX: usize = 256;
+const SESSION_STORES_MAX: usize = 256;
 /// The maximum number of sessions in one store. rustls keeps up to 8 for each server.
 const SESSIONS_MAX: usize = 256;
 
 /// The TLS settings of each handler and client certificate, with a session store of their own. A resumed session keeps
 /// the client's identity, so no two of them may share a store.
 #[derive(Default)]
-pub(super) struct Configs(Mutex<VecDeque<Entry>>);
+pub(super) struct TlsConfigCache(Mutex<VecDeque<CachedTlsConfig>>);
 
-struct Entry {
+struct CachedTlsConfig {
     handler: String,
     certificate: Option<ClientCertificate>,
     /// The settings of this machine that `config` is a copy of.
@@ -37,36 +37,39 @@ struct Entry {
     config: Arc<ClientConfig>,
 }
 
-impl Configs {
+impl TlsConfigCache {
     /// The TLS settings of a route.
     ///
     /// # Errors
     /// Why TLS is not possible.
-    pub(super) async fn of(&self, route: &Route) -> Result<Arc<ClientConfig>, RequestError> {
+    pub(super) async fn for_route(
+        &self,
+        route: &ConnectionRoute,
+    ) -> Result<Arc<ClientConfig>, HttpRequestError> {
         let base = hourhand_core::tls::config().await;
         let base =
-            base.map_err(|reason| RequestError::new(HttpError::TlsCertificateError, &reason))?;
+            base.map_err(|reason| HttpRequestError::new(HttpError::TlsCertificateError, &reason))?;
 
         let mut entries = self.0.lock();
-        let matches_route = |entry: &Entry| {
+        let matches_route = |entry: &CachedTlsConfig| {
             entry.handler == route.handler && entry.certificate == route.certificate
         };
         let index = entries.iter().position(matches_route);
         let entry = match index.and_then(|index| entries.remove(index)) {
             Some(cached) if Arc::ptr_eq(&cached.base, &base) => cached,
             // Sessions end when the trusted authorities change.
-            _ => Entry::new(route, base),
+            _ => CachedTlsConfig::new(route, base),
         };
 
         let config = Arc::clone(&entry.config);
         entries.push_front(entry);
-        entries.truncate(STORES_MAX);
+        entries.truncate(SESSION_STORES_MAX);
         Ok(config)
     }
 }
 
-impl Entry {
-    fn new(route: &Route, base: Arc<ClientConfig>) -> Self {
+impl CachedTlsConfig {
+    fn new(route: &ConnectionRoute, base: Arc<ClientConfig>) -> Self {
         let mut config = ClientConfig::clone(&base);
         config.alpn_protocols = vec![b"http/1.1".to_vec()];
         config.resumption = Resumption::in_memory_sessions(SESSIONS_MAX);
@@ -86,13 +89,13 @@ impl Entry {
 /// Starts TLS over `stream`, and checks the certificate for the target.
 pub(super) async fn handshake(
     config: Arc<ClientConfig>,
-    target: &Target,
-    stream: Socket,
-) -> Result<Box<TlsStream<Socket>>, RequestError> {
+    target: &RequestTarget,
+    stream: CountingSocket,
+) -> Result<Box<TlsStream<CountingSocket>>, HttpRequestError> {
     let name = match &target.host {
-        Host::Address(address) => ServerName::from(*address),
-        Host::Name(name) => ServerName::try_from(name.clone()).map_err(|_| {
-            RequestError::new(
+        TargetHost::Address(address) => ServerName::from(*address),
+        TargetHost::Name(name) => ServerName::try_from(name.clone()).map_err(|_| {
+            HttpRequestError::new(
                 HttpError::HttpRequestUriInvalid,
                 "no certificate can be valid for this name",
             )
@@ -111,17 +114,17 @@ pub(super) async fn handshake(
         _ => Err(io::ErrorKind::Interrupted.into()),
     };
 
-    result.map_err(|error| match explained(&error) {
+    result.map_err(|error| match explain_error(&error) {
         Some(tls_error) => tls_error,
-        None => RequestError::new(HttpError::ConnectionTerminated, &format!("TLS: {error}")),
+        None => HttpRequestError::new(HttpError::ConnectionTerminated, &format!("TLS: {error}")),
     })
 }
 
 /// The failure with its remedy, if TLS has caused `error`. With TLS 1.3, a server rejects the client only after the
 /// handshake, so the error of the first exchange can be one.
-pub(in crate::capabilities::http) fn explained(
+pub(in crate::capabilities::http) fn explain_error(
     error: &(dyn std::error::Error + 'static),
-) -> Option<RequestError> {
+) -> Option<HttpRequestError> {
     let mut causes = std::iter::successors(Some(error), |error| error.source());
     let tls: &Error =
         causes.find_map(|cause| cause.downcast_ref::<io::Error>()?.get_ref()?.downcast_ref())?;
@@ -136,7 +139,7 @@ pub(in crate::capabilities::http) fn explained(
                 alert_id: Some(u8::from(*alert)),
                 alert_message: Some(format!("{alert:?}")),
             };
-            (code, remedy(*alert))
+            (code, alert_remedy(*alert))
         }
         Error::InvalidMessage(_) => (
             HttpError::TlsProtocolError,
@@ -148,10 +151,10 @@ pub(in crate::capabilities::http) fn explained(
     let remedy = remedy
         .map(|remedy| format!(": {remedy}"))
         .unwrap_or_default();
-    Some(RequestError::new(code, &format!("TLS: {tls}{remedy}")))
+    Some(HttpRequestError::new(code, &format!("TLS: {tls}{remedy}")))
 }
 
-fn remedy(alert: AlertDescription) -> Option<&'static str> {
+fn alert_remedy(alert: AlertDescription) -> Option<&'static str> {
     use AlertDescription as Alert;
     Some(match alert {
         Alert::CertificateRequired => {

@@ -9,63 +9,63 @@ use hyper::body::{Body as _, Frame, Incoming};
 use tokio::sync::OwnedSemaphorePermit;
 use wasmtime_wasi_http::Error;
 
-use super::connection::Connection;
-use super::gzip::Unpacker;
-use super::pool::Pool;
-use crate::capabilities::http::job_requests::JobRequests;
-use crate::capabilities::http::request_error::RequestError;
+use super::connection::HttpConnection;
+use super::gzip::GzipDecoder;
+use super::pool::HttpConnectionPool;
+use crate::capabilities::http::job_requests::JobHttpContext;
+use crate::capabilities::http::request_error::HttpRequestError;
 
-pub(crate) struct Download {
+pub(crate) struct NetworkResponseBody {
     pub(super) incoming: Incoming,
     /// `None` after the last byte. Dropping it earlier closes it.
-    pub(super) connection: Option<Box<Connection>>,
-    pub(super) pool: Arc<Pool>,
+    pub(super) connection: Option<Box<HttpConnection>>,
+    pub(super) pool: Arc<HttpConnectionPool>,
     /// How long the connection may be idle afterwards.
     pub(super) idle_max: Duration,
     /// The longest wait between two chunks.
-    pub(super) between: Duration,
-    pub(super) gzip: Option<Box<Unpacker>>,
+    pub(super) chunk_timeout: Duration,
+    pub(super) gzip: Option<Box<GzipDecoder>>,
     /// The bytes of a compressed body that have been counted against the job's limit.
-    pub(super) counted: usize,
+    pub(super) counted_gzip_bytes: usize,
     /// The permit for one of the job's connections. A body holds it until it is read, because it uses host memory. An
     /// empty one doesn't, because the guest may never read it.
-    pub(crate) turn: Option<Arc<OwnedSemaphorePermit>>,
+    pub(crate) permit: Option<Arc<OwnedSemaphorePermit>>,
 }
 
-impl Download {
+impl NetworkResponseBody {
     /// The next chunk or the trailers, decompressed and counted; `None` at the end.
-    pub(crate) async fn frame(
+    pub(crate) async fn next_frame(
         &mut self,
-        job: &JobRequests,
-    ) -> Result<Option<Frame<Bytes>>, RequestError> {
+        job: &JobHttpContext,
+    ) -> Result<Option<Frame<Bytes>>, HttpRequestError> {
         let (frame, bytes) = match self.gzip.take() {
             None => {
-                let frame = self.received(job).await?;
+                let frame = self.next_raw_frame(job).await?;
                 let bytes = frame
                     .as_ref()
                     .and_then(Frame::data_ref)
                     .map_or(0, Bytes::len);
                 (frame, bytes)
             }
-            Some(gzip) => self.unpacked(job, gzip).await?,
+            Some(gzip) => self.next_decompressed_frame(job, gzip).await?,
         };
 
         let trailers = frame.as_ref().and_then(Frame::trailers_ref);
         if job.count_received(bytes) && trailers.is_none_or(|fields| job.count_fields(fields)) {
             Ok(frame)
         } else {
-            Err(job.received_too_much())
+            Err(job.receive_limit_error())
         }
     }
 
     /// The next frame of a gzip body, and the bytes that it adds to the count. A chunk may be empty.
-    async fn unpacked(
+    async fn next_decompressed_frame(
         &mut self,
-        job: &JobRequests,
-        mut gzip: Box<Unpacker>,
-    ) -> Result<(Option<Frame<Bytes>>, usize), RequestError> {
+        job: &JobHttpContext,
+        mut gzip: Box<GzipDecoder>,
+    ) -> Result<(Option<Frame<Bytes>>, usize), HttpRequestError> {
         let damaged = |error| {
-            RequestError::new(
+            HttpRequestError::new(
                 Error::HttpResponseIncomplete,
                 &format!("the response's gzip is damaged: {error}"),
             )
@@ -74,12 +74,12 @@ impl Download {
         // Decompression never waits, so it must yield to other tasks.
         tokio::task::coop::consume_budget().await;
 
-        let mut decompressed = gzip.next().map_err(damaged)?;
+        let mut decompressed = gzip.next_chunk().map_err(damaged)?;
         if decompressed.is_none() {
-            decompressed = match self.received(job).await?.map(Frame::into_data) {
+            decompressed = match self.next_raw_frame(job).await?.map(Frame::into_data) {
                 Some(Ok(compressed)) => {
                     gzip.feed(compressed);
-                    Some(gzip.next().map_err(damaged)?.unwrap_or_default())
+                    Some(gzip.next_chunk().map_err(damaged)?.unwrap_or_default())
                 }
                 Some(Err(trailers)) => {
                     self.gzip = Some(gzip);
@@ -89,27 +89,30 @@ impl Download {
             };
         }
 
-        let bytes = gzip.bytes() - self.counted;
-        self.counted = gzip.bytes();
+        let bytes = gzip.counted_bytes() - self.counted_gzip_bytes;
+        self.counted_gzip_bytes = gzip.counted_bytes();
         self.gzip = decompressed.is_some().then_some(gzip);
         Ok((decompressed.map(Frame::data), bytes))
     }
 
-    async fn received(&mut self, job: &JobRequests) -> Result<Option<Frame<Bytes>>, RequestError> {
+    async fn next_raw_frame(
+        &mut self,
+        job: &JobHttpContext,
+    ) -> Result<Option<Frame<Bytes>>, HttpRequestError> {
         let Some(connection) = &mut self.connection else {
             return Ok(None);
         };
 
         let frame = connection.drive(self.incoming.frame());
-        let waited = tokio::time::timeout(self.between.min(job.remaining()), frame).await;
-        let frame = waited.map_err(|_| silent(self.between))?;
+        let waited = tokio::time::timeout(self.chunk_timeout.min(job.time_left()), frame).await;
+        let frame = waited.map_err(|_| read_timeout_error(self.chunk_timeout))?;
         let frame = frame
             .transpose()
-            .map_err(|error| RequestError::body(&error))?;
+            .map_err(|error| HttpRequestError::from_body_error(&error))?;
 
         // Before the guest gets the last chunk, because the job may end at once.
         if frame.is_none() || self.incoming.is_end_stream() {
-            self.release();
+            self.release_connection();
         }
         Ok(frame)
     }
@@ -123,9 +126,9 @@ impl Download {
     }
 
     /// Gives the connection to the pool, or closes it. Call it only after the last byte.
-    pub(super) fn release(&mut self) {
+    pub(super) fn release_connection(&mut self) {
         if let Some(mut connection) = self.connection.take()
-            && connection.rest(self.idle_max)
+            && connection.become_idle(self.idle_max)
         {
             self.pool.put(connection);
         }
@@ -133,10 +136,10 @@ impl Download {
 }
 
 /// The error for a server that has stopped sending.
-fn silent(timeout: Duration) -> RequestError {
+fn read_timeout_error(timeout: Duration) -> HttpRequestError {
     let reason = format!(
         "the server has sent nothing more for {} ms",
         timeout.as_millis()
     );
-    RequestError::new(Error::ConnectionReadTimeout, &reason)
+    HttpRequestError::new(Error::ConnectionReadTimeout, &reason)
 }

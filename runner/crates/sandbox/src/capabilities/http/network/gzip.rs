@@ -8,21 +8,21 @@ use http::HeaderMap;
 use http::header::{CONTENT_ENCODING, CONTENT_LENGTH};
 
 /// What each member of a gzip stream begins with.
-const FIRST_BYTE: u8 = 0x1f;
+const GZIP_MAGIC_BYTE: u8 = 0x1f;
 
-pub(super) struct Unpacker {
+pub(super) struct GzipDecoder {
     decoder: GzDecoder<Vec<u8>>,
     /// The rest of the body is no gzip. Some servers add a line break or zeros, which other clients ignore too.
-    is_over: bool,
+    has_trailing_garbage: bool,
     /// Received bytes that are not decompressed yet.
     input: Bytes,
-    packed_bytes: usize,
-    unpacked_bytes: usize,
+    compressed_bytes: usize,
+    decompressed_bytes: usize,
 }
 
-impl Unpacker {
+impl GzipDecoder {
     /// The decoder for a body in gzip. Removes the headers that describe the compressed body.
-    pub(super) fn of(headers: &mut HeaderMap) -> Option<Box<Self>> {
+    pub(super) fn from_headers(headers: &mut HeaderMap) -> Option<Box<Self>> {
         let mut encodings = headers
             .get_all(CONTENT_ENCODING)
             .iter()
@@ -40,26 +40,26 @@ impl Unpacker {
 
         Some(Box::new(Self {
             decoder: GzDecoder::new(Vec::new()),
-            is_over: false,
+            has_trailing_garbage: false,
             input: Bytes::new(),
-            packed_bytes: 0,
-            unpacked_bytes: 0,
+            compressed_bytes: 0,
+            decompressed_bytes: 0,
         }))
     }
 
-    /// Adds compressed bytes, after [`Self::next`] has used up the earlier ones.
+    /// Adds compressed bytes, after [`Self::next_chunk`] has used up the earlier ones.
     pub(super) fn feed(&mut self, compressed: Bytes) {
-        self.packed_bytes += compressed.len();
+        self.compressed_bytes += compressed.len();
         self.input = compressed;
     }
 
     /// The next decompressed bytes, some 64 KiB at most; `None` if the decoder needs more input.
-    pub(super) fn next(&mut self) -> io::Result<Option<Bytes>> {
-        while !self.input.is_empty() && !self.is_over {
+    pub(super) fn next_chunk(&mut self) -> io::Result<Option<Bytes>> {
+        while !self.input.is_empty() && !self.has_trailing_garbage {
             let used = self.decoder.write(&self.input)?;
             self.input.advance(used);
             self.decoder.flush()?;
-            if let Some(output) = self.take() {
+            if let Some(output) = self.take_output() {
                 return Ok(Some(output));
             }
 
@@ -67,8 +67,8 @@ impl Unpacker {
             if used == 0 {
                 self.decoder.try_finish()?;
                 match self.input[0] {
-                    FIRST_BYTE => self.decoder = GzDecoder::new(Vec::new()),
-                    _ => self.is_over = true,
+                    GZIP_MAGIC_BYTE => self.decoder = GzDecoder::new(Vec::new()),
+                    _ => self.has_trailing_garbage = true,
                 }
             }
         }
@@ -77,20 +77,20 @@ impl Unpacker {
 
     /// Checks that the body was complete, and returns its last bytes.
     pub(super) fn finish(&mut self) -> io::Result<Option<Bytes>> {
-        if self.packed_bytes > 0 {
+        if self.compressed_bytes > 0 {
             self.decoder.try_finish()?;
         }
-        Ok(self.take())
+        Ok(self.take_output())
     }
 
     /// The size that counts against the limit so far: compressed or decompressed, whichever is larger.
-    pub(super) fn bytes(&self) -> usize {
-        self.packed_bytes.max(self.unpacked_bytes)
+    pub(super) fn counted_bytes(&self) -> usize {
+        self.compressed_bytes.max(self.decompressed_bytes)
     }
 
-    fn take(&mut self) -> Option<Bytes> {
+    fn take_output(&mut self) -> Option<Bytes> {
         let output = std::mem::take(self.decoder.get_mut());
-        self.unpacked_bytes += output.len();
+        self.decompressed_bytes += output.len();
         (!output.is_empty()).then(|| output.into())
     }
 }

@@ -13,44 +13,45 @@ use http::{HeaderMap, Method, Uri, Version};
 use hyper::body::Body as _;
 use wasmtime_wasi_http::Error;
 
-use crate::capabilities::http::body::{Begins, Outgoing};
-use crate::capabilities::http::job_requests::JobRequests;
-use crate::capabilities::http::request_error::RequestError;
-use crate::capabilities::http::target::Target;
+use crate::capabilities::http::body::{BodyStart, GuestRequestBody};
+use crate::capabilities::http::job_requests::JobHttpContext;
+use crate::capabilities::http::request_error::HttpRequestError;
+use crate::capabilities::http::target::RequestTarget;
 
 /// How long a request's head waits for the guest to begin or end its body.
-const BODY_BEGINS: Duration = Duration::from_millis(250);
-const AGENT: &str = concat!("hourhand/", env!("CARGO_PKG_VERSION"));
+const BODY_START_TIMEOUT: Duration = Duration::from_millis(250);
+const DEFAULT_USER_AGENT: &str = concat!("hourhand/", env!("CARGO_PKG_VERSION"));
 
 /// Leaves only the path in the URI, and adds the runner's headers and secrets.
 pub(super) fn prepare(
-    job: &JobRequests,
-    target: &Target,
+    job: &JobHttpContext,
+    target: &RequestTarget,
     head: &mut Parts,
-) -> Result<(), RequestError> {
+) -> Result<(), HttpRequestError> {
     let path = head.uri.path();
     let path = if path.starts_with('/') { path } else { "/" };
     let path = match head.uri.query() {
         Some(query) => [path, "?", query].concat(),
         None => path.to_owned(),
     };
-    let invalid = |_| RequestError::new(Error::HttpRequestUriInvalid, "its path is not valid");
+    let invalid = |_| HttpRequestError::new(Error::HttpRequestUriInvalid, "its path is not valid");
     head.uri = Uri::from(PathAndQuery::try_from(path).map_err(invalid)?);
     head.version = Version::HTTP_11;
 
-    let host = HeaderValue::try_from(target.host_header())
-        .map_err(|_| RequestError::new(Error::HttpRequestUriInvalid, "its host is not valid"))?;
+    let host = HeaderValue::try_from(target.host_header()).map_err(|_| {
+        HttpRequestError::new(Error::HttpRequestUriInvalid, "its host is not valid")
+    })?;
     head.headers.insert(HOST, host);
     head.headers.remove(UPGRADE);
     head.headers
         .entry(USER_AGENT)
-        .or_insert(HeaderValue::from_static(AGENT));
+        .or_insert(HeaderValue::from_static(DEFAULT_USER_AGENT));
     if job.grant().keep_alive_ms == 0 {
         head.headers
             .insert(CONNECTION, HeaderValue::from_static("close"));
     }
 
-    inject(job, target, &mut head.headers)
+    inject_secrets(job, target, &mut head.headers)
 }
 
 /// Asks for gzip, and returns whether the runner has to unpack the response. A handler that names encodings itself gets
@@ -67,7 +68,7 @@ pub(super) fn accept_gzip(head: &mut Parts) -> bool {
 }
 
 /// The length in `Content-Length`.
-pub(crate) fn length(headers: &HeaderMap) -> Option<u64> {
+pub(crate) fn content_length(headers: &HeaderMap) -> Option<u64> {
     let text = headers.get(CONTENT_LENGTH)?.to_str().ok()?;
     // Rust's parser would accept a plus.
     if text.starts_with('+') {
@@ -79,7 +80,11 @@ pub(crate) fn length(headers: &HeaderMap) -> Option<u64> {
 /// Adds the framing headers (Content-Length, Transfer-Encoding) that hyper omits. hyper writes no length for an empty
 /// body, though servers expect one for most methods (RFC 9110, 8.6). It also drops a body of unknown length after GET
 /// and HEAD.
-pub(super) async fn frame_body(job: &Arc<JobRequests>, head: &mut Parts, body: &mut Outgoing) {
+pub(super) async fn add_framing_headers(
+    job: &Arc<JobHttpContext>,
+    head: &mut Parts,
+    body: &mut GuestRequestBody,
+) {
     let usually_has_body = match head.method {
         Method::POST | Method::PUT | Method::PATCH => true,
         Method::GET | Method::HEAD => false,
@@ -87,39 +92,43 @@ pub(super) async fn frame_body(job: &Arc<JobRequests>, head: &mut Parts, body: &
     };
 
     if head.headers.contains_key(CONTENT_LENGTH) {
-        if length(&head.headers) != Some(0) && !body.is_end_stream() {
+        if content_length(&head.headers) != Some(0) && !body.is_end_stream() {
             // Then the head and the first chunk leave in one packet.
-            let _ = tokio::time::timeout(BODY_BEGINS, body.begins()).await;
+            let _ = tokio::time::timeout(BODY_START_TIMEOUT, body.wait_for_start()).await;
         }
         return;
     }
 
     // Many guests open a body and write nothing.
-    let begun = tokio::time::timeout(BODY_BEGINS, body.begins()).await;
+    let begun = tokio::time::timeout(BODY_START_TIMEOUT, body.wait_for_start()).await;
     match (begun, usually_has_body) {
-        (Ok(Begins::Ended), true) => {
+        (Ok(BodyStart::Ended), true) => {
             head.headers
                 .insert(CONTENT_LENGTH, HeaderValue::from_static("0"));
         }
-        (Ok(Begins::Written), false) => {
+        (Ok(BodyStart::Written), false) => {
             head.headers
                 .insert(TRANSFER_ENCODING, HeaderValue::from_static("chunked"));
         }
         // The guest is most likely waiting for the response and will never write. Nor will a guest that has dropped its body.
-        (Err(_) | Ok(Begins::Dropped), false) => {
+        (Err(_) | Ok(BodyStart::Dropped), false) => {
             let job = Arc::clone(job);
             let method = head.method.clone();
-            body.leave(move || job.note_late_body(&method, BODY_BEGINS));
+            body.discard(move || job.log_late_body(&method, BODY_START_TIMEOUT));
         }
         _ => {}
     }
 }
 
 /// Adds the secrets for this target. They replace headers that the guest has set.
-fn inject(job: &JobRequests, target: &Target, headers: &mut HeaderMap) -> Result<(), RequestError> {
-    for secret in &job.outside.grants.secrets {
+fn inject_secrets(
+    job: &JobHttpContext,
+    target: &RequestTarget,
+    headers: &mut HeaderMap,
+) -> Result<(), HttpRequestError> {
+    for secret in &job.gateway.grants.secrets {
         for injection in &secret.injections {
-            if !target.is(&injection.to) {
+            if !target.matches(&injection.to) {
                 continue;
             }
 
@@ -131,7 +140,7 @@ fn inject(job: &JobRequests, target: &Target, headers: &mut HeaderMap) -> Result
                 let name = &secret.name;
                 let header = &injection.header;
                 let reason = format!("the secret {name} does not fit into the header {header}");
-                return Err(RequestError::new(Error::ConfigurationError, &reason));
+                return Err(HttpRequestError::new(Error::ConfigurationError, &reason));
             };
 
             value.set_sensitive(true);

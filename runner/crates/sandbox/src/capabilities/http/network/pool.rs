@@ -7,28 +7,28 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tokio::task::JoinHandle;
 
-use super::connection::Connection;
-use crate::capabilities::http::connect::Route;
+use super::connection::HttpConnection;
+use crate::capabilities::http::connect::ConnectionRoute;
 
 /// How often idle connections are checked, so that those which have expired or which the server has closed go away.
-const SWEEP_EVERY: Duration = Duration::from_secs(1);
+const SWEEP_INTERVAL: Duration = Duration::from_secs(1);
 
-pub(super) struct Pool {
+pub(super) struct HttpConnectionPool {
     idle_max: usize,
-    idle: Mutex<Idle>,
+    idle: Mutex<IdleConnections>,
 }
 
 #[derive(Default)]
-struct Idle {
+struct IdleConnections {
     /// The one that was used last is at the back.
-    connections: VecDeque<Box<Connection>>,
+    connections: VecDeque<Box<HttpConnection>>,
     /// The latest routes whose servers have kept a connection open.
-    trusted: VecDeque<Route>,
+    trusted_routes: VecDeque<ConnectionRoute>,
     /// Runs only while there are connections.
     sweeper: Option<JoinHandle<()>>,
 }
 
-impl Pool {
+impl HttpConnectionPool {
     pub(super) fn new(idle_max: usize) -> Arc<Self> {
         Arc::new(Self {
             idle_max,
@@ -41,7 +41,7 @@ impl Pool {
     }
 
     /// Takes the usable connection of this route that was used last: its server is the least likely to close it now.
-    pub(super) fn take(&self, route: &Route) -> Option<Box<Connection>> {
+    pub(super) fn take(&self, route: &ConnectionRoute) -> Option<Box<HttpConnection>> {
         loop {
             let mut idle = self.idle.lock();
             let index = idle
@@ -59,9 +59,12 @@ impl Pool {
 
     /// Like [`Self::take`], for a request that must not be sent twice. Some servers close after each response without
     /// saying so, and such a request would fail if it met that close. So a route's first reuse waits a moment.
-    pub(super) async fn take_trusted(&self, route: &Route) -> Option<Box<Connection>> {
+    pub(super) async fn take_trusted(
+        &self,
+        route: &ConnectionRoute,
+    ) -> Option<Box<HttpConnection>> {
         let mut connection = self.take(route)?;
-        let is_trusted = connection.is_trusted || self.idle.lock().trusted.contains(route);
+        let is_trusted = connection.is_trusted || self.idle.lock().trusted_routes.contains(route);
         if !is_trusted {
             if !connection.stays_open().await {
                 return None;
@@ -69,7 +72,7 @@ impl Pool {
 
             // Another request may have added the route meanwhile.
             self.distrust(route);
-            let trusted = &mut self.idle.lock().trusted;
+            let trusted = &mut self.idle.lock().trusted_routes;
             trusted.truncate(self.idle_max);
             trusted.push_front(route.clone());
         }
@@ -79,16 +82,19 @@ impl Pool {
     }
 
     /// Forgets that the server of this route keeps connections open.
-    pub(super) fn distrust(&self, route: &Route) {
-        self.idle.lock().trusted.retain(|trusted| trusted != route);
+    pub(super) fn distrust(&self, route: &ConnectionRoute) {
+        self.idle
+            .lock()
+            .trusted_routes
+            .retain(|trusted| trusted != route);
     }
 
     /// Keeps a connection. A full pool closes the one that has been idle the longest.
-    pub(super) fn put(self: &Arc<Self>, connection: Box<Connection>) {
+    pub(super) fn put(self: &Arc<Self>, connection: Box<HttpConnection>) {
         let mut idle = self.idle.lock();
         idle.connections.push_back(connection);
         if idle.sweeper.as_ref().is_none_or(JoinHandle::is_finished) {
-            idle.sweeper = Some(tokio::spawn(sweep(Arc::downgrade(self))));
+            idle.sweeper = Some(tokio::spawn(sweep_idle_connections(Arc::downgrade(self))));
         }
 
         let is_full = idle.connections.len() > self.idle_max;
@@ -100,9 +106,9 @@ impl Pool {
     }
 }
 
-async fn sweep(pool: Weak<Pool>) {
+async fn sweep_idle_connections(pool: Weak<HttpConnectionPool>) {
     loop {
-        tokio::time::sleep(SWEEP_EVERY).await;
+        tokio::time::sleep(SWEEP_INTERVAL).await;
         let Some(pool) = pool.upgrade() else { return };
 
         let mut idle = pool.idle.lock();

@@ -13,20 +13,20 @@ use hyper::ext::ReasonPhrase;
 use super::head;
 
 /// A connection is closed this long before the server's keep-alive timeout.
-const MARGIN: Duration = Duration::from_secs(1);
+const KEEP_ALIVE_MARGIN: Duration = Duration::from_secs(1);
 
 /// The properties of a request that decide whether its connection may be reused.
 #[derive(Clone, Copy)]
-pub(super) struct Asked {
+pub(super) struct ConnectionReuseCheck {
     is_head: bool,
     pub(super) has_body: bool,
-    is_for_a_body: bool,
+    method_expects_body: bool,
     /// The request uses NTLM or Negotiate, which hold for the whole connection.
-    signs_in: bool,
+    authenticates_connection: bool,
 }
 
-impl Asked {
-    pub(super) fn of(request: &Parts, has_body: bool) -> Self {
+impl ConnectionReuseCheck {
+    pub(super) fn for_request(request: &Parts, has_body: bool) -> Self {
         let authenticates_connection = request.headers.get_all(AUTHORIZATION).iter().any(|value| {
             let scheme = value
                 .as_bytes()
@@ -41,8 +41,8 @@ impl Asked {
         Self {
             is_head: request.method == Method::HEAD,
             has_body,
-            is_for_a_body: method_expects_body,
-            signs_in: authenticates_connection,
+            method_expects_body,
+            authenticates_connection,
         }
     }
 
@@ -52,21 +52,25 @@ impl Asked {
         let headers = response.headers();
 
         // A server that has not read the body would take it for the beginning of the next request.
-        let may_be_unread = self.has_body && !(self.is_for_a_body && status.is_success());
+        let may_be_unread = self.has_body && !(self.method_expects_body && status.is_success());
 
         // A server that announces a body where none belongs may send it, and it would pass for the next response.
         let must_be_empty =
             self.is_head || matches!(status, StatusCode::NO_CONTENT | StatusCode::NOT_MODIFIED);
-        let announces_body = head::length(headers).is_some_and(|bytes| bytes > 0)
+        let announces_body = head::content_length(headers).is_some_and(|bytes| bytes > 0)
             || headers.contains_key(TRANSFER_ENCODING);
         let may_send_stray_body = must_be_empty && announces_body;
 
-        if may_be_unread || may_send_stray_body || self.signs_in || status.is_informational() {
+        if may_be_unread
+            || may_send_stray_body
+            || self.authenticates_connection
+            || status.is_informational()
+        {
             return Duration::ZERO;
         }
 
-        let seconds = stated_seconds(headers).unwrap_or(u32::MAX);
-        Duration::from_secs(seconds.into()).saturating_sub(MARGIN)
+        let seconds = keep_alive_seconds(headers).unwrap_or(u32::MAX);
+        Duration::from_secs(seconds.into()).saturating_sub(KEEP_ALIVE_MARGIN)
     }
 }
 
@@ -99,7 +103,7 @@ pub(super) fn refuses_request_line<T>(response: &Response<T>, method: &Method) -
 }
 
 /// The number in `Keep-Alive: timeout=5, max=100`.
-fn stated_seconds(headers: &HeaderMap) -> Option<u32> {
+fn keep_alive_seconds(headers: &HeaderMap) -> Option<u32> {
     let parts = headers.get("keep-alive")?.to_str().ok()?.split(',');
     parts
         .filter_map(|part| part.split_once('='))

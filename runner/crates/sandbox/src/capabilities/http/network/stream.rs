@@ -13,25 +13,25 @@ use tokio::net::TcpStream;
 use tokio_rustls::client::TlsStream;
 
 /// A TCP connection that counts what is written to it.
-pub(crate) struct Socket {
+pub(crate) struct CountingSocket {
     tcp: TcpStream,
-    written: u64,
+    written_bytes: u64,
 }
 
 /// An open connection.
-pub(crate) enum Stream {
-    Plain(Socket),
-    Tls(Box<TlsStream<Socket>>),
+pub(crate) enum MaybeTlsStream {
+    Plain(CountingSocket),
+    Tls(Box<TlsStream<CountingSocket>>),
 }
 
 /// A stream that hyper reads and writes, while its owner can still inspect it.
 #[derive(Clone)]
-pub(super) struct SharedStream(Arc<Mutex<Watched>>);
+pub(super) struct SharedStream(Arc<Mutex<SharedStreamState>>);
 
-struct Watched {
-    stream: Stream,
+struct SharedStreamState {
+    stream: MaybeTlsStream,
     /// The first sign that the connection is over.
-    end: Option<End>,
+    end: Option<ConnectionEnd>,
     /// Bytes have arrived that the kernel may not have acknowledged yet.
     owes_ack: bool,
     /// The last write did not succeed, so hyper or TLS still has bytes to send.
@@ -39,7 +39,7 @@ struct Watched {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum End {
+enum ConnectionEnd {
     /// The server has closed it in order. Such a close acknowledges all that had arrived by then.
     Closed,
     /// Any other end, such as a reset. It says nothing about what had arrived.
@@ -48,19 +48,22 @@ enum End {
 
 /// What has become of written bytes, after the server has ended the connection.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Fate {
+pub(super) enum WriteDelivery {
     /// They were never sent, or the server had closed its socket before they arrived.
     Lost,
     /// They are not acknowledged, but a server that has only stopped writing may still read them.
-    OnTheWay,
+    InTransit,
     MayHaveArrived,
 }
 
-impl Socket {
+impl CountingSocket {
     pub(crate) fn new(tcp: TcpStream) -> Self {
         // Nagle's algorithm would delay small requests.
         let _ = tcp.set_nodelay(true);
-        Self { tcp, written: 0 }
+        Self {
+            tcp,
+            written_bytes: 0,
+        }
     }
 
     /// Whether nothing waits to be read, not even the end. It asks the kernel, because tokio may not know yet.
@@ -79,7 +82,7 @@ impl Socket {
         unsafe_code,
         reason = "the standard library has no way to ask for this"
     )]
-    fn unacknowledged(&self) -> u64 {
+    fn unacknowledged_bytes(&self) -> u64 {
         let mut bytes: libc::c_int = 0;
         // SAFETY: the descriptor is open, and this request writes one int.
         let result = unsafe { libc::ioctl(self.tcp.as_raw_fd(), libc::TIOCOUTQ, &raw mut bytes) };
@@ -91,11 +94,11 @@ impl Socket {
     }
 }
 
-trait Io: AsyncRead + AsyncWrite + Unpin {}
+trait AsyncReadWrite: AsyncRead + AsyncWrite + Unpin {}
 
-impl<T: AsyncRead + AsyncWrite + Unpin> Io for T {}
+impl<T: AsyncRead + AsyncWrite + Unpin> AsyncReadWrite for T {}
 
-impl Stream {
+impl MaybeTlsStream {
     /// Whether its TLS handshake has resumed a session.
     pub(super) fn is_resumed(&self) -> bool {
         let Self::Tls(tls) = self else {
@@ -105,14 +108,14 @@ impl Stream {
         session.handshake_kind() == Some(HandshakeKind::Resumed)
     }
 
-    fn socket(&self) -> &Socket {
+    fn socket(&self) -> &CountingSocket {
         match self {
             Self::Plain(socket) => socket,
             Self::Tls(tls) => tls.get_ref().0,
         }
     }
 
-    fn io(&mut self) -> Pin<&mut dyn Io> {
+    fn io(&mut self) -> Pin<&mut dyn AsyncReadWrite> {
         match self {
             Self::Plain(socket) => Pin::new(socket),
             Self::Tls(tls) => Pin::new(&mut **tls),
@@ -121,8 +124,8 @@ impl Stream {
 }
 
 impl SharedStream {
-    pub(super) fn new(stream: Stream) -> Self {
-        Self(Arc::new(Mutex::new(Watched {
+    pub(super) fn new(stream: MaybeTlsStream) -> Self {
+        Self(Arc::new(Mutex::new(SharedStreamState {
             stream,
             end: None,
             owes_ack: false,
@@ -139,31 +142,33 @@ impl SharedStream {
         self.0.lock().has_unsent
     }
 
-    pub(super) fn is_over(&self) -> bool {
+    pub(super) fn has_ended(&self) -> bool {
         self.0.lock().end.is_some()
     }
 
     /// The bytes written so far.
-    pub(super) fn written(&self) -> u64 {
-        self.0.lock().stream.socket().written
+    pub(super) fn written_bytes(&self) -> u64 {
+        self.0.lock().stream.socket().written_bytes
     }
 
     /// What has become of the bytes after the first `bytes`.
-    pub(super) fn fate_after(&self, bytes: u64) -> Fate {
+    pub(super) fn delivery_after(&self, bytes: u64) -> WriteDelivery {
         let state = self.0.lock();
         let socket = state.stream.socket();
-        let later_bytes = socket.written - bytes;
+        let later_bytes = socket.written_bytes - bytes;
         // Checked before the unacknowledged bytes, whose count no longer changes after a reset.
         let is_reset = socket.tcp.peer_addr().is_err();
 
         if later_bytes == 0 {
-            Fate::Lost
-        } else if state.end == Some(End::Broken) || socket.unacknowledged() < later_bytes {
-            Fate::MayHaveArrived
+            WriteDelivery::Lost
+        } else if state.end == Some(ConnectionEnd::Broken)
+            || socket.unacknowledged_bytes() < later_bytes
+        {
+            WriteDelivery::MayHaveArrived
         } else if is_reset {
-            Fate::Lost
+            WriteDelivery::Lost
         } else {
-            Fate::OnTheWay
+            WriteDelivery::InTransit
         }
     }
 
@@ -176,9 +181,9 @@ impl SharedStream {
         }
     }
 
-    fn write<T>(
+    fn track_write<T>(
         &self,
-        write: impl FnOnce(Pin<&mut dyn Io>) -> Poll<io::Result<T>>,
+        write: impl FnOnce(Pin<&mut dyn AsyncReadWrite>) -> Poll<io::Result<T>>,
     ) -> Poll<io::Result<T>> {
         let mut state = self.0.lock();
         let polled = write(state.stream.io());
@@ -191,8 +196,8 @@ impl SharedStream {
         // A reset is reported as a broken pipe only if an orderly close came before it.
         let kind = error.kind();
         let end = match kind {
-            ErrorKind::BrokenPipe => End::Closed,
-            _ => End::Broken,
+            ErrorKind::BrokenPipe => ConnectionEnd::Closed,
+            _ => ConnectionEnd::Broken,
         };
         state.end.get_or_insert(end);
 
@@ -218,14 +223,14 @@ impl AsyncRead for SharedStream {
         match ready!(state.stream.io().poll_read(cx, buf)) {
             Ok(()) if room == 0 || buf.remaining() < room => state.owes_ack = true,
             Err(error) if error.kind() != ErrorKind::UnexpectedEof => {
-                state.end.get_or_insert(End::Broken);
+                state.end.get_or_insert(ConnectionEnd::Broken);
                 return Poll::Ready(Err(error));
             }
             // The end of the stream. Many servers close without TLS's `close_notify`. hyper still
             // detects a truncated body that has a length or chunks.
             _ => {
-                let end = *state.end.get_or_insert(End::Closed);
-                if end == End::Broken {
+                let end = *state.end.get_or_insert(ConnectionEnd::Closed);
+                if end == ConnectionEnd::Broken {
                     // An earlier write has consumed the error.
                     return Poll::Ready(Err(ErrorKind::ConnectionReset.into()));
                 }
@@ -242,11 +247,11 @@ impl AsyncWrite for SharedStream {
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
         self.0.lock().owes_ack = false;
-        self.write(|io| io.poll_write(cx, bytes))
+        self.track_write(|io| io.poll_write(cx, bytes))
     }
 
     fn poll_flush(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        self.write(|io| io.poll_flush(cx))
+        self.track_write(|io| io.poll_flush(cx))
     }
 
     /// Sends nothing, because further bytes could cause a reset that says nothing about the request. The drop closes it.
@@ -255,7 +260,7 @@ impl AsyncWrite for SharedStream {
     }
 }
 
-impl AsyncRead for Socket {
+impl AsyncRead for CountingSocket {
     fn poll_read(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
@@ -265,7 +270,7 @@ impl AsyncRead for Socket {
     }
 }
 
-impl AsyncWrite for Socket {
+impl AsyncWrite for CountingSocket {
     fn poll_write(
         self: Pin<&mut Self>,
         cx: &mut Context<'_>,
@@ -285,7 +290,7 @@ impl AsyncWrite for Socket {
             [piece] => tcp.poll_write(cx, piece),
             _ => tcp.poll_write_vectored(cx, pieces),
         })?;
-        self.written += written as u64;
+        self.written_bytes += written as u64;
         Poll::Ready(Ok(written))
     }
 

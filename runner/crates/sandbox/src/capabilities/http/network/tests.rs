@@ -10,54 +10,57 @@ use http_body_util::BodyExt;
 use tokio::runtime::Handle;
 
 use super::*;
-use crate::capabilities::http::tests::calls;
+use crate::capabilities::http::tests::job_context;
 
-struct Scene {
+struct TransportFixture {
     listener: TcpListener,
-    job: Arc<JobRequests>,
-    route: Route,
-    network: Arc<Network>,
+    job: Arc<JobHttpContext>,
+    route: ConnectionRoute,
+    network: Arc<HttpTransport>,
 }
 
-impl Scene {
+impl TransportFixture {
     fn new() -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let port = listener.local_addr().unwrap().port();
-        let job = calls(port, |_| {});
-        let target = Target::of(&format!("http://127.0.0.1:{port}/").parse().unwrap()).unwrap();
-        let route = Route::of(&job, &target).ok().expect("allowed");
+        let job = job_context(port, |_| {});
+        let target =
+            RequestTarget::from_uri(&format!("http://127.0.0.1:{port}/").parse().unwrap()).unwrap();
+        let route = ConnectionRoute::for_request(&job, &target)
+            .ok()
+            .expect("allowed");
         Self {
             listener,
             job,
             route,
-            network: Network::new(None, None),
+            network: HttpTransport::new(None, None),
         }
     }
 
     /// An idle connection, and the server's end of it.
-    async fn idle(&self) -> (Box<Connection>, TcpStream) {
+    async fn idle_connection(&self) -> (Box<HttpConnection>, TcpStream) {
         let stream = self
             .network
             .connector
             .open(&self.route, Duration::from_secs(60))
             .await;
-        let mut connection = Connection::new(self.route.clone(), stream.ok().expect("open"))
+        let mut connection = HttpConnection::new(self.route.clone(), stream.ok().expect("open"))
             .await
             .unwrap();
-        assert!(connection.rest(Duration::from_secs(60)));
+        assert!(connection.become_idle(Duration::from_secs(60)));
         (connection, self.listener.accept().unwrap().0)
     }
 
     /// Sends a POST. Returns its body if that is ready to be sent again.
-    async fn post(&self, connection: Box<Connection>) -> Result<Option<Bytes>, String> {
+    async fn post(&self, connection: Box<HttpConnection>) -> Result<Option<Bytes>, String> {
         let (head, ()) = Request::post("/")
             .header(CONTENT_LENGTH, 3)
             .body(())
             .unwrap()
             .into_parts();
-        let body = Outgoing::from_bytes(Bytes::from("pay"), Handle::current());
-        let upload = Upload::new(body, &self.job, None);
-        let timeouts = self.job.times(None).ok().expect("the default");
+        let body = GuestRequestBody::from_bytes(Bytes::from("pay"), Handle::current());
+        let upload = NetworkRequestBody::new(body, &self.job, None);
+        let timeouts = self.job.timeouts(None).ok().expect("the default");
 
         match self
             .network
@@ -66,7 +69,7 @@ impl Scene {
         {
             Ok(None) => Ok(Some(upload.collect().await.unwrap().to_bytes())),
             Ok(Some(_)) => Ok(None),
-            Err(error) => Err(error.why),
+            Err(error) => Err(error.reason),
         }
     }
 }
@@ -75,16 +78,16 @@ impl Scene {
 
 #[tokio::test]
 async fn a_post_that_crosses_the_close_is_sent_again() {
-    let fixture = Scene::new();
-    let (connection, server) = fixture.idle().await;
+    let fixture = TransportFixture::new();
+    let (connection, server) = fixture.idle_connection().await;
     drop(server);
     assert_eq!(fixture.post(connection).await, Ok(Some("pay".into())));
 }
 
 #[tokio::test]
 async fn a_post_that_crosses_the_notice_of_a_timeout_is_sent_again() {
-    let fixture = Scene::new();
-    let (connection, mut server) = fixture.idle().await;
+    let fixture = TransportFixture::new();
+    let (connection, mut server) = fixture.idle_connection().await;
     server
         .write_all(b"HTTP/1.1 408 Request Timeout\r\nConnection: close\r\n\r\n")
         .unwrap();
@@ -94,8 +97,8 @@ async fn a_post_that_crosses_the_notice_of_a_timeout_is_sent_again() {
 
 #[tokio::test]
 async fn a_post_is_not_sent_again_if_the_server_has_only_stopped_writing() {
-    let fixture = Scene::new();
-    let (connection, server) = fixture.idle().await;
+    let fixture = TransportFixture::new();
+    let (connection, server) = fixture.idle_connection().await;
     server.shutdown(Shutdown::Write).unwrap();
     assert_eq!(fixture.post(connection).await.ok(), None);
 }
@@ -103,8 +106,8 @@ async fn a_post_is_not_sent_again_if_the_server_has_only_stopped_writing() {
 #[tokio::test]
 async fn a_post_that_the_server_has_read_is_not_sent_again_however_it_ends() {
     for end in ["close", "reset", "408"] {
-        let fixture = Scene::new();
-        let (connection, mut server) = fixture.idle().await;
+        let fixture = TransportFixture::new();
+        let (connection, mut server) = fixture.idle_connection().await;
         let served = std::thread::spawn(move || {
             // A close with unread bytes is a reset.
             let mut request = vec![0; if end == "reset" { 10 } else { 1_000 }];
@@ -124,10 +127,10 @@ async fn a_post_that_the_server_has_read_is_not_sent_again_however_it_ends() {
 
 #[tokio::test]
 async fn a_post_waits_for_a_close_until_the_server_has_kept_a_connection_open() {
-    let fixture = Scene::new();
-    let pool = Pool::new(9);
+    let fixture = TransportFixture::new();
+    let pool = HttpConnectionPool::new(9);
     let put = async |is_just_answered| {
-        let (mut connection, server) = fixture.idle().await;
+        let (mut connection, server) = fixture.idle_connection().await;
         if is_just_answered {
             connection.idle_since += Duration::from_secs(600);
         }
@@ -147,11 +150,11 @@ async fn a_post_waits_for_a_close_until_the_server_has_kept_a_connection_open() 
 
 #[tokio::test]
 async fn a_full_pool_closes_the_connection_that_has_been_idle_the_longest() {
-    let fixture = Scene::new();
-    let pool = Pool::new(2);
+    let fixture = TransportFixture::new();
+    let pool = HttpConnectionPool::new(2);
     let mut servers = Vec::new();
     for _ in 0..3 {
-        let (connection, server) = fixture.idle().await;
+        let (connection, server) = fixture.idle_connection().await;
         pool.put(connection);
         servers.push(server);
     }

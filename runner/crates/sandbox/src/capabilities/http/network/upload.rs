@@ -12,99 +12,103 @@ use hyper::body::{Body, Frame, SizeHint};
 use parking_lot::Mutex;
 use wasmtime_wasi_http::Error;
 
-use crate::capabilities::http::body::Outgoing;
-use crate::capabilities::http::job_requests::{HeldBytes, JobRequests};
-use crate::capabilities::http::log::Exchange;
+use crate::capabilities::http::body::GuestRequestBody;
+use crate::capabilities::http::job_requests::{JobHttpContext, MemoryReservation};
+use crate::capabilities::http::log::HttpExchangeRecorder;
 
 /// The most memory that a kept body may use, in bytes.
-pub(super) const KEPT_BYTES_MAX: usize = 512 << 10;
+pub(super) const RESEND_BYTES_MAX: usize = 512 << 10;
 
 /// hyper has one handle, and the task that waits for the response has another.
 #[derive(Clone)]
-pub(super) struct Upload(Arc<Mutex<State>>);
+pub(super) struct NetworkRequestBody(Arc<Mutex<UploadState>>);
 
-struct State {
-    body: Outgoing,
-    job: Arc<JobRequests>,
+struct UploadState {
+    body: GuestRequestBody,
+    job: Arc<JobHttpContext>,
     /// Records the sent bytes for the journal.
-    exchange: Option<Exchange>,
+    exchange: Option<HttpExchangeRecorder>,
     /// The chunks that were sent; `None` if they are not all there.
-    kept: Option<Kept>,
+    resend_buffer: Option<ResendBuffer>,
     /// Kept chunks that are sent again, before the rest.
-    again: VecDeque<Bytes>,
+    chunks_to_resend: VecDeque<Bytes>,
     /// When the last chunk was taken; `None` while the guest owes the next one.
-    last: Option<Monotonic>,
+    last_chunk_at: Option<Monotonic>,
     /// The bytes that hyper has yet to take, if known. It doesn't ask for the end of a body with a length.
-    left: Option<u64>,
-    too_much: bool,
+    bytes_left: Option<u64>,
+    is_over_limit: bool,
 }
 
-struct Kept {
+struct ResendBuffer {
     chunks: VecDeque<Bytes>,
-    held: HeldBytes,
+    reservation: MemoryReservation,
 }
 
-impl Upload {
-    pub(super) fn new(body: Outgoing, job: &Arc<JobRequests>, exchange: Option<Exchange>) -> Self {
-        let state = State {
+impl NetworkRequestBody {
+    pub(super) fn new(
+        body: GuestRequestBody,
+        job: &Arc<JobHttpContext>,
+        exchange: Option<HttpExchangeRecorder>,
+    ) -> Self {
+        let state = UploadState {
             body,
             job: Arc::clone(job),
             exchange,
-            kept: None,
-            again: VecDeque::new(),
-            last: Some(clock::monotonic()),
-            left: None,
-            too_much: false,
+            resend_buffer: None,
+            chunks_to_resend: VecDeque::new(),
+            last_chunk_at: Some(clock::monotonic()),
+            bytes_left: None,
+            is_over_limit: false,
         };
         Self(Arc::new(Mutex::new(state)))
     }
 
     /// Begins a request with this `Content-Length`.
     pub(super) fn begin(&self, length: Option<u64>) {
-        self.0.lock().left = length;
+        self.0.lock().bytes_left = length;
     }
 
     /// Whether hyper has taken the last chunk.
-    pub(super) fn is_taken(&self) -> bool {
-        self.is_end_stream() || self.0.lock().left == Some(0)
+    pub(super) fn is_fully_taken(&self) -> bool {
+        self.is_end_stream() || self.0.lock().bytes_left == Some(0)
     }
 
     /// Buffers the chunks from now on, so that the request can be sent again.
-    pub(super) fn keep(&self) {
+    pub(super) fn start_buffering(&self) {
         let mut state = self.0.lock();
-        state.kept = Some(Kept {
+        state.resend_buffer = Some(ResendBuffer {
             chunks: VecDeque::new(),
-            held: state.job.hold_bytes(0),
+            reservation: state.job.reserve_bytes(0),
         });
     }
 
-    pub(super) fn forget(&self) {
-        self.0.lock().kept = None;
+    pub(super) fn stop_buffering(&self) {
+        self.0.lock().resend_buffer = None;
     }
 
     /// Restarts the body. Returns false if the buffer lacks any chunk that was sent.
     pub(super) fn rewind(&self) -> bool {
         let mut state = self.0.lock();
-        let Some(buffer) = state.kept.take() else {
+        let Some(buffer) = state.resend_buffer.take() else {
             return false;
         };
 
-        state.again = buffer.chunks;
+        state.chunks_to_resend = buffer.chunks;
         true
     }
 
     /// Whether the body was cut because the job has sent too much.
-    pub(super) fn is_too_much(&self) -> bool {
-        self.0.lock().too_much
+    pub(super) fn is_over_limit(&self) -> bool {
+        self.0.lock().is_over_limit
     }
 
     /// Resolves when `timeout` has passed since the last chunk was sent. Time spent waiting for the
     /// guest's next chunk doesn't count.
-    pub(super) async fn stalled(&self, timeout: Duration) {
+    pub(super) async fn wait_until_stalled(&self, timeout: Duration) {
         let mut deadline = clock::monotonic() + timeout;
         loop {
             tokio::time::sleep_until(deadline.into()).await;
-            deadline = self.0.lock().last.unwrap_or_else(clock::monotonic) + timeout;
+            deadline = self.0.lock().last_chunk_at.unwrap_or_else(clock::monotonic) + timeout;
             if deadline <= clock::monotonic() {
                 return;
             }
@@ -112,46 +116,46 @@ impl Upload {
     }
 }
 
-impl State {
+impl UploadState {
     /// Counts, records and buffers a frame that hyper takes.
-    fn took(&mut self, frame: Result<Frame<Bytes>, Error>) -> Result<Frame<Bytes>, Error> {
+    fn record_frame(&mut self, frame: Result<Frame<Bytes>, Error>) -> Result<Frame<Bytes>, Error> {
         // The buffer is put back only if this frame can be sent again too.
-        let buffer = self.kept.take();
+        let buffer = self.resend_buffer.take();
         let Some(data) = frame.as_ref().ok().and_then(Frame::data_ref) else {
             return frame;
         };
 
         if !self.job.count_sent(data.len()) {
-            self.too_much = true;
+            self.is_over_limit = true;
             return Err(Error::HttpRequestBodySize(None));
         }
         if let Some(exchange) = &self.exchange {
-            exchange.sent(data);
+            exchange.record_sent(data);
         }
 
         // A guest can write many tiny chunks.
         let bytes = data.len() + 2 * size_of::<Bytes>();
         if let Some(mut buffer) = buffer
-            && buffer.held.bytes() + bytes <= KEPT_BYTES_MAX
+            && buffer.reservation.bytes() + bytes <= RESEND_BYTES_MAX
         {
-            buffer.held.add(bytes);
+            buffer.reservation.add(bytes);
             buffer.chunks.push_back(data.clone());
-            self.kept = Some(buffer);
+            self.resend_buffer = Some(buffer);
         }
         frame
     }
 }
 
-impl Drop for State {
+impl Drop for UploadState {
     /// Records the beginning of a body that got no connection, so that its hidden values get marks.
     fn drop(&mut self) {
-        if let (Some(exchange), Some(unsent)) = (&self.exchange, self.body.first()) {
-            exchange.sent(unsent);
+        if let (Some(exchange), Some(unsent)) = (&self.exchange, self.body.first_chunk()) {
+            exchange.record_sent(unsent);
         }
     }
 }
 
-impl Body for Upload {
+impl Body for NetworkRequestBody {
     type Data = Bytes;
     type Error = Error;
 
@@ -160,34 +164,34 @@ impl Body for Upload {
         cx: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, Error>>> {
         let mut state = self.0.lock();
-        let polled = match state.again.pop_front() {
+        let polled = match state.chunks_to_resend.pop_front() {
             Some(chunk) => Poll::Ready(Some(Ok(Frame::data(chunk)))),
             None => Pin::new(&mut state.body)
                 .poll_frame(cx)
-                .map(|frame| Some(state.took(frame?))),
+                .map(|frame| Some(state.record_frame(frame?))),
         };
 
         if let Poll::Ready(Some(Ok(frame))) = &polled {
-            state.left = match frame.data_ref() {
+            state.bytes_left = match frame.data_ref() {
                 Some(data) => state
-                    .left
+                    .bytes_left
                     .map(|left| left.saturating_sub(data.len() as u64)),
                 // Trailers end a body.
                 None => Some(0),
             };
         }
-        state.last = polled.is_ready().then(clock::monotonic);
+        state.last_chunk_at = polled.is_ready().then(clock::monotonic);
         polled
     }
 
     fn is_end_stream(&self) -> bool {
         let state = self.0.lock();
-        state.again.is_empty() && state.body.is_end_stream()
+        state.chunks_to_resend.is_empty() && state.body.is_end_stream()
     }
 
     fn size_hint(&self) -> SizeHint {
         let state = self.0.lock();
-        if state.again.is_empty() {
+        if state.chunks_to_resend.is_empty() {
             state.body.size_hint()
         } else {
             SizeHint::default()

@@ -14,35 +14,38 @@ use tokio::net::TcpListener;
 use tokio::sync::Semaphore;
 use wasmtime_wasi_http::Error;
 
-use super::{Answer, ask_at, calls, calls_of, head, listener, nothing};
+use super::{
+    WasiResponseResult, empty_body, handler_context, job_context, listener, read_head,
+    start_request,
+};
 use crate::capabilities::http::connect::LOOKUPS_OF_HANDLER_MAX;
-use crate::capabilities::http::connect::resolve::Resolver;
-use crate::capabilities::http::network::Network;
-use crate::capabilities::http::target::Target;
-use crate::grants::{Origin, Scheme};
+use crate::capabilities::http::connect::resolve::DnsResolver;
+use crate::capabilities::http::network::HttpTransport;
+use crate::capabilities::http::target::RequestTarget;
+use crate::grants::{OriginPattern, Scheme};
 
 /// Accepts the next connection and sends `response`.
-async fn answer(listener: &TcpListener, response: &str) {
+async fn serve_once(listener: &TcpListener, response: &str) {
     let (mut stream, _) = listener.accept().await.unwrap();
-    head(&mut stream).await;
+    read_head(&mut stream).await;
     stream.write_all(response.as_bytes()).await.unwrap();
 }
 
 #[tokio::test]
-async fn an_unread_response_keeps_its_connection_s_turn_and_an_empty_one_does_not() {
+async fn an_unread_response_keeps_its_connection_permit_unless_it_is_empty() {
     let (listener, port) = listener().await;
-    let calls = calls(port, |grant| grant.connections_max = 1);
+    let calls = job_context(port, |grant| grant.connections_max = 1);
     let url = format!("http://127.0.0.1:{port}/");
-    let get = || ask_at(&calls, "GET", &url, nothing());
+    let get = || start_request(&calls, "GET", &url, empty_body());
 
     // A response that is kept but has no body to read.
     let empty = get();
-    answer(&listener, "HTTP/1.1 204 No Content\r\n\r\n").await;
+    serve_once(&listener, "HTTP/1.1 204 No Content\r\n\r\n").await;
     let _empty = empty.await.unwrap().unwrap();
 
     // A response that has fully arrived but is unread.
     let first = get();
-    answer(&listener, "HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\nab").await;
+    serve_once(&listener, "HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\nab").await;
     let first = first.await.unwrap().unwrap();
     let second = get();
     let waiting = tokio::time::timeout(Duration::from_millis(50), listener.accept());
@@ -57,13 +60,13 @@ async fn an_unread_response_keeps_its_connection_s_turn_and_an_empty_one_does_no
         "ab"
     );
     assert!(body.frame().await.is_none());
-    answer(&listener, "HTTP/1.1 200 OK\r\nContent-Length: 1\r\n\r\nc").await;
+    serve_once(&listener, "HTTP/1.1 200 OK\r\nContent-Length: 1\r\n\r\nc").await;
     let second = second.await.unwrap().unwrap();
 
     // Dropped unread.
     let third = get();
     drop(second);
-    answer(&listener, "HTTP/1.1 204 No Content\r\n\r\n").await;
+    serve_once(&listener, "HTTP/1.1 204 No Content\r\n\r\n").await;
     assert_eq!(third.await.unwrap().unwrap().status(), 204);
     drop(body);
 }
@@ -72,12 +75,12 @@ async fn an_unread_response_keeps_its_connection_s_turn_and_an_empty_one_does_no
 async fn heads_count_as_received() {
     let (listener, port) = listener().await;
     // A name of one byte, a value of three and 64 more are 68.
-    let calls = calls(port, |grant| grant.received_bytes_max = 2 * 68);
+    let calls = job_context(port, |grant| grant.received_bytes_max = 2 * 68);
     let url = format!("http://127.0.0.1:{port}/");
     let mut ends = Vec::new();
     for _ in 0..3 {
-        let asked = ask_at(&calls, "GET", &url, nothing());
-        answer(&listener, "HTTP/1.1 204 No Content\r\nx: abc\r\n\r\n").await;
+        let asked = start_request(&calls, "GET", &url, empty_body());
+        serve_once(&listener, "HTTP/1.1 204 No Content\r\nx: abc\r\n\r\n").await;
         ends.push(
             asked
                 .await
@@ -105,14 +108,14 @@ async fn trailers_count_as_received() {
     let head = "HTTP/1.1 200 OK\r\ntransfer-encoding: chunked\r\ntrailer: x\r\n\r\n";
     let head_bytes = ("transfer-encodingchunked".len() + 64 + "trailerx".len() + 64) as u64;
     for (spare, fits) in [(68, true), (67, false)] {
-        let calls = calls(port, |grant| grant.received_bytes_max = head_bytes + spare);
-        let asked = ask_at(
+        let calls = job_context(port, |grant| grant.received_bytes_max = head_bytes + spare);
+        let asked = start_request(
             &calls,
             "GET",
             &format!("http://127.0.0.1:{port}/"),
-            nothing(),
+            empty_body(),
         );
-        answer(&listener, &format!("{head}0\r\nx: abc\r\n\r\n")).await;
+        serve_once(&listener, &format!("{head}0\r\nx: abc\r\n\r\n")).await;
         let body = asked.await.unwrap().unwrap().into_body().collect().await;
         match body {
             Ok(body) => assert!(fits && body.trailers().is_some_and(|fields| fields["x"] == "abc")),
@@ -126,13 +129,13 @@ async fn trailers_count_as_received() {
 
 /// Resolves every name to the loopback address. Lookups of `stuck.test` block until the gate opens.
 #[derive(Debug)]
-struct Gate {
+struct GatedResolver {
     open: Semaphore,
     begun: AtomicUsize,
 }
 
 #[async_trait]
-impl Resolver for Gate {
+impl DnsResolver for GatedResolver {
     async fn resolve(&self, host: &str) -> io::Result<Vec<IpAddr>> {
         if host == "stuck.test" {
             self.begun.fetch_add(1, SeqCst);
@@ -145,19 +148,19 @@ impl Resolver for Gate {
 #[tokio::test]
 async fn a_handler_whose_names_never_resolve_holds_up_no_other() {
     let (listener, port) = listener().await;
-    let gate = Arc::new(Gate {
+    let gate = Arc::new(GatedResolver {
         open: Semaphore::new(0),
         begun: AtomicUsize::new(0),
     });
-    let resolver: Arc<dyn Resolver> = gate.clone();
-    let network = Network::new(Some(resolver), None);
-    let origin = |host: &str| Origin {
+    let resolver: Arc<dyn DnsResolver> = gate.clone();
+    let network = HttpTransport::new(Some(resolver), None);
+    let origin = |host: &str| OriginPattern {
         scheme: Scheme::Http,
         host: host.to_owned(),
         port,
     };
     let job = |handler: &str, timeout_ms: u64| {
-        calls_of(handler, &network, port, |grant| {
+        handler_context(handler, &network, port, |grant| {
             grant.allow = vec![origin("stuck.test"), origin("fine.test")];
             grant.timeout_ms = timeout_ms;
         })
@@ -169,10 +172,10 @@ async fn a_handler_whose_names_never_resolve_holds_up_no_other() {
     for _ in 0..3 {
         let job = job("bad", 10);
         let asked: Vec<_> = (0..6)
-            .map(|_| ask_at(&job, "GET", &stuck, nothing()))
+            .map(|_| start_request(&job, "GET", &stuck, empty_body()))
             .collect();
         for asked in asked {
-            let answer: Answer = asked.await.unwrap();
+            let answer: WasiResponseResult = asked.await.unwrap();
             assert!(
                 matches!(answer, Err(Error::ConnectionTimeout)),
                 "{answer:?}"
@@ -185,23 +188,23 @@ async fn a_handler_whose_names_never_resolve_holds_up_no_other() {
         "those without a waiter count"
     );
 
-    let answered = ask_at(&job("good", 10_000), "GET", &fine, nothing());
-    answer(&listener, "HTTP/1.1 204 No Content\r\n\r\n").await;
+    let answered = start_request(&job("good", 10_000), "GET", &fine, empty_body());
+    serve_once(&listener, "HTTP/1.1 204 No Content\r\n\r\n").await;
     assert_eq!(answered.await.unwrap().unwrap().status(), 204);
 
     // Finished lookups no longer count against the limit.
     gate.open.add_permits(1);
-    let answered = ask_at(&job("bad", 10_000), "GET", &fine, nothing());
-    answer(&listener, "HTTP/1.1 204 No Content\r\n\r\n").await;
+    let answered = start_request(&job("bad", 10_000), "GET", &fine, empty_body());
+    serve_once(&listener, "HTTP/1.1 204 No Content\r\n\r\n").await;
     assert_eq!(answered.await.unwrap().unwrap().status(), 204);
 }
 
 /// Resolves every name to the loopback address after 900 ms. It signals the start of each look-up.
 #[derive(Debug, Default)]
-struct Slow(tokio::sync::Notify);
+struct SlowResolver(tokio::sync::Notify);
 
 #[async_trait]
-impl Resolver for Slow {
+impl DnsResolver for SlowResolver {
     async fn resolve(&self, _host: &str) -> io::Result<Vec<IpAddr>> {
         self.0.notify_one();
         tokio::time::sleep(Duration::from_millis(900)).await;
@@ -213,14 +216,14 @@ impl Resolver for Slow {
 async fn the_look_up_the_connection_and_tls_share_one_timeout() {
     // Accepts connections but never starts the TLS handshake.
     let (silent, port) = listener().await;
-    let slow = Arc::new(Slow::default());
-    let network = Network::new(Some(slow.clone()), None);
+    let slow = Arc::new(SlowResolver::default());
+    let network = HttpTransport::new(Some(slow.clone()), None);
     assert!(
         hourhand_core::tls::config().await.is_ok(),
         "this machine has certificates, which take a moment to read"
     );
-    let calls = calls_of("test", &network, port, |grant| {
-        grant.allow = vec![Origin {
+    let calls = handler_context("test", &network, port, |grant| {
+        grant.allow = vec![OriginPattern {
             scheme: Scheme::Https,
             host: "slow.test".to_owned(),
             port,
@@ -228,11 +231,11 @@ async fn the_look_up_the_connection_and_tls_share_one_timeout() {
         grant.timeout_ms = 1_000;
     });
 
-    let mut answer = ask_at(
+    let mut answer = start_request(
         &calls,
         "GET",
         &format!("https://slow.test:{port}/"),
-        nothing(),
+        empty_body(),
     );
     slow.0.notified().await;
     // The request's timer began before this one, so it fires first. A timer that began after the look-up would not.
@@ -250,15 +253,15 @@ async fn the_look_up_the_connection_and_tls_share_one_timeout() {
 }
 
 #[tokio::test]
-async fn methods_that_no_handler_gets_reach_nobody() {
+async fn trace_and_connect_are_refused() {
     let (listener, port) = listener().await;
-    let calls = calls(port, |_| {});
+    let calls = job_context(port, |_| {});
     for method in ["TRACE", "CONNECT"] {
-        let answer = ask_at(
+        let answer = start_request(
             &calls,
             method,
             &format!("http://127.0.0.1:{port}/"),
-            nothing(),
+            empty_body(),
         )
         .await
         .unwrap();
@@ -271,18 +274,18 @@ async fn methods_that_no_handler_gets_reach_nobody() {
 }
 
 #[test]
-fn a_denial_names_ten_of_what_is_allowed() {
+fn a_denial_lists_at_most_ten_allowed_targets() {
     let named = |allowed: u16| {
-        let calls = calls(1, |grant| {
-            let origin = |n| Origin {
+        let calls = job_context(1, |grant| {
+            let origin = |n| OriginPattern {
                 scheme: Scheme::Http,
                 host: format!("h{n}.test"),
                 port: 80,
             };
             grant.allow = (1..=allowed).map(origin).collect();
         });
-        let target = Target::of(&"https://other.test/".parse().unwrap()).unwrap();
-        calls.not_allowed(&target).why
+        let target = RequestTarget::from_uri(&"https://other.test/".parse().unwrap()).unwrap();
+        calls.not_allowed_error(&target).reason
     };
 
     assert!(
@@ -298,11 +301,11 @@ fn a_denial_names_ten_of_what_is_allowed() {
 }
 
 #[test]
-fn beyond_so_many_requests_under_way_there_are_no_more_and_few_lines() {
-    let calls = calls(1, |_| {});
-    assert!(calls.refused_unseen(&Method::GET, 255).is_none());
+fn too_many_requests_in_progress_are_refused_with_bounded_logging() {
+    let calls = job_context(1, |_| {});
+    assert!(calls.refuse_early(&Method::GET, 255).is_none());
     for _ in 0..20 {
-        let refused = calls.refused_unseen(&Method::GET, 256);
+        let refused = calls.refuse_early(&Method::GET, 256);
         assert!(
             matches!(refused, Some(Error::ConnectionLimitReached)),
             "{refused:?}"
@@ -317,7 +320,7 @@ fn beyond_so_many_requests_under_way_there_are_no_more_and_few_lines() {
         16
     );
     assert!(
-        calls.refused_unseen(&Method::GET, 255).is_none(),
+        calls.refuse_early(&Method::GET, 255).is_none(),
         "there is room again"
     );
 }

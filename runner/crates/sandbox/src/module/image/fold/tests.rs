@@ -96,7 +96,7 @@ fn results(module: &[u8]) -> [Option<i32>; 6] {
 }
 
 /// The numbers of mutable globals and of element segments.
-fn left(module: &[u8]) -> (usize, u32) {
+fn count_unfolded(module: &[u8]) -> (usize, u32) {
     let types = parser::validate(module).unwrap();
     let types = types.as_ref();
     let mutable_globals = (0..2).filter(|index| types.global_at(*index).mutable);
@@ -121,13 +121,13 @@ fn a_folded_module_has_the_same_results_and_traps() {
         ),
     ] {
         let original = module(&before, &exports);
-        let folded = folded(&original).unwrap().finish();
+        let folded = fold_constants(&original).unwrap().finish();
         assert_eq!(
             results(&original),
             [None, Some(difference), Some(product), None, None, None]
         );
         assert_eq!(
-            (results(&folded), left(&folded)),
+            (results(&folded), count_unfolded(&folded)),
             (results(&original), kept)
         );
     }
@@ -150,6 +150,6 @@ fn a_module_that_changes_its_table_stays_as_it_is() {
         I::TableSet(0),
     ];
     for change in [&copy[..], &clear] {
-        assert!(folded(&module(change, &[])).is_none());
+        assert!(fold_constants(&module(change, &[])).is_none());
     }
 }

@@ -2,12 +2,12 @@
 
 use std::collections::HashMap;
 
-use hourhand_core::job::State;
+use hourhand_core::job::JobState;
 use hourhand_core::names::Name;
 
-use super::{Plan, Step, Terms, to_job_ref};
-use crate::maintain::copy::{JobSeen, Seen, Thing};
-use crate::{Imported, JobRef};
+use super::{CopyOptions, CopyPlan, CopyPlanStep, to_job_ref};
+use crate::maintain::copy::{CopyItem, CopyJobSummary, VersionedCopyItem};
+use crate::{ImportOutcome, JobRef};
 
 const DELETED_IN_TARGET: &str = "it waits in the source, and the target has deleted it or run it \
                                  without a trace: --prefer source brings it back";
@@ -22,21 +22,21 @@ struct JobIdHolder {
     /// The time of a job's enqueue, or the due time of a remembered id.
     since_ms: u64,
     /// `None` while the job waits.
-    final_state: Option<State>,
+    final_state: Option<JobState>,
     /// Whether the id is still reserved.
     is_reserved: bool,
 }
 
 impl JobIdHolder {
-    fn in_target(step: &Step, now_ms: u64) -> Option<Self> {
+    fn in_target(step: &CopyPlanStep, now_ms: u64) -> Option<Self> {
         match step.target_item()? {
-            Thing::Job(job) => Some(Self {
+            CopyItem::Job(job) => Some(Self {
                 record: job.record,
                 since_ms: job.enqueued_ms,
                 final_state: job.end.map(|end| end.state),
                 is_reserved: job.end.is_none_or(|end| end.forget_ms > now_ms),
             }),
-            Thing::Id(id) => Some(Self {
+            CopyItem::Id(id) => Some(Self {
                 record: 0,
                 since_ms: id.due_ms,
                 final_state: Some(id.state),
@@ -50,13 +50,13 @@ impl JobIdHolder {
         self.record != 0
     }
 
-    fn is_at_least_as_new_as(&self, job: &JobSeen) -> bool {
+    fn is_at_least_as_new_as(&self, job: &CopyJobSummary) -> bool {
         // A remembered id has only a due time, which can be before the enqueue.
         self.since_ms >= job.enqueued_ms || (!self.has_record() && self.since_ms == job.due_ms)
     }
 }
 
-impl Plan {
+impl CopyPlan {
     pub(super) fn id_holders_in_target(&self) -> ItemKeysByJobId {
         let mut holders = HashMap::new();
         for step in self.steps.values() {
@@ -84,13 +84,13 @@ impl Plan {
             };
 
             let queue = &job.name.queue;
-            let is_due = job.due_ms <= self.terms.now_ms;
+            let is_due = job.due_ms <= self.options.now_ms;
             let can_have_run = is_due && expected[queue] <= completed_in_target(queue);
             if can_have_run {
                 continue;
             }
 
-            if self.terms.source_wins {
+            if self.options.source_wins {
                 step.take_source();
             } else {
                 step.leave_out(DELETED_IN_TARGET);
@@ -109,9 +109,11 @@ impl Plan {
 
             let id_holder = || self.steps[holders.get(&job.name)?].target_item();
             let appears_completed = match step.target_item().or_else(id_holder) {
-                Some(Thing::Job(in_target)) => step.target.is_some() && in_target.has_completed(),
-                Some(Thing::Id(id)) => step.was_there && id.state == State::Completed,
-                _ => vanished_job(step, holders).is_some() && job.due_ms <= self.terms.now_ms,
+                Some(CopyItem::Job(in_target)) => {
+                    step.target.is_some() && in_target.has_completed()
+                }
+                Some(CopyItem::Id(id)) => step.was_in_target && id.state == JobState::Completed,
+                _ => vanished_job(step, holders).is_some() && job.due_ms <= self.options.now_ms,
             };
             *counts.entry(job.name.queue.clone()).or_default() += u64::from(appears_completed);
         }
@@ -135,40 +137,47 @@ impl Plan {
 
         for (key, holder_key) in contested {
             if let [Some(step), Some(holder)] = self.steps.get_disjoint_mut([&key, &holder_key]) {
-                resolve_id_collision(step, holder, self.terms);
+                resolve_id_collision(step, holder, self.options);
             }
         }
     }
 }
 
 /// The job id that an item has in its store, if any.
-fn held_id(item: &Seen) -> Option<JobRef> {
+fn held_id(item: &VersionedCopyItem) -> Option<JobRef> {
     match &item.thing {
-        Thing::Job(job) if job.has_id => Some(job.name.clone()),
-        Thing::Id(id) => Some(to_job_ref(id)),
+        CopyItem::Job(job) if job.has_id => Some(job.name.clone()),
+        CopyItem::Id(id) => Some(to_job_ref(id)),
         _ => None,
     }
 }
 
 /// The step's job, if it waits in the source and has left the target without a trace.
-fn vanished_job<'a>(step: &'a Step, holders: &ItemKeysByJobId) -> Option<&'a JobSeen> {
+fn vanished_job<'a>(
+    step: &'a CopyPlanStep,
+    holders: &ItemKeysByJobId,
+) -> Option<&'a CopyJobSummary> {
     let job = step.source_job()?;
     if !job.is_waiting() || job.schedule.is_some() {
         return None;
     }
 
-    let was_removed = step.answer() == Imported::Before && step.left_out.is_none();
+    let was_removed = step.answer() == ImportOutcome::Before && step.left_out.is_none();
     (was_removed && !holders.contains_key(&job.name)).then_some(job)
 }
 
 /// Decides about a job or a remembered id of the source, whose id belongs to the item of
 /// `holder_step` in the target.
-fn resolve_id_collision(step: &mut Step, holder_step: &mut Step, options: Terms) {
+fn resolve_id_collision(
+    step: &mut CopyPlanStep,
+    holder_step: &mut CopyPlanStep,
+    options: CopyOptions,
+) {
     let Some(holder) = JobIdHolder::in_target(holder_step, options.now_ms) else {
         return;
     };
     let holder_waits = holder.final_state.is_none();
-    let holder_is_dead = holder.final_state == Some(State::Dead);
+    let holder_is_dead = holder.final_state == Some(JobState::Dead);
 
     let Some(job) = step.source_job() else {
         // The source only remembers the id. A job that stays in the target keeps it.
@@ -180,7 +189,7 @@ fn resolve_id_collision(step: &mut Step, holder_step: &mut Step, options: Terms)
     let final_state = job.end.map(|end| end.state);
     let holder_is_newer = holder.is_at_least_as_new_as(job);
     // Up to version 0.3, a job that replaces another gets a new position in the order.
-    let is_replacement = step.is_replacement || job.place != job.record;
+    let is_replacement = step.is_replacement || job.position != job.record;
 
     // A source that has both jobs has already decided which one gets the id.
     let source_has_decided = holder_step
@@ -194,7 +203,7 @@ fn resolve_id_collision(step: &mut Step, holder_step: &mut Step, options: Terms)
         holder_waits || (holder_is_newer && (holder.has_record() || holder.is_reserved));
     if options.backup && !holder_yields && is_superseded {
         // The job has ended, or was replaced. Only a dead letter that was deleted comes back.
-        step.takes = !holder.has_record() && holder_is_dead && final_state == Some(State::Dead);
+        step.takes = !holder.has_record() && holder_is_dead && final_state == Some(JobState::Dead);
         step.id_from = Some(0);
         return;
     }
@@ -205,13 +214,13 @@ fn resolve_id_collision(step: &mut Step, holder_step: &mut Step, options: Terms)
         step.takes = holder.has_record() || step.target.is_some();
         return;
     }
-    if is_id_taken && holder.final_state != Some(State::Cancelled) {
+    if is_id_taken && holder.final_state != Some(JobState::Cancelled) {
         let reason = if holder_waits {
             "another job waits with its id"
         } else {
             "a later job has used its id"
         };
-        step.conflict(reason, options);
+        step.mark_conflict(reason, options);
         holder_step.takes = holder_waits && step.takes;
     }
     step.id_from = Some(holder.record);

@@ -9,28 +9,28 @@ use std::time::Duration;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use hourhand_core::hex;
-use hourhand_store::records::own::{self, SignInLink};
-use hourhand_store::{Counted, Store, StoreError};
+use hourhand_store::records::own::{self, SignInLinkKey};
+use hourhand_store::{QueueSelection, Store, StoreError};
 use ring::aead::{Aad, CHACHA20_POLY1305, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 use tokio::sync::Mutex;
 use tokio::time::timeout;
 
-use super::{LINK_FOR, LINKS_MAX};
-use crate::api::Problem;
-use crate::api::access::tokens::secret;
+use super::{LINK_LIFETIME, LINKS_MAX};
+use crate::api::ApiError;
+use crate::api::access::tokens::random_secret;
 
 /// Begins each code. A runner of 0.3 reads it as another runner's mark, and sends the browser on.
 pub(super) const PREFIX: &str = "store-";
 /// How long a request waits for the store.
-const ANSWER_WITHIN: Duration = Duration::from_secs(5);
+const STORE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Held while a link is added. Otherwise each request of a burst would delete the same old links.
 static ADDING: Mutex<()> = Mutex::const_new(());
 
 #[derive(Default, Serialize, Deserialize)]
-struct Record {
+struct SignInLinkRecord {
     /// The name of the token.
     token: String,
     /// By the store's clock.
@@ -41,19 +41,19 @@ struct Record {
 
 /// Stores a link for this cookie, and returns its code. `None` if the store is full or unavailable.
 pub(super) async fn add(store: &dyn Store, token: &str, cookie: &str) -> Option<String> {
-    let code = PREFIX.to_owned() + &secret().ok()?;
+    let code = PREFIX.to_owned() + &random_secret().ok()?;
     let write = async {
         let _adding = ADDING.lock().await;
-        let now_ms = store.counts_of(Counted::None).await.ok()?.now_ms;
-        let until_ms = now_ms + LINK_FOR.as_secs() * 1_000;
+        let now_ms = store.counts_of(QueueSelection::None).await.ok()?.now_ms;
+        let until_ms = now_ms + LINK_LIFETIME.as_secs() * 1_000;
 
-        let record = Record {
+        let record = SignInLinkRecord {
             token: token.to_owned(),
             until_ms,
             cookie: encrypt(&code, cookie)?,
         };
         let json = serde_json::to_vec(&record).ok()?;
-        own::write(store, SignInLink(&hash(&code)), &json)
+        own::write(store, SignInLinkKey(&hash(&code)), &json)
             .await
             .ok()?;
 
@@ -61,24 +61,24 @@ pub(super) async fn add(store: &dyn Store, token: &str, cookie: &str) -> Option<
         prune(store, token, now_ms).await.ok()
     };
 
-    timeout(ANSWER_WITHIN, write).await.ok()??;
+    timeout(STORE_TIMEOUT, write).await.ok()??;
     Some(code)
 }
 
 /// Deletes all expired links, and the oldest of a token that has too many.
 async fn prune(store: &dyn Store, token: &str, now_ms: u64) -> Result<(), StoreError> {
     let mut links_by_expiry = BTreeSet::new();
-    for (key, value) in own::read_all::<SignInLink<'_>>(store).await? {
-        let record: Record = serde_json::from_slice(&value).unwrap_or_default();
+    for (key, value) in own::read_all::<SignInLinkKey<'_>>(store).await? {
+        let record: SignInLinkRecord = serde_json::from_slice(&value).unwrap_or_default();
         if record.until_ms <= now_ms {
-            own::delete(store, SignInLink(&key)).await?;
+            own::delete(store, SignInLinkKey(&key)).await?;
         } else if record.token == token {
             links_by_expiry.insert((record.until_ms, key));
         }
     }
 
     for (_, key) in links_by_expiry.iter().rev().skip(LINKS_MAX) {
-        own::delete(store, SignInLink(key)).await?;
+        own::delete(store, SignInLinkKey(key)).await?;
     }
     Ok(())
 }
@@ -87,18 +87,19 @@ async fn prune(store: &dyn Store, token: &str, now_ms: u64) -> Result<(), StoreE
 ///
 /// # Errors
 /// When the store is unavailable.
-pub(super) async fn take(store: &dyn Store, code: &str) -> Result<Option<String>, Problem> {
+pub(super) async fn take(store: &dyn Store, code: &str) -> Result<Option<String>, ApiError> {
     let take = async {
-        let now_ms = store.counts_of(Counted::None).await?.now_ms;
-        let value = own::take(store, SignInLink(&hash(code))).await?;
-        let record = value.and_then(|value| serde_json::from_slice::<Record>(&value).ok());
+        let now_ms = store.counts_of(QueueSelection::None).await?.now_ms;
+        let value = own::take(store, SignInLinkKey(&hash(code))).await?;
+        let record =
+            value.and_then(|value| serde_json::from_slice::<SignInLinkRecord>(&value).ok());
         Ok::<_, StoreError>(record.filter(|record| record.until_ms > now_ms))
     };
 
-    match timeout(ANSWER_WITHIN, take).await {
+    match timeout(STORE_TIMEOUT, take).await {
         Ok(Ok(record)) => Ok(record.and_then(|record| decrypt(code, &record.cookie))),
         // The caller is unknown, and the error can contain the address of the store.
-        _ => Err(Problem::unavailable(
+        _ => Err(ApiError::unavailable(
             "the store is unavailable, so this link can't be checked: paste a token, or make a new link",
         )),
     }

@@ -5,9 +5,9 @@ use std::io::{self, Read, Write};
 use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt, fchown};
 use std::path::{Path, PathBuf};
 
-use hourhand_util::own_dir;
+use hourhand_util::private_dir;
 
-use super::{LOCAL, START, secret};
+use super::{LOCAL_TOKEN_NAME, TOKEN_PREFIX, random_secret};
 
 /// The file, in the state directory.
 const LOCAL_FILE: &str = "api-token";
@@ -17,9 +17,9 @@ const GROUP_AND_OTHERS: u32 = 0o077;
 
 /// The file with the token `local`.
 #[derive(Debug, Clone)]
-pub struct LocalToken(PathBuf);
+pub struct LocalTokenFile(PathBuf);
 
-impl LocalToken {
+impl LocalTokenFile {
     /// The file in this state directory. Does no IO.
     pub fn new(state_dir: &Path) -> Self {
         Self(state_dir.join(LOCAL_FILE))
@@ -29,7 +29,7 @@ impl LocalToken {
     ///
     /// # Errors
     /// When the directory cannot be made or written.
-    pub fn make(&self) -> io::Result<()> {
+    pub fn create_if_missing(&self) -> io::Result<()> {
         if self.0.try_exists()? {
             return Ok(());
         }
@@ -38,7 +38,7 @@ impl LocalToken {
             DirBuilder::new().recursive(true).mode(0o700).create(dir)?;
         }
 
-        let staged_name = format!(".{LOCAL_FILE}.{}", secret()?);
+        let staged_name = format!(".{LOCAL_FILE}.{}", random_secret()?);
         let staged = self.0.with_file_name(staged_name);
         // Other users can never read the file.
         let mut file = OpenOptions::new()
@@ -46,7 +46,7 @@ impl LocalToken {
             .create_new(true)
             .mode(0o600)
             .open(&staged)?;
-        let text = format!("{START}{LOCAL}_{}\n", secret()?);
+        let text = format!("{TOKEN_PREFIX}{LOCAL_TOKEN_NAME}_{}\n", random_secret()?);
         let written = file.write_all(text.as_bytes());
         let owner_changed = self.give_to_directory_owner(&file);
 
@@ -62,7 +62,7 @@ impl LocalToken {
     /// If this process runs as root, makes the owner of the state directory own the file.
     fn give_to_directory_owner(&self, file: &File) -> io::Result<()> {
         if let Some(dir) = self.0.parent()
-            && own_dir::own_user() == ROOT_UID
+            && private_dir::current_uid() == ROOT_UID
             && let Ok(metadata) = fs::metadata(dir)
         {
             fchown(file, Some(metadata.uid()), Some(metadata.gid()))?;
@@ -78,14 +78,14 @@ impl LocalToken {
         let mut file = File::open(&self.0)?;
         let metadata = file.metadata()?;
 
-        let own_uid = own_dir::own_user();
+        let own_uid = private_dir::current_uid();
         let has_foreign_owner =
             own_uid != ROOT_UID && ![own_uid, ROOT_UID].contains(&metadata.uid());
         let is_open_to_others = metadata.mode() & GROUP_AND_OTHERS != 0;
-        if (has_foreign_owner || is_open_to_others) && !own_dir::has_private_volumes() {
+        if (has_foreign_owner || is_open_to_others) && !private_dir::has_private_volumes() {
             let reason = format!(
                 "expected a file of this user that no other user can read or write: delete it, and restart the runner; {}",
-                own_dir::IN_A_POD
+                private_dir::PRIVATE_VOLUMES_HINT
             );
             return Err(io::Error::new(io::ErrorKind::PermissionDenied, reason));
         }

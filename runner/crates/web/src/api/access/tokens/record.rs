@@ -7,7 +7,7 @@ use hourhand_core::{hex, spelled};
 use hourhand_store::StoredToken;
 use serde::{Deserialize, Serialize};
 
-use super::{LOCAL, START, hash_secret, key};
+use super::{LOCAL_TOKEN_NAME, TOKEN_PREFIX, hash_secret, key};
 
 /// Random bytes of a secret.
 const SECRET_BYTES: usize = 32;
@@ -15,7 +15,7 @@ const SECRET_BYTES: usize = 32;
 spelled! {
     /// What a token allows. A runner rejects a token with a role that it doesn't know.
     #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, clap::ValueEnum)]
-    pub enum Role: Serialize, Deserialize {
+    pub enum TokenRole: Serialize, Deserialize {
         /// Enqueue jobs
         Enqueue = "enqueue",
         /// Cancel and reschedule jobs
@@ -33,8 +33,8 @@ spelled! {
 
 /// What a token may do, and with which jobs.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Rights {
-    pub roles: Vec<Role>,
+pub struct TokenRights {
+    pub roles: Vec<TokenRole>,
     /// The only queues that it may use; all when empty.
     #[serde(default)]
     pub queues: Vec<Name>,
@@ -46,18 +46,18 @@ pub struct Rights {
     pub payloads: bool,
 }
 
-impl Rights {
+impl TokenRights {
     /// Whether it may read payloads, results and logs.
     pub fn reads_payloads(&self) -> bool {
-        self.payloads || self.roles.contains(&Role::Admin)
+        self.payloads || self.roles.contains(&TokenRole::Admin)
     }
 }
 
 /// A token's record in the store, as JSON.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct StoredRecord {
+pub struct TokenRecord {
     #[serde(flatten)]
-    pub rights: Rights,
+    pub rights: TokenRights,
     /// The hash of the secret, in hex.
     pub(super) sha256: String,
     /// Checks the cookies of its sign-ins. A token of version 0.2 has none.
@@ -72,20 +72,20 @@ pub struct StoredRecord {
 /// record with kinds has a form that they can't parse.
 #[derive(Serialize, Deserialize)]
 #[serde(untagged)]
-enum Written {
-    Plain(StoredRecord),
-    WithKinds { with_kinds: StoredRecord },
+enum TokenRecordFormat {
+    Plain(TokenRecord),
+    WithKinds { with_kinds: TokenRecord },
 }
 
 /// A newly created token. Its secret text exists only here.
-pub struct NewToken {
+pub struct NewApiToken {
     pub text: String,
     pub stored: StoredToken,
 }
 
-impl StoredRecord {
+impl TokenRecord {
     /// Rights without a secret yet.
-    pub fn new(rights: Rights, created_ms: u64, created_by: String) -> Self {
+    pub fn new(rights: TokenRights, created_ms: u64, created_by: String) -> Self {
         Self {
             rights,
             sha256: String::new(),
@@ -96,8 +96,9 @@ impl StoredRecord {
     }
 
     /// Parses a stored token's record; `None` if it is damaged.
-    pub fn read(token: &StoredToken) -> Option<Self> {
-        let (Written::Plain(record) | Written::WithKinds { with_kinds: record }) =
+    pub fn parse(token: &StoredToken) -> Option<Self> {
+        let (TokenRecordFormat::Plain(record)
+        | TokenRecordFormat::WithKinds { with_kinds: record }) =
             serde_json::from_str(&token.record).ok()?;
         Some(record)
     }
@@ -105,28 +106,28 @@ impl StoredRecord {
 
 /// Whether this version can read the record of a token. For the fuzzer.
 pub fn is_readable_token(token: &StoredToken) -> bool {
-    StoredRecord::read(token).is_some()
+    TokenRecord::parse(token).is_some()
 }
 
-impl NewToken {
+impl NewApiToken {
     /// Makes a secret for a record.
     ///
     /// # Errors
     /// When the system has no randomness.
-    pub fn new(name: Name, record: StoredRecord) -> io::Result<Self> {
-        let secret = secret()?;
-        let record = StoredRecord {
+    pub fn new(name: Name, record: TokenRecord) -> io::Result<Self> {
+        let secret = random_secret()?;
+        let record = TokenRecord {
             sha256: hash_secret(&secret),
-            public_key: key::public(&secret),
+            public_key: key::public_key(&secret),
             ..record
         };
-        let text = format!("{START}{name}_{secret}");
+        let text = format!("{TOKEN_PREFIX}{name}_{secret}");
 
         let has_kinds = !record.rights.kinds.is_empty();
         let written = if has_kinds {
-            Written::WithKinds { with_kinds: record }
+            TokenRecordFormat::WithKinds { with_kinds: record }
         } else {
-            Written::Plain(record)
+            TokenRecordFormat::Plain(record)
         };
         let stored = StoredToken {
             name,
@@ -137,7 +138,7 @@ impl NewToken {
 }
 
 /// A new random secret, in hex.
-pub fn secret() -> io::Result<String> {
+pub fn random_secret() -> io::Result<String> {
     let mut bytes = [0; SECRET_BYTES];
     getrandom::fill(&mut bytes).map_err(io::Error::other)?;
     Ok(hex::encode(bytes))
@@ -148,9 +149,9 @@ pub fn secret() -> io::Result<String> {
 /// # Errors
 /// When it is the name of the token in the file.
 pub fn check_name(name: &Name) -> Result<(), String> {
-    if name.as_str() == LOCAL {
+    if name.as_str() == LOCAL_TOKEN_NAME {
         return Err(format!(
-            "{LOCAL} is the name of the token in the runner's state directory: choose another"
+            "{LOCAL_TOKEN_NAME} is the name of the token in the runner's state directory: choose another"
         ));
     }
     Ok(())
@@ -164,15 +165,15 @@ mod tests {
     fn a_runner_that_knows_no_kinds_cannot_read_a_token_that_has_some() {
         let name: Name = "mail".parse().expect("a name");
         for kinds in [Vec::new(), vec![name.clone()]] {
-            let rights = Rights {
-                roles: vec![Role::Enqueue],
+            let rights = TokenRights {
+                roles: vec![TokenRole::Enqueue],
                 queues: vec![name.clone()],
                 kinds,
                 payloads: false,
             };
-            let token = NewToken::new(
+            let token = NewApiToken::new(
                 name.clone(),
-                StoredRecord::new(rights.clone(), 1, String::new()),
+                TokenRecord::new(rights.clone(), 1, String::new()),
             );
             let stored = token.expect("a token").stored;
 
@@ -183,7 +184,7 @@ mod tests {
                 "{json}"
             );
             assert_eq!(
-                StoredRecord::read(&stored).map(|record| record.rights),
+                TokenRecord::parse(&stored).map(|record| record.rights),
                 Some(rights)
             );
         }

@@ -2,12 +2,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use hourhand_fleet::run_history::{RunHistory, STEP, outcomes, steps};
-use hourhand_store::KindMinute;
+use hourhand_fleet::run_history::{RunCountHistory, STEP, sum_by_step, total_outcomes};
+use hourhand_store::KindMinuteCounts;
 use hourhand_store::records::minutes::OTHERS;
-use hourhand_store::store_view::LastHour;
+use hourhand_store::store_view::LastHourCounts;
 
-use crate::dashboard::parts::charts::Bar;
+use crate::dashboard::parts::charts::ChartBar;
 
 /// Kinds in the table, and in the filter.
 const KINDS_MAX: usize = 1_000;
@@ -18,33 +18,33 @@ pub(super) const AMONG_OTHERS: &str = "not counted by kind";
 
 /// Minutes since 1970, cut into bars.
 #[derive(Clone, Copy)]
-pub(super) struct Window {
+pub(super) struct ChartTimeWindow {
     pub(super) from: u64,
     pub(super) until: u64,
     /// Minutes of a bar: 1, or a multiple of [`STEP`].
-    pub(super) bar: u64,
+    pub(super) bar_minutes: u64,
 }
 
 #[derive(Default)]
-pub(super) struct Sums {
-    pub(super) bars: Vec<Bar>,
-    pub(super) by_kind: BTreeMap<String, KindMinute>,
+pub(super) struct RunCountTotals {
+    pub(super) bars: Vec<ChartBar>,
+    pub(super) by_kind: BTreeMap<String, KindMinuteCounts>,
     /// The kinds that ran, also those that the filter leaves out.
     pub(super) kinds: BTreeSet<String>,
 }
 
-impl Sums {
+impl RunCountTotals {
     /// `only_kinds` has the kinds to sum; `None` for all.
     pub(super) fn new(
-        window: Window,
-        hour: &LastHour,
-        history: &RunHistory,
+        window: ChartTimeWindow,
+        hour: &LastHourCounts,
+        history: &RunCountHistory,
         only_kinds: Option<&BTreeSet<String>>,
     ) -> Self {
         let mut sums = Self::default();
-        let mut recent = steps(&hour.counts);
+        let mut recent = sum_by_step(&hour.counts);
         let first_minute = history
-            .first()
+            .oldest_minute()
             .into_iter()
             .chain(recent.keys().next().copied())
             .min();
@@ -53,14 +53,14 @@ impl Sums {
             .unwrap_or(u64::MAX)
             .min(hour.minute.saturating_sub(59));
 
-        for minute in (window.from..window.until).step_by(window.bar as usize) {
+        for minute in (window.from..window.until).step_by(window.bar_minutes as usize) {
             let gap = (minute < known_from).then_some(NO_DATA);
-            let mut bar = Bar {
-                counts: KindMinute::new(minute, "", ""),
+            let mut bar = ChartBar {
+                counts: KindMinuteCounts::new(minute, "", ""),
                 gap,
                 link: None,
             };
-            if window.bar == 1 {
+            if window.bar_minutes == 1 {
                 let kinds: Vec<_> = hour
                     .counts
                     .iter()
@@ -70,12 +70,12 @@ impl Sums {
                 sums.add(&mut bar, &kinds, only_kinds);
             } else {
                 // A later step is from before the store's clock was set back.
-                let end = (minute + window.bar).min(hour.minute + 1);
+                let end = (minute + window.bar_minutes).min(hour.minute + 1);
                 for step in (minute..end).step_by(STEP as usize) {
                     // Use the more complete of the two sources.
-                    let stored = history.step(step);
+                    let stored = history.step_counts(step);
                     let recent = recent.remove(&step).unwrap_or_default();
-                    let kinds = if outcomes(&stored) > outcomes(&recent) {
+                    let kinds = if total_outcomes(&stored) > total_outcomes(&recent) {
                         stored
                     } else {
                         recent
@@ -89,7 +89,12 @@ impl Sums {
     }
 
     /// Adds the counts of one minute or step.
-    fn add(&mut self, bar: &mut Bar, kinds: &[KindMinute], only_kinds: Option<&BTreeSet<String>>) {
+    fn add(
+        &mut self,
+        bar: &mut ChartBar,
+        kinds: &[KindMinuteCounts],
+        only_kinds: Option<&BTreeSet<String>>,
+    ) {
         let mut found = BTreeSet::new();
         for counts in kinds {
             let kind = counts.kind.as_str();

@@ -1,8 +1,8 @@
 //! The list of releases, and the names that they give to versions.
 
-use hourhand_admin::operate::releases::list::{ModuleOut, ReleaseOut};
+use hourhand_admin::operate::releases::list::{ReleaseModuleOut, ReleaseOut};
 use hourhand_core::names::Name;
-use hourhand_util::units::instant_ms;
+use hourhand_util::units::parse_timestamp_ms;
 use maud::{Markup, html};
 
 use crate::dashboard::parts::text::time;
@@ -26,8 +26,8 @@ pub(super) fn table(releases: &[ReleaseOut], now_ms: u64) -> Markup {
                                 b { (release.number) }
                                 @if release.left { " " span.late { "rolled back" } }
                             }
-                            td.when { (switched(release, now_ms)) }
-                            td.long { (what(release)) p.dim { (release.changes.in_short()) } }
+                            td.when { (switch_time(release, now_ms)) }
+                            td.long { (release_description(release)) p.dim { (release.changes.summary()) } }
                             td.dim data-label="by" { span.name { (release.by) } }
                         }
                     }
@@ -38,19 +38,19 @@ pub(super) fn table(releases: &[ReleaseOut], now_ms: u64) -> Markup {
 }
 
 /// The time of the switch to a release.
-pub(super) fn switched(release: &ReleaseOut, now_ms: u64) -> Markup {
-    time(instant_ms(&release.at).unwrap_or_default(), now_ms)
+pub(super) fn switch_time(release: &ReleaseOut, now_ms: u64) -> Markup {
+    time(parse_timestamp_ms(&release.at).unwrap_or_default(), now_ms)
 }
 
 /// How a release was made, with its message.
-pub(super) fn what(release: &ReleaseOut) -> Markup {
+pub(super) fn release_description(release: &ReleaseOut) -> Markup {
     html! { (release.what) @if let Some(message) = &release.message { " “" (message) "”" } }
 }
 
 /// A version of a kind by the oldest release that has it, or else by its hashes. `hashes` may lack
 /// the manifest's.
-pub(super) fn version(releases: &[ReleaseOut], kind: &Name, hashes: &str) -> Markup {
-    let has_version = |module: &ModuleOut| {
+pub(super) fn version_label(releases: &[ReleaseOut], kind: &Name, hashes: &str) -> Markup {
+    let has_version = |module: &ReleaseModuleOut| {
         let mut versions = module.candidate.iter().chain([&module.version]);
         module.kinds.contains(kind) && versions.any(|version| version.starts_with(hashes))
     };

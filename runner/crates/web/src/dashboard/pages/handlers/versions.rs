@@ -1,41 +1,41 @@
 //! Canaries and releases: how a new version does, and the buttons that decide which version serves.
 
-use hourhand_admin::operate::canaries::{CanaryOut, Decision};
-use hourhand_admin::operate::releases::list::{Listing, ReleaseOut};
+use hourhand_admin::operate::canaries::{CanaryDecision, CanaryOut};
+use hourhand_admin::operate::releases::list::{ReleaseListOut, ReleaseOut};
 use hourhand_admin::operate::releases::roll_back;
 use hourhand_core::names::Name;
-use hourhand_handlers::canary::State;
+use hourhand_handlers::canary::CanaryState;
 use maud::{Markup, html};
 
-use super::releases::{switched, version, what};
-use crate::api::Problem;
-use crate::api::access::tokens::Role;
-use crate::api::call::Answer;
-use crate::api::routes::canaries::{decide, may_decide};
-use crate::dashboard::address::lead_to;
-use crate::dashboard::parts::frame::note;
-use crate::dashboard::parts::question::question;
-use crate::dashboard::parts::text::{counted, link, number, time};
-use crate::dashboard::visit::Visit;
+use super::releases::{release_description, switch_time, version_label};
+use crate::api::ApiError;
+use crate::api::access::tokens::TokenRole;
+use crate::api::call::HttpAnswer;
+use crate::api::routes::canaries::{decide_canary, may_decide};
+use crate::dashboard::address::redirect_to;
+use crate::dashboard::parts::frame::notice_page;
+use crate::dashboard::parts::question::confirmation_dialog;
+use crate::dashboard::parts::text::{counted, format_count, link, time};
+use crate::dashboard::visit::DashboardRequest;
 
 /// The last decisions about a canary.
 const EVENTS_SHOWN: usize = 5;
 
 /// Decides about a canary, or rolls a release back. An administrator may roll back too, as that
 /// brings no new code.
-pub(crate) async fn act(visit: Visit) -> Result<Answer, Problem> {
+pub(crate) async fn act(visit: DashboardRequest) -> Result<HttpAnswer, ApiError> {
     let opened = visit.store()?;
     let store = &*opened.store;
     let caller = visit.caller();
     let field = |name| visit.field(name).unwrap_or_default();
 
     let decision = match field("action") {
-        "promote" => Some(Decision::Promote),
-        "abort" => Some(Decision::Abort),
-        "restart" => Some(Decision::Restart),
+        "promote" => Some(CanaryDecision::Promote),
+        "abort" => Some(CanaryDecision::Abort),
+        "restart" => Some(CanaryDecision::Restart),
         "rollback" => None,
         _ => {
-            return Err(Problem::wrong(
+            return Err(ApiError::bad_request(
                 "expected the action promote, abort, restart or rollback",
             ));
         }
@@ -44,21 +44,24 @@ pub(crate) async fn act(visit: Visit) -> Result<Answer, Problem> {
     let notes = if let Some(decision) = decision {
         let kind = field("kind")
             .parse::<Name>()
-            .map_err(|error| Problem::wrong(error.to_string()))?;
-        decide(store, caller, &kind, &decision, field("mark")).await?
+            .map_err(|error| ApiError::bad_request(error.to_string()))?;
+        decide_canary(store, caller, &kind, &decision, field("mark")).await?
     } else {
         let from = field("release")
             .parse()
-            .map_err(|_| Problem::wrong("expected the number of a release"))?;
+            .map_err(|_| ApiError::bad_request("expected the number of a release"))?;
         tracing::info!(token = %caller.name, "a deploy or a rollback has begun over HTTP");
         roll_back(store, from, &caller.source(), &visit.dashboard.api.deploy).await?
     };
     opened.view.forget().await;
 
     if notes.is_empty() {
-        return Ok(lead_to(&link("/handlers", &[("decided", field("kind"))])));
+        return Ok(redirect_to(&link(
+            "/handlers",
+            &[("decided", field("kind"))],
+        )));
     }
-    Ok(note(
+    Ok(notice_page(
         &visit,
         "Done, with notes about some runners",
         &notes.join("; "),
@@ -66,25 +69,29 @@ pub(crate) async fn act(visit: Visit) -> Result<Answer, Problem> {
 }
 
 /// The confirmation of a decision.
-pub(super) fn decided(canary: &CanaryOut) -> String {
+pub(super) fn decision_notice(canary: &CanaryOut) -> String {
     let name = canary.name();
     let versions = &canary.versions;
 
     match canary.state {
-        State::Promoted => format!(
+        CanaryState::Promoted => format!(
             "{name} is promoted: {} runs all jobs.",
             versions.candidate_name()
         ),
-        State::Aborted => format!(
+        CanaryState::Aborted => format!(
             "{name} is aborted: {} runs all jobs.",
             versions.stable_name()
         ),
-        State::Running | State::Shadow => format!("The canary of {name} is under way."),
+        CanaryState::Running | CanaryState::Shadow => format!("The canary of {name} is under way."),
     }
 }
 
 /// The current release, with a button or a command to roll it back.
-pub(super) fn release(visit: &Visit, listing: &Listing, now_ms: u64) -> Markup {
+pub(super) fn current_release_summary(
+    visit: &DashboardRequest,
+    listing: &ReleaseListOut,
+    now_ms: u64,
+) -> Markup {
     let Some(current) = listing.releases.first() else {
         return html! {};
     };
@@ -102,15 +109,15 @@ pub(super) fn release(visit: &Visit, listing: &Listing, now_ms: u64) -> Markup {
 
     html! {
         p.dim {
-            "Release " (current.number) " is the " (what(current)) " by " (current.by) ", at "
-            (switched(current, now_ms)) "."
+            "Release " (current.number) " is the " (release_description(current)) " by " (current.by) ", at "
+            (switch_time(current, now_ms)) "."
         }
         @if let Some(to) = listing.rollback_to {
-            @if visit.may_change() || visit.caller().may(Role::Deploy) {
+            @if visit.may_change() || visit.caller().has_role(TokenRole::Deploy) {
                 form.more method="post" action=(link("/handlers", &[])) {
-                    (visit.form_key())
+                    (visit.csrf_input())
                     input type="hidden" name="release" value=(current.number);
-                    (asking(
+                    (button_with_confirmation(
                         "rollback",
                         "rollback",
                         "Roll back",
@@ -129,8 +136,8 @@ pub(super) fn release(visit: &Visit, listing: &Listing, now_ms: u64) -> Markup {
 }
 
 /// How a new version does, with the last decisions about it.
-pub(super) fn canary(
-    visit: &Visit,
+pub(super) fn canary_item(
+    visit: &DashboardRequest,
     canary: &CanaryOut,
     releases: &[ReleaseOut],
     now_ms: u64,
@@ -145,24 +152,24 @@ pub(super) fn canary(
         runners,
         ..
     } = canary;
-    let candidate = version(releases, &canary.kind, &versions.candidate_name());
-    let stable = version(releases, &canary.kind, &versions.stable_name());
+    let candidate = version_label(releases, &canary.kind, &versions.candidate_name());
+    let stable = version_label(releases, &canary.kind, &versions.stable_name());
 
     html! {
         li id=(format!("canary-{}", canary.kind)) {
             h3 {
                 (canary.name()) ": "
                 @match state {
-                    State::Running => {
+                    CanaryState::Running => {
                         (percent) " % of the jobs"
                         @if *steps > 1 { ", step " (step) " of " (steps) }
                     }
-                    State::Shadow => "shadow",
-                    State::Aborted => span.late { "aborted" },
-                    State::Promoted => "promoted",
+                    CanaryState::Shadow => "shadow",
+                    CanaryState::Aborted => span.late { "aborted" },
+                    CanaryState::Promoted => "promoted",
                 }
             }
-            @if *state == State::Running {
+            @if *state == CanaryState::Running {
                 progress max="100" value=(percent) aria-label="Share of the candidate" {}
             }
             p.dim {
@@ -171,8 +178,8 @@ pub(super) fn canary(
                 ", on " (runners_with_it) " of " (counted(*runners as u64, "runner")) "."
             }
             @if let Some(shadow) = canary.shadow_line() { p { (shadow) } }
-            @if *state == State::Running || canary.runs.iter().any(|runs| runs.runs > 0) {
-                (compared(canary))
+            @if *state == CanaryState::Running || canary.runs.iter().any(|runs| runs.runs > 0) {
+                (comparison_table(canary))
             }
             ul.dim {
                 @for event in canary.events.iter().rev().take(EVENTS_SHOWN) {
@@ -182,13 +189,13 @@ pub(super) fn canary(
                     }
                 }
             }
-            (buttons(visit, canary))
+            (decision_buttons(visit, canary))
         }
     }
 }
 
 /// The first attempts of both versions in this step.
-fn compared(canary: &CanaryOut) -> Markup {
+fn comparison_table(canary: &CanaryOut) -> Markup {
     let columns = ["Failed", "Slow", "Much memory", "Snoozed", "Unfinished"];
     html! {
         table.cards {
@@ -206,12 +213,12 @@ fn compared(canary: &CanaryOut) -> Markup {
                     tr {
                         th scope="row" { @if runs.is_candidate { "Candidate" } @else { "Stable" } }
                         td.n data-label=(if runs.runs == 1 { "run" } else { "runs" }) {
-                            (number(runs.runs))
+                            (format_count(runs.runs))
                         }
                         @for (name, count) in columns.iter().zip(counts) {
                             td.n.zero[count == 0 && *name != "Failed"]
                                 data-label=(name.to_lowercase()) {
-                                (number(count))
+                                (format_count(count))
                                 // The versions have different shares, so only rates compare.
                                 @if *name == "Failed" && count > 0 {
                                     " ("
@@ -228,7 +235,7 @@ fn compared(canary: &CanaryOut) -> Markup {
 }
 
 struct CanaryDecisionButton {
-    decision: Decision,
+    decision: CanaryDecision,
     /// The value in the form, and the word in the command.
     action: &'static str,
     label: &'static str,
@@ -236,7 +243,7 @@ struct CanaryDecisionButton {
 }
 
 /// The possible decisions: as buttons, or as commands if the token may not make them.
-fn buttons(visit: &Visit, canary: &CanaryOut) -> Markup {
+fn decision_buttons(visit: &DashboardRequest, canary: &CanaryOut) -> Markup {
     let CanaryOut {
         kind,
         mark,
@@ -247,13 +254,13 @@ fn buttons(visit: &Visit, canary: &CanaryOut) -> Markup {
     let stable = versions.stable_name();
 
     let promote = CanaryDecisionButton {
-        decision: Decision::Promote,
+        decision: CanaryDecision::Promote,
         action: "promote",
         label: "Promote",
         consequence: format!("{candidate} becomes the stable version, and runs all jobs."),
     };
     let restart = CanaryDecisionButton {
-        decision: Decision::Restart,
+        decision: CanaryDecision::Restart,
         action: "restart",
         label: "Restart",
         consequence: format!(
@@ -261,7 +268,7 @@ fn buttons(visit: &Visit, canary: &CanaryOut) -> Markup {
         ),
     };
     let abort = |label| CanaryDecisionButton {
-        decision: Decision::Abort,
+        decision: CanaryDecision::Abort,
         action: "abort",
         label,
         consequence: format!("{stable} runs all jobs again."),
@@ -269,14 +276,16 @@ fn buttons(visit: &Visit, canary: &CanaryOut) -> Markup {
 
     let is_loaded = canary.runners_with_it > 0;
     let offered = match (canary.state, is_loaded) {
-        (State::Running | State::Shadow, true) => vec![promote, abort("Abort"), restart],
-        (State::Running | State::Shadow, false) => vec![abort("Abort")],
-        (State::Aborted, true) => vec![restart],
-        (State::Promoted, _) if canary.can_withdraw => vec![abort("Roll back")],
-        (State::Promoted, true) => {
+        (CanaryState::Running | CanaryState::Shadow, true) => {
+            vec![promote, abort("Abort"), restart]
+        }
+        (CanaryState::Running | CanaryState::Shadow, false) => vec![abort("Abort")],
+        (CanaryState::Aborted, true) => vec![restart],
+        (CanaryState::Promoted, _) if canary.can_withdraw => vec![abort("Roll back")],
+        (CanaryState::Promoted, true) => {
             return html! { p.dim { "To go back: " code { "hourhand handler rollback " (kind) } } };
         }
-        (State::Aborted | State::Promoted, false) => Vec::new(),
+        (CanaryState::Aborted | CanaryState::Promoted, false) => Vec::new(),
     };
     let (permitted, forbidden): (Vec<_>, Vec<_>) = offered
         .into_iter()
@@ -285,11 +294,11 @@ fn buttons(visit: &Visit, canary: &CanaryOut) -> Markup {
     html! {
         @if !permitted.is_empty() {
             form.row method="post" action=(link("/handlers", &[])) {
-                (visit.form_key())
+                (visit.csrf_input())
                 input type="hidden" name="kind" value=(kind);
                 input type="hidden" name="mark" value=(mark);
                 @for CanaryDecisionButton { action, label, consequence, .. } in &permitted {
-                    (asking(&format!("{action}-{kind}"), action, label, kind.as_str(), consequence))
+                    (button_with_confirmation(&format!("{action}-{kind}"), action, label, kind.as_str(), consequence))
                 }
             }
         }
@@ -309,11 +318,17 @@ fn buttons(visit: &Visit, canary: &CanaryOut) -> Markup {
 }
 
 /// A button that opens a confirmation dialog, which names the action's consequence.
-fn asking(id: &str, action: &str, label: &str, subject: &str, consequence: &str) -> Markup {
+fn button_with_confirmation(
+    id: &str,
+    action: &str,
+    label: &str,
+    subject: &str,
+    consequence: &str,
+) -> Markup {
     html! {
         button type="button" popovertarget=(id) { (label) "…" }
         @let action = html! { button.main name="action" value=(action) { (label) } };
-        (question(
+        (confirmation_dialog(
             id,
             &format!("{label} {subject}?"),
             html! { p { (consequence) } },

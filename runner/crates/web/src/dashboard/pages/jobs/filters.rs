@@ -1,18 +1,18 @@
 //! The form that filters a list, and the tabs of states with their counts.
 
-use hourhand_admin::operate::search::Wanted;
-use hourhand_core::job::State;
+use hourhand_admin::operate::search::JobSearchFilter;
+use hourhand_core::job::JobState;
 use hourhand_core::names::Name;
-use hourhand_store::{Counts, ListQuery, QueueCounts};
+use hourhand_store::{ListQuery, NamespaceCounts, QueueCounts};
 use maud::{Markup, html};
 
-use super::List;
-use crate::api::access::tokens::Caller;
-use crate::api::routes::filter::Filter;
-use crate::dashboard::parts::text::{link, number};
+use super::JobListPage;
+use crate::api::access::tokens::ApiCaller;
+use crate::api::routes::filter::JobFilter;
+use crate::dashboard::parts::text::{format_count, link};
 
 /// Times to choose from.
-const SINCE: [(&str, &str); 5] = [
+const SINCE_OPTIONS: [(&str, &str); 5] = [
     ("", "any time"),
     ("10m", "10 minutes"),
     ("1h", "1 hour"),
@@ -20,7 +20,7 @@ const SINCE: [(&str, &str); 5] = [
     ("7d", "7 days"),
 ];
 /// States to choose from.
-const TABS: [&str; 7] = [
+const STATE_TABS: [&str; 7] = [
     "scheduled",
     "ready",
     "blocked",
@@ -30,83 +30,87 @@ const TABS: [&str; 7] = [
     "cancelled",
 ];
 
-pub(super) fn form(list: &List) -> Markup {
-    let since = list.value("since");
+pub(super) fn form(list: &JobListPage) -> Markup {
+    let since = list.param("since");
     html! {
         form.filters action=(link(list.path, &[])) aria-label="Filter" {
             @for name in ["state", "group", "failed_on"] {
-                @if !list.value(name).is_empty() {
-                    input type="hidden" name=(name) value=(list.value(name));
+                @if !list.param(name).is_empty() {
+                    input type="hidden" name=(name) value=(list.param(name));
                 }
             }
             @for (name, label) in [("kind", "Kind"), ("queue", "Queue")] {
                 div {
                     label for={ "f-" (name) } { (label) }
-                    input id={ "f-" (name) } name=(name) value=(list.value(name))
+                    input id={ "f-" (name) } name=(name) value=(list.param(name))
                         list={ (name) "-names" } autocomplete="off";
                 }
             }
             div {
                 label for="f-since" { "Since" }
                 select #f-since name="since" {
-                    @for (value, word) in SINCE {
+                    @for (value, word) in SINCE_OPTIONS {
                         option value=(value) selected[value == since] { (word) }
                     }
-                    @if !SINCE.iter().any(|(value, _)| *value == since) {
+                    @if !SINCE_OPTIONS.iter().any(|(value, _)| *value == since) {
                         option value=(since) selected { (since) }
                     }
                 }
             }
-            @if list.visit.caller().payloads {
+            @if list.visit.caller().may_read_payloads {
                 div {
                     label for="f-error" { "Error contains" }
-                    input #f-error name="error" value=(list.value("error"));
+                    input #f-error name="error" value=(list.param("error"));
                 }
             }
             @if !list.visit.caller().is_bound() {
                 div {
                     label for="f-runner" { "Runner" }
-                    input #f-runner name="runner" value=(list.value("runner"));
+                    input #f-runner name="runner" value=(list.param("runner"));
                 }
             }
             div {
                 label for="f-q" { "Text" }
-                input #f-q name="q" value=(list.value("q")) placeholder="id, metadata, payload";
+                input #f-q name="q" value=(list.param("q")) placeholder="id, metadata, payload";
             }
             button.main { "Filter" } " " a.button href=(link(list.path, &[])) { "Reset" }
         }
         @for (name, words) in [("group", "with this error: "), ("failed_on", "with a failed attempt on ")] {
-            @if let Some(value) = list.given.text(name) {
+            @if let Some(value) = list.params.text(name) {
                 p {
                     "Only jobs " (words)
                     b { (value) } " "
-                    a href=(list.link(&[(name, "")])) { "Show others too" }
+                    a href=(list.url_with(&[(name, "")])) { "Show others too" }
                 }
             }
         }
     }
 }
 
-pub(super) fn tabs(list: &List, filter: Option<&Filter>, counts: &Counts) -> Markup {
+pub(super) fn state_tabs(
+    list: &JobListPage,
+    filter: Option<&JobFilter>,
+    counts: &NamespaceCounts,
+) -> Markup {
     let count = |state: &str| {
         let filter = filter?;
         let mut query = filter.query.clone();
         query.states.clear();
         let query = query.in_states([state]).ok()?;
-        count(list.visit.caller(), &query, &filter.wanted, counts)
+        count_from_counters(list.visit.caller(), &query, &filter.search, counts)
     };
     let tab = |state: &str, content: Markup| {
-        let is_current = (list.value("state") == state).then_some("true");
-        html! { a href=(list.link(&[("state", state)])) aria-current=[is_current] { (content) } }
+        let is_current = (list.param("state") == state).then_some("true");
+        html! { a href=(list.url_with(&[("state", state)])) aria-current=[is_current] { (content) } }
     };
 
     html! {
         nav.tabs aria-label="State" {
             (tab("", html! { "all" }))
-            @for state in TABS {
+            @for state in STATE_TABS {
                 (tab(state, html! {
                     (if state == "dead" { "dead letters" } else { state })
-                    small { @if let Some(count) = count(state) { " " (number(count)) } }
+                    small { @if let Some(count) = count(state) { " " (format_count(count)) } }
                 }))
             }
         }
@@ -114,18 +118,20 @@ pub(super) fn tabs(list: &List, filter: Option<&Filter>, counts: &Counts) -> Mar
 }
 
 /// The number of jobs that match a filter, if the queues' counters can provide it.
-pub(super) fn count(
-    caller: &Caller,
+pub(super) fn count_from_counters(
+    caller: &ApiCaller,
     query: &ListQuery,
-    wanted: &Wanted,
-    counts: &Counts,
+    wanted: &JobSearchFilter,
+    counts: &NamespaceCounts,
 ) -> Option<u64> {
-    let needs_jobs =
-        query.error.is_some() || query.since_ms.is_some() || wanted.retrying || !wanted.wants_all();
+    let needs_jobs = query.error.is_some()
+        || query.since_ms.is_some()
+        || wanted.retrying
+        || !wanted.matches_most_jobs();
     let needs_idle_queues = query
         .states
         .iter()
-        .any(|state| matches!(state, State::Completed | State::Cancelled));
+        .any(|state| matches!(state, JobState::Completed | JobState::Cancelled));
     if needs_jobs || (counts.left_out && needs_idle_queues) {
         return None;
     }
@@ -138,9 +144,9 @@ pub(super) fn count(
 }
 
 /// `None` if only some of the queue's kinds match, because its counters cover all kinds.
-fn count_in_queue(caller: &Caller, query: &ListQuery, queue: &QueueCounts) -> Option<u64> {
+fn count_in_queue(caller: &ApiCaller, query: &ListQuery, queue: &QueueCounts) -> Option<u64> {
     let is_listed = |kind: &&Name| {
-        caller.reaches(&queue.queue, kind)
+        caller.may_access(&queue.queue, kind)
             && query
                 .queue
                 .as_ref()
@@ -155,15 +161,15 @@ fn count_in_queue(caller: &Caller, query: &ListQuery, queue: &QueueCounts) -> Op
         return None;
     }
 
-    let count_in_state = |state: &State| match (state, query.blocked) {
-        (State::Scheduled, _) => queue.scheduled,
-        (State::Ready, None) => queue.ready + queue.blocked,
-        (State::Ready, Some(false)) => queue.ready,
-        (State::Ready, Some(true)) => queue.blocked,
-        (State::Running, _) => queue.running,
-        (State::Completed, _) => queue.completed,
-        (State::Cancelled, _) => queue.cancelled,
-        (State::Dead, _) => queue.dead,
+    let count_in_state = |state: &JobState| match (state, query.blocked) {
+        (JobState::Scheduled, _) => queue.scheduled,
+        (JobState::Ready, None) => queue.ready + queue.blocked,
+        (JobState::Ready, Some(false)) => queue.ready,
+        (JobState::Ready, Some(true)) => queue.blocked,
+        (JobState::Running, _) => queue.running,
+        (JobState::Completed, _) => queue.completed,
+        (JobState::Cancelled, _) => queue.cancelled,
+        (JobState::Dead, _) => queue.dead,
     };
     Some(query.states.iter().map(count_in_state).sum())
 }

@@ -3,11 +3,11 @@
 use std::collections::BTreeSet;
 
 use hourhand_core::names::Name;
-use hourhand_store::Counts;
+use hourhand_store::NamespaceCounts;
 use maud::{Markup, html};
 
-use crate::api::access::tokens::Caller;
-use crate::api::query::Query;
+use crate::api::access::tokens::ApiCaller;
+use crate::api::query::QueryParams;
 use crate::dashboard::parts::text::link;
 
 /// Most suggestions for a field.
@@ -16,19 +16,19 @@ const SUGGESTED_MAX: usize = 200;
 const OFFERED_MAX: usize = 20;
 
 /// The parameters without spaces around names and around the text.
-pub(crate) fn trimmed(query: &Query) -> Query {
+pub(crate) fn trim_params(query: &QueryParams) -> QueryParams {
     let trimmed_values = ["kind", "queue", "runner", "q"]
         .map(|name| (name, query.text(name).unwrap_or_default().trim()));
     query.with(&trimmed_values)
 }
 
 /// The suggestions for the filter fields `kind` and `queue`.
-pub(crate) struct Names<'a> {
-    given: &'a Query,
-    fields: [Field<'a>; 2],
+pub(crate) struct KindAndQueueSuggestions<'a> {
+    params: &'a QueryParams,
+    fields: [FilterFieldSuggestions<'a>; 2],
 }
 
-struct Field<'a> {
+struct FilterFieldSuggestions<'a> {
     parameter: &'static str,
     known: BTreeSet<&'a str>,
     /// The known names that have all typed words. Empty if a known name was typed.
@@ -36,10 +36,10 @@ struct Field<'a> {
     can_list: bool,
 }
 
-impl<'a> Field<'a> {
+impl<'a> FilterFieldSuggestions<'a> {
     fn new(
         parameter: &'static str,
-        params: &Query,
+        params: &QueryParams,
         known: impl Iterator<Item = &'a Name>,
         is_allowed: impl Fn(&Name) -> bool,
     ) -> Self {
@@ -86,8 +86,12 @@ impl<'a> Field<'a> {
     }
 }
 
-impl<'a> Names<'a> {
-    pub(crate) fn new(caller: &Caller, counts: &'a Counts, params: &'a Query) -> Self {
+impl<'a> KindAndQueueSuggestions<'a> {
+    pub(crate) fn new(
+        caller: &ApiCaller,
+        counts: &'a NamespaceCounts,
+        params: &'a QueryParams,
+    ) -> Self {
         let is_allowed_queue = |queue: &Name| caller.may_use_queue(queue);
         let allowed_queues = || {
             counts
@@ -98,18 +102,15 @@ impl<'a> Names<'a> {
         let kinds = allowed_queues().flat_map(|counts| &counts.kinds);
 
         let fields = [
-            Field::new("kind", params, kinds, |kind| caller.may_use_kind(kind)),
-            Field::new(
+            FilterFieldSuggestions::new("kind", params, kinds, |kind| caller.may_use_kind(kind)),
+            FilterFieldSuggestions::new(
                 "queue",
                 params,
                 allowed_queues().map(|counts| &counts.queue),
                 is_allowed_queue,
             ),
         ];
-        Self {
-            given: params,
-            fields,
-        }
+        Self { params, fields }
     }
 
     /// Whether the typed names can be used in a query to the store.
@@ -118,7 +119,7 @@ impl<'a> Names<'a> {
     }
 
     /// The lists `kind-names` and `queue-names`, for the inputs.
-    pub(crate) fn suggestions(&self) -> Markup {
+    pub(crate) fn datalists(&self) -> Markup {
         html! {
             @for field in &self.fields {
                 datalist id={ (field.parameter) "-names" } {
@@ -129,16 +130,16 @@ impl<'a> Names<'a> {
     }
 
     /// Links to the page with this path, for each name of which a part was typed.
-    pub(crate) fn offers(&self, path: &str) -> Markup {
+    pub(crate) fn did_you_mean_links(&self, path: &str) -> Markup {
         let with_offers = self.fields.iter().filter(|field| !field.offered.is_empty());
 
         html! {
-            @for Field { parameter, offered, .. } in with_offers {
+            @for FilterFieldSuggestions { parameter, offered, .. } in with_offers {
                 p.row.more {
                     span { "Did you mean the " (parameter) }
                     @for name in offered.iter().take(OFFERED_MAX) {
                         " "
-                        a.button href=(link(path, &self.given.with(&[(parameter, name)]).pairs())) {
+                        a.button href=(link(path, &self.params.with(&[(parameter, name)]).pairs())) {
                             (name)
                         }
                     }

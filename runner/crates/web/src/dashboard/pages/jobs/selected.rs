@@ -1,27 +1,29 @@
 //! Changes the jobs that are selected in a list.
 
 use hourhand_admin::operate::actions;
-use hourhand_admin::operate::bulk::order::{Listed, change_step, drop_expired, steps};
-use hourhand_admin::operate::bulk::{Action, is_superseded, warning_text};
-use hourhand_core::job::State;
-use hourhand_store::{Change, JobRef, Verdict};
+use hourhand_admin::operate::bulk::order::{
+    BulkChangeTarget, change_in_one_call, drop_expired, split_into_store_calls,
+};
+use hourhand_admin::operate::bulk::{BulkAction, is_superseded, selection_warning};
+use hourhand_core::job::JobState;
+use hourhand_store::{JobChange, JobChangeOutcome, JobRef};
 use maud::{Markup, html};
 
-use super::List;
-use crate::api::{OpenedStore, Problem};
-use crate::dashboard::form::Mark;
-use crate::dashboard::parts::question::question;
-use crate::dashboard::visit::Visit;
+use super::JobListPage;
+use crate::api::{ApiError, OpenedStore};
+use crate::dashboard::form::ShownItemFingerprint;
+use crate::dashboard::parts::question::confirmation_dialog;
+use crate::dashboard::visit::DashboardRequest;
 
 /// The buttons for the selected jobs, beside the links for all jobs of the filter.
-pub(super) fn buttons(list: &List, for_all: &Markup) -> Markup {
+pub(super) fn buttons(list: &JobListPage, for_all: &Markup) -> Markup {
     html! {
         button name="action" value="none" hidden { "Nothing" }
         div.actions {
             label.row {
                 input type="checkbox" data-all hidden; " " span data-picked { "Selected jobs:" }
             }
-            @if !list.is_of_retries() { button name="action" value="retry" { "Retry" } }
+            @if !list.is_retries_page() { button name="action" value="retry" { "Retry" } }
             button name="action" value="run-now" { "Run now" }
             button name="action" value="cancel" { "Cancel" }
             button.bad type="button" popovertarget="ask-delete" { "Delete…" }
@@ -30,7 +32,7 @@ pub(super) fn buttons(list: &List, for_all: &Markup) -> Markup {
         @let text = html! {
             p { "Their payloads, results and logs are deleted too. This can’t be undone." }
         };
-        (question(
+        (confirmation_dialog(
             "ask-delete",
             "Delete the selected jobs?",
             text,
@@ -41,11 +43,14 @@ pub(super) fn buttons(list: &List, for_all: &Markup) -> Markup {
 }
 
 /// Changes the jobs that the form selects, and returns a summary for the page.
-pub(super) async fn change(visit: &Visit, action: Action) -> Result<String, Problem> {
+pub(super) async fn change_selected_jobs(
+    visit: &DashboardRequest,
+    action: BulkAction,
+) -> Result<String, ApiError> {
     let change = action.change(visit.dashboard.api.retention.finished);
     let chosen = visit.fields("job").map(|queue_and_id| {
         let (queue, id) = queue_and_id.split_once('/').unwrap_or((queue_and_id, ""));
-        visit.job_of(queue, id)
+        visit.parse_allowed_job(queue, id)
     });
     let chosen: Vec<JobRef> = chosen.collect::<Result<_, _>>()?;
     let opened = visit.store()?;
@@ -59,27 +64,29 @@ pub(super) async fn change(visit: &Visit, action: Action) -> Result<String, Prob
         let found = opened.store.find(Some(&job.queue), &job.id).await?;
         let visible = found
             .iter()
-            .find(|view| visit.caller().reaches(&view.job.queue, &view.job.kind));
+            .find(|view| visit.caller().may_access(&view.job.queue, &view.job.kind));
         match visible {
-            Some(view) if !visit.has_seen(&Mark::of_row(view)) => outdated += 1,
+            Some(view) if !visit.has_fingerprint(&ShownItemFingerprint::for_list_row(view)) => {
+                outdated += 1
+            }
             // A new due time would put it behind the others.
-            Some(view) if action == Action::RunNow && view.state == State::Ready => {
+            Some(view) if action == BulkAction::RunNow && view.state == JobState::Ready => {
                 already_due += 1
             }
-            Some(view) if view.state.is_finished() => finished.push(Listed::from(view)),
-            Some(view) => waiting.push(Listed::from(view)),
+            Some(view) if view.state.is_finished() => finished.push(BulkChangeTarget::from(view)),
+            Some(view) => waiting.push(BulkChangeTarget::from(view)),
             None => gone += 1,
         }
     }
 
     // The list shows finished jobs with the newest first.
-    let mut jobs: Vec<Listed> = finished.into_iter().rev().chain(waiting).collect();
+    let mut jobs: Vec<BulkChangeTarget> = finished.into_iter().rev().chain(waiting).collect();
     if jobs.is_empty() && outdated + already_due + gone == 0 {
         return Ok("Nothing was done: no job is selected.".to_owned());
     }
     jobs.sort_by_key(|job| job.turn);
 
-    let mut summary = change_all(visit, &opened, &jobs, change, gone).await?;
+    let mut summary = change_and_summarize(visit, &opened, &jobs, change, gone).await?;
     if already_due > 0 {
         summary += &format!(", {already_due} skipped, because they are due already");
     }
@@ -91,33 +98,33 @@ pub(super) async fn change(visit: &Visit, action: Action) -> Result<String, Prob
 }
 
 /// Changes jobs, and returns a summary. That also covers `gone` other jobs, which no longer exist.
-async fn change_all(
-    visit: &Visit,
+async fn change_and_summarize(
+    visit: &DashboardRequest,
     opened: &OpenedStore,
-    jobs: &[Listed],
-    change: Change,
+    jobs: &[BulkChangeTarget],
+    change: JobChange,
     mut gone: u64,
-) -> Result<String, Problem> {
+) -> Result<String, ApiError> {
     let mut done = 0;
     let mut asked = 0;
     let mut conflicts = 0;
     let mut superseded = 0;
     let mut expired = 0;
 
-    for mut chunk in steps(jobs, change) {
+    for mut chunk in split_into_store_calls(jobs, change) {
         expired += drop_expired(&*opened.store, &mut chunk, change).await?;
         let verdicts =
-            change_step(&*opened.store, &chunk, change, &visit.caller().source()).await?;
-        for (Listed { job, .. }, verdict) in chunk.into_iter().zip(verdicts) {
+            change_in_one_call(&*opened.store, &chunk, change, &visit.caller().source()).await?;
+        for (BulkChangeTarget { job, .. }, verdict) in chunk.into_iter().zip(verdicts) {
             superseded += u64::from(is_superseded(job, change, verdict));
             match verdict {
-                Verdict::Done => {
+                JobChangeOutcome::Done => {
                     actions::report_job(job, change.done());
                     done += 1;
                 }
-                Verdict::Asked => asked += 1,
-                Verdict::NotFound => gone += 1,
-                Verdict::Conflict(_) => conflicts += 1,
+                JobChangeOutcome::Asked => asked += 1,
+                JobChangeOutcome::NotFound => gone += 1,
+                JobChangeOutcome::Conflict(_) => conflicts += 1,
             }
         }
     }
@@ -130,7 +137,7 @@ async fn change_all(
         "jobs were changed over HTTP"
     );
 
-    let warning = warning_text(superseded, expired)
+    let warning = selection_warning(superseded, expired)
         .map(|warning| format!(" ({warning})"))
         .unwrap_or_default();
     let mut summary = vec![format!("{done} {verb}{warning}")];

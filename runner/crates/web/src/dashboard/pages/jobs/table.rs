@@ -1,25 +1,31 @@
 //! The rows of a list of jobs.
 
 use hourhand_admin::json::job_out::finished_us;
-use hourhand_admin::operate::search::PAYLOAD_START;
-use hourhand_core::job::{JobView, Key, Priority, State};
+use hourhand_admin::operate::search::PAYLOAD_PREVIEW_BYTES;
+use hourhand_core::job::{ConcurrencyKey, JobState, JobView, Priority};
 use hourhand_store::JobRef;
 use maud::{Markup, html};
 
-use super::{List, Section, state_of};
-use crate::api::access::tokens::Caller;
-use crate::dashboard::form::Mark;
-use crate::dashboard::parts::text::{cut_link, duration_us, from_now, job_link, last_error, time};
+use super::{JobListPage, JobListSection, job_state_badge};
+use crate::api::access::tokens::ApiCaller;
+use crate::dashboard::form::ShownItemFingerprint;
+use crate::dashboard::parts::text::{
+    format_micros, from_now, job_url, last_error, time, truncated_link,
+};
 
 /// The columns of the table, without that of the check boxes.
 const COLUMNS: u8 = 7;
 
 /// One table for all sections, so that their columns line up.
-pub(super) fn table(list: &List, sections: &[Section], now_ms: u64) -> Markup {
+pub(super) fn sectioned_table(
+    list: &JobListPage,
+    sections: &[JobListSection],
+    now_ms: u64,
+) -> Markup {
     let may_change = list.visit.may_change();
     let columns = COLUMNS + u8::from(may_change);
     let across = |content: Markup| html! { tr.across { td colspan=(columns) { (content) } } };
-    let time_heading = if list.is_of_retries() {
+    let time_heading = if list.is_retries_page() {
         "Next attempt"
     } else {
         "Time"
@@ -27,14 +33,14 @@ pub(super) fn table(list: &List, sections: &[Section], now_ms: u64) -> Markup {
 
     html! {
         table.cards.jobs {
-            (head(list.visit.caller(), may_change, time_heading))
+            (table_head(list.visit.caller(), may_change, time_heading))
             @for section in sections {
                 tbody {
                     @if !section.title.is_empty() { (across(html! { h2 { (section.title) } })) }
                     @for view in &section.found.items {
-                        (row(list.visit.caller(), view, may_change, now_ms))
+                        (job_row(list.visit.caller(), view, may_change, now_ms))
                     }
-                    @if let Some(more) = list.more(section, now_ms) { (across(more)) }
+                    @if let Some(more) = list.section_footer(section, now_ms) { (across(more)) }
                 }
             }
         }
@@ -42,24 +48,24 @@ pub(super) fn table(list: &List, sections: &[Section], now_ms: u64) -> Markup {
 }
 
 /// A table without check boxes, for other pages.
-pub(crate) fn plain(caller: &Caller, jobs: &[JobView], now_ms: u64) -> Markup {
+pub(crate) fn plain_job_table(caller: &ApiCaller, jobs: &[JobView], now_ms: u64) -> Markup {
     let may_change = false;
     html! {
         table.cards.jobs {
-            (head(caller, may_change, "Time"))
-            tbody { @for view in jobs { (row(caller, view, may_change, now_ms)) } }
+            (table_head(caller, may_change, "Time"))
+            tbody { @for view in jobs { (job_row(caller, view, may_change, now_ms)) } }
         }
     }
 }
 
-fn head(caller: &Caller, may_change: bool, time_heading: &str) -> Markup {
+fn table_head(caller: &ApiCaller, may_change: bool, time_heading: &str) -> Markup {
     html! {
         thead {
             tr {
                 @if may_change { th scope="col" { span.sr { "Selected" } } }
                 th scope="col" { "State" } th scope="col" { "Kind" } th scope="col" { "Id" }
                 th scope="col" {
-                    @if caller.payloads { "Payload and last error" } @else { "Last error" }
+                    @if caller.may_read_payloads { "Payload and last error" } @else { "Last error" }
                 }
                 th scope="col" { (time_heading) }
                 th.n scope="col" { "Duration" } th.n scope="col" { "Attempts" }
@@ -68,7 +74,7 @@ fn head(caller: &Caller, may_change: bool, time_heading: &str) -> Markup {
     }
 }
 
-fn row(caller: &Caller, view: &JobView, may_change: bool, now_ms: u64) -> Markup {
+fn job_row(caller: &ApiCaller, view: &JobView, may_change: bool, now_ms: u64) -> Markup {
     let job = &view.job;
     let id = job.id.as_str();
     let job_ref = JobRef {
@@ -82,44 +88,44 @@ fn row(caller: &Caller, view: &JobView, may_change: bool, now_ms: u64) -> Markup
                 td.pick {
                     input type="checkbox" name="job" value=(format!("{}/{id}", job.queue))
                         aria-label=(format!("Select {id}"));
-                    (Mark::of_row(view).field())
+                    (ShownItemFingerprint::for_list_row(view).hidden_input())
                 }
             }
-            td { (state_of(view)) }
+            td { (job_state_badge(view)) }
             td {
                 span.name title=(job.kind) { (job.kind) }
                 @if job.queue != job.kind {
                     small.name.dim title=(job.queue) { "queue " (job.queue) }
                 }
             }
-            th scope="row" { (cut_link(&job_link("/job", &job_ref), id)) }
+            th scope="row" { (truncated_link(&job_url("/job", &job_ref), id)) }
             td.rest {
-                @if caller.payloads && !job.payload.is_empty() {
-                    code.cut { (start_of(&job.payload)) }
+                @if caller.may_read_payloads && !job.payload.is_empty() {
+                    code.cut { (payload_preview(&job.payload)) }
                 }
                 @if let Some(error) = last_error(view, caller) {
                     span.two-lines.bad title=(error) { (error) }
                 }
-                @if let Some(marks) = marks(view) { small.cut.dim title=(marks) { (marks) } }
+                @if let Some(marks) = priority_and_key(view) { small.cut.dim title=(marks) { (marks) } }
             }
             td.when {
                 @if let Some(ended_us) = finished_us(view) {
                     "ended " (time(ended_us / 1_000, now_ms))
-                } @else if let (State::Running, Some(started_us)) = (view.state, view.started_us) {
+                } @else if let (JobState::Running, Some(started_us)) = (view.state, view.started_us) {
                     "since " (time(started_us / 1_000, now_ms))
                 } @else {
                     "due " (from_now(view.due_ms, now_ms))
                 }
             }
-            td.n { @if let Some(us) = took_us(view, now_ms) { (duration_us(us)) } }
+            td.n { @if let Some(us) = last_attempt_duration_us(view, now_ms) { (format_micros(us)) } }
             td.n data-label="attempts" { (view.attempt) " of " (view.max_attempts) }
         }
     }
 }
 
 /// The start of a payload, on one line.
-fn start_of(payload: &[u8]) -> String {
-    let start = &payload[..payload.len().min(PAYLOAD_START)];
+fn payload_preview(payload: &[u8]) -> String {
+    let start = &payload[..payload.len().min(PAYLOAD_PREVIEW_BYTES)];
     let is_text = match std::str::from_utf8(start) {
         Ok(_) => true,
         // The cut may be inside a character.
@@ -128,7 +134,7 @@ fn start_of(payload: &[u8]) -> String {
 
     match start.utf8_chunks().next() {
         Some(text) if is_text => {
-            let ellipsis = if payload.len() >= PAYLOAD_START {
+            let ellipsis = if payload.len() >= PAYLOAD_PREVIEW_BYTES {
                 "…"
             } else {
                 ""
@@ -140,11 +146,11 @@ fn start_of(payload: &[u8]) -> String {
 }
 
 /// The key and the priority of a job, if it has a key or another priority than the default.
-fn marks(view: &JobView) -> Option<String> {
+fn priority_and_key(view: &JobView) -> Option<String> {
     let key = view.job.key().map(|key| match key {
-        Key::Ordering(key) => format!("ordering key {key}"),
-        Key::Limit(key) => format!("limit key {key}"),
-        Key::AfterBatch(batch) => format!("after batch {batch}"),
+        ConcurrencyKey::Ordering(key) => format!("ordering key {key}"),
+        ConcurrencyKey::Limit(key) => format!("limit key {key}"),
+        ConcurrencyKey::AfterBatch(batch) => format!("after batch {batch}"),
     });
     let priority =
         (view.job.priority != Priority::Normal).then(|| format!("{} priority", view.job.priority));
@@ -156,9 +162,9 @@ fn marks(view: &JobView) -> Option<String> {
 }
 
 /// How long the current attempt has run, or the last one took.
-fn took_us(view: &JobView, now_ms: u64) -> Option<u64> {
+fn last_attempt_duration_us(view: &JobView, now_ms: u64) -> Option<u64> {
     let ended_us = match view.state {
-        State::Running => now_ms * 1_000,
+        JobState::Running => now_ms * 1_000,
         // Only the events of a run name a handler. `ended_us` may be the time of a later cancel.
         _ => {
             let last = view.history.iter().rfind(|event| event.handler.is_some())?;

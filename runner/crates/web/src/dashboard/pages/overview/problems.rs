@@ -1,34 +1,34 @@
 //! The top of the overview: the verdict, as far as the viewer may see it.
 
-use hourhand_fleet::delay::Delay;
-use hourhand_fleet::events::Sort;
-use hourhand_monitor::snapshot::retries::{Retries, Retrying};
-use hourhand_monitor::verdict::{Problem, State, Verdict};
-use hourhand_store::{Counts, QueueCounts};
-use hourhand_util::phrases::jobs;
-use hourhand_util::units::counted;
+use hourhand_fleet::delay::DelayCause;
+use hourhand_fleet::events::FleetEventType;
+use hourhand_monitor::snapshot::retries::{RetryingJobCount, RetryingJobs};
+use hourhand_monitor::verdict::{FleetHealthVerdict, FleetProblem, HealthState};
+use hourhand_store::{NamespaceCounts, QueueCounts};
+use hourhand_util::phrases::job_count;
+use hourhand_util::units::count_with_noun;
 use maud::{Markup, html};
 
-use crate::api::access::tokens::Caller;
-use crate::dashboard::parts::text::{link, number};
+use crate::api::access::tokens::ApiCaller;
+use crate::dashboard::parts::text::{format_count, link};
 
 /// Problems that are always in view, and those behind "more".
-const OPEN_MAX: usize = 8;
-const PROBLEMS_MAX: usize = 100;
+const EXPANDED_MAX: usize = 8;
+const COLLAPSED_MAX: usize = 100;
 
 /// A URL and its text.
 type LabelledUrl = (String, &'static str);
 
 /// The problems of one viewer, the worst first.
-pub(crate) struct Problems<'a> {
-    all: Vec<&'a Problem>,
-    caller: &'a Caller,
-    pub(super) retries: &'a Retries,
+pub(crate) struct VisibleFleetProblems<'a> {
+    all: Vec<&'a FleetProblem>,
+    caller: &'a ApiCaller,
+    pub(super) retries: &'a RetryingJobs,
 }
 
-impl<'a> Problems<'a> {
-    pub(crate) fn new(verdict: &'a Verdict, caller: &'a Caller) -> Self {
-        let is_shown = |problem: &&Problem| is_visible(problem, verdict, caller);
+impl<'a> VisibleFleetProblems<'a> {
+    pub(crate) fn new(verdict: &'a FleetHealthVerdict, caller: &'a ApiCaller) -> Self {
+        let is_shown = |problem: &&FleetProblem| is_visible(problem, verdict, caller);
         Self {
             all: verdict.problems.iter().filter(is_shown).collect(),
             caller,
@@ -37,7 +37,7 @@ impl<'a> Problems<'a> {
     }
 
     /// The worst problem of a queue, or of one of its kinds that fails.
-    pub(super) fn of_queue(&self, counts: &QueueCounts) -> Option<&Problem> {
+    pub(super) fn worst_for_queue(&self, counts: &QueueCounts) -> Option<&FleetProblem> {
         self.all
             .iter()
             .copied()
@@ -46,7 +46,7 @@ impl<'a> Problems<'a> {
                 None => {
                     let is_failure = matches!(
                         problem.cause,
-                        Delay::Failing | Delay::Retrying | Delay::Expired
+                        DelayCause::Failing | DelayCause::Retrying | DelayCause::Expired
                     );
                     is_failure && problem.kinds.iter().any(|kind| counts.kinds.contains(kind))
                 }
@@ -54,31 +54,34 @@ impl<'a> Problems<'a> {
     }
 
     /// The problem for the headline.
-    fn first(&self) -> Option<&Problem> {
-        self.all.iter().copied().find(|problem| !problem.is_calm())
+    fn headline_problem(&self) -> Option<&FleetProblem> {
+        self.all
+            .iter()
+            .copied()
+            .find(|problem| !problem.is_on_time())
     }
 
-    fn retrying(&self) -> Retrying {
+    fn retrying(&self) -> RetryingJobCount {
         self.retries.count(|queue| self.caller.may_use_queue(queue))
     }
 
     /// The title of the page.
     pub(crate) fn title(&self) -> String {
-        match self.first() {
+        match self.headline_problem() {
             Some(problem) => headline(problem),
-            None => self.retrying().on_time(),
+            None => self.retrying().on_time_headline(),
         }
     }
 
     /// The headline, with the other problems below.
-    pub(crate) fn markup(&self) -> Markup {
-        let first = self.first();
+    pub(crate) fn render(&self) -> Markup {
+        let first = self.headline_problem();
         let others = self
             .all
             .iter()
             .copied()
             .filter(|problem| Some(*problem) != first);
-        let (calm, serious): (Vec<_>, Vec<_>) = others.partition(|problem| problem.is_calm());
+        let (calm, serious): (Vec<_>, Vec<_>) = others.partition(|problem| problem.is_on_time());
         let retrying = self.retrying();
         let retries = link("/retries", &[]);
 
@@ -97,7 +100,7 @@ impl<'a> Problems<'a> {
 
         html! {
             p.sr #announce role="status" { (announcement) }
-            section.now.(first.map_or("", class)) #now {
+            section.now.(first.map_or("", css_class)) #now {
                 @if let Some(first) = first {
                     h1 data-state=(first.state.as_str()) data-cause=(first.cause.as_str()) {
                         (with_bold_name(&headline(first), first))
@@ -111,35 +114,35 @@ impl<'a> Problems<'a> {
                             a.button href=(path) { (text) } " "
                         }
                         @if let Some(text) = retrying.text() {
-                            a href=(retries) { (capital(&text)) }
+                            a href=(retries) { (capitalize(&text)) }
                         }
                     }
                 } @else {
-                    h1 { (retrying.on_time()) }
+                    h1 { (retrying.on_time_headline()) }
                     @if retrying.jobs > 0 {
                         p.row { a.button href=(retries) { "Show the retries" } }
                     }
                 }
-                (self.list("Other problems", &serious))
+                (self.render_list("Other problems", &serious))
             }
-            section #waiting { (self.list("Jobs that wait on purpose", &calm)) }
+            section #waiting { (self.render_list("Jobs that wait on purpose", &calm)) }
         }
     }
 
-    fn list(&self, label: &str, problems: &[&Problem]) -> Markup {
-        let (expanded, collapsed) = problems.split_at(problems.len().min(OPEN_MAX));
+    fn render_list(&self, label: &str, problems: &[&FleetProblem]) -> Markup {
+        let (expanded, collapsed) = problems.split_at(problems.len().min(EXPANDED_MAX));
         html! {
             @if !expanded.is_empty() {
                 div.others {
                     ul.problems aria-label=(label) {
-                        @for problem in expanded { (self.item(problem)) }
+                        @for problem in expanded { (self.render_item(problem)) }
                     }
                     @if !collapsed.is_empty() {
                         details {
-                            summary { "And " (number(collapsed.len() as u64)) " more" }
+                            summary { "And " (format_count(collapsed.len() as u64)) " more" }
                             ul.problems {
-                                @for problem in collapsed.iter().take(PROBLEMS_MAX) {
-                                    (self.item(problem))
+                                @for problem in collapsed.iter().take(COLLAPSED_MAX) {
+                                    (self.render_item(problem))
                                 }
                             }
                         }
@@ -149,10 +152,10 @@ impl<'a> Problems<'a> {
         }
     }
 
-    fn item(&self, problem: &Problem) -> Markup {
+    fn render_item(&self, problem: &FleetProblem) -> Markup {
         html! {
             li data-state=(problem.state.as_str()) data-cause=(problem.cause.as_str()) {
-                span.(class(problem)) { (with_bold_name(&sentence(problem), problem)) }
+                span.(css_class(problem)) { (with_bold_name(&sentence(problem), problem)) }
                 @for (path, text) in self.links(problem) { " " a href=(path) { (text) } }
                 small { (self.explanation(problem)) }
             }
@@ -161,17 +164,17 @@ impl<'a> Problems<'a> {
 
     /// Age, detail and next step. The detail names runners, servers and jobs, so a bound token gets
     /// none.
-    fn explanation(&self, problem: &Problem) -> Markup {
+    fn explanation(&self, problem: &FleetProblem) -> Markup {
         let is_bound = self.caller.is_bound();
         let parts = problem.next_step.split('`').enumerate();
-        let commonest_error = if self.caller.payloads {
+        let commonest_error = if self.caller.may_read_payloads {
             problem.commonest_error.as_ref()
         } else {
             None
         };
 
         html! {
-            @if let Some(age) = problem.lasted() { "It has lasted " (age) ". " }
+            @if let Some(age) = problem.age_text() { "It has lasted " (age) ". " }
             @if !is_bound {
                 @if !problem.detail.is_empty() {
                     span.line { b { "Cause: " } (problem.detail.trim_end_matches('.')) ". " }
@@ -189,7 +192,7 @@ impl<'a> Problems<'a> {
         }
     }
 
-    fn links(&self, problem: &Problem) -> Vec<LabelledUrl> {
+    fn links(&self, problem: &FleetProblem) -> Vec<LabelledUrl> {
         let mut links = match &problem.queue {
             Some(queue) => self.links_for_queue_problem(problem, queue.as_str()),
             None => self.links_for_fleet_problem(problem),
@@ -200,54 +203,65 @@ impl<'a> Problems<'a> {
         links
     }
 
-    fn links_for_fleet_problem(&self, problem: &Problem) -> Vec<LabelledUrl> {
+    fn links_for_fleet_problem(&self, problem: &FleetProblem) -> Vec<LabelledUrl> {
         let is_bound = self.caller.is_bound();
         let name = problem.name.as_deref().unwrap_or_default();
         let retries = || (link("/retries", &[("kind", name)]), "Show its retries");
-        let events = |sort: Sort, text| vec![(link("/events", &[("sort", sort.as_str())]), text)];
+        let events =
+            |sort: FleetEventType, text| vec![(link("/events", &[("sort", sort.as_str())]), text)];
 
         match problem.cause {
-            Delay::Failing | Delay::Retrying if is_bound => vec![retries()],
-            Delay::Failing | Delay::Retrying if !problem.kinds.is_empty() => {
+            DelayCause::Failing | DelayCause::Retrying if is_bound => vec![retries()],
+            DelayCause::Failing | DelayCause::Retrying if !problem.kinds.is_empty() => {
                 vec![
                     retries(),
                     (link("/charts", &[("kind", name)]), "Show its charts"),
                 ]
             }
-            Delay::DeadLetters if self.caller.payloads => {
+            DelayCause::DeadLetters if self.caller.may_read_payloads => {
                 vec![(link("/dead", &[("kind", name)]), "Show them")]
             }
-            Delay::DeadLetters => {
+            DelayCause::DeadLetters => {
                 vec![(
                     link("/jobs", &[("state", "dead"), ("kind", name)]),
                     "Show them",
                 )]
             }
-            Delay::Expired => vec![(
+            DelayCause::Expired => vec![(
                 link("/jobs", &[("state", "cancelled"), ("kind", name)]),
                 "Show them",
             )],
-            Delay::BrokenModule | Delay::Versions | Delay::NotGranted => {
+            DelayCause::BrokenModule | DelayCause::Versions | DelayCause::NotGranted => {
                 vec![handlers_link()]
             }
-            Delay::DataLost if !is_bound => events(Sort::DataLost, "Review and acknowledge"),
-            Delay::LostRunner => events(Sort::RunnerLost, "Review and acknowledge"),
-            Delay::RefusedEnqueues => events(Sort::EnqueuesRefused, "Show the events"),
-            Delay::BrokenSchedule | Delay::SkippedSchedule | Delay::UnservedSchedule => {
+            DelayCause::DataLost if !is_bound => {
+                events(FleetEventType::DataLost, "Review and acknowledge")
+            }
+            DelayCause::LostRunner => events(FleetEventType::RunnerLost, "Review and acknowledge"),
+            DelayCause::RefusedEnqueues => {
+                events(FleetEventType::EnqueuesRefused, "Show the events")
+            }
+            DelayCause::BrokenSchedule
+            | DelayCause::SkippedSchedule
+            | DelayCause::UnservedSchedule => {
                 vec![(link("/schedules", &[]), "Show the schedules")]
             }
             _ => Vec::new(),
         }
     }
 
-    fn links_for_queue_problem(&self, problem: &Problem, queue_name: &str) -> Vec<LabelledUrl> {
+    fn links_for_queue_problem(
+        &self,
+        problem: &FleetProblem,
+        queue_name: &str,
+    ) -> Vec<LabelledUrl> {
         let is_bound = self.caller.is_bound();
         let queue = ("queue", queue_name);
         let due = (link("/jobs", &[queue, ("state", "ready")]), "Show the jobs");
         let keys = (link("/keys", &[queue]), "Show the keys");
 
         match (problem.cause, &problem.job) {
-            (Delay::HeldKey, Some(id)) if !is_bound => {
+            (DelayCause::HeldKey, Some(id)) if !is_bound => {
                 vec![
                     (
                         link("/job", &[queue, ("id", id.as_str())]),
@@ -256,8 +270,8 @@ impl<'a> Problems<'a> {
                     keys,
                 ]
             }
-            (Delay::HeldKey, _) => vec![keys],
-            (Delay::Key, _) => vec![
+            (DelayCause::HeldKey, _) => vec![keys],
+            (DelayCause::Key, _) => vec![
                 (
                     link("/jobs", &[queue, ("state", "blocked")]),
                     "Show the jobs",
@@ -265,16 +279,18 @@ impl<'a> Problems<'a> {
                 keys,
                 (link("/batches", &[]), "Show the batches"),
             ],
-            (Delay::PausedQueue, _) => vec![(format!("#queue-{queue_name}"), "Go to the queue")],
-            (Delay::NoHandler, _) if problem.state == State::Held => {
+            (DelayCause::PausedQueue, _) => {
+                vec![(format!("#queue-{queue_name}"), "Go to the queue")]
+            }
+            (DelayCause::NoHandler, _) if problem.state == HealthState::Held => {
                 let kind = problem.kinds.first().map_or("", |kind| kind.as_str());
                 vec![(
                     link("/jobs", &[queue, ("state", "scheduled"), ("kind", kind)]),
                     "Show the jobs",
                 )]
             }
-            (Delay::NoHandler, _) if !is_bound => vec![handlers_link(), due],
-            (Delay::Failing, _) => vec![(link("/retries", &[queue]), "Show the retries"), due],
+            (DelayCause::NoHandler, _) if !is_bound => vec![handlers_link(), due],
+            (DelayCause::Failing, _) => vec![(link("/retries", &[queue]), "Show the retries"), due],
             _ => vec![due],
         }
     }
@@ -285,31 +301,40 @@ fn handlers_link() -> LabelledUrl {
 }
 
 /// Whether the caller may see a problem. A bound caller sees only those that affect its jobs.
-fn is_visible(problem: &Problem, verdict: &Verdict, caller: &Caller) -> bool {
+fn is_visible(problem: &FleetProblem, verdict: &FleetHealthVerdict, caller: &ApiCaller) -> bool {
     if let Some(queue) = &problem.queue {
         return caller.may_use_queue(queue);
     }
 
-    let affects_all_queues = problem.state == State::Unknown
-        || [Delay::NoRunner, Delay::RefusingStore, Delay::DataLost].contains(&problem.cause);
+    let affects_all_queues = problem.state == HealthState::Unknown
+        || [
+            DelayCause::NoRunner,
+            DelayCause::RefusingStore,
+            DelayCause::DataLost,
+        ]
+        .contains(&problem.cause);
     if !caller.is_bound() || affects_all_queues {
         return true;
     }
     verdict
-        .seen
+        .reading
         .as_ref()
-        .is_some_and(|snapshot| is_of_own_kind(problem, &snapshot.counts, caller))
+        .is_some_and(|snapshot| is_about_exclusive_kind(problem, &snapshot.counts, caller))
 }
 
 /// Whether a problem is about the failed jobs of a kind that only this caller's queues have.
 /// The problem's numbers cover all queues.
-fn is_of_own_kind(problem: &Problem, counts: &Counts, caller: &Caller) -> bool {
+fn is_about_exclusive_kind(
+    problem: &FleetProblem,
+    counts: &NamespaceCounts,
+    caller: &ApiCaller,
+) -> bool {
     let [kind] = &problem.kinds[..] else {
         return false;
     };
     let is_about_failures = matches!(
         problem.cause,
-        Delay::Failing | Delay::Retrying | Delay::Expired | Delay::DeadLetters
+        DelayCause::Failing | DelayCause::Retrying | DelayCause::Expired | DelayCause::DeadLetters
     );
     if !is_about_failures || !caller.may_use_kind(kind) || counts.left_out {
         return false;
@@ -324,18 +349,18 @@ fn is_of_own_kind(problem: &Problem, counts: &Counts, caller: &Caller) -> bool {
 }
 
 /// The colour of a problem.
-pub(super) fn class(problem: &Problem) -> &'static str {
+pub(super) fn css_class(problem: &FleetProblem) -> &'static str {
     match problem.state {
-        _ if problem.is_calm() => "calm",
-        State::Late | State::Broken | State::Waiting => "late",
-        State::Failing if problem.cause == Delay::DeadLetters => "late",
-        State::Held if problem.cause == Delay::NoHandler => "late",
-        State::Unknown | State::Held | State::Failing => "bad",
+        _ if problem.is_on_time() => "calm",
+        HealthState::Late | HealthState::Broken | HealthState::Waiting => "late",
+        HealthState::Failing if problem.cause == DelayCause::DeadLetters => "late",
+        HealthState::Held if problem.cause == DelayCause::NoHandler => "late",
+        HealthState::Unknown | HealthState::Held | HealthState::Failing => "bad",
     }
 }
 
 /// The name of the queue, kind or other item that a problem is about.
-fn name(problem: &Problem) -> &str {
+fn subject_name(problem: &FleetProblem) -> &str {
     match &problem.queue {
         Some(queue) => queue.as_str(),
         None => problem.name.as_deref().unwrap_or_default(),
@@ -343,42 +368,47 @@ fn name(problem: &Problem) -> &str {
 }
 
 /// A problem's summary, capitalized unless it begins with a name.
-fn sentence(problem: &Problem) -> String {
-    let is_named = problem.summary.starts_with(&format!("{}:", name(problem)));
+fn sentence(problem: &FleetProblem) -> String {
+    let is_named = problem
+        .summary
+        .starts_with(&format!("{}:", subject_name(problem)));
     if is_named {
         problem.summary.clone()
     } else {
-        capital(&problem.summary)
+        capitalize(&problem.summary)
     }
 }
 
 /// The few words for the top of the page. The summary follows below them if it has more.
-fn headline(problem: &Problem) -> String {
-    let name = name(problem);
-    let jobs = jobs(problem.size);
+fn headline(problem: &FleetProblem) -> String {
+    let name = subject_name(problem);
+    let jobs = job_count(problem.size);
 
     match problem.cause {
-        _ if problem.state == State::Late && problem.queue.is_some() => {
+        _ if problem.state == HealthState::Late && problem.queue.is_some() => {
             format!("{name}: {jobs} late")
         }
-        Delay::HeldKey => format!("{name}: {jobs} held"),
-        Delay::NoHandler => format!("{name}: no handler"),
-        Delay::PausedQueue => format!("{name}: paused"),
-        Delay::Failing => format!("{name}: attempts fail"),
-        Delay::Retrying => format!("{name}: {jobs} retrying"),
-        Delay::Expired => format!("{name}: {jobs} expired"),
-        Delay::DeadLetters => format!("{name}: {}", counted(problem.size, "new dead letter")),
-        Delay::SkippedSchedule => format!("Schedule {name} is blocked"),
-        Delay::NotGranted => format!("Handler {name} lacks a grant"),
-        Delay::Outbox => format!("The outbox of {name} is behind"),
-        Delay::UnavailableOrigin => "An application is unavailable".to_owned(),
-        Delay::DataLost => "The store lost data".to_owned(),
+        DelayCause::HeldKey => format!("{name}: {jobs} held"),
+        DelayCause::NoHandler => format!("{name}: no handler"),
+        DelayCause::PausedQueue => format!("{name}: paused"),
+        DelayCause::Failing => format!("{name}: attempts fail"),
+        DelayCause::Retrying => format!("{name}: {jobs} retrying"),
+        DelayCause::Expired => format!("{name}: {jobs} expired"),
+        DelayCause::DeadLetters => format!(
+            "{name}: {}",
+            count_with_noun(problem.size, "new dead letter")
+        ),
+        DelayCause::SkippedSchedule => format!("Schedule {name} is blocked"),
+        DelayCause::NotGranted => format!("Handler {name} lacks a grant"),
+        DelayCause::Outbox => format!("The outbox of {name} is behind"),
+        DelayCause::UnavailableOrigin => "An application is unavailable".to_owned(),
+        DelayCause::DataLost => "The store lost data".to_owned(),
         _ => sentence(problem),
     }
 }
 
-fn with_bold_name(text: &str, problem: &Problem) -> Markup {
-    let name = name(problem);
+fn with_bold_name(text: &str, problem: &FleetProblem) -> Markup {
+    let name = subject_name(problem);
 
     if let Some(rest) = text.strip_prefix(&format!("{name}:")) {
         html! { b { (name) } ":" (rest) }
@@ -389,7 +419,7 @@ fn with_bold_name(text: &str, problem: &Problem) -> Markup {
     }
 }
 
-fn capital(text: &str) -> String {
+fn capitalize(text: &str) -> String {
     let mut letters = text.chars();
     match letters.next() {
         Some(first) => first.to_uppercase().chain(letters).collect(),

@@ -1,0 +1,261 @@
+//! Writes and interprets the hidden metadata of a job. Version 0.3 writes none, so the readers fall
+//! back to the job's source or history.
+
+use super::{META_AWAITED, META_MADE_ID, META_REQUEST, ReservedMetadata, is_hidden, set};
+use crate::job::{Job, JobState, JobView, NewJob, SOURCE_BYTES_MAX};
+use crate::outcome::{HistoryEvent, capped};
+
+/// The marks in `source` of `enqueue --wait` and of the doctor's smoke job.
+const AWAITED_MARKS: [&str; 2] = [" --wait", " --smoke"];
+/// The start of a request's mark in `source`.
+const REQUEST_MARK: &str = " key:";
+
+/// Explains [`JobView::may_have_worked`].
+pub const MAY_HAVE_WORKED: &str = "its runner was lost during an attempt, which may have done its work. If it has written with the \
+    grant \"write\", a retry completes it from its receipt; a retry with an edited payload writes again";
+
+/// Whether the metadata records a requeue, with a known or an uncertain time of the last
+/// completion.
+pub fn has_life(meta: &[(String, String)]) -> bool {
+    let facts = ReservedMetadata::new(meta);
+    facts
+        .completed_us()
+        .or(facts.maybe_completed_us())
+        .is_some()
+}
+
+/// Marks `source` as that of a job for which a command waits. The job's record is kept briefly
+/// after its end, regardless of retention.
+pub fn awaited(source: &str) -> String {
+    let [wait_mark, _] = AWAITED_MARKS;
+    capped(source.to_owned(), SOURCE_BYTES_MAX - wait_mark.len()) + wait_mark
+}
+
+/// Stores that a command waits for the end of a new job.
+pub fn set_awaited(job: &mut NewJob) {
+    set(&mut job.meta, META_AWAITED, "1".to_owned());
+}
+
+/// Stores the request that enqueues a new job, and marks the job's `source`. `hashes` has no space.
+pub fn set_request(job: &mut NewJob, hashes: &str) {
+    job.source.extend([REQUEST_MARK, hashes]);
+    set(&mut job.meta, META_REQUEST, hashes.to_owned());
+}
+
+/// Marks the follow-up jobs whose ids the attempt has generated. Those ids begin with `prefix`.
+pub fn set_made_ids(jobs: &mut [NewJob], prefix: &str) {
+    for job in jobs {
+        if let Some(id) = &job.id
+            && id.as_str().starts_with(prefix)
+        {
+            set(&mut job.meta, META_MADE_ID, prefix.to_owned());
+        }
+    }
+}
+
+impl Job {
+    /// The job's metadata without the hidden keys.
+    pub fn shown_meta(&self) -> impl Iterator<Item = &(String, String)> {
+        self.meta.iter().filter(|(key, _)| !is_hidden(key))
+    }
+
+    /// The records of the earlier jobs of its id, for which it waits.
+    pub fn follows(&self) -> impl Iterator<Item = u64> {
+        self.facts().follows()
+    }
+
+    /// Whether its parent generated its id. Under version 0.3, a handler may have passed the key on
+    /// to another job.
+    pub fn has_made_id(&self) -> bool {
+        self.facts()
+            .generated_id_prefix()
+            .is_some_and(|prefix| self.id.as_str().starts_with(prefix))
+    }
+
+    /// Whether a command waits for its end.
+    pub fn is_awaited(&self) -> bool {
+        self.facts().is_awaited() || AWAITED_MARKS.iter().any(|end| self.source.ends_with(end))
+    }
+
+    /// The hashes that [`set_request`] got, if a request with an `Idempotency-Key` enqueued the
+    /// job.
+    pub fn request(&self) -> Option<&str> {
+        if let Some(hashes) = self.facts().request_hashes() {
+            return Some(hashes);
+        }
+
+        let (_, after_mark) = self.source.rsplit_once(REQUEST_MARK)?;
+        after_mark.split(' ').next()
+    }
+
+    /// When the job last completed before its claim at `claimed_ms`, in microseconds since 1970; 0
+    /// if it never has.
+    ///
+    /// `history` counts only after a requeue by version 0.3. A completion after the claim is that
+    /// of an attempt that has overtaken this one.
+    pub fn completed_us(&self, history: &[HistoryEvent], claimed_ms: u64) -> u64 {
+        let stored_us = self.facts().completed_us();
+        let completions = history
+            .iter()
+            .filter(|event| event.event == JobState::Completed.as_str());
+        let earlier = completions
+            .map(|event| event.at_us)
+            .filter(|at_us| at_us / 1_000 < claimed_ms);
+        earlier.chain(stored_us).max().unwrap_or(0)
+    }
+
+    /// Like [`completed_us`](Self::completed_us), but no earlier than a completion that the history
+    /// may have dropped.
+    pub fn life_us(&self, history: &[HistoryEvent], claimed_ms: u64) -> u64 {
+        let unsure_us = self.facts().maybe_completed_us();
+        self.completed_us(history, claimed_ms)
+            .max(unsure_us.unwrap_or(0))
+    }
+
+    /// The runner's explanation, if an event in the job's view is a completion whose result was not
+    /// kept.
+    pub fn unkept_result<'a>(&self, event: &'a HistoryEvent) -> Option<&'a str> {
+        let is_unkept = event.event == JobState::Completed.as_str()
+            && self.facts().is_result_dropped(event.at_us);
+        if !is_unkept {
+            return None;
+        }
+
+        // The store may have appended a note of its own.
+        event.message.as_deref()?.split("; ").next()
+    }
+}
+
+impl JobView {
+    /// How many warnings the log of its completed attempt has.
+    pub fn warnings(&self) -> u64 {
+        self.job.facts().warning_count().unwrap_or(0)
+    }
+
+    /// Whether it is dead or cancelled after an attempt whose end is unknown.
+    pub fn may_have_worked(&self) -> bool {
+        let mut since_completion = self
+            .history
+            .iter()
+            .rev()
+            .take_while(|event| event.event != JobState::Completed.as_str());
+
+        matches!(self.state, JobState::Dead | JobState::Cancelled)
+            && since_completion.any(|event| event.event == "reclaimed")
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::job::META_BYTES_MAX;
+    use crate::job::facts::META_COMPLETED;
+    use crate::names::{JobId, Name};
+
+    fn new_job() -> NewJob {
+        NewJob::new(Name::new("k").unwrap())
+    }
+
+    fn to_stored_job(job: NewJob) -> Job {
+        Job {
+            id: JobId::new("1").unwrap(),
+            kind: job.kind,
+            queue: job.queue,
+            priority: job.priority,
+            enqueued_ms: 1,
+            max_attempts: None,
+            timeout_ms: None,
+            meta: job.meta,
+            traceparent: None,
+            source: job.source,
+            payload: job.payload,
+        }
+    }
+
+    fn awaited_and_request(job: &Job) -> (bool, Option<&str>) {
+        (job.is_awaited(), job.request())
+    }
+
+    #[test]
+    fn the_facts_need_no_source_and_are_not_shown() {
+        let own = ("a".to_owned(), "b".to_owned());
+        let mut job = NewJob {
+            meta: vec![own.clone()],
+            ..new_job()
+        };
+        assert_eq!(
+            awaited_and_request(&to_stored_job(job.clone())),
+            (false, None)
+        );
+
+        set_request(&mut job, "1f.2e");
+        set_awaited(&mut job);
+        let job = to_stored_job(NewJob {
+            source: String::new(),
+            ..job
+        });
+
+        assert_eq!(awaited_and_request(&job), (true, Some("1f.2e")));
+        assert_eq!(Vec::from_iter(job.shown_meta()), [&own]);
+    }
+
+    #[test]
+    fn a_job_of_version_0_3_has_its_facts_in_its_source() {
+        for (source, expected) in [
+            ("http:shop key:1f.2e --wait", (true, Some("1f.2e"))),
+            ("http:shop key:1f.2e spool:abc", (false, Some("1f.2e"))),
+            ("cli:ada@web-1 doctor --smoke", (true, None)),
+        ] {
+            assert_eq!(
+                awaited_and_request(&to_stored_job(NewJob {
+                    source: source.to_owned(),
+                    ..new_job()
+                })),
+                expected
+            );
+        }
+    }
+
+    #[test]
+    fn a_job_with_full_metadata_gets_its_facts_too() {
+        let mut job = NewJob {
+            meta: vec![("a".to_owned(), "b".repeat(META_BYTES_MAX - 1))],
+            ..new_job()
+        };
+        set_request(&mut job, "1f.2e");
+        job.source.clear();
+        set_awaited(&mut job);
+        assert_eq!(job.validate(), Ok(()));
+        assert_eq!(
+            awaited_and_request(&to_stored_job(job)),
+            (true, Some("1f.2e"))
+        );
+    }
+
+    #[test]
+    fn a_completion_in_the_history_counts_if_it_is_later_than_the_stored_one_and_before_the_claim()
+    {
+        let job = to_stored_job(NewJob {
+            meta: vec![(META_COMPLETED.to_owned(), "5000".to_owned())],
+            ..new_job()
+        });
+        let history = [2_000, 7_000, 9_000].map(|at_us| HistoryEvent {
+            at_us,
+            event: "completed".to_owned(),
+            attempt: 1,
+            runner: None,
+            handler: None,
+            reason: None,
+            message: None,
+        });
+
+        assert_eq!(
+            [6, 9].map(|taken_ms| job.completed_us(&history, taken_ms)),
+            [5_000, 7_000]
+        );
+        assert_eq!(
+            [2, 6].map(|taken_ms| to_stored_job(new_job()).completed_us(&history, taken_ms)),
+            [0, 2_000]
+        );
+    }
+}

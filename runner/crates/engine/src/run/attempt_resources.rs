@@ -1,0 +1,133 @@
+//! What an attempt needs besides its sandbox, by the grants of its handler: a webhook's key and
+//! request, or a database's transaction.
+//!
+//! A new kind of handler adds its part here.
+
+use std::sync::Arc;
+
+use hourhand_core::outcome::SandboxOutcome;
+use hourhand_handlers::Handler;
+use hourhand_handlers::route::HandlerVersionRoute;
+use hourhand_sandbox::{GuestJob, HostAccess, HostServices, JournalRecorder, RunReport};
+
+use super::executor::JobExecutor;
+use super::guest_job::{effective_limits, inherit_batch_scope};
+use super::sql_run::SqlHandlerRun;
+use super::webhook_key;
+use super::webhook_run::WebhookAttempt;
+use crate::shared::active_job::ActiveJob;
+
+pub(super) struct AttemptResources<'a> {
+    executor: &'a JobExecutor,
+    job: &'a Arc<ActiveJob>,
+    handler: &'a Handler,
+    sql: Option<SqlHandlerRun>,
+    webhook: Option<Box<WebhookAttempt<'a>>>,
+}
+
+/// The report that decides a job's outcome.
+pub(super) enum FinishedAttempt {
+    /// The report comes from this attempt.
+    Ran(RunReport),
+    /// An earlier attempt has committed its writes, and left this report in a receipt.
+    FromReceipt(RunReport),
+    /// The application has not taken the job, so its history gets no start.
+    NotStarted(RunReport),
+    /// The job waits, and uses no attempt. Its history gets the run with this note, which decides
+    /// whether the run counts as a start.
+    Postponed(RunReport, String),
+}
+
+impl<'a> AttemptResources<'a> {
+    /// Acquires what the handler needs, and adds metadata to `guest_job`. `None` if the job must be
+    /// released.
+    ///
+    /// The futures are boxed, so that the future of a job that needs neither stays small.
+    pub(super) async fn acquire(
+        executor: &'a Arc<JobExecutor>,
+        job: &'a Arc<ActiveJob>,
+        route: &'a HandlerVersionRoute,
+        guest_job: &mut GuestJob,
+    ) -> Option<Self> {
+        let handler = &route.handler;
+
+        let mut webhook = None;
+        if handler.grants.webhook.is_some() {
+            let history = Box::pin(webhook_key::read_history(executor, job)).await?;
+            let key = Box::pin(webhook_key::idempotency_key(executor, job, &history)).await?;
+            guest_job.facts.push((GuestJob::KEY_FACT.to_owned(), key));
+
+            webhook = tokio::select! {
+                run = Box::pin(WebhookAttempt::begin(executor, job, route, &history)) => run,
+                _ = job.stop.stopped() => return None,
+            };
+        }
+
+        let may_have_run = job.attempt > 1 || job.crashes > 0;
+        let sql = if handler.grants.sql.is_empty() {
+            None
+        } else {
+            Some(Box::pin(SqlHandlerRun::start(executor, job, handler, may_have_run)).await?)
+        };
+
+        Some(Self {
+            executor,
+            job,
+            handler,
+            sql,
+            webhook,
+        })
+    }
+
+    /// Runs the handler, unless a database or an application keeps it from starting.
+    pub(super) async fn run_handler(
+        &self,
+        guest_job: GuestJob,
+        recorder: Option<Arc<JournalRecorder>>,
+    ) -> RunReport {
+        let Self {
+            executor,
+            job,
+            handler,
+            sql,
+            webhook,
+        } = self;
+
+        let services: Arc<dyn HostServices> = Arc::<ActiveJob>::clone(job);
+        let access = HostAccess {
+            grants: Arc::clone(&handler.grants),
+            services: Some(services),
+            http_mock: None,
+            sql: sql.as_ref().and_then(SqlHandlerRun::peer),
+            recorder,
+        };
+
+        let waits_for_database = sql.is_some() && access.sql.is_none();
+        let waits_for_application = webhook.as_ref().is_some_and(|run| run.is_held());
+        if waits_for_database || waits_for_application {
+            return RunReport::before_start(SandboxOutcome::Released(String::new()));
+        }
+
+        let limits = effective_limits(job, handler);
+        let stop = job.stop.clone();
+        let log = Arc::clone(&job.log);
+        executor
+            .sandbox
+            .run_with(&handler.module, guest_job, &limits, access, stop, log)
+            .await
+    }
+
+    /// Whether a statement with `autocommit` may have written.
+    pub(super) fn has_committed(&self) -> bool {
+        self.sql.as_ref().is_some_and(SqlHandlerRun::has_committed)
+    }
+
+    /// Commits or rolls back what the handler wrote outside the store, or ends its request.
+    pub(super) async fn finish(self, report: RunReport) -> FinishedAttempt {
+        match (self.sql, self.webhook) {
+            (Some(sql), _) => Box::pin(sql.finish(report)).await,
+            (None, Some(mut webhook)) => webhook.finish(self.job, self.handler, report),
+            (None, None) => FinishedAttempt::Ran(inherit_batch_scope(self.job, report)),
+        }
+    }
+}

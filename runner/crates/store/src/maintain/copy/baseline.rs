@@ -1,0 +1,311 @@
+//! The record of the last copy between two stores, which is the base of the three-way merge.
+//!
+//! A copy in either direction compares with the newer of the two stores' [`CopyLedger`]s. Versions up
+//! to 0.2 and the library's [`import`](crate::ImportJobs::import) keep no ledger. Then the base is
+//! inferred from the sequence numbers of the [`CopySeries`].
+
+use std::collections::HashMap;
+
+use hourhand_core::names::Name;
+
+use super::merge::{ABSENT, digest};
+use super::plan::{CopyPlan, CopyPlanStep};
+use super::series::earlier_marks;
+use super::survey::{CopyItem, CopyJobSummary, StoreInventory, VersionedCopyItem, item_key};
+use super::{CopyLedger, CopyNotes, CopySeries};
+use crate::{MaintenanceStore, StoreError};
+
+/// The note, under a store's name, with the line of the last copy from that store or from a *twin*:
+/// a clone, a backup, or the store itself before a restore.
+const TWIN_NOTE: &str = ":twin";
+
+/// The ledger's value for an item whose content digest is unknown.
+const UNKNOWN: u64 = u64::MAX;
+
+/// One of the two stores of a copy.
+#[derive(Debug, Clone, Copy)]
+enum CopySide {
+    Source,
+    Target,
+}
+
+/// A ledger that may be that of the last copy.
+struct CandidateLedger<'a> {
+    ledger: CopyLedger<'a>,
+    /// Set if the ledger records a copy from a twin of this store.
+    twin_of: Option<CopySide>,
+}
+
+/// The last copy between two stores.
+#[derive(Debug, Default)]
+pub struct CopyBaseline {
+    /// How many copies have left a ledger; 0 if there is none.
+    generation: u64,
+    ledger: HashMap<u64, u64>,
+    /// Set if the last copy came from a twin of this store.
+    twin_of: Option<CopySide>,
+    source_name: Option<String>,
+    /// The line of each shard of the source.
+    lines: Vec<Option<CopySeries>>,
+    /// The line of copies from the target to the source.
+    reverse_line: Option<CopySeries>,
+}
+
+impl CopyBaseline {
+    pub(super) fn from_line(line: CopySeries, back: Option<CopySeries>) -> Self {
+        Self {
+            lines: vec![Some(line)],
+            reverse_line: back,
+            ..Self::default()
+        }
+    }
+
+    /// Reads the record of the last copy from the source's shards and the target. Changes nothing.
+    pub async fn read(
+        parts: &[&dyn MaintenanceStore],
+        to: &dyn MaintenanceStore,
+        source: &StoreInventory,
+    ) -> Result<Self, StoreError> {
+        let from = parts[0];
+        let source_info = from.export_source().await?;
+        let target_info = to.export_source().await?;
+        let target_name = target_info.name.clone();
+
+        let mut baseline = Self {
+            source_name: source_info.name,
+            ..Self::default()
+        };
+        for part in parts {
+            let marks = earlier_marks(part.export_source().await?);
+            baseline.lines.push(to.import_line(&marks).await?);
+        }
+        baseline.reverse_line = from.import_line(&earlier_marks(target_info)).await?;
+
+        let forward = find_ledger(
+            to,
+            &baseline.lines[0],
+            &baseline.source_name,
+            CopySide::Source,
+        )
+        .await?;
+        let reverse =
+            find_ledger(from, &baseline.reverse_line, &target_name, CopySide::Target).await?;
+        let newest = [forward, reverse]
+            .into_iter()
+            .flatten()
+            .max_by_key(|candidate| (candidate.ledger.generation, candidate.twin_of.is_none()));
+        if let Some(CandidateLedger { ledger, twin_of }) = newest {
+            baseline.generation = ledger.generation;
+            baseline.twin_of = twin_of;
+            baseline.ledger = ledger.read_entries().await?;
+            return Ok(baseline);
+        }
+
+        if let Some(line) = baseline.reverse_line.clone() {
+            baseline.read_queue_notes(from, &line.name, source).await?;
+        }
+        for line in baseline.lines.clone().into_iter().flatten() {
+            baseline.read_queue_notes(to, &line.name, source).await?;
+        }
+        Ok(baseline)
+    }
+
+    /// Loads the notes that a copy without a ledger leaves for each queue. A note has the totals
+    /// that were imported, then ` paused` if the queue was paused.
+    pub(super) async fn read_queue_notes(
+        &mut self,
+        store: &dyn CopyNotes,
+        line: &str,
+        source: &StoreInventory,
+    ) -> Result<(), StoreError> {
+        for queue in source.queues.keys() {
+            let Some(note) = store.copy_note(line, queue.as_str()).await? else {
+                continue;
+            };
+
+            let totals = note.split(' ').map_while(|word| word.parse::<u64>().ok());
+            for (index, total) in totals.enumerate() {
+                *self.ledger.entry(total_key(queue, index)).or_default() += total;
+            }
+
+            let pause_digest = if note.ends_with(" paused") {
+                digest(&[])
+            } else {
+                ABSENT
+            };
+            self.ledger
+                .insert(item_key(&CopyItem::Pause(queue.clone())), pause_digest);
+        }
+        Ok(())
+    }
+
+    pub(super) fn has_entry(&self, key: u64) -> bool {
+        self.ledger.contains_key(&key)
+    }
+
+    /// The totals that a queue had at the last copy.
+    pub(super) fn queue_totals(&self, queue: &Name) -> [u64; 4] {
+        std::array::from_fn(|i| self.ledger.get(&total_key(queue, i)).copied().unwrap_or(0))
+    }
+
+    /// The target's record of a job of the source, if a copy in either direction has brought it.
+    pub(super) fn record_in_target(&self, job: &CopyJobSummary) -> Option<u64> {
+        if job.shard == 0
+            && let Some(reverse_line) = &self.reverse_line
+            && let Some(record) = reverse_line.record_in_source(job.record)
+        {
+            return Some(record);
+        }
+
+        let line = self.lines.get(job.shard)?.as_ref()?;
+        line.record_in_target(job.record)
+    }
+
+    /// The content digest that an item had at the last copy; `None` if that is unknown.
+    pub(super) fn base_digest(&self, step: &CopyPlanStep) -> Option<u64> {
+        let recorded = self.ledger.get(&step.key).copied().unwrap_or(ABSENT);
+
+        if let Some(side) = self.twin_of {
+            // The version that the other store got from the twin may be older or newer than this
+            // store's.
+            let in_other_store = match side {
+                CopySide::Source => &step.target,
+                CopySide::Target => &step.source,
+            };
+            return match in_other_store {
+                Some(item) if item.version.decided == recorded => None,
+                _ => Some(recorded),
+            };
+        }
+
+        if self.generation > 0 || self.has_entry(step.key) || !self.has_complete_copy() {
+            return (recorded != UNKNOWN).then_some(recorded);
+        }
+        self.infer_base_digest(step)
+    }
+
+    fn has_complete_copy(&self) -> bool {
+        let mut lines = self.lines.iter().chain([&self.reverse_line]).flatten();
+        lines.any(CopySeries::has_brought)
+    }
+
+    /// Without a ledger, a version whose sequence number an earlier copy has covered is the base.
+    fn infer_base_digest(&self, step: &CopyPlanStep) -> Option<u64> {
+        match step.thing() {
+            // A job keeps its numbers when it changes, so its history must decide.
+            CopyItem::Job(_) if step.source.is_some() && step.target.is_some() => return None,
+            CopyItem::Record(..) => return None,
+            _ if step.is_replacement => return Some(ABSENT),
+            _ => {}
+        }
+
+        match (&step.source, &step.target) {
+            (_, Some(item)) if self.was_target_item_copied(item) => Some(item.version.decided),
+            (Some(item), _) if self.was_source_item_copied(item) => Some(item.version.decided),
+            _ => Some(ABSENT),
+        }
+    }
+
+    /// Whether an earlier complete copy, in either direction, has covered this item of the target.
+    fn was_target_item_copied(&self, item: &VersionedCopyItem) -> bool {
+        let Some(number) = sequence_number(item) else {
+            return false;
+        };
+
+        let was_imported = |line: &CopySeries| line.record_in_source(number).is_some();
+        let was_exported = |line: &CopySeries| line.record_in_target(number).is_some();
+        self.lines.iter().flatten().any(was_imported)
+            || self.reverse_line.as_ref().is_some_and(was_exported)
+    }
+
+    /// Whether an earlier complete copy, in either direction, has covered this item of the source.
+    fn was_source_item_copied(&self, item: &VersionedCopyItem) -> bool {
+        let Some(number) = sequence_number(item) else {
+            return false;
+        };
+        let shard = item.job().map_or(0, |job| job.shard);
+
+        let was_exported = |line: &CopySeries| line.record_in_target(number).is_some();
+        let was_imported = |line: &CopySeries| line.record_in_source(number).is_some();
+        self.lines[shard].as_ref().is_some_and(was_exported)
+            || self.reverse_line.as_ref().is_some_and(was_imported)
+    }
+
+    /// Begins the ledger of a new copy. Items that are still to be written, or are left out, keep
+    /// their entries. So do the items outside the plan, unless it `has_read_all` of the source.
+    pub async fn go_on<'a>(
+        &self,
+        plan: &CopyPlan,
+        has_read_all: bool,
+        to: &'a dyn CopyNotes,
+        line: &str,
+    ) -> Result<CopyLedger<'a>, StoreError> {
+        let mut entries = if has_read_all {
+            HashMap::new()
+        } else {
+            self.ledger.clone()
+        };
+
+        for step in plan.steps.values() {
+            let is_settled = !step.takes && (step.is_conflict || step.left_out.is_none());
+            let content_digest = if is_settled {
+                step.source_digest()
+            } else {
+                self.base_digest(step).unwrap_or(UNKNOWN)
+            };
+            entries.insert(step.key, content_digest);
+        }
+        for queue in plan.queues.keys() {
+            entries.extend(total_entries(queue, self.queue_totals(queue)));
+        }
+        entries.retain(|_, value| *value != ABSENT);
+
+        let entries = Vec::from_iter(entries);
+        let ledger = CopyLedger::begin(to, line, self.generation + 1, &entries).await?;
+        if let Some(name) = &self.source_name {
+            to.set_copy_note(name, TWIN_NOTE, Some(line)).await?;
+        }
+        Ok(ledger)
+    }
+}
+
+/// Opens the ledger that `store` keeps of copies from the other store. Without a line between the
+/// two, it looks for a ledger of the other store's twin.
+async fn find_ledger<'a>(
+    store: &'a dyn CopyNotes,
+    line: &Option<CopySeries>,
+    other_name: &Option<String>,
+    other_side: CopySide,
+) -> Result<Option<CandidateLedger<'a>>, StoreError> {
+    let line_name = match (line, other_name) {
+        (Some(line), _) => Some(line.name.clone()),
+        (None, Some(name)) => store.copy_note(name, TWIN_NOTE).await?,
+        (None, None) => None,
+    };
+    let Some(line_name) = line_name else {
+        return Ok(None);
+    };
+
+    let twin_of = line.is_none().then_some(other_side);
+    let ledger = CopyLedger::open(store, &line_name).await?;
+    Ok(ledger.map(|ledger| CandidateLedger { ledger, twin_of }))
+}
+
+/// The latest sequence number of a job or a state entry. Other items have none.
+fn sequence_number(item: &VersionedCopyItem) -> Option<u64> {
+    match &item.thing {
+        CopyItem::Job(job) => Some(job.record.max(job.position)),
+        CopyItem::State(state) => Some(state.entry.found.version),
+        _ => None,
+    }
+}
+
+/// The entries of a ledger for the totals of a queue.
+pub(super) fn total_entries(queue: &Name, totals: [u64; 4]) -> [(u64, u64); 4] {
+    std::array::from_fn(|i| (total_key(queue, i), totals[i]))
+}
+
+/// The ledger's key for one of a queue's four totals.
+fn total_key(queue: &Name, index: usize) -> u64 {
+    digest(&[b"total", queue.as_str().as_bytes(), &[index as u8]])
+}

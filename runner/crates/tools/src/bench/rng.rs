@@ -1,0 +1,19 @@
+//! A seeded pseudo-random number generator.
+
+/// splitmix64: small, and good enough for payloads and due times.
+pub(super) struct SeededRng(u64);
+
+impl SeededRng {
+    pub(super) fn new(seed: u64) -> Self {
+        Self(seed)
+    }
+
+    /// A number in `0..bound`. `bound` must not be 0.
+    pub(super) fn next_below(&mut self, bound: u64) -> u64 {
+        self.0 = self.0.wrapping_add(0x9E37_79B9_7F4A_7C15);
+        let mut z = self.0;
+        z = (z ^ (z >> 30)).wrapping_mul(0xBF58_476D_1CE4_E5B9);
+        z = (z ^ (z >> 27)).wrapping_mul(0x94D0_49BB_1331_11EB);
+        (z ^ (z >> 31)) % bound
+    }
+}
