@@ -13,6 +13,9 @@ mod library_of_fourth;
 #[path = "../released/4b33cb5b/library.rs"]
 #[allow(deprecated, reason = "released programs use the former names")]
 mod library_of_third;
+#[path = "../released/b9a36f1f/names.rs"]
+#[allow(deprecated, unused_imports, reason = "the imports are the test")]
+mod names_of_fourth;
 mod neutral;
 mod second;
 mod third;

@@ -12,7 +12,7 @@ on_one_store! {
         memory_that_all_guests_share_is_waited_for_and_not_fought_over;
 }
 
-/// The shortest time between two claims of a kind that was refused memory: the runner's `ONE_EVERY`.
+/// The shortest time between two claims of a kind that was refused memory: the runner's `START_INTERVAL`.
 const CLAIM_EVERY_MS: i64 = 100;
 
 fn memory_that_all_guests_share_is_waited_for_and_not_fought_over(on: StoreKind) {

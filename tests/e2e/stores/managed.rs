@@ -418,7 +418,7 @@ fn the_doctor_checks_the_permission_for_exactly_the_commands_that_the_store_uses
         &mut used,
     );
     for (name, code) in sources::all() {
-        if name.starts_with("redis/") && !name.ends_with("/permits.rs") {
+        if name.starts_with("redis/") && !name.ends_with("/permissions.rs") {
             used.extend(quoted(
                 code.split("#[cfg(test)]\nmod ").next().unwrap_or_default(),
                 '"',
@@ -457,6 +457,6 @@ fn the_doctor_checks_the_permission_for_exactly_the_commands_that_the_store_uses
     let differing: Vec<_> = used.symmetric_difference(&asked).collect();
     assert!(
         differing.is_empty(),
-        "correct the lists in maintain/examine/permits.rs: {differing:?}"
+        "correct the lists in maintain/examine/permissions.rs: {differing:?}"
     );
 }
