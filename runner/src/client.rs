@@ -4,7 +4,7 @@
 //! use std::path::Path;
 //! use std::sync::Arc;
 //!
-//! use hourhand::client::{Accepted, Client, Spool, SpoolOptions};
+//! use hourhand::client::{AcceptedJob, Client, Spool, SpoolOptions};
 //! use hourhand::job::NewJob;
 //! use hourhand::names::Name;
 //! use hourhand::queue::redis::{RedisOptions, RedisStore};
@@ -18,8 +18,8 @@
 //!
 //! let job = NewJob { payload: "{\"id\":7}".into(), ..NewJob::new(Name::new("order_close")?) };
 //! match &client.enqueue(&[job]).await?[0] {
-//!     Accepted::Stored(answer) => println!("{} is {}", answer.id, answer.state),
-//!     Accepted::Spooled(spooled) => println!("{} waits on this machine: {}", spooled.id, spooled.why),
+//!     AcceptedJob::Stored(answer) => println!("{} is {}", answer.id, answer.state),
+//!     AcceptedJob::Spooled(spooled) => println!("{} waits on this machine: {}", spooled.id, spooled.why),
 //! }
 //! # Ok(())
 //! # }

@@ -9,7 +9,11 @@ use hourhand_util::units;
 use crate::{NOW_MS, Target, USUAL, text};
 
 pub(crate) const JOBS: Target = Target {
-    parse: |input| job_in::parse(input, NOW_MS, "fuzz").map(drop),
+    parse: |input| {
+        job_in::parse(input, NOW_MS, "fuzz")
+            .map(drop)
+            .map_err(String::from)
+    },
     texts: &[
         r#"{"kind":"a","queue":"q","id":"i","on_conflict":"replace","priority":"high","timeout":"3s","max_attempts":2,"delay":"1h30m","expires_in":"2h","id_until":"5m","at_latest":"1d","meta":{«"k§":"v",»"k":"v"},"payload":{"n":[1,2.5]}}"#,
         r#"{"kind":"a","at":"2030-01-01T09:00:00+02:00","ordering_key":"k","batch":"b","payload_base64":"«AAAA»"}"#,
@@ -37,7 +41,11 @@ pub(crate) const JOBS: Target = Target {
 };
 
 pub(crate) const NDJSON: Target = Target {
-    parse: |input| hourhand_commands::jobs::enqueue::lines::count_jobs(input, NOW_MS).map(drop),
+    parse: |input| {
+        hourhand_commands::jobs::enqueue::lines::count_jobs(input, NOW_MS)
+            .map(drop)
+            .map_err(|error| error.message)
+    },
     texts: &[
         "«{\"kind\":\"a\",\"id\":\"§\",\"delay\":\"3s\",\"payload\":\"}\\\"\"}\r\n\n»",
         "\u{feff}[«{\"kind\":\"a\",\"payload\":[{}]},\n»{\"kind\":\"b\"}]\n",
@@ -69,10 +77,10 @@ pub(crate) const UNITS: Target = Target {
                 "a time reads back"
             );
         }
-        let refusals: Vec<&str> = answers
+        let refusals: Vec<String> = answers
             .iter()
             .filter_map(|answer| answer.as_ref().err())
-            .map(String::as_str)
+            .map(ToString::to_string)
             .collect();
         if refusals.len() < answers.len() {
             Ok(())
@@ -100,7 +108,7 @@ pub(crate) const CRON: Target = Target {
     parse: |input| {
         let text = text(input)?;
         let (expression, zone) = text.split_once('\n').unwrap_or((text, "UTC"));
-        let times = ScheduleTimes::parse(expression, zone).map_err(|(_, message)| message)?;
+        let times = ScheduleTimes::parse(expression, zone).map_err(|error| error.message)?;
         let next = times.slot_after(NOW_MS);
         assert!(
             next.is_none_or(|next| next > NOW_MS)

@@ -11,7 +11,8 @@ use hourhand::effects::{JobProgress, StateSnapshot};
 use hourhand::names::Name;
 use hourhand::outcome::{FailureReason, SandboxOutcome};
 use hourhand_sandbox::{
-    AttemptStopReason, HandlerModule, HostAccess, HostServices, JobLog, StopSignal,
+    AttemptStopReason, HandlerModule, HostAccess, HostServiceError, HostServices, JobLog,
+    StopSignal,
 };
 use wasi_preview1_component_adapter_provider::WASI_SNAPSHOT_PREVIEW1_REACTOR_ADAPTER;
 use wasm_encoder::{BlockType, HeapType, Instruction as I, ValType};
@@ -487,8 +488,8 @@ struct StopAtProgress(StopSignal);
 
 #[async_trait]
 impl HostServices for StopAtProgress {
-    async fn read_state(&self, _: &Name, _: &[String]) -> Result<StateSnapshot, String> {
-        Err("no state".to_owned())
+    async fn read_state(&self, _: &Name, _: &[String]) -> Result<StateSnapshot, HostServiceError> {
+        Err(HostServiceError("no state".to_owned()))
     }
 
     fn progress(&self, _: JobProgress) {

@@ -15,8 +15,8 @@ use hourhand_sandbox::grants::{
     DirGrant, EnqueueGrant, Grants, HttpGrant, OriginPattern, SecretGrant, SecretText, StateGrant,
 };
 use hourhand_sandbox::{
-    GuestJob, HandlerModule, HostAccess, HostServices, JobLog, Journal, JournalRecorder,
-    SecretScrubber, StopSignal,
+    GuestJob, HandlerModule, HostAccess, HostServiceError, HostServices, JobLog, Journal,
+    JournalRecorder, SecretScrubber, StopSignal,
 };
 use hourhand_sql::{
     DatabaseAccess, DatabaseGrant, ResultSet, SqlCallError, SqlExecutor, Statement, StatementLimits,
@@ -114,7 +114,11 @@ struct Calls(Mutex<Vec<Reached>>);
 
 #[async_trait]
 impl HostServices for Calls {
-    async fn read_state(&self, _: &Name, keys: &[String]) -> Result<StateSnapshot, String> {
+    async fn read_state(
+        &self,
+        _: &Name,
+        keys: &[String],
+    ) -> Result<StateSnapshot, HostServiceError> {
         self.0.lock().push(Reached::Store);
         Ok(StateSnapshot {
             values: vec![None; keys.len()],

@@ -15,8 +15,8 @@ use hourhand::names::Name;
 use hourhand::outcome::{FailureReason, SandboxOutcome};
 use hourhand_sandbox::grants::{EnqueueGrant, Grants, SecretGrant, SecretText, StateGrant};
 use hourhand_sandbox::{
-    AttemptStopReason, GuestJob, HOST_CALLS_MAX, HandlerModule, HostAccess, HostServices,
-    JobLimits, JobLog, RunId, RunReport, StopSignal,
+    AttemptStopReason, GuestJob, HOST_CALLS_MAX, HandlerModule, HostAccess, HostServiceError,
+    HostServices, JobLimits, JobLog, RunId, RunReport, StopSignal,
 };
 use parking_lot::Mutex;
 use serde_json::{Value, json};
@@ -55,7 +55,11 @@ struct Runner {
 
 #[async_trait]
 impl HostServices for Runner {
-    async fn read_state(&self, bucket: &Name, keys: &[String]) -> Result<StateSnapshot, String> {
+    async fn read_state(
+        &self,
+        bucket: &Name,
+        keys: &[String],
+    ) -> Result<StateSnapshot, HostServiceError> {
         assert_eq!(bucket.as_str(), "shop");
         *self.asked.lock() += 1;
         if self.silent {

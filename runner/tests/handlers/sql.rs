@@ -8,8 +8,8 @@ use hourhand::names::Name;
 use hourhand::outcome::{FailureReason, SandboxOutcome};
 use hourhand_sandbox::grants::{Grants, SecretGrant, SecretText};
 use hourhand_sandbox::{
-    HandlerModule, HostAccess, JobLimits, JobLog, Journal, JournalRecorder, SecretScrubber,
-    StopSignal,
+    HandlerModule, HostAccess, JobLimits, JobLog, Journal, JournalError, JournalRecorder,
+    SecretScrubber, StopSignal,
 };
 use hourhand_sql::{
     DatabaseAccess, DatabaseGrant, DbError, ResultSet, SqlCallError, SqlExecutor, SqlValue,
@@ -146,7 +146,7 @@ fn sql(text: &str, params: Json) -> Json {
 struct Run {
     end: SandboxOutcome,
     log: String,
-    journal: Result<Journal, String>,
+    journal: Result<Journal, JournalError>,
 }
 
 impl Run {
@@ -330,7 +330,12 @@ fn values_errors_and_limits_are_the_same_both_ways_and_in_a_replay() {
         ] {
             let run = Run::of(module, &[step], &small, None);
             assert_eq!(run.answers()[0]["rows"], 1);
-            assert!(run.journal.unwrap_err().contains("over the limit"));
+            assert!(
+                run.journal
+                    .unwrap_err()
+                    .to_string()
+                    .contains("over the limit")
+            );
         }
     }
 }

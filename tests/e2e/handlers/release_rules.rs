@@ -600,7 +600,8 @@ fn keys_are_those_of_openssl_and_a_signature_fits_one_set() {
     assert_eq!(key.public(), public);
     assert_eq!(public.to_string().parse(), Ok(public.clone()));
     assert!(
-        PrivateKey::from_pem(&pem("ENCRYPTED PRIVATE KEY")).is_err_and(|why| !why.contains(secret))
+        PrivateKey::from_pem(&pem("ENCRYPTED PRIVATE KEY"))
+            .is_err_and(|why| !why.to_string().contains(secret))
     );
     assert!(
         secret
@@ -616,7 +617,10 @@ fn keys_are_those_of_openssl_and_a_signature_fits_one_set() {
     );
     assert_eq!(check_signature(&keys, &set, Some(&key.sign(&set))), Ok(()));
     assert_eq!(check_signature(&[], &set, None), Ok(()));
-    assert!(check_signature(&keys, &set, None).is_err_and(|why| why.contains("has no signature")));
+    assert!(
+        check_signature(&keys, &set, None)
+            .is_err_and(|why| why.to_string().contains("has no signature"))
+    );
     assert!(check_signature(&keys, &set, Some(&key.sign(&other_set))).is_err());
     assert!(check_signature(&keys[1..], &set, Some(&other.sign(&set))).is_err());
 }

@@ -383,7 +383,8 @@ fn check_caller_metadata(jobs: &[NewJob]) -> Result<Cow<'_, [NewJob]>, StoreErro
             .iter()
             .any(|(key, _)| EVENT_KEYS.contains(&key.as_str()));
         if is_event {
-            checked.to_mut()[index] = event::from_meta(checked[index].clone()).map_err(invalid)?;
+            checked.to_mut()[index] = event::from_meta(checked[index].clone())
+                .map_err(|error| invalid(error.to_string()))?;
         }
     }
     Ok(checked)

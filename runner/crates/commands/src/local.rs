@@ -13,6 +13,13 @@ pub mod state;
 pub mod steps;
 pub mod trial;
 
+/// Why the job, a fixture or a mock of a trial is invalid.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("{0}")]
+pub struct TrialInputError(String);
+
+hourhand_core::error_into_string!(TrialInputError);
+
 /// `text` on one line, cut after `max` characters.
 pub fn truncate_line(text: &str, max: usize) -> String {
     let text = crate::print::output::escape_line(text);

@@ -188,7 +188,7 @@ pub(super) fn read_secret(text: &str) -> Result<String, String> {
 
     let contents = file::read(Path::new(path), FILE_BYTES_MAX)
         .map_err(|error| error.to_string())
-        .and_then(|bytes| text::decode_text(&bytes))
+        .and_then(|bytes| Ok(text::decode_text(&bytes)?))
         .map_err(|error| format!("cannot read {path}: {error}"))?;
     match contents.trim() {
         "" => Err(format!("{path} is empty")),

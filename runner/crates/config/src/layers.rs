@@ -226,7 +226,7 @@ fn read_settings_file(path: &Path) -> Result<String, String> {
     }
 
     let bytes = file::read(path, FILE_BYTES_MAX).map_err(|error| error.to_string())?;
-    text::decode_text(&bytes)
+    Ok(text::decode_text(&bytes)?)
 }
 
 struct ParsedSettingsFile {

@@ -39,7 +39,7 @@ pub use log::{LogFormat, LogSettings};
 use machine::MachineInfo;
 use reader::SettingsReader;
 pub use spool::SpoolSettings;
-pub use store::{StoreSettings, StoreUrl};
+pub use store::{StoreSettings, StoreUrl, StoreUrlError};
 use values::{
     parse_concurrency, parse_dir, parse_dir_or_off, parse_duration_within, parse_memory_total,
     parse_names, parse_percent, parse_runner_name, parse_switch,

@@ -106,7 +106,7 @@ const MOVED_IN_0_5: [(&str, &str); 4] = [
 ///
 /// # Errors
 /// What was expected.
-pub fn validate_filter(text: &str) -> Result<String, String> {
+fn validate_filter(text: &str) -> Result<String, String> {
     // `tracing` takes a bare word that is no level for the name of a module.
     let is_level_or_directive = |part: &str| part.contains('=') || LEVELS.contains(&part);
     let is_valid = !text.is_empty()

@@ -35,5 +35,6 @@ fn parse_url_or_off(text: &str) -> Result<Option<HttpProxy>, String> {
     if is_off(text) {
         return Ok(None);
     }
-    HttpProxy::parse(&read_secret(text)?).map(Some)
+    let proxy = HttpProxy::parse(&read_secret(text)?)?;
+    Ok(Some(proxy))
 }

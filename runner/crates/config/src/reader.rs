@@ -1,5 +1,7 @@
 //! Reads settings from the layers, and collects their problems.
 
+use std::fmt::Display;
+
 use hourhand_util::problems::truncate_middle;
 
 use crate::{SettingLayers, ValidationErrors, settings};
@@ -18,10 +20,10 @@ impl<'a> SettingsReader<'a> {
     }
 
     /// The setting, or its default. A wrong value is added to the problems, and the default replaces it.
-    pub(super) fn get_or_default<T>(
+    pub(super) fn get_or_default<T, E: Display>(
         &mut self,
         key: &'static str,
-        parse: impl Fn(&str) -> Result<T, String>,
+        parse: impl Fn(&str) -> Result<T, E>,
     ) -> T {
         self.get(key, &parse).unwrap_or_else(|| {
             let default = settings::find(key).expect("it is declared").default;
@@ -30,17 +32,20 @@ impl<'a> SettingsReader<'a> {
     }
 
     /// The setting, if it was given. A wrong value is added to the problems.
-    pub(super) fn get<T>(
+    pub(super) fn get<T, E: Display>(
         &mut self,
         key: &'static str,
-        parse: impl FnOnce(&str) -> Result<T, String>,
+        parse: impl FnOnce(&str) -> Result<T, E>,
     ) -> Option<T> {
         let found = self.layers.find(key)?;
         match parse(&found.text) {
             Ok(value) => Some(value),
-            Err(message) => {
-                self.problems
-                    .push(format!("{}: {}", found.origin, truncate_middle(message)));
+            Err(error) => {
+                self.problems.push(format!(
+                    "{}: {}",
+                    found.origin,
+                    truncate_middle(error.to_string())
+                ));
                 None
             }
         }

@@ -9,7 +9,7 @@ use hourhand_redis::RedisUrl;
 use hourhand_sqlite::Durability;
 use hourhand_store::IdRetention;
 use hourhand_util::problems::truncate_middle;
-use hourhand_util::secret_source::SecretSource;
+use hourhand_util::secret_source::{SecretReadError, SecretSource};
 use hourhand_util::units;
 use {hourhand_redis as redis, hourhand_sqlite as sqlite};
 
@@ -29,6 +29,29 @@ const SENTINEL_FORM: &str = "redis+sentinel://host:port,host:port/master-name/db
 const CLUSTER_FORM: &str = "redis+cluster://host:port,host:port";
 /// The maximum number of replicas that an enqueue may wait for.
 const REPLICAS_MAX: u32 = 100;
+
+/// Why the URL of a store is invalid. No message has its user or password.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum StoreUrlError {
+    #[error("expected {SQLITE_FORM}, {REDIS_FORM}, {SENTINEL_FORM} or {CLUSTER_FORM}, got {shown}")]
+    UnknownScheme { shown: String },
+    #[error("expected {form}, got {shown}: {problem}")]
+    Malformed {
+        form: &'static str,
+        shown: String,
+        problem: &'static str,
+    },
+    #[error("expected a regular file, got {0}: put the URL into one, or into HOURHAND_STORE")]
+    NotAFile(String),
+    #[error(transparent)]
+    UnreadableFile(#[from] SecretReadError),
+    #[error(
+        "expected a whole URL in the file, such as redis://USER:PASSWORD@HOST:PORT, got other text"
+    )]
+    NoUrlInFile,
+}
+
+hourhand_core::error_into_string!(StoreUrlError);
 
 /// The URL of a store. Printing it hides user and password.
 #[derive(Clone, PartialEq, Eq)]
@@ -54,7 +77,7 @@ impl StoreUrl {
     ///
     /// # Errors
     /// When it is no URL of a store. The message never has user or password.
-    pub fn new(text: &str) -> Result<Self, String> {
+    pub fn new(text: &str) -> Result<Self, StoreUrlError> {
         let text = text.trim();
         let shown = truncate_middle(format!("{:?}", redact_url(text)));
 
@@ -70,13 +93,14 @@ impl StoreUrl {
                 (CLUSTER_FORM, redis::check_url(text).map(|()| None))
             }
             _ => {
-                return Err(format!(
-                    "expected {SQLITE_FORM}, {REDIS_FORM}, {SENTINEL_FORM} or {CLUSTER_FORM}, got {shown}"
-                ));
+                return Err(StoreUrlError::UnknownScheme { shown });
             }
         };
-        let file =
-            checked_path.map_err(|problem| format!("expected {form}, got {shown}: {problem}"))?;
+        let file = checked_path.map_err(|problem| StoreUrlError::Malformed {
+            form,
+            shown,
+            problem,
+        })?;
 
         Ok(Self {
             text: text.to_owned(),
@@ -87,7 +111,7 @@ impl StoreUrl {
     }
 
     /// Parses a URL, or with `@FILE` the URL in a file. Each new connection to Redis reads that file again.
-    fn from_setting(text: &str) -> Result<Self, String> {
+    fn from_setting(text: &str) -> Result<Self, StoreUrlError> {
         let Some(path) = text.strip_prefix('@') else {
             return Self::new(text);
         };
@@ -95,9 +119,7 @@ impl StoreUrl {
             .metadata()
             .is_ok_and(|metadata| !metadata.is_file())
         {
-            return Err(format!(
-                "expected a regular file, got {path}: put the URL into one, or into HOURHAND_STORE"
-            ));
+            return Err(StoreUrlError::NotAFile(path.to_owned()));
         }
 
         let source = SecretSource::File(path.into());
@@ -114,17 +136,16 @@ impl StoreUrl {
         })
     }
 
-    fn read(source: &SecretSource) -> Result<Self, String> {
+    fn read(source: &SecretSource) -> Result<Self, StoreUrlError> {
         // In a part of a URL, the password cannot be found, so the message quotes nothing.
-        let message = "expected a whole URL in the file, such as redis://USER:PASSWORD@HOST:PORT, got other text";
-        Self::new(&source.read()?).map_err(|_| message.to_owned())
+        Self::new(&source.read()?).map_err(|_| StoreUrlError::NoUrlInFile)
     }
 
     /// The URL that its file has now, or else the same URL. Blocking.
     ///
     /// # Errors
     /// When the file has no URL of a store.
-    pub fn reread(&self) -> Result<Self, String> {
+    pub fn reread(&self) -> Result<Self, StoreUrlError> {
         match &self.source {
             Some(source) => Self::read(source),
             None => Ok(self.clone()),

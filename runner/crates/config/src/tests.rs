@@ -567,8 +567,9 @@ fn an_invalid_store_url_is_rejected_with_the_expected_form() {
 
 #[test]
 fn a_url_or_a_file_over_its_limit_is_refused_in_few_words() {
-    let refused =
-        StoreUrl::new(&format!("redis+cluster://{}h", "h,".repeat(9_000))).expect_err("too long");
+    let refused = StoreUrl::new(&format!("redis+cluster://{}h", "h,".repeat(9_000)))
+        .expect_err("too long")
+        .to_string();
     assert!(
         refused.ends_with("it is longer than 16 KiB") && refused.len() < 1_200,
         "{refused}"
@@ -743,7 +744,7 @@ fn the_url_of_sentinels_is_read_and_shown_without_its_secrets() {
             .map(|url| url.to_string())
             .expect_err(url);
         assert!(
-            problem.contains(expected) && !problem.contains("S3cr3t"),
+            problem.to_string().contains(expected) && !problem.to_string().contains("S3cr3t"),
             "{url}: {problem}"
         );
     }

@@ -14,3 +14,16 @@ pub mod throttled;
 pub mod tls;
 pub mod troubles;
 pub mod words;
+
+/// Converts an error into its message, so that it fits `impl Into<String>`, and `?` works in a
+/// function that only reports text.
+#[macro_export]
+macro_rules! error_into_string {
+    ($error:ty) => {
+        impl From<$error> for String {
+            fn from(error: $error) -> Self {
+                error.to_string()
+            }
+        }
+    };
+}

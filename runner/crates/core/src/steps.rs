@@ -54,6 +54,24 @@ spelled! {
     }
 }
 
+/// A step's name is invalid, or its run would exceed a limit.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum StepLimitError {
+    #[error(
+        "invalid name {quoted}: expected 1 to {NAME_BYTES_MAX} bytes, no control characters, no white space at either end"
+    )]
+    InvalidName { quoted: String },
+    #[error("the run would have {} steps: expected at most {count}. Let it hand over: enqueue its own id outside a step, and \
+         return. A retry allows {STEPS_PER_RETRY} more steps", .count + 1)]
+    TooManySteps { count: usize },
+    #[error(
+        "the steps of this run would have {bytes} bytes: expected at most {RUN_BYTES_MAX}. Return ids instead of data"
+    )]
+    TooLarge { bytes: usize },
+}
+
+crate::error_into_string!(StepLimitError);
+
 /// One step of a run. Runs, receipts and journals store it as JSON, so its keys can't change.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
@@ -282,14 +300,13 @@ impl PartialEq for RawJson {
 ///
 /// # Errors
 /// A message that says what was expected and what was found.
-pub fn check_name(name: &str) -> Result<(), String> {
+pub fn check_name(name: &str) -> Result<(), StepLimitError> {
     if name.len() <= NAME_BYTES_MAX && JobId::new(name).is_ok() {
         return Ok(());
     }
-    Err(format!(
-        "invalid name {}: expected 1 to {NAME_BYTES_MAX} bytes, no control characters, no white space at either end",
-        quote_truncated(name)
-    ))
+    Err(StepLimitError::InvalidName {
+        quoted: quote_truncated(name),
+    })
 }
 
 /// Checks whether a run with `count` steps may take another. `is_retried` if an operator has
@@ -297,17 +314,13 @@ pub fn check_name(name: &str) -> Result<(), String> {
 ///
 /// # Errors
 /// A message with the numbers and the remedy.
-pub fn check_count(count: usize, is_retried: bool) -> Result<(), String> {
+pub fn check_count(count: usize, is_retried: bool) -> Result<(), StepLimitError> {
     let is_at_limit = count >= STEPS_MAX && count.is_multiple_of(STEPS_PER_RETRY);
     if !is_at_limit || is_retried {
         return Ok(());
     }
 
-    Err(format!(
-        "the run would have {} steps: expected at most {count}. Let it hand over: enqueue its own id outside a step, and \
-         return. A retry allows {STEPS_PER_RETRY} more steps",
-        count + 1
-    ))
+    Err(StepLimitError::TooManySteps { count })
 }
 
 /// The size of these steps in a store.
@@ -320,12 +333,10 @@ pub fn stored_bytes<'a>(steps: impl IntoIterator<Item = &'a Step>) -> usize {
 ///
 /// # Errors
 /// A message with the numbers.
-pub fn check_size<'a>(steps: impl IntoIterator<Item = &'a Step>) -> Result<(), String> {
+pub fn check_size<'a>(steps: impl IntoIterator<Item = &'a Step>) -> Result<(), StepLimitError> {
     match stored_bytes(steps) {
         0..=RUN_BYTES_MAX => Ok(()),
-        bytes => Err(format!(
-            "the steps of this run would have {bytes} bytes: expected at most {RUN_BYTES_MAX}. Return ids instead of data"
-        )),
+        bytes => Err(StepLimitError::TooLarge { bytes }),
     }
 }
 

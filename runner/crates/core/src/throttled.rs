@@ -7,9 +7,9 @@ use crate::clock::Monotonic;
 /// Lets one message through per [`PERIOD`](Self::PERIOD), and counts the others.
 ///
 /// ```
-/// use hourhand_core::throttled::Throttled;
+/// use hourhand_core::throttled::LogThrottle;
 ///
-/// let mut outage = Throttled::new();
+/// let mut outage = LogThrottle::new();
 /// let now = hourhand_core::clock::monotonic();
 /// assert_eq!(outage.admit(now), Some(0));
 /// assert_eq!(outage.admit(now), None);

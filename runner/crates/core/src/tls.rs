@@ -26,6 +26,21 @@ static TRUST_CACHE: Mutex<Option<(SystemTrustStore, Monotonic)>> = Mutex::new(No
 /// Held while the CA certificates are read.
 static RELOAD_LOCK: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());
 
+/// Why the TLS settings of a client cannot be made.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum TlsSetupError {
+    #[error(
+        "this machine has no CA certificates{errors}: install ca-certificates, or name a file of them in SSL_CERT_FILE"
+    )]
+    NoAuthorities { errors: String },
+    #[error("{0}")]
+    LoadInterrupted(String),
+    #[error("{0}")]
+    NoSafeVersion(String),
+}
+
+crate::error_into_string!(TlsSetupError);
+
 /// The trusted certificates, and the settings that follow from them.
 #[derive(Clone)]
 struct SystemTrustStore {
@@ -38,7 +53,7 @@ struct SystemTrustStore {
 ///
 /// # Errors
 /// When this machine has no CA certificates. The message has the remedy.
-pub async fn config() -> Result<Arc<ClientConfig>, String> {
+pub async fn config() -> Result<Arc<ClientConfig>, TlsSetupError> {
     Ok(cached_trust_store().await?.config)
 }
 
@@ -46,11 +61,11 @@ pub async fn config() -> Result<Arc<ClientConfig>, String> {
 ///
 /// # Errors
 /// Those of [`config`].
-pub async fn trusted() -> Result<TrustedCertificates, String> {
+pub async fn trusted() -> Result<TrustedCertificates, TlsSetupError> {
     Ok(cached_trust_store().await?.trusted)
 }
 
-async fn cached_trust_store() -> Result<SystemTrustStore, String> {
+async fn cached_trust_store() -> Result<SystemTrustStore, TlsSetupError> {
     let read_cache = || TRUST_CACHE.lock().clone();
     let stale = match read_cache() {
         Some((trust, loaded_at)) if loaded_at.elapsed() < CACHE_TTL => return Ok(trust),
@@ -74,7 +89,7 @@ async fn cached_trust_store() -> Result<SystemTrustStore, String> {
     let previous = read_cache().map(|(trust, _)| trust);
     let loaded = spawn_blocking(|| load_trust_store(previous))
         .await
-        .unwrap_or_else(|error| Err(error.to_string()));
+        .unwrap_or_else(|error| Err(TlsSetupError::LoadInterrupted(error.to_string())));
 
     // Keep the cached certificates after an error: the files may be missing briefly while they are
     // replaced.
@@ -87,7 +102,7 @@ async fn cached_trust_store() -> Result<SystemTrustStore, String> {
 ///
 /// # Errors
 /// Those of [`config`].
-pub async fn authorities() -> Result<Arc<[CertificateDer<'static>]>, String> {
+pub async fn authorities() -> Result<Arc<[CertificateDer<'static>]>, TlsSetupError> {
     Ok(trusted().await?.listed)
 }
 
@@ -111,7 +126,7 @@ pub fn remedy(error: &CertificateError) -> &'static str {
 }
 
 /// Reads the trusted certificates. Returns `last` if they are unchanged.
-fn load_trust_store(last: Option<SystemTrustStore>) -> Result<SystemTrustStore, String> {
+fn load_trust_store(last: Option<SystemTrustStore>) -> Result<SystemTrustStore, TlsSetupError> {
     let mut native = rustls_native_certs::load_native_certs();
     native
         .certs
@@ -126,9 +141,7 @@ fn load_trust_store(last: Option<SystemTrustStore>) -> Result<SystemTrustStore, 
             .iter()
             .map(|error| format!(" ({error})"))
             .collect();
-        return Err(format!(
-            "this machine has no CA certificates{errors}: install ca-certificates, or name a file of them in SSL_CERT_FILE"
-        ));
+        return Err(TlsSetupError::NoAuthorities { errors });
     };
 
     let mut config = CertificatePolicy::Web(trusted.clone())

@@ -39,7 +39,10 @@ pub use directory::file_check::{ModuleFileReport, check_file};
 pub use files::module_path::is_webhook;
 pub use files::writers::is_open_for_writing;
 pub use hourhand_sandbox::sha256_of;
-pub use registry::{HandlerRegistry, HandlerRegistryConfig, PAIRING_TIMEOUT, RegistryStartError};
+pub use registry::{
+    HandlerRegistry, HandlerRegistryConfig, OperatorConflictError, PAIRING_TIMEOUT,
+    RegistryStartError,
+};
 pub use snapshot::{
     CanaryTrial, CandidateHandler, Handler, HandlerFileStatus, HandlerStatus, HandlersSnapshot,
     IgnoredFile, KindHandlerVersions, VersionPinStatus,

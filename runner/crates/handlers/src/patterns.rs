@@ -6,29 +6,38 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use hourhand_core::names::Name;
+use hourhand_core::names::{InvalidNameError, Name};
 
 use crate::{Handler, HandlersSnapshot};
 
 /// The maximum number of kinds that a runner serves by patterns. Every heartbeat lists them all.
 pub const COVERED_KINDS_MAX: usize = 1_000;
 
+/// Why an entry of `kinds` is invalid.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum KindPatternError {
+    #[error(
+        "expected a kind, or for a [webhook] a pattern that ends with .*, as in \"shop.*\", got {0:?}"
+    )]
+    MisplacedWildcard(String),
+    #[error("{0}")]
+    InvalidName(InvalidNameError),
+}
+
 /// Parses an entry of `kinds`.
 ///
 /// # Errors
 /// When the text is neither a valid kind nor, for a webhook, a valid pattern.
-pub fn parse(text: &str, is_webhook: bool) -> Result<Name, String> {
+pub fn parse(text: &str, is_webhook: bool) -> Result<Name, KindPatternError> {
     let name = match text.strip_suffix('*') {
         Some(prefix) if is_webhook && prefix.ends_with('.') => prefix,
         Some(_) => {
-            return Err(format!(
-                "expected a kind, or for a [webhook] a pattern that ends with .*, as in \"shop.*\", got {text:?}"
-            ));
+            return Err(KindPatternError::MisplacedWildcard(text.to_owned()));
         }
         None => text,
     };
 
-    Name::new(name).map_err(|error| error.to_string())
+    Name::new(name).map_err(KindPatternError::InvalidName)
 }
 
 /// Whether `served` is this kind, or a pattern that covers it.

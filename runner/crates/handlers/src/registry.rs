@@ -47,6 +47,13 @@ const UNFINISHED_WRITE_RESCAN_DELAY: Duration = Duration::from_millis(300);
 /// The delay before a thread that panicked restarts.
 const PANIC_RESTART_DELAY: Duration = Duration::from_secs(1);
 
+/// Why a serving handler cannot run under the operator's new settings.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("{0}")]
+pub struct OperatorConflictError(String);
+
+hourhand_core::error_into_string!(OperatorConflictError);
+
 /// Why the registry cannot start.
 #[derive(Debug, thiserror::Error)]
 pub enum RegistryStartError {
@@ -298,12 +305,17 @@ impl HandlerRegistry {
     ///
     /// # Errors
     /// A [conflict](Self::objection_to) with a serving handler. Nothing changes then.
-    pub fn set_operator(&self, operator: ResolvedOperatorSettings) -> Result<(), String> {
+    pub fn set_operator(
+        &self,
+        operator: ResolvedOperatorSettings,
+    ) -> Result<(), OperatorConflictError> {
         let shared = &self.0.shared;
         let mut published = shared.publisher.lock();
-        published.serving = published.rebuild_serving(&|path, version| {
-            build_handlers(path, version, &shared.sandbox, &operator)
-        })?;
+        published.serving = published
+            .rebuild_serving(&|path, version| {
+                build_handlers(path, version, &shared.sandbox, &operator)
+            })
+            .map_err(OperatorConflictError)?;
         for with_steps in published.with_steps.values_mut() {
             with_steps.invalidate_handler();
         }

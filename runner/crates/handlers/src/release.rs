@@ -30,8 +30,8 @@ pub use record::{
     ReleaseCanaryCandidate, ReleaseHistory, SLOT_LEASE_MS,
 };
 pub use set::{
-    FileHash, FileHashAndSize, HandlerSetIndex, HandlerSetsById, INDEX_BYTES_MAX, MODULES_MAX,
-    ModuleIndexEntry,
+    FileHash, FileHashAndSize, HandlerSetIndex, HandlerSetsById, INDEX_BYTES_MAX,
+    InvalidReleaseError, MODULES_MAX, ModuleIndexEntry,
 };
-pub use signature::{DeploySignature, PrivateKey, PublicKey, check_signature};
+pub use signature::{DeploySignature, PrivateKey, PublicKey, SignatureError, check_signature};
 pub use upload::HandlerSetUpload;

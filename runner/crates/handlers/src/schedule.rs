@@ -44,6 +44,19 @@ pub const PAYLOAD_BYTES_MAX: usize = 64 << 10;
 /// Longest jitter, in milliseconds: a day.
 pub const JITTER_MS_MAX: u64 = 86_400_000;
 
+/// Why a schedule has no times.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum ScheduleTimesError {
+    #[error("{0}")]
+    Unreadable(String),
+    #[error(
+        "expected a time in the future, and at most 100 years ahead: this schedule would never fire"
+    )]
+    NeverFires,
+}
+
+hourhand_core::error_into_string!(ScheduleTimesError);
+
 /// The definition of a schedule, as users give it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Schedule {
@@ -127,7 +140,7 @@ impl Schedule {
     ///
     /// # Errors
     /// When a newer version of Hourhand has written an expression that this one does not know.
-    pub fn times(&self) -> Result<ScheduleTimes, String> {
+    pub fn times(&self) -> Result<ScheduleTimes, ScheduleTimesError> {
         ScheduleTimes::parse_stored(&self.cron, &self.tz)
     }
 
@@ -168,10 +181,13 @@ impl Schedule {
     ///
     /// # Errors
     /// When the schedule would never fire.
-    pub fn first_slot_ms(&self, times: &ScheduleTimes, now_ms: u64) -> Result<u64, &'static str> {
-        self.slot_after(times, now_ms).ok_or(
-            "expected a time in the future, and at most 100 years ahead: this schedule would never fire",
-        )
+    pub fn first_slot_ms(
+        &self,
+        times: &ScheduleTimes,
+        now_ms: u64,
+    ) -> Result<u64, ScheduleTimesError> {
+        self.slot_after(times, now_ms)
+            .ok_or(ScheduleTimesError::NeverFires)
     }
 
     /// When the job of a slot is due, in milliseconds since 1970. Jitter moves no job beyond `until`.

@@ -172,7 +172,7 @@ fn read_if_unchanged(path: &Path, id: &FileFingerprint) -> Option<ParsedSchedule
         ))
     } else {
         match crate::files::read::if_unchanged(path, id, FileFingerprint::eq) {
-            Ok(bytes) => text::decode_text(&bytes?),
+            Ok(bytes) => text::decode_text(&bytes?).map_err(|error| error.to_string()),
             Err(error) => Err(format!("cannot be read: {error}")),
         }
     };

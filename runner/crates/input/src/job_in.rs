@@ -19,17 +19,33 @@ use crate::fields::{RawJsonObject, excerpt};
 pub mod keys;
 mod values;
 
+/// Why the JSON of a job, a target, an edit or a schedule is invalid. The message names the key.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("{0}")]
+pub struct JobInputError(String);
+
+hourhand_core::error_into_string!(JobInputError);
+
+impl From<String> for JobInputError {
+    fn from(message: String) -> Self {
+        Self(message)
+    }
+}
+
 /// Parses a job. `now_ms` is the current time since 1970, and `source` says who enqueues.
 ///
 /// # Errors
 /// When the job is wrong. The message names the key.
-pub fn parse(text: &[u8], now_ms: u64, source: &str) -> Result<NewJob, String> {
+pub fn parse(text: &[u8], now_ms: u64, source: &str) -> Result<NewJob, JobInputError> {
     let fields = RawJsonObject::parse(text, keys::JOB)?;
 
     let Some(kind) = fields.get("kind") else {
-        return Err("kind: expected the kind of the job, got none".to_owned());
+        return Err(JobInputError(
+            "kind: expected the kind of the job, got none".to_owned(),
+        ));
     };
-    let kind = Name::new(&parse_string("kind", kind)?).map_err(|error| format!("kind: {error}"))?;
+    let kind = Name::new(&parse_string("kind", kind)?)
+        .map_err(|error| JobInputError(format!("kind: {error}")))?;
     let mut job = NewJob {
         source: source.to_owned(),
         ..NewJob::new(kind)
@@ -131,7 +147,7 @@ fn with_event(mut job: NewJob, fields: &RawJsonObject<'_>) -> Result<NewJob, Str
     }
 
     match (fields.get("to"), fields.get("event")) {
-        (None, None) => event::from_meta(job),
+        (None, None) => Ok(event::from_meta(job)?),
         (Some(run_id), Some(name)) => {
             let run_id = parse_job_id("to", run_id)?;
             let name = parse_string("event", name)?;
@@ -213,10 +229,12 @@ pub struct CancelOrRescheduleTarget {
 ///
 /// # Errors
 /// When the target is wrong. The message names the key.
-pub fn parse_target(text: &[u8], now_ms: u64) -> Result<CancelOrRescheduleTarget, String> {
+pub fn parse_target(text: &[u8], now_ms: u64) -> Result<CancelOrRescheduleTarget, JobInputError> {
     let fields = RawJsonObject::parse(text, keys::JOB)?;
     let Some(id) = fields.get("id") else {
-        return Err("id: expected the id of the job, got none".to_owned());
+        return Err(JobInputError(
+            "id: expected the id of the job, got none".to_owned(),
+        ));
     };
 
     let optional_name = |key: &str| fields.get(key).map(|raw| parse_name(key, raw)).transpose();
@@ -248,17 +266,20 @@ pub fn parse_id(text: &[u8]) -> Option<JobId> {
 ///
 /// # Errors
 /// When the edit is wrong. The message names the key.
-pub fn parse_edit(text: &[u8], now_ms: u64) -> Result<(JobAmendment, Option<DueTime>), String> {
+pub fn parse_edit(
+    text: &[u8],
+    now_ms: u64,
+) -> Result<(JobAmendment, Option<DueTime>), JobInputError> {
     let fields = RawJsonObject::parse(text, keys::EDIT)?;
 
     let retry = match fields.get("retry") {
         None | Some("false") => false,
         Some("true") => true,
         Some(raw) => {
-            return Err(format!(
+            return Err(JobInputError(format!(
                 "retry: expected true or false, got {}",
                 excerpt(raw)
-            ));
+            )));
         }
     };
     let deadline = match fields.get("deadline") {
@@ -273,7 +294,9 @@ pub fn parse_edit(text: &[u8], now_ms: u64) -> Result<(JobAmendment, Option<DueT
     ) {
         (None, None) if deadline.is_some() => None,
         (None, None) => {
-            return Err("payload: expected payload or payload_base64, got neither".to_owned());
+            return Err(JobInputError(
+                "payload: expected payload or payload_base64, got neither".to_owned(),
+            ));
         }
         (text, base64) => Some(parse_payload(text, base64)?),
     };
@@ -287,7 +310,7 @@ pub fn parse_edit(text: &[u8], now_ms: u64) -> Result<(JobAmendment, Option<DueT
 }
 
 /// Parses how long a job reserves its id: `started`, `ended` or a duration.
-pub fn parse_id_until(text: &str) -> Result<IdReservation, String> {
+pub fn parse_id_until(text: &str) -> Result<IdReservation, JobInputError> {
     if words::is(text, "started") {
         return Ok(IdReservation::Started);
     }
@@ -297,11 +320,11 @@ pub fn parse_id_until(text: &str) -> Result<IdReservation, String> {
 
     units::parse_duration_ms_rounded(text)
         .map(IdReservation::For)
-        .map_err(|error| format!("expected started, ended or a duration: {error}"))
+        .map_err(|error| JobInputError(format!("expected started, ended or a duration: {error}")))
 }
 
 /// Parses a time if the text begins with a year, and else a duration.
-pub fn parse_time_or_delay(text: &str, now_ms: u64) -> Result<DueTime, String> {
+pub fn parse_time_or_delay(text: &str, now_ms: u64) -> Result<DueTime, units::UnitParseError> {
     let begins_with_year = text
         .split_once('-')
         .is_some_and(|(year, _)| year.len() == 4 && year.parse::<u16>().is_ok());
@@ -341,7 +364,7 @@ mod tests {
     const NOW: u64 = 1_790_000_000_000;
 
     fn job(text: &str) -> Result<NewJob, String> {
-        parse(text.as_bytes(), NOW, "test")
+        parse(text.as_bytes(), NOW, "test").map_err(|error| error.to_string())
     }
 
     #[test]
@@ -527,6 +550,7 @@ mod tests {
         assert!(
             parse(b"{\"kind\":\"k\xff\"}", NOW, "")
                 .expect_err("bytes")
+                .to_string()
                 .contains("not UTF-8 at byte 11")
         );
     }

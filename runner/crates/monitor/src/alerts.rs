@@ -2,7 +2,7 @@
 //! ends.
 //!
 //! [`watch`] runs in each runner and in `hourhand watch`. Each runner reports the failures of its own
-//! claims. One elected runner ([`Reporter`](hourhand_fleet::reporter::Reporter)) reports the problems
+//! claims. One elected runner ([`AlertReporterElection`](hourhand_fleet::reporter::AlertReporterElection)) reports the problems
 //! in the store, and so does each `watch`.
 //!
 //! Alerts have no payload, no result and no text of a handler.

@@ -5,6 +5,7 @@
 //! no side effects: its requests and statements are answered from the journal, and its jobs and state are never committed.
 
 use bytes::Bytes;
+use hourhand_core::effects::JOURNAL_BYTES_MAX;
 use serde::{Deserialize, Serialize};
 
 use super::{GuestJob, RunId, RunSteps};
@@ -35,6 +36,19 @@ pub(crate) use steps::RecordedStep;
 const FORMAT_VERSION: u32 = 1;
 /// The hex digits of a module's hash that name its version.
 const VERSION_DIGITS: usize = 12;
+
+/// Why a journal cannot be recorded or read.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum JournalError {
+    #[error("the attempt was given {bytes} bytes, over the limit of {JOURNAL_BYTES_MAX}")]
+    TooLarge { bytes: usize },
+    #[error("the journal cannot be read by this version: {0}")]
+    Unreadable(String),
+    #[error("expected a journal of format {FORMAT_VERSION}, got {0}")]
+    UnknownFormat(u32),
+}
+
+hourhand_core::error_into_string!(JournalError);
 
 /// The recorded inputs and outputs of a run.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -117,16 +131,13 @@ impl Journal {
     ///
     /// # Errors
     /// When it is damaged, or a newer version of Hourhand has written it.
-    pub fn read(bytes: &[u8]) -> Result<Self, String> {
+    pub fn read(bytes: &[u8]) -> Result<Self, JournalError> {
         let journal: Self = serde_json::from_slice(bytes)
             .map_err(|error| hourhand_util::problems::truncate_middle(error.to_string()))
-            .map_err(|error| format!("the journal cannot be read by this version: {error}"))?;
+            .map_err(JournalError::Unreadable)?;
 
         if journal.format != FORMAT_VERSION {
-            return Err(format!(
-                "expected a journal of format {FORMAT_VERSION}, got {}",
-                journal.format
-            ));
+            return Err(JournalError::UnknownFormat(journal.format));
         }
         Ok(journal)
     }

@@ -38,15 +38,16 @@ pub use attempt::run::{GuestJob, RunReport};
 pub use attempt::stop::{AttemptStopReason, StopSignal};
 pub use attempt::webhook::retry_after_ms;
 pub use capabilities::HOST_CALLS_MAX;
-pub use capabilities::gateway::{HostAccess, HostServices, HttpMock};
+pub use capabilities::gateway::{HostAccess, HostServiceError, HostServices, HttpMock};
 pub use capabilities::http::probe::ProbeResult;
 pub use capabilities::http::webhook::WebhookDelivery;
 pub use capabilities::http::{
-    DnsResolver, HttpConnectionStats, HttpProxy, ProxyBypassList, RunnerHttpClient,
+    DnsResolver, HttpConnectionStats, HttpProxy, HttpSendError, HttpSettingError, ProxyBypassList,
+    RunnerHttpClient,
 };
-pub use capabilities::jobs::{RunId, recheck_enqueued_jobs};
+pub use capabilities::jobs::{EnqueueRefusedError, RunId, recheck_enqueued_jobs};
 pub use capabilities::steps::{NewStep, RunSteps};
-pub use journal::{Journal, JournalRecorder, RecordedOutputs};
+pub use journal::{Journal, JournalError, JournalRecorder, RecordedOutputs};
 pub use limits::kernel::has_pagemap_scan;
 pub use module::compile::set_compiler_binary;
 pub use module::compile_process::{COMMAND as COMPILE_COMMAND, run_compile_process};
@@ -57,7 +58,7 @@ pub use module::inspect::{
 };
 pub use module::load::{CompilationInfo, HandlerModule, ModuleLoadError, sha256_of};
 pub use module::module_info::{ModuleRole, WasmEncoding};
-pub use module::script::{SCRIPT_BYTES_MAX, SqlScript, check_script};
+pub use module::script::{SCRIPT_BYTES_MAX, SqlScript, SqlScriptCheckError, check_script};
 pub use module::snapshot::{PreparedInterpreter, SnapshotError};
 pub use scrub::SecretScrubber;
 pub use trace::{AttemptTrace, OpenSpanGuard, SpanAttributeValue, TraceContext, TraceSpan};

@@ -12,6 +12,7 @@ use std::time::Duration;
 use hourhand_core::spelled;
 
 use self::parse::QueryEncoding;
+use crate::DatabaseSettingError;
 
 spelled! {
     /// The kind of a database.
@@ -210,7 +211,7 @@ impl DatabaseUrl {
     ///
     /// # Errors
     /// What was expected. The message does not quote the password.
-    pub fn parse(text: &str) -> Result<Self, String> {
+    pub fn parse(text: &str) -> Result<Self, DatabaseSettingError> {
         let text = text.trim();
         let after_jdbc = text.strip_prefix("jdbc:");
         let (scheme, rest) = after_jdbc
@@ -234,7 +235,7 @@ impl DatabaseUrl {
             QueryEncoding::Percent
         };
 
-        match (scheme, rest.strip_prefix("//")) {
+        let url = match (scheme, rest.strip_prefix("//")) {
             ("postgres" | "postgresql" | "postgis" | "pgsql", Some(rest)) => {
                 parse::server(SqlDialect::Postgres, rest, encoding).map(Self::Postgres)
             }
@@ -252,7 +253,8 @@ impl DatabaseUrl {
                 "expected a URL that starts with postgres://, mysql://, mariadb:// or sqlite:"
                     .into(),
             ),
-        }
+        };
+        url.map_err(DatabaseSettingError)
     }
 
     /// The kind of database.

@@ -25,6 +25,11 @@ const POOL_WAIT_DIVISOR: u32 = 10;
 /// while transactions were short.
 const START_WAIT_MAX: Duration = Duration::from_secs(1);
 
+/// Why a job's history cannot be read from the store now.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("{0}")]
+pub struct JobHistoryError(pub String);
+
 /// The job that an attempt writes a receipt for.
 #[async_trait]
 pub trait ReceiptJob: Send + Sync {
@@ -41,7 +46,7 @@ pub trait ReceiptJob: Send + Sync {
     ///
     /// # Errors
     /// When the store cannot be asked.
-    async fn has_completed_with(&self, outcome: &[u8]) -> Result<bool, String>;
+    async fn has_completed_with(&self, outcome: &[u8]) -> Result<bool, JobHistoryError>;
 }
 
 /// One attempt of a job, as its databases see it.

@@ -5,6 +5,20 @@ use crate::DatabaseAccess;
 /// The SQLSTATE of a syntax error in PostgreSQL and SQLite.
 pub(crate) const SYNTAX_ERROR: &str = "42601";
 
+/// The URL or the time zone of a database is missing or invalid.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("{0}")]
+pub struct DatabaseSettingError(pub(crate) String);
+
+hourhand_core::error_into_string!(DatabaseSettingError);
+
+/// Why the runner does not send a statement, and what to write instead.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("{0}")]
+pub struct RefusedStatementError(pub(crate) String);
+
+hourhand_core::error_into_string!(RefusedStatementError);
+
 /// An error that the server reported for a statement.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{message} (SQLSTATE {sqlstate}{})", if *code == 0 { String::new() } else { format!(", code {code}") })]

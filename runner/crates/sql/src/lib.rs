@@ -27,9 +27,12 @@ mod value;
 mod verdict;
 
 pub use address::{DatabaseServer, DatabaseUrl, SqlDialect};
-pub use attempt::{DatabaseAttempt, ReceiptJob};
+pub use attempt::{DatabaseAttempt, JobHistoryError, ReceiptJob};
 pub use database::{Database, DatabaseRegistry};
-pub use error::{DatabaseOutage, DbError, SqlCallError, SqlDriverError};
+pub use error::{
+    DatabaseOutage, DatabaseSettingError, DbError, RefusedStatementError, SqlCallError,
+    SqlDriverError,
+};
 pub use grant::{DatabaseAccess, DatabaseGrant, SqlExecutor};
 pub use listener::{NoticeLevel, ServerNoticeLog};
 pub use pool::PoolUsage;

@@ -7,8 +7,8 @@ use std::time::Duration;
 use hourhand_core::names::Name;
 use hourhand_util::secret_source::SecretSource;
 
-use crate::DatabaseUrl;
 use crate::outbox::OutboxSettings;
+use crate::{DatabaseSettingError, DatabaseUrl};
 
 /// The settings of one database.
 #[derive(Debug, Clone, PartialEq)]
@@ -52,7 +52,7 @@ impl SessionTimeZone {
     ///
     /// # Errors
     /// What was expected.
-    pub fn parse(text: &str) -> Result<Self, String> {
+    pub fn parse(text: &str) -> Result<Self, DatabaseSettingError> {
         let is_in_name = |c: char| c.is_ascii_alphanumeric() || "/_+-".contains(c);
 
         match text.to_ascii_lowercase().as_bytes() {
@@ -69,9 +69,9 @@ impl SessionTimeZone {
             [b'a'..=b'z', ..] if text.contains('/') && text.chars().all(is_in_name) => {
                 Ok(Self::Named(text.into()))
             }
-            _ => Err(format!(
+            _ => Err(DatabaseSettingError(format!(
                 "expected \"server\", \"UTC\", an offset such as \"+08:00\" or a name such as \"Asia/Shanghai\", got {text:?}"
-            )),
+            ))),
         }
     }
 }
@@ -90,13 +90,13 @@ impl UrlSource {
     ///
     /// # Errors
     /// When it is invalid, or has a password. The message does not quote it.
-    pub fn parse_literal(text: &str, dir: &Path) -> Result<Self, String> {
+    pub fn parse_literal(text: &str, dir: &Path) -> Result<Self, DatabaseSettingError> {
         let address = match DatabaseUrl::parse(text.trim())? {
             DatabaseUrl::Sqlite(path) => DatabaseUrl::Sqlite(dir.join(path)),
             address if address.has_password() => {
-                return Err("expected a URL without a password, got one with a password: put the URL into a variable \
+                return Err(DatabaseSettingError("expected a URL without a password, got one with a password: put the URL into a variable \
                             or a file, and write { env = \"VARIABLE\" } or { file = \"/path\" }"
-                    .to_owned());
+                    .to_owned()));
             }
             address => address,
         };
@@ -123,7 +123,7 @@ impl DatabaseSettings {
     ///
     /// # Errors
     /// As [`read_url`](Self::read_url).
-    pub fn with_resolved_url(&self) -> Result<Arc<Self>, String> {
+    pub fn with_resolved_url(&self) -> Result<Arc<Self>, DatabaseSettingError> {
         Ok(Arc::new(Self {
             url: UrlSource::Literal(Box::new(self.read_url()?)),
             ..self.clone()
@@ -134,7 +134,7 @@ impl DatabaseSettings {
     ///
     /// # Errors
     /// When it is missing or invalid. The message does not quote it.
-    pub fn read_url(&self) -> Result<DatabaseUrl, String> {
+    pub fn read_url(&self) -> Result<DatabaseUrl, DatabaseSettingError> {
         let source = match &self.url {
             UrlSource::Literal(address) => return Ok((**address).clone()),
             UrlSource::Secret(source) => source,
@@ -142,10 +142,14 @@ impl DatabaseSettings {
 
         let text = source
             .read()
-            .map_err(|reason| format!("cannot get the URL: {reason}"))?;
+            .map_err(|reason| DatabaseSettingError(format!("cannot get the URL: {reason}")))?;
         DatabaseUrl::parse(text.trim()).map_err(|reason| match source {
-            SecretSource::Variable(name) => format!("the variable {name}: {reason}"),
-            SecretSource::File(path) => format!("{}: {reason}", path.display()),
+            SecretSource::Variable(name) => {
+                DatabaseSettingError(format!("the variable {name}: {reason}"))
+            }
+            SecretSource::File(path) => {
+                DatabaseSettingError(format!("{}: {reason}", path.display()))
+            }
         })
     }
 }

@@ -16,7 +16,7 @@ pub(crate) use self::bind::BoundStatement;
 pub use self::isolation::{IsolationLevel, find_unlocked_copy};
 pub(crate) use self::outline::{SurroundingTokens, TokenizedStatement};
 pub use self::tokens::{SqlToken, tokens};
-use crate::{DatabaseAccess, SqlDialect, SqlValue};
+use crate::{DatabaseAccess, RefusedStatementError, SqlDialect, SqlValue};
 
 /// A word is cut to this length before it is copied. Every keyword is shorter.
 const KEYWORD_BYTES_MAX: usize = 20;
@@ -53,7 +53,7 @@ impl<'a> Statement<'a> {
         &self,
         dialect: SqlDialect,
         access: DatabaseAccess,
-    ) -> Result<TransactionControl, String> {
+    ) -> Result<TransactionControl, RefusedStatementError> {
         if self.starts_with(dialect, "update select insert delete") {
             return Ok(TransactionControl::None);
         }
@@ -88,9 +88,9 @@ impl<'a> Statement<'a> {
                 "each statement is a transaction; for a longer one, grant \"write\""
             }
         };
-        Err(format!(
+        Err(RefusedStatementError(format!(
             "expected a statement that leaves transactions to the runner, got {word}: {rule}"
-        ))
+        )))
     }
 }
 

@@ -147,7 +147,7 @@ impl AttemptTransaction {
         let is_requeued = job
             .has_completed_with(&outcome)
             .await
-            .map_err(DatabaseVerdict::Wait)?;
+            .map_err(|error| DatabaseVerdict::Wait(error.to_string()))?;
         if !is_requeued {
             return Err(DatabaseVerdict::AlreadyCommitted(outcome));
         }

@@ -156,7 +156,7 @@ fn validate_args(args: &PlanArgs, settings: &RunnerSettings) -> Result<(), Actio
             "expected at most the {} of --jobs-per-day, got {}",
             args.jobs_per_day, args.dead_per_day
         );
-        return Err(flag_error("--dead-per-day", &message));
+        return Err(flag_error("--dead-per-day", message));
     }
 
     if args.dead_per_day > 0 && is_forever(settings.retention.dead) {

@@ -4,6 +4,7 @@
 //! Messages quote a text only where the caller allows it: a value may be a secret.
 
 use std::cell::{OnceCell, RefCell};
+use std::fmt::Display;
 use std::ops::RangeInclusive;
 
 use toml::Spanned;
@@ -11,7 +12,7 @@ use toml::de::{DeString, DeTable, DeValue};
 
 use crate::problems::{ValidationErrors, truncate_middle};
 use crate::text::paste_hint_at;
-use crate::units;
+use crate::units::{self, UnitParseError};
 
 mod nesting;
 
@@ -309,14 +310,14 @@ impl<'a> TomlValue<'a> {
     }
 
     /// A text that `parse` accepts. The message of `parse` may quote it.
-    pub fn parsed<T>(
+    pub fn parsed<T, E: Display>(
         &self,
         expected: &str,
-        parse: impl FnOnce(&str) -> Result<T, String>,
+        parse: impl FnOnce(&str) -> Result<T, E>,
     ) -> Option<T> {
         match parse(self.text(expected)?) {
             Ok(value) => Some(value),
-            Err(message) => self.report_error(&message),
+            Err(error) => self.report_error(&error.to_string()),
         }
     }
 
@@ -405,7 +406,7 @@ impl<'a> TomlValue<'a> {
         &self,
         bounds: &RangeInclusive<u64>,
         expected: &str,
-        parse: fn(&str) -> Result<u64, String>,
+        parse: fn(&str) -> Result<u64, UnitParseError>,
         format_bound: fn(u64) -> String,
     ) -> Option<u64> {
         self.parsed(expected, |text| {
@@ -421,7 +422,7 @@ impl<'a> TomlValue<'a> {
     }
 
     /// A number, size or duration as in the runner's settings: `none` or `off` for no limit.
-    pub fn limit(&self, parse: fn(&str) -> Result<u64, String>) -> Option<Option<u64>> {
+    pub fn limit(&self, parse: fn(&str) -> Result<u64, UnitParseError>) -> Option<Option<u64>> {
         let text = match self.value {
             DeValue::String(text) => text.to_string(),
             DeValue::Integer(number) if number.radix() == 10 => number.to_string(),
@@ -433,7 +434,7 @@ impl<'a> TomlValue<'a> {
 
         match units::parse_limit(&text, parse) {
             Ok(limit) => Some(limit),
-            Err(message) => self.report_error(&message),
+            Err(error) => self.report_error(&error.to_string()),
         }
     }
 

@@ -17,6 +17,26 @@ const SECRET_BYTES_MAX: usize = 64 << 10;
 /// The largest file with a secret, in bytes: in UTF-16, with a byte order mark and a line end.
 const FILE_BYTES_MAX: u64 = 2 * SECRET_BYTES_MAX as u64 + 6;
 
+/// Why a secret cannot be read.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum SecretReadError {
+    #[error("the variable {0} is not set, or not UTF-8")]
+    VariableNotSet(String),
+    #[error("cannot read {}: {reason}", .path.display())]
+    Unreadable { path: PathBuf, reason: String },
+    #[error("{}: {error}", .path.display())]
+    Encoding {
+        path: PathBuf,
+        error: text::TextEncodingError,
+    },
+    #[error("it is empty")]
+    Empty,
+    #[error("it has {bytes} bytes, expected at most {SECRET_BYTES_MAX}")]
+    TooLarge { bytes: usize },
+    #[error("it is too large, expected at most {SECRET_BYTES_MAX} bytes")]
+    FileTooLarge,
+}
+
 /// The source of a secret.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum SecretSource {
@@ -37,7 +57,7 @@ impl SecretSource {
         });
         let file = keys.take("file", |item| {
             item.parsed("an absolute path", |text| {
-                parse_absolute_path(text).map_err(|_| EXPECTED_PATH.to_owned())
+                parse_absolute_path(text).map_err(|_| EXPECTED_PATH)
             })
         });
         let source_count = ["env", "file"]
@@ -57,7 +77,7 @@ impl SecretSource {
     ///
     /// # Errors
     /// When it is missing, empty or too large.
-    pub fn read(&self) -> Result<String, String> {
+    pub fn read(&self) -> Result<String, SecretReadError> {
         self.read_with(|name| std::env::var(name).ok(), read_file)
     }
 
@@ -69,23 +89,25 @@ impl SecretSource {
         &self,
         variable: impl Fn(&str) -> Option<String>,
         read: impl Fn(&Path) -> io::Result<Vec<u8>>,
-    ) -> Result<String, String> {
+    ) -> Result<String, SecretReadError> {
         let text = match self {
-            Self::Variable(name) => variable(name)
-                .ok_or_else(|| format!("the variable {name} is not set, or not UTF-8"))?,
+            Self::Variable(name) => {
+                variable(name).ok_or_else(|| SecretReadError::VariableNotSet(name.clone()))?
+            }
             Self::File(path) => {
-                let bytes = read(path).map_err(|error| describe_read_error(path, &error))?;
-                let text = text::decode_text(&bytes)
-                    .map_err(|message| format!("{}: {message}", path.display()))?;
+                let bytes = read(path).map_err(|error| classify_read_error(path, &error))?;
+                let text =
+                    text::decode_text(&bytes).map_err(|error| SecretReadError::Encoding {
+                        path: path.clone(),
+                        error,
+                    })?;
                 without_line_end(text)
             }
         };
 
         match text.len() {
-            0 => Err("it is empty".to_owned()),
-            len if len > SECRET_BYTES_MAX => Err(format!(
-                "it has {len} bytes, expected at most {SECRET_BYTES_MAX}"
-            )),
+            0 => Err(SecretReadError::Empty),
+            len if len > SECRET_BYTES_MAX => Err(SecretReadError::TooLarge { bytes: len }),
             _ => Ok(text),
         }
     }
@@ -99,11 +121,14 @@ pub fn read_file(path: &Path) -> io::Result<Vec<u8>> {
     file::read(path, FILE_BYTES_MAX)
 }
 
-fn describe_read_error(path: &Path, error: &io::Error) -> String {
+fn classify_read_error(path: &Path, error: &io::Error) -> SecretReadError {
     if error.kind() == io::ErrorKind::FileTooLarge {
-        format!("it is too large, expected at most {SECRET_BYTES_MAX} bytes")
+        SecretReadError::FileTooLarge
     } else {
-        format!("cannot read {}: {error}", path.display())
+        SecretReadError::Unreadable {
+            path: path.to_owned(),
+            reason: error.to_string(),
+        }
     }
 }
 
@@ -129,20 +154,23 @@ pub fn parse_variable_name(item: &TomlValue<'_>, text: &str) -> Option<String> {
     item.report_error("expected the name of a variable: at most 128 characters of A-Z a-z 0-9 _, the first no digit")
 }
 
+/// A path is relative, or has `.` or `..` in it.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("expected an absolute path without .. and ., got {0:?}")]
+pub struct InvalidPathError(String);
+
 /// An absolute path without `..`, `.` and double slashes.
 ///
 /// # Errors
 /// What was expected. Unlike the other messages, this one quotes the text.
-pub fn parse_absolute_path(text: &str) -> Result<PathBuf, String> {
+pub fn parse_absolute_path(text: &str) -> Result<PathBuf, InvalidPathError> {
     let path = Path::new(text);
     let has_normal_components = path
         .components()
         .all(|part| matches!(part, Component::RootDir | Component::Normal(_)));
     let has_dot_segment = text.split('/').any(|part| part == ".." || part == ".");
     if !path.is_absolute() || !has_normal_components || has_dot_segment || text.contains('\0') {
-        return Err(format!(
-            "expected an absolute path without .. and ., got {text:?}"
-        ));
+        return Err(InvalidPathError(text.to_owned()));
     }
 
     Ok(path.components().collect())

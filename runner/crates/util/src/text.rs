@@ -13,6 +13,13 @@ const HEAD_BYTES: usize = 4;
 /// The UTF-16 code units that begin a character of two units.
 const HIGH_SURROGATES: Range<u16> = 0xd800..0xdc00;
 
+/// A file is neither UTF-8 nor UTF-16. The message does not quote it.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("{0}")]
+pub struct TextEncodingError(String);
+
+hourhand_core::error_into_string!(TextEncodingError);
+
 /// Reads text as UTF-8 without its byte order mark. Bytes that are not UTF-8 pass unchanged: see [`not_utf8_message`].
 pub struct Utf8TranscodingReader<R> {
     input: R,
@@ -160,17 +167,17 @@ fn invalid_data(message: &str) -> io::Error {
 ///
 /// # Errors
 /// The encoding, when it is neither UTF-8 nor UTF-16, and the first line that shows it.
-pub fn decode_text(bytes: &[u8]) -> Result<String, String> {
+pub fn decode_text(bytes: &[u8]) -> Result<String, TextEncodingError> {
     let mut text = Vec::with_capacity(bytes.len());
     Utf8TranscodingReader::new(bytes)
         .read_to_end(&mut text)
-        .map_err(|error| error.to_string())?;
+        .map_err(|error| TextEncodingError(error.to_string()))?;
 
     String::from_utf8(text).map_err(|error| {
         let bytes = error.as_bytes();
         let valid_prefix = &bytes[..error.utf8_error().valid_up_to()];
         let line = valid_prefix.iter().filter(|byte| **byte == b'\n').count() + 1;
-        format!("line {line}: {}", not_utf8_message(bytes))
+        TextEncodingError(format!("line {line}: {}", not_utf8_message(bytes)))
     })
 }
 
@@ -302,7 +309,7 @@ mod tests {
             (&half, "ends within a character"),
             (b"\xff\xfe\x00\xdcs\0", "half a character"),
         ] {
-            let message = decode_text(bytes).expect_err(part);
+            let message = decode_text(bytes).expect_err(part).to_string();
             assert!(
                 message.contains(part) && !message.contains("secr"),
                 "{message}"

@@ -38,15 +38,22 @@ const SIZE_UNITS: [(&str, u64); 9] = [
     ("TB", 1_000_000_000_000),
 ];
 
+/// A text is not a valid number, size, duration or time. The message quotes it.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("{0}")]
+pub struct UnitParseError(String);
+
+hourhand_core::error_into_string!(UnitParseError);
+
 /// Parses a size, in bytes.
 ///
 /// # Errors
 /// When the text is not a size.
-pub fn parse_size_bytes(text: &str) -> Result<u64, String> {
+pub fn parse_size_bytes(text: &str) -> Result<u64, UnitParseError> {
     let fail = |hint: &str| {
-        Err(truncate_middle(format!(
+        Err(UnitParseError(truncate_middle(format!(
             "expected a size such as 512KiB, 64MiB or 2GiB, got {text:?}{hint}"
-        )))
+        ))))
     };
 
     if text == "0" {
@@ -73,23 +80,23 @@ pub fn parse_size_bytes(text: &str) -> Result<u64, String> {
 /// Parses a limit. `none` and `off` mean no limit.
 pub fn parse_limit(
     text: &str,
-    parse: impl Fn(&str) -> Result<u64, String>,
-) -> Result<Option<u64>, String> {
+    parse: impl Fn(&str) -> Result<u64, UnitParseError>,
+) -> Result<Option<u64>, UnitParseError> {
     if words::is(text, "none") || words::is(text, "off") {
         return Ok(None);
     }
     parse(text)
         .map(Some)
-        .map_err(|error| format!("{error} (or none for no limit)"))
+        .map_err(|error| UnitParseError(format!("{error} (or none for no limit)")))
 }
 
 /// Parses a whole number, also one such as `3.0`.
-pub fn parse_whole_number(text: &str) -> Result<u64, String> {
+pub fn parse_whole_number(text: &str) -> Result<u64, UnitParseError> {
     let number = whole_digits(text).and_then(|digits| digits.parse().ok());
     number.ok_or_else(|| {
-        truncate_middle(format!(
+        UnitParseError(truncate_middle(format!(
             "expected a whole number of 0 or more, got {text:?}"
-        ))
+        )))
     })
 }
 
@@ -104,24 +111,24 @@ pub fn whole_digits(text: &str) -> Option<&str> {
 ///
 /// # Errors
 /// When the text is not a duration, or over 100 years.
-pub fn parse_delay_ms(text: &str, now_ms: u64) -> Result<u64, String> {
+pub fn parse_delay_ms(text: &str, now_ms: u64) -> Result<u64, UnitParseError> {
     let too_far = |ms: Option<u64>| {
         let date = ms
             .and_then(|ms| now_ms.checked_add(ms))
             .and_then(checked_rfc3339);
         let date = date.unwrap_or_else(|| DATE_OUT_OF_RANGE.to_owned());
-        truncate_middle(format!(
+        UnitParseError(truncate_middle(format!(
             "expected a delay of at most 100 years, got {text:?}: that is {date}"
-        ))
+        )))
     };
 
     match parse_duration_ms_rounded(text) {
         Ok(ms) if ms > DELAY_MS_MAX => Err(too_far(Some(ms))),
         Ok(ms) => Ok(ms),
         // Too large for exact numbers, or with an exponent.
-        Err(message) => match approximate_ms(text) {
+        Err(error) => match approximate_ms(text) {
             Some(ms) if ms > DELAY_MS_MAX as f64 => Err(too_far((ms < 1e18).then_some(ms as u64))),
-            _ => Err(message),
+            _ => Err(error),
         },
     }
 }
@@ -130,11 +137,11 @@ pub fn parse_delay_ms(text: &str, now_ms: u64) -> Result<u64, String> {
 ///
 /// # Errors
 /// When the text is not RFC 3339 with an offset, before 1970, or over 100 years after `now_ms`.
-pub fn parse_due_time_ms(text: &str, now_ms: u64) -> Result<u64, String> {
+pub fn parse_due_time_ms(text: &str, now_ms: u64) -> Result<u64, UnitParseError> {
     let too_far = |date: &str| {
-        truncate_middle(format!(
+        UnitParseError(truncate_middle(format!(
             "expected an instant at most 100 years ahead, got {text:?}: that is {date}"
-        ))
+        )))
     };
 
     if is_after_max_timestamp(text) {
@@ -196,11 +203,11 @@ fn is_leap_second(text: &str) -> bool {
 ///
 /// # Errors
 /// When the text is not RFC 3339 with an offset, or before 1970.
-pub fn parse_timestamp_ms(text: &str) -> Result<u64, String> {
+pub fn parse_timestamp_ms(text: &str) -> Result<u64, UnitParseError> {
     let fail = |hint: &str| {
-        Err(truncate_middle(format!(
+        Err(UnitParseError(truncate_middle(format!(
             "expected an instant such as 2026-12-01T09:00:00Z, got {text:?}{hint}"
-        )))
+        ))))
     };
 
     if let Some(hint) = epoch_hint(text) {
@@ -363,7 +370,9 @@ mod tests {
     #[test]
     fn a_delay_beyond_the_horizon_names_the_date() {
         assert_eq!(parse_delay_ms("100y", NOW), Ok(DELAY_MS_MAX));
-        let message = parse_delay_ms("36526d", NOW).expect_err("over 100 years");
+        let message = parse_delay_ms("36526d", NOW)
+            .expect_err("over 100 years")
+            .to_string();
         assert!(
             message.contains("100 years") && message.contains("2126-"),
             "{message}"
@@ -371,6 +380,7 @@ mod tests {
         assert!(
             parse_delay_ms("99999999y", NOW)
                 .expect_err("too far")
+                .to_string()
                 .contains("beyond all calendars")
         );
 
@@ -381,7 +391,7 @@ mod tests {
             "9999999999999999999s",
             "1e999d",
         ] {
-            let message = parse_delay_ms(text, NOW).expect_err(text);
+            let message = parse_delay_ms(text, NOW).expect_err(text).to_string();
             assert!(
                 message.contains("100 years") && message.contains("beyond all calendars"),
                 "{message}"
@@ -390,6 +400,7 @@ mod tests {
         assert!(
             parse_delay_ms("1e10s", NOW)
                 .expect_err("exponent")
+                .to_string()
                 .contains("2343-"),
             "the date of it"
         );
@@ -398,6 +409,7 @@ mod tests {
             assert!(
                 parse_delay_ms(text, NOW)
                     .expect_err(text)
+                    .to_string()
                     .contains("expected a duration"),
                 "{text}"
             );
@@ -442,7 +454,7 @@ mod tests {
             ("2026-12-31T23:59:61Z", "expected an instant"),
             ("1e18", "expected an instant"),
         ] {
-            let message = parse_due_time_ms(text, NOW).expect_err(text);
+            let message = parse_due_time_ms(text, NOW).expect_err(text).to_string();
             assert!(message.contains(hint), "{text:?}: {message}");
         }
     }

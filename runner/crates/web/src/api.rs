@@ -43,7 +43,7 @@ pub use access::tokens::is_readable_token;
 pub use connections::{loopback_if_unspecified, serve};
 pub use problem::ApiError;
 pub(crate) use routes::router;
-pub use tls::ServerCertificate;
+pub use tls::{ServerCertificate, TlsFilesError};
 
 /// Limits concurrent requests. Further ones are rejected.
 const REQUESTS_MAX: usize = 256;

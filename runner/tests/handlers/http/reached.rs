@@ -5,7 +5,7 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use bytes::Bytes;
 use hourhand_sandbox::grants::{SecretGrant, SecretHeader, SecretText};
-use hourhand_sandbox::{HostAccess, HttpMock};
+use hourhand_sandbox::{HostAccess, HostServiceError, HttpMock};
 use parking_lot::Mutex;
 use serde_json::json;
 
@@ -216,13 +216,18 @@ struct Fixture(Mutex<Vec<String>>);
 
 #[async_trait]
 impl HttpMock for Fixture {
-    async fn answer(&self, request: http::Request<Bytes>) -> Result<http::Response<Bytes>, String> {
+    async fn answer(
+        &self,
+        request: http::Request<Bytes>,
+    ) -> Result<http::Response<Bytes>, HostServiceError> {
         let text = String::from_utf8_lossy(request.body()).into_owned();
         self.0
             .lock()
             .push(format!("{} {} {text}", request.method(), request.uri()));
         match request.uri().path() {
-            "/none" => Err("the fixture has no answer for /none".to_owned()),
+            "/none" => Err(HostServiceError(
+                "the fixture has no answer for /none".to_owned(),
+            )),
             _ => Ok(http::Response::builder()
                 .status(203)
                 .header("x-from", "fixture")

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 use bytes::Bytes;
-use hourhand_sandbox::{HostAccess, HttpMock};
+use hourhand_sandbox::{HostAccess, HostServiceError, HttpMock};
 use hourhand_sdk::testing::{Answer, TestHost};
 use serde_json::{Value, json};
 
@@ -23,7 +23,10 @@ struct Always;
 
 #[async_trait]
 impl HttpMock for Always {
-    async fn answer(&self, request: http::Request<Bytes>) -> Result<http::Response<Bytes>, String> {
+    async fn answer(
+        &self,
+        request: http::Request<Bytes>,
+    ) -> Result<http::Response<Bytes>, HostServiceError> {
         let response = FIELDS
             .iter()
             .fold(http::Response::builder(), |response, (k, v)| {
@@ -31,7 +34,7 @@ impl HttpMock for Always {
             });
         response
             .body(request.into_body())
-            .map_err(|error| error.to_string())
+            .map_err(|error| HostServiceError(error.to_string()))
     }
 }
 

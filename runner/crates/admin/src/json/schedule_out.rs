@@ -392,17 +392,25 @@ fn deserialize_null_as_value<'de, D: Deserializer<'de>>(
 ///
 /// # Errors
 /// When it is not such an object. Its parts are checked by [`UnparsedSchedule::parse`].
-pub fn parse_schedule_request(text: &[u8]) -> Result<(Name, UnparsedSchedule), String> {
+pub fn parse_schedule_request(
+    text: &[u8],
+) -> Result<(Name, UnparsedSchedule), job_in::JobInputError> {
     // serde's error would quote the whole string, at up to six times its size.
     if text.trim_ascii_start().starts_with(b"\"") {
-        return Err("expected a schedule as one JSON object, got a text".to_owned());
+        return Err("expected a schedule as one JSON object, got a text"
+            .to_owned()
+            .into());
     }
 
     let given: ScheduleIn =
         serde_json::from_slice(text).map_err(|error| describe_json_error(&error, text))?;
     let name = Name::new(&given.name).map_err(|error| format!("name: {error}"))?;
     if given.payload.is_some() && given.payload_text.is_some() {
-        return Err("payload_text: expected either payload or payload_text, got both".to_owned());
+        return Err(
+            "payload_text: expected either payload or payload_text, got both"
+                .to_owned()
+                .into(),
+        );
     }
 
     let payload_json = given.payload.map(|payload| payload.get().to_owned());

@@ -1,6 +1,7 @@
 //! Exit codes, and the error of a command with its exit code.
 
 use std::fmt;
+use std::fmt::Display;
 
 use hourhand_client::{EnqueueError, SpoolError};
 use hourhand_config::ValidationErrors;
@@ -167,7 +168,7 @@ impl From<StoreError> for ActionError {
 }
 
 /// The error of a flag with a wrong value.
-pub fn flag_error(flag: &str, message: &str) -> ActionError {
+pub fn flag_error(flag: &str, message: impl Display) -> ActionError {
     ActionError::usage(format!("{flag}: {message}"))
 }
 

@@ -3,6 +3,11 @@
 use hourhand_store::{CountJobs, QueueSelection, StoreError};
 use hourhand_util::units;
 
+/// A text is neither a timestamp nor a duration.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("expected an instant such as 2026-12-01T09:00:00Z or a duration such as 1h, got {0:?}")]
+pub struct InvalidSinceError(String);
+
 /// The earliest time that a list covers.
 pub enum ListStartTime {
     /// No limit.
@@ -18,16 +23,16 @@ impl ListStartTime {
     ///
     /// # Errors
     /// When the text has another form.
-    pub fn parse(text: Option<&str>) -> Result<Self, String> {
+    pub fn parse(text: Option<&str>) -> Result<Self, InvalidSinceError> {
         let Some(text) = text else {
             return Ok(Self::Unbounded);
         };
         if let Ok(ms) = units::parse_duration_ms_rounded(text) {
             return Ok(Self::Ago(ms));
         }
-        units::parse_timestamp_ms(text).map(Self::At).map_err(|_| {
-            format!("expected an instant such as 2026-12-01T09:00:00Z or a duration such as 1h, got {text:?}")
-        })
+        units::parse_timestamp_ms(text)
+            .map(Self::At)
+            .map_err(|_| InvalidSinceError(text.to_owned()))
     }
 
     /// The time in milliseconds since 1970.

@@ -29,7 +29,7 @@ pub struct PageArgs {
 /// # Errors
 /// When the text is not a valid timestamp or duration.
 pub(crate) fn parse_since(text: Option<&str>) -> Result<ListStartTime, ActionError> {
-    ListStartTime::parse(text).map_err(|error| flag_error("--since", &error))
+    ListStartTime::parse(text).map_err(|error| flag_error("--since", error))
 }
 
 /// Parses a filter. An empty filter is an error and never matches everything: most likely a
@@ -58,10 +58,10 @@ pub(crate) fn parse_due(delay: Option<&str>, at: Option<&str>) -> Result<DueTime
     match (delay, at) {
         (Some(text), _) => units::parse_delay_ms(text, now_ms)
             .map(DueTime::In)
-            .map_err(|e| flag_error("--delay", &e)),
+            .map_err(|e| flag_error("--delay", e)),
         (None, Some(text)) => units::parse_due_time_ms(text, now_ms)
             .map(DueTime::At)
-            .map_err(|e| flag_error("--at", &e)),
+            .map_err(|e| flag_error("--at", e)),
         (None, None) => Ok(DueTime::NOW),
     }
 }

@@ -339,7 +339,7 @@ fn parse_schedule(unparsed: &UnparsedSchedule, name: &Name) -> Result<Schedule, 
     unparsed.parse(name).map_err(|error| match error.key {
         "cron" => ActionError::usage(format!("EXPRESSION: {}", error.message)),
         "payload" => ActionError::usage(format!("PAYLOAD: {}", error.message)),
-        key => flag_error(&format!("--{}", key.replace('_', "-")), &error.message),
+        key => flag_error(&format!("--{}", key.replace('_', "-")), error.message),
     })
 }
 
@@ -452,7 +452,7 @@ impl ScheduleTiming {
     ) -> Result<Self, ActionError> {
         if args.tz.is_some() {
             let message = format!("expected an expression beside it, got the name {name}");
-            return Err(flag_error("--tz", &message));
+            return Err(flag_error("--tz", message));
         }
 
         let (record, _) = schedules::find(&*context.open_store()?, name).await?;
@@ -475,9 +475,9 @@ impl ScheduleTiming {
     }
 
     fn from_expression(expression: &str, zone: Option<&str>) -> Result<Self, ActionError> {
-        let times = ScheduleTimes::parse(expression, zone).map_err(|(key, error)| match key {
-            "tz" => flag_error("--tz", &error),
-            _ => ActionError::usage(error),
+        let times = ScheduleTimes::parse(expression, zone).map_err(|error| match error.key {
+            "tz" => flag_error("--tz", error.message),
+            _ => ActionError::usage(error.message),
         })?;
         note_normalized_expression(expression, &times);
 
@@ -496,7 +496,7 @@ async fn print_next_times(
 ) -> Result<(), ActionError> {
     let from_ms = match &args.from {
         Some(text) => hourhand_util::units::parse_timestamp_ms(text)
-            .map_err(|error| flag_error("--from", &error))?,
+            .map_err(|error| flag_error("--from", error))?,
         None => clock::wall_ms(),
     };
     let ScheduleTiming {

@@ -339,7 +339,7 @@ fn job_from_args(args: &EnqueueArgs, source: String) -> Result<NewJob, ActionErr
         ));
     }
     let mut meta = args.meta.clone();
-    facts::accept_given(&mut meta, &[]).map_err(|e| flag_error("--meta", &e))?;
+    facts::accept_given(&mut meta, &[]).map_err(|e| flag_error("--meta", e))?;
 
     let mut job = NewJob {
         id: args.id.clone(),
@@ -347,7 +347,7 @@ fn job_from_args(args: &EnqueueArgs, source: String) -> Result<NewJob, ActionErr
         priority: args.priority.unwrap_or_default(),
         due: parse_due(args.delay.as_deref(), args.at.as_deref())?,
         max_attempts: args.max_attempts,
-        timeout_ms: timeout.map_err(|e| flag_error("--timeout", &e))?,
+        timeout_ms: timeout.map_err(|e| flag_error("--timeout", e))?,
         meta,
         source,
         on_conflict: args.on_conflict.unwrap_or_default(),
@@ -378,25 +378,25 @@ fn with_time_limits(mut job: NewJob, args: &EnqueueArgs) -> Result<NewJob, Actio
 
     if let Some(text) = &args.expires_in {
         let duration_ms =
-            units::parse_duration_ms_rounded(text).map_err(|e| flag_error("--expires-in", &e))?;
+            units::parse_duration_ms_rounded(text).map_err(|e| flag_error("--expires-in", e))?;
         job = job
             .expiring_in(duration_ms, now_ms)
-            .map_err(|e| flag_error("--expires-in", &format!("{e}, got {text:?}")))?;
+            .map_err(|e| flag_error("--expires-in", format!("{e}, got {text:?}")))?;
     }
     if let Some(until) = args.id_until {
         job = job.id_until(until);
     }
     if let Some(text) = &args.at_latest {
         let max_delay_ms =
-            units::parse_duration_ms_rounded(text).map_err(|e| flag_error("--at-latest", &e))?;
+            units::parse_duration_ms_rounded(text).map_err(|e| flag_error("--at-latest", e))?;
         job = job.at_latest(max_delay_ms);
     }
     if let Some(text) = &args.deadline {
         let deadline =
-            parse_time_or_delay(text, now_ms).map_err(|e| flag_error("--deadline", &e))?;
+            parse_time_or_delay(text, now_ms).map_err(|e| flag_error("--deadline", e))?;
         job = job
             .with_deadline(deadline, now_ms)
-            .map_err(|e| flag_error(&format!("--deadline {text}"), &e))?;
+            .map_err(|e| flag_error(&format!("--deadline {text}"), e))?;
     }
     Ok(job)
 }

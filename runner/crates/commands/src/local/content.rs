@@ -8,6 +8,8 @@ use bytes::Bytes;
 use hourhand_util::text;
 use serde_json::{Map, Value, json};
 
+use super::TrialInputError;
+
 /// Largest fixture, in bytes.
 const FIXTURE_BYTES_MAX: u64 = 16 << 20;
 /// Bytes that are not JSON are written as an object with one of these keys.
@@ -24,7 +26,7 @@ pub(crate) fn value_to_bytes(value: &Value) -> Result<Bytes, String> {
             return Ok(Bytes::from(text.clone()));
         }
         if key == BASE64 {
-            return from_base64(text);
+            return Ok(from_base64(text)?);
         }
     }
     Ok(Bytes::from(value.to_string()))
@@ -52,21 +54,21 @@ pub fn bytes_to_value(bytes: &[u8]) -> Value {
 ///
 /// # Errors
 /// When the text is not base64.
-pub fn from_base64(text: &str) -> Result<Bytes, String> {
+pub fn from_base64(text: &str) -> Result<Bytes, TrialInputError> {
     STANDARD
         .decode(text)
         .map(Bytes::from)
-        .map_err(|error| format!("expected base64, got {text:?}: {error}"))
+        .map_err(|error| TrialInputError(format!("expected base64, got {text:?}: {error}")))
 }
 
 /// Reads a fixture.
 ///
 /// # Errors
 /// When it cannot be read, is too large, or is in another encoding than UTF-8 and UTF-16.
-pub fn read_text(file: &Path) -> Result<String, String> {
-    let bytes =
-        hourhand_util::file::read(file, FIXTURE_BYTES_MAX).map_err(|error| error.to_string())?;
-    text::decode_text(&bytes)
+pub fn read_text(file: &Path) -> Result<String, TrialInputError> {
+    let bytes = hourhand_util::file::read(file, FIXTURE_BYTES_MAX)
+        .map_err(|error| TrialInputError(error.to_string()))?;
+    text::decode_text(&bytes).map_err(|error| TrialInputError(error.to_string()))
 }
 
 /// Adds bytes to an answer: as text under `key`, or in base64 under `key_base64`. `None` becomes `null`.
@@ -146,6 +148,7 @@ mod tests {
         assert!(
             read_text(file.path())
                 .expect_err("Latin-1")
+                .to_string()
                 .contains("got Windows-1252")
         );
     }

@@ -69,7 +69,7 @@ impl TrialDatabaseArgs {
         let mut all = BTreeMap::new();
         for text in self.database.iter().filter(|text| !text.is_empty()) {
             let settings = parse_database_flag(text, &context.layers.operator().databases)
-                .map_err(|reason| flag_error(FLAG, &reason))?;
+                .map_err(|reason| flag_error(FLAG, reason))?;
             if let Some(duplicate) = all.insert(settings.name.clone(), Arc::new(settings)) {
                 return Err(flag_error(
                     FLAG,
@@ -152,7 +152,9 @@ impl RealDatabases {
 
             print_note(&format!(
                 "using the database {name} at {}, and rolling back",
-                settings.read_url().map_err(unavailable)?
+                settings
+                    .read_url()
+                    .map_err(|error| unavailable(error.to_string()))?
             ));
             if let Some(caveat) = self.pools.get(settings).caveat() {
                 print_note(&format!("warning: database {name}: {caveat}"));
@@ -241,10 +243,10 @@ impl TrialSqlExecutor {
         // The dialects differ only in rare forms of comments.
         statement
             .check_lists(SqlDialect::Sqlite)
-            .map_err(SqlCallError::Invalid)?;
+            .map_err(|error| SqlCallError::Invalid(error.to_string()))?;
         let control = statement
             .transaction_control(SqlDialect::Postgres, grant.access)
-            .map_err(SqlCallError::Invalid)?;
+            .map_err(|error| SqlCallError::Invalid(error.to_string()))?;
 
         let is_write = grant.access == DatabaseAccess::Write;
         if let Some((error, _)) = &state.aborted_by

@@ -5,13 +5,13 @@ use std::path::Path;
 
 use async_trait::async_trait;
 use bytes::Bytes;
-use hourhand_sandbox::HttpMock;
+use hourhand_sandbox::{HostServiceError, HttpMock};
 use http::{HeaderName, HeaderValue, Method, Request, Response, StatusCode, Uri};
 use parking_lot::Mutex;
 use serde::Deserialize;
 use serde_json::Value;
 
-use super::{content, truncate_line};
+use super::{TrialInputError, content, truncate_line};
 
 /// Maximum number of requests that are recorded.
 const REQUESTS_MAX: usize = 1_000;
@@ -91,9 +91,10 @@ pub struct MockHttpResponder {
 ///
 /// # Errors
 /// When the file cannot be read or is wrong.
-pub fn read(file: &Path) -> Result<Vec<HttpMockSpec>, String> {
-    let in_file = |message: String| format!("{}: {}", file.display(), message.trim_end());
-    let text = content::read_text(file).map_err(in_file)?;
+pub fn read(file: &Path) -> Result<Vec<HttpMockSpec>, TrialInputError> {
+    let in_file =
+        |message: String| TrialInputError(format!("{}: {}", file.display(), message.trim_end()));
+    let text = content::read_text(file).map_err(|error| in_file(error.to_string()))?;
 
     let is_json = file
         .extension()
@@ -105,7 +106,7 @@ pub fn read(file: &Path) -> Result<Vec<HttpMockSpec>, String> {
     };
 
     let specs = specs.map_err(in_file)?.http;
-    MockHttpResponder::new(&specs).map_err(in_file)?;
+    MockHttpResponder::new(&specs).map_err(|error| in_file(error.to_string()))?;
     Ok(specs)
 }
 
@@ -114,11 +115,15 @@ impl MockHttpResponder {
     ///
     /// # Errors
     /// When an answer is wrong.
-    pub fn new(specs: &[HttpMockSpec]) -> Result<Self, String> {
+    pub fn new(specs: &[HttpMockSpec]) -> Result<Self, TrialInputError> {
         let mut answers = Vec::new();
         for (index, spec) in specs.iter().enumerate() {
             let answer = HttpMockRule::new(spec).map_err(|error| {
-                format!("http answer {} ({}): {error}", index + 1, spec.request.url)
+                TrialInputError(format!(
+                    "http answer {} ({}): {error}",
+                    index + 1,
+                    spec.request.url
+                ))
             })?;
             answers.push(answer);
         }
@@ -158,8 +163,8 @@ impl MockHttpResponder {
 
 #[async_trait]
 impl HttpMock for MockHttpResponder {
-    async fn answer(&self, request: Request<Bytes>) -> Result<Response<Bytes>, String> {
-        self.respond(&request)
+    async fn answer(&self, request: Request<Bytes>) -> Result<Response<Bytes>, HostServiceError> {
+        self.respond(&request).map_err(HostServiceError)
     }
 }
 
@@ -418,7 +423,9 @@ mod tests {
         ] {
             let text = format!("[[http]]\n{answer}");
             let message = match parse_mocks(&text) {
-                Ok(specs) => MockHttpResponder::new(&specs).expect_err(answer),
+                Ok(specs) => MockHttpResponder::new(&specs)
+                    .expect_err(answer)
+                    .to_string(),
                 Err(message) => message,
             };
             assert!(message.contains(part), "{answer}: {message}");

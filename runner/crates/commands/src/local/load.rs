@@ -19,6 +19,7 @@ use hourhand_sandbox::{
 };
 use tempfile::TempDir;
 
+use super::TrialInputError;
 use crate::context::CommandContext;
 use crate::print::output::{escape_line, print_note};
 
@@ -162,7 +163,7 @@ impl LoadedHandlers {
     ///
     /// # Errors
     /// When there is no handler for the kind, or several without a kind.
-    pub fn handler(&self, kind: Option<&Name>) -> Result<Arc<Handler>, String> {
+    pub fn handler(&self, kind: Option<&Name>) -> Result<Arc<Handler>, TrialInputError> {
         let handlers = &self.snapshot.kinds;
         let served_kinds = || {
             handlers
@@ -174,10 +175,10 @@ impl LoadedHandlers {
 
         let Some(kind) = kind else {
             if handlers.len() != 1 {
-                return Err(format!(
+                return Err(TrialInputError(format!(
                     "expected a kind, as there are several: {}",
                     served_kinds()
-                ));
+                )));
             }
             return Ok(self.handlers().next().cloned().expect("there is one"));
         };
@@ -187,10 +188,10 @@ impl LoadedHandlers {
             .handler(kind)
             .or_else(|| self.snapshot.handler_by_pattern(kind))
             .ok_or_else(|| {
-                format!(
+                TrialInputError(format!(
                     "no handler serves {kind}: served kinds are {}",
                     served_kinds()
-                )
+                ))
             })?;
         Ok(Arc::new(Handler {
             kind: kind.clone(),

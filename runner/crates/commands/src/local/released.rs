@@ -121,8 +121,9 @@ pub(crate) async fn version_at(
             }
 
             for set in location.sets() {
-                check_signature(&settings.keys, set, release.signatures.get(set))
-                    .map_err(|reason| release_error(release, ReleaseFetchError::Refused(reason)))?;
+                check_signature(&settings.keys, set, release.signatures.get(set)).map_err(
+                    |reason| release_error(release, ReleaseFetchError::Refused(reason.to_string())),
+                )?;
             }
             let fetched = fetcher(store, settings).fetch_module(&name, &module).await;
             return fetched

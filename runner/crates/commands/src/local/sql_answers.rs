@@ -6,6 +6,7 @@ use serde::Deserialize;
 use serde_json::value::RawValue;
 use serde_json::{Value as Json, json};
 
+use super::TrialInputError;
 use super::content::{self, BASE64};
 
 /// TOML has no null, so it is written as a table with this key.
@@ -83,12 +84,12 @@ pub struct SqlMock {
 ///
 /// # Errors
 /// When an answer is wrong.
-pub fn read(tables: &[Json]) -> Result<Vec<SqlMock>, String> {
+pub fn read(tables: &[Json]) -> Result<Vec<SqlMock>, TrialInputError> {
     let read = |(index, table): (usize, &Json)| {
         let table = SqlMockSpec::deserialize(table).map_err(|error| error.to_string());
         table
             .and_then(SqlMock::new)
-            .map_err(|error| format!("sql answer {}: {error}", index + 1))
+            .map_err(|error| TrialInputError(format!("sql answer {}: {error}", index + 1)))
     };
     tables.iter().enumerate().map(read).collect()
 }

@@ -6,11 +6,11 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use hourhand_core::effects::{JobProgress, StateChange, StateEffects, StateSnapshot, StateValue};
 use hourhand_core::names::Name;
-use hourhand_sandbox::HostServices;
+use hourhand_sandbox::{HostServiceError, HostServices};
 use parking_lot::Mutex;
 use serde_json::{Map, Value};
 
-use super::content;
+use super::{TrialInputError, content};
 
 /// The entries of the handler's bucket, by key.
 pub type StateEntries = BTreeMap<String, Bytes>;
@@ -19,11 +19,11 @@ pub type StateEntries = BTreeMap<String, Bytes>;
 ///
 /// # Errors
 /// When a value is wrong.
-pub fn entries_from_json(values: &Map<String, Value>) -> Result<StateEntries, String> {
+pub fn entries_from_json(values: &Map<String, Value>) -> Result<StateEntries, TrialInputError> {
     let mut entries = StateEntries::new();
     for (key, value) in values {
         let bytes = content::value_to_bytes(value)
-            .map_err(|error| format!("state entry {key:?}: {error}"))?;
+            .map_err(|error| TrialInputError(format!("state entry {key:?}: {error}")))?;
         entries.insert(key.clone(), bytes);
     }
     Ok(entries)
@@ -102,7 +102,11 @@ impl TrialHostServices {
 
 #[async_trait]
 impl HostServices for TrialHostServices {
-    async fn read_state(&self, _bucket: &Name, keys: &[String]) -> Result<StateSnapshot, String> {
+    async fn read_state(
+        &self,
+        _bucket: &Name,
+        keys: &[String],
+    ) -> Result<StateSnapshot, HostServiceError> {
         let value = |key: &String| {
             Some(StateValue {
                 value: self.entries.get(key)?.clone(),

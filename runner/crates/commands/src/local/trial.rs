@@ -16,6 +16,7 @@ use hourhand_sandbox::{
     GuestJob, HostAccess, JobLog, RunId, RunSteps, Sandbox, SecretScrubber, StopSignal,
 };
 
+use super::TrialInputError;
 use super::databases::{RealDatabases, TrialSqlExecutor};
 use super::http_answers::{HttpMockSpec, MockHttpResponder};
 use super::sql_answers::{SqlMock, collapse_whitespace};
@@ -60,17 +61,19 @@ impl TrialJob {
     ///
     /// # Errors
     /// When a limit is exceeded.
-    pub fn validate(&self, kind: &Name) -> Result<(), String> {
+    pub fn validate(&self, kind: &Name) -> Result<(), TrialInputError> {
         for (index, (key, _)) in self.meta.iter().enumerate() {
             if self.meta[..index].iter().any(|(before, _)| before == key) {
-                return Err(format!("meta: expected each key once, got {key:?} twice"));
+                return Err(TrialInputError(format!(
+                    "meta: expected each key once, got {key:?} twice"
+                )));
             }
         }
         if !(1..=MAX_ATTEMPTS_MAX).contains(&self.attempt) {
-            return Err(format!(
+            return Err(TrialInputError(format!(
                 "attempt: expected 1 to {MAX_ATTEMPTS_MAX}, got {}",
                 self.attempt
-            ));
+            )));
         }
 
         let job = NewJob {
@@ -80,7 +83,9 @@ impl TrialJob {
             payload: self.payload.clone(),
             ..NewJob::new(kind.clone())
         };
-        job.validate().and(self.step_inputs.check())
+        job.validate()
+            .and(self.step_inputs.check())
+            .map_err(TrialInputError)
     }
 }
 
@@ -128,7 +133,7 @@ pub async fn run(
     handler: &Arc<Handler>,
     mut job: TrialJob,
     real: &RealDatabases,
-) -> Result<TrialRunResult, String> {
+) -> Result<TrialRunResult, TrialInputError> {
     let answers = match &job.http {
         Some(specs) => Some(Arc::new(MockHttpResponder::new(specs)?)),
         None => None,

@@ -81,7 +81,7 @@ pub async fn run(
             queues,
             payloads,
         } => {
-            check_name(name).map_err(ActionError::usage)?;
+            check_name(name)?;
             let queues = if queues.is_empty() { kinds } else { queues }.clone();
             if role.contains(&TokenRole::Deploy) && !queues.is_empty() {
                 return Err(ActionError::usage(

@@ -97,7 +97,7 @@ pub async fn run(context: &mut CommandContext, args: &DoctorArgs) -> Result<Exit
         .map(units::parse_duration_ms)
         .transpose();
     let within_ms = within
-        .map_err(|error| flag_error("--within", &error))?
+        .map_err(|error| flag_error("--within", error))?
         .unwrap_or(SMOKE_TIMEOUT_MS);
 
     // The doctor's own smoke job may create the store, but only if a setting names it. A missing default store is most likely

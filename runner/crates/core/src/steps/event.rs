@@ -30,6 +30,13 @@ spelled! {
     }
 }
 
+/// Why an event for a run is invalid.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("{0}")]
+pub struct InvalidEventError(String);
+
+crate::error_into_string!(InvalidEventError);
+
 /// Identifies an event within its run. A second event with the same name and id is a repeat.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct EventRef {
@@ -57,7 +64,7 @@ impl EventRef {
 
     /// # Errors
     /// When the name or the id is invalid.
-    pub fn check(&self) -> Result<(), String> {
+    pub fn check(&self) -> Result<(), InvalidEventError> {
         check_event_name(&self.name)?;
         self.id.as_deref().map_or(Ok(()), check_event_id)
     }
@@ -93,13 +100,13 @@ pub fn ordering_key(run_id: &JobId) -> String {
 ///
 /// # Errors
 /// A message that says what was expected and what was found.
-pub fn check_event_id(id: &str) -> Result<(), String> {
+pub fn check_event_id(id: &str) -> Result<(), InvalidEventError> {
     check_name(id).map_err(|_| {
-        format!(
+        InvalidEventError(format!(
             "invalid id {} of an event: expected 1 to {NAME_BYTES_MAX} bytes, no control characters, no white space at \
              either end",
             quote_truncated(id)
-        )
+        ))
     })
 }
 
@@ -107,37 +114,37 @@ pub fn check_event_id(id: &str) -> Result<(), String> {
 ///
 /// # Errors
 /// A message that says what was expected and what was found.
-pub fn check_event_name(name: &str) -> Result<(), String> {
+pub fn check_event_name(name: &str) -> Result<(), InvalidEventError> {
     if name.contains('@') {
-        return Err(format!(
+        return Err(InvalidEventError(format!(
             "invalid name {}: expected no @ in the name of an event",
             quote_truncated(name)
-        ));
+        )));
     }
-    check_name(name)
+    check_name(name).map_err(|error| InvalidEventError(error.to_string()))
 }
 
 /// Checks the payload of an event.
 ///
 /// # Errors
 /// A message that says what was expected and what was found.
-pub fn check_payload(payload: &[u8]) -> Result<(), String> {
+pub fn check_payload(payload: &[u8]) -> Result<(), InvalidEventError> {
     if payload.len() > EVENT_BYTES_MAX {
-        return Err(format!(
+        return Err(InvalidEventError(format!(
             "event of {} bytes: expected at most {EVENT_BYTES_MAX}",
             payload.len()
-        ));
+        )));
     }
 
-    let text =
-        std::str::from_utf8(payload).map_err(|_| "event that is not UTF-8: expected JSON")?;
+    let text = std::str::from_utf8(payload)
+        .map_err(|_| InvalidEventError("event that is not UTF-8: expected JSON".to_owned()))?;
 
     // Other text arrives as a string. A run would keep a mistyped object, and ignore its
     // correction.
     match serde_json::from_str::<super::RawJson>(text) {
-        Err(error) if text.trim_start().starts_with(['{', '[']) => {
-            Err(format!("event with invalid JSON: {error}"))
-        }
+        Err(error) if text.trim_start().starts_with(['{', '[']) => Err(InvalidEventError(format!(
+            "event with invalid JSON: {error}"
+        ))),
         _ => Ok(()),
     }
 }
@@ -214,22 +221,22 @@ pub fn addressed(mut job: NewJob, to: &JobId, name: &str) -> NewJob {
 ///
 /// # Errors
 /// As [`NewJob::into_event`].
-pub fn from_meta(job: NewJob) -> Result<NewJob, String> {
+pub fn from_meta(job: NewJob) -> Result<NewJob, InvalidEventError> {
     let run_id = job.facts().event_run_id().map(JobId::new);
     let name = job.facts().event_name().map(str::to_owned);
 
     match (run_id, name) {
-        (None, None) if job.facts().event_id().is_some() => {
-            Err("the id of an event: expected its run and its name too, got neither".to_owned())
-        }
+        (None, None) if job.facts().event_id().is_some() => Err(InvalidEventError(
+            "the id of an event: expected its run and its name too, got neither".to_owned(),
+        )),
         (None, None) => Ok(job),
         (Some(run_id), Some(name)) => {
-            let run_id = run_id.map_err(|error| error.to_string())?;
-            job.into_event(&run_id, &name)
+            let run_id = run_id.map_err(|error| InvalidEventError(error.to_string()))?;
+            job.into_event(&run_id, &name).map_err(InvalidEventError)
         }
-        _ => Err(format!(
+        _ => Err(InvalidEventError(format!(
             "{META_TO} and {META_EVENT}: expected both, got one"
-        )),
+        ))),
     }
 }
 

@@ -16,6 +16,8 @@ use rustls::{
     SignatureScheme,
 };
 
+use super::TlsSetupError;
+
 /// The object identifier of a common name (CN).
 const COMMON_NAME_OID: &[u8] = &[0x55, 0x04, 0x03];
 
@@ -42,7 +44,7 @@ impl CertificatePolicy {
     ///
     /// # Errors
     /// When the cryptography supports no safe version of TLS.
-    pub fn client(self) -> Result<ConfigBuilder<ClientConfig, WantsClientCert>, String> {
+    pub fn client(self) -> Result<ConfigBuilder<ClientConfig, WantsClientCert>, TlsSetupError> {
         let provider = super::provider();
         let verifier = CertificateVerifier {
             policy: self,
@@ -51,7 +53,7 @@ impl CertificatePolicy {
 
         let builder = ClientConfig::builder_with_provider(provider)
             .with_safe_default_protocol_versions()
-            .map_err(|error| error.to_string())?;
+            .map_err(|error| TlsSetupError::NoSafeVersion(error.to_string()))?;
         Ok(builder
             .dangerous()
             .with_custom_certificate_verifier(Arc::new(verifier)))

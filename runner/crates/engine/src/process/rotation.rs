@@ -57,7 +57,7 @@ struct RereadCredentials {
 impl CredentialSources {
     /// Reads each source, and keeps the values that differ from `current`. Blocking.
     fn read(&self, current: &ResolvedOperatorSettings) -> RereadCredentials {
-        let store = self.store.reread();
+        let store = self.store.reread().map_err(|error| error.to_string());
 
         let mut secrets = Vec::new();
         for (name, (source, _)) in &self.operator.secrets {
@@ -99,7 +99,7 @@ fn changed_secret(
     let new = if is_pipe(source) {
         old.ok_or(NEW_PIPE_ERROR)?.clone()
     } else {
-        SecretText(source.read()?)
+        SecretText(source.read().map_err(|error| error.to_string())?)
     };
     if Some(&new) == old {
         return Ok(None);

@@ -7,7 +7,7 @@ use hourhand_core::outcome::Outcome;
 use hourhand_handlers::Handler;
 use hourhand_handlers::manifest::RecordingMode;
 use hourhand_handlers::route::HandlerVersionRoute;
-use hourhand_sandbox::{GuestJob, Journal, JournalRecorder, SecretScrubber};
+use hourhand_sandbox::{GuestJob, Journal, JournalError, JournalRecorder, SecretScrubber};
 
 use super::executor::JobExecutor;
 use super::guest_job::effective_limits;
@@ -32,7 +32,7 @@ pub(super) fn finish_recording(
     executor: &JobExecutor,
     job: &Arc<ActiveJob>,
     route: &HandlerVersionRoute,
-    journal: Option<Result<Journal, String>>,
+    journal: Option<Result<Journal, JournalError>>,
     outcome: &Outcome,
 ) {
     let Some(journal) = journal else {
@@ -75,7 +75,7 @@ pub(super) fn finish_recording(
 fn keep_journal(
     job: &ActiveJob,
     handler: &Handler,
-    journal: Result<&Journal, &String>,
+    journal: Result<&Journal, &JournalError>,
     has_failed: bool,
 ) -> Result<(), String> {
     let is_unwanted = handler.record == RecordingMode::Off
@@ -84,7 +84,7 @@ fn keep_journal(
         return Ok(());
     }
 
-    let journal = journal.map_err(String::clone)?;
+    let journal = journal.map_err(JournalError::to_string)?;
     let [cleaned] = SecretScrubber::new(&[&handler.grants]).redact_journals([journal.clone()]);
     let bytes = cleaned.to_bytes();
     if bytes.len() > JOURNAL_BYTES_MAX {

@@ -16,7 +16,8 @@ use hourhand_sandbox::{
 };
 use hourhand_sql::receipts::{Receipt, ReceiptKey, first_key};
 use hourhand_sql::{
-    DatabaseAccess, DatabaseAttempt, DatabaseGrant, DatabaseSettings, DatabaseVerdict, SqlExecutor,
+    DatabaseAccess, DatabaseAttempt, DatabaseGrant, DatabaseSettings, DatabaseVerdict,
+    JobHistoryError, SqlExecutor,
 };
 use hourhand_store::checks::lasting_name;
 use parking_lot::Mutex;
@@ -502,12 +503,14 @@ impl hourhand_sql::ReceiptJob for SqlJobContext {
             && self.job.stop.reason() != Some(AttemptStopReason::Lost)
     }
 
-    async fn has_completed_with(&self, outcome: &[u8]) -> Result<bool, String> {
+    async fn has_completed_with(&self, outcome: &[u8]) -> Result<bool, JobHistoryError> {
         let Some(written) = ReceiptOutcome::decode(outcome) else {
             return Ok(false);
         };
 
-        let views = read_job_views(&self.executor, &self.job).await?;
+        let views = read_job_views(&self.executor, &self.job)
+            .await
+            .map_err(JobHistoryError)?;
         Ok(views.iter().any(|view| {
             let completed_us = self.job.job.completed_us(&view.history, self.job.taken_ms);
             written.predates_completion(completed_us)

@@ -11,7 +11,9 @@ use hourhand_core::clock::StoreClock;
 use hourhand_core::effects::{JobProgress, StateSnapshot};
 use hourhand_core::names::Name;
 use hourhand_core::steps::{Step, log_heading};
-use hourhand_sandbox::{AttemptTrace, HostServices, JobLog, RunSteps, StopSignal};
+use hourhand_sandbox::{
+    AttemptTrace, HostServiceError, HostServices, JobLog, RunSteps, StopSignal,
+};
 use hourhand_store::{ClaimedJob, HandlerStateStore, JournalWrite, Lease, LogWrite};
 use parking_lot::Mutex;
 use tokio::task::JoinHandle;
@@ -179,7 +181,11 @@ impl Deref for ActiveJob {
 
 #[async_trait]
 impl HostServices for ActiveJob {
-    async fn read_state(&self, bucket: &Name, keys: &[String]) -> Result<StateSnapshot, String> {
+    async fn read_state(
+        &self,
+        bucket: &Name,
+        keys: &[String],
+    ) -> Result<StateSnapshot, HostServiceError> {
         let store = self.state_reader.store.clone();
         let bucket = bucket.clone();
         let keys = keys.to_vec();
@@ -189,10 +195,10 @@ impl HostServices for ActiveJob {
         let task = AbortOnDrop(self.state_reader.io.spawn(read));
         match task.join().await {
             Ok(Ok(found)) => Ok(found),
-            Ok(Err(error)) => Err(error.to_string()),
-            Err(_) => {
-                Err("the runner failed while it read the state; its log has the reason".to_owned())
-            }
+            Ok(Err(error)) => Err(HostServiceError(error.to_string())),
+            Err(_) => Err(HostServiceError(
+                "the runner failed while it read the state; its log has the reason".to_owned(),
+            )),
         }
     }
 

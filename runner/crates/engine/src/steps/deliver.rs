@@ -56,8 +56,10 @@ impl StepRunDriver {
         let event = EventRef::new(name, job.facts());
 
         // The Lua script and `job edit` check none of this.
-        event.check().map_err(StoreError::Invalid)?;
-        check_payload(&job.payload).map_err(StoreError::Invalid)?;
+        event
+            .check()
+            .map_err(|error| StoreError::Invalid(error.to_string()))?;
+        check_payload(&job.payload).map_err(|error| StoreError::Invalid(error.to_string()))?;
         let id = JobId::new(run_id).map_err(|error| StoreError::Invalid(error.to_string()))?;
 
         let decision_key = self.decision_key();

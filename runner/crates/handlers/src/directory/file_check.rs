@@ -149,7 +149,7 @@ pub(crate) fn review_script(
         .and_then(|(_, effective)| effective.grants.sql.first());
 
     match (script, grant) {
-        (Some(script), Some(grant)) => script.review(grant),
+        (Some(script), Some(grant)) => script.review(grant).map_err(|error| error.to_string()),
         _ => Ok(Vec::new()),
     }
 }

@@ -213,7 +213,7 @@ impl GrantResolver<'_> {
                 self.narrowing.note(&format!(
                     "webhook.url: {name} is not set here, and a runner needs it"
                 ));
-                WebhookUrl::parse(UNSET_URL)
+                WebhookUrl::parse(UNSET_URL).map_err(|error| error.to_string())
             }
             None => Err(format!(
                 "expected a URL in {name}, which is not set: set it, and restart the runner"

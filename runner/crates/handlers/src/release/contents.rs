@@ -137,7 +137,7 @@ impl ReleaseFetcher<'_> {
         release: &Release,
     ) -> Result<(HandlerSetIndex, Bytes), ReleaseFetchError> {
         check_signature(self.keys, id, release.signatures.get(id))
-            .map_err(ReleaseFetchError::Refused)?;
+            .map_err(|error| ReleaseFetchError::Refused(error.to_string()))?;
 
         let index = match self.read_local(id).await {
             Some(index) => Some(index),

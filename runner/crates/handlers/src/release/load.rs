@@ -10,6 +10,7 @@ use hourhand_core::clock;
 use hourhand_core::names::Name;
 use hourhand_sandbox::{HandlerFileFormat, HandlerModule, ModuleLoadError, Sandbox};
 
+use super::InvalidReleaseError;
 use crate::directory::{file_check, manifest_file};
 use crate::manifest::ResolvedOperatorSettings;
 use crate::publish::{ChosenHandlerVersion, ServingVersionsChoice, build_handlers};
@@ -108,13 +109,14 @@ impl ModuleFiles {
     ///
     /// # Errors
     /// Why it serves none.
-    pub fn kinds(&self) -> Result<Vec<Name>, String> {
-        let parsed = self.parse_manifest()?;
+    pub fn kinds(&self) -> Result<Vec<Name>, InvalidReleaseError> {
+        let parsed = self.parse_manifest().map_err(InvalidReleaseError)?;
         let manifest = parsed.as_ref().map(|it| &it.manifest);
         if self.is_new {
-            file_check::check_early_reads(&self.bytes, manifest)?;
+            file_check::check_early_reads(&self.bytes, manifest).map_err(InvalidReleaseError)?;
         }
         file_check::module_kinds(self.format, &self.name, &self.bytes, manifest)
+            .map_err(InvalidReleaseError)
     }
 
     /// `FILE: reason`. The reason of a webhook begins with its file already.
@@ -145,7 +147,8 @@ impl ModuleFiles {
         loaded: &[Arc<HandlerModule>],
         sandbox: &Sandbox,
     ) -> Result<LoadedHandlerVersion, ModuleLoadError> {
-        self.kinds().map_err(ModuleLoadError::Refused)?;
+        self.kinds()
+            .map_err(|error| ModuleLoadError::Refused(error.to_string()))?;
 
         let sha256 = sha256_of(&self.bytes);
         let reusable = loaded
@@ -184,7 +187,7 @@ pub fn check_contents(contents: &ReleaseContents) -> Vec<String> {
         let kinds = match module.kinds() {
             Ok(kinds) => kinds,
             Err(reason) => {
-                problems.push(module.format_problem(&reason));
+                problems.push(module.format_problem(&reason.to_string()));
                 continue;
             }
         };

@@ -24,6 +24,13 @@ pub const INDEX_BYTES_MAX: usize = 256 << 10;
 /// The version of the index's format.
 const INDEX_FORMAT_VERSION: u32 = 1;
 
+/// Why the index or a module of a release is invalid.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("{0}")]
+pub struct InvalidReleaseError(pub(crate) String);
+
+hourhand_core::error_into_string!(InvalidReleaseError);
+
 /// The SHA-256 hash of a file: 64 lowercase hex digits. It is safe as a file name.
 #[derive(
     Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, JsonSchema,
@@ -184,33 +191,36 @@ impl HandlerSetIndex {
     ///
     /// # Errors
     /// Why the index is invalid.
-    pub fn parse(index: &[u8]) -> Result<Self, String> {
+    pub fn parse(index: &[u8]) -> Result<Self, InvalidReleaseError> {
         if index.len() > INDEX_BYTES_MAX {
-            return Err(format!(
+            return Err(InvalidReleaseError(format!(
                 "expected an index of at most {INDEX_BYTES_MAX} bytes, got {}: deploy fewer modules or kinds",
                 index.len()
-            ));
+            )));
         }
 
         let set: Self = serde_json::from_slice(index).map_err(|error| {
-            truncate_middle(format!(
+            InvalidReleaseError(truncate_middle(format!(
                 "this version cannot read the index of the set: {error}"
-            ))
+            )))
         })?;
         if set.format != INDEX_FORMAT_VERSION {
-            return Err(format!(
+            return Err(InvalidReleaseError(format!(
                 "expected an index of format {INDEX_FORMAT_VERSION}, got {}: upgrade Hourhand",
                 set.format
-            ));
+            )));
         }
 
-        check_module_count(set.modules.len())?;
+        check_module_count(set.modules.len()).map_err(InvalidReleaseError)?;
         for (name, module) in &set.modules {
             check_module(module.format, name, module.file.bytes).map_err(|error| {
-                truncate_middle(format!("{:?}: {error}", module.format.file_name(name)))
+                InvalidReleaseError(truncate_middle(format!(
+                    "{:?}: {error}",
+                    module.format.file_name(name)
+                )))
             })?;
         }
-        set.check_file_sizes()?;
+        set.check_file_sizes().map_err(InvalidReleaseError)?;
 
         Ok(Self {
             index_bytes: index.len() as u64,

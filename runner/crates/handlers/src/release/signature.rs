@@ -24,6 +24,24 @@ const KEY_BYTES: usize = 32;
 const PEM_BEGIN: &str = "-----BEGIN PRIVATE KEY-----";
 const PEM_END: &str = "-----END PRIVATE KEY-----";
 
+/// Why a set cannot be signed, or its signature is refused.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum SignatureError {
+    #[error("the system gave no random numbers")]
+    NoRandomness,
+    #[error(
+        "expected an Ed25519 private key in PEM without a password, as \
+         `openssl genpkey -algorithm ed25519` writes it"
+    )]
+    InvalidPrivateKey,
+    #[error("set {} is signed by another key: deploy its directory with --sign and a key of deploy_keys", .0.short())]
+    UnknownSigner(FileHash),
+    #[error("set {} has no signature: deploy its directory with --sign and a key of deploy_keys", .0.short())]
+    Unsigned(FileHash),
+}
+
+hourhand_core::error_into_string!(SignatureError);
+
 /// The signed text. Its prefix keeps a signature for another purpose from counting.
 fn signed_message(set: &FileHash) -> String {
     format!("hourhand set {set}")
@@ -37,11 +55,11 @@ impl PrivateKey {
     ///
     /// # Errors
     /// When the system has no random numbers.
-    pub fn generate() -> Result<String, String> {
+    pub fn generate() -> Result<String, SignatureError> {
         let mut seed = [0; KEY_BYTES];
         SystemRandom::new()
             .fill(&mut seed)
-            .map_err(|_| "the system gave no random numbers")?;
+            .map_err(|_| SignatureError::NoRandomness)?;
 
         Ok(format!(
             "{PEM_BEGIN}\n{}\n{PEM_END}\n",
@@ -53,12 +71,8 @@ impl PrivateKey {
     ///
     /// # Errors
     /// What was expected. The message has no part of the text.
-    pub fn from_pem(pem: &str) -> Result<Self, String> {
-        Self::decode_pem(pem).ok_or_else(|| {
-            "expected an Ed25519 private key in PEM without a password, as \
-             `openssl genpkey -algorithm ed25519` writes it"
-                .to_owned()
-        })
+    pub fn from_pem(pem: &str) -> Result<Self, SignatureError> {
+        Self::decode_pem(pem).ok_or(SignatureError::InvalidPrivateKey)
     }
 
     fn decode_pem(pem: &str) -> Option<Self> {
@@ -150,7 +164,7 @@ pub fn check_signature(
     keys: &[PublicKey],
     set: &FileHash,
     signature: Option<&DeploySignature>,
-) -> Result<(), String> {
+) -> Result<(), SignatureError> {
     let mut bytes = signature.map(DeploySignature::bytes).unwrap_or_default();
     bytes.truncate(SIGNATURE_BYTES);
 
@@ -163,13 +177,8 @@ pub fn check_signature(
         return Ok(());
     }
 
-    let got = if signature.is_some() {
-        "is signed by another key"
-    } else {
-        "has no signature"
-    };
-    Err(format!(
-        "set {} {got}: deploy its directory with --sign and a key of deploy_keys",
-        set.short()
-    ))
+    match signature {
+        Some(_) => Err(SignatureError::UnknownSigner(set.clone())),
+        None => Err(SignatureError::Unsigned(set.clone())),
+    }
 }

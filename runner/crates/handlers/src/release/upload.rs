@@ -77,7 +77,8 @@ impl HandlerSetUpload {
 
         let index = HandlerSetIndex::serialize_index(modules, schedules);
         let id = FileHash::from_contents(index.as_bytes());
-        let set = HandlerSetIndex::parse(index.as_bytes()).map_err(dir_error)?;
+        let set = HandlerSetIndex::parse(index.as_bytes())
+            .map_err(|error| dir_error(error.to_string()))?;
         files.insert(id.clone(), index.clone().into());
 
         Ok(Self {

@@ -22,18 +22,13 @@ pub struct UnparsedSchedule {
 }
 
 /// An invalid part of a schedule.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("{key}: {message}")]
 pub struct ScheduleFieldError {
     /// The part: `cron`.
     pub key: &'static str,
     /// What was expected.
     pub message: String,
-}
-
-impl std::fmt::Display for ScheduleFieldError {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "{}: {}", self.key, self.message)
-    }
 }
 
 impl UnparsedSchedule {
@@ -95,7 +90,7 @@ impl UnparsedSchedule {
         };
 
         let times = ScheduleTimes::parse(text("cron").unwrap_or_default(), text("tz"))
-            .map_err(|(key, message)| field_error(key)(message))?;
+            .map_err(|error| field_error(error.key)(error.message))?;
         let kind = parse_name("kind")?.unwrap_or_else(|| name.clone());
         let payload = text("payload").unwrap_or_default();
         check_payload_size(payload).map_err(field_error("payload"))?;

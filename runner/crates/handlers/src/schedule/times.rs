@@ -12,6 +12,7 @@ use parking_lot::Mutex;
 
 use self::expression::EXPECTED_EXPRESSION;
 use self::pattern::{CronPattern, SearchDirection};
+use super::{ScheduleFieldError, ScheduleTimesError};
 
 mod expression;
 mod pattern;
@@ -55,9 +56,12 @@ impl ScheduleTimes {
     pub fn parse<'a>(
         expression: &str,
         zone: impl Into<Option<&'a str>>,
-    ) -> Result<Self, (&'static str, String)> {
-        let cron_error = |error| ("cron", error);
-        let tz_error = |error| ("tz", error);
+    ) -> Result<Self, ScheduleFieldError> {
+        let cron_error = |message| ScheduleFieldError {
+            key: "cron",
+            message,
+        };
+        let tz_error = |message| ScheduleFieldError { key: "tz", message };
 
         let given_zone = zone
             .into()
@@ -93,18 +97,19 @@ impl ScheduleTimes {
     ///
     /// # Errors
     /// When only a newer version of Hourhand accepts the expression or the zone.
-    pub fn parse_stored(expression: &str, zone: &str) -> Result<Self, String> {
+    pub fn parse_stored(expression: &str, zone: &str) -> Result<Self, ScheduleTimesError> {
         let is_plain =
             expression.len() <= EXPRESSION_BYTES_MAX && expression.split_whitespace().count() < 7;
         if is_plain && let Some(pattern) = CronPattern::parse(expression) {
             return Ok(Self {
                 text: expression.to_owned(),
                 rule: RecurrenceRule::Cron(Box::new(pattern)),
-                zone: zones::parse(zone)?,
+                zone: zones::parse(zone).map_err(ScheduleTimesError::Unreadable)?,
             });
         }
 
-        Self::parse(expression, zone).map_err(|(key, error)| format!("{key}: {error}"))
+        Self::parse(expression, zone)
+            .map_err(|error| ScheduleTimesError::Unreadable(error.to_string()))
     }
 
     /// The first slot after this time.
@@ -136,7 +141,7 @@ impl ScheduleTimes {
     }
 
     /// Parses the end of a schedule, in milliseconds since 1970: a time, or a day, which counts to its last second.
-    pub fn parse_end_ms(&self, text: &str) -> Result<u64, String> {
+    pub(crate) fn parse_end_ms(&self, text: &str) -> Result<u64, String> {
         let end_s = match self.last_second_of_day(text) {
             Some(second) => second,
             None => parse_time_s(text, &self.zone)?,

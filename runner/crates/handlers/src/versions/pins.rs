@@ -28,6 +28,13 @@ const MANIFEST_HEADER_PREFIX: &str = "# manifest of ";
 /// The longest pin, in bytes.
 const FILE_BYTES_MAX: u64 = 4_096;
 
+/// A text is not the start of a module's hash. The message does not quote it.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("{0}")]
+pub struct HashPrefixError(String);
+
+hourhand_core::error_into_string!(HashPrefixError);
+
 /// The contents of a pin.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct VersionPin {
@@ -106,7 +113,7 @@ pub fn read(dir: &Path, stem: &str) -> Option<VersionPin> {
 
     match contents {
         Ok((text, since_ms)) => Some(VersionPin {
-            hash_prefix: parse_hash_prefix(&text),
+            hash_prefix: parse_hash_prefix(&text).map_err(|error| error.to_string()),
             since_ms,
             manifest_ms,
         }),
@@ -139,7 +146,7 @@ fn mtime_ms(metadata: &fs::Metadata) -> io::Result<u64> {
 ///
 /// # Errors
 /// A message with the expected form and a description of the input.
-pub fn parse_hash_prefix(text: &str) -> Result<String, String> {
+pub fn parse_hash_prefix(text: &str) -> Result<String, HashPrefixError> {
     let text = text.trim();
     let is_hex = text.bytes().all(|b| b.is_ascii_hexdigit());
     if is_hex && (DIGITS_MIN..=DIGITS_MAX).contains(&text.len()) {
@@ -147,11 +154,11 @@ pub fn parse_hash_prefix(text: &str) -> Result<String, String> {
     }
 
     // Not quoted: a pin may be a link to a secret file.
-    Err(format!(
+    Err(HashPrefixError(format!(
         "expected {DIGITS_MIN} to {DIGITS_MAX} hex digits of a module's sha256, got {} bytes of {}text",
         text.len(),
         if is_hex { "" } else { "other " }
-    ))
+    )))
 }
 
 /// Pins the module `stem` to a version. The copies are written before the pin, so that a runner that sees the pin finds
@@ -346,12 +353,15 @@ mod tests {
             assert!(
                 parse_hash_prefix(text)
                     .unwrap_err()
+                    .to_string()
                     .contains("expected 12 to 64 hex digits"),
                 "{text}"
             );
         }
         // It may be a link to a secret.
-        let secret = parse_hash_prefix("hunter2-of-the-root-user").unwrap_err();
+        let secret = parse_hash_prefix("hunter2-of-the-root-user")
+            .unwrap_err()
+            .to_string();
         assert!(
             secret.contains("got 24 bytes") && !secret.contains("hunter2"),
             "{secret}"

@@ -2,6 +2,7 @@
 
 use std::collections::HashSet;
 use std::fmt;
+use std::fmt::Display;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
@@ -140,10 +141,10 @@ pub(super) fn parse_string_or_integer(key: &str, raw: &str) -> Result<String, St
 }
 
 /// Parses a text. A number is parsed as its digits, so that the message names what it lacks.
-pub(super) fn parse_text_with<T>(
+pub(super) fn parse_text_with<T, E: Display>(
     key: &str,
     raw: &str,
-    parse: impl FnOnce(&str) -> Result<T, String>,
+    parse: impl FnOnce(&str) -> Result<T, E>,
 ) -> Result<T, String> {
     if raw.len() > WORD_BYTES_MAX {
         return Err(format!(

@@ -92,7 +92,9 @@ async fn open_tls(
     let name = ServerName::try_from(name.to_owned()).map_err(|_| {
         ConnectError::Unverifiable("no certificate can be for this host name".to_owned())
     })?;
-    let config = tls::config().await.map_err(ConnectError::Unverifiable)?;
+    let config = tls::config()
+        .await
+        .map_err(|error| ConnectError::Unverifiable(error.to_string()))?;
     let connector = TlsConnector::from(config);
 
     let tcp_stream = MonitoredStream::new(open_tcp(host, port, settings).await?, traffic);

@@ -19,7 +19,7 @@ use super::guest::GuestState;
 use super::run::GuestCallResult;
 use crate::capabilities::sql::{self, StatementError};
 use crate::module::script::{self, SqlScript, SqlScriptStatement};
-use crate::{GuestJob, HandlerFileFormat};
+use crate::{GuestJob, HandlerFileFormat, SqlScriptCheckError};
 
 pub(super) async fn run(
     guest: &mut GuestState,
@@ -123,8 +123,10 @@ impl SqlScript {
         &self,
         preparer: &mut StatementChecker,
         access: DatabaseAccess,
-    ) -> Result<Vec<(SqlDriverError, String)>, String> {
-        let (dialect, steps) = self.statements_for(Some(preparer.dialect), access)?;
+    ) -> Result<Vec<(SqlDriverError, String)>, SqlScriptCheckError> {
+        let (dialect, steps) = self
+            .statements_for(Some(preparer.dialect), access)
+            .map_err(SqlScriptCheckError)?;
         let statements = Vec::from_iter(steps.iter().map(SqlScriptStatement::statement));
 
         let mut errors = Vec::new();
@@ -135,7 +137,7 @@ impl SqlScript {
                 Err(
                     error @ (SqlDriverError::ConnectionLost(_) | SqlDriverError::Unavailable(_)),
                 ) => {
-                    return Err(error.to_string());
+                    return Err(SqlScriptCheckError(error.to_string()));
                 }
                 Err(error) => {
                     let text = format!(

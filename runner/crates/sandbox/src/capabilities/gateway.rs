@@ -15,6 +15,13 @@ use crate::AttemptTrace;
 use crate::grants::Grants;
 use crate::journal::JournalRecorder;
 
+/// Why the host cannot answer a call of a guest.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("{0}")]
+pub struct HostServiceError(pub String);
+
+hourhand_core::error_into_string!(HostServiceError);
+
 /// The runner's services for a run. They execute on the I/O threads, because guests may occupy all others.
 #[async_trait]
 pub trait HostServices: Send + Sync {
@@ -22,7 +29,11 @@ pub trait HostServices: Send + Sync {
     ///
     /// # Errors
     /// A message that explains why the entries cannot be read now.
-    async fn read_state(&self, bucket: &Name, keys: &[String]) -> Result<StateSnapshot, String>;
+    async fn read_state(
+        &self,
+        bucket: &Name,
+        keys: &[String],
+    ) -> Result<StateSnapshot, HostServiceError>;
 
     /// Records the progress of the job. Never blocks.
     fn progress(&self, progress: JobProgress);
@@ -41,7 +52,10 @@ pub trait HttpMock: Send + Sync {
     ///
     /// # Errors
     /// A message that explains why there is no response. The guest sees a failed request, and the message goes to the job's log.
-    async fn answer(&self, request: http::Request<Bytes>) -> Result<http::Response<Bytes>, String>;
+    async fn answer(
+        &self,
+        request: http::Request<Bytes>,
+    ) -> Result<http::Response<Bytes>, HostServiceError>;
 }
 
 /// What one run can reach.
@@ -218,6 +232,11 @@ impl ReplayServices {
             "state entry {}: it has its value of now",
             keys.join(", ")
         ));
-        Some(services.read_state(bucket, keys).await)
+        Some(
+            services
+                .read_state(bucket, keys)
+                .await
+                .map_err(|error| error.to_string()),
+        )
     }
 }

@@ -51,7 +51,8 @@ pub use connect::resolve::DnsResolver;
 use job_requests::JobHttpContext;
 pub use network::HttpConnectionStats;
 pub(crate) use network::HttpTransport;
-pub use own_client::RunnerHttpClient;
+pub use origin::HttpSettingError;
+pub use own_client::{HttpSendError, RunnerHttpClient};
 
 /// The maximum memory of one set of header fields, in bytes.
 const FIELDS_BYTES_MAX: usize = 32 << 10;

@@ -9,7 +9,9 @@ use hourhand_core::hex;
 use parking_lot::Mutex;
 
 use super::clocks::ClockReadings;
-use super::{FORMAT_VERSION, Journal, RecordedInputs, RecordedJob, RecordedOutputs, SeededRng};
+use super::{
+    FORMAT_VERSION, Journal, JournalError, RecordedInputs, RecordedJob, RecordedOutputs, SeededRng,
+};
 use crate::capabilities::http::log::HttpLog;
 use crate::capabilities::http::waits::HttpWaitLog;
 use crate::capabilities::sql::log::SqlLog;
@@ -141,15 +143,13 @@ impl JournalRecorder {
     ///
     /// # Errors
     /// A message that explains why there is no journal.
-    pub fn journal(&self, report: &RunReport, duration: Duration) -> Result<Journal, String> {
+    pub fn journal(&self, report: &RunReport, duration: Duration) -> Result<Journal, JournalError> {
         let step_parts = self.job.steps.iter().flat_map(|step| &step.parts);
         let value_bytes: usize = step_parts.map(|(_, value)| value.size()).sum();
         let step_bytes = value_bytes + size_of_val(&*self.job.steps);
         let bytes = self.bytes.load(Relaxed) + self.job.payload.bytes().len() + step_bytes;
         if bytes > JOURNAL_BYTES_MAX {
-            return Err(format!(
-                "the attempt was given {bytes} bytes, over the limit of {JOURNAL_BYTES_MAX}"
-            ));
+            return Err(JournalError::TooLarge { bytes });
         }
 
         let wall = self.wall.lock();

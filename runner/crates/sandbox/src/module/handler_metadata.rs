@@ -3,6 +3,7 @@
 //! Unknown keys are ignored, so that an older runner can read a newer module.
 
 use std::collections::BTreeSet;
+use std::fmt::Display;
 
 use hourhand_core::backoff::Backoff;
 use hourhand_core::job::{MAX_ATTEMPTS_MAX, TIMEOUT_MS_MAX};
@@ -250,11 +251,11 @@ fn validate_requests(kind: &Name, line: &RawHandlerMetadata) -> Result<Requested
 }
 
 /// Parses each entry of an optional list. An error names the list's key and the handler's kind.
-fn parse_list<T>(
+fn parse_list<T, E: Display>(
     kind: &Name,
     key: &str,
     list: Option<&[String]>,
-    parse_entry: fn(&str) -> Result<T, String>,
+    parse_entry: fn(&str) -> Result<T, E>,
 ) -> Result<Option<Vec<T>>, String> {
     let Some(list) = list else {
         return Ok(None);

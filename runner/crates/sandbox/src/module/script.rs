@@ -31,6 +31,13 @@ const JOB_FIELD_PREFIX: &str = "hourhand.";
 const WITH_PARAMETERS: &str =
     "( select insert update delete merge with values table call explain declare";
 
+/// Why a SQL handler does not fit its database, or cannot be checked against it.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("{0}")]
+pub struct SqlScriptCheckError(pub(crate) String);
+
+hourhand_core::error_into_string!(SqlScriptCheckError);
+
 /// A `.sql` handler, as each dialect reads it. Only its manifest shows which one counts.
 #[derive(Debug)]
 pub struct SqlScript([ScriptInDialect; 3]);
@@ -263,9 +270,11 @@ impl SqlScript {
     ///
     /// # Errors
     /// Why its jobs would fail before their first statement.
-    pub fn review(&self, grant: &DatabaseGrant) -> Result<Vec<String>, String> {
+    pub fn review(&self, grant: &DatabaseGrant) -> Result<Vec<String>, SqlScriptCheckError> {
         let dialect = configured_dialect(grant);
-        let (_, steps) = self.statements_for(dialect, grant.access)?;
+        let (_, steps) = self
+            .statements_for(dialect, grant.access)
+            .map_err(SqlScriptCheckError)?;
 
         // The schedule is unknown here, so it may have an offset from UTC.
         let has_offset = true;
@@ -302,7 +311,7 @@ fn check_access(
 
     let isolation =
         IsolationLevel::chosen_by(&borrow_statements(file), dialect).unwrap_or_default();
-    statement.check_isolation(dialect, access, isolation)
+    Ok(statement.check_isolation(dialect, access, isolation)?)
 }
 
 fn borrow_statements(steps: &[SqlScriptStatement]) -> Vec<Statement<'_>> {
@@ -403,7 +412,8 @@ fn decode_text(bytes: &[u8]) -> Result<String, ModuleLoadError> {
         );
     }
 
-    let text = text::decode_text(bytes).map_err(ModuleLoadError::Refused)?;
+    let text =
+        text::decode_text(bytes).map_err(|error| ModuleLoadError::Refused(error.to_string()))?;
     if text.contains('\0') {
         // A file that was extended first and is still being filled contains zeros.
         return Err(ModuleLoadError::Incomplete(

@@ -156,7 +156,7 @@ fn errors_name_the_remedy_and_never_the_password() {
         ("postgres://u@h?sslkey=a.key", "belongs in sslrootcert"),
         ("sqlite::memory:", "path of a file"),
     ] {
-        let error = DatabaseUrl::parse(url).unwrap_err();
+        let error = DatabaseUrl::parse(url).unwrap_err().to_string();
         assert!(
             error.contains(expected) && !error.contains("secret"),
             "{url}: {error}"

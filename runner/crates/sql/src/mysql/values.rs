@@ -42,7 +42,7 @@ pub(super) fn rfc3339_to_utc(text: &str) -> Option<String> {
     }
     let (fraction, offset) = rest.split_at(rest.find(['Z', 'z', '+', '-'])?);
 
-    // `instant_ms` takes no time before 1970, and the calendar repeats after 2,000 years.
+    // `parse_timestamp_ms` takes no time before 1970, and the calendar repeats after 2,000 years.
     let year: u16 = year.parse().ok()?;
     let shift = if year < 2000 { 2000 } else { 0 };
     let shifted = format!("{}{month_to_second}{offset}", year + shift);

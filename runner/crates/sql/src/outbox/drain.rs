@@ -35,7 +35,10 @@ impl LockedOutbox {
         settings: &DatabaseSettings,
     ) -> Result<Option<Self>, SqlDriverError> {
         let unavailable = |reason| SqlDriverError::Unavailable(DatabaseOutage::total(reason));
-        let (file, answer) = match settings.read_url().map_err(unavailable)? {
+        let url = settings
+            .read_url()
+            .map_err(|error| unavailable(error.to_string()))?;
+        let (file, answer) = match url {
             DatabaseUrl::Sqlite(path) => {
                 let Some(file) = try_lock_sibling_file(&path).map_err(unavailable)? else {
                     return Ok(None);

@@ -13,7 +13,7 @@ use super::lists::{self, ELEMENTS_MAX, InListPosition};
 use super::placeholders::Placeholder;
 use super::{Statement, SurroundingTokens, TokenizedStatement, decimals};
 use crate::time_text::TimestampText;
-use crate::{SqlDialect, SqlValue};
+use crate::{RefusedStatementError, SqlDialect, SqlValue};
 
 /// The most bytes of copied values. A module can use one large parameter in many places.
 const COPIED_BYTES_MAX: usize = 64 << 20;
@@ -41,9 +41,9 @@ impl<'a> Statement<'a> {
     ///
     /// # Errors
     /// When one is nested, too long, or not alone there.
-    pub fn check_lists(&self, dialect: SqlDialect) -> Result<(), String> {
+    pub fn check_lists(&self, dialect: SqlDialect) -> Result<(), RefusedStatementError> {
         if self.parameters.iter().any(SqlValue::is_list_or_object) {
-            self.bind(dialect)?;
+            self.bind(dialect).map_err(RefusedStatementError)?;
         }
         Ok(())
     }

@@ -1,7 +1,7 @@
 //! The isolation level that a handler chooses with `SET`. The runner begins the transaction, so it must know the level first.
 
 use super::{SqlToken, Statement, first_words, tokens};
-use crate::{DatabaseAccess, SqlDialect};
+use crate::{DatabaseAccess, RefusedStatementError, SqlDialect};
 
 /// The settings that hold the level.
 const VARIABLES: &str = "transaction_isolation default_transaction_isolation tx_isolation @@transaction_isolation @@tx_isolation";
@@ -91,16 +91,16 @@ impl Statement<'_> {
         dialect: SqlDialect,
         access: DatabaseAccess,
         actual: IsolationLevel,
-    ) -> Result<(), String> {
+    ) -> Result<(), RefusedStatementError> {
         let is_late_lock = dialect == SqlDialect::Postgres
             && access == DatabaseAccess::Write
             && actual >= IsolationLevel::RepeatableRead
             && self.starts_with(dialect, "lock");
         if is_late_lock {
             return Err(
-                "LOCK comes too late at this isolation level, because the runner has taken the snapshot: remove the LOCK, \
+                RefusedStatementError("LOCK comes too late at this isolation level, because the runner has taken the snapshot: remove the LOCK, \
                  or keep READ COMMITTED"
-                    .to_owned(),
+                    .to_owned()),
             );
         }
 
@@ -114,18 +114,18 @@ impl Statement<'_> {
                 Some(level)
                     if level != IsolationLevel::ReadCommitted && self.has_word(dialect, "only") =>
                 {
-                    Err(
+                    Err(RefusedStatementError(
                         "the grant \"write\" needs a transaction that can write: remove READ ONLY"
                             .to_owned(),
-                    )
+                    ))
                 }
                 Some(level) if level == actual => Ok(()),
-                Some(_) => {
-                    Err("choose the isolation level once, in the first statement".to_owned())
-                }
-                None => Err(format!(
-                    "expected the name of an isolation level, as in: {EXAMPLE}"
+                Some(_) => Err(RefusedStatementError(
+                    "choose the isolation level once, in the first statement".to_owned(),
                 )),
+                None => Err(RefusedStatementError(format!(
+                    "expected the name of an isolation level, as in: {EXAMPLE}"
+                ))),
             };
         }
 
@@ -136,9 +136,9 @@ impl Statement<'_> {
             return Ok(());
         }
         Err(
-            "this isolation level would end with its own statement: grant \"write\", or write SET SESSION \
+            RefusedStatementError("this isolation level would end with its own statement: grant \"write\", or write SET SESSION \
              CHARACTERISTICS AS TRANSACTION ISOLATION LEVEL"
-                .to_owned(),
+                .to_owned()),
         )
     }
 
@@ -307,7 +307,10 @@ mod tests {
                 .iter()
                 .find_map(|it| it.check_isolation(dialect, access, actual).err());
 
-            assert!(refusal.is_some_and(|why| why.contains(expected)), "{file}");
+            assert!(
+                refusal.is_some_and(|why| why.to_string().contains(expected)),
+                "{file}"
+            );
         }
     }
 

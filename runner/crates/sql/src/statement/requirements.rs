@@ -1,7 +1,7 @@
 //! What a statement needs of its connection, by its words: a session, or no transaction around it.
 
 use super::{SqlToken, Statement, TransactionControl, first_words, tokens, truncate_keyword};
-use crate::{DatabaseAccess, SqlDialect, mysql, sqlite};
+use crate::{DatabaseAccess, RefusedStatementError, SqlDialect, mysql, sqlite};
 
 /// Functions that leave something in a session, and the schema of temporary tables.
 const SESSION_STATE_WRITERS: &str = "setseed pg_advisory_lock pg_advisory_lock_shared pg_try_advisory_lock \
@@ -34,7 +34,7 @@ impl<'a> Statement<'a> {
         &self,
         dialect: SqlDialect,
         access: DatabaseAccess,
-    ) -> Result<TransactionControl, String> {
+    ) -> Result<TransactionControl, RefusedStatementError> {
         let control = self.transaction_control(dialect, access)?;
         // These statements need no further check, except in MySQL, which executes some comments.
         if dialect != SqlDialect::Mysql && self.starts_with(dialect, "update select insert delete")
@@ -44,14 +44,18 @@ impl<'a> Statement<'a> {
 
         match dialect {
             SqlDialect::Postgres if self.starts_with(dialect, "copy") => {
-                return Err("COPY is not supported: use INSERT or SELECT".to_owned());
+                return Err(RefusedStatementError(
+                    "COPY is not supported: use INSERT or SELECT".to_owned(),
+                ));
             }
             SqlDialect::Mysql
                 if self.starts_with(dialect, "load") && self.has_word(dialect, "local") =>
             {
-                return Err(mysql::NO_LOCAL_FILES.to_owned());
+                return Err(RefusedStatementError(mysql::NO_LOCAL_FILES.to_owned()));
             }
-            SqlDialect::Sqlite => sqlite::check_support(self.text)?,
+            SqlDialect::Sqlite => {
+                sqlite::check_support(self.text).map_err(RefusedStatementError)?
+            }
             _ => {}
         }
 
@@ -59,9 +63,9 @@ impl<'a> Statement<'a> {
             && self.starts_with(dialect, "set")
             && self.has_word(dialect, READ_WRITE);
         if access == DatabaseAccess::Read && ends_read_only {
-            return Err(
+            return Err(RefusedStatementError(
                 "the grant \"read\" keeps the session read-only: grant \"write\"".to_owned(),
-            );
+            ));
         }
 
         if access == DatabaseAccess::Autocommit
@@ -70,10 +74,10 @@ impl<'a> Statement<'a> {
         {
             return Ok(control);
         }
-        Err(format!(
+        Err(RefusedStatementError(format!(
             "this {} cannot run inside a transaction: grant \"autocommit\" for it",
             self.first_keyword(dialect)
-        ))
+        )))
     }
 
     /// Its first word, for messages.

@@ -177,7 +177,8 @@ impl OtlpSpanExporter {
             .insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));
 
         let response = self.client.send(request, *timeout).await;
-        let response = response.map_err(|mut reason| {
+        let response = response.map_err(|error| {
+            let mut reason = error.to_string();
             // A server of gRPC answers in HTTP/2, or just closes the connection.
             if reason.contains("invalid HTTP version") || url.port() == Some(OTLP_GRPC_PORT) {
                 reason = format!("{reason}: this may be a port for gRPC: {WRONG_PORT_HINT}");

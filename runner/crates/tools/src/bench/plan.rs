@@ -183,7 +183,7 @@ impl BenchmarkedHandler {
         let loaded = LoadedHandlers::load(context, std::slice::from_ref(&artifact)).await?;
         let handler = loaded
             .handler(kind)
-            .map_err(|message| flag_error("--kind", &message))?;
+            .map_err(|message| flag_error("--kind", message))?;
 
         let read = |path: &Path| {
             std::fs::read(path).map_err(|error| {

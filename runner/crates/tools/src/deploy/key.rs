@@ -63,5 +63,5 @@ pub(super) fn read(path: &Path) -> Result<PrivateKey, ActionError> {
     })?;
 
     PrivateKey::from_pem(&String::from_utf8_lossy(&bytes))
-        .map_err(|reason| flag_error("--sign", &reason))
+        .map_err(|reason| flag_error("--sign", reason))
 }

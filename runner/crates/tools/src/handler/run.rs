@@ -90,7 +90,7 @@ pub(super) async fn run(
     let loaded = LoadedHandlers::load(context, &[find_artifact(args)?]).await?;
     let handler = &loaded
         .handler(args.kind.as_ref())
-        .map_err(|message| flag_error("--kind", &message))?;
+        .map_err(|message| flag_error("--kind", message))?;
     job.validate(&handler.kind).map_err(ActionError::usage)?;
     databases.check(&loaded).await?;
 
@@ -141,17 +141,17 @@ fn job_from_args(args: &RunHandlerArgs) -> Result<TrialJob, ActionError> {
         .as_deref()
         .map(units::parse_duration_ms)
         .transpose();
-    let timeout_ms = timeout_ms.map_err(|error| flag_error("--timeout", &error))?;
+    let timeout_ms = timeout_ms.map_err(|error| flag_error("--timeout", error))?;
     let due_ms = args
         .due
         .as_deref()
         .map(units::parse_timestamp_ms)
         .transpose();
-    let due_ms = due_ms.map_err(|error| flag_error("--due", &error))?;
+    let due_ms = due_ms.map_err(|error| flag_error("--due", error))?;
 
     let state = args.state.as_deref().map(read_state).transpose()?;
     let http = args.http.as_deref().map(http_answers::read).transpose();
-    let http = http.map_err(|error| flag_error("--http", &error))?;
+    let http = http.map_err(|error| flag_error("--http", error))?;
 
     Ok(TrialJob {
         id: args.id.clone(),
@@ -179,7 +179,7 @@ fn parse_json_values<T: DeserializeOwned>(
 ) -> Result<Vec<(String, T)>, ActionError> {
     let parse = |(name, json): &(String, String)| match serde_json::from_str(json) {
         Ok(value) => Ok((name.clone(), value)),
-        Err(error) => Err(flag_error(flag_name, &format!("JSON of {name:?}: {error}"))),
+        Err(error) => Err(flag_error(flag_name, format!("JSON of {name:?}: {error}"))),
     };
     pairs.iter().map(parse).collect()
 }
@@ -205,8 +205,7 @@ fn parse_unique_json_values<T: DeserializeOwned>(
 const STATE_FILE_BYTES_MAX: u64 = 64 << 20;
 
 fn read_state(path: &Path) -> Result<StateEntries, ActionError> {
-    let invalid =
-        |message: String| flag_error("--state", &format!("{}: {message}", path.display()));
+    let invalid = |message: String| flag_error("--state", format!("{}: {message}", path.display()));
 
     let metadata = std::fs::metadata(path).map_err(|error| invalid(error.to_string()))?;
     if !metadata.is_file() || metadata.len() > STATE_FILE_BYTES_MAX {
@@ -216,7 +215,7 @@ fn read_state(path: &Path) -> Result<StateEntries, ActionError> {
     }
 
     let bytes = std::fs::read(path).map_err(|error| invalid(error.to_string()))?;
-    let text = text::decode_text(&bytes).map_err(invalid)?;
+    let text = text::decode_text(&bytes).map_err(|error| invalid(error.to_string()))?;
     let value: Value =
         serde_json::from_str(&text).map_err(|error| invalid(format!("expected JSON: {error}")))?;
     let Value::Object(values) = value else {
@@ -224,5 +223,5 @@ fn read_state(path: &Path) -> Result<StateEntries, ActionError> {
             "expected a JSON object with the entries of the state".to_owned(),
         ));
     };
-    state::entries_from_json(&values).map_err(invalid)
+    state::entries_from_json(&values).map_err(|error| invalid(error.to_string()))
 }

@@ -200,11 +200,13 @@ async fn run_case(
     let handler = &loaded
         .handler(case.kind.as_ref())
         .map_err(|message| case_error(format!("kind: {message}")))?;
-    case.job.validate(&handler.kind).map_err(case_error)?;
+    case.job
+        .validate(&handler.kind)
+        .map_err(|error| case_error(error.to_string()))?;
 
     let trial = trial::run(&loaded.sandbox, handler, case.job.clone(), databases)
         .await
-        .map_err(case_error)?;
+        .map_err(|error| case_error(error.to_string()))?;
     for line in trial.log.lines() {
         if let Some(warning) = line.strip_prefix("WARN mock: ") {
             print_note(&escape_line(&format!("warning: {}: {warning}", case.name)));
@@ -222,7 +224,8 @@ async fn run_case(
 
     let blessed = bless && !differences.is_empty();
     if blessed {
-        let text = bless::blessed_text(&case, &trial).map_err(case_error)?;
+        let text =
+            bless::blessed_text(&case, &trial).map_err(|error| case_error(error.to_string()))?;
         std::fs::write(&case.file, text)
             .map_err(|error| case_error(format!("cannot be written: {error}")))?;
         differences.clear();

@@ -2,7 +2,7 @@
 
 use std::borrow::Cow;
 
-use super::split_number;
+use super::{UnitParseError, split_number};
 use crate::problems::truncate_middle;
 
 const NS_PER_MS: u128 = 1_000_000;
@@ -28,7 +28,7 @@ const BYTES_MAX: usize = 256;
 ///
 /// # Errors
 /// When the text is not a duration, or is finer than a millisecond.
-pub fn parse_duration_ms(text: &str) -> Result<u64, String> {
+pub fn parse_duration_ms(text: &str) -> Result<u64, UnitParseError> {
     parse_ms_with(text, |ns| {
         if ns % NS_PER_MS == 0 {
             Ok(ns / NS_PER_MS)
@@ -42,23 +42,23 @@ pub fn parse_duration_ms(text: &str) -> Result<u64, String> {
 ///
 /// # Errors
 /// When the text is not a duration.
-pub fn parse_duration_ms_rounded(text: &str) -> Result<u64, String> {
+pub fn parse_duration_ms_rounded(text: &str) -> Result<u64, UnitParseError> {
     parse_ms_with(text, |ns| Ok(ns.div_ceil(NS_PER_MS)))
 }
 
 fn parse_ms_with(
     text: &str,
     ns_to_ms: fn(u128) -> Result<u128, &'static str>,
-) -> Result<u64, String> {
-    let message_with = |hint: &str| {
-        truncate_middle(format!(
+) -> Result<u64, UnitParseError> {
+    let error_with = |hint: &str| {
+        UnitParseError(truncate_middle(format!(
             "expected a duration such as 500ms, 3s or 1h30m, got {text:?}{hint}"
-        ))
+        )))
     };
 
-    let ns = parse_ns(text).map_err(|hint| message_with(&hint))?;
-    let ms = ns_to_ms(ns).map_err(message_with)?;
-    u64::try_from(ms).map_err(|_| message_with(": it is too long"))
+    let ns = parse_ns(text).map_err(|hint| error_with(&hint))?;
+    let ms = ns_to_ms(ns).map_err(error_with)?;
+    u64::try_from(ms).map_err(|_| error_with(": it is too long"))
 }
 
 /// Parses a duration in any form. The error is a hint to append to the message, and may be empty.
@@ -231,7 +231,7 @@ mod tests {
             ("١s", "expected"),
             ("3s\n", "expected"),
         ] {
-            let message = parse_duration_ms(text).expect_err(text);
+            let message = parse_duration_ms(text).expect_err(text).to_string();
             assert!(message.contains(hint), "{text:?}: {message}");
         }
     }

@@ -17,6 +17,13 @@ use tokio_rustls::TlsAcceptor;
 /// How often the files are checked for a renewed certificate.
 const RELOAD_CHECK_INTERVAL: Duration = Duration::from_secs(60);
 
+/// Why the certificate or the key of the API cannot be used.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("{0}")]
+pub struct TlsFilesError(pub(crate) String);
+
+hourhand_core::error_into_string!(TlsFilesError);
+
 /// A certificate with its key, from files.
 pub struct ServerCertificate {
     files: TlsFiles,
@@ -32,9 +39,9 @@ struct LoadedTlsConfig {
 impl ServerCertificate {
     /// # Errors
     /// When the files cannot be read, or do not belong together.
-    pub fn load(files: &TlsFiles) -> Result<Self, String> {
+    pub fn load(files: &TlsFiles) -> Result<Self, TlsFilesError> {
         let loaded = LoadedTlsConfig {
-            config: load_server_config(files)?,
+            config: load_server_config(files).map_err(TlsFilesError)?,
             modified_at: last_modified(files),
             checked_at: monotonic(),
         };

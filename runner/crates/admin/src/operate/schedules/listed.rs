@@ -153,7 +153,7 @@ fn broken_in_store(
             .entry((&schedule.cron, &schedule.tz))
             .or_insert_with(|| schedule.times().err());
         if let Some(error) = parse_error {
-            broken.push(broken_schedule(name.clone(), error.clone()));
+            broken.push(broken_schedule(name.clone(), error.to_string()));
         }
     }
     broken

@@ -42,8 +42,8 @@ impl<'a> CheckedScheduleOut<'a> {
         let mut warnings = schedule.warnings(now_ms);
         let next_local = match first_ms {
             Ok(ms) => Some(times.format_local(ms)),
-            Err(reason) => {
-                warnings.push(reason.to_owned());
+            Err(error) => {
+                warnings.push(error.to_string());
                 None
             }
         };

@@ -107,7 +107,8 @@ impl NdjsonJobParser {
 
     fn parse_job<R: Read>(&self, items: &JobTextSplitter<R>) -> Result<NewJob, ActionError> {
         let text = items.text();
-        job_in::parse(text, self.now_ms, &self.source).map_err(|message| {
+        job_in::parse(text, self.now_ms, &self.source).map_err(|error| {
+            let message = error.to_string();
             let Ok(text) = std::str::from_utf8(text) else {
                 return self.invalid_job_error(items, 1, &not_utf8_message(text));
             };
@@ -142,7 +143,7 @@ impl NdjsonJobParser {
 ///
 /// # Errors
 /// The message about the first invalid job.
-pub fn count_jobs(text: &[u8], now_ms: u64) -> Result<usize, String> {
+pub fn count_jobs(text: &[u8], now_ms: u64) -> Result<usize, ActionError> {
     let parser = NdjsonJobParser {
         input_name: "stdin".to_owned(),
         from_line: 1,
@@ -156,7 +157,7 @@ pub fn count_jobs(text: &[u8], now_ms: u64) -> Result<usize, String> {
         jobs += batch.jobs.len();
         true
     });
-    result.map(|()| jobs).map_err(|error| error.message)
+    result.map(|()| jobs)
 }
 
 #[cfg(test)]

@@ -18,8 +18,8 @@ use hourhand_handlers::survey::find_module;
 use hourhand_handlers::{Handler, HandlerVersionCache};
 use hourhand_sandbox::grants::{Grants, SecretText};
 use hourhand_sandbox::{
-    HandlerFileFormat, HostAccess, HostServices, JobLog, Journal, JournalRecorder, RecordedOutputs,
-    SecretScrubber, StopSignal,
+    HandlerFileFormat, HostAccess, HostServiceError, HostServices, JobLog, Journal,
+    JournalRecorder, RecordedOutputs, SecretScrubber, StopSignal,
 };
 use hourhand_store::operate::edit::EDITED;
 use hourhand_store::{JobRef, Store, StoredJournal};
@@ -115,7 +115,7 @@ pub(super) async fn run(
         Name::new(&journal.job.kind).map_err(|error| ActionError::failed(error.to_string()))?;
     let handler = &loaded
         .handler(Some(&kind))
-        .map_err(|message| flag_error("--handler", &message))?;
+        .map_err(|message| flag_error("--handler", message))?;
 
     let grants = grants_for_replay(handler, &journal);
     let scrub = SecretScrubber::new(&[&grants]);
@@ -337,11 +337,15 @@ struct ReadOnlyStateServices(Arc<dyn Store>);
 
 #[async_trait]
 impl HostServices for ReadOnlyStateServices {
-    async fn read_state(&self, bucket: &Name, keys: &[String]) -> Result<StateSnapshot, String> {
+    async fn read_state(
+        &self,
+        bucket: &Name,
+        keys: &[String],
+    ) -> Result<StateSnapshot, HostServiceError> {
         self.0
             .read_state(bucket, keys)
             .await
-            .map_err(|error| error.to_string())
+            .map_err(|error| HostServiceError(error.to_string()))
     }
 
     fn progress(&self, _: JobProgress) {}

@@ -44,7 +44,7 @@ impl RemoteApiClient {
         let url = Url::parse(text).ok().filter(is_base_url).ok_or_else(|| {
             let expected =
                 "expected a URL such as https://jobs.example.com:7676, without a password or a query";
-            flag_error("--url", &format!("{expected}, got {:?}", redact_url(text)))
+            flag_error("--url", format!("{expected}, got {:?}", redact_url(text)))
         })?;
 
         let bearer = token_from_env()
@@ -109,7 +109,7 @@ impl RemoteApiClient {
             .header(CONTENT_TYPE, "application/json");
         let request = request
             .body(body)
-            .map_err(|error| flag_error("--url", &error.to_string()))?;
+            .map_err(|error| flag_error("--url", error.to_string()))?;
 
         let response = self.client.send(request, REQUEST_TIMEOUT).await;
         let response = response

@@ -146,8 +146,13 @@ async fn check_access(
         Err(reason) if matches!(&settings.url, UrlSource::Secret(source) if source.read().is_ok()) =>
         {
             let fix = "correct the URL; a runner does not start with this one";
-            let error =
-                database_finding(CONNECTION_CHECK, Severity::Error, name, reason, Some(fix));
+            let error = database_finding(
+                CONNECTION_CHECK,
+                Severity::Error,
+                name,
+                reason.to_string(),
+                Some(fix),
+            );
             return (out, Some(error));
         }
         Err(reason) => {

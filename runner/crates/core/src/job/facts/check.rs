@@ -35,8 +35,8 @@ impl MetaValueType {
             Self::JobId => JobId::new(text)
                 .map(drop)
                 .map_err(|error| error.to_string()),
-            Self::EventName => check_event_name(text),
-            Self::EventId => check_event_id(text),
+            Self::EventName => Ok(check_event_name(text)?),
+            Self::EventId => Ok(check_event_id(text)?),
             Self::OutboxRow => {
                 ensure_valid(OutboxRowId::parse(text).is_some(), "SEQ/CREATED", text)
             }

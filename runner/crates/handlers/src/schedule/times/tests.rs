@@ -7,8 +7,7 @@ fn ms(time: &str) -> u64 {
 }
 
 fn times(cron: &str, tz: &str) -> ScheduleTimes {
-    ScheduleTimes::parse(cron, tz)
-        .unwrap_or_else(|(key, error)| panic!("{cron} {tz}: {key}: {error}"))
+    ScheduleTimes::parse(cron, tz).unwrap_or_else(|error| panic!("{cron} {tz}: {error}"))
 }
 
 /// The first slots after a time, as they are in UTC.
@@ -304,7 +303,10 @@ fn invalid_expression_or_zone_names_the_key() {
         ("@daily", "+02:00", "tz: expected a time zone"),
         ("@daily", &long, "tz: expected a time zone"),
     ] {
-        let (key, error) = ScheduleTimes::parse(cron, tz).expect_err(cron);
+        let ScheduleFieldError {
+            key,
+            message: error,
+        } = ScheduleTimes::parse(cron, tz).expect_err(cron);
         let error = format!("{key}: {error}");
         assert!(error.contains(part) && error.len() < 500, "{cron}: {error}");
     }
@@ -439,7 +441,8 @@ fn every_name_of_windows_has_a_zone() {
 
 #[test]
 fn a_long_zone_and_a_long_stored_expression_are_refused_by_their_size() {
-    let (key, message) = ScheduleTimes::parse("@daily", &*"x".repeat(3_000_000)).unwrap_err();
+    let ScheduleFieldError { key, message } =
+        ScheduleTimes::parse("@daily", &*"x".repeat(3_000_000)).unwrap_err();
     assert_eq!(
         (key, &*message),
         (
@@ -448,8 +451,9 @@ fn a_long_zone_and_a_long_stored_expression_are_refused_by_their_size() {
         )
     );
 
-    let refused =
-        ScheduleTimes::parse_stored(&format!("{}1 * * * *", "1,".repeat(200)), "UTC").unwrap_err();
+    let refused = ScheduleTimes::parse_stored(&format!("{}1 * * * *", "1,".repeat(200)), "UTC")
+        .unwrap_err()
+        .to_string();
     assert!(
         refused.ends_with("of at most 256 bytes, got 409 bytes"),
         "{refused}"

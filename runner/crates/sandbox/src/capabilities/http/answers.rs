@@ -73,7 +73,7 @@ pub(super) async fn mock_response(
     let response = answers
         .answer(Request::from_parts(head, body))
         .await
-        .map_err(|reason| HttpRequestError::new(Error::DestinationNotFound, &reason))?;
+        .map_err(|error| HttpRequestError::new(Error::DestinationNotFound, &error.to_string()))?;
 
     let is_within_limit =
         job.count_fields(response.headers()) && job.count_received(response.body().len());

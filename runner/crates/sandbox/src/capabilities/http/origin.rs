@@ -28,6 +28,13 @@ spelled! {
     }
 }
 
+/// An origin, a proxy, a client certificate, or the URL or key of a webhook is invalid.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("{0}")]
+pub struct HttpSettingError(pub(crate) String);
+
+hourhand_core::error_into_string!(HttpSettingError);
+
 impl Scheme {
     /// The default port.
     pub fn default_port(self) -> u16 {
@@ -56,9 +63,13 @@ impl OriginPattern {
     ///
     /// # Errors
     /// A message with the expected form, the input, and the fix.
-    pub fn parse(text: &str) -> Result<Self, String> {
-        let invalid =
-            |reason: &str| format!("{EXPECTED_FORM}, got {}: {reason}", quote_masked(text));
+    pub fn parse(text: &str) -> Result<Self, HttpSettingError> {
+        let invalid = |reason: &str| {
+            HttpSettingError(format!(
+                "{EXPECTED_FORM}, got {}: {reason}",
+                quote_masked(text)
+            ))
+        };
 
         let (scheme, rest) = text
             .split_once("://")
@@ -327,7 +338,7 @@ mod tests {
             ("http://127.1", "four decimal numbers"),
             ("http://*.0.0.1", "four decimal numbers"),
         ] {
-            let message = OriginPattern::parse(text).unwrap_err();
+            let message = OriginPattern::parse(text).unwrap_err().to_string();
             assert!(message.contains(reason), "{text}: {message}");
             assert!(!message.contains("hunter2"), "{message}");
         }

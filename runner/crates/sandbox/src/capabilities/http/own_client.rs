@@ -21,6 +21,19 @@ use crate::{HostAccess, JobLog};
 /// The most that is read of a response's body by default, in bytes.
 const BODY_BYTES_MAX: usize = 64 << 10;
 
+/// Why a request of the runner got no response. The message may have the host's name.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum HttpSendError {
+    #[error("{0}")]
+    InvalidTarget(String),
+    #[error("no response within {} ms", .0.as_millis())]
+    TimedOut(Duration),
+    #[error("{0}")]
+    Failed(String),
+}
+
+hourhand_core::error_into_string!(HttpSendError);
+
 /// Sends requests to addresses that the operator has chosen, which may be private.
 pub struct RunnerHttpClient {
     client: Arc<SharedHttpClient>,
@@ -60,9 +73,10 @@ impl RunnerHttpClient {
         &self,
         mut request: Request<Bytes>,
         timeout: Duration,
-    ) -> Result<Response<Bytes>, String> {
+    ) -> Result<Response<Bytes>, HttpSendError> {
         let deadline = clock::monotonic() + timeout;
-        let target = RequestTarget::from_uri(request.uri())?;
+        let target =
+            RequestTarget::from_uri(request.uri()).map_err(HttpSendError::InvalidTarget)?;
         let job = self.context_allowing(&target, deadline);
 
         let length = request.body().len();
@@ -70,9 +84,10 @@ impl RunnerHttpClient {
         let request = request.map(|body| GuestRequestBody::from_bytes(body, Handle::current()));
 
         let sent = tokio::time::timeout_at(deadline.into(), send::send(job, request, None)).await;
-        let response =
-            sent.map_err(|_| format!("no response within {} ms", timeout.as_millis()))?;
-        let (head, mut body) = response.map_err(|error| error.reason)?.into_parts();
+        let response = sent.map_err(|_| HttpSendError::TimedOut(timeout))?;
+        let (head, mut body) = response
+            .map_err(|error| HttpSendError::Failed(error.reason))?
+            .into_parts();
 
         let mut bytes = Vec::new();
         while bytes.len() < self.body_bytes_max

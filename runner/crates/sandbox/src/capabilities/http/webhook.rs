@@ -17,6 +17,7 @@ use super::request_error::HttpRequestError;
 use super::send::{self, ResponseBody};
 use super::target::RequestTarget;
 use super::{PATH_BYTES_MAX, address};
+use crate::HttpSettingError;
 use crate::attempt::guest::GuestState;
 use crate::grants::{HttpGrant, OriginPattern, SecretGrant, SecretText};
 use crate::limits::host_usage;
@@ -120,9 +121,11 @@ impl WebhookUrl {
     ///
     /// # Errors
     /// What is wrong with it. The message doesn't quote the URL, which may contain a token.
-    pub fn parse(text: &str) -> Result<Self, String> {
+    pub fn parse(text: &str) -> Result<Self, HttpSettingError> {
         let invalid = |reason: &str| {
-            format!("expected a URL such as \"https://shop.example.com/jobs\": {reason}")
+            HttpSettingError(format!(
+                "expected a URL such as \"https://shop.example.com/jobs\": {reason}"
+            ))
         };
         let is_plain = |byte: u8| byte.is_ascii_graphic() && byte != b'#';
         if text.len() > PATH_BYTES_MAX || !text.bytes().all(is_plain) {
@@ -206,12 +209,12 @@ impl WebhookGrant {
     ///
     /// # Errors
     /// What the secret is instead, without its value.
-    pub fn signing_key(secret: &SecretText) -> Result<Vec<u8>, String> {
+    pub fn signing_key(secret: &SecretText) -> Result<Vec<u8>, HttpSettingError> {
         let invalid = |got: &str| {
-            format!(
+            HttpSettingError(format!(
                 "expected whsec_ and at least {KEY_BYTES_MIN} bytes in base64, got {got}: make one with \
                  `echo whsec_$(openssl rand -base64 32)`"
-            )
+            ))
         };
 
         let text = secret

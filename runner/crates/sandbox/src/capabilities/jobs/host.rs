@@ -43,6 +43,11 @@ record!(jobs::NewJob {
 variant!(jobs::Priority { High, Normal, Low });
 variant!(jobs::Due { In(ms), At(ms) });
 
+/// Why a handler may not enqueue a job.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("{0}")]
+pub struct EnqueueRefusedError(String);
+
 pub(crate) fn link(linkers: &mut HostLinkers) -> wasmtime::Result<()> {
     linkers.add("jobs", "enqueue", enqueue)
 }
@@ -83,7 +88,7 @@ pub fn recheck_enqueued_jobs(
     parent: &GuestJob,
     grants: &Grants,
     children: Vec<NewJob>,
-) -> Result<Vec<NewJob>, String> {
+) -> Result<Vec<NewJob>, EnqueueRefusedError> {
     let mut jobs = EnqueuedJobs::for_parent(parent);
     let manifest = grants.manifest_file_for(&parent.kind);
 
@@ -92,7 +97,7 @@ pub fn recheck_enqueued_jobs(
             Some(grant) => jobs.add(to_guest_request(child), grant, &manifest),
             None => Err(kind_denial(&child.kind, None, &manifest)),
         };
-        added.map_err(refusal_text)?;
+        added.map_err(|refusal| EnqueueRefusedError(refusal_text(refusal)))?;
     }
     Ok(jobs.into_jobs())
 }
@@ -233,7 +238,7 @@ impl EnqueuedJobs {
             source: self.parent.source.clone(),
             on_conflict: OnConflict::Keep,
         };
-        let child = event::from_meta(child).map_err(Refusal::Invalid)?;
+        let child = event::from_meta(child).map_err(|error| Refusal::Invalid(error.to_string()))?;
         let id = child.id.clone().unwrap_or(id);
 
         validate_child(&child).map_err(Refusal::Invalid)?;

@@ -55,7 +55,7 @@ impl ExternalCall for ReadStateCall<'_> {
         services
             .read_state(self.bucket, &self.key)
             .await
-            .map_err(Refusal::Unavailable)
+            .map_err(|error| Refusal::Unavailable(error.to_string()))
     }
 
     fn record_answer(&mut self, found: &StateSnapshot, recorder: &JournalRecorder) {

@@ -18,7 +18,7 @@ use crate::attempt::bindings::hourhand::job::types::Refusal;
 use crate::capabilities::gateway::IoGateway;
 use crate::capabilities::http::HttpTransport;
 use crate::grants::StateGrant;
-use crate::{HostAccess, HostServices};
+use crate::{HostAccess, HostServiceError, HostServices};
 
 /// An in-memory bucket that records which keys are read.
 #[derive(Default)]
@@ -30,10 +30,14 @@ struct MockBucket {
 
 #[async_trait]
 impl HostServices for MockBucket {
-    async fn read_state(&self, _bucket: &Name, keys: &[String]) -> Result<StateSnapshot, String> {
+    async fn read_state(
+        &self,
+        _bucket: &Name,
+        keys: &[String],
+    ) -> Result<StateSnapshot, HostServiceError> {
         self.keys_read.lock().extend(keys.iter().cloned());
         if self.is_unavailable {
-            return Err("away".to_owned());
+            return Err(HostServiceError("away".to_owned()));
         }
 
         let value = |key: &String| {

@@ -101,9 +101,8 @@ impl HandlerTestCase {
     /// When the file cannot be read or is invalid.
     pub(super) fn read(file: &Path) -> Result<Self, String> {
         let with_path = |message: String| format!("{}: {}", file.display(), message.trim_end());
-        content::read_text(file)
-            .and_then(|text| Self::parse(file, text))
-            .map_err(with_path)
+        let text = content::read_text(file).map_err(|error| with_path(error.to_string()))?;
+        Self::parse(file, text).map_err(with_path)
     }
 
     /// Parses the text of a case.
@@ -207,7 +206,7 @@ impl TestCaseFile {
     fn http_mocks(&self, dir: &Path) -> Result<Vec<HttpMockSpec>, String> {
         match &self.http {
             None => Ok(Vec::new()),
-            Some(Value::String(file)) => http_answers::read(&dir.join(file)),
+            Some(Value::String(file)) => Ok(http_answers::read(&dir.join(file))?),
             Some(Value::Array(tables)) => {
                 let read = |table: &Value| {
                     HttpMockSpec::deserialize(table).map_err(|error| format!("http: {error}"))

@@ -139,10 +139,10 @@ fn parse_due(call: &ApiCall) -> Result<DueTime, ApiError> {
     match (call.query.text("delay"), call.query.text("at")) {
         (Some(text), None) => units::parse_delay_ms(text, now_ms)
             .map(DueTime::In)
-            .map_err(|error| invalid("delay", error)),
+            .map_err(|error| invalid("delay", error.to_string())),
         (None, Some(text)) => units::parse_due_time_ms(text, now_ms)
             .map(DueTime::At)
-            .map_err(|error| invalid("at", error)),
+            .map_err(|error| invalid("at", error.to_string())),
         _ => Err(ApiError::bad_request(
             "expected either delay or at in the URL, as in ?delay=1h",
         )),

@@ -248,7 +248,7 @@ pub(crate) fn parse_due(visit: &DashboardRequest) -> Result<Option<DueTime>, For
     };
     parse_time_or_delay(text, clock::wall_ms())
         .map(Some)
-        .map_err(|error| FormError::invalid_input("due", as_hinted(error)))
+        .map_err(|error| FormError::invalid_input("due", as_hinted(error.to_string())))
 }
 
 /// Checks the fields `queue` and `kind` against the viewer's bounds.

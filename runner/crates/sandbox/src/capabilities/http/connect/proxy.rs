@@ -12,6 +12,7 @@ use tokio::net::TcpStream;
 use url::Url;
 use wasmtime_wasi_http::Error;
 
+use crate::HttpSettingError;
 use crate::capabilities::http::origin::OriginPattern;
 use crate::capabilities::http::request_error::HttpRequestError;
 use crate::capabilities::http::target::TargetHost;
@@ -48,9 +49,11 @@ impl HttpProxy {
     ///
     /// # Errors
     /// What is wrong with it. The message has no part of the text, which may hold a password.
-    pub fn parse(text: &str) -> Result<Self, String> {
+    pub fn parse(text: &str) -> Result<Self, HttpSettingError> {
         let invalid = |got: &str| {
-            format!("expected http://HOST:PORT or http://USER:PASSWORD@HOST:PORT, got {got}")
+            HttpSettingError(format!(
+                "expected http://HOST:PORT or http://USER:PASSWORD@HOST:PORT, got {got}"
+            ))
         };
         const ESCAPE: &str = "in a password, write # / ? as %23 %2F %3F";
         const SCHEME: &str = "http://";
@@ -151,7 +154,7 @@ impl ProxyBypassList {
     ///
     /// # Errors
     /// The first entry that is none of these.
-    pub fn parse(text: &str) -> Result<Self, String> {
+    pub fn parse(text: &str) -> Result<Self, HttpSettingError> {
         let mut list = Self::default();
         let entries = text.split(',').map(str::trim);
         for entry in entries.filter(|entry| !entry.is_empty()) {
@@ -170,9 +173,9 @@ impl ProxyBypassList {
             match OriginPattern::parse(&format!("http://{name}")) {
                 Ok(origin) if !name.contains([':', '*']) => list.names.push(origin.host),
                 _ => {
-                    return Err(format!(
+                    return Err(HttpSettingError(format!(
                         "expected names and networks without ports, such as example.com,10.0.0.0/8, got {entry:?}"
-                    ));
+                    )));
                 }
             }
         }

@@ -9,7 +9,7 @@ use async_trait::async_trait;
 use tokio::sync::Semaphore;
 
 /// The maximum number of concurrent lookups of all jobs. A lookup can't be cancelled, so those of finished jobs count
-/// too. `Connector` limits the lookups of each handler.
+/// too. `HttpConnector` limits the lookups of each handler.
 const LOOKUPS_MAX: usize = 64;
 
 /// Resolves names.

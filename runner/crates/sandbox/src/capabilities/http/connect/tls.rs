@@ -47,8 +47,9 @@ impl TlsConfigCache {
         route: &ConnectionRoute,
     ) -> Result<Arc<ClientConfig>, HttpRequestError> {
         let base = hourhand_core::tls::config().await;
-        let base =
-            base.map_err(|reason| HttpRequestError::new(HttpError::TlsCertificateError, &reason))?;
+        let base = base.map_err(|reason| {
+            HttpRequestError::new(HttpError::TlsCertificateError, &reason.to_string())
+        })?;
 
         let mut entries = self.0.lock();
         let matches_route = |entry: &CachedTlsConfig| {

@@ -2,6 +2,7 @@
 
 use std::io;
 
+use hourhand_admin::operate::exit::ActionError;
 use hourhand_core::names::Name;
 use hourhand_core::{hex, spelled};
 use hourhand_store::StoredToken;
@@ -148,11 +149,11 @@ pub fn random_secret() -> io::Result<String> {
 ///
 /// # Errors
 /// When it is the name of the token in the file.
-pub fn check_name(name: &Name) -> Result<(), String> {
+pub fn check_name(name: &Name) -> Result<(), ActionError> {
     if name.as_str() == LOCAL_TOKEN_NAME {
-        return Err(format!(
+        return Err(ActionError::usage(format!(
             "{LOCAL_TOKEN_NAME} is the name of the token in the runner's state directory: choose another"
-        ));
+        )));
     }
     Ok(())
 }
