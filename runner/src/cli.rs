@@ -203,7 +203,7 @@ impl CliArgs {
         cli.settings = flags::collect_settings(&matches, "");
         if matches!(cli.command, CliCommand::Dev(_)) {
             // `dev` has its own store, which has no replicas.
-            let dev_store = dev::store_url(cli.settings.get("store"));
+            let dev_store = dev::store_url(cli.settings.get("store").map(String::as_str));
             cli.settings.insert("store", dev_store);
             cli.settings.insert("wait_replicas", "0".to_owned());
         }

@@ -72,18 +72,16 @@ fn a_bulk_removal_that_stops_half_way_has_unblocked_nothing(on: StoreKind) {
         let mut left = fill(&here, &backing);
         let store = backing.open();
         while left > 0 {
-            let waiting = (
-                ListQuery {
-                    states: WAITING_STATES.to_vec(),
-                    ..ListQuery::default()
-                },
-                &JobSearchFilter::default(),
-            );
+            let waiting = ListQuery {
+                states: WAITING_STATES.to_vec(),
+                ..ListQuery::default()
+            };
             let (counts, ended) = io.block_on(change_all(
                 &*store,
                 change,
                 "",
                 waiting,
+                &JobSearchFilter::default(),
                 |_| true,
                 |counts| counts.done == 0,
             ));
@@ -121,19 +119,17 @@ fn a_bulk_delete_leaves_a_retry_until_the_later_job_of_its_id_is_gone() {
     backing.enqueue(&vec![NewJob::new(Name::new("other").unwrap()); 250]);
     here.ok(&["enqueue", "ship", "--id", "x", "--queue", "q"]);
 
-    let waiting = (
-        ListQuery {
-            states: WAITING_STATES.to_vec(),
-            ..ListQuery::default()
-        },
-        &JobSearchFilter::default(),
-    );
+    let waiting = ListQuery {
+        states: WAITING_STATES.to_vec(),
+        ..ListQuery::default()
+    };
     let store = backing.open();
     io.block_on(change_all(
         &*store,
         JobChange::Delete,
         "",
         waiting,
+        &JobSearchFilter::default(),
         |_| true,
         |counts| counts.done == 0,
     ))

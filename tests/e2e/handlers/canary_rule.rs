@@ -2,7 +2,7 @@
 
 use hourhand::names::Name;
 use hourhand::queue::minutes::{CanaryRunEvent, KindMinuteCounts};
-use hourhand_handlers::canary::{Canary, CanaryRamp, CanaryState, CanaryVersions};
+use hourhand_handlers::canary::{Canary, CanaryRamp, CanarySide, CanaryState, CanaryVersions};
 
 use hourhand_harness::scenario::dice::Dice;
 use hourhand_harness::size::small_or_full;
@@ -160,7 +160,12 @@ impl Trial {
                 };
                 minutes = kinds
                     .iter()
-                    .flat_map(|kind| [of(kind, false), of(kind, true)])
+                    .flat_map(|kind| {
+                        [
+                            of(kind, CanarySide::Stable),
+                            of(kind, CanarySide::Candidate),
+                        ]
+                    })
                     .collect();
             }
             let rare = self

@@ -583,7 +583,10 @@ fn an_index_with_a_wrong_name_count_or_size_is_refused() {
         ),
     ] {
         let refused = parse(&index).expect_err(part);
-        assert!(refused.contains(part), "{part:?} is missing in: {refused}");
+        assert!(
+            refused.to_string().contains(part),
+            "{part:?} is missing in: {refused}"
+        );
     }
 }
 

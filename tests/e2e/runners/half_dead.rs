@@ -53,7 +53,7 @@ fn a_runner_that_is_made_to_fail() {
         .expect("settings");
     let log = LogSettings::resolve(&layers, "info", LogFormat::Text).expect("how to log");
     hourhand_telemetry::logging::start(&log);
-    let settings = RunnerSettings::resolve(&layers, &MachineInfo::read(), false).expect("settings");
+    let settings = RunnerSettings::resolve(&layers, &MachineInfo::read()).expect("settings");
     let mut runner = Runner::new(settings).start().expect("a runner");
     let parts = runner.wait_ready().expect("it serves");
     std::thread::spawn(move || {

@@ -127,7 +127,6 @@ impl RunnerSettings {
     pub fn resolve(
         layers: &SettingLayers,
         machine: &MachineInfo,
-        until_idle: bool,
     ) -> Result<Self, ValidationErrors> {
         let mut reader = SettingsReader::new(layers);
         let lease = reader.get_or_default("lease", |text| {
@@ -161,7 +160,7 @@ impl RunnerSettings {
             kinds: reader.get("kinds", parse_names),
             queues: reader.get("queues", parse_names),
             share: reader.get_or_default("share", parse_percent),
-            until_idle,
+            until_idle: false,
             retention: read_retention(&mut reader),
             memory_bytes_total: reader
                 .get("memory_total", parse_memory_total)
@@ -191,7 +190,7 @@ impl RunnerSettings {
 /// All problems of all settings, even of those that a command does not use, so that a user can fix them at once.
 pub fn all_problems(layers: &SettingLayers, machine: &MachineInfo) -> ValidationErrors {
     let log = LogSettings::resolve(layers, "", LogFormat::Text).err();
-    let run = RunnerSettings::resolve(layers, machine, false).err();
+    let run = RunnerSettings::resolve(layers, machine).err();
 
     // Both lists begin with the problems of the file.
     let mut distinct = Vec::new();
@@ -203,6 +202,12 @@ pub fn all_problems(layers: &SettingLayers, machine: &MachineInfo) -> Validation
     ValidationErrors(distinct)
 }
 
+/// The directories of handlers and of their compiled code.
+pub struct HandlerDirs {
+    pub handlers: PathBuf,
+    pub cache_dir: Option<PathBuf>,
+}
+
 /// The directories of handlers and of compiled handlers, for a command without a store.
 ///
 /// # Errors
@@ -210,25 +215,38 @@ pub fn all_problems(layers: &SettingLayers, machine: &MachineInfo) -> Validation
 pub fn resolve_handler_dirs(
     layers: &SettingLayers,
     machine: &MachineInfo,
-) -> Result<(PathBuf, Option<PathBuf>), ValidationErrors> {
+) -> Result<HandlerDirs, ValidationErrors> {
     let mut reader = SettingsReader::new(layers);
     let handlers = reader.get_or_default("handlers", parse_dir);
     let cache_dir = read_cache_dir(&mut reader, machine);
-    reader.problems.into_result((handlers, cache_dir))
+    reader.problems.into_result(HandlerDirs {
+        handlers,
+        cache_dir,
+    })
+}
+
+/// The settings of this machine's HTTP API.
+pub struct LocalApiSettings {
+    pub http: HttpSettings,
+    /// The state directory of the runner, which has the local token.
+    pub state_dir: PathBuf,
 }
 
 /// Where the HTTP API is, and the state directory of its runner, for a command that calls it.
 ///
 /// # Errors
 /// When a setting is wrong.
-pub fn http(
+pub fn resolve_http(
     layers: &SettingLayers,
     machine: &MachineInfo,
-) -> Result<(HttpSettings, PathBuf), ValidationErrors> {
+) -> Result<LocalApiSettings, ValidationErrors> {
     let mut reader = SettingsReader::new(layers);
     let settings = http::read(&mut reader);
     let state_dir = read_state_dir(&mut reader, machine);
-    reader.problems.into_result((settings, state_dir))
+    reader.problems.into_result(LocalApiSettings {
+        http: settings,
+        state_dir,
+    })
 }
 
 /// Whether no other user can reach the cache and state directories, whatever their modes.

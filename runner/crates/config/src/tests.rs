@@ -45,7 +45,7 @@ fn resolve_runner(
     variables: &[(&str, &str)],
     file: &str,
 ) -> Result<RunnerSettings, ValidationErrors> {
-    RunnerSettings::resolve(&layers(flags, variables, file)?, &machine(), false)
+    RunnerSettings::resolve(&layers(flags, variables, file)?, &machine())
 }
 
 #[test]
@@ -173,7 +173,7 @@ fn keywords_are_case_insensitive() {
     let file = "durability = 'Normal'\nlog = 'INFO'\nlog_format = 'JSON'\nhandlers_events = 'Off'\ndead_age = 'None'\n\
                 cache_dir = 'OFF'\n";
     let layers = layers(&[], &[], file).expect("TOML");
-    let settings = RunnerSettings::resolve(&layers, &machine(), false).expect("valid");
+    let settings = RunnerSettings::resolve(&layers, &machine()).expect("valid");
     assert_eq!(
         (settings.store.durability, settings.handlers_events),
         (Durability::Normal, false)
@@ -255,7 +255,7 @@ fn every_setting_takes_effect_from_a_variable_and_from_the_file() {
         };
         let read = |more: &[(&str, &str)], file: &str| {
             let layers = layers(&[], &[base, more].concat(), file).ok()?;
-            let run = RunnerSettings::resolve(&layers, &machine(), false).ok()?;
+            let run = RunnerSettings::resolve(&layers, &machine()).ok()?;
             let log = LogSettings::resolve(&layers, "info", LogFormat::Text).ok()?;
             Some((run, log, resolve_private_volumes(&layers).ok()?))
         };
@@ -348,7 +348,7 @@ fn an_invalid_spool_setting_names_its_key() {
     ] {
         let layers = layers(&[], &[], file).expect("TOML");
         for text in [
-            RunnerSettings::resolve(&layers, &machine(), false)
+            RunnerSettings::resolve(&layers, &machine())
                 .expect_err(file)
                 .to_string(),
             SpoolSettings::resolve(&layers, &machine())

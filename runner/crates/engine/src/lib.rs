@@ -59,14 +59,22 @@ pub enum RunnerExit {
     Unsettled,
 }
 
+/// Whether a runner drains the outbox tables of its databases.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum OutboxDrainPolicy {
+    Never,
+    /// It leaves alone a table with rows that were sent to another store.
+    UnlessForeign,
+    Always,
+}
+
 /// A configured runner that has not been [started](Self::start) yet.
 pub struct Runner {
     settings: RunnerSettings,
     events: Option<Arc<dyn JobRunObserver>>,
     reread_settings: Option<SettingsRereader>,
     warns_about_store: bool,
-    drains_outboxes: bool,
-    yields_outboxes: bool,
+    outbox_policy: OutboxDrainPolicy,
     exports_traces: bool,
     status: RunnerStatus,
 }
@@ -79,8 +87,7 @@ impl Runner {
             events: None,
             reread_settings: None,
             warns_about_store: true,
-            drains_outboxes: false,
-            yields_outboxes: false,
+            outbox_policy: OutboxDrainPolicy::Never,
             exports_traces: false,
             status: RunnerStatus::default(),
         }
@@ -104,18 +111,9 @@ impl Runner {
     /// Whether the runner drains the outbox tables of its databases. A runner with a throwaway
     /// store must not take their rows.
     #[must_use]
-    pub fn draining_outboxes(self, drains_outboxes: bool) -> Self {
+    pub fn draining_outboxes(self, outbox_policy: OutboxDrainPolicy) -> Self {
         Self {
-            drains_outboxes,
-            ..self
-        }
-    }
-
-    /// Whether the runner leaves alone an outbox table with rows that were sent to another store.
-    #[must_use]
-    pub fn yielding_outboxes(self, yields_outboxes: bool) -> Self {
-        Self {
-            yields_outboxes,
+            outbox_policy,
             ..self
         }
     }
@@ -181,8 +179,7 @@ impl Runner {
             events,
             reread_settings: reread,
             warns_about_store: warns,
-            drains_outboxes,
-            yields_outboxes,
+            outbox_policy,
             exports_traces: traces,
             status,
         } = self;
@@ -252,6 +249,8 @@ impl Runner {
             watch::channel(reload::spool_to_drain(&settings.spool));
         let served = core.executor.served.clone();
         let core = Arc::new(core);
+        let drains_outboxes = outbox_policy != OutboxDrainPolicy::Never;
+        let yields_outboxes = outbox_policy == OutboxDrainPolicy::UnlessForeign;
         let mut drainers = drains_outboxes
             .then(|| OutboxDrainerSet::new(&settings, &core, &loops, yields_outboxes));
         let outboxes = match &mut drainers {

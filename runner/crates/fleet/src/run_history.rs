@@ -11,8 +11,9 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use hourhand_store::records::minutes::{OTHERS, StoredMinuteCounts, lines};
-pub use hourhand_store::records::own::STEP_MINUTES as STEP;
-use hourhand_store::records::own::{self, ChartIntervalKey, STEP_KINDS_BYTES_MAX, STEPS_KEPT};
+use hourhand_store::records::own::{
+    self, ChartIntervalKey, STEP_KINDS_BYTES_MAX, STEP_MINUTES, STEPS_KEPT,
+};
 use hourhand_store::{HandlerStateStore, KindMinuteCounts, Store, StoreError};
 
 /// Entries that one call reads.
@@ -25,7 +26,7 @@ pub struct RunCountHistory(BTreeMap<u64, String>);
 impl RunCountHistory {
     pub async fn read(store: &dyn HandlerStateStore) -> Result<Self, StoreError> {
         let keys: Vec<ChartIntervalKey> = (0..STEPS_KEPT)
-            .map(|slot| ChartIntervalKey(slot * STEP))
+            .map(|slot| ChartIntervalKey(slot * STEP_MINUTES))
             .collect();
         let mut history = Self::default();
         for keys in keys.chunks(READ_BATCH_SIZE) {
@@ -62,7 +63,7 @@ impl RunCountHistory {
 
 /// The first minute of a minute's step.
 pub fn step_start(minute: u64) -> u64 {
-    minute - minute % STEP
+    minute - minute % STEP_MINUTES
 }
 
 /// The number of all outcomes. Of two readings of a step, the one with more is the better: minutes first grow, then expire.

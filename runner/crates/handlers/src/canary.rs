@@ -21,7 +21,7 @@ mod shadow;
 mod tally;
 mod versions;
 
-pub use criteria::CanaryCriterion;
+pub use criteria::{CanaryCriterion, CriterionRunCounts};
 pub use event::{CanaryEvent, CanaryEventType};
 pub use examples::ShadowDifferenceExample;
 pub use judge::CanaryJudgement;
@@ -80,6 +80,13 @@ impl CanaryState {
             Self::Promoted => CanaryEventType::Promoted,
         }
     }
+}
+
+/// One of the two versions that a canary compares.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum CanarySide {
+    Stable,
+    Candidate,
 }
 
 /// The canary of one module, for all of its kinds.
@@ -231,12 +238,11 @@ impl Canary {
     }
 
     /// The name under which the store counts the runs of the candidate, or of the stable version.
-    pub fn counter_name(&self, by_candidate: bool) -> String {
+    pub fn counter_name(&self, side: CanarySide) -> String {
         let number = self.count.number();
-        if by_candidate {
-            tally::candidate_counter(number)
-        } else {
-            tally::stable_counter(number)
+        match side {
+            CanarySide::Stable => tally::stable_counter(number),
+            CanarySide::Candidate => tally::candidate_counter(number),
         }
     }
 

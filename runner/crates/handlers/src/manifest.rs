@@ -18,6 +18,7 @@ mod tests;
 mod webhook;
 
 use std::collections::BTreeSet;
+use std::ops::RangeInclusive;
 
 use hourhand_core::job::{MAX_ATTEMPTS_MAX, TIMEOUT_MS_MAX};
 use hourhand_core::names::Name;
@@ -48,9 +49,9 @@ pub const CONCURRENCY_MAX: u32 = 4_096;
 /// The highest value of `weight`.
 pub const WEIGHT_MAX: u32 = 100;
 /// The allowed range of the result size limit, in bytes.
-pub const OUTPUT_BYTES: (u64, u64) = (1, 16 << 20);
+pub const OUTPUT_BYTES: RangeInclusive<u64> = 1..=(16 << 20);
 /// The allowed range of an attempt's log size limit, in bytes.
-pub const LOG_BYTES: (u64, u64) = (1 << 10, 1 << 20);
+pub const LOG_BYTES: RangeInclusive<u64> = (1 << 10)..=(1 << 20);
 /// The longest wait of a backoff, in milliseconds: 366 days.
 const BACKOFF_MS_MAX: u64 = 366 * 86_400_000;
 
@@ -199,7 +200,7 @@ pub fn parse(file_name: &str, text: &str) -> Result<Manifest, ValidationErrors> 
             allow::read(item, webhook_targets.as_deref())
         })
         .unwrap_or_default();
-    let is_webhook = keys.item("webhook").is_some();
+    let is_webhook = keys.contains("webhook");
 
     let manifest = Manifest {
         file: file_name.to_owned(),
@@ -253,7 +254,7 @@ fn missing_keys(keys: &TomlTableReader<'_>, required: &[&'static str]) -> Vec<&'
     required
         .iter()
         .copied()
-        .filter(|key| keys.item(key).is_none())
+        .filter(|key| !keys.contains(key))
         .collect()
 }
 
@@ -276,11 +277,11 @@ pub(crate) fn read_memory_limit(item: TomlValue<'_>) -> Option<u64> {
 }
 
 pub(crate) fn read_output_limit(item: TomlValue<'_>) -> Option<u64> {
-    item.size_bytes(OUTPUT_BYTES.0..=OUTPUT_BYTES.1)
+    item.size_bytes(OUTPUT_BYTES)
 }
 
 pub(crate) fn read_log_limit(item: TomlValue<'_>) -> Option<u64> {
-    item.size_bytes(LOG_BYTES.0..=LOG_BYTES.1)
+    item.size_bytes(LOG_BYTES)
 }
 
 #[derive(Default)]

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use hourhand_core::names::{JobId, Name};
 
-use crate::canary::{CanariesRecord, CanaryState, CanaryVersions};
+use crate::canary::{CanariesRecord, CanarySide, CanaryState, CanaryVersions};
 use crate::which_serves::ServingVersionSource;
 use crate::{Handler, KindHandlerVersions};
 
@@ -116,9 +116,14 @@ fn route_by_canary(
         // The second attempt shows whether the stable version does any better.
         CanaryState::Running if job.attempt <= 2 => {
             let is_in_share = canary.is_job_in_share(job.id);
+            let side = if is_in_share {
+                CanarySide::Candidate
+            } else {
+                CanarySide::Stable
+            };
             let counted_as = Some(CanaryCounterKey {
                 kind: versions.stable.kind.clone(),
-                name: canary.counter_name(is_in_share),
+                name: canary.counter_name(side),
                 since_ms: canary.since_ms,
             });
 

@@ -29,8 +29,8 @@ pub use follow::{RescheduledSlots, SlotJobState};
 pub use input::{ScheduleFieldError, UnparsedSchedule};
 pub use overlap::OverlapLockHolder;
 pub use record::{
-    CLOCK_TOLERANCE_MS, LastScheduledRun, ScheduleDeclaringRunner, ScheduleFileDeclaration,
-    ScheduleOrigin, ScheduleRecord,
+    CLOCK_TOLERANCE_MS, DeclarationRank, LastScheduledRun, ScheduleDeclaringRunner,
+    ScheduleFileDeclaration, ScheduleOrigin, ScheduleRecord,
 };
 pub use settings::ScheduledJobSettings;
 pub use slots::unattended_period;

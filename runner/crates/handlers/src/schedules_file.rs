@@ -15,8 +15,8 @@ use serde_json::Value;
 use toml::de::DeValue;
 
 use super::manifest::MANIFEST_BYTES_MAX;
-use crate::files::scan::{FileFingerprint, PathState};
-use crate::files::writers::{BEING_WRITTEN, FileWriteTracker};
+use crate::files::scan::{FileFingerprint, PathAccessError, PathState};
+use crate::files::writers::FileWriteTracker;
 use crate::schedule::{SCHEDULES_FILE, Schedule, ScheduleFieldError, UnparsedSchedule};
 
 /// The debounce delay: the file is read once it has been unchanged for this long, because it may still be being written.
@@ -46,7 +46,7 @@ impl ParsedSchedulesFile {
     pub fn read(path: &Path) -> Self {
         match PathState::at(path) {
             PathState::Missing => Self::unreadable("expected a file, found none"),
-            PathState::Unreadable(reason) => Self::unreadable(&reason),
+            PathState::Unreadable(reason) => Self::unreadable(&reason.to_string()),
             PathState::File(id) => read_if_unchanged(path, &id)
                 .unwrap_or_else(|| Self::unreadable("it is being written")),
         }
@@ -130,8 +130,7 @@ impl SchedulesFileTracker {
             return None;
         }
 
-        let is_being_written =
-            matches!(&state, PathState::Unreadable(reason) if reason == BEING_WRITTEN);
+        let is_being_written = state == PathState::Unreadable(PathAccessError::BeingWritten);
         let delay = if state == PathState::Missing || is_being_written {
             MISSING_GRACE_PERIOD
         } else if is_first_poll {
@@ -148,7 +147,7 @@ impl SchedulesFileTracker {
                 is_complete: true,
                 ..ParsedSchedulesFile::default()
             },
-            PathState::Unreadable(reason) => ParsedSchedulesFile::unreadable(reason),
+            PathState::Unreadable(reason) => ParsedSchedulesFile::unreadable(&reason.to_string()),
             PathState::File(id) => read_if_unchanged(&path, id)?,
         };
         file.log_errors(&path);
@@ -278,7 +277,7 @@ fn read_part_as_text(key: &str, item: &TomlValue<'_>) -> Option<String> {
 
 /// Reports the error at the line of its key, or at the table if that key is missing.
 fn report_error(error: &ScheduleFieldError, keys: &TomlTableReader<'_>, table: &TomlValue<'_>) {
-    if keys.item(error.key).is_some() {
+    if keys.contains(error.key) {
         keys.take(error.key, |item| item.report_error::<()>(&error.message));
     } else {
         table.report_error::<()>(&error.to_string());

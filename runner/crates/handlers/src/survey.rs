@@ -425,13 +425,22 @@ impl HandlersDirSurvey {
     }
 }
 
+/// A version of a module, with the text of its manifest.
+pub struct ModuleWithManifest {
+    /// The name under which it serves.
+    pub name: String,
+    pub bytes: Vec<u8>,
+    pub manifest: Option<String>,
+}
+
 /// Finds the module with this hash in the handlers directory `dir` or its kept versions. Returns the name under which it
 /// serves, its bytes, and its current manifest. Of several names with these bytes, the one that serves `kind` goes first. Blocking.
 pub fn find_module(
     dir: &Path,
     versions: Option<&HandlerVersionCache>,
-    (kind, sha256): (&str, &str),
-) -> Option<(String, Vec<u8>, Option<String>)> {
+    kind: &str,
+    sha256: &str,
+) -> Option<ModuleWithManifest> {
     let mut stems: BTreeSet<String> = versions
         .and_then(|it| it.stems().ok())
         .unwrap_or_default()
@@ -463,7 +472,11 @@ pub fn find_module(
         let is_in_directory = survey.module_file(&stem).exists();
         let rank = (!serves_kind, !is_in_directory);
 
-        let module = (served_stem(&stem).to_owned(), stored.bytes, manifest);
+        let module = ModuleWithManifest {
+            name: served_stem(&stem).to_owned(),
+            bytes: stored.bytes,
+            manifest,
+        };
         Some((rank, module))
     });
 

@@ -12,14 +12,13 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use hourhand_core::clock::monotonic;
-use hourhand_core::names::Name;
 use hourhand_core::outbox::OutboxRowResult;
 use hourhand_fleet::outbox_report::OutboxReport;
 use hourhand_handlers::canary::CanaryEventType;
 use hourhand_sandbox::HttpConnectionStats;
 use hourhand_store::records::minutes::{OTHERS, OUTCOMES, STEP_OUTCOMES};
 use hourhand_telemetry::metrics::recorded::RecordedMetrics;
-use hourhand_telemetry::metrics::{DatabaseMetricsSample, DrainedRowCounts, RunnerSlotCounts};
+use hourhand_telemetry::metrics::{DatabaseMetricsSample, OutboxMetrics, RunnerSlotCounts};
 use hourhand_telemetry::status::RunnerStatus;
 use parking_lot::Mutex;
 use prometheus_client::collector::Collector;
@@ -102,23 +101,13 @@ impl MetricsPage {
     pub async fn render(&self) -> String {
         let sample = self.sample_verdict().await;
         let metrics = &self.status.metrics;
-        let outbox_metrics = |(database, report, rows)| OutboxMetrics {
-            database,
-            report,
-            rows,
-        };
 
         let page = MetricsSnapshot {
             recorded: metrics.snapshot(),
             slots: metrics.slots(),
             connections: metrics.http_connections(),
             databases: metrics.databases(),
-            outboxes: metrics
-                .outboxes
-                .samples()
-                .into_iter()
-                .map(outbox_metrics)
-                .collect(),
+            outboxes: metrics.outboxes.samples(),
             spans: self.status.spans.get().map(|spans| TraceSpanCounts {
                 exported: spans.exported.load(Relaxed),
                 dropped: spans.dropped.load(Relaxed),
@@ -160,13 +149,6 @@ struct MetricsSnapshot {
     spans: Option<TraceSpanCounts>,
     since_claim: Duration,
     sample: Arc<VerdictMetrics>,
-}
-
-#[derive(Debug)]
-struct OutboxMetrics {
-    database: Name,
-    report: OutboxReport,
-    rows: DrainedRowCounts,
 }
 
 #[derive(Debug, Default)]

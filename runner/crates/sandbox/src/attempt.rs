@@ -12,7 +12,7 @@ pub(crate) mod output;
 pub(crate) mod preview1;
 mod random;
 pub(crate) mod run;
-mod script;
+pub(crate) mod script;
 mod stack_overflow;
 pub(crate) mod stop;
 pub(crate) mod webhook;

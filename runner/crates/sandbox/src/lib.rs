@@ -35,6 +35,7 @@ use self::module::load::{HandlerEntryPoint, ModuleLoader};
 
 pub use attempt::log::JobLog;
 pub use attempt::run::{GuestJob, RunReport};
+pub use attempt::script::StatementPrepareFailure;
 pub use attempt::stop::{AttemptStopReason, StopSignal};
 pub use attempt::webhook::retry_after_ms;
 pub use capabilities::HOST_CALLS_MAX;
@@ -61,7 +62,9 @@ pub use module::module_info::{ModuleRole, WasmEncoding};
 pub use module::script::{SCRIPT_BYTES_MAX, SqlScript, SqlScriptCheckError, check_script};
 pub use module::snapshot::{PreparedInterpreter, SnapshotError};
 pub use scrub::SecretScrubber;
-pub use trace::{AttemptTrace, OpenSpanGuard, SpanAttributeValue, TraceContext, TraceSpan};
+pub use trace::{
+    AttemptTrace, CallSpans, OpenSpanGuard, SpanAttributeValue, TraceContext, TraceSpan,
+};
 
 /// The maximum number of concurrent background runs (replays), in addition to the runs of jobs.
 pub const BACKGROUND_RUNS_MAX: usize = 4;

@@ -128,10 +128,10 @@ pub struct AttemptTrace {
 
 /// The spans of an attempt's requests and statements.
 #[derive(Debug, Default)]
-struct CallSpans {
-    spans: Vec<TraceSpan>,
-    /// The number of calls beyond [`CALLS_MAX`], which have no span.
-    left_out: u64,
+pub struct CallSpans {
+    pub spans: Vec<TraceSpan>,
+    /// The number of calls beyond `CALLS_MAX`, which have no span.
+    pub left_out: u64,
 }
 
 impl AttemptTrace {
@@ -193,7 +193,7 @@ impl AttemptTrace {
 
     /// Takes the spans of the calls, and the number of calls without one. It scrubs them only now, because the scrubber
     /// learns values until the attempt ends.
-    pub fn take_call_spans(&self, scrub: &SecretScrubber) -> (Vec<TraceSpan>, u64) {
+    pub fn take_call_spans(&self, scrub: &SecretScrubber) -> CallSpans {
         let CallSpans {
             mut spans,
             left_out,
@@ -208,7 +208,7 @@ impl AttemptTrace {
                 }
             }
         }
-        (spans, left_out)
+        CallSpans { spans, left_out }
     }
 }
 

@@ -38,6 +38,14 @@ pub enum DatabaseUrl {
     Sqlite(PathBuf),
 }
 
+/// Where a database is, without credentials.
+pub struct DatabaseLocation<'a> {
+    /// A host name, or the path of a socket.
+    pub host: String,
+    pub port: Option<u16>,
+    pub database: Option<&'a str>,
+}
+
 /// A database server, and the login. `Display` shows where it listens.
 #[derive(Debug, Clone, PartialEq)]
 pub struct DatabaseServer {
@@ -85,12 +93,15 @@ impl DatabaseServer {
     }
 
     /// The host name or socket path, the port, and the name of the database.
-    pub fn location(&self) -> (String, Option<u16>, Option<&str>) {
-        match &self.host {
-            ServerHost::Tcp(host) => (host.clone(), Some(self.port), self.database.as_deref()),
-            ServerHost::Socket(path) => {
-                (path.display().to_string(), None, self.database.as_deref())
-            }
+    pub fn location(&self) -> DatabaseLocation<'_> {
+        let (host, port) = match &self.host {
+            ServerHost::Tcp(host) => (host.clone(), Some(self.port)),
+            ServerHost::Socket(path) => (path.display().to_string(), None),
+        };
+        DatabaseLocation {
+            host,
+            port,
+            database: self.database.as_deref(),
         }
     }
 }

@@ -12,7 +12,7 @@ use crate::driver::{self, CONNECT_TIMEOUT, DriverQuery};
 use crate::pool::{ConnectionPool, PoolSlot, PoolUsage};
 use crate::{
     DatabaseAccess, DatabaseOutage, DatabaseSettings, DatabaseUrl, DatabaseVerdict, OversizePolicy,
-    ResultSet, SqlDialect, SqlDriverError, SqlValue, StatementLimits,
+    ResultSet, SqlDialect, SqlDriverError, SqlValue, StatementLimits, TransactionAccessMode,
 };
 
 /// The connections to a server, unless the operator sets another number. A SQLite file has one writer at a time.
@@ -276,7 +276,7 @@ impl Database {
         databases: &DatabaseRegistry,
         text: &str,
         parameters: &[SqlValue],
-        is_read_only: bool,
+        mode: TransactionAccessMode,
     ) -> Result<ResultSet, SqlDriverError> {
         let mut slot = self.pool.acquire(databases.next_rank()).await;
         self.connect(&mut slot)
@@ -284,6 +284,7 @@ impl Database {
             .map_err(SqlDriverError::Unavailable)?;
 
         let query = internal_query(text, parameters);
+        let is_read_only = mode == TransactionAccessMode::ReadOnly;
         with_timeout(slot.run_standalone(query, is_read_only)).await
     }
 

@@ -22,6 +22,23 @@ spelled! {
     }
 }
 
+/// Whether a transaction may write.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum TransactionAccessMode {
+    ReadOnly,
+    ReadWrite,
+}
+
+impl TransactionAccessMode {
+    pub(crate) fn read_only_if(is_read_only: bool) -> Self {
+        if is_read_only {
+            Self::ReadOnly
+        } else {
+            Self::ReadWrite
+        }
+    }
+}
+
 /// One database that a handler may use.
 #[derive(Debug, Clone, PartialEq)]
 pub struct DatabaseGrant {

@@ -26,20 +26,21 @@ mod transaction;
 mod value;
 mod verdict;
 
-pub use address::{DatabaseServer, DatabaseUrl, SqlDialect};
+pub use address::{DatabaseLocation, DatabaseServer, DatabaseUrl, SqlDialect};
 pub use attempt::{DatabaseAttempt, JobHistoryError, ReceiptJob};
 pub use database::{Database, DatabaseRegistry};
 pub use error::{
     DatabaseOutage, DatabaseSettingError, DbError, RefusedStatementError, SqlCallError,
     SqlDriverError,
 };
-pub use grant::{DatabaseAccess, DatabaseGrant, SqlExecutor};
+pub use grant::{DatabaseAccess, DatabaseGrant, SqlExecutor, TransactionAccessMode};
 pub use listener::{NoticeLevel, ServerNoticeLog};
 pub use pool::PoolUsage;
 pub use preparer::StatementChecker;
 pub use settings::{DatabaseSettings, SessionTimeZone, UrlSource};
 pub use statement::{
-    IsolationLevel, SqlToken, Statement, TransactionControl, find_unlocked_copy, tokens,
+    IsolationLevel, SqlToken, Statement, TransactionControl, UnlockedCopyWarning,
+    find_unlocked_copy, tokens,
 };
 pub use value::{ANSWER_BYTES_MAX, OversizePolicy, ROWS_MAX, ResultSet, SqlValue, StatementLimits};
 pub use verdict::DatabaseVerdict;

@@ -25,7 +25,7 @@ use self::login::BackendCancelHandle;
 use self::pipeline::{
     PipelineReply, PipelineStep, PipelineStepRole, PostgresSession, TransactionStatus,
 };
-use self::steps::{PROBE, ServerProbeResult, SettingScope, TransactionAccessMode};
+use self::steps::{PROBE, ServerProbeResult, SettingScope};
 use self::types::TypeCatalogCache;
 use crate::address::DatabaseServer;
 use crate::driver::{CONNECT_TIMEOUT, DriverConnection, DriverQuery, SessionOptions};
@@ -34,6 +34,7 @@ use crate::receipts::{self, Receipt};
 use crate::{
     ANSWER_BYTES_MAX, DatabaseOutage, DatabaseSettings, IsolationLevel, OversizePolicy, ResultSet,
     SessionTimeZone, SqlDialect, SqlDriverError, SqlValue, Statement, StatementLimits,
+    TransactionAccessMode,
 };
 
 /// The first words of statements that may need to run outside a transaction block.

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use crate::{
     Database, DatabaseAccess, DatabaseOutage, DatabaseRegistry, DatabaseVerdict, SqlDialect,
-    SqlDriverError, SqlValue,
+    SqlDriverError, SqlValue, TransactionAccessMode,
 };
 
 /// The largest outcome in a receipt, in bytes.
@@ -141,18 +141,29 @@ pub async fn first_key(
     ];
     let to_verdict = |error| DatabaseVerdict::from_receipt_error(database, error);
     database
-        .query(databases, &insert, &row, false)
+        .query(databases, &insert, &row, TransactionAccessMode::ReadWrite)
         .await
         .map_err(to_verdict)?;
 
     let mut rows = database
-        .query(databases, &select_outcome_sql(dialect), &row[..1], true)
+        .query(
+            databases,
+            &select_outcome_sql(dialect),
+            &row[..1],
+            TransactionAccessMode::ReadOnly,
+        )
         .await
         .map_err(to_verdict)?;
     match rows.values.pop() {
         Some(SqlValue::Bytes(stored_key)) => Ok(stored_key.try_into().unwrap_or(*current.key)),
         _ => Ok(*current.key),
     }
+}
+
+/// The columns `job_key` and `job` of a receipt.
+pub struct ReceiptRow {
+    pub key: Vec<u8>,
+    pub job: String,
 }
 
 /// The receipts that are older than `keep_receipts`.
@@ -197,7 +208,7 @@ impl<'a> ExpiredReceipts<'a> {
         &self,
         prefix: &str,
         skipped: usize,
-    ) -> Result<Vec<(Vec<u8>, String)>, SqlDriverError> {
+    ) -> Result<Vec<ReceiptRow>, SqlDriverError> {
         let text = format!(
             "select job_key, job from hourhand_receipts where {} and substr(job, 1, {}) = {} \
              order by written_at, job_key limit {PAGE_SIZE} offset {skipped}",
@@ -208,11 +219,19 @@ impl<'a> ExpiredReceipts<'a> {
         let parameters = [SqlValue::Text(prefix.to_owned())];
         let rows = self
             .database
-            .query(self.databases, &text, &parameters, true)
+            .query(
+                self.databases,
+                &text,
+                &parameters,
+                TransactionAccessMode::ReadOnly,
+            )
             .await?;
 
         let receipt = |row: &[SqlValue]| match row {
-            [SqlValue::Bytes(key), SqlValue::Text(job)] => Ok((key.clone(), job.clone())),
+            [SqlValue::Bytes(key), SqlValue::Text(job)] => Ok(ReceiptRow {
+                key: key.clone(),
+                job: job.clone(),
+            }),
             _ => Err(SqlDriverError::Unavailable(unusable_table(
                 "job_key or job has another type",
             ))),
@@ -237,7 +256,12 @@ impl<'a> ExpiredReceipts<'a> {
         let keys: Vec<SqlValue> = keys.into_iter().map(SqlValue::Bytes).collect();
         let deleted = self
             .database
-            .query(self.databases, &text, &keys, false)
+            .query(
+                self.databases,
+                &text,
+                &keys,
+                TransactionAccessMode::ReadWrite,
+            )
             .await?;
         Ok(deleted.changed)
     }

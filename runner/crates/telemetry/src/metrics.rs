@@ -21,8 +21,8 @@ mod loads;
 mod outboxes;
 pub mod recorded;
 
-pub use loads::ModuleLoadCounter;
-pub use outboxes::{DrainedRowCounts, OutboxMonitorRegistry, OutboxTableMonitor};
+pub use loads::{ModuleLoadCounter, ModuleLoadCounts};
+pub use outboxes::{DrainedRowCounts, OutboxMetrics, OutboxMonitorRegistry, OutboxTableMonitor};
 use recorded::{EnqueueRejectionReason, RecordedMetrics};
 
 /// The maximum number of canaries with a series of their own.
@@ -175,11 +175,11 @@ impl RunnerMetrics {
 
     /// Adds series for the kinds that the runner serves now, and counts the modules that have loaded
     /// or failed to load since the last call.
-    pub fn record_handler_loads(&self, kinds: &[Name], (loaded, failed): (u64, u64)) {
+    pub fn record_handler_loads(&self, kinds: &[Name], counts: ModuleLoadCounts) {
         let mut recorded = self.recorded.lock();
         recorded.kinds.track(kinds);
-        recorded.modules_loaded += loaded;
-        recorded.modules_failed += failed;
+        recorded.modules_loaded += counts.loaded;
+        recorded.modules_failed += counts.failed;
     }
 }
 

@@ -11,7 +11,9 @@ use std::time::Duration;
 use hourhand_config::RunnerSettings;
 use hourhand_core::job::{Job, facts};
 use hourhand_core::outcome::Outcome;
-use hourhand_sandbox::{AttemptTrace, JobLog, RunnerHttpClient, SpanAttributeValue, TraceSpan};
+use hourhand_sandbox::{
+    AttemptTrace, CallSpans, JobLog, RunnerHttpClient, SpanAttributeValue, TraceSpan,
+};
 use hourhand_store::{ClaimedJob, Settlement};
 use tokio::task::JoinHandle;
 
@@ -195,8 +197,11 @@ impl AttemptTracer {
         }
 
         let job = &claimed.job;
-        let (calls, calls_left_out) = trace.take_call_spans(&log.scrubber());
-        let attributes = attempt_attributes(claimed, settlement, calls_left_out);
+        let CallSpans {
+            spans: calls,
+            left_out,
+        } = trace.take_call_spans(&log.scrubber());
+        let attributes = attempt_attributes(claimed, settlement, left_out);
         let error = match outcome {
             Outcome::Retry { reason, .. } | Outcome::Dead { reason, .. } => {
                 Some(reason.to_string())

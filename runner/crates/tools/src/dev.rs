@@ -25,7 +25,7 @@ use hourhand_commands::print::output::print_note;
 use hourhand_commands::runners::dashboard::ANY_PORT;
 use hourhand_commands::runners::run::{runner_exit_code, start_background_threads};
 use hourhand_config::RunnerSettings;
-use hourhand_engine::{JobRunObserver, Runner, RunnerExit, RunnerHandle};
+use hourhand_engine::{JobRunObserver, OutboxDrainPolicy, Runner, RunnerExit, RunnerHandle};
 use hourhand_handlers::{HandlerFileStatus, HandlersSnapshot, is_webhook};
 use hourhand_sandbox::JobLog;
 use hourhand_store::{ClaimedJob, Settlement};
@@ -51,9 +51,9 @@ const LOG_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// The store of `dev`: from `--store`, from `HOURHAND_DEV_STORE`, or its own file. It ignores the store that a variable or
 /// the settings file configures for all commands, so that real jobs never run on handlers in development.
-pub fn store_url(flag: Option<&String>) -> String {
+pub fn store_url(flag: Option<&str>) -> String {
     if let Some(url) = flag {
-        return url.clone();
+        return url.to_owned();
     }
 
     match std::env::var(STORE_VARIABLE) {
@@ -65,7 +65,7 @@ pub fn store_url(flag: Option<&String>) -> String {
 /// Runs `dev` until SIGTERM or SIGINT.
 pub fn run(context: &mut CommandContext, args: &DevArgs) -> Result<ExitCode, ActionError> {
     let dev_dir = Path::new(DEV_DIR);
-    let mut settings = RunnerSettings::resolve(&context.layers, &context.machine, false)?;
+    let mut settings = RunnerSettings::resolve(&context.layers, &context.machine)?;
     let projects = find_projects(&args.dirs, &settings.handlers)?;
     let (session_dir, lock) = create_dev_dir(dev_dir).map_err(|error| {
         ActionError::failed(format!("cannot make {}: {error}", dev_dir.display()))
@@ -83,7 +83,14 @@ pub fn run(context: &mut CommandContext, args: &DevArgs) -> Result<ExitCode, Act
     settings.handlers_follow = Some(MANIFEST_WAIT);
     settings.state_dir = dev_dir.join("state");
 
-    let drains_outboxes = args.take_outbox || projects.iter().all(HandlerProject::is_webhook);
+    let outbox_policy = if args.take_outbox {
+        OutboxDrainPolicy::Always
+    } else if projects.iter().all(HandlerProject::is_webhook) {
+        OutboxDrainPolicy::UnlessForeign
+    } else {
+        OutboxDrainPolicy::Never
+    };
+    let drains_outboxes = outbox_policy != OutboxDrainPolicy::Never;
     print_usage_hints(&projects, &settings, drains_outboxes);
 
     // Alerts and the usual port are for unattended runners.
@@ -106,10 +113,10 @@ pub fn run(context: &mut CommandContext, args: &DevArgs) -> Result<ExitCode, Act
     let runner = Runner::new(settings.clone())
         .with_events(Some(forwarder))
         .tracing()
-        .draining_outboxes(drains_outboxes)
-        .yielding_outboxes(!args.take_outbox);
+        .draining_outboxes(outbox_policy);
+    let shows_link = true;
     let _background_services =
-        start_background_threads(runner.status(), settings, certificate, true)?;
+        start_background_threads(runner.status(), settings, certificate, shows_link)?;
     let runner = runner
         .start()
         .map_err(|error| ActionError::failed(format!("{error:#}")))?;

@@ -132,8 +132,9 @@ fn is_fresh_clone() -> bool {
 
 /// The paths and texts of all files but the package's.
 fn settings_files(args: &InitArgs) -> Result<Vec<(String, String)>, ActionError> {
+    let is_webhook = true;
     for kind in &args.kinds {
-        patterns::parse(kind, true)
+        patterns::parse(kind, is_webhook)
             .map_err(|reason| ActionError::usage(format!("--kinds: {reason}")))?;
     }
 

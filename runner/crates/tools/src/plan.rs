@@ -79,7 +79,7 @@ pub fn run(
     args: &PlanArgs,
     config: Option<&str>,
 ) -> Result<ExitCode, ActionError> {
-    let settings = RunnerSettings::resolve(&context.layers, &context.machine, false)?;
+    let settings = RunnerSettings::resolve(&context.layers, &context.machine)?;
     validate_args(args, &settings)?;
 
     let load = PlannedWorkload {

@@ -173,11 +173,9 @@ pub fn describe_type(value: &DeValue<'_>) -> &'static str {
 }
 
 impl<'a> TomlTableReader<'a> {
-    /// Marks `key` as known. If the table has it, returns its path, its value and its offset.
-    pub fn item(&self, key: &'static str) -> Option<(String, &'a Spanned<DeValue<'a>>, usize)> {
-        self.known_keys.borrow_mut().push(key);
-        let (spanned_key, value) = self.table.iter().find(|(name, _)| name.get_ref() == key)?;
-        Some((self.path_of(key), value, spanned_key.span().start))
+    /// Marks `key` as known, and returns whether the table has it.
+    pub fn contains(&self, key: &'static str) -> bool {
+        self.take(key, |_| Some(())).is_some()
     }
 
     /// Reads the value of an optional key. `read` reports errors in it.
@@ -186,11 +184,14 @@ impl<'a> TomlTableReader<'a> {
         key: &'static str,
         read: impl FnOnce(TomlValue<'_>) -> Option<T>,
     ) -> Option<T> {
-        let (path, value, offset) = self.item(key)?;
+        self.known_keys.borrow_mut().push(key);
+        let (spanned_key, value) = self.table.iter().find(|(name, _)| name.get_ref() == key)?;
+
+        let path = self.path_of(key);
         read(TomlValue {
             document: self.document,
             path: &path,
-            offset,
+            offset: spanned_key.span().start,
             value: value.get_ref(),
         })
     }

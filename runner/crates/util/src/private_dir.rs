@@ -65,8 +65,11 @@ pub fn check(dir: &Path) -> io::Result<PathBuf> {
 /// # Errors
 /// The error that the runner would get.
 pub fn check_creatable(dir: &Path) -> io::Result<()> {
-    let (nearest, dir_exists) = nearest_writable_dir(dir)?;
-    let role = if dir_exists {
+    let NearestExistingDir {
+        path: nearest,
+        is_requested_dir,
+    } = nearest_writable_dir(dir)?;
+    let role = if is_requested_dir {
         DirectoryRole::Private
     } else {
         DirectoryRole::Ancestor
@@ -80,11 +83,18 @@ pub fn check_creatable(dir: &Path) -> io::Result<()> {
     check_permissions(&nearest, role, runner_uid)
 }
 
+/// A directory, or its nearest ancestor that exists.
+#[derive(Debug)]
+pub struct NearestExistingDir {
+    pub path: PathBuf,
+    pub is_requested_dir: bool,
+}
+
 /// The nearest directory that exists at or above `dir`, without links, and whether it is `dir` itself.
 ///
 /// # Errors
 /// When this user can't create files in it.
-pub fn nearest_writable_dir(dir: &Path) -> io::Result<(PathBuf, bool)> {
+pub fn nearest_writable_dir(dir: &Path) -> io::Result<NearestExistingDir> {
     let dir = std::path::absolute(dir)?;
     let existing = dir.ancestors().find(|above| above.exists()).unwrap_or(&dir);
 
@@ -99,7 +109,10 @@ pub fn nearest_writable_dir(dir: &Path) -> io::Result<(PathBuf, bool)> {
         ));
     }
 
-    Ok((fs::canonicalize(existing)?, existing == dir))
+    Ok(NearestExistingDir {
+        path: fs::canonicalize(existing)?,
+        is_requested_dir: existing == dir,
+    })
 }
 
 /// Rejects the canonical path `dir` if a user other than `uid` could replace the files in it.

@@ -62,7 +62,7 @@ impl SecretSource {
         });
         let source_count = ["env", "file"]
             .into_iter()
-            .filter(|key| keys.item(key).is_some())
+            .filter(|key| keys.contains(key))
             .count();
         keys.report_unknown_keys();
 

@@ -37,10 +37,10 @@ mod refusals;
 pub(crate) mod routes;
 mod tls;
 
-pub use access::tokens::LocalTokenFile;
 #[doc(hidden)]
 pub use access::tokens::is_readable_token;
-pub use connections::{loopback_if_unspecified, serve};
+pub use access::tokens::{LocalToken, LocalTokenFile};
+pub use connections::{ApiService, loopback_if_unspecified, serve};
 pub use problem::ApiError;
 pub(crate) use routes::router;
 pub use tls::{ServerCertificate, TlsFilesError};

@@ -400,7 +400,7 @@ pub struct AttemptLogOut<'a> {
 impl<'a> AttemptLogOut<'a> {
     /// `text` is all of the log, or a part.
     pub fn new(log: &AttemptLog, text: &'a str, steps: &[RunStepOut]) -> Self {
-        let step = split_step_log(steps, &log.text).and_then(|(_, step, _)| step);
+        let step = split_step_log(steps, &log.text).and_then(|log| log.step);
         Self {
             attempt: log.attempt,
             text,

@@ -186,17 +186,25 @@ pub fn sort_queues_by_urgency(counts: &mut NamespaceCounts, sessions: &[SessionS
     });
 }
 
-/// A queue's sort key for [`sort_queues_by_urgency`]: its category, then its rank within that category. The
-/// most urgent queue has the lowest key.
+/// How urgently a queue needs attention. The most urgent queue sorts first.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub struct QueueUrgency {
+    /// From 0: late and not served, late, with dead letters, paused, none of these.
+    pub category: u8,
+    /// The rank within the category.
+    pub tiebreaker: u64,
+}
+
+/// A queue's sort key for [`sort_queues_by_urgency`].
 pub fn urgency_sort_key(
     queue: &QueueCounts,
     sessions: &[SessionSnapshot],
     now_ms: u64,
-) -> (u8, u64) {
+) -> QueueUrgency {
     let due_ms = queue.oldest_due_ms.unwrap_or(u64::MAX);
     let is_late = due_ms.saturating_add(OVERDUE_MS) <= now_ms;
 
-    if is_late {
+    let (category, tiebreaker) = if is_late {
         let is_served = !queue.paused && is_queue_served(queue, sessions, now_ms);
         (u8::from(is_served), due_ms)
     } else if queue.dead > 0 {
@@ -205,6 +213,10 @@ pub fn urgency_sort_key(
         (3, 0)
     } else {
         (4, 0)
+    };
+    QueueUrgency {
+        category,
+        tiebreaker,
     }
 }
 

@@ -82,19 +82,25 @@ impl RunStepOut {
     }
 }
 
-/// Splits the heading off a run's log. Returns the step's number, the step, and the remaining text.
-/// The log of the code after the last step has a number, but no step.
-pub fn split_step_log<'a>(
-    steps: &'a [RunStepOut],
-    text: &'a str,
-) -> Option<(usize, Option<&'a RunStepOut>, &'a str)> {
+/// The log of one step of a run.
+#[derive(Clone, Copy)]
+pub struct StepLog<'a> {
+    pub number: usize,
+    /// `None` for the code after the last step.
+    pub step: Option<&'a RunStepOut>,
+    /// The log without its heading.
+    pub text: &'a str,
+}
+
+/// Splits the heading off a run's log.
+pub fn split_step_log<'a>(steps: &'a [RunStepOut], text: &'a str) -> Option<StepLog<'a>> {
     if steps.is_empty() {
         return None;
     }
 
     let (number, text) = split_log(text)?;
     let step = steps.get(number.checked_sub(1)?);
-    Some((number, step, text))
+    Some(StepLog { number, step, text })
 }
 
 fn serialize_timestamp<S: Serializer>(ms: &Option<u64>, serializer: S) -> Result<S::Ok, S::Error> {

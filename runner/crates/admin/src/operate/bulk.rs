@@ -231,7 +231,8 @@ pub async fn change_all(
     store: &dyn OperatorStore,
     change: JobChange,
     by: &str,
-    (query, filter): (ListQuery, &JobSearchFilter),
+    query: ListQuery,
+    filter: &JobSearchFilter,
     is_selected: impl Fn(&mut JobView) -> bool,
     should_continue: impl Fn(BulkChangeCounts) -> bool,
 ) -> (BulkChangeCounts, Result<(), ActionError>) {

@@ -75,7 +75,8 @@ pub async fn apply_decision(
     store: &dyn Store,
     name: &Name,
     decision: &CanaryDecision,
-    (by, may_wait): (&str, bool),
+    by: &str,
+    may_wait: bool,
     expected_mark: Option<&str>,
 ) -> Result<Option<StoredCanaryDecision>, ActionError> {
     let (state, percent) = match decision {

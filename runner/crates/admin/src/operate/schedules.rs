@@ -7,6 +7,7 @@ use hourhand_core::clock::monotonic;
 use hourhand_core::job::facts::META_OVERLAP;
 use hourhand_core::job::{JobState, NewJob};
 use hourhand_core::names::Name;
+use hourhand_core::spelled;
 use hourhand_fleet::schedules::slot_jobs::{
     OVERLAP_WAIT, find_holder, read_slot_job, read_slot_jobs, refresh_record,
 };
@@ -56,10 +57,19 @@ pub struct ScheduleChangeOut<'a> {
 
 type UnreadableSchedules = Vec<(Name, StoreError)>;
 
-/// All schedules in order of name, and the store's clock. Those that this version cannot read are returned as errors.
-pub async fn read_all(
-    store: &dyn AuxiliaryDataStore,
-) -> Result<(Vec<(Name, ScheduleRecord)>, UnreadableSchedules, u64), StoreError> {
+/// The schedules of a store.
+#[derive(Default)]
+pub struct SchedulesSnapshot {
+    /// In order of name.
+    pub schedules: Vec<(Name, ScheduleRecord)>,
+    /// Those that this version cannot read.
+    pub unreadable: UnreadableSchedules,
+    /// The store's clock.
+    pub now_ms: u64,
+}
+
+/// Reads all schedules.
+pub async fn read_all(store: &dyn AuxiliaryDataStore) -> Result<SchedulesSnapshot, StoreError> {
     let now_ms = store.counts_of(QueueSelection::None).await?.now_ms;
     let mut schedules = Vec::new();
     let mut errors = Vec::new();
@@ -74,7 +84,11 @@ pub async fn read_all(
 
     schedules.sort_by(|(a, _), (b, _)| a.cmp(b));
     schedules.dedup_by(|(a, _), (b, _)| a == b);
-    Ok((schedules, errors, now_ms))
+    Ok(SchedulesSnapshot {
+        schedules,
+        unreadable: errors,
+        now_ms,
+    })
 }
 
 /// One schedule, and the store's clock.
@@ -104,10 +118,19 @@ pub fn no_such_schedule(name: &Name) -> ActionError {
     ActionError::not_found(format!("there is no schedule {name}"))
 }
 
+spelled! {
+    /// What [`add`] did to the stored schedule.
+    #[derive(Debug, Clone, Copy, PartialEq, Eq)]
+    pub enum ScheduleChangeKind {
+        Added = "added",
+        Changed = "changed",
+        Unchanged = "unchanged",
+    }
+}
+
 /// The result of [`add`].
 pub struct AddScheduleOutcome {
-    /// `added`, `changed` or `unchanged`.
-    pub result: &'static str,
+    pub result: ScheduleChangeKind,
     pub is_paused: bool,
     /// The warning that a bound token's schedule has lost the name.
     pub takeover_warning: Option<String>,
@@ -144,7 +167,7 @@ pub async fn add(
         let Ok((stored, record)) = require_existing(current, name) else {
             let new = new_record().inherit_from_removed(current.map(|(_, removed)| removed));
             let version = current.map_or(0, |(stored, _)| stored.version);
-            let added = outcome("added", &new);
+            let added = outcome(ScheduleChangeKind::Added, &new);
             let write = new.advance(name, version, now_ms, None)?;
             return Ok((added, Some(write)));
         };
@@ -152,7 +175,7 @@ pub async fn add(
         if record.schedule.yields_to(schedule) {
             let added = AddScheduleOutcome {
                 takeover_warning: Some(record.name_taken_warning()),
-                ..outcome("added", &new_record())
+                ..outcome(ScheduleChangeKind::Added, &new_record())
             };
             let write = record.yield_to(new_record(), stored, now_ms)?;
             return Ok((added, Some(write)));
@@ -170,7 +193,7 @@ pub async fn add(
         }
 
         if record.schedule == *schedule {
-            return Ok((outcome("unchanged", record), None));
+            return Ok((outcome(ScheduleChangeKind::Unchanged, record), None));
         }
 
         let new = ScheduleRecord {
@@ -179,11 +202,11 @@ pub async fn add(
             ..record.clone()
         };
         let write = record.change_to(new, stored, now_ms, None)?;
-        Ok((outcome("changed", record), Some(write)))
+        Ok((outcome(ScheduleChangeKind::Changed, record), Some(write)))
     })
     .await?;
 
-    if added.result != "unchanged" {
+    if added.result != ScheduleChangeKind::Unchanged {
         actions::report(format!("schedule {name} {}", added.result));
     }
     Ok(added)
@@ -410,7 +433,9 @@ pub async fn read_upcoming_jobs(
     store: &dyn Store,
     queue: &Name,
 ) -> Result<UpcomingJobsBySchedule, ActionError> {
-    let (schedules, _, now_ms) = read_all(store).await?;
+    let SchedulesSnapshot {
+        schedules, now_ms, ..
+    } = read_all(store).await?;
 
     let mut upcoming = Vec::new();
     for (name, record) in schedules {

@@ -6,21 +6,33 @@ use hourhand_store::{Store, StoreError};
 
 const PAGE_SIZE: u64 = 1_000;
 
-/// Returns the reason against a change, if a job with one of the ids waits in the spool and `is_own` accepts it.
+/// Why a change of a job must not go ahead.
+#[derive(Debug, thiserror::Error)]
+pub enum SpoolCheckError {
+    #[error(
+        "{id} still waits in the spool, and nothing was changed: try again after a runner or `hourhand spool drain` has sent it"
+    )]
+    StillSpooled { id: String },
+    #[error(transparent)]
+    Store(#[from] StoreError),
+}
+
+/// Refuses a change if a job with one of the ids waits in the spool and `is_own` accepts it.
 ///
 /// Call it before the change: a job leaves the spool only after the store has it. A spool that can't be read prevents
 /// no change.
 ///
 /// # Errors
-/// When the store fails.
+/// When such a job waits, or the store fails.
 pub async fn check_not_spooled(
     store: &dyn Store,
     spool: Option<Spool>,
-    (ids, queue): (&[JobId], Option<&Name>),
+    ids: &[JobId],
+    queue: Option<&Name>,
     is_own: impl Fn(&SpoolEntry) -> bool,
-) -> Result<Result<(), String>, StoreError> {
+) -> Result<(), SpoolCheckError> {
     let (Some(spool), Some(first_id)) = (spool.filter(Spool::exists), ids.first()) else {
-        return Ok(Ok(()));
+        return Ok(());
     };
 
     // During an outage the change fails anyway, and the spool can be long.
@@ -35,12 +47,9 @@ pub async fn check_not_spooled(
     let is_target =
         |job: &SpoolEntry| queue.is_none_or(|queue| queue.as_str() == job.queue) && is_own(job);
     let Some(job) = spooled.into_iter().find(is_target) else {
-        return Ok(Ok(()));
+        return Ok(());
     };
-    Ok(Err(format!(
-        "{} still waits in the spool, and nothing was changed: try again after a runner or `hourhand spool drain` has sent it",
-        job.id
-    )))
+    Err(SpoolCheckError::StillSpooled { id: job.id })
 }
 
 /// The spooled jobs with these ids that wait to be sent to this store. A read error ends the scan.

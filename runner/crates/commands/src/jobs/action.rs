@@ -3,6 +3,7 @@
 use hourhand_admin::operate::act::{JobChangeOut, change_jobs_by_id};
 use hourhand_admin::operate::exit::{ActionError, ExitCode};
 use hourhand_admin::operate::spooled;
+use hourhand_admin::operate::spooled::SpoolCheckError;
 use hourhand_config::{SpoolSettings, setup};
 use hourhand_core::names::{JobId, Name};
 use hourhand_store::{JobChange, Store};
@@ -54,10 +55,13 @@ pub(super) async fn check_not_spooled(
     let settings = SpoolSettings::resolve(&context.layers, &context.machine).ok();
     let spool = settings.as_ref().map(setup::build_spool);
 
-    let sent = spooled::check_not_spooled(store, spool, (ids, queue), |_| true).await?;
-    sent.map_err(|message| ActionError {
-        code: ExitCode::Unavailable,
-        message,
+    let checked = spooled::check_not_spooled(store, spool, ids, queue, |_| true).await;
+    checked.map_err(|error| match error {
+        SpoolCheckError::Store(error) => error.into(),
+        SpoolCheckError::StillSpooled { .. } => ActionError {
+            code: ExitCode::Unavailable,
+            message: error.to_string(),
+        },
     })
 }
 

@@ -7,7 +7,7 @@ use hourhand_admin::json::schedule_out::{
 };
 use hourhand_admin::operate::exit::{ActionError, ExitCode, flag_error};
 use hourhand_admin::operate::schedules::listed::ScheduleListing;
-use hourhand_admin::operate::schedules::{self, ScheduleChangeOut};
+use hourhand_admin::operate::schedules::{self, ScheduleChangeOut, SchedulesSnapshot};
 use hourhand_core::clock;
 use hourhand_core::names::Name;
 use hourhand_fleet::schedules::slot_jobs::{find_piling_up, refresh_next_times};
@@ -289,7 +289,7 @@ async fn show_schedule(context: &mut CommandContext, name: &Name) -> Result<(), 
 
 /// Warns of the schedules that go on adding jobs to a queue that was just paused.
 pub(super) async fn warn_of_backlogs_in_queue(store: &dyn Store, queue: &Name) {
-    let Ok((mut schedules, ..)) = schedules::read_all(store).await else {
+    let Ok(SchedulesSnapshot { mut schedules, .. }) = schedules::read_all(store).await else {
         return;
     };
     schedules.retain(|(_, record)| record.schedule.queue == *queue);
@@ -379,7 +379,7 @@ async fn add_schedule(context: &mut CommandContext, args: &CronAddArgs) -> Resul
     note_normalized_expression(&args.cron, &times);
 
     let name = args.name.as_str();
-    let result = added.result;
+    let result = added.result.as_str();
     let answer = ScheduleChangeOut {
         name,
         result,

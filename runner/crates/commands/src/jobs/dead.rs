@@ -306,7 +306,8 @@ async fn change_dead_letters(
         &*store,
         change,
         &context.machine.job_source(),
-        (query, &JobSearchFilter::default()),
+        query,
+        &JobSearchFilter::default(),
         |_| true,
         |_| true,
     )

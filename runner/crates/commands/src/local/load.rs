@@ -105,8 +105,8 @@ impl LoadedHandlers {
         operator: ResolvedOperatorSettings,
         artifacts: &[HandlerArtifact],
     ) -> Result<Self, ActionError> {
-        let (_, cache_dir) =
-            hourhand_config::resolve_handler_dirs(&context.layers, &context.machine)?;
+        let cache_dir =
+            hourhand_config::resolve_handler_dirs(&context.layers, &context.machine)?.cache_dir;
         let dir = tempfile::tempdir()
             .map_err(|e| ActionError::failed(format!("cannot create a directory: {e}")))?;
 

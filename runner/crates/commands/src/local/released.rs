@@ -9,7 +9,7 @@ use hourhand_handlers::HandlerRegistry;
 use hourhand_handlers::patterns::covers;
 use hourhand_handlers::release::{
     ModuleFiles, ModuleVersionLocation, Release, ReleaseContents, ReleaseFetchError,
-    ReleaseFetcher, check_signature, files,
+    ReleaseFetcher, UnreadableReleasePart, check_signature, files,
 };
 use hourhand_store::Store;
 
@@ -67,7 +67,7 @@ pub async fn serve_release(
         contents = fetched.contents;
         is_complete = fetched.unreadable.is_empty();
 
-        for (name, error) in fetched.unreadable {
+        for UnreadableReleasePart { name, error } in fetched.unreadable {
             match name {
                 Some(name) => unread.push((name, error.to_string())),
                 None if contents.modules.is_empty() => return Err(release_error(release, error)),

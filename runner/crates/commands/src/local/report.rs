@@ -8,7 +8,7 @@ use hourhand_core::steps::{Step, TIMED_OUT};
 use hourhand_util::units::rfc3339;
 use serde_json::{Map, Value, json};
 
-use super::trial::TrialRunResult;
+use super::trial::{TrialRunResult, TrialStep};
 use super::{content, format_exact_duration, state, truncate_line};
 use crate::print::output::{CommandOutput, escape_line};
 
@@ -42,43 +42,69 @@ pub fn describe_outcome(outcome: &Outcome) -> String {
     }
 }
 
+/// The details that an outcome may have.
+#[derive(Default)]
+pub struct OutcomeParts<'a> {
+    pub reason: Option<&'static str>,
+    pub message: Option<&'a str>,
+    pub delay_ms: Option<u64>,
+}
+
 /// Reason, message and delay of an outcome.
-pub fn outcome_parts(outcome: &Outcome) -> (Option<&'static str>, Option<&str>, Option<u64>) {
+pub fn outcome_parts(outcome: &Outcome) -> OutcomeParts<'_> {
+    let none = OutcomeParts::default();
     match outcome {
         Outcome::Retry {
             reason,
             message,
             delay_ms,
-        } => (Some(reason.as_str()), Some(message), Some(*delay_ms)),
-        Outcome::Dead { reason, message } => (Some(reason.as_str()), Some(message), None),
-        Outcome::Snoozed { delay_ms } => (None, None, Some(*delay_ms)),
-        Outcome::Released { message } => (None, message.as_deref(), None),
-        Outcome::Completed { .. } | Outcome::Cancelled | Outcome::NotStarted { .. } => {
-            (None, None, None)
-        }
+        } => OutcomeParts {
+            reason: Some(reason.as_str()),
+            message: Some(message),
+            delay_ms: Some(*delay_ms),
+        },
+        Outcome::Dead { reason, message } => OutcomeParts {
+            reason: Some(reason.as_str()),
+            message: Some(message),
+            ..none
+        },
+        Outcome::Snoozed { delay_ms } => OutcomeParts {
+            delay_ms: Some(*delay_ms),
+            ..none
+        },
+        Outcome::Released { message } => OutcomeParts {
+            message: message.as_deref(),
+            ..none
+        },
+        Outcome::Completed { .. } | Outcome::Cancelled | Outcome::NotStarted { .. } => none,
     }
 }
 
-/// Duration and memory of a trial: `0.371 ms` and `1.1 MiB`.
-pub fn format_time_and_memory(trial: &TrialRunResult) -> (String, String) {
+/// The duration of a trial: `0.371 ms`.
+pub fn format_time(trial: &TrialRunResult) -> String {
     let ms = micros_to_millis(trial.duration.as_micros() as u64);
+    format!("{ms:.3} ms")
+}
+
+/// The peak memory of a trial: `1.1 MiB`.
+pub fn format_memory(trial: &TrialRunResult) -> String {
     let mebibytes = trial.memory_bytes_peak as f64 / f64::from(1 << 20);
-    (format!("{ms:.3} ms"), format!("{mebibytes:.1} MiB"))
+    format!("{mebibytes:.1} MiB")
 }
 
 /// Writes the trial as text.
 pub fn print_trial(out: &mut CommandOutput, trial: &TrialRunResult) {
-    let (time, memory) = format_time_and_memory(trial);
-    let (attempt, max) = trial.attempt;
     let handler = &trial.handler;
     let mut lines = vec![
         ("outcome", describe_outcome(&trial.outcome)),
-        ("time", time),
-        ("memory", memory),
+        ("time", format_time(trial)),
+        ("memory", format_memory(trial)),
         (
             "attempt",
             format!(
-                "{attempt} of {max}, timeout {}",
+                "{} of {}, timeout {}",
+                trial.attempt,
+                trial.max_attempts,
                 format_exact_duration(handler.limits.timeout_ms)
             ),
         ),
@@ -88,7 +114,7 @@ pub fn print_trial(out: &mut CommandOutput, trial: &TrialRunResult) {
     if let Some(progress) = trial.progress.last() {
         lines.push(("progress", describe_progress(progress)));
     }
-    for (label, step) in &trial.steps {
+    for TrialStep { label, step } in &trial.steps {
         let result = match (&step.error, &step.value) {
             (Some(error), _) if error != TIMED_OUT => format!(": {error}"),
             (_, Some(value)) => format!(" = {}", value.as_str()),
@@ -196,8 +222,13 @@ fn state_change_lines(trial: &TrialRunResult) -> Vec<String> {
 
 /// The trial as JSON.
 pub fn trial_to_json(trial: &TrialRunResult) -> Value {
-    let (reason, message, delay_ms) = outcome_parts(&trial.outcome);
-    let (attempt, max_attempts) = trial.attempt;
+    let OutcomeParts {
+        reason,
+        message,
+        delay_ms,
+    } = outcome_parts(&trial.outcome);
+    let attempt = trial.attempt;
+    let max_attempts = trial.max_attempts;
     let error = match &trial.outcome {
         Outcome::Retry { .. } | Outcome::Dead { .. } | Outcome::Released { .. } => {
             json!({"reason": reason, "message": message})
@@ -229,7 +260,7 @@ pub fn trial_to_json(trial: &TrialRunResult) -> Value {
     let steps = trial
         .steps
         .iter()
-        .map(|(_, step)| step_to_json(trial, step));
+        .map(|TrialStep { step, .. }| step_to_json(trial, step));
     put("steps", steps.collect());
     put("requests", trial.requests.clone().into());
     put("statements", trial.statements.clone().into());

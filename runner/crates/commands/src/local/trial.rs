@@ -89,13 +89,23 @@ impl TrialJob {
     }
 }
 
+/// A step that a trial has taken.
+#[derive(Debug, Clone)]
+pub struct TrialStep {
+    /// The text by which a test case expects it.
+    pub label: String,
+    pub step: Step,
+}
+
 /// A finished job.
 #[derive(Debug, Clone)]
 pub struct TrialRunResult {
     /// The handler.
     pub handler: Arc<Handler>,
-    /// Number of the attempt, and the maximum number of attempts.
-    pub attempt: (u32, u32),
+    /// Number of the attempt.
+    pub attempt: u32,
+    /// The maximum number of attempts.
+    pub max_attempts: u32,
     /// The outcome, with delays without jitter.
     pub outcome: Outcome,
     /// The result, even if a record would not keep it.
@@ -116,8 +126,8 @@ pub struct TrialRunResult {
     pub requests: Vec<String>,
     /// Its statements, each on one line.
     pub statements: Vec<String>,
-    /// Its steps, each with the label by which a test case expects it.
-    pub steps: Vec<(String, Step)>,
+    /// Its steps.
+    pub steps: Vec<TrialStep>,
     /// Progress reports.
     pub progress: Vec<JobProgress>,
     /// The scrubber that has marked the message, the log, the requests, the statements and the progress.
@@ -254,7 +264,8 @@ pub async fn run(
 
     Ok(TrialRunResult {
         handler: Arc::clone(handler),
-        attempt: (job.attempt, max_attempts),
+        attempt: job.attempt,
+        max_attempts,
         outcome: decide_outcome(end, policy, || NO_JITTER),
         result,
         log: log.text(),
@@ -273,7 +284,10 @@ pub async fn run(
             .collect(),
         steps: steps
             .into_iter()
-            .map(|step| (scrub.redacted(&step_label(&step)), step))
+            .map(|step| TrialStep {
+                label: scrub.redacted(&step_label(&step)),
+                step,
+            })
             .collect(),
         progress: services.progress(),
         scrub,

@@ -6,9 +6,9 @@ use std::time::Duration;
 use bytes::Bytes;
 use clap::Args;
 use hourhand_admin::operate::exit::{ActionError, ExitCode};
-use hourhand_config::HttpSettings;
 use hourhand_config::http::HttpAddress;
-use hourhand_web::api::{LocalTokenFile, loopback_if_unspecified, pinned};
+use hourhand_config::{HttpSettings, LocalApiSettings};
+use hourhand_web::api::{LocalToken, LocalTokenFile, loopback_if_unspecified, pinned};
 use http::header::{AUTHORIZATION, CONTENT_TYPE, HOST};
 use http::{Method, Request, StatusCode};
 use http_body_util::{BodyExt, Full};
@@ -55,7 +55,10 @@ pub async fn run(
     context: &mut CommandContext,
     args: &ApiRequestArgs,
 ) -> Result<ExitCode, ActionError> {
-    let (settings, state_dir) = hourhand_config::http(&context.layers, &context.machine)?;
+    let LocalApiSettings {
+        http: settings,
+        state_dir,
+    } = hourhand_config::resolve_http(&context.layers, &context.machine)?;
     let token = choose_token(&settings, &state_dir)?;
     let request = build_request(args, token.as_deref())?;
     let (status, body) = timeout(REQUEST_TIMEOUT, send(&settings, request))
@@ -86,7 +89,7 @@ pub(crate) async fn request_sign_in_link(
     settings: &HttpSettings,
     state_dir: &Path,
 ) -> Option<SignInLink> {
-    let (token, owner) = LocalTokenFile::new(state_dir).read().ok()?;
+    let LocalToken { token, owner } = LocalTokenFile::new(state_dir).read().ok()?;
     if let Some(HttpAddress::Tcp(address)) = &settings.address
         && listener::uid_listening_on(address.port()) != Some(owner)
     {
@@ -126,7 +129,7 @@ fn choose_token(settings: &HttpSettings, state_dir: &Path) -> Result<Option<Stri
     }
 
     let file = LocalTokenFile::new(state_dir);
-    let (token, owner) = match file.read() {
+    let LocalToken { token, owner } = match file.read() {
         Ok(read) => read,
         Err(error) => {
             print_note(&format!(

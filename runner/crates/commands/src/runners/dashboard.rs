@@ -7,11 +7,13 @@ use std::sync::Arc;
 use hourhand_admin::operate::exit::{ActionError, ExitCode};
 use hourhand_client::Client;
 use hourhand_config::http::HttpAddress;
-use hourhand_config::{HttpSettings, StoreSettings};
+use hourhand_config::{HttpSettings, LocalApiSettings, StoreSettings};
 use hourhand_store::store_view::StoreStatsCache;
 use hourhand_telemetry::status::RunnerStatus;
 use hourhand_web::api::access::sign_in::store_fingerprint;
-use hourhand_web::api::{ApiState, LocalTokenFile, ServerCertificate, loopback_if_unspecified};
+use hourhand_web::api::{
+    ApiService, ApiState, LocalTokenFile, ServerCertificate, loopback_if_unspecified,
+};
 use hourhand_web::dashboard;
 
 use super::api::request_sign_in_link;
@@ -26,7 +28,10 @@ pub const ANY_PORT: HttpAddress =
 
 /// Runs `dashboard`.
 pub async fn run(context: &mut CommandContext) -> Result<ExitCode, ActionError> {
-    let (settings, state_dir) = hourhand_config::http(&context.layers, &context.machine)?;
+    let LocalApiSettings {
+        http: settings,
+        state_dir,
+    } = hourhand_config::resolve_http(&context.layers, &context.machine)?;
     let retention = hourhand_config::resolve_retention(&context.layers)?;
     let store = context.open_store()?;
 
@@ -86,7 +91,11 @@ pub async fn run(context: &mut CommandContext) -> Result<ExitCode, ActionError> 
     };
 
     let requests = BackgroundThread::start("requests", |stopped| async { _ = stopped.await })?;
-    let routes = (Arc::clone(&api), router, requests.runtime.clone());
+    let routes = ApiService {
+        api: Arc::clone(&api),
+        router,
+        requests: requests.runtime.clone(),
+    };
     hourhand_web::api::serve(routes, address, certificate, on_listening, stop.requested()).await;
     Ok(ExitCode::Done)
 }

@@ -26,7 +26,7 @@ const KINDS_MAX: usize = 100;
 
 /// Observes until a signal.
 pub async fn run(context: &mut CommandContext) -> Result<ExitCode, ActionError> {
-    let settings = RunnerSettings::resolve(&context.layers, &context.machine, false)?;
+    let settings = RunnerSettings::resolve(&context.layers, &context.machine)?;
     super::run::check_handlers_directory(&settings)?;
     if settings.queues.is_some() {
         return Err(ActionError::usage(

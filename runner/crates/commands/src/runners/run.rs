@@ -6,12 +6,12 @@ use hourhand_admin::operate::exit::{ActionError, ExitCode};
 use hourhand_client::Client;
 use hourhand_config::{RunnerSettings, SpoolSettings, ValidationErrors, setup};
 use hourhand_core::troubles::RunnerProblemKind;
-use hourhand_engine::{Runner, RunnerExit, RunnerHandle, SettingsRereader};
+use hourhand_engine::{OutboxDrainPolicy, Runner, RunnerExit, RunnerHandle, SettingsRereader};
 use hourhand_monitor::alerts;
 use hourhand_store::store_view::StoreStatsCache;
 use hourhand_store::{Store, StoreError};
 use hourhand_telemetry::status::RunnerStatus;
-use hourhand_web::api::{ApiState, LocalTokenFile, ServerCertificate};
+use hourhand_web::api::{ApiService, ApiState, LocalTokenFile, ServerCertificate};
 use hourhand_web::dashboard;
 
 use super::background_thread::BackgroundThread;
@@ -20,7 +20,8 @@ use crate::context::{CommandContext, store_flags};
 
 /// Runs a runner until it ends.
 pub fn run(context: &mut CommandContext, until_idle: bool) -> Result<ExitCode, ActionError> {
-    let settings = RunnerSettings::resolve(&context.layers, &context.machine, until_idle)?;
+    let mut settings = RunnerSettings::resolve(&context.layers, &context.machine)?;
+    settings.until_idle = until_idle;
     check_handlers_directory(&settings)?;
     let reread = SettingsRereader::new(&context.layers, &context.machine);
     let certificate = settings
@@ -33,7 +34,7 @@ pub fn run(context: &mut CommandContext, until_idle: bool) -> Result<ExitCode, A
 
     let runner = Runner::new(settings.clone())
         .rereading_settings(reread)
-        .draining_outboxes(true)
+        .draining_outboxes(OutboxDrainPolicy::Always)
         .tracing();
     let status = runner.status();
 
@@ -51,6 +52,13 @@ pub(super) fn check_handlers_directory(settings: &RunnerSettings) -> Result<(), 
     setup::check_handlers_dir(dir).map_err(|error| ActionError::usage(format!("{error:#}")))
 }
 
+/// The threads beside a runner, which end when this is dropped.
+pub struct RunnerBackgroundThreads {
+    // The listener is dropped first, so that requests can end before their thread does.
+    _listener: BackgroundThread,
+    _requests: Option<BackgroundThread>,
+}
+
 /// Starts the threads beside the runner, which end when the result is dropped. The first sends alerts, accepts connections
 /// and answers probes. The second runs all other requests of the API and the dashboard.
 ///
@@ -63,7 +71,7 @@ pub fn start_background_threads(
     settings: RunnerSettings,
     certificate: Option<ServerCertificate>,
     shows_link: bool,
-) -> Result<(BackgroundThread, Option<BackgroundThread>), ActionError> {
+) -> Result<RunnerBackgroundThreads, ActionError> {
     let local_token = LocalTokenFile::new(&settings.state_dir);
     let RunnerSettings {
         http,
@@ -116,11 +124,11 @@ pub fn start_background_threads(
                 RunnerProblemKind::StateDir.begin("the local token", error);
             }
 
-            let routes = (
-                Arc::clone(&api),
-                dashboard::router(&api, store_flags(&settings.store)),
+            let routes = ApiService {
+                api: Arc::clone(&api),
+                router: dashboard::router(&api, store_flags(&settings.store)),
                 requests,
-            );
+            };
             let on_listening =
                 |url: Option<String>| announce_sign_in_link(&api, url.filter(|_| shows_link));
             hourhand_web::api::serve(routes, address, certificate, on_listening, stopped).await;
@@ -131,8 +139,10 @@ pub fn start_background_threads(
         }
     })?;
 
-    // The listener is dropped first, so that requests can end before their thread does.
-    Ok((listener, requests))
+    Ok(RunnerBackgroundThreads {
+        _listener: listener,
+        _requests: requests,
+    })
 }
 
 /// Gives the API its store once the runner has opened it, and then its spool.

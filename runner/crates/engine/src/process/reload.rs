@@ -38,7 +38,7 @@ impl SettingsRereader {
     fn read(&self) -> Result<(RunnerSettings, Vec<&'static str>), ValidationErrors> {
         let layers = self.layers.reread()?;
         let log = LogSettings::resolve(&layers, "", LogFormat::Text);
-        let run = RunnerSettings::resolve(&layers, &self.machine, false);
+        let run = RunnerSettings::resolve(&layers, &self.machine);
 
         match (run, log) {
             (Ok(settings), Ok(_)) => Ok((settings, self.layers.changed_keys(&layers))),

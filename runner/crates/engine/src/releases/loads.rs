@@ -97,7 +97,7 @@ impl ReleaseLoader {
         if fetched
             .unreadable
             .iter()
-            .any(|(_, error)| error.is_missing())
+            .any(|part| part.error.is_missing())
         {
             // If this fails, the next try asks again.
             let _ = self.request_missing_files().await;
@@ -135,11 +135,11 @@ impl ReleaseLoader {
         let registry = &self.served.registry;
         let prepared = registry.prepare_release(&contents, &|kind| self.served.allows_kind(kind));
 
-        let mut problems = Vec::from_iter(left_out.iter().map(|(_, error)| error.to_string()));
+        let mut problems = Vec::from_iter(left_out.iter().map(|part| part.error.to_string()));
         problems.extend_from_slice(prepared.problems());
 
         // One entry without a module's name makes the whole set `None`.
-        let unfetched = left_out.iter().map(|(name, _)| name.clone());
+        let unfetched = left_out.iter().map(|part| part.name.clone());
         let broken = prepared.failed_modules().iter().cloned().map(Some);
         let mut failed_modules = unfetched.chain(broken).collect();
 

@@ -6,7 +6,7 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use hourhand_core::outcome::capped;
 use hourhand_handlers::release::PreparedRelease;
-use hourhand_sandbox::SqlScript;
+use hourhand_sandbox::{SqlScript, StatementPrepareFailure};
 use hourhand_sql::{DatabaseAccess, DatabaseSettings, SqlDriverError, StatementChecker};
 
 use crate::shared::served::ServedHandlers;
@@ -129,7 +129,9 @@ async fn prepare_statements(
         .map_err(|outage| outage.message)?;
 
     for (name, file) in files {
-        for (error, text) in file.script.prepare(&mut checker, file.access).await? {
+        for StatementPrepareFailure { error, text } in
+            file.script.prepare(&mut checker, file.access).await?
+        {
             match error {
                 SqlDriverError::Invalid(_) => findings.errors.push(format!("{name}:{text}")),
                 _ if file.is_wanted => findings.warnings.push(format!("{name}:{text}")),

@@ -145,7 +145,7 @@ async fn delete_old_receipts(
 
         let listed = page.len();
         let lookups = stream::iter(page)
-            .map(|(key, label)| key_if_deletable(store, &served.namespace, key, label));
+            .map(|row| key_if_deletable(store, &served.namespace, row.key, row.job));
         let keys: Vec<Option<Vec<u8>>> = lookups
             .buffer_unordered(CONCURRENT_LOOKUPS_MAX)
             .try_collect()

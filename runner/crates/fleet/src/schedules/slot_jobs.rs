@@ -15,7 +15,7 @@ use crate::why_waiting::{LaneWaitReason, why_waiting};
 
 /// How many slots of a schedule, and how many schedules of a list, are read at once.
 const CONCURRENT_READS: usize = 16;
-/// The value of [`META_OVERLAP`] for a triggered job that must not overlap.
+/// The value of `hourhand.overlap` for a triggered job that must not overlap.
 pub const OVERLAP_WAIT: &str = "wait";
 
 /// The state of the job that a schedule enqueued for the time `slot_ms`.

@@ -89,9 +89,16 @@ struct CandidateAssessment {
     excess_rate: f64,
 }
 
+/// The runs of one side that count for a criterion, and the bad ones among them.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct CriterionRunCounts {
+    pub bad: u64,
+    pub total: u64,
+}
+
 impl StableAndCandidateTallies {
     /// The bad runs and all runs of each side for one criterion, the stable version first.
-    pub fn bad_and_total_runs(&self, criterion: CanaryCriterion) -> [(u64, u64); 2] {
+    pub fn bad_and_total_runs(&self, criterion: CanaryCriterion) -> [CriterionRunCounts; 2] {
         let (bad, all) = match criterion {
             CanaryCriterion::Failed => (
                 self.per_side(|side| side.failed),
@@ -125,7 +132,10 @@ impl StableAndCandidateTallies {
             }
         };
 
-        [(bad[0], all[0]), (bad[1], all[1])]
+        [0, 1].map(|side| CriterionRunCounts {
+            bad: bad[side],
+            total: all[side],
+        })
     }
 
     /// The first criterion with enough evidence for an abort, if the candidate gets this share of
@@ -177,7 +187,7 @@ impl StableAndCandidateTallies {
     pub(super) fn describe_counts(&self, criterion: CanaryCriterion) -> String {
         let [stable, candidate] = self
             .bad_and_total_runs(criterion)
-            .map(|(bad, all)| format!("{bad} of {all}"));
+            .map(|runs| format!("{} of {}", runs.bad, runs.total));
         format!("{candidate} on the candidate, {stable} on the stable version")
     }
 
@@ -204,8 +214,9 @@ impl StableAndCandidateTallies {
         share: f64,
         may_fail: [u64; 2],
     ) -> CandidateAssessment {
-        let [(stable_bad, stable_all), (candidate_bad, candidate_all)] =
-            self.bad_and_total_runs(criterion);
+        let runs = self.bad_and_total_runs(criterion);
+        let [stable_bad, candidate_bad] = runs.map(|side| side.bad);
+        let [stable_all, candidate_all] = runs.map(|side| side.total);
         if candidate_bad == 0 {
             return CandidateAssessment::default();
         }
@@ -237,7 +248,7 @@ impl StableAndCandidateTallies {
 
     /// The candidate's share of the runs that count for a criterion.
     fn candidate_share(&self, criterion: CanaryCriterion) -> f64 {
-        let [(_, stable), (_, candidate)] = self.bad_and_total_runs(criterion);
+        let [stable, candidate] = self.bad_and_total_runs(criterion).map(|runs| runs.total);
         fraction(candidate, stable + candidate)
     }
 

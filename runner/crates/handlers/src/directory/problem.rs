@@ -6,7 +6,7 @@ use std::time::Duration;
 use hourhand_core::clock::Monotonic;
 
 use super::when_to_load::{CHANGING_FILE_TIMEOUT, ERROR_REPORT_DELAY};
-use crate::files::writers::BEING_WRITTEN;
+use crate::files::scan::PathAccessError;
 
 /// Why the newest contents of a file are not used.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -38,10 +38,15 @@ pub(crate) struct UnreadablePath {
 }
 
 impl UnreadablePath {
-    pub(crate) fn new(path: &Path, reason: &str, now: Monotonic, since_ms: u64) -> Self {
+    pub(crate) fn new(
+        path: &Path,
+        reason: &PathAccessError,
+        now: Monotonic,
+        since_ms: u64,
+    ) -> Self {
         let name = path.file_name().unwrap_or_default().to_string_lossy();
         let (message, report_delay) = match reason {
-            BEING_WRITTEN => (
+            PathAccessError::BeingWritten => (
                 format!(
                     "{name}: {reason}: it loads when the writer closes it, or when it is copied again"
                 ),

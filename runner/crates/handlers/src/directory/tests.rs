@@ -10,7 +10,7 @@ use super::pairing::FileLoadState;
 use super::problem::HandlerFileProblem;
 use super::*;
 use crate::files::loader::ModuleLoadOutcome;
-use crate::files::scan::PathState;
+use crate::files::scan::{PathAccessError, PathState};
 
 const WALL_MS: u64 = 1_000_000;
 
@@ -167,7 +167,7 @@ fn manifest_applies_after_the_debounce_until_it_is_deleted() {
 #[test]
 fn unreadable_manifest_does_not_count_as_missing() {
     let mut dir = DirectoryFixture::new();
-    let unreadable = PathState::Unreadable("Permission denied".to_owned());
+    let unreadable = PathState::Unreadable(PathAccessError::Io("Permission denied".to_owned()));
     dir.scan_manifest(0, &unreadable);
     assert!(dir.timeout().is_none() && dir.manifest().problem(dir.now()).is_none());
     assert!(!dir.state.is_startup_complete(dir.now()));

@@ -92,7 +92,18 @@ pub(crate) enum PathState {
     Missing,
     File(FileFingerprint),
     /// Its metadata cannot be read, for this reason. That is not the same as no file.
-    Unreadable(String),
+    Unreadable(PathAccessError),
+}
+
+/// Why the file at a path cannot be read now.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum PathAccessError {
+    #[error("it is still being written")]
+    BeingWritten,
+    #[error("it is a link to a missing file")]
+    BrokenLink,
+    #[error("{0}")]
+    Io(String),
 }
 
 impl PathState {
@@ -105,11 +116,11 @@ impl PathState {
             Err(error) => error,
         };
         if error.kind() != io::ErrorKind::NotFound {
-            return Self::Unreadable(error.to_string());
+            return Self::Unreadable(PathAccessError::Io(error.to_string()));
         }
 
         match fs::symlink_metadata(path) {
-            Ok(_) => Self::Unreadable("it is a link to a missing file".to_owned()),
+            Ok(_) => Self::Unreadable(PathAccessError::BrokenLink),
             Err(_) => Self::Missing,
         }
     }

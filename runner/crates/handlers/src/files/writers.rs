@@ -17,11 +17,9 @@ use notify::event::{AccessKind, AccessMode, ModifyKind, RenameMode};
 use notify::{Event, EventKind};
 use parking_lot::Mutex;
 
-use super::scan::{FileFingerprint, PathState};
+use super::scan::{FileFingerprint, PathAccessError, PathState};
 use super::watch::network_file_system;
 
-/// The reason in the [`PathState::Unreadable`] of such a file.
-pub(crate) const BEING_WRITTEN: &str = "it is still being written";
 const UNCHANGED_FOR: Duration = Duration::from_secs(5);
 
 /// Tracks which files of one directory are being written.
@@ -109,7 +107,7 @@ impl FileWriteTracker {
         };
     }
 
-    /// If the file is being written, sets `state` to unreadable with [`BEING_WRITTEN`]. Blocking.
+    /// If the file is being written, sets `state` to unreadable. Blocking.
     pub(crate) fn mark_if_being_written(
         &self,
         path: &Path,
@@ -149,7 +147,7 @@ impl FileWriteTracker {
         };
         self.files.lock().insert(path.to_owned(), progress);
         if is_being_written {
-            *state = PathState::Unreadable(BEING_WRITTEN.to_owned());
+            *state = PathState::Unreadable(PathAccessError::BeingWritten);
         }
     }
 

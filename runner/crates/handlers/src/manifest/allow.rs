@@ -88,7 +88,7 @@ fn read_env(item: TomlValue<'_>) -> Option<Vec<RequestedEnvVar>> {
 fn read_passed_variable(item: TomlValue<'_>) -> Option<EnvVarSource> {
     let keys = item.table_reader("a table")?;
     let from = keys.take("from", read_variable_name);
-    let has_from = keys.item("from").is_some();
+    let has_from = keys.contains("from");
     keys.report_unknown_keys();
 
     if !has_from {

@@ -56,7 +56,7 @@ fn read_database(name: Name, item: TomlValue<'_>, dir: &Path) -> Option<Database
         )
     });
     let outbox = keys.take("outbox", read_outbox);
-    let has_url = keys.item("url").is_some();
+    let has_url = keys.contains("url");
     keys.report_unknown_keys();
 
     if !has_url {
@@ -96,7 +96,7 @@ fn read_outbox(item: TomlValue<'_>) -> Option<OutboxSettings> {
     let hold_ms = keys
         .take("hold", |item| item.duration_ms(0..=OUTBOX_HOLD_MS_MAX))
         .unwrap_or(OUTBOX_HOLD_MS_DEFAULT);
-    let has_kinds = keys.item("kinds").is_some();
+    let has_kinds = keys.contains("kinds");
     keys.report_unknown_keys();
 
     if !has_kinds {

@@ -28,7 +28,7 @@ pub(crate) fn read_ramp(item: TomlValue<'_>) -> Option<CanaryRamp> {
     let keys = item.table_reader("a table, as in [canary]")?;
     let steps = keys.take("ramp", read_ramp_steps);
     let dwell_ms = keys.take("dwell", |item| item.duration_ms(DWELL_MS_RANGE));
-    let has_ramp = keys.item("ramp").is_some();
+    let has_ramp = keys.contains("ramp");
     keys.report_unknown_keys();
 
     if !has_ramp {

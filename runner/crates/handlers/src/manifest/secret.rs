@@ -153,9 +153,9 @@ fn read_usage(item: TomlValue<'_>, allowed_targets: &[OriginPattern]) -> Option<
     let format = keys.take("format", read_header_format);
 
     let missing = missing_keys(&keys, &["to", "header"]);
-    let has_to = keys.item("to").is_some();
-    let has_header = keys.item("header").is_some();
-    let has_format = keys.item("format").is_some();
+    let has_to = keys.contains("to");
+    let has_header = keys.contains("header");
+    let has_format = keys.contains("format");
     keys.report_unknown_keys();
 
     if is_certificate {

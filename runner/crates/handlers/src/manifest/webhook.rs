@@ -102,7 +102,7 @@ fn read_url(item: TomlValue<'_>) -> Option<WebhookUrlSource> {
 
     let keys = item.table_reader(EXPECTED)?;
     let name = keys.take("env", read_variable_name);
-    let has_env = keys.item("env").is_some();
+    let has_env = keys.contains("env");
     keys.report_unknown_keys();
 
     if !has_env {

@@ -51,9 +51,14 @@ impl ReleaseFetchError {
     }
 }
 
-/// The name of a module, a candidate or the schedules' file, and why it cannot be read. No name stands for the set of the
-/// last deploy, whose modules are then unknown.
-pub type UnreadableReleasePart = (Option<String>, ReleaseFetchError);
+/// A part of a release that cannot be read.
+#[derive(Debug, Clone)]
+pub struct UnreadableReleasePart {
+    /// The name of a module, a candidate or the schedules' file. `None` stands for the set of the
+    /// last deploy, whose modules are then unknown.
+    pub name: Option<String>,
+    pub error: ReleaseFetchError,
+}
 
 /// A release in memory.
 #[derive(Debug, Clone)]
@@ -227,7 +232,10 @@ fn assemble_contents(
     };
     let mut unreadable = Vec::new();
     if let Some(error) = set_errors.get(&release.set) {
-        unreadable.push((None, error.clone()));
+        unreadable.push(UnreadableReleasePart {
+            name: None,
+            error: error.clone(),
+        });
     }
 
     let names: BTreeSet<&String> = deployed_set
@@ -251,9 +259,15 @@ fn assemble_contents(
             Ok(module) => contents.modules.push(ModuleFiles { is_new, ..module }),
             Err(error) if is_pinned => {
                 let error = ReleaseFetchError::Pinned(name.clone(), Box::new(error));
-                unreadable.push((Some(name.clone()), error));
+                unreadable.push(UnreadableReleasePart {
+                    name: Some(name.clone()),
+                    error,
+                });
             }
-            Err(error) => unreadable.push((Some(name.clone()), error)),
+            Err(error) => unreadable.push(UnreadableReleasePart {
+                name: Some(name.clone()),
+                error,
+            }),
         }
     }
 
@@ -261,14 +275,20 @@ fn assemble_contents(
         let is_new = is_pending && release.what == ReleaseAction::Candidate;
         match read_module(name, &candidate.place) {
             Ok(module) => contents.candidates.push(ModuleFiles { is_new, ..module }),
-            Err(error) => unreadable.push((Some(candidate_stem(name)), error)),
+            Err(error) => unreadable.push(UnreadableReleasePart {
+                name: Some(candidate_stem(name)),
+                error,
+            }),
         }
     }
 
     if let Some(file) = deployed_set.and_then(|set| set.schedules.as_ref()) {
         match file_text(SCHEDULES_FILE, file, files) {
             Ok(schedules) => contents.schedules = Some(schedules),
-            Err(error) => unreadable.push((Some(SCHEDULES_FILE.to_owned()), error)),
+            Err(error) => unreadable.push(UnreadableReleasePart {
+                name: Some(SCHEDULES_FILE.to_owned()),
+                error,
+            }),
         }
     }
 

@@ -85,17 +85,25 @@ pub async fn bytes_used(store: &dyn HandlerStateStore) -> Result<u64, StoreError
     Ok(bucket.bytes)
 }
 
+/// Whether the store has all of a file.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum FileUploadState {
+    /// Parts may be missing, and may be written.
+    Open,
+    Whole,
+}
+
 /// Enters files into the catalog, as whole or as open for [`put_part`].
 pub async fn write_catalog_entries(
     store: &dyn HandlerStateStore,
     files: &[&FileHashAndSize],
-    is_whole: bool,
+    state: FileUploadState,
 ) -> Result<(), StoreError> {
     let mut calls = Vec::new();
     for file in files {
         let entry = FileCatalogEntry {
             bytes: file.bytes,
-            is_whole,
+            is_whole: state == FileUploadState::Whole,
         };
         let value = serde_json::to_vec(&entry).unwrap_or_default();
         calls.push(
@@ -169,11 +177,11 @@ pub async fn write(
         bytes: bytes.len() as u64,
     };
 
-    write_catalog_entries(store, &[&file], false).await?;
+    write_catalog_entries(store, &[&file], FileUploadState::Open).await?;
     for (index, part) in bytes.chunks(PUT_BYTES_MAX).enumerate() {
         write_part(store, hash, index * PUT_BYTES_MAX, part).await?;
     }
-    write_catalog_entries(store, &[&file], true).await
+    write_catalog_entries(store, &[&file], FileUploadState::Whole).await
 }
 
 /// Reads a file; `None` if it is missing, cut or damaged.
@@ -248,7 +256,7 @@ pub async fn remove(
     file: &FileHashAndSize,
 ) -> Result<(), StoreError> {
     // A removal that is cut short must not leave a file that counts as whole.
-    match write_catalog_entries(store, &[file], false).await {
+    match write_catalog_entries(store, &[file], FileUploadState::Open).await {
         // A full store still deletes.
         Err(StoreError::Full(_)) => {}
         result => result?,

@@ -157,7 +157,7 @@ fn describe_route(route: &HandlerVersionRoute, canaries: &CanariesRecord) -> Str
         parts.push("trial");
     }
     if let Some(counted_as) = &route.canary_counter {
-        let of_candidate = canaries.kinds[&counted_as.kind].counter_name(true);
+        let of_candidate = canaries.kinds[&counted_as.kind].counter_name(CanarySide::Candidate);
         parts.push(if counted_as.name == of_candidate {
             "counts for the candidate"
         } else {

@@ -108,10 +108,22 @@ pub struct ScheduleDeclaringRunner {
     pub started_ms: u64,
 }
 
+/// The precedence of a runner's declaration of a schedule. The fields are compared in order.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+pub struct DeclarationRank<'a> {
+    file_ms: u64,
+    started_ms: u64,
+    session: &'a str,
+}
+
 impl ScheduleDeclaringRunner {
     /// If the runners' files differ, the one with the higher rank wins.
-    pub fn rank(&self) -> (u64, u64, &str) {
-        (self.file_ms, self.started_ms, &self.session)
+    pub fn rank(&self) -> DeclarationRank<'_> {
+        DeclarationRank {
+            file_ms: self.file_ms,
+            started_ms: self.started_ms,
+            session: &self.session,
+        }
     }
 }
 

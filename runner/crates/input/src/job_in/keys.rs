@@ -14,8 +14,8 @@ macro_rules! keys {
         $(#[$doc:meta])*
         $object:ident, $keys:ident { $($(#[$attribute:meta])* $key:ident: $type:ty,)* }
     ) => {
-        $(#[$doc])*
         #[derive(JsonSchema)]
+        $(#[$doc])*
         #[schemars(deny_unknown_fields)]
         pub struct $object { $($(#[$attribute])* pub $key: $type,)* }
 
@@ -25,7 +25,8 @@ macro_rules! keys {
 
 keys! {
     /// A job to enqueue. The API also accepts unambiguous values of other types, such as a number as `id`, or 0 as `delay`.
-    NewJob, JOB {
+    #[schemars(rename = "NewJob")]
+    NewJobSchema, JOB {
         /// Names the handler that runs the job.
         kind: NameSchema,
         /// The handler gets the text of this JSON, byte for byte.
@@ -89,7 +90,8 @@ keys! {
 
 keys! {
     /// A new payload or deadline for a job.
-    Edit, EDIT {
+    #[schemars(rename = "Edit")]
+    JobEditSchema, EDIT {
         /// The handler gets the text of this JSON, byte for byte.
         payload: Option<Value>,
         /// In place of `payload`: any bytes.

@@ -151,13 +151,15 @@ impl QueuesWithOwnSeries {
 
         let mut candidates = Vec::new();
         for counts in &reading.counts.queues {
-            let (category, tiebreaker) =
-                urgency_sort_key(counts, &reading.sessions, reading.counts.now_ms);
+            let urgency = urgency_sort_key(counts, &reading.sessions, reading.counts.now_ms);
             let worst_state = worst_states.get(&counts.queue).copied();
-            let rank = (worst_state.unwrap_or(HealthState::Waiting), category);
+            let rank = (
+                worst_state.unwrap_or(HealthState::Waiting),
+                urgency.category,
+            );
 
             let Some(peak) = self.peaks.get_mut(&counts.queue) else {
-                candidates.push((rank, tiebreaker, &counts.queue));
+                candidates.push((rank, urgency.tiebreaker, &counts.queue));
                 continue;
             };
             if rank <= peak.rank || now.saturating_duration_since(peak.at) >= URGENCY_RETENTION {

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use bytes::Bytes;
+use hourhand_core::names::Name;
 use hourhand_core::outcome::Outcome;
 use hourhand_fleet::samples::{NOW, counts, name, session};
 use hourhand_sqlite::{SqliteOptions, SqliteStore};
@@ -12,6 +13,7 @@ use hourhand_store::{
     AttemptDetails, BacklogsByLane, IdRetention, JobCountSince, Lane, LaneBacklog, Lease,
     QueueCounts, Retention, SessionId, SettleReply, Settlement,
 };
+use hourhand_telemetry::metrics::ModuleLoadCounts;
 use hourhand_telemetry::status::RunnerStatus;
 
 use super::problems::{NAMES_MAX, ProblemMetrics};
@@ -210,7 +212,13 @@ async fn page(status: &RunnerStatus, dir: &std::path::Path) -> String {
 async fn a_hundred_kinds_get_series_and_the_rest_are_summed() {
     let status = RunnerStatus::default();
     let kinds: Vec<Name> = (0..2_000).map(|n| name(&format!("kind-{n}"))).collect();
-    status.metrics.record_handler_loads(&kinds[..1], (1, 0));
+    status.metrics.record_handler_loads(
+        &kinds[..1],
+        ModuleLoadCounts {
+            loaded: 1,
+            failed: 0,
+        },
+    );
     for kind in &kinds {
         let done = settlement(
             kind.as_str(),

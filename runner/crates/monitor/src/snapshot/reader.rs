@@ -119,8 +119,8 @@ impl FleetSnapshotReader {
             .keys()
             .all(|lane| is_lane_served(&lane.kind, &lane.queue, &seen.sessions, now_ms));
         if !are_all_lanes_served {
-            let (all, ..) = schedules::read_all(store).await.unwrap_or_default();
-            for (name, record) in all {
+            let all = schedules::read_all(store).await.unwrap_or_default();
+            for (name, record) in all.schedules {
                 if record.fires_after(now_ms) {
                     self.schedules.push((name, record.lane().served()));
                 }

@@ -21,6 +21,13 @@ use crate::capabilities::sql::{self, StatementError};
 use crate::module::script::{self, SqlScript, SqlScriptStatement};
 use crate::{GuestJob, HandlerFileFormat, SqlScriptCheckError};
 
+/// A statement that the database could not prepare.
+pub struct StatementPrepareFailure {
+    pub error: SqlDriverError,
+    /// `LINE: message`
+    pub text: String,
+}
+
 pub(super) async fn run(
     guest: &mut GuestState,
     script: &SqlScript,
@@ -115,7 +122,7 @@ pub(super) async fn run(
 }
 
 impl SqlScript {
-    /// Prepares the statements that a job would send. Returns their errors, each with the text `LINE: message`.
+    /// Prepares the statements that a job would send. Returns their errors.
     ///
     /// # Errors
     /// Why the rest cannot be prepared, as after the loss of the connection.
@@ -123,7 +130,7 @@ impl SqlScript {
         &self,
         preparer: &mut StatementChecker,
         access: DatabaseAccess,
-    ) -> Result<Vec<(SqlDriverError, String)>, SqlScriptCheckError> {
+    ) -> Result<Vec<StatementPrepareFailure>, SqlScriptCheckError> {
         let (dialect, steps) = self
             .statements_for(Some(preparer.dialect), access)
             .map_err(SqlScriptCheckError)?;
@@ -145,7 +152,7 @@ impl SqlScript {
                         step.line,
                         message_with_names(&error, step, dialect)
                     );
-                    errors.push((error, text));
+                    errors.push(StatementPrepareFailure { error, text });
                 }
             }
         }

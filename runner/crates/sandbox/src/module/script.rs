@@ -473,8 +473,8 @@ fn parse_statements(
         });
     }
 
-    if let Some((index, warning)) = find_unlocked_copy(&borrow_statements(&steps)) {
-        steps[index].copy_warning = Some(warning);
+    if let Some(warning) = find_unlocked_copy(&borrow_statements(&steps)) {
+        steps[warning.statement_index].copy_warning = Some(warning.message);
     }
     Ok(steps)
 }

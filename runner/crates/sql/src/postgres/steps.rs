@@ -8,7 +8,7 @@ use super::PostgresConnection;
 use super::pipeline::{PipelineStep, PipelineStepRole};
 use crate::driver::CONNECT_TIMEOUT;
 use crate::receipts::{self, Receipt};
-use crate::{IsolationLevel, SqlDialect, SqlValue, Statement, tokens};
+use crate::{IsolationLevel, SqlDialect, SqlValue, Statement, TransactionAccessMode, tokens};
 
 /// Selects the values for [`ServerProbeResult`].
 pub(super) const PROBE: &str = "select pg_backend_pid(), current_setting('transaction_isolation'), \
@@ -90,22 +90,6 @@ impl ServerProbeResult {
             can_watch_client: is_true(2),
             is_standby: is_true(3),
             is_read_only: is_true(4),
-        }
-    }
-}
-
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum TransactionAccessMode {
-    ReadOnly,
-    ReadWrite,
-}
-
-impl TransactionAccessMode {
-    pub(super) fn read_only_if(is_read_only: bool) -> Self {
-        if is_read_only {
-            Self::ReadOnly
-        } else {
-            Self::ReadWrite
         }
     }
 }

@@ -97,11 +97,11 @@ impl Statement<'_> {
             && actual >= IsolationLevel::RepeatableRead
             && self.starts_with(dialect, "lock");
         if is_late_lock {
-            return Err(
-                RefusedStatementError("LOCK comes too late at this isolation level, because the runner has taken the snapshot: remove the LOCK, \
+            return Err(RefusedStatementError(
+                "LOCK comes too late at this isolation level, because the runner has taken the snapshot: remove the LOCK, \
                  or keep READ COMMITTED"
-                    .to_owned()),
-            );
+                    .to_owned(),
+            ));
         }
 
         let Some(words) = self.isolation_words(dialect) else {
@@ -135,11 +135,11 @@ impl Statement<'_> {
         if outlasts_statement || chosen == Some(IsolationLevel::ReadCommitted) {
             return Ok(());
         }
-        Err(
-            RefusedStatementError("this isolation level would end with its own statement: grant \"write\", or write SET SESSION \
+        Err(RefusedStatementError(
+            "this isolation level would end with its own statement: grant \"write\", or write SET SESSION \
              CHARACTERISTICS AS TRANSACTION ISOLATION LEVEL"
-                .to_owned()),
-        )
+                .to_owned(),
+        ))
     }
 
     /// MySQL rejects `SET TRANSACTION` inside a transaction. Returns the same choice for the session, which it accepts.
@@ -160,9 +160,15 @@ impl Statement<'_> {
     }
 }
 
+/// The warning that a statement changes a table whose rows were copied without a lock.
+pub struct UnlockedCopyWarning {
+    pub statement_index: usize,
+    pub message: String,
+}
+
 /// For a file on MySQL that chooses no level: the index of the first statement that changes a table from which an earlier
 /// one has copied rows, and the warning. At the server's default level, the copy would have locked those rows.
-pub fn find_unlocked_copy(file: &[Statement<'_>]) -> Option<(usize, String)> {
+pub fn find_unlocked_copy(file: &[Statement<'_>]) -> Option<UnlockedCopyWarning> {
     let dialect = SqlDialect::Mysql;
     if IsolationLevel::chosen_by(file, dialect).is_some() {
         return None;
@@ -182,7 +188,10 @@ pub fn find_unlocked_copy(file: &[Statement<'_>]) -> Option<(usize, String)> {
                     "on MySQL, begin the file with `{EXAMPLE}` or rows can get lost: others can change {table} between \
                      the copy from it and this statement"
                 );
-                return Some((index, warning));
+                return Some(UnlockedCopyWarning {
+                    statement_index: index,
+                    message: warning,
+                });
             }
         }
 
@@ -336,7 +345,7 @@ mod tests {
             ),
         ] {
             let warning = find_unlocked_copy(&statements(&file));
-            assert_eq!(warning.map(|(index, _)| index), expected, "{file}");
+            assert_eq!(warning.map(|it| it.statement_index), expected, "{file}");
         }
     }
 }

@@ -5,6 +5,13 @@ use std::path::PathBuf;
 
 use hourhand_handlers::{HandlerFileStatus, HandlerStatus};
 
+/// How many modules have loaded, and how many have failed to load.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct ModuleLoadCounts {
+    pub loaded: u64,
+    pub failed: u64,
+}
+
 /// Remembers the loads that it has counted, to count each one once.
 #[derive(Default)]
 pub struct ModuleLoadCounter {
@@ -20,7 +27,7 @@ struct ModuleLoadResult {
 
 impl ModuleLoadCounter {
     /// How many versions have begun to serve since the last call, and how many problems are new.
-    pub fn count_new(&mut self, handlers: &[HandlerStatus]) -> (u64, u64) {
+    pub fn count_new(&mut self, handlers: &[HandlerStatus]) -> ModuleLoadCounts {
         let current: BTreeSet<_> = handlers
             .iter()
             .filter(|handler| handler.status != HandlerFileStatus::Draining)
@@ -42,6 +49,6 @@ impl ModuleLoadCounter {
         }
 
         self.counted = current;
-        (loaded, failed)
+        ModuleLoadCounts { loaded, failed }
     }
 }

@@ -16,6 +16,14 @@ use parking_lot::Mutex;
 /// A poll that found no waiting row proves nothing after this time.
 const EMPTY_POLL_VALID_FOR: Duration = Duration::from_secs(5);
 
+/// The metrics of one outbox table.
+#[derive(Debug)]
+pub struct OutboxMetrics {
+    pub database: Name,
+    pub report: OutboxReport,
+    pub rows: DrainedRowCounts,
+}
+
 /// The outbox tables of this runner. The settings file bounds their number.
 #[derive(Default)]
 pub struct OutboxMonitorRegistry(Mutex<BTreeMap<Name, Weak<OutboxTableMonitor>>>);
@@ -61,11 +69,15 @@ impl OutboxMonitorRegistry {
     }
 
     /// Each table as it is now.
-    pub fn samples(&self) -> Vec<(Name, OutboxReport, DrainedRowCounts)> {
+    pub fn samples(&self) -> Vec<OutboxMetrics> {
         let sample = |(database, monitor): (&Name, &Weak<OutboxTableMonitor>)| {
             let monitor = monitor.upgrade()?;
             let state = monitor.0.lock();
-            Some((database.clone(), state.report(monotonic()), state.rows))
+            Some(OutboxMetrics {
+                database: database.clone(),
+                report: state.report(monotonic()),
+                rows: state.rows,
+            })
         };
         self.0.lock().iter().filter_map(sample).collect()
     }
@@ -74,7 +86,7 @@ impl OutboxMonitorRegistry {
     pub fn reports(&self) -> BTreeMap<Name, OutboxReport> {
         self.samples()
             .into_iter()
-            .map(|(database, report, _)| (database, report))
+            .map(|sample| (sample.database, sample.report))
             .collect()
     }
 }

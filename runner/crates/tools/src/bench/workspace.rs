@@ -61,7 +61,7 @@ impl BenchmarkWorkspace {
         context: &CommandContext,
         plan: &BenchmarkPlan,
     ) -> Result<Self, ActionError> {
-        let mut settings = RunnerSettings::resolve(&context.layers, &context.machine, false)?;
+        let mut settings = RunnerSettings::resolve(&context.layers, &context.machine)?;
         settings.name = format!("{} (bench)", context.machine.runner_name());
         settings.kinds = None;
         settings.queues = None;

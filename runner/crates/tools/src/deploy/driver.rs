@@ -537,7 +537,8 @@ fn spawn_compile_check(
     context: &CommandContext,
     upload: &HandlerSetUpload,
 ) -> Result<JoinHandle<Result<(), ActionError>>, ActionError> {
-    let (_, cache_dir) = hourhand_config::resolve_handler_dirs(&context.layers, &context.machine)?;
+    let cache_dir =
+        hourhand_config::resolve_handler_dirs(&context.layers, &context.machine)?.cache_dir;
     let sandbox = load::single_job_sandbox(cache_dir, context.layers.operator(), None)?;
     let modules = upload.contents().modules;
 

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use hourhand_admin::json::job_out::micros_to_millis;
-use hourhand_commands::local::report::{describe_outcome, outcome_parts};
+use hourhand_commands::local::report::{OutcomeParts, describe_outcome, outcome_parts};
 use hourhand_commands::local::truncate_line;
 use hourhand_commands::print::output::{CommandOutput, escape_line};
 use hourhand_core::clock::{Monotonic, monotonic};
@@ -298,7 +298,11 @@ impl<'a> DevEventPrinter<'a> {
         let metadata = settlement.run.as_ref();
         let duration_ms = metadata.map(|metadata| micros_to_millis(metadata.duration_us));
         let lateness_ms = metadata.map(|metadata| micros_to_millis(metadata.lateness_us));
-        let (reason, message, delay_ms) = outcome_parts(&settlement.outcome);
+        let OutcomeParts {
+            reason,
+            message,
+            delay_ms,
+        } = outcome_parts(&settlement.outcome);
         let result = match &settlement.outcome {
             Outcome::Completed { result } => result.as_deref().map(String::from_utf8_lossy),
             _ => None,

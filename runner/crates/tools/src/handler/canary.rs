@@ -115,7 +115,7 @@ async fn store_decision(
 
     loop {
         let may_wait = monotonic() < deadline;
-        match canaries::apply_decision(store, kind, decision, (by, may_wait), None).await {
+        match canaries::apply_decision(store, kind, decision, by, may_wait, None).await {
             Err(error) if error.code == ExitCode::NotFound && may_wait => {
                 if !has_announced_wait {
                     has_announced_wait = true;

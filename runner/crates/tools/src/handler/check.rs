@@ -7,6 +7,7 @@ use hourhand_admin::json::grants_out::{HandlerGrantsOut, HandlerLimitsOut, summa
 use hourhand_admin::operate::exit::{ActionError, ExitCode};
 use hourhand_commands::context::CommandContext;
 use hourhand_commands::print::output::{CommandOutput, escape_line, print_note};
+use hourhand_config::HandlerDirs;
 use hourhand_core::names::Name;
 use hourhand_handlers::manifest::{EffectiveHandlerSettings, ResolvedOperatorSettings};
 use hourhand_handlers::survey::HandlersDirSurvey;
@@ -235,7 +236,7 @@ pub(super) fn run(context: &mut CommandContext, file: &Path) -> Result<ExitCode,
 
     let cache_dir = hourhand_config::resolve_handler_dirs(&context.layers, &context.machine)
         .ok()
-        .and_then(|(_, dir)| dir);
+        .and_then(|dirs| dirs.cache_dir);
     let memory_bytes_max = hourhand_config::setup::memory_bytes_max(settings);
     let check = check_file(
         file,
@@ -312,8 +313,10 @@ pub(super) fn run(context: &mut CommandContext, file: &Path) -> Result<ExitCode,
 
 /// Finds what keeps a module in the handlers directory from serving its kinds: a pin, or another module.
 fn serving_obstacles(context: &CommandContext, file: &Path, kinds: &[Name]) -> Vec<String> {
-    let Ok((dir, cache_dir)) =
-        hourhand_config::resolve_handler_dirs(&context.layers, &context.machine)
+    let Ok(HandlerDirs {
+        handlers: dir,
+        cache_dir,
+    }) = hourhand_config::resolve_handler_dirs(&context.layers, &context.machine)
     else {
         return Vec::new();
     };

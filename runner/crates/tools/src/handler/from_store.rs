@@ -10,7 +10,7 @@ use hourhand_admin::operate::releases::list;
 use hourhand_commands::context::CommandContext;
 use hourhand_commands::local::{load, released};
 use hourhand_commands::print::output::print_note;
-use hourhand_config::{DeploySettings, setup};
+use hourhand_config::{DeploySettings, HandlerDirs, setup};
 use hourhand_core::names::Name;
 use hourhand_handlers::manifest::ResolvedOperatorSettings;
 use hourhand_handlers::release::{
@@ -140,8 +140,10 @@ async fn should_use_releases(
         return Ok(false);
     }
 
-    let (dir, cache_dir) =
-        hourhand_config::resolve_handler_dirs(&context.layers, &context.machine)?;
+    let HandlerDirs {
+        handlers: dir,
+        cache_dir,
+    } = hourhand_config::resolve_handler_dirs(&context.layers, &context.machine)?;
     let may_have_served = cache_dir.is_none_or(|cache| {
         HandlerVersionCache::for_directory(&cache, &dir)
             .dir()
@@ -199,8 +201,10 @@ async fn list_handlers(
 ) -> Result<ExitCode, ActionError> {
     let store = context.open_store()?;
     let (canaries, sets) = list::read_record_and_sets(&*store).await?;
-    let (dir, cache_dir) =
-        hourhand_config::resolve_handler_dirs(&context.layers, &context.machine)?;
+    let HandlerDirs {
+        handlers: dir,
+        cache_dir,
+    } = hourhand_config::resolve_handler_dirs(&context.layers, &context.machine)?;
     let operator = context.layers.operator();
 
     // A machine without a runner's settings lacks the runners' secrets and databases.

@@ -12,6 +12,7 @@ use hourhand_commands::jobs::listing;
 use hourhand_commands::local::load::load;
 use hourhand_commands::print::output::{escape_line, print_note};
 use hourhand_commands::print::table::TextTable;
+use hourhand_config::HandlerDirs;
 use hourhand_handlers::which_serves::ServingVersionSource;
 use hourhand_handlers::{
     HandlerRegistryConfig, HandlerVersionCache, HandlersSnapshot, IgnoredFile, VersionPinStatus,
@@ -23,8 +24,10 @@ use crate::{SHORT_HASH_DIGITS, print_warnings};
 
 /// Loads the handlers directory and lists its handlers.
 pub(super) async fn run(context: &mut CommandContext) -> Result<ExitCode, ActionError> {
-    let (dir, cache_dir) =
-        hourhand_config::resolve_handler_dirs(&context.layers, &context.machine)?;
+    let HandlerDirs {
+        handlers: dir,
+        cache_dir,
+    } = hourhand_config::resolve_handler_dirs(&context.layers, &context.machine)?;
     hourhand_config::setup::check_handlers_dir(&dir)
         .map_err(|error| ActionError::usage(format!("{error:#}")))?;
 

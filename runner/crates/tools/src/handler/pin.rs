@@ -429,8 +429,8 @@ impl ModuleVersions<'_> {
         }
 
         let memory_bytes_max = hourhand_config::setup::memory_bytes_max(context.layers.operator());
-        let (_, cache_dir) =
-            hourhand_config::resolve_handler_dirs(&context.layers, &context.machine)?;
+        let cache_dir =
+            hourhand_config::resolve_handler_dirs(&context.layers, &context.machine)?.cache_dir;
         let inspection = inspect(
             found.format,
             self.stem(),

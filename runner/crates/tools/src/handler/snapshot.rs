@@ -40,7 +40,8 @@ pub(super) fn run(
     let engine_path = args.engine.display();
     let engine = fs::read(&args.engine)
         .map_err(|error| ActionError::usage(format!("cannot read {engine_path}: {error}")))?;
-    let (_, cache_dir) = hourhand_config::resolve_handler_dirs(&context.layers, &context.machine)?;
+    let cache_dir =
+        hourhand_config::resolve_handler_dirs(&context.layers, &context.machine)?.cache_dir;
     let sandbox = load::single_job_sandbox(cache_dir.clone(), context.layers.operator(), None)?;
     let program = read_program(sandbox.memory_bytes_max())?;
 

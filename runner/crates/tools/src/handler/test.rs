@@ -256,13 +256,12 @@ impl TestCaseResult {
 fn print_results(out: &mut CommandOutput, results: &[TestCaseResult]) {
     let mut table = TextTable::new(&["case", "", "outcome", "time", "memory"]);
     for result in results {
-        let (time, memory) = report::format_time_and_memory(&result.trial);
         table.add_row([
             result.case.name.as_str(),
             result.verdict(),
             result.trial.outcome.as_str(),
-            &time,
-            &memory,
+            &report::format_time(&result.trial),
+            &report::format_memory(&result.trial),
         ]);
     }
     table.print(out, "no cases");

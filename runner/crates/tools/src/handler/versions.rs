@@ -9,6 +9,7 @@ use hourhand_admin::operate::exit::{ActionError, ExitCode};
 use hourhand_commands::context::CommandContext;
 use hourhand_commands::jobs::listing;
 use hourhand_commands::print::table::TextTable;
+use hourhand_config::HandlerDirs;
 use hourhand_core::names::Name;
 use hourhand_handlers::survey::{HandlersDirSurvey, SurveyedModuleVersions};
 use hourhand_handlers::versions::history::DeploymentHistory;
@@ -148,8 +149,10 @@ impl<'a> ModuleVersions<'a> {
         context: &CommandContext,
         kind: &'a Name,
     ) -> Result<Self, ActionError> {
-        let (dir, cache_dir) =
-            hourhand_config::resolve_handler_dirs(&context.layers, &context.machine)?;
+        let HandlerDirs {
+            handlers: dir,
+            cache_dir,
+        } = hourhand_config::resolve_handler_dirs(&context.layers, &context.machine)?;
         hourhand_config::setup::check_handlers_dir(&dir)
             .map_err(|error| ActionError::usage(format!("{error:#}")))?;
 

@@ -221,7 +221,6 @@ impl BulkOperation {
                 queue,
                 ..query.clone()
             };
-            let filter = (queue_query, &wanted);
             let on_progress = |counts: BulkChangeCounts| {
                 *self.counts.lock() = total.plus(counts);
                 !self.was_stopped()
@@ -230,7 +229,8 @@ impl BulkOperation {
                 store,
                 self.change,
                 &self.started_by.source(),
-                filter,
+                queue_query,
+                &wanted,
                 is_selected,
                 on_progress,
             )

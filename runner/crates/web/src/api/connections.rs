@@ -46,16 +46,28 @@ enum SocketListener {
 trait AsyncByteStream: AsyncRead + AsyncWrite + Send + Unpin {}
 impl<T: AsyncRead + AsyncWrite + Send + Unpin> AsyncByteStream for T {}
 
+/// The routes that [`serve`] answers, with their state.
+pub struct ApiService {
+    pub api: Arc<ApiState>,
+    pub router: Router,
+    /// The runtime on which the routes run. It must be that of another thread.
+    pub requests: Handle,
+}
+
 /// Serves these routes until `stop` resolves, and then lets requests end. `on_listening` gets the
-/// URL, or `None` for a Unix socket. The routes run on `requests`, which must be the runtime of
-/// another thread.
+/// URL, or `None` for a Unix socket.
 pub async fn serve(
-    (api, router, requests): (Arc<ApiState>, Router, Handle),
+    service: ApiService,
     address: HttpAddress,
     certificate: Option<ServerCertificate>,
     on_listening: impl FnOnce(Option<String>),
     stop: impl Future<Output = ()>,
 ) {
+    let ApiService {
+        api,
+        router,
+        requests,
+    } = service;
     let mut stop = std::pin::pin!(stop);
     let listener = tokio::select! {
         listener = listen_with_retries(&address) => listener,

@@ -23,7 +23,7 @@ use hourhand_admin::operate::queues::{QueueDetailsOut, QueuePausedOut};
 use hourhand_admin::operate::releases::list::ReleaseListOut;
 use hourhand_admin::operate::releases::{BeginDeployRequest, BeginDeployResponse, DeployProgress};
 use hourhand_admin::operate::schedules::ScheduleChangeOut;
-use hourhand_input::job_in::keys::Edit;
+use hourhand_input::job_in::keys::JobEditSchema;
 use http::{Method, StatusCode};
 
 use super::access::sign_in;
@@ -194,7 +194,7 @@ routes! {
 
     editJob: POST "/v1/jobs/{id}/edit" ADMIN,
         "Change the payload or deadline of a job that is not running: it keeps its id, its key and its place",
-        JOB_PARAMS, Some(schema_of::<Edit>), &[(200, schema_of::<act::JobChangeOut>)],
+        JOB_PARAMS, Some(schema_of::<JobEditSchema>), &[(200, schema_of::<act::JobChangeOut>)],
         jobs::edit;
 
     changeJobs: POST "/v1/bulk" CANCEL,

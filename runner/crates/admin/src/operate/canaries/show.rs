@@ -5,7 +5,8 @@ use hourhand_fleet::report::LiveRunner;
 use hourhand_fleet::runners;
 use hourhand_handlers::CanaryTrial;
 use hourhand_handlers::canary::{
-    CanariesRecord, Canary, CanaryCriterion, CanaryState, CanaryVersions, ShadowRunStats,
+    CanariesRecord, Canary, CanaryCriterion, CanaryState, CanaryVersions, CriterionRunCounts,
+    ShadowRunStats,
 };
 use hourhand_store::{KindMinuteCounts, QueueSelection, Store, StoreError};
 use hourhand_util::schema;
@@ -274,11 +275,14 @@ impl CanaryOut {
 
         let sides = canary.step_totals(minutes);
         let version_counts = |side: usize, version: &String| {
-            let (failed, runs) = sides.bad_and_total_runs(CanaryCriterion::Failed)[side];
-            let (snoozed, _) = sides.bad_and_total_runs(CanaryCriterion::Snoozed)[side];
-            let (unfinished, _) = sides.bad_and_total_runs(CanaryCriterion::Unfinished)[side];
-            let (slow, _) = sides.bad_and_total_runs(CanaryCriterion::Slow)[side];
-            let (fat, _) = sides.bad_and_total_runs(CanaryCriterion::HighMemory)[side];
+            let CriterionRunCounts {
+                bad: failed,
+                total: runs,
+            } = sides.bad_and_total_runs(CanaryCriterion::Failed)[side];
+            let snoozed = sides.bad_and_total_runs(CanaryCriterion::Snoozed)[side].bad;
+            let unfinished = sides.bad_and_total_runs(CanaryCriterion::Unfinished)[side].bad;
+            let slow = sides.bad_and_total_runs(CanaryCriterion::Slow)[side].bad;
+            let fat = sides.bad_and_total_runs(CanaryCriterion::HighMemory)[side].bad;
             CanaryVersionCountsOut {
                 version: version.clone(),
                 is_candidate: side == CANDIDATE,

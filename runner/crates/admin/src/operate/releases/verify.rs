@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use hourhand_core::clock::monotonic;
 use hourhand_fleet::runners;
+use hourhand_handlers::release::files::FileUploadState;
 use hourhand_handlers::release::{
     FileHashAndSize, HandlerSetsById, PendingRelease, ReleaseChangeRequest, ReleaseHistory, files,
 };
@@ -56,7 +57,7 @@ pub(super) async fn restore_lost_sets(
                 hash,
                 bytes: listed.bytes,
             };
-            files::write_catalog_entries(store, &[&file], false).await?;
+            files::write_catalog_entries(store, &[&file], FileUploadState::Open).await?;
         }
     }
     VersionedReleasesRecord::read(store)
@@ -139,7 +140,7 @@ pub(super) async fn check_next_files(
             if files::read(store, file).await?.is_none() {
                 missing.push(named_file);
             } else if !is_whole(file) {
-                files::write_catalog_entries(store, &[file], true).await?;
+                files::write_catalog_entries(store, &[file], FileUploadState::Whole).await?;
             }
 
             if missing.is_empty() {
@@ -158,7 +159,7 @@ pub(super) async fn check_next_files(
     .await?;
 
     let missing_files = Vec::from_iter(missing.iter().map(|(_, file)| file));
-    files::write_catalog_entries(store, &missing_files, false).await?;
+    files::write_catalog_entries(store, &missing_files, FileUploadState::Open).await?;
 
     let to_upload = missing.into_iter().map(|(name, file)| MissingDeployFile {
         name: name.clone(),

@@ -23,8 +23,8 @@ pub struct ScheduleListing {
 
 impl ScheduleListing {
     pub async fn read_all(store: &dyn Store) -> Result<Self, StoreError> {
-        let (schedules, unreadable, now_ms) = super::read_all(store).await?;
-        Self::with_broken_schedules(store, schedules, unreadable, now_ms).await
+        let all = super::read_all(store).await?;
+        Self::with_broken_schedules(store, all.schedules, all.unreadable, all.now_ms).await
     }
 
     /// Reads the schedule with this name, and the errors that concern it.

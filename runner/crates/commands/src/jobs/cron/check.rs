@@ -68,8 +68,8 @@ pub(super) fn run(
     let path = match file {
         Some(file) => file,
         None => {
-            let (handlers_dir, _) =
-                hourhand_config::resolve_handler_dirs(&context.layers, &context.machine)?;
+            let handlers_dir =
+                hourhand_config::resolve_handler_dirs(&context.layers, &context.machine)?.handlers;
             handlers_dir.join(SCHEDULES_FILE)
         }
     };

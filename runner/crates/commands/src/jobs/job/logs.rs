@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use hourhand_admin::json::job_out::AttemptLogOut;
-use hourhand_admin::json::step_out::{RunStepOut, split_step_log};
+use hourhand_admin::json::step_out::{RunStepOut, StepLog, split_step_log};
 use hourhand_admin::operate::exit::{ActionError, ExitCode};
 use hourhand_admin::operate::find::find_job;
 use hourhand_admin::operate::follow::reread_job;
@@ -161,7 +161,7 @@ impl JobLogPrinter {
             if self.is_mid_line {
                 out.line("");
             }
-            if let Some((number, step, _)) = step_log {
+            if let Some(StepLog { number, step, .. }) = step_log {
                 let title = match step {
                     Some(step) => step.title(),
                     None => format!("after step {}", number - 1),
@@ -179,7 +179,7 @@ impl JobLogPrinter {
         }
 
         let new = match step_log {
-            Some((.., without_step_marker)) if new == log.text => without_step_marker,
+            Some(step_log) if new == log.text => step_log.text,
             _ => &new,
         };
         out.bytes(escaped(new).as_bytes());

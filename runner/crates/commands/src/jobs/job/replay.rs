@@ -10,11 +10,11 @@ use async_trait::async_trait;
 use clap::Args;
 use hourhand_admin::operate::exit::{ActionError, ExitCode, flag_error};
 use hourhand_admin::operate::find::find_job;
-use hourhand_config::DeploySettings;
+use hourhand_config::{DeploySettings, HandlerDirs};
 use hourhand_core::clock::monotonic;
 use hourhand_core::effects::{JobProgress, StateSnapshot};
 use hourhand_core::names::Name;
-use hourhand_handlers::survey::find_module;
+use hourhand_handlers::survey::{ModuleWithManifest, find_module};
 use hourhand_handlers::{Handler, HandlerVersionCache};
 use hourhand_sandbox::grants::{Grants, SecretText};
 use hourhand_sandbox::{
@@ -275,7 +275,8 @@ fn find_manifest(
     context: &CommandContext,
     module: &Path,
 ) -> Result<Option<HandlerArtifact>, ActionError> {
-    let (handlers, _) = hourhand_config::resolve_handler_dirs(&context.layers, &context.machine)?;
+    let handlers =
+        hourhand_config::resolve_handler_dirs(&context.layers, &context.machine)?.handlers;
     let absolute = std::path::absolute(module).unwrap_or_else(|_| module.to_owned());
     let projects = absolute
         .ancestors()
@@ -292,19 +293,12 @@ fn find_manifest(
         .find(|artifact| artifact.manifest.is_some()))
 }
 
-/// The module that ran a recorded attempt, with the text of its manifest.
-struct RecordedHandlerVersion {
-    name: String,
-    bytes: Vec<u8>,
-    manifest: Option<String>,
-}
-
 /// Finds the version that ran the attempt, in the store's releases or on this machine.
 async fn recorded_version(
     context: &CommandContext,
     journal: &Journal,
     at_ms: u64,
-) -> Result<Option<RecordedHandlerVersion>, ActionError> {
+) -> Result<Option<ModuleWithManifest>, ActionError> {
     let deploy = DeploySettings::resolve(&context.layers)?;
     let kind = &*journal.job.kind;
     let sha256 = &*journal.module;
@@ -312,24 +306,21 @@ async fn recorded_version(
     if deploy.is_from_store() {
         let found =
             released::version_at(&*context.open_store()?, &deploy, kind, sha256, at_ms).await?;
-        return Ok(found.map(|files| RecordedHandlerVersion {
+        return Ok(found.map(|files| ModuleWithManifest {
             name: files.name,
             bytes: files.bytes.into(),
             manifest: files.manifest,
         }));
     }
 
-    let (handlers, cache_dir) =
-        hourhand_config::resolve_handler_dirs(&context.layers, &context.machine)?;
+    let HandlerDirs {
+        handlers,
+        cache_dir,
+    } = hourhand_config::resolve_handler_dirs(&context.layers, &context.machine)?;
     let versions = cache_dir
         .as_deref()
         .map(|cache| HandlerVersionCache::for_directory(cache, &handlers).read_only());
-    let found = find_module(&handlers, versions.as_ref(), (kind, sha256));
-    Ok(found.map(|(name, bytes, manifest)| RecordedHandlerVersion {
-        name,
-        bytes,
-        manifest,
-    }))
+    Ok(find_module(&handlers, versions.as_ref(), kind, sha256))
 }
 
 /// Read-only access to the store's state, for a version that reads entries which the recorded run did not read.

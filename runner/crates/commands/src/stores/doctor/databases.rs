@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::os::unix::fs::MetadataExt;
 use std::sync::Arc;
 
-use hourhand_config::{DeploySettings, setup};
+use hourhand_config::{DeploySettings, HandlerDirs, setup};
 use hourhand_core::names::Name;
 use hourhand_handlers::manifest::{self, MANIFEST_BYTES_MAX, ResolvedOperatorSettings};
 use hourhand_sql::{DatabaseAccess, DatabaseRegistry, DatabaseSettings, DatabaseUrl, UrlSource};
@@ -220,7 +220,8 @@ async fn read_manifests(context: &CommandContext) -> Vec<(String, Vec<u8>)> {
             .unwrap_or_default();
     }
 
-    let Ok((dir, _)) = hourhand_config::resolve_handler_dirs(&context.layers, &context.machine)
+    let Ok(HandlerDirs { handlers: dir, .. }) =
+        hourhand_config::resolve_handler_dirs(&context.layers, &context.machine)
     else {
         return Vec::new();
     };

@@ -3,6 +3,7 @@
 use std::io::ErrorKind;
 use std::path::Path;
 
+use hourhand_config::{HandlerDirs, LocalApiSettings};
 use hourhand_store::{DoctorFinding, Severity};
 use hourhand_util::private_dir;
 use hourhand_web::api::LocalTokenFile;
@@ -16,12 +17,16 @@ const STATE: &str = CHECKS[1];
 /// Returns a warning for each unusable directory. A wrong setting gives none: the runner reports it.
 pub(super) fn check_all(context: &CommandContext) -> Vec<DoctorFinding> {
     let mut findings = Vec::new();
-    if let Ok((_, Some(cache_dir))) =
-        hourhand_config::resolve_handler_dirs(&context.layers, &context.machine)
+    if let Ok(HandlerDirs {
+        cache_dir: Some(cache_dir),
+        ..
+    }) = hourhand_config::resolve_handler_dirs(&context.layers, &context.machine)
     {
         findings.extend(check_cache_dir(&cache_dir));
     }
-    if let Ok((_, state_dir)) = hourhand_config::http(&context.layers, &context.machine) {
+    if let Ok(LocalApiSettings { state_dir, .. }) =
+        hourhand_config::resolve_http(&context.layers, &context.machine)
+    {
         findings.extend(check_state_dir(&state_dir));
     }
     findings

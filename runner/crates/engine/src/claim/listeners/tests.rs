@@ -44,7 +44,7 @@ async fn start_listener(store: &Arc<dyn Store>, handlers: &Path) -> Arc<DueLaneW
         .expect("a directory");
     registry.wait_for_startup().await;
 
-    let settings = RunnerSettings::resolve(&SettingLayers::default(), &MachineInfo::read(), false)
+    let settings = RunnerSettings::resolve(&SettingLayers::default(), &MachineInfo::read())
         .expect("the defaults");
     let next_due = Arc::new(DueLaneWatcher::new(Arc::new(ServedHandlers::new(
         registry, &settings,

@@ -3,7 +3,7 @@
 use hourhand_store::records::minutes::CanaryRunEvent;
 
 use super::*;
-use crate::canary::{CanariesRecord, CanaryRamp, CanaryVersions};
+use crate::canary::{CanariesRecord, CanaryRamp, CanarySide, CanaryVersions};
 
 const MINUTE: u64 = 60_000;
 const START: u64 = 30_000_000 * MINUTE;
@@ -30,20 +30,20 @@ fn canary(steps: &[u8], dwell_ms: Option<u64>) -> Canary {
 
 /// Builds the store's counts from numbers of runs: the stable version's, then the candidate's.
 fn minutes(canary: &Canary, sides: [&[(u64, CanaryRunEvent)]; 2]) -> Vec<KindMinuteCounts> {
-    let side_counts = |by_candidate: bool| {
-        let mut counts = KindMinuteCounts::new(
-            canary.counts_since(),
-            "mail",
-            &canary.counter_name(by_candidate),
-        );
-        for (times, count) in sides[usize::from(by_candidate)] {
+    let side_counts = |side: CanarySide| {
+        let mut counts =
+            KindMinuteCounts::new(canary.counts_since(), "mail", &canary.counter_name(side));
+        for (times, count) in sides[side as usize] {
             for _ in 0..*times {
                 counts.of_canary(*count);
             }
         }
         counts
     };
-    vec![side_counts(false), side_counts(true)]
+    vec![
+        side_counts(CanarySide::Stable),
+        side_counts(CanarySide::Candidate),
+    ]
 }
 
 #[test]
@@ -66,7 +66,7 @@ fn a_ramp_goes_on_after_its_time_with_enough_jobs_and_ends_in_a_promotion() {
         CanaryJudgement::Decided
     );
     assert_eq!(
-        (canary.percent(), canary.counter_name(true)),
+        (canary.percent(), canary.counter_name(CanarySide::Candidate)),
         (100, "c3".to_owned()),
         "counts begin again"
     );
@@ -209,7 +209,8 @@ fn counts_of_version_0_2_are_read_and_its_keys_are_written() {
     assert_eq!(
         canary
             .step_totals(&[])
-            .bad_and_total_runs(CanaryCriterion::Failed),
+            .bad_and_total_runs(CanaryCriterion::Failed)
+            .map(|runs| (runs.bad, runs.total)),
         [(4, 18), (0, 2)]
     );
     let count = serde_json::to_value(&canary.count).unwrap();

@@ -80,7 +80,7 @@ impl EnqueueRule {
             jobs: keys.take("jobs", |item| item.whole_u32(1..=CHILDREN_MAX as u32)),
             depth: keys.take("depth", |item| item.whole_u32(1..=DEPTH_MAX)),
         };
-        let has_kinds = keys.item("kinds").is_some();
+        let has_kinds = keys.contains("kinds");
         keys.report_unknown_keys();
 
         if !has_kinds {

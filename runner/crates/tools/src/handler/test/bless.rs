@@ -2,7 +2,7 @@
 
 use std::fmt::Write;
 
-use hourhand_commands::local::report::{child_to_json, outcome_parts};
+use hourhand_commands::local::report::{OutcomeParts, child_to_json, outcome_parts};
 use hourhand_commands::local::trial::TrialRunResult;
 use hourhand_commands::local::{content, format_exact_duration, state};
 use hourhand_core::job::NewJob;
@@ -81,7 +81,11 @@ fn render_expect_table(case: &HandlerTestCase, trial: &TrialRunResult) -> String
     };
     let previous = case.expect.clone().unwrap_or_default();
 
-    let (reason, message, delay_ms) = outcome_parts(&trial.outcome);
+    let OutcomeParts {
+        reason,
+        message,
+        delay_ms,
+    } = outcome_parts(&trial.outcome);
     add_entry("outcome", toml_string(trial.outcome.as_str()));
     if let Some(reason) = reason {
         add_entry("reason", toml_string(reason));

@@ -1,6 +1,8 @@
 //! Compares the results of a case with the expected ones.
 
-use hourhand_commands::local::report::{child_to_json, describe_outcome, outcome_parts};
+use hourhand_commands::local::report::{
+    OutcomeParts, child_to_json, describe_outcome, outcome_parts,
+};
 use hourhand_commands::local::sql_answers::{collapse_whitespace, statement_matches};
 use hourhand_commands::local::trial::TrialRunResult;
 use hourhand_commands::local::{content, format_exact_duration, state};
@@ -75,7 +77,11 @@ impl ExpectationChecker<'_> {
             self.add_mismatch("outcome", expected.clone(), describe_outcome(outcome));
         }
 
-        let (reason, message, delay_ms) = outcome_parts(outcome);
+        let OutcomeParts {
+            reason,
+            message,
+            delay_ms,
+        } = outcome_parts(outcome);
         if let Some(expected) = &self.expect.reason
             && reason != Some(expected.as_str())
         {
@@ -205,7 +211,7 @@ pub(super) fn line_expectations(
             actual: trial
                 .steps
                 .iter()
-                .map(|step| collapse_whitespace(&step.0))
+                .map(|step| collapse_whitespace(&step.label))
                 .collect(),
         },
         ExpectedAndActualLines {

@@ -25,7 +25,7 @@ mod local;
 mod record;
 
 pub(crate) use caller::ApiCaller;
-pub use local::LocalTokenFile;
+pub use local::{LocalToken, LocalTokenFile};
 pub use record::{
     NewApiToken, TokenRecord, TokenRights, TokenRole, check_name, is_readable_token, random_secret,
 };
@@ -157,7 +157,7 @@ impl TokenAuthenticator {
 
     /// The caller with the token in the file, if there is one.
     pub(crate) fn local_caller(&self) -> Option<ApiCaller> {
-        let (token, _owner) = self.file.read().ok()?;
+        let token = self.file.read().ok()?.token;
         let (_, secret) = token.rsplit_once('_')?;
         Some(ApiCaller::local(hash_secret(secret)))
     }
@@ -178,7 +178,7 @@ impl TokenAuthenticator {
     }
 
     fn read_file_or_empty(&self) -> String {
-        let (token, _owner) = self.file.read().unwrap_or_default();
+        let token = self.file.read().unwrap_or_default().token;
         token
     }
 

@@ -3,7 +3,7 @@
 #![expect(dead_code, reason = "only their schemas are used")]
 
 use hourhand_admin::json::job_out::{EnqueuedOut, JobOut};
-use hourhand_input::job_in::keys::NewJob;
+use hourhand_input::job_in::keys::NewJobSchema;
 use hourhand_store::BATCH_MAX;
 use schemars::JsonSchema;
 
@@ -12,8 +12,8 @@ use schemars::JsonSchema;
 #[schemars(untagged)]
 #[schemars(rename = "NewJobs")]
 pub(crate) enum EnqueueRequestSchema {
-    One(Box<NewJob>),
-    Several(#[schemars(length(min = 1, max = BATCH_MAX))] Vec<NewJob>),
+    One(Box<NewJobSchema>),
+    Several(#[schemars(length(min = 1, max = BATCH_MAX))] Vec<NewJobSchema>),
 }
 
 /// The outcome of the enqueue. With `wait`, it is the job that has ended. For an array of jobs, it is an object with `items`.

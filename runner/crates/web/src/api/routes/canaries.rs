@@ -91,9 +91,16 @@ pub(crate) async fn decide_canary(
         caller.check_role(TokenRole::Deploy)?;
     }
 
-    let decided =
-        canaries::apply_decision(store, kind, decision, (&caller.source(), false), Some(mark))
-            .await?;
+    let may_wait = false;
+    let decided = canaries::apply_decision(
+        store,
+        kind,
+        decision,
+        &caller.source(),
+        may_wait,
+        Some(mark),
+    )
+    .await?;
     let Some(decided) = decided else {
         return Ok(Vec::new());
     };

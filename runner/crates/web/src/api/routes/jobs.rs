@@ -4,7 +4,7 @@ use hourhand_admin::json::job_out::AttemptLogOut;
 use hourhand_admin::operate::act;
 use hourhand_admin::operate::exit::{ActionError, ExitCode};
 use hourhand_admin::operate::find::{self, ambiguous_id_error, read_wait_reasons, removed_jobs};
-use hourhand_admin::operate::spooled::check_not_spooled;
+use hourhand_admin::operate::spooled::{SpoolCheckError, check_not_spooled};
 use hourhand_client::SpoolEntry;
 use hourhand_core::clock;
 use hourhand_core::job::{DueTime, JobView};
@@ -269,14 +269,18 @@ async fn resolve_unspooled_job(call: &ApiCall) -> Result<(Option<Name>, JobId), 
         _ => false,
     };
 
-    let sent = check_not_spooled(
+    check_not_spooled(
         &*opened.store,
         opened.client.spool(),
-        (&ids, queue.as_ref()),
+        &ids,
+        queue.as_ref(),
         is_visible,
     )
-    .await?;
-    sent.map_err(ApiError::unavailable)?;
+    .await
+    .map_err(|error| match error {
+        SpoolCheckError::Store(error) => error.into(),
+        SpoolCheckError::StillSpooled { .. } => ApiError::unavailable(error.to_string()),
+    })?;
     resolve_queue_and_id(call, &*opened.store).await
 }
 

@@ -91,7 +91,7 @@ pub(crate) async fn add(call: ApiCall) -> Result<HttpAnswer, ApiError> {
     let mut warnings = schedule.warnings(clock::wall_ms());
     warnings.extend(added.takeover_warning);
     warnings.extend(payload_warning.map(str::to_owned));
-    log_and_answer_with_warnings(&call, &name, added.result, warnings)
+    log_and_answer_with_warnings(&call, &name, added.result.as_str(), warnings)
 }
 
 /// Gives a schedule the caller's batch scope.

@@ -195,7 +195,7 @@ async fn add_without_replacing(
         Err(error) if error.code == ExitCode::Conflict => {
             return Err(FormError::in_field("name", error));
         }
-        added => added?.result,
+        added => added?.result.as_str(),
     };
     tracing::info!(
         token = %visit.caller().name,

@@ -69,7 +69,9 @@ fn step_row(step: &RunStepOut, steps: &[RunStepOut], logs: &[AttemptLog], now_ms
 fn step_logs(steps: &[RunStepOut], logs: &[AttemptLog], number: Option<usize>) -> Markup {
     html! {
         @for log in logs.iter().filter(|log| !log.text.is_empty()) {
-            @let (_, step, text) = split_step_log(steps, &log.text).unwrap_or((0, None, &log.text));
+            @let step_log = split_step_log(steps, &log.text);
+            @let step = step_log.and_then(|it| it.step);
+            @let text = step_log.map_or(log.text.as_str(), |it| it.text);
             @if step.map(|step| step.number) == number {
                 @let title = step.map_or("the code after these steps".into(), RunStepOut::title);
                 @let label = format!("Log of {title}, attempt {}", log.attempt);

@@ -64,7 +64,7 @@ fn restricted_settings(
     kind: &Name,
     dir: &Path,
 ) -> Result<RunnerSettings, ActionError> {
-    let mut settings = RunnerSettings::resolve(&context.layers, &context.machine, false)?;
+    let mut settings = RunnerSettings::resolve(&context.layers, &context.machine)?;
     settings.name = format!("{} (doctor)", context.machine.runner_name());
     settings.use_directory(dir.join("handlers"));
     settings.state_dir = dir.join("state");
@@ -104,7 +104,7 @@ mod tests {
             out: CommandOutput::stdout(false),
             machine: MachineInfo::read(),
         };
-        let run = RunnerSettings::resolve(&context.layers, &context.machine, false).expect("valid");
+        let run = RunnerSettings::resolve(&context.layers, &context.machine).expect("valid");
         assert!(run.spool.should_drain, "`run` drains it");
         let own = restricted_settings(
             &context,

@@ -15,6 +15,14 @@ const ROOT_UID: u32 = 0;
 /// The permission bits of the group and of other users.
 const GROUP_AND_OTHERS: u32 = 0o077;
 
+/// The token in a [`LocalTokenFile`].
+#[derive(Default)]
+pub struct LocalToken {
+    pub token: String,
+    /// The uid of the file's owner.
+    pub owner: u32,
+}
+
 /// The file with the token `local`.
 #[derive(Debug, Clone)]
 pub struct LocalTokenFile(PathBuf);
@@ -74,7 +82,7 @@ impl LocalTokenFile {
     ///
     /// # Errors
     /// When there is no file, this user may not read it, or another user could have written it.
-    pub fn read(&self) -> io::Result<(String, u32)> {
+    pub fn read(&self) -> io::Result<LocalToken> {
         let mut file = File::open(&self.0)?;
         let metadata = file.metadata()?;
 
@@ -92,7 +100,10 @@ impl LocalTokenFile {
 
         let mut text = String::new();
         file.read_to_string(&mut text)?;
-        Ok((text.trim().to_owned(), metadata.uid()))
+        Ok(LocalToken {
+            token: text.trim().to_owned(),
+            owner: metadata.uid(),
+        })
     }
 
     pub fn path(&self) -> &Path {

@@ -2,9 +2,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use hourhand_fleet::run_history::{RunCountHistory, STEP, sum_by_step, total_outcomes};
+use hourhand_fleet::run_history::{RunCountHistory, sum_by_step, total_outcomes};
 use hourhand_store::KindMinuteCounts;
 use hourhand_store::records::minutes::OTHERS;
+use hourhand_store::records::own::STEP_MINUTES;
 use hourhand_store::store_view::LastHourCounts;
 
 use crate::dashboard::parts::charts::ChartBar;
@@ -21,7 +22,7 @@ pub(super) const AMONG_OTHERS: &str = "not counted by kind";
 pub(super) struct ChartTimeWindow {
     pub(super) from: u64,
     pub(super) until: u64,
-    /// Minutes of a bar: 1, or a multiple of [`STEP`].
+    /// Minutes of a bar: 1, or a multiple of [`STEP_MINUTES`].
     pub(super) bar_minutes: u64,
 }
 
@@ -71,7 +72,7 @@ impl RunCountTotals {
             } else {
                 // A later step is from before the store's clock was set back.
                 let end = (minute + window.bar_minutes).min(hour.minute + 1);
-                for step in (minute..end).step_by(STEP as usize) {
+                for step in (minute..end).step_by(STEP_MINUTES as usize) {
                     // Use the more complete of the two sources.
                     let stored = history.step_counts(step);
                     let recent = recent.remove(&step).unwrap_or_default();
