@@ -27,10 +27,10 @@ impl InProcessRunner {
         purpose: &'static str,
         settings: RunnerSettings,
         kind: Option<&Name>,
-        events: Option<Arc<dyn JobRunObserver>>,
+        observer: Option<Arc<dyn JobRunObserver>>,
     ) -> Result<Self, ActionError> {
         let runner = Runner::new(settings)
-            .with_events(events)
+            .with_events(observer)
             .without_warnings()
             .start();
         let runner = runner.map_err(|error| {
@@ -49,7 +49,7 @@ impl InProcessRunner {
     /// When the runner ends first, or its handler does not load.
     pub async fn wait_until_ready(&mut self) -> Result<HandlerRegistry, ActionError> {
         let purpose = self.purpose;
-        let Some(parts) = self.runner.ready().await else {
+        let Some(services) = self.runner.ready().await else {
             // Shutting the runner down returns the reason why it ended.
             return Err(ActionError::failed(format!(
                 "the runner for {purpose} ended before it served"
@@ -57,12 +57,12 @@ impl InProcessRunner {
         };
 
         if let Some(kind) = &self.kind {
-            let served = wait_until_served(&parts.registry, kind).await;
+            let served = wait_until_served(&services.registry, kind).await;
             served.map_err(|problem| {
                 ActionError::failed(format!("the handler of {purpose} does not load: {problem}"))
             })?;
         }
-        Ok(parts.registry)
+        Ok(services.registry)
     }
 
     /// Stops the runner as SIGTERM would, and waits until it has ended.

@@ -26,7 +26,7 @@ pub(crate) async fn change_jobs(
     change: JobChange,
     ids: &[JobId],
     queue: Option<&Name>,
-    id_policy: ReservedIdPolicy,
+    keep_or_free_ids: ReservedIdPolicy,
 ) -> Result<ExitCode, ActionError> {
     let store = context.open_store()?;
     check_not_spooled(context, &*store, ids, queue).await?;
@@ -34,7 +34,7 @@ pub(crate) async fn change_jobs(
     let source = context.machine.job_source();
     let (mut answers, mut result) = change_jobs_by_id(&*store, change, &source, ids, queue).await;
     for (answer, id) in answers.iter_mut().zip(ids) {
-        if id_policy == ReservedIdPolicy::Free && result.is_ok() {
+        if keep_or_free_ids == ReservedIdPolicy::Free && result.is_ok() {
             result = answer.free_id(&*store, id).await;
         }
     }

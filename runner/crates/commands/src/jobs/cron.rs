@@ -273,9 +273,9 @@ async fn list_schedules(context: &mut CommandContext) -> Result<(), ActionError>
 
 async fn show_schedule(context: &mut CommandContext, name: &Name) -> Result<(), ActionError> {
     let store = context.open_store()?;
-    let listed = ScheduleListing::read_named(&*store, name).await?;
-    let mut details = ScheduleDetailsOut::new(name, listed.record(name)?, listed.now_ms);
-    details.broken = listed.broken;
+    let listing = ScheduleListing::read_named(&*store, name).await?;
+    let mut details = ScheduleDetailsOut::new(name, listing.record(name)?, listing.now_ms);
+    details.broken = listing.broken;
 
     let lines: Vec<_> = details
         .labelled_lines()
@@ -283,7 +283,7 @@ async fn show_schedule(context: &mut CommandContext, name: &Name) -> Result<(), 
         .map(|(label, text)| format!("{label:8} {}", escape_line(text)))
         .collect();
     context.out.json_or_text(&details, &lines.join("\n"));
-    warn_of_backlogs(&*store, &listed.schedules).await;
+    warn_of_backlogs(&*store, &listing.schedules).await;
     Ok(())
 }
 
@@ -314,7 +314,7 @@ async fn warn_of_backlogs(store: &dyn Store, schedules: &[(Name, ScheduleRecord)
 
 /// The schedule as the flags describe it, still without its payload.
 fn schedule_from_flags(args: &CronAddArgs) -> UnparsedSchedule {
-    let mut wanted = UnparsedSchedule::from_parts([
+    let mut unparsed = UnparsedSchedule::from_parts([
         ("cron", Some(args.cron.clone())),
         ("kind", args.kind.as_ref().map(Name::to_string)),
         ("queue", args.queue.as_ref().map(Name::to_string)),
@@ -330,8 +330,8 @@ fn schedule_from_flags(args: &CronAddArgs) -> UnparsedSchedule {
         ("ordering_key", args.ordering_key.clone()),
         ("limit_key", args.limit_key.clone()),
     ]);
-    wanted.meta.clone_from(&args.meta);
-    wanted
+    unparsed.meta.clone_from(&args.meta);
+    unparsed
 }
 
 /// Parses a schedule. An error names the argument or flag that is wrong.

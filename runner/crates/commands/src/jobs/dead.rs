@@ -136,9 +136,9 @@ async fn list_dead_letters(
     filter: &DeadLetterFilterArgs,
     page: &PageArgs,
 ) -> Result<ExitCode, ActionError> {
-    let from = parse_since(page.since.as_deref())?;
+    let since = parse_since(page.since.as_deref())?;
     let store = context.open_store()?;
-    let mut query = dead_letter_query(filter, from.resolve_ms(&*store).await?);
+    let mut query = dead_letter_query(filter, since.resolve_ms(&*store).await?);
     let Some(by) = by else {
         query.cursor.clone_from(&page.cursor);
         return listing::print_jobs(
@@ -297,9 +297,9 @@ async fn change_dead_letters(
         ));
     }
 
-    let from = parse_since(selection.since.as_deref())?;
+    let since = parse_since(selection.since.as_deref())?;
     let store = context.open_store()?;
-    let query = dead_letter_query(filter, from.resolve_ms(&*store).await?);
+    let query = dead_letter_query(filter, since.resolve_ms(&*store).await?);
     // Jobs that die later, maybe because of this retry, are not selected.
     let change = change_until(cutoff_ms(&*store).await?);
     let (counts, result) = change_all(
@@ -323,14 +323,14 @@ async fn change_dead_letters(
 fn print_change_counts(context: &mut CommandContext, change: JobChange, counts: BulkChangeCounts) {
     let BulkChangeCounts {
         done,
-        changed_meanwhile: changed,
-        died_later: later,
+        changed_meanwhile,
+        died_later,
         ..
     } = counts;
     let answer = DeadLettersChangedOut {
         requeued: matches!(change, JobChange::RequeueDead(_)).then_some(done),
         deleted: matches!(change, JobChange::DeleteDead(_)).then_some(done),
-        skipped: changed + later,
+        skipped: changed_meanwhile + died_later,
         warning: counts.warning(),
     };
     let verb = if answer.requeued.is_some() {
@@ -343,14 +343,14 @@ fn print_change_counts(context: &mut CommandContext, change: JobChange, counts: 
     if let Some(warning) = answer.warning {
         print_note(&format!("warning: {warning}"));
     }
-    if changed > 0 {
+    if changed_meanwhile > 0 {
         print_note(&format!(
-            "{changed} skipped: another command has retried or deleted them"
+            "{changed_meanwhile} skipped: another command has retried or deleted them"
         ));
     }
-    if later > 0 {
+    if died_later > 0 {
         print_note(&format!(
-            "{later} skipped: they died after this command started, or while the store's clock was ahead. Name their ids to include them"
+            "{died_later} skipped: they died after this command started, or while the store's clock was ahead. Name their ids to include them"
         ));
     }
 }

@@ -180,23 +180,23 @@ pub async fn run(
     context: &mut CommandContext,
     args: &EnqueueArgs,
 ) -> Result<ExitCode, ActionError> {
-    let batch_options = BatchOptions {
+    let batch_flags = BatchOptions {
         name: args.batch.as_deref(),
         last_job_kind: args.then.as_ref(),
     };
     if let Some(path) = &args.ndjson {
-        return ndjson::run(context, path, args.from_line.unwrap_or(1), batch_options).await;
+        return ndjson::run(context, path, args.from_line.unwrap_or(1), batch_flags).await;
     }
 
     let job = job_from_args(args, context.machine.job_source())?;
-    submit(context, job, batch_options, args.wait).await
+    submit(context, job, batch_flags, args.wait).await
 }
 
 /// Enqueues one job, and prints its id or its end.
 pub(super) async fn submit(
     context: &mut CommandContext,
     mut job: NewJob,
-    batch_options: BatchOptions<'_>,
+    batch_flags: BatchOptions<'_>,
     is_awaited: bool,
 ) -> Result<ExitCode, ActionError> {
     if is_awaited {
@@ -207,7 +207,7 @@ pub(super) async fn submit(
     let client = client_with_spool(context, &store)?;
 
     let mut jobs = vec![job.clone()];
-    if let Some(mut last_job) = batch_options.last_job(&job.source) {
+    if let Some(mut last_job) = batch_flags.last_job(&job.source) {
         let trace_meta = job.meta.iter().filter(|(key, _)| key == TraceContext::NAME);
         last_job.meta.extend(trace_meta.cloned());
         jobs.push(last_job);
@@ -335,7 +335,7 @@ fn job_from_args(args: &EnqueueArgs, source: String) -> Result<NewJob, ActionErr
     if let Some((key, _)) = args.meta.iter().find(|(key, _)| !keys.insert(key)) {
         return Err(flag_error(
             "--meta",
-            &format!("expected each key once, got {key:?} twice"),
+            format!("expected each key once, got {key:?} twice"),
         ));
     }
     let mut meta = args.meta.clone();
@@ -468,15 +468,15 @@ async fn poll_until_finished(
     job: &NewJob,
     answer: &EnqueueReply,
 ) -> Result<Option<JobView>, ActionError> {
-    let mut job = JobPoller::after_enqueue(job, answer);
+    let mut poller = JobPoller::after_enqueue(job, answer);
     let mut outage = StoreOutageTracker::default();
 
     loop {
-        if let Some(view) = outage.tolerate(job.read(store).await)?
+        if let Some(view) = outage.tolerate(poller.read(store).await)?
             && view.as_ref().is_none_or(|view| view.state.is_finished())
         {
             return Ok(view);
         }
-        tokio::time::sleep(job.next_poll_interval()).await;
+        tokio::time::sleep(poller.next_poll_interval()).await;
     }
 }

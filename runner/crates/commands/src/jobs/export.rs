@@ -13,7 +13,7 @@ use super::listing::PAGE_MAX;
 use crate::context::CommandContext;
 use crate::print::output::{escape_line, print_note};
 
-/// A way in which the lines differ from the jobs.
+/// What an export loses: a whole job, its steps, or its order.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum ExportDiscrepancy {
     LeftOut(ExportSkipReason),
@@ -25,9 +25,9 @@ pub(super) async fn export_jobs(
     context: &mut CommandContext,
     store: &dyn Store,
     mut query: ListQuery,
-    wanted: &JobSearchFilter,
+    filter: &JobSearchFilter,
 ) -> Result<ExitCode, ActionError> {
-    let mut export = JobExporter {
+    let mut exporter = JobExporter {
         store,
         now_ms: store.counts_of(QueueSelection::None).await?.now_ms,
         printed_per_batch: HashMap::new(),
@@ -38,19 +38,19 @@ pub(super) async fn export_jobs(
     let mut last_jobs = Vec::new();
     query.limit = PAGE_MAX as usize;
     while !context.out.is_closed() {
-        let page = wanted.list(store, &query, |_| true).await?;
+        let page = filter.list(store, &query, |_| true).await?;
         for view in page.items {
             match view.job.facts().after_batch() {
                 Some(_) => last_jobs.push(view),
-                None => export.print_job(context, &view).await?,
+                None => exporter.print_job(context, &view).await?,
             }
         }
         let Some(cursor) = page.cursor else { break };
         query.cursor = Some(cursor);
     }
 
-    export.print_last_jobs(context, last_jobs).await?;
-    export.report_differences()
+    exporter.print_last_jobs(context, last_jobs).await?;
+    exporter.report_differences()
 }
 
 struct JobExporter<'a> {
@@ -58,7 +58,7 @@ struct JobExporter<'a> {
     now_ms: u64,
     /// The number of printed jobs of each batch.
     printed_per_batch: HashMap<String, u64>,
-    /// For each difference: the number of its jobs, and the id of the first.
+    /// For each loss: the number of its jobs, and the id of the first.
     differences: BTreeMap<ExportDiscrepancy, (u64, String)>,
 }
 
@@ -68,8 +68,8 @@ impl JobExporter<'_> {
         context: &mut CommandContext,
         view: &JobView,
     ) -> Result<(), StoreError> {
-        let is_untouched = self.is_untouched(view).await?;
-        let line = match ExportedJobLine::from_view(view, is_untouched, self.now_ms) {
+        let has_pending_expiry = self.is_untouched(view).await?;
+        let line = match ExportedJobLine::from_view(view, has_pending_expiry, self.now_ms) {
             Ok(line) => line,
             Err(reason) => {
                 self.record_difference(ExportDiscrepancy::LeftOut(reason), view);
@@ -148,10 +148,10 @@ impl JobExporter<'_> {
         Ok(!life.has_run && !life.was_requeued)
     }
 
-    fn record_difference(&mut self, difference: ExportDiscrepancy, view: &JobView) {
+    fn record_difference(&mut self, loss: ExportDiscrepancy, view: &JobView) {
         let (count, _first_id) = self
             .differences
-            .entry(difference)
+            .entry(loss)
             .or_insert_with(|| (0, view.job.id.to_string()));
         *count += 1;
     }
@@ -159,8 +159,8 @@ impl JobExporter<'_> {
     /// Fails if a job is missing that would have run.
     fn report_differences(self) -> Result<ExitCode, ActionError> {
         let mut missing = 0;
-        for (difference, (count, first)) in &self.differences {
-            let text = match difference {
+        for (loss, (count, first_id)) in &self.differences {
+            let text = match loss {
                 ExportDiscrepancy::LeftOut(ExportSkipReason::Internal) => {
                     "left out, because schedules and runs enqueue them"
                 }
@@ -182,11 +182,11 @@ impl JobExporter<'_> {
             };
             print_note(&format!(
                 "warning: {count} {text}, such as {}",
-                escape_line(first)
+                escape_line(first_id)
             ));
 
             if matches!(
-                difference,
+                loss,
                 ExportDiscrepancy::LeftOut(
                     ExportSkipReason::ExpiresIn | ExportSkipReason::LastOfBatch
                 )

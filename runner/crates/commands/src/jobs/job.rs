@@ -200,12 +200,12 @@ pub async fn run(
             change_selected(context, JobChange::Requeue, jobs, ReservedIdPolicy::Keep).await
         }
         JobCommand::Delete { jobs, free_id } => {
-            let id_policy = if *free_id {
+            let keep_or_free_ids = if *free_id {
                 ReservedIdPolicy::Free
             } else {
                 ReservedIdPolicy::Keep
             };
-            change_selected(context, JobChange::Delete, jobs, id_policy).await
+            change_selected(context, JobChange::Delete, jobs, keep_or_free_ids).await
         }
         JobCommand::Wake(job) => wake_run(context, job).await,
         JobCommand::Edit(args) => edit_job(context, args).await,
@@ -219,9 +219,16 @@ async fn change_selected(
     context: &mut CommandContext,
     change: JobChange,
     jobs: &JobIdsArgs,
-    id_policy: ReservedIdPolicy,
+    keep_or_free_ids: ReservedIdPolicy,
 ) -> Result<ExitCode, ActionError> {
-    action::change_jobs(context, change, &jobs.id, jobs.queue.as_ref(), id_policy).await
+    action::change_jobs(
+        context,
+        change,
+        &jobs.id,
+        jobs.queue.as_ref(),
+        keep_or_free_ids,
+    )
+    .await
 }
 
 /// Prints all details of a job, with what it waits for.
@@ -261,28 +268,28 @@ async fn list_jobs(
     context: &mut CommandContext,
     args: &JobListArgs,
 ) -> Result<ExitCode, ActionError> {
-    let from = parse_since(args.page.since.as_deref())?;
+    let since = parse_since(args.page.since.as_deref())?;
     let store = context.open_store()?;
 
     let query = ListQuery {
         queue: args.queue.clone(),
         kind: args.kind.clone(),
-        since_ms: from.resolve_ms(&*store).await?,
+        since_ms: since.resolve_ms(&*store).await?,
         cursor: args.page.cursor.clone(),
         ..ListQuery::default()
     };
     let query = query
         .in_states(args.state.iter().map(|word| &*word.0))
         .map_err(ActionError::usage)?;
-    let wanted = JobSearchFilter {
+    let filter = JobSearchFilter {
         retrying: args.retrying,
         ..JobSearchFilter::default()
     };
 
     if args.ndjson {
-        return super::export::export_jobs(context, &*store, query, &wanted).await;
+        return super::export::export_jobs(context, &*store, query, &filter).await;
     }
-    listing::print_jobs(context, &*store, query, &wanted, args.page.limit).await
+    listing::print_jobs(context, &*store, query, &filter, args.page.limit).await
 }
 
 async fn edit_job(

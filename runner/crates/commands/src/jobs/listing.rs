@@ -20,13 +20,13 @@ pub async fn print_jobs(
     context: &mut CommandContext,
     store: &dyn FindJobs,
     query: ListQuery,
-    wanted: &JobSearchFilter,
+    filter: &JobSearchFilter,
     limit: u64,
 ) -> Result<ExitCode, ActionError> {
     if context.out.is_json() {
-        stream_jobs_as_json(context, store, query, wanted, limit).await
+        stream_jobs_as_json(context, store, query, filter, limit).await
     } else {
-        print_jobs_as_table(context, store, query, wanted, limit).await
+        print_jobs_as_table(context, store, query, filter, limit).await
     }
 }
 
@@ -34,7 +34,7 @@ async fn stream_jobs_as_json(
     context: &mut CommandContext,
     store: &dyn FindJobs,
     mut query: ListQuery,
-    wanted: &JobSearchFilter,
+    filter: &JobSearchFilter,
     limit: u64,
 ) -> Result<ExitCode, ActionError> {
     let mut remaining = limit;
@@ -44,7 +44,7 @@ async fn stream_jobs_as_json(
 
     while remaining > 0 && !context.out.is_closed() {
         query.limit = remaining.min(PAGE_MAX) as usize;
-        let page = match wanted.list(store, &query, |_| true).await {
+        let page = match filter.list(store, &query, |_| true).await {
             Ok(page) => page,
             // Nothing was written yet that needs closing.
             Err(error) if !has_opened_list => return Err(error.into()),
@@ -85,14 +85,14 @@ async fn print_jobs_as_table(
     context: &mut CommandContext,
     store: &dyn FindJobs,
     mut query: ListQuery,
-    wanted: &JobSearchFilter,
+    filter: &JobSearchFilter,
     limit: u64,
 ) -> Result<ExitCode, ActionError> {
     let mut remaining = limit;
     let mut table = job_table();
     loop {
         query.limit = remaining.min(PAGE_MAX) as usize;
-        let page = wanted.list(store, &query, |_| true).await?;
+        let page = filter.list(store, &query, |_| true).await?;
         for view in &page.items {
             add_job_row(&mut table, view);
         }

@@ -257,14 +257,14 @@ async fn list_rows(
         return Ok(());
     }
 
-    let mut shown = TextTable::new(&["row", "age", "action", "error", "job"]);
+    let mut text_table = TextTable::new(&["row", "age", "action", "error", "job"]);
     for row in &rows {
         let mut job = String::from_utf8_lossy(&row.job).into_owned();
         if let Some((end, _)) = job.char_indices().nth(JOB_CHARS_SHOWN) {
             job.replace_range(end.., "..");
         }
         let error = row.error.clone().unwrap_or_default();
-        shown.add_row([
+        text_table.add_row([
             row.seq.to_string(),
             human_duration(row.age()),
             row.action.clone(),
@@ -272,7 +272,7 @@ async fn list_rows(
             job,
         ]);
     }
-    shown.print_page(&mut context.out, empty_text, cursor);
+    text_table.print_page(&mut context.out, empty_text, cursor);
     Ok(())
 }
 

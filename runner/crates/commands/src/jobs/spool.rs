@@ -211,7 +211,7 @@ async fn drain_spool(
         }
     };
 
-    let rest = spool.rest(&store.address())?;
+    let after = spool.rest(&store.address())?;
     let unsent = |counts: &SpoolCounts| {
         let others = if all {
             jobs_for_other_stores(counts)
@@ -226,39 +226,39 @@ async fn drain_spool(
             return Err(interrupted_drain_error(
                 refusal,
                 drained.sent,
-                unsent(&rest),
+                unsent(&after),
             ));
         }
         Err(DrainError::Spool(error)) => return Err(error.into()),
         Err(DrainError::Busy) => SpoolDrainSummary::default(),
         Err(DrainError::Store(error)) => {
-            let no_longer_waiting = unsent(&before).saturating_sub(unsent(&rest));
-            let refused = rest.aside.saturating_sub(before.aside);
+            let no_longer_waiting = unsent(&before).saturating_sub(unsent(&after));
+            let refused = after.aside.saturating_sub(before.aside);
             let sent = no_longer_waiting.saturating_sub(refused);
-            return Err(interrupted_drain_error(error, sent, unsent(&rest)));
+            return Err(interrupted_drain_error(error, sent, unsent(&after)));
         }
     };
 
     let answer = SpoolDrainedOut {
         drained: drained.sent,
         set_aside: drained.set_aside,
-        left: rest.waiting,
-        for_other_stores: jobs_for_other_stores(&rest),
+        left: after.waiting,
+        for_other_stores: jobs_for_other_stores(&after),
     };
     context
         .out
         .json_or_text(&answer, &format!("{} drained", drained.sent));
 
-    for (other, jobs) in &rest.others {
+    for (other, jobs) in &after.others {
         print_note(&format!(
             "{jobs} wait for {}: name that store with --store, or use --all if it is this store at an old address",
             escape_line(other)
         ));
     }
-    if rest.aside > 0 {
+    if after.aside > 0 {
         print_note(&format!(
             "the store refused {}: hourhand spool list shows why",
-            rest.aside
+            after.aside
         ));
         return Ok(ExitCode::Failed);
     }

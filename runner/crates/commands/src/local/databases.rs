@@ -73,7 +73,7 @@ impl TrialDatabaseArgs {
             if let Some(duplicate) = all.insert(settings.name.clone(), Arc::new(settings)) {
                 return Err(flag_error(
                     FLAG,
-                    &format!("expected each database once, got {} twice", duplicate.name),
+                    format!("expected each database once, got {} twice", duplicate.name),
                 ));
             }
         }
@@ -136,9 +136,7 @@ impl RealDatabases {
             let Some(access) = max_access else {
                 return Err(flag_error(
                     FLAG,
-                    &format!(
-                        "expected a database that the manifest's allow.sql grants, got {name}"
-                    ),
+                    format!("expected a database that the manifest's allow.sql grants, got {name}"),
                 ));
             };
 
@@ -148,7 +146,7 @@ impl RealDatabases {
                 .get(settings)
                 .check(access)
                 .await
-                .map_err(|trouble| unavailable(trouble.message))?;
+                .map_err(|outage| unavailable(outage.message))?;
 
             print_note(&format!(
                 "using the database {name} at {}, and rolling back",
@@ -186,7 +184,7 @@ struct TrialSqlState {
 impl TrialSqlExecutor {
     pub(super) fn new(
         real: &RealDatabases,
-        answers: Option<Vec<SqlMock>>,
+        mocks: Option<Vec<SqlMock>>,
         log: &Arc<JobLog>,
     ) -> Self {
         Self {
@@ -194,7 +192,7 @@ impl TrialSqlExecutor {
             rehearsal: DatabaseAttempt::rehearsal(Arc::clone(&real.pools), log.sql_listener()),
             log: Arc::clone(log),
             state: Mutex::new(TrialSqlState {
-                answers,
+                answers: mocks,
                 ..TrialSqlState::default()
             }),
         }
@@ -257,7 +255,7 @@ impl TrialSqlExecutor {
         }
 
         let mock = match &mut state.answers {
-            Some(answers) => sql_answers::use_matching_mock(answers, grant, statement),
+            Some(mocks) => sql_answers::use_matching_mock(mocks, grant, statement),
             None => Err(format!("add {FLAG} {}=URL", grant.name)),
         };
         let mock = mock.map_err(|reason| self.log_unmocked(statement, &reason))?;
@@ -296,7 +294,7 @@ impl SqlExecutor for TrialSqlExecutor {
         &self,
         grant: &DatabaseGrant,
         statement: Statement<'_>,
-        bounds: StatementLimits,
+        limits: StatementLimits,
     ) -> Result<ResultSet, SqlCallError> {
         let settings = {
             let state = &mut *self.state.lock();
@@ -323,7 +321,7 @@ impl SqlExecutor for TrialSqlExecutor {
             settings,
             ..grant.clone()
         };
-        let answer = self.rehearsal.run(&real_grant, statement, bounds).await;
+        let answer = self.rehearsal.run(&real_grant, statement, limits).await;
         self.state.lock().was_ended_by_database = answer == Err(SqlCallError::AttemptEnded);
         answer
     }

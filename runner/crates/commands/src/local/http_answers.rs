@@ -116,20 +116,20 @@ impl MockHttpResponder {
     /// # Errors
     /// When an answer is wrong.
     pub fn new(specs: &[HttpMockSpec]) -> Result<Self, TrialInputError> {
-        let mut answers = Vec::new();
+        let mut rules = Vec::new();
         for (index, spec) in specs.iter().enumerate() {
-            let answer = HttpMockRule::new(spec).map_err(|error| {
+            let rule = HttpMockRule::new(spec).map_err(|error| {
                 TrialInputError(format!(
                     "http answer {} ({}): {error}",
                     index + 1,
                     spec.request.url
                 ))
             })?;
-            answers.push(answer);
+            rules.push(rule);
         }
 
         Ok(Self {
-            answers: Mutex::new(answers),
+            answers: Mutex::new(rules),
             requests: Mutex::default(),
         })
     }
@@ -147,17 +147,17 @@ impl MockHttpResponder {
             requests.push(line.clone());
         }
 
-        let mut answers = self.answers.lock();
-        let matching = answers
+        let mut rules = self.answers.lock();
+        let matching = rules
             .iter_mut()
-            .find(|answer| answer.remaining_uses != Some(0) && answer.matches(request, &url));
-        let Some(answer) = matching else {
+            .find(|rule| rule.remaining_uses != Some(0) && rule.matches(request, &url));
+        let Some(rule) = matching else {
             let body = truncate_line(&String::from_utf8_lossy(request.body()), BODY_SHOWN_MAX);
             return Err(format!("no fixture answers {line} with the body {body:?}"));
         };
 
-        answer.remaining_uses = answer.remaining_uses.map(|left| left - 1);
-        answer.reply.clone()
+        rule.remaining_uses = rule.remaining_uses.map(|left| left - 1);
+        rule.reply.clone()
     }
 }
 
@@ -332,7 +332,7 @@ mod tests {
     }
 
     fn send_request(
-        answers: &MockHttpResponder,
+        responder: &MockHttpResponder,
         method: &str,
         url: &str,
         body: &'static str,
@@ -341,15 +341,16 @@ mod tests {
             .method(method)
             .uri(url)
             .header("key", "1");
-        answers.respond(&request.body(Bytes::from(body)).expect("a request"))
+        responder.respond(&request.body(Bytes::from(body)).expect("a request"))
     }
 
     #[test]
     fn the_first_matching_mock_with_uses_left_answers() {
-        let answers = MockHttpResponder::new(&parse_mocks(BANK).expect("answers")).expect("sound");
+        let responder =
+            MockHttpResponder::new(&parse_mocks(BANK).expect("answers")).expect("sound");
         let charge = || {
             send_request(
-                &answers,
+                &responder,
                 "POST",
                 "https://bank.example/charge",
                 "{ \"cents\": 7.0 }",
@@ -368,17 +369,17 @@ mod tests {
         );
         assert_eq!(second.headers()["retry-after"], "3");
         assert_eq!(
-            send_request(&answers, "GET", "https://bank.example/down", "").expect_err("fails"),
+            send_request(&responder, "GET", "https://bank.example/down", "").expect_err("fails"),
             "connection refused"
         );
-        let none = send_request(&answers, "GET", "https://bank.example/else?a=1", "x")
+        let none = send_request(&responder, "GET", "https://bank.example/else?a=1", "x")
             .expect_err("no answer");
         assert_eq!(
             none,
             "no fixture answers GET https://bank.example/else?a=1 with the body \"x\""
         );
-        assert_eq!(answers.requests().len(), 4);
-        assert_eq!(answers.requests()[0], "POST https://bank.example/charge");
+        assert_eq!(responder.requests().len(), 4);
+        assert_eq!(responder.requests()[0], "POST https://bank.example/charge");
     }
 
     #[test]

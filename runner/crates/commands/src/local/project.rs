@@ -127,13 +127,15 @@ impl HandlerProject {
     ///
     /// # Errors
     /// [`BuildError`].
-    pub fn build(&self, stop: &BuildCanceller) -> Result<Vec<HandlerArtifact>, BuildError> {
+    pub fn build(&self, canceller: &BuildCanceller) -> Result<Vec<HandlerArtifact>, BuildError> {
         let artifacts = match self.tool {
-            BuildTool::Cargo => self.build_with_cargo(stop)?,
-            BuildTool::Npm => self
-                .build_with_script(stop, Command::new("npm").args(["run", "--silent", "build"]))?,
+            BuildTool::Cargo => self.build_with_cargo(canceller)?,
+            BuildTool::Npm => self.build_with_script(
+                canceller,
+                Command::new("npm").args(["run", "--silent", "build"]),
+            )?,
             BuildTool::Script => {
-                self.build_with_script(stop, Command::new("sh").arg("build.sh"))?
+                self.build_with_script(canceller, Command::new("sh").arg("build.sh"))?
             }
             BuildTool::Copy => native_handlers_in(&self.dir),
         };
@@ -164,7 +166,10 @@ impl HandlerProject {
         }
     }
 
-    fn build_with_cargo(&self, stop: &BuildCanceller) -> Result<Vec<HandlerArtifact>, BuildError> {
+    fn build_with_cargo(
+        &self,
+        canceller: &BuildCanceller,
+    ) -> Result<Vec<HandlerArtifact>, BuildError> {
         let mut command = Command::new(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
         command.args(["build", "--release", "--target", "wasm32-wasip1"]);
         command
@@ -173,7 +178,7 @@ impl HandlerProject {
 
         let mut found = BTreeSet::new();
         let dir = self.dir.canonicalize().unwrap_or_else(|_| self.dir.clone());
-        self.run_tool(stop, &mut command, |child| {
+        self.run_tool(canceller, &mut command, |child| {
             let Some(stdout) = child.stdout.take() else {
                 return;
             };
@@ -189,7 +194,7 @@ impl HandlerProject {
 
     fn build_with_script(
         &self,
-        stop: &BuildCanceller,
+        canceller: &BuildCanceller,
         command: &mut Command,
     ) -> Result<Vec<HandlerArtifact>, BuildError> {
         // stdout is for the answer of this command.
@@ -197,7 +202,7 @@ impl HandlerProject {
         command.envs(BINARY.iter().map(|binary| ("HOURHAND_BIN", binary)));
 
         let lacks_packages = self.tool == BuildTool::Npm && !self.dir.join("node_modules").exists();
-        match self.run_tool(stop, command, |_| {}) {
+        match self.run_tool(canceller, command, |_| {}) {
             Err(BuildError::Failed { .. }) if lacks_packages => {
                 Err(BuildError::NotInstalled(self.name()))
             }
@@ -207,7 +212,7 @@ impl HandlerProject {
 
     fn run_tool(
         &self,
-        stop: &BuildCanceller,
+        canceller: &BuildCanceller,
         command: &mut Command,
         while_running: impl FnOnce(&mut Child),
     ) -> Result<(), BuildError> {
@@ -218,13 +223,13 @@ impl HandlerProject {
         };
 
         command.current_dir(&self.dir).stdin(Stdio::null());
-        let Some(mut child) = stop.spawn(command).map_err(cannot_run)? else {
+        let Some(mut child) = canceller.spawn(command).map_err(cannot_run)? else {
             return Err(BuildError::Stopped);
         };
         while_running(&mut child);
-        let status = wait_and_reap(&mut child, stop).map_err(cannot_run)?;
+        let status = wait_and_reap(&mut child, canceller).map_err(cannot_run)?;
 
-        if stop.is_stopped() {
+        if canceller.is_stopped() {
             return Err(BuildError::Stopped);
         }
         if !status.success() {
@@ -236,8 +241,12 @@ impl HandlerProject {
     fn output_modules(&self) -> Vec<HandlerArtifact> {
         OUTPUT_DIRS
             .iter()
-            .flat_map(|folder| {
-                modules_in(HandlerFileFormat::Wasm, &self.dir.join(folder), &self.dir)
+            .flat_map(|output_dir| {
+                modules_in(
+                    HandlerFileFormat::Wasm,
+                    &self.dir.join(output_dir),
+                    &self.dir,
+                )
             })
             .collect()
     }
@@ -380,10 +389,10 @@ mod tests {
         )
         .expect("a script");
         let project = HandlerProject::find(dir.path()).expect("a project");
-        let stop = BuildCanceller::default();
+        let canceller = BuildCanceller::default();
         let building = {
-            let stop = stop.clone();
-            std::thread::spawn(move || project.build(&stop))
+            let canceller = canceller.clone();
+            std::thread::spawn(move || project.build(&canceller))
         };
         let child: i32 = loop {
             let text = fs::read_to_string(dir.path().join("child")).unwrap_or_default();
@@ -392,7 +401,7 @@ mod tests {
                 None => std::thread::sleep(std::time::Duration::from_millis(5)),
             }
         };
-        stop.stop();
+        canceller.stop();
         let ended = building.join().expect("no panic");
         assert!(matches!(ended, Err(BuildError::Stopped)), "{ended:?}");
         // The child is an orphan now, so init reaps it. Waits until it is gone or a zombie.
@@ -402,7 +411,7 @@ mod tests {
         }
         let again = HandlerProject::find(dir.path())
             .expect("a project")
-            .build(&stop);
+            .build(&canceller);
         assert!(matches!(again, Err(BuildError::Stopped)), "{again:?}");
     }
 }

@@ -99,31 +99,31 @@ pub fn read(tables: &[Json]) -> Result<Vec<SqlMock>, TrialInputError> {
 /// # Errors
 /// Why none matches. The message quotes no parameter.
 pub(super) fn use_matching_mock<'a>(
-    answers: &'a mut [SqlMock],
+    mocks: &'a mut [SqlMock],
     grant: &DatabaseGrant,
     statement: Statement<'_>,
 ) -> Result<&'a SqlMock, String> {
     let text = collapse_whitespace(statement.text);
     let mut first_near_miss = None;
 
-    for (number, answer) in (1..).zip(answers) {
-        let database_matches = answer
+    for (number, mock) in (1..).zip(mocks) {
+        let database_matches = mock
             .database
             .as_ref()
             .is_none_or(|name| *name == grant.name);
-        if !database_matches || !statement_matches(&answer.statement, &text) {
+        if !database_matches || !statement_matches(&mock.statement, &text) {
             continue;
         }
 
-        let mismatch = match answer.first_differing_parameter(statement.parameters) {
+        let mismatch = match mock.first_differing_parameter(statement.parameters) {
             Some(index) => format!(
                 "parameter {} differs from that of answer {number}",
                 index + 1
             ),
-            None if answer.remaining_uses == Some(0) => format!("answer {number} is used up"),
+            None if mock.remaining_uses == Some(0) => format!("answer {number} is used up"),
             None => {
-                answer.remaining_uses = answer.remaining_uses.map(|left| left - 1);
-                return Ok(answer);
+                mock.remaining_uses = mock.remaining_uses.map(|left| left - 1);
+                return Ok(mock);
             }
         };
         first_near_miss.get_or_insert(mismatch);
@@ -147,7 +147,7 @@ pub fn statement_matches(expected: &str, statement: &str) -> bool {
 }
 
 impl SqlMock {
-    fn new(table: SqlMockSpec) -> Result<Self, String> {
+    fn new(spec: SqlMockSpec) -> Result<Self, String> {
         let SqlMockSpec {
             database,
             statement,
@@ -158,7 +158,7 @@ impl SqlMock {
             last_id,
             error,
             times,
-        } = table;
+        } = spec;
 
         let has_answer =
             columns.is_some() || rows.is_some() || changed.is_some() || last_id.is_some();

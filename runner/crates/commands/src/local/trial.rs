@@ -142,9 +142,9 @@ pub async fn run(
     sandbox: &Sandbox,
     handler: &Arc<Handler>,
     mut job: TrialJob,
-    real: &RealDatabases,
+    real_databases: &RealDatabases,
 ) -> Result<TrialRunResult, TrialInputError> {
-    let answers = match &job.http {
+    let http_responder = match &job.http {
         Some(specs) => Some(Arc::new(MockHttpResponder::new(specs)?)),
         None => None,
     };
@@ -160,7 +160,7 @@ pub async fn run(
 
     let services = Arc::new(TrialHostServices::new(job.state.clone()));
     let log = Arc::new(JobLog::new(limits.log_bytes));
-    let databases = Arc::new(TrialSqlExecutor::new(real, job.sql.clone(), &log));
+    let sql_executor = Arc::new(TrialSqlExecutor::new(real_databases, job.sql.clone(), &log));
 
     let now_ms = clock::wall_ms();
     let mut steps = Vec::new();
@@ -170,7 +170,7 @@ pub async fn run(
 
     // Each iteration runs one step, or the whole of a handler without steps.
     let (mut end, effects) = loop {
-        let access = host_access(handler, &services, answers.as_ref(), &databases);
+        let access = host_access(handler, &services, http_responder.as_ref(), &sql_executor);
         let guest_job = guest_job(handler, &job, max_attempts, now_ms, &steps);
         let started = clock::monotonic();
         let report = sandbox
@@ -186,7 +186,7 @@ pub async fn run(
         duration += clock::monotonic().duration_since(started);
         memory_bytes_peak = report.memory_bytes_peak.max(memory_bytes_peak);
 
-        let mut end = databases.finish_attempt(report.end).await;
+        let mut end = sql_executor.finish_attempt(report.end).await;
         let has_failed = !matches!(end, SandboxOutcome::Completed(_));
         let effects = match report.effects {
             Some(effects) if !has_failed => effects,
@@ -216,7 +216,7 @@ pub async fn run(
         }
 
         let grants_to_undo: &[_] = if has_failed { &handler.grants.sql } else { &[] };
-        let is_transaction_intact = databases.rehearsal.end_step(grants_to_undo).await;
+        let is_transaction_intact = sql_executor.rehearsal.end_step(grants_to_undo).await;
         if !is_transaction_intact {
             break (
                 SandboxOutcome::Released(TRANSACTION_LOST_MESSAGE.to_owned()),
@@ -226,7 +226,7 @@ pub async fn run(
         children.extend(effects.children);
     };
 
-    let statements = databases.roll_back().await;
+    let statements = sql_executor.roll_back().await;
     for unused in job.step_inputs.unused_warnings() {
         log.note(&format!("mock: {unused}"));
     }
@@ -257,9 +257,9 @@ pub async fn run(
         backoff: handler.backoff,
         keep_results: handler.keep_results,
     };
-    let scrub = log.scrubber();
-    let requests = answers
-        .map(|answers| answers.requests())
+    let scrubber = log.scrubber();
+    let requests = http_responder
+        .map(|http_responder| http_responder.requests())
         .unwrap_or_default();
 
     Ok(TrialRunResult {
@@ -276,36 +276,37 @@ pub async fn run(
         state_after,
         requests: requests
             .iter()
-            .map(|request| scrub.redacted(request))
+            .map(|request| scrubber.redacted(request))
             .collect(),
         statements: statements
             .iter()
-            .map(|text| collapse_whitespace(&scrub.redacted(text)))
+            .map(|text| collapse_whitespace(&scrubber.redacted(text)))
             .collect(),
         steps: steps
             .into_iter()
             .map(|step| TrialStep {
-                label: scrub.redacted(&step_label(&step)),
+                label: scrubber.redacted(&step_label(&step)),
                 step,
             })
             .collect(),
         progress: services.progress(),
-        scrub,
+        scrub: scrubber,
     })
 }
 
 fn host_access(
     handler: &Handler,
     services: &Arc<TrialHostServices>,
-    answers: Option<&Arc<MockHttpResponder>>,
-    databases: &Arc<TrialSqlExecutor>,
+    http_responder: Option<&Arc<MockHttpResponder>>,
+    sql_executor: &Arc<TrialSqlExecutor>,
 ) -> HostAccess {
     HostAccess {
         grants: Arc::clone(&handler.grants),
         services: Some(Arc::clone(services) as Arc<dyn hourhand_sandbox::HostServices>),
-        http_mock: answers
-            .map(|answers| Arc::clone(answers) as Arc<dyn hourhand_sandbox::HttpMock>),
-        sql: Some(Arc::<TrialSqlExecutor>::clone(databases)),
+        http_mock: http_responder.map(|http_responder| {
+            Arc::clone(http_responder) as Arc<dyn hourhand_sandbox::HttpMock>
+        }),
+        sql: Some(Arc::<TrialSqlExecutor>::clone(sql_executor)),
         recorder: None,
     }
 }

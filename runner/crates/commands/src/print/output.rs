@@ -22,7 +22,7 @@ const COLUMNS_DEFAULT: usize = 80;
 const COLUMNS_MIN: u16 = 20;
 const BUFFER_BYTES: usize = 64 << 10;
 
-/// The answer of a command, on its way to stdout.
+/// Prints the answer of a command to stdout, as text or as JSON.
 pub struct CommandOutput {
     writer: Box<dyn Write + Send>,
     /// The first error in writing.
@@ -39,16 +39,16 @@ impl CommandOutput {
     pub fn stdout(json: bool) -> Self {
         let stdout = io::stdout();
         let columns = stdout.is_terminal().then(|| terminal_columns(&stdout));
-        let watched = Some(stdout.as_raw_fd());
+        let polled_fd = Some(stdout.as_raw_fd());
 
         // stdout itself would write line by line.
-        let answer = Box::new(BufWriter::with_capacity(BUFFER_BYTES, stdout));
+        let writer = Box::new(BufWriter::with_capacity(BUFFER_BYTES, stdout));
         Self {
-            writer: answer,
+            writer,
             write_error: None,
             json,
             columns,
-            polled_fd: watched,
+            polled_fd,
         }
     }
 

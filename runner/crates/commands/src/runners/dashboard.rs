@@ -35,9 +35,9 @@ pub async fn run(context: &mut CommandContext) -> Result<ExitCode, ActionError> 
     let retention = hourhand_config::resolve_retention(&context.layers)?;
     let store = context.open_store()?;
 
-    let store_mark = store_fingerprint(&*store);
+    let fingerprint = store_fingerprint(&*store);
     if let Some(link) = request_sign_in_link(&settings, &state_dir).await
-        && link.store == store_mark
+        && link.store == fingerprint
         && let Some(url) = local_runner_url(&settings)
     {
         print_note(&format!(
@@ -91,12 +91,19 @@ pub async fn run(context: &mut CommandContext) -> Result<ExitCode, ActionError> 
     };
 
     let requests = BackgroundThread::start("requests", |stopped| async { _ = stopped.await })?;
-    let routes = ApiService {
+    let service = ApiService {
         api: Arc::clone(&api),
         router,
         requests: requests.runtime.clone(),
     };
-    hourhand_web::api::serve(routes, address, certificate, on_listening, stop.requested()).await;
+    hourhand_web::api::serve(
+        service,
+        address,
+        certificate,
+        on_listening,
+        stop.requested(),
+    )
+    .await;
     Ok(ExitCode::Done)
 }
 

@@ -84,11 +84,12 @@ pub async fn run(context: &mut CommandContext) -> Result<ExitCode, ActionError> 
     Ok(ExitCode::Done)
 }
 
+/// A runner that loads its handlers, but only logs the jobs that it would claim.
 struct FleetObserver {
     settings: RunnerSettings,
     registry: HandlerRegistry,
     view: StoreStatsCache,
-    /// The run counts at the last poll.
+    /// The numbers of attempts at the last poll.
     previous_counts: BTreeMap<RunCountKey, u64>,
     /// The time of the release that is loaded, if the handlers come from the store.
     loaded_release_at_ms: Option<u64>,

@@ -23,7 +23,7 @@ pub fn run(context: &mut CommandContext, until_idle: bool) -> Result<ExitCode, A
     let mut settings = RunnerSettings::resolve(&context.layers, &context.machine)?;
     settings.until_idle = until_idle;
     check_handlers_directory(&settings)?;
-    let reread = SettingsRereader::new(&context.layers, &context.machine);
+    let rereader = SettingsRereader::new(&context.layers, &context.machine);
     let certificate = settings
         .http
         .tls
@@ -33,7 +33,7 @@ pub fn run(context: &mut CommandContext, until_idle: bool) -> Result<ExitCode, A
         .map_err(ActionError::usage)?;
 
     let runner = Runner::new(settings.clone())
-        .rereading_settings(reread)
+        .rereading_settings(rereader)
         .draining_outboxes(OutboxDrainPolicy::Always)
         .tracing();
     let status = runner.status();
@@ -107,10 +107,10 @@ pub fn start_background_threads(
     let listener = BackgroundThread::start("beside", move |stopped| async move {
         let stopped = async { _ = stopped.await };
         let alerts = async {
-            let view = Arc::new(StoreStatsCache::new(
+            let stats_cache = Arc::new(StoreStatsCache::new(
                 background_store(&status, &settings).await,
             ));
-            alerts::watch(settings.alerts.clone(), view, Some(status.clone())).await;
+            alerts::watch(settings.alerts.clone(), stats_cache, Some(status.clone())).await;
         };
         let serve_http = async {
             let Some((address, requests)) = http else {
@@ -124,14 +124,14 @@ pub fn start_background_threads(
                 RunnerProblemKind::StateDir.begin("the local token", error);
             }
 
-            let routes = ApiService {
+            let service = ApiService {
                 api: Arc::clone(&api),
                 router: dashboard::router(&api, store_flags(&settings.store)),
                 requests,
             };
             let on_listening =
                 |url: Option<String>| announce_sign_in_link(&api, url.filter(|_| shows_link));
-            hourhand_web::api::serve(routes, address, certificate, on_listening, stopped).await;
+            hourhand_web::api::serve(service, address, certificate, on_listening, stopped).await;
         };
         tokio::select! {
             () = alerts => {}

@@ -86,37 +86,37 @@ pub async fn run(
 
     // An unavailable target fails here, before the long check of the source.
     to.export_source().await?;
-    let (source_watch, is_target_in_use) = tokio::try_join!(
+    let (runner_detector, is_target_in_use) = tokio::try_join!(
         LiveRunnerDetector::start(from)
             .await?
             .confirm_none_live(from),
         has_live_runner(to)
     )?;
 
-    let mut decided = plan_copy(&stores, args, is_target_in_use).await?;
+    let mut planned = plan_copy(&stores, args, is_target_in_use).await?;
     let is_refused = |plan: &CopyPlan| plan.is_refused(args.prefer.is_some());
-    let leased = leased_records_to_overwrite(&decided.plan);
+    let leased = leased_records_to_overwrite(&planned.plan);
     let may_reclaim = !is_target_in_use && !args.dry_run;
-    if !leased.is_empty() && may_reclaim && !is_refused(&decided.plan) {
+    if !leased.is_empty() && may_reclaim && !is_refused(&planned.plan) {
         // A lost runner of the target holds jobs that have progressed in the source.
         reclaim_records(to, &leased).await?;
-        decided = plan_copy(&stores, args, is_target_in_use).await?;
+        planned = plan_copy(&stores, args, is_target_in_use).await?;
     }
-    if is_refused(&decided.plan) {
-        return Err(conflict_error(&decided.plan));
+    if is_refused(&planned.plan) {
+        return Err(conflict_error(&planned.plan));
     }
 
     let PlannedCopy {
         mut plan,
-        baseline: past,
+        baseline,
         unread,
-    } = decided;
+    } = planned;
     let journals = if args.dry_run {
         0
     } else {
-        execute_plan(&stores, &mut plan, past, unread.is_empty(), args).await?
+        execute_plan(&stores, &mut plan, baseline, unread.is_empty(), args).await?
     };
-    source_watch.check_again(from).await?;
+    runner_detector.check_again(from).await?;
 
     let mut report = StoreCopyReport::from_plan(&plan, &unread, args.dry_run);
     report.journals = journals;
@@ -196,25 +196,25 @@ async fn plan_copy(
     in_use: bool,
 ) -> Result<PlannedCopy, ActionError> {
     let to = &*stores.to;
-    let parts = Vec::from_iter(
+    let source_shards = Vec::from_iter(
         stores
             .source_shards
             .iter()
-            .map(|part| &**part as &dyn MaintenanceStore),
+            .map(|shard| &**shard as &dyn MaintenanceStore),
     );
     let now_ms = to.counts_of(QueueSelection::None).await?.now_ms;
 
-    let source = read_inventory(&*stores.from, &parts, now_ms).await?;
+    let source = read_inventory(&*stores.from, &source_shards, now_ms).await?;
     let mut target = read_inventory(to, &[to], now_ms).await?;
     // Runners remove jobs while they are counted.
     target.unread.retain(|what| *what != "job");
 
-    let past = CopyBaseline::read(&parts, to, &source).await?;
-    let source_info = parts[0].export_source().await?;
+    let baseline = CopyBaseline::read(&source_shards, to, &source).await?;
+    let source_info = source_shards[0].export_source().await?;
     let target_info = to.export_source().await?;
     let backup = source_info.name.is_some() && source_info.name == target_info.name;
     let source_wins = args.prefer == Some(PreferredStore::Source);
-    let terms = CopyOptions {
+    let options = CopyOptions {
         backup,
         is_ahead: backup && source_info.last > target_info.last,
         in_use,
@@ -227,60 +227,62 @@ async fn plan_copy(
     unread.retain(|what| *what != "batch");
 
     Ok(PlannedCopy {
-        plan: CopyPlan::new(source, target, &past, terms),
-        baseline: past,
+        plan: CopyPlan::new(source, target, &baseline, options),
+        baseline,
         unread,
     })
 }
 
 async fn read_inventory(
     store: &dyn Store,
-    parts: &[&dyn MaintenanceStore],
+    shards: &[&dyn MaintenanceStore],
     now_ms: u64,
 ) -> Result<StoreInventory, StoreError> {
-    let mut survey = StoreInventory::default();
+    let mut inventory = StoreInventory::default();
     let counts = store.counts().await?;
-    survey.has_quarantine = counts.orphans + counts.quarantined > 0;
+    inventory.has_quarantine = counts.orphans + counts.quarantined > 0;
     let counted_jobs: u64 = counts
         .queues
         .iter()
         .map(|q| q.scheduled + q.ready + q.blocked + q.running + q.completed + q.cancelled + q.dead)
         .sum();
 
-    for (number, part) in parts.iter().enumerate() {
-        survey.read(*part, number, now_ms).await?;
+    for (number, shard) in shards.iter().enumerate() {
+        inventory.read(*shard, number, now_ms).await?;
     }
-    if survey.jobs < counted_jobs {
-        survey.unread.push("job");
+    if inventory.jobs < counted_jobs {
+        inventory.unread.push("job");
     }
 
-    survey.read_batches(store).await?;
-    records::read(store, &mut survey).await?;
-    Ok(survey)
+    inventory.read_batches(store).await?;
+    records::read(store, &mut inventory).await?;
+    Ok(inventory)
 }
 
 /// Writes the plan, and the ledger that the next copy reads. Returns the number of copied journals.
 async fn execute_plan(
     stores: &SourceAndTargetStores,
     plan: &mut CopyPlan,
-    past: CopyBaseline,
+    baseline: CopyBaseline,
     has_read_all: bool,
     args: &StoreCopyArgs,
 ) -> Result<u64, ActionError> {
     let to = &*stores.to;
-    let parts = Vec::from_iter(stores.source_shards.iter().map(|part| &**part));
+    let source_shards = Vec::from_iter(stores.source_shards.iter().map(|shard| &**shard));
 
     let mut sources = Vec::new();
-    let mut lines = Vec::new();
-    for part in &parts {
-        let (source, mut line) = copy::begin(*part, to).await?.ok_or_else(same_store_error)?;
-        line.reach(to, source.last).await?;
+    let mut all_series = Vec::new();
+    for shard in &source_shards {
+        let (source, mut series) = copy::begin(*shard, to)
+            .await?
+            .ok_or_else(same_store_error)?;
+        series.reach(to, source.last).await?;
         sources.push(source);
-        lines.push(line);
+        all_series.push(series);
     }
-    let transfer = CopyWriter {
-        parts: &parts,
-        lines: &lines,
+    let writer = CopyWriter {
+        parts: &source_shards,
+        lines: &all_series,
         to,
     };
 
@@ -296,7 +298,11 @@ async fn execute_plan(
     let mut ledger = if sources[0].backup {
         None
     } else {
-        Some(past.go_on(plan, has_read_all, to, &lines[0].name).await?)
+        Some(
+            baseline
+                .go_on(plan, has_read_all, to, &all_series[0].name)
+                .await?,
+        )
     };
 
     let written = async {
@@ -305,12 +311,10 @@ async fn execute_plan(
         records::write(to, plan, &mut ledger, CANARY).await?;
         releases::write(&*stores.from, to, plan, &mut ledger).await?;
         records::write(to, plan, &mut ledger, TOKEN).await?;
-        transfer
-            .write(plan, &mut ledger, &mut print_progress)
-            .await?;
+        writer.write(plan, &mut ledger, &mut print_progress).await?;
         records::write(to, plan, &mut ledger, SCHEDULE).await?;
         if args.journals {
-            transfer.write_journals(plan).await
+            writer.write_journals(plan).await
         } else {
             Ok(0)
         }
@@ -370,7 +374,7 @@ async fn open_stores(
     }
 
     let source = setup::open_store(&from)?;
-    let parts = match setup::open_cluster(&from)? {
+    let source_shards = match setup::open_cluster(&from)? {
         Some(cluster) => cluster.parts().await?,
         None => vec![source.clone()],
     };
@@ -380,7 +384,7 @@ async fn open_stores(
         .layers
         .find("namespace")
         .is_some_and(|setting| setting.origin == "--namespace");
-    if has_namespace_flag && parts.len() == 1 && is_empty(&*source).await? {
+    if has_namespace_flag && source_shards.len() == 1 && is_empty(&*source).await? {
         return Err(ActionError::not_found(format!(
             "there is nothing to copy in {}: --namespace names another namespace",
             source.address()
@@ -394,7 +398,7 @@ async fn open_stores(
     };
     Ok(SourceAndTargetStores {
         from: source,
-        source_shards: parts,
+        source_shards,
         to: target,
         _temp_dir: temp_dir,
     })

@@ -323,6 +323,25 @@ async fn print_quarantined(store: &dyn MaintenanceStore) {
     }
 }
 
+/// A finding about a database. Leave out `fix` if the message itself has the remedy.
+fn database_finding(
+    check: &'static str,
+    severity: Severity,
+    database: impl ToString,
+    message: String,
+    fix: Option<&str>,
+) -> DoctorFinding {
+    let fix = fix.unwrap_or("remove this cause; waiting jobs then start, and have used no attempt");
+    DoctorFinding {
+        check,
+        severity,
+        place: database.to_string(),
+        message,
+        fix: Some(fix.to_owned()),
+        repaired: None,
+    }
+}
+
 fn repair_summary(all: usize, left: usize, repair: bool) -> String {
     match (left, repair) {
         (0, _) => format!("all {all} repaired"),

@@ -1,4 +1,4 @@
-//! Parses jobs and groups them into batches, one for each call of the store. `items` divides the text.
+//! Parses jobs and groups them into chunks, one for each call of the store. `items` divides the text.
 //!
 //! Lines end in LF or CRLF. Blank lines are skipped, but still count.
 
@@ -39,7 +39,7 @@ impl ParsedJobBatch {
     }
 }
 
-/// Parses the input of `enqueue --ndjson` into batches of jobs.
+/// Parses the input of `enqueue --ndjson` into chunks of jobs.
 #[derive(Debug, Clone)]
 pub(super) struct NdjsonJobParser {
     /// Name of the source in messages.
@@ -50,16 +50,16 @@ pub(super) struct NdjsonJobParser {
     pub(super) now_ms: u64,
     /// The `source` of the jobs: who enqueues them.
     pub(super) source: String,
-    /// Whether to return a batch early rather than wait for more input. True for a pipe.
+    /// Whether to return a chunk early rather than wait for more input. True for a pipe.
     pub(super) eager: bool,
 }
 
 impl NdjsonJobParser {
-    /// Reads `input` to its end, and calls `on_batch` with each batch until it returns false.
+    /// Reads `input` to its end, and calls `on_chunk` with each chunk until it returns false.
     ///
     /// # Errors
     /// When the input cannot be read, or a line is not a job. The message names the line.
-    /// `on_batch` gets the jobs before that line.
+    /// `on_chunk` gets the jobs before that line.
     pub(super) fn for_each_batch(
         &self,
         input: impl Read,
@@ -178,7 +178,7 @@ mod tests {
         }
     }
 
-    /// Returns the job ids of each batch, and the result of reading.
+    /// Returns the job ids of each chunk, and the result of reading.
     fn read(
         reading: &NdjsonJobParser,
         input: impl Read,

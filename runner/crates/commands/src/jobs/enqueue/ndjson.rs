@@ -1,4 +1,4 @@
-//! `enqueue --ndjson`: enqueues many jobs in the order of the file. The next batch is parsed while one is in flight.
+//! `enqueue --ndjson`: enqueues many jobs in the order of the file. The next chunk is parsed while one is in flight.
 //!
 //! A file is read twice, first to check every line. So nothing is enqueued from a file with a mistake, and it need not
 //! fit into memory. A pipe is enqueued while it is read. After an error the command prints the last enqueued line, and
@@ -71,9 +71,9 @@ pub(super) async fn run(
     context: &mut CommandContext,
     path: &Path,
     from_line: u64,
-    batch_options: BatchOptions<'_>,
+    batch_flags: BatchOptions<'_>,
 ) -> Result<ExitCode, ActionError> {
-    if let Some(name) = batch_options.name {
+    if let Some(name) = batch_flags.name {
         // A wrong name is reported before anything is read.
         let any_kind = Name::new("any").map_err(|error| ActionError::usage(error.to_string()))?;
         NewJob::new(any_kind)
@@ -83,7 +83,7 @@ pub(super) async fn run(
     }
 
     let (input_name, opened) = open_input(path)?;
-    let mut reading = NdjsonJobParser {
+    let mut parser = NdjsonJobParser {
         input_name,
         from_line,
         now_ms: clock::wall_ms(),
@@ -91,9 +91,9 @@ pub(super) async fn run(
         eager: false,
     };
     let source = match opened {
-        NdjsonInput::File { file, .. } => validate_file(&reading, file)?,
+        NdjsonInput::File { file, .. } => validate_file(&parser, file)?,
         stream => {
-            reading.eager = true;
+            parser.eager = true;
             stream
         }
     };
@@ -103,21 +103,21 @@ pub(super) async fn run(
     let client = client_with_spool(context, &store)?;
 
     let bar = progress_bar(&source);
-    let mut tally = BulkEnqueueCounts::default();
+    let mut counts = BulkEnqueueCounts::default();
     let mut result = enqueue_batches(
         &*store,
         &client,
-        reading,
-        batch_options,
+        parser,
+        batch_flags,
         source,
         &bar,
-        &mut tally,
+        &mut counts,
     )
     .await;
 
     let mut then = None;
     if result.is_ok()
-        && let Some(last) = batch_options.last_job(&context.machine.job_source())
+        && let Some(last) = batch_flags.last_job(&context.machine.job_source())
     {
         // The last job is enqueued at the end, so that it can't start before the file's jobs exist.
         match client.enqueue(std::slice::from_ref(&last)).await {
@@ -130,15 +130,15 @@ pub(super) async fn run(
     }
 
     bar.finish_and_clear();
-    print_counts(context, &tally, then.as_ref());
+    print_counts(context, &counts, then.as_ref());
     // If jobs were spooled, the store has just failed: do not ask it for runners.
-    if tally.spooled == 0 {
-        warn_unserved(&*store, tally.kinds.iter().map(|kind| (kind, None))).await;
+    if counts.spooled == 0 {
+        warn_unserved(&*store, counts.kinds.iter().map(|kind| (kind, None))).await;
     }
 
     match result {
-        Err(error) => Err(with_last_line(error, &tally)),
-        Ok(()) if tally.conflicts > 0 => Ok(ExitCode::Conflict),
+        Err(error) => Err(with_last_line(error, &counts)),
+        Ok(()) if counts.conflicts > 0 => Ok(ExitCode::Conflict),
         Ok(()) => Ok(ExitCode::Done),
     }
 }
@@ -177,16 +177,16 @@ fn open_input(path: &Path) -> Result<(String, NdjsonInput), ActionError> {
 }
 
 /// Checks every line of a file. Lines that are appended meanwhile are ignored.
-fn validate_file(reading: &NdjsonJobParser, file: File) -> Result<NdjsonInput, ActionError> {
+fn validate_file(parser: &NdjsonJobParser, file: File) -> Result<NdjsonInput, ActionError> {
     let unreadable = |error: io::Error| {
-        ActionError::usage(format!("cannot read {}: {error}", reading.input_name))
+        ActionError::usage(format!("cannot read {}: {error}", parser.input_name))
     };
     let bytes = file.metadata().map_err(unreadable)?.len();
 
     let mut jobs = 0;
-    reading
-        .for_each_batch((&file).take(bytes), |batch| {
-            jobs += batch.jobs.len() as u64;
+    parser
+        .for_each_batch((&file).take(bytes), |chunk| {
+            jobs += chunk.jobs.len() as u64;
             true
         })
         .map_err(|mut error| {
@@ -213,22 +213,22 @@ fn progress_bar(source: &NdjsonInput) -> ProgressBar {
     }
 }
 
-/// Parses in another thread, and enqueues batch after batch.
+/// Parses in another thread, and enqueues chunk after chunk.
 async fn enqueue_batches(
     store: &dyn FindJobs,
     client: &Client,
-    reading: NdjsonJobParser,
-    batch_options: BatchOptions<'_>,
+    parser: NdjsonJobParser,
+    batch_flags: BatchOptions<'_>,
     source: NdjsonInput,
     bar: &ProgressBar,
-    tally: &mut BulkEnqueueCounts,
+    counts: &mut BulkEnqueueCounts,
 ) -> Result<(), ActionError> {
-    let (sender, mut batches) = mpsc::channel::<ParsedJobBatch>(1);
-    let parser = std::thread::spawn(move || {
-        let take = |batch| sender.blocking_send(batch).is_ok();
+    let (sender, mut chunks) = mpsc::channel::<ParsedJobBatch>(1);
+    let parser_thread = std::thread::spawn(move || {
+        let send = |chunk| sender.blocking_send(chunk).is_ok();
         match source {
-            NdjsonInput::File { file, bytes, .. } => reading.for_each_batch(file.take(bytes), take),
-            NdjsonInput::Stream(input) => reading.for_each_batch(input, take),
+            NdjsonInput::File { file, bytes, .. } => parser.for_each_batch(file.take(bytes), send),
+            NdjsonInput::Stream(input) => parser.for_each_batch(input, send),
         }
     });
 
@@ -243,15 +243,15 @@ async fn enqueue_batches(
     let mut has_warned = false;
     loop {
         // A call in flight is not interrupted, so that the printed counts are right.
-        let batch = tokio::select! {
-            batch = batches.recv() => batch,
+        let chunk = tokio::select! {
+            chunk = chunks.recv() => chunk,
             () = &mut interrupted => return Err(ActionError::failed("interrupted")),
         };
-        let Some(mut batch) = batch else { break };
+        let Some(mut chunk) = chunk else { break };
 
-        if let Some(name) = batch_options.name {
+        if let Some(name) = batch_flags.name {
             if !has_warned
-                && let Some(warning) = batch
+                && let Some(warning) = chunk
                     .jobs
                     .iter()
                     .find_map(|job| other_batch_warning(job, name))
@@ -259,37 +259,37 @@ async fn enqueue_batches(
                 print_note(&warning);
                 has_warned = true;
             }
-            batch.jobs = batch
+            chunk.jobs = chunk
                 .jobs
                 .into_iter()
                 .map(|job| job.in_batch(name))
                 .collect();
         }
 
-        let answers = client.enqueue(&batch.jobs).await.map_err(|error| {
-            tally.is_uncertain = error.is_unsure();
-            tally.unit = batch.unit;
-            failed_batch_error(error, &batch)
+        let answers = client.enqueue(&chunk.jobs).await.map_err(|error| {
+            counts.is_uncertain = error.is_unsure();
+            counts.unit = chunk.unit;
+            failed_batch_error(error, &chunk)
         })?;
 
-        if tally.spooled == 0
+        if counts.spooled == 0
             && let Some(AcceptedJob::Spooled(first)) = answers.first()
         {
             print_note(&format!(
                 "spooled: {}; from {} {} on, jobs wait on this machine",
                 escape_line(&first.why),
-                batch.unit,
-                batch.first_line
+                chunk.unit,
+                chunk.first_line
             ));
         }
-        for (job, answer) in tally.record_answers(&batch, &answers) {
+        for (job, answer) in counts.record_answers(&chunk, &answers) {
             let error = id_conflict_error(store, job, answer).await;
             print_note(&format!("conflict: {}", error.message));
         }
-        bar.inc(batch.jobs.len() as u64);
+        bar.inc(chunk.jobs.len() as u64);
     }
 
-    parser.join().unwrap_or_else(|_| {
+    parser_thread.join().unwrap_or_else(|_| {
         Err(ActionError::failed(
             "the thread that reads the lines panicked",
         ))
@@ -297,14 +297,14 @@ async fn enqueue_batches(
 }
 
 impl BulkEnqueueCounts {
-    /// Counts the answers to a batch. Returns the conflicts to print.
+    /// Counts the answers to a chunk. Returns the conflicts to print.
     fn record_answers<'a>(
         &mut self,
-        batch: &'a ParsedJobBatch,
+        chunk: &'a ParsedJobBatch,
         answers: &'a [AcceptedJob],
     ) -> Vec<(&'a NewJob, &'a EnqueueReply)> {
         let mut conflicts_to_print = Vec::new();
-        for (job, answer) in batch.jobs.iter().zip(answers) {
+        for (job, answer) in chunk.jobs.iter().zip(answers) {
             if self.kinds.len() < KINDS_MAX {
                 self.kinds.insert(job.kind.clone());
             }
@@ -336,34 +336,34 @@ impl BulkEnqueueCounts {
             }
         }
 
-        self.last_line = Some(batch.last_line);
-        self.unit = batch.unit;
+        self.last_line = Some(chunk.last_line);
+        self.unit = chunk.unit;
         conflicts_to_print
     }
 }
 
-/// The error of a failed enqueue, extended by whether the batch's lines may have been enqueued.
-fn failed_batch_error(error: EnqueueError, batch: &ParsedJobBatch) -> ActionError {
-    let unit = batch.unit;
-    let lines = format!("{unit}s {} to {}", batch.first_line, batch.last_line);
+/// The error of a failed enqueue, extended by whether the chunk's lines may have been enqueued.
+fn failed_batch_error(error: EnqueueError, chunk: &ParsedJobBatch) -> ActionError {
+    let unit = chunk.unit;
+    let lines = format!("{unit}s {} to {}", chunk.first_line, chunk.last_line);
     if error.is_unsure() {
-        operate::enqueue::explain_error_for_jobs(error, &lines, &batch.jobs)
+        operate::enqueue::explain_error_for_jobs(error, &lines, &chunk.jobs)
     } else {
         ActionError::from(error).with_line(&format!("{lines} were not enqueued"))
     }
 }
 
-fn with_last_line(error: ActionError, tally: &BulkEnqueueCounts) -> ActionError {
-    let unit = if tally.unit.is_empty() {
+fn with_last_line(error: ActionError, counts: &BulkEnqueueCounts) -> ActionError {
+    let unit = if counts.unit.is_empty() {
         "line"
     } else {
-        tally.unit
+        counts.unit
     };
-    let last = match tally.last_line {
-        Some(line) if tally.is_uncertain => {
+    let last = match counts.last_line {
+        Some(line) if counts.is_uncertain => {
             format!("{unit} {line} is the last one that is certain")
         }
-        None if tally.is_uncertain => format!("no {unit} is certain"),
+        None if counts.is_uncertain => format!("no {unit} is certain"),
         Some(line) => {
             format!(
                 "{unit} {line} was the last one enqueued: continue with --from-line {}",
@@ -377,34 +377,34 @@ fn with_last_line(error: ActionError, tally: &BulkEnqueueCounts) -> ActionError 
 
 fn print_counts(
     context: &mut CommandContext,
-    tally: &BulkEnqueueCounts,
+    counts: &BulkEnqueueCounts,
     then: Option<&AcceptedJob>,
 ) {
     if let Some(last_job) = then {
         print_note(&last_job_text(last_job));
     }
-    if tally.kept_ended > 0 {
+    if counts.kept_ended > 0 {
         print_note(&format!(
             "{} not enqueued, because finished jobs still have their ids: \"on_conflict\": \"replace\" runs them again",
-            tally.kept_ended
+            counts.kept_ended
         ));
     }
 
     if context.out.is_json() {
         context.out.json_line(&AnswerWithLastJobOut {
-            answer: tally,
+            answer: counts,
             then: then.map(EnqueuedOut::from),
         });
         return;
     }
 
-    let mut parts = vec![format!("{} created", tally.created)];
+    let mut parts = vec![format!("{} created", counts.created)];
     for (count, word) in [
-        (tally.kept, "kept"),
-        (tally.replaced, "replaced"),
-        (tally.rescheduled, "rescheduled"),
-        (tally.conflicts, "in conflict"),
-        (tally.spooled, "spooled"),
+        (counts.kept, "kept"),
+        (counts.replaced, "replaced"),
+        (counts.rescheduled, "rescheduled"),
+        (counts.conflicts, "in conflict"),
+        (counts.spooled, "spooled"),
     ] {
         if count > 0 {
             parts.push(format!("{count} {word}"));

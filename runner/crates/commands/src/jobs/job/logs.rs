@@ -71,7 +71,7 @@ async fn follow_logs(
 ) -> Result<ExitCode, ActionError> {
     let mut printer = JobLogPrinter::default();
     let mut outage = StoreOutageTracker::default();
-    let mut seen = store
+    let mut last_view = store
         .find(Some(&job_ref.queue), &job_ref.id)
         .await?
         .into_iter()
@@ -79,7 +79,7 @@ async fn follow_logs(
 
     loop {
         if let Some((view, logs)) =
-            outage.tolerate(read_job_and_logs(store, job_ref, seen.as_ref()).await)?
+            outage.tolerate(read_job_and_logs(store, job_ref, last_view.as_ref()).await)?
         {
             // Steps can be large, so only a new log is a reason to read them.
             let has_new_log = logs
@@ -108,7 +108,7 @@ async fn follow_logs(
             if view.as_ref().is_none_or(|view| view.state.is_finished()) {
                 return Ok(ExitCode::Done);
             }
-            seen = view;
+            last_view = view;
         }
 
         if context.out.is_closed() {
@@ -118,14 +118,14 @@ async fn follow_logs(
     }
 }
 
-/// Reads the `seen` job again, and then its logs. In this order, the logs of a finished job include its last lines.
+/// Reads the job again, and then its logs. In this order, the logs of a finished job include its last lines.
 async fn read_job_and_logs(
     store: &dyn Store,
     job_ref: &JobRef,
-    seen: Option<&JobView>,
+    last_view: Option<&JobView>,
 ) -> Result<(Option<JobView>, Vec<AttemptLog>), StoreError> {
-    let view = match seen {
-        Some(seen) => reread_job(store, seen).await?,
+    let view = match last_view {
+        Some(last_view) => reread_job(store, last_view).await?,
         None => None,
     };
 

@@ -118,22 +118,22 @@ pub(super) async fn run(
         .map_err(|message| flag_error("--handler", message))?;
 
     let grants = grants_for_replay(handler, &journal);
-    let scrub = SecretScrubber::new(&[&grants]);
+    let scrubber = SecretScrubber::new(&[&grants]);
 
     // After an edit, the job's hidden values may not be those of the attempt.
     let is_edited = view
         .history
         .iter()
         .any(|entry| entry.event == EDITED && entry.at_us / 1_000 >= stored.at_ms);
-    let mut inputs = scrub.prepare_replay(&journal, &view.job.payload);
+    let mut inputs = scrubber.prepare_replay(&journal, &view.job.payload);
     if is_edited {
         // The handler doesn't get the hidden values. The call above has still registered them with
-        // `scrub`, because an old journal may have copies.
-        inputs = scrub.prepare_replay(&journal, &[]);
+        // `scrubber`, because an old journal may have copies.
+        inputs = scrubber.prepare_replay(&journal, &[]);
     }
     inputs.replay_with_steps(handler.has_steps);
 
-    let recorder = JournalRecorder::replay(&inputs, scrub.clone());
+    let recorder = JournalRecorder::replay(&inputs, scrubber.clone());
     let log = Arc::new(JobLog::new(handler.limits.log_bytes));
     let hides_payload_values = journal
         .left_out
@@ -175,7 +175,7 @@ pub(super) async fn run(
         .journal(&report, duration)
         .map_err(ActionError::failed)?;
     // The recorded run is scrubbed again: an earlier version or manifest may have marked less.
-    let [journal, replayed] = scrub.redact_journals([journal, replayed]);
+    let [journal, replayed] = scrubber.redact_journals([journal, replayed]);
 
     let replay = ReplayComparison {
         recorded: &journal,

@@ -32,10 +32,10 @@ impl BuildCanceller {
         signal_group(group, libc::SIGTERM);
         drop(state);
 
-        let builds = self.clone();
+        let canceller = self.clone();
         let kill = move || {
             std::thread::sleep(BUILD_GRACE);
-            if builds.0.lock().process_group == Some(group) {
+            if canceller.0.lock().process_group == Some(group) {
                 signal_group(group, libc::SIGKILL);
             }
         };
@@ -80,7 +80,7 @@ fn signal_group(group: i32, signal: i32) {
 /// Waits until the process has ended, forgets its group, and only then reaps it.
 pub(super) fn wait_and_reap(
     child: &mut Child,
-    stop: &BuildCanceller,
+    canceller: &BuildCanceller,
 ) -> std::io::Result<std::process::ExitStatus> {
     let mut info = std::mem::MaybeUninit::<libc::siginfo_t>::uninit();
     loop {
@@ -105,12 +105,12 @@ pub(super) fn wait_and_reap(
         }
     }
 
-    if stop.is_stopped()
+    if canceller.is_stopped()
         && let Ok(group) = i32::try_from(child.id())
     {
         // Kills processes that the build has left behind.
         signal_group(group, libc::SIGKILL);
     }
-    stop.forget_process_group();
+    canceller.forget_process_group();
     child.wait()
 }

@@ -16,16 +16,16 @@ use serde_json::json;
 /// not see, or that this version can't parse, is noted as unread.
 pub(super) async fn read(
     store: &dyn AuxiliaryDataStore,
-    survey: &mut StoreInventory,
+    inventory: &mut StoreInventory,
 ) -> Result<(), StoreError> {
     for record_type in [TOKEN, SCHEDULE, CANARY] {
         let result = match record_type {
-            TOKEN => read_tokens(store, survey).await,
-            CANARY => read_canaries_and_releases(store, survey).await,
-            _ => read_schedules(store, survey).await,
+            TOKEN => read_tokens(store, inventory).await,
+            CANARY => read_canaries_and_releases(store, inventory).await,
+            _ => read_schedules(store, inventory).await,
         };
         match result {
-            Err(StoreError::Refused(_)) => survey.unread.push(record_type),
+            Err(StoreError::Refused(_)) => inventory.unread.push(record_type),
             other => other?,
         }
     }
@@ -38,21 +38,21 @@ fn json_digest(content: &serde_json::Value) -> u64 {
 
 async fn read_tokens(
     store: &dyn AuxiliaryDataStore,
-    survey: &mut StoreInventory,
+    inventory: &mut StoreInventory,
 ) -> Result<(), StoreError> {
     for StoredToken { name, record } in store.tokens().await? {
         let version = CopyItemVersion {
             decided: json_digest(&json!(record)),
             ..CopyItemVersion::default()
         };
-        survey.add(CopyItem::Record(TOKEN, name, record), version);
+        inventory.add(CopyItem::Record(TOKEN, name, record), version);
     }
     Ok(())
 }
 
 async fn read_canaries_and_releases(
     store: &dyn AuxiliaryDataStore,
-    survey: &mut StoreInventory,
+    inventory: &mut StoreInventory,
 ) -> Result<(), StoreError> {
     let all = CanariesRecord::parse(&store.canaries().await?.record)?;
     for (kind, canary) in &all.kinds {
@@ -70,20 +70,20 @@ async fn read_canaries_and_releases(
             progress: started_ms << 8 | canary.step as u64,
             ..CopyItemVersion::default()
         };
-        survey.add(
+        inventory.add(
             CopyItem::Record(CANARY, kind.clone(), single.to_json()),
             version,
         );
     }
 
-    super::releases::add_to_inventory(&all.releases, survey);
+    super::releases::add_to_inventory(&all.releases, inventory);
     Ok(())
 }
 
 /// Adds all readable schedules, and then returns the error of the first unreadable one.
 async fn read_schedules(
     store: &dyn AuxiliaryDataStore,
-    survey: &mut StoreInventory,
+    inventory: &mut StoreInventory,
 ) -> Result<(), StoreError> {
     let mut first_error = None;
     for stored in Page::all(|cursor| store.schedules(cursor)).await? {
@@ -107,7 +107,7 @@ async fn read_schedules(
             ..CopyItemVersion::default()
         };
         let text = json!(record).to_string();
-        survey.add(CopyItem::Record(SCHEDULE, stored.name, text), version);
+        inventory.add(CopyItem::Record(SCHEDULE, stored.name, text), version);
     }
 
     match first_error {

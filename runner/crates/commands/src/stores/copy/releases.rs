@@ -21,8 +21,8 @@ enum ReleaseListWriteOutcome {
     },
 }
 
-/// Adds the releases of a store to its survey.
-pub(super) fn add_to_inventory(releases: &ReleaseHistory, survey: &mut StoreInventory) {
+/// Adds the releases of a store to its inventory.
+pub(super) fn add_to_inventory(releases: &ReleaseHistory, inventory: &mut StoreInventory) {
     let (Some(current), Ok(name)) = (releases.current(), Name::new("list")) else {
         return;
     };
@@ -34,7 +34,7 @@ pub(super) fn add_to_inventory(releases: &ReleaseHistory, survey: &mut StoreInve
         progress: current.at_ms,
         ..CopyItemVersion::default()
     };
-    survey.add(CopyItem::Record(RELEASE, name, text), version);
+    inventory.add(CopyItem::Record(RELEASE, name, text), version);
 }
 
 fn parse_release_list(item: &Option<VersionedCopyItem>) -> Vec<Release> {
@@ -121,10 +121,10 @@ async fn write_files(
     Ok(has_all_sets && lost.iter().all(|file| !needed.contains_key(&file.hash)))
 }
 
-/// Replaces the target's list by `new`, unless the list has changed since it was `surveyed`.
+/// Replaces the target's list by `new`, unless it no longer equals `expected`.
 async fn write_list(
     to: &dyn Store,
-    surveyed: &[Release],
+    expected: &[Release],
     new: Option<&Vec<Release>>,
 ) -> Result<ReleaseListWriteOutcome, StoreError> {
     let stored = to.canaries().await?;
@@ -134,7 +134,7 @@ async fn write_list(
     if let Some(new) = new {
         // A deploy may have removed the new files as unused.
         let pending = all.releases.pending.as_ref();
-        if all.releases.list != surveyed
+        if all.releases.list != expected
             || pending.is_some_and(|deploy| deploy.is_lease_valid(now_ms))
         {
             return Ok(ReleaseListWriteOutcome::LeftOut { reason: CHANGED });
@@ -145,7 +145,7 @@ async fn write_list(
             pending: None,
         };
         // Runners of the target write their list back if its last switch is the later one.
-        if let Some((current, old)) = all.releases.list.last_mut().zip(surveyed.last()) {
+        if let Some((current, old)) = all.releases.list.last_mut().zip(expected.last()) {
             current.at_ms = current.at_ms.max(old.at_ms.saturating_add(1));
         }
     }

@@ -46,20 +46,20 @@ impl LiveRunnerDetector {
             .filter_map(SessionSnapshot::lease)
             .fold(LEASE_DEFAULT, Duration::max);
 
-        let beats: HashMap<SessionId, u64> = sessions
+        let initial_heartbeats: HashMap<SessionId, u64> = sessions
             .into_iter()
             .map(|runner| (runner.session, runner.beat))
             .collect();
-        let time = if !holders.is_empty() {
+        let watch_duration = if !holders.is_empty() {
             longest_lease + LEASE_MARGIN
-        } else if !beats.is_empty() {
+        } else if !initial_heartbeats.is_empty() {
             WATCH_DURATION
         } else {
             Duration::ZERO
         };
         Ok(Self {
-            initial_heartbeats: beats,
-            watch_duration: time,
+            initial_heartbeats,
+            watch_duration,
         })
     }
 
@@ -112,11 +112,11 @@ impl LiveRunnerDetector {
 
 /// Whether a runner works on the store.
 pub(super) async fn has_live_runner(store: &dyn JobLifecycleStore) -> Result<bool, ActionError> {
-    let watch = LiveRunnerDetector::start(store).await?;
-    if !watch.initial_heartbeats.is_empty() {
+    let detector = LiveRunnerDetector::start(store).await?;
+    if !detector.initial_heartbeats.is_empty() {
         tokio::time::sleep(WATCH_DURATION).await;
     }
-    Ok(watch.find_live_runner(store).await?.is_some())
+    Ok(detector.find_live_runner(store).await?.is_some())
 }
 
 fn runner_name(runner: &SessionSnapshot) -> String {

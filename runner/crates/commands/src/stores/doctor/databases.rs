@@ -13,7 +13,7 @@ use hourhand_util::phrases::abbreviated_list;
 use hourhand_util::{file, text};
 use serde::Serialize;
 
-use super::outboxes;
+use super::{database_finding, outboxes};
 use crate::context::CommandContext;
 use crate::local::released;
 
@@ -171,41 +171,34 @@ async fn check_access(
     out.url = Some(address.to_string());
     out.tls = address.ssl_mode();
 
-    let trouble = databases
-        .get(settings)
-        .check(DatabaseAccess::Write)
-        .await
-        .err();
+    let checked = databases.get(settings).check(DatabaseAccess::Write).await;
+    let outage = checked.err();
     let works = |access: &DatabaseAccess| {
-        trouble
+        outage
             .as_ref()
             .is_none_or(|outage| *access < outage.min_access)
     };
     out.access = DatabaseAccess::ALL.into_iter().rfind(works);
 
-    let found = trouble.and_then(|trouble| {
-        let (severity, message) = match granted {
-            _ if trouble.min_access == DatabaseAccess::Read => (Severity::Error, trouble.message),
-            Some(access) if access < trouble.min_access => return None,
-            Some(_) => (Severity::Error, trouble.message),
-            None if settings.outbox.is_some() => return None,
-            None => (
-                Severity::Warning,
-                format!(
-                    "handlers with \"{}\" would wait: {trouble}",
-                    trouble.min_access
-                ),
+    let Some(outage) = outage else {
+        return (out, None);
+    };
+    let (severity, message) = match granted {
+        _ if outage.min_access == DatabaseAccess::Read => (Severity::Error, outage.message),
+        Some(access) if access < outage.min_access => return (out, None),
+        Some(_) => (Severity::Error, outage.message),
+        None if settings.outbox.is_some() => return (out, None),
+        None => (
+            Severity::Warning,
+            format!(
+                "handlers with \"{}\" would wait: {outage}",
+                outage.min_access
             ),
-        };
-        Some(database_finding(
-            CONNECTION_CHECK,
-            severity,
-            name,
-            message,
-            None,
-        ))
-    });
-    (out, found)
+        ),
+    };
+
+    let finding = database_finding(CONNECTION_CHECK, severity, name, message, None);
+    (out, Some(finding))
 }
 
 /// The TOML files of the handlers directory or of the current release, each with its name. Other checks report a store that
@@ -285,23 +278,4 @@ fn granted_access(
         *highest = grant.access.max(*highest);
     }
     (granted, unknown)
-}
-
-/// A finding about a database. Leave out `fix` if the message itself has the remedy.
-pub(super) fn database_finding(
-    check: &'static str,
-    severity: Severity,
-    database: impl ToString,
-    message: String,
-    fix: Option<&str>,
-) -> DoctorFinding {
-    let fix = fix.unwrap_or("remove this cause; waiting jobs then start, and have used no attempt");
-    DoctorFinding {
-        check,
-        severity,
-        place: database.to_string(),
-        message,
-        fix: Some(fix.to_owned()),
-        repaired: None,
-    }
 }

@@ -9,7 +9,7 @@ use hourhand_sql::{DatabaseSettings, SqlDriverError};
 use hourhand_store::{DoctorFinding, Severity};
 use hourhand_util::phrases::human_duration;
 
-use super::databases::database_finding;
+use super::database_finding;
 
 /// The names of these checks.
 const CHECKS: [&str; 4] = ["outbox", "outbox-wait", "outbox-refused", "outbox-slow"];
