@@ -144,7 +144,7 @@ fn run_benchmark(
         let BenchmarkRun {
             plan, workspace, ..
         } = bench;
-        let facts = workspace.store_facts.clone();
+        let store_facts = workspace.store_facts.clone();
         let concurrency = workspace.concurrency();
         let outcome = match (outcome, workspace.clean_up().await) {
             (Err(mut error), Err(cleanup_error)) => {
@@ -156,7 +156,7 @@ fn run_benchmark(
 
         Ok(BenchmarkResults {
             plan,
-            store_facts: facts,
+            store_facts,
             concurrency,
             measurements,
             outcome,

@@ -174,12 +174,12 @@ async fn deploy_directory(
     dir: &Path,
     args: &DeployDirectoryArgs,
 ) -> Result<(), ActionError> {
-    let is_trial = args.candidate || args.canary.is_some();
+    let is_candidate = args.candidate || args.canary.is_some();
     let key = args.sign.as_deref().map(key::read).transpose()?;
     let upload = HandlerSetUpload::read(dir)?;
 
     let mut contents = upload.contents();
-    if is_trial {
+    if is_candidate {
         // A SQL candidate without a manifest can't be checked here: it gets its database from the
         // manifest of the stable version.
         contents
@@ -193,14 +193,15 @@ async fn deploy_directory(
 
     let index = upload.index.clone();
     let signature = key.map(|key| key.sign(&upload.id));
-    let change = if is_trial {
+    let change = if is_candidate {
         ReleaseChangeRequest::Candidate { index, signature }
     } else {
         ReleaseChangeRequest::Deploy { index, signature }
     };
 
     // A missing default store most likely means that --url or --store was forgotten.
-    let may_create = !is_trial && !args.review.dry_run && context.layers.find("store").is_some();
+    let may_create =
+        !is_candidate && !args.review.dry_run && context.layers.find("store").is_some();
     let if_missing = if may_create {
         MissingStorePolicy::Create
     } else {
@@ -214,22 +215,22 @@ async fn deploy_directory(
         dry_run: args.review.dry_run,
         ..BeginDeployRequest::new(change)?
     };
-    let mut canaries = BTreeMap::new();
+    let mut canary_percents = BTreeMap::new();
     if let Some(percent) = args.canary {
         for name in upload.set.modules.keys() {
-            canaries.insert(name.clone(), percent);
+            canary_percents.insert(name.clone(), percent);
         }
     }
     let request = DeployRequest {
         upload: Some(&upload),
         review: args.review,
-        canary_percents: canaries,
+        canary_percents,
         ..args.switch.deploy_request(begin)
     };
 
     let outcome = drive_deploy(context, &backend, request).await?;
     outcome.print(&mut context.out);
-    if is_trial && !args.review.dry_run {
+    if is_candidate && !args.review.dry_run {
         print_trial_hint(args.canary);
     }
     Ok(())

@@ -105,7 +105,7 @@ pub fn run(context: &mut CommandContext, args: &DevArgs) -> Result<ExitCode, Act
         .map_err(ActionError::usage)?;
 
     let (event_sender, event_receiver) = mpsc::channel();
-    let build_stop = BuildCanceller::default();
+    let build_canceller = BuildCanceller::default();
     let last_output = LastOutputTime::default();
     let install_dir = DevHandlersDirectory::new(session_dir, lock, projects.len());
 
@@ -131,15 +131,23 @@ pub fn run(context: &mut CommandContext, args: &DevArgs) -> Result<ExitCode, Act
         }
     })?;
     let build_thread = spawn_thread("dev-build", {
-        let stop = build_stop.clone();
+        let canceller = build_canceller.clone();
         let last_output = last_output.clone();
-        move || builder::run_build_loop(projects, install_dir, &stop, &last_output, &event_sender)
+        move || {
+            builder::run_build_loop(
+                projects,
+                install_dir,
+                &canceller,
+                &last_output,
+                &event_sender,
+            )
+        }
     })?;
 
     let mut printer = DevEventPrinter::new(&mut context.out);
     print_until_runner_ends(&mut printer, &event_receiver, &last_output);
 
-    build_stop.stop();
+    build_canceller.stop();
     let build_thread_result = build_thread.join();
     // Prints the events that were sent during shutdown.
     while let Ok(event) = event_receiver.try_recv() {
@@ -266,15 +274,15 @@ fn supervise_runner(
     events: &Sender<DevSessionEvent>,
     source: String,
 ) -> anyhow::Result<RunnerExit> {
-    if let Some(parts) = runner.wait_ready() {
-        parts
+    if let Some(services) = runner.wait_ready() {
+        services
             .io
-            .spawn(report_handlers(parts.registry.clone(), events.clone()));
+            .spawn(report_handlers(services.registry.clone(), events.clone()));
 
         let reader = std::thread::Builder::new().name("dev-typed".to_owned());
         let reader_events = events.clone();
         if let Err(error) =
-            reader.spawn(move || stdin_jobs::enqueue_from_stdin(&parts, &source, &reader_events))
+            reader.spawn(move || stdin_jobs::enqueue_from_stdin(&services, &source, &reader_events))
         {
             let _ = events.send(DevSessionEvent::Note(format!("stdin is not read: {error}")));
         }

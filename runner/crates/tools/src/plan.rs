@@ -105,7 +105,7 @@ pub fn run(
     let measurement = bench::measure_job_cost(context, sizes, load.peak_per_second(), config)?;
     let costs = job_costs(&measurement);
 
-    let deployment = DeploymentSettings {
+    let plan_settings = DeploymentSettings {
         finished_retention: settings.retention.finished,
         dead_retention: settings.retention.dead,
         id_memory: settings.store.id_memory,
@@ -113,7 +113,7 @@ pub fn run(
         cores: std::thread::available_parallelism().map_or(1, usize::from),
         is_embedded: settings.store.url.file().is_some(),
     };
-    let needs = estimate_capacity(&load, &costs, &deployment);
+    let needs = estimate_capacity(&load, &costs, &plan_settings);
 
     if context.out.is_json() {
         context.out.json_line(&CapacityPlanOut {

@@ -72,7 +72,7 @@ impl BenchmarkWorkspace {
             settings.operator = OperatorSettings::default();
         }
 
-        let prefix = format!(
+        let namespace_prefix = format!(
             "{}-bench-{}-{}",
             settings.store.namespace,
             plan.seed,
@@ -83,7 +83,7 @@ impl BenchmarkWorkspace {
         let url = &settings.store.url;
         match url.file() {
             None => print_note(&format!(
-                "works in namespaces {prefix}-* of {url}, which are deleted at the end"
+                "works in namespaces {namespace_prefix}-* of {url}, which are deleted at the end"
             )),
             Some(_) => {
                 print_note(&format!(
@@ -96,7 +96,7 @@ impl BenchmarkWorkspace {
 
         let mut workspace = Self {
             settings,
-            namespace_prefix: prefix,
+            namespace_prefix,
             temp_dir,
             store_count: Cell::new(0),
             live_namespaces: RefCell::default(),

@@ -72,13 +72,13 @@ pub(super) async fn drive_deploy(
         expected_release,
         upload,
         review,
-        canary_percents: canaries,
+        canary_percents,
         timeout_ms,
     } = deploy;
     let options = AdvanceDeployRequest {
         checked: false,
         hold: review.dry_run || review.strict,
-        canaries,
+        canaries: canary_percents,
     };
 
     let mut stop = ShutdownSignals::new()?;

@@ -58,7 +58,7 @@ pub(super) fn read(path: &Path) -> Result<PrivateKey, ActionError> {
     read.map_err(|error| {
         flag_error(
             "--sign",
-            &format!("expected a file with a key, and cannot read it: {error}"),
+            format!("expected a file with a key, and cannot read it: {error}"),
         )
     })?;
 

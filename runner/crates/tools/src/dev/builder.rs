@@ -98,11 +98,11 @@ impl WatchedProject {
     }
 }
 
-/// Builds each project now and whenever its sources change, until `stop` is set.
+/// Builds each project now and whenever its sources change, until builds are cancelled.
 pub(super) fn run_build_loop(
     projects: Vec<HandlerProject>,
     mut install_dir: DevHandlersDirectory,
-    stop: &BuildCanceller,
+    canceller: &BuildCanceller,
     last_output: &LastOutputTime,
     events: &Sender<DevSessionEvent>,
 ) {
@@ -114,8 +114,8 @@ pub(super) fn run_build_loop(
     // Finds files that were saved before the watch began.
     scan_all(&mut projects, last_output, events);
 
-    while !stop.is_stopped() {
-        build_changed(&mut projects, &mut install_dir, stop, events);
+    while !canceller.is_stopped() {
+        build_changed(&mut projects, &mut install_dir, canceller, events);
 
         watcher.set_directories(source_dirs(&projects));
         if let Some(error) = watcher.take_unreported_error() {
@@ -124,7 +124,7 @@ pub(super) fn run_build_loop(
             )));
         }
 
-        while !stop.is_stopped() && !projects.iter().any(|project| project.needs_build) {
+        while !canceller.is_stopped() && !projects.iter().any(|project| project.needs_build) {
             if watcher.wait_for_change() {
                 scan_all(&mut projects, last_output, events);
                 watcher.set_directories(source_dirs(&projects));
@@ -153,7 +153,7 @@ fn source_dirs(projects: &[WatchedProject]) -> impl Iterator<Item = &PathBuf> {
 fn build_changed(
     projects: &mut [WatchedProject],
     install_dir: &mut DevHandlersDirectory,
-    stop: &BuildCanceller,
+    canceller: &BuildCanceller,
     events: &Sender<DevSessionEvent>,
 ) {
     for index in 0..projects.len() {
@@ -161,7 +161,7 @@ fn build_changed(
             continue;
         }
         let Some(finished) =
-            build_and_install(index, &mut projects[index], install_dir, stop, events)
+            build_and_install(index, &mut projects[index], install_dir, canceller, events)
         else {
             continue;
         };
@@ -180,7 +180,7 @@ fn build_and_install(
     index: usize,
     watched: &mut WatchedProject,
     install_dir: &mut DevHandlersDirectory,
-    stop: &BuildCanceller,
+    canceller: &BuildCanceller,
     events: &Sender<DevSessionEvent>,
 ) -> Option<FinishedBuild> {
     let project = watched.project.name();
@@ -192,7 +192,7 @@ fn build_and_install(
     watched.rebuild_at = None;
 
     let started = clock::monotonic();
-    let built = watched.project.build(stop);
+    let built = watched.project.build(canceller);
     let ended_at = clock::monotonic();
     let build_ms = micros_to_millis(ended_at.duration_since(started).as_micros() as u64);
 

@@ -75,10 +75,12 @@ struct AttemptLogCursor {
     printed_bytes: usize,
 }
 
-/// Whether an attempt may still append to its log.
+/// What to do with the last line of a log if it has no line end.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum LogCompleteness {
+    /// The attempt is running, and may still append to the line.
     Growing,
+    /// The attempt has ended.
     Complete,
 }
 
@@ -256,9 +258,9 @@ impl<'a> DevEventPrinter<'a> {
     }
 
     /// Prints the lines that an attempt has logged since the last call.
-    fn print_log(&mut self, cursor: &mut AttemptLogCursor, completeness: LogCompleteness) {
+    fn print_log(&mut self, cursor: &mut AttemptLogCursor, unfinished_line: LogCompleteness) {
         let version = cursor.attempt.log.version();
-        if version == cursor.printed_version && completeness == LogCompleteness::Growing {
+        if version == cursor.printed_version && unfinished_line == LogCompleteness::Growing {
             return;
         }
 
@@ -268,9 +270,8 @@ impl<'a> DevEventPrinter<'a> {
             cursor.printed_bytes = 0;
         }
         let unprinted = &text[cursor.printed_bytes..];
-        let printable_bytes = match completeness {
+        let printable_bytes = match unfinished_line {
             LogCompleteness::Complete => unprinted.len(),
-            // The last line may be incomplete.
             LogCompleteness::Growing => unprinted.rfind('\n').map_or(0, |newline| newline + 1),
         };
 

@@ -16,7 +16,7 @@ const LINE_BYTES_MAX: u64 = PAYLOAD_BYTES_MAX as u64 + 1_024;
 
 /// Reads stdin to its end. Reports invalid lines and continues.
 pub(super) fn enqueue_from_stdin(
-    parts: &RunnerServices,
+    services: &RunnerServices,
     source: &str,
     events: &Sender<DevSessionEvent>,
 ) {
@@ -35,7 +35,7 @@ pub(super) fn enqueue_from_stdin(
 
         let event = match parse_job(&line, source) {
             Err(message) => DevSessionEvent::Note(message),
-            Ok(job) => enqueue(parts, &job),
+            Ok(job) => enqueue(services, &job),
         };
         if events.send(event).is_err() {
             return;
@@ -44,9 +44,9 @@ pub(super) fn enqueue_from_stdin(
 }
 
 /// Enqueues a job, and returns the event that reports the result.
-fn enqueue(parts: &RunnerServices, job: &NewJob) -> DevSessionEvent {
-    let call = parts.store.enqueue(std::slice::from_ref(job));
-    let replies = match parts.io.block_on(call) {
+fn enqueue(services: &RunnerServices, job: &NewJob) -> DevSessionEvent {
+    let call = services.store.enqueue(std::slice::from_ref(job));
+    let replies = match services.io.block_on(call) {
         Ok(replies) => replies,
         Err(error) => return DevSessionEvent::Note(format!("not enqueued: {error}")),
     };
@@ -54,7 +54,7 @@ fn enqueue(parts: &RunnerServices, job: &NewJob) -> DevSessionEvent {
         return DevSessionEvent::Note("the store returned no answer for the job".to_owned());
     };
 
-    let handlers = parts.registry.snapshot();
+    let handlers = services.registry.snapshot();
     let served = handlers
         .kinds
         .keys()

@@ -153,17 +153,17 @@ struct RequestedGrantsOut<'a> {
 }
 
 impl<'a> From<&'a RequestedGrants> for RequestedGrantsOut<'a> {
-    fn from(asks: &'a RequestedGrants) -> Self {
+    fn from(requested: &'a RequestedGrants) -> Self {
         Self {
-            memory_bytes: asks.memory_bytes,
-            http: asks
+            memory_bytes: requested.memory_bytes,
+            http: requested
                 .http
                 .as_ref()
                 .map(|http| http.iter().map(ToString::to_string).collect()),
-            env: asks.env.as_deref(),
-            secrets: asks.secrets.as_deref(),
-            state: asks.state,
-            enqueue: asks.enqueue.as_deref(),
+            env: requested.env.as_deref(),
+            secrets: requested.secrets.as_deref(),
+            state: requested.state,
+            enqueue: requested.enqueue.as_deref(),
         }
     }
 }

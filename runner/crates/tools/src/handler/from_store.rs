@@ -208,8 +208,8 @@ async fn list_handlers(
     let operator = context.layers.operator();
 
     // A machine without a runner's settings lacks the runners' secrets and databases.
-    let uses_stand_ins = !settings.is_from_store() || is_set_by_flag(context, "handlers_from");
-    if uses_stand_ins {
+    let uses_placeholders = !settings.is_from_store() || is_set_by_flag(context, "handlers_from");
+    if uses_placeholders {
         print_note(
             "note: these are the handlers of the current release, under the operator limits of this machine",
         );
@@ -217,7 +217,7 @@ async fn list_handlers(
 
     let config = HandlerRegistryConfig {
         operator: Arc::new(ResolvedOperatorSettings {
-            uses_placeholders: uses_stand_ins,
+            uses_placeholders,
             ..setup::operator_with_known_secrets(operator)
         }),
         ..HandlerRegistryConfig::new(dir)
@@ -317,10 +317,10 @@ impl<'a> ModuleReleaseHistory<'a> {
             Some((name, _)) => Some(name),
             None => names_pinned_module.then(|| kind.to_string()),
         };
-        if let Some(name) = module_name {
+        if let Some(module_name) = module_name {
             return Ok(Self {
                 kind,
-                module_name: name,
+                module_name,
                 releases,
                 sets,
             });
@@ -416,14 +416,14 @@ impl<'a> ModuleReleaseHistory<'a> {
 
         let to_row = |ReleasedModuleVersion {
                           module,
-                          serving_since: since,
+                          serving_since,
                       }| {
             let version = module.version();
             let is_this = |other: Option<VersionKey>| other.as_ref() == Some(&version);
             HandlerVersionOut {
                 sha256: version.sha256.clone(),
                 manifest_sha256: version.manifest.hash().map(str::to_owned),
-                loaded_at: since.map(|release| rfc3339(release.at_ms)),
+                loaded_at: serving_since.map(|release| rfc3339(release.at_ms)),
                 size_bytes: module.file.bytes,
                 in_folder: is_this(self.deployed_version()),
                 pinned: is_this(self.pinned_version()),
@@ -432,7 +432,7 @@ impl<'a> ModuleReleaseHistory<'a> {
                 ),
                 serves: is_this(self.serving_version()),
                 kept: true,
-                served: since.is_some(),
+                served: serving_since.is_some(),
                 before: is_this(rollback_target.clone()),
                 rolled_back: false,
             }

@@ -304,17 +304,17 @@ impl ModuleVersions<'_> {
         version: &StoredHandlerVersion,
         on_takeover: KindTakeoverPolicy,
     ) -> Result<InspectedHandlerVersion, ActionError> {
-        let found: InspectedHandlerVersion = self.survey.inspect_version(self.stem(), version);
-        let name = self.display_name(&found.version);
-        self.check_loads(context, version, &found)?;
-        self.check_serves_kind(&found, &name)?;
+        let inspected: InspectedHandlerVersion = self.survey.inspect_version(self.stem(), version);
+        let name = self.display_name(&inspected.version);
+        self.check_loads(context, version, &inspected)?;
+        self.check_serves_kind(&inspected, &name)?;
 
-        let after = self.survey.decide_with_pin(self.index, Some(&found));
+        let after = self.survey.decide_with_pin(self.index, Some(&inspected));
         let changes = self.reassignments(&after);
         if on_takeover == KindTakeoverPolicy::Refuse {
             self.check_no_takeover(&changes, &name)?;
         }
-        self.check_open_runs(Some(&found)).await?;
+        self.check_open_runs(Some(&inspected)).await?;
 
         let serves_already =
             self.survey.decide().sources[self.index] == Some(ServingVersionSource::Last);
@@ -322,7 +322,7 @@ impl ModuleVersions<'_> {
             ActionError::failed(format!(
                 "cannot write into {}: {error}; a pin is a file beside the module: write {} into {} as a user who may write there",
                 self.survey.dir().display(),
-                found.version.sha256,
+                inspected.version.sha256,
                 pins::pin_file(Path::new(""), self.stem()).display()
             ))
         })?;
@@ -338,7 +338,7 @@ impl ModuleVersions<'_> {
                 "{name} was serving already, in place of the version in the directory: run `rollback` again for an older one"
             ));
         }
-        Ok(found)
+        Ok(inspected)
     }
 
     /// Fails unless the version, which messages call `name`, serves this kind.
@@ -421,9 +421,9 @@ impl ModuleVersions<'_> {
         &self,
         context: &CommandContext,
         version: &StoredHandlerVersion,
-        found: &InspectedHandlerVersion,
+        inspected: &InspectedHandlerVersion,
     ) -> Result<(), ActionError> {
-        let sha256 = &found.version.sha256;
+        let sha256 = &inspected.version.sha256;
         if self.kept.iter().any(|kept| kept.sha256 == *sha256) {
             return Ok(());
         }
@@ -432,7 +432,7 @@ impl ModuleVersions<'_> {
         let cache_dir =
             hourhand_config::resolve_handler_dirs(&context.layers, &context.machine)?.cache_dir;
         let inspection = inspect(
-            found.format,
+            inspected.format,
             self.stem(),
             &version.bytes,
             memory_bytes_max,
@@ -442,7 +442,7 @@ impl ModuleVersions<'_> {
         match inspection.refusal {
             None => Ok(()),
             Some(refusal) => {
-                let name = self.display_name(&found.version);
+                let name = self.display_name(&inspected.version);
                 Err(ActionError::usage(format!(
                     "version {name} does not load: {refusal}"
                 )))

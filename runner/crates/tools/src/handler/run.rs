@@ -122,7 +122,7 @@ fn find_artifact(args: &RunHandlerArgs) -> Result<HandlerArtifact, ActionError> 
         if !manifest.is_file() {
             return Err(flag_error(
                 "--manifest",
-                &format!("no such file: {}", manifest.display()),
+                format!("no such file: {}", manifest.display()),
             ));
         }
         artifact.manifest = Some(manifest.clone());
@@ -194,7 +194,7 @@ fn parse_unique_json_values<T: DeserializeOwned>(
         if values.insert(name.clone(), value).is_some() {
             return Err(flag_error(
                 flag_name,
-                &format!("expected each name once, got {name:?} twice"),
+                format!("expected each name once, got {name:?} twice"),
             ));
         }
     }

@@ -213,7 +213,7 @@ async fn run_case(
         }
     }
 
-    let mut differences = match &case.expect {
+    let mut mismatches = match &case.expect {
         Some(expect) => find_mismatches(expect, &trial),
         None => vec![ExpectationMismatch {
             what: "expect",
@@ -222,19 +222,19 @@ async fn run_case(
         }],
     };
 
-    let blessed = bless && !differences.is_empty();
+    let blessed = bless && !mismatches.is_empty();
     if blessed {
         let text =
             bless::blessed_text(&case, &trial).map_err(|error| case_error(error.to_string()))?;
         std::fs::write(&case.file, text)
             .map_err(|error| case_error(format!("cannot be written: {error}")))?;
-        differences.clear();
+        mismatches.clear();
     }
 
     Ok(TestCaseResult {
         case,
         trial,
-        differences,
+        differences: mismatches,
         blessed,
     })
 }
@@ -293,13 +293,13 @@ fn print_failure(out: &mut CommandOutput, result: &TestCaseResult) {
         escape_line(&file)
     ));
 
-    for difference in &result.differences {
-        let expected = escape_line(&difference.expected);
-        out.line(&format!("  {:10} expected {expected}", difference.what));
+    for mismatch in &result.differences {
+        let expected = escape_line(&mismatch.expected);
+        out.line(&format!("  {:10} expected {expected}", mismatch.what));
         out.line(&format!(
             "  {:10} got      {}",
             "",
-            escape_line(&difference.got)
+            escape_line(&mismatch.got)
         ));
     }
 

@@ -28,7 +28,7 @@ pub(super) struct ModuleVersions<'a> {
     pub(super) kind: &'a Name,
     pub(super) survey: HandlersDirSurvey,
     pub(super) fleet: FleetLookup,
-    /// The module's index in `survey.names`.
+    /// The module's index in `survey.modules`.
     pub(super) index: usize,
     /// Kept versions, the newest first.
     pub(super) kept: Vec<CachedModuleVersion>,
@@ -506,7 +506,7 @@ impl<'a> ModuleVersions<'a> {
     }
 }
 
-/// The index in `survey.names` of the module that serves `kind`, or else could serve it, or else
+/// The index in `survey.modules` of the module that serves `kind`, or else could serve it, or else
 /// has served it.
 fn find_module_index(
     survey: &HandlersDirSurvey,

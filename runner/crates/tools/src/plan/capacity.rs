@@ -78,7 +78,7 @@ pub(super) struct MeasuredJobCosts {
     pub(super) running_job_bytes: f64,
 }
 
-/// The settings of the deployment.
+/// The settings of the runners and the store that a capacity plan assumes.
 #[derive(Debug, Clone)]
 pub(super) struct DeploymentSettings {
     pub(super) finished_retention: Retention,

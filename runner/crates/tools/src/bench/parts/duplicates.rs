@@ -71,21 +71,21 @@ async fn measure_round(
     Ok(count_duplicates(&recorder.finished_attempts(), jobs))
 }
 
-fn count_duplicates(runs: &[MeasuredAttempt], jobs: usize) -> RoundMeasurements {
+fn count_duplicates(attempts: &[MeasuredAttempt], jobs: usize) -> RoundMeasurements {
     let mut completions = 0;
     let mut completed_jobs = HashSet::new();
     let mut nonces = HashSet::new();
-    for run in runs {
-        if let Some(nonce) = run.result.as_deref() {
+    for attempt in attempts {
+        if let Some(nonce) = attempt.result.as_deref() {
             completions += 1;
-            completed_jobs.insert(run.record);
+            completed_jobs.insert(attempt.record);
             nonces.insert(nonce);
         }
     }
 
     vec![
         ("jobs", jobs as f64),
-        ("runs", runs.len() as f64),
+        ("runs", attempts.len() as f64),
         (
             "duplicate_jobs",
             (completions - completed_jobs.len()) as f64,

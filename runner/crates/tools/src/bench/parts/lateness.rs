@@ -114,7 +114,7 @@ async fn try_measure_start_delays(
         if recorder.finished_count() >= jobs {
             return Ok(true);
         }
-        // Polls the tally and not the store, so that the wait adds no load to the store.
+        // Polls the recorder and not the store, so that the wait adds no load to the store.
         tokio::time::sleep(Duration::from_millis(20)).await;
         Ok(false)
     };
@@ -131,7 +131,7 @@ async fn try_measure_start_delays(
         || recorder
             .finished_attempts()
             .iter()
-            .any(|run| run.result.is_none())
+            .any(|attempt| attempt.result.is_none())
     {
         return Err(ActionError::failed(
             "a job failed: only handlers that complete are measured",

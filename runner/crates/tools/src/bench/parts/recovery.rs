@@ -83,7 +83,7 @@ async fn measure_round(
     })
     .await?;
     let start_times = recorder.start_times();
-    let runs = recorder.finished_attempts();
+    let attempts = recorder.finished_attempts();
 
     // The registry must end with its runner, before its directory is deleted.
     drop(registry);
@@ -94,7 +94,7 @@ async fn measure_round(
         Some(time) => time.saturating_duration_since(killed_at).as_secs_f64() * 1_000.0,
         None => f64::NAN,
     };
-    let last_end = runs.iter().map(|run| &run.ended_at).max();
+    let last_end = attempts.iter().map(|attempt| &attempt.ended_at).max();
     Ok(vec![
         ("first_again_ms", ms_since_kill(start_times.iter().min())),
         ("all_again_ms", ms_since_kill(start_times.iter().max())),
