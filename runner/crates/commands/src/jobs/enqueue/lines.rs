@@ -63,60 +63,60 @@ impl NdjsonJobParser {
     pub(super) fn for_each_batch(
         &self,
         input: impl Read,
-        mut on_batch: impl FnMut(ParsedJobBatch) -> bool,
+        mut on_chunk: impl FnMut(ParsedJobBatch) -> bool,
     ) -> Result<(), ActionError> {
-        let mut items = JobTextSplitter::new(input);
-        let mut batch = ParsedJobBatch::default();
+        let mut splitter = JobTextSplitter::new(input);
+        let mut chunk = ParsedJobBatch::default();
 
         let result = loop {
-            let flushes_early = self.eager && !batch.jobs.is_empty() && items.may_block();
-            if flushes_early && !on_batch(std::mem::take(&mut batch)) {
+            let flushes_early = self.eager && !chunk.jobs.is_empty() && splitter.may_block();
+            if flushes_early && !on_chunk(std::mem::take(&mut chunk)) {
                 return Ok(());
             }
 
-            let job = match items.advance(self.from_line) {
-                Ok(true) if self.is_skipped(&items) => continue,
-                Ok(true) => self.parse_job(&items),
+            let job = match splitter.advance(self.from_line) {
+                Ok(true) if self.is_skipped(&splitter) => continue,
+                Ok(true) => self.parse_job(&splitter),
                 Ok(false) => break Ok(()),
-                Err(message) => Err(self.invalid_job_error(&items, 1, &message)),
+                Err(message) => Err(self.invalid_job_error(&splitter, 1, &message)),
             };
             let job = match job {
                 Ok(job) => job,
                 Err(error) => break Err(error),
             };
 
-            let fits = batch.size.add(1, job.payload.len());
+            let fits = chunk.size.add(1, job.payload.len());
             if !fits {
-                if !on_batch(std::mem::take(&mut batch)) {
+                if !on_chunk(std::mem::take(&mut chunk)) {
                     return Ok(());
                 }
-                batch.size.add(1, job.payload.len());
+                chunk.size.add(1, job.payload.len());
             }
-            batch.push(job, items.line_range(), items.unit());
+            chunk.push(job, splitter.line_range(), splitter.unit());
         };
 
-        if !batch.jobs.is_empty() {
-            on_batch(batch);
+        if !chunk.jobs.is_empty() {
+            on_chunk(chunk);
         }
         result
     }
 
-    fn is_skipped<R: Read>(&self, items: &JobTextSplitter<R>) -> bool {
-        *items.line_range().start() < self.from_line || items.text().trim_ascii().is_empty()
+    fn is_skipped<R: Read>(&self, splitter: &JobTextSplitter<R>) -> bool {
+        *splitter.line_range().start() < self.from_line || splitter.text().trim_ascii().is_empty()
     }
 
-    fn parse_job<R: Read>(&self, items: &JobTextSplitter<R>) -> Result<NewJob, ActionError> {
-        let text = items.text();
+    fn parse_job<R: Read>(&self, splitter: &JobTextSplitter<R>) -> Result<NewJob, ActionError> {
+        let text = splitter.text();
         job_in::parse(text, self.now_ms, &self.source).map_err(|error| {
             let message = error.to_string();
             let Ok(text) = std::str::from_utf8(text) else {
-                return self.invalid_job_error(items, 1, &not_utf8_message(text));
+                return self.invalid_job_error(splitter, 1, &not_utf8_message(text));
             };
             // The message has the column of a syntax error, but not its line: parse again to find the line.
             match serde_json::from_str::<IgnoredAny>(text) {
-                Ok(_) => self.invalid_job_error(items, 1, &message),
+                Ok(_) => self.invalid_job_error(splitter, 1, &message),
                 Err(error) => self.invalid_job_error(
-                    items,
+                    splitter,
                     error.line() as u64,
                     &format!("{message}{}", paste_hint(text)),
                 ),
@@ -127,14 +127,14 @@ impl NdjsonJobParser {
     /// The error for an invalid job. `line` counts from 1 within the job's text.
     fn invalid_job_error<R: Read>(
         &self,
-        items: &JobTextSplitter<R>,
+        splitter: &JobTextSplitter<R>,
         line: u64,
         message: &str,
     ) -> ActionError {
         ActionError::usage(format!(
             "{}, {}: {message}",
             self.input_name,
-            items.describe_position(line)
+            splitter.describe_position(line)
         ))
     }
 }
@@ -153,8 +153,8 @@ pub fn count_jobs(text: &[u8], now_ms: u64) -> Result<usize, ActionError> {
     };
 
     let mut jobs = 0;
-    let result = parser.for_each_batch(text, |batch| {
-        jobs += batch.jobs.len();
+    let result = parser.for_each_batch(text, |chunk| {
+        jobs += chunk.jobs.len();
         true
     });
     result.map(|()| jobs)
@@ -180,20 +180,20 @@ mod tests {
 
     /// Returns the job ids of each chunk, and the result of reading.
     fn read(
-        reading: &NdjsonJobParser,
+        parser: &NdjsonJobParser,
         input: impl Read,
     ) -> (Vec<Vec<String>>, Result<(), ActionError>) {
-        let mut batches = Vec::new();
-        let ended = reading.for_each_batch(input, |batch| {
-            let ids = batch
+        let mut chunks = Vec::new();
+        let ended = parser.for_each_batch(input, |chunk| {
+            let ids = chunk
                 .jobs
                 .iter()
                 .map(|j| j.id.as_ref().map_or("-".to_owned(), |id| id.to_string()));
-            batches.push(ids.collect());
-            assert!(batch.first_line <= batch.last_line);
+            chunks.push(ids.collect());
+            assert!(chunk.first_line <= chunk.last_line);
             true
         });
-        (batches, ended)
+        (chunks, ended)
     }
 
     fn line(id: usize, payload_bytes: usize) -> String {
@@ -204,22 +204,22 @@ mod tests {
     #[test]
     fn a_bom_blank_lines_and_crlf_are_accepted() {
         let input = "\u{feff}{\"kind\":\"k\",\"id\":\"1\"}\r\n\r\n  \n{\"kind\":\"k\",\"id\":\"2\"}\n\n{\"kind\":\"k\",\"id\":\"3\"}";
-        let (batches, ended) = read(&test_parser(false), input.as_bytes());
+        let (chunks, ended) = read(&test_parser(false), input.as_bytes());
         assert_eq!(ended, Ok(()));
-        assert_eq!(batches, [["1", "2", "3"]]);
+        assert_eq!(chunks, [["1", "2", "3"]]);
         assert_eq!(read(&test_parser(false), &b""[..]), (Vec::new(), Ok(())));
     }
 
     #[test]
     fn batches_keep_the_bounds_and_the_order() {
         let input: String = (0..1_203).map(|id| line(id, 2)).collect();
-        let (batches, ended) = read(&test_parser(false), input.as_bytes());
+        let (chunks, ended) = read(&test_parser(false), input.as_bytes());
         assert_eq!(ended, Ok(()));
         assert_eq!(
-            batches.iter().map(Vec::len).collect::<Vec<_>>(),
+            chunks.iter().map(Vec::len).collect::<Vec<_>>(),
             [BATCH_MAX, BATCH_MAX, BATCH_MAX, BATCH_MAX, 203]
         );
-        let ids: Vec<usize> = batches
+        let ids: Vec<usize> = chunks
             .iter()
             .flatten()
             .map(|id| id.parse().expect("a number"))
@@ -234,9 +234,9 @@ mod tests {
             .enumerate()
             .map(|(id, bytes)| line(id, *bytes))
             .collect();
-        let (batches, _) = read(&test_parser(false), input.as_bytes());
+        let (chunks, _) = read(&test_parser(false), input.as_bytes());
         assert_eq!(
-            batches,
+            chunks,
             [
                 vec!["0", "1", "2"],
                 vec!["3"],
@@ -253,7 +253,7 @@ mod tests {
         let mut input: String = (1..517).map(|id| line(id, 2)).collect();
         input += "{\"kind\":\"k\",}\n";
         input += &line(518, 2);
-        let (batches, ended) = read(&test_parser(false), input.as_bytes());
+        let (chunks, ended) = read(&test_parser(false), input.as_bytes());
         let error = ended.expect_err("line 517");
         assert!(
             error
@@ -261,7 +261,7 @@ mod tests {
                 .starts_with("f, line 517: expected one JSON object: "),
             "{error}"
         );
-        assert_eq!(batches.iter().map(Vec::len).sum::<usize>(), 516);
+        assert_eq!(chunks.iter().map(Vec::len).sum::<usize>(), 516);
     }
 
     #[test]
@@ -290,9 +290,9 @@ mod tests {
                 .collect();
             for input in [text.as_bytes(), &utf16] {
                 for eager in [false, true] {
-                    let (batches, ended) = read(&test_parser(eager), input);
+                    let (chunks, ended) = read(&test_parser(eager), input);
                     assert_eq!(
-                        (batches.concat(), ended),
+                        (chunks.concat(), ended),
                         (vec!["1".to_owned(), "2".to_owned(), "3".to_owned()], Ok(())),
                         "{text}"
                     );
@@ -302,12 +302,12 @@ mod tests {
         assert_eq!(read(&test_parser(false), &b"[ ]"[..]), (Vec::new(), Ok(())));
         let last = |text: &str, from_line| {
             let mut last = (0, "");
-            let reading = NdjsonJobParser {
+            let parser = NdjsonJobParser {
                 from_line,
                 ..test_parser(false)
             };
-            let ended = reading.for_each_batch(text.as_bytes(), |batch| {
-                last = (batch.last_line, batch.unit);
+            let ended = parser.for_each_batch(text.as_bytes(), |chunk| {
+                last = (chunk.last_line, chunk.unit);
                 true
             });
             ended.map(|()| last)
