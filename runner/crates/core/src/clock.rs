@@ -235,24 +235,24 @@ mod tests {
     fn the_estimate_ignores_a_slow_reply_and_follows_a_clock_change() {
         let start = monotonic();
         let at = |us: u64| start + Duration::from_micros(us);
-        let mut tracker = StoreClockEstimator::default();
-        tracker.observe(1_000_100, at(0), at(200));
+        let mut estimator = StoreClockEstimator::default();
+        estimator.observe(1_000_100, at(0), at(200));
 
         // Read at 1,000 by the store, arrived 8 ms later: the map stays where the quick reply put
         // it.
-        let estimate = tracker.observe(1_001_000, at(900), at(9_000));
+        let estimate = estimator.observe(1_001_000, at(900), at(9_000));
         assert_eq!(estimate.us_at(at(9_000)), 1_008_900);
 
-        let estimate = tracker.observe(1_010_000, at(9_900), at(10_000));
+        let estimate = estimator.observe(1_010_000, at(9_900), at(10_000));
         assert_eq!(
             estimate.us_at(at(10_000)),
             1_010_000,
             "a tighter reading moves it on"
         );
 
-        let estimate = tracker.observe(500_000, at(20_000), at(20_100));
+        let estimate = estimator.observe(500_000, at(20_000), at(20_100));
         assert_eq!(estimate.us_at(at(20_100)), 500_000, "set back");
-        let estimate = tracker.observe(9_000_000, at(30_000), at(30_100));
+        let estimate = estimator.observe(9_000_000, at(30_000), at(30_100));
         assert_eq!(estimate.us_at(at(30_100)), 9_000_000, "set forward");
     }
 

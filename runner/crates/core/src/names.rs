@@ -113,17 +113,17 @@ macro_rules! text_type {
         }
 
         impl FromStr for $name {
-            type Err = InvalidName;
+            type Err = InvalidNameError;
 
-            fn from_str(text: &str) -> Result<Self, InvalidName> {
+            fn from_str(text: &str) -> Result<Self, InvalidNameError> {
                 Self::new(text)
             }
         }
 
         impl TryFrom<String> for $name {
-            type Error = InvalidName;
+            type Error = InvalidNameError;
 
-            fn try_from(text: String) -> Result<Self, InvalidName> {
+            fn try_from(text: String) -> Result<Self, InvalidNameError> {
                 Self::new(&text)
             }
         }

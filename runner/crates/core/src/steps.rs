@@ -79,7 +79,7 @@ pub struct Step {
     pub kind: StepKind,
     /// The handler's n-th use of a kind and name gets the n-th such step.
     pub name: String,
-    /// What the step returned, the event, or a list with an [`ChildOutcome`](answers::ChildOutcome) of each
+    /// What the step returned, the event, or a list with a [`ChildOutcome`](answers::ChildOutcome) of each
     /// child. `None` is `null`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub value: Option<RawJson>,

@@ -60,11 +60,11 @@ mod tests {
     #[test]
     fn one_message_in_three_seconds_passes_and_the_rest_is_counted() {
         let start = monotonic();
-        let mut throttled = LogThrottle::new();
+        let mut throttle = LogThrottle::new();
         let mut passed = Vec::new();
         for tenth in 0..100 {
-            if let Some(left_out) = throttled.admit(start + Duration::from_millis(tenth * 100)) {
-                passed.push((tenth, left_out));
+            if let Some(suppressed) = throttle.admit(start + Duration::from_millis(tenth * 100)) {
+                passed.push((tenth, suppressed));
             }
         }
         assert_eq!(passed, [(0, 0), (30, 29), (60, 29), (90, 29)]);

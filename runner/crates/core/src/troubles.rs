@@ -80,11 +80,11 @@ impl RunnerProblemKind {
         ACTIVE_FAILURES
             .lock()
             .0
-            .retain(|entry| entry.trouble != self);
+            .retain(|failure| failure.kind != self);
     }
 }
 
-/// The word of each current trouble, with its latest error.
+/// The name of each current problem, with its latest error.
 pub fn current() -> BTreeMap<String, String> {
     ACTIVE_FAILURES.lock().report_at(monotonic())
 }
@@ -93,7 +93,7 @@ pub fn current() -> BTreeMap<String, String> {
 struct ActiveFailures(Vec<ComponentFailure>);
 
 struct ComponentFailure {
-    trouble: RunnerProblemKind,
+    kind: RunnerProblemKind,
     part: String,
     error: String,
     /// `None` for a failure that lasts until it is ended explicitly.
@@ -119,24 +119,24 @@ impl ComponentFailure {
 }
 
 impl ActiveFailures {
-    fn remove(&mut self, trouble: RunnerProblemKind, part: &str) -> Option<ComponentFailure> {
+    fn remove(&mut self, kind: RunnerProblemKind, part: &str) -> Option<ComponentFailure> {
         let index = self
             .0
             .iter()
-            .position(|entry| entry.trouble == trouble && entry.part == part)?;
+            .position(|failure| failure.kind == kind && failure.part == part)?;
         Some(self.0.remove(index))
     }
 
     fn record(
         &mut self,
-        trouble: RunnerProblemKind,
+        kind: RunnerProblemKind,
         part: &str,
         error: &dyn Display,
         recurs_at: Option<Monotonic>,
     ) {
         let previous = self
-            .remove(trouble, part)
-            .and_then(|entry| entry.recurrence);
+            .remove(kind, part)
+            .and_then(|failure| failure.recurrence);
         let recurrence = recurs_at.map(|now| FailureRecurrence {
             first: previous.map_or(now, |previous| previous.first),
             latest: now,
@@ -144,7 +144,7 @@ impl ActiveFailures {
 
         let error = capped(format!("{part}: {error}"), ERROR_BYTES_MAX);
         self.0.push(ComponentFailure {
-            trouble,
+            kind,
             part: part.to_owned(),
             error,
             recurrence,
@@ -152,12 +152,12 @@ impl ActiveFailures {
     }
 
     fn report_at(&mut self, now: Monotonic) -> BTreeMap<String, String> {
-        self.0.retain(|entry| !entry.has_expired(now));
+        self.0.retain(|failure| !failure.has_expired(now));
 
         self.0
             .iter()
-            .filter(|entry| entry.is_reportable())
-            .map(|entry| (entry.trouble.to_string(), entry.error.clone()))
+            .filter(|failure| failure.is_reportable())
+            .map(|failure| (failure.kind.to_string(), failure.error.clone()))
             .collect()
     }
 }

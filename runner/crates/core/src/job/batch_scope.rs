@@ -18,7 +18,8 @@ const SUFFIX_MARKER: &str = "~of-";
 const HASH_BYTES: usize = 8;
 const SUFFIX_BYTES: usize = SUFFIX_MARKER.len() + 2 * HASH_BYTES;
 
-/// The suffix that the batches of some tokens have in the store.
+/// The suffix that a bound token's batch names have in the store. Tokens with the same bounds
+/// have the same suffix, and form one *scope*.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BatchScope(String);
 

@@ -24,39 +24,39 @@ pub const HIDDEN_BYTES_MAX: usize = 1 << 10;
 /// All reserved metadata keys.
 #[rustfmt::skip]
 pub const FACTS: [ReservedMetaKey; 33] = [
-    fact(META_ORDERING_KEY, MetaValueType::Key, MetaKeyAccess::Anyone, MetaKeyLifetime::CHANGES_AND_INHERITANCE),
-    fact(META_LIMIT_KEY, MetaValueType::Key, MetaKeyAccess::Anyone, MetaKeyLifetime::CHANGES_AND_INHERITANCE),
-    fact(META_BATCH, MetaValueType::Batch, MetaKeyAccess::Anyone, MetaKeyLifetime::ALL),
-    fact(META_AFTER_BATCH, MetaValueType::Batch, MetaKeyAccess::Anyone, MetaKeyLifetime::CHANGES_AND_INHERITANCE),
-    fact(META_EXPIRES, MetaValueType::Delay, MetaKeyAccess::Anyone, MetaKeyLifetime::CHANGES_AND_INHERITANCE),
-    fact(META_DEADLINE, MetaValueType::Deadline, MetaKeyAccess::Anyone, MetaKeyLifetime::CHANGES_AND_INHERITANCE),
-    fact(META_ID_UNTIL, MetaValueType::IdUntil, MetaKeyAccess::Anyone, MetaKeyLifetime::CHANGES_AND_INHERITANCE),
-    fact(META_AT_LATEST, MetaValueType::Milliseconds, MetaKeyAccess::Anyone, MetaKeyLifetime::CHANGES_AND_INHERITANCE),
-    fact(META_DEPTH, MetaValueType::Count, MetaKeyAccess::Anyone, MetaKeyLifetime::CHANGES),
-    fact(META_SCHEDULED_FOR, MetaValueType::Instant, MetaKeyAccess::Anyone, MetaKeyLifetime::CHANGES_AND_INHERITANCE),
-    fact(META_TO, MetaValueType::JobId, MetaKeyAccess::Anyone, MetaKeyLifetime::CHANGES_AND_INHERITANCE),
-    fact(META_EVENT, MetaValueType::EventName, MetaKeyAccess::Anyone, MetaKeyLifetime::CHANGES_AND_INHERITANCE),
-    fact(META_EVENT_ID, MetaValueType::EventId, MetaKeyAccess::Anyone, MetaKeyLifetime::CHANGES_AND_INHERITANCE),
-    fact(META_SCHEDULE, MetaValueType::Text, MetaKeyAccess::Hourhand, MetaKeyLifetime::CHANGES_AND_INHERITANCE),
-    fact(META_OVERLAP, MetaValueType::Text, MetaKeyAccess::Hourhand, MetaKeyLifetime::CHANGES_AND_INHERITANCE),
-    fact(META_PARENT, MetaValueType::Text, MetaKeyAccess::Hourhand, MetaKeyLifetime::CHANGES),
-    fact(META_RECEIPT, MetaValueType::Text, MetaKeyAccess::Hourhand, MetaKeyLifetime::CHANGES),
-    fact(META_OUTBOX_ROW, MetaValueType::OutboxRow, MetaKeyAccess::Hourhand, MetaKeyLifetime::CHANGES),
-    fact(META_EDITED_FROM, MetaValueType::Text, MetaKeyAccess::Hourhand, MetaKeyLifetime::CHANGES_AND_INHERITANCE),
-    fact(META_BATCHES, MetaValueType::Text, MetaKeyAccess::Hourhand, MetaKeyLifetime::CHANGES_AND_INHERITANCE),
-    fact(META_AWAITED, MetaValueType::Text, MetaKeyAccess::Hidden, MetaKeyLifetime::CHANGES),
-    fact(META_REQUEST, MetaValueType::Text, MetaKeyAccess::Hidden, MetaKeyLifetime::CHANGES),
-    fact(META_COMPLETED, MetaValueType::Microseconds, MetaKeyAccess::Hidden, MetaKeyLifetime::CHANGES),
-    fact(META_UNSURE, MetaValueType::Microseconds, MetaKeyAccess::Hidden, MetaKeyLifetime::CHANGES),
-    fact(META_FOLLOWS, MetaValueType::Records, MetaKeyAccess::Hidden, MetaKeyLifetime::CHANGES_AND_REPLACE),
-    fact(META_MADE_ID, MetaValueType::Text, MetaKeyAccess::Hidden, MetaKeyLifetime::CHANGES),
-    fact(META_OUTBOX_AFTER, MetaValueType::OutboxRow, MetaKeyAccess::Hidden, MetaKeyLifetime::CHANGES),
-    fact(META_STEPPED, MetaValueType::Microseconds, MetaKeyAccess::Hidden, MetaKeyLifetime::CHANGES),
-    fact(META_INBOX, MetaValueType::Text, MetaKeyAccess::Hidden, MetaKeyLifetime::CHANGES_AND_REPLACE),
-    fact(META_CALLER, MetaValueType::Json, MetaKeyAccess::Hidden, MetaKeyLifetime::CHANGES),
-    fact(META_UNKEPT, MetaValueType::Microseconds, MetaKeyAccess::Hidden, MetaKeyLifetime::NOTHING),
-    fact(META_SUMMARY, MetaValueType::Json, MetaKeyAccess::Hidden, MetaKeyLifetime::NOTHING),
-    fact(META_WARNINGS, MetaValueType::Count, MetaKeyAccess::Hidden, MetaKeyLifetime::NOTHING),
+    define(META_ORDERING_KEY, MetaValueType::Key, MetaKeyAccess::Anyone, MetaKeyLifetime::CHANGES_AND_INHERITANCE),
+    define(META_LIMIT_KEY, MetaValueType::Key, MetaKeyAccess::Anyone, MetaKeyLifetime::CHANGES_AND_INHERITANCE),
+    define(META_BATCH, MetaValueType::Batch, MetaKeyAccess::Anyone, MetaKeyLifetime::ALL),
+    define(META_AFTER_BATCH, MetaValueType::Batch, MetaKeyAccess::Anyone, MetaKeyLifetime::CHANGES_AND_INHERITANCE),
+    define(META_EXPIRES, MetaValueType::Delay, MetaKeyAccess::Anyone, MetaKeyLifetime::CHANGES_AND_INHERITANCE),
+    define(META_DEADLINE, MetaValueType::Deadline, MetaKeyAccess::Anyone, MetaKeyLifetime::CHANGES_AND_INHERITANCE),
+    define(META_ID_UNTIL, MetaValueType::IdUntil, MetaKeyAccess::Anyone, MetaKeyLifetime::CHANGES_AND_INHERITANCE),
+    define(META_AT_LATEST, MetaValueType::Milliseconds, MetaKeyAccess::Anyone, MetaKeyLifetime::CHANGES_AND_INHERITANCE),
+    define(META_DEPTH, MetaValueType::Count, MetaKeyAccess::Anyone, MetaKeyLifetime::CHANGES),
+    define(META_SCHEDULED_FOR, MetaValueType::Instant, MetaKeyAccess::Anyone, MetaKeyLifetime::CHANGES_AND_INHERITANCE),
+    define(META_TO, MetaValueType::JobId, MetaKeyAccess::Anyone, MetaKeyLifetime::CHANGES_AND_INHERITANCE),
+    define(META_EVENT, MetaValueType::EventName, MetaKeyAccess::Anyone, MetaKeyLifetime::CHANGES_AND_INHERITANCE),
+    define(META_EVENT_ID, MetaValueType::EventId, MetaKeyAccess::Anyone, MetaKeyLifetime::CHANGES_AND_INHERITANCE),
+    define(META_SCHEDULE, MetaValueType::Text, MetaKeyAccess::Hourhand, MetaKeyLifetime::CHANGES_AND_INHERITANCE),
+    define(META_OVERLAP, MetaValueType::Text, MetaKeyAccess::Hourhand, MetaKeyLifetime::CHANGES_AND_INHERITANCE),
+    define(META_PARENT, MetaValueType::Text, MetaKeyAccess::Hourhand, MetaKeyLifetime::CHANGES),
+    define(META_RECEIPT, MetaValueType::Text, MetaKeyAccess::Hourhand, MetaKeyLifetime::CHANGES),
+    define(META_OUTBOX_ROW, MetaValueType::OutboxRow, MetaKeyAccess::Hourhand, MetaKeyLifetime::CHANGES),
+    define(META_EDITED_FROM, MetaValueType::Text, MetaKeyAccess::Hourhand, MetaKeyLifetime::CHANGES_AND_INHERITANCE),
+    define(META_BATCHES, MetaValueType::Text, MetaKeyAccess::Hourhand, MetaKeyLifetime::CHANGES_AND_INHERITANCE),
+    define(META_AWAITED, MetaValueType::Text, MetaKeyAccess::Hidden, MetaKeyLifetime::CHANGES),
+    define(META_REQUEST, MetaValueType::Text, MetaKeyAccess::Hidden, MetaKeyLifetime::CHANGES),
+    define(META_COMPLETED, MetaValueType::Microseconds, MetaKeyAccess::Hidden, MetaKeyLifetime::CHANGES),
+    define(META_UNSURE, MetaValueType::Microseconds, MetaKeyAccess::Hidden, MetaKeyLifetime::CHANGES),
+    define(META_FOLLOWS, MetaValueType::Records, MetaKeyAccess::Hidden, MetaKeyLifetime::CHANGES_AND_REPLACE),
+    define(META_MADE_ID, MetaValueType::Text, MetaKeyAccess::Hidden, MetaKeyLifetime::CHANGES),
+    define(META_OUTBOX_AFTER, MetaValueType::OutboxRow, MetaKeyAccess::Hidden, MetaKeyLifetime::CHANGES),
+    define(META_STEPPED, MetaValueType::Microseconds, MetaKeyAccess::Hidden, MetaKeyLifetime::CHANGES),
+    define(META_INBOX, MetaValueType::Text, MetaKeyAccess::Hidden, MetaKeyLifetime::CHANGES_AND_REPLACE),
+    define(META_CALLER, MetaValueType::Json, MetaKeyAccess::Hidden, MetaKeyLifetime::CHANGES),
+    define(META_UNKEPT, MetaValueType::Microseconds, MetaKeyAccess::Hidden, MetaKeyLifetime::NOTHING),
+    define(META_SUMMARY, MetaValueType::Json, MetaKeyAccess::Hidden, MetaKeyLifetime::NOTHING),
+    define(META_WARNINGS, MetaValueType::Count, MetaKeyAccess::Hidden, MetaKeyLifetime::NOTHING),
 ];
 
 /// The definition of a reserved metadata key.
@@ -72,17 +72,17 @@ pub struct ReservedMetaKey {
     pub survives: MetaKeyLifetime,
 }
 
-const fn fact(
+const fn define(
     key: &'static str,
-    value: MetaValueType,
+    value_type: MetaValueType,
     access: MetaKeyAccess,
-    survives: MetaKeyLifetime,
+    kept_by: MetaKeyLifetime,
 ) -> ReservedMetaKey {
     ReservedMetaKey {
         key,
-        value_type: value,
+        value_type,
         access,
-        survives,
+        survives: kept_by,
     }
 }
 
@@ -97,7 +97,7 @@ pub enum MetaValueType {
     Delay,
     /// A [`Delay`](Self::Delay), or `@` and milliseconds since 1970.
     Deadline,
-    /// An [`IdUntil`](super::IdUntil).
+    /// An [`IdReservation`](super::IdReservation).
     IdUntil,
     /// A duration.
     Milliseconds,
@@ -113,7 +113,7 @@ pub enum MetaValueType {
     EventName,
     /// The sender's id for an event.
     EventId,
-    /// A [`OutboxRowId`](crate::outbox::OutboxRowId).
+    /// An [`OutboxRowId`](crate::outbox::OutboxRowId).
     OutboxRow,
     /// Numbers of records, separated by spaces.
     Records,
@@ -171,17 +171,17 @@ impl MetaKeyLifetime {
     };
 }
 
-/// The fact with this key.
+/// The definition of this key, if it is reserved.
 pub fn find_reserved_key(key: &str) -> Option<&'static ReservedMetaKey> {
     if !key.starts_with(PREFIX) {
         return None;
     }
-    FACTS.iter().find(|fact| fact.key == key)
+    FACTS.iter().find(|definition| definition.key == key)
 }
 
-/// Whether a key of the metadata is that of a hidden fact.
+/// Whether a metadata key is reserved and hidden from users.
 pub fn is_hidden(key: &str) -> bool {
-    find_reserved_key(key).is_some_and(|fact| fact.access == MetaKeyAccess::Hidden)
+    find_reserved_key(key).is_some_and(|definition| definition.access == MetaKeyAccess::Hidden)
 }
 
 /// The bytes of the metadata that count towards [`META_BYTES_MAX`](super::META_BYTES_MAX).

@@ -1,4 +1,4 @@
-//! The note of a run: a text for people, and the facts that the runner sends to the store with it.
+//! The note of an attempt: a text for people, and the facts that the runner stores with it.
 //!
 //! A note is one string, because programs build the type that carries it. The facts stand before
 //! the text, between marks.
@@ -30,9 +30,9 @@ impl<'a> CompletionNote<'a> {
             return self.dropped_result_reason.map(str::to_owned);
         }
 
-        let unkept = self.dropped_result_reason.unwrap_or_default();
+        let reason = self.dropped_result_reason.unwrap_or_default();
         Some(format!(
-            "{WARNINGS_MARK}{}{WARNINGS_MARK}{unkept}",
+            "{WARNINGS_MARK}{}{WARNINGS_MARK}{reason}",
             self.warnings
         ))
     }
@@ -55,7 +55,7 @@ impl<'a> CompletionNote<'a> {
     /// The message of the completion's event.
     pub fn message(self) -> String {
         match (self.dropped_result_reason, self.warnings) {
-            (unkept, 0) => unkept.unwrap_or_default().to_owned(),
+            (reason, 0) => reason.unwrap_or_default().to_owned(),
             (None, count) => format!("{WARNINGS_NOTE}{count}"),
             (Some(reason), count) => format!("{reason}; {WARNINGS_NOTE}{count}"),
         }

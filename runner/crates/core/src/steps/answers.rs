@@ -1,4 +1,4 @@
-//! The answers of a call's children.
+//! The outcomes of a call's children.
 
 use serde::{Deserialize, Serialize};
 
@@ -16,7 +16,7 @@ pub enum ChildOutcome {
 }
 
 impl ChildOutcome {
-    /// The answer of a child that has completed.
+    /// The outcome of a child that has completed.
     pub fn of_result(result: &[u8]) -> Self {
         match RawJson::of_text(result) {
             Some(json) => Self::Result(json),
@@ -30,7 +30,7 @@ impl ChildOutcome {
 }
 
 impl Step {
-    /// The answers of a call that has ended before. Empty for any other step.
+    /// The outcomes of the children of a call that has ended. Empty for any other step.
     pub fn answers(&self) -> Vec<ChildOutcome> {
         match (self.kind, &self.value) {
             (StepKind::Call, Some(json)) => serde_json::from_str(json.as_str()).unwrap_or_default(),
@@ -40,11 +40,11 @@ impl Step {
 }
 
 /// Replaces the results that don't fit into a run of `run_bytes` with errors.
-pub fn drop_oversized_results(answers: &mut [ChildOutcome], run_bytes: usize) {
+pub fn drop_oversized_results(outcomes: &mut [ChildOutcome], run_bytes: usize) {
     let mut free_bytes = RUN_BYTES_MAX.saturating_sub(run_bytes + SPARE_BYTES);
 
-    for answer in answers {
-        let ChildOutcome::Result(result) = answer else {
+    for outcome in outcomes {
+        let ChildOutcome::Result(result) = outcome else {
             continue;
         };
         let bytes = result.as_str().len();
@@ -52,7 +52,7 @@ pub fn drop_oversized_results(answers: &mut [ChildOutcome], run_bytes: usize) {
             Some(remaining) => free_bytes = remaining,
             None => {
                 let message = format!("completed, but the run has no room for its {bytes} bytes");
-                *answer = ChildOutcome::Error(message);
+                *outcome = ChildOutcome::Error(message);
             }
         }
     }

@@ -58,27 +58,28 @@ impl EventInbox {
     /// When there is no room.
     pub fn receive(
         &mut self,
-        arrival: &IncomingEvent<'_>,
+        incoming: &IncomingEvent<'_>,
     ) -> Result<EventDeliveryResult, InboxFullError> {
-        let IncomingEvent { event, steps, .. } = *arrival;
-        let reader = steps
+        let IncomingEvent { event, steps, .. } = *incoming;
+        let reading_step = steps
             .iter()
             .find(|step| step.event().as_ref() == Some(event));
 
-        let is_repeat =
-            reader.is_some() || arrival.stored_value.is_some() || self.read_earlier.contains(event);
+        let is_repeat = reading_step.is_some()
+            || incoming.stored_value.is_some()
+            || self.read_earlier.contains(event);
         if is_repeat {
-            let first_value = match reader {
+            let first_value = match reading_step {
                 Some(step) => step.value.as_ref(),
-                None => arrival.stored_value,
+                None => incoming.stored_value,
             };
-            let differs = first_value.is_some_and(|first| !first.is_equivalent(arrival.value));
+            let differs = first_value.is_some_and(|first| !first.is_equivalent(incoming.value));
             if differs && event.id.is_none() {
                 self.count_dropped(&event.name);
             }
             return Ok(EventDeliveryResult::Repeat);
         }
-        if arrival.has_ended {
+        if incoming.has_ended {
             return Ok(EventDeliveryResult::TooLate);
         }
 

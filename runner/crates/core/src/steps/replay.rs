@@ -73,13 +73,13 @@ pub enum StepMismatchKind {
 
 impl StepReplay {
     pub fn new(stored: Arc<[Step]>) -> Self {
-        let unasked = (0..stored.len())
+        let unmatched = (0..stored.len())
             .filter(|index| !stored[*index].is_superseded())
             .collect();
 
         Self {
             stored,
-            unmatched: unasked,
+            unmatched,
             cursor: 0,
             markers: BTreeMap::new(),
             is_after_false_marker: false,
@@ -294,9 +294,9 @@ impl StepReplay {
             .find(|index| matches!(self.stored[*index].kind, StepKind::Step | StepKind::Call))
     }
 
-    fn mismatch(&self, fault: StepMismatchKind, index: usize) -> StepMismatchError {
+    fn mismatch(&self, kind: StepMismatchKind, index: usize) -> StepMismatchError {
         StepMismatchError {
-            kind: fault,
+            kind,
             ahead: self.stored[index].to_string(),
             number: index + 1,
         }

@@ -3,7 +3,7 @@
 //! | key | value |
 //! |---|---|
 //! | `RUN/0`, `RUN/1`, ... | the pages of one text: a line with the [`RunEntryHeader`], then the list of steps |
-//! | `INBOX@@inbox` | a line with a [`RunEntryHeader`], then the [`EventInbox`](super::event_list_key::EventInbox) |
+//! | `INBOX@@inbox` | a line with a [`RunEntryHeader`], then the [`EventInbox`](super::inbox::EventInbox) |
 //! | `INBOX@NAME`, `INBOX@NAME@@ID` | a line with a [`RunEntryHeader`], then the payload of an event that no step has yet |
 //! | `RUN@NAME@CALL` | the same for an event of a call |
 //! | `EVENT@@decision` | a line with the [`RunEntryHeader`] of an event's job, then its result, until that job has completed |
@@ -23,7 +23,7 @@ use crate::names::{JobId, Name};
 
 /// The name of the bucket.
 pub const BUCKET: &str = "hourhand.steps";
-/// The last page has room for the head, and for the times and the error or event of the last step.
+/// The last page has room for the header, and for the times and the error or event of the last step.
 const PAGES_MAX: usize = RUN_BYTES_MAX / STATE_VALUE_BYTES_MAX + 1;
 /// The room for steps in all pages, in bytes.
 pub const STEPS_ROOM_BYTES: usize = PAGES_MAX * STATE_VALUE_BYTES_MAX - HEAD_BYTES_MAX;
@@ -113,7 +113,7 @@ pub struct RunEntryHeader {
 }
 
 impl RunEntryHeader {
-    /// The head of a run without steps.
+    /// The header of a run without steps.
     pub fn of(job: &Job) -> Self {
         Self {
             format: FORMAT,
@@ -133,18 +133,18 @@ impl RunEntryHeader {
             .into()
     }
 
-    /// The head's line, then a value as JSON.
+    /// The header's line, then a value as JSON.
     pub fn encode_json(&self, value: &impl Serialize) -> Bytes {
         self.with(RawJson::of(value).as_str().as_bytes())
     }
 
     /// The entry of an event.
     pub fn encode_event(&self, sent_ms: u64, payload: &[u8]) -> Bytes {
-        let head = Self {
+        let header = Self {
             sent_ms: Some(sent_ms),
             ..self.clone()
         };
-        head.with(payload)
+        header.with(payload)
     }
 
     /// The text of a run's pages, in the oldest format that has these steps.
@@ -156,21 +156,21 @@ impl RunEntryHeader {
                 || !step.markers.is_empty()
         };
 
-        let mut head = self.clone();
+        let mut header = self.clone();
         if steps.iter().any(is_extended) {
-            head.format = EXTENDED_FORMAT;
+            header.format = EXTENDED_FORMAT;
         }
-        head.encode_json(&steps)
+        header.encode_json(&steps)
     }
 
     /// Splits what [`Self::with`] has joined. `None` if it is damaged, or of a newer version.
     pub fn split(bytes: &[u8]) -> Option<(Self, &[u8])> {
         let newline = bytes.iter().position(|byte| *byte == b'\n')?;
-        let head: Self = serde_json::from_slice(&bytes[..newline]).ok()?;
+        let header: Self = serde_json::from_slice(&bytes[..newline]).ok()?;
         let body = &bytes[newline + 1..];
 
-        let is_supported = [FORMAT, EXTENDED_FORMAT].contains(&head.format);
-        is_supported.then_some((head, body))
+        let is_supported = [FORMAT, EXTENDED_FORMAT].contains(&header.format);
+        is_supported.then_some((header, body))
     }
 }
 

@@ -74,11 +74,12 @@ impl TrustedCertificates {
         roots.add_parsable_certificates(listed.iter().cloned());
 
         let provider = super::provider();
-        let web = WebPkiServerVerifier::builder_with_provider(Arc::new(roots), provider)
-            .build()
-            .ok()?;
+        let webpki_verifier =
+            WebPkiServerVerifier::builder_with_provider(Arc::new(roots), provider)
+                .build()
+                .ok()?;
         Some(Self {
-            webpki_verifier: web,
+            webpki_verifier,
             listed,
         })
     }

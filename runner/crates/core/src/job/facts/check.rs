@@ -1,4 +1,4 @@
-//! Checks the facts in the metadata of a new job.
+//! Checks the reserved keys in the metadata of a new job.
 
 use super::{
     FACTS, HIDDEN_BYTES_MAX, META_AT_LATEST, META_DEADLINE, META_ID_UNTIL, MetaKeyAccess,
@@ -71,9 +71,9 @@ pub fn check_given(
             continue;
         }
 
-        let fact = find_reserved_key(name).ok_or_else(|| unknown_key_error(name))?;
-        match fact.access {
-            MetaKeyAccess::Anyone => fact
+        let definition = find_reserved_key(name).ok_or_else(|| unknown_key_error(name))?;
+        match definition.access {
+            MetaKeyAccess::Anyone => definition
                 .value_type
                 .check(value)
                 .map_err(|error| format!("{name}: {error}"))?,
@@ -131,8 +131,8 @@ pub(crate) fn check_size(meta: &[(String, String)]) -> Result<(), String> {
 fn unknown_key_error(name: &str) -> String {
     let allowed_keys: Vec<&str> = FACTS
         .iter()
-        .filter(|fact| fact.access == MetaKeyAccess::Anyone)
-        .map(|fact| fact.key)
+        .filter(|definition| definition.access == MetaKeyAccess::Anyone)
+        .map(|definition| definition.key)
         .collect();
 
     format!(
@@ -210,15 +210,15 @@ mod tests {
         ));
         let page = page.expect("the page");
 
-        for fact in FACTS
+        for definition in FACTS
             .iter()
-            .filter(|fact| fact.access != MetaKeyAccess::Hidden)
+            .filter(|definition| definition.access != MetaKeyAccess::Hidden)
         {
-            let name = fact.key;
+            let name = definition.key;
             let row = page
                 .lines()
                 .find(|line| line.starts_with('|') && line.contains(&format!("`{name}`")));
-            let last_cell = if fact.access == MetaKeyAccess::Hourhand {
+            let last_cell = if definition.access == MetaKeyAccess::Hourhand {
                 "| Hourhand |"
             } else {
                 "| anyone |"

@@ -107,9 +107,9 @@ impl Job {
     /// Like [`completed_us`](Self::completed_us), but no earlier than a completion that the history
     /// may have dropped.
     pub fn life_us(&self, history: &[HistoryEvent], claimed_ms: u64) -> u64 {
-        let unsure_us = self.facts().maybe_completed_us();
+        let maybe_completed_us = self.facts().maybe_completed_us();
         self.completed_us(history, claimed_ms)
-            .max(unsure_us.unwrap_or(0))
+            .max(maybe_completed_us.unwrap_or(0))
     }
 
     /// The runner's explanation, if an event in the job's view is a completion whose result was not
@@ -250,11 +250,11 @@ mod tests {
         });
 
         assert_eq!(
-            [6, 9].map(|taken_ms| job.completed_us(&history, taken_ms)),
+            [6, 9].map(|claimed_ms| job.completed_us(&history, claimed_ms)),
             [5_000, 7_000]
         );
         assert_eq!(
-            [2, 6].map(|taken_ms| to_stored_job(new_job()).completed_us(&history, taken_ms)),
+            [2, 6].map(|claimed_ms| to_stored_job(new_job()).completed_us(&history, claimed_ms)),
             [0, 2_000]
         );
     }
