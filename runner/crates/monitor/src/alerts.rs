@@ -39,7 +39,7 @@ use board::AlertDispatcher;
 pub use history::open_alerts;
 use ledger::OpenAlertStore;
 pub use ledger::open_alert_keys;
-use message::{AlertMessage, AlertReporterContext, AlertStatus};
+use message::{AlertMessage, AlertStatus, CommonAlertFields};
 use post::AlertWebhookClient;
 pub use post::WebhookCallOutcome;
 use watcher::AlertWatcher;
@@ -47,7 +47,7 @@ use watcher::AlertWatcher;
 /// Watches a store, and the runner of this process if there is one, until it is dropped.
 pub async fn watch(
     settings: AlertSettings,
-    view: Arc<StoreStatsCache>,
+    stats_cache: Arc<StoreStatsCache>,
     runner: Option<RunnerStatus>,
 ) {
     let AlertSettings {
@@ -63,24 +63,31 @@ pub async fn watch(
         runner.reporter.enter_election(!webhooks.is_empty());
     }
 
-    let board = AlertDispatcher::for_urls(webhooks.len());
-    let ledger = webhooks
+    let dispatcher = AlertDispatcher::for_urls(webhooks.len());
+    let alert_store = webhooks
         .first()
-        .map(|webhook| OpenAlertStore::new(view.clone(), webhook, alert_after));
-    let watcher = AlertWatcher::new(name, alert_after, view.clone(), runner, ledger.clone());
-    let posters = AlertWebhookClient::for_each_url(webhooks, proxy.as_ref());
-    let history = board.run_event_recorder(&**view.store());
+        .map(|webhook| OpenAlertStore::new(stats_cache.clone(), webhook, alert_after));
+    let watcher = AlertWatcher::new(
+        name,
+        alert_after,
+        stats_cache.clone(),
+        runner,
+        alert_store.clone(),
+    );
+    let clients = AlertWebhookClient::for_each_url(webhooks, proxy.as_ref());
+    let event_recorder = dispatcher.run_event_recorder(&**stats_cache.store());
 
     // The loops run concurrently, so a slow webhook delays no check.
     tokio::join!(
-        watcher.run(&board),
-        board.run_deliveries(posters, alert_after),
-        OpenAlertStore::run_saver(ledger, &board),
-        history
+        watcher.run(&dispatcher),
+        dispatcher.run_deliveries(clients, alert_after),
+        OpenAlertStore::run_saver(alert_store, &dispatcher),
+        event_recorder
     );
 }
 
-/// Sends one message from the process with this name to each URL. Returns the first answer with an error, if any.
+/// Sends one message from the process with this name to each URL. Returns the first outcome with an
+/// error, if any.
 pub async fn send_test_alert(
     name: String,
     webhooks: Vec<AlertWebhook>,
@@ -88,39 +95,39 @@ pub async fn send_test_alert(
 ) -> WebhookCallOutcome {
     let key = format!("test/{name}/{}", wall_ms());
     let text = "this is a test, and needs no action".to_owned();
-    let context = AlertReporterContext {
+    let common = CommonAlertFields {
         runner: name,
-        ..AlertReporterContext::default()
+        ..CommonAlertFields::default()
     };
     let message = AlertMessage {
         status: AlertStatus::Info,
         urgent: false,
-        ..AlertMessage::new(AlertSubject::Test, key, text, &context)
+        ..AlertMessage::new(AlertSubject::Test, key, text, &common)
     };
 
     let calls = AlertWebhookClient::for_each_url(webhooks, proxy.as_ref())
         .into_iter()
         .map(|client| send_test_to_url(client, message.clone()));
-    let answers = join_all(calls).await;
+    let outcomes = join_all(calls).await;
 
     // `false` sorts first, so an error wins over a success.
-    answers
+    outcomes
         .into_iter()
-        .min_by_key(|answer| answer.error.is_none())
+        .min_by_key(|outcome| outcome.error.is_none())
         .unwrap_or_default()
 }
 
 /// Sends the test, and resolves the incident that it opens at PagerDuty. If that incident may still
-/// be open, the answer has an error.
+/// be open, the outcome has an error.
 async fn send_test_to_url(
     mut client: AlertWebhookClient,
     message: AlertMessage,
 ) -> WebhookCallOutcome {
-    let mut answer = client.send_once(&message).await;
+    let mut outcome = client.send_once(&message).await;
 
-    let may_have_arrived = answer.error.is_none() || answer.status.is_none();
+    let may_have_arrived = outcome.error.is_none() || outcome.status.is_none();
     if client.format() != AlertFormat::PagerDuty || !may_have_arrived {
-        return answer;
+        return outcome;
     }
 
     let resolution = AlertMessage {
@@ -128,10 +135,10 @@ async fn send_test_to_url(
         ..message
     };
     if let Err(failure) = client.deliver(&resolution).await {
-        answer.error.get_or_insert(format!(
+        outcome.error.get_or_insert(format!(
             "resolve its incident by hand, because that call failed: {}",
             failure.error
         ));
     }
-    answer
+    outcome
 }

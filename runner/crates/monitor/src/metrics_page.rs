@@ -102,7 +102,7 @@ impl MetricsPage {
         let sample = self.sample_verdict().await;
         let metrics = &self.status.metrics;
 
-        let page = MetricsSnapshot {
+        let snapshot = MetricsSnapshot {
             recorded: metrics.snapshot(),
             slots: metrics.slots(),
             connections: metrics.http_connections(),
@@ -115,7 +115,7 @@ impl MetricsPage {
             since_claim: self.status.claims.time_since_success(),
             sample,
         };
-        page.render()
+        snapshot.render()
     }
 
     async fn sample_verdict(&self) -> Arc<VerdictMetrics> {
@@ -207,8 +207,8 @@ impl MetricsSnapshot {
     /// The latency of this runner's claims and heartbeats.
     fn encode_claims(&self, metrics: &mut PrometheusWriter<'_>) -> fmt::Result {
         let RecordedMetrics {
-            claim_latency: claims,
-            heartbeat_latency: heartbeats,
+            claim_latency,
+            heartbeat_latency,
             due_together,
             ..
         } = &self.recorded;
@@ -222,12 +222,12 @@ impl MetricsSnapshot {
         metrics.histograms(
             "hourhand_claim_duration_seconds",
             "Time until the store answered a claim",
-            [([], claims)],
+            [([], claim_latency)],
         )?;
         metrics.histograms(
             "hourhand_store_round_trip_seconds",
             "Time until the store answered a heartbeat",
-            [([], heartbeats)],
+            [([], heartbeat_latency)],
         )?;
 
         metrics.gauge(
@@ -473,7 +473,7 @@ impl MetricsSnapshot {
 
     fn encode_slots(&self, metrics: &mut PrometheusWriter<'_>) -> fmt::Result {
         let Some(RunnerSlotCounts {
-            total: all,
+            total,
             running,
             prefetched,
         }) = self.slots
@@ -484,7 +484,7 @@ impl MetricsSnapshot {
         metrics.gauge(
             "hourhand_slots",
             "Jobs that this runner may run at once",
-            all as u64,
+            total as u64,
         )?;
         metrics.gauge(
             "hourhand_slots_busy",

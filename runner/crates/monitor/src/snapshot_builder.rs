@@ -57,7 +57,7 @@ impl TestSnapshotBuilder {
             kinds: vec![name("k")],
             ..QueueCounts::none(name("q"))
         };
-        let seen = StoreSnapshot {
+        let reading = StoreSnapshot {
             counts: NamespaceCounts {
                 queues: vec![queue],
                 ..counts()
@@ -69,7 +69,7 @@ impl TestSnapshotBuilder {
         };
 
         let snapshot = FleetSnapshot {
-            reading: Arc::new(seen),
+            reading: Arc::new(reading),
             waiting: Arc::default(),
             runners: Vec::new(),
             last_hour: Arc::new(LastHourCounts {
@@ -95,13 +95,15 @@ impl TestSnapshotBuilder {
 
     /// The reports pass through their stored form.
     pub(crate) fn snapshot(mut self) -> FleetSnapshot {
-        let seen = Arc::get_mut(&mut self.snapshot.reading).unwrap();
+        let reading = Arc::get_mut(&mut self.snapshot.reading).unwrap();
         for (session, report) in self.runners {
             let (_, stored_report) = report.into_heartbeat();
-            seen.reports.insert(session.session.clone(), stored_report);
-            seen.sessions.push(session);
+            reading
+                .reports
+                .insert(session.session.clone(), stored_report);
+            reading.sessions.push(session);
         }
-        self.snapshot.runners = live_runners(&seen.sessions, &seen.reports, NOW);
+        self.snapshot.runners = live_runners(&reading.sessions, &reading.reports, NOW);
         self.snapshot
     }
 
@@ -119,7 +121,7 @@ impl TestSnapshotBuilder {
     }
 
     pub(crate) fn at(self, now_ms: u64) -> Self {
-        self.edit_reading(|seen| seen.counts.now_ms = now_ms)
+        self.edit_reading(|reading| reading.counts.now_ms = now_ms)
     }
 
     pub(crate) fn event(self, event: FleetEventRecord, seconds_ago: u64) -> Self {
@@ -208,12 +210,12 @@ impl TestSnapshotBuilder {
 /// Jobs.
 impl TestSnapshotBuilder {
     pub(crate) fn edit_queue(self, change: impl FnOnce(&mut QueueCounts)) -> Self {
-        self.edit_reading(|seen| change(&mut seen.counts.queues[0]))
+        self.edit_reading(|reading| change(&mut reading.counts.queues[0]))
     }
 
     pub(crate) fn backlog(self, kind: &str, backlog: LaneBacklog) -> Self {
         self.waiting(kind, backlog.overdue.jobs + backlog.blocked.jobs)
-            .edit_reading(|seen| seen.backlogs.add(&lane(kind), backlog))
+            .edit_reading(|reading| reading.backlogs.add(&lane(kind), backlog))
             .edit_queue(|queue| {
                 queue.ready += backlog.overdue.jobs;
                 queue.overdue += backlog.overdue.jobs;
@@ -326,7 +328,17 @@ impl TestSnapshotBuilder {
             .edit_counts(|counts| (0..attempts).for_each(|_| counts.count_reason(reason)))
     }
 
-    pub(crate) fn expired(self, minutes_ago: u64, jobs: u64, have_failed: bool) -> Self {
+    pub(crate) fn expired_unstarted(self, minutes_ago: u64, jobs: u64) -> Self {
+        let have_failed = false;
+        self.expired(minutes_ago, jobs, have_failed)
+    }
+
+    pub(crate) fn expired_after_failure(self, minutes_ago: u64, jobs: u64) -> Self {
+        let have_failed = true;
+        self.expired(minutes_ago, jobs, have_failed)
+    }
+
+    fn expired(self, minutes_ago: u64, jobs: u64, have_failed: bool) -> Self {
         self.ran(minutes_ago, 0, 0)
             .edit_counts(|counts| (0..jobs).for_each(|_| counts.count_expired(have_failed)))
     }

@@ -73,12 +73,12 @@ pub(crate) fn judge(snapshot: FleetSnapshot) -> FleetHealthVerdict {
     }
     problems.sort_by_key(severity_rank);
 
-    let mut unjudged = Vec::new();
+    let mut unjudged_causes = Vec::new();
     for part in &snapshot.unreadable {
-        unjudged.extend(part.causes);
+        unjudged_causes.extend(part.causes);
     }
     if !unserved::are_handlers_known(&snapshot) {
-        unjudged.extend([DelayCause::NoHandler, DelayCause::UnservedSchedule]);
+        unjudged_causes.extend([DelayCause::NoHandler, DelayCause::UnservedSchedule]);
     }
 
     FleetHealthVerdict {
@@ -89,7 +89,7 @@ pub(crate) fn judge(snapshot: FleetSnapshot) -> FleetHealthVerdict {
         differences,
         events: snapshot.events,
         retries: snapshot.retries,
-        unjudged_causes: unjudged,
+        unjudged_causes,
     }
 }
 

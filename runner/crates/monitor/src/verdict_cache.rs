@@ -32,7 +32,7 @@ const OUTAGE_GAP_MAX: Duration = Duration::from_secs(300);
 pub struct HealthVerdictCache(Arc<VerdictCacheState>);
 
 struct VerdictCacheState {
-    view: Arc<StoreStatsCache>,
+    stats_cache: Arc<StoreStatsCache>,
     claims: Option<Arc<ClaimHealth>>,
     /// Allows one reading at a time.
     reader: tokio::sync::Mutex<FleetSnapshotReader>,
@@ -57,9 +57,9 @@ struct CachedVerdict {
 
 impl HealthVerdictCache {
     /// Reads nothing yet. `claims` are those of the runner in this process.
-    pub fn new(view: Arc<StoreStatsCache>, claims: Option<Arc<ClaimHealth>>) -> Self {
+    pub fn new(stats_cache: Arc<StoreStatsCache>, claims: Option<Arc<ClaimHealth>>) -> Self {
         Self(Arc::new(VerdictCacheState {
-            view,
+            stats_cache,
             claims,
             reader: tokio::sync::Mutex::default(),
             last: Mutex::default(),
@@ -72,8 +72,8 @@ impl HealthVerdictCache {
     /// # Errors
     /// When the store fails.
     pub async fn read_once(store: Arc<dyn Store>) -> Result<VerdictWithStoreSnapshot, StoreError> {
-        let view = Arc::new(StoreStatsCache::new(store));
-        Self::new(view, None).read().await
+        let stats_cache = Arc::new(StoreStatsCache::new(store));
+        Self::new(stats_cache, None).read().await
     }
 
     /// The latest verdict. It takes at most three seconds to find that the store doesn't answer.
@@ -157,7 +157,7 @@ impl HealthVerdictCache {
 
     /// Makes a call that costs the store next to nothing.
     async fn probe_store(&self) -> Result<(), StoreError> {
-        let call = self.0.view.store().counts_of(QueueSelection::None);
+        let call = self.0.stats_cache.store().counts_of(QueueSelection::None);
         match timeout(PROBE_TIMEOUT, call).await {
             Ok(reply) => reply.map(drop),
             Err(_) => {
@@ -167,33 +167,33 @@ impl HealthVerdictCache {
         }
     }
 
-    /// The verdict for the latest reading of the view, from the cache if that reading is judged already.
+    /// The verdict for the latest store snapshot, from the cache if that snapshot is judged already.
     pub async fn read(&self) -> Result<VerdictWithStoreSnapshot, StoreError> {
         let VerdictCacheState {
-            view,
+            stats_cache,
             claims,
             reader,
             last,
             ..
         } = &*self.0;
-        let reading = view.snapshot_with_lanes().await?;
-        let seen = reading.snapshot.clone();
+        let reading = stats_cache.snapshot_with_lanes().await?;
+        let store_snapshot = reading.snapshot.clone();
 
         let mut reader = reader.lock().await;
         if let Some(CachedVerdict { verdict, .. }) = &*last.lock()
             && verdict
                 .reading
                 .as_ref()
-                .is_some_and(|judged_reading| Arc::ptr_eq(judged_reading, &seen))
+                .is_some_and(|judged_reading| Arc::ptr_eq(judged_reading, &store_snapshot))
         {
-            return Ok((Arc::clone(verdict), seen));
+            return Ok((Arc::clone(verdict), store_snapshot));
         }
 
         let own_claim_error = match claims {
             Some(claims) if claims.time_since_success() >= CLAIMS_FAIL_AFTER => claims.error(),
             _ => None,
         };
-        let snapshot = reader.read(view, &reading, own_claim_error).await?;
+        let snapshot = reader.read(stats_cache, &reading, own_claim_error).await?;
 
         // With a hundred thousand queues, judging would block the async runtime.
         let judged = tokio::task::spawn_blocking(move || judge(snapshot)).await;
@@ -202,6 +202,6 @@ impl HealthVerdictCache {
             verdict: Arc::clone(&verdict),
             at: monotonic(),
         });
-        Ok((verdict, seen))
+        Ok((verdict, store_snapshot))
     }
 }

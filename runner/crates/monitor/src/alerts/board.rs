@@ -59,18 +59,12 @@ struct AlertDeliveryState {
 }
 
 impl AlertDispatcher {
-    pub(super) fn new(has_webhook: bool) -> Self {
-        Self {
-            has_webhook,
-            ..Self::default()
-        }
-    }
-
     /// A dispatcher that posts to `count` URLs.
     pub(super) fn for_urls(count: usize) -> Self {
         Self {
-            cluster_members: (1..count).map(|_| Self::new(true)).collect(),
-            ..Self::new(count > 0)
+            has_webhook: count > 0,
+            cluster_members: (1..count).map(|_| Self::for_urls(1)).collect(),
+            ..Self::default()
         }
     }
 
@@ -122,17 +116,17 @@ impl AlertDispatcher {
     }
 
     /// Resolves the alert with this message's key, if it is open. The resolution has this message's
-    /// text and context, and takes its other fields from the open alert.
+    /// text and common fields, and takes its other fields from the open alert.
     pub(super) fn resolve(&self, resolution: AlertMessage) {
         let AlertMessage {
-            key, text, context, ..
+            key, text, common, ..
         } = resolution;
         if let Some(open) = self.firing_message(&key) {
             self.publish(AlertMessage::resolving(
                 open.to_open_alert(),
                 key,
                 text,
-                &context,
+                &common,
             ));
         }
     }
@@ -172,8 +166,8 @@ impl AlertDispatcher {
     /// Drops the alerts about the store without resolving them. Another runner reports on the store
     /// from now on, and finds the open alerts there.
     pub(super) fn hand_over(&self) {
-        for board in self.with_cluster_members() {
-            let mut alerts = board.alerts.lock();
+        for dispatcher in self.with_cluster_members() {
+            let mut alerts = dispatcher.alerts.lock();
             alerts.retain(|_, alert| alert.message.alert == AlertSubject::Claims);
         }
         self.inherited.lock().clear();
@@ -248,8 +242,8 @@ impl AlertDispatcher {
         }
 
         let inherited = self.inherited.lock().remove(&message.key);
-        for board in self.with_cluster_members() {
-            board.queue_for_delivery(message.clone(), inherited.clone());
+        for dispatcher in self.with_cluster_members() {
+            dispatcher.queue_for_delivery(message.clone(), inherited.clone());
         }
     }
 
@@ -335,8 +329,8 @@ impl AlertDispatcher {
         alert_after: Duration,
     ) {
         let urls = self.with_cluster_members().zip(clients).zip(1..);
-        let loops = urls.map(|((board, client), url_number)| {
-            board.run_delivery_loop(client, url_number, alert_after)
+        let loops = urls.map(|((dispatcher, client), url_number)| {
+            dispatcher.run_delivery_loop(client, url_number, alert_after)
         });
         join_all(loops).await;
     }
@@ -427,104 +421,115 @@ impl AlertDispatcher {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::alerts::message::AlertReporterContext;
+    use crate::alerts::message::CommonAlertFields;
 
     fn message(key: &str) -> AlertMessage {
         AlertMessage::new(
             AlertSubject::Overdue,
             key.to_owned(),
             String::new(),
-            &AlertReporterContext::default(),
+            &CommonAlertFields::default(),
         )
     }
 
-    fn next(board: &AlertDispatcher) -> Option<(String, AlertStatus)> {
-        board
+    fn next(dispatcher: &AlertDispatcher) -> Option<(String, AlertStatus)> {
+        dispatcher
             .next_delivery()
             .map(|(_, message)| (message.key.clone(), message.status))
     }
 
     #[test]
     fn a_webhook_gets_the_latest_state_of_each_alert() {
-        let board = AlertDispatcher::new(true);
-        board.resolve(message("never raised"));
-        board.publish(message("short"));
-        board.resolve(message("short"));
-        assert_eq!(next(&board), None, "it is over before it was sent");
-        board.publish(message("a"));
-        let (_, sent) = board.next_delivery().expect("a message");
+        let dispatcher = AlertDispatcher::for_urls(1);
+        dispatcher.resolve(message("never raised"));
+        dispatcher.publish(message("short"));
+        dispatcher.resolve(message("short"));
+        assert_eq!(next(&dispatcher), None, "it is over before it was sent");
+        dispatcher.publish(message("a"));
+        let (_, sent) = dispatcher.next_delivery().expect("a message");
         // While that is on its way, the alert ends.
-        board.resolve(message("a"));
-        assert!(!board.is_open("a"));
-        board.mark_delivered(&sent, None);
-        assert_eq!(next(&board), Some(("a".to_owned(), AlertStatus::Resolved)));
-        board.mark_delivered(&board.next_delivery().expect("a message").1, None);
-        assert_eq!(next(&board), None);
-        assert!(board.alerts.lock().is_empty());
+        dispatcher.resolve(message("a"));
+        assert!(!dispatcher.is_open("a"));
+        dispatcher.mark_delivered(&sent, None);
+        assert_eq!(
+            next(&dispatcher),
+            Some(("a".to_owned(), AlertStatus::Resolved))
+        );
+        dispatcher.mark_delivered(&dispatcher.next_delivery().expect("a message").1, None);
+        assert_eq!(next(&dispatcher), None);
+        assert!(dispatcher.alerts.lock().is_empty());
     }
 
     #[test]
     fn a_rejected_message_keeps_no_other_waiting() {
-        let board = AlertDispatcher::new(true);
-        board.publish(message("a"));
-        let (_, refused) = board.next_delivery().expect("a message");
-        board.publish(message("b"));
-        board.mark_failed(
+        let dispatcher = AlertDispatcher::for_urls(1);
+        dispatcher.publish(message("a"));
+        let (_, refused) = dispatcher.next_delivery().expect("a message");
+        dispatcher.publish(message("b"));
+        dispatcher.mark_failed(
             &refused,
             AlertDeliveryError {
                 error: "refused".to_owned(),
                 retry_after: Duration::from_secs(60),
             },
         );
-        let (at, other) = board.next_delivery().expect("a message");
+        let (at, other) = dispatcher.next_delivery().expect("a message");
         assert!(other.key == "b" && at <= monotonic());
-        board.mark_delivered(&other, None);
-        let (at, again) = board.next_delivery().expect("a message");
+        dispatcher.mark_delivered(&other, None);
+        let (at, again) = dispatcher.next_delivery().expect("a message");
         assert!(again.key == "a" && at > monotonic());
 
         // A newer message of the same alert is sent at once.
-        board.publish(message("a"));
-        assert!(board.next_delivery().expect("a message").0 <= monotonic());
+        dispatcher.publish(message("a"));
+        assert!(dispatcher.next_delivery().expect("a message").0 <= monotonic());
     }
 
     #[test]
     fn an_alert_that_the_store_has_lost_is_written_again() {
-        let board = AlertDispatcher::new(true);
-        board.publish(message("a"));
-        board.mark_delivered(&board.next_delivery().expect("a message").1, None);
-        let written = board.unsaved_changes();
-        board.mark_saved(&written);
-        board.sync_with_stored(
+        let dispatcher = AlertDispatcher::for_urls(1);
+        dispatcher.publish(message("a"));
+        dispatcher.mark_delivered(&dispatcher.next_delivery().expect("a message").1, None);
+        let written = dispatcher.unsaved_changes();
+        dispatcher.mark_saved(&written);
+        dispatcher.sync_with_stored(
             [("a".to_owned(), AlertMessage::to_open_alert(&message("a")))].into(),
         );
-        assert!(board.unsaved_changes().is_empty() && board.inherited_alerts().is_empty());
-        board.sync_with_stored(BTreeMap::new());
-        assert_eq!(board.unsaved_changes(), written);
+        assert!(
+            dispatcher.unsaved_changes().is_empty() && dispatcher.inherited_alerts().is_empty()
+        );
+        dispatcher.sync_with_stored(BTreeMap::new());
+        assert_eq!(dispatcher.unsaved_changes(), written);
     }
 
     #[test]
     fn an_urgent_message_goes_first() {
-        let board = AlertDispatcher::new(true);
-        board.publish(AlertMessage {
+        let dispatcher = AlertDispatcher::for_urls(1);
+        dispatcher.publish(AlertMessage {
             urgent: false,
             ..message("a")
         });
-        board.publish(AlertMessage {
+        dispatcher.publish(AlertMessage {
             urgent: true,
             ..message("b")
         });
-        assert_eq!(next(&board), Some(("b".to_owned(), AlertStatus::Firing)));
+        assert_eq!(
+            next(&dispatcher),
+            Some(("b".to_owned(), AlertStatus::Firing))
+        );
     }
 
     #[test]
     fn a_broken_webhook_leaves_one_message_an_alert() {
-        let board = AlertDispatcher::new(true);
+        let dispatcher = AlertDispatcher::for_urls(1);
         for _ in 0..1_000 {
-            board.publish(message("a"));
-            board.resolve(message("a"));
-            board.publish(message("b"));
+            dispatcher.publish(message("a"));
+            dispatcher.resolve(message("a"));
+            dispatcher.publish(message("b"));
         }
-        assert_eq!(next(&board), Some(("b".to_owned(), AlertStatus::Firing)));
-        assert_eq!(board.alerts.lock().len(), 1);
+        assert_eq!(
+            next(&dispatcher),
+            Some(("b".to_owned(), AlertStatus::Firing))
+        );
+        assert_eq!(dispatcher.alerts.lock().len(), 1);
     }
 }

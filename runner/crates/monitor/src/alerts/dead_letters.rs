@@ -128,9 +128,9 @@ impl DeadLetterTracker {
     }
 
     fn count_dead_letter(&mut self, kind: Name, reason: FailureReason, is_partial: bool) {
-        let kind = self.kinds.entry(kind).or_default();
-        *kind.reasons.entry(reason).or_default() += 1;
-        kind.is_partial |= is_partial;
+        let unreported = self.kinds.entry(kind).or_default();
+        *unreported.reasons.entry(reason).or_default() += 1;
+        unreported.is_partial |= is_partial;
     }
 
     /// Returns the updates that may be sent now, and resets the counts of their kinds.
@@ -180,7 +180,7 @@ mod tests {
 
     #[test]
     fn a_kind_has_one_message_in_ten_minutes_with_count_and_commonest_reason() {
-        let mut letters = DeadLetterTracker::new(monotonic());
+        let mut tracker = DeadLetterTracker::new(monotonic());
         let start = monotonic();
         let kind = || Name::new("k").expect("a name");
         let at = |seconds| start + Duration::from_secs(seconds);
@@ -200,31 +200,31 @@ mod tests {
             FailureReason::Error,
             FailureReason::Timeout,
         ] {
-            letters.count_dead_letter(kind(), reason, false);
+            tracker.count_dead_letter(kind(), reason, false);
         }
         assert_eq!(
-            letters.take_due_updates(at(0)),
+            tracker.take_due_updates(at(0)),
             new(3, FailureReason::Timeout)
         );
 
         for second in 1..600 {
-            letters.count_dead_letter(kind(), FailureReason::Panic, false);
-            assert_eq!(letters.take_due_updates(at(second)), []);
+            tracker.count_dead_letter(kind(), FailureReason::Panic, false);
+            assert_eq!(tracker.take_due_updates(at(second)), []);
         }
         assert_eq!(
-            letters.take_due_updates(at(600)),
+            tracker.take_due_updates(at(600)),
             new(599, FailureReason::Panic)
         );
-        assert_eq!(letters.take_due_updates(at(1_199)), []);
+        assert_eq!(tracker.take_due_updates(at(1_199)), []);
         assert_eq!(
-            letters.take_due_updates(at(1_200)),
+            tracker.take_due_updates(at(1_200)),
             [(kind(), DeadLetterAlertUpdate::Resolved)]
         );
 
-        letters.count_dead_letter(kind(), FailureReason::Trap, true);
-        let news = letters.take_due_updates(at(1_201));
+        tracker.count_dead_letter(kind(), FailureReason::Trap, true);
+        let updates = tracker.take_due_updates(at(1_201));
         assert_eq!(
-            news,
+            updates,
             [(
                 kind(),
                 DeadLetterAlertUpdate::New {

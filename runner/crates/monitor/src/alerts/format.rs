@@ -218,7 +218,7 @@ mod tests {
     use url::Url;
 
     use super::*;
-    use crate::alerts::message::AlertReporterContext;
+    use crate::alerts::message::CommonAlertFields;
 
     #[test]
     fn the_signature_is_the_released_one() {
@@ -232,7 +232,7 @@ mod tests {
             AlertSubject::Test,
             String::new(),
             String::new(),
-            &AlertReporterContext::default(),
+            &CommonAlertFields::default(),
         );
         let request = build_request(&webhook, &message, 1_800_000_000_999).expect("a request");
         assert_eq!(request.uri(), "https://hooks.example.com/T0?a=1");

@@ -15,7 +15,7 @@ pub(super) fn alert_event(message: &AlertMessage) -> FleetEventRecord {
         key,
         text,
         status,
-        context,
+        common,
         ..
     } = message;
     let event = match status {
@@ -33,7 +33,7 @@ pub(super) fn alert_event(message: &AlertMessage) -> FleetEventRecord {
     let alert = (*status == AlertStatus::Firing).then(|| Box::new(message.to_open_alert()));
     FleetEventRecord {
         alert,
-        ..event.by(&context.runner)
+        ..event.by(&common.runner)
     }
 }
 

@@ -1,8 +1,9 @@
 //! Stores the alerts that are open at a receiver, so that another process can resolve them after
 //! their own process is gone.
 //!
-//! Each receiver has one [record](OpenAlerts): a JSON object with its open alerts by key. All processes with that receiver
-//! write their changes into it. Alerts that version 0.3 has stored count too, and move there with the next write.
+//! Each receiver has one [record](OpenAlertsKey): a JSON object with its open alerts by key. All
+//! processes with that receiver write their changes into it. Alerts that version 0.3 has stored
+//! count too, and move there with the next write.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -23,7 +24,7 @@ use super::board::{AlertDispatcher, UnsavedAlertChanges};
 use super::matching::alert_covers_problem;
 use super::message::AlertMessage;
 use super::persistent::recovery_time;
-use super::sink::AlertSink;
+use super::sink::StoreAlertPublisher;
 use crate::verdict::FleetHealthVerdict;
 
 /// When a write that has failed is tried again.
@@ -31,8 +32,7 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(10);
 
 #[derive(Clone)]
 pub(super) struct OpenAlertStore {
-    view: Arc<StoreStatsCache>,
-    /// A hash of the receiver.
+    stats_cache: Arc<StoreStatsCache>,
     receiver_hash: String,
     alert_after: Duration,
     /// Since when each alert of another process has had no problem.
@@ -47,7 +47,7 @@ struct StoredOpenAlerts {
 
 impl OpenAlertStore {
     pub(super) fn new(
-        view: Arc<StoreStatsCache>,
+        stats_cache: Arc<StoreStatsCache>,
         webhook: &AlertWebhook,
         alert_after: Duration,
     ) -> Self {
@@ -59,10 +59,10 @@ impl OpenAlertStore {
         let receiver = format!("{} {} {service_key}", webhook.format.as_str(), webhook.url);
 
         // The hash is long enough to distinguish receivers, and too short to reveal their tokens.
-        let receiver = sha256_of(receiver.as_bytes())[..8].to_owned();
+        let receiver_hash = sha256_of(receiver.as_bytes())[..8].to_owned();
         Self {
-            view,
-            receiver_hash: receiver,
+            stats_cache,
+            receiver_hash,
             alert_after,
             healthy_since: BTreeMap::new(),
         }
@@ -73,7 +73,7 @@ impl OpenAlertStore {
         &self,
         changes: UnsavedAlertChanges,
     ) -> Result<StoredOpenAlerts, StoreError> {
-        let store = &**self.view.store();
+        let store = &**self.stats_cache.store();
 
         // In this order, alerts that another process is moving are found in one of the two places.
         let legacy = own::read_one(store, LegacyOpenAlertsKey(&self.receiver_hash)).await?;
@@ -102,7 +102,7 @@ impl OpenAlertStore {
 
     async fn write_changes(&self, changes: UnsavedAlertChanges) -> Result<(), StoreError> {
         let alerts = self.read_with_changes(changes).await?;
-        let store = &**self.view.store();
+        let store = &**self.stats_cache.store();
 
         if alerts.by_key.is_empty() {
             own::delete(store, OpenAlertsKey(&self.receiver_hash)).await?;
@@ -118,16 +118,16 @@ impl OpenAlertStore {
     }
 
     /// Saves the dispatcher's changes until the future is dropped. No webhook call waits for a save.
-    pub(super) async fn run_saver(alert_store: Option<Self>, board: &AlertDispatcher) {
+    pub(super) async fn run_saver(alert_store: Option<Self>, dispatcher: &AlertDispatcher) {
         let Some(alert_store) = alert_store else {
             return;
         };
         let mut has_logged_failure = false;
 
         loop {
-            let changes = board.wait_for_unsaved_changes().await;
+            let changes = dispatcher.wait_for_unsaved_changes().await;
             let Err(error) = alert_store.write_changes(changes.clone()).await else {
-                board.mark_saved(&changes);
+                dispatcher.mark_saved(&changes);
                 has_logged_failure = false;
                 RunnerProblemKind::StoreCalls.end("open alerts");
                 continue;
@@ -148,8 +148,8 @@ impl OpenAlertStore {
     }
 
     /// Passes the stored alerts to the dispatcher. After a read error, the next check retries.
-    pub(super) async fn load_into(&self, board: &AlertDispatcher) {
-        let Ok(alerts) = self.read_with_changes(board.unsaved_changes()).await else {
+    pub(super) async fn load_into(&self, dispatcher: &AlertDispatcher) {
+        let Ok(alerts) = self.read_with_changes(dispatcher.unsaved_changes()).await else {
             return;
         };
 
@@ -158,7 +158,7 @@ impl OpenAlertStore {
             .by_key
             .iter()
             .filter_map(|(key, open)| Some((key.clone(), OpenAlert::deserialize(open).ok()?)));
-        board.sync_with_stored(readable.collect());
+        dispatcher.sync_with_stored(readable.collect());
     }
 
     /// Ends the alerts of other processes that this one has not raised again, once their problem has been gone for a while.
@@ -166,10 +166,10 @@ impl OpenAlertStore {
         &mut self,
         verdict: &FleetHealthVerdict,
         now: Monotonic,
-        outlet: &AlertSink<'_>,
+        publisher: &StoreAlertPublisher<'_>,
     ) {
         let healthy_before = std::mem::take(&mut self.healthy_since);
-        for (key, open) in outlet.dispatcher.inherited_alerts() {
+        for (key, open) in publisher.dispatcher.inherited_alerts() {
             let is_unjudged = verdict
                 .unjudged_causes
                 .iter()
@@ -188,14 +188,14 @@ impl OpenAlertStore {
             }
 
             let name = key
-                .strip_prefix(&format!("{}/", outlet.store_name))
+                .strip_prefix(&format!("{}/", publisher.store_name))
                 .unwrap_or(&key);
             let text = format!(
                 "the problem {name}, which {} reported, has ended",
                 open.runner
             );
-            let resolution = AlertMessage::resolving(open, key, text, outlet.context);
-            outlet.dispatcher.publish(resolution);
+            let resolution = AlertMessage::resolving(open, key, text, publisher.common);
+            publisher.publish(resolution);
         }
     }
 }

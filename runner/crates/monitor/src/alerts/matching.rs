@@ -39,7 +39,7 @@ pub(super) fn alert_covers_problem(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::alerts::message::{AlertMessage, AlertReporterContext};
+    use crate::alerts::message::{AlertMessage, CommonAlertFields};
     use crate::snapshot_builder::problems_of_late_job;
 
     #[test]
@@ -99,7 +99,7 @@ mod tests {
                 subject,
                 key.to_owned(),
                 String::new(),
-                &AlertReporterContext::default(),
+                &CommonAlertFields::default(),
             );
             let open = AlertMessage::to_open_alert(&AlertMessage {
                 cause,

@@ -18,9 +18,9 @@ pub(super) enum AlertStatus {
     Info,
 }
 
-/// The state of the reporting process, which every alert includes. `None` means unknown.
+/// The fields that every alert has: who reports it, and the load of the fleet. `None` means unknown.
 #[derive(Debug, Clone, Default, Serialize)]
-pub(super) struct AlertReporterContext {
+pub(super) struct CommonAlertFields {
     /// The process that reports.
     pub(super) runner: String,
     /// The store's address, without any password.
@@ -68,7 +68,7 @@ pub(super) struct AlertMessage {
     /// Its refused rows.
     pub(super) refused: Option<u64>,
     #[serde(flatten)]
-    pub(super) context: AlertReporterContext,
+    pub(super) common: CommonAlertFields,
     /// When it was noticed, by the clock of the process that reports.
     pub(super) at: String,
 }
@@ -79,7 +79,7 @@ impl AlertMessage {
         OpenAlert {
             alert: self.alert,
             urgent: self.urgent,
-            runner: self.context.runner.clone(),
+            runner: self.common.runner.clone(),
             cause: self.cause.map(|cause| cause.as_str().to_owned()),
             queue: self.queue.clone(),
             name: self.name.clone(),
@@ -94,7 +94,7 @@ impl AlertMessage {
         open: OpenAlert,
         key: String,
         text: String,
-        context: &AlertReporterContext,
+        common: &CommonAlertFields,
     ) -> Self {
         let state = HealthState::ALL
             .into_iter()
@@ -108,7 +108,7 @@ impl AlertMessage {
             name: open.name,
             kind: open.kind,
             database: open.database,
-            ..Self::new(open.alert, key, text, context)
+            ..Self::new(open.alert, key, text, common)
         }
     }
 
@@ -116,7 +116,7 @@ impl AlertMessage {
         alert: AlertSubject,
         key: String,
         text: String,
-        context: &AlertReporterContext,
+        common: &CommonAlertFields,
     ) -> Self {
         Self {
             text,
@@ -137,7 +137,7 @@ impl AlertMessage {
             reason: None,
             database: None,
             refused: None,
-            context: context.clone(),
+            common: common.clone(),
             at: rfc3339(hourhand_core::clock::wall_ms()),
         }
     }
@@ -170,11 +170,11 @@ impl AlertMessage {
                     reason = self.reason.map(FailureReason::as_str),
                     database = self.database.as_ref().map(Name::as_str),
                     refused = self.refused,
-                    last_claim_seconds = self.context.last_claim_seconds,
-                    round_trip_ms = self.context.round_trip_ms,
-                    slots = self.context.slots,
-                    running = self.context.running,
-                    runner = self.context.runner,
+                    last_claim_seconds = self.common.last_claim_seconds,
+                    round_trip_ms = self.common.round_trip_ms,
+                    slots = self.common.slots,
+                    running = self.common.running,
+                    runner = self.common.runner,
                     next_step = self.next_step,
                     "{}: {}",
                     $prefix,

@@ -11,7 +11,7 @@ use hourhand_fleet::outbox_report::{OutboxReport, refused_rows};
 
 use super::dead_letters::REPORT_INTERVAL;
 use super::message::AlertMessage;
-use super::sink::AlertSink;
+use super::sink::StoreAlertPublisher;
 use crate::verdict;
 
 /// Fires and resolves the alerts about outbox tables.
@@ -29,12 +29,12 @@ struct OutboxTableAlertState {
     next_refused_alert: Monotonic,
 }
 
-impl AlertSink<'_> {
+impl StoreAlertPublisher<'_> {
     fn outbox_message(&self, alert: AlertSubject, database: &Name, text: String) -> AlertMessage {
         let key = self.alert_key(&format!("{}/{database}", alert.as_str()));
         AlertMessage {
             database: Some(database.clone()),
-            ..AlertMessage::new(alert, key, text, self.context)
+            ..AlertMessage::new(alert, key, text, self.common)
         }
     }
 }
@@ -59,7 +59,7 @@ impl OutboxAlerter {
         &mut self,
         reports: BTreeMap<Name, OutboxReport>,
         now: Monotonic,
-        outlet: &AlertSink<'_>,
+        publisher: &StoreAlertPublisher<'_>,
     ) {
         for (database, report) in reports {
             let new = OutboxTableAlertState {
@@ -71,15 +71,19 @@ impl OutboxAlerter {
             let table = self.tables.entry(database.clone()).or_insert(new);
             table.last_reported = now;
 
-            table.check_waiting_rows(&database, &report, self.alert_after, outlet);
+            table.check_waiting_rows(&database, &report, self.alert_after, publisher);
             if let Some(rows) = report.refused {
-                table.check_refused_rows(&database, rows, outlet);
+                table.check_refused_rows(&database, rows, publisher);
             }
         }
     }
 
     /// Ends the alerts of tables that no runner has reported for a while. A restart takes less time.
-    pub(super) fn resolve_unreported(&mut self, now: Monotonic, outlet: &AlertSink<'_>) {
+    pub(super) fn resolve_unreported(
+        &mut self,
+        now: Monotonic,
+        publisher: &StoreAlertPublisher<'_>,
+    ) {
         let is_gone = |_: &Name, table: &mut OutboxTableAlertState| {
             now.saturating_duration_since(table.last_reported) > self.alert_after
         };
@@ -89,9 +93,7 @@ impl OutboxAlerter {
                 let text = format!(
                     "no live runner is set to drain the outbox of database {database} any more"
                 );
-                outlet
-                    .dispatcher
-                    .resolve(outlet.outbox_message(alert, &database, text));
+                publisher.resolve(publisher.outbox_message(alert, &database, text));
             }
         }
     }
@@ -106,19 +108,22 @@ impl OutboxTableAlertState {
         database: &Name,
         report: &OutboxReport,
         alert_after: Duration,
-        outlet: &AlertSink<'_>,
+        publisher: &StoreAlertPublisher<'_>,
     ) {
         let waited = report.waited();
         let waited_before = std::mem::replace(&mut self.oldest_row_age, waited);
-        let message = |text| outlet.outbox_message(AlertSubject::Outbox, database, text);
+        let message = |text| publisher.outbox_message(AlertSubject::Outbox, database, text);
 
         let is_on_time = report.is_readable && waited < alert_after / 2;
         let resolution = message(format!(
             "the outbox of database {database} is on time again"
         ));
-        outlet
-            .dispatcher
-            .track_recovery(resolution, is_on_time, self.last_reported, alert_after);
+        publisher.dispatcher.track_recovery(
+            resolution,
+            is_on_time,
+            self.last_reported,
+            alert_after,
+        );
 
         let is_stuck =
             waited >= alert_after && waited_before >= alert_after / 2 && waited > waited_before;
@@ -137,33 +142,38 @@ impl OutboxTableAlertState {
         };
 
         // The end of an error is no new cause: the table catches up next.
-        let open_cause = outlet
+        let open_cause = publisher
             .dispatcher
             .firing_message(&message.key)
             .and_then(|open| open.cause);
         let is_reported = open_cause
             .is_some_and(|cause| [cause, DelayCause::TooSlow].contains(&report.delay_cause()));
         if !is_reported {
-            outlet.dispatcher.publish(message);
+            publisher.publish(message);
         }
     }
 
     /// Alerts about refused rows. It leaves out their reasons, which can quote a row.
-    fn check_refused_rows(&mut self, database: &Name, rows: u64, outlet: &AlertSink<'_>) {
-        let message = |text| outlet.outbox_message(AlertSubject::OutboxRefused, database, text);
+    fn check_refused_rows(
+        &mut self,
+        database: &Name,
+        rows: u64,
+        publisher: &StoreAlertPublisher<'_>,
+    ) {
+        let message = |text| publisher.outbox_message(AlertSubject::OutboxRefused, database, text);
         let is_update_due =
             rows > self.alerted_refused_rows && self.next_refused_alert <= self.last_reported;
 
         if rows == 0 {
             let text = format!("the outbox of database {database} has no refused rows");
-            outlet.dispatcher.resolve(message(text));
+            publisher.resolve(message(text));
         } else if self.alerted_refused_rows == 0 || is_update_due {
             let text = format!(
                 "the outbox of database {database} has {}: `hourhand outbox list {database}` shows why",
                 refused_rows(rows)
             );
             let problem = verdict::runners::refused_rows_problem(database, rows);
-            outlet.dispatcher.publish(AlertMessage {
+            publisher.publish(AlertMessage {
                 refused: Some(rows),
                 ..message(text).with_problem(&problem)
             });
@@ -182,21 +192,21 @@ mod tests {
 
     use super::*;
     use crate::alerts::board::AlertDispatcher;
-    use crate::alerts::message::AlertReporterContext;
+    use crate::alerts::message::CommonAlertFields;
 
     /// Takes a report every ten seconds: the age of the oldest row, and the number of refused rows. Returns the number in the
     /// open alert after each report.
-    fn alert_values_after(alert: AlertSubject, looks: &[Option<(u64, u64)>]) -> Vec<Option<u64>> {
-        let board = AlertDispatcher::new(false);
-        let context = AlertReporterContext::default();
+    fn alert_values_after(alert: AlertSubject, reports: &[Option<(u64, u64)>]) -> Vec<Option<u64>> {
+        let dispatcher = AlertDispatcher::for_urls(0);
+        let common = CommonAlertFields::default();
         let start = monotonic();
-        let outlet = AlertSink {
-            dispatcher: &board,
-            context: &context,
+        let publisher = StoreAlertPublisher {
+            dispatcher: &dispatcher,
+            common: &common,
             store_name: "s",
         };
-        let mut outboxes = OutboxAlerter::new(Duration::from_secs(30));
-        let look = |(n, look): (u64, &Option<(u64, u64)>)| {
+        let mut alerter = OutboxAlerter::new(Duration::from_secs(30));
+        let check = |(n, reported): (u64, &Option<(u64, u64)>)| {
             let report = |&(waited_s, rows): &(u64, u64)| {
                 let waited_ms = waited_s * 1_000;
                 let refused = Some(rows);
@@ -211,14 +221,14 @@ mod tests {
                 )
             };
             let now = start + Duration::from_secs(10 * n);
-            outboxes.update(look.iter().map(report).collect(), now, &outlet);
-            outboxes.resolve_unreported(now, &outlet);
-            board
+            alerter.update(reported.iter().map(report).collect(), now, &publisher);
+            alerter.resolve_unreported(now, &publisher);
+            dispatcher
                 .firing_messages(alert)
                 .first()
                 .and_then(|message| message.late_seconds.or(message.refused))
         };
-        (0..).zip(looks).map(look).collect()
+        (0..).zip(reports).map(check).collect()
     }
 
     #[test]
@@ -251,10 +261,10 @@ mod tests {
 
     #[test]
     fn the_refused_rows_alert_updates_every_ten_minutes_and_survives_a_restart() {
-        let mut looks = vec![Some((0, 1))];
-        looks.extend([Some((0, 5)); 60]);
-        looks.extend([Some((0, 0)), Some((0, 2)), None, None, None, None]);
-        let open = alert_values_after(AlertSubject::OutboxRefused, &looks);
+        let mut reports = vec![Some((0, 1))];
+        reports.extend([Some((0, 5)); 60]);
+        reports.extend([Some((0, 0)), Some((0, 2)), None, None, None, None]);
+        let open = alert_values_after(AlertSubject::OutboxRefused, &reports);
         assert_eq!(
             open[59..],
             [

@@ -139,18 +139,18 @@ impl LateQueueDetector {
     ) -> BTreeMap<&'a Name, OverdueQueue<'a>> {
         // A job without a handler stays late whatever becomes of the others, so it hides no cause but a pause.
         let rank = |problem: &FleetProblem| {
-            let late = self.delay_since_limited(problem, now);
+            let delay = self.delay_since_limited(problem, now);
             (
-                late >= Some(self.alert_after),
+                delay >= Some(self.alert_after),
                 problem.is_urgent(),
                 problem.cause != DelayCause::NoHandler,
-                late,
+                delay,
             )
         };
 
         let mut queues: BTreeMap<&Name, OverdueQueue<'a>> = BTreeMap::new();
         for problem in problems.iter().filter(|problem| problem.is_overdue()) {
-            let (Some(queue), Some(late)) =
+            let (Some(queue), Some(delay)) =
                 (&problem.queue, self.delay_since_limited(problem, now))
             else {
                 continue;
@@ -159,11 +159,11 @@ impl LateQueueDetector {
             let sum = queues.entry(queue).or_insert(OverdueQueue {
                 queue,
                 overdue_jobs: 0,
-                delay: late,
+                delay,
                 problem,
             });
             sum.overdue_jobs += problem.size;
-            sum.delay = sum.delay.max(late);
+            sum.delay = sum.delay.max(delay);
             if rank(problem) > rank(sum.problem) {
                 sum.problem = problem;
             }
@@ -182,10 +182,10 @@ mod tests {
 
     /// Takes the queue's delay at checks ten seconds apart. Returns whether each check finds it.
     fn found(late_s: &[u64]) -> Vec<bool> {
-        let mut queues = LateQueueDetector::new(Duration::from_secs(30));
+        let mut detector = LateQueueDetector::new(Duration::from_secs(30));
         let start = monotonic();
         let is_found = |(n, late_s): (u64, &u64)| {
-            !queues
+            !detector
                 .find_stuck_queues(
                     &problems_of_late_job(late_s * 1_000),
                     start + Duration::from_secs(10 * n),
@@ -215,14 +215,14 @@ mod tests {
 
     #[test]
     fn the_time_in_which_a_backlog_kept_to_its_rate_does_not_count() {
-        let mut queues = LateQueueDetector::new(Duration::from_secs(30));
+        let mut detector = LateQueueDetector::new(Duration::from_secs(30));
         let start = monotonic();
         let mut limited = problems_of_late_job(1_200_000);
         limited[0].state = crate::verdict::HealthState::Waiting;
         limited[0].cause = DelayCause::Rate;
-        queues.find_stuck_queues(&limited, start);
+        detector.find_stuck_queues(&limited, start);
         let is_found = |s| {
-            !queues
+            !detector
                 .find_stuck_queues(
                     &problems_of_late_job((1_200 + s) * 1_000),
                     start + Duration::from_secs(s),
@@ -234,12 +234,12 @@ mod tests {
 
     #[test]
     fn a_queue_is_late_until_its_oldest_job_is_half_as_late() {
-        let mut queues = LateQueueDetector::new(Duration::from_secs(30));
+        let mut detector = LateQueueDetector::new(Duration::from_secs(30));
         let name = name("q");
         for (late_ms, is_late) in [(14_999, false), (15_000, true), (14_999, false)] {
-            queues.find_stuck_queues(&problems_of_late_job(late_ms), monotonic());
+            detector.find_stuck_queues(&problems_of_late_job(late_ms), monotonic());
             assert_eq!(
-                (queues.is_late(&name), queues.is_empty()),
+                (detector.is_late(&name), detector.is_empty()),
                 (is_late, !is_late),
                 "{late_ms}"
             );

@@ -10,7 +10,7 @@ use hourhand_fleet::open_alert::AlertSubject;
 use hourhand_util::phrases::abbreviated_list;
 
 use super::message::AlertMessage;
-use super::sink::AlertSink;
+use super::sink::StoreAlertPublisher;
 use crate::verdict::{FleetHealthVerdict, FleetProblem, HealthState};
 
 /// How many problems of one cause get an alert of their own. The others share one alert until one
@@ -43,6 +43,32 @@ struct TrackedProblemAlert {
     last_seen: Monotonic,
     /// The targets of its last message. Empty until the alert has fired.
     reported_targets: BTreeSet<String>,
+}
+
+impl TrackedProblemAlert {
+    /// Fires or updates the alert, if a message is due and one of its problems is unreported.
+    fn publish_unreported(
+        &mut self,
+        key: &str,
+        problems: &mut [&FleetProblem],
+        now: Monotonic,
+        alert_after: Duration,
+        publisher: &StoreAlertPublisher<'_>,
+    ) {
+        // Unreported problems sort first.
+        problems.sort_by_key(|problem| self.reported_targets.contains(target_name(problem)));
+        let are_all_reported = self.reported_targets.contains(target_name(problems[0]));
+        if now < self.next_send || are_all_reported {
+            return;
+        }
+
+        publisher.publish(firing_message(key.to_owned(), self, problems, publisher));
+        self.reported_targets = problems
+            .iter()
+            .map(|problem| target_name(problem).to_owned())
+            .collect();
+        self.next_send = now + UPDATE_INTERVAL_FACTOR * alert_after;
+    }
 }
 
 /// How long the problem of an alert has to be gone. A runner that restarts reports nothing for a moment.
@@ -90,7 +116,7 @@ impl PersistentProblemAlerter {
     pub(super) fn has_no_pending_alert(&self) -> bool {
         self.tracked
             .values()
-            .all(|known| !known.reported_targets.is_empty())
+            .all(|alert| !alert.reported_targets.is_empty())
     }
 
     /// Fires, updates and resolves alerts by a new verdict. Alerts with a cause that the verdict
@@ -99,7 +125,7 @@ impl PersistentProblemAlerter {
         &mut self,
         verdict: &FleetHealthVerdict,
         now: Monotonic,
-        outlet: &AlertSink<'_>,
+        publisher: &StoreAlertPublisher<'_>,
     ) {
         // One reading can serve several checks, but shows neither that a problem lasts nor that it
         // stays away.
@@ -113,28 +139,14 @@ impl PersistentProblemAlerter {
         let mut problems_by_key: BTreeMap<String, Vec<&FleetProblem>> = BTreeMap::new();
         for problem in &verdict.problems {
             if let Some(subject) = alert_subject(problem) {
-                let key = self.track(problem, subject, now, outlet);
+                let key = self.track(problem, subject, now, publisher);
                 problems_by_key.entry(key).or_default().push(problem);
             }
         }
 
         self.tracked.retain(|key, alert| {
             if let Some(problems) = problems_by_key.get_mut(key) {
-                // Unreported problems sort first.
-                problems
-                    .sort_by_key(|problem| alert.reported_targets.contains(target_name(problem)));
-                let has_unreported = !alert.reported_targets.contains(target_name(problems[0]));
-
-                if alert.next_send <= now && has_unreported {
-                    outlet
-                        .dispatcher
-                        .publish(firing_message(key.clone(), alert, problems, outlet));
-                    alert.reported_targets = problems
-                        .iter()
-                        .map(|problem| target_name(problem).to_owned())
-                        .collect();
-                    alert.next_send = now + UPDATE_INTERVAL_FACTOR * self.alert_after;
-                }
+                alert.publish_unreported(key, problems, now, self.alert_after, publisher);
                 return true;
             }
 
@@ -150,9 +162,9 @@ impl PersistentProblemAlerter {
                     alert.subject,
                     key.clone(),
                     resolution_text(alert),
-                    outlet.context,
+                    publisher.common,
                 );
-                outlet.dispatcher.resolve(resolution);
+                publisher.resolve(resolution);
                 return false;
             }
 
@@ -167,10 +179,10 @@ impl PersistentProblemAlerter {
         problem: &FleetProblem,
         subject: AlertSubject,
         now: Monotonic,
-        outlet: &AlertSink<'_>,
+        publisher: &StoreAlertPublisher<'_>,
     ) -> String {
         let cause = problem.cause;
-        let own_key = outlet.alert_key(&format!("{}/{}", cause.as_str(), target_name(problem)));
+        let own_key = publisher.alert_key(&format!("{}/{}", cause.as_str(), target_name(problem)));
         let own_alert_count = self
             .tracked
             .values()
@@ -182,7 +194,10 @@ impl PersistentProblemAlerter {
         let (key, target) = if gets_own_alert {
             (own_key, Some(target_name(problem).to_owned()))
         } else {
-            (outlet.alert_key(&format!("more-{}", cause.as_str())), None)
+            (
+                publisher.alert_key(&format!("more-{}", cause.as_str())),
+                None,
+            )
         };
 
         // Expired jobs are a problem only for some minutes, which `alert_after` can exceed.
@@ -229,7 +244,7 @@ fn firing_message(
     key: String,
     alert: &TrackedProblemAlert,
     problems: &[&FleetProblem],
-    outlet: &AlertSink<'_>,
+    publisher: &StoreAlertPublisher<'_>,
 ) -> AlertMessage {
     let subject = alert.subject;
     let problem = problems[0];
@@ -253,7 +268,7 @@ fn firing_message(
         queue: problem.queue.clone(),
         kind: problem.kinds.first().cloned(),
         late_seconds: held_for.map(|age| age.as_secs()),
-        ..AlertMessage::new(subject, key, text, outlet.context).with_problem(problem)
+        ..AlertMessage::new(subject, key, text, publisher.common).with_problem(problem)
     }
 }
 
@@ -308,34 +323,34 @@ mod tests {
 
     use super::*;
     use crate::alerts::board::AlertDispatcher;
-    use crate::alerts::message::AlertReporterContext;
+    use crate::alerts::message::CommonAlertFields;
     use crate::snapshot_builder::{TestSnapshotBuilder, problems_of_late_job};
 
-    /// Judges one scene each minute. Returns the urgency of the alert with this key after each, or `None` while it isn't open.
+    /// Judges one snapshot each minute. Returns the urgency of the alert with this key after each, or `None` while it isn't open.
     fn urgency_after<const N: usize>(
         key: &str,
         alert_after: Duration,
-        scenes: [TestSnapshotBuilder; N],
+        builders: [TestSnapshotBuilder; N],
     ) -> [Option<bool>; N] {
-        let board = AlertDispatcher::new(false);
-        let outlet = AlertSink {
-            dispatcher: &board,
-            context: &AlertReporterContext::default(),
+        let dispatcher = AlertDispatcher::for_urls(0);
+        let publisher = StoreAlertPublisher {
+            dispatcher: &dispatcher,
+            common: &CommonAlertFields::default(),
             store_name: "s",
         };
         let mut alerter = PersistentProblemAlerter::new(alert_after);
         let mut now = monotonic();
 
-        scenes.map(|scene| {
+        builders.map(|builder| {
             now += Duration::from_secs(60);
-            alerter.update(&scene.verdict(), now, &outlet);
-            board.firing_message(key).map(|alert| alert.urgent)
+            alerter.update(&builder.verdict(), now, &publisher);
+            dispatcher.firing_message(key).map(|alert| alert.urgent)
         })
     }
 
     #[test]
     fn the_alert_about_failures_stays_open_while_their_jobs_wait_for_retries() {
-        let scenes = [
+        let builders = [
             TestSnapshotBuilder::new().ran(0, 0, 3),
             TestSnapshotBuilder::new().ran(0, 0, 3).at(NOW + 1),
             TestSnapshotBuilder::new().long_retry(|_| ()).at(NOW + 2),
@@ -343,14 +358,14 @@ mod tests {
         ];
 
         assert_eq!(
-            urgency_after("s/failing/k", Duration::from_secs(3), scenes),
+            urgency_after("s/failing/k", Duration::from_secs(3), builders),
             [None, Some(false), Some(false), None]
         );
     }
 
     #[test]
     fn the_alert_about_unserved_jobs_ends_only_when_they_are_served() {
-        let scenes = [
+        let builders = [
             TestSnapshotBuilder::new().scheduled("typo", 1),
             // The same reading.
             TestSnapshotBuilder::new().scheduled("typo", 1),
@@ -365,30 +380,33 @@ mod tests {
         ];
 
         assert_eq!(
-            urgency_after("s/no_handler/q", Duration::from_secs(30), scenes),
+            urgency_after("s/no_handler/q", Duration::from_secs(30), builders),
             [None, None, Some(false), Some(false), Some(false), None]
         );
     }
 
     #[test]
     fn an_expired_job_alerts_after_a_minute_however_long_alert_after_is() {
-        let scenes =
-            [NOW, NOW + 1].map(|now_ms| TestSnapshotBuilder::new().expired(0, 1, true).at(now_ms));
+        let builders = [NOW, NOW + 1].map(|now_ms| {
+            TestSnapshotBuilder::new()
+                .expired_after_failure(0, 1)
+                .at(now_ms)
+        });
 
         assert_eq!(
-            urgency_after("s/expired/k", Duration::from_secs(3_600), scenes),
+            urgency_after("s/expired/k", Duration::from_secs(3_600), builders),
             [None, Some(false)]
         );
     }
 
     #[test]
     fn problems_over_the_limit_share_an_alert_with_throttled_updates() {
-        let board = AlertDispatcher::new(false);
-        let context = AlertReporterContext::default();
+        let dispatcher = AlertDispatcher::for_urls(0);
+        let common = CommonAlertFields::default();
         let start = monotonic();
-        let outlet = AlertSink {
-            dispatcher: &board,
-            context: &context,
+        let publisher = StoreAlertPublisher {
+            dispatcher: &dispatcher,
+            common: &common,
             store_name: "s",
         };
         let mut alerter = PersistentProblemAlerter::new(Duration::from_secs(1));
@@ -409,9 +427,9 @@ mod tests {
                     ..FleetHealthVerdict::default()
                 },
                 start + Duration::from_secs(second),
-                &outlet,
+                &publisher,
             );
-            board
+            dispatcher
                 .firing_message("s/more-held_key")
                 .and_then(|message| message.queue.clone())
         };

@@ -63,7 +63,7 @@ impl AlertWebhookClient {
         proxy: Option<&HttpProxy>,
     ) -> Vec<Self> {
         let count = webhooks.len();
-        let label = |url_number| {
+        let error_prefix = |url_number| {
             if count > 1 {
                 format!("URL {url_number} of {count}: ")
             } else {
@@ -72,12 +72,14 @@ impl AlertWebhookClient {
         };
         (1..)
             .zip(webhooks)
-            .map(|(url_number, webhook)| Self::new(webhook, label(url_number), proxy.cloned()))
+            .map(|(url_number, webhook)| {
+                Self::new(webhook, error_prefix(url_number), proxy.cloned())
+            })
             .collect()
     }
 
     /// Logs a warning if the format cannot work at this URL.
-    fn new(webhook: AlertWebhook, label: String, proxy: Option<HttpProxy>) -> Self {
+    fn new(webhook: AlertWebhook, error_prefix: String, proxy: Option<HttpProxy>) -> Self {
         if let Some(needed) = format::required_format(&webhook) {
             tracing::warn!(
                 alert_format = webhook.format.as_str(),
@@ -88,7 +90,7 @@ impl AlertWebhookClient {
         Self {
             client: RunnerHttpClient::new(proxy),
             webhook,
-            error_prefix: label,
+            error_prefix,
             next_call_at: monotonic(),
         }
     }
@@ -112,14 +114,14 @@ impl AlertWebhookClient {
     ) -> Result<(), AlertDeliveryError> {
         let mut pauses = RETRY_DELAYS.into_iter();
         loop {
-            let answer = self.send_once(message).await;
-            let Some(error) = answer.error else {
+            let outcome = self.send_once(message).await;
+            let Some(error) = outcome.error else {
                 return Ok(());
             };
-            if answer.retry_after > CALL_TIMEOUT {
+            if outcome.retry_after > CALL_TIMEOUT {
                 return Err(AlertDeliveryError {
                     error,
-                    retry_after: answer.retry_after,
+                    retry_after: outcome.retry_after,
                 });
             }
 
@@ -140,8 +142,8 @@ impl AlertWebhookClient {
         self.wait_for_rate_limit().await;
 
         let now_ms = wall_ms();
-        let answer = match self.send_request(message, now_ms).await {
-            Ok(answer) => answer,
+        let outcome = match self.send_request(message, now_ms).await {
+            Ok(outcome) => outcome,
             Err(error) => WebhookCallOutcome {
                 // Errors of TLS and of a proxy contain the host's name.
                 error: Some(self.scrubbed_excerpt(error, now_ms)),
@@ -149,15 +151,15 @@ impl AlertWebhookClient {
             },
         };
 
-        let pause = answer
+        let pause = outcome
             .retry_after
             .max(format::min_call_interval(self.format()));
         self.next_call_at = monotonic() + pause;
         WebhookCallOutcome {
-            error: answer
+            error: outcome
                 .error
                 .map(|error| format!("{}{error}", self.error_prefix)),
-            ..answer
+            ..outcome
         }
     }
 
@@ -173,7 +175,7 @@ impl AlertWebhookClient {
         let body = String::from_utf8_lossy(&body);
 
         let excerpt = self.scrubbed_excerpt(body.to_string(), now_ms);
-        let mut answer = WebhookCallOutcome {
+        let mut outcome = WebhookCallOutcome {
             status: Some(status.as_u16()),
             body: Some(excerpt.clone()),
             ..WebhookCallOutcome::default()
@@ -186,12 +188,12 @@ impl AlertWebhookClient {
                 _ => "",
             };
             let colon = if excerpt.is_empty() { "" } else { ": " };
-            answer.error = Some(format!("it answered {status}{explanation}{colon}{excerpt}"));
+            outcome.error = Some(format!("it answered {status}{explanation}{colon}{excerpt}"));
 
             let retry_after = Duration::from_millis(retry_after_ms(&head.headers).unwrap_or(0));
-            answer.retry_after = retry_after.min(RETRY_AFTER_MAX);
+            outcome.retry_after = retry_after.min(RETRY_AFTER_MAX);
         }
-        Ok(answer)
+        Ok(outcome)
     }
 
     /// The start of a text, on one line and without the secrets of a call at this time.

@@ -17,7 +17,7 @@ use hourhand_util::phrases::{abbreviated_list, human_duration, job_count};
 use super::message::AlertMessage;
 use super::overdue::{LateQueueDetector, OverdueQueue};
 use super::persistent::UPDATE_INTERVAL_FACTOR;
-use super::sink::AlertSink;
+use super::sink::StoreAlertPublisher;
 use crate::verdict::FleetHealthVerdict;
 use crate::verdict::unserved::START_A_RUNNER;
 
@@ -38,7 +38,6 @@ pub(super) struct LateQueueAlerter {
     next_causes_update: Monotonic,
 }
 
-/// A late queue that shares an alert.
 struct SharedAlertMember {
     urgent: bool,
     is_reported: bool,
@@ -62,7 +61,7 @@ impl LateQueueAlerter {
         verdict: &FleetHealthVerdict,
         is_runner: bool,
         now: Monotonic,
-        outlet: &AlertSink<'_>,
+        publisher: &StoreAlertPublisher<'_>,
     ) {
         let Some(reading) = &verdict.reading else {
             return;
@@ -88,9 +87,9 @@ impl LateQueueAlerter {
             return;
         }
 
-        let no_runner_key = outlet.alert_key("runners");
-        let had_no_runner_alert = outlet.dispatcher.is_open(&no_runner_key);
-        self.resolve_recovered(verdict, has_no_runner, now, outlet);
+        let no_runner_key = publisher.alert_key("runners");
+        let had_no_runner_alert = publisher.dispatcher.is_open(&no_runner_key);
+        self.resolve_recovered(verdict, has_no_runner, now, publisher);
         if had_no_runner_alert {
             // A new runner has until the end of that alert to catch up.
             return;
@@ -99,8 +98,8 @@ impl LateQueueAlerter {
             if !stuck.is_empty() {
                 stuck.sort_by_key(|late| !late.problem.is_urgent());
                 let message =
-                    shared_message(no_runner_key, &stuck, Some(DelayCause::NoRunner), outlet);
-                outlet.dispatcher.publish(message);
+                    shared_message(no_runner_key, &stuck, Some(DelayCause::NoRunner), publisher);
+                publisher.publish(message);
             }
             return;
         }
@@ -108,10 +107,10 @@ impl LateQueueAlerter {
         let is_runner_loading =
             serving_runners(&reading.sessions, reading_ms).any(|info| info.loading);
         stuck.sort_by_key(|late| Reverse((late.problem.is_urgent(), late.delay)));
-        self.publish_own_alerts(&stuck, is_runner_loading, now, outlet);
+        self.publish_own_alerts(&stuck, is_runner_loading, now, publisher);
 
         stuck.retain(|late| self.shared_members.contains_key(late.queue));
-        self.publish_shared_alert(stuck, now, outlet);
+        self.publish_shared_alert(stuck, now, publisher);
     }
 
     /// Fires or updates the alerts of single queues. Queues over the limit join the shared alert.
@@ -120,9 +119,9 @@ impl LateQueueAlerter {
         stuck: &[OverdueQueue<'_>],
         is_runner_loading: bool,
         now: Monotonic,
-        outlet: &AlertSink<'_>,
+        publisher: &StoreAlertPublisher<'_>,
     ) {
-        let mut own_alerts = outlet.dispatcher.firing_messages(AlertSubject::Overdue);
+        let mut own_alerts = publisher.dispatcher.firing_messages(AlertSubject::Overdue);
         own_alerts.retain(|alert| alert.queue.is_some());
         let mut total_count = own_alerts.len();
         let mut urgent_count = own_alerts.iter().filter(|alert| alert.urgent).count();
@@ -156,9 +155,7 @@ impl LateQueueAlerter {
 
             let may_be_loading_handler = cause == DelayCause::NoHandler && is_runner_loading;
             if !may_be_loading_handler {
-                outlet
-                    .dispatcher
-                    .publish(single_queue_message(late, outlet));
+                publisher.publish(single_queue_message(late, publisher));
             }
         }
     }
@@ -188,9 +185,9 @@ impl LateQueueAlerter {
         &mut self,
         mut stuck: Vec<OverdueQueue<'_>>,
         now: Monotonic,
-        outlet: &AlertSink<'_>,
+        publisher: &StoreAlertPublisher<'_>,
     ) {
-        let key = outlet.alert_key("more-queues");
+        let key = publisher.alert_key("more-queues");
         let urgent = self.shared_members.values().any(|member| member.urgent);
         let is_reported = |late: &OverdueQueue<'_>| self.shared_members[late.queue].is_reported;
 
@@ -203,7 +200,7 @@ impl LateQueueAlerter {
             return;
         }
 
-        let open_alert = outlet.dispatcher.firing_message(&key);
+        let open_alert = publisher.dispatcher.firing_message(&key);
         if open_alert.is_some_and(|open| open.urgent == urgent) {
             if now < self.next_members_update || stuck.iter().all(is_reported) {
                 return;
@@ -211,9 +208,7 @@ impl LateQueueAlerter {
             self.next_members_update = now + UPDATE_INTERVAL_FACTOR * self.alert_after;
         }
 
-        outlet
-            .dispatcher
-            .publish(shared_message(key, &stuck, None, outlet));
+        publisher.publish(shared_message(key, &stuck, None, publisher));
         for late in stuck {
             if let Some(member) = self.shared_members.get_mut(late.queue) {
                 member.is_reported = true;
@@ -227,14 +222,14 @@ impl LateQueueAlerter {
         verdict: &FleetHealthVerdict,
         has_no_runner: bool,
         now: Monotonic,
-        outlet: &AlertSink<'_>,
+        publisher: &StoreAlertPublisher<'_>,
     ) {
         let is_late =
             |queue: &Name| self.detector.is_late(queue) || waits_for_application(queue, verdict);
         self.shared_members
             .retain(|queue, _| self.detector.is_late(queue));
 
-        for open in outlet.dispatcher.firing_messages(AlertSubject::Overdue) {
+        for open in publisher.dispatcher.firing_messages(AlertSubject::Overdue) {
             let (is_healthy, text) = match (&open.queue, open.cause) {
                 (Some(queue), _) => (!is_late(queue), format!("queue {queue} is on time again")),
                 (None, Some(_)) if !has_no_runner => (true, "a runner is live again".to_owned()),
@@ -251,9 +246,9 @@ impl LateQueueAlerter {
                 AlertSubject::Overdue,
                 open.key.clone(),
                 text,
-                outlet.context,
+                publisher.common,
             );
-            outlet
+            publisher
                 .dispatcher
                 .track_recovery(resolution, is_healthy, now, self.alert_after);
         }
@@ -264,19 +259,19 @@ impl LateQueueAlerter {
 /// or snoozes, but is still late.
 fn waits_for_application(queue: &Name, verdict: &FleetHealthVerdict) -> bool {
     let FleetHealthVerdict {
-        reading: seen,
-        last_hour: hour,
+        reading,
+        last_hour,
         runners,
         ..
     } = verdict;
-    let mut queues = seen.iter().flat_map(|seen| &seen.counts.queues);
+    let mut queues = reading.iter().flat_map(|reading| &reading.counts.queues);
     let Some(counts) = queues.find(|counts| counts.queue == *queue) else {
         return false;
     };
 
     let has_completed_lately = |kind: &Name| {
-        hour.counts.iter().any(|runs| {
-            runs.minute + RECENT_MINUTES > hour.minute
+        last_hour.counts.iter().any(|runs| {
+            runs.minute + RECENT_MINUTES > last_hour.minute
                 && runs.kind == kind.as_str()
                 && runs.succeeded() > 0
         })
@@ -290,11 +285,14 @@ fn waits_for_application(queue: &Name, verdict: &FleetHealthVerdict) -> bool {
     has_jobs && waiting_kinds.any(|kind| counts.kinds.contains(kind) && !has_completed_lately(kind))
 }
 
-fn single_queue_message(stuck: &OverdueQueue<'_>, outlet: &AlertSink<'_>) -> AlertMessage {
+fn single_queue_message(
+    stuck: &OverdueQueue<'_>,
+    publisher: &StoreAlertPublisher<'_>,
+) -> AlertMessage {
     let OverdueQueue {
         queue,
-        overdue_jobs: overdue,
-        delay: late,
+        overdue_jobs,
+        delay,
         problem,
     } = *stuck;
 
@@ -305,16 +303,17 @@ fn single_queue_message(stuck: &OverdueQueue<'_>, outlet: &AlertSink<'_>) -> Ale
     };
     let text = format!(
         "{} of queue {queue}, overdue by up to {}: {reason}",
-        job_count(overdue),
-        human_duration(late)
+        job_count(overdue_jobs),
+        human_duration(delay)
     );
 
-    let key = outlet.alert_key(&format!("overdue/{queue}"));
+    let key = publisher.alert_key(&format!("overdue/{queue}"));
     AlertMessage {
         queue: Some(queue.clone()),
-        overdue: Some(overdue),
-        late_seconds: Some(late.as_secs()),
-        ..AlertMessage::new(AlertSubject::Overdue, key, text, outlet.context).with_problem(problem)
+        overdue: Some(overdue_jobs),
+        late_seconds: Some(delay.as_secs()),
+        ..AlertMessage::new(AlertSubject::Overdue, key, text, publisher.common)
+            .with_problem(problem)
     }
 }
 
@@ -323,9 +322,9 @@ fn shared_message(
     key: String,
     stuck: &[OverdueQueue<'_>],
     cause: Option<DelayCause>,
-    outlet: &AlertSink<'_>,
+    publisher: &StoreAlertPublisher<'_>,
 ) -> AlertMessage {
-    let late = stuck
+    let max_delay = stuck
         .iter()
         .map(|member| member.delay)
         .max()
@@ -341,7 +340,7 @@ fn shared_message(
     let text = format!(
         "{} of queues {queues}, overdue by up to {}{reason}",
         job_count(overdue),
-        human_duration(late)
+        human_duration(max_delay)
     );
 
     AlertMessage {
@@ -349,8 +348,8 @@ fn shared_message(
         size: Some(overdue),
         next_step: Some(next_step.to_owned()),
         overdue: Some(overdue),
-        late_seconds: Some(late.as_secs()),
-        ..AlertMessage::new(AlertSubject::Overdue, key, text, outlet.context)
+        late_seconds: Some(max_delay.as_secs()),
+        ..AlertMessage::new(AlertSubject::Overdue, key, text, publisher.common)
             .with_problem(stuck[0].problem)
     }
 }
@@ -371,26 +370,26 @@ mod tests {
 
     use super::*;
     use crate::alerts::board::AlertDispatcher;
-    use crate::alerts::message::AlertReporterContext;
+    use crate::alerts::message::CommonAlertFields;
     use crate::snapshot_builder::TestSnapshotBuilder;
 
-    /// Whether the alert is open after each look, ten seconds apart. The queue is `L`ate, on time (`.`), or its only job is
+    /// Whether the alert is open after each check, ten seconds apart. The queue is `L`ate, on time (`.`), or its only job is
     /// `P`robing or `S`noozing. `=` repeats a late reading.
-    fn open_after(looks: &str) -> String {
-        let board = AlertDispatcher::new(false);
-        let outlet = AlertSink {
-            dispatcher: &board,
-            context: &AlertReporterContext::default(),
+    fn open_after(checks: &str) -> String {
+        let dispatcher = AlertDispatcher::for_urls(0);
+        let publisher = StoreAlertPublisher {
+            dispatcher: &dispatcher,
+            common: &CommonAlertFields::default(),
             store_name: "s",
         };
         let start = monotonic();
-        let mut queues = LateQueueAlerter::new(Duration::from_secs(30), start);
+        let mut alerter = LateQueueAlerter::new(Duration::from_secs(30), start);
         let mut now_ms = NOW;
 
         let mut open = String::new();
-        for (index, look) in (0..).zip(looks.chars()) {
-            now_ms += u64::from(look != '=');
-            let scene = match look {
+        for (index, check) in (0..).zip(checks.chars()) {
+            now_ms += u64::from(check != '=');
+            let builder = match check {
                 '.' => TestSnapshotBuilder::new(),
                 'S' => TestSnapshotBuilder::new()
                     .scheduled("k", 1)
@@ -398,13 +397,13 @@ mod tests {
                 'P' => TestSnapshotBuilder::new().running(1, 3).application_down(),
                 _ => TestSnapshotBuilder::new().overdue(1, 90_000),
             };
-            queues.update(
-                &scene.at(now_ms).verdict(),
+            alerter.update(
+                &builder.at(now_ms).verdict(),
                 true,
                 start + Duration::from_secs(10 * index),
-                &outlet,
+                &publisher,
             );
-            open.push(if board.is_open("s/overdue/q") {
+            open.push(if dispatcher.is_open("s/overdue/q") {
                 '!'
             } else {
                 '.'

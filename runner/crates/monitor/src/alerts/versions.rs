@@ -10,7 +10,7 @@ use hourhand_fleet::open_alert::AlertSubject;
 use hourhand_util::phrases::human_duration;
 
 use super::message::AlertMessage;
-use super::sink::AlertSink;
+use super::sink::StoreAlertPublisher;
 use crate::verdict::runners::version_difference_problem;
 
 /// A difference is reported once it has made no progress for this multiple of `alert_after`.
@@ -62,7 +62,7 @@ impl VersionMismatchAlerter {
         &mut self,
         differences: &[VersionDifference],
         now: Monotonic,
-        outlet: &AlertSink<'_>,
+        publisher: &StoreAlertPublisher<'_>,
     ) {
         let mut stalled = Vec::new();
         let mut has_unreported = false;
@@ -97,14 +97,14 @@ impl VersionMismatchAlerter {
             now.saturating_duration_since(tracked.last_seen) < self.alert_after * 2
         });
 
-        let key = outlet.alert_key("versions");
-        let message = |text| AlertMessage::new(AlertSubject::Versions, key, text, outlet.context);
+        let key = publisher.alert_key("versions");
+        let message = |text| AlertMessage::new(AlertSubject::Versions, key, text, publisher.common);
         if has_unreported {
             let text = describe_differences(&stalled, self.alert_after * STALL_FACTOR);
             let kind = stalled
                 .iter()
                 .find_map(|difference| difference.kinds.first().cloned());
-            outlet.dispatcher.publish(AlertMessage {
+            publisher.publish(AlertMessage {
                 kind,
                 ..message(text).with_problem(&version_difference_problem(stalled[0]))
             });
@@ -114,7 +114,7 @@ impl VersionMismatchAlerter {
             .all(|tracked| tracked.reported_as.is_none())
         {
             let text = "the live runners no longer differ in their versions".to_owned();
-            outlet.dispatcher.resolve(message(text));
+            publisher.resolve(message(text));
         }
     }
 }
@@ -147,36 +147,37 @@ mod tests {
 
     use super::*;
     use crate::alerts::board::AlertDispatcher;
-    use crate::alerts::message::AlertReporterContext;
+    use crate::alerts::message::CommonAlertFields;
 
-    /// Looks once a minute at runners with these versions, one letter for each. Returns `!` where the alert is open.
+    /// Checks runners with these versions once a minute, one letter for each. Returns `!` where the
+    /// alert is open.
     fn open(fleets: &str) -> String {
-        let board = AlertDispatcher::new(false);
-        let context = AlertReporterContext::default();
+        let dispatcher = AlertDispatcher::for_urls(0);
+        let common = CommonAlertFields::default();
         let start = monotonic();
-        let outlet = AlertSink {
-            dispatcher: &board,
-            context: &context,
+        let publisher = StoreAlertPublisher {
+            dispatcher: &dispatcher,
+            common: &common,
             store_name: "s",
         };
-        let mut versions = VersionMismatchAlerter::new(Duration::from_secs(60));
-        let look = |(minute, fleet): (u64, &str)| {
+        let mut alerter = VersionMismatchAlerter::new(Duration::from_secs(60));
+        let check = |(minute, fleet): (u64, &str)| {
             let live: Vec<_> = fleet
                 .chars()
                 .map(|version| runner_on("r", &version.to_string()))
                 .collect();
-            versions.update(
+            alerter.update(
                 &differences(&live),
                 start + Duration::from_secs(60 * minute),
-                &outlet,
+                &publisher,
             );
-            if board.is_open("s/versions") {
+            if dispatcher.is_open("s/versions") {
                 '!'
             } else {
                 '.'
             }
         };
-        (0..).zip(fleets.split_whitespace()).map(look).collect()
+        (0..).zip(fleets.split_whitespace()).map(check).collect()
     }
 
     #[test]

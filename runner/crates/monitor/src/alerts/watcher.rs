@@ -19,12 +19,12 @@ use super::board::AlertDispatcher;
 use super::canaries::{self, CanaryEventPoller};
 use super::dead_letters::{DeadLetterAlertUpdate, DeadLetterTracker, REPORT_INTERVAL};
 use super::ledger::OpenAlertStore;
-use super::message::{AlertMessage, AlertReporterContext};
+use super::message::{AlertMessage, CommonAlertFields};
 use super::outboxes::OutboxAlerter;
 use super::overdue::waits_for_fleet_limit;
 use super::persistent::PersistentProblemAlerter;
 use super::queues::LateQueueAlerter;
-use super::sink::AlertSink;
+use super::sink::StoreAlertPublisher;
 use super::versions::VersionMismatchAlerter;
 use crate::verdict::{self, FleetHealthVerdict};
 use crate::verdict_cache::HealthVerdictCache;
@@ -36,10 +36,10 @@ const IDLE_CHECK_INTERVAL_MAX: Duration = Duration::from_secs(30);
 
 pub(super) struct AlertWatcher {
     alert_after: Duration,
-    view: Arc<StoreStatsCache>,
+    stats_cache: Arc<StoreStatsCache>,
     verdicts: HealthVerdictCache,
     runner: Option<RunnerStatus>,
-    context: AlertReporterContext,
+    common: CommonAlertFields,
     /// `None` without a webhook.
     alert_store: Option<OpenAlertStore>,
     alerters: StoreAlerters,
@@ -80,36 +80,36 @@ impl AlertWatcher {
     pub(super) fn new(
         name: String,
         alert_after: Duration,
-        view: Arc<StoreStatsCache>,
+        stats_cache: Arc<StoreStatsCache>,
         runner: Option<RunnerStatus>,
-        ledger: Option<OpenAlertStore>,
+        alert_store: Option<OpenAlertStore>,
     ) -> Self {
-        let context = AlertReporterContext {
+        let common = CommonAlertFields {
             runner: name,
-            store: view.store().describe(),
-            ..AlertReporterContext::default()
+            store: stats_cache.store().describe(),
+            ..CommonAlertFields::default()
         };
         let own_claims = runner.as_ref().map(|runner| runner.claims.clone());
 
         Self {
             alert_after,
-            verdicts: HealthVerdictCache::new(view.clone(), own_claims),
-            view,
+            verdicts: HealthVerdictCache::new(stats_cache.clone(), own_claims),
+            stats_cache,
             runner,
-            context,
-            alert_store: ledger,
+            common,
+            alert_store,
             alerters: StoreAlerters::new(alert_after),
             unreadable_since: None,
         }
     }
 
     /// Checks for problems until the future is dropped.
-    pub(super) async fn run(mut self, board: &AlertDispatcher) {
+    pub(super) async fn run(mut self, dispatcher: &AlertDispatcher) {
         let mut was_reporter = false;
 
         loop {
             let began = monotonic();
-            self.check_own_claims(board);
+            self.check_own_claims(dispatcher);
 
             let is_reporter = self
                 .runner
@@ -119,11 +119,11 @@ impl AlertWatcher {
                 // Another runner reports. If this one takes over, it must start from that moment.
                 self.alerters = StoreAlerters::new(self.alert_after);
                 if was_reporter {
-                    board.hand_over();
+                    dispatcher.hand_over();
                 }
-            } else if self.alerters.next_check <= began || board.has_recovering_alert() {
-                let result = self.check_store(board).await;
-                self.check_store_readable(result.err(), board);
+            } else if self.alerters.next_check <= began || dispatcher.has_recovering_alert() {
+                let result = self.check_store(dispatcher).await;
+                self.check_store_readable(result.err(), dispatcher);
             }
             was_reporter = is_reporter;
 
@@ -135,24 +135,24 @@ impl AlertWatcher {
 
     /// Alerts if this runner's own claims fail. A runner whose slots are all busy is healthy: jobs
     /// that wait for it get the alert `overdue`.
-    fn check_own_claims(&mut self, board: &AlertDispatcher) {
+    fn check_own_claims(&mut self, dispatcher: &AlertDispatcher) {
         let Some(runner) = &self.runner else { return };
-        self.context.last_claim_seconds = Some(runner.claims.time_since_success().as_secs());
-        self.context.round_trip_ms = runner
+        self.common.last_claim_seconds = Some(runner.claims.time_since_success().as_secs());
+        self.common.round_trip_ms = runner
             .claims
             .round_trip()
             .map(|took| took.as_millis() as u64);
 
-        let name = &self.context.runner;
+        let name = &self.common.runner;
         let message = |text| {
             let key = format!("claims/{name}");
-            AlertMessage::new(AlertSubject::Claims, key, text, &self.context)
+            AlertMessage::new(AlertSubject::Claims, key, text, &self.common)
         };
 
         let readiness = runner.claims.check_ready();
         let is_healthy = matches!(readiness, Ok(()) | Err(NotReadyReason::Full { .. }));
         let resolution = message(format!("runner {name} claims jobs again"));
-        board.track_recovery(resolution, is_healthy, monotonic(), self.alert_after);
+        dispatcher.track_recovery(resolution, is_healthy, monotonic(), self.alert_after);
 
         if let Err(ref reason @ NotReadyReason::NoClaim { since, ref error }) = readiness
             && since >= self.alert_after.max(READY_FOR)
@@ -165,29 +165,29 @@ impl AlertWatcher {
             };
             let message =
                 message(format!("runner {name} starts no jobs: {reason}")).with_problem(&problem);
-            if !board.is_open(&message.key) {
-                board.publish(message);
+            if !dispatcher.is_open(&message.key) {
+                dispatcher.publish(message);
             }
         }
     }
 
     /// Alerts if `hourhand watch` can't read the store. In a runner, the alert about claims covers that.
-    fn check_store_readable(&mut self, error: Option<StoreError>, board: &AlertDispatcher) {
+    fn check_store_readable(&mut self, error: Option<StoreError>, dispatcher: &AlertDispatcher) {
         if self.runner.is_some() {
             return;
         }
 
-        let name = &self.context.runner;
+        let name = &self.common.runner;
         let message = |text| {
             AlertMessage::new(
                 AlertSubject::Store,
                 format!("store/{name}"),
                 text,
-                &self.context,
+                &self.common,
             )
         };
         let resolution = message(format!("{name} can read the store again"));
-        board.track_recovery(resolution, error.is_none(), monotonic(), self.alert_after);
+        dispatcher.track_recovery(resolution, error.is_none(), monotonic(), self.alert_after);
 
         let Some(error) = error else {
             self.unreadable_since = None;
@@ -203,72 +203,72 @@ impl AlertWatcher {
             human_duration(outage)
         );
         let message = message(text).with_problem(&verdict::unavailable_store_problem(&error));
-        if outage >= self.alert_after && !board.is_open(&message.key) {
-            board.publish(message);
+        if outage >= self.alert_after && !dispatcher.is_open(&message.key) {
+            dispatcher.publish(message);
         }
     }
 
     /// Reads the latest verdict, passes it to every alerter, and schedules the next check.
-    async fn check_store(&mut self, board: &AlertDispatcher) -> Result<(), StoreError> {
+    async fn check_store(&mut self, dispatcher: &AlertDispatcher) -> Result<(), StoreError> {
         let began = monotonic();
         let (verdict, reading) = match self.verdicts.read().await {
             Ok(latest) => latest,
             Err(error) => {
-                self.check_outboxes(board, None);
+                self.check_outboxes(dispatcher, None);
                 return Err(error);
             }
         };
 
         if self.alerters.store_name.is_none() {
-            self.alerters.store_name = Some(read_store_name(&**self.view.store()).await?);
+            self.alerters.store_name = Some(read_store_name(&**self.stats_cache.store()).await?);
         }
-        if let Some(ledger) = &self.alert_store {
-            ledger.load_into(board).await;
+        if let Some(alert_store) = &self.alert_store {
+            alert_store.load_into(dispatcher).await;
         }
-        self.update_context(&reading);
-        self.check_outboxes(board, Some(&verdict.runners));
+        self.update_common_fields(&reading);
+        self.check_outboxes(dispatcher, Some(&verdict.runners));
 
-        let outlet = AlertSink {
-            dispatcher: board,
-            context: &self.context,
+        let publisher = StoreAlertPublisher {
+            dispatcher,
+            common: &self.common,
             store_name: self.alerters.store_name.as_deref().unwrap_or_default(),
         };
-        let store = &**self.view.store();
+        let store = &**self.stats_cache.store();
         self.alerters
             .versions
-            .update(&verdict.differences, began, &outlet);
-        self.alerters.persistent.update(&verdict, began, &outlet);
+            .update(&verdict.differences, began, &publisher);
+        self.alerters.persistent.update(&verdict, began, &publisher);
 
         self.alerters
             .dead_letters
             .poll(store, &reading.counts)
             .await?;
         for (kind, update) in self.alerters.dead_letters.take_due_updates(began) {
-            report_dead_letters(kind, &update, &outlet);
+            report_dead_letters(kind, &update, &publisher);
         }
         for (kind, event) in self.alerters.canaries.poll(store, &reading).await? {
-            report_canary(&kind, &event, &outlet);
+            report_canary(&kind, &event, &publisher);
         }
 
         let is_runner = self.runner.is_some();
         self.alerters
             .queues
-            .update(&verdict, is_runner, began, &outlet);
-        if let Some(ledger) = &mut self.alert_store {
-            ledger.resolve_inherited(&verdict, began, &outlet);
+            .update(&verdict, is_runner, began, &publisher);
+        if let Some(alert_store) = &mut self.alert_store {
+            alert_store.resolve_inherited(&verdict, began, &publisher);
         }
 
         self.alerters.next_check = began + self.min_time_to_next_check(&verdict);
         Ok(())
     }
 
-    fn update_context(&mut self, reading: &StoreSnapshot) {
+    fn update_common_fields(&mut self, reading: &StoreSnapshot) {
         let runners = || serving_runners(&reading.sessions, reading.counts.now_ms);
-        self.context.slots = Some(runners().map(|info| info.concurrency).sum());
-        self.context.running = Some(runners().map(|info| info.running).sum());
+        self.common.slots = Some(runners().map(|info| info.concurrency).sum());
+        self.common.running = Some(runners().map(|info| info.running).sum());
 
         if self.runner.is_none() {
-            self.context.round_trip_ms = Some(reading.took.as_millis() as u64);
+            self.common.round_trip_ms = Some(reading.took.as_millis() as u64);
         }
     }
 
@@ -291,15 +291,15 @@ impl AlertWatcher {
 
     /// Checks the outbox tables. `runners` is `None` if the store can't be read. A runner then still
     /// has its own reports.
-    fn check_outboxes(&mut self, board: &AlertDispatcher, runners: Option<&[LiveRunner]>) {
-        let Some(store) = &self.alerters.store_name else {
+    fn check_outboxes(&mut self, dispatcher: &AlertDispatcher, runners: Option<&[LiveRunner]>) {
+        let Some(store_name) = &self.alerters.store_name else {
             return;
         };
         let now = monotonic();
-        let outlet = AlertSink {
-            dispatcher: board,
-            context: &self.context,
-            store_name: store,
+        let publisher = StoreAlertPublisher {
+            dispatcher,
+            common: &self.common,
+            store_name,
         };
 
         let Some(runners) = runners else {
@@ -308,14 +308,14 @@ impl AlertWatcher {
                 .iter()
                 .flat_map(|runner| runner.metrics.outboxes.reports())
                 .collect();
-            return self.alerters.outboxes.update(own_reports, now, &outlet);
+            return self.alerters.outboxes.update(own_reports, now, &publisher);
         };
 
         self.alerters
             .outboxes
-            .update(merged_outbox_reports(runners), now, &outlet);
+            .update(merged_outbox_reports(runners), now, &publisher);
         if !runners.is_empty() {
-            self.alerters.outboxes.resolve_unreported(now, &outlet);
+            self.alerters.outboxes.resolve_unreported(now, &publisher);
         }
     }
 }
@@ -332,21 +332,25 @@ async fn read_store_name(store: &dyn Store) -> Result<String, StoreError> {
     }
 }
 
-fn report_canary(kind: &Name, event: &CanaryEvent, outlet: &AlertSink<'_>) {
+fn report_canary(kind: &Name, event: &CanaryEvent, publisher: &StoreAlertPublisher<'_>) {
     // Each decision has its own key, so the next one doesn't replace it before it is sent.
-    let key = outlet.alert_key(&format!("canary/{kind}/{}", event.at_ms));
+    let key = publisher.alert_key(&format!("canary/{kind}/{}", event.at_ms));
     let text = canaries::describe_event(kind, event);
-    outlet.dispatcher.publish_info(AlertMessage {
+    publisher.dispatcher.publish_info(AlertMessage {
         kind: Some(kind.clone()),
-        ..AlertMessage::new(AlertSubject::Canary, key, text, outlet.context)
+        ..AlertMessage::new(AlertSubject::Canary, key, text, publisher.common)
     });
 }
 
-fn report_dead_letters(kind: Name, update: &DeadLetterAlertUpdate, outlet: &AlertSink<'_>) {
-    let key = outlet.alert_key(&format!("dead/{kind}"));
+fn report_dead_letters(
+    kind: Name,
+    update: &DeadLetterAlertUpdate,
+    publisher: &StoreAlertPublisher<'_>,
+) {
+    let key = publisher.alert_key(&format!("dead/{kind}"));
     let message = |text| AlertMessage {
         kind: Some(kind.clone()),
-        ..AlertMessage::new(AlertSubject::DeadLetters, key, text, outlet.context)
+        ..AlertMessage::new(AlertSubject::DeadLetters, key, text, publisher.common)
     };
 
     match *update {
@@ -361,7 +365,7 @@ fn report_dead_letters(kind: Name, update: &DeadLetterAlertUpdate, outlet: &Aler
                 format!("{at_least}{letters} of kind {kind}; the commonest reason: {reason}");
             let problem = verdict::failures::dead_letters_problem(kind.as_str(), count);
 
-            outlet.dispatcher.publish(AlertMessage {
+            publisher.publish(AlertMessage {
                 dead: Some(count),
                 reason: Some(reason),
                 ..message(text).with_problem(&problem)
@@ -372,7 +376,7 @@ fn report_dead_letters(kind: Name, update: &DeadLetterAlertUpdate, outlet: &Aler
                 "no new dead letters of kind {kind} for {}",
                 human_duration(REPORT_INTERVAL)
             );
-            outlet.dispatcher.resolve(message(text));
+            publisher.resolve(message(text));
         }
     }
 }

@@ -52,7 +52,7 @@ fn verdict_for(queues: Vec<QueueCounts>) -> FleetHealthVerdict {
 
     let counts = hourhand_store::NamespaceCounts { queues, ..counts() };
     let sessions = vec![session(&["close"], 0)];
-    let seen = StoreSnapshot {
+    let reading = StoreSnapshot {
         counts,
         backlogs,
         sessions,
@@ -60,7 +60,7 @@ fn verdict_for(queues: Vec<QueueCounts>) -> FleetHealthVerdict {
         took: Duration::ZERO,
     };
     TestSnapshotBuilder::without_runners()
-        .edit_reading(|empty| *empty = seen)
+        .edit_reading(|empty| *empty = reading)
         .verdict()
 }
 
@@ -231,7 +231,7 @@ async fn a_hundred_kinds_get_series_and_the_rest_are_summed() {
             Outcome::Released { message: None },
             None,
         );
-        let answers = [
+        let replies = [
             SettleReply::Done,
             SettleReply::Conflict,
             SettleReply::Stale,
@@ -239,7 +239,7 @@ async fn a_hundred_kinds_get_series_and_the_rest_are_summed() {
         ];
         status
             .metrics
-            .record_settlements(&[done.clone(), done.clone(), done, unserved], &answers);
+            .record_settlements(&[done.clone(), done.clone(), done, unserved], &replies);
     }
 
     let dir = tempfile::tempdir().expect("a directory");

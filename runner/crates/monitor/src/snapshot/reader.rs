@@ -35,13 +35,13 @@ impl FleetSnapshotReader {
     /// Reads the parts of a snapshot that `reading` lacks. Fails only if the store doesn't answer.
     pub(crate) async fn read(
         &mut self,
-        view: &StoreStatsCache,
+        stats_cache: &StoreStatsCache,
         reading: &StoreSnapshotWithLanes,
         own_claim_error: Option<StoreError>,
     ) -> Result<FleetSnapshot, StoreError> {
-        let store = &**view.store();
-        let seen = &reading.snapshot;
-        let counts = &seen.counts;
+        let store = &**stats_cache.store();
+        let snapshot = &reading.snapshot;
+        let counts = &snapshot.counts;
 
         let held_keys = async {
             let may_have_held_keys = counts
@@ -56,11 +56,16 @@ impl FleetSnapshotReader {
         };
         let events = async {
             let events = events::list(store).await?;
-            let skipping = BlockedSchedule::still_blocked(store, &events, counts.now_ms).await?;
-            Ok((events, skipping))
+            let skipping_schedules =
+                BlockedSchedule::still_blocked(store, &events, counts.now_ms).await?;
+            Ok((events, skipping_schedules))
         };
-        let (hour, held_keys, events, takes_jobs) =
-            tokio::join!(view.last_hour(), held_keys, events, store.takes_jobs());
+        let (last_hour, held_keys, events, takes_jobs) = tokio::join!(
+            stats_cache.last_hour(),
+            held_keys,
+            events,
+            store.takes_jobs()
+        );
 
         let enqueue_error = match takes_jobs {
             Err(error @ (StoreError::Full(_) | StoreError::NotReady(_))) => Some(error),
@@ -73,23 +78,28 @@ impl FleetSnapshotReader {
         }
 
         let mut unreadable = Vec::new();
-        let (events, skipping) = or_note_unreadable(
+        let (events, skipping_schedules) = or_note_unreadable(
             events,
             "events",
             &[DataLost, LostRunner, SkippedSchedule, RefusedEnqueues],
             &mut unreadable,
         );
-        let hour = or_note_unreadable(hour, "counts of runs", &[Failing, Expired], &mut unreadable);
-        let retries = self.retry_search.read(store, counts, &hour).await;
+        let last_hour = or_note_unreadable(
+            last_hour,
+            "counts of runs",
+            &[Failing, Expired],
+            &mut unreadable,
+        );
+        let retries = self.retry_search.read(store, counts, &last_hour).await;
 
         Ok(FleetSnapshot {
-            reading: seen.clone(),
+            reading: snapshot.clone(),
             waiting: reading.waiting.clone(),
-            runners: live_runners(&seen.sessions, &seen.reports, counts.now_ms),
-            last_hour: hour,
+            runners: live_runners(&snapshot.sessions, &snapshot.reports, counts.now_ms),
+            last_hour,
             held_keys: or_note_unreadable(held_keys, "keys", &[HeldKey], &mut unreadable),
             events,
-            skipping_schedules: skipping,
+            skipping_schedules,
             retries: or_note_unreadable(retries, "retries", &[Retrying], &mut unreadable),
             schedules: self.schedules.clone(),
             findings: self.findings.clone(),
@@ -103,13 +113,10 @@ impl FleetSnapshotReader {
     async fn refresh_findings_and_schedules(
         &mut self,
         store: &dyn Store,
-        StoreSnapshotWithLanes {
-            snapshot: seen,
-            waiting,
-        }: &StoreSnapshotWithLanes,
+        StoreSnapshotWithLanes { snapshot, waiting }: &StoreSnapshotWithLanes,
     ) {
         let began = monotonic();
-        let now_ms = seen.counts.now_ms;
+        let now_ms = snapshot.counts.now_ms;
         self.findings = store.quick_findings().await.unwrap_or_default();
 
         // The next job of a schedule is in its lane already.
@@ -117,7 +124,7 @@ impl FleetSnapshotReader {
         let are_all_lanes_served = waiting
             .0
             .keys()
-            .all(|lane| is_lane_served(&lane.kind, &lane.queue, &seen.sessions, now_ms));
+            .all(|lane| is_lane_served(&lane.kind, &lane.queue, &snapshot.sessions, now_ms));
         if !are_all_lanes_served {
             let all = schedules::read_all(store).await.unwrap_or_default();
             for (name, record) in all.schedules {

@@ -59,9 +59,9 @@ impl RetryingJobScanner {
         &mut self,
         store: &dyn FindJobs,
         counts: &NamespaceCounts,
-        hour: &LastHourCounts,
+        last_hour: &LastHourCounts,
     ) -> Result<Arc<RetryingJobs>, StoreError> {
-        let scopes = self.scopes_to_scan(counts, hour);
+        let scopes = self.scopes_to_scan(counts, last_hour);
         let began = monotonic();
 
         let is_quiet = self.last.found.is_empty() && scopes == self.scopes;
@@ -122,10 +122,10 @@ impl RetryingJobScanner {
     fn scopes_to_scan(
         &self,
         counts: &NamespaceCounts,
-        hour: &LastHourCounts,
+        last_hour: &LastHourCounts,
     ) -> Vec<RetryScanScope> {
         let kinds_failed_since = |minute: u64| -> BTreeSet<&str> {
-            let failed = hour
+            let failed = last_hour
                 .counts
                 .iter()
                 .filter(|runs| runs.minute >= minute && runs.failed() > 0);
@@ -135,7 +135,7 @@ impl RetryingJobScanner {
         let mut suspects = kinds_failed_since(0);
         suspects.extend(self.last.found.iter().map(|retry| retry.kind.as_str()));
         let recently_failed =
-            kinds_failed_since(hour.minute.saturating_sub(LONG_RETRY_MS / 60_000));
+            kinds_failed_since(last_hour.minute.saturating_sub(LONG_RETRY_MS / 60_000));
         let has_no_recent_failure = |kind: &Name| !recently_failed.contains(kind.as_str());
 
         let mut scopes = Vec::new();

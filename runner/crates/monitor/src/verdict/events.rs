@@ -24,7 +24,7 @@ const REFUSED_FOR_MS: u64 = 8_000;
 pub(super) fn problems(snapshot: &FleetSnapshot) -> Vec<FleetProblem> {
     let FleetSnapshot {
         events,
-        skipping_schedules: skipping,
+        skipping_schedules,
         runners,
         ..
     } = snapshot;
@@ -33,7 +33,7 @@ pub(super) fn problems(snapshot: &FleetSnapshot) -> Vec<FleetProblem> {
     let data_loss = events.iter().find(|event| event.needs_acknowledgement());
     let mut problems = Vec::from_iter(data_loss.map(lost_data_problem));
     problems.extend(lost_runners_problem(events, runners, now_ms));
-    problems.extend(skipping.iter().map(skipping_schedule_problem));
+    problems.extend(skipping_schedules.iter().map(skipping_schedule_problem));
 
     let refusals = latest_unacknowledged(events, FleetEventType::EnqueuesRefused)
         .filter(|event| event.takes_repeat(now_ms));

@@ -11,7 +11,7 @@ use hourhand_store::KindMinuteCounts;
 use hourhand_util::phrases::{abbreviated_list, human_duration, job_count};
 use hourhand_util::units::count_with_noun;
 
-use super::kind_history::{KindRunHistory, RunHistoriesByKind};
+use super::kind_history::{AttemptHistoriesByKind, KindAttemptHistory};
 use super::{FleetProblem, HealthState};
 use crate::snapshot::FleetSnapshot;
 use crate::snapshot::retries::{LONG_RETRY_MS, RetryingJob};
@@ -29,23 +29,23 @@ const REPEATED_ATTEMPTS_MIN: u32 = 3;
 /// After this many milliseconds, the counts of runs include the jobs that ran beside a failed one.
 const COUNTS_LAG_MS: u64 = 15_000;
 
-/// The runs of a kind, by minute since 1970.
-type RunsByMinute = BTreeMap<u64, AttemptCounts>;
+/// The attempts of a kind, by minute since 1970.
+type AttemptCountsByMinute = BTreeMap<u64, AttemptCounts>;
 
 /// Whether failures are a problem at once.
-fn is_acute(runs: AttemptCounts) -> bool {
-    let most_fail = runs.failed >= 3 && runs.failure_percent() > 50;
-    let many_fail = runs.failed >= 20 && runs.failure_percent() > 10;
+fn is_acute(attempts: AttemptCounts) -> bool {
+    let most_fail = attempts.failed >= 3 && attempts.failure_percent() > 50;
+    let many_fail = attempts.failed >= 20 && attempts.failure_percent() > 10;
     most_fail || many_fail
 }
 
-pub(super) fn has_high_failure_rate(runs: AttemptCounts) -> bool {
-    runs.failure_percent() > OCCASIONAL_PERCENT
+pub(super) fn has_high_failure_rate(attempts: AttemptCounts) -> bool {
+    attempts.failure_percent() > OCCASIONAL_PERCENT
 }
 
 pub(super) fn problems(
     snapshot: &FleetSnapshot,
-    histories: &RunHistoriesByKind<'_>,
+    histories: &AttemptHistoriesByKind<'_>,
     queue_problems: &[FleetProblem],
 ) -> Vec<FleetProblem> {
     let mut problems = Vec::new();
@@ -84,10 +84,10 @@ fn job_list_command(filter: &str, kind: &str) -> String {
 /// The problem of a kind whose failures last, or are acute in the fleet or on any runner.
 fn failing_problem(
     kind: &str,
-    history: &KindRunHistory<'_>,
+    history: &KindAttemptHistory<'_>,
     snapshot: &FleetSnapshot,
 ) -> Option<FleetProblem> {
-    let mut minutes = RunsByMinute::new();
+    let mut minutes = AttemptCountsByMinute::new();
     for counts in &history.counts {
         minutes
             .entry(counts.minute)
@@ -95,16 +95,16 @@ fn failing_problem(
             .add(AttemptCounts::from_minute(counts));
     }
 
-    let recent_runs = history.runs_in_last(RECENT_MINUTES);
-    let mut is_acute_now = is_acute(recent_runs);
+    let recent_attempts = history.attempts_in_last(RECENT_MINUTES);
+    let mut is_acute_now = is_acute(recent_attempts);
     let mut runner_rates = Vec::new();
     for runner in &snapshot.runners {
-        for (name, runs) in runner.work().iter().flat_map(|work| &work.failing) {
-            if name.as_str() == kind && has_high_failure_rate(*runs) {
-                is_acute_now |= recent_runs.failed > 0 && is_acute(*runs);
+        for (name, attempts) in runner.work().iter().flat_map(|work| &work.failing) {
+            if name.as_str() == kind && has_high_failure_rate(*attempts) {
+                is_acute_now |= recent_attempts.failed > 0 && is_acute(*attempts);
                 runner_rates.push(format!(
                     "{} % fail on {}",
-                    runs.failure_percent(),
+                    attempts.failure_percent(),
                     runner.info.name
                 ));
             }
@@ -117,7 +117,7 @@ fn failing_problem(
         sustained_failure_window(&minutes, history.current_minute)?
     };
     let counts = history.sum_of_last(window);
-    let runs = AttemptCounts::from_minute(&counts);
+    let attempts = AttemptCounts::from_minute(&counts);
     let reason = commonest_reason(&counts);
 
     let mut details = Vec::new();
@@ -128,7 +128,7 @@ fn failing_problem(
         details.push(abbreviated_list(runner_rates));
     }
 
-    let are_most_dead = counts.dead() * 2 > runs.failed;
+    let are_most_dead = counts.dead() * 2 > attempts.failed;
     let filter = if are_most_dead {
         "--state dead"
     } else {
@@ -138,10 +138,10 @@ fn failing_problem(
     // "At least", because runners report their counts a few seconds late.
     let summary = format!(
         "at least {} ({} %) failed in the last {window} minutes",
-        count_with_noun(runs.failed, "attempt"),
-        runs.failure_percent()
+        count_with_noun(attempts.failed, "attempt"),
+        attempts.failure_percent()
     );
-    let problem = kind_problem(kind, DelayCause::Failing, runs.failed, &summary)
+    let problem = kind_problem(kind, DelayCause::Failing, attempts.failed, &summary)
         .with_age(failure_streak_age(&minutes, snapshot.now_ms()))
         .with_detail(details.join("; "))
         .with_next_step(format!(
@@ -173,13 +173,13 @@ fn commonest_error(retries: &[&RetryingJob]) -> Option<String> {
 }
 
 /// If a kind's failures are sustained, the number of minutes from their first bad minute up to now.
-fn sustained_failure_window(minutes: &RunsByMinute, current_minute: u64) -> Option<u64> {
+fn sustained_failure_window(minutes: &AttemptCountsByMinute, current_minute: u64) -> Option<u64> {
     let bad_among_last = |count| {
         minutes
             .iter()
             .rev()
             .take(count)
-            .filter(|(_, runs)| has_high_failure_rate(**runs))
+            .filter(|(_, attempts)| has_high_failure_rate(**attempts))
     };
     let (latest_bad, _) = bad_among_last(RECOVERY_MINUTES).next()?;
     let (first_bad, _) = bad_among_last(SUSTAINED_MINUTES).next_back()?;
@@ -196,15 +196,15 @@ fn sustained_failure_window(minutes: &RunsByMinute, current_minute: u64) -> Opti
 
 /// The age of the latest streak of bad minutes, counted from the end of its first minute. `None`
 /// while that minute lasts.
-fn failure_streak_age(minutes: &RunsByMinute, now_ms: u64) -> Option<Duration> {
+fn failure_streak_age(minutes: &AttemptCountsByMinute, now_ms: u64) -> Option<Duration> {
     let mut first = None;
-    for (minute, runs) in minutes
+    for (minute, attempts) in minutes
         .iter()
         .rev()
-        .skip_while(|(_, runs)| !has_high_failure_rate(**runs))
+        .skip_while(|(_, attempts)| !has_high_failure_rate(**attempts))
     {
         let is_before_gap = first.is_some_and(|first| minute + RECENT_MINUTES < first);
-        if !has_high_failure_rate(*runs) || is_before_gap {
+        if !has_high_failure_rate(*attempts) || is_before_gap {
             break;
         }
         first = Some(*minute);
@@ -218,12 +218,12 @@ fn failure_streak_age(minutes: &RunsByMinute, now_ms: u64) -> Option<Duration> {
 /// The problem of a kind whose jobs have more than an occasional retry.
 fn retrying_problem(
     kind: &str,
-    history: &KindRunHistory<'_>,
+    history: &KindAttemptHistory<'_>,
     snapshot: &FleetSnapshot,
     queue_problems: &[FleetProblem],
 ) -> Option<FleetProblem> {
     let now_ms = snapshot.now_ms();
-    let hour = history.runs_in_last(60);
+    let hour = history.attempts_in_last(60);
 
     let mut stuck = history.retries.clone();
     stuck.retain(|retry| {
@@ -271,7 +271,7 @@ pub(crate) fn dead_letters_problem(kind: &str, count: u64) -> FleetProblem {
 }
 
 /// A job that fails and then expires counts like a dead letter: one is enough.
-fn expired_problem(kind: &str, history: &KindRunHistory<'_>) -> Option<FleetProblem> {
+fn expired_problem(kind: &str, history: &KindAttemptHistory<'_>) -> Option<FleetProblem> {
     let counts = history.sum_of_last(RECENT_EXPIRY_MINUTES);
     let size = counts.expired();
     if size == 0 {

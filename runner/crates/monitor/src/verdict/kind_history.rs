@@ -1,4 +1,4 @@
-//! The recent runs, retries and dead letters of a snapshot, grouped by kind.
+//! The recent attempts, retries and dead letters of a snapshot, grouped by kind.
 
 use std::collections::BTreeMap;
 
@@ -9,10 +9,10 @@ use crate::snapshot::FleetSnapshot;
 use crate::snapshot::retries::RetryingJob;
 
 /// By kind. A store with many kinds counts some of them together, under a label that is no name.
-pub(super) type RunHistoriesByKind<'a> = BTreeMap<&'a str, KindRunHistory<'a>>;
+pub(super) type AttemptHistoriesByKind<'a> = BTreeMap<&'a str, KindAttemptHistory<'a>>;
 
 #[derive(Default)]
-pub(super) struct KindRunHistory<'a> {
+pub(super) struct KindAttemptHistory<'a> {
     /// The current minute, since 1970.
     pub current_minute: u64,
     /// The last hour, by minute and version.
@@ -21,8 +21,8 @@ pub(super) struct KindRunHistory<'a> {
     pub new_dead: JobCountSince,
 }
 
-pub(super) fn group_by_kind(snapshot: &FleetSnapshot) -> RunHistoriesByKind<'_> {
-    let mut kinds = RunHistoriesByKind::new();
+pub(super) fn group_by_kind(snapshot: &FleetSnapshot) -> AttemptHistoriesByKind<'_> {
+    let mut kinds = AttemptHistoriesByKind::new();
     for counts in &snapshot.last_hour.counts {
         let history = kinds.entry(&counts.kind).or_default();
         history.current_minute = snapshot.last_hour.minute;
@@ -41,7 +41,7 @@ pub(super) fn group_by_kind(snapshot: &FleetSnapshot) -> RunHistoriesByKind<'_> 
     kinds
 }
 
-impl KindRunHistory<'_> {
+impl KindAttemptHistory<'_> {
     pub(super) fn sum_where(
         &self,
         is_wanted: impl Fn(&KindMinuteCounts) -> bool,
@@ -60,7 +60,7 @@ impl KindRunHistory<'_> {
         self.sum_where(|counts| counts.minute + minutes > self.current_minute)
     }
 
-    pub(super) fn runs_in_last(&self, minutes: u64) -> AttemptCounts {
+    pub(super) fn attempts_in_last(&self, minutes: u64) -> AttemptCounts {
         AttemptCounts::from_minute(&self.sum_of_last(minutes))
     }
 }

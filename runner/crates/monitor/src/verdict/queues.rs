@@ -14,7 +14,7 @@ use hourhand_store::records::minutes::quantile_us;
 use hourhand_store::{ConcurrencyKeyStatus, HELD_KEYS_MAX, JobCountSince, Lane, LaneBacklog};
 use hourhand_util::phrases::{abbreviated_list, human_duration, job_count};
 
-use super::kind_history::{KindRunHistory, RunHistoriesByKind};
+use super::kind_history::{AttemptHistoriesByKind, KindAttemptHistory};
 use super::runners::{DRAIN_OUTBOX, REPAIR_ORIGIN};
 use super::unserved::{START_A_RUNNER, explain_no_handler};
 use super::{FleetProblem, HealthState};
@@ -39,7 +39,7 @@ struct WaitingJobGroup<'a> {
 /// Groups the overdue, blocked and paused jobs by queue and cause.
 fn group_waiting_jobs<'a>(
     snapshot: &'a FleetSnapshot,
-    histories: &RunHistoriesByKind<'_>,
+    histories: &AttemptHistoriesByKind<'_>,
 ) -> BTreeMap<(&'a Name, DelayCause), WaitingJobGroup<'a>> {
     let now_ms = snapshot.now_ms();
     let mut groups: BTreeMap<(&Name, DelayCause), WaitingJobGroup<'_>> = BTreeMap::new();
@@ -61,7 +61,7 @@ fn group_waiting_jobs<'a>(
         } = *backlog;
 
         if overdue.jobs > 0 {
-            let runs = histories[lane.kind.as_str()].runs_in_last(RECENT_MINUTES);
+            let runs = histories[lane.kind.as_str()].attempts_in_last(RECENT_MINUTES);
             let reason = why_waiting(lane, overdue.since_ms, &snapshot.runners)
                 .refine_for_overdue(backlog, runs);
             add(
@@ -92,7 +92,7 @@ fn group_waiting_jobs<'a>(
 
 pub(super) fn problems(
     snapshot: &FleetSnapshot,
-    histories: &RunHistoriesByKind<'_>,
+    histories: &AttemptHistoriesByKind<'_>,
 ) -> Vec<FleetProblem> {
     let mut groups = group_waiting_jobs(snapshot, histories);
 
@@ -170,7 +170,7 @@ fn oldest_running_age(kind: &Name, snapshot: &FleetSnapshot) -> Option<Duration>
 }
 
 /// Whether no job of a kind completes any more, and one has timed out or runs far longer than the good runs did.
-fn is_hanging(history: &KindRunHistory<'_>, oldest_running_for: Option<Duration>) -> bool {
+fn is_hanging(history: &KindAttemptHistory<'_>, oldest_running_for: Option<Duration>) -> bool {
     let good_minutes = history.sum_where(|counts| {
         counts.completed() > 0 && counts.failed_with(FailureReason::Timeout) == 0
     });
@@ -191,7 +191,7 @@ fn group_problem(
     cause: DelayCause,
     group: &WaitingJobGroup<'_>,
     snapshot: &FleetSnapshot,
-    histories: &RunHistoriesByKind<'_>,
+    histories: &AttemptHistoriesByKind<'_>,
 ) -> FleetProblem {
     let size = job_count(group.waiting.jobs);
     let kinds = abbreviated_list(&group.kinds);

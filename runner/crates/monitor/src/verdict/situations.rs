@@ -37,8 +37,8 @@ impl ProblemTextAssertions {
 
 /// `expected` has the state, cause and size of each problem, the worst first. `!` marks an urgent one.
 #[track_caller]
-fn check(situation: &str, scene: TestSnapshotBuilder, expected: &str) -> ProblemTextAssertions {
-    let problems = scene.verdict().problems;
+fn check(situation: &str, builder: TestSnapshotBuilder, expected: &str) -> ProblemTextAssertions {
+    let problems = builder.verdict().problems;
     let summarize = |problem: &FleetProblem| {
         let urgent = if problem.is_urgent() { "!" } else { "" };
         format!(
@@ -97,7 +97,7 @@ fn healthy_days_have_no_problem() {
     check("a steady flow", fleet().ran(1, 900, 0).ran(0, 200, 0).running(5, 1), "");
     check("one retry among many successes", fleet().ran(0, 9, 1).long_retry(|_| ()), "");
     check("a long job that no other waits for", fleet().ran(9, 50, 0).running(1, 900), "");
-    check("jobs that expired a while ago", fleet().expired(10, 99, true), "");
+    check("jobs that expired a while ago", fleet().expired_after_failure(10, 99), "");
 }
 
 #[test]
@@ -212,7 +212,7 @@ fn failures_have_their_recorded_cause() {
     check("new dead letters among many successes", fleet().ran(0, 8, 3).dead(3), "failing dead_letters 3");
 
     // The calls of a cron service got status 301, so the task never ran: https://github.com/uccser/codewof/issues/249
-    let redirected = |scene: TestSnapshotBuilder| scene.long_retry(|retry| retry.error = "error: status 301".to_owned());
+    let redirected = |builder: TestSnapshotBuilder| builder.long_retry(|retry| retry.error = "error: status 301".to_owned());
     check("a rare kind waits for long retries", redirected(redirected(fleet())).long_retry(|_| ()), "failing retrying 3")
         .with("status 301").without("status 500");
     // One SQS message failed every 10 minutes, and blocked the others: https://github.com/RobotLocomotion/drake/issues/11192
@@ -238,29 +238,29 @@ fn a_bad_version_is_named_and_its_rollback_is_not() {
 #[test]
 #[rustfmt::skip]
 fn one_job_that_fails_and_expires_is_enough() {
-    check("a nightly job", fleet().ran(9, 0, 1).expired(9, 1, true), "failing expired 1").with("1 job had failed");
-    check("one among many successes", fleet().ran(0, 900, 1).expired(0, 1, true), "failing expired 1");
-    check("its runner has stopped", TestSnapshotBuilder::without_runners().expired(1, 1, true), "failing expired 1");
+    check("a nightly job", fleet().ran(9, 0, 1).expired_after_failure(9, 1), "failing expired 1").with("1 job had failed");
+    check("one among many successes", fleet().ran(0, 900, 1).expired_after_failure(0, 1), "failing expired 1");
+    check("its runner has stopped", TestSnapshotBuilder::without_runners().expired_after_failure(1, 1), "failing expired 1");
 
-    check("a few jobs never started", fleet().expired(0, 15, false), "waiting expired 15");
-    check("more complete than expire", fleet().ran(0, 31, 0).expired(0, 30, false), "waiting expired 30");
+    check("a few jobs never started", fleet().expired_unstarted(0, 15), "waiting expired 15");
+    check("more complete than expire", fleet().ran(0, 31, 0).expired_unstarted(0, 30), "waiting expired 30");
     // Celery revoked the tasks of a backlog, and the application kept waiting: https://github.com/google/turbinia/issues/1539
-    check("a whole backlog expires", fleet().expired(0, 30, false), "failing expired 30").with("more time");
+    check("a whole backlog expires", fleet().expired_unstarted(0, 30), "failing expired 30").with("more time");
 }
 
 #[test]
 #[rustfmt::skip]
 fn the_faults_that_runners_report_are_problems() {
     let schedule = RejectedSchedule { name: "nightly".to_owned(), error: "unknown zone".to_owned(), is_stored: false };
-    let rejects = |scene: TestSnapshotBuilder| scene.edit_report(|it| it.schedules.push(schedule.clone()));
+    let rejects = |builder: TestSnapshotBuilder| builder.edit_report(|it| it.schedules.push(schedule.clone()));
     check("a rejected schedule", rejects(rejects(fleet()).with_runner("r2")), "broken broken_schedule 2").with("on r1, r2: unknown zone");
     check("a missing grant", fleet().edit_report(|it| it.not_granted = [("k".into(), "REGION".into())].into()), "broken not_granted 1");
     check("a trouble", fleet().edit_report(|it| it.troubles = [("no_steps".into(), "k".into())].into()), "broken trouble 1!");
     check("different versions", fleet().with_runner("r2").serving("b"), "broken versions 2");
 
-    let outbox = |scene: TestSnapshotBuilder, is_readable, waited_ms, refused| {
+    let outbox = |builder: TestSnapshotBuilder, is_readable, waited_ms, refused| {
         let table = OutboxReport { is_readable, waited_ms, refused, obstacle: None };
-        scene.edit_report(|it| it.outboxes = [(name("shop"), table)].into())
+        builder.edit_report(|it| it.outboxes = [(name("shop"), table)].into())
     };
     let unreadable = || outbox(fleet(), false, 9_000, None);
     check("an unreadable outbox", unreadable(), "late unavailable_database 1!");

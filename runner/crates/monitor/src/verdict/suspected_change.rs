@@ -7,7 +7,7 @@ use hourhand_fleet::work::AttemptCounts;
 use hourhand_store::KindMinuteCounts;
 
 use super::failures::has_high_failure_rate;
-use super::kind_history::{KindRunHistory, RunHistoriesByKind};
+use super::kind_history::{AttemptHistoriesByKind, KindAttemptHistory};
 use super::{FleetProblem, HealthState};
 use crate::snapshot::FleetSnapshot;
 
@@ -23,7 +23,7 @@ const MINUTES_AROUND: u64 = 3;
 pub(super) fn add_rollback_advice(
     problem: &mut FleetProblem,
     snapshot: &FleetSnapshot,
-    histories: &RunHistoriesByKind<'_>,
+    histories: &AttemptHistoriesByKind<'_>,
 ) {
     if problem.state == HealthState::Waiting || !can_come_from_handlers(problem.cause) {
         return;
@@ -46,7 +46,7 @@ pub(super) fn add_rollback_advice(
         return;
     };
 
-    let no_runs = KindRunHistory::default();
+    let no_runs = KindAttemptHistory::default();
     let history = histories.get(kind.as_str()).unwrap_or(&no_runs);
     if !began_with_change(change, problem, kind, history, snapshot) {
         return;
@@ -88,7 +88,7 @@ fn began_with_change(
     change: &FleetEventRecord,
     problem: &FleetProblem,
     kind: &Name,
-    history: &KindRunHistory<'_>,
+    history: &KindAttemptHistory<'_>,
     snapshot: &FleetSnapshot,
 ) -> bool {
     let now_ms = snapshot.now_ms();

@@ -16,7 +16,7 @@ use crate::snapshot_builder::{TestSnapshotBuilder, lane};
 fn with_runs(runs: &[(u64, u64, u64)]) -> TestSnapshotBuilder {
     runs.iter().fold(
         TestSnapshotBuilder::new(),
-        |scene, &(ago, completed, failed)| scene.ran(ago, completed, failed),
+        |builder, &(ago, completed, failed)| builder.ran(ago, completed, failed),
     )
 }
 
@@ -41,7 +41,7 @@ fn a_late_job_waits_for_the_cause_of_its_problem() {
         ..ReportedLimitUsage::default()
     };
 
-    for (scene, expected) in [
+    for (builder, expected) in [
         (TestSnapshotBuilder::new(), DelayCause::TooSlow),
         (TestSnapshotBuilder::new().ran(0, 0, 1), DelayCause::Failing),
         (
@@ -75,7 +75,7 @@ fn a_late_job_waits_for_the_cause_of_its_problem() {
         ),
         (TestSnapshotBuilder::without_runners(), DelayCause::NoRunner),
     ] {
-        let snapshot = scene.overdue(5, 9_000).snapshot();
+        let snapshot = builder.overdue(5, 9_000).snapshot();
         let backlog = snapshot.reading.backlogs.0[&lane("k")];
         let runs = AttemptCounts::sum(
             snapshot
@@ -291,14 +291,14 @@ fn lost_runners_are_a_problem_if_they_are_missed_or_keep_crashing() {
             "",
         ),
     ] {
-        let mut scene =
+        let mut builder =
             TestSnapshotBuilder::without_runners().with(|it| it.events.clone_from(&events));
         for started in starts {
-            scene = scene
+            builder = builder
                 .with_runner("host:7")
                 .edit_info(|info| info.started_ms = ago(*started));
         }
-        let problem = scene
+        let problem = builder
             .verdict()
             .problems
             .into_iter()

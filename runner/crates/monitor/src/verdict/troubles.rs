@@ -1,4 +1,4 @@
-//! The problem for each [`Trouble`] that runners report.
+//! The problem for each [`RunnerProblemKind`] that runners report.
 
 use hourhand_core::troubles::RunnerProblemKind;
 use hourhand_core::words::named;
@@ -7,25 +7,25 @@ use hourhand_fleet::delay::DelayCause;
 use super::{FleetProblem, HealthState};
 
 impl FleetProblem {
-    /// Whether it stands for this trouble.
-    pub fn is_trouble(&self, trouble: RunnerProblemKind) -> bool {
-        self.cause == DelayCause::Trouble && self.name.as_deref() == Some(trouble.as_str())
+    /// Whether it is a runner's problem of this kind.
+    pub fn is_trouble(&self, kind: RunnerProblemKind) -> bool {
+        self.cause == DelayCause::Trouble && self.name.as_deref() == Some(kind.as_str())
     }
 }
 
-/// The problem for a trouble's name. A runner of a later version may report an unknown name.
-pub(super) fn problem(word: &str) -> FleetProblem {
-    let (summary, next_step) = match named(&RunnerProblemKind::ALL, RunnerProblemKind::as_str, word)
+/// The problem with this name. A runner of a later version may report an unknown name.
+pub(super) fn problem(name: &str) -> FleetProblem {
+    let (summary, next_step) = match named(&RunnerProblemKind::ALL, RunnerProblemKind::as_str, name)
     {
-        Some(trouble) => summary_and_next_step(trouble),
+        Some(kind) => summary_and_next_step(kind),
         None => ("a runner has trouble", "read its log"),
     };
     FleetProblem::new(HealthState::Broken, DelayCause::Trouble, summary).with_next_step(next_step)
 }
 
-fn summary_and_next_step(trouble: RunnerProblemKind) -> (&'static str, &'static str) {
+fn summary_and_next_step(kind: RunnerProblemKind) -> (&'static str, &'static str) {
     use RunnerProblemKind::*;
-    match trouble {
+    match kind {
         AlertWebhook => (
             "alerts don’t reach the webhook",
             "repair it, and run `hourhand alerts test`",

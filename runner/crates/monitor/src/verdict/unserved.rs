@@ -28,9 +28,15 @@ pub(super) fn problems(
         return Vec::from_iter(no_runner_problem(snapshot, queue_problems));
     }
 
-    let seen = &snapshot.reading;
-    let is_served =
-        |lane: &Lane| is_lane_served(&lane.kind, &lane.queue, &seen.sessions, snapshot.now_ms());
+    let reading = &snapshot.reading;
+    let is_served = |lane: &Lane| {
+        is_lane_served(
+            &lane.kind,
+            &lane.queue,
+            &reading.sessions,
+            snapshot.now_ms(),
+        )
+    };
 
     let mut problems = Vec::new();
     for (name, lane) in &snapshot.schedules {
@@ -41,7 +47,7 @@ pub(super) fn problems(
 
     let mut by_queue: BTreeMap<&Name, Vec<&Lane>> = BTreeMap::new();
     for lane in snapshot.waiting.0.keys().filter(|lane| !is_served(lane)) {
-        let backlog = seen.backlogs.0.get(lane);
+        let backlog = reading.backlogs.0.get(lane);
         let is_late = backlog.is_some_and(|backlog| backlog.overdue.jobs > 0);
         let has_schedule = snapshot
             .schedules

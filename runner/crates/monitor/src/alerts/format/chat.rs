@@ -40,7 +40,7 @@ fn message_lines(message: &AlertMessage) -> Vec<String> {
         ));
     }
 
-    let runner = defuse_markup(&message.context.runner, RUNNER_BYTES_MAX);
+    let runner = defuse_markup(&message.common.runner, RUNNER_BYTES_MAX);
     lines.push(format!("Reported by {runner}"));
     lines
 }
@@ -115,7 +115,7 @@ mod tests {
     use hourhand_fleet::open_alert::AlertSubject;
 
     use super::*;
-    use crate::alerts::message::AlertReporterContext;
+    use crate::alerts::message::CommonAlertFields;
 
     #[test]
     fn no_character_reverses_the_text_after_it() {
@@ -133,12 +133,12 @@ mod tests {
     #[test]
     fn the_longest_message_fits_every_receiver() {
         let long = "<\n".repeat(5_000);
-        let context = AlertReporterContext {
+        let common = CommonAlertFields {
             runner: long.clone(),
-            ..AlertReporterContext::default()
+            ..CommonAlertFields::default()
         };
         let message =
-            AlertMessage::new(AlertSubject::Overdue, String::new(), long.clone(), &context);
+            AlertMessage::new(AlertSubject::Overdue, String::new(), long.clone(), &common);
         let text = plain_text(&AlertMessage {
             urgent: true,
             next_step: Some(long),

@@ -45,7 +45,7 @@ pub(super) fn pagerduty_body(message: &AlertMessage, routing_key: &str) -> Value
 
     let payload = json!({
         "summary": capped(format!("Hourhand: {}", escaped(&message.text)), SUMMARY_BYTES_MAX),
-        "source": message.context.runner,
+        "source": message.common.runner,
         "severity": severity(message),
         "timestamp": message.at,
         "class": message.alert,
