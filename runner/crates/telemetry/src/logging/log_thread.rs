@@ -35,7 +35,7 @@ enum LogThreadMessage {
 /// Lines on their way to the log thread.
 #[derive(Clone)]
 pub(super) struct LogQueue {
-    entries: SyncSender<LogThreadMessage>,
+    sender: SyncSender<LogThreadMessage>,
     state: Arc<LogQueueState>,
 }
 
@@ -54,9 +54,9 @@ struct LogQueueState {
 pub(super) fn start() -> io::Result<LogQueue> {
     // The standard library's handle is locked while it blocks, and would block all others.
     let stderr = File::from(io::stderr().as_fd().try_clone_to_owned()?);
-    let (entries, receiver) = sync_channel(QUEUED_LINES_MAX);
+    let (sender, receiver) = sync_channel(QUEUED_LINES_MAX);
     let queue = LogQueue {
-        entries,
+        sender,
         state: Arc::default(),
     };
 
@@ -79,7 +79,7 @@ pub fn flush() {
     let was_stuck = queue.state.is_stuck.load(Relaxed);
     let is_requested = !was_stuck
         && queue
-            .entries
+            .sender
             .try_send(LogThreadMessage::Flush(reply))
             .is_ok();
     let is_flushed = is_requested && written.recv_timeout(FLUSH_TIMEOUT).is_ok();
@@ -125,20 +125,20 @@ fn write_queued_lines(
     report_dropped: impl Fn(u64),
 ) {
     loop {
-        let entry = match receiver.try_recv() {
-            Ok(entry) => entry,
+        let message = match receiver.try_recv() {
+            Ok(message) => message,
             Err(TryRecvError::Empty) => {
                 let dropped = state.dropped.swap(0, Relaxed);
                 if dropped > 0 {
                     report_dropped(dropped);
                 }
-                let Ok(entry) = receiver.recv() else { return };
-                entry
+                let Ok(message) = receiver.recv() else { return };
+                message
             }
             Err(TryRecvError::Disconnected) => return,
         };
 
-        match entry {
+        match message {
             LogThreadMessage::Line(line) => {
                 write_line(&mut stderr, &line);
                 state.queued_bytes.fetch_sub(line.len() as u64, Relaxed);
@@ -170,7 +170,7 @@ impl Write for LogQueue {
         let queued_bytes = self.state.queued_bytes.fetch_add(bytes, Relaxed) + bytes;
         let is_queued = queued_bytes <= QUEUED_BYTES_MAX
             && self
-                .entries
+                .sender
                 .try_send(LogThreadMessage::Line(line.to_vec()))
                 .is_ok();
 
@@ -204,9 +204,9 @@ mod tests {
     #[test]
     fn lines_that_do_not_fit_are_dropped_and_counted() {
         let (reader, writer) = io::pipe().expect("a pipe");
-        let (entries, receiver) = sync_channel(10);
+        let (sender, receiver) = sync_channel(10);
         let mut queue = LogQueue {
-            entries,
+            sender,
             state: Arc::default(),
         };
         let state = Arc::clone(&queue.state);

@@ -112,16 +112,16 @@ impl OutboxTableMonitor {
         self.0.lock().refused = Some(rows);
     }
 
-    /// Marks the table as unreadable, until the next call of [`Self::looked`].
+    /// Marks the table as unreadable, until the next call of [`Self::record_poll`].
     pub fn record_poll_failure(&self, reason: impl ToString) {
         self.record_drain_failure(OutboxFailureSource::Database, reason);
         self.0.lock().is_readable = false;
     }
 
     /// Records why waiting rows cannot be drained. The next drained rows clear it.
-    pub fn record_drain_failure(&self, culprit: OutboxFailureSource, reason: impl ToString) {
+    pub fn record_drain_failure(&self, source: OutboxFailureSource, reason: impl ToString) {
         let message = capped(reason.to_string(), MESSAGE_BYTES_MAX);
-        self.0.lock().obstacle = Some((culprit, message));
+        self.0.lock().obstacle = Some((source, message));
     }
 
     /// Counts rows that the drainer has marked in the table.
@@ -186,7 +186,7 @@ mod tests {
             (
                 report.is_readable,
                 report.waited().as_secs(),
-                report.obstacle.map(|(culprit, _)| culprit),
+                report.obstacle.map(|(source, _)| source),
             )
         };
 

@@ -63,13 +63,13 @@ impl OtlpSpanExporter {
     pub(super) fn new(
         client: RunnerHttpClient,
         settings: TraceExportSettings,
-        head: String,
+        request_head: String,
         queue: Arc<SpanQueue>,
     ) -> Self {
         Self {
             client,
             settings,
-            request_head: head,
+            request_head,
             queue,
             spans_in_flight: 0,
             last_failure: None,

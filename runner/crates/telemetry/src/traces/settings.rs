@@ -88,9 +88,9 @@ struct EnvVariable {
 
 impl TraceExportSettings {
     /// The settings, or `None` if traces are off, and a message for each unusable variable.
-    pub(super) fn read(variable: &dyn Fn(&str) -> Option<String>) -> (Option<Self>, Vec<String>) {
+    pub(super) fn read(lookup: &dyn Fn(&str) -> Option<String>) -> (Option<Self>, Vec<String>) {
         let mut reader = OtelVariableReader {
-            lookup: variable,
+            lookup,
             problems: Vec::new(),
         };
         (reader.read_settings(), reader.problems)
