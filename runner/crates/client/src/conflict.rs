@@ -1,13 +1,13 @@
-//! Explains the answer `conflict`. `holder` is the job that has the id, if it was found.
+//! Explains the reply `conflict`. `holder` is the job that has the id, if it was found.
 
 use hourhand_core::clock::wall_ms;
 use hourhand_core::job::{JobState, JobView, NewJob, OnConflict};
 use hourhand_store::{EnqueueReply, FindJobs};
 
 /// Reads the job that holds the id, and returns the [`text`] of the conflict.
-pub async fn explain(store: &dyn FindJobs, job: &NewJob, answer: &EnqueueReply) -> String {
-    let found = store.find(Some(&job.queue), &answer.id).await;
-    text(job, answer, found.unwrap_or_default().first())
+pub async fn explain(store: &dyn FindJobs, job: &NewJob, reply: &EnqueueReply) -> String {
+    let found = store.find(Some(&job.queue), &reply.id).await;
+    text(job, reply, found.unwrap_or_default().first())
 }
 
 /// The cause and its remedy, unless `on_conflict` and the holder's state explain the conflict.
@@ -32,10 +32,10 @@ pub fn cause(job: &NewJob, holder: Option<&JobView>) -> Option<&'static str> {
 }
 
 /// The error message for a conflict: the job that holds the id, and why the enqueue was refused.
-pub fn text(job: &NewJob, answer: &EnqueueReply, holder: Option<&JobView>) -> String {
+pub fn text(job: &NewJob, reply: &EnqueueReply, holder: Option<&JobView>) -> String {
     let state = match holder {
-        Some(holder) if holder.state == answer.state => holder.state_word(),
-        _ => answer.state.as_str(),
+        Some(holder) if holder.state == reply.state => holder.state_word(),
+        _ => reply.state.as_str(),
     };
     let kinds = match holder {
         Some(holder) if holder.job.kind != job.kind => {
@@ -51,6 +51,6 @@ pub fn text(job: &NewJob, answer: &EnqueueReply, holder: Option<&JobView>) -> St
 
     format!(
         "{} exists in queue {} and is {state}{kinds}: {refused}",
-        answer.id, job.queue
+        reply.id, job.queue
     )
 }

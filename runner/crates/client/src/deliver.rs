@@ -136,10 +136,10 @@ pub(super) struct ReplyDeadline {
 }
 
 impl ReplyDeadline {
-    pub(super) fn from_now(silence: Duration) -> Self {
+    pub(super) fn from_now(max_silence: Duration) -> Self {
         Self {
-            until: monotonic() + silence,
-            max_silence: silence,
+            until: monotonic() + max_silence,
+            max_silence,
         }
     }
 
@@ -232,19 +232,19 @@ async fn enqueue_without_duplicates(
         }
     }
 
-    let mut answers = store.enqueue(&jobs).await?;
-    if answers.len() != jobs.len() {
+    let mut replies = store.enqueue(&jobs).await?;
+    if replies.len() != jobs.len() {
         return Err(StoreError::Refused(
             "the store answered for other jobs".to_owned(),
         ));
     }
 
-    for (answer, prior) in answers.iter_mut().zip(prior_deliveries) {
+    for (reply, prior) in replies.iter_mut().zip(prior_deliveries) {
         if prior == PriorDelivery::Stored {
-            answer.disposition = EnqueueDisposition::Created;
+            reply.disposition = EnqueueDisposition::Created;
         }
     }
-    Ok(answers)
+    Ok(replies)
 }
 
 /// Whether an earlier call has stored a job that is about to be sent.

@@ -76,12 +76,12 @@ pub(super) async fn drain(
         SpoolDrainScope::AllStores => spool.drainer_of_all(&drained_address),
         SpoolDrainScope::ThisStore => spool.drainer(&drained_address),
     });
-    let drainer = Arc::new(acquire.await?.ok_or(DrainError::Busy)?);
+    let drain_lock = Arc::new(acquire.await?.ok_or(DrainError::Busy)?);
 
     let mut drain = SpoolDrain {
         store,
         spool,
-        drainer,
+        drain_lock,
         until,
         reply_timeout,
         cursor: 0,
@@ -102,7 +102,7 @@ struct SpoolDrain<'a> {
     store: &'a dyn EnqueueStore,
     spool: &'a Spool,
     /// The lock that keeps other processes from draining.
-    drainer: Arc<SpoolDrainLock>,
+    drain_lock: Arc<SpoolDrainLock>,
     until: Option<Monotonic>,
     reply_timeout: Duration,
     /// The position in the spool up to which all jobs are sent or skipped.
@@ -158,7 +158,7 @@ impl SpoolDrain<'_> {
         loop {
             let cursor = self.cursor;
             let mut batch = self
-                .with_spool(move |spool, drainer| spool.next(drainer, cursor, size_max))
+                .with_spool(move |spool, drain_lock| spool.next(drain_lock, cursor, size_max))
                 .await?;
 
             let has_timed_out = size == 1 && size_max < BATCH_MAX;
@@ -199,8 +199,8 @@ impl SpoolDrain<'_> {
         &self,
         work: impl FnOnce(&Spool, &SpoolDrainLock) -> Result<T, SpoolError> + Send + 'static,
     ) -> Result<T, SpoolError> {
-        let drainer = Arc::clone(&self.drainer);
-        run_blocking(self.spool, move |spool| work(spool, &drainer)).await
+        let drain_lock = Arc::clone(&self.drain_lock);
+        run_blocking(self.spool, move |spool| work(spool, &drain_lock)).await
     }
 
     /// Sends a batch, and records the result in the spool, even if the store has failed.
@@ -234,7 +234,7 @@ impl SpoolDrain<'_> {
         let DrainBatchResult { done, refused } = result;
         self.summary.sent += done.len() as u64;
         self.summary.set_aside += refused.len() as u64;
-        self.with_spool(move |spool, drainer| spool.settle(drainer, &done, &refused))
+        self.with_spool(move |spool, drain_lock| spool.settle(drain_lock, &done, &refused))
             .await?;
 
         delivery.map_err(DrainError::Store)
@@ -279,7 +279,7 @@ impl SpoolDrain<'_> {
         if keys.is_empty() {
             return Ok(());
         }
-        self.with_spool(move |spool, drainer| spool.unsure(drainer, &keys, may_be_stored))
+        self.with_spool(move |spool, drain_lock| spool.unsure(drain_lock, &keys, may_be_stored))
             .await
     }
 
@@ -302,10 +302,10 @@ impl SpoolDrain<'_> {
         )
         .await
         {
-            Ok(answers) => {
+            Ok(replies) => {
                 self.refusals.consecutive_count = 0;
-                for ((key, item), answer) in keys.iter().zip(pending.iter()).zip(answers) {
-                    record_answer(self.store, key.clone(), item, &answer, result).await;
+                for ((key, item), reply) in keys.iter().zip(pending.iter()).zip(replies) {
+                    record_answer(self.store, key.clone(), item, &reply, result).await;
                 }
                 Ok(())
             }
@@ -390,16 +390,16 @@ async fn record_answer(
     store: &dyn EnqueueStore,
     key: SpoolRowKey,
     item: &PendingJob,
-    answer: &EnqueueReply,
+    reply: &EnqueueReply,
     result: &mut DrainBatchResult,
 ) {
     let job = &item.job;
-    if answer.disposition != EnqueueDisposition::Conflict {
+    if reply.disposition != EnqueueDisposition::Conflict {
         let is_id_of_finished_job =
-            answer.disposition == EnqueueDisposition::Kept && answer.state.is_finished();
+            reply.disposition == EnqueueDisposition::Kept && reply.state.is_finished();
         if is_id_of_finished_job && !item.may_be_stored {
             tracing::warn!(
-                id = %answer.id, queue = %job.queue, state = %answer.state,
+                id = %reply.id, queue = %job.queue, state = %reply.state,
                 "job from the spool not enqueued: a finished job still has its id"
             );
         }
@@ -407,21 +407,21 @@ async fn record_answer(
         return;
     }
 
-    let holder = store.find(&job.queue, &answer.id).await.ok().flatten();
+    let holder = store.find(&job.queue, &reply.id).await.ok().flatten();
     let may_have_been_rescheduled = item.may_be_stored
         && job.on_conflict == OnConflict::Reschedule
         && conflict::cause(job, holder.as_ref()).is_none();
     if may_have_been_rescheduled {
         // A reschedule leaves no mark on the job. Most likely it was done, and the job started when it was due.
         tracing::warn!(
-            id = %answer.id, queue = %job.queue, state = %answer.state,
+            id = %reply.id, queue = %job.queue, state = %reply.state,
             "a reschedule from the spool may have been done: the reply was lost, and the job no longer waits"
         );
         result.done.push(key);
         return;
     }
 
-    let reason = conflict::text(job, answer, holder.as_ref());
+    let reason = conflict::text(job, reply, holder.as_ref());
     warn_refused(job, &reason);
     result.refused.push((key, reason));
 }

@@ -181,8 +181,8 @@ impl Client {
     /// its own.
     pub async fn enqueue_checked(&self, jobs: &[NewJob]) -> Result<Vec<AcceptedJob>, EnqueueError> {
         let Some(spool) = self.spool() else {
-            let answers = self.store.enqueue(jobs).await?;
-            return Ok(accepted_by_store(answers));
+            let replies = self.store.enqueue(jobs).await?;
+            return Ok(accepted_by_store(replies));
         };
         if jobs.is_empty() {
             return Ok(Vec::new());
@@ -190,20 +190,20 @@ impl Client {
 
         check_batch(jobs)?;
         let prepared = prepare::with_ids(jobs)?;
-        let mut answers = match self.send(&spool, &prepared).await? {
-            StoreSendOutcome::Stored(answers) => answers,
+        let mut replies = match self.send(&spool, &prepared).await? {
+            StoreSendOutcome::Stored(replies) => replies,
             StoreSendOutcome::MustSpool(reason) => {
                 return self.append_to_spool(spool, prepared, reason).await;
             }
         };
 
         // If the store had a generated id already, an earlier attempt of this call created the job.
-        for (answer, job) in answers.iter_mut().zip(jobs) {
+        for (reply, job) in replies.iter_mut().zip(jobs) {
             if job.id.is_none() {
-                answer.disposition = EnqueueDisposition::Created;
+                reply.disposition = EnqueueDisposition::Created;
             }
         }
-        Ok(accepted_by_store(answers))
+        Ok(accepted_by_store(replies))
     }
 
     /// Sends the jobs to the store, after those that wait in the spool.
@@ -264,7 +264,7 @@ impl Client {
 
         loop {
             let error = match deliver(&*self.store, &mut pending, deadline).await {
-                Ok(answers) => return Ok(StoreSendOutcome::Stored(answers)),
+                Ok(replies) => return Ok(StoreSendOutcome::Stored(replies)),
                 Err(error) => error,
             };
 
@@ -395,8 +395,8 @@ fn should_stop_retrying(error: &StoreError, until: Monotonic) -> bool {
     matches!(error, StoreError::Full(_)) || monotonic() + RETRY_INTERVAL >= until
 }
 
-fn accepted_by_store(answers: Vec<EnqueueReply>) -> Vec<AcceptedJob> {
-    answers.into_iter().map(AcceptedJob::Stored).collect()
+fn accepted_by_store(replies: Vec<EnqueueReply>) -> Vec<AcceptedJob> {
+    replies.into_iter().map(AcceptedJob::Stored).collect()
 }
 
 /// Works on the spool's file in a thread that may wait for the disk.

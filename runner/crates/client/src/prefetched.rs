@@ -27,49 +27,49 @@ const CONCURRENT_RECALLS_MAX: usize = 16;
 /// All jobs of a call with the same id find the stored job in the same state. So if one of them is
 /// repeated, all later ones that change the job are repeated too, in their order.
 pub async fn enqueue(store: &dyn Store, jobs: &[NewJob]) -> Result<Vec<EnqueueReply>, StoreError> {
-    let mut answers = store.enqueue(jobs).await?;
-    let mut conflicts: Vec<usize> = (0..jobs.len().min(answers.len()))
-        .filter(|&index| may_be_prefetched(&jobs[index], &answers[index]))
+    let mut replies = store.enqueue(jobs).await?;
+    let mut conflicts: Vec<usize> = (0..jobs.len().min(replies.len()))
+        .filter(|&index| may_be_prefetched(&jobs[index], &replies[index]))
         .collect();
     if conflicts.is_empty() {
-        return Ok(answers);
+        return Ok(replies);
     }
 
-    let job_ref = |index: usize, answers: &[EnqueueReply]| JobRef {
+    let job_ref = |index: usize, replies: &[EnqueueReply]| JobRef {
         queue: jobs[index].queue.clone(),
-        id: answers[index].id.clone(),
+        id: replies[index].id.clone(),
     };
     let started_at = monotonic();
     while !conflicts.is_empty() && monotonic() < started_at + RETRY_TIME_LIMIT {
         let holders = conflicts
             .iter()
-            .map(|&index| job_ref(index, &answers))
+            .map(|&index| job_ref(index, &replies))
             .collect();
         let recalled = recall(store, holders).await;
 
         let repeats: Vec<NewJob> = conflicts.iter().map(|&index| jobs[index].clone()).collect();
-        let new_answers = store
+        let new_replies = store
             .enqueue(&repeats)
             .await
-            .map_err(|error| partial_enqueue_error(error, &answers))?;
-        for (&index, answer) in conflicts.iter().zip(new_answers) {
-            answers[index] = answer;
+            .map_err(|error| partial_enqueue_error(error, &replies))?;
+        for (&index, reply) in conflicts.iter().zip(new_replies) {
+            replies[index] = reply;
         }
-        conflicts.retain(|&index| may_be_prefetched(&jobs[index], &answers[index]));
+        conflicts.retain(|&index| may_be_prefetched(&jobs[index], &replies[index]));
 
-        let was_recalled = |index: usize| recalled.contains(&job_ref(index, &answers));
+        let was_recalled = |index: usize| recalled.contains(&job_ref(index, &replies));
         if conflicts.iter().any(|&index| !was_recalled(index)) {
             // The job was prefetched again just now, or the conflict has another reason, such as
             // another kind.
             let horizon_ms = prefetch_horizon_ms(store, started_at).await;
-            conflicts.retain(|&index| answers[index].due_ms <= horizon_ms || was_recalled(index));
+            conflicts.retain(|&index| replies[index].due_ms <= horizon_ms || was_recalled(index));
         }
 
         if !conflicts.is_empty() {
             tokio::time::sleep(RETRY_INTERVAL).await;
         }
     }
-    Ok(answers)
+    Ok(replies)
 }
 
 /// The latest due time that a prefetched job can have, by the store's clock.
@@ -84,15 +84,15 @@ async fn prefetch_horizon_ms(store: &dyn Store, started_at: Monotonic) -> u64 {
     }
 }
 
-fn may_be_prefetched(job: &NewJob, answer: &EnqueueReply) -> bool {
+fn may_be_prefetched(job: &NewJob, reply: &EnqueueReply) -> bool {
     let changes_holder = matches!(
         job.on_conflict,
         OnConflict::Replace | OnConflict::Reschedule
     );
 
     changes_holder
-        && answer.disposition == EnqueueDisposition::Conflict
-        && answer.state == JobState::Scheduled
+        && reply.disposition == EnqueueDisposition::Conflict
+        && reply.state == JobState::Scheduled
 }
 
 /// Asks for the release of these jobs, and returns those that were prefetched. A Redis user who may only enqueue gets errors
@@ -113,14 +113,14 @@ async fn recall(store: &dyn Store, jobs: HashSet<JobRef>) -> HashSet<JobRef> {
 
 /// The error of a repeated call. If an earlier call has stored other jobs, the error must not imply
 /// that nothing was stored.
-fn partial_enqueue_error(error: StoreError, answers: &[EnqueueReply]) -> StoreError {
-    let is_stored = |answer: &EnqueueReply| {
+fn partial_enqueue_error(error: StoreError, replies: &[EnqueueReply]) -> StoreError {
+    let is_stored = |reply: &EnqueueReply| {
         !matches!(
-            answer.disposition,
+            reply.disposition,
             EnqueueDisposition::Conflict | EnqueueDisposition::Kept
         )
     };
-    if error.is_unsure() || !answers.iter().any(is_stored) {
+    if error.is_unsure() || !replies.iter().any(is_stored) {
         return error;
     }
 

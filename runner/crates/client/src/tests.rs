@@ -95,11 +95,11 @@ fn with_id(payload: &str, id: &str, on_conflict: OnConflict) -> NewJob {
 
 #[tokio::test]
 async fn spooled_jobs_are_sent_before_new_ones_with_their_ids_and_ages() {
-    let world = ClientFixture::new(FakeStoreBehaviour::Full, 100);
+    let fixture = ClientFixture::new(FakeStoreBehaviour::Full, 100);
     let mut ids = Vec::new();
     for (n, payload) in ["1", "2", "3"].into_iter().enumerate() {
-        world.clock.0.store(n as u64 * 1_000, Relaxed);
-        let spooled = world
+        fixture.clock.0.store(n as u64 * 1_000, Relaxed);
+        let spooled = fixture
             .expect_spooled(NewJob {
                 due: DueTime::In(60_000),
                 ..job(payload)
@@ -112,13 +112,13 @@ async fn spooled_jobs_are_sent_before_new_ones_with_their_ids_and_ages() {
         ids.push(spooled.id);
     }
 
-    world.store.set_behaviour(FakeStoreBehaviour::Up);
-    world.clock.0.store(10_000, Relaxed);
-    let stored = world.expect_stored(job("4")).await;
+    fixture.store.set_behaviour(FakeStoreBehaviour::Up);
+    fixture.clock.0.store(10_000, Relaxed);
+    let stored = fixture.expect_stored(job("4")).await;
     assert_eq!(stored.disposition, EnqueueDisposition::Created);
-    assert_eq!(world.store.payloads(), ["1", "2", "3", "4"]);
+    assert_eq!(fixture.store.payloads(), ["1", "2", "3", "4"]);
 
-    let jobs = world.store.jobs.lock().clone();
+    let jobs = fixture.store.jobs.lock().clone();
     assert_eq!(
         jobs[..3]
             .iter()
@@ -135,12 +135,12 @@ async fn spooled_jobs_are_sent_before_new_ones_with_their_ids_and_ages() {
         DueTime::In(60_000),
         "its delay counts from its acceptance"
     );
-    assert_eq!(world.spool.list(0, 10).expect("a list"), []);
+    assert_eq!(fixture.spool.list(0, 10).expect("a list"), []);
 }
 
 #[tokio::test]
 async fn the_hidden_keys_of_copied_metadata_are_dropped() {
-    let world = ClientFixture::new(FakeStoreBehaviour::Up, 100);
+    let fixture = ClientFixture::new(FakeStoreBehaviour::Up, 100);
     let own = vec![("a".to_owned(), "b".to_owned())];
     let mut copied = NewJob {
         meta: own.clone(),
@@ -157,41 +157,41 @@ async fn the_hidden_keys_of_copied_metadata_are_dropped() {
     }
     assert_eq!(facts::check_given(&copied.meta, &[]), Ok(()));
 
-    world
+    fixture
         .client
         .enqueue(&[job("1"), copied])
         .await
         .expect("taken");
-    let stored = Vec::from_iter(world.store.jobs.lock().iter().map(|job| job.meta.clone()));
+    let stored = Vec::from_iter(fixture.store.jobs.lock().iter().map(|job| job.meta.clone()));
     assert_eq!(stored, [Vec::new(), own]);
 }
 
 #[tokio::test]
 async fn a_stored_job_resets_the_failure_count_even_if_nothing_was_drained() {
-    let world = ClientFixture::new(FakeStoreBehaviour::Full, 100);
-    world
+    let fixture = ClientFixture::new(FakeStoreBehaviour::Full, 100);
+    fixture
         .expect_spooled(NewJob {
             kind: Name::new("invalid").expect("a name"),
             ..job("bad")
         })
         .await;
-    world.store.set_behaviour(FakeStoreBehaviour::Up);
-    world.expect_stored(job("x")).await;
-    assert_eq!(world.spool.rest("fake").expect("counts").aside, 1);
-    assert_eq!(world.spool.outlook("fake").expect("known").failures, 0);
+    fixture.store.set_behaviour(FakeStoreBehaviour::Up);
+    fixture.expect_stored(job("x")).await;
+    assert_eq!(fixture.spool.rest("fake").expect("counts").aside, 1);
+    assert_eq!(fixture.spool.outlook("fake").expect("known").failures, 0);
 }
 
 #[tokio::test]
 async fn jobs_that_go_one_by_one_stop_when_the_time_is_over() {
-    let world = ClientFixture::new(FakeStoreBehaviour::Full, 100);
+    let fixture = ClientFixture::new(FakeStoreBehaviour::Full, 100);
     let mut jobs = ["1", "2", "bad", "4", "5", "6", "7"].map(job);
     jobs[2].kind = Name::new("invalid").expect("a name");
-    world.client.enqueue(&jobs).await.expect("spooled");
+    fixture.client.enqueue(&jobs).await.expect("spooled");
 
     // The first batch has one job. The second has two, of which one is invalid, so they are sent
     // one by one. Time runs out during the valid one.
-    world.store.set_behaviour(FakeStoreBehaviour::SlowAt(3));
-    let drained = world
+    fixture.store.set_behaviour(FakeStoreBehaviour::SlowAt(3));
+    let drained = fixture
         .client
         .drain(Some(monotonic() + Duration::from_millis(900)), false)
         .await;
@@ -202,13 +202,13 @@ async fn jobs_that_go_one_by_one_stop_when_the_time_is_over() {
         left: true,
     } = drained.expect("drained")
     else {
-        panic!("it went on after its time: {:?}", world.store.payloads());
+        panic!("it went on after its time: {:?}", fixture.store.payloads());
     };
-    assert_eq!(world.store.payloads(), ["1", "2"][..sent as usize]);
+    assert_eq!(fixture.store.payloads(), ["1", "2"][..sent as usize]);
 
-    world.store.set_behaviour(FakeStoreBehaviour::Up);
+    fixture.store.set_behaviour(FakeStoreBehaviour::Up);
     assert_eq!(
-        world.drain().await,
+        fixture.drain().await,
         SpoolDrainSummary {
             sent: 6 - sent,
             set_aside: 1,
@@ -224,51 +224,51 @@ async fn a_store_that_is_back_within_the_second_needs_no_spool() {
         with_id("x", "x", OnConflict::Reject),
         with_id("x", "x", OnConflict::Replace),
     ] {
-        let world = ClientFixture::new(FakeStoreBehaviour::LosesReplyThenUp, 100);
-        let stored = world.expect_stored(job).await;
+        let fixture = ClientFixture::new(FakeStoreBehaviour::LosesReplyThenUp, 100);
+        let stored = fixture.expect_stored(job).await;
         assert_eq!(
             stored.disposition,
             EnqueueDisposition::Created,
             "it is no repeat of somebody else's"
         );
-        assert_eq!(world.store.payloads(), ["x"]);
-        assert!(!world.spool.exists());
+        assert_eq!(fixture.store.payloads(), ["x"]);
+        assert!(!fixture.spool.exists());
     }
 }
 
 #[tokio::test]
 async fn permanently_refused_jobs_are_set_aside_and_block_no_others() {
-    let world = ClientFixture::new(FakeStoreBehaviour::Up, 100);
-    world
+    let fixture = ClientFixture::new(FakeStoreBehaviour::Up, 100);
+    fixture
         .store
         .insert(&[with_id("theirs", "x", OnConflict::Keep)])
         .expect("taken");
 
-    world.store.set_behaviour(FakeStoreBehaviour::Full);
-    world.expect_spooled(job("1")).await;
-    world
+    fixture.store.set_behaviour(FakeStoreBehaviour::Full);
+    fixture.expect_spooled(job("1")).await;
+    fixture
         .expect_spooled(with_id("mine", "x", OnConflict::Reject))
         .await;
-    world
+    fixture
         .expect_spooled(NewJob {
             kind: Name::new("invalid").expect("a name"),
             ..job("bad")
         })
         .await;
-    world.expect_spooled(job("2")).await;
+    fixture.expect_spooled(job("2")).await;
 
-    world.store.set_behaviour(FakeStoreBehaviour::Up);
+    fixture.store.set_behaviour(FakeStoreBehaviour::Up);
     assert_eq!(
-        world.drain().await,
+        fixture.drain().await,
         SpoolDrainSummary {
             sent: 2,
             set_aside: 2,
             left: false
         }
     );
-    assert_eq!(world.store.payloads(), ["theirs", "1", "2"]);
+    assert_eq!(fixture.store.payloads(), ["theirs", "1", "2"]);
 
-    let aside: Vec<_> = world
+    let aside: Vec<_> = fixture
         .spool
         .list(0, 10)
         .expect("a list")
@@ -281,68 +281,68 @@ async fn permanently_refused_jobs_are_set_aside_and_block_no_others() {
         [Some(reject.to_owned()), Some("not that".to_owned())]
     );
     assert_eq!(
-        world.drain().await,
+        fixture.drain().await,
         SpoolDrainSummary::default(),
         "they stay aside"
     );
-    assert_eq!(world.spool.rest("fake").expect("counts").aside, 2);
+    assert_eq!(fixture.spool.rest("fake").expect("counts").aside, 2);
 
     assert_eq!(
-        world.spool.delete(None, "x", false),
+        fixture.spool.delete(None, "x", false),
         Ok(SpoolDeleteOutcome::Deleted(1))
     );
     assert_eq!(
-        world.spool.delete(None, "x", false),
+        fixture.spool.delete(None, "x", false),
         Ok(SpoolDeleteOutcome::NotFound)
     );
 }
 
 #[tokio::test]
 async fn after_five_failures_the_store_is_not_asked_for_half_a_minute() {
-    let world = ClientFixture::new(FakeStoreBehaviour::Full, 100);
-    let store_calls = || world.store.calls.load(Relaxed);
+    let fixture = ClientFixture::new(FakeStoreBehaviour::Full, 100);
+    let store_calls = || fixture.store.calls.load(Relaxed);
     for n in 1..=5 {
-        world.expect_spooled(job("x")).await;
+        fixture.expect_spooled(job("x")).await;
         assert_eq!(store_calls(), n);
     }
 
-    let spooled = world.expect_spooled(job("x")).await;
+    let spooled = fixture.expect_spooled(job("x")).await;
     assert_eq!((store_calls(), spooled.position), (5, 6));
     assert!(spooled.why.contains("five times"), "{}", spooled.why);
 
     // The pause also applies to another client of the same spool.
-    let other = Client::from_enqueue_store(world.store.clone());
-    other.set_spool(Some(world.spool.clone()));
+    let other = Client::from_enqueue_store(fixture.store.clone());
+    other.set_spool(Some(fixture.spool.clone()));
     other.enqueue(&[job("x")]).await.expect("spooled");
     assert_eq!(store_calls(), 5);
 
-    world.clock.0.store(29_999, Relaxed);
-    world.expect_spooled(job("x")).await;
+    fixture.clock.0.store(29_999, Relaxed);
+    fixture.expect_spooled(job("x")).await;
     assert_eq!(store_calls(), 5);
-    world.clock.0.store(30_000, Relaxed);
-    world.expect_spooled(job("x")).await;
-    world.expect_spooled(job("x")).await;
+    fixture.clock.0.store(30_000, Relaxed);
+    fixture.expect_spooled(job("x")).await;
+    fixture.expect_spooled(job("x")).await;
     assert_eq!(store_calls(), 6, "one try, and then another rest");
 
-    world.clock.0.store(60_000, Relaxed);
-    world.store.set_behaviour(FakeStoreBehaviour::Up);
-    world.expect_stored(job("x")).await;
-    world.store.set_behaviour(FakeStoreBehaviour::Full);
+    fixture.clock.0.store(60_000, Relaxed);
+    fixture.store.set_behaviour(FakeStoreBehaviour::Up);
+    fixture.expect_stored(job("x")).await;
+    fixture.store.set_behaviour(FakeStoreBehaviour::Full);
     let before = store_calls();
     for n in 1..=5 {
-        world.expect_spooled(job("x")).await;
+        fixture.expect_spooled(job("x")).await;
         assert_eq!(store_calls() - before, n, "counted again");
     }
 
-    world.store.set_behaviour(FakeStoreBehaviour::Up);
-    world.drain().await;
-    world.expect_stored(job("x")).await;
+    fixture.store.set_behaviour(FakeStoreBehaviour::Up);
+    fixture.drain().await;
+    fixture.expect_stored(job("x")).await;
 }
 
 #[tokio::test]
 async fn a_full_spool_rejects_the_whole_call() {
-    let world = ClientFixture::new(FakeStoreBehaviour::Full, 2);
-    let error = world
+    let fixture = ClientFixture::new(FakeStoreBehaviour::Full, 2);
+    let error = fixture
         .client
         .enqueue(&[job("1"), job("2"), job("3")])
         .await
@@ -359,37 +359,37 @@ async fn a_full_spool_rejects_the_whole_call() {
         "{error}"
     );
     assert!(error.to_string().contains("spool_jobs"), "{error}");
-    assert_eq!(world.spool.list(0, 10).expect("a list"), []);
+    assert_eq!(fixture.spool.list(0, 10).expect("a list"), []);
 
-    world
+    fixture
         .client
         .enqueue(&[job("1"), job("2")])
         .await
         .expect("room for two");
-    world.store.set_behaviour(FakeStoreBehaviour::Silent);
-    let error = world.client.enqueue(&[job("3")]).await.expect_err("full");
+    fixture.store.set_behaviour(FakeStoreBehaviour::Silent);
+    let error = fixture.client.enqueue(&[job("3")]).await.expect_err("full");
     assert!(
         matches!(error, EnqueueError::Neither { unsure: false, .. }),
         "only those before it were sent: {error}"
     );
 
-    world.store.set_behaviour(FakeStoreBehaviour::Up);
-    world.drain().await;
-    assert_eq!(world.store.payloads(), ["1", "2"]);
+    fixture.store.set_behaviour(FakeStoreBehaviour::Up);
+    fixture.drain().await;
+    assert_eq!(fixture.store.payloads(), ["1", "2"]);
 }
 
 #[tokio::test]
 async fn a_full_spool_after_a_lost_reply_reports_that_the_job_may_be_stored() {
-    let world = ClientFixture::new(FakeStoreBehaviour::LosesReplyThenFull, 0);
-    let error = world.client.enqueue(&[job("1")]).await.expect_err("full");
+    let fixture = ClientFixture::new(FakeStoreBehaviour::LosesReplyThenFull, 0);
+    let error = fixture.client.enqueue(&[job("1")]).await.expect_err("full");
     assert!(error.is_unsure(), "{error}");
 }
 
 #[tokio::test]
 async fn a_job_is_spooled_after_a_second_without_a_reply() {
-    let world = ClientFixture::new(FakeStoreBehaviour::Silent, 100);
+    let fixture = ClientFixture::new(FakeStoreBehaviour::Silent, 100);
     let started_at = monotonic();
-    let spooled = world
+    let spooled = fixture
         .expect_spooled(with_id("x", "x", OnConflict::Reject))
         .await;
     let waited = monotonic().duration_since(started_at);
@@ -400,15 +400,15 @@ async fn a_job_is_spooled_after_a_second_without_a_reply() {
         spooled.why
     );
 
-    world.store.set_behaviour(FakeStoreBehaviour::Up);
-    world.drain().await;
-    assert_eq!(world.store.payloads(), ["x"]);
+    fixture.store.set_behaviour(FakeStoreBehaviour::Up);
+    fixture.drain().await;
+    assert_eq!(fixture.store.payloads(), ["x"]);
 }
 
 #[tokio::test]
 async fn refused_and_invalid_jobs_are_not_spooled() {
-    let world = ClientFixture::new(FakeStoreBehaviour::Refuses, 100);
-    let error = world
+    let fixture = ClientFixture::new(FakeStoreBehaviour::Refuses, 100);
+    let error = fixture
         .client
         .enqueue(&[job("1")])
         .await
@@ -417,12 +417,12 @@ async fn refused_and_invalid_jobs_are_not_spooled() {
         error,
         EnqueueError::Store(StoreError::Refused("not you".to_owned()))
     );
-    assert!(!world.spool.exists());
+    assert!(!fixture.spool.exists());
 
-    world.store.set_behaviour(FakeStoreBehaviour::Full);
-    world.expect_spooled(job("1")).await;
-    world.store.set_behaviour(FakeStoreBehaviour::Refuses);
-    let error = world
+    fixture.store.set_behaviour(FakeStoreBehaviour::Full);
+    fixture.expect_spooled(job("1")).await;
+    fixture.store.set_behaviour(FakeStoreBehaviour::Refuses);
+    let error = fixture
         .client
         .enqueue(&[job("2")])
         .await
@@ -432,16 +432,20 @@ async fn refused_and_invalid_jobs_are_not_spooled() {
         "{error}"
     );
 
-    world.store.set_behaviour(FakeStoreBehaviour::Up);
-    world.expect_stored(job("3")).await;
-    assert_eq!(world.store.payloads(), ["1", "3"]);
+    fixture.store.set_behaviour(FakeStoreBehaviour::Up);
+    fixture.expect_stored(job("3")).await;
+    assert_eq!(fixture.store.payloads(), ["1", "3"]);
 
     let invalid = NewJob {
         max_attempts: Some(0),
         ..job("x")
     };
-    world.store.set_behaviour(FakeStoreBehaviour::Full);
-    let error = world.client.enqueue(&[invalid]).await.expect_err("invalid");
+    fixture.store.set_behaviour(FakeStoreBehaviour::Full);
+    let error = fixture
+        .client
+        .enqueue(&[invalid])
+        .await
+        .expect_err("invalid");
     assert!(
         matches!(error, EnqueueError::Store(StoreError::Invalid(_))),
         "{error}"
@@ -450,26 +454,33 @@ async fn refused_and_invalid_jobs_are_not_spooled() {
 
 #[tokio::test]
 async fn new_jobs_join_the_spool_while_another_process_drains() {
-    let world = ClientFixture::new(FakeStoreBehaviour::Full, 100);
-    world.expect_spooled(job("1")).await;
-    world.store.set_behaviour(FakeStoreBehaviour::Up);
+    let fixture = ClientFixture::new(FakeStoreBehaviour::Full, 100);
+    fixture.expect_spooled(job("1")).await;
+    fixture.store.set_behaviour(FakeStoreBehaviour::Up);
 
-    let other = world.spool.drainer("fake").expect("a lock").expect("free");
-    assert_eq!(world.client.drain(None, false).await, Err(DrainError::Busy));
-    let spooled = world.expect_spooled(job("2")).await;
+    let other = fixture
+        .spool
+        .drainer("fake")
+        .expect("a lock")
+        .expect("free");
+    assert_eq!(
+        fixture.client.drain(None, false).await,
+        Err(DrainError::Busy)
+    );
+    let spooled = fixture.expect_spooled(job("2")).await;
     assert_eq!(
         (spooled.position, &*spooled.why),
         (2, "another process is draining the jobs before it")
     );
 
     drop(other);
-    world.drain().await;
-    assert_eq!(world.store.payloads(), ["1", "2"]);
+    fixture.drain().await;
+    assert_eq!(fixture.store.payloads(), ["1", "2"]);
 }
 
 #[tokio::test]
 async fn hundreds_of_jobs_of_any_size_are_drained_in_order() {
-    let world = ClientFixture::new(FakeStoreBehaviour::Full, 10_000);
+    let fixture = ClientFixture::new(FakeStoreBehaviour::Full, 10_000);
     let sent: Vec<String> = (0..400)
         .map(|n| {
             format!(
@@ -481,16 +492,16 @@ async fn hundreds_of_jobs_of_any_size_are_drained_in_order() {
     for some in sent.chunks(100) {
         let jobs: Vec<NewJob> = some.iter().map(|payload| job(payload)).collect();
         let ready = prepare::with_ids(&jobs).expect("ids");
-        world
+        fixture
             .spool
             .append("fake", &ready, false, false)
             .expect("room");
     }
 
-    world.store.set_behaviour(FakeStoreBehaviour::Up);
-    assert_eq!(world.drain().await.sent, 400);
-    assert!(world.store.payloads() == sent, "in order, whole");
-    let ids: HashSet<_> = world
+    fixture.store.set_behaviour(FakeStoreBehaviour::Up);
+    assert_eq!(fixture.drain().await.sent, 400);
+    assert!(fixture.store.payloads() == sent, "in order, whole");
+    let ids: HashSet<_> = fixture
         .store
         .jobs
         .lock()
@@ -502,9 +513,9 @@ async fn hundreds_of_jobs_of_any_size_are_drained_in_order() {
 
 #[tokio::test]
 async fn without_a_spool_the_caller_gets_the_stores_error() {
-    let world = ClientFixture::new(FakeStoreBehaviour::Full, 100);
-    world.client.set_spool(None);
-    let error = world
+    let fixture = ClientFixture::new(FakeStoreBehaviour::Full, 100);
+    fixture.client.set_spool(None);
+    let error = fixture
         .client
         .enqueue(&[with_id("1", "x", OnConflict::Keep)])
         .await
@@ -513,48 +524,53 @@ async fn without_a_spool_the_caller_gets_the_stores_error() {
         error,
         EnqueueError::Store(StoreError::Full("no room".to_owned()))
     );
-    assert!(!world.spool.exists());
-    assert_eq!(world.drain().await, SpoolDrainSummary::default());
+    assert!(!fixture.spool.exists());
+    assert_eq!(fixture.drain().await, SpoolDrainSummary::default());
 }
 
 #[tokio::test]
 async fn jobs_for_another_address_are_sent_only_by_a_foreign_drain() {
-    let world = ClientFixture::new(FakeStoreBehaviour::Up, 100);
+    let fixture = ClientFixture::new(FakeStoreBehaviour::Up, 100);
     let ready = prepare::with_ids(&[job("other")]).expect("ids");
-    world
+    fixture
         .spool
         .append("elsewhere", &ready, false, false)
         .expect("room");
-    world.expect_stored(job("mine")).await;
-    assert_eq!(world.drain().await.sent, 0);
-    let rest = world.spool.rest("fake").expect("counts");
+    fixture.expect_stored(job("mine")).await;
+    assert_eq!(fixture.drain().await.sent, 0);
+    let rest = fixture.spool.rest("fake").expect("counts");
     assert_eq!(
         (rest.waiting, rest.others),
         (0, vec![("elsewhere".to_owned(), 1)])
     );
 
-    let theirs = world
+    let theirs = fixture
         .spool
         .drainer("elsewhere")
         .expect("a lock")
         .expect("free");
     assert_eq!(
-        world.client.drain(None, true).await,
+        fixture.client.drain(None, true).await,
         Err(DrainError::Busy),
         "its own drain is at it"
     );
 
     drop(theirs);
     assert_eq!(
-        world.client.drain(None, true).await.expect("drained").sent,
+        fixture
+            .client
+            .drain(None, true)
+            .await
+            .expect("drained")
+            .sent,
         1
     );
-    assert_eq!(world.store.payloads(), ["mine", "other"]);
+    assert_eq!(fixture.store.payloads(), ["mine", "other"]);
 }
 
 #[tokio::test]
 async fn a_job_that_the_store_refuses_for_now_holds_up_no_other() {
-    let world = ClientFixture::new(FakeStoreBehaviour::Full, 100);
+    let fixture = ClientFixture::new(FakeStoreBehaviour::Full, 100);
     let foreign = || {
         let name = Name::new("foreign").expect("a name");
         NewJob {
@@ -564,40 +580,44 @@ async fn a_job_that_the_store_refuses_for_now_holds_up_no_other() {
         }
     };
 
-    world.expect_spooled(job("1")).await;
+    fixture.expect_spooled(job("1")).await;
     // One call for all, because five failed calls would pause the requests to the store.
-    world
+    fixture
         .client
         .enqueue(&vec![foreign(); 5])
         .await
         .expect("spooled");
-    world.expect_spooled(job("2")).await;
+    fixture.expect_spooled(job("2")).await;
 
-    world.store.set_behaviour(FakeStoreBehaviour::RefusesSome);
-    world.expect_stored(job("3")).await;
-    assert_eq!(world.store.payloads(), ["1", "2", "3"], "in their order");
+    fixture.store.set_behaviour(FakeStoreBehaviour::RefusesSome);
+    fixture.expect_stored(job("3")).await;
+    assert_eq!(fixture.store.payloads(), ["1", "2", "3"], "in their order");
     assert_eq!(
-        world.spool.rest("fake").expect("counts").waiting,
+        fixture.spool.rest("fake").expect("counts").waiting,
         5,
         "they wait for somebody who mends what is wrong"
     );
-    let error = world.client.drain(None, false).await.expect_err("refused");
+    let error = fixture
+        .client
+        .drain(None, false)
+        .await
+        .expect_err("refused");
     assert!(
         matches!(&error, DrainError::Store(StoreError::Refused(text)) if text.contains("not ours")),
         "{error}"
     );
 
-    world.store.set_behaviour(FakeStoreBehaviour::Up);
-    world.drain().await;
-    assert_eq!(world.store.payloads()[3..], ["held"; 5]);
+    fixture.store.set_behaviour(FakeStoreBehaviour::Up);
+    fixture.drain().await;
+    assert_eq!(fixture.store.payloads()[3..], ["held"; 5]);
 }
 
 #[tokio::test]
 async fn a_slow_store_with_a_live_connection_does_not_time_out() {
-    let world = ClientFixture::new(FakeStoreBehaviour::Distant, 100);
-    world.expect_stored(job("1")).await;
+    let fixture = ClientFixture::new(FakeStoreBehaviour::Distant, 100);
+    fixture.expect_stored(job("1")).await;
     assert_eq!(
-        (world.store.payloads(), world.spool.exists()),
+        (fixture.store.payloads(), fixture.spool.exists()),
         (vec!["1".to_owned()], false)
     );
 }
