@@ -24,7 +24,7 @@ pub trait Handler {
 }
 
 #[cfg(target_family = "wasm")]
-pub use registry::Entry;
+pub use registry::HandlerListNode;
 #[cfg(target_family = "wasm")]
 pub(crate) use registry::find_handler;
 
@@ -38,23 +38,23 @@ mod registry {
 
     /// A node in the linked list of this module's handlers.
     #[doc(hidden)]
-    pub struct Entry {
+    pub struct HandlerListNode {
         kind: &'static str,
         run: HandlerFn,
-        next: Cell<Option<&'static Entry>>,
+        next: Cell<Option<&'static HandlerListNode>>,
     }
 
     // SAFETY: a module has one thread.
-    unsafe impl Sync for Entry {}
+    unsafe impl Sync for HandlerListNode {}
 
-    struct HandlerListHead(Cell<Option<&'static Entry>>);
+    struct HandlerListHead(Cell<Option<&'static HandlerListNode>>);
 
     // SAFETY: a module has one thread.
     unsafe impl Sync for HandlerListHead {}
 
     static HEAD: HandlerListHead = HandlerListHead(Cell::new(None));
 
-    impl Entry {
+    impl HandlerListNode {
         pub const fn new<H: Handler>() -> Self {
             Self {
                 kind: H::KIND,

@@ -194,14 +194,20 @@ pub use sql::SqlError;
 pub use state::State;
 pub use steps::{Event, StepFailed};
 
-/// Items for the code that `#[handler]` generates. They are not part of the API.
+/// Items for the code that `#[handler]` generates. They are not part of the API, but released
+/// versions of the macro use these short names.
 #[doc(hidden)]
 pub mod __private {
     #[cfg(target_family = "wasm")]
-    pub use crate::handler::Entry;
-    pub use crate::payload::{AnySlot, Slot};
+    pub use crate::handler::HandlerListNode as Entry;
+    pub use crate::payload::{
+        PayloadDecoderSelector as Slot, SelectTypedPayloadDecoder as AnySlot,
+    };
     pub use crate::result::{
-        AnyProblem, AnyReturned, AnyValue, ErrorProblem, Problem, Returned, Value,
+        ErrorConverterSelector as Problem, ResultEncoderSelector as Value,
+        ReturnTypeClassifier as Returned, SelectDisplayErrorConverter as AnyProblem,
+        SelectInfallibleReturn as AnyReturned, SelectStdErrorConverter as ErrorProblem,
+        SelectTypedResultEncoder as AnyValue,
     };
 }
 

@@ -1,8 +1,9 @@
 //! Decodes a job's payload into the handler's parameter.
 //!
 //! `Vec<u8>`, `&[u8]` and [`Raw`] take the bytes as they are. Every other type is read as JSON.
-//! Method resolution chooses the decoder, so type aliases work: for the byte types, [`Slot`] has an
-//! inherent method `how`, which takes precedence over that of the trait [`AnySlot`].
+//! Method resolution chooses the decoder, so type aliases work: for the byte types,
+//! [`PayloadDecoderSelector`] has an inherent method `how`, which takes precedence over that of the
+//! trait [`SelectTypedPayloadDecoder`].
 
 use std::marker::PhantomData;
 
@@ -67,7 +68,7 @@ impl FromPayload<'_> for Raw {
 
 /// Selects the decoder for a payload of type `T`. Its method `how` returns that decoder.
 #[doc(hidden)]
-pub struct Slot<T>(PhantomData<fn() -> T>);
+pub struct PayloadDecoderSelector<T>(PhantomData<fn() -> T>);
 
 /// The decoder that moves the payload into a `Vec<u8>`.
 #[doc(hidden)]
@@ -79,20 +80,20 @@ pub struct BorrowedBytesDecoder;
 #[doc(hidden)]
 pub struct TypedPayloadDecoder;
 
-impl<T> Slot<T> {
+impl<T> PayloadDecoderSelector<T> {
     #[allow(clippy::new_without_default, reason = "only generated code makes one")]
     pub fn new() -> Self {
         Self(PhantomData)
     }
 }
 
-impl Slot<Vec<u8>> {
+impl PayloadDecoderSelector<Vec<u8>> {
     pub fn how(&self) -> OwnedBytesDecoder {
         OwnedBytesDecoder
     }
 }
 
-impl Slot<&[u8]> {
+impl PayloadDecoderSelector<&[u8]> {
     pub fn how(&self) -> BorrowedBytesDecoder {
         BorrowedBytesDecoder
     }
@@ -100,13 +101,13 @@ impl Slot<&[u8]> {
 
 /// The fallback for payload types other than `Vec<u8>` and `&[u8]`.
 #[doc(hidden)]
-pub trait AnySlot {
+pub trait SelectTypedPayloadDecoder {
     fn how(&self) -> TypedPayloadDecoder {
         TypedPayloadDecoder
     }
 }
 
-impl<T> AnySlot for Slot<T> {}
+impl<T> SelectTypedPayloadDecoder for PayloadDecoderSelector<T> {}
 
 impl OwnedBytesDecoder {
     pub fn take(self, bytes: &mut Vec<u8>) -> Result<Vec<u8>, Failure> {

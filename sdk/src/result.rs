@@ -3,8 +3,8 @@
 //! A handler may return a plain value or a `Result` of one with any error. `Vec<u8>`, `&[u8]` and
 //! [`Raw`] are the result as they are, everything else becomes JSON, and `()` is no result. As with
 //! payloads, method resolution chooses the conversion. The generated code calls `how` on
-//! [`Returned`], [`Value`] and [`Problem`], whose inherent methods take precedence over those of the
-//! fallback traits.
+//! [`ReturnTypeClassifier`], [`ResultEncoderSelector`] and [`ErrorConverterSelector`], whose
+//! inherent methods take precedence over those of the fallback traits.
 
 use std::convert::Infallible;
 use std::error::Error;
@@ -74,7 +74,7 @@ impl IntoFailure for Failure {
 
 /// Distinguishes a returned `Result` from a plain value. `how().split()` makes a `Result` of both.
 #[doc(hidden)]
-pub struct Returned<'a, T>(pub &'a T);
+pub struct ReturnTypeClassifier<'a, T>(pub &'a T);
 
 /// Marks a return value that is a `Result`.
 #[doc(hidden)]
@@ -83,7 +83,7 @@ pub struct FallibleReturn;
 #[doc(hidden)]
 pub struct InfallibleReturn;
 
-impl<T, E> Returned<'_, Result<T, E>> {
+impl<T, E> ReturnTypeClassifier<'_, Result<T, E>> {
     pub fn how(&self) -> FallibleReturn {
         FallibleReturn
     }
@@ -91,13 +91,13 @@ impl<T, E> Returned<'_, Result<T, E>> {
 
 /// The fallback for return types other than `Result`.
 #[doc(hidden)]
-pub trait AnyReturned {
+pub trait SelectInfallibleReturn {
     fn how(&self) -> InfallibleReturn {
         InfallibleReturn
     }
 }
 
-impl<T> AnyReturned for Returned<'_, T> {}
+impl<T> SelectInfallibleReturn for ReturnTypeClassifier<'_, T> {}
 
 impl FallibleReturn {
     pub fn split<T, E>(self, returned: Result<T, E>) -> Result<T, E> {
@@ -113,7 +113,7 @@ impl InfallibleReturn {
 
 /// Selects the encoder for a handler's successful value. Its method `how` returns that encoder.
 #[doc(hidden)]
-pub struct Value<'a, T>(pub &'a T);
+pub struct ResultEncoderSelector<'a, T>(pub &'a T);
 
 /// The encoder that keeps bytes as they are.
 #[doc(hidden)]
@@ -122,13 +122,13 @@ pub struct BytesResultEncoder;
 #[doc(hidden)]
 pub struct TypedResultEncoder;
 
-impl Value<'_, Vec<u8>> {
+impl ResultEncoderSelector<'_, Vec<u8>> {
     pub fn how(&self) -> BytesResultEncoder {
         BytesResultEncoder
     }
 }
 
-impl Value<'_, &[u8]> {
+impl ResultEncoderSelector<'_, &[u8]> {
     pub fn how(&self) -> BytesResultEncoder {
         BytesResultEncoder
     }
@@ -136,13 +136,13 @@ impl Value<'_, &[u8]> {
 
 /// The fallback for values other than `Vec<u8>` and `&[u8]`.
 #[doc(hidden)]
-pub trait AnyValue {
+pub trait SelectTypedResultEncoder {
     fn how(&self) -> TypedResultEncoder {
         TypedResultEncoder
     }
 }
 
-impl<T> AnyValue for Value<'_, T> {}
+impl<T> SelectTypedResultEncoder for ResultEncoderSelector<'_, T> {}
 
 impl BytesResultEncoder {
     pub fn encode(self, bytes: impl Into<Vec<u8>>) -> Result<Vec<u8>, Failure> {
@@ -158,7 +158,7 @@ impl TypedResultEncoder {
 
 /// Selects how a handler's error becomes a [`Failure`]. Its method `how` returns the converter.
 #[doc(hidden)]
-pub struct Problem<'a, E>(pub &'a E);
+pub struct ErrorConverterSelector<'a, E>(pub &'a E);
 
 /// The converter for errors that convert to `Box<dyn Error>`.
 #[doc(hidden)]
@@ -172,15 +172,15 @@ pub struct DisplayErrorConverter;
 
 /// Applies to errors that convert to `Box<dyn Error>`, and so may have sources.
 #[doc(hidden)]
-pub trait ErrorProblem {
+pub trait SelectStdErrorConverter {
     fn how(&self) -> StdErrorConverter {
         StdErrorConverter
     }
 }
 
-impl<'a, E: Into<Box<dyn Error + 'a>>> ErrorProblem for Problem<'_, E> {}
+impl<'a, E: Into<Box<dyn Error + 'a>>> SelectStdErrorConverter for ErrorConverterSelector<'_, E> {}
 
-impl Problem<'_, Box<dyn Error + Send + Sync + '_>> {
+impl ErrorConverterSelector<'_, Box<dyn Error + Send + Sync + '_>> {
     pub fn how(&self) -> BoxedErrorConverter {
         BoxedErrorConverter
     }
@@ -189,13 +189,13 @@ impl Problem<'_, Box<dyn Error + Send + Sync + '_>> {
 /// The fallback for all other errors. It is implemented for a reference, so that method resolution
 /// tries it last.
 #[doc(hidden)]
-pub trait AnyProblem {
+pub trait SelectDisplayErrorConverter {
     fn how(&self) -> DisplayErrorConverter {
         DisplayErrorConverter
     }
 }
 
-impl<E> AnyProblem for &Problem<'_, E> {}
+impl<E> SelectDisplayErrorConverter for &ErrorConverterSelector<'_, E> {}
 
 impl StdErrorConverter {
     pub fn failure<'a, E: Into<Box<dyn Error + 'a>>>(self, error: E) -> Failure {

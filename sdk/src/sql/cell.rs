@@ -7,7 +7,7 @@ use serde::de::{self, Deserializer, Expected, IntoDeserializer, Unexpected, Visi
 use serde::forward_to_deserialize_any;
 
 use super::Value;
-use super::times::TimeType;
+use super::times::RustDateTimeType;
 
 /// An `f64` represents every integer up to this one exactly.
 const EXACT_INTEGER_MAX: u64 = 1 << f64::MANTISSA_DIGITS;
@@ -15,13 +15,13 @@ const EXACT_INTEGER_MAX: u64 = 1 << f64::MANTISSA_DIGITS;
 /// Why a value cannot be read as the requested type. It must never quote the value, so it replaces
 /// serde's messages.
 #[derive(Debug)]
-pub(super) struct DecodeError {
+pub(super) struct ColumnDecodeError {
     pub(super) reason: String,
     /// The index of the column, once it is known.
     pub(super) column: Option<usize>,
 }
 
-impl DecodeError {
+impl ColumnDecodeError {
     pub(super) fn new(reason: impl fmt::Display) -> Self {
         Self {
             reason: reason.to_string(),
@@ -30,15 +30,15 @@ impl DecodeError {
     }
 }
 
-impl fmt::Display for DecodeError {
+impl fmt::Display for ColumnDecodeError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&self.reason)
     }
 }
 
-impl std::error::Error for DecodeError {}
+impl std::error::Error for ColumnDecodeError {}
 
-impl de::Error for DecodeError {
+impl de::Error for ColumnDecodeError {
     fn custom<T: fmt::Display>(_: T) -> Self {
         Self::new("the type that it is read as does not take this value")
     }
@@ -101,7 +101,7 @@ type JsonReader<'a> = serde_json::Deserializer<serde_json::de::IoRead<&'a [u8]>>
 fn from_json<T>(
     text: &str,
     read: impl FnOnce(&mut JsonReader<'_>) -> serde_json::Result<T>,
-) -> Result<T, DecodeError> {
+) -> Result<T, ColumnDecodeError> {
     let mut reader = serde_json::Deserializer::from_reader(text.as_bytes());
     let value = read(&mut reader).map_err(redact_json_error)?;
     reader.end().map_err(redact_json_error)?;
@@ -110,7 +110,7 @@ fn from_json<T>(
 }
 
 /// Rewords an error of serde_json, so that it quotes no value.
-fn redact_json_error(error: serde_json::Error) -> DecodeError {
+fn redact_json_error(error: serde_json::Error) -> ColumnDecodeError {
     let original = error.to_string();
     let line = error.line();
     let column = error.column();
@@ -122,7 +122,7 @@ fn redact_json_error(error: serde_json::Error) -> DecodeError {
     } else {
         format!("its JSON has another type or value than expected, at line {line} column {column}")
     };
-    DecodeError::new(reason)
+    ColumnDecodeError::new(reason)
 }
 
 impl CellDeserializer<'_> {
@@ -130,8 +130,8 @@ impl CellDeserializer<'_> {
     /// `None` if the cell has no time, or if `target` reads no such list.
     fn time_numbers(
         &self,
-        target: Option<TimeType>,
-    ) -> Option<SeqDeserializer<vec::IntoIter<i64>, DecodeError>> {
+        target: Option<RustDateTimeType>,
+    ) -> Option<SeqDeserializer<vec::IntoIter<i64>, ColumnDecodeError>> {
         let Value::Text(text) = &self.value else {
             return None;
         };
@@ -144,7 +144,7 @@ impl CellDeserializer<'_> {
     fn deserialize_integer<'de, V: Visitor<'de>>(
         self,
         visitor: V,
-    ) -> Result<V::Value, DecodeError> {
+    ) -> Result<V::Value, ColumnDecodeError> {
         let text = match &self.value {
             Value::Text(text) => text,
             &Value::Real(real) if real.fract() == 0.0 && real.abs() <= EXACT_INTEGER_MAX as f64 => {
@@ -172,12 +172,15 @@ impl CellDeserializer<'_> {
     }
 
     /// Rejects decimals and large integers, which would lose digits in a float.
-    fn deserialize_float<'de, V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, DecodeError> {
+    fn deserialize_float<'de, V: Visitor<'de>>(
+        self,
+        visitor: V,
+    ) -> Result<V::Value, ColumnDecodeError> {
         let type_name = self.type_name.to_ascii_lowercase();
         let is_decimal = type_name.contains("numeric") || type_name.contains("decimal");
 
         match &self.value {
-            Value::Text(_) if is_decimal => Err(DecodeError::new(
+            Value::Text(_) if is_decimal => Err(ColumnDecodeError::new(
                 "expected a float, got a decimal: read it as String or a decimal type, or cast it in the statement",
             )),
             Value::Text(text) if self.is_element => {
@@ -191,7 +194,7 @@ impl CellDeserializer<'_> {
     }
 }
 
-impl<'de> IntoDeserializer<'de, DecodeError> for CellDeserializer<'_> {
+impl<'de> IntoDeserializer<'de, ColumnDecodeError> for CellDeserializer<'_> {
     type Deserializer = Self;
 
     fn into_deserializer(self) -> Self {
@@ -206,17 +209,17 @@ macro_rules! forward_to {
             self,
             $(_: $type,)*
             visitor: V,
-        ) -> Result<V::Value, DecodeError> {
+        ) -> Result<V::Value, ColumnDecodeError> {
             self.$target(visitor)
         }
     )*};
 }
 
 impl<'de> Deserializer<'de> for CellDeserializer<'_> {
-    type Error = DecodeError;
+    type Error = ColumnDecodeError;
 
-    fn deserialize_any<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, DecodeError> {
-        if let Some(numbers) = self.time_numbers(TimeType::detect::<V::Value>()) {
+    fn deserialize_any<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, ColumnDecodeError> {
+        if let Some(numbers) = self.time_numbers(RustDateTimeType::detect::<V::Value>()) {
             return numbers.deserialize_any(visitor);
         }
 
@@ -239,7 +242,7 @@ impl<'de> Deserializer<'de> for CellDeserializer<'_> {
         }
     }
 
-    fn deserialize_bool<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, DecodeError> {
+    fn deserialize_bool<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, ColumnDecodeError> {
         match &self.value {
             Value::Integer(number @ (0 | 1)) => visitor.visit_bool(*number == 1),
             Value::Text(text)
@@ -251,13 +254,16 @@ impl<'de> Deserializer<'de> for CellDeserializer<'_> {
         }
     }
 
-    fn deserialize_string<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, DecodeError> {
+    fn deserialize_string<V: Visitor<'de>>(
+        self,
+        visitor: V,
+    ) -> Result<V::Value, ColumnDecodeError> {
         match self.value {
             Value::Integer(number) => visitor.visit_string(number.to_string()),
             Value::Real(number) => visitor.visit_string(number.to_string()),
             Value::Json(text) => visitor.visit_string(text),
             Value::Text(text) => {
-                let time = TimeType::detect::<V::Value>()
+                let time = RustDateTimeType::detect::<V::Value>()
                     .and_then(|time_type| time_type.text_from_column(&text));
                 visitor.visit_string(time.unwrap_or(text))
             }
@@ -265,14 +271,20 @@ impl<'de> Deserializer<'de> for CellDeserializer<'_> {
         }
     }
 
-    fn deserialize_byte_buf<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, DecodeError> {
+    fn deserialize_byte_buf<V: Visitor<'de>>(
+        self,
+        visitor: V,
+    ) -> Result<V::Value, ColumnDecodeError> {
         match self.value {
             Value::Bytes(bytes) => visitor.visit_byte_buf(bytes),
             _ => self.deserialize_any(visitor),
         }
     }
 
-    fn deserialize_option<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, DecodeError> {
+    fn deserialize_option<V: Visitor<'de>>(
+        self,
+        visitor: V,
+    ) -> Result<V::Value, ColumnDecodeError> {
         if is_null(&self.value) {
             visitor.visit_none()
         } else {
@@ -284,7 +296,7 @@ impl<'de> Deserializer<'de> for CellDeserializer<'_> {
         self,
         name: &'static str,
         visitor: V,
-    ) -> Result<V::Value, DecodeError> {
+    ) -> Result<V::Value, ColumnDecodeError> {
         match &self.value {
             Value::Text(text) | Value::Json(text) if is_json_wrapper(name) => {
                 from_json(text, |json| json.deserialize_newtype_struct(name, visitor))
@@ -293,7 +305,7 @@ impl<'de> Deserializer<'de> for CellDeserializer<'_> {
         }
     }
 
-    fn deserialize_seq<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, DecodeError> {
+    fn deserialize_seq<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, ColumnDecodeError> {
         // A database without arrays keeps one as a JSON list of texts.
         if let Value::Text(text) | Value::Json(text) = &self.value
             && let Ok(texts) = serde_json::from_str(text)
@@ -308,8 +320,8 @@ impl<'de> Deserializer<'de> for CellDeserializer<'_> {
         self.deserialize_map(visitor)
     }
 
-    fn deserialize_map<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, DecodeError> {
-        if let Some(numbers) = self.time_numbers(TimeType::detect::<V::Value>()) {
+    fn deserialize_map<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, ColumnDecodeError> {
+        if let Some(numbers) = self.time_numbers(RustDateTimeType::detect::<V::Value>()) {
             return numbers.deserialize_any(visitor);
         }
 
@@ -324,8 +336,8 @@ impl<'de> Deserializer<'de> for CellDeserializer<'_> {
         name: &'static str,
         _: &'static [&'static str],
         visitor: V,
-    ) -> Result<V::Value, DecodeError> {
-        let time_type = (name == "SystemTime").then_some(TimeType::System);
+    ) -> Result<V::Value, ColumnDecodeError> {
+        let time_type = (name == "SystemTime").then_some(RustDateTimeType::System);
         match self.time_numbers(time_type) {
             Some(numbers) => numbers.deserialize_any(visitor),
             None => self.deserialize_map(visitor),
@@ -337,7 +349,7 @@ impl<'de> Deserializer<'de> for CellDeserializer<'_> {
         name: &'static str,
         variants: &'static [&'static str],
         visitor: V,
-    ) -> Result<V::Value, DecodeError> {
+    ) -> Result<V::Value, ColumnDecodeError> {
         match &self.value {
             Value::Text(text) if !text.starts_with(['{', '"']) => {
                 visitor.visit_enum(text.as_str().into_deserializer())
@@ -349,7 +361,10 @@ impl<'de> Deserializer<'de> for CellDeserializer<'_> {
         }
     }
 
-    fn deserialize_ignored_any<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, DecodeError> {
+    fn deserialize_ignored_any<V: Visitor<'de>>(
+        self,
+        visitor: V,
+    ) -> Result<V::Value, ColumnDecodeError> {
         visitor.visit_unit()
     }
 

@@ -6,7 +6,7 @@ use std::time::SystemTime;
 
 use serde::ser::{self, Impossible, Serialize, Serializer};
 
-use super::times::{self, TimeType};
+use super::times::{self, RustDateTimeType};
 use super::value::{JSON_NEWTYPE, JSON_TEXT_NEWTYPE, Value};
 use crate::Refused;
 
@@ -26,19 +26,21 @@ pub(crate) fn to_values<T: Serialize + ?Sized>(parameters: &T) -> Result<Vec<Val
             Ok(vec![exact_number(digits)])
         }
         Ok(SerializedParameter::Single(value)) => Ok(vec![value]),
-        Ok(SerializedParameter::ListSerializer(list)) => Ok(list.values),
-        Err(FlattenError::Nested | FlattenError::SystemTime) => Err(Refused::Invalid(format!(
-            "parameters: expected a tuple, a slice or (), got {}: write one parameter as (value,)",
-            type_name::<T>()
-        ))),
-        Err(FlattenError::Unwritable(name)) => Err(Refused::Invalid(format!(
+        Ok(SerializedParameter::List(list)) => Ok(list.values),
+        Err(SqlParameterError::Nested | SqlParameterError::SystemTime) => {
+            Err(Refused::Invalid(format!(
+                "parameters: expected a tuple, a slice or (), got {}: write one parameter as (value,)",
+                type_name::<T>()
+            )))
+        }
+        Err(SqlParameterError::Unwritable(name)) => Err(Refused::Invalid(format!(
             "parameters: serde cannot write this {name}: in JSON, the keys of a map must be strings or numbers"
         ))),
     }
 }
 
 /// Converts one parameter. A struct, a map or a nested list becomes JSON.
-fn to_value<T: Serialize + ?Sized>(value: &T) -> Result<Value, FlattenError> {
+fn to_value<T: Serialize + ?Sized>(value: &T) -> Result<Value, SqlParameterError> {
     if let Some(time) = to_time_value(value) {
         return Ok(time);
     }
@@ -49,36 +51,34 @@ fn to_value<T: Serialize + ?Sized>(value: &T) -> Result<Value, FlattenError> {
             Ok(exact_number(digits))
         }
         Ok(SerializedParameter::Single(value)) => Ok(value),
-        Ok(SerializedParameter::ListSerializer(list)) => match list.into_flat_value() {
+        Ok(SerializedParameter::List(list)) => match list.into_flat_value() {
             Some(flat) => Ok(flat),
             None => to_json_value(value),
         },
-        Err(FlattenError::Nested) => to_json_value(value),
-        Err(FlattenError::SystemTime) => {
-            to_system_time_value(value).ok_or(FlattenError::Unwritable(type_name::<T>()))
+        Err(SqlParameterError::Nested) => to_json_value(value),
+        Err(SqlParameterError::SystemTime) => {
+            to_system_time_value(value).ok_or(SqlParameterError::Unwritable(type_name::<T>()))
         }
         Err(error) => Err(error),
     }
 }
 
-fn to_json_value<T: Serialize + ?Sized>(value: &T) -> Result<Value, FlattenError> {
+fn to_json_value<T: Serialize + ?Sized>(value: &T) -> Result<Value, SqlParameterError> {
     serde_json::to_string(value)
         .map(Value::Json)
-        .map_err(|_| FlattenError::Unwritable(type_name::<T>()))
+        .map_err(|_| SqlParameterError::Unwritable(type_name::<T>()))
 }
 
 /// A time as the text that databases read. `None` if its form in serde needs no change.
 fn to_time_value<T: Serialize + ?Sized>(value: &T) -> Option<Value> {
-    let time_type = TimeType::detect::<T>()?;
+    let time_type = RustDateTimeType::detect::<T>()?;
     let compact = ParameterSerializer {
         is_human_readable: false,
     };
 
     let text = match value.serialize(compact).ok()? {
         SerializedParameter::Single(Value::Text(text)) => times::moved_to_utc(&text)?,
-        SerializedParameter::ListSerializer(list) => {
-            time_type.parameter_from_numbers(&list.integers()?)?
-        }
+        SerializedParameter::List(list) => time_type.parameter_from_numbers(&list.integers()?)?,
         SerializedParameter::Unit | SerializedParameter::Single(_) => return None,
     };
     Some(Value::Text(text))
@@ -113,12 +113,12 @@ fn exact_number(digits: String) -> Value {
 enum SerializedParameter {
     Unit,
     Single(Value),
-    ListSerializer(ListSerializer),
+    List(ParameterListSerializer),
 }
 
 /// Why [`ParameterSerializer`] has produced neither a plain value nor a list.
 #[derive(Debug)]
-enum FlattenError {
+enum SqlParameterError {
     /// The value is a struct, a map or a variant with data, and must be sent as JSON.
     Nested,
     /// The value is a `SystemTime`, and must be sent as text.
@@ -127,22 +127,22 @@ enum FlattenError {
     Unwritable(&'static str),
 }
 
-impl fmt::Display for FlattenError {
+impl fmt::Display for SqlParameterError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("no plain value")
     }
 }
 
-impl std::error::Error for FlattenError {}
+impl std::error::Error for SqlParameterError {}
 
-impl ser::Error for FlattenError {
+impl ser::Error for SqlParameterError {
     fn custom<T: fmt::Display>(_: T) -> Self {
         Self::Unwritable("value")
     }
 }
 
 #[derive(Default)]
-struct ListSerializer {
+struct ParameterListSerializer {
     values: Vec<Value>,
     /// The values that were `u8`.
     bytes: Vec<u8>,
@@ -162,8 +162,8 @@ fn as_byte(value: &Value) -> Option<u8> {
     }
 }
 
-impl ListSerializer {
-    fn push<T: Serialize + ?Sized>(&mut self, element: &T) -> Result<(), FlattenError> {
+impl ParameterListSerializer {
+    fn push<T: Serialize + ?Sized>(&mut self, element: &T) -> Result<(), SqlParameterError> {
         let value = to_value(element)?;
         if is_byte::<T>()
             && let Some(byte) = as_byte(&value)
@@ -232,16 +232,16 @@ impl ListSerializer {
 
 macro_rules! impl_list_serializers {
     ($($kind:ident $method:ident),*) => {$(
-        impl ser::$kind for ListSerializer {
+        impl ser::$kind for ParameterListSerializer {
             type Ok = SerializedParameter;
-            type Error = FlattenError;
+            type Error = SqlParameterError;
 
-            fn $method<T: Serialize + ?Sized>(&mut self, element: &T) -> Result<(), FlattenError> {
+            fn $method<T: Serialize + ?Sized>(&mut self, element: &T) -> Result<(), SqlParameterError> {
                 self.push(element)
             }
 
-            fn end(self) -> Result<SerializedParameter, FlattenError> {
-                Ok(SerializedParameter::ListSerializer(self))
+            fn end(self) -> Result<SerializedParameter, SqlParameterError> {
+                Ok(SerializedParameter::List(self))
             }
         }
     )*};
@@ -253,7 +253,7 @@ impl_list_serializers! {
     SerializeTupleStruct serialize_field
 }
 
-/// Serializes plain values and lists. Returns a [`FlattenError`] for everything else.
+/// Serializes plain values and lists. Returns a [`SqlParameterError`] for everything else.
 struct ParameterSerializer {
     /// If false, the crate time writes numbers, whatever its features are.
     is_human_readable: bool,
@@ -263,11 +263,11 @@ const SERIALIZER: ParameterSerializer = ParameterSerializer {
     is_human_readable: true,
 };
 
-type UnsupportedSerializer = Impossible<SerializedParameter, FlattenError>;
+type UnsupportedSerializer = Impossible<SerializedParameter, SqlParameterError>;
 
 macro_rules! serialize_scalars {
     ($($method:ident($type:ty) $case:ident),*) => {$(
-        fn $method(self, value: $type) -> Result<SerializedParameter, FlattenError> {
+        fn $method(self, value: $type) -> Result<SerializedParameter, SqlParameterError> {
             Ok(SerializedParameter::Single(Value::$case(value.into())))
         }
     )*};
@@ -276,7 +276,7 @@ macro_rules! serialize_scalars {
 /// Defines the methods for integers that may not fit an `i64`.
 macro_rules! serialize_wide_integers {
     ($($method:ident($type:ty)),*) => {$(
-        fn $method(self, value: $type) -> Result<SerializedParameter, FlattenError> {
+        fn $method(self, value: $type) -> Result<SerializedParameter, SqlParameterError> {
             let number = match i64::try_from(value) {
                 Ok(integer) => Value::Integer(integer),
                 Err(_) => exact_number(value.to_string()),
@@ -288,10 +288,10 @@ macro_rules! serialize_wide_integers {
 
 impl Serializer for ParameterSerializer {
     type Ok = SerializedParameter;
-    type Error = FlattenError;
-    type SerializeSeq = ListSerializer;
-    type SerializeTuple = ListSerializer;
-    type SerializeTupleStruct = ListSerializer;
+    type Error = SqlParameterError;
+    type SerializeSeq = ParameterListSerializer;
+    type SerializeTuple = ParameterListSerializer;
+    type SerializeTupleStruct = ParameterListSerializer;
     type SerializeTupleVariant = UnsupportedSerializer;
     type SerializeMap = UnsupportedSerializer;
     type SerializeStruct = UnsupportedSerializer;
@@ -315,22 +315,22 @@ impl Serializer for ParameterSerializer {
         self.is_human_readable
     }
 
-    fn serialize_none(self) -> Result<SerializedParameter, FlattenError> {
+    fn serialize_none(self) -> Result<SerializedParameter, SqlParameterError> {
         Ok(SerializedParameter::Single(Value::Null))
     }
 
     fn serialize_some<T: Serialize + ?Sized>(
         self,
         value: &T,
-    ) -> Result<SerializedParameter, FlattenError> {
+    ) -> Result<SerializedParameter, SqlParameterError> {
         to_value(value).map(SerializedParameter::Single)
     }
 
-    fn serialize_unit(self) -> Result<SerializedParameter, FlattenError> {
+    fn serialize_unit(self) -> Result<SerializedParameter, SqlParameterError> {
         Ok(SerializedParameter::Unit)
     }
 
-    fn serialize_unit_struct(self, _: &str) -> Result<SerializedParameter, FlattenError> {
+    fn serialize_unit_struct(self, _: &str) -> Result<SerializedParameter, SqlParameterError> {
         Ok(SerializedParameter::Unit)
     }
 
@@ -339,7 +339,7 @@ impl Serializer for ParameterSerializer {
         _: &str,
         _: u32,
         variant: &str,
-    ) -> Result<SerializedParameter, FlattenError> {
+    ) -> Result<SerializedParameter, SqlParameterError> {
         self.serialize_str(variant)
     }
 
@@ -347,7 +347,7 @@ impl Serializer for ParameterSerializer {
         self,
         name: &str,
         value: &T,
-    ) -> Result<SerializedParameter, FlattenError> {
+    ) -> Result<SerializedParameter, SqlParameterError> {
         if name == JSON_NEWTYPE {
             return to_json_value(value).map(SerializedParameter::Single);
         }
@@ -362,30 +362,34 @@ impl Serializer for ParameterSerializer {
     fn collect_seq<I: IntoIterator<Item: Serialize>>(
         self,
         elements: I,
-    ) -> Result<SerializedParameter, FlattenError> {
+    ) -> Result<SerializedParameter, SqlParameterError> {
         let elements = elements.into_iter();
         if is_byte::<I::Item>() {
             let bytes = elements.filter_map(|element| as_byte(&to_value(&element).ok()?));
             return Ok(SerializedParameter::Single(Value::Bytes(bytes.collect())));
         }
 
-        let mut list = ListSerializer::default();
+        let mut list = ParameterListSerializer::default();
         for element in elements {
             list.push(&element)?;
         }
-        Ok(SerializedParameter::ListSerializer(list))
+        Ok(SerializedParameter::List(list))
     }
 
-    fn serialize_seq(self, _: Option<usize>) -> Result<ListSerializer, FlattenError> {
-        Ok(ListSerializer::default())
+    fn serialize_seq(self, _: Option<usize>) -> Result<ParameterListSerializer, SqlParameterError> {
+        Ok(ParameterListSerializer::default())
     }
 
-    fn serialize_tuple(self, _: usize) -> Result<ListSerializer, FlattenError> {
-        Ok(ListSerializer::default())
+    fn serialize_tuple(self, _: usize) -> Result<ParameterListSerializer, SqlParameterError> {
+        Ok(ParameterListSerializer::default())
     }
 
-    fn serialize_tuple_struct(self, _: &str, _: usize) -> Result<ListSerializer, FlattenError> {
-        Ok(ListSerializer::default())
+    fn serialize_tuple_struct(
+        self,
+        _: &str,
+        _: usize,
+    ) -> Result<ParameterListSerializer, SqlParameterError> {
+        Ok(ParameterListSerializer::default())
     }
 
     fn serialize_newtype_variant<T: ?Sized>(
@@ -394,8 +398,8 @@ impl Serializer for ParameterSerializer {
         _: u32,
         _: &str,
         _: &T,
-    ) -> Result<SerializedParameter, FlattenError> {
-        Err(FlattenError::Nested)
+    ) -> Result<SerializedParameter, SqlParameterError> {
+        Err(SqlParameterError::Nested)
     }
 
     fn serialize_tuple_variant(
@@ -404,18 +408,22 @@ impl Serializer for ParameterSerializer {
         _: u32,
         _: &str,
         _: usize,
-    ) -> Result<UnsupportedSerializer, FlattenError> {
-        Err(FlattenError::Nested)
+    ) -> Result<UnsupportedSerializer, SqlParameterError> {
+        Err(SqlParameterError::Nested)
     }
 
-    fn serialize_map(self, _: Option<usize>) -> Result<UnsupportedSerializer, FlattenError> {
-        Err(FlattenError::Nested)
+    fn serialize_map(self, _: Option<usize>) -> Result<UnsupportedSerializer, SqlParameterError> {
+        Err(SqlParameterError::Nested)
     }
 
-    fn serialize_struct(self, name: &str, _: usize) -> Result<UnsupportedSerializer, FlattenError> {
+    fn serialize_struct(
+        self,
+        name: &str,
+        _: usize,
+    ) -> Result<UnsupportedSerializer, SqlParameterError> {
         match name {
-            "SystemTime" => Err(FlattenError::SystemTime),
-            _ => Err(FlattenError::Nested),
+            "SystemTime" => Err(SqlParameterError::SystemTime),
+            _ => Err(SqlParameterError::Nested),
         }
     }
 
@@ -425,7 +433,7 @@ impl Serializer for ParameterSerializer {
         _: u32,
         _: &str,
         _: usize,
-    ) -> Result<UnsupportedSerializer, FlattenError> {
-        Err(FlattenError::Nested)
+    ) -> Result<UnsupportedSerializer, SqlParameterError> {
+        Err(SqlParameterError::Nested)
     }
 }

@@ -6,8 +6,8 @@ use std::vec;
 
 use serde::de::{self, DeserializeOwned, DeserializeSeed, Deserializer, IntoDeserializer, Visitor};
 
-use super::cell::{CellDeserializer, DecodeError, is_json_wrapper, is_null};
-use super::times::TimeType;
+use super::cell::{CellDeserializer, ColumnDecodeError, is_json_wrapper, is_null};
+use super::times::RustDateTimeType;
 use super::{Column, Rows, SqlError, Value};
 
 impl Rows {
@@ -41,7 +41,7 @@ impl Rows {
 }
 
 /// Adds the failed column to the error's message, or all columns if the failed one is unknown.
-fn to_sql_error(error: &DecodeError, columns: &[Column], target: &str) -> SqlError {
+fn to_sql_error(error: &ColumnDecodeError, columns: &[Column], target: &str) -> SqlError {
     let failed_column = match columns {
         [only] => Some(only),
         _ => error.column.and_then(|index| columns.get(index)),
@@ -91,7 +91,7 @@ impl<'a> RowDeserializer<'a> {
     }
 
     /// The cell of a row that is read as a single value. Fails unless the row has one column.
-    fn into_only_cell(mut self) -> Result<CellDeserializer<'a>, DecodeError> {
+    fn into_only_cell(mut self) -> Result<CellDeserializer<'a>, ColumnDecodeError> {
         let count = self.columns.len();
         match self.next_cell() {
             Some(cell) if count == 1 => Ok(cell),
@@ -101,12 +101,12 @@ impl<'a> RowDeserializer<'a> {
 }
 
 impl<'de> de::SeqAccess<'de> for RowDeserializer<'_> {
-    type Error = DecodeError;
+    type Error = ColumnDecodeError;
 
     fn next_element_seed<S: DeserializeSeed<'de>>(
         &mut self,
         seed: S,
-    ) -> Result<Option<S::Value>, DecodeError> {
+    ) -> Result<Option<S::Value>, ColumnDecodeError> {
         let column = Some(self.next_column);
         let Some(cell) = self.next_cell() else {
             return Ok(None);
@@ -114,18 +114,18 @@ impl<'de> de::SeqAccess<'de> for RowDeserializer<'_> {
 
         match seed.deserialize(cell) {
             Ok(value) => Ok(Some(value)),
-            Err(error) => Err(DecodeError { column, ..error }),
+            Err(error) => Err(ColumnDecodeError { column, ..error }),
         }
     }
 }
 
 impl<'de> de::MapAccess<'de> for RowDeserializer<'_> {
-    type Error = DecodeError;
+    type Error = ColumnDecodeError;
 
     fn next_key_seed<S: DeserializeSeed<'de>>(
         &mut self,
         seed: S,
-    ) -> Result<Option<S::Value>, DecodeError> {
+    ) -> Result<Option<S::Value>, ColumnDecodeError> {
         let Some(column) = self.columns.get(self.next_column) else {
             return Ok(None);
         };
@@ -137,9 +137,9 @@ impl<'de> de::MapAccess<'de> for RowDeserializer<'_> {
     fn next_value_seed<S: DeserializeSeed<'de>>(
         &mut self,
         seed: S,
-    ) -> Result<S::Value, DecodeError> {
+    ) -> Result<S::Value, ColumnDecodeError> {
         de::SeqAccess::next_element_seed(self, seed)?
-            .ok_or_else(|| DecodeError::new("no column is left"))
+            .ok_or_else(|| ColumnDecodeError::new("no column is left"))
     }
 }
 
@@ -150,17 +150,17 @@ macro_rules! forward_to_only_cell {
             self,
             $($name: $type,)*
             visitor: V,
-        ) -> Result<V::Value, DecodeError> {
+        ) -> Result<V::Value, ColumnDecodeError> {
             self.into_only_cell()?.$method($($name,)* visitor)
         }
     )*};
 }
 
 impl<'de> Deserializer<'de> for RowDeserializer<'_> {
-    type Error = DecodeError;
+    type Error = ColumnDecodeError;
 
-    fn deserialize_any<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, DecodeError> {
-        if TimeType::detect::<V::Value>().is_some() {
+    fn deserialize_any<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, ColumnDecodeError> {
+        if RustDateTimeType::detect::<V::Value>().is_some() {
             return self.into_only_cell()?.deserialize_any(visitor);
         }
 
@@ -181,7 +181,7 @@ impl<'de> Deserializer<'de> for RowDeserializer<'_> {
         name: &'static str,
         fields: &'static [&'static str],
         visitor: V,
-    ) -> Result<V::Value, DecodeError> {
+    ) -> Result<V::Value, ColumnDecodeError> {
         match self.columns {
             // A single column that matches no field holds the whole struct, for example as JSON.
             [only] if !fields.contains(&&*only.name) => self
@@ -191,7 +191,7 @@ impl<'de> Deserializer<'de> for RowDeserializer<'_> {
         }
     }
 
-    fn deserialize_seq<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, DecodeError> {
+    fn deserialize_seq<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, ColumnDecodeError> {
         if self.columns.len() == 1 {
             self.into_only_cell()?.deserialize_seq(visitor)
         } else {
@@ -203,7 +203,7 @@ impl<'de> Deserializer<'de> for RowDeserializer<'_> {
         self,
         length: usize,
         visitor: V,
-    ) -> Result<V::Value, DecodeError> {
+    ) -> Result<V::Value, ColumnDecodeError> {
         match self.columns.len() {
             count if count == length => visitor.visit_seq(self),
             1 => self.into_only_cell()?.deserialize_seq(visitor),
@@ -216,11 +216,14 @@ impl<'de> Deserializer<'de> for RowDeserializer<'_> {
         _: &str,
         length: usize,
         visitor: V,
-    ) -> Result<V::Value, DecodeError> {
+    ) -> Result<V::Value, ColumnDecodeError> {
         self.deserialize_tuple(length, visitor)
     }
 
-    fn deserialize_option<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, DecodeError> {
+    fn deserialize_option<V: Visitor<'de>>(
+        self,
+        visitor: V,
+    ) -> Result<V::Value, ColumnDecodeError> {
         let is_single_null =
             self.columns.len() == 1 && self.values.as_slice().first().is_some_and(is_null);
         if is_single_null {
@@ -234,7 +237,7 @@ impl<'de> Deserializer<'de> for RowDeserializer<'_> {
         self,
         name: &'static str,
         visitor: V,
-    ) -> Result<V::Value, DecodeError> {
+    ) -> Result<V::Value, ColumnDecodeError> {
         if is_json_wrapper(name) {
             return self
                 .into_only_cell()?
@@ -243,7 +246,7 @@ impl<'de> Deserializer<'de> for RowDeserializer<'_> {
         visitor.visit_newtype_struct(self)
     }
 
-    fn deserialize_unit<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, DecodeError> {
+    fn deserialize_unit<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, ColumnDecodeError> {
         visitor.visit_unit()
     }
 

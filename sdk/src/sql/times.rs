@@ -1,7 +1,7 @@
 //! Converts between the text of a time column and the types of `std`, chrono, jiff and time.
 //!
 //! The SDK depends on none of these crates, so it recognizes their types by name. If an upgrade
-//! renames a type, add its new `std::any::type_name` to [`TimeType::detect`].
+//! renames a type, add its new `std::any::type_name` to [`RustDateTimeType::detect`].
 //! The end-to-end tests with `guest-examples/fixtures/sql_matrix` use the real types.
 
 use std::any::type_name;
@@ -13,7 +13,7 @@ const SECONDS_END: usize = 19;
 
 /// A type whose form in serde differs from that of a time column.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum TimeType {
+pub(super) enum RustDateTimeType {
     /// `SystemTime`. It is recognized by its struct name in serde, not by [`Self::detect`].
     System,
     /// Text with an offset: `chrono::DateTime` and `jiff::Timestamp`.
@@ -30,7 +30,7 @@ pub(super) enum TimeType {
     TimeOfDay,
 }
 
-impl TimeType {
+impl RustDateTimeType {
     pub(super) fn detect<T: ?Sized>() -> Option<Self> {
         Some(match crate_and_name::<T>()? {
             ("chrono", "DateTime") | ("jiff", "Timestamp") => Self::TextWithOffset,
@@ -47,7 +47,7 @@ impl TimeType {
 
     /// A column's text as this type parses it. `None` if the text needs no change, or is no time.
     pub(super) fn text_from_column(self, column: &str) -> Option<String> {
-        let (time, offset_seconds) = DateTime::parse(column)?;
+        let (time, offset_seconds) = DateTimeWithoutZone::parse(column)?;
 
         match (self, offset_seconds) {
             (Self::TextWithOffset | Self::OffsetDateTime | Self::UtcDateTime, None) => {
@@ -69,7 +69,7 @@ impl TimeType {
             Self::TimeOfDay => format!("1970-01-01 {column}"),
             _ => column.to_owned(),
         };
-        let (time, offset_seconds) = DateTime::parse(&completed)?;
+        let (time, offset_seconds) = DateTimeWithoutZone::parse(&completed)?;
         let utc = time.to_utc(offset_seconds.unwrap_or(0));
 
         let year = utc.year();
@@ -92,17 +92,22 @@ impl TimeType {
         match (self, numbers) {
             (Self::OffsetDateTime, &[ref local @ .., hours, minutes, seconds]) => {
                 let offset_seconds = hours * 3_600 + minutes * 60 + seconds;
-                let utc = DateTime::from_numbers(local)?.to_utc(offset_seconds);
+                let utc = DateTimeWithoutZone::from_numbers(local)?.to_utc(offset_seconds);
                 Some(utc.text('T', "Z"))
             }
-            (Self::UtcDateTime, _) => Some(DateTime::from_numbers(numbers)?.text('T', "Z")),
-            (Self::PlainDateTime, _) => Some(DateTime::from_numbers(numbers)?.text(' ', "")),
+            (Self::UtcDateTime, _) => {
+                Some(DateTimeWithoutZone::from_numbers(numbers)?.text('T', "Z"))
+            }
+            (Self::PlainDateTime, _) => {
+                Some(DateTimeWithoutZone::from_numbers(numbers)?.text(' ', ""))
+            }
             (Self::Date, &[year, ordinal]) => {
-                Some(DateTime::from_numbers(&[year, ordinal, 0, 0, 0, 0])?.date_text())
+                Some(DateTimeWithoutZone::from_numbers(&[year, ordinal, 0, 0, 0, 0])?.date_text())
             }
-            (Self::TimeOfDay, &[hour, minute, second, nanos]) => {
-                Some(DateTime::from_numbers(&[1970, 1, hour, minute, second, nanos])?.clock_text())
-            }
+            (Self::TimeOfDay, &[hour, minute, second, nanos]) => Some(
+                DateTimeWithoutZone::from_numbers(&[1970, 1, hour, minute, second, nanos])?
+                    .clock_text(),
+            ),
             _ => None,
         }
     }
@@ -125,14 +130,14 @@ pub(super) fn system_time_text(time: SystemTime) -> Option<String> {
         return None;
     }
 
-    let whole_seconds = DateTime { seconds, nanos: 0 };
+    let whole_seconds = DateTimeWithoutZone { seconds, nanos: 0 };
     let suffix = format!(".{:06}Z", since_epoch.subsec_micros());
     Some(whole_seconds.text('T', &suffix))
 }
 
 /// The same timestamp in UTC, if the text has another offset. PostgreSQL's `timestamp` would drop that offset.
 pub(super) fn moved_to_utc(text: &str) -> Option<String> {
-    let (time, offset_seconds) = DateTime::parse(text)?;
+    let (time, offset_seconds) = DateTimeWithoutZone::parse(text)?;
     let offset_seconds = offset_seconds.filter(|seconds| *seconds != 0)?;
 
     Some(time.to_utc(offset_seconds).text('T', "Z"))
@@ -140,13 +145,13 @@ pub(super) fn moved_to_utc(text: &str) -> Option<String> {
 
 /// A date and a time of day, without a zone.
 #[derive(Clone, Copy)]
-struct DateTime {
+struct DateTimeWithoutZone {
     /// Since 1970-01-01 00:00:00.
     seconds: i64,
     nanos: i64,
 }
 
-impl DateTime {
+impl DateTimeWithoutZone {
     /// Reads `2026-01-02 03:04:05`, also with a `T`, a fraction and an offset. Returns that offset, in seconds.
     fn parse(text: &str) -> Option<(Self, Option<i64>)> {
         let (whole_seconds, rest) = text.split_at_checked(SECONDS_END)?;
@@ -310,7 +315,7 @@ mod tests {
                 format!("{year:04}-01-01 00:00:00"),
                 format!("{year:04}-12-31 23:59:59.000001"),
             ] {
-                let (time, _) = DateTime::parse(&text).unwrap();
+                let (time, _) = DateTimeWithoutZone::parse(&text).unwrap();
                 assert_eq!(time.text(' ', ""), text);
             }
         }
@@ -331,7 +336,7 @@ mod tests {
             ("infinity", None),
         ] {
             assert_eq!(
-                TimeType::System.numbers_from_column(column),
+                RustDateTimeType::System.numbers_from_column(column),
                 expected,
                 "{column}"
             );
@@ -341,7 +346,7 @@ mod tests {
     #[test]
     fn an_offset_moves_to_utc_across_a_year() {
         let numbers = [2026, 1, 2, 0, 0, 5, 8, 0, 0];
-        let text = TimeType::OffsetDateTime.parameter_from_numbers(&numbers);
+        let text = RustDateTimeType::OffsetDateTime.parameter_from_numbers(&numbers);
 
         assert_eq!(text.as_deref(), Some("2025-12-31T18:00:00.000000005Z"));
         assert_eq!(moved_to_utc("2026-01-01T02:00:00.000000005+08:00"), text);

@@ -84,8 +84,8 @@ impl FollowUpJobs {
         check_name(&job.kind)?;
         self.check_attempt_limits(job.payload.len())?;
 
-        let event_id = reserved::event_id(&job).map_err(invalid)?;
-        let id = match event_id.or(job.id.clone()) {
+        let event_job_id = reserved::event_job_id(&job).map_err(invalid)?;
+        let id = match event_job_id.or(job.id.clone()) {
             Some(id) => id,
             None => format!("child-{}", self.earlier_job_count + self.enqueued.len()),
         };

@@ -1,5 +1,5 @@
 //! Checks the reserved metadata of new jobs by the runner's rules
-//! (`runner/crates/core/src/job/reserved.rs` and `key.rs`). A test of the runner compares the two.
+//! (`runner/crates/core/src/job/facts.rs` and `key.rs`). A test of the runner compares the two.
 
 use super::jobs::{DELAY_MS_MAX, check_id};
 use crate::enqueue::{Due, META_DEADLINE, NewJob};
@@ -51,7 +51,7 @@ fn meta_value<'a>(job: &'a NewJob, key: &str) -> Option<&'a str> {
 
 /// Checks a job that is an event, and returns its id. `None` for any other job.
 /// Unlike this function, a runner hashes an id that is too long.
-pub(super) fn event_id(job: &NewJob) -> Result<Option<String>, String> {
+pub(super) fn event_job_id(job: &NewJob) -> Result<Option<String>, String> {
     let run_id = meta_value(job, "hourhand.to");
     let event_name = meta_value(job, META_EVENT);
     let event_id = meta_value(job, META_EVENT_ID);

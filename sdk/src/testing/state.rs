@@ -102,9 +102,9 @@ impl InMemoryState {
             )));
         }
 
-        let touched = self.touch(key)?;
+        let access = self.touch(key)?;
         let change = StateEntryChange::Put(bytes);
-        self.record_access(key, StateEntryAccess { change, ..touched })?;
+        self.record_access(key, StateEntryAccess { change, ..access })?;
 
         match value {
             Some(value) => self.values.insert(key.to_owned(), value.to_vec()),
@@ -114,7 +114,7 @@ impl InMemoryState {
     }
 
     fn increment(&mut self, key: &str, by: i64) -> Result<i64, Refused> {
-        let touched = self.touch(key)?;
+        let access = self.touch(key)?;
         let too_large = || invalid(format!("state entry {key:?} would not fit into 64 bits"));
 
         let old = match self.values.get(key) {
@@ -127,14 +127,14 @@ impl InMemoryState {
         };
         let new = old.checked_add(by).ok_or_else(too_large)?;
 
-        let change = match touched.change {
+        let change = match access.change {
             StateEntryChange::None => StateEntryChange::Added(by),
             StateEntryChange::Added(before) => {
                 StateEntryChange::Added(before.checked_add(by).ok_or_else(too_large)?)
             }
             StateEntryChange::Put(_) => StateEntryChange::Put(new.to_string().len()),
         };
-        self.record_access(key, StateEntryAccess { change, ..touched })?;
+        self.record_access(key, StateEntryAccess { change, ..access })?;
 
         self.values
             .insert(key.to_owned(), new.to_string().into_bytes());
@@ -144,8 +144,8 @@ impl InMemoryState {
     /// Returns the record of the attempt's access to `key`. The first access checks the key and
     /// the limits.
     fn touch(&mut self, key: &str) -> Result<StateEntryAccess, Refused> {
-        if let Some(touched) = self.touched.get(key) {
-            return Ok(*touched);
+        if let Some(access) = self.touched.get(key) {
+            return Ok(*access);
         }
 
         if key.is_empty() || key.len() > KEY_BYTES_MAX || key.chars().any(char::is_control) {
@@ -159,29 +159,29 @@ impl InMemoryState {
             )));
         }
 
-        let touched = StateEntryAccess {
+        let access = StateEntryAccess {
             original_bytes: self.values.get(key).map_or(0, Vec::len),
             change: StateEntryChange::None,
         };
-        self.record_access(key, touched)
+        self.record_access(key, access)
     }
 
     /// Records the access to an entry, unless the attempt would exceed its limit on bytes.
     fn record_access(
         &mut self,
         key: &str,
-        touched: StateEntryAccess,
+        access: StateEntryAccess,
     ) -> Result<StateEntryAccess, Refused> {
         let others = self.touched.iter().filter(|(other, _)| *other != key);
         let other_bytes: usize = others.map(|(_, other)| other.counted_bytes()).sum();
-        if other_bytes + touched.counted_bytes() > BYTES_MAX {
+        if other_bytes + access.counted_bytes() > BYTES_MAX {
             return Err(Refused::Limit(format!(
                 "an attempt may read and change at most {BYTES_MAX} bytes of state"
             )));
         }
 
-        self.touched.insert(key.to_owned(), touched);
-        Ok(touched)
+        self.touched.insert(key.to_owned(), access);
+        Ok(access)
     }
 }
 

@@ -50,7 +50,7 @@ pub(super) struct MockEvent {
 }
 
 #[derive(Debug, Clone, Default)]
-pub(super) struct Step {
+pub(super) struct SimulatedStep {
     kind: &'static str,
     name: String,
     /// Such as `step "reserve"`, or `wait for "paid" or "cancelled"`.
@@ -103,11 +103,11 @@ pub(super) struct StepTracker {
     pub(super) child_outcomes: Vec<MockChildOutcome>,
     /// The simulated time since the run's start.
     elapsed: Duration,
-    pub(super) stored_steps: Vec<Step>,
+    pub(super) stored_steps: Vec<SimulatedStep>,
     /// The stored steps that this attempt has not reached yet.
-    steps_to_replay: Vec<Step>,
+    steps_to_replay: Vec<SimulatedStep>,
     /// The new step that this attempt is running.
-    open_step: Option<Step>,
+    open_step: Option<SimulatedStep>,
     /// The failure that `begin` has just returned.
     caught: Option<CaughtStepFailure>,
     /// Whether the run has enqueued a successor with its own id.
@@ -180,7 +180,7 @@ impl StepTracker {
         names: &[&str],
         catches: bool,
         duration_ms: u64,
-    ) -> Option<Step> {
+    ) -> Option<SimulatedStep> {
         for name in names {
             self.check_start(kind, name);
         }
@@ -208,12 +208,12 @@ impl StepTracker {
         );
 
         self.stored_bytes += STEP_OVERHEAD_BYTES + name.len();
-        self.open_step = Some(Step {
+        self.open_step = Some(SimulatedStep {
             kind,
             name: name.to_owned(),
             label,
             catches,
-            ..Step::default()
+            ..SimulatedStep::default()
         });
         None
     }
@@ -346,7 +346,7 @@ fn park(
     names: &[&str],
     timeout_ms: u64,
     resolve: impl FnOnce(&mut StepTracker, Duration) -> Option<String>,
-) -> Step {
+) -> SimulatedStep {
     with_tracker(|tracker| {
         let catches = false;
         if let Some(step) = tracker.replay_or_open(kind, names, catches, timeout_ms) {
