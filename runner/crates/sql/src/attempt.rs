@@ -131,13 +131,13 @@ impl DatabaseAttempt {
         databases: &Arc<DatabaseRegistry>,
         grants: &[DatabaseGrant],
         job: Arc<dyn ReceiptJob>,
-        listener: ServerNoticeLog,
+        notice_log: ServerNoticeLog,
         may_have_run: bool,
     ) -> Result<Self, DatabaseVerdict> {
         let is_step = job.is_step();
         let attempt = Self {
             job: Some(job),
-            ..Self::rehearsal(Arc::clone(databases), listener)
+            ..Self::rehearsal(Arc::clone(databases), notice_log)
         };
 
         let mut state = DatabaseAttemptState::default();
@@ -176,12 +176,12 @@ impl DatabaseAttempt {
     }
 
     /// An attempt that can only roll back, for tests of a handler. It has no receipt, and `autocommit` doesn't commit.
-    pub fn rehearsal(databases: Arc<DatabaseRegistry>, listener: ServerNoticeLog) -> Self {
+    pub fn rehearsal(databases: Arc<DatabaseRegistry>, notice_log: ServerNoticeLog) -> Self {
         Self {
             rank: databases.next_rank(),
             databases,
             job: None,
-            notice_log: listener,
+            notice_log,
             has_committed: AtomicBool::new(false),
             state: Mutex::default(),
         }
@@ -300,7 +300,7 @@ impl DatabaseAttempt {
 
         let DatabaseAttemptState {
             mut transactions,
-            unconnected_database: unconnected,
+            unconnected_database,
             pool_wait,
             has_answers,
             ..
@@ -314,7 +314,8 @@ impl DatabaseAttempt {
         };
 
         // The receipt of another attempt overrides this failure.
-        if let Some(database) = unconnected.filter(|database| database.settings().receipts) {
+        if let Some(database) = unconnected_database.filter(|database| database.settings().receipts)
+        {
             match self.receipt_transaction(database, None).await {
                 Ok(transaction) => transactions.push(transaction),
                 Err(verdict) => return Some(verdict),

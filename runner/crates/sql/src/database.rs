@@ -115,11 +115,11 @@ struct LoggedOutage {
 
 impl Database {
     pub(crate) fn new(settings: Arc<DatabaseSettings>) -> Self {
-        let address = settings
+        let url = settings
             .read_url()
             .map(Arc::new)
             .map_err(DatabaseOutage::total);
-        let default = if matches!(address.as_deref(), Ok(DatabaseUrl::Sqlite(_))) {
+        let default = if matches!(url.as_deref(), Ok(DatabaseUrl::Sqlite(_))) {
             1
         } else {
             CONNECTIONS_DEFAULT
@@ -129,7 +129,7 @@ impl Database {
 
         Self {
             settings,
-            address,
+            address: url,
             pool,
             health: Mutex::default(),
             last_host_index: AtomicUsize::new(0),
@@ -164,7 +164,7 @@ impl Database {
     /// # Errors
     /// When its URL cannot be read.
     pub fn dialect(&self) -> Result<SqlDialect, DatabaseOutage> {
-        self.url().map(|address| address.dialect())
+        self.url().map(|url| url.dialect())
     }
 
     /// Its URL.
@@ -187,10 +187,10 @@ impl Database {
 
     /// Records that a handler needs this access. True if no handler needed as much before.
     pub fn require_access(&self, access: DatabaseAccess) -> bool {
-        let wanted = &mut self.health.lock().required_access;
-        let before = *wanted;
-        *wanted = before.max(Some(access));
-        *wanted != before
+        let required = &mut self.health.lock().required_access;
+        let before = *required;
+        *required = before.max(Some(access));
+        *required != before
     }
 
     /// Checks whether this access works, with the statements that its jobs send. Changes nothing.
@@ -425,7 +425,8 @@ async fn probe_access(
     receipts: bool,
 ) -> Result<(), SqlDriverError> {
     let query = internal_query("select 1", &[]);
-    slot.run_standalone(query, true).await?;
+    let is_read_only = true;
+    slot.run_standalone(query, is_read_only).await?;
     slot.check(receipts).await?;
     if access == DatabaseAccess::Read {
         return Ok(());

@@ -91,7 +91,9 @@ pub trait DriverConnection: Send {
     /// Reads the number that a frequent statement of the runner selects, if possible without any other statement. Only for a
     /// connection that no handler uses, as it may leave settings behind.
     async fn poll(&mut self, query: DriverQuery<'_>) -> Result<Option<i64>, SqlDriverError> {
-        Ok(self.run_standalone(query, true).await?.first_integer())
+        let is_read_only = true;
+        let rows = self.run_standalone(query, is_read_only).await?;
+        Ok(rows.first_integer())
     }
 
     /// Begins a transaction at the caller's level, inserts the receipt, and then runs the first statement. The insert waits
@@ -138,12 +140,12 @@ pub trait DriverConnection: Send {
 /// # Errors
 /// The cause, and what to do.
 pub async fn connect(
-    address: &DatabaseUrl,
+    url: &DatabaseUrl,
     settings: &DatabaseSettings,
     first_tried: &AtomicUsize,
 ) -> Result<Box<dyn DriverConnection>, DatabaseOutage> {
-    let Some(first) = address.server() else {
-        return connect_to_host(address, settings).await;
+    let Some(first) = url.server() else {
+        return connect_to_host(url, settings).await;
     };
 
     let mut failures = Vec::new();
@@ -152,13 +154,13 @@ pub async fn connect(
         let start = first_tried.load(Relaxed) % group.len();
         for index in (start..group.len()).chain(0..start) {
             let server = group[index].clone();
-            let host_address = if address.dialect() == SqlDialect::Mysql {
+            let host_url = if url.dialect() == SqlDialect::Mysql {
                 DatabaseUrl::Mysql(server)
             } else {
                 DatabaseUrl::Postgres(server)
             };
 
-            match connect_to_host(&host_address, settings).await {
+            match connect_to_host(&host_url, settings).await {
                 Ok(connection) => {
                     first_tried.store(index, Relaxed);
                     return Ok(connection);
@@ -176,17 +178,17 @@ pub async fn connect(
 }
 
 async fn connect_to_host(
-    address: &DatabaseUrl,
+    url: &DatabaseUrl,
     settings: &DatabaseSettings,
 ) -> Result<Box<dyn DriverConnection>, DatabaseOutage> {
     let connecting = async {
-        match address {
+        match url {
             DatabaseUrl::Postgres(server) => postgres::connect(server, settings).await,
             DatabaseUrl::Mysql(server) => mysql::connect(server, settings).await,
             DatabaseUrl::Sqlite(path) => sqlite::connect(path, settings).await,
         }
     };
-    let server = address.server();
+    let server = url.server();
     let timeout = server
         .and_then(|server| server.connect_timeout)
         .unwrap_or(CONNECT_TIMEOUT);

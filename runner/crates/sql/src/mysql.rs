@@ -369,8 +369,8 @@ impl DriverConnection for MysqlConnection {
         !self.is_in_call && self.conn.is_some()
     }
 
-    fn set_options(&mut self, caller: &SessionOptions) {
-        self.options.clone_from(caller);
+    fn set_options(&mut self, options: &SessionOptions) {
+        self.options.clone_from(options);
     }
 
     fn caveat(&self) -> Option<String> {

@@ -311,7 +311,7 @@ impl OutboxSession {
         }
     }
 
-    /// Like [`Self::read_at`], and returns all values as integers.
+    /// Like [`Self::read`], and returns all values as integers.
     async fn read_integers(&mut self, text: &str) -> Result<Vec<i64>, SqlDriverError> {
         Ok(to_integers(&self.read(text).await?))
     }
@@ -371,7 +371,7 @@ impl OutboxSession {
     }
 }
 
-/// Builds a row from the next values, which are in the column order of [`Text::select_rows`].
+/// Builds a row from the next values, in the column order of [`OutboxSqlBuilder::select_rows`].
 fn next_row(values: &mut impl Iterator<Item = SqlValue>, read_at: Monotonic) -> Option<OutboxRow> {
     let text = |value| String::from_utf8_lossy(&into_bytes(value)).into_owned();
     let time = |value| u64::try_from(to_integer(&value)).unwrap_or(0);

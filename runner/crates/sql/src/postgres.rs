@@ -449,10 +449,10 @@ impl DriverConnection for PostgresConnection {
             && !self.session.wire.is_closed_by_server()
     }
 
-    fn set_options(&mut self, caller: &SessionOptions) {
-        self.session.notice_log.clone_from(&caller.notice_log);
-        self.is_one_statement = caller.is_one_statement;
-        self.isolation = caller.isolation;
+    fn set_options(&mut self, options: &SessionOptions) {
+        self.session.notice_log.clone_from(&options.notice_log);
+        self.is_one_statement = options.is_one_statement;
+        self.isolation = options.isolation;
     }
 
     fn is_pooled(&self) -> bool {
@@ -576,7 +576,9 @@ impl DriverConnection for PostgresConnection {
 
     async fn poll(&mut self, query: DriverQuery<'_>) -> Result<Option<i64>, SqlDriverError> {
         if !self.is_read_committed || self.search_path != SqlValue::Null {
-            return Ok(self.run_standalone(query, true).await?.first_integer());
+            let is_read_only = true;
+            let rows = self.run_standalone(query, is_read_only).await?;
+            return Ok(rows.first_integer());
         }
 
         let step = PipelineStep::unnamed(PipelineStepRole::Statement, query.text, &[]);
@@ -625,8 +627,9 @@ impl DriverConnection for PostgresConnection {
         let result = self.roll_back_on_error(result).await;
 
         // The cause is either the table, or something that the handler has done.
+        let checks_receipts = true;
         if has_outcome_failed
-            && let Err(error @ SqlDriverError::Unavailable(_)) = self.check(true).await
+            && let Err(error @ SqlDriverError::Unavailable(_)) = self.check(checks_receipts).await
         {
             return Err(error);
         }

@@ -23,11 +23,11 @@ impl StatementChecker {
     /// # Errors
     /// The cause, and what to do.
     pub async fn connect(settings: &DatabaseSettings) -> Result<Self, DatabaseOutage> {
-        let address = settings.read_url().map_err(DatabaseOutage::total)?;
-        let connection = driver::connect(&address, settings, &AtomicUsize::new(0)).await?;
+        let url = settings.read_url().map_err(DatabaseOutage::total)?;
+        let connection = driver::connect(&url, settings, &AtomicUsize::new(0)).await?;
         Ok(Self {
             connection,
-            dialect: address.dialect(),
+            dialect: url.dialect(),
         })
     }
 

@@ -166,7 +166,7 @@ pub struct ReceiptRow {
     pub job: String,
 }
 
-/// The receipts that are older than `keep_receipts`.
+/// Lists and deletes the receipts that are older than `keep_receipts`.
 pub struct ExpiredReceipts<'a> {
     databases: &'a DatabaseRegistry,
     database: &'a Database,
@@ -176,7 +176,7 @@ pub struct ExpiredReceipts<'a> {
 }
 
 impl<'a> ExpiredReceipts<'a> {
-    /// The expired receipts of one database.
+    /// A pruner for one database.
     ///
     /// # Errors
     /// When its URL cannot be read.
@@ -186,7 +186,7 @@ impl<'a> ExpiredReceipts<'a> {
     ) -> Result<Self, SqlDriverError> {
         let dialect = database.dialect().map_err(SqlDriverError::Unavailable)?;
         let seconds = database.settings().keep_receipts.as_secs();
-        let is_old = match dialect {
+        let expiry_condition = match dialect {
             SqlDialect::Postgres => format!("written_at < now() - interval '{seconds} seconds'"),
             SqlDialect::Mysql => format!("written_at < now() - interval {seconds} second"),
             SqlDialect::Sqlite => format!("written_at < datetime('now', '-{seconds} seconds')"),
@@ -196,7 +196,7 @@ impl<'a> ExpiredReceipts<'a> {
             databases,
             database,
             dialect,
-            expiry_condition: is_old,
+            expiry_condition,
         })
     }
 

@@ -91,16 +91,16 @@ impl UrlSource {
     /// # Errors
     /// When it is invalid, or has a password. The message does not quote it.
     pub fn parse_literal(text: &str, dir: &Path) -> Result<Self, DatabaseSettingError> {
-        let address = match DatabaseUrl::parse(text.trim())? {
+        let url = match DatabaseUrl::parse(text.trim())? {
             DatabaseUrl::Sqlite(path) => DatabaseUrl::Sqlite(dir.join(path)),
-            address if address.has_password() => {
+            url if url.has_password() => {
                 return Err(DatabaseSettingError("expected a URL without a password, got one with a password: put the URL into a variable \
                             or a file, and write { env = \"VARIABLE\" } or { file = \"/path\" }"
                     .to_owned()));
             }
-            address => address,
+            url => url,
         };
-        Ok(Self::Literal(Box::new(address)))
+        Ok(Self::Literal(Box::new(url)))
     }
 }
 
@@ -136,7 +136,7 @@ impl DatabaseSettings {
     /// When it is missing or invalid. The message does not quote it.
     pub fn read_url(&self) -> Result<DatabaseUrl, DatabaseSettingError> {
         let source = match &self.url {
-            UrlSource::Literal(address) => return Ok((**address).clone()),
+            UrlSource::Literal(url) => return Ok((**url).clone()),
             UrlSource::Secret(source) => source,
         };
 

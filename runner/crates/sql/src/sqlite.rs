@@ -45,18 +45,18 @@ pub(crate) async fn connect(
         ));
     }
 
-    let guard = SqliteHookState::new(monotonic() + SHORT_LOCK_WAIT);
+    let hook_state = SqliteHookState::new(monotonic() + SHORT_LOCK_WAIT);
     let (calls, inbox) = mpsc::channel();
     let (opened_sender, opened) = oneshot::channel();
     let (ended_sender, ended) = oneshot::channel();
 
     let path = path.to_owned();
-    let thread_guard = guard.clone();
+    let thread_hook_state = hook_state.clone();
     let idle_timeout = settings.idle_timeout;
     let work = move || {
         // Dropping this sender signals that the file is closed.
         let _ended_sender = ended_sender;
-        match SqliteSession::open(&path, thread_guard) {
+        match SqliteSession::open(&path, thread_hook_state) {
             Ok(session) => {
                 let _ = opened_sender.send(Ok(()));
                 serve_calls(session, &inbox, idle_timeout);
@@ -74,7 +74,7 @@ pub(crate) async fn connect(
         .map_err(|_| DatabaseOutage::total(THREAD_ENDED))??;
     Ok(Box::new(SqliteConnection {
         calls,
-        guard,
+        guard: hook_state,
         is_usable: true,
         thread_ended: Some(ended),
     }))

@@ -45,10 +45,10 @@ impl<'a> Statement<'a> {
         }
     }
 
-    /// The statement's effect on the transaction.
+    /// Rejects `BEGIN`, `COMMIT` and the like, and detects a rollback to a savepoint.
     ///
     /// # Errors
-    /// When it would begin or end one, which only the runner does.
+    /// When the statement would begin or end a transaction, which only the runner does.
     pub fn transaction_control(
         &self,
         dialect: SqlDialect,
@@ -94,10 +94,10 @@ impl<'a> Statement<'a> {
     }
 }
 
-/// What an allowed statement does to the transaction.
+/// Whether a statement rolls back to a savepoint.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum TransactionControl {
-    /// Nothing.
+    /// It undoes nothing.
     None,
     /// It undoes what came after a savepoint, a failed statement too.
     RollbackToSavepoint,

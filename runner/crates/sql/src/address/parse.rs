@@ -395,7 +395,7 @@ fn tls_options(parts: &mut UrlParameters, host: &ServerHost) -> Result<TlsOption
         (_, Some(mode)) => mode,
     };
 
-    let identity = match (parts.remove("sslcert"), parts.remove("sslkey")) {
+    let client_identity = match (parts.remove("sslcert"), parts.remove("sslkey")) {
         (Some(certificate), Some(key)) => Some((certificate.into(), key.into())),
         (None, None) => None,
         _ => {
@@ -413,12 +413,12 @@ fn tls_options(parts: &mut UrlParameters, host: &ServerHost) -> Result<TlsOption
         return Err("sslnegotiation=direct needs sslmode=require, or a stronger one".into());
     }
 
-    let is_default = mode == SslMode::VerifyFull && !parts.contains_key("sslmode");
+    let is_mode_implicit = mode == SslMode::VerifyFull && !parts.contains_key("sslmode");
     Ok(TlsOptions {
         mode,
         authorities: root.filter(|_| !is_system).map(PathBuf::from),
-        client_identity: identity,
-        is_mode_implicit: is_default,
+        client_identity,
+        is_mode_implicit,
         is_direct,
     })
 }

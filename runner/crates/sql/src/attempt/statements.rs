@@ -48,16 +48,16 @@ fn check_and_bind<'a>(
     access: DatabaseAccess,
     state: &mut DatabaseAttemptState,
 ) -> Result<(TransactionControl, BoundStatement<'a>), String> {
-    let control = statement.check(dialect, access)?;
+    let effect = statement.check(dialect, access)?;
 
     // A module may use other databases first.
     let is_in_transaction = state.transactions.iter().any(AttemptTransaction::is_open);
     if access == DatabaseAccess::Write && !is_in_transaction {
-        let known = match statement.file {
+        let known_statements = match statement.file {
             [] => std::slice::from_ref(&statement),
             file => file,
         };
-        state.isolation = IsolationLevel::chosen_by(known, dialect).unwrap_or_default();
+        state.isolation = IsolationLevel::chosen_by(known_statements, dialect).unwrap_or_default();
     }
     statement.check_isolation(dialect, access, state.isolation)?;
 
@@ -67,7 +67,7 @@ fn check_and_bind<'a>(
     {
         bound.text = text.into();
     }
-    Ok((control, bound))
+    Ok((effect, bound))
 }
 
 /// Rejects a statement that a trial would run differently, or could not roll back.
@@ -115,7 +115,7 @@ impl DatabaseAttempt {
             )));
         }
 
-        let (control, bound) =
+        let (effect, bound) =
             check_and_bind(statement, dialect, access, state).map_err(StatementError::invalid)?;
         if bound.compares_decimal_as_text {
             self.notice_log
@@ -154,7 +154,7 @@ impl DatabaseAttempt {
         }
 
         match access {
-            DatabaseAccess::Write => self.run_in_transaction(outgoing, control, state).await,
+            DatabaseAccess::Write => self.run_in_transaction(outgoing, effect, state).await,
             DatabaseAccess::Autocommit if is_trial => {
                 self.rehearse_autocommit(outgoing, state).await
             }
@@ -348,20 +348,20 @@ impl DatabaseAttempt {
         }
 
         let index = existing_index.unwrap_or(state.transactions.len() - 1);
-        let caller = &mut state.transactions[index].slot.options;
-        caller.counts_only_changed_rows = state.counts_as_client;
-        caller.isolation = state.isolation;
+        let options = &mut state.transactions[index].slot.options;
+        options.counts_only_changed_rows = state.counts_as_client;
+        options.isolation = state.isolation;
         Ok(&mut state.transactions[index])
     }
 
     async fn run_in_transaction(
         &self,
         outgoing: OutgoingStatement<'_>,
-        control: TransactionControl,
+        effect: TransactionControl,
         state: &mut DatabaseAttemptState,
     ) -> Result<ResultSet, StatementError> {
         let transaction = self.transaction_for(outgoing, state).await?;
-        let recovers = control == TransactionControl::RollbackToSavepoint && transaction.is_open();
+        let recovers = effect == TransactionControl::RollbackToSavepoint && transaction.is_open();
         if let Some(error) = &transaction.statement_error
             && !recovers
         {

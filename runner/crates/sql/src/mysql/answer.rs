@@ -389,7 +389,7 @@ fn reads_warnings(statement: Statement<'_>) -> bool {
 async fn read_rows<P: Protocol>(
     mut result: QueryResult<'_, '_, P>,
     limits: StatementLimits,
-    listener: &ServerNoticeLog,
+    notice_log: &ServerNoticeLog,
 ) -> Result<RowsWithColumns, SqlDriverError> {
     let columns = result.columns().unwrap_or_default();
     let name_and_type =
@@ -422,7 +422,7 @@ async fn read_rows<P: Protocol>(
                 SqlValue::Text(text),
             ] = &row[..]
         {
-            listener.log(
+            notice_log.log(
                 parse_level(level),
                 &format!("{table}: {level}: {text}"),
                 &[],

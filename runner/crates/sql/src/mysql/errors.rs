@@ -158,10 +158,10 @@ fn classify_server_error(error: ServerError) -> SqlDriverError {
     // A handler's own SIGNAL has a SQLSTATE of this class, and can have any code.
     let is_signal = state.starts_with("45");
     if !is_signal {
-        if let Some((from, advice)) = outage_advice(code, &message) {
+        if let Some((min_access, advice)) = outage_advice(code, &message) {
             let message = format!("{message} (code {code}): {advice}");
             return SqlDriverError::Unavailable(DatabaseOutage {
-                min_access: from,
+                min_access,
                 message,
             });
         }

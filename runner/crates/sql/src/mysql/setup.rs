@@ -47,7 +47,7 @@ impl MysqlServerInfo {
         conn: &mut Conn,
         settings: &DatabaseSettings,
     ) -> Result<Self, SqlDriverError> {
-        let mut facts = query_strings(conn, SERVER_INFO_SQL).await?.into_iter();
+        let mut values = query_strings(conn, SERVER_INFO_SQL).await?.into_iter();
         let [
             packet_max,
             version,
@@ -55,7 +55,7 @@ impl MysqlServerInfo {
             system_zone,
             offset_now,
             offset_later,
-        ] = [(); 6].map(|()| facts.next().unwrap_or_default());
+        ] = [(); 6].map(|()| values.next().unwrap_or_default());
         let is_in_utc = offset_now == "0" && offset_later == "0";
 
         let zone_name = if zone == "SYSTEM" {
@@ -96,7 +96,7 @@ impl MysqlConnection {
     pub(super) async fn set_up_session(
         &mut self,
         deadline: Monotonic,
-        commits: CommitMode,
+        commit_mode: CommitMode,
         suffix: &str,
     ) -> Result<(), SqlDriverError> {
         self.apply_row_count_mode().await?;
@@ -106,7 +106,7 @@ impl MysqlConnection {
         let idle_seconds = u64::try_from(self.idle_timeout.as_millis().div_ceil(1000))
             .unwrap_or(0)
             .clamp(1, TIMEOUT_SECONDS_MAX);
-        let wait_seconds = if commits == CommitMode::Autocommit {
+        let wait_seconds = if commit_mode == CommitMode::Autocommit {
             seconds_left
         } else {
             idle_seconds
@@ -114,7 +114,7 @@ impl MysqlConnection {
 
         // Where the server has no read-only session, only the missing commit protects the data.
         let must_not_commit = self.session.is_read_only && self.server_info.lacks_read_only;
-        let autocommit = u8::from(commits == CommitMode::Autocommit && !must_not_commit);
+        let autocommit = u8::from(commit_mode == CommitMode::Autocommit && !must_not_commit);
 
         let is_mariadb = self.server_info.is_mariadb;
         let time_limit = if is_mariadb {
@@ -147,7 +147,7 @@ impl MysqlConnection {
         match self.send(&text).await {
             Err(SqlDriverError::Failed(error)) if error.code == NOT_SUPPORTED && asks_read_only => {
                 self.server_info.lacks_read_only = true;
-                Box::pin(self.set_up_session(deadline, commits, suffix)).await
+                Box::pin(self.set_up_session(deadline, commit_mode, suffix)).await
             }
             result if suffix.is_empty() => result.map_err(classify_setup_error),
             result => result,

@@ -72,7 +72,7 @@ impl MysqlConnection {
     }
 }
 
-/// Parses the column `NoticeLevel` of a warning, or `Msg_type` of a maintenance statement.
+/// Parses the column `Level` of a warning, or `Msg_type` of a maintenance statement.
 pub(super) fn parse_level(word: &str) -> NoticeLevel {
     if ["warning", "error"].contains(&&*word.to_ascii_lowercase()) {
         NoticeLevel::Warning

@@ -27,9 +27,9 @@ impl PostgresConnection {
     /// Converts a server's error to the driver's, by its SQLSTATE and the step that has failed.
     pub(super) fn classify(&mut self, failure: PipelineFailure) -> SqlDriverError {
         let mut error = failure.error;
-        let unavailable = |from, message| {
+        let unavailable = |min_access, message| {
             SqlDriverError::Unavailable(DatabaseOutage {
-                min_access: from,
+                min_access,
                 message,
             })
         };

@@ -105,7 +105,7 @@ fn literal_types(query: DriverQuery<'_>) -> Vec<Oid> {
 
 /// The indexes of the parameters that have the type of a literal. The elements of one `IN` are one group.
 fn typed_groups(query: DriverQuery<'_>, literal: &[Oid]) -> Vec<Vec<usize>> {
-    let outline = TokenizedStatement::new(SqlDialect::Postgres, query.text);
+    let tokenized = TokenizedStatement::new(SqlDialect::Postgres, query.text);
     let mut groups: BTreeMap<usize, Vec<usize>> = BTreeMap::new();
 
     for placeholder in Statement::new(query.text).placeholders(SqlDialect::Postgres) {
@@ -116,8 +116,10 @@ fn typed_groups(query: DriverQuery<'_>, literal: &[Oid]) -> Vec<Vec<usize>> {
             continue;
         }
 
-        let place = outline.surroundings(&placeholder.range);
-        let list = place.enclosing_call().filter(|word| word.is_any_of("in"));
+        let surroundings = tokenized.surroundings(&placeholder.range);
+        let list = surroundings
+            .enclosing_call()
+            .filter(|word| word.is_any_of("in"));
         let group_start = list.map_or(placeholder.range.start, |word| word.offset);
         groups
             .entry(group_start)

@@ -55,9 +55,9 @@ pub(super) fn classify_error(
         rusqlite::Error::SqlInputError { error, msg, .. } => (error.extended_code, msg),
         other => return SqlDriverError::Invalid(other.to_string()),
     };
-    let outage = |from, advice| {
+    let outage = |min_access, advice| {
         SqlDriverError::Unavailable(DatabaseOutage {
-            min_access: from,
+            min_access,
             message: format!("{}: {message}: {advice}", path.display()),
         })
     };

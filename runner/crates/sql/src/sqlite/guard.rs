@@ -147,10 +147,10 @@ fn memory_used() -> i64 {
 }
 
 impl SqliteHookState {
-    pub(super) fn new(locks_until: Monotonic) -> Arc<Mutex<Self>> {
+    pub(super) fn new(lock_deadline: Monotonic) -> Arc<Mutex<Self>> {
         Arc::new(Mutex::new(Self {
             is_closed: false,
-            lock_deadline: locks_until,
+            lock_deadline,
             has_session_state: false,
             statement: None,
         }))
@@ -168,32 +168,32 @@ impl SqliteHookState {
         connection.set_db_config(DbConfig::SQLITE_DBCONFIG_DEFENSIVE, true)?;
         connection.set_db_config(DbConfig::SQLITE_DBCONFIG_ENABLE_FKEY, true)?;
 
-        let guard = shared.clone();
+        let state = shared.clone();
         connection.authorizer(Some(move |context: AuthContext<'_>| {
-            guard.lock().authorize(context)
+            state.lock().authorize(context)
         }))?;
 
-        let guard = shared.clone();
+        let state = shared.clone();
         connection.progress_handler(
             INSTRUCTIONS_PER_CHECK,
-            Some(move || guard.lock().must_stop()),
+            Some(move || state.lock().must_stop()),
         )?;
 
-        let guard = shared.clone();
+        let state = shared.clone();
         connection.update_hook(Some(move |action, _: &str, table: &str, id| {
             if action == Action::SQLITE_INSERT
-                && let Some(statement) = &mut guard.lock().statement
+                && let Some(statement) = &mut state.lock().statement
                 && statement.insert_table.as_deref() == Some(table)
             {
                 statement.last_id = Some(id);
             }
         }))?;
 
-        let guard = shared.clone();
+        let state = shared.clone();
         connection.busy_handler(Some(move |_| {
             std::thread::sleep(LOCK_RETRY_INTERVAL);
-            let guard = guard.lock();
-            !guard.is_closed && monotonic() < guard.lock_deadline
+            let state = state.lock();
+            !state.is_closed && monotonic() < state.lock_deadline
         }))
     }
 

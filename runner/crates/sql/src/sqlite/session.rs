@@ -68,12 +68,12 @@ fn path_hint(path: &Path) -> &'static str {
 /// Opens the file with the driver's hooks and functions. Also returns its application id.
 fn open_connection(
     file: &Path,
-    guard: &Arc<Mutex<SqliteHookState>>,
+    hook_state: &Arc<Mutex<SqliteHookState>>,
 ) -> rusqlite::Result<(Connection, i32)> {
     let flags = OpenFlags::SQLITE_OPEN_READ_WRITE | OpenFlags::SQLITE_OPEN_NO_MUTEX;
     let mut connection = Connection::open_with_flags(file, flags)?;
 
-    SqliteHookState::install(guard, &mut connection)?;
+    SqliteHookState::install(hook_state, &mut connection)?;
     functions::install(&connection)?;
     times::install(&connection)?;
 
@@ -103,7 +103,7 @@ fn statement_access(is_read_only: bool) -> DatabaseAccess {
 impl SqliteSession {
     pub(super) fn open(
         path: &Path,
-        guard: Arc<Mutex<SqliteHookState>>,
+        hook_state: Arc<Mutex<SqliteHookState>>,
     ) -> Result<Self, DatabaseOutage> {
         let open_error = |reason: &dyn std::fmt::Display| {
             DatabaseOutage::total(format!("cannot open {}: {reason}", path.display()))
@@ -121,7 +121,7 @@ impl SqliteSession {
         }
 
         let mut files = vec![(path.to_owned(), file_id(&file))];
-        let opened = open_connection(&file, &guard);
+        let opened = open_connection(&file, &hook_state);
         let (connection, application_id) =
             opened.map_err(
                 |error| match classify_error(error, path, DatabaseAccess::Read) {
@@ -145,7 +145,7 @@ impl SqliteSession {
 
         Ok(Self {
             connection,
-            guard,
+            guard: hook_state,
             path: path.into(),
             files,
             is_in_session: false,
@@ -296,7 +296,9 @@ impl SqliteSession {
     pub(super) fn run(&mut self, query: DriverQuery<'_>) -> Result<ResultSet, SqlDriverError> {
         self.expect_transaction()?;
         self.set_lock_deadline(Some(query.limits.deadline));
-        match self.run_guarded(query, false) {
+
+        let is_read_only = false;
+        match self.run_guarded(query, is_read_only) {
             Err(error @ SqlDriverError::Unavailable(_)) => self.end_transaction(Err(error)),
             // ON CONFLICT ROLLBACK, RAISE(ROLLBACK) and an interruption end the transaction.
             Err(error) if !self.is_in_transaction() => Err(self.poison(error)),

@@ -82,7 +82,7 @@ pub(super) fn add_time_collations<'a>(
         parameters: query.parameters,
         ..Statement::new(query.text)
     };
-    let outline = TokenizedStatement::new(SqlDialect::Sqlite, query.text);
+    let tokenized = TokenizedStatement::new(SqlDialect::Sqlite, query.text);
     let mut samples = HashMap::new();
     let mut collated_ends = BTreeSet::new();
 
@@ -92,18 +92,18 @@ pub(super) fn add_time_collations<'a>(
         let Some(form) = time_format(value) else {
             continue;
         };
-        let (form, range) = widen_operand(&outline, form, placeholder.range);
-        let place = outline.surroundings(&range);
+        let (form, range) = widen_operand(&tokenized, form, placeholder.range);
+        let surroundings = tokenized.surroundings(&range);
 
         // Arithmetic may turn milliseconds into seconds.
-        let is_scaled = place
+        let is_scaled = surroundings
             .after
             .first()
             .is_some_and(|next| next.is_any_of("/ *"));
         if is_scaled {
             continue;
         }
-        let Some((column, operator)) = comparison::compared_column(place) else {
+        let Some((column, operator)) = comparison::compared_column(surroundings) else {
             continue;
         };
         // Any column may store a module's text.
@@ -114,7 +114,7 @@ pub(super) fn add_time_collations<'a>(
 
         let sample = samples
             .entry(column)
-            .or_insert_with(|| sample::column_values(connection, &outline.tokens, column));
+            .or_insert_with(|| sample::column_values(connection, &tokenized.tokens, column));
         let decision = match sample {
             Some(values) => decide_collation(form, values, is_time_of_job),
             None if matches!(form, TimeParameterFormat::Time(_)) => CollationDecision::Collate,
@@ -160,15 +160,18 @@ fn time_format(value: &SqlValue) -> Option<TimeParameterFormat<'_>> {
 
 /// The form and the offsets of what is compared: a placeholder, also in parentheses, `date(…)` or `datetime(…)`.
 fn widen_operand<'a>(
-    outline: &TokenizedStatement<'_>,
+    tokenized: &TokenizedStatement<'_>,
     form: TimeParameterFormat<'a>,
     placeholder: Range<usize>,
 ) -> (TimeParameterFormat<'a>, Range<usize>) {
-    let place = outline.surroundings(&placeholder);
-    let [.., word, opening] = place.before else {
+    let surroundings = tokenized.surroundings(&placeholder);
+    let [.., word, opening] = surroundings.before else {
         return (form, placeholder);
     };
-    let is_alone = place.after.first().is_some_and(|next| next.is_any_of(")"));
+    let is_alone = surroundings
+        .after
+        .first()
+        .is_some_and(|next| next.is_any_of(")"));
 
     let wider = match opening.text {
         "(" if is_alone
@@ -186,7 +189,7 @@ fn widen_operand<'a>(
     };
 
     let mut depth = 1;
-    let closing = place.after.iter().find(|token| {
+    let closing = surroundings.after.iter().find(|token| {
         depth += i32::from(token.is_any_of("(")) - i32::from(token.is_any_of(")"));
         depth == 0
     });

@@ -62,40 +62,40 @@ impl<'a> Statement<'a> {
         // The database knows neither `:name` nor, for MySQL, `$1`.
         let needs_new_placeholders = !self.name_ranges.is_empty()
             || dialect == SqlDialect::Mysql && self.text.contains("$1");
-        let needs_places = self
+        let needs_surroundings = self
             .parameters
             .iter()
             .any(|value| depends_on_context(dialect, value));
-        if !needs_new_placeholders && !needs_places {
+        if !needs_new_placeholders && !needs_surroundings {
             return Ok(unchanged);
         }
         let Some(placeholders) = self.matching_placeholders(dialect) else {
             return Ok(unchanged);
         };
 
-        let outline = LazyCell::new(|| TokenizedStatement::new(dialect, self.text));
-        let mut writer = PlaceholderRewriter::new(dialect, *self);
+        let tokenized = LazyCell::new(|| TokenizedStatement::new(dialect, self.text));
+        let mut rewriter = PlaceholderRewriter::new(dialect, *self);
         for placeholder in &placeholders {
             let value = &self.parameters[placeholder.index];
             if depends_on_context(dialect, value) {
-                writer.write_in_context(
+                rewriter.write_in_context(
                     placeholder,
                     value,
-                    outline.surroundings(&placeholder.range),
+                    tokenized.surroundings(&placeholder.range),
                 )?;
             } else {
-                writer.write_value(placeholder, value, "?")?;
+                rewriter.write_value(placeholder, value, "?")?;
             }
         }
 
         // SQLite names a column by its text, so a module's own placeholders stay if they can.
-        if !needs_new_placeholders && !writer.has_expressions {
+        if !needs_new_placeholders && !rewriter.has_expressions {
             return Ok(BoundStatement {
-                compares_decimal_as_text: writer.compares_decimal_as_text,
+                compares_decimal_as_text: rewriter.compares_decimal_as_text,
                 ..unchanged
             });
         }
-        Ok(writer.finish())
+        Ok(rewriter.finish())
     }
 }
 
@@ -116,35 +116,37 @@ fn depends_on_context(dialect: SqlDialect, value: &SqlValue) -> bool {
 fn value_expression(
     dialect: SqlDialect,
     value: &SqlValue,
-    place: SurroundingTokens<'_, '_>,
+    surroundings: SurroundingTokens<'_, '_>,
 ) -> Cow<'static, str> {
     use SqlDialect::{Mysql, Postgres, Sqlite};
     let is_json = matches!(value, SqlValue::Json(_) | SqlValue::Texts(_));
 
     match (dialect, value) {
-        (Postgres, _) if is_json && place.is_argument_of(JSON_BUILDERS_OF_POSTGRES) => {
+        (Postgres, _) if is_json && surroundings.is_argument_of(JSON_BUILDERS_OF_POSTGRES) => {
             "?::json".into()
         }
         (Postgres, _) => "?".into(),
 
-        (Sqlite, _) if is_json && place.is_argument_of(JSON_BUILDERS) => "json(?)".into(),
+        (Sqlite, _) if is_json && surroundings.is_argument_of(JSON_BUILDERS) => "json(?)".into(),
         // MariaDB has no cast to JSON.
-        (Mysql, _) if is_json && place.is_argument_of(JSON_BUILDERS) => {
+        (Mysql, _) if is_json && surroundings.is_argument_of(JSON_BUILDERS) => {
             "json_extract(?, '$')".into()
         }
         (Mysql, SqlValue::Boolean(boolean)) => boolean_keyword(*boolean).into(),
         // MySQL takes a bare placeholder there for a time of day, and drops its date.
         (Mysql, SqlValue::Time(_) | SqlValue::Text(_))
-            if place.is_argument_of("addtime subtime") =>
+            if surroundings.is_argument_of("addtime subtime") =>
         {
             "concat(?)".into()
         }
 
-        (Mysql, SqlValue::Decimal(_)) if place.is_argument_of(JSON_READERS) => "?".into(),
-        (_, SqlValue::Decimal(digits)) if place.is_argument_of(JSON_BUILDERS) => {
+        (Mysql, SqlValue::Decimal(_)) if surroundings.is_argument_of(JSON_READERS) => "?".into(),
+        (_, SqlValue::Decimal(digits)) if surroundings.is_argument_of(JSON_BUILDERS) => {
             decimals::as_number(dialect, digits).into()
         }
-        (_, SqlValue::Decimal(digits)) => decimals::placeholder_sql(dialect, place, digits).into(),
+        (_, SqlValue::Decimal(digits)) => {
+            decimals::placeholder_sql(dialect, surroundings, digits).into()
+        }
         _ => "?".into(),
     }
 }
@@ -212,13 +214,15 @@ impl<'a> PlaceholderRewriter<'a> {
         &mut self,
         placeholder: &Placeholder,
         value: &SqlValue,
-        place: SurroundingTokens<'_, '_>,
+        surroundings: SurroundingTokens<'_, '_>,
     ) -> Result<(), String> {
         let name = &self.statement.text[placeholder.range.clone()];
 
         if value.is_list_or_object() {
-            match lists::position(place) {
-                InListPosition::WholeList => return self.write_list(placeholder, value, place),
+            match lists::position(surroundings) {
+                InListPosition::WholeList => {
+                    return self.write_list(placeholder, value, surroundings);
+                }
                 InListPosition::Element => {
                     return Err(format!(
                         "expected one value for {name} in IN (...), got a list or an object: give a list an IN of its \
@@ -229,11 +233,11 @@ impl<'a> PlaceholderRewriter<'a> {
             }
         }
 
-        let expression = value_expression(self.dialect, value, place);
+        let expression = value_expression(self.dialect, value, surroundings);
         let is_decimal_text = self.dialect == SqlDialect::Sqlite
             && matches!(value, SqlValue::Decimal(_))
             && expression == "?";
-        self.compares_decimal_as_text |= is_decimal_text && decimals::is_compared(place);
+        self.compares_decimal_as_text |= is_decimal_text && decimals::is_compared(surroundings);
 
         self.write_value(placeholder, value, &expression)
     }
@@ -261,7 +265,7 @@ impl<'a> PlaceholderRewriter<'a> {
         &mut self,
         placeholder: &Placeholder,
         list: &SqlValue,
-        place: SurroundingTokens<'_, '_>,
+        surroundings: SurroundingTokens<'_, '_>,
     ) -> Result<(), String> {
         let name = &self.statement.text[placeholder.range.clone()];
         let elements = lists::elements(list, ELEMENTS_MAX - self.element_count)
@@ -270,7 +274,7 @@ impl<'a> PlaceholderRewriter<'a> {
         self.has_expressions = true;
         self.element_count += elements.len();
         if elements.is_empty() {
-            self.write_empty_list(placeholder, place);
+            self.write_empty_list(placeholder, surroundings);
             return Ok(());
         }
 
@@ -286,11 +290,15 @@ impl<'a> PlaceholderRewriter<'a> {
     }
 
     /// Only SQLite takes `IN ()`. For PostgreSQL, a subquery would need the column's type.
-    fn write_empty_list(&mut self, placeholder: &Placeholder, place: SurroundingTokens<'_, '_>) {
+    fn write_empty_list(
+        &mut self,
+        placeholder: &Placeholder,
+        surroundings: SurroundingTokens<'_, '_>,
+    ) {
         let end = placeholder.range.end;
 
         // The last word of a `:name` may be `not` or `in`, and is already replaced.
-        match (self.dialect, place.before) {
+        match (self.dialect, surroundings.before) {
             (SqlDialect::Postgres, [.., not, _in, _opening])
                 if not.is_any_of("not") && not.offset >= self.written_to =>
             {

@@ -16,11 +16,11 @@ const FLOAT_TEXT_BYTES_MAX: usize = 16;
 /// The SQL for a decimal at this place: a plain `?` for its text, or a conversion to a number.
 pub(super) fn placeholder_sql(
     dialect: SqlDialect,
-    place: SurroundingTokens<'_, '_>,
+    surroundings: SurroundingTokens<'_, '_>,
     digits: &str,
 ) -> String {
-    let SurroundingTokens { before, after, .. } = place;
-    let parenthesis = place.parenthesis();
+    let SurroundingTokens { before, after, .. } = surroundings;
+    let parenthesis = surroundings.parenthesis();
     let before_parenthesis = parenthesis.map_or(&[][..], |parenthesis| parenthesis.before);
     let is_inside = |words| {
         before_parenthesis
@@ -42,12 +42,12 @@ pub(super) fn placeholder_sql(
     let is_operand = left.is_any_of(OPERATORS) || right.is_any_of(OPERATORS);
 
     // A result has decimals as strings.
-    let is_result = place.is_in_result_clause() && left.is_any_of("select returning ,");
+    let is_result = surroundings.is_in_result_clause() && left.is_any_of("select returning ,");
     if is_result && parenthesis.is_none() && !is_operand && !right.is_any_of("into") {
         return "?".to_owned();
     }
 
-    let is_stored = !is_operand && place.is_in_stored_value();
+    let is_stored = !is_operand && surroundings.is_in_stored_value();
     let follows_column_equals = equals_a_column(before.iter().rev()) && !right.is_any_of(OPERATORS);
 
     if dialect == SqlDialect::Mysql {
@@ -94,11 +94,11 @@ pub(super) fn as_number(dialect: SqlDialect, digits: &str) -> String {
 }
 
 /// Whether the value at this place is compared with a column, by `=`, `<>` or `IN`.
-pub(super) fn is_compared(place: SurroundingTokens<'_, '_>) -> bool {
-    let is_beside_column =
-        equals_a_column(place.before.iter().rev()) || equals_a_column(place.after.iter());
+pub(super) fn is_compared(surroundings: SurroundingTokens<'_, '_>) -> bool {
+    let is_beside_column = equals_a_column(surroundings.before.iter().rev())
+        || equals_a_column(surroundings.after.iter());
 
-    (is_beside_column || place.is_argument_of("in")) && !place.is_in_stored_value()
+    (is_beside_column || surroundings.is_argument_of("in")) && !surroundings.is_in_stored_value()
 }
 
 /// Whether these tokens, beginning with the nearest, are `=`, `!=` or `<>`, and then a column alone.

@@ -184,13 +184,13 @@ pub fn find_unlocked_copy(file: &[Statement<'_>]) -> Option<UnlockedCopyWarning>
                 .map(bare_name)
                 .find(|name| sources.contains(name));
             if let Some(table) = changed {
-                let warning = format!(
+                let message = format!(
                     "on MySQL, begin the file with `{EXAMPLE}` or rows can get lost: others can change {table} between \
                      the copy from it and this statement"
                 );
                 return Some(UnlockedCopyWarning {
                     statement_index: index,
-                    message: warning,
+                    message,
                 });
             }
         }

@@ -18,33 +18,33 @@ pub(super) enum InListPosition {
     Elsewhere,
 }
 
-pub(super) fn position(place: SurroundingTokens<'_, '_>) -> InListPosition {
+pub(super) fn position(surroundings: SurroundingTokens<'_, '_>) -> InListPosition {
     let is_followed_by = |marks| {
-        place
+        surroundings
             .after
             .first()
             .is_some_and(|next| next.is_any_of(marks))
     };
 
-    match place.before {
+    match surroundings.before {
         [.., word, opening]
             if word.is_any_of("in") && opening.is_any_of("(") && is_followed_by(")") =>
         {
             InListPosition::WholeList
         }
-        _ if is_followed_by(", )") && begins_element(place) => InListPosition::Element,
+        _ if is_followed_by(", )") && begins_element(surroundings) => InListPosition::Element,
         _ => InListPosition::Elsewhere,
     }
 }
 
 /// Whether an element of `IN (...)`, or of a row in it, begins at this place.
-fn begins_element(mut place: SurroundingTokens<'_, '_>) -> bool {
-    while place
+fn begins_element(mut surroundings: SurroundingTokens<'_, '_>) -> bool {
+    while surroundings
         .before
         .last()
         .is_some_and(|last| last.is_any_of("( ,"))
     {
-        let Some(parenthesis) = place.parenthesis() else {
+        let Some(parenthesis) = surroundings.parenthesis() else {
             return false;
         };
         let is_subquery = parenthesis
@@ -61,7 +61,7 @@ fn begins_element(mut place: SurroundingTokens<'_, '_>) -> bool {
         {
             return true;
         }
-        place = parenthesis;
+        surroundings = parenthesis;
     }
     false
 }

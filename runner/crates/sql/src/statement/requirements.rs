@@ -35,11 +35,11 @@ impl<'a> Statement<'a> {
         dialect: SqlDialect,
         access: DatabaseAccess,
     ) -> Result<TransactionControl, RefusedStatementError> {
-        let control = self.transaction_control(dialect, access)?;
+        let effect = self.transaction_control(dialect, access)?;
         // These statements need no further check, except in MySQL, which executes some comments.
         if dialect != SqlDialect::Mysql && self.starts_with(dialect, "update select insert delete")
         {
-            return Ok(control);
+            return Ok(effect);
         }
 
         match dialect {
@@ -72,7 +72,7 @@ impl<'a> Statement<'a> {
             || self.fits_in_transaction(dialect)
             || self.isolation_for_session(dialect).is_some()
         {
-            return Ok(control);
+            return Ok(effect);
         }
         Err(RefusedStatementError(format!(
             "this {} cannot run inside a transaction: grant \"autocommit\" for it",
@@ -304,7 +304,7 @@ mod tests {
 
     #[test]
     fn writes_and_reads_of_session_state_are_found() {
-        for (dialect, text, leaves, recalls) in [
+        for (dialect, text, write_keyword, read_function) in [
             (Postgres, "SET search_path to a", Some("SET"), None),
             (Postgres, "set local search_path to a", None, None),
             (
@@ -382,7 +382,7 @@ mod tests {
                     statement.session_write_keyword(dialect),
                     statement.session_read_function(dialect)
                 ),
-                (leaves, recalls),
+                (write_keyword, read_function),
                 "{text}"
             );
         }

@@ -139,10 +139,15 @@ fn skip_token(dialect: SqlDialect, first: char, text: &str) -> Option<&str> {
     }
 
     match first {
-        '\'' | '"' => skip_quoted(rest, first, dialect == SqlDialect::Mysql),
-        '`' if !is_postgres => skip_quoted(rest, first, false),
+        '\'' | '"' if dialect == SqlDialect::Mysql => {
+            skip_quoted(rest, first, BackslashMeaning::Escape)
+        }
+        '\'' | '"' => skip_quoted(rest, first, BackslashMeaning::Literal),
+        '`' if !is_postgres => skip_quoted(rest, first, BackslashMeaning::Literal),
         '[' if dialect == SqlDialect::Sqlite => Some(rest.split_once(']')?.1),
-        'e' | 'E' if is_postgres && rest.starts_with('\'') => skip_quoted(&rest[1..], '\'', true),
+        'e' | 'E' if is_postgres && rest.starts_with('\'') => {
+            skip_quoted(&rest[1..], '\'', BackslashMeaning::Escape)
+        }
         ':' => Some(rest.strip_prefix(':').unwrap_or(rest)),
         '?' => Some(rest.trim_start_matches(|c: char| c.is_ascii_digit())),
         '@' if !is_postgres => Some(rest.trim_start_matches(|c| is_word(c) || c == '@')),
@@ -151,10 +156,17 @@ fn skip_token(dialect: SqlDialect, first: char, text: &str) -> Option<&str> {
     }
 }
 
-/// The text after the closing quote. A doubled quote does not close, nor does one after a backslash
-/// if the string `has_escapes`.
-fn skip_quoted(text: &str, quote: char, has_escapes: bool) -> Option<&str> {
+#[derive(PartialEq, Eq)]
+enum BackslashMeaning {
+    Escape,
+    Literal,
+}
+
+/// The text after the closing quote. A doubled or escaped quote does not close.
+fn skip_quoted(text: &str, quote: char, backslash: BackslashMeaning) -> Option<&str> {
+    let has_escapes = backslash == BackslashMeaning::Escape;
     let mut chars = text.chars();
+
     loop {
         match chars.next()? {
             c if c == quote && !chars.as_str().starts_with(quote) => return Some(chars.as_str()),

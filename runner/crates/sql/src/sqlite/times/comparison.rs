@@ -23,12 +23,12 @@ pub(super) enum ColumnOperator {
     Assignment,
 }
 
-/// The column that the operand at this place is compared with or assigned to, and the operator.
+/// The column that the operand is compared with or assigned to, and the operator.
 pub(super) fn compared_column<'a>(
-    place: SurroundingTokens<'_, 'a>,
+    operand: SurroundingTokens<'_, 'a>,
 ) -> Option<(ColumnReference<'a>, ColumnOperator)> {
-    let before = without_lower_bound(place.before);
-    let after = place.after;
+    let before = without_lower_bound(operand.before);
+    let after = operand.after;
     let left = without_operators(before);
 
     if left.len() < before.len() {
@@ -50,10 +50,10 @@ pub(super) fn compared_column<'a>(
         return Some((first_column(right)?, ColumnOperator::Comparison));
     }
 
-    if !place.is_argument_of("in") {
+    if !operand.is_argument_of("in") {
         return None;
     }
-    let (_in, left) = place.parenthesis()?.before.split_last()?;
+    let (_in, left) = operand.parenthesis()?.before.split_last()?;
     let left = without_operators(left);
     let column_end = left.last()?.end();
     Some((last_column(left)?, ColumnOperator::In { column_end }))
