@@ -154,21 +154,21 @@ impl SqliteStore {
 #[async_trait]
 impl Store for SqliteStore {
     fn describe(&self) -> String {
-        let shared = &self.database.pool;
+        let pool = &self.database.pool;
         format!(
             "sqlite://{} (namespace {}, durability {})",
-            files::absolute_path(&shared.path).display(),
-            shared.namespace,
-            shared.options.durability.as_str()
+            files::absolute_path(&pool.path).display(),
+            pool.namespace,
+            pool.options.durability.as_str()
         )
     }
 
     fn address(&self) -> String {
-        let shared = &self.database.pool;
+        let pool = &self.database.pool;
         format!(
             "sqlite://{} (namespace {})",
-            files::absolute_path(&shared.path).display(),
-            shared.namespace
+            files::absolute_path(&pool.path).display(),
+            pool.namespace
         )
     }
 

@@ -284,13 +284,13 @@ impl Spool {
     /// The next jobs after a position, in order: up to `limit`, and no more than fit into one call.
     pub fn next(
         &self,
-        drainer: &SpoolDrainLock,
+        lock: &SpoolDrainLock,
         after: u64,
         limit: usize,
     ) -> Result<Vec<WaitingSpoolRow>, SpoolError> {
         let clock = &*self.options.clock;
         let found = self.read(|tx| {
-            rows::next_jobs(tx, &drainer.stores, after, limit, clock).map_err(sql_error(self))
+            rows::next_jobs(tx, &lock.stores, after, limit, clock).map_err(sql_error(self))
         });
         found.map(Option::unwrap_or_default)
     }
@@ -317,7 +317,7 @@ impl Spool {
     /// Removes jobs that the store has answered for. Quarantines those that it has refused, with the reason.
     pub fn settle(
         &self,
-        drainer: &SpoolDrainLock,
+        lock: &SpoolDrainLock,
         accepted: &[SpoolRowKey],
         refused: &[(SpoolRowKey, String)],
     ) -> Result<(), SpoolError> {
@@ -343,7 +343,7 @@ impl Spool {
                 .chain(refused.iter().map(|(key, _)| key))
                 .max_by_key(|key| key.place());
             let Some(last) = last else { return Ok(()) };
-            rows::prevent_overtaking(tx, &drainer.stores, last, &*self.options.clock)
+            rows::prevent_overtaking(tx, &lock.stores, last, &*self.options.clock)
                 .map_err(sql_error(self))
         };
         self.write(IfFileMissing::Skip, settle).map(drop)

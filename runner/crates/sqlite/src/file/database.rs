@@ -62,7 +62,6 @@ pub(crate) struct ConnectionPool {
     /// Idle connections, for reads and for the next transaction that writes.
     idle_readers: Mutex<Vec<PooledConnection>>,
     idle_writer: Mutex<Option<PooledConnection>>,
-    /// The files that are in use.
     files_in_use: Mutex<Option<FilesInUse>>,
     /// Channels to the subscribers. A message means that there may be new signals.
     listeners: Mutex<Vec<mpsc::SyncSender<()>>>,
@@ -94,12 +93,12 @@ struct FilesInUse {
 
 impl StoreDatabase {
     pub(crate) fn new(path: PathBuf, namespace: Name, options: SqliteOptions) -> Self {
-        let time = AnchoredClock::new(Arc::clone(&options.clock));
+        let clock = AnchoredClock::new(Arc::clone(&options.clock));
         let pool = ConnectionPool {
             path,
             namespace,
             options,
-            clock: time,
+            clock,
             wal_truncation_lock: RwLock::new(()),
             idle_readers: Mutex::default(),
             idle_writer: Mutex::default(),
@@ -116,7 +115,7 @@ impl StoreDatabase {
     /// Runs a call in a transaction that writes.
     pub(crate) async fn write<T: Send + 'static>(
         &self,
-        durable: NeedsFsync,
+        needs_fsync: NeedsFsync,
         work: impl FnOnce(&Tx<'_>) -> Result<T, StoreError> + Send + 'static,
     ) -> Result<T, StoreError> {
         let (reply_sender, reply) = oneshot::channel();
@@ -144,7 +143,7 @@ impl StoreDatabase {
         };
 
         self.send_to_writer(QueuedWriteCall {
-            durable,
+            durable: needs_fsync,
             run: Box::new(run),
         })?;
         self.await_reply(reply).await
@@ -280,8 +279,8 @@ impl ConnectionPool {
         self.idle_writer.lock().take()
     }
 
-    pub(crate) fn return_writer(&self, opened: PooledConnection) {
-        *self.idle_writer.lock() = Some(opened);
+    pub(crate) fn return_writer(&self, pooled: PooledConnection) {
+        *self.idle_writer.lock() = Some(pooled);
     }
 
     /// Opens the file. The caller has no other connection to it.
@@ -302,15 +301,14 @@ impl ConnectionPool {
 
         let paths = DatabasePaths::new(&self.path);
         let files = paths.current_ids();
-        let users = match current.take() {
+        let connection_counter = match current.take() {
             Some(current) if current.files == files => current.connection_counter,
             _ => Arc::default(),
         };
-        let user = Arc::clone(&users);
         *current = Some(FilesInUse {
             paths: paths.clone(),
             files,
-            connection_counter: users,
+            connection_counter: Arc::clone(&connection_counter),
         });
 
         Ok(PooledConnection {
@@ -319,7 +317,7 @@ impl ConnectionPool {
             paths,
             syncs_commits: false,
             files,
-            _connection_counter: user,
+            _connection_counter: connection_counter,
         })
     }
 
@@ -407,8 +405,8 @@ impl ConnectionPool {
         work: impl FnOnce(&Tx<'_>) -> Result<T, StoreError>,
     ) -> Result<T, StoreError> {
         let idle = self.idle_readers.lock().pop();
-        let opened = match idle {
-            Some(opened) if !opened.is_outdated() => opened,
+        let pooled = match idle {
+            Some(pooled) if !pooled.is_outdated() => pooled,
             outdated => {
                 // Put the connection back: `open` needs it to checkpoint a deleted log.
                 self.idle_readers.lock().extend(outdated);
@@ -416,14 +414,14 @@ impl ConnectionPool {
             }
         };
 
-        let result = self.read_snapshot(&opened, |tx| catch_panic(|| work(tx)));
+        let result = self.read_snapshot(&pooled, |tx| catch_panic(|| work(tx)));
 
         let is_reusable =
-            !result.as_ref().is_err_and(breaks_connection) && opened.connection.is_autocommit();
+            !result.as_ref().is_err_and(breaks_connection) && pooled.connection.is_autocommit();
         if is_reusable {
             let mut readers = self.idle_readers.lock();
             if readers.len() < IDLE_READERS_MAX {
-                readers.push(opened);
+                readers.push(pooled);
             }
         }
         result
@@ -431,18 +429,18 @@ impl ConnectionPool {
 
     fn read_snapshot<T>(
         &self,
-        opened: &PooledConnection,
+        pooled: &PooledConnection,
         work: impl FnOnce(&Tx<'_>) -> Result<T, StoreError>,
     ) -> Result<T, StoreError> {
         let fail = |error: rusqlite::Error| store_error(&error, &self.path);
         let _blocks_truncation = self.wal_truncation_lock.read();
-        let snapshot = opened.connection.unchecked_transaction().map_err(fail)?;
+        let snapshot = pooled.connection.unchecked_transaction().map_err(fail)?;
 
         let reading = self
             .clock
-            .read(&opened.connection, AccessMode::Read)
+            .read(&pooled.connection, AccessMode::Read)
             .map_err(fail)?;
-        let mut tx = self.tx(opened, reading);
+        let mut tx = self.tx(pooled, reading);
         tx.select_namespace(&self.namespace, AccessMode::Read)?;
 
         let value = work(&tx)?;
@@ -452,15 +450,15 @@ impl ConnectionPool {
 
     pub(crate) fn tx<'a>(
         &'a self,
-        opened: &'a PooledConnection,
+        pooled: &'a PooledConnection,
         reading: StoreClockReading,
     ) -> Tx<'a> {
         Tx::new(
-            &opened.connection,
+            &pooled.connection,
             &self.path,
-            &opened.paths.wal,
+            &pooled.paths.wal,
             &self.options,
-            &opened.cache,
+            &pooled.cache,
             reading,
         )
     }

@@ -39,8 +39,8 @@ pub(crate) fn mebibytes(bytes: u64) -> u64 {
 }
 
 /// The free space that new jobs of this many bytes need, given the current size of the write-ahead log.
-pub(crate) fn needed_bytes(log: &Path, bytes: u64) -> u64 {
-    RESERVE_BYTES + 2 * bytes + file_size(log)
+pub(crate) fn needed_bytes(wal: &Path, bytes: u64) -> u64 {
+    RESERVE_BYTES + 2 * bytes + file_size(wal)
 }
 
 /// Space on the disk of a file.
@@ -155,7 +155,7 @@ mod tests {
             ("unknown (0x7)".to_owned(), FileSystemKind::Local)
         );
         assert_eq!(
-            file_system(Path::new("/proc/self")).map(|(_, trust)| trust),
+            file_system(Path::new("/proc/self")).map(|(_, kind)| kind),
             Some(FileSystemKind::Local)
         );
         assert_eq!(file_system(Path::new("/no/such/file")), None);

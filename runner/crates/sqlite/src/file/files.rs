@@ -2,9 +2,11 @@
 //!
 //! Nothing here opens the file: closing a descriptor releases all locks that the process has on the file, including SQLite's.
 
+use std::ffi::CString;
 use std::fs::{File, Permissions};
 use std::io;
 use std::os::fd::AsRawFd;
+use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt, PermissionsExt, chown};
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
@@ -134,6 +136,16 @@ pub(crate) fn explicit_parent(path: &Path) -> Option<&Path> {
 /// The size of a file in bytes; 0 if it does not exist.
 pub(crate) fn file_size(path: &Path) -> u64 {
     std::fs::metadata(path).map_or(0, |file| file.len())
+}
+
+/// Updates the write-ahead log's timestamp to notify subscribers of a new signal. If that fails,
+/// they find the signal at their next poll.
+pub(crate) fn touch_wal(wal: &Path) {
+    let Ok(path) = CString::new(wal.as_os_str().as_bytes()) else {
+        return;
+    };
+    // SAFETY: the path outlives the call, and a null pointer for the times is allowed: it means now.
+    unsafe { libc::utimensat(libc::AT_FDCWD, path.as_ptr(), std::ptr::null(), 0) };
 }
 
 /// A companion of the file. SQLite puts it beside the target of a symbolic link.

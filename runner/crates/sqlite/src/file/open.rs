@@ -128,13 +128,13 @@ fn try_open(path: &Path, deadline: Monotonic) -> Result<Connection, StoreError> 
 pub fn copy_if_older(path: &Path, copy: &Path) -> Result<bool, StoreError> {
     let fail = |error: rusqlite::Error| read_error(&error, path);
     let file = std::path::absolute(path).unwrap_or_else(|_| path.to_owned());
-    let has_log = file_size(&companion_path(path, "-wal")) > 0;
+    let has_wal = file_size(&companion_path(path, "-wal")) > 0;
 
     // A read-only connection would leave its `-wal` and `-shm` behind.
     let flags = OpenFlags::SQLITE_OPEN_READ_WRITE | OpenFlags::SQLITE_OPEN_NO_MUTEX;
     let connection = Connection::open_with_flags(file, flags).map_err(fail)?;
     connection
-        .set_db_config(DbConfig::SQLITE_DBCONFIG_NO_CKPT_ON_CLOSE, has_log)
+        .set_db_config(DbConfig::SQLITE_DBCONFIG_NO_CKPT_ON_CLOSE, has_wal)
         .map_err(fail)?;
 
     let is_older =
@@ -157,9 +157,9 @@ fn read_error(error: &rusqlite::Error, path: &Path) -> StoreError {
 }
 
 fn deleted_wal_error(path: &Path) -> StoreError {
-    let place = path.display();
+    let shown_path = path.display();
     StoreError::NotReady(format!(
-        "{place}-wal or {place}-shm was deleted while other programs use the store, and only they still have its last jobs. \
+        "{shown_path}-wal or {shown_path}-shm was deleted while other programs use the store, and only they still have its last jobs. \
          Each one saves them with its next call. If one makes no calls, end it: its last jobs may be lost"
     ))
 }

@@ -18,12 +18,11 @@ use hourhand_store::StoreError;
 use super::clock_correction;
 use super::database::{ConnectionPool, NeedsFsync, PooledConnection};
 use super::errors::{breaks_connection, store_error};
-use super::files::file_size;
+use super::files::{file_size, touch_wal};
 use super::open::set_busy_timeout;
 use super::time::AccessMode;
 use super::tx::Tx;
 use crate::Durability;
-use crate::work::subscriber::touch_wal;
 
 /// Most calls in one transaction.
 const CALLS_MAX: usize = 128;
@@ -142,8 +141,8 @@ impl WriterThread {
     ) -> Option<QueuedWriteCall> {
         let has_full_durability = self.pool.options.durability == Durability::Full;
         let syncs_commit = has_full_durability && first.durable == NeedsFsync::Yes;
-        let mut opened = match self.begin(syncs_commit) {
-            Ok(opened) => opened,
+        let mut pooled = match self.begin(syncs_commit) {
+            Ok(pooled) => pooled,
             Err(error) => {
                 first.fail(&error);
                 return None;
@@ -159,7 +158,7 @@ impl WriterThread {
             deferred_call: None,
         };
         let mut replies = Vec::new();
-        let outcome = run_calls(&self.pool, &opened, &mut batch, &mut replies);
+        let outcome = run_calls(&self.pool, &pooled, &mut batch, &mut replies);
 
         let has_signalled = matches!(
             outcome,
@@ -167,14 +166,14 @@ impl WriterThread {
         );
         let committed = match outcome {
             Ok(TransactionOutcome::ReadyToCommit { .. }) => {
-                execute(&opened, &self.pool.path, "COMMIT")
+                execute(&pooled, &self.pool.path, "COMMIT")
             }
             Ok(TransactionOutcome::RolledBack) => Ok(()),
             Err(error) => Err(error),
         };
         let is_reusable = match &committed {
             Ok(()) => true,
-            Err(error) => self.roll_back(&opened, error),
+            Err(error) => self.roll_back(&pooled, error),
         };
 
         for reply in replies {
@@ -182,34 +181,34 @@ impl WriterThread {
         }
         if committed.is_ok() && has_signalled {
             self.pool.notify_listeners();
-            touch_wal(&opened.paths.wal);
+            touch_wal(&pooled.paths.wal);
         }
 
         if is_reusable {
-            self.truncate_long_wal(&mut opened);
-            self.pool.return_writer(opened);
+            self.truncate_long_wal(&mut pooled);
+            self.pool.return_writer(pooled);
         }
         batch.deferred_call
     }
 
     /// Ends a transaction that failed with `error`. Returns whether the connection can be reused.
     /// If not, dropping the connection rolls the transaction back.
-    fn roll_back(&self, opened: &PooledConnection, error: &StoreError) -> bool {
+    fn roll_back(&self, pooled: &PooledConnection, error: &StoreError) -> bool {
         // The cached rows may have been rolled back.
-        opened.cache.take();
+        pooled.cache.take();
         if breaks_connection(error) {
             return false;
         }
 
-        let is_rolled_back = opened.connection.is_autocommit();
-        is_rolled_back || execute(opened, &self.pool.path, "ROLLBACK").is_ok()
+        let is_rolled_back = pooled.connection.is_autocommit();
+        is_rolled_back || execute(pooled, &self.pool.path, "ROLLBACK").is_ok()
     }
 
     /// Takes the file's write lock.
     fn begin(&mut self, syncs_commit: bool) -> Result<PooledConnection, StoreError> {
         let pool = &self.pool;
-        let mut opened = match pool.take_writer() {
-            Some(opened) if !opened.is_outdated() => opened,
+        let mut pooled = match pool.take_writer() {
+            Some(pooled) if !pooled.is_outdated() => pooled,
             Some(outdated) => {
                 // Put the connection back: `open` needs it to checkpoint a deleted log.
                 pool.return_writer(outdated);
@@ -218,18 +217,18 @@ impl WriterThread {
             None => pool.open()?,
         };
 
-        if opened.syncs_commits != syncs_commit {
+        if pooled.syncs_commits != syncs_commit {
             let level = if syncs_commit { "FULL" } else { "NORMAL" };
-            let set = opened.connection.pragma_update(None, "synchronous", level);
+            let set = pooled.connection.pragma_update(None, "synchronous", level);
             set.map_err(|error| store_error(&error, &pool.path))?;
-            opened.syncs_commits = syncs_commit;
+            pooled.syncs_commits = syncs_commit;
         }
 
-        match execute(&opened, &pool.path, "BEGIN IMMEDIATE") {
-            Ok(()) => Ok(opened),
+        match execute(&pooled, &pool.path, "BEGIN IMMEDIATE") {
+            Ok(()) => Ok(pooled),
             Err(error) => {
                 if !breaks_connection(&error) {
-                    pool.return_writer(opened);
+                    pool.return_writer(pooled);
                 }
                 Err(error)
             }
@@ -237,8 +236,8 @@ impl WriterThread {
     }
 
     /// Truncates a long log. If that is impossible now, a later attempt does it.
-    fn truncate_long_wal(&mut self, opened: &mut PooledConnection) {
-        let bytes = file_size(&opened.paths.wal);
+    fn truncate_long_wal(&mut self, pooled: &mut PooledConnection) {
+        let bytes = file_size(&pooled.paths.wal);
         if bytes <= WAL_BYTES_MAX {
             self.urgent_wal_bytes = WAL_BYTES_URGENT;
             return;
@@ -249,7 +248,7 @@ impl WriterThread {
             return;
         }
 
-        let connection = &mut opened.connection;
+        let connection = &mut pooled.connection;
         let timeout = if is_urgent {
             URGENT_TRUNCATION_TIMEOUT
         } else {
@@ -282,8 +281,8 @@ impl WriterThread {
     }
 }
 
-fn execute(opened: &PooledConnection, path: &Path, sql: &str) -> Result<(), StoreError> {
-    opened
+fn execute(pooled: &PooledConnection, path: &Path, sql: &str) -> Result<(), StoreError> {
+    pooled
         .connection
         .prepare_cached(sql)
         .and_then(|mut statement| statement.execute([]))
@@ -303,14 +302,14 @@ enum TransactionOutcome {
 /// an unfinished clock correction.
 fn prepare_transaction<'a>(
     pool: &'a ConnectionPool,
-    opened: &'a PooledConnection,
+    pooled: &'a PooledConnection,
 ) -> Result<Tx<'a>, StoreError> {
     let reading = pool
         .clock
-        .read(&opened.connection, AccessMode::Write)
+        .read(&pooled.connection, AccessMode::Write)
         .map_err(|error| store_error(&error, &pool.path))?;
 
-    let mut tx = pool.tx(opened, reading);
+    let mut tx = pool.tx(pooled, reading);
     tx.select_namespace(&pool.namespace, AccessMode::Write)?;
     if tx.is_correcting_clock {
         tx.is_correcting_clock = clock_correction::continue_correction(&tx)?;
@@ -332,12 +331,12 @@ fn refresh_time(pool: &ConnectionPool, tx: &mut Tx<'_>) -> Result<(), StoreError
 /// After an error, the whole transaction must be rolled back.
 fn run_calls(
     pool: &ConnectionPool,
-    opened: &PooledConnection,
+    pooled: &PooledConnection,
     batch: &mut GroupCommitCalls<'_>,
     replies: &mut Vec<ReplyCallback>,
 ) -> Result<TransactionOutcome, StoreError> {
-    let changes_at_begin = opened.connection.total_changes();
-    let mut tx = match prepare_transaction(pool, opened) {
+    let changes_at_begin = pooled.connection.total_changes();
+    let mut tx = match prepare_transaction(pool, pooled) {
         Ok(tx) => tx,
         Err(error) => {
             if let Some(first) = batch.first.take() {
@@ -358,8 +357,8 @@ fn run_calls(
 
         // Most transactions have one call. It needs no savepoint, which would make SQLite copy each
         // page before changing it.
-        let needs_savepoint = index > 0 || opened.connection.total_changes() != changes_at_begin;
-        if needs_savepoint && let Err(error) = execute(opened, &pool.path, "SAVEPOINT call") {
+        let needs_savepoint = index > 0 || pooled.connection.total_changes() != changes_at_begin;
+        if needs_savepoint && let Err(error) = execute(pooled, &pool.path, "SAVEPOINT call") {
             call.fail(&error);
             return Err(error);
         }
@@ -374,15 +373,15 @@ fn run_calls(
             WriteCallOutcome::Failed(error, reply) => {
                 tx.take_waiting_deltas();
                 // The cached rows may have been rolled back.
-                opened.cache.take();
+                pooled.cache.take();
 
-                let rolled_back = if opened.connection.is_autocommit() {
+                let rolled_back = if pooled.connection.is_autocommit() {
                     // Some errors, such as a full disk, end the whole transaction.
                     Err(error)
                 } else if needs_savepoint {
-                    execute(opened, &pool.path, "ROLLBACK TO call")
+                    execute(pooled, &pool.path, "ROLLBACK TO call")
                 } else {
-                    execute(opened, &pool.path, "ROLLBACK")
+                    execute(pooled, &pool.path, "ROLLBACK")
                 };
                 // A failed call replies with its own error, whatever the argument is.
                 reply(Ok(()));
@@ -396,7 +395,7 @@ fn run_calls(
         }
 
         if needs_savepoint {
-            execute(opened, &pool.path, "RELEASE call")?;
+            execute(pooled, &pool.path, "RELEASE call")?;
         }
     }
 

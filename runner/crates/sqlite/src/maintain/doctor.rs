@@ -222,7 +222,7 @@ impl DoctorFindings {
     }
 }
 
-/// The state of one step.
+/// Collects the findings of one transaction of the doctor, and tracks its repairs.
 struct DoctorStep {
     /// Whether the step repairs what it finds.
     repair: bool,

@@ -38,31 +38,31 @@ impl ExamineStore for SqliteStore {
         let pool = &self.database.pool;
         let (file, database) = self.inspect_file().await?;
 
-        let mut examination = StoreDiagnostics::default();
-        let facts = &mut examination.facts;
-        facts.add("store", file.path.as_str());
-        facts.add("namespace", pool.namespace.as_str());
-        database.add_facts(facts);
-        facts.add("durability", pool.options.durability.as_str());
-        file.add_facts(facts);
-        examination.findings = file_findings(&file);
+        let mut diagnostics = StoreDiagnostics::default();
+        let values = &mut diagnostics.facts;
+        values.add("store", file.path.as_str());
+        values.add("namespace", pool.namespace.as_str());
+        database.add_facts(values);
+        values.add("durability", pool.options.durability.as_str());
+        file.add_facts(values);
+        diagnostics.findings = file_findings(&file);
 
         let write_ms_max = match pool.options.durability {
             Durability::Full => FULL_WRITE_MS_MAX,
             Durability::Normal => NORMAL_WRITE_MS_MAX,
         };
         match self.measure_latencies(database.clock_skew).await {
-            Ok(measures) => {
-                measures.tell(&mut examination.facts);
-                examination.findings.extend(measures.judge(
+            Ok(measurements) => {
+                measurements.tell(&mut diagnostics.facts);
+                diagnostics.findings.extend(measurements.judge(
                     &file.path,
                     write_ms_max,
                     SLOW_DISK_ADVICE,
                 ));
             }
-            Err(error) => examination.explain(error, "writes are refused", &file.path)?,
+            Err(error) => diagnostics.explain(error, "writes are refused", &file.path)?,
         }
-        Ok(examination)
+        Ok(diagnostics)
     }
 }
 
@@ -140,14 +140,14 @@ impl DatabaseStats {
         })
     }
 
-    fn add_facts(&self, facts: &mut DiagnosticValues) {
-        facts.add("version", format!("SQLite {}", self.sqlite_version));
-        facts.add("schema", self.schema_version);
-        facts.add("journal", self.journal_mode.as_str());
+    fn add_facts(&self, values: &mut DiagnosticValues) {
+        values.add("version", format!("SQLite {}", self.sqlite_version));
+        values.add("schema", self.schema_version);
+        values.add("journal", self.journal_mode.as_str());
 
         let used_pages = self.pages.saturating_sub(self.free_pages);
-        facts.add("used_bytes", self.page_bytes * used_pages);
-        facts.add("unused_bytes", self.page_bytes * self.free_pages);
+        values.add("used_bytes", self.page_bytes * used_pages);
+        values.add("unused_bytes", self.page_bytes * self.free_pages);
     }
 }
 

@@ -1,7 +1,7 @@
 //! The writes of a copy from another store, and the notes about copies.
 
 use async_trait::async_trait;
-use hourhand_store::history::{LeaseOwner as OwnerOfLease, ReportedProgress, letter_of};
+use hourhand_store::history::{LeaseOwner, ReportedProgress, letter_of};
 use hourhand_store::maintain::copy::{
     self, CopyNotes, ExportedJob, ExportedQueue, ImportWrite, RememberedId,
 };
@@ -145,9 +145,9 @@ fn import_item(
                 return Ok(false);
             }
 
-            let mut usage = StateBucketWriter::load(tx, bucket)?;
-            usage.put(tx, key, value.as_deref(), *version)?;
-            usage.save_size(tx)?;
+            let mut writer = StateBucketWriter::load(tx, bucket)?;
+            writer.put(tx, key, value.as_deref(), *version)?;
+            writer.save_size(tx)?;
         }
         ImportWrite::Batch(name, state, numbers) => {
             batches::import_batch(tx, name, *state, *numbers)?
@@ -169,9 +169,9 @@ fn clear_record_for_import(
     id_from: u64,
 ) -> Result<bool, StoreError> {
     if new.has_id
-        && let Some(holder) = find_id_owner(tx, lane.queue, &new.job.id)?
-        && let JobIdOwner::Job { job, .. } = &holder
-        && holder.reserved_until_ms().is_none()
+        && let Some(owner) = find_id_owner(tx, lane.queue, &new.job.id)?
+        && let JobIdOwner::Job { job, .. } = &owner
+        && owner.reserved_until_ms().is_none()
         && ![id_from, new.record].contains(&job.row.record)
     {
         return Ok(false);
@@ -278,7 +278,7 @@ fn import_logs_and_progress(tx: &Tx<'_>, exported: &ExportedJob) -> Result<(), S
     if let Some(progress) = &exported.progress {
         // The progress belongs to no lease here. Its attempt number distinguishes it from that of a
         // later attempt.
-        let no_lease = OwnerOfLease {
+        let no_lease = LeaseOwner {
             session: "-".to_owned(),
             token: 0,
         };
@@ -335,8 +335,8 @@ fn import_remembered_id(tx: &Tx<'_>, remembered: &RememberedId) -> Result<bool, 
         forget_ms,
     } = remembered;
     let queue = tx.find_or_create_queue(queue)?;
-    if let Some(holder @ JobIdOwner::Job { .. }) = find_id_owner(tx, queue, id)?
-        && !holder.has_freed_id(tx)
+    if let Some(owner @ JobIdOwner::Job { .. }) = find_id_owner(tx, queue, id)?
+        && !owner.has_freed_id(tx)
     {
         return Ok(false);
     }

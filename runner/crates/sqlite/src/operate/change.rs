@@ -21,12 +21,12 @@ use crate::file::tx::Tx;
 use crate::tables::batches;
 use crate::tables::finish::{
     FinishedJobRemover, JobFinisher, RemovableJob, RetentionPolicy, adjust_retained_counts,
-    delete_job,
+    delete_job, delete_progress,
 };
 use crate::tables::holders::JobWithoutPayload;
 use crate::tables::lane_heads::WaitingJobInserter;
 use crate::tables::rows::{JobRow, LeaseRow, STATE_WAITING, WaitingJobRow};
-use crate::work::logs::{delete_progress, start_log_series};
+use crate::work::logs::start_log_series;
 
 #[async_trait]
 impl ChangeJobs for SqliteStore {
@@ -38,7 +38,7 @@ impl ChangeJobs for SqliteStore {
     ) -> Result<Vec<JobChangeOutcome>, StoreError> {
         let message = message_of(by)?;
 
-        let mut verdicts = Vec::with_capacity(jobs.len());
+        let mut outcomes = Vec::with_capacity(jobs.len());
         for chunk in jobs.chunks(BATCH_MAX) {
             let chunk = chunk.to_vec();
             let message = message.clone();
@@ -46,9 +46,9 @@ impl ChangeJobs for SqliteStore {
                 JobChanger::new(tx, &message)
                     .apply_to_each(&chunk, |changer, job| changer.apply_change(&job, change))
             };
-            verdicts.extend(self.database.write(NeedsFsync::Yes, work).await?);
+            outcomes.extend(self.database.write(NeedsFsync::Yes, work).await?);
         }
-        Ok(verdicts)
+        Ok(outcomes)
     }
 
     async fn amend(
@@ -90,11 +90,11 @@ pub(crate) fn change_one(
     change: JobChange,
     message: &str,
 ) -> Result<JobChangeOutcome, StoreError> {
-    let verdicts = JobChanger::new(tx, message)
+    let outcomes = JobChanger::new(tx, message)
         .apply_to_each(std::slice::from_ref(job), |changer, job| {
             changer.apply_change(&job, change)
         })?;
-    Ok(verdicts[0])
+    Ok(outcomes[0])
 }
 
 /// Whether a job was a dead letter at `until_ms`, and still is.
@@ -129,18 +129,18 @@ impl<'a> JobChanger<'a> {
     }
 
     /// Runs `act` once for each distinct job, and then writes the counters and signals. A job that
-    /// is listed twice gets its first verdict again.
+    /// is listed twice gets its first outcome again.
     fn apply_to_each(
         mut self,
         jobs: &[JobRef],
         act: impl Fn(&mut Self, JobRow) -> Result<JobChangeOutcome, StoreError>,
     ) -> Result<Vec<JobChangeOutcome>, StoreError> {
         let tx = self.tx;
-        let mut verdict_by_job: HashMap<&JobRef, JobChangeOutcome> = HashMap::new();
-        let mut verdicts = Vec::with_capacity(jobs.len());
+        let mut outcome_by_job: HashMap<&JobRef, JobChangeOutcome> = HashMap::new();
+        let mut outcomes = Vec::with_capacity(jobs.len());
         for job in jobs {
-            let verdict = if let Some(verdict) = verdict_by_job.get(job) {
-                *verdict
+            let outcome = if let Some(outcome) = outcome_by_job.get(job) {
+                *outcome
             } else if let Some(record) = find_record(tx, job)?
                 && let Some(row) = JobRow::load(tx, record)?
             {
@@ -148,8 +148,8 @@ impl<'a> JobChanger<'a> {
             } else {
                 JobChangeOutcome::NotFound
             };
-            verdict_by_job.insert(job, verdict);
-            verdicts.push(verdict);
+            outcome_by_job.insert(job, outcome);
+            outcomes.push(outcome);
         }
 
         self.finisher.apply_retention(tx)?;
@@ -158,7 +158,7 @@ impl<'a> JobChanger<'a> {
         for session in self.recalled_sessions {
             tx.wake_session(&session)?;
         }
-        Ok(verdicts)
+        Ok(outcomes)
     }
 
     fn apply_change(
@@ -212,15 +212,15 @@ impl<'a> JobChanger<'a> {
             return Ok(());
         }
 
-        let Some(holder) = JobWithoutPayload::load(tx, job.record)? else {
+        let Some(owner) = JobWithoutPayload::load(tx, job.record)? else {
             return Ok(());
         };
-        if matches!(holder.job.key(), Some(ConcurrencyKey::AfterBatch(_))) {
+        if matches!(owner.job.key(), Some(ConcurrencyKey::AfterBatch(_))) {
             return Ok(());
         }
 
-        for earlier in holder.earlier_jobs(tx)? {
-            if earlier.job.kind == holder.job.kind {
+        for earlier in owner.earlier_jobs(tx)? {
+            if earlier.job.kind == owner.job.kind {
                 self.cancel(&earlier.row, retention)?;
             }
         }

@@ -28,16 +28,16 @@ impl ReservedJobIds for SqliteStore {
 
         self.database
             .read(move |tx| {
-                let mut kept = Vec::new();
+                let mut reserved = Vec::new();
                 for queue in super::view::selected_queues(tx, queue.as_ref())? {
                     if let Some(queue_id) = tx.find_queue(&queue)?
-                        && let Some(holder) = find_id_owner(tx, queue_id, &id)?
-                        && !holder.has_freed_id(tx)
+                        && let Some(owner) = find_id_owner(tx, queue_id, &id)?
+                        && !owner.has_freed_id(tx)
                     {
-                        kept.extend(holder.into_kept_id(tx, queue));
+                        reserved.extend(owner.into_kept_id(tx, queue));
                     }
                 }
-                Ok(kept)
+                Ok(reserved)
             })
             .await
     }
@@ -193,10 +193,10 @@ pub(crate) fn find_id_owner(
         None => None,
         Some(ResolvedJobId::Record {
             record,
-            by_lasting_name: lasting,
+            by_lasting_name,
         }) => JobWithoutPayload::load(tx, record)?.map(|job| JobIdOwner::Job {
             job: Box::new(job),
-            by_lasting_name: lasting,
+            by_lasting_name,
         }),
         Some(ResolvedJobId::Remembered {
             state,

@@ -1,4 +1,4 @@
-//! Finds and lists jobs in bounded steps, in the order of [`listing`](hourhand_store::listing).
+//! Finds and lists jobs in bounded steps, in the order of [`listing`](hourhand_store::operate::listing).
 
 use std::cmp::Reverse;
 use std::collections::{BinaryHeap, VecDeque};

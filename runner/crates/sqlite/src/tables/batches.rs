@@ -56,8 +56,8 @@ pub(crate) fn replace_membership(
 
 /// Makes a finished job that is being requeued an open member again, if its batch is still open.
 pub(crate) fn restore_member(tx: &Tx<'_>, record: u64, ended: JobState) -> Result<(), StoreError> {
-    let holder = super::holders::JobWithoutPayload::load(tx, record)?;
-    let Some(batch) = holder.as_ref().and_then(|holder| holder.job.batch()) else {
+    let member = super::holders::JobWithoutPayload::load(tx, record)?;
+    let Some(batch) = member.as_ref().and_then(|member| member.job.batch()) else {
         return Ok(());
     };
 

@@ -12,7 +12,6 @@ pub(crate) use self::removable::{LaneIdRange, RemovableJob, expired_jobs};
 use self::removable::{oldest_removable_jobs, will_be_spared};
 use super::rows::{FinishedJobColumns, JobHistoryRow, JobRow};
 use crate::file::tx::{LaneRowIds, SQL_INTEGER_MAX, Tx};
-use crate::work::logs::delete_progress;
 
 mod removable;
 
@@ -499,6 +498,11 @@ pub(crate) fn delete_attachments(tx: &Tx<'_>, record: u64) -> Result<(), StoreEr
     tx.exec("DELETE FROM logs WHERE record = ?1", [record])?;
     tx.exec("DELETE FROM journals WHERE record = ?1", [record])?;
     delete_progress(tx, record)
+}
+
+pub(crate) fn delete_progress(tx: &Tx<'_>, record: u64) -> Result<(), StoreError> {
+    tx.exec("DELETE FROM progress WHERE record = ?1", [record])
+        .map(drop)
 }
 
 /// The size of a remembered id, in bytes.

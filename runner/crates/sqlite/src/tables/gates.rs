@@ -61,17 +61,17 @@ impl FleetWideKindLimiter {
         tx: &Tx<'_>,
         limit_key: Option<&str>,
     ) -> Result<Option<String>, StoreError> {
-        let mut drawn = String::new();
+        let mut charges = String::new();
         if let Some(rate) = self.limits.kind.rate {
-            drawn += &charge_rate(tx, &self.gate, rate)?;
+            charges += &charge_rate(tx, &self.gate, rate)?;
         }
         if let Some(key_gate) = limit_key
             && let Some(rate) = self.limits.key.rate
         {
-            drawn += &charge_rate(tx, key_gate, rate)?;
+            charges += &charge_rate(tx, key_gate, rate)?;
         }
 
-        Ok((!drawn.is_empty()).then_some(drawn))
+        Ok((!charges.is_empty()).then_some(charges))
     }
 
     /// When a runner should try a lane of this kind again, in milliseconds since 1970; not in the future if no limit is reached.

@@ -50,7 +50,11 @@ pub(crate) fn charge_rate(
 
 /// Refunds the starts of a lease that ends without a run, unless the buckets have refilled since.
 pub(crate) fn refund_rates(tx: &Tx<'_>, lease: &LeaseRow) -> Result<(), StoreError> {
-    for line in lease.rate_charges.iter().flat_map(|drawn| drawn.lines()) {
+    for line in lease
+        .rate_charges
+        .iter()
+        .flat_map(|charges| charges.lines())
+    {
         let Some(RateLimitCharge {
             refilled_at_us,
             interval_us,

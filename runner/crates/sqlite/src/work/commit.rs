@@ -34,7 +34,7 @@ pub(crate) fn commit_effects(
     let checked_state = match &effects.state {
         None => None,
         Some(state) => match check_state_changes(tx, state)? {
-            StateChangeCheck::Valid(values, usage) => Some((state, values, usage)),
+            StateChangeCheck::Valid(values, writer) => Some((state, values, writer)),
             StateChangeCheck::Conflict(reason) => {
                 return Ok(EffectsCommitOutcome::Conflict(reason));
             }
@@ -45,21 +45,21 @@ pub(crate) fn commit_effects(
     if settlement.is_step() {
         mark_stepped(tx, settlement.lease.record)?;
     }
-    if let Some((state, values, usage)) = checked_state {
-        write_state(tx, state, &values, usage)?;
+    if let Some((state, values, writer)) = checked_state {
+        write_state(tx, state, &values, writer)?;
     }
     Ok(EffectsCommitOutcome::Done { skipped })
 }
 
 /// Writes changes of state without a job. False after a conflict.
 pub(crate) fn commit_state(tx: &Tx<'_>, state: &StateEffects) -> Result<bool, StoreError> {
-    let StateChangeCheck::Valid(values, usage) = check_state_changes(tx, state)? else {
+    let StateChangeCheck::Valid(values, writer) = check_state_changes(tx, state)? else {
         return Ok(false);
     };
 
     let bytes: usize = values.iter().flatten().map(Vec::len).sum();
     check_free_space(tx, bytes as u64)?;
-    write_state(tx, state, &values, usage)?;
+    write_state(tx, state, &values, writer)?;
     Ok(true)
 }
 
@@ -67,7 +67,7 @@ fn write_state(
     tx: &Tx<'_>,
     state: &StateEffects,
     values: &[Option<Vec<u8>>],
-    usage: StateBucketWriter,
+    writer: StateBucketWriter,
 ) -> Result<(), StoreError> {
     if values.is_empty() {
         return Ok(());
@@ -75,9 +75,9 @@ fn write_state(
 
     let version = tx.next_sequence_number()?;
     for ((key, _), value) in state.changes.iter().zip(values) {
-        usage.write_entry(tx, key, value.as_deref(), version)?;
+        writer.write_entry(tx, key, value.as_deref(), version)?;
     }
-    usage.save_size(tx)
+    writer.save_size(tx)
 }
 
 /// Computes the new values without writing them. It is a conflict if an entry has changed since it
@@ -110,19 +110,19 @@ fn check_state_changes(tx: &Tx<'_>, state: &StateEffects) -> Result<StateChangeC
         });
     }
 
-    let mut usage = StateBucketWriter::load(tx, bucket)?;
-    let size_before = usage.size;
+    let mut writer = StateBucketWriter::load(tx, bucket)?;
+    let size_before = writer.size;
     for ((key, _), value) in state.changes.iter().zip(&values) {
-        usage.adjust_size(tx, key, value.as_deref())?;
+        writer.adjust_size(tx, key, value.as_deref())?;
     }
 
     let max_size = StateBucketSize {
         entries: state.entries_max,
         bytes: state.bytes_max,
     };
-    if let Some(excess) = usage.limit_violation(size_before, max_size) {
+    if let Some(excess) = writer.limit_violation(size_before, max_size) {
         let reason = format!("state had changed and has no room for this: {excess}");
         return Ok(StateChangeCheck::Conflict(reason));
     }
-    Ok(StateChangeCheck::Valid(values, usage))
+    Ok(StateChangeCheck::Valid(values, writer))
 }

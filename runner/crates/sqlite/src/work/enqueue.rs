@@ -34,19 +34,19 @@ impl EnqueueJobs for SqliteStore {
         }
         check_batch(jobs)?;
 
-        let suffix = random_text(ID_SUFFIX_LENGTH)?;
+        let id_suffix = random_text(ID_SUFFIX_LENGTH)?;
         let jobs = jobs.to_vec();
         let bytes: usize = jobs.iter().map(|job| job.payload.len()).sum();
         self.database
             .write(NeedsFsync::Yes, move |tx| {
                 check_free_space(tx, bytes as u64)?;
 
-                let mut batch = EnqueueBatch::begin(tx, suffix)?;
+                let mut enqueuer = EnqueueBatch::begin(tx, id_suffix)?;
                 let mut replies = Vec::with_capacity(jobs.len());
                 for (index, job) in jobs.iter().enumerate() {
-                    replies.push(batch.enqueue(index, job)?);
+                    replies.push(enqueuer.enqueue(index, job)?);
                 }
-                batch.end()?;
+                enqueuer.end()?;
                 Ok(replies)
             })
             .await
@@ -65,19 +65,19 @@ pub(crate) fn enqueue_children(
     }
 
     // All of these jobs have ids.
-    let mut batch = EnqueueBatch::begin(tx, String::new())?;
-    batch.parent_record = Some(parent.lease.record);
-    batch.is_step = parent.is_step();
+    let mut enqueuer = EnqueueBatch::begin(tx, String::new())?;
+    enqueuer.parent_record = Some(parent.lease.record);
+    enqueuer.is_step = parent.is_step();
 
     let mut skipped = Vec::new();
     for (index, child) in children.iter().enumerate() {
-        let answer = batch.enqueue(index, child)?;
-        if answer.disposition != EnqueueDisposition::Created {
-            skipped.push((child.queue.clone(), answer));
+        let reply = enqueuer.enqueue(index, child)?;
+        if reply.disposition != EnqueueDisposition::Created {
+            skipped.push((child.queue.clone(), reply));
         }
     }
 
-    batch.end()?;
+    enqueuer.end()?;
     Ok(skipped)
 }
 
@@ -87,19 +87,19 @@ pub(crate) fn enqueue_scheduled_jobs(tx: &Tx<'_>, jobs: &[NewJob]) -> Result<(),
         return Ok(());
     }
 
-    let mut batch = EnqueueBatch::begin(tx, String::new())?;
+    let mut enqueuer = EnqueueBatch::begin(tx, String::new())?;
     for (index, job) in jobs.iter().enumerate() {
-        let due_ms = batch.checked_due_ms(index, job)?;
-        let holder = batch.id_owner(job)?;
-        let is_id_in_use = holder.is_some_and(|holder| holder.reserved_until_ms().is_none());
+        let due_ms = enqueuer.checked_due_ms(index, job)?;
+        let owner = enqueuer.id_owner(job)?;
+        let is_id_in_use = owner.is_some_and(|owner| owner.reserved_until_ms().is_none());
         if !is_id_in_use {
-            batch.create(job, due_ms)?;
+            enqueuer.create(job, due_ms)?;
         }
     }
-    batch.end()
+    enqueuer.end()
 }
 
-/// A batch that is being enqueued.
+/// Enqueues the jobs of one store call.
 pub(super) struct EnqueueBatch<'a> {
     tx: &'a Tx<'a>,
     /// The random part of generated ids.
@@ -107,7 +107,7 @@ pub(super) struct EnqueueBatch<'a> {
     inserter: WaitingJobInserter,
     /// The records of new jobs.
     created_records: HashSet<u64>,
-    /// Records that this batch has rescheduled or replaced. A second change adds no history event.
+    /// Records that this call has rescheduled or replaced. A second change adds no history event.
     changed_records: HashSet<u64>,
     /// The number of new jobs in each queue.
     created_by_queue: HashMap<i64, u64>,
@@ -120,10 +120,10 @@ pub(super) struct EnqueueBatch<'a> {
 }
 
 impl<'a> EnqueueBatch<'a> {
-    pub(super) fn begin(tx: &'a Tx<'a>, suffix: String) -> Result<Self, StoreError> {
+    pub(super) fn begin(tx: &'a Tx<'a>, id_suffix: String) -> Result<Self, StoreError> {
         Ok(Self {
             tx,
-            id_suffix: suffix,
+            id_suffix,
             inserter: WaitingJobInserter::default(),
             created_records: HashSet::new(),
             changed_records: HashSet::new(),
@@ -294,7 +294,7 @@ impl<'a> EnqueueBatch<'a> {
         }
         let JobIdOwner::Job {
             job: holder,
-            by_lasting_name: lasting,
+            by_lasting_name,
         } = owner
         else {
             return Ok(true);
@@ -307,7 +307,7 @@ impl<'a> EnqueueBatch<'a> {
             payload: payload.unwrap_or_default().into(),
             ..holder.job.clone()
         };
-        Ok(!lasting && event::takes_id_from(job, &holder))
+        Ok(!by_lasting_name && event::takes_id_from(job, &holder))
     }
 
     /// Whether `job` is a batch's follow-up job that may take over the id of `owner`. A new batch may reuse the name of

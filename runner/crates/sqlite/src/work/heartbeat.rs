@@ -44,14 +44,14 @@ impl RunnerSessions for SqliteStore {
             lanes: lanes.to_vec(),
         };
 
-        let (mut pulse, reports) = self
+        let (mut reply, reports) = self
             .database
             .write(NeedsFsync::No, move |tx| record_heartbeat(tx, &heartbeat))
             .await?;
 
         // Runners set their clock by this answer, so it is read as late as possible.
-        pulse.now_us = self.database.pool.clock.latest_us();
-        Ok((pulse, reports))
+        reply.now_us = self.database.pool.clock.latest_us();
+        Ok((reply, reports))
     }
 
     async fn end_session(&self, session: &SessionId) -> Result<(), StoreError> {
@@ -110,11 +110,11 @@ fn record_heartbeat(
         (tx.ns, session, tx.now_ms, &heartbeat.runner, &heartbeat.info_json, beat),
     )?;
 
-    let away = record_runner_presence(tx)?;
+    let downtime = record_runner_presence(tx)?;
     repair_gates(tx, GATE_REPAIRS_MAX)?;
 
     let RegisteredSessions { sessions, reports } = registered_or_leasing_sessions(tx)?;
-    let pulse = HeartbeatReply {
+    let reply = HeartbeatReply {
         now_us: tx.now_us,
         beat,
         beat_before,
@@ -126,13 +126,13 @@ fn record_heartbeat(
         leased: tx.exists("SELECT 1 FROM leases WHERE ns = ?1 LIMIT 1", [tx.ns])?,
         lanes: lane_list_version(tx)?,
         schedules_ms: next_schedule_wake_ms(tx)?,
-        away,
+        away: downtime,
         canaries: tx.number(
             "SELECT canaries_version FROM namespaces WHERE ns = ?1",
             [tx.ns],
         )?,
     };
-    Ok((pulse, reports))
+    Ok((reply, reports))
 }
 
 fn next_schedule_wake_ms(tx: &Tx<'_>) -> Result<Option<u64>, StoreError> {
@@ -153,17 +153,17 @@ fn record_runner_presence(tx: &Tx<'_>) -> Result<Option<FleetDowntime>, StoreErr
     })?;
     let (last_heartbeat_ms, last_gap) = stored.unwrap_or_default();
 
-    let away = away_after(last_gap, last_heartbeat_ms, tx.now_ms);
+    let downtime = away_after(last_gap, last_heartbeat_ms, tx.now_ms);
     tx.exec(
         "UPDATE namespaces SET lived_ms = ?2, away_from_ms = ?3, away_to_ms = ?4 WHERE ns = ?1",
         (
             tx.ns,
             tx.now_ms,
-            away.map(|away| away.from_ms),
-            away.map(|away| away.to_ms),
+            downtime.map(|downtime| downtime.from_ms),
+            downtime.map(|downtime| downtime.to_ms),
         ),
     )?;
-    Ok(away)
+    Ok(downtime)
 }
 
 /// A number that changes with each new lane: the number of lanes, or with many lanes a value based on the range of lane ids.
@@ -189,8 +189,8 @@ fn registered_sessions(tx: &Tx<'_>) -> Result<RegisteredSessions, StoreError> {
         |row| {
             let session = SessionId(Arc::from(row.get::<_, String>(0)?));
             let info_json: String = row.get(3)?;
-            let seen = SessionSnapshot::heard(session, row.get(1)?, row.get(2)?, &info_json);
-            Ok((seen, info_json))
+            let snapshot = SessionSnapshot::heard(session, row.get(1)?, row.get(2)?, &info_json);
+            Ok((snapshot, info_json))
         },
     )?;
 
@@ -211,7 +211,10 @@ fn registered_or_leasing_sessions(tx: &Tx<'_>) -> Result<RegisteredSessions, Sto
     )?;
 
     for holder in holders {
-        let is_registered = all.sessions.iter().any(|seen| *seen.session.0 == holder);
+        let is_registered = all
+            .sessions
+            .iter()
+            .any(|snapshot| *snapshot.session.0 == holder);
         if !is_registered {
             let session = SessionId(Arc::from(holder));
             all.sessions.push(SessionSnapshot::heard(session, 0, 0, ""));

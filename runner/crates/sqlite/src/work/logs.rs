@@ -162,8 +162,3 @@ pub(crate) fn delete_progress_of_other_leases(
     )
     .map(drop)
 }
-
-pub(crate) fn delete_progress(tx: &Tx<'_>, record: u64) -> Result<(), StoreError> {
-    tx.exec("DELETE FROM progress WHERE record = ?1", [record])
-        .map(drop)
-}

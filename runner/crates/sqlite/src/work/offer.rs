@@ -28,7 +28,7 @@ impl RestoreJobs for SqliteStore {
     }
 }
 
-/// The result of looking up an offered job.
+/// What the store has of a job that a runner wants to restore.
 enum OfferedJobLookup {
     Stored(Box<JobRow>),
     /// Another job has its id, or it has ended and its id is remembered.
@@ -109,19 +109,19 @@ fn recreate_job(
     restore_lease(tx, record, lane.lane, claimed.due_ms, place, claimed)
 }
 
-/// Finds the offered job by its queue, kind, id and enqueue time. Its record number is not enough: after a rollback,
-/// the store issues numbers again.
+/// Finds the job by its queue, kind, id and enqueue time. Its record number is not enough: after a
+/// rollback, the store issues numbers again.
 fn find_offered_job(
     tx: &Tx<'_>,
     lane: Option<LaneRowIds>,
     claimed: &ClaimedJob,
 ) -> Result<OfferedJobLookup, StoreError> {
     let job = &claimed.job;
-    let is_offered_job = |record| match lane {
+    let is_same_job = |record| match lane {
         Some(lane) => is_record_of(tx, record, lane, job),
         None => Ok(false),
     };
-    if is_offered_job(claimed.lease.record)? {
+    if is_same_job(claimed.lease.record)? {
         return Ok(match JobRow::load(tx, claimed.lease.record)? {
             Some(row) => OfferedJobLookup::Stored(Box::new(row)),
             None => OfferedJobLookup::Missing,
@@ -132,7 +132,7 @@ fn find_offered_job(
         return Ok(OfferedJobLookup::Missing);
     };
     match find_id_owner(tx, queue, &job.id)? {
-        Some(JobIdOwner::Job { job, .. }) if is_offered_job(job.row.record)? => {
+        Some(JobIdOwner::Job { job, .. }) if is_same_job(job.row.record)? => {
             Ok(OfferedJobLookup::Stored(Box::new(job.row)))
         }
         Some(owner) if !came_before(tx, &owner, claimed) => Ok(OfferedJobLookup::IdTaken),

@@ -137,12 +137,12 @@ impl<'a> OutboxRowApplier<'a> {
         job: &NewJob,
         id_rule: IdCollisionRule,
     ) -> Result<OutboxRowReply, StoreError> {
-        let batch = match &mut self.enqueues {
-            Some(batch) => batch,
+        let enqueuer = match &mut self.enqueues {
+            Some(enqueuer) => enqueuer,
             // All of these jobs have ids.
             none => none.insert(EnqueueBatch::begin(self.tx, String::new())?),
         };
-        let enqueued = batch.enqueue_with_rule(0, job, Some(id_rule))?;
+        let enqueued = enqueuer.enqueue_with_rule(0, job, Some(id_rule))?;
 
         let result = match enqueued.disposition {
             EnqueueDisposition::Created => OutboxRowResult::Created,
@@ -193,13 +193,13 @@ impl<'a> OutboxRowApplier<'a> {
             return self.reschedule(command, &target.job, &holder, due, only_sooner);
         }
         let cancel = JobChange::Cancel(self.call.retention);
-        let verdict = change_one(
+        let outcome = change_one(
             self.tx,
             &target.job,
             cancel,
             &self.call.history_message(command)?,
         )?;
-        Ok(OutboxRowReply::Result(match verdict {
+        Ok(OutboxRowReply::Result(match outcome {
             JobChangeOutcome::Done | JobChangeOutcome::Asked => OutboxRowResult::Cancelled,
             JobChangeOutcome::NotFound | JobChangeOutcome::Conflict(_) => OutboxRowResult::TooLate,
         }))
@@ -237,8 +237,8 @@ impl<'a> OutboxRowApplier<'a> {
 
         let new_due = if keeps_time { DueTime::At(due_ms) } else { due };
         let message = self.call.history_message(command)?;
-        let verdict = change_one(self.tx, job, JobChange::Reschedule(new_due), &message)?;
-        Ok(match verdict {
+        let outcome = change_one(self.tx, job, JobChange::Reschedule(new_due), &message)?;
+        Ok(match outcome {
             JobChangeOutcome::Done => OutboxRowReply::Result(OutboxRowResult::Rescheduled),
             JobChangeOutcome::Asked => {
                 OutboxRowReply::Conflict(JobState::Scheduled, holder.row.due_ms())
@@ -276,7 +276,7 @@ impl<'a> OutboxRowApplier<'a> {
 
     fn end_enqueues(&mut self) -> Result<(), StoreError> {
         match self.enqueues.take() {
-            Some(batch) => batch.end(),
+            Some(enqueuer) => enqueuer.end(),
             None => Ok(()),
         }
     }

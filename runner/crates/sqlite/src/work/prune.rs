@@ -49,12 +49,12 @@ impl Default for PrunePassProgress {
 #[async_trait]
 impl PruneJobs for SqliteStore {
     async fn prune(&self) -> Result<PruneProgress, StoreError> {
-        let round = *self.prune_round.lock();
-        let (pruned, round) = self
+        let pass = *self.prune_round.lock();
+        let (pruned, pass) = self
             .database
-            .write(NeedsFsync::No, move |tx| prune(tx, round))
+            .write(NeedsFsync::No, move |tx| prune(tx, pass))
             .await?;
-        *self.prune_round.lock() = round;
+        *self.prune_round.lock() = pass;
         Ok(pruned)
     }
 }
@@ -72,11 +72,11 @@ fn dropped_dead_letters(tx: &Tx<'_>, lanes: LaneIdRange) -> Result<Vec<(Name, u6
         .collect())
 }
 
-/// Removes expired jobs and ids, and returns free pages to the disk, up to a bound. Returns also where the round
-/// continues.
+/// Removes expired jobs and ids, and returns free pages to the disk, up to a bound. Also returns
+/// where the pass continues.
 fn prune(
     tx: &Tx<'_>,
-    mut round: PrunePassProgress,
+    mut pass: PrunePassProgress,
 ) -> Result<(PruneProgress, PrunePassProgress), StoreError> {
     if tx.is_correcting_clock {
         let pruned = PruneProgress {
@@ -84,41 +84,40 @@ fn prune(
             again_ms: Some(0),
             ..PruneProgress::default()
         };
-        return Ok((pruned, round));
+        return Ok((pruned, pass));
     }
 
     let last_lane = tx.row(
         "SELECT lane FROM lanes WHERE lane > ?1 ORDER BY lane LIMIT 1 OFFSET ?2",
-        (round.last_lane, LANES_PER_CALL - 1),
+        (pass.last_lane, LANES_PER_CALL - 1),
         |row| row.get::<_, i64>(0),
     )?;
     let lanes = LaneIdRange {
-        after: round.last_lane,
+        after: pass.last_lane,
         last: last_lane.unwrap_or(i64::MAX),
     };
     let mut pruned = remove_expired(tx, lanes)?;
     let has_vacuumed = vacuum_if_needed(tx)?;
 
     if !pruned.more {
-        round.next_expiry_ms = earlier_of(round.next_expiry_ms, earliest_expiry_ms(tx, lanes)?);
-        round.last_lane = lanes.last;
+        pass.next_expiry_ms = earlier_of(pass.next_expiry_ms, earliest_expiry_ms(tx, lanes)?);
+        pass.last_lane = lanes.last;
         pruned.round = last_lane.is_none();
         // Where jobs were removed, there are probably more.
         pruned.more = !pruned.round && pruned.jobs > 0;
     }
 
-    let is_round_complete = pruned.round;
-    pruned.again_ms = if is_round_complete && !has_vacuumed {
-        round
-            .next_expiry_ms
+    let is_pass_complete = pruned.round;
+    pruned.again_ms = if is_pass_complete && !has_vacuumed {
+        pass.next_expiry_ms
             .map(|at_ms| at_ms.saturating_sub(tx.now_ms))
     } else {
         Some(0)
     };
-    if is_round_complete {
-        round = PrunePassProgress::default();
+    if is_pass_complete {
+        pass = PrunePassProgress::default();
     }
-    Ok((pruned, round))
+    Ok((pruned, pass))
 }
 
 /// Removes expired jobs of these lanes, and old ids, signals and journals, each up to a bound.

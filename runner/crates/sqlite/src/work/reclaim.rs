@@ -40,7 +40,7 @@ impl ReclaimJobs for SqliteStore {
         &self,
         leases: &[ListedLease],
         beat: Option<u64>,
-        dead: Retention,
+        dead_retention: Retention,
     ) -> Result<ReclaimCounts, StoreError> {
         if leases.len() > BATCH_MAX {
             return Err(too_many(leases.len()));
@@ -49,16 +49,16 @@ impl ReclaimJobs for SqliteStore {
         let leases = leases.to_vec();
         self.database
             .write(NeedsFsync::Yes, move |tx| {
-                let mut reclaimer = LeaseReclaimer::new(tx, dead);
-                for seen in &leases {
+                let mut reclaimer = LeaseReclaimer::new(tx, dead_retention);
+                for listed in &leases {
                     let has_new_heartbeat = match beat {
-                        Some(beat) => session_beat(tx, &seen.lease.session)? != beat,
+                        Some(beat) => session_beat(tx, &listed.lease.session)? != beat,
                         None => false,
                     };
                     if has_new_heartbeat {
                         reclaimer.counts.stale += 1;
                     } else {
-                        reclaimer.reclaim_lease(seen)?;
+                        reclaimer.reclaim_lease(listed)?;
                     }
                 }
                 reclaimer.end()
@@ -85,23 +85,23 @@ fn lease_page(tx: &Tx<'_>, after: u64) -> Result<Page<ListedLease>, StoreError> 
             let claimed_ms = row.get(3)?;
 
             let record = lease.record;
-            let seen = parse_lane(&queue, &kind).map(|lane| ListedLease {
+            let listed = parse_lane(&queue, &kind).map(|lane| ListedLease {
                 lease,
                 lane,
                 claimed_ms,
             });
-            Ok((record, seen))
+            Ok((record, listed))
         },
     )?;
 
     let cursor = last_of_full_page(&rows, LEASES_PER_PAGE).map(|(record, _)| record.to_string());
-    let items = rows.into_iter().filter_map(|(_, seen)| seen).collect();
+    let items = rows.into_iter().filter_map(|(_, listed)| listed).collect();
     Ok(Page { items, cursor })
 }
 
 /// Takes leases from lost sessions.
 ///
-/// [`LostLease::fate`](hourhand_store::recovery::LostLease::fate) decides what becomes of their jobs.
+/// [`LostLease::fate`](hourhand_store::work::recovery::LostLease::fate) decides what becomes of their jobs.
 struct LeaseReclaimer<'a> {
     tx: &'a Tx<'a>,
     dead_retention: Retention,
@@ -111,20 +111,20 @@ struct LeaseReclaimer<'a> {
 }
 
 impl<'a> LeaseReclaimer<'a> {
-    fn new(tx: &'a Tx<'a>, dead: Retention) -> Self {
+    fn new(tx: &'a Tx<'a>, dead_retention: Retention) -> Self {
         Self {
             tx,
-            dead_retention: dead,
+            dead_retention,
             inserter: WaitingJobInserter::default(),
             finisher: JobFinisher::default(),
             counts: ReclaimCounts::default(),
         }
     }
 
-    fn reclaim_lease(&mut self, seen: &ListedLease) -> Result<(), StoreError> {
+    fn reclaim_lease(&mut self, listed: &ListedLease) -> Result<(), StoreError> {
         let tx = self.tx;
-        let lease = LeaseRow::load_matching(tx, &seen.lease)?;
-        let lane = tx.find_lane(&seen.lane)?;
+        let lease = LeaseRow::load_matching(tx, &listed.lease)?;
+        let lane = tx.find_lane(&listed.lane)?;
         let (lease, lane) = match (lease, lane) {
             (Some(lease), Some(lane)) if lease.lane == lane.lane => (lease, lane),
             _ => {

@@ -66,25 +66,25 @@ fn settle_all(tx: &Tx<'_>, settlements: &[Settlement]) -> Result<Vec<SettleReply
         finisher: JobFinisher::default(),
         counts_by_queue: HashMap::new(),
     };
-    let mut answers: Vec<SettleReply> = Vec::with_capacity(validities.len());
+    let mut replies: Vec<SettleReply> = Vec::with_capacity(validities.len());
     let mut stale = 0;
     for (settlement, validity) in settlements.iter().zip(validities) {
-        let answer = match validity {
+        let reply = match validity {
             SettlementValidity::Valid(lease, lane) => writer.settle(settlement, &lease, lane)?,
-            SettlementValidity::AlreadySettled(answer) => answer,
+            SettlementValidity::AlreadySettled(reply) => reply,
             // A conflict is only possible with effects.
             SettlementValidity::DuplicateOf(first) => {
-                match (answers[first], settlement.commits()) {
+                match (replies[first], settlement.commits()) {
                     (SettleReply::Conflict, None) => SettleReply::Stale,
-                    (answer, _) => answer,
+                    (reply, _) => reply,
                 }
             }
             SettlementValidity::Stale => SettleReply::Stale,
         };
-        if answer == SettleReply::Stale {
+        if reply == SettleReply::Stale {
             stale += 1;
         }
-        answers.push(answer);
+        replies.push(reply);
     }
 
     if stale > 0 {
@@ -94,7 +94,7 @@ fn settle_all(tx: &Tx<'_>, settlements: &[Settlement]) -> Result<Vec<SettleReply
         )?;
     }
     writer.end()?;
-    Ok(answers)
+    Ok(replies)
 }
 
 /// The validity of each settlement, including whether it repeats an earlier one in the list.
@@ -202,7 +202,7 @@ impl SettlementWriter<'_> {
         if !skipped_note.is_empty() {
             skipped_children::log(settlement, &skipped_note);
         }
-        let answer = match conflict {
+        let reply = match conflict {
             Some(_) => SettleReply::Conflict,
             None => SettleReply::Done,
         };
@@ -216,7 +216,7 @@ impl SettlementWriter<'_> {
         if let Some(job) = JobRow::load_without_lease(tx, lease.record, lane)? {
             self.write_outcome(settlement, lease, &job, conflict, &skipped_note)?;
         }
-        Ok(answer)
+        Ok(reply)
     }
 
     fn count_outcome(&mut self, queue: i64, outcome: &Outcome) {

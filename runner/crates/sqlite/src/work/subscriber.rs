@@ -7,9 +7,7 @@
 //! After committing a signal, a program updates the log's timestamp. Watching writes would not work: inotify reports a
 //! write before the signal can be read, and also for every heartbeat.
 
-use std::ffi::CString;
 use std::io;
-use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -26,6 +24,7 @@ use tokio::sync::mpsc::error::TrySendError;
 use crate::SqliteStore;
 use crate::file::database::ConnectionPool;
 use crate::file::errors::store_error;
+use crate::file::files::touch_wal;
 use crate::file::tx::Tx;
 use crate::tables::lanes::parse_lane;
 
@@ -212,13 +211,13 @@ impl InotifyWatch {
     /// Starts the watch. Each touch of the log sends to `notifier` and sets `inotify_works`. It
     /// watches only attribute changes, because an event for every write would slow the writer.
     fn open(
-        log: &Path,
+        wal: &Path,
         notifier: SyncSender<()>,
         inotify_works: Arc<AtomicBool>,
     ) -> io::Result<Self> {
         let mut inotify = Inotify::init()?;
         let mut watches = inotify.watches();
-        let log = watches.add(log, WatchMask::ATTRIB)?;
+        let descriptor = watches.add(wal, WatchMask::ATTRIB)?;
 
         std::thread::Builder::new()
             .name("sqlite-touches".to_owned())
@@ -236,7 +235,7 @@ impl InotifyWatch {
             })?;
         Ok(Self {
             watches,
-            descriptor: log,
+            descriptor,
         })
     }
 }
@@ -246,15 +245,6 @@ impl Drop for InotifyWatch {
         // If the log is deleted, the watch has ended already.
         let _ = self.watches.remove(self.descriptor.clone());
     }
-}
-
-/// Updates the log's timestamp to notify subscribers of a new signal. If that fails, they find it at their next poll.
-pub(crate) fn touch_wal(log: &Path) {
-    let Ok(path) = CString::new(log.as_os_str().as_bytes()) else {
-        return;
-    };
-    // SAFETY: the path outlives the call, and a null pointer for the times is allowed: it means now.
-    unsafe { libc::utimensat(libc::AT_FDCWD, path.as_ptr(), std::ptr::null(), 0) };
 }
 
 /// Removes signals that every subscriber has had time to read.

@@ -28,16 +28,16 @@ pub(super) struct FileAndDiskStats {
 }
 
 impl FileAndDiskStats {
-    pub(super) fn add_facts(&self, facts: &mut DiagnosticValues) {
-        facts.add("file_bytes", self.bytes);
-        facts.add("log_bytes", self.wal_bytes);
-        facts.add_known("disk_free_bytes", self.free_bytes);
-        facts.add_known("disk_bytes", self.disk_bytes);
-        facts.add_known(
+    pub(super) fn add_facts(&self, values: &mut DiagnosticValues) {
+        values.add("file_bytes", self.bytes);
+        values.add("log_bytes", self.wal_bytes);
+        values.add_known("disk_free_bytes", self.free_bytes);
+        values.add_known("disk_bytes", self.disk_bytes);
+        values.add_known(
             "file_system",
             self.file_system.as_ref().map(|(name, _)| name.as_str()),
         );
-        facts.add_known("file_mode", self.mode.map(|mode| format!("{mode:04o}")));
+        values.add_known("file_mode", self.mode.map(|mode| format!("{mode:04o}")));
     }
 }
 
@@ -157,7 +157,7 @@ mod tests {
 
     #[test]
     fn each_file_problem_gets_its_check_and_severity() {
-        let on = |name: &str, trust| Some((name.to_owned(), trust));
+        let on = |name: &str, kind| Some((name.to_owned(), kind));
         let unknown = FileAndDiskStats {
             free_bytes: None,
             disk_bytes: None,

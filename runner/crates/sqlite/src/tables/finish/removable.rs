@@ -20,7 +20,7 @@ pub(crate) struct LaneIdRange {
     pub(crate) last: i64,
 }
 
-/// The expired jobs that one step of pruning has found.
+/// The finished jobs that one step of pruning removes.
 pub(crate) struct ExpiredJobs {
     pub(crate) jobs: Vec<RemovableJob>,
     pub(crate) may_have_more: bool,
@@ -147,7 +147,8 @@ pub(super) fn oldest_removable_jobs(
     Ok(found)
 }
 
-/// Finished jobs of these lanes that have expired and are not spared. Reads up to `limit` jobs.
+/// Finished jobs of these lanes that are past their retention age and not spared. Reads up to
+/// `limit` jobs.
 pub(crate) fn expired_jobs(
     tx: &Tx<'_>,
     lanes: LaneIdRange,

@@ -20,7 +20,7 @@ pub(crate) struct LeaseRow {
     pub(crate) claimed_ms: u64,
     /// A pending request to the runner: `c` to cancel the job, `r` to release it.
     pub(crate) recall: Option<String>,
-    /// As [`Waiting::anchor`](super::Waiting::anchor).
+    /// As [`WaitingJobRow::anchor`](super::WaitingJobRow::anchor).
     pub(crate) anchor: i64,
     /// The gate of its kind, if that has a limit over all runners.
     pub(crate) gate: Option<String>,
