@@ -122,8 +122,14 @@ pub struct Canary {
 }
 
 impl Canary {
-    /// A canary at the first step of its ramp. `version` is the record's version once this canary is written.
-    pub fn new(versions: CanaryVersions, ramp: CanaryRamp, now_ms: u64, version: u64) -> Self {
+    /// A canary at the first step of its ramp. `record_version` is the version of the canaries' record
+    /// once this canary is written.
+    pub fn new(
+        versions: CanaryVersions,
+        ramp: CanaryRamp,
+        now_ms: u64,
+        record_version: u64,
+    ) -> Self {
         Self {
             versions,
             module: None,
@@ -133,7 +139,7 @@ impl Canary {
             ramp,
             step: 0,
             since_ms: now_ms,
-            count: judge::CanaryRampCounts::new(version, now_ms),
+            count: judge::CanaryRampCounts::new(record_version, now_ms),
             shadow: ShadowRunStats::default(),
             events: Vec::new(),
         }

@@ -10,7 +10,8 @@ use hourhand_core::clock::Monotonic;
 use crate::directory::entry::HandlersDirEntry;
 use crate::directory::module_file::ModuleFileTracker;
 use crate::files::loader::ModuleLoadRequest;
-use crate::files::scan::{FileFingerprint, PathState, ScannedHandlerFiles};
+use crate::files::path_state::{FileFingerprint, PathState};
+use crate::files::scan::ScannedHandlerFiles;
 use crate::versions::candidate::is_candidate;
 use crate::versions::promoted_version::PromotedVersion;
 use crate::versions::promotions::ModulePromotionHistory;
@@ -37,7 +38,7 @@ pub(crate) struct HandlersDirState {
     serves_last_while_compiling: bool,
     /// Each entry with the path of its module file, which changes with the format.
     by_stem: BTreeMap<String, (PathBuf, HandlersDirEntry)>,
-    /// Whether the first scan has happened. [`HandlerRegistry::wait_for_startup`](super::HandlerRegistry::wait_for_startup) waits only for the entries of that scan.
+    /// Whether the first scan has happened. Startup waits only for the entries of that scan.
     is_scanned: bool,
     /// Modules that have served and were deleted. The history has yet to record their removal.
     removed: Vec<PathBuf>,

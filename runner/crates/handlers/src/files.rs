@@ -2,6 +2,8 @@
 
 pub(crate) mod loader;
 pub(crate) mod module_path;
+mod network;
+pub(crate) mod path_state;
 pub(crate) mod read;
 pub(crate) mod scan;
 pub(crate) mod strays;

@@ -189,7 +189,7 @@ impl SnapshotPublisher {
 
         self.update_draining(wall_ms);
         next.files
-            .extend(self.draining.iter().map(|retired| retired.status.clone()));
+            .extend(self.draining.iter().map(|draining| draining.status.clone()));
         next.files.sort_by(|a, b| {
             (&a.kind, &a.file, a.status as u8).cmp(&(&b.kind, &b.file, b.status as u8))
         });
@@ -326,8 +326,9 @@ impl SnapshotPublisher {
             };
 
             let stable = self.serving.get(name).map(|stable| &stable.chosen);
-            let outline = candidate.chosen.version.descriptor();
-            let versions = stable.and_then(|stable| outline.trial_against(&stable.version.key()));
+            let descriptor = candidate.chosen.version.descriptor();
+            let versions =
+                stable.and_then(|stable| descriptor.trial_against(&stable.version.key()));
             let is_already_promoted = versions.is_none()
                 && stable.is_some_and(|stable| stable.source == ServingVersionSource::Promoted);
             if is_already_promoted {
@@ -424,7 +425,7 @@ impl SnapshotPublisher {
         }
 
         self.draining
-            .retain(|retired| retired.handler.strong_count() > 0);
+            .retain(|draining| draining.handler.strong_count() > 0);
     }
 
     fn log_ignored(&self, ignored: &[IgnoredFile]) {

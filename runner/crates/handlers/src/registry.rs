@@ -142,10 +142,10 @@ impl HandlerRegistry {
         let (wake_scanner, wakeups) = mpsc::sync_channel(1);
         let (loads, to_load) = mpsc::channel();
         let (compiler, to_compile) = mpsc::channel();
-        let (versions, tasks) = mpsc::channel();
+        let (version_tasks, tasks) = mpsc::channel();
         let loaders = LoaderChannels {
             loads,
-            version_tasks: versions.clone(),
+            version_tasks: version_tasks.clone(),
         };
         shared.apply_scan(first_scan, &loaders, None);
 
@@ -181,7 +181,7 @@ impl HandlerRegistry {
         Ok(Self(Arc::new(RegistryThreadsGuard {
             shared,
             wake_scanner,
-            version_tasks: versions,
+            version_tasks,
         })))
     }
 
@@ -304,24 +304,24 @@ impl HandlerRegistry {
     /// Gives all handlers these settings at once. Running jobs keep the old ones.
     ///
     /// # Errors
-    /// A [conflict](Self::objection_to) with a serving handler. Nothing changes then.
+    /// A [conflict](Self::conflict_with_operator) with a serving handler. Nothing changes then.
     pub fn set_operator(
         &self,
         operator: ResolvedOperatorSettings,
     ) -> Result<(), OperatorConflictError> {
         let shared = &self.0.shared;
-        let mut published = shared.publisher.lock();
-        published.serving = published
+        let mut builder = shared.publisher.lock();
+        builder.serving = builder
             .rebuild_serving(&|path, version| {
                 build_handlers(path, version, &shared.sandbox, &operator)
             })
             .map_err(OperatorConflictError)?;
-        for with_steps in published.with_steps.values_mut() {
+        for with_steps in builder.with_steps.values_mut() {
             with_steps.invalidate_handler();
         }
 
         shared.operator.store(Arc::new(operator));
-        drop(published);
+        drop(builder);
         shared.publish();
         Ok(())
     }
@@ -351,12 +351,12 @@ impl HandlerRegistry {
     /// Resolves when every file that was present at startup is loaded, reported as broken, or gone. It waits for all of
     /// them, however many there are. The wait for a file that keeps changing ends after 10 s.
     pub async fn wait_for_startup(&self) {
-        let mut settled = self.0.shared.startup_complete.subscribe();
+        let mut receiver = self.0.shared.startup_complete.subscribe();
         // The sender lives as long as `self`.
-        let _ = settled.wait_for(|settled| *settled).await;
+        let _ = receiver.wait_for(|is_complete| *is_complete).await;
     }
 
-    /// Whether [`settled`](Self::settled) would return at once.
+    /// Whether [`wait_for_startup`](Self::wait_for_startup) would return at once.
     pub fn is_startup_complete(&self) -> bool {
         *self.0.shared.startup_complete.borrow()
     }
@@ -575,15 +575,15 @@ impl HandlerRegistryState {
     }
 
     /// Hands the pending updates of the history to the thread that writes them.
-    fn send_history_updates(&self, versions: &mpsc::Sender<VersionStoreTask>) {
+    fn send_history_updates(&self, version_tasks: &mpsc::Sender<VersionStoreTask>) {
         for update in self.publisher.lock().history_updates.drain(..) {
-            let _ = versions.send(VersionStoreTask::UpdateHistory(update));
+            let _ = version_tasks.send(VersionStoreTask::UpdateHistory(update));
         }
     }
 
     /// Replaces the snapshot, if it has changed.
     pub(crate) fn publish(&self) {
-        let mut published = self.publisher.lock();
+        let mut builder = self.publisher.lock();
         let now = clock::monotonic();
         let wall_ms = clock::wall_ms();
         let build = |path: &_, version: &mut _| {
@@ -605,7 +605,7 @@ impl HandlerRegistryState {
                     canaries.as_deref(),
                     now,
                     wall_ms,
-                    &mut published.history_updates,
+                    &mut builder.history_updates,
                 );
                 choice
                     .ignored
@@ -614,8 +614,7 @@ impl HandlerRegistryState {
             }
         };
 
-        if let Some(snapshot) =
-            published.next_snapshot(&choice, &build, is_startup_complete, wall_ms)
+        if let Some(snapshot) = builder.next_snapshot(&choice, &build, is_startup_complete, wall_ms)
         {
             let generation = snapshot.generation;
             self.snapshot.store(Arc::new(snapshot));

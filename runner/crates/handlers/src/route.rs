@@ -18,13 +18,13 @@ pub struct JobToRoute<'a> {
     pub id: &'a JobId,
     /// Its attempt, from 1.
     pub attempt: u32,
-    /// Its part in a run.
+    /// Its role in a run of a handler with steps.
     pub stage: JobRunStage,
     /// Whether a live runner without support for steps takes jobs of its queue.
     pub queue_has_old_runner: bool,
 }
 
-/// The part of a job in a run.
+/// The role of a job in a run of a handler with steps.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum JobRunStage {
     /// It has stored no step. Only a handler with steps makes a run of it.
@@ -121,7 +121,7 @@ fn route_by_canary(
             } else {
                 CanarySide::Stable
             };
-            let counted_as = Some(CanaryCounterKey {
+            let canary_counter = Some(CanaryCounterKey {
                 kind: versions.stable.kind.clone(),
                 name: canary.counter_name(side),
                 since_ms: canary.since_ms,
@@ -131,12 +131,12 @@ fn route_by_canary(
             if is_in_share && job.attempt == 1 {
                 HandlerVersionRoute {
                     is_trial: true,
-                    canary_counter: counted_as,
+                    canary_counter,
                     ..HandlerVersionRoute::direct_to(&candidate.handler, versions)
                 }
             } else {
                 HandlerVersionRoute {
-                    canary_counter: counted_as,
+                    canary_counter,
                     ..to_stable
                 }
             }

@@ -280,9 +280,9 @@ pub struct ScheduleSlot {
 impl ScheduleSlot {
     /// The slot of a job with this id and metadata. `None` if the job belongs to no slot.
     pub fn from_job(id: &JobId, meta: &[(String, String)]) -> Option<Self> {
-        let facts = ReservedMetadata::new(meta);
-        let schedule = facts.schedule()?;
-        let slot_ms = units::parse_timestamp_ms(facts.scheduled_for()?).ok()?;
+        let reserved = ReservedMetadata::new(meta);
+        let schedule = reserved.schedule()?;
+        let slot_ms = units::parse_timestamp_ms(reserved.scheduled_for()?).ok()?;
 
         // A handler may have passed its own metadata on to a job that it enqueued.
         let is_slot_job = slot_id(&schedule, slot_ms)? == *id;

@@ -15,7 +15,7 @@ use serde_json::Value;
 use toml::de::DeValue;
 
 use super::manifest::MANIFEST_BYTES_MAX;
-use crate::files::scan::{FileFingerprint, PathAccessError, PathState};
+use crate::files::path_state::{FileFingerprint, PathAccessError, PathState};
 use crate::files::writers::FileWriteTracker;
 use crate::schedule::{SCHEDULES_FILE, Schedule, ScheduleFieldError, UnparsedSchedule};
 
@@ -47,7 +47,7 @@ impl ParsedSchedulesFile {
         match PathState::at(path) {
             PathState::Missing => Self::unreadable("expected a file, found none"),
             PathState::Unreadable(reason) => Self::unreadable(&reason.to_string()),
-            PathState::File(id) => read_if_unchanged(path, &id)
+            PathState::File(fingerprint) => read_if_unchanged(path, &fingerprint)
                 .unwrap_or_else(|| Self::unreadable("it is being written")),
         }
     }
@@ -148,7 +148,7 @@ impl SchedulesFileTracker {
                 ..ParsedSchedulesFile::default()
             },
             PathState::Unreadable(reason) => ParsedSchedulesFile::unreadable(&reason.to_string()),
-            PathState::File(id) => read_if_unchanged(&path, id)?,
+            PathState::File(fingerprint) => read_if_unchanged(&path, fingerprint)?,
         };
         file.log_errors(&path);
 
@@ -163,14 +163,14 @@ impl SchedulesFileTracker {
 }
 
 /// Reads and parses the file; `None` if it has changed since the scan.
-fn read_if_unchanged(path: &Path, id: &FileFingerprint) -> Option<ParsedSchedulesFile> {
-    let text = if id.len > MANIFEST_BYTES_MAX {
+fn read_if_unchanged(path: &Path, fingerprint: &FileFingerprint) -> Option<ParsedSchedulesFile> {
+    let text = if fingerprint.len > MANIFEST_BYTES_MAX {
         Err(format!(
             "expected at most {MANIFEST_BYTES_MAX} bytes, got {}",
-            id.len
+            fingerprint.len
         ))
     } else {
-        match crate::files::read::if_unchanged(path, id, FileFingerprint::eq) {
+        match crate::files::read::if_unchanged(path, fingerprint, FileFingerprint::eq) {
             Ok(bytes) => text::decode_text(&bytes?).map_err(|error| error.to_string()),
             Err(error) => Err(format!("cannot be read: {error}")),
         }
@@ -178,7 +178,7 @@ fn read_if_unchanged(path: &Path, id: &FileFingerprint) -> Option<ParsedSchedule
 
     Some(match text {
         Ok(text) => ParsedSchedulesFile {
-            changed_ms: id.modified_ms(),
+            changed_ms: fingerprint.modified_ms(),
             ..parse(&text)
         },
         Err(reason) => ParsedSchedulesFile::unreadable(&reason),
@@ -452,17 +452,17 @@ mod tests {
     #[test]
     fn a_file_over_the_limit_is_not_read() {
         let file = tempfile::NamedTempFile::new().expect("a file");
-        let PathState::File(mut id) = PathState::at(file.path()) else {
+        let PathState::File(mut fingerprint) = PathState::at(file.path()) else {
             panic!("a file")
         };
         // A read would notice that the file has another size, and return `None`.
-        id.len = MANIFEST_BYTES_MAX + 1;
+        fingerprint.len = MANIFEST_BYTES_MAX + 1;
         let reason = format!(
             "expected at most {MANIFEST_BYTES_MAX} bytes, got {}",
-            id.len
+            fingerprint.len
         );
         assert_eq!(
-            read_if_unchanged(file.path(), &id),
+            read_if_unchanged(file.path(), &fingerprint),
             Some(ParsedSchedulesFile::unreadable(&reason))
         );
     }

@@ -18,7 +18,7 @@ use super::which_serves::{
 use super::{CachedModuleVersion, HandlerVersionCache, MODULE_BYTES_MAX, sha256_of};
 use crate::canary::CanariesRecord;
 use crate::directory::{file_check, manifest_file};
-use crate::files::scan::PathState;
+use crate::files::path_state::PathState;
 use crate::files::{module_path, read};
 use crate::versions::candidate::{candidate_stem, is_candidate, manifest_path_of, served_stem};
 use crate::versions::history::DeploymentHistory;
@@ -325,7 +325,7 @@ impl HandlersDirSurvey {
             sha256: sha256_of(&stored.bytes),
             manifest: key,
         };
-        let steps = file_check::kinds_with_steps(&stored.bytes);
+        let kinds_with_steps = file_check::kinds_with_steps(&stored.bytes);
 
         InspectedHandlerVersion {
             version,
@@ -333,7 +333,7 @@ impl HandlersDirSurvey {
             format,
             size_bytes: stored.bytes.len() as u64,
             kinds,
-            kinds_with_steps: steps,
+            kinds_with_steps,
         }
     }
 
@@ -410,18 +410,18 @@ impl HandlersDirSurvey {
     /// When they cannot be read.
     pub fn kept_versions_and_history(
         &self,
-        name: &SurveyedModuleVersions,
+        module: &SurveyedModuleVersions,
     ) -> io::Result<(Vec<CachedModuleVersion>, DeploymentHistory)> {
         let Some(versions) = &self.versions else {
             return Ok(Default::default());
         };
 
-        let mut history = versions.history_with_rollbacks(&name.stem)?;
-        for version in &name.withdrawn {
+        let mut history = versions.history_with_rollbacks(&module.stem)?;
+        for version in &module.withdrawn {
             history.record_withdrawal(version);
         }
 
-        Ok((versions.list(&name.stem)?, history))
+        Ok((versions.list(&module.stem)?, history))
     }
 }
 
@@ -509,7 +509,7 @@ impl SurveyedModuleVersions {
     /// The version that is to serve unless there is a pin.
     pub fn stable(&self) -> Option<&InspectedHandlerVersion> {
         self.promoted()
-            .map(|(found, _)| found)
+            .map(|(version, _)| version)
             .or(self.in_directory())
     }
 
@@ -552,13 +552,16 @@ impl SurveyedModuleVersions {
 
     /// Whether the pinned version, the stable one, the one in the directory or the one that served last has the kind.
     pub fn any_version_has_kind(&self, kind: &Name) -> bool {
-        let found = [
+        let versions = [
             self.pinned.as_ref(),
             self.stable(),
             self.in_directory(),
             self.last_served.as_ref(),
         ];
-        found.into_iter().flatten().any(|found| found.serves(kind))
+        versions
+            .into_iter()
+            .flatten()
+            .any(|version| version.serves(kind))
     }
 }
 

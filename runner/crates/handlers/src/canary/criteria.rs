@@ -169,10 +169,10 @@ impl StableAndCandidateTallies {
     }
 
     pub(super) fn has_doubt(&self, criterion: CanaryCriterion, test_count: usize) -> bool {
-        let assessment = self.assess(criterion, self.candidate_share(criterion), [0, 0]);
+        let evidence = self.assess(criterion, self.candidate_share(criterion), [0, 0]);
         let threshold = (DOUBT_EVIDENCE_MIN * test_count as f64).ln();
 
-        assessment.log_evidence >= threshold && assessment.excess_rate > criterion.margin()
+        evidence.log_evidence >= threshold && evidence.excess_rate > criterion.margin()
     }
 
     /// A criterion with its counts, for an event.

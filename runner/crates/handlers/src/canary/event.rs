@@ -23,7 +23,7 @@ pub struct CanaryEvent {
 
 impl CanaryEvent {
     /// The candidate's display name, as
-    /// [`Versions::candidate_name`](super::Versions::candidate_name).
+    /// [`CanaryVersions::candidate_name`](super::CanaryVersions::candidate_name).
     pub fn candidate_name(&self) -> String {
         super::versions::display_name(&self.candidate, self.candidate_manifest.as_deref())
     }

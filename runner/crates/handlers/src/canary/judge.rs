@@ -94,20 +94,20 @@ impl Canary {
         sum_over_kinds(&self.step_tallies_before(u64::MAX, minutes))
     }
 
-    /// Judges the canary. `minutes` has all counts since [`counts_since`](Self::counts_since). `version` is the record's next
-    /// version, used if the canary changes.
+    /// Judges the canary. `minutes` has all counts since [`counts_since`](Self::counts_since).
+    /// `record_version` is the next version of the canaries' record, used if the canary changes.
     pub fn judge(
         &mut self,
         minutes: &[KindMinuteCounts],
         now_ms: u64,
-        version: u64,
+        record_version: u64,
     ) -> CanaryJudgement {
         if self.state != CanaryState::Running {
             return CanaryJudgement::Unchanged;
         }
 
         let step = self.step_tallies_before(u64::MAX, minutes);
-        if self.decide_step(&step, now_ms, version) {
+        if self.decide_step(&step, now_ms, record_version) {
             return CanaryJudgement::Decided;
         }
 
@@ -151,7 +151,12 @@ impl Canary {
     }
 
     /// Aborts, waits, raises the share or promotes. Returns whether there is a new event.
-    fn decide_step(&mut self, step: &CanaryTalliesByKind, now_ms: u64, version: u64) -> bool {
+    fn decide_step(
+        &mut self,
+        step: &CanaryTalliesByKind,
+        now_ms: u64,
+        record_version: u64,
+    ) -> bool {
         let percent = self.percent();
         let share = f64::from(percent) / 100.0;
         let step_count = self.ramp.steps.len().max(1);
@@ -189,7 +194,7 @@ impl Canary {
         if is_last_step {
             self.decide(CanaryState::Promoted, now_ms, &reason);
         } else {
-            self.begin_next_step(step, now_ms, version, reason);
+            self.begin_next_step(step, now_ms, record_version, reason);
         }
         true
     }
@@ -198,7 +203,7 @@ impl Canary {
         &mut self,
         step: &CanaryTalliesByKind,
         now_ms: u64,
-        version: u64,
+        record_version: u64,
         reason: String,
     ) {
         let earlier = step
@@ -207,7 +212,7 @@ impl Canary {
             .collect();
         self.count = CanaryRampCounts {
             earlier,
-            ..CanaryRampCounts::new(version, now_ms)
+            ..CanaryRampCounts::new(record_version, now_ms)
         };
 
         self.step += 1;
@@ -219,8 +224,8 @@ impl Canary {
     fn comparable_tallies(&self, step: &CanaryTalliesByKind) -> CanaryTalliesByKind {
         let mut compared = step.clone();
         if sum_over_kinds(step).stable.jobs() < STABLE_JOBS_MIN {
-            for (kind, sides) in &mut compared {
-                sides.stable = self.count.ramp_totals(kind, sides).stable;
+            for (kind, tallies) in &mut compared {
+                tallies.stable = self.count.ramp_totals(kind, tallies).stable;
             }
         }
         compared
@@ -271,10 +276,10 @@ impl Canary {
     fn unproven_kind_reason(&self, step: &CanaryTalliesByKind) -> Option<String> {
         let mut kinds = step
             .iter()
-            .map(|(kind, sides)| (kind, self.count.ramp_totals(kind, sides)));
-        let (kind, sides) = kinds.find(|(_, sides)| !sides.is_proven())?;
+            .map(|(kind, tallies)| (kind, self.count.ramp_totals(kind, tallies)));
+        let (kind, tallies) = kinds.find(|(_, tallies)| !tallies.is_proven())?;
 
-        let [candidate, stable] = [sides.candidate, sides.stable]
+        let [candidate, stable] = [tallies.candidate, tallies.stable]
             .map(|side| format!("{} of {}", side.completed(), side.begun()));
         Some(format!(
             "too few jobs of {kind} have completed: {candidate} on the candidate, {stable} on the stable version"

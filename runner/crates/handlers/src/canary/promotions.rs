@@ -30,15 +30,17 @@ impl CanariesRecord {
         }
 
         let all = self.promotions(kinds);
-        let standing = promotions_in_effect(&all);
-        if has_chain(&standing, versions) {
+        let in_effect = promotions_in_effect(&all);
+        if has_chain(&in_effect, versions) {
             return PromotionStatus::InEffect;
         }
 
-        let stands_elsewhere = standing
+        let is_promoted_over_another = in_effect
             .iter()
             .any(|promoted| promoted.has_same_candidate(versions));
-        if has_chain(&all, versions) || (!stands_elsewhere && self.has_seen(kinds, versions)) {
+        if has_chain(&all, versions)
+            || (!is_promoted_over_another && self.has_seen(kinds, versions))
+        {
             return PromotionStatus::Withdrawn;
         }
 

@@ -78,12 +78,12 @@ impl HandlersDirState {
 
         let mut broken = Vec::new();
         let mut ignored = Vec::new();
-        let mut reserved = BTreeSet::new();
+        let mut reserved_kinds = BTreeSet::new();
         for ((path, entry), source) in self.iter().zip(&decision.sources) {
             broken.extend(entry.broken_files(path, now));
             ignored.extend(entry.ignored_file(path));
             if source.is_none() {
-                reserved.extend(entry.intended_kinds(now));
+                reserved_kinds.extend(entry.intended_kinds(now));
             }
         }
 
@@ -92,7 +92,7 @@ impl HandlersDirState {
             decision,
             broken,
             ignored,
-            reserved_kinds: reserved,
+            reserved_kinds,
         }
     }
 

@@ -28,6 +28,7 @@ use crate::versions::rolled_back::RolledBackVersions;
 use crate::versions::version::{LoadedHandlerVersion, VersionKey};
 use crate::{SHORT_HASH_LEN, manifest};
 
+/// Tracks the module, the manifest and the pin of one name, and the versions loaded from them.
 #[derive(Debug)]
 pub(crate) struct HandlersDirEntry {
     pub(crate) stem: String,

@@ -52,7 +52,7 @@ pub fn check_file(
     let inspection = inspect(format, &stem, bytes, memory_bytes_max, cache_dir);
     let refusal = refusal_of_module(path, bytes.len() as u64, &inspection);
 
-    let mut check = ModuleFileReport {
+    let mut report = ModuleFileReport {
         inspection,
         kinds: Vec::new(),
         effective: Vec::new(),
@@ -60,49 +60,49 @@ pub fn check_file(
         warnings: Vec::new(),
     };
     if is_reserved(&stem) {
-        return check;
+        return report;
     }
 
-    let declared = &check.inspection.declared;
+    let declared = &report.inspection.declared;
     let served = manifest_beside(path).and_then(|manifest| {
-        check.kinds = manifest::served_kinds(served_stem(&stem), declared, manifest.as_ref())?;
+        report.kinds = manifest::served_kinds(served_stem(&stem), declared, manifest.as_ref())?;
         checked_effective_settings(
             format,
             &stem,
-            &check.kinds,
+            &report.kinds,
             declared,
             manifest.as_ref(),
             operator,
         )
     });
     match served {
-        Ok(effective) => check.effective = effective,
-        Err(problems) => check.refusal = check.refusal.or(Some(problems.to_string())),
+        Ok(effective) => report.effective = effective,
+        Err(problems) => report.refusal = report.refusal.or(Some(problems.to_string())),
     }
 
     let script = parse_if_script(format, bytes);
-    match review_script(script.as_ref(), &check.effective) {
-        Ok(warnings) => check.warnings = warnings,
+    match review_script(script.as_ref(), &report.effective) {
+        Ok(warnings) => report.warnings = warnings,
         Err(reason) => {
             // The inspection lacks the database, so its error may be that of another dialect.
-            if check.refusal.is_none() || check.inspection.refusal.is_some() {
-                check.refusal = Some(reason);
+            if report.refusal.is_none() || report.inspection.refusal.is_some() {
+                report.refusal = Some(reason);
             }
         }
     }
 
     if let Some(stable) = stable_path_of(path) {
         let stable_kinds = kinds_of_file(&stable).unwrap_or_default();
-        let shares_a_kind = check.kinds.iter().any(|kind| stable_kinds.contains(kind));
-        if check.refusal.is_none() && !shares_a_kind {
-            check.refusal = check
+        let shares_a_kind = report.kinds.iter().any(|kind| stable_kinds.contains(kind));
+        if report.refusal.is_none() && !shares_a_kind {
+            report.refusal = report
                 .kinds
                 .first()
                 .map(|kind| missing_stable_message(path, kind));
         }
     }
 
-    check
+    report
 }
 
 /// Why a runner would refuse the module file itself, whatever its manifest grants.
@@ -265,8 +265,8 @@ pub(crate) fn check_early_reads(bytes: &[u8], manifest: Option<&Manifest>) -> Re
 /// The limits and grants of the kinds of a module.
 ///
 /// # Errors
-/// Those of [`manifest::checked_effective_settings`], a `.sql` handler without exactly one database, a module with `[webhook]`, and
-/// a webhook without it.
+/// Those of [`manifest::effective_settings_by_kind`], a `.sql` handler without exactly one database,
+/// a module with `[webhook]`, and a webhook without it.
 pub(crate) fn checked_effective_settings(
     format: HandlerFileFormat,
     stem: &str,

@@ -1,4 +1,5 @@
-//! Tracks the manifest file of one entry: when to read it, and the result. Only [`read`] and [`manifest_beside`] do IO.
+//! Tracks the manifest file of one entry: when to read it, and the result. The tracker does no IO;
+//! the free functions do.
 //!
 //! A manifest is small, so the scan thread reads it directly. A change never waits for the compiler.
 
@@ -16,7 +17,7 @@ use super::problem::{HandlerFileProblem, UnreadablePath};
 use super::when_to_load::{
     CHANGING_FILE_TIMEOUT, ERROR_REPORT_DELAY, FileReadDebouncer, FileRereadPolicy, REREAD_INTERVAL,
 };
-use crate::files::scan::{FileFingerprint, PathState};
+use crate::files::path_state::{FileFingerprint, PathState};
 use crate::manifest::{self, MANIFEST_BYTES_MAX, Manifest};
 use crate::versions::candidate::manifest_path_of;
 use crate::versions::version::ParsedManifest;

@@ -18,7 +18,7 @@ use super::when_to_load::{
     CHANGING_FILE_TIMEOUT, ERROR_REPORT_DELAY, FileReadDebouncer, FileRereadPolicy, REREAD_INTERVAL,
 };
 use crate::files::loader::{ModuleLoadOutcome, ModuleLoadRequest};
-use crate::files::scan::{FileFingerprint, PathState};
+use crate::files::path_state::{FileFingerprint, PathState};
 
 /// Like [`ERROR_REPORT_DELAY`], for a truncated file.
 const TRUNCATED_REPORT_DELAY: Duration = Duration::from_secs(10);
@@ -307,7 +307,7 @@ impl ModuleFileTracker {
     pub(crate) fn apply_load_result(
         &mut self,
         request: &ModuleLoadRequest,
-        loaded: ModuleLoadOutcome,
+        outcome: ModuleLoadOutcome,
         now: Monotonic,
         wall_ms: u64,
     ) {
@@ -332,17 +332,17 @@ impl ModuleFileTracker {
             .is_none_or(|current| !current.same_file_and_length(&request.fingerprint));
         let needs_reread = is_stale
             || matches!(
-                loaded,
+                outcome,
                 ModuleLoadOutcome::Changed | ModuleLoadOutcome::ReadOnce(_)
             );
-        match loaded {
+        match outcome {
             ModuleLoadOutcome::OutOfResources(_) if !is_stale => {
                 self.compile_backoff.record_failure()
             }
             _ => self.compile_backoff = RetryBackoff::default(),
         }
 
-        match loaded {
+        match outcome {
             _ if is_stale => self.timing.discard_attempt(),
             ModuleLoadOutcome::Changed if self.timing.last_seen == Some(request.fingerprint) => {
                 self.timing.discard_attempt()

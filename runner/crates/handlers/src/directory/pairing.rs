@@ -11,7 +11,7 @@ use hourhand_core::clock::Monotonic;
 use hourhand_sandbox::{HandlerFileFormat, HandlerModule};
 
 use super::problem::HandlerFileProblem;
-use crate::files::scan::FileFingerprint;
+use crate::files::path_state::FileFingerprint;
 use crate::versions::version::{LoadedHandlerVersion, ParsedManifest};
 
 /// The state of a module file or a manifest file.
@@ -276,9 +276,9 @@ mod tests {
         }
 
         fn put_manifest(&mut self, seconds: u64) {
-            let written = parse("k.toml", format!("timeout = '{seconds}s'")).unwrap();
+            let parsed = parse("k.toml", format!("timeout = '{seconds}s'")).unwrap();
             self.manifest = FileLoadState::Ready(
-                Some(Arc::new(written)),
+                Some(Arc::new(parsed)),
                 Some(FileFingerprint::fake(seconds + 100, 1, 1)),
             );
         }
@@ -286,7 +286,7 @@ mod tests {
         /// The module and the timeout that serve at `ms` milliseconds after the start.
         fn serving_at(&mut self, ms: u64) -> Option<(usize, Option<u64>)> {
             let now = self.start + Duration::from_millis(ms);
-            let build_handlers = |pair: &mut LoadedHandlerVersion| match pair
+            let build_handlers = |version: &mut LoadedHandlerVersion| match version
                 .manifest
                 .as_ref()
                 .and_then(|m| m.manifest.timeout_ms)
@@ -314,7 +314,7 @@ mod tests {
                 version
                     .manifest
                     .as_ref()
-                    .and_then(|written| written.manifest.timeout_ms),
+                    .and_then(|parsed| parsed.manifest.timeout_ms),
             ))
         }
     }

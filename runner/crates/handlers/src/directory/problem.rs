@@ -6,7 +6,7 @@ use std::time::Duration;
 use hourhand_core::clock::Monotonic;
 
 use super::when_to_load::{CHANGING_FILE_TIMEOUT, ERROR_REPORT_DELAY};
-use crate::files::scan::PathAccessError;
+use crate::files::path_state::PathAccessError;
 
 /// Why the newest contents of a file are not used.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -9,7 +9,7 @@ const INITIAL_DELAY: Duration = Duration::from_secs(2);
 /// The maximum number of times that the pause is doubled.
 const DOUBLINGS_MAX: u32 = 7;
 
-/// The backoff state of one operation.
+/// Delays the retries of a failed compilation, or of a failed load of a stored version.
 #[derive(Debug, Default)]
 pub(crate) struct RetryBackoff {
     last_attempt_at: Option<Monotonic>,

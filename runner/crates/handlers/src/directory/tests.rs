@@ -10,7 +10,7 @@ use super::pairing::FileLoadState;
 use super::problem::HandlerFileProblem;
 use super::*;
 use crate::files::loader::ModuleLoadOutcome;
-use crate::files::scan::{PathAccessError, PathState};
+use crate::files::path_state::{PathAccessError, PathState};
 
 const WALL_MS: u64 = 1_000_000;
 
@@ -39,7 +39,7 @@ impl DirectoryFixture {
     /// A scan at `now_ms` that sees the file with this length and modification time.
     fn scan(&mut self, now_ms: u64, len: u64, modified_ms: u64) -> Option<ModuleLoadRequest> {
         self.now_ms = now_ms;
-        let seen = ScannedHandlerFiles {
+        let scanned = ScannedHandlerFiles {
             path: PathBuf::from("k.wasm"),
             stem: "k".to_owned(),
             module: PathState::File(FileFingerprint::fake(1, len, modified_ms)),
@@ -51,7 +51,7 @@ impl DirectoryFixture {
         };
         let mut requests = self
             .state
-            .apply_scan(vec![seen], self.now(), WALL_MS + now_ms);
+            .apply_scan(vec![scanned], self.now(), WALL_MS + now_ms);
         assert!(requests.len() <= 1);
         requests.pop()
     }
@@ -104,7 +104,7 @@ impl DirectoryFixture {
     }
 
     fn read_manifest(&mut self, manifest: &PathState, text: &str) {
-        let PathState::File(id) = *manifest else {
+        let PathState::File(fingerprint) = *manifest else {
             panic!("no file")
         };
         let read = match manifest_file::parse("k.toml", text.to_owned()) {
@@ -116,7 +116,7 @@ impl DirectoryFixture {
         let wall_ms = WALL_MS + self.now_ms;
         self.entry()
             .manifest
-            .apply_read_result(id, read, now, wall_ms);
+            .apply_read_result(fingerprint, read, now, wall_ms);
     }
 
     fn manifest(&self) -> &ManifestFileTracker {
@@ -180,9 +180,9 @@ fn unreadable_manifest_does_not_count_as_missing() {
     );
     assert_eq!(dir.timeout(), None);
 
-    let seen = file_state(2, 5, 0);
-    assert!(dir.scan_manifest(3_000, &seen));
-    dir.read_manifest(&seen, "timeout = '1s'");
+    let readable = file_state(2, 5, 0);
+    assert!(dir.scan_manifest(3_000, &readable));
+    dir.read_manifest(&readable, "timeout = '1s'");
     assert_eq!(
         (dir.timeout(), dir.manifest().problem(dir.now())),
         (Some(Some(1_000)), None)

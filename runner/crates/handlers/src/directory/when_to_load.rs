@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use hourhand_core::clock::Monotonic;
 
-use crate::files::scan::FileFingerprint;
+use crate::files::path_state::FileFingerprint;
 
 /// A file that did not change for this long is complete.
 pub(crate) const DEBOUNCE_DELAY: Duration = Duration::from_millis(250);

@@ -16,8 +16,8 @@ use hourhand_sandbox::{
 };
 use hourhand_util::loop_monitor::MonitoredLoop;
 
+use super::path_state::FileFingerprint;
 use super::read;
-use super::scan::FileFingerprint;
 use crate::directory::{file_check, manifest_file};
 use crate::registry::HandlerRegistryState;
 use crate::versions::history_file::VersionHistoryUpdate;
@@ -68,7 +68,7 @@ const PUBLISH_INTERVAL: Duration = Duration::from_millis(100);
 /// Processes load requests until the sender is dropped. If `compiler` is set, modules that need
 /// compiling are forwarded to it.
 pub(crate) fn run_module_loader(
-    shared: &HandlerRegistryState,
+    registry: &HandlerRegistryState,
     monitored: &MonitoredLoop,
     requests: &Receiver<ModuleLoadRequest>,
     compiler: Option<&Sender<ModuleLoadRequest>>,
@@ -76,17 +76,17 @@ pub(crate) fn run_module_loader(
 ) {
     let mut published_at = clock::monotonic();
     let before_idle = || {
-        shared.publish();
+        registry.publish();
         // Wake the scan thread, so that it recomputes when its next scan is due. A full channel wakes it too.
         let _ = wake_scanner.try_send(());
-        shared.sandbox.trim_cache();
-        if let Some(versions) = &shared.config.versions {
+        registry.sandbox.trim_cache();
+        if let Some(versions) = &registry.config.versions {
             versions.trim();
         }
     };
 
     while let Some(request) = receive_next(monitored, requests, before_idle) {
-        if shared.stopping.load(Ordering::Acquire) {
+        if registry.stopping.load(Ordering::Acquire) {
             return;
         }
 
@@ -94,7 +94,7 @@ pub(crate) fn run_module_loader(
         let may_compile = compiler.is_none();
         // Catch panics: a request without a result would leave its file pending forever.
         let loaded = catch_unwind(AssertUnwindSafe(|| {
-            load_module(shared, &request, may_compile)
+            load_module(registry, &request, may_compile)
         }))
         .unwrap_or_else(|_| {
             Ok(ModuleLoadOutcome::Unreadable(
@@ -105,7 +105,7 @@ pub(crate) fn run_module_loader(
 
         let now = clock::monotonic();
         let needs_compiler = loaded.is_err();
-        if let Some(entry) = shared.directory.lock().get_mut(&request.path) {
+        if let Some(entry) = registry.directory.lock().get_mut(&request.path) {
             match loaded {
                 Ok(loaded) => entry.apply_load_result(&request, loaded, now, clock::wall_ms()),
                 Err(ModuleNeedsCompiling(declared)) => {
@@ -120,7 +120,7 @@ pub(crate) fn run_module_loader(
 
         if now.duration_since(published_at) >= PUBLISH_INTERVAL {
             published_at = now;
-            shared.publish();
+            registry.publish();
             let _ = wake_scanner.try_send(());
         }
     }
@@ -135,18 +135,18 @@ pub(crate) enum VersionStoreTask {
 
 /// Processes restores and history updates until the sender is dropped.
 pub(crate) fn run_version_tasks(
-    shared: &HandlerRegistryState,
+    registry: &HandlerRegistryState,
     monitored: &MonitoredLoop,
     tasks: &Receiver<VersionStoreTask>,
     wake_scanner: &SyncSender<()>,
 ) {
-    let versions = shared.config.versions.as_ref();
+    let versions = registry.config.versions.as_ref();
     if let Some(versions) = versions {
-        versions.record_removed_modules(|stem| shared.directory.lock().get(stem).is_some());
+        versions.record_removed_modules(|stem| registry.directory.lock().get(stem).is_some());
     }
 
     while let Some(task) = receive_next(monitored, tasks, || {}) {
-        if shared.stopping.load(Ordering::Acquire) {
+        if registry.stopping.load(Ordering::Acquire) {
             return;
         }
 
@@ -164,18 +164,18 @@ pub(crate) fn run_version_tasks(
                 continue;
             }
         };
-        let restored =
-            catch_unwind(AssertUnwindSafe(|| restore(shared, &request))).unwrap_or_else(|_| {
+        let restored = catch_unwind(AssertUnwindSafe(|| restore(registry, &request)))
+            .unwrap_or_else(|_| {
                 Err(VersionRestoreError::Failed(
                     "loading it panicked".to_owned(),
                 ))
             });
         drop(blocked);
 
-        if let Some(entry) = shared.directory.lock().get_mut(&request.path) {
+        if let Some(entry) = registry.directory.lock().get_mut(&request.path) {
             entry.apply_restore_result(&request, restored, clock::wall_ms());
         }
-        shared.publish();
+        registry.publish();
         let _ = wake_scanner.try_send(());
     }
 }
@@ -200,10 +200,10 @@ fn receive_next<T>(
 
 /// Loads a stored version; `None` when there is none.
 pub(crate) fn restore(
-    shared: &HandlerRegistryState,
+    registry: &HandlerRegistryState,
     request: &VersionRestoreRequest,
 ) -> Result<Option<RestoredVersion>, VersionRestoreError> {
-    let versions = shared.config.versions.as_ref();
+    let versions = registry.config.versions.as_ref();
     let mut was_removed = false;
     let mut error_prefix = String::new();
 
@@ -211,7 +211,7 @@ pub(crate) fn restore(
         VersionToRestore::Pinned(pin) => {
             let wanted = pin.hash_prefix.clone()?;
             error_prefix = format!("it is pinned to {wanted}: ");
-            let bytes_max = shared.config.module_bytes_max;
+            let bytes_max = registry.config.module_bytes_max;
             Some(pins::find_version(
                 &request.path,
                 &wanted,
@@ -249,7 +249,7 @@ pub(crate) fn restore(
         versions.keep_if_new(&request.stem, &sha256, &stored.bytes);
     }
 
-    let module = load_stored_module(shared, request, &stored.bytes, &sha256, &error_prefix)?;
+    let module = load_stored_module(registry, request, &stored.bytes, &sha256, &error_prefix)?;
     let manifest = match stored.applied_manifest() {
         pins::StoredManifest::Unknown => RestoredManifest::Directory,
         pins::StoredManifest::None => RestoredManifest::Own(None),
@@ -285,7 +285,7 @@ fn latest_with_steps(
 
 /// Loads the bytes of a stored version, unless the request has that module already.
 fn load_stored_module(
-    shared: &HandlerRegistryState,
+    registry: &HandlerRegistryState,
     request: &VersionRestoreRequest,
     bytes: &[u8],
     sha256: &str,
@@ -302,12 +302,12 @@ fn load_stored_module(
     let format = HandlerFileFormat::from_contents(bytes);
     if request.compiled_only
         && format == HandlerFileFormat::Wasm
-        && !shared.sandbox.has_cached_code(bytes, sha256)
+        && !registry.sandbox.has_cached_code(bytes, sha256)
     {
         return Err(VersionRestoreError::NotCompiled);
     }
 
-    let module = shared
+    let module = registry
         .sandbox
         .load_as(format, served_stem(&request.stem), bytes)
         .map_err(|error| format!("{error_prefix}{error}"))?;
@@ -315,7 +315,7 @@ fn load_stored_module(
 }
 
 fn load_module(
-    shared: &HandlerRegistryState,
+    registry: &HandlerRegistryState,
     request: &ModuleLoadRequest,
     may_compile: bool,
 ) -> Result<ModuleLoadOutcome, ModuleNeedsCompiling> {
@@ -344,7 +344,7 @@ fn load_module(
     let format = file_check::format_of(&request.path);
     if !may_compile
         && format == HandlerFileFormat::Wasm
-        && !shared.sandbox.has_cached_code(&bytes, &sha256)
+        && !registry.sandbox.has_cached_code(&bytes, &sha256)
     {
         // A module that cannot be parsed is refused at once.
         if let Ok(declared) = read_handler_metadata(&bytes) {
@@ -354,7 +354,7 @@ fn load_module(
 
     let started = clock::monotonic();
     let stem = served_stem(&request.stem);
-    let module = match shared.sandbox.load_as(format, stem, &bytes) {
+    let module = match registry.sandbox.load_as(format, stem, &bytes) {
         Ok(module) => module,
         // The contents didn't cause this failure, so their hash is not recorded as known.
         Err(error @ ModuleLoadError::Transient(_)) => {
@@ -370,7 +370,7 @@ fn load_module(
         "handler loaded"
     );
 
-    if let Some(versions) = &shared.config.versions {
+    if let Some(versions) = &registry.config.versions {
         versions.keep(&request.stem, &sha256, &bytes);
     }
     Ok(ModuleLoadOutcome::Loaded(Arc::new(module)))

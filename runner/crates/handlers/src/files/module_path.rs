@@ -5,8 +5,8 @@ use std::path::{Path, PathBuf};
 
 use hourhand_sandbox::HandlerFileFormat;
 
+use super::path_state::PathState;
 use super::read;
-use super::scan::PathState;
 use crate::directory::file_check::{format_of, stem_of};
 use crate::manifest::MANIFEST_BYTES_MAX;
 use crate::schedule::SCHEDULES_FILE;

@@ -6,7 +6,7 @@ use std::io::{self, Read};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 
-use super::scan::FileFingerprint;
+use super::path_state::FileFingerprint;
 
 /// Opens a regular file, links followed.
 ///

@@ -17,8 +17,8 @@ use notify::event::{AccessKind, AccessMode, ModifyKind, RenameMode};
 use notify::{Event, EventKind};
 use parking_lot::Mutex;
 
-use super::scan::{FileFingerprint, PathAccessError, PathState};
-use super::watch::network_file_system;
+use super::network::network_file_system;
+use super::path_state::{FileFingerprint, PathAccessError, PathState};
 
 const UNCHANGED_FOR: Duration = Duration::from_secs(5);
 
@@ -56,7 +56,7 @@ impl FileWriteTracker {
     pub(crate) fn record_event(&self, event: Option<&Event>) {
         let FileWriteEvents {
             last,
-            open_file_move_cookie: moving,
+            open_file_move_cookie,
         } = &mut *self.events.lock();
         let Some(event) = event.filter(|event| !event.need_rescan()) else {
             last.clear();
@@ -74,7 +74,10 @@ impl FileWriteTracker {
         let was_open = last.get(name) == Some(&LastFileEvent::Write);
         // Setting a file's times has the event of a write too, but no close.
         let is_write = |current: FileFingerprint| {
-            let is_still_finished = matches!(last.get(name), Some(LastFileEvent::Finished(finished)) if finished.same_file_and_length(&current));
+            let is_still_finished = match last.get(name) {
+                Some(LastFileEvent::Finished(finished)) => finished.same_file_and_length(&current),
+                Some(LastFileEvent::Write) | None => false,
+            };
             current.mtime_to_ctime_ms() == Some(0) && !is_still_finished
         };
 
@@ -85,11 +88,11 @@ impl FileWriteTracker {
                 Some(LastFileEvent::Write)
             }
             EventKind::Modify(ModifyKind::Name(RenameMode::From)) => {
-                *moving = if was_open { event.tracker() } else { None };
+                *open_file_move_cookie = if was_open { event.tracker() } else { None };
                 None
             }
             EventKind::Modify(ModifyKind::Name(RenameMode::To))
-                if moving.is_some() && *moving == event.tracker() =>
+                if open_file_move_cookie.is_some() && *open_file_move_cookie == event.tracker() =>
             {
                 Some(LastFileEvent::Write)
             }

@@ -112,11 +112,11 @@ impl GrantResolver<'_> {
         let ResolvedOperatorSettings {
             databases,
             limits,
-            uses_placeholders: stands_in,
+            uses_placeholders,
             is_offline,
             ..
         } = self.operator;
-        let connects = !stands_in && !is_offline;
+        let connects = !uses_placeholders && !is_offline;
 
         for name in allow.sql.databases.iter().flat_map(BTreeMap::keys) {
             if databases.contains_key(name) {
@@ -129,7 +129,7 @@ impl GrantResolver<'_> {
                      got {name}",
                     allow.sql.origin
                 ));
-            } else if !stands_in {
+            } else if !uses_placeholders {
                 self.narrowing.note(&format!(
                     "allow.sql: a runner needs [databases.{name}] in hourhand.toml"
                 ));

@@ -196,17 +196,18 @@ impl GrantResolver<'_> {
             limits,
             environment,
             secrets,
-            uses_placeholders: stands_in,
+            uses_placeholders,
             is_offline,
             ..
         } = self.operator;
-        let runs_no_jobs = *stands_in || *is_offline || secrets.values().any(Option::is_none);
+        let runs_no_jobs =
+            *uses_placeholders || *is_offline || secrets.values().any(Option::is_none);
 
         let url = match environment.get(name) {
             Some(text) => {
                 WebhookUrl::parse(text.trim()).map_err(|reason| format!("{name}: {reason}"))
             }
-            None if !limits.env.contains(name) && !stands_in => Err(format!(
+            None if !limits.env.contains(name) && !uses_placeholders => Err(format!(
                 "expected a variable that [ceiling] env in hourhand.toml lists, got {name}: add it there"
             )),
             None if runs_no_jobs => {
@@ -261,15 +262,11 @@ impl GrantResolver<'_> {
             grants.hidden_pointers.push(format!("/payload{pointer}"));
         }
 
-        for RequestedSecret {
-            name,
-            location: origin,
-            ..
-        } in webhook.secrets.iter().chain(&manifest.allow.secrets)
-        {
+        for request in webhook.secrets.iter().chain(&manifest.allow.secrets) {
+            let RequestedSecret { name, location, .. } = request;
             if is_excluded(limits.allow.secrets.as_deref(), name) {
                 self.problems.push(format!(
-                    "{origin}: {name} is not allowed by [ceiling.allow] secrets"
+                    "{location}: {name} is not allowed by [ceiling.allow] secrets"
                 ));
             }
         }

@@ -25,9 +25,9 @@ impl HandlerRegistry {
         }
 
         if let Some(found) = self.restore_version_with_steps(kind, &stable) {
-            let mut published = shared.publisher.lock();
-            published.with_steps.entry(kind.clone()).or_insert(found);
-            drop(published);
+            let mut builder = shared.publisher.lock();
+            builder.with_steps.entry(kind.clone()).or_insert(found);
+            drop(builder);
             shared.publish();
         }
     }

@@ -318,8 +318,8 @@ impl CanariesRecord {
             .is_some_and(Canary::was_aborted_after_running)
     }
 
-    /// Makes the pending release the current one, with a number above `above`, and frees the slot. If it is the same as the
-    /// current one, that only gets its id.
+    /// Makes the pending release the current one, with a number greater than `number_above`. If both
+    /// have the same definition, the current one only takes over the id. Either way none is pending then.
     ///
     /// # Errors
     /// When another release has come since the change was planned, or it promotes an aborted candidate.
@@ -327,7 +327,7 @@ impl CanariesRecord {
         &mut self,
         sets: &HandlerSetsById,
         now_ms: u64,
-        above: u64,
+        number_above: u64,
     ) -> Result<(), ReleaseChangeError> {
         let Some(pending) = self.releases.pending.clone() else {
             return Ok(());
@@ -364,7 +364,7 @@ impl CanariesRecord {
 
         let before = self.releases.clone();
         self.releases.pending = None;
-        self.releases.push(next.clone(), now_ms, above);
+        self.releases.push(next.clone(), now_ms, number_above);
 
         if let Some(previous) = before.current() {
             self.end_canaries_of_removed_candidates(previous, now_ms);

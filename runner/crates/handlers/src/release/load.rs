@@ -334,7 +334,7 @@ pub(crate) fn prepare(
     }
 
     let decision = assign_kinds(&chosen);
-    let reserved = contents
+    let reserved_kinds = contents
         .kinds
         .iter()
         .filter(|kind| decision.serving_module_index(kind).is_none())
@@ -346,7 +346,7 @@ pub(crate) fn prepare(
         decision,
         broken,
         ignored: Vec::new(),
-        reserved_kinds: reserved,
+        reserved_kinds,
     };
 
     PreparedRelease {

@@ -1,4 +1,4 @@
-//! The list of releases, and the slot of the one change that is under way. Both are part of the canaries' record. No IO.
+//! The list of releases, and the one that is pending. Both are part of the canaries' record. No IO.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,7 +11,7 @@ use crate::canary::{CanariesRecord, CanaryVersions, PromotionStatus};
 
 /// The maximum number of releases that are kept.
 pub const RELEASES_KEPT: usize = 10;
-/// How long a command holds the slot without renewing it, in milliseconds.
+/// How long a command's lease on the pending release lasts without renewal, in milliseconds.
 pub const SLOT_LEASE_MS: u64 = 10_000;
 
 /// All releases of a namespace.
@@ -19,7 +19,7 @@ pub const SLOT_LEASE_MS: u64 = 10_000;
 pub struct ReleaseHistory {
     /// Oldest first. The last one is current.
     pub list: Vec<Release>,
-    /// The slot for the one change that may be in progress.
+    /// The change in progress. Only one command at a time may make one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub pending: Option<PendingRelease>,
 }
@@ -158,7 +158,8 @@ pub struct PendingRelease {
     pub release: Release,
     /// The id of the release that was current at its start.
     pub base: Option<u64>,
-    /// The end of its lease by the store's clock, in milliseconds since 1970. From then on another command may take the slot.
+    /// The end of its lease by the store's clock, in milliseconds since 1970. From then on another
+    /// command may replace it.
     pub until_ms: u64,
     /// Since when its command has reached the store without a break, by the same clock.
     #[serde(default)]
@@ -315,7 +316,7 @@ impl Release {
 }
 
 impl ReleaseHistory {
-    /// Whether there is neither a release nor a slot.
+    /// Whether there is no release, not even a pending one.
     pub fn is_empty(&self) -> bool {
         self.list.is_empty() && self.pending.is_none()
     }
@@ -366,13 +367,13 @@ impl ReleaseHistory {
         is_later
     }
 
-    /// Makes a release the current one. It gets a number above `above` and above all others.
-    pub(super) fn push(&mut self, release: Release, now_ms: u64, above: u64) {
+    /// Makes a release the current one. Its number exceeds `number_above` and all earlier numbers.
+    pub(super) fn push(&mut self, release: Release, now_ms: u64, number_above: u64) {
         let last_number = self.current().map_or(0, |current| current.number);
         let last_at_ms = self.current().map_or(0, |current| current.at_ms);
 
         self.list.push(Release {
-            number: last_number.max(above).saturating_add(1),
+            number: last_number.max(number_above).saturating_add(1),
             at_ms: now_ms.max(last_at_ms.saturating_add(1)),
             left: false,
             ..release

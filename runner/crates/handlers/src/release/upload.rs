@@ -14,7 +14,7 @@ use super::set::{
     FileHash, FileHashAndSize, HandlerSetIndex, ModuleIndexEntry, check_module, check_module_count,
 };
 use crate::directory::file_check::{self, format_of, module_kinds};
-use crate::files::scan::{FileFingerprint, PathState};
+use crate::files::path_state::{FileFingerprint, PathState};
 use crate::files::{module_path, read, writers};
 use crate::manifest::{self, MANIFEST_BYTES_MAX, ResolvedOperatorSettings};
 use crate::schedule::SCHEDULES_FILE;

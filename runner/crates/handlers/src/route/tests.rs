@@ -156,9 +156,9 @@ fn describe_route(route: &HandlerVersionRoute, canaries: &CanariesRecord) -> Str
     if route.is_trial {
         parts.push("trial");
     }
-    if let Some(counted_as) = &route.canary_counter {
-        let of_candidate = canaries.kinds[&counted_as.kind].counter_name(CanarySide::Candidate);
-        parts.push(if counted_as.name == of_candidate {
+    if let Some(counter) = &route.canary_counter {
+        let of_candidate = canaries.kinds[&counter.kind].counter_name(CanarySide::Candidate);
+        parts.push(if counter.name == of_candidate {
             "counts for the candidate"
         } else {
             "counts for the stable version"

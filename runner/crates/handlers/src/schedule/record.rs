@@ -242,8 +242,8 @@ impl ScheduleRecord {
         self.write_change(&stored.name, stored.version, stored.wake_ms)
     }
 
-    /// The change that enqueues the jobs of the next slots, and decides about those that have passed. `away` is the last period
-    /// without any runner.
+    /// The change that enqueues the jobs of the next slots, and decides about those that have passed.
+    /// `downtime` is the last period without any runner.
     ///
     /// # Errors
     /// When this version does not know the expression.
@@ -252,14 +252,14 @@ impl ScheduleRecord {
         name: &Name,
         version: u64,
         now_ms: u64,
-        away: Option<FleetDowntime>,
+        downtime: Option<FleetDowntime>,
     ) -> Result<ScheduleChange, StoreError> {
         let times = self
             .schedule
             .times()
             .map_err(|error| StoreError::Refused(format!("schedule {name}: {error}")))?;
         self.spend_slot_shifted_by_zone_data(&times);
-        let plan = plan_slots(&self, name, &times, now_ms, away);
+        let plan = plan_slots(&self, name, &times, now_ms, downtime);
 
         if plan.settled_ms > self.settled_ms.max(now_ms) {
             self.planned = times
@@ -305,9 +305,12 @@ impl ScheduleRecord {
         self.spent.add(slot + 1, slot + shift_ms.min(REMEMBERED_MS));
     }
 
-    /// The change that replaces, pauses or resumes the schedule. It withdraws jobs that are due later, and enqueues those of
-    /// the new slots. Slots that pass during a pause are skipped. `away` is the last period without any runner, if known.
-    /// Make `new` from a record that [follows](Self::following) its jobs: then cancelled and moved jobs stay so.
+    /// The change that replaces, pauses or resumes the schedule. It withdraws jobs that are due later,
+    /// and enqueues those of the new slots. Slots that pass during a pause are skipped. `downtime` is
+    /// the last period without any runner, if known.
+    ///
+    /// Make `new` from the result of [`with_job_states`](Self::with_job_states), so that cancelled and
+    /// rescheduled jobs stay so.
     ///
     /// # Errors
     /// When this version does not know the expression.
@@ -316,7 +319,7 @@ impl ScheduleRecord {
         mut new: Self,
         stored: &StoredSchedule,
         now_ms: u64,
-        away: Option<FleetDowntime>,
+        downtime: Option<FleetDowntime>,
     ) -> Result<ScheduleChange, StoreError> {
         let clock_was_corrected = self.looked_ms > now_ms + REMEMBERED_MS;
         if clock_was_corrected {
@@ -372,13 +375,13 @@ impl ScheduleRecord {
             settled_ms,
             ..new
         };
-        let away = if new.paused {
+        let downtime = if new.paused {
             None
         } else {
-            unattended_period(stored.wake_ms, now_ms, away)
+            unattended_period(stored.wake_ms, now_ms, downtime)
         };
 
-        let mut change = new.advance(name, stored.version, now_ms, away)?;
+        let mut change = new.advance(name, stored.version, now_ms, downtime)?;
         change.withdrawn.extend(self.slot_job_ids(name, &withdrawn));
         change.jobs.extend(replacements);
         Ok(ScheduleChange {

@@ -41,19 +41,20 @@ struct OutageCatchUp {
     slots: Vec<u64>,
 }
 
-/// The period in which no runner updated a schedule that was due for an update at `wake_ms`. It can be longer than `away`, the
-/// last period without any runner, because the live runners may not have handled schedules.
+/// The period in which no runner updated a schedule that was due for an update at `wake_ms`. It can
+/// be longer than `downtime`, the last period without any runner, because the live runners may not
+/// have handled schedules.
 pub fn unattended_period(
     wake_ms: Option<u64>,
     now_ms: u64,
-    away: Option<FleetDowntime>,
+    downtime: Option<FleetDowntime>,
 ) -> Option<FleetDowntime> {
     let Some(wake_ms) = wake_ms.filter(|wake| wake + AWAY_MS < now_ms) else {
-        return away;
+        return downtime;
     };
 
-    let start_ms = match away {
-        Some(away) if away.to_ms >= wake_ms => away.from_ms.min(wake_ms),
+    let start_ms = match downtime {
+        Some(downtime) if downtime.to_ms >= wake_ms => downtime.from_ms.min(wake_ms),
         _ => wake_ms,
     };
 
@@ -76,18 +77,18 @@ fn slots_to_catch_up(
     schedule: &Schedule,
     name: &Name,
     times: &ScheduleTimes,
-    away: FleetDowntime,
+    downtime: FleetDowntime,
 ) -> Vec<u64> {
-    let candidates = slots_until(schedule, times, away.to_ms)
-        .take_while(|slot| slot + schedule.jitter_ms > away.from_ms);
+    let candidates = slots_until(schedule, times, downtime.to_ms)
+        .take_while(|slot| slot + schedule.jitter_ms > downtime.from_ms);
     let missed = candidates
         .take(WAITING_MAX)
-        .filter(|slot| is_during(away, schedule.due_ms(name, *slot)));
+        .filter(|slot| is_during(downtime, schedule.due_ms(name, *slot)));
     missed.take(schedule.missed.catch_up_max()).collect()
 }
 
-fn is_during(away: FleetDowntime, ms: u64) -> bool {
-    away.from_ms < ms && ms <= away.to_ms
+fn is_during(downtime: FleetDowntime, ms: u64) -> bool {
+    downtime.from_ms < ms && ms <= downtime.to_ms
 }
 
 impl ScheduleRecord {
@@ -97,13 +98,14 @@ impl ScheduleRecord {
         &self,
         stored: &StoredSchedule,
         slots: &[u64],
-        away: FleetDowntime,
+        downtime: FleetDowntime,
     ) -> Vec<u64> {
         // A runner that was gone again before it updated the schedule has not ended the outage.
-        let away = unattended_period(stored.wake_ms, away.to_ms, Some(away)).unwrap_or(away);
+        let downtime =
+            unattended_period(stored.wake_ms, downtime.to_ms, Some(downtime)).unwrap_or(downtime);
 
         let mut slots = slots.to_vec();
-        slots.retain(|slot| is_during(away, self.schedule.due_ms(&stored.name, *slot)));
+        slots.retain(|slot| is_during(downtime, self.schedule.due_ms(&stored.name, *slot)));
         if slots.is_empty() {
             return Vec::new();
         }
@@ -111,7 +113,7 @@ impl ScheduleRecord {
             return Vec::new();
         };
 
-        let caught_up = slots_to_catch_up(&self.schedule, &stored.name, &times, away);
+        let caught_up = slots_to_catch_up(&self.schedule, &stored.name, &times, downtime);
         let is_current_slot = |slot: u64| times.slot_at_or_before(slot) == Some(slot);
         slots.retain(|slot| is_current_slot(*slot) && !caught_up.contains(slot));
         slots
@@ -123,11 +125,11 @@ impl ScheduleRecord {
         &self,
         stored: &StoredSchedule,
         now_ms: u64,
-        away: Option<FleetDowntime>,
+        downtime: Option<FleetDowntime>,
     ) -> Vec<u64> {
         let is_unmoved = |slot: &u64| !self.followed.contains(*slot);
-        let missed = away
-            .map(|away| self.missed_slots(stored, &self.waiting, away))
+        let missed = downtime
+            .map(|downtime| self.missed_slots(stored, &self.waiting, downtime))
             .unwrap_or_default();
 
         let mut contenders = self.contending_slots(&stored.name, now_ms);
@@ -147,10 +149,10 @@ pub(super) fn plan_slots(
     name: &Name,
     times: &ScheduleTimes,
     now_ms: u64,
-    away: Option<FleetDowntime>,
+    downtime: Option<FleetDowntime>,
 ) -> SchedulePlan {
     let schedule = &record.schedule;
-    let catch_up = away.map(|outage| OutageCatchUp {
+    let catch_up = downtime.map(|outage| OutageCatchUp {
         outage,
         slots: slots_to_catch_up(schedule, name, times, outage),
     });

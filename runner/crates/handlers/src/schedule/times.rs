@@ -220,10 +220,10 @@ impl ScheduleTimes {
         &self,
         pattern: &CronPattern,
         second: u64,
-        seek: SearchDirection,
+        direction: SearchDirection,
     ) -> Option<u64> {
         let from = Timestamp::from_second(i64::try_from(second).ok()?).ok()?;
-        let found = pattern.find_in_zone(from, &self.zone, seek)?;
+        let found = pattern.find_in_zone(from, &self.zone, direction)?;
         u64::try_from(found.as_second()).ok()
     }
 

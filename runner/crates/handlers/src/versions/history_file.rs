@@ -1,5 +1,5 @@
-//! Persists the [`DeploymentHistory`] of each module, its [`Promotions`] and the manifests of its versions across restarts. The files are beside the
-//! modules that `kept_versions` stores.
+//! Persists each module's [`DeploymentHistory`], its [`ModulePromotionHistory`] and the manifests of
+//! its versions across restarts. The files are beside the modules that `kept_versions` stores.
 
 use std::fs::{self, File};
 use std::io;

@@ -355,12 +355,12 @@ fn translate_field(index: usize, word: &str, dialect: CronDialect) -> Result<Str
     let CronFieldSpec {
         first,
         last,
-        other_forms: others,
+        other_forms,
         ..
     } = FIELDS[index];
     let hint = invalid_field_hint(index, &text);
     Err(format!(
-        "expected {first} to {last}, {others}*, lists, ranges or steps such as */2, got {word:?}{hint}"
+        "expected {first} to {last}, {other_forms}*, lists, ranges or steps such as */2, got {word:?}{hint}"
     ))
 }
 

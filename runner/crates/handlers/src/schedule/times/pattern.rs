@@ -83,8 +83,8 @@ impl CronPattern {
         }
 
         let day_index = if fields.len() == 5 { 2 } else { 3 };
-        let before_last = DaysBeforeMonthEnd::parse(fields.get(day_index).unwrap_or(&""));
-        if before_last.is_some() {
+        let before_month_end = DaysBeforeMonthEnd::parse(fields.get(day_index).unwrap_or(&""));
+        if before_month_end.is_some() {
             fields[day_index] = "*";
         }
 
@@ -97,7 +97,7 @@ impl CronPattern {
 
         Some(Self {
             cron,
-            before_month_end: before_last,
+            before_month_end,
         })
     }
 
@@ -111,17 +111,17 @@ impl CronPattern {
         &self,
         from: Timestamp,
         zone: &TimeZone,
-        seek: SearchDirection,
+        direction: SearchDirection,
     ) -> Option<Timestamp> {
         if !self.is_fixed_time() {
-            let found = self.search(from.to_zoned_datetime(zone.clone()), seek)?;
+            let found = self.search(from.to_zoned_datetime(zone.clone()), direction)?;
             return Some(found.timestamp());
         }
 
         // Search in civil time: croner's search in a zone loses a time whose gap ends on the next
         // day.
         let mut civil = zone.to_datetime(from);
-        if seek == SearchDirection::AtOrBefore
+        if direction == SearchDirection::AtOrBefore
             && let AmbiguousOffset::Fold { before, .. } =
                 zone.to_ambiguous_timestamp(civil).offset()
         {
@@ -130,7 +130,7 @@ impl CronPattern {
         }
 
         loop {
-            civil = self.find_civil_time(civil, seek)?;
+            civil = self.find_civil_time(civil, direction)?;
             let ambiguous = zone.to_ambiguous_timestamp(civil);
             let found = match ambiguous.offset() {
                 AmbiguousOffset::Gap { .. } => zone
@@ -140,7 +140,7 @@ impl CronPattern {
                 _ => ambiguous.earlier().ok()?,
             };
 
-            match seek {
+            match direction {
                 SearchDirection::After if found > from => return Some(found),
                 SearchDirection::AtOrBefore if found <= from => return Some(found),
                 SearchDirection::After => {}
@@ -155,16 +155,16 @@ impl CronPattern {
     pub(super) fn find_civil_time(
         &self,
         from: DateTime,
-        seek: SearchDirection,
+        direction: SearchDirection,
     ) -> Option<DateTime> {
         let from = TimeZone::UTC.to_zoned_datetime(from).ok()?;
-        Some(self.search(from, seek)?.datetime())
+        Some(self.search(from, direction)?.datetime())
     }
 
     /// Searches with croner, and skips the days that don't match an `L-3`.
-    fn search(&self, mut from: ZonedDateTime, seek: SearchDirection) -> Option<ZonedDateTime> {
+    fn search(&self, mut from: ZonedDateTime, direction: SearchDirection) -> Option<ZonedDateTime> {
         for _ in 0..SEARCH_DAYS_MAX {
-            let found = match seek {
+            let found = match direction {
                 SearchDirection::After => self.cron.find_next_occurrence(&from, false).ok()?,
                 SearchDirection::AtOrBefore => {
                     self.cron.find_previous_occurrence(&from, true).ok()?
@@ -181,7 +181,7 @@ impl CronPattern {
                 let start = day.to_zoned_datetime(found.time_zone().clone()).ok()?;
                 start.checked_sub(SignedDuration::from_secs(1)).ok()
             };
-            from = match seek {
+            from = match direction {
                 // Where clocks went back over midnight, a day ends twice.
                 SearchDirection::After => second_before(found.date().tomorrow().ok()?)?.max(found),
                 SearchDirection::AtOrBefore => second_before(found.date())?,
