@@ -1,22 +1,17 @@
 //! The settings of alerts. The webhook's URL is a secret: it is all that a sender needs.
 
 use std::fmt;
-use std::path::Path;
 use std::time::Duration;
 
 use hourhand_core::{spelled, words};
 use hourhand_sandbox::HttpProxy;
 use hourhand_sandbox::grants::SecretText;
-use hourhand_util::{file, text};
 use url::Url;
 
 use crate::machine::MachineInfo;
 use crate::reader::SettingsReader;
-use crate::values::{is_off, parse_duration_within, parse_runner_name};
+use crate::values::{is_off, parse_duration_within, parse_runner_name, read_secret};
 use crate::{SettingLayers, ValidationErrors};
-
-/// The largest file with a secret, in bytes.
-const FILE_BYTES_MAX: u64 = 64 << 10;
 
 /// What a process watches for, and where it reports.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -175,25 +170,6 @@ fn parse_duration_or_off(text: &str) -> Result<Option<Duration>, String> {
         return Ok(None);
     }
     parse_duration_within(text, 1..=86_400).map(Some)
-}
-
-/// The text itself, or with `@FILE` the trimmed contents of that file. No error quotes the secret.
-pub(super) fn read_secret(text: &str) -> Result<String, String> {
-    if text.is_empty() {
-        return Err("expected a text, got nothing".to_owned());
-    }
-    let Some(path) = text.strip_prefix('@') else {
-        return Ok(text.to_owned());
-    };
-
-    let contents = file::read(Path::new(path), FILE_BYTES_MAX)
-        .map_err(|error| error.to_string())
-        .and_then(|bytes| Ok(text::decode_text(&bytes)?))
-        .map_err(|error| format!("cannot read {path}: {error}"))?;
-    match contents.trim() {
-        "" => Err(format!("{path} is empty")),
-        text => Ok(text.to_owned()),
-    }
 }
 
 /// Commas or white space separate the URLs of Alertmanager. The URL of another receiver may have commas.

@@ -241,12 +241,11 @@ pub fn resolve_http(
     machine: &MachineInfo,
 ) -> Result<LocalApiSettings, ValidationErrors> {
     let mut reader = SettingsReader::new(layers);
-    let settings = http::read(&mut reader);
+    let http = http::read(&mut reader);
     let state_dir = read_state_dir(&mut reader, machine);
-    reader.problems.into_result(LocalApiSettings {
-        http: settings,
-        state_dir,
-    })
+    reader
+        .problems
+        .into_result(LocalApiSettings { http, state_dir })
 }
 
 /// Whether no other user can reach the cache and state directories, whatever their modes.

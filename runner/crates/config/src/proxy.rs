@@ -2,9 +2,8 @@
 
 use hourhand_sandbox::{HttpProxy, ProxyBypassList};
 
-use crate::alerts::read_secret;
 use crate::reader::SettingsReader;
-use crate::values::{is_off, parse_switch};
+use crate::values::{is_off, parse_switch, read_secret};
 use crate::{SettingLayers, ValidationErrors};
 
 /// The proxy, for a command without a runner.
@@ -19,15 +18,15 @@ pub fn resolve(layers: &SettingLayers) -> Result<Option<HttpProxy>, ValidationEr
 
 pub(super) fn read(reader: &mut SettingsReader<'_>) -> Option<HttpProxy> {
     let proxy = reader.get("proxy", parse_url_or_off).flatten();
-    let except = reader
+    let bypass = reader
         .get("no_proxy", ProxyBypassList::parse)
         .unwrap_or_default();
-    let resolves = reader.get_or_default("proxy_resolves", parse_switch);
+    let resolves_names = reader.get_or_default("proxy_resolves", parse_switch);
 
     // The other two settings are validated even without a proxy.
     let mut proxy = proxy?;
-    proxy.bypass = except;
-    proxy.resolves_names = resolves;
+    proxy.bypass = bypass;
+    proxy.resolves_names = resolves_names;
     Some(proxy)
 }
 

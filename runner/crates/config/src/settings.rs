@@ -227,14 +227,14 @@ pub static SECTIONS: [SettingsHelpSection; 8] = [
 
 const fn row(
     key: &'static str,
-    value: &'static str,
+    value_name: &'static str,
     default: &'static str,
     commands: &'static [&'static str],
     help: &'static str,
 ) -> SettingDeclaration {
     SettingDeclaration {
         key,
-        value_name: value,
+        value_name,
         default,
         commands,
         help,

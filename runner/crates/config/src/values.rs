@@ -2,13 +2,16 @@
 
 use std::collections::BTreeSet;
 use std::ops::RangeInclusive;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use hourhand_core::names::Name;
 use hourhand_core::words;
 use hourhand_handlers::manifest::CONCURRENCY_MAX;
-use hourhand_util::units;
+use hourhand_util::{file, text, units};
+
+/// The largest file with a secret, in bytes.
+const SECRET_FILE_BYTES_MAX: u64 = 64 << 10;
 
 /// Whether the text is `off` or `none`, in any letter case.
 pub(super) fn is_off(text: &str) -> bool {
@@ -100,5 +103,24 @@ pub(super) fn parse_dir_or_off(text: &str) -> Result<Option<PathBuf>, String> {
         Ok(None)
     } else {
         parse_dir(text).map(Some)
+    }
+}
+
+/// The text itself, or with `@FILE` the trimmed contents of that file. No error quotes the secret.
+pub(super) fn read_secret(text: &str) -> Result<String, String> {
+    if text.is_empty() {
+        return Err("expected a text, got nothing".to_owned());
+    }
+    let Some(path) = text.strip_prefix('@') else {
+        return Ok(text.to_owned());
+    };
+
+    let contents = file::read(Path::new(path), SECRET_FILE_BYTES_MAX)
+        .map_err(|error| error.to_string())
+        .and_then(|bytes| Ok(text::decode_text(&bytes)?))
+        .map_err(|error| format!("cannot read {path}: {error}"))?;
+    match contents.trim() {
+        "" => Err(format!("{path} is empty")),
+        text => Ok(text.to_owned()),
     }
 }
