@@ -91,8 +91,8 @@ impl LoopMonitor {
 
     /// Resolves when a loop has panicked, with its name.
     pub async fn wait_for_panic(&self) -> &'static str {
-        let mut broken = self.0.panicked_loop.subscribe();
-        match broken.wait_for(Option::is_some).await {
+        let mut panicked_loop = self.0.panicked_loop.subscribe();
+        match panicked_loop.wait_for(Option::is_some).await {
             Ok(name) => name.unwrap_or_default(),
             // Unreachable: `self` keeps the sender alive.
             Err(_) => std::future::pending().await,
@@ -252,7 +252,7 @@ mod tests {
         loops.inject("task", InjectedLoopFault::Panic);
         let task = tokio::spawn(async move {
             tokio::task::yield_now().await;
-            let _rest = task.idle();
+            let _idle = task.idle();
             std::future::pending::<()>().await;
         });
         assert!(task.await.is_err());
