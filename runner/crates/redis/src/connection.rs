@@ -197,7 +197,7 @@ impl SharedConnection {
     /// The address of the current server; with sentinels or a cluster, of the primary.
     pub(super) async fn current_endpoint(&self) -> Result<Arc<ServerEndpoint>, StoreError> {
         match &self.target {
-            ConnectionTarget::Fixed(address) => Ok(Arc::clone(address)),
+            ConnectionTarget::Fixed(endpoint) => Ok(Arc::clone(endpoint)),
             ConnectionTarget::Discovered(_) => self
                 .with_connect_timeout(self.connect_timeout, self.open())
                 .await
@@ -333,13 +333,14 @@ impl SharedConnection {
             *self.newest_traffic.lock() = Arc::clone(&connect_traffic);
 
             match &self.target {
-                ConnectionTarget::Fixed(address) => {
+                ConnectionTarget::Fixed(endpoint) => {
                     let (connection, traffic) =
-                        connect_checked(address, &self.keys, &self.label, &connect_traffic).await?;
+                        connect_checked(endpoint, &self.keys, &self.label, &connect_traffic)
+                            .await?;
                     Ok(OpenedConnection {
                         connection,
                         traffic,
-                        endpoint: Arc::clone(address),
+                        endpoint: Arc::clone(endpoint),
                         primary_address: None,
                     })
                 }

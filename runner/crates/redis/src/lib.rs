@@ -154,7 +154,7 @@ impl RedisStore {
     }
 
     /// Like `connect`, but can also open one `shard` of the namespace, which needs
-    /// [guarded](LuaScripts::guarded) scripts.
+    /// [guarded](LuaScripts::with_shard_guard) scripts.
     fn open(
         url: &RedisUrl,
         namespace: &Name,

@@ -107,9 +107,9 @@ impl SharedConnection {
         resend: ResendPolicy,
     ) -> BoxFuture<'a, Result<Value, StoreError>> {
         Box::pin(async move {
-            let history = SendHistory::NoReplyLost;
+            let lost_reply = SendHistory::NoReplyLost;
             let reply = self
-                .run_script_until(script, keys, &args, resend, self.deadline(), history)
+                .run_script_until(script, keys, &args, resend, self.deadline(), lost_reply)
                 .await?;
             Ok(reply.value)
         })
@@ -123,13 +123,13 @@ impl SharedConnection {
         args: &[&[u8]],
         resend: ResendPolicy,
         deadline: Monotonic,
-        mut history: SendHistory,
+        mut lost_reply: SendHistory,
     ) -> Result<ReplyWithConnection, StoreError> {
         // Only a connection shows whether the user may use gates.
         if !self.keys.may_use_gates() {
             self.ensure_connected(deadline)
                 .await
-                .map_err(|error| history.adjust_error(error))?;
+                .map_err(|error| lost_reply.adjust_error(error))?;
         }
         self.keys.mask_forbidden_keys(&mut keys);
         let keys = &keys;
@@ -150,7 +150,7 @@ impl SharedConnection {
                 &build_command("EVALSHA", &script.sha),
                 resend,
                 deadline,
-                &mut history,
+                &mut lost_reply,
             )
             .await;
         if matches!(result, Err(SendCommandError::NoScript)) {
@@ -159,7 +159,9 @@ impl SharedConnection {
                 "the store does not know the script yet"
             );
             let with_body = build_command("EVAL", &script.body);
-            result = self.send(&with_body, resend, deadline, &mut history).await;
+            result = self
+                .send(&with_body, resend, deadline, &mut lost_reply)
+                .await;
         }
 
         let error = match result {
@@ -170,7 +172,7 @@ impl SharedConnection {
             }
             Err(error) => error.into_store_error(),
         };
-        Err(history.adjust_error(error))
+        Err(lost_reply.adjust_error(error))
     }
 
     /// Runs a plain command.
@@ -180,9 +182,9 @@ impl SharedConnection {
         resend: ResendPolicy,
     ) -> Result<Value, StoreError> {
         let deadline = self.deadline();
-        let mut history = SendHistory::NoReplyLost;
+        let mut lost_reply = SendHistory::NoReplyLost;
 
-        let error = match self.send(cmd, resend, deadline, &mut history).await {
+        let error = match self.send(cmd, resend, deadline, &mut lost_reply).await {
             Ok(reply) => return Ok(reply.value),
             Err(SendCommandError::WrongType(error)) => {
                 self.explain_wrong_type(foreign_data::command_words(cmd), error, deadline)
@@ -190,7 +192,7 @@ impl SharedConnection {
             }
             Err(error) => error.into_store_error(),
         };
-        Err(history.adjust_error(error))
+        Err(lost_reply.adjust_error(error))
     }
 
     /// The connection with its number. Connects if there is none, and waits while a slot moves.
@@ -212,13 +214,13 @@ impl SharedConnection {
     }
 
     /// Sends a command, again after a redirect, and after a lost reply if `resend` allows that.
-    /// Records a lost reply in `history`.
+    /// Records a lost reply in `lost_reply`.
     async fn send(
         &self,
         cmd: &Cmd,
         mut resend: ResendPolicy,
         deadline: Monotonic,
-        history: &mut SendHistory,
+        lost_reply: &mut SendHistory,
     ) -> Result<ReplyWithConnection, SendCommandError> {
         let first_sent_at = monotonic();
 
@@ -286,7 +288,7 @@ impl SharedConnection {
                     sleep(REDIRECT_DELAY).await;
                 }
                 ErrorRecovery::ConnectionLost => {
-                    *history = SendHistory::ReplyLost;
+                    *lost_reply = SendHistory::ReplyLost;
                     self.disconnect_if_current(number).await;
 
                     let is_late =

@@ -30,7 +30,7 @@ const REPLY_CAPACITY: usize = 512;
 /// The pause before the connection is reopened after a failure.
 const REOPEN_DELAY: Duration = Duration::from_secs(30);
 
-/// The direct connection, in its current state.
+/// Skips the multiplexer's background task, and so serves one call at a time.
 #[derive(Default)]
 pub(super) struct DirectConnection(Mutex<DirectConnectionState>);
 
@@ -74,7 +74,7 @@ impl IdempotentScriptCall<'_> {
     }
 }
 
-/// The result of trying a call on the direct connection.
+/// The result of trying a call on the low-latency connection.
 #[derive(Debug, PartialEq)]
 pub(super) enum DirectCallResult {
     /// The call was not sent.
@@ -134,13 +134,13 @@ impl DirectConnection {
             DirectConnectionState::UsedOnce
             | DirectConnectionState::Idle(..)
             | DirectConnectionState::Unavailable(_) => {
-                let direct = Arc::clone(self);
+                let connection = Arc::clone(self);
                 let connecting = open();
                 tokio::spawn(async move {
                     if let (Some(stream), Ok(name)) =
                         (connecting.await, random_text(RANDOM_TOKEN_LEN))
                     {
-                        *direct.0.lock() = DirectConnectionState::Idle(
+                        *connection.0.lock() = DirectConnectionState::Idle(
                             IdleDirectConnection { stream, name },
                             shared_number,
                         );
@@ -153,13 +153,13 @@ impl DirectConnection {
 }
 
 impl SharedConnection {
-    /// Runs a small script call on the direct connection if that is free. Otherwise, or if the call
-    /// fails there, it uses the shared connection. The script must be safe to retry, and must write
-    /// nothing if it returns an error.
+    /// Runs a small script call on the low-latency connection if that is free. Otherwise, or if the
+    /// call fails there, it uses the shared connection. The script must be safe to retry, and must
+    /// write nothing if it returns an error.
     ///
-    /// The script stores its reply for a retry in `reply_key`. Calls on the direct connection share
-    /// one such key, because a key for each call costs the server memory, and later the time to
-    /// delete it. After a lost reply, `reply_key` is set to that shared key: the lost call may
+    /// The script stores its reply for a retry in `reply_key`. Calls on the low-latency connection
+    /// share one such key, because a key for each call costs the server memory, and later the time
+    /// to delete it. After a lost reply, `reply_key` is set to that shared key: the lost call may
     /// still arrive, and must find the reply of any later script for the same jobs.
     pub(crate) async fn run_small_script(
         &self,
@@ -175,10 +175,10 @@ impl SharedConnection {
         };
 
         let number = self.get_or_connect(self.deadline()).await?.number;
-        let mut direct_reply_key = String::new();
+        let mut connection_reply_key = String::new();
         let build_command = |connection_name: &str| {
-            direct_reply_key = self.keys.reply_key(connection_name);
-            let keys = small_call.keys_with_reply_key(&direct_reply_key);
+            connection_reply_key = self.keys.reply_key(connection_name);
+            let keys = small_call.keys_with_reply_key(&connection_reply_key);
             script_command("EVALSHA", &script.sha, &keys, args)
         };
         let open = || self.open_direct(server);
@@ -205,11 +205,11 @@ impl SharedConnection {
                     return Err(self.call_timeout_error());
                 }
 
-                *reply_key = direct_reply_key;
+                *reply_key = connection_reply_key;
                 let deadline = self.deadline();
                 let keys = small_call.keys_with_reply_key(reply_key);
                 let args = byte_slices(args);
-                let history = SendHistory::ReplyLost;
+                let lost_reply = SendHistory::ReplyLost;
 
                 let reply = self
                     .run_script_until(
@@ -218,7 +218,7 @@ impl SharedConnection {
                         &args,
                         ResendPolicy::Never,
                         deadline,
-                        history,
+                        lost_reply,
                     )
                     .await?;
                 Ok(reply.value)
@@ -226,7 +226,7 @@ impl SharedConnection {
         }
     }
 
-    /// Opens the direct connection, unless that takes too long.
+    /// Opens the low-latency connection, unless that takes too long.
     fn open_direct(
         &self,
         server: &Arc<ServerEndpoint>,
@@ -285,10 +285,10 @@ mod tests {
     #[tokio::test]
     async fn calls_share_a_connection_one_after_the_other() {
         let (ours, mut server) = duplex(1 << 10);
-        let direct = Arc::new(DirectConnection::default());
+        let connection = Arc::new(DirectConnection::default());
         let ping = redis::cmd("PING");
         let none = || async { None };
-        let ask = |time_limit| direct.try_call(|_| ping.clone(), 1, time_limit, none);
+        let ask = |time_limit| connection.try_call(|_| ping.clone(), 1, time_limit, none);
         assert_eq!(
             ask(TIMEOUT).await,
             DirectCallResult::Unsent,
@@ -296,11 +296,13 @@ mod tests {
         );
         let open = || async { Some(Box::new(ours) as Box<dyn TransportStream>) };
         assert_eq!(
-            direct.try_call(|_| ping.clone(), 1, TIMEOUT, open).await,
+            connection
+                .try_call(|_| ping.clone(), 1, TIMEOUT, open)
+                .await,
             DirectCallResult::Unsent,
             "and so does the second, while it is opened"
         );
-        while !matches!(*direct.0.lock(), DirectConnectionState::Idle(..)) {
+        while !matches!(*connection.0.lock(), DirectConnectionState::Idle(..)) {
             tokio::task::yield_now().await;
         }
 

@@ -73,13 +73,13 @@ impl PrimaryFinder {
     pub(crate) fn new(parsed_url: MultiHostUrl, url: &RedisUrl, shard: usize) -> Self {
         let MultiHostUrl {
             hosts,
-            discovery: question,
-            primary_info: server,
+            discovery,
+            primary_info,
             tls,
             label: _,
         } = parsed_url;
 
-        let role = if question == PrimaryDiscoveryMode::Cluster {
+        let role = if discovery == PrimaryDiscoveryMode::Cluster {
             "node"
         } else {
             "sentinel"
@@ -107,8 +107,8 @@ impl PrimaryFinder {
         Self {
             shard,
             url: url.clone(),
-            discovery: question,
-            primary_info: with_keepalive(server),
+            discovery,
+            primary_info: with_keepalive(primary_info),
             tls,
             url_hosts,
             nodes,

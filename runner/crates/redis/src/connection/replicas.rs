@@ -28,7 +28,7 @@ const CLAIM_HEADER_ITEMS: usize = 4;
 /// The size of an enqueue, which decides its connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum EnqueueSize {
-    /// May use the direct connection.
+    /// May use the low-latency connection.
     OneJob,
     Bulk,
 }
@@ -67,7 +67,7 @@ impl ReplicaWaiter {
 
 impl RedisStore {
     /// Runs a script that enqueues, and waits for replicas if that is configured. `reply_key`
-    /// stores the reply for a retry. The direct connection may change that key.
+    /// stores the reply for a retry. The low-latency connection may change that key.
     pub(crate) async fn run_enqueue(
         &self,
         call: IdempotentScriptCall<'_>,
@@ -116,7 +116,7 @@ impl RedisStore {
         let deadline = replicas.connection.deadline();
         let keys = call.keys_with_reply_key(reply_key);
         let args = byte_slices(args);
-        let history = SendHistory::NoReplyLost;
+        let lost_reply = SendHistory::NoReplyLost;
         let script_reply = replicas
             .connection
             .run_script_until(
@@ -125,7 +125,7 @@ impl RedisStore {
                 &args,
                 ResendPolicy::Once,
                 deadline,
-                history,
+                lost_reply,
             )
             .await?;
         if script_reply.value == Value::Nil {
@@ -150,9 +150,16 @@ impl RedisStore {
         let keys = byte_slices(keys);
         let args = byte_slices(args);
         let deadline = connection.deadline();
-        let history = SendHistory::NoReplyLost;
+        let lost_reply = SendHistory::NoReplyLost;
         let script_reply = connection
-            .run_script_until(script, keys, &args, ResendPolicy::Never, deadline, history)
+            .run_script_until(
+                script,
+                keys,
+                &args,
+                ResendPolicy::Never,
+                deadline,
+                lost_reply,
+            )
             .await?;
 
         let has_jobs =

@@ -343,7 +343,7 @@ impl RedisKeyNames {
         format!("{}once:{token}", self.prefix)
     }
 
-    /// A [reply key](Self::once) with a new random token.
+    /// A [reply key](Self::reply_key) with a new random token.
     pub(crate) fn random_reply_key(&self) -> Result<String, StoreError> {
         Ok(self.reply_key(&random_text(RANDOM_TOKEN_LEN)?))
     }

@@ -52,12 +52,12 @@ impl ExamineStore for RedisStore {
     }
 
     async fn examine(&self) -> Result<StoreDiagnostics, StoreError> {
-        let place = self.connection.label();
+        let label = self.connection.label();
         let server = self.read_server_info().await?;
-        let mut examination = StoreDiagnostics::default();
+        let mut diagnostics = StoreDiagnostics::default();
 
-        let facts = &mut examination.facts;
-        facts.add("store", place);
+        let facts = &mut diagnostics.facts;
+        facts.add("store", label);
         facts.add("namespace", self.namespace.as_str());
         server.add_facts(facts);
         facts.add_known("keys", self.key_count().await?);
@@ -66,23 +66,23 @@ impl ExamineStore for RedisStore {
             facts.add("slowest_script_ms", slowest_ms);
         }
 
-        examination.findings = self.server_findings(&server);
-        examination
+        diagnostics.findings = self.server_findings(&server);
+        diagnostics
             .findings
             .extend(self.permission_findings(&server).await?);
 
         match self.measure_latencies().await {
-            Ok(measures) => {
-                measures.tell(&mut examination.facts);
+            Ok(measurements) => {
+                measurements.tell(&mut diagnostics.facts);
                 let latency_findings =
-                    measures.judge(place, ROUND_TRIP_MS_MAX, SLOW_NETWORK_ADVICE);
-                examination.findings.extend(latency_findings);
+                    measurements.judge(label, ROUND_TRIP_MS_MAX, SLOW_NETWORK_ADVICE);
+                diagnostics.findings.extend(latency_findings);
             }
             // The findings already include the missing permission.
-            Err(StoreError::Refused(_)) if examination.findings.iter().any(is_access_error) => {}
-            Err(error) => examination.explain(error, "claims are refused", place)?,
+            Err(StoreError::Refused(_)) if diagnostics.findings.iter().any(is_access_error) => {}
+            Err(error) => diagnostics.explain(error, "claims are refused", label)?,
         }
-        Ok(examination)
+        Ok(diagnostics)
     }
 }
 
@@ -112,23 +112,12 @@ impl RedisStore {
             .ensure_connected(self.connection.deadline())
             .await?;
 
-        let info = match self.try_command(redis::cmd("INFO").arg("default")).await? {
-            RestrictedCommandReply::Available(info) => {
-                RestrictedCommandReply::Available(into_text(info)?)
-            }
-            RestrictedCommandReply::Denied => RestrictedCommandReply::Denied,
-            RestrictedCommandReply::Unsupported => RestrictedCommandReply::Unsupported,
-        };
+        let info_reply = self.try_command(redis::cmd("INFO").arg("default")).await?;
+        let info = info_reply.try_map(into_text)?;
 
         let mut get = redis::cmd("CONFIG");
         get.arg("GET").arg(&SETTINGS);
-        let settings = match self.try_command(&get).await? {
-            RestrictedCommandReply::Available(reply) => {
-                RestrictedCommandReply::Available(parse_pairs(reply)?)
-            }
-            RestrictedCommandReply::Denied => RestrictedCommandReply::Denied,
-            RestrictedCommandReply::Unsupported => RestrictedCommandReply::Unsupported,
-        };
+        let settings = self.try_command(&get).await?.try_map(parse_pairs)?;
 
         Ok(RedisServerInfo::from_replies(info, settings))
     }
@@ -225,7 +214,7 @@ impl RedisStore {
     }
 
     /// Times several round trips. Returns the server's clock offset, measured by the fastest one,
-    /// and the spread of their durations.
+    /// and a summary of their durations.
     async fn time_round_trips(&self) -> Result<(ClockSkew, LatencySummary), StoreError> {
         let mut round_trips = Vec::with_capacity(CALLS_TIMED);
         let mut best_estimate: Option<ClockSkew> = None;

@@ -259,7 +259,7 @@ fn read_exported_job(
     record: u64,
     reply: &mut ArrayReplyReader,
     now_us: u64,
-    id_memory: IdRetention,
+    id_retention: IdRetention,
 ) -> Result<Option<ExportedJob>, StoreError> {
     let text = reply.next_bytes()?;
     let past = reply.next_bytes()?;
@@ -297,7 +297,7 @@ fn read_exported_job(
             runner: &runner,
             cancel: recall == format!("{} {} c", lease.session, lease.token),
         };
-        exported.take_back(&lost, id_memory, now_us);
+        exported.take_back(&lost, id_retention, now_us);
         owner = Some(LeaseOwner {
             session: lease.session,
             token: lease.token,

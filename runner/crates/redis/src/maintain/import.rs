@@ -17,21 +17,21 @@ use crate::format::record::{
 use crate::format::reply::{ArrayReplyReader, into_number, into_text, unexpected_data};
 
 /// The field of `meta` that has a note.
-fn note_field(line: &str, topic: &str) -> String {
-    match (line, topic) {
+fn note_field(series: &str, topic: &str) -> String {
+    match (series, topic) {
         ("", "") => "copied".to_owned(),
-        (_, "") => format!("from:{line}"),
-        (_, MARK) => format!("mark:{line}"),
-        _ => format!("from:{line}:{topic}"),
+        (_, "") => format!("from:{series}"),
+        (_, MARK) => format!("mark:{series}"),
+        _ => format!("from:{series}:{topic}"),
     }
 }
 
 #[async_trait]
 impl CopyNotes for RedisStore {
-    async fn copy_note(&self, line: &str, topic: &str) -> Result<Option<String>, StoreError> {
+    async fn copy_note(&self, series: &str, topic: &str) -> Result<Option<String>, StoreError> {
         let mut cmd = redis::cmd("HGET");
         cmd.arg(self.keys.global("meta"))
-            .arg(note_field(line, topic));
+            .arg(note_field(series, topic));
         match self
             .connection
             .run_command(&cmd, ResendPolicy::Once)
@@ -44,11 +44,11 @@ impl CopyNotes for RedisStore {
 
     async fn set_copy_note(
         &self,
-        line: &str,
+        series: &str,
         topic: &str,
         text: Option<&str>,
     ) -> Result<(), StoreError> {
-        let field = note_field(line, topic);
+        let field = note_field(series, topic);
         // The call reserves no numbers. Without a text, it deletes the note.
         let mut args = vec!["0", &field];
         args.extend(text);
@@ -195,7 +195,7 @@ fn to_arguments(values: &[&dyn ToString]) -> Vec<Vec<u8>> {
 /// The arguments of a job for import.lua.
 fn job_arguments(
     exported: &ExportedJob,
-    over: Option<&[u8]>,
+    expected_last_event: Option<&[u8]>,
     id_from: u64,
     lanes: &NumberedLanes,
 ) -> Vec<Vec<u8>> {
@@ -218,7 +218,7 @@ fn job_arguments(
         (exported.holds_key, "h"),
         (exported.is_first, "f"),
         (exported.is_member, "m"),
-        (over.is_some(), "o"),
+        (expected_last_event.is_some(), "o"),
     ];
     let flags: String = flags
         .into_iter()
@@ -236,7 +236,7 @@ fn job_arguments(
         progress.unwrap_or_default().into(),
         flags.into(),
         record_id_text(id_from).into(),
-        over.unwrap_or_default().to_vec(),
+        expected_last_event.unwrap_or_default().to_vec(),
     ];
     for log in &exported.logs {
         args.extend([

@@ -62,32 +62,32 @@ impl ChangeJobs for RedisStore {
     async fn amend(
         &self,
         job: &JobRef,
-        edit: &JobAmendment,
+        amendment: &JobAmendment,
         by: &str,
     ) -> Result<JobChangeOutcome, StoreError> {
-        edit.check()?;
+        amendment.check()?;
 
-        let requeue = if edit.requeue { "requeue" } else { "" };
-        let payload = match &edit.payload {
+        let requeue = if amendment.requeue { "requeue" } else { "" };
+        let payload = match &amendment.payload {
             Some(payload) => [b"=", &payload[..]].concat(),
             None => Vec::new(),
         };
-        let meta = serde_json::json!(edit.meta).to_string();
+        let meta = serde_json::json!(amendment.meta).to_string();
         let options = [message_of(by)?.into(), requeue.into(), payload, meta.into()];
 
         let jobs = std::slice::from_ref(job);
-        let verdicts = self
+        let outcomes = self
             .locate_and_change(&self.scripts.edit, &options, jobs)
             .await?;
-        Ok(verdicts[0])
+        Ok(outcomes[0])
     }
 
     async fn release(&self, job: &JobRef) -> Result<JobChangeOutcome, StoreError> {
         let jobs = std::slice::from_ref(job);
-        let verdicts = self
+        let outcomes = self
             .locate_and_change(&self.scripts.release, &[], jobs)
             .await?;
-        Ok(verdicts[0])
+        Ok(outcomes[0])
     }
 }
 
@@ -100,14 +100,14 @@ fn clamped_due_text(due: DueTime) -> String {
 }
 
 impl RedisStore {
-    /// Runs a script that takes the lane and record id of each job, and returns a verdict for each.
+    /// Runs a script that takes the lane and record id of each job, and returns each job's outcome.
     async fn locate_and_change(
         &self,
         script: &LuaScript,
         options: &[Vec<u8>],
         jobs: &[JobRef],
     ) -> Result<Vec<JobChangeOutcome>, StoreError> {
-        let mut verdicts = vec![JobChangeOutcome::NotFound; jobs.len()];
+        let mut outcomes = vec![JobChangeOutcome::NotFound; jobs.len()];
         let mut pending: Vec<usize> = (0..jobs.len()).collect();
 
         for _ in 0..LOOKUPS_MAX {
@@ -122,10 +122,10 @@ impl RedisStore {
 
             pending.clear();
             let answers = self.change_located(script, options, &located).await?;
-            for ((index, _), verdict) in located.iter().zip(answers) {
-                verdicts[*index] = verdict;
+            for ((index, _), outcome) in located.iter().zip(answers) {
+                outcomes[*index] = outcome;
                 // The job existed a moment ago. A newer job may have its id now.
-                if verdict == JobChangeOutcome::NotFound {
+                if outcome == JobChangeOutcome::NotFound {
                     pending.push(*index);
                 }
             }
@@ -133,7 +133,7 @@ impl RedisStore {
                 break;
             }
         }
-        Ok(verdicts)
+        Ok(outcomes)
     }
 
     async fn change_located(
@@ -149,9 +149,9 @@ impl RedisStore {
             self.require_gates().await?;
         }
 
-        let mut verdicts = Vec::with_capacity(located.len());
-        while verdicts.len() < located.len() {
-            let remaining = &located[verdicts.len()..];
+        let mut outcomes = Vec::with_capacity(located.len());
+        while outcomes.len() < located.len() {
+            let remaining = &located[outcomes.len()..];
             let step = &remaining[..remaining.len().min(JOBS_PER_SCRIPT)];
             let lanes = NumberedLanes::new(step.iter().map(|(_, location)| location.lane.clone()));
             // Only a cancel ends jobs, and it changes no finished one.
@@ -176,20 +176,20 @@ impl RedisStore {
                 .run_script(script, &self.lane_keys(&lanes), &args, ResendPolicy::Never)
                 .await?;
 
-            let count_before = verdicts.len();
-            read_verdicts(reply, &mut verdicts)?;
-            if verdicts.len() == count_before || verdicts.len() > located.len() {
+            let count_before = outcomes.len();
+            read_verdicts(reply, &mut outcomes)?;
+            if outcomes.len() == count_before || outcomes.len() > located.len() {
                 return Err(unexpected_data("verdicts for other jobs"));
             }
         }
-        Ok(verdicts)
+        Ok(outcomes)
     }
 }
 
-fn read_verdicts(reply: Value, verdicts: &mut Vec<JobChangeOutcome>) -> Result<(), StoreError> {
+fn read_verdicts(reply: Value, outcomes: &mut Vec<JobChangeOutcome>) -> Result<(), StoreError> {
     let mut items = ArrayReplyReader::new(reply)?;
     while !items.is_empty() {
-        let verdict = match items.next_text()?.as_str() {
+        let outcome = match items.next_text()?.as_str() {
             "done" => JobChangeOutcome::Done,
             "asked" => JobChangeOutcome::Asked,
             "notfound" => JobChangeOutcome::NotFound,
@@ -198,7 +198,7 @@ fn read_verdicts(reply: Value, verdicts: &mut Vec<JobChangeOutcome>) -> Result<(
                 Err(_) => return Err(unexpected_data("an unknown verdict")),
             },
         };
-        verdicts.push(verdict);
+        outcomes.push(outcome);
     }
     Ok(())
 }

@@ -29,14 +29,14 @@ struct LanesToCount {
 impl CountJobs for RedisStore {
     async fn counts_by_lane(
         &self,
-        which: QueueSelection<'_>,
+        selection: QueueSelection<'_>,
     ) -> Result<(NamespaceCounts, BacklogsByLane), StoreError> {
-        let lanes = self.count_lanes(which).await?;
+        let lanes = self.count_lanes(selection).await?;
         Ok((lanes.counts, lanes.backlogs))
     }
 
-    async fn count_lanes(&self, which: QueueSelection<'_>) -> Result<LaneCounts, StoreError> {
-        self.count_lanes_with_busy(which, &[]).await
+    async fn count_lanes(&self, selection: QueueSelection<'_>) -> Result<LaneCounts, StoreError> {
+        self.count_lanes_with_busy(selection, &[]).await
     }
 
     async fn takes_jobs(&self) -> Result<(), StoreError> {
@@ -54,25 +54,25 @@ impl CountJobs for RedisStore {
 }
 
 impl RedisStore {
-    /// Selects the lanes that `which` asks for. The queues in `busy` count as busy.
+    /// The lanes of the selected queues. The queues in `busy` count as busy.
     async fn lanes_to_count(
         &self,
-        which: QueueSelection<'_>,
+        selection: QueueSelection<'_>,
         busy: &[Name],
     ) -> Result<LanesToCount, StoreError> {
-        let (mut lanes, is_partial) = match which {
+        let (mut lanes, is_partial) = match selection {
             QueueSelection::All | QueueSelection::One(_) => (self.all_lanes().await?, false),
             QueueSelection::Busy => (self.listed_lanes().await?, self.has_unlisted_lanes().await?),
             QueueSelection::None => (Vec::new(), true),
         };
-        let is_wanted = |queue: &Name| match which {
+        let is_wanted = |queue: &Name| match selection {
             QueueSelection::All | QueueSelection::Busy => true,
             QueueSelection::One(one) => queue == one,
             QueueSelection::None => false,
         };
         lanes.retain(|lane| is_wanted(&lane.queue));
 
-        let mut paused = if which == QueueSelection::None {
+        let mut paused = if selection == QueueSelection::None {
             Vec::new()
         } else {
             self.paused_queues().await?
@@ -85,7 +85,7 @@ impl RedisStore {
             .chain(busy)
             .filter(|queue| !listed.contains(queue))
             .collect();
-        if which == QueueSelection::Busy && !unlisted.is_empty() {
+        if selection == QueueSelection::Busy && !unlisted.is_empty() {
             // Idle but paused queues are counted too.
             let all = self.all_lanes().await?;
             lanes.extend(
@@ -104,14 +104,14 @@ impl RedisStore {
     /// Like `count_lanes`, but also treats the queues in `busy` as busy.
     pub(crate) async fn count_lanes_with_busy(
         &self,
-        which: QueueSelection<'_>,
+        selection: QueueSelection<'_>,
         busy: &[Name],
     ) -> Result<LaneCounts, StoreError> {
         let LanesToCount {
             lanes,
             paused_queues,
             is_partial,
-        } = self.lanes_to_count(which, busy).await?;
+        } = self.lanes_to_count(selection, busy).await?;
 
         let mut queues: BTreeMap<Name, QueueCounts> = BTreeMap::new();
         for queue in paused_queues {

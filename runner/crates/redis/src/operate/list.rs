@@ -1,4 +1,5 @@
-//! Finds and lists jobs in bounded steps, in the order of [`listing`](hourhand_store::listing).
+//! Finds and lists jobs in bounded steps, in the order of
+//! [`listing`](hourhand_store::operate::listing).
 
 use std::cmp::Ordering;
 use std::collections::HashMap;
@@ -30,6 +31,25 @@ const SKIPPING_STEP_MIN: usize = 10;
 const SHARD_SEPARATOR: char = '_';
 /// Members are digits, so this text sorts after all of them.
 const AFTER_ALL_MEMBERS: &str = "~";
+
+/// How lua/operate/list.lua walks through indexes.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum IndexScanOrder {
+    Ascending,
+    /// Ascending, and [skips](skips_untried) most jobs that have used no attempt.
+    AscendingTried,
+    Descending,
+}
+
+impl IndexScanOrder {
+    fn script_argument(self) -> &'static str {
+        match self {
+            Self::Ascending => "asc",
+            Self::AscendingTried => "tried",
+            Self::Descending => "desc",
+        }
+    }
+}
 
 /// An entry of an index.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -315,15 +335,13 @@ impl RedisStore {
             });
         }
 
-        let direction = if skips_untried(query) { "tried" } else { "asc" };
-        let mut step = self
-            .merge_indexes(
-                &indexes,
-                direction,
-                after,
-                step_size(ListingPhase::Waiting, query),
-            )
-            .await?;
+        let order = if skips_untried(query) {
+            IndexScanOrder::AscendingTried
+        } else {
+            IndexScanOrder::Ascending
+        };
+        let limit = step_size(ListingPhase::Waiting, query);
+        let mut step = self.merge_indexes(&indexes, order, after, limit).await?;
         if let Some(now_ms) = now_ms
             && wants(JobState::Ready)
         {
@@ -350,13 +368,9 @@ impl RedisStore {
             }
         }
 
+        let limit = entries_of(ListingPhase::Finished, query);
         let mut step = self
-            .merge_indexes(
-                &indexes,
-                "desc",
-                after,
-                entries_of(ListingPhase::Finished, query),
-            )
+            .merge_indexes(&indexes, IndexScanOrder::Descending, after, limit)
             .await?;
         if let Some(since_ms) = query.since_ms {
             step.keep_while(|entry| entry.score >= since_ms);
@@ -405,19 +419,18 @@ impl RedisStore {
         Ok(IndexEntryPage { entries, has_more })
     }
 
-    /// Up to `limit` entries after `after` from all indexes, merged. `list.lua` describes
-    /// `direction`.
+    /// Up to `limit` entries after `after` from all indexes, merged.
     async fn merge_indexes(
         &self,
         indexes: &[String],
-        direction: &str,
+        order: IndexScanOrder,
         after: Option<IndexEntry>,
         limit: usize,
     ) -> Result<IndexEntryPage, StoreError> {
         let (score, member) = after
             .map(|entry| (entry.score.to_string(), entry.member))
             .unwrap_or_default();
-        let args = [direction, &score, &member, &limit.to_string()];
+        let args = [order.script_argument(), &score, &member, &limit.to_string()];
 
         let mut entries: Vec<IndexEntry> = Vec::new();
         let mut has_more = false;
@@ -435,7 +448,7 @@ impl RedisStore {
 
             entries.sort_unstable_by(|a, b| {
                 let ascending = (a.score, &a.member).cmp(&(b.score, &b.member));
-                if direction == "desc" {
+                if order == IndexScanOrder::Descending {
                     ascending.reverse()
                 } else {
                     ascending

@@ -17,7 +17,7 @@ const READ_JOBS_MAX: usize = 250;
 /// The items for each job in the reply of lua/operate/view.lua.
 const ITEMS_PER_VIEW: usize = 6;
 
-/// Where a job is stored: its record id and its lane.
+/// The location of a job within a store or shard.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct JobLocation {
     pub(crate) record: u64,

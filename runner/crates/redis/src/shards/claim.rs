@@ -17,7 +17,7 @@ use super::map::{ShardMap, stable_hash};
 use super::moving::LaneAwaitingMove;
 use super::{ClusterStore, HOME_SHARD, global_record_id};
 
-/// The head of a lane that was not checked. It counts as due, so the runner claims again.
+/// The next due time of a lane that was not checked. It has passed, so the runner claims again.
 const MAY_BE_DUE: LaneNextDue = LaneNextDue {
     due_ms: Some(1),
     suspect_ms: None,
@@ -40,7 +40,7 @@ struct MultiShardClaim {
     is_home_only: Vec<bool>,
     due: Vec<ClaimedJob>,
     prefetched: Vec<ClaimedJob>,
-    /// The head (next due times) of each lane, by shard and index of the lane.
+    /// By shard and index of the lane.
     heads: BTreeMap<(usize, usize), LaneNextDue>,
     damaged: u64,
     /// The slowest clock among the shards that returned jobs, or else among all that answered. With
@@ -100,17 +100,17 @@ impl MultiShardClaim {
     fn into_claimed(self, request: &ClaimRequest) -> ClaimReply {
         let Self {
             due: mut jobs,
-            prefetched: ahead,
+            prefetched,
             damaged,
             clock,
             beat,
             ..
         } = self;
-        jobs.extend(ahead);
+        jobs.extend(prefetched);
 
         let mut heads = vec![LaneNextDue::default(); request.lanes.len()];
-        for ((_shard, index), head) in self.heads {
-            heads[index] = heads[index].or_earlier(head);
+        for ((_shard, index), next_due) in self.heads {
+            heads[index] = heads[index].or_earlier(next_due);
         }
 
         let now_us = clock.map_or(0, |clock| clock.now_us());
@@ -151,9 +151,9 @@ impl ClaimJobs for ClusterStore {
 
         let map = self.cached_map();
         if map.uses_only_home() {
-            let claimed = self.home_shard().claim(request).await?;
-            self.record_claim_beat(request, HOME_SHARD, claimed.beat);
-            return Ok(claimed);
+            let reply = self.home_shard().claim(request).await?;
+            self.record_claim_beat(request, HOME_SHARD, reply.beat);
+            return Ok(reply);
         }
 
         let mut claiming = MultiShardClaim {
@@ -173,7 +173,7 @@ impl ClaimJobs for ClusterStore {
         for lane in &unmoved {
             claiming
                 .heads
-                .insert((lane.shard, lane.lane_index), lane.head);
+                .insert((lane.shard, lane.lane_index), lane.next_due);
         }
 
         let mut turns = self.shards_to_ask(&map, &claiming, asks_all_shards);
@@ -249,11 +249,11 @@ impl ClusterStore {
         for shard in map.used_shards() {
             let cache = self.head_cache(shard).lock();
             for index in claiming.lane_indexes_in(shard) {
-                let head = match cache.get(&request.lanes[index].lane) {
+                let next_due = match cache.get(&request.lanes[index].lane) {
                     Some(cached) if !claiming.is_home_only[index] => cached,
                     _ => MAY_BE_DUE,
                 };
-                claiming.heads.entry((shard, index)).or_insert(head);
+                claiming.heads.entry((shard, index)).or_insert(next_due);
             }
         }
     }
@@ -320,12 +320,12 @@ impl ClusterStore {
 
         let cache = self.head_cache(shard);
         let cache_generation = cache.lock().generation;
-        let claimed = self.shard(shard).claim_down_to(&request, lowest).await?;
+        let reply = self.shard(shard).claim_down_to(&request, lowest).await?;
 
         // Keep the slowest clock. The first shard with jobs replaces those without.
         let received_at = monotonic();
-        let clock = StoreClock::new(claimed.now_us, received_at);
-        if !claiming.has_jobs() && !claimed.jobs.is_empty() {
+        let clock = StoreClock::new(reply.now_us, received_at);
+        if !claiming.has_jobs() && !reply.jobs.is_empty() {
             claiming.clock = None;
         }
         claiming.clock = claiming
@@ -334,36 +334,36 @@ impl ClusterStore {
             .chain([clock])
             .min_by_key(|clock| clock.us_at(received_at));
 
-        if claimed.beat < beat {
+        if reply.beat < beat {
             return Ok(JobsLeftInShard::Unknown);
         }
-        let runner_beat = self.record_claim_beat(&claiming.remaining, shard, claimed.beat);
+        let runner_beat = self.record_claim_beat(&claiming.remaining, shard, reply.beat);
         claiming.beat = claiming.beat.max(runner_beat);
-        claiming.damaged += claimed.damaged;
+        claiming.damaged += reply.damaged;
 
-        let now_ms = claimed.now_us / 1_000;
+        let now_ms = reply.now_us / 1_000;
         let next_lower = Priority::ALL.into_iter().find(|lower| *lower > lowest);
-        let last_due = claimed
+        let last_due = reply
             .jobs
             .iter()
             .rfind(|job| job.due_ms <= now_ms && !job.is_suspect());
         let highest_left = last_due.map(|job| job.job.priority).or(next_lower);
 
-        for mut job in claimed.jobs {
+        for mut job in reply.jobs {
             let is_due = job.due_ms <= now_ms;
             job.lease.record = global_record_id(shard, job.lease.record);
             claiming.add_job(job, is_due);
         }
-        for (&index, &head) in lane_indexes.iter().zip(&claimed.heads) {
-            claiming.heads.insert((shard, index), head);
+        for (&index, &next_due) in lane_indexes.iter().zip(&reply.heads) {
+            claiming.heads.insert((shard, index), next_due);
         }
 
-        let has_more_by = |ms| claimed.next_due_ms.is_some_and(|due_ms| due_ms <= ms);
+        let has_more_by = |ms| reply.next_due_ms.is_some_and(|due_ms| due_ms <= ms);
         let mut cache = cache.lock();
         cache.clock = Some(clock);
         cache.is_drained = !has_more_by(now_ms);
         let lanes = request.lanes.into_iter().map(|claim| claim.lane);
-        cache.store_unless_stale(cache_generation, lanes.zip(claimed.heads), highest_left);
+        cache.store_unless_stale(cache_generation, lanes.zip(reply.heads), highest_left);
 
         match next_lower {
             Some(priority) if has_more_by(now_ms + request.look_ahead_ms) => {

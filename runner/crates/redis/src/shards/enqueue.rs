@@ -75,12 +75,12 @@ impl ClusterStore {
         let unanswered: Vec<usize> = (0..jobs.len())
             .filter(|index| answers[*index].is_none())
             .collect();
-        let requests: Vec<ShardPlacementRequest<'_>> = unanswered
+        let routing: Vec<ShardPlacementRequest<'_>> = unanswered
             .iter()
             .map(|index| ShardPlacementRequest::from(&jobs[*index]))
             .collect();
         let (placements, version) = self
-            .choose_shards(&requests, is_retry)
+            .choose_shards(&routing, is_retry)
             .await
             .map_err(as_nothing_written)?;
 
@@ -154,7 +154,8 @@ impl ClusterStore {
         combine_shard_errors(&errors, was_any_rejected)
     }
 
-    /// Whether a job whose id is [taken](Place::Taken) is a duplicate. Otherwise it is in conflict.
+    /// Whether a job whose id is [taken](ShardPlacement::IdTaken) is a duplicate. Otherwise it is
+    /// in conflict.
     pub(super) async fn is_duplicate(&self, job: &NewJob, id: &JobId) -> Result<bool, StoreError> {
         let holders = self.find(Some(&job.queue), id).await?;
         let is_same_kind = holders.iter().all(|holder| holder.job.kind == job.kind);

@@ -54,30 +54,30 @@ impl NextDueTimeCache {
 
     /// Whether a claim may get a job of this lane.
     pub(super) fn may_have_jobs(&self, lane: &Lane, request: &ClaimRequest) -> bool {
-        let Some(head) = self.get(lane) else {
+        let Some(next_due) = self.get(lane) else {
             return true;
         };
         let Some(clock) = self.clock else {
-            return head != LaneNextDue::default();
+            return next_due != LaneNextDue::default();
         };
 
         let horizon_ms = clock.now_us() / 1_000 + request.look_ahead_ms + 1;
-        [head.due_ms, head.suspect_ms]
+        [next_due.due_ms, next_due.suspect_ms]
             .into_iter()
             .flatten()
             .any(|due_ms| due_ms <= horizon_ms)
     }
 
-    /// Caches the heads from a reply, unless a signal or heartbeat has come since the call was
+    /// Caches the due times from a reply, unless a signal or heartbeat has come since the call was
     /// sent.
     pub(super) fn store_unless_stale(
         &mut self,
         generation_at_send: u64,
-        heads: impl Iterator<Item = (Lane, LaneNextDue)>,
+        due_times: impl Iterator<Item = (Lane, LaneNextDue)>,
         priority: Option<Priority>,
     ) {
         if self.listeners > 0 && self.generation == generation_at_send {
-            self.lanes.extend(heads);
+            self.lanes.extend(due_times);
             self.highest_priority = priority.map(|priority| (priority, monotonic()));
         }
     }
@@ -87,8 +87,8 @@ impl NextDueTimeCache {
         self.generation += 1;
         self.highest_priority = None;
 
-        if let Some(head) = self.lanes.get_mut(lane) {
-            *head = head.or_earlier(LaneNextDue {
+        if let Some(next_due) = self.lanes.get_mut(lane) {
+            *next_due = next_due.or_earlier(LaneNextDue {
                 due_ms: Some(due_ms),
                 suspect_ms: None,
             });
@@ -139,8 +139,8 @@ impl ClusterStore {
         let used_shards = self.cached_map().used_shards();
         let mut earliest = LaneNextDue::default();
         for shard in used_shards {
-            let head = self.head_cache(shard).lock().get(lane)?;
-            earliest = earliest.or_earlier(head);
+            let next_due = self.head_cache(shard).lock().get(lane)?;
+            earliest = earliest.or_earlier(next_due);
         }
 
         earliest.suspect_ms.is_none().then_some(earliest)
@@ -169,17 +169,17 @@ impl ClusterStore {
 
     /// Applies a shard's signals to its cache and passes them on, until the receiver is dropped.
     async fn forward_shard_signals(self, shard: usize, sender: mpsc::Sender<WakeSignal>) {
-        let mut wakes = self.shard(shard).wakes();
+        let mut signals = self.shard(shard).wakes();
         let cache = self.head_cache(shard);
         cache.lock().listeners += 1;
 
         loop {
-            let mut wake = tokio::select! {
-                Some(wake) = wakes.recv() => wake,
+            let mut signal = tokio::select! {
+                Some(signal) = signals.recv() => signal,
                 () = sender.closed() => break,
             };
 
-            match &mut wake {
+            match &mut signal {
                 WakeSignal::Due { lane, due_ms } => cache.lock().apply_due_signal(lane, *due_ms),
                 WakeSignal::Missed => cache.lock().clear(),
                 WakeSignal::Heads(lanes) => lanes.retain_mut(|(lane, due_ms)| {
@@ -193,7 +193,7 @@ impl ClusterStore {
             }
 
             // Ignore the error: if the receiver is gone, the `select!` above ends the loop.
-            let _ = sender.send(wake).await;
+            let _ = sender.send(signal).await;
         }
 
         let mut cache = cache.lock();

@@ -125,8 +125,8 @@ forward! {
 
 forward! {
     CopyNotes for store => store.only_shard().await?;
-    fn copy_note(line: &str, what: &str) -> Option<String>;
-    fn set_copy_note(line: &str, what: &str, text: Option<&str>) -> ();
+    fn copy_note(series: &str, topic: &str) -> Option<String>;
+    fn set_copy_note(series: &str, topic: &str, text: Option<&str>) -> ();
 }
 
 forward! {

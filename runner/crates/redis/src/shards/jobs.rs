@@ -47,17 +47,17 @@ impl ClusterStore {
     }
 
     /// Applies the change in this shard to the jobs that were not found so far, and updates their
-    /// verdicts.
+    /// outcomes.
     async fn change_in_shard(
         &self,
         shard: usize,
         jobs: &[JobRef],
         change: JobChange,
         by: &str,
-        verdicts: &mut [JobChangeOutcome],
+        outcomes: &mut [JobChangeOutcome],
     ) -> Result<(), StoreError> {
         let indexes: Vec<usize> = (0..jobs.len())
-            .filter(|index| verdicts[*index] == JobChangeOutcome::NotFound)
+            .filter(|index| outcomes[*index] == JobChangeOutcome::NotFound)
             .collect();
         if indexes.is_empty() {
             return Ok(());
@@ -65,8 +65,8 @@ impl ClusterStore {
 
         let not_found: Vec<JobRef> = indexes.iter().map(|index| jobs[*index].clone()).collect();
         let answers = self.shard(shard).change(&not_found, change, by).await?;
-        for (index, verdict) in indexes.into_iter().zip(answers) {
-            verdicts[index] = verdict;
+        for (index, outcome) in indexes.into_iter().zip(answers) {
+            outcomes[index] = outcome;
         }
         Ok(())
     }
@@ -108,7 +108,7 @@ impl FindJobs for ClusterStore {
     async fn life(&self, job: &JobRef) -> Result<Option<JobLifecycleFlags>, StoreError> {
         match self.shard_holding(job).await?.life(job).await? {
             None => self.shard_holding_after_relay(job).await?.life(job).await,
-            life => Ok(life),
+            flags => Ok(flags),
         }
     }
 }
@@ -123,7 +123,7 @@ impl ChangeJobs for ClusterStore {
         change: JobChange,
         by: &str,
     ) -> Result<Vec<JobChangeOutcome>, StoreError> {
-        let mut verdicts = vec![JobChangeOutcome::NotFound; jobs.len()];
+        let mut outcomes = vec![JobChangeOutcome::NotFound; jobs.len()];
         let mut relay_result = self.relay_all_outboxes().await;
         if self.cached_map().uses_only_home() {
             relay_result?;
@@ -132,18 +132,18 @@ impl ChangeJobs for ClusterStore {
 
         let change_result: Result<(), StoreError> = async {
             for shard in shards_to_search_first(&self.cached_map(), jobs) {
-                self.change_in_shard(shard, jobs, change, by, &mut verdicts)
+                self.change_in_shard(shard, jobs, change, by, &mut outcomes)
                     .await?;
             }
 
-            if relay_result.is_ok() && verdicts.contains(&JobChangeOutcome::NotFound) {
+            if relay_result.is_ok() && outcomes.contains(&JobChangeOutcome::NotFound) {
                 relay_result = self.relay_all_outboxes().await;
             }
-            self.change_in_shard(HOME_SHARD, jobs, change, by, &mut verdicts)
+            self.change_in_shard(HOME_SHARD, jobs, change, by, &mut outcomes)
                 .await?;
 
             // A job that was not found may be in an outbox.
-            if verdicts.contains(&JobChangeOutcome::NotFound) {
+            if outcomes.contains(&JobChangeOutcome::NotFound) {
                 relay_result
             } else {
                 Ok(())
@@ -152,11 +152,11 @@ impl ChangeJobs for ClusterStore {
         .await;
 
         match change_result {
-            Ok(()) => Ok(verdicts),
+            Ok(()) => Ok(outcomes),
             Err(error)
-                if verdicts
+                if outcomes
                     .iter()
-                    .all(|verdict| *verdict == JobChangeOutcome::NotFound) =>
+                    .all(|outcome| *outcome == JobChangeOutcome::NotFound) =>
             {
                 Err(error)
             }
@@ -170,15 +170,20 @@ impl ChangeJobs for ClusterStore {
     async fn amend(
         &self,
         job: &JobRef,
-        edit: &JobAmendment,
+        amendment: &JobAmendment,
         by: &str,
     ) -> Result<JobChangeOutcome, StoreError> {
-        match self.shard_holding(job).await?.amend(job, edit, by).await? {
+        match self
+            .shard_holding(job)
+            .await?
+            .amend(job, amendment, by)
+            .await?
+        {
             JobChangeOutcome::NotFound => {
                 let shard = self.shard_holding_after_relay(job).await?;
-                shard.amend(job, edit, by).await
+                shard.amend(job, amendment, by).await
             }
-            verdict => Ok(verdict),
+            outcome => Ok(outcome),
         }
     }
 
@@ -190,7 +195,7 @@ impl ChangeJobs for ClusterStore {
                     .release(job)
                     .await
             }
-            verdict => Ok(verdict),
+            outcome => Ok(outcome),
         }
     }
 }

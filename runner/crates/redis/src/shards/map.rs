@@ -28,7 +28,8 @@ pub(super) struct ShardMap {
     pub(super) overfull: BTreeMap<usize, u64>,
 }
 
-/// All values that a setting has had, the current one last. The default is 1.
+/// All numbers of shards that a namespace or a queue (as buckets) was ever spread over, the current
+/// one last. The default is 1.
 #[derive(Debug, Default)]
 struct SettingHistory(Vec<usize>);
 

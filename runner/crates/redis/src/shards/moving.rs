@@ -33,7 +33,7 @@ pub(super) struct LaneAwaitingMove {
     /// The index of the lane in the claim.
     pub(super) lane_index: usize,
     /// When to claim again.
-    pub(super) head: LaneNextDue,
+    pub(super) next_due: LaneNextDue,
     /// Whether some of them are due, and wait for shard 0 to want them.
     pub(super) has_backlog: bool,
 }
@@ -49,7 +49,7 @@ impl ClusterStore {
     ) -> Result<Vec<LaneAwaitingMove>, StoreError> {
         let home_clock = self.head_cache(HOME_SHARD).lock().clock;
         let horizon_ms = match home_clock {
-            // Without a beat, the caller gets no signals that keep the heads up to date.
+            // Without a beat, the caller gets no signals that keep the cache up to date.
             Some(clock) if request.beat > 0 => {
                 Some(clock.now_us() / 1_000 + request.look_ahead_ms + 1)
             }
@@ -64,17 +64,17 @@ impl ClusterStore {
                     continue;
                 }
 
-                let cached_head = self.head_cache(shard).lock().get(&claim.lane);
-                if let Some(head) = cached_head
+                let cached = self.head_cache(shard).lock().get(&claim.lane);
+                if let Some(next_due) = cached
                     && let Some(horizon_ms) = horizon_ms
-                    && head.due_ms.is_none_or(|due_ms| due_ms > horizon_ms)
-                    && head.suspect_ms.is_none()
+                    && next_due.due_ms.is_none_or(|due_ms| due_ms > horizon_ms)
+                    && next_due.suspect_ms.is_none()
                 {
                     // No job is due yet.
                     unmoved.push(LaneAwaitingMove {
                         shard,
                         lane_index,
-                        head,
+                        next_due,
                         has_backlog: false,
                     });
                 } else {
@@ -193,30 +193,30 @@ impl ClusterStore {
         }
 
         let mut unmoved = Vec::new();
-        let mut cacheable_heads = Vec::new();
+        let mut cacheable = Vec::new();
         for (lane_index, lane) in lane_indexes.into_iter().zip(lanes.list) {
-            let mut head = LaneNextDue {
+            let mut next_due = LaneNextDue {
                 due_ms: reply.next_optional_number()?,
                 suspect_ms: None,
             };
 
-            let has_backlog = head.due_ms.is_some_and(|due_ms| due_ms <= *due_by_ms);
+            let has_backlog = next_due.due_ms.is_some_and(|due_ms| due_ms <= *due_by_ms);
             if !has_backlog {
-                cacheable_heads.push((lane, head));
+                cacheable.push((lane, next_due));
             } else if !has_moved {
-                head.due_ms = Some(due_by_ms + BACKLOG_POLL_MS);
+                next_due.due_ms = Some(due_by_ms + BACKLOG_POLL_MS);
             }
             unmoved.push(LaneAwaitingMove {
                 shard,
                 lane_index,
-                head,
+                next_due,
                 has_backlog,
             });
         }
 
         cache
             .lock()
-            .store_unless_stale(cache_generation, cacheable_heads.into_iter(), None);
+            .store_unless_stale(cache_generation, cacheable.into_iter(), None);
         Ok(unmoved)
     }
 }

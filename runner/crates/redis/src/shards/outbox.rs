@@ -271,7 +271,7 @@ impl ClusterStore {
         let [_, outbox, _] = store.keys.sharding_keys();
         let keys = [store.lane_keys(&lanes), vec![outbox, String::new()]].concat();
         let keys: Vec<&str> = keys.iter().map(String::as_str).collect();
-        let requests: Vec<ShardPlacementRequest<'_>> = entries
+        let routing: Vec<ShardPlacementRequest<'_>> = entries
             .iter()
             .map(|entry| entry.placement_request(from))
             .collect();
@@ -280,7 +280,7 @@ impl ClusterStore {
             // A job may be sent to shard 0 because its own shard rejected it, and must not be sent
             // back.
             let asks_own_shard = attempt > 0 || to == HOME_SHARD;
-            let (placements, version) = self.choose_shards(&requests, asks_own_shard).await?;
+            let (placements, version) = self.choose_shards(&routing, asks_own_shard).await?;
 
             let mut guard = ShardPlacementGuard::for_map_version(version);
             let mut forwards = false;

@@ -15,13 +15,13 @@ use super::{ClusterStore, HOME_SHARD, group_by_shard, run_concurrently};
 
 #[async_trait]
 impl ApplyOutboxRows for ClusterStore {
-    async fn apply_rows(&self, call: &OutboxRowBatch) -> Result<Vec<OutboxRowReply>, StoreError> {
-        call.check()?;
+    async fn apply_rows(&self, batch: &OutboxRowBatch) -> Result<Vec<OutboxRowReply>, StoreError> {
+        batch.check()?;
 
-        let mut answers = vec![None; call.rows.len()];
+        let mut answers = vec![None; batch.rows.len()];
         for attempt in 0..PLACEMENT_TRIES {
             let is_retry = attempt > 0;
-            self.apply_unanswered(call, &mut answers, is_retry).await?;
+            self.apply_unanswered(batch, &mut answers, is_retry).await?;
             if answers.iter().all(Option::is_some) {
                 return Ok(answers.into_iter().flatten().collect());
             }
@@ -55,7 +55,7 @@ impl ClusterStore {
     /// Tries once to apply the rows that have no answer yet.
     async fn apply_unanswered(
         &self,
-        call: &OutboxRowBatch,
+        batch: &OutboxRowBatch,
         answers: &mut [Option<OutboxRowReply>],
         is_retry: bool,
     ) -> Result<(), StoreError> {
@@ -64,7 +64,7 @@ impl ClusterStore {
             .collect();
         let actions: Vec<&OutboxRowAction> = unanswered
             .iter()
-            .map(|index| &call.rows[*index].action)
+            .map(|index| &batch.rows[*index].action)
             .collect();
 
         let mut stored_placements = self.locate_targets(&actions).await?.into_iter();
@@ -128,7 +128,7 @@ impl ClusterStore {
 
         let groups = group_by_shard(placed);
         let applied = run_concurrently(&groups, |(shard, rows)| {
-            self.apply_in_shard(*shard, version, call, rows)
+            self.apply_in_shard(*shard, version, batch, rows)
         })
         .await?;
         for (rows, shard_answers) in groups.values().zip(applied) {
@@ -182,24 +182,24 @@ impl ClusterStore {
         &self,
         shard: usize,
         version: u64,
-        call: &OutboxRowBatch,
+        batch: &OutboxRowBatch,
         rows: &[(usize, ShardPlacement)],
     ) -> Result<Option<Vec<OutboxRowReply>>, StoreError> {
         let mut guard = ShardPlacementGuard::for_map_version(version);
         let mut commands = Vec::with_capacity(rows.len());
         for (index, placement) in rows {
-            guard.add_local_job(placement_request(&call.rows[*index].action), *placement);
-            commands.push(call.rows[*index].clone());
+            guard.add_local_job(placement_request(&batch.rows[*index].action), *placement);
+            commands.push(batch.rows[*index].clone());
         }
 
-        let shard_call = OutboxRowBatch {
-            database: call.database.clone(),
-            retention: call.retention,
+        let shard_batch = OutboxRowBatch {
+            database: batch.database.clone(),
+            retention: batch.retention,
             rows: commands,
         };
         let answers = self
             .shard_with_guard(shard, guard)
-            .apply_rows(&shard_call)
+            .apply_rows(&shard_batch)
             .await;
         self.handle_guard_rejection(shard, version, answers).await
     }

@@ -128,8 +128,8 @@ enum IdStatusInShard {
     HeldByJob(JobState, u64),
 }
 
-/// The assumptions under which a shard was chosen. lua/includes/guard.lua checks that they still
-/// hold.
+/// The *guard* of a call: the assumptions under which its shard was chosen. lua/includes/guard.lua
+/// rejects the call unless they still hold.
 #[derive(Debug)]
 pub(crate) struct ShardPlacementGuard {
     argument: String,
@@ -154,10 +154,10 @@ impl ShardPlacementGuard {
     /// Adds a job that the call writes.
     pub(super) fn add_local_job(
         &mut self,
-        request: ShardPlacementRequest<'_>,
+        job: ShardPlacementRequest<'_>,
         placement: ShardPlacement,
     ) {
-        let Some(id) = request.id else { return };
+        let Some(id) = job.id else { return };
 
         // `-`: the id must not be reserved for shard 0. `+`: a job in this shard must have the id.
         let sign = match placement {
@@ -168,14 +168,14 @@ impl ShardPlacementGuard {
         };
 
         // Writing to a string does not fail.
-        let _ = write!(self.argument, "\n{sign}{}/{id}", request.queue);
+        let _ = write!(self.argument, "\n{sign}{}/{id}", job.queue);
     }
 
     /// Adds a job that the call puts into the outbox.
-    pub(super) fn add_outbox_job(&mut self, request: ShardPlacementRequest<'_>, shard: usize) {
-        if let Some(id) = request.id {
+    pub(super) fn add_outbox_job(&mut self, job: ShardPlacementRequest<'_>, shard: usize) {
+        if let Some(id) = job.id {
             self.outbox_targets
-                .insert((request.queue.clone(), id.clone()), shard);
+                .insert((job.queue.clone(), id.clone()), shard);
         }
     }
 
@@ -205,17 +205,17 @@ impl ClusterStore {
     /// sets `asks_own_shard`, because the job's own shard may have rejected the id as reserved.
     pub(super) async fn choose_shards(
         &self,
-        requests: &[ShardPlacementRequest<'_>],
+        jobs: &[ShardPlacementRequest<'_>],
         asks_own_shard: bool,
     ) -> Result<(Vec<ShardPlacement>, u64), StoreError> {
         if self.cached_map().version == 0 {
-            let placements = vec![ShardPlacement::In(HOME_SHARD); requests.len()];
+            let placements = vec![ShardPlacement::In(HOME_SHARD); jobs.len()];
             return Ok((placements, self.version_without_map()));
         }
 
-        let (requests, request_indexes) = deduplicate(requests);
+        let (jobs, job_indexes) = deduplicate(jobs);
         let random = getrandom::u64().unwrap_or(0);
-        let mut needs_home: Vec<bool> = requests.iter().map(|request| request.has_gate).collect();
+        let mut needs_home: Vec<bool> = jobs.iter().map(|job| job.has_gate).collect();
 
         loop {
             let map = self.cached_map();
@@ -223,10 +223,10 @@ impl ClusterStore {
                 if needs_home[index] {
                     HOME_SHARD
                 } else {
-                    map.shard_for_new_job(requests[index].queue, requests[index].id, random)
+                    map.shard_for_new_job(jobs[index].queue, jobs[index].id, random)
                 }
             };
-            let shards: Vec<usize> = (0..requests.len()).map(shard_of).collect();
+            let shards: Vec<usize> = (0..jobs.len()).map(shard_of).collect();
 
             if let Some(new) = shards.iter().find(|shard| !map.is_used(**shard)) {
                 self.add_fact(format!("used {new}")).await?;
@@ -235,12 +235,12 @@ impl ClusterStore {
             let distinct_shards = BTreeSet::from_iter(shards.clone());
             run_concurrently(distinct_shards, |shard| self.fence_older_maps(shard, &map)).await?;
 
-            let queries = id_queries(&map, &requests, &shards, asks_own_shard);
+            let queries = id_queries(&map, &jobs, &shards, asks_own_shard);
             let query_shard = |shard, indexes: Vec<usize>| {
-                let jobs = indexes
+                let queried = indexes
                     .into_iter()
-                    .map(|index| (requests[index], needs_home[index]));
-                self.query_id_statuses(shard, &map, jobs.collect())
+                    .map(|index| (jobs[index], needs_home[index]));
+                self.query_id_statuses(shard, &map, queried.collect())
             };
             let statuses = call_per_shard(queries.clone(), query_shard).await?;
 
@@ -257,7 +257,7 @@ impl ClusterStore {
                     IdStatusInShard::Moving => {
                         placements[index] = ShardPlacement::AwaitsOutbox(shard)
                     }
-                    IdStatusInShard::HeldByJob(state, due_ms) if requests[index].has_gate => {
+                    IdStatusInShard::HeldByJob(state, due_ms) if jobs[index].has_gate => {
                         placements[index] = ShardPlacement::IdTaken(state, due_ms);
                     }
                     IdStatusInShard::HeldByJob(..) => {
@@ -267,7 +267,7 @@ impl ClusterStore {
             }
 
             if !must_choose_again {
-                let in_given_order = request_indexes.into_iter().map(|index| placements[index]);
+                let in_given_order = job_indexes.into_iter().map(|index| placements[index]);
                 return Ok((in_given_order.collect(), map.version));
             }
         }
@@ -287,8 +287,8 @@ impl ClusterStore {
         let [.., reserved] = store.keys.sharding_keys();
         let keys = [store.keys.job_keys(), &[reserved]].concat();
         let mut args = Vec::with_capacity(3 * jobs.len());
-        for (request, reserves_id) in &jobs {
-            args.extend(request.id_query_arguments(shard, *reserves_id));
+        for (job, reserves_id) in &jobs {
+            args.extend(job.id_query_arguments(shard, *reserves_id));
         }
 
         let reply = store
@@ -394,22 +394,22 @@ pub(super) fn as_nothing_written(error: StoreError) -> StoreError {
     }
 }
 
-/// The ids to check in shards that may hold them, each as a shard and an index into `requests`.
+/// The ids to check in shards that may hold them, each as a shard and an index into `jobs`.
 fn id_queries(
     map: &ShardMap,
-    requests: &[ShardPlacementRequest<'_>],
+    jobs: &[ShardPlacementRequest<'_>],
     chosen_shards: &[usize],
     asks_own_shard: bool,
 ) -> Vec<(usize, usize)> {
     let mut queries = Vec::new();
 
-    for (index, request) in requests.iter().enumerate() {
-        let Some(id) = request.id else { continue };
+    for (index, job) in jobs.iter().enumerate() {
+        let Some(id) = job.id else { continue };
         // An id that contains a record id may have been generated by any shard.
         let candidates = if named_record(id).is_some() {
             map.used_shards()
         } else {
-            map.possible_shards(request.queue, id)
+            map.possible_shards(job.queue, id)
         };
 
         for shard in candidates {
@@ -421,28 +421,28 @@ fn id_queries(
     queries
 }
 
-/// Merges the requests with the same queue and id. Also returns, for each given request, its index
-/// in the merged list.
+/// Merges the jobs with the same queue and id. Also returns, for each given job, its index in the
+/// merged list.
 fn deduplicate<'a>(
-    requests: &[ShardPlacementRequest<'a>],
+    jobs: &[ShardPlacementRequest<'a>],
 ) -> (Vec<ShardPlacementRequest<'a>>, Vec<usize>) {
     let mut merged = Vec::new();
     let mut index_by_key = HashMap::new();
-    let mut indexes = Vec::with_capacity(requests.len());
+    let mut indexes = Vec::with_capacity(jobs.len());
 
-    for request in requests {
+    for job in jobs {
         // Jobs without ids share a shard, but those with gates don't draw the others into shard 0.
-        let is_gated_without_id = request.id.is_none() && request.has_gate;
-        let key = (request.queue, request.id, is_gated_without_id);
+        let is_gated_without_id = job.id.is_none() && job.has_gate;
+        let key = (job.queue, job.id, is_gated_without_id);
         let index = *index_by_key.entry(key).or_insert_with(|| {
-            merged.push(*request);
+            merged.push(*job);
             merged.len() - 1
         });
 
         let entry = &mut merged[index];
-        entry.has_gate |= request.has_gate;
-        entry.takes_id |= request.takes_id;
-        entry.relayed = entry.relayed.max(request.relayed);
+        entry.has_gate |= job.has_gate;
+        entry.takes_id |= job.takes_id;
+        entry.relayed = entry.relayed.max(job.relayed);
         indexes.push(index);
     }
     (merged, indexes)

@@ -15,17 +15,17 @@ use super::{ClusterStore, HOME_SHARD, run_concurrently};
 impl CountJobs for ClusterStore {
     async fn counts_by_lane(
         &self,
-        which: QueueSelection<'_>,
+        selection: QueueSelection<'_>,
     ) -> Result<(NamespaceCounts, BacklogsByLane), StoreError> {
-        let lanes = self.count_lanes(which).await?;
+        let lanes = self.count_lanes(selection).await?;
         Ok((lanes.counts, lanes.backlogs))
     }
 
-    async fn count_lanes(&self, which: QueueSelection<'_>) -> Result<LaneCounts, StoreError> {
+    async fn count_lanes(&self, selection: QueueSelection<'_>) -> Result<LaneCounts, StoreError> {
         let mut shards = self
-            .call_used_shards(|shard| shard.count_lanes(which))
+            .call_used_shards(|shard| shard.count_lanes(selection))
             .await?;
-        if which == QueueSelection::Busy
+        if selection == QueueSelection::Busy
             && shards.len() > 1
             && shards.iter().any(|shard| shard.counts.left_out)
         {
@@ -37,7 +37,7 @@ impl CountJobs for ClusterStore {
                 .map(|queue| queue.queue.clone())
                 .collect();
             shards = self
-                .call_used_shards(|shard| shard.count_lanes_with_busy(which, &busy))
+                .call_used_shards(|shard| shard.count_lanes_with_busy(selection, &busy))
                 .await?;
         }
 

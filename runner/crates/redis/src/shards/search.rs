@@ -185,14 +185,14 @@ impl ClusterStore {
 
 /// Searches these shards for the map, with backoff, until all have answered or the store is
 /// dropped.
-async fn retry_unavailable_shards(shared: Weak<ClusterStoreState>, mut unavailable: Vec<usize>) {
+async fn retry_unavailable_shards(state: Weak<ClusterStoreState>, mut unavailable: Vec<usize>) {
     let mut delay = RETRY_DELAY_MIN;
 
     while !unavailable.is_empty() {
         tokio::time::sleep(delay).await;
         delay = RETRY_DELAY_MAX.min(2 * delay);
 
-        let Some(store) = shared.upgrade().map(ClusterStore) else {
+        let Some(store) = state.upgrade().map(ClusterStore) else {
             return;
         };
         unavailable = store

@@ -46,17 +46,17 @@ impl ClusterStore {
         }
 
         let mut sessions = self.0.sessions.lock();
-        let beats = sessions.get_mut(&request.session)?;
-        let has_unreported_break = beats.breaks != request.beat / BEATS_PER_BREAK;
+        let tracker = sessions.get_mut(&request.session)?;
+        let has_unreported_break = tracker.breaks != request.beat / BEATS_PER_BREAK;
         if has_unreported_break {
             return None;
         }
-        beats.shards_with_loss.clear();
+        tracker.shards_with_loss.clear();
 
         let beat = if shard == HOME_SHARD {
             request.beat % BEATS_PER_BREAK
         } else {
-            beats.shards[shard].watermark().beat
+            tracker.shards[shard].watermark().beat
         };
         (beat > 0).then_some(beat)
     }
@@ -64,10 +64,10 @@ impl ClusterStore {
     /// Records the beat in a shard's reply to a claim. Returns the beat to report to the runner.
     pub(super) fn record_claim_beat(&self, request: &ClaimRequest, shard: usize, beat: u64) -> u64 {
         let breaks = request.beat / BEATS_PER_BREAK;
-        if let Some(beats) = self.0.sessions.lock().get_mut(&request.session)
-            && beats.breaks == breaks
+        if let Some(tracker) = self.0.sessions.lock().get_mut(&request.session)
+            && tracker.breaks == breaks
         {
-            beats.shards[shard].claimed(beat);
+            tracker.shards[shard].claimed(beat);
         }
 
         if shard == HOME_SHARD {
@@ -90,8 +90,8 @@ impl ClusterStore {
         let store = self.shard(shard);
         let watermark = {
             let mut sessions = self.0.sessions.lock();
-            let beats = sessions.entry(session.clone()).or_default();
-            beats.shards[shard].watermark()
+            let tracker = sessions.entry(session.clone()).or_default();
+            tracker.shards[shard].watermark()
         };
         let known_beat = if shard == HOME_SHARD {
             known_beat % BEATS_PER_BREAK
@@ -101,30 +101,30 @@ impl ClusterStore {
 
         // Reports are read from shard 0 only.
         let report = if shard == HOME_SHARD { report } else { None };
-        let (mut pulse, reports) = store
+        let (mut reply, reports) = store
             .exchange_reports(session, (info, report), known_beat, lanes)
             .await?;
-        if shard != HOME_SHARD && pulse.identity.is_empty() {
+        if shard != HOME_SHARD && reply.identity.is_empty() {
             self.restore_pauses(shard).await?;
-            pulse.identity = store.identity().await?;
+            reply.identity = store.identity().await?;
         }
 
         // Clear the cached due times, because a signal may have been lost.
         self.head_cache(shard).lock().clear();
 
         let mut sessions = self.0.sessions.lock();
-        let beats = sessions.entry(session.clone()).or_default();
-        let continuity = beats.shards[shard].check(watermark, &pulse);
-        beats.shards[shard].set_identity(&pulse.identity);
+        let tracker = sessions.entry(session.clone()).or_default();
+        let verdict = tracker.shards[shard].check(watermark, &reply);
+        tracker.shards[shard].set_identity(&reply.identity);
 
-        if continuity != DataLossVerdict::Intact && !self.cached_map().uses_only_home() {
-            beats.breaks += 1;
-            if continuity != DataLossVerdict::Forgotten {
-                beats.breaks_at_last_loss = beats.breaks;
-                beats.shards_with_loss.insert(shard);
+        if verdict != DataLossVerdict::Intact && !self.cached_map().uses_only_home() {
+            tracker.breaks += 1;
+            if verdict != DataLossVerdict::Forgotten {
+                tracker.breaks_at_last_loss = tracker.breaks;
+                tracker.shards_with_loss.insert(shard);
             }
         }
-        Ok((pulse, reports))
+        Ok((reply, reports))
     }
 
     async fn read_session_beat(
@@ -133,8 +133,10 @@ impl ClusterStore {
         session: &SessionId,
     ) -> Result<u64, StoreError> {
         let sessions = self.shard(shard).sessions().await?;
-        let registered = sessions.iter().find(|seen| seen.session == *session);
-        Ok(registered.map_or(0, |seen| seen.beat))
+        let registered = sessions
+            .iter()
+            .find(|snapshot| snapshot.session == *session);
+        Ok(registered.map_or(0, |snapshot| snapshot.beat))
     }
 
     /// Offers in-flight jobs to a shard, which restores those that it has lost.
@@ -144,8 +146,8 @@ impl ClusterStore {
         jobs: Vec<ClaimedJob>,
     ) -> Result<Vec<JobRestoreOutcome>, StoreError> {
         let is_intact = match self.0.sessions.lock().get(&jobs[0].lease.session) {
-            Some(beats) => {
-                !beats.shards_with_loss.is_empty() && !beats.shards_with_loss.contains(&shard)
+            Some(tracker) => {
+                !tracker.shards_with_loss.is_empty() && !tracker.shards_with_loss.contains(&shard)
             }
             None => false,
         };
@@ -174,28 +176,28 @@ impl ClusterStore {
 }
 
 /// Adds the heartbeat reply of another shard to that of shard 0.
-fn merge_shard_reply(pulse: &mut HeartbeatReply, shard: usize, other: HeartbeatReply) {
-    let known: BTreeSet<SessionId> = pulse
+fn merge_shard_reply(reply: &mut HeartbeatReply, shard: usize, other: HeartbeatReply) {
+    let known: BTreeSet<SessionId> = reply
         .sessions
         .iter()
-        .map(|seen| seen.session.clone())
+        .map(|snapshot| snapshot.session.clone())
         .collect();
-    for seen in other.sessions {
-        if !known.contains(&seen.session) {
-            pulse
+    for snapshot in other.sessions {
+        if !known.contains(&snapshot.session) {
+            reply
                 .sessions
-                .push(SessionSnapshot::heard(seen.session, 0, 0, ""));
+                .push(SessionSnapshot::heard(snapshot.session, 0, 0, ""));
         }
     }
 
     for mut recall in other.recalls {
         recall.record = global_record_id(shard, recall.record);
-        pulse.recalls.push(recall);
+        reply.recalls.push(recall);
     }
 
-    pulse.next_due_ms = pulse.next_due_ms.into_iter().chain(other.next_due_ms).min();
-    pulse.leased |= other.leased;
-    pulse.lanes += other.lanes;
+    reply.next_due_ms = reply.next_due_ms.into_iter().chain(other.next_due_ms).min();
+    reply.leased |= other.leased;
+    reply.lanes += other.lanes;
 }
 
 #[async_trait]
@@ -219,45 +221,45 @@ impl RunnerSessions for ClusterStore {
         let others = self.cached_map().other_used_shards();
         let beat_in =
             |shard| self.heartbeat_in_shard(shard, session, info, report, known_beat, lanes);
-        let pulses = run_concurrently(others.clone(), beat_in).await?;
+        let replies = run_concurrently(others.clone(), beat_in).await?;
 
         // Shard 0 comes last: other runners watch its beat, and must reclaim the jobs of a runner
         // that can't reach all shards.
-        let (mut pulse, reports) = beat_in(HOME_SHARD).await?;
-        self.recheck_overfull_shards(pulse.now_us / 1_000);
-        for (shard, (other, _)) in others.into_iter().zip(pulses) {
-            merge_shard_reply(&mut pulse, shard, other);
+        let (mut reply, reports) = beat_in(HOME_SHARD).await?;
+        self.recheck_overfull_shards(reply.now_us / 1_000);
+        for (shard, (other, _)) in others.into_iter().zip(replies) {
+            merge_shard_reply(&mut reply, shard, other);
         }
 
-        let (breaks, last_loss, have_lost) = match self.0.sessions.lock().get(session) {
-            Some(beats) => (
-                beats.breaks,
-                beats.breaks_at_last_loss,
-                beats.shards_with_loss.clone(),
+        let (breaks, last_loss, shards_with_loss) = match self.0.sessions.lock().get(session) {
+            Some(tracker) => (
+                tracker.breaks,
+                tracker.breaks_at_last_loss,
+                tracker.shards_with_loss.clone(),
             ),
             None => (0, 0, BTreeSet::new()),
         };
         let reported_breaks = known_beat / BEATS_PER_BREAK;
         let has_unreported_loss = reported_breaks < last_loss;
         if has_unreported_loss {
-            for shard in have_lost {
+            for shard in shards_with_loss {
                 self.restore_pauses(shard).await?;
             }
         }
 
-        pulse.beat += breaks * BEATS_PER_BREAK;
-        pulse.beat_before = if has_unreported_loss {
+        reply.beat += breaks * BEATS_PER_BREAK;
+        reply.beat_before = if has_unreported_loss {
             // A beat that went back shows the runner a loss of data.
             Some(0)
         } else if reported_breaks < breaks {
             // A missing beat shows the runner that its session was removed.
             None
         } else {
-            pulse
+            reply
                 .beat_before
                 .map(|beat| breaks * BEATS_PER_BREAK + beat)
         };
-        Ok((pulse, reports))
+        Ok((reply, reports))
     }
 
     async fn end_session(&self, session: &SessionId) -> Result<(), StoreError> {
@@ -295,8 +297,8 @@ impl ReclaimJobs for ClusterStore {
 
         let shard_cursor = (!position.is_empty()).then(|| position.to_owned());
         let mut page = self.shard(shard).leases(shard_cursor).await?;
-        for seen in &mut page.items {
-            seen.lease.record = global_record_id(shard, seen.lease.record);
+        for listed in &mut page.items {
+            listed.lease.record = global_record_id(shard, listed.lease.record);
         }
 
         page.cursor = match page.cursor {
@@ -313,14 +315,14 @@ impl ReclaimJobs for ClusterStore {
         &self,
         leases: &[ListedLease],
         beat: Option<u64>,
-        dead: Retention,
+        dead_retention: Retention,
     ) -> Result<ReclaimCounts, StoreError> {
         if leases.len() > BATCH_MAX {
             return Err(too_many(leases.len()));
         }
 
         let mut total = ReclaimCounts::default();
-        for (shard, group) in group_by_shard(localize_leases(leases, |seen| &mut seen.lease)) {
+        for (shard, group) in group_by_shard(localize_leases(leases, |listed| &mut listed.lease)) {
             let session = &group[0].lease.session;
             let mut shard_beat = beat;
             if shard != HOME_SHARD && beat.is_some() {
@@ -335,7 +337,7 @@ impl ReclaimJobs for ClusterStore {
 
             let reclaimed = self
                 .shard(shard)
-                .reclaim_silent(&group, shard_beat, dead)
+                .reclaim_silent(&group, shard_beat, dead_retention)
                 .await?;
             total.ready += reclaimed.ready;
             total.dead += reclaimed.dead;

@@ -98,20 +98,20 @@ impl ClusterStore {
             .iter()
             .filter_map(Settlement::commits)
             .flat_map(|effects| &effects.children);
-        let requests: Vec<ShardPlacementRequest<'_>> =
+        let routing: Vec<ShardPlacementRequest<'_>> =
             children.map(ShardPlacementRequest::from).collect();
 
         for attempt in 0..PLACEMENT_TRIES {
             let is_retry = attempt > 0;
-            let (placements, version) = self.choose_shards(&requests, is_retry).await?;
+            let (placements, version) = self.choose_shards(&routing, is_retry).await?;
 
             let mut guard = ShardPlacementGuard::for_map_version(version);
-            for (request, placement) in requests.iter().zip(placements) {
+            for (job, placement) in routing.iter().zip(placements) {
                 match placement.shard() {
-                    Some(target) if target == shard => guard.add_local_job(*request, placement),
+                    Some(target) if target == shard => guard.add_local_job(*job, placement),
                     // A job whose id is taken goes through the outbox too: the id may be free once
                     // the parent job has ended.
-                    target => guard.add_outbox_job(*request, target.unwrap_or(HOME_SHARD)),
+                    target => guard.add_outbox_job(*job, target.unwrap_or(HOME_SHARD)),
                 }
             }
             *has_used_outbox |= guard.has_outbox_jobs();

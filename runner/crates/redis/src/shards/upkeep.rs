@@ -82,13 +82,13 @@ impl ExamineStore for ClusterStore {
 
     /// Examines all shards. The server details in the report are those of shard 0.
     async fn examine(&self) -> Result<StoreDiagnostics, StoreError> {
-        let mut examination = self.home_shard().examine().await?;
+        let mut diagnostics = self.home_shard().examine().await?;
 
         // Ignore a failure here: the findings of shard 0 already explain a rejection.
         let map = self.read_map().await.unwrap_or_default();
         if map.version > 0 {
-            examination.findings = self
-                .label_findings(HOME_SHARD, Ok(examination.findings))
+            diagnostics.findings = self
+                .label_findings(HOME_SHARD, Ok(diagnostics.findings))
                 .await;
         }
 
@@ -103,12 +103,12 @@ impl ExamineStore for ClusterStore {
                 .map(|examined| examined.findings);
             // `doctor` reports a shard with jobs that doesn't answer.
             if findings.is_ok() || !map.is_used(shard) {
-                examination
+                diagnostics
                     .findings
                     .extend(self.label_findings(shard, findings).await);
             }
         }
-        Ok(examination)
+        Ok(diagnostics)
     }
 }
 

@@ -19,7 +19,7 @@ use crate::RedisStore;
 use crate::connection::ResendPolicy;
 use crate::format::lanes::{NumberedLanes, needs_gates, push_lanes};
 use crate::format::record::{JobRecordHeader, meta_text, record_id_text};
-use crate::format::reply::into_text as reply_text;
+use crate::format::reply::into_text;
 use crate::records::state::push_reads_and_changes;
 use crate::shards::ShardPlacementGuard;
 
@@ -99,7 +99,7 @@ impl RedisStore {
             .await?;
 
         // The first line has a letter for each settlement.
-        let reply = reply_text(reply)?;
+        let reply = into_text(reply)?;
         let mut lines = reply.lines();
         let answers = lines.next().unwrap_or_default().to_owned();
         for line in lines {

@@ -86,7 +86,7 @@ impl RunnerSessions for RedisStore {
                 .await?;
         }
 
-        let pulse = HeartbeatReply {
+        let reply = HeartbeatReply {
             now_us,
             beat,
             beat_before,
@@ -101,7 +101,7 @@ impl RunnerSessions for RedisStore {
             away,
             canaries,
         };
-        Ok((pulse, reports))
+        Ok((reply, reports))
     }
 
     async fn end_session(&self, session: &SessionId) -> Result<(), StoreError> {
@@ -130,8 +130,8 @@ fn read_sessions(mut list: ArrayReplyReader) -> Result<RegisteredSessions, Store
     while !list.is_empty() {
         let session = SessionId(Arc::from(list.next_text()?));
         let text = list.next_text()?;
-        let (status, json) = parse_session(session, &text);
-        registered.add(status, json);
+        let (snapshot, json) = parse_session(session, &text);
+        registered.add(snapshot, json);
     }
     Ok(registered)
 }

@@ -23,14 +23,14 @@ use crate::format::reply::{ArrayReplyReader, unexpected_data};
 
 #[async_trait]
 impl ApplyOutboxRows for RedisStore {
-    async fn apply_rows(&self, call: &OutboxRowBatch) -> Result<Vec<OutboxRowReply>, StoreError> {
-        call.check()?;
-        if call.jobs().any(needs_gates) {
+    async fn apply_rows(&self, batch: &OutboxRowBatch) -> Result<Vec<OutboxRowReply>, StoreError> {
+        batch.check()?;
+        if batch.jobs().any(needs_gates) {
             self.require_gates().await?;
         }
 
-        let lanes = NumberedLanes::new(call.rows.iter().flat_map(possible_lanes)).with_twins();
-        let args = self.row_arguments(call, &lanes)?;
+        let lanes = NumberedLanes::new(batch.rows.iter().flat_map(possible_lanes)).with_twins();
+        let args = self.row_arguments(batch, &lanes)?;
         let mut keys = self.lane_keys(&lanes);
         keys.push(self.keys.state(&ReservedBucket::OutboxResults.name()));
         let mut keys: Vec<&str> = keys.iter().map(String::as_str).collect();
@@ -40,7 +40,7 @@ impl ApplyOutboxRows for RedisStore {
         // As elsewhere, only an enqueue waits for replicas.
         let mut store = self.clone();
         let mut script = &self.scripts.apply_rows;
-        if !call.has_enqueues() {
+        if !batch.has_enqueues() {
             store.replicas = None;
             script = &self.scripts.apply_changes;
         }
@@ -56,8 +56,8 @@ impl ApplyOutboxRows for RedisStore {
             .await?;
         let mut reply = ArrayReplyReader::new(reply)?;
 
-        let mut answers = Vec::with_capacity(call.rows.len());
-        for _ in &call.rows {
+        let mut answers = Vec::with_capacity(batch.rows.len());
+        for _ in &batch.rows {
             let answer = parse_row_reply(&reply.next_text()?);
             answers.push(answer.ok_or_else(|| unexpected_data("an unknown answer to a row"))?);
         }
@@ -68,19 +68,19 @@ impl ApplyOutboxRows for RedisStore {
 impl RedisStore {
     fn row_arguments(
         &self,
-        call: &OutboxRowBatch,
+        batch: &OutboxRowBatch,
         lanes: &NumberedLanes,
     ) -> Result<ScriptArguments, StoreError> {
         let mut shared = vec![ReservedBucket::OutboxResults.name().as_str().into()];
         push_lanes(&mut shared, lanes);
-        push_retention_policy(&mut shared, call.retention, self.id_memory.untrimmed());
+        push_retention_policy(&mut shared, batch.retention, self.id_memory.untrimmed());
 
-        let mut args = ScriptArguments::with_capacity(shared.len() + 16 * call.rows.len());
+        let mut args = ScriptArguments::with_capacity(shared.len() + 16 * batch.rows.len());
         for argument in shared {
             args.push(argument);
         }
-        for command in &call.rows {
-            args.push(call.page_key(command.row));
+        for command in &batch.rows {
+            args.push(batch.page_key(command.row));
             args.push_fmt(format_args!("{}", command.row));
             args.push(match command.waits_for {
                 LeaseWaitPolicy::Nothing => "none",
@@ -96,7 +96,7 @@ impl RedisStore {
                 }
                 OutboxRowAction::Cancel(target) => {
                     args.push("cancel");
-                    push_target(&mut args, target, &call.history_message(command)?);
+                    push_target(&mut args, target, &batch.history_message(command)?);
                 }
                 OutboxRowAction::Reschedule {
                     target,
@@ -104,7 +104,7 @@ impl RedisStore {
                     only_sooner,
                 } => {
                     args.push("reschedule");
-                    push_target(&mut args, target, &call.history_message(command)?);
+                    push_target(&mut args, target, &batch.history_message(command)?);
                     args.push(due_text(*due));
                     args.push(flag(*only_sooner));
                 }

@@ -39,7 +39,7 @@ impl ReclaimJobs for RedisStore {
         &self,
         leases: &[ListedLease],
         beat: Option<u64>,
-        dead: Retention,
+        dead_retention: Retention,
     ) -> Result<ReclaimCounts, StoreError> {
         if leases.is_empty() {
             return Ok(ReclaimCounts::default());
@@ -48,19 +48,20 @@ impl ReclaimJobs for RedisStore {
             return Err(too_many(leases.len()));
         }
 
-        let lanes = NumberedLanes::new(leases.iter().map(|seen| seen.lane.clone())).with_twins();
+        let lanes =
+            NumberedLanes::new(leases.iter().map(|listed| listed.lane.clone())).with_twins();
         let keys = self.lane_keys(&lanes);
 
         let mut args = Vec::new();
         push_lanes(&mut args, &lanes);
-        push_retention_policy(&mut args, dead, self.id_memory);
+        push_retention_policy(&mut args, dead_retention, self.id_memory);
         push_retention_policy(&mut args, Retention::FINISHED, self.id_memory);
         args.push(beat.map(|beat| beat.to_string()).unwrap_or_default().into());
-        for seen in leases {
-            args.push(lanes.number(&seen.lane).to_string().into());
-            args.push(record_id_text(seen.lease.record).into());
-            args.push(seen.lease.session.0.as_bytes().to_vec());
-            args.push(seen.lease.token.to_string().into());
+        for listed in leases {
+            args.push(lanes.number(&listed.lane).to_string().into());
+            args.push(record_id_text(listed.lease.record).into());
+            args.push(listed.lease.session.0.as_bytes().to_vec());
+            args.push(listed.lease.token.to_string().into());
         }
 
         // Safe to retry: a second run finds the leases gone. The first run's counts may be lost,

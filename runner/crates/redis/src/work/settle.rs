@@ -221,8 +221,8 @@ pub(crate) struct RetentionPolicies(Vec<(Retention, IdRetention)>);
 
 impl RetentionPolicies {
     /// The policy's number, from 1. Adds the policy if it is new.
-    pub(crate) fn insert(&mut self, retention: Retention, memory: IdRetention) -> usize {
-        let policy = (retention, memory);
+    pub(crate) fn insert(&mut self, retention: Retention, id_retention: IdRetention) -> usize {
+        let policy = (retention, id_retention);
         if let Some(index) = self.0.iter().position(|known| *known == policy) {
             return index + 1;
         }
@@ -234,8 +234,8 @@ impl RetentionPolicies {
     /// Appends the policies as arguments: their count, and five arguments for each.
     pub(crate) fn push_arguments(self, args: &mut Vec<Vec<u8>>) {
         args.push(self.0.len().to_string().into());
-        for (retention, memory) in self.0 {
-            push_retention_policy(args, retention, memory);
+        for (retention, id_retention) in self.0 {
+            push_retention_policy(args, retention, id_retention);
         }
     }
 }
@@ -244,7 +244,7 @@ impl RetentionPolicies {
 pub(crate) fn push_retention_policy(
     args: &mut Vec<Vec<u8>>,
     retention: Retention,
-    memory: IdRetention,
+    id_retention: IdRetention,
 ) {
     for limit in [retention.age_ms, retention.count, retention.bytes] {
         match limit {
@@ -254,7 +254,7 @@ pub(crate) fn push_retention_policy(
         }
     }
 
-    for limit in [memory.age_ms, memory.bytes] {
+    for limit in [id_retention.age_ms, id_retention.bytes] {
         args.push(limit.min(LUA_EXACT_MAX).to_string().into());
     }
 }

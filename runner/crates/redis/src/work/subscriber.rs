@@ -183,7 +183,7 @@ async fn forward_signals(
 
 /// Parses a message and passes its signal to the receiver. Returns false if the channel was full.
 fn try_forward(store: &RedisStore, message: &Msg, sender: &mpsc::Sender<WakeSignal>) -> bool {
-    let wake = match parse_signal(message.get_payload_bytes()) {
+    let signal = match parse_signal(message.get_payload_bytes()) {
         None => return true,
         Some(WakeSignal::Due { lane, due_ms }) => {
             store.remember_keyed_lanes([&lane]);
@@ -192,16 +192,16 @@ fn try_forward(store: &RedisStore, message: &Msg, sender: &mpsc::Sender<WakeSign
                 due_ms,
             }
         }
-        Some(WakeSignal::Heads(mut heads)) => {
-            // Drop the heads of lanes that also have a keyed lane, whose jobs may become due
+        Some(WakeSignal::Heads(mut due_times)) => {
+            // Drop the due times of lanes that also have a keyed lane, whose jobs may become due
             // earlier.
-            heads.retain(|(lane, _)| !store.has_keyed_lane(lane));
-            WakeSignal::Heads(heads)
+            due_times.retain(|(lane, _)| !store.has_keyed_lane(lane));
+            WakeSignal::Heads(due_times)
         }
-        Some(wake) => wake,
+        Some(signal) => signal,
     };
 
-    !matches!(sender.try_send(wake), Err(TrySendError::Full(_)))
+    !matches!(sender.try_send(signal), Err(TrySendError::Full(_)))
 }
 
 /// Parses `due <queue>:<kind> <due_ms>`, `heads` with a lane and a due time or `-` for each,
@@ -217,17 +217,17 @@ fn parse_signal(payload: &[u8]) -> Option<WakeSignal> {
         }),
         ("shards", _) => Some(WakeSignal::Missed),
         ("heads", first) => {
-            let mut heads = Vec::new();
+            let mut due_times = Vec::new();
             let mut lane = Some(first);
             while let Some(name) = lane {
                 let next_ms = match words.next()? {
                     "-" => None,
                     due_ms => Some(due_ms.parse().ok()?),
                 };
-                heads.push((parse_lane(name.as_bytes())?, next_ms));
+                due_times.push((parse_lane(name.as_bytes())?, next_ms));
                 lane = words.next();
             }
-            Some(WakeSignal::Heads(heads))
+            Some(WakeSignal::Heads(due_times))
         }
         ("recall", session) => Some(WakeSignal::Recall(SessionId(session.into()))),
         _ => None,

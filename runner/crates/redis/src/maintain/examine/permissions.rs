@@ -309,28 +309,28 @@ fn findings_for_refused(
         )];
     }
 
-    let mut by_purpose: BTreeMap<CommandPurpose, Vec<String>> = BTreeMap::new();
+    let mut by_feature: BTreeMap<CommandPurpose, Vec<String>> = BTreeMap::new();
     for command in refused {
-        let purpose = CommandPurpose::for_command(command);
-        by_purpose
-            .entry(purpose)
+        let feature = CommandPurpose::for_command(command);
+        by_feature
+            .entry(feature)
             .or_default()
             .push(command.to_lowercase());
     }
 
     let mut findings = Vec::new();
-    for (purpose, names) in by_purpose {
+    for (feature, names) in by_feature {
         let grants: Vec<String> = names.iter().map(|name| format!("+{name}")).collect();
         let mut rules = grants.join(" ");
-        if purpose == CommandPurpose::WakeUps {
+        if feature == CommandPurpose::WakeUps {
             rules += &format!(" '&{namespace}:*'");
         }
 
-        let activity = purpose.activity();
+        let activity = feature.activity();
         let message = format!("this user may not {activity}: {}", names.join(", "));
         findings.push(DoctorFinding::around(
             "access",
-            purpose.severity_if_refused(),
+            feature.severity_if_refused(),
             place,
             message,
             server.advice_to_grant(&rules),

@@ -25,6 +25,17 @@ impl<T> RestrictedCommandReply<T> {
         }
     }
 
+    pub(super) fn try_map<U, E>(
+        self,
+        convert: impl FnOnce(T) -> Result<U, E>,
+    ) -> Result<RestrictedCommandReply<U>, E> {
+        match self {
+            Self::Available(reply) => convert(reply).map(RestrictedCommandReply::Available),
+            Self::Denied => Ok(RestrictedCommandReply::Denied),
+            Self::Unsupported => Ok(RestrictedCommandReply::Unsupported),
+        }
+    }
+
     fn available(&self) -> Option<&T> {
         match self {
             Self::Available(reply) => Some(reply),
@@ -220,11 +231,11 @@ impl RedisServerInfo {
     }
 
     /// Adds the useful values to the doctor's report.
-    pub(super) fn add_facts(&self, facts: &mut DiagnosticValues) {
+    pub(super) fn add_facts(&self, values: &mut DiagnosticValues) {
         let text = |name| self.info(name).map(str::to_owned);
-        facts.add_known("version", text("redis_version"));
-        facts.add_known("valkey_version", text("valkey_version"));
-        facts.add_known("up_s", self.info_number("uptime_in_seconds"));
+        values.add_known("version", text("redis_version"));
+        values.add_known("valkey_version", text("valkey_version"));
+        values.add_known("up_s", self.info_number("uptime_in_seconds"));
 
         let persistence = self.persistence().map(|mode| match mode {
             PersistenceMode::None => "none",
@@ -232,44 +243,44 @@ impl RedisServerInfo {
             PersistenceMode::AppendOnly => "append-only file",
             PersistenceMode::NoAppendOnlyFile => "no append-only file",
         });
-        facts.add_known("persistence", persistence);
-        facts.add_known("settings", self.hides_settings().then_some("hidden"));
-        facts.add_known("appendfsync", self.setting("appendfsync"));
-        facts.add_known("snapshots", self.setting("save"));
+        values.add_known("persistence", persistence);
+        values.add_known("settings", self.hides_settings().then_some("hidden"));
+        values.add_known("appendfsync", self.setting("appendfsync"));
+        values.add_known("snapshots", self.setting("save"));
 
         if self.info("aof_enabled") == Some("1") {
-            facts.add_known("aof_bytes", self.info_number("aof_current_size"));
-            facts.add_known("aof_base_bytes", self.info_number("aof_base_size"));
-            facts.add_known(
+            values.add_known("aof_bytes", self.info_number("aof_current_size"));
+            values.add_known("aof_base_bytes", self.info_number("aof_base_size"));
+            values.add_known(
                 "aof_rewrite_percentage",
                 self.setting_number("auto-aof-rewrite-percentage"),
             );
-            facts.add_known(
+            values.add_known(
                 "aof_rewrite_min_bytes",
                 self.setting_number("auto-aof-rewrite-min-size"),
             );
-            facts.add_known("aof_rewrites", self.info_number("aof_rewrites"));
-            facts.add_known("aof_rewrites_an_hour", self.rewrites_per_hour());
+            values.add_known("aof_rewrites", self.info_number("aof_rewrites"));
+            values.add_known("aof_rewrites_an_hour", self.rewrites_per_hour());
         }
 
-        facts.add_known("maxmemory_bytes", self.info_number("maxmemory"));
-        facts.add_known("maxmemory_policy", text("maxmemory_policy"));
-        facts.add_known("used_memory_bytes", self.info_number("used_memory"));
-        facts.add_known(
+        values.add_known("maxmemory_bytes", self.info_number("maxmemory"));
+        values.add_known("maxmemory_policy", text("maxmemory_policy"));
+        values.add_known("used_memory_bytes", self.info_number("used_memory"));
+        values.add_known(
             "free_memory_bytes",
             self.total_and_free_memory().map(|(_, free)| free),
         );
 
-        facts.add_known("role", text("role"));
-        facts.add_known("replicas", self.info_number("connected_slaves"));
-        facts.add_known("replica_lag_s", self.replica_lag_s());
-        facts.add_known(
+        values.add_known("role", text("role"));
+        values.add_known("replicas", self.info_number("connected_slaves"));
+        values.add_known("replica_lag_s", self.replica_lag_s());
+        values.add_known(
             "min_replicas_to_write",
             self.setting_number("min-replicas-to-write"),
         );
 
-        facts.add_known("clients", self.info_number("connected_clients"));
-        facts.add_known("clients_max", self.clients_max());
+        values.add_known("clients", self.info_number("connected_clients"));
+        values.add_known("clients_max", self.clients_max());
     }
 
     pub(super) fn clients_max(&self) -> Option<u64> {
