@@ -29,7 +29,7 @@ const REASON_STEP: &str = "step";
 /// The most events in a history: the first and the last ones.
 const EVENTS_KEPT: usize = HISTORY_FIRST + HISTORY_LAST;
 
-/// A stored event: a run, which shows as a start and an end, or another event.
+/// An attempt (`Run`), which shows as a start and an end, or another event.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum StoredHistoryEvent {
     Run {
@@ -62,14 +62,14 @@ pub enum StoredHistoryEvent {
     },
 }
 
-/// The session and token of a lease.
+/// Identifies one lease of a job.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct LeaseOwner {
     pub session: String,
     pub token: u64,
 }
 
-/// The progress that a job has reported last, with the lease of that run.
+/// The progress that a job has reported last, with the lease of that attempt.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ReportedProgress {
     /// The lease under which the progress was reported.
@@ -398,7 +398,7 @@ fn apply_history(view: &mut JobView, history: &JobHistory) {
     }
 }
 
-/// Shows a run as the view's last attempt, and adds its start and its end to the view's history.
+/// Shows an attempt as the view's last one, and adds its start and its end to the view's history.
 fn apply_run_event(view: &mut JobView, event: &StoredHistoryEvent) {
     let StoredHistoryEvent::Run {
         attempt,
@@ -435,8 +435,8 @@ fn apply_run_event(view: &mut JobView, event: &StoredHistoryEvent) {
         message,
     };
 
-    // A cancel request during the run is stored before the run's own event. Show the start before
-    // that request.
+    // A cancel request during the attempt is stored before the attempt's own event. Show the start
+    // before that request.
     let newest_first = view.history.iter().rev().take(EVENTS_KEPT);
     let cancel_requests = newest_first
         .take_while(|event| event.event == CANCELLING && event.at_us >= *started_us)
@@ -462,7 +462,7 @@ fn apply_run_event(view: &mut JobView, event: &StoredHistoryEvent) {
     }
 }
 
-/// Adds an event that is not a run to the view's history, and updates the error and last attempt.
+/// Adds any other event to the view's history, and updates the error and the last attempt.
 fn apply_other_event(view: &mut JobView, event: &StoredHistoryEvent) {
     let StoredHistoryEvent::Other {
         attempt,

@@ -79,33 +79,38 @@ pub trait ExportJobs: CopyNotes {
 /// The target of a copy from another store.
 #[async_trait]
 pub trait ImportJobs: CopyNotes {
-    /// Records that a copy with this mark to this store begins. It continues the line (series) of
-    /// copies that one of the source's earlier marks in `before` belongs to, or starts a new line.
-    async fn import_begin(&self, mark: &str, before: &[String]) -> Result<CopySeries, StoreError> {
-        let (old_mark, line) = match CopySeries::find(self, before).await? {
-            Some((old_mark, line)) => (Some(old_mark), line),
+    /// Records that a copy with this mark to this store begins. It continues the series of copies
+    /// that one of the source's `earlier_marks` belongs to, or starts a new series.
+    async fn import_begin(
+        &self,
+        mark: &str,
+        earlier_marks: &[String],
+    ) -> Result<CopySeries, StoreError> {
+        let (old_mark, series) = match CopySeries::find(self, earlier_marks).await? {
+            Some((old_mark, series)) => (Some(old_mark), series),
             None => {
-                let line = CopySeries {
+                let series = CopySeries {
                     name: format!("line {mark}"),
                     stretches: Default::default(),
                 };
-                (None, line)
+                (None, series)
             }
         };
 
-        self.set_copy_note(mark, MARK, Some(&line.name)).await?;
+        self.set_copy_note(mark, MARK, Some(&series.name)).await?;
         if let Some(old_mark) = old_mark
             && old_mark != mark
         {
             self.set_copy_note(old_mark, MARK, Some("")).await?;
         }
-        Ok(line)
+        Ok(series)
     }
 
-    /// The line (series) of copies to this store that one of these marks belongs to. Changes
-    /// nothing.
+    /// The series of copies to this store that one of these marks belongs to. Changes nothing.
     async fn import_line(&self, marks: &[String]) -> Result<Option<CopySeries>, StoreError> {
-        Ok(CopySeries::find(self, marks).await?.map(|(_, line)| line))
+        Ok(CopySeries::find(self, marks)
+            .await?
+            .map(|(_, series)| series))
     }
 
     /// Takes `count` numbers of the store's sequence, and returns the last of them.
@@ -127,10 +132,10 @@ pub trait ImportJobs: CopyNotes {
     /// Records that the source was copied completely, so that a later copy does not restore items
     /// that were removed here since.
     async fn import_done(&self, source: &CopySource) -> Result<(), StoreError> {
-        let mut line = CopySeries::read(self, source.name.clone()).await?;
-        line.reach(self, source.last).await?;
-        line.stretches.end(source.last);
-        line.save(self).await
+        let mut series = CopySeries::read(self, source.name.clone()).await?;
+        series.reach(self, source.last).await?;
+        series.stretches.end(source.last);
+        series.save(self).await
     }
 }
 

@@ -80,7 +80,7 @@ pub trait ReservedJobIds: Send + Sync {
 /// Operator actions on jobs.
 #[async_trait]
 pub trait ChangeJobs: Send + Sync {
-    /// Applies a change to each job, and returns a verdict for each in order. `by` names the actor
+    /// Applies a change to each job, and returns an outcome for each in order. `by` names the actor
     /// for the job's history, such as `http:shop` or `cli:ada@web-1`. It has at most 256 bytes
     /// without control characters, and may be empty.
     async fn change(
@@ -137,10 +137,10 @@ pub trait ChangeJobs: Send + Sync {
 
     /// Changes a job's due time: see [`JobChange::Reschedule`].
     async fn reschedule(&self, job: &JobRef, due: DueTime) -> Result<JobChangeOutcome, StoreError> {
-        let verdicts = self
+        let outcomes = self
             .change(std::slice::from_ref(job), JobChange::Reschedule(due), "")
             .await?;
-        verdicts
+        outcomes
             .first()
             .copied()
             .ok_or_else(|| StoreError::Refused("no verdict".to_owned()))

@@ -338,18 +338,18 @@ impl StoredRun {
 pub async fn find_job(
     store: &dyn FindJobs,
     key: &RunKey,
-    head: &RunEntryHeader,
+    header: &RunEntryHeader,
 ) -> Result<Option<JobView>, StoreError> {
     let has_key = |view: &JobView| {
         let job = Job {
-            id: head.id.clone(),
+            id: header.id.clone(),
             ..view.job.clone()
         };
         RunKey::of(&job) == *key || RunKey::for_inbox(&job) == *key
     };
 
-    for name in [head.id.clone(), lasting_name(&head.id, head.record)] {
-        let views = store.find(Some(&head.queue), &name).await?;
+    for name in [header.id.clone(), lasting_name(&header.id, header.record)] {
+        let views = store.find(Some(&header.queue), &name).await?;
         if let Some(view) = views.into_iter().find(has_key) {
             return Ok(Some(view));
         }
@@ -380,9 +380,9 @@ async fn read_entry(
 }
 
 fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<(RunEntryHeader, T), StoreError> {
-    let (head, json) = RunEntryHeader::split(bytes).ok_or_else(unreadable_error)?;
+    let (header, json) = RunEntryHeader::split(bytes).ok_or_else(unreadable_error)?;
     let value = serde_json::from_slice(json).map_err(|_| unreadable_error())?;
-    Ok((head, value))
+    Ok((header, value))
 }
 
 fn decode_body<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, StoreError> {
@@ -391,9 +391,9 @@ fn decode_body<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, StoreError> {
 }
 
 fn decode_event(entry: &StateValue) -> Result<StoredEvent, StoreError> {
-    let (head, payload) = RunEntryHeader::split(&entry.value).ok_or_else(unreadable_error)?;
+    let (header, payload) = RunEntryHeader::split(&entry.value).ok_or_else(unreadable_error)?;
     Ok(StoredEvent {
-        sent_ms: head.sent_ms.unwrap_or(0),
+        sent_ms: header.sent_ms.unwrap_or(0),
         payload: payload.to_vec(),
     })
 }

@@ -197,7 +197,7 @@ async fn read_snapshot(
     let RegisteredSessions { sessions, reports } = store.registered().await?;
     let lanes = store.count_lanes(QueueSelection::Busy).await?;
 
-    let seen = StoreSnapshot {
+    let snapshot = StoreSnapshot {
         counts: lanes.counts,
         backlogs: lanes.backlogs,
         sessions,
@@ -205,7 +205,7 @@ async fn read_snapshot(
         took: monotonic().saturating_duration_since(began),
     };
     Ok(StoreSnapshotWithLanes {
-        snapshot: Arc::new(seen),
+        snapshot: Arc::new(snapshot),
         waiting: Arc::new(lanes.waiting),
     })
 }

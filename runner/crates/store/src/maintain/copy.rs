@@ -52,7 +52,7 @@ pub struct CopySource {
     pub last: u64,
     /// Whether it is a backup of the target. Then jobs that are due by now may have run since.
     pub backup: bool,
-    /// The line of an earlier copy in the other direction, if there was one.
+    /// The series of an earlier copy in the other direction, if there was one.
     pub back: Option<CopySeries>,
 }
 
@@ -69,23 +69,23 @@ pub struct CopySourceInfo {
 
 /// Key-value storage for the bookkeeping of copies. A note's key has two parts:
 ///
-/// - `line` is the name of a [`CopySeries`] or a mark, or empty for the store itself.
-/// - `what` is empty, the name of a queue, or begins with a colon.
+/// - `series` is the name of a [`CopySeries`] or a mark, or empty for the store itself.
+/// - `topic` is empty, the name of a queue, or begins with a colon.
 #[async_trait]
 pub trait CopyNotes: Send + Sync {
     /// Reads a note.
-    async fn copy_note(&self, line: &str, what: &str) -> Result<Option<String>, StoreError>;
+    async fn copy_note(&self, series: &str, topic: &str) -> Result<Option<String>, StoreError>;
 
     /// Writes or deletes a note, also if the store is at its limit.
     async fn set_copy_note(
         &self,
-        line: &str,
-        what: &str,
+        series: &str,
+        topic: &str,
         text: Option<&str>,
     ) -> Result<(), StoreError>;
 }
 
-/// Begins a copy. Returns the source and the target's line of copies; `None` when both are one
+/// Begins a copy. Returns the source and the target's series of copies; `None` when both are one
 /// store.
 ///
 /// # Errors
@@ -96,10 +96,10 @@ pub async fn begin(
 ) -> Result<Option<(CopySource, CopySeries)>, StoreError> {
     // Contact the target first, so that the source stays unchanged if the target is unavailable.
     let target_identity = to.identity().await?;
-    let origin = from.export_source().await?;
-    let is_backup = origin.name.as_ref() == Some(&target_identity);
-    let last_number = origin.last;
-    let earlier_marks = series::earlier_marks(origin);
+    let source_info = from.export_source().await?;
+    let is_backup = source_info.name.as_ref() == Some(&target_identity);
+    let last_number = source_info.last;
+    let earlier_marks = series::earlier_marks(source_info);
 
     let mut mark = random_text(UNIQUE_TEXT_CHARS)?;
     let mark_written = from.export_begin(&mark).await;
@@ -114,14 +114,14 @@ pub async fn begin(
         Err(error) => return Err(error),
     }
 
-    let line = to.import_begin(&mark, &earlier_marks).await?;
+    let series = to.import_begin(&mark, &earlier_marks).await?;
     let source = CopySource {
-        name: line.name.clone(),
+        name: series.name.clone(),
         last: last_number,
         backup: is_backup,
         back: from.import_line(&target_marks).await?,
     };
-    Ok(Some((source, line)))
+    Ok(Some((source, series)))
 }
 
 // The names that released programs use.

@@ -112,19 +112,19 @@ impl From<f64> for DiagnosticValue {
 }
 
 impl DiagnosticValues {
-    /// Adds a fact.
+    /// Appends a value.
     pub fn add(&mut self, name: &'static str, value: impl Into<DiagnosticValue>) {
         self.0.push((name, value.into()));
     }
 
-    /// Adds a fact, if it is known.
+    /// Appends a value, if it is known.
     pub fn add_known(&mut self, name: &'static str, value: Option<impl Into<DiagnosticValue>>) {
         if let Some(value) = value {
             self.add(name, value);
         }
     }
 
-    /// A fact by name.
+    /// The value with this name.
     pub fn get(&self, name: &str) -> Option<&DiagnosticValue> {
         self.0
             .iter()
@@ -183,14 +183,14 @@ pub struct StoreMeasurements {
 }
 
 impl StoreMeasurements {
-    /// Adds the measurements as facts.
-    pub fn tell(&self, facts: &mut DiagnosticValues) {
-        facts.add("clock_difference_ms", self.clock.ahead_ms);
-        facts.add("clock_uncertainty_ms", self.clock.uncertainty_ms);
-        facts.add("round_trip_median_ms", self.round_trip.median_ms);
-        facts.add("round_trip_max_ms", self.round_trip.max_ms);
-        facts.add("claim_median_ms", self.claim.median_ms);
-        facts.add("claim_max_ms", self.claim.max_ms);
+    /// Appends the measurements to `values`.
+    pub fn tell(&self, values: &mut DiagnosticValues) {
+        values.add("clock_difference_ms", self.clock.ahead_ms);
+        values.add("clock_uncertainty_ms", self.clock.uncertainty_ms);
+        values.add("round_trip_median_ms", self.round_trip.median_ms);
+        values.add("round_trip_max_ms", self.round_trip.max_ms);
+        values.add("claim_median_ms", self.claim.median_ms);
+        values.add("claim_max_ms", self.claim.max_ms);
     }
 
     /// Warnings about clock skew, slow round trips and slow claims. `round_trip_fix` is the advice
@@ -298,19 +298,19 @@ mod tests {
         round_trip_ms: f64,
         claim_ms: f64,
     ) -> Vec<&'static str> {
-        let spread = |ms| LatencySummary {
+        let latency = |ms| LatencySummary {
             median_ms: ms,
             max_ms: 10.0 * ms,
         };
-        let measures = StoreMeasurements {
+        let measurements = StoreMeasurements {
             clock: ClockSkew {
                 ahead_ms,
                 uncertainty_ms,
             },
-            round_trip: spread(round_trip_ms),
-            claim: spread(claim_ms),
+            round_trip: latency(round_trip_ms),
+            claim: latency(claim_ms),
         };
-        measures
+        measurements
             .judge("there", 10.0, "move")
             .into_iter()
             .map(|finding| finding.check)
@@ -349,13 +349,13 @@ mod tests {
 
     #[test]
     fn values_serialize_as_an_object_in_insertion_order() {
-        let mut facts = DiagnosticValues::default();
-        facts.add("version", "7.0");
-        facts.add("keys", 3u64);
-        facts.add_known("claim_ms", Some(0.123_456));
-        facts.add_known("unknown", None::<u64>);
-        let text = serde_json::to_string(&facts).expect("JSON");
+        let mut values = DiagnosticValues::default();
+        values.add("version", "7.0");
+        values.add("keys", 3u64);
+        values.add_known("claim_ms", Some(0.123_456));
+        values.add_known("unknown", None::<u64>);
+        let text = serde_json::to_string(&values).expect("JSON");
         assert_eq!(text, r#"{"version":"7.0","keys":3,"claim_ms":0.123}"#);
-        assert_eq!(facts.get("keys"), Some(&DiagnosticValue::Number(3)));
+        assert_eq!(values.get("keys"), Some(&DiagnosticValue::Number(3)));
     }
 }

@@ -174,7 +174,7 @@ impl KindMinuteCounts {
     }
 
     /// Counts the start or the end of a run for a canary.
-    pub fn of_canary(&mut self, count: CanaryRunEvent) {
+    pub fn of_canary(&mut self, event: CanaryRunEvent) {
         // Canary counts give the outcome counters other meanings.
         let [
             completed,
@@ -187,7 +187,7 @@ impl KindMinuteCounts {
         ] = &mut self.outcomes;
         let fine = self.fine.get_or_insert_with(|| Box::new(NO_FINE_COUNTS));
 
-        match count {
+        match event {
             CanaryRunEvent::Begun { delay_us } => self.start_delay[bucket_of(delay_us)] += 1,
             CanaryRunEvent::Completed {
                 duration_us,

@@ -19,17 +19,17 @@ use crate::{HandlerStateStore, StoreError};
 
 /// Longest list of releases, in bytes of JSON.
 pub const RELEASES_BYTES_MAX: usize = 1 << 20;
-/// The size of a [`ReleaseChunkKey`]. Only the last one of a file is smaller.
+/// The size of a [chunk](ReleaseChunkKey) of a release's file. Only the last one is smaller.
 pub const PIECE_BYTES: usize = STATE_VALUE_BYTES_MAX;
-/// Minutes of a [`ChartIntervalKey`].
+/// The length of a [chart interval](ChartIntervalKey).
 pub const STEP_MINUTES: u64 = 10;
-/// The steps that are kept: those of a week.
+/// The number of chart intervals that are kept: those of a week.
 pub const STEPS_KEPT: u64 = 7 * 24 * 60 / STEP_MINUTES;
-/// Bytes of the kinds that have their own line in a step. The step's other lines take at most 1,100
-/// more.
+/// Bytes of the kinds that have their own line in a chart interval. The interval's other lines take
+/// at most 1,100 more.
 pub const STEP_KINDS_BYTES_MAX: usize = 7_000;
-/// Once [`OpenAlertsKey`] has this many alerts, it takes no more about dead letters. Alerts of other
-/// sorts are few, and always fit.
+/// Once the [list of open alerts](OpenAlertsKey) is this long, it takes no more about dead letters.
+/// Alerts of other sorts are few, and always fit.
 pub const ALERTS_MAX: usize = 100;
 
 /// A reserved bucket that is in use.
@@ -49,7 +49,7 @@ pub enum ReservedBucket {
     OutboxResults,
     /// See [`FleetEventKey`].
     Events,
-    /// See [`StoredRun`](crate::run_key::StoredRun).
+    /// See [`StoredRun`](crate::run::StoredRun).
     Steps,
     /// See [`SignInLinkKey`].
     Links,
@@ -122,7 +122,7 @@ pub trait InternalRecordKey {
     fn text(&self) -> String;
 }
 
-/// A piece of a file of a release, by the file's hash and the piece's number.
+/// A chunk of a file of a release, by the file's hash and the chunk's number.
 #[derive(Debug)]
 pub struct ReleaseChunkKey<'a>(pub &'a str, pub usize);
 
@@ -139,7 +139,7 @@ pub struct ChartIntervalKey(pub u64);
 #[derive(Debug)]
 pub struct OpenAlertsKey<'a>(pub &'a str);
 
-/// The place where version 0.3 keeps [`OpenAlertsKey`]. Later versions only read and delete it.
+/// The [`OpenAlertsKey`] of version 0.3. Later versions only read and delete its record.
 #[derive(Debug)]
 pub struct LegacyOpenAlertsKey<'a>(pub &'a str);
 
@@ -233,7 +233,7 @@ impl InternalRecordKey for OutboxResultsKey<'_> {
     }
 }
 
-/// The database in the key of some [`OutboxResultsKey`].
+/// The database in the text of an [`OutboxResultsKey`].
 pub fn database_in_results_key(key: &str) -> Option<&str> {
     let (database, _page) = key.split_once('/')?;
     Some(database)
@@ -279,8 +279,8 @@ pub async fn read_one<K: InternalRecordKey>(
     Ok(read(store, &[key]).await?.pop().flatten())
 }
 
-/// Reads all records of a sort, each with the [text](Key::text) of its key. A record may come
-/// twice.
+/// Reads all records of a sort, each with the [text](InternalRecordKey::text) of its key. A record
+/// may come twice.
 pub async fn read_all<K: InternalRecordKey>(
     store: &dyn HandlerStateStore,
 ) -> Result<Vec<(String, Bytes)>, StoreError> {

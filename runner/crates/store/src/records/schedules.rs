@@ -71,7 +71,9 @@ impl ScheduleChange {
     }
 
     fn record_bytes(&self) -> usize {
-        self.becomes.as_ref().map_or(0, |text| text.record.len())
+        self.becomes
+            .as_ref()
+            .map_or(0, |content| content.record.len())
     }
 }
 

@@ -143,15 +143,19 @@ pub struct ClaimRequest {
 impl ClaimRequest {
     /// The earliest due time among the jobs that remain in the lanes and that the same runner may
     /// still claim.
-    pub fn next_due_ms(&self, jobs: &[ClaimedJob], heads: &[LaneNextDue]) -> Option<u64> {
+    pub fn next_due_ms(
+        &self,
+        jobs: &[ClaimedJob],
+        next_due_by_lane: &[LaneNextDue],
+    ) -> Option<u64> {
         let mut earliest = LaneNextDue::default();
-        for (claim, head) in self.lanes.iter().zip(heads) {
+        for (claim, next_due) in self.lanes.iter().zip(next_due_by_lane) {
             let of_kind = jobs.iter().filter(|job| job.job.kind == claim.lane.kind);
             let is_kind_full = claim
                 .kind_max
                 .is_some_and(|max| of_kind.count() >= max as usize);
             if !is_kind_full {
-                earliest = earliest.or_earlier(*head);
+                earliest = earliest.or_earlier(*next_due);
             }
         }
 
@@ -202,7 +206,7 @@ pub struct LaneNextDue {
 }
 
 impl LaneNextDue {
-    /// Merges two heads, taking the earlier time for each field.
+    /// Takes the earlier time for each field.
     pub fn or_earlier(self, other: Self) -> Self {
         Self {
             due_ms: earlier(self.due_ms, other.due_ms),

@@ -56,8 +56,8 @@ impl RollbackDetector {
 
     /// Checks the reply to a heartbeat. `before` is the watermark from when the heartbeat was sent.
     pub fn check(&mut self, before: StoreWatermark, reply: &HeartbeatReply) -> DataLossVerdict {
-        let continuity = self.classify(before, reply);
-        if continuity == DataLossVerdict::Intact {
+        let verdict = self.classify(before, reply);
+        if verdict == DataLossVerdict::Intact {
             self.claimed(reply.beat);
             self.watermark.sequence = self.watermark.sequence.max(reply.mark);
         } else {
@@ -70,7 +70,7 @@ impl RollbackDetector {
         if self.identity.is_empty() {
             self.set_identity(&reply.identity);
         }
-        continuity
+        verdict
     }
 
     fn classify(&self, before: StoreWatermark, reply: &HeartbeatReply) -> DataLossVerdict {
@@ -138,19 +138,19 @@ mod tests {
     fn an_intact_store_shows_no_loss_whatever_others_do() {
         let mut detector = detector();
         for mark in [51, 52, 5_000] {
-            let seen = detector.watermark();
+            let watermark = detector.watermark();
             assert_eq!(
-                detector.check(seen, &pulse(Some(seen.beat), mark, "a")),
+                detector.check(watermark, &pulse(Some(watermark.beat), mark, "a")),
                 DataLossVerdict::Intact
             );
         }
 
         // Two other calls incremented the beat: one whose reply was lost, and one that was answered
         // in between.
-        let seen = detector.watermark();
-        detector.claimed(seen.beat + 1);
+        let watermark = detector.watermark();
+        detector.claimed(watermark.beat + 1);
         assert_eq!(
-            detector.check(seen, &pulse(Some(seen.beat + 3), 5_001, "a")),
+            detector.check(watermark, &pulse(Some(watermark.beat + 3), 5_001, "a")),
             DataLossVerdict::Intact
         );
     }
@@ -158,16 +158,16 @@ mod tests {
     #[test]
     fn a_lost_claim_shows_although_no_heartbeat_is_lost() {
         let mut detector = detector();
-        let seen = detector.watermark();
-        let continuity = detector.check(seen, &pulse(Some(1_000), 51, "a"));
+        let watermark = detector.watermark();
+        let verdict = detector.check(watermark, &pulse(Some(1_000), 51, "a"));
         assert!(
-            matches!(continuity, DataLossVerdict::RolledBack(_)),
-            "{continuity:?}"
+            matches!(verdict, DataLossVerdict::RolledBack(_)),
+            "{verdict:?}"
         );
 
-        let seen = detector.watermark();
+        let watermark = detector.watermark();
         assert_eq!(
-            detector.check(seen, &pulse(Some(1_001), 52, "a")),
+            detector.check(watermark, &pulse(Some(1_001), 52, "a")),
             DataLossVerdict::Intact,
             "reported once"
         );
@@ -177,11 +177,11 @@ mod tests {
     fn an_emptied_or_older_store_is_detected_despite_other_heartbeats() {
         for (mark, identity) in [(700, ""), (700, "b"), (50, "a"), (3, "a")] {
             let mut detector = detector();
-            let seen = detector.watermark();
-            let continuity = detector.check(seen, &pulse(None, mark, identity));
+            let watermark = detector.watermark();
+            let verdict = detector.check(watermark, &pulse(None, mark, identity));
             assert!(
-                matches!(continuity, DataLossVerdict::RolledBack(_)),
-                "{mark} of {identity:?}: {continuity:?}"
+                matches!(verdict, DataLossVerdict::RolledBack(_)),
+                "{mark} of {identity:?}: {verdict:?}"
             );
         }
     }
@@ -189,16 +189,16 @@ mod tests {
     #[test]
     fn a_session_that_others_ended_is_no_loss() {
         let mut detector = detector();
-        let seen = detector.watermark();
+        let watermark = detector.watermark();
         assert_eq!(
-            detector.check(seen, &pulse(None, 51, "a")),
+            detector.check(watermark, &pulse(None, 51, "a")),
             DataLossVerdict::Forgotten
         );
 
-        let seen = detector.watermark();
-        assert_eq!(seen.beat, 1_000, "it starts again");
+        let watermark = detector.watermark();
+        assert_eq!(watermark.beat, 1_000, "it starts again");
         assert_eq!(
-            detector.check(seen, &pulse(Some(1_000), 52, "a")),
+            detector.check(watermark, &pulse(Some(1_000), 52, "a")),
             DataLossVerdict::Intact
         );
     }
@@ -207,9 +207,9 @@ mod tests {
     fn a_store_that_gets_its_name_later_is_the_same() {
         let mut detector = RollbackDetector::default();
         detector.check(StoreWatermark::default(), &pulse(None, 1, ""));
-        let seen = detector.watermark();
+        let watermark = detector.watermark();
         assert_eq!(
-            detector.check(seen, &pulse(Some(1_000), 2, "a")),
+            detector.check(watermark, &pulse(Some(1_000), 2, "a")),
             DataLossVerdict::Intact
         );
     }

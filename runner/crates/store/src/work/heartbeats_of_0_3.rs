@@ -129,7 +129,7 @@ impl LegacyHeartbeatAdapter {
         live: impl Iterator<Item = &'a SessionSnapshot>,
         reports: &ReportsBySession,
     ) {
-        let mut reports = live.filter_map(|seen| reports.get(&seen.session));
+        let mut reports = live.filter_map(|snapshot| reports.get(&snapshot.session));
         let has_legacy_peer = reports.any(|report| is_of_0_3(report));
         self.has_no_legacy_peers.store(!has_legacy_peer, SeqCst);
     }
@@ -272,15 +272,15 @@ mod tests {
 
     #[test]
     fn entries_are_written_at_first_and_while_a_runner_of_0_3_is_live() {
-        let peers = LegacyHeartbeatAdapter::default();
+        let adapter = LegacyHeartbeatAdapter::default();
         let own = report(Some(2));
         let written = || {
             let mut info = info(&ENTRIES[..1]);
-            peers.adapt(&mut info, &raw(&own));
+            adapter.adapt(&mut info, &raw(&own));
             info
         };
         let beside = |other: RegisteredSessions, live: usize| {
-            peers.note(other.sessions.iter().take(live), &other.reports);
+            adapter.note(other.sessions.iter().take(live), &other.reports);
             written()
         };
         let with = info(&ENTRIES);

@@ -29,7 +29,7 @@ pub trait ApplyOutboxRows: FindJobs + HandlerStateStore {
     /// Safe to repeat: a row with a recorded result returns that result, and changes nothing. But a
     /// cancel or a reschedule applies again after a row of the same call has changed its job. An
     /// error may leave the first rows applied.
-    async fn apply_rows(&self, call: &OutboxRowBatch) -> Result<Vec<OutboxRowReply>, StoreError>;
+    async fn apply_rows(&self, batch: &OutboxRowBatch) -> Result<Vec<OutboxRowReply>, StoreError>;
 
     /// The recorded results of these rows, and of the other rows on their pages.
     async fn row_results(

@@ -57,7 +57,7 @@ pub enum JobRestoreOutcome {
     Taken,
 }
 
-/// The lease of a job whose runner is lost.
+/// The input of a [`ReclaimDecision`].
 pub struct LostLease<'a> {
     pub attempt: u32,
     pub max_attempts: u32,
@@ -150,7 +150,7 @@ mod tests {
             cancel,
             for_key: false,
         };
-        let fate = |lease: LostLease<'_>, now_ms| {
+        let decide = |lease: LostLease<'_>, now_ms| {
             let ReclaimDecision {
                 attempt,
                 crashes,
@@ -166,33 +166,33 @@ mod tests {
         };
 
         assert_eq!(
-            fate(lease(1, 0, false), 99),
+            decide(lease(1, 0, false), 99),
             (None, 0, vec![], None),
             "it had not started"
         );
         assert_eq!(
-            fate(lease(1, 0, false), 100),
+            decide(lease(1, 0, false), 100),
             (Some(1), 1, vec!["reclaimed"], None)
         );
 
         let dead = vec!["reclaimed", "dead"];
         assert_eq!(
-            fate(lease(3, 2, false), 100),
+            decide(lease(3, 2, false), 100),
             (Some(3), 3, dead.clone(), Some(JobState::Dead))
         );
         assert_eq!(
-            fate(lease(5, 0, false), 100),
+            decide(lease(5, 0, false), 100),
             (Some(5), 1, dead, Some(JobState::Dead)),
             "no attempt is left"
         );
 
         assert_eq!(
-            fate(lease(1, 0, true), 99),
+            decide(lease(1, 0, true), 99),
             (None, 0, vec!["cancelled"], Some(JobState::Cancelled))
         );
         let cancelled = vec!["reclaimed", "cancelled"];
         assert_eq!(
-            fate(lease(5, 2, true), 100),
+            decide(lease(5, 2, true), 100),
             (Some(5), 3, cancelled, Some(JobState::Cancelled))
         );
     }

@@ -286,21 +286,21 @@ mod tests {
         let first_version = r#"{"name": "host:7", "host": "host", "pid": 7, "version": "0.1.0", "started_ms": 1,
             "concurrency": 128, "running": 2, "held": 1, "kinds": ["a"], "stopping": false}"#;
         let info: RunnerInfo = serde_json::from_str(first_version).expect("info");
-        let heard = |text: &str| SessionSnapshot::heard(SessionId("s".into()), 1, 0, text);
+        let parse = |text: &str| SessionSnapshot::heard(SessionId("s".into()), 1, 0, text);
 
-        let seen = heard(&said(&info, None, Some(Duration::from_secs(7))).expect("text"));
+        let snapshot = parse(&said(&info, None, Some(Duration::from_secs(7))).expect("text"));
         assert_eq!(
-            (seen.lease(), seen.info.as_ref()),
+            (snapshot.lease(), snapshot.info.as_ref()),
             (Some(Duration::from_secs(7)), Some(&info))
         );
 
-        let seen = heard(first_version);
+        let snapshot = parse(first_version);
         assert_eq!(
-            (seen.lease(), seen.info),
+            (snapshot.lease(), snapshot.info),
             (Some(LEASE_FALLBACK), Some(info))
         );
         assert_eq!(
-            heard("{").lease(),
+            parse("{").lease(),
             Some(LEASE_FALLBACK),
             "who beats has a lease"
         );

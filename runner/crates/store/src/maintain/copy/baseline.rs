@@ -15,8 +15,8 @@ use super::survey::{CopyItem, CopyJobSummary, StoreInventory, VersionedCopyItem,
 use super::{CopyLedger, CopyNotes, CopySeries};
 use crate::{MaintenanceStore, StoreError};
 
-/// The note, under a store's name, with the line of the last copy from that store or from a *twin*:
-/// a clone, a backup, or the store itself before a restore.
+/// The note, under a store's name, with the series of the last copy from that store or from a
+/// *twin*: a clone, a backup, or the store itself before a restore.
 const TWIN_NOTE: &str = ":twin";
 
 /// The ledger's value for an item whose content digest is unknown.
@@ -45,16 +45,16 @@ pub struct CopyBaseline {
     /// Set if the last copy came from a twin of this store.
     twin_of: Option<CopySide>,
     source_name: Option<String>,
-    /// The line of each shard of the source.
+    /// The series of each shard of the source.
     lines: Vec<Option<CopySeries>>,
-    /// The line of copies from the target to the source.
+    /// The series of copies from the target to the source.
     reverse_line: Option<CopySeries>,
 }
 
 impl CopyBaseline {
-    pub(super) fn from_line(line: CopySeries, back: Option<CopySeries>) -> Self {
+    pub(super) fn from_line(series: CopySeries, back: Option<CopySeries>) -> Self {
         Self {
-            lines: vec![Some(line)],
+            lines: vec![Some(series)],
             reverse_line: back,
             ..Self::default()
         }
@@ -62,11 +62,11 @@ impl CopyBaseline {
 
     /// Reads the record of the last copy from the source's shards and the target. Changes nothing.
     pub async fn read(
-        parts: &[&dyn MaintenanceStore],
+        shards: &[&dyn MaintenanceStore],
         to: &dyn MaintenanceStore,
         source: &StoreInventory,
     ) -> Result<Self, StoreError> {
-        let from = parts[0];
+        let from = shards[0];
         let source_info = from.export_source().await?;
         let target_info = to.export_source().await?;
         let target_name = target_info.name.clone();
@@ -75,8 +75,8 @@ impl CopyBaseline {
             source_name: source_info.name,
             ..Self::default()
         };
-        for part in parts {
-            let marks = earlier_marks(part.export_source().await?);
+        for shard in shards {
+            let marks = earlier_marks(shard.export_source().await?);
             baseline.lines.push(to.import_line(&marks).await?);
         }
         baseline.reverse_line = from.import_line(&earlier_marks(target_info)).await?;
@@ -101,11 +101,13 @@ impl CopyBaseline {
             return Ok(baseline);
         }
 
-        if let Some(line) = baseline.reverse_line.clone() {
-            baseline.read_queue_notes(from, &line.name, source).await?;
+        if let Some(series) = baseline.reverse_line.clone() {
+            baseline
+                .read_queue_notes(from, &series.name, source)
+                .await?;
         }
-        for line in baseline.lines.clone().into_iter().flatten() {
-            baseline.read_queue_notes(to, &line.name, source).await?;
+        for series in baseline.lines.clone().into_iter().flatten() {
+            baseline.read_queue_notes(to, &series.name, source).await?;
         }
         Ok(baseline)
     }
@@ -115,11 +117,11 @@ impl CopyBaseline {
     pub(super) async fn read_queue_notes(
         &mut self,
         store: &dyn CopyNotes,
-        line: &str,
+        series: &str,
         source: &StoreInventory,
     ) -> Result<(), StoreError> {
         for queue in source.queues.keys() {
-            let Some(note) = store.copy_note(line, queue.as_str()).await? else {
+            let Some(note) = store.copy_note(series, queue.as_str()).await? else {
                 continue;
             };
 
@@ -151,14 +153,14 @@ impl CopyBaseline {
     /// The target's record of a job of the source, if a copy in either direction has brought it.
     pub(super) fn record_in_target(&self, job: &CopyJobSummary) -> Option<u64> {
         if job.shard == 0
-            && let Some(reverse_line) = &self.reverse_line
-            && let Some(record) = reverse_line.record_in_source(job.record)
+            && let Some(reverse_series) = &self.reverse_line
+            && let Some(record) = reverse_series.record_in_source(job.record)
         {
             return Some(record);
         }
 
-        let line = self.lines.get(job.shard)?.as_ref()?;
-        line.record_in_target(job.record)
+        let series = self.lines.get(job.shard)?.as_ref()?;
+        series.record_in_target(job.record)
     }
 
     /// The content digest that an item had at the last copy; `None` if that is unknown.
@@ -185,8 +187,8 @@ impl CopyBaseline {
     }
 
     fn has_complete_copy(&self) -> bool {
-        let mut lines = self.lines.iter().chain([&self.reverse_line]).flatten();
-        lines.any(CopySeries::has_brought)
+        let mut all_series = self.lines.iter().chain([&self.reverse_line]).flatten();
+        all_series.any(CopySeries::has_brought)
     }
 
     /// Without a ledger, a version whose sequence number an earlier copy has covered is the base.
@@ -212,8 +214,8 @@ impl CopyBaseline {
             return false;
         };
 
-        let was_imported = |line: &CopySeries| line.record_in_source(number).is_some();
-        let was_exported = |line: &CopySeries| line.record_in_target(number).is_some();
+        let was_imported = |series: &CopySeries| series.record_in_source(number).is_some();
+        let was_exported = |series: &CopySeries| series.record_in_target(number).is_some();
         self.lines.iter().flatten().any(was_imported)
             || self.reverse_line.as_ref().is_some_and(was_exported)
     }
@@ -225,8 +227,8 @@ impl CopyBaseline {
         };
         let shard = item.job().map_or(0, |job| job.shard);
 
-        let was_exported = |line: &CopySeries| line.record_in_target(number).is_some();
-        let was_imported = |line: &CopySeries| line.record_in_source(number).is_some();
+        let was_exported = |series: &CopySeries| series.record_in_target(number).is_some();
+        let was_imported = |series: &CopySeries| series.record_in_source(number).is_some();
         self.lines[shard].as_ref().is_some_and(was_exported)
             || self.reverse_line.as_ref().is_some_and(was_imported)
     }
@@ -238,7 +240,7 @@ impl CopyBaseline {
         plan: &CopyPlan,
         has_read_all: bool,
         to: &'a dyn CopyNotes,
-        line: &str,
+        series: &str,
     ) -> Result<CopyLedger<'a>, StoreError> {
         let mut entries = if has_read_all {
             HashMap::new()
@@ -261,33 +263,33 @@ impl CopyBaseline {
         entries.retain(|_, value| *value != ABSENT);
 
         let entries = Vec::from_iter(entries);
-        let ledger = CopyLedger::begin(to, line, self.generation + 1, &entries).await?;
+        let ledger = CopyLedger::begin(to, series, self.generation + 1, &entries).await?;
         if let Some(name) = &self.source_name {
-            to.set_copy_note(name, TWIN_NOTE, Some(line)).await?;
+            to.set_copy_note(name, TWIN_NOTE, Some(series)).await?;
         }
         Ok(ledger)
     }
 }
 
-/// Opens the ledger that `store` keeps of copies from the other store. Without a line between the
+/// Opens the ledger that `store` keeps of copies from the other store. Without a series between the
 /// two, it looks for a ledger of the other store's twin.
 async fn find_ledger<'a>(
     store: &'a dyn CopyNotes,
-    line: &Option<CopySeries>,
+    series: &Option<CopySeries>,
     other_name: &Option<String>,
     other_side: CopySide,
 ) -> Result<Option<CandidateLedger<'a>>, StoreError> {
-    let line_name = match (line, other_name) {
-        (Some(line), _) => Some(line.name.clone()),
+    let series_name = match (series, other_name) {
+        (Some(series), _) => Some(series.name.clone()),
         (None, Some(name)) => store.copy_note(name, TWIN_NOTE).await?,
         (None, None) => None,
     };
-    let Some(line_name) = line_name else {
+    let Some(series_name) = series_name else {
         return Ok(None);
     };
 
-    let twin_of = line.is_none().then_some(other_side);
-    let ledger = CopyLedger::open(store, &line_name).await?;
+    let twin_of = series.is_none().then_some(other_side);
+    let ledger = CopyLedger::open(store, &series_name).await?;
     Ok(ledger.map(|ledger| CandidateLedger { ledger, twin_of }))
 }
 

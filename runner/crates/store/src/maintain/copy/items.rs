@@ -299,8 +299,8 @@ impl ExportedJob {
         !(has_history || was_claimed || has_moved || is_backdated)
     }
 
-    /// Reclaims the job as if its runner were lost. `id_memory` applies if this ends the job.
-    pub fn take_back(&mut self, lease: &LostLease<'_>, id_memory: IdRetention, now_us: u64) {
+    /// Reclaims the job as if its runner were lost. `id_retention` applies if this ends the job.
+    pub fn take_back(&mut self, lease: &LostLease<'_>, id_retention: IdRetention, now_us: u64) {
         self.taken_back = true;
         self.max_attempts = lease.max_attempts;
         self.due_ms = lease.due_ms;
@@ -319,7 +319,7 @@ impl ExportedJob {
             } else {
                 Retention::FINISHED
             };
-            self.finish(state, retention, id_memory, now_us);
+            self.finish(state, retention, id_retention, now_us);
         }
     }
 
@@ -396,7 +396,7 @@ impl ExportedJob {
         &mut self,
         state: JobState,
         retention: Retention,
-        id_memory: IdRetention,
+        id_retention: IdRetention,
         now_us: u64,
     ) {
         self.is_first = false;
@@ -407,7 +407,7 @@ impl ExportedJob {
             state,
             at_ms,
             expires_ms: retention.age_ms.map(|age_ms| at_ms + age_ms),
-            forget_ms: at_ms + id_memory.age_ms.min(ID_AGE_MS_MAX),
+            forget_ms: at_ms + id_retention.age_ms.min(ID_AGE_MS_MAX),
         });
     }
 }

@@ -13,8 +13,8 @@ use super::series::prepend_to_list_note;
 use crate::StoreError;
 use crate::checks::random_text;
 
-/// Under a line, this note has the ledger's generation and tag. Under the store itself, it lists
-/// the lines that have a ledger.
+/// Under a series, this note has the ledger's generation and tag. Under the store itself, it lists
+/// the series that have a ledger.
 const HEADER_NOTE: &str = ":ledger";
 /// Most entries of a page.
 const PAGE_ENTRIES_MAX: usize = 12_000;
@@ -33,41 +33,41 @@ pub struct CopyLedger<'a> {
 }
 
 impl<'a> CopyLedger<'a> {
-    /// Reads the header of a line's ledger. `None` if the line has no ledger.
+    /// Reads the header of a series' ledger. `None` if the series has no ledger.
     pub(super) async fn open(
         store: &'a dyn CopyNotes,
-        line: &str,
+        series: &str,
     ) -> Result<Option<Self>, StoreError> {
-        let head = store
-            .copy_note(line, HEADER_NOTE)
+        let header = store
+            .copy_note(series, HEADER_NOTE)
             .await?
             .unwrap_or_default();
-        let Some((generation, tag)) = head.split_once(' ') else {
+        let Some((generation, tag)) = header.split_once(' ') else {
             return Ok(None);
         };
 
         let generation = generation.parse::<u32>().map_or(0, u64::from);
         Ok(Some(Self {
             store,
-            line: line.to_owned(),
+            line: series.to_owned(),
             generation,
             tag: tag.to_owned(),
             page_count: 0,
         }))
     }
 
-    /// Replaces the line's ledger, and removes those of the oldest lines.
+    /// Replaces the series' ledger, and removes those of the oldest series.
     pub(super) async fn begin(
         store: &'a dyn CopyNotes,
-        line: &str,
+        series: &str,
         generation: u64,
         entries: &[(u64, u64)],
     ) -> Result<Self, StoreError> {
-        let mut obsolete = Vec::from_iter(Self::open(store, line).await?);
+        let mut obsolete = Vec::from_iter(Self::open(store, series).await?);
 
         let mut ledger = Self {
             store,
-            line: line.to_owned(),
+            line: series.to_owned(),
             generation,
             tag: random_text(TAG_CHARS)?,
             page_count: 0,
@@ -75,13 +75,13 @@ impl<'a> CopyLedger<'a> {
         ledger.add(entries).await?;
         let header = format!("{generation} {}", ledger.tag);
         store
-            .set_copy_note(line, HEADER_NOTE, Some(&header))
+            .set_copy_note(series, HEADER_NOTE, Some(&header))
             .await?;
 
-        for evicted_line in prepend_to_list_note(store, HEADER_NOTE, line, '\n').await? {
-            obsolete.extend(Self::open(store, &evicted_line).await?);
+        for evicted_series in prepend_to_list_note(store, HEADER_NOTE, series, '\n').await? {
+            obsolete.extend(Self::open(store, &evicted_series).await?);
             store
-                .set_copy_note(&evicted_line, HEADER_NOTE, None)
+                .set_copy_note(&evicted_series, HEADER_NOTE, None)
                 .await?;
         }
         for old_ledger in obsolete {

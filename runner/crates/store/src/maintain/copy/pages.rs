@@ -25,16 +25,16 @@ pub async fn import(
     check_page_size(items)?;
     let (page, keys) = survey_page(items);
 
-    let mut line = CopySeries::read(to, source.name.clone()).await?;
-    line.reach(to, source.last.max(page.last_number)).await?;
+    let mut series = CopySeries::read(to, source.name.clone()).await?;
+    series.reach(to, source.last.max(page.last_number)).await?;
 
     let mut target = StoreInventory::default();
     for item in items {
-        for counterpart in read_counterparts(to, item, &line).await? {
+        for counterpart in read_counterparts(to, item, &series).await? {
             target.add_item(&counterpart, 0);
         }
     }
-    let mut baseline = CopyBaseline::from_line(line.clone(), source.back.clone());
+    let mut baseline = CopyBaseline::from_line(series.clone(), source.back.clone());
     baseline.read_queue_notes(to, &source.name, &page).await?;
 
     let options = CopyOptions {
@@ -56,13 +56,13 @@ pub async fn import(
             batch_writes.extend(batch_write_for(item));
         }
     }
-    let transfer = CopyWriter {
+    let writer = CopyWriter {
         parts: &[],
-        lines: &[line],
+        lines: &[series],
         to,
     };
-    transfer.put_in_chunks(batch_writes).await?;
-    transfer.write(&mut plan, &mut None, &mut |_| {}).await?;
+    writer.put_in_chunks(batch_writes).await?;
+    writer.write(&mut plan, &mut None, &mut |_| {}).await?;
 
     let mut outcomes = Vec::new();
     for (item, key) in items.iter().zip(keys) {
@@ -99,24 +99,24 @@ fn check_page_size(items: &[ExportedItem]) -> Result<(), StoreError> {
     Ok(())
 }
 
-/// Returns a survey of the page, and the key of each item. The survey keeps the whole jobs, because
-/// the source can't be read again.
+/// Returns an inventory of the page, and the key of each item. The inventory keeps the whole jobs,
+/// because the source can't be read again.
 fn survey_page(items: &[ExportedItem]) -> (StoreInventory, Vec<u64>) {
-    let mut survey = StoreInventory::default();
+    let mut inventory = StoreInventory::default();
     let mut keys = Vec::new();
 
     for item in items {
-        let key = survey.add_item(item, 0);
+        let key = inventory.add_item(item, 0);
         keys.push(key);
 
         if let ExportedItem::Job(job) = item
-            && let Some(surveyed) = survey.items.get_mut(&key)
-            && let CopyItem::Job(summary) = &mut surveyed.thing
+            && let Some(added) = inventory.items.get_mut(&key)
+            && let CopyItem::Job(summary) = &mut added.thing
         {
             summary.full_job = Some(job.clone());
         }
     }
-    (survey, keys)
+    (inventory, keys)
 }
 
 /// The note with a queue's imported totals and its pause, which [`CopyBaseline::read_queue_notes`] parses.
@@ -134,11 +134,11 @@ fn queue_note(queue: &ExportedQueue, baseline: &CopyBaseline) -> String {
 async fn read_counterparts(
     to: &dyn Store,
     item: &ExportedItem,
-    line: &CopySeries,
+    series: &CopySeries,
 ) -> Result<Vec<ExportedItem>, StoreError> {
     match item {
         ExportedItem::Job(job) => {
-            let records = [line.stretches.place(job.record), job.record];
+            let records = [series.stretches.place(job.record), job.record];
             read_id_holders(to, &job.job.queue, &job.job.id, &records).await
         }
         ExportedItem::Id(id) => read_id_holders(to, &id.queue, &id.id, &[]).await,
@@ -242,10 +242,10 @@ pub async fn tokens(
     from: &dyn ApiTokenStore,
     to: &dyn ApiTokenStore,
     source: &CopySource,
-    line: &CopySeries,
+    series: &CopySeries,
 ) -> Result<(u64, Vec<Name>), StoreError> {
     let was_copied = source.backup
-        || line.has_brought()
+        || series.has_brought()
         || source.back.as_ref().is_some_and(CopySeries::has_brought);
     let target_tokens = to.tokens().await?;
 

@@ -57,8 +57,8 @@ impl CopyPlan {
             };
 
             let is_job_copied = status != JobCopyStatus::NotCopied;
-            let is_page = !state.entry.key.contains('@');
-            if is_page || step.source.is_some() == is_job_copied {
+            let is_step_page = !state.entry.key.contains('@');
+            if is_step_page || step.source.is_some() == is_job_copied {
                 step.resolve(is_job_copied && step.contents_differ());
             }
             step.is_of_completed_run = status == JobCopyStatus::CopiedAsCompleted;

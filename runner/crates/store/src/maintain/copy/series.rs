@@ -1,12 +1,12 @@
-//! A line of copies: the series of all copies from one source to one target, and the target's
-//! record of them.
+//! The series of all copies from one source to one target, and the target's record of them. The
+//! released API and the stored notes call a series a *line*.
 //!
 //! A store can be cloned, replaced under the same path, or restored from a backup. So neither its
 //! path nor its identity shows whether it was copied before. Instead, each copy has a random mark
-//! that both stores record. If the next copy finds a mark in both stores, it continues that line
+//! that both stores record. If the next copy finds a mark in both stores, it continues that series
 //! and replaces the mark.
 //!
-//! Two stores without a common mark start a new line. This happens for the second of two clones,
+//! Two stores without a common mark start a new series. This happens for the second of two clones,
 //! and for a source that was restored to a time before the copy.
 //!
 //! Record numbers and places come from the source's sequence. The target adds an offset to them, so
@@ -22,8 +22,8 @@ use crate::{ImportJobs, StoreError};
 const LIST_ENTRIES_MAX: usize = 100;
 /// No sequence comes near this number. Larger ones are damage, and their sums would overflow.
 const SEQUENCE_LIMIT: u64 = 1 << 60;
-/// The note of a mark in a target: the name of its line, or nothing once a later copy has replaced
-/// the mark.
+/// The note of a mark in a target: the name of its series, or nothing once a later copy has
+/// replaced the mark.
 pub const MARK: &str = ":";
 
 /// The series of all copies from one source to one target, as the target has recorded it.
@@ -52,7 +52,7 @@ impl CopySeries {
             .await
     }
 
-    /// The first of these marks that belongs to a line, and that line.
+    /// The first of these marks that belongs to a series, and that series.
     pub(crate) async fn find<'a>(
         to: &(impl CopyNotes + ?Sized),
         marks: &'a [String],
@@ -62,15 +62,15 @@ impl CopySeries {
                 // A later copy has replaced this mark.
                 Some(name) if name.is_empty() => continue,
                 Some(name) => name,
-                // Early versions named the line after the source.
+                // Early versions named the series after the source.
                 None => match to.copy_note(mark, "").await? {
                     Some(_) => mark.clone(),
                     None => continue,
                 },
             };
 
-            let line = Self::read(to, name).await?;
-            return Ok(Some((mark, line)));
+            let series = Self::read(to, name).await?;
+            return Ok(Some((mark, series)));
         }
         Ok(None)
     }
@@ -172,17 +172,17 @@ impl SequenceNumberMap {
         let parse = |word: &str| word.parse().ok().filter(|number| *number < SEQUENCE_LIMIT);
         let mut numbers = text.split(' ').map_while(parse);
 
-        let complete = numbers.next().unwrap_or(0);
-        let mut stretches = Vec::new();
+        let copied_up_to = numbers.next().unwrap_or(0);
+        let mut ranges = Vec::new();
         while let Some(last) = numbers.next()
             && let Some(offset) = numbers.next()
         {
-            stretches.push(MappedSequenceRange { last, offset });
+            ranges.push(MappedSequenceRange { last, offset });
         }
 
         Self {
-            copied_up_to: complete,
-            ranges: stretches,
+            copied_up_to,
+            ranges,
         }
     }
 
@@ -229,16 +229,16 @@ mod tests {
 
     #[test]
     fn sequence_numbers_map_in_order_and_without_collisions() {
-        let stretches = SequenceNumberMap::read("100 100 40 150 100");
+        let number_map = SequenceNumberMap::read("100 100 40 150 100");
         assert_eq!(
-            [1, 100, 101, 150].map(|number| stretches.place(number)),
+            [1, 100, 101, 150].map(|number| number_map.place(number)),
             [41, 140, 201, 250]
         );
-        assert_eq!(SequenceNumberMap::read(&stretches.text()), stretches);
+        assert_eq!(SequenceNumberMap::read(&number_map.text()), number_map);
         assert_eq!(SequenceNumberMap::read(""), SequenceNumberMap::default());
 
         let in_source =
-            [40, 41, 140, 141, 200, 201, 250, 251].map(|place| stretches.number_in_source(place));
+            [40, 41, 140, 141, 200, 201, 250, 251].map(|place| number_map.number_in_source(place));
         assert_eq!(
             in_source,
             [
@@ -253,12 +253,12 @@ mod tests {
             ]
         );
 
-        let line = CopySeries {
+        let series = CopySeries {
             name: "l".to_owned(),
-            stretches,
+            stretches: number_map,
         };
         assert_eq!(
-            (line.record_in_source(140), line.record_in_source(201)),
+            (series.record_in_source(140), series.record_in_source(201)),
             (Some(100), None)
         );
     }

@@ -122,7 +122,7 @@ impl StoreInventory {
     pub async fn read(
         &mut self,
         store: &dyn MaintenanceStore,
-        part: usize,
+        shard: usize,
         now_ms: u64,
     ) -> Result<(), StoreError> {
         let mut cursor = None;
@@ -137,7 +137,7 @@ impl StoreInventory {
                     ExportedItem::Job(_) | ExportedItem::Queue(_) => true,
                 };
                 if is_copied {
-                    self.add_item(item, part);
+                    self.add_item(item, shard);
                 }
             }
 
@@ -199,7 +199,7 @@ impl StoreInventory {
     }
 
     /// Adds an item, and returns its key.
-    pub(super) fn add_item(&mut self, item: &ExportedItem, part: usize) -> u64 {
+    pub(super) fn add_item(&mut self, item: &ExportedItem, shard: usize) -> u64 {
         let sequence_number = match item {
             ExportedItem::Job(job) => job.record.max(job.place),
             ExportedItem::State(state) => state.entry.found.version,
@@ -208,7 +208,7 @@ impl StoreInventory {
         self.last_number = self.last_number.max(sequence_number);
 
         match item {
-            ExportedItem::Job(job) => self.add_job(job, part),
+            ExportedItem::Job(job) => self.add_job(job, shard),
             ExportedItem::Id(id) => {
                 let version = CopyItemVersion {
                     progress: id.forget_ms,
@@ -280,8 +280,8 @@ impl VersionedCopyItem {
     }
 }
 
-pub(super) fn item_key(thing: &CopyItem) -> u64 {
-    let (sort, name) = thing.name();
+pub(super) fn item_key(item: &CopyItem) -> u64 {
+    let (sort, name) = item.name();
     digest(&[sort.as_bytes(), name.as_bytes()])
 }
 

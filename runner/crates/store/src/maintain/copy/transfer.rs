@@ -19,7 +19,7 @@ const CALL_ITEMS_MAX: usize = 150;
 /// The reason for leaving out an item that has changed since it was planned.
 pub const CHANGED: &str = "it changed during the copy: copy again";
 
-/// Maps a shard and record of the source to the target's record. It overrides the line's mapping.
+/// Maps a shard and record of the source to the target's record. It overrides the series' mapping.
 type RecordNumberMap = HashMap<(usize, u64), u64>;
 
 /// The sort key of a write.
@@ -84,7 +84,7 @@ fn queue_write(queue: &ExportedQueue, totals: [u64; 4]) -> ImportWrite {
 
 /// Writes a plan to the target of a copy.
 pub struct CopyWriter<'a> {
-    /// The source, or its shards. Each has its own sequence numbers, and so its own line.
+    /// The source, or its shards. Each has its own sequence numbers, and so its own series.
     pub parts: &'a [&'a dyn Store],
     pub lines: &'a [CopySeries],
     pub to: &'a dyn Store,
@@ -198,9 +198,9 @@ impl CopyWriter<'_> {
 
         let mut done = vec![true; steps.len()];
         let names = Vec::from_iter(to_delete.iter().map(|(_, job)| job.name.clone()));
-        let verdicts = self.to.delete(&names).await?;
-        for ((index, _), verdict) in to_delete.into_iter().zip(verdicts) {
-            done[index] = matches!(verdict, JobChangeOutcome::Done | JobChangeOutcome::NotFound);
+        let outcomes = self.to.delete(&names).await?;
+        for ((index, _), outcome) in to_delete.into_iter().zip(outcomes) {
+            done[index] = matches!(outcome, JobChangeOutcome::Done | JobChangeOutcome::NotFound);
         }
 
         let names = Vec::from_iter(to_cancel.iter().map(|(_, job)| job.name.clone()));
@@ -224,7 +224,7 @@ impl CopyWriter<'_> {
         Ok(done)
     }
 
-    /// Chooses the target's record for the jobs that can't use the line's mapping.
+    /// Chooses the target's record for the jobs that can't use the series' mapping.
     ///
     /// A job that the target has already keeps its record. A job that has replaced another has that
     /// job's record in the source, so it needs a new one if the other job stays in the target.
